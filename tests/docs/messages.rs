@@ -29,7 +29,7 @@ const SAY: &[&str] = &[
 
 /// Whose `#[error]` texts are warnings of PHP functions, and whose `reason` is logged.
 const REFUSALS: &str = "crates/store/src/error.rs";
-const REASONS: [&str; 2] = ["crates/node/src/node/lifecycle.rs", "src/bridge/lifecycle/launcher.rs"];
+const REASONS: [&str; 2] = ["crates/node/src/node/process/cluster.rs", "src/bridge/lifecycle/launcher.rs"];
 
 /// Parts of messages shorter than this prove nothing.
 const TELLING: usize = 8;

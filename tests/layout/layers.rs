@@ -9,7 +9,7 @@ const LAYERS: [(&str, &[&[&str]]); 4] = [
         "crates/node/src",
         &[
             &["gap", "health", "lease", "turn"],
-            &["busy", "caller", "inspect", "peers"],
+            &["busy", "caller", "inspect", "lifecycle", "peers"],
             &["direct", "drain"],
             &["replicator", "session"],
             &["router", "hinted_handoff"],
@@ -142,6 +142,19 @@ fn modules_import_strictly_downward() {
 }
 
 #[test]
+fn the_folders_of_the_node_import_strictly_downward() {
+    let folders = ["parts", "history", "requests", "tasks", "process"];
+    for (at, folder) in folders.iter().enumerate() {
+        let place = format!("crates/node/src/node/{folder}");
+        none("an import from a higher folder", |path, line| {
+            let names =
+                |higher: &&str| ["node", "super"].iter().any(|from| line.contains(&format!("{from}::{higher}")));
+            line.contains("::") && folders[at + 1..].iter().any(names) && is_in(path, &[&place])
+        });
+    }
+}
+
+#[test]
 fn only_the_upper_crates_depend_on_php_and_tokio() {
     for (package, expected) in DEPENDENTS {
         let depends = |folder: &&str| {
@@ -177,7 +190,7 @@ fn only_the_edges_touch_sockets() {
         // The store rings the bell, so that half of it lies below the data plane.
         "crates/store/src/segment/bell.rs",
         // The system log is a socket, too.
-        "crates/node/src/node/log.rs",
+        "crates/node/src/node/process/log.rs",
     ];
     none("sockets outside the edges", |path, line| {
         let makes = types.iter().any(|name| line.contains(&format!("{name}::")));
@@ -187,8 +200,14 @@ fn only_the_edges_touch_sockets() {
 }
 
 /// The code that computes and never waits.
-const PURE: [&str; 5] =
-    ["crates/store", "crates/request_limits", "crates/net/src/wire", "crates/net/src/seal", "crates/node/src/caller"];
+const PURE: [&str; 6] = [
+    "crates/store",
+    "crates/request_limits",
+    "crates/net/src/wire",
+    "crates/net/src/seal",
+    "crates/node/src/caller",
+    "crates/node/src/lifecycle",
+];
 
 #[test]
 fn the_pure_layers_never_await() {

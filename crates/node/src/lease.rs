@@ -39,6 +39,8 @@ pub struct Lease {
     /// Grows when the lease is lost, so that replies from an earlier round of confirmation are ignored.
     round: u64,
     is_asking: bool,
+    /// This node has cast its last vote.
+    has_left: bool,
 }
 
 /// The state of this node's own lease.
@@ -131,8 +133,14 @@ impl Lease {
             (owner.as_str(), *of) == (node_id, generation) && now_ms < at_ms + FENCE_MS
         };
         view.member(node_id).is_some_and(|member| member.info.generation == generation)
+            && !self.has_left
             && !view.outdated.contains(node_id)
             && !self.fenced.iter().any(is_fence)
+    }
+
+    /// Stops vouching for all nodes. After its last vote, the others count no quorum that needs this node.
+    pub fn stop_vouching(&mut self) {
+        self.has_left = true;
     }
 
     /// Stops vouching for this generation of `owner`, because this node tells `claimant` that it is gone.

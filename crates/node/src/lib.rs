@@ -13,6 +13,7 @@ mod health;
 mod hinted_handoff;
 pub mod inspect;
 mod lease;
+pub mod lifecycle;
 mod node;
 mod ownership;
 mod peers;

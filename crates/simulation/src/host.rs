@@ -16,8 +16,9 @@ use kv_node::caller::timeout_ms_of;
 use kv_node::internals::Node;
 use kv_node::internals::forget_predecessor;
 use kv_node::internals::start_timers;
+use kv_node::internals::{Order, leave, voter_id};
 use kv_node::internals::{PeerHandler, deadline_of};
-use kv_node::internals::{announce_stop, find_owners, leave, voter_id};
+use kv_node::lifecycle::Exit;
 use kv_store::clock::Clock;
 use kv_store::config::Config;
 use kv_store::record::{KeyBuf, RequestId, Term};
@@ -38,9 +39,6 @@ use super::network::{Arrival, At, ConnId, HostIndex, Life, Network, Packet, Way}
 
 /// Memory of a simulated segment: the least, so that it fills soon.
 pub const MEMORY: u64 = 2 << 20;
-
-/// Rounds of gossip in which the others hear of a departure.
-const ROUNDS_TO_SAY_GOODBYE: u64 = 2;
 
 /// A machine: it lives until it is killed as a whole.
 pub struct Machine {
@@ -84,7 +82,6 @@ pub struct Process {
     /// It does not run until then.
     pub stopped_until: Option<u64>,
     leaving: Option<JoinHandle<bool>>,
-    left_at: Option<u64>,
     /// Last, so that everything above goes while it is there.
     runtime: Runtime,
 }
@@ -236,7 +233,6 @@ impl Host {
             outbox: machine.outbox.clone(),
             stopped_until: None,
             leaving: None,
-            left_at: None,
             runtime,
         });
     }
@@ -283,13 +279,9 @@ impl Host {
     }
 
     /// Whether it has left, and whether it kept nothing.
-    pub fn has_left(&mut self, now: u64, world: &World) -> Option<bool> {
+    pub fn has_left(&mut self) -> Option<bool> {
         let process = self.process.as_mut()?;
         if !process.leaving.as_ref()?.is_finished() {
-            return None;
-        }
-        let left_at = *process.left_at.get_or_insert(now);
-        if now < left_at + ROUNDS_TO_SAY_GOODBYE * world.config.gossip_interval_ms {
             return None;
         }
         let leaving = process.leaving.take()?;
@@ -336,12 +328,7 @@ impl Process {
     fn leave(&mut self, timeout: Duration, has_snapshots: bool) {
         let (node, handle, started) = (self.node.clone(), self.handle.clone(), self.time.started);
         self.leaving = Some(self.runtime.spawn(async move {
-            let deadline = Instant::now() + timeout;
-            if has_snapshots {
-                announce_stop(&node, handle.as_ref(), timeout).await;
-            }
-            find_owners(&node, started + timeout).await;
-            leave(&node, handle.as_ref(), deadline).await;
+            leave(&node, handle.as_ref(), Order { exit: Exit::Stop, timeout, started, has_snapshots }).await;
             !node.ownership.holds_any() && node.handoff.all_delivered()
         }));
     }
@@ -355,7 +342,7 @@ impl Process {
 
     /// Whether it leaves, or has left.
     pub fn is_leaving(&self) -> bool {
-        self.leaving.is_some() || self.left_at.is_some()
+        self.leaving.is_some()
     }
 }
 
@@ -367,7 +354,7 @@ pub fn ticket(number: u64) -> RequestId {
 /// What the host's socket does with a call.
 pub fn submit(node: &Arc<Node>, number: u64, call: Call, answers: &Answers) {
     let answers = answers.clone();
-    if node.closing.load(Ordering::Relaxed) {
+    if node.is_closing() {
         return answers.lock().push((number, node.answer_closing(&call)));
     }
     let deadline = Instant::now() + deadline_of(timeout_ms_of(&node.config, &call));

@@ -455,7 +455,7 @@ impl Run {
     /// Hosts that have left are gone.
     fn part(&mut self) {
         for place in 0..self.hosts.len() {
-            let Some(clean) = self.hosts[place].has_left(self.now, &self.world) else { continue };
+            let Some(clean) = self.hosts[place].has_left() else { continue };
             self.tell(|| {
                 format!("host {place} has left, {}", if clean { "with nothing" } else { "keeping something" })
             });

@@ -74,9 +74,7 @@ enum Command {
     Number(String, u64, oneshot::Sender<()>),
     Vote(Vote),
     TellAll,
-    Shutdown {
-        rounds: u32,
-    },
+    Shutdown,
     #[cfg(any(test, feature = "testing"))]
     EndTask,
 }
@@ -184,9 +182,9 @@ impl Gossip {
         let _ = self.commands.send(Command::TellAll);
     }
 
-    /// Sends the last phase to all live nodes, runs for `rounds` more intervals and stops. The port is free afterwards.
-    pub async fn shutdown(mut self, rounds: u32) {
-        let _ = self.commands.send(Command::Shutdown { rounds });
+    /// Sends the last phase to all live nodes, and stops. The port is free afterwards.
+    pub async fn shutdown(mut self) {
+        let _ = self.commands.send(Command::Shutdown);
         let _ = (&mut self.supervisor).await;
     }
 
@@ -289,7 +287,7 @@ impl Supervisor {
             tokio::select! {
                 _ = tokio::time::sleep_until(deadline) => return false,
                 command = self.commands.recv() => match command {
-                    None | Some(Command::Shutdown { .. }) => return true,
+                    None | Some(Command::Shutdown) => return true,
                     Some(command) => self.handle_command(command, None).await,
                 },
             }
@@ -308,9 +306,8 @@ impl Supervisor {
                 reason = &mut ended => return GossipEnd::Died(reason),
                 command = self.commands.recv() => match command {
                     None => return GossipEnd::Shutdown,
-                    Some(Command::Shutdown { rounds }) => {
+                    Some(Command::Shutdown) => {
                         self.contact_all(&task);
-                        tokio::time::sleep(self.interval() * rounds).await;
                         task.end().await;
                         return GossipEnd::Shutdown;
                     }
@@ -364,7 +361,7 @@ impl Supervisor {
                     task.abort();
                 }
             }
-            Command::Shutdown { .. } => {}
+            Command::Shutdown => {}
         }
     }
 

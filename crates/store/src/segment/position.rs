@@ -11,9 +11,10 @@ use crate::record::StampCell;
 pub const NEVER_JOINED: u64 = 1;
 
 /// How far a host has come from loading a snapshot to being a ready member.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum WakeState {
     /// It is ready, or loaded no snapshot of a cluster.
+    #[default]
     Awake,
     /// It does not know yet whether its copies are recent enough, and serves none.
     Waiting,

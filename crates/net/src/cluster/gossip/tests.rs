@@ -162,7 +162,10 @@ async fn a_leaving_node_is_known_to_leave_before_it_is_gone() {
     let last = nodes.pop().unwrap();
     let address = last.advertise();
     last.set_phase(Phase::Leaving).await;
-    last.shutdown(2).await;
+    for node in &nodes {
+        wait(node, "n2 leaves", |gossip_state| gossip_state.peers.iter().any(|s| s.phase == Phase::Leaving)).await;
+    }
+    last.shutdown().await;
     UdpSocket::bind(address).expect("the port is free");
     for node in &nodes {
         let (gossip_state, _) = wait(node, "n2 is dead", |gossip_state| !sees(gossip_state, "n2")).await;

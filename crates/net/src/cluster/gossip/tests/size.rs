@@ -114,7 +114,7 @@ async fn hosts_join_while_hundreds_come_and_go() {
             // Every third is killed.
             if number % 3 != 0 {
                 oldest.set_phase(Phase::Gone).await;
-                oldest.shutdown(0).await;
+                oldest.shutdown().await;
             }
         }
     }

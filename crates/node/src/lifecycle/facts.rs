@@ -1,0 +1,238 @@
+//! What a node knows when it takes a step.
+
+use std::collections::BTreeSet;
+
+use kv_net::cluster::{Phase, SeedsHeard};
+use kv_store::record::Stamp;
+use kv_store::segment::lineage::{Identity, Resumption};
+use kv_store::segment::position::{NEVER_JOINED, WakeState};
+
+use crate::gap::Meanwhile;
+
+/// What a member says about itself, and how this node reaches it.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Report<'a> {
+    /// Its name.
+    pub node_id: &'a str,
+    /// Its phase.
+    pub phase: Phase,
+    /// What its copies are worth.
+    pub wake: WakeState,
+    /// It is ready and owns slots under the lease.
+    pub is_running: bool,
+    /// It is ready and has no quorum.
+    pub is_in_minority: bool,
+    /// It counts in this node's voter set.
+    pub is_voter: bool,
+    /// This node's calls reach it.
+    pub is_reachable: bool,
+    /// Its batches arrive. Gossip may still report a host that has stopped.
+    pub sends_batches: bool,
+    /// The cluster time up to which it has all writes, in milliseconds.
+    pub cluster_time: u64,
+    /// It has the tombstones of so many milliseconds before that.
+    pub tombstones_ms: u64,
+    /// Its cluster. 0: its release has none.
+    pub identity: Identity,
+    /// That cluster's latest start from snapshots.
+    pub resumption: Resumption,
+}
+
+impl Report<'_> {
+    /// Whether it may own slots.
+    pub fn is_ready(&self) -> bool {
+        self.phase == Phase::Ready
+    }
+
+    /// Whether its copies come from a cluster with a quorum.
+    pub fn has_data(&self) -> bool {
+        self.cluster_time > NEVER_JOINED
+    }
+
+    /// Whether it may have freed the tombstones of deletes that followed `cluster_time`.
+    pub fn is_ahead_of(&self, cluster_time: u64) -> bool {
+        self.cluster_time.saturating_sub(cluster_time) > self.tombstones_ms
+    }
+}
+
+/// The facts of one round of gossip.
+#[derive(Clone, Debug, Default)]
+pub struct Round<'a> {
+    /// This node.
+    pub me: Report<'a>,
+    /// The other members of the view, without clients.
+    pub others: Vec<Report<'a>>,
+    /// This node never owns slots.
+    pub is_client: bool,
+    /// How its search for the cluster stands.
+    pub search: Search,
+    /// What its snapshot or its previous node has recorded.
+    pub saved: Saved,
+    /// It knows an agreed voter set.
+    pub has_set: bool,
+    /// It has had no quorum for nearly as long as tombstones last.
+    pub is_isolated: bool,
+    /// It is isolated, and has met members that were not on its side: what these did meanwhile.
+    pub strangers: Option<Meanwhile>,
+    /// A quorum complains of it, or did so a moment ago.
+    pub is_accused: bool,
+    /// Another node has its node id, or a host of release 0.1.0 owns slots.
+    pub is_refused: bool,
+    /// It has not pulled all keys of the ready members, or of the leaving ones if none is ready.
+    pub lacks_keys: bool,
+    /// `ephpm_kv.replicas`
+    pub replicas: usize,
+    /// `ephpm_kv.two_host_failover`
+    pub has_failover: bool,
+    /// The time.
+    pub now: Stamp,
+}
+
+impl Round<'_> {
+    pub(super) fn is_any_ready(&self) -> bool {
+        self.others.iter().any(Report::is_ready)
+    }
+
+    pub(super) fn is_any_voter_here(&self) -> bool {
+        self.me.is_voter || self.others.iter().any(|other| other.is_voter)
+    }
+
+    /// Whether a member has the cluster's keys, in its memory or from a snapshot.
+    pub(super) fn has_source(&self) -> bool {
+        self.others.iter().any(|other| other.is_ready() || other.wake.has_snapshot())
+    }
+
+    pub(super) fn cluster_runs(&self) -> bool {
+        self.others.iter().any(|other| other.is_running && other.sends_batches)
+    }
+}
+
+/// How a node's search for its cluster stands.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Search {
+    /// It has met another member, or needs none.
+    pub has_joined: bool,
+    /// For so many gossip rounds the members have been the same.
+    pub steady_rounds: u64,
+    /// The part of the seeds that it hears.
+    pub seeds_heard: SeedsHeard,
+    /// A seed is silent.
+    pub is_seed_silent: bool,
+    /// All seeds are this node itself.
+    pub seeds_are_me: bool,
+    /// A seed is a name, which may lag behind the hosts.
+    pub has_name: bool,
+    /// Gossip knows of a ready member. It needs a few rounds to report that one live.
+    pub is_greeted: bool,
+}
+
+/// What a host has recorded while it held the lease.
+#[derive(Clone, Debug, Default)]
+pub struct Saved {
+    /// The node ids of the hosts that may have gone on after it.
+    pub voters: BTreeSet<String>,
+    /// Its snapshot was written at an orderly stop.
+    pub is_orderly: bool,
+    /// When it last held the lease.
+    pub leased_at: Stamp,
+}
+
+/// The facts of a claiming node.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Claims {
+    /// Milliseconds since it began to claim.
+    pub elapsed_ms: u64,
+    /// Every slot is with its intended owner, and those answer.
+    pub are_in_place: bool,
+    /// It holds the lease.
+    pub holds_lease: bool,
+    /// It is a voter and no dead one awaits removal, or it is a client.
+    pub has_its_vote: bool,
+    /// It knows an agreed voter set.
+    pub has_set: bool,
+    /// Its view has a quorum.
+    pub has_quorum: bool,
+}
+
+/// Why a node exits.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Exit {
+    /// Its host stops.
+    #[default]
+    Stop,
+    /// The host's next node waits for it.
+    Replacement,
+}
+
+/// The hosts that could take a node's keys.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Successors {
+    /// Another member is ready.
+    pub is_any_ready: bool,
+    /// A new member needs this node's keys.
+    pub is_any_joining: bool,
+    /// A voter is out of the view.
+    pub is_any_away: bool,
+    /// One of the ready or new members is connected.
+    pub is_any_connected: bool,
+}
+
+impl Successors {
+    /// Whether waiting for one makes sense. Without a quorum, the missing voters may only be cut off for a moment.
+    pub fn are_expected(self, has_lost_quorum: bool) -> bool {
+        self.are_here() || has_lost_quorum && self.is_any_away
+    }
+
+    pub(super) fn are_here(self) -> bool {
+        self.is_any_ready || self.is_any_joining
+    }
+}
+
+/// The facts of a node that has been told to stop. Times are milliseconds.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Leave {
+    /// Why it stops.
+    pub exit: Exit,
+    /// `ephpm_kv.leave_timeout_ms`
+    pub timeout_ms: u64,
+    /// The time since the stop began.
+    pub elapsed_ms: u64,
+    /// The time since its current step began.
+    pub in_step_ms: u64,
+    /// The deadline has passed.
+    pub is_overdue: bool,
+    /// It never owns slots.
+    pub is_client: bool,
+    /// Its host writes snapshots.
+    pub has_snapshots: bool,
+    /// Its store is not empty.
+    pub has_keys: bool,
+    /// A seed is a name, so a new pod may be about to appear.
+    pub has_name: bool,
+    /// Its view has a quorum.
+    pub has_quorum: bool,
+    /// It counts in its voter set.
+    pub is_voter: bool,
+    /// Its view shows it as leaving. Until then, the view counts it among the members that stay.
+    pub is_seen_leaving: bool,
+    /// The members that do not leave are a quorum.
+    pub quorum_stays: bool,
+    /// The hosts that could take its keys.
+    pub successors: Successors,
+    /// A ready member has announced no stop.
+    pub any_stays: bool,
+    /// No member runs, and a restarted one waits for this host's next snapshot.
+    pub is_awaited: bool,
+    /// Slots are not with their intended owners, or it is resending their keys.
+    pub are_slots_moving: bool,
+    /// It owns a slot, hands one over or claims one.
+    pub has_slots: bool,
+    /// Every slot has an owner that stays.
+    pub others_own_all: bool,
+    /// The owners have its shares and diverged writes.
+    pub has_delivered: bool,
+    /// A buffered increment waits, or the fate of a call is unknown.
+    pub has_open_calls: bool,
+    /// The other members know every request that it has applied.
+    pub is_acknowledged: bool,
+}

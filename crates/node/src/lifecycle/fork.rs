@@ -1,0 +1,64 @@
+//! Finds out whether a cluster has resumed from older snapshots than this host's, as after a host was restored from a
+//! backup. See `docs/design/snapshots.md`.
+
+use kv_store::record::Stamp;
+use kv_store::segment::position::WakeState;
+
+use super::facts::{Report, Round};
+
+/// If cluster time has grown by this much more than the wall clock, the cluster was founded anew. In milliseconds.
+pub const CLOCKS_APART_MS: u64 = 86_400_000;
+
+/// Hosts that stop together differ by less in their cluster time, and in the writes that they have. In milliseconds.
+pub const TOGETHER_MS: u64 = 2_500;
+
+/// Whether the snapshot of `earlier` is of an earlier run than that of `later`, and has writes that this run lacks.
+/// Cluster time cannot order the two, because it has gone on in both.
+pub(super) fn precedes(earlier: &Report<'_>, later: &Report<'_>, now: Stamp) -> bool {
+    let run = earlier.resumption.run;
+    earlier.identity.is_same(later.identity)
+        && run != Stamp::NONE
+        && run < later.resumption.run
+        && later.resumption.lacks(run, earlier.cluster_time)
+        && later.cluster_time >= later.resumption.from
+        && now < later.resumption.open_until
+}
+
+/// The index of a member that has resumed the cluster without the last writes in this host's snapshot.
+pub(super) fn resumer(round: &Round<'_>) -> Option<usize> {
+    let resumers = round.others.iter().enumerate().filter(|(_, other)| has_resumed(round, other));
+    let best = resumers.max_by_key(|(_, other)| (other.wake != WakeState::Waiting, other.resumption.rank()));
+    best.map(|(index, _)| index).filter(|_| !round.is_client)
+}
+
+fn has_resumed(round: &Round<'_>, other: &Report<'_>) -> bool {
+    let me = &round.me;
+    if !other.is_ready() {
+        return other.wake.has_snapshot() && precedes(me, other, round.now);
+    }
+    // Release 0.2.0 records neither the identity nor the run.
+    let theirs = other.resumption;
+    let span_ms = round.saved.leased_at.ms_since(theirs.leased_at);
+    let is_near = me.cluster_time.saturating_sub(theirs.from) <= span_ms + CLOCKS_APART_MS;
+    let is_same_cluster = me.identity.is_same(other.identity) || is_near;
+    let is_of_a_run_before = me.resumption.run != Stamp::NONE || round.saved.leased_at < theirs.at;
+    is_same_cluster && is_of_a_run_before && theirs.lacks(me.resumption.run, me.cluster_time)
+}
+
+/// Whether the snapshot of `me` is newer than those of `resumer` by more than a joint stop explains.
+pub fn is_far_ahead(me: &Report<'_>, resumer: &Report<'_>) -> bool {
+    me.cluster_time - resumer.resumption.from > TOGETHER_MS
+}
+
+/// Whether this host's snapshot can be merged into the cluster of `resumer`.
+pub(super) fn can_merge(round: &Round<'_>, resumer: &Report<'_>) -> bool {
+    let forbids = |other: &Report<'_>| {
+        if other.is_ready() {
+            // An owner of release 0.2.0 may have compacted shares, which would then count twice.
+            return other.identity.0 == 0;
+        }
+        // This snapshot would bring back the keys that a much newer one has deleted.
+        other.resumption.run != resumer.resumption.run && other.is_ahead_of(round.me.cluster_time)
+    };
+    round.now < resumer.resumption.open_until && !round.others.iter().any(forbids)
+}

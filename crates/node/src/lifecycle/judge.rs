@@ -1,0 +1,106 @@
+//! The step that judges a host's copies after a restart or an isolation. It finds the [`Gap`], and acts on its verdict.
+
+use kv_store::segment::position::WakeState;
+
+use super::action::{Action, Loss};
+use super::facts::Round;
+use super::state::{Copies, Stage, State};
+use super::{fork, join, snapshots};
+use crate::gap::{Gap, Meanwhile, Verdict};
+
+pub(super) fn step(state: &State, round: &Round<'_>) -> (State, Vec<Action>) {
+    let Some(gap) = gap(state.copies, round) else {
+        return (state.clone(), Vec::new());
+    };
+    let (copies, action) = match (gap.verdict(), state.copies) {
+        (Verdict::Wait, Copies::Followed | Copies::Isolated) => (Copies::Isolated, None),
+        (Verdict::Wait, _) => (Copies::Loaded, None),
+        (Verdict::Keep, Copies::Loaded) => (Copies::Kept, Some(resume(round))),
+        (Verdict::Keep, _) => (Copies::Followed, Some(Action::KeepCopies)),
+        (Verdict::Merge, Copies::Loaded) => (Copies::Merging, fork::resumer(round).map(Action::MergeInto)),
+        (Verdict::Merge, _) => (Copies::Merging, None),
+        // The end of the leave would cut the drop short.
+        (Verdict::Drop, Copies::Followed | Copies::Isolated) if state.is_leaving() => (Copies::Isolated, None),
+        (Verdict::Drop, before) => (Copies::Dropped, Some(Action::DropCopies(loss(before, round)))),
+    };
+    let mut next = State { copies, ..state.clone() };
+    let mut actions = Vec::new();
+    if state.copies == Copies::Followed {
+        actions.push(Action::Withdraw);
+        if !matches!(state.stage, Stage::Stopping(_)) {
+            next.stage = Stage::Judging;
+        }
+    }
+    actions.extend(action);
+    (next, actions)
+}
+
+/// `None`: nothing casts a doubt on the copies.
+fn gap(copies: Copies, round: &Round<'_>) -> Option<Gap> {
+    let meanwhile = match copies {
+        Copies::Loaded => return Some(gap_of_snapshot(round)),
+        Copies::Merging => return Some(Gap { meanwhile: Meanwhile::WentBack, has_source: round.has_source() }),
+        Copies::Kept => is_any_rival_ahead(round).then_some(Meanwhile::WentOn)?,
+        Copies::Dropped => round.strangers.filter(|meanwhile| *meanwhile == Meanwhile::WentOn)?,
+        Copies::Followed | Copies::Isolated if has_missed_a_stop(round) => Meanwhile::WentOn,
+        Copies::Followed => round.strangers?,
+        Copies::Isolated => round.strangers.unwrap_or(Meanwhile::Covered),
+    };
+    // Only a member with the keys can show that the cluster went on.
+    Some(Gap { meanwhile, has_source: true })
+}
+
+fn gap_of_snapshot(round: &Round<'_>) -> Gap {
+    let resumer = fork::resumer(round).map(|index| &round.others[index]);
+    if let Some(resumer) = resumer.filter(|resumer| fork::can_merge(round, resumer)) {
+        return Gap { meanwhile: Meanwhile::WentBack, has_source: resumer.wake != WakeState::Waiting };
+    }
+    let meanwhile = if round.cluster_runs() {
+        Meanwhile::WentOn
+    } else if is_unclear(round) {
+        Meanwhile::Unknown
+    } else if resumer.is_some() || is_any_rival_ahead(round) {
+        Meanwhile::WentOn
+    } else if join::may_still_find_cluster(round) {
+        Meanwhile::Unknown
+    } else {
+        Meanwhile::Covered
+    };
+    Gap { meanwhile, has_source: true }
+}
+
+/// Whether a host that may have newer data is missing, silent, or about to write its snapshot.
+fn is_unclear(round: &Round<'_>) -> bool {
+    round.is_client
+        || snapshots::waits_for(Copies::Loaded, round).is_some()
+        || round.others.iter().any(|other| other.is_ready() && !other.sends_batches)
+        || snapshots::newest(round).is_some_and(|newest| newest.phase.leaves())
+}
+
+fn is_any_rival_ahead(round: &Round<'_>) -> bool {
+    snapshots::rivals(round).any(|other| other.is_ahead_of(round.me.cluster_time))
+}
+
+/// Whether the others went on while this host was isolated, and have restarted since. Only their snapshots show that.
+fn has_missed_a_stop(round: &Round<'_>) -> bool {
+    let mut restarted = round.others.iter().filter(|other| other.wake.has_snapshot());
+    round.is_isolated && restarted.any(|other| other.is_ahead_of(round.me.cluster_time))
+}
+
+fn resume(round: &Round<'_>) -> Action {
+    let times = snapshots::rivals(round).map(|other| other.cluster_time);
+    Action::Resume {
+        adopted: snapshots::resumption_of(snapshots::rivals(round)),
+        from: times.fold(round.me.cluster_time, u64::max),
+        is_awaited: snapshots::rivals(round).count() < round.others.len(),
+    }
+}
+
+fn loss(copies: Copies, round: &Round<'_>) -> Loss {
+    let is_behind = |index: usize| fork::is_far_ahead(&round.me, &round.others[index]);
+    match copies {
+        Copies::Loaded if fork::resumer(round).is_some_and(is_behind) => Loss::NewerSnapshot,
+        Copies::Loaded | Copies::Kept => Loss::OlderSnapshot,
+        _ => Loss::Isolation,
+    }
+}

@@ -1,0 +1,181 @@
+//! Carries out the verdicts on a host's copies, after a restart or an isolation.
+
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+
+use kv_store::record::{Stamp, Term};
+use kv_store::segment::lineage::Lineage;
+use kv_store::segment::position::{NEVER_JOINED, WakeState};
+use kv_store::segment::table::{Owner, SLOTS};
+use kv_store::snapshot::{Keep, WRITE_TIMEOUT};
+use kv_store::store::{Applied, COMPACTION_KEPT_S, Inherited};
+
+use super::isolation::away_max_ms;
+use crate::busy::each_page;
+use crate::lifecycle::fork::CLOCKS_APART_MS;
+use crate::lifecycle::{Loss, Report, Round};
+use crate::node::parts::Node;
+
+/// Makes this node own no slot and refuse pulls.
+pub fn withdraw(node: &Node) {
+    let table = node.segment.table();
+    let state = node.state();
+    table.revoke_lease();
+    table.set_state(
+        state.shown(),
+        "reconnected after a long isolation: asking whether the other members stayed connected",
+    );
+    node.replicator.close();
+    // Reads must go to the owners until all copies have been pulled again.
+    table.dropped_copy();
+    node.membership.lock().set_phase(state.phase());
+    let view = node.membership.lock().view(node.now_ms());
+    node.ownership.set_view(&view);
+    for slot in 0..SLOTS as u16 {
+        table.set_owner(slot, Owner::Nobody, table.term(slot));
+    }
+    node.peers.set_view(view);
+    node.replicator.set_view();
+}
+
+/// Drops everything but undelivered shares and diverged writes, and pulls as a new host does.
+pub async fn drop_all(node: &Node, round: &Round<'_>, loss: Loss) {
+    let position = node.position();
+    let absence = Absence::of(node, round);
+    node.replicator.close();
+    let keep = report(loss, round, absence);
+    if round.me.has_data() || loss == Loss::Isolation {
+        keep_in_file(node, keep).await;
+    }
+    if matches!(keep, Keep::Rejected) {
+        node.segment.annex().snapshot.wanted.store(1, Relaxed);
+    }
+    let mut inherited = Inherited::default();
+    if loss != Loss::Isolation {
+        inherited = of_snapshot(node, round, absence);
+        change_terms(node, |_| Term::NONE);
+    }
+    // From here on, a snapshot of this host is no source of data.
+    node.lineage().set(Lineage::default());
+    position.cluster_time.store(NEVER_JOINED, Relaxed);
+    // After an isolation from a running cluster, the voter set says for whom this host must wait.
+    let has_restart = loss != Loss::Isolation || round.others.iter().any(|other| other.wake.has_snapshot());
+    let awaited = round.others.iter().filter(|_| has_restart);
+    position.set_voters(&awaited.map(|other| other.node_id.to_owned()).collect());
+    each_page(|from| node.store.forget_copies(from, &inherited)).await;
+    node.replicator.start_over();
+
+    let table = node.segment.table();
+    if table.connected_ms.load(Acquire) != 0 {
+        table.connected_ms.store(node.peers.since_boot_ms(), Release);
+    }
+    table.set_isolated(false);
+}
+
+/// The time since a host last held the lease, in milliseconds.
+#[derive(Clone, Copy)]
+struct Absence {
+    wall_ms: u64,
+    cluster_ms: u64,
+}
+
+impl Absence {
+    fn of(node: &Node, round: &Round<'_>) -> Self {
+        let wall_ms = node.store.clock().wall_ms().saturating_sub(round.saved.leased_at.wall_ms());
+        let newest = round.others.iter().filter(|other| other.has_data()).map(|other| other.cluster_time).max();
+        Self { wall_ms, cluster_ms: newest.map_or(wall_ms, |time| time.saturating_sub(round.me.cluster_time)) }
+    }
+}
+
+/// Logs why the copies go, and returns the kind of file that keeps them.
+fn report(loss: Loss, round: &Round<'_>, absence: Absence) -> Keep {
+    let has_time_jumped = round.me.has_data() && absence.cluster_ms > absence.wall_ms + CLOCKS_APART_MS;
+    let is_foreign = |other: &Report<'_>| other.is_ready() && other.identity.is_foreign(round.me.identity);
+    match loss {
+        Loss::Isolation => {
+            tracing::warn!("isolated for so long that deletes were missed: dropping all copies and pulling them again");
+        }
+        Loss::NewerSnapshot => tracing::warn!(
+            "the cluster has resumed from older snapshots than this host's, which cannot be merged any more"
+        ),
+        Loss::OlderSnapshot if has_time_jumped || round.others.iter().any(is_foreign) => tracing::warn!(
+            "the cluster has begun anew without this host: pulling its keys, and keeping the snapshot as a rejected file"
+        ),
+        Loss::OlderSnapshot => {
+            tracing::info!("other hosts have newer data than the snapshot: pulling their keys");
+            return Keep::Dropped;
+        }
+    }
+    Keep::Rejected
+}
+
+/// Which writes of the snapshot this host may still deliver.
+///
+/// After a crash the owners may already have them, and only tombstones would show that they were deleted since. After an
+/// orderly stop the owners have only an older amount, which they recognise until its compaction record ends.
+fn of_snapshot(node: &Node, round: &Round<'_>, absence: Absence) -> Inherited {
+    let leased_at = round.saved.leased_at;
+    let has_tombstones = absence.cluster_ms < away_max_ms(false);
+    let has_records = leased_at == Stamp::NONE || absence.wall_ms < COMPACTION_KEPT_S * 1_000 + away_max_ms(false);
+    let may_deliver = has_tombstones || round.saved.is_orderly && has_records;
+    Inherited {
+        origins: node.position().predecessors(),
+        expired: !may_deliver,
+        loaded_at: node.position().loaded_at.get(),
+        leased_at,
+    }
+}
+
+/// Ends the shares that [`drop_all`] has kept if no member has their counter. `None`: try again.
+pub async fn end_drop(node: &Node, others: &[Report<'_>]) -> Option<()> {
+    if node.store.stats().pending != 0 {
+        fetch_unconfirmed(node, others).await?;
+        each_page(|from| node.store.end_unconfirmed(from)).await;
+    }
+    Some(())
+}
+
+/// Asks the members for the keys of kept shares that no pull has brought: their slots may have no owner yet. `None`: a
+/// member has not answered, or the store is busy.
+pub async fn fetch_unconfirmed(node: &Node, others: &[Report<'_>]) -> Option<()> {
+    let is_merging = node.position().wake() == WakeState::Merging;
+    let view = node.peers.view();
+    let consulted = node.peers.consulted(&view);
+    let sources: Vec<&Report<'_>> = others
+        .iter()
+        .filter(|other| other.is_ready() || matches!(other.wake, WakeState::Awake | WakeState::Kept))
+        .filter(|other| consulted.iter().any(|member| member.info.node_id == other.node_id))
+        .collect();
+    let mut cursor = Some(0);
+    while let Some(from) = cursor {
+        let unconfirmed;
+        (unconfirmed, cursor) = node.store.unconfirmed_keys(from, is_merging).ok()?;
+        for source in &sources {
+            let mut keys = unconfirmed.clone();
+            while !keys.is_empty() {
+                let copies = node.peers.fetch(source.node_id, &mut keys, false).await?;
+                if copies.iter().any(|copy| node.store.apply_copy(copy, false) == Applied::Busy) {
+                    return None;
+                }
+            }
+        }
+        tokio::task::yield_now().await;
+    }
+    Some(())
+}
+
+/// Changes the terms of the slots without an owner.
+pub fn change_terms(node: &Node, change: impl Fn(Term) -> Term) {
+    let table = node.segment.table();
+    for slot in (0..SLOTS as u16).filter(|slot| table.owner(*slot) == Owner::Nobody) {
+        table.set_owner(slot, Owner::Nobody, change(table.term(slot)));
+    }
+}
+
+/// Keeps the host's keys in a file before it drops or merges them, if it writes snapshots.
+pub async fn keep_in_file(node: &Node, keep: Keep) {
+    let Some(snapshots) = node.snapshots.get().cloned() else { return };
+    let is_saved = node.position().wake().has_snapshot();
+    let log = tracing::dispatcher::get_default(Clone::clone);
+    let work = move || tracing::dispatcher::with_default(&log, || snapshots.keep(keep, is_saved));
+    let _ = tokio::time::timeout(WRITE_TIMEOUT, tokio::task::spawn_blocking(work)).await;
+}

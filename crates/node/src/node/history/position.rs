@@ -1,0 +1,230 @@
+//! Keeps the host's [`ClusterPosition`] current, and exchanges it by gossip. See `docs/design/snapshots.md`.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::Ordering::Relaxed;
+
+use kv_net::cluster::{GossipHandle, GossipState, Member, Phase, View};
+use kv_store::config::host_id;
+use kv_store::segment::lineage::{Identity, Resumption};
+use kv_store::segment::position::{ClusterPosition, NEVER_JOINED, WakeState};
+use kv_store::store::TOMBSTONE_GRACE_MS;
+
+use super::isolation::{grace_margin_ms, grace_short_ms};
+use super::lineage::Follower;
+use crate::lifecycle::{Copies, Report};
+use crate::node::parts::Node;
+use crate::node::parts::gossip_numbers::{MINORITY, peer_of};
+use crate::node::parts::members::{awaited, members};
+
+/// Gossip keys of a [`Report`]. Gossip keeps their order, so the last one shows that all have arrived.
+const NUMBERS: [&str; 10] = ["cluster", "from", "leased", "at", "open", "run", "wake", "runs", "tombstones", "time"];
+/// So many of them are the lineage. They are not published until they differ from 0.
+const OF_LINEAGE: usize = 6;
+/// A new cluster starts at its wall clock, shifted by so many bits. So it is far ahead of every earlier cluster.
+const FOUNDING_SHIFT: u32 = 20;
+
+/// What this node says while it joins.
+pub fn own_report<'a>(node: &Node, view: &'a View) -> Report<'a> {
+    let position = node.position();
+    let lineage = node.lineage().get();
+    Report {
+        node_id: &view.me().info.node_id,
+        phase: view.me().phase,
+        wake: position.wake(),
+        is_voter: view.voters.any(|voter| view.is_me(voter)),
+        tombstones_ms: position.tombstones_ms.load(Relaxed),
+        cluster_time: position.cluster_time.load(Relaxed),
+        identity: lineage.identity,
+        resumption: lineage.resumption,
+        ..Report::default()
+    }
+}
+
+/// The reports of the other members of the view.
+pub fn reports<'a>(node: &Node, gossip_state: &GossipState, view: &'a View) -> Vec<Report<'a>> {
+    let report = |member: &'a Member| {
+        let node_id = member.info.node_id.as_str();
+        let peer = peer_of(gossip_state, view, node_id);
+        let number = |name: &str| peer?.numbers.get(name).copied();
+        let [identity, resumption @ .., wake, runs, tombstones_ms, time] = NUMBERS.map(number);
+        Report {
+            node_id,
+            phase: member.phase,
+            wake: WakeState::of(wake.unwrap_or(0)),
+            is_running: member.phase == Phase::Ready && runs != Some(0),
+            is_in_minority: number(MINORITY) == Some(1),
+            is_voter: view.voters.any(|voter| voter == node_id),
+            is_reachable: node.peers.is_reachable(node_id),
+            sends_batches: node.replicator.hears(&member.info),
+            tombstones_ms: tombstones_ms.unwrap_or(0),
+            cluster_time: time.unwrap_or(0),
+            identity: Identity(identity.unwrap_or(0)),
+            resumption: Resumption::of(resumption.map(|word| word.unwrap_or(0))),
+        }
+    };
+    members(view).filter(|member| !member.is_me).map(report).collect()
+}
+
+/// An upgrade from release 0.2.0 changes the node id of a host with a long name. A snapshot may still have the old id.
+pub fn rename_voters(node: &Node, view: &View) {
+    if node.position().wake() == WakeState::Awake {
+        return;
+    }
+    let voters = node.position().voters();
+    let today = |voter: &String| {
+        let mut node_ids = members(view).map(|member| &member.info.node_id);
+        let renamed = node_ids.find(|node_id| view.member(voter).is_none() && host_id::was(node_id, voter));
+        renamed.unwrap_or(voter).clone()
+    };
+    let renamed = voters.iter().map(today).collect();
+    if voters != renamed {
+        node.position().set_voters(&renamed);
+    }
+}
+
+/// Updates the position of a member. Times are coarse monotonic milliseconds.
+pub struct Recorder {
+    ticked_ms: u64,
+    /// The node holds the lease, or held it when it began to leave.
+    is_current: bool,
+    /// For how much longer the tombstones stay frozen.
+    frozen_for_ms: u64,
+    /// The voters before this node began to leave.
+    voters: BTreeSet<String>,
+    follower: Follower,
+    published: [Option<u64>; NUMBERS.len()],
+    published_epoch: u64,
+    /// How often the cluster time is published, and the smallest jump that needs a new snapshot.
+    precision_ms: u64,
+    grace_ms: u64,
+}
+
+impl Recorder {
+    pub fn new(node: &Node) -> Self {
+        Self {
+            ticked_ms: node.now_ms(),
+            is_current: false,
+            frozen_for_ms: 0,
+            voters: BTreeSet::new(),
+            follower: Follower::default(),
+            published: std::array::from_fn(|at| (at < OF_LINEAGE).then_some(0)),
+            published_epoch: 0,
+            precision_ms: grace_margin_ms() / 3,
+            grace_ms: grace_short_ms(&node.config),
+        }
+    }
+
+    /// Runs once in each round of the membership.
+    pub async fn tick(&mut self, node: &Node, gossip: &dyn GossipHandle, view: &View, others: &[Report<'_>]) {
+        self.follower.tick(node, view, others);
+        if view.me().info.client {
+            return;
+        }
+        let now = node.now_ms();
+        let elapsed_ms = now - std::mem::replace(&mut self.ticked_ms, now);
+        let (was_current, leaving) = (self.is_current, node.is_leaving());
+        if !leaving {
+            self.is_current = node.segment.table().holds_lease(now);
+        }
+        self.is_current &= node.state().copies == Copies::Followed;
+        self.freeze_tombstones(node.position(), was_current, elapsed_ms);
+        if self.is_current {
+            let has_jumped = self.advance(node, view, others, elapsed_ms.min(self.precision_ms));
+            if self.record_voters(node, view, leaving) && !leaving || has_jumped {
+                node.segment.annex().snapshot.wanted.store(1, Relaxed);
+            }
+        }
+        self.publish(node, gossip, view.epoch).await;
+    }
+
+    /// Tombstones must last for a span of cluster time. So they get back the time in which that stood still.
+    fn freeze_tombstones(&mut self, position: &ClusterPosition, was_current: bool, elapsed_ms: u64) {
+        if self.is_current {
+            self.frozen_for_ms = self.frozen_for_ms.saturating_sub(elapsed_ms);
+            if self.frozen_for_ms == 0 {
+                position.frozen_until_ms.store(0, Relaxed);
+            }
+            return;
+        }
+        if was_current || self.frozen_for_ms == 0 || position.wake() != WakeState::Awake {
+            position.frozen_until_ms.store(self.ticked_ms + TOMBSTONE_GRACE_MS, Relaxed);
+        }
+        self.frozen_for_ms = (self.frozen_for_ms + elapsed_ms).min(self.grace_ms);
+    }
+
+    /// Advances the cluster time, and catches up with members whose keys this host has. Returns whether it jumped.
+    fn advance(&self, node: &Node, view: &View, others: &[Report<'_>], elapsed_ms: u64) -> bool {
+        let (position, clock) = (node.position(), node.store.clock());
+        let before = position.cluster_time.load(Relaxed);
+        let (is_new, in_sync) = (before <= NEVER_JOINED, awaited(node, view).next().is_none());
+        let theirs = others
+            .iter()
+            .filter(|other| is_new || in_sync && other.is_ready())
+            .map(|other| other.cluster_time)
+            .max()
+            .unwrap_or(0);
+        let founds = position.forced.swap(0, Relaxed) != 0 || is_new && theirs <= NEVER_JOINED;
+        let time =
+            before.saturating_add(elapsed_ms).max(if founds { clock.wall_ms() << FOUNDING_SHIFT } else { theirs });
+        position.cluster_time.store(time, Relaxed);
+        let now = node.segment.hlc(clock);
+        // A full memory may have evicted later tombstones than the sweep would.
+        let unbroken_ms = now.ms_since(node.store.forgotten_delete());
+        position.tombstones_ms.store(self.tombstones_max_ms().min(unbroken_ms), Relaxed);
+        position.leased_at.set(now);
+        time - before > self.precision_ms
+    }
+
+    /// The span of tombstones that this host vouches for if it has evicted none.
+    fn tombstones_max_ms(&self) -> u64 {
+        self.grace_ms - 3 * self.precision_ms
+    }
+
+    /// Records the hosts that may go on after this one. Returns whether they have changed.
+    fn record_voters(&mut self, node: &Node, view: &View, leaving: bool) -> bool {
+        let membership = node.membership.lock();
+        let mut voters = view.voters.names();
+        if !leaving {
+            voters.retain(|voter| membership.last_phase(voter) != Some(Phase::Gone));
+            if voters == self.voters {
+                return false;
+            }
+            self.voters.clone_from(&voters);
+        } else if node.is_closing() {
+            // Once this node is gone, the others no longer wait for it after a stop. So it must wait for them.
+            return false;
+        } else if view.owners_eligible().iter().any(|member| !member.is_me) {
+            voters.retain(|voter| !view.is_me(voter) && !membership.last_phase(voter).is_some_and(Phase::leaves));
+            voters.extend(view.owners_eligible().iter().map(|member| member.info.node_id.clone()));
+        } else {
+            voters.clone_from(&self.voters);
+        }
+        node.position().set_voters(&voters);
+        true
+    }
+
+    async fn publish(&mut self, node: &Node, gossip: &dyn GossipHandle, epoch: u64) {
+        let (position, runs) = (node.position(), self.is_current && node.ownership.holds_any());
+        let mut time = position.cluster_time.load(Relaxed);
+        let is_news = !self.is_current || std::mem::replace(&mut self.published_epoch, epoch) != epoch;
+        if let [.., Some(last)] = self.published
+            && !is_news
+            && time.abs_diff(last) < self.precision_ms
+        {
+            time = last;
+        }
+        let mut tombstones_ms = position.tombstones_ms.load(Relaxed);
+        if self.is_current && tombstones_ms < self.tombstones_max_ms() {
+            // The published time may be a step behind. Whole steps also keep the number from changing in each round.
+            tombstones_ms = (tombstones_ms / self.precision_ms.max(1)).saturating_sub(1) * self.precision_ms;
+        }
+        let lineage = node.lineage().get();
+        let of_lineage = [lineage.identity.0].into_iter().chain(lineage.resumption.words());
+        let values = of_lineage.chain([position.wake() as u64, runs.into(), tombstones_ms, time]);
+        for ((name, value), published) in NUMBERS.into_iter().zip(values).zip(&mut self.published) {
+            if published.replace(value) != Some(value) {
+                gossip.set_number(name, value).await;
+            }
+        }
+    }
+}

@@ -1,0 +1,156 @@
+//! The small numbers that nodes publish in gossip.
+
+use std::collections::BTreeMap;
+
+use kv_net::cluster::{GossipHandle, GossipPeer, GossipState, NodeInfo, View, Vote};
+use kv_store::record::Term;
+
+use super::Node;
+
+/// Minimum time between two publications of the position, in milliseconds.
+const POSITION_EVERY_MS: u64 = 1_000;
+
+/// Gossip key: the number of the node's last batch.
+const POSITION: &str = "position";
+
+/// Gossip key: 1 while the host is isolated.
+const ISOLATED: &str = "apart";
+
+/// Gossip key: 1 while a ready member has no quorum. A joining node that sees only such members waits.
+pub const MINORITY: &str = "minority";
+
+/// Gossip key: 1 while the node misses a member. A new host has no other way to learn that one is away.
+const MISSES: &str = "misses";
+
+/// Gossip key: the number of the host's keys.
+const KEYS: &str = "keys";
+
+/// Gossip keys: the members that have just been slow, and those that keep failing. Each is a [`Named`].
+const SUSPECTS: &str = "health.suspects";
+pub const COMPLAINS_OF: &str = "health.complains";
+
+/// Gossip key: an ejected member has given up all slots whose term is below this number.
+const RELEASED: &str = "released";
+
+/// Gossip key: 1 from the moment at which the host stops. The node may be ready for a little longer.
+pub const STOPS: &str = "stops";
+
+/// Up to four members, as one number for gossip. Each is a hash of 16 bits.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Named(pub u64);
+
+impl Named {
+    pub fn of<'a>(members: impl Iterator<Item = &'a NodeInfo>) -> Self {
+        Self(members.take(4).fold(0, |all, member| all << 16 | Self::hash(member)))
+    }
+
+    pub fn contains(self, member: &NodeInfo) -> bool {
+        (0..4).any(|at| self.0 >> (16 * at) & 0xffff == Self::hash(member))
+    }
+
+    fn hash(member: &NodeInfo) -> u64 {
+        (member.origin % 0xffff) + 1
+    }
+}
+
+/// The number that the view's generation of `node_id` publishes under `name`.
+pub fn number_of(gossip_state: &GossipState, view: &View, node_id: &str, name: &str) -> Option<u64> {
+    peer_of(gossip_state, view, node_id)?.numbers.get(name).copied()
+}
+
+/// What the view's generation of `node_id` publishes.
+pub fn peer_of<'a>(gossip_state: &'a GossipState, view: &View, node_id: &str) -> Option<&'a GossipPeer> {
+    let member = view.member(node_id)?;
+    gossip_state.peers.iter().find(|s| s.info.generation == member.info.generation && s.info.node_id == node_id)
+}
+
+/// Whether gossip reports the view's generation of `node_id` as live.
+pub fn is_live(gossip_state: &GossipState, view: &View, node_id: &str) -> bool {
+    peer_of(gossip_state, view, node_id).is_some_and(|peer| peer.live)
+}
+
+/// The number of keys that a member reports. Release 0.2.0 reports none.
+pub fn keys_of(gossip_state: &GossipState, view: &View, node_id: &str) -> u64 {
+    number_of(gossip_state, view, node_id, KEYS).unwrap_or(0)
+}
+
+/// The numbers that this node has published. One that it has not published counts as 0.
+#[derive(Default)]
+pub struct PublishedNumbers {
+    numbers: BTreeMap<&'static str, u64>,
+    at_ms: u64,
+    vote: Vote,
+}
+
+impl PublishedNumbers {
+    /// Returns whether the number has changed.
+    async fn set(&mut self, gossip: &dyn GossipHandle, name: &'static str, value: u64) -> bool {
+        let has_changed = self.numbers.insert(name, value).unwrap_or(0) != value;
+        if has_changed {
+            gossip.set_number(name, value).await;
+        }
+        has_changed
+    }
+
+    /// Publishes the changed numbers, the position at most once a second. `minority`: this member has no quorum.
+    pub async fn publish(&mut self, node: &Node, gossip: &dyn GossipHandle, view: &View, minority: bool) {
+        let isolated = node.segment.table().is_isolated();
+        for (name, is_so) in [(MINORITY, minority), (MISSES, view.misses_anyone()), (ISOLATED, isolated)] {
+            self.set(gossip, name, is_so.into()).await;
+        }
+        let now = node.now_ms();
+        if now >= self.at_ms + POSITION_EVERY_MS && self.set(gossip, POSITION, node.replicator.position()).await {
+            self.at_ms = now;
+            self.set(gossip, KEYS, node.store.stats().entries).await;
+        }
+    }
+
+    /// Publishes this node's judgement of the other members.
+    pub async fn publish_complaints(&mut self, gossip: &dyn GossipHandle, suspects: Named, accused: Named) {
+        if self.set(gossip, SUSPECTS, suspects.0).await | self.set(gossip, COMPLAINS_OF, accused.0).await {
+            gossip.tell_all();
+        }
+    }
+
+    /// Publishes that this node has given up all slots up to a `term`, or that it may own slots again.
+    pub async fn publish_release(&mut self, gossip: &dyn GossipHandle, term: Option<Term>) {
+        self.set(gossip, RELEASED, term.map_or(0, |term| term.to_bits() + 1)).await;
+    }
+
+    /// Publishes this node's vote if it has changed. The caller must first apply the view that follows from it.
+    pub fn publish_vote(&mut self, gossip: &dyn GossipHandle, vote: Vote) {
+        if vote == self.vote {
+            return;
+        }
+        if vote.number != 0 && vote.rank() != self.vote.rank() {
+            tracing::info!(number = vote.number, voters = ?vote.voters, "new voter set");
+        }
+        gossip.set_vote(vote.clone());
+        self.vote = vote;
+    }
+}
+
+/// Passes the peers' numbers to the node's parts.
+pub fn read_numbers(node: &Node, view: &View, gossip_state: &GossipState) {
+    let (mut misses, mut released, mut suspects) = (false, BTreeMap::new(), Vec::new());
+    for member in view.members.iter().filter(|member| !member.is_me) {
+        let number = |name| number_of(gossip_state, view, &member.info.node_id, name);
+        if let Some(position) = number(POSITION) {
+            node.replicator.heard_position(&member.info.node_id, member.info.generation, position);
+        }
+        misses |= number(MISSES) == Some(1);
+        released.extend(
+            number(RELEASED).and_then(|it| Some((member.info.node_id.clone(), Term::from_bits(it.checked_sub(1)?)))),
+        );
+        suspects.extend(number(SUSPECTS).filter(|named| *named != 0).map(Named));
+    }
+    node.peers.others_miss(misses);
+    node.peers.set_released(released);
+    let suspects = view.members.iter().filter(|member| suspects.iter().any(|named| named.contains(&member.info)));
+    node.peers.others_suspect(suspects.map(|member| member.info.node_id.clone()).collect());
+}
+
+/// Returns a test for whether a member reports that it is isolated.
+pub fn is_isolated<'a>(gossip_state: &'a GossipState, view: &'a View) -> impl Fn(&str) -> bool + 'a {
+    move |node_id| number_of(gossip_state, view, node_id, ISOLATED) == Some(1)
+}

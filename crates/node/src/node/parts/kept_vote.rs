@@ -1,0 +1,28 @@
+//! Keeps a member's vote in its segment, so that the next node is the same voter. A node that finds none is a new one.
+
+use kv_net::cluster::Vote;
+use kv_store::segment::Segment;
+
+/// The voter id and the vote that the previous node has kept.
+pub fn load(segment: &Segment) -> Option<(u64, Vote)> {
+    let text = segment.annex().vote.get();
+    let (voter_id, vote) = text.split_once('\n')?;
+    Some((voter_id.parse().ok()?, Vote::parse(vote)?))
+}
+
+/// The voter id of a node that starts on `segment` in this `generation`.
+pub fn voter_id(segment: &Segment, generation: u64) -> u64 {
+    load(segment).map_or(generation, |(voter_id, _)| voter_id)
+}
+
+/// Keeps a vote. Call it before the vote is used or published. If it does not fit, the next node is a new voter.
+pub fn store(segment: &Segment, voter_id: u64, vote: &Vote) {
+    if !segment.annex().vote.set(&format!("{voter_id}\n{vote}")) {
+        erase(segment);
+    }
+}
+
+/// Makes the next node a new voter.
+pub fn erase(segment: &Segment) {
+    _ = segment.annex().vote.set("");
+}

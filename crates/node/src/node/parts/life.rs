@@ -1,0 +1,66 @@
+//! Holds the state of the node's life cycle. Only [`Node::step`] changes it.
+
+use kv_net::cluster::GossipHandle;
+
+use super::Node;
+use crate::lifecycle::{self, Action, Facts, Stage, State, StopStep, WaitsFor};
+
+impl Node {
+    /// Where the node stands.
+    pub fn state(&self) -> State {
+        self.state.lock().clone()
+    }
+
+    /// Whether the node is handing over its slots and shares, or has done so.
+    pub fn is_leaving(&self) -> bool {
+        self.state.lock().is_leaving()
+    }
+
+    /// Whether the node takes no more calls.
+    pub fn is_closing(&self) -> bool {
+        self.state.lock().has_reached(StopStep::Closing)
+    }
+
+    /// Takes one step. The caller must carry out the actions, and then publish the phase if it has changed.
+    #[must_use]
+    pub(crate) fn step(&self, facts: Facts<'_>) -> Vec<Action> {
+        let mut state = self.state.lock();
+        let (next, actions) = lifecycle::step(&state, facts);
+        if next != *state {
+            tracing::debug!(stage = ?next.stage, copies = ?next.copies, "new state");
+            *state = next;
+        }
+        actions
+    }
+
+    /// Gives the phase to the membership and to gossip.
+    pub(crate) async fn publish_phase(&self, gossip: &dyn GossipHandle) {
+        let phase = self.state().phase();
+        self.membership.lock().set_phase(phase);
+        gossip.set_phase(phase).await;
+    }
+
+    /// Stops waiting for these voters, which are dead. An error means no change.
+    pub fn forget(&self, node_ids: &[String]) -> Result<(), String> {
+        match self.state().stage {
+            Stage::Waiting(WaitsFor::Newest(node_id)) => {
+                Err(format!("{node_id:?} has the newest snapshot: call it there"))
+            }
+            Stage::Waiting(WaitsFor::Voters(missing)) => self.forget_saved(node_ids, &missing),
+            _ => self.membership.lock().forget(node_ids),
+        }
+    }
+
+    /// The same for the voters of the host's snapshot.
+    fn forget_saved(&self, node_ids: &[String], missing: &[String]) -> Result<(), String> {
+        if let Some(node_id) = node_ids.iter().find(|node_id| !missing.contains(node_id)) {
+            return Err(format!("{node_id:?} is not a voter; the missing voters are {missing:?}"));
+        }
+        let mut voters = self.position().voters();
+        voters.retain(|voter| !node_ids.contains(voter));
+        voters.insert(self.peers.view().me().info.node_id.clone());
+        self.position().set_voters(&voters);
+        self.position().forced.store(1, std::sync::atomic::Ordering::Relaxed);
+        Ok(())
+    }
+}

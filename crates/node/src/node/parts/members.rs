@@ -1,0 +1,60 @@
+//! Questions about the members of a view.
+
+use std::time::Duration;
+
+use kv_net::cluster::{Member, Phase, View};
+use kv_store::segment::table::{Owner, SLOTS};
+
+use super::Node;
+use crate::replicator::Synced;
+
+/// The nodes of the view that are not clients.
+pub fn members(view: &View) -> impl Iterator<Item = &Member> {
+    view.members.iter().filter(|member| !member.info.client)
+}
+
+/// The sources whose entries this node does not have yet, or that it cannot call.
+pub fn awaited<'v>(node: &Node, view: &'v View) -> impl Iterator<Item = &'v Member> {
+    sources(view).filter(|member| lacks_keys_of(node, member))
+}
+
+fn lacks_keys_of(node: &Node, member: &Member) -> bool {
+    node.replicator.synced(&member.info.node_id, member.info.generation) != Synced::Yes
+        || !node.peers.is_reachable(&member.info.node_id)
+}
+
+/// The members that have the cluster's keys: the ready ones, or the leaving ones if no other is ready.
+pub fn sources(view: &View) -> impl Iterator<Item = &Member> {
+    let is_joining = view.me().phase == Phase::Joining;
+    let phase = if is_joining && ready_others(view).next().is_none() { Phase::Leaving } else { Phase::Ready };
+    members(view).filter(move |member| !member.is_me && member.phase == phase)
+}
+
+/// The other members that may own slots and do not leave.
+pub fn ready_others(view: &View) -> impl Iterator<Item = &Member> {
+    view.members.iter().filter(|member| !member.is_me && member.phase == Phase::Ready && !member.info.client)
+}
+
+/// The time up to which this node has all keys of the ready members, and of others that still own slots. `None`: it
+/// lacks some.
+pub fn in_sync_as_of(node: &Node, now: u64) -> Option<u64> {
+    let view = node.peers.view();
+    let owns_slots = |index| (0..SLOTS as u16).any(|slot| node.peers.other_owner(slot) == Some(index));
+    let is_owner = |member: &&Member| {
+        member.phase == Phase::Ready || node.peers.index_of(&member.info.node_id).is_some_and(owns_slots)
+    };
+    let owners: Vec<&Member> = members(&view).filter(|member| !member.is_me).filter(is_owner).collect();
+    if awaited(node, &view).next().is_some() || owners.iter().any(|member| lacks_keys_of(node, member)) {
+        return None;
+    }
+    let mut answered_ago = owners.iter().map(|member| node.peers.answered_ago(&member.info.node_id));
+    let longest = answered_ago.try_fold(Duration::ZERO, |longest, ago| Some(longest.max(ago?)))?;
+    Some(now.saturating_sub(longest.as_millis() as u64))
+}
+
+/// Whether every slot has an owner in the view.
+pub fn slots_are_owned(node: &Node) -> bool {
+    let table = node.segment.table();
+    let has_owner = |slot| matches!(table.owner(slot), Owner::Member(index) if table.member(index).is_present());
+    (0..SLOTS as u16).all(has_owner)
+}

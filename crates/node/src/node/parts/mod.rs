@@ -1,0 +1,227 @@
+//! The parts of a running node, which its tasks and handlers share.
+
+pub mod fault;
+pub mod gossip_numbers;
+pub mod kept_vote;
+mod life;
+pub mod members;
+pub mod rest;
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use kv_net::cluster::{Membership, NodeInfo, View};
+use kv_net::dataplane::link::Dialer;
+use kv_net::wire::codec::decode_unanswered;
+use kv_net::wire::message::{Call, Reply, Request, Response};
+use kv_net::wire::{decode_frame, decode_request};
+use kv_store::config::Config;
+use kv_store::record::{RequestId, Stamp};
+use kv_store::segment::Segment;
+use kv_store::segment::lineage::LineageCell;
+use kv_store::segment::position::ClusterPosition;
+use kv_store::segment::table::{Owner, SLOTS};
+use kv_store::snapshot::Snapshots;
+use kv_store::store::{Op, Store};
+use parking_lot::Mutex;
+use tokio::sync::mpsc;
+use tokio::time::Instant;
+
+use self::fault::Fault;
+use self::rest::Rest;
+use crate::caller::{apply_degraded, can_be_abandoned};
+use crate::health::Health;
+use crate::hinted_handoff::HintedHandoff;
+use crate::lifecycle::State;
+use crate::ownership::Ownership;
+use crate::peers::{PeerEvent, Peers};
+use crate::replicator::Replicator;
+use crate::replicator::scope::Rules;
+use crate::router::{Done, Router};
+
+/// A running node: the parts that its tasks and handlers share.
+pub struct Node {
+    /// The settings.
+    pub config: Config,
+    /// The host's shared memory.
+    pub segment: Arc<Segment>,
+    /// The keys in the segment.
+    pub store: Store,
+    /// The connections to the other nodes.
+    pub peers: Arc<Peers>,
+    /// Decides the calls of this host and serves those of others.
+    pub router: Arc<Router>,
+    /// Sends and receives copies.
+    pub replicator: Arc<Replicator>,
+    /// Delivers shares and diverged writes to their owners.
+    pub handoff: Arc<HintedHandoff>,
+    /// Claims and releases slots.
+    pub ownership: Arc<Ownership>,
+    /// The view and the voters.
+    pub membership: Mutex<Membership>,
+    /// Owners, with their generation, that have answered a call under their lease while this node joined.
+    pub(super) answering: Mutex<BTreeSet<(String, u64)>>,
+    state: Mutex<State>,
+    rest: Rest,
+    /// What is wrong with each seed, while the node has not joined.
+    pub(super) seed_faults: Mutex<Vec<Fault>>,
+    /// Unset: the host writes none.
+    pub(super) snapshots: OnceLock<Snapshots>,
+}
+
+impl Node {
+    /// Puts a node together over the host's `store`, with `dialer` for its connections; nothing runs yet.
+    /// `seeds_others`: the seeds name another node. The receiver gets the events of its links.
+    pub fn over(
+        config: Config,
+        store: Store,
+        me: NodeInfo,
+        dialer: Arc<dyn Dialer>,
+        seeds_others: bool,
+    ) -> (Arc<Self>, mpsc::UnboundedReceiver<(String, PeerEvent)>) {
+        let segment = store.segment().clone();
+        segment.set_node_resting(false);
+        let kept = kept_vote::load(&segment).filter(|(voter_id, _)| *voter_id == me.voter_id && !me.client);
+        let mut membership = Membership::new(me, seeds_others);
+        let is_same_voter = kept.map(|(_, vote)| membership.resume(vote)).is_some();
+        membership.set_failover(config.two_host_failover);
+        let view = membership.view(store.clock().now_ms());
+        let (events, news) = mpsc::unbounded_channel();
+        let (clock, health) = (store.clock().clone(), Health::new(config.timeout_ms));
+        let peers = Arc::new(Peers::new(segment.clone(), clock, health, dialer, view.clone(), events));
+        if is_same_voter {
+            peers.resume_vouching();
+        }
+        peers.set_view(view);
+        let replicator = Arc::new(Replicator::new(store.clone(), peers.clone(), Rules::of(&config)));
+        let state = State::new(segment.annex().position.wake());
+        if state.copies.are_in_doubt() {
+            replicator.close();
+        }
+        let handoff = Arc::new(HintedHandoff::new(store.clone(), peers.clone()));
+        let ownership = Arc::new(Ownership::new(store.clone(), peers.clone(), replicator.clone(), handoff.clone()));
+        let node = Self {
+            router: Arc::new(Router::new(store.clone(), peers.clone(), replicator.clone(), config.clone())),
+            segment,
+            store,
+            peers,
+            replicator,
+            handoff,
+            ownership,
+            membership: Mutex::new(membership),
+            answering: Mutex::default(),
+            state: Mutex::new(state),
+            rest: Rest::default(),
+            seed_faults: Mutex::default(),
+            snapshots: OnceLock::new(),
+            config,
+        };
+        (Arc::new(node), news)
+    }
+
+    /// Handles the messages in the segment's mailbox.
+    pub(super) fn read_mail(&self) {
+        let read = |message: &[u8]| match decode_unanswered(message.into()) {
+            Some(unanswered) => self.router.resolve_unanswered(unanswered),
+            None => match request_in(message) {
+                Some(Request::Receipt(receipt)) => self.router.adopt_receipt(receipt),
+                Some(Request::Abandon(ticket)) => self.router.abandon(ticket),
+                Some(Request::Call(unlock)) => self.router.give_up_lock(&unlock),
+                _ => tracing::error!("cannot decode a message from a PHP process"),
+            },
+        };
+        // In this order the receipt of a long call is read before the call.
+        let long = self.store.long_mail().take_all();
+        self.segment.mailbox().empty(read);
+        long.iter().for_each(|message| read(message));
+    }
+
+    /// Takes the call of a PHP thread, see [`Router::submit`].
+    pub fn submit(&self, ticket: RequestId, call: Call, deadline: Instant, done: Done) {
+        self.end_rest();
+        if can_be_abandoned(&call) {
+            self.read_mail();
+        }
+        self.router.submit(ticket, call, deadline, done);
+    }
+
+    /// Answers a call that arrives while the node is closing. `None`: its caller must decide it. An increment goes into
+    /// this host's share, because its caller may have timed out and then relies on the node.
+    pub fn answer_closing(&self, call: &Call) -> Option<Reply> {
+        matches!(call.op, Op::Incr { .. }).then(|| apply_degraded(&self.store, call))
+    }
+
+    /// The host's position in the history of its cluster.
+    pub(super) fn position(&self) -> &ClusterPosition {
+        &self.segment.annex().position
+    }
+
+    pub(super) fn lineage(&self) -> &LineageCell {
+        &self.segment.annex().lineage
+    }
+
+    /// A new stamp.
+    pub(super) fn stamp(&self) -> Stamp {
+        self.segment.hlc(self.store.clock())
+    }
+
+    /// Coarse monotonic milliseconds.
+    pub(super) fn now_ms(&self) -> u64 {
+        self.store.clock().now_ms()
+    }
+
+    /// Ends every incarnation of `namespace` at every owner; `false`: one was out of reach.
+    pub(super) async fn flush_everywhere(self: &Arc<Self>, namespace: Vec<u8>, deadline: Instant) -> bool {
+        self.router.flush_buffered().await;
+        let timeout = deadline.saturating_duration_since(Instant::now());
+        let view: Arc<View> = self.peers.view();
+        let mut asked = tokio::task::JoinSet::new();
+        for member in self.peers.consulted(&view) {
+            let (peers, node_id) = (self.peers.clone(), member.info.node_id.clone());
+            let request = Request::Flush { namespace: namespace.clone().into() };
+            asked.spawn(async move { matches!(peers.ask(&node_id, request, timeout).await, Ok(Response::Done)) });
+        }
+        let table = self.segment.table();
+        // A slot whose owner has left the view cannot be flushed.
+        let asked_of = |slot: u16| match table.owner(slot) {
+            Owner::Member(index) => table.member(index).is_present(),
+            Owner::Nobody | Owner::Frozen => false,
+        };
+        let mut all = view.joined && view.quorum && (0..SLOTS as u16).all(asked_of);
+        all &= self.router.flush_owned(&namespace).await;
+        while let Some(done) = asked.join_next().await {
+            all &= done.unwrap_or(false);
+        }
+        all
+    }
+
+    /// How soon a pong must come for calls to be sent: as soon as an answer must.
+    pub(super) fn call_timeout(&self) -> Duration {
+        Duration::from_millis(self.config.timeout_ms)
+    }
+
+    /// News of the link to `node_id`.
+    pub(super) async fn link_news(self: &Arc<Self>, node_id: String, event: PeerEvent) {
+        self.end_rest();
+        // A recall may be lost with a connection.
+        self.peers
+            .index_of(&node_id)
+            .inspect(|index| self.segment.annex().allowances.grants[usize::from(*index)].clear());
+        match event {
+            PeerEvent::Up => {
+                self.replicator.connected(&node_id);
+                self.ownership.link_up(&node_id);
+                if self.peers.ping(&node_id, self.call_timeout()).await {
+                    self.membership.lock().ping(&node_id, true, self.now_ms());
+                }
+            }
+            PeerEvent::Down(reason) => self.peers.no_connection(&node_id, reason),
+        }
+    }
+}
+
+fn request_in(message: &[u8]) -> Option<Request> {
+    let frame = decode_frame(&mut message.into(), message.len()).ok()??;
+    decode_request(frame).ok().map(|(_, request)| request)
+}

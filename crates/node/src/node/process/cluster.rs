@@ -1,0 +1,332 @@
+//! The node of a host in a cluster, from binding the ports to its leave.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use kv_net::cluster::{self, Gossip, GossipConfig, NodeInfo, names_others};
+use kv_net::dataplane::bell::Bell;
+use kv_net::dataplane::link::TcpDialer;
+use kv_net::dataplane::{Limits, is_served, server};
+use kv_net::seal::Seals;
+use kv_net::wire::hello::{LocalHello, Settings, protocol};
+use kv_store::config::secret::SecretKey;
+use kv_store::config::{Config, HostPort, SnapshotPath};
+use kv_store::error::SetupError;
+use kv_store::metrics::Plane;
+use kv_store::reason::Reason;
+use kv_store::segment::Segment;
+use kv_store::segment::table::NodeState;
+use kv_store::snapshot::NOTICE;
+use kv_store::store::{Store, StoreOptions};
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::arguments::{Job, NodeRole, Start};
+use super::host_socket::{HostSockets, after_predecessor, calls_address, host_address};
+use super::idle::Idle;
+use super::shutdown::Shutdown;
+use super::snapshots::Requests;
+use crate::node::parts::{Node, kept_vote, rest};
+use crate::node::requests::serve::{HostHandler, PeerHandler};
+use crate::node::tasks::deliver::{deliver, find_owners};
+use crate::node::tasks::diagnosis::probe_seeds;
+use crate::node::tasks::leave::{Order, leave};
+use crate::node::tasks::timers;
+
+/// Time between two attempts to bind a port that is in use.
+const BIND_RETRY: Duration = Duration::from_millis(100);
+
+/// Attempts to find a port that is free on both protocols.
+const PORT_TRIES: u32 = 16;
+
+/// Time between two updates of the secrets and of the count of rejected datagrams.
+const SYNC_EVERY: Duration = Duration::from_millis(200);
+
+/// The sockets of a node.
+struct Ports {
+    listen: SocketAddr,
+    tcp: server::PeerListener,
+    udp: std::net::UdpSocket,
+}
+
+/// Lives until its orders are to stop.
+pub async fn live(start: Start, saves: Option<Requests>) {
+    let mut host_sockets = HostSockets::new(&start);
+    let Start { mut config, mut node_role, mut client, mut node_id, segment, .. } = start;
+    let begun = Instant::now();
+    let mut shutdown = match Shutdown::new(start.runs_as, &segment, &config, start.config_hash, start.log) {
+        Ok(shutdown) => shutdown,
+        Err(error) => return tracing::error!(%error, "cannot set up shutdown notifications"),
+    };
+    if let Some(address) = start.sockets.first() {
+        match host_sockets.listen(address).await {
+            Ok(()) => {}
+            // Another node was faster. This segment's processes move to its segment.
+            Err(_) if start.yields && is_served(address) => return,
+            Err(_) if node_role == NodeRole::Script => {}
+            Err(error) if is_served(address) => {
+                tracing::warn!(%address, %error, "the node of another segment holds the host socket: joining as a client");
+                (node_role, client, node_id) = (NodeRole::Guest, true, start.guest_id);
+            }
+            Err(error) => {
+                tracing::error!(%address, %error, "cannot listen on the host socket (ephpm_kv.socket): other processes cannot attach");
+            }
+        }
+    }
+    if let Some(address) = host_address(&config) {
+        shutdown.end_without(address, node_role);
+    }
+    let options = StoreOptions { clustered: true, value_max: config.value_max };
+    let store = match Store::try_open(segment.clone(), kv_store::clock::Clock::System, options) {
+        Ok(store) => store,
+        Err(error) => return tracing::error!("{error}"),
+    };
+    store.rescan_dirty();
+    let ports = loop {
+        match bind(&config, node_role).await {
+            Ok(ports) => break ports,
+            Err(error) => {
+                let reason = format!("{error}; counting alone, trying again");
+                if segment.table().reason.get() != reason {
+                    tracing::error!("{reason}");
+                }
+                segment.annex().host_reason.set(Some(Reason::Settings));
+                segment.table().set_state(NodeState::Alone, &reason);
+                segment.annex().end_join_wait();
+                if wait_alone(&mut shutdown, BIND_RETRY).await {
+                    return;
+                }
+            }
+        }
+    };
+    let generation = kv_store::clock::generation();
+    segment.table().generation.store(generation, Ordering::Release);
+    let mut address = config.advertise.unwrap_or(ports.listen);
+    if node_role != NodeRole::Host {
+        address.set_port(ports.listen.port());
+    }
+    let (origin, voter_id) = (segment.origin(), kept_vote::voter_id(&segment, generation));
+    let me = NodeInfo { node_id: node_id.clone(), generation, address, client, origin, voter_id, protocol: protocol() };
+    let hello = Arc::new(LocalHello {
+        cluster_id: config.cluster_id.clone(),
+        node_id: node_id.clone(),
+        generation,
+        origin,
+        address: Some(address),
+        client,
+        settings: settings_of(&config),
+        token: segment.token(),
+    });
+    let limits = Limits::new(config.value_max).with_timeout(config.timeout_ms);
+    let secrets = segment.table().keyring_version();
+    let seals = seals_of(&segment, config.secret);
+    let dialer = Arc::new(TcpDialer { hello: hello.clone(), seals: seals.clone(), limits });
+    if node_role != NodeRole::Host {
+        config.join.extend(host_seed(&config));
+    }
+    let others = names_others(&config.join, ports.listen, address);
+    if client && !others {
+        segment.annex().end_join_wait();
+    }
+    let (node, news) = Node::over(config, store, me, dialer.clone(), others);
+    start.snapshots.into_iter().for_each(|snapshots| _ = node.snapshots.set(snapshots));
+    let gossip = match start_gossip(&node, hello.as_ref(), seals.clone(), ports.udp, ports.listen, address).await {
+        Ok(gossip) => Arc::new(gossip),
+        Err(error) => {
+            tracing::error!("{error}");
+            segment.table().set_state(NodeState::Alone, &error.to_string());
+            segment.annex().end_join_wait();
+            while !wait_alone(&mut shutdown, Duration::from_secs(3_600)).await {}
+            return;
+        }
+    };
+    node.segment.table().set_state(NodeState::Joining, "looking for the cluster");
+    tracing::info!("rate limits apply to the whole cluster");
+    let (stop_serving, stopped) = watch::channel(false);
+    let peer_handler = PeerHandler(node.clone());
+    #[cfg(feature = "testing")]
+    let peer_handler = crate::node::fault_injection::FaultyHandler::new(peer_handler, node.store.clone());
+    let peer_handler = Arc::new(peer_handler);
+    let serving =
+        tokio::spawn(server::serve(ports.tcp, hello.clone(), seals.clone(), limits, peer_handler, stopped.clone()));
+    if let Some(listener) = calls_listener(&segment).await {
+        tokio::spawn(server::serve_unix(listener, hello, limits, Arc::new(HostHandler(node.clone())), stopped));
+    }
+    let mut tasks = timers::start(&node, news, gossip.clone());
+    tasks.push(tokio::spawn(sync_with_segment(gossip.clone(), seals, segment.clone(), secrets)));
+    tasks.push(tokio::spawn(probe_seeds(node.clone(), dialer)));
+    if let Ok(bell) = after_predecessor(&segment, || Bell::bind(&segment)).await {
+        tasks.push(tokio::spawn(rest::listen(node.clone(), bell)));
+    }
+    node.config.notices.iter().for_each(|notice| tracing::info!(target: NOTICE, "{notice}"));
+    if !others && !address.ip().is_loopback() {
+        tracing::info!(target: NOTICE, "ephpm_kv.join names no other host: this one is a cluster by itself until others join it");
+    }
+    if host_sockets.is_listening() {
+        let node = node.clone();
+        let secure = Box::new(move || Box::pin(secure(node.clone(), begun, others, saves.clone())) as _);
+        shutdown.stay(Idle { timeout: start.idle_timeout, attached: host_sockets.attached.clone(), secure });
+    }
+    let take = &mut |job| take_job(&node, job);
+    let (exit, timeout) = shutdown.take_jobs(take).await;
+    // A process that starts now must not attach to a segment that leaves.
+    host_sockets.close();
+    // The host's next node starts when the host socket is free. If the port were still in use then, that node would
+    // not let calls wait for the cluster, and they would use an empty store.
+    let _kept_with_port = Some(host_sockets).filter(|_| node_role == NodeRole::Host);
+    let has_snapshots = node.config.snapshot != SnapshotPath::Off;
+    let leaving = async {
+        leave(&node, gossip.as_ref(), Order { exit, timeout, started: begun, has_snapshots }).await;
+        for task in tasks {
+            task.abort();
+            let _ = task.await;
+        }
+        if let Ok(gossip) = Arc::try_unwrap(gossip) {
+            gossip.shutdown().await;
+        }
+    };
+    // A script goes on counting while its node yields to a server's.
+    tokio::select! {
+        () = leaving => {}
+        () = shutdown.take_late_jobs(take) => {}
+    }
+    let _ = stop_serving.send(true);
+    serving.abort();
+    let _ = serving.await;
+    tracing::info!("left the cluster");
+}
+
+/// Puts all that this host has counted and written on other hosts and in its snapshot. `begun`: the node's start.
+/// `false`: it is a client that has found no member, and has nothing to deliver to the `others` of `ephpm_kv.join`.
+async fn secure(node: Arc<Node>, begun: Instant, others: bool, saves: Option<Requests>) -> bool {
+    let timeout = Duration::from_millis(node.config.leave_timeout_ms);
+    let deadline = Instant::now() + timeout;
+    find_owners(&node, begun + timeout).await;
+    deliver(&node, deadline).await;
+    Requests::save(saves).await;
+    let view = node.peers.view();
+    let has_member = node.segment.table().state() == NodeState::Ready || view.members.iter().any(|it| !it.info.client);
+    has_member || others && !node.handoff.all_delivered()
+}
+
+/// The host's own node as a seed, if it may be running: `ephpm_kv.join` need not name it.
+fn host_seed(config: &Config) -> Option<HostPort> {
+    let address = config.advertise.filter(|_| host_address(config).is_none_or(|socket| is_served(&socket)))?;
+    Some(HostPort { host: address.ip().to_string(), port: address.port() }).filter(|seed| !config.join.contains(seed))
+}
+
+/// Starts the job of a PHP thread. Dropping a job tells its thread that nothing was decided.
+fn take_job(node: &Arc<Node>, job: Job) {
+    let is_closing = node.is_closing();
+    match job {
+        Job::Call { call, done, .. } if is_closing => _ = node.answer_closing(&call).map(done),
+        Job::Call { ticket, call, deadline, done } => node.submit(ticket, call, deadline.into(), done),
+        Job::Flush { namespace, deadline, done } if !is_closing => {
+            let node = node.clone();
+            tokio::spawn(async move { done(node.flush_everywhere(namespace, deadline.into()).await) });
+        }
+        Job::Flush { .. } | Job::Stop { .. } => {}
+    }
+}
+
+/// Waits for `time` without a cluster; calls count in this host's share. `true`: the node must stop.
+async fn wait_alone(shutdown: &mut Shutdown, time: Duration) -> bool {
+    // A dropped `done` tells the caller that nothing was decided: it counts for itself.
+    tokio::time::timeout(time, shutdown.take_jobs(&mut drop)).await.is_ok()
+}
+
+/// The keys that seal traffic; `None`: there is no secret. The segment's keys win over the settings of an attached
+/// process. If only that process has a secret, it reaches no peer.
+pub fn seals_of(segment: &Segment, secret: bool) -> Option<Arc<Seals>> {
+    let keyring = segment.table().keyring();
+    if keyring.is_empty() {
+        return secret.then(|| Arc::new(Seals::new(&[SecretKey::of(&segment.token())])));
+    }
+    Some(Arc::new(Seals::new(&keyring)))
+}
+
+/// Takes new secrets that a reload has left in the segment since `version`, and counts the datagrams that the gossip
+/// has rejected.
+async fn sync_with_segment(gossip: Arc<Gossip>, seals: Option<Arc<Seals>>, segment: Arc<Segment>, mut version: u32) {
+    let (mut refused, mut tick) = (0, rest::every(SYNC_EVERY));
+    loop {
+        tick.tick().await;
+        let so_far = gossip.stats().refused();
+        segment.metrics().refuse(Plane::Gossip, so_far - refused);
+        refused = so_far;
+        let latest = segment.table().keyring_version();
+        if let Some(seals) = seals.as_ref().filter(|_| latest != version) {
+            version = latest;
+            seals.renew(&segment.table().keyring());
+            tracing::info!("the secrets have changed");
+        }
+    }
+}
+
+async fn start_gossip(
+    node: &Arc<Node>,
+    hello: &LocalHello,
+    seals: Option<Arc<Seals>>,
+    udp: std::net::UdpSocket,
+    listen: SocketAddr,
+    advertise: SocketAddr,
+) -> Result<Gossip, SetupError> {
+    let config = GossipConfig {
+        cluster_id: hello.cluster_id.clone(),
+        node_id: hello.node_id.clone(),
+        generation: hello.generation,
+        listen,
+        advertise,
+        seeds: node.config.join.clone(),
+        interval_ms: node.config.gossip_interval_ms,
+        origin: hello.origin,
+        voter_id: node.peers.view().me().info.voter_id,
+        client: hello.client,
+        protocol: protocol(),
+        seals,
+    };
+    Gossip::start(config, Some(udp)).await
+}
+
+async fn bind(config: &Config, node_role: NodeRole) -> Result<Ports, SetupError> {
+    let Some(address) = config.bind else {
+        return Err(SetupError::new("ephpm_kv.bind", "not set"));
+    };
+    let in_use = |error: std::io::Error| SetupError::new(format!("ephpm_kv.bind={address}"), error);
+    if node_role == NodeRole::Host {
+        let tcp = server::bind(address).await.map_err(in_use)?;
+        let udp = cluster::bind(address)?;
+        return Ok(Ports { listen: address, tcp, udp });
+    }
+    // Only the host's node uses the configured port. A port that the system picks for one protocol may be in use for
+    // the other.
+    let mut tries = 0;
+    loop {
+        let tcp = server::bind(SocketAddr::new(address.ip(), 0)).await.map_err(in_use)?;
+        let listen = tcp.local_addr().map_err(in_use)?;
+        match cluster::bind(listen) {
+            Ok(udp) => return Ok(Ports { listen, tcp, udp }),
+            Err(error) if tries >= PORT_TRIES => return Err(error),
+            Err(_) => tries += 1,
+        }
+    }
+}
+
+/// The settings that must agree between the nodes of a cluster.
+pub fn settings_of(config: &Config) -> Settings {
+    let slots = kv_store::segment::table::SLOTS as u32;
+    Settings { replicas: config.replicas, copy_all_max: config.copy_all_max, slots }
+}
+
+/// The socket where other processes of the segment reach this node.
+async fn calls_listener(segment: &Segment) -> Option<server::HostListener> {
+    match after_predecessor(segment, || server::bind_unix(&calls_address(segment))).await {
+        Ok(listener) => Some(listener),
+        Err(error) => {
+            tracing::error!(%error, "cannot listen for calls of PHP processes: they count locally (degraded)");
+            None
+        }
+    }
+}

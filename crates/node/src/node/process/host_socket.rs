@@ -1,0 +1,166 @@
+//! Where the processes of a host meet: the socket on which the node hands its segment out to further processes, and
+//! the one on which processes of the segment call it.
+
+use std::io;
+use std::os::fd::AsFd;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use kv_net::dataplane::UnixAddr;
+use kv_net::dataplane::attach::{self, Credentials};
+use kv_net::dataplane::server;
+use kv_store::config::{Config, SocketName};
+use kv_store::segment::Segment;
+use kv_store::segment::annex::Maker;
+use kv_store::segment::descriptors::Descriptors;
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use super::arguments::{RunsAs, Start};
+
+/// How long a node of this segment that was killed may still hold its sockets: its claim is free a moment before.
+const PREDECESSOR_TIMEOUT: Duration = Duration::from_millis(100);
+
+/// The host's socket, by `ephpm_kv.socket`; `None`: this host's processes do not meet.
+pub fn host_address(config: &Config) -> Option<UnixAddr> {
+    let bind = config.bind?;
+    match &config.socket {
+        SocketName::Auto => Some(UnixAddr::Abstract(format!("ephpm_kv/{}/{bind}", config.cluster_id).into_bytes())),
+        SocketName::Abstract(name) => Some(UnixAddr::Abstract(name.clone().into())),
+        SocketName::Path(path) => Some(UnixAddr::Path(path.clone())),
+        SocketName::Off => None,
+    }
+}
+
+/// Where processes of `segment` call their node: an abstract socket named after the segment.
+pub fn calls_address(segment: &Segment) -> UnixAddr {
+    UnixAddr::Abstract(format!("ephpm_kv/{:016x}", segment.origin()).into_bytes())
+}
+
+/// How an attaching process gets its write end of the lifeline.
+#[derive(Clone, Copy)]
+enum Lifeline {
+    /// The node is a thread, and copies that of its process.
+    Copied,
+    /// The node is a process and holds none, so it opens a new one.
+    Revived,
+    /// It gets none: a standalone node ends with its master.
+    Withheld,
+}
+
+/// The sockets on which the node hands its segment out.
+pub struct HostSockets {
+    segment: Arc<Segment>,
+    lifeline: Lifeline,
+    /// The host has ended with its last process, even if the node has not noticed that yet.
+    ends_at_hang_up: bool,
+    /// The node leaves, and hands the segment out no more.
+    is_closed: Arc<AtomicBool>,
+    /// Notified whenever a process gets the segment.
+    pub attached: Arc<Notify>,
+    serving: Vec<(tokio::task::JoinHandle<()>, UnixAddr)>,
+}
+
+impl HostSockets {
+    /// Listens nowhere yet.
+    pub fn new(start: &Start) -> Self {
+        let is_standalone = !start.config.starts_cluster();
+        let lifeline = match start.runs_as {
+            _ if is_standalone && start.segment.annex().maker() == Maker::Master => Lifeline::Withheld,
+            RunsAs::Thread { .. } => Lifeline::Copied,
+            RunsAs::Process { .. } => Lifeline::Revived,
+        };
+        let ends_at_hang_up = is_standalone && start.idle_timeout.is_zero();
+        Self {
+            segment: start.segment.clone(),
+            lifeline,
+            ends_at_hang_up,
+            is_closed: Arc::default(),
+            attached: Arc::default(),
+            serving: Vec::new(),
+        }
+    }
+
+    /// Passes the segment to the processes that connect to `address` and may have it. Errors: as [`server::bind_unix`].
+    pub async fn listen(&mut self, address: &UnixAddr) -> io::Result<()> {
+        let listener = after_predecessor(&self.segment, || server::bind_unix(address)).await?;
+        let (segment, attached, is_closed) = (self.segment.clone(), self.attached.clone(), self.is_closed.clone());
+        let Self { lifeline, ends_at_hang_up, .. } = *self;
+        let serving = attach::serve(listener, move |caller| {
+            if is_closed.load(Ordering::Relaxed) || ends_at_hang_up && segment.descriptors().is_hung_up() {
+                return None;
+            }
+            let answer = admit(&segment, caller)
+                .and_then(|()| duplicate(&segment, lifeline).map_err(|error| error.to_string()))
+                .inspect(|_| attached.notify_one());
+            Some(answer)
+        });
+        self.serving.push((tokio::spawn(serving), address.clone()));
+        Ok(())
+    }
+
+    /// Lets no more processes attach, but keeps the addresses until it is dropped.
+    pub fn close(&self) {
+        self.is_closed.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether any process can attach.
+    pub fn is_listening(&self) -> bool {
+        !self.serving.is_empty()
+    }
+}
+
+impl Drop for HostSockets {
+    fn drop(&mut self) {
+        for (task, address) in &self.serving {
+            task.abort();
+            if let UnixAddr::Path(path) = address {
+                let _ = std::fs::remove_file(path);
+            }
+        }
+    }
+}
+
+/// Binds. If the address is in use, retries for as long as a killed node of this segment may hold it.
+pub async fn after_predecessor<T>(segment: &Segment, bind: impl Fn() -> io::Result<T>) -> io::Result<T> {
+    let until = Instant::now() + PREDECESSOR_TIMEOUT;
+    let may_be_held = || segment.table().has_had_node() || segment.annex().has_join_ended();
+    loop {
+        match bind() {
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse && may_be_held() && Instant::now() < until => {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+            result => return result,
+        }
+    }
+}
+
+fn duplicate(segment: &Segment, lifeline: Lifeline) -> io::Result<Descriptors> {
+    let all = segment.descriptors();
+
+    let again = |fd| rustix::io::fcntl_dupfd_cloexec(fd, 3);
+    let (memory, hangup) = (again(all.memory.as_fd())?, again(all.hangup.as_fd())?);
+    let alive = match lifeline {
+        Lifeline::Copied => again(all.alive.as_fd())?,
+        Lifeline::Revived => Descriptors::revive(hangup.as_fd())?,
+        Lifeline::Withheld => again(hangup.as_fd())?,
+    };
+    Ok(Descriptors { memory, hangup, alive })
+}
+
+/// Admits root, its owner, this node's user, and users whose PHP processes have it anyway.
+fn admit(segment: &Segment, caller: Credentials) -> Result<(), String> {
+    if caller.pid == 0 {
+        return Err("it is in another pid namespace, and the locks use thread ids of this one".to_string());
+    }
+    let me = rustix::process::geteuid().as_raw();
+    let owner = segment.descriptors().owner().unwrap_or(me);
+    if [0, me, owner].contains(&caller.uid) || segment.table().has_user(caller.uid) {
+        return Ok(());
+    }
+    Err(format!(
+        "user {} has no PHP process here: the segment is shared with root, user {owner} and the pools' users only",
+        caller.uid
+    ))
+}

@@ -1,0 +1,170 @@
+//! Where the node logs. One line per event, written with one system call, so that lines of several processes and a
+//! fork at any moment do no harm.
+
+use std::fs::OpenOptions;
+use std::io::Write;
+use std::os::fd::{AsRawFd, OwnedFd, RawFd};
+use std::os::unix::net::UnixDatagram;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use kv_store::config::LogTarget;
+use kv_store::error::SetupError;
+use kv_store::segment::stdio;
+use kv_store::snapshot::NOTICE;
+use parking_lot::Mutex;
+use rustix::fs::{Mode, OFlags};
+use tracing_subscriber::fmt::MakeWriter;
+use tracing_subscriber::fmt::format::Writer;
+use tracing_subscriber::fmt::time::FormatTime;
+use tracing_subscriber::layer::{Layer, SubscriberExt};
+
+/// The descriptor of the module's last start in this process.
+static LAST: Mutex<Option<Arc<OwnedFd>>> = Mutex::new(None);
+
+/// A destination that is opened once, in MINIT.
+#[derive(Clone)]
+pub struct LogSink {
+    descriptor: Arc<OwnedFd>,
+    syslog: Arc<AtomicBool>,
+    level: tracing::Level,
+}
+
+/// `daemon.warning`, as syslog's datagrams begin.
+const SYSLOG_PRIORITY: &str = "<28>";
+
+impl LogSink {
+    /// Opens `target`; events up to `level` are written.
+    pub fn open(target: &LogTarget, level: tracing::Level) -> Result<Self, SetupError> {
+        let setup = |error: &dyn std::fmt::Display| SetupError::new(format!("ephpm_kv.log ({target:?})"), error);
+        let descriptor = match target {
+            LogTarget::Stderr if !stdio::began_with_stderr() => {
+                // Writes to a directory fail, as those to the closed descriptor would.
+                rustix::fs::open(c"/", OFlags::PATH | OFlags::CLOEXEC, Mode::empty()).map_err(|e| setup(&e))?
+            }
+            // Descriptor 2 as it is now: a worker's own may be /dev/null later.
+            LogTarget::Stderr => rustix::io::fcntl_dupfd_cloexec(rustix::stdio::stderr(), 3).map_err(|e| setup(&e))?,
+            LogTarget::File(path) => {
+                OpenOptions::new().create(true).append(true).open(path).map_err(|e| setup(&e))?.into()
+            }
+            LogTarget::Syslog => connect_to_syslog().map_err(|e| setup(&e))?,
+        };
+        let syslog = Arc::new(AtomicBool::new(*target == LogTarget::Syslog));
+        Ok(Self { descriptor: replace_last(descriptor), syslog, level })
+    }
+
+    /// Whether it is a pipe, a socket or a terminal. The program at the other end may wait until it is closed.
+    pub fn is_stream(&self) -> bool {
+        let is_file = |stat: rustix::fs::Stat| rustix::fs::FileType::from_raw_mode(stat.st_mode).is_file();
+        !self.syslog.load(Ordering::Relaxed) && !rustix::fs::fstat(&*self.descriptor).is_ok_and(is_file)
+    }
+
+    /// Closes a stream, and logs to the system log from now on, if there is one.
+    pub fn leave_stream(&self) {
+        if !self.is_stream() {
+            return;
+        }
+        if let Ok(other) = connect_to_syslog().or_else(|_| UnixDatagram::unbound().map(OwnedFd::from)) {
+            self.syslog.store(replace(&self.descriptor, &other), Ordering::Relaxed);
+        }
+    }
+
+    /// The same destination for errors only.
+    pub fn errors_only(mut self) -> Self {
+        self.level = tracing::Level::ERROR;
+        self
+    }
+
+    /// The descriptor to keep open for it.
+    pub fn descriptor(&self) -> RawFd {
+        self.descriptor.as_raw_fd()
+    }
+
+    /// Writes a warning. Unlike `tracing` it takes no lock, so another thread may fork meanwhile.
+    pub fn warn(&self, text: &str) {
+        if self.level >= tracing::Level::WARN {
+            let mut time = String::new();
+            // The timer of all other lines.
+            let _ = tracing_subscriber::fmt::time().format_time(&mut Writer::new(&mut time));
+            let _ = writeln!(self.make_writer(), "{time}  WARN {text}");
+        }
+    }
+
+    /// Makes it this thread's destination until the guard is dropped.
+    pub fn install(&self) -> tracing::subscriber::DefaultGuard {
+        let layer = tracing_subscriber::fmt::layer().with_writer(self.clone()).with_ansi(false).with_target(false);
+        let level = self.level;
+        // `cluster` logs chitchat's events itself, throttled.
+        let wanted = move |event: &tracing::Metadata<'_>| {
+            let most = match event.target() {
+                NOTICE if level == tracing::Level::WARN => tracing::Level::INFO,
+                target if target.starts_with("chitchat") => tracing::Level::ERROR,
+                _ => level,
+            };
+            *event.level() <= most
+        };
+        let filter =
+            tracing_subscriber::filter::FilterFn::new(wanted).with_max_level_hint(level.max(tracing::Level::INFO));
+        tracing::subscriber::set_default(tracing_subscriber::registry().with(layer.with_filter(filter)))
+    }
+}
+
+/// If the module restarts in one process, points the previous descriptor at the new file. Its users then follow a
+/// rotation, and descriptors do not pile up.
+fn replace_last(descriptor: OwnedFd) -> Arc<OwnedFd> {
+    let mut last = LAST.lock();
+    if let Some(kept) = last.as_ref().filter(|kept| replace(kept, &descriptor)) {
+        return kept.clone();
+    }
+    last.insert(Arc::new(descriptor)).clone()
+}
+
+/// Points `kept` at the file of `new`. Returns whether that has worked.
+fn replace(kept: &OwnedFd, new: &OwnedFd) -> bool {
+    // SAFETY: both are open. The call closes the file of `kept` atomically, as intended.
+    unsafe { libc::dup3(new.as_raw_fd(), kept.as_raw_fd(), libc::O_CLOEXEC) >= 0 }
+}
+
+/// Not libc's syslog(): it keeps a descriptor for the whole process, and the node has a table of its own.
+fn connect_to_syslog() -> std::io::Result<OwnedFd> {
+    let socket = UnixDatagram::unbound()?;
+    socket.connect("/dev/log")?;
+    Ok(socket.into())
+}
+
+impl<'a> MakeWriter<'a> for LogSink {
+    type Writer = LogLine;
+
+    fn make_writer(&'a self) -> LogLine {
+        let start = if self.syslog.load(Ordering::Relaxed) {
+            format!("{SYSLOG_PRIORITY}ephpm_kv[{}]: ", std::process::id())
+        } else {
+            "ephpm_kv: ".to_string()
+        };
+        LogLine { descriptor: self.descriptor.clone(), bytes: start.into_bytes() }
+    }
+}
+
+/// One line, written when it is complete.
+pub struct LogLine {
+    descriptor: Arc<OwnedFd>,
+    bytes: Vec<u8>,
+}
+
+impl Write for LogLine {
+    fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
+        self.bytes.extend_from_slice(bytes);
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> std::io::Result<()> {
+        Ok(())
+    }
+}
+
+impl Drop for LogLine {
+    fn drop(&mut self) {
+        // A full disk or a closed pipe loses the line, nothing else.
+        let _ = rustix::io::write(&*self.descriptor, &self.bytes);
+    }
+}

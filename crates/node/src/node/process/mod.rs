@@ -1,0 +1,12 @@
+//! The thread or process in which a node runs: its start, sockets, log, snapshots and end.
+
+pub mod arguments;
+pub mod cluster;
+pub mod failure;
+pub mod host_socket;
+pub mod idle;
+pub mod log;
+pub mod shutdown;
+pub mod snapshots;
+pub mod standalone;
+pub mod start;

@@ -1,0 +1,111 @@
+//! Writes snapshots at their interval, on a thread beside the node: a slow disk must not delay calls or the lease.
+
+use std::io;
+use std::sync::atomic::Ordering;
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use kv_store::segment::annex::{Maker, Usage};
+use kv_store::snapshot::Snapshots;
+use tokio::sync::oneshot;
+
+use super::log::LogSink;
+
+/// Time between two checks of whether the cluster wants a snapshot early.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// The pause after each block. Without it, the scheduler would interrupt the thread while it holds a shard.
+const PAUSE: Duration = Duration::from_micros(200);
+/// Snapshots on request take at most one part in so many of the time. A server may replace its only worker often.
+const REQUESTED_SHARE: u32 = 10;
+
+/// The running thread.
+pub struct Writer {
+    snapshots: Snapshots,
+    requests: Requests,
+    thread: Option<JoinHandle<()>>,
+}
+
+/// Asks the thread for a snapshot. The thread ends when all of these are dropped.
+#[derive(Clone)]
+pub struct Requests(Sender<oneshot::Sender<()>>);
+
+impl Requests {
+    /// Returns when the file has all changes, or at once if the last request was only a moment ago.
+    pub async fn save(writer: Option<Self>) {
+        let Some(Self(requests)) = writer else { return };
+        let (done, saved) = oneshot::channel();
+        let _ = requests.send(done);
+        let _ = saved.await;
+    }
+}
+
+impl Writer {
+    pub fn start(snapshots: Snapshots, log: LogSink) -> Self {
+        let ((requests, requested), own) = (mpsc::channel(), snapshots.clone());
+        let thread = std::thread::Builder::new().name("ephpm_kv_save".to_owned()).spawn(move || {
+            let _here = log.install();
+            own.check_access();
+            write_until_stopped(&own, &requested);
+        });
+        let thread = thread.inspect_err(|error| tracing::error!(%error, "cannot start the thread for snapshots")).ok();
+        Self { snapshots, requests: Requests(requests), thread }
+    }
+
+    pub fn requests(&self) -> Requests {
+        self.requests.clone()
+    }
+
+    /// Cancels a snapshot in progress, and writes the last one at full speed.
+    pub fn finish(self) {
+        drop(self.requests);
+        let _ = self.thread.map(JoinHandle::join);
+        let segment = self.snapshots.store.segment();
+        // A script that has only read leaves the server's file as it is.
+        if segment.annex().maker() != Maker::Script || !self.snapshots.is_current() {
+            self.snapshots.save(true, &mut || Ok(()));
+        }
+        if segment.annex().usage() != Usage::Open && segment.annex().maker() != Maker::Master {
+            // The processes that have the descriptor too may live on.
+            self.snapshots.file.unlock();
+        }
+    }
+}
+
+fn write_until_stopped(snapshots: &Snapshots, requested: &Receiver<oneshot::Sender<()>>) {
+    let (interval, in_cluster) =
+        (Duration::from_secs(snapshots.config.snapshot_interval_s), snapshots.config.starts_cluster());
+    let wanted = &snapshots.store.segment().annex().snapshot.wanted;
+    let (mut due, mut takes_requests_at) = (Instant::now() + interval / 2, Instant::now());
+    loop {
+        let most = if in_cluster { LOOK_EVERY } else { interval };
+        let sleep = due.saturating_duration_since(Instant::now()).min(most);
+        let mut event = requested.recv_timeout(if interval.is_zero() { Duration::MAX } else { sleep });
+        let is_quiet = |event: &Result<_, _>| matches!(event, Err(RecvTimeoutError::Timeout));
+        let begun = Instant::now();
+        if is_quiet(&event) && (wanted.swap(0, Ordering::Relaxed) != 0 || begun >= due) {
+            // In a cluster, an unchanged snapshot still needs the new cluster time.
+            if in_cluster || !snapshots.is_current() {
+                snapshots.save(false, &mut || {
+                    event = requested.recv_timeout(PAUSE);
+                    if is_quiet(&event) { Ok(()) } else { Err(io::ErrorKind::Interrupted.into()) }
+                });
+            }
+            // The next snapshot must be on disk one interval after this one began. Writing takes at most half of the time.
+            let took = begun.elapsed();
+            due = begun + interval.saturating_sub(2 * took).max(2 * took);
+        }
+        match event {
+            Err(RecvTimeoutError::Disconnected) => return,
+            Err(RecvTimeoutError::Timeout) => {}
+            Ok(_done) if Instant::now() >= takes_requests_at && !snapshots.is_current() => {
+                let begun = Instant::now();
+                // A host of a cluster may still get writes, which this file lacks.
+                snapshots.save(!in_cluster, &mut || Ok(()));
+                takes_requests_at = begun + REQUESTED_SHARE * begun.elapsed();
+            }
+            // It has come too early, so the next periodic snapshot follows soon.
+            Ok(_done) => due = due.min(takes_requests_at.max(Instant::now()) + LOOK_EVERY),
+        }
+    }
+}

@@ -1,0 +1,211 @@
+//! Starts a node on a thread or in a process, and cleans up when it has ended.
+
+use std::os::fd::{AsRawFd, RawFd};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use kv_store::clock::Clock;
+use kv_store::config::Config;
+use kv_store::error::SetupError;
+use kv_store::metrics::Lost;
+use kv_store::reason::Reason;
+use kv_store::segment::Segment;
+use kv_store::segment::annex::{Maker, Usage};
+use kv_store::segment::descriptors::Descriptors;
+use kv_store::segment::mutex::Guard;
+use kv_store::segment::stdio;
+use kv_store::segment::table::NodeState;
+use kv_store::snapshot::WRITE_TIMEOUT;
+use kv_store::store::{Store, StoreOptions};
+use tokio::sync::oneshot;
+
+use super::arguments::{NodeRole, RunsAs, Start};
+use super::snapshots::{Requests, Writer};
+use super::{cluster, failure, standalone};
+use crate::inspect::report_memory;
+
+/// How long another process may hold the node mutex that runs no node, in milliseconds.
+const NODE_MUTEX_TIMEOUT_MS: u64 = 10;
+
+/// Time between two checks of whether the segment is damaged.
+const DAMAGE_LOOK_EVERY: Duration = Duration::from_millis(200);
+
+/// Time between two checks of whether a full memory has cost something.
+const MEMORY_LOOK_EVERY: Duration = Duration::from_secs(5);
+
+/// The reason for the state of a standalone host.
+pub const NO_CLUSTER: &str = "no cluster is configured";
+/// The time that calls in progress get before the last snapshot of a closing segment.
+pub const LAST_CALLS: Duration = Duration::from_millis(20);
+
+/// Runs the node on this thread until it is stopped. Returns at once when another process of the segment has one.
+///
+/// The thread must be the node's alone. In a PHP process it must have all signals blocked, and gets a descriptor table
+/// of its own, so that PHP's children inherit none of the node's descriptors, and the node holds none of PHP's.
+pub fn run(start: Start) {
+    let segment = start.segment.clone();
+    let Some(node_mutex) = take_node_mutex(&segment, &start) else { return };
+    if let RunsAs::Thread { wake_fd, .. } = &start.runs_as {
+        let Descriptors { memory, hangup, alive } = segment.descriptors();
+        let of_segment = [memory, hangup, alive].map(AsRawFd::as_raw_fd);
+        isolate_descriptors(&[&[*wake_fd], &of_segment[..], &start.files()].concat());
+    }
+    let _stdio = stdio::reserve();
+    let table = segment.table();
+    forget_predecessor(&segment);
+    let in_cluster = start.config.starts_cluster();
+    segment.annex().host_reason.set(start.config.refusal.as_ref().map(|_| Reason::Settings));
+    match (in_cluster, start.config.refusal.as_deref()) {
+        (true, _) => table.set_state(NodeState::Joining, "starting"),
+        (false, refusal) => table.set_state(NodeState::Alone, refusal.unwrap_or(NO_CLUSTER)),
+    }
+    // Calls that wait for this node must not find the state of its predecessor.
+    if start.node_role != NodeRole::Script {
+        segment.annex().started_for_hash.store(segment.wanted_hash(), Ordering::Release);
+    }
+    segment.annex().script_node.store((start.node_role == NodeRole::Script).into(), Ordering::Release);
+    table.node_pid.store(std::process::id(), Ordering::Release);
+    let guard = start.log.install();
+    let writer = start.snapshots.clone().map(|snapshots| Writer::start(snapshots, start.log.clone()));
+    let (mut panic, saves) = (failure::next_panic(), writer.as_ref().map(Writer::requests));
+    let ended = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| run_runtime(start, saves, &mut panic)));
+    let reason = match ended {
+        Ok(Ok(reason)) => reason,
+        Ok(Err(error)) => error.to_string(),
+        Err(_) => panic.try_recv().unwrap_or_else(|_| "the node panicked".to_string()),
+    };
+    let reason = if segment.is_damaged() { segment.damage() } else { reason };
+    if !reason.is_empty() {
+        tracing::error!(reason = %reason, "node ended");
+    }
+
+    table.revoke_lease();
+    table.members_live.store(0, Ordering::Release);
+    if in_cluster || !reason.is_empty() {
+        table.set_state(NodeState::Alone, &reason);
+    }
+    if let Some(writer) = writer {
+        if segment.annex().usage() == Usage::Closing {
+            std::thread::sleep(LAST_CALLS);
+        }
+        writer.finish();
+    }
+    drop(guard);
+    table.node_pid.store(0, Ordering::Release);
+    // The kernel releases the mutex when this thread ends. Unlocking would follow pointers in it, which every process
+    // can overwrite.
+    std::mem::forget(node_mutex);
+}
+
+/// `None`: another node runs. After a reload with changes, a node process waits for its predecessor to exit.
+fn take_node_mutex<'a>(segment: &'a Segment, start: &Start) -> Option<Guard<'a>> {
+    let deadline = Instant::now() + Duration::from_millis(start.config.leave_timeout_ms) + WRITE_TIMEOUT;
+    let may_wait = matches!(start.runs_as, RunsAs::Process { .. }) && start.node_role != NodeRole::Script;
+    loop {
+        // Other processes hold it only for a moment, to probe it.
+        if let Ok((node_mutex, _recovered)) = segment.node_mutex().lock_timeout(NODE_MUTEX_TIMEOUT_MS) {
+            return Some(node_mutex).filter(|_| segment.annex().usage() != Usage::Closing);
+        }
+        if !may_wait || !segment.awaits_node(start.config_hash) || segment.is_damaged() || Instant::now() >= deadline {
+            return None;
+        }
+    }
+}
+
+/// Clears the state that a previous node left in the table.
+pub fn forget_predecessor(segment: &Segment) {
+    let table = segment.table();
+    // This node must claim the previous node's slots again.
+    for slot in 0..kv_store::segment::table::SLOTS as u16 {
+        table.set_owner(slot, kv_store::segment::table::Owner::Nobody, table.term(slot));
+    }
+    segment.annex().allowances.clear();
+    segment.annex().witness.set(None);
+    segment.batch_all_writes();
+    table.revoke_lease();
+    table.set_complete(false, table.copies_dropped());
+    segment.annex().snapshot.writing.store(0, Ordering::Release);
+    segment.annex().is_handing_over.store(0, Ordering::Release);
+    segment.annex().is_idle.store(0, Ordering::Release);
+    // A node that was killed took the answers to these with it.
+    let unresolved = table.unresolved.swap(0, Ordering::Relaxed);
+    segment.metrics().lose(Lost::Unresolved, unresolved);
+}
+
+/// Waits until the segment is found damaged.
+pub async fn damaged(segment: &Segment) {
+    while !segment.is_damaged() {
+        tokio::time::sleep(DAMAGE_LOOK_EVERY).await;
+    }
+}
+
+/// PHP logs a full memory at the end of a request. On the command line, one request may last for weeks.
+async fn log_full_memory(segment: Arc<Segment>, config: Config) {
+    let options = StoreOptions { clustered: config.starts_cluster(), value_max: config.value_max };
+    let Ok(store) = Store::try_open(segment, Clock::System, options) else { return };
+    loop {
+        tokio::time::sleep(MEMORY_LOOK_EVERY).await;
+        report_memory(&store, |text| tracing::error!("{text}"));
+    }
+}
+
+/// Returns the description of a task's panic, which is empty after an orderly end.
+fn run_runtime(
+    start: Start,
+    saves: Option<Requests>,
+    panic: &mut oneshot::Receiver<String>,
+) -> Result<String, SetupError> {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_io()
+        .enable_time()
+        .max_blocking_threads(2)
+        .thread_keep_alive(Duration::from_secs(5))
+        .build()
+        .map_err(|error| SetupError::new("ephpm_kv node", error))?;
+    let segment = start.segment.clone();
+    if segment.annex().maker() != Maker::Master {
+        runtime.spawn(log_full_memory(segment.clone(), start.config.clone()));
+    }
+    let live = async {
+        if !start.config.starts_cluster() {
+            return standalone::live(start, saves).await;
+        }
+        tokio::select! {
+            () = cluster::live(start, saves) => {}
+            () = damaged(&segment) => {}
+        }
+    };
+    let reason = runtime.block_on(async {
+        tokio::select! {
+            biased;
+            Ok(reason) = panic => reason,
+            () = live => String::new(),
+        }
+    });
+    // A name that is being looked up must not hold the end of PHP up.
+    runtime.shutdown_timeout(Duration::from_millis(10));
+    Ok(reason)
+}
+
+/// Gives this thread a descriptor table of its own that holds `keep`, and descriptor 2 for the message of a panic.
+fn isolate_descriptors(keep: &[RawFd]) {
+    let mut keep: Vec<u32> = keep.iter().filter(|fd| **fd > 2).map(|fd| *fd as u32).chain([2]).collect();
+    keep.sort_unstable();
+    keep.dedup();
+    let mut first = 0;
+    for fd in keep.into_iter().chain([u32::MAX]) {
+        if first < fd || fd == u32::MAX {
+            let last = if fd == u32::MAX { u32::MAX } else { fd - 1 };
+            // SAFETY: close_range reads no memory. With the unshare flag it closes only in this thread's own copy of
+            // the table, which no other thread uses.
+            let result =
+                unsafe { libc::syscall(libc::SYS_close_range, first, last, libc::CLOSE_RANGE_UNSHARE as libc::c_uint) };
+            if result != 0 {
+                // An old kernel: the node works, but PHP's children keep its descriptors open.
+                return;
+            }
+        }
+        first = fd.saturating_add(1);
+    }
+}

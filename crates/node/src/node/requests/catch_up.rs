@@ -1,0 +1,36 @@
+//! Brings this host's copies up to date with all owners, for a thread that has taken a lock.
+
+use std::sync::Arc;
+
+use kv_net::wire::message::{Request, Response};
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+
+use crate::node::parts::Node;
+
+/// Asks all members for their changes. `Done`: this host has every write that had returned before.
+pub async fn ask(node: Arc<Node>, deadline: Instant) -> Response {
+    let view = node.peers.view();
+    let timeout = deadline.saturating_duration_since(Instant::now());
+    let others = || view.members.iter().filter(|member| !member.is_me && !member.info.client);
+    if !others().all(|member| node.peers.is_reachable(&member.info.node_id)) {
+        return Response::Voided;
+    }
+    let mut asked = JoinSet::new();
+    for member in others() {
+        let peers = node.peers.clone();
+        let node_id = member.info.node_id.clone();
+        asked.spawn(async move { matches!(peers.ask(&node_id, Request::CatchUp, timeout).await, Ok(Response::Done)) });
+    }
+    let have_all_sent = asked.join_all().await.into_iter().all(|has_sent| has_sent);
+    if have_all_sent && !node.ownership.is_claiming() { Response::Done } else { Response::Voided }
+}
+
+/// Sends all changes to `node_id`.
+pub async fn answer(node: Arc<Node>, node_id: String) -> Response {
+    let (is_flushed, foreign) = node.replicator.flush_to(&node_id, u64::MAX, node.call_timeout()).await;
+    node.handoff.take(foreign);
+    // A new owner has yet to send the writes that it has found on other hosts.
+    let is_current = node.segment.table().holds_lease(node.now_ms()) && !node.ownership.is_claiming();
+    if is_flushed && is_current { Response::Done } else { Response::Voided }
+}

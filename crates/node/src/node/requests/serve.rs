@@ -1,0 +1,247 @@
+//! Dispatches requests: from peers over TCP, and from the host's processes over its socket.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use kv_net::dataplane::{Answer, Handler, Peer};
+use kv_net::wire::message::{Request, Response};
+use kv_store::error::Refusal;
+use kv_store::metrics::Plane;
+use kv_store::record::RequestId;
+use kv_store::store::Outcome;
+use tokio::time::Instant;
+
+use super::{catch_up, inspect};
+use crate::caller::timeout_ms_of;
+use crate::gap::Meanwhile;
+use crate::node::history::isolation::was_connected;
+use crate::node::history::missed_deletes;
+use crate::node::parts::Node;
+
+/// How much earlier the node answers than its caller gives up, so that the answer is there in time.
+const MARGIN: Duration = Duration::from_millis(5);
+
+/// How long a flush of all owners may take, in timeouts of one call.
+pub const FLUSH_TIMEOUTS: u32 = 20;
+
+/// How long an owner sends the deletes of a flush to the caller's host, in the same unit.
+const CALLERS_COPIES: u32 = FLUSH_TIMEOUTS / 2;
+
+/// Answers peers.
+pub struct PeerHandler(pub Arc<Node>);
+
+impl Handler for PeerHandler {
+    fn handle(&self, peer: &Peer, id: u64, request: Request) -> Answer {
+        let answer = self.answer(peer, id, request);
+        // Peers take this host for one that was killed.
+        if self.0.segment.is_damaged() { Answer::Later(Box::pin(std::future::pending())) } else { answer }
+    }
+
+    fn connected(&self, peer: &Peer) -> Result<(), String> {
+        if !peer.is_process() {
+            self.0.replicator.connected(&peer.node_id);
+        }
+        Ok(())
+    }
+
+    fn disconnected(&self, _: &Peer) {}
+
+    fn refused(&self) {
+        self.0.segment.metrics().refuse(Plane::Data, 1);
+    }
+}
+
+impl PeerHandler {
+    fn answer(&self, peer: &Peer, id: u64, request: Request) -> Answer {
+        let node = &self.0;
+        match request {
+            Request::Ping => Answer::Now(Response::Pong { vouches: node.peers.vouches_for(peer) }),
+            Request::Call(call) if call.op.is_conditional() => {
+                let (router, served) = (node.router.clone(), node.router.serve(peer, id, &call));
+                to_the_end(async move { router.confirm_served(&call, served).await })
+            }
+            Request::Call(call) if node.store.resets_allowances(call.key.as_key(), &call.op) => {
+                to_the_end(node.router.clone().serve_reserved(call))
+            }
+            Request::Call(call) => match node.router.serve(peer, id, &call).response {
+                Response::Reply(reply) if reply.outcome == Outcome::Refused(Refusal::Reserved) => {
+                    to_the_end(node.router.clone().serve_reserved(call))
+                }
+                response => Answer::Now(response),
+            },
+            Request::Direct(direct) => match node.router.serve_direct(peer, id, direct) {
+                (response, None) => Answer::Now(response),
+                (response, Some(unconfirmed)) => to_the_end(node.router.clone().confirm_direct(response, unconfirmed)),
+            },
+            Request::Confirm(key, term) => to_the_end(node.router.clone().confirm_again(key, term)),
+            Request::Witness(copies, term) => Answer::Now(node.replicator.serve_as_witness(peer, &copies, term)),
+            Request::Recall(close) => to_the_end(node.router.clone().serve_recall(peer.clone(), close)),
+            Request::Allowance => to_the_end(grant_allowance(node.clone(), peer.clone())),
+            Request::CatchUp => to_the_end(catch_up::answer(node.clone(), peer.node_id.clone())),
+            Request::Replicate(batch) => Answer::Now(node.replicator.take_batch(peer, batch)),
+            Request::Sync { cursor, slots, owned, wants } if missed_deletes::are_possible(node) => {
+                let (node, node_id) = (node.clone(), peer.node_id.clone());
+                Answer::Later(Box::pin(async move {
+                    match missed_deletes::ask(&node, &node_id).await {
+                        Meanwhile::Covered => node.replicator.page(&node_id, cursor, &slots, owned, wants),
+                        _ => Response::Error("this node was away and may have missed deletes".to_string()),
+                    }
+                }))
+            }
+            Request::Sync { cursor, slots, owned, wants } => {
+                Answer::Now(node.replicator.page(&peer.node_id, cursor, &slots, owned, wants))
+            }
+            Request::Fetch { keys, older } => {
+                Answer::Now(node.replicator.fetch(&keys, older).unwrap_or_else(Response::from))
+            }
+            Request::Claim { slots, synced_to } => {
+                to_the_end(node.ownership.clone().hand_over(peer.clone(), slots, synced_to))
+            }
+            Request::Announce { slots, term, provisional } => {
+                Answer::Now(node.ownership.take_announcement(peer, &slots, term, provisional))
+            }
+            Request::Handoff(copies) => Answer::Now(node.handoff.receive(&copies)),
+            Request::Resolve { stream, ids, of: (node_id, origin) } => {
+                Answer::Now(match ids.iter().map(|id| node.store.resolve(stream, *id)).collect() {
+                    Ok(results) => Response::Results { results, left: node.peers.has_left(&node_id, origin) },
+                    Err(refusal) => refusal.into(),
+                })
+            }
+            Request::Digest { .. } if missed_deletes::are_possible(node) => Answer::Now(Response::Done),
+            Request::Digest { small_max, slots } => {
+                node.replicator.take_digest(peer, small_max, slots);
+                Answer::Now(Response::Done)
+            }
+            Request::Offer(copies) => Answer::Now(node.replicator.take_offer(copies)),
+            Request::Receipt(receipt) => {
+                node.router.take_receipt(receipt);
+                Answer::Now(Response::Done)
+            }
+            Request::Undo(request, call) => {
+                node.router.take_undo(request, &call);
+                Answer::Now(Response::Done)
+            }
+            Request::LockWanted(key, value) => {
+                // A closing node passes no release on, so its requests can no longer give their sessions up.
+                let has_ended = node.is_closing() && key.as_key().is_session_lock();
+                Answer::Now(if has_ended || node.router.is_orphan(&key, &value) {
+                    Response::Voided
+                } else {
+                    Response::Done
+                })
+            }
+            Request::Abandon(_) | Request::Reconcile(_) | Request::Forget(_) => {
+                Answer::Now(Response::Error("not a request of a peer".to_string()))
+            }
+            Request::Inspect(origin, query) => Answer::Later(Box::pin(inspect::answer(node.clone(), origin, query))),
+            Request::WasConnected => Answer::Now(Response::WasConnected {
+                connected: was_connected(node),
+                forgotten_delete: node.store.forgotten_delete(),
+            }),
+            Request::Flush { namespace } => {
+                let (node, caller) = (node.clone(), peer.node_id.clone());
+                Answer::Later(Box::pin(async move {
+                    if node.router.flush_owned(&namespace).await {
+                        // The caller's copies are gone before its call returns.
+                        let (_, foreign) =
+                            node.replicator.flush_to(&caller, u64::MAX, CALLERS_COPIES * node.call_timeout()).await;
+                        node.handoff.take(foreign);
+                        Response::Done
+                    } else {
+                        Response::Error("slots are changing their owner, or the store is busy".to_string())
+                    }
+                }))
+            }
+        }
+    }
+}
+
+/// Grants `peer` an allowance, once its copies show which limits are nearly reached.
+async fn grant_allowance(node: Arc<Node>, peer: Peer) -> Response {
+    let Some((hosts, version)) = node.router.reserve_for(&peer).await else { return Response::Voided };
+    let (is_flushed, foreign) = node.replicator.flush_to(&peer.node_id, u64::MAX, node.call_timeout()).await;
+    node.handoff.take(foreign);
+    let is_current = node.segment.annex().allowances.reserve.version() == version && !node.ownership.is_claiming();
+    let lost_ago_ms = node.segment.annex().allowances.last_loss_ms().map(|at_ms| node.now_ms().saturating_sub(at_ms));
+    if is_flushed && is_current { Response::Granted { hosts, lost_ago_ms } } else { Response::Voided }
+}
+
+/// An answer that is worked out in a task of its own: a connection that is lost must not leave slots frozen, or an
+/// operation half decided.
+fn to_the_end(answer: impl Future<Output = Response> + Send + 'static) -> Answer {
+    let answered = tokio::spawn(answer);
+    Answer::Later(Box::pin(async move {
+        answered.await.unwrap_or_else(|_| Response::Error("the node is shutting down".to_string()))
+    }))
+}
+
+/// Answers processes of the segment.
+pub struct HostHandler(pub Arc<Node>);
+
+impl Handler for HostHandler {
+    fn handle(&self, peer: &Peer, id: u64, request: Request) -> Answer {
+        let node = self.0.clone();
+        let deadline = Instant::now() + deadline_of(node.config.timeout_ms);
+        match request {
+            Request::Ping => Answer::Now(Response::Pong { vouches: true }),
+            request if node.is_closing() => {
+                let reply = if let Request::Call(call) = &request { node.answer_closing(call) } else { None };
+                Answer::Now(
+                    reply.map_or_else(|| Response::Error("the node is shutting down".to_string()), Response::Reply),
+                )
+            }
+            Request::Call(call) => {
+                let (done, reply) = tokio::sync::oneshot::channel();
+                let deadline = Instant::now() + deadline_of(timeout_ms_of(&node.config, &call));
+                node.submit(
+                    RequestId { stream: peer.stream, id },
+                    call,
+                    deadline,
+                    Box::new(move |reply| drop(done.send(reply))),
+                );
+                Answer::Later(Box::pin(async move {
+                    match reply.await {
+                        Ok(reply) => Response::Reply(reply),
+                        Err(_) => Response::Error("the node is shutting down".to_string()),
+                    }
+                }))
+            }
+            Request::Flush { namespace } => Answer::Later(Box::pin(async move {
+                let deadline = deadline + (FLUSH_TIMEOUTS - 1) * node.call_timeout();
+                if node.flush_everywhere(namespace.to_vec(), deadline).await {
+                    Response::Done
+                } else {
+                    Response::Error("an owner is unreachable".to_string())
+                }
+            })),
+            Request::Direct(direct) => Answer::Later(Box::pin(node.router.clone().read_after_timeout(direct))),
+            Request::Confirm(key, term) => to_the_end(node.router.clone().confirm_again(key, term)),
+            Request::CatchUp => Answer::Later(Box::pin(catch_up::ask(node, deadline))),
+            Request::Reconcile(key) => Answer::Later(Box::pin(async move {
+                node.router.clone().reconcile(key, deadline).await;
+                Response::Done
+            })),
+            Request::Inspect(origin, query) => Answer::Later(Box::pin(inspect::pass_on(node, origin, query))),
+            Request::Forget(node_ids) => {
+                let forgotten = node.forget(&node_ids);
+                if forgotten.is_ok() {
+                    tracing::warn!(?node_ids, "ephpm_kv_forget() has removed voters");
+                }
+                Answer::Now(forgotten.map_or_else(Response::Error, |()| Response::Done))
+            }
+            _ => Answer::Now(Response::Error("not a request of a host's process".to_string())),
+        }
+    }
+
+    fn connected(&self, _: &Peer) -> Result<(), String> {
+        Ok(())
+    }
+
+    fn disconnected(&self, _: &Peer) {}
+}
+
+/// The node's share of a caller's `timeout_ms`.
+pub fn deadline_of(timeout_ms: u64) -> Duration {
+    let timeout = Duration::from_millis(timeout_ms);
+    timeout.saturating_sub(MARGIN).max(timeout / 2)
+}

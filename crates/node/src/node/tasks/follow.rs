@@ -1,0 +1,430 @@
+//! The task that follows gossip. In each round it votes, takes the steps of the life cycle, and renews the lease.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use kv_net::cluster::{GossipHandle, GossipState, Member, Phase, View, Vote};
+use parking_lot::Mutex;
+
+use super::diagnosis::Diagnosis;
+use super::ejection::{Change, Ejection, accusers, judge_members};
+use super::{round, status};
+use crate::gap::Meanwhile;
+use crate::lifecycle::{Action, Copies, Facts, Round, SILENT_SEED_ROUNDS, Stage, StopStep, WaitsFor};
+use crate::node::history::isolation::{Isolation, grace_short_ms};
+use crate::node::history::position::{Recorder, rename_voters};
+use crate::node::history::{copies, lineage, merge, missed_deletes};
+use crate::node::parts::fault::Fault;
+use crate::node::parts::gossip_numbers::{PublishedNumbers, is_isolated, keys_of, read_numbers};
+use crate::node::parts::members::{in_sync_as_of, members, ready_others, slots_are_owned, sources};
+use crate::node::parts::rest::{TICK_MS, every};
+use crate::node::parts::{Node, kept_vote};
+use crate::ownership::term::{self, Occasion};
+
+/// Timeout of the ping that confirms or refutes a death.
+pub const PING_TIMEOUT: Duration = Duration::from_millis(250);
+
+/// Time between two probes of dead members, in milliseconds.
+const PROBE_LOST_MS: u64 = 1_000;
+
+/// The state of the task. Times are coarse monotonic milliseconds.
+struct Follower {
+    node: Arc<Node>,
+    gossip: Arc<dyn GossipHandle>,
+    /// The inputs of this round.
+    gossip_state: Arc<GossipState>,
+    now: u64,
+    started: u64,
+    /// Since when the members have been the same, this node has been ready, and it has lacked its voters.
+    settled_since: u64,
+    ready_since: u64,
+    stranded_since: Option<u64>,
+    probe_lost_at: u64,
+    /// The number of keys that this joining node's sources have, while it has not caught up with them.
+    expected_keys: Option<u64>,
+    /// The vote in the segment.
+    kept: Vote,
+    /// Suspects with a ping under way.
+    asking: Arc<Mutex<BTreeSet<String>>>,
+    diagnosis: Diagnosis,
+    ejection: Ejection,
+    isolation: Isolation,
+    published: PublishedNumbers,
+    recorder: Recorder,
+}
+
+/// Runs until the node ends.
+pub async fn follow_membership(node: Arc<Node>, gossip: Arc<dyn GossipHandle>) {
+    let mut gossip_states = gossip.watch();
+    let period_ms = (node.config.gossip_interval_ms / 2).next_multiple_of(TICK_MS).clamp(10, 100);
+    let mut tick = every(Duration::from_millis(period_ms));
+    let mut follower = Follower::new(node.clone(), gossip);
+    loop {
+        tokio::select! {
+            biased;
+            () = node.next_tick(&mut tick) => {}
+            _ = gossip_states.changed() => {}
+            () = node.peers.health_worsened.notified() => {}
+        }
+        follower.gossip_state = gossip_states.borrow_and_update().clone();
+        // A node that has just become ready may found the cluster at once.
+        while follower.round().await {}
+    }
+}
+
+impl Follower {
+    fn new(node: Arc<Node>, gossip: Arc<dyn GossipHandle>) -> Self {
+        let (now, since_boot_ms) = (node.now_ms(), node.store.clock().since_boot_ms());
+        let is_client = node.peers.view().me().info.client;
+        Self {
+            gossip_state: Arc::default(),
+            now,
+            started: now,
+            settled_since: now,
+            ready_since: now,
+            stranded_since: None,
+            probe_lost_at: 0,
+            expected_keys: None,
+            kept: Vote::default(),
+            asking: Arc::default(),
+            diagnosis: Diagnosis::default(),
+            ejection: Ejection::default(),
+            isolation: Isolation::new(is_client, grace_short_ms(&node.config), now, since_boot_ms),
+            published: PublishedNumbers::default(),
+            recorder: Recorder::new(&node),
+            node,
+            gossip,
+        }
+    }
+
+    /// Returns whether the node's state has changed, so that another round must follow.
+    async fn round(&mut self) -> bool {
+        if self.has_ended() {
+            return false;
+        }
+        self.now = self.node.now_ms();
+        let (seen, vote) = self.elect();
+        let view = self.judge_copies(seen).await;
+        self.confirm_deaths(&view);
+        self.apply(&view).await;
+        // No vote may follow the last one.
+        if self.has_ended() {
+            return false;
+        }
+        self.published.publish_vote(self.gossip.as_ref(), vote);
+        read_numbers(&self.node, &view, &self.gossip_state);
+        if self.node.is_leaving() {
+            self.node.ownership.keep_lease();
+            return false;
+        }
+        self.fail_over(&view);
+        self.follow_complaints(&view).await;
+        let round = self.gather(&view);
+        let has_changed = self.join(&view, &round).await;
+        let hears_quorum = self.node.peers.lease_left_ms() != 0;
+        let minority = round.me.is_ready() && round.has_set && !hears_quorum;
+        self.published.publish(&self.node, self.gossip.as_ref(), &view, minority).await;
+        if !has_changed {
+            self.publish_state(&view, &round).await;
+        }
+        has_changed
+    }
+
+    fn has_ended(&self) -> bool {
+        self.node.state().has_reached(StopStep::Ended)
+    }
+
+    fn gather<'a>(&self, view: &'a View) -> Round<'a> {
+        let round = round::gather(&self.node, &self.gossip_state, view, self.now - self.settled_since);
+        Round { is_accused: self.ejection.is_ejected(), ..round }
+    }
+
+    /// Takes a step of the life cycle, carries out its actions, and publishes what follows from the new state.
+    async fn step(&mut self, facts: Facts<'_>, round: &Round<'_>) {
+        let node = self.node.clone();
+        let before = node.state();
+        let mut next_facts = Some(facts);
+        while let Some(facts) = next_facts.take() {
+            for action in node.step(facts) {
+                next_facts = self.act(action, round).await;
+            }
+        }
+        let state = node.state();
+        if state.copies != before.copies {
+            node.position().set_wake(state.copies.wake());
+        }
+        if state.copies.are_in_doubt() {
+            node.replicator.close();
+        } else {
+            node.replicator.open();
+        }
+        if state.phase() != before.phase() {
+            node.publish_phase(self.gossip.as_ref()).await;
+        }
+    }
+
+    /// Returns the facts that the action has brought.
+    async fn act(&mut self, action: Action, round: &Round<'_>) -> Option<Facts<'static>> {
+        let node = &self.node;
+        match action {
+            Action::Withdraw => copies::withdraw(node),
+            Action::KeepCopies => {
+                tracing::info!("all members were isolated for a long time: keeping the copies");
+                self.isolation.keep_copies(node.segment.table(), &node.peers.view(), node.peers.since_boot_ms());
+            }
+            Action::Resume { adopted, from, is_awaited } => lineage::resume(node, adopted, from, is_awaited),
+            Action::DropCopies(loss) => copies::drop_all(node, round, loss).await,
+            Action::MergeInto(resumer) => merge::begin(node, &round.me, &round.others[resumer]).await,
+            Action::CheckCopies => {
+                match node.state().copies {
+                    Copies::Merging => merge::end(node, &round.others).await?,
+                    _ => copies::end_drop(node, &round.others).await?,
+                }
+                return Some(Facts::CopiesChecked);
+            }
+            Action::StartAlone => node.membership.lock().start_alone(),
+            Action::ForgetVoters => {
+                let missing = node.membership.lock().missing();
+                node.membership.lock().forget(&missing).ok()?;
+                tracing::info!(?missing, "enough snapshots are back: going on without the voters of before the stop");
+            }
+            Action::SkipTerms => copies::change_terms(node, |known| term::choose(Occasion::Resumption, known)),
+            other => unreachable!("{other:?} is an action of a leave"),
+        }
+        None
+    }
+
+    /// Takes the gossip state into the membership, votes, and keeps the vote before anything follows from it.
+    fn elect(&mut self) -> (Arc<View>, Vote) {
+        let (node, now) = (&self.node, self.now);
+        let (in_sync, me) = (in_sync_as_of(node, now), node.peers.view().me().info.clone());
+        let is_resending = node.ownership.is_resending();
+        let mut membership = node.membership.lock();
+        membership.set_in_sync(in_sync);
+        membership.set_resending(is_resending);
+        membership.observe(&self.gossip_state, now);
+        if node.config.two_host_failover
+            && node.config.join.len() <= 2
+            && !node.seed_faults.lock().iter().any(Fault::is_alive)
+            && !me.client
+            && now - self.started >= self.rounds_ms(SILENT_SEED_ROUNDS)
+        {
+            membership.start_alone();
+        }
+        membership.elect(node.segment.table().holds_lease(now), &|| slots_are_owned(node), now);
+        let vote = membership.vote().clone();
+        if vote != self.kept && !me.client {
+            kept_vote::store(&node.segment, me.voter_id, &vote);
+            self.kept = vote.clone();
+        }
+        (membership.view(now), vote)
+    }
+
+    fn rounds_ms(&self, rounds: u64) -> u64 {
+        rounds * self.node.config.gossip_interval_ms
+    }
+
+    /// Judges the copies before the node connects to new members of `seen`. Returns the view that follows.
+    async fn judge_copies(&mut self, seen: Arc<View>) -> Arc<View> {
+        let strangers = self.meet_strangers(&seen).await;
+        rename_voters(&self.node, &seen);
+        let round = Round { strangers, ..self.gather(&seen) };
+        let before = self.node.state().copies;
+        self.step(Facts::Seen(&round), &round).await;
+        let mut view = seen.clone();
+        if round.is_isolated && self.node.state().copies != before {
+            self.settled_since = self.now;
+            view = self.node.membership.lock().view(self.now);
+        }
+        self.recorder.tick(&self.node, self.gossip.as_ref(), &view, &round.others).await;
+        view
+    }
+
+    /// See [`Round::strangers`].
+    async fn meet_strangers(&mut self, view: &View) -> Option<Meanwhile> {
+        let node = &self.node;
+        let table = node.segment.table();
+        let anyone_away = node.peers.misses_anyone() || view.misses_anyone() || node.replicator.is_any_peer_behind();
+        table.tombstone_grace_ms.store(self.isolation.grace_ms(anyone_away, self.now), Ordering::Relaxed);
+        let copies = node.state().copies;
+        let strangers = self.isolation.check(table, view, copies, node.peers.since_boot_ms());
+        match copies {
+            _ if strangers.is_empty() => None,
+            // The host must withdraw before it waits for an answer.
+            Copies::Followed => Some(Meanwhile::Unknown),
+            _ => Some(self.isolation.ask(node, strangers).await),
+        }
+    }
+
+    /// Pings the members that gossip reports dead. Probes those that are out of the view, because TCP may reach them.
+    fn confirm_deaths(&mut self, view: &View) {
+        // Only gossip can judge a node with this node's id, because that node would refuse the connection.
+        let suspects = self.node.membership.lock().suspects();
+        for suspect in suspects.into_iter().filter(|suspect| !view.is_me(&suspect.node_id)) {
+            if !self.asking.lock().insert(suspect.node_id.clone()) {
+                continue;
+            }
+            let (node, asking) = (self.node.clone(), self.asking.clone());
+            tokio::spawn(async move {
+                let alive = node.peers.ping(&suspect.node_id, PING_TIMEOUT).await;
+                asking.lock().remove(&suspect.node_id);
+                node.membership.lock().ping(&suspect.node_id, alive, node.now_ms());
+            });
+        }
+        if self.now < self.probe_lost_at {
+            return;
+        }
+        self.probe_lost_at = self.now + PROBE_LOST_MS;
+        let lost = self.node.membership.lock().lost();
+        for suspect in lost {
+            let node = self.node.clone();
+            tokio::spawn(async move {
+                if node.peers.probe(&suspect, PING_TIMEOUT).await {
+                    node.membership.lock().ping(&suspect.node_id, true, node.now_ms());
+                }
+            });
+        }
+        self.node.replicator.remember(self.node.membership.lock().origins());
+    }
+
+    /// Gives a new view to the node's parts.
+    async fn apply(&mut self, view: &Arc<View>) {
+        let (node, before) = (&self.node, self.node.peers.view());
+        if view.epoch == before.epoch {
+            // A fence or a pause may have ended.
+            node.replicator.publish_witness();
+            return node.peers.publish_vouching();
+        }
+        // Clients come and go with scripts, and must not delay readiness.
+        let run = |member: &Member| (member.info.node_id.clone(), member.info.generation);
+        if members(view).map(run).ne(members(&before).map(run)) {
+            self.settled_since = self.now;
+        }
+        if members(view).map(|it| (run(it), it.phase)).ne(members(&before).map(|it| (run(it), it.phase))) {
+            let is_lost = |old: &&Member| old.phase == Phase::Ready && members(view).all(|it| run(it) != run(old));
+            members(&before).filter(is_lost).for_each(|_| node.segment.annex().allowances.note_loss(self.now));
+            node.segment.annex().allowances.clear();
+        }
+        if let Some((peer, _)) = view.too_old.as_ref().filter(|_| before.too_old.is_none()) {
+            tracing::error!(peer, "a host of release 0.1.0 is refused: upgrade all hosts to 0.2.0 first");
+        }
+        node.peers.set_view(view.clone());
+        node.replicator.set_view();
+        node.ownership.set_view(view);
+        tracing::info!(epoch = view.epoch, members = view.members.len(), joined = view.joined, "new view");
+        node.peers.changed.notify_waiters();
+        if view.voters != before.voters && node.ownership.holds_any() {
+            // Only a quorum of the old voters may have a confirmed write. The others need it before they hear of the vote.
+            node.handoff.take(node.replicator.send_all().await.0);
+        }
+    }
+
+    /// Removes the missing voters when this host has waited `ephpm_kv.failover_after` for them.
+    fn fail_over(&mut self, view: &View) {
+        let (node, after_s) = (&self.node, self.node.config.failover_after_s);
+        let missing = match node.state().stage {
+            _ if after_s == 0 || view.refused.is_some() => Vec::new(),
+            Stage::Waiting(WaitsFor::Voters(missing)) => missing,
+            Stage::Waiting(WaitsFor::Newest(_)) => Vec::new(),
+            _ if !view.quorum && leads_the_survivors(view) => node.membership.lock().missing(),
+            _ => Vec::new(),
+        };
+        self.stranded_since = (!missing.is_empty()).then(|| self.stranded_since.unwrap_or(self.now));
+        if self.stranded_since.is_some_and(|since| self.now - since >= after_s * 1_000) && node.forget(&missing).is_ok()
+        {
+            tracing::warn!(
+                ?missing,
+                "going on without the missing voters (ephpm_kv.failover_after); if they are alive, a lock can have two winners"
+            );
+        }
+    }
+
+    /// Publishes this node's complaints, and acts on those of the others.
+    async fn follow_complaints(&mut self, view: &View) {
+        let (node, gossip) = (&self.node, self.gossip.as_ref());
+        if view.me().info.client {
+            return;
+        }
+        let (suspects, complaints) = judge_members(node, view, &self.gossip_state);
+        self.published.publish_complaints(gossip, suspects, complaints).await;
+        if node.peers.is_any_watched(view) {
+            // The pings must not miss the next stall.
+            node.end_rest();
+        }
+        let by = accusers(view, &self.gossip_state, complaints);
+        let must_stay_out = !by.is_empty() || node.ownership.is_releasing();
+        let change = self.ejection.step(must_stay_out, ready_others(view).next().is_none(), self.now);
+        match change {
+            Some(Change::Ejected) => {
+                tracing::warn!(?by, "this host is ejected, because it misses deadlines or cannot be dialled");
+                node.segment.annex().ejections.fetch_add(1, Ordering::Relaxed);
+            }
+            Some(Change::Returns) => tracing::info!("no member complains of this host any more"),
+            None => {}
+        }
+        let released = if self.ejection.must_release(self.now) { node.ownership.release_all().await } else { None };
+        self.published.publish_release(gossip, released).await;
+    }
+
+    /// Lets the node join, or be ejected. Returns whether its state has changed.
+    async fn join(&mut self, view: &View, round: &Round<'_>) -> bool {
+        let before = self.node.state();
+        let keys = sources(view).map(|it| keys_of(&self.gossip_state, view, &it.info.node_id));
+        if before.phase() == Phase::Joining
+            && let Some(keys) = keys.max()
+        {
+            let is_new_member = before.copies == Copies::Followed && !round.is_client;
+            self.expected_keys = (is_new_member && round.lacks_keys).then_some(keys);
+        }
+        self.step(Facts::Connected(round), round).await;
+        let state = self.node.state();
+        if (before.phase(), state.phase()) == (Phase::Joining, Phase::Ready) {
+            if let Some(keys) = self.expected_keys.take() {
+                report_lost_keys(&self.node, keys);
+            }
+            self.isolation.joined(self.node.segment.table(), view, is_isolated(&self.gossip_state, view));
+            self.ready_since = self.now;
+        }
+        state != before
+    }
+
+    /// Renews the lease and publishes the node's state, unless the host may have missed deletes.
+    async fn publish_state(&mut self, view: &View, round: &Round<'_>) {
+        let node = &self.node;
+        let table = node.segment.table();
+        // A new member reports no quorum for a moment, before it owns slots.
+        let is_steady = round.search.steady_rounds >= SILENT_SEED_ROUNDS;
+        let in_minority = round.others.iter().filter(|other| is_steady && other.is_in_minority);
+        self.diagnosis.in_minority = in_minority.map(|other| other.node_id.to_owned()).collect();
+        let hears_quorum = node.peers.lease_left_ms() != 0;
+        let is_back = !table.is_isolated() && hears_quorum && missed_deletes::are_possible(node);
+        if is_back && !missed_deletes::are_ruled_out(node, view).await {
+            return;
+        }
+        // The leave may have begun while this round waited.
+        if node.is_leaving() {
+            return;
+        }
+        let since_boot_ms = node.peers.since_boot_ms();
+        if status::publish(node, &mut self.diagnosis, view, self.now - self.ready_since) {
+            self.isolation.note_connected(table, view, since_boot_ms);
+        }
+    }
+}
+
+/// Whether this node is the one of its side that removes the missing voters, so that all get the same new set.
+fn leads_the_survivors(view: &View) -> bool {
+    let staying = members(view).filter(|member| !member.phase.leaves());
+    staying.min_by_key(|member| member.phase != Phase::Ready).is_some_and(|member| member.is_me)
+}
+
+/// Counts the keys that a node lacks when it goes on without the members that had `expected` keys.
+fn report_lost_keys(node: &Node, expected: u64) {
+    let keys = expected.saturating_sub(node.store.stats().entries);
+    if keys != 0 {
+        node.segment.annex().lost_keys.fetch_add(keys, Ordering::Relaxed);
+        tracing::error!(keys, "the other members have gone before this host had their keys (ephpm_kv_lost_total)");
+    }
+}

@@ -1,0 +1,252 @@
+//! Carries out the graceful leave. [`crate::lifecycle`] decides its steps.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use kv_net::cluster::{GossipHandle, GossipPeer, GossipState, Member, Phase, View, Vote, has_name};
+use kv_store::segment::position::WakeState;
+use kv_store::segment::table::{Owner, SLOTS};
+use tokio::time::Instant;
+
+use super::deliver::{self, POLL, find_owners, flush, has_open_calls, send_changes, send_pending};
+use crate::lifecycle::{Action, Exit, Facts, LAST_ACKS_MS, Leave, Report, Stage, Stop, StopStep, Successors};
+use crate::node::history::position::reports;
+use crate::node::parts::gossip_numbers::{STOPS, number_of};
+use crate::node::parts::members::{members, ready_others};
+use crate::node::parts::{Node, kept_vote};
+
+/// Gossip rounds in which the cluster hears of a departure.
+const ROUNDS_TO_SAY_GOODBYE: u64 = 2;
+
+/// The order to stop.
+#[derive(Clone, Copy, Debug)]
+pub struct Order {
+    /// Why the node stops.
+    pub exit: Exit,
+    /// How long the leave may take while no member is taking the node's place.
+    pub timeout: Duration,
+    /// When the node started.
+    pub started: Instant,
+    /// The host writes a snapshot afterwards.
+    pub has_snapshots: bool,
+}
+
+/// A leave that is under way.
+struct Leaver<'a> {
+    node: &'a Arc<Node>,
+    gossip: &'a dyn GossipHandle,
+    order: Order,
+    begun: Instant,
+    step_begun: Instant,
+    deadline: Instant,
+}
+
+/// Hands over slots and shares, stays while the other members need this node's vote, and lets them hear its last one.
+pub async fn leave(node: &Arc<Node>, gossip: &dyn GossipHandle, order: Order) {
+    let deadline = Instant::now() + order.timeout;
+    if node.state().stage.is_outside() {
+        find_owners(node, order.started + order.timeout).await;
+    }
+    let begun = Instant::now();
+    let mut leaver = Leaver { node, gossip, order, begun, step_begun: begun, deadline };
+    while !node.state().has_reached(StopStep::Ended) {
+        leaver.step().await;
+    }
+    node.segment.annex().is_handing_over.store(0, Ordering::Release);
+    let goodbye = Duration::from_millis(ROUNDS_TO_SAY_GOODBYE * node.config.gossip_interval_ms);
+    while leaver.step_begun.elapsed() < goodbye {
+        leaver.step().await;
+    }
+}
+
+impl Leaver<'_> {
+    fn stop(&self) -> Option<Stop> {
+        match self.node.state().stage {
+            Stage::Stopping(stop) => Some(stop),
+            _ => None,
+        }
+    }
+
+    async fn step(&mut self) {
+        let node = self.node;
+        let phase = node.state().phase();
+        let step = self.stop().map(|stop| stop.step);
+        node.end_rest();
+        match step {
+            Some(StopStep::HandingOver) => send_pending(node),
+            Some(StopStep::Closing) => send_changes(node),
+            _ => {}
+        }
+        for action in node.step(Facts::Leave(&self.gather())) {
+            self.act(action).await;
+        }
+        if node.state().phase() != phase {
+            node.segment.table().set_state(node.state().shown(), "");
+            node.publish_phase(self.gossip).await;
+        }
+        if self.stop().map(|stop| stop.step) == step {
+            tokio::time::sleep(POLL).await;
+        } else {
+            self.step_begun = Instant::now();
+        }
+    }
+
+    async fn act(&mut self, action: Action) {
+        let node = self.node;
+        match action {
+            Action::AnnounceStop => {
+                self.gossip.set_number(STOPS, 1).await;
+                self.gossip.tell_all();
+            }
+            Action::BeginLeave => {
+                let _ = tokio::time::timeout_at(self.deadline, node.router.release_last_locks()).await;
+                tracing::info!("leaving the cluster");
+                node.store.close_buffer();
+            }
+            Action::Stay => {
+                node.segment.annex().is_handing_over.store(1, Ordering::Release);
+                self.deadline = Instant::now() + self.order.timeout;
+            }
+            Action::ReportLoss => {
+                tracing::error!("leaving before a new member has this host's keys: it has not joined in time");
+            }
+            Action::EndCalls => {
+                node.segment.table().lease_until_ms.store(0, Ordering::Release);
+                self.finish_calls().await;
+                node.router.give_up();
+                node.ownership.close();
+                flush(node, self.deadline).await;
+            }
+            Action::CastLastVote => self.cast_last_vote(),
+            other => unreachable!("{other:?} is no action of a leave"),
+        }
+    }
+
+    fn cast_last_vote(&self) {
+        let node = self.node;
+        let view = node.peers.view();
+        node.peers.lease().stop_vouching();
+        let mut membership = node.membership.lock();
+        let before = membership.vote().clone();
+        membership.observe(&self.gossip.watch().borrow(), node.now_ms());
+        let vote = membership.cast_last_vote();
+        if vote == before {
+            return;
+        }
+        if view.quorum || self.order.exit == Exit::Replacement {
+            kept_vote::erase(&node.segment);
+        } else {
+            // If only the node stops, the next one is a new voter. It must not found a cluster behind the partition.
+            let next_voter_id = view.me().info.generation + 1;
+            kept_vote::store(&node.segment, next_voter_id, &Vote::new(vote.number, vote.voters.clone()));
+        }
+        self.gossip.set_vote(vote);
+    }
+
+    fn gather(&self) -> Leave {
+        let node = self.node;
+        let view = node.peers.view();
+        let gossip_state = self.gossip.watch().borrow().clone();
+        let others = reports(node, &gossip_state, &view);
+        let stays = |node_id: &str| view.member(node_id).is_some_and(|member| !member.phase.leaves());
+        let has_announced = |it: &Member| number_of(&gossip_state, &view, &it.info.node_id, STOPS).is_some();
+        Leave {
+            exit: self.order.exit,
+            timeout_ms: self.order.timeout.as_millis() as u64,
+            elapsed_ms: self.begun.elapsed().as_millis() as u64,
+            in_step_ms: self.step_begun.elapsed().as_millis() as u64,
+            is_overdue: Instant::now() >= self.deadline,
+            is_client: view.me().info.client,
+            has_snapshots: self.order.has_snapshots,
+            has_keys: node.store.stats().entries != 0,
+            has_name: has_name(&node.config.join),
+            has_quorum: view.quorum,
+            is_voter: view.voters.any(|voter| view.is_me(voter)),
+            is_seen_leaving: view.me().phase.leaves(),
+            quorum_stays: view.voters.is_quorum(stays),
+            successors: successors(node, &gossip_state, &view, &others),
+            any_stays: !ready_others(&view).all(has_announced),
+            is_awaited: self.order.has_snapshots && is_awaited(node, &others),
+            are_slots_moving: !node.is_leaving() && (!node.ownership.is_settled() || node.ownership.is_resending()),
+            has_slots: node.ownership.holds_any() || node.ownership.is_claiming(),
+            others_own_all: others_own_all(node),
+            has_delivered: node.handoff.all_delivered(),
+            has_open_calls: has_open_calls(node),
+            is_acknowledged: applied_ids_are_replicated(node),
+        }
+    }
+
+    /// Waits for the calls in progress, on direct connections too. Then resolves those that have timed out.
+    async fn finish_calls(&self) {
+        let node = self.node;
+        let calls_deadline = Instant::now() + Duration::from_millis(2 * node.config.timeout_ms);
+        // The last steps of the leave need some time too.
+        let has_time = || Instant::now() + Duration::from_millis(LAST_ACKS_MS) < self.deadline;
+        let is_any_asking = || {
+            node.segment.calls().forget_dead();
+            node.segment.calls().asking() != 0
+        };
+        while (!node.router.is_idle() || has_time() && is_any_asking()) && Instant::now() < calls_deadline {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+        loop {
+            node.read_mail();
+            let is_resolved = node.segment.table().unresolved.load(Ordering::Relaxed) == 0;
+            let leave = self.gather();
+            let has_lost_quorum = !leave.has_quorum || self.stop().is_some_and(|stop| stop.has_lost_quorum);
+            if is_resolved || !has_time() || !leave.successors.are_expected(has_lost_quorum) {
+                return;
+            }
+            tokio::time::sleep(POLL).await;
+        }
+    }
+}
+
+/// The hosts that could take this node's keys, with the new ones.
+fn successors(node: &Node, gossip_state: &GossipState, view: &View, others: &[Report<'_>]) -> Successors {
+    // A host with a snapshot waits for this node's end, and needs no keys.
+    let needs_keys = |other: &Report<'_>| {
+        other.phase == Phase::Joining && other.wake != WakeState::Waiting && !node.peers.has_released(other.node_id)
+    };
+    // Gossip needs a few rounds after a node's first message to report it live.
+    let is_arriving = |peer: &GossipPeer| {
+        let is_new = || node.membership.lock().last_phase(&peer.info.node_id).is_none();
+        peer.phase == Phase::Joining
+            && !peer.info.client
+            && view.member(&peer.info.node_id).is_none()
+            && (peer.live || is_new())
+    };
+    let is_voter = view.voters.any(|voter| view.is_me(voter));
+    let has_keys = is_voter || !node.handoff.all_delivered() || node.ownership.holds_any();
+    let is_any_joining = has_keys && (others.iter().any(needs_keys) || gossip_state.peers.iter().any(is_arriving));
+    let is_expected = |other: &&Report<'_>| other.is_ready() || is_any_joining && !other.phase.leaves();
+    let is_any_connected = others.iter().filter(is_expected).any(|other| node.peers.is_up(other.node_id));
+    Successors { is_any_joining, is_any_connected, ..deliver::successors(view) }
+}
+
+/// See [`Leave::is_awaited`].
+fn is_awaited(node: &Node, others: &[Report<'_>]) -> bool {
+    let waits = |it: &Report<'_>| it.wake == WakeState::Waiting && !it.phase.leaves() && node.peers.is_up(it.node_id);
+    others.iter().any(waits) && !others.iter().any(|other| other.is_running)
+}
+
+/// Whether every slot has an owner that stays. A takeover may need this host's copies of any other.
+fn others_own_all(node: &Node) -> bool {
+    let (view, table) = (node.peers.view(), node.segment.table());
+    let staying = members(&view).filter(|member| !member.is_me && !member.phase.leaves());
+    let staying: Vec<Owner> =
+        staying.filter_map(|it| node.peers.index_of(&it.info.node_id)).map(Owner::Member).collect();
+    (0..SLOTS as u16).all(|slot| staying.contains(&table.owner(slot)))
+}
+
+/// Whether a quorum of the other voters, and every member that is no voter yet, knows the requests that this node
+/// applied. A caller that asks a quorum about such a request then finds it.
+fn applied_ids_are_replicated(node: &Node) -> bool {
+    let (view, acked) = (node.peers.view(), |node_id: &str| node.replicator.has_acked_all(node_id));
+    let others = view.voters.without(&view.me().info.node_id);
+    let counts = |node_id: &str| others.any(|voter| voter == node_id);
+    let mut newcomers =
+        view.members.iter().filter(|member| !member.is_me && !member.info.client && !counts(&member.info.node_id));
+    (!others.any(|_| true) || others.is_quorum(acked)) && newcomers.all(|member| acked(&member.info.node_id))
+}

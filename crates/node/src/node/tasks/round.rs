@@ -1,0 +1,46 @@
+//! Reads the facts of a round from gossip, the view and the segment.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use kv_net::cluster::{GossipPeer, GossipState, Phase, View, has_name};
+
+use crate::lifecycle::{Round, Saved, Search};
+use crate::node::history::position::{own_report, reports};
+use crate::node::parts::Node;
+use crate::node::parts::members::awaited;
+
+/// The facts of a node that has met no stranger, and is not accused. `steady_ms`: for so long the members have been the
+/// same.
+pub fn gather<'a>(node: &Node, gossip_state: &GossipState, view: &'a View, steady_ms: u64) -> Round<'a> {
+    let position = node.position();
+    let is_ready_member = |peer: &GossipPeer| !peer.info.client && peer.phase == Phase::Ready;
+    let has_set = node.membership.lock().vote().number != 0;
+    Round {
+        me: own_report(node, view),
+        others: reports(node, gossip_state, view),
+        is_client: view.me().info.client,
+        search: Search {
+            has_joined: view.joined,
+            steady_rounds: steady_ms / node.config.gossip_interval_ms.max(1),
+            seeds_heard: gossip_state.seeds_heard,
+            is_seed_silent: gossip_state.seeds_silent,
+            seeds_are_me: gossip_state.seeds_are_me,
+            has_name: has_name(&node.config.join),
+            is_greeted: gossip_state.peers.iter().any(is_ready_member),
+        },
+        saved: Saved {
+            voters: position.voters(),
+            is_orderly: position.orderly.load(Relaxed) != 0,
+            leased_at: position.leased_at.get(),
+        },
+        has_set,
+        is_isolated: node.segment.table().is_isolated(),
+        strangers: None,
+        is_accused: false,
+        is_refused: view.refused.is_some() || view.too_old.as_ref().is_some_and(|(_, owns)| *owns),
+        lacks_keys: awaited(node, view).next().is_some(),
+        replicas: node.config.replicas as usize,
+        has_failover: node.config.two_host_failover,
+        now: node.stamp(),
+    }
+}

@@ -1,0 +1,229 @@
+//! Publishes the node's state, the reason for it, and the lease to the PHP processes of its host.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use kv_net::cluster::{Member, View};
+use kv_net::wire::hello::{is_compatible, protocol};
+use kv_net::wire::message::{Call, Request, Response};
+use kv_store::placement;
+use kv_store::reason::Reason;
+use kv_store::record::{Key, KeyBuf};
+use kv_store::segment::table::{NodeState, Owner, SLOTS};
+use kv_store::store::Op;
+
+use super::diagnosis::Diagnosis;
+use crate::lifecycle::{self, Claims, Stage, State, WaitsFor};
+use crate::node::parts::Node;
+use crate::node::parts::fault::Fault;
+use crate::node::parts::members::{awaited, ready_others};
+use crate::replicator::Synced;
+
+/// After a fault, sessions that were written without their owner reach it within this time, in milliseconds.
+const REPLAYED_WITHIN_MS: u64 = 3_000;
+
+/// Names the members that a joining node waits for.
+fn behind(node: &Node, view: &View) -> String {
+    let no_room =
+        |member: &&Member| node.replicator.synced(&member.info.node_id, member.info.generation) == Synced::NoRoom;
+    if let Some(member) = awaited(node, view).find(no_room) {
+        return format!(": no memory for the keys of {}, raise ephpm_kv.memory", member.info.node_id);
+    }
+    let waits_for: Vec<&str> = awaited(node, view).map(|member| member.info.node_id.as_str()).collect();
+    if waits_for.is_empty() { String::new() } else { format!(": waiting for {}", waits_for.join(", ")) }
+}
+
+/// The reason to report if a live member has an incompatible protocol. Answers are then degraded, because that member
+/// may own the same keys.
+fn incompatible(view: &View) -> Option<String> {
+    if let Some((node_id, true)) = &view.too_old {
+        return Some(format!("{node_id} runs release 0.1.0: upgrade all hosts to 0.2.0 first; answers are degraded"));
+    }
+    let others = view.members.iter().filter(|member| !member.is_me && !member.info.client && !member.phase.leaves());
+    let mut incompatible = others.filter(|member| !is_compatible(member.info.protocol));
+    incompatible.next().map(|member| {
+        let (node_id, theirs, ours) = (&member.info.node_id, member.info.protocol, protocol());
+        format!("{node_id} is live and speaks protocol {theirs}, {ours} here: answers are degraded")
+    })
+}
+
+/// What the reason follows from.
+struct Facts {
+    state: State,
+    hears_quorum: bool,
+    holds_lease: bool,
+    incompatible: Option<String>,
+    faults: Vec<Fault>,
+}
+
+/// Renews the lease and publishes the state. Returns whether this node has joined, is ready and hears a quorum.
+/// `claiming_ms`: the time since it began to claim slots.
+pub fn publish(node: &Arc<Node>, diagnosis: &mut Diagnosis, view: &View, claiming_ms: u64) -> bool {
+    let table = node.segment.table();
+    let annex = node.segment.annex();
+    let now = node.now_ms();
+    let is_owned = |slot| table.owner(slot) != Owner::Nobody;
+    // A new member takes the lease before it takes slots, so that it answers their first calls under it.
+    let may_begin = node.state().stage == Stage::Claiming && (0..SLOTS as u16).all(is_owned);
+    let hears_quorum = node.peers.lease_left_ms() != 0;
+    let incompatible = incompatible(view);
+    let able = hears_quorum && (may_begin || node.state().shown() == NodeState::Ready);
+    if !table.holds_lease(now) || awaited(node, view).next().is_some() {
+        annex.reconcile_until_ms.store(now + REPLAYED_WITHIN_MS, Ordering::Relaxed);
+    }
+    let holds_lease = node.ownership.renew_lease(able && incompatible.is_none());
+    if may_begin {
+        let actions = node.step(lifecycle::Facts::Claims(claims(node, view, claiming_ms)));
+        assert_eq!(actions, []);
+    }
+    let faults = diagnosis.faults(node, view, now);
+    let facts = Facts { state: node.state(), hears_quorum, holds_lease, incompatible, faults };
+
+    let (state, reason) = explain(node, view, &facts);
+    annex.host_reason.set(Some(label(state, &facts)));
+    // The table truncates a long reason. Compare the truncated text, or it would differ every time.
+    let reason = table.reason.fitted(&reason);
+    let has_changed = table.state() != state || table.reason.get() != reason;
+    let is_brief = state == NodeState::Ready && able && facts.faults.is_empty() && facts.incompatible.is_none();
+    diagnosis.log(state, reason, has_changed, is_brief, view.joined, now);
+    if has_changed {
+        table.set_state(state, reason);
+    }
+    if facts.state.stage == Stage::Ejected {
+        // Batches reach this host late or not at all, so its reads go to the owners.
+        table.set_complete(false, table.copies_dropped());
+    } else {
+        node.replicator.publish_complete();
+    }
+    if state != NodeState::Joining {
+        annex.end_join_wait();
+    }
+    able
+}
+
+fn claims(node: &Arc<Node>, view: &View, elapsed_ms: u64) -> Claims {
+    let calls_get_through = !view.quorum || owners_answer(node, view);
+    let are_in_place = calls_get_through && node.ownership.is_settled();
+    let membership = node.membership.lock();
+    Claims {
+        elapsed_ms,
+        are_in_place,
+        holds_lease: node.segment.table().holds_lease(node.now_ms()),
+        has_its_vote: view.me().info.client || membership.has_its_vote(),
+        has_set: membership.vote().number != 0,
+        has_quorum: view.quorum,
+    }
+}
+
+/// The state, and the reason for it.
+fn explain(node: &Node, view: &View, facts: &Facts) -> (NodeState, String) {
+    if let Some(why) = &view.refused {
+        return (NodeState::Alone, why.clone());
+    }
+    let state = facts.state.shown();
+    let mut reason = match state {
+        NodeState::Ready => why_degraded(node, facts),
+        _ => why_joining(node, view, facts),
+    };
+    for fault in facts.faults.iter().filter(|_| facts.incompatible.is_none()) {
+        let longer = format!("{reason}; {}", fault.text);
+        if node.segment.table().reason.fitted(&longer) == longer {
+            reason = longer;
+        }
+    }
+    (state, reason)
+}
+
+fn why_joining(node: &Node, view: &View, facts: &Facts) -> String {
+    // Hosts with another secret are alive, so the reason must not advise to forget them.
+    let is_shut_out = !view.joined && facts.faults.iter().any(Fault::is_alive);
+    let has_only_clients = view.members.len() > 1 && view.members.iter().all(|member| member.info.client);
+    match (&facts.state.stage, &facts.incompatible) {
+        (Stage::Waiting(WaitsFor::Voters(missing)), _) if !is_shut_out => format!(
+            "waiting for hosts that may have newer data; answers are degraded (ephpm_kv_forget() removes dead hosts; missing: {})",
+            missing.join(", ")
+        ),
+        (Stage::Waiting(WaitsFor::Newest(node_id)), _) => {
+            format!("{node_id} has the newest snapshot and waits for more hosts; answers are degraded")
+        }
+        (_, Some(incompatible)) => incompatible.clone(),
+        _ if has_only_clients => {
+            let advice = "start a server, or set ephpm_kv.role=member on some hosts";
+            format!("only clients have answered: {advice}; counting alone (degraded)")
+        }
+        (Stage::Searching | Stage::Waiting(WaitsFor::Voters(_)), _) => {
+            "no node of ephpm_kv.join has answered; counting alone (degraded)".to_string()
+        }
+        (Stage::Waiting(WaitsFor::Quorum), _) => {
+            format!("less than half of the members can be seen: joining when more are back{}", missing(node))
+        }
+        _ => format!("catching up with the cluster{}", behind(node, view)),
+    }
+}
+
+fn why_degraded(node: &Node, facts: &Facts) -> String {
+    if !facts.hears_quorum {
+        format!("less than half of the members can be seen; answers are degraded{}", missing(node))
+    } else if let Some(incompatible) = &facts.incompatible {
+        incompatible.clone()
+    } else if facts.state.stage == Stage::Ejected {
+        "ejected, because this host misses deadlines or cannot be dialled: it works as a client".to_string()
+    } else if !facts.holds_lease {
+        "confirming slot ownership with the members; answers are degraded until then".to_string()
+    } else if !facts.faults.is_empty() {
+        "some answers are degraded".to_string()
+    } else {
+        String::new()
+    }
+}
+
+/// The reason in the metrics for an answer without the lease.
+fn label(state: NodeState, facts: &Facts) -> Reason {
+    match state {
+        NodeState::Alone => Reason::Settings,
+        _ if facts.incompatible.is_some() => Reason::OtherProtocol,
+        NodeState::Joining => facts.faults.iter().find(|it| it.is_alive()).map_or(Reason::NotJoined, |it| it.reason),
+        _ if !facts.hears_quorum => Reason::NoQuorum,
+        _ => facts.faults.first().map_or(Reason::Moving, |fault| fault.reason),
+    }
+}
+
+/// Whether every other owner has answered a call under its lease. Sends a read to each owner that has not.
+fn owners_answer(node: &Arc<Node>, view: &View) -> bool {
+    let mut all = true;
+    for member in ready_others(view) {
+        let owner = (member.info.node_id.clone(), member.info.generation);
+        if node.answering.lock().contains(&owner) && node.peers.is_reachable(&owner.0) {
+            continue;
+        }
+        all = false;
+        let Some(key) = key_of(node, &owner.0) else { continue };
+        let node = node.clone();
+        tokio::spawn(async move {
+            let read = Request::Call(Call { key, op: Op::Get { bytes: false } });
+            let answer = node.peers.ask(&owner.0, read, node.call_timeout()).await;
+            if matches!(answer, Ok(Response::Reply(reply)) if !reply.degraded) {
+                node.answering.lock().insert(owner);
+            }
+        });
+    }
+    all
+}
+
+/// Any key that `node_id` owns.
+fn key_of(node: &Node, node_id: &str) -> Option<KeyBuf> {
+    let owner = Owner::Member(node.peers.index_of(node_id)?);
+    let name = (0..SLOTS as u16)
+        .map(u16::to_le_bytes)
+        .find(|name| node.segment.table().owner(placement::slot(name)) == owner)?;
+    Some(KeyBuf::new(Key { namespace: b"", name: &name }))
+}
+
+/// Lists the missing voters, as the suffix of a reason.
+fn missing(node: &Node) -> String {
+    let missing = node.membership.lock().missing();
+    if missing.is_empty() {
+        return String::new();
+    }
+    format!(" (ephpm_kv_forget() removes dead hosts; missing: {})", missing.join(", "))
+}

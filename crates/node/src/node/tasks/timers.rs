@@ -1,0 +1,237 @@
+//! Runs the node's periodic tasks.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use kv_net::cluster::{GossipHandle, Phase};
+use kv_net::wire::message::Request;
+use kv_store::error::Cause;
+use kv_store::error::NoReply::Unknown;
+use kv_store::log_throttle::LogThrottle;
+use kv_store::placement;
+use parking_lot::Mutex;
+use tokio::sync::mpsc;
+use tokio::task::JoinHandle;
+use tokio::time::Instant;
+
+use super::follow::{PING_TIMEOUT, follow_membership};
+use crate::inspect;
+use crate::node::parts::Node;
+use crate::node::parts::rest::{TICK_MS, every};
+use crate::peers::PeerEvent;
+
+/// A member that has answered nothing for this long is pinged.
+const SILENCE_TO_PING: Duration = Duration::from_millis(250);
+
+/// The entries that the sweeper visits before it lets other tasks run.
+const SWEEP_STEP: usize = 512;
+
+/// Steps of the sweeper a second.
+const SWEEPS_PER_SECOND: u64 = 10;
+
+/// The node may rest after this many ticks of replication without a change or a wake.
+const IDLE_TICKS: u32 = 100;
+
+/// With a longer `ephpm_kv.replicate_ms` the operator wants few batches, so no write gets its own.
+const URGENT_UP_TO_MS: u64 = 10;
+
+/// Spawns all periodic tasks.
+pub fn start(
+    node: &Arc<Node>,
+    news: mpsc::UnboundedReceiver<(String, PeerEvent)>,
+    gossip: Arc<dyn GossipHandle>,
+) -> Vec<JoinHandle<()>> {
+    node.router.open_buffer();
+    vec![
+        tokio::spawn(follow_links(node.clone(), news)),
+        tokio::spawn(follow_membership(node.clone(), gossip)),
+        tokio::spawn(replicate(node.clone())),
+        tokio::spawn(maintain_slots(node.clone())),
+        tokio::spawn(serve_processes(node.clone())),
+        tokio::spawn(housekeep(node.clone())),
+        tokio::spawn(ping_members(node.clone())),
+        tokio::spawn(node.replicator.clone().run_anti_entropy(node.config.small_value_max)),
+    ]
+}
+
+/// Passes link events to the node.
+async fn follow_links(node: Arc<Node>, mut news: mpsc::UnboundedReceiver<(String, PeerEvent)>) {
+    while let Some((node_id, event)) = news.recv().await {
+        let node = node.clone();
+        tokio::spawn(async move { node.link_news(node_id, event).await });
+    }
+}
+
+/// Sends buffered increments and replicates changes every `replicate_ms`, and in between when a call asks for it.
+async fn replicate(node: Arc<Node>) {
+    let (mut tick, mut idle_ticks) = (every(Duration::from_millis(node.config.replicate_ms)), 0);
+    loop {
+        tokio::select! {
+            biased;
+            () = node.next_tick(&mut tick) => {}
+            () = node.replicator.pass_requested() => {
+                if !is_joining(&node) {
+                    node.handoff.take(node.replicator.send_requested().await);
+                }
+                continue;
+            }
+        }
+        if node.config.replicate_ms <= URGENT_UP_TO_MS {
+            node.segment.begin_tick();
+        }
+        node.router.ask_for_allowances();
+        let was_woken = idle_ticks == IDLE_TICKS && !node.segment.is_node_resting();
+        idle_ticks = if node.replicator.found_changes() || was_woken { 0 } else { IDLE_TICKS.min(idle_ticks + 1) };
+        // The rest begins before this pass, so a change is either found by the pass or rings.
+        if idle_ticks == IDLE_TICKS {
+            node.rest_if_calm();
+        }
+        if node.router.send_buffered() {
+            idle_ticks = 0;
+        }
+        if idle_ticks == 0 {
+            node.end_rest();
+        }
+        if is_joining(&node) {
+            continue;
+        }
+        node.handoff.take(node.replicator.send_requested().await);
+        loop {
+            let (foreign, more) = node.replicator.tick();
+            node.handoff.take(foreign);
+            if !more {
+                break;
+            }
+            tokio::task::yield_now().await;
+        }
+    }
+}
+
+/// A joining node has nowhere to send changes. They stay marked in the store.
+fn is_joining(node: &Node) -> bool {
+    node.state().stage.is_outside()
+}
+
+/// Drives slot claims and retries hinted handoff.
+async fn maintain_slots(node: Arc<Node>) {
+    let mut tick = every(Duration::from_millis(TICK_MS));
+    loop {
+        tokio::select! {
+            biased;
+            () = node.next_tick(&mut tick) => {}
+            () = node.peers.changed.notified() => node.end_rest(),
+        }
+        if !node.is_leaving() && node.peers.view().me().phase == Phase::Ready {
+            node.ownership.tick().await;
+        }
+        node.handoff.retry();
+    }
+}
+
+/// Reads the mail of PHP processes, and frees the locks of those that have ended. A takeover must not delay this.
+async fn serve_processes(node: Arc<Node>) {
+    let mut tick = every(Duration::from_millis(TICK_MS));
+    while !node.is_closing() {
+        node.read_mail();
+        node.router.release_locks();
+        node.next_tick(&mut tick).await;
+    }
+}
+
+/// Sweeps the store, cleans up after killed processes, and fetches missing large values. It never rests.
+async fn housekeep(node: Arc<Node>) {
+    let mut tick = every(Duration::from_millis(1_000 / SWEEPS_PER_SECOND));
+    let (mut round, mut sweep_begun) = (0_u64, Instant::now());
+    let (mut dropped, mut dropped_log) = (node.segment.annex().dropped(), LogThrottle::default());
+    loop {
+        tick.tick().await;
+        node.run_resting_timers();
+        round += 1;
+        #[cfg(feature = "testing")]
+        crate::node::fault_injection::panic_if_asked();
+        node.router.undo_refused(node.ownership.take_fallbacks());
+        let so_far = node.segment.annex().dropped();
+        if so_far != dropped && dropped_log.due() {
+            let [undo, lock_watch, request_id] = std::array::from_fn(|what| so_far[what].wrapping_sub(dropped[what]));
+            tracing::warn!(undo, lock_watch, request_id, "a full queue has dropped work (ephpm_kv_dropped_total)");
+            dropped = so_far;
+        }
+        inspect::sample_if_due(&node.store);
+        if sweep(&node, sweep_begun).await {
+            sweep_begun = Instant::now();
+        }
+        if round.is_multiple_of(5 * SWEEPS_PER_SECOND) {
+            resend_pending(&node);
+            node.store.rescan_buffer();
+            node.router.forget_ended_closes();
+            node.segment.calls().forget_dead();
+            node.ownership.fetch_missing_values();
+        }
+    }
+}
+
+/// Sweeps the part of the store that is due, and lets other tasks run in between. Returns whether the round has ended.
+async fn sweep(node: &Node, round_begun: Instant) -> bool {
+    let (stats, interval_s) = (node.store.stats(), node.config.sweep_interval_s.max(1));
+    let due_progress = (round_begun.elapsed().as_millis() as u64 + 1_000 / SWEEPS_PER_SECOND) / interval_s;
+    // A late round catches up at twice its speed.
+    let entries = 2 * (stats.entries.saturating_add(stats.tombstones) / (interval_s * SWEEPS_PER_SECOND)) as usize;
+    for part in 0..entries / SWEEP_STEP + 1 {
+        if part != 0 {
+            tokio::task::yield_now().await;
+        }
+        let swept = node.store.sweep(SWEEP_STEP);
+        if swept.round_ended || u64::from(swept.progress) > due_progress {
+            return swept.round_ended;
+        }
+    }
+    false
+}
+
+/// Sends the shares again that await hinted handoff. An isolated host skips its own slots: their shares stay
+/// unacknowledged, and it would resend them each time.
+fn resend_pending(node: &Node) {
+    let table = node.segment.table();
+    node.store.resend_pending(&|key| !table.is_isolated() || !table.owns(placement::slot(key.name)));
+}
+
+/// Pings members whose circuit breaker is open, because a timely reply closes it. Also pings members that have not
+/// replied for a while, because the lease needs recent replies from a quorum, and suspected ones at every tick.
+async fn ping_members(node: Arc<Node>) {
+    let mut tick = every(Duration::from_millis(TICK_MS));
+    // Each member has at most one ping in flight.
+    let asking = Arc::new(Mutex::new(BTreeSet::new()));
+    loop {
+        node.next_tick(&mut tick).await;
+        node.peers.health().tick(TICK_MS, node.peers.since_boot_ms());
+        // A change of the voters waits for an answer of every member.
+        let silence = SILENCE_TO_PING / if node.membership.lock().vote().promised.is_some() { 5 } else { 1 };
+        for member in node.peers.view().members.iter().filter(|member| !member.is_me) {
+            let node_id = &member.info.node_id;
+            let Some(open) = node.peers.is_breaker_open(node_id) else { continue };
+            if !member.info.client && node.peers.is_watched(node_id) {
+                let (node, node_id) = (node.clone(), node_id.clone());
+                tokio::spawn(async move {
+                    node.peers.ask(&node_id, Request::Ping, PING_TIMEOUT + node.call_timeout()).await
+                });
+            }
+            let silent = || node.peers.answered_ago(node_id).is_none_or(|ago| ago >= silence);
+            if (open || !member.info.client && silent()) && asking.lock().insert(node_id.clone()) {
+                let (node, asking, node_id) = (node.clone(), asking.clone(), node_id.clone());
+                tokio::spawn(async move {
+                    if open {
+                        node.peers.ping(&node_id, node.call_timeout()).await;
+                    } else if let Err(Unknown(Cause::TimedOut)) =
+                        node.peers.ask(&node_id, Request::Ping, PING_TIMEOUT).await
+                        && let Some(index) = node.peers.index_of(&node_id)
+                    {
+                        // The ping may be the only request to it. Count the timeout: copies of its keys may be stale.
+                        node.peers.timed_out(index);
+                    }
+                    asking.lock().remove(&node_id);
+                });
+            }
+        }
+    }
+}
