@@ -97,9 +97,9 @@ test-arm64 test-musl test-gvisor: $(MODULE)
 orders:
 	@CARGO_TARGET_DIR=$(CURDIR)/target/orders cargo test --locked --manifest-path tests/orders/Cargo.toml
 
-# Checks the election of voters, with partitions and restarts, in a model checker.
+# Checks the life cycle and the election of voters in a model checker, with more hosts and events than `make test`.
 election:
-	@CARGO_TARGET_DIR=$(CURDIR)/target/election cargo run --locked --manifest-path tests/election/Cargo.toml
+	@scripts/test.sh election
 
 # Runs hosts in network namespaces under mixed load and seeded faults (needs root; reports go to target/chaos/).
 # Checks that the checker finds injected faults. Then runs the fault tests for longer, with a new seed each round.

@@ -5,7 +5,6 @@ cd "$(dirname "$0")/.."
 cargo fmt --all --check
 cargo fmt --manifest-path tests/fuzz/Cargo.toml --check
 cargo fmt --manifest-path tests/orders/Cargo.toml --all --check
-cargo fmt --manifest-path tests/election/Cargo.toml --check
 cargo clippy --release --locked --workspace --all-targets --features testing -- -D warnings
 while IFS= read -r -d '' file; do
     php -n -l "$file" >/dev/null || exit 1

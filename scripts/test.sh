@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Runs tests and ends with one line "N passed, N failed", and ", N skipped" if this machine cannot run some.
-# Usage: test.sh all|crate NAME|only WORD|check|module|simulation|chaos|soak
+# Usage: test.sh all|crate NAME|only WORD|check|module|simulation|election|chaos|soak
 # Fails if a test fails, a suite cannot start or no test runs.
 #   target/testing-modules/ephpm_kv.so   the module for the Rust tests, with assertions and fault injection
 #   target/released/VERSION/ephpm_kv.so  the released modules, for a cluster of two versions
@@ -188,6 +188,10 @@ simulation)
     list_tests "${profile[@]}" --locked --package kv_simulation ${EPHPM_KV_SIM_FEW_SLOTS:+--features few-slots}
     rust "test(~${EPHPM_KV_SIM_TEST:-whatever_breaks_the_sums_are_exact})" --profile endless --no-capture
     ;;
+election)
+    list_tests "${profile[@]}" --locked --package kv_simulation --test model
+    rust 'all()' --profile endless --no-capture --run-ignored all
+    ;;
 chaos)
     build
     export EPHPM_KV_CHAOS_ROUNDS=${EPHPM_KV_CHAOS_ROUNDS:-3}
@@ -208,7 +212,7 @@ soak)
     rust 'binary(cluster) & test(/^soak/)' --no-capture --run-ignored only
     ;;
 *)
-    echo "usage: $0 all|crate NAME|only WORD|check|module|simulation|chaos|soak" >&2
+    echo "usage: $0 all|crate NAME|only WORD|check|module|simulation|election|chaos|soak" >&2
     exit 2
     ;;
 esac

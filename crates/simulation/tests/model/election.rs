@@ -1,25 +1,11 @@
-//! Tries every order of steps, partitions and restarts of a few hosts on the real election, up to a number of changes.
-
-#![allow(dead_code, reason = "the product's files have more than the model needs")]
-
-#[rustfmt::skip]
-#[path = "../../crates/net/src/cluster/election.rs"]
-mod election;
-#[path = "../../crates/net/src/cluster/gossip_peer.rs"]
-mod gossip_peer;
-#[path = "../../crates/net/src/cluster/quorum.rs"]
-mod quorum;
-#[path = "../../crates/net/src/cluster/vote.rs"]
-mod vote;
+//! Checks the election alone, with any view in each step and with old votes in flight, up to a number of changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use election::{Election, Elector, Facts};
-use gossip_peer::Phase;
-use quorum::Voters;
+use kv_net::cluster::election::{Election, Elector, Facts};
+use kv_net::cluster::{Phase, Vote, Voter, Voters};
 use stateright::{Checker, HasDiscoveries, Model, Property};
-use vote::{Vote, Voter};
 
 const ONE_SET: &str = "a number has one voter set";
 const ONE_SIDE: &str = "at most one side of a partition has a quorum";
@@ -197,7 +183,9 @@ impl Model for Cluster {
     }
 }
 
-fn main() {
+#[test]
+#[ignore = "make election"]
+fn any_views_give_one_set_for_each_number_and_one_quorum() {
     let check = |cluster: Cluster, steps: usize| {
         cluster.checker().target_max_depth(steps).finish_when(HasDiscoveries::AnyFailures).spawn_bfs().join()
     };
