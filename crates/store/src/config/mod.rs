@@ -14,8 +14,18 @@ pub mod settings;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+#[cfg(feature = "testing")]
+thread_local! {
+    /// What [`testing_number`] returns on this thread, by name. Simulated clusters share one environment.
+    pub static TESTING_NUMBERS: std::cell::Cell<&'static [(&'static str, u64)]> = const { std::cell::Cell::new(&[]) };
+}
+
 /// Reads a number from the environment, in test builds only. Tests mostly use it to shorten long timeouts.
 pub fn testing_number(name: &str) -> Option<u64> {
+    #[cfg(feature = "testing")]
+    if let Some((_, number)) = TESTING_NUMBERS.get().iter().find(|(known, _)| *known == name) {
+        return Some(*number);
+    }
     if cfg!(feature = "testing") { std::env::var(name).ok()?.parse().ok() } else { None }
 }
 
