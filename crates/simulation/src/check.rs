@@ -1,21 +1,21 @@
 //! Judges a run: copies that agree, sums that are exact, deletes that stay.
 
+pub mod excuses;
+mod totals;
+mod values;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 
-use kv_store::metrics::Lost;
 use kv_store::record::{Body, State};
 use kv_store::segment::table::Owner;
 use kv_store::store::Op;
 
-use super::history::{Counted, How, Record, Ret, Use};
+use super::exceptions::Exception;
+use super::history::{Counted, Record, Ret, Use};
 use super::host::Machine;
 use super::network::HostIndex;
 use super::run::{Run, is_lossless};
-
-/// What a host had not sent when it was killed is younger than this, if its lines were whole: an interval of
-/// replication, a message, and steps of the simulation.
-const LAG_MS: u64 = 60;
 
 /// Two copies' remaining times may differ by this: the time on the way is not taken off.
 const TTL_APART_MS: u64 = 1_000;
@@ -40,6 +40,11 @@ pub enum Check {
     OneWinner,
     EveryWord,
     NoMeansNo,
+    /// A deleted key stayed away although its tombstone had ended.
+    EndedTombstone,
+    /// Some host did not keep some key at the end.
+    AboveCopyAllMax,
+    FullMemory,
 }
 
 /// What a run came to.
@@ -49,12 +54,10 @@ pub struct Verdict {
     pub violations: Vec<String>,
     /// So many of them, the first ones, are broken invariants.
     pub broken: usize,
-    /// A quorum was gone for good, and an operator has had the others forget it.
-    pub has_lost_quorum: bool,
-    /// All machines of the cluster were killed, so another cluster began.
-    pub is_wiped: bool,
-    /// The copies agreed later than [`super::run::AGREE_WITHIN_MS`].
-    pub is_late: bool,
+    /// The exceptions without which it would have had more violations.
+    pub excused: BTreeSet<Exception>,
+    /// How long it lasted.
+    pub simulated_ms: u64,
     /// Times that two nodes counted as owners of one key at once.
     pub forks: u64,
     /// Calls.
@@ -74,6 +77,14 @@ pub struct Verdict {
 }
 
 impl Verdict {
+    /// Records a violation, or the exception that excuses it.
+    pub fn fail_unless(&mut self, exception: Option<Exception>, what: String) {
+        match exception {
+            Some(exception) => _ = self.excused.insert(exception),
+            None => self.violations.push(what),
+        }
+    }
+
     /// One violation.
     pub fn failed(what: String) -> Self {
         Self { violations: vec![what], ..Self::default() }
@@ -104,9 +115,20 @@ fn read(machine: &Machine, run: &Run, key: usize) -> (Seen, Option<u64>) {
     seen(machine.store.state(run.workload.keys[key].key.as_key()).unwrap().as_ref())
 }
 
+/// The running hosts that must have a key: all, or above `copy_all_max` its owner and the replicas.
+pub fn keepers(run: &Run, key: usize) -> impl Iterator<Item = (HostIndex, &Machine)> {
+    let slot = run.workload.keys[key].slot;
+    let is_small = run.hosts.len() <= run.config().copy_all_max as usize;
+    let keepers = run.running().filter(move |(host, _, process)| {
+        let members = || crate::keepers::Members::of(&process.node.peers.view());
+        is_small || run.holds(host.place, slot) || members().keeps(&host.node_id, slot, run.config())
+    });
+    keepers.map(|(host, machine, _)| (host.place, machine))
+}
+
 /// What a key is on a host that has all of it; if there is none, on any.
 fn whole(run: &Run, key: usize) -> Option<(HostIndex, (Seen, Option<u64>))> {
-    let mut copies = run.running().map(|(host, machine, _)| (host.place, read(machine, run, key)));
+    let mut copies = keepers(run, key).map(|(place, machine)| (place, read(machine, run, key)));
     let first = copies.next()?;
     let is_whole = |(_, (seen, _)): &(HostIndex, (Seen, _))| !matches!(seen, Seen::Placeholder(_));
     Some(if is_whole(&first) { first } else { copies.find(is_whole).unwrap_or(first) })
@@ -163,7 +185,7 @@ pub fn agreement(run: &Run) -> Result<(), String> {
     let ttl_apart = if run.plan.troubles.is_empty() { TTL_APART_MS } else { TTL_HELD_MS };
     for key in 0..run.workload.keys.len() {
         let Some((first_place, (first, first_ttl))) = whole(run, key) else { return Ok(()) };
-        for (place, (other, ttl)) in run.running().map(|(host, machine, _)| (host.place, read(machine, run, key))) {
+        for (place, (other, ttl)) in keepers(run, key).map(|(place, machine)| (place, read(machine, run, key))) {
             let apart = first_ttl.unwrap_or(0).abs_diff(ttl.unwrap_or(0));
             let is_placeholder =
                 matches!((&first, &other), (Seen::Bytes(all), Seen::Placeholder(len)) if all.len() == *len as usize);
@@ -192,11 +214,20 @@ fn owner_of(machine: &Machine, slot: u16) -> Option<String> {
 
 /// Where keys are: names, places and what is there.
 pub fn present(run: &Run) -> impl Iterator<Item = String> {
-    let keys = (0..run.workload.keys.len()).flat_map(|key| run.running().map(move |running| (key, running)));
-    keys.filter_map(|(key, (host, machine, _))| {
+    let keys = (0..run.workload.keys.len()).flat_map(|key| keepers(run, key).map(move |keeper| (key, keeper)));
+    keys.filter_map(|(key, (place, machine))| {
         let (seen, _) = read(machine, run, key);
-        (seen != Seen::Absent).then(|| format!("{} is {seen:?} on n{}", name_of(run, key), host.place))
+        (seen != Seen::Absent).then(|| format!("{} is {seen:?} on n{place}", name_of(run, key)))
     })
+}
+
+/// One key at the end of a run.
+struct Ending<'a> {
+    run: &'a Run,
+    key: usize,
+    name: &'a str,
+    calls: &'a [&'a Record],
+    value: Seen,
 }
 
 /// The sums, the orders and the deletes of a run whose copies agree.
@@ -205,76 +236,36 @@ pub fn sums(run: &Run) -> Verdict {
     let records = &run.workload.records;
     verdict.calls = records.len() as u64;
     verdict.degraded = records.iter().filter(|record| record.degraded).count() as u64;
-    let open: u64 = run.running().map(|(_, machine, _)| super::php::unresolved(machine)).sum();
-    verdict.lost = run.lost(Lost::Unresolved) + run.lost(Lost::MemoryFull) + open;
-    let (by_key, counted) = (calls_by_key(run), counted_by_key(run));
-    let lossless = is_lossless(&run.plan) && run.kills.is_empty();
-    let mut missing_in_all = 0;
-    let mut may_be_lost_in_all = 0;
+    let by_key = calls_by_key(run);
+    let counted = counted_by_key(run);
+    let mut unexplained = Vec::new();
     for (key, usage) in run.workload.keys.iter().enumerate() {
         let name = name_of(run, key);
-        let Some((_, (value, _))) = whole(run, key) else { return verdict };
+        let Some((_, (value, _))) = whole(run, key) else { return Verdict::failed(format!("no host keeps {name}")) };
         let calls = by_key.get(&key).map_or(&[][..], Vec::as_slice);
+        let counted = counted.get(&key).map_or(&[][..], Vec::as_slice);
+        let ending = Ending { run, key, name: &name, calls, value };
         match usage.usage {
             Use::Count | Use::Long => {
-                let value = match value {
-                    Seen::Absent => 0,
-                    Seen::Int(value) => value,
-                    Seen::Bytes(_) | Seen::Placeholder(_) => {
-                        verdict.violations.push(format!("{name} holds bytes that nobody set"));
-                        continue;
-                    }
-                };
-                let sum = |pick: &dyn Fn(&Record) -> bool| -> i128 {
-                    calls.iter().filter(|record| pick(record)).map(|record| record.delta()).sum()
-                };
-                let expected = sum(&|record| matches!(record.ret, Ret::Value(_)));
-                let open = sum(&|record| record.is_open());
-                let may_be_lost = if lossless { 0 } else { sum(&|record| may_be_lost(run, record, &counted)) };
-                let missing = expected - value;
-                missing_in_all += missing.max(0);
-                may_be_lost_in_all += may_be_lost;
-                if missing < -open {
-                    verdict.violations.push(format!(
-                        "{name}: {expected} counted, {open} more may be, but the value is {value}: counted twice"
-                    ));
-                }
-                let itemised = i128::from(verdict.lost);
-                let excused = may_be_lost + if lossless { 0 } else { itemised };
-                if expected != 0 && excused == 0 {
-                    verdict.judged.insert(Check::ExactSum);
-                }
-                if missing > excused {
-                    verdict.violations.push(format!(
-                        "{name}: {expected} counted, but the value is {value}: {missing} are missing (a kill explains \
-                         {may_be_lost}, itemised in all {itemised})"
-                    ));
-                }
+                unexplained.extend(ending.exact_sum(counted, &mut verdict));
+                gapless(run, &name, calls, &mut verdict);
             }
-            Use::Retired => retired(run, key, &name, calls, &value, &mut verdict),
-            Use::Value => last_write(run, &name, calls, &value, &mut verdict),
-            Use::Once => one_winner(run, &name, calls, &value, &mut verdict),
-            Use::Text => every_word_once(run, &name, calls, &value, &mut verdict),
+            Use::Retired => ending.retired(&mut verdict),
+            Use::Value | Use::Token { .. } => ending.last_write(&mut verdict),
+            Use::Once => ending.one_winner(&mut verdict),
+            Use::Text => ending.every_word_once(&mut verdict),
             Use::Timed(_) | Use::Mixed => {}
         }
         if matches!(usage.usage, Use::Once | Use::Text) {
-            no_means_no(run, &name, calls, &value, &mut verdict);
+            ending.no_means_no(&mut verdict);
         }
-        chains(&name, calls, counted.get(&key).map_or(&[][..], Vec::as_slice), &mut verdict);
-        if matches!(usage.usage, Use::Count | Use::Long) {
-            gapless(run, &name, calls, &mut verdict);
+        chains(&name, calls, counted, &mut verdict);
+        verdict.forks += forks(counted);
+        if keepers(run, key).count() < run.running().count() {
+            verdict.judged.insert(Check::AboveCopyAllMax);
         }
-        verdict.forks += forks(counted.get(&key).map_or(&[][..], Vec::as_slice));
     }
-    if missing_in_all > may_be_lost_in_all + i128::from(verdict.lost) {
-        let (missing, lost) = (missing_in_all, verdict.lost);
-        verdict
-            .violations
-            .push(format!("{missing} are missing in all, {lost} are itemised, {may_be_lost_in_all} explained"));
-    }
-    if lossless && verdict.lost != 0 {
-        verdict.violations.push(format!("nothing was killed, but {} are said to be lost", verdict.lost));
-    }
+    totals::losses_are_reported(run, &unexplained, &mut verdict);
     verdict.injected = run.log().lock().injected;
     verdict
 }
@@ -295,33 +286,6 @@ fn counted_by_key(run: &Run) -> BTreeMap<usize, Vec<Counted>> {
     by_key
 }
 
-/// Whether a kill may have taken what this call counted before anybody else had it.
-fn may_be_lost(run: &Run, record: &Record, counted: &BTreeMap<usize, Vec<Counted>>) -> bool {
-    if run.plan.survivors_since(record.at).next().is_none() {
-        return true;
-    }
-    run.kills.iter().any(|kill| {
-        if record.at > kill.at {
-            return false;
-        }
-        let since = kill.isolated_since.saturating_sub(LAG_MS);
-        let on_it = record.origin == kill.origin;
-        if !kill.machine_too {
-            // Calls that the node had taken, and had neither answered nor handed off.
-            return on_it && matches!(record.how, How::Undecided | How::Lost);
-        }
-        let counted_there = || {
-            counted.get(&record.key).is_some_and(|list| {
-                let there = |counted: &&Counted| counted.origin == kill.origin && counted.at >= since;
-                list.iter()
-                    .filter(there)
-                    .any(|counted| counted.at + 100 >= record.at && counted.at <= record.done + 2_000)
-            })
-        };
-        on_it && (record.degraded || record.done >= since) || record.done >= since && counted_there()
-    })
-}
-
 /// Under one owner, each increment starts from the previous value, or from more after a hinted handoff.
 fn chains(name: &str, calls: &[&Record], counted: &[Counted], verdict: &mut Verdict) {
     let mut last: BTreeMap<(u64, u64, kv_store::record::Incarnation), i64> = BTreeMap::new();
@@ -329,11 +293,14 @@ fn chains(name: &str, calls: &[&Record], counted: &[Counted], verdict: &mut Verd
         let from = one.value.wrapping_sub(one.delta);
         let before = last.insert((one.origin, one.term.to_bits(), one.incarnation), one.value);
         let may_fall = || began_apart(one, calls) || was_left(one, calls, counted) || was_rivalled(one, calls, counted);
-        if let Some(before) = before.filter(|before| from < *before && !may_fall()) {
-            verdict.violations.push(format!(
-                "{name}: n{} counted from {from} at {} when it had answered {before} before",
-                one.place, one.at
-            ));
+        if let Some(before) = before.filter(|before| from < *before) {
+            verdict.fail_unless(
+                may_fall().then_some(Exception::DegradedWriteYielded),
+                format!(
+                    "{name}: n{} counted from {from} at {} when it had answered {before} before",
+                    one.place, one.at
+                ),
+            );
         }
     }
 }
@@ -377,7 +344,7 @@ fn was_rivalled(at: &Counted, calls: &[&Record], counted: &[Counted]) -> bool {
 
 /// Without faults the values of a key are distinct and gapless, across owners.
 fn gapless(run: &Run, name: &str, calls: &[&Record], verdict: &mut Verdict) {
-    if run.plan.weather != super::faults::Weather::Calm {
+    if run.plan.weather != super::faults::Weather::Calm || run.chronicle.ends.iter().any(|end| !end.is_orderly) {
         return;
     }
     let value = |record: &Record| if let Ret::Value(value) = record.ret { i128::from(value) } else { 0 };
@@ -413,117 +380,4 @@ fn forks(counted: &[Counted]) -> u64 {
         }
     }
     forks
-}
-
-/// A key that was deleted for good, by its owner, after all its shares had been delivered: stays so.
-fn retired(run: &Run, key: usize, name: &str, calls: &[&Record], value: &Seen, verdict: &mut Verdict) {
-    let Some(at) = run.workload.retired[key] else { return };
-    let is_delivered = |record: &Record| {
-        let troubled = run.plan.troubles.iter().any(|(_, from, until)| *from <= at && *until >= record.at);
-        record.done.max(run.plan.begin) + HANDOFF_MS <= at && !troubled
-    };
-    let is_the_owners = |record: &Record| !record.degraded && matches!(record.how, How::Inline | How::Asked);
-    let clean = calls.iter().all(|record| is_the_owners(record) || is_delivered(record));
-    let killed = run.kills.iter().any(|kill| kill.at >= at && kill.isolated_since <= at + 2_000);
-    // An owner that is cut off holds the lease for a second more. Its last writes lose to the takeover.
-    let is_troubled = run.plan.troubles.iter().any(|(_, from, until)| (*from..=*until).contains(&at));
-    if !clean || killed || is_troubled {
-        return;
-    }
-    verdict.judged.insert(Check::Retired);
-    if *value != Seen::Absent {
-        verdict.violations.push(format!("{name} was deleted at {at} and is {value:?}"));
-    }
-}
-
-/// The bytes come from a set, and not older than a change that an owner with a lease made.
-fn last_write(run: &Run, name: &str, calls: &[&Record], value: &Seen, verdict: &mut Verdict) {
-    let text = match value {
-        Seen::Absent | Seen::Placeholder(_) => return,
-        Seen::Bytes(bytes) => bytes.clone(),
-        Seen::Int(value) => value.to_string().into(),
-    };
-    let is_it = |record: &&&Record| matches!(&record.op, Op::Set { value, .. } if *value == text);
-    let Some(set) = calls.iter().find(is_it) else {
-        verdict.violations.push(format!("{name} holds {text:?}, which nobody set"));
-        return;
-    };
-    if !is_lossless(&run.plan) || set.degraded || set.is_open() {
-        return;
-    }
-    verdict.judged.insert(Check::LastWrite);
-    let changes = |record: &&&Record| match record.op {
-        Op::Set { .. } => record.ret == Ret::Done(true),
-        Op::Del => record.ret == Ret::Done(true),
-        _ => false,
-    };
-    let later = calls
-        .iter()
-        .filter(changes)
-        .find(|record| !record.degraded && record.at > set.done && !run.plan.is_troubled(record.at));
-    if let Some(later) = later {
-        verdict.violations.push(format!("{name} holds {text:?}, set until {}, but later: {later:?}", set.done));
-    }
-}
-
-/// Of those that set a key unless it is there one wins, and its value stays.
-fn one_winner(run: &Run, name: &str, calls: &[&Record], value: &Seen, verdict: &mut Verdict) {
-    if !is_lossless(&run.plan) {
-        return;
-    }
-    let winners: Vec<&&Record> = calls.iter().filter(|record| record.ret == Ret::Done(true)).collect();
-    if !winners.is_empty() {
-        verdict.judged.insert(Check::OneWinner);
-    }
-    if winners.len() > 1 || winners.iter().any(|winner| winner.degraded) {
-        verdict.violations.push(format!("{name}: {} won: {:?} and {:?}", winners.len(), winners[0], winners.last()));
-    }
-    let has =
-        |record: &Record| matches!(&record.op, Op::SetNx { value: set, .. } if Seen::Bytes(set.clone()) == *value);
-    if winners.first().is_some_and(|winner| !has(winner)) {
-        verdict.violations.push(format!("{name} is {value:?}, but the winner was {:?}", winners[0]));
-    }
-}
-
-/// What was appended with the owner's word is there once; nothing is there twice.
-fn every_word_once(run: &Run, name: &str, calls: &[&Record], value: &Seen, verdict: &mut Verdict) {
-    let text = match value {
-        Seen::Bytes(bytes) => String::from_utf8_lossy(bytes).into_owned(),
-        Seen::Absent => String::new(),
-        Seen::Int(value) => value.to_string(),
-        Seen::Placeholder(_) => return,
-    };
-    let mut words: BTreeMap<&str, u32> = BTreeMap::new();
-    text.split_terminator(',').for_each(|word| *words.entry(word).or_default() += 1);
-    for record in calls {
-        let Op::Append { value, .. } = &record.op else { continue };
-        let word = String::from_utf8_lossy(value).trim_end_matches(',').to_owned();
-        let times = words.get(word.as_str()).copied().unwrap_or(0);
-        let acknowledged = matches!(record.ret, Ret::Value(_)) && !record.degraded;
-        let must_be_there = acknowledged && is_lossless(&run.plan);
-        if must_be_there {
-            verdict.judged.insert(Check::EveryWord);
-        }
-        if times > 1 || times == 0 && must_be_there {
-            verdict.violations.push(format!("{name}: {word} is there {times} times in {text}: {record:?}"));
-        }
-    }
-}
-
-/// The last change of a value is not one whose caller got `false`. A node that ends takes its undos and receipts with it.
-fn no_means_no(run: &Run, name: &str, calls: &[&Record], value: &Seen, verdict: &mut Verdict) {
-    let Seen::Bytes(text) = value else { return };
-    let last = text.split_inclusive(|byte| *byte == b',').next_back();
-    let is_last = |record: &&&Record| match &record.op {
-        Op::SetNx { value, .. } | Op::Append { value, .. } => Some(&value[..]) == last,
-        _ => false,
-    };
-    let is_refused = |record: &&&Record| matches!(record.ret, Ret::Refused(_));
-    if !is_lossless(&run.plan) || !run.kills.is_empty() || !calls.iter().any(|record| is_refused(&record)) {
-        return;
-    }
-    verdict.judged.insert(Check::NoMeansNo);
-    if let Some(record) = calls.iter().find(is_last).filter(is_refused) {
-        verdict.violations.push(format!("{name} is {text:?}, but this was refused: {record:?}"));
-    }
 }

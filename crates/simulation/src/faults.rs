@@ -1,5 +1,7 @@
 //! What goes wrong in a run, and when: all of it follows from the seed.
 
+pub mod mixed;
+
 use super::network::HostIndex;
 use super::random::Random;
 
@@ -35,14 +37,8 @@ pub enum Fault {
 pub enum Weather {
     /// Nothing goes wrong; hosts come and go in order.
     Calm,
-    /// Lines are cut, broken and slow.
-    Lines,
-    /// Nodes and hosts stop for a while, and lines are cut.
-    Stops,
-    /// Nodes are killed, besides.
-    Kills,
-    /// Everything, hosts killed included.
-    All,
+    /// Lines fail, or hosts are paused or killed.
+    Rough,
 }
 
 /// A run's plan.
@@ -77,52 +73,9 @@ const FOUNDED_MS: u64 = 300 + MEET_MS;
 pub const DELAY_MS: (u64, u64) = (1, 3);
 
 impl Plan {
-    /// The plan of a seed.
-    pub fn new(random: &mut Random) -> Self {
-        let weather = *random.pick(&[
-            Weather::Calm,
-            Weather::Lines,
-            Weather::Lines,
-            Weather::Stops,
-            Weather::Stops,
-            Weather::Kills,
-            Weather::All,
-            Weather::All,
-        ]);
-        let hosts = random.between(3, 7) as usize;
-        let joiners = if random.chance(50) { random.between(1, 2) as usize } else { 0 };
-        let client = random.chance(15).then_some(hosts - 1);
-        let begin = if random.chance(15) { 200 } else { 1_500 };
-        // Long enough for both sides of a split to take over what the other owned, and to count it.
-        let long = weather != Weather::Calm && random.chance(20);
-        let heal = begin + if long { random.between(5_000, 7_000) } else { random.between(1_500, 4_000) };
-        let places = hosts + joiners;
-        let mut plan = Self { weather, hosts, places, client, begin, heal, faults: Vec::new(), troubles: Vec::new() };
-        for place in 0..hosts {
-            plan.faults.push((random.between(0, 300), Fault::Start(place)));
-        }
-        for place in hosts..places {
-            plan.faults.push((random.between(begin, heal), Fault::Start(place)));
-        }
-        if random.chance(if weather == Weather::Calm { 70 } else { 30 }) && hosts > 3 {
-            // Not the first two, through which others join.
-            let at = random.between(begin, heal);
-            plan.faults.push((at, Fault::Leave(random.between(2, hosts as u64 - 1) as usize)));
-        }
-        if long {
-            plan.split(random);
-        }
-        if weather != Weather::Calm {
-            for _ in 0..random.between(1, 6) {
-                plan.add(random);
-            }
-        }
-        plan
-    }
-
     fn between(hosts: usize, begin: u64, heal: u64, random: &mut Random) -> Self {
         let faults = (0..hosts).map(|place| (random.between(0, 300), Fault::Start(place))).collect();
-        Self { weather: Weather::Lines, hosts, places: hosts, client: None, begin, heal, faults, troubles: Vec::new() }
+        Self { weather: Weather::Rough, hosts, places: hosts, client: None, begin, heal, faults, troubles: Vec::new() }
     }
 
     /// Two of three hosts cannot reach each other, and the third, which both can reach, leaves in order: what it and one of
@@ -201,48 +154,6 @@ impl Plan {
         plan
     }
 
-    /// Gossip splits the hosts in three, while single TCP links fail. So their views differ, and overlap.
-    pub fn of_differing_views(random: &mut Random) -> Self {
-        let (hosts, begin) = (random.between(3, 6) as usize, FOUNDED_MS + random.between(0, 300));
-        let mut plan = Self::between(hosts, begin, begin + 7_000, random);
-        let sides: Vec<usize> = (0..hosts).map(|_| random.below(3)).collect();
-        plan.cut_between(|a, b| sides[a] != sides[b], (false, true), begin, plan.heal);
-        for pair in (0..hosts).flat_map(|a| (0..a).map(move |b| [a, b])) {
-            if random.chance(45) {
-                let from = begin + random.between(0, 3_000);
-                plan.cut_between(
-                    |a, b| pair.contains(&a) && pair.contains(&b),
-                    (true, false),
-                    from,
-                    from + random.between(500, 4_000),
-                );
-            }
-        }
-        plan.faults.push((begin, Fault::Slow { place: random.below(hosts), delay_ms: (2, 12) }));
-        plan.places += 1;
-        plan.faults.push((random.between(begin, plan.heal), Fault::Start(hosts)));
-        plan.weather = *random.pick(&[Weather::Lines, Weather::Stops, Weather::All]);
-        (0..random.below(4)).for_each(|_| plan.add(random));
-        plan
-    }
-
-    /// A thread of one host is paused inside shards' locks. Meanwhile a host joins, and another one may leave.
-    pub fn of_a_paused_thread(random: &mut Random) -> Self {
-        let (hosts, begin) = (random.between(3, 4) as usize, FOUNDED_MS + random.between(700, 1_200));
-        let mut plan = Self::between(hosts, begin, begin + 5_000, random);
-        (plan.places, plan.weather) = (hosts + 1, Weather::Stops);
-        let (place, first) = (random.below(hosts), random.below(4));
-        let until = plan.heal - random.between(0, 1_500);
-        plan.faults.push((begin, Fault::PauseInShards { place, keys: first..first + 12 }));
-        plan.faults.push((until, Fault::PauseInShards { place, keys: 0..0 }));
-        plan.troubles.push((place, begin, until));
-        plan.faults.push((begin + random.between(0, 1_000), Fault::Start(hosts)));
-        if hosts > 3 && place != 3 {
-            plan.faults.push((random.between(begin, until), Fault::Leave(3)));
-        }
-        plan
-    }
-
     /// The hosts start, and a test plays the faults.
     pub fn of_hosts(hosts: usize, random: &mut Random) -> Self {
         Self::between(hosts, FOUNDED_MS, 60_000, random)
@@ -250,83 +161,6 @@ impl Plan {
 
     pub fn of_five_hosts(random: &mut Random) -> Self {
         Self::of_hosts(5, random)
-    }
-
-    /// One of three hosts dies, and stays dead for 10 s.
-    pub fn of_one_death_in_three(random: &mut Random) -> Self {
-        let begin = FOUNDED_MS + random.between(700, 1_000);
-        let mut plan = Self::between(3, begin, begin + 10_000, random);
-        plan.faults.push((begin, Fault::KillHost(random.below(3))));
-        plan
-    }
-
-    fn add(&mut self, random: &mut Random) {
-        let at = random.between(self.begin, self.heal - 300);
-        let place = random.below(self.hosts);
-        let lasting = (at + random.between(50, 2_500)).min(self.heal);
-        let kind = match self.weather {
-            Weather::Calm => return,
-            Weather::Lines => random.below(50),
-            Weather::Stops => random.below(75),
-            Weather::Kills => random.below(90),
-            Weather::All => random.below(100),
-        };
-        match kind {
-            0..30 => self.cut(at, lasting, random),
-            30..40 => {
-                for _ in 0..random.between(1, 5) {
-                    let (a, b) = (random.below(self.hosts), random.below(self.hosts));
-                    let at = random.between(at, lasting);
-                    self.faults.push((at, Fault::Break(a, b)));
-                    self.troubles.extend([(a, at, at), (b, at, at)]);
-                }
-            }
-            40..50 => {
-                let high = *random.pick(&[12, 40, 90]);
-                self.faults.push((at, Fault::Slow { place, delay_ms: (1, high) }));
-                self.faults.push((lasting, Fault::Slow { place, delay_ms: DELAY_MS }));
-                self.troubles.push((place, at, lasting));
-            }
-            50..75 => {
-                let until = lasting;
-                let stop = if kind < 65 { Fault::StopNode { place, until } } else { Fault::StopHost { place, until } };
-                self.faults.push((at, stop));
-                self.troubles.push((place, at, until));
-            }
-            75..90 => self.kill(at, Fault::KillNode(place), place, random.between(5, 700)),
-            _ => self.kill(at, Fault::KillHost(place), place, random.between(300, 2_500)),
-        }
-    }
-
-    fn kill(&mut self, at: u64, kill: Fault, place: HostIndex, pause: u64) {
-        let again = (at + pause).min(self.heal);
-        // Until then scripts go on with the segment, and nobody hears of it.
-        self.troubles.push((place, at, again));
-        self.faults.extend([(at, kill), (again, Fault::Start(place))]);
-    }
-
-    /// A partition in two halves that lasts nearly to the end.
-    fn split(&mut self, random: &mut Random) {
-        let from = random.between(self.begin, self.begin + 500);
-        let to = random.between(self.heal - 500, self.heal);
-        let sides: Vec<bool> = (0..self.places).map(|_| random.chance(50)).collect();
-        self.cut_between(|a, b| sides[a] != sides[b], (true, true), from, to);
-    }
-
-    /// A partition: in two halves, of one host, one way, of a single line; of both planes or one.
-    fn cut(&mut self, from: u64, to: u64, random: &mut Random) {
-        let place = random.below(self.hosts);
-        let sides: Vec<bool> = (0..self.places).map(|_| random.chance(50)).collect();
-        let other = random.below(self.hosts);
-        let kind = random.below(6);
-        let planes = *random.pick(&[(true, true), (true, true), (true, true), (true, false), (false, true)]);
-        let is_cut = |a: HostIndex, b: HostIndex| match kind {
-            0..3 => sides[a] != sides[b],
-            3 => a == place || b == place,
-            4 => a == place,
-            _ => (a, b) == (place, other) || (a, b) == (other, place),
-        };
-        self.cut_between(is_cut, planes, from, to);
     }
 
     fn cut_between(
@@ -343,37 +177,19 @@ impl Plan {
         self.faults.push((to, Fault::Mend { lines }));
     }
 
-    /// Since when the writes of `place` up to `at` may not have reached a host that is still there.
-    pub fn isolated_since(&self, place: HostIndex, at: u64) -> u64 {
+    /// Since when the writes of `place` up to `at` may not have reached any of the `others`.
+    pub fn isolated_since(&self, place: HostIndex, others: &[HostIndex], at: u64) -> u64 {
         let troubled = |of: HostIndex, now: u64| {
             let over = |until: u64| until + TROUBLE_OVER_MS;
             self.troubles.iter().any(|(at, from, until)| *at == of && (*from..=over(*until)).contains(&now))
         };
-        let left = |by: &u64, fault: &Fault, of: HostIndex| *by <= at && matches!(fault, Fault::Leave(it) if *it == of);
-        let has_left = |of: HostIndex| self.faults.iter().any(|(by, fault)| left(by, fault, of));
-        let others: Vec<HostIndex> = (0..self.hosts).filter(|other| *other != place && !has_left(*other)).collect();
         let apart = |now: &u64| troubled(place, *now) || others.iter().all(|other| troubled(*other, *now));
         (0..=at).rev().take_while(apart).last().unwrap_or(at)
-    }
-
-    /// Whether something was wrong anywhere at that time, or had been a moment before. What one side of a split
-    /// acknowledges before it finds out, the other may replace.
-    pub fn is_troubled(&self, at: u64) -> bool {
-        self.troubles.iter().any(|(_, from, until)| *from <= at + TROUBLE_OVER_MS && at <= *until + TROUBLE_OVER_MS)
     }
 
     /// Whether something was wrong with this host between two times, or had been a moment before.
     pub fn is_host_troubled(&self, place: HostIndex, begin: u64, end: u64) -> bool {
         self.troubles.iter().any(|(it, from, until)| *it == place && *from <= end && begin <= *until + TROUBLE_OVER_MS)
-    }
-
-    /// The machines that run from `at` to the end. The faults must be sorted.
-    pub fn survivors_since(&self, at: u64) -> impl Iterator<Item = HostIndex> {
-        (0..self.places).filter(move |&place| {
-            let ends = |fault: &Fault| matches!(fault, Fault::KillHost(it) | Fault::Leave(it) if *it == place);
-            let mut last_life = self.faults.iter().rev().take_while(|(_, fault)| !ends(fault));
-            last_life.any(|(since, fault)| *since <= at && *fault == Fault::Start(place))
-        })
     }
 
     /// Whether a machine or a node is killed: only then may anything be lost.

@@ -105,7 +105,8 @@ pub struct Gossips {
     cut: Vec<Vec<bool>>,
     letters: Vec<Letter>,
     interval_ms: u64,
-    seeds: usize,
+    /// The hosts that `ephpm_kv.join` names.
+    pub seeds: Vec<HostIndex>,
     /// Of 100 datagrams.
     lost_percent: u64,
     random: Random,
@@ -119,7 +120,7 @@ impl Gossips {
             cut: vec![vec![false; places]; places],
             letters: Vec::new(),
             interval_ms,
-            seeds,
+            seeds: (0..seeds).collect(),
             lost_percent,
             random,
         }
@@ -154,14 +155,14 @@ impl Gossips {
         self.cut[from][to] = cut;
     }
 
+    pub fn is_any_line_cut(&self) -> bool {
+        self.cut.iter().flatten().any(|is_cut| *is_cut)
+    }
+
     /// One step, of the places that are `awake`. Those whose node has something new to see are named.
     pub fn step(&mut self, now: u64, awake: &[bool]) -> Vec<HostIndex> {
         let mut news = vec![false; self.talkers.len()];
-        let due: Vec<Letter> = {
-            let (due, later) = std::mem::take(&mut self.letters).into_iter().partition(|letter| letter.due <= now);
-            self.letters = later;
-            due
-        };
+        let due: Vec<Letter> = self.letters.extract_if(.., |letter| letter.due <= now).collect();
         for letter in due {
             if self.cut[letter.from][letter.to] || !awake[letter.to] || self.talkers[letter.to].is_none() {
                 continue;
@@ -196,12 +197,17 @@ impl Gossips {
         let mut live: Vec<HostIndex> =
             talker.heard.iter().filter(|(_, heard)| talker.hears(heard, now)).map(|((place, _), _)| *place).collect();
         live.dedup();
-        let silent: Vec<HostIndex> =
-            talker.heard.keys().map(|(place, _)| *place).chain(0..self.seeds).filter(|other| *other != place).collect();
+        let silent: Vec<HostIndex> = talker
+            .heard
+            .keys()
+            .map(|(place, _)| *place)
+            .chain(self.seeds.iter().copied())
+            .filter(|other| *other != place)
+            .collect();
         let silent: Vec<HostIndex> = silent.into_iter().filter(|other| !live.contains(other)).collect();
         // As the product greets its seeds.
         let eager = live.is_empty() || talker.said.lock().phase == Phase::Joining;
-        let seeds: Vec<HostIndex> = (0..self.seeds).filter(|seed| silent.contains(seed)).collect();
+        let seeds: Vec<HostIndex> = self.seeds.iter().copied().filter(|seed| silent.contains(seed)).collect();
         let count = if eager { seeds.len() } else { seeds.len().min(1) };
         let greeted = (0..count).map(|offset| seeds[((now / self.interval_ms) as usize + offset) % seeds.len()]);
         if !silent.is_empty() && (live.is_empty() || self.random.chance(20)) {
@@ -262,7 +268,7 @@ impl Gossips {
 
     /// Publishes what a node sees, if that is new.
     fn show(&mut self, place: HostIndex, now: u64) -> bool {
-        let seeds_are_me = self.seeds == 1 && place == 0;
+        let seeds_are_me = self.seeds == [place];
         let Some(talker) = &mut self.talkers[place] else { return false };
         let mut best: BTreeMap<HostIndex, GossipPeer> = BTreeMap::new();
         for ((place, _), heard) in &talker.heard {
@@ -278,8 +284,8 @@ impl Gossips {
         let is_heard = |seed: HostIndex| {
             seed == place || talker.heard.iter().any(|((at, _), heard)| *at == seed && talker.hears(heard, now))
         };
-        let seeds_silent = !(0..self.seeds).all(is_heard);
-        let seeds_heard = SeedsHeard::of(&(0..self.seeds).map(is_heard).collect::<Vec<bool>>());
+        let seeds_silent = !self.seeds.iter().copied().all(is_heard);
+        let seeds_heard = SeedsHeard::of(&self.seeds.iter().copied().map(is_heard).collect::<Vec<bool>>());
         let namesakes = Vec::new();
         let gossip_state = GossipState { peers, heard_anyone, namesakes, seeds_are_me, seeds_silent, seeds_heard };
         if gossip_state == *talker.shown {

@@ -19,6 +19,8 @@ pub enum Use {
     Mixed,
     /// Sets of bytes that differ, deletes, new deadlines.
     Value,
+    /// Sets without a TTL `until` then. After that it rests, or is deleted for good.
+    Token { until: u64, is_deleted: bool },
     /// `setnx` of values that differ, nothing else.
     Once,
     /// Appends of words that differ.

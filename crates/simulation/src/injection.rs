@@ -48,6 +48,12 @@ pub enum Injection {
     SkipValues,
     /// Every host drops the bytes of large values.
     DropBytes,
+    /// Every host does that when a machine is killed.
+    DropBytesAtDeath,
+    /// Every host drops all keys when a machine is killed.
+    DropKeysAtDeath,
+    /// A deleted value returns when its tombstone has ended.
+    OutliveTombstone,
     /// A host replaces its tombstone with an older copy.
     RewindDelete,
     /// A host replaces its counter with an older copy, instead of joining the shares.

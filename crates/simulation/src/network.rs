@@ -240,6 +240,13 @@ impl Network {
         self.lines[from][to].delay_ms = delay_ms;
     }
 
+    /// Whether no line is cut or slow, and no connection waits to send again.
+    pub fn is_whole(&self, now: u64) -> bool {
+        let is_usual = |line: &Line| line.cut_since.is_none() && line.delay_ms == super::faults::DELAY_MS;
+        self.lines.iter().flatten().all(is_usual)
+            && self.conns.values().flat_map(|it| it.not_before).all(|at| at <= now)
+    }
+
     /// How many bytes were sent on a line.
     pub fn bytes(&self, from: HostIndex, to: HostIndex) -> u64 {
         self.lines[from][to].bytes

@@ -79,6 +79,8 @@ pub struct Workload {
     pub stopped_permille: u64,
     /// Half of the increments of sums are those of `ephpm_kv_incr_async()`.
     pub buffers: bool,
+    /// The time between two calls is so many times longer than usual.
+    pub slowdown: u64,
     /// Calls end here.
     pub until: u64,
 }
@@ -102,7 +104,7 @@ impl Thread {
             Doing::Nothing => {
                 let leaves = host.process.as_ref().is_some_and(super::host::Process::is_leaving);
                 if now >= self.next_at && now < workload.until && !leaves {
-                    self.next_at = now + self.random.between(1, 2 * self.pace_ms);
+                    self.next_at = now + self.random.between(1, 2 * self.pace_ms) * workload.slowdown;
                     self.begin(now, host, workload);
                 }
             }
@@ -344,8 +346,23 @@ impl Workload {
         Call { key: self.keys[record.key].key.clone(), op: record.op.clone() }
     }
 
+    fn is_token_due(&self, key: usize, now: u64) -> bool {
+        matches!(self.keys[key].usage, Use::Token { until, is_deleted: true } if now >= until)
+            && self.retired[key].is_none()
+    }
+
+    /// A set of bytes that no other call sets.
+    fn unique_set(&self, len: usize, ttl_ms: Option<u64>) -> Op {
+        let text = format!("{}-{}", self.records.len(), "v".repeat(len));
+        Op::Set { value: Bytes::from(text), ttl_ms, kind: None, over: None }
+    }
+
     /// What a thread does next.
     fn choose(&mut self, now: u64, random: &mut Random) -> Option<(usize, Op)> {
+        if let Some(key) = (0..self.keys.len()).find(|key| self.is_token_due(*key, now)) {
+            self.retired[key] = Some(now);
+            return Some((key, Op::Del));
+        }
         let key = random.below(self.keys.len());
         let incr = |random: &mut Random, ttl_ms| {
             let delta = if random.chance(80) { 1 } else { random.between(2, 9) as i64 };
@@ -376,12 +393,10 @@ impl Workload {
             Use::Value => match random.below(10) {
                 0 => Op::Del,
                 1 => Op::Expire { ttl_ms: ttl(random) },
-                _ => {
-                    let len = *random.pick(&[1, 20, 300]);
-                    let text = format!("{}-{}", self.records.len(), "v".repeat(len));
-                    Op::Set { value: Bytes::from(text), ttl_ms: ttl(random), kind: None, over: None }
-                }
+                _ => self.unique_set(*random.pick(&[1, 20, 300]), ttl(random)),
             },
+            Use::Token { until, .. } if now >= until => return None,
+            Use::Token { .. } => self.unique_set(*random.pick(&[1, 40]), None),
             Use::Once => {
                 let value = Bytes::from(format!("{}-once", self.records.len()));
                 // Without a TTL it would be a cached value, which a full memory may evict.

@@ -28,10 +28,14 @@ use super::visitors::Visitor;
 
 mod allowance;
 mod bounds;
+pub mod chronicle;
 mod deploys;
+mod ending;
+mod mixed;
+mod operator;
+mod planted;
 mod restarts;
 mod scenes;
-mod set_owners;
 
 /// Time moves in steps of this many milliseconds: what a coarse clock shows.
 const STEP_MS: u64 = 2;
@@ -41,9 +45,6 @@ const SENT_MAX: u64 = 3_000_000;
 
 /// After a heal all copies agree within this.
 pub const AGREE_WITHIN_MS: u64 = 5_000;
-
-/// A rare run may take this much longer. Anti-entropy needs two equal scans of a slot, and each expiry changes it.
-const LATE_MS: u64 = 3_000;
 
 /// So long after a heal, every node has heard all that the others know.
 const OPERATOR_AFTER_MS: u64 = 2_500;
@@ -63,8 +64,6 @@ pub struct Kill {
     pub origin: u64,
     pub at: u64,
     pub machine_too: bool,
-    /// No other host had to have its writes.
-    pub was_only_voter: bool,
     /// Since when lines of the host were not whole.
     pub isolated_since: u64,
 }
@@ -79,7 +78,13 @@ pub struct Run {
     pub kills: Vec<Kill>,
     /// What was lost and itemised on machines that are gone, by reason.
     pub lost_before: [u64; 3],
-    has_lost_quorum: bool,
+    pub chronicle: chronicle::Chronicle,
+    /// It plays the mixed plan.
+    pub is_mixed: bool,
+    /// The leaving hosts that start again as soon as they have left.
+    restarting: std::collections::BTreeSet<HostIndex>,
+    /// When an operator last called `forget`.
+    forgot_at: Option<u64>,
     /// When the last machine was killed that had been in the cluster. No host can know what was before.
     pub wiped_at: Option<u64>,
     threads: Vec<Thread>,
@@ -102,19 +107,15 @@ pub struct Run {
     pub snapshot_every_ms: Option<u64>,
     /// With these, the memory of every host is full throughout.
     pub pages: Option<Pages>,
-    watcher: Watcher,
+    pub watcher: Watcher,
     watched: Option<KeyBuf>,
     shown: Vec<String>,
 }
 
 impl Run {
-    /// The run of a seed.
-    pub fn new(seed: u64, injection: Injection, traced: bool) -> Self {
-        Self::with(seed, Plan::new, injection, traced)
-    }
-
     /// The run of a seed with another plan than usual.
-    pub fn with(seed: u64, plan: fn(&mut Random) -> Plan, injection: Injection, traced: bool) -> Self {
+    pub fn with(seed: u64, plan: impl FnOnce(&mut Random) -> Plan, injection: Injection, traced: bool) -> Self {
+        kv_store::config::TESTING_NUMBERS.set(&[]);
         let mut random = Random::new(seed);
         let mut plan = plan(&mut random);
         plan.faults.sort_by_key(|(at, _)| *at);
@@ -156,6 +157,7 @@ impl Run {
             numbers: 0,
             stopped_permille: if injection == Injection::SlipPastFreeze { 200 } else { 10 },
             buffers: false,
+            slowdown: 1,
             until: plan.heal + 300,
         };
         let watched = std::env::var("EPHPM_KV_SIM_KEY")
@@ -169,7 +171,10 @@ impl Run {
             workload,
             kills: Vec::new(),
             lost_before: [0; 3],
-            has_lost_quorum: false,
+            chronicle: Default::default(),
+            is_mixed: false,
+            restarting: Default::default(),
+            forgot_at: None,
             wiped_at: None,
             memory: MEMORY,
             threads,
@@ -193,16 +198,6 @@ impl Run {
         }
     }
 
-    /// Runs to the end and judges.
-    pub fn go(mut self) -> (Self, Verdict) {
-        let mut verdict = self.play_and_judge();
-        verdict.broken = self.watcher.broken.0.len();
-        verdict.has_lost_quorum = self.has_lost_quorum;
-        verdict.is_wiped = self.wiped_at.is_some();
-        verdict.violations.splice(..0, self.watcher.broken.0.values().cloned());
-        (self, verdict)
-    }
-
     /// Fails if an invariant has broken so far.
     #[track_caller]
     fn assert_invariants_held(&self) {
@@ -217,96 +212,6 @@ impl Run {
         self.watcher.broken.0.contains_key(&invariant)
     }
 
-    fn play_and_judge(&mut self) -> Verdict {
-        while self.now < self.plan.heal {
-            self.step();
-        }
-        self.heal();
-        let until = self.plan.heal + 300;
-        // A node that could not leave in order is taken over from when it has gone.
-        let leaves = |run: &Self| run.running().any(|(_, _, process)| process.is_leaving());
-        while self.now < until || self.threads.iter().any(Thread::is_busy) || leaves(self) {
-            self.step();
-        }
-        let deadline = self.now + AGREE_WITHIN_MS;
-        let mut agreed_since = None;
-        let mut why = String::new();
-        while self.now < deadline + LATE_MS || agreed_since.is_some() {
-            self.pass(LOOK_MS);
-            if !self.has_lost_quorum && self.now >= self.plan.heal + OPERATOR_AFTER_MS {
-                self.forget_a_lost_quorum();
-            }
-            match check::agreement(self) {
-                Ok(()) => {
-                    let since = *agreed_since.get_or_insert(self.now);
-                    if self.now - since >= STEADY_MS {
-                        return Verdict { is_late: since > deadline + LOOK_MS, ..self.judge() };
-                    }
-                }
-                Err(difference) => (agreed_since, why) = (None, difference),
-            }
-        }
-        Verdict::failed(format!("no agreement {} ms after everything was whole: {why}", AGREE_WITHIN_MS + LATE_MS))
-    }
-
-    fn judge(&mut self) -> Verdict {
-        self.visit_once_more();
-        let mut verdict = check::sums(self);
-        super::visits::check(self, &mut verdict);
-        // The end state does not show it: hosts that join after the last write take over some of the pages.
-        if self.pages.as_ref().is_some_and(|pages| pages.written_when_full < 20) {
-            verdict.violations.push("the memory was hardly ever full".to_owned());
-        }
-        if verdict.violations.is_empty() { self.delete_all(verdict) } else { verdict }
-    }
-
-    /// Every visitor makes a request to the healed cluster.
-    fn visit_once_more(&mut self) {
-        let since = self.now;
-        let is_due = |visitor: &Visitor| visitor.visits.last().is_none_or(|visit| visit.at < since);
-        while self.visitors.iter().any(is_due) {
-            for visitor in self.visitors.iter_mut().filter(|visitor| is_due(visitor)) {
-                visitor.begin(self.now, &self.hosts, &self.world.config, self.world.injection);
-            }
-            self.step();
-        }
-    }
-
-    /// Reads and deletes every key on the healed cluster. Its owner must answer, and no key may come back.
-    fn delete_all(&mut self, mut verdict: Verdict) -> Verdict {
-        let place = self.hosts.iter().position(|host| host.process.is_some()).unwrap_or(0);
-        self.workload.until = 0;
-        // An ejected host is ready as a client, and may take its slots back at any moment.
-        let is_settled = |node: &Node| node.peers.view().me().phase != Phase::Joining && node.ownership.is_settled();
-        let deadline = self.now + AGREE_WITHIN_MS;
-        while self.now < deadline && !self.running().all(|(_, _, process)| is_settled(&process.node)) {
-            self.pass(STEADY_MS);
-        }
-        let first = self.workload.records.len();
-        for op in [Op::Get { bytes: true }, Op::Del] {
-            (0..self.workload.keys.len()).for_each(|key| self.call(place, key, op.clone()));
-            let until = self.now + if op == Op::Del { 200 } else { 0 };
-            while self.now < until || self.threads.iter().any(Thread::is_busy) {
-                self.step();
-            }
-        }
-        let answered = |how: How| matches!(how, How::Inline | How::Asked);
-        for record in &self.workload.records[first..] {
-            if !answered(record.how) || record.degraded {
-                verdict.violations.push(format!("a call on a healthy cluster was not the owner's: {record:?}"));
-            }
-        }
-        // A line that was cut may still be waiting to send again what was lost.
-        let deadline = self.plan.heal + AGREE_WITHIN_MS;
-        while self.now < deadline && check::present(self).next().is_some() {
-            self.step();
-        }
-        verdict.violations.extend(check::present(self).map(|what| format!("just deleted: {what}")));
-        self.pass(700);
-        verdict.violations.extend(check::present(self).map(|what| format!("deleted a while ago: {what}")));
-        verdict
-    }
-
     /// Begins a call in a new thread.
     fn call(&mut self, place: HostIndex, key: usize, op: Op) {
         let mut thread = Thread::new(place, 1, Random::new(0));
@@ -318,6 +223,11 @@ impl Run {
     pub fn lost(&self, reason: Lost) -> u64 {
         let live = self.hosts.iter().filter_map(|host| host.machine.as_ref());
         live.map(|machine| machine.segment.metrics().lost(reason)).sum::<u64>() + self.lost_before[reason as usize]
+    }
+
+    /// The settings of all hosts.
+    pub fn config(&self) -> &Config {
+        &self.world.config
     }
 
     /// The log of owners.
@@ -358,6 +268,9 @@ impl Run {
         assert!(self.world.network.lock().sent < SENT_MAX, "seed {}: a storm of messages at {now} ms", self.seed);
         self.world.log.lock().now = now;
         self.fail();
+        if self.is_mixed {
+            self.set_pace();
+        }
         self.hold_shards(true);
         for at in 0..self.threads.len() {
             let place = self.threads[at].place;
@@ -373,10 +286,10 @@ impl Run {
         }
         if let Some(pages) = &mut self.pages {
             let running = self.hosts.iter().filter(|host| now >= self.stopped_hosts[host.place]);
-            for machine in running.filter_map(|host| host.machine.as_ref()) {
+            for (place, machine) in running.filter_map(|host| Some((host.place, host.machine.as_ref()?))) {
                 // Eviction must spare the checked keys because they are read, also on a host that joins after the last page.
                 self.workload.keys.iter().for_each(|key| machine.store.count_read(key.key.as_key()));
-                if now < self.workload.until {
+                if now < self.workload.until && self.paused_in[place].is_empty() {
                     pages.step(now, machine);
                 }
             }
@@ -392,12 +305,14 @@ impl Run {
             if awake[place] {
                 super::trace::here(now, place);
                 self.hosts[place].run(now, end, arrivals, &self.world);
-                if self.snapshot_every_ms.is_some_and(|every| now % every == 100 * place as u64) {
+                let is_due = self.snapshot_every_ms.is_some_and(|every| now % every == 100 * place as u64);
+                if is_due && self.paused_in[place].is_empty() {
                     self.hosts[place].save(false, &self.world);
                 }
             }
         }
         self.hold_shards(false);
+        self.keep_chronicle();
         let mut watcher = std::mem::take(&mut self.watcher);
         watcher.check(self);
         self.watcher = watcher;
@@ -412,21 +327,6 @@ impl Run {
             let keys = paused_in.clone().filter_map(|at| self.workload.keys.get(at).filter(|_| is_held));
             host.machine.iter().for_each(|machine| machine.store.pause_in(keys.clone().map(|it| it.key.as_key())));
         }
-    }
-
-    /// Does what OPERATIONS.md asks of an operator when a quorum is gone, and no survivor has heard that it left.
-    fn forget_a_lost_quorum(&mut self) {
-        let members = || self.running().filter(|(host, ..)| !host.client).map(|(.., process)| &process.node);
-        let Some(node) = members().max_by_key(|node| node.membership.lock().vote().number) else { return };
-        let runs = |node_id: &str| self.running().any(|(host, ..)| host.node_id == node_id);
-        let has_left = |node_id: &str| {
-            members().any(|node| node.membership.lock().last_phase(node_id).is_some_and(|phase| phase.leaves()))
-        };
-        let missing = node.membership.lock().missing();
-        let is_lost = !node.peers.view().voters.is_quorum(runs)
-            && !missing.iter().any(|node_id| runs(node_id))
-            && !missing.iter().all(|node_id| has_left(node_id));
-        self.has_lost_quorum = is_lost && node.membership.lock().forget(&missing).is_ok();
     }
 
     /// Tells how the key that is watched changes on each host.
@@ -462,23 +362,28 @@ impl Run {
             if !clean {
                 let origin = self.origin(place);
                 // Cut off from everybody else, it takes with it what a killed one would.
-                let isolated_since = self.plan.isolated_since(place, self.now);
-                self.kills.push(Kill {
-                    origin,
-                    at: self.now,
-                    machine_too: true,
-                    was_only_voter: false,
-                    isolated_since,
-                });
+                let isolated_since = self.isolated_since(place);
+                self.kills.push(Kill { origin, at: self.now, machine_too: true, isolated_since });
             }
             if self.snapshot_every_ms.is_some() {
                 self.hosts[place].save(true, &self.world);
             }
             self.bury(place, true);
+            if self.restarting.remove(&place) {
+                self.start(place);
+            }
+            if self.is_mixed {
+                self.update_seeds();
+            }
         }
     }
 
     fn bury(&mut self, place: HostIndex, machine_too: bool) {
+        self.note_end(place);
+        if machine_too {
+            self.note_lost_machine(place);
+            self.paused_in[place] = 0..0;
+        }
         let unread: Vec<u64> = match &self.hosts[place].process {
             Some(process) => process.inbox.iter().map(|(number, ..)| *number).collect(),
             None => Vec::new(),
@@ -550,6 +455,7 @@ impl Run {
             }
             Fault::Break(a, b) => {
                 self.world.network.lock().break_between(a, b, now);
+                self.note_disturbance();
             }
             Fault::Slow { place, delay_ms } => {
                 for other in 0..self.plan.places {
@@ -569,12 +475,21 @@ impl Run {
             Fault::PauseInShards { place, keys } => self.paused_in[place] = keys,
             Fault::KillNode(place) => self.kill(place, false),
             Fault::KillHost(place) => self.kill(place, true),
+            Fault::Start(place) if self.is_mixed && self.is_leaving(place) => _ = self.restarting.insert(place),
             Fault::Start(place) => self.start(place),
+            Fault::Leave(place) if self.is_leaving(place) => _ = self.restarting.remove(&place),
             Fault::Leave(place) => {
                 let world = self.world.clone();
                 self.hosts[place].leave(&world, self.snapshot_every_ms.is_some());
             }
         }
+        if self.is_mixed {
+            self.update_seeds();
+        }
+    }
+
+    fn is_leaving(&self, place: HostIndex) -> bool {
+        self.hosts[place].process.as_ref().is_some_and(|process| process.is_leaving())
     }
 
     fn kill(&mut self, place: HostIndex, machine_too: bool) {
@@ -583,13 +498,16 @@ impl Run {
         if host.process.is_none() && !machine_too {
             return;
         }
-        let isolated_since = self.plan.isolated_since(place, self.now);
+        let isolated_since = self.isolated_since(place);
         let origin = machine.segment.origin();
-        let voters = host.process.as_ref().map(|process| process.node.peers.view().voters.names());
-        let was_only_voter = voters == Some([host.node_id.clone()].into());
-        self.kills.push(Kill { origin, at: self.now, machine_too, was_only_voter, isolated_since });
+        self.kills.push(Kill { origin, at: self.now, machine_too, isolated_since });
         let knew_cluster = self.hosts[place].knows_cluster();
+        self.note_disturbance();
         self.bury(place, machine_too);
+        self.restarting.remove(&place);
+        if machine_too {
+            self.tamper_after_death();
+        }
         if knew_cluster && !self.hosts.iter().any(Host::knows_cluster) {
             self.wiped_at = Some(self.now);
         }
@@ -669,6 +587,11 @@ impl Run {
     /// Nodes that run, with their machines.
     pub fn running(&self) -> impl Iterator<Item = (&Host, &Machine, &super::host::Process)> {
         self.hosts.iter().filter_map(|host| Some((host, host.machine.as_ref()?, host.process.as_ref()?)))
+    }
+
+    /// Those that are no clients.
+    pub fn members(&self) -> impl Iterator<Item = (&Host, &Machine, &super::host::Process)> {
+        self.running().filter(|(host, ..)| !host.client)
     }
 
     /// Slots of the run's keys that more than one node owns at this moment.

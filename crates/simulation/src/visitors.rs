@@ -54,7 +54,7 @@ pub struct Visitor {
     pub id: String,
     pub visits: Vec<Visit>,
     /// Bytes that make its session a large value, or none.
-    padding: usize,
+    pub padding: usize,
     running: Option<Running>,
     next_at: u64,
     random: Random,
@@ -140,7 +140,7 @@ impl Visitor {
             }
         }
         self.visits.push(running.thread.visit.borrow().clone());
-        (self.running, self.next_at) = (None, now + self.random.between(1, 120));
+        (self.running, self.next_at) = (None, now + self.random.between(1, 120) * workload.slowdown);
     }
 }
 

@@ -3,8 +3,10 @@
 use kv_store::error::Refusal;
 
 use super::check::Verdict;
+use super::exceptions::Exception;
 use super::faults::Fault;
 use super::run::Run;
+use super::run::chronicle::Size;
 use super::visitors::{Visit, Visitor};
 
 /// No request waits longer than this for its session after the last fault. An attempt to connect that began before the
@@ -14,63 +16,91 @@ const WAIT_MAX_MS: u64 = 1_200;
 pub fn check(run: &Run, verdict: &mut Verdict) {
     for visitor in &run.visitors {
         verdict.visits += visitor.visits.len() as u64;
-        let wrong = waits(run, visitor).or_else(|| sequence(run, visitor, verdict)).or_else(|| end(run, visitor));
-        verdict.violations.extend(wrong.map(|what| format!("session {}: {what}", visitor.id)));
+        waits(run, visitor, verdict);
+        sequence(run, visitor, verdict);
+        end(run, visitor, verdict);
     }
 }
 
-fn waits(run: &Run, visitor: &Visitor) -> Option<String> {
+fn waits(run: &Run, visitor: &Visitor, verdict: &mut Verdict) {
     let is_late = |visit: &&Visit| visit.opened.is_some_and(|(at, _)| at > visit.at.max(run.plan.heal) + WAIT_MAX_MS);
-    visitor.visits.iter().find(is_late).map(|visit| format!("waited too long: {visit:?}"))
+    let late = visitor.visits.iter().find(is_late);
+    verdict.violations.extend(late.map(|visit| format!("session {}: waited too long: {visit:?}", visitor.id)));
 }
 
 /// A request sees what the one before it wrote, unless the host of one of them is in trouble, or was when it wrote a rival
-/// version. What happens to the owner, or to any third host, is no excuse.
-fn sequence(run: &Run, visitor: &Visitor, verdict: &mut Verdict) -> Option<String> {
-    for pair in visitor.visits.windows(2) {
-        let (before, visit) = (&pair[0], &pair[1]);
+/// version. What happens to the owner, or to any third host, is no excuse while every member keeps the session.
+fn sequence(run: &Run, visitor: &Visitor, verdict: &mut Verdict) {
+    for (before, visit) in visitor.visits.iter().zip(visitor.visits.iter().skip(1)) {
         let (Some(wrote), Some((_, read))) = (before.wrote, visit.opened) else { continue };
-        let is_wiped = run.wiped_at.is_some_and(|at| (before.at..=visit.at).contains(&at));
-        if is_wiped || is_isolated(run, before) || is_isolated(run, visit) {
-            continue;
-        }
-        // A client has no bytes of a large session. It cannot open one while all members are down.
-        if read.is_err() && run.plan.client == Some(visit.place) && is_alone(run, visit) {
-            continue;
-        }
-        if read == Err(Refusal::Busy.into()) && is_thread_paused(run, visit) {
-            continue;
-        }
-        verdict.visits_judged += 1;
-        let is_rival = match read {
-            Ok(Some(read)) => read.writes >= wrote.writes || has_two_lives(visitor),
-            // The first request has created the session empty, and died. This life may win.
-            Ok(None) => wrote.writes == 1 && visitor.visits[0].done.is_none(),
-            Err(_) => false,
+        let is_apart = is_isolated(run, before) || is_isolated(run, visit);
+        verdict.visits_judged += u64::from(!is_apart);
+        let had_trouble = || visitor.visits.iter().any(|earlier| earlier.at < visit.at && is_isolated(run, earlier));
+        let exception = match read {
+            Ok(Some(read)) if read == wrote => continue,
+            _ if is_apart => Some(Exception::SessionApart),
+            Ok(Some(read)) if read.writes >= wrote.writes || has_two_lives(visitor) => {
+                had_trouble().then_some(Exception::SessionApart)
+            }
+            Ok(None) if wrote.writes == 1 && visitor.visits[0].done.is_none() => Some(Exception::FirstRequestDied),
+            Err(refusal) if refusal == Refusal::Busy.into() && is_thread_paused(run, visit) => {
+                Some(Exception::BusyShard)
+            }
+            Err(_) if is_out_of_reach(run, visitor, visit) => Some(Exception::SessionOutOfReach),
+            _ => None,
         };
-        let had_trouble = visitor.visits.iter().any(|earlier| earlier.at < visit.at && is_isolated(run, earlier));
-        if read != Ok(Some(wrote)) && !(is_rival && had_trouble) {
-            return Some(format!("{visit:?} follows {before:?}"));
-        }
+        let exception = exception.or(is_lost(run, visitor, before).filter(|_| has_any_ended(run, before, visit)));
+        verdict.fail_unless(exception, format!("session {}: {visit:?} follows {before:?}", visitor.id));
     }
-    None
+}
+
+fn has_any_ended(run: &Run, before: &Visit, visit: &Visit) -> bool {
+    let between = before.at..=visit.done.unwrap_or(u64::MAX);
+    run.chronicle.ends.iter().any(|end| between.contains(&end.at))
 }
 
 /// When the cluster is whole the session has as many writes as any host that still lives has given it.
-fn end(run: &Run, visitor: &Visitor) -> Option<String> {
-    let (last, earlier) = visitor.visits.split_last()?;
-    let is_lost = |visit: &Visit| {
-        // A client has no bytes of a large session.
-        run.plan.survivors_since(visit.at).all(|place| Some(place) == run.plan.client)
-            || run.kills.iter().any(|kill| {
-                kill.machine_too && kill.at >= visit.at && (is_isolated(run, visit) || is_alone(run, visit))
-            })
-    };
-    let kept = earlier.iter().filter(|visit| visit.done.is_some() && !is_lost(visit)).filter_map(|visit| visit.wrote);
-    let most = kept.map(|data| data.writes).max()?;
+fn end(run: &Run, visitor: &Visitor, verdict: &mut Verdict) {
+    let Some((last, earlier)) = visitor.visits.split_last() else { return };
     let read = last.opened.and_then(|(_, read)| read.ok().flatten());
-    let holds = read.is_some_and(|read| read.writes >= most || has_two_lives(visitor));
-    (!holds).then(|| format!("had {most} writes, and at the end: {last:?}"))
+    let has_more = |visit: &&Visit| visit.done.is_some() && visit.wrote.map(|it| it.writes) > read.map(|it| it.writes);
+    for visit in earlier.iter().rev().filter(has_more) {
+        let has_yielded = read.is_some() && has_two_lives(visitor);
+        let exception = is_lost(run, visitor, visit).or(has_yielded.then_some(Exception::SessionApart));
+        verdict.fail_unless(exception, format!("session {}: ends with {last:?} after {visit:?}", visitor.id));
+        // The placeholder of lost bytes hides all earlier versions for 30 s.
+        if exception.is_none() || matches!(last.opened, Some((_, Err(_)))) {
+            return;
+        }
+    }
+}
+
+fn slot_of(visitor: &Visitor) -> u16 {
+    kv_store::placement::slot(format!("session:{{{}}}", visitor.id).as_bytes())
+}
+
+/// Every member has a spare copy of a large session, unless its memory is full.
+fn size_of(run: &Run, visitor: &Visitor) -> Size {
+    if visitor.padding != 0 && run.pages.is_some() { Size::Large } else { Size::Small }
+}
+
+/// The exception by which deaths may have taken what `visit` wrote.
+fn is_lost(run: &Run, visitor: &Visitor, visit: &Visit) -> Option<Exception> {
+    let done = visit.done.unwrap_or(visit.at);
+    let mut deaths = run.kills.iter().filter(|kill| kill.machine_too && kill.at >= visit.at);
+    let was_unsent = is_isolated(run, visit) || is_alone(run, visit);
+    if was_unsent && deaths.any(|kill| !run.chronicle.has_settled(done, kill.at)) {
+        return Some(Exception::DiedWithOnlyCopy);
+    }
+    run.holders_died(slot_of(visitor), size_of(run, visitor), visit.at, done)
+}
+
+/// Whether the request's host need not keep the session, and the hosts that do were in trouble.
+fn is_out_of_reach(run: &Run, visitor: &Visitor, visit: &Visit) -> bool {
+    let is_client = run.plan.client == Some(visit.place);
+    let is_scarce = size_of(run, visitor) == Size::Large || run.hosts.len() > run.config().copy_all_max as usize;
+    let troubled = other_members(run, visit).filter(|place| is_away(run, *place, visit)).count();
+    is_client && is_alone(run, visit) || is_scarce && troubled > run.config().replicas as usize
 }
 
 /// Whether a host has begun the session anew, because it could not hear of the first request. One of the two lives yields.
@@ -81,14 +111,29 @@ fn has_two_lives(visitor: &Visitor) -> bool {
 /// Whether the request's own host could not reach all others, or died or left under it.
 fn is_isolated(run: &Run, visit: &Visit) -> bool {
     let Some(done) = visit.done else { return true };
-    let leaves = run.plan.faults.iter().any(|(at, fault)| *fault == Fault::Leave(visit.place) && *at <= done);
+    let mut events = run.plan.faults.iter().rev().filter(|(at, _)| (visit.at..=done).contains(at));
+    let leaves = events.any(|(_, fault)| *fault == Fault::Leave(visit.place));
     leaves || run.plan.is_host_troubled(visit.place, visit.at, done)
 }
 
-/// Whether all other members were in trouble during the request.
+/// The other members that had started before the request.
+fn other_members(run: &Run, visit: &Visit) -> impl Iterator<Item = usize> {
+    let has_started = |place| run.plan.faults.iter().any(|(at, fault)| *at < visit.at && *fault == Fault::Start(place));
+    (0..run.plan.places)
+        .filter(move |place| *place != visit.place && Some(*place) != run.plan.client && has_started(*place))
+}
+
+/// Whether the host at `place` was in trouble during the request, or had ended and was not back in a settled cluster.
+fn is_away(run: &Run, place: usize, visit: &Visit) -> bool {
+    let done = visit.done.unwrap_or(u64::MAX);
+    let mut ends = run.chronicle.ends.iter().filter(|end| end.place == place && end.at <= done);
+    run.plan.is_host_troubled(place, visit.at, done)
+        || ends.any(|end| run.origin(place) == 0 || !run.chronicle.has_settled(end.at, visit.at))
+}
+
+/// Whether all other members were away during the request.
 fn is_alone(run: &Run, visit: &Visit) -> bool {
-    let mut others = (0..run.plan.hosts).filter(|place| *place != visit.place && Some(*place) != run.plan.client);
-    others.all(|place| run.plan.is_host_troubled(place, visit.at, visit.done.unwrap_or(u64::MAX)))
+    other_members(run, visit).all(|place| is_away(run, place, visit))
 }
 
 /// Whether a thread was paused inside a shard's lock during the request. The store then refuses the keys of that shard.

@@ -1,5 +1,8 @@
 //! Mirrors each host's entries of the run's keys. It reads an entry again only after a change.
 
+use std::sync::Arc;
+
+use kv_net::cluster::View;
 use kv_store::record::State;
 use kv_store::segment::position::WakeState;
 use kv_store::segment::table::NodeState;
@@ -7,6 +10,10 @@ use kv_store::store::Revision;
 
 use super::super::network::HostIndex;
 use super::super::run::Run;
+use super::keys::shares;
+use crate::exceptions::Exception;
+use crate::host::{Host, Machine};
+use crate::keepers::Members;
 
 /// An entry as it was last read.
 #[derive(Clone, Debug, Default)]
@@ -15,6 +22,10 @@ pub struct Entry {
     pub pending: bool,
     /// The host was joining, with a snapshot or after an isolation. Its copies count for nothing then.
     pub is_returning: bool,
+    /// The host is above `copy_all_max`, and by its own view neither the intended owner nor a replica.
+    pub is_foreign: bool,
+    /// That was so at some time since the cluster was last settled. The host may drop such a copy.
+    pub has_gap: bool,
     revision: Revision,
 }
 
@@ -25,43 +36,124 @@ pub struct Change {
     pub before: Entry,
 }
 
-/// By host: the origin of its segment, and its entries by key. `None`: the machine is off.
+/// One machine's entries, by key.
+#[derive(Clone)]
+struct Mirror {
+    origin: u64,
+    entries: Vec<Entry>,
+    view: Option<Arc<View>>,
+    is_isolated: bool,
+}
+
+/// Increments of a key that no other member had when their host died or dropped its copies.
+pub struct OnlyCopy {
+    pub key: usize,
+    pub amount: i128,
+    pub exception: Exception,
+}
+
 #[derive(Default)]
-pub struct Copies(Vec<Option<(u64, Vec<Entry>)>>);
+pub struct Copies {
+    /// By host. `None`: the machine is off.
+    mirrors: Vec<Option<Mirror>>,
+    pub only_copies: Vec<OnlyCopy>,
+}
+
+impl Mirror {
+    fn follow_view(&mut self, run: &Run, host: &Host) {
+        let Some(process) = host.process.as_ref().filter(|_| run.hosts.len() > run.config().copy_all_max as usize)
+        else {
+            return;
+        };
+        let view = process.node.peers.view();
+        if !self.view.as_ref().is_some_and(|known| Arc::ptr_eq(known, &view)) {
+            let members = Members::of(&view);
+            for (key, entry) in run.workload.keys.iter().zip(&mut self.entries) {
+                entry.is_foreign = !members.keeps(&host.node_id, key.slot, run.config());
+                entry.has_gap |= entry.is_foreign;
+            }
+            self.view = Some(view);
+        }
+        if run.chronicle.is_settled() {
+            self.entries.iter_mut().for_each(|entry| entry.has_gap = entry.is_foreign);
+        }
+    }
+
+    fn read(&mut self, run: &Run, place: HostIndex, machine: &Machine, changes: &mut Vec<Change>) {
+        let table = machine.segment.table();
+        self.is_isolated = table.is_isolated();
+        let is_returning = machine.segment.annex().position.wake() != WakeState::Awake
+            || self.is_isolated && table.state() == NodeState::Joining;
+        for (key, (usage, entry)) in run.workload.keys.iter().zip(&mut self.entries).enumerate() {
+            let name = usage.key.as_key();
+            let revision = machine.store.revision(name, entry.revision);
+            if revision != entry.revision || is_returning != entry.is_returning {
+                let state = machine.store.state(name).unwrap();
+                let now = Entry { state, pending: machine.store.is_pending(name), is_returning, revision, ..*entry };
+                changes.push(Change { place, key, before: std::mem::replace(entry, now) });
+            }
+        }
+    }
+}
 
 impl Copies {
     pub fn refresh(&mut self, run: &Run) -> Vec<Change> {
-        self.0.resize(run.hosts.len(), None);
+        self.mirrors.resize(run.hosts.len(), None);
         let mut changes = Vec::new();
-        for (host, mirror) in run.hosts.iter().zip(&mut self.0) {
-            let origin = host.machine.as_ref().map(|machine| machine.segment.origin());
-            if origin != mirror.as_ref().map(|(origin, _)| *origin) {
-                *mirror = origin.map(|origin| (origin, vec![Entry::default(); run.workload.keys.len()]));
+        for host in &run.hosts {
+            let origin = run.origin(host.place);
+            if self.mirrors[host.place].as_ref().is_some_and(|mirror| mirror.origin != origin) {
+                self.note_only_copies(run, host.place, Exception::DiedWithOnlyCopy);
+                self.mirrors[host.place] = None;
             }
-            let (Some(machine), Some((_, entries))) = (&host.machine, mirror) else { continue };
-            let table = machine.segment.table();
-            let is_returning = machine.segment.annex().position.wake() != WakeState::Awake
-                || table.is_isolated() && table.state() == NodeState::Joining;
-            for (key, (usage, entry)) in run.workload.keys.iter().zip(entries).enumerate() {
-                let name = usage.key.as_key();
-                let revision = machine.store.revision(name, entry.revision);
-                if (revision, is_returning) != (entry.revision, entry.is_returning) {
-                    let (state, pending) = (machine.store.state(name).unwrap(), machine.store.is_pending(name));
-                    let before = std::mem::replace(entry, Entry { state, pending, is_returning, revision });
-                    changes.push(Change { place: host.place, key, before });
-                }
+            let Some(machine) = &host.machine else { continue };
+            if machine.segment.table().is_isolated()
+                && self.mirrors[host.place].as_ref().is_some_and(|it| !it.is_isolated)
+            {
+                self.note_only_copies(run, host.place, Exception::CutOffWithOnlyCopy);
             }
+            let mirror = self.mirrors[host.place].get_or_insert_with(|| {
+                let entries = vec![Entry::default(); run.workload.keys.len()];
+                Mirror { origin, entries, view: None, is_isolated: false }
+            });
+            mirror.follow_view(run, host);
+            mirror.read(run, host.place, machine, &mut changes);
         }
         changes
     }
 
+    fn note_only_copies(&mut self, run: &Run, place: HostIndex, exception: Exception) {
+        let Some(mirror) = &self.mirrors[place] else { return };
+        let members = run.hosts.iter().filter(|host| host.place != place && !host.client);
+        let others: Vec<&Mirror> = members.filter_map(|host| self.mirrors[host.place].as_ref()).collect();
+        for (key, entry) in mirror.entries.iter().enumerate() {
+            for share in shares(entry.state.as_ref()) {
+                let awaits_handoff = entry.pending && share.origin == mirror.origin;
+                if awaits_handoff && exception == Exception::CutOffWithOnlyCopy {
+                    continue;
+                }
+                let copies = others.iter().filter(|other| !other.is_isolated).map(|other| &other.entries[key]);
+                let copies = copies.filter(|copy| !copy.is_returning && !copy.has_gap);
+                let same = copies.flat_map(|copy| shares(copy.state.as_ref()));
+                let same = same.filter(|it| it.origin == share.origin && it.incarnation == share.incarnation);
+                let amount = i128::from(share.amount) - i128::from(same.map(|it| it.amount).max().unwrap_or(0));
+                self.only_copies.extend((amount > 0).then_some(OnlyCopy { key, amount, exception }));
+            }
+        }
+    }
+
     /// The entry of `key` on a running machine.
     pub fn entry(&self, place: HostIndex, key: usize) -> &Entry {
-        &self.0[place].as_ref().expect("a running machine").1[key]
+        &self.mirrors[place].as_ref().expect("a running machine").entries[key]
+    }
+
+    /// The entries of `key` on all machines.
+    pub fn entries(&self, key: usize) -> impl Iterator<Item = &Entry> {
+        self.mirrors.iter().flatten().map(move |mirror| &mirror.entries[key])
     }
 
     /// The states of `key`, each with the origin of the segment that has it.
     pub fn states(&self, key: usize) -> impl Iterator<Item = (u64, &State)> {
-        self.0.iter().flatten().filter_map(move |(origin, entries)| Some((*origin, entries[key].state.as_ref()?)))
+        self.mirrors.iter().flatten().filter_map(move |it| Some((it.origin, it.entries[key].state.as_ref()?)))
     }
 }

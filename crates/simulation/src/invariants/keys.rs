@@ -11,6 +11,8 @@ use super::super::run::Run;
 use super::copies::{Change, Copies};
 use super::slots::{Moved, Slots};
 use super::{Broken, Invariant};
+use crate::check::excuses;
+use crate::exceptions::Exception;
 
 /// A write that expires at most this much before the value that it has replaced leaves no tombstone. In milliseconds.
 const SAME_EXPIRY_MS: u64 = 100;
@@ -30,6 +32,8 @@ struct KeyHistory {
     holders: BTreeMap<Incarnation, BTreeMap<u64, Option<u64>>>,
     /// By incarnation and length: the stamp at which these bytes were written.
     written: BTreeMap<(Incarnation, Option<u32>), Stamp>,
+    /// When its bytes were last found to have died with their hosts.
+    lost_bytes: Option<(u64, Exception)>,
     /// By origin: the tombstones that this segment has had.
     deletes: BTreeMap<u64, Vec<State>>,
 }
@@ -37,9 +41,7 @@ struct KeyHistory {
 #[derive(Clone, Debug)]
 struct Decided {
     word: Bytes,
-    called_at: u64,
-    /// So many deaths of machines cannot lose it: one, or none if a host was a quorum alone.
-    survives: usize,
+    record: usize,
 }
 
 #[derive(Default)]
@@ -47,13 +49,7 @@ pub struct Keys {
     histories: Vec<KeyHistory>,
     /// The number of calls seen, and the conditional ones among them that have not returned.
     calls: usize,
-    /// Each with whether a host was a quorum alone when it began.
-    open: Vec<(usize, bool)>,
-}
-
-fn is_any_host_a_quorum(run: &Run) -> bool {
-    let mut views = run.running().map(|(_, _, process)| process.node.peers.view());
-    views.any(|view| view.voters.is_quorum(|node_id| view.is_me(node_id)))
+    open: Vec<usize>,
 }
 
 /// One key at the end of a step.
@@ -66,6 +62,11 @@ struct Check<'a> {
 }
 
 impl Keys {
+    /// The exception by which the bytes of `key` were lost after `since`. Its owner then falls back, or deletes it.
+    pub fn lost_bytes(&self, key: usize, since: u64) -> Option<Exception> {
+        self.histories[key].lost_bytes.filter(|(at, _)| *at >= since).map(|(_, exception)| exception)
+    }
+
     pub fn check(
         &mut self,
         run: &Run,
@@ -78,6 +79,9 @@ impl Keys {
         self.histories.resize(run.workload.keys.len(), KeyHistory::default());
         let mut keys = self.follow_calls(run);
         keys.extend(moved.iter().map(|it| it.key).chain(changes.iter().map(|it| it.key)));
+        if run.chronicle.ends.last().is_some_and(|end| end.at == run.now()) {
+            keys.extend(0..self.histories.len());
+        }
         for key in keys {
             let mut check = Check { run, copies, key, history: &mut self.histories[key], broken };
             let is_sum = matches!(run.workload.keys[key].usage, Use::Count | Use::Long);
@@ -92,7 +96,7 @@ impl Keys {
                 if !change.before.is_returning {
                     check.delete_stays(change);
                     check.no_copy_ahead(change);
-                    if is_sum {
+                    if is_sum && !change.before.has_gap {
                         check.counts_grow(change);
                     }
                 }
@@ -114,25 +118,19 @@ impl Keys {
         let records = &run.workload.records;
         for (at, record) in records.iter().enumerate().skip(std::mem::replace(&mut self.calls, records.len())) {
             self.histories[record.key].called += record.delta();
-            self.open.extend(record.op.is_conditional().then(|| (at, is_any_host_a_quorum(run))));
+            self.open.extend(record.op.is_conditional().then_some(at));
             // The run ends with a delete of every key.
             if record.op == Op::Del {
                 self.histories[record.key].decided.clear();
             }
         }
         let mut keys = BTreeSet::new();
-        for (at, was_alone) in self.open.extract_if(.., |(at, _)| !records[*at].is_open()) {
+        for at in self.open.extract_if(.., |at| !records[*at].is_open()) {
             let record = &records[at];
             if let (Op::SetNx { value, .. }, Ret::Done(true)) | (Op::Append { value, .. }, Ret::Value(_)) =
                 (&record.op, record.ret)
             {
-                // The owner may have died between its reply and the return of the call.
-                let is_alone = was_alone || is_any_host_a_quorum(run);
-                self.histories[record.key].decided.push(Decided {
-                    word: value.clone(),
-                    called_at: record.at,
-                    survives: usize::from(!is_alone),
-                });
+                self.histories[record.key].decided.push(Decided { word: value.clone(), record: at });
                 keys.insert(record.key);
             }
         }
@@ -142,31 +140,41 @@ impl Keys {
 
 impl Check<'_> {
     fn fail(&mut self, invariant: Invariant, what: String) {
-        let name = String::from_utf8_lossy(self.run.workload.keys[self.key].key.as_bytes());
-        self.broken.note(self.run, invariant, format!("{name}: {what}"));
+        self.fail_unless(None, invariant, what);
     }
 
-    /// The number of machines that have died since `at`.
-    fn deaths_since(&self, at: u64) -> usize {
-        self.run.kills.iter().filter(|kill| kill.machine_too && kill.at >= at).count()
+    fn fail_unless(&mut self, exception: Option<Exception>, invariant: Invariant, what: String) {
+        let name = String::from_utf8_lossy(self.run.workload.keys[self.key].key.as_bytes());
+        self.broken.note_unless(exception, self.run, invariant, format!("{name}: {what}"));
     }
 
     fn handover_is_complete(&mut self, place: usize, state: Option<&State>, is_handover: bool) {
         let Some(value) = state.map_or(Some(0), counter_value) else { return };
         let before = std::mem::replace(&mut self.history.authoritative, value);
         if is_handover && value < before {
-            self.fail(Invariant::HandoverIsComplete, format!("n{place} continues from {value}, not {before}"));
+            let exception = self.run.chronicle.second_cluster(self.run.now());
+            self.fail_unless(
+                exception,
+                Invariant::HandoverIsComplete,
+                format!("n{place} continues from {value}, not {before}"),
+            );
         }
     }
 
     fn decided_stays(&mut self, place: usize, state: Option<&State>) {
-        let ends_all =
-            |at: u64| self.run.kills.iter().any(|kill| kill.machine_too && kill.was_only_voter && kill.at >= at);
-        let must_stay = |it: &&Decided| self.deaths_since(it.called_at) <= it.survives && !ends_all(it.called_at);
-        if !has_words(state, self.history.decided.iter().filter(must_stay).map(|it| &it.word)) {
-            let decided = &self.history.decided;
-            self.fail(Invariant::DecidedStays, format!("the owner n{place} has {state:?} after {decided:?}"));
+        if has_words(state, self.history.decided.iter().map(|it| &it.word)) {
+            return;
         }
+        let run = self.run;
+        let excuse = |it: &Decided| {
+            let exception = excuses::lost_decision(run, &run.workload.records[it.record]);
+            exception.filter(|it| run.is_mixed || *it != Exception::SecondCluster)
+        };
+        let decided = &self.history.decided;
+        let must_stay: Vec<&Bytes> = decided.iter().filter(|it| excuse(it).is_none()).map(|it| &it.word).collect();
+        let exception = decided.iter().find_map(excuse).filter(|_| has_words(state, must_stay.iter().copied()));
+        let what = format!("the owner n{place} has {state:?} after {must_stay:?}");
+        self.fail_unless(exception, Invariant::DecidedStays, what);
     }
 
     fn note_holder(&mut self, change: &Change) {
@@ -179,7 +187,11 @@ impl Check<'_> {
 
     fn bytes_exist(&mut self) {
         let states = || self.copies.states(self.key).map(|(_, state)| state);
-        let newest = states().filter(|state| state.diverged.is_none()).max_by_key(|state| (state.term, state.stamp));
+        let current = self.copies.entries(self.key).filter(|entry| !entry.is_foreign && !entry.is_returning);
+        let newest = current
+            .filter_map(|entry| entry.state.as_ref())
+            .filter(|state| state.diverged.is_none())
+            .max_by_key(|state| (state.term, state.stamp));
         let Some(newest) = newest.filter(|state| state.byte_len().is_some()) else { return };
         let holders = self.history.holders.entry(newest.incarnation).or_default();
         let is_whole = |state: &State| matches!(state.body, Body::Bytes(_)) && state.has_same_bytes(newest);
@@ -192,15 +204,20 @@ impl Check<'_> {
         let key = self.run.workload.keys[self.key].key.as_key();
         let has_fallback =
             || self.run.running().any(|(_, _, process)| process.node.store.replaced(key).unwrap().is_some());
-        let is_excused =
-            has_expired || self.run.kills.iter().any(|kill| kill.machine_too && holders.contains_key(&kill.origin));
-        if !is_excused && !states().any(|state| is_whole(state) || is_later(state)) && !has_fallback() {
-            self.fail(Invariant::BytesExist, format!("no host has the bytes of {newest:?}"));
+        if has_expired || states().any(|state| is_whole(state) || is_later(state)) || has_fallback() {
+            return;
         }
+        let exception = excuses::lost_bytes(self.run, holders.keys().copied());
+        self.history.lost_bytes = exception.map(|exception| (self.run.now(), exception));
+        self.fail_unless(exception, Invariant::BytesExist, format!("no host has the bytes of {newest:?}"));
     }
 
     fn delete_stays(&mut self, change: &Change) {
         let entry = self.copies.entry(change.place, self.key);
+        if entry.has_gap && entry.state.is_none() {
+            // It has dropped the copies of a slot that it does not keep, so it knows of no delete.
+            self.history.deletes.remove(&self.run.origin(change.place));
+        }
         let Some(state) = entry.state.as_ref().filter(|_| !entry.is_returning) else { return };
         let deletes = self.history.deletes.entry(self.run.origin(change.place)).or_default();
         // A counter of another incarnation has increments that the delete has not seen.
@@ -288,7 +305,7 @@ fn has_words<'a>(state: Option<&State>, wanted: impl IntoIterator<Item = &'a Byt
     }
 }
 
-fn shares(state: Option<&State>) -> impl Iterator<Item = &Share> {
+pub fn shares(state: Option<&State>) -> impl Iterator<Item = &Share> {
     let shares = match state.map(|state| &state.body) {
         Some(Body::Counter(shares)) => &shares[..],
         _ => &[],

@@ -5,8 +5,9 @@ mod keys;
 mod slots;
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use super::exceptions::Exception;
 use super::run::Run;
 
 /// One rule of that page, in its order.
@@ -26,11 +27,18 @@ pub enum Invariant {
     PendingUntilDelivered,
 }
 
-/// The first violation of each invariant.
+/// The first violation of each invariant, and the exceptions that have excused others.
 #[derive(Clone, Debug, Default)]
-pub struct Broken(pub BTreeMap<Invariant, String>);
+pub struct Broken(pub BTreeMap<Invariant, String>, pub BTreeSet<Exception>);
 
 impl Broken {
+    fn note_unless(&mut self, exception: Option<Exception>, run: &Run, invariant: Invariant, what: String) {
+        match exception {
+            Some(exception) => _ = self.1.insert(exception),
+            None => self.note(run, invariant, what),
+        }
+    }
+
     fn note(&mut self, run: &Run, invariant: Invariant, what: String) {
         self.0.entry(invariant).or_insert_with(|| format!("{invariant:?} at {}: {what}", run.now()));
     }
@@ -39,9 +47,9 @@ impl Broken {
 /// What the checks remember of earlier steps.
 #[derive(Default)]
 pub struct Watcher {
-    slots: slots::Slots,
-    copies: copies::Copies,
-    keys: keys::Keys,
+    pub slots: slots::Slots,
+    pub copies: copies::Copies,
+    pub keys: keys::Keys,
     pub broken: Broken,
 }
 

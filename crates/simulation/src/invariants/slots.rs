@@ -8,6 +8,8 @@ use kv_store::record::Term;
 use super::super::network::HostIndex;
 use super::super::run::Run;
 use super::{Broken, Invariant};
+use crate::exceptions::Exception;
+use crate::run::chronicle::Size;
 
 /// An owner that holds the lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,8 +26,22 @@ pub struct Moved {
     pub is_handover: bool,
 }
 
+/// The time in which a segment was the authority of a slot without a break.
+#[derive(Clone, Copy, Debug)]
+pub struct Reign {
+    pub origin: u64,
+    pub from: u64,
+    pub until: u64,
+}
+
 #[derive(Default)]
 pub struct Slots {
+    /// By key: all authorities of its slot so far.
+    reigns: Vec<Vec<Reign>>,
+    /// When the lease of a segment ran out, with its origin.
+    pub lapses: Vec<(u64, u64)>,
+    /// By host: the origin of its segment while that holds the lease.
+    holders: Vec<Option<u64>>,
     /// By key: the authority of its slot at this moment.
     pub now: Vec<Option<Authority>>,
     /// By key: the latest authority, and whether it has held its lease since.
@@ -36,9 +52,8 @@ pub struct Slots {
 
 impl Slots {
     pub fn check(&mut self, run: &Run, broken: &mut Broken) -> Vec<Moved> {
-        if run.wiped_at == Some(run.now()) {
-            self.last.clear();
-        }
+        self.note_lapses(run);
+        self.reigns.resize(run.workload.keys.len(), Vec::new());
         self.now.resize(run.workload.keys.len(), None);
         self.last.resize(run.workload.keys.len(), None);
         self.leases.resize(run.hosts.len(), 0);
@@ -53,13 +68,23 @@ impl Slots {
                 let term = machine.segment.table().own_term(slot)?;
                 Some(Authority { place: *place, origin: machine.segment.origin(), term })
             });
-            self.now[key] = owners.next();
+            let before = std::mem::replace(&mut self.now[key], owners.next());
             if let Some((last, has_lease)) = &mut self.last[key] {
                 *has_lease &= holders.iter().any(|(_, machine)| machine.segment.origin() == last.origin);
             }
             let Some(owner) = self.now[key] else { continue };
+            let previous = self.reigns[key].last().copied();
+            match self.reigns[key].last_mut() {
+                Some(reign) if before == Some(owner) => reign.until = run.now(),
+                _ => self.reigns[key].push(Reign { origin: owner.origin, from: run.now(), until: run.now() }),
+            }
             if let Some(other) = owners.next() {
-                broken.note(run, Invariant::OneOwner, format!("slot {slot} has {owner:x?} and {other:x?}"));
+                broken.note_unless(
+                    second_cluster(run),
+                    run,
+                    Invariant::OneOwner,
+                    format!("slot {slot} has {owner:x?} and {other:x?}"),
+                );
                 continue;
             }
             let last = self.last[key].replace((owner, true));
@@ -67,11 +92,36 @@ impl Slots {
                 continue;
             }
             if let Some((last, _)) = last.filter(|(last, _)| owner.term <= last.term) {
-                broken.note(run, Invariant::TermsGrow, format!("in slot {slot}, {owner:x?} follows {last:x?}"));
+                let exception = previous.and_then(|reign| term_is_lost(run, slot, reign));
+                broken.note_unless(
+                    exception,
+                    run,
+                    Invariant::TermsGrow,
+                    format!("in slot {slot}, {owner:x?} follows {last:x?}"),
+                );
             }
             moved.push(Moved { key, is_handover: last.is_some_and(|(_, has_lease)| has_lease) });
         }
         moved
+    }
+
+    /// The origins of the authorities of `key` between two times. A call runs a step after the check that saw its owner.
+    pub fn owners(&self, key: usize, from: u64, until: u64) -> impl Iterator<Item = u64> {
+        let reigns = self.reigns[key].iter().filter(move |reign| reign.from <= until && from <= reign.until + 2);
+        reigns.map(|reign| reign.origin)
+    }
+
+    fn note_lapses(&mut self, run: &Run) {
+        self.holders.resize(run.hosts.len(), None);
+        for (host, holder) in run.hosts.iter().zip(&mut self.holders) {
+            let Some(machine) = &host.machine else { continue };
+            let origin = machine.segment.origin();
+            if machine.holds_lease_at(run.now()) {
+                *holder = Some(origin);
+            } else if holder.take() == Some(origin) {
+                self.lapses.push((run.now(), origin));
+            }
+        }
     }
 
     /// Compares each renewal of a lease with the replies that the network has delivered.
@@ -107,8 +157,23 @@ impl Slots {
                 && other.vote().voters != vote.voters
             {
                 let what = format!("set {} is {:?} and {:?}", vote.number, vote.voters, other.vote().voters);
-                broken.note(run, Invariant::OneVoterSet, what);
+                broken.note_unless(second_cluster(run), run, Invariant::OneVoterSet, what);
             }
         }
     }
+}
+
+/// A scene knows that its hosts find each other in time, so it gets no exception.
+fn second_cluster(run: &Run) -> Option<Exception> {
+    run.chronicle.second_cluster(run.now()).filter(|_| run.is_mixed)
+}
+
+/// The exception for an authority that does not know the term of `reign`.
+fn term_is_lost(run: &Run, slot: u16, reign: Reign) -> Option<Exception> {
+    if run.wiped_at.is_some_and(|at| at >= reign.from) {
+        return Some(Exception::AllDied);
+    }
+    let died = run.holders_died(slot, Size::Small, reign.from, reign.from);
+    // A quorum has each term, also above `copy_all_max`.
+    died.filter(|it| run.is_mixed && *it != Exception::KeepersDied).or(second_cluster(run))
 }

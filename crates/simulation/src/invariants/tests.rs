@@ -1,15 +1,25 @@
 //! Each check finds a fault that is injected against its invariant.
 
-use super::super::injection::Injection;
-use super::super::run::Run;
-use super::super::{SEEDS_TO_FIND, run};
 use super::Invariant;
+use crate::faults::mixed::{Event, Features};
+use crate::injection::Injection;
+use crate::planted::{SEEDS_TO_FIND, with_events};
+use crate::run::Run;
 
 fn is_found(invariant: Invariant, injection: Injection) {
-    let breaks = |seed: &u64| Run::new(*seed, injection, false).breaks(invariant);
-    let seed = (1..=SEEDS_TO_FIND).find(breaks).expect("a seed in which the check finds the fault");
+    is_found_with(&with_events(&[Event::Join, Event::Cut]), invariant, injection);
+}
+
+fn is_found_with(features: &Features, invariant: Invariant, injection: Injection) {
+    let breaks = |seed, injection| Run::of(seed, features, injection, false).breaks(invariant);
+    let seed = (1..=SEEDS_TO_FIND).find(|seed| breaks(*seed, injection)).expect("a seed that shows the fault");
     println!("{invariant:?} finds {injection:?} with seed {seed}");
-    assert_eq!(run(seed, Injection::Nothing).violations, [""; 0], "seed {seed} without the fault");
+    assert!(!breaks(seed, Injection::Nothing), "seed {seed} without the fault");
+}
+
+#[test]
+fn bytes_exist_although_a_host_has_died() {
+    is_found_with(&with_events(&[Event::KillHost]), Invariant::BytesExist, Injection::DropBytesAtDeath);
 }
 
 #[test]

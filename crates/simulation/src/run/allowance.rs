@@ -10,6 +10,7 @@ use kv_store::record::LIMIT_PREFIX;
 use kv_store::store::Outcome;
 
 use super::*;
+use crate::faults::mixed::{Event, Features};
 
 /// One key, with the sums of its hits' costs.
 struct Client {
@@ -52,11 +53,9 @@ struct Hits {
 
 impl Hits {
     fn of(seed: u64, injection: Injection) -> Self {
-        let plan = |random: &mut Random| {
-            let is_calm = |plan: &Plan| plan.weather == Weather::Calm && plan.begin > 1_000;
-            std::iter::repeat_with(|| Plan::new(random)).find(is_calm).expect("a plan")
-        };
-        let (mut run, mut hits) = (Run::with(seed, plan, injection, false), Self::default());
+        let features = Features { events: vec![Event::Join, Event::Leave], ..Features::default() };
+        let mut run = Run::of(seed, &features, injection, false);
+        let mut hits = Self::default();
         (run.threads, run.visitors) = (Vec::new(), Vec::new());
         run.pass(run.plan.begin);
         while run.now < run.plan.heal + 1_000 {

@@ -28,7 +28,7 @@ fn sale(seed: u64, injection: Injection) -> (Run, i64, i64) {
     run.pass(AGREE_WITHIN_MS);
     let sold = run.workload.records.iter().filter(|record| matches!(record.ret, Ret::Value(_))).count() as i64;
     let state =
-        run.running().find_map(|(_, machine, _)| machine.store.state(run.workload.keys[0].key.as_key()).ok()?);
+        check::keepers(&run, 0).find_map(|(_, machine)| machine.store.state(run.workload.keys[0].key.as_key()).ok()?);
     (run, sold, state.as_ref().and_then(counter_value).unwrap_or(0))
 }
 
@@ -37,11 +37,13 @@ fn no_fault_sells_more_than_the_stock_and_a_refused_call_takes_nothing() {
     let (seeds, mut sold_out) = (crate::number("EPHPM_KV_SIM_SEEDS").unwrap_or(30), 0);
     for seed in 1..=seeds {
         let (run, sold, counter) = sale(seed, Injection::Nothing);
-        // Two dead machines can be a quorum, and so can one of two members.
-        let members = run.plan.hosts - usize::from(run.plan.client.is_some());
-        let may_lose_quorum = run.kills.iter().filter(|kill| kill.machine_too).count() > usize::from(members > 2);
-        assert!(may_lose_quorum || sold <= STOCK.min(counter), "seed {seed}: {sold} sold, {counter} counted");
-        assert!(!is_lossless(&run.plan) || sold == counter, "seed {seed}: {sold} sold, {counter} counted");
+        let slot = run.workload.keys[0].slot;
+        let exception = run.holders_died(slot, chronicle::Size::Small, 0, run.now).or(run.chronicle.second_cluster(0));
+        assert!(exception.is_some() || sold <= STOCK.min(counter), "seed {seed}: {sold} sold, {counter} counted");
+        assert!(
+            !is_lossless(&run.plan) || exception.is_some() || sold == counter,
+            "seed {seed}: {sold} sold, {counter} counted"
+        );
         sold_out += u64::from(sold == STOCK);
     }
     assert!(sold_out >= seeds / 3, "only {sold_out} runs reached the bound");
@@ -50,5 +52,5 @@ fn no_fault_sells_more_than_the_stock_and_a_refused_call_takes_nothing() {
 #[test]
 fn an_owner_that_ignores_an_undo_is_found() {
     let mut sales = (1..=100).map(|seed| sale(seed, Injection::DropUndo));
-    assert!(sales.any(|(run, sold, counter)| is_lossless(&run.plan) && sold != counter));
+    assert!(sales.any(|(run, sold, counter)| run.chronicle.ends.is_empty() && sold != counter));
 }

@@ -52,7 +52,7 @@ impl Restarts {
     }
 
     fn plan(hosts: usize, random: &mut Random) -> Plan {
-        Plan { hosts, places: hosts, client: None, faults: Vec::new(), ..Plan::new(random) }
+        Plan { faults: Vec::new(), ..Plan::of_hosts(hosts, random) }
     }
 
     fn with(seed: u64, plan: fn(&mut Random) -> Plan, traced: bool) -> Self {

@@ -1,0 +1,227 @@
+//! Records when the cluster was settled, and which hosts ended in between. That decides which exceptions apply.
+//!
+//! The cluster is *settled* when no fault is in force and every host has its copies. Hosts end *together* if it has
+//! not settled between their ends.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kv_net::cluster::{Phase, Voter, Voters};
+use kv_store::segment::table::NodeState;
+
+use super::Run;
+use crate::exceptions::Exception;
+use crate::keepers::Members;
+use crate::network::HostIndex;
+
+/// Time between two looks at the cluster, in milliseconds.
+const LOOK_MS: u64 = 50;
+
+/// The cluster must look settled for so many milliseconds, so that what was under way has arrived.
+const SETTLED_AFTER_MS: u64 = 300;
+
+/// Which hosts have all of a key up to `copy_all_max`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Size {
+    /// All hosts.
+    Small,
+    /// Its owner and the replicas.
+    Large,
+}
+
+/// The end of a node.
+#[derive(Clone, Debug)]
+pub struct End {
+    pub place: HostIndex,
+    pub origin: u64,
+    pub at: u64,
+    /// It has left while nothing was wrong and another member stayed. That excuses nothing.
+    pub is_orderly: bool,
+}
+
+/// What has happened since the cluster was last settled.
+#[derive(Clone, Debug, Default)]
+struct Stretch {
+    since: u64,
+    /// The members at that time.
+    members: BTreeSet<String>,
+    /// The members in each view since.
+    views: BTreeSet<Members>,
+    /// The hosts whose machines have ended.
+    gone: BTreeSet<String>,
+    is_disturbed: bool,
+}
+
+/// Machines that have ended together, and not all in order.
+#[derive(Debug)]
+struct Loss {
+    at: u64,
+    stretch: Stretch,
+    is_quorum: bool,
+    is_all: bool,
+}
+
+#[derive(Default)]
+pub struct Chronicle {
+    pub ends: Vec<End>,
+    /// When hosts founded a cluster although there had been one.
+    pub second_cluster_at: Option<u64>,
+    settled_at: Vec<u64>,
+    unsettled_at: u64,
+    stretch: Stretch,
+    losses: Vec<Loss>,
+    /// The voters of all agreed sets so far.
+    voters: BTreeSet<Voter>,
+    /// By host: the number and the node ids of its latest voter set.
+    votes: BTreeMap<HostIndex, (u64, Voters)>,
+}
+
+impl Chronicle {
+    /// Whether all that was written before `from` had arrived everywhere by `until`.
+    pub fn has_settled(&self, from: u64, until: u64) -> bool {
+        let first = self.settled_at.partition_point(|at| *at < from + SETTLED_AFTER_MS);
+        self.settled_at.get(first).is_some_and(|at| *at <= until)
+    }
+
+    pub fn is_settled(&self) -> bool {
+        self.stretch.since > self.unsettled_at
+    }
+
+    /// The exception for two owners, or for a write from `at` that they have lost.
+    pub fn second_cluster(&self, at: u64) -> Option<Exception> {
+        self.second_cluster_at.filter(|founded| !self.has_settled(*founded, at)).map(|_| Exception::SecondCluster)
+    }
+}
+
+impl Run {
+    /// Runs after each step.
+    pub(super) fn keep_chronicle(&mut self) {
+        self.note_votes();
+        if !self.now.is_multiple_of(LOOK_MS) {
+            return;
+        }
+        let is_disturbed = self.is_disturbed();
+        self.chronicle.stretch.is_disturbed |= is_disturbed;
+        if is_disturbed || !self.looks_settled() {
+            self.chronicle.unsettled_at = self.now;
+        } else if self.now >= self.chronicle.unsettled_at + SETTLED_AFTER_MS {
+            let members = self.members().map(|(host, ..)| host.node_id.clone()).collect();
+            self.chronicle.settled_at.push(self.now);
+            self.chronicle.stretch = Stretch { since: self.now, members, ..Stretch::default() };
+        }
+        let views: Vec<Members> = self.members().map(|(.., it)| Members::of(&it.node.peers.view())).collect();
+        self.chronicle.stretch.views.extend(views);
+    }
+
+    fn note_votes(&mut self) {
+        for host in self.hosts.iter().filter(|host| !host.client) {
+            let Some(process) = &host.process else { continue };
+            let membership = process.node.membership.lock();
+            let vote = membership.vote();
+            let chronicle = &mut self.chronicle;
+            if chronicle.votes.get(&host.place).is_some_and(|(number, _)| *number == vote.number) {
+                continue;
+            }
+            let node_ids = vote.voters.iter().map(|voter| voter.node_id.clone());
+            chronicle.votes.insert(host.place, (vote.number, node_ids.collect()));
+            if vote.number == 0 {
+                continue;
+            }
+            let is_new = vote.number == 1 && chronicle.voters.is_disjoint(&vote.voters);
+            let view = process.node.peers.view();
+            let has_found_others = view.members.iter().any(|it| chronicle.voters.contains(&it.info.voter()));
+            if is_new && !chronicle.voters.is_empty() && !has_found_others && chronicle.stretch.is_disturbed {
+                chronicle.second_cluster_at = Some(self.now);
+            }
+            chronicle.voters.extend(vote.voters.iter().cloned());
+        }
+    }
+
+    fn is_disturbed(&self) -> bool {
+        let mut machines = self.hosts.iter().filter(|host| host.machine.is_some());
+        machines.any(|host| !self.is_awake(host.place) || !self.paused_in[host.place].is_empty())
+            || self.gossips.is_any_line_cut()
+            || !self.world.network.lock().is_whole(self.now)
+    }
+
+    fn looks_settled(&self) -> bool {
+        let running = self.running().count();
+        let is_each_settled = self.running().all(|(_, machine, process)| {
+            let table = machine.segment.table();
+            let node = &process.node;
+            let view = node.peers.view();
+            table.state() == NodeState::Ready
+                && !process.is_leaving()
+                && machine.holds_lease_at(self.now)
+                && view.members.len() == running
+                && view.members.iter().all(|it| it.phase == Phase::Ready)
+                && view.members.iter().all(|it| it.is_me || node.peers.is_reachable(&it.info.node_id))
+                && (table.is_complete() || !table.copies_all())
+                && node.ownership.is_settled()
+                && !node.ownership.is_resending()
+                && node.handoff.all_delivered()
+        });
+        running != 0 && is_each_settled
+    }
+
+    /// A kill or a broken connection is over before the next look.
+    pub(super) fn note_disturbance(&mut self) {
+        self.chronicle.unsettled_at = self.now;
+        self.chronicle.stretch.is_disturbed = true;
+    }
+
+    /// Call it just before the node at `place` ends.
+    pub(super) fn note_end(&mut self, place: HostIndex) {
+        let has_successor = self.members().any(|(host, _, it)| host.place != place && !it.is_leaving());
+        let is_orderly = has_successor && !self.chronicle.stretch.is_disturbed;
+        self.chronicle.ends.push(End { place, origin: self.origin(place), at: self.now, is_orderly });
+        if !is_orderly {
+            self.note_disturbance();
+        }
+    }
+
+    /// Call it after that if the machine ends too.
+    pub(super) fn note_lost_machine(&mut self, place: HostIndex) {
+        let chronicle = &mut self.chronicle;
+        chronicle.stretch.gone.insert(self.hosts[place].node_id.clone());
+        let stretch = chronicle.stretch.clone();
+        let own = chronicle.votes.remove(&place);
+        let newest = chronicle.votes.values().max_by_key(|(number, _)| *number);
+        let is_quorum = own.iter().chain(newest).any(|(_, set)| set.is_quorum(|voter| stretch.gone.contains(voter)));
+        // Before the cluster has settled once, only a quorum is sure to have anything.
+        let is_all = if stretch.members.is_empty() { is_quorum } else { stretch.members.is_subset(&stretch.gone) };
+        if stretch.is_disturbed {
+            chronicle.losses.push(Loss { at: self.now, stretch, is_quorum, is_all });
+        }
+    }
+
+    /// Since when the writes of `place` may have reached no host that is still there.
+    pub(super) fn isolated_since(&self, place: HostIndex) -> u64 {
+        let stretch = &self.chronicle.stretch;
+        let others = self.hosts.iter().filter(|host| host.place != place && stretch.members.contains(&host.node_id));
+        let others: Vec<HostIndex> = others.map(|host| host.place).collect();
+        let since = self.plan.isolated_since(place, &others, self.now);
+        // Otherwise it is enough that the replicas were in trouble, or that the receivers have gone.
+        let reaches_all = stretch.gone.is_empty() && stretch.views.iter().all(|view| view.copy_all(self.config()));
+        if reaches_all { since } else { since.min(stretch.since) }
+    }
+
+    /// The exception for a lost write to `slot` that was called at `at` and returned at `done`, if all hosts that had
+    /// to have it have died together.
+    pub fn holders_died(&self, slot: u16, size: Size, at: u64, done: u64) -> Option<Exception> {
+        self.chronicle.losses.iter().filter(|loss| loss.at >= at).find_map(|loss| {
+            let Stretch { views, gone, since, .. } = &loss.stretch;
+            let views = views.iter().filter(|view| size == Size::Large || !view.copy_all(self.config()));
+            let mut keepers = views.map(|view| view.keepers(slot, self.config()));
+            let is_lost = |keepers: Vec<String>| {
+                keepers.len() > self.config().replicas as usize && keepers.iter().all(|keeper| gone.contains(keeper))
+            };
+            if loss.is_quorum && done + SETTLED_AFTER_MS >= *since {
+                Some(Exception::QuorumDied)
+            } else if loss.is_all {
+                Some(Exception::AllDied)
+            } else {
+                keepers.any(is_lost).then_some(Exception::KeepersDied)
+            }
+        })
+    }
+}
