@@ -29,6 +29,9 @@ const SHORT_TTL_MS: u64 = 2_500;
 /// Without faults a share reaches its owner within this time.
 const HANDOFF_MS: u64 = 1_000;
 
+/// A node waits so long for the reply of a host that has just left, before it counts the increment itself.
+const LATE_REPLY_MS: u64 = 2_000;
+
 /// A check of the outcome that a run's faults can switch off.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Check {
@@ -342,6 +345,13 @@ fn was_rivalled(at: &Counted, calls: &[&Record], counted: &[Counted]) -> bool {
     counted.iter().any(rival) || calls.iter().copied().any(|record| apart(&record) && elsewhere(&record))
 }
 
+/// When a degraded increment has reached its owner in a run without faults.
+fn delivered_by(run: &Run, share: &Record) -> u64 {
+    let has_host_left = run.chronicle.ends.iter().any(|end| end.at.abs_diff(share.at) <= HANDOFF_MS);
+    let is_unanswered = has_host_left && share.done - share.at >= run.config().timeout_ms / 2;
+    share.done + HANDOFF_MS + if is_unanswered { LATE_REPLY_MS } else { 0 }
+}
+
 /// Without faults the values of a key are distinct and gapless, across owners.
 fn gapless(run: &Run, name: &str, calls: &[&Record], verdict: &mut Verdict) {
     if run.plan.weather != super::faults::Weather::Calm || run.chronicle.ends.iter().any(|end| !end.is_orderly) {
@@ -354,7 +364,7 @@ fn gapless(run: &Run, name: &str, calls: &[&Record], verdict: &mut Verdict) {
     let is_settled = |pair: &&[&Record]| {
         let (from, to) = (pair[0].at.min(pair[1].at), pair[0].done.max(pair[1].done));
         from >= run.plan.begin + HANDOFF_MS
-            && !degraded.iter().any(|share| share.at <= to && share.done + HANDOFF_MS > from)
+            && !degraded.iter().any(|share| share.at <= to && delivered_by(run, share) > from)
     };
     for pair in owners.windows(2).filter(is_settled) {
         verdict.judged.insert(Check::Gapless);

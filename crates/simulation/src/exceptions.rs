@@ -17,7 +17,7 @@ pub enum Exception {
     /// A host was cut off with the only copy of a write from the last second of its lease, or of a departed host's
     /// share (design/ownership.md).
     CutOffWithOnlyCopy,
-    /// A node ended before the result of an increment was known, and `ephpm_kv_lost_total` shows that (GUARANTEES.md).
+    /// A node ended before the result of an increment was known, and `ephpm_kv_lost_total` shows that (design/calls.md).
     ReportedLoss,
     /// A paused thread counted after its node had left (design/testing.md).
     CountedAfterLeave,
@@ -31,7 +31,7 @@ pub enum Exception {
     SessionOutOfReach,
     /// A visitor's first request died, and its empty session won (design/testing.md).
     FirstRequestDied,
-    /// A process was paused inside a shard's lock, so the store refused that shard's keys (design/store.md).
+    /// A process was paused inside a shard's lock, so the store refused that shard's keys (FUNCTIONS.md).
     BusyShard,
     /// A majority was gone for good, and the others waited for `ephpm_kv_forget()` (GUARANTEES.md).
     OperatorNeeded,

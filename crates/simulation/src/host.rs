@@ -340,6 +340,11 @@ impl Process {
         Some(answers.swap_remove(at).1)
     }
 
+    /// When it started, in the simulation's time.
+    pub fn started_at(&self) -> u64 {
+        self.time.started_ms
+    }
+
     /// Whether it leaves, or has left.
     pub fn is_leaving(&self) -> bool {
         self.leaving.is_some()

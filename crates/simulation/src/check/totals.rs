@@ -56,7 +56,8 @@ impl Ending<'_> {
             all.filter(|it| it.key == self.key && it.exception == exception).map(|it| it.amount).sum()
         };
         let deaths = || run.kills.iter().filter(|kill| !is_orderly(run, kill));
-        let unanswered = self.sum(|record| deaths().any(|kill| was_unanswered(record, kill)));
+        let unanswered =
+            self.sum(|record| deaths().any(|kill| was_unanswered(record, kill) || was_buffered(run, record, kill)));
         let unsent = self.sum(|record| deaths().any(|kill| was_unsent(record, kill, counted)));
         let after_leave = self.sum(|record| {
             let was_paused = record.how == How::Inline && record.done > record.at && record.degraded;
@@ -84,6 +85,13 @@ impl Ending<'_> {
 /// Whether the killed node had taken this call, and had neither answered it nor handed it off.
 fn was_unanswered(record: &Record, kill: &Kill) -> bool {
     record.origin == kill.origin && record.at <= kill.at && matches!(record.how, How::Undecided | How::Lost)
+}
+
+/// Whether this amount may still have been in the buffer of the killed machine.
+fn was_buffered(run: &Run, record: &Record, kill: &Kill) -> bool {
+    // Only a buffered increment returns no value.
+    let is_its_own = kill.machine_too && record.origin == kill.origin && record.ret == Ret::Value(0);
+    is_its_own && !run.chronicle.has_settled(record.at, kill.at)
 }
 
 /// Whether the killed machine may have had no time to send what this call counted.

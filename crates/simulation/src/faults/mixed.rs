@@ -43,9 +43,9 @@ pub enum Event {
 
 /// Each kind, and the percentage of the seeds that have it.
 const EVENTS: [(Event, u64); 12] = [
-    (Event::Join, 35),
+    (Event::Join, 25),
     (Event::Leave, 25),
-    (Event::Deploy, 30),
+    (Event::Deploy, 40),
     (Event::Restart, 15),
     (Event::Cut, 50),
     (Event::GrowingCut, 35),
@@ -119,7 +119,7 @@ struct Draft<'a> {
 impl Plan {
     /// A plan with the events of `features`.
     pub fn mixed(features: &Features, random: &mut Random) -> Self {
-        let hosts = *random.pick(&[2, 3, 3, 3, 3, 3, 3, 3, 3, 3, 4, 4, 4, 4, 4, 5, 5, 5, 6, 7]);
+        let hosts = *random.pick(&[2, 3, 3, 3, 3, 3, 3, 3, 3, 3, 3, 3, 4, 4, 4, 4, 5, 5, 5, 6]);
         let begin = if features.begins_early { 300 } else { 1_500 };
         let plan = Self {
             weather: Weather::Calm,
@@ -151,7 +151,16 @@ impl Draft<'_> {
         for _ in 0..self.random.between(2, 5) {
             self.now = self.soon().min(self.latest - 400);
             let event = *self.random.pick(events);
+            let before = self.staying.clone();
             self.add(event);
+            let has_cuts = events.contains(&Event::Cut) || events.contains(&Event::GrowingCut);
+            if has_cuts && self.staying != before && self.random.chance(50) {
+                self.cut_off_bystanders(&before);
+                // More events would often leave neither side a quorum.
+                if self.random.chance(60) {
+                    break;
+                }
+            }
         }
         let last = self.plan.faults.iter().map(|(at, _)| *at);
         let over = self.plan.troubles.iter().map(|(.., until)| *until);
@@ -209,7 +218,7 @@ impl Draft<'_> {
         let place = self.any_host();
         let until = self.later();
         match event {
-            Event::Join => (0..self.random.between(1, 2)).for_each(|_| self.join(self.now)),
+            Event::Join => (0..*self.random.pick(&[1, 1, 1, 2])).for_each(|_| self.join(self.now)),
             Event::Leave | Event::Deploy | Event::Restart => self.leave(event),
             Event::Cut => {
                 let planes =
@@ -218,11 +227,8 @@ impl Draft<'_> {
                 self.plan.cut_between(is_cut, planes, self.now, until);
             }
             Event::GrowingCut => {
-                let is_data_first = self.random.chance(70);
-                let first = self.now.saturating_sub(self.random.between(0, 500));
                 let is_cut = self.partition(place);
-                self.plan.cut_between(&is_cut, (is_data_first, !is_data_first), first, until);
-                self.plan.cut_between(&is_cut, (true, true), self.now + 10, until);
+                self.grow_cut(is_cut, until);
             }
             Event::Break => {
                 for _ in 0..self.random.between(1, 5) {
@@ -253,6 +259,23 @@ impl Draft<'_> {
             Event::KillHost if self.random.chance(85) => self.kill_host(place),
             Event::KillHost => self.some_hosts().into_iter().for_each(|place| self.kill_host(place)),
         }
+    }
+
+    fn grow_cut(&mut self, is_cut: impl Fn(HostIndex, HostIndex) -> bool, until: u64) {
+        let is_data_first = self.random.chance(70);
+        let first = self.now.saturating_sub(self.random.between(0, 300));
+        let within_ms = *self.random.pick(&[30, 300]);
+        let second = until.min(self.now + self.random.between(0, within_ms));
+        self.plan.cut_between(&is_cut, (is_data_first, !is_data_first), first, until);
+        self.plan.cut_between(&is_cut, (true, true), second, until);
+    }
+
+    /// Hosts have just begun to come or go. Some of the others hear how that begins, and not how it ends.
+    fn cut_off_bystanders(&mut self, before: &[(HostIndex, u64)]) {
+        let bystanders = before.iter().filter(|host| self.staying.contains(host));
+        let side: Vec<HostIndex> = bystanders.map(|(place, _)| *place).filter(|_| self.random.chance(75)).collect();
+        let until = self.latest.min(self.now + self.random.between(1_500, 5_000));
+        self.grow_cut(|from, to| side.contains(&from) != side.contains(&to), until);
     }
 
     fn trouble(&mut self, fault: Fault, place: HostIndex, until: u64) {

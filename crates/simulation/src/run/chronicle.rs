@@ -19,6 +19,10 @@ const LOOK_MS: u64 = 50;
 /// The cluster must look settled for so many milliseconds, so that what was under way has arrived.
 const SETTLED_AFTER_MS: u64 = 300;
 
+/// A node that ends had heard of a host that started so many milliseconds before: two rounds of gossip, and two more in
+/// which it only says goodbye.
+const KNOWN_AFTER_MS: u64 = 400;
+
 /// Which hosts have all of a key up to `copy_all_max`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Size {
@@ -171,7 +175,9 @@ impl Run {
 
     /// Call it just before the node at `place` ends.
     pub(super) fn note_end(&mut self, place: HostIndex) {
-        let has_successor = self.members().any(|(host, _, it)| host.place != place && !it.is_leaving());
+        let staying = self.members().filter(|(host, _, it)| host.place != place && !it.is_leaving());
+        let has_successor =
+            staying.map(|(.., it)| it.started_at()).min().is_some_and(|at| at + KNOWN_AFTER_MS <= self.now);
         let is_orderly = has_successor && !self.chronicle.stretch.is_disturbed;
         self.chronicle.ends.push(End { place, origin: self.origin(place), at: self.now, is_orderly });
         if !is_orderly {
