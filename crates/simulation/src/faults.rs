@@ -154,6 +154,23 @@ impl Plan {
         plan
     }
 
+    /// Nothing goes wrong. Up to two hosts join and one leaves, seldom at the same time.
+    pub fn of_joins_and_a_leave(random: &mut Random) -> Self {
+        let hosts = random.between(3, 7) as usize;
+        let mut plan = Self::between(hosts, 1_500, random.between(3_000, 5_500), random);
+        plan.weather = Weather::Calm;
+        plan.client = random.chance(15).then_some(hosts - 1);
+        plan.places += *random.pick(&[0, 0, 1, 2]);
+        for place in hosts..plan.places {
+            plan.faults.push((random.between(plan.begin, plan.heal), Fault::Start(place)));
+        }
+        if hosts > 3 && random.chance(70) {
+            // Not one of the two seeds.
+            plan.faults.push((random.between(plan.begin, plan.heal), Fault::Leave(2 + random.below(hosts - 2))));
+        }
+        plan
+    }
+
     /// The hosts start, and a test plays the faults.
     pub fn of_hosts(hosts: usize, random: &mut Random) -> Self {
         Self::between(hosts, FOUNDED_MS, 60_000, random)

@@ -116,6 +116,7 @@ impl Run {
     /// The run of a seed with another plan than usual.
     pub fn with(seed: u64, plan: impl FnOnce(&mut Random) -> Plan, injection: Injection, traced: bool) -> Self {
         kv_store::config::TESTING_NUMBERS.set(&[]);
+        super::visitors::NEXT_TOKEN.set(0);
         let mut random = Random::new(seed);
         let mut plan = plan(&mut random);
         plan.faults.sort_by_key(|(at, _)| *at);

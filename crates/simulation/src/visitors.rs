@@ -5,7 +5,6 @@ use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::rc::Rc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
@@ -28,6 +27,11 @@ use super::php::Workload;
 use super::random::Random;
 
 const TTL_MS: u64 = 600_000;
+
+thread_local! {
+    /// Each run begins at 0. Otherwise the order of its locks would depend on the runs before and beside it.
+    pub static NEXT_TOKEN: Cell<u64> = const { Cell::new(0) };
+}
 
 /// What a session holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -238,9 +242,8 @@ impl Thread {
 impl SessionHost for Thread {
     /// Numbers the tokens: the node sorts locks by their values, and a seed must repeat its run.
     fn lock_token(&self) -> String {
-        static NEXT: AtomicU64 = AtomicU64::new(0);
         let mut holder = Holder::new(self.store.segment().origin()).expect("the kernel names this process");
-        holder.request = NEXT.fetch_add(1, Ordering::Relaxed);
+        holder.request = NEXT_TOKEN.replace(NEXT_TOKEN.get() + 1);
         holder.to_string()
     }
 

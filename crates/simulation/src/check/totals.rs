@@ -57,7 +57,7 @@ impl Ending<'_> {
         };
         let deaths = || run.kills.iter().filter(|kill| !is_orderly(run, kill));
         let unanswered =
-            self.sum(|record| deaths().any(|kill| was_unanswered(record, kill) || was_buffered(run, record, kill)));
+            self.sum(|record| deaths().any(|kill| was_unanswered(record, kill) || was_waiting(run, record, kill)));
         let unsent = self.sum(|record| deaths().any(|kill| was_unsent(record, kill, counted)));
         let after_leave = self.sum(|record| {
             let was_paused = record.how == How::Inline && record.done > record.at && record.degraded;
@@ -87,11 +87,12 @@ fn was_unanswered(record: &Record, kill: &Kill) -> bool {
     record.origin == kill.origin && record.at <= kill.at && matches!(record.how, How::Undecided | How::Lost)
 }
 
-/// Whether this amount may still have been in the buffer of the killed machine.
-fn was_buffered(run: &Run, record: &Record, kill: &Kill) -> bool {
+/// Whether this amount may still have waited for its owner on the killed machine: in the buffer, or in its node.
+fn was_waiting(run: &Run, record: &Record, kill: &Kill) -> bool {
     // Only a buffered increment returns no value.
-    let is_its_own = kill.machine_too && record.origin == kill.origin && record.ret == Ret::Value(0);
-    is_its_own && !run.chronicle.has_settled(record.at, kill.at)
+    let is_deferred = record.ret == Ret::Value(0) || record.how == How::Asked && record.degraded;
+    let is_its_own = kill.machine_too && record.origin == kill.origin;
+    is_deferred && is_its_own && !run.chronicle.has_settled(record.at, kill.at)
 }
 
 /// Whether the killed machine may have had no time to send what this call counted.

@@ -49,7 +49,7 @@ fn handover_is_complete() {
 
 #[test]
 fn decided_stays() {
-    is_found(Invariant::DecidedStays, Injection::SkipValues);
+    is_found_with(&with_events(&[Event::Leave]), Invariant::DecidedStays, Injection::SkipValues);
 }
 
 #[test]

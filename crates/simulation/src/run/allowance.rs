@@ -10,7 +10,6 @@ use kv_store::record::LIMIT_PREFIX;
 use kv_store::store::Outcome;
 
 use super::*;
-use crate::faults::mixed::{Event, Features};
 
 /// One key, with the sums of its hits' costs.
 struct Client {
@@ -53,8 +52,7 @@ struct Hits {
 
 impl Hits {
     fn of(seed: u64, injection: Injection) -> Self {
-        let features = Features { events: vec![Event::Join, Event::Leave], ..Features::default() };
-        let mut run = Run::of(seed, &features, injection, false);
+        let mut run = Run::with(seed, Plan::of_joins_and_a_leave, injection, false);
         let mut hits = Self::default();
         (run.threads, run.visitors) = (Vec::new(), Vec::new());
         run.pass(run.plan.begin);
