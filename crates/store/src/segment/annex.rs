@@ -114,6 +114,8 @@ pub struct Annex {
     pub protocols: [AtomicU16; MEMBERS_MAX],
     /// The prefixes that drains cover.
     pub(crate) covers: Covers,
+    /// No copy is of a key that had ended by then, in milliseconds since boot; 0: unknown.
+    pub copies_checked_ms: AtomicU64,
 }
 
 /// The kind of PHP process that has made a segment.

@@ -17,6 +17,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
 
 pub use copies::compaction::COMPACTION_KEPT_S;
+pub use copies::compare::{Worth, worth_of};
 pub use copies::digest::Digests;
 pub(crate) use copies::layout_7::export_layout_7;
 pub use copies::merge::{counter_value, text_of};

@@ -62,7 +62,7 @@ fn under_end_marker(list: &[Share], incarnation: Incarnation) -> bool {
 }
 
 /// Whether `incarnation` has ended, as far as `item` knows.
-fn ended(item: &Item, incarnation: Incarnation) -> bool {
+pub(super) fn ended(item: &Item, incarnation: Incarnation) -> bool {
     follows(item.incarnation, incarnation)
         || under_end_marker(&item.shares, incarnation)
         || item.form == Form::Tombstone && (incarnation == item.incarnation || listed(&item.shares, incarnation))
@@ -79,7 +79,7 @@ fn is_superseded(earlier: &Item, later: &Item) -> bool {
 }
 
 /// Whether `item` knows that the incarnation of `state`, which is not its own, has ended.
-fn ends_state(item: &Item, state: &State) -> bool {
+pub(super) fn ends_state(item: &Item, state: &State) -> bool {
     ended(item, state.incarnation) || is_superseded(&read(state), item)
 }
 
@@ -152,7 +152,7 @@ fn shares_and_content(state: &State) -> (&[Share], Content<'_>) {
 }
 
 /// Converts a state to an item. The caller sets the expiry.
-fn read(state: &State) -> Item {
+pub(super) fn read(state: &State) -> Item {
     let form = match &state.body {
         Body::Counter(_) => Form::Counter,
         Body::Bytes(bytes) => Form::Bytes(bytes.len() as u32),

@@ -1,0 +1,73 @@
+//! Compares a copy that its host no longer follows with the current state of the key.
+
+use super::merge::{ended, ends_state, read};
+use crate::record::{Body, KeyState, Share, State};
+use crate::store::memory::item::{Item, is_end_marker};
+use crate::store::ops::session;
+
+/// What a copy is worth beside the current state of its key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Worth {
+    /// The current state has everything that the copy has.
+    Contained,
+    /// The copy has something that has ended. A later merge could bring that back.
+    Ended,
+    /// The copy has a write or a share that the current state lacks.
+    Ahead,
+}
+
+/// Compares two states that are not diverged. Values need no bytes. `holder` is the origin of the
+/// segment that has `current`.
+pub fn worth_of(copy: &KeyState, current: &State, holder: u64) -> Worth {
+    let state = &copy.state;
+    let is_newer_session = copy.key.as_key().is_session() && session::is_newer(state, current);
+    if is_newer_session || state.comes_after(current) {
+        return Worth::Ahead;
+    }
+    match (&state.body, &current.body) {
+        (Body::Counter(_), Body::Counter(_)) => worth_of_counter(state, &read(current), holder),
+        (Body::Counter(_), _) | (_, Body::Tombstone(_)) => Worth::Ended,
+        _ => Worth::Contained,
+    }
+}
+
+fn worth_of_counter(copy: &State, current: &Item, holder: u64) -> Worth {
+    if copy.incarnation != current.incarnation && ends_state(current, copy) {
+        return Worth::Ended;
+    }
+    let mut shares = read(copy).shares;
+    shares.retain(|share| !is_end_marker(share));
+    let mut worth = Worth::Contained;
+    for share in shares.iter().filter(|share| !has_share(current, share)) {
+        if !is_accounted_for(current, share, holder) {
+            return Worth::Ahead;
+        }
+        worth = Worth::Ended;
+    }
+    worth
+}
+
+/// A host gives its own share a new sequence whenever it sends it, so an equal amount is enough.
+fn has_share(current: &Item, share: &Share) -> bool {
+    current
+        .shares
+        .iter()
+        .filter(|known| !is_end_marker(known))
+        .filter(|known| known.origin == share.origin && known.incarnation == share.incarnation)
+        .any(|known| known.amount == share.amount || known.sequence >= share.sequence)
+}
+
+/// Whether `current` lacks the share because it was compacted or has ended.
+fn is_accounted_for(current: &Item, share: &Share, holder: u64) -> bool {
+    if current.is_compacted(share) {
+        return true;
+    }
+    if Item::has_compacted(&current.compactions, share.origin, share.incarnation, share.amount) {
+        return true;
+    }
+    if share.incarnation == current.incarnation {
+        return false;
+    }
+    // A host gives up its own share of a former incarnation only when that has ended.
+    share.origin == holder || ended(current, share.incarnation)
+}
