@@ -36,6 +36,7 @@ mod operator;
 mod planted;
 mod restarts;
 mod scenes;
+mod unfollowed;
 
 /// Time moves in steps of this many milliseconds: what a coarse clock shows.
 const STEP_MS: u64 = 2;

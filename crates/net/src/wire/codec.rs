@@ -20,7 +20,7 @@ use super::body::{
 };
 use super::frame::{Frame, decode_frame, encode_frame};
 use super::message::{
-    AppliedIds, Batch, Call, HandoffResult, Receipt, Reply, Request, Response, SlotRange, Unanswered, Wants,
+    AppliedIds, Batch, Call, Finding, HandoffResult, Receipt, Reply, Request, Response, SlotRange, Unanswered, Wants,
 };
 
 mod direct;
@@ -77,6 +77,7 @@ mod kind {
     pub const SET_OVER: u8 = 0x31;
     pub const APPEND_AS: u8 = 0x32;
     pub const CATCH_UP: u8 = 0x33;
+    pub const CHECK: u8 = 0x34;
 
     pub const PONG: u8 = 0x81;
     pub const REPLY: u8 = 0x82;
@@ -94,6 +95,7 @@ mod kind {
     pub const INSPECTED: u8 = 0xa1;
     pub const DIRECT_REPLIES: u8 = 0xa2;
     pub const GRANTED: u8 = 0xa3;
+    pub const CHECKED: u8 = 0xa4;
 }
 
 /// Appends `request` as a frame.
@@ -161,6 +163,10 @@ pub fn encode_request(id: u64, request: &Request, out: &mut BytesMut) {
         Request::Confirm(key, term) => encode_frame(kind::CONFIRM, id, out, |out| {
             put_key(out, key);
             out.put_u64_le(term.to_bits());
+        }),
+        Request::Check { copies, is_late } => encode_frame(kind::CHECK, id, out, |out| {
+            out.put_u8(u8::from(*is_late));
+            put_list(out, copies, put_copy);
         }),
         Request::CatchUp => encode_frame(kind::CATCH_UP, id, out, |_| ()),
         Request::Allowance => encode_frame(kind::ALLOWANCE, id, out, |_| ()),
@@ -360,6 +366,7 @@ pub fn decode_request(frame: Frame) -> Result<(u64, Request), WireError> {
         kind::DIRECT => Request::Direct(direct::calls(r)?),
         kind::WITNESS => Request::Witness(r.list(COPY_LEN_MIN, Reader::copy)?, r.term()?),
         kind::CONFIRM => Request::Confirm(r.key()?, r.term()?),
+        kind::CHECK => Request::Check { is_late: r.flag()?, copies: r.list(COPY_LEN_MIN, Reader::copy)? },
         kind::CATCH_UP => Request::CatchUp,
         kind::ALLOWANCE => Request::Allowance,
         kind::RECALL => Request::Recall(r.option(|r| Ok((r.key()?, r.ttl()?)))?),
@@ -381,6 +388,9 @@ pub fn encode_response(id: u64, response: &Response, out: &mut BytesMut) {
         Response::Pong { vouches } => encode_frame(kind::PONG, id, out, |out| out.put_u8((*vouches).into())),
         Response::Reply(reply) => encode_frame(kind::REPLY, id, out, |out| put_reply(out, reply)),
         Response::Direct(direct) => encode_frame(kind::DIRECT_REPLIES, id, out, |out| direct::put_replies(out, direct)),
+        Response::Checked(findings) => encode_frame(kind::CHECKED, id, out, |out| {
+            put_list(out, findings, |out, finding| out.put_u8(*finding as u8));
+        }),
         Response::Granted { hosts, lost_ago_ms } => encode_frame(kind::GRANTED, id, out, |out| {
             out.put_u16_le(*hosts);
             put_option(out, lost_ago_ms.as_ref(), |out, ms| out.put_u64_le(*ms));
@@ -449,6 +459,7 @@ pub fn decode_response(frame: Frame) -> Result<(u64, Response), WireError> {
         kind::PONG => Response::Pong { vouches: r.flag()? },
         kind::REPLY => Response::Reply(reply(r)?),
         kind::DIRECT_REPLIES => Response::Direct(direct::replies(r)?),
+        kind::CHECKED => Response::Checked(r.list(1, |r| direct::one_of(r, &Finding::ALL))?),
         kind::GRANTED => Response::Granted { hosts: r.u16()?, lost_ago_ms: r.option(Reader::u64)? },
         kind::NOT_OWNER => Response::NotOwner { owner: r.option(Reader::text)?, term: r.term()? },
         kind::VOIDED => Response::Voided,

@@ -21,6 +21,9 @@ pub const DIRECT_SINCE: u16 = 2;
 /// The first version whose announcements say that they are provisional.
 pub const PROVISIONAL_SINCE: u16 = 2;
 
+/// The first version whose hosts check the copies of slots that they do not follow.
+pub const CHECK_SINCE: u16 = 3;
+
 /// The oldest protocol that this release speaks, so that a cluster stays whole during a rolling upgrade.
 pub const PROTOCOL_OLDEST: u16 = 1;
 

@@ -218,6 +218,28 @@ pub enum HandoffResult {
     Full,
 }
 
+/// What the receiver of a [`Request::Check`] knows about one copy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Finding {
+    /// It follows the slot, and has that state or a later one, with its bytes.
+    Has,
+    /// It follows the slot, and has only a placeholder or a diverged write of the key.
+    HasPart,
+    /// It follows the slot, and what the copy holds has ended.
+    Ended,
+    /// It owns the slot, and lacks the key, the copy's write or one of its shares.
+    Lacks,
+    /// It cannot tell, but it reaches the slot's owner.
+    AskOwner,
+    /// It knows of no owner that serves the slot.
+    NoOwner,
+}
+
+impl Finding {
+    /// All findings, in the order of their numbers on the wire.
+    pub const ALL: [Self; 6] = [Self::Has, Self::HasPart, Self::Ended, Self::Lacks, Self::AskOwner, Self::NoOwner];
+}
+
 /// A request to a peer, or from a PHP process to its node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Request {
@@ -322,6 +344,13 @@ pub enum Request {
     /// The receiver sends all its changes, and answers `Done` when the sender has them; otherwise `Voided`. The node of a
     /// PHP process passes it on to all members. It needs protocol 3.
     CatchUp,
+    /// Asks about copies of slots that the sender does not follow. It needs protocol 3.
+    Check {
+        /// The copies. Values come as placeholders.
+        copies: Vec<KeyState>,
+        /// The sender's last check is long ago, so the receiver should keep its tombstones longer.
+        is_late: bool,
+    },
 }
 
 /// The answer to a [`Request`].
@@ -404,6 +433,8 @@ pub enum Response {
         /// Milliseconds since the owner last lost a member.
         lost_ago_ms: Option<u64>,
     },
+    /// To Check, in order.
+    Checked(Vec<Finding>),
     /// The request could not be understood or served; nothing was applied.
     Error(String),
 }

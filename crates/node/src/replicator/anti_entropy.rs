@@ -27,7 +27,7 @@ use kv_net::wire::message::{Request, Response};
 use kv_store::config::testing_number;
 use kv_store::log_throttle::LogThrottle;
 use kv_store::placement;
-use kv_store::record::{Body, Key, KeyBuf, KeyState};
+use kv_store::record::{Body, Key, KeyBuf, KeyState, State};
 use kv_store::segment::table::{NodeState, SLOTS};
 use kv_store::store::{Applied, Digests};
 use parking_lot::Mutex;
@@ -274,7 +274,7 @@ impl Replicator {
 
     /// The part of `owner`'s keys that this host has pulled without a gap since. `None`: a difference may be in
     /// transit.
-    fn synced_part(&self, owner: &str) -> Option<Wanted> {
+    pub(super) fn synced_part(&self, owner: &str) -> Option<Wanted> {
         let generation = self.peers.view().member(owner).map(|member| member.info.generation)?;
         let inner = self.inner.lock();
         inner.senders.get(owner).filter(|sender| sender.generation == generation)?.have.clone()
@@ -373,7 +373,10 @@ impl Replicator {
     }
 
     /// Merges the copies that a peer offers: keys that this owner lacks, counters with more shares, and newer states.
-    pub fn take_offer(&self, copies: Vec<KeyState>) -> Response {
+    pub fn take_offer(&self, peer: &Peer, mut copies: Vec<KeyState>) -> Response {
+        if self.is_earlier_release(&peer.node_id) {
+            copies.retain(|copy| !self.is_leftover(copy));
+        }
         let table = self.peers.table();
         let holds_lease = table.holds_lease(self.store.clock().now_ms());
         for copy in copies {
@@ -395,9 +398,7 @@ impl Replicator {
                 None if matches!(copy.state.body, Body::Tombstone(_)) => {}
                 None => _ = self.store.apply_copy(&copy, false),
                 Some(state) if copy.state.comes_after(&state) => _ = self.store.apply_copy(&copy, false),
-                Some(state) if state.incarnation == copy.state.incarnation => {
-                    _ = self.store.merge_handoff(&copy, table.term(slot))
-                }
+                Some(State { body: Body::Counter(_), .. }) => _ = self.store.merge_handoff(&copy, table.term(slot)),
                 Some(_) => {}
             }
         }

@@ -49,6 +49,9 @@ impl Replicator {
 
     /// Whether a member may lack changes that were sent, or were to be sent, some time ago.
     pub fn is_any_peer_behind(&self) -> bool {
+        if self.is_any_check_late() {
+            return true;
+        }
         let inner = self.inner.lock();
         let late = |at: &Instant| at.elapsed() >= BEHIND_AFTER;
         inner

@@ -15,6 +15,7 @@ mod pages;
 mod receivers;
 mod schedule;
 pub mod scope;
+mod unfollowed;
 mod witness;
 
 use std::collections::BTreeMap;
@@ -95,6 +96,7 @@ pub struct Replicator {
     found: AtomicBool,
     comparing: Mutex<anti_entropy::Comparing>,
     fast_mode: anti_entropy::FastMode,
+    unfollowed: unfollowed::Unfollowed,
 }
 
 struct ReplicatorState {
@@ -201,6 +203,7 @@ impl Replicator {
             no_room_at: None,
         };
         Self {
+            unfollowed: unfollowed::Unfollowed::new(&store),
             store,
             peers,
             rules,
@@ -227,7 +230,7 @@ impl Replicator {
             let wanted = scope.wanted();
             if inner.wanted != wanted {
                 inner.wanted = wanted;
-                inner.senders.iter_mut().for_each(|(node_id, sender)| self.keep_pulling(node_id, sender));
+                inner.senders.iter_mut().for_each(|(node_id, sender)| self.pull_wanted(node_id, sender));
             }
             tokio::spawn(self.clone().replicas_changed(before, scope));
         }
@@ -419,6 +422,16 @@ impl Replicator {
         self.keep_pulling(node_id, sender);
     }
 
+    /// Pulls the slots that this host wants now. A pull that is under way may have told the sender to leave out
+    /// slots that `have` still lists. If those are wanted again, no batch would show their gap.
+    fn pull_wanted(self: &Arc<Self>, node_id: &str, sender: &mut Sender) {
+        if sender.pulling {
+            self.begin_pull(node_id, sender);
+        } else {
+            self.keep_pulling(node_id, sender);
+        }
+    }
+
     /// Starts a task that pulls until this host has caught up with `node_id`, unless one is running.
     fn keep_pulling(self: &Arc<Self>, node_id: &str, sender: &mut Sender) {
         if !std::mem::replace(&mut sender.pulling, true) {
@@ -518,6 +531,7 @@ impl Replicator {
         let ask = |cursor, wants| {
             self.peers.send(node_id, Request::Sync { cursor, slots: slots.to_vec(), owned: sender_owns, wants }).ok()
         };
+        let may_send_leftovers = !sender_owns && self.is_earlier_release(node_id);
         let mut asked = ask(*cursor, wants);
         loop {
             let Some(in_flight) = asked else { return Pulled::Interrupted };
@@ -531,6 +545,9 @@ impl Replicator {
                 tokio::task::yield_now().await;
             }
             for copy in self.store.preloading(&copies) {
+                if may_send_leftovers && self.is_leftover(copy) {
+                    continue;
+                }
                 // Searching for memory for the remaining copies would be slow and would fail. A delete needs none.
                 let deletes = || copy.state.is_tombstone() && self.store.state_up_to(copy.key.as_key(), 0) != Ok(None);
                 let is_evictable = copy.state.kind.unwrap_or(copy.state.body.usual_kind()).is_evictable();

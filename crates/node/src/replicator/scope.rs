@@ -105,6 +105,14 @@ impl Wanted {
         }
     }
 
+    /// Whether `slot` is included.
+    pub fn contains(&self, slot: u16) -> bool {
+        match self {
+            Self::All => true,
+            Self::Slots(set) => set.contains(slot),
+        }
+    }
+
     /// Whether all of these slots are included.
     pub fn covers(&self, ranges: &[SlotRange]) -> bool {
         match self {
@@ -178,6 +186,11 @@ impl Scope {
         self.member.as_deref().is_some_and(|me| self.is_replica(me, slot, owner))
     }
 
+    /// The intended owner of `slot` and its replicas.
+    pub fn keepers(&self, slot: u16) -> Vec<&str> {
+        self.order.first(slot, self.rules.replicas + 1)
+    }
+
     /// The copies that this node wants from the owners.
     pub fn wanted(&self) -> Wanted {
         if self.copies_all() {
@@ -185,7 +198,7 @@ impl Scope {
         }
         let mut set = SlotSet::new();
         if let Some(me) = &self.member {
-            let mine = |slot: &u16| self.order.first(*slot, self.rules.replicas + 1).contains(&me.as_str());
+            let mine = |slot: &u16| self.keepers(*slot).contains(&me.as_str());
             (0..SLOTS as u16).filter(mine).for_each(|slot| set.insert(slot));
         }
         Wanted::Slots(set)

@@ -63,6 +63,6 @@ pub(super) fn replies(r: &mut Reader) -> Result<DirectReplies, WireError> {
     })
 }
 
-fn one_of<T: Copy>(r: &mut Reader, all: &[T]) -> Result<T, WireError> {
+pub(super) fn one_of<T: Copy>(r: &mut Reader, all: &[T]) -> Result<T, WireError> {
     all.get(usize::from(r.u8()?)).copied().ok_or_else(|| r.invalid("flag"))
 }

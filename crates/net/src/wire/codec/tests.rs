@@ -15,7 +15,7 @@ use super::*;
 use crate::wire::message::{Confirmation, DirectCalls, DirectReplies, Keeps};
 
 /// The second range of request types.
-const FURTHER: std::ops::RangeInclusive<u8> = kind::WAS_CONNECTED..=kind::CATCH_UP;
+const FURTHER: std::ops::RangeInclusive<u8> = kind::WAS_CONNECTED..=kind::CHECK;
 const RESPONSES: std::ops::RangeInclusive<u8> = 0x81..=0x8b;
 
 fn arb_bytes(max: usize) -> impl Strategy<Value = Bytes> {
@@ -217,6 +217,7 @@ fn arb_request() -> impl Strategy<Value = Request> {
         (arb_key(), arb_term()).prop_map(|(key, term)| Request::Confirm(key, term)),
         Just(Request::Allowance),
         Just(Request::CatchUp),
+        (vec(arb_copy(), 0..4), any::<bool>()).prop_map(|(copies, is_late)| Request::Check { copies, is_late }),
         proptest::option::of((arb_key(), arb_number())).prop_map(Request::Recall),
     ]
 }
@@ -246,6 +247,7 @@ fn arb_response() -> impl Strategy<Value = Response> {
         any::<(u16, Option<u64>)>().prop_map(|(hosts, lost_ago_ms)| Response::Granted { hosts, lost_ago_ms }),
         (option::of(".{0,20}"), arb_term()).prop_map(|(owner, term)| Response::NotOwner { owner, term }),
         Just(Response::Voided),
+        vec(proptest::sample::select(Finding::ALL.to_vec()), 0..8).prop_map(Response::Checked),
         ((arb_number(), any::<bool>()), vec(any::<u32>(), 0..4), option::of((arb_kind(), any::<u32>()))).prop_map(
             |((position, vouches), full, shortage)| {
                 let shortage = shortage.map(|(kind, bytes)| Shortage { kind, bytes });
@@ -339,7 +341,7 @@ proptest! {
 
     #[test]
     fn a_peer_of_protocol_2_gets_only_its_own_kinds(request in arb_request(), response in arb_response()) {
-        let has_news = |shown: &str| ["Keep", "Marker", "CatchUp"].iter().any(|word| shown.contains(word));
+        let has_news = |shown: &str| ["Keep", "Marker", "CatchUp", "Check {"].iter().any(|word| shown.contains(word));
         let sent = format!("{request:?} {response:?}");
         let shown = format!("{:?} {:?}", request_for(2, &request), response_for(2, &response));
         prop_assert!(!has_news(&shown), "{}", shown);
@@ -393,7 +395,7 @@ fn all_256_types_are_known_or_refused() {
         );
         let known = RESPONSES.contains(&kind)
             || kind == kind::ERROR
-            || (kind::WAS_CONNECTED_REPLY..=kind::GRANTED).contains(&kind);
+            || (kind::WAS_CONNECTED_REPLY..=kind::CHECKED).contains(&kind);
         assert_eq!(
             decode_response(frame) == unknown.map(|()| (0, Response::Pong { vouches: true })),
             !known,

@@ -52,6 +52,7 @@ pub fn start(
         tokio::spawn(housekeep(node.clone())),
         tokio::spawn(ping_members(node.clone())),
         tokio::spawn(node.replicator.clone().run_anti_entropy(node.config.small_value_max)),
+        tokio::spawn(node.replicator.clone().check_unfollowed()),
     ]
 }
 
