@@ -17,11 +17,12 @@ fn send(from: &Store, to: &Store, whole_max: u32) {
     to.apply_copy(&KeyState { key: KeyBuf::new(KEY), state: from.state_up_to(KEY, whole_max).unwrap().unwrap() }, true);
 }
 
-/// A client whose calls go to an owner without the lease.
+/// A client whose calls go to one owner.
 struct Client {
     store: Store,
     owner: Store,
     config: Config,
+    owner_has_lease: bool,
 }
 
 impl SessionHost for Client {
@@ -34,7 +35,7 @@ impl SessionHost for Client {
     }
 
     fn degraded(&self) -> bool {
-        true
+        !self.owner_has_lease
     }
 
     async fn get(&self, key: Key<'_>) -> Result<Option<Bytes>, Refusal> {
@@ -65,14 +66,21 @@ impl SessionHost for Client {
         self.owner.del(key, WriteRole::Degraded)
     }
 
-    async fn reconcile(&self, _: &KeyBuf) {}
+    async fn reconcile(&self, key: &KeyBuf) {
+        if self.owner_has_lease {
+            let state = self.store.state(KEY).unwrap().unwrap();
+            self.owner.replay(&KeyState { key: key.clone(), state }, Term::with_count(1));
+            send(&self.owner, &self.store, u32::MAX);
+        }
+    }
 
     async fn sleep(&self, _: u64) {}
 }
 
 #[tokio::test]
 async fn bytes_from_the_side_with_fewer_writes_do_not_get_the_version_of_the_other_side() {
-    let (busy_side, client) = (store(), Client { store: store(), owner: store(), config: Config::default() });
+    let busy_side = store();
+    let client = Client { store: store(), owner: store(), config: Config::default(), owner_has_lease: false };
     let write = |value: &str| {
         busy_side.set(KEY, value.as_bytes(), Some(TTL_MS), WriteRole::Owner { term: Term::from_bits(1) }).unwrap()
     };
@@ -93,4 +101,16 @@ async fn bytes_from_the_side_with_fewer_writes_do_not_get_the_version_of_the_oth
     );
     assert_eq!(busy_side.state(KEY).unwrap().unwrap().body, Body::Bytes("book pen ink".into()));
     assert_eq!(written, Err(SessionRefusal::LockLost));
+}
+
+/// Otherwise the request would begin the session anew, and overwrite the login.
+#[tokio::test]
+async fn a_session_that_reaches_its_owner_just_after_a_miss_is_found() {
+    let client = Client { store: store(), owner: store(), config: Config::default(), owner_has_lease: true };
+    client.store.set(KEY, b"login", Some(TTL_MS), WriteRole::Degraded).unwrap();
+
+    let mut session = Session::new(b"", b"anne").unwrap();
+    session.open(&client, Opening { ttl_ms: TTL_MS, read_only: false, is_new: false, strict: true }).await.unwrap();
+    assert!(!client.store.state(KEY).unwrap().unwrap().awaits_replay());
+    assert_eq!(session.data(), b"login");
 }

@@ -14,6 +14,7 @@ mod ops;
 mod placeholders;
 mod ratelimit_model;
 mod reset;
+mod rival_writes;
 mod several_rules;
 mod shares;
 mod snapshot;

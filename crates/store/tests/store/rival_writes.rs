@@ -1,0 +1,108 @@
+//! What must survive when writes without an owner meet those of other hosts.
+
+use kv_store::clock::Clock;
+use kv_store::record::{Body, Key, KeyBuf, KeyState, Term};
+use kv_store::segment::Segment;
+use kv_store::store::{Joined, Store, StoreOptions, WriteRole};
+
+const KEY: Key<'static> = Key { namespace: b"", name: b"report" };
+const SESSION: Key<'static> = Key { namespace: b"", name: b"session:{anne}" };
+const TERM: Term = Term::with_count(1);
+const OWNER: WriteRole = WriteRole::Owner { term: TERM };
+
+fn host() -> Store {
+    let (clock, _) = Clock::manual(1_000_000);
+    Store::open(Segment::create(2 << 20).unwrap(), clock, StoreOptions { clustered: true, value_max: 1024 })
+}
+
+fn whole(store: &Store, key: Key<'_>) -> KeyState {
+    KeyState { key: KeyBuf::new(key), state: store.state(key).unwrap().unwrap() }
+}
+
+fn placeholder(store: &Store) -> KeyState {
+    let state = store.state_up_to(KEY, 0).unwrap().unwrap();
+    assert!(matches!(state.body, Body::Placeholder { .. }));
+    KeyState { key: KeyBuf::new(KEY), state }
+}
+
+#[test]
+fn a_diverged_placeholder_does_not_replace_its_own_bytes() {
+    let replica = host();
+    let other = host();
+    replica.set(KEY, b"text", None, OWNER).unwrap();
+    other.apply_copy(&placeholder(&replica), true);
+    other.expire(KEY, Some(60_000), WriteRole::Degraded).unwrap();
+
+    replica.apply_copy(&placeholder(&other), false);
+    let merged = whole(&replica, KEY).state;
+    assert_eq!(merged.ttl_ms, Some(60_000));
+    assert_eq!(merged.body, Body::Bytes("text".into()));
+}
+
+/// A new owner would adopt the placeholder, and the writer may have replaced the bytes by then.
+#[test]
+fn a_pull_gets_a_diverged_set_with_its_bytes() {
+    let pulled = |role| {
+        let writer = host();
+        writer.set(KEY, b"text", None, role).unwrap();
+        let (mut copies, _) = writer.scan_up_to(0, usize::MAX, &|_| Some(0)).unwrap();
+        copies.remove(0).state.body
+    };
+    assert_eq!(pulled(OWNER), Body::Placeholder { len: 4 });
+    assert_eq!(pulled(WriteRole::Degraded), Body::Bytes("text".into()));
+}
+
+/// The undo is a diverged write, but its bytes are the last confirmed ones.
+#[test]
+fn a_value_that_an_undo_has_restored_is_kept_under_a_placeholder() {
+    let owner = host();
+    let replica = host();
+    owner.set(KEY, b"confirmed", None, OWNER).unwrap();
+    let confirmed = whole(&owner, KEY).state;
+    owner.append(KEY, b", refused", OWNER).unwrap();
+    replica.apply_copy(&whole(&owner, KEY), true);
+    let writes = [confirmed.incarnation, whole(&owner, KEY).state.incarnation];
+    assert_eq!(replica.restore(None, KEY, writes, b"confirmed", None, WriteRole::Degraded), Ok(true));
+
+    owner.append(KEY, b", lost", OWNER).unwrap();
+    replica.apply_copy(&placeholder(&owner), true);
+    assert_eq!(replica.replaced(KEY).unwrap().map(|copy| copy.state.body), Some(confirmed.body));
+}
+
+/// The clocks of two hosts can give the same stamp.
+#[test]
+fn of_two_session_writes_with_one_stamp_the_later_version_stays() {
+    let owner = host();
+    let other = host();
+    owner.set(SESSION, b"login", None, OWNER).unwrap();
+    other.apply_copy(&whole(&owner, SESSION), true);
+    owner.set(SESSION, b"book", None, WriteRole::Degraded).unwrap();
+    other.set(SESSION, b"pen", None, WriteRole::Degraded).unwrap();
+    other.set(SESSION, b"pen ink", None, WriteRole::Degraded).unwrap();
+
+    let mut earlier = whole(&owner, SESSION);
+    earlier.state.diverged = whole(&other, SESSION).state.diverged;
+    other.apply_copy(&earlier, true);
+    assert_eq!(whole(&other, SESSION).state.body, Body::Bytes("pen ink".into()));
+}
+
+/// The owner acknowledges the share, and dies before its successor has it.
+#[test]
+fn a_share_of_a_former_incarnation_is_pending_again_if_the_next_owner_lacks_it() {
+    let owner = host();
+    let successor = host();
+    let cut_off = host();
+    owner.incr(KEY, 1, None, OWNER).unwrap();
+    successor.apply_copy(&whole(&owner, KEY), true);
+    cut_off.incr(KEY, 10, None, WriteRole::Degraded).unwrap();
+    let sent = whole(&cut_off, KEY);
+    let Body::Counter(shares) = &sent.state.body else { panic!("no counter") };
+    let Joined::Merged(reply) = owner.merge_handoff(&sent, TERM) else { panic!("not merged") };
+    assert_ne!(reply.incarnation, shares[0].incarnation);
+    cut_off.acknowledge_share(KEY, &shares[0], &reply);
+    assert_eq!(cut_off.stats().pending, 0);
+
+    successor.adopt_as_owner(KEY, TERM.skip(1), true);
+    cut_off.apply_copy(&whole(&successor, KEY), true);
+    assert_eq!(cut_off.stats().pending, 1);
+}
