@@ -228,21 +228,6 @@ impl Restarts {
     }
 }
 
-/// All hosts restart at about the same time. One leaves with its slots, or restarted hosts wait for leaving ones.
-#[cfg(feature = "few-slots")]
-#[test]
-fn leaving_and_restarted_hosts_do_not_wait_for_each_other() {
-    for seed in [69, 131, 242, 281] {
-        assert_eq!(Restarts::new(seed, false).play(), Ok(()), "seed {seed}");
-    }
-}
-
-#[cfg(feature = "few-slots")]
-#[test]
-fn a_joint_stop_just_after_a_leave_keeps_the_replicas_of_large_values() {
-    assert_eq!(Restarts::new(2_239, false).play(), Ok(()));
-}
-
 #[test]
 fn a_cluster_that_stops_and_starts_in_any_order_has_everything() {
     if let Some(seed) = number("EPHPM_KV_SEED") {

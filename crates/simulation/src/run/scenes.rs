@@ -11,7 +11,17 @@ use kv_store::store::{Store, WriteRole, counter_value};
 
 use super::*;
 
+mod adoption;
 mod copies;
+mod dead_quorum;
+mod kept_shares;
+mod replaced_voters;
+mod session_locks;
+mod stage;
+mod stops;
+mod terms;
+mod undo;
+mod waking;
 
 /// Long enough to be a large value.
 const LARGE: &[u8] = b"a word that a quorum has confirmed,";

@@ -1,0 +1,50 @@
+//! A host drops its copies and keeps an undelivered share. No pull brings the counter, because its slot has no owner.
+//! The host must not conclude that the counter has ended.
+
+use std::sync::atomic::Ordering;
+
+use kv_store::segment::position::WakeState;
+
+use super::stage::{SPREAD_MS, Stage, Traffic};
+use super::*;
+
+/// Needs a host that asks members which are not ready, too.
+#[test]
+fn a_restarted_host_keeps_its_increments_while_no_member_is_ready() {
+    let mut stage = Stage::of(3);
+    stage.count(0, 1);
+    stage.until_all_have("1");
+    stage.save(&[0]);
+    stage.play(Fault::KillHost, &[0]);
+    // n0 cannot catch up with n2, so it stays joining.
+    stage.cut(&[2], &[0], Traffic::Tcp);
+    stage.play(Fault::Start, &[0]);
+    stage.count_degraded(0, 10);
+    stage.until("n0 has dropped its copies", |it| it.wake(0) == WakeState::Dropped);
+    stage.run.pass(SPREAD_MS);
+    stage.play(Fault::Leave, &[1, 2]);
+    stage.until("n0 sees n1 leave", |it| it.sees(0, 1) == Some(Phase::Leaving));
+    stage.until("n0 sees n2 leave", |it| it.sees(0, 2) == Some(Phase::Leaving));
+    assert!(!(0..3).any(|place| stage.holds(place)), "the slot has an owner");
+    stage.heal();
+    stage.until_all_have("11");
+}
+
+/// Needs the same question after an isolation.
+#[test]
+fn an_isolated_host_keeps_its_increments_if_it_returns_before_a_takeover() {
+    let mut stage = Stage::of(3);
+    stage.count(0, 1);
+    stage.until_all_have("1");
+    stage.cut(&[1], &[0, 2], Traffic::All);
+    stage.until("n1 has taken the slot over", |it| it.holds(1));
+    stage.table(1).connected_ms.store(1, Ordering::Release);
+    stage.until("n1 is isolated", |it| it.table(1).is_isolated());
+    stage.count_degraded(1, 10);
+    stage.play(Fault::KillHost, &[0]);
+    stage.run.heal();
+    stage.until("n1 has dropped its copies", |it| it.has(1, b"10"));
+    assert!(!stage.holds(2), "the slot has an owner");
+    stage.heal();
+    stage.until_all_have("11");
+}

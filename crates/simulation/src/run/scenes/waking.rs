@@ -1,0 +1,88 @@
+//! A host starts from a snapshot that gives it no right to go on, or to hold the others up.
+
+use kv_store::segment::position::WakeState;
+
+use super::stage::{GOES_ON_MS, Stage, Traffic};
+use super::*;
+
+impl Stage {
+    /// Three hosts. The snapshot of n2 is from before the founding, so it names no voter.
+    fn with_a_snapshot_of_no_cluster() -> Self {
+        let mut stage = Self::empty(3);
+        stage.play(Fault::Start, &[2]);
+        stage.save(&[2]);
+        stage.bring_up(&[0, 1]);
+        stage
+    }
+
+    fn knows_voters(&self, place: HostIndex) -> bool {
+        self.view(place).voters.any(|voter| voter == "n0")
+    }
+
+    #[track_caller]
+    fn assert_waits_for_the_others(&mut self, place: HostIndex) {
+        self.never_for(GOES_ON_MS, "both sides hold the lease", |it| it.has_lease(place));
+        assert!(self.is_authority(0));
+        self.heal();
+    }
+}
+
+/// Needs a host that gives up its voters only when enough of their snapshots are back.
+#[test]
+fn a_host_that_wakes_beside_a_minority_and_loses_it_does_not_go_on_alone() {
+    let mut stage = Stage::of(5);
+    stage.save(&[4]);
+    stage.play(Fault::KillHost, &[4]);
+    stage.cut(&[3, 4], &[0, 1, 2], Traffic::All);
+    stage.until("n3 is alone", |it| it.view(3).members.len() == 1);
+    stage.play(Fault::Start, &[4]);
+    stage.until("n4 keeps its copies", |it| it.wake(4) == WakeState::Kept);
+    assert!(stage.knows_voters(4));
+    stage.play(Fault::KillHost, &[3]);
+    stage.until("n4 is alone", |it| it.sees(4, 3).is_none());
+    stage.assert_waits_for_the_others(4);
+}
+
+/// Such a snapshot misses none of its voters, so it would always look like enough.
+#[test]
+fn a_snapshot_of_no_cluster_removes_no_voters() {
+    let mut stage = Stage::with_a_snapshot_of_no_cluster();
+    // n3 passes the voters on, but has no keys for which n2 would drop its snapshot.
+    stage.cut(&[3], &[0, 1, 2], Traffic::Tcp);
+    stage.play(Fault::Start, &[3]);
+    stage.until("n3 knows the voters", |it| it.knows_voters(3));
+    stage.play(Fault::KillHost, &[2]);
+    stage.cut(&[2, 3], &[0, 1], Traffic::All);
+    stage.until("n3 is alone", |it| it.view(3).members.len() == 1);
+    stage.mend(&[2], &[3]);
+    stage.play(Fault::Start, &[2]);
+    stage.until("n2 knows the voters", |it| it.knows_voters(2));
+    stage.assert_waits_for_the_others(2);
+}
+
+#[test]
+fn a_snapshot_of_no_cluster_does_not_shorten_the_wait_for_silent_seeds() {
+    let mut stage = Stage::with_a_snapshot_of_no_cluster();
+    stage.play(Fault::KillHost, &[2]);
+    stage.cut(&[2, 3], &[0, 1], Traffic::All);
+    stage.play(Fault::Start, &[2, 3]);
+    stage.until("n2 has met n3", |it| it.sees(2, 3).is_some());
+    assert!(!stage.knows_voters(2));
+    stage.assert_waits_for_the_others(2);
+}
+
+/// The client refuses pulls until the cluster runs. So the first takeover must not wait for its copies.
+#[test]
+fn a_client_with_a_snapshot_holds_up_no_takeover() {
+    let mut stage = Stage::empty(2);
+    stage.run.hosts[2].client = true;
+    stage.bring_up(&[0, 1, 2]);
+    stage.count(2, 1);
+    stage.until_all_have("1");
+    stage.save(&[2]);
+    stage.play(Fault::KillHost, &[0, 1, 2]);
+    stage.play(Fault::Start, &[2]);
+    // A node that has just started refuses every claim.
+    stage.never_for(GOES_ON_MS, "the client stops waiting", |it| it.wake(2) != WakeState::Waiting);
+    stage.bring_up(&[0, 1]);
+}
