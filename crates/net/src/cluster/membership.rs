@@ -151,6 +151,8 @@ pub struct Membership {
     in_sync_ms: Option<u64>,
     /// See [`Membership::set_resending`].
     is_resending: bool,
+    /// See [`Membership::set_provisional`].
+    is_provisional: bool,
     election: Election,
     too_old: Option<(String, bool)>,
     started_ms: Option<u64>,
@@ -171,6 +173,7 @@ impl Membership {
             remember_ms: remember_ms(),
             in_sync_ms: None,
             is_resending: false,
+            is_provisional: false,
             election: Election::default(),
             too_old: None,
             started_ms: None,
@@ -186,6 +189,12 @@ impl Membership {
     /// While this node resends the keys of new slots, it does not vote: a new voter may still lack them.
     pub fn set_resending(&mut self, is_resending: bool) {
         self.is_resending = is_resending;
+    }
+
+    /// Sets whether this node holds slots that it took over without a quorum. It may lack their confirmed writes, and
+    /// so may a quorum of the next voter set. So it holds ballots up while it can pull from a quorum of this set.
+    pub fn set_provisional(&mut self, is_provisional: bool) {
+        self.is_provisional = is_provisional;
     }
 
     /// Applies a gossip state.

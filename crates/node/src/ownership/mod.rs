@@ -203,6 +203,11 @@ impl Ownership {
         (0..SLOTS as u16).any(|slot| self.peers.table().holds(slot))
     }
 
+    /// Whether this node holds a slot without having pulled the copies of a quorum.
+    pub fn holds_provisional(&self) -> bool {
+        (0..SLOTS as u16).any(|slot| self.provisional().contains(slot) && self.peers.table().holds(slot))
+    }
+
     /// Freezes this node's remaining slots for good, because later writes would be lost with the segment.
     pub fn close(&self) {
         self.closed.store(true, Ordering::Release);

@@ -51,11 +51,16 @@ impl Membership {
         } else {
             election.follow(me.as_ref(), &others, self.other_founders(ran_ms, now_ms).chain(me.clone()).collect());
         }
-        if let Some(voter) = me.as_ref().filter(|_| !self.is_resending) {
+        let sees_quorum = || election.voters(|it| self.id_in_view(it)).is_quorum(|it| self.id_in_view(it).is_some());
+        let must_pull = self.is_provisional && sees_quorum();
+        // A member that has accepted a ballot vouches for this node only after its promise, and the pull needs that.
+        let must_promise = others.iter().any(|other| other.present && other.vote.accepted.is_some());
+        let abstains = self.is_resending || must_pull && !must_promise;
+        if let Some(voter) = me.as_ref().filter(|_| !abstains) {
             // `slots_are_owned` reflects the last view. It is out of date if a member has died since.
             let mut last = self.view.iter().flat_map(|view| &view.members);
             let in_force = last.all(|member| self.is_present(&member.info.voter()));
-            let slots_are_owned = &|| in_force && slots_are_owned();
+            let slots_are_owned = &|| in_force && !must_pull && slots_are_owned();
             let (phase, in_sync_ms) = (self.phase, self.in_sync_ms);
             let facts = Facts { voter, phase, in_sync_ms, has_lease, slots_are_owned, knows_the_dead, now_ms };
             election.take_part(facts, &others);

@@ -204,6 +204,7 @@ impl Follower {
         let mut membership = node.membership.lock();
         membership.set_in_sync(in_sync);
         membership.set_resending(is_resending);
+        membership.set_provisional(node.ownership.holds_provisional());
         membership.observe(&self.gossip_state, now);
         if node.config.two_host_failover
             && node.config.join.len() <= 2
