@@ -110,8 +110,10 @@ impl Host {
         let file = if is_visitor { None } else { open_file(&config, &sapi, will_load, warn) };
         must_load.store((will_load && (file.is_some() || may_become_server)).into(), Ordering::Release);
         if source != SegmentSource::Node {
-            link_file(&config, &sapi, file.as_deref());
-            role::note_master(&config, &sapi, file.as_deref());
+            let linked = link_file(&config, &sapi, file.as_deref());
+            if let Err(error) = linked.and_then(|()| role::note_master(&config, &sapi, file.as_deref())) {
+                warn(&format!("ephpm_kv.snapshot: cannot tell scripts where the snapshot is: {error}"));
+            }
         }
         let is_found = || sapi.is_server() && config.socket != SocketName::Off;
         let has_node = config.starts_cluster() || file.is_some() || is_found();

@@ -30,6 +30,7 @@ mod restart;
 mod secret_file;
 mod sessions;
 mod snapshot_cluster;
+mod snapshot_disk;
 mod snapshot_files;
 mod snapshot_host;
 mod starts_nothing;

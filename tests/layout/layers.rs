@@ -21,7 +21,7 @@ const LAYERS: [(&str, &[&[&str]]); 4] = [
     (
         "crates/store/src",
         &[
-            &["clock", "error", "kind", "outcomes", "placement", "ratelimit", "reason", "stamp", "term"],
+            &["clock", "error", "kind", "outcomes", "placement", "ratelimit", "reason", "signals", "stamp", "term"],
             &["log_throttle", "metrics", "record"],
             &["config"],
             &["segment"],

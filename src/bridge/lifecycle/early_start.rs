@@ -11,11 +11,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use kv_node::LogSink;
+use kv_store::signals::with_signals_blocked;
 use rustix::net::sockopt::{self, Timeout};
 use rustix::net::{SendFlags, SocketAddrAny, SocketFlags, SocketType};
 
 use super::family::has_had_request;
-use super::fork::with_signals_blocked;
 use super::listeners;
 use super::sapi::Sapi;
 

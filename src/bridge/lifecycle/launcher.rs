@@ -12,10 +12,11 @@ use kv_store::config::{Config, Role, Runtime, SnapshotPath};
 use kv_store::segment::Segment;
 use kv_store::segment::annex::{Maker, Usage};
 use kv_store::segment::stdio;
+use kv_store::signals::with_signals_blocked;
 use kv_store::snapshot::{Snapshots, WRITE_TIMEOUT};
 use parking_lot::Mutex;
 
-use super::fork::{OfProcess, pid, with_signals_blocked};
+use super::fork::{OfProcess, pid};
 use super::identity::config_hash;
 use super::sapi::Sapi;
 use super::sockets::Sockets;

@@ -12,6 +12,8 @@ use std::os::fd::{AsRawFd, RawFd};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::OnceLock;
 
+use kv_store::signals::with_signals_blocked;
+
 use super::reaper;
 
 /// Name of the process, as `ps -o comm` shows it.
@@ -23,7 +25,7 @@ pub static FREE_HEAP: OnceLock<fn()> = OnceLock::new();
 /// Runs `main` in a process of its own, which keeps the descriptors `keep` and shows `title` in `ps`. Returns once it
 /// has started. Error: a fork failed.
 pub(crate) fn detach(title: &str, keep: &[RawFd], main: impl FnOnce()) -> io::Result<()> {
-    super::fork::with_signals_blocked(|| {
+    with_signals_blocked(|| {
         // SAFETY: the child exits, and does not return. It uses only functions that the C library makes safe
         // after a fork. Threaded servers have no node process by default.
         match unsafe { libc::fork() } {
@@ -37,7 +39,7 @@ pub(crate) fn detach(title: &str, keep: &[RawFd], main: impl FnOnce()) -> io::Re
 /// Like [`detach`], but gives the process a [reaper] if process 1 would leave it as a zombie.
 pub(crate) fn detach_and_reap(title: &str, keep: &[RawFd], main: impl FnOnce()) -> io::Result<()> {
     let (mut failures, mut report) = io::pipe()?;
-    super::fork::with_signals_blocked(|| match reaper::fork() {
+    with_signals_blocked(|| match reaper::fork() {
         None => detach(title, keep, main),
         Some(0) => {
             let Some(child) = fork_main(title, keep, main) else {
@@ -53,6 +55,29 @@ pub(crate) fn detach_and_reap(title: &str, keep: &[RawFd], main: impl FnOnce()) 
             if failures.read(&mut [0])? == 0 { Ok(()) } else { Err(io::Error::other("the second fork failed")) }
         }
     })
+}
+
+/// Runs `work` in a process that keeps the descriptors `keep`. Returns when `work` has, even if that process cannot end.
+/// PHP may have shut down. Errors: a fork failed, or the process died.
+pub(crate) fn run_aside(keep: &[RawFd], work: impl FnOnce()) -> io::Result<()> {
+    let (mut done, mut report) = io::pipe()?;
+    let keep = [keep, &[report.as_raw_fd()]].concat();
+    let main = move || {
+        drop_descriptors(&keep);
+        work();
+        let _ = report.write(&[1]);
+    };
+    // SAFETY: as in `detach`.
+    let fork = || unsafe { libc::fork() };
+    with_signals_blocked(|| match fork() {
+        -1 => Err(io::Error::last_os_error()),
+        0 => match fork() {
+            0 => exit(catch_unwind(AssertUnwindSafe(main)).is_err().into()),
+            child => exit((child == -1).into()),
+        },
+        child => wait(child),
+    })?;
+    done.read_exact(&mut [0])
 }
 
 fn wait(child: libc::pid_t) -> io::Result<()> {

@@ -3,13 +3,14 @@
 //! The socket alone does not tell: a queue worker has one for its health check. If such workers voted, their end would
 //! take the quorum from the web hosts.
 
-use std::path::Path;
+use std::io;
+use std::path::PathBuf;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
 use kv_store::config::address::{System, is_seed};
 use kv_store::config::{Config, SnapshotPath};
-use kv_store::snapshot::{self, NOTICE, SnapshotFile};
+use kv_store::snapshot::{self, NOTICE, SnapshotFile, ask_disk};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::identity::server_name;
@@ -52,16 +53,21 @@ pub(super) fn is_server(config: &Config, as_server: &Sapi, now_ms: u64) -> bool 
 }
 
 /// Tells scripts that a master, such as php-fpm, keeps this host's keys in `file`. After a reboot they may run first.
-pub(crate) fn note_master(config: &Config, sapi: &Sapi, file: Option<&SnapshotFile>) {
+/// Error: the disk hangs.
+pub(crate) fn note_master(config: &Config, sapi: &Sapi, file: Option<&SnapshotFile>) -> io::Result<()> {
     if config.starts_cluster() && !sapi.is_cli() {
-        snapshot::link::set(link_name(config), file.map(SnapshotFile::path));
+        snapshot::link::set(link_name(config), file.map(SnapshotFile::path))?;
     }
+    Ok(())
 }
 
 fn has_master(config: &Config) -> bool {
     // Only the master's user can look into its directory.
-    let may_exist = |path: &Path| path.try_exists().unwrap_or(true);
-    snapshot::link::get(link_name(config)).ok().flatten().as_deref().is_some_and(may_exist)
+    let may_exist = |path: PathBuf| ask_disk(move || path.try_exists()).unwrap_or(true);
+    match snapshot::link::get(link_name(config)) {
+        Ok(path) => path.is_some_and(may_exist),
+        Err(error) => error.kind() == io::ErrorKind::TimedOut,
+    }
 }
 
 fn link_name(config: &Config) -> u64 {
@@ -70,9 +76,11 @@ fn link_name(config: &Config) -> u64 {
 
 /// A former member stays one: the other hosts may wait for its vote and its keys.
 fn has_snapshot(config: &Config, as_server: &Sapi) -> bool {
-    match &config.snapshot {
+    let found = match config.snapshot.clone() {
         SnapshotPath::Auto => snapshot::has_default_file(&server_name(config, as_server)),
-        SnapshotPath::Path(path) => path.exists(),
-        SnapshotPath::Off => false,
-    }
+        SnapshotPath::Path(path) => ask_disk(move || Ok(path.exists())),
+        SnapshotPath::Off => Ok(false),
+    };
+    // If the disk hangs, the next check asks again.
+    found.unwrap_or(false)
 }

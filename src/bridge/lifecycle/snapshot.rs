@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use kv_node::{LAST_CALLS, LogSink};
 use kv_store::clock::Clock;
-use kv_store::config::{Config, Role, SnapshotPath, SocketName};
+use kv_store::config::{Config, Role, Runtime, SnapshotPath, SocketName};
 use kv_store::segment::Segment;
 use kv_store::segment::annex::Usage;
 use kv_store::segment::damage::guard;
@@ -19,6 +19,7 @@ use parking_lot::Mutex;
 
 use super::identity::{host_name, server_name};
 use super::launcher::{LEAVE_SLACK, NodeLauncher};
+use super::process;
 use crate::bridge::Sapi;
 use crate::bridge::host::SegmentAccess;
 
@@ -60,12 +61,13 @@ pub(crate) fn open_file(
     kept.clone()
 }
 
-/// Tells scripts where a standalone server has its `file`, for the time in which it is stopped.
-pub(crate) fn link_file(config: &Config, sapi: &Sapi, file: Option<&SnapshotFile>) {
+/// Tells scripts where a standalone server has its `file`, for the time in which it is stopped. Error: the disk hangs.
+pub(crate) fn link_file(config: &Config, sapi: &Sapi, file: Option<&SnapshotFile>) -> io::Result<()> {
     if sapi.is_production_server() && config.socket != SocketName::Off {
         let path = file.map(SnapshotFile::path).filter(|_| !config.wants_cluster());
-        snapshot::link::set(host_name(config, sapi, sapi.is_managed()), path);
+        snapshot::link::set(host_name(config, sapi, sapi.is_managed()), path)?;
     }
+    Ok(())
 }
 
 /// The snapshot of a script's stopped server; `None`: there is none. The error says why the script cannot use it.
@@ -78,8 +80,12 @@ pub(crate) fn open_servers_file(config: &Config, sapi: &Sapi) -> io::Result<Opti
         SnapshotPath::Off => None,
     };
     let Some(path) = path else { return Ok(None) };
-    let may_replace = |_| Ok(rustix::fs::access(path.parent().unwrap_or(&path), rustix::fs::Access::WRITE_OK)?);
-    match path.symlink_metadata().and_then(may_replace) {
+    let file = path.clone();
+    let may_replace = move || {
+        file.symlink_metadata()?;
+        Ok(rustix::fs::access(file.parent().unwrap_or(&file), rustix::fs::Access::WRITE_OK)?)
+    };
+    match snapshot::ask_disk(may_replace) {
         Ok(()) => SnapshotFile::open(path, false).map(|file| Some(Arc::new(file))),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(io::Error::other(format!("{}: {error}", path.display()))),
@@ -120,9 +126,19 @@ impl SegmentAccess {
         // A node that has just finished holds the mutex until its process has ended.
         if is_due && let Ok(_node_mutex) = segment.node_mutex().lock_timeout(100) {
             let _ = guard(|| snapshots.store.empty_buffer());
-            if !snapshots.is_current() {
+            if snapshots.is_current() {
+                return;
+            }
+            let save = || {
                 let _here = log.install();
-                snapshots.save(true, &mut || Ok(()));
+                snapshots.save_last();
+            };
+            // A master with a thread that hangs in the kernel could neither execute itself again nor end.
+            let is_master = !self.sapi.is_cli() && self.sapi.runtime_for(&self.config) == Runtime::Process;
+            let is_done =
+                is_master && process::run_aside(&[snapshots.file.descriptor(), log.descriptor()], save).is_ok();
+            if !is_done {
+                save();
             }
         }
     }

@@ -112,8 +112,8 @@ fn header_of(segment: &Segment, clock: &Clock, clustered: bool, config: &Config,
     }
 }
 
-/// Loads a snapshot into a store that no other thread uses. It checks the whole file first, so an error leaves the
-/// store unchanged. If the process is killed, another one can repeat the call.
+/// Loads a snapshot into a store that no other thread uses. It checks the whole file first, so only a disk that fails
+/// later leaves a part in the store. If the process is killed, another one can repeat the call.
 pub fn load(store: &Store, config: &Config, mut input: impl Read + Seek) -> Result<Loaded, LoadError> {
     input.rewind()?;
     let (decoder, header) = Decoder::open(&mut input)?;
@@ -136,14 +136,17 @@ pub fn load(store: &Store, config: &Config, mut input: impl Read + Seek) -> Resu
     let source = Source { origin: header.origin, clustered: header.clustered, stamp: header.stamp, at_ms };
     let mut live = 0_u64;
     // If memory is short, the entries that a full store would evict are left out first.
-    for evictable in [false, true].into_iter().filter(|evictable| passes[usize::from(*evictable)]) {
-        input.rewind()?;
-        let (decoder, _) = Decoder::open(&mut input)?;
-        decoder
-            .entries(|entry| live += u64::from(entry.is_evictable() == evictable && store.import(entry, &source)))?;
-    }
+    let imported =
+        [false, true].into_iter().filter(|evictable| passes[usize::from(*evictable)]).try_for_each(|evictable| {
+            input.rewind()?;
+            let (decoder, _) = Decoder::open(&mut input)?;
+            decoder
+                .entries(|entry| live += u64::from(entry.is_evictable() == evictable && store.import(entry, &source)))
+        });
     let keys = store.stats().entries;
-    restore_position(store, config, &header, keys >= live);
+    // Without its position, a cluster would take even an outdated part for current.
+    restore_position(store, config, &header, imported.is_ok() && keys >= live);
+    imported?;
     let Header { wall_ms, orderly, clustered, .. } = header;
     Ok(Loaded { wall_ms, orderly, clustered, keys, left_out: live.saturating_sub(keys) })
 }

@@ -4,21 +4,27 @@
 //! the directories above, and a pool may have a chroot.
 
 use std::ffi::{OsStr, OsString};
-use std::fs::{DirBuilder, File};
-use std::io::{self, Seek};
+use std::fs::File;
+use std::io::{self, BufReader, Seek, Write};
 use std::os::fd::{AsRawFd, RawFd};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use rustix::fs::{AtFlags, Mode, OFlags};
+use rustix::fs::{FileType, Stat};
 use rustix::process::geteuid;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// The suffix of the file that is being written.
-const UNFINISHED: &str = ".tmp";
-/// The suffixes of a file that is being kept, and of the two kinds of [`Keep`].
-const KEEPING: &str = ".keeping";
+use super::directory::Directory;
+use super::disk::{Disk, unless_hang};
+use super::stream::{STEP_BYTES, Stream};
+
+/// The suffix of an empty file that exists during a write. Servers of all releases wait while they see it.
+const BUSY: &str = ".tmp";
+/// The suffixes, before a number, of the drafts of a snapshot and of a kept file.
+const WRITING: &str = ".writing-";
+const KEEPING: &str = ".keeping-";
+/// The suffixes of the two kinds of [`Keep`].
 const DROPPED: &str = ".dropped";
 const REJECTED: &str = ".rejected-";
 /// [`SnapshotFile::keep`] leaves the oldest rejected file, and so many of the newest.
@@ -44,7 +50,7 @@ pub enum Keep {
 #[derive(Debug)]
 pub struct SnapshotFile {
     path: PathBuf,
-    directory: File,
+    directory: Directory,
     /// The file as root found it. Its owner may be the user of another pool than the one that loads it.
     opened_by_root: Option<File>,
 }
@@ -53,13 +59,12 @@ impl SnapshotFile {
     /// Opens the directory of `path`, and creates it if necessary. `will_load`: another user may have to read the file.
     pub fn open(path: PathBuf, will_load: bool) -> io::Result<Self> {
         let parent = path.parent().unwrap_or(&path);
-        let directory = DirBuilder::new().recursive(true).mode(0o700).create(parent).and_then(|()| File::open(parent));
-        let directory = directory.map_err(|error| io::Error::other(format!("{}: {error}", parent.display())))?;
+        let directory = Directory::open(parent.to_owned())
+            .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", parent.display())))?;
         let mut file = Self { path, directory, opened_by_root: None };
         if will_load && geteuid().is_root() {
             // A worker could link a file here that only root may read.
-            file.opened_by_root =
-                file.open_to_read().ok().filter(|file| file.metadata().is_ok_and(|it| it.nlink() == 1));
+            file.opened_by_root = file.open_to_read().ok().filter(|found| file.links_of(found).ok() == Some(1));
         }
         Ok(file)
     }
@@ -71,7 +76,7 @@ impl SnapshotFile {
 
     /// The descriptor that a writer must keep open.
     pub fn descriptor(&self) -> RawFd {
-        self.directory.as_raw_fd()
+        self.directory.descriptor()
     }
 
     fn name(&self, suffix: &str) -> OsString {
@@ -80,17 +85,26 @@ impl SnapshotFile {
         name
     }
 
-    fn stat(&self, suffix: &str) -> rustix::io::Result<rustix::fs::Stat> {
-        rustix::fs::statat(&self.directory, self.name(suffix), AtFlags::SYMLINK_NOFOLLOW)
+    pub(super) fn disk(&self) -> &Disk {
+        &self.directory.disk
     }
 
-    pub(super) fn exists(&self) -> bool {
-        self.stat("").is_ok()
+    fn stat(&self, suffix: &str) -> io::Result<Stat> {
+        self.directory.stat(self.name(suffix))
+    }
+
+    fn links_of(&self, file: &File) -> io::Result<u64> {
+        Ok(self.directory.stream(file.try_clone()?).metadata()?.nlink())
+    }
+
+    /// Error: the disk hangs.
+    pub(super) fn exists(&self) -> io::Result<bool> {
+        Ok(unless_hang(self.stat(""))?.is_some())
     }
 
     /// Whether a process writes or loads the file.
     pub(super) fn is_busy(&self) -> bool {
-        self.stat(UNFINISHED).is_ok() || self.is_marked(LOADING)
+        self.stat(BUSY).is_ok() || self.is_marked(LOADING)
     }
 
     /// Runs `load`, and meanwhile keeps other processes patient.
@@ -103,24 +117,24 @@ impl SnapshotFile {
 
     /// Fails if the path names a directory, a link or a device. These are never renamed or replaced.
     fn expect_file(&self) -> io::Result<()> {
-        let is_other = self.stat("").is_ok_and(|stat| !rustix::fs::FileType::from_raw_mode(stat.st_mode).is_file());
+        let is_other = unless_hang(self.stat(""))?.is_some_and(|stat| !FileType::from_raw_mode(stat.st_mode).is_file());
         if is_other { Err(io::Error::other("it is not a regular file")) } else { Ok(()) }
     }
 
     fn open_to_read(&self) -> io::Result<File> {
         self.expect_file()?;
-        let flags = OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NOFOLLOW | OFlags::NONBLOCK;
-        Ok(rustix::fs::openat(&self.directory, self.name(""), flags, Mode::empty())?.into())
+        self.directory.open_to_read(self.name(""))
     }
 
     /// Opens the snapshot; `None`: there is none.
-    pub(super) fn read(&self) -> io::Result<Option<File>> {
+    pub(super) fn read(&self) -> io::Result<Option<BufReader<Stream>>> {
         let file = match (self.open_to_read(), &self.opened_by_root) {
             (Ok(file), _) => file,
-            (Err(_), Some(file)) if file.metadata()?.nlink() != 0 => file.try_clone()?,
-            (Err(_), _) if !self.exists() => return Ok(None),
+            (Err(_), Some(file)) if self.links_of(file)? != 0 => file.try_clone()?,
+            (Err(_), _) if !self.exists()? => return Ok(None),
             (Err(error), _) => return Err(error),
         };
+        let file = self.directory.stream(file);
         // In a directory like /tmp, any user could plant sessions.
         let (owner, is_public) = (file.metadata()?.uid(), self.directory.metadata()?.mode() & 0o1002 == 0o1002);
         if is_public && ![0, geteuid().as_raw()].contains(&owner) {
@@ -128,23 +142,24 @@ impl SnapshotFile {
                 "it belongs to user {owner}, and every user may write to its directory"
             )));
         }
-        Ok(Some(file))
+        Ok(Some(BufReader::with_capacity(STEP_BYTES, file)))
     }
 
     /// Renames the snapshot, so that the next one does not replace it. Returns its new path.
     pub(super) fn set_aside(&self, wall_ms: u64) -> io::Result<PathBuf> {
         self.expect_file()?;
         let name = self.rejected_name(wall_ms);
-        rustix::fs::renameat(&self.directory, self.name(""), &self.directory, &name)?;
+        self.directory.rename(&self.name(""), &name)?;
         Ok(self.path.with_file_name(name))
     }
 
     /// Saves a snapshot that has no file yet as a rejected one. Returns its path. An error leaves no file.
     pub fn keep_rejected(&self, wall_ms: u64, mut snapshot: &File) -> io::Result<PathBuf> {
         let name = self.rejected_name(wall_ms);
-        let mut file = self.create(&name)?;
-        let written = snapshot.rewind().and_then(|()| io::copy(&mut snapshot, &mut file)).and_then(|_| file.sync_all());
-        written.inspect_err(|_| _ = rustix::fs::unlinkat(&self.directory, &name, AtFlags::empty()))?;
+        snapshot.rewind()?;
+        self.put(KEEPING, &name, |draft| {
+            self.directory.create(draft)?.fill(|out| io::copy(&mut snapshot, out).map(drop))
+        })?;
         Ok(self.path.with_file_name(name))
     }
 
@@ -154,24 +169,13 @@ impl SnapshotFile {
         keep: Keep,
         wall_ms: u64,
         is_saved: bool,
-        write: impl FnOnce(&File) -> io::Result<()>,
+        write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
     ) -> io::Result<PathBuf> {
-        let (directory, unfinished) = (&self.directory, self.name(KEEPING));
         let name = if keep == Keep::Dropped { self.name(DROPPED) } else { self.rejected_name(wall_ms) };
-        let remove = || _ = rustix::fs::unlinkat(directory, &unfinished, AtFlags::empty());
-        let fill = || -> io::Result<()> {
-            let link = || rustix::fs::linkat(directory, self.name(""), directory, &unfinished, AtFlags::empty());
-            if !is_saved || self.expect_file().is_err() || link().is_err() {
-                let file = self.create(&unfinished)?;
-                write(&file)?;
-                file.sync_all()?;
-            }
-            Ok(rustix::fs::renameat(directory, &unfinished, directory, &name)?)
-        };
-        remove();
-        let filled = fill();
-        remove();
-        filled?;
+        self.put(KEEPING, &name, |draft| {
+            let link = || self.expect_file().and_then(|()| self.directory.link(&self.name(""), draft));
+            if is_saved && link().is_ok() { Ok(()) } else { self.directory.create(draft)?.fill(write) }
+        })?;
         if keep == Keep::Rejected {
             self.remove_rejected(wall_ms);
         }
@@ -180,15 +184,11 @@ impl SnapshotFile {
 
     /// Bounds the rejected files. The oldest stays, because a fault that repeats has done its harm the first time.
     fn remove_rejected(&self, except_ms: u64) {
-        let (Ok(entries), prefix) = (rustix::fs::Dir::read_from(&self.directory), self.name(REJECTED)) else { return };
-        let time_of = |entry: rustix::fs::DirEntry| {
-            let time = entry.file_name().to_bytes().strip_prefix(prefix.as_encoded_bytes())?;
-            std::str::from_utf8(time).ok()?.parse().ok()
-        };
-        let mut times: Vec<u64> = entries.flatten().filter_map(time_of).filter(|time| *time != except_ms).collect();
+        let Ok(mut times) = self.directory.numbers_after(self.name(REJECTED)) else { return };
+        times.retain(|time| *time != except_ms);
         times.sort_unstable();
         for time in times.iter().skip(1).rev().skip(NEWEST_REJECTED - 1) {
-            let _ = rustix::fs::unlinkat(&self.directory, self.rejected_name(*time), AtFlags::empty());
+            let _ = self.directory.remove(self.rejected_name(*time));
         }
     }
 
@@ -196,36 +196,64 @@ impl SnapshotFile {
         self.name(&format!("{REJECTED}{wall_ms}"))
     }
 
-    fn create(&self, name: &OsStr) -> io::Result<File> {
-        let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
-        Ok(rustix::fs::openat(&self.directory, name, flags, Mode::RUSR | Mode::WUSR)?.into())
-    }
-
     /// Has `write` fill a new file, and puts that in place once it is on disk. An error keeps the previous snapshot.
     /// Root gives the file to `user`. If that is root itself, the file keeps its owner.
-    pub(super) fn replace(&self, user: Option<u32>, write: impl FnOnce(&File) -> io::Result<()>) -> io::Result<()> {
-        self.with_new_file(|file| {
+    pub(super) fn replace(
+        &self,
+        user: Option<u32>,
+        write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let fill = |draft: &OsStr| {
+            let file = self.directory.create(draft)?;
             if geteuid().is_root() {
                 let user = user.filter(|user| *user != 0).or(self.stat("").ok().map(|stat| stat.st_uid));
-                let _ = std::os::unix::fs::fchown(file, user, None);
+                unless_hang(file.give_to(user))?;
             }
-            write(file)?;
-            file.sync_all()?;
-            rustix::fs::renameat(&self.directory, self.name(UNFINISHED), &self.directory, self.name(""))?;
+            file.fill(write)
+        };
+        self.while_writing(|| {
+            self.put(WRITING, &self.name(""), fill)?;
             // Some file systems cannot sync a directory.
-            let _ = self.directory.sync_all();
-            Ok(())
+            unless_hang(self.directory.sync()).map(drop)
         })
     }
 
-    /// Runs `fill` on a new file beside the snapshot, and removes that file.
-    pub(super) fn with_new_file(&self, fill: impl FnOnce(&File) -> io::Result<()>) -> io::Result<()> {
+    /// Fails if no snapshot could be created. Removes the drafts of earlier writers.
+    pub(super) fn check_access(&self) -> io::Result<()> {
+        self.while_writing(|| self.remove_drafts(WRITING))
+    }
+
+    /// Runs `write`, and meanwhile keeps other processes patient.
+    fn while_writing(&self, write: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
         self.expect_file()?;
-        let remove = || _ = rustix::fs::unlinkat(&self.directory, self.name(UNFINISHED), AtFlags::empty());
-        remove();
-        let filled = fill(&self.create(&self.name(UNFINISHED))?);
-        remove();
-        filled
+        unless_hang(self.directory.remove(self.name(BUSY)))?;
+        match self.directory.create(&self.name(BUSY)) {
+            // A writer that wakes late may have created it just now.
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
+            created => drop(created?),
+        }
+        let written = write();
+        let _ = self.directory.remove(self.name(BUSY));
+        written
+    }
+
+    /// Has `create` make a draft, and renames that to `name`.
+    ///
+    /// A rename that has hung may wake after a newer file is in place. So no two drafts have one name, and each writer
+    /// first removes the earlier ones. The late rename then finds nothing.
+    fn put(&self, suffix: &str, name: &OsStr, create: impl FnOnce(&OsStr) -> io::Result<()>) -> io::Result<()> {
+        self.remove_drafts(suffix)?;
+        let draft = self.name(&format!("{suffix}{}", crate::clock::generation()));
+        let renamed = create(&draft).and_then(|()| self.directory.rename(&draft, name));
+        let _ = self.directory.remove(draft);
+        renamed
+    }
+
+    fn remove_drafts(&self, suffix: &str) -> io::Result<()> {
+        for number in unless_hang(self.directory.numbers_after(self.name(suffix)))?.unwrap_or_default() {
+            unless_hang(self.directory.remove(self.name(&format!("{suffix}{number}"))))?;
+        }
+        Ok(())
     }
 
     /// Reserves the file for the segment `origin`, while any process has this descriptor. `false`: another segment has it.
@@ -265,7 +293,7 @@ impl SnapshotFile {
 
     /// Leaves the reservation to the processes that have inherited the descriptor.
     pub fn leave_lock_to_children(&self) {
-        if let Ok(again) = rustix::fs::openat(&self.directory, ".", OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty()) {
+        if let Ok(again) = self.directory.open_to_read(".".into()) {
             // SAFETY: both are open. The call replaces this value's own descriptor.
             unsafe { libc::dup3(again.as_raw_fd(), self.descriptor(), libc::O_CLOEXEC) };
         }
@@ -289,7 +317,8 @@ impl SnapshotFile {
         self.lock_range(suffix, libc::F_OFD_GETLK, libc::F_WRLCK, 0..1) == libc::F_RDLCK
     }
 
-    /// Returns the kind of lock that the kernel reports, or `kind` on a file system without locks.
+    /// Returns the kind of lock that the kernel reports, or `kind` on a file system without locks. The kernel keeps the
+    /// locks of a directory in memory, so this needs no disk.
     fn lock_range(
         &self,
         suffix: &str,
@@ -308,5 +337,27 @@ impl SnapshotFile {
         // SAFETY: these commands read and write one `flock`.
         unsafe { libc::fcntl(self.descriptor(), command, &mut lock) };
         lock.l_type.into()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rename_that_wakes_late_replaces_no_newer_file() {
+        let directory = std::env::temp_dir().join(format!("ephpm_kv-late-{}", crate::clock::generation()));
+        let path = directory.join("keys");
+        let [old, new] = [(); 2].map(|()| SnapshotFile::open(path.clone(), false).unwrap());
+        let late = old.put(WRITING, &old.name(""), |draft| {
+            old.directory.create(draft)?.fill(|out| out.write_all(b"old"))?;
+            new.replace(None, |out| {
+                assert!(old.directory.rename(draft, &old.name("")).is_err(), "it has put a draft in place");
+                out.write_all(b"new")
+            })
+        });
+        assert_eq!(late.unwrap_err().kind(), io::ErrorKind::NotFound);
+        assert_eq!(std::fs::read(path).unwrap(), b"new");
+        std::fs::remove_dir_all(directory).unwrap();
     }
 }

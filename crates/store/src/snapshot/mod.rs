@@ -1,12 +1,16 @@
 //! Snapshots: a host's entries in a file, so that they survive a stop. See `docs/design/snapshots.md`.
 //!
-//! [`Snapshots`] loads and saves, and tells the operator about it. Its caller must hold the node mutex.
+//! [`Snapshots`] loads and saves, and tells the operator about it. Its caller must hold the node mutex. No call waits for
+//! a hanging disk without a bound.
 
 mod content;
+mod directory;
+mod disk;
 mod file;
 mod format;
 pub mod link;
 mod place;
+mod stream;
 
 use std::io;
 use std::sync::Arc;
@@ -14,10 +18,12 @@ use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::time::{Duration, Instant};
 
 pub use content::{Loaded, load, write, write_layout_7};
+pub use disk::ask_disk;
 pub use file::{Keep, SnapshotFile};
 pub use format::{Encoder, LoadError};
 pub use place::{DefaultPath, default_path, has_default_file};
 
+use self::disk::is_hang;
 use crate::clock::show_time;
 use crate::config::Config;
 use crate::segment::annex::{SnapshotStatus, Usage};
@@ -116,6 +122,13 @@ impl Snapshots {
                     tracing::warn!(%file, %of, age_s, keys, "loaded the last snapshot before a crash: it lacks later writes");
                 }
             }
+            // The file is probably sound, so the next start should find it.
+            Err(LoadError::Io(error)) if is_hang(&error) => {
+                let keys = self.store.stats().entries;
+                tracing::error!(%file, keys, "the disk does not answer: starting without the whole snapshot, and writing none until a restart");
+                self.status().failures.fetch_add(1, Relaxed);
+                self.refuse("the disk did not answer at the start");
+            }
             Err(error) => {
                 let kept = self.set_aside();
                 tracing::error!(%file, %kept, "cannot load the snapshot, starting empty: {error}");
@@ -139,7 +152,8 @@ impl Snapshots {
 
     /// Whether the file has every write of the store.
     pub fn is_current(&self) -> bool {
-        let is_current = self.file.exists() && self.store.fingerprint() == Ok(self.status().fingerprint.load(Relaxed));
+        let is_unchanged = self.store.fingerprint() == Ok(self.status().fingerprint.load(Relaxed));
+        let is_current = is_unchanged && self.file.exists().unwrap_or(false);
         if is_current {
             self.status().current_at_ms.store(self.store.clock().wall_ms(), Relaxed);
         }
@@ -148,11 +162,37 @@ impl Snapshots {
 
     /// Logs an error now if a later snapshot could not be created.
     pub fn check_access(&self) {
-        self.attempt(|| self.file.with_new_file(|_| Ok(())));
+        self.report(self.attempt(|| self.file.check_access()));
     }
 
     /// Replaces the file, or logs why not. For `orderly` and `pause` see [`write()`]; `Interrupted` cancels quietly.
     pub fn save(&self, orderly: bool, pause: &mut dyn FnMut() -> io::Result<()>) {
+        self.report(self.try_save(orderly, pause));
+    }
+
+    /// Writes the snapshot of a process that stops or reloads, or logs why not.
+    pub fn save_last(&self) {
+        let saved = self.try_save(true, &mut || Ok(()));
+        if !saved.as_ref().is_err_and(is_hang) {
+            return self.report(saved);
+        }
+        // The thread that hangs keeps the descriptor open, and would keep the next server from the file.
+        self.file.unlock();
+        let file = self.file.path().display();
+        if self.file.disk().is_hurried() {
+            tracing::info!(target: NOTICE, %file, "the reload does not wait for the disk: the next node writes the snapshot");
+        } else {
+            self.status().failures.fetch_add(1, Relaxed);
+            tracing::error!(%file, "the disk does not answer: giving up the last snapshot, and keeping the previous one");
+        }
+    }
+
+    /// Runs `finish` with little patience for the disk: calls wait for the segment's next node, which has the same keys.
+    pub fn before_successor(&self, finish: impl FnOnce()) {
+        self.file.disk().in_a_hurry(finish);
+    }
+
+    fn try_save(&self, orderly: bool, pause: &mut dyn FnMut() -> io::Result<()>) -> io::Result<()> {
         self.attempt(|| {
             let (fingerprint, wall_ms) =
                 (self.store.fingerprint().map_err(io::Error::other)?, self.store.clock().wall_ms());
@@ -166,7 +206,7 @@ impl Snapshots {
             }
             self.status().error.set("");
             Ok(())
-        });
+        })
     }
 
     /// Keeps the store's entries in a second file, because the host is about to drop them. `is_saved`: the snapshot has
@@ -175,7 +215,7 @@ impl Snapshots {
         if self.status().refused_path.load(Relaxed) == self.path_hash() {
             return;
         }
-        let fill = |file: &std::fs::File| write(&self.store, &self.config, false, file, &mut || Ok(()));
+        let fill = |file: &mut dyn io::Write| write(&self.store, &self.config, false, file, &mut || Ok(()));
         match self.file.keep(keep, self.store.clock().wall_ms(), is_saved, fill) {
             Ok(path) if keep == Keep::Dropped => tracing::debug!(kept = %path.display(), "kept the snapshot"),
             Ok(path) => {
@@ -188,12 +228,12 @@ impl Snapshots {
         }
     }
 
-    /// Runs `write` if this segment may write the file. Logs an error unless it is the same as the last one.
-    fn attempt(&self, write: impl FnOnce() -> io::Result<()>) {
+    /// Runs `write` if this segment may write the file.
+    fn attempt(&self, write: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
         let (segment, status) = (self.store.segment(), self.status());
         let is_refused = status.must_load.load(Acquire) != 0 || status.refused_path.load(Relaxed) == self.path_hash();
         if is_refused || segment.is_damaged() || segment.annex().usage() == Usage::Closed {
-            return;
+            return Ok(());
         }
         status.writing.store(1, Release);
         let locked = || {
@@ -205,8 +245,16 @@ impl Snapshots {
         };
         let result = guard(locked).unwrap_or(Ok(()));
         status.writing.store(0, Release);
+        result
+    }
+
+    /// Logs the error of a write, unless it is the same as the last one.
+    fn report(&self, result: io::Result<()>) {
+        let status = self.status();
         let error = match result.map_err(|error| (error.kind(), error)) {
             Ok(()) | Err((io::ErrorKind::Interrupted, _)) => return,
+            // The last snapshot follows, and says so.
+            Err((_, error)) if is_hang(&error) && self.file.disk().is_hurried() => return,
             Err((io::ErrorKind::PermissionDenied, error)) => {
                 format!("user {} needs write access to its directory: {error}", rustix::process::geteuid().as_raw())
             }

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use rustix::process::geteuid;
 
 use super::SnapshotFile;
+use super::disk::{ask_disk, is_hang, unless_hang};
 
 /// The directory of the default files, unless systemd names one.
 const STATE_DIRECTORY: &str = "/var/lib/ephpm_kv";
@@ -29,14 +30,17 @@ pub(super) fn state_directory() -> PathBuf {
 }
 
 /// The default file of the server with this name. Moves a snapshot from `/var/tmp` to the state directory, if that has
-/// become writable. Error: no directory is writable.
+/// become writable. Errors: no directory is writable, or the disk hangs.
 pub fn default_path(server: &str) -> io::Result<DefaultPath> {
     let state = state_directory();
-    let _ = DirBuilder::new().mode(0o755).create(&state);
+    let to_create = state.clone();
+    unless_hang(ask_disk(move || create_if_missing(&to_create, 0o755)))?;
     let fallback = Path::new(FALLBACK_DIRECTORY).join(format!("ephpm_kv-{server}"));
     let (own, state, user) = (private_path(&state.join(server)), state.display(), geteuid().as_raw());
     let why = match own.map(|path| (move_snapshot(&fallback, &path), path)) {
         Ok((Ok(()), path)) => return Ok(DefaultPath { path, fallback: None }),
+        // In another place, the server would leave its snapshot behind.
+        Ok((Err(error), _)) | Err(error) if is_hang(&error) => return Err(error),
         Ok((Err(error), _)) => format!("It cannot move to {state}: {error}. The next start tries again"),
         Err(error) => format!(
             "User {user} cannot use {state}: {error}. Give it write access there, or set ephpm_kv.snapshot to a path"
@@ -46,11 +50,25 @@ pub fn default_path(server: &str) -> io::Result<DefaultPath> {
     Ok(DefaultPath { path, fallback: Some(why) })
 }
 
-/// Whether the server with this name has written its default file. Creates nothing.
-pub fn has_default_file(server: &str) -> bool {
+/// Whether the server with this name has written its default file. Creates nothing. Error: the disk hangs.
+pub fn has_default_file(server: &str) -> io::Result<bool> {
     let places = [state_directory().join(server), Path::new(FALLBACK_DIRECTORY).join(format!("ephpm_kv-{server}"))];
-    let is_own = |private: &Path| private.symlink_metadata().is_ok_and(|found| is_own_directory(&found));
-    places.iter().any(|private| is_own(private) && private.join("data/snapshot").exists())
+    let has_file = |private: &PathBuf| is_own(private) && private.join("data/snapshot").exists();
+    ask_disk(move || Ok(places.iter().any(has_file)))
+}
+
+fn is_own(private: &Path) -> bool {
+    private.symlink_metadata().is_ok_and(|found| is_own_directory(&found))
+}
+
+/// On a frozen disk, even the attempt to create an existing directory hangs.
+fn create_if_missing(directory: &Path, mode: u32) -> io::Result<()> {
+    if directory.is_dir() {
+        return Ok(());
+    }
+    let created = DirBuilder::new().mode(mode).create(directory);
+    // Another server may have been faster.
+    if directory.is_dir() { Ok(()) } else { created }
 }
 
 fn is_own_directory(found: &fs::Metadata) -> bool {
@@ -59,13 +77,18 @@ fn is_own_directory(found: &fs::Metadata) -> bool {
 
 /// Only this user can enter `private`. Inside it, every holder of the descriptor can write, whatever its pool's user.
 fn private_path(private: &Path) -> io::Result<PathBuf> {
-    let created = DirBuilder::new().mode(0o700).create(private);
+    let private = private.to_owned();
+    ask_disk(move || make_private(&private))
+}
+
+fn make_private(private: &Path) -> io::Result<PathBuf> {
+    let created = create_if_missing(private, 0o700);
     let found = private.symlink_metadata().map_err(|error| created.err().unwrap_or(error))?;
     if !is_own_directory(&found) {
         return Err(io::Error::other("its directory belongs to another user"));
     }
     let data = private.join("data");
-    DirBuilder::new().recursive(true).create(&data)?;
+    create_if_missing(&data, 0o777)?;
     for (directory, mode) in [(private, 0o700), (&data, 0o777)] {
         if directory.metadata()?.mode() & 0o777 != mode {
             fs::set_permissions(directory, Permissions::from_mode(mode))?;
@@ -77,7 +100,8 @@ fn private_path(private: &Path) -> io::Result<PathBuf> {
 /// Moves the snapshot in the directory `private` to `to`, unless that one is newer. An error keeps both files.
 fn move_snapshot(private: &Path, to: &Path) -> io::Result<()> {
     // Any user can create a directory of this name, with sessions of its choice.
-    if !private.symlink_metadata().is_ok_and(|found| is_own_directory(&found)) {
+    let directory = private.to_owned();
+    if !ask_disk(move || Ok(is_own(&directory)))? {
         return Ok(());
     }
     let (old, new) = (SnapshotFile::open(private_path(private)?, false)?, SnapshotFile::open(to.into(), false)?);
@@ -86,16 +110,20 @@ fn move_snapshot(private: &Path, to: &Path) -> io::Result<()> {
         return Err(io::Error::other("a running node still uses it"));
     }
     if let Some(mut snapshot) = old.read()? {
-        let found = snapshot.metadata()?;
-        if to.metadata().and_then(|it| it.modified()).ok() <= Some(found.modified()?) {
+        let found = snapshot.get_ref().metadata()?;
+        let to = to.to_owned();
+        if unless_hang(ask_disk(move || to.metadata()?.modified()))? <= Some(found.modified()?) {
             if !new.lock(0) {
                 return Err(io::Error::other("a running node uses the file there"));
             }
-            new.replace(Some(found.uid()), |mut file| io::copy(&mut snapshot, &mut file).map(drop))?;
+            new.replace(Some(found.uid()), |file| io::copy(&mut snapshot, file).map(drop))?;
         }
-        fs::remove_file(old.path())?;
+        let moved = old.path().to_owned();
+        ask_disk(|| fs::remove_file(moved))?;
     }
     // Rejected files stay for the operator, and so do their directories.
-    old.path().ancestors().skip(1).take(2).for_each(|directory| _ = fs::remove_dir(directory));
+    for directory in old.path().ancestors().skip(1).take(2).map(Path::to_owned) {
+        unless_hang(ask_disk(|| fs::remove_dir(directory)))?;
+    }
     Ok(())
 }

@@ -177,5 +177,7 @@ pub async fn keep_in_file(node: &Node, keep: Keep) {
     let is_saved = node.position().wake().has_snapshot();
     let log = tracing::dispatcher::get_default(Clone::clone);
     let work = move || tracing::dispatcher::with_default(&log, || snapshots.keep(keep, is_saved));
-    let _ = tokio::time::timeout(WRITE_TIMEOUT, tokio::task::spawn_blocking(work)).await;
+    if tokio::time::timeout(WRITE_TIMEOUT, tokio::task::spawn_blocking(work)).await.is_err() {
+        tracing::error!("the disk is too slow: the kept file may lack some of this host's keys");
+    }
 }

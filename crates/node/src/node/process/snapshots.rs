@@ -24,6 +24,8 @@ pub struct Writer {
     snapshots: Snapshots,
     requests: Requests,
     thread: Option<JoinHandle<()>>,
+    /// The config hash that the segment wanted at the start.
+    wanted_hash: u64,
 }
 
 /// Asks the thread for a snapshot. The thread ends when all of these are dropped.
@@ -49,21 +51,37 @@ impl Writer {
             write_until_stopped(&own, &requested);
         });
         let thread = thread.inspect_err(|error| tracing::error!(%error, "cannot start the thread for snapshots")).ok();
-        Self { snapshots, requests: Requests(requests), thread }
+        let wanted_hash = snapshots.store.segment().wanted_hash();
+        Self { snapshots, requests: Requests(requests), thread, wanted_hash }
     }
 
     pub fn requests(&self) -> Requests {
         self.requests.clone()
     }
 
-    /// Cancels a snapshot in progress, and writes the last one at full speed.
+    /// Cancels a snapshot in progress, and writes the last one at full speed. It gives up if the disk hangs.
     pub fn finish(self) {
+        if self.is_replaced() {
+            self.snapshots.clone().before_successor(|| self.save_last());
+        } else {
+            self.save_last();
+        }
+    }
+
+    /// Whether a reload keeps the segment, and wants another node for it.
+    fn is_replaced(&self) -> bool {
+        let segment = self.snapshots.store.segment();
+        let is_kept = segment.annex().usage() == Usage::Open && segment.annex().maker() == Maker::Master;
+        is_kept && segment.wanted_hash() != self.wanted_hash
+    }
+
+    fn save_last(self) {
         drop(self.requests);
         let _ = self.thread.map(JoinHandle::join);
         let segment = self.snapshots.store.segment();
         // A script that has only read leaves the server's file as it is.
         if segment.annex().maker() != Maker::Script || !self.snapshots.is_current() {
-            self.snapshots.save(true, &mut || Ok(()));
+            self.snapshots.save_last();
         }
         if segment.annex().usage() != Usage::Open && segment.annex().maker() != Maker::Master {
             // The processes that have the descriptor too may live on.

@@ -1,0 +1,166 @@
+//! Bounds every wait for the snapshot's disk.
+//!
+//! A frozen volume or a lost file server lets a system call hang, and no signal ends it. The caller may hold the node
+//! mutex, or be the master. So each call runs on a thread of its own, which the caller can leave behind. Such a call may
+//! take effect at any later time. It must do no harm then, and must not touch the segment.
+
+use std::io;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU32};
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
+use std::sync::{Arc, LazyLock};
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use rustix::process::Pid;
+
+use crate::signals::with_signals_blocked;
+
+/// A disk hangs if one call takes this long. A sync on a busy disk can take some seconds.
+const PATIENCE: Duration = Duration::from_secs(10);
+/// The same in a [hurry](Disk::in_a_hurry). Calls wait for a new node for 2 s by default.
+const PATIENCE_IN_A_HURRY: Duration = Duration::from_secs(1);
+/// Time between two checks of whether the patience has ended.
+const LOOK_EVERY: Duration = Duration::from_millis(50);
+
+/// The way to one disk. Clones share their state.
+#[derive(Clone, Debug)]
+pub(super) struct Disk(Arc<State>);
+
+#[derive(Debug)]
+struct State {
+    patience: Duration,
+    is_hurried: AtomicBool,
+    /// The process that has left a call behind; 0: none. A forked child lacks that thread, and tries for itself.
+    hangs_in: AtomicU32,
+}
+
+/// Whether `error` says that the disk has not answered. The call may still take effect.
+pub(super) fn is_hang(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::TimedOut
+}
+
+/// Ignores every error but a hang.
+pub(super) fn unless_hang<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if is_hang(&error) => Err(error),
+        result => Ok(result.ok()),
+    }
+}
+
+fn hang() -> io::Error {
+    io::Error::new(io::ErrorKind::TimedOut, "the disk does not answer")
+}
+
+/// Runs a `call` that uses paths, before a snapshot's directory is open. Errors: its own, or `TimedOut` if the disk hangs.
+pub fn ask_disk<T: Send + 'static>(call: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
+    // A start makes several of these calls, and should wait only for the first.
+    static OF_PATHS: LazyLock<Disk> = LazyLock::new(Disk::new);
+    OF_PATHS.ask(call)
+}
+
+impl Disk {
+    pub(super) fn new() -> Self {
+        #[cfg(feature = "testing")]
+        if let Some(ms) = std::env::var("EPHPM_KV_TEST_DISK_MS").ok().and_then(|text| text.parse().ok()) {
+            return Self::with_patience(Duration::from_millis(ms));
+        }
+        Self::with_patience(PATIENCE)
+    }
+
+    fn with_patience(patience: Duration) -> Self {
+        Self(Arc::new(State { patience, is_hurried: AtomicBool::new(false), hangs_in: AtomicU32::new(0) }))
+    }
+
+    /// Shortens the patience during `work`, also for the calls that are under way.
+    pub(super) fn in_a_hurry(&self, work: impl FnOnce()) {
+        self.0.is_hurried.store(true, Relaxed);
+        work();
+        self.0.is_hurried.store(false, Relaxed);
+    }
+
+    pub(super) fn is_hurried(&self) -> bool {
+        self.0.is_hurried.load(Relaxed)
+    }
+
+    fn patience(&self) -> Duration {
+        if self.is_hurried() { PATIENCE_IN_A_HURRY } else { self.0.patience }
+    }
+
+    fn hangs(&self) -> bool {
+        self.0.hangs_in.load(Relaxed) == std::process::id()
+    }
+
+    /// Runs `call`. Errors: its own, or a [hang](is_hang). While an earlier call hangs it fails at once, so that neither
+    /// waits nor threads add up.
+    pub(super) fn ask<T, F>(&self, call: F) -> io::Result<T>
+    where
+        T: Send + 'static,
+        F: FnOnce() -> io::Result<T> + Send + 'static,
+    {
+        if self.hangs() {
+            return Err(hang());
+        }
+        let (give, given) = mpsc::sync_channel::<F>(1);
+        // Without a buffer, the thread always learns whether its answer was taken.
+        let (answer, answered) = mpsc::sync_channel(0);
+        let state = self.0.clone();
+        let thread = spawn(move || {
+            let is_taken = given.recv().is_ok_and(|call| answer.send(call()).is_ok());
+            if !is_taken {
+                state.hangs_in.store(0, Relaxed);
+            }
+            rustix::thread::gettid()
+        });
+        // At the limit of tasks, a snapshot is worth more than the bound.
+        let Ok(thread) = thread else { return call() };
+        let _ = give.send(call);
+        let result = self.wait_for(&answered)?;
+        join(thread);
+        result
+    }
+
+    fn wait_for<T>(&self, answered: &Receiver<T>) -> io::Result<T> {
+        // By the clock, a process that was paused would take its disk for a hanging one.
+        let mut waited = Duration::ZERO;
+        while waited < self.patience() {
+            match answered.recv_timeout(LOOK_EVERY) {
+                Ok(answer) => return Ok(answer),
+                Err(RecvTimeoutError::Timeout) => waited += LOOK_EVERY,
+                Err(RecvTimeoutError::Disconnected) => return Err(io::Error::other("a call to the disk has panicked")),
+            }
+        }
+        self.0.hangs_in.store(std::process::id(), Relaxed);
+        Err(hang())
+    }
+
+    /// Drops an open `file`. On a file server that writes its last bytes, and so may hang too.
+    pub(super) fn close(&self, file: impl Send + 'static) {
+        let close = move || {
+            drop(file);
+            Ok(())
+        };
+        if self.hangs() {
+            let _ = spawn(close);
+        } else {
+            let _ = self.ask(close);
+        }
+    }
+}
+
+fn spawn<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> io::Result<JoinHandle<T>> {
+    with_signals_blocked(|| std::thread::Builder::new().name("ephpm_kv_disk".to_owned()).spawn(work))
+}
+
+/// The kernel lists a joined thread for another moment, and a script with two threads gives its node no reaper.
+fn join(thread: JoinHandle<Pid>) {
+    const LOOKS_MAX: u32 = 100;
+    let Ok(id) = thread.join() else { return };
+    for _ in 0..LOOKS_MAX {
+        // SAFETY: signal 0 only asks whether this process has the thread.
+        if unsafe { libc::syscall(libc::SYS_tgkill, std::process::id(), id.as_raw_nonzero().get(), 0) } != 0 {
+            return;
+        }
+        std::thread::sleep(Duration::from_micros(100));
+    }
+}
