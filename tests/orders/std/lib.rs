@@ -15,7 +15,8 @@ pub mod sync {
 
     pub mod atomic {
         use std::cell::UnsafeCell;
-        pub use std::sync::atomic::{Ordering, compiler_fence};
+        // No segment has an `AtomicBool`, so Loom need not see it.
+        pub use std::sync::atomic::{AtomicBool, Ordering, compiler_fence};
 
         pub use crate::model::fence;
         use crate::model::{Place, load, store, update};
