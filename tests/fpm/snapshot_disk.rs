@@ -160,16 +160,20 @@ fn a_running_host_reports_a_frozen_disk_and_writes_again_after_it() {
 }
 
 #[test]
-fn a_start_on_a_hanging_disk_serves_requests_and_spares_the_file() {
+fn a_start_on_a_hanging_disk_waits_for_its_keys() {
     for fault in ["unreadable", "lost"] {
         let disk = Disk::new();
         let stopped = disk.host(standalone(), PATIENCE).terminate();
         disk.begin(fault);
-        let host = stopped.start();
-        assert_eq!(host.client(0).eval("ephpm_kv_incr_by('n', 10)"), "10", "{fault}");
-        logs(&host, "the disk does not answer");
-        disk.end(fault);
-        assert_eq!(count(&host.terminate().start()), 2, "{fault}");
+        std::thread::scope(|scope| {
+            scope.spawn(|| {
+                disk.wait_for_hang();
+                // The length of the fault.
+                std::thread::sleep(PATIENCE * 3 / 2);
+                disk.end(fault);
+            });
+            assert_eq!(count(&stopped.start()), 2, "{fault}");
+        });
     }
 }
 

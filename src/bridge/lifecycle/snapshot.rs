@@ -33,6 +33,16 @@ pub(crate) fn open_file(
     will_load: bool,
     warn: &mut dyn FnMut(&str),
 ) -> Option<Arc<SnapshotFile>> {
+    let mut open = || find_and_open(config, sapi, will_load, warn);
+    if will_load { snapshot::patiently(open) } else { open() }
+}
+
+fn find_and_open(
+    config: &Config,
+    sapi: &Sapi,
+    will_load: bool,
+    warn: &mut dyn FnMut(&str),
+) -> Option<Arc<SnapshotFile>> {
     // If the module restarts in this process, it must keep the descriptor that holds the lock.
     static KEPT: Mutex<Option<Arc<SnapshotFile>>> = Mutex::new(None);
     let path = match &config.snapshot {

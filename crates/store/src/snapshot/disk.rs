@@ -1,9 +1,10 @@
-//! Bounds every wait for the snapshot's disk.
+//! Bounds the waits for the snapshot's disk, except those of a load.
 //!
 //! A frozen volume or a lost file server lets a system call hang, and no signal ends it. The caller may hold the node
 //! mutex, or be the master. So each call runs on a thread of its own, which the caller can leave behind. Such a call may
 //! take effect at any later time. It must do no harm then, and must not touch the segment.
 
+use std::cell::Cell;
 use std::io;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU32};
@@ -59,6 +60,19 @@ pub fn ask_disk<T: Send + 'static>(call: impl FnOnce() -> io::Result<T> + Send +
     OF_PATHS.ask(call)
 }
 
+thread_local! {
+    static IS_LOADING: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Runs `load`, whose calls wait for the disk however long it takes. A host that went on without its file would give its
+/// numbers twice.
+pub fn patiently<T>(load: impl FnOnce() -> T) -> T {
+    let before = IS_LOADING.replace(true);
+    let loaded = load();
+    IS_LOADING.set(before);
+    loaded
+}
+
 impl Disk {
     pub(super) fn new() -> Self {
         #[cfg(feature = "testing")]
@@ -98,6 +112,9 @@ impl Disk {
         T: Send + 'static,
         F: FnOnce() -> io::Result<T> + Send + 'static,
     {
+        if IS_LOADING.get() {
+            return call();
+        }
         if self.hangs() {
             return Err(hang());
         }

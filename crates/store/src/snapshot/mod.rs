@@ -1,6 +1,6 @@
 //! Snapshots: a host's entries in a file, so that they survive a stop. See `docs/design/snapshots.md`.
 //!
-//! [`Snapshots`] loads and saves, and tells the operator about it. Its caller must hold the node mutex. No call waits for
+//! [`Snapshots`] loads and saves, and tells the operator about it. Its caller must hold the node mutex. Only a load waits for
 //! a hanging disk without a bound.
 
 mod content;
@@ -18,7 +18,7 @@ use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::time::{Duration, Instant};
 
 pub use content::{Loaded, load, write, write_layout_7};
-pub use disk::ask_disk;
+pub use disk::{ask_disk, patiently};
 pub use file::{Keep, SnapshotFile};
 pub use format::{Encoder, LoadError};
 pub use place::{DefaultPath, default_path, has_default_file};
@@ -82,7 +82,7 @@ impl Snapshots {
     /// Loads the reserved file for a script, which must not change a file that it cannot use whole. The error says why
     /// it cannot; the store may then have a part.
     pub fn load_whole(&self) -> Result<(), String> {
-        let loaded = self.read().ok_or("it does not exist")?.map_err(|error| error.to_string())?;
+        let loaded = patiently(|| self.read()).ok_or("it does not exist")?.map_err(|error| error.to_string())?;
         match loaded {
             Loaded { clustered: true, .. } => Err("it is of a cluster, and ephpm_kv.bind is not set".to_owned()),
             Loaded { left_out: 1.., .. } => Err("it does not fit in ephpm_kv.memory".to_owned()),
@@ -107,7 +107,7 @@ impl Snapshots {
             self.status().failures.fetch_add(1, Relaxed);
             return self.refuse("another server uses this file");
         }
-        let Some(loaded) = self.read() else { return };
+        let Some(loaded) = patiently(|| self.read()) else { return };
         match loaded {
             Ok(Loaded { wall_ms, orderly, keys, left_out, .. }) => {
                 let (of, age_s) = (show_time(wall_ms), now_ms.saturating_sub(wall_ms) / 1_000);
@@ -121,13 +121,6 @@ impl Snapshots {
                 } else {
                     tracing::warn!(%file, %of, age_s, keys, "loaded the last snapshot before a crash: it lacks later writes");
                 }
-            }
-            // The file is probably sound, so the next start should find it.
-            Err(LoadError::Io(error)) if is_hang(&error) => {
-                let keys = self.store.stats().entries;
-                tracing::error!(%file, keys, "the disk does not answer: starting without the whole snapshot, and writing none until a restart");
-                self.status().failures.fetch_add(1, Relaxed);
-                self.refuse("the disk did not answer at the start");
             }
             Err(error) => {
                 let kept = self.set_aside();
