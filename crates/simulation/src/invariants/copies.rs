@@ -23,7 +23,7 @@ pub struct Entry {
     /// The host was joining, with a snapshot or after an isolation. Its copies count for nothing then.
     pub is_returning: bool,
     /// The host is above `copy_all_max`, and by its own view neither the intended owner nor a replica.
-    pub is_foreign: bool,
+    is_foreign: bool,
     /// That was so at some time since the cluster was last settled. The host may drop such a copy.
     pub has_gap: bool,
     revision: Revision,

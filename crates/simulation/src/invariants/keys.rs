@@ -187,7 +187,7 @@ impl Check<'_> {
 
     fn bytes_exist(&mut self) {
         let states = || self.copies.states(self.key).map(|(_, state)| state);
-        let current = self.copies.entries(self.key).filter(|entry| !entry.is_foreign && !entry.is_returning);
+        let current = self.copies.entries(self.key).filter(|entry| !entry.has_gap && !entry.is_returning);
         let newest = current
             .filter_map(|entry| entry.state.as_ref())
             .filter(|state| state.diverged.is_none())
