@@ -122,7 +122,9 @@ impl Run {
             let membership = process.node.membership.lock();
             let vote = membership.vote();
             let chronicle = &mut self.chronicle;
-            if chronicle.votes.get(&host.place).is_some_and(|(number, _)| *number == vote.number) {
+            // A node that founds a cluster after a first set has ended goes from number 1 to number 1.
+            let is_known = vote.number != 1 || vote.voters.first().is_some_and(|it| chronicle.voters.contains(it));
+            if is_known && chronicle.votes.get(&host.place).is_some_and(|(number, _)| *number == vote.number) {
                 continue;
             }
             let node_ids = vote.voters.iter().map(|voter| voter.node_id.clone());
