@@ -25,8 +25,9 @@ pub(super) enum Tie {
 struct Age {
     /// No copy is of a key that had ended by then. `None`: unknown.
     checked_ms: Option<u64>,
-    /// Since when the host has followed the slot, apart from gaps as short as a takeover.
+    /// When the host first and last followed the slot, since it may have given up keys of it.
     followed_since_ms: Option<u64>,
+    followed_until_ms: u64,
     /// Since when each check has heard that an owner serves the slot, and has not reached it.
     out_of_reach_since_ms: Option<u64>,
     missed_ticks: u8,
@@ -48,10 +49,16 @@ impl Ages {
             match tie_of(slot) {
                 Tie::Follows => {
                     let followed_since_ms = age.followed_since_ms.or(Some(now_ms));
-                    *age = Age { checked_ms: Some(now_ms), followed_since_ms, ..Age::default() };
+                    *age = Age {
+                        checked_ms: Some(now_ms),
+                        followed_since_ms,
+                        followed_until_ms: now_ms,
+                        ..Age::default()
+                    };
                 }
                 Tie::Misses if age.missed_ticks < MISSED_TICKS_MAX => age.missed_ticks += 1,
-                Tie::Misses | Tie::Unwanted => {
+                Tie::Misses => unfollowed.insert(slot),
+                Tie::Unwanted => {
                     age.followed_since_ms = None;
                     unfollowed.insert(slot);
                 }
@@ -89,8 +96,15 @@ impl Ages {
         elapsed_ms(self.0[usize::from(slot)].checked_ms, now_ms).unwrap_or(u64::MAX)
     }
 
-    pub(super) fn followed_for_ms(&self, slot: u16, now_ms: u64) -> u64 {
-        elapsed_ms(self.0[usize::from(slot)].followed_since_ms, now_ms).unwrap_or(0)
+    /// When the host last followed `slot`. `None`: it had not done so for `span_ms` by then.
+    pub(super) fn followed_until_ms(&self, slot: u16, span_ms: u64) -> Option<u64> {
+        let age = &self.0[usize::from(slot)];
+        (elapsed_ms(age.followed_since_ms, age.followed_until_ms)? >= span_ms).then_some(age.followed_until_ms)
+    }
+
+    /// Records that the host has dropped a key of `slot` that may live.
+    pub(super) fn note_loss(&mut self, slot: u16) {
+        self.0[usize::from(slot)].followed_since_ms = None;
     }
 
     pub(super) fn out_of_reach_for_ms(&self, slot: u16, now_ms: u64) -> u64 {

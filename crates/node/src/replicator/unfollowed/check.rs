@@ -288,6 +288,7 @@ impl Replicator {
 
     /// This host has dropped a key of `slot` that may live, and no batch would bring it again.
     fn pull_again(self: &Arc<Self>, slot: u16) {
+        self.unfollowed.ages.lock().note_loss(slot);
         let Some(owner) = self.peers.owner_of(slot) else { return };
         if let Some(sender) = self.inner.lock().senders.get_mut(&owner) {
             self.begin_pull(&owner, sender);

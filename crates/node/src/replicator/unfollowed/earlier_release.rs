@@ -49,13 +49,15 @@ impl Replicator {
             return false;
         }
         let key = copy.key.as_key();
-        let now_ms = self.peers.since_boot_ms();
-        let margin_ms = self.unfollowed.margin_ms;
-        if self.unfollowed.ages.lock().followed_for_ms(placement::slot(key.name), now_ms) < margin_ms {
+        let slot = placement::slot(key.name);
+        if self.peers.table().holds(slot) && self.store.segment().annex().provisional.contains(slot) {
             return false;
         }
+        let margin_ms = self.unfollowed.margin_ms;
+        let Some(until_ms) = self.unfollowed.ages.lock().followed_until_ms(slot, margin_ms) else { return false };
+        let unseen_ms = margin_ms + self.peers.since_boot_ms().saturating_sub(until_ms);
         let is_owners_write = copy.state.diverged.is_none() && copy.state.term != Term::NONE;
-        if !is_owners_write || self.store.changed_within(&copy.state, margin_ms) {
+        if !is_owners_write || self.store.changed_within(&copy.state, unseen_ms) {
             return false;
         }
         self.store.state_up_to(key, 0) == Ok(None)
