@@ -99,6 +99,8 @@ pub struct Host {
     pub place: HostIndex,
     pub node_id: String,
     pub client: bool,
+    /// The version that its node names in gossip.
+    pub protocol: u16,
     pub machine: Option<Machine>,
     pub process: Option<Process>,
     pub disk: Option<Disk>,
@@ -145,7 +147,15 @@ impl Machine {
 impl Host {
     /// Nothing yet.
     pub fn new(place: HostIndex, client: bool) -> Self {
-        Self { place, node_id: format!("n{place}"), client, machine: None, process: None, disk: None }
+        Self {
+            place,
+            node_id: format!("n{place}"),
+            client,
+            protocol: PROTOCOL,
+            machine: None,
+            process: None,
+            disk: None,
+        }
     }
 
     /// Writes a snapshot.
@@ -184,7 +194,7 @@ impl Host {
             client: self.client,
             origin,
             voter_id: voter_id(&segment, generation),
-            protocol: PROTOCOL,
+            protocol: self.protocol,
         };
         let peer =
             GossipPeer { info: me.clone(), phase: Phase::Joining, live: true, numbers: Arc::default(), vote: None };

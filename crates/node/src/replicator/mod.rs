@@ -13,6 +13,7 @@ mod catchup;
 mod commit;
 mod pages;
 mod receivers;
+mod regained;
 mod schedule;
 pub mod scope;
 mod unfollowed;
@@ -104,6 +105,7 @@ struct ReplicatorState {
     scope: Arc<Scope>,
     /// The copies that this host wants under `scope`.
     wanted: Wanted,
+    regained: regained::Regained,
     position: u64,
     /// Position since which the same members keep the bytes of large values.
     replicas_since: u64,
@@ -189,6 +191,7 @@ impl Replicator {
         peers.table().set_copies_all(scope.copies_all());
         let inner = ReplicatorState {
             wanted: scope.wanted(),
+            regained: regained::Regained::default(),
             scope,
             position: 0,
             replicas_since: 0,
@@ -229,6 +232,7 @@ impl Replicator {
             self.peers.table().set_copies_all(scope.copies_all());
             let wanted = scope.wanted();
             if inner.wanted != wanted {
+                inner.regained.note_wanted(&wanted);
                 inner.wanted = wanted;
                 inner.senders.iter_mut().for_each(|(node_id, sender)| self.pull_wanted(node_id, sender));
             }

@@ -239,6 +239,6 @@ impl Replicator {
                 self.keep_pulling(&member.info.node_id, sender);
             }
         }
-        table.set_complete(complete, dropped);
+        table.set_complete(complete && self.has_regained_all(&mut inner.regained), dropped);
     }
 }
