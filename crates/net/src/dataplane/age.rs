@@ -108,6 +108,9 @@ pub fn aged(mut request: Request, late_ms: u64, call_max: Duration) -> Option<Re
         // It may be a delete.
         Request::Inspect(..) => CHANGE_AGE_MAX,
         Request::Replicate(_) | Request::Handoff(_) | Request::Offer(_) => CHANGE_AGE_MAX,
+        // The sender may have asked for other slots since, on a new connection. It would get no batches of those,
+        // and see no gap.
+        Request::Sync { wants: Some(_), .. } => CHANGE_AGE_MAX,
         _ => Duration::MAX,
     };
     if u128::from(late_ms) > late_max.as_millis() {
@@ -149,7 +152,9 @@ mod tests {
     fn late_changes_are_refused_and_late_pings_are_not() {
         let call_max = Duration::from_millis(200);
         let batch = || Request::Replicate(Batch { position: 1, after: 0, applied: Vec::new(), copies: Vec::new() });
-        let results = || [batch(), Request::Handoff(Vec::new()), Request::Offer(Vec::new())];
+        let wants = Some(crate::wire::message::Wants::All);
+        let pull = Request::Sync { cursor: 0, slots: Vec::new(), owned: true, wants };
+        let results = || [batch(), pull.clone(), Request::Handoff(Vec::new()), Request::Offer(Vec::new())];
         for request in results() {
             assert!(aged(request, 1_000, call_max).is_some());
         }
