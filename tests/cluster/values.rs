@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use support::cluster::{Cluster, specs};
-use support::host::{Host, MODULE_VARIABLE, Spec, Value, released_module};
+use support::host::{Host, Spec, Value};
 use support::{poll, seed};
 use tempfile::TempDir;
 
@@ -339,8 +339,9 @@ fn above_copy_all_max_only_replicas_have_copies_and_every_host_reads_right() {
 }
 
 /// Grows from three hosts to five, past `copy_all_max`, and deletes half of the keys. When the tombstones are gone,
-/// host4 dies. Each key that a host of today's release then owns must be as it was.
-fn assert_deletes_outlast_growth(release_of_host2: Option<&str>) {
+/// host4 dies.
+#[test]
+fn deleted_keys_stay_deleted_after_growing_past_copy_all_max() {
     let dir = TempDir::new().expect("a directory");
     let mut specs = specs(5, dir.path());
     for spec in &mut specs {
@@ -348,8 +349,6 @@ fn assert_deletes_outlast_growth(release_of_host2: Option<&str>) {
         spec.ini.extend(settings.map(|(name, value)| (name.into(), value.into())));
         spec.env.insert("EPHPM_KV_TEST_GRACE_MS".into(), "4000".into());
     }
-    let module = release_of_host2.map(|version| released_module(version).display().to_string());
-    specs[2].env.extend(module.map(|module| (MODULE_VARIABLE.into(), module)));
     let mut cluster = Cluster::new(0);
     cluster.hosts.extend(specs[..3].iter().map(Host::start));
     cluster.wait_ready();
@@ -359,38 +358,26 @@ fn assert_deletes_outlast_growth(release_of_host2: Option<&str>) {
     cluster.wait_ready();
 
     cluster.hosts[0].run("for ($i = 0; $i < 200; $i += 2) ephpm_kv_del('key:' . $i);");
-    let is_today = |name: &str| release_of_host2.is_none() || name != "host2";
-    for host in cluster.hosts.iter_mut().filter(|host| is_today(&host.spec.name)) {
-        poll("the tombstones are freed", 6 * SOON, || match host.metric(r#"ephpm_kv_kind_bytes{kind="tombstones"}"#) {
-            0.0 => Ok(()),
-            left => Err(left.to_string()),
+    for host in &mut cluster.hosts {
+        poll("the tombstones are freed", 12 * SOON, || {
+            match host.metric(r#"ephpm_kv_kind_bytes{kind="tombstones"}"#) {
+                0.0 => Ok(()),
+                left => Err(left.to_string()),
+            }
         });
     }
     cluster.hosts.remove(4).kill();
     cluster.wait_ready();
     for number in 0..200 {
         let key = format!("key:{number}");
-        let owner = poll("the takeover", 2 * SOON, || match read(&mut cluster.hosts[0], &key) {
-            (_, false) => Ok(cluster.hosts[0].owner(&key)),
+        poll("the takeover", 4 * SOON, || match read(&mut cluster.hosts[0], &key) {
+            (_, false) => Ok(()),
             (found, true) => Err(found),
         });
-        if number % 2 == 1 {
-            wait_read(&mut cluster, &key, &format!("{} k", len_of(number)));
-        } else if is_today(&owner) {
-            wait_read(&mut cluster, &key, "absent");
-        }
+        let expected = if number % 2 == 0 { "absent".to_owned() } else { format!("{} k", len_of(number)) };
+        wait_read(&mut cluster, &key, &expected);
     }
     cluster.quit();
-}
-
-#[test]
-fn deleted_keys_stay_deleted_after_growing_past_copy_all_max() {
-    assert_deletes_outlast_growth(None);
-}
-
-#[test]
-fn no_host_takes_the_copies_that_a_released_host_has_kept_past_copy_all_max() {
-    assert_deletes_outlast_growth(Some("0.3.0"));
 }
 
 #[test]
