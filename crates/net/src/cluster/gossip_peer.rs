@@ -83,6 +83,18 @@ pub struct GossipPeer {
     pub vote: Option<Arc<Vote>>,
 }
 
+impl GossipPeer {
+    /// Of two generations at one address, the higher rank counts before the later start. A clock that was set back makes
+    /// a restart look older, and gossip reports a node live for a second after it has left.
+    pub fn liveness_rank(&self) -> u8 {
+        match (self.live, self.phase.leaves()) {
+            (false, _) => 0,
+            (true, true) => 1,
+            (true, false) => 2,
+        }
+    }
+}
+
 /// The gossip state at one moment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GossipState {
