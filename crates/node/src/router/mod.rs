@@ -346,6 +346,12 @@ impl Router {
     /// Turns a peer's response into the call's result. Stores the state or the new owner that it reports.
     fn handle_response(&self, response: Response, slot: u16, call: &Call) -> CallResult<Reply> {
         match response {
+            // The caller may have timed out, and then relies on this node to count.
+            Response::Reply(Reply { outcome: Outcome::Refused(Refusal::Busy), .. })
+                if matches!(call.op, Op::Incr { .. }) =>
+            {
+                Err(NotApplied(Cause::Rejected))
+            }
             Response::Reply(reply) => {
                 self.keep_copy(call, &reply);
                 Ok(reply)
