@@ -273,7 +273,9 @@ impl Gossips {
         let mut best: BTreeMap<HostIndex, GossipPeer> = BTreeMap::new();
         for ((place, _), heard) in &talker.heard {
             let seen = GossipPeer { live: talker.hears(heard, now), ..heard.peer.clone() };
-            let better = |known: &GossipPeer| (seen.liveness_rank(), seen.info.generation) > (known.liveness_rank(), known.info.generation);
+            let better = |known: &GossipPeer| {
+                (seen.liveness_rank(), seen.info.generation) > (known.liveness_rank(), known.info.generation)
+            };
             if best.get(place).is_none_or(better) {
                 best.insert(*place, seen);
             }

@@ -2,7 +2,8 @@
 
 use std::sync::atomic::Ordering;
 
-use kv_node::internals::LEASE_MS;
+use kv_node::internals::{LEASE_MS, Node};
+use kv_node::lifecycle::StopStep;
 use kv_store::record::Term;
 
 use super::super::network::HostIndex;
@@ -145,9 +146,14 @@ impl Slots {
     }
 
     fn one_voter_set(run: &Run, broken: &mut Broken) {
+        // When all voters have cast their last vote, new hosts found a set while the old nodes still say goodbye.
+        let may_vote = |node: &Node| {
+            let is_counted = || node.membership.lock().vote().counts(&node.peers.view().me().info.voter());
+            !node.is_leaving() || !node.state().has_reached(StopStep::Ended) && is_counted()
+        };
         let nodes: Vec<_> = run
             .running()
-            .filter(|(host, ..)| !host.client)
+            .filter(|(host, _, process)| !host.client && may_vote(&process.node))
             .map(|(.., process)| process.node.membership.lock())
             .collect();
         for (at, membership) in nodes.iter().enumerate() {

@@ -177,7 +177,8 @@ fn read(id: &ChitchatId, state: &NodeState, live: bool) -> Option<Seen> {
 
 /// Builds a gossip state from `seen`. The caller adds which seeds are heard.
 pub(super) fn gossip_state(cfg: &GossipConfig, seen: &[Seen], seeds_are_me: bool) -> GossipState {
-    let better = |a: &Seen, b: &Seen| (a.peer.liveness_rank(), a.task_generation) > (b.peer.liveness_rank(), b.task_generation);
+    let better =
+        |a: &Seen, b: &Seen| (a.peer.liveness_rank(), a.task_generation) > (b.peer.liveness_rank(), b.task_generation);
     let mut best: BTreeMap<(&str, SocketAddr), &Seen> = BTreeMap::new();
     for one in seen {
         let known = best.entry((&one.peer.info.node_id, one.peer.info.address)).or_insert(one);
