@@ -25,6 +25,7 @@ fn a_leaving_host_does_not_stay_while_a_restarted_one_waits_for_its_snapshot() {
     stage.cut(&[2], &[0], Traffic::Tcp);
     stage.play(Fault::Start, &[2]);
     stage.until("n0 sees n2", |it| it.sees(0, 2).is_some());
+    stage.run.snapshot_every_ms = Some(u64::MAX);
     stage.play(Fault::Leave, &[0]);
     stage.until("n2 sees n0 leave", |it| it.sees(2, 0) == Some(Phase::Leaving));
     stage.play(Fault::Start, &[1]);
