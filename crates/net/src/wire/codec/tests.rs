@@ -217,7 +217,7 @@ fn arb_request() -> impl Strategy<Value = Request> {
         (arb_key(), arb_term()).prop_map(|(key, term)| Request::Confirm(key, term)),
         Just(Request::Allowance),
         Just(Request::CatchUp),
-        (vec(arb_copy(), 0..4), any::<bool>()).prop_map(|(copies, is_late)| Request::Check { copies, is_late }),
+        (arb_copies(), any::<bool>()).prop_map(|(copies, is_late)| Request::Check { copies, is_late }),
         proptest::option::of((arb_key(), arb_number())).prop_map(Request::Recall),
     ]
 }
