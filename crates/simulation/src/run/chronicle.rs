@@ -19,6 +19,9 @@ const LOOK_MS: u64 = 50;
 /// The cluster must look settled for so many milliseconds, so that what was under way has arrived.
 const SETTLED_AFTER_MS: u64 = 300;
 
+/// A node has heard of a host that started so many milliseconds before: two rounds of gossip.
+const HEARD_AFTER_MS: u64 = 200;
+
 /// A node that ends had heard of a host that started so many milliseconds before: two rounds of gossip, and two more in
 /// which it only says goodbye.
 const KNOWN_AFTER_MS: u64 = 400;
@@ -69,6 +72,8 @@ pub struct Chronicle {
     pub ends: Vec<End>,
     /// When hosts founded a cluster although there had been one.
     pub second_cluster_at: Option<u64>,
+    /// A leaving node has closed before it could know of any member that stays.
+    pub has_cluster_stopped: bool,
     settled_at: Vec<u64>,
     unsettled_at: u64,
     stretch: Stretch,
@@ -100,6 +105,7 @@ impl Run {
     /// Runs after each step.
     pub(super) fn keep_chronicle(&mut self) {
         self.note_votes();
+        self.note_stop();
         if !self.now.is_multiple_of(LOOK_MS) {
             return;
         }
@@ -114,6 +120,14 @@ impl Run {
         }
         let views: Vec<Members> = self.members().map(|(.., it)| Members::of(&it.node.peers.view())).collect();
         self.chronicle.stretch.views.extend(views);
+    }
+
+    fn note_stop(&mut self) {
+        let processes = || self.members().map(|(.., process)| process);
+        let staying = || processes().filter(|it| !it.is_leaving());
+        let has_successor = staying().any(|it| it.started_at() + HEARD_AFTER_MS <= self.now);
+        let has_stopped = !has_successor && processes().any(|it| it.node.is_closing());
+        self.chronicle.has_cluster_stopped |= has_stopped;
     }
 
     fn note_votes(&mut self) {

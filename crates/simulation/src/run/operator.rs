@@ -18,9 +18,12 @@ impl Run {
     }
 
     /// Hosts that have all left in order must not need an operator.
+    fn has_any_failed(&self) -> bool {
+        self.chronicle.ends.iter().any(|end| !end.is_orderly)
+    }
+
     fn may_forget(&self, missing: &[String]) -> bool {
-        let has_failed = self.chronicle.ends.iter().any(|end| !end.is_orderly);
-        has_failed && !missing.is_empty() && !missing.iter().any(|node_id| self.runs(node_id))
+        !missing.is_empty() && !missing.iter().any(|node_id| self.runs(node_id))
     }
 
     fn forget_voters(&self) -> bool {
@@ -28,11 +31,14 @@ impl Run {
         let Some(node) = nodes.max_by_key(|node| node.membership.lock().vote().number) else { return false };
         let missing = node.membership.lock().missing();
         let has_quorum = node.peers.view().voters.is_quorum(|node_id| self.runs(node_id));
-        !has_quorum && self.may_forget(&missing) && node.forget(&missing).is_ok()
+        !has_quorum && self.has_any_failed() && self.may_forget(&missing) && node.forget(&missing).is_ok()
     }
 
-    /// A host with a snapshot names the voters that it waits for.
+    /// A host with a snapshot names the voters that it waits for. After a stop of all hosts, it needs a majority of them.
     fn forget_snapshots(&self) -> bool {
+        if !self.has_any_failed() && !self.chronicle.has_cluster_stopped {
+            return false;
+        }
         if self.members().any(|(_, machine, _)| machine.holds_lease_at(self.now)) {
             return false;
         }
