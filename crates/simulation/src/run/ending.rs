@@ -88,6 +88,14 @@ impl Run {
         }
     }
 
+    /// The exception by which the bytes of a key have died, while its owner still waits 30 s for their hosts.
+    fn awaited_bytes(&self, key: usize) -> Option<Exception> {
+        let watched = &self.workload.keys[key];
+        let (_, owner, _) = self.running().find(|(host, ..)| self.holds(host.place, watched.slot))?;
+        let lacks_bytes = owner.store.lacks_bytes(watched.key.as_key()) == Ok(true);
+        self.watcher.keys.lost_bytes(key, 0).filter(|_| lacks_bytes)
+    }
+
     /// Reads and deletes every key on the healed cluster. Its owner must answer, and no key may come back.
     fn delete_all(&mut self, mut verdict: Verdict) -> Verdict {
         let place = self.hosts.iter().position(|host| host.process.is_some()).unwrap_or(0);
@@ -99,6 +107,7 @@ impl Run {
             self.pass(STEADY_MS);
         }
         let first = self.workload.records.len();
+        let awaited: Vec<_> = (0..self.workload.keys.len()).map(|key| self.awaited_bytes(key)).collect();
         for op in [Op::Get { bytes: true }, Op::Del] {
             (0..self.workload.keys.len()).for_each(|key| self.call(place, key, op.clone()));
             let until = self.now + if op == Op::Del { 200 } else { 0 };
@@ -109,7 +118,8 @@ impl Run {
         let answered = |how: How| matches!(how, How::Inline | How::Asked);
         for record in &self.workload.records[first..] {
             if !answered(record.how) || record.degraded {
-                verdict.violations.push(format!("a call on a healthy cluster was not the owner's: {record:?}"));
+                let exception = awaited[record.key].filter(|_| record.op.needs_bytes());
+                verdict.fail_unless(exception, format!("a call on a healthy cluster was not the owner's: {record:?}"));
             }
         }
         // A line that was cut may still be waiting to send again what was lost.
