@@ -91,6 +91,15 @@ impl Locked<'_> {
     ) -> Result<(bool, Option<u32>), Fail> {
         let (found, now_ms) = self.open(change);
         let expires_at = self.inner.expiry_after(now_ms, ttl_ms);
+        // This host need not keep the session. A version that followed its own copy, or began a new lineage, would lose
+        // against one with fewer writes.
+        let is_behind = found.as_ref().is_none_or(|(_, held)| is_after(read, held.incarnation));
+        if is_behind && self.next_version(change.key, None, value).is_some() {
+            let version = self.inner.version_after(Some(read));
+            let live = found.as_ref().filter(|(_, held)| held.is_live(now_ms));
+            let change = Change { kind: live.map(|(_, held)| kind_after_use(held)).or(change.kind), ..*change };
+            return Ok((true, Some(self.replace_in(&change, found, value, expires_at, Some(version))?)));
+        }
         let is_rival = |(_, held): &&(u32, Item)| {
             is_after(held.incarnation, read)
                 && self
