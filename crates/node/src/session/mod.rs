@@ -5,6 +5,7 @@
 //! blocks.
 
 mod direct;
+mod keepers;
 mod lock;
 #[cfg(test)]
 mod tests;
@@ -189,7 +190,11 @@ impl Session {
         let found = if is_new { Found::Absent } else { self.find(host, ttl_ms).await? };
         self.degraded = !is_new && host.degraded();
         let creates = is_new || !strict && matches!(found, Found::Absent | Found::Local(None));
+        let is_unknown = matches!(found, Found::Unknown);
         (self.data, self.version) = self.read(host, found).await?;
+        if is_unknown && self.data.is_none() && keepers::are_out_of_reach(host, key) {
+            return Err(SessionRefusal::Unreachable);
+        }
         // If this fails, the write at the end of the request creates the session or reports the error.
         if creates && (is_new || self.lock.is_held()) {
             let _ = self.put(host, b"", ttl_ms, false).await;

@@ -17,6 +17,7 @@ mod dead_quorum;
 mod kept_shares;
 mod replaced_voters;
 mod session_locks;
+mod sparse_sessions;
 mod stage;
 mod stops;
 mod terms;

@@ -1,0 +1,72 @@
+//! Above `copy_all_max`, a request runs on a host that has no copy of its session.
+
+use kv_store::error::SessionRefusal;
+use kv_store::record::SESSION_PREFIX;
+
+use super::stage::{Stage, Traffic, is_placed};
+use super::*;
+use crate::visitors::Data;
+
+fn session_of(visitor: &Visitor) -> KeyUse {
+    let name = [SESSION_PREFIX, visitor.id.as_bytes(), b"}"].concat();
+    let key = KeyBuf::new(Key { namespace: b"", name: &name });
+    KeyUse { key, slot: placement::slot(&name), usage: Use::Value }
+}
+
+impl Stage {
+    /// Three hosts and one visitor. The key is its session, which only n0 and n1 keep.
+    fn with_a_session_that_n2_lacks() -> Self {
+        let mut stage = Self::empty(3);
+        stage.run.world.config.copy_all_max = 2;
+        let mut visitors = (0..10_000).map(|seed| Visitor::new(Random::new(seed)));
+        let visitor = visitors.find(|it| is_placed(session_of(it).slot, &[0, 1, 2])).expect("a session of n0");
+        stage.run.workload.keys[0] = session_of(&visitor);
+        stage.run.visitors.push(visitor);
+        stage.bring_up(&[0, 1, 2]);
+        assert_eq!(stage.visit(0), Ok(None));
+        stage.until("n1 has the session", |it| it.state(1).is_some());
+        stage.until("n2 lacks the session", |it| it.state(2).is_none());
+        stage
+    }
+
+    /// What a request on this host reads.
+    fn visit(&mut self, place: HostIndex) -> Result<Option<Data>, SessionRefusal> {
+        // A visitor pauses between its requests.
+        self.run.pass(120);
+        let Run { visitors, hosts, world, now, .. } = &mut self.run;
+        visitors[0].begin(*now, &hosts[place..=place], &world.config, Injection::Nothing);
+        assert!(visitors[0].is_busy());
+        self.until("the request has ended", |it| !it.run.visitors[0].is_busy());
+        self.run.visitors[0].visits.last().and_then(|visit| visit.opened).expect("a request").1
+    }
+}
+
+/// The owner falls silent between the read and the write. The write must not begin a new lineage.
+#[test]
+fn a_session_write_without_a_copy_counts_on_from_the_version_that_was_read() {
+    let mut stage = Stage::with_a_session_that_n2_lacks();
+    let over = stage.state(0).map(|state| state.incarnation);
+    stage.cut(&[2], &[0, 1], Traffic::All);
+    stage.call(2, Op::Set { value: "book".into(), ttl_ms: Some(60_000), kind: None, over });
+    stage.heal();
+    stage.until("the owner has the write", |it| it.has(0, b"book"));
+}
+
+#[test]
+fn a_host_that_reaches_no_keeper_does_not_open_the_session_empty() {
+    let mut stage = Stage::with_a_session_that_n2_lacks();
+    stage.cut(&[2], &[0, 1], Traffic::All);
+    assert_eq!(stage.visit(2), Err(SessionRefusal::Unreachable));
+    stage.until("n2 has taken the slot over", |it| it.holds(2));
+    assert_eq!(stage.visit(2), Err(SessionRefusal::Unreachable));
+    stage.heal();
+    assert_eq!(stage.visit(2), Ok(Some(Data { writes: 1, request: 0 })));
+}
+
+#[test]
+fn a_session_that_has_expired_opens_empty_while_a_replica_answers() {
+    let mut stage = Stage::with_a_session_that_n2_lacks();
+    (0..2).for_each(|place| assert!(stage.store(place).drop_copy(stage.key())));
+    stage.play(Fault::KillHost, &[0]);
+    assert_eq!(stage.visit(2), Ok(None));
+}
