@@ -135,6 +135,8 @@ pub struct Saved {
     pub is_orderly: bool,
     /// When it last held the lease.
     pub leased_at: Stamp,
+    /// Its previous node has left gracefully, and it has had no quorum for half of the shortest life of a tombstone.
+    pub has_left_long_ago: bool,
 }
 
 /// The facts of a claiming node.

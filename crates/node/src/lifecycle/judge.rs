@@ -3,7 +3,7 @@
 use kv_store::segment::position::WakeState;
 
 use super::action::{Action, Loss};
-use super::facts::Round;
+use super::facts::{Report, Round};
 use super::state::{Copies, Stage, State};
 use super::{fork, join, snapshots};
 use crate::gap::{Gap, Meanwhile, Verdict};
@@ -43,6 +43,7 @@ fn gap(copies: Copies, round: &Round<'_>) -> Option<Gap> {
         Copies::Kept => is_any_rival_ahead(round).then_some(Meanwhile::WentOn)?,
         Copies::Dropped => round.strangers.filter(|meanwhile| *meanwhile == Meanwhile::WentOn)?,
         Copies::Followed | Copies::Isolated if has_missed_a_stop(round) => Meanwhile::WentOn,
+        Copies::Followed if is_behind_after_leave(round) => Meanwhile::WentOn,
         Copies::Followed => round.strangers?,
         Copies::Isolated => round.strangers.unwrap_or(Meanwhile::Covered),
     };
@@ -85,6 +86,18 @@ fn is_any_rival_ahead(round: &Round<'_>) -> bool {
 fn has_missed_a_stop(round: &Round<'_>) -> bool {
     let mut restarted = round.others.iter().filter(|other| other.wake.has_snapshot());
     round.is_isolated && restarted.any(|other| other.is_ahead_of(round.me.cluster_time))
+}
+
+/// web3's node leaves, and its segment gets the next one after five minutes. That is too soon for an isolation. But web1
+/// keeps no tombstone longer for a host that has left, so web3's copies would bring deleted keys back.
+fn is_behind_after_leave(round: &Round<'_>) -> bool {
+    // The time of another cluster, or of an earlier run, says nothing about deletes that this host has missed.
+    let has_gone_on = |other: &Report<'_>| {
+        other.identity.is_same(round.me.identity)
+            && !fork::precedes(other, &round.me, round.now)
+            && other.is_ahead_of(round.me.cluster_time)
+    };
+    round.saved.has_left_long_ago && round.me.has_data() && round.others.iter().any(has_gone_on)
 }
 
 fn resume(round: &Round<'_>) -> Action {

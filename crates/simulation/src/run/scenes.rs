@@ -15,6 +15,7 @@ mod adoption;
 mod copies;
 mod dead_quorum;
 mod kept_shares;
+mod left_segment;
 mod replaced_voters;
 mod session_locks;
 mod sparse_sessions;

@@ -116,6 +116,8 @@ pub struct Annex {
     pub(crate) covers: Covers,
     /// No copy is of a key that had ended by then, in milliseconds since boot; 0: unknown.
     pub copies_checked_ms: AtomicU64,
+    /// 1 from the start of a graceful leave until a later node is a member and hears a quorum.
+    pub has_left: AtomicU32,
 }
 
 /// The kind of PHP process that has made a segment.

@@ -155,6 +155,13 @@ pub fn is_away(table: &Table, away_max_ms: u64, since_boot_ms: u64) -> bool {
     connected_ms != 0 && since_boot_ms.saturating_sub(connected_ms) >= away_max_ms
 }
 
+/// See [`crate::lifecycle::Saved::has_left_long_ago`].
+pub fn has_left_long_ago(node: &Node) -> bool {
+    node.segment.annex().has_left.load(Ordering::Relaxed) != 0
+        && !node.is_leaving()
+        && is_away(node.segment.table(), grace_margin_ms(), node.store.clock().since_boot_ms())
+}
+
 /// The time without a quorum after which a host is isolated. It is shorter than tombstones are kept, because other
 /// hosts' clocks and views differ. Members do not keep tombstones longer for an absent client.
 pub fn away_max_ms(client: bool) -> u64 {

@@ -235,7 +235,8 @@ impl Follower {
         let before = self.node.state().copies;
         self.step(Facts::Seen(&round), &round).await;
         let mut view = seen.clone();
-        if round.is_isolated && self.node.state().copies != before {
+        let was_away = round.is_isolated || round.saved.has_left_long_ago;
+        if was_away && self.node.state().copies != before {
             self.settled_since = self.now;
             view = self.node.membership.lock().view(self.now);
         }
@@ -411,6 +412,7 @@ impl Follower {
         let since_boot_ms = node.peers.since_boot_ms();
         if status::publish(node, &mut self.diagnosis, view, self.now - self.ready_since) {
             self.isolation.note_connected(table, view, since_boot_ms);
+            node.segment.annex().has_left.store(0, Ordering::Relaxed);
         }
     }
 }

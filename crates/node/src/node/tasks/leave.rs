@@ -102,6 +102,7 @@ impl Leaver<'_> {
             Action::BeginLeave => {
                 let _ = tokio::time::timeout_at(self.deadline, node.router.release_last_locks()).await;
                 tracing::info!("leaving the cluster");
+                node.segment.annex().has_left.store(1, Ordering::Relaxed);
                 node.store.close_buffer();
             }
             Action::Stay => {

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use kv_net::cluster::{GossipPeer, GossipState, Phase, View, has_name};
 
 use crate::lifecycle::{Round, Saved, Search};
+use crate::node::history::isolation::has_left_long_ago;
 use crate::node::history::position::{own_report, reports};
 use crate::node::parts::Node;
 use crate::node::parts::members::awaited;
@@ -32,6 +33,7 @@ pub fn gather<'a>(node: &Node, gossip_state: &GossipState, view: &'a View, stead
             voters: position.voters(),
             is_orderly: position.orderly.load(Relaxed) != 0,
             leased_at: position.leased_at.get(),
+            has_left_long_ago: has_left_long_ago(node),
         },
         has_set,
         is_isolated: node.segment.table().is_isolated(),
