@@ -35,6 +35,8 @@ pub enum Exception {
     BusyShard,
     /// A majority was gone for good, and the others waited for `ephpm_kv_forget()` (GUARANTEES.md).
     OperatorNeeded,
+    /// A host ended during the founding, and the others waited up to 10 s for it (design/membership.md).
+    FounderDied,
     /// The copies agreed after 5 to 8 s, as one run in 200 may (design/testing.md).
     LateAgreement,
 }

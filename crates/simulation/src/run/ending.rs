@@ -10,6 +10,9 @@ const LATE_MS: u64 = 3_000;
 /// Every call and every leave ends within this after the heal. Kubernetes kills a pod after 30 s.
 const END_WITHIN_MS: u64 = 30_000;
 
+/// Founders wait 10 s for a dead one, from the moment at which they notice its death.
+const FOUNDER_AWAITED_MS: u64 = 11_500;
+
 impl Run {
     /// Runs to the end and judges.
     pub fn go(mut self) -> (Self, Verdict) {
@@ -38,10 +41,12 @@ impl Run {
             }
             self.step();
         }
+        let dead_founder = self.await_dead_founder()?;
         let took_ms = self.await_agreement()?;
         self.visit_once_more();
         let mut verdict = check::sums(self);
         crate::visits::check(self, &mut verdict);
+        verdict.excused.extend(dead_founder);
         if took_ms > AGREE_WITHIN_MS + LOOK_MS {
             verdict.excused.insert(Exception::LateAgreement);
         }
@@ -50,6 +55,24 @@ impl Run {
             verdict.judged.insert(Check::FullMemory);
         }
         Ok(if verdict.violations.is_empty() { self.delete_all(verdict) } else { verdict })
+    }
+
+    /// Lets the time pass in which the first voter set cannot be agreed, because a host in its proposal has ended.
+    fn await_dead_founder(&mut self) -> Result<Option<Exception>, String> {
+        let whole_at = self.now;
+        while self.members().any(|(.., process)| self.proposes_dead_host(&process.node)) {
+            if self.now > whole_at + FOUNDER_AWAITED_MS {
+                return Err("the wait for a dead founder does not end".to_owned());
+            }
+            self.pass(LOOK_MS);
+        }
+        Ok((self.now != whole_at).then_some(Exception::FounderDied))
+    }
+
+    fn proposes_dead_host(&self, node: &Node) -> bool {
+        let membership = node.membership.lock();
+        let vote = membership.vote();
+        vote.number == 0 && vote.voters.iter().any(|voter| !self.runs(&voter.node_id))
     }
 
     /// Returns after how many milliseconds the copies agreed. The time begins again when an operator acts.

@@ -13,7 +13,7 @@ impl Run {
         }
     }
 
-    fn runs(&self, node_id: &str) -> bool {
+    pub(super) fn runs(&self, node_id: &str) -> bool {
         self.running().any(|(host, ..)| host.node_id == node_id)
     }
 
