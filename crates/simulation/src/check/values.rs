@@ -30,7 +30,8 @@ impl Ending<'_> {
             let is_old = is_the_owners(record) || record.done + HANDOFF_MS <= delete.at;
             is_old && self.precedes(record, delete.at + 1)
         };
-        if delete.op != Op::Del || !is_the_owners(delete) || !increments.iter().all(is_delivered) {
+        let is_deleted = delete.op == Op::Del && matches!(delete.ret, Ret::Done(_));
+        if !is_deleted || !is_the_owners(delete) || !increments.iter().all(is_delivered) {
             return;
         }
         // The delete does not end increments that its owner has missed.
