@@ -10,7 +10,6 @@ use super::super::network::HostIndex;
 use super::super::run::Run;
 use super::{Broken, Invariant};
 use crate::exceptions::Exception;
-use crate::run::chronicle::Size;
 
 /// An owner that holds the lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -93,7 +92,7 @@ impl Slots {
                 continue;
             }
             if let Some((last, _)) = last.filter(|(last, _)| owner.term <= last.term) {
-                let exception = previous.and_then(|reign| term_is_lost(run, slot, reign));
+                let exception = previous.and_then(|reign| term_is_lost(run, reign));
                 broken.note_unless(
                     exception,
                     run,
@@ -175,11 +174,10 @@ fn second_cluster(run: &Run) -> Option<Exception> {
 }
 
 /// The exception for an authority that does not know the term of `reign`.
-fn term_is_lost(run: &Run, slot: u16, reign: Reign) -> Option<Exception> {
+fn term_is_lost(run: &Run, reign: Reign) -> Option<Exception> {
     if run.wiped_at.is_some_and(|at| at >= reign.from) {
         return Some(Exception::AllDied);
     }
-    let died = run.holders_died(slot, Size::Small, reign.from, reign.from);
     // A quorum has each term, also above `copy_all_max`.
-    died.filter(|it| run.is_mixed && *it != Exception::KeepersDied).or(second_cluster(run))
+    run.quorum_died(reign.from, reign.from).filter(|_| run.is_mixed).or(second_cluster(run))
 }

@@ -230,20 +230,29 @@ impl Run {
     /// The exception for a lost write to `slot` that was called at `at` and returned at `done`, if all hosts that had
     /// to have it have died together.
     pub fn holders_died(&self, slot: u16, size: Size, at: u64, done: u64) -> Option<Exception> {
+        self.quorum_died(at, done).or_else(|| self.keepers_died(slot, size, at))
+    }
+
+    /// Like [`Self::holders_died`], for something that a quorum has had.
+    pub fn quorum_died(&self, at: u64, done: u64) -> Option<Exception> {
         self.chronicle.losses.iter().filter(|loss| loss.at >= at).find_map(|loss| {
-            let Stretch { views, gone, since, .. } = &loss.stretch;
+            if loss.is_quorum && done + SETTLED_AFTER_MS >= loss.stretch.since {
+                Some(Exception::QuorumDied)
+            } else {
+                loss.is_all.then_some(Exception::AllDied)
+            }
+        })
+    }
+
+    fn keepers_died(&self, slot: u16, size: Size, at: u64) -> Option<Exception> {
+        self.chronicle.losses.iter().filter(|loss| loss.at >= at).find_map(|loss| {
+            let Stretch { views, gone, .. } = &loss.stretch;
             let views = views.iter().filter(|view| size == Size::Large || !view.copy_all(self.config()));
             let mut keepers = views.map(|view| view.keepers(slot, self.config()));
             let is_lost = |keepers: Vec<String>| {
                 keepers.len() > self.config().replicas as usize && keepers.iter().all(|keeper| gone.contains(keeper))
             };
-            if loss.is_quorum && done + SETTLED_AFTER_MS >= *since {
-                Some(Exception::QuorumDied)
-            } else if loss.is_all {
-                Some(Exception::AllDied)
-            } else {
-                keepers.any(is_lost).then_some(Exception::KeepersDied)
-            }
+            keepers.any(is_lost).then_some(Exception::KeepersDied)
         })
     }
 }
