@@ -155,6 +155,10 @@ impl Gossips {
         self.cut[from][to] = cut;
     }
 
+    pub fn is_cut(&self, from: HostIndex, to: HostIndex) -> bool {
+        self.cut[from][to]
+    }
+
     pub fn is_any_line_cut(&self) -> bool {
         self.cut.iter().flatten().any(|is_cut| *is_cut)
     }

@@ -148,7 +148,11 @@ impl Run {
             }
             let is_new = vote.number == 1 && chronicle.voters.is_disjoint(&vote.voters);
             let view = process.node.peers.view();
-            let has_found_others = view.members.iter().any(|it| chronicle.voters.contains(&it.info.voter()));
+            // Voters that have left stay in the view for a second. They do not lead to a host behind a partition.
+            let mut others = self.hosts.iter().filter(|it| it.place != host.place && it.machine.is_some());
+            let is_cut_off = others.any(|other| self.gossips.is_cut(other.place, host.place));
+            let mut found = view.members.iter().filter(|it| !is_cut_off || it.phase != Phase::Gone);
+            let has_found_others = found.any(|it| chronicle.voters.contains(&it.info.voter()));
             if is_new && !chronicle.voters.is_empty() && !has_found_others && chronicle.stretch.is_disturbed {
                 chronicle.second_cluster_at = Some(self.now);
             }
