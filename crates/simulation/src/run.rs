@@ -29,6 +29,7 @@ use super::visitors::Visitor;
 mod allowance;
 mod bounds;
 pub mod chronicle;
+mod cut_off;
 mod deploys;
 mod ending;
 mod mixed;

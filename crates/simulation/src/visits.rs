@@ -75,7 +75,7 @@ fn end(run: &Run, visitor: &Visitor, verdict: &mut Verdict) {
     }
 }
 
-fn slot_of(visitor: &Visitor) -> u16 {
+pub fn slot_of(visitor: &Visitor) -> u16 {
     kv_store::placement::slot(format!("session:{{{}}}", visitor.id).as_bytes())
 }
 
