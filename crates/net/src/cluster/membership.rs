@@ -358,6 +358,10 @@ impl Membership {
 /// `None`: there is nothing to record, for example because the node was never seen live.
 fn choose<'a>(known: Option<&KnownNode>, peers: &[&'a GossipPeer]) -> Option<&'a GossipPeer> {
     let incumbent = known.and_then(|known| peers.iter().find(|s| s.info.address == known.peer.info.address));
+    // web1 reboots with its clock set back, and is then cut off. Of its two silent generations, gossip reports the one
+    // before the reboot. That would bring an old vote back, and the living voter would count as replaced.
+    let is_known = |peer: &GossipPeer| known.is_some_and(|it| it.peer.info.generation == peer.info.generation);
+    let incumbent = incumbent.filter(|peer| peer.live || is_known(peer));
     if known.is_some_and(KnownNode::in_view) || incumbent.is_some_and(|peer| peer.live) {
         return incumbent.copied();
     }

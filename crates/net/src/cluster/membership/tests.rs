@@ -260,6 +260,15 @@ fn a_restart_with_a_clock_set_back_is_taken_too() {
 }
 
 #[test]
+fn a_silent_member_is_not_replaced_by_its_dead_predecessor() {
+    let mut membership = three();
+    membership.observe(&seen([with_generation(7, node("a", 2)), node("c", 3)]), 1);
+    membership.observe(&seen([dead(node("a", 2)), node("c", 3)]), 2);
+    assert_eq!(membership.view(2).member("a").unwrap().info.generation, 7);
+    assert_eq!(membership.suspects()[0].generation, 7);
+}
+
+#[test]
 fn a_second_address_waits_until_the_first_is_dead() {
     let mut membership = three();
     let second = with_generation(200, node("a", 9));
