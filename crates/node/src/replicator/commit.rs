@@ -191,11 +191,11 @@ impl Replicator {
     }
 
     /// Whether a peer that takes batches has missed one after position `begun`, has not vouched for it, or has become a
-    /// replica since. That is usual just after a join, and no wait mends it.
+    /// replica or asked for other slots since. That is usual just after a join, and no wait mends it.
     fn is_missed(&self, begun: u64) -> bool {
         let inner = self.inner.lock();
-        inner.replicas_since > begun
-            || inner.receivers.values().any(|it| !it.behind && it.complete_since.max(it.unvouched) > begun)
+        let counts_since = |it: &Receiver| it.complete_since.max(it.unvouched).max(it.wants_since);
+        inner.replicas_since > begun || inner.receivers.values().any(|it| !it.behind && counts_since(it) > begun)
     }
 
     /// Sends the current state of `key`, and returns the positions before and after. `None`: there is none to send.
@@ -234,18 +234,22 @@ impl Replicator {
     fn is_safe(&self, key: Key<'_>, begun: u64, end: u64, witness: Option<&str>) -> bool {
         let (view, Ok(value)) = (self.peers.view(), self.store.held(key)) else { return false };
         let inner = self.inner.lock();
+        let slot = placement::slot(key.name);
+        let me = &view.me().info.node_id;
+        // A member with another view may not have asked for the slot. It has all of its batches, but not the key.
         let has = |node_id: &str| {
-            inner.receivers.get(node_id).is_some_and(|receiver: &Receiver| receiver.has_all(begun, end))
+            inner.receivers.get(node_id).is_some_and(|it| it.gets_slot(slot, begun) && it.has_all(begun, end))
         };
-        let replicas =
-            || inner.scope.replicas(placement::slot(key.name), &view.me().info.node_id, &inner.without_room());
-        if !inner.scope.copies_all() {
-            return replicas().iter().all(|node_id| has(node_id));
-        }
         // Members other than the replicas have only a placeholder of a large value.
         let is_large = value.is_some_and(|value| inner.scope.is_large(value.len as usize));
         // If the replicas have changed, a new replica may have received only a placeholder.
         let same_replicas = inner.replicas_since <= begun;
+        if !inner.scope.copies_all() {
+            // No member stands in for a replica without room: it would never ask for the slot.
+            let replicas = inner.scope.replicas(slot, me, &BTreeSet::new());
+            return replicas.into_iter().all(has) && (!is_large || same_replicas);
+        }
+        let replicas = || inner.scope.replicas(slot, me, &inner.without_room());
         let is_kept = || replicas().is_empty() || same_replicas && replicas().iter().any(|node_id| has(node_id));
         view.voters.is_quorum(|node_id| view.is_me(node_id) || Some(node_id) == witness || has(node_id))
             && (!is_large || is_kept())

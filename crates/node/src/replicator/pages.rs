@@ -57,7 +57,9 @@ impl Replicator {
                 && self.peers.view().member(node_id).is_some()
             {
                 let position = inner.position;
-                inner.receiver(node_id, position).wants = Some(Wanted::from_wire(&wants));
+                inner.receiver(node_id, position).set_wants(Wanted::from_wire(&wants), position);
+                // A commit may wait for this peer to ask for its slot.
+                self.acked.notify_waiters();
             }
             let whole = matches!(
                 inner.receivers.get(node_id).and_then(|receiver| receiver.wants.as_ref()),

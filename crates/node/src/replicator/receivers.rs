@@ -55,6 +55,8 @@ pub(super) struct Receiver {
     sent_at: Option<Instant>,
     /// The copies that it has asked for; `None`: it has not asked yet.
     pub wants: Option<Wanted>,
+    /// Its batches after this position were built for `wants`.
+    pub wants_since: u64,
     /// It gets applied request ids for this many more passes.
     ids_for: u8,
     /// It has finished a pull and needs the applied request ids.
@@ -66,6 +68,19 @@ pub(super) struct Receiver {
 impl Receiver {
     fn at(position: u64) -> Self {
         Self { complete_since: position, last: position, ..Self::default() }
+    }
+
+    /// Records which copies it wants in the batches after `position`.
+    pub fn set_wants(&mut self, wants: Wanted, position: u64) {
+        if *self.wants.as_ref().unwrap_or(&Wanted::All) != wants {
+            self.wants_since = position;
+        }
+        self.wants = Some(wants);
+    }
+
+    /// Whether the keys of `slot` belong to its part of every batch after position `begun`.
+    pub fn gets_slot(&self, slot: u16, begun: u64) -> bool {
+        self.wants_since <= begun && self.wants.as_ref().is_none_or(|wants| wants.contains(slot))
     }
 
     /// This receiver's part of `copies`. The last argument lists, for each large value, the members that get its bytes.

@@ -17,6 +17,7 @@ mod dead_quorum;
 mod kept_shares;
 mod left_segment;
 mod replaced_voters;
+mod replicas;
 mod session_locks;
 mod sparse_sessions;
 mod stage;
