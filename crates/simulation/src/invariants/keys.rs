@@ -266,7 +266,12 @@ impl Check<'_> {
     }
 
     fn counts_grow(&mut self, change: &Change) {
-        let state = self.copies.entry(change.place, self.key).state.as_ref();
+        let entry = self.copies.entry(change.place, self.key);
+        // An isolated host can begin to judge its copies, and drop them, within one step.
+        if entry.is_returning {
+            return;
+        }
+        let state = entry.state.as_ref();
         let (before, now) = (change.before.state.as_ref().and_then(counter_value), state.and_then(counter_value));
         if now < before && !state.is_some_and(State::is_tombstone) {
             self.fail(Invariant::CountsGrow, format!("n{} had {before:?}, and has {now:?}", change.place));
