@@ -16,11 +16,11 @@ use kv_node::internals::Node;
 use kv_node::internals::deadline_of;
 use kv_store::config::Config;
 use kv_store::error::NoReply::{NotApplied, Unknown};
-use kv_store::error::{CallResult, Cause};
+use kv_store::error::{CallResult, Cause, Refusal};
 use kv_store::placement;
 use kv_store::record::RequestId;
 use kv_store::segment::table::{MemberCell, Table};
-use kv_store::store::Store;
+use kv_store::store::{Outcome, Store};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
@@ -94,6 +94,11 @@ impl Lines {
                 line.made = if line.open == 0 { 0 } else { line.made };
             }
             let Response::Reply(reply) = response else { return submit(&node, number, call, &answers) };
+            // A real thread hears this refusal, or has left the call to its node. This one may have
+            // timed out while the task stood still with the node.
+            if reply.outcome == Outcome::Refused(Refusal::Busy) {
+                return submit(&node, number, call, &answers);
+            }
             keep_answer(&node.store, &call, &reply);
             answers.lock().push((number, Some(reply)));
         });
