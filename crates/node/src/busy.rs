@@ -5,7 +5,7 @@ use std::time::Duration;
 use kv_store::error::Refusal;
 
 /// Time between two attempts. An attempt blocks the node's thread while it waits for the lock.
-const RETRY_EVERY: Duration = Duration::from_millis(100);
+pub const RETRY_EVERY: Duration = Duration::from_millis(100);
 
 /// Repeats `step` until the store no longer refuses it. A node whose segment is damaged ends meanwhile.
 pub async fn until_free<T>(step: impl Fn() -> Result<T, Refusal>) -> T {

@@ -8,6 +8,7 @@ mod buffered;
 mod combine;
 mod confirm;
 mod direct;
+mod late;
 mod locks;
 mod read;
 mod recent;
@@ -66,6 +67,8 @@ pub struct Router {
     /// Calls that are being decided.
     open: AtomicU64,
     deliveries: buffered::Deliveries,
+    /// An attempt on a busy shard blocks the node's thread, so only one late increment at a time retries.
+    busy_turn: tokio::sync::Mutex<()>,
     /// The node is shutting down and has counted all unresolved calls as lost.
     gave_up: AtomicBool,
     /// Ends the conditional calls in progress at that moment.
@@ -108,6 +111,7 @@ impl Router {
             config,
             open: AtomicU64::new(0),
             deliveries: buffered::Deliveries::default(),
+            busy_turn: tokio::sync::Mutex::default(),
             gave_up: AtomicBool::new(false),
             giving_up: Notify::new(),
             silent: Default::default(),
@@ -220,7 +224,7 @@ impl Router {
                         return reply;
                     }
                 }
-                Target::Here(term) => return self.apply_here(&call, term),
+                Target::Here(term) => return self.defer_if_busy(&call, self.apply_here(&call, term)),
                 Target::Peer(index) => {
                     let mut pending = match self.send_call(index, &call) {
                         Ok(pending) => pending,
@@ -424,9 +428,9 @@ impl Router {
     }
 
     /// Applies the call on this host without an owner, and logs the cause.
-    fn degrade(&self, call: &Call, why: impl std::fmt::Display) -> Reply {
+    fn degrade(self: &Arc<Self>, call: &Call, why: impl std::fmt::Display) -> Reply {
         tracing::debug!(slot = placement::slot(call.key.as_key().name), %why, "degraded");
-        apply_degraded(&self.store, call)
+        self.defer_if_busy(call, apply_degraded(&self.store, call))
     }
 }
 

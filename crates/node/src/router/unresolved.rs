@@ -17,10 +17,11 @@ use kv_store::error::NoReply::{NotApplied, Unknown};
 use kv_store::error::{CallResult, Cause};
 use kv_store::metrics::Lost;
 use kv_store::placement;
-use kv_store::record::{RequestId, Stamp};
+use kv_store::record::RequestId;
 use kv_store::store::Op;
 use tokio::time::Instant;
 
+use super::late::Since;
 use super::{Pending, Router};
 use crate::caller::{amount, estimate, note_late_write};
 
@@ -40,8 +41,7 @@ impl Router {
     pub(super) fn leave_unresolved(self: &Arc<Self>, call: Call, pending: Pending) -> Reply {
         let reply = estimate(&self.store, &call);
         note_late_write(&self.store, &self.config, &call);
-        let told = self.store.segment().hlc(self.store.clock());
-        self.start_resolving(call, pending, Since { asked_at: Instant::now(), told });
+        self.start_resolving(call, pending, self.since_now());
         reply
     }
 
@@ -69,21 +69,16 @@ impl Router {
         if !matches!(call.op, Op::Incr { .. }) {
             return;
         }
-        let (router, amount) = (self.clone(), amount(&call));
-        self.peers.table().unresolved.fetch_add(amount, Ordering::Relaxed);
-        tokio::spawn(async move {
-            router.resolve(call, pending, since).await;
-            // `give_up` may have reset the sum meanwhile.
-            let open = &router.peers.table().unresolved;
-            let _ = open.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |sum| sum.checked_sub(amount));
-        });
+        let router = self.clone();
+        self.spawn_unresolved(amount(&call), async move { router.resolve(call, pending, since).await });
     }
 
     async fn resolve(&self, call: Call, pending: Pending, since: Since) {
         match self.find_result(&call, pending, since.asked_at).await {
-            Ok(_) => {}
-            Err(NotApplied(_)) => self.count_late(&call, since),
-            Err(Unknown(_)) => self.lose(&call, Lost::Unresolved),
+            Ok(Some(reply)) => self.lose_refused(&call, &reply.outcome),
+            Ok(None) => {}
+            Err(NotApplied(_)) => self.count_late(&call, since).await,
+            Err(Unknown(_)) => self.lose(Lost::Unresolved, amount(&call)),
         }
     }
 
@@ -156,36 +151,6 @@ impl Router {
         let known = known(self.peers.ask(node_id, request, ASK_TIMEOUT).await.ok()?)?;
         Some(Resolution { left: left || known.left, ..known })
     }
-
-    /// Counts an increment that the owner did not apply in this host's share, unless its TTL has passed.
-    fn count_late(&self, call: &Call, since: Since) {
-        let Op::Incr { deltas, ttl_ms, kind } = &call.op else { return };
-        if self.gave_up.load(Ordering::Relaxed) {
-            return;
-        }
-        if ttl_ms.is_some_and(|ttl_ms| since.asked_at.elapsed() >= Duration::from_millis(ttl_ms)) {
-            return self.lose(call, Lost::IncarnationEnded);
-        }
-        for delta in deltas {
-            if self.store.incr_late(*kind, call.key.as_key(), *delta, *ttl_ms, since.told).is_err() {
-                self.store.segment().metrics().lose(Lost::MemoryFull, delta.unsigned_abs());
-            }
-        }
-    }
-
-    fn lose(&self, call: &Call, reason: Lost) {
-        if !self.gave_up.load(Ordering::Relaxed) {
-            self.store.segment().metrics().lose(reason, amount(call));
-        }
-    }
-}
-
-/// When a call became unresolved.
-#[derive(Clone, Copy)]
-struct Since {
-    asked_at: Instant,
-    /// Stamp of the moment when the caller got an estimate.
-    told: Stamp,
 }
 
 /// One member's answer about a call.

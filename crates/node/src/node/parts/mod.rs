@@ -149,7 +149,8 @@ impl Node {
     /// Answers a call that arrives while the node is closing. `None`: its caller must decide it. An increment goes into
     /// this host's share, because its caller may have timed out and then relies on the node.
     pub fn answer_closing(&self, call: &Call) -> Option<Reply> {
-        matches!(call.op, Op::Incr { .. }).then(|| apply_degraded(&self.store, call))
+        let count = || self.router.defer_if_busy(call, apply_degraded(&self.store, call));
+        matches!(call.op, Op::Incr { .. }).then(count)
     }
 
     /// The host's position in the history of its cluster.

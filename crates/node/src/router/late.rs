@@ -1,0 +1,136 @@
+//! Counts the increments whose callers have only got an estimate. No caller hears a refusal of these, so each is
+//! counted, or reported as lost.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use kv_net::cluster::membership::remember_ms;
+use kv_net::wire::message::{Call, Reply};
+use kv_store::error::Refusal;
+use kv_store::metrics::Lost;
+use kv_store::record::Stamp;
+use kv_store::store::{Op, Outcome};
+use tokio::time::Instant;
+
+use super::Router;
+use crate::busy::RETRY_EVERY;
+use crate::caller::{amount, estimate};
+
+/// When a call became unresolved.
+#[derive(Clone, Copy)]
+pub(super) struct Since {
+    pub asked_at: Instant,
+    /// Stamp of the moment when the caller got an estimate.
+    pub told: Stamp,
+}
+
+impl Since {
+    fn has_lasted(self, ms: u64) -> bool {
+        self.asked_at.elapsed() >= Duration::from_millis(ms)
+    }
+}
+
+impl Router {
+    pub(super) fn since_now(&self) -> Since {
+        Since { asked_at: Instant::now(), told: self.store.segment().hlc(self.store.clock()) }
+    }
+
+    /// Replaces the refusals of a busy shard in the reply to an increment with estimates, and counts
+    /// those amounts later. The caller may have timed out, and then relies on this node.
+    pub fn defer_if_busy(self: &Arc<Self>, call: &Call, mut reply: Reply) -> Reply {
+        let Op::Incr { deltas, ttl_ms, kind } = &call.op else { return reply };
+        let Outcome::Values(values) = &mut reply.outcome else { return reply };
+        let busy = values.iter_mut().zip(deltas).filter(|(value, _)| **value == Err(Refusal::Busy));
+        let (values, deltas): (Vec<_>, Vec<i64>) = busy.unzip();
+        if deltas.is_empty() {
+            return reply;
+        }
+        let call_of = |deltas| {
+            let op = Op::Incr { deltas, ttl_ms: *ttl_ms, kind: *kind };
+            Call { key: call.key.clone(), op }
+        };
+        let estimated = estimate(&self.store, &call_of(deltas.clone()));
+        let Outcome::Values(estimates) = estimated.outcome else { return reply };
+        let mut promised = Vec::new();
+        for ((value, delta), estimate) in values.into_iter().zip(deltas).zip(estimates) {
+            *value = estimate;
+            promised.extend(estimate.is_ok().then_some(delta));
+        }
+        let call = call_of(promised);
+        let since = self.since_now();
+        let router = self.clone();
+        self.spawn_unresolved(amount(&call), async move { router.count_late(&call, since).await });
+        Reply { degraded: true, ..reply }
+    }
+
+    /// Shows `amount` as unresolved while `task` runs. If the node ends first, the amount is reported as lost.
+    pub(super) fn spawn_unresolved(&self, amount: u64, task: impl Future<Output = ()> + Send + 'static) {
+        if self.gave_up.load(Ordering::Relaxed) {
+            return self.store.segment().metrics().lose(Lost::Unresolved, amount);
+        }
+        let peers = self.peers.clone();
+        peers.table().unresolved.fetch_add(amount, Ordering::Relaxed);
+        tokio::spawn(async move {
+            task.await;
+            // `give_up` may have reset the sum meanwhile.
+            let open = &peers.table().unresolved;
+            let _ = open.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |sum| sum.checked_sub(amount));
+        });
+    }
+
+    /// Counts an increment that no owner has applied in this host's share, unless its TTL has passed.
+    pub(super) async fn count_late(&self, call: &Call, since: Since) {
+        let Op::Incr { deltas, ttl_ms, kind } = &call.op else { return };
+        let mut turn = None;
+        for delta in deltas {
+            let loss = loop {
+                if self.gave_up.load(Ordering::Relaxed) {
+                    return;
+                }
+                if ttl_ms.is_some_and(|ttl_ms| since.has_lasted(ttl_ms)) {
+                    break Some(Lost::IncarnationEnded);
+                }
+                if turn.is_some() && since.has_lasted(remember_ms()) {
+                    break Some(Lost::Unresolved);
+                }
+                match self.store.incr_late(*kind, call.key.as_key(), *delta, *ttl_ms, since.told) {
+                    Err(Refusal::Busy) if turn.is_none() => turn = Some(self.busy_turn.lock().await),
+                    Err(Refusal::Busy) => tokio::time::sleep(RETRY_EVERY).await,
+                    result => break result.err().map(loss_of),
+                }
+            };
+            if let Some(reason) = loss {
+                self.lose(reason, delta.unsigned_abs());
+            }
+        }
+    }
+
+    /// Reports the amounts that the owner has refused in a late reply.
+    pub(super) fn lose_refused(&self, call: &Call, outcome: &Outcome) {
+        let Op::Incr { deltas, .. } = &call.op else { return };
+        match outcome {
+            Outcome::Refused(refusal) => self.lose(loss_of(*refusal), amount(call)),
+            Outcome::Values(values) => {
+                for (value, delta) in values.iter().zip(deltas) {
+                    if let Err(refusal) = value {
+                        self.lose(loss_of(*refusal), delta.unsigned_abs());
+                    }
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Reports an unresolved amount as lost, unless [`Router::give_up`] has done so.
+    pub(super) fn lose(&self, reason: Lost, amount: u64) {
+        if !self.gave_up.load(Ordering::Relaxed) {
+            self.store.segment().metrics().lose(reason, amount);
+        }
+    }
+}
+
+/// The same reasons as for a buffered increment. Other refusals mean that the key can count no further.
+fn loss_of(refusal: Refusal) -> Lost {
+    if refusal == Refusal::MemoryFull { Lost::MemoryFull } else { Lost::IncarnationEnded }
+}
