@@ -1,0 +1,77 @@
+//! A script has timed out and has got an estimate. Its increment is then refused, and no caller hears that.
+
+use super::stage::Stage;
+use super::*;
+use crate::history::Ret;
+use crate::php::unresolved;
+
+/// A paused node misses a call's timeout in so many milliseconds, and keeps its lease.
+const PAUSE_MS: u64 = 100;
+
+impl Stage {
+    fn hold_shard(&mut self, place: HostIndex) {
+        self.run.play(Fault::PauseInShards { place, keys: 0..1 });
+    }
+
+    fn free_shard(&mut self, place: HostIndex) {
+        self.run.play(Fault::PauseInShards { place, keys: 0..0 });
+    }
+
+    /// A script on n1 counts 7 through its node, while the node at `place` is paused.
+    fn count_during_pause_of(&mut self, place: HostIndex) {
+        self.run.play(Fault::StopNode { place, until: self.run.now + PAUSE_MS });
+        self.run.call(1, 0, Op::Incr { deltas: vec![7], ttl_ms: None, kind: None });
+        let (.., is_direct) = &mut self.run.hosts[1].process.as_mut().expect("a node").inbox[0];
+        *is_direct = false;
+        assert_eq!(self.result(), Ret::Value(7));
+        assert!(!self.run.is_awake(place), "the call has not timed out");
+    }
+
+    fn unresolved(&self) -> u64 {
+        self.run.running().map(|(_, machine, _)| unresolved(machine)).sum()
+    }
+
+    #[track_caller]
+    fn assert_counted(&mut self) {
+        self.until_all_have("7");
+        assert_eq!(self.unresolved(), 0);
+        assert_eq!(self.run.lost(Lost::Unresolved), 0);
+        assert_eq!(self.run.lost(Lost::MemoryFull), 0);
+    }
+}
+
+#[test]
+fn an_increment_is_counted_although_its_owner_answers_busy() {
+    for paused in [0, 1] {
+        let mut stage = Stage::of(3);
+        stage.hold_shard(0);
+        stage.count_during_pause_of(paused);
+        stage.until("n1 has counted in its share", |it| it.has(1, b"7"));
+        stage.free_shard(0);
+        stage.assert_counted();
+    }
+}
+
+#[test]
+fn an_increment_waits_for_a_busy_shard_of_its_own_host() {
+    for paused in [0, 1] {
+        let mut stage = Stage::of(3);
+        stage.hold_shard(0);
+        stage.hold_shard(1);
+        stage.count_during_pause_of(paused);
+        stage.until("the amount is unresolved", |it| it.unresolved() == 7);
+        stage.never_for(5 * PAUSE_MS, "n1 has dropped the amount", |it| it.unresolved() != 7);
+        stage.free_shard(0);
+        stage.free_shard(1);
+        stage.assert_counted();
+    }
+}
+
+#[test]
+fn an_increment_that_its_owner_refuses_late_is_reported() {
+    let mut stage = Stage::of(3);
+    let role = WriteRole::Owner { term: stage.table(0).term(stage.slot()) };
+    stage.store(0).set(stage.key(), b"no number", None, role).expect("a write");
+    stage.count_during_pause_of(0);
+    stage.until("the amount is reported", |it| it.run.lost(Lost::IncarnationEnded) == 7);
+}
