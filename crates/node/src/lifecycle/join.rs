@@ -123,6 +123,8 @@ fn is_let_in(copies: Copies, round: &Round<'_>) -> bool {
 fn may_found(copies: Copies, round: &Round<'_>) -> bool {
     match copies {
         Copies::Merging => false,
+        // It would find no member with the counters of its kept shares, and take them for deleted.
+        Copies::Dropped if round.is_client => false,
         Copies::Kept => true,
         Copies::Followed if round.me.has_data() => true,
         _ => !round.others.iter().any(|other| other.wake.has_snapshot()),

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use kv_store::segment::position::WakeState;
 
-use super::stage::{SPREAD_MS, Stage, Traffic};
+use super::stage::{GOES_ON_MS, SPREAD_MS, Stage, Traffic};
 use super::*;
 
 /// Needs a host that asks members which are not ready, too.
@@ -45,6 +45,26 @@ fn an_isolated_host_keeps_its_increments_if_it_returns_before_a_takeover() {
     stage.run.heal();
     stage.until("n1 has dropped its copies", |it| it.has(1, b"10"));
     assert!(!stage.holds(2), "the slot has an owner");
+    stage.heal();
+    stage.until_all_have("11");
+}
+
+/// Needs a client that waits for a ready member. Alone, it has no host to ask.
+#[test]
+fn a_restarted_client_keeps_its_increments_while_it_sees_no_member() {
+    let mut stage = Stage::empty(2);
+    stage.run.hosts[2].client = true;
+    stage.bring_up(&[0, 1, 2]);
+    stage.count(0, 1);
+    stage.until_all_have("1");
+    stage.save(&[2]);
+    stage.play(Fault::KillHost, &[2]);
+    stage.play(Fault::Start, &[2]);
+    stage.count_degraded(2, 10);
+    stage.until("n2 has dropped its copies", |it| it.wake(2) == WakeState::Dropped);
+    stage.cut(&[2], &[0, 1], Traffic::All);
+    stage.never_for(GOES_ON_MS, "n2 has ended its share", |it| !it.has(2, b"10"));
+    assert_eq!(stage.sees(2, 0), None);
     stage.heal();
     stage.until_all_have("11");
 }
