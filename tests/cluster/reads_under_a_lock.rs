@@ -51,12 +51,13 @@ fn reads_are_local_after_a_lock_and_after_a_write_that_is_no_lock() {
         if host.metric("ephpm_kv_complete") == 1.0 { Ok(()) } else { Err("not yet".to_owned()) }
     });
     for (code, remote) in [
+        // Before any lock has ended: a marker can share its cell with one, and is then taken for its next holder.
+        ("foreach (range(1, 100) as $i) ephpm_kv_setnx(\"seen:$i\", 'yes', 60);", 0.0),
         ("ephpm_kv_setnx('a', 'mine', 60); ephpm_kv_setnx('b', 'mine', 60, 'lock'); ephpm_kv_del('a');", 1.0),
         ("ephpm_kv_cas('b', 'mine', null);", 0.0),
         ("ephpm_kv_set('c', 'theirs'); ephpm_kv_setnx('c', 'mine', 60);", 0.0),
         ("ephpm_kv_setnx('d', 'page', 60, 'cache'); ephpm_kv_setnx('e', '0', 60); ephpm_kv_cas('e', '0', '1');", 0.0),
         ("ephpm_kv_setnx('f', 'mine', 0.05, 'lock'); usleep(100000);", 0.0),
-        ("foreach (range(1, 100) as $i) ephpm_kv_setnx(\"seen:$i\", 'yes', 60);", 0.0),
         ("ephpm_kv_setnx('b', 'mine', 60, 'keep');", 0.0),
         ("ephpm_kv_setnx('a', 'again', 60);", 1.0),
     ] {
