@@ -97,12 +97,21 @@ impl Disk {
         self.0.is_hurried.load(Relaxed)
     }
 
-    fn patience(&self) -> Duration {
+    pub(super) fn patience(&self) -> Duration {
         if self.is_hurried() { PATIENCE_IN_A_HURRY } else { self.0.patience }
     }
 
     fn hangs(&self) -> bool {
         self.0.hangs_in.load(Relaxed) == std::process::id()
+    }
+
+    /// Gives a call that was left behind the whole patience once more.
+    pub(super) fn await_recovery(&self) {
+        let mut waited = Duration::ZERO;
+        while self.hangs() && waited < self.patience() && !self.is_hurried() {
+            std::thread::sleep(LOOK_EVERY);
+            waited += LOOK_EVERY;
+        }
     }
 
     /// Runs `call`. Errors: its own, or a [hang](is_hang). While an earlier call hangs it fails at once, so that neither

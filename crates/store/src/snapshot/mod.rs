@@ -101,13 +101,17 @@ impl Snapshots {
 
     /// Loads the file into the empty store, and logs one line. A file that cannot be loaded is never replaced.
     pub fn load(&self) {
+        patiently(|| self.load_or_set_aside());
+    }
+
+    fn load_or_set_aside(&self) {
         let (file, now_ms) = (self.file.path().display(), self.store.clock().wall_ms());
         if !self.file.keep_lock(self.store.segment().origin()) {
             tracing::error!(%file, "another server uses this snapshot file (ephpm_kv.snapshot): starting empty and writing none");
             self.status().failures.fetch_add(1, Relaxed);
             return self.refuse("another server uses this file");
         }
-        let Some(loaded) = patiently(|| self.read()) else { return };
+        let Some(loaded) = self.read() else { return };
         match loaded {
             Ok(Loaded { wall_ms, orderly, keys, left_out, .. }) => {
                 let (of, age_s) = (show_time(wall_ms), now_ms.saturating_sub(wall_ms) / 1_000);
@@ -165,6 +169,7 @@ impl Snapshots {
 
     /// Writes the snapshot of a process that stops or reloads, or logs why not.
     pub fn save_last(&self) {
+        self.file.disk().await_recovery();
         let saved = self.try_save(true, &mut || Ok(()));
         if !saved.as_ref().is_err_and(is_hang) {
             return self.report(saved);
@@ -173,6 +178,7 @@ impl Snapshots {
         self.file.unlock();
         let file = self.file.path().display();
         if self.file.disk().is_hurried() {
+            self.status().wanted.store(1, Relaxed);
             tracing::info!(target: NOTICE, %file, "the reload does not wait for the disk: the next node writes the snapshot");
         } else {
             self.status().failures.fetch_add(1, Relaxed);

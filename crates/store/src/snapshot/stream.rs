@@ -3,7 +3,7 @@
 use std::fs::{File, Metadata};
 use std::io::{self, BufWriter, Read, Seek, SeekFrom, Write};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use super::disk::Disk;
 
@@ -11,8 +11,8 @@ use super::disk::Disk;
 pub(super) const STEP_BYTES: usize = 1 << 20;
 /// Most bytes of one sync. One sync of a whole snapshot can take minutes, and would look like a hang.
 const SYNC_BYTES_MAX: usize = 16 * STEP_BYTES;
-/// After a sync that was faster than this, the next one takes twice the bytes.
-const FAST_SYNC: Duration = Duration::from_millis(250);
+/// If a sync has taken less than one part in so many of the patience, the next one takes twice the bytes.
+const FAST_SYNC_PARTS: u32 = 5;
 
 /// An open file. Each method can fail with a [hang](super::disk::is_hang).
 pub(super) struct Stream {
@@ -53,7 +53,8 @@ impl Stream {
     fn sync_part(&mut self) -> io::Result<()> {
         let begun = Instant::now();
         self.ask(File::sync_data)?;
-        let bytes = if begun.elapsed() < FAST_SYNC { self.sync_bytes * 2 } else { self.sync_bytes };
+        let is_fast = begun.elapsed() < self.disk.patience() / FAST_SYNC_PARTS;
+        let bytes = if is_fast { self.sync_bytes * 2 } else { self.sync_bytes };
         self.sync_bytes = bytes.min(SYNC_BYTES_MAX);
         self.unsynced_bytes = 0;
         Ok(())

@@ -95,6 +95,10 @@ fn write_until_stopped(snapshots: &Snapshots, requested: &Receiver<oneshot::Send
         (Duration::from_secs(snapshots.config.snapshot_interval_s), snapshots.config.starts_cluster());
     let wanted = &snapshots.store.segment().annex().snapshot.wanted;
     let (mut due, mut takes_requests_at) = (Instant::now() + interval / 2, Instant::now());
+    // The previous node has left its last snapshot to this one. In a cluster, the loop sees that.
+    if !in_cluster && wanted.swap(0, Ordering::Relaxed) != 0 && !snapshots.is_current() {
+        snapshots.save(false, &mut || Ok(()));
+    }
     loop {
         let most = if in_cluster { LOOK_EVERY } else { interval };
         let sleep = due.saturating_duration_since(Instant::now()).min(most);
