@@ -47,7 +47,8 @@ impl Replicator {
             let owner_has_had_it = copy.state.term == self.peers.table().term(slot);
             let may_have_evicted_delete = self.store.forgotten_delete() > copy.state.stamp;
             return Ok(match (owner_has_had_it, may_have_evicted_delete) {
-                (true, true) => Finding::Ended,
+                // A replica may have evicted its copy of a key that lives.
+                (true, true) if self.peers.table().copies_dropped() == 0 => Finding::Ended,
                 // The key may be on its way to this replica.
                 _ if !is_owner => Finding::AskOwner,
                 (false, false) => Finding::Lacks,
