@@ -116,7 +116,9 @@ impl Run {
         let watched = &self.workload.keys[key];
         let (_, owner, _) = self.running().find(|(host, ..)| self.holds(host.place, watched.slot))?;
         let lacks_bytes = owner.store.lacks_bytes(watched.key.as_key()) == Ok(true);
-        self.watcher.keys.lost_bytes(key, 0).filter(|_| lacks_bytes)
+        // A host that has an older version satisfies `BytesExist`. The owner falls back to it only after its wait.
+        let died = self.holders_died(watched.slot, chronicle::Size::Large, 0, self.now);
+        self.watcher.keys.lost_bytes(key, 0).or(died).filter(|_| lacks_bytes)
     }
 
     /// Reads and deletes every key on the healed cluster. Its owner must answer, and no key may come back.
