@@ -620,7 +620,7 @@ fn numbers_out_of_range_are_refused() {
         (claim(vec![range(0, 16_384)]), true),
         (claim(vec![range(1, 16_384)]), false),
         (claim(vec![range(0, 16_384), range(0, 1)]), false),
-        (Request::Announce { slots: Vec::new(), term: Term::MAX, provisional: false }, false),
+        (Request::Announce { slots: Vec::new(), term: Term::from_bits(u64::MAX), provisional: false }, false),
         (batch(NUMBER_END - 1), true),
         (batch(u64::MAX), false),
     ] {
