@@ -258,6 +258,10 @@ impl Host {
     pub fn kill(&mut self, machine_too: bool, world: &World, gossips: &mut Gossips, now: u64) {
         if let Some(process) = self.process.take() {
             world.network.lock().put(self.place, if machine_too { At::Nothing } else { At::Machine }, now);
+            // The runtime drops its links in the order of task ids, which all runs of a process share.
+            for conn in process.dialled.lock().keys() {
+                world.network.lock().close(*conn, Way::There, now);
+            }
             gossips.end(self.place, process.life);
             if let Some(machine) = &self.machine {
                 machine.segment.table().node_pid.store(0, Ordering::Release);
