@@ -106,7 +106,7 @@ impl Disk {
     }
 
     /// Gives a call that was left behind the whole patience once more.
-    pub(super) fn await_recovery(&self) {
+    pub(super) fn wait_for_recovery(&self) {
         let mut waited = Duration::ZERO;
         while self.hangs() && waited < self.patience() && !self.is_hurried() {
             std::thread::sleep(LOOK_EVERY);

@@ -169,7 +169,7 @@ impl Snapshots {
 
     /// Writes the snapshot of a process that stops or reloads, or logs why not.
     pub fn save_last(&self) {
-        self.file.disk().await_recovery();
+        self.file.disk().wait_for_recovery();
         let saved = self.try_save(true, &mut || Ok(()));
         if !saved.as_ref().is_err_and(is_hang) {
             return self.report(saved);
