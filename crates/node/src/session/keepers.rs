@@ -26,5 +26,7 @@ pub(super) fn are_out_of_reach(host: &impl SessionHost, key: Key<'_>) -> bool {
     let node_ids: Vec<&str> = node_ids.iter().map(String::as_str).collect();
     let order = placement::order(placement::slot(key.name), &node_ids);
     let mut keepers = order.into_iter().take(1 + host.config().replicas as usize);
-    !keepers.any(|index| members[index].takes_calls())
+    // A silent replica gets only pings, so its circuit breaker opens later than that of the owner.
+    let answers = |cell: &MemberCell| cell.takes_calls() && cell.timeouts_in_a_row.load(Relaxed) == 0;
+    !keepers.any(|index| answers(members[index]))
 }
