@@ -102,6 +102,10 @@ impl Election {
 
     /// Proposes, promises, accepts and installs, as far as the votes of the `others` allow.
     pub fn take_part(&mut self, me: Facts<'_>, others: &[Elector<'_>]) {
+        // A leaving node keeps a set that has ended. New hosts may have founded the next one.
+        if me.phase.leaves() && self.has_ended(me.voter, others) {
+            return;
+        }
         loop {
             let before = self.vote.clone();
             let mut all = others.to_vec();

@@ -58,6 +58,11 @@ impl Election {
         self.vote.left.insert(me.clone());
     }
 
+    /// Whether this node's set, or one that follows from it, has no voter left.
+    pub(super) fn has_ended(&self, me: &Voter, others: &[Elector<'_>]) -> bool {
+        Knowledge { me: Some(me), others, left: &self.vote.left }.has_ended(&self.vote)
+    }
+
     /// Brings [`Vote::left`] up to date.
     fn note_leaves(&mut self, me: Option<&Voter>, others: &[Elector<'_>]) {
         let own = &self.vote;
