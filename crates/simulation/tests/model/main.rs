@@ -64,7 +64,7 @@ fn a_new_host_replaces_both_old_ones_during_a_partition() {
 
 #[test]
 #[ignore = "make election"]
-fn three_hosts_restart_from_snapshots() {
-    let events = &[Stop(0), Start(0), Stop(1), Start(1), Kill(2), Start(2)];
+fn two_hosts_leave_while_the_third_restarts_from_its_snapshot() {
+    let events = &[Stop(0), Stop(1), Kill(2), Start(2)];
     Story { events, cuts: 0, has_snapshots: true, ..THREE }.holds();
 }
