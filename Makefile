@@ -121,9 +121,10 @@ sanitize: $(MODULE)
 	@scripts/setup.sh bench
 	@scripts/sanitize.sh
 
-# Half an hour by default: EPHPM_KV_SOAK_SECONDS.
+# Replaces EPHPM_KV_SOAK_PODS pods (300) under traffic, with kills and peaks (needs root). Then loads three hosts for
+# EPHPM_KV_SOAK_SECONDS (1,800). ONLY=year or ONLY=flat runs one of the two.
 soak: setup-test
-	@scripts/test.sh soak
+	@scripts/test.sh soak '$(ONLY)'
 
 setup-bench:
 	@scripts/setup.sh bench
@@ -135,8 +136,8 @@ bench: $(MODULE) setup-bench $(if $(EPHPM_KV_BENCH_ONLY),,bench-page)
 	@php -n benches/bench.php $(CURDIR)/$(MODULE)
 	@[ -n "$$EPHPM_KV_BENCH_ONLY" ] || php -n benches/join.php $(CURDIR)/$(MODULE) 250000 1000000
 
-# A whole page on php-fpm hosts, beside Redis 8 and Valkey 9. Needs root and about four minutes.
-# EPHPM_KV_BENCH_SCENARIOS=3,5-delay picks scenarios; more in benches/page.php.
+# A whole page on php-fpm hosts, beside Redis 8 and Valkey 9. Needs root and about five minutes.
+# EPHPM_KV_BENCH_SCENARIOS=3,5-delay,peak picks scenarios; more in benches/page.php.
 bench-page: $(MODULE) setup-bench
 	@if [ "$$(id -u)" = 0 ]; then php -n benches/page.php $(CURDIR)/$(MODULE); \
 		else echo 'The page needs root for its network namespaces: it is left out.'; fi

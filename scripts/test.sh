@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Runs tests and ends with one line "N passed, N failed", and ", N skipped" if this machine cannot run some.
-# Usage: test.sh all|crate NAME|only WORD|check|module|simulation|election|chaos|soak
+# Usage: test.sh all|crate NAME|only WORD|check|module|simulation|election|chaos|soak [WORD]
 # Fails if a test fails, a suite cannot start or no test runs.
 #   target/testing-modules/ephpm_kv.so   the module for the Rust tests, with assertions and fault injection
 #   target/released/VERSION/ephpm_kv.so  the released modules, for a cluster of two versions
@@ -209,10 +209,12 @@ chaos)
     ;;
 soak)
     build
-    rust 'binary(cluster) & test(/^soak/)' --no-capture --run-ignored only
+    use_namespaces
+    long='(binary(cluster) & test(/^soak/)) + (binary(fpm) & test(/^site::year::a_year/))'
+    rust "($long) & test(/${2:-.}/)" --no-capture --run-ignored only
     ;;
 *)
-    echo "usage: $0 all|crate NAME|only WORD|check|module|simulation|election|chaos|soak" >&2
+    echo "usage: $0 all|crate NAME|only WORD|check|module|simulation|election|chaos|soak [WORD]" >&2
     exit 2
     ;;
 esac

@@ -29,6 +29,7 @@ mod request_limits;
 mod restart;
 mod secret_file;
 mod sessions;
+mod site;
 mod snapshot_cluster;
 mod snapshot_disk;
 mod snapshot_files;

@@ -1,0 +1,52 @@
+//! Counters without a TTL that take a sixth of the memory, and that each of their owners counts.
+
+use support::fpm::client::Client;
+
+use super::violations::Violations;
+use super::{eventually, job, numbers};
+
+const COUNTERS: usize = 25_000;
+/// The increments of one timing.
+const TIMED: usize = 60;
+
+/// The total that each counter must have.
+pub struct Articles(Vec<u32>);
+
+impl Articles {
+    /// Creates the counters.
+    pub fn create(pods: &[Client], violations: &mut Violations) -> Self {
+        let mut articles = Self(vec![0; COUNTERS]);
+        articles.count(pods, violations);
+        articles.check(pods, violations);
+        articles
+    }
+
+    /// Adds 1 to each counter, at its owner.
+    pub fn count(&mut self, pods: &[Client], violations: &mut Violations) {
+        for pod in pods {
+            let marks = pod.body(job("count_own").arg("counters", COUNTERS));
+            assert!(marks.contains(['+', '!']), "{} owns no article", pod.host);
+            marks.match_indices('+').for_each(|(article, _)| self.0[article] += 1);
+            violations.add_all("refused counts of articles", marks.match_indices('!').map(|(article, _)| article));
+        }
+    }
+
+    /// Every pod comes to have every total. No death after that may lose an increment.
+    pub fn check(&mut self, pods: &[Client], violations: &mut Violations) {
+        for pod in pods {
+            let read = || numbers::<u32>(pod, job("totals").arg("counters", COUNTERS));
+            let found = eventually(read, |found| *found == self.0);
+            let wrong = (0..COUNTERS).filter(|article| found[*article] != self.0[*article]);
+            let describe = |article: usize| format!("article:{article} is {}, not {}", found[article], self.0[article]);
+            violations.add_all(&format!("wrong totals on {}", pod.host), wrong.map(describe));
+            // Otherwise each later check would wait for the same loss, and report it again.
+            self.0 = found;
+        }
+    }
+
+    /// The median nanoseconds of a local and of a remote increment.
+    pub fn time(&mut self, pod: &Client) -> [f64; 2] {
+        self.0[..TIMED].iter_mut().for_each(|total| *total += 1);
+        numbers(pod, job("time").arg("counters", TIMED)).try_into().expect("two times")
+    }
+}

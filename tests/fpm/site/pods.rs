@@ -1,0 +1,139 @@
+//! Pods of php-fpm that come and go under new names, behind a load balancer.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex};
+
+use support::fpm::client::Client;
+use support::fpm::master::{Fpm, Plan, Pool};
+use support::fpm::random::Random;
+use support::fpm::snapshot_path;
+use support::{now_ns, poll, ports};
+use tempfile::TempDir;
+
+use super::{PATIENCE, job};
+
+/// Pods between two replacements.
+pub const PODS: usize = 3;
+/// Workers of each pod.
+pub const WORKERS: usize = 16;
+
+/// The reported lag leaves out the writes that wait for the next batch, which is late on a busy machine.
+const UNREPORTED_LAG_NS: u64 = 100_000_000;
+
+/// The pods that get pages.
+#[derive(Clone, Default)]
+pub struct Balancer(Arc<Mutex<VecDeque<Arc<Client>>>>);
+
+impl Balancer {
+    /// Any pod. It is not stopped in order while the caller holds it.
+    pub fn pick(&self, random: &mut Random) -> Arc<Client> {
+        random.pick(self.0.lock().expect("the pods").make_contiguous()).clone()
+    }
+
+    fn remove_oldest(&self) -> Arc<Client> {
+        self.0.lock().expect("the pods").pop_front().expect("a pod")
+    }
+}
+
+/// The kill of a pod.
+pub struct Death {
+    /// Its node id.
+    pub pod: String,
+    /// The time whose writes may have reached no other pod, by [`now_ns`].
+    pub last_writes: std::ops::Range<u64>,
+}
+
+/// The running pods, oldest first.
+#[derive(Default)]
+pub struct Pods {
+    running: VecDeque<Fpm>,
+    started: usize,
+    /// Has each pod from when the cluster has settled with it.
+    pub balancer: Balancer,
+}
+
+impl Pods {
+    /// A client for each pod.
+    pub fn clients(&self) -> Vec<Client> {
+        self.running.iter().map(|pod| pod.client(0).within(PATIENCE)).collect()
+    }
+
+    /// Starts pods, and waits until they have their slots.
+    pub fn add(&mut self, count: usize) {
+        let new_ports = ports::free_ports(count);
+        let all_ports = self.running.iter().map(|pod| &pod.plan.port).chain(&new_ports);
+        let seeds: Vec<String> = all_ports.map(|port| format!("127.0.0.1:{port}")).collect();
+        for port in new_ports {
+            self.started += 1;
+            // Names of one length keep the size of gossip comparable.
+            let name = format!("pod{:05}-{port}", self.started);
+            self.running.push_back(start(Plan::new(&name, port, &seeds)));
+        }
+        self.settle();
+        let new = self.clients().split_off(self.running.len() - count);
+        self.balancer.0.lock().expect("the pods").extend(new.into_iter().map(Arc::new));
+    }
+
+    /// Lets the oldest pod finish its pages, and stops it. Returns the bytes of its last snapshot.
+    pub fn stop_oldest(&mut self) -> u64 {
+        let client = self.balancer.remove_oldest();
+        poll("the last pages of a pod end", PATIENCE, || match Arc::strong_count(&client) - 1 {
+            0 => Ok(()),
+            pages => Err(format!("{pages} pages")),
+        });
+        let pod = self.running.pop_front().expect("a pod");
+        let snapshot = snapshot_path(&pod);
+        pod.signal(libc::SIGQUIT);
+        let _files = pod.stopped();
+        self.settle();
+        snapshot.metadata().expect("the snapshot of a stopped pod").len()
+    }
+
+    /// Kills the oldest pod in the middle of its pages.
+    pub fn kill_oldest(&mut self) -> Death {
+        let pod = self.running.pop_front().expect("a pod");
+        let asked_at = now_ns();
+        let lag_ns = (pod.client(0).metric("ephpm_kv_replication_lag_seconds") * 1e9) as u64;
+        self.balancer.remove_oldest();
+        let name = pod.crash().plan.name;
+        Death { pod: name, last_writes: asked_at - lag_ns - UNREPORTED_LAG_NS..now_ns() }
+    }
+
+    /// Writes cached values until each pod evicts some.
+    pub fn fill_memory(&self) {
+        let mut with_room = self.clients();
+        poll("the memory is full", PATIENCE, || {
+            with_room.retain(|pod| pod.body(job("fill")) == "0");
+            with_room.first().map_or(Ok(()), |pod| Err(format!("{} evicts nothing", pod.host)))
+        });
+    }
+
+    /// Waits until all pods are ready, and agree on an even division of the slots.
+    pub fn settle(&self) {
+        let clients = self.clients();
+        let settled = format!("{} settled", clients.len());
+        poll("the pods agree on the owners", PATIENCE, || {
+            let mut views: Vec<String> = clients.iter().map(|pod| pod.body(job("view"))).collect();
+            views.dedup();
+            match &views[..] {
+                [view] if view.starts_with(&settled) => Ok(()),
+                _ => Err(views.join("; ")),
+            }
+        });
+    }
+}
+
+fn start(mut plan: Plan) -> Fpm {
+    let dir = TempDir::new().expect("a directory");
+    // Other tests set a long deadline. These are about the default.
+    plan.ini.remove("timeout_ms");
+    // The snapshots of 300 pods would take gigabytes, so each goes with its pod.
+    plan.env.push(("STATE_DIRECTORY", dir.path().join("state").display().to_string()));
+    let plan = plan.set("secret", "3f9c1e7ab2d84605c7e19b3a5d20f846").php(&[
+        "session.save_handler=ephpm_kv",
+        "session.use_strict_mode=1",
+        "session.use_cookies=0",
+        "session.gc_maxlifetime=86400",
+    ]);
+    Fpm::start_in(&plan.pools([Pool::new("www", WORKERS, "www-data")]), dir)
+}

@@ -1,0 +1,161 @@
+//! Visitors request `site_page.php`, each one page at a time.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use support::fpm::client::{Client, Request};
+use support::fpm::fcgi::Reply;
+use support::fpm::random::Random;
+use support::{now_ns, poll};
+
+use super::PATIENCE;
+use super::pods::{Balancer, PODS, WORKERS};
+
+/// Each page adds 1 to one of so many counters.
+pub const PAGE_COUNTERS: usize = 20;
+/// The hits that the pages' common limit allows in a day.
+pub const LIMIT: usize = 400;
+
+/// A page of a peak computes up to so many hashes, in about 20 ms on average.
+const PEAK_HASHES: u64 = 300_000;
+const CALM_PAUSE: Duration = Duration::from_millis(30);
+
+/// How busy the site is.
+#[derive(Clone, Copy)]
+pub enum Traffic {
+    /// About 100 light pages a second.
+    Calm,
+    /// As many computing pages at a time as there are workers.
+    Peak,
+}
+
+/// What a page found in its session.
+#[derive(Clone, Copy, Debug)]
+pub enum Session {
+    /// The visitor's pages, with this one.
+    Visits(u64),
+    LoggedOut,
+    Refused,
+}
+
+/// The output of a page.
+#[derive(Debug)]
+pub struct Answer {
+    pub session: Session,
+    pub session_owner: String,
+    /// `None` if the increment was refused.
+    pub count: Option<i64>,
+    pub counter_owner: String,
+    pub is_degraded: bool,
+    pub got_lock: bool,
+    pub is_allowed: bool,
+    pub warnings: String,
+}
+
+/// One request.
+#[derive(Debug)]
+pub struct Page {
+    pub visitor: usize,
+    pub counter: usize,
+    pub pod: String,
+    /// By [`now_ns`].
+    pub time: std::ops::Range<u64>,
+    pub answer: Result<Answer, String>,
+}
+
+/// The number of pages so far.
+#[derive(Default)]
+pub struct Progress(AtomicU64);
+
+impl Progress {
+    /// Waits for so many further pages.
+    pub fn wait_for(&self, pages: u64) {
+        let goal = self.0.load(Ordering::Relaxed) + pages;
+        poll("the site serves pages", PATIENCE, || match self.0.load(Ordering::Relaxed) {
+            served if served >= goal => Ok(()),
+            served => Err(format!("{served} of {goal}")),
+        });
+    }
+}
+
+/// The key of one of the [`PAGE_COUNTERS`].
+pub fn counter_key(counter: usize) -> String {
+    format!("views:{counter}")
+}
+
+impl Traffic {
+    /// Requests pages until `event` ends. The pages of one visitor are returned in their order.
+    pub fn during<T: Send>(
+        self,
+        balancer: &Balancer,
+        sessions: &[String],
+        seed: u64,
+        event: impl FnOnce(&Progress) -> T + Send,
+    ) -> (Vec<Page>, T) {
+        let browsers = match self {
+            Self::Calm => PODS,
+            Self::Peak => PODS * WORKERS,
+        };
+        let progress = Progress::default();
+        std::thread::scope(|scope| {
+            let event = scope.spawn(|| event(&progress));
+            let browse = &|browser: usize| {
+                let mut random = Random::new(seed, browser as u64);
+                let visitors: Vec<usize> = (browser..sessions.len()).step_by(browsers).collect();
+                let mut pages = Vec::new();
+                while !event.is_finished() {
+                    let visitor = *random.pick(&visitors);
+                    pages.push(self.visit(&balancer.pick(&mut random), sessions, visitor, &mut random));
+                    progress.0.fetch_add(1, Ordering::Relaxed);
+                    if let Self::Calm = self {
+                        std::thread::sleep(CALM_PAUSE);
+                    }
+                }
+                pages
+            };
+            let pages = std::thread::scope(|scope| {
+                let threads: Vec<_> = (0..browsers).map(|browser| scope.spawn(move || browse(browser))).collect();
+                threads.into_iter().flat_map(|thread| thread.join().expect("a browser")).collect()
+            });
+            (pages, event.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+        })
+    }
+
+    /// Requests one page.
+    pub fn visit(self, pod: &Client, sessions: &[String], visitor: usize, random: &mut Random) -> Page {
+        let counter = random.below(PAGE_COUNTERS as u64) as usize;
+        let hashes = match self {
+            Self::Calm => 0,
+            Self::Peak => random.below(PEAK_HASHES),
+        };
+        let request = Request::new("site_page.php")
+            .arg("session", &sessions[visitor])
+            .arg("counter", counter_key(counter))
+            .arg("limit", LIMIT)
+            .arg("hashes", hashes);
+        let start = now_ns();
+        let answer = pod.send(request).map_err(|failure| format!("{failure:?}")).and_then(parse);
+        Page { visitor, counter, pod: pod.host.clone(), time: start..now_ns(), answer }
+    }
+}
+
+fn parse(reply: Reply) -> Result<Answer, String> {
+    let fields: Vec<&str> = reply.body.split(',').collect();
+    let [visits, session_owner, count, counter_owner, degraded, locked, allowed] = fields[..] else {
+        return Err(format!("{reply:?}"));
+    };
+    Ok(Answer {
+        session: match visits {
+            "refused" => Session::Refused,
+            "logged-out" => Session::LoggedOut,
+            _ => Session::Visits(visits.parse().expect("a number of visits")),
+        },
+        session_owner: session_owner.to_owned(),
+        count: count.parse().ok(),
+        counter_owner: counter_owner.to_owned(),
+        is_degraded: degraded == "1",
+        got_lock: locked == "1",
+        is_allowed: allowed == "1",
+        warnings: reply.errors,
+    })
+}
