@@ -2,7 +2,8 @@
 // Measures a whole page on php-fpm hosts, with ephpm_kv and with phpredis. Usage, as root: php -n benches/page.php MODULE
 // Prints Markdown tables and writes them to target/bench/page.md. A scenario takes about 35 seconds.
 //   EPHPM_KV_BENCH_SCENARIOS  a list with commas. A scenario is a number of hosts (1, 3 or 5), then optionally
-//                             -delay (a round trip of 0.5 ms) and -full (full memory)
+//                             -delay (a round trip of 0.5 ms) and -full (full memory). Or it is peak: 3 hosts
+//                             whose pages keep all processors busy
 //   EPHPM_KV_BENCH_ROUNDS     rounds of each scenario (5)
 
 declare(strict_types=1);
@@ -11,7 +12,7 @@ require __DIR__ . '/support.php';
 require __DIR__ . '/page/scenario.php';
 require __DIR__ . '/page/tables.php';
 
-const DEFAULT_SCENARIOS = '1,3,5,1-delay,3-delay,5-delay,3-full';
+const DEFAULT_SCENARIOS = '1,3,5,1-delay,3-delay,5-delay,3-full,peak';
 
 /**
  * Runs a scenario as the first process of new namespaces. If that process or this one ends, even by SIGKILL, the kernel
@@ -48,12 +49,17 @@ foreach ($scenarios as $scenario) {
         $status = 1;
         continue;
     }
-    $results[$scenario->title()] = $result;
-    echo $section = scenario_section($scenario->title(), $result);
+    if ($scenario->isPeak) {
+        $section = peak_section($result);
+    } else {
+        $results[$scenario->title()] = $result;
+        $section = scenario_section($scenario->title(), $result);
+    }
+    echo $section;
     $sections .= $section;
 }
-if ($results !== []) {
-    echo $summary = summary_section($results);
+if ($sections !== '') {
+    echo $summary = $results === [] ? '' : summary_section($results);
     $folder = dirname(__DIR__) . '/target/bench';
     is_dir($folder) || mkdir($folder, 0777, true);
     file_put_contents("$folder/page.md", $introduction . $summary . $sections);

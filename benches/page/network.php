@@ -23,7 +23,8 @@ final class NetworkHost
     public readonly string $name;
     public readonly string $address;
 
-    public function __construct(int $number)
+    /** @param list<string> $launcher a command that runs each server */
+    public function __construct(int $number, private array $launcher)
     {
         $this->name = "host$number";
         $this->address = "192.0.2.$number";
@@ -38,7 +39,7 @@ final class NetworkHost
     /** Starts a server, which ends with the scenario's PID namespace. */
     public function start(string ...$command): void
     {
-        proc_open($this->command(...$command), [1 => ['file', '/dev/null', 'w']], $pipes);
+        proc_open($this->command(...$this->launcher, ...$command), [1 => ['file', '/dev/null', 'w']], $pipes);
     }
 
     /** @return list<int> */
@@ -64,10 +65,12 @@ final class Network
     /** @var list<resource> */
     private array $relayPipes = [];
 
-    public function __construct(int $hosts, bool $isDelayed)
+    public function __construct(int $hosts, Scenario $scenario)
     {
-        $this->unused = array_map(static fn(int $number): NetworkHost => new NetworkHost($number), range(1, $hosts + 2));
-        $isDelayed ? $this->startRelay() : $this->addBridge();
+        // The scheduler divides busy processors among sessions. Without its own, Redis would queue behind all workers.
+        $launcher = $scenario->isPeak ? ['setsid'] : [];
+        $this->unused = array_map(static fn(int $number): NetworkHost => new NetworkHost($number, $launcher), range(1, $hosts + 2));
+        $scenario->isDelayed ? $this->startRelay() : $this->addBridge();
         foreach ($this->unused as $host) {
             run('ip', 'netns', 'add', $host->name);
             run('ip', 'link', 'set', $host->name, 'netns', $host->name, 'mtu', self::MTU, 'up');
@@ -76,7 +79,7 @@ final class Network
         }
         [$this->pingClient, $this->pingServer] = $this->take(2);
         $this->pingServer->start(...$this->ping('serve'));
-        $isDelayed && $this->calibrateRelay();
+        $scenario->isDelayed && $this->calibrateRelay();
     }
 
     /** @return list<NetworkHost> */

@@ -20,7 +20,7 @@ pcntl_alarm(120 + 20 * $rounds);
 run('mount', '-t', 'tmpfs', '-o', 'mode=755', 'tmpfs', '/run');
 
 $programs = newer_redis_programs() ?: ['Redis' => 'redis-server'];
-$network = new Network($scenario->hosts + count($programs) * ($scenario->hosts + 1), $scenario->isDelayed);
+$network = new Network($scenario->hosts + count($programs) * ($scenario->hosts + 1), $scenario);
 $sides = [OURS => Side::ours($network, $scenario, $module)];
 foreach ($programs as $name => $program) {
     $sides[$name] = Side::redis($network, $scenario, $program);
@@ -31,6 +31,18 @@ if ($scenario->isFull) {
     sleep(2);
 }
 array_walk($sides, static fn(Side $side) => $side->warmUp());
+
+if ($scenario->isPeak) {
+    $results = [];
+    for ($round = 0; $round < $rounds; $round++) {
+        foreach ($sides as $name => $side) {
+            $results[$name]['rounds'][] = $side->peak();
+            $results[$name]['failures'] = array_sum($side->failures);
+        }
+    }
+    echo json_encode($results, JSON_THROW_ON_ERROR);
+    exit;
+}
 
 $extras = array_keys(EXTRA_PARTS);
 $measurement = new Measurement($sides, $sides[OURS]->hasAllowance() ? $extras : array_values(array_diff($extras, ['allowance'])));

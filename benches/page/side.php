@@ -32,13 +32,15 @@ final class Side
         $cluster = [
             'ephpm_kv.join' => implode(',', array_column($hosts, 'address')),
             'ephpm_kv.secret' => bin2hex(random_bytes(32)),
-            // A slow call must count with its whole time, and not end as a degraded one.
-            'ephpm_kv.timeout_ms' => 1000,
         ];
+        if (!$scenario->isPeak) {
+            // A slow call must count with its whole time, and not end as a degraded one.
+            $cluster['ephpm_kv.timeout_ms'] = 1000;
+        }
         $sockets = [];
         foreach ($hosts as $host) {
             $member = $scenario->hosts === 1 ? [] : $cluster + ['ephpm_kv.bind' => "$host->address:7400", 'ephpm_kv.node_id' => $host->name];
-            $sockets[] = start_fpm($host, intdiv(WORKERS, $scenario->hosts), $settings + $member);
+            $sockets[] = start_fpm($host, intdiv($scenario->workers, $scenario->hosts), $settings + $member);
         }
         return new self($scenario, $hosts, $sockets, ['hosts' => (string)$scenario->hosts]);
     }
@@ -55,7 +57,7 @@ final class Side
             'redis.session.locking_enabled' => 1,
         ];
         $hosts = $network->take($scenario->hosts);
-        $sockets = array_map(static fn(NetworkHost $host): string => start_fpm($host, intdiv(WORKERS, $scenario->hosts), $settings), $hosts);
+        $sockets = array_map(static fn(NetworkHost $host): string => start_fpm($host, intdiv($scenario->workers, $scenario->hosts), $settings), $hosts);
         return new self($scenario, [$server, ...$hosts], $sockets, ['redis' => $server->address]);
     }
 
@@ -66,7 +68,7 @@ final class Side
      */
     private function __construct(private Scenario $scenario, array $hosts, array $sockets, array $query)
     {
-        for ($i = 0; $i < WORKERS; $i++) {
+        for ($i = 0; $i < $scenario->workers; $i++) {
             $this->workers[] = new Worker($sockets[$i % count($sockets)], $query);
         }
         wait_for('the store', fn(): bool => !in_array(false, $this->onEachHost('is_ready'), true));
@@ -107,7 +109,7 @@ final class Side
      */
     public function request(array $parts, array $variables = []): array
     {
-        $worker = $this->workers[$this->sent % WORKERS];
+        $worker = $this->workers[$this->sent % count($this->workers)];
         $this->send($worker, $parts, $variables);
         return $this->receive($worker);
     }
@@ -116,9 +118,10 @@ final class Side
      * Keeps all workers busy.
      *
      * @param list<string> $parts
+     * @param ?Closure(array<string, mixed>): void $onResponse
      * @return array{rate: float, cpu: float} requests a second, and microseconds of all the side's processes for a request
      */
-    public function load(array $parts, float $seconds): array
+    public function load(array $parts, float $seconds, ?Closure $onResponse = null): array
     {
         $used = fn(): int => array_sum(array_map(processor_time(...), [...$this->servers, ...array_column($this->workers, 'pid')]));
         [$usedBefore, $requestsBefore, $start] = [$used(), $this->requests, hrtime(true)];
@@ -129,7 +132,8 @@ final class Side
             [$answered, $none] = [$busy, null];
             stream_select($answered, $none, $none, 30) ?: throw new RuntimeException('no php-fpm worker answers');
             foreach (array_intersect_key($this->workers, $answered) as $index => $worker) {
-                $this->receive($worker);
+                $response = $this->receive($worker);
+                $onResponse && $onResponse($response);
                 if (hrtime(true) < $start + $seconds * 1e9) {
                     $this->send($worker, $parts);
                 } else {
@@ -139,6 +143,21 @@ final class Side
         }
         $count = $this->requests - $requestsBefore;
         return ['rate' => $count / (hrtime(true) - $start) * 1e9, 'cpu' => ($used() - $usedBefore) / 1e3 / $count];
+    }
+
+    /**
+     * Keeps all processors busy with pages that compute.
+     *
+     * @return array{rate: float, times: list<float>} pages a second, and each page's microseconds in the store
+     */
+    public function peak(): array
+    {
+        $times = [];
+        $record = static function (array $response) use (&$times): void {
+            $times[] = array_sum($response['times']) - $response['times']['compute'];
+        };
+        $rate = $this->load(PEAK_PARTS, PEAK_ROUND_SECONDS, $record)['rate'];
+        return ['rate' => $rate, 'times' => $times];
     }
 
     /**

@@ -54,6 +54,31 @@ function scenario_section(string $title, array $result): string
         . request_limits_table($result['request_limits']);
 }
 
+/** @param array<string, array{rounds: list<array{rate: float, times: list<float>}>, failures: int}> $sides */
+function peak_section(array $sides): string
+{
+    $rows = [];
+    foreach ($sides as $side => ['rounds' => $rounds, 'failures' => $failures]) {
+        $times = array_merge(...array_column($rounds, 'times'));
+        $rows['**time in the store, median, us**'][$side] = $times;
+        $rows['time in the store, mean, us'][$side] = [array_sum($times) / count($times)];
+        $rows['time in the store, p99, us'][$side] = [quantile($times, 0.99)];
+        $rows['pages'][$side] = [count($times)];
+        $rows['pages a second'][$side] = array_column($rounds, 'rate');
+        $rows['degraded or failed answers'][$side] = [$failures];
+    }
+    $workers = PEAK_WORKERS;
+    $seconds = PEAK_ROUND_SECONDS;
+    return <<<TEXT
+
+        ## A traffic peak
+
+        Here $workers workers on 3 hosts keep all processors busy, with the default timeouts. The sides take turns of $seconds s.
+        A page hits a limit, changes its session, computes for about 20 ms, increments a counter, and takes a lock.
+
+        TEXT . ratio_table('the peak', $rows, withSpread: false);
+}
+
 /** @param array<string, float> $times by title */
 function request_limits_table(array $times): string
 {

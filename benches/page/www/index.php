@@ -34,6 +34,15 @@ function use_session(int $visitor, array $changes): bool
     return session_write_close() && $hadData;
 }
 
+/** Takes about 20 ms of a processor on average. */
+function compute(): bool
+{
+    for ($i = mt_rand(0, 300_000); $i > 0; $i--) {
+        md5("x$i");
+    }
+    return true;
+}
+
 /** @param array<string, int> $usage of getrusage() */
 function used_microseconds(array $usage): int
 {
@@ -56,9 +65,12 @@ foreach ($_GET['parts'] ?? [] as $part) {
         'increment' => $store->increment("views:$visitor"),
         'allowance' => $store->hit("allowance:$visitor", 'allowance'),
         'unchanged' => use_session($visitor, []),
+        'compute' => compute(),
     };
     $times[$part] = (hrtime(true) - $start) / 1e3;
-    if (!$succeeded || $store->isDegraded()) {
+    // Without a call, the flag is still that of the previous part.
+    $isDegraded = $part !== 'compute' && $store->isDegraded();
+    if (!$succeeded || $isDegraded) {
         $failed[] = $part;
     }
 }
