@@ -6,8 +6,10 @@ use super::violations::Violations;
 use super::{eventually, job, numbers};
 
 const COUNTERS: usize = 25_000;
-/// The increments of one timing.
-const TIMED: usize = 60;
+/// A timing increments so many counters at their owners.
+const TIMED_LOCAL: usize = 600;
+/// And so many on each other pod.
+const TIMED_REMOTE: usize = 45;
 
 /// The total that each counter must have.
 pub struct Articles(Vec<u32>);
@@ -44,9 +46,14 @@ impl Articles {
         }
     }
 
-    /// The median nanoseconds of a local and of a remote increment.
-    pub fn time(&mut self, pod: &Client) -> [f64; 2] {
-        self.0[..TIMED].iter_mut().for_each(|total| *total += 1);
-        numbers(pod, job("time").arg("counters", TIMED)).try_into().expect("two times")
+    /// The nanoseconds of a local and of a remote increment: the mean of the pods' medians.
+    pub fn time(&mut self, pods: &[Client]) -> [f64; 2] {
+        self.0[..TIMED_LOCAL].iter_mut().for_each(|total| *total += 1);
+        self.0[..TIMED_REMOTE].iter_mut().for_each(|total| *total += pods.len() as u32 - 1);
+        [("local", TIMED_LOCAL), ("remote", TIMED_REMOTE)].map(|(path, counters)| {
+            let timing = job("time").arg("path", path).arg("counters", counters);
+            let medians = pods.iter().flat_map(|pod| numbers::<f64>(pod, timing.clone()));
+            medians.sum::<f64>() / pods.len() as f64
+        })
     }
 }

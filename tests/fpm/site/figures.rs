@@ -13,8 +13,10 @@ use super::violations::Violations;
 use super::{PATIENCE, job, numbers};
 
 const GOSSIP_SAMPLE: Duration = Duration::from_secs(3);
-/// Timings of each cluster for one ratio.
-const TURNS: usize = 300;
+/// New clusters differ by some percent, so a ratio is taken against several.
+const REFERENCES: usize = 3;
+/// Timings of each reference.
+const TURNS: usize = 50;
 
 /// The middle one of the values. Panics without any.
 pub fn median(values: impl IntoIterator<Item = f64>) -> f64 {
@@ -55,12 +57,14 @@ pub fn gossip_rate() -> f64 {
 /// The time of a local and of a remote increment, as ratios to those of a new cluster. The two clusters take turns, so
 /// other work on the machine slows both alike.
 pub fn increment_ratios(pods: &[Client], articles: &mut Articles, violations: &mut Violations) -> [f64; 2] {
-    let mut reference = Pods::default();
-    reference.add(PODS);
-    let new_pods = reference.clients();
-    let mut new_articles = Articles::create(&new_pods, violations);
-    reference.fill_memory();
-    let turns = pods.iter().zip(&new_pods).cycle().take(TURNS);
-    let times: Vec<_> = turns.map(|(old, new)| (articles.time(old), new_articles.time(new))).collect();
+    let mut times = Vec::new();
+    for _ in 0..REFERENCES {
+        let mut reference = Pods::default();
+        reference.add(PODS);
+        let new_pods = reference.clients();
+        let mut new_articles = Articles::create(&new_pods, violations);
+        reference.fill_memory();
+        times.extend((0..TURNS).map(|_| (articles.time(pods), new_articles.time(&new_pods))));
+    }
     [0, 1].map(|path| median(times.iter().map(|(old, new)| old[path] / new[path])))
 }

@@ -9,12 +9,11 @@ mod traffic;
 mod violations;
 mod year;
 
-use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
 
 use checks::Served;
-use pods::{Death, PODS, Pods};
+use pods::{Death, PODS, Pods, Reports};
 use support::fpm::client::{Client, Request};
 use support::fpm::random::Random;
 use support::fpm::settled;
@@ -49,8 +48,8 @@ struct Site {
     visits: Vec<RangeInclusive<u64>>,
     /// The pages' counters after the last event.
     totals: Vec<i64>,
-    /// The last value of a metric, by its name and the pod.
-    metrics: BTreeMap<(&'static str, String), i64>,
+    /// The pods' reports after the last event.
+    reports: Reports,
 }
 
 impl Site {
@@ -67,7 +66,7 @@ impl Site {
             sessions,
             visits: vec![0..=0; VISITORS],
             totals: vec![0; PAGE_COUNTERS],
-            metrics: BTreeMap::new(),
+            reports: Reports::default(),
         };
         site.violations.event = "the start".into();
         // Full memory evicts a session that was opened only once.
@@ -108,17 +107,19 @@ impl Site {
     fn check(&mut self, served: &Served) {
         served.check_answers(&mut self.violations);
         served.check_sessions(&mut self.visits, &mut self.violations);
-        if self.rise("ephpm_kv_ejections_total") > 0 {
-            self.violations.add("a pod was ejected");
-            self.pods.settle();
-        }
 
         let keys: Vec<String> = (0..PAGE_COUNTERS).map(counter_key).collect();
         let totals = settled(&self.pods.clients(), &keys);
         let gains: Vec<i64> = totals.iter().zip(&self.totals).map(|(now, before)| now - before).collect();
-        let reported = self.rise("ephpm_kv_lost_total");
+        let reports = self.pods.reports();
+        let reported = reports.lost - self.reports.lost;
         self.tally.lost_increments += served.check_gains(&gains, reported, &mut self.violations);
         self.totals = totals;
+        if reports.ejections > self.reports.ejections {
+            self.violations.add("a pod was ejected");
+            self.pods.settle();
+        }
+        self.reports = reports;
 
         self.tally.pages += served.pages.len();
         self.tally.allowed += served.answers().filter(|answer| answer.is_allowed).count();
@@ -127,16 +128,6 @@ impl Site {
             Some(_) => self.tally.degraded_by_deaths += degraded,
             None => self.tally.degraded_otherwise += degraded,
         }
-    }
-
-    /// What a metric has gained on the running pods since the last call.
-    fn rise(&mut self, metric: &'static str) -> i64 {
-        let pods = self.pods.clients();
-        let rise_on = |pod: Client| {
-            let value = pod.metric_sum(metric) as i64;
-            value - self.metrics.insert((metric, pod.host), value).unwrap_or(0)
-        };
-        pods.into_iter().map(rise_on).sum()
     }
 
     /// Checks every session once more, and fails the test if there was any violation.

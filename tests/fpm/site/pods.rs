@@ -43,11 +43,28 @@ pub struct Death {
     pub last_writes: std::ops::Range<u64>,
 }
 
+/// Sums of metrics over pods.
+#[derive(Clone, Copy, Default)]
+pub struct Reports {
+    pub ejections: i64,
+    pub lost: i64,
+}
+
+impl Reports {
+    fn with(self, pod: &Client) -> Self {
+        Self {
+            ejections: self.ejections + pod.metric_sum("ephpm_kv_ejections_total") as i64,
+            lost: self.lost + pod.metric_sum("ephpm_kv_lost_total") as i64,
+        }
+    }
+}
+
 /// The running pods, oldest first.
 #[derive(Default)]
 pub struct Pods {
     running: VecDeque<Fpm>,
     started: usize,
+    departed: Reports,
     /// Has each pod from when the cluster has settled with it.
     pub balancer: Balancer,
 }
@@ -56,6 +73,11 @@ impl Pods {
     /// A client for each pod.
     pub fn clients(&self) -> Vec<Client> {
         self.running.iter().map(|pod| pod.client(0).within(PATIENCE)).collect()
+    }
+
+    /// What all pods have reported so far, also those that have gone.
+    pub fn reports(&self) -> Reports {
+        self.clients().iter().fold(self.departed, Reports::with)
     }
 
     /// Starts pods, and waits until they have their slots.
@@ -81,7 +103,7 @@ impl Pods {
             0 => Ok(()),
             pages => Err(format!("{pages} pages")),
         });
-        let pod = self.running.pop_front().expect("a pod");
+        let pod = self.take_oldest();
         let snapshot = snapshot_path(&pod);
         pod.signal(libc::SIGQUIT);
         let _files = pod.stopped();
@@ -91,12 +113,18 @@ impl Pods {
 
     /// Kills the oldest pod in the middle of its pages.
     pub fn kill_oldest(&mut self) -> Death {
-        let pod = self.running.pop_front().expect("a pod");
+        let pod = self.take_oldest();
         let asked_at = now_ns();
         let lag_ns = (pod.client(0).metric("ephpm_kv_replication_lag_seconds") * 1e9) as u64;
         self.balancer.remove_oldest();
         let name = pod.crash().plan.name;
         Death { pod: name, last_writes: asked_at - lag_ns - UNREPORTED_LAG_NS..now_ns() }
+    }
+
+    fn take_oldest(&mut self) -> Fpm {
+        let pod = self.running.pop_front().expect("a pod");
+        self.departed = self.departed.with(&pod.client(0));
+        pod
     }
 
     /// Writes cached values until each pod evicts some.

@@ -181,8 +181,9 @@ fn a_year_of_deploys_leaves_the_cluster_as_it_was_in_namespaces() {
     year.check_growth("the KiB of a node", first.node_kib, last.node_kib);
     year.check_growth("gossip's bytes a second", first.gossip_rate, last.gossip_rate);
     year.check_growth("the KiB of a snapshot", first.snapshot_kib, last.snapshot_kib);
-    year.check_growth("the relative time of a local increment", first.local_ratio, last.local_ratio);
-    year.check_growth("the relative time of a remote increment", first.remote_ratio, last.remote_ratio);
+    // The reference is a cluster at its start.
+    year.check_growth("the relative time of a local increment", 1.0, last.local_ratio);
+    year.check_growth("the relative time of a remote increment", 1.0, last.remote_ratio);
     // A leak in a full segment displaces cached values.
     if last.snapshot_kib < first.snapshot_kib * (1.0 - TOLERANCE) {
         let shrunk = format!("a snapshot shrank from {:.0} to {:.0} KiB", first.snapshot_kib, last.snapshot_kib);

@@ -19,10 +19,12 @@ switch ($_GET['do']) {
         break;
     case 'view':
         $live = array_filter($info['members'], static fn(array $member): bool => $member['live']);
-        $slots = array_column($live, 'owner_slots', 'node_id');
+        // A pod that has left stays live for a second, without slots.
+        $slots = array_filter(array_column($live, 'owner_slots', 'node_id'));
         ksort($slots);
         $isEven = array_sum($slots) === 16_384 && min($slots) > 0.9 * 16_384 / count($slots);
-        $isSettled = $isEven && $info['state'] === 'ready' && $info['reason'] === '';
+        $isReady = $info['state'] === 'ready' && $info['reason'] === '';
+        $isSettled = $isEven && $isReady && isset($slots[$info['node_id']]);
         echo $isSettled ? count($slots) . ' settled' : "$info[state] ($info[reason])", ' ', json_encode($slots);
         break;
     case 'fill':
@@ -46,17 +48,16 @@ switch ($_GET['do']) {
         echo $info['memory']['counters']['bytes'] / $info['memory']['counters']['entries'];
         break;
     case 'time':
-        $nanoseconds = ['local' => [], 'remote' => []];
+        $times = [];
         for ($i = 0; $i < $counters; $i++) {
             $key = "article:$i";
-            $start = hrtime(true);
-            ephpm_kv_incr($key);
-            $elapsed = hrtime(true) - $start;
-            $nanoseconds[$isOwn($key) ? 'local' : 'remote'][] = $elapsed;
+            if ($isOwn($key) === ($_GET['path'] === 'local')) {
+                $start = hrtime(true);
+                ephpm_kv_incr($key);
+                $times[] = hrtime(true) - $start;
+            }
         }
-        foreach ($nanoseconds as $times) {
-            sort($times);
-            echo $times[intdiv(count($times), 2)], ' ';
-        }
+        sort($times);
+        echo $times[intdiv(count($times), 2)];
         break;
 }
