@@ -28,8 +28,6 @@ final class Server
             // One signal then kills the whole host. A node process would survive, and leave in order.
             'ephpm_kv.runtime' => 'thread',
             'ephpm_kv.memory' => '16M',
-            // Three hosts and their load share one machine. A busy machine must not degrade calls.
-            'ephpm_kv.timeout_ms' => '1000',
             'ephpm_kv.log' => "$this->dir/$this->name.log",
         ];
         $command = [PHP_BINARY, '-n'];

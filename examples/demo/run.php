@@ -212,6 +212,9 @@ $flagged = array_column(array_filter($answers, static fn(array $answer): bool =>
 $phase = $flagged ? max($flagged) - $killed : 0.0;
 check($flagged && min($flagged) >= $killed, count($flagged) . ' answers were flagged degraded, all of them after the kill');
 check($phase < 3.0, sprintf('the last of them came %.2f s after the kill', $phase));
+$since_kill = array_filter($survivors, static fn(array $answer): bool => $answer['at'] >= $killed);
+$times = array_map(static fn(array $answer): float => $answer['at'] - $answer['sent'], $since_kill);
+say(sprintf('          the slowest request after the kill took %.0f ms', 1_000 * max([0, ...$times])));
 $heir = null;
 foreach ($servers as $server) {
     $heir ??= $server->alive() ? $server->state(KEY)['owner'] : null;

@@ -10,6 +10,7 @@ mod bad_network_input;
 mod bad_peer;
 mod bounded_counters;
 mod buffered_increments;
+mod busy_owner;
 mod checker_rejects;
 mod clocks;
 mod combining;

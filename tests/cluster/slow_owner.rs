@@ -8,7 +8,7 @@ use support::poll;
 
 const LIMIT: Duration = Duration::from_secs(10);
 
-/// Three hosts with the default `timeout_ms`. A busy machine must not use up the time of a conditional call.
+/// Three hosts with a short `timeout_ms`. A busy machine must not use up the time of a conditional call.
 fn cluster() -> Cluster {
     Cluster::with(3, |spec| {
         spec.ini.extend([("timeout_ms".into(), "50".into()), ("conditional_timeout_ms".into(), "5000".into())]);

@@ -3,6 +3,7 @@
 //! This module does no I/O and reads no clock. Times are milliseconds.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
 
 /// A suspicion, and the memory of a late reply, last this long.
 const WINDOW_MS: u64 = 1_000;
@@ -16,9 +17,15 @@ const STALLS_MAX: usize = 3;
 /// A member that gossips cannot be dialled if calls to it have been stopped for this long.
 const UNREACHABLE_MS: u64 = 1_500;
 
+/// A member is slow only if it takes this many times the mean lateness of this node's own timer. If all are busy, moving
+/// the slots helps nobody.
+const LATENESS_FACTOR: u32 = 20;
+
 /// The replies of the other members, by node id.
 #[derive(Debug)]
 pub struct Health {
+    /// The deadline of a reply while this host is idle, and at the moment.
+    idle_deadline_ms: u64,
     deadline_ms: u64,
     /// When this node's own timer is due, and when it last ran late. Replies are late then through its own fault.
     due_ms: u64,
@@ -39,7 +46,7 @@ struct Record {
 impl Health {
     /// `deadline_ms`: the time in which a member must answer a call.
     pub fn new(deadline_ms: u64) -> Self {
-        Self { deadline_ms, due_ms: 0, stalled_ms: 0, members: BTreeMap::new() }
+        Self { idle_deadline_ms: deadline_ms, deadline_ms, due_ms: 0, stalled_ms: 0, members: BTreeMap::new() }
     }
 
     /// Records that this node's timer runs. It was due `period_ms` after the last time.
@@ -48,6 +55,11 @@ impl Health {
             self.stalled_ms = now_ms;
         }
         self.due_ms = now_ms + period_ms;
+    }
+
+    /// Records how late this node's timer runs on average.
+    pub fn set_lateness(&mut self, lateness: Duration) {
+        self.deadline_ms = self.idle_deadline_ms.max((LATENESS_FACTOR * lateness).as_millis() as u64);
     }
 
     /// Forgets the members for which `stays` is false.
@@ -106,7 +118,8 @@ impl Health {
     /// Whether a member cannot be dialled, or never answers in time.
     pub fn is_unreachable(&self, node_id: &str, now_ms: u64) -> bool {
         let since_ms = self.members.get(node_id).and_then(|record| record.unreachable_since_ms);
-        since_ms.is_some_and(|since_ms| now_ms >= since_ms + UNREACHABLE_MS)
+        let wait_ms = UNREACHABLE_MS * self.deadline_ms / self.idle_deadline_ms;
+        since_ms.is_some_and(|since_ms| now_ms >= since_ms + wait_ms)
     }
 
     fn record(&mut self, node_id: &str) -> &mut Record {
@@ -146,6 +159,18 @@ mod tests {
             health.note_reply("after the timer", 80, now_ms);
         }
         assert!(!health.is_slow("before the timer", 1_900) && !health.is_slow("after the timer", 1_900));
+    }
+
+    #[test]
+    fn a_busy_node_suspects_no_member_that_is_as_busy() {
+        let mut health = Health::new(50);
+        health.set_lateness(Duration::from_millis(10));
+        health.note_reply("busy", 90, 1_000);
+        health.note_reply("slow", 400, 1_000);
+        assert!(!health.is_suspected("busy", 1_000));
+        assert!(health.is_suspected("slow", 1_000));
+        health.set_lateness(Duration::from_millis(1));
+        assert_eq!(health.deadline_ms(), 50);
     }
 
     #[test]

@@ -35,6 +35,19 @@ const REFUSED_WARN_EVERY: Duration = Duration::from_secs(60);
 const FETCH_KEYS_MAX: usize = 256;
 const FETCH_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// A timer that is later than this has waited for a processor.
+const TIMER_SLACK: Duration = Duration::from_millis(3);
+
+/// Waits for `reply`. `None`: the deadline has passed. If this thread was not scheduled at that time, the reply may lie
+/// unread in its socket, so the links get one more turn.
+pub async fn reply_by<T>(deadline: Instant, reply: impl Future<Output = T>) -> Option<T> {
+    let mut reply = pin!(reply);
+    match tokio::time::timeout_at(deadline, &mut reply).await {
+        Err(_) if deadline.elapsed() > TIMER_SLACK => tokio::time::timeout(Duration::from_millis(1), reply).await.ok(),
+        result => result.ok(),
+    }
+}
+
 /// A change in the state of a link.
 #[derive(Debug)]
 pub enum PeerEvent {
@@ -135,6 +148,11 @@ impl Peers {
     /// The time of [`Lease`] and [`Health`].
     pub fn since_boot_ms(&self) -> u64 {
         self.clock.since_boot_ms()
+    }
+
+    /// The `usual` timeout of a request between nodes, or a longer one if replies are slow at the moment.
+    pub fn patient(&self, usual: Duration) -> Duration {
+        usual.max(Duration::from_millis(self.segment.annex().delays.patience_ms(self.clock.now_ms())))
     }
 
     /// The state of the lease. Take no other lock while you hold it.
@@ -390,7 +408,7 @@ impl Peers {
     pub async fn ask(&self, node_id: &str, request: Request, timeout: Duration) -> CallResult<Response> {
         let sent_ms = self.since_boot_ms();
         let deadline = (request == Request::Ping).then(|| Duration::from_millis(self.health().deadline_ms()));
-        let mut answer = pin!(tokio::time::timeout(timeout, self.send(node_id, request)?.answer()));
+        let mut answer = pin!(reply_by(Instant::now() + timeout, self.send(node_id, request)?.answer()));
         let result = tokio::select! {
             biased;
             result = &mut answer => result,
@@ -399,9 +417,16 @@ impl Peers {
                 answer.await
             }
         };
-        let response = result.map_err(|_| Unknown(Cause::TimedOut))??;
+        let response = result.ok_or(Unknown(Cause::TimedOut))??;
         if let Response::Pong { vouches } = response {
             self.judge(node_id, |health, node_id, now_ms| health.note_reply(node_id, now_ms - sent_ms, now_ms));
+            // An ejected member gets no calls, so its delays must not lengthen them.
+            if !self.has_released(node_id) {
+                self.segment
+                    .annex()
+                    .delays
+                    .note(Duration::from_millis(self.since_boot_ms() - sent_ms), self.clock.now_ms());
+            }
             if vouches {
                 self.note_vouch(node_id, sent_ms);
             }

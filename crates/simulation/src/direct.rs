@@ -77,7 +77,7 @@ impl Lines {
         let owner = callee(table, index);
         let (node, answers, lines) = (node.clone(), answers.clone(), self.lines.clone());
         let sent_ms = node.store.clock().since_boot_ms();
-        let deadline = Instant::now() + deadline_of(node.config.timeout_ms);
+        let deadline = Instant::now() + deadline_of(kv_node::caller::timeout_ms(&node.config, &node.store));
         tokio::spawn(async move {
             let (stream, id) = (in_flight.stream, in_flight.id);
             let answer = node.router.while_open(timeout_at(deadline, in_flight.answer())).await;

@@ -12,7 +12,7 @@ use kv_net::dataplane::{Answer, Limits, Peer};
 use kv_net::wire::hello::PROTOCOL;
 use kv_net::wire::message::{Call, Reply, Request, Response};
 use kv_net::wire::{decode_frame, decode_request, encode_response, frame_cap};
-use kv_node::caller::timeout_ms_of;
+use kv_node::caller::{timeout_ms, timeout_ms_of};
 use kv_node::internals::Node;
 use kv_node::internals::forget_predecessor;
 use kv_node::internals::start_timers;
@@ -327,8 +327,10 @@ impl Process {
             outbox.lock().drain(..).for_each(|exchange| lines.exchange(node, exchange));
             for (number, key) in to_reconcile.drain(..) {
                 let answers = answers.clone();
-                let reconciled =
-                    node.router.clone().reconcile(key, Instant::now() + deadline_of(node.config.timeout_ms));
+                let reconciled = node
+                    .router
+                    .clone()
+                    .reconcile(key, Instant::now() + deadline_of(timeout_ms(&node.config, &node.store)));
                 tokio::spawn(async move {
                     reconciled.await;
                     answers.lock().push((number, None));
@@ -376,7 +378,7 @@ pub fn submit(node: &Arc<Node>, number: u64, call: Call, answers: &Answers) {
     if node.is_closing() {
         return answers.lock().push((number, node.answer_closing(&call)));
     }
-    let deadline = Instant::now() + deadline_of(timeout_ms_of(&node.config, &call));
+    let deadline = Instant::now() + deadline_of(timeout_ms_of(&node.config, &node.store, &call));
     let done = move |reply| answers.lock().push((number, Some(reply)));
     node.submit(ticket(number), call, deadline, Box::new(done));
 }

@@ -189,7 +189,10 @@ impl Thread {
         else {
             return self.ask(now, record, host, workload);
         };
-        let timeout_ms = timeout_ms_of(&Config::default(), &call);
+        let timeout_ms = match &host.process {
+            Some(process) => timeout_ms_of(&process.node.config, &machine.store, &call),
+            None => timeout_ms_of(&Config::default(), &machine.store, &call),
+        };
         let steps =
             direct::ask(machine.store.clone(), machine.outbox.clone(), DirectCalls::new(vec![call]), timeout_ms);
         self.doing = Doing::Asking { record, steps: Box::pin(steps) };
@@ -221,7 +224,7 @@ impl Thread {
         match &mut host.process {
             Some(process) => {
                 let direct = matches!(call.op, Op::Incr { .. }) && self.random.chance(50);
-                let deadline = now + timeout_ms_of(&process.node.config, &call);
+                let deadline = now + timeout_ms_of(&process.node.config, &process.node.store, &call);
                 process.inbox.push((number, call, direct));
                 self.doing = Doing::Waiting { record, number, deadline };
             }

@@ -196,7 +196,7 @@ impl Thread {
 
     /// The node's answer; `None`: not in time.
     async fn ask(&self, request: Request) -> Option<Option<Reply>> {
-        let deadline = self.now.get() + self.config.timeout_ms;
+        let deadline = self.now.get() + caller::timeout_ms(&self.config, &self.store);
         self.request.set(Some(request));
         self.answer.set(None);
         poll_fn(|_| match self.answer.take() {
@@ -270,7 +270,9 @@ impl SessionHost for Thread {
 
     async fn ask_directly(&self, calls: DirectCalls) -> Option<Vec<Reply>> {
         let replies =
-            direct::ask(self.store.clone(), self.outbox.clone()?, calls, self.config.timeout_ms).await.ok()?;
+            direct::ask(self.store.clone(), self.outbox.clone()?, calls, caller::timeout_ms(&self.config, &self.store))
+                .await
+                .ok()?;
         self.degraded.set(replies.last()?.degraded);
         Some(replies)
     }

@@ -175,6 +175,10 @@ pub struct Gauges {
     pub lost_keys: u64,
     /// How often this host was ejected.
     pub ejections: u64,
+    /// How long a plain call waits at the moment, in milliseconds.
+    pub timeout_ms: u64,
+    /// How long the nodes of this segment have waited for a processor, in nanoseconds.
+    pub node_cpu_wait_ns: u64,
     /// By [`CallOutcome`].
     pub outcomes: [u64; CallOutcome::LABELS.len()],
     /// By policy: the allowed and the rejected hits.
@@ -410,8 +414,16 @@ impl Metrics {
                 let _ = writeln!(out, "{name}{{kind=\"{}\"}} {value}", kind.label());
             }
         }
+        render_load(&mut out, &gauges);
         out
     }
+}
+
+fn render_load(out: &mut String, gauges: &Gauges) {
+    header(out, "ephpm_kv_timeout_seconds", "gauge", "How long a call waits for its owner at the moment.");
+    let _ = writeln!(out, "ephpm_kv_timeout_seconds {}", gauges.timeout_ms as f64 / 1e3);
+    header(out, "ephpm_kv_node_cpu_wait_seconds_total", "counter", "Time in which the node waited for a processor.");
+    let _ = writeln!(out, "ephpm_kv_node_cpu_wait_seconds_total {}", gauges.node_cpu_wait_ns as f64 / 1e9);
 }
 
 fn header(out: &mut String, name: &str, kind: &str, help: &str) {

@@ -3,13 +3,14 @@
 use std::cell::Cell;
 use std::ops::RangeInclusive;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use bytes::Bytes;
+use kv_net::dataplane::Patience;
 use kv_net::wire::message::{Call, Reply, Request, Response};
 use kv_node::caller::{
     ReadRoute, Route, Why, abandon, amount, apply_degraded, as_owner, estimate, has_moved, role_of_write, route,
-    route_call, route_read, still_holds_lease, timeout_ms_of,
+    route_call, route_read, still_holds_lease,
 };
 use kv_node::{FLUSH_TIMEOUTS, Job};
 use kv_store::error::NoReply::{NotApplied, Unknown};
@@ -29,6 +30,7 @@ use super::held_locks::Reads;
 use super::{held_locks, thread_stats};
 use crate::bridge::host::{Host, SegmentAccess};
 use crate::bridge::lifecycle::launcher::NodeLauncher;
+use crate::bridge::transport::deadline::Deadline;
 
 thread_local! {
     static INCARNATION: Cell<Incarnation> = const { Cell::new(Incarnation { stamp: Stamp::NONE, origin: 0 }) };
@@ -291,7 +293,7 @@ impl Host {
         if !access.segment.table().holds_lease(now) {
             access.ensure_node(now);
         }
-        let deadline = Instant::now() + FLUSH_TIMEOUTS * Duration::from_millis(access.config.timeout_ms);
+        let deadline = Instant::now() + FLUSH_TIMEOUTS * access.timeout();
         let flushed = match access.launcher.as_ref().map(NodeLauncher::channel) {
             Some(Some(channel)) => {
                 let namespace = namespace.to_vec();
@@ -478,7 +480,7 @@ impl SegmentAccess {
 
     /// Has all owners send their changes to this host; whether it now has them.
     fn catch_up(&self) -> bool {
-        let deadline = Instant::now() + Duration::from_millis(self.config.timeout_ms);
+        let deadline = self.deadline();
         matches!(self.socket.ask(&Request::CatchUp, deadline), Ok(Response::Done)) && self.segment.table().is_complete()
     }
 
@@ -612,11 +614,10 @@ impl SegmentAccess {
     /// Asks the owner, or the node.
     pub(crate) fn ask(&self, key: Key<'_>, op: Op) -> Reply {
         let call = Call { key: KeyBuf::new(key), op };
-        let begun = Instant::now();
-        let deadline = begun + Duration::from_millis(timeout_ms_of(&self.config, &call));
+        let deadline = self.deadline_of(&call);
         let reply = match self.follower.as_ref().filter(|_| self.is_orphan()) {
             Some(follower) => follower.backlog.apply(&self.store, &call),
-            None => self.ask_owner(&call, begun, deadline).unwrap_or_else(|| self.ask_node(&call, deadline)),
+            None => self.ask_owner(&call, deadline).unwrap_or_else(|| self.ask_node(&call, deadline)),
         };
         self.record_reply(&call, &reply, deadline);
         if let (Op::Get { .. }, Some(state @ State { body: Body::Bytes(bytes), .. })) = (&call.op, &reply.state)
@@ -629,9 +630,9 @@ impl SegmentAccess {
     }
 
     /// Counts a call that another process has answered, or should have answered by `deadline`.
-    pub(crate) fn record_reply(&self, call: &Call, reply: &Reply, deadline: Instant) {
+    pub(crate) fn record_reply(&self, call: &Call, reply: &Reply, deadline: Deadline<'_>) {
         if reply.degraded {
-            let timed_out = Instant::now() >= node_deadline(deadline, self.config.timeout_ms);
+            let timed_out = deadline.for_node().left().is_zero();
             self.record_why(Why::of_call(&self.segment, call, timed_out, self.store.clock().now_ms()));
         }
         thread_stats::record(
@@ -642,10 +643,10 @@ impl SegmentAccess {
     }
 
     /// Asks the node, and answers for it when it cannot.
-    fn ask_node(&self, call: &Call, deadline: Instant) -> Reply {
+    fn ask_node(&self, call: &Call, deadline: Deadline<'_>) -> Reply {
         let asked = match self.launcher.as_ref().and_then(NodeLauncher::channel) {
             Some(channel) => {
-                let (job, node_deadline) = (call.clone(), node_deadline(deadline, self.config.timeout_ms));
+                let (job, node_deadline) = (call.clone(), deadline.for_node().deadline());
                 let ticket = channel.ticket();
                 let asked =
                     channel.ask(deadline, move |done| Job::Call { ticket, call: job, deadline: node_deadline, done });
@@ -697,10 +698,4 @@ fn remember(incarnation: Incarnation) {
     if cfg!(feature = "testing") {
         INCARNATION.set(incarnation);
     }
-}
-
-/// The node answers a little before its caller gives up.
-pub(crate) fn node_deadline(deadline: Instant, timeout_ms: u64) -> Instant {
-    let margin = Duration::from_millis(5).min(Duration::from_millis(timeout_ms) / 2);
-    deadline - margin
 }

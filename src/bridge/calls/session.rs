@@ -1,6 +1,6 @@
 //! Runs the steps of a session in a PHP thread, and names the holders of scripts' own locks.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use kv_net::wire::message::{DirectCalls, Reply, Request};
@@ -101,9 +101,10 @@ impl SessionHost for BlockingCalls<'_> {
     }
 
     async fn ask_directly(&self, direct: DirectCalls) -> Option<Vec<Reply>> {
-        let (access, begun, calls) = (self.access, Instant::now(), direct.calls.clone());
-        let deadline = begun + Duration::from_millis(access.config.timeout_ms);
-        let replies = access.ask_directly(direct, begun, deadline).ok()?;
+        let access = self.access;
+        let calls = direct.calls.clone();
+        let deadline = access.deadline();
+        let replies = access.ask_directly(direct, deadline).ok()?;
         calls.iter().zip(&replies).for_each(|(call, reply)| access.record_reply(call, reply, deadline));
         Some(replies)
     }
@@ -130,8 +131,7 @@ impl SessionHost for BlockingCalls<'_> {
 
     async fn reconcile(&self, key: &KeyBuf) {
         if self.access.can_ask() {
-            let deadline = Instant::now() + Duration::from_millis(self.access.config.timeout_ms);
-            let _ = self.access.socket.ask(&Request::Reconcile(key.clone()), deadline);
+            let _ = self.access.socket.ask(&Request::Reconcile(key.clone()), self.access.deadline());
         }
     }
 

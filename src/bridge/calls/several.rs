@@ -1,7 +1,6 @@
 //! Reads and writes several keys, with one message for each owner.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use kv_net::wire::message::{Call, DirectCalls, Reply};
@@ -125,9 +124,9 @@ impl SegmentAccess {
         }
         for mut rest in by_owner.values().map(Vec::as_slice) {
             while !rest.is_empty() && *room != 0 {
-                let (direct, begun) = (message_of(rest.iter().map(|(_, call)| *call)), Instant::now());
-                let deadline = begun + Duration::from_millis(self.config.timeout_ms);
-                let Ok(answered) = self.ask_directly(direct, begun, deadline) else { break };
+                let direct = message_of(rest.iter().map(|(_, call)| *call));
+                let deadline = self.deadline();
+                let Ok(answered) = self.ask_directly(direct, deadline) else { break };
                 for (reply, (at, call)) in answered.into_iter().zip(rest) {
                     self.record_reply(call, &reply, deadline);
                     take_room(room, reply.state.as_ref());

@@ -106,7 +106,7 @@ fn exit(code: c_int) -> ! {
 fn fork_main(title: &str, keep: &[RawFd], main: impl FnOnce()) -> Option<libc::pid_t> {
     // Signals to PHP's process group do not reach it. A session of its own would do that too, but where no cgroup
     // shares the processor out, Linux does by session (autogroup): workers that take all they can get then starve a
-    // node that has just started, for seconds.
+    // node that has just started, for seconds. So the node takes its session later.
     // SAFETY: no memory is involved.
     unsafe { libc::setpgid(0, 0) };
     // SAFETY: as in `detach`.

@@ -187,6 +187,8 @@ impl Host {
                 .map(|it| access.segment.decisions(it).each_ref().map(|count| count.load(Ordering::Relaxed))),
             outcomes: access.segment.annex().outcomes.each_ref().map(|count| count.load(Ordering::Relaxed)),
             ejections: access.segment.annex().ejections.load(Ordering::Relaxed),
+            timeout_ms: if access.clustered { access.timeout().as_millis() as u64 } else { 0 },
+            node_cpu_wait_ns: access.segment.annex().delays.node_cpu_wait_ns.load(Ordering::Relaxed),
             kinds: access.store.usage_by_kind(),
             members: u64::from(table.members_live.load(Ordering::Acquire)),
             shares_pending: table.shares_pending.load(Ordering::Relaxed).max(unqueued),

@@ -7,6 +7,7 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::Instant;
 
 use crossbeam_channel::RecvTimeoutError;
+use kv_net::dataplane::Patience;
 use kv_node::Job;
 use kv_store::error::NoReply::{NotApplied, Unknown};
 use kv_store::error::{CallResult, Cause, SetupError};
@@ -52,10 +53,10 @@ impl NodeQueue {
         posted
     }
 
-    /// Posts the job that `make` builds around a way to answer, and waits until `deadline`.
+    /// Posts the job that `make` builds around a way to answer, and waits with `patience`.
     pub(crate) fn ask<T: Send + 'static>(
         &self,
-        deadline: Instant,
+        patience: impl Patience,
         make: impl FnOnce(Box<dyn FnOnce(T) + Send>) -> Job,
     ) -> CallResult<T> {
         let (answer, reply) = crossbeam_channel::bounded(1);
@@ -63,11 +64,18 @@ impl NodeQueue {
         if !self.post(make(Box::new(move |value| drop(answer.send(value))))) {
             return Err(NotApplied(Cause::Rejected));
         }
-        reply.recv_deadline(deadline).map_err(|error| match error {
-            // The node dropped the job without deciding it.
-            RecvTimeoutError::Disconnected => NotApplied(Cause::Rejected),
-            RecvTimeoutError::Timeout => Unknown(Cause::TimedOut),
-        })
+        loop {
+            let deadline = patience.deadline();
+            match reply.recv_deadline(deadline) {
+                Ok(value) => return Ok(value),
+                // The node dropped the job without deciding it.
+                Err(RecvTimeoutError::Disconnected) => return Err(NotApplied(Cause::Rejected)),
+                Err(RecvTimeoutError::Timeout) => patience.note_late(deadline.elapsed()),
+            }
+            if patience.deadline() <= Instant::now() {
+                return Err(Unknown(Cause::TimedOut));
+            }
+        }
     }
 }
 

@@ -5,6 +5,7 @@ use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 use bytes::{Buf, BufMut, BytesMut};
+use kv_net::dataplane::Patience;
 use kv_net::wire::message::{Call, Reply, Request, Response};
 use kv_net::wire::{decode_frame, decode_request, decode_response, encode_request, encode_response};
 use kv_node::caller::{Group, keep_answer, part_of};
@@ -15,6 +16,7 @@ use kv_store::segment::calls::{Calls, CellGuard, CellState, REQUEST_MAX, RESPONS
 use kv_store::segment::stdio;
 use kv_store::store::Op;
 
+use super::deadline::Deadline;
 use super::direct::OwnerConnection;
 use crate::bridge::host::SegmentAccess;
 
@@ -57,13 +59,13 @@ impl Spinner {
     }
 
     /// Waits until the call has ended, or gives it up; how far it was.
-    fn wait(&mut self, caller: &CellGuard<'_>, until: Instant) -> CellState {
+    fn wait(&mut self, caller: &CellGuard<'_>, until: Deadline<'_>) -> CellState {
         loop {
             match caller.progress() {
                 CellState::Taken | CellState::Sent => {}
                 ended => return ended,
             }
-            match until.saturating_duration_since(self.now) {
+            match until.deadline().saturating_duration_since(self.now) {
                 Duration::ZERO => return caller.give_up(),
                 _ if self.spinning => self.yield_once(),
                 left => {
@@ -91,12 +93,13 @@ impl SegmentAccess {
         connection: &mut OwnerConnection,
         call: &Call,
         sent: &mut Option<RequestId>,
-        until: Instant,
+        until: Deadline<'_>,
     ) -> CallResult<Reply> {
         let calls = self.segment.calls();
         let Some(caller) = caller else { return self.ask_alone(connection, call, sent, until) };
         connection.cell = caller.cell();
-        if calls.asking() as usize <= processors() || !calls.may_spin(self.store.clock().now_ms()) {
+        let is_crowd = calls.asking() as usize > processors();
+        if !(is_crowd && until.may_spin() && calls.may_spin(self.store.clock().now_ms())) {
             return self.ask_alone(connection, call, sent, until);
         }
         let mut request = BytesMut::new();
@@ -106,11 +109,12 @@ impl SegmentAccess {
         }
         let (begun, now_ms) = (Instant::now(), self.store.clock().now_ms());
         let mut spinner = Spinner { spinning: true, yields: 0, late: false, now: begun };
-        let left_ms = until.saturating_duration_since(begun).as_millis() as u64;
+        let left_ms = until.deadline().saturating_duration_since(begun).as_millis() as u64;
         caller.ask(connection.owner.origin, now_ms + left_ms, &request);
         spinner.gather(calls, caller);
         // A thread with little time left does not send for others, which may have more.
-        let in_time = until.saturating_duration_since(spinner.now) > until.saturating_duration_since(begun) / 2;
+        let in_time = until.deadline().saturating_duration_since(spinner.now)
+            > until.deadline().saturating_duration_since(begun) / 2;
         let progress = match caller.progress() {
             CellState::Waiting if !in_time => caller.give_up(),
             CellState::Waiting => {
@@ -141,14 +145,14 @@ impl SegmentAccess {
         connection: &mut OwnerConnection,
         call: &Call,
         sent: &mut Option<RequestId>,
-        until: Instant,
+        until: Deadline<'_>,
     ) -> CallResult<Reply> {
         let blocking = &mut connection.blocking;
         let request = RequestId { stream: blocking.stream(), id: blocking.id_last() + 1 };
         match blocking.call(&Request::Call(call.clone()), until) {
             Ok(Response::Reply(reply)) => {
                 if !reply.degraded {
-                    self.segment.metrics().remote(blocking.latency().as_micros() as u64);
+                    self.note_latency(blocking.latency());
                 }
                 Ok(reply)
             }
@@ -163,7 +167,7 @@ impl SegmentAccess {
     }
 
     /// Sends all that waits for the owner, and hands out the answers.
-    fn combine(&self, connection: &mut OwnerConnection, caller: &CellGuard<'_>, until: Instant) {
+    fn combine(&self, connection: &mut OwnerConnection, caller: &CellGuard<'_>, until: Deadline<'_>) {
         let (calls, started) = (self.segment.calls(), Instant::now());
         let mut frames = Vec::new();
         caller.take(connection.owner.origin, self.store.clock().now_ms(), |ticket, request| {
@@ -203,7 +207,7 @@ impl SegmentAccess {
             return frame.waiting.iter().fold(true, |all, ticket| all & calls.answer(*ticket, &[]));
         };
         if !reply.degraded {
-            self.segment.metrics().remote(started.elapsed().as_micros() as u64);
+            self.note_latency(started.elapsed());
         }
         let bytes = self.written(response);
         if let [ticket] = &frame.waiting[..]

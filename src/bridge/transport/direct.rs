@@ -11,7 +11,7 @@ use kv_net::dataplane::Limits;
 use kv_net::dataplane::client_blocking::{Blocking, ConnectError, RemoteNode};
 use kv_net::wire::hello::{DIRECT_SINCE, LocalHello};
 use kv_net::wire::message::{Call, DirectCalls, Reply, Request, Response};
-use kv_node::caller::{direct_owner, estimate, keep_answer};
+use kv_node::caller::{direct_owner, estimate, keep_answer, note_delay};
 use kv_node::direct::{self, Callee, Detour, PART_FOR_OTHERS, PART_FOR_WITNESS, Target};
 use kv_node::{seals_of, settings_of};
 use kv_store::error::NoReply::{NotApplied, Unknown};
@@ -23,7 +23,7 @@ use kv_store::segment::stdio;
 use kv_store::segment::table::{MemberCell, Table};
 use kv_store::store::Op;
 
-use crate::bridge::calls::ops::node_deadline;
+use super::deadline::Deadline;
 use crate::bridge::host::SegmentAccess;
 use crate::bridge::lifecycle::fork::{OfProcess, pid};
 
@@ -87,23 +87,22 @@ impl Drop for OwnerConnection {
 }
 
 impl SegmentAccess {
-    /// Has the owner decide `call`, which has just `begun`, if this thread may ask it. `None`: nothing was applied, the
+    /// Has the owner decide `call`, if this thread may ask it. `None`: nothing was applied, the
     /// node is to be asked.
-    pub(crate) fn ask_owner(&self, call: &Call, begun: Instant, deadline: Instant) -> Option<Reply> {
+    pub(crate) fn ask_owner(&self, call: &Call, deadline: Deadline<'_>) -> Option<Reply> {
         if matches!(call.op, Op::Incr { .. } | Op::Limit { .. } | Op::LimitAll(_)) {
             let owner = direct_owner(self.segment.table(), placement::slot(call.key.as_key().name));
             return self.with_connection(
                 owner.filter(|_| direct::is_possible(&self.store, call))?,
                 false,
-                begun,
                 deadline,
                 |connection, cell| self.count_on(connection, cell, call, deadline),
             );
         }
         let direct = DirectCalls::new(vec![call.clone()]);
-        let for_others = (deadline - begun) / PART_FOR_OTHERS;
+        let for_others = deadline.timeout() / PART_FOR_OTHERS;
         let is_read = matches!(call.op, Op::Get { .. });
-        match self.ask_directly(direct.clone(), begun, if is_read { deadline - for_others } else { deadline }) {
+        match self.ask_directly(direct.clone(), if is_read { deadline.keeping(for_others) } else { deadline }) {
             Ok(mut replies) => replies.pop(),
             Err(Detour::Node) => None,
             Err(Detour::Replicas) => {
@@ -117,17 +116,12 @@ impl SegmentAccess {
     }
 
     /// Has the owner decide calls that are no increments or hits.
-    pub(crate) fn ask_directly(
-        &self,
-        direct: DirectCalls,
-        begun: Instant,
-        deadline: Instant,
-    ) -> Result<Vec<Reply>, Detour> {
-        let until = node_deadline(deadline, self.config.timeout_ms);
+    pub(crate) fn ask_directly(&self, direct: DirectCalls, deadline: Deadline<'_>) -> Result<Vec<Reply>, Detour> {
+        let until = deadline.for_node();
         let target = direct::target(&self.store, &direct).ok_or(Detour::Node)?;
         let (Target::Owner(index) | Target::Witness(index)) = target;
         let has_several_keys = direct.calls.len() > 1 && !direct.calls.iter().any(|call| call.op.is_conditional());
-        let asked = self.with_connection(index, has_several_keys, begun, deadline, |connection, _| {
+        let asked = self.with_connection(index, has_several_keys, deadline, |connection, _| {
             let OwnerConnection { blocking, owner, .. } = connection;
             if blocking.version() < DIRECT_SINCE {
                 return None;
@@ -140,7 +134,7 @@ impl SegmentAccess {
                 };
                 std::future::ready((RequestId { stream: blocking.stream(), id: blocking.id_last() }, response))
             };
-            let within_ms = until.saturating_duration_since(Instant::now()).as_millis() as u32;
+            let within_ms = until.left().as_millis() as u32;
             let direct = DirectCalls { within_ms, ..direct };
             Some(match target {
                 Target::Owner(_) => run_blocking(direct::ask(&self.store, owner, direct, send)),
@@ -156,13 +150,13 @@ impl SegmentAccess {
         blocking: &mut Blocking,
         to: &Callee,
         request: &Request,
-        until: Instant,
+        until: Deadline<'_>,
     ) -> CallResult<Response> {
         let member = self.segment.table().member(to.index);
         if let Request::Witness(..) = request {
             // A host that has come back with another segment is not the voter that was chosen.
             let is_chosen = member.origin.load(Ordering::Acquire) == to.origin;
-            let until = until.min(Instant::now() + self.witness_timeout());
+            let until = until.within(self.witness_timeout());
             return if is_chosen { blocking.call(request, until) } else { Err(NotApplied(Cause::Rejected)) };
         }
         blocking.stamp_next();
@@ -170,7 +164,7 @@ impl SegmentAccess {
         match response {
             Ok(Response::Direct(_)) => {
                 member.note_answer();
-                self.segment.metrics().remote(blocking.latency().as_micros() as u64);
+                self.note_latency(blocking.latency());
             }
             Err(Unknown(_)) => blocking.give_up(),
             _ => {}
@@ -179,20 +173,25 @@ impl SegmentAccess {
     }
 
     /// Asks this host's node, or a second witness.
-    fn ask_another(&self, index: u16, request: &Request, deadline: Instant) -> CallResult<Response> {
+    fn ask_another(&self, index: u16, request: &Request, deadline: Deadline<'_>) -> CallResult<Response> {
         if self.segment.table().self_index() == Some(index) {
             return self.socket.ask(request, deadline);
         }
-        let now = Instant::now();
-        let until = deadline.min(now + CONNECT_PART * self.witness_timeout());
-        self.with_connection(index, true, now, until, |OwnerConnection { blocking, owner, .. }, _| {
+        let until = deadline.within(CONNECT_PART * self.witness_timeout());
+        self.with_connection(index, true, until, |OwnerConnection { blocking, owner, .. }, _| {
             Some(self.exchange(blocking, owner, request, until))
         })
         .unwrap_or(Err(NotApplied(Cause::Disconnected)))
     }
 
     fn witness_timeout(&self) -> Duration {
-        Duration::from_millis(self.config.timeout_ms) / PART_FOR_WITNESS
+        self.timeout() / PART_FOR_WITNESS
+    }
+
+    /// Records how long an owner's answer took.
+    pub(super) fn note_latency(&self, latency: Duration) {
+        self.segment.metrics().remote(latency.as_micros() as u64);
+        note_delay(&self.store, latency);
     }
 
     /// Runs `ask` with this thread's connection to the member at `index`. If one `is_due`, the thread connects at
@@ -201,8 +200,7 @@ impl SegmentAccess {
         &self,
         index: u16,
         is_due: bool,
-        begun: Instant,
-        deadline: Instant,
+        deadline: Deadline<'_>,
         ask: impl FnOnce(&mut OwnerConnection, Option<&CellGuard<'_>>) -> Option<T>,
     ) -> Option<T> {
         // A script without `ephpm_kv.bind` lacks the settings that an owner checks.
@@ -214,7 +212,7 @@ impl SegmentAccess {
         if is_due {
             link.calls = link.calls.max(CALLS_FIRST);
         }
-        let connection = self.connection(&mut link, index, begun, deadline)?;
+        let connection = self.connection(&mut link, index, deadline)?;
         // A leaving node waits for the cell, so the thread keeps it until an unanswered call is in the mailbox.
         let cell = self.segment.calls().enter(connection.cell);
         let result = ask(connection, cell.as_ref());
@@ -232,11 +230,10 @@ impl SegmentAccess {
         connection: &mut OwnerConnection,
         cell: Option<&CellGuard<'_>>,
         call: &Call,
-        deadline: Instant,
+        deadline: Deadline<'_>,
     ) -> Option<Reply> {
         let (sent_ms, mut sent) = (self.store.clock().since_boot_ms(), None);
-        let result =
-            self.ask_together(cell, connection, call, &mut sent, node_deadline(deadline, self.config.timeout_ms));
+        let result = self.ask_together(cell, connection, call, &mut sent, deadline.for_node());
         if let Some(request) = sent {
             direct::leave_unanswered(&self.store, &connection.owner, call, request, sent_ms, None);
             return Some(estimate(&self.store, call));
@@ -252,9 +249,9 @@ impl SegmentAccess {
         &self,
         link: &'a mut LinkState,
         index: u16,
-        now: Instant,
-        deadline: Instant,
+        deadline: Deadline<'_>,
     ) -> Option<&'a mut OwnerConnection> {
+        let now = deadline.begun;
         if link.not_before.is_some_and(|at| now < at) {
             return None;
         }
@@ -267,7 +264,7 @@ impl SegmentAccess {
             if link.calls <= CALLS_FIRST || OPEN.load(Ordering::Relaxed) >= LINKS_MAX {
                 return None;
             }
-            match self.connect(index, deadline.saturating_duration_since(now) / CONNECT_PART)? {
+            match self.connect(index, deadline.left() / CONNECT_PART)? {
                 Ok(connection) => link.connection = Some(connection),
                 Err(error) => {
                     if let ConnectError::Refused(_) = error {

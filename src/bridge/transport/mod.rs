@@ -2,5 +2,6 @@
 
 pub(super) mod channel;
 pub(super) mod combine;
+pub(super) mod deadline;
 pub(super) mod direct;
 pub(super) mod socket;

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use kv_net::dataplane::client_blocking::Blocking;
-use kv_net::dataplane::{Limits, UnixAddr};
+use kv_net::dataplane::{Limits, Patience, UnixAddr};
 use kv_net::wire::hello::LocalHello;
 use kv_net::wire::message::{Request, Response};
 use kv_store::segment::stdio;
@@ -58,21 +58,21 @@ impl NodeSocket {
         }
     }
 
-    /// Asks the segment's node and waits until `deadline`.
-    pub(crate) fn ask(&self, request: &Request, deadline: Instant) -> CallResult<Response> {
-        self.ask_or(request, deadline, drop)
+    /// Asks the segment's node and waits with `patience`.
+    pub(crate) fn ask(&self, request: &Request, patience: impl Patience) -> CallResult<Response> {
+        self.ask_or(request, patience, drop)
     }
 
     /// Like [`Self::ask`]. After a timeout, `abandon` gets the id of the request.
     pub(crate) fn ask_or(
         &self,
         request: &Request,
-        deadline: Instant,
+        patience: impl Patience,
         abandon: impl FnOnce(RequestId),
     ) -> CallResult<Response> {
         // A thread that is being torn down has no connection any more: it counts for itself.
         CONNECTION
-            .try_with(|connection| self.ask_on(connection, request, deadline, abandon))
+            .try_with(|connection| self.ask_on(connection, request, patience, abandon))
             .unwrap_or(Err(NotApplied(Cause::Disconnected)))
     }
 
@@ -80,12 +80,12 @@ impl NodeSocket {
         &self,
         connection: &RefCell<Option<OfProcess<NodeConnection>>>,
         request: &Request,
-        deadline: Instant,
+        patience: impl Patience,
         abandon: impl FnOnce(RequestId),
     ) -> CallResult<Response> {
         let Ok(mut connection) = connection.try_borrow_mut() else { return Err(NotApplied(Cause::Disconnected)) };
         // A missing node refuses at once. A busy one gets the call's whole timeout.
-        let timeout = deadline.saturating_duration_since(Instant::now());
+        let timeout = patience.deadline().saturating_duration_since(Instant::now());
         let (origin, node_pid) = (self.hello.origin, self.segment.table().node_pid.load(Ordering::Acquire));
         let leads_there = |held: &NodeConnection| (held.origin, held.node_pid) == (origin, node_pid);
         let usable = connection.as_ref().and_then(OfProcess::get);
@@ -103,7 +103,7 @@ impl NodeSocket {
         let Some(held) = connection.as_mut().and_then(OfProcess::get_mut) else {
             return Err(NotApplied(Cause::Disconnected));
         };
-        let result = held.blocking.call(request, deadline);
+        let result = held.blocking.call(request, patience);
         if result == Err(Unknown(Cause::TimedOut)) {
             abandon(RequestId { stream: held.blocking.stream(), id: held.blocking.id_last() });
         }

@@ -103,6 +103,7 @@ pub fn aged(mut request: Request, late_ms: u64, call_max: Duration) -> Option<Re
         // once.
         Request::Call(call) if call.writes_session() => call_max / 4,
         Request::Call(_) | Request::Witness(..) => call_max,
+        Request::CallWithin(ms, _) => Duration::from_millis((*ms).into()),
         // The age is a difference of rounded times.
         Request::Direct(direct) => Duration::from_millis(direct.within_ms.saturating_sub(2).into()),
         // It may be a delete.
@@ -117,14 +118,17 @@ pub fn aged(mut request: Request, late_ms: u64, call_max: Duration) -> Option<Re
         return None;
     }
     request.shorten_ttls(late_ms);
-    Some(request)
+    Some(if let Request::CallWithin(_, call) = request { Request::Call(call) } else { request })
 }
 
 #[cfg(test)]
 mod tests {
+    use kv_store::record::{Key, KeyBuf};
+    use kv_store::store::Op;
+
     use super::*;
     use crate::wire::decode_frame;
-    use crate::wire::message::Batch;
+    use crate::wire::message::{Batch, Call};
 
     fn hear(ages: &mut DelayEstimator, sent: u64, now: u64) -> u64 {
         let mut bytes = BytesMut::new();
@@ -162,6 +166,14 @@ mod tests {
             assert!(aged(request, 1_001, call_max).is_none());
         }
         assert!(aged(Request::Ping, 60_000, call_max).is_some());
+    }
+
+    #[test]
+    fn a_call_may_be_as_late_as_its_sender_waits() {
+        let call = Call { key: KeyBuf::new(Key { namespace: b"", name: b"k" }), op: Op::Del };
+        let after = |late_ms| aged(Request::CallWithin(600, call.clone()), late_ms, Duration::from_millis(200));
+        assert_eq!(after(600), Some(Request::Call(call.clone())));
+        assert_eq!(after(601), None);
     }
 
     #[test]

@@ -23,7 +23,7 @@ use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketAddrUnix, SocketFla
 use super::age::{ClockSender, DelayEstimator};
 use super::io::tune;
 use super::spin::{self, SpinPolicy};
-use super::{UnixAddr, stream_of_process};
+use super::{Patience, UnixAddr, stream_of_process};
 use crate::seal::DecryptError;
 use crate::seal::channel::{ANSWER_LEN, Algorithm, Cipher, Handshake};
 use crate::wire::hello::{HELLO_LEN_MAX, Hello, HelloRefused, LocalHello, RefusalCode, decode_answer, encode_hello};
@@ -78,6 +78,9 @@ const SPINNING_MAX: Duration = Duration::from_micros(250);
 const RECEIVE_TIMEOUT: Duration = Duration::from_millis(10);
 const BLOCKS_AT_MOST: Duration = Duration::from_millis(30);
 
+/// Most reads of a call after its deadline. They take a mebibyte, and a peer that never stops sending cannot hold the caller.
+const LATE_READS_MAX: u32 = 64;
+
 /// A connection to a node.
 pub struct Blocking {
     socket: OwnedFd,
@@ -92,6 +95,8 @@ pub struct Blocking {
     probed: Instant,
     /// Whether the current call spins.
     spinning: bool,
+    /// The reads of the current call after its deadline.
+    late_reads: u32,
     spin_policy: SpinPolicy,
     /// How long the last answered [`Blocking::call`] took.
     latency: Duration,
@@ -181,6 +186,7 @@ impl Blocking {
             used: Instant::now(),
             probed: Instant::now(),
             spinning: false,
+            late_reads: 0,
             spin_policy: SpinPolicy::default(),
             latency: Duration::ZERO,
             read: BytesMut::new(),
@@ -225,11 +231,13 @@ impl Blocking {
         self.id_last
     }
 
-    /// Sends a request and waits for its answer until `deadline`. Answers that earlier calls did not wait for
+    /// Sends a request and waits for its answer with `patience`. Answers that earlier calls did not wait for
     /// are skipped. A signal does not end the wait.
-    pub fn call(&mut self, request: &Request, deadline: Instant) -> CallResult<Response> {
-        let (mut answer, spinning) = (None, !spin::has_spun_in_vain(Instant::now()) && self.spin_policy.next_spins());
-        self.call_all([request], spinning, deadline, |_, response| answer = Some(response))?;
+    pub fn call(&mut self, request: &Request, patience: impl Patience) -> CallResult<Response> {
+        let may_spin = patience.may_spin() && !spin::has_spun_in_vain(Instant::now());
+        let spinning = may_spin && self.spin_policy.next_spins();
+        let mut answer = None;
+        self.call_all([request], spinning, patience, |_, response| answer = Some(response))?;
         self.latency = self.used.elapsed();
         self.spin_policy.learn(spinning, self.latency);
         answer.ok_or(Unknown(Cause::Disconnected))
@@ -259,13 +267,14 @@ impl Blocking {
         &mut self,
         requests: impl IntoIterator<Item = &'r Request>,
         spinning: bool,
-        deadline: Instant,
+        patience: impl Patience,
         mut answered: impl FnMut(usize, Response),
     ) -> CallResult {
         if self.lost {
             return Err(NotApplied(Cause::Disconnected));
         }
         let begun = Instant::now();
+        let deadline = patience.deadline();
         if begun >= deadline {
             return Err(NotApplied(Cause::TimedOut));
         }
@@ -291,9 +300,10 @@ impl Blocking {
             let _ = sockopt::set_tcp_quickack(&self.socket, false);
         }
         (self.id_last, self.used, self.spinning) = (next - 1, begun, spinning);
+        self.late_reads = 0;
         let mut unanswered = next - first;
         while unanswered > 0 {
-            let (frame, late_ms) = self.next_answer(deadline)?;
+            let (frame, late_ms) = self.next_answer(patience)?;
             // Lower ids belong to abandoned calls. An id that was never sent (0 is an error report) means that the two
             // sides disagree on frame boundaries.
             if (1..first).contains(&frame.id) {
@@ -316,11 +326,18 @@ impl Blocking {
     }
 
     /// Returns the next frame and its delay in milliseconds.
-    fn next_answer(&mut self, deadline: Instant) -> CallResult<(Frame, u64)> {
+    fn next_answer(&mut self, patience: impl Patience) -> CallResult<(Frame, u64)> {
         loop {
+            let deadline = patience.deadline();
             let frame = match self.receive(self.frame_max, deadline) {
                 Ok(Waited::Frame(frame)) => frame,
-                Ok(Waited::TimedOut) => return Err(Unknown(Cause::TimedOut)),
+                Ok(Waited::TimedOut) => {
+                    patience.note_late(deadline.elapsed());
+                    if left(patience.deadline()).is_ok() {
+                        continue;
+                    }
+                    return Err(Unknown(Cause::TimedOut));
+                }
                 // A Unix socket reports a reset if the peer closed it with unread data. This request was sent last, so
                 // the peer has not read it.
                 Ok(Waited::Lost(error)) if self.remote.is_none() && error.kind() == io::ErrorKind::ConnectionReset => {
@@ -387,11 +404,12 @@ impl Blocking {
         Err(io::Error::new(io::ErrorKind::PermissionDenied, text))
     }
 
-    /// Waits until the socket can be read (or written) without blocking. Error: `deadline` has passed.
+    /// Waits until the socket can be read (or written) without blocking. Error: `deadline` has passed. It looks once
+    /// even then, because this thread may have waited for a processor while its answer arrived.
     fn wait(&self, events: libc::c_short, deadline: Instant) -> io::Result<()> {
         let mut poll = libc::pollfd { fd: self.socket.as_raw_fd(), events, revents: 0 };
         loop {
-            let left = left(deadline)?;
+            let left = deadline.saturating_duration_since(Instant::now());
             let time = libc::timespec {
                 tv_sec: libc::time_t::try_from(left.as_secs()).unwrap_or(libc::time_t::MAX),
                 tv_nsec: left.subsec_nanos().into(),
@@ -488,13 +506,14 @@ impl Blocking {
 
     /// Waits for bytes and reads them. Error: none came in time, or the connection is lost.
     fn read_more(&mut self, deadline: Instant) -> io::Result<()> {
-        let mut received = match left(deadline)? {
+        let mut received = match deadline.saturating_duration_since(Instant::now()) {
+            Duration::ZERO if self.late_reads == LATE_READS_MAX => return Err(io::ErrorKind::TimedOut.into()),
+            Duration::ZERO => {
+                self.late_reads += 1;
+                Err(Errno::AGAIN)
+            }
             _ if self.spinning => self.read_spinning(),
-            left if left >= BLOCKS_AT_MOST => match self.read_once(RecvFlags::empty()) {
-                // The process may have been paused past its deadline, while the answer arrived.
-                Err(Errno::INTR) => self.read_once(RecvFlags::DONTWAIT),
-                received => received,
-            },
+            left if left >= BLOCKS_AT_MOST => self.read_once(RecvFlags::empty()),
             _ => Err(Errno::AGAIN),
         };
         if received == Err(Errno::AGAIN) {

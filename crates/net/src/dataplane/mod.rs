@@ -16,6 +16,7 @@ mod connection;
 mod gate;
 mod io;
 pub mod link;
+mod patience;
 mod sealed;
 pub mod server;
 mod spin;
@@ -30,6 +31,7 @@ use kv_store::placement;
 use kv_store::record::PROCESS_STREAM;
 use kv_store::segment::table;
 
+pub use self::patience::Patience;
 use crate::wire::frame_cap;
 use crate::wire::hello::Hello;
 use crate::wire::message::{Request, Response};

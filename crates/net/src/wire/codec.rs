@@ -78,6 +78,7 @@ mod kind {
     pub const APPEND_AS: u8 = 0x32;
     pub const CATCH_UP: u8 = 0x33;
     pub const CHECK: u8 = 0x34;
+    pub const CALL_WITHIN: u8 = 0x35;
 
     pub const PONG: u8 = 0x81;
     pub const REPLY: u8 = 0x82;
@@ -178,9 +179,11 @@ pub fn encode_request(id: u64, request: &Request, out: &mut BytesMut) {
         }),
         Request::Undo(request, call) => encode_frame(kind::UNDO, id, out, |out| {
             out.put_u64_le(request.stream);
-            let mut frame = BytesMut::new();
-            encode_call(request.id, call, &mut frame);
-            put_blob(out, &frame);
+            put_inner_call(out, request.id, call);
+        }),
+        Request::CallWithin(ms, call) => encode_frame(kind::CALL_WITHIN, id, out, |out| {
+            out.put_u32_le(*ms);
+            put_inner_call(out, 0, call);
         }),
         Request::LockWanted(key, value) => encode_frame(kind::LOCK_WANTED, id, out, |out| {
             put_key(out, key);
@@ -371,6 +374,7 @@ pub fn decode_request(frame: Frame) -> Result<(u64, Request), WireError> {
         kind::ALLOWANCE => Request::Allowance,
         kind::RECALL => Request::Recall(r.option(|r| Ok((r.key()?, r.ttl()?)))?),
         kind::UNDO => undo(r)?,
+        kind::CALL_WITHIN => call_within(r)?,
         kind::LOCK_WANTED => Request::LockWanted(r.key()?, r.blob()?),
         kind::ABANDON => Request::Abandon(request_id(r)?),
         kind::RECONCILE => Request::Reconcile(r.key()?),
@@ -530,16 +534,39 @@ fn write_id(r: &mut Reader) -> Result<WriteId, WireError> {
     Ok(WriteId { incarnation: r.incarnation()?, deleted_at: r.stamp()? })
 }
 
+fn put_inner_call(out: &mut BytesMut, id: u64, call: &Call) {
+    let mut frame = BytesMut::new();
+    encode_call(id, call, &mut frame);
+    put_blob(out, &frame);
+}
+
+/// Reads the frame of a call that is a part of another request. `None`: the bytes are anything else.
+fn inner_call(bytes: &[u8]) -> Option<(u64, Call)> {
+    let mut rest = BytesMut::from(bytes);
+    let frame = decode_frame(&mut rest, bytes.len()).ok()??;
+    // Requests that hold further frames would recurse without a limit.
+    if [kind::UNDO, kind::CALL_WITHIN, kind::DIRECT].contains(&frame.kind) {
+        return None;
+    }
+    match decode_request(frame) {
+        Ok((id, Request::Call(call))) if rest.is_empty() => Some((id, call)),
+        _ => None,
+    }
+}
+
+fn call_within(r: &mut Reader) -> Result<Request, WireError> {
+    let ms = r.u32()?;
+    match inner_call(&r.blob()?) {
+        Some((0, call)) => Ok(Request::CallWithin(ms, call)),
+        _ => Err(r.invalid("call")),
+    }
+}
+
 /// Reads an undo request: a stream, then the frame of the original call.
 fn undo(r: &mut Reader) -> Result<Request, WireError> {
-    let (stream, mut bytes) = (r.u64()?, BytesMut::from(r.blob()?));
-    let len = bytes.len();
-    let frame = decode_frame(&mut bytes, len).ok().flatten();
-    // Nested undo requests would recurse without a limit.
-    match frame.filter(|frame| frame.kind != kind::UNDO).map(decode_request) {
-        Some(Ok((id, Request::Call(call)))) if bytes.is_empty() && call.op.is_conditional() => {
-            Ok(Request::Undo(RequestId { stream, id }, call))
-        }
+    let stream = r.u64()?;
+    match inner_call(&r.blob()?) {
+        Some((id, call)) if call.op.is_conditional() => Ok(Request::Undo(RequestId { stream, id }, call)),
         _ => Err(r.invalid("call to undo")),
     }
 }

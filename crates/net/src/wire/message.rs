@@ -247,6 +247,9 @@ pub enum Request {
     Ping,
     /// An operation on a key that the receiver should own.
     Call(Call),
+    /// A call whose sender waits longer than usual, for so many milliseconds. The handler gets it as a
+    /// [`Request::Call`], and so does a peer before protocol 3.
+    CallWithin(u32, Call),
     /// Copies from an owner.
     Replicate(Batch),
     /// Asks for one page of a pull. Large values come as placeholders, unless the sender is their replica in the

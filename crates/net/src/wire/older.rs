@@ -50,7 +50,10 @@ pub fn request_for(version: u16, request: &Request) -> Cow<'_, Request> {
     if version >= PROTOCOL {
         return Cow::Borrowed(request);
     }
-    let mut request = request.clone();
+    let mut request = match request.clone() {
+        Request::CallWithin(_, call) => Request::Call(call),
+        request => request,
+    };
     match &mut request {
         // Such a peer applies no bounded increment. Its pong is no reply to a call, so the call is refused.
         Request::Call(call) | Request::Undo(_, call) if version < 2 && matches!(call.op, Op::IncrWithin { .. }) => {

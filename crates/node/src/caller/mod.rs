@@ -21,6 +21,7 @@ mod degraded;
 
 mod group;
 mod route;
+mod timeout;
 mod why;
 
 pub use degraded::{amount, apply_degraded, estimate, incarnation_state};
@@ -41,12 +42,8 @@ pub use route::{
     ReadRoute, Route, as_owner, direct_owner, has_moved, role_of_hit, role_of_write, route, route_call, route_read,
     still_holds_lease,
 };
+pub use timeout::{extra_time, note_delay, timeout_ms, timeout_ms_of};
 pub use why::Why;
-
-/// How long the caller of `call` waits for its reply, in milliseconds.
-pub fn timeout_ms_of(config: &Config, call: &Call) -> u64 {
-    config.timeout_ms.max(if call.waits_for_slow_owner() { config.conditional_timeout_ms } else { 0 })
-}
 
 /// Decides a hit of the policy "allowance" on another host's key without a call, if this host can.
 pub fn spend_allowance(store: &Store, config: &Config, key: Key<'_>, rule: &Rule, hit: Hit) -> Option<Decision> {
@@ -81,7 +78,7 @@ pub fn abandon(store: &Store, config: &Config, ticket: RequestId, call: &Call) {
 /// node that is paused for longer has lost its lease, which stops direct calls too.
 pub fn note_late_write(store: &Store, config: &Config, call: &Call) {
     if !matches!(call.op, Op::Get { .. }) {
-        let until_ms = store.clock().now_ms() + 2 * (LEASE_MS + config.timeout_ms);
+        let until_ms = store.clock().now_ms() + 2 * (LEASE_MS + timeout_ms(config, store));
         store.segment().annex().late_writes_until_ms.fetch_max(until_ms, Ordering::Relaxed);
     }
 }

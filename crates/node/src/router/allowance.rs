@@ -64,7 +64,7 @@ impl Router {
 
     /// An owner waits less for a recall than its caller does for the reply.
     fn recall_deadline(&self) -> Instant {
-        Instant::now() + self.call_timeout * 3 / 4
+        Instant::now() + self.call_timeout() * 3 / 4
     }
 
     /// Decides hits or a reset as the owner in `term`, after a recall if they need one. If a host does not answer, the
@@ -157,7 +157,7 @@ impl Router {
             let look = self.store.limit(key.as_key(), &rule.plain(), Hit::LOOK, WriteRole::Owner { term });
             let (left_ms, spare_ms) = match look.map_or(0, |decision| decision.reset_ms) {
                 // The window begins only after the recall.
-                0 => (rule.window_ms, self.config.timeout_ms),
+                0 => (rule.window_ms, self.call_timeout().as_millis() as u64),
                 left_ms => (left_ms, 0),
             };
             let until = self.allowances.closed.lock().get(key).and_then(|closed| *closed.until.lock());

@@ -78,7 +78,7 @@ impl Router {
     pub fn send_buffered(self: &Arc<Self>) -> bool {
         self.store.take_buffered(|key| self.is_due(key)).into_iter().for_each(|buffered| self.deliver(buffered));
         let open = self.deliveries.open.lock();
-        let overdue = open.values().filter(|delivery| delivery.taken_at.elapsed() > self.call_timeout);
+        let overdue = open.values().filter(|delivery| delivery.taken_at.elapsed() > self.call_timeout());
         let sum = overdue.map(|delivery| delivery.amount).fold(0, u64::saturating_add);
         self.store.segment().annex().buffer.unresolved.store(sum, Ordering::Relaxed);
         !open.is_empty()
@@ -105,7 +105,7 @@ impl Router {
             let ended = self.deliveries.ended.notified();
             let taken_at = |(_, delivery): (_, &Delivery)| Some(delivery.taken_at).filter(|at| *at <= begun);
             let Some(last) = self.deliveries.open.lock().range(places(key)).filter_map(taken_at).max() else { return };
-            if tokio::time::timeout_at(last + self.call_timeout / 2, ended).await.is_err() {
+            if tokio::time::timeout_at(last + self.call_timeout() / 2, ended).await.is_err() {
                 return;
             }
         }
@@ -170,7 +170,7 @@ impl Router {
     /// The link's task writes the request, on this thread. So the id is in the segment before the request leaves.
     fn send(&self, index: u16, buffered: &Buffered) -> Option<Pending> {
         let call = Call { key: buffered.key.clone(), op: buffered.op() };
-        let pending = self.send_call(index, &call).ok()?;
+        let pending = self.send_call(index, &call, Instant::now() + self.call_timeout()).ok()?;
         let request = RequestId { stream: pending.stream, id: pending.id };
         let sent = SentAs { request, origin: pending.origin, node: xxh3_64(pending.node_id.as_bytes()) };
         self.store.note_sent(buffered, Some(sent));
@@ -216,7 +216,7 @@ impl Router {
                     self.store.lose_buffered(buffered, Lost::IncarnationEnded);
                     return None;
                 }
-                self.dispatch(buffered, taken_at.elapsed() < self.call_timeout)
+                self.dispatch(buffered, taken_at.elapsed() < self.call_timeout())
             }
             Waits::Result(pending) => {
                 let call = Call { key: buffered.key.clone(), op: buffered.op() };

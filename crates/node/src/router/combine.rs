@@ -9,6 +9,7 @@ use kv_store::store::Op;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use super::deadline::Deadline;
 use super::{Done, Router};
 use crate::caller::{Group, part_of};
 
@@ -17,7 +18,7 @@ const DELTAS_MAX: usize = 512;
 
 struct Waiter {
     delta: i64,
-    deadline: Instant,
+    deadline: Deadline,
     done: Done,
 }
 
@@ -30,6 +31,7 @@ pub(super) struct Combiner {
 impl Router {
     /// Sends a group's first increment at once. Increments that arrive before its reply are sent together afterwards.
     pub(super) fn submit_combined(self: &Arc<Self>, group: Group, call: Call, deadline: Instant, done: Done) {
+        let deadline = self.deadline(&call, deadline);
         let Op::Incr { deltas, .. } = call.op else { return };
         let waiter = Waiter { delta: deltas[0], deadline, done };
         {
@@ -66,7 +68,7 @@ impl Router {
     async fn decide_together(self: &Arc<Self>, group: &Group, batch: Vec<Waiter>) {
         let deltas: Vec<i64> = batch.iter().map(|waiter| waiter.delta).collect();
         // Use the latest deadline. A caller with an earlier one times out by itself and does not count the call again.
-        let deadline = batch.iter().map(|waiter| waiter.deadline).max().unwrap_or_else(Instant::now);
+        let deadline = batch.iter().map(|waiter| self.end_of(waiter.deadline)).max().unwrap_or_else(Instant::now);
 
         let reply = self.decide(group.call(deltas), deadline).await;
         for (index, waiter) in batch.into_iter().enumerate() {

@@ -247,7 +247,7 @@ impl Router {
 
     /// Asks twice, because this node itself may have been paused. `None`: the holder's node is silent.
     async fn ask_holder(&self, node_id: &str, lock: &WatchedLock) -> Option<Response> {
-        for timeout in [SILENCE_MAX, 2 * self.call_timeout] {
+        for timeout in [SILENCE_MAX, 2 * self.call_timeout()] {
             let (until, wanted) = (Instant::now() + timeout, Request::LockWanted(lock.key.clone(), lock.value.clone()));
             match self.peers.ask(node_id, wanted, timeout).await {
                 Ok(answer) => return Some(answer),

@@ -7,6 +7,7 @@ mod allowance;
 mod buffered;
 mod combine;
 mod confirm;
+mod deadline;
 mod direct;
 mod late;
 mod locks;
@@ -34,9 +35,10 @@ use kv_store::store::{KEEP_TTL, Op, Outcome, Store, WriteRole};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
+use self::deadline::Deadline;
 use crate::caller::{
-    Group, apply_degraded, can_be_abandoned, incarnation_state, role_of_hit, role_of_write, still_holds_lease,
-    timeout_ms_of,
+    Group, apply_degraded, can_be_abandoned, incarnation_state, note_delay, role_of_hit, role_of_write,
+    still_holds_lease,
 };
 use crate::peers::Peers;
 use crate::replicator::Replicator;
@@ -62,8 +64,6 @@ pub struct Router {
     /// Counts the conditional calls that this node decides for its own host.
     own_calls: AtomicU64,
     config: Config,
-    /// `ephpm_kv.timeout_ms`
-    call_timeout: Duration,
     /// Calls that are being decided.
     open: AtomicU64,
     deliveries: buffered::Deliveries,
@@ -107,7 +107,6 @@ impl Router {
             allowances: allowance::Allowances::default(),
             undos: undo::Undos::default(),
             own_calls: AtomicU64::new(1),
-            call_timeout: Duration::from_millis(config.timeout_ms),
             config,
             open: AtomicU64::new(0),
             deliveries: buffered::Deliveries::default(),
@@ -199,8 +198,10 @@ impl Router {
             return self.read(call, deadline).await;
         }
         let slot = placement::slot(call.key.as_key().name);
+        let moving = self.deadline(&call, deadline);
         let mut redirects = 0;
         loop {
+            let deadline = self.end_of(moving);
             match self.target(slot, call.waits_for_slow_owner()) {
                 Target::Here(_) if self.lacks_bytes(&call) && Instant::now() < deadline => {
                     self.fetch_missing_bytes(&call.key, slot, deadline).await;
@@ -226,20 +227,20 @@ impl Router {
                 }
                 Target::Here(term) => return self.defer_if_busy(&call, self.apply_here(&call, term)),
                 Target::Peer(index) => {
-                    let mut pending = match self.send_call(index, &call) {
+                    let mut pending = match self.send_call(index, &call, deadline) {
                         Ok(pending) => pending,
                         Err(why) => return self.degrade(&call, why),
                     };
                     *request = Some(RequestId { stream: pending.stream, id: pending.id });
-                    match self.await_reply(index, slot, &call, &mut pending, deadline).await {
+                    match self.await_reply(index, slot, &call, &mut pending, moving).await {
                         Ok(reply) => return reply,
                         Err(why @ Unknown(_)) => {
                             tracing::debug!(slot, %why, "degraded");
                             return self.leave_unresolved(call, pending);
                         }
                         Err(NotApplied(Cause::Redirected)) if redirects < REDIRECTS_MAX => redirects += 1,
-                        Err(NotApplied(Cause::SlotMoving | Cause::TimedOut)) if self.wait_for_owner(deadline).await => {
-                        }
+                        Err(NotApplied(Cause::SlotMoving | Cause::TimedOut))
+                            if self.wait_for_owner(self.end_of(moving)).await => {}
                         Err(why) => return self.degrade(&call, why),
                     }
                 }
@@ -270,12 +271,7 @@ impl Router {
 
     /// Whether a peer should answer within `timeout`. After another wait, even a quick peer misses the deadline.
     fn is_fair(&self, timeout: Duration) -> bool {
-        timeout >= self.call_timeout / 3
-    }
-
-    /// How long the caller of `call` waits.
-    fn timeout_of(&self, call: &Call) -> Duration {
-        Duration::from_millis(timeout_ms_of(&self.config, call))
+        timeout >= self.call_timeout() / 3
     }
 
     /// An owner that `may_be_slow` is called although its circuit breaker is open.
@@ -295,8 +291,15 @@ impl Router {
     }
 
     /// Sends `call` to the member at `index`, once.
-    fn send_call(&self, index: u16, call: &Call) -> CallResult<Pending> {
-        let in_flight = self.peers.send_to(index, Request::Call(self.as_understood_by(index, call)))?;
+    fn send_call(&self, index: u16, call: &Call, deadline: Instant) -> CallResult<Pending> {
+        let call = self.as_understood_by(index, call);
+        // The owner would take the call for a late one at the age that follows from its own settings.
+        let request = if self.call_timeout() > Duration::from_millis(self.config.timeout_ms) {
+            Request::CallWithin(deadline.saturating_duration_since(Instant::now()).as_millis() as u32, call)
+        } else {
+            Request::Call(call)
+        };
+        let in_flight = self.peers.send_to(index, request)?;
         // Later, the cell may belong to another node or generation.
         let cell = self.peers.table().member(index);
         let (node_id, origin) = (cell.node_id.get(), cell.origin.load(Ordering::Acquire));
@@ -322,22 +325,23 @@ impl Router {
         slot: u16,
         call: &Call,
         pending: &mut Pending,
-        deadline: Instant,
+        deadline: Deadline,
     ) -> CallResult<Reply> {
         let (started, mut reply) = (Instant::now(), pending.reply.take().ok_or(Unknown(Cause::Disconnected))?);
-        match tokio::time::timeout_at(deadline, &mut reply).await {
-            Ok(Ok(Ok(response))) => {
+        match self.in_time(deadline, &mut reply).await {
+            Some(Ok(Ok(response))) => {
                 self.peers.answered(index);
                 let attempt = self.handle_response(response, slot, call);
                 if let Ok(reply) = &attempt
                     && !reply.degraded
                 {
+                    note_delay(&self.store, started.elapsed());
                     self.store.segment().metrics().remote(started.elapsed().as_micros() as u64);
                 }
                 attempt
             }
-            Ok(_) => Err(Unknown(Cause::Disconnected)),
-            Err(_) => {
+            Some(_) => Err(Unknown(Cause::Disconnected)),
+            None => {
                 if self.is_fair(started.elapsed()) {
                     self.peers.timed_out(index);
                 }
@@ -367,8 +371,8 @@ impl Router {
                 let news = index.is_some_and(|index| self.peers.learn_owner(slot, index, term));
                 Err(NotApplied(if news { Cause::Redirected } else { Cause::SlotMoving }))
             }
-            // An owner that was paused takes the request for a late one. Its caller still waits, and sends it again.
-            Response::Voided if call.waits_for_slow_owner() => Err(NotApplied(Cause::TimedOut)),
+            // An owner that was paused takes the request for a late one. A caller that still waits sends it again.
+            Response::Voided => Err(NotApplied(Cause::TimedOut)),
             _ => Err(NotApplied(Cause::Rejected)),
         }
     }

@@ -11,6 +11,7 @@ use kv_store::record::{Body, KeyBuf, KeyState, State};
 use kv_store::store::Outcome;
 use tokio::time::Instant;
 
+use super::deadline::Deadline;
 use super::{REDIRECTS_MAX, Router, Target};
 use crate::direct::PART_FOR_OTHERS;
 
@@ -32,25 +33,27 @@ impl Router {
     pub(super) async fn read(self: &Arc<Self>, call: Call, deadline: Instant) -> Reply {
         let slot = placement::slot(call.key.as_key().name);
         let time = deadline.saturating_duration_since(Instant::now());
-        let for_owner = deadline - time / PART_FOR_OTHERS;
+        let for_owner = self.deadline(&call, deadline - time / PART_FOR_OTHERS);
+        let deadline = self.deadline(&call, deadline);
         let mut redirects = 0;
         loop {
             match self.target(slot, false) {
                 Target::Here(_) => {
                     if call.op.needs_bytes() {
-                        self.fetch_missing_bytes(&call.key, slot, deadline).await;
+                        self.fetch_missing_bytes(&call.key, slot, self.end_of(deadline)).await;
                     }
                     return self.read_as_owner(&call);
                 }
                 Target::Peer(index) => match self.read_at(index, slot, &call, for_owner).await {
                     Ok(reply) => return reply,
                     Err(NotApplied(Cause::Redirected)) if redirects < REDIRECTS_MAX => redirects += 1,
-                    Err(NotApplied(Cause::SlotMoving)) if self.wait_for_owner(for_owner).await => {}
-                    _ => return self.read_without_owner(&call, slot, deadline).await,
+                    Err(NotApplied(Cause::SlotMoving | Cause::TimedOut))
+                        if self.wait_for_owner(self.end_of(for_owner)).await => {}
+                    _ => return self.read_without_owner(&call, slot, self.end_of(deadline)).await,
                 },
-                Target::NoOwnerYet if self.wait_for_owner(for_owner).await => {}
+                Target::NoOwnerYet if self.wait_for_owner(self.end_of(for_owner)).await => {}
                 Target::NoOwnerYet | Target::Unreachable => {
-                    return self.read_without_owner(&call, slot, deadline).await;
+                    return self.read_without_owner(&call, slot, self.end_of(deadline)).await;
                 }
             }
         }
@@ -58,14 +61,15 @@ impl Router {
 
     /// Goes on with a direct read that the owner has not answered in time.
     pub async fn read_after_timeout(self: Arc<Self>, direct: DirectCalls) -> Response {
-        let (call, time) = (&direct.calls[0], Duration::from_millis(direct.within_ms.into()).min(self.call_timeout));
+        let (call, time) = (&direct.calls[0], Duration::from_millis(direct.within_ms.into()).min(self.call_timeout()));
         Response::Reply(
             self.read_without_owner(call, placement::slot(call.key.as_key().name), Instant::now() + time).await,
         )
     }
 
-    async fn read_at(&self, index: u16, slot: u16, call: &Call, deadline: Instant) -> CallResult<Reply> {
-        self.await_reply(index, slot, call, &mut self.send_call(index, call)?, deadline).await
+    async fn read_at(&self, index: u16, slot: u16, call: &Call, deadline: Deadline) -> CallResult<Reply> {
+        let mut pending = self.send_call(index, call, self.end_of(deadline))?;
+        self.await_reply(index, slot, call, &mut pending, deadline).await
     }
 
     /// Reads this host's copy. If it cannot be read, the reply is degraded, and the caller reads its own copy.

@@ -4,6 +4,7 @@
 //! The steps are `async` so that the simulation can run them on its own clock. Under PHP each [`SessionHost`] call
 //! blocks.
 
+mod busy_owner;
 mod direct;
 mod keepers;
 mod lock;
@@ -215,7 +216,7 @@ impl Session {
 
     async fn find(&self, host: &impl SessionHost, ttl_ms: u64) -> Result<Found, Refusal> {
         // The owner's reply refreshes this host's copy. The previous request may have run on another host.
-        let mut is_there = host.expire(self.key.as_key(), ttl_ms).await?;
+        let mut is_there = self.renew_at_owner(host, ttl_ms).await?;
         let (store, mut degraded) = (host.store(), host.degraded());
         let reconciles = degraded || is_after_fault(host) || self.lock.is_missed();
         if reconciles {
@@ -224,7 +225,7 @@ impl Session {
         let awaits_replay = self.awaits_replay(store)?;
         if reconciles && !(is_there || degraded || awaits_replay) {
             // A session that was begun without its owner may have reached it only now.
-            is_there = host.expire(self.key.as_key(), ttl_ms).await?;
+            is_there = self.renew_at_owner(host, ttl_ms).await?;
             degraded = host.degraded();
         }
         let has_newest = awaits_replay || degraded || reconciles && is_there && store.segment().table().copies_all();
@@ -237,6 +238,26 @@ impl Session {
         })
     }
 
+    /// Sets the expiry, and returns whether the session exists.
+    async fn renew_at_owner(&self, host: &impl SessionHost, ttl_ms: u64) -> Result<bool, Refusal> {
+        let begun_ms = host.now_ms();
+        loop {
+            let is_there = host.expire(self.key.as_key(), ttl_ms).await?;
+            if !host.degraded() || !busy_owner::wait(host, self.key.as_key(), begun_ms).await {
+                return Ok(is_there);
+            }
+        }
+    }
+
+    /// Sends the other members a write that has missed the owner. Waits until a busy owner has it.
+    async fn deliver(&self, host: &impl SessionHost) {
+        let begun_ms = host.now_ms();
+        host.reconcile(&self.key).await;
+        while self.awaits_replay(host.store()) == Ok(true) && busy_owner::wait(host, self.key.as_key(), begun_ms).await
+        {
+        }
+    }
+
     /// The session's data and its version. Without data, the version is that of this host's copy.
     async fn read(
         &self,
@@ -244,12 +265,14 @@ impl Session {
         found: Found,
     ) -> Result<(Option<Bytes>, Option<Incarnation>), SessionRefusal> {
         let held = self.held_version(host.store())?;
+        let begun_ms = host.now_ms();
         let data = match found {
             Found::Local(data) => data,
             Found::Absent => None,
             Found::Unknown => host.get_state(self.key.as_key()).await?.and_then(Data::of),
             Found::Exists => loop {
                 match host.get_state(self.key.as_key()).await?.and_then(Data::of) {
+                    _ if host.degraded() && busy_owner::wait(host, self.key.as_key(), begun_ms).await => {}
                     None if host.degraded() && lock::wait_for_owner(host).await => {}
                     // With an empty result, the request would overwrite the real session.
                     None if host.degraded() => return Err(SessionRefusal::Unreachable),
@@ -319,7 +342,7 @@ impl Session {
         }
         (self.data, self.version) = (Some(data), self.held_version(store).unwrap_or(self.version));
         if in_doubt || host.degraded() {
-            host.reconcile(&self.key).await;
+            self.deliver(host).await;
         }
         Ok(())
     }
@@ -367,7 +390,7 @@ impl Session {
         let is_ahead = self.awaits_replay(host.store())? && host.store().del(self.key.as_key(), WriteRole::Degraded)?;
         host.del(self.key.as_key()).await?;
         if is_ahead || host.degraded() {
-            host.reconcile(&self.key).await;
+            self.deliver(host).await;
         }
         Ok(())
     }

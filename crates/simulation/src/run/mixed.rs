@@ -31,6 +31,10 @@ impl Run {
         let mut run = Self::with(seed, |random| Plan::mixed(features, random), injection, traced);
         run.tell(|| format!("{features:?}"));
         run.is_mixed = true;
+        // A fixed timeout ends more calls without a reply, so half of the runs keep it.
+        if seed % 2 == 1 {
+            run.world.config.timeout_max_ms = kv_store::config::Config::default().timeout_max_ms;
+        }
         run.configure(features);
         run.add_tokens();
         run

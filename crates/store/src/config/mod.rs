@@ -132,6 +132,8 @@ pub struct Config {
     pub runtime: Runtime,
     /// `ephpm_kv.timeout_ms`: deadline of one remote operation.
     pub timeout_ms: u64,
+    /// The timeout grows with the measured delays up to this. It equals `timeout_ms` if that is set.
+    pub timeout_max_ms: u64,
     /// `ephpm_kv.conditional_timeout_ms`: deadline of a `setnx`, `cas` or `append`, if `timeout_ms` is not longer.
     pub conditional_timeout_ms: u64,
     /// `ephpm_kv.gossip_interval_ms`
@@ -215,6 +217,7 @@ impl Default for Config {
             role: Role::Auto,
             runtime: Runtime::Auto,
             timeout_ms: 50,
+            timeout_max_ms: 1000,
             conditional_timeout_ms: 1000,
             gossip_interval_ms: 100,
             replicate_ms: 10,

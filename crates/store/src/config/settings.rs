@@ -176,8 +176,11 @@ static PLAIN: [Setting; 30] = settings! { "ephpm_kv.":
         |draft, value| put(&mut draft.config.role, parse::role(value));
     "runtime", "auto", "where the node runs", "auto, thread or process",
         |draft, value| put(&mut draft.config.runtime, parse::runtime(value));
-    "timeout_ms", "50", "deadline of one remote operation in milliseconds", "1 to 60000",
-        |draft, value| put(&mut draft.config.timeout_ms, parse::integer(value, 1..=60_000));
+    "timeout_ms", "50", "deadline of one remote operation in milliseconds; unless it is set, it grows with the measured delays, up to 1000", "1 to 60000",
+        |draft, value| {
+            draft.config.timeout_ms = parse::integer(value, 1..=60_000)?;
+            put(&mut draft.config.timeout_max_ms, Some(draft.config.timeout_ms))
+        };
     "conditional_timeout_ms", "1000", "deadline of a lock or a conditional write in milliseconds, so that a slow owner does not refuse a free lock; never shorter than `timeout_ms`", "1 to 60000",
         |draft, value| put(&mut draft.config.conditional_timeout_ms, parse::integer(value, 1..=60_000));
     "gossip_interval_ms", "100", "time between two gossip rounds in milliseconds", "20 to 10000",
@@ -328,7 +331,9 @@ mod tests {
     #[test]
     fn the_defaults_of_the_table_are_the_default_config() {
         let table = read(|name| all().find(|s| s.name == name).map(|s| s.default.to_owned()), &Nowhere);
-        assert_eq!(table, Reading::default());
+        // A timeout that is set does not grow.
+        let config = Config { timeout_max_ms: 50, ..Config::default() };
+        assert_eq!(table, Reading { config, ..Reading::default() });
         assert_eq!(from(&[]), Config::default());
     }
 

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU16, AtomicU32, AtomicU64, Ordering};
 
 use super::allowances::Allowances;
 use super::covers::Covers;
+use super::delays::Delays;
 use super::lineage::LineageCell;
 use super::tallies::Tallies;
 use super::witness::Witness;
@@ -114,6 +115,8 @@ pub struct Annex {
     pub protocols: [AtomicU16; MEMBERS_MAX],
     /// The prefixes that drains cover.
     pub(crate) covers: Covers,
+    /// The delays that timeouts follow.
+    pub delays: Delays,
     /// No copy is of a key that had ended by then, in milliseconds since boot; 0: unknown.
     pub copies_checked_ms: AtomicU64,
     /// 1 from the start of a graceful leave until a later node is a member and hears a quorum.

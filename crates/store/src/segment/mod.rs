@@ -7,6 +7,7 @@ pub mod calls;
 pub mod cgroup;
 mod covers;
 pub mod damage;
+pub mod delays;
 pub mod descriptors;
 pub mod holder;
 pub mod init;

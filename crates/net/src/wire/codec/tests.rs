@@ -211,6 +211,7 @@ fn arb_request() -> impl Strategy<Value = Request> {
         (arb_key(), any::<Vec<u8>>()).prop_map(|(key, value)| Request::LockWanted(key, value.into())),
         any::<(u64, u64)>().prop_map(|(stream, id)| Request::Abandon(RequestId { stream, id })),
         arb_key().prop_map(Request::Reconcile),
+        (any::<u32>(), arb_key()).prop_map(|(ms, key)| Request::CallWithin(ms, Call { key, op: Op::Del })),
         vec("[a-z:0-9]{1,20}", 0..4).prop_map(Request::Forget),
         (any::<u64>(), arb_bytes(40)).prop_map(|(origin, query)| Request::Inspect(origin, query)),
         arb_direct_calls().prop_map(Request::Direct),
@@ -341,7 +342,7 @@ proptest! {
 
     #[test]
     fn a_peer_of_protocol_2_gets_only_its_own_kinds(request in arb_request(), response in arb_response()) {
-        let has_news = |shown: &str| ["Keep", "Marker", "CatchUp", "Check {"].iter().any(|word| shown.contains(word));
+        let has_news = |shown: &str| ["Keep", "Marker", "CallWithin", "CatchUp", "Check {"].iter().any(|word| shown.contains(word));
         let sent = format!("{request:?} {response:?}");
         let shown = format!("{:?} {:?}", request_for(2, &request), response_for(2, &response));
         prop_assert!(!has_news(&shown), "{}", shown);

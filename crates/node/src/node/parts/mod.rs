@@ -30,7 +30,7 @@ use tokio::time::Instant;
 
 use self::fault::Fault;
 use self::rest::Rest;
-use crate::caller::{apply_degraded, can_be_abandoned};
+use crate::caller::{apply_degraded, can_be_abandoned, timeout_ms};
 use crate::health::Health;
 use crate::hinted_handoff::HintedHandoff;
 use crate::lifecycle::State;
@@ -199,7 +199,7 @@ impl Node {
 
     /// How soon a pong must come for calls to be sent: as soon as an answer must.
     pub(super) fn call_timeout(&self) -> Duration {
-        Duration::from_millis(self.config.timeout_ms)
+        Duration::from_millis(timeout_ms(&self.config, &self.store))
     }
 
     /// News of the link to `node_id`.

@@ -26,6 +26,7 @@ use tokio::time::Instant;
 use super::arguments::{Job, NodeRole, Start};
 use super::host_socket::{HostSockets, after_predecessor, calls_address, host_address};
 use super::idle::Idle;
+use super::scheduler;
 use super::shutdown::Shutdown;
 use super::snapshots::Requests;
 use crate::node::parts::{Node, kept_vote, rest};
@@ -156,6 +157,7 @@ pub async fn live(start: Start, saves: Option<Requests>) {
     }
     let mut tasks = timers::start(&node, news, gossip.clone());
     tasks.push(tokio::spawn(sync_with_segment(gossip.clone(), seals, segment.clone(), secrets)));
+    tasks.push(tokio::spawn(scheduler::watch(segment.clone())));
     tasks.push(tokio::spawn(probe_seeds(node.clone(), dialer)));
     if let Ok(bell) = after_predecessor(&segment, || Bell::bind(&segment)).await {
         tasks.push(tokio::spawn(rest::listen(node.clone(), bell)));

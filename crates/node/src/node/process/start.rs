@@ -22,7 +22,7 @@ use tokio::sync::oneshot;
 
 use super::arguments::{NodeRole, RunsAs, Start};
 use super::snapshots::{Requests, Writer};
-use super::{cluster, failure, standalone};
+use super::{cluster, failure, scheduler, standalone};
 use crate::inspect::report_memory;
 
 /// How long another process may hold the node mutex that runs no node, in milliseconds.
@@ -68,6 +68,10 @@ pub fn run(start: Start) {
     table.node_pid.store(std::process::id(), Ordering::Release);
     let guard = start.log.install();
     let writer = start.snapshots.clone().map(|snapshots| Writer::start(snapshots, start.log.clone()));
+    // The writer of snapshots keeps the priority of the workers.
+    if in_cluster {
+        scheduler::run_first();
+    }
     let (mut panic, saves) = (failure::next_panic(), writer.as_ref().map(Writer::requests));
     let ended = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| run_runtime(start, saves, &mut panic)));
     let reason = match ended {

@@ -12,7 +12,7 @@ use kv_store::store::Outcome;
 use tokio::time::Instant;
 
 use super::{catch_up, inspect};
-use crate::caller::timeout_ms_of;
+use crate::caller::{timeout_ms, timeout_ms_of};
 use crate::gap::Meanwhile;
 use crate::node::history::isolation::was_connected;
 use crate::node::history::missed_deletes;
@@ -69,6 +69,7 @@ impl PeerHandler {
                 }
                 response => Answer::Now(response),
             },
+            Request::CallWithin(_, call) => self.answer(peer, id, Request::Call(call)),
             Request::Direct(direct) => match node.router.serve_direct(peer, id, direct) {
                 (response, None) => Answer::Now(response),
                 (response, Some(unconfirmed)) => to_the_end(node.router.clone().confirm_direct(response, unconfirmed)),
@@ -182,7 +183,7 @@ pub struct HostHandler(pub Arc<Node>);
 impl Handler for HostHandler {
     fn handle(&self, peer: &Peer, id: u64, request: Request) -> Answer {
         let node = self.0.clone();
-        let deadline = Instant::now() + deadline_of(node.config.timeout_ms);
+        let deadline = Instant::now() + deadline_of(timeout_ms(&node.config, &node.store));
         match request {
             Request::Ping => Answer::Now(Response::Pong { vouches: true }),
             request if node.is_closing() => {
@@ -193,7 +194,7 @@ impl Handler for HostHandler {
             }
             Request::Call(call) => {
                 let (done, reply) = tokio::sync::oneshot::channel();
-                let deadline = Instant::now() + deadline_of(timeout_ms_of(&node.config, &call));
+                let deadline = Instant::now() + deadline_of(timeout_ms_of(&node.config, &node.store, &call));
                 node.submit(
                     RequestId { stream: peer.stream, id },
                     call,

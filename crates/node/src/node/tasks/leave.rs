@@ -181,7 +181,7 @@ impl Leaver<'_> {
     /// Waits for the calls in progress, on direct connections too. Then resolves those that have timed out.
     async fn finish_calls(&self) {
         let node = self.node;
-        let calls_deadline = Instant::now() + Duration::from_millis(2 * node.config.timeout_ms);
+        let calls_deadline = Instant::now() + 2 * node.call_timeout();
         // The last steps of the leave need some time too.
         let has_time = || Instant::now() + Duration::from_millis(LAST_ACKS_MS) < self.deadline;
         let is_any_asking = || {

@@ -49,6 +49,7 @@ pub fn start(
         tokio::spawn(replicate(node.clone())),
         tokio::spawn(maintain_slots(node.clone())),
         tokio::spawn(serve_processes(node.clone())),
+        tokio::spawn(measure_lateness(node.clone())),
         tokio::spawn(housekeep(node.clone())),
         tokio::spawn(ping_members(node.clone())),
         tokio::spawn(node.replicator.clone().run_anti_entropy(node.config.small_value_max)),
@@ -140,6 +141,17 @@ async fn serve_processes(node: Arc<Node>) {
     }
 }
 
+/// Measures how late this node's timers run. It shares its wakeups with [`housekeep`].
+async fn measure_lateness(node: Arc<Node>) {
+    let delays = &node.segment.annex().delays;
+    let mut tick = every(Duration::from_millis(1_000 / SWEEPS_PER_SECOND));
+    loop {
+        let late = tick.tick().await.elapsed();
+        delays.note_timer(late, node.now_ms());
+        node.peers.health().set_lateness(delays.lateness());
+    }
+}
+
 /// Sweeps the store, cleans up after killed processes, and fetches missing large values. It never rests.
 async fn housekeep(node: Arc<Node>) {
     let mut tick = every(Duration::from_millis(1_000 / SWEEPS_PER_SECOND));
@@ -224,7 +236,7 @@ async fn ping_members(node: Arc<Node>) {
                     if open {
                         node.peers.ping(&node_id, node.call_timeout()).await;
                     } else if let Err(Unknown(Cause::TimedOut)) =
-                        node.peers.ask(&node_id, Request::Ping, PING_TIMEOUT).await
+                        node.peers.ask(&node_id, Request::Ping, node.peers.patient(PING_TIMEOUT)).await
                         && let Some(index) = node.peers.index_of(&node_id)
                     {
                         // The ping may be the only request to it. Count the timeout: copies of its keys may be stale.

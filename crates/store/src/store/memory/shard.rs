@@ -23,8 +23,8 @@ use crate::store::{Fail, StoreCore};
 
 /// The timeout of one wait for a lock. A paused holder blocks other processes only this long.
 const LOCK_MS: u64 = 20;
-/// Most waits of [`LOCK_MS`] for a holder that is not paused, such as one that waits for a CPU.
-const LOCK_WAITS_MAX: usize = 10;
+/// Most waits of [`LOCK_MS`] for a holder that is not paused, such as one that waits for a CPU. A busy host allows more.
+const LOCK_WAITS_MAX: u64 = 10;
 
 const PAIR: u64 = 1;
 const SHARED: u64 = 2;
@@ -74,7 +74,8 @@ impl StoreCore {
         if !waits {
             return mutex.try_lock().ok_or(Refusal::Busy);
         }
-        for _ in 0..LOCK_WAITS_MAX {
+        let patience_ms = || self.area.segment().annex().delays.patience_ms(self.clock.now_ms());
+        for _ in (0..).take_while(|waits| *waits < LOCK_WAITS_MAX || waits * LOCK_MS < patience_ms()) {
             match mutex.lock_timeout(LOCK_MS) {
                 Ok(taken) => return Ok(taken),
                 Err(Busy) if mutex.is_worth_waiting_for() => {}

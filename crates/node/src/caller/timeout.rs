@@ -1,0 +1,28 @@
+//! How long a call waits. See `docs/design/load.md`.
+
+use std::time::Duration;
+
+use kv_net::wire::message::Call;
+use kv_store::config::Config;
+use kv_store::store::Store;
+
+/// How long a plain call waits for its owner at the moment, in milliseconds.
+pub fn timeout_ms(config: &Config, store: &Store) -> u64 {
+    let patience_ms = store.segment().annex().delays.patience_ms(store.clock().now_ms());
+    patience_ms.min(config.timeout_max_ms).max(config.timeout_ms)
+}
+
+/// How long the caller of `call` waits for its reply at the moment, in milliseconds.
+pub fn timeout_ms_of(config: &Config, store: &Store, call: &Call) -> u64 {
+    timeout_ms(config, store).max(if call.waits_for_slow_owner() { config.conditional_timeout_ms } else { 0 })
+}
+
+/// The further time of a call that began with a timeout of `first_ms`. A peak can begin while the call waits.
+pub fn extra_time(config: &Config, store: &Store, first_ms: u64) -> Duration {
+    Duration::from_millis(timeout_ms(config, store).saturating_sub(first_ms))
+}
+
+/// Records how long a reply took, or how late a thread woke.
+pub fn note_delay(store: &Store, delay: Duration) {
+    store.segment().annex().delays.note(delay, store.clock().now_ms());
+}

@@ -1,0 +1,53 @@
+//! The deadline of a call in the node. It moves when the timeout grows, as that of the PHP thread does.
+
+use std::time::Duration;
+
+use kv_net::wire::message::Call;
+use tokio::time::Instant;
+
+use super::Router;
+use crate::caller::{extra_time, note_delay, timeout_ms, timeout_ms_of};
+use crate::peers::reply_by;
+
+/// A deadline, with the timeout from which it was computed.
+#[derive(Clone, Copy)]
+pub(super) struct Deadline {
+    first: Instant,
+    timeout_ms: u64,
+}
+
+impl Router {
+    /// How long a plain call waits at the moment.
+    pub(super) fn call_timeout(&self) -> Duration {
+        Duration::from_millis(timeout_ms(&self.config, &self.store))
+    }
+
+    /// How long the caller of `call` waits at the moment.
+    pub(super) fn timeout_of(&self, call: &Call) -> Duration {
+        Duration::from_millis(timeout_ms_of(&self.config, &self.store, call))
+    }
+
+    /// `first` must follow from the present timeout of `call`.
+    pub(super) fn deadline(&self, call: &Call, first: Instant) -> Deadline {
+        Deadline { first, timeout_ms: timeout_ms_of(&self.config, &self.store, call) }
+    }
+
+    /// Where `deadline` lies now.
+    pub(super) fn end_of(&self, deadline: Deadline) -> Instant {
+        deadline.first + extra_time(&self.config, &self.store, deadline.timeout_ms)
+    }
+
+    /// Waits for `reply`. `None`: the deadline has passed.
+    pub(super) async fn in_time<F: Future + Unpin>(&self, deadline: Deadline, reply: &mut F) -> Option<F::Output> {
+        loop {
+            let end = self.end_of(deadline).max(Instant::now());
+            if let Some(reply) = reply_by(end, &mut *reply).await {
+                return Some(reply);
+            }
+            note_delay(&self.store, end.elapsed());
+            if self.end_of(deadline) <= Instant::now() {
+                return None;
+            }
+        }
+    }
+}

@@ -1,0 +1,101 @@
+//! The delays that this host has measured lately. See `docs/design/load.md`.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU32, AtomicU64};
+use std::time::Duration;
+
+/// The longest [`Delays::patience_ms`]. A host that is later than this has lost its lease.
+pub const PATIENCE_MAX_MS: u64 = 1_000;
+
+/// A call waits for a processor up to five times, and the next delay may be twice the longest so far.
+const FACTOR: u64 = 10;
+
+/// The longest delay counts half after each such time, in milliseconds.
+const HALF_LIFE_MS: u64 = 1_000;
+
+/// The host is busy from this mean lateness of its node's timer on. An idle timer is about 1 ms late.
+const BUSY_FROM: Duration = Duration::from_millis(3);
+
+/// A single pause of the node must not make the host look busy for long.
+const LATENESS_MAX: Duration = Duration::from_millis(20);
+
+/// The bits of [`Delays::longest`] that hold the delay.
+const DELAY_BITS: u32 = 16;
+
+/// Zero means that nothing was late. `now_ms` is always in coarse monotonic milliseconds.
+#[derive(Default)]
+#[repr(C)]
+pub struct Delays {
+    /// The time of the longest recent delay, and below it that delay in milliseconds.
+    longest: AtomicU64,
+    /// `ephpm_kv_node_cpu_wait_seconds_total`, in nanoseconds.
+    pub node_cpu_wait_ns: AtomicU64,
+    /// The moving average of the lateness of the node's timer, in microseconds.
+    lateness_us: AtomicU32,
+}
+
+impl Delays {
+    /// Records how long a reply took, or how late a thread woke. A delay that no call would wait for is a fault, and
+    /// says nothing about the load.
+    pub fn note(&self, delay: Duration, now_ms: u64) {
+        let delay_ms = delay.as_millis() as u64;
+        if delay_ms > self.longest_ms(now_ms) && delay_ms < PATIENCE_MAX_MS {
+            self.longest.fetch_max(now_ms << DELAY_BITS | delay_ms, Relaxed);
+        }
+    }
+
+    /// Records how late the node's timer ran. Only the node calls this.
+    pub fn note_timer(&self, late: Duration, now_ms: u64) {
+        self.note(late, now_ms);
+        let mean = (3 * self.lateness() + late.min(LATENESS_MAX)) / 4;
+        self.lateness_us.store(mean.as_micros() as u32, Relaxed);
+    }
+
+    /// How long a reply can take at the present load, in milliseconds.
+    pub fn patience_ms(&self, now_ms: u64) -> u64 {
+        (FACTOR * self.longest_ms(now_ms)).min(PATIENCE_MAX_MS)
+    }
+
+    /// How late the node's timer runs on average.
+    pub fn lateness(&self) -> Duration {
+        Duration::from_micros(self.lateness_us.load(Relaxed).into())
+    }
+
+    /// Whether the processes of this host wait for processors.
+    pub fn is_busy(&self) -> bool {
+        self.lateness() >= BUSY_FROM
+    }
+
+    fn longest_ms(&self, now_ms: u64) -> u64 {
+        let word = self.longest.load(Relaxed);
+        let halvings = now_ms.saturating_sub(word >> DELAY_BITS) / HALF_LIFE_MS;
+        u64::from(word as u16) >> halvings.min(DELAY_BITS.into())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn patience_rises_at_once_and_falls_by_halves() {
+        let delays = Delays::default();
+        assert_eq!(delays.patience_ms(5_000), 0);
+        delays.note(Duration::from_millis(40), 5_000);
+        delays.note(Duration::from_millis(1), 5_500);
+        assert_eq!([5_000, 5_999, 6_000, 8_000, 900_000].map(|now| delays.patience_ms(now)), [400, 400, 200, 50, 0]);
+        delays.note(Duration::from_millis(900), 10_000);
+        assert_eq!(delays.patience_ms(10_000), PATIENCE_MAX_MS);
+    }
+
+    #[test]
+    fn a_long_pause_is_no_load() {
+        let delays = Delays::default();
+        delays.note_timer(Duration::from_secs(5), 9_000);
+        assert_eq!(delays.patience_ms(9_000), 0);
+        (0..3).for_each(|_| delays.note_timer(Duration::from_millis(1), 9_300));
+        assert!(!delays.is_busy());
+        (0..3).for_each(|_| delays.note_timer(Duration::from_millis(6), 9_600));
+        assert!(delays.is_busy());
+    }
+}
