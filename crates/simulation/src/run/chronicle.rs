@@ -143,7 +143,12 @@ impl Run {
         let staying = || processes().filter(|it| !it.is_leaving());
         let has_successor = staying().any(|it| it.started_at() + HEARD_AFTER_MS <= self.now);
         let has_stopped = !has_successor && processes().any(|it| it.node.is_closing());
+        let have_all_closed = processes().filter(|it| it.is_leaving()).all(|it| it.node.is_closing());
         self.chronicle.has_cluster_stopped |= has_stopped;
+        // A closed node hands nothing over. A host that starts now is no successor, however late the old ones end.
+        if has_stopped && have_all_closed {
+            self.note_disturbance();
+        }
     }
 
     fn note_votes(&mut self) {
