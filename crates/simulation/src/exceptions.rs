@@ -40,6 +40,9 @@ pub enum Exception {
     OperatorNeeded,
     /// A host ended during the founding, and the others waited up to 10 s for it (design/membership.md).
     FounderDied,
+    /// No host had the bytes of a placeholder, and its owner waited 30 s for an absent member before it fell back
+    /// (design/replication.md).
+    BytesAwaited,
     /// The copies agreed after 5 to 8 s, as one run in 200 may (design/testing.md).
     LateAgreement,
 }

@@ -32,6 +32,7 @@ pub mod chronicle;
 mod cut_off;
 mod deploys;
 mod ending;
+mod fallback;
 mod mixed;
 mod operator;
 mod planted;

@@ -131,6 +131,11 @@ impl Run {
         while self.now < deadline && !self.running().all(|(_, _, process)| is_settled(&process.node)) {
             self.pass(STEADY_MS);
         }
+        for key in 0..self.workload.keys.len() {
+            if self.awaited_bytes(key).is_none() {
+                verdict.excused.extend(self.await_fallback(key));
+            }
+        }
         let first = self.workload.records.len();
         let awaited: Vec<_> = (0..self.workload.keys.len()).map(|key| self.awaited_bytes(key)).collect();
         for op in [Op::Get { bytes: true }, Op::Del] {

@@ -18,7 +18,7 @@ impl Run {
     }
 
     /// Hosts that have all left in order must not need an operator.
-    fn has_any_failed(&self) -> bool {
+    pub(super) fn has_any_failed(&self) -> bool {
         self.chronicle.ends.iter().any(|end| !end.is_orderly)
     }
 
