@@ -17,6 +17,7 @@ mod regained;
 mod schedule;
 pub mod scope;
 mod unfollowed;
+mod unneeded;
 mod witness;
 
 use std::collections::BTreeMap;
@@ -116,7 +117,7 @@ struct ReplicatorState {
     receivers: BTreeMap<String, Receiver>,
     senders: BTreeMap<String, Sender>,
     /// Large values of which this host is no longer a replica.
-    unneeded: pages::Unneeded,
+    unneeded: unneeded::Unneeded,
     /// What this host has yet to evict for peers whose memory is full.
     owed: Option<Shortage>,
     full_log: LogThrottle,
@@ -199,7 +200,7 @@ impl Replicator {
             all_drained: false,
             receivers: BTreeMap::new(),
             senders: BTreeMap::new(),
-            unneeded: pages::Unneeded::default(),
+            unneeded: unneeded::Unneeded::default(),
             owed: None,
             full_log: LogThrottle::default(),
             no_room_log: LogThrottle::default(),

@@ -1,9 +1,8 @@
 //! Serves pulls and fetches, and decides which bytes of other owners' keys this host keeps.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use kv_net::cluster::Phase;
 use kv_net::wire::message::{Keeps, Response, SlotRange, Wants};
@@ -12,25 +11,13 @@ use kv_store::placement;
 use kv_store::record::{Body, Key, KeyBuf, KeyState, State};
 use kv_store::segment::position::WakeState;
 use kv_store::segment::table::SLOTS;
-use kv_store::store::Held;
-use tokio::time::Instant;
 
 use super::receivers::BATCH_BYTES_MAX;
 use super::scope::{SlotSet, Wanted};
 use super::{DROPPED_RETRY, Replicator, weight};
 
-/// How long a former replica keeps the bytes of a value. The new replicas may not have them yet.
-const KEEP_FOR: Duration = Duration::from_secs(2);
-
-/// Most keys that wait for their bytes to be dropped. Further keys keep their bytes until they change.
-const UNNEEDED_MAX: usize = 10_000;
-
 /// Longest session that every member keeps, in bytes.
 const SPARE_SESSION_MAX: u32 = 64 * 1024;
-
-/// The values whose bytes will be dropped, and when.
-#[derive(Default)]
-pub(super) struct Unneeded(BTreeMap<KeyBuf, (Instant, Held)>);
 
 impl Replicator {
     /// Serves one page of a pull by `node_id`: the entries in `slots` (empty: all slots). With `owned`, only entries
@@ -173,53 +160,6 @@ impl Replicator {
             }
         }
         all
-    }
-
-    /// If the owner sent a placeholder of a value that is whole here, schedules the bytes to be dropped. Any other
-    /// state cancels that.
-    pub(super) fn note_unneeded(&self, copy: &KeyState) {
-        let mut inner = self.inner.lock();
-        if !matches!(copy.state.body, Body::Placeholder { .. }) {
-            inner.unneeded.0.remove(&copy.key);
-        } else if inner.unneeded.0.len() < UNNEEDED_MAX
-            && let Ok(Some(held @ Held { whole: true, .. })) = self.store.held(copy.key.as_key())
-            && held.incarnation == copy.state.incarnation
-        {
-            inner.unneeded.0.insert(copy.key.clone(), (Instant::now() + KEEP_FOR, held));
-        }
-    }
-
-    /// Drops the unneeded bytes that are due, unless this host now owns their keys. While a ready member is unreachable,
-    /// these bytes may be the only copy besides the owner's, so their time begins again.
-    pub(super) fn drop_unneeded(&self) {
-        let due: Vec<Held> = {
-            let mut inner = self.inner.lock();
-            if inner.unneeded.0.is_empty() {
-                return;
-            }
-            let (now, view) = (Instant::now(), self.peers.view());
-            let mut others = view.owners_eligible().into_iter().filter(|member| !member.is_me);
-            let reaches_all = others.all(|member| self.peers.is_reachable(&member.info.node_id));
-            let has_owner = |key: &KeyBuf| {
-                let owner = self.peers.owner_of(placement::slot(key.as_key().name));
-                owner.is_some_and(|owner| view.member(&owner).is_some())
-            };
-            let mut due = Vec::new();
-            inner.unneeded.0.retain(|key, (at, held)| {
-                if !reaches_all || *at <= now && !has_owner(key) {
-                    *at = now + KEEP_FOR;
-                }
-                let wait = *at > now;
-                if !wait {
-                    due.push(held.clone());
-                }
-                wait
-            });
-            due
-        };
-        for held in due.iter().filter(|held| !self.peers.table().holds(placement::slot(held.key.as_key().name))) {
-            self.store.drop_bytes(held);
-        }
     }
 
     /// Publishes whether this host has every key of the cluster, so that a local miss means that the key does not

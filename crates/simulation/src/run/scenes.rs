@@ -14,6 +14,7 @@ use super::*;
 mod adoption;
 mod copies;
 mod dead_quorum;
+mod former_replicas;
 mod kept_shares;
 mod late_increments;
 mod left_segment;
@@ -319,7 +320,7 @@ fn a_value_stays_if_its_owner_dies_before_a_new_replica_has_it() {
     scene.assert_has(1, LARGE);
 }
 
-/// Needs a pull that cancels the drop of a former replica's bytes.
+/// Needs a former replica that does not drop its bytes once it is a replica again.
 #[test]
 fn a_former_replica_keeps_its_bytes_if_the_new_one_dies() {
     let mut scene = with_a_former_replica();

@@ -268,7 +268,11 @@ impl<'a> Check<'a> {
 
 impl Replicator {
     /// One finding for each copy. `None`: the host has not answered.
-    async fn ask_about(&self, node_id: Option<String>, copies: Vec<KeyState>) -> Option<Vec<Finding>> {
+    pub(in crate::replicator) async fn ask_about(
+        &self,
+        node_id: Option<String>,
+        copies: Vec<KeyState>,
+    ) -> Option<Vec<Finding>> {
         let node_id = node_id.filter(|node_id| self.peers.is_reachable(node_id))?;
         if self.is_earlier_release(&node_id) {
             return self.check_by_fetch(&node_id, &copies).await;
