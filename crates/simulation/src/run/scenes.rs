@@ -17,6 +17,7 @@ mod dead_quorum;
 mod former_replicas;
 mod kept_shares;
 mod late_increments;
+mod leaves;
 mod left_segment;
 mod replaced_voters;
 mod replicas;

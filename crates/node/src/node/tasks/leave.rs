@@ -247,7 +247,8 @@ fn applied_ids_are_replicated(node: &Node) -> bool {
     let (view, acked) = (node.peers.view(), |node_id: &str| node.replicator.has_acked_all(node_id));
     let others = view.voters.without(&view.me().info.node_id);
     let counts = |node_id: &str| others.any(|voter| voter == node_id);
-    let mut newcomers =
-        view.members.iter().filter(|member| !member.is_me && !member.info.client && !counts(&member.info.node_id));
+    // A host that has left stays in the view for a second. It acknowledges nothing, and never votes again.
+    let present = members(&view).filter(|member| member.phase != Phase::Gone);
+    let mut newcomers = present.filter(|member| !member.is_me && !counts(&member.info.node_id));
     (!others.any(|_| true) || others.is_quorum(acked)) && newcomers.all(|member| acked(&member.info.node_id))
 }
