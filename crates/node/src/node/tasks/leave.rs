@@ -58,6 +58,9 @@ pub async fn leave(node: &Arc<Node>, gossip: &dyn GossipHandle, order: Order) {
     while leaver.step_begun.elapsed() < goodbye {
         leaver.step().await;
     }
+    if node.store.has_stuck_changes() {
+        tracing::warn!("leaving with unsent changes: the store is busy");
+    }
 }
 
 impl Leaver<'_> {
@@ -152,6 +155,9 @@ impl Leaver<'_> {
         let others = reports(node, &gossip_state, &view);
         let stays = |node_id: &str| view.member(node_id).is_some_and(|member| !member.phase.leaves());
         let has_announced = |it: &Member| number_of(&gossip_state, &view, &it.info.node_id, STOPS).is_some();
+        // Hinted handoff has not seen the shares in a busy shard. Only a closing node waits for them, because its
+        // deadline no longer moves.
+        let has_stuck_changes = node.is_closing() && node.store.has_stuck_changes();
         Leave {
             exit: self.order.exit,
             timeout_ms: self.order.timeout.as_millis() as u64,
@@ -172,7 +178,7 @@ impl Leaver<'_> {
             are_slots_moving: !node.is_leaving() && (!node.ownership.is_settled() || node.ownership.is_resending()),
             has_slots: node.ownership.holds_any() || node.ownership.is_claiming(),
             others_own_all: others_own_all(node),
-            has_delivered: node.handoff.all_delivered(),
+            has_delivered: node.handoff.all_delivered() && !has_stuck_changes,
             has_open_calls: has_open_calls(node),
             is_acknowledged: applied_ids_are_replicated(node),
         }

@@ -28,7 +28,7 @@ pub(crate) struct DrainPass {
     applied: Vec<(u64, u64)>,
 }
 
-/// How long draining skips a stuck shard.
+/// How long draining skips a shard that stays stuck, before it waits for its lock again.
 const STUCK_MS: u64 = 1_000;
 
 /// Most request ids that wait for a pass without a stuck shard. Above that the oldest are dropped, so no batch carries
@@ -113,6 +113,7 @@ impl Store {
             if self.inner.clock.now_ms() >= pass.stuck_until_ms {
                 pass.stuck = Stuck::default();
             }
+            pass.stuck.forget_free(&self.inner);
         }
         let mut complete = true;
         while let Some(group) = self.inner.area.buckets(Buckets::Dirty).next_group(pass.group) {
@@ -143,6 +144,11 @@ impl Store {
             }
         }
         out.copies.len() - before
+    }
+
+    /// Whether the last [`Store::drain`] has left changes in a shard that a paused process holds.
+    pub fn has_stuck_changes(&self) -> bool {
+        self.inner.drain.lock().missed
     }
 
     /// Marks a key as changed again, after a failed delivery.

@@ -198,6 +198,18 @@ impl Stuck {
         self.0 |= u64::from(locked.is_none()) << shard;
         locked
     }
+
+    /// Forgets the shards that are free again. It does not wait for the others.
+    pub fn forget_free(&mut self, inner: &StoreCore) {
+        let mut rest = self.0;
+        while rest != 0 {
+            let shard = rest.trailing_zeros() as usize;
+            rest &= !(1 << shard);
+            if inner.lock_if(shard, false).is_ok() {
+                self.0 &= !(1 << shard);
+            }
+        }
+    }
 }
 
 impl StoreCore {
