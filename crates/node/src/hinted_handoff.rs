@@ -344,18 +344,31 @@ impl HintedHandoff {
         self.peers.table().holds_lease(self.store.clock().now_ms())
     }
 
-    /// As the owner, replays another host's diverged writes and merges its shares.
-    pub fn receive(&self, copies: &[KeyState]) -> Response {
-        Response::Shares(copies.iter().map(|copy| self.receive_one(copy)).collect())
+    /// As the owner, replays the diverged writes of the segment with the origin `sender`, and merges its shares.
+    pub fn receive(&self, sender: u64, copies: &[KeyState]) -> Response {
+        Response::Shares(copies.iter().map(|copy| self.receive_one(sender, copy)).collect())
     }
 
-    fn receive_one(&self, copy: &KeyState) -> HandoffResult {
+    /// The answer to a counter whose shares were all read before the key's delete.
+    fn answer_early(&self, sender: u64, copy: &KeyState) -> HandoffResult {
+        let is_read_again = |share: &Share| share.origin == sender && share.incarnation == copy.state.incarnation;
+        if matches!(&copy.state.body, Body::Counter(shares) if shares.iter().any(is_read_again)) {
+            // The sender keeps the share and retries.
+            return HandoffResult::NotOwner;
+        }
+        // Each retry would be as early, and no batch brings the tombstone to a host that does not follow the slot.
+        match self.store.state_up_to(copy.key.as_key(), 0) {
+            Ok(Some(state)) if state.is_tombstone() && state.diverged.is_none() => HandoffResult::Ended(Some(state)),
+            _ => HandoffResult::NotOwner,
+        }
+    }
+
+    fn receive_one(&self, sender: u64, copy: &KeyState) -> HandoffResult {
         match self.peers.table().own_term(placement::slot(copy.key.as_key().name)) {
             Some(term) if copy.state.diverged.is_none() => match self.store.merge_handoff(copy, term) {
                 Joined::Merged(state) => HandoffResult::Merged(state),
                 Joined::Ended(state) => HandoffResult::Ended(state),
-                // The sender keeps the share and retries.
-                Joined::Early => HandoffResult::NotOwner,
+                Joined::Early => self.answer_early(sender, copy),
                 Joined::Full => HandoffResult::Full,
             },
             Some(term) if self.holds_lease() => match self.store.replay(copy, term) {

@@ -15,6 +15,7 @@ mod adoption;
 mod copies;
 mod dead_quorum;
 mod former_replicas;
+mod early_shares;
 mod kept_shares;
 mod late_increments;
 mod leaves;

@@ -101,7 +101,7 @@ impl PeerHandler {
             Request::Announce { slots, term, provisional } => {
                 Answer::Now(node.ownership.take_announcement(peer, &slots, term, provisional))
             }
-            Request::Handoff(copies) => Answer::Now(node.handoff.receive(&copies)),
+            Request::Handoff(copies) => Answer::Now(node.handoff.receive(peer.origin, &copies)),
             Request::Resolve { stream, ids, of: (node_id, origin) } => {
                 Answer::Now(match ids.iter().map(|id| node.store.resolve(stream, *id)).collect() {
                     Ok(results) => Response::Results { results, left: node.peers.has_left(&node_id, origin) },
