@@ -129,7 +129,10 @@ fn of_snapshot(node: &Node, round: &Round<'_>, absence: Absence) -> Inherited {
 pub async fn end_drop(node: &Node, others: &[Report<'_>]) -> Option<()> {
     if node.store.stats().pending != 0 {
         fetch_unconfirmed(node, others).await?;
-        each_page(|from| node.store.end_unconfirmed(from)).await;
+        // If all hosts with the keys are gone, a missing counter is no sign of a delete.
+        if others.iter().any(|other| other.is_ready() || other.has_data()) {
+            each_page(|from| node.store.end_unconfirmed(from)).await;
+        }
     }
     Some(())
 }

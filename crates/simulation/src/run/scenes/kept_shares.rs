@@ -68,3 +68,24 @@ fn a_restarted_client_keeps_its_increments_while_it_sees_no_member() {
     stage.heal();
     stage.until_all_have("11");
 }
+
+/// Needs a host that ends no share if it had no member to ask.
+#[test]
+fn a_restarted_host_keeps_its_increments_if_it_must_go_on_alone() {
+    let mut stage = Stage::of(3);
+    stage.count(0, 1);
+    stage.until_all_have("1");
+    stage.save(&[0]);
+    stage.play(Fault::KillHost, &[0]);
+    stage.play(Fault::Start, &[0]);
+    stage.count_degraded(0, 10);
+    stage.until("n0 has dropped its copies", |it| it.wake(0) == WakeState::Dropped);
+    stage.play(Fault::KillHost, &[1, 2]);
+    // The operator forgets the hosts with snapshots, and then the voters.
+    for _ in 0..2 {
+        stage.run.pass(GOES_ON_MS);
+        stage.run.forget_a_lost_quorum();
+    }
+    stage.until("n0 owns the key", |it| it.is_authority(0));
+    assert!(stage.has(0, b"11"));
+}
