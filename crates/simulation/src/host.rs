@@ -349,6 +349,12 @@ impl Process {
         }));
     }
 
+    /// Runs `work`, which may start tasks of the node.
+    pub fn enter(&self, work: impl FnOnce(&Node)) {
+        let _context = self.runtime.enter();
+        work(&self.node);
+    }
+
     /// The answer to a thread's request, once it is there.
     pub fn take_answer(&self, number: u64) -> Option<Option<Reply>> {
         let mut answers = self.answers.lock();

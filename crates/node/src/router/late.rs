@@ -8,14 +8,45 @@ use std::time::Duration;
 use kv_net::cluster::membership::remember_ms;
 use kv_net::wire::message::{Call, Reply};
 use kv_store::error::Refusal;
+use kv_store::log_throttle::LogThrottle;
 use kv_store::metrics::Lost;
 use kv_store::record::Stamp;
 use kv_store::store::{Op, Outcome};
+use tokio::sync::{Mutex, MutexGuard, Semaphore};
 use tokio::time::Instant;
 
 use super::Router;
 use crate::busy::RETRY_EVERY;
 use crate::caller::{amount, estimate};
+
+/// Most calls that wait for their turn at a busy shard. Each has a task.
+const WAITING_MAX: usize = 10_000;
+
+/// An attempt on a busy shard blocks the node's thread, so only one late increment at a time retries.
+pub(super) struct BusyQueue {
+    turn: Mutex<()>,
+    places: Semaphore,
+    full_log: parking_lot::Mutex<LogThrottle>,
+}
+
+impl Default for BusyQueue {
+    fn default() -> Self {
+        Self { turn: Mutex::default(), places: Semaphore::new(WAITING_MAX), full_log: Default::default() }
+    }
+}
+
+impl BusyQueue {
+    /// `None`: the queue is full.
+    async fn await_turn(&self) -> Option<MutexGuard<'_, ()>> {
+        let Ok(_place) = self.places.try_acquire() else {
+            if self.full_log.lock().due() {
+                tracing::warn!("dropping increments: too many wait for the store (ephpm_kv_lost_total)");
+            }
+            return None;
+        };
+        Some(self.turn.lock().await)
+    }
+}
 
 /// When a call became unresolved.
 #[derive(Clone, Copy)]
@@ -83,7 +114,7 @@ impl Router {
     pub(super) async fn count_late(&self, call: &Call, since: Since) {
         let Op::Incr { deltas, ttl_ms, kind } = &call.op else { return };
         let mut turn = None;
-        for delta in deltas {
+        for (at, delta) in deltas.iter().enumerate() {
             let loss = loop {
                 if self.gave_up.load(Ordering::Relaxed) {
                     return;
@@ -95,7 +126,12 @@ impl Router {
                     break Some(Lost::Unresolved);
                 }
                 match self.store.incr_late(*kind, call.key.as_key(), *delta, *ttl_ms, since.told) {
-                    Err(Refusal::Busy) if turn.is_none() => turn = Some(self.busy_turn.lock().await),
+                    Err(Refusal::Busy) if turn.is_none() => {
+                        turn = self.busy_queue.await_turn().await;
+                        if turn.is_none() {
+                            return deltas[at..].iter().for_each(|it| self.lose(Lost::Unresolved, it.unsigned_abs()));
+                        }
+                    }
                     Err(Refusal::Busy) => tokio::time::sleep(RETRY_EVERY).await,
                     result => break result.err().map(loss_of),
                 }

@@ -67,8 +67,7 @@ pub struct Router {
     /// Calls that are being decided.
     open: AtomicU64,
     deliveries: buffered::Deliveries,
-    /// An attempt on a busy shard blocks the node's thread, so only one late increment at a time retries.
-    busy_turn: tokio::sync::Mutex<()>,
+    busy_queue: late::BusyQueue,
     /// The node is shutting down and has counted all unresolved calls as lost.
     gave_up: AtomicBool,
     /// Ends the conditional calls in progress at that moment.
@@ -110,7 +109,7 @@ impl Router {
             config,
             open: AtomicU64::new(0),
             deliveries: buffered::Deliveries::default(),
-            busy_turn: tokio::sync::Mutex::default(),
+            busy_queue: late::BusyQueue::default(),
             gave_up: AtomicBool::new(false),
             giving_up: Notify::new(),
             silent: Default::default(),

@@ -1,5 +1,8 @@
 //! A script has timed out and has got an estimate. Its increment is then refused, and no caller hears that.
 
+use kv_net::wire::message::{Call, Reply};
+use kv_store::store::Outcome;
+
 use super::stage::Stage;
 use super::*;
 use crate::history::Ret;
@@ -74,4 +77,24 @@ fn an_increment_that_its_owner_refuses_late_is_reported() {
     stage.store(0).set(stage.key(), b"no number", None, role).expect("a write");
     stage.count_during_pause_of(0);
     stage.until("the amount is reported", |it| it.run.lost(Lost::IncarnationEnded) == 7);
+}
+
+#[test]
+fn increments_that_find_no_place_to_wait_are_reported() {
+    let mut stage = Stage::of(3);
+    stage.hold_shard(1);
+    let op = Op::Incr { deltas: vec![1, 2], ttl_ms: None, kind: None };
+    let call = Call { key: KeyBuf::new(stage.key()), op };
+    stage.run.hosts[1].process.as_ref().expect("a node").enter(|node| {
+        // One call has the turn, 10,000 wait, and five are too many.
+        for _ in 0..10_006 {
+            let outcome = Outcome::Values(vec![Err(Refusal::Busy); 2]);
+            node.router.defer_if_busy(&call, Reply { outcome, state: None, degraded: true });
+        }
+    });
+    stage.until("five calls are reported", |it| it.run.lost(Lost::Unresolved) == 15);
+    assert_eq!(stage.unresolved(), 30_003);
+    stage.free_shard(1);
+    stage.until_all_have("30003");
+    assert_eq!(stage.unresolved(), 0);
 }
