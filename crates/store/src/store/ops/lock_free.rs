@@ -240,7 +240,7 @@ impl crate::store::Store {
     /// A value that differs after every change of the key's entry.
     #[cfg(feature = "testing")]
     pub fn revision(&self, key: Key<'_>, known: Revision) -> Revision {
-        let (area, hash) = (&self.inner.area, self.inner.area.hash(key));
+        let area = &self.inner.area;
         let at = |reference| {
             let (value, meta) = area.checked_entry(reference).halves();
             Revision(reference, pair(value, Meta(meta.0 & !(Meta::DIRTY | Meta::USES))))
@@ -248,6 +248,7 @@ impl crate::store::Store {
         if known.0 != 0 && at(known.0) == known {
             return known;
         }
+        let hash = area.hash(key);
         let find = || self.inner.lock(shard_of(hash)).ok()?.find(key, hash);
         if matches!(self.inner.look(key, hash), Quick::Absent) { None } else { find() }.map(at).unwrap_or_default()
     }
