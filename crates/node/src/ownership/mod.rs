@@ -205,7 +205,7 @@ impl Ownership {
 
     /// Whether this node holds a slot without having pulled the copies of a quorum.
     pub fn holds_provisional(&self) -> bool {
-        (0..SLOTS as u16).any(|slot| self.provisional().contains(slot) && self.peers.table().holds(slot))
+        self.provisional().slots().any(|slot| self.peers.table().holds(slot))
     }
 
     /// Freezes this node's remaining slots for good, because later writes would be lost with the segment.

@@ -276,8 +276,10 @@ impl Router {
     pub fn release_locks(self: &Arc<Self>) {
         self.read_listed_locks();
         let now = Instant::now();
+        // At a peak each worker holds a lock for long, and frequent checks took a sixth of the node's time.
+        let check_every = self.peers.patient(CHECK_EVERY);
         self.locks.taken.lock().retain(|process, ProcessLocks { locks, checked_at }| {
-            if now >= *checked_at + CHECK_EVERY {
+            if now >= *checked_at + check_every {
                 *checked_at = now;
                 locks.retain(|(_, ends)| ends.is_none_or(|ends| ends > now));
                 if !locks.is_empty() && process.is_gone() {

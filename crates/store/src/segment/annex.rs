@@ -146,6 +146,12 @@ impl SlotBits {
         self.0[usize::from(slot / 64)].load(Ordering::Acquire) & 1 << (slot % 64) != 0
     }
 
+    /// The slots whose bit is set.
+    pub fn slots(&self) -> impl Iterator<Item = u16> {
+        let words = (0..).zip(&self.0).filter(|(_, word)| word.load(Ordering::Acquire) != 0);
+        words.flat_map(|(at, _)| 64 * at..64 * (at + 1)).filter(|slot| self.contains(*slot))
+    }
+
     /// Sets or clears the bit of `slot`.
     pub fn set(&self, slot: u16, is_set: bool) {
         let (word, bit) = (&self.0[usize::from(slot / 64)], 1 << (slot % 64));
