@@ -5,6 +5,14 @@
 //!
 //! This module does no I/O and reads no clock.
 
+use kv_store::config::testing_number;
+use kv_store::store::TOMBSTONE_GRACE_SHORT_MS;
+
+/// Half of the shortest time that tombstones are kept. It covers differences between the hosts' clocks and views.
+pub fn grace_margin_ms() -> u64 {
+    testing_number("EPHPM_KV_TEST_GRACE_MS").unwrap_or(TOMBSTONE_GRACE_SHORT_MS) / 2
+}
+
 /// What a host knows about a time in which it did not follow some slots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Gap {

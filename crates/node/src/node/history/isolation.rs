@@ -17,11 +17,11 @@ use std::time::Duration;
 use kv_net::cluster::membership::remember_ms;
 use kv_net::cluster::{Member, Phase, View};
 use kv_net::wire::message::{Request, Response};
-use kv_store::config::{Config, SnapshotPath, testing_number};
+use kv_store::config::{Config, SnapshotPath};
 use kv_store::segment::table::Table;
-use kv_store::store::{TOMBSTONE_GRACE_MS, TOMBSTONE_GRACE_SHORT_MS};
+use kv_store::store::TOMBSTONE_GRACE_MS;
 
-use crate::gap::Meanwhile;
+use crate::gap::{Meanwhile, grace_margin_ms};
 use crate::lifecycle::Copies;
 use crate::node::parts::Node;
 
@@ -169,11 +169,6 @@ pub fn away_max_ms(client: bool) -> u64 {
     if client { grace_margin_ms() } else { remember_ms - remember_ms / 10 }
 }
 
-/// Half of the shortest time that tombstones are kept. It covers differences between the hosts' clocks and views.
-pub fn grace_margin_ms() -> u64 {
-    testing_number("EPHPM_KV_TEST_GRACE_MS").unwrap_or(TOMBSTONE_GRACE_SHORT_MS) / 2
-}
-
 /// How long tombstones are kept while no member is away. Another host's snapshot can be one interval older than this one's.
 pub fn grace_short_ms(config: &Config) -> u64 {
     let interval_s = if config.snapshot == SnapshotPath::Off { 0 } else { config.snapshot_interval_s };
@@ -191,6 +186,8 @@ pub fn was_connected(node: &Node) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use kv_store::store::TOMBSTONE_GRACE_SHORT_MS;
+
     use kv_net::cluster::NodeInfo;
     use kv_net::cluster::{GossipPeer, GossipState, Membership};
     use kv_store::segment::Segment;

@@ -9,8 +9,9 @@ use kv_store::segment::lineage::{Identity, Resumption};
 use kv_store::segment::position::{ClusterPosition, NEVER_JOINED, WakeState};
 use kv_store::store::TOMBSTONE_GRACE_MS;
 
-use super::isolation::{grace_margin_ms, grace_short_ms};
+use super::isolation::grace_short_ms;
 use super::lineage::Follower;
+use crate::gap::grace_margin_ms;
 use crate::lifecycle::{Copies, Report};
 use crate::node::parts::Node;
 use crate::node::parts::gossip_numbers::{MINORITY, peer_of};

@@ -21,14 +21,14 @@ use std::time::Duration;
 
 use ages::Ages;
 use check::Check;
-use kv_store::config::testing_number;
 use kv_store::segment::position::WakeState;
-use kv_store::store::{Store, TOMBSTONE_GRACE_SHORT_MS};
+use kv_store::store::Store;
 use parking_lot::Mutex;
 use tokio::time::MissedTickBehavior;
 
 use super::Replicator;
 use super::scope::SlotSet;
+use crate::gap::grace_margin_ms;
 
 /// The ticks in [`Unfollowed::margin_ms`]. A tick is then one second.
 const TICKS_PER_MARGIN: u64 = 30;
@@ -38,7 +38,7 @@ const PAUSE_TICKS_MAX: u32 = 10;
 
 /// The state of the checks.
 pub(super) struct Unfollowed {
-    /// Half of the shortest time that tombstones are kept.
+    /// See [`grace_margin_ms`].
     margin_ms: u64,
     ages: Mutex<Ages>,
     /// This node has been in a cluster above `copy_all_max`.
@@ -50,7 +50,7 @@ pub(super) struct Unfollowed {
 impl Unfollowed {
     pub(super) fn new(store: &Store) -> Self {
         let checked_ms = store.segment().annex().copies_checked_ms.load(Relaxed);
-        let margin_ms = testing_number("EPHPM_KV_TEST_GRACE_MS").unwrap_or(TOMBSTONE_GRACE_SHORT_MS) / 2;
+        let margin_ms = grace_margin_ms();
         // If the previous node has left in order, no member has kept its tombstones longer.
         let is_recent = checked_ms != 0 && store.clock().since_boot_ms().saturating_sub(checked_ms) < margin_ms;
         Self {
