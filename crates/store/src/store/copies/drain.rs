@@ -96,6 +96,12 @@ impl Store {
     /// adds the ids of the requests whose effects have been drained. Draining clears an entry's DIRTY flag; see
     /// [`Store::mark_dirty`].
     pub fn drain(&self, max: usize, out: &mut Drained) -> usize {
+        self.drain_up_to(max, usize::MAX, out)
+    }
+
+    /// Like [`Self::drain`], but ends with the group of buckets that brings the values to `bytes_max` bytes.
+    pub fn drain_up_to(&self, max: usize, bytes_max: usize, out: &mut Drained) -> usize {
+        let mut bytes = 0;
         let mut pass = self.inner.drain.lock();
         let before = out.copies.len();
         let max = before + max;
@@ -117,12 +123,14 @@ impl Store {
         }
         let mut complete = true;
         while let Some(group) = self.inner.area.buckets(Buckets::Dirty).next_group(pass.group) {
-            if out.copies.len() >= max {
+            let first = out.copies.len();
+            if first >= max || bytes >= bytes_max {
                 complete = false;
                 break;
             }
             let mut stuck = pass.stuck;
             let drained = self.inner.drain_group(group, max, &mut out.copies, &mut stuck);
+            bytes += out.copies[first..].iter().map(|it| it.copy.state.body.size()).sum::<usize>();
             if stuck != pass.stuck {
                 (pass.stuck, pass.stuck_until_ms) = (stuck, self.inner.clock.now_ms() + STUCK_MS);
             }
