@@ -79,6 +79,7 @@ mod kind {
     pub const CATCH_UP: u8 = 0x33;
     pub const CHECK: u8 = 0x34;
     pub const CALL_WITHIN: u8 = 0x35;
+    pub const BEHIND: u8 = 0x36;
 
     pub const PONG: u8 = 0x81;
     pub const REPLY: u8 = 0x82;
@@ -169,6 +170,7 @@ pub fn encode_request(id: u64, request: &Request, out: &mut BytesMut) {
             out.put_u8(u8::from(*is_late));
             put_list(out, copies, put_copy);
         }),
+        Request::Behind => encode_frame(kind::BEHIND, id, out, |_| ()),
         Request::CatchUp => encode_frame(kind::CATCH_UP, id, out, |_| ()),
         Request::Allowance => encode_frame(kind::ALLOWANCE, id, out, |_| ()),
         Request::Recall(close) => encode_frame(kind::RECALL, id, out, |out| {
@@ -370,6 +372,7 @@ pub fn decode_request(frame: Frame) -> Result<(u64, Request), WireError> {
         kind::WITNESS => Request::Witness(r.list(COPY_LEN_MIN, Reader::copy)?, r.term()?),
         kind::CONFIRM => Request::Confirm(r.key()?, r.term()?),
         kind::CHECK => Request::Check { is_late: r.flag()?, copies: r.list(COPY_LEN_MIN, Reader::copy)? },
+        kind::BEHIND => Request::Behind,
         kind::CATCH_UP => Request::CatchUp,
         kind::ALLOWANCE => Request::Allowance,
         kind::RECALL => Request::Recall(r.option(|r| Ok((r.key()?, r.ttl()?)))?),

@@ -170,12 +170,20 @@ impl Receipt {
 pub struct Batch {
     /// Counts the batches of one sender generation from 1.
     pub position: u64,
-    /// Position of the previous batch for this receiver. If the receiver is at another position, it pulls.
+    /// Position of the previous batch for this receiver. A receiver that lacks that one refuses this batch, or pulls
+    /// if this batch is empty. Before protocol 3, it pulls whenever it is at another position.
     pub after: u64,
     /// The latest state of each changed key.
     pub copies: Vec<KeyState>,
     /// Request ids whose effect is in `copies` or in an earlier batch.
     pub applied: Vec<AppliedIds>,
+}
+
+impl Batch {
+    /// Whether it only tells the sender's position.
+    pub fn is_empty(&self) -> bool {
+        self.copies.is_empty() && self.applied.is_empty()
+    }
 }
 
 /// Request ids that an owner has applied, of one stream (one connection of one caller's host).
@@ -344,6 +352,8 @@ pub enum Request {
     /// The receiver ends its allowance and reports its hits: of this key for so many milliseconds, or of all keys of the
     /// sender until a new grant. Answered with Voided if some hits have not reached the sender.
     Recall(Option<(KeyBuf, u64)>),
+    /// Changes have waited for the receiver, and more of them follow the next batch. It needs protocol 3.
+    Behind,
     /// The receiver sends all its changes, and answers `Done` when the sender has them; otherwise `Voided`. The node of a
     /// PHP process passes it on to all members. It needs protocol 3.
     CatchUp,

@@ -59,7 +59,7 @@ pub fn request_for(version: u16, request: &Request) -> Cow<'_, Request> {
         Request::Call(call) | Request::Undo(_, call) if version < 2 && matches!(call.op, Op::IncrWithin { .. }) => {
             request = Request::Ping
         }
-        Request::CatchUp | Request::Check { .. } => request = Request::Ping,
+        Request::Behind | Request::CatchUp | Request::Check { .. } => request = Request::Ping,
         Request::Call(call) | Request::Undo(_, call) => fit_op(version, &mut call.op),
         Request::Direct(direct) => direct.calls.iter_mut().for_each(|call| fit_op(version, &mut call.op)),
         Request::Replicate(Batch { copies, .. })

@@ -217,7 +217,7 @@ impl Replicator {
         }
         let up_to_date = |receiver: &super::Receiver| {
             let nothing = matches!(&receiver.wants, Some(Wanted::Slots(set)) if set.is_empty());
-            !receiver.behind && !nothing
+            receiver.is_current() && !nothing
         };
         let receivers: Vec<String> = {
             let inner = self.inner.lock();
@@ -277,7 +277,8 @@ impl Replicator {
     pub(super) fn synced_part(&self, owner: &str) -> Option<Wanted> {
         let generation = self.peers.view().member(owner).map(|member| member.info.generation)?;
         let inner = self.inner.lock();
-        inner.senders.get(owner).filter(|sender| sender.generation == generation)?.have.clone()
+        let sender = inner.senders.get(owner).filter(|sender| sender.generation == generation)?;
+        sender.have.clone().filter(|_| !sender.is_ahead())
     }
 
     /// Pulls the slots from `owner`, repairs this host's copies, and offers the states that the owner lacks.

@@ -1,4 +1,4 @@
-//! Sends the recently applied request ids to a peer that has finished a pull.
+//! Sends the recently applied request ids to a peer that has finished a pull or its backlog.
 //!
 //! A batch carries changes with the ids of the requests that made them, but a pull brings only copies. Without the ids,
 //! the peer would report a request as not applied although its copy shows the effect. The ids follow all earlier
@@ -8,13 +8,19 @@ use std::sync::Arc;
 
 use kv_net::wire::message::{AppliedIds, Batch};
 
-use super::Replicator;
+use super::{Receiver, Replicator};
 
 /// Most ids sent for each stream. Fewer are in flight at a time, so older requests have been answered.
 const IDS_PER_STREAM: u64 = 256;
 
 /// Ids in one batch.
 const IDS_PER_BATCH: usize = 8_192;
+
+impl Receiver {
+    fn is_due_for_ids(&self) -> bool {
+        self.owed_applied_ids && self.is_current()
+    }
+}
 
 impl Replicator {
     /// Notes that `node_id` has finished a pull and needs the applied request ids.
@@ -27,7 +33,7 @@ impl Replicator {
     /// The ids to send after all changes up to now. `None`: no peer needs them, or an earlier pass is still running.
     pub(super) fn owed_applied_ids(&self) -> Option<Vec<AppliedIds>> {
         let inner = self.inner.lock();
-        let due = inner.all_drained && inner.receivers.values().any(|receiver| receiver.owed_applied_ids);
+        let due = inner.all_drained && inner.receivers.values().any(Receiver::is_due_for_ids);
         drop(inner);
         let applied_ids = due.then(|| self.store.applied_lately(IDS_PER_STREAM)).flatten()?;
         Some(applied_ids.into_iter().map(|(stream, ids)| AppliedIds { stream, ids }).collect())
@@ -38,13 +44,9 @@ impl Replicator {
     pub(super) fn send_applied_ids(self: &Arc<Self>, applied_ids: Vec<AppliedIds>) {
         let mut inner = self.inner.lock();
         let inner = &mut *inner;
-        for (node_id, receiver) in inner.receivers.iter_mut().filter(|(_, receiver)| receiver.owed_applied_ids) {
+        for (node_id, receiver) in inner.receivers.iter_mut().filter(|(_, receiver)| receiver.is_due_for_ids()) {
             receiver.owed_applied_ids = false;
             for applied in in_batches(&applied_ids) {
-                // A receiver that is behind will pull again.
-                if receiver.behind {
-                    break;
-                }
                 inner.position += 1;
                 let (position, after) = (inner.position, receiver.last);
                 let batch = Batch { position, after, copies: Vec::new(), applied };

@@ -5,17 +5,47 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use kv_net::cluster::NodeInfo;
+use kv_net::dataplane::Peer;
+use kv_net::wire::message::Response;
 use tokio::time::Instant;
 
-use super::Replicator;
+use super::{Replicator, Sender};
 
-/// How long a sender's gossiped position may be ahead of its received batches before this host pulls.
+/// How long a sender's gossiped position may be ahead of its received batches before this host counts as behind.
 const AHEAD_FOR: Duration = Duration::from_secs(1);
+
+/// After this time it no longer waits for the sender's backlog, and pulls. The sender may be unable to dial it.
+const PULL_AFTER: Duration = Duration::from_secs(5);
+
+/// How long this host counts as behind after a sender has said so. A sender repeats that with each batch.
+const BEHIND_FOR: Duration = Duration::from_millis(500);
 
 /// How long a batch may wait for its acknowledgement before its receiver counts as behind.
 const BEHIND_AFTER: Duration = Duration::from_secs(10);
 
+impl Sender {
+    /// Whether it has changes that this host should have got by now.
+    pub(super) fn is_ahead(&self) -> bool {
+        self.behind_at.is_some_and(|at| at.elapsed() < BEHIND_FOR)
+            || self.ahead_since.is_some_and(|since| since.elapsed() >= AHEAD_FOR)
+    }
+}
+
 impl Replicator {
+    /// Serves [`kv_net::wire::message::Request::Behind`].
+    pub fn note_behind(&self, peer: &Peer) -> Response {
+        if let Some(sender) = self.inner.lock().senders.get_mut(&peer.node_id) {
+            self.fall_behind(sender);
+        }
+        Response::Done
+    }
+
+    /// Sends this host's reads to the owners, because its copies of the keys of `sender` are old.
+    pub(super) fn fall_behind(&self, sender: &mut Sender) {
+        sender.behind_at = Some(Instant::now());
+        self.peers.table().set_complete(false, self.peers.table().copies_dropped());
+    }
+
     /// Number of the last batch. The node gossips it, at most once a second, so that receivers can detect missing
     /// batches.
     pub fn position(&self) -> u64 {
@@ -23,15 +53,16 @@ impl Replicator {
     }
 
     /// Gossip reports that this generation of `node_id` has sent batches up to `position`. If that stays ahead of the
-    /// received batches while the link is up, the sender has not noticed a loss, and this host pulls.
+    /// received batches while the link is up, the batches do not get through, and this host pulls.
     pub fn heard_position(self: &Arc<Self>, node_id: &str, generation: u64, position: u64) {
         let mut inner = self.inner.lock();
         let Some(sender) = inner.senders.get_mut(node_id).filter(|sender| sender.generation == generation) else {
             return;
         };
+        let patience = if self.is_earlier_release(node_id) { AHEAD_FOR } else { PULL_AFTER };
         if position < sender.next || sender.pulling || !self.peers.is_up(node_id) {
             sender.ahead_since = None;
-        } else if sender.ahead_since.get_or_insert_with(Instant::now).elapsed() >= AHEAD_FOR {
+        } else if sender.ahead_since.get_or_insert_with(Instant::now).elapsed() >= patience {
             sender.ahead_since = None;
             // The pull brings states that are at least as new as `position`.
             sender.next = position + 1;
@@ -53,11 +84,8 @@ impl Replicator {
             return true;
         }
         let inner = self.inner.lock();
-        let late = |at: &Instant| at.elapsed() >= BEHIND_AFTER;
-        inner
-            .receivers
-            .values()
-            .any(|receiver| receiver.behind || receiver.unacked.front().is_some_and(|(_, at)| late(at)))
+        let late = |at: Instant| at.elapsed() >= BEHIND_AFTER;
+        inner.receivers.values().any(|receiver| !receiver.is_open() || receiver.lags_since().is_some_and(late))
     }
 
     /// Refuses pulls until [`Replicator::open`], because this host may have to drop its copies.

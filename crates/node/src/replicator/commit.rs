@@ -24,7 +24,7 @@ const RESEND_AFTER: Duration = Duration::from_millis(20);
 const ASK_ALL_AFTER: Duration = Duration::from_millis(2);
 
 /// A peer with so many unacknowledged batches gets urgent writes only at its ticks. A batch for each would soon fill its
-/// queue, and it would have to pull all keys again.
+/// window.
 const BUSY_UNACKED: usize = 16;
 
 /// Counts the immediate replication passes that commits have requested, and those that are done.
@@ -40,6 +40,13 @@ pub(super) struct Commits {
     is_soon: AtomicBool,
     /// The slots of the commits that wait, by the pass that each has requested.
     open: watch::Sender<BTreeMap<u64, u16>>,
+}
+
+impl Commits {
+    /// The slots of the commits that wait, the oldest first.
+    pub(super) fn slots(&self) -> Vec<u16> {
+        self.open.borrow().values().copied().collect()
+    }
 }
 
 /// Keeps a commit in [`Commits::open`].
@@ -135,9 +142,10 @@ impl Replicator {
         if !view.voters.is_quorum(|node_id| view.is_me(node_id) || self.peers.is_up(node_id)) {
             return false;
         }
-        self.choose_targets(placement::slot(key.as_key().name), witness);
+        let slot = placement::slot(key.as_key().name);
+        self.choose_targets(slot, witness);
         let pass = self.request_pass();
-        self.commits.open.send_modify(|open| _ = open.insert(pass, placement::slot(key.as_key().name)));
+        self.commits.open.send_modify(|open| _ = open.insert(pass, slot));
         let _open = OpenCommit(&self.commits, pass);
         // The positions before and after each attempt to send the key. One that has arrived is enough.
         let mut attempts: Vec<(u64, u64)> = Vec::new();
@@ -152,7 +160,7 @@ impl Replicator {
                 if attempts.is_empty() && self.commits.made.load(Ordering::Acquire) >= pass {
                     attempts.push((begun, self.position()));
                 }
-                if attempts.iter().any(|sent| is_safe(sent) && self.has_second_copy(sent.0, sent.1)) {
+                if attempts.iter().any(|sent| is_safe(sent) && self.has_second_copy(slot, sent.0, sent.1)) {
                     return;
                 }
                 if !attempts.last().is_some_and(|(begun, _)| self.is_missed(*begun)) {
@@ -195,7 +203,7 @@ impl Replicator {
     fn is_missed(&self, begun: u64) -> bool {
         let inner = self.inner.lock();
         let counts_since = |it: &Receiver| it.complete_since.max(it.unvouched).max(it.wants_since);
-        inner.replicas_since > begun || inner.receivers.values().any(|it| !it.behind && counts_since(it) > begun)
+        inner.replicas_since > begun || inner.receivers.values().any(|it| it.is_open() && counts_since(it) > begun)
     }
 
     /// Sends the current state of `key`, and returns the positions before and after. `None`: there is none to send.
@@ -221,12 +229,13 @@ impl Replicator {
 
     /// One of two hosts can be a quorum alone, but the other continues from its own copy if this one dies. So a commit
     /// waits for that copy while the other host is reachable.
-    fn has_second_copy(&self, begun: u64, end: u64) -> bool {
+    fn has_second_copy(&self, slot: u16, begun: u64, end: u64) -> bool {
         let view = self.peers.view();
         if !view.voters.is_quorum(|node_id| view.is_me(node_id)) {
             return true;
         }
-        let lacks = |node_id: &str| self.inner.lock().receivers.get(node_id).is_some_and(|it| !it.has_all(begun, end));
+        let lacks =
+            |node_id: &str| self.inner.lock().receivers.get(node_id).is_some_and(|it| !it.has_all(slot, begun, end));
         !view.voters.any(|node_id| self.peers.is_reachable(node_id) && lacks(node_id))
     }
 
@@ -238,7 +247,7 @@ impl Replicator {
         let me = &view.me().info.node_id;
         // A member with another view may not have asked for the slot. It has all of its batches, but not the key.
         let has = |node_id: &str| {
-            inner.receivers.get(node_id).is_some_and(|it| it.gets_slot(slot, begun) && it.has_all(begun, end))
+            inner.receivers.get(node_id).is_some_and(|it| it.gets_slot(slot, begun) && it.has_all(slot, begun, end))
         };
         // Members other than the replicas have only a placeholder of a large value.
         let is_large = value.is_some_and(|value| inner.scope.is_large(value.len as usize));
@@ -270,12 +279,9 @@ impl Replicator {
 }
 
 impl Receiver {
-    /// Whether the receiver has acknowledged, and vouched for, every batch after position `begun` up to `end`.
-    fn has_all(&self, begun: u64, end: u64) -> bool {
-        !self.behind
-            && self.complete_since <= begun
-            && self.unvouched <= begun
-            && self.waiting.begins_after(end)
-            && self.unacked.iter().all(|(position, _)| *position > end)
+    /// Whether the receiver has acknowledged, and vouched for, the changes of `slot` after position `begun` up to `end`.
+    /// The key alone would not do: the release of a session's lock also confirms the session's data.
+    fn has_all(&self, slot: u16, begun: u64, end: u64) -> bool {
+        self.complete_since <= begun && self.unvouched <= begun && self.has_acked(Some(slot), end)
     }
 }

@@ -1,7 +1,8 @@
 //! Replication: an owner sends the latest state of each changed key, in numbered and acknowledged batches.
 //!
-//! A batch holds states and the ids of the requests whose effect they show. If a receiver sees a gap in a sender's
-//! numbers, it pulls the sender's keys again. So a lost batch only delays the copies. See `docs/design/replication.md`.
+//! A batch holds states and the ids of the requests whose effect they show. Keys that a peer misses wait in
+//! its backlog. Only if the sender has lost track does the peer see a gap, and pull all keys again.
+//! See `docs/design/replication.md`.
 //!
 //! A joining node may own slots once it has pulled from every ready member without a gap and can call all of them. It
 //! reports `ready` when the slots have moved, it is a voter, and every owner has answered a read under its lease. It
@@ -9,8 +10,12 @@
 
 mod anti_entropy;
 mod applied_ids;
+mod backlog;
 mod catchup;
 mod commit;
+mod flow;
+mod new_replicas;
+mod paced;
 mod pages;
 mod receivers;
 mod regained;
@@ -44,6 +49,9 @@ use crate::peers::Peers;
 
 /// Most entries taken from the store at a time.
 const DRAIN_MAX: usize = 1_024;
+
+/// About so many bytes of values are taken from the store at a time.
+const DRAIN_BYTES: usize = 512 * 1024;
 
 /// Timeout for one page of a pull.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -139,6 +147,8 @@ struct Sender {
     gap: bool,
     /// Since when its gossiped position has been ahead of the received batches.
     ahead_since: Option<Instant>,
+    /// When this host last learned that changes wait in its backlog there.
+    behind_at: Option<Instant>,
     /// The count of evicted copies when the last pull began, and the time of that pull.
     dropped: u32,
     pulled_at: Instant,
@@ -154,6 +164,7 @@ impl Sender {
             no_room: false,
             gap: false,
             ahead_since: None,
+            behind_at: None,
             dropped: 0,
             pulled_at: Instant::now(),
         }
@@ -237,22 +248,22 @@ impl Replicator {
                 inner.wanted = wanted;
                 inner.senders.iter_mut().for_each(|(node_id, sender)| self.pull_wanted(node_id, sender));
             }
-            tokio::spawn(self.clone().replicas_changed(before, scope));
+            self.supply_new_replicas(&before, &scope);
         }
-        inner.receivers.retain(|node_id, _| view.member(node_id).is_some());
+        inner.forget_departed_receivers(&view);
         inner.senders.retain(|node_id, _| view.member(node_id).is_some());
         drop(inner);
         self.acked.notify_waiters();
         self.publish_witness();
     }
 
-    /// Marks `node_id` as behind when a connection opens in either direction. Batches on the previous connection to it
+    /// Tells `node_id` the position when a connection opens in either direction. Batches on the previous connection to it
     /// may be lost. If it dialled, it may have just added this node to its view and forgotten the earlier batches.
     pub fn connected(&self, node_id: &str) {
         if self.peers.view().member(node_id).is_some() {
             let mut inner = self.inner.lock();
             let position = inner.position;
-            inner.receiver(node_id, position).behind = true;
+            inner.receiver(node_id, position).interrupt();
             drop(inner);
             self.fast_mode.begin();
         }
@@ -283,7 +294,7 @@ impl Replicator {
     fn step(self: &Arc<Self>) -> Step {
         let applied_ids = self.owed_applied_ids();
         let mut drained = Drained::default();
-        self.store.drain(DRAIN_MAX, &mut drained);
+        self.store.drain_up_to(DRAIN_MAX, DRAIN_BYTES, &mut drained);
         let Drained { copies, applied, ended, resumed, missed } = drained;
         let mut step = Step { foreign: Vec::new(), ended, resumed, missed, settled: false };
         if !copies.is_empty() || !applied.is_empty() {
@@ -313,6 +324,7 @@ impl Replicator {
             self.send_applied_ids(applied_ids);
         }
         self.send_positions();
+        self.send_backlogs();
         step
     }
 
@@ -321,7 +333,10 @@ impl Replicator {
     async fn drain_all(self: &Arc<Self>) -> (Vec<KeyState>, bool) {
         let (mut foreign, mut begun) = (Vec::new(), false);
         // Counting the entries visits every shard, and most passes take one step.
-        let for_entries = std::cell::LazyCell::new(|| 2 * (self.store.stats().entries as usize / DRAIN_MAX));
+        let for_entries = std::cell::LazyCell::new(|| {
+            let stats = self.store.stats();
+            2 * (stats.entries as usize / DRAIN_MAX + stats.bytes_used as usize / DRAIN_BYTES)
+        });
         for _ in (0..).take_while(move |step| *step < 6 || *step < 6 + *for_entries) {
             let mut step = self.step();
             foreign.append(&mut step.foreign);
@@ -350,6 +365,10 @@ impl Replicator {
             let acked = Response::Acked { position: batch.position, full: Vec::new(), vouches: false, shortage: None };
             return merge_ids().map_or_else(Response::from, |()| acked);
         }
+        let resends = !self.is_earlier_release(&peer.node_id);
+        if resends && self.follows_missed_batch(peer, &batch) {
+            return Response::Voided;
+        }
         let (mut full, mut no_room, mut is_busy) = (Vec::new(), false, false);
         for (place, copy) in (0..).zip(self.store.preloading(&batch.copies)) {
             let taken = self.take_copy(copy, true);
@@ -359,6 +378,10 @@ impl Replicator {
             }
             no_room |= taken == Stored::NoRoom;
             is_busy |= taken == Stored::Busy;
+            if is_busy && resends {
+                // Each further key of that shard would block this node again.
+                break;
+            }
         }
         is_busy |= merge_ids().is_err();
         let added = batch.copies.iter().filter(|copy| !copy.state.is_tombstone()).map(weight).sum();
@@ -371,26 +394,37 @@ impl Replicator {
         let Some(sender) = inner.senders.get_mut(&peer.node_id) else {
             return Response::Error("no such sender".into());
         };
+        let last = sender.next.saturating_sub(1);
+        // A sender that has lost acknowledgements goes back to an earlier position.
+        let has_missed = if resends { batch.after > last } else { batch.after != last || is_busy };
         // A new sender may hold keys that no batch has brought. A copy that did not fit counts as missed, too.
-        let gap = !known || batch.after != sender.next.saturating_sub(1) || no_room || is_busy;
+        let gap = !known || has_missed || no_room;
         sender.next = batch.position + 1;
         if gap {
             self.begin_pull(&peer.node_id, sender);
         }
         if is_busy {
+            self.fall_behind(sender);
             return Refusal::Busy.into();
         }
         let position = if sender.have.is_some() { batch.position } else { 0 };
         Response::Acked { position, full, vouches, shortage }
     }
 
-    /// Whether a later batch of the same generation has already arrived on another connection. That batch showed a gap
-    /// and started a pull, which covers this batch.
+    /// Whether `batch` has changes that follow a batch which this host has refused. The sender repeats both.
+    fn follows_missed_batch(&self, peer: &Peer, batch: &Batch) -> bool {
+        let inner = self.inner.lock();
+        let sender = inner.senders.get(&peer.node_id).filter(|sender| sender.generation == peer.generation);
+        !batch.is_empty() && sender.is_some_and(|sender| batch.after >= sender.next)
+    }
+
+    /// Whether a later batch of the same generation has already arrived on another connection. The backlog or a pull
+    /// covers this batch.
     fn is_overtaken(&self, peer: &Peer, batch: &Batch) -> bool {
         let inner = self.inner.lock();
         let sender = inner.senders.get(&peer.node_id).filter(|sender| sender.generation == peer.generation);
         // A batch without content repeats the position of the last one.
-        let repeats = batch.copies.is_empty() && batch.applied.is_empty();
+        let repeats = batch.is_empty();
         sender.is_some_and(|sender| batch.position + u64::from(repeats) < sender.next)
     }
 
@@ -592,7 +626,7 @@ impl Replicator {
     pub fn synced(&self, node_id: &str, generation: u64) -> Synced {
         let inner = self.inner.lock();
         match inner.senders.get(node_id).filter(|sender| sender.generation == generation) {
-            Some(sender) if sender.have.as_ref() == Some(&inner.wanted) => Synced::Yes,
+            Some(sender) if !sender.is_ahead() && sender.have.as_ref() == Some(&inner.wanted) => Synced::Yes,
             Some(sender) if sender.no_room => Synced::NoRoom,
             Some(_) | None => Synced::NotYet,
         }

@@ -177,6 +177,7 @@ impl Replicator {
                 continue;
             };
             complete &= sender.have == Some(Wanted::All) && sender.dropped == dropped;
+            complete &= !sender.is_ahead();
             if sender.dropped != dropped && sender.pulled_at.elapsed() >= DROPPED_RETRY {
                 self.keep_pulling(&member.info.node_id, sender);
             }

@@ -14,6 +14,7 @@ use kv_net::wire::message::{Batch, Receipt, Request};
 use kv_store::record::KeyBuf;
 use tokio::time::Instant;
 
+use super::backlog::Change;
 use super::receivers::{BATCH_BYTES_MAX, Receiver, is_large};
 use super::scope::Scope;
 use super::{Replicator, weight};
@@ -28,7 +29,7 @@ const TICKS_MAX: usize = 5;
 #[derive(Default)]
 pub(super) struct Waiting {
     batches: Vec<(Instant, Batch)>,
-    bytes: usize,
+    pub bytes: usize,
     /// They have data that only replicas get, so they leave at the next tick.
     is_due: bool,
 }
@@ -106,7 +107,8 @@ impl Replicator {
     pub(super) fn post_waiting(self: &Arc<Self>, scope: &Scope, receiver: &mut Receiver, node_id: &str) {
         self.post_receipts(receiver, node_id);
         if let Some(batch) = std::mem::take(&mut receiver.waiting).into_batch(Instant::now()) {
-            self.post(scope, receiver, node_id, batch);
+            let changes = batch.copies.iter().map(|copy| Change::of(copy, batch.after + 1)).collect();
+            self.post(scope, receiver, node_id, batch, changes);
         }
     }
 

@@ -15,7 +15,7 @@ use super::*;
 use crate::wire::message::{Confirmation, DirectCalls, DirectReplies, Keeps};
 
 /// The second range of request types.
-const FURTHER: std::ops::RangeInclusive<u8> = kind::WAS_CONNECTED..=kind::CHECK;
+const FURTHER: std::ops::RangeInclusive<u8> = kind::WAS_CONNECTED..=kind::BEHIND;
 const RESPONSES: std::ops::RangeInclusive<u8> = 0x81..=0x8b;
 
 fn arb_bytes(max: usize) -> impl Strategy<Value = Bytes> {
@@ -217,6 +217,7 @@ fn arb_request() -> impl Strategy<Value = Request> {
         arb_direct_calls().prop_map(Request::Direct),
         (arb_key(), arb_term()).prop_map(|(key, term)| Request::Confirm(key, term)),
         Just(Request::Allowance),
+        Just(Request::Behind),
         Just(Request::CatchUp),
         (arb_copies(), any::<bool>()).prop_map(|(copies, is_late)| Request::Check { copies, is_late }),
         proptest::option::of((arb_key(), arb_number())).prop_map(Request::Recall),
@@ -295,7 +296,7 @@ proptest! {
         let mut out = BytesMut::new();
         encode_request(id, &request, &mut out);
         let frame = one_frame(&out);
-        prop_assert!(kind::REQUESTS.contains(&frame.kind) || FURTHER.contains(&frame.kind));
+        prop_assert!(kind::REQUESTS.contains(&frame.kind) || FURTHER.contains(&frame.kind) || frame.kind == kind::BEHIND);
         for len in 0..frame.body.len() {
             prop_assert!(decode_request(resized(&frame, len)).is_err(), "cut at {}", len);
         }
@@ -342,7 +343,7 @@ proptest! {
 
     #[test]
     fn a_peer_of_protocol_2_gets_only_its_own_kinds(request in arb_request(), response in arb_response()) {
-        let has_news = |shown: &str| ["Keep", "Marker", "CallWithin", "CatchUp", "Check {"].iter().any(|word| shown.contains(word));
+        let has_news = |shown: &str| ["Keep", "Marker", "Behind", "CallWithin", "CatchUp", "Check {"].iter().any(|word| shown.contains(word));
         let sent = format!("{request:?} {response:?}");
         let shown = format!("{:?} {:?}", request_for(2, &request), response_for(2, &response));
         prop_assert!(!has_news(&shown), "{}", shown);
@@ -392,7 +393,7 @@ fn all_256_types_are_known_or_refused() {
         let unknown = Err(WireError::UnknownType(kind));
         assert_eq!(
             decode_request(frame.clone()) == unknown.clone().map(|()| (0, Request::Ping)),
-            !kind::REQUESTS.contains(&kind) && !FURTHER.contains(&kind)
+            !kind::REQUESTS.contains(&kind) && !FURTHER.contains(&kind) && kind != kind::BEHIND
         );
         let known = RESPONSES.contains(&kind)
             || kind == kind::ERROR

@@ -79,6 +79,7 @@ impl PeerHandler {
             Request::Recall(close) => to_the_end(node.router.clone().serve_recall(peer.clone(), close)),
             Request::Allowance => to_the_end(grant_allowance(node.clone(), peer.clone())),
             Request::CatchUp => to_the_end(catch_up::answer(node.clone(), peer.node_id.clone())),
+            Request::Behind => Answer::Now(node.replicator.note_behind(peer)),
             Request::Replicate(batch) => Answer::Now(node.replicator.take_batch(peer, batch)),
             Request::Sync { cursor, slots, owned, wants } if missed_deletes::are_possible(node) => {
                 let (node, node_id) = (node.clone(), peer.node_id.clone());
