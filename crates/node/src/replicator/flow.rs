@@ -34,7 +34,9 @@ pub(super) enum Flow {
 /// What a batch carries. Each kind leaves room in the window for the kinds before it.
 #[derive(Clone, Copy)]
 pub(super) enum Load {
-    /// Fresh changes without large values, and the keys that a commit waits for.
+    /// The keys that a commit waits for.
+    Awaited,
+    /// Fresh changes without large values.
     Small,
     /// Large values, and the backlog.
     Bulk,
@@ -47,6 +49,7 @@ impl Load {
     /// the same connection, and wait behind these.
     fn window(self) -> (usize, usize) {
         match self {
+            Self::Awaited => (128, 2048 * 1024),
             Self::Small => (64, 1024 * 1024),
             Self::Bulk => (48, 512 * 1024),
             Self::Background => (32, 128 * 1024),
@@ -170,13 +173,6 @@ impl ReplicatorState {
 }
 
 impl Replicator {
-    /// Has `node_id` pull all keys of this host again.
-    pub fn make_pull(&self, node_id: &str) {
-        if let Some(receiver) = self.inner.lock().receivers.get_mut(node_id) {
-            receiver.lose_track();
-        }
-    }
-
     /// Sends an empty batch with this host's position to peers whose part of the last batches was empty. It also opens
     /// the flow again, because only an empty batch makes a peer pull if it has a gap.
     pub(super) fn send_positions(self: &Arc<Self>) {
@@ -249,5 +245,38 @@ impl Replicator {
             replicator.send_backlogs();
             replicator.acked.notify_waiters();
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kv_store::record::Key;
+
+    use super::*;
+
+    fn sent(after: u64, position: u64, changes: Vec<Change>) -> Sent {
+        Sent { at: Instant::now(), position, after, bytes: 0, changes, has_ids: false }
+    }
+
+    #[test]
+    fn a_commit_waits_for_a_batch_that_was_merged_with_later_ones() {
+        let mut receiver = Receiver::default();
+        receiver.unacked.push_back(sent(4, 6, Vec::new()));
+        assert!(receiver.has_acked(Some(0), 4));
+        assert!(!receiver.has_acked(Some(0), 5));
+    }
+
+    #[test]
+    fn a_commit_waits_for_its_slot_in_the_backlog_and_on_the_way_from_there() {
+        let change = Change { key: KeyBuf::new(Key { namespace: b"", name: b"lock" }), since: 5, end: None };
+        let slot = change.slot();
+        let waits_for_it_alone = |it: &Receiver| !it.has_acked(Some(slot), 5) && it.has_acked(Some(slot ^ 1), 5);
+        let mut receiver = Receiver::default();
+        receiver.defer(change, Instant::now());
+        assert!(waits_for_it_alone(&receiver));
+        let changes = Vec::from_iter(receiver.backlog.take_next());
+        receiver.unacked.push_back(sent(8, 9, changes));
+        assert!(waits_for_it_alone(&receiver));
+        assert!(!receiver.has_acked(None, 5));
     }
 }

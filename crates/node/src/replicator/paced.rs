@@ -37,7 +37,7 @@ struct Outlet<'a> {
 impl Outlet<'_> {
     /// Fills the window from the backlog. The slots that commits wait for go first.
     fn send_backlog(&mut self, awaited: &[u16]) {
-        if self.receiver.has_room(Load::Small) {
+        if self.receiver.has_room(Load::Awaited) {
             self.send(|backlog| awaited.iter().find_map(|slot| backlog.take_of(*slot)));
         }
         let is_stalled = |it: &Receiver| it.stalled_at.is_some_and(|at| at.elapsed() < STALL_FOR);
