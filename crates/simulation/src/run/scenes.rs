@@ -12,6 +12,7 @@ use kv_store::store::{Store, WriteRole, counter_value};
 use super::*;
 
 mod adoption;
+mod catching_up;
 mod copies;
 mod dead_quorum;
 mod early_shares;

@@ -233,7 +233,7 @@ fn hosts_that_drop_their_copies_after_an_isolation_keep_what_they_have_counted()
     scene.run.assert_invariants_held();
 }
 
-/// Needs writes that wait for a tick while a link is busy. With a batch for each, the host would pull all keys again.
+/// Needs writes that wait for a tick while a link is busy. With a batch for each, its window would be full.
 #[test]
 fn a_host_that_pauses_for_a_moment_under_writes_misses_no_batch() {
     let mut scene = Scene::new(1);
