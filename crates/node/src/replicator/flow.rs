@@ -68,10 +68,11 @@ pub(super) struct Sent {
 }
 
 impl Sent {
-    /// Whether it stands for a position up to `end`, or brings such a change from the backlog.
+    /// Whether it has anything up to the position `end`. A later batch can: it was merged, or is from the backlog.
     fn has_any(&self, slot: Option<u16>, end: u64) -> bool {
         let is_awaited = |it: &Change| it.since <= end && slot.is_none_or(|slot| slot == it.slot());
-        self.position <= end || self.after < end || self.changes.iter().any(is_awaited)
+        let has_earlier_ids = self.has_ids && self.after < end;
+        self.position <= end || has_earlier_ids || self.changes.iter().any(is_awaited)
     }
 }
 
@@ -258,24 +259,29 @@ mod tests {
         Sent { at: Instant::now(), position, after, bytes: 0, changes, has_ids: false }
     }
 
+    fn change_at(since: u64) -> Change {
+        Change { key: KeyBuf::new(Key { namespace: b"", name: b"lock" }), since, end: None }
+    }
+
     #[test]
     fn a_commit_waits_for_a_batch_that_was_merged_with_later_ones() {
         let mut receiver = Receiver::default();
-        receiver.unacked.push_back(sent(4, 6, Vec::new()));
-        assert!(receiver.has_acked(Some(0), 4));
-        assert!(!receiver.has_acked(Some(0), 5));
+        let slot = change_at(5).slot();
+        receiver.unacked.push_back(sent(4, 6, vec![change_at(5)]));
+        assert!(receiver.has_acked(Some(slot), 4));
+        assert!(!receiver.has_acked(Some(slot), 5));
     }
 
     #[test]
     fn a_commit_waits_for_its_slot_in_the_backlog_and_on_the_way_from_there() {
-        let change = Change { key: KeyBuf::new(Key { namespace: b"", name: b"lock" }), since: 5, end: None };
+        let change = change_at(5);
         let slot = change.slot();
         let waits_for_it_alone = |it: &Receiver| !it.has_acked(Some(slot), 5) && it.has_acked(Some(slot ^ 1), 5);
         let mut receiver = Receiver::default();
         receiver.defer(change, Instant::now());
         assert!(waits_for_it_alone(&receiver));
         let changes = Vec::from_iter(receiver.backlog.take_next());
-        receiver.unacked.push_back(sent(8, 9, changes));
+        receiver.unacked.push_back(sent(4, 9, changes));
         assert!(waits_for_it_alone(&receiver));
         assert!(!receiver.has_acked(None, 5));
     }
