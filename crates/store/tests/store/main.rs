@@ -18,4 +18,5 @@ mod rival_writes;
 mod several_rules;
 mod shares;
 mod snapshot;
+mod survey;
 mod threads;

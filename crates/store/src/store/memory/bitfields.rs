@@ -54,6 +54,11 @@ impl Meta {
         u64::from(self.0 as u32 >> Self::TAG_SHIFT) == Self::tag_of(hash)
     }
 
+    /// The number of the shard's transaction that has last written the entry.
+    pub fn revision(self) -> u32 {
+        (self.0 >> 32) as u32
+    }
+
     /// Whether no transaction lies between the two.
     #[inline(always)]
     pub fn has_revision_of(self, other: Self) -> bool {

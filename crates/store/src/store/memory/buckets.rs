@@ -10,7 +10,7 @@ use super::layout::Area;
 use super::shard::Locked;
 use crate::error::Refusal;
 use crate::kind::Kind;
-use crate::record::KeyState;
+use crate::record::{Key, KeyState};
 use crate::store::{Store, StoreCore};
 
 /// A *group* has so many consecutive buckets, all of one shard. It is the step of a walk.
@@ -147,11 +147,16 @@ impl Store {
     /// Yields `copies`, and loads the buckets of several into the processor's cache at the same time. In a large store,
     /// waiting for memory takes most of the time of a merge.
     pub fn preloading<'c>(&self, copies: &'c [KeyState]) -> impl Iterator<Item = &'c KeyState> {
+        self.preloading_by(copies, |copy| copy.key.as_key())
+    }
+
+    /// Like [`Self::preloading`], for any items that have a key.
+    pub fn preloading_by<'c, T>(&self, items: &'c [T], key_of: fn(&T) -> Key<'_>) -> impl Iterator<Item = &'c T> {
         const AT_ONCE: usize = 32;
         const DEPTH: usize = 4;
         let area = &self.inner.area;
-        let load = move |some: &&[KeyState]| {
-            let buckets: Vec<usize> = some.iter().map(|copy| area.bucket_of(area.hash(copy.key.as_key()))).collect();
+        let load = move |some: &&[T]| {
+            let buckets: Vec<usize> = some.iter().map(|item| area.bucket_of(area.hash(key_of(item)))).collect();
             let mut references: Vec<u32> = buckets.into_iter().map(|bucket| area.first_of(bucket)).collect();
             for _ in 0..DEPTH {
                 references.retain(|reference| *reference != 0);
@@ -160,7 +165,7 @@ impl Store {
             }
             std::hint::black_box(references);
         };
-        copies.chunks(AT_ONCE).inspect(load).flatten()
+        items.chunks(AT_ONCE).inspect(load).flatten()
     }
 }
 

@@ -64,6 +64,13 @@ impl Drop for WakeOnDrop<'_> {
     }
 }
 
+impl Area {
+    /// The revision of the transaction that a shard runs, or runs next, while its sequence lock is `seq`.
+    pub fn revision_at(&self, seq: u64) -> u32 {
+        ((seq / 2) as u32).wrapping_add(self.segment().hash_seed() as u32)
+    }
+}
+
 impl StoreCore {
     /// Without `waits` it refuses a mutex that is held.
     fn take<'m>(&self, mutex: &'m RobustMutex, waits: bool) -> Result<(Guard<'m>, bool), Refusal> {
@@ -178,7 +185,7 @@ impl Locked<'_> {
 
     /// The revision for the entry that the next transaction writes.
     pub fn next_revision(&self) -> u32 {
-        ((self.shard.seq.load(Ordering::Relaxed) / 2) as u32).wrapping_add(self.area.segment().hash_seed() as u32)
+        self.area.revision_at(self.shard.seq.load(Ordering::Relaxed))
     }
 
     fn change_entries(&self, change: impl FnOnce()) {
