@@ -148,6 +148,18 @@ impl Lease {
         self.fenced.insert((owner.to_owned(), generation, claimant.to_owned()), now_ms);
     }
 
+    /// Lets the last claim of `claimant` and its fences begin anew. Returns `false` if they have run out: this
+    /// node may have vouched for the owner since.
+    pub fn prolong(&mut self, claimant: &str, now_ms: u64) -> bool {
+        let Some(agreed_ms) = self.agreed.prolong(claimant, now_ms) else { return false };
+        for ((_, _, by), at_ms) in &mut self.fenced {
+            if by == claimant && *at_ms == agreed_ms {
+                *at_ms = now_ms;
+            }
+        }
+        true
+    }
+
     /// Lifts the fences that were set for `claimant`, which has announced its takeover.
     pub fn lift_fences(&mut self, claimant: &str, now_ms: u64) {
         self.fenced.retain(|(_, _, by), at_ms| by != claimant && now_ms < *at_ms + FENCE_MS);

@@ -24,6 +24,7 @@ use super::message::{
 };
 
 mod direct;
+mod takeover;
 
 /// Most copies in a [`Request::Handoff`], and most results in its response. The smallest result
 /// takes one byte on the wire but a hundred in memory.
@@ -81,6 +82,11 @@ mod kind {
     pub const CALL_WITHIN: u8 = 0x35;
     pub const BEHIND: u8 = 0x36;
 
+    pub const SURVEY: u8 = 0x50;
+    pub const DIFFERENCES: u8 = 0x51;
+    pub const PROLONG: u8 = 0x52;
+    pub const RAISE: u8 = 0x53;
+
     pub const PONG: u8 = 0x81;
     pub const REPLY: u8 = 0x82;
     pub const NOT_OWNER: u8 = 0x83;
@@ -98,6 +104,8 @@ mod kind {
     pub const DIRECT_REPLIES: u8 = 0xa2;
     pub const GRANTED: u8 = 0xa3;
     pub const CHECKED: u8 = 0xa4;
+    pub const SURVEYED: u8 = 0xb0;
+    pub const RAISED: u8 = 0xb1;
 }
 
 /// Appends `request` as a frame.
@@ -135,6 +143,18 @@ pub fn encode_request(id: u64, request: &Request, out: &mut BytesMut) {
                 out.put_u64_le(term.to_bits());
             })
         }
+        Request::Survey { slots, first } => encode_frame(kind::SURVEY, id, out, |out| {
+            put_slots(out, slots);
+            out.put_u32_le(*first);
+        }),
+        Request::Differences(asked) => {
+            encode_frame(kind::DIFFERENCES, id, out, |out| takeover::put_differences(out, asked))
+        }
+        Request::Prolong => encode_frame(kind::PROLONG, id, out, |_| ()),
+        Request::Raise { term, keys } => encode_frame(kind::RAISE, id, out, |out| {
+            out.put_u64_le(term.to_bits());
+            takeover::put_raised_keys(out, keys);
+        }),
         Request::Handoff(copies) => {
             // Release 0.1.0 decides by the kind of the message.
             let kind = if copies.iter().any(|copy| copy.state.diverged.is_some()) { kind::REPLAY } else { kind::SHARE };
@@ -359,6 +379,10 @@ pub fn decode_request(frame: Frame) -> Result<(u64, Request), WireError> {
             let synced_to = r.position()?;
             Request::Claim { slots: slots(r)?, synced_to }
         }
+        kind::SURVEY => Request::Survey { slots: slots(r)?, first: takeover::cell(r)? },
+        kind::DIFFERENCES => Request::Differences(takeover::differences(r)?),
+        kind::PROLONG => Request::Prolong,
+        kind::RAISE => Request::Raise { term: r.term()?, keys: takeover::raised_keys(r)? },
         kind::ANNOUNCE => Request::Announce { slots: slots(r)?, term: r.term()?, provisional: false },
         kind::ANNOUNCE_PROVISIONAL => Request::Announce { slots: slots(r)?, term: r.term()?, provisional: true },
         kind::SHARE | kind::REPLAY => Request::Handoff(r.list_up_to(SHARES_MAX, COPY_LEN_MIN, Reader::copy)?),
@@ -425,6 +449,10 @@ pub fn encode_response(id: u64, response: &Response, out: &mut BytesMut) {
             put_slots(out, released);
             put_list(out, owners, |out, owner| put_text(out, owner));
         }),
+        Response::Surveyed(page) => encode_frame(kind::SURVEYED, id, out, |out| takeover::put_survey_page(out, page)),
+        Response::Raised { differing } => encode_frame(kind::RAISED, id, out, |out| {
+            put_list(out, differing, |out, index| out.put_u32_le(*index));
+        }),
         Response::Announced { contested } => {
             encode_frame(kind::ANNOUNCED, id, out, |out| put_slots(out, contested));
         }
@@ -473,6 +501,8 @@ pub fn decode_response(frame: Frame) -> Result<(u64, Response), WireError> {
         kind::ACKED => acked(r)?,
         kind::PAGE => Response::Page { copies: r.list(COPY_LEN_MIN, Reader::copy)?, next: r.option(Reader::u64)? },
         kind::CLAIMED => Response::Claimed { term: r.term()?, released: slots(r)?, owners: r.list(2, Reader::text)? },
+        kind::SURVEYED => Response::Surveyed(takeover::survey_page(r)?),
+        kind::RAISED => Response::Raised { differing: r.list(4, Reader::u32)? },
         kind::ANNOUNCED => Response::Announced { contested: slots(r)? },
         kind::DONE => Response::Done,
         kind::SHARES => Response::Shares(r.list_up_to(SHARES_MAX, 1, handoff_result)?),

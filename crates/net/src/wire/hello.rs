@@ -21,6 +21,9 @@ pub const DIRECT_SINCE: u16 = 2;
 /// The first version whose announcements say that they are provisional.
 pub const PROVISIONAL_SINCE: u16 = 2;
 
+/// The first version whose hosts compare their copies when a slot changes its owner.
+pub const SURVEY_SINCE: u16 = 3;
+
 /// The first version whose hosts check the copies of slots that they do not follow.
 pub const CHECK_SINCE: u16 = 3;
 

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use kv_store::error::{CallResult, Refusal};
 use kv_store::kind::Kind;
 use kv_store::record::{Incarnation, KeyBuf, KeyState, RequestId, Stamp, State, Term, WriteId};
-use kv_store::store::{Op, Outcome, Shortage};
+use kv_store::store::{Mark, Op, Outcome, Shortage};
 
 /// One operation on one key, ordered by the key's owner.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -213,6 +213,39 @@ pub struct SlotRange {
     pub count: u16,
 }
 
+/// A part of a host's survey. A *cell* is a sixteenth of a slot; cells are numbered slot after slot.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SurveyPage {
+    /// When the survey began.
+    pub mark: Mark,
+    /// The cells that have entries, each with its digest. Empty while the survey runs.
+    pub digests: Vec<(u32, u64)>,
+    /// The first cell of the next page. `None`: nothing remains.
+    pub next: Option<u32>,
+}
+
+/// Selects the copies that a claimant may lack.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Differences {
+    /// 0 for the first page, then `next` of the previous page.
+    pub cursor: u64,
+    /// That of the receiver's survey. Entries that have changed since are selected in any cell.
+    pub mark: Mark,
+    /// The slots, each with a bit for every cell of which all entries are selected.
+    pub cells: Vec<(u16, u16)>,
+}
+
+/// A key that its new owner has raised to its term.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RaisedKey {
+    /// The key.
+    pub key: KeyBuf,
+    /// The hash of the owner's state.
+    pub fingerprint: u64,
+    /// The receiver should have more than a placeholder.
+    pub is_whole: bool,
+}
+
 /// The owner's answer to the handoff of one share or diverged write.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HandoffResult {
@@ -357,6 +390,25 @@ pub enum Request {
     /// The receiver sends all its changes, and answers `Done` when the sender has them; otherwise `Voided`. The node of a
     /// PHP process passes it on to all members. It needs protocol 3.
     CatchUp,
+    /// Asks for the digests of the receiver's copies. After `Voided` the sender must use Sync. This variant and the
+    /// next three need protocol 3.
+    Survey {
+        /// The slots.
+        slots: Vec<SlotRange>,
+        /// 0 for the first page, then `next` of the previous page.
+        first: u32,
+    },
+    /// Asks for a page of copies. Large values come as placeholders, unless they are diverged writes.
+    Differences(Differences),
+    /// The sender's takeover is still under way, so its fences must begin anew. `Voided`: they have ended.
+    Prolong,
+    /// The receiver gives the sender's term to each of these copies that equals the sender's state.
+    Raise {
+        /// The term in which the sender owns the keys.
+        term: Term,
+        /// The keys.
+        keys: Vec<RaisedKey>,
+    },
     /// Asks about copies of slots that the sender does not follow. It needs protocol 3.
     Check {
         /// The copies. Values come as placeholders.
@@ -396,11 +448,11 @@ pub enum Response {
         /// The receiver's memory is full, so the sender should evict as much as it has added.
         shortage: Option<Shortage>,
     },
-    /// To Sync and Fetch.
+    /// To Sync, Differences and Fetch.
     Page {
         /// The copies.
         copies: Vec<KeyState>,
-        /// For Sync, the cursor of the next page; for Fetch, the number of keys handled. `None`: nothing remains.
+        /// The cursor of the next page; for Fetch, the number of keys handled. `None`: nothing remains.
         next: Option<u64>,
     },
     /// To Claim: the receiver now owns none of the slots, and the sender has all keys of the released ones.
@@ -411,6 +463,13 @@ pub enum Response {
         released: Vec<SlotRange>,
         /// Members that own some of the remaining slots and are alive in the receiver's view.
         owners: Vec<String>,
+    },
+    /// To Survey.
+    Surveyed(SurveyPage),
+    /// To Raise.
+    Raised {
+        /// Indexes of the keys whose state the receiver needs.
+        differing: Vec<u32>,
     },
     /// To Announce.
     Announced {

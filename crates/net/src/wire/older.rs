@@ -68,6 +68,9 @@ pub fn request_for(version: u16, request: &Request) -> Cow<'_, Request> {
         | Request::Witness(copies, _) => {
             copies.iter_mut().for_each(|copy| fit_state(version, &mut copy.state));
         }
+        Request::Survey { .. } | Request::Differences(_) | Request::Prolong | Request::Raise { .. } => {
+            request = Request::Ping
+        }
         Request::Announce { provisional, .. } if version < 2 => *provisional = false,
         Request::Receipt(receipt) => receipt.kind = kind_for(version, receipt.kind, 0),
         _ => {}

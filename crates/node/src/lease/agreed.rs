@@ -18,6 +18,12 @@ impl AgreedClaims {
         self.0.insert(claimant.to_owned(), (now_ms, terms));
     }
 
+    /// Dates the claim of `claimant` to now, and returns its previous time. `None`: it is too old.
+    pub(super) fn prolong(&mut self, claimant: &str, now_ms: u64) -> Option<u64> {
+        let (at_ms, _) = self.0.get_mut(claimant).filter(|(at_ms, _)| now_ms < *at_ms + FENCE_MS)?;
+        Some(std::mem::replace(at_ms, now_ms))
+    }
+
     /// Ends the claim of the `slots` that `claimant` announces in `term`. Each comes with its term in the table. Returns
     /// whether one of those has changed since the claim.
     pub fn end(&mut self, claimant: &str, term: Term, slots: impl Iterator<Item = (u16, Term)>) -> bool {

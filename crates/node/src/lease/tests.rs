@@ -48,6 +48,19 @@ fn a_fence_lasts_until_the_takeover_or_its_timeout() {
 }
 
 #[test]
+fn a_fence_is_prolonged_only_while_it_lasts() {
+    let mut lease = Lease::default();
+    let view = view("abc", &gossip("bc"));
+    assert!(!lease.prolong("c", 0), "there is no claim");
+    lease.fence("b", 1, "c", 0);
+    lease.agreed.record("c", BTreeMap::new(), 0);
+    assert!(lease.prolong("c", 1_000));
+    assert!(!lease.vouches_for(&view, "b", 1, FENCE_MS + 999));
+    assert!(!lease.prolong("c", FENCE_MS + 1_000));
+    assert!(lease.vouches_for(&view, "b", 1, FENCE_MS + 1_000));
+}
+
+#[test]
 fn a_takeover_waits_for_a_member_that_has_gone() {
     let (mut lease, after) = (Lease::default(), view("abc", &gossip("c")));
     lease.set_view(&view("abc", &gossip("bc")), &after, 100);

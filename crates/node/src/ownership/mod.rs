@@ -4,7 +4,9 @@
 //! and releases them. In a takeover the owner is gone. The claimant then waits until that owner's lease has run out,
 //! and merges the other members' copies.
 
+mod adopt;
 mod announce;
+mod collect;
 mod large_values;
 mod release;
 mod renewal;
@@ -19,7 +21,7 @@ use kv_net::cluster::{Phase, View, Voters};
 use kv_net::dataplane::Peer;
 use kv_net::wire::message::{Request, Response, SlotRange};
 use kv_store::placement::Placement;
-use kv_store::record::{Key, KeyState, Term, WriteId};
+use kv_store::record::{Term, WriteId};
 use kv_store::segment::annex::SlotBits;
 use kv_store::segment::position::WakeState;
 use kv_store::segment::table::{Owner, SLOTS};
@@ -28,12 +30,11 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use self::term::{Claimant, Occasion};
-use crate::busy::until_free;
 use crate::hinted_handoff::HintedHandoff;
 use crate::lease::FENCE_MS;
 use crate::peers::Peers;
 use crate::replicator::scope::SlotSet;
-use crate::replicator::{Pulled, Replicator, ranges_of, slots_of};
+use crate::replicator::{Replicator, ranges_of, slots_of};
 
 /// Timeout of one claim at one member.
 const CLAIM_TIMEOUT: Duration = Duration::from_millis(500);
@@ -43,6 +44,10 @@ const FLUSH_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// How long a member that does not answer claims may hold a takeover up.
 const SILENCE_TIMEOUT: Duration = Duration::from_millis(1_000);
+
+/// The same if the claimant holds the lease and needs that member for its quorum. The member is then only late, and
+/// a takeover without it would cost the lease.
+const LATE_QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Time between two scans of all slots when nothing has changed. The second applies while all slots are in place.
 const SCAN_EVERY: Duration = Duration::from_millis(200);
@@ -123,6 +128,12 @@ struct Claims {
     unsynced: Vec<String>,
 }
 
+impl Claims {
+    fn has_agreed(&self, node_id: &str) -> bool {
+        self.answered.iter().any(|other| other == node_id)
+    }
+}
+
 impl Ownership {
     /// Starts without a placement; [`Ownership::set_view`] computes it.
     pub fn new(store: Store, peers: Arc<Peers>, replicator: Arc<Replicator>, handoff: Arc<HintedHandoff>) -> Self {
@@ -184,6 +195,10 @@ impl Ownership {
             inner.placement = Some(Placement::compute(&eligible));
             inner.self_index = eligible.iter().position(|node_id| view.is_me(node_id)).map(|at| at as u16);
             inner.eligible = eligible;
+            let is_orphan = |slot: &u16| self.peers.other_owner(*slot).is_some() && !self.has_owner(*slot);
+            let is_eligible = inner.self_index.is_some();
+            let orphans: Vec<u16> = (0..SLOTS as u16).filter(|slot| is_eligible && is_orphan(slot)).collect();
+            self.replicator.survey_ahead(&SlotSet::of(&ranges_of(&orphans)));
         }
     }
 
@@ -276,7 +291,7 @@ impl Ownership {
         self.prefetch_bytes(&handovers).await;
         let owners: BTreeMap<u16, (Owner, Term)> =
             slots.iter().map(|slot| (*slot, self.peers.table().ownership(*slot))).collect();
-        let asked_ms = self.peers.since_boot_ms();
+        let mut fenced_ms = self.peers.since_boot_ms();
         self.inner.lock().claimed.clone_from(&slots);
         let claims = self.claim_from_all(&view, &ranges).await;
         let slots = self.granted(slots, &claims);
@@ -287,16 +302,10 @@ impl Ownership {
         let orphans = slots.iter().any(|slot| !claims.released.contains(slot));
         let mut sure = true;
         if orphans {
-            let can_tell = claims.unsynced.iter().filter(|node_id| self.peers.is_up(node_id));
-            let members: Vec<String> = claims.answered.iter().chain(can_tell).cloned().collect();
-            let Some(asked) = self.collect_copies(&members, &ranges).await else { return false };
-            // Every quorum has a member with each confirmed write. A member counts only if it agreed to the claim
-            // before the pull. Otherwise it could still confirm writes of an owner that this node cannot see.
-            let agrees =
-                |node_id: &str| asked.contains(node_id) && claims.answered.iter().any(|other| other == node_id);
-            sure = view.voters.is_quorum(|node_id| view.is_me(node_id) || agrees(node_id));
-            // The members keep that promise only while their fences last.
-            sure &= self.peers.since_boot_ms() - asked_ms < FENCE_MS / 2;
+            let Some(has_all) = self.collect_fenced(&view, &claims, &ranges, &mut fenced_ms).await else {
+                return false;
+            };
+            sure = has_all;
         }
         let table = self.peers.table();
         let Some(index) = table.self_index() else { return false };
@@ -339,7 +348,7 @@ impl Ownership {
         // Include members that joined meanwhile: when they connected, these slots were not announced yet.
         let view = self.peers.view();
         // If this node was paused during the claim, another node may have taken the slots long ago.
-        sure &= self.peers.lease_left_ms() != 0 && (!orphans || self.peers.since_boot_ms() - asked_ms < FENCE_MS);
+        sure &= self.peers.lease_left_ms() != 0 && (!orphans || self.peers.since_boot_ms() - fenced_ms < FENCE_MS);
         self.note_taken(&slots, sure);
         for slot in &slots {
             self.peers.replace_owner(*slot, index, term);
@@ -351,7 +360,7 @@ impl Ownership {
         for member in view.members.iter().filter(|member| !member.is_me) {
             self.announce(&member.info.node_id, &ranges, term);
         }
-        // A host may have missed keys while the slots moved, so `adopt_keys` resends every key to all hosts.
+        // A host may have missed keys while the slots moved, so `adopt_keys` compares every key with all hosts.
         self.peers.changed.notify_waiters();
         self.adopt_keys(&slots, term, sure).await;
         self.fetch_missing_values();
@@ -393,27 +402,6 @@ impl Ownership {
     /// Whether a member of the view other than this node owns `slot`.
     fn has_owner(&self, slot: u16) -> bool {
         self.peers.other_owner(slot).is_some_and(|index| self.peers.table().member(index).is_present())
-    }
-
-    /// Adopts the keys of newly taken slots. This host's shares in them need no handoff any more, and every key is
-    /// replicated again. The keys get `term` only if this host is `sure` that it has their newest state.
-    async fn adopt_keys(&self, slots: &[u16], term: Term, sure: bool) {
-        self.inner.lock().resending.extend(slots);
-        self.visit(slots, |copy| {
-            // A slot may have got another owner meanwhile. Its shares and diverged writes then need the new owner.
-            if self.peers.table().holds(kv_store::placement::slot(copy.key.as_key().name)) {
-                // This also marks the key for replication.
-                self.store.adopt_as_owner(copy.key.as_key(), term, sure);
-            }
-        })
-        .await;
-        let mut inner = self.inner.lock();
-        slots.iter().for_each(|slot| _ = inner.resending.remove(slot));
-    }
-
-    /// Whether this node has taken slots, and has not resent all their keys yet.
-    pub fn is_resending(&self) -> bool {
-        !self.inner.lock().resending.is_empty()
     }
 
     /// The slots to claim. Those whose owner is gone, but whose lease may still run, are left out.
@@ -503,13 +491,17 @@ impl Ownership {
     /// member keeps any. A silent member blocks them for [`SILENCE_TIMEOUT`]. After that it blocks only its own slots
     /// and the contested ones, because the table does not name their second owner.
     fn granted(&self, slots: Vec<u16>, claims: &Claims) -> Vec<u16> {
+        let view = self.peers.view();
+        let has_quorum = view.voters.is_quorum(|node_id| view.is_me(node_id) || claims.has_agreed(node_id));
+        let risks_lease = !has_quorum && self.peers.table().holds_lease(self.store.clock().now_ms());
+        let timeout = if risks_lease { LATE_QUORUM_TIMEOUT } else { SILENCE_TIMEOUT };
         let (waits, contested) = {
             let mut inner = self.inner.lock();
             if claims.silent.is_empty() {
                 inner.silent_since = None;
                 (false, BTreeSet::new())
             } else {
-                let waits = inner.silent_since.get_or_insert_with(Instant::now).elapsed() < SILENCE_TIMEOUT;
+                let waits = inner.silent_since.get_or_insert_with(Instant::now).elapsed() < timeout;
                 (waits, inner.contested.clone())
             }
         };
@@ -527,38 +519,6 @@ impl Ownership {
             claims.released.contains(slot) || !claims.kept && !waits && !theirs
         };
         slots.into_iter().filter(free).collect()
-    }
-
-    /// Pulls the slots' copies from `members`. Returns the members whose pull finished. `None`: the pull from a
-    /// connected member was interrupted or did not fit, and the caller must retry.
-    async fn collect_copies(&self, members: &[String], ranges: &[SlotRange]) -> Option<BTreeSet<String>> {
-        let mut asked = BTreeSet::new();
-        for node_id in members {
-            match self.replicator.pull(node_id, ranges.to_vec()).await {
-                Pulled::All => _ = asked.insert(node_id.clone()),
-                Pulled::NoRoom => return None,
-                Pulled::Interrupted if self.peers.is_up(node_id) => return None,
-                Pulled::Interrupted => {}
-            }
-        }
-        Some(asked)
-    }
-
-    /// Visits the entries of `slots`. It sends those that `visit` marks as it goes, no faster than the peers store them.
-    async fn visit(&self, slots: &[u16], mut visit: impl FnMut(&KeyState)) {
-        let wanted = SlotSet::of(&ranges_of(slots));
-        let mut cursor = Some(0);
-        while let Some(from) = cursor {
-            let is_wanted = |key: Key<'_>| wanted.contains(kv_store::placement::slot(key.name)).then_some(0);
-            let (copies, next) = until_free(|| self.store.scan_up_to(from, 64 * 1024, &is_wanted)).await;
-            copies.iter().for_each(&mut visit);
-            cursor = next;
-            if next.is_some() {
-                self.handoff.take(self.replicator.send_paced().await);
-            }
-            // The node's other tasks run on this thread too.
-            tokio::task::yield_now().await;
-        }
     }
 
     /// The owners of `slots` other than this node and `claimant`, in two lists. Those in the first may hold the lease,

@@ -13,14 +13,17 @@ mod applied_ids;
 mod backlog;
 mod catchup;
 mod commit;
+mod differences;
 mod flow;
 mod new_replicas;
 mod paced;
 mod pages;
+mod raise;
 mod receivers;
 mod regained;
 mod schedule;
 pub mod scope;
+mod survey;
 mod unfollowed;
 mod unneeded;
 mod witness;
@@ -39,6 +42,7 @@ use kv_store::record::{Body, KeyState};
 use kv_store::store::{Applied, Drained, Joined, Shortage, Store};
 
 use parking_lot::Mutex;
+pub use raise::Overdue;
 pub use receivers::BATCH_BYTES_MAX;
 use receivers::Receiver;
 use scope::{Rules, Scope, Wanted};
@@ -107,6 +111,7 @@ pub struct Replicator {
     comparing: Mutex<anti_entropy::Comparing>,
     fast_mode: anti_entropy::FastMode,
     unfollowed: unfollowed::Unfollowed,
+    surveys: survey::Surveys,
 }
 
 struct ReplicatorState {
@@ -230,6 +235,7 @@ impl Replicator {
             found: AtomicBool::new(false),
             comparing: Mutex::default(),
             fast_mode: anti_entropy::FastMode::default(),
+            surveys: survey::Surveys::default(),
         }
     }
 

@@ -83,6 +83,11 @@ impl Replicator {
         }
     }
 
+    /// Keeps the bytes of `key`, because its new owner counts on them.
+    pub(super) fn note_needed(&self, key: &KeyBuf) {
+        self.inner.lock().unneeded.values.remove(key);
+    }
+
     /// Starts a task that drops the bytes that are due, if their owner and its replicas have them.
     pub(super) fn drop_unneeded(self: &Arc<Self>) {
         let due = self.inner.lock().unneeded.begin_round();

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use kv_store::error::NoReply::{NotApplied, Unknown};
 use kv_store::error::{Cause, Refusal};
 use kv_store::record::{Body, Diverged, Incarnation, KeyState, Share, Stamp, State, Term};
+use kv_store::store::{CELLS_PER_SLOT, Mark};
 use proptest::collection::vec;
 use proptest::option;
 use proptest::prelude::*;
@@ -12,11 +13,12 @@ use super::super::body::NUMBER_END;
 use super::super::frame::{HEADER_LEN, decode_frame};
 use super::super::older::{request_for, response_for};
 use super::*;
-use crate::wire::message::{Confirmation, DirectCalls, DirectReplies, Keeps};
+use crate::wire::message::{Confirmation, Differences, DirectCalls, DirectReplies, Keeps, RaisedKey, SurveyPage};
 
 /// The second range of request types.
 const FURTHER: std::ops::RangeInclusive<u8> = kind::WAS_CONNECTED..=kind::BEHIND;
 const RESPONSES: std::ops::RangeInclusive<u8> = 0x81..=0x8b;
+const OF_TAKEOVER: std::ops::RangeInclusive<u8> = kind::SURVEY..=kind::RAISE;
 
 fn arb_bytes(max: usize) -> impl Strategy<Value = Bytes> {
     vec(any::<u8>(), 0..max).prop_map(Bytes::from)
@@ -170,6 +172,29 @@ fn arb_direct_replies() -> impl Strategy<Value = DirectReplies> {
     })
 }
 
+fn arb_mark() -> impl Strategy<Value = Mark> {
+    vec(any::<u32>(), Mark::LEN).prop_map(|revisions| Mark(revisions.try_into().unwrap()))
+}
+
+fn arb_cell() -> impl Strategy<Value = u32> {
+    0..(SLOTS * CELLS_PER_SLOT) as u32
+}
+
+fn arb_takeover_request() -> impl Strategy<Value = Request> {
+    let raised = (arb_key(), any::<u64>(), any::<bool>()).prop_map(|(key, fingerprint, is_whole)| RaisedKey {
+        key,
+        fingerprint,
+        is_whole,
+    });
+    prop_oneof![
+        (arb_slots(), arb_cell()).prop_map(|(slots, first)| Request::Survey { slots, first }),
+        (any::<u64>(), arb_mark(), vec((0..SLOTS as u16, any::<u16>()), 0..4))
+            .prop_map(|(cursor, mark, cells)| Request::Differences(Differences { cursor, mark, cells })),
+        Just(Request::Prolong),
+        (arb_term(), vec(raised, 0..4)).prop_map(|(term, keys)| Request::Raise { term, keys }),
+    ]
+}
+
 fn arb_request() -> impl Strategy<Value = Request> {
     let wants = prop_oneof![Just(Wants::All), arb_slots().prop_map(Wants::Slots)];
     let applied = (any::<u64>(), vec(any::<u64>(), 0..5)).prop_map(|(stream, ids)| AppliedIds { stream, ids });
@@ -188,6 +213,7 @@ fn arb_request() -> impl Strategy<Value = Request> {
             term,
             provisional
         }),
+        arb_takeover_request(),
         arb_copies().prop_map(Request::Handoff),
         (any::<u64>(), vec(any::<u64>(), 0..5), (".{0,20}", any::<u64>()))
             .prop_map(|(stream, ids, of)| Request::Resolve { stream, ids, of }),
@@ -248,6 +274,9 @@ fn arb_response() -> impl Strategy<Value = Response> {
         arb_direct_replies().prop_map(Response::Direct),
         any::<(u16, Option<u64>)>().prop_map(|(hosts, lost_ago_ms)| Response::Granted { hosts, lost_ago_ms }),
         (option::of(".{0,20}"), arb_term()).prop_map(|(owner, term)| Response::NotOwner { owner, term }),
+        (arb_mark(), vec((arb_cell(), any::<u64>()), 0..4), option::of(arb_cell()))
+            .prop_map(|(mark, digests, next)| Response::Surveyed(SurveyPage { mark, digests, next })),
+        vec(any::<u32>(), 0..4).prop_map(|differing| Response::Raised { differing }),
         Just(Response::Voided),
         vec(proptest::sample::select(Finding::ALL.to_vec()), 0..8).prop_map(Response::Checked),
         ((arb_number(), any::<bool>()), vec(any::<u32>(), 0..4), option::of((arb_kind(), any::<u32>()))).prop_map(
@@ -296,7 +325,7 @@ proptest! {
         let mut out = BytesMut::new();
         encode_request(id, &request, &mut out);
         let frame = one_frame(&out);
-        prop_assert!(kind::REQUESTS.contains(&frame.kind) || FURTHER.contains(&frame.kind) || frame.kind == kind::BEHIND);
+        prop_assert!(kind::REQUESTS.contains(&frame.kind) || FURTHER.contains(&frame.kind) || OF_TAKEOVER.contains(&frame.kind));
         for len in 0..frame.body.len() {
             prop_assert!(decode_request(resized(&frame, len)).is_err(), "cut at {}", len);
         }
@@ -343,7 +372,7 @@ proptest! {
 
     #[test]
     fn a_peer_of_protocol_2_gets_only_its_own_kinds(request in arb_request(), response in arb_response()) {
-        let has_news = |shown: &str| ["Keep", "Marker", "Behind", "CallWithin", "CatchUp", "Check {"].iter().any(|word| shown.contains(word));
+        let has_news = |shown: &str| ["Keep", "Marker", "Behind", "CallWithin", "CatchUp", "Check {", "Survey {", "Differences", "Prolong", "Raise {"].iter().any(|word| shown.contains(word));
         let sent = format!("{request:?} {response:?}");
         let shown = format!("{:?} {:?}", request_for(2, &request), response_for(2, &response));
         prop_assert!(!has_news(&shown), "{}", shown);
@@ -393,9 +422,10 @@ fn all_256_types_are_known_or_refused() {
         let unknown = Err(WireError::UnknownType(kind));
         assert_eq!(
             decode_request(frame.clone()) == unknown.clone().map(|()| (0, Request::Ping)),
-            !kind::REQUESTS.contains(&kind) && !FURTHER.contains(&kind) && kind != kind::BEHIND
+            !kind::REQUESTS.contains(&kind) && !FURTHER.contains(&kind) && !OF_TAKEOVER.contains(&kind)
         );
         let known = RESPONSES.contains(&kind)
+            || (kind::SURVEYED..=kind::RAISED).contains(&kind)
             || kind == kind::ERROR
             || (kind::WAS_CONNECTED_REPLY..=kind::CHECKED).contains(&kind);
         assert_eq!(

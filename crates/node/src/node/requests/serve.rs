@@ -99,6 +99,19 @@ impl PeerHandler {
             Request::Claim { slots, synced_to } => {
                 to_the_end(node.ownership.clone().hand_over(peer.clone(), slots, synced_to))
             }
+            // The full pull finds out whether these copies count.
+            Request::Survey { .. } | Request::Differences(_) if missed_deletes::are_possible(node) => {
+                Answer::Now(Response::Voided)
+            }
+            Request::Survey { slots, first } => to_the_end(node.replicator.clone().serve_survey(slots, first)),
+            Request::Differences(asked) => {
+                to_the_end(node.replicator.clone().serve_differences(peer.node_id.clone(), asked))
+            }
+            Request::Prolong => {
+                let is_prolonged = node.peers.lease().prolong(&peer.node_id, node.peers.since_boot_ms());
+                Answer::Now(if is_prolonged { Response::Done } else { Response::Voided })
+            }
+            Request::Raise { term, keys } => Answer::Now(node.replicator.take_raise(peer, term, &keys)),
             Request::Announce { slots, term, provisional } => {
                 Answer::Now(node.ownership.take_announcement(peer, &slots, term, provisional))
             }

@@ -1,0 +1,94 @@
+//! Makes the entries of newly taken slots the owner's, and brings every peer's copies to the same state. See
+//! `docs/design/takeover.md`.
+
+use kv_store::placement;
+use kv_store::record::{KeyBuf, Term};
+
+use super::Ownership;
+use crate::busy::until_free;
+use crate::replicator::scope::SlotSet;
+use crate::replicator::{BATCH_BYTES_MAX, Overdue, ranges_of};
+
+/// Keys in one request to the peers. Even the longest keys fit into a frame.
+const KEYS_PER_PAGE: usize = 768;
+
+/// About so many bytes does a state take in a batch, without its key and value.
+const STATE_BYTES: usize = 128;
+
+/// One walk over the keys of new slots.
+struct Adoption {
+    term: Term,
+    /// This host has the newest states, so they get `term`.
+    is_sure: bool,
+    overdue: Overdue,
+    /// The bytes that were marked for replication since the last wait for the peers.
+    unsent_bytes: usize,
+}
+
+impl Ownership {
+    /// Adopts the keys of newly taken slots. This host's shares in them need no handoff any more, and each
+    /// peer gets the states that it lacks. The keys get `term` only if this host `is_sure` that it has their
+    /// newest state.
+    pub(super) async fn adopt_keys(&self, slots: &[u16], term: Term, is_sure: bool) {
+        self.inner.lock().resending.extend(slots);
+        let wanted = SlotSet::of(&ranges_of(slots));
+        let mut adoption = Adoption { term, is_sure, overdue: Overdue::default(), unsent_bytes: 0 };
+        let mut keys = Vec::new();
+        let mut cursor = Some(0);
+        while let Some(from) = cursor {
+            let (found, next) = until_free(|| self.store.keys_in(from, &|slot| wanted.contains(slot))).await;
+            keys.extend(found);
+            cursor = next;
+            let enough = if next.is_some() { KEYS_PER_PAGE } else { 1 };
+            while keys.len() >= enough {
+                let page = keys.drain(..keys.len().min(KEYS_PER_PAGE)).collect();
+                self.adopt_page(page, &mut adoption).await;
+            }
+            // The node's other tasks run on this thread too.
+            tokio::task::yield_now().await;
+        }
+        let mut inner = self.inner.lock();
+        slots.iter().for_each(|slot| _ = inner.resending.remove(slot));
+    }
+
+    /// Whether this node has taken slots, and a peer may still lack some of their keys.
+    pub fn is_resending(&self) -> bool {
+        !self.inner.lock().resending.is_empty()
+    }
+
+    async fn adopt_page(&self, keys: Vec<KeyBuf>, adoption: &mut Adoption) {
+        let mut entries = Vec::new();
+        let mut others = Vec::new();
+        for key in keys.into_iter().filter(|key| self.holds_key(key)) {
+            match adoption.is_sure.then(|| self.store.raise(key.as_key(), adoption.term, None)).flatten() {
+                // An owner sends no placeholder of its own. The key is sent when its bytes arrive.
+                Some(raised) if raised.lacks_bytes => {}
+                Some(raised) => entries.push((key, raised)),
+                None => others.push(key),
+            }
+        }
+        self.resend(others, adoption).await;
+        self.replicator.raise_copies(adoption.term, &entries, &mut adoption.overdue).await;
+    }
+
+    /// Adopts `keys` and sends their states, no faster than the peers store them.
+    async fn resend(&self, keys: Vec<KeyBuf>, adoption: &mut Adoption) {
+        for key in keys {
+            let state = until_free(|| self.store.state_up_to(key.as_key(), 0)).await;
+            let Some(state) = state.filter(|_| self.holds_key(&key)) else { continue };
+            // This also marks the key for replication.
+            self.store.adopt_as_owner(key.as_key(), adoption.term, adoption.is_sure);
+            adoption.unsent_bytes += STATE_BYTES + key.as_bytes().len() + state.byte_len().unwrap_or(0) as usize;
+            if adoption.unsent_bytes >= BATCH_BYTES_MAX / 2 {
+                adoption.unsent_bytes = 0;
+                self.handoff.take(self.replicator.send_paced().await);
+                tokio::task::yield_now().await;
+            }
+        }
+    }
+
+    /// A slot may have got another owner meanwhile. Its shares and diverged writes then need that owner.
+    fn holds_key(&self, key: &KeyBuf) -> bool {
+        self.peers.table().holds(placement::slot(key.as_key().name))
+    }
+}

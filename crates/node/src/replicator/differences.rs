@@ -1,0 +1,180 @@
+//! Pulls the copies in which the members differ from a claimant, and serves such pulls. See
+//! `docs/design/takeover.md`.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use kv_net::wire::hello::SURVEY_SINCE;
+use kv_net::wire::message::{Differences, Request, Response, SlotRange};
+use kv_store::error::Refusal;
+use kv_store::placement::SLOTS;
+use kv_store::record::{KeyState, State};
+use kv_store::store::{CELLS_PER_SLOT, Mark};
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+
+use super::scope::SlotSet;
+use super::survey::{Begun, slot_of};
+use super::{BATCH_BYTES_MAX, NO_ROOM_RETRY, PAGE_TIMEOUT, Pulled, Replicator, Stored, weight};
+
+/// The search for a page ends after this time, or with so many keys.
+const SEARCH_MAX: Duration = Duration::from_millis(100);
+const KEYS_PER_PAGE: usize = 1_024;
+
+/// The result of asking a member for its survey.
+enum Compared {
+    /// By slot, the cells in which it has entries and another digest.
+    Differs {
+        cells: Vec<u16>,
+        mark: Mark,
+    },
+    /// It makes no survey: its release is too old, or it doubts its copies.
+    NeedsFullPull,
+    Interrupted,
+}
+
+impl Replicator {
+    /// Has the effect of a [`Self::pull`] from each of `members`, and returns the result for each.
+    pub async fn pull_differences(self: &Arc<Self>, members: &[String], slots: &[SlotRange]) -> Vec<(String, Pulled)> {
+        let lacks_room = self.inner.lock().no_room_at.is_some_and(|at| at.elapsed() < NO_ROOM_RETRY.0);
+        if lacks_room {
+            return members.iter().map(|node_id| (node_id.clone(), Pulled::NoRoom)).collect();
+        }
+        let wanted = SlotSet::of(slots);
+        let mut comparisons = JoinSet::new();
+        for node_id in members.iter().cloned() {
+            let replicator = self.clone();
+            let slots = slots.to_vec();
+            let own = self.own_survey(&wanted);
+            let generation = self.generation_of(&node_id);
+            comparisons.spawn(async move { (replicator.compare(&node_id, slots, &own).await, node_id, generation) });
+        }
+        let comparisons = comparisons.join_all().await;
+        // A share goes from 5 to 6 and back. This host has the first 5, web2 the 6, and web3 the second 5.
+        // Only web2 differs, and its 6 would win. So a cell that differs anywhere comes from all members.
+        let mut anywhere: BTreeMap<u16, u16> = wanted.iter().map(|slot| (slot, 0)).collect();
+        for (compared, ..) in &comparisons {
+            if let Compared::Differs { cells, .. } = compared {
+                anywhere.iter_mut().for_each(|(slot, all)| *all |= cells[usize::from(*slot)]);
+            }
+        }
+        let mut pulls = JoinSet::new();
+        for (compared, node_id, generation) in comparisons {
+            let replicator = self.clone();
+            let slots = slots.to_vec();
+            let cells = anywhere.iter().map(|(slot, cells)| (*slot, *cells)).collect();
+            pulls.spawn(async move {
+                let pulled = match compared {
+                    Compared::Differs { mark, .. } => {
+                        replicator.pull_cells(&node_id, Differences { cursor: 0, mark, cells }, slots).await
+                    }
+                    Compared::NeedsFullPull => replicator.pull(&node_id, slots).await,
+                    Compared::Interrupted => Pulled::Interrupted,
+                };
+                // A mark means nothing to another segment.
+                let has_restarted = replicator.generation_of(&node_id) != generation;
+                (node_id, if has_restarted { Pulled::Interrupted } else { pulled })
+            });
+        }
+        pulls.join_all().await
+    }
+
+    fn generation_of(&self, node_id: &str) -> Option<u64> {
+        self.peers.view().member(node_id).map(|member| member.info.generation)
+    }
+
+    async fn compare(&self, node_id: &str, slots: Vec<SlotRange>, own: &Begun) -> Compared {
+        if self.peers.view().member(node_id).is_some_and(|member| member.info.protocol < SURVEY_SINCE) {
+            return Compared::NeedsFullPull;
+        }
+        let mut cells = vec![0; SLOTS];
+        let mut first = 0;
+        let mut earliest = None;
+        loop {
+            let request = Request::Survey { slots: slots.clone(), first };
+            let page = match self.peers.ask(node_id, request, PAGE_TIMEOUT).await {
+                Ok(Response::Surveyed(page)) => page,
+                Ok(Response::Voided) => return Compared::NeedsFullPull,
+                _ => return Compared::Interrupted,
+            };
+            // Later pages may come from a later survey. The earliest mark covers both.
+            let mark = earliest.take().unwrap_or(page.mark);
+            if !page.digests.is_empty() {
+                let Ok(own) = own.digests().await else { return Compared::Interrupted };
+                for (cell, _) in page.digests.into_iter().filter(|theirs| own.binary_search(theirs).is_err()) {
+                    cells[usize::from(slot_of(cell))] |= 1 << (cell as usize % CELLS_PER_SLOT);
+                }
+            }
+            let Some(next) = page.next else { return Compared::Differs { cells, mark } };
+            first = next;
+            earliest = Some(mark);
+        }
+    }
+
+    async fn pull_cells(&self, node_id: &str, mut asked: Differences, slots: Vec<SlotRange>) -> Pulled {
+        loop {
+            let answer = self.peers.ask(node_id, Request::Differences(asked.clone()), PAGE_TIMEOUT).await;
+            let Ok(Response::Page { copies, next }) = answer else { return Pulled::Interrupted };
+            let is_kept = |copy: &KeyState| match self.take_copy(copy, false) {
+                Stored::NoRoom if copy.state.kind.unwrap_or(copy.state.body.usual_kind()).is_evictable() => Ok(()),
+                Stored::Whole | Stored::AsPlaceholder => Ok(()),
+                failure => Err(failure),
+            };
+            let stored = self.store.preloading(&copies).try_for_each(is_kept);
+            match (stored, next) {
+                (Ok(()), Some(next)) => asked.cursor = next,
+                (Ok(()), None) => return Pulled::All,
+                // The full pull applies the remaining deletes, which may make room, and reports the lack.
+                (Err(Stored::NoRoom), _) => return self.pull(node_id, slots).await,
+                (Err(_), _) => return Pulled::Interrupted,
+            }
+        }
+    }
+
+    /// Serves [`Request::Differences`] for `node_id`. A busy or damaged store gives an error.
+    pub async fn serve_differences(self: Arc<Self>, node_id: String, asked: Differences) -> Response {
+        let page = self.differing_copies(asked).await;
+        if self.withholds_copies() {
+            return Response::Voided;
+        }
+        self.post_all_receipts();
+        if let Ok((_, None)) = page {
+            self.owe_applied_ids(&node_id);
+        }
+        page.map_or_else(Response::from, |(copies, next)| Response::Page { copies, next })
+    }
+
+    async fn differing_copies(&self, asked: Differences) -> Result<(Vec<KeyState>, Option<u64>), Refusal> {
+        let mut by_slot = vec![None; SLOTS];
+        asked.cells.iter().for_each(|(slot, cells)| by_slot[usize::from(*slot)] = Some(*cells));
+        let deadline = Instant::now() + SEARCH_MAX;
+        let mut keys = Vec::new();
+        let mut cursor = asked.cursor;
+        let next = loop {
+            let (found, next) = self.store.differing_keys(cursor, &|slot| by_slot[usize::from(slot)], &asked.mark)?;
+            keys.extend(found);
+            match next {
+                Some(next) if keys.len() < KEYS_PER_PAGE && Instant::now() < deadline => cursor = next,
+                _ => break next,
+            }
+            tokio::task::yield_now().await;
+        };
+        // The states are read last, or their remaining times would be too long.
+        let mut copies = Vec::new();
+        let mut bytes = 0;
+        for (cursor, key) in keys {
+            if bytes >= BATCH_BYTES_MAX {
+                return Ok((copies, Some(cursor)));
+            }
+            let mut state = self.store.state_up_to(key.as_key(), self.rules.small_value_max)?;
+            if state.as_ref().is_some_and(State::is_diverged_set) {
+                state = self.store.state(key.as_key())?;
+            }
+            let copy = state.map(|state| KeyState { key, state });
+            bytes += copy.as_ref().map_or(0, weight);
+            copies.extend(copy);
+        }
+        Ok((copies, next))
+    }
+}

@@ -1,0 +1,144 @@
+//! Runs the surveys of this host's copies, and serves them to claimants. See `docs/design/takeover.md`.
+//!
+//! A survey stays valid while entries change, because its mark finds those. So one walk during the wait for
+//! the dead owner's lease serves this node and every other claimant.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use kv_net::wire::message::{Response, SlotRange, SurveyPage};
+use kv_store::error::Refusal;
+use kv_store::placement::SLOTS;
+use kv_store::record::Term;
+use kv_store::segment::position::WakeState;
+use kv_store::segment::table::Owner;
+use kv_store::store::{CELLS_PER_SLOT, Mark, Survey};
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+use super::Replicator;
+use super::scope::SlotSet;
+
+/// How long a finished survey is used. The older it is, the more entries have changed since.
+const KEPT_FOR: Duration = Duration::from_secs(3);
+
+/// After this time a claimant is told to ask again, so that it does not take this host for silent.
+const WAIT_MAX: Duration = Duration::from_millis(500);
+
+/// Most digests in one reply.
+const DIGESTS_PER_PAGE: usize = 16_384;
+
+/// The cells that have entries, ascending, each with its digest.
+pub(super) type CellDigests = Arc<[(u32, u64)]>;
+
+/// The surveys that run or have just ended, the oldest first.
+#[derive(Default)]
+pub(super) struct Surveys(Mutex<Vec<Arc<Begun>>>);
+
+/// A survey, with what held at its start.
+pub(super) struct Begun {
+    slots: SlotSet,
+    /// By slot. If this host has owned a slot meanwhile, the mark misses its increments.
+    owners: Vec<(Owner, Term)>,
+    copies_dropped: u32,
+    mark: Mark,
+    result: watch::Sender<Option<Result<CellDigests, Refusal>>>,
+}
+
+impl Begun {
+    /// Waits for the end of the walk. Errors: Busy, Damaged.
+    pub(super) async fn digests(&self) -> Result<CellDigests, Refusal> {
+        let mut result = self.result.subscribe();
+        let ended = result.wait_for(Option::is_some).await;
+        ended.ok().and_then(|it| it.clone()).expect("`self` has the sender")
+    }
+}
+
+/// The slot of a cell.
+pub(super) fn slot_of(cell: u32) -> u16 {
+    (cell as usize / CELLS_PER_SLOT) as u16
+}
+
+impl Replicator {
+    /// Begins a survey of `orphans`, the slots whose owner has left the view. Forgets all earlier ones:
+    /// with other members, this host may have dropped copies that they count.
+    pub fn survey_ahead(self: &Arc<Self>, orphans: &SlotSet) {
+        self.surveys.0.lock().clear();
+        if !orphans.is_empty() {
+            self.own_survey(orphans);
+        }
+    }
+
+    /// A survey for this node's own claim. It counts no copy that was evicted since.
+    pub(super) fn own_survey(self: &Arc<Self>, slots: &SlotSet) -> Arc<Begun> {
+        self.find_or_begin(slots, |begun| begun.copies_dropped == self.peers.table().copies_dropped())
+    }
+
+    fn find_or_begin(self: &Arc<Self>, slots: &SlotSet, suits: impl Fn(&Begun) -> bool) -> Arc<Begun> {
+        let table = self.peers.table();
+        let covers = |begun: &Begun, slot: u16| {
+            begun.slots.contains(slot) && begun.owners[usize::from(slot)] == table.ownership(slot)
+        };
+        let mut surveys = self.surveys.0.lock();
+        if let Some(begun) = surveys.iter().find(|it| suits(it) && slots.iter().all(|slot| covers(it, slot))) {
+            return begun.clone();
+        }
+        let begun = Arc::new(Begun {
+            slots: slots.clone(),
+            owners: (0..SLOTS as u16).map(|slot| table.ownership(slot)).collect(),
+            copies_dropped: table.copies_dropped(),
+            mark: self.store.mark_now(),
+            result: watch::Sender::new(None),
+        });
+        surveys.push(begun.clone());
+        tokio::spawn(self.clone().run_survey(begun.clone()));
+        begun
+    }
+
+    async fn run_survey(self: Arc<Self>, begun: Arc<Begun>) {
+        let result = self.digest_cells(&begun.slots).await;
+        let kept_for = if result.is_ok() { KEPT_FOR } else { crate::busy::RETRY_EVERY };
+        begun.result.send_replace(Some(result));
+        tokio::time::sleep(kept_for).await;
+        self.surveys.0.lock().retain(|other| !Arc::ptr_eq(other, &begun));
+    }
+
+    async fn digest_cells(&self, slots: &SlotSet) -> Result<CellDigests, Refusal> {
+        let mut survey = Survey::new(self.rules.small_value_max);
+        let mut cursor = 0;
+        while let Some(next) = self.store.survey(cursor, &|slot| slots.contains(slot), &mut survey)? {
+            cursor = next;
+            tokio::task::yield_now().await;
+        }
+        // The claim's term must also exceed those of the copies that do not travel.
+        slots.iter().for_each(|slot| self.peers.note_copy_term(slot, survey.terms[usize::from(slot)]));
+        Ok((0..).zip(survey.digests).filter(|(_, digest)| *digest != 0).collect())
+    }
+
+    /// Whether [`Self::page`] withholds this host's copies.
+    pub(super) fn withholds_copies(&self) -> bool {
+        let is_merging = self.store.segment().annex().position.wake() == WakeState::Merging;
+        is_merging || self.closed.load(Ordering::Acquire)
+    }
+
+    /// Serves [`kv_net::wire::message::Request::Survey`]. A busy or damaged store gives an error.
+    pub async fn serve_survey(self: Arc<Self>, slots: Vec<SlotRange>, first: u32) -> Response {
+        if self.withholds_copies() {
+            return Response::Voided;
+        }
+        let slots = SlotSet::of(&slots);
+        let begun = self.find_or_begin(&slots, |_| true);
+        let mut page = SurveyPage { mark: begun.mark.clone(), digests: Vec::new(), next: Some(first) };
+        match tokio::time::timeout(WAIT_MAX, begun.digests()).await {
+            Ok(Ok(digests)) => {
+                let mut asked = digests.iter().filter(|(cell, _)| *cell >= first && slots.contains(slot_of(*cell)));
+                page.digests.extend(asked.by_ref().take(DIGESTS_PER_PAGE));
+                page.next = asked.next().map(|(cell, _)| *cell);
+            }
+            Ok(Err(refusal)) => return refusal.into(),
+            Err(_still_running) => {}
+        }
+        Response::Surveyed(page)
+    }
+}
