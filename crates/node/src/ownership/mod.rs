@@ -89,6 +89,8 @@ struct OwnershipState {
     resending: BTreeSet<u16>,
     /// The slots of the claim that is under way, in ascending order.
     claimed: Vec<u16>,
+    /// This node has given up all slots since that claim began, so others may be taking them over.
+    is_claim_void: bool,
     /// Whether something has changed since the last scan of the slots, and the time of that scan.
     stale: bool,
     scanned_at: Instant,
@@ -149,6 +151,7 @@ impl Ownership {
             contested: BTreeSet::new(),
             resending: BTreeSet::new(),
             claimed: Vec::new(),
+            is_claim_void: false,
             stale: true,
             scanned_at: Instant::now(),
             unannounced: BTreeSet::new(),
@@ -279,6 +282,7 @@ impl Ownership {
     /// Runs one round of claims. Returns `false` if another round is needed.
     async fn acquire(self: &Arc<Self>) -> bool {
         let view = self.peers.view();
+        self.inner.lock().is_claim_void = false;
         let slots = self.to_claim();
         if slots.is_empty() {
             self.inner.lock().silent_since = None;
@@ -320,8 +324,10 @@ impl Ownership {
         let has_changed = |slot: u16| owners.get(&slot) != Some(&table.ownership(slot));
         // A released slot has no other owner. Unless this node takes it and hands it on, it needs a takeover.
         let is_left_to_it = |slot: &u16| claims.released.contains(slot) && !self.closed.load(Ordering::Acquire);
+        let is_void = || self.inner.lock().is_claim_void;
         let may_take = |slot: &u16| {
-            (is_left_to_it(slot) || Self::should_own(&self.inner.lock(), *slot))
+            !is_void()
+                && (is_left_to_it(slot) || Self::should_own(&self.inner.lock(), *slot))
                 && !is_back(*slot)
                 && !has_changed(*slot)
         };

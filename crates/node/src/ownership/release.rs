@@ -29,7 +29,11 @@ impl Ownership {
             let wanted = inner.placement.as_ref().and_then(|placement| indexes[usize::from(placement.owner(slot)?)]);
             table.set_owner(slot, wanted.map_or(Owner::Nobody, Owner::Member), term);
         }
-        inner.spent_term = inner.spent_term.max(inner.highest_term);
+        // An owner may have released slots to this node in a reply that never came. It names this node as their
+        // owner, which blocks every other claim, until the result covers the term in which it owned them.
+        let known = (0..SLOTS as u16).map(|slot| table.term(slot)).max().unwrap_or(Term::NONE);
+        inner.spent_term = inner.spent_term.max(inner.highest_term).max(known);
+        inner.is_claim_void = true;
         self.handoff.take_slots(&released);
         inner.releasing_since = None;
         Some(inner.spent_term)
