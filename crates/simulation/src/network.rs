@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::BytesMut;
 use kv_net::dataplane::Peer;
+use kv_net::wire::message::{Batch, Request, Response};
+use kv_net::wire::{decode_frame, decode_request, decode_response, frame_cap};
 
 use super::random::Random;
 
@@ -116,6 +118,21 @@ pub struct Network {
     random: Random,
     /// Packets sent.
     pub sent: u64,
+    /// The states in all batches, pages and offers since a scene has set this.
+    pub states: Option<usize>,
+}
+
+fn states_in(mut frames: BytesMut) -> usize {
+    let mut states = 0;
+    while let Ok(Some(frame)) = decode_frame(&mut frames, frame_cap(1 << 20)) {
+        if let Ok((_, Response::Page { copies, .. })) = decode_response(frame.clone()) {
+            states += copies.len();
+        } else if let Ok((_, Request::Replicate(Batch { copies, .. }) | Request::Offer(copies))) = decode_request(frame)
+        {
+            states += copies.len();
+        }
+    }
+    states
 }
 
 impl Network {
@@ -129,6 +146,7 @@ impl Network {
             seq: 0,
             random,
             sent: 0,
+            states: None,
         }
     }
 
@@ -181,6 +199,7 @@ impl Network {
         self.sent += 1;
         if let Packet::Bytes(frames) = &packet {
             self.lines[conn.source(way)][conn.target(way)].bytes += frames.len() as u64;
+            self.states = self.states.map(|states| states + states_in(frames.clone()));
         }
         // In the order in which it was sent.
         let due = (now + self.random.between(low, high)).max(conn.last_due[way as usize]);

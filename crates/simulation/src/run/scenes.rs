@@ -28,6 +28,7 @@ mod sparse_sessions;
 mod stage;
 mod stops;
 mod successors;
+mod takeover;
 mod terms;
 mod undo;
 mod waking;
