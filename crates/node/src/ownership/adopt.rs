@@ -44,8 +44,7 @@ impl Ownership {
                 let page = keys.drain(..keys.len().min(KEYS_PER_PAGE)).collect();
                 self.adopt_page(page, &mut adoption).await;
             }
-            // The node's other tasks run on this thread too.
-            tokio::task::yield_now().await;
+            self.replicator.give_way().await;
         }
         let mut inner = self.inner.lock();
         slots.iter().for_each(|slot| _ = inner.resending.remove(slot));

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use kv_net::wire::hello::SURVEY_SINCE;
@@ -21,6 +22,9 @@ use super::{BATCH_BYTES_MAX, NO_ROOM_RETRY, PAGE_TIMEOUT, Pulled, Replicator, St
 /// The search for a page ends after this time, or with so many keys.
 const SEARCH_MAX: Duration = Duration::from_millis(100);
 const KEYS_PER_PAGE: usize = 1_024;
+
+/// The pause of other walks during that search.
+const GIVE_WAY_FOR: Duration = Duration::from_millis(10);
 
 /// The result of asking a member for its survey.
 enum Compared {
@@ -145,6 +149,15 @@ impl Replicator {
         page.map_or_else(Response::from, |(copies, next)| Response::Page { copies, next })
     }
 
+    /// Lets other tasks run between two steps of a walk. It pauses longer while this node searches copies for a
+    /// claimant, because that one's slots are degraded until the search ends.
+    pub async fn give_way(&self) {
+        tokio::task::yield_now().await;
+        if self.surveys.is_searching.swap(false, Relaxed) {
+            tokio::time::sleep(GIVE_WAY_FOR).await;
+        }
+    }
+
     async fn differing_copies(&self, asked: Differences) -> Result<(Vec<KeyState>, Option<u64>), Refusal> {
         let mut by_slot = vec![None; SLOTS];
         asked.cells.iter().for_each(|(slot, cells)| by_slot[usize::from(*slot)] = Some(*cells));
@@ -158,6 +171,7 @@ impl Replicator {
                 Some(next) if keys.len() < KEYS_PER_PAGE && Instant::now() < deadline => cursor = next,
                 _ => break next,
             }
+            self.surveys.is_searching.store(true, Relaxed);
             tokio::task::yield_now().await;
         };
         // The states are read last, or their remaining times would be too long.

@@ -4,7 +4,7 @@
 //! the dead owner's lease serves this node and every other claimant.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use kv_net::wire::message::{Response, SlotRange, SurveyPage};
@@ -32,9 +32,14 @@ const DIGESTS_PER_PAGE: usize = 16_384;
 /// The cells that have entries, ascending, each with its digest.
 pub(super) type CellDigests = Arc<[(u32, u64)]>;
 
-/// The surveys that run or have just ended, the oldest first.
+/// This host's part in takeovers.
 #[derive(Default)]
-pub(super) struct Surveys(Mutex<Vec<Arc<Begun>>>);
+pub(super) struct Surveys {
+    /// Those that run or have just ended, the oldest first.
+    begun: Mutex<Vec<Arc<Begun>>>,
+    /// A walk for a claimant has made a step since [`Replicator::give_way`] last looked.
+    pub is_searching: AtomicBool,
+}
 
 /// A survey, with what held at its start.
 pub(super) struct Begun {
@@ -64,7 +69,7 @@ impl Replicator {
     /// Begins a survey of `orphans`, the slots whose owner has left the view. Forgets all earlier ones:
     /// with other members, this host may have dropped copies that they count.
     pub fn survey_ahead(self: &Arc<Self>, orphans: &SlotSet) {
-        self.surveys.0.lock().clear();
+        self.surveys.begun.lock().clear();
         if !orphans.is_empty() {
             self.own_survey(orphans);
         }
@@ -80,7 +85,7 @@ impl Replicator {
         let covers = |begun: &Begun, slot: u16| {
             begun.slots.contains(slot) && begun.owners[usize::from(slot)] == table.ownership(slot)
         };
-        let mut surveys = self.surveys.0.lock();
+        let mut surveys = self.surveys.begun.lock();
         if let Some(begun) = surveys.iter().find(|it| suits(it) && slots.iter().all(|slot| covers(it, slot))) {
             return begun.clone();
         }
@@ -101,7 +106,7 @@ impl Replicator {
         let kept_for = if result.is_ok() { KEPT_FOR } else { crate::busy::RETRY_EVERY };
         begun.result.send_replace(Some(result));
         tokio::time::sleep(kept_for).await;
-        self.surveys.0.lock().retain(|other| !Arc::ptr_eq(other, &begun));
+        self.surveys.begun.lock().retain(|other| !Arc::ptr_eq(other, &begun));
     }
 
     async fn digest_cells(&self, slots: &SlotSet) -> Result<CellDigests, Refusal> {

@@ -248,13 +248,21 @@ impl<'s> Locked<'s> {
         let mut found: Vec<Found> = firsts.filter(|first| first.reference != 0).collect();
         let (mut at, most) = (0, self.entries_max());
         // All buckets advance in turn, so that the processor loads their entries at the same time.
-        while let Some(&Found { reference, bucket }) = found.get(at) {
-            self.area.expect(at < most, "a cycle in a chain of entries");
-            let next = self.area.checked_entry(reference).preload().next();
-            if next != 0 {
-                found.push(Found { reference: next, bucket });
+        while at < found.len() {
+            let end = found.len();
+            self.area.expect(end <= most, "a cycle in a chain of entries");
+            // A branch on a loaded word would make the next load wait, so this loop has none.
+            for entry in &found[at..] {
+                self.area.checked_entry(entry.reference).preload();
             }
-            at += 1;
+            for index in at..end {
+                let Found { reference, bucket } = found[index];
+                let next = self.area.checked_entry(reference).next();
+                if next != 0 {
+                    found.push(Found { reference: next, bucket });
+                }
+            }
+            at = end;
         }
         found
     }

@@ -199,7 +199,7 @@ impl EntryRef<'_> {
     /// Loads its meta and the start of its key into the processor's cache.
     #[inline(always)]
     pub fn preload(self) -> Self {
-        std::hint::black_box([1, KEY + 1].map(|word| self.words[word].load(Ordering::Relaxed)));
+        std::hint::black_box(self.words[1].load(Ordering::Relaxed) ^ self.words[KEY + 1].load(Ordering::Relaxed));
         self
     }
 
