@@ -15,6 +15,7 @@ mod adoption;
 mod catching_up;
 mod copies;
 mod dead_quorum;
+mod folds;
 mod early_shares;
 mod former_replicas;
 mod kept_shares;

@@ -2,6 +2,7 @@
 
 use super::merge::{ended, ends_state, read};
 use crate::record::{Body, KeyState, Share, State};
+use crate::store::fold::align::align;
 use crate::store::memory::item::{Item, is_end_marker};
 use crate::store::ops::session;
 
@@ -25,21 +26,23 @@ pub fn worth_of(copy: &KeyState, current: &State, holder: u64) -> Worth {
         return Worth::Ahead;
     }
     match (&state.body, &current.body) {
-        (Body::Counter(_), Body::Counter(_)) => worth_of_counter(state, &read(current), holder),
+        (Body::Counter(_), Body::Counter(_)) => worth_of_counter(state, read(current), holder),
         (Body::Counter(_), _) | (_, Body::Tombstone(_)) => Worth::Ended,
         _ => Worth::Contained,
     }
 }
 
-fn worth_of_counter(copy: &State, current: &Item, holder: u64) -> Worth {
-    if copy.incarnation != current.incarnation && ends_state(current, copy) {
+fn worth_of_counter(copy: &State, mut current: Item, holder: u64) -> Worth {
+    if copy.incarnation != current.incarnation && ends_state(&current, copy) {
         return Worth::Ended;
     }
-    let mut shares = read(copy).shares;
+    let mut copy = read(copy);
+    align(&mut copy, &mut current);
+    let mut shares = copy.shares;
     shares.retain(|share| !is_end_marker(share));
     let mut worth = Worth::Contained;
-    for share in shares.iter().filter(|share| !has_share(current, share)) {
-        if !is_accounted_for(current, share, holder) {
+    for share in shares.iter().filter(|share| !has_share(&current, share)) {
+        if !is_accounted_for(&current, share, holder) {
             return Worth::Ahead;
         }
         worth = Worth::Ended;
