@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use kv_store::config::Config;
 use kv_store::record::{Body, Key, KeyBuf, KeyState, Share, Term};
 use kv_store::segment::table::Owner;
-use kv_store::store::{Inherited, Joined, Urgency, WriteRole};
+use kv_store::store::{Inherited, Joined, Urgency, Worth, WriteRole, worth_of};
 use kv_store::{placement, snapshot};
 
 use crate::one_key::{Dice, Host, KEY};
@@ -144,6 +144,15 @@ fn a_delivery_without_an_answer_counts_once_after_a_missed_fold() {
     assert!(c.fold(3, [&b]));
     (0..3).for_each(|_| a.hand_off(&c, 3));
     assert_eq!((a.value(), c.value()), (Some(120), Some(120)));
+}
+
+#[test]
+fn a_copy_has_not_ended_because_its_share_is_folded() {
+    let (a, _, c) = heir();
+    let begun = c.store.begin_fold(KEY, Term::with_count(3)).unwrap();
+    for current in [&begun, &c.store.end_fold(&begun).unwrap()] {
+        assert_eq!(worth_of(&a.copy().unwrap(), &current.state, c.origin()), Worth::Contained);
+    }
 }
 
 #[test]
