@@ -249,7 +249,10 @@ functions! {
     /// `ephpm_kv_set(string $key, string $value, int|float $ttl = 0, ?string $kind = null): bool`
     fn set(args, result) {
         let ((key, value, ttl_ms), kind) = args.with_kind(3, Args::key_value_and_ttl)?;
-        match host().set_as(kind, in_namespace(key), value, ttl_ms) {
+        let key_here = in_namespace(key);
+        let stored = host().set_as(kind, key_here, value, ttl_ms);
+        host().deliver_session(key_here);
+        match stored {
             Ok(()) => result.set_bool(true),
             Err(refusal) => refuse(result, key, refusal),
         }
@@ -280,6 +283,7 @@ functions! {
     fn del(args, result) {
         let key = args.key()?;
         let deleted = host().del(in_namespace(key));
+        host().deliver_session(in_namespace(key));
         result.set_long(i64::from(deleted == Ok(true)));
         if let Err(refusal) = deleted {
             warn(key, refusal);

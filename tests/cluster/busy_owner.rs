@@ -54,15 +54,19 @@ fn a_late_owner_is_waited_for_and_a_silent_one_is_not() {
         assert_eq!(degraded_calls(caller, &key), "0");
         assert!(caller.metric(TIMEOUT) <= 1.0);
     });
-    poll("the timeout falls", LIMIT, || match cluster.hosts[0].metric(TIMEOUT) {
-        seconds if seconds <= 0.2 => Ok(()),
-        seconds => Err(seconds.to_string()),
+    // Other processes of this machine can raise the timeout again at any moment.
+    poll("a silent owner costs little", LIMIT, || {
+        let is_degraded = cluster.hosts[0].incr(&key, 1).1;
+        let seconds = cluster.hosts[0].metric(TIMEOUT);
+        if is_degraded || seconds > 0.2 {
+            return Err(format!("timeout: {seconds}, degraded: {is_degraded}"));
+        }
+        cluster.hosts[1].stop();
+        let answer = cluster.hosts[0].call("ephpm_kv_incr", &[Value::text(&key)]);
+        cluster.hosts[1].signal(libc::SIGCONT);
+        assert!(answer.degraded, "{answer:?}");
+        if answer.elapsed < Duration::from_millis(400) { Ok(()) } else { Err(format!("{answer:?}")) }
     });
-    cluster.hosts[1].stop();
-    let answer = cluster.hosts[0].call("ephpm_kv_incr", &[Value::text(&key)]);
-    cluster.hosts[1].signal(libc::SIGCONT);
-    assert!(answer.degraded, "{answer:?}");
-    assert!(answer.elapsed < Duration::from_millis(800), "{answer:?}");
     cluster.quit();
 }
 

@@ -25,8 +25,8 @@ mod tests;
 pub mod turn;
 
 pub use node::{
-    FLUSH_TIMEOUTS, INSPECT_TIMEOUT, Job, LAST_CALLS, LogSink, NO_CLUSTER, NodeRole, RunsAs, Start, calls_address,
-    host_address, run, seals_of, settings_of, stop_signals, watch_panics,
+    INSPECT_TIMEOUT, Job, LAST_CALLS, LogSink, NO_CLUSTER, NodeRole, RunsAs, Start, calls_address, host_address, run,
+    seals_of, settings_of, stop_signals, watch_panics,
 };
 #[cfg(feature = "testing")]
 pub use node::{fault_injection, internals};

@@ -8,11 +8,11 @@ use std::time::Instant;
 use bytes::Bytes;
 use kv_net::dataplane::Patience;
 use kv_net::wire::message::{Call, Reply, Request, Response};
+use kv_node::Job;
 use kv_node::caller::{
-    ReadRoute, Route, Why, abandon, amount, apply_degraded, as_owner, estimate, has_moved, role_of_write, route,
-    route_call, route_read, still_holds_lease,
+    ReadRoute, Route, Why, abandon, amount, apply_degraded, as_owner, estimate, flush_timeout, has_moved,
+    role_of_write, route, route_call, route_read, still_holds_lease,
 };
-use kv_node::{FLUSH_TIMEOUTS, Job};
 use kv_store::error::NoReply::{NotApplied, Unknown};
 use kv_store::error::{Cause, Refusal};
 use kv_store::kind::Kind;
@@ -293,7 +293,7 @@ impl Host {
         if !access.segment.table().holds_lease(now) {
             access.ensure_node(now);
         }
-        let deadline = Instant::now() + FLUSH_TIMEOUTS * access.timeout();
+        let deadline = Instant::now() + flush_timeout(&access.config, &access.store);
         let flushed = match access.launcher.as_ref().map(NodeLauncher::channel) {
             Some(Some(channel)) => {
                 let namespace = namespace.to_vec();
@@ -646,10 +646,16 @@ impl SegmentAccess {
     fn ask_node(&self, call: &Call, deadline: Deadline<'_>) -> Reply {
         let asked = match self.launcher.as_ref().and_then(NodeLauncher::channel) {
             Some(channel) => {
-                let (job, node_deadline) = (call.clone(), deadline.for_node().deadline());
+                let node_deadline = deadline.for_node().deadline();
+                let timeout_ms = deadline.timeout().as_millis() as u64;
                 let ticket = channel.ticket();
-                let asked =
-                    channel.ask(deadline, move |done| Job::Call { ticket, call: job, deadline: node_deadline, done });
+                let asked = channel.ask(deadline, |done| Job::Call {
+                    ticket,
+                    call: call.clone(),
+                    deadline: node_deadline,
+                    timeout_ms,
+                    done,
+                });
                 if matches!(asked, Err(Unknown(Cause::TimedOut))) {
                     abandon(&self.store, &self.config, ticket, call);
                 }

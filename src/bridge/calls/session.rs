@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv_net::wire::message::{DirectCalls, Reply, Request};
-use kv_node::session::{Session, SessionHost, newer_version};
+use kv_node::session::{Session, SessionHost, busy_owner, newer_version};
 use kv_store::config::Config;
 use kv_store::error::{Refusal, SessionRefusal};
 use kv_store::record::{Body, Incarnation, Key, KeyBuf, State};
@@ -33,13 +33,31 @@ impl Host {
 
     /// Reads at the key's owner. During a fault it asks the other members for a session, too.
     pub fn get_fresh(&self, key: Key<'_>) -> Result<Option<Bytes>, Refusal> {
-        let owners = self.read(key, true, bytes_of)?;
-        let newer = key.is_session().then(|| self.run_session(async |calls| Ok(newer_version(calls, key).await)));
-        Ok(match newer.and_then(Result::ok).transpose()?.flatten() {
+        let mut owners = self.read(key, true, bytes_of)?;
+        if !key.is_session() {
+            return Ok(owners);
+        }
+        let calls = BlockingCalls { host: self, access: self.access()? };
+        let begun_ms = calls.now_ms();
+        while self.degraded() && run_blocking(busy_owner::wait(&calls, key, begun_ms)) {
+            owners = self.read(key, true, bytes_of)?;
+        }
+        Ok(match run_blocking(newer_version(&calls, key))? {
             Some(Body::Bytes(bytes)) => Some(bytes),
             Some(Body::Tombstone(_)) => None,
             _ => owners,
         })
+    }
+
+    /// After a script has set or deleted `key`. If that is the session of a framework, waits until a busy owner has it.
+    pub fn deliver_session(&self, key: Key<'_>) {
+        if self.degraded()
+            && key.is_session()
+            && let Ok(access) = self.access()
+        {
+            let calls = BlockingCalls { host: self, access };
+            run_blocking(busy_owner::await_replay(&calls, key, calls.now_ms()));
+        }
     }
 
     /// Lets the next request have the session.

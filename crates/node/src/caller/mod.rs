@@ -42,7 +42,7 @@ pub use route::{
     ReadRoute, Route, as_owner, direct_owner, has_moved, role_of_hit, role_of_write, route, route_call, route_read,
     still_holds_lease,
 };
-pub use timeout::{extra_time, note_delay, timeout_ms, timeout_ms_of};
+pub use timeout::{extra_time, flush_timeout, least_timeout_ms_of, note_delay, timeout_ms, timeout_ms_of};
 pub use why::Why;
 
 /// Decides a hit of the policy "allowance" on another host's key without a call, if this host can.
@@ -72,6 +72,11 @@ pub fn abandon(store: &Store, config: &Config, ticket: RequestId, call: &Call) {
     if can_be_abandoned(call) {
         leave_for_node(store.segment(), &Request::Abandon(ticket), Dropped::Undo);
     }
+}
+
+/// Whether the node may still apply a write for which a PHP thread has stopped waiting.
+pub fn may_have_late_writes(store: &Store) -> bool {
+    store.clock().now_ms() < store.segment().annex().late_writes_until_ms.load(Ordering::Relaxed)
 }
 
 /// Sends this host's writes through the node for as long as `call`, which has timed out there, may still be applied. A

@@ -14,7 +14,18 @@ pub fn timeout_ms(config: &Config, store: &Store) -> u64 {
 
 /// How long the caller of `call` waits for its reply at the moment, in milliseconds.
 pub fn timeout_ms_of(config: &Config, store: &Store, call: &Call) -> u64 {
-    timeout_ms(config, store).max(if call.waits_for_slow_owner() { config.conditional_timeout_ms } else { 0 })
+    timeout_ms(config, store).max(least_timeout_ms_of(config, call))
+}
+
+/// How long the caller of `call` waits on an idle host, in milliseconds.
+pub fn least_timeout_ms_of(config: &Config, call: &Call) -> u64 {
+    config.timeout_ms.max(if call.waits_for_slow_owner() { config.conditional_timeout_ms } else { 0 })
+}
+
+/// How long a flush of all owners may take at the moment. An owner needs the time for its keys, and only a few of its
+/// steps wait for a processor.
+pub fn flush_timeout(config: &Config, store: &Store) -> Duration {
+    Duration::from_millis((20 * config.timeout_ms).max(3 * timeout_ms(config, store)))
 }
 
 /// The further time of a call that began with a timeout of `first_ms`. A peak can begin while the call waits.

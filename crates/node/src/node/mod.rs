@@ -20,4 +20,3 @@ pub use process::log::LogSink;
 pub use process::shutdown::stop_signals;
 pub use process::start::{LAST_CALLS, NO_CLUSTER, run};
 pub use requests::inspect::INSPECT_TIMEOUT;
-pub use requests::serve::FLUSH_TIMEOUTS;

@@ -6,7 +6,7 @@ use kv_net::wire::message::Call;
 use tokio::time::Instant;
 
 use super::Router;
-use crate::caller::{extra_time, note_delay, timeout_ms, timeout_ms_of};
+use crate::caller::{extra_time, least_timeout_ms_of, note_delay, timeout_ms, timeout_ms_of};
 use crate::peers::reply_by;
 
 /// A deadline, with the timeout from which it was computed.
@@ -14,6 +14,8 @@ use crate::peers::reply_by;
 pub(super) struct Deadline {
     first: Instant,
     timeout_ms: u64,
+    /// The end of the least timeout, which the call has on an idle host.
+    when_idle: Instant,
 }
 
 impl Router {
@@ -29,12 +31,20 @@ impl Router {
 
     /// `first` must follow from the present timeout of `call`.
     pub(super) fn deadline(&self, call: &Call, first: Instant) -> Deadline {
-        Deadline { first, timeout_ms: timeout_ms_of(&self.config, &self.store, call) }
+        let least = Duration::from_millis(least_timeout_ms_of(&self.config, call));
+        let when_idle = first.min(Instant::now() + least);
+        Deadline { first, timeout_ms: timeout_ms_of(&self.config, &self.store, call), when_idle }
     }
 
     /// Where `deadline` lies now.
     pub(super) fn end_of(&self, deadline: Deadline) -> Instant {
         deadline.first + extra_time(&self.config, &self.store, deadline.timeout_ms)
+    }
+
+    /// Until when a call waits for its slot to get an owner. Without the lease that takes long, whatever the load.
+    pub(super) fn end_without_owner(&self, deadline: Deadline) -> Instant {
+        let holds_lease = self.peers.table().holds_lease(self.store.clock().now_ms());
+        if holds_lease { self.end_of(deadline) } else { deadline.when_idle }
     }
 
     /// Waits for `reply`. `None`: the deadline has passed.

@@ -11,6 +11,7 @@ mod deadline;
 mod direct;
 mod late;
 mod locks;
+mod overwrites;
 mod read;
 mod recent;
 mod reconcile;
@@ -37,8 +38,8 @@ use tokio::time::Instant;
 
 use self::deadline::Deadline;
 use crate::caller::{
-    Group, apply_degraded, can_be_abandoned, incarnation_state, note_delay, role_of_hit, role_of_write,
-    still_holds_lease,
+    Group, apply_degraded, can_be_abandoned, incarnation_state, may_have_late_writes, note_delay, role_of_hit,
+    role_of_write, still_holds_lease,
 };
 use crate::peers::Peers;
 use crate::replicator::Replicator;
@@ -61,6 +62,7 @@ pub struct Router {
     combine: combine::Combiner,
     locks: locks::Locks,
     undos: undo::Undos,
+    overwrites: overwrites::Overwrites,
     /// Counts the conditional calls that this node decides for its own host.
     own_calls: AtomicU64,
     config: Config,
@@ -105,6 +107,7 @@ impl Router {
             combine: combine::Combiner::default(),
             allowances: allowance::Allowances::default(),
             undos: undo::Undos::default(),
+            overwrites: overwrites::Overwrites::default(),
             own_calls: AtomicU64::new(1),
             config,
             open: AtomicU64::new(0),
@@ -198,13 +201,17 @@ impl Router {
         }
         let slot = placement::slot(call.key.as_key().name);
         let moving = self.deadline(&call, deadline);
+        let begun = Instant::now();
+        if may_have_late_writes(&self.store) {
+            self.overwrites.note(&call, begun);
+        }
         let mut redirects = 0;
         loop {
             let deadline = self.end_of(moving);
             match self.target(slot, call.waits_for_slow_owner()) {
                 Target::Here(_) if self.lacks_bytes(&call) && Instant::now() < deadline => {
                     self.fetch_missing_bytes(&call.key, slot, deadline).await;
-                    if self.lacks_bytes(&call) && !self.wait_for_owner(deadline).await {
+                    if self.lacks_bytes(&call) && !self.wait_for_owner(moving).await {
                         return self.degrade(&call, "no reachable member has the bytes of the value");
                     }
                 }
@@ -237,13 +244,17 @@ impl Router {
                             tracing::debug!(slot, %why, "degraded");
                             return self.leave_unresolved(call, pending);
                         }
+                        Err(NotApplied(Cause::TimedOut)) if self.overwrites.cover(&call, begun) => {
+                            return Reply { outcome: Outcome::Done(true), state: None, degraded: true };
+                        }
+                        // No pause, in which a later write could pass this one.
+                        Err(NotApplied(Cause::TimedOut)) if Instant::now() + OWNER_POLL < self.end_of(moving) => {}
                         Err(NotApplied(Cause::Redirected)) if redirects < REDIRECTS_MAX => redirects += 1,
-                        Err(NotApplied(Cause::SlotMoving | Cause::TimedOut))
-                            if self.wait_for_owner(self.end_of(moving)).await => {}
+                        Err(NotApplied(Cause::SlotMoving)) if self.wait_for_owner(moving).await => {}
                         Err(why) => return self.degrade(&call, why),
                     }
                 }
-                Target::NoOwnerYet if !self.wait_for_owner(deadline).await => {
+                Target::NoOwnerYet if !self.wait_for_owner(moving).await => {
                     return self.degrade(&call, "the slot has no owner yet");
                 }
                 Target::NoOwnerYet => {}
@@ -259,8 +270,8 @@ impl Router {
     }
 
     /// Waits briefly for a change of owners. Returns `false` if the deadline is too close.
-    async fn wait_for_owner(&self, deadline: Instant) -> bool {
-        if Instant::now() + OWNER_POLL >= deadline {
+    async fn wait_for_owner(&self, deadline: Deadline) -> bool {
+        if Instant::now() + OWNER_POLL >= self.end_without_owner(deadline) {
             return false;
         }
         // A change of owners ends the wait; the timeout covers changes without a notification.

@@ -47,11 +47,10 @@ impl Router {
                 Target::Peer(index) => match self.read_at(index, slot, &call, for_owner).await {
                     Ok(reply) => return reply,
                     Err(NotApplied(Cause::Redirected)) if redirects < REDIRECTS_MAX => redirects += 1,
-                    Err(NotApplied(Cause::SlotMoving | Cause::TimedOut))
-                        if self.wait_for_owner(self.end_of(for_owner)).await => {}
+                    Err(NotApplied(Cause::SlotMoving | Cause::TimedOut)) if self.wait_for_owner(for_owner).await => {}
                     _ => return self.read_without_owner(&call, slot, self.end_of(deadline)).await,
                 },
-                Target::NoOwnerYet if self.wait_for_owner(self.end_of(for_owner)).await => {}
+                Target::NoOwnerYet if self.wait_for_owner(for_owner).await => {}
                 Target::NoOwnerYet | Target::Unreachable => {
                     return self.read_without_owner(&call, slot, self.end_of(deadline)).await;
                 }

@@ -9,7 +9,7 @@ use kv_store::segment::table::Owner;
 
 use super::SessionHost;
 
-/// The longest time for one step, in milliseconds. A dead owner leaves the view sooner.
+/// The longest time for one step, in milliseconds. The wait for a dead owner ends sooner.
 const STEP_MAX_MS: u64 = 3_000;
 
 /// The pause before the next attempt, in milliseconds.
@@ -20,7 +20,7 @@ const PATIENCE_MIN_MS: u64 = 200;
 
 /// After a step on `key` has missed the owner: pauses and returns `true` if it should be repeated. `begun_ms` is the
 /// time of its first attempt.
-pub(super) async fn wait(host: &impl SessionHost, key: Key<'_>, begun_ms: u64) -> bool {
+pub async fn wait(host: &impl SessionHost, key: Key<'_>, begun_ms: u64) -> bool {
     let waits = host.now_ms() < begun_ms + STEP_MAX_MS && is_busy(host, key);
     if waits {
         host.sleep(PAUSE_MS).await;
@@ -28,15 +28,21 @@ pub(super) async fn wait(host: &impl SessionHost, key: Key<'_>, begun_ms: u64) -
     waits
 }
 
+/// After a write of `key` has missed the owner: waits until a busy owner has it.
+pub async fn await_replay(host: &impl SessionHost, key: Key<'_>, begun_ms: u64) {
+    let awaits_replay = || matches!(host.store().state_up_to(key, 0), Ok(Some(state)) if state.awaits_replay());
+    while awaits_replay() && wait(host, key, begun_ms).await {}
+}
+
 fn is_busy(host: &impl SessionHost, key: Key<'_>) -> bool {
     let segment = host.store().segment();
     let table = segment.table();
+    let delays = &segment.annex().delays;
     let has_owner = match table.owner(placement::slot(key.name)) {
-        Owner::Member(index) => table.member(index).is_present(),
+        owner if table.is_self(owner) => true,
+        Owner::Member(index) => table.member(index).is_present() && !delays.is_silent(index),
         Owner::Frozen => true,
         Owner::Nobody => false,
     };
-    has_owner
-        && table.holds_lease(host.now_ms())
-        && segment.annex().delays.patience_ms(host.now_ms()) >= PATIENCE_MIN_MS
+    has_owner && table.holds_lease(host.now_ms()) && delays.patience_ms(host.now_ms()) >= PATIENCE_MIN_MS
 }

@@ -11,7 +11,7 @@ use kv_store::record::{Key, KeyBuf};
 use kv_store::segment::holder::Holder;
 use kv_store::store::{Op, Outcome, Ttl};
 
-use super::SessionHost;
+use super::{SessionHost, busy_owner};
 use crate::caller::leave_for_node;
 use crate::turn::{self, Turn, Waiter};
 
@@ -106,6 +106,7 @@ impl Lock {
                     if yields { host.sleep(pause_ms).await } else { self.await_release(host, pause_ms).await }
                 }
                 Err(Refusal::NoOwner | Refusal::Busy) if wait_for_owner(host).await => {}
+                Err(Refusal::NoOwner | Refusal::Busy) if busy_owner::wait(host, self.key.as_key(), since_ms).await => {}
                 Err(Refusal::NoOwner) => return Ok(()),
                 Err(refusal) => return Err(refusal.into()),
             }

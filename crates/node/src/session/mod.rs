@@ -4,7 +4,7 @@
 //! The steps are `async` so that the simulation can run them on its own clock. Under PHP each [`SessionHost`] call
 //! blocks.
 
-mod busy_owner;
+pub mod busy_owner;
 mod direct;
 mod keepers;
 mod lock;
@@ -253,9 +253,7 @@ impl Session {
     async fn deliver(&self, host: &impl SessionHost) {
         let begun_ms = host.now_ms();
         host.reconcile(&self.key).await;
-        while self.awaits_replay(host.store()) == Ok(true) && busy_owner::wait(host, self.key.as_key(), begun_ms).await
-        {
-        }
+        busy_owner::await_replay(host, self.key.as_key(), begun_ms).await;
     }
 
     /// The session's data and its version. Without data, the version is that of this host's copy.

@@ -4,6 +4,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU32, AtomicU64};
 use std::time::Duration;
 
+use super::table::MEMBERS_MAX;
+
 /// The longest [`Delays::patience_ms`]. A host that is later than this has lost its lease.
 pub const PATIENCE_MAX_MS: u64 = 1_000;
 
@@ -30,6 +32,8 @@ pub struct Delays {
     longest: AtomicU64,
     /// `ephpm_kv_node_cpu_wait_seconds_total`, in nanoseconds.
     pub node_cpu_wait_ns: AtomicU64,
+    /// A bit for each index of the member table, see [`Delays::is_silent`].
+    silent: [AtomicU64; MEMBERS_MAX / 64],
     /// The moving average of the lateness of the node's timer, in microseconds.
     lateness_us: AtomicU32,
 }
@@ -64,6 +68,18 @@ impl Delays {
     /// Whether the processes of this host wait for processors.
     pub fn is_busy(&self) -> bool {
         self.lateness() >= BUSY_FROM
+    }
+
+    /// Whether the member at `index` has no connection, or has been silent for longer than the load explains.
+    pub fn is_silent(&self, index: u16) -> bool {
+        self.silent[usize::from(index / 64)].load(Relaxed) >> (index % 64) & 1 != 0
+    }
+
+    /// Publishes [`Self::is_silent`]. Only the node calls this.
+    pub fn set_silent(&self, index: u16, is_silent: bool) {
+        if self.is_silent(index) != is_silent {
+            self.silent[usize::from(index / 64)].fetch_xor(1 << (index % 64), Relaxed);
+        }
     }
 
     fn longest_ms(&self, now_ms: u64) -> u64 {

@@ -427,10 +427,7 @@ fn all_256_types_are_known_or_refused() {
     for kind in 0..=u8::MAX {
         let frame = Frame { kind, id: 1, body: Bytes::from_static(&[0xee; 3]) };
         let unknown = Err(WireError::UnknownType(kind));
-        assert_eq!(
-            decode_request(frame.clone()) == unknown.clone().map(|()| (0, Request::Ping)),
-            !is_request(kind)
-        );
+        assert_eq!(decode_request(frame.clone()) == unknown.clone().map(|()| (0, Request::Ping)), !is_request(kind));
         let known = RESPONSES.contains(&kind)
             || (kind::SURVEYED..=kind::RAISED).contains(&kind)
             || kind == kind::ERROR

@@ -25,6 +25,8 @@ pub enum Job {
         call: Call,
         /// When the caller stops waiting.
         deadline: Instant,
+        /// The timeout from which that follows. The deadline moves if the timeout has grown since.
+        timeout_ms: u64,
         /// Receives the reply.
         done: Done,
     },

@@ -29,6 +29,7 @@ use super::idle::Idle;
 use super::scheduler;
 use super::shutdown::Shutdown;
 use super::snapshots::Requests;
+use crate::caller::extra_time;
 use crate::node::parts::{Node, kept_vote, rest};
 use crate::node::requests::serve::{HostHandler, PeerHandler};
 use crate::node::tasks::deliver::{deliver, find_owners};
@@ -224,7 +225,10 @@ fn take_job(node: &Arc<Node>, job: Job) {
     let is_closing = node.is_closing();
     match job {
         Job::Call { call, done, .. } if is_closing => _ = node.answer_closing(&call).map(done),
-        Job::Call { ticket, call, deadline, done } => node.submit(ticket, call, deadline.into(), done),
+        Job::Call { ticket, call, deadline, timeout_ms, done } => {
+            let deadline = deadline + extra_time(&node.config, &node.store, timeout_ms);
+            node.submit(ticket, call, deadline.into(), done);
+        }
         Job::Flush { namespace, deadline, done } if !is_closing => {
             let node = node.clone();
             tokio::spawn(async move { done(node.flush_everywhere(namespace, deadline.into()).await) });

@@ -60,7 +60,9 @@ pub fn run_first() {
 
 fn set_attributes(thread: libc::pid_t, niceness: i32) -> bool {
     let size = size_of::<Attributes>() as u32;
-    let attributes = Attributes { size, niceness, slice_ns: SLICE_NS, ..Attributes::default() };
+    // The threads that the node starts later must not run ahead of the workers too.
+    let flags = libc::SCHED_FLAG_RESET_ON_FORK as u64;
+    let attributes = Attributes { size, flags, niceness, slice_ns: SLICE_NS, ..Attributes::default() };
     // SAFETY: the kernel reads `size` bytes of a live value.
     unsafe { libc::syscall(libc::SYS_sched_setattr, thread, &raw const attributes, 0) == 0 }
 }

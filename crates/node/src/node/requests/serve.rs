@@ -12,7 +12,7 @@ use kv_store::store::Outcome;
 use tokio::time::Instant;
 
 use super::{catch_up, fold, inspect};
-use crate::caller::{timeout_ms, timeout_ms_of};
+use crate::caller::{flush_timeout, timeout_ms, timeout_ms_of};
 use crate::gap::Meanwhile;
 use crate::node::history::isolation::was_connected;
 use crate::node::history::missed_deletes;
@@ -20,12 +20,6 @@ use crate::node::parts::Node;
 
 /// How much earlier the node answers than its caller gives up, so that the answer is there in time.
 const MARGIN: Duration = Duration::from_millis(5);
-
-/// How long a flush of all owners may take, in timeouts of one call.
-pub const FLUSH_TIMEOUTS: u32 = 20;
-
-/// How long an owner sends the deletes of a flush to the caller's host, in the same unit.
-const CALLERS_COPIES: u32 = FLUSH_TIMEOUTS / 2;
 
 /// Answers peers.
 pub struct PeerHandler(pub Arc<Node>);
@@ -160,8 +154,10 @@ impl PeerHandler {
                 Answer::Later(Box::pin(async move {
                     if node.router.flush_owned(&namespace).await {
                         // The caller's copies are gone before its call returns.
-                        let (_, foreign) =
-                            node.replicator.flush_to(&caller, u64::MAX, CALLERS_COPIES * node.call_timeout()).await;
+                        let (_, foreign) = node
+                            .replicator
+                            .flush_to(&caller, u64::MAX, flush_timeout(&node.config, &node.store) / 2)
+                            .await;
                         node.handoff.take(foreign);
                         Response::Done
                     } else {
@@ -224,7 +220,7 @@ impl Handler for HostHandler {
                 }))
             }
             Request::Flush { namespace } => Answer::Later(Box::pin(async move {
-                let deadline = deadline + (FLUSH_TIMEOUTS - 1) * node.call_timeout();
+                let deadline = Instant::now() + flush_timeout(&node.config, &node.store) - MARGIN;
                 if node.flush_everywhere(namespace.to_vec(), deadline).await {
                     Response::Done
                 } else {

@@ -270,7 +270,7 @@ impl Follower {
             }
             let (node, asking) = (self.node.clone(), self.asking.clone());
             tokio::spawn(async move {
-                let alive = node.peers.ping(&suspect.node_id, PING_TIMEOUT).await;
+                let alive = node.peers.ping(&suspect.node_id, node.peers.patient(PING_TIMEOUT)).await;
                 asking.lock().remove(&suspect.node_id);
                 node.membership.lock().ping(&suspect.node_id, alive, node.now_ms());
             });
@@ -283,7 +283,7 @@ impl Follower {
         for suspect in lost {
             let node = self.node.clone();
             tokio::spawn(async move {
-                if node.peers.probe(&suspect, PING_TIMEOUT).await {
+                if node.peers.probe(&suspect, node.peers.patient(PING_TIMEOUT)).await {
                     node.membership.lock().ping(&suspect.node_id, true, node.now_ms());
                 }
             });

@@ -210,6 +210,15 @@ fn resend_pending(node: &Node) {
     node.store.resend_pending(&|key| !table.is_isolated() || !table.owns(placement::slot(key.name)));
 }
 
+/// Tells the PHP threads whether `node_id` may be merely busy.
+fn publish_silence(node: &Node, node_id: &str) {
+    let Some(index) = node.peers.index_of(node_id) else { return };
+    let has_link = node.peers.is_breaker_open(node_id).is_some();
+    let silence_max = node.peers.patient(SILENCE_TO_PING + PING_TIMEOUT);
+    let has_answered = node.peers.answered_ago(node_id).is_some_and(|ago| ago < silence_max);
+    node.segment.annex().delays.set_silent(index, !(has_link && has_answered));
+}
+
 /// Pings members whose circuit breaker is open, because a timely reply closes it. Also pings members that have not
 /// replied for a while, because the lease needs recent replies from a quorum, and suspected ones at every tick.
 async fn ping_members(node: Arc<Node>) {
@@ -223,6 +232,7 @@ async fn ping_members(node: Arc<Node>) {
         let silence = SILENCE_TO_PING / if node.membership.lock().vote().promised.is_some() { 5 } else { 1 };
         for member in node.peers.view().members.iter().filter(|member| !member.is_me) {
             let node_id = &member.info.node_id;
+            publish_silence(&node, node_id);
             let Some(open) = node.peers.is_breaker_open(node_id) else { continue };
             if !member.info.client && node.peers.is_watched(node_id) {
                 let (node, node_id) = (node.clone(), node_id.clone());
