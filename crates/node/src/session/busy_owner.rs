@@ -15,9 +15,6 @@ const STEP_MAX_MS: u64 = 3_000;
 /// The pause before the next attempt, in milliseconds.
 const PAUSE_MS: u64 = 10;
 
-/// The delays explain a missing reply from this patience on, in milliseconds.
-const PATIENCE_MIN_MS: u64 = 200;
-
 /// After a step on `key` has missed the owner: pauses and returns `true` if it should be repeated. `begun_ms` is the
 /// time of its first attempt.
 pub async fn wait(host: &impl SessionHost, key: Key<'_>, begun_ms: u64) -> bool {
@@ -44,5 +41,5 @@ fn is_busy(host: &impl SessionHost, key: Key<'_>) -> bool {
         Owner::Frozen => true,
         Owner::Nobody => false,
     };
-    has_owner && table.holds_lease(host.now_ms()) && delays.patience_ms(host.now_ms()) >= PATIENCE_MIN_MS
+    has_owner && table.holds_lease(host.now_ms()) && delays.are_lasting(host.now_ms())
 }

@@ -21,8 +21,15 @@ const BUSY_FROM: Duration = Duration::from_millis(3);
 /// A single pause of the node must not make the host look busy for long.
 const LATENESS_MAX: Duration = Duration::from_millis(20);
 
-/// The bits of [`Delays::longest`] that hold the delay.
-const DELAY_BITS: u32 = 16;
+/// A delay from this length on is long, in milliseconds.
+const LONG_MS: u64 = 20;
+
+/// Delays last if so many of the latest 16 periods had a long one.
+const LONG_PERIODS_MIN: u32 = 4;
+const PERIOD_MS: u64 = 100;
+
+/// The bits below the time in a word of [`Delays`].
+const DELAY_BITS: u32 = u16::BITS;
 
 /// Zero means that nothing was late. `now_ms` is always in coarse monotonic milliseconds.
 #[derive(Default)]
@@ -30,6 +37,8 @@ const DELAY_BITS: u32 = 16;
 pub struct Delays {
     /// The time of the longest recent delay, and below it that delay in milliseconds.
     longest: AtomicU64,
+    /// The latest period with a long delay. Below it, a bit for that period and each earlier one that had one.
+    long_periods: AtomicU64,
     /// `ephpm_kv_node_cpu_wait_seconds_total`, in nanoseconds.
     pub node_cpu_wait_ns: AtomicU64,
     /// A bit for each index of the member table, see [`Delays::is_silent`].
@@ -43,7 +52,14 @@ impl Delays {
     /// says nothing about the load.
     pub fn note(&self, delay: Duration, now_ms: u64) {
         let delay_ms = delay.as_millis() as u64;
-        if delay_ms > self.longest_ms(now_ms) && delay_ms < PATIENCE_MAX_MS {
+        if delay_ms >= PATIENCE_MAX_MS {
+            return;
+        }
+        if delay_ms >= LONG_MS {
+            let periods = u64::from(self.long_periods(now_ms) | 1);
+            self.long_periods.fetch_max((now_ms / PERIOD_MS) << DELAY_BITS | periods, Relaxed);
+        }
+        if delay_ms > self.longest_ms(now_ms) {
             self.longest.fetch_max(now_ms << DELAY_BITS | delay_ms, Relaxed);
         }
     }
@@ -58,6 +74,11 @@ impl Delays {
     /// How long a reply can take at the present load, in milliseconds.
     pub fn patience_ms(&self, now_ms: u64) -> u64 {
         (FACTOR * self.longest_ms(now_ms)).min(PATIENCE_MAX_MS)
+    }
+
+    /// Whether long delays keep coming, as at a peak. A pause or a partition delays many replies too, but only once.
+    pub fn are_lasting(&self, now_ms: u64) -> bool {
+        self.long_periods(now_ms).count_ones() >= LONG_PERIODS_MIN
     }
 
     /// How late the node's timer runs on average.
@@ -82,6 +103,12 @@ impl Delays {
         }
     }
 
+    fn long_periods(&self, now_ms: u64) -> u16 {
+        let word = self.long_periods.load(Relaxed);
+        let passed = (now_ms / PERIOD_MS).saturating_sub(word >> DELAY_BITS);
+        (word << passed.min(DELAY_BITS.into())) as u16
+    }
+
     fn longest_ms(&self, now_ms: u64) -> u64 {
         let word = self.longest.load(Relaxed);
         let halvings = now_ms.saturating_sub(word >> DELAY_BITS) / HALF_LIFE_MS;
@@ -102,6 +129,15 @@ mod tests {
         assert_eq!([5_000, 5_999, 6_000, 8_000, 900_000].map(|now| delays.patience_ms(now)), [400, 400, 200, 50, 0]);
         delays.note(Duration::from_millis(900), 10_000);
         assert_eq!(delays.patience_ms(10_000), PATIENCE_MAX_MS);
+    }
+
+    #[test]
+    fn delays_last_only_if_they_keep_coming() {
+        let delays = Delays::default();
+        (0..100).for_each(|_| delays.note(Duration::from_millis(700), 5_000));
+        assert!(!delays.are_lasting(5_000));
+        (1..4).for_each(|step| delays.note(Duration::from_millis(30), 5_000 + 200 * step));
+        assert_eq!([5_600, 6_500, 6_600, 900_000].map(|now| delays.are_lasting(now)), [true, true, false, false]);
     }
 
     #[test]
