@@ -3,7 +3,6 @@
 pub mod deliver;
 pub mod diagnosis;
 pub mod ejection;
-pub mod fold;
 pub mod follow;
 pub mod leave;
 pub mod round;
