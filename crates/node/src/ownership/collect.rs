@@ -63,7 +63,8 @@ impl Ownership {
             tokio::time::sleep(PROLONG_EVERY).await;
             let sent_ms = self.peers.since_boot_ms();
             let mut asked = tokio::task::JoinSet::new();
-            for node_id in agreed.iter().filter(is_member).cloned() {
+            for node_id in agreed.iter().filter(is_member) {
+                let node_id = node_id.clone();
                 let peers = self.peers.clone();
                 asked.spawn(async move { peers.ask(&node_id, Request::Prolong, peers.patient(CLAIM_TIMEOUT)).await });
             }

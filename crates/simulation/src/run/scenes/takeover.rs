@@ -29,7 +29,7 @@ impl Stage {
             let (store, role) = stage.owner_of(&name);
             store.incr(key(&name), 1, None, role).expect("room");
             match number % 3 {
-                0 => _ = store.set(key(&name), b"text", Some(600_000), role).expect("room"),
+                0 => store.set(key(&name), b"text", Some(600_000), role).expect("room"),
                 1 => _ = store.execute(key(&name), &Op::Del, role),
                 _ => {}
             }
