@@ -155,7 +155,7 @@ fn work(store: &Store, round: u64) -> Seen {
             store.rescan_dirty();
         },
         &|| {
-            store.compact(key(b"shared"), Term::from_bits(7), &|origin| origin > 4);
+            store.begin_fold(key(b"shared"), Term::from_bits(7)).and_then(|begun| store.end_fold(&begun));
         },
         &|| {
             if round == 2 {

@@ -163,9 +163,15 @@ impl HintedHandoff {
 
     /// The owner's answer for each copy.
     async fn ask(&self, owner: &str, copies: &[KeyState]) -> Vec<HandoffResult> {
+        // A host that returns after a fold has no lease before it has pulled. No owner takes its shares until then.
+        let is_current = self.holds_lease();
         match self.peers.ask(owner, Request::Handoff(copies.to_vec()), CHANGE_AGE_MAX).await {
             Ok(Response::Shares(results)) if results.len() == copies.len() => results,
-            _ => vec![HandoffResult::NotOwner; copies.len()],
+            _ => {
+                // If the store refuses, the floor moves with the next attempt.
+                copies.iter().filter(|_| is_current).for_each(|copy| _ = self.store.presume_delivered(copy));
+                vec![HandoffResult::NotOwner; copies.len()]
+            }
         }
     }
 

@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 
 use kv_store::record::{Body, State};
 use kv_store::segment::table::Owner;
-use kv_store::store::Op;
+use kv_store::store::{Op, counter_value};
 
 use super::exceptions::Exception;
 use super::history::{Counted, Record, Ret, Use};
@@ -108,7 +108,7 @@ fn seen(state: Option<&State>) -> (Seen, Option<u64>) {
     let Some(state) = state else { return (Seen::Absent, None) };
     match &state.body {
         Body::Tombstone(_) => (Seen::Absent, None),
-        Body::Counter(shares) => (Seen::Int(shares.iter().map(|share| i128::from(share.amount)).sum()), state.ttl_ms),
+        Body::Counter(_) => (Seen::Int(counter_value(state).expect("a counter").into()), state.ttl_ms),
         Body::Bytes(bytes) => (Seen::Bytes(bytes.clone()), state.ttl_ms),
         Body::Placeholder { len } => (Seen::Placeholder(*len), state.ttl_ms),
     }

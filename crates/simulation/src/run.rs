@@ -653,6 +653,9 @@ fn brief(state: Option<State>, now: u64) -> String {
     let body = match &state.body {
         Body::Counter(shares) => {
             let of = |share: &Share| {
+                if share.is_compaction() {
+                    return format!("({:x}#{:x}={})", share.origin & 0xfff, share.sequence & 0xf_ffff, share.amount);
+                }
                 format!(
                     "{:x}/{:x}={}",
                     share.origin & 0xfff,

@@ -161,8 +161,7 @@ pub struct Share {
     pub amount: i64,
 }
 
-/// The sequence bit that makes a share a *compaction record*: the owner has added a departed segment's share to its
-/// own. Only `store::compaction` interprets the fields of such a record.
+/// The sequence bit that makes a share a record of a fold. Only `store::fold` interprets the fields of such a record.
 pub const COMPACTED: u64 = 1 << 62;
 
 impl Share {
@@ -172,7 +171,7 @@ impl Share {
         Stamp::from_bits(self.sequence)
     }
 
-    /// Whether this is a compaction record instead of a real share.
+    /// Whether this is a record of a fold instead of a real share.
     pub fn is_compaction(&self) -> bool {
         self.sequence & (COMPACTED | 1 << 63) == COMPACTED
     }

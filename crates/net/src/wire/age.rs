@@ -17,7 +17,9 @@ impl Request {
     pub fn shorten_ttls(&mut self, ms: u64) {
         match self {
             Self::Replicate(batch) => shorten_all(&mut batch.copies, ms),
-            Self::Handoff(copies) | Self::Offer(copies) | Self::Witness(copies, _) => shorten_all(copies, ms),
+            Self::Handoff(copies) | Self::Offer(copies) | Self::Witness(copies, _) | Self::Fold { copies, .. } => {
+                shorten_all(copies, ms)
+            }
             _ => {}
         }
     }

@@ -11,7 +11,7 @@ use kv_store::kind::Kind;
 use kv_store::ratelimit::{Decision, Hit, LIMIT_MAX, Policy, RULES_MAX, Rule, WINDOW_MS_MAX};
 use kv_store::record::{KeyBuf, Limited, RequestId, Stamp, WriteId};
 use kv_store::segment::table::SLOTS;
-use kv_store::store::{Op, Outcome, Shortage};
+use kv_store::store::{Op, Outcome, Shortage, Urgency};
 
 use super::WireError;
 use super::body::{
@@ -61,6 +61,7 @@ mod kind {
     pub const WAS_CONNECTED: u8 = 0x20;
     pub const DIGEST: u8 = 0x21;
     pub const OFFER: u8 = 0x22;
+    pub const FOLD: u8 = 0x48;
     pub const RECEIPT: u8 = 0x23;
     pub const UNDO: u8 = 0x24;
     pub const LOCK_WANTED: u8 = 0x25;
@@ -175,6 +176,10 @@ pub fn encode_request(id: u64, request: &Request, out: &mut BytesMut) {
             });
         }),
         Request::Offer(copies) => encode_frame(kind::OFFER, id, out, |out| put_list(out, copies, put_copy)),
+        Request::Fold { copies, urgency } => encode_frame(kind::FOLD, id, out, |out| {
+            out.put_u8(u8::from(*urgency == Urgency::Crowded));
+            put_list(out, copies, put_copy);
+        }),
         Request::Flush { namespace } => encode_frame(kind::FLUSH, id, out, |out| put_blob(out, namespace)),
         Request::Receipt(receipt) => encode_frame(kind::RECEIPT, id, out, |out| put_receipt(out, receipt)),
         Request::Direct(direct) => encode_frame(kind::DIRECT, id, out, |out| direct::put_calls(out, direct)),
@@ -390,6 +395,10 @@ pub fn decode_request(frame: Frame) -> Result<(u64, Request), WireError> {
         kind::WAS_CONNECTED => Request::WasConnected,
         kind::DIGEST => Request::Digest { small_max: r.u32()?, slots: r.list_up_to(SLOTS, 10, slot_digest)? },
         kind::OFFER => Request::Offer(r.list(COPY_LEN_MIN, Reader::copy)?),
+        kind::FOLD => {
+            let urgency = if r.flag()? { Urgency::Crowded } else { Urgency::Normal };
+            Request::Fold { urgency, copies: r.list(COPY_LEN_MIN, Reader::copy)? }
+        }
         kind::FLUSH => Request::Flush { namespace: r.blob()? },
         kind::RECEIPT => Request::Receipt(receipt(r)?),
         kind::DIRECT => Request::Direct(direct::calls(r)?),

@@ -27,6 +27,9 @@ pub const SURVEY_SINCE: u16 = 3;
 /// The first version whose hosts check the copies of slots that they do not follow.
 pub const CHECK_SINCE: u16 = 3;
 
+/// The first version whose hosts fold counters.
+pub const FOLD_SINCE: u16 = 3;
+
 /// The oldest protocol that this release speaks, so that a cluster stays whole during a rolling upgrade.
 pub const PROTOCOL_OLDEST: u16 = 1;
 

@@ -357,6 +357,14 @@ pub enum Request {
     },
     /// States that the receiver, as their owner, lacks; or copies of sessions.
     Offer(Vec<KeyState>),
+    /// The owner folds these counters. The answer is a page of the receiver's states that have other records, or an
+    /// error if it allows no fold now. It needs protocol 3.
+    Fold {
+        /// The owner's states.
+        copies: Vec<KeyState>,
+        /// How much they need it.
+        urgency: kv_store::store::Urgency,
+    },
     /// The sender has applied a conditional call. An earlier release of protocol 1 answers this variant and all later
     /// ones with an error.
     Receipt(Receipt),

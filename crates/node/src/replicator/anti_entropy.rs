@@ -20,7 +20,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use kv_net::cluster::membership::remember_ms;
 use kv_net::dataplane::Peer;
 use kv_net::dataplane::age::CHANGE_AGE_MAX;
 use kv_net::wire::message::{Request, Response};
@@ -75,10 +74,6 @@ pub(super) struct Comparing {
     /// By owner and slot: the two digests that differed (the owner's first), and when the scan that found this ended.
     differed: BTreeMap<String, BTreeMap<u16, ([u64; 2], Instant)>>,
     repaired_log: LogThrottle,
-    /// Origins of the members that are present or may return.
-    remembered: BTreeSet<u64>,
-    /// Origins that have shares here and belong to no remembered member, and since when.
-    gone: BTreeMap<u64, Instant>,
 }
 
 /// A period of frequent comparisons.
@@ -121,7 +116,7 @@ impl Replicator {
             .insert(peer.node_id.clone(), OwnerDigests { at: Instant::now(), small_max, slots });
     }
 
-    /// Runs the anti-entropy loop: scan, compare, send digests, repair, compact.
+    /// Runs the anti-entropy loop: scan, compare, send digests, repair.
     pub async fn run_anti_entropy(self: Arc<Self>, small_max: u32) {
         let every = Duration::from_millis(testing_number("EPHPM_KV_TEST_COMPARE_MS").unwrap_or(COMPARE_EVERY_MS));
         loop {
@@ -139,61 +134,11 @@ impl Replicator {
             for (owner, slots) in repairs {
                 self.repair(&owner, &slots).await;
             }
-            self.compact(&digests).await;
         }
-    }
-
-    /// Sets the origins of all members that are present or may return.
-    pub fn remember(&self, origins: BTreeSet<u64>) {
-        self.comparing.lock().remembered = origins;
-    }
-
-    /// In the keys that this host owns, compacts the shares of departed segments into its own share.
-    async fn compact(&self, digests: &Digests) {
-        let table = self.peers.table();
-        let gone = self.gone(digests);
-        if !table.holds_lease(self.store.clock().now_ms()) || !table.is_lease_status_held() {
-            return;
-        }
-        // A host may still bring a newer snapshot. Its merge tells by the shares what was counted since the resumption.
-        let segment = self.store.segment();
-        if segment.hlc(self.store.clock()) < segment.annex().lineage.get().resumption.open_until {
-            return;
-        }
-        let mut compacted = 0;
-        for (key, origins) in digests.shared() {
-            let (owner, term) = table.ownership(placement::slot(key.as_key().name));
-            let mine = table.is_self(owner);
-            if mine && (origins.is_empty() || origins.iter().any(|origin| gone.contains(origin))) {
-                compacted += u32::from(self.store.compact(key.as_key(), term, &|origin| gone.contains(&origin)));
-                tokio::task::yield_now().await;
-            }
-        }
-        if compacted > 0 {
-            tracing::debug!(keys = compacted, "compacted the shares of departed segments");
-        }
-    }
-
-    /// Origins with shares here that have belonged to no remembered member for `remember_ms`.
-    fn gone(&self, digests: &Digests) -> BTreeSet<u64> {
-        let mut comparing = self.comparing.lock();
-        let Comparing { remembered, gone, .. } = &mut *comparing;
-        if remembered.is_empty() {
-            return BTreeSet::new();
-        }
-        let origins = digests.shared().iter().flat_map(|(_, origins)| origins);
-        let unknown: BTreeSet<u64> = origins.copied().filter(|origin| !remembered.contains(origin)).collect();
-        gone.retain(|origin, _| unknown.contains(origin));
-        for origin in unknown {
-            gone.entry(origin).or_insert_with(Instant::now);
-        }
-        let long = |since: &Instant| since.elapsed() >= Duration::from_millis(remember_ms());
-        gone.iter().filter(|(_, since)| long(since)).map(|(origin, _)| *origin).collect()
     }
 
     async fn scan(&self, small_max: u32) -> Digests {
-        let remembered = self.comparing.lock().remembered.clone();
-        let mut digests = Digests::new(small_max, remembered);
+        let mut digests = Digests::new(small_max);
         loop {
             let begun = Instant::now();
             if self.store.digest(&mut digests, ENTRIES_PER_STEP) {

@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use kv_net::cluster::View;
-use kv_store::record::State;
+use kv_store::record::{Share, State};
 use kv_store::segment::position::WakeState;
 use kv_store::segment::table::NodeState;
 use kv_store::store::Revision;
 
 use super::super::network::HostIndex;
 use super::super::run::Run;
-use super::keys::shares;
+use super::folds::Folds;
 use crate::exceptions::Exception;
 use crate::host::{Host, Machine};
 use crate::keepers::Members;
@@ -19,6 +19,8 @@ use crate::keepers::Members;
 #[derive(Clone, Debug, Default)]
 pub struct Entry {
     pub state: Option<State>,
+    /// What each segment has counted, according to the state.
+    pub shares: Vec<Share>,
     pub pending: bool,
     /// The host was joining, with a snapshot or after an isolation. Its copies count for nothing then.
     pub is_returning: bool,
@@ -56,6 +58,7 @@ pub struct OnlyCopy {
 pub struct Copies {
     /// By host. `None`: the machine is off.
     mirrors: Vec<Option<Mirror>>,
+    folds: Folds,
     pub only_copies: Vec<OnlyCopy>,
 }
 
@@ -79,7 +82,7 @@ impl Mirror {
         }
     }
 
-    fn read(&mut self, run: &Run, place: HostIndex, machine: &Machine, changes: &mut Vec<Change>) {
+    fn read(&mut self, run: &Run, place: HostIndex, machine: &Machine, folds: &mut Folds, changes: &mut Vec<Change>) {
         let table = machine.segment.table();
         self.is_isolated = table.is_isolated();
         let is_returning = machine.segment.annex().position.wake() != WakeState::Awake
@@ -89,7 +92,9 @@ impl Mirror {
             let revision = machine.store.revision(name, entry.revision);
             if revision != entry.revision || is_returning != entry.is_returning {
                 let state = machine.store.state(name).unwrap();
-                let now = Entry { state, pending: machine.store.is_pending(name), is_returning, revision, ..*entry };
+                let shares = folds.undo(state.as_ref());
+                let now =
+                    Entry { state, shares, pending: machine.store.is_pending(name), is_returning, revision, ..*entry };
                 changes.push(Change { place, key, before: std::mem::replace(entry, now) });
             }
         }
@@ -117,7 +122,7 @@ impl Copies {
                 Mirror { origin, entries, view: None, is_isolated: false }
             });
             mirror.follow_view(run, host);
-            mirror.read(run, host.place, machine, &mut changes);
+            mirror.read(run, host.place, machine, &mut self.folds, &mut changes);
         }
         changes
     }
@@ -127,14 +132,14 @@ impl Copies {
         let members = run.hosts.iter().filter(|host| host.place != place && !host.client);
         let others: Vec<&Mirror> = members.filter_map(|host| self.mirrors[host.place].as_ref()).collect();
         for (key, entry) in mirror.entries.iter().enumerate() {
-            for share in shares(entry.state.as_ref()) {
+            for share in &entry.shares {
                 let awaits_handoff = entry.pending && share.origin == mirror.origin;
                 if awaits_handoff && exception == Exception::CutOffWithOnlyCopy {
                     continue;
                 }
                 let copies = others.iter().filter(|other| !other.is_isolated).map(|other| &other.entries[key]);
                 let copies = copies.filter(|copy| !copy.is_returning && !copy.has_gap);
-                let same = copies.flat_map(|copy| shares(copy.state.as_ref()));
+                let same = copies.flat_map(|copy| &copy.shares);
                 let same = same.filter(|it| it.origin == share.origin && it.incarnation == share.incarnation);
                 let amount = i128::from(share.amount) - i128::from(same.map(|it| it.amount).max().unwrap_or(0));
                 self.only_copies.extend((amount > 0).then_some(OnlyCopy { key, amount, exception }));
@@ -150,6 +155,11 @@ impl Copies {
     /// The entries of `key` on all machines.
     pub fn entries(&self, key: usize) -> impl Iterator<Item = &Entry> {
         self.mirrors.iter().flatten().map(move |mirror| &mirror.entries[key])
+    }
+
+    /// The [shares](Entry::shares) of `key`, with the origin of the segment that has them.
+    pub fn shares(&self, key: usize) -> impl Iterator<Item = (u64, &[Share])> {
+        self.mirrors.iter().flatten().map(move |it| (it.origin, &it.entries[key].shares[..]))
     }
 
     /// The states of `key`, each with the origin of the segment that has it.

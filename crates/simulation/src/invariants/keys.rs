@@ -252,8 +252,8 @@ impl Check<'_> {
     }
 
     fn counted_once(&mut self) {
-        for (origin, state) in self.copies.states(self.key) {
-            for share in shares(Some(state)) {
+        for (origin, shares) in self.copies.shares(self.key) {
+            for share in shares {
                 let (most, elsewhere) = self.history.counted.entry((share.origin, share.incarnation)).or_default();
                 *most = share.amount.max(*most);
                 *elsewhere = (*elsewhere).max(if share.origin == origin { 0 } else { share.amount });
@@ -291,7 +291,8 @@ impl Check<'_> {
             let counted = self.history.counted.get(&(origin, share.incarnation));
             share.origin == origin && counted.map_or(0, |(_, elsewhere)| *elsewhere) < share.amount
         };
-        if let Some(share) = shares(entry.state.as_ref().or(change.before.state.as_ref())).find(is_undelivered) {
+        let shares = if entry.state.is_some() { &entry.shares } else { &change.before.shares };
+        if let Some(share) = shares.iter().find(is_undelivered) {
             self.fail(Invariant::PendingUntilDelivered, format!("only n{} has {share:?}", change.place));
         }
     }
@@ -308,12 +309,4 @@ fn has_words<'a>(state: Option<&State>, wanted: impl IntoIterator<Item = &'a Byt
         Some(Body::Placeholder { len }) => wanted.map(Bytes::len).sum::<usize>() <= *len as usize,
         _ => wanted.next().is_none(),
     }
-}
-
-pub fn shares(state: Option<&State>) -> impl Iterator<Item = &Share> {
-    let shares = match state.map(|state| &state.body) {
-        Some(Body::Counter(shares)) => &shares[..],
-        _ => &[],
-    };
-    shares.iter().filter(|share| !share.is_compaction())
 }

@@ -1,6 +1,7 @@
 //! Checks the invariants of `docs/design/ownership.md` after every step of a run.
 
 mod copies;
+mod folds;
 mod keys;
 mod slots;
 mod tests;

@@ -309,6 +309,19 @@ fn a_former_owner_delivers_a_key_that_the_owner_never_got() {
 
 /// Needs the copy that a host keeps of a counter with its share.
 #[test]
+fn a_host_keeps_a_counter_that_it_has_begun_after_its_share_is_folded() {
+    let mut scene = Scene::of_all(2);
+    scene.store(4).execute(scene.key(), &count(), WriteRole::Degraded);
+    scene.run.pass(CHECKED_MS / 2);
+    scene.call(0, count());
+    scene.run.pass(2 * CHECKED_MS);
+    let state = scene.state(4).expect("the copy");
+    assert_eq!(counter_value(&state), Some(2));
+    let origin = scene.store(4).segment().origin();
+    assert!(matches!(state.body, Body::Counter(shares) if shares.iter().all(|share| share.origin != origin)));
+}
+
+#[test]
 fn a_host_that_counts_without_the_owner_again_and_again_has_one_share() {
     let mut scene = Scene::of_all(2);
     scene.call(0, count());

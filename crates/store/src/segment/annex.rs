@@ -121,6 +121,10 @@ pub struct Annex {
     pub copies_checked_ms: AtomicU64,
     /// 1 from the start of a graceful leave until a later node is a member and hears a quorum.
     pub has_left: AtomicU32,
+    /// A bit for each [`crate::store::Urgency`] of the counters that were written since the node last looked.
+    pub(crate) unfolded: AtomicU32,
+    /// The cluster time at which this host last took part in a fold; 0: never.
+    pub folded_at: AtomicU64,
 }
 
 /// The kind of PHP process that has made a segment.

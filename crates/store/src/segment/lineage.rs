@@ -51,7 +51,7 @@ pub struct Resumption {
     pub leased_at: Stamp,
     /// The stamp of the start.
     pub at: Stamp,
-    /// Until this stamp a newer snapshot can be merged, because no owner compacts shares.
+    /// Until this stamp a newer snapshot can be merged, because no owner folds shares.
     pub open_until: Stamp,
     /// The stamp that names this run. A host that restarts alone changes only this.
     pub run: Stamp,

@@ -66,12 +66,15 @@ fn write_entries(
     let (mut encoder, mut block, mut entries, mut ranks) = (Encoder::new(out)?, Vec::new(), Vec::new(), Vec::new());
     append(&mut block, header);
     append(&mut block, &header.lineage);
+    append(&mut block, &header.tombstones_ms);
     encoder.block(&block)?;
     let (mut cursor, mut attempts) = (Some(0), 0);
+    let mut epochs = Vec::new();
     while let Some(at) = cursor {
         let mut add = |entry: &SavedEntry<'_>| {
             append(&mut entries, entry);
             ranks.push(entry.rank);
+            append(&mut epochs, &entry.epoch);
         };
         match export(at, &mut add) {
             Ok(next) => (cursor, attempts) = (next, 0),
@@ -80,6 +83,10 @@ fn write_entries(
         }
         if entries.len() >= BLOCK_BYTES || cursor.is_none() && !entries.is_empty() {
             block.clear();
+            if epochs.iter().any(|byte| *byte != 0) {
+                append(&mut block, &SavedEntry::epochs(&epochs));
+            }
+            epochs.clear();
             append(&mut block, &SavedEntry::ranks(&ranks));
             block.append(&mut entries);
             ranks.clear();
@@ -93,6 +100,9 @@ fn write_entries(
 fn header_of(segment: &Segment, clock: &Clock, clustered: bool, config: &Config, orderly: bool) -> Header {
     let position = &segment.annex().position;
     let is_awake = position.wake() == WakeState::Awake;
+    let cluster_time = position.cluster_time.load(Relaxed);
+    let tombstones_ms = position.tombstones_ms.load(Relaxed);
+    let folded_at = if segment.is_outdated() { 0 } else { segment.annex().folded_at.load(Relaxed) };
     Header {
         cluster_id: config.cluster_id.clone(),
         node_id: config.host_id(),
@@ -103,8 +113,9 @@ fn header_of(segment: &Segment, clock: &Clock, clustered: bool, config: &Config,
         clustered,
         // A host that has not rejoined since a crash still lacks its last writes.
         orderly: orderly && (is_awake || position.orderly.load(Relaxed) != 0),
-        cluster_time: position.cluster_time.load(Relaxed),
-        tombstones_ms: position.tombstones_ms.load(Relaxed),
+        cluster_time,
+        tombstones_ms,
+        unfolded_ms: tombstones_ms.min(cluster_time.saturating_sub(folded_at)),
         leased_at: position.leased_at.get(),
         predecessors: if is_awake { Vec::new() } else { position.predecessors() },
         voters: position.voters(),
@@ -133,7 +144,13 @@ pub fn load(store: &Store, config: &Config, mut input: impl Read + Seek) -> Resu
     }
     segment.hlc_observe(header.stamp, clock);
     let at_ms = clock.now_ms() as i64 - clock.wall_ms().saturating_sub(header.wall_ms) as i64;
-    let source = Source { origin: header.origin, clustered: header.clustered, stamp: header.stamp, at_ms };
+    let source = Source {
+        origin: header.origin,
+        clustered: header.clustered,
+        is_final: header.orderly,
+        stamp: header.stamp,
+        at_ms,
+    };
     let mut live = 0_u64;
     // If memory is short, the entries that a full store would evict are left out first.
     let imported =

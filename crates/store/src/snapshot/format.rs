@@ -4,7 +4,8 @@
 //! that many bytes; integers are little endian. The checksum is XXH3, seeded with that of the block before. The first
 //! block is the [`Header`], the last is empty, and the others hold entries. Header and entries use the postcard format.
 //! A block of entries may begin with their ranks for eviction, in an entry that release 0.2.0 skips. That release
-//! also ignores the [`Lineage`], which follows the header in its block.
+//! also ignores the [`Lineage`], which follows the header in its block. Release 0.3.0 likewise skips the epochs of
+//! folded counters, and the number after the lineage.
 
 use std::collections::BTreeSet;
 use std::io::{self, Read, Write};
@@ -34,12 +35,16 @@ pub(super) struct Header {
     pub clustered: bool,
     pub orderly: bool,
     pub cluster_time: u64,
-    pub tombstones_ms: u64,
+    /// Release 0.3.0 merges the snapshots of this span, and would count a share twice that was folded in between. So it
+    /// reaches back only to the last fold.
+    pub unfolded_ms: u64,
     pub leased_at: Stamp,
     pub predecessors: Vec<u64>,
     pub voters: BTreeSet<String>,
     #[serde(skip)]
     pub lineage: Lineage,
+    #[serde(skip)]
+    pub tombstones_ms: u64,
 }
 
 /// Why a file is not loaded. No message has a key or a value.
@@ -110,8 +115,9 @@ impl<R: Read> Decoder<R> {
         }
         match postcard::take_from_bytes::<Header>(&decoder.bytes) {
             Ok((header, rest)) if header.origin != 0 => {
-                let lineage = postcard::from_bytes(rest).unwrap_or_default();
-                Ok((decoder, Header { lineage, ..header }))
+                let (lineage, rest) = postcard::take_from_bytes(rest).unwrap_or_default();
+                let tombstones_ms = postcard::from_bytes(rest).unwrap_or(header.unfolded_ms);
+                Ok((decoder, Header { lineage, tombstones_ms, ..header }))
             }
             _ => Err(LoadError::Damaged(decoder.position)),
         }
@@ -125,13 +131,17 @@ impl<R: Read> Decoder<R> {
                 return if self.fill(1).is_ok() { Err(LoadError::Damaged(self.position)) } else { Ok(()) };
             }
             let (mut left, mut ranks) = (&self.bytes[..], [].iter());
+            let mut epochs: &[u8] = &[];
             while !left.is_empty() {
                 let decoded =
                     postcard::take_from_bytes::<SavedEntry<'_>>(left).ok().filter(|(entry, _)| entry.is_valid());
                 let Some((mut entry, rest)) = decoded else { return Err(LoadError::Damaged(self.position)) };
                 if let Some(next) = entry.as_ranks() {
                     ranks = next.iter();
+                } else if let Some(next) = entry.as_epochs() {
+                    epochs = next;
                 } else {
+                    (entry.epoch, epochs) = postcard::take_from_bytes(epochs).unwrap_or_default();
                     entry.rank = ranks.next().copied().unwrap_or(0);
                     each(&entry);
                 }

@@ -9,6 +9,7 @@
 //! has an own share or a diverged write that no owner has acknowledged. `merge` merges two states of a key.
 
 mod copies;
+mod fold;
 mod ledger;
 mod memory;
 mod ops;
@@ -16,7 +17,6 @@ mod ops;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
 
-pub use copies::compaction::COMPACTION_KEPT_S;
 pub use copies::compare::{Worth, worth_of};
 pub use copies::digest::Digests;
 pub(crate) use copies::layout_7::export_layout_7;
@@ -26,6 +26,8 @@ pub use copies::raise::Raised;
 pub use copies::reset::Inherited;
 pub use copies::saved::{SavedEntry, Source};
 pub use copies::survey::{CELLS_PER_SLOT, KeyAt, Mark, Survey};
+pub use fold::records::{COMPACTION_KEPT_S, Epoch, compactions_of, latest_share};
+pub use fold::steps::Urgency;
 pub use ledger::account::{Account, Amount, Ledger, amounts_of};
 pub use ledger::covers::COVER_MS;
 pub use memory::item::is_end_marker;

@@ -2,10 +2,10 @@
 
 mod buffer;
 mod busy;
-mod compaction;
 mod expiry;
 mod figures;
 mod floods;
+mod fold;
 mod full_memory;
 mod ledger;
 mod model;

@@ -20,6 +20,11 @@ const FURTHER: std::ops::RangeInclusive<u8> = kind::WAS_CONNECTED..=kind::BEHIND
 const RESPONSES: std::ops::RangeInclusive<u8> = 0x81..=0x8b;
 const OF_TAKEOVER: std::ops::RangeInclusive<u8> = kind::SURVEY..=kind::RAISE;
 
+fn is_request(kind: u8) -> bool {
+    let ranges = [kind::REQUESTS, FURTHER, OF_TAKEOVER, kind::FOLD..=kind::FOLD];
+    ranges.iter().any(|range| range.contains(&kind))
+}
+
 fn arb_bytes(max: usize) -> impl Strategy<Value = Bytes> {
     vec(any::<u8>(), 0..max).prop_map(Bytes::from)
 }
@@ -222,6 +227,8 @@ fn arb_request() -> impl Strategy<Value = Request> {
         (any::<u32>(), vec((0_u16..16_384, any::<u64>()), 0..5))
             .prop_map(|(small_max, slots)| Request::Digest { small_max, slots }),
         arb_copies().prop_map(Request::Offer),
+        (arb_copies(), prop_oneof![Just(Urgency::Normal), Just(Urgency::Crowded)])
+            .prop_map(|(copies, urgency)| Request::Fold { copies, urgency }),
         (arb_copies(), arb_term()).prop_map(|(copies, term)| Request::Witness(copies, term)),
         (any::<[u64; 8]>(), arb_ttl_and_kind()).prop_map(|(n, (ttl_ms, kind))| {
             let write = |n: &[u64]| WriteId {
@@ -325,7 +332,7 @@ proptest! {
         let mut out = BytesMut::new();
         encode_request(id, &request, &mut out);
         let frame = one_frame(&out);
-        prop_assert!(kind::REQUESTS.contains(&frame.kind) || FURTHER.contains(&frame.kind) || OF_TAKEOVER.contains(&frame.kind));
+        prop_assert!(is_request(frame.kind));
         for len in 0..frame.body.len() {
             prop_assert!(decode_request(resized(&frame, len)).is_err(), "cut at {}", len);
         }
@@ -420,10 +427,7 @@ fn all_256_types_are_known_or_refused() {
     for kind in 0..=u8::MAX {
         let frame = Frame { kind, id: 1, body: Bytes::from_static(&[0xee; 3]) };
         let unknown = Err(WireError::UnknownType(kind));
-        assert_eq!(
-            decode_request(frame.clone()) == unknown.clone().map(|()| (0, Request::Ping)),
-            !kind::REQUESTS.contains(&kind) && !FURTHER.contains(&kind) && !OF_TAKEOVER.contains(&kind)
-        );
+        assert_eq!(decode_request(frame.clone()) == unknown.clone().map(|()| (0, Request::Ping)), !is_request(kind));
         let known = RESPONSES.contains(&kind)
             || (kind::SURVEYED..=kind::RAISED).contains(&kind)
             || kind == kind::ERROR

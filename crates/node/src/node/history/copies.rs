@@ -111,7 +111,7 @@ fn report(loss: Loss, round: &Round<'_>, absence: Absence) -> Keep {
 /// Which writes of the snapshot this host may still deliver.
 ///
 /// After a crash the owners may already have them, and only tombstones would show that they were deleted since. After an
-/// orderly stop the owners have only an older amount, which they recognise until its compaction record ends.
+/// orderly stop the owners have only an older amount, which release 0.3.0 recognises until its compaction record ends.
 fn of_snapshot(node: &Node, round: &Round<'_>, absence: Absence) -> Inherited {
     let leased_at = round.saved.leased_at;
     let has_tombstones = absence.cluster_ms < away_max_ms(false);

@@ -35,6 +35,9 @@ const RELEASED: &str = "released";
 /// Gossip key: 1 from the moment at which the host stops. The node may be ready for a little longer.
 pub const STOPS: &str = "stops";
 
+/// Gossip key: 1 if the node leaves for another node of its host, as at a reload.
+pub const RETURNS: &str = "returns";
+
 /// Up to four members, as one number for gossip. Each is a hash of 16 bits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Named(pub u64);

@@ -11,7 +11,7 @@ use kv_store::record::RequestId;
 use kv_store::store::Outcome;
 use tokio::time::Instant;
 
-use super::{catch_up, inspect};
+use super::{catch_up, fold, inspect};
 use crate::caller::{flush_timeout, timeout_ms, timeout_ms_of};
 use crate::gap::Meanwhile;
 use crate::node::history::isolation::was_connected;
@@ -110,6 +110,7 @@ impl PeerHandler {
                 Answer::Now(node.ownership.take_announcement(peer, &slots, term, provisional))
             }
             Request::Handoff(copies) => Answer::Now(node.handoff.receive(peer.origin, &copies)),
+            Request::Fold { copies, urgency } => Answer::Now(fold::answer(node, peer, copies, urgency)),
             Request::Resolve { stream, ids, of: (node_id, origin) } => {
                 Answer::Now(match ids.iter().map(|id| node.store.resolve(stream, *id)).collect() {
                     Ok(results) => Response::Results { results, left: node.peers.has_left(&node_id, origin) },

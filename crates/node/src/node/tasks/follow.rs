@@ -288,7 +288,6 @@ impl Follower {
                 }
             });
         }
-        self.node.replicator.remember(self.node.membership.lock().origins());
     }
 
     /// Gives a new view to the node's parts.

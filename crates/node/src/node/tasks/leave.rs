@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use super::deliver::{self, POLL, find_owners, flush, has_open_calls, send_changes, send_pending};
 use crate::lifecycle::{Action, Exit, Facts, LAST_ACKS_MS, Leave, Report, Stage, Stop, StopStep, Successors};
 use crate::node::history::position::reports;
-use crate::node::parts::gossip_numbers::{STOPS, number_of};
+use crate::node::parts::gossip_numbers::{RETURNS, STOPS, number_of};
 use crate::node::parts::members::{members, ready_others};
 use crate::node::parts::{Node, kept_vote};
 
@@ -107,6 +107,9 @@ impl Leaver<'_> {
                 tracing::info!("leaving the cluster");
                 node.segment.annex().has_left.store(1, Ordering::Relaxed);
                 node.store.close_buffer();
+                if self.order.exit == Exit::Replacement {
+                    self.gossip.set_number(RETURNS, 1).await;
+                }
             }
             Action::Stay => {
                 node.segment.annex().is_handing_over.store(1, Ordering::Release);

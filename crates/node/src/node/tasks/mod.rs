@@ -3,6 +3,7 @@
 pub mod deliver;
 pub mod diagnosis;
 pub mod ejection;
+pub mod fold;
 pub mod follow;
 pub mod leave;
 pub mod round;

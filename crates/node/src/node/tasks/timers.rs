@@ -51,6 +51,7 @@ pub fn start(
         tokio::spawn(serve_processes(node.clone())),
         tokio::spawn(measure_lateness(node.clone())),
         tokio::spawn(housekeep(node.clone())),
+        tokio::spawn(super::fold::fold_counters(node.clone())),
         tokio::spawn(ping_members(node.clone())),
         tokio::spawn(node.replicator.clone().run_anti_entropy(node.config.small_value_max)),
         tokio::spawn(node.replicator.clone().check_unfollowed()),

@@ -9,7 +9,7 @@ use kv_net::cluster::View;
 use kv_net::dataplane::age::CHANGE_AGE_MAX;
 use kv_net::wire::message::{Finding, Request, Response};
 use kv_store::placement;
-use kv_store::record::{Body, Key, KeyState};
+use kv_store::record::{Body, Key, KeyState, Share};
 use kv_store::store::{counter_value, is_end_marker};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -126,8 +126,10 @@ impl<'a> Check<'a> {
     /// would add a share to the counter for good, and could end the incarnation that this host has begun.
     fn need(&self, copy: &KeyState, slot: u16, ties: &Ties<'_>) -> Need {
         let origin = self.replicator.store.segment().origin();
+        // After a fold, only the incarnation shows that this host has begun the counter.
+        let is_own = |share: &Share| share.origin == origin || share.incarnation.origin == origin;
         let has_own_share = match &copy.state.body {
-            Body::Counter(shares) => shares.iter().any(|share| share.origin == origin && !is_end_marker(share)),
+            Body::Counter(shares) => shares.iter().any(|share| is_own(share) && !is_end_marker(share)),
             _ => false,
         };
         if has_own_share || ties.of(slot) != Tie::Unwanted { Need::Needed } else { Need::Unneeded }

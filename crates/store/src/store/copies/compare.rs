@@ -2,6 +2,8 @@
 
 use super::merge::{ended, ends_state, read};
 use crate::record::{Body, KeyState, Share, State};
+use crate::store::fold::align::align;
+use crate::store::fold::records::latest_share;
 use crate::store::memory::item::{Item, is_end_marker};
 use crate::store::ops::session;
 
@@ -25,21 +27,23 @@ pub fn worth_of(copy: &KeyState, current: &State, holder: u64) -> Worth {
         return Worth::Ahead;
     }
     match (&state.body, &current.body) {
-        (Body::Counter(_), Body::Counter(_)) => worth_of_counter(state, &read(current), holder),
+        (Body::Counter(_), Body::Counter(_)) => worth_of_counter(state, read(current), holder),
         (Body::Counter(_), _) | (_, Body::Tombstone(_)) => Worth::Ended,
         _ => Worth::Contained,
     }
 }
 
-fn worth_of_counter(copy: &State, current: &Item, holder: u64) -> Worth {
-    if copy.incarnation != current.incarnation && ends_state(current, copy) {
+fn worth_of_counter(copy: &State, mut current: Item, holder: u64) -> Worth {
+    if copy.incarnation != current.incarnation && ends_state(&current, copy) {
         return Worth::Ended;
     }
-    let mut shares = read(copy).shares;
+    let mut copy = read(copy);
+    align(&mut copy, &mut current);
+    let mut shares = copy.shares;
     shares.retain(|share| !is_end_marker(share));
     let mut worth = Worth::Contained;
-    for share in shares.iter().filter(|share| !has_share(current, share)) {
-        if !is_accounted_for(current, share, holder) {
+    for share in shares.iter().filter(|share| !has_share(&current, share)) {
+        if !has_ended(&current, share, holder) {
             return Worth::Ahead;
         }
         worth = Worth::Ended;
@@ -49,22 +53,12 @@ fn worth_of_counter(copy: &State, current: &Item, holder: u64) -> Worth {
 
 /// A host gives its own share a new sequence whenever it sends it, so an equal amount is enough.
 fn has_share(current: &Item, share: &Share) -> bool {
-    current
-        .shares
-        .iter()
-        .filter(|known| !is_end_marker(known))
-        .filter(|known| known.origin == share.origin && known.incarnation == share.incarnation)
-        .any(|known| known.amount == share.amount || known.sequence >= share.sequence)
+    latest_share(&current.sent_records(), share.origin, share.incarnation)
+        .is_some_and(|known| known.amount == share.amount || known.sequence >= share.sequence)
 }
 
-/// Whether `current` lacks the share because it was compacted or has ended.
-fn is_accounted_for(current: &Item, share: &Share, holder: u64) -> bool {
-    if current.is_compacted(share) {
-        return true;
-    }
-    if Item::has_compacted(&current.compactions, share.origin, share.incarnation, share.amount) {
-        return true;
-    }
+/// Whether `current` lacks the share because it has ended.
+fn has_ended(current: &Item, share: &Share, holder: u64) -> bool {
     if share.incarnation == current.incarnation {
         return false;
     }

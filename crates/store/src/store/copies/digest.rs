@@ -9,47 +9,35 @@
 //!
 //! A comparison that meets a busy shard finds nothing to repair. The digests still differ, so it is repeated.
 
-use std::collections::BTreeSet;
-
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::placement;
-use crate::record::{Body, Key, KeyBuf, KeyState, Share, State, Term};
+use crate::record::{Body, Key, KeyState, Share, State, Term};
 use crate::segment::table::SLOTS;
 use crate::store::Store;
+use crate::store::fold::records::{Epoch, is_absorbed};
 use crate::store::memory::buckets::{Found, Stuck};
 use crate::store::memory::item::{Form, is_end_marker};
 use crate::store::memory::layout::{Meta, shard_of};
 use crate::store::memory::shard::Locked;
-
-/// Most counters with shares of unknown segments that a pass lists.
-pub const SHARED_MAX: usize = 4_096;
 
 /// A pass over all entries, in steps.
 pub struct Digests {
     group: usize,
     small_max: u32,
     sums: Vec<u64>,
-    remembered: BTreeSet<u64>,
-    shared: Vec<(KeyBuf, Vec<u64>)>,
     missed: bool,
 }
 
 impl Digests {
-    /// A new pass that hashes values of up to `small_max` bytes. `remembered` has the origins of known members.
-    pub fn new(small_max: u32, remembered: BTreeSet<u64>) -> Self {
-        Self { group: 0, small_max, sums: vec![0; SLOTS], remembered, shared: Vec::new(), missed: false }
+    /// A new pass that hashes values of up to `small_max` bytes.
+    pub fn new(small_max: u32) -> Self {
+        Self { group: 0, small_max, sums: vec![0; SLOTS], missed: false }
     }
 
     /// The digest of a slot, once the pass has ended.
     pub fn of(&self, slot: u16) -> u64 {
         self.sums.get(slot as usize).copied().unwrap_or(0)
-    }
-
-    /// Candidates for compaction, at most [`SHARED_MAX`]: counters that this host owns, each with the origins of its
-    /// shares that are not remembered. An empty list means that the counter only has old compaction records.
-    pub fn shared(&self) -> &[(KeyBuf, Vec<u64>)] {
-        &self.shared
     }
 
     /// Whether the pass skipped a shard that a paused process held. The digests are then invalid.
@@ -65,24 +53,14 @@ impl Digests {
 
 impl Locked<'_> {
     /// The slot and the hash of an entry, unless it has ended. `key` is scratch space.
-    fn digest(&self, reference: u32, pass: &mut Digests, now_ms: u64, key: &mut Vec<u8>) -> Option<(u16, u64)> {
+    fn digest(&self, reference: u32, pass: &Digests, now_ms: u64, key: &mut Vec<u8>) -> Option<(u16, u64)> {
         let item = self.load(reference);
         if !item.is_live(now_ms) {
             return None;
         }
         let small_max = pass.small_max;
         let namespace_len = self.area.read_key(reference, key);
-        let unknown =
-            item.shares.iter().filter(|share| !is_end_marker(share) && !pass.remembered.contains(&share.origin));
-        let origins: Vec<u64> = unknown.map(|share| share.origin).collect();
         let slot = placement::slot(&key[namespace_len..]);
-        let table = self.area.segment().table();
-        let mine = || table.owns(slot);
-        let now_s = self.inner.clock.wall_ms() / 1_000;
-        if (!origins.is_empty() || item.has_old_compactions(now_s)) && pass.shared.len() < SHARED_MAX && mine() {
-            let (namespace, name) = key.split_at(namespace_len);
-            pass.shared.push((KeyBuf::new(Key { namespace, name }), origins));
-        }
         let value = match item.form {
             Form::Counter => item.total(self.inner.origin()) as u64,
             Form::Bytes(len) if len <= small_max => xxh3_64(&self.load_bytes(reference, &item)),
@@ -215,7 +193,8 @@ fn differ(mine: &State, theirs: &State, me: u64, owner: u64) -> bool {
                 let older = |their: &Share| their.sequence < share.sequence && their.amount != share.amount;
                 share.origin != me && !former && theirs.iter().find(same).is_none_or(older)
             };
-            if mine.iter().chain(theirs).any(Share::is_compaction) || mine.iter().any(newer) {
+            let is_folding = mine.iter().chain(theirs).any(is_absorbed);
+            if is_folding || Epoch::of(mine, incarnation) != Epoch::of(theirs, incarnation) || mine.iter().any(newer) {
                 return false;
             }
             let sum = |shares: &[Share]| shares.iter().map(|share| i128::from(share.amount)).sum::<i128>();

@@ -65,6 +65,13 @@ impl Locked<'_> {
         self.save(key, hash, Some(reference), &item, Content::Keep, None).map(drop)
     }
 
+    /// Whether the entry is of the snapshot, and `state` is the cluster's.
+    pub(super) fn awaits_fork(&self, reference: u32, state: &State) -> bool {
+        self.area.segment().annex().position.wake() == WakeState::Merging
+            && state.term != Term::NONE
+            && is_unmerged(&self.load(reference))
+    }
+
     /// Merges the cluster's `state` with `local`, the pinned entry, if that is of the snapshot. `false`: the usual merge
     /// applies.
     pub(super) fn merge_fork(&mut self, place: Place<'_>, local: Option<&Item>, state: &State) -> Result<bool, Fail> {
@@ -141,12 +148,21 @@ impl Locked<'_> {
         let mut item = theirs.clone();
         // The total before the resumption, if the joined shares do not tell it.
         let mut total = has_ended.then_some(0);
+        // The cluster time orders the snapshots. Its low bits lie before every stamp.
+        let sequence = self.area.segment().annex().position.cluster_time.load(Relaxed) % (1 << 44);
+        let has_later_total = theirs.shares.iter().any(|share| share.origin == origin && share.sequence > sequence);
         if let Some(saved) = saved.filter(|saved| saved.form == Form::Counter) {
             let is_set = saved.kind == Kind::Integer || theirs.kind == Kind::Integer;
             let both_began = state.incarnation.stamp >= fork.resumed_at && saved.incarnation.stamp > fork.adds_after;
             let is_degraded = saved.incarnation.stamp > fork.until.max(saved.stamp);
             let adds_up = saved.incarnation == state.incarnation || is_degraded || both_began && !is_set;
-            if adds_up || is_newer {
+            let is_same = saved.incarnation == state.incarnation;
+            if is_same && saved.epoch() != theirs.epoch() {
+                // A fold lies between the two, so only their totals compare.
+                total = (saved.epoch() > theirs.epoch()).then(|| early(saved) + saved.compaction_net(me));
+            } else if is_same && has_later_total && !saved.has(Meta::PENDING) {
+                // A later snapshot has brought these shares, perhaps folded into another.
+            } else if adds_up || is_newer {
                 self.join_into(&mut item, &saved.shares.iter().filter(is_amount).copied().collect::<Vec<_>>());
                 // The cluster may have shares that this side has compacted. Only for a while do records tell which.
                 let has_records = fork.until.ms_since(fork.since) < COMPACTION_KEPT_S * 1_000;
@@ -154,6 +170,7 @@ impl Locked<'_> {
                 if adds_up && has_records {
                     let unknown = |share: &&Share| is_early(share) && !saved.is_compacted(share);
                     known.shares = item.shares.iter().filter(unknown).copied().collect();
+                    item.compactions.iter().for_each(|record| _ = known.join_compaction(*record));
                 }
                 total = Some(early(&known) + known.compaction_net(me));
             }
@@ -162,11 +179,9 @@ impl Locked<'_> {
                 item.diverge(Diverged { at: saved.stamp, amount: 0, sets: false });
             }
         }
-        let correction = total.map(|total| clamped(total - early(&item)));
+        let correction = total.map(|total| clamped(total - early(&item) - item.compaction_net(me)));
         // Even a correction of 0 outranks that of an older snapshot.
         if let Some(amount) = correction.filter(|amount| *amount != 0 || item.shares != theirs.shares) {
-            // The cluster time orders the snapshots. Its low bits lie before every stamp.
-            let sequence = self.area.segment().annex().position.cluster_time.load(Relaxed) % (1 << 44);
             let share = Share { origin, incarnation: item.incarnation, sequence, amount };
             self.join_into(&mut item, &[share]);
         }

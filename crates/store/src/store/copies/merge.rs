@@ -20,6 +20,7 @@ use std::sync::atomic::Ordering;
 use crate::error::Refusal;
 use crate::kind::Kind;
 use crate::record::{Body, Diverged, Incarnation, Key, KeyState, Share, Stamp, State, Term};
+use crate::store::fold::records::{Epoch, is_floor, latest_share};
 use crate::store::memory::item::{Content, Form, Item, is_end_marker};
 use crate::store::memory::layout::{Meta, shard_of};
 use crate::store::memory::room::Room;
@@ -96,7 +97,7 @@ fn drop_ended(item: &mut Item) {
 
 /// Moves this segment's share of the current incarnation from `shares` to `own`. If `own` is set, it is newer and
 /// stays.
-fn adopt_own(item: &mut Item, origin: u64) {
+pub(crate) fn adopt_own(item: &mut Item, origin: u64) {
     let mine = |share: &Share| share.origin == origin && share.incarnation == item.incarnation && !is_end_marker(share);
     if let Some(at) = item.shares.iter().position(mine) {
         let share = item.shares.remove(at);
@@ -105,7 +106,7 @@ fn adopt_own(item: &mut Item, origin: u64) {
             item.flags |= Meta::OWN;
         }
     }
-    // An owner considered this segment gone and compacted its share. Counting continues from that amount.
+    // An owner has absorbed this segment's share. Counting continues from that amount.
     if let Some(amount) = item.compacted_amount(origin).filter(|_| !item.has(Meta::OWN) && item.form == Form::Counter) {
         item.own = amount;
         item.flags |= Meta::OWN;
@@ -152,7 +153,7 @@ fn shares_and_content(state: &State) -> (&[Share], Content<'_>) {
 }
 
 /// Converts a state to an item. The caller sets the expiry.
-pub(super) fn read(state: &State) -> Item {
+pub(crate) fn read(state: &State) -> Item {
     let form = match &state.body {
         Body::Counter(_) => Form::Counter,
         Body::Bytes(bytes) => Form::Bytes(bytes.len() as u32),
@@ -162,11 +163,8 @@ pub(super) fn read(state: &State) -> Item {
     // Every host that holds a diverged write replays it, because the host that made it may be gone.
     let flags = if state.diverged.is_some() { Meta::PENDING | Meta::DIRTY } else { 0 };
     let (shares, _) = shares_and_content(state);
-    let (mut compactions, shares): (Vec<Share>, Vec<Share>) =
-        shares.iter().copied().filter(|share| share.origin != 0).partition(Share::is_compaction);
-    if form != Form::Counter {
-        compactions.clear();
-    }
+    let (compactions, shares): (Vec<Share>, Vec<Share>) =
+        shares.iter().copied().filter(|share| share.origin != 0 && !is_floor(share)).partition(Share::is_compaction);
     let State { term, stamp, incarnation, diverged, .. } = *state;
     let kind = match &state.body {
         Body::Bytes(bytes) if state.kind.is_none() => Kind::of_write(Write::Set, None, bytes),
@@ -303,11 +301,8 @@ impl Locked<'_> {
         }
         let mut item = Item { expires_at: earlier.unwrap_or(local.expires_at), ..local.clone() };
         // A diverged write drops the own share. If that write yields, this host may go on from an older amount.
-        let differs = |share: &Share| {
-            let is_own = share.origin == origin && share.incarnation == local.incarnation;
-            is_own && !is_end_marker(share) && !share.is_compaction() && share.amount != local.own
-        };
-        if sender_owns && local.flags & (Meta::OWN | Meta::PENDING) == Meta::OWN && theirs.iter().any(differs) {
+        let differs = || latest_share(theirs, origin, local.incarnation).is_some_and(|it| it.amount != local.own);
+        if sender_owns && local.flags & (Meta::OWN | Meta::PENDING) == Meta::OWN && differs() {
             item.flags |= Meta::PENDING | Meta::DIRTY;
         }
         if !self.join_into(&mut item, theirs) && earlier.is_none() && item.flags == local.flags {
@@ -333,20 +328,11 @@ impl Locked<'_> {
         Verdict::Write(item, if counters { Content::Shares } else { Content::Keep }, 0)
     }
 
-    fn tidy(&self, item: &mut Item) {
-        if !item.compactions.is_empty() {
-            // A record must not age during a stop: another host's snapshot may still have the share.
-            let now_s =
-                if self.inner.tombstones_frozen_until_ms() == 0 { self.inner.hlc().wall_ms() / 1_000 } else { 0 };
-            item.tidy_compactions(self.inner.origin(), now_s);
-        }
-    }
-
     /// Joins another host's shares and compaction records, but not its end markers. Returns whether any was new.
     pub fn join_into(&self, item: &mut Item, theirs: &[Share]) -> bool {
         let origin = self.inner.origin();
         let mut changed = false;
-        for compaction in theirs.iter().filter(|share| share.is_compaction()) {
+        for compaction in theirs.iter().filter(|share| share.is_compaction() && !is_floor(share)) {
             changed |= item.join_compaction(*compaction);
         }
         for share in theirs.iter().filter(|share| share.origin != 0 && !is_end_marker(share) && !share.is_compaction())
@@ -361,7 +347,7 @@ impl Locked<'_> {
             }
         }
         adopt_own(item, origin);
-        self.tidy(item);
+        item.tidy_compactions();
         changed
     }
 
@@ -401,6 +387,7 @@ impl Locked<'_> {
                 local.shares.iter().for_each(|share| {
                     join(&mut item.shares, *share);
                 });
+                local.compactions.iter().for_each(|compaction| _ = item.join_compaction(*compaction));
             }
             adopt_own(&mut item, origin);
             return Verdict::Write(item, content, if pending { lost.saturating_sub(known) } else { 0 });
@@ -411,10 +398,8 @@ impl Locked<'_> {
                 || local.shares.iter().any(|share| share.origin == origin && !is_end_marker(share));
             let kept = Meta::OWN | if counted { Meta::PENDING } else { 0 };
             (item.own, item.flags) = (local.own, item.flags | local.flags & kept | dirty);
-            let known = |share: &Share| {
-                share.origin == origin && share.incarnation == local.incarnation && share.amount == local.own
-            };
-            if local.has(Meta::OWN) && !item.shares.iter().any(known) {
+            let known = || latest_share(&item.sent_records(), origin, local.incarnation).map(|share| share.amount);
+            if local.has(Meta::OWN) && known() != Some(local.own) {
                 item.flags |= Meta::PENDING | Meta::DIRTY;
             }
             // An owner may have acknowledged the own share of a former incarnation, and died before another host had it.
@@ -433,7 +418,7 @@ impl Locked<'_> {
             local.compactions.iter().for_each(|compaction| _ = item.join_compaction(*compaction));
             adopt_own(&mut item, origin);
             drop_ended(&mut item);
-            self.tidy(&mut item);
+            item.tidy_compactions();
             if unknown.iter().any(|share| item.shares.contains(share)) {
                 item.flags |= Meta::PENDING | Meta::DIRTY;
             }
@@ -442,6 +427,7 @@ impl Locked<'_> {
         let mut dropped = lost;
         let counts = local.is_live(now_ms) && local.form == Form::Counter;
         let counted = local.has(Meta::OWN).then_some(inline);
+        let is_same_epoch = Epoch::of(&local.compactions, item.incarnation) == item.epoch();
         let superseded = is_superseded(local, &item);
         for share in local.shares.iter().copied().chain(counted) {
             // The owner has ended only what it knew of.
@@ -450,7 +436,7 @@ impl Locked<'_> {
                 || under_end_marker(&item.shares, share.incarnation)
                 || superseded && !is_unsent;
             // If the incarnation ended on this host but lives on at the owner, the own share in it still counts.
-            let revived = share.origin == origin && share.incarnation == item.incarnation;
+            let revived = share.origin == origin && share.incarnation == item.incarnation && is_same_epoch;
             if is_end_marker(&share) || over || !(counts || revived) {
                 continue;
             }
@@ -469,7 +455,7 @@ impl Locked<'_> {
         }
         adopt_own(&mut item, origin);
         drop_ended(&mut item);
-        self.tidy(&mut item);
+        item.tidy_compactions();
         Verdict::Write(item, content, if pending { dropped } else { 0 })
     }
 
@@ -504,7 +490,11 @@ impl Locked<'_> {
         sender_owns: bool,
         bare: bool,
     ) -> Result<Applied, Fail> {
-        let (key, state) = (copy.key.as_key(), &copy.state);
+        // The merge of a snapshot compares totals, and a bare tombstone has no shares.
+        let joins_shares = !bare && !found.is_some_and(|reference| self.awaits_fork(reference, &copy.state));
+        let aligned = if joins_shares { self.align(copy, hash, found)? } else { None };
+        let key = copy.key.as_key();
+        let state = &aligned.as_ref().unwrap_or(copy).state;
         if let Some(reference) = found.filter(|reference| self.is_due_for_tombstone(*reference)) {
             self.leave_tombstone(reference)?;
         }
@@ -675,7 +665,7 @@ impl Locked<'_> {
         let Some(reference) = self.find(key, hash) else { return Ok(()) };
         self.pin(reference);
         let mut item = self.load(reference);
-        if item.form != Form::Counter || !item.has(Meta::PENDING) {
+        if item.form != Form::Counter || !item.has(Meta::PENDING) || !item.is_aligned_with(owner_shares) {
             self.unpin();
             return Ok(());
         }
@@ -703,15 +693,16 @@ impl Locked<'_> {
                 let said = known(incarnation).is_some_and(|share| {
                     share.amount == amount && (incarnation != sent.incarnation || share.sequence >= sent.sequence)
                 });
-                said || Item::has_compacted(owner_shares, origin, incarnation, amount)
+                said || known(incarnation).is_none() && Item::has_compacted(owner_shares, origin, incarnation, amount)
             });
+        let has_new_floor = item.move_floors(sent.incarnation, owner_shares);
         if acknowledged && item.diverged.is_none() {
             item.flags &= !Meta::PENDING;
-        } else if lost == 0 {
+        } else if lost == 0 && !has_new_floor {
             self.unpin();
             return Ok(());
         }
-        let content = if item.shares.len() == before { Content::Keep } else { Content::Shares };
+        let content = if item.shares.len() == before && !has_new_floor { Content::Keep } else { Content::Shares };
         self.save(key, hash, Some(reference), &item, content, None)?;
         self.inner.lose(lost);
         Ok(())
@@ -750,7 +741,11 @@ impl Store {
     pub fn merge_handoff(&self, copy: &KeyState, term: Term) -> Joined {
         self.observe(&copy.state);
         let hash = self.inner.area.hash(copy.key.as_key());
-        self.attempt_for(hash, Room::Copy, |locked| locked.merge_handoff(copy, hash, term)).unwrap_or(Joined::Full)
+        self.attempt_for(hash, Room::Copy, |locked| {
+            let aligned = locked.align(copy, hash, locked.find(copy.key.as_key(), hash))?;
+            locked.merge_handoff(aligned.as_ref().unwrap_or(copy), hash, term)
+        })
+        .unwrap_or(Joined::Full)
     }
 
     /// Merges the owner's reply to `sent`, the latest own share that was sent for this key. The share stops being

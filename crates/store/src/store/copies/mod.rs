@@ -1,6 +1,5 @@
 //! States that leave or enter the store: replication, hinted handoff, anti-entropy and snapshots. Start with `merge`.
 
-pub(super) mod compaction;
 pub(super) mod compare;
 pub(super) mod digest;
 pub(super) mod drain;

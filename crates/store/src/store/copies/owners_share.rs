@@ -7,7 +7,8 @@ use crate::kind::Kind;
 use crate::record::{Body, KeyState};
 use crate::segment::position::WakeState;
 use crate::store::Applied;
-use crate::store::memory::item::is_end_marker;
+use crate::store::fold::records::{Epoch, counts_in};
+use crate::store::memory::inline::{pack, unpack};
 use crate::store::memory::layout::{Meta, STAMP, Shape};
 use crate::store::memory::shard::Locked;
 
@@ -17,11 +18,14 @@ impl Locked<'_> {
     pub(super) fn follow_owners_share(&mut self, copy: &KeyState, hash: u64, reference: u32) -> Option<Applied> {
         let (state, entry) = (&copy.state, self.area.checked_entry(reference));
         let Body::Counter(shares) = &state.body else { return None };
-        let ([share], shape) = (&shares[..], entry.shape()) else { return None };
-        let is_plain_share = (share.origin, share.incarnation) == (state.incarnation.origin, state.incarnation)
-            && share.origin != self.inner.origin()
-            && !is_end_marker(share)
-            && !share.is_compaction();
+        let epoch = Epoch::of(shares, state.incarnation);
+        let share = match &shares[..] {
+            [share] => share,
+            [_, share] if epoch != Epoch::FIRST => share,
+            _ => return None,
+        };
+        let shape = entry.shape();
+        let is_plain_share = counts_in(share, state.incarnation) && share.origin != self.inner.origin();
         let (flags, kind) = (Meta::LIVE | Meta::COUNTER | Meta::SHARES, entry.meta().kind());
         let is_plain_entry = entry.meta().0 & (flags | Meta::OWN | Meta::PENDING | Meta::DIRTY) == flags
             && shape.has(Shape::FIRST_SHARE)
@@ -35,23 +39,39 @@ impl Locked<'_> {
             let left_ms = shape.expires_at().saturating_sub(self.inner.clock.now_ms());
             ttl_ms != 0 && (1..=ttl_ms.saturating_add(TRANSIT_TOLERANCE_MS)).contains(&left_ms)
         });
-        let [sequence, amount] = entry.room(shape);
-        let is_later = sequence.load(Relaxed) < share.sequence;
-        if !(is_plain_share && is_plain_entry && is_same_write && keeps_expiry && is_later)
+        if !(is_plain_share && is_plain_entry && is_same_write && keeps_expiry)
             || self.area.segment().annex().position.wake() == WakeState::Merging
         {
             return None;
         }
-        if amount.load(Relaxed) == share.amount as u64 {
+        let room = entry.room(shape);
+        let before = room.map(|word| word.load(Relaxed));
+        let is_packed = shape.has_packed_share();
+        let stored =
+            if is_packed { (before[0], unpack(before[1]).1) } else { (state.incarnation.origin, Epoch::FIRST) };
+        let sequence = if is_packed { entry.halves().0 as u64 } else { before[0] };
+        if stored != (share.origin, epoch) || sequence >= share.sequence {
+            return None;
+        }
+        let amount = if is_packed { pack(share.amount, epoch)? } else { share.amount as u64 };
+        if amount == before[1] {
             // One word needs no journal, and no script can see it.
-            sequence.store(share.sequence, Relaxed);
+            if is_packed {
+                self.change_pair(reference, |_, meta| Some((share.sequence as i64, meta)));
+            } else {
+                room[0].store(share.sequence, Relaxed);
+            }
             return Some(Applied::Stale);
         }
-        let (own, meta) = self.pin(reference);
+        let (mut value, meta) = self.pin(reference);
         let uses = meta.uses().max(u8::from(kind == Kind::Limit));
-        self.put(sequence, share.sequence);
-        self.put(amount, share.amount as u64);
-        self.put_pair(reference, own, Meta::new(flags, kind, uses, hash, self.next_revision()));
+        if is_packed {
+            value = share.sequence as i64;
+        } else {
+            self.put(room[0], share.sequence);
+        }
+        self.put(room[1], amount);
+        self.put_pair(reference, value, Meta::new(flags, kind, uses, hash, self.next_revision()));
         self.finish();
         self.wake_later(copy.key.as_key(), hash);
         Some(Applied::Stored)
@@ -70,12 +90,13 @@ mod tests {
     #[test]
     fn the_short_merge_gives_the_state_of_the_full_one() {
         let (clock, hand) = Clock::manual(1_000);
-        let [owner, short, full] = [1, 2, 2].map(|identity| {
+        let [owner, short, full, guest] = [1, 2, 2, 4].map(|identity| {
             let segment = Segment::create_as(2 << 20, &[identity; 32]).unwrap();
             Store::open(segment, clock.clone(), StoreOptions { clustered: true, value_max: 1 << 20 })
         });
         let (key, mut sent, mut shortened) = (Key { namespace: b"", name: b"n" }, Vec::new(), 0);
         owner.segment().table().set_self_index(Some(0));
+        let mut folds = 0;
         for step in 0..20_000_u64 {
             let [kind, by, ttl, wait, late, ..] = xxhash_rust::xxh3::xxh3_64(&step.to_le_bytes()).to_le_bytes();
             let (term, ttl_ms) = (Term::with_count(1 + step / 500), (ttl > 80).then_some(8 * u64::from(ttl)));
@@ -86,6 +107,14 @@ mod tests {
                 _ => Op::Incr { deltas: vec![i64::from(by % 7) - 2], ttl_ms, kind: None },
             };
             owner.execute(key, &op, WriteRole::Owner { term });
+            if let Some(state) = owner.state(key).unwrap().filter(|_| kind > 240) {
+                guest.apply_copy(&KeyState { key: KeyBuf::new(key), state }, true);
+                guest.incr(key, 1, None, WriteRole::Degraded).unwrap();
+                let state = guest.state(key).unwrap().unwrap();
+                owner.merge_handoff(&KeyState { key: KeyBuf::new(key), state }, term);
+                owner.adopt_as_owner(key, term, true);
+                folds += owner.begin_fold(key, term).and_then(|begun| owner.end_fold(&begun)).iter().count();
+            }
             sent.extend(owner.state(key).unwrap().map(|state| KeyState { key: KeyBuf::new(key), state }));
             hand.fetch_add(u64::from(wait % 90), Relaxed);
             // Some copies are lost, and some come late.
@@ -103,6 +132,7 @@ mod tests {
             }
             assert_eq!(short.state(key), full.state(key), "step {step}");
         }
+        assert!(folds > 300, "only {folds} folds");
         assert!(shortened > 5_000, "only {shortened} short merges");
     }
 }

@@ -157,8 +157,11 @@ impl Store {
         self.observe(&copy.state);
         let change = Change { kind: copy.state.kind, ..self.change(copy.key.as_key(), WriteRole::Owner { term }) };
         let Some(made) = copy.state.diverged else { return Replayed::Yielded(None) };
-        self.attempt_for(change.hash, Room::Copy, |locked| locked.replay(&change, &copy.state, made))
-            .unwrap_or(Replayed::Full)
+        self.attempt_for(change.hash, Room::Copy, |locked| {
+            let aligned = locked.align(copy, change.hash, locked.find(change.key, change.hash))?;
+            locked.replay(&change, &aligned.as_ref().unwrap_or(copy).state, made)
+        })
+        .unwrap_or(Replayed::Full)
     }
 
     /// Replaces the diverged write `sent` with the state in the owner's reply. If the owner `applied` it and this host
@@ -167,6 +170,9 @@ impl Store {
         self.observe(&answer.state);
         let hash = self.change(answer.key.as_key(), WriteRole::Degraded).hash;
         // On failure the diverged write stays and is replayed again.
-        let _ = self.attempt_for(hash, Room::Copy, |locked| locked.settle_replay(answer, hash, sent, applied));
+        let _ = self.attempt_for(hash, Room::Copy, |locked| {
+            let aligned = locked.align(answer, hash, locked.find(answer.key.as_key(), hash))?;
+            locked.settle_replay(aligned.as_ref().unwrap_or(answer), hash, sent, applied)
+        });
     }
 }

@@ -2,6 +2,7 @@
 
 use crate::error::Refusal;
 use crate::record::{Key, KeyBuf, Stamp, Term};
+use crate::store::fold::records::is_absorbed;
 use crate::store::memory::item::{Content, Form, Item, is_end_marker};
 use crate::store::memory::layout::{Meta, shard_of};
 use crate::store::memory::shard::Locked;
@@ -54,12 +55,14 @@ impl Locked<'_> {
         let origin = self.inner.origin();
         // The other hosts send their shares and end markers again.
         let is_inherited = |origin: u64| inherited.origins.contains(&origin);
-        item.shares.retain(|share| (share.origin == origin || is_inherited(share.origin)) && !is_end_marker(share));
-        item.compactions.clear();
+        // During a fold the shares stay: a record without the share that has absorbed it would lose its amount.
+        let is_folding = item.compactions.iter().any(is_absorbed);
+        item.shares.retain(|share| !is_end_marker(share));
+        item.shares.retain(|share| is_folding || share.origin == origin || is_inherited(share.origin));
         if inherited.expired {
-            item.shares
-                .extract_if(.., |share| share.origin != origin)
-                .for_each(|share| self.inner.lose(share.amount.unsigned_abs()));
+            let dropped = item.shares.extract_if(.., |share| share.origin != origin);
+            dropped.filter(|it| is_inherited(it.origin)).for_each(|it| self.inner.lose(it.amount.unsigned_abs()));
+            item.compactions.retain(|record| !is_absorbed(record));
             if item.own_amount(origin) == 0 {
                 self.free_entry(reference);
                 return Ok(());

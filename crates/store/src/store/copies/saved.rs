@@ -11,6 +11,7 @@ use crate::record::{Diverged, Incarnation, KEY_LEN_MAX, Key, NAMESPACE_LEN_MAX, 
 use crate::segment::damage::guard;
 use crate::segment::holder::Holder;
 use crate::segment::table::Owner;
+use crate::store::fold::records::{Epoch, is_floor};
 use crate::store::memory::buckets::GROUP;
 use crate::store::memory::item::{Content, Form, Item, SHARES_MAX};
 use crate::store::memory::layout::{Meta, SHAPE, SHARDS, Shape};
@@ -49,10 +50,14 @@ pub struct SavedEntry<'a> {
     /// The kind plus one (low 4 bits) and the uses; 0: unknown. A file has these bytes in [`SavedEntry::ranks`].
     #[serde(skip)]
     pub(crate) rank: u8,
+    /// The epoch of the incarnation. A file has it in [`SavedEntry::epochs`], where it takes a seventh of a record.
+    #[serde(skip)]
+    pub(crate) epoch: u64,
 }
 
 /// The key of the entry that [`SavedEntry::ranks`] makes. No setting can name this namespace.
 const RANKS: Key<'static> = Key { namespace: &[1], name: b"ranks" };
+const EPOCHS: Key<'static> = Key { name: b"epochs", ..RANKS };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 enum SavedBody<'a> {
@@ -73,6 +78,8 @@ pub struct Source {
     pub origin: u64,
     /// Other hosts may have copies of its shares.
     pub clustered: bool,
+    /// It did not go on after the snapshot.
+    pub is_final: bool,
     /// Its stamp at the start of the snapshot.
     pub stamp: Stamp,
     /// The same moment on this host's coarse monotonic clock. It is negative if the machine has booted since.
@@ -92,6 +99,9 @@ impl<'a> SavedEntry<'a> {
         if item.has_expired(since_ms) && !shortened {
             return None;
         }
+        let epoch = item.epoch();
+        let epoch_record = epoch.record(item.incarnation);
+        item.compactions.retain(|record| Some(*record) != epoch_record);
         item.shares.append(&mut item.compactions);
         Some(Self {
             namespace: key.namespace,
@@ -113,6 +123,7 @@ impl<'a> SavedEntry<'a> {
             shortened,
             used: item.kind == Kind::Session && key.is_session(),
             rank: (item.kind as u8 + 1) | item.uses << 4,
+            epoch: epoch.0,
             shares: item.shares,
         })
     }
@@ -135,12 +146,30 @@ impl<'a> SavedEntry<'a> {
             shortened: false,
             used: false,
             rank: 0,
+            epoch: 0,
         }
     }
 
     /// The ranks, if [`Self::ranks`] has made this entry.
     pub(crate) fn as_ranks(&self) -> Option<&'a [u8]> {
         if let SavedBody::Bytes(ranks) = self.body { Some(ranks).filter(|_| self.key() == RANKS) } else { None }
+    }
+
+    /// The same for their encoded epochs. It must precede the ranks, or release 0.3.0 would give it the first rank.
+    pub(crate) fn epochs(epochs: &'a [u8]) -> Self {
+        Self { name: EPOCHS.name, ..Self::ranks(epochs) }
+    }
+
+    /// The encoded epochs, if [`Self::epochs`] has made this entry.
+    pub(crate) fn as_epochs(&self) -> Option<&'a [u8]> {
+        if let SavedBody::Bytes(epochs) = self.body { Some(epochs).filter(|_| self.key() == EPOCHS) } else { None }
+    }
+
+    /// The records of folds, and the shares.
+    fn records(&self, source: &Source) -> (Vec<Share>, Vec<Share>) {
+        // A host that went on may have delivered what lies above a floor.
+        let valid = self.shares.iter().copied().filter(|record| source.is_final || !is_floor(record));
+        valid.chain(Epoch(self.epoch).record(self.incarnation)).partition(Share::is_compaction)
     }
 
     fn kind(&self) -> Kind {
@@ -285,7 +314,7 @@ impl Store {
             SavedBody::Placeholder(len) => (Form::Placeholder(len), Content::Shares),
             SavedBody::Tombstone => (Form::Tombstone, Content::Shares),
         };
-        let (compactions, shares) = entry.shares.iter().partition(|share| share.is_compaction());
+        let (compactions, shares) = entry.records(source);
         let expires_at =
             if form == Form::Tombstone { self.inner.tombstone_expiry(now_ms) } else { ends_ms.unwrap_or(0) };
         let SavedEntry { term, stamp, incarnation, diverged, .. } = *entry;

@@ -132,6 +132,8 @@ impl Shape {
     pub const SHARE_ROOM: u64 = 1 << 61;
     /// That room holds the share.
     pub const FIRST_SHARE: u64 = 1 << 62;
+    /// That room holds records of a fold, see [`super::inline`].
+    pub const PACKED: u64 = 1 << 63;
 
     /// A shape without expiry and flags.
     #[inline(always)]
@@ -147,7 +149,7 @@ impl Shape {
 
     /// The part that never changes: the lengths, and where key and share lie.
     pub fn fixed(self) -> Self {
-        Self(self.0 & !(Self::EXPIRES_AT_MAX | Self::DIVERGED | Self::SHORTENED | Self::FIRST_SHARE))
+        Self(self.0 & !(Self::EXPIRES_AT_MAX | Self::DIVERGED | Self::SHORTENED | Self::FIRST_SHARE | Self::PACKED))
     }
 
     pub fn has(self, flag: u64) -> bool {

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use super::bitfields::join;
 use super::buckets::Buckets;
 use super::chain::{Part, header_of_block};
+use super::inline::{Inline, ROOM_FLAGS};
 use super::item::{Content, Form, Item, SHARE_LEN, SHARES_MAX, decode_records, is_end_marker, sort_records};
 use super::layout::{ENTRY_HEAD, EntryRef, GRANULE, KEY, LINKS, Meta, PIECE_HEAD, Shape, shard_of, unpair};
 use super::room::{Need, Room};
@@ -27,6 +28,18 @@ struct Parts {
     chain: u32,
     /// The number of records at the start of the chain.
     records: usize,
+    /// The value of a counter or tombstone: the own share, or the sequence of a packed one.
+    value: i64,
+}
+
+impl Parts {
+    /// The parts of `entry` as they are, for `item`.
+    fn kept(reference: u32, entry: EntryRef<'_>, item: &Item) -> Self {
+        let shape = Shape(entry.shape().fixed().0 | entry.shape().0 & ROOM_FLAGS);
+        let (before, _) = entry.halves();
+        let value = if shape.has_packed_share() && !item.has(Meta::OWN) { before } else { item.own };
+        Self { reference, shape, chain: entry.chain(), records: shares_before(before), value }
+    }
 }
 
 /// The size of an entry's own block.
@@ -63,7 +76,7 @@ impl<'a> EntryRef<'a> {
     #[inline]
     fn spare_room(self) -> Option<[&'a AtomicU64; 2]> {
         let shape = self.shape();
-        (shape.has(Shape::SHARE_ROOM) && !shape.has(Shape::FIRST_SHARE)).then(|| self.room(shape))
+        (shape.has(Shape::SHARE_ROOM) && !shape.has(ROOM_FLAGS)).then(|| self.room(shape))
     }
 
     /// The window in which this host has counted the hits of a limit's counter. Copies and snapshots lack it.
@@ -121,11 +134,9 @@ impl Locked<'_> {
             (form(value as u32), shares_before(value))
         };
         self.area.expect(records <= SHARES_MAX, "an entry with too many shares");
-        let (incarnation, mut shares) = (entry.incarnation(), Vec::new());
-        if shape.has(Shape::FIRST_SHARE) {
-            let [sequence, amount] = entry.room(shape).map(|word| word.load(Ordering::Relaxed));
-            shares.push(Share { origin: incarnation.origin, incarnation, sequence, amount: amount as i64 });
-        }
+        let incarnation = entry.incarnation();
+        let mut shares = entry.inline_records(self.inner.origin());
+        let is_sequence = shape.has_packed_share() && !meta.has(Meta::OWN);
         if entry.chain() != 0 && records != 0 {
             let mut bytes = Vec::new();
             self.area.read_chain(entry.chain(), records * SHARE_LEN, &mut bytes);
@@ -136,7 +147,7 @@ impl Locked<'_> {
             form,
             kind: meta.kind(),
             uses: meta.uses(),
-            own: if form.len().is_some() { 0 } else { value },
+            own: if form.len().is_some() || is_sequence { 0 } else { value },
             flags: meta.0 & (Meta::DIRTY | Meta::PENDING | Meta::OWN),
             diverged: shape.has(Shape::DIVERGED).then_some(diverged),
             expires_at: shape.expires_at(),
@@ -224,7 +235,7 @@ impl Locked<'_> {
         let old = at.map(|reference| area.checked_entry(reference));
         let (old_meta, old_chain) = (old.map(|old| old.meta()), old.map_or(0, |old| old.chain()));
         let old_kind = old_meta.map(Meta::kind);
-        let Parts { reference, shape, chain, records } = self.put_parts(key, at, item, kind, content)?;
+        let Parts { reference, shape, chain, records, value } = self.put_parts(key, at, item, kind, content)?;
         if let Some(request) = request {
             self.take_ids_lock()?;
             if !self.mark_applied(request) {
@@ -246,7 +257,7 @@ impl Locked<'_> {
             }
         }
         let meta = Meta::new(self.meta_flags(item), kind, item.uses, hash, self.next_revision());
-        let value = item.form.len().map_or(item.own, |len| join(len, records as u32) as i64);
+        let value = item.form.len().map_or(value, |len| join(len, records as u32) as i64);
         self.put_pair(reference, value, meta);
         if at.is_none() {
             self.put_first_entry(bucket, reference);
@@ -271,6 +282,7 @@ impl Locked<'_> {
             area.buckets(Buckets::Placeholders).insert(bucket);
         }
         self.inner.hint(bucket, meta);
+        self.inner.note_unfolded(key, item);
         self.finish_with_usage(bucket, sizes.unwrap_or_default());
         self.wake_later(key, hash);
         self.inner.follow_batch(key, kind, item.form.len().is_some(), item.stamp);
@@ -295,18 +307,19 @@ impl Locked<'_> {
         content: Content<'_>,
     ) -> Result<Parts, Fail> {
         let old = at.map(|reference| self.area.checked_entry(reference));
-        if let (Content::Keep, Some(reference), Some(old)) = (content, at, old) {
-            let shape = old.shape().fixed().with(Shape::FIRST_SHARE, old.shape().has(Shape::FIRST_SHARE));
-            return Ok(Parts { reference, shape, chain: old.chain(), records: shares_before(old.halves().0) });
+        if let (Content::Keep, Some(reference), Some(old)) = (content, at, old)
+            && !item.has_spent_floor()
+        {
+            return Ok(Parts::kept(reference, old, item));
         }
         let mut records = if matches!(content, Content::Drop) { Vec::new() } else { item.records() };
         if records.len() > SHARES_MAX {
             return Err(Fail::Refused(Refusal::MemoryFull));
         }
         let is_first = |share: &Share| share.origin == item.incarnation.origin && share.incarnation == item.incarnation;
-        let first = records.iter().position(is_first).filter(|_| item.form.len().is_none());
+        let has_first = item.form.len().is_none() && records.iter().any(is_first);
         // A counter in a cluster has that room from the start. Its own share moves there when the host restarts.
-        let has_room = first.is_some() || item.form == Form::Counter && self.inner.options.clustered;
+        let has_room = has_first || item.form == Form::Counter && self.inner.options.clustered;
         // A limit keeps its window there.
         let has_room = has_room || kind == Kind::Limit && key.is_limit();
         let key_shape = Shape::of_key(key.namespace.len() + key.name.len(), key.namespace.len());
@@ -342,17 +355,23 @@ impl Locked<'_> {
             Some(reference) => (reference, shape),
             None => self.build_head(key, shape).ok_or_else(|| need(size))?,
         };
-        let first = first.filter(|_| shape.has(Shape::SHARE_ROOM)).map(|at| records.remove(at));
+        let uses_room = shape.has(Shape::SHARE_ROOM) && item.form.len().is_none();
+        let inline = if uses_room { Inline::take(&mut records, key, item, inner.origin()) } else { None };
         let chain = match old.map(|old| old.chain()) {
             Some(chain) if matches!(content, Content::Shares) && self.put_records(chain, &records) => chain,
             _ => self.build(Part::Content, &encode(&records), bytes).map_err(need)?,
         };
-        if let Some(Share { sequence, amount, .. }) = first {
-            let [sequence_word, amount_word] = self.area.checked_entry(reference).room(shape);
-            self.put(sequence_word, sequence);
-            self.put(amount_word, amount as u64);
-        }
-        Ok(Parts { reference, shape: shape.with(Shape::FIRST_SHARE, first.is_some()), chain, records: records.len() })
+        let parts = Parts { reference, shape, chain, records: records.len(), value: item.own };
+        Ok(match inline {
+            Some(inline) => self.put_inline(parts, inline),
+            None => parts,
+        })
+    }
+
+    fn put_inline(&mut self, parts: Parts, inline: Inline) -> Parts {
+        let room = self.area.checked_entry(parts.reference).room(parts.shape);
+        room.into_iter().zip(inline.words).for_each(|(cell, word)| self.put(cell, word));
+        Parts { shape: Shape(parts.shape.0 | inline.flags), value: inline.value.unwrap_or(parts.value), ..parts }
     }
 
     /// Allocates an unlinked entry with its key. If only scraps are free, the entry gets the smallest shape.
@@ -486,10 +505,7 @@ impl Locked<'_> {
             _ => Some(item.expires_at.checked_sub(now_ms).filter(|left| *left > 0)?),
         };
         let shares = || {
-            let mut shares = item.shares.clone();
-            if item.form == Form::Counter {
-                shares.extend_from_slice(&item.compactions);
-            }
+            let mut shares = item.sent_records();
             if item.has(Meta::OWN) {
                 let (origin, sequence) = (self.inner.origin(), self.inner.hlc().to_bits());
                 shares.push(Share { origin, incarnation: item.incarnation, sequence, amount: item.own });

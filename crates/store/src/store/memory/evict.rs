@@ -162,7 +162,7 @@ impl Locked<'_> {
         let entry = self.area.checked_entry(reference);
         let (value, meta) = entry.halves();
         match meta.kind() {
-            Kind::Limit if meta.has(Meta::COUNTER) && meta.uses() != 0 => {
+            Kind::Limit if meta.has(Meta::COUNTER | Meta::OWN) && meta.uses() != 0 => {
                 meta.uses().max(value.max(1).ilog2().min(COUNT_USES_MAX) as u8)
             }
             kind if kind.is_cached() || kind == Kind::Limit => meta.uses(),

@@ -7,12 +7,13 @@ use crate::kind::Kind;
 use crate::metrics::Lost;
 use crate::placement;
 use crate::record::{Diverged, Incarnation, Key, Share, Stamp, Term};
+use crate::store::fold::records::is_floor;
 use crate::store::{StoreCore, TOMBSTONE_GRACE_MS};
 
 /// The sequence bit that makes a share an end marker. It exceeds any stamp, so the marker wins every merge. The other
 /// bits are the marker's stamp.
 pub(crate) const ENDED: u64 = 1 << 63;
-/// Most shares per entry. A write with more is refused with MemoryFull.
+/// Most shares per entry. A write with more is refused with MemoryFull, so at half of them a fold no longer waits.
 pub(crate) const SHARES_MAX: usize = 1_000;
 /// Bytes of a share in a chain.
 pub(crate) const SHARE_LEN: usize = 40;
@@ -59,7 +60,7 @@ pub(crate) struct Item {
     pub term: Term,
     /// The other shares, and end markers. For a tombstone: the shares that it ended.
     pub shares: Vec<Share>,
-    /// Compaction records, see `compaction`.
+    /// Compaction records, epochs and floors, see `fold::records`.
     pub compactions: Vec<Share>,
 }
 
@@ -170,11 +171,27 @@ impl Item {
         }
     }
 
+    /// The shares and records for another host, without the own share.
+    pub fn sent_records(&self) -> Vec<Share> {
+        let mut records = Vec::with_capacity(self.shares.len() + self.compactions.len() + 1);
+        records.extend_from_slice(&self.shares);
+        records.extend(self.compactions.iter().filter(|record| !is_floor(record)));
+        records
+    }
+
+    /// Whether it has a floor, although its shares are delivered. That floor would be too low for the next ones.
+    pub fn has_spent_floor(&self) -> bool {
+        self.form == Form::Counter && !self.has(Meta::PENDING) && self.compactions.iter().any(is_floor)
+    }
+
     /// The records of the chain: shares, compaction records and the diverged write.
     pub fn records(&self) -> Vec<Share> {
         let mut records = self.shares.clone();
         if self.form.len().is_none() {
             records.extend_from_slice(&self.compactions);
+        }
+        if self.has_spent_floor() {
+            records.retain(|record| !is_floor(record));
         }
         if let Some(Diverged { at, amount, sets }) = self.diverged.filter(|diverged| diverged.at != Stamp::NONE) {
             let incarnation = Incarnation { stamp: Stamp::from_bits(sets.into()), origin: 0 };

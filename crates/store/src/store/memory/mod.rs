@@ -7,6 +7,7 @@ pub(super) mod chain;
 pub(super) mod entry;
 pub(super) mod evict;
 pub(super) mod heap;
+pub(super) mod inline;
 pub(super) mod item;
 pub(super) mod layout;
 mod prefix;

@@ -10,7 +10,7 @@ use super::chain::piece_granules;
 use super::entry::entry_granules;
 use super::heap::class_of;
 use super::item::{Form, SHARE_LEN};
-use super::layout::{HEAPS, IDS_LOCK, KINDS, Meta, SHARDS, Shape};
+use super::layout::{HEAPS, IDS_LOCK, KINDS, Meta, SHARDS};
 use super::shard::Locked;
 use crate::kind::Kind;
 use crate::store::Store;
@@ -123,7 +123,7 @@ impl Locked<'_> {
         blocks.push((reference, entry_granules(entry.shape()), false));
         let pieces = self.area.pieces(self.key_chain(reference)).chain(self.area.pieces(entry.chain()));
         blocks.extend(pieces.map(|(piece, len)| (piece, piece_granules(len), false)));
-        let records = item.records().len() - usize::from(entry.shape().has(Shape::FIRST_SHARE));
+        let records = item.records().len() - entry.inline_records(self.inner.origin()).len();
         let expected = records * SHARE_LEN + if let Form::Bytes(len) = item.form { len as usize } else { 0 };
         let len: usize = self.area.pieces(entry.chain()).map(|(_, len)| len).sum();
         // A delete or a takeover keeps the chain. So it may still have the record of a write that is no longer diverged.

@@ -11,6 +11,7 @@ use crate::error::Refusal;
 use crate::kind::Kind;
 use crate::record::{Diverged, Incarnation, Key, Stamp, State, Term, canonical_integer};
 use crate::segment::damage::guard;
+use crate::store::fold::steps::is_lasting;
 use crate::store::memory::item::{Content, Form, Item, clamped};
 use crate::store::memory::layout::{ENTRY_HEAD, Meta, shard_of};
 use crate::store::memory::room::Room;
@@ -139,6 +140,8 @@ impl Locked<'_> {
         if self.may_count_as_limit && self.counts_as_limit {
             item.kind = Kind::Limit;
         }
+        let is_pending = self.inner.makes_pending(change.role);
+        let has_new_floor = is_pending && self.note_floor(change.key, &mut item, now_ms);
         let foreign = item.foreign(self.inner.origin());
         let mut any = false;
         for by in deltas {
@@ -162,13 +165,43 @@ impl Locked<'_> {
         item.uses |= u8::from(live);
         item.kind = self.kind_after_count(at.filter(|_| live), item.kind);
         // A pending share stays pending, because the slot may have moved since this thread chose its role.
-        if self.inner.makes_pending(change.role) {
+        if is_pending {
             item.flags |= Meta::PENDING;
         }
-        let content = if live { Content::Keep } else { Content::Shares };
-        let reference = self.put_item(change, at, &item, content)?;
+        let reference = match at.filter(|_| live) {
+            None => self.put_item(change, at, &item, Content::Shares)?,
+            Some(at) if has_new_floor || self.lends_value(at) => self.put_first_count(change, at, &item)?,
+            Some(_) => self.put_item(change, at, &item, Content::Keep)?,
+        };
         self.inner.lose(lost);
         Ok((counted, Some(reference)))
+    }
+
+    /// Gives a counter its floor before a pending increment, if it may be folded. Returns whether that is new.
+    fn note_floor(&self, key: Key<'_>, item: &mut Item, now_ms: u64) -> bool {
+        let ttl_ms = (item.expires_at != 0).then(|| item.expires_at.saturating_sub(now_ms));
+        self.inner.options.clustered && is_lasting(key, ttl_ms) && item.note_floor(self.inner.origin())
+    }
+
+    /// Whether another host's share uses the word that the own share needs.
+    fn lends_value(&self, reference: u32) -> bool {
+        let entry = self.area.checked_entry(reference);
+        entry.shape().has_packed_share() && !entry.meta().has(Meta::OWN)
+    }
+
+    /// Saves an increment that adds a record. Without memory it leaves the record out: a live counter always counts.
+    fn put_first_count(&mut self, change: &Change<'_>, reference: u32, item: &Item) -> Result<u32, Fail> {
+        let (before, _) = self.area.checked_entry(reference).halves();
+        let put = self.put_item(change, Some(reference), item, Content::Shares);
+        let is_full = match put {
+            Err(Fail::Need(_)) => self.takes_scraps,
+            _ => put == Err(Fail::Refused(Refusal::MemoryFull)),
+        };
+        // Lock-free increments may have run since the failed attempt.
+        if is_full && self.pin(reference).0 == before {
+            return self.put_item(change, Some(reference), item, Content::Keep);
+        }
+        put
     }
 
     /// Adds `by` if the result is within `bounds`. Returns that result, and the entry. It is a write of the owner, so no
@@ -195,6 +228,9 @@ impl Locked<'_> {
         // Only an undo is degraded, and its share reaches the owner as any other does.
         if change.role != WriteRole::Degraded {
             self.restamp(change, &mut item);
+        }
+        if self.inner.makes_pending(change.role) {
+            self.note_floor(change.key, &mut item, now_ms);
         }
         item.own = item.own.checked_add(by).ok_or(Refusal::Overflow)?;
         item.flags |= Meta::OWN | Meta::DIRTY | if self.inner.makes_pending(change.role) { Meta::PENDING } else { 0 };

@@ -9,6 +9,7 @@ use std::sync::atomic::{Ordering, fence};
 
 use crate::kind::Kind;
 use crate::record::Key;
+use crate::store::fold::steps::is_lasting;
 use crate::store::memory::layout::{EntryRef, Meta, PIECE_HEAD, Shape, pair, shard_of, unpair};
 use crate::store::{Counted, StoreCore, Ttl, Value, WriteRole};
 
@@ -101,6 +102,9 @@ impl StoreCore {
             if shape.expires_at() != 0 {
                 // The clock is read after the pair, so an increment never counts past the expiry that it saw.
                 ttl_ms = Some(shape.expires_at().checked_sub(self.clock.now_ms()).filter(|left| *left > 0)?);
+            }
+            if set & Meta::PENDING != 0 && is_lasting(key, ttl_ms) && !entry.has_inline_floor(shape) {
+                return None;
             }
             let (after, uses) = next(entry, value, ttl_ms)?;
             let changed = Meta(meta.0 | uses | if after == value { 0 } else { set });

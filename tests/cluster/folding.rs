@@ -1,4 +1,4 @@
-//! Counters keep their values over many owner restarts, while compaction removes the shares of former owners.
+//! Counters keep their values over many owner restarts, while folds remove the shares of former owners.
 
 use std::time::Duration;
 
@@ -7,9 +7,8 @@ use support::host::Host;
 use support::poll;
 
 #[test]
-fn compaction_keeps_counts_after_many_owner_restarts() {
+fn folds_keep_counts_after_many_owner_restarts() {
     let mut cluster = Cluster::with(3, |spec| {
-        spec.env.insert("EPHPM_KV_TEST_REMEMBER_MS".into(), "2000".into());
         spec.env.insert("EPHPM_KV_TEST_COMPARE_MS".into(), "300".into());
         spec.ini.insert("log_level".into(), "debug".into());
     });
@@ -38,9 +37,9 @@ fn compaction_keeps_counts_after_many_owner_restarts() {
         cluster.wait_ready();
     }
     let specs: Vec<_> = cluster.hosts.iter().map(|host| host.spec.clone()).collect();
-    poll("shares are compacted", Duration::from_secs(30), || {
+    poll("shares are folded", Duration::from_secs(30), || {
         let log: String = specs.iter().map(|spec| spec.stderr()).collect();
-        if log.contains("compacted the shares") { Ok(()) } else { Err("not yet".into()) }
+        if log.contains("folded the shares") { Ok(()) } else { Err("not yet".into()) }
     });
     std::thread::sleep(Duration::from_secs(4));
     for key in &keys {

@@ -1,0 +1,92 @@
+//! A counter goes back to one share, and no host that returns makes it count twice.
+
+use kv_store::store::compactions_of;
+
+use super::stage::{GOES_ON_MS, Stage, Traffic};
+use super::*;
+
+/// The shares and compaction records of the key on this host.
+fn parts(stage: &Stage, place: HostIndex) -> usize {
+    let Some(State { body: Body::Counter(records), incarnation, .. }) = stage.state(place) else { return 0 };
+    records.iter().filter(|share| !share.is_compaction()).count() + compactions_of(&records, incarnation).count()
+}
+
+#[track_caller]
+fn until_folded(stage: &mut Stage, places: &[HostIndex], value: &str) {
+    let is_folded = |it: &Stage, place| parts(it, place) == 1 && it.has(place, value.as_bytes());
+    stage.until(&format!("{value} is one share"), |it| places.iter().all(|place| is_folded(it, *place)));
+}
+
+fn leave(stage: &mut Stage, place: HostIndex) {
+    stage.play(Fault::Leave, &[place]);
+    stage.until("the host has left", |it| !it.runs(place));
+}
+
+#[test]
+fn handovers_and_degraded_counts_leave_one_share() {
+    let mut stage = Stage::of(3);
+    stage.count(0, 100);
+    leave(&mut stage, 0);
+    stage.count(1, 10);
+    until_folded(&mut stage, &[1, 2], "110");
+    stage.bring_up(&[0]);
+    stage.count(0, 1);
+    stage.count_degraded(1, 2);
+    stage.count_degraded(2, 4);
+    until_folded(&mut stage, &[0, 1, 2], "117");
+    stage.heal();
+}
+
+/// n0's last increment under its lease has no floor. Only its share in n1's entry tells that it is new.
+#[test]
+fn no_counter_is_folded_while_its_former_owner_may_return() {
+    let mut stage = Stage::of(3);
+    stage.count(0, 100);
+    stage.until_all_have("100");
+    stage.cut(&[0], &[1, 2], Traffic::All);
+    stage.count(0, 1);
+    stage.until("n1 has taken the slot over", |it| it.is_authority(1));
+    stage.count(1, 10);
+    stage.never_for(GOES_ON_MS, "n1 has folded", |it| parts(it, 1) == 1);
+    stage.count_degraded(0, 2);
+    stage.heal();
+    until_folded(&mut stage, &[0, 1, 2], "113");
+}
+
+#[test]
+fn young_nodes_fold_the_share_of_a_lost_host_and_it_returns_with_its_degraded_counts() {
+    let mut stage = Stage::of(3);
+    stage.count(0, 100);
+    stage.until_all_have("100");
+    stage.cut(&[0], &[1, 2, 3, 4], Traffic::All);
+    stage.until("n1 has taken the slot over", |it| it.is_authority(1));
+    stage.count_degraded(0, 2);
+    stage.count(1, 10);
+    // Gossip lists a dead node for a while.
+    stage.run.pass(2 * GOES_ON_MS);
+    stage.play(Fault::Start, &[3, 4]);
+    stage.until("n0 is no voter", |it| it.has_lease(3) && it.has_lease(4) && !it.view(3).voters.any(|id| id == "n0"));
+    leave(&mut stage, 1);
+    leave(&mut stage, 2);
+    until_folded(&mut stage, &[3, 4], "110");
+    stage.heal();
+    until_folded(&mut stage, &[0, 3, 4], "112");
+}
+
+#[test]
+fn snapshots_from_before_and_after_a_fold_count_once() {
+    let mut stage = Stage::of(3);
+    stage.count(0, 100);
+    stage.until_all_have("100");
+    stage.count_degraded(1, 10);
+    stage.run.hosts[1].save(false, &stage.run.world);
+    stage.save(&[0]);
+    until_folded(&mut stage, &[0, 1, 2], "110");
+    stage.count_degraded(2, 1);
+    until_folded(&mut stage, &[0, 1, 2], "111");
+    stage.save(&[2]);
+    stage.play(Fault::KillHost, &[0, 1, 2]);
+    stage.bring_up(&[0, 1, 2]);
+    stage.until_all_have("111");
+    stage.never_for(GOES_ON_MS, "the total has changed", |it| !it.has(0, b"111"));
+}

@@ -1,0 +1,344 @@
+//! Folds: a counter gets its first size back, and no late copy from any side is counted twice or lost.
+
+use std::io::Cursor;
+use std::sync::atomic::Ordering;
+
+use kv_store::config::Config;
+use kv_store::record::{Body, Key, KeyBuf, KeyState, Share, Term};
+use kv_store::segment::table::Owner;
+use kv_store::store::{Inherited, Joined, Urgency, Worth, WriteRole, worth_of};
+use kv_store::{placement, snapshot};
+
+use crate::one_key::{Dice, Host, KEY};
+
+impl Host {
+    fn take(&self, copy: &KeyState) {
+        self.store.apply_copy(copy, true);
+    }
+
+    /// The steps of a hinted handoff.
+    fn hand_off(&self, to: &Host, term: u64) {
+        let Some(copy) = self.copy() else { return };
+        let sent = self.own_share(&copy.state);
+        match to.store.merge_handoff(&copy, Term::with_count(term)) {
+            Joined::Merged(state) => match sent {
+                Some(sent) => self.store.acknowledge_share(KEY, &sent, &state),
+                None => self.take(&KeyState { key: copy.key, state }),
+            },
+            Joined::Ended(Some(state)) => self.take(&KeyState { key: copy.key, state }),
+            Joined::Ended(None) | Joined::Early | Joined::Full => {}
+        }
+    }
+
+    fn count(&self, by: i64, role: WriteRole) {
+        self.store.incr(KEY, by, None, role).unwrap();
+    }
+
+    fn take_over(&self, from: &Host, term: u64) {
+        self.take(&from.copy().unwrap());
+        self.store.adopt_as_owner(KEY, Term::with_count(term), true);
+    }
+
+    /// The steps of a fold, without the batch after it. Returns whether it has ended.
+    fn fold<'a>(&self, term: u64, others: impl IntoIterator<Item = &'a Host>) -> bool {
+        let Some(begun) = self.store.begin_fold(KEY, Term::with_count(term)) else { return false };
+        let mut is_agreed = true;
+        for other in others.into_iter().filter(|other| other.origin() != self.origin()) {
+            if let Some(state) = other.store.take_fold(&begun).unwrap() {
+                self.store.merge_handoff(&KeyState { key: begun.key.clone(), state }, Term::with_count(term));
+                is_agreed = false;
+            }
+        }
+        is_agreed && self.store.end_fold(&begun).is_some()
+    }
+
+    fn size(&self) -> u64 {
+        self.store.verify().unwrap();
+        self.store.stats().bytes_used
+    }
+
+    fn forget_copies(&self) {
+        let origins = self.store.segment().annex().position.predecessors();
+        assert_eq!(self.store.forget_copies(0, &Inherited { origins, ..Inherited::default() }), Ok(None));
+    }
+
+    /// The host that starts from this one's snapshot.
+    fn restart(&self, is_orderly: bool) -> Host {
+        let mut file = Vec::new();
+        snapshot::write(&self.store, &Config::default(), is_orderly, &mut file, &mut || Ok(())).unwrap();
+        let next = Host::new(self.hand.load(Ordering::Relaxed));
+        snapshot::load(&next.store, &Config::default(), Cursor::new(file)).unwrap();
+        next
+    }
+}
+
+const fn owner(term: u64) -> WriteRole {
+    WriteRole::Owner { term: Term::with_count(term) }
+}
+
+/// An owner with the shares of two that were owners before it.
+fn heir() -> (Host, Host, Host) {
+    let (a, b, c) = (Host::new(1_000_000), Host::new(1_000_000), Host::new(1_000_000));
+    a.store.incr(KEY, 10, None, owner(1)).unwrap();
+    b.take(&a.copy().unwrap());
+    b.store.adopt_as_owner(KEY, Term::with_count(2), true);
+    b.store.incr(KEY, 5, None, owner(2)).unwrap();
+    c.take(&b.copy().unwrap());
+    c.store.adopt_as_owner(KEY, Term::with_count(3), true);
+    c.store.incr(KEY, 1, None, owner(3)).unwrap();
+    (a, b, c)
+}
+
+#[test]
+fn a_counter_has_its_first_size_and_needs_no_lock_after_each_of_300_owners() {
+    let replica = Host::new(1_000_000);
+    let mut last = Host::new(1_000_000);
+    last.count(1, owner(1));
+    let first = last.copy().unwrap();
+    let size = last.size();
+    for term in 2..=300 {
+        let next = Host::new(1_000_000);
+        next.take_over(&last, term);
+        assert!(!next.fold(term, [&last, &replica]), "an idle counter is left alone");
+        next.count(5, owner(term));
+        assert!(next.fold(term, [&last, &replica]));
+        assert!(next.store.try_incr(KEY, -4, owner(term)).is_some());
+        for host in [&last, &replica, &next] {
+            host.take(&next.copy().unwrap());
+            host.take(&first);
+            assert_eq!((host.value(), host.size()), (Some(term as i64), size));
+        }
+        last = next;
+    }
+    assert_eq!(replica.restart(true).shares(), replica.shares());
+}
+
+#[test]
+fn a_host_that_has_missed_a_fold_delivers_only_its_new_increments() {
+    for returns in [|host: Host| host, |host: Host| host.restart(true)] {
+        for drops_copies in [false, true] {
+            let (a, b, c) = heir();
+            a.count(100, WriteRole::Degraded);
+            a.hand_off(&c, 3);
+            a.count(3, WriteRole::Degraded);
+            a.count(1, WriteRole::Degraded);
+            assert!(c.fold(3, [&b]));
+            let a = returns(a);
+            if drops_copies {
+                a.forget_copies();
+            }
+            (0..3).for_each(|_| a.hand_off(&c, 3));
+            assert_eq!((a.value(), c.value(), a.store.rescan_dirty()), (Some(120), Some(120), 0));
+        }
+    }
+}
+
+#[test]
+fn a_delivery_without_an_answer_counts_once_after_a_missed_fold() {
+    let (a, b, c) = heir();
+    a.count(100, WriteRole::Degraded);
+    let sent = a.copy().unwrap();
+    c.store.merge_handoff(&sent, Term::with_count(3));
+    a.count(4, WriteRole::Degraded);
+    a.store.presume_delivered(&sent).unwrap();
+    assert!(c.fold(3, [&b]));
+    (0..3).for_each(|_| a.hand_off(&c, 3));
+    assert_eq!((a.value(), c.value()), (Some(120), Some(120)));
+}
+
+#[test]
+fn a_copy_has_not_ended_because_its_share_is_folded() {
+    let (a, _, c) = heir();
+    let begun = c.store.begin_fold(KEY, Term::with_count(3)).unwrap();
+    for current in [&begun, &c.store.end_fold(&begun).unwrap()] {
+        assert_eq!(worth_of(&a.copy().unwrap(), &current.state, c.origin()), Worth::Contained);
+    }
+}
+
+#[test]
+fn a_snapshot_from_before_a_delivery_and_a_fold_adds_nothing() {
+    let (a, b, c) = heir();
+    a.count(4, WriteRole::Degraded);
+    let crashed = a.restart(false);
+    a.hand_off(&c, 3);
+    assert!(c.fold(3, [&a, &b]));
+    (0..3).for_each(|_| crashed.hand_off(&c, 3));
+    assert_eq!((crashed.value(), c.value()), (Some(20), Some(20)));
+}
+
+#[test]
+fn a_later_epoch_does_not_undo_what_a_later_term_has_counted() {
+    let (a, b, c) = heir();
+    b.take(&c.copy().unwrap());
+    let restored = b.restart(false);
+    assert!(c.fold(3, [&a, &b]));
+    restored.store.adopt_as_owner(KEY, Term::with_count(4), true);
+    restored.count(100, owner(4));
+    c.count(1, WriteRole::Degraded);
+    (0..3).for_each(|_| c.hand_off(&restored, 4));
+    assert_eq!((c.value(), restored.value()), (Some(117), Some(117)));
+}
+
+#[test]
+fn a_delete_that_yields_brings_no_folded_share_back() {
+    let (a, b, c) = heir();
+    a.store.del(KEY, WriteRole::Degraded).unwrap();
+    assert!(c.fold(3, [&b]));
+    c.store.expire(KEY, Some(60_000), owner(3)).unwrap();
+    a.take(&c.copy().unwrap());
+    a.hand_off(&c, 3);
+    assert_eq!((a.value(), c.value()), (Some(16), Some(16)));
+}
+
+#[test]
+fn a_folded_counter_counts_without_any_free_memory() {
+    for role in [owner(4), WriteRole::Degraded] {
+        let (a, b, c) = heir();
+        assert!(c.fold(3, [&a, &b]));
+        a.take_over(&c, 4);
+        // Whole entries take the blocks, and further shares the scraps between them.
+        let one = b.copy().unwrap().state;
+        for state in [c.copy().unwrap().state, one] {
+            for number in 0..30_000 {
+                let key = KeyBuf::new(Key { namespace: b"", name: format!("{number}").as_bytes() });
+                a.take(&KeyState { key: key.clone(), state: state.clone() });
+                let _ = a.store.incr(key.as_key(), 1, None, owner(4));
+            }
+        }
+        let size = a.size();
+        a.count(1, role);
+        assert_eq!((a.value(), a.size()), (Some(17), size));
+        a.hand_off(&c, 4);
+        assert_eq!(c.value(), Some(17));
+    }
+}
+
+#[test]
+fn a_counter_with_the_most_shares_is_urgent_and_shrinks() {
+    let (a, _, c) = heir();
+    let table = c.store.segment().table();
+    table.set_self_index(Some(0));
+    table.set_owner(placement::slot(KEY.name), Owner::Member(0), Term::with_count(3));
+    assert_eq!(c.store.unfolded(0, Urgency::Crowded), Ok((vec![], None)));
+    let mut copy = a.copy().unwrap();
+    let share = a.shares()[0];
+    copy.state.body = Body::Counter((0..998).map(|it| Share { origin: 2 * it + 1, amount: 1, ..share }).collect());
+    c.take(&copy);
+    assert_eq!(c.store.take_urgency(), Some(Urgency::Crowded));
+    assert_eq!(c.store.unfolded(0, Urgency::Crowded), Ok((vec![copy.key], None)));
+    assert!(c.fold(3, []));
+    assert_eq!((c.value(), c.size()), (Some(1_014), a.size()));
+}
+
+/// Hosts that count, own, fold and leave in any order. Copies and replies come late, again or never.
+struct History {
+    dice: Dice,
+    hosts: Vec<Host>,
+    /// By host: the term in which it takes itself for the owner. The highest is the authority's.
+    terms: Vec<u64>,
+    /// Hosts that count without an owner, and that no fold waits for.
+    forgotten: Vec<Host>,
+    late: Vec<KeyState>,
+    due: i64,
+    folds: u32,
+}
+
+impl History {
+    fn new(seed: u64) -> Self {
+        let mut dice = Dice(seed);
+        let hosts: Vec<Host> = (0..2 + dice.below(3)).map(|at| Host::new(1_000_000 + at as u64 * 50_000)).collect();
+        let mut terms = vec![0; hosts.len()];
+        terms[0] = 1;
+        // A large amount does not fit beside an epoch.
+        let due = [1, -7, 1 << 50][dice.below(3)];
+        hosts[0].count(due, owner(1));
+        hosts.iter().for_each(|host| host.take(&hosts[0].copy().unwrap()));
+        Self { dice, hosts, terms, forgotten: Vec::new(), late: Vec::new(), due, folds: 0 }
+    }
+
+    fn authority(&self) -> (&Host, u64) {
+        self.hosts.iter().zip(self.terms.iter().copied()).max_by_key(|(_, term)| *term).unwrap()
+    }
+
+    fn step(&mut self) {
+        let at = self.dice.below(self.hosts.len());
+        let by = [1, 1, 2, 5, -1, -1][self.dice.below(6)];
+        let pick = self.dice.below(1 << 20);
+        let host = &self.hosts[at];
+        let other = &self.hosts[pick % self.hosts.len()];
+        let term = self.terms[at];
+        host.hand.fetch_add(pick as u64 % 3, Ordering::Relaxed);
+        match self.dice.below(20) {
+            0 => self.replace(at),
+            1 => {
+                // An owner that loses its slot delivers its share.
+                self.authority().0.store.mark_pending(KEY);
+                self.terms[at] = self.authority().1 + 1;
+                host.store.adopt_as_owner(KEY, Term::with_count(self.terms[at]), true);
+            }
+            2 if term < self.authority().1 => self.terms[at] = 0,
+            3 if term != 0 => self.late.extend(host.store.begin_fold(KEY, Term::with_count(term))),
+            4..7 => self.fold(),
+            7 => self.late.extend(host.copy()),
+            8..11 if !self.late.is_empty() => _ = host.store.apply_copy(&self.late[pick % self.late.len()], by > 0),
+            11 => other.take(&host.copy().unwrap()),
+            12 if term != 0 => _ = host.store.merge_handoff(&other.copy().unwrap(), Term::with_count(term)),
+            13 if term == self.authority().1 => other.hand_off(host, term),
+            14 if !self.forgotten.is_empty() => {
+                self.forgotten[pick % self.forgotten.len()].count(by, WriteRole::Degraded);
+                self.due += by;
+            }
+            _ => {
+                host.count(by, if term == 0 { WriteRole::Degraded } else { owner(term) });
+                if term < self.authority().1 {
+                    host.store.mark_pending(KEY);
+                }
+                self.due += by;
+            }
+        }
+    }
+
+    fn fold(&mut self) {
+        let (authority, term) = self.authority();
+        authority.store.adopt_as_owner(KEY, Term::with_count(term), true);
+        self.folds += u32::from(authority.fold(term, &self.hosts));
+    }
+
+    /// A host delivers all that it has, and a new one takes its place.
+    fn replace(&mut self, at: usize) {
+        let next = Host::new(self.hosts[at].hand.load(Ordering::Relaxed));
+        next.take(&self.hosts[at].copy().unwrap());
+        let old = std::mem::replace(&mut self.hosts[at], next);
+        self.hosts.iter().for_each(|host| old.hand_off(host, self.authority().1));
+        self.forgotten.push(old);
+    }
+
+    fn check(&mut self, seed: u64) {
+        self.hosts.append(&mut self.forgotten);
+        for _ in 0..6 {
+            let (authority, term) = self.authority();
+            self.hosts.iter().for_each(|host| host.hand_off(authority, term));
+            self.late.iter().for_each(|copy| _ = authority.store.merge_handoff(copy, Term::with_count(term)));
+            self.fold();
+        }
+        for host in &self.hosts {
+            host.take(&self.authority().0.copy().unwrap());
+            host.store.verify().unwrap();
+            let found = (host.value(), host.lost(), host.store.rescan_dirty());
+            assert_eq!(found, (Some(self.due), 0, 0), "seed {seed}: {:#?}", host.shares());
+            assert!(host.shares().len() <= 2, "seed {seed}: more than a share and an epoch: {:#?}", host.shares());
+        }
+    }
+}
+
+#[test]
+fn random_histories_with_folds_end_exact_and_small() {
+    let mut folds = 0;
+    for seed in 0..1_000 {
+        let mut history = History::new(seed);
+        (0..20 + seed % 150).for_each(|_| history.step());
+        folds += history.folds;
+        history.check(seed);
+    }
+    assert!(folds > 3_000, "only {folds} folds");
+}
