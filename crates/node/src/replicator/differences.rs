@@ -63,6 +63,8 @@ impl Replicator {
                 anywhere.iter_mut().for_each(|(slot, all)| *all |= cells[usize::from(*slot)]);
             }
         }
+        // A member without a survey may differ in any cell.
+        let has_all_surveys = !comparisons.iter().any(|(compared, ..)| matches!(compared, Compared::NeedsFullPull));
         let mut pulls = JoinSet::new();
         for (compared, node_id, generation) in comparisons {
             let replicator = self.clone();
@@ -70,10 +72,10 @@ impl Replicator {
             let cells = anywhere.iter().map(|(slot, cells)| (*slot, *cells)).collect();
             pulls.spawn(async move {
                 let pulled = match compared {
-                    Compared::Differs { mark, .. } => {
+                    Compared::Differs { mark, .. } if has_all_surveys => {
                         replicator.pull_cells(&node_id, Differences { cursor: 0, mark, cells }, slots).await
                     }
-                    Compared::NeedsFullPull => replicator.pull(&node_id, slots).await,
+                    Compared::Differs { .. } | Compared::NeedsFullPull => replicator.pull(&node_id, slots).await,
                     Compared::Interrupted => Pulled::Interrupted,
                 };
                 // A mark means nothing to another segment.

@@ -14,6 +14,12 @@ fn names() -> impl Iterator<Item = String> {
     (0..KEYS).map(|number| format!("item:{number}"))
 }
 
+/// A hash tag whose slot `suits`.
+fn tag_of(suits: impl Fn(u16) -> bool) -> String {
+    let mut tags = (0..).map(|number| format!("{{{number}}}"));
+    tags.find(|tag| suits(placement::slot(tag.as_bytes()))).expect("a tag of such a slot")
+}
+
 impl Stage {
     fn with_room(hosts: usize) -> Self {
         let mut stage = Self::empty(hosts);
@@ -121,6 +127,33 @@ fn a_takeover_finds_a_copy_that_has_changed_after_the_survey() {
     assert!(stage.has(1, b"blue"));
 }
 
+/// n1 has the first 5, n2 the 6, and n3 the second 5. With protocol 2, n2 is asked for no survey.
+#[test]
+fn a_takeover_finds_a_decrement_that_restores_the_claimants_value() {
+    for has_earlier_release in [false, true] {
+        let mut stage = Stage::empty(4);
+        if has_earlier_release {
+            stage.run.hosts[2].protocol = 2;
+        }
+        stage.bring_up(&[0, 1, 2, 3]);
+        // The invariants allow no decrement of the stage's key.
+        let name = tag_of(|slot| slot == stage.slot());
+        let has = |it: &Stage, place: HostIndex, value: &str| {
+            let state = it.store(place).state(key(&name)).expect("a free shard");
+            state.as_ref().and_then(kv_store::store::text_of).is_some_and(|text| text == value.as_bytes())
+        };
+        for (first, by, value) in [(1, 5, "5"), (2, 1, "6"), (3, -1, "5")] {
+            let (store, role) = stage.owner_of(&name);
+            store.incr(key(&name), by, None, role).expect("room");
+            stage.until("the connected hosts have the value", |it| (first..4).all(|place| has(it, place, value)));
+            stage.hold_back(0, first);
+        }
+        stage.play(Fault::KillHost, &[0]);
+        stage.until("n1 has the slot", |it| it.holds(1));
+        assert!(has(&stage, 1, "5"), "the decrement is lost");
+    }
+}
+
 #[test]
 fn a_joining_host_gets_each_state_once_and_sends_none_back() {
     assert_eq!(Stage::filled().states_moved_by(|it| it.bring_up(&[3])), KEYS);
@@ -140,8 +173,7 @@ fn a_takeover_that_outlasts_the_fences_keeps_the_lease() {
     const VALUES: u64 = 10_000;
     const FENCE_MS: u64 = 3_000;
     let mut stage = Stage::with_room(3);
-    let tag = (0..).map(|number| format!("{{{number}}}")).find(|it| placement::slot(it.as_bytes()) == stage.slot());
-    let tag = tag.expect("a tag of the slot");
+    let tag = tag_of(|slot| slot == stage.slot());
     stage.hold_back(0, 1);
     let (store, role) = stage.owner_of(&tag);
     for number in 0..VALUES {
