@@ -26,6 +26,10 @@ const KEPT_FOR: Duration = Duration::from_secs(3);
 /// After this time a claimant is told to ask again, so that it does not take this host for silent.
 const WAIT_MAX: Duration = Duration::from_millis(500);
 
+/// Most surveys that cover the same slots. Each takes megabytes and a walk of the store.
+/// A claimant that keeps evicting copies would otherwise begin one with each retry.
+const SURVEYS_MAX: usize = 3;
+
 /// Most digests in one reply.
 const DIGESTS_PER_PAGE: usize = 16_384;
 
@@ -75,7 +79,7 @@ impl Replicator {
         }
     }
 
-    /// A survey for this node's own claim. It counts no copy that was evicted since.
+    /// A survey for this node's own claim. Below [`SURVEYS_MAX`], it counts no copy that was evicted since.
     pub(super) fn own_survey(self: &Arc<Self>, slots: &SlotSet) -> Arc<Begun> {
         self.find_or_begin(slots, |begun| begun.copies_dropped == self.peers.table().copies_dropped())
     }
@@ -86,7 +90,8 @@ impl Replicator {
             begun.slots.contains(slot) && begun.owners[usize::from(slot)] == table.ownership(slot)
         };
         let mut surveys = self.surveys.begun.lock();
-        if let Some(begun) = surveys.iter().find(|it| suits(it) && slots.iter().all(|slot| covers(it, slot))) {
+        let covering = surveys.iter().filter(|it| slots.iter().all(|slot| covers(it, slot)));
+        if let Some((_, begun)) = (1..).zip(covering).find(|(count, it)| suits(it) || *count == SURVEYS_MAX) {
             return begun.clone();
         }
         let begun = Arc::new(Begun {
