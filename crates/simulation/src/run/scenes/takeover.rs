@@ -1,6 +1,6 @@
 //! A change of owners moves only the states that differ, and leaves the survivors their leases.
 
-use super::stage::{Stage, Traffic};
+use super::stage::{Stage, Traffic, is_placed};
 use super::*;
 
 /// Keys of the cluster, beside that of the stage.
@@ -186,6 +186,27 @@ fn a_takeover_that_outlasts_the_fences_keeps_the_lease() {
     stage.never_for(FENCE_MS, "n1 has the slot", |it| it.holds(1));
     stage.until_n1_takes_over_with_its_lease();
     assert_eq!(stage.store(1).stats().entries, VALUES);
+}
+
+/// n1 sends n2 no claim while it pulls the keys of n2. A takeover without n2 would be provisional.
+#[test]
+fn a_claimant_with_the_lease_waits_for_a_late_member_of_its_quorum() {
+    const VALUES: u64 = 10_000;
+    let mut stage = Stage::with_room(3);
+    let tag = tag_of(|slot| is_placed(slot, &[2]));
+    let (store, role) = stage.owner_of(&tag);
+    for number in 0..VALUES {
+        store.set(key(&format!("{tag}{number:0500}")), b"text", None, role).expect("room");
+    }
+    stage.until("n1 has the values", |it| it.store(1).stats().entries == VALUES);
+    stage.play(Fault::KillHost, &[0]);
+    stage.until("n0 is out of the view", |it| it.sees(1, 0).is_none());
+    stage.never_for(800, "n1 has the slot", |it| it.holds(1));
+    // The pull begins shortly before the first claim, and takes over 3 s.
+    stage.run.world.network.lock().slow(2, 1, (150, 150));
+    stage.run.hosts[1].process.as_ref().expect("a node").enter(|node| node.replicator.start_over());
+    stage.never_for(2_500, "n1 has the slot, or no lease", |it| it.holds(1) || !it.has_lease(1));
+    stage.until_n1_takes_over_with_its_lease();
 }
 
 #[test]
