@@ -25,7 +25,7 @@ struct Deploy {
 impl Deploy {
     fn before_founding(seed: u64) -> Self {
         let plan = |random: &mut Random| Plan { places: 6, ..Plan::of_hosts(3, random) };
-        let mut run = Run::with(seed, plan, Injection::Nothing, false);
+        let mut run = Run::with(seed, plan, Injection::Nothing, true);
         (run.threads, run.visitors, run.workload.until) = (Vec::new(), Vec::new(), 0);
         run.gossips = Gossips::new(6, 3, 100, 0, run.random.fork());
         run.workload.keys = vec![key_of(seed as usize, Use::Once)];
@@ -85,6 +85,14 @@ impl Deploy {
         self.run.pass(AGREE_WITHIN_MS);
         assert_eq!(self.run.all_ready(), Ok(()), "seed {}", self.run.seed);
         self.run.assert_invariants_held();
+    }
+}
+
+impl Drop for Deploy {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            println!("{}", self.run.story());
+        }
     }
 }
 

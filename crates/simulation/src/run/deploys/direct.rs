@@ -255,7 +255,7 @@ fn without_its_second_witness_a_lock_needs_a_quorum_of_nodes() {
 /// Their locks are taken directly, with a witness and through the node, in any order.
 #[test]
 fn requests_that_contend_for_one_session_lose_no_write() {
-    for (Deploy { mut run, .. }, _) in (1..=6).map(Deploy::with_witness) {
+    for (Deploy { ref mut run, .. }, _) in (1..=6).map(Deploy::with_witness) {
         (run.visitors, run.workload.until) = (vec![Visitor::new(run.random.fork())], 12_000);
         while run.visitors[0].visits.is_empty() {
             run.step();
