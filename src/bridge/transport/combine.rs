@@ -8,7 +8,7 @@ use bytes::{Buf, BufMut, BytesMut};
 use kv_net::dataplane::Patience;
 use kv_net::wire::message::{Call, Reply, Request, Response};
 use kv_net::wire::{decode_frame, decode_request, decode_response, encode_request, encode_response};
-use kv_node::caller::{Group, keep_answer, part_of};
+use kv_node::caller::{Group, keep_answer, note_reply, part_of};
 use kv_store::error::NoReply::{NotApplied, Unknown};
 use kv_store::error::{CallResult, Cause};
 use kv_store::record::RequestId;
@@ -152,7 +152,7 @@ impl SegmentAccess {
         match blocking.call(&Request::Call(call.clone()), until) {
             Ok(Response::Reply(reply)) => {
                 if !reply.degraded {
-                    self.note_latency(blocking.latency());
+                    note_reply(&self.store, std::slice::from_ref(call), blocking.latency());
                 }
                 Ok(reply)
             }
@@ -207,7 +207,7 @@ impl SegmentAccess {
             return frame.waiting.iter().fold(true, |all, ticket| all & calls.answer(*ticket, &[]));
         };
         if !reply.degraded {
-            self.note_latency(started.elapsed());
+            note_reply(&self.store, std::slice::from_ref(call), started.elapsed());
         }
         let bytes = self.written(response);
         if let [ticket] = &frame.waiting[..]

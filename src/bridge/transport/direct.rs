@@ -11,7 +11,7 @@ use kv_net::dataplane::Limits;
 use kv_net::dataplane::client_blocking::{Blocking, ConnectError, RemoteNode};
 use kv_net::wire::hello::{DIRECT_SINCE, LocalHello};
 use kv_net::wire::message::{Call, DirectCalls, Reply, Request, Response};
-use kv_node::caller::{direct_owner, estimate, keep_answer, note_delay};
+use kv_node::caller::{direct_owner, estimate, keep_answer, note_reply};
 use kv_node::direct::{self, Callee, Detour, PART_FOR_OTHERS, PART_FOR_WITNESS, Target};
 use kv_node::{seals_of, settings_of};
 use kv_store::error::NoReply::{NotApplied, Unknown};
@@ -164,7 +164,9 @@ impl SegmentAccess {
         match response {
             Ok(Response::Direct(_)) => {
                 member.note_answer();
-                self.note_latency(blocking.latency());
+                if let Request::Direct(direct) = request {
+                    note_reply(&self.store, &direct.calls, blocking.latency());
+                }
             }
             Err(Unknown(_)) => blocking.give_up(),
             _ => {}
@@ -186,12 +188,6 @@ impl SegmentAccess {
 
     fn witness_timeout(&self) -> Duration {
         self.timeout() / PART_FOR_WITNESS
-    }
-
-    /// Records how long an owner's answer took.
-    pub(super) fn note_latency(&self, latency: Duration) {
-        self.segment.metrics().remote(latency.as_micros() as u64);
-        note_delay(&self.store, latency);
     }
 
     /// Runs `ask` with this thread's connection to the member at `index`. If one `is_due`, the thread connects at

@@ -37,3 +37,12 @@ pub fn extra_time(config: &Config, store: &Store, first_ms: u64) -> Duration {
 pub fn note_delay(store: &Store, delay: Duration) {
     store.segment().annex().delays.note(delay, store.clock().now_ms());
 }
+
+/// Records how long an owner took to answer `calls`. The time of a conditional call says nothing about the load: it may
+/// have waited for a third host that is dead.
+pub fn note_reply(store: &Store, calls: &[Call], latency: Duration) {
+    store.segment().metrics().remote(latency.as_micros() as u64);
+    if !calls.iter().any(|call| call.op.is_conditional()) {
+        note_delay(store, latency);
+    }
+}

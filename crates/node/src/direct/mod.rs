@@ -23,7 +23,7 @@ use kv_store::store::{Applied, Held, Op, Outcome, Store, WriteRole};
 
 pub use own::{PART_FOR_WITNESS, decide};
 
-use crate::caller::{amount, direct_owner, estimate, leave_for_node};
+use crate::caller::{amount, direct_owner, estimate, leave_for_node, may_have_late_writes};
 
 /// One part in this many of a read's time is reserved for asking members other than the owner.
 pub const PART_FOR_OTHERS: u32 = 4;
@@ -92,7 +92,7 @@ pub fn is_possible(store: &Store, call: &Call) -> bool {
     // The node sends buffered increments before a later call.
     is_mailable
         && store.segment().table().holds_lease(now_ms)
-        && now_ms >= store.segment().annex().late_writes_until_ms.load(Relaxed)
+        && !may_have_late_writes(store)
         && !store.is_buffered(key)
 }
 

@@ -41,10 +41,13 @@ impl Router {
         deadline.first + extra_time(&self.config, &self.store, deadline.timeout_ms)
     }
 
-    /// Until when a call waits for its slot to get an owner. Without the lease that takes long, whatever the load.
+    /// Until when a call waits for its slot to get an owner. Only load makes a handover slow. After a death or without
+    /// the lease, a longer wait would be in vain.
     pub(super) fn end_without_owner(&self, deadline: Deadline) -> Instant {
-        let holds_lease = self.peers.table().holds_lease(self.store.clock().now_ms());
-        if holds_lease { self.end_of(deadline) } else { deadline.when_idle }
+        let now_ms = self.store.clock().now_ms();
+        let delays = &self.store.segment().annex().delays;
+        let has_load = delays.is_busy() || delays.are_lasting(now_ms);
+        if has_load && self.peers.table().holds_lease(now_ms) { self.end_of(deadline) } else { deadline.when_idle }
     }
 
     /// Waits for `reply`. `None`: the deadline has passed.

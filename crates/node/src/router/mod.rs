@@ -38,7 +38,7 @@ use tokio::time::Instant;
 
 use self::deadline::Deadline;
 use crate::caller::{
-    Group, apply_degraded, can_be_abandoned, incarnation_state, may_have_late_writes, note_delay, role_of_hit,
+    Group, apply_degraded, can_be_abandoned, incarnation_state, may_have_late_writes, note_reply, role_of_hit,
     role_of_write, still_holds_lease,
 };
 use crate::peers::Peers;
@@ -345,8 +345,7 @@ impl Router {
                 if let Ok(reply) = &attempt
                     && !reply.degraded
                 {
-                    note_delay(&self.store, started.elapsed());
-                    self.store.segment().metrics().remote(started.elapsed().as_micros() as u64);
+                    note_reply(&self.store, std::slice::from_ref(call), started.elapsed());
                 }
                 attempt
             }
