@@ -86,13 +86,19 @@ impl Lock {
         let wait_ms = host.config().session_lock_wait_s * 1_000;
         let give_up_ms = host.now_ms() + if wait_ms == 0 { 0 } else { wait_ms + 10 };
         let (since_ms, mut pause_ms) = (host.now_ms(), PAUSE_MS.0);
+        // The time in the queue is no part of the wait for a busy owner.
+        let mut answered_ms = since_ms;
         loop {
             let turn = if waiter.is_some() || self.looks_wanted(host) { self.turn(host).await } else { None };
             let now_ms = host.now_ms();
             let is_ahead = |turn: &Turn| waiter.as_ref().is_none_or(|waiter| waiter.yields_to(turn, now_ms));
             // A request would fail after its last attempt, so that one ignores the turn.
             let yields = now_ms < give_up_ms && turn.as_ref().is_some_and(is_ahead);
-            match if yields { Ok(false) } else { self.attempt(host).await } {
+            let taken = if yields { Ok(false) } else { self.attempt(host).await };
+            if taken.is_ok() {
+                answered_ms = host.now_ms();
+            }
+            match taken {
                 Ok(true) => return Ok(()),
                 Ok(false) if !yields && host.now_ms() >= give_up_ms => return Err(SessionRefusal::Locked),
                 Ok(false) if now_ms < since_ms + CLAIM_AFTER_MS => host.sleep(pause_ms).await,
@@ -106,7 +112,8 @@ impl Lock {
                     if yields { host.sleep(pause_ms).await } else { self.await_release(host, pause_ms).await }
                 }
                 Err(Refusal::NoOwner | Refusal::Busy) if wait_for_owner(host).await => {}
-                Err(Refusal::NoOwner | Refusal::Busy) if busy_owner::wait(host, self.key.as_key(), since_ms).await => {}
+                Err(Refusal::NoOwner | Refusal::Busy)
+                    if busy_owner::wait(host, self.key.as_key(), answered_ms).await => {}
                 Err(Refusal::NoOwner) => return Ok(()),
                 Err(refusal) => return Err(refusal.into()),
             }
