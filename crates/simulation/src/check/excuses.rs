@@ -4,6 +4,7 @@ use kv_node::internals::LEASE_MS;
 use kv_store::store::Op;
 
 use crate::exceptions::Exception;
+use crate::faults::Fault;
 use crate::history::Record;
 use crate::run::chronicle::Size;
 use crate::run::{Kill, Run};
@@ -37,6 +38,21 @@ pub fn lost_decision(run: &Run, write: &Record) -> Option<Exception> {
     run.holders_died(slot, size(run, write), write.at, write.done).or(run.chronicle.second_cluster(write.at))
 }
 
+/// When its owner could send `write`. Replication skips a shard while a paused thread holds it.
+fn sendable_at(run: &Run, write: &Record, is_owner: impl Fn(u64) -> bool) -> u64 {
+    let mut paused = None;
+    for (at, fault) in run.plan.faults.iter().filter(|(at, _)| *at >= write.at) {
+        let Fault::PauseInShards { place, keys } = fault else { continue };
+        if paused == Some(*place) {
+            return *at;
+        }
+        if !keys.is_empty() && *at <= write.done + LAG_MS && is_owner(run.origin(*place)) {
+            paused = Some(*place);
+        }
+    }
+    write.done
+}
+
 /// For a set or a delete that an authority has made.
 pub fn lost_write(run: &Run, write: &Record) -> Option<Exception> {
     let slots = &run.watcher.slots;
@@ -45,7 +61,7 @@ pub fn lost_write(run: &Run, write: &Record) -> Option<Exception> {
     if deaths.any(|kill| is_owner(kill.origin) && write.done + LAG_MS >= kill.isolated_since) {
         return Some(Exception::DiedWithOnlyCopy);
     }
-    let last_second = write.at..=write.done + LEASE_MS + LAG_MS;
+    let last_second = write.at..=sendable_at(run, write, is_owner) + LEASE_MS + LAG_MS;
     let has_lapsed = slots.lapses.iter().any(|(at, origin)| last_second.contains(at) && is_owner(*origin));
     if has_lapsed && !run.plan.troubles.is_empty() {
         return Some(Exception::CutOffWithOnlyCopy);
