@@ -8,6 +8,7 @@ use std::time::Duration;
 use kv_net::cluster::Phase;
 use kv_net::dataplane::age::CHANGE_AGE_MAX;
 use kv_net::wire::message::{HandoffResult, Request, Response};
+use kv_store::error::NoReply::Unknown;
 use kv_store::placement;
 use kv_store::record::{Body, Key, KeyBuf, KeyState, Share, State};
 use kv_store::store::{Joined, Replayed, Store};
@@ -166,13 +167,12 @@ impl HintedHandoff {
         // A host that returns after a fold has no lease before it has pulled. No owner takes its shares until then.
         let is_current = self.holds_lease();
         match self.peers.ask(owner, Request::Handoff(copies.to_vec()), CHANGE_AGE_MAX).await {
-            Ok(Response::Shares(results)) if results.len() == copies.len() => results,
-            _ => {
-                // If the store refuses, the floor moves with the next attempt.
-                copies.iter().filter(|_| is_current).for_each(|copy| _ = self.store.presume_delivered(copy));
-                vec![HandoffResult::NotOwner; copies.len()]
-            }
+            Ok(Response::Shares(results)) if results.len() == copies.len() => return results,
+            // If the store refuses, the floor moves with the next attempt.
+            Err(Unknown(_)) if is_current => copies.iter().for_each(|copy| _ = self.store.presume_delivered(copy)),
+            _ => {}
         }
+        vec![HandoffResult::NotOwner; copies.len()]
     }
 
     /// Parks all diverged writes but one for an owner that refuses them. It needs a free link to regain its lease.

@@ -41,3 +41,9 @@ impl Folds {
         counted.into_iter().map(|(origin, amount)| Share { origin, incarnation, sequence: 0, amount }).collect()
     }
 }
+
+/// `None`: it is no counter.
+pub fn epoch_of(state: Option<&State>) -> Option<Epoch> {
+    let Some(State { body: Body::Counter(records), incarnation, .. }) = state else { return None };
+    Some(Epoch::of(records, *incarnation))
+}

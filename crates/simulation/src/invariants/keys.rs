@@ -9,6 +9,7 @@ use kv_store::store::{Op, counter_value};
 use super::super::history::{Ret, Use};
 use super::super::run::Run;
 use super::copies::{Change, Copies};
+use super::folds::epoch_of;
 use super::slots::{Moved, Slots};
 use super::{Broken, Invariant};
 use crate::check::excuses;
@@ -273,9 +274,25 @@ impl Check<'_> {
         }
         let state = entry.state.as_ref();
         let (before, now) = (change.before.state.as_ref().and_then(counter_value), state.and_then(counter_value));
-        if now < before && !state.is_some_and(State::is_tombstone) {
+        if now < before && !state.is_some_and(State::is_tombstone) && !self.is_delivered_again(change) {
             self.fail(Invariant::CountsGrow, format!("n{} had {before:?}, and has {now:?}", change.place));
         }
+    }
+
+    /// A copy that has missed a fold drops the shares of other hosts. Those hosts must still have them as pending.
+    fn is_delivered_again(&self, change: &Change) -> bool {
+        let entry = self.copies.entry(change.place, self.key);
+        let covers = |shares: &[Share], share: &Share| {
+            let is_it = |it: &&Share| (it.origin, it.incarnation) == (share.origin, share.incarnation);
+            shares.iter().find(is_it).map_or(0, |it| it.amount) >= share.amount
+        };
+        let is_pending = |share: &Share| {
+            let place = (0..self.run.hosts.len()).find(|place| self.run.origin(*place) == share.origin);
+            let theirs = place.map(|place| self.copies.entry(place, self.key));
+            theirs.is_some_and(|theirs| theirs.pending && covers(&theirs.shares, share))
+        };
+        epoch_of(change.before.state.as_ref()) < epoch_of(entry.state.as_ref())
+            && change.before.shares.iter().all(|share| covers(&entry.shares, share) || is_pending(share))
     }
 
     fn pending_until_delivered(&mut self, change: &Change) {

@@ -307,7 +307,6 @@ fn a_former_owner_delivers_a_key_that_the_owner_never_got() {
     scene.assert_has(1, LARGE);
 }
 
-/// Needs the copy that a host keeps of a counter with its share.
 #[test]
 fn a_host_keeps_a_counter_that_it_has_begun_after_its_share_is_folded() {
     let mut scene = Scene::of_all(2);
@@ -321,6 +320,7 @@ fn a_host_keeps_a_counter_that_it_has_begun_after_its_share_is_folded() {
     assert!(matches!(state.body, Body::Counter(shares) if shares.iter().all(|share| share.origin != origin)));
 }
 
+/// Needs the copy that a host keeps of a counter with its share.
 #[test]
 fn a_host_that_counts_without_the_owner_again_and_again_has_one_share() {
     let mut scene = Scene::of_all(2);

@@ -125,6 +125,10 @@ pub struct Annex {
     pub(crate) unfolded: AtomicU32,
     /// The cluster time at which this host last took part in a fold; 0: never.
     pub folded_at: AtomicU64,
+    /// Until when this host waits for a node that must not miss a fold, in wall-clock milliseconds; 0: it does not.
+    pub folds_wait_until_ms: AtomicU64,
+    /// The counters whose own share a missed fold has replaced, since the node last logged that.
+    pub missed_folds: AtomicU64,
 }
 
 /// The kind of PHP process that has made a segment.

@@ -4,7 +4,9 @@ use std::io::Cursor;
 use std::sync::atomic::Ordering;
 
 use kv_store::config::Config;
-use kv_store::record::{Body, Key, KeyBuf, KeyState, Share, Term};
+use kv_store::record::{Body, Key, KeyBuf, KeyState, Share, Stamp, Term};
+use kv_store::segment::lineage::Fork;
+use kv_store::segment::position::WakeState;
 use kv_store::segment::table::Owner;
 use kv_store::store::{Inherited, Joined, Urgency, Worth, WriteRole, worth_of};
 use kv_store::{placement, snapshot};
@@ -69,6 +71,23 @@ impl Host {
         let next = Host::new(self.hand.load(Ordering::Relaxed));
         snapshot::load(&next.store, &Config::default(), Cursor::new(file)).unwrap();
         next
+    }
+
+    /// Merges this host's snapshot, of this cluster time, into a cluster that has resumed from an older one.
+    fn merge_into(&self, resumed: &Host, cluster_time: u64) {
+        let annex = self.store.segment().annex();
+        let resumed_at = Stamp::from_bits((self.store.clock().wall_ms() + 1_000) << 16);
+        self.hand.fetch_add(2_000, Ordering::Relaxed);
+        let since = Stamp::from_bits(resumed_at.to_bits() - (60_000 << 16));
+        annex.lineage.set_fork(Fork { since, until: resumed_at, resumed_at, adds_after: since, deletes_before: since });
+        annex.position.cluster_time.store(cluster_time, Ordering::Relaxed);
+        annex.position.set_wake(WakeState::Merging);
+        assert_eq!(self.store.begin_merge(0), Ok(None));
+        resumed.copy().inspect(|copy| self.take(copy));
+        assert_eq!(self.store.end_merge(0), Ok(None));
+        annex.position.set_wake(WakeState::Awake);
+        self.hand_off(resumed, 9);
+        resumed.store.adopt_as_owner(KEY, Term::with_count(9), true);
     }
 }
 
@@ -177,6 +196,55 @@ fn a_later_epoch_does_not_undo_what_a_later_term_has_counted() {
     c.count(1, WriteRole::Degraded);
     (0..3).for_each(|_| c.hand_off(&restored, 4));
     assert_eq!((c.value(), restored.value()), (Some(117), Some(117)));
+}
+
+#[test]
+fn an_older_snapshot_with_a_pending_share_adds_nothing_to_a_folded_total() {
+    let (a, b, c) = heir();
+    let resumed = a.restart(false);
+    b.count(4, WriteRole::Degraded);
+    let older = b.restart(false);
+    b.hand_off(&c, 3);
+    assert!(c.fold(3, [&a, &b]));
+    c.restart(false).merge_into(&resumed, 200);
+    assert_eq!(resumed.value(), Some(20));
+    older.merge_into(&resumed, 100);
+    assert_eq!(resumed.value(), Some(20));
+}
+
+#[test]
+fn an_older_snapshot_does_not_lower_a_folded_counter_that_a_newer_one_has_brought() {
+    let (a, b, c) = heir();
+    assert!(c.fold(3, [&a, &b]));
+    let older = c.restart(false);
+    c.count(100, owner(3));
+    let resumed = Host::new(1_000_000);
+    c.restart(false).merge_into(&resumed, 200);
+    older.merge_into(&resumed, 100);
+    assert_eq!(resumed.value(), Some(116));
+}
+
+#[test]
+fn a_pending_share_of_a_folded_counter_that_has_ended_is_reported() {
+    let (a, b, c) = heir();
+    a.take_over(&c, 4);
+    assert!(a.fold(4, [&b, &c]));
+    b.take(&a.copy().unwrap());
+    b.count(20, WriteRole::Degraded);
+    assert!(a.store.drop_copy(KEY));
+    b.hand_off(&a, 4);
+    assert_eq!((b.value(), b.lost()), (None, 20));
+}
+
+#[test]
+fn only_a_former_owner_that_has_missed_a_fold_reports_it() {
+    let (a, b, c) = heir();
+    assert!(c.fold(3, [&b]));
+    let reported = [a, b].map(|host| {
+        host.take(&c.copy().unwrap());
+        host.store.segment().annex().missed_folds.load(Ordering::Relaxed)
+    });
+    assert_eq!(reported, [1, 0]);
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! The small numbers that nodes publish in gossip.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering::Relaxed;
 
 use kv_net::cluster::{GossipHandle, GossipPeer, GossipState, NodeInfo, View, Vote};
 use kv_store::record::Term;
@@ -37,6 +38,9 @@ pub const STOPS: &str = "stops";
 
 /// Gossip key: 1 if the node leaves for another node of its host, as at a reload.
 pub const RETURNS: &str = "returns";
+
+/// Gossip key: until when the node lets no counter be folded, in wall-clock milliseconds.
+pub const FOLDS_WAIT_UNTIL: &str = "folds.wait";
 
 /// Up to four members, as one number for gossip. Each is a hash of 16 bits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -101,6 +105,7 @@ impl PublishedNumbers {
         for (name, is_so) in [(MINORITY, minority), (MISSES, view.misses_anyone()), (ISOLATED, isolated)] {
             self.set(gossip, name, is_so.into()).await;
         }
+        self.set(gossip, FOLDS_WAIT_UNTIL, node.segment.annex().folds_wait_until_ms.load(Relaxed)).await;
         let now = node.now_ms();
         if now >= self.at_ms + POSITION_EVERY_MS && self.set(gossip, POSITION, node.replicator.position()).await {
             self.at_ms = now;

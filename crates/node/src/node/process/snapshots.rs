@@ -99,10 +99,17 @@ fn write_until_stopped(snapshots: &Snapshots, requested: &Receiver<oneshot::Send
     if !in_cluster && wanted.swap(0, Ordering::Relaxed) != 0 && !snapshots.is_current() {
         snapshots.save(false, &mut || Ok(()));
     }
+    // After a crash, the host would deliver the file's increments again, and a folded counter does not recognise them.
+    let has_file = snapshots.store.segment().annex().snapshot.current_at_ms.load(Ordering::Relaxed) != 0;
+    let mut is_urgent = in_cluster && has_file && snapshots.store.stats().pending != 0;
+    if is_urgent {
+        due = due.min(Instant::now() + LOOK_EVERY);
+    }
     loop {
         let most = if in_cluster { LOOK_EVERY } else { interval };
         let sleep = due.saturating_duration_since(Instant::now()).min(most);
-        let mut event = requested.recv_timeout(if interval.is_zero() { Duration::MAX } else { sleep });
+        let has_timer = std::mem::take(&mut is_urgent) || !interval.is_zero();
+        let mut event = requested.recv_timeout(if has_timer { sleep } else { Duration::MAX });
         let is_quiet = |event: &Result<_, _>| matches!(event, Err(RecvTimeoutError::Timeout));
         let begun = Instant::now();
         if is_quiet(&event) && (wanted.swap(0, Ordering::Relaxed) != 0 || begun >= due) {

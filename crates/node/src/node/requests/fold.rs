@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use kv_net::cluster::membership::remember_ms;
-use kv_net::cluster::{GossipPeer, NodeInfo, Phase};
+use kv_net::cluster::{GossipPeer, Phase};
 use kv_net::dataplane::Peer;
 use kv_net::wire::hello::FOLD_SINCE;
 use kv_net::wire::message::Response;
@@ -14,9 +14,10 @@ use crate::lifecycle::Copies;
 use crate::node::history::isolation::away_max_ms;
 use crate::node::parts::Node;
 use crate::node::parts::gossip_numbers::RETURNS;
+use crate::node::parts::members::members;
 
-/// The nodes out of the view that may come back with shares.
-pub fn absent(node: &Node) -> Vec<NodeInfo> {
+/// A node out of the view that may come back with shares.
+fn absent(node: &Node) -> Option<String> {
     let may_return = |(peer, heard_ms): &(&GossipPeer, u64)| {
         // Release 0.3.0 does not tell a reload from a stop.
         let has_stopped =
@@ -25,7 +26,7 @@ pub fn absent(node: &Node) -> Vec<NodeInfo> {
         let is_isolated = peer.info.client && node.now_ms().saturating_sub(*heard_ms) > 2 * away_max_ms(true);
         !has_stopped && !is_isolated
     };
-    node.membership.lock().out_of_view().filter(may_return).map(|(peer, _)| peer.info.clone()).collect()
+    node.membership.lock().out_of_view().find(may_return).map(|(peer, _)| peer.info.node_id.clone())
 }
 
 /// Whether this node lets counters of this urgency be folded now. The error says why not.
@@ -44,18 +45,29 @@ pub fn consent(node: &Node, urgency: Urgency) -> Result<(), String> {
     if urgency == Urgency::Crowded {
         return Ok(());
     }
-    if has_former_snapshot(node, &view.me().info) {
-        return Err(format!("{} has written no snapshot since its start", view.me().info.node_id));
+    let me = &view.me().info;
+    let started_ms = me.generation / 1_000_000;
+    let is_young = node.store.clock().wall_ms() < started_ms + remember_ms();
+    if is_young && has_former_snapshot(node, started_ms) {
+        return Err(format!("{} has written no snapshot since its start", me.node_id));
     }
-    absent(node).first().map_or(Ok(()), |info| Err(format!("{} may return", info.node_id)))
+    // It may have gone just before this node started.
+    if is_young && view.voters.any(|voter| view.member(voter).is_none()) {
+        return Err("a voter may return".to_owned());
+    }
+    if node.config.two_host_failover && members(&view).count() == 1 {
+        return Err("the second host may be counting alone".to_owned());
+    }
+    if node.segment.annex().folds_wait_until_ms.load(Relaxed) != 0 {
+        return Err("a host may return that has failed over, or runs an earlier release".to_owned());
+    }
+    absent(node).map_or(Ok(()), |node_id| Err(format!("{node_id} may return")))
 }
 
 /// web2 loads a snapshot with undelivered increments, delivers them, and crashes. It loads the same file again. After a
 /// fold, no owner would recognise these increments.
-fn has_former_snapshot(node: &Node, me: &NodeInfo) -> bool {
-    let started_ms = me.generation / 1_000_000;
-    let saved_ms = node.segment.annex().snapshot.current_at_ms.load(Relaxed);
-    (1..started_ms).contains(&saved_ms) && node.store.clock().wall_ms() < started_ms + remember_ms()
+fn has_former_snapshot(node: &Node, started_ms: u64) -> bool {
+    (1..started_ms).contains(&node.segment.annex().snapshot.current_at_ms.load(Relaxed))
 }
 
 /// Records for the next snapshot that this host takes part in a fold.

@@ -1,22 +1,22 @@
 //! Folds the counters that this host owns, so that each has one share again. See `docs/design/folding.md`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use kv_net::cluster::{Phase, View};
 use kv_net::dataplane::age::CHANGE_AGE_MAX;
-use kv_net::wire::hello::FOLD_SINCE;
 use kv_net::wire::message::{Request, Response};
 use kv_store::placement;
 use kv_store::record::{Body, KeyBuf, KeyState, Term};
 use kv_store::segment::table::SLOTS;
-use kv_store::store::{COMPACTION_KEPT_S, Urgency};
+use kv_store::store::Urgency;
 use tokio::time::{Instant, sleep};
 
 use crate::node::parts::Node;
 use crate::node::parts::rest::every;
-use crate::node::requests::fold::{absent, consent, note_fold};
+use crate::node::requests::fold::{consent, note_fold};
 use crate::replicator::weight;
 
 /// How often the node looks for work.
@@ -41,23 +41,33 @@ struct Folder {
     due: Option<Urgency>,
     /// The sum of the terms of this host's slots. New slots may have counters to fold.
     terms: u64,
-    /// Absent nodes that no floor protects, and until when this host waits for each.
-    awaited: BTreeMap<String, Instant>,
 }
 
 /// Runs for as long as the node does.
 pub async fn fold_counters(node: Arc<Node>) {
-    let mut folder = Folder { node, due: None, terms: 0, awaited: BTreeMap::new() };
+    let mut folder = Folder { node, due: None, terms: 0 };
     let mut tick = every(LOOK_EVERY);
     let mut last_obstacle = None;
     loop {
         tick.tick().await;
+        report_missed_folds(&folder.node);
         folder.look();
         let obstacle = folder.fold_due().await.err();
         if let Some(why) = obstacle.as_ref().filter(|_| obstacle != last_obstacle) {
             tracing::debug!(%why, "counters cannot be folded yet");
         }
         last_obstacle = obstacle;
+    }
+}
+
+/// No host knows the amount, so `ephpm_kv_lost_total` cannot show it.
+fn report_missed_folds(node: &Node) {
+    let counters = node.segment.annex().missed_folds.swap(0, Relaxed);
+    if counters != 0 {
+        tracing::warn!(
+            counters,
+            "the cluster had given this host up: increments that it made as an owner and could not send are lost"
+        );
     }
 }
 
@@ -68,24 +78,10 @@ impl Folder {
         let terms = own_terms.map(Term::to_bits).fold(0, u64::wrapping_add);
         let has_other_slots = std::mem::replace(&mut self.terms, terms) != terms;
         self.due = self.due.max(node.store.take_urgency()).max(has_other_slots.then_some(Urgency::Normal));
-
-        // After a failover the absent side counts under a lease of its own, and release 0.3.0 notes no floors at all.
-        let may_fail_over = node.config.two_host_failover || node.config.failover_after_s != 0;
-        for info in absent(node) {
-            let has_left = node.peers.has_left(&info.node_id, info.origin);
-            if !has_left && (may_fail_over && !info.client || info.protocol < FOLD_SINCE) {
-                self.awaited.insert(info.node_id, Instant::now() + Duration::from_secs(COMPACTION_KEPT_S));
-            }
-        }
-        let view = node.peers.view();
-        self.awaited.retain(|node_id, until| view.member(node_id).is_none() && Instant::now() < *until);
     }
 
     async fn fold_due(&mut self) -> Result<(), String> {
         let Some(urgency) = self.due else { return Ok(()) };
-        if let Some(node_id) = self.awaited.keys().next().filter(|_| urgency == Urgency::Normal) {
-            return Err(format!("{node_id} may return"));
-        }
         let mut pass = Pass { node: &self.node, urgency, found: 0, folded: 0, searched: Duration::ZERO };
         let result = pass.run().await;
         if pass.folded != 0 {

@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 
 use super::diagnosis::Diagnosis;
 use super::ejection::{Change, Ejection, accusers, judge_members};
+use super::fold_wait::FoldWait;
 use super::{round, status};
 use crate::gap::Meanwhile;
 use crate::lifecycle::{Action, Copies, Facts, Round, SILENT_SEED_ROUNDS, Stage, StopStep, WaitsFor};
@@ -52,6 +53,7 @@ struct Follower {
     ejection: Ejection,
     isolation: Isolation,
     published: PublishedNumbers,
+    fold_wait: FoldWait,
     recorder: Recorder,
 }
 
@@ -93,6 +95,7 @@ impl Follower {
             ejection: Ejection::default(),
             isolation: Isolation::new(is_client, grace_short_ms(&node.config), now, since_boot_ms),
             published: PublishedNumbers::default(),
+            fold_wait: FoldWait::new(&node),
             recorder: Recorder::new(&node),
             node,
             gossip,
@@ -119,6 +122,7 @@ impl Follower {
             self.node.ownership.keep_lease();
             return false;
         }
+        self.fold_wait.follow(&self.node, &view, &self.gossip_state);
         self.fail_over(&view);
         self.follow_complaints(&view).await;
         let round = self.gather(&view);

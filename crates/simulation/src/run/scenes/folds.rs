@@ -22,6 +22,16 @@ fn leave(stage: &mut Stage, place: HostIndex) {
     stage.until("the host has left", |it| !it.runs(place));
 }
 
+/// Replaces n1 and n2 with hosts that have never seen n0.
+fn replace_survivors(stage: &mut Stage) {
+    // Gossip lists a dead node for a while.
+    stage.run.pass(2 * GOES_ON_MS);
+    stage.play(Fault::Start, &[3, 4]);
+    stage.until("n0 is no voter", |it| it.has_lease(3) && it.has_lease(4) && !it.view(3).voters.any(|id| id == "n0"));
+    leave(stage, 1);
+    leave(stage, 2);
+}
+
 #[test]
 fn handovers_and_degraded_counts_leave_one_share() {
     let mut stage = Stage::of(3);
@@ -62,12 +72,7 @@ fn young_nodes_fold_the_share_of_a_lost_host_and_it_returns_with_its_degraded_co
     stage.until("n1 has taken the slot over", |it| it.is_authority(1));
     stage.count_degraded(0, 2);
     stage.count(1, 10);
-    // Gossip lists a dead node for a while.
-    stage.run.pass(2 * GOES_ON_MS);
-    stage.play(Fault::Start, &[3, 4]);
-    stage.until("n0 is no voter", |it| it.has_lease(3) && it.has_lease(4) && !it.view(3).voters.any(|id| id == "n0"));
-    leave(&mut stage, 1);
-    leave(&mut stage, 2);
+    replace_survivors(&mut stage);
     until_folded(&mut stage, &[3, 4], "110");
     stage.heal();
     until_folded(&mut stage, &[0, 3, 4], "112");
@@ -89,4 +94,39 @@ fn snapshots_from_before_and_after_a_fold_count_once() {
     stage.bring_up(&[0, 1, 2]);
     stage.until_all_have("111");
     stage.never_for(GOES_ON_MS, "the total has changed", |it| !it.has(0, b"111"));
+}
+
+/// Needs the wait of a young node for a voter that it has never seen.
+#[test]
+fn new_nodes_do_not_fold_while_a_voter_may_return() {
+    let mut stage = Stage::of(3);
+    stage.count(0, 100);
+    stage.until_all_have("100");
+    stage.play(Fault::KillNode, &[1, 2]);
+    stage.cut(&[0], &[1, 2], Traffic::All);
+    stage.count(0, 1);
+    stage.play(Fault::Start, &[1, 2]);
+    stage.until("n1 has taken the slot over", |it| it.is_authority(1));
+    stage.count(1, 10);
+    stage.never_for(GOES_ON_MS, "n1 has folded", |it| parts(it, 1) == 1);
+    stage.heal();
+    until_folded(&mut stage, &[0, 1, 2], "111");
+}
+
+/// Needs the wait that a leaving node passes on.
+#[test]
+fn new_hosts_do_not_fold_while_a_host_may_have_failed_over() {
+    let mut stage = Stage::empty(3);
+    stage.run.world.config.failover_after_s = 600;
+    stage.bring_up(&[0, 1, 2]);
+    stage.count(0, 100);
+    stage.until_all_have("100");
+    stage.cut(&[0], &[1, 2, 3, 4], Traffic::All);
+    stage.count(0, 1);
+    stage.until("n1 has taken the slot over", |it| it.is_authority(1));
+    stage.count(1, 10);
+    replace_survivors(&mut stage);
+    stage.never_for(GOES_ON_MS, "a new host has folded", |it| parts(it, 3) == 1);
+    stage.heal();
+    stage.until_all_have("111");
 }

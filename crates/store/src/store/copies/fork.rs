@@ -10,6 +10,7 @@ use crate::kind::Kind;
 use crate::record::{Body, Diverged, Key, Share, Stamp, State, Term};
 use crate::segment::lineage::Fork;
 use crate::segment::position::WakeState;
+use crate::store::fold::records::Epoch;
 use crate::store::memory::item::{Content, Form, Item, clamped, is_end_marker};
 use crate::store::memory::layout::Meta;
 use crate::store::memory::shard::Locked;
@@ -18,6 +19,10 @@ use crate::store::{COMPACTION_KEPT_S, Fail};
 
 /// A key, its hash, and the reference of its entry.
 pub(super) type Place<'a> = (Key<'a>, u64, Option<u32>);
+
+/// The sequence of a correction is the cluster time of its snapshot, with this bit once a snapshot had a further fold.
+/// It lies before every stamp.
+const FOLDED: u64 = 1 << 44;
 
 /// The origin of the share that corrects a total. It is even, so no segment has it.
 fn corrector(fork: &Fork) -> u64 {
@@ -62,7 +67,7 @@ impl Locked<'_> {
             return self.write_over((key, hash, Some(reference)), item, (Term::NONE, Stamp::NONE));
         }
         (item.stamp, item.flags) = (Stamp::NONE, Meta::OWN | Meta::PENDING | Meta::DIRTY);
-        self.save(key, hash, Some(reference), &item, Content::Keep, None).map(drop)
+        self.save(key, hash, Some(reference), &item, Content::Shares, None).map(drop)
     }
 
     /// Whether the entry is of the snapshot, and `state` is the cluster's.
@@ -148,9 +153,14 @@ impl Locked<'_> {
         let mut item = theirs.clone();
         // The total before the resumption, if the joined shares do not tell it.
         let mut total = has_ended.then_some(0);
-        // The cluster time orders the snapshots. Its low bits lie before every stamp.
-        let sequence = self.area.segment().annex().position.cluster_time.load(Relaxed) % (1 << 44);
-        let has_later_total = theirs.shares.iter().any(|share| share.origin == origin && share.sequence > sequence);
+        let progress = |item: &Item| (item.epoch(), Epoch::after(&item.compactions, item.incarnation));
+        let has_folded =
+            saved.is_some_and(|it| it.incarnation == state.incarnation && progress(it) > progress(&theirs));
+        let cluster_time = self.area.segment().annex().position.cluster_time.load(Relaxed) % FOLDED;
+        let corrected = theirs.shares.iter().find(|share| share.origin == origin).map_or(0, |share| share.sequence);
+        let is_folded = corrected >= FOLDED;
+        let is_last = cluster_time >= corrected % FOLDED;
+        let sequence = cluster_time | if has_folded && is_last || is_folded { FOLDED } else { 0 };
         if let Some(saved) = saved.filter(|saved| saved.form == Form::Counter) {
             let is_set = saved.kind == Kind::Integer || theirs.kind == Kind::Integer;
             let both_began = state.incarnation.stamp >= fork.resumed_at && saved.incarnation.stamp > fork.adds_after;
@@ -160,7 +170,7 @@ impl Locked<'_> {
             if is_same && saved.epoch() != theirs.epoch() {
                 // A fold lies between the two, so only their totals compare.
                 total = (saved.epoch() > theirs.epoch()).then(|| early(saved) + saved.compaction_net(me));
-            } else if is_same && has_later_total && !saved.has(Meta::PENDING) {
+            } else if is_same && is_folded && !is_last {
                 // A later snapshot has brought these shares, perhaps folded into another.
             } else if adds_up || is_newer {
                 self.join_into(&mut item, &saved.shares.iter().filter(is_amount).copied().collect::<Vec<_>>());

@@ -4,6 +4,7 @@
 //! count them twice.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::Ordering::Relaxed;
 
 use super::records::{Epoch, compactions_of, counts_in, floor_at, is_about, is_floor, latest_share};
 use crate::placement;
@@ -117,8 +118,9 @@ fn is_outdated(one: &Item, other: &Item, incarnation: Incarnation) -> bool {
     rank(one) < rank(other)
 }
 
-/// Gives each incarnation that both items have the same epoch in both.
-pub(crate) fn align(one: &mut Item, other: &mut Item) {
+/// Gives each incarnation that both items have the same epoch in both. Returns whether `one` has missed a fold.
+pub(crate) fn align(one: &mut Item, other: &mut Item) -> bool {
+    let mut has_missed = false;
     for incarnation in one.other_epochs(&other.compactions).collect::<BTreeSet<_>>() {
         if !one.has_amounts_of(incarnation) || !other.has_amounts_of(incarnation) {
             continue;
@@ -129,10 +131,12 @@ pub(crate) fn align(one: &mut Item, other: &mut Item) {
             other.catch_up(one, incarnation);
         } else if is_outdated(one, other, incarnation) {
             one.start_over(other, incarnation);
+            has_missed = true;
         } else {
             other.start_over(one, incarnation);
         }
     }
+    has_missed
 }
 
 impl Locked<'_> {
@@ -141,16 +145,19 @@ impl Locked<'_> {
     pub(crate) fn align(&mut self, copy: &KeyState, hash: u64, found: Option<u32>) -> Result<Option<KeyState>, Fail> {
         let (Body::Counter(records) | Body::Tombstone(records)) = &copy.state.body else { return Ok(None) };
         let Some(reference) = found else { return Ok(None) };
-        if self.load(reference).other_epochs(records).next().is_none() {
+        // A tombstone without shares has no epoch.
+        if records.is_empty() || self.load(reference).other_epochs(records).next().is_none() {
             return Ok(None);
         }
         self.pin(reference);
         let mut local = self.load(reference);
         let is_delivering = local.has(Meta::OWN) && local.has(Meta::PENDING);
+        let floor = floor_at(&local.compactions, self.inner.origin(), local.incarnation);
+        let below_floor = floor.map_or(local.own, |at| local.compactions[at].amount);
         local.list_own(self.inner.origin(), self.inner.hlc().to_bits());
         let before = local.clone();
         let mut received = read(&copy.state);
-        align(&mut local, &mut received);
+        let has_missed = align(&mut local, &mut received);
         if local == before {
             self.unpin();
         } else {
@@ -165,6 +172,7 @@ impl Locked<'_> {
                 local.flags |= Meta::OWN | Meta::DIRTY;
             }
             self.save(copy.key.as_key(), hash, found, &local, Content::Shares, None)?;
+            self.area.segment().annex().missed_folds.fetch_add(u64::from(has_missed && below_floor != 0), Relaxed);
         }
         let body = if copy.state.is_tombstone() { Body::Tombstone } else { Body::Counter };
         let state = State { body: body(received.sent_records()), ..copy.state };
