@@ -98,6 +98,11 @@ impl Health {
         }
     }
 
+    /// Forgets the stalls of a member so far.
+    pub fn excuse(&mut self, node_id: &str) {
+        self.record(node_id).stalls_ms.clear();
+    }
+
     /// Records whether a member is alive in gossip although calls to it are stopped.
     pub fn set_unreachable(&mut self, node_id: &str, is_so: bool, now_ms: u64) {
         let since_ms = &mut self.record(node_id).unreachable_since_ms;

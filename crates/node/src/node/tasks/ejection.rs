@@ -25,13 +25,17 @@ pub fn judge_members(node: &Node, view: &View, gossip_state: &GossipState) -> (N
     // Members are busy while keys move, and an ejection would move more.
     let is_moving = |it: &Member| it.phase != Phase::Ready && !node.peers.has_released(&it.info.node_id);
     let is_calm = !members(view).any(|member| is_moving(member) && member.phase != Phase::Gone);
-    let may_be_slow: Vec<&Member> =
-        others().filter(|it| is_calm || node.peers.has_released(&it.info.node_id)).collect();
-    let (mut health, now) = (node.peers.health(), node.store.clock().since_boot_ms());
+    let now = node.store.clock().since_boot_ms();
+    let is_any_suspected = others().any(|it| node.peers.health().is_suspected(&it.info.node_id, now));
+    let are_keys_moving = !is_calm || is_any_suspected && !node.ownership.is_settled();
+    let excused: Vec<&Member> =
+        others().filter(|it| are_keys_moving && !node.peers.has_released(&it.info.node_id)).collect();
+    let mut health = node.peers.health();
+    excused.iter().for_each(|member| health.excuse(&member.info.node_id));
     others().zip(are_cut).for_each(|(member, is_cut)| health.set_unreachable(&member.info.node_id, is_cut, now));
     let live = || others().filter(|member| is_live(member));
     let suspects = live().map(|it| &it.info).filter(|it| health.is_suspected(&it.node_id, now));
-    let is_slow = |it: &Member| health.is_slow(&it.info.node_id, now) && may_be_slow.contains(&it);
+    let is_slow = |it: &Member| health.is_slow(&it.info.node_id, now);
     let accused = live().filter(|it| health.is_unreachable(&it.info.node_id, now) || is_slow(it)).map(|it| &it.info);
     (Named::of(suspects), Named::of(accused))
 }
