@@ -142,13 +142,21 @@ async fn serve_processes(node: Arc<Node>) {
     }
 }
 
-/// Measures how late this node's timers run. It shares its wakeups with [`housekeep`].
+/// Measures how late this node's timers run. It shares its wakeups with the other timers.
 async fn measure_lateness(node: Arc<Node>) {
     let delays = &node.segment.annex().delays;
     let mut tick = every(Duration::from_millis(1_000 / SWEEPS_PER_SECOND));
     loop {
-        let late = tick.tick().await.elapsed();
-        delays.note_timer(late, node.now_ms());
+        let first = tick.tick().await;
+        // A CPU limit has a period of 100 ms too. One sample in each could always miss the throttled part.
+        let samples = if node.segment.is_node_resting() { 1 } else { (1_000 / SWEEPS_PER_SECOND / TICK_MS) as u32 };
+        let mut sum = Duration::ZERO;
+        for due in (0..samples).map(|sample| first + sample * Duration::from_millis(TICK_MS)) {
+            tokio::time::sleep_until(due).await;
+            delays.note(due.elapsed(), node.now_ms());
+            sum += due.elapsed();
+        }
+        delays.note_timer(sum / samples, node.now_ms());
         node.peers.health().set_lateness(delays.lateness());
     }
 }
@@ -211,9 +219,8 @@ fn resend_pending(node: &Node) {
 }
 
 /// Tells the PHP threads whether `node_id` may be merely busy.
-fn publish_silence(node: &Node, node_id: &str) {
+fn publish_silence(node: &Node, node_id: &str, has_link: bool) {
     let Some(index) = node.peers.index_of(node_id) else { return };
-    let has_link = node.peers.is_breaker_open(node_id).is_some();
     let silence_max = node.peers.patient(SILENCE_TO_PING + PING_TIMEOUT);
     let has_answered = node.peers.answered_ago(node_id).is_some_and(|ago| ago < silence_max);
     node.segment.annex().delays.set_silent(index, !(has_link && has_answered));
@@ -232,8 +239,9 @@ async fn ping_members(node: Arc<Node>) {
         let silence = SILENCE_TO_PING / if node.membership.lock().vote().promised.is_some() { 5 } else { 1 };
         for member in node.peers.view().members.iter().filter(|member| !member.is_me) {
             let node_id = &member.info.node_id;
-            publish_silence(&node, node_id);
-            let Some(open) = node.peers.is_breaker_open(node_id) else { continue };
+            let breaker = node.peers.is_breaker_open(node_id);
+            publish_silence(&node, node_id, breaker.is_some());
+            let Some(open) = breaker else { continue };
             if !member.info.client && node.peers.is_watched(node_id) {
                 let (node, node_id) = (node.clone(), node_id.clone());
                 tokio::spawn(async move {
