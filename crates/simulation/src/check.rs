@@ -292,7 +292,8 @@ fn counted_by_key(run: &Run) -> BTreeMap<usize, Vec<Counted>> {
 /// Under one owner, each increment starts from the previous value, or from more after a hinted handoff.
 fn chains(name: &str, calls: &[&Record], counted: &[Counted], verdict: &mut Verdict) {
     let mut last: BTreeMap<(u64, u64, kv_store::record::Incarnation), i64> = BTreeMap::new();
-    for one in counted {
+    // An increment needs no lock, but the simulation cannot read its incarnation from a busy shard.
+    for one in counted.iter().filter(|one| one.incarnation != Default::default()) {
         let from = one.value.wrapping_sub(one.delta);
         let before = last.insert((one.origin, one.term.to_bits(), one.incarnation), one.value);
         let may_fall = || began_apart(one, calls) || was_left(one, calls, counted) || was_rivalled(one, calls, counted);

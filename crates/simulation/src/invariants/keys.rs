@@ -262,8 +262,25 @@ impl Check<'_> {
         }
         let counted: i128 = self.history.counted.values().map(|(most, _)| i128::from(*most)).sum();
         if counted > self.history.called {
-            self.fail(Invariant::CountedOnce, format!("the shares have {counted} of {}", self.history.called));
+            // A caller counts an unanswered increment again if every host that knew of it is gone.
+            let exception =
+                self.run.quorum_died(0, self.run.now()).filter(|_| self.living_sum() <= self.history.called);
+            self.fail_unless(
+                exception,
+                Invariant::CountedOnce,
+                format!("the shares have {counted} of {}", self.history.called),
+            );
         }
+    }
+
+    /// The total of the shares that running machines have.
+    fn living_sum(&self) -> i128 {
+        let mut amounts = BTreeMap::new();
+        for share in self.copies.shares(self.key).flat_map(|(_, shares)| shares) {
+            let most = amounts.entry((share.origin, share.incarnation)).or_insert(share.amount);
+            *most = share.amount.max(*most);
+        }
+        amounts.into_values().map(i128::from).sum()
     }
 
     fn counts_grow(&mut self, change: &Change) {
@@ -310,7 +327,14 @@ impl Check<'_> {
         };
         let shares = if entry.state.is_some() { &entry.shares } else { &change.before.shares };
         if let Some(share) = shares.iter().find(is_undelivered) {
-            self.fail(Invariant::PendingUntilDelivered, format!("only n{} has {share:?}", change.place));
+            // The counter has ended with the last member, so a returning host takes it for deleted.
+            let has_ended = entry.state.is_none() && self.run.chronicle.have_all_died();
+            let exception = (has_ended && change.before.is_returning).then_some(Exception::AllDied);
+            self.fail_unless(
+                exception,
+                Invariant::PendingUntilDelivered,
+                format!("only n{} has {share:?}", change.place),
+            );
         }
     }
 }

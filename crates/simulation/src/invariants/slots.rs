@@ -146,8 +146,9 @@ impl Slots {
 
     fn one_voter_set(run: &Run, broken: &mut Broken) {
         // When all voters have cast their last vote, new hosts found a set while the old nodes still say goodbye.
+        // A leaving node that was only proposed as a voter gets no lease any more.
         let may_vote = |node: &Node| {
-            let is_counted = || node.membership.lock().vote().counts(&node.peers.view().me().info.voter());
+            let is_counted = || node.membership.lock().vote().voters.contains(&node.peers.view().me().info.voter());
             !node.is_leaving() || !node.state().has_reached(StopStep::Ended) && is_counted()
         };
         let nodes: Vec<_> = run

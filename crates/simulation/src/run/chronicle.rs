@@ -112,6 +112,11 @@ impl Chronicle {
     pub fn second_cluster(&self, at: u64) -> Option<Exception> {
         self.second_cluster_at.filter(|founded| !self.has_settled(*founded, at)).map(|_| Exception::SecondCluster)
     }
+
+    /// Whether all members with keys have ever been gone at once.
+    pub fn have_all_died(&self) -> bool {
+        self.losses.iter().any(|loss| loss.is_all)
+    }
 }
 
 impl Run {

@@ -42,11 +42,17 @@ impl Run {
             self.step();
         }
         let dead_founder = self.await_dead_founder()?;
-        let took_ms = self.await_agreement()?;
+        let mut fallbacks = Vec::new();
+        let took_ms = self.await_agreement().or_else(|why| {
+            // An owner sends no state of a value whose bytes it awaits.
+            fallbacks.extend((0..self.workload.keys.len()).filter_map(|key| self.await_fallback(key)));
+            if fallbacks.is_empty() { Err(why) } else { self.await_agreement() }
+        })?;
         self.visit_once_more();
         let mut verdict = check::sums(self);
         crate::visits::check(self, &mut verdict);
         verdict.excused.extend(dead_founder);
+        verdict.excused.extend(fallbacks);
         if took_ms > AGREE_WITHIN_MS + LOOK_MS {
             verdict.excused.insert(Exception::LateAgreement);
         }
@@ -81,7 +87,7 @@ impl Run {
         let mut agreed_since = None;
         loop {
             self.pass(LOOK_MS);
-            let begun = self.forgot_at.unwrap_or(whole_at);
+            let begun = self.forgot_at.unwrap_or(0).max(whole_at);
             let Err(why) = check::agreement(self) else {
                 let since = *agreed_since.get_or_insert(self.now);
                 if self.now - since >= STEADY_MS {
