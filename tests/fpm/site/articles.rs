@@ -10,6 +10,8 @@ const COUNTERS: usize = 25_000;
 const TIMED_LOCAL: usize = 600;
 /// And so many on each other pod.
 const TIMED_REMOTE: usize = 45;
+/// Counters that were created in a row are neighbours in memory, but only on the first pods. That makes them faster.
+const TIMED_STEP: usize = COUNTERS / TIMED_LOCAL;
 
 /// The total that each counter must have.
 pub struct Articles(Vec<u32>);
@@ -48,10 +50,10 @@ impl Articles {
 
     /// The nanoseconds of a local and of a remote increment: the mean of the pods' medians.
     pub fn time(&mut self, pods: &[Client]) -> [f64; 2] {
-        self.0[..TIMED_LOCAL].iter_mut().for_each(|total| *total += 1);
-        self.0[..TIMED_REMOTE].iter_mut().for_each(|total| *total += pods.len() as u32 - 1);
+        self.0.iter_mut().step_by(TIMED_STEP).take(TIMED_LOCAL).for_each(|total| *total += 1);
+        self.0.iter_mut().step_by(TIMED_STEP).take(TIMED_REMOTE).for_each(|total| *total += pods.len() as u32 - 1);
         [("local", TIMED_LOCAL), ("remote", TIMED_REMOTE)].map(|(path, counters)| {
-            let timing = job("time").arg("path", path).arg("counters", counters);
+            let timing = job("time").arg("path", path).arg("counters", counters).arg("step", TIMED_STEP);
             let medians = pods.iter().flat_map(|pod| numbers::<f64>(pod, timing.clone()));
             medians.sum::<f64>() / pods.len() as f64
         })

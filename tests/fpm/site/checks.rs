@@ -32,13 +32,13 @@ impl Served {
         violations.add_all("failed pages", failed.filter(|page| Some(&page.pod) != killed));
         violations.add_all("refused increments", self.answers().filter(|answer| answer.count.is_none()));
         if killed.is_none() {
-            violations.add_all("counts given twice without a flag", self.repeats(|answer| !answer.is_degraded));
+            violations.add_all("counts given twice without a flag", self.repeats(|answer| !answer.is_degraded()));
         }
     }
 
     /// The pages show nothing of the event.
     pub fn check_unnoticed(&self, violations: &mut Violations) {
-        violations.add_all("degraded pages", self.answers().filter(|answer| answer.is_degraded));
+        violations.add_all("degraded pages", self.answers().filter(|answer| answer.is_degraded()));
         violations.add_all("refused locks", self.answers().filter(|answer| !answer.got_lock));
         violations.add_all("pages with warnings", self.answers().filter(|answer| !answer.warnings.is_empty()));
         violations.add_all("counts given twice", self.repeats(|_| true));
@@ -89,7 +89,7 @@ impl Served {
                 Err(_) => unknown[page.counter] += 1,
                 Ok(Answer { count: None, .. }) => {}
                 Ok(answer) => {
-                    let keeper = if answer.is_degraded { &page.pod } else { &answer.counter_owner };
+                    let keeper = if answer.is_degraded() { &page.pod } else { &answer.counter_owner };
                     counted[page.counter] += 1;
                     at_risk[page.counter] += i64::from(self.died_after(keeper, page));
                 }

@@ -123,7 +123,7 @@ impl Site {
 
         self.tally.pages += served.pages.len();
         self.tally.allowed += served.answers().filter(|answer| answer.is_allowed).count();
-        let degraded = served.answers().filter(|answer| answer.is_degraded).count();
+        let degraded = served.answers().filter(|answer| answer.is_degraded()).count();
         match served.death {
             Some(_) => self.tally.degraded_by_deaths += degraded,
             None => self.tally.degraded_otherwise += degraded,

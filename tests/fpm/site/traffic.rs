@@ -46,10 +46,17 @@ pub struct Answer {
     /// `None` if the increment was refused.
     pub count: Option<i64>,
     pub counter_owner: String,
-    pub is_degraded: bool,
+    /// The degraded calls, with their times and reasons.
+    pub degraded: String,
     pub got_lock: bool,
     pub is_allowed: bool,
     pub warnings: String,
+}
+
+impl Answer {
+    pub fn is_degraded(&self) -> bool {
+        !self.degraded.is_empty()
+    }
 }
 
 /// One request.
@@ -140,7 +147,7 @@ impl Traffic {
 }
 
 fn parse(reply: Reply) -> Result<Answer, String> {
-    let fields: Vec<&str> = reply.body.split(',').collect();
+    let fields: Vec<&str> = reply.body.split('|').collect();
     let [visits, session_owner, count, counter_owner, degraded, locked, allowed] = fields[..] else {
         return Err(format!("{reply:?}"));
     };
@@ -153,7 +160,7 @@ fn parse(reply: Reply) -> Result<Answer, String> {
         session_owner: session_owner.to_owned(),
         count: count.parse().ok(),
         counter_owner: counter_owner.to_owned(),
-        is_degraded: degraded == "1",
+        degraded: degraded.to_owned(),
         got_lock: locked == "1",
         is_allowed: allowed == "1",
         warnings: reply.errors,

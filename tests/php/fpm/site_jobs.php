@@ -50,7 +50,7 @@ switch ($_GET['do']) {
     case 'time':
         $times = [];
         for ($i = 0; $i < $counters; $i++) {
-            $key = "article:$i";
+            $key = 'article:' . $i * (int)$_GET['step'];
             if ($isOwn($key) === ($_GET['path'] === 'local')) {
                 $start = hrtime(true);
                 ephpm_kv_incr($key);
