@@ -50,8 +50,12 @@ impl Articles {
 
     /// The nanoseconds of a local and of a remote increment: the mean of the pods' medians.
     pub fn time(&mut self, pods: &[Client]) -> [f64; 2] {
-        self.0.iter_mut().step_by(TIMED_STEP).take(TIMED_LOCAL).for_each(|total| *total += 1);
-        self.0.iter_mut().step_by(TIMED_STEP).take(TIMED_REMOTE).for_each(|total| *total += pods.len() as u32 - 1);
+        self.0.iter_mut().step_by(TIMED_STEP).take(TIMED_LOCAL).for_each(|total| *total += 2);
+        self.0
+            .iter_mut()
+            .step_by(TIMED_STEP)
+            .take(TIMED_REMOTE)
+            .for_each(|total| *total += 2 * (pods.len() as u32 - 1));
         [("local", TIMED_LOCAL), ("remote", TIMED_REMOTE)].map(|(path, counters)| {
             let timing = job("time").arg("path", path).arg("counters", counters).arg("step", TIMED_STEP);
             let medians = pods.iter().flat_map(|pod| numbers::<f64>(pod, timing.clone()));

@@ -49,12 +49,13 @@ switch ($_GET['do']) {
         break;
     case 'time':
         $times = [];
-        for ($i = 0; $i < $counters; $i++) {
-            $key = 'article:' . $i * (int)$_GET['step'];
+        // The second pass replaces the times of the first, which fills the caches and connects to the owners.
+        for ($i = 0; $i < 2 * $counters; $i++) {
+            $key = 'article:' . $i % $counters * (int)$_GET['step'];
             if ($isOwn($key) === ($_GET['path'] === 'local')) {
                 $start = hrtime(true);
                 ephpm_kv_incr($key);
-                $times[] = hrtime(true) - $start;
+                $times[$key] = hrtime(true) - $start;
             }
         }
         sort($times);
