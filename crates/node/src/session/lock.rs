@@ -11,7 +11,7 @@ use kv_store::record::{Key, KeyBuf};
 use kv_store::segment::holder::Holder;
 use kv_store::store::{Op, Outcome, Ttl};
 
-use super::{SessionHost, busy_owner};
+use super::{SessionHost, busy_owner, keepers};
 use crate::caller::leave_for_node;
 use crate::turn::{self, Turn, Waiter};
 
@@ -112,6 +112,7 @@ impl Lock {
                     if yields { host.sleep(pause_ms).await } else { self.await_release(host, pause_ms).await }
                 }
                 Err(Refusal::NoOwner | Refusal::Busy) if wait_for_owner(host).await => {}
+                Err(Refusal::NoOwner) if keepers::is_any_silent(host, self.key.as_key()) => return Ok(()),
                 Err(Refusal::NoOwner | Refusal::Busy)
                     if busy_owner::wait(host, self.key.as_key(), answered_ms).await => {}
                 Err(Refusal::NoOwner) => return Ok(()),
