@@ -4,7 +4,6 @@
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
-use std::time::Instant;
 
 use crossbeam_channel::RecvTimeoutError;
 use kv_net::dataplane::Patience;
@@ -65,15 +64,12 @@ impl NodeQueue {
             return Err(NotApplied(Cause::Rejected));
         }
         loop {
-            let deadline = patience.deadline();
-            match reply.recv_deadline(deadline) {
+            match reply.recv_deadline(patience.deadline()) {
                 Ok(value) => return Ok(value),
                 // The node dropped the job without deciding it.
                 Err(RecvTimeoutError::Disconnected) => return Err(NotApplied(Cause::Rejected)),
-                Err(RecvTimeoutError::Timeout) => patience.note_late(deadline.elapsed()),
-            }
-            if patience.deadline() <= Instant::now() {
-                return Err(Unknown(Cause::TimedOut));
+                Err(RecvTimeoutError::Timeout) if patience.has_ended() => return Err(Unknown(Cause::TimedOut)),
+                Err(RecvTimeoutError::Timeout) => {}
             }
         }
     }
@@ -81,7 +77,7 @@ impl NodeQueue {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
+    use std::time::{Duration, Instant};
 
     use super::*;
 

@@ -66,7 +66,8 @@ impl Spinner {
                 ended => return ended,
             }
             match until.deadline().saturating_duration_since(self.now) {
-                Duration::ZERO => return caller.give_up(),
+                Duration::ZERO if until.has_ended() => return caller.give_up(),
+                Duration::ZERO => self.now = Instant::now(),
                 _ if self.spinning => self.yield_once(),
                 left => {
                     caller.sleep(left);
@@ -155,6 +156,11 @@ impl SegmentAccess {
                     note_reply(&self.store, std::slice::from_ref(call), blocking.latency());
                 }
                 Ok(reply)
+            }
+            Ok(Response::Voided) => {
+                // A busy owner refuses the call as late, and the node needs time to send it again.
+                until.note_late(blocking.latency());
+                Err(NotApplied(Cause::Rejected))
             }
             Ok(_) => Err(NotApplied(Cause::Rejected)),
             Err(no_reply) => {

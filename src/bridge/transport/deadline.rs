@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use kv_net::dataplane::Patience;
 use kv_net::wire::message::Call;
-use kv_node::caller::{extra_time, note_delay, timeout_ms, timeout_ms_of};
+use kv_node::caller::{extra_time, note_late, timeout_ms, timeout_ms_of};
 
 use crate::bridge::host::SegmentAccess;
 
@@ -77,7 +77,7 @@ impl Patience for Deadline<'_> {
     }
 
     fn note_late(self, late: Duration) {
-        note_delay(&self.access.store, late);
+        note_late(&self.access.store, late);
     }
 
     fn may_spin(self) -> bool {

@@ -1,11 +1,12 @@
 //! To a node in another process of the segment: the host's socket, one connection per thread.
 
 use std::cell::RefCell;
+use std::io::ErrorKind;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
-use kv_net::dataplane::client_blocking::Blocking;
+use kv_net::dataplane::client_blocking::{Blocking, ConnectError};
 use kv_net::dataplane::{Limits, Patience, UnixAddr};
 use kv_net::wire::hello::LocalHello;
 use kv_net::wire::message::{Request, Response};
@@ -76,6 +77,19 @@ impl NodeSocket {
             .unwrap_or(Err(NotApplied(Cause::Disconnected)))
     }
 
+    /// A missing node refuses at once. A busy one gets the call's whole timeout, which may grow meanwhile.
+    fn connect(&self, node_pid: u32, patience: impl Patience) -> Option<Blocking> {
+        let _stdio = stdio::reserve();
+        while !patience.has_ended() {
+            let timeout = patience.deadline().saturating_duration_since(Instant::now());
+            match Blocking::connect(&self.address, node_pid, &self.hello, self.frame_max, timeout) {
+                Err(ConnectError::Io(error)) if error.kind() == ErrorKind::TimedOut => {}
+                result => return result.ok(),
+            }
+        }
+        None
+    }
+
     fn ask_on(
         &self,
         connection: &RefCell<Option<OfProcess<NodeConnection>>>,
@@ -84,8 +98,6 @@ impl NodeSocket {
         abandon: impl FnOnce(RequestId),
     ) -> CallResult<Response> {
         let Ok(mut connection) = connection.try_borrow_mut() else { return Err(NotApplied(Cause::Disconnected)) };
-        // A missing node refuses at once. A busy one gets the call's whole timeout.
-        let timeout = patience.deadline().saturating_duration_since(Instant::now());
         let (origin, node_pid) = (self.hello.origin, self.segment.table().node_pid.load(Ordering::Acquire));
         let leads_there = |held: &NodeConnection| (held.origin, held.node_pid) == (origin, node_pid);
         let usable = connection.as_ref().and_then(OfProcess::get);
@@ -95,9 +107,7 @@ impl NodeSocket {
             if node_pid == 0 {
                 return Err(NotApplied(Cause::Disconnected));
             }
-            let _stdio = stdio::reserve();
-            let blocking = Blocking::connect(&self.address, node_pid, &self.hello, self.frame_max, timeout);
-            let Ok(blocking) = blocking else { return Err(NotApplied(Cause::Disconnected)) };
+            let blocking = self.connect(node_pid, patience).ok_or(NotApplied(Cause::Disconnected))?;
             *connection = Some(OfProcess::new(NodeConnection { origin, node_pid, blocking }));
         }
         let Some(held) = connection.as_mut().and_then(OfProcess::get_mut) else {

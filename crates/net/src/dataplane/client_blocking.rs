@@ -274,9 +274,12 @@ impl Blocking {
             return Err(NotApplied(Cause::Disconnected));
         }
         let begun = Instant::now();
-        let deadline = patience.deadline();
+        let mut deadline = patience.deadline();
         if begun >= deadline {
-            return Err(NotApplied(Cause::TimedOut));
+            if patience.has_ended() {
+                return Err(NotApplied(Cause::TimedOut));
+            }
+            deadline = patience.deadline();
         }
         self.write.clear();
         if let Some(remote) = &mut self.remote {
@@ -328,16 +331,10 @@ impl Blocking {
     /// Returns the next frame and its delay in milliseconds.
     fn next_answer(&mut self, patience: impl Patience) -> CallResult<(Frame, u64)> {
         loop {
-            let deadline = patience.deadline();
-            let frame = match self.receive(self.frame_max, deadline) {
+            let frame = match self.receive(self.frame_max, patience.deadline()) {
                 Ok(Waited::Frame(frame)) => frame,
-                Ok(Waited::TimedOut) => {
-                    patience.note_late(deadline.elapsed());
-                    if left(patience.deadline()).is_ok() {
-                        continue;
-                    }
-                    return Err(Unknown(Cause::TimedOut));
-                }
+                Ok(Waited::TimedOut) if patience.has_ended() => return Err(Unknown(Cause::TimedOut)),
+                Ok(Waited::TimedOut) => continue,
                 // A Unix socket reports a reset if the peer closed it with unread data. This request was sent last, so
                 // the peer has not read it.
                 Ok(Waited::Lost(error)) if self.remote.is_none() && error.kind() == io::ErrorKind::ConnectionReset => {

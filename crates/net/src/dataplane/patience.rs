@@ -14,6 +14,13 @@ pub trait Patience: Copy {
     fn may_spin(self) -> bool {
         true
     }
+
+    /// Whether the deadline has passed. It may move first, because this thread may have waited for a processor.
+    fn has_ended(self) -> bool {
+        let Some(late) = Instant::now().checked_duration_since(self.deadline()) else { return false };
+        self.note_late(late);
+        self.deadline() <= Instant::now()
+    }
 }
 
 impl Patience for Instant {

@@ -21,6 +21,7 @@ mod degraded;
 
 mod group;
 mod route;
+mod run_queue;
 mod timeout;
 mod why;
 
@@ -42,7 +43,7 @@ pub use route::{
     ReadRoute, Route, as_owner, direct_owner, has_moved, role_of_hit, role_of_write, route, route_call, route_read,
     still_holds_lease,
 };
-pub use timeout::{extra_time, flush_timeout, least_timeout_ms_of, note_delay, note_reply, timeout_ms, timeout_ms_of};
+pub use timeout::{extra_time, flush_timeout, least_timeout_ms_of, note_late, note_reply, timeout_ms, timeout_ms_of};
 pub use why::Why;
 
 /// Decides a hit of the policy "allowance" on another host's key without a call, if this host can.

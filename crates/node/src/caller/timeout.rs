@@ -3,8 +3,11 @@
 use std::time::Duration;
 
 use kv_net::wire::message::Call;
+use kv_store::clock::Clock;
 use kv_store::config::Config;
 use kv_store::store::Store;
+
+use super::run_queue;
 
 /// How long a plain call waits for its owner at the moment, in milliseconds.
 pub fn timeout_ms(config: &Config, store: &Store) -> u64 {
@@ -33,8 +36,14 @@ pub fn extra_time(config: &Config, store: &Store, first_ms: u64) -> Duration {
     Duration::from_millis(timeout_ms(config, store).saturating_sub(first_ms))
 }
 
-/// Records how long a reply took, or how late a thread woke.
-pub fn note_delay(store: &Store, delay: Duration) {
+/// Records that a call has missed a deadline, and that its thread has noticed that so `late`.
+pub fn note_late(store: &Store, late: Duration) {
+    // A simulated host does not run on this machine's processors.
+    let queued = matches!(store.clock(), Clock::System).then(run_queue::wait).flatten();
+    note_delay(store, late.max(queued.unwrap_or_default()));
+}
+
+fn note_delay(store: &Store, delay: Duration) {
     store.segment().annex().delays.note(delay, store.clock().now_ms());
 }
 

@@ -6,7 +6,7 @@ use kv_net::wire::message::Call;
 use tokio::time::Instant;
 
 use super::Router;
-use crate::caller::{extra_time, least_timeout_ms_of, note_delay, timeout_ms, timeout_ms_of};
+use crate::caller::{extra_time, least_timeout_ms_of, note_late, timeout_ms, timeout_ms_of};
 use crate::peers::reply_by;
 
 /// A deadline, with the timeout from which it was computed.
@@ -57,7 +57,7 @@ impl Router {
             if let Some(reply) = reply_by(end, &mut *reply).await {
                 return Some(reply);
             }
-            note_delay(&self.store, end.elapsed());
+            note_late(&self.store, end.elapsed());
             if self.end_of(deadline) <= Instant::now() {
                 return None;
             }

@@ -71,9 +71,11 @@ impl Delays {
         self.lateness_us.store(mean.as_micros() as u32, Relaxed);
     }
 
-    /// How long a reply can take at the present load, in milliseconds.
+    /// How long a reply can take at the present load, in milliseconds. It reaches its maximum only when delays last.
     pub fn patience_ms(&self, now_ms: u64) -> u64 {
-        (FACTOR * self.longest_ms(now_ms)).min(PATIENCE_MAX_MS)
+        let periods = self.long_periods(now_ms).count_ones().min(LONG_PERIODS_MIN);
+        let most_ms = PATIENCE_MAX_MS * u64::from(periods + 1) / u64::from(LONG_PERIODS_MIN + 1);
+        (FACTOR * self.longest_ms(now_ms)).min(most_ms)
     }
 
     /// Whether long delays keep coming, as at a peak. A pause or a partition delays many replies too, but only once.
@@ -127,8 +129,16 @@ mod tests {
         delays.note(Duration::from_millis(40), 5_000);
         delays.note(Duration::from_millis(1), 5_500);
         assert_eq!([5_000, 5_999, 6_000, 8_000, 900_000].map(|now| delays.patience_ms(now)), [400, 400, 200, 50, 0]);
-        delays.note(Duration::from_millis(900), 10_000);
-        assert_eq!(delays.patience_ms(10_000), PATIENCE_MAX_MS);
+    }
+
+    #[test]
+    fn one_long_delay_gives_only_a_part_of_the_patience() {
+        let delays = Delays::default();
+        let after_delay_at = |now_ms| {
+            delays.note(Duration::from_millis(900), now_ms);
+            delays.patience_ms(now_ms)
+        };
+        assert_eq!([5_000, 5_010, 5_100, 5_200, 5_300, 5_400].map(after_delay_at), [400, 400, 600, 800, 1_000, 1_000]);
     }
 
     #[test]
