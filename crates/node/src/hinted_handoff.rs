@@ -108,7 +108,7 @@ impl HintedHandoff {
                 let mut of_others = Vec::new();
                 for copy in copies {
                     if handoff.own_share(&copy).is_some() {
-                        handoff.store.mark_pending(copy.key.as_key());
+                        until_free(|| handoff.store.mark_pending(copy.key.as_key())).await;
                     } else if handoff.has_departed_share(&copy) {
                         of_others.push(copy.key);
                     }
@@ -212,13 +212,23 @@ impl HintedHandoff {
             ready
         };
         let mut gone: BTreeMap<String, Vec<KeyBuf>> = BTreeMap::new();
-        for key in ready {
-            if !self.store.mark_pending(key.as_key())
-                && let Some(owner) = self.reachable_owner(&key)
-            {
-                gone.entry(owner).or_default().push(key);
+        let mut ready = ready.into_iter();
+        for key in &mut ready {
+            match self.store.mark_pending(key.as_key()) {
+                Ok(true) => {}
+                Ok(false) => {
+                    if let Some(owner) = self.reachable_owner(&key) {
+                        gone.entry(owner).or_default().push(key);
+                    }
+                }
+                // A leaving node must not take the key for delivered. Each such attempt blocks the node for a moment.
+                Err(_) => {
+                    self.list(key, LONG_PAUSE);
+                    break;
+                }
             }
         }
+        ready.for_each(|key| self.list(key, PAUSE));
         for (owner, keys) in gone {
             let handoff = self.clone();
             tokio::spawn(async move { handoff.fetch_from_owner(&owner, keys).await });
@@ -252,8 +262,13 @@ impl HintedHandoff {
         // A share that this host counted while it was the owner is not marked as pending yet. Marking an entry
         // again would have it sent at the next tick.
         if !self.store.is_pending(key.as_key()) {
-            self.store.mark_pending(key.as_key());
+            // If the shard is busy, the retry marks it.
+            let _ = self.store.mark_pending(key.as_key());
         }
+        self.list(key, pause);
+    }
+
+    fn list(&self, key: KeyBuf, pause: Duration) {
         let mut inner = self.inner.lock();
         if inner.parked.len() < PARKED_MAX {
             inner.parked.insert(key, Instant::now() + pause);

@@ -340,7 +340,7 @@ impl History {
             0 => self.replace(at),
             1 => {
                 // An owner that loses its slot delivers its share.
-                self.authority().0.store.mark_pending(KEY);
+                self.authority().0.store.mark_pending(KEY).unwrap();
                 self.terms[at] = self.authority().1 + 1;
                 host.store.adopt_as_owner(KEY, Term::with_count(self.terms[at]), true);
             }
@@ -359,7 +359,7 @@ impl History {
             _ => {
                 host.count(by, if term == 0 { WriteRole::Degraded } else { owner(term) });
                 if term < self.authority().1 {
-                    host.store.mark_pending(KEY);
+                    host.store.mark_pending(KEY).unwrap();
                 }
                 self.due += by;
             }

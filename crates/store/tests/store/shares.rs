@@ -607,10 +607,10 @@ fn a_counter_in_which_a_host_has_nothing_is_not_pending() {
     let (owns, copy) = (Host::new(1_000), Host::new(9_000));
     owns.store.incr(KEY, 1, None, owner(1)).unwrap();
     replicate(&owns, &copy);
-    assert!(copy.store.mark_pending(KEY));
+    assert!(copy.store.mark_pending(KEY).unwrap());
     assert_eq!((copy.store.rescan_dirty(), copy.store.stats().pending), (0, 0));
     copy.store.incr(KEY, 1, None, owner(1)).unwrap();
-    assert!(copy.store.mark_pending(KEY));
+    assert!(copy.store.mark_pending(KEY).unwrap());
     assert_eq!(copy.store.rescan_dirty(), 1);
 }
 

@@ -98,3 +98,21 @@ fn increments_that_find_no_place_to_wait_are_reported() {
     stage.until_all_have("30003");
     assert_eq!(stage.unresolved(), 0);
 }
+
+/// Needs a key that stays on the list of hinted handoff while its shard is busy.
+#[test]
+fn a_leaving_host_delivers_a_share_whose_retry_has_met_a_busy_shard() {
+    let mut stage = Stage::of(3);
+    stage.count(0, 100);
+    stage.until_all_have("100");
+    stage.run.play(Fault::PauseInShards { place: 0, keys: 0..1 });
+    stage.count_degraded(1, 1);
+    stage.until("the owner has refused the share", |it| it.node(1).handoff.any_parked().is_some());
+    stage.run.play(Fault::PauseInShards { place: 1, keys: 0..1 });
+    stage.run.play(Fault::PauseInShards { place: 0, keys: 0..0 });
+    stage.never_for(1_500, "n1 takes the share for delivered", |it| it.node(1).handoff.all_delivered());
+    stage.run.play(Fault::PauseInShards { place: 1, keys: 0..0 });
+    stage.play(Fault::Leave, &[1]);
+    stage.until("n1 has left", |it| !it.runs(1));
+    stage.until_all_have("101");
+}

@@ -165,16 +165,15 @@ impl Store {
     }
 
     /// Marks a counter as changed and its own share as unacknowledged. Every [`Store::rescan_dirty`] finds it until an
-    /// owner acknowledges the share. `false`: the key has no entry or has expired.
-    pub fn mark_pending(&self, key: Key<'_>) -> bool {
+    /// owner acknowledges the share. `false`: the key has no entry or has expired. Errors (nothing changed): Busy, Damaged.
+    pub fn mark_pending(&self, key: Key<'_>) -> Result<bool, Refusal> {
         self.mark(key, Meta::DIRTY | Meta::PENDING)
     }
 
-    fn mark(&self, key: Key<'_>, flags: u64) -> bool {
+    fn mark(&self, key: Key<'_>, flags: u64) -> Result<bool, Refusal> {
         let hash = self.inner.area.hash(key);
-        // If a paused process holds the shard, assume that the key exists.
-        let Ok(locked) = self.inner.lock(shard_of(hash)) else { return true };
-        let Some(reference) = locked.find(key, hash) else { return false };
+        let locked = self.inner.lock(shard_of(hash))?;
+        let Some(reference) = locked.find(key, hash) else { return Ok(false) };
         let flags = self.inner.flags(flags);
         if flags != 0 {
             // Only a counter has shares; other entries become pending only by a diverged write. No owner would
@@ -190,7 +189,7 @@ impl Store {
             self.inner.count_pending(before.has(Meta::PENDING), after(before).has(Meta::PENDING));
             self.inner.hint(self.inner.area.bucket_of(hash), after(before));
         }
-        !locked.load(reference).has_expired(self.inner.clock.now_ms())
+        Ok(!locked.load(reference).has_expired(self.inner.clock.now_ms()))
     }
 
     /// Visits every entry and restores the hints of dirty ones. Marks pending entries as dirty, so that they are sent
