@@ -137,7 +137,7 @@ fn whole(run: &Run, key: usize) -> Option<(HostIndex, (Seen, Option<u64>))> {
     Some(if is_whole(&first) { first } else { copies.find(is_whole).unwrap_or(first) })
 }
 
-fn name_of(run: &Run, key: usize) -> String {
+pub fn name_of(run: &Run, key: usize) -> String {
     let usage = &run.workload.keys[key];
     format!("{} ({:?})", String::from_utf8_lossy(usage.key.as_bytes()), usage.usage)
 }

@@ -340,6 +340,15 @@ impl Run {
         }
     }
 
+    /// Whether a thread that pauses in the shards of `keys` on this host holds that of `key`.
+    pub fn blocks(&self, place: HostIndex, keys: std::ops::Range<usize>, key: usize) -> bool {
+        let Some(machine) = &self.hosts[place].machine else { return false };
+        machine.store.pause_in(keys.filter_map(|at| self.workload.keys.get(at)).map(|it| it.key.as_key()));
+        let is_busy = machine.store.state(self.workload.keys[key].key.as_key()).is_err();
+        self.hold_shards(false);
+        is_busy
+    }
+
     /// Tells how the key that is watched changes on each host.
     fn watch(&mut self) {
         let Some(key) = &self.watched else { return };

@@ -46,7 +46,7 @@ fn sendable_at(run: &Run, write: &Record, is_owner: impl Fn(u64) -> bool) -> u64
         if paused == Some(*place) {
             return *at;
         }
-        if !keys.is_empty() && *at <= write.done + LAG_MS && is_owner(run.origin(*place)) {
+        if *at <= write.done + LAG_MS && is_owner(run.origin(*place)) && run.blocks(*place, keys.clone(), write.key) {
             paused = Some(*place);
         }
     }

@@ -273,6 +273,10 @@ impl Check<'_> {
         }
     }
 
+    fn first_call_at(&self) -> u64 {
+        self.run.workload.records.iter().find(|record| record.key == self.key).map_or(u64::MAX, |record| record.at)
+    }
+
     /// The total of the shares that running machines have.
     fn living_sum(&self) -> i128 {
         let mut amounts = BTreeMap::new();
@@ -328,7 +332,7 @@ impl Check<'_> {
         let shares = if entry.state.is_some() { &entry.shares } else { &change.before.shares };
         if let Some(share) = shares.iter().find(is_undelivered) {
             // The counter has ended with the last member, so a returning host takes it for deleted.
-            let has_ended = entry.state.is_none() && self.run.chronicle.have_all_died();
+            let has_ended = entry.state.is_none() && self.run.chronicle.have_all_died_since(self.first_call_at());
             let exception = (has_ended && change.before.is_returning).then_some(Exception::AllDied);
             self.fail_unless(
                 exception,

@@ -113,9 +113,9 @@ impl Chronicle {
         self.second_cluster_at.filter(|founded| !self.has_settled(*founded, at)).map(|_| Exception::SecondCluster)
     }
 
-    /// Whether all members with keys have ever been gone at once.
-    pub fn have_all_died(&self) -> bool {
-        self.losses.iter().any(|loss| loss.is_all)
+    /// Whether all members with keys have been gone at once since `at`.
+    pub fn have_all_died_since(&self, at: u64) -> bool {
+        self.losses.iter().any(|loss| loss.is_all && loss.at >= at)
     }
 }
 

@@ -45,7 +45,9 @@ impl Run {
         let mut fallbacks = Vec::new();
         let took_ms = self.await_agreement().or_else(|why| {
             // An owner sends no state of a value whose bytes it awaits.
-            fallbacks.extend((0..self.workload.keys.len()).filter_map(|key| self.await_fallback(key)));
+            let is_named = |key: &usize| why.contains(&check::name_of(self, *key));
+            let named = (0..self.workload.keys.len()).find(is_named);
+            fallbacks.extend(named.and_then(|key| self.await_fallback(key)));
             if fallbacks.is_empty() { Err(why) } else { self.await_agreement() }
         })?;
         self.visit_once_more();
