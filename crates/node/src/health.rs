@@ -30,6 +30,8 @@ pub struct Health {
     /// When this node's own timer is due, and when it last ran late. Replies are late then through its own fault.
     due_ms: u64,
     stalled_ms: u64,
+    /// When a member was last joining or leaving.
+    pub moved_ms: u64,
     members: BTreeMap<String, Record>,
 }
 
@@ -46,7 +48,14 @@ struct Record {
 impl Health {
     /// `deadline_ms`: the time in which a member must answer a call.
     pub fn new(deadline_ms: u64) -> Self {
-        Self { idle_deadline_ms: deadline_ms, deadline_ms, due_ms: 0, stalled_ms: 0, members: BTreeMap::new() }
+        Self {
+            idle_deadline_ms: deadline_ms,
+            deadline_ms,
+            due_ms: 0,
+            stalled_ms: 0,
+            moved_ms: 0,
+            members: BTreeMap::new(),
+        }
     }
 
     /// Records that this node's timer runs. It was due `period_ms` after the last time.

@@ -16,6 +16,9 @@ const LONGEST_WAIT_MS: u64 = 256_000;
 /// How long an ejected member offers its slots in a handover. Then it releases them, and the others take them over.
 const HANDOVER_MS: u64 = 1_000;
 
+/// The claims of a new member excuse stalls for at most so long. A claim that is stuck must not protect a slow member.
+const CLAIMS_MS: u64 = 10_000;
+
 /// The members that this node suspects, and those that it complains of.
 pub fn judge_members(node: &Node, view: &View, gossip_state: &GossipState) -> (Named, Named) {
     // A member that is silent in gossip too is on its way out of the view.
@@ -26,8 +29,12 @@ pub fn judge_members(node: &Node, view: &View, gossip_state: &GossipState) -> (N
     let is_moving = |it: &Member| it.phase != Phase::Ready && !node.peers.has_released(&it.info.node_id);
     let is_calm = !members(view).any(|member| is_moving(member) && member.phase != Phase::Gone);
     let now = node.store.clock().since_boot_ms();
+    if !is_calm {
+        node.peers.health().moved_ms = now;
+    }
+    let has_just_moved = now < node.peers.health().moved_ms + CLAIMS_MS;
     let is_any_suspected = others().any(|it| node.peers.health().is_suspected(&it.info.node_id, now));
-    let are_keys_moving = !is_calm || is_any_suspected && !node.ownership.is_settled();
+    let are_keys_moving = !is_calm || has_just_moved && is_any_suspected && !node.ownership.is_settled();
     let excused: Vec<&Member> =
         others().filter(|it| are_keys_moving && !node.peers.has_released(&it.info.node_id)).collect();
     let mut health = node.peers.health();
