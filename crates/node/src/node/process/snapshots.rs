@@ -7,6 +7,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use kv_store::segment::annex::{Maker, Usage};
+use kv_store::segment::position::WakeState;
 use kv_store::snapshot::Snapshots;
 use tokio::sync::oneshot;
 
@@ -100,19 +101,23 @@ fn write_until_stopped(snapshots: &Snapshots, requested: &Receiver<oneshot::Send
         snapshots.save(false, &mut || Ok(()));
     }
     // After a crash, the host would deliver the file's increments again, and a folded counter does not recognise them.
-    let has_file = snapshots.store.segment().annex().snapshot.current_at_ms.load(Ordering::Relaxed) != 0;
-    let mut is_urgent = in_cluster && has_file && snapshots.store.stats().pending != 0;
-    if is_urgent {
-        due = due.min(Instant::now() + LOOK_EVERY);
-    }
+    let annex = snapshots.store.segment().annex();
+    let has_file = annex.snapshot.current_at_ms.load(Ordering::Relaxed) != 0;
+    let mut must_replace = in_cluster && has_file && snapshots.store.stats().pending != 0;
     loop {
         let most = if in_cluster { LOOK_EVERY } else { interval };
-        let sleep = due.saturating_duration_since(Instant::now()).min(most);
-        let has_timer = std::mem::take(&mut is_urgent) || !interval.is_zero();
-        let mut event = requested.recv_timeout(if has_timer { sleep } else { Duration::MAX });
+        let sleep = match interval {
+            Duration::ZERO if must_replace => LOOK_EVERY,
+            Duration::ZERO => Duration::MAX,
+            _ => due.saturating_duration_since(Instant::now()).min(most),
+        };
+        let mut event = requested.recv_timeout(sleep);
         let is_quiet = |event: &Result<_, _>| matches!(event, Err(RecvTimeoutError::Timeout));
         let begun = Instant::now();
-        if is_quiet(&event) && (wanted.swap(0, Ordering::Relaxed) != 0 || begun >= due) {
+        // A host that waits for the others has delivered nothing yet.
+        let is_due = must_replace && annex.position.wake() != WakeState::Waiting || !interval.is_zero() && begun >= due;
+        if is_quiet(&event) && (wanted.swap(0, Ordering::Relaxed) != 0 || is_due) {
+            must_replace = false;
             // In a cluster, an unchanged snapshot still needs the new cluster time.
             if in_cluster || !snapshots.is_current() {
                 snapshots.save(false, &mut || {

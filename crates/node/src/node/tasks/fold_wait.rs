@@ -34,8 +34,9 @@ impl FoldWait {
     pub fn follow(&mut self, node: &Node, view: &View, gossip_state: &GossipState) {
         let now_ms = node.store.clock().wall_ms();
         let latest_ms = now_ms + WAIT_FACTOR * remember_ms();
+        let has_failover = node.config.two_host_failover || node.config.failover_after_s != 0;
         for (peer, _) in node.membership.lock().out_of_view().filter(|(peer, _)| !peer.phase.leaves()) {
-            let may_fail_over = node.config.failover_after_s != 0 && !peer.info.client;
+            let may_fail_over = has_failover && !peer.info.client;
             if may_fail_over || peer.info.protocol < FOLD_SINCE {
                 self.own.entry(peer.info.node_id.clone()).or_insert(latest_ms);
             }
