@@ -58,6 +58,8 @@ fn digests_and_marks_show_every_write() {
 fn a_mark_shows_a_degraded_increment_that_took_no_lock() {
     let former_owner = host();
     former_owner.incr(KEY, 1, None, OWNER).unwrap();
+    // The first one takes the lock, to note a floor.
+    former_owner.incr(KEY, 1, None, WriteRole::Degraded).unwrap();
     let mark = former_owner.mark_now();
     former_owner.incr(KEY, 1, None, WriteRole::Degraded).unwrap();
     drain(&former_owner);

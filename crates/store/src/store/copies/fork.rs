@@ -71,7 +71,7 @@ impl Locked<'_> {
     }
 
     /// Whether the entry is of the snapshot, and `state` is the cluster's.
-    pub(super) fn awaits_fork(&self, reference: u32, state: &State) -> bool {
+    pub(super) fn is_due_for_fork(&self, reference: u32, state: &State) -> bool {
         self.area.segment().annex().position.wake() == WakeState::Merging
             && state.term != Term::NONE
             && is_unmerged(&self.load(reference))

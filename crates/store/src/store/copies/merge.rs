@@ -491,7 +491,7 @@ impl Locked<'_> {
         bare: bool,
     ) -> Result<Applied, Fail> {
         // The merge of a snapshot compares totals, and a bare tombstone has no shares.
-        let joins_shares = !bare && !found.is_some_and(|reference| self.awaits_fork(reference, &copy.state));
+        let joins_shares = !bare && !found.is_some_and(|reference| self.is_due_for_fork(reference, &copy.state));
         let aligned = if joins_shares { self.align(copy, hash, found)? } else { None };
         let key = copy.key.as_key();
         let state = &aligned.as_ref().unwrap_or(copy).state;
