@@ -128,15 +128,16 @@ fn a_large_batch_survives_its_owner() {
 fn counters_that_fill_the_memory_before_a_commit_stop_no_drain() {
     let mut cluster = Cluster::with(3, |spec| _ = spec.ini.insert("memory".into(), "4M".into()));
     let count = "for ($i = 0; $i < 300; $i++) ephpm_kv_incr(\"views:$i\");";
-    let sum = |committed| format!("array_sum(ephpm_kv_drain('views:', {committed})['amounts'])");
     cluster.hosts[0].run(count);
-    assert_eq!(cluster.hosts[0].eval(&sum(0)), "300");
+    assert_eq!(cluster.hosts[0].eval("array_sum(ephpm_kv_drain('views:', 0)['amounts'])"), "300");
     cluster.hosts[0].run(
         "for ($i = $refused = 0; $refused < 100; $i++) $refused += (int)!@ephpm_kv_incr(str_pad(\"filler:$i\", 300));",
     );
-    for committed in 1..=3 {
+    // While copies lag, all owners fill the same room. A batch then has only one page, and says that there are more.
+    let mut committed = 1;
+    for round in 1..=3 {
         cluster.hosts[0].run(count);
-        assert_eq!(cluster.hosts[committed % 3].eval(&sum(committed)), "300");
+        assert_eq!(drain(&mut cluster.hosts[round % 3], &mut committed), 300);
     }
     assert_eq!(cluster.hosts[0].eval("ephpm_kv_count_prefix('drained:')"), "0", "the batch carries the marks");
     let owner = cluster.hosts[0].owner("drain:views:");
@@ -145,8 +146,8 @@ fn counters_that_fill_the_memory_before_a_commit_stop_no_drain() {
     cluster.hosts.iter_mut().for_each(|host| host.becomes(total, "1200"));
     cluster.hosts.remove(at).kill();
     cluster.hosts[0].becomes(
-        "[ephpm_kv_drain('views:', 4), ephpm_kv_degraded()]",
-        r#"[{"batch":4,"amounts":[],"more":false},false]"#,
+        &format!("[ephpm_kv_drain('views:', {committed}), ephpm_kv_degraded()]"),
+        &format!(r#"[{{"batch":{committed},"amounts":[],"more":false}},false]"#),
     );
 }
 
