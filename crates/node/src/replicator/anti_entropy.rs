@@ -249,7 +249,7 @@ impl Replicator {
                 None => break,
             }
         }
-        repaired += self.drop_or_offer(slots, &known, &mut offers).await + offers.len() as u64;
+        repaired += self.drop_or_offer(owner, slots, &known, &mut offers).await + offers.len() as u64;
         for offer in offers {
             drop(self.peers.ask(owner, Request::Offer(vec![offer]), CHANGE_AGE_MAX).await);
         }
@@ -275,7 +275,13 @@ impl Replicator {
 
     /// Handles the keys in `slots` that the owner lacks: drops those that it has ended, and adds the others to
     /// `offers`. Returns how many it dropped.
-    async fn drop_or_offer(&self, slots: &[u16], known: &BTreeSet<KeyBuf>, offers: &mut Vec<KeyState>) -> u64 {
+    async fn drop_or_offer(
+        &self,
+        owner: &str,
+        slots: &[u16],
+        known: &BTreeSet<KeyBuf>,
+        offers: &mut Vec<KeyState>,
+    ) -> u64 {
         let table = self.peers.table();
         let unknown = |key: Key<'_>| {
             slots.binary_search(&placement::slot(key.name)).is_ok() && !known.contains(&KeyBuf::new(key))
@@ -286,6 +292,10 @@ impl Replicator {
             let Ok((copies, next)) = self.store.scan(from, BATCH_BYTES_MAX, &unknown) else { break };
             for copy in copies {
                 let key = copy.key.as_key();
+                // The slot may have moved meanwhile, even to this host. Then the pages say nothing about its keys.
+                if self.peers.owner_of(placement::slot(key.name)).as_deref() != Some(owner) {
+                    continue;
+                }
                 // Hinted handoff delivers this host's own shares and diverged writes.
                 if matches!(copy.state.body, Body::Tombstone(_)) || self.store.is_pending(key) {
                     continue;

@@ -38,6 +38,8 @@ impl Replicator {
             // Hinted handoff delivers the part of its snapshot that counts.
             return Response::Page { copies: Vec::new(), next: None };
         }
+        // A pull says with its first page what it wants.
+        let is_repair = cursor == 0 && wants.is_none();
         let (scope, no_room, whole) = {
             let mut inner = self.inner.lock();
             if let Some(wants) = wants
@@ -55,7 +57,10 @@ impl Replicator {
             (inner.scope.clone(), inner.without_room(), whole)
         };
         // The peer would mistake the keys of a slot that has moved for keys that have ended.
-        if owned && !whole && slots.iter().flat_map(super::slots_of).any(|slot| !self.peers.table().holds(slot)) {
+        if owned
+            && (is_repair || !whole)
+            && slots.iter().flat_map(super::slots_of).any(|slot| !self.peers.table().holds(slot))
+        {
             return Response::Error("slots are changing their owner".into());
         }
         let me = self.peers.view().me().info.node_id.clone();
