@@ -163,6 +163,12 @@ fn parse(reply: Reply) -> Result<Answer, String> {
         degraded: degraded.to_owned(),
         got_lock: locked == "1",
         is_allowed: allowed == "1",
-        warnings: reply.errors,
+        warnings: reply.errors.split("PHP message: ").filter(|line| !is_about_tombstones(line)).collect(),
     })
+}
+
+/// A full memory evicts tombstones, and the log then names the largest kind too.
+fn is_about_tombstones(line: &str) -> bool {
+    let Some(text) = line.strip_prefix("ephpm_kv: memory is full: ") else { return false };
+    text.starts_with("the kind ") || text.starts_with("evicted ") && text.contains(" tombstones,")
 }

@@ -6,6 +6,9 @@ declare(strict_types=1);
 
 // Without a buffer, each echo is a write to the socket.
 ob_start();
+// Full memory gets lines in the log. A warning must still spoil the output.
+ini_set('error_log', '/dev/null');
+ini_set('display_errors', '1');
 
 $info = ephpm_kv_info();
 $isOwn = static fn(string $key): bool => ephpm_kv_owner($key) === $info['node_id'];
