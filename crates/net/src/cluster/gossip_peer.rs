@@ -87,10 +87,13 @@ impl GossipPeer {
     /// Of two generations at one address, the higher rank counts before the later start. A clock that was set back makes
     /// a restart look older, and gossip reports a node live for a second after it has left.
     pub fn liveness_rank(&self) -> u8 {
-        match (self.live, self.phase.leaves()) {
-            (false, _) => 0,
-            (true, true) => 1,
-            (true, false) => 2,
+        let has_ended = self.vote.as_ref().is_some_and(|vote| vote.left.contains(&self.info.voter()));
+        match self.phase {
+            _ if !self.live => 0,
+            _ if has_ended => 1,
+            Phase::Gone => 2,
+            Phase::Leaving => 3,
+            Phase::Joining | Phase::Ready => 4,
         }
     }
 }

@@ -255,6 +255,15 @@ mod tests {
         assert_eq!(shown(&gossip_state(&config(), &two_addresses, false)), [("a", 2, 3), ("a", 1, 2)]);
     }
 
+    /// The host has restarted with its clock set back, and stops again. Its voter must not look replaced.
+    #[test]
+    fn a_generation_that_leaves_is_shown_before_one_that_has_left() {
+        let mut all = [seen("a", 9, 2, true), seen("a", 1, 2, true)];
+        all[0].peer.phase = Phase::Gone;
+        all[1].peer.phase = Phase::Leaving;
+        assert_eq!(shown(&gossip_state(&config(), &all, false)), [("a", 1, 2)]);
+    }
+
     #[test]
     fn namesakes_exclude_dead_nodes_and_this_generation() {
         let all = [seen("me", 5, 1, true), seen("me", 4, 2, true), seen("me", 6, 3, false)];
