@@ -410,3 +410,35 @@ fn random_histories_with_folds_end_exact_and_small() {
     }
     assert!(folds > 3_000, "only {folds} folds");
 }
+
+/// An owner and a copy of a folded counter of 11, which the second host has begun without an owner.
+fn adopted_counter() -> (Host, Host) {
+    let (web1, web2) = (Host::new(1_000_000), Host::new(1_000_000));
+    web2.count(1, WriteRole::Degraded);
+    web1.take_over(&web2, 1);
+    web2.hand_off(&web1, 1);
+    web1.count(10, owner(1));
+    assert!(web1.fold(1, [&web2]));
+    web2.take(&web1.copy().unwrap());
+    (web1, web2)
+}
+
+#[test]
+fn a_degraded_expiry_ends_the_copies_of_a_counter_that_began_without_an_owner() {
+    let (web1, web2) = adopted_counter();
+    web1.store.expire(KEY, Some(300), WriteRole::Degraded).unwrap();
+    web1.hand.fetch_add(1_000, Ordering::Relaxed);
+    while !web1.store.sweep(1_000).round_ended {}
+    web1.count(1, owner(1));
+    web2.take(&web1.copy().unwrap());
+    assert_eq!(kv_store::store::counter_value(&web2.copy().unwrap().state), Some(1));
+}
+
+#[test]
+fn a_repair_finds_the_folded_share_of_a_counter_that_has_ended_without_a_trace() {
+    let (web1, web2) = adopted_counter();
+    assert!(web1.store.drop_copy(KEY));
+    web1.count(1, owner(1));
+    web2.take(&web1.copy().unwrap());
+    assert!(web2.store.contradicts(&web1.copy().unwrap(), web1.origin()));
+}

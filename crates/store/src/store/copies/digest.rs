@@ -191,7 +191,8 @@ fn differ(mine: &State, theirs: &State, me: u64, owner: u64) -> bool {
                 let former = share.origin == owner && share.incarnation != incarnation;
                 // A sender gives its own share a fresh sequence even if the amount is unchanged.
                 let older = |their: &Share| their.sequence < share.sequence && their.amount != share.amount;
-                share.origin != me && !former && theirs.iter().find(same).is_none_or(older)
+                let is_others = share.origin != me && !share.is_compaction();
+                is_others && !former && theirs.iter().find(same).is_none_or(older)
             };
             let is_folding = mine.iter().chain(theirs).any(is_absorbed);
             if is_folding || Epoch::of(mine, incarnation) != Epoch::of(theirs, incarnation) || mine.iter().any(newer) {

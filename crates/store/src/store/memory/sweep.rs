@@ -7,7 +7,7 @@ use super::item::{Content, Item, is_end_marker};
 use super::layout::{Meta, Shape};
 use super::shard::Locked;
 use crate::error::Refusal;
-use crate::record::{Key, Stamp};
+use crate::record::{Key, Stamp, Term};
 use crate::segment::damage::guard;
 use crate::store::{Fail, Store, StoreCore, Swept, TOMBSTONE_GRACE_MS, WriteRole};
 
@@ -91,7 +91,9 @@ impl Locked<'_> {
     pub(crate) fn needs_tombstone(&self, reference: u32) -> bool {
         let entry = self.area.checked_entry(reference);
         let shortened = entry.meta().has(Meta::LIVE) && entry.shape().has(Shape::SHORTENED);
-        let lacks_base = entry.shape().has(Shape::DIVERGED) && entry.stamp() == Stamp::NONE;
+        // A counter that began without an owner has no stamp either, but it gets a term.
+        let is_unranked = || entry.stamp() == Stamp::NONE && self.load(reference).term == Term::NONE;
+        let lacks_base = entry.shape().has(Shape::DIVERGED) && is_unranked();
         shortened && self.inner.options.clustered && !lacks_base
     }
 
