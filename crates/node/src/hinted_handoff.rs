@@ -354,11 +354,15 @@ impl HintedHandoff {
         }
     }
 
-    /// Whether this host has lost its quorum, and stays.
+    /// Whether this host is without a quorum, and stays.
     fn is_cut_off(&self) -> bool {
-        self.peers.table().connected_ms.load(Ordering::Acquire) != 0
-            && self.peers.view().me().phase == Phase::Ready
-            && self.peers.lease_left_ms() == 0
+        let view = self.peers.view();
+        let was_connected = self.peers.table().connected_ms.load(Ordering::Acquire) != 0;
+        match view.me().phase {
+            Phase::Leaving | Phase::Gone => false,
+            Phase::Ready if was_connected => self.peers.lease_left_ms() == 0,
+            Phase::Ready | Phase::Joining => !view.quorum && !view.me().info.client,
+        }
     }
 
     fn holds_lease(&self) -> bool {

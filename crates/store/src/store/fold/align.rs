@@ -172,7 +172,9 @@ impl Locked<'_> {
                 local.flags |= Meta::OWN | Meta::DIRTY;
             }
             self.save(copy.key.as_key(), hash, found, &local, Content::Shares, None)?;
-            self.area.segment().annex().missed_folds.fetch_add(u64::from(has_missed && below_floor != 0), Relaxed);
+            // A provisional owner may have had the only copy of another host's share.
+            let may_have_lost = below_floor != 0 || self.inner.is_provisional(copy.key.as_key());
+            self.area.segment().annex().missed_folds.fetch_add(u64::from(has_missed && may_have_lost), Relaxed);
         }
         let body = if copy.state.is_tombstone() { Body::Tombstone } else { Body::Counter };
         let state = State { body: body(received.sent_records()), ..copy.state };
