@@ -23,7 +23,7 @@ use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
 
 use crate::health::Health;
-use crate::lease::Lease;
+use crate::lease::{LEASE_MS, Lease};
 
 /// Consecutive timeouts that open a member's circuit breaker.
 const TIMEOUTS_TO_OPEN: u32 = 3;
@@ -457,6 +457,11 @@ impl Peers {
         Some(Duration::from_millis(self.since_boot_ms().saturating_sub(self.lease().vouched_ms(node_id)?)))
     }
 
+    /// Whether `node_id` has vouched for this node within the length of a lease.
+    pub fn has_answered_lately(&self, node_id: &str) -> bool {
+        self.answered_ago(node_id).is_some_and(|ago| ago < Duration::from_millis(LEASE_MS))
+    }
+
     /// Index in the table of a member of the view.
     pub fn index_of(&self, node_id: &str) -> Option<u16> {
         self.inner.lock().indices.get(node_id).copied()
@@ -489,8 +494,12 @@ impl Peers {
     /// Counts a timeout of the member at `index` towards opening its circuit breaker.
     pub fn timed_out(&self, index: u16) {
         let cell = self.table().member(index);
-        self.judge(&cell.node_id.get(), Health::suspect);
-        if cell.timeouts_in_a_row.fetch_add(1, Ordering::Relaxed) + 1 >= TIMEOUTS_TO_OPEN {
+        let node_id = cell.node_id.get();
+        self.judge(&node_id, Health::suspect);
+        let timeouts = cell.timeouts_in_a_row.fetch_add(1, Ordering::Relaxed) + 1;
+        // At a peak each further timeout would take a second.
+        let has_fallen_silent = self.answered_ago(&node_id).is_some() && !self.has_answered_lately(&node_id);
+        if timeouts >= TIMEOUTS_TO_OPEN || has_fallen_silent {
             self.open(cell, Reason::Silent);
         }
     }

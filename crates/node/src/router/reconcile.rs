@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use kv_net::cluster::Phase;
 use kv_net::wire::message::{Request, Response};
 use kv_store::error::Cause;
 use kv_store::error::NoReply::Unknown;
@@ -31,7 +32,9 @@ impl Router {
                 // Send to a silent member, too: a paused host reads the offer when it resumes.
                 let _ = self.peers.send(&node_id, Request::Offer(vec![copy.clone()]));
             }
-            if self.peers.is_reachable(&node_id) {
+            // A host that has left has delivered its writes, and may be switched off at any moment.
+            let has_left = self.peers.view().member(&node_id).is_some_and(|member| member.phase == Phase::Gone);
+            if self.peers.is_reachable(&node_id) && !has_left {
                 let (peers, fetch) = (self.peers.clone(), Request::Fetch { keys: vec![key.clone()], older: false });
                 asked.spawn(async move { (peers.ask(&node_id, fetch, timeout).await, peers.index_of(&node_id)) });
             }

@@ -21,7 +21,7 @@ const PAUSE_MS: (u64, u64) = (2, 25);
 /// A request claims the turn after so many milliseconds. The parallel requests of a page are mostly served before.
 const CLAIM_AFTER_MS: u64 = 100;
 
-/// How long a host's requests wait for an unreachable owner, in milliseconds from the first failure on the host. So
+/// How long a host's requests wait for an unreachable owner, in milliseconds from the first call that fails. So
 /// requests still get their locks after a short pause, and a long fault does not block every worker.
 const OWNER_WAIT_MS: u64 = 400;
 
@@ -111,7 +111,7 @@ impl Lock {
                     }
                     if yields { host.sleep(pause_ms).await } else { self.await_release(host, pause_ms).await }
                 }
-                Err(Refusal::NoOwner | Refusal::Busy) if wait_for_owner(host).await => {}
+                Err(Refusal::NoOwner | Refusal::Busy) if wait_for_owner(host, answered_ms).await => {}
                 Err(Refusal::NoOwner) if keepers::is_any_silent(host, self.key.as_key()) => return Ok(()),
                 Err(Refusal::NoOwner | Refusal::Busy)
                     if busy_owner::wait(host, self.key.as_key(), answered_ms).await => {}
@@ -178,7 +178,11 @@ impl Lock {
 
     /// Takes a lock that was missed or lost, if it is free now.
     pub async fn try_take(&mut self, host: &impl SessionHost) {
-        while self.is_missed() && self.attempt(host).await == Err(Refusal::NoOwner) && wait_for_owner(host).await {}
+        let begun_ms = host.now_ms();
+        while self.is_missed()
+            && self.attempt(host).await == Err(Refusal::NoOwner)
+            && wait_for_owner(host, begun_ms).await
+        {}
     }
 
     /// Takes the lock atomically if it is free or its holder is gone. Returns whether it did.
@@ -213,9 +217,10 @@ impl Lock {
             LockState::Missed => host.now_ms() >= read_ms + SAFE_MS,
             LockState::Held { .. } if self.is_young(host) => false,
             LockState::Held { value, since_ms } => {
+                let begun_ms = host.now_ms();
                 // This `cas` changes nothing, but the owner's reply refreshes this host's copy.
                 while host.cas(self.key.as_key(), None, None, ttl_ms(host)).await.is_err() {
-                    if !wait_for_owner(host).await {
+                    if !wait_for_owner(host, begun_ms).await {
                         return true;
                     }
                 }
@@ -288,12 +293,12 @@ fn is_gone(host: &impl SessionHost, lock: &[u8]) -> bool {
 }
 
 /// Records a failure to reach an owner. Within [`OWNER_WAIT_MS`] of the fault's start, sleeps and returns `true`:
-/// retry.
-pub(super) async fn wait_for_owner(host: &impl SessionHost) -> bool {
+/// retry. The step that has failed began at `begun_ms`.
+pub(super) async fn wait_for_owner(host: &impl SessionHost, begun_ms: u64) -> bool {
     let (segment, now_ms) = (host.store().segment(), host.now_ms());
     let annex = segment.annex();
     if now_ms.saturating_sub(annex.lockless_at_ms.load(Ordering::Acquire)) >= FAULT_OVER_MS {
-        annex.lockless_since_ms.store(now_ms, Ordering::Release);
+        annex.lockless_since_ms.store(begun_ms, Ordering::Release);
     }
     annex.lockless_at_ms.store(now_ms, Ordering::Release);
     // A host that has never joined its cluster has already waited for `ephpm_kv.join_wait_ms`.

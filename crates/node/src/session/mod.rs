@@ -271,7 +271,7 @@ impl Session {
             Found::Exists => loop {
                 match host.get_state(self.key.as_key()).await?.and_then(Data::of) {
                     _ if host.degraded() && busy_owner::wait(host, self.key.as_key(), begun_ms).await => {}
-                    None if host.degraded() && lock::wait_for_owner(host).await => {}
+                    None if host.degraded() && lock::wait_for_owner(host, begun_ms).await => {}
                     // With an empty result, the request would overwrite the real session.
                     None if host.degraded() => return Err(SessionRefusal::Unreachable),
                     data => break data,

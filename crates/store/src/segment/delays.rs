@@ -28,6 +28,9 @@ const LONG_MS: u64 = 20;
 const LONG_PERIODS_MIN: u32 = 4;
 const PERIOD_MS: u64 = 100;
 
+/// They have ended after so many periods without one.
+const CALM_PERIODS: u32 = 8;
+
 /// The bits below the time in a word of [`Delays`].
 const DELAY_BITS: u32 = u16::BITS;
 
@@ -80,7 +83,8 @@ impl Delays {
 
     /// Whether long delays keep coming, as at a peak. A pause or a partition delays many replies too, but only once.
     pub fn are_lasting(&self, now_ms: u64) -> bool {
-        self.long_periods(now_ms).count_ones() >= LONG_PERIODS_MIN
+        let periods = self.long_periods(now_ms);
+        periods.count_ones() >= LONG_PERIODS_MIN && periods.trailing_zeros() < CALM_PERIODS
     }
 
     /// How late the node's timer runs on average.
@@ -147,7 +151,7 @@ mod tests {
         (0..100).for_each(|_| delays.note(Duration::from_millis(700), 5_000));
         assert!(!delays.are_lasting(5_000));
         (1..4).for_each(|step| delays.note(Duration::from_millis(30), 5_000 + 200 * step));
-        assert_eq!([5_600, 6_500, 6_600, 900_000].map(|now| delays.are_lasting(now)), [true, true, false, false]);
+        assert_eq!([5_600, 6_300, 6_400, 900_000].map(|now| delays.are_lasting(now)), [true, true, false, false]);
     }
 
     #[test]

@@ -5,7 +5,6 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
 
 use kv_net::cluster::View;
 use kv_net::wire::message::{Request, Response};
@@ -13,7 +12,6 @@ use kv_store::segment::position::{NEVER_JOINED, WakeState};
 
 use super::isolation::{ASK_TIMEOUT, is_away};
 use crate::gap::Meanwhile;
-use crate::lease::LEASE_MS;
 use crate::node::parts::Node;
 use crate::node::parts::members::ready_others;
 
@@ -45,8 +43,7 @@ pub async fn ask(node: &Node, node_id: &str) -> Meanwhile {
 
 /// Asks the ready members whose answers would give this host the lease. Returns whether it may take it.
 pub async fn are_ruled_out(node: &Arc<Node>, view: &View) -> bool {
-    let answers =
-        |node_id: &String| node.peers.answered_ago(node_id).is_some_and(|ago| ago < Duration::from_millis(LEASE_MS));
+    let answers = |node_id: &String| node.peers.has_answered_lately(node_id);
     let mut asked = tokio::task::JoinSet::new();
     for node_id in ready_others(view).map(|member| member.info.node_id.clone()).filter(answers) {
         let node = node.clone();

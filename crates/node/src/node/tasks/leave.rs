@@ -10,7 +10,6 @@ use kv_store::segment::table::{Owner, SLOTS};
 use tokio::time::Instant;
 
 use super::deliver::{self, POLL, find_owners, flush, has_open_calls, send_changes, send_pending};
-use crate::lease::LEASE_MS;
 use crate::lifecycle::{Action, Exit, Facts, LAST_ACKS_MS, Leave, Report, Stage, Stop, StopStep, Successors};
 use crate::node::history::position::reports;
 use crate::node::parts::gossip_numbers::{RETURNS, STOPS, number_of};
@@ -158,8 +157,7 @@ impl Leaver<'_> {
         let gossip_state = self.gossip.watch().borrow().clone();
         let others = reports(node, &gossip_state, &view);
         // A dead member is in the view for a second or two more.
-        let answers =
-            |node_id: &str| node.peers.answered_ago(node_id).is_some_and(|ago| ago < Duration::from_millis(LEASE_MS));
+        let answers = |node_id: &str| node.peers.has_answered_lately(node_id);
         let stays =
             |node_id: &str| view.member(node_id).is_some_and(|it| !it.phase.leaves() && (it.is_me || answers(node_id)));
         let has_announced = |it: &Member| number_of(&gossip_state, &view, &it.info.node_id, STOPS).is_some();

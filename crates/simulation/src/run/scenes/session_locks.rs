@@ -16,14 +16,18 @@ fn lock_of(visitor: &Visitor) -> KeyUse {
 }
 
 impl Stage {
+    fn add_visitor_of_n0(&mut self) {
+        let mut visitors = (0..10_000).map(|seed| Visitor::new(Random::new(seed)));
+        let visitor = visitors.find(|it| is_placed(lock_of(it).slot, &[0, 1, 2])).expect("a session of n0");
+        self.run.workload.keys[0] = lock_of(&visitor);
+        self.run.visitors.push(visitor);
+    }
+
     /// Five hosts and one visitor. The key is the lock of its session, and a request on n4 holds it.
     fn with_a_locked_session(small_value_max: u32) -> Self {
         let mut stage = Self::empty(5);
         stage.run.world.config.small_value_max = small_value_max;
-        let mut visitors = (0..10_000).map(|seed| Visitor::new(Random::new(seed)));
-        let visitor = visitors.find(|it| is_placed(lock_of(it).slot, &[0, 1, 2])).expect("a session of n0");
-        stage.run.workload.keys[0] = lock_of(&visitor);
-        stage.run.visitors.push(visitor);
+        stage.add_visitor_of_n0();
         stage.bring_up(&[0, 1, 2, 3, 4]);
         let token = Holder::token(stage.run.origin(4));
         stage.call(4, Op::Cas { expected: None, new: Some(token.into()), ttl_ms: Some(60_000), kind: None });
@@ -77,4 +81,20 @@ fn a_restarted_host_gives_up_the_session_locks_of_its_previous_segment() {
     stage.play(Fault::KillHost, &[4]);
     stage.play(Fault::Start, &[4]);
     assert!(stage.node(4).router.is_orphan(&key, &token));
+}
+
+/// Each call to the silent owner takes a second now, and a session makes several.
+#[test]
+fn a_request_waits_only_once_for_an_owner_that_falls_silent_after_a_peak() {
+    let mut stage = Stage::empty(3);
+    stage.run.world.config.timeout_max_ms = 1_000;
+    stage.add_visitor_of_n0();
+    stage.bring_up(&[0, 1, 2]);
+    for _ in 0..5 {
+        stage.run.pass(100);
+        let store = stage.store(2);
+        store.segment().annex().delays.note(std::time::Duration::from_millis(900), store.clock().now_ms());
+    }
+    stage.cut(&[0], &[1, 2], Traffic::Tcp);
+    stage.assert_session_opens(2);
 }
