@@ -11,25 +11,29 @@ use crate::exceptions::Exception;
 /// An owner waits 30 s for an absent member, and asks once a second. In milliseconds.
 const FALLS_BACK_WITHIN_MS: u64 = 31_500;
 
+/// With all members present it waits 2 s.
+const FALLS_BACK_SOON_MS: u64 = 2_500;
+
 impl Run {
     /// Lets the time of that wait pass. The checks that follow then judge the fallback, or its absence.
     pub(super) fn await_fallback(&mut self, key: usize) -> Option<Exception> {
-        if !self.waits_for_absent_member(key) {
+        if !self.searches_bytes(key) {
             return None;
         }
-        let deadline = self.now + FALLS_BACK_WITHIN_MS;
-        while self.now < deadline && self.waits_for_absent_member(key) {
+        let is_any_absent = self.running().any(|(.., process)| process.node.peers.misses_anyone());
+        let deadline = self.now + if is_any_absent { FALLS_BACK_WITHIN_MS } else { FALLS_BACK_SOON_MS };
+        while self.now < deadline && self.searches_bytes(key) {
             self.step();
         }
         Some(Exception::BytesAwaited)
     }
 
     /// Whether a host has failed, and the owner of `key` has a placeholder whose bytes no host has.
-    fn waits_for_absent_member(&self, key: usize) -> bool {
+    fn searches_bytes(&self, key: usize) -> bool {
         let slot = self.workload.keys[key].slot;
         let owner = self.running().find(|(host, ..)| self.holds(host.place, slot));
-        let Some((host, _, process)) = owner else { return false };
-        if !self.has_any_failed() || !process.node.peers.misses_anyone() {
+        let Some((host, ..)) = owner else { return false };
+        if !self.has_any_failed() {
             return false;
         }
         let copies = &self.watcher.copies;
