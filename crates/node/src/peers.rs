@@ -250,7 +250,7 @@ impl Peers {
         let indices: BTreeMap<String, u16> = view
             .members
             .iter()
-            .filter_map(|member| Some((member.info.node_id.clone(), publish(&self.segment, member)?)))
+            .filter_map(|member| Some((member.info.node_id.clone(), publish(&self.segment, &view, member)?)))
             .collect();
         table.members_live.store(view.members.len() as u32, Ordering::Release);
         table.epoch.store(view.epoch, Ordering::Release);
@@ -656,7 +656,7 @@ impl PeersState {
 
 /// Writes `member` to its cell and returns the index. A new member gets a free cell, or that of a dead node without
 /// slots. `None`: the table is full.
-fn publish(segment: &Segment, member: &Member) -> Option<u16> {
+fn publish(segment: &Segment, view: &View, member: &Member) -> Option<u16> {
     let table = segment.table();
     let known = table.index_of(&member.info.node_id);
     let index = known.or_else(|| table.free_cell());
@@ -667,6 +667,7 @@ fn publish(segment: &Segment, member: &Member) -> Option<u16> {
     let cell = table.member(index);
     let same_generation = known.is_some() && cell.generation.load(Ordering::Acquire) == member.info.generation;
     segment.annex().protocols[usize::from(index)].store(member.info.protocol, Ordering::Release);
+    segment.annex().zones[usize::from(index)].store(view.zone_of(member.info.voter_id).0, Ordering::Relaxed);
     cell.node_id.set(&member.info.node_id);
     cell.address.set(&member.info.address.to_string());
     cell.origin.store(member.info.origin, Ordering::Release);

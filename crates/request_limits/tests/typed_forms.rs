@@ -46,6 +46,7 @@ const CLUSTER: &[Row] = &[
     ("replicate_ms", &["500"], NO_MILLISECONDS),
     ("replicas", &["3"], &["", "17", "all"]),
     ("copy_all_max", &["3"], &["", "0", "257"]),
+    ("zone", &["eu-west-1a"], &["rack 7"]),
     ("small_value_max", &["1K", "1k", "1024"], &["31", "65K", "1KB"]),
     ("value_max", &["2M", "2m", "2048K"], &["0", "17M", "2 M"]),
     ("sweep_interval", &["5"], NO_SECONDS),

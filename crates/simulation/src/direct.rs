@@ -11,7 +11,7 @@ use kv_net::dataplane::link::{Dialer, LinkTarget, PeerLink};
 
 use kv_net::wire::message::{Call, DirectCalls, Reply, Request, Response};
 use kv_node::caller::{direct_owner, estimate, keep_answer};
-use kv_node::direct::{self, Callee, Detour, PART_FOR_WITNESS, Target};
+use kv_node::direct::{self, Callee, Detour, Exchanged, Links, PART_FOR_WITNESS, Target};
 use kv_node::internals::Node;
 use kv_node::internals::deadline_of;
 use kv_store::config::Config;
@@ -20,6 +20,7 @@ use kv_store::error::{CallResult, Cause, Refusal};
 use kv_store::placement;
 use kv_store::record::RequestId;
 use kv_store::segment::table::{MemberCell, Table};
+use kv_store::segment::witness::Witnesses;
 use kv_store::store::{Outcome, Store};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
@@ -184,15 +185,39 @@ pub type Outbox = Arc<Mutex<Vec<Arc<Mutex<Exchange>>>>>;
 pub async fn ask(store: Store, outbox: Outbox, calls: DirectCalls, timeout_ms: u64) -> Result<Vec<Reply>, Detour> {
     let (table, clock) = (store.segment().table(), store.clock());
     let until_ms = clock.now_ms() + deadline_of(timeout_ms).as_millis() as u64;
-    let patience_ms = Config::default().timeout_ms / u64::from(PART_FOR_WITNESS);
-    let send = |index, request| {
-        let is_witness = matches!(request, Request::Witness(..));
-        let until_ms = if is_witness { until_ms.min(clock.now_ms() + patience_ms) } else { until_ms };
-        send(&store, &outbox, callee(table, index), request, until_ms)
-    };
+    let links = ThreadLinks { store: &store, outbox: &outbox, until_ms };
     match direct::target(&store, &calls).ok_or(Detour::Node)? {
-        Target::Owner(index) => direct::ask(&store, &callee(table, index), calls, send).await,
-        Target::Witness(index) => direct::decide(&store, &callee(table, index), calls, send).await,
+        Target::Owner(index) => direct::ask(&store, &callee(table, index), calls, links).await,
+        Target::Witness(index) => direct::decide(&store, &callee(table, index), calls, links).await,
+    }
+}
+
+#[derive(Clone, Copy)]
+struct ThreadLinks<'a> {
+    store: &'a Store,
+    outbox: &'a Outbox,
+    until_ms: u64,
+}
+
+impl Links for ThreadLinks<'_> {
+    async fn ask(&mut self, index: u16, request: Request) -> Exchanged {
+        let Self { store, outbox, mut until_ms } = *self;
+        if matches!(request, Request::Witness(..)) {
+            let patience_ms = Config::default().timeout_ms / u64::from(PART_FOR_WITNESS);
+            until_ms = until_ms.min(store.clock().now_ms() + patience_ms);
+        }
+        send(store, outbox, callee(store.segment().table(), index), request, until_ms).await
+    }
+
+    async fn ask_witnesses(&mut self, witnesses: Witnesses, request: Request) -> bool {
+        let has_stored = |index: Option<u16>| {
+            let (mut links, request) = (*self, request.clone());
+            async move {
+                let Some(index) = index else { return true };
+                links.ask(index, request).await.1 == Ok(Response::Done)
+            }
+        };
+        tokio::join!(has_stored(Some(witnesses.first)), has_stored(witnesses.second)) == (true, true)
     }
 }
 

@@ -193,7 +193,7 @@ impl Host {
             address,
             client: self.client,
             origin,
-            voter_id: voter_id(&segment, generation),
+            voter_id: voter_id(&segment, &world.config, generation),
             protocol: self.protocol,
         };
         let peer =

@@ -19,3 +19,4 @@ pub mod snapshot;
 mod stamp;
 pub mod store;
 mod term;
+pub mod zone;

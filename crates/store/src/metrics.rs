@@ -173,6 +173,8 @@ pub struct Gauges {
     pub dropped: [u64; Dropped::ALL.len()],
     /// Keys whose last copy has gone before this host had it.
     pub lost_keys: u64,
+    /// Slots that this host has taken over without any witness.
+    pub unwitnessed_slots: u64,
     /// How often this host was ejected.
     pub ejections: u64,
     /// How long a plain call waits at the moment, in milliseconds.
@@ -270,6 +272,7 @@ impl Metrics {
             let _ = writeln!(out, "ephpm_kv_lost_total{{reason=\"{reason}\"}} {}", load(cell));
         }
         let _ = writeln!(out, "ephpm_kv_lost_total{{reason=\"last_copy\"}} {}", gauges.lost_keys);
+        let _ = writeln!(out, "ephpm_kv_lost_total{{reason=\"unwitnessed_slot\"}} {}", gauges.unwitnessed_slots);
         header(&mut out, "ephpm_kv_ejections_total", "counter", "Times that this host was ejected.");
         let _ = writeln!(out, "ephpm_kv_ejections_total {}", gauges.ejections);
         header(&mut out, "ephpm_kv_outcomes_total", "counter", "How calls have ended.");

@@ -12,6 +12,8 @@ use std::cmp::Reverse;
 use memchr::memchr;
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::zone::Zone;
+
 /// Number of slots.
 pub const SLOTS: usize = if cfg!(feature = "few-slots") { 128 } else { 16_384 };
 
@@ -86,13 +88,24 @@ pub fn replicas(slot: u16, members: &[&str], n: usize) -> Vec<usize> {
 pub struct Order {
     /// Node ids with their hashes, as given.
     members: Vec<(String, u64)>,
+    /// The zone of each member. Empty if all are in one.
+    zones: Vec<Zone>,
 }
 
 impl Order {
     /// Hashes the node ids, which must be unique.
     pub fn new<S: AsRef<str>>(members: &[S]) -> Self {
         let hashed = |id: &S| (id.as_ref().to_owned(), xxh3_64(id.as_ref().as_bytes()));
-        Self { members: members.iter().map(hashed).collect() }
+        Self { members: members.iter().map(hashed).collect(), zones: Vec::new() }
+    }
+
+    /// Like [`Self::new`], with the zone of each member.
+    pub fn with_zones<S: AsRef<str>>(members: impl IntoIterator<Item = (S, Zone)>) -> Self {
+        let (node_ids, mut zones): (Vec<S>, Vec<Zone>) = members.into_iter().unzip();
+        if zones.iter().all(|zone| *zone == zones[0]) {
+            zones.clear();
+        }
+        Self { zones, ..Self::new(&node_ids) }
     }
 
     /// How many members there are.
@@ -110,9 +123,13 @@ impl Order {
         self.members.iter().any(|(id, _)| id == node_id)
     }
 
-    /// The first `n` members in [`order`] for `slot`, starting with the intended owner. Takes a few ns per member.
+    /// The first `n` members in [`order`] for `slot`, starting with the intended owner. No zone gets a further
+    /// member while another has fewer. Takes a few ns per member.
     pub fn first(&self, slot: u16, n: usize) -> Vec<&str> {
         let mix = slot_mix(slot);
+        if !self.zones.is_empty() {
+            return self.first_across_zones(mix, n);
+        }
         let mut first: Vec<(Reverse<u64>, &str)> = Vec::with_capacity(n + 1);
         for (id, hash) in &self.members {
             let place = (Reverse(weight(mix, *hash)), id.as_str());
@@ -123,6 +140,31 @@ impl Order {
         }
         first.into_iter().map(|(_, id)| id).collect()
     }
+
+    fn first_across_zones(&self, slot_mix: u64, n: usize) -> Vec<&str> {
+        let mut chosen: Vec<usize> = Vec::with_capacity(n);
+        for _ in 0..n {
+            let rank = |at: &usize| {
+                let (node_id, hash) = &self.members[*at];
+                let in_its_zone = chosen.iter().filter(|other| self.zones[**other] == self.zones[*at]).count();
+                (in_its_zone, Reverse(weight(slot_mix, *hash)), node_id)
+            };
+            let next = (0..self.len()).filter(|at| !chosen.contains(at)).min_by_key(rank);
+            chosen.extend(next);
+        }
+        chosen.into_iter().map(|at| self.members[at].0.as_str()).collect()
+    }
+}
+
+/// The fixed witnesses of `slot` among `voters`: the first in its [`order`], and that voter's partner. A voter has the
+/// same partner for all slots, in another zone if there is one. `None`: there are fewer than two voters.
+pub fn fixed_witnesses<'a>(slot: u16, voters: impl Iterator<Item = (&'a str, Zone)> + Clone) -> Option<[&'a str; 2]> {
+    let rank = |seed: u64, node_id: &'a str| (Reverse(weight(seed, xxh3_64(node_id.as_bytes()))), node_id);
+    let (first, zone) = voters.clone().min_by_key(|(node_id, _)| rank(slot_mix(slot), node_id))?;
+    let seed = xxh3_64(first.as_bytes());
+    let others = voters.filter(|(node_id, _)| *node_id != first);
+    let (partner, _) = others.min_by_key(|(node_id, its_zone)| (*its_zone == zone, rank(seed, node_id)))?;
+    Some([first, partner])
 }
 
 /// The intended owner of each slot, for one set of members.
@@ -202,6 +244,25 @@ mod tests {
         for (before, after) in (0..60).flat_map(|before| (0..20).map(move |after| (before, after))) {
             let name = [&vec![0xfb; before][..], b"{t}", &vec![b'z'; after]].concat();
             assert_eq!(slot(&name), slot(b"t"), "{before} and {after} bytes around it");
+        }
+    }
+
+    #[test]
+    fn zones_keep_the_owner_and_spread_its_replicas_and_its_partner() {
+        let node_ids: Vec<String> = (0..9).map(|at| format!("web{at}")).collect();
+        for zones in [[0, 0, 0, 1, 1, 1, 2, 2, 2], [0, 0, 0, 0, 0, 0, 0, 1, 2]] {
+            let members = || node_ids.iter().map(String::as_str).zip(zones.map(Zone));
+            let zone_of = |node_id: &str| members().find(|it| it.0 == node_id).unwrap().1;
+            let (plain, spread) = (Order::new(&node_ids), Order::with_zones(members()));
+            for slot in (0..SLOTS as u16).step_by(7) {
+                let first = spread.first(slot, 3);
+                assert_eq!(first[..1], plain.first(slot, 1));
+                assert!((0..3).all(|zone| first.iter().any(|node_id| zone_of(node_id) == Zone(zone))));
+                assert_eq!(spread.first(slot, 20).len(), 9);
+                let [owner, partner] = fixed_witnesses(slot, members()).unwrap();
+                assert_eq!(owner, first[0]);
+                assert_ne!(zone_of(owner), zone_of(partner));
+            }
         }
     }
 

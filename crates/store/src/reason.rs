@@ -17,11 +17,12 @@ pub enum Reason {
     Moving,
     MemoryFull,
     Allowance,
+    Unwitnessed,
 }
 
 impl Reason {
     /// Every reason, in the order of its numbers.
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 12] = [
         Self::Refused,
         Self::Silent,
         Self::NotJoined,
@@ -33,6 +34,7 @@ impl Reason {
         Self::Moving,
         Self::MemoryFull,
         Self::Allowance,
+        Self::Unwitnessed,
     ];
 
     /// Its label in the metric.
@@ -49,6 +51,7 @@ impl Reason {
             "moving",
             "memory_full",
             "allowance",
+            "unwitnessed",
         ][self as usize]
     }
 
@@ -66,6 +69,9 @@ impl Reason {
             Self::Moving => "is waiting for the key's slot or value to move",
             Self::MemoryFull => "has evicted limits or refused a key, because its memory is full (ephpm_kv.memory)",
             Self::Allowance => "cannot tell whether a silent or dead host has allowed hits of this limit",
+            Self::Unwitnessed => {
+                "cannot tell whether the key existed, because the hosts that confirm it failed together"
+            }
         }
     }
 }

@@ -11,7 +11,7 @@ use kv_net::wire::message::{Call, Reply, Request, Response};
 use kv_node::Job;
 use kv_node::caller::{
     ReadRoute, Route, Why, abandon, amount, apply_degraded, as_owner, estimate, flush_timeout, has_moved,
-    role_of_write, route, route_call, route_read, still_holds_lease,
+    is_unwitnessed, may_have_been_lost, role_of_write, route, route_call, route_read, still_holds_lease,
 };
 use kv_store::error::NoReply::{NotApplied, Unknown};
 use kv_store::error::{Cause, Refusal};
@@ -374,6 +374,9 @@ impl SegmentAccess {
         if is_limit {
             self.flag_counter_as_limit(None, key.namespace, ttl_ms);
         }
+        if value == by {
+            self.flag_if_lost(key.namespace, key.name, ttl_ms);
+        }
         Ok(value)
     }
 
@@ -409,7 +412,18 @@ impl SegmentAccess {
         if is_limit {
             self.flag_counter_as_limit(kind, namespace, ttl_ms);
         }
+        if value == by {
+            self.flag_if_lost(namespace, name, ttl_ms);
+        }
         Ok(value)
+    }
+
+    /// An increment has begun a counter. Flags it if a takeover may have lost the previous one.
+    #[cold]
+    fn flag_if_lost(&self, namespace: &[u8], name: &[u8], ttl_ms: Option<u64>) {
+        if may_have_been_lost(&self.store, Key { namespace, name }, ttl_ms) {
+            self.flag(Reason::Unwitnessed);
+        }
     }
 
     /// An increment has counted in a limit. Flags it if its script has asked for a counter, and full memory had none.
@@ -423,8 +437,13 @@ impl SegmentAccess {
 
     /// Makes the last call degraded, because an eviction may have taken a part of its count.
     pub(super) fn flag_memory_full(&self) {
+        self.flag(Reason::MemoryFull);
+    }
+
+    /// Makes the last call degraded, although its owner has answered it.
+    fn flag(&self, reason: Reason) {
         if !thread_stats::set_degraded(true) {
-            thread_stats::record_why(&self.segment, Why { reason: Reason::MemoryFull, member: None });
+            thread_stats::record_why(&self.segment, Why { reason, member: None });
         }
     }
 
@@ -640,6 +659,9 @@ impl SegmentAccess {
             call.op.kind(),
             if reply.degraded { Path::Degraded } else { Path::Remote },
         );
+        if is_unwitnessed(&self.store, call.key.as_key(), &call.op, &reply.outcome) {
+            self.flag(Reason::Unwitnessed);
+        }
     }
 
     /// Asks the node, and answers for it when it cannot.

@@ -183,6 +183,7 @@ impl Host {
             memory_total_bytes: stats.bytes_total,
             dropped: access.segment.annex().dropped(),
             lost_keys: access.segment.annex().lost_keys.load(Ordering::Relaxed),
+            unwitnessed_slots: access.segment.annex().unwitnessed.taken.load(Ordering::Relaxed),
             decisions: Policy::ALL
                 .map(|it| access.segment.decisions(it).each_ref().map(|count| count.load(Ordering::Relaxed))),
             outcomes: access.segment.annex().outcomes.each_ref().map(|count| count.load(Ordering::Relaxed)),

@@ -12,7 +12,7 @@ use kv_net::dataplane::client_blocking::{Blocking, ConnectError, RemoteNode};
 use kv_net::wire::hello::{DIRECT_SINCE, LocalHello};
 use kv_net::wire::message::{Call, DirectCalls, Reply, Request, Response};
 use kv_node::caller::{direct_owner, estimate, keep_answer, note_reply};
-use kv_node::direct::{self, Callee, Detour, PART_FOR_OTHERS, PART_FOR_WITNESS, Target};
+use kv_node::direct::{self, Callee, Detour, Exchanged, Links, PART_FOR_OTHERS, PART_FOR_WITNESS, Target};
 use kv_node::{seals_of, settings_of};
 use kv_store::error::NoReply::{NotApplied, Unknown};
 use kv_store::error::{CallResult, Cause};
@@ -21,6 +21,7 @@ use kv_store::record::RequestId;
 use kv_store::segment::calls::CellGuard;
 use kv_store::segment::stdio;
 use kv_store::segment::table::{MemberCell, Table};
+use kv_store::segment::witness::Witnesses;
 use kv_store::store::Op;
 
 use super::deadline::Deadline;
@@ -86,6 +87,39 @@ impl Drop for OwnerConnection {
     }
 }
 
+/// The connections that one message of direct calls may use.
+struct CallLinks<'a> {
+    access: &'a SegmentAccess,
+    /// It leads to `first`: the owner, or the first witness.
+    blocking: &'a mut Blocking,
+    first: &'a Callee,
+    deadline: Deadline<'a>,
+}
+
+impl Links for CallLinks<'_> {
+    async fn ask(&mut self, index: u16, request: Request) -> Exchanged {
+        let response = if index == self.first.index {
+            self.access.exchange(self.blocking, self.first, &request, self.deadline.for_node())
+        } else {
+            self.access.ask_another(index, &request, self.deadline)
+        };
+        (RequestId { stream: self.blocking.stream(), id: self.blocking.id_last() }, response)
+    }
+
+    async fn ask_witnesses(&mut self, witnesses: Witnesses, request: Request) -> bool {
+        let Some(second) = witnesses.second else {
+            return self.ask(witnesses.first, request).await.1 == Ok(Response::Done);
+        };
+        if witnesses.first != self.first.index || !self.access.is_current(self.first) {
+            return false;
+        }
+        let until = self.deadline.for_node().within(self.access.witness_timeout());
+        let mut has_second = false;
+        let ask_second = || has_second = self.access.ask_another(second, &request, self.deadline) == Ok(Response::Done);
+        self.blocking.call_while(&request, until, ask_second) == Ok(Response::Done) && has_second
+    }
+}
+
 impl SegmentAccess {
     /// Has the owner decide `call`, if this thread may ask it. `None`: nothing was applied, the
     /// node is to be asked.
@@ -126,19 +160,12 @@ impl SegmentAccess {
             if blocking.version() < DIRECT_SINCE {
                 return None;
             }
-            let send = |to: u16, request: Request| {
-                let response = if to == index {
-                    self.exchange(blocking, owner, &request, until)
-                } else {
-                    self.ask_another(to, &request, deadline)
-                };
-                std::future::ready((RequestId { stream: blocking.stream(), id: blocking.id_last() }, response))
-            };
+            let links = CallLinks { access: self, blocking, first: owner, deadline };
             let within_ms = until.left().as_millis() as u32;
             let direct = DirectCalls { within_ms, ..direct };
             Some(match target {
-                Target::Owner(_) => run_blocking(direct::ask(&self.store, owner, direct, send)),
-                Target::Witness(_) => run_blocking(direct::decide(&self.store, owner, direct, send)),
+                Target::Owner(_) => run_blocking(direct::ask(&self.store, owner, direct, links)),
+                Target::Witness(_) => run_blocking(direct::decide(&self.store, owner, direct, links)),
             })
         });
         asked.unwrap_or(Err(Detour::Node))
@@ -154,10 +181,8 @@ impl SegmentAccess {
     ) -> CallResult<Response> {
         let member = self.segment.table().member(to.index);
         if let Request::Witness(..) = request {
-            // A host that has come back with another segment is not the voter that was chosen.
-            let is_chosen = member.origin.load(Ordering::Acquire) == to.origin;
             let until = until.within(self.witness_timeout());
-            return if is_chosen { blocking.call(request, until) } else { Err(NotApplied(Cause::Rejected)) };
+            return if self.is_current(to) { blocking.call(request, until) } else { Err(NotApplied(Cause::Rejected)) };
         }
         blocking.stamp_next();
         let response = blocking.call(request, until);
@@ -184,6 +209,11 @@ impl SegmentAccess {
             Some(self.exchange(blocking, owner, request, until))
         })
         .unwrap_or(Err(NotApplied(Cause::Disconnected)))
+    }
+
+    /// A host that has come back with another segment is not the voter that was chosen as a witness.
+    fn is_current(&self, callee: &Callee) -> bool {
+        self.segment.table().member(callee.index).origin.load(Ordering::Acquire) == callee.origin
     }
 
     fn witness_timeout(&self) -> Duration {

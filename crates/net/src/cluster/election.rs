@@ -10,7 +10,7 @@
 mod follow;
 
 use super::gossip_peer::Phase;
-use super::quorum::Voters;
+use super::quorum::{Seat, Voters};
 use super::vote::{Ballot, Vote, Voter};
 
 /// While dead voters are remembered, deaths alone do not shrink the set below this size. A smaller set might not
@@ -84,7 +84,7 @@ impl Election {
     fn joint<'a>(&self, changes: impl Iterator<Item = &'a Voter>, id_in_view: impl Fn(&str) -> Option<u64>) -> Voters {
         let counts = |voter: Voter| {
             let counts = id_in_view(&voter.node_id).is_none_or(|id| id == voter.id);
-            (voter.node_id, counts)
+            (voter.node_id, Seat { voter_id: voter.id, counts })
         };
         let sets = changes.map(|voter| self.vote.after(voter)).chain([self.vote.voters.clone()]);
         let voters = Voters::joint(sets.map(|set| set.into_iter().map(counts).collect()).collect());

@@ -55,7 +55,7 @@ pub struct NodeInfo {
     pub client: bool,
     /// The origin of its segment.
     pub origin: u64,
-    /// The generation of the first node that has kept its vote in this segment. 0 for release 0.2.0.
+    /// The zone and the generation of the first node that has kept its vote in this segment. 0 for release 0.2.0.
     pub voter_id: u64,
     /// Its protocol version.
     pub protocol: u16,

@@ -7,12 +7,19 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use kv_store::config::testing_number;
+use kv_store::zone::Zone;
 
 use super::election::Election;
 use super::gossip_peer::{GossipPeer, GossipState, NodeInfo, Phase};
 use super::quorum::Voters;
+use super::vote::Voter;
+use crate::wire::hello::ZONES_SINCE;
 
+mod capacity;
 mod voters;
+
+/// The name of a number in gossip: 1 if the node's `ephpm_kv.copy_all_max` is set.
+pub const BOUNDS_COPIES: &str = "bounds";
 
 /// A member that is gone is remembered this long after it was last alive.
 pub const REMEMBER_MS: u64 = 10 * 60 * 1000;
@@ -46,8 +53,16 @@ pub struct View {
     pub epoch: u64,
     /// Sorted by node id; this node included.
     pub members: Vec<Member>,
+    /// The index of this node among them.
+    me_at: usize,
     /// The nodes that count for the quorum, in the view or not.
     pub voters: Voters,
+    /// The voters that have left gracefully.
+    pub left: BTreeSet<Voter>,
+    /// A member or a voter runs an earlier release, which knows neither zones nor fixed witnesses.
+    pub has_earlier_release: bool,
+    /// A member or a voter has a bound on the hosts that get all keys.
+    pub bounds_copies: bool,
     /// Members that do not know this node's latest voter set. This node does not vouch for them.
     pub outdated: BTreeSet<String>,
     /// See [`View::misses_anyone`].
@@ -57,7 +72,7 @@ pub struct View {
     pub joined: bool,
     /// This node has joined, is not refused, and has a quorum of the voters in its view. The lease requires this.
     pub quorum: bool,
-    /// Why this node must not take part: another node has its id and was there first.
+    /// Why this node must not take part: another node has its id and was there first, or the cluster is full.
     pub refused: Option<String>,
     /// A live node of release 0.1.0, with whether it may own slots. Such a node has no vote, and is in no view.
     pub too_old: Option<(String, bool)>,
@@ -74,7 +89,20 @@ impl View {
 
     /// This node.
     pub fn me(&self) -> &Member {
-        self.members.iter().find(|member| member.is_me).expect("a view holds its own node")
+        &self.members[self.me_at]
+    }
+
+    /// Whether a write to `slot` is confirmed if this node and the members that match `has_it` have it.
+    pub fn confirms(&self, slot: u16, has_it: impl Fn(&str) -> bool) -> bool {
+        // A takeover does not miss a voter that has left. So no write may depend on one that is leaving.
+        let is_ready = |node_id: &str| self.member(node_id).is_some_and(|member| member.phase == Phase::Ready);
+        let may_witness = |node_id: &str| !self.has_earlier_release && is_ready(node_id);
+        self.voters.confirm(slot, |node_id| self.is_me(node_id) || has_it(node_id), may_witness)
+    }
+
+    /// The zone by which the replicas on the voter with this id are placed.
+    pub fn zone_of(&self, voter_id: u64) -> Zone {
+        if self.has_earlier_release { Zone::default() } else { Zone::of_voter(voter_id) }
     }
 
     /// Whether `node_id` is this node's.
@@ -156,6 +184,9 @@ pub struct Membership {
     election: Election,
     too_old: Option<(String, bool)>,
     started_ms: Option<u64>,
+    nodes_max: usize,
+    /// The cluster has no room for this node.
+    is_surplus: bool,
 }
 
 impl Membership {
@@ -177,6 +208,8 @@ impl Membership {
             election: Election::default(),
             too_old: None,
             started_ms: None,
+            nodes_max: capacity::nodes_max(),
+            is_surplus: false,
         }
     }
 
@@ -207,7 +240,10 @@ impl Membership {
         self.too_old = too_old
             .map(|peer| (peer.info.node_id.clone(), peer.phase == Phase::Ready && !peer.info.client))
             .max_by_key(|(_, owns)| *owns);
-        for peer in others().filter(|peer| peer.vote.is_some()) {
+        let surplus = self.surplus(gossip_state);
+        self.is_surplus = surplus.contains(&self.me.node_id);
+        self.known.retain(|node_id, _| !surplus.contains(node_id));
+        for peer in others().filter(|peer| peer.vote.is_some() && !surplus.contains(&peer.info.node_id)) {
             by_id.entry(&peer.info.node_id).or_default().push(peer);
         }
         // A node that is missing from the gossip state is not live either.
@@ -328,12 +364,30 @@ impl Membership {
         members.push(Member { info: self.me.clone(), phase: self.phase, is_me: true, last_heard_ms: now_ms });
         members.sort_by(|a, b| a.info.node_id.cmp(&b.info.node_id));
         let voters = self.voters();
-        let majority = voters.is_quorum(|node_id| members.iter().any(|member| member.info.node_id == node_id));
+        let majority = voters.is_quorum(|node_id| self.id_in_view(node_id).is_some());
         let quorum = self.joined && refused.is_none() && majority;
         let remembered = |known: &KnownNode| now_ms.saturating_sub(known.last_heard_ms) < self.remember_ms;
         let anyone_away = self.known.values().any(|known| known.is_away() && remembered(known));
         let (outdated, joined, too_old) = (self.outdated(), self.joined, self.too_old.clone());
-        let mut view = View { epoch: 1, members, voters, outdated, anyone_away, joined, quorum, refused, too_old };
+        let me_at = members.partition_point(|member| member.info.node_id < self.me.node_id);
+        let has_earlier_release =
+            self.me.protocol < ZONES_SINCE || self.any_counts(|peer| peer.info.protocol < ZONES_SINCE);
+        let bounds_copies = has_earlier_release || self.any_counts(|peer| peer.numbers.contains_key(BOUNDS_COPIES));
+        let mut view = View {
+            epoch: 1,
+            members,
+            me_at,
+            voters,
+            left: self.left(),
+            has_earlier_release,
+            bounds_copies,
+            outdated,
+            anyone_away,
+            joined,
+            quorum,
+            refused,
+            too_old,
+        };
         if let Some(last) = &self.view {
             view.epoch = last.epoch + u64::from(!same(last, &view));
         }
@@ -344,12 +398,13 @@ impl Membership {
         let certain = |namesake: &&Namesake| {
             namesake.precedes && (namesake.answered || now_ms.saturating_sub(namesake.since_ms) > NAMESAKE_TIMEOUT_MS)
         };
-        self.namesakes.values().find(certain).map(|namesake| {
+        let duplicate = self.namesakes.values().find(certain).map(|namesake| {
             format!(
                 "node id \"{}\" is already that of the node at {}: ephpm_kv.node_id must differ between hosts",
                 self.me.node_id, namesake.peer.info.address
             )
-        })
+        });
+        duplicate.or_else(|| self.lack_of_room())
     }
 }
 
@@ -378,6 +433,7 @@ fn same(a: &View, b: &View) -> bool {
     let alike = |a: &Member, b: &Member| *a == Member { last_heard_ms: a.last_heard_ms, ..b.clone() };
     (a.joined, a.quorum, &a.refused, &a.voters) == (b.joined, b.quorum, &b.refused, &b.voters)
         && (&a.outdated, a.anyone_away, &a.too_old) == (&b.outdated, b.anyone_away, &b.too_old)
+        && (&a.left, a.has_earlier_release, a.bounds_copies) == (&b.left, b.has_earlier_release, b.bounds_copies)
         && a.members.len() == b.members.len()
         && a.members.iter().zip(&b.members).all(|(a, b)| alike(a, b))
 }

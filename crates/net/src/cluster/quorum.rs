@@ -1,29 +1,78 @@
-//! Decides whether a group of nodes is a quorum of the voters.
+//! Decides whether a group of nodes is a quorum of the voters, and whether it can confirm a write.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The node ids that count for the quorum, in the view or not. While the voter set changes there are several sets, and
-/// a quorum is needed in each. A node id is `false` if its node in the view is another voter, which does not count.
+use kv_store::placement;
+use kv_store::zone::Zone;
+
+use super::vote::Voter;
+
+/// So many voters confirm a write, if the slot's fixed witnesses are among them. See `docs/design/witnesses.md`.
+const WITNESSES: usize = 3;
+
+/// The nodes that count for the quorum, in the view or not. While the voter set changes there are several sets, and
+/// a quorum is needed in each.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Voters(Vec<BTreeMap<String, bool>>);
+pub struct Voters(Vec<Set>);
+
+/// One voter set, by node id.
+type Set = BTreeMap<String, Seat>;
+
+/// A voter in a set.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Seat {
+    pub voter_id: u64,
+    /// `false`: the node with this name in the view is another voter.
+    pub counts: bool,
+}
 
 impl FromIterator<String> for Voters {
     fn from_iter<I: IntoIterator<Item = String>>(node_ids: I) -> Self {
-        Self(vec![node_ids.into_iter().map(|node_id| (node_id, true)).collect()])
+        node_ids.into_iter().map(|node_id| Voter { node_id, id: 0 }).collect()
     }
+}
+
+impl FromIterator<Voter> for Voters {
+    fn from_iter<I: IntoIterator<Item = Voter>>(voters: I) -> Self {
+        Self(vec![voters.into_iter().map(|it| (it.node_id, Seat { voter_id: it.id, counts: true })).collect()])
+    }
+}
+
+/// Whether more than half of `set` match `pick`, or half with the lowest node id.
+fn is_quorum_of(set: &Set, pick: impl Fn(&str) -> bool) -> bool {
+    let is_picked = |(node_id, seat): &(&String, &Seat)| seat.counts && pick(node_id);
+    let twice = 2 * set.iter().filter(is_picked).count();
+    twice > set.len() || twice == set.len() && set.first_key_value().as_ref().is_some_and(is_picked)
+}
+
+/// `None`: the set is so small that any [`WITNESSES`] voters are a quorum.
+fn fixed_witnesses_of(set: &Set, slot: u16) -> Option<[&str; 2]> {
+    if set.len() < 2 * WITNESSES {
+        return None;
+    }
+    placement::fixed_witnesses(
+        slot,
+        set.iter().map(|(node_id, seat)| (node_id.as_str(), Zone::of_voter(seat.voter_id))),
+    )
+}
+
+/// Whether the voters that match `pick` can confirm a write to `slot` without being a quorum.
+fn are_witnesses_in(set: &Set, slot: u16, pick: impl Fn(&str, &Seat) -> bool) -> bool {
+    let has_fixed = fixed_witnesses_of(set, slot).is_some_and(|fixed| fixed.iter().all(|it| pick(it, &set[*it])));
+    has_fixed && set.iter().filter(|(node_id, seat)| pick(node_id, seat)).count() >= WITNESSES
 }
 
 impl Voters {
     /// A quorum is needed of each of these sets. Without any set there is no quorum.
-    pub(super) fn joint(sets: Vec<BTreeMap<String, bool>>) -> Self {
+    pub(super) fn joint(sets: Vec<Set>) -> Self {
         Self(sets)
     }
 
     /// Of two voters, one that is alone in the view is a quorum.
     pub(super) fn with_failover(mut self, is_present: impl Fn(&str) -> bool) -> Self {
-        let is_here = |node_id: &String, counts: &bool| *counts && is_present(node_id);
+        let is_here = |node_id: &String, seat: &Seat| seat.counts && is_present(node_id);
         for set in self.0.iter_mut().filter(|set| set.len() == 2 && set.iter().any(|it| is_here(it.0, it.1))) {
-            set.retain(|node_id, counts| is_here(node_id, counts));
+            set.retain(|node_id, seat| is_here(node_id, seat));
         }
         self
     }
@@ -31,8 +80,8 @@ impl Voters {
     /// The largest value that a quorum has reached: more than half of the voters, or half of them with the lowest
     /// node id among them. `None`: no quorum has any.
     pub fn reached<T: Ord + Copy>(&self, by: impl Fn(&str) -> Option<T>) -> Option<T> {
-        let in_set = |set: &BTreeMap<String, bool>| {
-            let value = |(node_id, counts): (&String, &bool)| by(node_id).filter(|_| *counts);
+        let in_set = |set: &Set| {
+            let value = |(node_id, seat): (&String, &Seat)| by(node_id).filter(|_| seat.counts);
             let mut values: Vec<Option<T>> = set.iter().map(value).collect();
             let lowest = values.first().copied().flatten();
             values.sort_unstable_by(|a, b| b.cmp(a));
@@ -44,6 +93,31 @@ impl Voters {
         self.0.iter().map(in_set).min().flatten()
     }
 
+    /// The fixed witnesses of `slot` in each set that has any.
+    pub fn fixed_witnesses(&self, slot: u16) -> impl Iterator<Item = [&str; 2]> {
+        self.0.iter().filter_map(move |set| fixed_witnesses_of(set, slot))
+    }
+
+    /// Whether a write to `slot` is confirmed if the voters that match `has_it` have it. Unless they are a quorum, only
+    /// those count that `may_witness`.
+    pub fn confirm(&self, slot: u16, has_it: impl Fn(&str) -> bool, may_witness: impl Fn(&str) -> bool) -> bool {
+        let witnesses = |node_id: &str, seat: &Seat| seat.counts && has_it(node_id) && may_witness(node_id);
+        let confirms = |set: &Set| are_witnesses_in(set, slot, witnesses) || is_quorum_of(set, &has_it);
+        !self.0.is_empty() && self.0.iter().all(confirms)
+    }
+
+    /// Whether the `unheard` voters, which are no quorum, may have [confirmed](Self::confirm) a write to `slot` alone.
+    pub fn may_hide_write(&self, slot: u16, unheard: &BTreeSet<Voter>) -> bool {
+        let is_unheard =
+            |node_id: &str, seat: &Seat| unheard.contains(&Voter { node_id: node_id.to_owned(), id: seat.voter_id });
+        unheard.len() >= WITNESSES && self.0.iter().any(|set| are_witnesses_in(set, slot, is_unheard))
+    }
+
+    /// The voters of all sets.
+    pub fn all(&self) -> impl Iterator<Item = Voter> {
+        self.0.iter().flatten().map(|(node_id, seat)| Voter { node_id: node_id.clone(), id: seat.voter_id })
+    }
+
     /// The node ids of all sets.
     pub fn names(&self) -> BTreeSet<String> {
         self.0.iter().flat_map(BTreeMap::keys).cloned().collect()
@@ -51,7 +125,7 @@ impl Voters {
 
     /// Whether any voter that counts matches `pick`.
     pub fn any(&self, pick: impl Fn(&str) -> bool) -> bool {
-        self.0.iter().flatten().any(|(node_id, counts)| *counts && pick(node_id))
+        self.0.iter().flatten().any(|(node_id, seat)| seat.counts && pick(node_id))
     }
 
     /// The voters without `node_id`.
@@ -63,7 +137,7 @@ impl Voters {
 
     /// Whether the voters that match `pick` are a quorum.
     pub fn is_quorum(&self, pick: impl Fn(&str) -> bool) -> bool {
-        self.reached(|node_id| pick(node_id).then_some(())).is_some()
+        !self.0.is_empty() && self.0.iter().all(|set| is_quorum_of(set, &pick))
     }
 }
 

@@ -268,7 +268,32 @@ impl Blocking {
         requests: impl IntoIterator<Item = &'r Request>,
         spinning: bool,
         patience: impl Patience,
-        mut answered: impl FnMut(usize, Response),
+        answered: impl FnMut(usize, Response),
+    ) -> CallResult {
+        let first = self.id_last + 1;
+        self.send_all(requests, spinning, patience)?;
+        self.await_all(first, patience, answered)
+    }
+
+    /// Like [`Blocking::call`], but runs `meanwhile` between the request and the wait for its response.
+    pub fn call_while(
+        &mut self,
+        request: &Request,
+        patience: impl Patience,
+        meanwhile: impl FnOnce(),
+    ) -> CallResult<Response> {
+        self.send_all([request], false, patience)?;
+        meanwhile();
+        let mut answer = None;
+        self.await_all(self.id_last, patience, |_, response| answer = Some(response))?;
+        answer.ok_or(Unknown(Cause::Disconnected))
+    }
+
+    fn send_all<'r>(
+        &mut self,
+        requests: impl IntoIterator<Item = &'r Request>,
+        spinning: bool,
+        patience: impl Patience,
     ) -> CallResult {
         if self.lost {
             return Err(NotApplied(Cause::Disconnected));
@@ -304,6 +329,17 @@ impl Blocking {
         }
         (self.id_last, self.used, self.spinning) = (next - 1, begun, spinning);
         self.late_reads = 0;
+        Ok(())
+    }
+
+    /// Waits for the responses to the requests from the id `first` on.
+    fn await_all(
+        &mut self,
+        first: u64,
+        patience: impl Patience,
+        mut answered: impl FnMut(usize, Response),
+    ) -> CallResult {
+        let next = self.id_last + 1;
         let mut unanswered = next - first;
         while unanswered > 0 {
             let (frame, late_ms) = self.next_answer(patience)?;

@@ -87,6 +87,7 @@ mod kind {
     pub const DIFFERENCES: u8 = 0x51;
     pub const PROLONG: u8 = 0x52;
     pub const RAISE: u8 = 0x53;
+    pub const UNWITNESSED: u8 = 0x54;
 
     pub const PONG: u8 = 0x81;
     pub const REPLY: u8 = 0x82;
@@ -151,6 +152,10 @@ pub fn encode_request(id: u64, request: &Request, out: &mut BytesMut) {
         Request::Differences(asked) => {
             encode_frame(kind::DIFFERENCES, id, out, |out| takeover::put_differences(out, asked))
         }
+        Request::Unwitnessed { slots, left_ms } => encode_frame(kind::UNWITNESSED, id, out, |out| {
+            put_slots(out, slots);
+            out.put_u32_le(*left_ms);
+        }),
         Request::Prolong => encode_frame(kind::PROLONG, id, out, |_| ()),
         Request::Raise { term, keys } => encode_frame(kind::RAISE, id, out, |out| {
             out.put_u64_le(term.to_bits());
@@ -386,6 +391,7 @@ pub fn decode_request(frame: Frame) -> Result<(u64, Request), WireError> {
         }
         kind::SURVEY => Request::Survey { slots: slots(r)?, first: takeover::cell(r)? },
         kind::DIFFERENCES => Request::Differences(takeover::differences(r)?),
+        kind::UNWITNESSED => Request::Unwitnessed { slots: slots(r)?, left_ms: r.u32()? },
         kind::PROLONG => Request::Prolong,
         kind::RAISE => Request::Raise { term: r.term()?, keys: takeover::raised_keys(r)? },
         kind::ANNOUNCE => Request::Announce { slots: slots(r)?, term: r.term()?, provisional: false },

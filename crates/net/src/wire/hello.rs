@@ -30,6 +30,9 @@ pub const CHECK_SINCE: u16 = 3;
 /// The first version whose hosts fold counters.
 pub const FOLD_SINCE: u16 = 3;
 
+/// The first version that knows zones and fixed witnesses.
+pub const ZONES_SINCE: u16 = 3;
+
 /// The oldest protocol that this release speaks, so that a cluster stays whole during a rolling upgrade.
 pub const PROTOCOL_OLDEST: u16 = 1;
 

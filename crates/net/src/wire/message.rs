@@ -410,6 +410,13 @@ pub enum Request {
     Differences(Differences),
     /// The sender's takeover is still under way, so its fences must begin anew. `Voided`: they have ended.
     Prolong,
+    /// Names the slots that were taken over without any witness. Protocol 3.
+    Unwitnessed {
+        /// All that the sender knows of.
+        slots: Vec<SlotRange>,
+        /// For how much longer they are remembered, in milliseconds.
+        left_ms: u32,
+    },
     /// The receiver gives the sender's term to each of these copies that equals the sender's state.
     Raise {
         /// The term in which the sender owns the keys.

@@ -72,7 +72,7 @@ pub fn request_for(version: u16, request: &Request) -> Cow<'_, Request> {
             request = Request::Ping
         }
         Request::Announce { provisional, .. } if version < 2 => *provisional = false,
-        Request::Fold { .. } => request = Request::Ping,
+        Request::Fold { .. } | Request::Unwitnessed { .. } => request = Request::Ping,
         Request::Receipt(receipt) => receipt.kind = kind_for(version, receipt.kind, 0),
         _ => {}
     }

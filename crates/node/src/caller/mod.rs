@@ -13,6 +13,7 @@
 //! | the owner holds no lease (`node::status`), or the slot moved mid-call | the owner's [`still_holds_lease`] |
 //! | the call got [no reply](kv_store::error::NoReply) | `Router::decide_as`, `SegmentAccess::ask_node`, `SegmentAccess::ask_on` |
 //! | no quorum confirmed a conditional operation | `Router::confirm` |
+//! | a takeover may have lost the key | [`is_unwitnessed`] |
 //! | a read used a copy, or found no bytes | [`route_read`], `Router::read` |
 //!
 //! [`Why`] names the reason for users.
@@ -23,6 +24,7 @@ mod group;
 mod route;
 mod run_queue;
 mod timeout;
+mod unwitnessed;
 mod why;
 
 pub use degraded::{amount, apply_degraded, estimate, incarnation_state};
@@ -44,6 +46,7 @@ pub use route::{
     still_holds_lease,
 };
 pub use timeout::{extra_time, flush_timeout, least_timeout_ms_of, note_late, note_reply, timeout_ms, timeout_ms_of};
+pub use unwitnessed::{is_unwitnessed, may_have_been_lost};
 pub use why::Why;
 
 /// Decides a hit of the policy "allowance" on another host's key without a call, if this host can.

@@ -75,7 +75,9 @@ impl Why {
         let (label, words, state) = (self.reason.label(), self.reason.words(), segment.table().reason.get());
         match self.member {
             Some(index) => format!("{label}: {} {words}", segment.table().member(index).node_id.get()),
-            None if state.is_empty() || matches!(self.reason, Reason::MemoryFull | Reason::Allowance) => {
+            None if state.is_empty()
+                || matches!(self.reason, Reason::MemoryFull | Reason::Allowance | Reason::Unwitnessed) =>
+            {
                 format!("{label}: this host {words}")
             }
             None => format!("{label}: {state}"),

@@ -9,8 +9,8 @@ use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use bytes::{Bytes, BytesMut};
 use kv_net::wire::codec::encode_unanswered;
 use kv_net::wire::message::{Call, DirectCalls, DirectReplies, Keeps, Receipt, Reply, Request, Response, Unanswered};
+use kv_store::error::CallResult;
 use kv_store::error::NoReply::Unknown;
-use kv_store::error::{CallResult, Refusal};
 use kv_store::metrics::{Dropped, Lost};
 use kv_store::placement;
 use kv_store::record::{Body, KeyState, RequestId, State, Term};
@@ -19,7 +19,8 @@ use kv_store::segment::listed_locks::ListedLocks;
 use kv_store::segment::long_mail::{LONG_MESSAGE_MAX, Reservation};
 use kv_store::segment::mailbox::MESSAGE_MAX;
 use kv_store::segment::table::{NODE_ID_LEN_MAX, Owner};
-use kv_store::store::{Applied, Held, Op, Outcome, Store, WriteRole};
+use kv_store::segment::witness::Witnesses;
+use kv_store::store::{Applied, Held, Op, Outcome, Store};
 
 pub use own::{PART_FOR_WITNESS, decide};
 
@@ -50,6 +51,16 @@ pub struct Callee {
 
 /// The id of a request, and its result.
 pub type Exchanged = (RequestId, CallResult<Response>);
+
+/// A thread's connections to the members, by their indices in the table.
+#[allow(async_fn_in_trait, reason = "no future of it changes its thread")]
+pub trait Links {
+    /// Makes one request. The index of this host reaches its node.
+    async fn ask(&mut self, index: u16, request: Request) -> Exchanged;
+
+    /// Sends `request` to all `witnesses` at once. Returns whether all have answered [`Response::Done`].
+    async fn ask_witnesses(&mut self, witnesses: Witnesses, request: Request) -> bool;
+}
 
 /// Why direct calls have no replies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -112,13 +123,12 @@ fn needs_long_letter(call: &Call) -> bool {
     call.op.is_conditional() && mailed_len(call) > MAILED_MAX
 }
 
-/// Has the owner decide `direct`, and stores the states that it returns. `send` makes one request to the member at an
-/// index, and also returns its id. If a write gets no answer, its reply is degraded.
-pub async fn ask<F: Future<Output = Exchanged>>(
+/// Has the owner decide `direct`, and stores the states that it returns. If a write gets no answer, its reply is degraded.
+pub async fn ask(
     store: &Store,
     owner: &Callee,
     direct: DirectCalls,
-    mut send: impl FnMut(u16, Request) -> F,
+    mut links: impl Links,
 ) -> Result<Vec<Reply>, Detour> {
     let calls = direct.calls.clone();
     let at = calls.iter().position(|call| call.op.is_conditional()).unwrap_or(0);
@@ -126,7 +136,7 @@ pub async fn ask<F: Future<Output = Exchanged>>(
     let letter =
         needs_long_letter(&calls[at]).then(|| store.long_mail().reserve(sent_ms).ok_or(Detour::Node)).transpose()?;
     let lock = LockChange::begin(store, &calls[at])?;
-    let (request, response) = send(owner.index, Request::Direct(direct)).await;
+    let (request, response) = links.ask(owner.index, Request::Direct(direct)).await;
     let mut replies = match response {
         Ok(Response::Direct(answer)) if (1..=calls.len()).contains(&answer.replies.len()) => {
             let (receipt, second_witness) = (answer.to_witness, answer.second_witness);
@@ -138,13 +148,14 @@ pub async fn ask<F: Future<Output = Exchanged>>(
                 if let Some(origin) = second_witness.filter(|_| is_witnessed) {
                     is_witnessed = match index_of(store, origin).zip(copies_of(&calls[..=at], &replies)) {
                         Some((index, copies)) => {
-                            send(index, Request::Witness(copies, term)).await.1 == Ok(Response::Done)
+                            links.ask(index, Request::Witness(copies, term)).await.1 == Ok(Response::Done)
                         }
                         None => false,
                     };
                 }
                 if !is_witnessed
-                    && send(owner.index, Request::Confirm(calls[at].key.clone(), term)).await.1 != Ok(Response::Done)
+                    && links.ask(owner.index, Request::Confirm(calls[at].key.clone(), term)).await.1
+                        != Ok(Response::Done)
                 {
                     replies.truncate(at);
                     replies.push(withdraw(store, owner, &calls[at], receipt, sent_ms, letter));
@@ -169,13 +180,6 @@ pub async fn ask<F: Future<Output = Exchanged>>(
         replies = Err(Detour::Node);
     }
     replies
-}
-
-/// Applies a direct write as the owner in `term`. No host asks for its result, so no request id is recorded.
-pub(crate) fn apply_as_owner(store: &Store, call: &Call, term: Term) -> Reply {
-    let called = store.call(call.key.as_key(), &call.op, WriteRole::Owner { term }, None);
-    let (outcome, state) = called.unwrap_or((Outcome::Refused(Refusal::Busy), None));
-    Reply { outcome, state, degraded: false }
 }
 
 /// Read your writes. Returns the replies, and whether this host has all of their states that it should.

@@ -4,13 +4,14 @@
 use std::sync::atomic::Ordering::SeqCst;
 
 use kv_net::wire::message::{Call, Confirmation, DirectCalls, Receipt, Reply, Request, Response};
+use kv_store::error::Refusal;
 use kv_store::placement;
 use kv_store::record::{KeyState, RequestId, State, Term};
 use kv_store::segment::bell::Ring;
 use kv_store::segment::table::NodeState;
 use kv_store::store::{Outcome, Store, WriteRole};
 
-use super::{Callee, Detour, Exchanged, LockChange, is_regular, needs_long_letter, withdraw};
+use super::{Callee, Detour, Links, LockChange, is_regular, needs_long_letter, withdraw};
 use crate::caller::still_holds_lease;
 
 /// A thread waits one part in this many of `ephpm_kv.timeout_ms` for the witness. Then its node asks all members.
@@ -31,27 +32,27 @@ pub(super) fn witness_of(store: &Store, direct: &DirectCalls) -> Option<u16> {
     is_possible.then_some(witnesses.first)
 }
 
-/// Applies `direct` as the owner. `send` is as for [`ask`](super::ask), and also reaches this host's node.
-pub async fn decide<F: Future<Output = Exchanged>>(
+/// Applies `direct` as the owner.
+pub async fn decide(
     store: &Store,
     witness: &Callee,
     direct: DirectCalls,
-    send: impl FnMut(u16, Request) -> F,
+    links: impl Links,
 ) -> Result<Vec<Reply>, Detour> {
     let at = direct.calls.iter().position(Call::may_be_lock).ok_or(Detour::Node)?;
     let lock = LockChange::begin(store, &direct.calls[at])?;
-    let replies = apply_and_confirm(store, witness, &direct, at, send).await;
+    let replies = apply_and_confirm(store, witness, &direct, at, links).await;
     let is_taken = lock.end(store, &direct.calls[at], replies.as_ref().and_then(|replies| replies.get(at)));
     replies.filter(|_| !is_taken).ok_or(Detour::Node)
 }
 
 /// The conditional call has the index `at`. `None`: the calls are safe to repeat, and the node must decide them.
-async fn apply_and_confirm<F: Future<Output = Exchanged>>(
+async fn apply_and_confirm(
     store: &Store,
     witness: &Callee,
     direct: &DirectCalls,
     at: usize,
-    mut send: impl FnMut(u16, Request) -> F,
+    mut links: impl Links,
 ) -> Option<Vec<Reply>> {
     let (segment, call, begun_ms) = (store.segment(), &direct.calls[at], store.clock().since_boot_ms());
     let slot = placement::slot(call.key.as_key().name);
@@ -71,16 +72,13 @@ async fn apply_and_confirm<F: Future<Output = Exchanged>>(
         return is_owner.then_some(replies);
     }
     let copies = direct.calls[..=at].iter().map(|call| copy_of(store, call)).collect::<Option<Vec<KeyState>>>();
-    let mut is_witnessed = false;
-    if let Some((witnesses, copies)) = witnesses.zip(copies) {
-        for index in witnesses.indices() {
-            is_witnessed = send(index, Request::Witness(copies.clone(), term)).await.1 == Ok(Response::Done);
-            if !is_witnessed {
-                break;
-            }
-        }
-    }
-    if !(is_witnessed || is_owner && send(me, Request::Confirm(call.key.clone(), term)).await.1 == Ok(Response::Done)) {
+    let is_witnessed = match witnesses.zip(copies) {
+        Some((witnesses, copies)) => links.ask_witnesses(witnesses, Request::Witness(copies, term)).await,
+        None => false,
+    };
+    if !(is_witnessed
+        || is_owner && links.ask(me, Request::Confirm(call.key.clone(), term)).await.1 == Ok(Response::Done))
+    {
         let request = RequestId { stream: segment.origin(), id: segment.hlc(store.clock()).to_bits() };
         let after = replies[at].state.as_ref().map(State::write_id).unwrap_or_default();
         replies.truncate(at);
@@ -98,7 +96,9 @@ fn apply(store: &Store, calls: &[Call], term: Term) -> Vec<Reply> {
         if replies.last().is_some_and(|reply| reply.outcome != Outcome::Done(true)) {
             break;
         }
-        replies.push(super::apply_as_owner(store, call, term));
+        let called = store.call(call.key.as_key(), &call.op, WriteRole::Owner { term }, None);
+        let (outcome, state) = called.unwrap_or((Outcome::Refused(Refusal::Busy), None));
+        replies.push(Reply { outcome, state, degraded: false });
     }
     replies
 }

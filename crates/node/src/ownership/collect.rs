@@ -7,16 +7,17 @@ use std::time::Duration;
 
 use kv_net::cluster::View;
 use kv_net::wire::message::{Request, Response, SlotRange};
+use kv_store::record::Term;
 
 use super::{CLAIM_TIMEOUT, Claims, Ownership};
 use crate::lease::FENCE_MS;
-use crate::replicator::Pulled;
+use crate::replicator::{Pulled, slots_of};
 
 /// Time between two requests to prolong the fences.
 const PROLONG_EVERY: Duration = Duration::from_millis(250);
 
 impl Ownership {
-    /// Pulls the copies for a takeover. Returns whether this host now has every confirmed write. `None`: the
+    /// Pulls the copies for a takeover. Returns whether this host now has those of a quorum. `None`: the
     /// caller must retry. It advances `fenced_ms`, the time since boot from which the members' fences run.
     pub(super) async fn collect_fenced(
         &self,
@@ -27,15 +28,20 @@ impl Ownership {
     ) -> Option<bool> {
         let can_tell = claims.unsynced.iter().filter(|node_id| self.peers.is_up(node_id));
         let members: Vec<String> = claims.answered.iter().chain(can_tell).cloned().collect();
-        let pulled = tokio::select! {
+        let mut heard = tokio::select! {
             biased;
             pulled = self.collect_copies(&members, ranges) => pulled?,
             never = self.prolong_fences(view, &claims.answered, fenced_ms) => match never {},
         };
-        // Every quorum has a member with each confirmed write. A member counts only if it agreed to the claim
-        // before the pull. Otherwise it could still confirm writes of an owner that this node cannot see.
-        let counts = |node_id: &str| pulled.contains(node_id) && claims.has_agreed(node_id);
-        let has_quorum = view.voters.is_quorum(|node_id| view.is_me(node_id) || counts(node_id));
+        // A member counts only if it agreed to the claim before the pull. Otherwise it could still confirm writes of
+        // an owner that this node cannot see.
+        heard.retain(|node_id| claims.has_agreed(node_id));
+        let has_quorum = view.voters.is_quorum(|node_id| view.is_me(node_id) || heard.contains(node_id));
+        let orphans: Vec<u16> = ranges.iter().flat_map(slots_of).filter(|it| !claims.released.contains(it)).collect();
+        let has_had_owner = claims.term.max(self.peers.highest_term(&orphans)) != Term::NONE;
+        if has_quorum && has_had_owner {
+            self.flag_unwitnessed(view, &heard, &orphans).await;
+        }
         // The members keep that promise only while their fences last.
         let is_in_time = self.peers.since_boot_ms() - *fenced_ms < FENCE_MS / 2;
         Some(has_quorum && is_in_time)

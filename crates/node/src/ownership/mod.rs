@@ -11,6 +11,7 @@ mod large_values;
 mod release;
 mod renewal;
 pub mod term;
+mod unwitnessed;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -71,6 +72,7 @@ struct OwnershipState {
     /// The intended owner of each slot, computed from `eligible`.
     placement: Option<Placement>,
     eligible: Vec<String>,
+    keepers: unwitnessed::RecentKeepers,
     /// This node's index in `eligible`.
     self_index: Option<u16>,
     /// The highest term that this node has claimed.
@@ -142,6 +144,7 @@ impl Ownership {
         let inner = OwnershipState {
             placement: None,
             eligible: Vec::new(),
+            keepers: unwitnessed::RecentKeepers::default(),
             self_index: None,
             highest_term: Term::NONE,
             spent_term: Term::NONE,
@@ -180,6 +183,7 @@ impl Ownership {
         let mut inner = self.inner.lock();
         inner.unannounced.retain(|node_id| view.member(node_id).is_some());
         inner.announced_at.retain(|node_id, _| view.member(node_id).is_some());
+        inner.keepers.set_view(view);
         inner.stale = true;
         inner.has_had_voters |= !view.voters.names().is_empty();
         let has_lost_quorum = inner.has_had_voters && !view.voters.is_quorum(|_| true);
@@ -362,6 +366,7 @@ impl Ownership {
                 self.peers.lease().hidden.settle(*slot);
             }
         }
+        self.replicator.publish_witness();
         tracing::info!(slots = slots.len(), term = term.count(), "took ownership of slots");
         for member in view.members.iter().filter(|member| !member.is_me) {
             self.announce(&member.info.node_id, &ranges, term);
@@ -386,6 +391,7 @@ impl Ownership {
     /// and the node gives up the lease.
     fn note_taken(&self, slots: &[u16], sure: bool) {
         self.store.segment().annex().allowances.reserve.clear();
+        self.replicator.forget_witnesses();
         let mut inner = self.inner.lock();
         inner.silent_since = None;
         inner.claimed.clear();

@@ -96,9 +96,8 @@ impl Ownership {
         let others: Vec<String> = self.peers.consulted(view).iter().map(|member| member.info.node_id.clone()).collect();
         for (term, slots) in by_term {
             let asked = self.collect_copies(&others, &ranges_of(&slots)).await;
-            if asked.is_none_or(|asked| asked.len() < others.len()) {
-                return false;
-            }
+            let Some(heard) = asked.filter(|asked| asked.len() == others.len()) else { return false };
+            self.flag_unwitnessed(view, &heard, &slots).await;
             // In this order every key gets the term, also one that a thread begins during the walk.
             slots.iter().for_each(|slot| self.provisional().set(*slot, false));
             let owned: Vec<u16> =

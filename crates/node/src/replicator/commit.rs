@@ -1,4 +1,4 @@
-//! Waits until a quorum has a change, so that every later owner will find it.
+//! Waits until enough voters have a change. Every later owner then finds it, or knows that it may lack it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,6 +22,12 @@ const RESEND_AFTER: Duration = Duration::from_millis(20);
 
 /// A commit first asks only as many peers as it needs. After this time it asks all.
 const ASK_ALL_AFTER: Duration = Duration::from_millis(2);
+
+/// Up to so many nodes, an urgent write leaves at once. With more, its batches would delay the caller's next calls.
+const AT_ONCE_NODES_MAX: usize = 5;
+
+/// Bounds the batches that an owner sends for urgent writes in a millisecond.
+const NODES_PER_MS: usize = 5;
 
 /// A peer with so many unacknowledged batches gets urgent writes only at its ticks. A batch for each would soon fill its
 /// window.
@@ -65,20 +71,25 @@ impl Replicator {
         self.request_pass();
     }
 
-    /// Like [`Self::hurry`], for all peers but one.
-    pub fn hurry_without(&self, node_id: &str) {
+    /// Sends an urgent write before the next tick. A peer that `has_it` may wait.
+    pub fn spread(self: &Arc<Self>, has_it: Option<&str>) {
         let view = self.peers.view();
-        let others = view.members.iter().filter(|member| !member.is_me && member.info.node_id != node_id);
+        if view.members.len() > AT_ONCE_NODES_MAX {
+            return self.hurry_soon();
+        }
+        let others = view.members.iter().filter(|it| !it.is_me && Some(it.info.node_id.as_str()) != has_it);
         self.commits.targets.lock().extend(others.map(|member| member.info.node_id.clone()));
         self.request_pass();
     }
 
-    /// Like [`Self::hurry`], after about a millisecond. Many locks are released by then, and one batch does for both changes.
+    /// Like [`Self::hurry`], after a millisecond for each [`NODES_PER_MS`] nodes. The request has often ended by then,
+    /// and one batch does for all of its changes.
     pub fn hurry_soon(self: &Arc<Self>) {
         if !self.commits.is_soon.swap(true, Ordering::Relaxed) {
             let replicator = self.clone();
+            let delay_ms = self.peers.view().members.len().div_ceil(NODES_PER_MS);
             tokio::spawn(async move {
-                tokio::time::sleep(Duration::from_millis(1)).await;
+                tokio::time::sleep(Duration::from_millis(delay_ms as u64)).await;
                 replicator.commits.is_soon.store(false, Ordering::Relaxed);
                 replicator.store.segment().hear_locks_again();
                 replicator.hurry();
@@ -134,7 +145,7 @@ impl Replicator {
     }
 
     /// Waits until no later owner can miss the changes to `key` made after [position](Replicator::position) `begun`. A
-    /// quorum of the voters must have them, and one replica must have the bytes of a large value. Above `copy_all_max`,
+    /// quorum or the slot's witnesses must have them, and one replica must have the bytes of a large value. Above `copy_all_max`,
     /// all replicas of the slot must have them. Returns `false` if `timeout` passes first, or if no quorum is connected.
     /// A `witness` counts as having them.
     pub async fn commit(self: &Arc<Self>, key: &KeyBuf, begun: u64, timeout: Duration, witness: Option<&str>) -> bool {
@@ -180,18 +191,17 @@ impl Replicator {
         tokio::time::timeout_at(deadline, done).await.is_ok() || attempts.iter().any(is_safe)
     }
 
-    /// Chooses the peers that a commit needs, replicas first. Each further one would cost two wake-ups.
+    /// Chooses the peers that a commit needs: fixed witnesses first, then replicas. Each further one would cost two
+    /// wake-ups.
     fn choose_targets(&self, slot: u16, witness: Option<&str>) {
-        let (view, mut chosen) = (self.peers.view(), Vec::new());
-        for node_id in self.likely_holders(slot).into_iter().filter(|it| Some(it.as_str()) != witness) {
+        let (view, mut chosen) = (self.peers.view(), BTreeSet::new());
+        let fixed = view.voters.fixed_witnesses(slot).flatten().filter(|it| !view.is_me(it)).map(str::to_owned);
+        for node_id in fixed.chain(self.likely_holders(slot)).filter(|it| Some(it.as_str()) != witness) {
             if !self.peers.table().copies_all() || !self.peers.is_reachable(&node_id) {
                 break;
             }
-            chosen.push(node_id);
-            if view
-                .voters
-                .is_quorum(|voter| view.is_me(voter) || Some(voter) == witness || chosen.iter().any(|it| it == voter))
-            {
+            chosen.insert(node_id);
+            if view.confirms(slot, |voter| Some(voter) == witness || chosen.contains(voter)) {
                 return self.commits.targets.lock().extend(chosen);
             }
         }
@@ -260,8 +270,7 @@ impl Replicator {
         }
         let replicas = || inner.scope.replicas(slot, me, &inner.without_room());
         let is_kept = || replicas().is_empty() || same_replicas && replicas().iter().any(|node_id| has(node_id));
-        view.voters.is_quorum(|node_id| view.is_me(node_id) || Some(node_id) == witness || has(node_id))
-            && (!is_large || is_kept())
+        view.confirms(slot, |node_id| Some(node_id) == witness || has(node_id)) && (!is_large || is_kept())
     }
 
     /// Whether this host's acknowledgement of the batch may count towards `peer`'s quorum. It counts only while this

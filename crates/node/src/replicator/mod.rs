@@ -104,6 +104,10 @@ pub struct Replicator {
     commits: commit::Commits,
     /// In coarse monotonic milliseconds.
     no_witness_until_ms: AtomicU64,
+    /// The epoch of the view in which all slots of this host were found to have the same fixed witnesses.
+    same_witnesses_epoch: AtomicU64,
+    /// See [`Scope::has_spare_copies`].
+    has_spare_copies: AtomicBool,
     /// Pages are refused: this host may have to drop its copies.
     closed: AtomicBool,
     /// See [`Replicator::found_changes`].
@@ -231,6 +235,8 @@ impl Replicator {
             acked: Notify::new(),
             commits: commit::Commits::default(),
             no_witness_until_ms: AtomicU64::new(0),
+            same_witnesses_epoch: AtomicU64::new(0),
+            has_spare_copies: AtomicBool::new(true),
             closed: AtomicBool::new(false),
             found: AtomicBool::new(false),
             comparing: Mutex::default(),
@@ -245,6 +251,8 @@ impl Replicator {
         let mut inner = self.inner.lock();
         let scope = Arc::new(Scope::of(&view, self.rules));
         let before = std::mem::replace(&mut inner.scope, scope.clone());
+        self.store.segment().annex().copy_all_max.store(scope.copy_all_max() as u32, Ordering::Relaxed);
+        self.has_spare_copies.store(scope.has_spare_copies(), Ordering::Relaxed);
         if !scope.same_members(&before) {
             inner.replicas_since = inner.position;
             self.peers.table().set_copies_all(scope.copies_all());
@@ -261,6 +269,11 @@ impl Replicator {
         drop(inner);
         self.acked.notify_waiters();
         self.publish_witness();
+    }
+
+    /// Which host keeps which copies, in the current view.
+    pub fn scope(&self) -> Arc<Scope> {
+        self.inner.lock().scope.clone()
     }
 
     /// Tells `node_id` the position when a connection opens in either direction. Batches on the previous connection to it

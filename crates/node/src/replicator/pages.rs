@@ -116,7 +116,8 @@ impl Replicator {
     /// The size in bytes up to which members other than the replicas get a large value whole. A partitioned member must
     /// still open sessions. These spare copies stop when memory is half full, so that they do not displace values.
     pub(super) fn spare_copy_max(&self, key: Key<'_>) -> u32 {
-        if key.is_session() && self.store.is_half_empty() { SPARE_SESSION_MAX } else { 0 }
+        let has_spares = key.is_session() && self.has_spare_copies.load(std::sync::atomic::Ordering::Relaxed);
+        if has_spares && self.store.is_half_empty() { SPARE_SESSION_MAX } else { 0 }
     }
 
     /// How much this host keeps of another owner's value of `len` bytes (`None`: a counter).
@@ -156,11 +157,11 @@ impl Replicator {
         let scope = self.inner.lock().scope.clone();
         let owner = self.peers.owner_of(slot).unwrap_or_default();
         let replicas = scope.replicas(slot, &owner, &BTreeSet::new());
-        let mut all: Vec<String> = replicas.into_iter().map(str::to_owned).collect();
+        let mut all: Vec<String> = replicas.iter().copied().map(str::to_owned).collect();
         all.retain(|node_id| !view.is_me(node_id));
         let others = view.members.iter().filter(|member| !member.is_me && !member.info.client);
         for member in others {
-            if !all.contains(&member.info.node_id) {
+            if !replicas.contains(&member.info.node_id.as_str()) {
                 all.push(member.info.node_id.clone());
             }
         }

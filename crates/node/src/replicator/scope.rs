@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use kv_net::cluster::{Phase, View};
 use kv_net::wire::message::{SlotRange, Wants};
-use kv_store::config::Config;
+use kv_store::config::{COPY_ALL_AUTO, Config};
 use kv_store::placement::{Order, SLOTS};
 
 /// The settings that decide which hosts get copies.
@@ -12,8 +12,10 @@ use kv_store::placement::{Order, SLOTS};
 pub struct Rules {
     /// Hosts other than the owner that keep the bytes of a large value.
     pub replicas: usize,
-    /// Up to this many members, every host has every key.
+    /// Up to this many members, every member gets spare copies of sessions.
     pub copy_all_max: usize,
+    /// Above `copy_all_max`, only the replicas get a key. Otherwise every host does.
+    pub is_bounded: bool,
     /// Longest value that is not large, in bytes.
     pub small_value_max: u32,
 }
@@ -23,7 +25,8 @@ impl Rules {
     pub fn of(config: &Config) -> Self {
         Self {
             replicas: config.replicas as usize,
-            copy_all_max: config.copy_all_max as usize,
+            copy_all_max: config.agreed_copy_all_max() as usize,
+            is_bounded: config.copy_all_max != COPY_ALL_AUTO,
             small_value_max: config.small_value_max,
         }
     }
@@ -135,18 +138,34 @@ impl Scope {
     /// The scope for `view`. A joining node already counts itself as a member.
     pub fn of(view: &View, rules: Rules) -> Self {
         let me = view.me();
-        let mut members: Vec<&str> =
-            view.owners_eligible().into_iter().map(|member| member.info.node_id.as_str()).collect();
+        let mut members = view.owners_eligible();
         if me.phase == Phase::Joining && !me.info.client && view.refused.is_none() {
-            members.push(&me.info.node_id);
+            members.push(me);
         }
+        let order = Order::with_zones(members.iter().map(|it| (&it.info.node_id, view.zone_of(it.info.voter_id))));
         let member = (!me.info.client).then(|| me.info.node_id.clone());
-        Self { rules, order: Order::new(&members), member }
+        let is_bounded = rules.is_bounded || view.bounds_copies;
+        Self { rules: Rules { is_bounded, ..rules }, order, member }
+    }
+
+    /// Up to so many members, every host has every key.
+    pub fn copy_all_max(&self) -> usize {
+        if self.rules.is_bounded { self.rules.copy_all_max } else { COPY_ALL_AUTO as usize }
     }
 
     /// Whether every host has every key.
     pub fn copies_all(&self) -> bool {
+        self.order.len() <= self.copy_all_max()
+    }
+
+    /// Whether every member gets the bytes of sessions.
+    pub fn has_spare_copies(&self) -> bool {
         self.order.len() <= self.rules.copy_all_max
+    }
+
+    /// `ephpm_kv.replicas`
+    pub fn replicas_max(&self) -> usize {
+        self.rules.replicas
     }
 
     /// Whether a value of so many bytes is kept by replicas only.
@@ -215,7 +234,7 @@ mod tests {
     use super::*;
 
     fn scope(members: &[&str], me: &str, replicas: usize, copy_all_max: usize) -> Scope {
-        let rules = Rules { replicas, copy_all_max, small_value_max: 512 };
+        let rules = Rules { replicas, copy_all_max, is_bounded: true, small_value_max: 512 };
         Scope { rules, order: Order::new(members), member: Some(me.to_owned()) }
     }
 

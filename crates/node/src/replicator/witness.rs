@@ -1,4 +1,4 @@
-//! Decides which host may count for the quorum of a direct call, and serves as such a witness. See
+//! Decides which host may confirm a direct call, and serves as such a witness. See
 //! `docs/design/direct.md`.
 
 use std::sync::atomic::Ordering::Relaxed;
@@ -20,6 +20,9 @@ const CHECKED_AFTER_MS: u64 = 50;
 /// For so many milliseconds after a claim, nodes confirm all calls.
 const PAUSE_MS: u64 = 1_000;
 
+/// So many members are tried beside the fixed witnesses. If these do not help, further ones would not either.
+const CANDIDATES_MAX: usize = 8;
+
 impl Replicator {
     fn witness(&self) -> &Witness {
         &self.store.segment().annex().witness
@@ -27,7 +30,7 @@ impl Replicator {
 
     /// Whether `member` may be the witness of a call that writes `len` bytes.
     fn may_witness(&self, view: &View, member: &Member, len: usize) -> bool {
-        let scope = self.inner.lock().scope.clone();
+        let scope = self.scope();
         member.phase == Phase::Ready
             && !member.is_me
             && view.voters.any(|voter| voter == member.info.node_id)
@@ -46,11 +49,15 @@ impl Replicator {
         is_chosen
     }
 
-    /// The members that a thread can ask to be a witness. The one after `node_id` is first, so that all get the same work.
-    fn candidates<'v>(&'v self, view: &'v View, node_id: &'v str) -> impl Iterator<Item = &'v NodeInfo> {
-        let after = view.members.iter().filter(move |member| member.info.node_id.as_str() > node_id);
-        let before = view.members.iter().filter(move |member| member.info.node_id.as_str() < node_id);
-        let able = after.chain(before).filter(|member| self.may_witness(view, member, MAILED_MAX));
+    /// The members that a thread can ask to be a witness for `slot`. The fixed ones are first. The others follow from
+    /// `node_id` on, so that all get the same work.
+    fn candidates<'v>(&'v self, view: &'v View, slot: u16, node_id: &'v str) -> impl Iterator<Item = &'v NodeInfo> {
+        let fixed = view.voters.fixed_witnesses(slot).flatten().filter_map(|node_id| view.member(node_id));
+        let (before, after) =
+            view.members.split_at(view.members.partition_point(|it| it.info.node_id.as_str() < node_id));
+        let all = fixed.chain(after.iter().chain(before).filter(|it| !it.info.client).take(CANDIDATES_MAX));
+        let able =
+            all.filter(move |member| member.info.node_id != node_id && self.may_witness(view, member, MAILED_MAX));
         able.map(|member| &member.info).filter(|info| {
             info.protocol >= DIRECT_SINCE
                 && self.peers.is_reachable(&info.node_id)
@@ -58,22 +65,45 @@ impl Replicator {
         })
     }
 
-    /// A member that is a quorum with this host and `node_id`.
-    pub fn witness_beside<'v>(&'v self, view: &'v View, node_id: &'v str) -> Option<&'v NodeInfo> {
-        self.candidates(view, node_id)
-            .find(|info| view.voters.is_quorum(|voter| view.is_me(voter) || voter == node_id || voter == info.node_id))
+    /// A member that confirms a write to `slot` together with this host and `node_id`.
+    pub fn witness_beside<'v>(&'v self, view: &'v View, slot: u16, node_id: &'v str) -> Option<&'v NodeInfo> {
+        self.candidates(view, slot, node_id).find(|info| view.confirms(slot, |it| it == node_id || it == info.node_id))
     }
 
     /// Names the witnesses for this host's own threads.
     pub fn publish_witness(&self) {
-        let view = self.peers.view();
+        self.witness().set(self.own_witnesses(&self.peers.view()));
+    }
+
+    fn own_witnesses(&self, view: &View) -> Option<Witnesses> {
+        let slot = self.typical_slot(view)?;
         let (me, index) = (&view.me().info.node_id, |info: &NodeInfo| self.peers.index_of(&info.node_id));
-        let one = || Some(Witnesses { first: index(self.witness_beside(&view, me)?)?, second: None });
-        let two = || {
-            let first = self.candidates(&view, me).next()?;
-            Some(Witnesses { first: index(first)?, second: Some(index(self.witness_beside(&view, &first.node_id)?)?) })
-        };
-        self.witness().set(one().or_else(two));
+        if let Some(only) = self.witness_beside(view, slot, me) {
+            return Some(Witnesses { first: index(only)?, second: None });
+        }
+        let first = self.candidates(view, slot, me).next()?;
+        let second = self.witness_beside(view, slot, &first.node_id)?;
+        Some(Witnesses { first: index(first)?, second: Some(index(second)?) })
+    }
+
+    /// A slot of this host, if all of them have the same fixed witnesses. That holds unless the members are changing.
+    fn typical_slot(&self, view: &View) -> Option<u16> {
+        let mut owned = (0..placement::SLOTS as u16).filter(|slot| self.peers.table().holds(*slot));
+        let first = owned.next()?;
+        let witnesses: Vec<_> = view.voters.fixed_witnesses(first).collect();
+        let has_the_same = |slot| view.voters.fixed_witnesses(slot).eq(witnesses.iter().copied());
+        let is_known = self.same_witnesses_epoch.load(Relaxed) == view.epoch;
+        if !is_known && !witnesses.is_empty() && !owned.all(has_the_same) {
+            return None;
+        }
+        self.same_witnesses_epoch.store(view.epoch, Relaxed);
+        Some(first)
+    }
+
+    /// Withdraws the witnesses of this host's threads. Call it before the host takes slots, which may have others.
+    pub fn forget_witnesses(&self) {
+        self.same_witnesses_epoch.store(0, Relaxed);
+        self.witness().set(None);
     }
 
     /// Chooses no witness for a while. Returns whether the last one has had its time.

@@ -3,20 +3,19 @@
 use std::sync::Arc;
 
 use kv_net::dataplane::Peer;
-use kv_net::wire::message::{Call, Confirmation, DirectCalls, DirectReplies, Receipt, Reply, Response};
+use kv_net::wire::message::{Call, Confirmation, DirectCalls, DirectReplies, Reply, Response};
 
 use kv_store::placement;
 use kv_store::record::{Body, Incarnation, KeyBuf, RequestId, State, Term};
 use kv_store::store::{Op, Outcome};
 
 use super::Router;
-use super::confirm::Begun;
-use crate::direct::apply_as_owner;
+use super::apply::{Caller, Change};
 
 /// A conditional call that is applied, and needs the acknowledgements of nodes.
 pub struct Unconfirmed {
     call: Call,
-    begun: Begun,
+    change: Change,
     /// The index of its reply.
     at: usize,
     witness: Option<String>,
@@ -44,28 +43,25 @@ impl Router {
             (DirectReplies { replies: Vec::new(), to_witness: None, second_witness: None }, None);
         let mut bytes = 0;
         for (at, call) in calls.iter().enumerate() {
-            let term = term_of(call);
-            let begun = call.op.is_conditional().then(|| self.begin(request, call, term)).transpose();
-            let (mut reply, begun) =
-                begun.map_or_else(|refusal| (*refusal, None), |begun| (self.apply_direct(peer, call, term), begun));
-            if let Some(begun) = begun.filter(|_| reply.outcome.has_changed()) {
-                let receipt = self.issue_receipt(call, begun, &reply.outcome);
+            let (mut reply, change) = self.apply_for(Caller::Direct(&peer.node_id), request, call, term_of(call));
+            if let Some(change) = change {
                 // A witness needs the bytes, which the reply to an append may lack.
                 let is_whole =
                     |state: &&State| call.op.written().is_some() || !matches!(state.body, Body::Placeholder { .. });
                 let len = reply.state.as_ref().filter(is_whole).map(|state| state.byte_len().unwrap_or(0) as usize);
                 let has_witness = confirmation == Confirmation::WithCaller
                     && len.is_some_and(|len| self.replicator.choose_witness(peer, len));
-                answer.to_witness = has_witness.then(|| receipt.unwrap_or(Receipt::of(request, None)));
+                answer.to_witness = has_witness.then_some(change.receipt);
                 let view = self.peers.view();
                 let is_confirmed = confirmation == Confirmation::OwnerAlone && call.unlocks_session()
-                    || has_witness && view.voters.is_quorum(|voter| view.is_me(voter) || voter == peer.node_id);
+                    || has_witness && view.confirms(slot_of(call), |voter| voter == peer.node_id);
                 if has_witness && !is_confirmed {
-                    answer.second_witness = self.replicator.witness_beside(&view, &peer.node_id).map(|it| it.origin);
+                    answer.second_witness =
+                        self.replicator.witness_beside(&view, slot_of(call), &peer.node_id).map(|it| it.origin);
                 }
                 unconfirmed = (!is_confirmed && answer.second_witness.is_none()).then(|| Unconfirmed {
                     call: call.clone(),
-                    begun,
+                    change,
                     at,
                     witness: has_witness.then(|| peer.node_id.clone()),
                 });
@@ -87,19 +83,6 @@ impl Router {
         (Response::Direct(answer), unconfirmed)
     }
 
-    fn apply_direct(&self, caller: &Peer, call: &Call, term: Term) -> Reply {
-        if matches!(call.op, Op::Get { .. }) {
-            return self.read_as_owner(call);
-        }
-        let reply = apply_as_owner(&self.store, call, term);
-        // The caller stores the state of its reply.
-        self.hurry(call, &reply.outcome, Some(&caller.node_id));
-        // This process may have been paused meanwhile. A quorum decides that for a conditional call.
-        let degraded =
-            !call.op.is_conditional() && !self.still_holds_lease(placement::slot(call.key.as_key().name), term);
-        Reply { degraded, ..reply }
-    }
-
     /// Leaves out the bytes that the caller has, and adds those that it reads.
     fn choose_bytes(&self, call: &Call, reply: &mut Reply, reads_unless: Option<Incarnation>) {
         let Some((len, state)) = reply.state.as_mut().and_then(|state| Some((state.byte_len()?, state))) else {
@@ -119,9 +102,9 @@ impl Router {
 
     /// Returns `response` when its conditional call is confirmed. Otherwise it ends with the refusal of that call.
     pub async fn confirm_direct(self: Arc<Self>, mut response: Response, unconfirmed: Unconfirmed) -> Response {
-        let Unconfirmed { call, begun, at, witness } = unconfirmed;
+        let Unconfirmed { call, change, at, witness } = unconfirmed;
         if let Response::Direct(DirectReplies { replies, to_witness, .. }) = &mut response {
-            replies[at].0 = self.confirm(&call, begun, replies[at].0.clone(), witness.as_deref()).await;
+            replies[at].0 = self.confirm(&call, change, replies[at].0.clone(), witness.as_deref()).await;
             if !replies[at].0.outcome.has_changed() {
                 replies.truncate(at + 1);
                 *to_witness = None;

@@ -4,9 +4,9 @@
 //! this host counts it in its share, or it is counted as lost. See `docs/design/calls.md`.
 
 mod allowance;
+mod apply;
 mod buffered;
 mod combine;
-mod confirm;
 mod deadline;
 mod direct;
 mod late;
@@ -36,11 +36,9 @@ use kv_store::store::{KEEP_TTL, Op, Outcome, Store, WriteRole};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
+use self::apply::Caller;
 use self::deadline::Deadline;
-use crate::caller::{
-    Group, apply_degraded, can_be_abandoned, incarnation_state, may_have_late_writes, note_reply, role_of_hit,
-    role_of_write, still_holds_lease,
-};
+use crate::caller::{Group, apply_degraded, can_be_abandoned, may_have_late_writes, note_reply, still_holds_lease};
 use crate::peers::Peers;
 use crate::replicator::Replicator;
 
@@ -63,7 +61,7 @@ pub struct Router {
     locks: locks::Locks,
     undos: undo::Undos,
     overwrites: overwrites::Overwrites,
-    /// Counts the conditional calls that this node decides for its own host.
+    /// Counts the calls that this node decides for its own host.
     own_calls: AtomicU64,
     config: Config,
     /// Calls that are being decided.
@@ -216,13 +214,10 @@ impl Router {
                     }
                 }
                 Target::Here(term) if call.op.is_conditional() => {
-                    let begun = match self.begin(*request.insert(self.own_request()), &call, term) {
-                        Ok(begun) => begun,
-                        Err(reply) => return *reply,
+                    return match self.apply_for(Caller::Own, *request.insert(self.own_request()), &call, term) {
+                        (reply, Some(change)) => self.confirm(&call, change, reply, None).await,
+                        (reply, None) => reply,
                     };
-                    let reply = self.apply_here(&call, term);
-                    self.issue_receipt(&call, begun, &reply.outcome);
-                    return self.confirm(&call, begun, reply, None).await;
                 }
                 Target::Here(term)
                     if call.op.has_allowance() || self.store.resets_allowances(call.key.as_key(), &call.op) =>
@@ -411,28 +406,9 @@ impl Router {
         self.store.apply_copy(&KeyState { key: call.key.clone(), state }, true);
     }
 
-    /// Applies a call to a key that this host now owns, like an inline operation.
+    /// Applies a call that is not conditional to a key that this host now owns, like an inline operation.
     fn apply_here(&self, call: &Call, term: Term) -> Reply {
-        let holds_lease = || self.peers.table().holds_lease(self.store.clock().now_ms());
-        if !holds_lease() && call.op.is_conditional() {
-            return refused(call);
-        }
-        let outcome = self.store.execute(call.key.as_key(), &call.op, role_of(&call.op, term, holds_lease()));
-        self.hurry(call, &outcome, None);
-        let degraded = !self.still_holds_lease(placement::slot(call.key.as_key().name), term);
-        Reply { outcome, state: incarnation_state(&self.store, call), degraded }
-    }
-
-    /// Sends the change of `call` before the next tick, if it is urgent and the load allows it. A peer that `has_it` waits.
-    fn hurry(&self, call: &Call, outcome: &Outcome, has_it: Option<&str>) {
-        let has_changed = !matches!(outcome, Outcome::Done(false) | Outcome::Refused(_));
-        if has_changed && call.is_urgent() && self.store.segment().note_urgent_write() {
-            match has_it {
-                _ if call.may_be_lock() => self.replicator.hurry_soon(),
-                Some(node_id) => self.replicator.hurry_without(node_id),
-                None => self.replicator.hurry(),
-            }
-        }
+        self.apply_for(Caller::Own, self.own_request(), call, term).0
     }
 
     /// Whether this host still owns the slot in `term` and holds the lease.
@@ -444,16 +420,6 @@ impl Router {
     fn degrade(self: &Arc<Self>, call: &Call, why: impl std::fmt::Display) -> Reply {
         tracing::debug!(slot = placement::slot(call.key.as_key().name), %why, "degraded");
         self.defer_if_busy(call, apply_degraded(&self.store, call))
-    }
-}
-
-/// The role in which the owner of `term` applies an operation.
-fn role_of(op: &Op, term: Term, holds_lease: bool) -> WriteRole {
-    let owner = WriteRole::Owner { term };
-    match op {
-        Op::Incr { .. } => owner,
-        Op::Limit { rule, .. } => role_of_hit(rule, owner, holds_lease),
-        _ => role_of_write(owner, holds_lease),
     }
 }
 

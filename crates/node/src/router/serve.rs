@@ -9,80 +9,43 @@ use kv_store::segment::table::{Owner, SLOTS};
 use kv_store::store::{Op, Outcome, RequestId, Store, WriteRole};
 
 use super::Router;
-use super::confirm::Begun;
+use super::apply::{Caller, Change};
 use crate::caller::role_of_hit;
 
 /// Bytes that a flush scans before it yields.
 const SCAN_BYTES: usize = 256 * 1024;
 
-/// The result of serving a call as the owner.
-pub struct Served {
-    /// The answer.
-    pub response: Response,
-    /// Set if a conditional operation was decided and must be confirmed.
-    begun: Option<Begun>,
-}
-
-impl From<Response> for Served {
-    fn from(response: Response) -> Self {
-        Self { response, begun: None }
-    }
-}
-
 impl Router {
     /// Applies a peer's call, or answers `NotOwner`.
-    pub fn serve(&self, peer: &Peer, id: u64, call: &Call) -> Served {
+    pub fn serve(&self, peer: &Peer, id: u64, call: &Call) -> (Response, Option<Change>) {
         let slot = placement::slot(call.key.as_key().name);
         let table = self.peers.table();
         let term = match table.ownership(slot) {
             (owner, term) if table.is_self(owner) => term,
             (Owner::Member(index), term) => {
-                return Response::NotOwner { owner: Some(table.member(index).node_id.get()), term }.into();
+                return (Response::NotOwner { owner: Some(table.member(index).node_id.get()), term }, None);
             }
-            (Owner::Nobody | Owner::Frozen, term) => return Response::NotOwner { owner: None, term }.into(),
+            (Owner::Nobody | Owner::Frozen, term) => return (Response::NotOwner { owner: None, term }, None),
         };
 
         let request = RequestId { stream: peer.stream, id };
         let degraded = !table.holds_lease(self.store.clock().now_ms());
         if self.lacks_bytes(call) {
             // This host is still fetching the bytes. The caller retries.
-            return Response::NotOwner { owner: None, term }.into();
+            return (Response::NotOwner { owner: None, term }, None);
         }
         if let Op::LimitAll(calls) = &call.op {
             if calls.iter().any(|call| placement::slot(call.key.as_key().name) != slot) {
-                return Response::Error("limits of several slots".to_string()).into();
+                return (Response::Error("limits of several slots".to_string()), None);
             }
 
             let outcome = limit_all(&self.store, calls, |rule| role_of_hit(rule, WriteRole::Owner { term }, !degraded));
             let degraded = degraded || !self.still_holds_lease(slot, term);
-            return Response::Reply(Reply { outcome, state: None, degraded }).into();
+            return (Response::Reply(Reply { outcome, state: None, degraded }), None);
         }
-        if matches!(call.op, Op::Get { .. }) {
-            return Response::Reply(self.read_as_owner(call)).into();
-        }
-        let conditional = call.op.is_conditional();
-        if degraded && conditional {
-            return Response::Reply(super::refused(call)).into();
-        }
-        let begun = match conditional.then(|| self.begin(request, call, term)).transpose() {
-            Ok(begun) => begun,
-            Err(reply) => return Response::Reply(*reply).into(),
-        };
-        let role = super::role_of(&call.op, term, !degraded);
-        // Callers never resolve hits on limits.
-        let recorded = (!matches!(call.op, Op::Limit { .. })).then_some(request);
-        match self.store.call(call.key.as_key(), &call.op, role, recorded) {
-            Ok((outcome, state)) => {
-                self.hurry(call, &outcome, None);
-                if let Some(begun) = begun {
-                    self.issue_receipt(call, begun, &outcome);
-                }
-
-                // This process may have been paused meanwhile. `confirm` does this check for conditional operations.
-                let late = begun.is_none() && !self.still_holds_lease(slot, term);
-                Served { response: Response::Reply(Reply { outcome, state, degraded: degraded || late }), begun }
-            }
-            Err(_) => Response::Voided.into(),
+        match self.apply(Caller::Node, request, call, term) {
+            Ok((reply, change)) => (Response::Reply(reply), change),
+            Err(_) => (Response::Voided, None),
         }
     }
 
@@ -113,14 +76,6 @@ impl Router {
             tokio::task::yield_now().await;
         }
         is_final && (0..SLOTS as u16).all(|slot| table.owner(slot) != Owner::Frozen)
-    }
-
-    /// Returns the response to a conditional operation after it is confirmed or refused.
-    pub async fn confirm_served(&self, call: &Call, served: Served) -> Response {
-        match (served.response, served.begun) {
-            (Response::Reply(reply), Some(begun)) => Response::Reply(self.confirm(call, begun, reply, None).await),
-            (response, _) => response,
-        }
     }
 }
 

@@ -5,9 +5,10 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use kv_store::placement;
+use kv_store::placement::{self, Order};
 use kv_store::record::Key;
 use kv_store::segment::table::MemberCell;
+use kv_store::zone::Zone;
 
 use super::SessionHost;
 
@@ -33,11 +34,12 @@ fn indices(host: &impl SessionHost, key: Key<'_>) -> Option<Vec<u16>> {
     let counts = |cell: &MemberCell| if holds_lease { cell.is_present() } else { cell.may_be_running() };
     let is_member = |cell: &MemberCell| counts(cell) && cell.client.load(Relaxed) == 0;
     let members: Vec<u16> = (0..table.members.len() as u16).filter(|index| is_member(table.member(*index))).collect();
-    if members.len() <= host.config().copy_all_max as usize {
+    let annex = host.store().segment().annex();
+    if members.len() <= annex.copy_all_max.load(Relaxed).max(host.config().agreed_copy_all_max()) as usize {
         return None;
     }
-    let node_ids: Vec<String> = members.iter().map(|index| table.member(*index).node_id.get()).collect();
-    let node_ids: Vec<&str> = node_ids.iter().map(String::as_str).collect();
-    let order = placement::order(placement::slot(key.name), &node_ids);
-    Some(order.into_iter().take(1 + host.config().replicas as usize).map(|at| members[at]).collect())
+    let zone_of = |index: u16| Zone(annex.zones[usize::from(index)].load(Relaxed));
+    let order = Order::with_zones(members.iter().map(|index| (table.member(*index).node_id.get(), zone_of(*index))));
+    let keepers = order.first(placement::slot(key.name), 1 + host.config().replicas as usize);
+    Some(keepers.into_iter().filter_map(|node_id| table.index_of(node_id)).collect())
 }

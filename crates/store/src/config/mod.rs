@@ -142,8 +142,10 @@ pub struct Config {
     pub replicate_ms: u64,
     /// `ephpm_kv.replicas`: copies of large values.
     pub replicas: u32,
-    /// `ephpm_kv.copy_all_max`: up to this many members, every host holds every small entry.
+    /// `ephpm_kv.copy_all_max`: up to this many members, every host holds every small entry. See [`COPY_ALL_AUTO`].
     pub copy_all_max: u32,
+    /// `ephpm_kv.zone`; empty if it is not set.
+    pub zone: String,
     /// `ephpm_kv.small_value_max`
     pub small_value_max: u32,
     /// `ephpm_kv.value_max`
@@ -201,6 +203,16 @@ impl Config {
     }
 }
 
+/// `ephpm_kv.copy_all_max=auto`: there is no bound, unless another member has one.
+pub const COPY_ALL_AUTO: u32 = u32::MAX;
+
+impl Config {
+    /// The `ephpm_kv.copy_all_max` on which hosts must agree. `auto` agrees with 16, the default of earlier releases.
+    pub fn agreed_copy_all_max(&self) -> u32 {
+        if self.copy_all_max == COPY_ALL_AUTO { 16 } else { self.copy_all_max }
+    }
+}
+
 impl Default for Config {
     /// The settings of an empty php.ini: no cluster, 64 MiB.
     fn default() -> Self {
@@ -222,7 +234,8 @@ impl Default for Config {
             gossip_interval_ms: 100,
             replicate_ms: 10,
             replicas: 2,
-            copy_all_max: 16,
+            copy_all_max: COPY_ALL_AUTO,
+            zone: String::new(),
             small_value_max: 512,
             value_max: 1 << 20,
             sweep_interval_s: 10,

@@ -75,6 +75,15 @@ pub fn id(value: &str) -> Option<String> {
     (fits && value.bytes().all(|byte| byte.is_ascii_graphic())).then(|| value.to_owned())
 }
 
+/// A number of members, or `auto`.
+pub fn copy_all_max(value: &str) -> Option<u32> {
+    if word(value) == "auto" {
+        Some(super::COPY_ALL_AUTO)
+    } else {
+        integer(value, 1..=256).map(|members| members as u32)
+    }
+}
+
 /// A namespace of scripts: up to 64 bytes.
 pub fn namespace(value: &str) -> Option<String> {
     (value.len() < NAMESPACE_LEN_MAX && value.as_bytes().first() != Some(&LIMIT_PREFIX)).then(|| value.to_owned())

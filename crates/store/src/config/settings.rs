@@ -145,7 +145,7 @@ fn optional(value: &str, parser: fn(&str) -> Option<HostPort>) -> Option<Option<
 }
 
 /// All settings except the log level and the two for secrets, which [`all`] adds.
-static PLAIN: [Setting; 30] = settings! { "ephpm_kv.":
+static PLAIN: [Setting; 31] = settings! { "ephpm_kv.":
     "enabled", "1", "whether the extension does anything", "1 or 0",
         |draft, value| put(&mut draft.config.enabled, parse::switch(value));
     "memory", "64M", "size of the host segment", "4M to 64G",
@@ -168,6 +168,9 @@ static PLAIN: [Setting; 30] = settings! { "ephpm_kv.":
             let id = if value.is_empty() { Some(String::new()) } else { parse::id(value) };
             put(&mut draft.config.node_id, id)
         };
+    "zone", "", "what this host fails together with: a zone, a rack or a machine",
+        "1 to 64 printable ASCII characters without spaces, or empty",
+        |draft, value| put(&mut draft.config.zone, if value.is_empty() { Some(String::new()) } else { parse::id(value) });
     "cluster_id", "ephpm", "nodes of other clusters are ignored", "1 to 64 printable ASCII characters without spaces",
         |draft, value| put(&mut draft.config.cluster_id, parse::id(value));
     "insecure", "0", "allows a cluster beyond loopback without a secret", "1 or 0",
@@ -189,8 +192,8 @@ static PLAIN: [Setting; 30] = settings! { "ephpm_kv.":
         |draft, value| put(&mut draft.config.replicate_ms, parse::integer(value, 1..=1000));
     "replicas", "2", "copies of large values", "0 to 16",
         |draft, value| put(&mut draft.config.replicas, parse::integer(value, 0..=16).map(|n| n as u32));
-    "copy_all_max", "16", "up to this many members every one holds every small entry", "1 to 256",
-        |draft, value| put(&mut draft.config.copy_all_max, parse::integer(value, 1..=256).map(|n| n as u32));
+    "copy_all_max", "auto", "up to this many members every one holds every small entry; `auto` is any number", "auto, or 1 to 256",
+        |draft, value| put(&mut draft.config.copy_all_max, parse::copy_all_max(value));
     "small_value_max", "512", "longest value that counts as small, in bytes", "32 to 64K",
         |draft, value| put(&mut draft.config.small_value_max, parse::size(value, 32..=65_536).map(|n| n as u32));
     "value_max", "1M", "longest value, in bytes", "1K to 16M",

@@ -8,6 +8,7 @@ use super::covers::Covers;
 use super::delays::Delays;
 use super::lineage::LineageCell;
 use super::tallies::Tallies;
+use super::unwitnessed::Unwitnessed;
 use super::witness::Witness;
 
 use super::position::ClusterPosition;
@@ -20,6 +21,8 @@ use super::widths::Widths;
 use crate::metrics::Dropped;
 use crate::outcomes::CallOutcome;
 use crate::reason::ReasonCell;
+
+type Zones = [AtomicU16; MEMBERS_MAX];
 
 /// Times are coarse monotonic milliseconds.
 #[repr(C)]
@@ -93,7 +96,11 @@ pub struct Annex {
     /// Keys whose last copy has gone before this host had it.
     pub lost_keys: AtomicU64,
     /// The vote of the segment's member, for the next node. Layout 7 has a part of its store here.
-    pub vote: KeptText<28_000>,
+    pub vote: KeptText<{ 28_000 - (size_of::<Unwitnessed>() + size_of::<Zones>()) / 2 }>,
+    /// The slots that may lack confirmed writes. Layout 8 has the end of its vote here and in the next field.
+    pub unwitnessed: Unwitnessed,
+    /// By index of the table: the [`crate::zone::Zone`] by which replicas are placed.
+    pub zones: Zones,
     /// The identity of the cluster, and its latest start from snapshots.
     pub lineage: LineageCell,
     /// The writes since the last tick of replication that asked to be sent at once, and how many of them may.
@@ -129,6 +136,8 @@ pub struct Annex {
     pub folds_wait_until_ms: AtomicU64,
     /// The counters whose own share a missed fold has replaced, since the node last logged that.
     pub missed_folds: AtomicU64,
+    /// The `ephpm_kv.copy_all_max` that is in force; 0 before the first node.
+    pub copy_all_max: AtomicU32,
 }
 
 /// The kind of PHP process that has made a segment.

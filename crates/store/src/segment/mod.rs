@@ -23,6 +23,7 @@ pub mod samples;
 pub mod stdio;
 pub mod table;
 pub(crate) mod tallies;
+pub mod unwitnessed;
 pub mod waits;
 pub mod widths;
 pub mod witness;

@@ -8,9 +8,9 @@ use super::table::MEMBERS_MAX;
 /// One or two members, by their indices in the table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Witnesses {
-    /// The one that is asked first.
+    /// The thread asks both at once.
     pub first: u16,
-    /// Five or six voters may need this one too.
+    /// From five voters on, a write needs this one too.
     pub second: Option<u16>,
 }
 
@@ -30,7 +30,7 @@ pub struct Witness {
 }
 
 impl Witness {
-    /// The members with which this host is a quorum.
+    /// The members that confirm a write together with this host.
     pub fn get(&self) -> Option<Witnesses> {
         let word = self.members.load(SeqCst);
         let index = |half: u32| (half as u16).checked_sub(1).filter(|index| usize::from(*index) < MEMBERS_MAX);

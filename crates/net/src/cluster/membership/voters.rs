@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::{KnownNode, Membership};
 use crate::cluster::election::{Elector, Facts};
-use crate::cluster::{Phase, Vote, Voter, Voters};
+use crate::cluster::{GossipPeer, Phase, Vote, Voter, Voters};
 
 /// A founder that falls silent may have agreed to the first voter set. The others wait this many milliseconds for it.
 const FOUNDER_KEPT_MS: u64 = 10_000;
@@ -143,6 +143,18 @@ impl Membership {
         self.election.voters(|node_id| self.id_in_view(node_id))
     }
 
+    /// The voters that have left gracefully.
+    pub(super) fn left(&self) -> BTreeSet<Voter> {
+        let gone = self.members().filter(|known| known.peer.phase == Phase::Gone).map(|known| known.peer.info.voter());
+        gone.chain(self.vote().left.iter().cloned()).filter(|voter| self.vote().counts(voter)).collect()
+    }
+
+    /// Whether any other member that is in the view or a voter matches `pick`.
+    pub(super) fn any_counts(&self, pick: impl Fn(&GossipPeer) -> bool) -> bool {
+        self.members()
+            .any(|known| pick(&known.peer) && (known.in_view() || self.vote().counts(&known.peer.info.voter())))
+    }
+
     pub(super) fn outdated(&self) -> BTreeSet<String> {
         let is_outdated = |known: &&KnownNode| known.in_view() && self.election.is_outdated(&self.vote_of(known));
         self.members().filter(is_outdated).map(|known| known.peer.info.node_id.clone()).collect()
@@ -178,7 +190,7 @@ impl Membership {
     }
 
     /// The voter id of the node with this name in the view.
-    fn id_in_view(&self, node_id: &str) -> Option<u64> {
+    pub(super) fn id_in_view(&self, node_id: &str) -> Option<u64> {
         let other = || self.known.get(node_id).filter(|known| known.in_view()).map(|known| &known.peer.info);
         Some(&self.me).filter(|me| me.node_id == node_id).or_else(other).map(|info| info.voter_id)
     }

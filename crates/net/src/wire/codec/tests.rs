@@ -196,6 +196,8 @@ fn arb_takeover_request() -> impl Strategy<Value = Request> {
         (any::<u64>(), arb_mark(), vec((0..SLOTS as u16, any::<u16>()), 0..4))
             .prop_map(|(cursor, mark, cells)| Request::Differences(Differences { cursor, mark, cells })),
         Just(Request::Prolong),
+        any::<u32>()
+            .prop_map(|left_ms| Request::Unwitnessed { slots: vec![SlotRange { first: 7, count: 2 }], left_ms }),
         (arb_term(), vec(raised, 0..4)).prop_map(|(term, keys)| Request::Raise { term, keys }),
     ]
 }
@@ -379,7 +381,7 @@ proptest! {
 
     #[test]
     fn a_peer_of_protocol_2_gets_only_its_own_kinds(request in arb_request(), response in arb_response()) {
-        let has_news = |shown: &str| ["Keep", "Marker", "Behind", "CallWithin", "CatchUp", "Check {", "Survey {", "Differences", "Prolong", "Raise {", "Fold {"].iter().any(|word| shown.contains(word));
+        let has_news = |shown: &str| ["Keep", "Marker", "Behind", "CallWithin", "CatchUp", "Check {", "Survey {", "Differences", "Prolong", "Unwitnessed", "Raise {", "Fold {"].iter().any(|word| shown.contains(word));
         let sent = format!("{request:?} {response:?}");
         let shown = format!("{:?} {:?}", request_for(2, &request), response_for(2, &response));
         prop_assert!(!has_news(&shown), "{}", shown);

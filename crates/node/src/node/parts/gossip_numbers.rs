@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 
-use kv_net::cluster::{GossipHandle, GossipPeer, GossipState, NodeInfo, View, Vote};
+use kv_net::cluster::{BOUNDS_COPIES, GossipHandle, GossipPeer, GossipState, NodeInfo, View, Vote};
+use kv_store::config::COPY_ALL_AUTO;
 use kv_store::record::Term;
 
 use super::Node;
@@ -105,6 +106,7 @@ impl PublishedNumbers {
         for (name, is_so) in [(MINORITY, minority), (MISSES, view.misses_anyone()), (ISOLATED, isolated)] {
             self.set(gossip, name, is_so.into()).await;
         }
+        self.set(gossip, BOUNDS_COPIES, (node.config.copy_all_max != COPY_ALL_AUTO).into()).await;
         self.set(gossip, FOLDS_WAIT_UNTIL, node.segment.annex().folds_wait_until_ms.load(Relaxed)).await;
         let now = node.now_ms();
         if now >= self.at_ms + POSITION_EVERY_MS && self.set(gossip, POSITION, node.replicator.position()).await {

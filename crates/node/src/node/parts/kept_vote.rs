@@ -1,7 +1,9 @@
 //! Keeps a member's vote in its segment, so that the next node is the same voter. A node that finds none is a new one.
 
 use kv_net::cluster::Vote;
+use kv_store::config::Config;
 use kv_store::segment::Segment;
+use kv_store::zone::Zone;
 
 /// The voter id and the vote that the previous node has kept.
 pub fn load(segment: &Segment) -> Option<(u64, Vote)> {
@@ -11,8 +13,8 @@ pub fn load(segment: &Segment) -> Option<(u64, Vote)> {
 }
 
 /// The voter id of a node that starts on `segment` in this `generation`.
-pub fn voter_id(segment: &Segment, generation: u64) -> u64 {
-    load(segment).map_or(generation, |(voter_id, _)| voter_id)
+pub fn voter_id(segment: &Segment, config: &Config, generation: u64) -> u64 {
+    load(segment).map_or(Zone::named(&config.zone).voter_id(generation), |(voter_id, _)| voter_id)
 }
 
 /// Keeps a vote. Call it before the vote is used or published. If it does not fit, the next node is a new voter.

@@ -34,7 +34,7 @@ pub async fn listen(node: Arc<Node>, bell: Bell) {
     node.rest.has_bell.store(true, Ordering::Relaxed);
     while let Ok(ring) = bell.ring().await {
         match ring {
-            Ring::Write => node.replicator.hurry(),
+            Ring::Write => node.replicator.spread(None),
             Ring::Lock => node.replicator.hurry_soon(),
             Ring::Work => {
                 node.segment.set_node_resting(false);

@@ -109,7 +109,7 @@ pub async fn live(start: Start, saves: Option<Requests>) {
     if node_role != NodeRole::Host {
         address.set_port(ports.listen.port());
     }
-    let (origin, voter_id) = (segment.origin(), kept_vote::voter_id(&segment, generation));
+    let (origin, voter_id) = (segment.origin(), kept_vote::voter_id(&segment, &config, generation));
     let me = NodeInfo { node_id: node_id.clone(), generation, address, client, origin, voter_id, protocol: protocol() };
     let hello = Arc::new(LocalHello {
         cluster_id: config.cluster_id.clone(),
@@ -323,7 +323,7 @@ async fn bind(config: &Config, node_role: NodeRole) -> Result<Ports, SetupError>
 /// The settings that must agree between the nodes of a cluster.
 pub fn settings_of(config: &Config) -> Settings {
     let slots = kv_store::segment::table::SLOTS as u32;
-    Settings { replicas: config.replicas, copy_all_max: config.copy_all_max, slots }
+    Settings { replicas: config.replicas, copy_all_max: config.agreed_copy_all_max(), slots }
 }
 
 /// The socket where other processes of the segment reach this node.

@@ -50,18 +50,20 @@ impl PeerHandler {
         let node = &self.0;
         match request {
             Request::Ping => Answer::Now(Response::Pong { vouches: node.peers.vouches_for(peer) }),
-            Request::Call(call) if call.op.is_conditional() => {
-                let (router, served) = (node.router.clone(), node.router.serve(peer, id, &call));
-                to_the_end(async move { router.confirm_served(&call, served).await })
-            }
-            Request::Call(call) if node.store.resets_allowances(call.key.as_key(), &call.op) => {
+            Request::Call(call)
+                if !call.op.is_conditional() && node.store.resets_allowances(call.key.as_key(), &call.op) =>
+            {
                 to_the_end(node.router.clone().serve_reserved(call))
             }
-            Request::Call(call) => match node.router.serve(peer, id, &call).response {
-                Response::Reply(reply) if reply.outcome == Outcome::Refused(Refusal::Reserved) => {
+            Request::Call(call) => match node.router.serve(peer, id, &call) {
+                (Response::Reply(reply), Some(change)) => {
+                    let router = node.router.clone();
+                    to_the_end(async move { Response::Reply(router.confirm(&call, change, reply, None).await) })
+                }
+                (Response::Reply(reply), None) if reply.outcome == Outcome::Refused(Refusal::Reserved) => {
                     to_the_end(node.router.clone().serve_reserved(call))
                 }
-                response => Answer::Now(response),
+                (response, _) => Answer::Now(response),
             },
             Request::CallWithin(_, call) => self.answer(peer, id, Request::Call(call)),
             Request::Direct(direct) => match node.router.serve_direct(peer, id, direct) {
@@ -105,6 +107,7 @@ impl PeerHandler {
                 let is_prolonged = node.peers.lease().prolong(&peer.node_id, node.peers.since_boot_ms());
                 Answer::Now(if is_prolonged { Response::Done } else { Response::Voided })
             }
+            Request::Unwitnessed { slots, left_ms } => Answer::Now(node.ownership.take_unwitnessed(&slots, left_ms)),
             Request::Raise { term, keys } => Answer::Now(node.replicator.take_raise(peer, term, &keys)),
             Request::Announce { slots, term, provisional } => {
                 Answer::Now(node.ownership.take_announcement(peer, &slots, term, provisional))

@@ -7,6 +7,7 @@ use std::time::Duration;
 use kv_net::cluster::{GossipHandle, GossipPeer, GossipState, Member, Phase, View, Vote, has_name};
 use kv_store::segment::position::WakeState;
 use kv_store::segment::table::{Owner, SLOTS};
+use kv_store::zone::Zone;
 use tokio::time::Instant;
 
 use super::deliver::{self, POLL, find_owners, flush, has_open_calls, send_changes, send_pending};
@@ -145,7 +146,7 @@ impl Leaver<'_> {
             kept_vote::erase(&node.segment);
         } else {
             // If only the node stops, the next one is a new voter. It must not found a cluster behind the partition.
-            let next_voter_id = view.me().info.generation + 1;
+            let next_voter_id = Zone::named(&node.config.zone).voter_id(view.me().info.generation + 1);
             kept_vote::store(&node.segment, next_voter_id, &Vote::new(vote.number, vote.voters.clone()));
         }
         self.gossip.set_vote(vote);

@@ -1,0 +1,176 @@
+//! Applies a call as its owner, and confirms it if it is conditional.
+//!
+//! A conditional operation (`setnx`, `cas`, `append`, `incr_within`) must have one outcome in the whole cluster.
+//! At the start of a partition, an owner may apply one and be replaced before another host has the change. So the reply
+//! waits until no later owner can miss the change. A change that is not confirmed in time is undone.
+
+use std::time::Duration;
+
+use kv_net::wire::message::{Call, Receipt, Reply, Request};
+use kv_store::error::{CallResult, Refusal};
+use kv_store::metrics::Dropped;
+use kv_store::placement;
+use kv_store::record::{RequestId, Term, WriteId};
+use kv_store::segment::table::Owner;
+use kv_store::store::{Op, Outcome, WriteRole};
+
+use super::{NEIGHBOURS_MAX, Router};
+use crate::caller::{incarnation_state, role_of_hit, role_of_write};
+
+/// Where a call comes from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Caller<'a> {
+    /// A process of this host.
+    Own,
+    /// Another node, which may ask later whether its request was applied.
+    Node,
+    /// A process of the host with this node id. It stores the state of the reply.
+    Direct(&'a str),
+}
+
+/// A conditional call has changed its key, and is not confirmed yet.
+#[derive(Clone, Copy, Debug)]
+pub struct Change {
+    term: Term,
+    /// The position of the replicator before the change.
+    position: u64,
+    /// It names no write if the change cannot be undone.
+    pub(super) receipt: Receipt,
+}
+
+impl Router {
+    /// Applies `call` as the owner in `term`. A reply with a [`Change`] must wait for [`Self::confirm`], or for
+    /// witnesses. Error: a node has used or voided the `request` id before.
+    pub(super) fn apply(
+        &self,
+        caller: Caller<'_>,
+        request: RequestId,
+        call: &Call,
+        term: Term,
+    ) -> CallResult<(Reply, Option<Change>)> {
+        let key = call.key.as_key();
+        let is_conditional = call.op.is_conditional();
+        let holds_lease = self.peers.table().holds_lease(self.store.clock().now_ms());
+        if matches!(call.op, Op::Get { .. }) {
+            return Ok((self.read_as_owner(call), None));
+        }
+        if is_conditional && !holds_lease {
+            return Ok((super::refused(call), None));
+        }
+        let position = is_conditional.then(|| self.replicator.position());
+        // The release of a session is never undone.
+        let may_be_undone = is_conditional && !call.unlocks_session();
+        let before = match may_be_undone.then(|| self.store.state_up_to(key, 0)).transpose() {
+            Ok(state) => state.flatten(),
+            Err(refusal) => {
+                return Ok((Reply { outcome: Outcome::Refused(refusal), state: None, degraded: false }, None));
+            }
+        };
+        let role = role_of(&call.op, term, holds_lease);
+        let (outcome, state) = match caller {
+            Caller::Own => (self.store.execute(key, &call.op, role), incarnation_state(&self.store, call)),
+            // Callers never resolve hits on limits.
+            Caller::Node if !matches!(call.op, Op::Limit { .. }) => self.store.call(key, &call.op, role, request)?,
+            Caller::Node | Caller::Direct(_) => self.store.call(key, &call.op, role, None)?,
+        };
+        self.spread(caller, call, &outcome);
+        let change = position.filter(|_| outcome.has_changed()).map(|position| {
+            let receipt = may_be_undone.then(|| self.issue_receipt(call, Receipt::of(request, before), &outcome));
+            Change { term, position, receipt: receipt.flatten().unwrap_or(Receipt::of(request, None)) }
+        });
+        // This process may have been paused meanwhile. For a change, its confirmation decides that.
+        let degraded = change.is_none() && !(holds_lease && self.still_holds_lease(placement::slot(key.name), term));
+        Ok((Reply { outcome, state, degraded }, change))
+    }
+
+    /// [`Self::apply`] for a process, whose request ids are not recorded.
+    pub(super) fn apply_for(
+        &self,
+        caller: Caller<'_>,
+        request: RequestId,
+        call: &Call,
+        term: Term,
+    ) -> (Reply, Option<Change>) {
+        let busy = Reply { outcome: Outcome::Refused(Refusal::Busy), state: None, degraded: false };
+        self.apply(caller, request, call, term).unwrap_or((busy, None))
+    }
+
+    /// Sends the change of `call` before the next tick, if it is urgent and the load allows it.
+    fn spread(&self, caller: Caller<'_>, call: &Call, outcome: &Outcome) {
+        let has_changed = !matches!(outcome, Outcome::Done(false) | Outcome::Refused(_));
+        if has_changed && call.is_urgent() && self.store.segment().note_urgent_write() {
+            match caller {
+                _ if call.may_be_lock() => self.replicator.hurry_soon(),
+                Caller::Direct(node_id) => self.replicator.spread(Some(node_id)),
+                Caller::Own | Caller::Node => self.replicator.spread(None),
+            }
+        }
+    }
+
+    /// Completes the receipt, and queues it for the members before a batch with the change can leave.
+    fn issue_receipt(&self, call: &Call, before: Receipt, outcome: &Outcome) -> Option<Receipt> {
+        let key = call.key.as_key();
+        let Ok(after) = self.write_id(key) else {
+            self.store.segment().annex().count_dropped(Dropped::Undo, 1);
+            return None;
+        };
+        let receipt = Receipt { after, ..before };
+        if receipt.after == WriteId::default() {
+            return None;
+        }
+        if let (Op::IncrWithin { .. }, Outcome::Values(values)) = (&call.op, outcome) {
+            self.note_counted(receipt, values.first()?.ok()?);
+            return Some(receipt);
+        }
+        self.keep_receipt(receipt, true);
+        // The holder's node deletes a session lock that its request did not get.
+        if key.is_session_lock() {
+            return Some(receipt);
+        }
+        for node_id in self.replicator.likely_holders(placement::slot(key.name)).iter().take(NEIGHBOURS_MAX) {
+            self.replicator.queue_receipt(node_id, receipt);
+        }
+        Some(receipt)
+    }
+
+    pub(super) fn spread_receipt(&self, call: &Call, receipt: Receipt) {
+        let slot = placement::slot(call.key.as_key().name);
+        for node_id in self.replicator.likely_holders(slot).iter().take(NEIGHBOURS_MAX) {
+            let _ = self.peers.send(node_id, Request::Receipt(receipt));
+        }
+    }
+
+    /// Returns `reply` once the change of `call` cannot be lost. Otherwise undoes the call and returns a refusal.
+    pub async fn confirm(&self, call: &Call, change: Change, reply: Reply, witness: Option<&str>) -> Reply {
+        let slot = placement::slot(call.key.as_key().name);
+
+        let committed = self.replicator.commit(&call.key, change.position, self.commit_timeout(call), witness).await;
+        // If the slot has moved since, the new owner may lack the change.
+        if committed && self.owns(slot, change.term) {
+            return reply;
+        }
+        tracing::debug!(slot, "not confirmed by a quorum in time");
+        self.undo_everywhere(change.receipt.request, call);
+        super::refused(call)
+    }
+
+    /// Less than the caller waits, so that a refusal still reaches it.
+    pub(super) fn commit_timeout(&self, call: &Call) -> Duration {
+        self.timeout_of(call) * 3 / 4
+    }
+
+    pub(super) fn owns(&self, slot: u16, term: Term) -> bool {
+        let table = self.peers.table();
+        table.own_term(slot) == Some(term) || table.ownership(slot) == (Owner::Frozen, term)
+    }
+}
+
+/// The role in which the owner of `term` applies an operation.
+fn role_of(op: &Op, term: Term, holds_lease: bool) -> WriteRole {
+    let owner = WriteRole::Owner { term };
+    match op {
+        Op::Incr { .. } => owner,
+        Op::Limit { rule, .. } => role_of_hit(rule, owner, holds_lease),
+        _ => role_of_write(owner, holds_lease),
+    }
+}
