@@ -125,6 +125,7 @@ bench)
     want "php$version-opcache" extension_file opcache
     want iproute2 has ip
     want util-linux has setpriv
+    want strace has strace
     want valgrind has valgrind
     ;;
 zts) zts ;;

@@ -11,7 +11,7 @@ function run(string ...$command): void
 /** Returns the first result of `$attempt` that is not false. */
 function wait_for(string $what, Closure $attempt): mixed
 {
-    for ($deadline = time() + 30; ($result = $attempt()) === false; usleep(10_000)) {
+    for ($deadline = time() + 90; ($result = $attempt()) === false; usleep(10_000)) {
         time() < $deadline || throw new RuntimeException("timed out waiting for $what");
     }
     return $result;
@@ -94,6 +94,12 @@ final class Network
         return numbers($this->pingClient->command(...$this->ping('measure')))[0];
     }
 
+    /** Sets the microseconds that the relay adds to a round trip. */
+    public function delayBy(float $roundTrip): void
+    {
+        fprintf($this->relayPipes[0], "%d\n", $roundTrip / 2);
+    }
+
     /** @return list<string> */
     private function ping(string $role): array
     {
@@ -119,10 +125,9 @@ final class Network
     /** Shortens the relay's delay by the time that the kernel and the relay take themselves. */
     private function calibrateRelay(): void
     {
-        $oneWay = DELAYED_ROUND_TRIP_US / 2;
-        fprintf($this->relayPipes[0], "%d\n", $oneWay);
+        $this->delayBy(DELAYED_ROUND_TRIP_US);
         // A busy machine only adds time. If that counted as excess, the link would have too short a delay later.
         $excess = min(array_map(fn(): float => $this->roundTrip(), range(1, 5))) - DELAYED_ROUND_TRIP_US;
-        fprintf($this->relayPipes[0], "%d\n", max(0, $oneWay - $excess / 2));
+        $this->delayBy(max(0, DELAYED_ROUND_TRIP_US - $excess));
     }
 }

@@ -10,6 +10,8 @@ require __DIR__ . '/fpm.php';
 require __DIR__ . '/side.php';
 require __DIR__ . '/measure.php';
 require __DIR__ . '/limits.php';
+require __DIR__ . '/Trace.php';
+require __DIR__ . '/Uses.php';
 
 // Outside those namespaces, this script would change the machine's own mounts and links.
 getmypid() === 1 || throw new LogicException('only benches/page.php may start this script');
@@ -20,10 +22,20 @@ pcntl_alarm(120 + 20 * $rounds);
 run('mount', '-t', 'tmpfs', '-o', 'mode=755', 'tmpfs', '/run');
 
 $programs = newer_redis_programs() ?: ['Redis' => 'redis-server'];
+$programs = $scenario->comparesUses ? array_slice($programs, 0, 1) : $programs;
 $network = new Network($scenario->hosts + count($programs) * ($scenario->hosts + 1), $scenario);
 $sides = [OURS => Side::ours($network, $scenario, $module)];
 foreach ($programs as $name => $program) {
     $sides[$name] = Side::redis($network, $scenario, $program);
+}
+if ($scenario->hosts > 1) {
+    // For 3 s after a cluster has formed, each session also asks the other members, as after a fault.
+    usleep(3_500_000);
+}
+if ($scenario->comparesUses) {
+    $uses = new Bench\Uses($scenario, $network, ...array_values($sides));
+    echo json_encode(['server' => array_key_first($programs)] + $uses->measure($rounds), JSON_THROW_ON_ERROR);
+    exit;
 }
 if ($scenario->isFull) {
     array_walk($sides, static fn(Side $side) => $side->fillMemory());
@@ -52,12 +64,9 @@ for ($roundTrips = []; count($roundTrips) < $rounds;) {
     $measurement->round();
 }
 [$stolen, $all] = stolen_and_all_ticks();
-if ($scenario->isDelayed && median($roundTrips) < 0.8 * DELAYED_ROUND_TRIP_US) {
-    throw new RuntimeException(sprintf('the delayed link has a round trip of only %.0f us: the machine was busy at the start', median($roundTrips)));
-}
 echo json_encode([
     'samples' => $measurement->samples,
-    'round_trip' => median($roundTrips),
+    'round_trip' => $scenario->checkedRoundTrip(median($roundTrips)),
     'steal_percent' => 100 * ($stolen - $stolenBefore) / max(1, $all - $allBefore),
     'requests' => array_map(static fn(Side $side): int => $side->requests, $sides),
     'failures' => array_map(static fn(Side $side): array => $side->failures, $sides),

@@ -21,6 +21,23 @@ const PEAK_ROUND_SECONDS = 3;
 const WHOLE_PAGE = 'page';
 const OURS = 'ours';
 
+/** Each use of a store does the same five jobs, with its own parts of www/index.php. */
+const JOBS = ['limit', 'session', '23 reads', 'two writes', 'lock and release'];
+const OURS_PLAIN = 'ours, plain';
+const OURS_TUNED = 'ours, tuned';
+const REDIS_PLAIN = 'Redis, plain';
+const REDIS_TUNED = 'Redis, tuned';
+const REDIS_APCU = 'Redis with APCu';
+const OUR_USES = [
+    OURS_PLAIN => ['limit', 'session', 'gets', 'writes', 'lock'],
+    OURS_TUNED => ['allowance', 'session', 'mget', 'writes_at_once', 'lock'],
+];
+const REDIS_USES = [
+    REDIS_PLAIN => ['limit', 'session', 'gets', 'writes', 'lock'],
+    REDIS_TUNED => ['limit', 'session', 'mget', 'writes_at_once', 'lock'],
+    REDIS_APCU => ['limit', 'session', 'apcu', 'writes_at_once', 'lock'],
+];
+
 /** The php-fpm workers of one side, which its hosts share equally. */
 const WORKERS = 15;
 const PEAK_WORKERS = 48;
@@ -31,22 +48,40 @@ const DELAYED_ROUND_TRIP_US = 500;
 
 final class Scenario
 {
+    /** @var positive-int */
     public readonly int $hosts;
     public readonly bool $isDelayed;
     public readonly bool $isFull;
     public readonly bool $isPeak;
+    public readonly bool $comparesUses;
     public readonly int $workers;
 
     public function __construct(public readonly string $name)
     {
         $this->isPeak = $name === 'peak';
-        $this->workers = $this->isPeak ? PEAK_WORKERS : WORKERS;
-        if (!preg_match('/^([135])(-delay)?(-full)?$/', $this->isPeak ? '3' : $name, $found, PREG_UNMATCHED_AS_NULL)) {
-            throw new InvalidArgumentException("unknown scenario \"$name\": expected peak, or 1, 3 or 5, then optionally -delay and -full");
+        $this->comparesUses = str_ends_with($name, '-uses');
+        $form = $this->comparesUses ? '/^(1|3|5|10|24)(-delay)?-uses$/' : '/^([135])(-delay)?(-full)?$/';
+        if (!preg_match($form, $this->isPeak ? '3' : $name, $found, PREG_UNMATCHED_AS_NULL)) {
+            throw new InvalidArgumentException("unknown scenario \"$name\": expected peak; uses; 1, 3 or 5, then optionally -delay and -full; "
+                . 'or 1, 3, 5, 10 or 24, then optionally -delay, then -uses');
         }
         $this->hosts = (int)$found[1];
         $this->isDelayed = isset($found[2]);
         $this->isFull = isset($found[3]);
+        $this->workers = match (true) {
+            $this->isPeak => PEAK_WORKERS,
+            $this->comparesUses => $this->hosts,
+            default => WORKERS,
+        };
+    }
+
+    /** Returns the measured microseconds, unless they are too few for this scenario. */
+    public function checkedRoundTrip(float $measured): float
+    {
+        if ($this->isDelayed && $measured < 0.8 * DELAYED_ROUND_TRIP_US) {
+            throw new RuntimeException(sprintf('the delayed link has a round trip of only %.0f us: the machine was busy at the start', $measured));
+        }
+        return $measured;
     }
 
     public function title(): string

@@ -37,6 +37,10 @@ final class Side
             // A slow call must count with its whole time, and not end as a degraded one.
             $cluster['ephpm_kv.timeout_ms'] = 1000;
         }
+        if ($scenario->hosts > 10) {
+            // So many nodes would keep a small machine busy with gossip.
+            $cluster['ephpm_kv.gossip_interval_ms'] = 500;
+        }
         $sockets = [];
         foreach ($hosts as $host) {
             $member = $scenario->hosts === 1 ? [] : $cluster + ['ephpm_kv.bind' => "$host->address:7400", 'ephpm_kv.node_id' => $host->name];
@@ -56,6 +60,11 @@ final class Side
             'session.save_path' => "tcp://$server->address:6379?persistent=1",
             'redis.session.locking_enabled' => 1,
         ];
+        if ($scenario->comparesUses) {
+            $settings['extension'] = extension_files('igbinary', 'redis', 'apcu');
+            // The check would add a round trip to each session.
+            $settings['redis.pconnect.echo_check_liveness'] = 0;
+        }
         $hosts = $network->take($scenario->hosts);
         $sockets = array_map(static fn(NetworkHost $host): string => start_fpm($host, intdiv($scenario->workers, $scenario->hosts), $settings), $hosts);
         return new self($scenario, [$server, ...$hosts], $sockets, ['redis' => $server->address]);
@@ -74,13 +83,25 @@ final class Side
         wait_for('the store', fn(): bool => !in_array(false, $this->onEachHost('is_ready'), true));
         $processes = array_map(static fn(NetworkHost $host): array => $host->processes(), $hosts);
         $this->hostProcesses = array_map(min(...), $processes);
-        $this->servers = array_values(array_diff(array_merge(...$processes), array_column($this->workers, 'pid')));
+        $this->servers = array_values(array_diff(array_merge(...$processes), $this->workerProcesses()));
         $this->idleVisitors = range(1, VISITORS);
     }
 
     public function hasAllowance(): bool
     {
         return $this->workers[0]->setup('has_allowance');
+    }
+
+    /** @return list<int> */
+    public function workerProcesses(): array
+    {
+        return array_column($this->workers, 'pid');
+    }
+
+    /** Connects each of our workers to each owner, as many pages would. A connection ends after 20 idle seconds. */
+    public function connectToOwners(): void
+    {
+        array_walk($this->workers, static fn(Worker $worker) => $worker->setup('connect'));
     }
 
     public function fillMemory(): void
@@ -105,7 +126,7 @@ final class Side
      *
      * @param list<string> $parts
      * @param array<string, string> $variables further FastCGI parameters
-     * @return array<string, mixed> the response of www/index.php
+     * @return array{times: array<string, float>, cpu: int, wakeups: int} the response of www/index.php
      */
     public function request(array $parts, array $variables = []): array
     {
@@ -123,7 +144,7 @@ final class Side
      */
     public function load(array $parts, float $seconds, ?Closure $onResponse = null): array
     {
-        $used = fn(): int => array_sum(array_map(processor_time(...), [...$this->servers, ...array_column($this->workers, 'pid')]));
+        $used = fn(): int => array_sum(array_map(processor_time(...), [...$this->servers, ...$this->workerProcesses()]));
         [$usedBefore, $requestsBefore, $start] = [$used(), $this->requests, hrtime(true)];
         foreach ($this->workers as $worker) {
             $this->send($worker, $parts);

@@ -11,9 +11,13 @@ const METRICS = [
 ];
 const ROW_TITLES = PAGE_PARTS + [WHOLE_PAGE => '**the whole page**'] + EXTRA_PARTS;
 
-function introduction(int $rounds): string
+/** @param list<Scenario> $scenarios */
+function introduction(int $rounds, array $scenarios): string
 {
     $machine = sprintf('Cores: %d. PHP %s. Rounds: %d.', shell_exec('nproc'), PHP_VERSION, $rounds);
+    if (!in_array(false, array_column($scenarios, 'comparesUses'), true)) {
+        return "# A whole page\n\n$machine\n";
+    }
     $workers = WORKERS;
     return <<<TEXT
         # A whole page

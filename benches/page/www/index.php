@@ -17,6 +17,32 @@ function read_cached(Store $store, int $count, int $bytes): bool
     return $misses === 0;
 }
 
+/** @return list<string> the keys of read_cached() */
+function cache_keys(int $count, int $bytes): array
+{
+    return array_map(static fn(int $i): string => "cache:$bytes:$i", range(0, $count - 1));
+}
+
+/**
+ * Reads values from APCu, and fills it from the store after a miss. Returns whether APCu had all.
+ *
+ * @param list<string> $keys
+ */
+function read_from_apcu(Store $store, array $keys): bool
+{
+    if (count(array_filter(apcu_fetch($keys))) === count($keys)) {
+        return true;
+    }
+    apcu_store(array_combine($keys, $store->getAll($keys)), null, CACHE_SECONDS);
+    return false;
+}
+
+/** Shows in a trace of system calls where a part begins or ends. */
+function mark(string $border): void
+{
+    isset($_SERVER['TRACED']) && file_exists("/run/part-$border");
+}
+
 /**
  * Opens and closes a session. Returns whether it still had its data.
  *
@@ -52,22 +78,31 @@ function used_microseconds(array $usage): int
 $store = requested_store();
 [$visitor, $number] = [(int)$_GET['visitor'], (int)$_GET['number']];
 [$times, $failed] = [[], []];
+$keys = array_intersect(['gets', 'mget', 'apcu'], $_GET['parts'] ?? []) ? [...cache_keys(20, 100), ...cache_keys(3, 20_000)] : [];
+[$fragmentKey, $fragment] = ["fragment:$_GET[fragment]", $number . str_repeat('w', 5_000)];
 $before = getrusage();
 foreach ($_GET['parts'] ?? [] as $part) {
+    mark('begins');
     $start = hrtime(true);
     $succeeded = match ($part) {
         'limit' => $store->hit("limit:$visitor", 'fixed'),
         'session' => use_session($visitor, ['last_request' => $number]),
         'small' => read_cached($store, 20, 100),
         'large' => read_cached($store, 3, 20_000),
-        'write' => $store->set("fragment:$_GET[fragment]", $number . str_repeat('w', 5_000)),
+        'write' => $store->set($fragmentKey, $fragment),
         'lock' => $store->lockAndRelease("lock:$number", "token:$number"),
         'increment' => $store->increment("views:$visitor"),
         'allowance' => $store->hit("allowance:$visitor", 'allowance'),
         'unchanged' => use_session($visitor, []),
+        'gets' => count(array_filter(array_map($store->get(...), $keys))) === count($keys),
+        'mget' => count(array_filter($store->getAll($keys))) === count($keys),
+        'apcu' => read_from_apcu($store, $keys),
+        'writes' => $store->set($fragmentKey, $fragment) && !$store->isDegraded() && $store->increment("views:$visitor"),
+        'writes_at_once' => $store->setAndIncrement($fragmentKey, $fragment, "views:$visitor"),
         'compute' => compute(),
     };
     $times[$part] = (hrtime(true) - $start) / 1e3;
+    mark('ends');
     // Without a call, the flag is still that of the previous part.
     $isDegraded = $part !== 'compute' && $store->isDegraded();
     if (!$succeeded || $isDegraded) {

@@ -31,10 +31,18 @@ function fill(Store $store): int
     return count(array_filter(range(1, 200), $write));
 }
 
+/** A worker connects at once to an owner for which it has several keys. */
+function connect_to_owners(int $hosts): bool
+{
+    $keys = array_map(static fn(int $i): string => "connect:$i", range(1, 16 * $hosts));
+    return ephpm_kv_mset(array_fill_keys($keys, 'v'), CACHE_SECONDS);
+}
+
 echo json_encode(match ($_GET['action']) {
     'pid' => getmypid(),
     'is_ready' => is_ready(),
     'has_allowance' => has_allowance(),
+    'connect' => connect_to_owners((int)$_GET['hosts']),
     'fill' => fill(requested_store()),
     'evictions' => requested_store()->evictions(),
 });

@@ -15,7 +15,16 @@ interface Store
 
     public function get(string $key): ?string;
 
+    /**
+     * @param list<string> $keys
+     * @return array<string|false|null>
+     */
+    public function getAll(array $keys): array;
+
     public function set(string $key, string $value): bool;
+
+    /** Waits only once. */
+    public function setAndIncrement(string $key, string $value, string $counter): bool;
 
     public function lockAndRelease(string $key, string $token): bool;
 
@@ -46,9 +55,20 @@ final class OurStore implements Store
         return ephpm_kv_get($key);
     }
 
+    public function getAll(array $keys): array
+    {
+        return ephpm_kv_mget($keys);
+    }
+
     public function set(string $key, string $value): bool
     {
         return ephpm_kv_set($key, $value, CACHE_SECONDS);
+    }
+
+    public function setAndIncrement(string $key, string $value, string $counter): bool
+    {
+        ephpm_kv_incr_async($counter);
+        return $this->set($key, $value);
     }
 
     public function lockAndRelease(string $key, string $token): bool
@@ -71,7 +91,7 @@ final class OurStore implements Store
     {
         $this->get('first call');
         $info = ephpm_kv_info();
-        $hasShare = fn(array $member): bool => $member['owner_slots'] > 0.9 * self::SLOTS / $this->hosts;
+        $hasShare = fn(array $member): bool => $member['owner_slots'] > 0.85 * self::SLOTS / $this->hosts;
         return $this->hosts === 1 || $info['state'] === 'ready' && count(array_filter($info['members'], $hasShare)) === $this->hosts;
     }
 
@@ -111,9 +131,19 @@ final class RedisStore implements Store
         return $value === false ? null : $value;
     }
 
+    public function getAll(array $keys): array
+    {
+        return $this->redis->mget($keys);
+    }
+
     public function set(string $key, string $value): bool
     {
         return $this->redis->setex($key, CACHE_SECONDS, $value);
+    }
+
+    public function setAndIncrement(string $key, string $value, string $counter): bool
+    {
+        return !in_array(false, $this->redis->pipeline()->setex($key, CACHE_SECONDS, $value)->incr($counter)->exec(), true);
     }
 
     public function lockAndRelease(string $key, string $token): bool
