@@ -1,4 +1,4 @@
-# Three php-fpm pods as one cluster. See docs/CONTAINERS.md.
+# Three php-fpm pods as one cluster, on three machines with Kubernetes 1.30 or later. See docs/CONTAINERS.md.
 # Set the secret and the image in your copy. Then:
 #
 #   kubectl apply -f kubernetes.yaml
@@ -25,6 +25,8 @@ data:
     ephpm_kv.bind=0.0.0.0:7400
     ephpm_kv.advertise="${POD_IP}:7400"
     ephpm_kv.join=web-peers:7400
+    ; The pods of one machine fail together, so copies and witnesses go to other machines.
+    ephpm_kv.zone="${NODE_NAME}"
     ephpm_kv.secret_file=/etc/ephpm_kv/secret
     ; Set this if most pods can be killed at once, as on spot machines: the rest then go on without a person.
     ; But if pods are only cut off from each other for that long, a lock can have two winners.
@@ -89,11 +91,16 @@ spec:
         runAsUser: 33
         runAsGroup: 33
         fsGroup: 33
-      # The death of one machine should not take a majority.
+      # The death of one machine must not take a majority. To try this file on fewer than three, remove minDomains.
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
-          whenUnsatisfiable: ScheduleAnyway
+          whenUnsatisfiable: DoNotSchedule
+          minDomains: 3
+          # A machine that takes no pods does not count as an empty one.
+          nodeTaintsPolicy: Honor
+          # A rollout spreads the new pods without regard to the old ones, which are about to go.
+          matchLabelKeys: [pod-template-hash]
           labelSelector:
             matchLabels:
               app: web
@@ -106,6 +113,10 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: status.podIP
+            - name: NODE_NAME
+              valueFrom:
+                fieldRef:
+                  fieldPath: spec.nodeName
           readinessProbe:
             exec:
               command: [ephpm-kv, ready]

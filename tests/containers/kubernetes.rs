@@ -88,8 +88,12 @@ impl Kubernetes {
         let (address, security) = (self.engine.address(), &self.pod()["securityContext"]);
         let [user, group, of_volumes] = ["runAsUser", "runAsGroup", "fsGroup"].map(|name| number(&security[name]));
         let variable = |it: &Yaml| {
-            assert_eq!(text(&it["valueFrom"]["fieldRef"]["fieldPath"]), "status.podIP");
-            (text(&it["name"]).to_owned(), address.to_string())
+            let value = match text(&it["valueFrom"]["fieldRef"]["fieldPath"]) {
+                "status.podIP" => address.to_string(),
+                "spec.nodeName" => format!("machine-{}", address.octets()[3] % 3),
+                other => panic!("unknown field {other}"),
+            };
+            (text(&it["name"]).to_owned(), value)
         };
         let spec = Spec {
             hostname: format!("{LONG_NAME}-{:05}", address.octets()[3]),
@@ -129,6 +133,8 @@ fn a_rollout_under_load_loses_nothing_in_namespaces() {
     assert!([deployment, budget].iter().all(|it| it["selector"]["matchLabels"] == *labels));
     let update = &deployment["strategy"]["rollingUpdate"];
     assert_eq!([&update["maxSurge"], &update["maxUnavailable"], &budget["maxUnavailable"]].map(number), [1, 0, 1]);
+    let spread = &cluster.pod()["topologySpreadConstraints"][0];
+    assert!(spread["labelSelector"]["matchLabels"] == *labels && text(&spread["whenUnsatisfiable"]) == "DoNotSchedule");
 
     let old: Vec<Container> = (0..number(&deployment["replicas"])).map(|_| cluster.create()).collect();
     std::thread::scope(|scope| old.iter().for_each(|pod| _ = scope.spawn(|| cluster.await_probes(pod))));
@@ -147,6 +153,8 @@ fn a_rollout_under_load_loses_nothing_in_namespaces() {
     });
     let total = traffic.finish();
     new.iter().for_each(|pod| has_everything(&pod.client, total));
+    let zones = new[0].client.eval("array_column(ephpm_kv_hosts(), 'zone')");
+    assert!((0..3).all(|machine| zones.contains(&format!("machine-{machine}"))), "{zones}");
     std::thread::scope(|scope| new.into_iter().for_each(|pod| _ = scope.spawn(|| cluster.delete(pod, |_| ()))));
 }
 
