@@ -226,6 +226,7 @@ function troubles(array $info, array $hosts, array $samples, array $settings): a
     $all = [
         ...missing_hosts($info, $hosts, $settings['ephpm_kv.join'] ?? ''),
         ...host_troubles($info, $hosts),
+        ...zone_troubles($info, $hosts, $settings),
         ...memory_troubles($info),
         ...snapshot_troubles($info, $hosts, $settings),
         ...call_troubles($hosts, $samples),
@@ -295,6 +296,7 @@ function host_troubles(array $info, array $hosts): iterable
         '/ejected/' => [Trouble::WARNING, 'The other hosts have ejected the node',
             'The other hosts own its keys meanwhile. Give it more processor time, and open its port for TCP.'],
         '/no memory for/' => [Trouble::HARM, 'The cluster\'s keys do not fit', 'Raise ephpm_kv.memory there, and reload PHP.'],
+        '/cluster is full/' => [Trouble::HARM, 'A full cluster refuses the node', 'Stop this host or another one. Clients count too.'],
         '/^alone/' => [Trouble::HARM, 'The node does not run', 'Read the log there, correct what it names, and reload PHP.'],
         '/no node of/' => [Trouble::HARM, 'No other host is found', 'Start the other hosts. Check ephpm_kv.join, and open the port for TCP and UDP.'],
         '/some answers/' => [Trouble::HARM, 'Calls to another host fail', 'Check that PHP runs on the named host, and that its port is open for TCP and UDP.'],
@@ -319,6 +321,51 @@ function host_troubles(array $info, array $hosts): iterable
         $hostsOf = static fn(string $version): string => "$version on " . named(array_keys($versions, $version, true));
         yield new Trouble(Trouble::WARNING, 'The hosts run different releases', implode('; ', array_map($hostsOf, array_unique($versions))) . '.',
             'Finish the upgrade, one host at a time.');
+    }
+}
+
+/** @return iterable<Trouble> nothing unless a member has a zone */
+function zone_troubles(array $info, array $hosts, array $settings): iterable
+{
+    $isMember = static fn(array $it): bool => $it['live'] && !$it['client'];
+    $names = array_column(array_filter($info['members'], $isMember), 'node_id');
+    $members = array_filter($hosts, static fn(array $it): bool => in_array($it['node_id'], $names, true));
+    $voters = array_filter($members, static fn(array $it): bool => $it['state'] === 'ready');
+    // The zone of a silent member is unknown, and it could change the result.
+    if (count($voters) < 2 || in_array('unknown', array_column($members, 'state'), true)) {
+        return;
+    }
+    usort($voters, static fn(array $a, array $b): int => strcmp($a['node_id'], $b['node_id']));
+    $zones = [];
+    foreach ($voters as $voter) {
+        $zones[$voter['zone'] ?? ''][] = $voter['node_id'];
+    }
+    if (array_keys($zones) === ['']) {
+        return;
+    }
+    if (isset($zones[''])) {
+        yield new Trouble(
+            Trouble::WARNING,
+            'No zone is set on ' . named($zones['']),
+            'Other members have one. All members without it count as one zone.',
+            'Set ephpm_kv.zone there, and reload PHP. It needs release 0.4.0.',
+        );
+    }
+    $all = count($voters);
+    $failsOver = $all === 2 && filter_var($settings['ephpm_kv.two_host_failover'] ?? '', FILTER_VALIDATE_BOOL);
+    foreach ($zones as $zone => $lost) {
+        // A quorum is more than half of the voters, or half of them with the lowest node id.
+        $breaksTie = $lost[0] === $voters[0]['node_id'] && !$failsOver;
+        $isHalf = 2 * count($lost) === $all;
+        if (2 * count($lost) > $all || ($isHalf && $breaksTie)) {
+            yield new Trouble(
+                Trouble::WARNING,
+                'The loss of ' . ($zone === '' ? 'the members without a zone' : "zone $zone") . ' would stop the cluster',
+                'That is ' . count($lost) . " of $all members" . ($isHalf ? ', with the lowest node id' : '') . ': '
+                    . named($lost) . '. No quorum would be left.',
+                'Spread the members over three or more zones, so that each has less than half of them.',
+            );
+        }
     }
 }
 
@@ -415,6 +462,9 @@ function call_troubles(array $hosts, array $samples): iterable
             'Raise ephpm_kv.memory.'],
         'lost_total{reason="last_copy"}' => [Trouble::PAST, '%s lost with the old hosts', 'key', 'They were gone before this host had their keys.',
             'Give stopping hosts a longer grace period.'],
+        'lost_total{reason="unwitnessed_slot"}' => [Trouble::PAST, '%s taken over without a witness', 'slot',
+            'Several hosts failed together. Their last locks and writes may be lost, so new locks and counters there are degraded for a while.',
+            'Give the hosts that can fail together the same ephpm_kv.zone.'],
         'dropped_total{what="undo"}' => [Trouble::PAST, '%s to undo a write dropped', 'request', 'A setnx, cas or append that returned false may have stayed.',
             'Find out from the log which host was unreachable.'],
         'dropped_total{what="lock_watch"}' => [Trouble::PAST, '%s no longer watched', 'lock', 'If its holder dies, a lock stays until its TTL ends.',
@@ -626,9 +676,11 @@ path { fill: none; stroke: currentColor; stroke-width: 1.5; vector-effect: non-s
 
 <?php if ($clustered): ?>
 <h2>Members</h2>
+<?php $zones = array_diff(array_column($hosts, 'zone', 'node_id'), ['']) ?>
 <?= listing(array_map(static fn(array $member): array => [
     'Node' => e($member['node_id']) . ($member['node_id'] === $info['node_id'] ? ' (this host)' : ''),
     'Address' => e($member['address']),
+    ...($zones ? ['Zone' => e($zones[$member['node_id']] ?? '–')] : []),
     'State' => $member['live'] ? '<span class="good">live</span>' : (empty($member['left']) ? '<span class="bad">gone</span>' : 'left'),
     'Role' => $member['client'] ? 'client' : 'member',
     'Slots owned' => number($member['owner_slots']) . ' (' . round($member['owner_slots'] / 163.84, 1) . ' %)',

@@ -41,6 +41,7 @@ snapshot: string
 snapshot_time: int
 snapshot_error: string
 cluster: string
+zone: string
 ArgumentCountError: ephpm_kv_info() expects exactly 0 arguments, 1 given
 ArgumentCountError: ephpm_kv_degraded() expects exactly 0 arguments, 1 given
 ArgumentCountError: ephpm_kv_metrics() expects exactly 0 arguments, 1 given

@@ -12,7 +12,7 @@ cd "$work/php-tests"
 # Removes the tests of features that the polyfill lacks:
 rm {cluster,disabled_cluster,log,network}*.phpt # the cluster and the node
 rm {exec,fork,runtime,signals}*.phpt            # state that processes share
-rm {ini,namespace,secret}*.phpt                 # entries of php.ini (it reads enabled, memory and value_max)
+rm {ini,namespace,secret}*.phpt                 # entries of php.ini (it reads enabled, memory, value_max and zone)
 rm {examples,module_info,phpinfo}*.phpt         # phpinfo, and PHP processes that load the module
 rm session*.phpt                                # the native session handler
 rm memory*.phpt                                 # eviction by kind, and its log lines

@@ -306,7 +306,8 @@ function ephpm_kv_owner(string $key): string {}
  *     snapshot: string,
  *     snapshot_time: int,
  *     snapshot_error: string,
- *     cluster: string
+ *     cluster: string,
+ *     zone: string
  * } `state` is disabled, alone, joining, ready or leaving, and `reason` says why in words. `node_pid` is the process
  *     that runs the node, 0 if none does. `clustered` says whether a cluster is configured. `epoch` counts changes of
  *     the view. `owner_slots` is how many of the 16,384 slots a member owns, and `left` says that it
@@ -316,6 +317,7 @@ function ephpm_kv_owner(string $key): string {}
  *     file, `snapshot_time` the Unix time at which it was last current, and `snapshot_error` why its last write failed.
  *     `memory` has this host's kinds, in this order: cache, integers, counters, locks, limits, new_sessions (opened once),
  *     sessions (in use), tombstones, keep and markers. `cluster` is the identity of the cluster, the same on all its hosts; empty without one.
+ *     `zone` is this host's `ephpm_kv.zone`.
  */
 function ephpm_kv_info(): array {}
 
@@ -553,9 +555,11 @@ function ephpm_kv_degraded_reason(): string {}
  *
  * @return list<array{
  *     node_id: string, version: string, state: string, reason: string, entries: int, memory_used: int, memory_total: int,
- *     history: list<array{age: float, calls: int, remote: int, degraded: int, refused: int, memory_used: int}>
+ *     history: list<array{age: float, calls: int, remote: int, degraded: int, refused: int, memory_used: int}>,
+ *     zone: string
  * }> as {@see ephpm_kv_info()} there. The state is `unknown` without an answer. `history` has
  *     running totals of the last 15 minutes, oldest first; `age` is in seconds.
+ *     `zone` is empty without an answer, and for a host of release 0.3.0 or older.
  */
 function ephpm_kv_hosts(): array {}
 

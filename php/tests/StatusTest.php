@@ -48,6 +48,23 @@ final class StatusTest extends TestCase
         $this->assertSays($web1, '(?!.*(gone|Trouble:))');
     }
 
+    public function testAZoneWithAMajorityIsNamed(): void
+    {
+        $addresses = self::freeAddresses(3);
+        $start = static fn(int $number, string $zone): Server => new Server([
+            'bind' => $addresses[$number], 'join' => implode(',', $addresses), 'node_id' => "web$number",
+            'zone' => $zone, 'join_wait_ms' => 0, 'timeout_ms' => 1000,
+        ]);
+        $hosts = array_map($start, [0, 1, 2], ['east', '<i>west', '<i>west']);
+        self::awaitReady(...$hosts);
+        $this->assertSays($hosts[0], 'Warning: The loss of zone <i>west would stop .* 2 of 3 members: web1 and web2');
+        [$status, $text] = $hosts[0]->command('status');
+        $this->assertSame(0, $status);
+        $this->assertMatchesRegularExpression('/ZONE\nweb0 .* east\nweb1 .* <i>west\n/', $text);
+        $this->assertMatchesRegularExpression('/"Zone"[^>]*>east</', $page = $hosts[0]->page());
+        $this->assertStringNotContainsString('<i>', $page);
+    }
+
     public function testAFailingSnapshotIsNamed(): void
     {
         mkdir($directory = sys_get_temp_dir() . '/' . uniqid('ephpm-kv-snapshot'));
@@ -109,8 +126,31 @@ final class StatusTest extends TestCase
         $degraded = static fn(int $total): array => ['hosts' => [1 => ['history' => [2 => ['degraded' => $total]]]]];
         $metric = static fn(string $name, float $value): array => ['samples' => ["ephpm_kv_$name" => $value]];
         $guest = ['node_id' => 'web2#7', 'address' => '10.0.0.2:41000', 'live' => false, 'client' => true, 'owner_slots' => 0];
+        $stops = static fn(string $what): string => "warning: The loss of $what would stop the cluster";
+        $failover = ['settings' => ['ephpm_kv.two_host_failover' => '1']];
+        $client = ['info' => ['members' => [3 => ['client' => true]]]];
         return [
             'healthy' => [[]],
+            'no zones' => [self::inZones(['', '', ''])],
+            'three zones' => [self::inZones(['a', 'a', 'b', 'b', 'c'])],
+            'one zone' => [self::inZones(['0', '0', '0']), $stops('zone 0')],
+            'a majority in a zone' => [self::inZones(['a', 'b', 'b']), $stops('zone b')],
+            'half with the lowest id' => [self::inZones(['a', 'b', 'c', 'a']), $stops('zone a')],
+            'half without it' => [self::inZones(['a', 'b', 'c', 'c'])],
+            'two hosts' => [self::inZones(['a', 'b']), $stops('zone a')],
+            'two hosts that fail over' => [self::inZones(['a', 'b'], $failover)],
+            'those in one zone' => [self::inZones(['a', 'a'], $failover), $stops('zone a')],
+            'a client is no help' => [self::inZones(['a', 'b', 'b', 'c'], $client), $stops('zone b')],
+            'a client needs no zone' => [self::inZones(['a', 'b', 'c', ''], $client)],
+            'a member without a zone' => [self::inZones(['a', 'b', '']), 'warning: No zone is set on web3'],
+            'a majority without one' => [
+                self::inZones(['a', '', '']), 'warning: No zone is set on web2 and web3', $stops('the members without a zone'),
+            ],
+            'the zone of a silent host' => [
+                self::inZones(['a', '', 'c'], $web2('unknown', 'it is silent')), 'trouble: web2 (10.0.0.2:7400) does not answer',
+            ],
+            'a full cluster' => [$web2('alone', 'the cluster is full with 240 hosts'), 'trouble: A full cluster refuses the node on web2'],
+            'no witness' => [$metric('lost_total{reason="unwitnessed_slot"}', 9), 'earlier: 9 slots taken over without a witness'],
             'an ended guest' => [['info' => ['members' => [2 => $guest]]]],
             'a host that has left' => [['info' => ['members' => [2 => ['client' => false, 'left' => true] + $guest]]]],
             'dropped undos' => [$metric('dropped_total{what="undo"}', 2), 'earlier: 2 requests to undo a write dropped'],
@@ -144,6 +184,18 @@ final class StatusTest extends TestCase
                 'trouble: Snapshots fail on this host', 'earlier: Full memory has evicted 5 sessions',
             ],
         ];
+    }
+
+    /** The facts of web1, web2 and so on in these zones, with further changes. */
+    private static function inZones(array $zones, array $changes = []): array
+    {
+        $facts = [];
+        foreach ($zones as $index => $zone) {
+            $names = ['node_id' => 'web' . ($index + 1), 'address' => '10.0.0.' . ($index + 1) . ':7400'];
+            $facts['info']['members'][] = $names + ['live' => true, 'client' => false];
+            $facts['hosts'][] = $names + ['zone' => $zone, 'state' => 'ready', 'reason' => '', 'history' => []];
+        }
+        return array_replace_recursive($facts, $changes);
     }
 
     /** Waits until the text below the page's title begins with `$pattern`, and so does that below the command's first lines. */

@@ -46,6 +46,7 @@ pub fn as_array(info: &Info) -> Result<ZBox<ZendHashTable>> {
     array.insert("snapshot_time", signed(info.snapshot_time))?;
     array.insert("snapshot_error", info.snapshot_error.as_str())?;
     array.insert("cluster", info.cluster.as_str())?;
+    array.insert("zone", info.zone.as_str())?;
     Ok(array)
 }
 

@@ -183,7 +183,7 @@ fn group(Group { namespace, kind, prefix, entries, bytes }: Group) -> PhpValue {
     ])
 }
 
-fn host_report(HostReport { node_id, report }: HostReport) -> PhpValue {
+fn host_report(HostReport { node_id, report, zone }: HostReport) -> PhpValue {
     let sample = |(age_ms, totals): (u64, Totals)| {
         Map([("age", PhpValue::seconds(age_ms))].into_iter().chain(FIELDS.into_iter().zip(totals.map(Int))).collect())
     };
@@ -196,5 +196,6 @@ fn host_report(HostReport { node_id, report }: HostReport) -> PhpValue {
         ("memory_used", Int(report.memory_used)),
         ("memory_total", Int(report.memory_total)),
         ("history", PhpValue::list(report.history, sample)),
+        ("zone", PhpValue::text(zone)),
     ])
 }

@@ -4,7 +4,7 @@ declare(strict_types=1);
 
 namespace Ephpm\Kv\Polyfill;
 
-/** This process, which is all the cluster there is. Of php.ini it knows `enabled`, `memory` and `value_max`. */
+/** This process, which is the whole cluster. Of php.ini it knows `enabled`, `memory`, `value_max` and `zone`. */
 final class Host
 {
     public readonly bool $enabled;
@@ -53,7 +53,9 @@ final class Host
     public function hosts(): array
     {
         $fields = array_flip(['node_id', 'version', 'state', 'reason', 'entries', 'memory_used', 'memory_total']);
-        return $this->enabled ? [[...$fields, ...array_intersect_key($this->info(), $fields), 'history' => []]] : [];
+        $info = $this->info();
+        $host = [...$fields, ...array_intersect_key($info, $fields), 'history' => [], 'zone' => $info['zone']];
+        return $this->enabled ? [$host] : [];
     }
 
     /** @return array<string, mixed> */
@@ -81,6 +83,7 @@ final class Host
             'snapshot_time' => 0,
             'snapshot_error' => '',
             'cluster' => '',
+            'zone' => $this->enabled ? self::setting('zone', '') : '',
         ];
     }
 

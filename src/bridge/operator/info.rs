@@ -36,6 +36,8 @@ pub struct Info {
     pub reason: String,
     /// This host's node id.
     pub node_id: String,
+    /// This host's `ephpm_kv.zone`.
+    pub zone: String,
     /// Process that runs the node; 0: none.
     pub node_pid: u32,
     /// The members, this one included.
@@ -146,6 +148,7 @@ impl Host {
             state: state.name(),
             reason: table.current_reason(access.store.clock().now_ms()),
             node_id: self.node_id(),
+            zone: access.zone(),
             node_pid: table.node_pid.load(Ordering::Acquire),
             members,
             clustered: access.clustered,
@@ -208,6 +211,7 @@ impl Info {
             state: "disabled",
             reason,
             node_id: String::new(),
+            zone: String::new(),
             node_pid: 0,
             members: Vec::new(),
             clustered: false,

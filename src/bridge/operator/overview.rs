@@ -22,6 +22,8 @@ pub struct HostReport {
     pub node_id: String,
     /// What it says, or what this host knows in its place.
     pub report: Report,
+    /// Its `ephpm_kv.zone`; empty if it has none, or has not answered.
+    pub zone: String,
 }
 
 impl SegmentAccess {
@@ -35,6 +37,23 @@ impl SegmentAccess {
             }
         }
         answers
+    }
+
+    /// This host's zone. The running node decides, because a process that has attached may have another php.ini.
+    pub(super) fn zone(&self) -> String {
+        match self.segment.table().node_pid.load(Ordering::Acquire) {
+            0 => self.config.zone.clone(),
+            _ => self.segment.annex().zone.get(),
+        }
+    }
+
+    /// Asks the host with this index in the table for its zone. An earlier release rejects the query, and has none.
+    fn ask_zone(&self, index: usize) -> String {
+        let origin = self.segment.table().members[index].origin.load(Ordering::Relaxed);
+        match self.inspect_by_node(origin, &Query::Zone) {
+            Ok(Answer::Zone(zone)) => zone,
+            _ => String::new(),
+        }
     }
 
     /// Replaces the numbers of the last refusal with those of now, and masks the key.
@@ -63,6 +82,11 @@ impl Host {
         let describe = |(index, answer): (Option<usize>, _)| {
             let reason =
                 index.and_then(|index| access.segment.annex().member_reasons[index].get()).unwrap_or(Reason::Silent);
+            let zone = match (index, &answer) {
+                (None, _) => access.zone(),
+                (Some(index), Ok(_)) => access.ask_zone(index),
+                (Some(_), Err(_)) => String::new(),
+            };
             let report = match answer {
                 Ok(Answer::Report(report)) => report,
                 _ if !access.can_ask() => Report { state: "unknown".into(), ..Report::default() },
@@ -72,6 +96,7 @@ impl Host {
                 node_id: index
                     .map_or_else(|| self.node_id(), |index| access.segment.table().members[index].node_id.get()),
                 report,
+                zone,
             }
         };
         let mut hosts: Vec<HostReport> = access.ask_all(&Query::Report).into_iter().map(describe).collect();

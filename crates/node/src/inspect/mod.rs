@@ -37,6 +37,8 @@ pub enum Query {
     Version(Vec<u8>, Vec<u8>, u64),
     /// How many places of a semaphore may have a holder: namespace and name.
     Width(Vec<u8>, Vec<u8>),
+    /// Its `ephpm_kv.zone`.
+    Zone,
 }
 
 /// The answer to the [`Query`] of the same name.
@@ -48,6 +50,7 @@ pub enum Answer {
     Report(Report),
     Version(Versioned),
     Width(u32),
+    Zone(String),
 }
 
 /// A host's account of itself.
@@ -77,6 +80,7 @@ pub fn answer(store: &Store, query: &Query) -> Result<Answer, Refusal> {
             Answer::Version(store.versioned(Key { namespace, name }, *last, true)?)
         }
         Query::Width(namespace, name) => Answer::Width(store.semaphore_width(Key { namespace, name })),
+        Query::Zone => Answer::Zone(annex.zone.get()),
         Query::Report => {
             let stats = store.stats();
             Answer::Report(Report {

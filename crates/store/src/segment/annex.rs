@@ -67,8 +67,8 @@ pub struct Annex {
     pub waits: Waits,
     /// The wanted config hash at the start of the latest node, unless that was a script's.
     pub started_for_hash: AtomicU64,
-    /// Layout 7 has its vote here.
-    _unused: Text<{ 1_776 - size_of::<Tallies>() }>,
+    /// The `ephpm_kv.zone` of the latest node. Layout 7 has its vote here.
+    pub zone: Text<{ 1_776 - size_of::<Tallies>() }>,
     /// Layout 8 leaves this zero.
     pub(crate) tallies: Tallies,
     /// How many places of each semaphore were in use.

@@ -65,6 +65,7 @@ pub fn run(start: Start) {
         segment.annex().started_for_hash.store(segment.wanted_hash(), Ordering::Release);
     }
     segment.annex().script_node.store((start.node_role == NodeRole::Script).into(), Ordering::Release);
+    segment.annex().zone.set(&start.config.zone);
     table.node_pid.store(std::process::id(), Ordering::Release);
     let guard = start.log.install();
     let writer = start.snapshots.clone().map(|snapshots| Writer::start(snapshots, start.log.clone()));
