@@ -3,19 +3,12 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use kv_store::placement;
 use support::accounts::{after_kill, reconcile};
 use support::cluster::specs;
 use support::host::{Host, Spec};
 use support::load::{Load, history, wait};
 use support::{now_ns, number, poll, seed};
 use tempfile::TempDir;
-
-/// `ephpm_kv.replicas`.
-const REPLICAS: usize = 2;
-
-/// Up to this many members, every host has a copy of every counter.
-const COPY_ALL_MAX: usize = 16;
 
 /// Upper bound of a killed host's replication lag, on a machine with many more nodes than cores.
 const LAG_MS: u64 = 1_000;
@@ -106,16 +99,6 @@ fn agreed(hosts: &mut [Host], keys: &[String]) -> BTreeMap<String, i64> {
     keys.iter().cloned().zip(values).collect()
 }
 
-/// Returns the keys that a surviving member stores. In a large cluster only the owner and replicas store a key.
-fn survive(keys: Vec<String>, members: &[&str], dead: impl Fn(&str) -> bool) -> Vec<String> {
-    let holders = if members.len() <= COPY_ALL_MAX { members.len() } else { 1 + REPLICAS };
-    let lives = |key: &String| {
-        let order = placement::order(placement::slot(key.as_bytes()), members);
-        order.into_iter().take(holders).any(|index| !dead(members[index]))
-    };
-    keys.into_iter().filter(lives).collect()
-}
-
 fn sum(hosts: &mut [Host], metric: &str) -> i128 {
     hosts.iter_mut().map(|host| host.metric(metric) as i128).sum()
 }
@@ -149,8 +132,6 @@ fn failover_accounts_for_every_increment_when_a_third_of_many_hosts_is_killed() 
     // A third is killed while all count: members and clients, a seed among them.
     let dead = |name: &str| names.iter().position(|one| one == name).is_some_and(|index| index % 3 == (index / 3) % 3);
     let keys: Vec<String> = (0..60).map(|number| format!("many:{number}")).collect();
-    let keys = survive(keys, &members, dead);
-    println!("{} of 60 keys have a copy outside the third that dies", keys.len());
     let load = Load::new(1, seed).keys(&keys).with("mix", "incr").with("low", 1).with("high", 9);
     let load = load.with("pause_us", 1_000 * count).with("intent", 1).with("stop", dir.path().join("stop").display());
     load.start_all(&mut hosts, dir.path());
