@@ -122,7 +122,8 @@ sanitize: $(MODULE)
 	@scripts/sanitize.sh
 
 # Replaces EPHPM_KV_SOAK_PODS pods (300) under traffic, with kills and peaks (needs root). Then loads three hosts for
-# EPHPM_KV_SOAK_SECONDS (1,800). ONLY=year or ONLY=flat runs one of the two.
+# EPHPM_KV_SOAK_SECONDS (1,800). Also resizes and upgrades clusters of up to 24 hosts.
+# ONLY=year, ONLY=flat or ONLY=fleet runs one of the three.
 soak: setup-test
 	@scripts/test.sh soak '$(ONLY)'
 

@@ -209,8 +209,9 @@ chaos)
     ;;
 soak)
     build
+    build_released
     use_namespaces
-    long='(binary(cluster) & test(/^soak/)) + (binary(fpm) & test(/^site::year::a_year/))'
+    long='(binary(cluster) & test(/^soak/)) + (binary(fpm) & test(/^site::year::a_year|^fleet::/))'
     rust "($long) & test(/${2:-.}/)" --no-capture --run-ignored only
     ;;
 *)

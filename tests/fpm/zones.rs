@@ -1,0 +1,81 @@
+//! A reload applies the settings that place copies: `ephpm_kv.zone` and `ephpm_kv.copy_all_max`.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use kv_store::config::COPY_ALL_AUTO;
+use kv_store::zone::Zone;
+use support::fpm::master::Fpm;
+use support::fpm::{becomes, plans, ready, start_all};
+use support::host::{module, released_module};
+use support::poll;
+
+const LIMIT: Duration = Duration::from_secs(20);
+
+fn await_ready(hosts: &[Fpm]) {
+    ready(&hosts.iter().map(|host| host.client(0)).collect::<Vec<_>>(), hosts.len());
+}
+
+/// Reloads with a changed setting, and waits for the new node.
+fn reload_with(host: &mut Fpm, name: &str, value: &str) {
+    let node = host.client(0).node_pid();
+    host.plan.ini.insert(name.into(), value.into());
+    host.reload();
+    becomes(&host.client(0), &format!("in_array(ephpm_kv_info()['node_pid'], [0, {node}])"), "false");
+}
+
+fn assert_shown(host: &Fpm, zones: [&str; 3]) {
+    becomes(&host.client(0), "implode(',', array_column(ephpm_kv_hosts(), 'zone'))", &format!("{:?}", zones.join(",")));
+}
+
+/// Every host shows these zones, and places copies by them.
+fn assert_in_force(hosts: &[Fpm], zones: [&str; 3]) {
+    await_ready(hosts);
+    for host in hosts {
+        assert_shown(host, zones);
+        let segment = host.segment();
+        let zone_of = |it: &Fpm| {
+            let index = segment.table().index_of(&it.plan.name).expect("a member");
+            Zone(segment.annex().zones[usize::from(index)].load(Relaxed))
+        };
+        poll("the zones place the copies", LIMIT, || {
+            let found: Vec<Zone> = hosts.iter().map(zone_of).collect();
+            if found == zones.map(Zone::named) { Ok(()) } else { Err(format!("{found:?}")) }
+        });
+    }
+}
+
+#[test]
+fn a_reload_applies_a_new_zone_and_a_new_bound_on_copies() {
+    let mut hosts = start_all(&plans(3).into_iter().map(|plan| plan.set("zone", "a")).collect::<Vec<_>>());
+    assert_eq!(hosts[0].client(0).incr("views"), (1, false));
+    reload_with(&mut hosts[0], "zone", "b");
+    assert_in_force(&hosts, ["b", "a", "a"]);
+    for (value, bound) in [("16", 16), ("auto", COPY_ALL_AUTO)] {
+        reload_with(&mut hosts[0], "copy_all_max", value);
+        await_ready(&hosts);
+        poll("all hosts follow the bound", LIMIT, || {
+            let found: Vec<u32> = hosts.iter().map(|host| host.segment().annex().copy_all_max.load(Relaxed)).collect();
+            if found == [bound; 3] { Ok(()) } else { Err(format!("{found:?}")) }
+        });
+    }
+    assert_eq!(hosts[0].client(0).incr("views"), (2, false));
+}
+
+#[test]
+fn zones_are_shown_beside_the_released_module_and_apply_after_its_reload() {
+    let mut plans = plans(3);
+    plans[0].ini.insert("zone".into(), "a".into());
+    plans[1..].iter_mut().for_each(|plan| plan.module = released_module("0.3.0"));
+    let mut hosts = start_all(&plans);
+    assert_shown(&hosts[0], ["a", "", ""]);
+    for host in &hosts {
+        becomes(&host.client(0), "array_column(ephpm_kv_hosts(), 'state')", r#"["ready","ready","ready"]"#);
+    }
+    for (index, zone) in [(1, "b"), (2, "")] {
+        hosts[index].plan.module = module();
+        reload_with(&mut hosts[index], "zone", zone);
+        await_ready(&hosts);
+    }
+    assert_in_force(&hosts, ["a", "b", ""]);
+}
