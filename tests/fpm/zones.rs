@@ -11,6 +11,7 @@ use support::host::{module, released_module};
 use support::poll;
 
 const LIMIT: Duration = Duration::from_secs(20);
+const KEEPS_ZONE: &str = "this host keeps its earlier zone until a restart";
 
 fn await_ready(hosts: &[Fpm]) {
     ready(&hosts.iter().map(|host| host.client(0)).collect::<Vec<_>>(), hosts.len());
@@ -60,6 +61,16 @@ fn a_reload_applies_a_new_zone_and_a_new_bound_on_copies() {
         });
     }
     assert_eq!(hosts[0].client(0).incr("views"), (2, false));
+    assert!(!hosts[0].log().contains(KEEPS_ZONE));
+}
+
+#[test]
+fn a_reload_without_a_quorum_says_that_the_zone_stays() {
+    let mut hosts = start_all(&plans(3));
+    hosts.drain(1..).for_each(|host| _ = host.crash());
+    await_ready(&hosts);
+    reload_with(&mut hosts[0], "zone", "b");
+    poll("the warning", LIMIT, || hosts[0].log().contains(KEEPS_ZONE).then_some(()).ok_or_else(|| hosts[0].log()));
 }
 
 #[test]

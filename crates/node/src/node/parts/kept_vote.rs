@@ -14,7 +14,13 @@ pub fn load(segment: &Segment) -> Option<(u64, Vote)> {
 
 /// The voter id of a node that starts on `segment` in this `generation`.
 pub fn voter_id(segment: &Segment, config: &Config, generation: u64) -> u64 {
-    load(segment).map_or(Zone::named(&config.zone).voter_id(generation), |(voter_id, _)| voter_id)
+    let zone = Zone::named(&config.zone);
+    let voter_id = load(segment).map_or(zone.voter_id(generation), |(voter_id, _)| voter_id);
+    // The voter has not left, so the quorum may need it.
+    if Zone::of_voter(voter_id) != zone {
+        tracing::warn!("this host keeps its earlier zone until a restart (ephpm_kv.zone)");
+    }
+    voter_id
 }
 
 /// Keeps a vote. Call it before the vote is used or published. If it does not fit, the next node is a new voter.
