@@ -1,11 +1,12 @@
 #!/usr/bin/env bash
 # Builds the released modules from the history, once: target/released/VERSION/ephpm_kv.so.
+# With --optimised it also builds 0.3.0-optimised, of which many nodes fit on a small machine.
 # Ends with status 75 if the history does not have the releases.
 set -euo pipefail
 cd -P "$(dirname "$0")/.."
 work=$PWD/target/released/work
 
-build() { # build VERSION COMMIT CRATE...: the crates are those of its workspace
+build() { # build VERSION COMMIT CRATE...: these crates of its workspace are not optimised
     local dir=target/released/$1 built crate unoptimised=() today=${CARGO_TARGET_DIR:-target}/release
     built="$2 for PHP $("${PHP_CONFIG:-php-config}" --version)"
     if [[ -f $dir/ephpm_kv.so && -f $dir/built && $(<"$dir/built") == "$built" ]]; then
@@ -23,7 +24,7 @@ build() { # build VERSION COMMIT CRATE...: the crates are those of its workspace
     fi
     mkdir -p "$work/$1" "$dir"
     git archive "$2" | tar -x -C "$work/$1"
-    # The current flags and profile let cargo reuse the dependencies. The tests need no optimised module.
+    # The current flags and profile let cargo reuse the dependencies. Most tests need no optimised module.
     for crate in "${@:3}"; do
         unoptimised+=(--config "profile.release.package.$crate.opt-level=0")
     done
@@ -37,4 +38,7 @@ rm -rf "$work"
 build 0.1.0 4a695ef ephpm_kv
 build 0.2.0 4ec9af8 ephpm_kv
 build 0.3.0 6119ed6 ephpm_kv kv_net kv_node kv_request_limits kv_store
+if [[ ${1:-} == --optimised ]]; then
+    build 0.3.0-optimised 6119ed6 ephpm_kv kv_request_limits
+fi
 rm -rf "$work"

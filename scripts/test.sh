@@ -59,8 +59,8 @@ use_namespaces() { # gives each test its own network and PID namespaces, so that
         impossible+=' + test(/_in_namespaces$/)'
     fi
 }
-build_released() {
-    scripts/released.sh
+build_released() { # build_released [OPTION]
+    scripts/released.sh "$@"
     case $? in
     0) ;;
     75) impossible+=' + test(/^released::|the_released_module/)' ;;
@@ -209,7 +209,7 @@ chaos)
     ;;
 soak)
     build
-    build_released
+    build_released --optimised
     use_namespaces
     long='(binary(cluster) & test(/^soak/)) + (binary(fpm) & test(/^site::year::a_year|^fleet::/))'
     rust "($long) & test(/${2:-.}/)" --no-capture --run-ignored only

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use kv_net::cluster::Vote;
 use support::fpm::client::Client;
 use support::fpm::master::{Fpm, Plan};
-use support::fpm::{becomes, metric_sum, start_all};
+use support::fpm::{becomes, metric_sum};
 use support::poll;
 
 use super::traffic::{Page, Traffic};
@@ -42,9 +42,21 @@ fn await_value<T: PartialEq + std::fmt::Debug>(what: &str, expected: T, look: im
     });
 }
 
+/// Waits until these hosts are ready, and share all slots.
+fn await_owners(clients: &[Client]) {
+    let size = clients.len();
+    let state = "[($it = ephpm_kv_info())['state'] . $it['reason'],
+        count($live = array_filter($it['members'], fn($member) => $member['live'])),
+        min([1, ...$slots = array_column($live, 'owner_slots')]), array_sum($slots)]";
+    for host in clients.iter().rev() {
+        await_value(&host.name, format!("[\"ready\",{size},1,16384]"), || host.eval(state));
+    }
+}
+
 impl Fleet {
     pub fn start(plans: &[Plan]) -> Self {
-        let hosts = start_all(plans);
+        let hosts: Vec<Fpm> = plans.iter().map(Fpm::start).collect();
+        await_owners(&clients(&hosts));
         locality::prepare(&hosts[0].client(0));
         let traffic = Traffic::start(clients(&hosts));
         let mut fleet = Self { traffic, hosts, kills: BTreeMap::new(), stage: 0, begun: Instant::now() };
@@ -99,12 +111,7 @@ impl Fleet {
     /// Waits until the hosts share all slots, gives them traffic, and checks the keys.
     fn settle(&mut self) {
         let (clients, size) = (clients(&self.hosts), self.hosts.len());
-        let state = "[($it = ephpm_kv_info())['state'] . $it['reason'],
-            count($live = array_filter($it['members'], fn($member) => $member['live'])),
-            min([1, ...$slots = array_column($live, 'owner_slots')]), array_sum($slots)]";
-        for host in clients.iter().rev() {
-            await_value(&host.name, format!("[\"ready\",{size},1,16384]"), || host.eval(state));
-        }
+        await_owners(&clients);
         self.traffic.route_to(clients.clone());
         self.traffic.await_round();
         self.check_values(&clients[size - 1]);

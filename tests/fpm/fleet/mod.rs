@@ -70,10 +70,9 @@ fn upgraded(mut host: Fpm, by_reload: bool) -> Fpm {
 #[test]
 #[ignore = "takes minutes: make soak ONLY=fleet"]
 fn an_upgrade_of_18_hosts_from_the_released_module_ends_with_local_reads() {
-    let released = |plan| Plan { module: released_module("0.3.0"), ..plan };
+    let released = |plan| Plan { module: released_module("0.3.0-optimised"), ..plan };
     let plans: Vec<Plan> = small_plans(18).into_iter().map(released).collect();
-    let mut fleet = Fleet::start(&plans[..3]);
-    fleet.add(&plans[3..]);
+    let mut fleet = Fleet::start(&plans);
     for turn in 0..17 {
         fleet.replace(|host| upgraded(host, turn % 2 == 0));
         let calls = fleet.remote_calls(17);
