@@ -353,6 +353,18 @@ fn a_node_whose_record_was_replaced_is_not_told_that_its_request_was_not_applied
 }
 
 #[test]
+fn the_workers_of_other_owners_do_not_replace_the_records_of_this_ones() {
+    let (store, hand) = store(64 << 20, true);
+    let stream = |number: u64| PROCESS_STREAM | number.wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    (0..3_000).for_each(|number| _ = incr_by(&store, b"k", &[1], stream(number), 1).unwrap());
+    hand.fetch_add(10_000, Ordering::Relaxed);
+    (3_000..90_000).for_each(|number| store.merge_applied(stream(number), &[1]).unwrap());
+    for number in 0..3_000 {
+        assert_eq!(store.resolve(stream(number), 2).unwrap(), Err(NotApplied(Cause::Rejected)));
+    }
+}
+
+#[test]
 fn of_thousands_of_processes_none_is_told_that_its_request_was_not_applied_when_it_was() {
     let (store, hand) = store(4 << 20, true);
     let stream = |number: u64| PROCESS_STREAM | number.wrapping_mul(0x9e37_79b9_7f4a_7c15);
@@ -372,7 +384,7 @@ fn of_thousands_of_processes_none_is_told_that_its_request_was_not_applied_when_
         (store.resolve(stream(1), 1).unwrap(), store.resolve(stream(1), 2).unwrap()),
         (Err(Unknown(Cause::Forgotten)), Ok(()))
     );
-    // Ten minutes later nobody asks any more, and there is room again.
+    // Eleven minutes later no node asks any more, and there is room again.
     hand.fetch_add(700_000, Ordering::Relaxed);
     assert_eq!(store.resolve(stream(30_000), 1).unwrap(), Err(NotApplied(Cause::Rejected)));
 }

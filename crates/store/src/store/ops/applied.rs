@@ -26,6 +26,10 @@ const PROCESS_IDS_KEPT: u64 = u64::BITS as u64;
 /// How long a node may try to resolve a request, in milliseconds. Members are remembered equally long.
 const STREAM_KEPT_MS: u64 = 600_000;
 
+/// A process's stream to this host counts as used for so many milliseconds longer. Batches bring the streams to all
+/// other owners, which are many more, and would replace it between two of its calls.
+const OWN_STREAM_LEAD_MS: u64 = 60_000;
+
 impl ProcessStreamIds {
     /// Whether another stream may reuse this record at `now_ms`.
     fn is_reusable(&self, now_ms: u64) -> bool {
@@ -160,7 +164,7 @@ impl Locked<'_> {
                 index
             }
         };
-        area.process_stream(index).used.store(now, Ordering::Relaxed);
+        area.process_stream(index).used.fetch_max(now, Ordering::Relaxed);
         Some(index)
     }
 
@@ -182,6 +186,8 @@ impl Locked<'_> {
     pub fn mark_applied(&mut self, request: RequestId) -> bool {
         if request.stream & PROCESS_STREAM != 0 {
             let Some(record) = self.process_stream(request.stream, Some(request.id)) else { return false };
+            let used_ms = self.inner.clock.now_ms() + OWN_STREAM_LEAD_MS;
+            self.area.process_stream(record).used.store(used_ms, Ordering::Relaxed);
             let new = request.id > self.get(&self.area.process_stream(record).last) && request.id <= ID_MAX;
             if new {
                 self.record_result(record, request.id, true);
