@@ -203,22 +203,10 @@ functions! {
     /// `ephpm_kv_get(string $key): ?string`
     fn get(args, result) {
         let key = args.key()?;
-        let got = host().get(in_namespace(key), |value| match value {
-            Value::Int(number) => Some(Got::Int(number)),
-            Value::Bytes(bytes) => Some(Got::Bytes(keep(bytes))),
-            Value::Placeholder(_) => None,
-        });
-        match got.map(Option::flatten) {
+        match host().get(in_namespace(key), Got::of).map(Option::flatten) {
             Ok(None) => {}
-            Ok(Some(Got::Int(number))) => {
-                let text = StackText::<24>::new(format_args!("{number}"));
-                result.set_zend_string(ZendStr::new(text.as_bytes(), false));
-            }
-            Ok(Some(Got::Bytes(kept))) => {
-                // SAFETY: nothing has used the scratch buffer since.
-                result.set_zend_string(ZendStr::new(unsafe { kept.bytes() }, false));
-                release_scratch();
-            }
+            // SAFETY: nothing has used the scratch buffer since.
+            Ok(Some(got)) => unsafe { got.return_in(result) },
             Err(refusal) => warn(key, refusal),
         }
     }
@@ -471,9 +459,39 @@ pub fn refuse(result: &mut Zval, key: &[u8], refusal: Refusal) {
     warn(key, refusal);
 }
 
-enum Got {
+/// A value on its way from the store to PHP.
+pub(super) enum Got {
     Int(i64),
     Bytes(Kept),
+}
+
+impl Got {
+    /// `None` for a placeholder.
+    #[inline]
+    pub(super) fn of(value: Value<'_>) -> Option<Self> {
+        match value {
+            Value::Int(number) => Some(Self::Int(number)),
+            Value::Bytes(bytes) => Some(Self::Bytes(keep(bytes))),
+            Value::Placeholder(_) => None,
+        }
+    }
+
+    /// # Safety
+    /// The scratch buffer has not been used since [`Self::of`].
+    #[inline]
+    pub(super) unsafe fn return_in(self, result: &mut Zval) {
+        match self {
+            Self::Int(number) => {
+                let text = StackText::<24>::new(format_args!("{number}"));
+                result.set_zend_string(ZendStr::new(text.as_bytes(), false));
+            }
+            Self::Bytes(kept) => {
+                // SAFETY: the caller's word.
+                result.set_zend_string(ZendStr::new(unsafe { kept.bytes() }, false));
+                release_scratch();
+            }
+        }
+    }
 }
 
 thread_local! {
@@ -489,7 +507,7 @@ thread_local! {
 const SCRATCH_KEPT: usize = 64 << 10;
 
 /// Bytes in the thread's scratch buffer.
-struct Kept {
+pub(super) struct Kept {
     start: *const u8,
     len: usize,
 }

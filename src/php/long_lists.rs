@@ -2,14 +2,17 @@
 //!
 //! PHP may leave by `longjmp` at that limit. So between two parts, all state lies on the stack or in PHP's memory.
 
+use std::mem::ManuallyDrop;
+
 use ext_php_rs::boxed::ZBox;
+use ext_php_rs::ffi::zend_hash_next_index_insert;
 use ext_php_rs::types::{ZendHashTable, ZendStr, Zval};
 use kv_store::error::Refusal;
 use kv_store::record::{Key, KeyBuf};
 use kv_store::store::text_of;
 
 use super::args::in_namespace;
-use super::functions::parked;
+use super::functions::{Got, parked};
 use super::host;
 use super::memory_limit::{bounded, is_exceeded};
 use crate::bridge::{Scope, Walk};
@@ -20,11 +23,28 @@ const WINDOW: usize = 16_384;
 /// The values of the keys in `names`, a list of strings. A missing key gives null. Errors: the store's refusals.
 pub fn values(names: &ZendHashTable) -> Result<ZBox<ZendHashTable>, Refusal> {
     let mut values = ZendHashTable::with_capacity(names.len() as u32);
-    // `false` marks a key that is not read yet.
-    (0..names.len()).for_each(|_| _ = values.push(false));
+    let (mut first, mut is_degraded) = (names.len(), false);
+    for (at, name) in texts(names).enumerate() {
+        let mut value = Zval::new();
+        match host().get_here(in_namespace(name), Got::of)? {
+            Some(got) => {
+                host().carry_degraded(&mut is_degraded);
+                // SAFETY: nothing has used the scratch buffer since.
+                got.into_iter().for_each(|got| unsafe { got.return_in(&mut value) });
+            }
+            // `false` marks a key that is not read yet.
+            None => {
+                value.set_bool(false);
+                first = first.min(at);
+            }
+        }
+        push(&mut values, value);
+        if is_exceeded() {
+            return Ok(values);
+        }
+    }
     let is_unread = |values: &ZendHashTable, at: usize| values.get_index(at as i64).is_some_and(Zval::is_false);
     let key = |at: usize| Some((at, KeyBuf::new(in_namespace(names.get_index(at as i64)?.zend_str()?.as_bytes()))));
-    let (mut first, mut is_degraded) = (0, false);
     loop {
         let unread = (first..names.len().min(first + WINDOW)).filter(|at| is_unread(&values, *at));
         let part = host().some_states(unread.filter_map(key), &mut is_degraded)?;
@@ -57,4 +77,15 @@ fn string(bytes: &[u8]) -> Zval {
     let mut value = Zval::new();
     value.set_zend_string(ZendStr::new(bytes, false));
     value
+}
+
+/// The bytes of a list of strings.
+pub fn texts(strings: &ZendHashTable) -> impl Iterator<Item = &[u8]> {
+    (0..strings.len()).filter_map(|at| Some(strings.get_index(at as i64)?.zend_str()?.as_bytes()))
+}
+
+/// Appends `value`. [`ZendHashTable::push`] would convert it, and call destructors.
+pub fn push(list: &mut ZendHashTable, value: Zval) {
+    // SAFETY: both are valid, and the list takes over the value's reference.
+    unsafe { zend_hash_next_index_insert(list, &mut *ManuallyDrop::new(value)) };
 }

@@ -27,6 +27,7 @@ pub unsafe extern "C" fn incr_multi(frame: *mut ExecuteData, result: *mut Zval) 
         let counts = new_table(deltas);
         // SAFETY: the table is new and has no other reference. From here on the result owns it.
         result.set_hashtable(unsafe { ZBox::from_raw(counts) });
+        let mut is_degraded = false;
         each(deltas, |item| {
             // Checked again: an element may be a reference, and a warning below may have run a script's handler.
             let delta = item.check()?;
@@ -36,6 +37,7 @@ pub unsafe extern "C" fn incr_multi(frame: *mut ExecuteData, result: *mut Zval) 
                     Some(kind) => host().incr_as(kind, in_namespace(name), delta, ttl_ms),
                     None => host().incr(in_namespace(name), delta, ttl_ms),
                 };
+                host().carry_degraded(&mut is_degraded);
                 counted.map_err(|refusal| handler::warn(name, refusal))
             });
             match counted {

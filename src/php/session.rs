@@ -66,12 +66,19 @@ impl OpenSession {
         let session = match self.0.take() {
             Some(session) if session.has_id(id) => session,
             other => {
-                other.into_iter().for_each(|session| host.close_session(session));
+                other.into_iter().for_each(|session| host.close_session(session, false));
                 Session::new(ini::namespace(), id)?
             }
         };
         Ok(self.0.insert(session))
     }
+}
+
+/// Whether PHP is shutting the request down.
+fn has_script_ended() -> bool {
+    const EG_FLAGS_IN_SHUTDOWN: u8 = 1;
+    // SAFETY: the globals of this thread exist while PHP calls us.
+    unsafe { (*ext_php_rs::ffi::ext_php_rs_executor_globals()).flags & EG_FLAGS_IN_SHUTDOWN != 0 }
 }
 
 /// Has PHP start its session extension before this module, if it has one.
@@ -203,7 +210,7 @@ unsafe extern "C" fn close(data: Data) -> c_int {
     handle(|host| {
         // SAFETY: PHP has no pointer to it any more.
         if let OpenSession(Some(session)) = *unsafe { Box::from_raw(opened) } {
-            host.close_session(session);
+            host.close_session(session, has_script_ended());
         }
         Ok(true)
     })

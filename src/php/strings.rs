@@ -13,6 +13,7 @@ use kv_store::store::{KEEP_TTL, text_of};
 use super::args::{Parsed, Thrown, in_namespace, value_error};
 use super::functions::{decide, functions, refuse};
 use super::handler::{emit, run, warn, warn_without_key};
+use super::long_lists::{push, texts};
 use super::multi::{check_name, each};
 use super::text::{Shown, StackText};
 use super::ttl::{ArgError, Number};
@@ -133,6 +134,10 @@ fn as_value(state: Option<State>) -> PhpValue {
 fn as_strings(table: *mut HashTable) -> Parsed<ZBox<ZendHashTable>> {
     let mut strings = ZendHashTable::new();
     each(table, |item| {
+        if item.value.is_string() {
+            push(&mut strings, item.value.shallow_clone());
+            return Ok(());
+        }
         let mut string = Zval::new();
         // SAFETY: called from within a function call; the format has no conversions. A converted string is the caller's.
         unsafe {
@@ -143,12 +148,8 @@ fn as_strings(table: *mut HashTable) -> Parsed<ZBox<ZendHashTable>> {
             let converted = ptr::NonNull::new(ffi::zval_try_get_string_func(item.value)).ok_or(Thrown)?;
             string.set_zend_string(ZendStr::new(ZBox::<ZendStr>::from_raw(converted.as_ptr()).as_bytes(), false));
         }
-        _ = strings.push(string);
+        push(&mut strings, string);
         Ok(())
     })?;
     Ok(strings)
-}
-
-fn texts(strings: &ZendHashTable) -> impl Iterator<Item = &[u8]> {
-    strings.values().filter_map(Zval::zend_str).map(ZendStr::as_bytes)
 }

@@ -47,6 +47,48 @@ fn each_owner_gets_one_message_up_to_its_size() {
 }
 
 #[test]
+fn large_values_that_a_host_reads_often_need_no_message() {
+    let mut cluster = Cluster::with(4, |spec| _ = spec.ini.insert("replicas".into(), "1".into()));
+    for bytes in [20_000, 20_001] {
+        prepare(&mut cluster, 30, bytes);
+        takes_messages(&mut cluster.hosts[0], SET, 3.0);
+        let host = &mut cluster.hosts[1];
+        let first = host.metric("ephpm_kv_remote_seconds_count");
+        poll("reads without a message", Duration::from_secs(10), || {
+            let before = host.metric("ephpm_kv_remote_seconds_count");
+            let read = host.eval(GET);
+            if read == "[true,false]" && host.metric("ephpm_kv_remote_seconds_count") == before {
+                Ok(())
+            } else {
+                Err(read)
+            }
+        });
+        assert!(host.metric("ephpm_kv_remote_seconds_count") > first, "this host is a replica of all");
+    }
+}
+
+#[test]
+fn no_owner_waits_for_the_answer_of_another() {
+    let mut cluster = Cluster::with(3, |spec| _ = spec.ini.insert("timeout_ms".into(), "10000".into()));
+    for (paused, other) in [(1, 2), (2, 1)] {
+        let key = cluster.keys_owned_by(&format!("host{other}"), "key", 1).remove(0);
+        prepare(&mut cluster, 100, 20);
+        takes_messages(&mut cluster.hosts[0], SET, 2.0);
+        prepare(&mut cluster, 100, 30);
+        let [caller, paused, other] = cluster.hosts.get_disjoint_mut([0, paused, other]).unwrap();
+        paused.stop();
+        std::thread::scope(|scope| {
+            let call = scope.spawn(|| caller.eval(SET));
+            poll("a value at the other owner", Duration::from_secs(5), || {
+                Some(other.eval(&format!("ephpm_kv_strlen('{key}')"))).filter(|len| len != "30").map_or(Ok(()), Err)
+            });
+            assert!(!call.is_finished());
+            paused.signal(libc::SIGCONT);
+        });
+    }
+}
+
+#[test]
 fn values_for_a_dead_owner_are_degraded_and_arrive_later() {
     let mut cluster = Cluster::new(3);
     prepare(&mut cluster, 300, 20);

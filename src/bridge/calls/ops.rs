@@ -217,6 +217,16 @@ impl Host {
         self.read(key, false, f)
     }
 
+    /// Like [`Self::get`], without a call. `f` gives `None` for a placeholder. `None`: another host must be asked.
+    #[inline]
+    pub fn get_here<R>(
+        &self,
+        key: Key<'_>,
+        f: impl FnMut(Value<'_>) -> Option<R>,
+    ) -> Result<Option<Option<R>>, Refusal> {
+        self.access()?.read_here(key, false, f)
+    }
+
     /// Like [`Self::get`]. A `fresh` read asks the owner although this host has a copy, as every read under a lock does.
     #[inline]
     pub(crate) fn read<R>(
@@ -231,20 +241,8 @@ impl Host {
             Value::Placeholder(_) => None,
             value => f.take().map(|f| f(value)),
         };
-        if let ReadRoute::Here { holds_lease } = access.route_read(key)
-            && !access.must_ask_owner(key, fresh)
-        {
-            match access.store.read(key, &mut whole)? {
-                Some(None) if access.can_ask() => {}
-                Some(None) => {
-                    access.record(Some(key), OpKind::Get, false);
-                    return Ok(None);
-                }
-                found => {
-                    access.record(Some(key), OpKind::Get, holds_lease);
-                    return Ok(found.flatten());
-                }
-            }
+        if let Some(found) = access.read_here(key, fresh, &mut whole)? {
+            return Ok(found);
         }
         let reply = access.ask(key, Op::Get { bytes: true });
         match reply.state {
@@ -471,6 +469,27 @@ impl SegmentAccess {
         holds_lease
     }
 
+    /// See [`Host::get_here`].
+    #[inline]
+    fn read_here<R>(
+        &self,
+        key: Key<'_>,
+        fresh: bool,
+        f: impl FnMut(Value<'_>) -> Option<R>,
+    ) -> Result<Option<Option<R>>, Refusal> {
+        let ReadRoute::Here { holds_lease } = self.route_read(key) else { return Ok(None) };
+        if self.must_ask_owner(key, fresh) {
+            return Ok(None);
+        }
+        let found = self.store.read(key, f)?;
+        let lacks_bytes = matches!(found, Some(None));
+        if lacks_bytes && self.can_ask() {
+            return Ok(None);
+        }
+        self.record(Some(key), OpKind::Get, holds_lease && !lacks_bytes);
+        Ok(Some(found.flatten()))
+    }
+
     /// Where a read of `key` runs.
     #[inline]
     pub(super) fn route_read(&self, key: Key<'_>) -> ReadRoute {
@@ -639,16 +658,11 @@ impl SegmentAccess {
             None => self.ask_owner(&call, deadline).unwrap_or_else(|| self.ask_node(&call, deadline)),
         };
         self.record_reply(&call, &reply, deadline);
-        if let (Op::Get { .. }, Some(state @ State { body: Body::Bytes(bytes), .. })) = (&call.op, &reply.state)
-            && !reply.degraded
-            && bytes.len() > self.config.small_value_max as usize
-        {
-            self.store.keep_if_read_often(&KeyState { key: call.key, state: state.clone() });
-        }
         reply
     }
 
-    /// Counts a call that another process has answered, or should have answered by `deadline`.
+    /// Counts a call that another process has answered, or should have answered by `deadline`. Keeps a large value
+    /// that this host reads often.
     pub(crate) fn record_reply(&self, call: &Call, reply: &Reply, deadline: Deadline<'_>) {
         if reply.degraded {
             let timed_out = deadline.for_node().left().is_zero();
@@ -659,6 +673,12 @@ impl SegmentAccess {
             call.op.kind(),
             if reply.degraded { Path::Degraded } else { Path::Remote },
         );
+        if let (Op::Get { .. }, Some(state @ State { body: Body::Bytes(bytes), .. })) = (&call.op, &reply.state)
+            && !reply.degraded
+            && bytes.len() > self.config.small_value_max as usize
+        {
+            self.store.keep_if_read_often(&KeyState { key: call.key.clone(), state: state.clone() });
+        }
         if is_unwitnessed(&self.store, call.key.as_key(), &call.op, &reply.outcome) {
             self.flag(Reason::Unwitnessed);
         }

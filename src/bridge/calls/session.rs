@@ -7,10 +7,12 @@ use kv_net::wire::message::{DirectCalls, Reply, Request};
 use kv_node::session::{Session, SessionHost, busy_owner, newer_version};
 use kv_store::config::Config;
 use kv_store::error::{Refusal, SessionRefusal};
+use kv_store::metrics::Path;
 use kv_store::record::{Body, Incarnation, Key, KeyBuf, State};
 use kv_store::segment::holder::Holder;
 use kv_store::store::{Store, Value};
 
+use super::thread_stats;
 use crate::bridge::Read;
 use crate::bridge::host::{Host, SegmentAccess};
 use crate::bridge::transport::direct::run_blocking;
@@ -61,13 +63,17 @@ impl Host {
     }
 
     /// Lets the next request have the session.
-    pub fn close_session(&self, session: Session) {
+    pub fn close_session(&self, session: Session, has_script_ended: bool) {
         #[cfg(feature = "testing")]
         if kv_node::fault_injection::keeps_lock() {
             return;
         }
         let _ = self.run_session(async |calls| {
-            session.close(calls).await;
+            if has_script_ended {
+                session.close_at_end(calls).await
+            } else {
+                session.close(calls).await
+            }
             Ok(())
         });
     }
@@ -125,6 +131,15 @@ impl SessionHost for BlockingCalls<'_> {
         let replies = access.ask_directly(direct, deadline).ok()?;
         calls.iter().zip(&replies).for_each(|(call, reply)| access.record_reply(call, reply, deadline));
         Some(replies)
+    }
+
+    fn post_directly(&self, direct: DirectCalls) -> bool {
+        let kind = direct.calls[0].op.kind();
+        let is_posted = self.access.post_directly(direct);
+        if is_posted {
+            thread_stats::record(self.access.segment.metrics(), kind, Path::Remote);
+        }
+        is_posted
     }
 
     async fn get_state(&self, key: Key<'_>) -> Result<Option<State>, Refusal> {

@@ -1,4 +1,4 @@
-//! Reads and writes several keys, with one message for each owner.
+//! Reads and writes several keys, with one message for each owner. All owners are asked at once.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ use super::thread_stats;
 use super::values::Read;
 use crate::bridge::host::{Host, SegmentAccess};
 
-/// A part of a read ends with the value or the message that brings it to so many bytes.
+/// A part of a read ends with the value or the messages that bring it to so many bytes.
 const PART_BYTES: usize = 4 << 20;
 
 /// The number of a key, its state, and whether that is degraded.
@@ -30,57 +30,48 @@ impl Host {
 
     /// Like [`Self::states`], and tells for each whether it is degraded.
     pub(super) fn read_each(&self, keys: &[KeyBuf], read: Read) -> Result<Vec<(Option<State>, bool)>, Refusal> {
-        let mut states = self.read_up_to(usize::MAX, keys.iter().cloned().enumerate(), read)?;
+        let (access, mut states, mut remote) = (self.access()?, Vec::new(), Vec::new());
+        for (at, key) in keys.iter().enumerate() {
+            if let Some(state) = access.local_state(key.as_key(), read)? {
+                states.push((at, state, self.degraded()));
+            } else {
+                access.store.count_read(key.as_key());
+                remote.push((at, key.clone()));
+            }
+        }
+        states.extend(access.read_at_owners(usize::MAX, remote.into_iter(), read)?);
+        thread_stats::set_degraded(states.iter().any(|(.., degraded)| *degraded));
         states.sort_unstable_by_key(|(at, ..)| *at);
         Ok(states.into_iter().map(|(_, state, degraded)| (state, degraded)).collect())
     }
 
-    /// The values of at least one of the numbered `keys`, in any order, and of no more than fit in a few MiB.
-    /// `is_degraded` carries the flag from one part of a call to the next. Errors: the store's refusals.
+    /// Reads numbered `keys` that [`Self::get_here`] has left to other hosts: at least one, in any order, and no more than
+    /// fit in a few MiB. `is_degraded` is as for [`Self::carry_degraded`]. Errors: the store's refusals.
     pub fn some_states(
         &self,
         keys: impl Iterator<Item = (usize, KeyBuf)>,
         is_degraded: &mut bool,
     ) -> Result<Vec<(usize, Option<State>)>, Refusal> {
-        let states = self.read_up_to(PART_BYTES, keys, Read::VALUE)?;
-        *is_degraded |= self.degraded();
+        let (access, mut expected) = (self.access()?, 0);
+        // All owners answer at once, so the lengths in this host's copies must bound the part beforehand.
+        let has_room = |(_, key): &(usize, KeyBuf)| {
+            let before = expected;
+            expected += access.store.held(key.as_key()).ok().flatten().map_or(0, |held| held.len as usize);
+            before < PART_BYTES
+        };
+        let states = access.read_at_owners(PART_BYTES, keys.take_while(has_room), Read::VALUE)?;
+        *is_degraded |= states.iter().any(|(.., degraded)| *degraded);
         thread_stats::set_degraded(*is_degraded);
         Ok(states.into_iter().map(|(at, state, _)| (at, state)).collect())
     }
 
-    /// Reads keys until their values have `room` bytes.
-    fn read_up_to(
-        &self,
-        mut room: usize,
-        keys: impl Iterator<Item = (usize, KeyBuf)>,
-        read: Read,
-    ) -> Result<Vec<Numbered>, Refusal> {
-        let (access, mut states, mut calls) = (self.access()?, Vec::new(), Vec::new());
-        for (at, key) in keys {
-            let Some(state) = access.local_state(key.as_key(), read)? else {
-                calls.push((at, Call { key, op: Op::Get { bytes: read.bytes } }));
-                continue;
-            };
-            take_room(&mut room, state.as_ref());
-            states.push((at, state, self.degraded()));
-            if room == 0 {
-                break;
-            }
+    /// Ends one part of a call on several keys. `is_degraded` carries the flag from each part to the later ones.
+    #[inline]
+    pub fn carry_degraded(&self, is_degraded: &mut bool) {
+        *is_degraded |= self.degraded();
+        if *is_degraded {
+            thread_stats::set_degraded(true);
         }
-        let mut replies = access.ask_owners_up_to(&mut room, &calls);
-        for (at, call) in calls {
-            match replies.remove(&at) {
-                Some(reply) if !reply.degraded => states.push((at, reply.state, false)),
-                _ if room == 0 && !states.is_empty() => {}
-                _ => {
-                    let state = access.state(call.key.as_key(), read)?;
-                    take_room(&mut room, state.as_ref());
-                    states.push((at, state, self.degraded()));
-                }
-            }
-        }
-        thread_stats::set_degraded(states.iter().any(|(.., degraded)| *degraded));
-        Ok(states)
     }
 
     /// Stores the values. Error: the index of a refused one, and why. Any of the others may be stored then.
@@ -109,6 +100,29 @@ impl Host {
 }
 
 impl SegmentAccess {
+    /// Reads keys until their values have `room` bytes.
+    fn read_at_owners(
+        &self,
+        mut room: usize,
+        keys: impl Iterator<Item = (usize, KeyBuf)>,
+        read: Read,
+    ) -> Result<Vec<Numbered>, Refusal> {
+        let calls: Vec<_> = keys.map(|(at, key)| (at, Call { key, op: Op::Get { bytes: read.bytes } })).collect();
+        let (mut replies, mut states) = (self.ask_owners_up_to(&mut room, &calls), Vec::new());
+        for (at, call) in calls {
+            match replies.remove(&at) {
+                Some(reply) if !reply.degraded => states.push((at, reply.state, false)),
+                _ if room == 0 && !states.is_empty() => {}
+                _ => {
+                    let state = self.state(call.key.as_key(), read)?;
+                    take_room(&mut room, state.as_ref());
+                    states.push((at, state, thread_stats::degraded()));
+                }
+            }
+        }
+        Ok(states)
+    }
+
     /// Sends numbered reads or sets straight to their owners. A call without a reply must be made by itself.
     fn ask_owners(&self, calls: &[(usize, Call)]) -> BTreeMap<usize, Reply> {
         let mut room = usize::MAX;
@@ -122,18 +136,21 @@ impl SegmentAccess {
             let owner = direct_owner(self.segment.table(), placement::slot(call.key.as_key().name));
             owner.inspect(|owner| by_owner.entry(*owner).or_default().push((*at, call)));
         }
-        for mut rest in by_owner.values().map(Vec::as_slice) {
-            while !rest.is_empty() && *room != 0 {
-                let direct = message_of(rest.iter().map(|(_, call)| *call));
-                let deadline = self.deadline();
-                let Ok(answered) = self.ask_directly(direct, deadline) else { break };
-                for (reply, (at, call)) in answered.into_iter().zip(rest) {
+        let mut unsent: Vec<_> = by_owner.iter().map(|(owner, calls)| (*owner, calls.as_slice())).collect();
+        while !unsent.is_empty() && *room != 0 {
+            let round = std::mem::take(&mut unsent);
+            let messages = round.iter().map(|(owner, calls)| (*owner, message_of(calls.iter().map(|(_, call)| *call))));
+            self.ask_at_once(messages.collect(), |message, answered, deadline| {
+                let (owner, calls) = round[message];
+                if answered.len() < calls.len() {
+                    unsent.push((owner, &calls[answered.len()..]));
+                }
+                for (reply, (at, call)) in answered.into_iter().zip(calls) {
                     self.record_reply(call, &reply, deadline);
                     take_room(room, reply.state.as_ref());
                     replies.insert(*at, reply);
-                    rest = &rest[1..];
                 }
-            }
+            });
         }
         replies
     }

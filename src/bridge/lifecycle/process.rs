@@ -132,7 +132,8 @@ fn leave_php(name: &std::ffi::CStr, title: &str, keep: &[RawFd]) {
         libc::prctl(libc::PR_SET_NAME, name.as_ptr());
         libc::chdir(c"/".as_ptr());
     }
-    raise_descriptor_limit();
+    // Connections to every process of the host and every member take more than the usual soft limit.
+    kv_net::dataplane::descriptors::raise_limit();
     show(title);
     FREE_HEAP.get().inspect(|free| free());
 }
@@ -202,18 +203,6 @@ fn drop_memory() {
         };
         // SAFETY: shared anonymous memory is PHP's, its extensions' or `family`'s, and none of them runs here again.
         unsafe { libc::munmap(from as *mut libc::c_void, to - from) };
-    }
-}
-
-/// Connections to every process of the host and every member take more than the usual soft limit.
-fn raise_descriptor_limit() {
-    // SAFETY: `limit` is valid to write to and to read.
-    unsafe {
-        let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
-        if libc::getrlimit(libc::RLIMIT_NOFILE, &mut limit) == 0 {
-            limit.rlim_cur = limit.rlim_max.min(65_536).max(limit.rlim_cur);
-            libc::setrlimit(libc::RLIMIT_NOFILE, &limit);
-        }
     }
 }
 

@@ -1,14 +1,18 @@
 //! Direct connections from a PHP thread to the owners that it often calls. They save the detour through the node. A
 //! call that is not applied there goes to the node, and the node resolves calls with an unknown result.
 
+mod posted;
+
 use std::cell::RefCell;
+use std::hash::{BuildHasher, RandomState};
 use std::rc::Rc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 use kv_net::dataplane::Limits;
 use kv_net::dataplane::client_blocking::{Blocking, ConnectError, RemoteNode};
+use kv_net::dataplane::descriptors::DirectPermit;
 use kv_net::wire::hello::{DIRECT_SINCE, LocalHello};
 use kv_net::wire::message::{Call, DirectCalls, Reply, Request, Response};
 use kv_node::caller::{direct_owner, estimate, keep_answer, note_reply};
@@ -31,22 +35,19 @@ use crate::bridge::lifecycle::fork::{OfProcess, pid};
 /// Calls of a thread to one owner before it connects to it: a short script is done sooner without.
 const CALLS_FIRST: u32 = 8;
 
-/// How long a thread goes through its node after an owner has not answered or could not be reached, doubling from the first to
+/// How long a thread goes through its node at most after an owner has not answered or could not be reached, doubling from the first to
 /// the second.
 const PAUSE: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(300));
 
 /// Part of a caller's time that connecting may take at most.
 const CONNECT_PART: u32 = 4;
 
-/// Most connections of one process, however many threads it has: PHP needs descriptors, too.
-const LINKS_MAX: usize = 128;
+/// So many connections of a process keep their buffers between two calls.
+const BUFFERED_MAX: u64 = 8;
 
 thread_local! {
     static LINKS: RefCell<Option<OfProcess<DirectLinks>>> = const { RefCell::new(None) };
 }
-
-/// Connections of this process.
-static OPEN: AtomicUsize = AtomicUsize::new(0);
 
 /// The links of one thread.
 struct DirectLinks {
@@ -79,12 +80,7 @@ pub(crate) struct OwnerConnection {
     pub(crate) owner: Callee,
     /// The thread's last cell, which is probably still free.
     pub(crate) cell: usize,
-}
-
-impl Drop for OwnerConnection {
-    fn drop(&mut self) {
-        OPEN.fetch_sub(1, Ordering::Relaxed);
-    }
+    permit: DirectPermit,
 }
 
 /// The connections that one message of direct calls may use.
@@ -114,9 +110,9 @@ impl Links for CallLinks<'_> {
             return false;
         }
         let until = self.deadline.for_node().within(self.access.witness_timeout());
-        let mut has_second = false;
-        let ask_second = || has_second = self.access.ask_another(second, &request, self.deadline) == Ok(Response::Done);
-        self.blocking.call_while(&request, until, ask_second) == Ok(Response::Done) && has_second
+        self.blocking.post(&request, until).is_ok()
+            && self.access.ask_another(second, &request, self.deadline) == Ok(Response::Done)
+            && self.blocking.response(until) == Ok(Response::Done)
     }
 }
 
@@ -179,16 +175,26 @@ impl SegmentAccess {
         request: &Request,
         until: Deadline<'_>,
     ) -> CallResult<Response> {
-        let member = self.segment.table().member(to.index);
         if let Request::Witness(..) = request {
             let until = until.within(self.witness_timeout());
             return if self.is_current(to) { blocking.call(request, until) } else { Err(NotApplied(Cause::Rejected)) };
         }
         blocking.stamp_next();
         let response = blocking.call(request, until);
+        self.note_response(blocking, to, request, &response);
+        response
+    }
+
+    fn note_response(
+        &self,
+        blocking: &mut Blocking,
+        from: &Callee,
+        request: &Request,
+        response: &CallResult<Response>,
+    ) {
         match response {
             Ok(Response::Direct(_)) => {
-                member.note_answer();
+                self.segment.table().member(from.index).note_answer();
                 if let Request::Direct(direct) = request {
                     note_reply(&self.store, &direct.calls, blocking.latency());
                 }
@@ -196,7 +202,6 @@ impl SegmentAccess {
             Err(Unknown(_)) => blocking.give_up(),
             _ => {}
         }
-        response
     }
 
     /// Asks this host's node, or a second witness.
@@ -229,25 +234,23 @@ impl SegmentAccess {
         deadline: Deadline<'_>,
         ask: impl FnOnce(&mut OwnerConnection, Option<&CellGuard<'_>>) -> Option<T>,
     ) -> Option<T> {
+        let link = self.link(index)?;
+        let mut link = link.state.try_borrow_mut().ok()?;
+        let connection = self.connection(&mut link, index, is_due, deadline)?;
+        // A leaving node waits for the cell, so the thread keeps it until an unanswered call is in the mailbox.
+        let cell = self.segment.calls().enter(connection.cell);
+        let result = ask(connection, cell.as_ref());
+        link.end_call(result.is_some());
+        result
+    }
+
+    /// This thread's link to the member at `index`.
+    fn link(&self, index: u16) -> Option<Rc<DirectLink>> {
         // A script without `ephpm_kv.bind` lacks the settings that an owner checks.
         self.launcher.as_ref()?;
         // A thread that is being torn down has no connections any more.
         let (origin, table) = (self.segment.origin(), self.segment.table());
-        let link = LINKS.try_with(|links| DirectLinks::link(&mut links.borrow_mut(), origin, index, table)).ok()?;
-        let mut link = link.state.try_borrow_mut().ok()?;
-        if is_due {
-            link.calls = link.calls.max(CALLS_FIRST);
-        }
-        let connection = self.connection(&mut link, index, deadline)?;
-        // A leaving node waits for the cell, so the thread keeps it until an unanswered call is in the mailbox.
-        let cell = self.segment.calls().enter(connection.cell);
-        let result = ask(connection, cell.as_ref());
-        if connection.blocking.is_lost() {
-            link.rest(Instant::now());
-        } else if result.is_some() {
-            link.pause = Duration::ZERO;
-        }
-        result
+        LINKS.try_with(|links| DirectLinks::link(&mut links.borrow_mut(), origin, index, table)).ok()
     }
 
     /// Sends an increment or a hit, together with those of other threads.
@@ -275,6 +278,7 @@ impl SegmentAccess {
         &self,
         link: &'a mut LinkState,
         index: u16,
+        is_due: bool,
         deadline: Deadline<'_>,
     ) -> Option<&'a mut OwnerConnection> {
         let now = deadline.begun;
@@ -286,11 +290,15 @@ impl SegmentAccess {
             (link.connection, link.calls) = (None, 0);
         }
         if link.connection.is_none() {
-            link.calls += 1;
-            if link.calls <= CALLS_FIRST || OPEN.load(Ordering::Relaxed) >= LINKS_MAX {
+            link.calls = link.calls.saturating_add(1);
+            if link.calls <= CALLS_FIRST && !is_due {
                 return None;
             }
-            match self.connect(index, deadline.left() / CONNECT_PART)? {
+            let Some(permit) = DirectPermit::take() else {
+                link.rest(now);
+                return None;
+            };
+            match self.connect(index, permit, deadline.left() / CONNECT_PART)? {
                 Ok(connection) => link.connection = Some(connection),
                 Err(error) => {
                     if let ConnectError::Refused(_) = error {
@@ -305,7 +313,12 @@ impl SegmentAccess {
     }
 
     /// `None`: this host or that one is not in the table as it should be.
-    fn connect(&self, index: u16, timeout: Duration) -> Option<Result<OwnerConnection, ConnectError>> {
+    fn connect(
+        &self,
+        index: u16,
+        permit: DirectPermit,
+        timeout: Duration,
+    ) -> Option<Result<OwnerConnection, ConnectError>> {
         let table = self.segment.table();
         let member = table.member(index);
         let seals = seals_of(&self.segment, self.config.secret);
@@ -328,9 +341,8 @@ impl SegmentAccess {
         let _stdio = stdio::reserve();
         let connected = Blocking::connect_remote(&far, &hello, Limits::new(self.config.value_max).frame_max, timeout);
         Some(connected.map(|(blocking, peer)| {
-            OPEN.fetch_add(1, Ordering::Relaxed);
             let owner = Callee { index, node_id: peer.node_id, origin: peer.origin, generation: peer.generation };
-            OwnerConnection { blocking, owner, cell: pid() as usize }
+            OwnerConnection { blocking, owner, cell: pid() as usize, permit }
         }))
     }
 }
@@ -377,10 +389,25 @@ impl DirectLink {
 }
 
 impl LinkState {
+    fn end_call(&mut self, is_answered: bool) {
+        let Some(OwnerConnection { blocking, permit, .. }) = &mut self.connection else { return };
+        if blocking.is_lost() {
+            return self.rest(Instant::now());
+        }
+        if permit.earlier() >= BUFFERED_MAX {
+            blocking.free_buffers();
+        }
+        if is_answered {
+            self.pause = Duration::ZERO;
+        }
+    }
+
     /// Hangs up, and leaves the owner to the node for a while.
     fn rest(&mut self, now: Instant) {
         self.connection = None;
         self.pause = (2 * self.pause).clamp(PAUSE.0, PAUSE.1);
-        self.not_before = Some(now + self.pause);
+        // Workers that have failed together must not come back together.
+        let permille = 500 + (RandomState::new().hash_one(pid()) % 500) as u32;
+        self.not_before = Some(now + self.pause * permille / 1_000);
     }
 }

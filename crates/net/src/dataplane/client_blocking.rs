@@ -16,6 +16,7 @@ use kv_store::clock::Clock;
 use kv_store::config::secret::SecretKey;
 use kv_store::error::NoReply::{NotApplied, Unknown};
 use kv_store::error::{CallResult, Cause};
+use rustix::buffer::spare_capacity;
 use rustix::io::Errno;
 use rustix::net::sockopt::{self, Timeout};
 use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketAddrUnix, SocketFlags, SocketType};
@@ -23,7 +24,8 @@ use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketAddrUnix, SocketFla
 use super::age::{ClockSender, DelayEstimator};
 use super::io::tune;
 use super::spin::{self, SpinPolicy};
-use super::{Patience, UnixAddr, stream_of_process};
+use super::{Patience, UnixAddr, descriptors, stream_of_process};
+use crate::buffer::free_empty;
 use crate::seal::DecryptError;
 use crate::seal::channel::{ANSWER_LEN, Algorithm, Cipher, Handshake};
 use crate::wire::hello::{HELLO_LEN_MAX, Hello, HelloRefused, LocalHello, RefusalCode, decode_answer, encode_hello};
@@ -81,6 +83,9 @@ const BLOCKS_AT_MOST: Duration = Duration::from_millis(30);
 /// Most reads of a call after its deadline. They take a mebibyte, and a peer that never stops sending cannot hold the caller.
 const LATE_READS_MAX: u32 = 64;
 
+/// Most bytes of one read.
+const READ_MAX: usize = 16 << 10;
+
 /// A connection to a node.
 pub struct Blocking {
     socket: OwnedFd,
@@ -102,7 +107,7 @@ pub struct Blocking {
     latency: Duration,
     read: BytesMut,
     write: BytesMut,
-    scratch: Box<[u8]>,
+    scratch: Vec<u8>,
     /// Set if the connection goes to another host.
     remote: Option<Box<RemoteState>>,
 }
@@ -160,7 +165,8 @@ impl Blocking {
         let deadline = Instant::now() + timeout;
         let stream = TcpStream::connect_timeout(&remote.address, timeout.max(Duration::from_micros(1)))?;
         tune(&stream)?;
-        let mut blocking = Self { remote: Some(Box::default()), ..Self::over(stream.into(), frame_max)? };
+        let socket = descriptors::higher(&stream).unwrap_or_else(|| stream.into());
+        let mut blocking = Self { remote: Some(Box::default()), ..Self::over(socket, frame_max)? };
         if let Some(key) = &remote.key {
             let cipher = blocking.seal(key, Algorithm::fastest(remote.version), deadline)?;
             blocking.remote = Some(Box::new(RemoteState { cipher: Some(cipher), ..RemoteState::default() }));
@@ -191,7 +197,7 @@ impl Blocking {
             latency: Duration::ZERO,
             read: BytesMut::new(),
             write: BytesMut::new(),
-            scratch: vec![0; 16 << 10].into(),
+            scratch: Vec::new(),
             remote: None,
         })
     }
@@ -275,18 +281,34 @@ impl Blocking {
         self.await_all(first, patience, answered)
     }
 
-    /// Like [`Blocking::call`], but runs `meanwhile` between the request and the wait for its response.
-    pub fn call_while(
-        &mut self,
-        request: &Request,
-        patience: impl Patience,
-        meanwhile: impl FnOnce(),
-    ) -> CallResult<Response> {
-        self.send_all([request], false, patience)?;
-        meanwhile();
+    /// The first half of a [call](Self::call). If no [`Self::response`] follows, the next call skips the answer.
+    pub fn post(&mut self, request: &Request, patience: impl Patience) -> CallResult {
+        self.send_all([request], false, patience)
+    }
+
+    /// Waits for the response to the request that was just [posted](Self::post).
+    pub fn response(&mut self, patience: impl Patience) -> CallResult<Response> {
         let mut answer = None;
         self.await_all(self.id_last, patience, |_, response| answer = Some(response))?;
+        self.latency = self.used.elapsed();
         answer.ok_or(Unknown(Cause::Disconnected))
+    }
+
+    /// Waits until one of `connections` has input, and returns its position. `None`: none had any by `deadline`.
+    pub fn first_readable<'c>(connections: impl Iterator<Item = &'c Self>, deadline: Instant) -> Option<usize> {
+        let mut sockets: Vec<_> = connections.map(|connection| connection.poll_for(libc::POLLIN)).collect();
+        wait_for_any(&mut sockets, deadline).ok()?;
+        sockets.iter().position(|socket| socket.revents != 0)
+    }
+
+    /// Frees the buffers until the next call.
+    pub fn free_buffers(&mut self) {
+        self.scratch = Vec::new();
+        free_empty([&mut self.read, &mut self.write]);
+        if let Some(RemoteState { sealed, sealed_in, .. }) = self.remote.as_deref_mut() {
+            sealed.clear();
+            free_empty([sealed, sealed_in]);
+        }
     }
 
     fn send_all<'r>(
@@ -402,6 +424,8 @@ impl Blocking {
         if now.saturating_duration_since(self.used.max(self.probed)) > PROBE_AFTER {
             let look = rustix::net::recv(&self.socket, &mut [0_u8; 1][..], RecvFlags::PEEK | RecvFlags::DONTWAIT);
             self.lost |= !matches!(look, Ok((1.., _)) | Err(Errno::AGAIN | Errno::INTR));
+            // An unread answer hides the end of the input.
+            self.lost |= look.is_ok() && self.wait(libc::POLLRDHUP, now).is_ok();
             self.probed = now;
         }
         self.lost |= now.saturating_duration_since(self.used) > IDLE_MAX;
@@ -440,23 +464,11 @@ impl Blocking {
     /// Waits until the socket can be read (or written) without blocking. Error: `deadline` has passed. It looks once
     /// even then, because this thread may have waited for a processor while its answer arrived.
     fn wait(&self, events: libc::c_short, deadline: Instant) -> io::Result<()> {
-        let mut poll = libc::pollfd { fd: self.socket.as_raw_fd(), events, revents: 0 };
-        loop {
-            let left = deadline.saturating_duration_since(Instant::now());
-            let time = libc::timespec {
-                tv_sec: libc::time_t::try_from(left.as_secs()).unwrap_or(libc::time_t::MAX),
-                tv_nsec: left.subsec_nanos().into(),
-            };
-            // SAFETY: one pollfd and one timespec that live through the call; no signal mask is passed.
-            match unsafe { libc::ppoll(&mut poll, 1, &time, std::ptr::null()) } {
-                0 => return Err(io::ErrorKind::TimedOut.into()),
-                1.. => return Ok(()),
-                _ => match io::Error::last_os_error() {
-                    error if error.kind() == io::ErrorKind::Interrupted => {}
-                    error => return Err(error),
-                },
-            }
-        }
+        wait_for_any(&mut [self.poll_for(events)], deadline)
+    }
+
+    fn poll_for(&self, events: libc::c_short) -> libc::pollfd {
+        libc::pollfd { fd: self.socket.as_raw_fd(), events, revents: 0 }
     }
 
     /// Sends all of `write`. After an error the last frame is incomplete, so the peer does not apply it. A partial send
@@ -517,7 +529,9 @@ impl Blocking {
     }
 
     fn read_once(&mut self, flags: RecvFlags) -> Result<usize, Errno> {
-        let (count, _) = rustix::net::recv(&self.socket, &mut self.scratch[..], flags)?;
+        self.scratch.clear();
+        self.scratch.reserve(READ_MAX);
+        let (count, _) = rustix::net::recv(&self.socket, spare_capacity(&mut self.scratch), flags)?;
         Ok(count)
     }
 
@@ -586,4 +600,24 @@ fn left(deadline: Instant) -> io::Result<Duration> {
     let left = deadline.saturating_duration_since(Instant::now());
     // A socket timeout below one microsecond would become 0, which means no timeout.
     if left < Duration::from_micros(1) { Err(io::ErrorKind::TimedOut.into()) } else { Ok(left) }
+}
+
+/// [`Blocking::wait`] for several sockets.
+fn wait_for_any(sockets: &mut [libc::pollfd], deadline: Instant) -> io::Result<()> {
+    loop {
+        let left = deadline.saturating_duration_since(Instant::now());
+        let time = libc::timespec {
+            tv_sec: libc::time_t::try_from(left.as_secs()).unwrap_or(libc::time_t::MAX),
+            tv_nsec: left.subsec_nanos().into(),
+        };
+        // SAFETY: the slice and the timespec live through the call; no signal mask is passed.
+        match unsafe { libc::ppoll(sockets.as_mut_ptr(), sockets.len() as libc::nfds_t, &time, std::ptr::null()) } {
+            0 => return Err(io::ErrorKind::TimedOut.into()),
+            1.. => return Ok(()),
+            _ => match io::Error::last_os_error() {
+                error if error.kind() == io::ErrorKind::Interrupted => {}
+                error => return Err(error),
+            },
+        }
+    }
 }

@@ -15,7 +15,9 @@ use tokio::time::{Sleep, sleep, timeout};
 
 use super::age::{ClockSender, DelayEstimator, aged};
 use super::io::{Broken, Stream, poll_read, poll_write, write_all};
+use super::sealed::Channel;
 use super::{Answer, Handler, Limits, Peer};
+use crate::buffer::free_empty;
 use crate::wire::message::{Request, Response};
 use crate::wire::older::response_for;
 use crate::wire::{WireError, decode_frame, decode_request, encode_response};
@@ -47,7 +49,7 @@ impl From<WireError> for End {
 }
 
 pub(super) struct Connection<S> {
-    stream: S,
+    stream: Channel<S>,
     read: BytesMut,
     write: BytesMut,
     later: JoinSet<(u64, Response)>,
@@ -66,7 +68,7 @@ pub(super) struct Connection<S> {
 
 impl<S: Stream> Connection<S> {
     /// Wraps a stream after its hello. `read` holds the bytes that followed the hello.
-    pub(super) fn new(stream: S, read: BytesMut, limits: Limits) -> Self {
+    pub(super) fn new(stream: Channel<S>, read: BytesMut, limits: Limits) -> Self {
         let (ages, clock_sender) = (DelayEstimator::default(), ClockSender::default());
         Self {
             stream,
@@ -99,9 +101,17 @@ impl<S: Stream> Connection<S> {
     }
 
     /// Serves until the connection ends. May be dropped at any point and [`Connection::close`]d then.
-    pub(super) async fn serve(&mut self, peer: &Peer, handler: &dyn Handler) -> End {
+    pub(super) async fn serve(&mut self, peer: &Peer, handler: &dyn Handler, keeps_buffers: bool) -> End {
         (self.sends_clock, self.version) = (!peer.local, peer.version);
-        poll_fn(|cx| self.poll(peer, handler, cx)).await
+        poll_fn(|cx| {
+            let polled = self.poll(peer, handler, cx);
+            if !keeps_buffers {
+                free_empty([&mut self.read, &mut self.write]);
+                self.stream.free_buffers();
+            }
+            polled
+        })
+        .await
     }
 
     fn poll(&mut self, peer: &Peer, handler: &dyn Handler, cx: &mut Context<'_>) -> Poll<End> {

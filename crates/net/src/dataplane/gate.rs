@@ -1,6 +1,6 @@
-//! Limits the connections of a listener: in total, per source address, and during the handshake.
+//! Limits the connections of a listener: those in their handshake by source address, the admitted ones in total.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
 
@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::Limits;
+use super::descriptors::DirectPermit;
 
 /// The source of a connection, as the kernel reports it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -31,17 +32,17 @@ impl Caller {
     }
 }
 
-/// One source may use `1 / SOURCE_DIVISOR` of each limit.
+/// One source may have `1 / SOURCE_DIVISOR` of the half-open connections.
 const SOURCE_DIVISOR: usize = 4;
 
-/// Direct connections of PHP processes may use `1 / PROCESS_DIVISOR` of the connections. A process can fall back to its
-/// host's node, and that node must always be able to connect.
-const PROCESS_DIVISOR: usize = 2;
+/// So many direct connections keep their buffers between two requests.
+const BUFFERED_MAX: u64 = 128;
 
-/// A connection whose handshake is not done.
+/// A connection that is in its handshake, or has failed it.
 struct HalfOpen {
     id: u64,
-    source: Caller,
+    /// `None`: only the total limit applies.
+    source: Option<Caller>,
     /// Notified when the connection is evicted.
     eviction: Arc<Notify>,
 }
@@ -49,10 +50,8 @@ struct HalfOpen {
 #[derive(Default)]
 struct Counts {
     ids: u64,
-    /// Number of connections per source.
-    sources: HashMap<Caller, usize>,
-    /// Number of direct connections of PHP processes per source.
-    processes: HashMap<Caller, usize>,
+    /// The admitted connections, except for direct ones.
+    admitted: usize,
     /// Oldest first.
     half_open: VecDeque<HalfOpen>,
 }
@@ -80,78 +79,78 @@ impl Gate {
         Arc::new(Self { limits, counts: Mutex::default() })
     }
 
-    /// Admits a connection unless there are too many. If too many are half-open, evicts the oldest half-open one: a
-    /// real peer completes its handshake quickly.
-    pub(super) fn enter(self: &Arc<Self>, caller: Caller) -> Option<Permit> {
-        let source = caller.source();
-        let limits = &self.limits;
-        // All processes of this host are one source, so only the total limits apply to them.
-        let divisor = if source == Caller::Local { 1 } else { SOURCE_DIVISOR };
+    /// Counts a new connection. If too many are half-open, evicts the oldest: a real peer completes its handshake quickly.
+    pub(super) fn enter(self: &Arc<Self>, caller: Caller) -> Permit {
+        let source = (caller != Caller::Local).then(|| caller.source());
         let mut counts = self.counts.lock();
-        let (all, of_source) =
-            (counts.sources.values().sum::<usize>(), counts.sources.get(&source).copied().unwrap_or(0));
-        if all >= limits.connections_max || of_source >= limits.connections_max / divisor {
-            return None;
+        if source.is_some() {
+            counts.evict_oldest(self.limits.half_open_max / SOURCE_DIVISOR, |one| one.source == source);
         }
-        counts.evict_oldest(limits.half_open_max / divisor, |one| one.source == source);
-        counts.evict_oldest(limits.half_open_max, |_| true);
+        counts.evict_oldest(self.limits.half_open_max, |_| true);
         counts.ids += 1;
         let (id, eviction) = (counts.ids, Arc::new(Notify::new()));
-        *counts.sources.entry(source).or_default() += 1;
         counts.half_open.push_back(HalfOpen { id, source, eviction: eviction.clone() });
-        Some(Permit { gate: self.clone(), source, id, eviction, process: false })
+        Permit { gate: self.clone(), id, eviction, stage: Stage::HalfOpen }
     }
+}
+
+enum Stage {
+    HalfOpen,
+    Admitted,
+    Direct(DirectPermit),
 }
 
 /// Counts a connection against the limits until it is dropped.
 pub(super) struct Permit {
     gate: Arc<Gate>,
-    source: Caller,
     id: u64,
     eviction: Arc<Notify>,
-    process: bool,
+    stage: Stage,
 }
 
 impl Permit {
-    /// Counts the connection as a PHP process's. Returns `false` if there are too many of those.
-    pub(super) fn admit_process(&mut self) -> bool {
-        let most = self.gate.limits.connections_max / PROCESS_DIVISOR;
-        let mut counts = self.gate.counts.lock();
-        let of_source = counts.processes.get(&self.source).copied().unwrap_or(0);
-        self.process = counts.processes.values().sum::<usize>() < most && of_source < most / SOURCE_DIVISOR;
-        if self.process {
-            *counts.processes.entry(self.source).or_default() += 1;
+    /// The first message was made with the secret. It may be a replay, so the connection stays half-open. But it no
+    /// longer counts for its source, which all workers of a cluster may share.
+    pub(super) fn note_secret(&self) {
+        if let Some(one) = self.gate.counts.lock().half_open.iter_mut().rfind(|one| one.id == self.id) {
+            one.source = None;
         }
-        self.process
     }
 
-    /// Records that the handshake has completed or failed.
-    pub(super) fn end_handshake(&self) {
-        self.gate.counts.lock().half_open.retain(|one| one.id != self.id);
+    /// Ends the handshake. Direct connections take no room from nodes, to which they fall back. Error: why there is no room.
+    pub(super) fn admit(&mut self, is_direct: bool) -> Result<(), &'static str> {
+        let mut counts = self.gate.counts.lock();
+        self.stage = if is_direct {
+            let refusal = "too many direct connections for ulimit -n: further PHP processes call through their nodes";
+            Stage::Direct(DirectPermit::take().ok_or(refusal)?)
+        } else if counts.admitted < self.gate.limits.connections_max {
+            counts.admitted += 1;
+            Stage::Admitted
+        } else {
+            return Err("too many connections");
+        };
+        counts.half_open.retain(|one| one.id != self.id);
+        Ok(())
     }
 
-    /// Completes when the connection is evicted. That happens only during its handshake.
-    pub(super) async fn evicted(&self) {
-        self.eviction.notified().await;
+    /// Whether the connection may keep its buffers while it is idle.
+    pub(super) fn keeps_buffers(&self) -> bool {
+        !matches!(&self.stage, Stage::Direct(permit) if permit.earlier() >= BUFFERED_MAX)
+    }
+
+    /// Completes when the connection is evicted. That happens only while it is half-open.
+    pub(super) fn evicted(&self) -> impl Future<Output = ()> + use<> {
+        let eviction = self.eviction.clone();
+        async move { eviction.notified().await }
     }
 }
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        self.end_handshake();
-        let mut counts = self.gate.counts.lock();
-        decrement(&mut counts.sources, self.source);
-        if self.process {
-            decrement(&mut counts.processes, self.source);
-        }
-    }
-}
-
-fn decrement(counts: &mut HashMap<Caller, usize>, source: Caller) {
-    if let Some(count) = counts.get_mut(&source) {
-        *count -= 1;
-        if *count == 0 {
-            counts.remove(&source);
+        match self.stage {
+            Stage::HalfOpen => self.gate.counts.lock().half_open.retain(|one| one.id != self.id),
+            Stage::Admitted => self.gate.counts.lock().admitted -= 1,
+            Stage::Direct(_) => {}
         }
     }
 }
@@ -175,45 +174,47 @@ mod tests {
     #[tokio::test]
     async fn eviction_takes_the_oldest_half_open_connection() {
         let gate = gate();
-        let silent: Vec<Permit> = (0..3).filter_map(|_| gate.enter(from("192.0.2.1"))).collect();
+        let silent: Vec<Permit> = (0..3).map(|_| gate.enter(from("192.0.2.1"))).collect();
         assert!(is_evicted(&silent[0]).await, "the third of one place takes the first one's");
         assert!(!is_evicted(&silent[1]).await && !is_evicted(&silent[2]).await);
-        let others: Vec<Permit> = (2..9).filter_map(|last| gate.enter(from(&format!("192.0.2.{last}")))).collect();
-        assert_eq!(others.len(), 7);
+        let others: Vec<Permit> = (2..9).map(|last| gate.enter(from(&format!("192.0.2.{last}")))).collect();
         assert!(is_evicted(&silent[1]).await, "the ninth in all takes the oldest one's");
         assert!(!is_evicted(&others[0]).await);
     }
 
-    #[test]
-    fn one_source_gets_a_quarter_and_its_counts_are_released() {
+    #[tokio::test]
+    async fn only_the_total_limit_evicts_a_connection_that_has_shown_the_secret() {
         let gate = gate();
-        let enter = |caller| gate.enter(caller).inspect(Permit::end_handshake);
-        let many: Vec<Permit> = std::iter::from_fn(|| enter(from("192.0.2.1"))).collect();
-        assert_eq!(many.len(), 10);
-        assert!(enter(from("::ffff:192.0.2.1")).is_none(), "the same in other words");
-        assert!(enter(from("192.0.2.2")).is_some());
-        drop(many);
-        let counts = gate.counts.lock();
-        assert!(counts.sources.is_empty() && counts.half_open.is_empty());
+        let enter = |_| gate.enter(from("192.0.2.1"));
+        let workers: Vec<Permit> = (0..6).map(enter).inspect(Permit::note_secret).collect();
+        let silent: Vec<Permit> = (0..50).map(enter).collect();
+        assert!(is_evicted(&silent[47]).await && !is_evicted(&workers[0]).await);
+        let _replays: Vec<Permit> = (0..50).map(enter).inspect(Permit::note_secret).collect();
+        assert_eq!(gate.counts.lock().half_open.len(), 8);
     }
 
     #[test]
-    fn processes_leave_room_for_their_nodes() {
+    fn one_source_gets_all_admitted_connections_and_direct_ones_leave_them_to_nodes() {
         let gate = gate();
-        let enter = || gate.enter(from("192.0.2.1")).inspect(Permit::end_handshake);
-        let mut processes: Vec<Permit> = (0..7).filter_map(|_| enter()).collect();
-        let admitted = processes.iter_mut().map(Permit::admit_process).filter(|admitted| *admitted).count();
-        assert_eq!(admitted, 5, "half of this place's ten");
-        drop(processes);
-        assert!(enter().unwrap().admit_process());
-        assert!(gate.counts.lock().processes.is_empty());
+        let admit = |is_direct| {
+            let mut permit = gate.enter(from("192.0.2.1"));
+            permit.admit(is_direct).ok().map(|()| permit)
+        };
+        let direct: Vec<Permit> = (0..100).filter_map(|_| admit(true)).collect();
+        let nodes: Vec<Permit> = (0..100).filter_map(|_| admit(false)).collect();
+        assert_eq!((direct.len(), nodes.len()), (100, 40));
+        drop(nodes);
+        let counts = gate.counts.lock();
+        assert_eq!((counts.admitted, counts.half_open.len()), (0, 0));
     }
 
     #[test]
     fn an_ipv6_network_is_one_source_and_local_callers_get_the_full_limit() {
+        assert_eq!(from("::ffff:192.0.2.1").source(), from("192.0.2.1").source());
         assert_eq!(from("2001:db8::1").source(), from("2001:db8::ffff:0:1").source());
         assert_ne!(from("2001:db8::1").source(), from("2001:db8:0:1::1").source());
         let gate = gate();
-        assert_eq!(std::iter::from_fn(|| gate.enter(Caller::Local)).collect::<Vec<_>>().len(), 40);
+        let _local: Vec<Permit> = (0..20).map(|_| gate.enter(Caller::Local)).collect();
+        assert_eq!(gate.counts.lock().half_open.len(), 8);
     }
 }

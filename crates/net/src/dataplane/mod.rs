@@ -13,6 +13,7 @@ pub mod attach;
 pub mod bell;
 pub mod client_blocking;
 mod connection;
+pub mod descriptors;
 mod gate;
 mod io;
 pub mod link;
@@ -43,10 +44,10 @@ const _: () = assert!(placement::SLOTS == table::SLOTS);
 pub struct Limits {
     /// Largest value of a frame's length field, in bytes.
     pub frame_max: usize,
-    /// Most connections of one listener, half-open ones included; further ones are closed at once. A quarter of them
-    /// may come from one address (or one 64-bit network of IPv6).
+    /// Most admitted connections of one listener. Direct ones have [their own limit](descriptors::DirectPermit).
     pub connections_max: usize,
-    /// Most connections in their handshake; a further one evicts the oldest. A quarter may come from one address.
+    /// Most connections that are not admitted; a further one evicts the oldest. A quarter may come from one address (or
+    /// one 64-bit network of IPv6) without a sign of the secret.
     pub half_open_max: usize,
     /// Most unanswered requests of one connection.
     pub pending_max: usize,

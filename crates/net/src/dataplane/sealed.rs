@@ -8,7 +8,7 @@ use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 
 use super::io::{Broken, Stream, poll_read};
-use crate::buffer::consume;
+use crate::buffer::{consume, free_empty};
 use crate::seal::channel::{ANSWER_LEN, Algorithm, Cipher, Handshake, MAGIC_LEN, OPENING_LEN, answer};
 use crate::seal::{DecryptError, Seals};
 
@@ -57,6 +57,13 @@ impl<S: Stream> Channel<S> {
     fn sealed(stream: S, cipher: Cipher) -> Self {
         let [sealed_in, plain_in, sealed_out] = [(); 3].map(|()| BytesMut::new());
         Self { stream, sealing: Some(Box::new(Sealing { cipher, sealed_in, plain_in, sealed_out, accepted: 0 })) }
+    }
+
+    /// Frees the buffers that are empty.
+    pub(super) fn free_buffers(&mut self) {
+        if let Some(Sealing { sealed_in, plain_in, sealed_out, .. }) = self.sealing.as_deref_mut() {
+            free_empty([sealed_in, plain_in, sealed_out]);
+        }
     }
 
     /// Runs the handshake as the initiator.

@@ -19,7 +19,7 @@ use super::connection::{Connection, End};
 use super::gate::{Caller, Gate, Permit};
 use super::io::{Broken, Stream, read_hello, tune};
 use super::sealed::{Channel, HandshakeError};
-use super::{Handler, Limits, Peer, UnixAddr};
+use super::{Handler, Limits, Peer, UnixAddr, descriptors};
 use crate::seal::Seals;
 use crate::seal::channel::Algorithm;
 use crate::wire::encode_response;
@@ -28,6 +28,12 @@ use crate::wire::message::Response;
 
 /// First and longest pause after a failed accept (out of descriptors, say). The pause doubles each time.
 const ACCEPT_PAUSE: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(1));
+
+/// After a deploy all workers connect at once. The kernel lowers this to `net.core.somaxconn`.
+const BACKLOG: i32 = 4_096;
+
+/// After so many new connections the other tasks run. Otherwise a burst would delay calls, and evict its own handshakes.
+const ACCEPTS_AT_ONCE: u64 = 16;
 
 /// The server closes a PHP process's direct connection after this idle time. The process stops using it earlier.
 const PROCESS_IDLE_MAX: Duration = Duration::from_secs(30);
@@ -40,7 +46,9 @@ pub type HostListener = UnixListener;
 
 /// Listens for peers. Errors: the address is in use, or not this host's.
 pub async fn bind(address: SocketAddr) -> io::Result<PeerListener> {
-    TcpListener::bind(address).await
+    let listener = TcpListener::bind(address).await?;
+    rustix::net::listen(&listener, BACKLOG)?;
+    Ok(listener)
 }
 
 /// Listens for the host's own processes, and replaces a stale socket file. Errors: another process listens there
@@ -115,6 +123,7 @@ impl Listener for TcpListener {
 
     async fn accept(&self) -> io::Result<(TcpStream, Caller)> {
         let (stream, address) = TcpListener::accept(self).await?;
+        let stream = descriptors::higher(&stream).map_or(Ok(stream), |higher| TcpStream::from_std(higher.into()))?;
         Ok((stream, Caller::Remote(address.ip())))
     }
 
@@ -151,6 +160,17 @@ impl ServerShared {
         Arc::new(Self { hello, seals, limits, handler, gate: Gate::new(limits), log_throttle: Mutex::default() })
     }
 
+    /// Judges a hello, and tells the handler of the new peer.
+    fn admit(&self, hello: Hello, caller: Caller, permit: &mut Permit) -> Result<Peer, HelloRefused> {
+        let local = caller == Caller::Local;
+        let version = if local { self.hello.judge_local(&hello) } else { self.hello.judge(&hello) }?;
+        let peer = Peer::new(hello, version, local);
+        let refused = |reason| HelloRefused { code: RefusalCode::NotAdmitted, reason };
+        permit.admit(!local && peer.is_process()).map_err(|reason| refused(reason.to_owned()))?;
+        self.handler.connected(&peer).map_err(refused)?;
+        Ok(peer)
+    }
+
     fn report_refusal(&self, caller: Caller, what: &dyn std::fmt::Display) {
         self.handler.refused();
         if !self.log_throttle.lock().due(caller) {
@@ -178,7 +198,10 @@ impl Drop for Connected<'_> {
 async fn accept_all<L: Listener>(listener: L, shared: Arc<ServerShared>, mut stop: watch::Receiver<bool>) {
     let mut connections = JoinSet::new();
     let mut pause = ACCEPT_PAUSE.0;
-    loop {
+    for turn in 1_u64.. {
+        if turn.is_multiple_of(ACCEPTS_AT_ONCE) {
+            tokio::task::yield_now().await;
+        }
         let accepted = tokio::select! {
             biased;
             () = stopped(&mut stop) => break,
@@ -189,14 +212,11 @@ async fn accept_all<L: Listener>(listener: L, shared: Arc<ServerShared>, mut sto
             Ok((stream, caller)) => {
                 pause = ACCEPT_PAUSE.0;
                 while connections.try_join_next().is_some() {}
-                let Some(permit) = shared.gate.enter(caller) else {
-                    shared.report_refusal(caller, &"closed at once: too many connections");
-                    continue;
-                };
                 if let Err(error) = L::admit(&stream) {
                     shared.report_refusal(caller, &error);
                     continue;
                 }
+                let permit = shared.gate.enter(caller);
                 connections.spawn(serve_connection(stream, caller, permit, shared.clone(), stop.clone()));
             }
             Err(error) => {
@@ -224,73 +244,22 @@ async fn serve_connection<S: Stream>(
     shared: Arc<ServerShared>,
     mut stop: watch::Receiver<bool>,
 ) {
-    let mut read = BytesMut::new();
-    let opening = async {
-        let mut stream = Channel::answer(stream, shared.seals.as_deref()).await?;
-        let hello = receive_hello(&mut stream, &mut read).await;
-        Ok((stream, hello))
-    };
-    let opened = tokio::select! {
+    let evicted = permit.evicted();
+    let admitted = tokio::select! {
         () = stopped(&mut stop) => return,
-        () = permit.evicted() => return shared.report_refusal(caller, &"closed in the middle of its handshake: too many connections"),
-        opened = timeout(shared.limits.handshake_max, opening) => opened,
+        () = evicted => return shared.report_refusal(caller, &"closed in the middle of its handshake: too many connections"),
+        // The box frees the handshake's state when it is over.
+        admitted = Box::pin(shake_hands(stream, caller, &mut permit, &shared)) => admitted,
     };
-    permit.end_handshake();
-    let (stream, hello) = match opened {
-        Ok(Ok(opened)) => opened,
-        Ok(Err((stream, why))) => return refuse_handshake(stream, caller, &shared, why).await,
-        Err(_) => return tracing::debug!("no handshake in time"),
-    };
-    let mut connection = Connection::new(stream, read, shared.limits);
-    let hello = match hello {
-        Ok(hello) => hello,
-        Err(Broken::Wire(_)) if connection.begins_with(Algorithm::ChaCha.magic()) => {
-            shared.report_refusal(caller, &"it seals its traffic: ephpm_kv.secret is set there and not here");
-            return connection.close().await;
-        }
-        Err(Broken::Wire(error)) => {
-            shared.report_refusal(caller, &format_args!("no handshake: {error}"));
-            connection.queue(|out| encode_response(0, &Response::Error(error.to_string()), out));
-            return connection.close().await;
-        }
-        Err(Broken::DecryptError(why)) => return shared.report_refusal(caller, &why),
-        // Health checks and port scans end here, so this is not a warning.
-        Err(error) => return tracing::debug!("no handshake: {error}"),
-    };
-    let stream_id = hello.stream;
-    let local = caller == Caller::Local;
-    let judged = match local {
-        true => shared.hello.judge_local(&hello),
-        false => shared.hello.judge(&hello),
-    };
-    if judged.is_ok() && !local && hello.is_process() && !permit.admit_process() {
-        // Not logged: the process falls back to its host's node.
-        let reason = "too many direct connections from PHP processes".to_string();
-        connection.queue(|out| encode_answer(&Err(HelloRefused { code: RefusalCode::NotAdmitted, reason }), out));
-        return connection.close().await;
-    }
-    let admitted = judged.and_then(|version| {
-        let peer = Peer::new(hello, version, local);
-        match shared.handler.connected(&peer) {
-            Ok(()) => Ok(peer),
-            Err(reason) => Err(HelloRefused { code: RefusalCode::NotAdmitted, reason }),
-        }
-    });
-    let peer = match admitted {
-        Ok(peer) => peer,
-        Err(refused) => {
-            shared.report_refusal(caller, &refused);
-            connection.queue(|out| encode_answer(&Err(refused), out));
-            return connection.close().await;
-        }
-    };
+    let Some((mut connection, peer)) = admitted else { return };
+    let local = peer.local;
     let connected = Connected { handler: &*shared.handler, peer: &peer };
-    connection.queue(|out| encode_answer(&Ok(shared.hello.hello(stream_id, false)), out));
+    connection.queue(|out| encode_answer(&Ok(shared.hello.hello(peer.stream, false)), out));
     let frames_received = connection.frames_received();
     let end = tokio::select! {
         biased;
         () = stopped(&mut stop) => None,
-        end = connection.serve(&peer, &*shared.handler) => Some(end),
+        end = connection.serve(&peer, &*shared.handler, permit.keeps_buffers()) => Some(end),
         () = is_idle(&frames_received), if !local && peer.is_process() => Some(End::Broken(Broken::Closed)),
     };
     connection.abandon();
@@ -306,6 +275,52 @@ async fn serve_connection<S: Stream>(
         Some(End::Broken(Broken::Io(error))) => tracing::debug!("connection of {}: {error}", peer.node_id),
         Some(end) => shared.report_refusal(caller, &format_args!("{}: {end}", peer.node_id)),
     }
+}
+
+/// Runs the handshake up to this side's hello. `None`: it has failed, and the connection is closed.
+async fn shake_hands<S: Stream>(
+    stream: S,
+    caller: Caller,
+    permit: &mut Permit,
+    shared: &ServerShared,
+) -> Option<(Connection<S>, Peer)> {
+    let mut read = BytesMut::new();
+    let opening = async {
+        let mut stream = Channel::answer(stream, shared.seals.as_deref()).await?;
+        if shared.seals.is_some() {
+            permit.note_secret();
+        }
+        let hello = receive_hello(&mut stream, &mut read).await;
+        Ok((stream, hello))
+    };
+    let opened = timeout(shared.limits.handshake_max, opening).await;
+    let (stream, hello) = match opened.inspect_err(|_| tracing::debug!("no handshake in time")).ok()? {
+        Ok(opened) => opened,
+        Err((stream, why)) => {
+            refuse_handshake(stream, caller, shared, why).await;
+            return None;
+        }
+    };
+    let mut connection = Connection::new(stream, read, shared.limits);
+    match hello.map(|hello| shared.admit(hello, caller, permit)) {
+        Ok(Ok(peer)) => return Some((connection, peer)),
+        Ok(Err(refused)) => {
+            shared.report_refusal(caller, &refused);
+            connection.queue(|out| encode_answer(&Err(refused), out));
+        }
+        Err(Broken::Wire(_)) if connection.begins_with(Algorithm::ChaCha.magic()) => {
+            shared.report_refusal(caller, &"it seals its traffic: ephpm_kv.secret is set there and not here");
+        }
+        Err(Broken::Wire(error)) => {
+            shared.report_refusal(caller, &format_args!("no handshake: {error}"));
+            connection.queue(|out| encode_response(0, &Response::Error(error.to_string()), out));
+        }
+        Err(Broken::DecryptError(why)) => shared.report_refusal(caller, &why),
+        // Health checks and port scans end here, so this is not a warning.
+        Err(error) => tracing::debug!("no handshake: {error}"),
+    }
+    connection.close().await;
+    None
 }
 
 /// Completes when no frame has arrived for at least [`PROCESS_IDLE_MAX`]. Closing then makes room for other callers.

@@ -38,6 +38,9 @@ const SILENCE_MAX: Duration = Duration::from_millis(500);
 /// After this time the node frees the cell of a listed lock, and keeps the lock in its own memory.
 const LISTED_MAX: Duration = Duration::from_secs(2);
 
+/// The node repeats a release that its process has not waited for, if the batch with it is so late.
+const RELEASE_LATE_MAX: Duration = Duration::from_millis(100);
+
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct WatchedLock {
     key: KeyBuf,
@@ -59,6 +62,8 @@ pub(super) struct Locks {
     orphans: Mutex<BTreeSet<WatchedLock>>,
     /// Locks that a process of this host waits for, and whose holder is being asked.
     wanted: Mutex<BTreeSet<WatchedLock>>,
+    /// Their processes have sent a release at this time, and have not waited for the answer.
+    released: Mutex<Vec<(WatchedLock, Instant)>>,
     /// By tag: the locks in the segment's list, and since when. Those that could be read are in `taken` too.
     listed: Mutex<BTreeMap<u64, (Option<WatchedLock>, Instant)>>,
 }
@@ -70,6 +75,7 @@ impl Locks {
             taken: Mutex::default(),
             orphans: Mutex::default(),
             wanted: Mutex::default(),
+            released: Mutex::default(),
             listed: Mutex::default(),
         }
     }
@@ -124,7 +130,13 @@ impl Router {
     /// Follows the locks that processes take and release by direct calls.
     fn read_listed_locks(&self) {
         let (list, mut listed) = (self.store.listed_locks(), self.locks.listed.lock());
-        let tags: BTreeSet<u64> = list.tags().collect();
+        let (released, tags): (BTreeSet<u64>, BTreeSet<u64>) =
+            list.tags().partition(|tag| ListedLocks::is_released(*tag));
+        for tag in released {
+            let lock = list.get(tag).and_then(|lock| self.own_lock(&lock.key, &lock.value));
+            self.locks.released.lock().extend(lock.map(|lock| (lock, Instant::now())));
+            list.remove(tag);
+        }
         for tag in &tags {
             let (watched, _) = listed.entry(*tag).or_insert_with(|| (None, Instant::now()));
             if watched.is_none()
@@ -143,6 +155,18 @@ impl Router {
             }
             tags.contains(tag) && !(since.elapsed() >= LISTED_MAX && list.remove(*tag))
         });
+    }
+
+    /// Schedules the locks for deletion that were released at least `ago`, unless this host's copies show their end.
+    fn repeat_releases(&self, ago: Duration) {
+        let now = Instant::now();
+        for (lock, _) in self.locks.released.lock().extract_if(.., |(_, at)| now >= *at + ago) {
+            let body = self.store.state(lock.key.as_key()).map(|state| Some(state?.body));
+            let has_ended = body.is_ok_and(|body| body != Some(Body::Bytes(lock.value.clone())));
+            if !(has_ended && self.peers.table().is_complete()) {
+                self.locks.orphan(lock);
+            }
+        }
     }
 
     /// The lock that `call` asks for, with its TTL.
@@ -269,12 +293,15 @@ impl Router {
 
     /// Whether [`Self::release_locks`] has any lock to watch.
     pub fn watches_locks(&self) -> bool {
-        !self.locks.taken.lock().is_empty() || !self.locks.orphans.lock().is_empty()
+        !self.locks.taken.lock().is_empty()
+            || !self.locks.orphans.lock().is_empty()
+            || !self.locks.released.lock().is_empty()
     }
 
     /// Deletes the locks that no process holds any more, where an owner can be reached.
     pub fn release_locks(self: &Arc<Self>) {
         self.read_listed_locks();
+        self.repeat_releases(self.peers.patient(RELEASE_LATE_MAX + Duration::from_millis(self.config.replicate_ms)));
         let now = Instant::now();
         // At a peak each worker holds a lock for long, and frequent checks took a sixth of the node's time.
         let check_every = self.peers.patient(CHECK_EVERY);
@@ -305,6 +332,7 @@ impl Router {
     /// At shutdown, deletes the locks of processes that have ended or are ending. The next node will not know them.
     pub async fn release_last_locks(self: &Arc<Self>) {
         self.read_listed_locks();
+        self.repeat_releases(Duration::ZERO);
         let mut ended = std::mem::take(&mut *self.locks.orphans.lock());
         // The last process lets go of the lifeline, and then waits for the node.
         let all_end = self.store.segment().descriptors().is_hung_up();

@@ -9,6 +9,7 @@ use kv_store::error::{Refusal, SessionRefusal};
 use kv_store::metrics::Dropped;
 use kv_store::record::{Key, KeyBuf};
 use kv_store::segment::holder::Holder;
+use kv_store::segment::listed_locks::ListedLocks;
 use kv_store::store::{Op, Outcome, Ttl};
 
 use super::{SessionHost, busy_owner, keepers};
@@ -265,6 +266,30 @@ impl Lock {
             self.leave_to_node(host, value);
         }
         released == Ok(true)
+    }
+
+    /// Sends the release, and leaves it to the node to see that it arrives. `false`: the lock is still held.
+    pub fn post_release(&mut self, host: &impl SessionHost) -> bool {
+        let LockState::Held { value, .. } = &self.state else { return false };
+        let (store, tag) = (host.store(), ListedLocks::tag(&self.key, value));
+        let direct = DirectCalls {
+            confirmation: Confirmation::OwnerAlone,
+            ..DirectCalls::new(vec![self.unlock(value.clone())])
+        };
+        // The next request may overtake the release, and must then wait. A waiter of this host needs the reply's state.
+        let is_posted = host.config().session_lock_wait_s != 0
+            && !self.looks_wanted(host)
+            && store.segment().table().is_complete()
+            && store.listed_locks().tags().any(|listed| listed == tag)
+            && host.post_directly(direct);
+        if is_posted {
+            if !store.listed_locks().mark_released(tag) {
+                self.leave_to_node(host, value.clone());
+            }
+            store.segment().ring();
+            self.state = LockState::Unused;
+        }
+        is_posted
     }
 
     fn leave_to_node(&self, host: &impl SessionHost, value: Bytes) {

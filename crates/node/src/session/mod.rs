@@ -55,6 +55,11 @@ pub trait SessionHost {
         None
     }
 
+    /// Sends calls straight to another host that owns them, and does not wait. Returns whether they have left.
+    fn post_directly(&self, _: DirectCalls) -> bool {
+        false
+    }
+
     /// Waits.
     async fn sleep(&self, ms: u64);
 
@@ -391,6 +396,14 @@ impl Session {
             self.deliver(host).await;
         }
         Ok(())
+    }
+
+    /// Like [`Self::close`], when the script has ended. An unchanged session then needs no answer from its owner.
+    pub async fn close_at_end(mut self, host: &impl SessionHost) {
+        let needs_answer = self.has_changed != Some(false) || self.degraded || is_after_fault(host);
+        if needs_answer || !self.lock.post_release(host) {
+            self.close(host).await;
+        }
     }
 
     /// Releases the lock. A quorum that confirms the release also has the preceding write.

@@ -15,6 +15,9 @@ use crate::record::KeyBuf;
 /// The bytes of a cell: the TTL, two lengths, the key and the value.
 const CELL_BYTES: usize = 216;
 
+/// This bit of a tag is cleared when the holder has sent a release, and does not wait for the answer.
+const HELD: u64 = 1;
+
 /// One lock.
 pub(crate) type LockCell = published::Bytes<CELL_BYTES>;
 
@@ -39,7 +42,7 @@ pub struct ListedLock {
 impl ListedLocks<'_> {
     /// The tag of a lock, not 0.
     pub fn tag(key: &KeyBuf, value: &[u8]) -> u64 {
-        xxh3_64_with_seed(value, xxh3_64(key.as_bytes())) | 1
+        xxh3_64_with_seed(value, xxh3_64(key.as_bytes())) | HELD
     }
 
     /// Lists a lock. `false`: it is too long, or all cells are in use.
@@ -56,6 +59,16 @@ impl ListedLocks<'_> {
     /// Frees a cell with this tag, and returns whether there was one.
     pub fn remove(&self, tag: u64) -> bool {
         self.replace(tag, 0).is_some()
+    }
+
+    /// Changes the tag to one that [is released](Self::is_released), and returns whether it was listed.
+    pub fn mark_released(&self, tag: u64) -> bool {
+        self.replace(tag, tag & !HELD).is_some()
+    }
+
+    /// Whether the holder has left it to the node to see that its release arrives.
+    pub fn is_released(tag: u64) -> bool {
+        tag & HELD == 0
     }
 
     fn replace(&self, from: u64, to: u64) -> Option<usize> {
@@ -75,7 +88,7 @@ impl ListedLocks<'_> {
         let (ttl_ms, namespace_len, len) =
             (bytes.try_get_u64_le().ok()?, bytes.try_get_u8().ok()?, bytes.try_get_u8().ok()?);
         let key = KeyBuf::from_parts(bytes.split_to(bytes.len().min(len.into())), namespace_len.into())?;
-        (Self::tag(&key, &bytes) == tag).then_some(ListedLock {
+        (Self::tag(&key, &bytes) == tag | HELD).then_some(ListedLock {
             key,
             value: bytes,
             ttl_ms: (ttl_ms != 0).then_some(ttl_ms),

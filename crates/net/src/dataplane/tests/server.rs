@@ -149,24 +149,15 @@ async fn half_open_connections_are_few_and_short() {
 
 #[tokio::test]
 async fn connections_are_limited() {
-    let node = Node::start("node", Limits { connections_max: 4 * 2, ..limits() }).await;
+    let node = Node::start("node", Limits { connections_max: 2, ..limits() }).await;
     let first = Raw::greeted(&node).await;
     let mut second = Raw::greeted(&node).await;
-    assert_eq!(Raw::connect(&node).await.response().await, None);
+    let greet = async || Raw::connect(&node).await.greet(&local("raw").hello(6, false)).await;
+    assert_eq!(greet().await.expect_err("not refused").reason, "too many connections");
     drop(first);
     until(|| node.handler.gone.lock().len() == 1).await;
     // The permit is released shortly afterwards, when the closed connection's task ends.
-    in_time(async {
-        loop {
-            let mut raw = Raw::connect(&node).await;
-            let mut out = BytesMut::new();
-            encode_hello(&local("raw").hello(6, false), &mut out);
-            if raw.socket.write_all(&out).await.is_ok() && raw.frame().await.is_some() {
-                break;
-            }
-        }
-    })
-    .await;
+    in_time(async { while greet().await.is_err() {} }).await;
     second.send(&frames([(1, Request::Ping)])).await;
     assert_eq!(second.response().await, Some((1, Response::Pong { vouches: true })));
 }
