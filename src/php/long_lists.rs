@@ -43,6 +43,10 @@ pub fn values(names: &ZendHashTable) -> Result<ZBox<ZendHashTable>, Refusal> {
             return Ok(values);
         }
     }
+    // An empty list goes on, so that a disabled extension refuses it too.
+    if first == names.len() && first != 0 {
+        return Ok(values);
+    }
     let is_unread = |values: &ZendHashTable, at: usize| values.get_index(at as i64).is_some_and(Zval::is_false);
     let key = |at: usize| Some((at, KeyBuf::new(in_namespace(names.get_index(at as i64)?.zend_str()?.as_bytes()))));
     loop {

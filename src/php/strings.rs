@@ -10,7 +10,7 @@ use kv_store::error::Refusal;
 use kv_store::record::{KeyBuf, State};
 use kv_store::store::{KEEP_TTL, text_of};
 
-use super::args::{Parsed, Thrown, in_namespace, value_error};
+use super::args::{Parsed, Thrown, in_namespace, key_error, value_error};
 use super::functions::{decide, functions, refuse};
 use super::handler::{emit, run, warn, warn_without_key};
 use super::long_lists::{push, texts};
@@ -24,9 +24,16 @@ use crate::bridge::Taken;
 functions! {
     /// `ephpm_kv_mget(array $keys): array|false`
     fn mget(args, result) {
-        let names = as_strings(args.table()?)?;
-        texts(&names).try_for_each(check_name)?;
-        match long_lists::values(&names) {
+        let table = args.table()?;
+        let converted;
+        // SAFETY: the table is an argument, so the call's frame keeps it alive and it cannot change.
+        let mut names = unsafe { &*table };
+        if !is_list_of_keys(names) {
+            converted = as_strings(table)?;
+            names = &converted;
+            texts(names).try_for_each(check_name)?;
+        }
+        match long_lists::values(names) {
             Ok(values) => result.set_hashtable(values),
             Err(refusal) => {
                 result.set_bool(false);
@@ -120,6 +127,14 @@ functions! {
         let (key, expected) = args.key_and_value()?;
         decide(result, key, host().cas(in_namespace(key), Some(expected), None, None));
     }
+}
+
+/// Whether `table` has only valid keys, under the indices from 0 in their order.
+fn is_list_of_keys(table: &ZendHashTable) -> bool {
+    const HASH_FLAG_PACKED: u32 = 1 << 2;
+    // SAFETY: all members of the union are plain integers.
+    let is_packed = unsafe { table.u.flags } & HASH_FLAG_PACKED != 0;
+    is_packed && texts(table).filter(|name| key_error(name).is_none()).count() == table.len()
 }
 
 fn key_of(name: &[u8]) -> KeyBuf {
