@@ -174,6 +174,13 @@ impl ReplicatorState {
 }
 
 impl Replicator {
+    /// Returns this host's position. Peers that have had no part in the last batches learn it at the next tick.
+    pub fn spread_position(&self) -> u64 {
+        let mut inner = self.inner.lock();
+        inner.receivers.values_mut().for_each(|receiver| receiver.sent_at = None);
+        inner.position
+    }
+
     /// Sends an empty batch with this host's position to peers whose part of the last batches was empty. It also opens
     /// the flow again, because only an empty batch makes a peer pull if it has a gap.
     pub(super) fn send_positions(self: &Arc<Self>) {

@@ -15,6 +15,9 @@ const POSITION_EVERY_MS: u64 = 1_000;
 /// Gossip key: the number of the node's last batch.
 const POSITION: &str = "position";
 
+/// Gossip key: the node's position at its latest promise. These batches have all that the old voter set confirmed alone.
+pub const PROMISED_AT: &str = "promised.at";
+
 /// Gossip key: 1 while the host is isolated.
 const ISOLATED: &str = "apart";
 
@@ -125,6 +128,13 @@ impl PublishedNumbers {
     /// Publishes that this node has given up all slots up to a `term`, or that it may own slots again.
     pub async fn publish_release(&mut self, gossip: &dyn GossipHandle, term: Option<Term>) {
         self.set(gossip, RELEASED, term.map_or(0, |term| term.to_bits() + 1)).await;
+    }
+
+    /// Publishes [`PROMISED_AT`] if `vote` has a new promise. Call it before [`Self::publish_vote`].
+    pub async fn publish_promised_position(&mut self, node: &Node, gossip: &dyn GossipHandle, vote: &Vote) {
+        if vote.promised.is_some() && (vote.number, &vote.promised) != (self.vote.number, &self.vote.promised) {
+            self.set(gossip, PROMISED_AT, node.replicator.spread_position()).await;
+        }
     }
 
     /// Publishes this node's vote if it has changed. The caller must first apply the view that follows from it.

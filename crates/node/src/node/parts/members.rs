@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use kv_net::cluster::{Member, Phase, View};
+use kv_net::cluster::{GossipState, Member, Phase, View};
 use kv_store::segment::table::{Owner, SLOTS};
 
 use super::Node;
+use super::gossip_numbers::{PROMISED_AT, number_of};
 use crate::replicator::Synced;
 
 /// The nodes of the view that are not clients.
@@ -37,7 +38,7 @@ pub fn ready_others(view: &View) -> impl Iterator<Item = &Member> {
 
 /// The time up to which this node has all keys of the ready members, and of others that still own slots. `None`: it
 /// lacks some.
-pub fn in_sync_as_of(node: &Node, now: u64) -> Option<u64> {
+pub fn in_sync_as_of(node: &Node, gossip_state: &GossipState, now: u64) -> Option<u64> {
     let view = node.peers.view();
     let owns_slots = |index| (0..SLOTS as u16).any(|slot| node.peers.other_owner(slot) == Some(index));
     let is_owner = |member: &&Member| {
@@ -45,6 +46,14 @@ pub fn in_sync_as_of(node: &Node, now: u64) -> Option<u64> {
     };
     let owners: Vec<&Member> = members(&view).filter(|member| !member.is_me).filter(is_owner).collect();
     if awaited(node, &view).next().is_some() || owners.iter().any(|member| lacks_keys_of(node, member)) {
+        return None;
+    }
+    // An owner's replies come on another connection than its batches, which may be held up.
+    let lacks_batches_of = |Member { info, .. }: &Member| {
+        node.replicator.synced_to(&info.node_id, info.generation, &[])
+            < number_of(gossip_state, &view, &info.node_id, PROMISED_AT)
+    };
+    if owners.iter().copied().any(lacks_batches_of) {
         return None;
     }
     let mut answered_ago = owners.iter().map(|member| node.peers.answered_ago(&member.info.node_id));

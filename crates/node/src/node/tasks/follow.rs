@@ -112,6 +112,7 @@ impl Follower {
         let view = self.judge_copies(seen).await;
         self.confirm_deaths(&view);
         self.apply(&view).await;
+        self.published.publish_promised_position(&self.node, self.gossip.as_ref(), &vote).await;
         // No vote may follow the last one.
         if self.has_ended() {
             return false;
@@ -203,7 +204,7 @@ impl Follower {
     /// Takes the gossip state into the membership, votes, and keeps the vote before anything follows from it.
     fn elect(&mut self) -> (Arc<View>, Vote) {
         let (node, now) = (&self.node, self.now);
-        let (in_sync, me) = (in_sync_as_of(node, now), node.peers.view().me().info.clone());
+        let (in_sync, me) = (in_sync_as_of(node, &self.gossip_state, now), node.peers.view().me().info.clone());
         let is_resending = node.ownership.is_resending();
         let mut membership = node.membership.lock();
         membership.set_in_sync(in_sync);
