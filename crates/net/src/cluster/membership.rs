@@ -21,6 +21,9 @@ mod voters;
 /// The name of a number in gossip: 1 if the node's `ephpm_kv.copy_all_max` is set.
 pub const BOUNDS_COPIES: &str = "bounds";
 
+/// The name of a number in gossip: 1 if the node leaves without having handed over all of its slots.
+pub const ABANDONS_SLOTS: &str = "abandons";
+
 /// A member that is gone is remembered this long after it was last alive.
 pub const REMEMBER_MS: u64 = 10 * 60 * 1000;
 
@@ -46,6 +49,15 @@ pub struct Member {
     pub last_heard_ms: u64,
 }
 
+/// What a member that has left has done with its slots.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Departure {
+    /// Their next owners have all writes, as far as this node knows.
+    HandedOver,
+    /// See [`ABANDONS_SLOTS`].
+    Abandoned,
+}
+
 /// The nodes that this node considers alive. Two of its views with the same epoch differ at most in `last_heard_ms`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct View {
@@ -57,8 +69,8 @@ pub struct View {
     me_at: usize,
     /// The nodes that count for the quorum, in the view or not.
     pub voters: Voters,
-    /// The voters that have left gracefully.
-    pub left: BTreeSet<Voter>,
+    /// The voters and the members that have ended their leave.
+    pub left: BTreeMap<Voter, Departure>,
     /// A member or a voter runs an earlier release, which knows neither zones nor fixed witnesses.
     pub has_earlier_release: bool,
     /// A member or a voter has a bound on the hosts that get all keys.
@@ -94,7 +106,7 @@ impl View {
 
     /// Whether a write to `slot` is confirmed if this node and the members that match `has_it` have it.
     pub fn confirms(&self, slot: u16, has_it: impl Fn(&str) -> bool) -> bool {
-        // A takeover does not miss a voter that has left. So no write may depend on one that is leaving.
+        // A leaving voter would take its copy with it.
         let is_ready = |node_id: &str| self.member(node_id).is_some_and(|member| member.phase == Phase::Ready);
         let may_witness = |node_id: &str| !self.has_earlier_release && is_ready(node_id);
         self.voters.confirm(slot, |node_id| self.is_me(node_id) || has_it(node_id), may_witness)

@@ -17,7 +17,7 @@ mod vote;
 pub use gossip::{Gossip, GossipConfig};
 pub use gossip_peer::{GossipPeer, GossipState, NodeInfo, Phase, SeedsHeard};
 pub use handle::GossipHandle;
-pub use membership::{BOUNDS_COPIES, Member, Membership, View};
+pub use membership::{ABANDONS_SLOTS, BOUNDS_COPIES, Departure, Member, Membership, View};
 pub use quorum::Voters;
 pub use schema::parse_peer;
 pub use seeds::{has_name, names_others};

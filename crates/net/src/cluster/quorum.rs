@@ -39,10 +39,14 @@ impl FromIterator<Voter> for Voters {
 }
 
 /// Whether more than half of `set` match `pick`, or half with the lowest node id.
-fn is_quorum_of(set: &Set, pick: impl Fn(&str) -> bool) -> bool {
-    let is_picked = |(node_id, seat): &(&String, &Seat)| seat.counts && pick(node_id);
+fn is_majority(set: &Set, pick: impl Fn(&str, &Seat) -> bool) -> bool {
+    let is_picked = |(node_id, seat): &(&String, &Seat)| pick(node_id, seat);
     let twice = 2 * set.iter().filter(is_picked).count();
     twice > set.len() || twice == set.len() && set.first_key_value().as_ref().is_some_and(is_picked)
+}
+
+fn is_quorum_of(set: &Set, pick: impl Fn(&str) -> bool) -> bool {
+    is_majority(set, |node_id, seat| seat.counts && pick(node_id))
 }
 
 /// `None`: the set is so small that any [`WITNESSES`] voters are a quorum.
@@ -106,11 +110,15 @@ impl Voters {
         !self.0.is_empty() && self.0.iter().all(confirms)
     }
 
-    /// Whether the `unheard` voters, which are no quorum, may have [confirmed](Self::confirm) a write to `slot` alone.
+    /// Whether the `unheard` voters may have [confirmed](Self::confirm) a write to `slot` alone, in a set that has fixed
+    /// witnesses.
     pub fn may_hide_write(&self, slot: u16, unheard: &BTreeSet<Voter>) -> bool {
         let is_unheard =
             |node_id: &str, seat: &Seat| unheard.contains(&Voter { node_id: node_id.to_owned(), id: seat.voter_id });
-        unheard.len() >= WITNESSES && self.0.iter().any(|set| are_witnesses_in(set, slot, is_unheard))
+        let may_hide = |set: &Set| {
+            are_witnesses_in(set, slot, is_unheard) || 2 * unheard.len() >= set.len() && is_majority(set, is_unheard)
+        };
+        unheard.len() >= WITNESSES && self.0.iter().filter(|set| set.len() >= 2 * WITNESSES).any(may_hide)
     }
 
     /// The voters of all sets.

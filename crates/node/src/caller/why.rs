@@ -10,6 +10,8 @@ use kv_store::segment::allowances::Allowances;
 use kv_store::segment::table::Owner;
 use kv_store::store::Op;
 
+use super::unwitnessed::may_be_flagged;
+
 /// A reason, and the host that it applies to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Why {
@@ -65,6 +67,8 @@ impl Why {
         // The owner is in place and well, so it has missed another host.
         if needs_all_hosts && why.reason == Reason::Moving {
             Self { reason: Reason::Allowance, member: None }
+        } else if why.reason == Reason::Moving && may_be_flagged(segment, call, now_ms) {
+            Self { reason: Reason::Unwitnessed, member: None }
         } else {
             why
         }

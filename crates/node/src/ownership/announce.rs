@@ -79,10 +79,7 @@ impl Ownership {
 
     /// Announces all slots of this node to `node_id`, which may have missed announcements while it was disconnected.
     pub fn link_up(self: &Arc<Self>, node_id: &str) {
-        if let Some(request) = self.list_unwitnessed() {
-            // If this is lost with the connection, the next one sends it again.
-            let _ = self.peers.send(node_id, request);
-        }
+        self.name_unwitnessed(node_id, 0..SLOTS as u16);
         for (term, slots) in self.by_term((0..SLOTS as u16).filter(|slot| self.peers.table().owns(*slot))) {
             self.announce(node_id, &ranges_of(&slots), term);
         }

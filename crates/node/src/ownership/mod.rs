@@ -7,6 +7,7 @@
 mod adopt;
 mod announce;
 mod collect;
+mod holders;
 mod large_values;
 mod release;
 mod renewal;
@@ -72,7 +73,11 @@ struct OwnershipState {
     /// The intended owner of each slot, computed from `eligible`.
     placement: Option<Placement>,
     eligible: Vec<String>,
-    keepers: unwitnessed::RecentKeepers,
+    holders: holders::Holders,
+    /// The unwitnessed slots of the takeovers that are under way. These can need several attempts.
+    counted_as_lost: BTreeSet<u16>,
+    /// This member was ejected, and has given up slots whose last changes no other member has acknowledged.
+    has_abandoned_slots: bool,
     /// This node's index in `eligible`.
     self_index: Option<u16>,
     /// The highest term that this node has claimed.
@@ -144,7 +149,9 @@ impl Ownership {
         let inner = OwnershipState {
             placement: None,
             eligible: Vec::new(),
-            keepers: unwitnessed::RecentKeepers::default(),
+            holders: holders::Holders::default(),
+            counted_as_lost: BTreeSet::new(),
+            has_abandoned_slots: false,
             self_index: None,
             highest_term: Term::NONE,
             spent_term: Term::NONE,
@@ -180,10 +187,11 @@ impl Ownership {
 
     /// Applies a new view. Recomputes the placement if the eligible members have changed.
     pub fn set_view(&self, view: &View) {
+        let copy_all_max = self.replicator.scope().copy_all_max();
         let mut inner = self.inner.lock();
         inner.unannounced.retain(|node_id| view.member(node_id).is_some());
         inner.announced_at.retain(|node_id, _| view.member(node_id).is_some());
-        inner.keepers.set_view(view);
+        inner.holders.set_view(view, copy_all_max, self.holds_provisional());
         inner.stale = true;
         inner.has_had_voters |= !view.voters.names().is_empty();
         let has_lost_quorum = inner.has_had_voters && !view.voters.is_quorum(|_| true);
@@ -223,6 +231,11 @@ impl Ownership {
     /// Whether this node owns any slot, or is handing one over.
     pub fn holds_any(&self) -> bool {
         (0..SLOTS as u16).any(|slot| self.peers.table().holds(slot))
+    }
+
+    /// Whether the last writes of some slot would end with this node.
+    pub fn would_abandon_slots(&self) -> bool {
+        self.holds_any() || self.is_claiming() || self.inner.lock().has_abandoned_slots
     }
 
     /// Whether this node holds a slot without having pulled the copies of a quorum.
@@ -289,9 +302,7 @@ impl Ownership {
         self.inner.lock().is_claim_void = false;
         let slots = self.to_claim();
         if slots.is_empty() {
-            self.inner.lock().silent_since = None;
-            let (lease, now_ms) = (self.peers.lease(), self.peers.since_boot_ms());
-            return lease.just_gone(now_ms).next().is_none() && lease.knows_all_holders(now_ms);
+            return self.end_claims(&view);
         }
         let ranges = ranges_of(&slots);
         // Fetch large values before a handover, while the old owner can still serve them.
@@ -378,6 +389,21 @@ impl Ownership {
         false
     }
 
+    /// There is no slot to claim. Returns `false` if the end of another node's lease may bring some.
+    fn end_claims(&self, view: &View) -> bool {
+        let is_final = {
+            let (lease, now_ms) = (self.peers.lease(), self.peers.since_boot_ms());
+            lease.just_gone(now_ms).next().is_none() && lease.knows_all_holders(now_ms)
+        };
+        let mut inner = self.inner.lock();
+        inner.silent_since = None;
+        if is_final && view.quorum && inner.self_index.is_some() && !self.holds_provisional() {
+            inner.holders.forget_former_sets();
+            inner.counted_as_lost.clear();
+        }
+        is_final
+    }
+
     /// The term of a claim: above `known`, and above the spent terms.
     fn next_term(&self, occasion: fn(Claimant) -> Occasion, known: Term) -> Term {
         let mut inner = self.inner.lock();
@@ -394,6 +420,7 @@ impl Ownership {
         self.replicator.forget_witnesses();
         let mut inner = self.inner.lock();
         inner.silent_since = None;
+        inner.has_abandoned_slots = false;
         inner.claimed.clear();
         for slot in slots {
             inner.contested.remove(slot);
@@ -521,12 +548,14 @@ impl Ownership {
         let table = self.peers.table();
         let (lease, now_ms) = (self.peers.lease(), self.peers.since_boot_ms());
         let just_gone: Vec<u16> = lease.just_gone(now_ms).filter_map(|node_id| table.index_of(node_id)).collect();
+        // An owner can leave the view while the claim waits for it.
+        let may_hold_lease = |index: u16| silent.contains(&index) || just_gone.contains(&index);
         let may_hide_holder = |slot: u16| {
-            lease.hidden.of(slot).any(|index| silent.contains(&index) || just_gone.contains(&index))
+            lease.hidden.of(slot).any(may_hold_lease)
                 || lease.hidden.is_unsettled(slot) && !lease.knows_all_holders(now_ms)
         };
         let free = |slot: &u16| {
-            let owner_is_silent = matches!(table.owner(*slot), Owner::Member(index) if silent.contains(&index));
+            let owner_is_silent = matches!(table.owner(*slot), Owner::Member(index) if may_hold_lease(index));
             let theirs = owner_is_silent || contested.contains(slot) || may_hide_holder(*slot);
             claims.released.contains(slot) || !claims.kept && !waits && !theirs
         };
@@ -607,6 +636,7 @@ impl Ownership {
         if !mine.is_empty() && !self.replicator.pause_witnesses() {
             return Response::NotOwner { owner: Some(me), term };
         }
+        self.name_unwitnessed(&peer.node_id, slots.iter().copied());
         let (owners, gone) = self.other_owners(&peer.node_id, &slots);
         // If one of these owners returns during the takeover, this node must not vouch for it.
         for (node_id, cell) in gone.iter().filter_map(|node_id| Some((node_id, self.peers.cell(node_id)?))) {

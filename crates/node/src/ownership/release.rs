@@ -60,6 +60,7 @@ impl Ownership {
         }
         let is_over = since.elapsed() >= Duration::from_millis(LEASE_MS);
         if is_over {
+            self.inner.lock().has_abandoned_slots = true;
             tracing::warn!("giving up slots whose last changes no member has acknowledged");
         }
         is_over

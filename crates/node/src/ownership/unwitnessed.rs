@@ -1,57 +1,27 @@
 //! Finds the slots whose takeover has heard no witness of their last writes, and names them to all nodes. See
 //! `docs/design/witnesses.md`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use kv_net::cluster::{View, Voter};
+use kv_net::cluster::{Phase, View, Voter};
 use kv_net::wire::message::{Request, Response, SlotRange};
 use kv_store::segment::unwitnessed::{REMEMBERED_MS, Unwitnessed};
 use kv_store::zone::Zone;
-use tokio::time::Instant;
 
 use super::Ownership;
 use super::announce::ANNOUNCE_TIMEOUT;
 use crate::replicator::{ranges_of, slots_of};
 
-/// Other replicas have the keys of a former member after this time.
-const REPLACED_AFTER: Duration = Duration::from_secs(15);
-
-/// The members that have lately been owners or replicas. A new one is that before it is a voter.
-#[derive(Default)]
-pub(super) struct RecentKeepers(BTreeMap<Voter, Option<Former>>);
-
-/// A member that keeps no keys any more.
-struct Former {
-    since: Instant,
-    /// It has left gracefully or was ejected, so other hosts have its writes.
-    has_handed_over: bool,
-}
-
-impl RecentKeepers {
-    pub(super) fn set_view(&mut self, view: &View) {
-        for (voter, former) in &mut self.0 {
-            let has_handed_over = is_in(view, voter);
-            former.get_or_insert(Former { since: Instant::now(), has_handed_over });
-        }
-        self.0.extend(view.owners_eligible().iter().map(|member| (member.info.voter(), None)));
-        self.forget_replaced();
-    }
-
-    fn forget_replaced(&mut self) {
-        self.0.retain(|_, former| former.as_ref().is_none_or(|former| former.since.elapsed() < REPLACED_AFTER));
-    }
-
-    /// Those that may have writes which no other host has.
-    fn holders(&self) -> impl Iterator<Item = Voter> {
-        let holders = self.0.iter().filter(|(_, former)| former.as_ref().is_none_or(|it| !it.has_handed_over));
-        holders.map(|(voter, _)| voter.clone())
-    }
-}
-
 fn is_in(view: &View, voter: &Voter) -> bool {
     view.member(&voter.node_id).is_some_and(|member| member.info.voter_id == voter.id)
+}
+
+/// If so, each slot has a keeper that is none of the `voters`.
+fn are_in_one_of_several_zones(view: &View, voters: &BTreeSet<Voter>) -> bool {
+    let zones: BTreeSet<Zone> = voters.iter().map(|voter| view.zone_of(voter.id)).collect();
+    zones.len() == 1 && view.owners_eligible().iter().any(|it| !zones.contains(&view.zone_of(it.info.voter_id)))
 }
 
 impl Ownership {
@@ -67,8 +37,7 @@ impl Ownership {
         if slots.is_empty() {
             return;
         }
-        // A claim can need several attempts.
-        let new = slots.iter().filter(|slot| !self.unwitnessed().may_lack(**slot, Some(0), now_ms)).count();
+        let new = slots.iter().filter(|slot| self.inner.lock().counted_as_lost.insert(**slot)).count();
         if new != 0 {
             self.unwitnessed().taken.fetch_add(new as u64, Relaxed);
             tracing::error!(
@@ -76,8 +45,8 @@ impl Ownership {
                 "no witness of these slots has answered: their last locks and writes may be lost (ephpm_kv_lost_total)"
             );
         }
-        self.unwitnessed().add(slots.into_iter(), REMEMBERED_MS, now_ms);
-        let Some(request) = self.list_unwitnessed() else { return };
+        self.unwitnessed().add(slots.iter().copied(), REMEMBERED_MS, now_ms);
+        let Some(request) = self.list_unwitnessed(slots.into_iter()) else { return };
         let mut asked = tokio::task::JoinSet::new();
         for node_id in self.peers.up() {
             // A silent node reads the list before any announcement that follows.
@@ -90,26 +59,48 @@ impl Ownership {
 
     fn find_unwitnessed(&self, view: &View, heard: &BTreeSet<String>, slots: &[u16]) -> Vec<u16> {
         let scope = self.replicator.scope();
-        let keepers = &mut self.inner.lock().keepers;
-        keepers.forget_replaced();
-        let holders: BTreeSet<Voter> = view.voters.all().chain(keepers.holders()).collect();
+        let holders = &mut self.inner.lock().holders;
+        holders.forget_replaced();
+        let all = holders.all();
         let is_heard = |it: &Voter| is_in(view, it) && (view.is_me(&it.node_id) || heard.contains(&it.node_id));
-        let unheard: BTreeSet<Voter> = holders.difference(&view.left).filter(|it| !is_heard(it)).cloned().collect();
-        let hosts: BTreeSet<&str> = holders.iter().chain(keepers.0.keys()).map(|it| it.node_id.as_str()).collect();
+        let mut unheard: BTreeSet<Voter> = view.voters.all().chain(all.clone()).filter(|it| !is_heard(it)).collect();
+        // A leaver passes on the writes of its own slots, but not those that it has witnessed. So it is harmless only
+        // while no owner is missing.
+        let has_handed_over = |voter: &Voter| holders.has_handed_over(voter) || !all.contains(voter);
+        if unheard.iter().all(|voter| has_handed_over(voter) || self.is_well(voter)) {
+            unheard.retain(|voter| !has_handed_over(voter));
+        }
         // Above `copy_all_max` the replicas confirm. They follow from the old owner's view, which this node cannot know.
-        let zones = |voters: &BTreeSet<Voter>| voters.iter().map(|it| view.zone_of(it.id)).collect::<BTreeSet<Zone>>();
-        let has_copy_in_another_zone =
-            scope.replicas_max() != 0 && zones(&unheard).len() == 1 && zones(&holders).len() > 1;
-        let may_be_all_keepers = unheard.len() > scope.replicas_max() && !has_copy_in_another_zone;
-        let may_hide_any = hosts.len() > scope.copy_all_max() && may_be_all_keepers;
-        slots.iter().copied().filter(|slot| may_hide_any || view.voters.may_hide_write(*slot, &unheard)).collect()
+        let hosts: BTreeSet<&str> = all.iter().map(|it| it.node_id.as_str()).collect();
+        let may_be_all_keepers = hosts.len() > holders.lowest_bound(scope.copy_all_max())
+            && unheard.len() > scope.replicas_max()
+            && (scope.replicas_max() == 0 || !are_in_one_of_several_zones(view, &unheard));
+        let sets = || holders.former_sets().iter().chain([&view.voters]);
+        let may_lack_write = |slot: &u16| may_be_all_keepers || sets().any(|it| it.may_hide_write(*slot, &unheard));
+        slots.iter().copied().filter(may_lack_write).collect()
     }
 
-    /// The request that names all such slots. `None`: there are none.
-    pub(super) fn list_unwitnessed(&self) -> Option<Request> {
-        let left_ms = self.unwitnessed().left_ms(self.store.clock().now_ms()) as u32;
-        let slots = || ranges_of(&self.unwitnessed().slots().collect::<Vec<u16>>());
-        (left_ms != 0).then(|| Request::Unwitnessed { slots: slots(), left_ms })
+    /// Whether `voter` is ready and connected. A claim leaves out such a member if it has only just joined.
+    fn is_well(&self, voter: &Voter) -> bool {
+        let view = self.peers.view();
+        let is_ready = view.member(&voter.node_id).is_some_and(|member| member.phase == Phase::Ready);
+        is_in(&view, voter) && is_ready && self.peers.is_reachable(&voter.node_id)
+    }
+
+    /// The request that names such slots `among` these, which ascend. `None`: there are none.
+    fn list_unwitnessed(&self, among: impl Iterator<Item = u16>) -> Option<Request> {
+        let now_ms = self.store.clock().now_ms();
+        let left_ms = Some(self.unwitnessed().left_ms(now_ms) as u32).filter(|left_ms| *left_ms != 0)?;
+        let slots: Vec<u16> =
+            among.filter(|it| self.unwitnessed().may_lack(*it, Some(REMEMBERED_MS), now_ms)).collect();
+        (!slots.is_empty()).then(|| Request::Unwitnessed { slots: ranges_of(&slots), left_ms })
+    }
+
+    /// Names such slots `among` these to `node_id`. If that is lost with the connection, the next one names all.
+    pub(super) fn name_unwitnessed(&self, node_id: &str, among: impl Iterator<Item = u16>) {
+        if let Some(request) = self.list_unwitnessed(among) {
+            let _ = self.peers.send(node_id, request);
+        }
     }
 
     /// Serves [`Request::Unwitnessed`].

@@ -15,7 +15,7 @@ use kv_store::segment::table::Owner;
 use kv_store::store::{Op, Outcome, WriteRole};
 
 use super::{NEIGHBOURS_MAX, Router};
-use crate::caller::{incarnation_state, role_of_hit, role_of_write};
+use crate::caller::{incarnation_state, is_unwitnessed, role_of_hit, role_of_write};
 
 /// Where a call comes from.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -80,7 +80,14 @@ impl Router {
         });
         // This process may have been paused meanwhile. For a change, its confirmation decides that.
         let degraded = change.is_none() && !(holds_lease && self.still_holds_lease(placement::slot(key.name), term));
+        let degraded = degraded || caller != Caller::Own && self.flags_for_caller(call, &outcome);
         Ok((Reply { outcome, state, degraded }, change))
+    }
+
+    /// The caller's host may not know that the slot is unwitnessed: this node may have no connection to it. A node of an
+    /// earlier release would not watch the holder of a flagged lock.
+    fn flags_for_caller(&self, call: &Call, outcome: &Outcome) -> bool {
+        is_unwitnessed(&self.store, call.key.as_key(), &call.op, outcome) && !self.peers.view().has_earlier_release
     }
 
     /// [`Self::apply`] for a process, whose request ids are not recorded.

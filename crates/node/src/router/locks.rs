@@ -196,7 +196,9 @@ impl Router {
 
     /// Records the locks that a finished conditional call has taken and released.
     pub(super) fn note_lock(self: &Arc<Self>, call: &Call, reply: &Reply) {
-        if reply.degraded {
+        // In an unwitnessed slot, the winner's reply is degraded too.
+        let is_flagged_win = reply.outcome == Outcome::Done(true) && !call.key.as_key().is_session_lock();
+        if reply.degraded && !is_flagged_win {
             return self.release_session_lock(call);
         }
         let (done, requested_lock) = (reply.outcome == Outcome::Done(true), self.requested_lock(call));

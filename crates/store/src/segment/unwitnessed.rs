@@ -56,3 +56,48 @@ impl Unwitnessed {
         self.left_ms(now_ms) > REMEMBERED_MS - flagged_ms && self.slots.contains(slot)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const AT_MS: u64 = 5_000;
+
+    fn with_slot(slot: u16) -> Unwitnessed {
+        // SAFETY: it has only atomic integers, and a new segment is zero too.
+        let unwitnessed: Unwitnessed = unsafe { std::mem::zeroed() };
+        assert!(unwitnessed.is_unused());
+        unwitnessed.add([slot].into_iter(), REMEMBERED_MS, AT_MS);
+        unwitnessed
+    }
+
+    #[test]
+    fn a_flag_lasts_as_long_as_a_lost_key_could_live() {
+        let unwitnessed = with_slot(7);
+        assert!(!unwitnessed.is_unused());
+        assert!(!unwitnessed.may_lack(8, None, AT_MS));
+        for (ttl_ms, lasts_ms) in
+            [(Some(1), 60_000), (Some(90_000), 90_000), (None, 3_600_000), (Some(u64::MAX), 86_400_000)]
+        {
+            assert!(unwitnessed.may_lack(7, ttl_ms, AT_MS + lasts_ms - 1), "{ttl_ms:?}");
+            assert!(!unwitnessed.may_lack(7, ttl_ms, AT_MS + lasts_ms), "{ttl_ms:?}");
+        }
+    }
+
+    #[test]
+    fn a_list_of_a_peer_adds_slots_and_neither_shortens_nor_exceeds_the_day() {
+        let unwitnessed = with_slot(7);
+        for (slot, left_ms) in [(3, 10), (100, u64::MAX)] {
+            unwitnessed.add([slot].into_iter(), left_ms, AT_MS);
+            assert_eq!(unwitnessed.left_ms(AT_MS), REMEMBERED_MS);
+        }
+        assert_eq!(Vec::from_iter(unwitnessed.slots()), [3, 7, 100]);
+    }
+
+    #[test]
+    fn a_later_takeover_brings_no_forgotten_slot_back() {
+        let unwitnessed = with_slot(7);
+        unwitnessed.add([9].into_iter(), REMEMBERED_MS, AT_MS + REMEMBERED_MS);
+        assert_eq!(Vec::from_iter(unwitnessed.slots()), [9]);
+    }
+}

@@ -645,3 +645,33 @@ fn the_reply_time_of_a_quorum_is_that_of_its_oldest_reply() {
     let mut alone = member_of("b");
     assert_eq!(answered_by_quorum(&mut alone, 700, |_| None), Some(700));
 }
+
+fn joiner(node_id: &str, port: u16, generation: u64) -> GossipPeer {
+    GossipPeer { phase: Phase::Joining, ..with_generation(generation, node(node_id, port)) }
+}
+
+#[test]
+fn a_full_cluster_ignores_its_newest_joiner_until_there_is_room() {
+    let mut membership = Membership { nodes_max: 3, ..member_of("ab") };
+    membership.observe(&seen([node("a", 2), joiner("c", 3, 300), joiner("d", 4, 200)]), 0);
+    assert_eq!(ids(&membership.view(0)), ["a", "b", "d"]);
+    assert_eq!(membership.view(0).refused, None);
+    membership.observe(&seen([dead(node("a", 2)), joiner("c", 3, 300), joiner("d", 4, 200)]), 0);
+    assert!(membership.view(0).member("c").is_some());
+}
+
+#[test]
+fn a_full_cluster_keeps_its_ready_members_and_a_voter_that_restarts() {
+    let mut membership = Membership { nodes_max: 3, ..member_of("ab") };
+    membership.observe(&seen([joiner("a", 2, 900), with_generation(800, node("c", 3)), joiner("d", 4, 200)]), 0);
+    assert_eq!(ids(&membership.view(0)), ["a", "b", "c"]);
+}
+
+#[test]
+fn the_joiner_of_a_full_cluster_says_why_it_waits() {
+    let mut membership = Membership { nodes_max: 2, ..Membership::new(me("b"), true) };
+    membership.observe(&seen([node("a", 2), as_client(node("c", 3))]), 0);
+    assert!(membership.view(0).refused.as_ref().is_some_and(|why| why.contains("full with 2 hosts")));
+    membership.observe(&seen([node("a", 2)]), 0);
+    assert_eq!(membership.view(0).refused, None);
+}

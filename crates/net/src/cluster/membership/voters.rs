@@ -1,9 +1,9 @@
 //! Connects the election to the known nodes, and computes the voters of a view.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::{KnownNode, Membership};
+use super::{ABANDONS_SLOTS, Departure, KnownNode, Membership};
 use crate::cluster::election::{Elector, Facts};
 use crate::cluster::{GossipPeer, Phase, Vote, Voter, Voters};
 
@@ -143,10 +143,19 @@ impl Membership {
         self.election.voters(|node_id| self.id_in_view(node_id))
     }
 
-    /// The voters that have left gracefully.
-    pub(super) fn left(&self) -> BTreeSet<Voter> {
-        let gone = self.members().filter(|known| known.peer.phase == Phase::Gone).map(|known| known.peer.info.voter());
-        gone.chain(self.vote().left.iter().cloned()).filter(|voter| self.vote().counts(voter)).collect()
+    /// The voters and the members in the view that have ended their leave.
+    pub(super) fn left(&self) -> BTreeMap<Voter, Departure> {
+        let named = self.vote().left.iter().filter(|voter| self.vote().counts(voter));
+        let mut left: BTreeMap<_, _> = named.map(|voter| (voter.clone(), Departure::HandedOver)).collect();
+        for known in self.members().filter(|known| known.peer.phase.leaves()) {
+            let (peer, voter) = (&known.peer, known.peer.info.voter());
+            let has_ended = peer.phase == Phase::Gone || peer.vote.as_ref().is_some_and(|it| it.left.contains(&voter));
+            if has_ended && (known.in_view() || self.vote().counts(&voter)) {
+                let abandons = peer.numbers.contains_key(ABANDONS_SLOTS);
+                left.insert(voter, if abandons { Departure::Abandoned } else { Departure::HandedOver });
+            }
+        }
+        left
     }
 
     /// Whether any other member that is in the view or a voter matches `pick`.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use kv_net::cluster::{GossipHandle, GossipPeer, GossipState, Member, Phase, View, Vote, has_name};
+use kv_net::cluster::{ABANDONS_SLOTS, GossipHandle, GossipPeer, GossipState, Member, Phase, View, Vote, has_name};
 use kv_store::segment::position::WakeState;
 use kv_store::segment::table::{Owner, SLOTS};
 use kv_store::zone::Zone;
@@ -121,6 +121,9 @@ impl Leaver<'_> {
             }
             Action::EndCalls => {
                 node.segment.table().lease_until_ms.store(0, Ordering::Release);
+                if node.ownership.would_abandon_slots() {
+                    self.gossip.set_number(ABANDONS_SLOTS, 1).await;
+                }
                 self.finish_calls().await;
                 node.router.give_up();
                 node.ownership.close();
