@@ -1,6 +1,7 @@
 //! Judges a run: copies that agree, sums that are exact, deletes that stay.
 
 pub mod excuses;
+mod flags;
 mod totals;
 mod values;
 
@@ -48,6 +49,10 @@ pub enum Check {
     /// Some host did not keep some key at the end.
     AboveCopyAllMax,
     FullMemory,
+    /// A lock had a second winner, or a counter began again, and the answer had to be flagged.
+    RepeatIsFlagged,
+    /// A run without faults had enough hosts for a takeover to flag a slot.
+    NoFalseFlag,
 }
 
 /// What a run came to.
@@ -262,6 +267,7 @@ pub fn sums(run: &Run) -> Verdict {
         if matches!(usage.usage, Use::Once | Use::Text) {
             ending.no_means_no(&mut verdict);
         }
+        ending.repeats_are_flagged(&mut verdict);
         chains(&name, calls, counted, &mut verdict);
         verdict.forks += forks(counted);
         if keepers(run, key).count() < run.running().count() {
@@ -269,6 +275,7 @@ pub fn sums(run: &Run) -> Verdict {
         }
     }
     totals::losses_are_reported(run, &unexplained, &mut verdict);
+    flags::none_is_false(run, &mut verdict);
     verdict.injected = run.log().lock().injected;
     verdict
 }

@@ -1,6 +1,6 @@
 //! The documented cases in which a guarantee does not hold. A check may excuse a violation only by one of these.
 
-/// Each names the page under `docs/` that has had it since release 0.3.0, but for [`Self::KeepersCutOff`].
+/// Each names the page under `docs/` that has had it since release 0.3.0, but for [`Self::Unwitnessed`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Exception {
     /// Hosts without a voter set did not find the others in time (design/ownership.md).
@@ -10,9 +10,9 @@ pub enum Exception {
     /// The owner and the replicas of a large value died together, or of any key above `copy_all_max`
     /// (design/ownership.md).
     KeepersDied,
-    /// A known fault, which release 0.3.0 has too and did not document. Above `copy_all_max`, a quorum took a slot over
-    /// while its owner and all replicas were cut off, or some were dead and the rest cut off (design/ownership.md).
-    KeepersCutOff,
+    /// A takeover after the write has heard none of its witnesses, and has flagged and counted the slot
+    /// (design/witnesses.md).
+    Unwitnessed,
     /// All members ended before their replacements had the keys (GUARANTEES.md).
     AllDied,
     /// A host died with writes that no other host had (GUARANTEES.md).

@@ -76,6 +76,8 @@ pub struct Record {
     pub how: How,
     pub ret: Ret,
     pub degraded: bool,
+    /// The caller's host flags the answer, because a takeover may have lost the key.
+    pub is_unwitnessed: bool,
     pub incarnation: Option<Incarnation>,
 }
 

@@ -101,6 +101,8 @@ pub struct Host {
     pub client: bool,
     /// The version that its node names in gossip.
     pub protocol: u16,
+    /// `ephpm_kv.zone`
+    pub zone: String,
     pub machine: Option<Machine>,
     pub process: Option<Process>,
     pub disk: Option<Disk>,
@@ -152,6 +154,7 @@ impl Host {
             node_id: format!("n{place}"),
             client,
             protocol: PROTOCOL,
+            zone: String::new(),
             machine: None,
             process: None,
             disk: None,
@@ -187,13 +190,14 @@ impl Host {
         let generation = machine.now_ms() * 1_000_000 + u64::from(life);
         segment.table().generation.store(generation, Ordering::Release);
         let (origin, address) = (segment.origin(), address_of(self.place));
+        let config = Config { zone: self.zone.clone(), ..world.config.clone() };
         let me = NodeInfo {
             node_id: self.node_id.clone(),
             generation,
             address,
             client: self.client,
             origin,
-            voter_id: voter_id(&segment, &world.config, generation),
+            voter_id: voter_id(&segment, &config, generation),
             protocol: self.protocol,
         };
         let peer =
@@ -220,7 +224,7 @@ impl Host {
                 dialled: Arc::clone(&dialled),
             };
             let lines = Lines::new(dialer(Peer { generation: 0, address: None, client: true, ..hello.clone() }));
-            let (node, news) = Node::over(world.config.clone(), store, me, Arc::new(dialer(hello)), true);
+            let (node, news) = Node::over(config, store, me, Arc::new(dialer(hello)), true);
             segment.table().set_state(NodeState::Joining, "looking for the cluster");
             segment.table().node_pid.store(life, Ordering::Release);
             start_timers(&node, news, handle.clone());

@@ -3,17 +3,19 @@
 use kv_net::cluster::{Phase, View};
 use kv_store::config::Config;
 use kv_store::placement::Order;
+use kv_store::zone::Zone;
 
 /// The members that may own slots, as one node sees them.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Members(Vec<String>);
+pub struct Members(Vec<(String, Zone)>);
 
 impl Members {
     /// A joining member already counts itself.
     pub fn of(view: &View) -> Self {
         let me = view.me();
         let joiner = (me.phase == Phase::Joining && !me.info.client).then_some(me);
-        Self(view.owners_eligible().into_iter().chain(joiner).map(|member| member.info.node_id.clone()).collect())
+        let members = view.owners_eligible().into_iter().chain(joiner);
+        Self(members.map(|it| (it.info.node_id.clone(), view.zone_of(it.info.voter_id))).collect())
     }
 
     pub fn copy_all(&self, config: &Config) -> bool {
@@ -22,7 +24,8 @@ impl Members {
 
     /// The intended owner of `slot`, and its replicas.
     pub fn keepers(&self, slot: u16, config: &Config) -> Vec<String> {
-        Order::new(&self.0).first(slot, config.replicas as usize + 1).into_iter().map(str::to_owned).collect()
+        let order = Order::with_zones(self.0.iter().map(|(node_id, zone)| (node_id, *zone)));
+        order.first(slot, config.replicas as usize + 1).into_iter().map(str::to_owned).collect()
     }
 
     /// Whether the owner of `slot` sends its small states to `node_id`.

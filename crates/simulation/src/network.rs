@@ -254,6 +254,13 @@ impl Network {
         }
     }
 
+    /// Holds back the requests on the connections that `from` has dialled to `to`, as a lost packet does.
+    pub fn stall(&mut self, from: HostIndex, to: HostIndex, until: u64) {
+        for conn in self.conns.values_mut().filter(|conn| conn.ends == [from, to]) {
+            conn.not_before[Way::There as usize] = until;
+        }
+    }
+
     /// Delays of a line from now on.
     pub fn slow(&mut self, from: HostIndex, to: HostIndex, delay_ms: (u64, u64)) {
         self.lines[from][to].delay_ms = delay_ms;

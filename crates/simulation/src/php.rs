@@ -8,8 +8,8 @@ use std::task::{Context, Poll, Waker};
 use bytes::Bytes;
 use kv_net::wire::message::{Call, DirectCalls, Reply};
 use kv_node::caller::{
-    Route, abandon, amount, apply_degraded, estimate, has_moved, role_of_write, route_call, still_holds_lease,
-    timeout_ms_of,
+    Route, abandon, amount, apply_degraded, estimate, has_moved, is_unwitnessed, role_of_write, route_call,
+    still_holds_lease, timeout_ms_of,
 };
 use kv_node::direct::Detour;
 use kv_store::config::Config;
@@ -158,8 +158,19 @@ impl Thread {
         let Some(machine) = &host.machine else { return };
         let (how, ret, incarnation) = (How::Open, Ret::Nothing, None);
         let origin = machine.segment.origin();
-        let record =
-            Record { place: self.place, origin, key, op, at: now, done: now, how, ret, degraded: true, incarnation };
+        let record = Record {
+            place: self.place,
+            origin,
+            key,
+            op,
+            at: now,
+            done: now,
+            how,
+            ret,
+            degraded: true,
+            is_unwitnessed: false,
+            incarnation,
+        };
         workload.records.push(record);
         let record = workload.records.len() - 1;
         match route_call(machine.segment.table(), &workload.call(record), machine.now_ms()) {
@@ -306,6 +317,7 @@ impl Thread {
         }
         let path = if holds_lease { Path::Local } else { Path::Degraded };
         machine.segment.metrics().count(0, call.op.kind(), path, 1);
+        workload.note_flag(record, &reply, machine);
         self.finish(now, record, How::Inline, &reply, workload);
     }
 
@@ -320,6 +332,7 @@ impl Thread {
     ) {
         let kind: OpKind = workload.records[record].op.kind();
         machine.segment.metrics().count(0, kind, if reply.degraded { Path::Degraded } else { Path::Remote }, 1);
+        workload.note_flag(record, reply, machine);
         self.finish(now, record, how, reply, workload);
     }
 
@@ -347,6 +360,12 @@ impl Workload {
     pub fn call(&self, record: usize) -> Call {
         let record = &self.records[record];
         Call { key: self.keys[record.key].key.clone(), op: record.op.clone() }
+    }
+
+    fn note_flag(&mut self, record: usize, reply: &Reply, machine: &Machine) {
+        let record = &mut self.records[record];
+        record.is_unwitnessed =
+            is_unwitnessed(&machine.store, self.keys[record.key].key.as_key(), &record.op, &reply.outcome);
     }
 
     fn is_token_due(&self, key: usize, now: u64) -> bool {

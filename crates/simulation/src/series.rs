@@ -103,6 +103,8 @@ impl Sums {
             (Check::AboveCopyAllMax, 40),
             (Check::EndedTombstone, 50),
             (Check::FullMemory, 50),
+            (Check::NoFalseFlag, 50),
+            (Check::RepeatIsFlagged, 5_000),
         ];
         for (check, one_in) in floors {
             let runs = self.judged.get(&check).copied().unwrap_or(0);

@@ -65,7 +65,7 @@ impl Ending<'_> {
         });
         let mut claims = vec![(Exception::DiedWithOnlyCopy, unsent), (Exception::CountedAfterLeave, after_leave)];
         let slot = run.workload.keys[self.key].slot;
-        for exception in [Exception::QuorumDied, Exception::KeepersDied, Exception::AllDied] {
+        for exception in [Exception::QuorumDied, Exception::KeepersDied, Exception::AllDied, Exception::Unwitnessed] {
             claims.push((
                 exception,
                 self.sum(|it| run.holders_died(slot, Size::Small, it.at, it.done) == Some(exception)),

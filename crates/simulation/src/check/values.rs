@@ -90,7 +90,7 @@ impl Ending<'_> {
         let Self { run, name, value, .. } = self;
         let winners: Vec<&Record> = self.calls.iter().copied().filter(|it| it.ret == Ret::Done(true)).collect();
         for winner in &winners {
-            if winner.degraded {
+            if winner.degraded && !run.chronicle.flags.has(run.workload.keys[self.key].slot, winner.done) {
                 verdict.violations.push(format!("{name}: a degraded call has won: {winner:?}"));
             }
             let exception = excuses::lost_decision(run, winner);

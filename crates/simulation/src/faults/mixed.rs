@@ -10,6 +10,12 @@ use crate::random::Random;
 /// The most hosts of a run, with those that have gone.
 const PLACES: usize = 9;
 
+/// A large cluster has room for so many new hosts.
+const JOINERS_OF_LARGE: usize = 3;
+
+/// The percentage of the seeds with a large cluster, unless `EPHPM_KV_SIM_LARGE` names another.
+const LARGE_PERCENT: u64 = 8;
+
 /// The short period of tombstones in a run in which they end, in milliseconds.
 pub const GRACE_MS: u64 = 4_000;
 
@@ -39,6 +45,8 @@ pub enum Event {
     PauseThread,
     KillNode,
     KillHost,
+    /// Three hosts, which can confirm writes of a large cluster, are cut off or end together.
+    LoseThree,
 }
 
 /// Each kind, and the percentage of the seeds that have it.
@@ -70,6 +78,10 @@ pub struct Features {
     pub ends_tombstones: bool,
     /// The first burst falls into the founding.
     pub begins_early: bool,
+    /// It begins with 6 to 9 hosts, so slots have fixed witnesses.
+    pub is_large: bool,
+    /// The hosts are in so many zones, in turn.
+    pub zones: Option<usize>,
 }
 
 impl Features {
@@ -85,10 +97,11 @@ impl Features {
             let drawn = EVENTS.iter().filter(|(_, percent)| random.chance(*percent));
             events.extend(drawn.map(|(event, _)| *event));
         }
-        if random.chance(8) {
+        let is_calm = random.chance(8);
+        if is_calm {
             events = vec![Event::Join, Event::Leave, Event::Deploy, Event::Restart];
         }
-        Self {
+        let mut features = Self {
             events,
             has_client: random.chance(15),
             has_snapshots: random.chance(20),
@@ -97,7 +110,16 @@ impl Features {
             crosses_copy_all_max,
             ends_tombstones: random.chance(if crosses_copy_all_max { 35 } else { 8 }),
             begins_early: random.chance(10),
+            is_large: random.chance(crate::number("EPHPM_KV_SIM_LARGE").unwrap_or(LARGE_PERCENT)),
+            zones: None,
+        };
+        if random.chance(if features.is_large { 40 } else { 10 }) {
+            features.zones = Some(*random.pick(&[2, 3, 3]));
         }
+        if features.is_large && !is_calm && random.chance(75) {
+            features.events.extend([Event::LoseThree; 2]);
+        }
+        features
     }
 }
 
@@ -119,11 +141,15 @@ struct Draft<'a> {
 impl Plan {
     /// A plan with the events of `features`.
     pub fn mixed(features: &Features, random: &mut Random) -> Self {
-        let hosts = *random.pick(&[2, 3, 3, 3, 3, 3, 3, 3, 3, 3, 3, 3, 4, 4, 4, 4, 5, 5, 5, 6]);
+        let hosts = if features.is_large {
+            *random.pick(&[6, 7, 7, 7, 7, 8, 9])
+        } else {
+            *random.pick(&[2, 3, 3, 3, 3, 3, 3, 3, 3, 3, 3, 3, 4, 4, 4, 4, 5, 5, 5, 6])
+        };
         let begin = if features.begins_early { 300 } else { 1_500 };
         let plan = Self {
             weather: Weather::Calm,
-            places: PLACES,
+            places: if features.is_large { hosts + JOINERS_OF_LARGE } else { PLACES },
             client: (features.has_client && hosts > 2).then_some(hosts - 1),
             ..Self::between(hosts, begin, begin, random)
         };
@@ -153,6 +179,10 @@ impl Draft<'_> {
             let event = *self.random.pick(events);
             let before = self.staying.clone();
             self.add(event);
+            // The others must stay a quorum to take the slots over.
+            if event == Event::LoseThree && self.random.chance(70) {
+                break;
+            }
             let has_cuts = events.contains(&Event::Cut) || events.contains(&Event::GrowingCut);
             if has_cuts && self.staying != before && self.random.chance(50) {
                 self.cut_off_bystanders(&before);
@@ -258,6 +288,38 @@ impl Draft<'_> {
             Event::KillNode => {}
             Event::KillHost if self.random.chance(85) => self.kill_host(place),
             Event::KillHost => self.some_hosts().into_iter().for_each(|place| self.kill_host(place)),
+            Event::LoseThree => self.lose_three(),
+        }
+    }
+
+    /// Behind a cut, the three confirm writes until their leases end. Some of them may then die or leave.
+    fn lose_three(&mut self) {
+        let mut three = self.running();
+        while three.len() > 3 {
+            three.remove(self.random.below(three.len()));
+        }
+        if self.random.chance(20) {
+            return three.into_iter().for_each(|place| self.kill_host(place));
+        }
+        let until = self.latest.min(self.now + self.random.between(2_500, 4_500));
+        let planes = (true, self.random.chance(75));
+        self.plan.cut_between(|from, to| three.contains(&from) != three.contains(&to), planes, self.now, until);
+        self.now = (self.now + self.random.between(100, 1_000)).min(self.latest - 400);
+        let ending_percent = *self.random.pick(&[0, 50, 100]);
+        three.retain(|_| self.random.chance(ending_percent));
+        for place in three {
+            if self.random.chance(70) {
+                self.kill_host(place);
+            } else {
+                self.leave_for_good(place);
+            }
+        }
+    }
+
+    fn leave_for_good(&mut self, place: HostIndex) {
+        if self.retire(place) {
+            self.plan.faults.push((self.now, Fault::Leave(place)));
+            self.leaving.push(place);
         }
     }
 
@@ -286,7 +348,7 @@ impl Draft<'_> {
     /// Which directed lines fail: between two or three sides, all of `place`, those of one direction, or a single link.
     fn partition(&mut self, place: HostIndex) -> impl Fn(HostIndex, HostIndex) -> bool + use<> {
         let count = *self.random.pick(&[2, 2, 2, 3]);
-        let sides: Vec<usize> = (0..PLACES).map(|_| self.random.below(count)).collect();
+        let sides: Vec<usize> = (0..self.plan.places).map(|_| self.random.below(count)).collect();
         let link = [place, self.any_host()];
         let shape = self.random.below(10);
         move |from, to| match shape {
@@ -299,7 +361,7 @@ impl Draft<'_> {
     }
 
     fn join(&mut self, at: u64) {
-        if self.next_place < PLACES {
+        if self.next_place < self.plan.places {
             self.start_again(self.next_place, at);
             self.next_place += 1;
         }
@@ -332,9 +394,8 @@ impl Draft<'_> {
                 self.plan.faults.push((self.now, Fault::Leave(place)));
                 let at = self.soon().min(self.latest);
                 self.start_again(place, at);
-            } else if self.retire(place) {
-                self.plan.faults.push((self.now, Fault::Leave(place)));
-                self.leaving.push(place);
+            } else {
+                self.leave_for_good(place);
             }
         }
     }

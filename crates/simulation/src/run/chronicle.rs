@@ -9,13 +9,13 @@ use kv_net::cluster::{Phase, Voter, Voters};
 use kv_store::segment::table::NodeState;
 
 use super::Run;
-use super::cut_off::Custody;
+use super::flags::Flags;
 use crate::exceptions::Exception;
 use crate::keepers::Members;
 use crate::network::HostIndex;
 
 /// Time between two looks at the cluster, in milliseconds.
-pub(super) const LOOK_MS: u64 = 50;
+const LOOK_MS: u64 = 50;
 
 /// The cluster must look settled for so many milliseconds, so that what was under way has arrived.
 const SETTLED_AFTER_MS: u64 = 300;
@@ -75,8 +75,7 @@ pub struct Chronicle {
     pub second_cluster_at: Option<u64>,
     /// A leaving node has closed before it could know of any member that stays.
     pub has_cluster_stopped: bool,
-    /// By slot.
-    pub(super) custodies: BTreeMap<u16, Custody>,
+    pub flags: Flags,
     settled_at: Vec<u64>,
     unsettled_at: u64,
     stretch: Stretch,
@@ -98,16 +97,6 @@ impl Chronicle {
         self.stretch.since > self.unsettled_at
     }
 
-    /// Whether there was a fault since the cluster was last settled.
-    pub(super) fn was_disturbed(&self) -> bool {
-        self.stretch.is_disturbed
-    }
-
-    /// Whether a machine with this name has ended since then.
-    pub(super) fn is_gone(&self, node_id: &str) -> bool {
-        self.stretch.gone.contains(node_id)
-    }
-
     /// The exception for two owners, or for a write from `at` that they have lost.
     pub fn second_cluster(&self, at: u64) -> Option<Exception> {
         self.second_cluster_at.filter(|founded| !self.has_settled(*founded, at)).map(|_| Exception::SecondCluster)
@@ -124,9 +113,7 @@ impl Run {
     pub(super) fn keep_chronicle(&mut self) {
         self.note_votes();
         self.note_stop();
-        if self.is_mixed {
-            self.follow_keepers();
-        }
+        self.chronicle.flags.follow(&self.hosts, self.now);
         if !self.now.is_multiple_of(LOOK_MS) {
             return;
         }
@@ -258,11 +245,11 @@ impl Run {
     }
 
     /// The exception for a lost write to `slot` that was called at `at` and returned at `done`, if all hosts that had
-    /// to have it have died together, or were cut off from a takeover.
+    /// to have it have died together, or a takeover has reported that it heard none of them.
     pub fn holders_died(&self, slot: u16, size: Size, at: u64, done: u64) -> Option<Exception> {
         self.quorum_died(at, done)
             .or_else(|| self.keepers_died(slot, size, at))
-            .or_else(|| self.keepers_cut_off(slot, at))
+            .or_else(|| self.chronicle.flags.excuse(slot, at))
     }
 
     /// Like [`Self::holders_died`], for something that a quorum has had.

@@ -51,6 +51,12 @@ impl Run {
         if features.crosses_copy_all_max {
             let members = self.plan.hosts - usize::from(self.plan.client.is_some());
             config.copy_all_max = (members - usize::from(self.random.chance(30))) as u32;
+            if features.is_large && self.random.chance(50) {
+                config.copy_all_max = 4;
+            }
+        }
+        if let Some(zones) = features.zones {
+            self.hosts.iter_mut().for_each(|host| host.zone = format!("zone{}", host.place % zones));
         }
         if features.ends_tombstones {
             config.sweep_interval_s = 1;

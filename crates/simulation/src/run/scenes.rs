@@ -33,6 +33,7 @@ mod takeover;
 mod terms;
 mod undo;
 mod waking;
+mod witnesses;
 
 /// Long enough to be a large value.
 const LARGE: &[u8] = b"a word that a quorum has confirmed,";

@@ -49,6 +49,9 @@ fn no_request_waits_for_the_session_lock_of_a_host_that_has_left() {
 #[test]
 fn no_request_waits_for_the_session_lock_of_a_node_that_closes_slowly() {
     for mut deploy in (1..=4).map(Deploy::closing_with_open_session) {
+        // The cut must not hold back the reply that releases the slots.
+        let is_taken = |it: &Deploy, slot| it.run.holds(0, slot) || it.run.holds(1, slot);
+        deploy.pass_until("end of the handover", |it| (0..SLOTS as u16).all(|slot| is_taken(it, slot)));
         // The node stays for increments that it cannot deliver.
         deploy.cut(2, 1, false);
         for name in (0..20).map(|at| format!("u{at}")) {

@@ -1,6 +1,6 @@
 //! The last steps of a graceful leave, beside hosts that stay.
 
-use super::stage::Stage;
+use super::stage::{Stage, Traffic};
 use super::*;
 
 /// Otherwise n0 ends as a killed host does, and the last calls to it stay unresolved.
@@ -30,4 +30,35 @@ fn a_leaving_host_delivers_a_share_from_a_shard_that_was_busy() {
     stage.run.play(Fault::PauseInShards { place: 2, keys: 0..0 });
     stage.within(100, "n0 has the share", |it| it.has(0, b"7"));
     stage.until("n2 has left", |it| !it.runs(2));
+}
+
+/// n0 is a quorum alone, so no other member names the owner. Its claim ends when the owner leaves the view.
+#[test]
+fn a_claim_that_waits_for_a_silent_owner_also_waits_for_the_end_of_its_lease() {
+    let mut stage = Stage::empty(2);
+    stage.place_key(&[1, 0]);
+    stage.bring_up(&[0, 1]);
+    stage.run.pass(500);
+    stage.cut(&[0], &[1], Traffic::Tcp);
+    stage.play(Fault::Leave, &[1]);
+    stage.run.pass(600);
+    stage.cut(&[0], &[1], Traffic::All);
+    stage.until("n1 is out of the view", |it| it.sees(0, 1).is_none());
+    stage.never_for(kv_node::internals::LEASE_MS, "n0 has taken the slot", |it| it.holds(0));
+    stage.until("n0 has taken the slot", |it| it.holds(0));
+}
+
+/// n0 answers the pings of n2, but its batch with the lock is held up.
+#[test]
+fn the_host_that_stays_becomes_a_quorum_only_with_the_batches_of_the_leavers() {
+    // Gossip has a new position once a second, which may show the gap too.
+    for idle_ms in [250, 500, 750, 1_000] {
+        let mut stage = Stage::of(3);
+        stage.run.pass(idle_ms);
+        stage.run.world.network.lock().stall(0, 2, stage.run.now + 1_500);
+        assert!(stage.lock(0, "first"));
+        stage.play(Fault::Leave, &[0, 1]);
+        stage.until("n2 is a quorum alone", |it| it.view(2).voters.is_quorum(|voter| voter == "n2"));
+        assert!(stage.has(2, b"first"));
+    }
 }

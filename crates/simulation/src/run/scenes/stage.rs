@@ -42,10 +42,15 @@ pub fn is_placed(slot: u16, first: &[HostIndex]) -> bool {
 impl Stage {
     /// No host runs yet. `ephpm_kv.join` names the first `seeds` places.
     pub fn empty(seeds: usize) -> Self {
-        let plan = |random: &mut Random| Plan { faults: Vec::new(), ..Plan::of_hosts(PLACES, random) };
+        Self::with_places(PLACES, seeds)
+    }
+
+    /// Like [`Self::empty`], for a larger cluster. Any host may own its key.
+    pub fn with_places(places: usize, seeds: usize) -> Self {
+        let plan = |random: &mut Random| Plan { faults: Vec::new(), ..Plan::of_hosts(places, random) };
         let seed = crate::number("EPHPM_KV_SEED").unwrap_or(1);
         let mut run = Scene::before_founding(Run::with(seed, plan, Injection::Nothing, true)).run;
-        run.gossips = Gossips::new(PLACES, seeds, 100, 0, run.random.fork());
+        run.gossips = Gossips::new(places, seeds, 100, 0, run.random.fork());
         run.workload.stopped_permille = 0;
         let mut stage = Self { run };
         stage.place_key(&[0, 1, 2]);
