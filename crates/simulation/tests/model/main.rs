@@ -3,9 +3,11 @@
 //! `make test` runs the small clusters, and `make election` the large ones too.
 
 mod cluster;
+mod designs;
 mod election;
 mod host;
 mod story;
+mod witnesses;
 
 use cluster::Event::{Kill, KillNode, Start, Stop};
 use host::Planted;
