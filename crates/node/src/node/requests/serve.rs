@@ -45,6 +45,11 @@ impl Handler for PeerHandler {
     }
 }
 
+/// Whether the view has another run of the node `peer`.
+fn is_of_other_generation(node: &Node, peer: &Peer) -> bool {
+    node.peers.view().member(&peer.node_id).is_some_and(|member| member.info.generation != peer.generation)
+}
+
 impl PeerHandler {
     fn answer(&self, peer: &Peer, id: u64, request: Request) -> Answer {
         let node = &self.0;
@@ -77,6 +82,10 @@ impl PeerHandler {
             Request::CatchUp => to_the_end(catch_up::answer(node.clone(), peer.node_id.clone())),
             Request::Behind => Answer::Now(node.replicator.note_behind(peer)),
             Request::Replicate(batch) => Answer::Now(node.replicator.take_batch(peer, batch)),
+            // The late pull of a node that has ended must not replace the slots that its successor has asked for.
+            Request::Sync { wants: Some(_), .. } if is_of_other_generation(node, peer) => {
+                Answer::Now(Response::Error("the sender is not in the view: retry later".to_string()))
+            }
             Request::Sync { cursor, slots, owned, wants } if missed_deletes::are_possible(node) => {
                 let (node, node_id) = (node.clone(), peer.node_id.clone());
                 Answer::Later(Box::pin(async move {

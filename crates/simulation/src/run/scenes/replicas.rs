@@ -1,6 +1,11 @@
 //! Above `copy_all_max`, an owner and a member disagree about the replicas of a slot.
 
-use super::stage::{Stage, Traffic};
+use kv_net::cluster::NodeInfo;
+use kv_net::dataplane::{Answer, Handler, Peer};
+use kv_net::wire::message::{Request, Wants};
+use kv_node::internals::PeerHandler;
+
+use super::stage::{SPREAD_MS, Stage, Traffic};
 use super::*;
 
 /// n0 takes n2 for its replica. n2 still sees n1, so it has not asked for the slot, and its batches lack the key.
@@ -21,4 +26,34 @@ fn a_replica_that_has_not_asked_for_the_slot_confirms_no_lock() {
     assert!(stage.lock(0, "copied"));
     assert!(stage.has(2, b"copied"));
     stage.heal();
+}
+
+/// A cut has held up a pull in which the old n2 asked for other slots.
+#[test]
+fn the_late_pull_of_a_dead_host_takes_no_slot_from_its_successor() {
+    let mut stage = Stage::of(3);
+    let NodeInfo { node_id, generation, origin, address, protocol, .. } = stage.view(2).me().info.clone();
+    let old = Peer {
+        node_id,
+        generation,
+        origin,
+        stream: 1,
+        address: Some(address),
+        client: false,
+        local: false,
+        version: protocol,
+    };
+    stage.play(Fault::KillHost, &[2]);
+    stage.bring_up(&[2]);
+    stage.run.pass(SPREAD_MS);
+    let pull = Request::Sync { cursor: 0, slots: Vec::new(), owned: true, wants: Some(Wants::Slots(Vec::new())) };
+    let owner = stage.run.hosts[0].process.as_ref().expect("a running node");
+    owner.enter(|_| {
+        if let Answer::Later(answer) = PeerHandler(owner.node.clone()).handle(&old, 1, pull) {
+            tokio::spawn(answer);
+        }
+    });
+    stage.run.pass(IN_FLIGHT_MS);
+    stage.set(0, b"new");
+    stage.within(IN_FLIGHT_MS, "n2 has the value", |it| it.has(2, b"new"));
 }
