@@ -80,8 +80,8 @@ struct PeersState {
     indices: BTreeMap<String, u16>,
     /// By node id: why a member, or a former one, cannot be called.
     faults: BTreeMap<String, Reason>,
-    /// By node id: the origin of a member that has left gracefully.
-    left: BTreeMap<String, u64>,
+    /// The node ids and origins of the members that have left gracefully.
+    left: BTreeSet<(String, u64)>,
     /// The ejected members that have given up their slots.
     released: BTreeSet<String>,
     /// The members that others suspect of being slow.
@@ -122,7 +122,7 @@ impl Peers {
                 view,
                 indices: BTreeMap::new(),
                 faults: BTreeMap::new(),
-                left: BTreeMap::new(),
+                left: BTreeSet::new(),
                 released: BTreeSet::new(),
                 others_suspect: BTreeSet::new(),
                 copy_terms: BTreeMap::new(),
@@ -358,7 +358,7 @@ impl Peers {
     /// Whether the node with this origin has left gracefully. Then it has handed its slots over, other members know
     /// which requests it applied, and its segment is gone.
     pub fn has_left(&self, node_id: &str, origin: u64) -> bool {
-        self.inner.lock().left.get(node_id) == Some(&origin)
+        self.inner.lock().left.contains(&(node_id.to_owned(), origin))
     }
 
     /// The node ids of the connected peers.
@@ -640,9 +640,9 @@ impl PeersState {
             if self.left.len() >= MEMBERS_MAX {
                 self.left.clear();
             }
-            self.left.insert(member.info.node_id.clone(), member.info.origin);
+            self.left.insert((member.info.node_id.clone(), member.info.origin));
         }
-        self.left.retain(|node_id, origin| !is_there(node_id, *origin));
+        self.left.retain(|(node_id, origin)| !is_there(node_id, *origin));
     }
 
     fn link_at(&self, index: u16) -> Option<&Arc<dyn PeerLink>> {

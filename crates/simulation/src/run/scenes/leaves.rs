@@ -62,3 +62,16 @@ fn the_host_that_stays_becomes_a_quorum_only_with_the_batches_of_the_leavers() {
         assert!(stage.has(2, b"first"));
     }
 }
+
+/// Otherwise an unanswered increment to the first segment stays unresolved, and its caller's leave waits for it.
+#[test]
+fn the_first_leave_of_a_host_that_leaves_twice_is_remembered() {
+    let mut stage = Stage::of(3);
+    let first = stage.run.origin(2);
+    for _ in 0..2 {
+        stage.bring_up(&[2]);
+        stage.play(Fault::Leave, &[2]);
+        stage.until("n2 has left", |it| it.sees(0, 2).is_none());
+    }
+    assert!(stage.node(0).peers.has_left("n2", first));
+}
