@@ -21,7 +21,19 @@ const LAYERS: [(&str, &[&[&str]]); 4] = [
     (
         "crates/store/src",
         &[
-            &["clock", "error", "kind", "outcomes", "placement", "ratelimit", "reason", "signals", "stamp", "term"],
+            &[
+                "clock",
+                "error",
+                "kind",
+                "outcomes",
+                "placement",
+                "ratelimit",
+                "reason",
+                "signals",
+                "stamp",
+                "term",
+                "zone",
+            ],
             &["log_throttle", "metrics", "record"],
             &["config"],
             &["segment"],

@@ -333,8 +333,7 @@ impl Area {
         let denied_count = (memory / 16_384).next_power_of_two();
         let closed = denied + denied_count * size_of::<Denied>();
         let listed_locks = closed + 2 * denied_count * 8;
-        // At 64M, each of 100 workers can list its session and a further lock.
-        let listed_lock_count = (memory >> if segment.is_outdated() { 19 } else { 18 }).clamp(8, 512);
+        let listed_lock_count = (memory >> 19).clamp(8, 512);
         let long_letters = listed_locks + listed_lock_count * (8 + size_of::<LockCell>());
         let long_letter_count = (memory >> 23).min(16);
         let sets = long_letters + long_letter_count * size_of::<LongLetter>();
