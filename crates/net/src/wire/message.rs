@@ -36,6 +36,11 @@ impl Call {
         matches!(self.op, Op::SetNx { .. } | Op::Cas { expected: None, .. } | Op::Cas { new: None, .. })
     }
 
+    /// Whether it takes a session lock. Such a lock ends when its holder's host is missing, so no other host must confirm it.
+    pub fn locks_session(&self) -> bool {
+        matches!(self.op, Op::Cas { new: Some(_), .. }) && self.key.as_key().is_session_lock()
+    }
+
     /// Whether it releases a session lock. Such a call is retried, not undone.
     pub fn unlocks_session(&self) -> bool {
         matches!(self.op, Op::Cas { new: None, .. }) && self.key.as_key().is_session_lock()

@@ -71,6 +71,9 @@ async fn apply_and_confirm(
     if !has_changed || call.unlocks_session() && (!is_owner || direct.confirmation == Confirmation::OwnerAlone) {
         return is_owner.then_some(replies);
     }
+    if is_owner && call.locks_session() {
+        return Some(replies);
+    }
     let copies = direct.calls[..=at].iter().map(|call| copy_of(store, call)).collect::<Option<Vec<KeyState>>>();
     let is_witnessed = match witnesses.zip(copies) {
         Some((witnesses, copies)) => links.ask_witnesses(witnesses, Request::Witness(copies, term)).await,

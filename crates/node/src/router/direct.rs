@@ -54,6 +54,7 @@ impl Router {
                 answer.to_witness = has_witness.then_some(change.receipt);
                 let view = self.peers.view();
                 let is_confirmed = confirmation == Confirmation::OwnerAlone && call.unlocks_session()
+                    || has_witness && call.locks_session()
                     || has_witness && view.confirms(slot_of(call), |voter| voter == peer.node_id);
                 if has_witness && !is_confirmed {
                     answer.second_witness =
