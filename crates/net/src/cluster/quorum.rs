@@ -136,6 +136,11 @@ impl Voters {
         self.0.iter().flatten().any(|(node_id, seat)| seat.counts && pick(node_id))
     }
 
+    /// Whether `node_id` is a voter that counts.
+    pub fn counts(&self, node_id: &str) -> bool {
+        self.0.iter().any(|set| set.get(node_id).is_some_and(|seat| seat.counts))
+    }
+
     /// The voters without `node_id`.
     pub fn without(&self, node_id: &str) -> Self {
         let mut sets = self.0.clone();

@@ -43,9 +43,9 @@ impl Run {
             return false;
         }
         self.members().any(|(_, machine, process)| {
-            let position = &machine.segment.annex().position;
-            let missing: Vec<String> = position.voters().into_iter().filter(|voter| !self.runs(voter)).collect();
-            position.wake() != WakeState::Awake
+            let annex = machine.segment.annex();
+            let missing: Vec<String> = annex.voters().into_iter().filter(|voter| !self.runs(voter)).collect();
+            annex.position.wake() != WakeState::Awake
                 && machine.segment.table().reason.get().contains("may have newer data")
                 && self.may_forget(&missing)
                 && process.node.forget(&missing).is_ok()

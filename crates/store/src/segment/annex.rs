@@ -11,7 +11,7 @@ use super::tallies::Tallies;
 use super::unwitnessed::Unwitnessed;
 use super::witness::Witness;
 
-use super::position::ClusterPosition;
+use super::position::{ClusterPosition, MoreVoters};
 use super::published::{KeptText, Text};
 use super::refusals::Refusals;
 use super::samples::Samples;
@@ -96,7 +96,9 @@ pub struct Annex {
     /// Keys whose last copy has gone before this host had it.
     pub lost_keys: AtomicU64,
     /// The vote of the segment's member, for the next node. Layout 7 has a part of its store here.
-    pub vote: KeptText<{ 28_000 - (size_of::<Unwitnessed>() + size_of::<Zones>()) / 2 }>,
+    pub vote: KeptText<{ 28_000 - (size_of::<MoreVoters>() + size_of::<Unwitnessed>() + size_of::<Zones>()) / 2 }>,
+    /// Layout 8 has a part of its vote here.
+    pub(super) more_voters: MoreVoters,
     /// The slots that may lack confirmed writes. Layout 8 has the end of its vote here and in the next field.
     pub unwitnessed: Unwitnessed,
     /// By index of the table: the [`crate::zone::Zone`] by which replicas are placed.

@@ -2,13 +2,21 @@
 //! See `docs/design/snapshots.md`.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 
-use super::published::Text;
+use super::annex::Annex;
+use super::published::Bytes;
+use super::table::{MEMBERS_MAX, NODE_ID_LEN_MAX};
 use crate::record::StampCell;
 
 /// The cluster time of a snapshot whose host never held the lease.
 pub const NEVER_JOINED: u64 = 1;
+
+/// The bytes that earlier layouts have for the voters.
+const VOTERS_LEN: usize = 10_240;
+
+/// The rest of a longer list of voters.
+pub(super) type MoreVoters = [AtomicU8; MEMBERS_MAX * (NODE_ID_LEN_MAX + 1) - VOTERS_LEN];
 
 /// How far a host has come from loading a snapshot to being a ready member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -61,7 +69,7 @@ pub struct ClusterPosition {
     /// The origins of this host's earlier segments whose shares may be undelivered, newest first; 0: none.
     predecessors: [AtomicU64; 8],
     wake: AtomicU64,
-    voters: Text<10_240>,
+    voters: Bytes<VOTERS_LEN>,
 }
 
 impl ClusterPosition {
@@ -75,16 +83,6 @@ impl ClusterPosition {
         self.wake.store(wake as u64, Ordering::Release);
     }
 
-    /// The node ids of the hosts that may go on after this one stops.
-    pub fn voters(&self) -> BTreeSet<String> {
-        self.voters.get().lines().map(str::to_owned).collect()
-    }
-
-    /// Replaces them.
-    pub fn set_voters(&self, voters: &BTreeSet<String>) {
-        self.voters.set(&voters.iter().map(String::as_str).collect::<Vec<_>>().join("\n"));
-    }
-
     /// The origins of this host's earlier segments, newest first. Empty: it has loaded no snapshot.
     pub fn predecessors(&self) -> Vec<u64> {
         self.predecessors.iter().map(|origin| origin.load(Ordering::Relaxed)).filter(|origin| *origin != 0).collect()
@@ -93,5 +91,18 @@ impl ClusterPosition {
     /// Stores the first eight.
     pub fn set_predecessors(&self, origins: impl Iterator<Item = u64>) {
         self.predecessors.iter().zip(origins).for_each(|(cell, origin)| cell.store(origin, Ordering::Relaxed));
+    }
+}
+
+impl Annex {
+    /// The voters of the position: the node ids of the hosts that may go on after this one stops.
+    pub fn voters(&self) -> BTreeSet<String> {
+        String::from_utf8_lossy(&self.position.voters.get_with(&self.more_voters)).lines().map(str::to_owned).collect()
+    }
+
+    /// Replaces them.
+    pub fn set_voters(&self, voters: &BTreeSet<String>) {
+        let text = voters.iter().map(String::as_str).collect::<Vec<_>>().join("\n");
+        self.position.voters.set_with(&self.more_voters, text.as_bytes());
     }
 }

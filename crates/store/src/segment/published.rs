@@ -21,12 +21,18 @@ impl<const N: usize> Default for Bytes<N> {
 impl<const N: usize> Bytes<N> {
     /// Replaces the bytes, truncated to fit. It erases the previous ones.
     pub fn set(&self, bytes: &[u8]) {
+        self.set_with(&[], bytes);
+    }
+
+    /// Like [`Self::set`], with `more` room elsewhere under the same lock.
+    pub(super) fn set_with(&self, more: &[AtomicU8], bytes: &[u8]) {
         let sequence = self.sequence.load(Ordering::Relaxed) | 1;
         self.sequence.store(sequence, Ordering::Relaxed);
         fence(Ordering::Release);
-        self.len.store(bytes.len().min(N) as u32, Ordering::Relaxed);
+        self.len.store(bytes.len().min(N + more.len()) as u32, Ordering::Relaxed);
         let padded = bytes.iter().copied().chain(std::iter::repeat(0));
-        for (cell, byte) in self.bytes.iter().zip(padded) {
+        let used = more.iter().take(bytes.len().saturating_sub(N));
+        for (cell, byte) in self.bytes.iter().chain(used).zip(padded) {
             cell.store(byte, Ordering::Relaxed);
         }
         self.sequence.store(sequence.wrapping_add(1), Ordering::Release);
@@ -34,10 +40,16 @@ impl<const N: usize> Bytes<N> {
 
     /// Reads the bytes; empty when a writer died half-way through or keeps writing.
     pub fn get(&self) -> Vec<u8> {
+        self.get_with(&[])
+    }
+
+    /// Reads what [`Self::set_with`] has written.
+    pub(super) fn get_with(&self, more: &[AtomicU8]) -> Vec<u8> {
         for _ in 0..1_000 {
             let before = self.version();
-            let len = (self.len.load(Ordering::Relaxed) as usize).min(N);
-            let bytes = self.bytes[..len].iter().map(|cell| cell.load(Ordering::Relaxed)).collect();
+            let len = (self.len.load(Ordering::Relaxed) as usize).min(N + more.len());
+            let cells = self.bytes[..len.min(N)].iter().chain(&more[..len.saturating_sub(N)]);
+            let bytes = cells.map(|cell| cell.load(Ordering::Relaxed)).collect();
             fence(Ordering::Acquire);
             if before & 1 == 0 && self.sequence.load(Ordering::Relaxed) == before {
                 return bytes;
@@ -61,6 +73,12 @@ impl<const N: usize> Text<N> {
     /// Replaces the text, truncated at a character boundary.
     pub fn set(&self, text: &str) {
         self.0.set(self.fitted(text).as_bytes());
+    }
+
+    /// Whether it is `text`. Most other texts are ruled out without a copy.
+    pub fn is(&self, text: &str) -> bool {
+        self.0.bytes.iter().zip(text.bytes()).all(|(cell, byte)| cell.load(Ordering::Relaxed) == byte)
+            && self.get() == text
     }
 
     /// As much of `text` as fits.

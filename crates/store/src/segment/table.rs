@@ -522,7 +522,7 @@ impl Table {
     pub fn index_of(&self, node_id: &str) -> Option<u16> {
         self.members
             .iter()
-            .position(|cell| cell.presence.load(Ordering::Acquire) != 0 && cell.node_id.get() == node_id)
+            .position(|cell| cell.presence.load(Ordering::Acquire) != 0 && cell.node_id.is(node_id))
             .map(|index| index as u16)
     }
 }

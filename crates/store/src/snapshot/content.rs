@@ -118,7 +118,7 @@ fn header_of(segment: &Segment, clock: &Clock, clustered: bool, config: &Config,
         unfolded_ms: tombstones_ms.min(cluster_time.saturating_sub(folded_at)),
         leased_at: position.leased_at.get(),
         predecessors: if is_awake { Vec::new() } else { position.predecessors() },
-        voters: position.voters(),
+        voters: segment.annex().voters(),
         lineage: if segment.has_layout_7() { Lineage::default() } else { segment.annex().lineage.get() },
     }
 }
@@ -181,7 +181,7 @@ fn restore_position(store: &Store, config: &Config, header: &Header, has_all: bo
     position.loaded_at.set(store.segment().hlc(store.clock()));
     // Hosts whose names change at each start would wait for ever for the old ones.
     if host_id::was(&config.host_id(), &header.node_id) {
-        position.set_voters(&header.voters);
+        store.segment().annex().set_voters(&header.voters);
     }
     let is_complete = header.lineage.is_complete && has_all;
     store.segment().annex().lineage.set(Lineage { is_complete, ..header.lineage });

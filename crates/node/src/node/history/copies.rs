@@ -60,7 +60,7 @@ pub async fn drop_all(node: &Node, round: &Round<'_>, loss: Loss) {
     // After an isolation from a running cluster, the voter set says for whom this host must wait.
     let has_restart = loss != Loss::Isolation || round.others.iter().any(|other| other.wake.has_snapshot());
     let awaited = round.others.iter().filter(|_| has_restart);
-    position.set_voters(&awaited.map(|other| other.node_id.to_owned()).collect());
+    node.segment.annex().set_voters(&awaited.map(|other| other.node_id.to_owned()).collect());
     each_page(|from| node.store.forget_copies(from, &inherited)).await;
     node.replicator.start_over();
 

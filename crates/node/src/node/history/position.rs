@@ -54,7 +54,7 @@ pub fn reports<'a>(node: &Node, gossip_state: &GossipState, view: &'a View) -> V
             wake: WakeState::of(wake.unwrap_or(0)),
             is_running: member.phase == Phase::Ready && runs != Some(0),
             is_in_minority: number(MINORITY) == Some(1),
-            is_voter: view.voters.any(|voter| voter == node_id),
+            is_voter: view.voters.counts(node_id),
             is_reachable: node.peers.is_reachable(node_id),
             sends_batches: node.replicator.hears(&member.info),
             tombstones_ms: tombstones_ms.unwrap_or(0),
@@ -71,7 +71,7 @@ pub fn rename_voters(node: &Node, view: &View) {
     if node.position().wake() == WakeState::Awake {
         return;
     }
-    let voters = node.position().voters();
+    let voters = node.segment.annex().voters();
     let today = |voter: &String| {
         let mut node_ids = members(view).map(|member| &member.info.node_id);
         let renamed = node_ids.find(|node_id| view.member(voter).is_none() && host_id::was(node_id, voter));
@@ -79,7 +79,7 @@ pub fn rename_voters(node: &Node, view: &View) {
     };
     let renamed = voters.iter().map(today).collect();
     if voters != renamed {
-        node.position().set_voters(&renamed);
+        node.segment.annex().set_voters(&renamed);
     }
 }
 
@@ -200,7 +200,7 @@ impl Recorder {
         } else {
             voters.clone_from(&self.voters);
         }
-        node.position().set_voters(&voters);
+        node.segment.annex().set_voters(&voters);
         true
     }
 

@@ -56,10 +56,10 @@ impl Node {
         if let Some(node_id) = node_ids.iter().find(|node_id| !missing.contains(node_id)) {
             return Err(format!("{node_id:?} is not a voter; the missing voters are {missing:?}"));
         }
-        let mut voters = self.position().voters();
+        let mut voters = self.segment.annex().voters();
         voters.retain(|voter| !node_ids.contains(voter));
         voters.insert(self.peers.view().me().info.node_id.clone());
-        self.position().set_voters(&voters);
+        self.segment.annex().set_voters(&voters);
         self.position().forced.store(1, std::sync::atomic::Ordering::Relaxed);
         Ok(())
     }

@@ -30,7 +30,7 @@ pub fn gather<'a>(node: &Node, gossip_state: &GossipState, view: &'a View, stead
             is_greeted: gossip_state.peers.iter().any(is_ready_member),
         },
         saved: Saved {
-            voters: position.voters(),
+            voters: node.segment.annex().voters(),
             is_orderly: position.orderly.load(Relaxed) != 0,
             leased_at: position.leased_at.get(),
             has_left_long_ago: has_left_long_ago(node),
