@@ -1,9 +1,11 @@
 //! Simulated gossip: relayed heartbeats, a failure detector, and the published state of each node.
 
 use std::collections::BTreeMap;
+use std::rc::Rc;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use kv_net::cluster::gossip::HURRIED_MAX;
 use kv_net::cluster::{GossipHandle, GossipPeer, GossipState, Phase, SeedsHeard, Vote};
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -27,8 +29,8 @@ struct Said {
     phase: Phase,
     numbers: Arc<BTreeMap<String, u64>>,
     vote: Arc<Vote>,
-    /// To be told at once.
-    urgent: bool,
+    /// So many nodes are to be told at once.
+    urgent: usize,
 }
 
 /// A node's own part in the gossip.
@@ -45,7 +47,7 @@ impl GossipHandle for SimulatedHandle {
 
     async fn set_phase(&self, phase: Phase) {
         let mut said = self.said.lock();
-        (said.phase, said.urgent) = (phase, true);
+        (said.phase, said.urgent) = (phase, usize::MAX);
     }
 
     async fn set_number(&self, name: &str, value: u64) {
@@ -53,18 +55,26 @@ impl GossipHandle for SimulatedHandle {
     }
 
     fn set_vote(&self, vote: Vote) {
-        let mut said = self.said.lock();
-        (said.vote, said.urgent) = (Arc::new(vote), true);
+        self.said.lock().vote = Arc::new(vote);
+        self.hurry();
     }
 
     fn tell_all(&self) {
-        self.said.lock().urgent = true;
+        self.said.lock().urgent = usize::MAX;
+    }
+
+    fn hurry(&self) {
+        let mut said = self.said.lock();
+        said.urgent = said.urgent.max(HURRIED_MAX);
     }
 }
 
 #[derive(Clone)]
 struct Heard {
-    peer: GossipPeer,
+    /// All nodes share it until it changes.
+    peer: Rc<GossipPeer>,
+    /// In a letter: the sender takes it for alive.
+    live: bool,
     heartbeat: u64,
     /// Orders the states of one heartbeat. chitchat never replaces a key with an older version either.
     told_at: u64,
@@ -73,7 +83,7 @@ struct Heard {
 
 struct Talker {
     life: Life,
-    me: GossipPeer,
+    me: Rc<GossipPeer>,
     said: Arc<Mutex<Said>>,
     publish: watch::Sender<Arc<GossipState>>,
     heartbeat: u64,
@@ -88,6 +98,12 @@ impl Talker {
     fn hears(&self, heard: &Heard, now: u64) -> bool {
         now - heard.advanced_at < self.dead_after
     }
+}
+
+fn is_urgent(before: &GossipPeer, now: &GossipPeer) -> bool {
+    let mut health = now.numbers.iter().filter(|(name, _)| name.starts_with("health."));
+    (before.phase, &before.vote) != (now.phase, &now.vote)
+        || health.any(|(name, value)| before.numbers.get(name) != Some(value))
 }
 
 struct Letter {
@@ -107,6 +123,8 @@ pub struct Gossips {
     interval_ms: u64,
     /// The hosts that `ephpm_kv.join` names.
     pub seeds: Vec<HostIndex>,
+    /// As in the product, a node sees most numbers only at its next round. Otherwise it looks after each letter.
+    pub numbers_wait_for_round: bool,
     /// Of 100 datagrams.
     lost_percent: u64,
     random: Random,
@@ -121,6 +139,7 @@ impl Gossips {
             letters: Vec::new(),
             interval_ms,
             seeds: (0..seeds).collect(),
+            numbers_wait_for_round: false,
             lost_percent,
             random,
         }
@@ -129,11 +148,11 @@ impl Gossips {
     /// A node begins to talk.
     pub fn begin(&mut self, place: HostIndex, life: Life, me: GossipPeer, now: u64) -> Arc<SimulatedHandle> {
         let (publish, gossip_states) = watch::channel(Arc::default());
-        let said = Said { phase: me.phase, numbers: Arc::default(), vote: Arc::default(), urgent: false };
+        let said = Said { phase: me.phase, numbers: Arc::default(), vote: Arc::default(), urgent: 0 };
         let said = Arc::new(Mutex::new(said));
         self.talkers[place] = Some(Talker {
             life,
-            me,
+            me: Rc::new(me),
             said: said.clone(),
             publish,
             heartbeat: 0,
@@ -171,8 +190,7 @@ impl Gossips {
             if self.cut[letter.from][letter.to] || !awake[letter.to] || self.talkers[letter.to].is_none() {
                 continue;
             }
-            self.take(&letter, now);
-            news[letter.to] = true;
+            news[letter.to] |= self.take(&letter, now) || !self.numbers_wait_for_round;
             if !letter.is_answer {
                 self.tell(letter.to, letter.from, true, now);
             }
@@ -180,15 +198,15 @@ impl Gossips {
         for place in 0..self.talkers.len() {
             let Some(talker) = self.talkers[place].as_mut().filter(|_| awake[place]) else { continue };
             let urgent = std::mem::take(&mut talker.said.lock().urgent);
-            if !urgent && now < talker.next_at {
+            if urgent == 0 && now < talker.next_at {
                 continue;
             }
             news[place] = true;
             talker.heartbeat += 1;
-            if !urgent {
+            if urgent == 0 {
                 talker.next_at = now + self.interval_ms;
             }
-            for target in self.targets(place, urgent, now) {
+            for target in self.targets(place, urgent.max(FANOUT), now) {
                 self.tell(place, target, false, now);
             }
         }
@@ -196,7 +214,7 @@ impl Gossips {
         places.filter(|place| self.show(*place, now)).collect()
     }
 
-    fn targets(&mut self, place: HostIndex, all: bool, now: u64) -> Vec<HostIndex> {
+    fn targets(&mut self, place: HostIndex, most: usize, now: u64) -> Vec<HostIndex> {
         let Some(talker) = &self.talkers[place] else { return Vec::new() };
         let mut live: Vec<HostIndex> =
             talker.heard.iter().filter(|(_, heard)| talker.hears(heard, now)).map(|((place, _), _)| *place).collect();
@@ -208,7 +226,7 @@ impl Gossips {
             .chain(self.seeds.iter().copied())
             .filter(|other| *other != place)
             .collect();
-        let silent: Vec<HostIndex> = silent.into_iter().filter(|other| !live.contains(other)).collect();
+        let silent: Vec<HostIndex> = silent.into_iter().filter(|other| live.binary_search(other).is_err()).collect();
         // As the product greets its seeds.
         let eager = live.is_empty() || talker.said.lock().phase == Phase::Joining;
         let seeds: Vec<HostIndex> = self.seeds.iter().copied().filter(|seed| silent.contains(seed)).collect();
@@ -217,7 +235,7 @@ impl Gossips {
         if !silent.is_empty() && (live.is_empty() || self.random.chance(20)) {
             live.push(*self.random.pick(&silent));
         }
-        while live.len() > FANOUT && !all {
+        while live.len() > most {
             let at = self.random.below(live.len());
             live.remove(at);
         }
@@ -229,14 +247,11 @@ impl Gossips {
     fn tell(&mut self, from: HostIndex, to: HostIndex, is_answer: bool, now: u64) {
         let lost = self.random.chance(self.lost_percent);
         let due = now + self.random.between(1, 6);
-        let Some(talker) = &self.talkers[from] else { return };
+        let Some(talker) = &mut self.talkers[from] else { return };
         if lost || self.cut[from][to] {
             return;
         }
-        let passed_on = |heard: &Heard| {
-            let peer = GossipPeer { live: talker.hears(heard, now), ..heard.peer.clone() };
-            Heard { peer, ..*heard }
-        };
+        let passed_on = |heard: &Heard| Heard { live: talker.hears(heard, now), ..heard.clone() };
         let mut news: Vec<(HostIndex, Heard)> =
             talker.heard.iter().map(|((place, _), heard)| (*place, passed_on(heard))).collect();
         let said = talker.said.lock();
@@ -244,30 +259,39 @@ impl Gossips {
             phase: said.phase,
             numbers: said.numbers.clone(),
             vote: Some(said.vote.clone()),
-            ..talker.me.clone()
+            ..GossipPeer::clone(&talker.me)
         };
-        news.push((from, Heard { peer: me, heartbeat: talker.heartbeat, told_at: now, advanced_at: now }));
+        if *talker.me != me {
+            talker.me = Rc::new(me);
+        }
+        let (peer, heartbeat) = (talker.me.clone(), talker.heartbeat);
+        news.push((from, Heard { peer, live: true, heartbeat, told_at: now, advanced_at: now }));
         drop(said);
         self.letters.push(Letter { due, from, to, news, is_answer });
     }
 
-    fn take(&mut self, letter: &Letter, now: u64) {
-        let Some(talker) = &mut self.talkers[letter.to] else { return };
+    /// Returns whether the letter has news that wakes a real node.
+    fn take(&mut self, letter: &Letter, now: u64) -> bool {
+        let Some(talker) = &mut self.talkers[letter.to] else { return false };
+        let mut wakes = false;
         let dead_since = now.saturating_sub(talker.dead_after);
         for (place, news) in letter.news.iter().filter(|(place, _)| *place != letter.to) {
             let known = talker.heard.entry((*place, news.peer.info.generation)).or_insert_with(|| {
                 let heartbeat = news.heartbeat.wrapping_sub(1);
                 Heard { heartbeat, advanced_at: dead_since, ..news.clone() }
             });
+            let before = known.peer.clone();
             if known.heartbeat.wrapping_add(1) <= news.heartbeat {
                 // What one that is dead has said travels, too, but revives nobody.
-                let advanced_at = if news.peer.live { now } else { known.advanced_at };
+                let advanced_at = if news.live { now } else { known.advanced_at };
                 *known = Heard { advanced_at, ..news.clone() };
             } else if known.heartbeat == news.heartbeat && known.told_at <= news.told_at {
                 (known.peer, known.told_at) = (news.peer.clone(), news.told_at);
             }
+            wakes = wakes || !Rc::ptr_eq(&before, &known.peer) && is_urgent(&before, &known.peer);
         }
         talker.heard.retain(|_, heard| now - heard.advanced_at < FORGET_AFTER_MS);
+        wakes
     }
 
     /// Publishes what a node sees, if that is new.
@@ -276,7 +300,7 @@ impl Gossips {
         let Some(talker) = &mut self.talkers[place] else { return false };
         let mut best: BTreeMap<HostIndex, GossipPeer> = BTreeMap::new();
         for ((place, _), heard) in &talker.heard {
-            let seen = GossipPeer { live: talker.hears(heard, now), ..heard.peer.clone() };
+            let seen = GossipPeer { live: talker.hears(heard, now), ..GossipPeer::clone(&heard.peer) };
             let better = |known: &GossipPeer| {
                 (seen.liveness_rank(), seen.info.generation) > (known.liveness_rank(), known.info.generation)
             };

@@ -20,7 +20,7 @@ const VOTERS_KEPT: usize = 3;
 /// A write that a quorum has confirmed reaches the other members within this time, in milliseconds.
 const PROPAGATION_MS: u64 = 200;
 
-/// A node that may own slots, as this node last heard of it. No two have one node id.
+/// A node that may own slots, as this node last heard of it. No two have one node id, and a list is sorted by it.
 #[derive(Clone, Copy, Debug)]
 pub struct Elector<'a> {
     /// Its name in a voter set.
@@ -82,21 +82,20 @@ impl Election {
     }
 
     fn joint<'a>(&self, changes: impl Iterator<Item = &'a Voter>, id_in_view: impl Fn(&str) -> Option<u64>) -> Voters {
-        let counts = |voter: Voter| {
+        let counts = |voter: &Voter| {
             let counts = id_in_view(&voter.node_id).is_none_or(|id| id == voter.id);
-            (voter.node_id, Seat { voter_id: voter.id, counts })
+            (voter.node_id.clone(), Seat { voter_id: voter.id, counts })
         };
         let sets = changes.map(|voter| self.vote.after(voter)).chain([self.vote.voters.clone()]);
-        let voters = Voters::joint(sets.map(|set| set.into_iter().map(counts).collect()).collect());
+        let voters = Voters::joint(sets.map(|set| set.iter().map(counts).collect()).collect());
         if self.failover { voters.with_failover(|node_id| id_in_view(node_id).is_some()) } else { voters }
     }
 
     /// Whether a member with this vote could count a quorum that does not overlap those of this node's latest set.
     pub fn is_outdated(&self, theirs: &Vote) -> bool {
-        let next = |vote: &Vote, ballot: &Option<Ballot>| ballot.as_ref().map(|ballot| vote.after(&ballot.voter));
-        let accepted = next(&self.vote, &self.vote.accepted);
-        let latest = accepted.as_ref().unwrap_or(&self.vote.voters);
-        let knows = theirs.voters == *latest || next(theirs, &theirs.promised).as_ref() == Some(latest);
+        let next = |vote: &Vote, ballot: &Option<Ballot>| Some(vote.voters.fingerprint_after(&ballot.as_ref()?.voter));
+        let latest = next(&self.vote, &self.vote.accepted).unwrap_or(self.vote.voters.fingerprint());
+        let knows = theirs.voters.fingerprint() == latest || next(theirs, &theirs.promised) == Some(latest);
         self.vote.number != 0 && theirs.rank() <= self.vote.rank() && !knows
     }
 
@@ -109,7 +108,8 @@ impl Election {
         loop {
             let before = self.vote.clone();
             let mut all = others.to_vec();
-            all.push(Elector { voter: me.voter, phase: me.phase, present: true, vote: &before });
+            let at = all.partition_point(|other| other.voter.node_id <= me.voter.node_id);
+            all.insert(at, Elector { voter: me.voter, phase: me.phase, present: true, vote: &before });
             self.step(me, &all);
             debug_assert!(self.vote.number > before.number || self.vote.promised >= before.promised);
             debug_assert!(self.vote.accepted <= self.vote.promised, "{:?}", self.vote);
@@ -148,12 +148,13 @@ impl Election {
             },
         };
         let has_promised = |elector: &Elector<'_>| agrees(elector) && elector.vote.promised.as_ref() == Some(&ballot);
+        // A member that has not promised yet would lose its lease for a moment.
+        let mut staying = all.iter().filter(|elector| elector.present && !elector.phase.leaves());
         if self.vote.promised.as_ref() != Some(&ballot) {
             self.vote.changes.insert(ballot.voter.clone());
             (self.vote.promised, self.promised_ms) = (Some(ballot), None);
-        } else if self.decides(&ballot.voter, all, has_promised)
-            // A member that has not promised yet would lose its lease for a moment.
-            && all.iter().filter(|elector| elector.present && !elector.phase.leaves()).all(has_promised)
+        } else if staying.all(has_promised)
+            && self.decides(&ballot.voter, all, has_promised)
             && self.has_data_for(&ballot.voter, me, all)
         {
             self.vote.accepted = Some(ballot);
@@ -190,9 +191,10 @@ impl Election {
     fn decides(&self, change: &Voter, all: &[Elector<'_>], pick: impl Fn(&Elector<'_>) -> bool) -> bool {
         let picks = |voter: &Voter| find(all, voter).is_some_and(&pick);
         let both = || self.vote.voters.iter().chain([change]);
-        let id_in_view = |node_id: &str| all.iter().find(|it| it.present && it.voter.node_id == node_id);
+        let id_in_view = |node_id: &str| named(all, node_id).filter(|it| it.present);
         let sets = self.joint([change].into_iter(), |node_id| id_in_view(node_id).map(|it| it.voter.id));
-        if sets.is_quorum(|node_id| both().any(|voter| voter.node_id == node_id && picks(voter))) {
+        let is_in_either = |voter: &Voter| voter == change || self.vote.voters.contains(voter);
+        if sets.is_quorum(|node_id| named(all, node_id).is_some_and(|it| pick(it) && is_in_either(it.voter))) {
             return true;
         }
         // Without a voter, each new host could add itself.
@@ -216,7 +218,7 @@ impl Election {
     fn next_change(&self, me: Facts<'_>, all: &[Elector<'_>]) -> Option<Voter> {
         let voters = &self.vote.voters;
         let first = |pick: &dyn Fn(&&Elector<'_>) -> bool| all.iter().filter(pick).map(|it| it.voter).min();
-        let is_new = |voter: &Voter| !voters.iter().any(|it| it.node_id == voter.node_id);
+        let is_new = |voter: &Voter| !voters.contains(voter) && !voters.iter().any(|it| it.node_id == voter.node_id);
         let joiner = first(&|it| it.present && it.phase == Phase::Ready && is_new(it.voter));
         let leaver = first(&|it| it.phase.leaves() && voters.contains(it.voter));
         let gone = voters.iter().find(|voter| self.is_gone(all, voter));
@@ -234,16 +236,15 @@ impl Election {
 
 /// Whether the host of a voter is back as another voter.
 fn is_replaced(all: &[Elector<'_>], voter: &Voter) -> bool {
-    named(all, voter).is_some_and(|it| it.present && it.voter != voter)
+    named(all, &voter.node_id).is_some_and(|it| it.present && it.voter != voter)
 }
 
 fn find<'a, 'b>(all: &'a [Elector<'b>], voter: &Voter) -> Option<&'a Elector<'b>> {
-    named(all, voter).filter(|elector| elector.voter == voter)
+    named(all, &voter.node_id).filter(|elector| elector.voter == voter)
 }
 
-/// The node with the node id of `voter`.
-fn named<'a, 'b>(all: &'a [Elector<'b>], voter: &Voter) -> Option<&'a Elector<'b>> {
-    all.iter().find(|elector| elector.voter.node_id == voter.node_id)
+fn named<'a, 'b>(all: &'a [Elector<'b>], node_id: &str) -> Option<&'a Elector<'b>> {
+    all.get(all.partition_point(|it| it.voter.node_id.as_str() < node_id)).filter(|it| it.voter.node_id == node_id)
 }
 
 #[cfg(test)]

@@ -18,6 +18,7 @@ use tokio::time::{Instant, MissedTickBehavior};
 
 use super::gossip_peer::{GossipState, Phase, SeedsHeard};
 use super::seeds::{Lookup, RETRY, Seeds, system_lookup};
+use super::short_vote::SHORT_VOTE_SINCE;
 use super::transport::{GossipStats, bind, prepare};
 use super::vote::Vote;
 use crate::seal::Seals;
@@ -32,6 +33,10 @@ use task::{GossipTask, Seen};
 pub const NUMBER_NAME_MAX: usize = 32;
 /// A node publishes this many numbers at most.
 pub const NUMBERS_MAX: usize = 40;
+
+/// So many peers are told at once of news that all nodes have together. The next rounds reach the others.
+/// An exchange lists all nodes twice, so the bytes of one between each pair would grow with the cube of the nodes.
+pub const HURRIED_MAX: usize = 24;
 
 /// If the task ran at least this long before it ended, the restart backoff is reset.
 const HEALTHY: Duration = Duration::from_secs(5);
@@ -74,6 +79,7 @@ enum Command {
     Number(String, u64, oneshot::Sender<()>),
     Vote(Vote),
     TellAll,
+    Hurry,
     Shutdown,
     #[cfg(any(test, feature = "testing"))]
     EndTask,
@@ -172,7 +178,7 @@ impl Gossip {
         }
     }
 
-    /// Publishes a vote and tells all live nodes at once.
+    /// Publishes a vote and [hurries](Self::hurry).
     pub fn set_vote(&self, vote: Vote) {
         let _ = self.commands.send(Command::Vote(vote));
     }
@@ -180,6 +186,11 @@ impl Gossip {
     /// Starts an exchange with all live nodes.
     pub fn tell_all(&self) {
         let _ = self.commands.send(Command::TellAll);
+    }
+
+    /// Starts an exchange with up to [`HURRIED_MAX`] live nodes.
+    pub fn hurry(&self) {
+        let _ = self.commands.send(Command::Hurry);
     }
 
     /// Sends the last phase to all live nodes, and stops. The port is free afterwards.
@@ -337,11 +348,12 @@ impl Supervisor {
             }
             Command::Vote(vote) => {
                 if let Some(task) = task {
-                    task.publish_vote(&vote).await;
-                    self.contact_all(task);
+                    task.publish_vote(&vote, self.knows_earlier_release()).await;
+                    self.contact_some(task);
                 }
                 self.published.vote = vote;
             }
+            Command::Hurry => task.into_iter().for_each(|task| self.contact_some(task)),
             Command::TellAll => task.into_iter().for_each(|task| self.contact_all(task)),
             Command::Number(name, value, done) => {
                 let fits = (1..=NUMBER_NAME_MAX).contains(&name.len()) && name.is_ascii();
@@ -371,6 +383,17 @@ impl Supervisor {
         }
     }
 
+    fn contact_some(&self, task: &GossipTask) {
+        let mut live: Vec<_> = self.seen.iter().filter(|seen| seen.peer.live).map(|seen| &seen.peer.info).collect();
+        let seed = self.task_generation.wrapping_add(self.ticks as u64);
+        live.sort_by_cached_key(|info| xxhash_rust::xxh3::xxh3_64_with_seed(info.node_id.as_bytes(), seed));
+        live.iter().take(HURRIED_MAX).for_each(|info| task.contact(info.address));
+    }
+
+    fn knows_earlier_release(&self) -> bool {
+        self.seen.iter().any(|seen| seen.peer.info.protocol < SHORT_VOTE_SINCE)
+    }
+
     /// Whether a live node has this address.
     fn hears(&self, address: SocketAddr) -> bool {
         self.seen.iter().any(|seen| seen.peer.live && seen.peer.info.address == address)
@@ -398,6 +421,7 @@ impl Supervisor {
     }
 
     async fn refresh(&mut self, task: &GossipTask) {
+        let knew_earlier_release = self.knows_earlier_release();
         self.seen = self.departed.complete(task.peers().await);
         if Instant::now() < self.carried_until {
             for old in &self.carried {
@@ -408,6 +432,9 @@ impl Supervisor {
                     self.seen.push(old.clone());
                 }
             }
+        }
+        if self.knows_earlier_release() && !knew_earlier_release {
+            task.publish_vote(&self.published.vote, true).await;
         }
         let gossip_state = task::gossip_state(&self.cfg, &self.seen, self.seeds.are_me());
         let seeds_silent = !self.seeds.are_heard(|address| self.hears(address));

@@ -19,11 +19,14 @@ pub trait GossipHandle: Send + Sync {
     /// Publishes a named number. Does not wait until peers have it.
     async fn set_number(&self, name: &str, value: u64);
 
-    /// Publishes this node's vote and tells all live nodes at once.
+    /// Publishes this node's vote and [hurries](Self::hurry).
     fn set_vote(&self, vote: Vote);
 
     /// Starts an exchange with all live nodes, so that they need not wait for the next round.
     fn tell_all(&self);
+
+    /// The same with up to [`HURRIED_MAX`](super::gossip::HURRIED_MAX) of them, for news that all nodes have together.
+    fn hurry(&self);
 }
 
 #[async_trait]
@@ -46,5 +49,9 @@ impl GossipHandle for Gossip {
 
     fn tell_all(&self) {
         Gossip::tell_all(self);
+    }
+
+    fn hurry(&self) {
+        Gossip::hurry(self);
     }
 }

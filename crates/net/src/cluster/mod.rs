@@ -11,8 +11,10 @@ pub mod membership;
 mod quorum;
 mod schema;
 mod seeds;
+mod short_vote;
 mod transport;
 mod vote;
+mod voter_set;
 
 pub use gossip::{Gossip, GossipConfig};
 pub use gossip_peer::{GossipPeer, GossipState, NodeInfo, Phase, SeedsHeard};
@@ -23,3 +25,4 @@ pub use schema::parse_peer;
 pub use seeds::{has_name, names_others};
 pub use transport::{GossipStats, bind, is_message};
 pub use vote::{Vote, Voter};
+pub use voter_set::VoterSet;

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use super::gossip_peer::{GossipPeer, NodeInfo, Phase};
+use super::short_vote::VoteReader;
 use super::vote::Vote;
 
 /// A [`Phase`].
@@ -26,6 +27,8 @@ pub(super) const VOTER_ID: &str = "voter";
 /// A [`Vote`], and the same for release 0.2.0. The second name is a prefix of the first.
 pub(super) const VOTE: &str = "vote.2";
 pub(super) const VOTE_BY_NAME: &str = "vote";
+/// A [short vote](super::short_vote). Releases before 0.4.0 have none.
+pub(super) const SHORT_VOTE: &str = "vote.3";
 /// The prefix of a number's name.
 pub(super) const NUMBER: &str = "n.";
 pub(super) const CLIENT: &str = "client";
@@ -38,8 +41,19 @@ pub fn parse_peer<'a>(
     live: bool,
     values: impl Iterator<Item = (&'a str, &'a str)>,
 ) -> Option<GossipPeer> {
+    parse_peer_with(&mut VoteReader::default(), node_id, address, live, values)
+}
+
+/// Like [`parse_peer`], with a reader that may know the vote already.
+pub(super) fn parse_peer_with<'a>(
+    votes: &mut VoteReader,
+    node_id: &str,
+    address: SocketAddr,
+    live: bool,
+    values: impl Iterator<Item = (&'a str, &'a str)>,
+) -> Option<GossipPeer> {
     let (mut generation, mut phase, mut client, mut origin, mut protocol) = (None, None, None, None, None);
-    let (mut numbers, mut vote, mut by_name, mut voter_id) = (BTreeMap::new(), None, None, 0);
+    let (mut numbers, mut vote, mut short, mut by_name, mut voter_id) = (BTreeMap::new(), None, None, None, 0);
     for (name, value) in values {
         match name {
             PHASE => phase = Phase::parse(value),
@@ -48,6 +62,7 @@ pub fn parse_peer<'a>(
             PROTOCOL | SPEAKS => protocol = protocol.max(value.parse().ok()),
             VOTER_ID => voter_id = u64::from_str_radix(value, 16).ok()?,
             VOTE => vote = Some(value),
+            SHORT_VOTE => short = Some(value),
             VOTE_BY_NAME => by_name = Some(value),
             GENERATION => generation = value.parse().ok(),
             _ => {
@@ -58,7 +73,11 @@ pub fn parse_peer<'a>(
         }
     }
     // A key that changes moves to the end. So the phase can arrive before the vote, if a message is full.
-    let vote = if voter_id == 0 { by_name.and_then(Vote::parse_by_name) } else { Some(Vote::parse(vote?)?) };
+    let vote = if voter_id == 0 {
+        by_name.and_then(Vote::parse_by_name).map(Arc::new)
+    } else {
+        Some(votes.read(vote?, short)?)
+    };
     Some(GossipPeer {
         info: NodeInfo {
             node_id: node_id.to_owned(),
@@ -72,6 +91,6 @@ pub fn parse_peer<'a>(
         phase: phase?,
         live,
         numbers: numbers.into(),
-        vote: vote.map(Arc::new),
+        vote,
     })
 }

@@ -49,6 +49,10 @@ pub struct GossipStats {
     pub unopened: AtomicU64,
     /// Datagrams dropped because they belong to another cluster.
     pub foreign: AtomicU64,
+    /// Datagrams that were sent.
+    pub sent_datagrams: AtomicU64,
+    /// Their bytes, without the headers of IP and UDP.
+    pub sent_bytes: AtomicU64,
     /// Datagrams that could not be sent.
     pub send_errors: AtomicU64,
     /// Starts of the gossip task after the first.
@@ -249,6 +253,9 @@ impl GossipSocket {
             // The failure detector handles unreachable peers. chitchat would only log a returned error at each tick.
             bump(&self.stats.send_errors);
             tracing::debug!(%to, %error, "cannot send a gossip datagram");
+        } else {
+            bump(&self.stats.sent_datagrams);
+            self.stats.sent_bytes.fetch_add(datagram.len() as u64, Ordering::Relaxed);
         }
     }
 

@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
+use super::VoterSet;
+
 /// A member with its memory. A host that comes back without its keys or its promises is another voter.
 #[derive(Clone, Hash, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Voter {
@@ -27,7 +29,7 @@ pub struct Vote {
     /// The number of the set. 0: no set is agreed, and `voters` are the founders that the node proposes.
     pub number: u64,
     /// No two have one node id.
-    pub voters: BTreeSet<Voter>,
+    pub voters: VoterSet,
     /// The highest ballot that the node has seen. It accepts no lower one.
     pub promised: Option<Ballot>,
     /// The last ballot that the node has accepted.
@@ -41,12 +43,12 @@ pub struct Vote {
 
 impl Vote {
     /// A set without a proposal.
-    pub fn new(number: u64, voters: BTreeSet<Voter>) -> Self {
+    pub fn new(number: u64, voters: VoterSet) -> Self {
         Self { number, voters, ..Self::default() }
     }
 
     /// The set with the higher rank wins. Clusters that were founded separately can have the same number.
-    pub fn rank(&self) -> (u64, usize, &BTreeSet<Voter>) {
+    pub fn rank(&self) -> (u64, usize, &VoterSet) {
         (self.number, self.voters.len(), &self.voters)
     }
 
@@ -61,20 +63,21 @@ impl Vote {
     }
 
     /// The voters after a ballot about `voter`.
-    pub fn after(&self, voter: &Voter) -> BTreeSet<Voter> {
-        &self.voters ^ &BTreeSet::from([voter.clone()])
+    pub fn after(&self, voter: &Voter) -> VoterSet {
+        self.voters.toggled(&[voter.clone()].into())
     }
 
     /// Parses the output of `Display`. `None`: the text is invalid.
     pub fn parse(text: &str) -> Option<Self> {
         let mut lines = text.lines();
-        let mut vote = Self::new(lines.next()?.parse().ok()?, BTreeSet::new());
+        let mut vote = Self::new(lines.next()?.parse().ok()?, VoterSet::default());
+        let mut voters = Vec::new();
         for line in lines {
             let mut words = line.splitn(3, ' ');
             let (tag, id) = (words.next()?, u64::from_str_radix(words.next()?, 16).ok()?);
             let voter = Voter { node_id: words.next()?.to_owned(), id };
             match tag.split_at_checked(1)? {
-                ("v", "") => _ = vote.voters.insert(voter),
+                ("v", "") => voters.push(voter),
                 ("c", "") => _ = vote.changes.insert(voter),
                 ("l", "") => _ = vote.left.insert(voter),
                 ("p", round) => vote.promised = Some(Ballot { round: round.parse().ok()?, voter }),
@@ -82,7 +85,7 @@ impl Vote {
                 _ => return None,
             }
         }
-        Some(vote)
+        Some(Self { voters: voters.into_iter().collect(), ..vote })
     }
 
     /// The text for release 0.2.0, which knows voters only by their node ids.
@@ -131,7 +134,7 @@ impl fmt::Display for Vote {
                 writeln!(f, "{tag}{round} {:x} {}", voter.id, voter.node_id)?;
             }
         }
-        for (tag, voters) in [('c', &self.changes), ('l', &self.left), ('v', &self.voters)] {
+        for (tag, voters) in [('c', &self.changes), ('l', &self.left), ('v', &*self.voters)] {
             voters.iter().try_for_each(|voter| writeln!(f, "{tag} {:x} {}", voter.id, voter.node_id))?;
         }
         Ok(())

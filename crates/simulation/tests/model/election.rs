@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use kv_net::cluster::election::{Election, Elector, Facts};
-use kv_net::cluster::{Phase, Vote, Voter, Voters};
+use kv_net::cluster::{Phase, Vote, Voter, VoterSet, Voters};
 use stateright::{Checker, HasDiscoveries, Model, Property};
 
 const ONE_SET: &str = "a number has one voter set";
@@ -25,7 +25,7 @@ struct Host {
 struct State {
     hosts: Vec<Arc<Host>>,
     /// Every set that any host has had, with its number.
-    chosen: BTreeSet<(u64, BTreeSet<Voter>)>,
+    chosen: BTreeSet<(u64, VoterSet)>,
     /// The voters that have lost their memory.
     lost: BTreeSet<Voter>,
     restarts: u8,

@@ -3,7 +3,7 @@
 //! web3 hears that web1 and web2 are leaving, and is then cut off. Both still vote, and add web4. If web3 took them for
 //! gone, it and web4 would each have a quorum. So a phase proves nothing: only a voter's *last vote* does.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 
 use super::{Election, Elector, find, named};
 use crate::cluster::{Vote, Voter};
@@ -26,7 +26,7 @@ impl Election {
         let known = Knowledge { me, others, left: &self.vote.left };
         let mut next = match known.best_set(&self.vote) {
             Some(best) => Vote::new(best.number, best.voters.clone()),
-            None => Vote::new(0, founders),
+            None => Vote::new(0, founders.into()),
         };
         if next.rank() == self.vote.rank() {
             return;
@@ -65,6 +65,7 @@ impl Election {
 
     /// Brings [`Vote::left`] up to date.
     fn note_leaves(&mut self, me: Option<&Voter>, others: &[Elector<'_>]) {
+        debug_assert!(others.is_sorted_by_key(|other| &other.voter.node_id));
         let own = &self.vote;
         let known = Knowledge { me, others, left: &own.left };
         let mut left = own.left.clone();
@@ -97,10 +98,12 @@ impl<'a> Knowledge<'a> {
         let goes_back = |vote: &Vote| vote.rank() < own.rank() && self.me.is_some_and(|me| vote.counts(me));
         // A client can outlive its cluster and meet a new one.
         let keeps_own = self.me.is_some() || self.present().next().is_none() && self.knows_a_voter(own);
+        // Most members have the same vote.
+        let mut met = HashSet::new();
         self.present()
             .filter(|vote| !(is_bound && goes_back(vote)))
             .chain(keeps_own.then_some(own))
-            .filter(|vote| !self.has_ended(vote))
+            .filter(|vote| met.insert((vote.rank(), &vote.changes)) && !self.has_ended(vote))
             // A member may return with the set of a cluster that is long dead. That must not stop a running one.
             .max_by_key(|vote| (self.knows_a_voter(vote), vote.rank()))
     }
@@ -112,7 +115,7 @@ impl<'a> Knowledge<'a> {
     /// The voter that has the node id of `voter` now.
     fn now_named(self, voter: &Voter) -> Option<&'a Voter> {
         let me = self.me.filter(|me| me.node_id == voter.node_id);
-        me.or_else(|| named(self.others, voter).map(|other| other.voter))
+        me.or_else(|| named(self.others, &voter.node_id).map(|other| other.voter))
     }
 
     fn still_votes(self, voter: &Voter) -> bool {

@@ -57,7 +57,7 @@ fn partitions_yield_one_set_per_number_and_no_disjoint_quorums() {
             }
         }
         for (number, voters) in &chosen {
-            assert!(chosen.get(&(number + 1)).is_none_or(|next| (voters ^ next).len() == 1), "seed {seed}");
+            assert!(chosen.get(&(number + 1)).is_none_or(|next| voters.toggled(next).len() == 1), "seed {seed}");
         }
         changes += chosen.len();
     }

@@ -1,20 +1,22 @@
 //! Wraps one run of chitchat's task, and builds gossip states from its state.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::future::Future;
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
 
 use chitchat::{ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig, NodeState, spawn_chitchat};
+use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
 use super::{GossipConfig, PublishedState};
 use crate::cluster::gossip_peer::{GossipPeer, GossipState, Phase};
 use crate::cluster::schema::{
-    CLIENT, GENERATION, MEMBER, NUMBER, ORIGIN, PHASE, PROTOCOL, PROTOCOL_SHOWN_MAX, ROLE, SPEAKS, VOTE, VOTE_BY_NAME,
-    VOTER_ID, parse_peer,
+    CLIENT, GENERATION, MEMBER, NUMBER, ORIGIN, PHASE, PROTOCOL, PROTOCOL_SHOWN_MAX, ROLE, SPEAKS, VOTE_BY_NAME,
+    VOTER_ID, parse_peer_with,
 };
+use crate::cluster::short_vote::{VoteReader, VoteWriter};
 use crate::cluster::transport::{GossipStats, UdpTransport};
 use crate::cluster::vote::Vote;
 
@@ -51,6 +53,8 @@ pub(super) struct Seen {
 /// One run of chitchat's task. Dropping this ends the task.
 pub(super) struct GossipTask {
     handle: ChitchatHandle,
+    writer: Mutex<VoteWriter>,
+    reader: Mutex<Reader>,
 }
 
 impl GossipTask {
@@ -82,15 +86,16 @@ impl GossipTask {
             (SPEAKS.to_owned(), cfg.protocol.to_string()),
             (PROTOCOL.to_owned(), cfg.protocol.min(PROTOCOL_SHOWN_MAX).to_string()),
             (GENERATION.to_owned(), cfg.generation.to_string()),
-            (VOTE.to_owned(), published.vote.to_string()),
-            (VOTE_BY_NAME.to_owned(), published.vote.by_name()),
         ];
+        let mut writer = VoteWriter::default();
+        state.extend(writer.write(&published.vote, true).into_iter().map(|(key, text)| (key.to_owned(), text)));
         state.extend(published.numbers.iter().map(|(name, value)| (format!("{NUMBER}{name}"), value.to_string())));
         // Keys travel in this order. The phase is last, so a peer that has the phase has all keys.
         state.push((PHASE.to_owned(), published.phase.as_str().to_owned()));
         let transport =
             UdpTransport::new(socket, config.chitchat_id.clone(), cfg.cluster_id.clone(), cfg.seals.clone(), stats);
-        Ok(Self { handle: spawn_chitchat(config, state, &transport).await? })
+        let handle = spawn_chitchat(config, state, &transport).await?;
+        Ok(Self { handle, writer: Mutex::new(writer), reader: Mutex::default() })
     }
 
     /// Completes with the reason when the task has ended.
@@ -132,10 +137,10 @@ impl GossipTask {
         self.handle.with_chitchat(|chitchat| chitchat.self_node_state().set(PHASE, phase.as_str())).await;
     }
 
-    pub async fn publish_vote(&self, vote: &Vote) {
+    pub async fn publish_vote(&self, vote: &Vote, for_all_releases: bool) {
+        let values = self.writer.lock().write(vote, for_all_releases);
         let publish = |chitchat: &mut chitchat::Chitchat| {
-            chitchat.self_node_state().set(VOTE, vote);
-            chitchat.self_node_state().set(VOTE_BY_NAME, vote.by_name());
+            values.iter().for_each(|(key, text)| chitchat.self_node_state().set(key, text));
         };
         self.handle.with_chitchat(publish).await;
     }
@@ -159,20 +164,37 @@ impl GossipTask {
         self.handle
             .with_chitchat(|chitchat| {
                 let live: HashSet<&ChitchatId> = chitchat.live_nodes().collect();
+                let mut reader = self.reader.lock();
+                reader.peers.retain(|id, _| chitchat.node_state(id).is_some());
                 chitchat
                     .node_states()
                     .iter()
                     .filter(|(id, _)| *id != chitchat.self_chitchat_id())
-                    .filter_map(|(id, state)| read(id, state, live.contains(id)))
+                    .filter_map(|(id, state)| reader.read(id, state, live.contains(id)))
                     .collect()
             })
             .await
     }
 }
 
-fn read(id: &ChitchatId, state: &NodeState, live: bool) -> Option<Seen> {
-    let peer = parse_peer(&id.node_id, id.gossip_advertise_addr, live, state.key_values())?;
-    Some(Seen { peer, task_generation: id.generation_id })
+/// Parses the state of a node only when it has changed.
+#[derive(Default)]
+struct Reader {
+    votes: VoteReader,
+    /// The last complete state of each node, with its version. It stands while a part of the next one is missing.
+    peers: HashMap<ChitchatId, (u64, GossipPeer)>,
+}
+
+impl Reader {
+    fn read(&mut self, id: &ChitchatId, state: &NodeState, live: bool) -> Option<Seen> {
+        if self.peers.get(id).is_none_or(|(version, _)| *version != state.max_version()) {
+            let peer =
+                parse_peer_with(&mut self.votes, &id.node_id, id.gossip_advertise_addr, live, state.key_values());
+            self.peers.extend(peer.map(|peer| (id.clone(), (state.max_version(), peer))));
+        }
+        let (_, peer) = self.peers.get(id)?;
+        Some(Seen { peer: GossipPeer { live, ..peer.clone() }, task_generation: id.generation_id })
+    }
 }
 
 /// Builds a gossip state from `seen`. The caller adds which seeds are heard.

@@ -100,7 +100,8 @@ impl Membership {
 
     /// Removes voters without a quorum, because an operator knows that they are dead. An error means no change.
     pub fn forget(&mut self, node_ids: &[String]) -> Result<(), String> {
-        let Vote { number, mut voters, left, .. } = self.vote().clone();
+        let Vote { number, voters, left, .. } = self.vote().clone();
+        let mut voters = BTreeSet::clone(&voters);
         if self.me.client {
             return Err("this node is a client: call it on a member, as root or as the user of PHP".to_owned());
         }
@@ -123,7 +124,7 @@ impl Membership {
             voters.extend(present.map(|known| known.peer.info.voter()).chain([self.me.voter()]));
         }
         // The next number may belong to a ballot that the dead hosts have decided.
-        self.election.vote = Vote::new(number.saturating_add(2), voters);
+        self.election.vote = Vote::new(number.saturating_add(2), voters.into());
         Ok(())
     }
 

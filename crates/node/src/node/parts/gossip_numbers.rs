@@ -72,7 +72,9 @@ pub fn number_of(gossip_state: &GossipState, view: &View, node_id: &str, name: &
 /// What the view's generation of `node_id` publishes.
 pub fn peer_of<'a>(gossip_state: &'a GossipState, view: &View, node_id: &str) -> Option<&'a GossipPeer> {
     let member = view.member(node_id)?;
-    gossip_state.peers.iter().find(|s| s.info.generation == member.info.generation && s.info.node_id == node_id)
+    let first = gossip_state.peers.partition_point(|peer| peer.info.node_id.as_str() < node_id);
+    let mut named = gossip_state.peers[first..].iter().take_while(|peer| peer.info.node_id == node_id);
+    named.find(|peer| peer.info.generation == member.info.generation)
 }
 
 /// Whether gossip reports the view's generation of `node_id` as live.
@@ -121,7 +123,7 @@ impl PublishedNumbers {
     /// Publishes this node's judgement of the other members.
     pub async fn publish_complaints(&mut self, gossip: &dyn GossipHandle, suspects: Named, accused: Named) {
         if self.set(gossip, SUSPECTS, suspects.0).await | self.set(gossip, COMPLAINS_OF, accused.0).await {
-            gossip.tell_all();
+            gossip.hurry();
         }
     }
 
@@ -154,7 +156,8 @@ impl PublishedNumbers {
 pub fn read_numbers(node: &Node, view: &View, gossip_state: &GossipState) {
     let (mut misses, mut released, mut suspects) = (false, BTreeMap::new(), Vec::new());
     for member in view.members.iter().filter(|member| !member.is_me) {
-        let number = |name| number_of(gossip_state, view, &member.info.node_id, name);
+        let peer = peer_of(gossip_state, view, &member.info.node_id);
+        let number = |name: &str| peer?.numbers.get(name).copied();
         if let Some(position) = number(POSITION) {
             node.replicator.heard_position(&member.info.node_id, member.info.generation, position);
         }
@@ -164,6 +167,7 @@ pub fn read_numbers(node: &Node, view: &View, gossip_state: &GossipState) {
         );
         suspects.extend(number(SUSPECTS).filter(|named| *named != 0).map(Named));
     }
+    suspects.dedup();
     node.peers.others_miss(misses);
     node.peers.set_released(released);
     let suspects = view.members.iter().filter(|member| suspects.iter().any(|named| named.contains(&member.info)));

@@ -1,9 +1,10 @@
 //! Questions about the members of a view.
 
+use std::cell::LazyCell;
 use std::time::Duration;
 
 use kv_net::cluster::{GossipState, Member, Phase, View};
-use kv_store::segment::table::{Owner, SLOTS};
+use kv_store::segment::table::{MEMBERS_MAX, Owner, SLOTS};
 
 use super::Node;
 use super::gossip_numbers::{PROMISED_AT, number_of};
@@ -40,7 +41,14 @@ pub fn ready_others(view: &View) -> impl Iterator<Item = &Member> {
 /// lacks some.
 pub fn in_sync_as_of(node: &Node, gossip_state: &GossipState, now: u64) -> Option<u64> {
     let view = node.peers.view();
-    let owns_slots = |index| (0..SLOTS as u16).any(|slot| node.peers.other_owner(slot) == Some(index));
+    let are_owners = LazyCell::new(|| {
+        let mut are_owners = [false; MEMBERS_MAX];
+        (0..SLOTS as u16)
+            .filter_map(|slot| node.peers.other_owner(slot))
+            .for_each(|index| are_owners[usize::from(index)] = true);
+        are_owners
+    });
+    let owns_slots = |index: u16| are_owners[usize::from(index)];
     let is_owner = |member: &&Member| {
         member.phase == Phase::Ready || node.peers.index_of(&member.info.node_id).is_some_and(owns_slots)
     };

@@ -194,3 +194,66 @@ async fn a_released_host_that_lists_many_departed_nodes_stays_in_the_cluster() {
     let all_ready = seen.wait_for(|live| live.values().filter(|it| it.get("phase") == Some("ready")).count() == 3);
     tokio::time::timeout(Duration::from_secs(5), all_ready).await.expect("the old host sees both").unwrap();
 }
+
+async fn current_pod(number: usize, seeds: &[SocketAddr]) -> Gossip {
+    let socket = narrow_socket();
+    let config = GossipConfig { protocol: SHORT_VOTE_SINCE, ..config(&name(number), &socket, seeds) };
+    Gossip::start(config, Some(socket)).await.unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_released_host_gets_whole_votes_after_short_ones() {
+    limit_latency();
+    let socket = socket();
+    let config = GossipConfig { seals: None, protocol: SHORT_VOTE_SINCE, ..config("new", &socket, &[]) };
+    let node = Gossip::start(config, Some(socket)).await.unwrap();
+    let vote = |voters: usize| Vote::new(voters as u64, (0..voters).map(voter).collect());
+    node.set_vote(vote(40));
+    node.set_vote(vote(41));
+    let old = released("old", node.advertise()).await;
+    let mut seen = old.with_chitchat(|chitchat| chitchat.live_nodes_watcher()).await;
+    for voters in [41, 42] {
+        let (whole, by_name) = (vote(voters).to_string(), vote(voters).by_name());
+        let has_both = |it: &chitchat::NodeState| it.get("vote.2") == Some(&whole) && it.get("vote") == Some(&by_name);
+        tokio::time::timeout(TIMEOUT, seen.wait_for(|live| live.values().any(has_both))).await.unwrap().unwrap();
+        node.set_vote(vote(voters + 1));
+    }
+}
+
+/// Prints what a node sends during `work`, on average.
+async fn measure(nodes: &[Gossip], what: &str, work: impl Future<Output = ()>) {
+    let sent = || {
+        let counts = nodes.iter().map(|node| [&node.stats().sent_datagrams, &node.stats().sent_bytes]);
+        [0, 1].map(|at| counts.clone().map(|it| it[at].load(Ordering::Relaxed)).sum::<u64>() / nodes.len() as u64)
+    };
+    let (before, since) = (sent(), Instant::now());
+    work.await;
+    let [datagrams, bytes] = [0, 1].map(|at| sent()[at] - before[at]);
+    println!("{} nodes, {what}: {datagrams} datagrams and {bytes} bytes in {:?}", nodes.len(), since.elapsed());
+}
+
+/// `EPHPM_KV_GOSSIP_NODES` chooses another size. `docs/PERFORMANCE.md` has the printed figures.
+#[tokio::test(start_paused = true)]
+async fn votes_reach_more_nodes_than_are_told_at_once() {
+    limit_latency();
+    let size = std::env::var("EPHPM_KV_GOSSIP_NODES").map_or(30, |size| size.parse().unwrap());
+    let mut nodes = vec![current_pod(0, &[]).await];
+    for number in 1..size {
+        nodes.push(current_pod(number, &[nodes[0].advertise()]).await);
+    }
+    all_meet(&nodes).await;
+    measure(&nodes, "idle", tokio::time::sleep(Duration::from_millis(500))).await;
+    for (what, voters) in [("the first vote", size - 1), ("the next vote", size)] {
+        let vote = Vote::new(voters as u64, (0..voters).map(voter).collect());
+        let has_it = |peer: &&GossipPeer| peer.live && peer.vote.as_deref() == Some(&vote);
+        let spread = async {
+            nodes.iter().for_each(|node| node.set_vote(vote.clone()));
+            for node in &nodes {
+                let mut states = node.watch();
+                let has_all = states.wait_for(|state| state.peers.iter().filter(has_it).count() == size - 1);
+                tokio::time::timeout(TIMEOUT, has_all).await.expect(what).unwrap();
+            }
+        };
+        measure(&nodes, what, spread).await;
+    }
+}
