@@ -168,7 +168,7 @@ pub fn fixed_witnesses<'a>(slot: u16, voters: impl Iterator<Item = (&'a str, Zon
 }
 
 /// The intended owner of each slot, for one set of members.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Placement {
     /// Node id and its hash, as given to [`Placement::compute`].
     members: Vec<(String, u64)>,
@@ -180,22 +180,33 @@ impl Placement {
     /// Computes the owner of every slot. Indices in all answers are into `members` as given here, of which at most
     /// the first 65,535 are used.
     pub fn compute<S: AsRef<str>>(members: &[S]) -> Self {
+        Self::default().with_members(members)
+    }
+
+    /// The same as [`Self::compute`], but an owner that stays is compared only with the new members.
+    pub fn with_members<S: AsRef<str>>(&self, members: &[S]) -> Self {
         let members: Vec<(String, u64)> = members
             .iter()
             .take(usize::from(u16::MAX))
             .map(|id| (id.as_ref().to_owned(), xxh3_64(id.as_ref().as_bytes())))
             .collect();
-        let owners = match members.len() {
-            0 => Vec::new(),
-            _ => (0..SLOTS as u16).map(|slot| Self::first(slot, &members)).collect(),
+        let moved_to: Vec<Option<usize>> =
+            self.members.iter().map(|old| members.iter().position(|it| it.1 == old.1 && it.0 == old.0)).collect();
+        let all: Vec<usize> = (0..members.len()).collect();
+        let new: Vec<usize> = all.iter().copied().filter(|index| !moved_to.contains(&Some(*index))).collect();
+        let owner = |slot| match self.owner(slot).and_then(|old| moved_to[usize::from(old)]) {
+            Some(index) => Self::first(slot, &members, index, &new),
+            None => Self::first(slot, &members, 0, &all[1..]),
         };
+        let owners = if members.is_empty() { Vec::new() } else { (0..SLOTS as u16).map(owner).collect() };
         Self { members, owners }
     }
 
-    fn first(slot: u16, members: &[(String, u64)]) -> u16 {
+    fn first(slot: u16, members: &[(String, u64)], mut best: usize, rivals: &[usize]) -> u16 {
         let mix = slot_mix(slot);
-        let (mut best, mut best_weight) = (0, weight(mix, members[0].1));
-        for (index, (id, hash)) in members.iter().enumerate().skip(1) {
+        let mut best_weight = weight(mix, members[best].1);
+        for &index in rivals {
+            let (id, hash) = &members[index];
             let weight = weight(mix, *hash);
             if weight > best_weight || (weight == best_weight && *id < members[best].0) {
                 (best, best_weight) = (index, weight);
@@ -237,6 +248,16 @@ impl Placement {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_changed_placement_equals_a_computed_one() {
+        let mut placement = Placement::default();
+        for members in ["a b c", "a b c d", "d b", "e b f a", "", "g"] {
+            let members: Vec<&str> = members.split_whitespace().collect();
+            placement = placement.with_members(&members);
+            assert!(placement == Placement::compute(&members), "{members:?}");
+        }
+    }
 
     /// A change here moves every key of every running cluster: it needs a new protocol version.
     #[test]

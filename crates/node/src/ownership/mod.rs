@@ -207,7 +207,7 @@ impl Ownership {
         }
         let eligible: Vec<String> = view.owners_eligible().iter().map(|member| member.info.node_id.clone()).collect();
         if eligible != inner.eligible || inner.placement.is_none() {
-            inner.placement = Some(Placement::compute(&eligible));
+            inner.placement = Some(inner.placement.take().unwrap_or_default().with_members(&eligible));
             inner.self_index = eligible.iter().position(|node_id| view.is_me(node_id)).map(|at| at as u16);
             inner.eligible = eligible;
             let is_orphan = |slot: &u16| self.peers.other_owner(*slot).is_some() && !self.has_owner(*slot);
@@ -265,10 +265,10 @@ impl Ownership {
     pub fn is_settled(&self) -> bool {
         let table = self.peers.table();
         let inner = self.inner.lock();
+        let indexes: Vec<Option<u16>> = inner.eligible.iter().map(|node_id| self.peers.index_of(node_id)).collect();
+        let wanted = |slot| indexes[usize::from(inner.placement.as_ref()?.owner(slot)?)];
         (0..SLOTS as u16).all(|slot| match table.owner(slot) {
-            Owner::Member(index) => {
-                Self::wanted(&inner, slot).is_some_and(|wanted| self.peers.index_of(wanted) == Some(index))
-            }
+            Owner::Member(index) => wanted(slot) == Some(index),
             Owner::Nobody | Owner::Frozen => false,
         })
     }

@@ -46,18 +46,16 @@ impl Replicator {
             after: after.clone(),
             begun: Instant::now(),
         });
+        let new: BTreeSet<&str> = (0..placement::SLOTS as u16).flat_map(|slot| supply.new_replicas(slot)).collect();
         // A silent member must not hold the others up.
-        for member in view.owners_eligible().into_iter().filter(|member| !member.is_me) {
-            tokio::spawn(supply.clone().run(member.info.node_id.clone()));
+        for node_id in new.into_iter().filter(|node_id| !view.is_me(node_id)) {
+            tokio::spawn(supply.clone().run(node_id.to_owned()));
         }
     }
 }
 
 impl Supply {
     async fn run(self: Arc<Self>, node_id: String) {
-        if !(0..placement::SLOTS as u16).any(|slot| self.is_new_replica(&node_id, slot)) {
-            return;
-        }
         let mut cursor = Some(0);
         while let Some(from) = cursor {
             let (values, next) = until_free(|| self.replicator.store.values(from, self.after.small_value_max())).await;
@@ -77,12 +75,20 @@ impl Supply {
     }
 
     /// A slot that is about to move is left to its next owner. If it stays after all, any replica may be new.
-    fn is_new_replica(&self, node_id: &str, slot: u16) -> bool {
-        let is_supplied = |scope: &Scope| {
+    fn new_replicas(&self, slot: u16) -> Vec<&str> {
+        if !self.replicator.peers.table().holds(slot) {
+            return Vec::new();
+        }
+        let [before, mut after] = [&self.before, &self.after].map(|scope| {
             let keepers = scope.keepers(slot);
-            keepers.first() == Some(&self.me.as_str()) && keepers.contains(&node_id)
-        };
-        self.replicator.peers.table().holds(slot) && is_supplied(&self.after) && !is_supplied(&self.before)
+            if keepers.first() == Some(&self.me.as_str()) { keepers } else { Vec::new() }
+        });
+        after.retain(|node_id| !before.contains(node_id));
+        after
+    }
+
+    fn is_new_replica(&self, node_id: &str, slot: u16) -> bool {
+        self.new_replicas(slot).contains(&node_id)
     }
 
     /// Those of `keys` whose bytes the peer does not report. A member that returns has most of them.

@@ -6,7 +6,7 @@
 //!
 //! Large values do not wait, and nothing waits above `copy_all_max`, because only the replicas get that data.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
 use kv_net::cluster::View;
@@ -118,9 +118,9 @@ impl Replicator {
         let mut inner = self.inner.lock();
         inner.tick = inner.tick.wrapping_add(1);
         let (tick, scope) = (inner.tick, inner.scope.clone());
-        let due: Vec<&str> = due(&view, tick).collect();
+        let due: BTreeSet<&str> = due(&view, tick).collect();
         for (node_id, receiver) in &mut inner.receivers {
-            if receiver.waiting.is_due || due.contains(&node_id.as_str()) {
+            if receiver.waiting.is_due || due.contains(node_id.as_str()) {
                 self.post_waiting(&scope, receiver, node_id);
             }
         }

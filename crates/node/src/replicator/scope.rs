@@ -72,7 +72,8 @@ impl SlotSet {
 
     /// The slots in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = u16> + '_ {
-        (0..SLOTS as u16).filter(|slot| self.contains(*slot))
+        let words = (0..).zip(&self.0).filter(|(_, word)| **word != 0);
+        words.flat_map(|(at, _)| 64 * at..64 * (at + 1)).filter(|slot| self.contains(*slot))
     }
 }
 

@@ -94,8 +94,14 @@ impl Replicator {
         if let Some((_, begun)) = (1..).zip(covering).find(|(count, it)| suits(it) || *count == SURVEYS_MAX) {
             return begun.clone();
         }
+        // At the start of a cluster all members claim slots without an owner. One walk must serve them all.
+        let is_unowned = |slot: u16| table.owner(slot) == Owner::Nobody;
+        let mut slots = slots.clone();
+        if slots.iter().any(is_unowned) {
+            (0..SLOTS as u16).filter(|slot| is_unowned(*slot)).for_each(|slot| slots.insert(slot));
+        }
         let begun = Arc::new(Begun {
-            slots: slots.clone(),
+            slots,
             owners: (0..SLOTS as u16).map(|slot| table.ownership(slot)).collect(),
             copies_dropped: table.copies_dropped(),
             mark: self.store.mark_now(),
