@@ -109,6 +109,7 @@ chaos: setup-test
 
 # Many nodes in one process on a simulated network: EPHPM_KV_SIM_SEEDS seeds (2,000), from EPHPM_KV_SIM_FIRST (1) on.
 # EPHPM_KV_SEED=N runs one seed and prints its events. EPHPM_KV_SIM_FEW_SLOTS=1 uses 128 slots, which is faster.
+# EPHPM_KV_SIM_TEST=hundreds_of_hosts runs 10 to 200 nodes, or EPHPM_KV_SIM_NODES, and prints their traffic.
 simulation:
 	@EPHPM_KV_SIM_SEEDS=$${EPHPM_KV_SIM_SEEDS:-2000} scripts/test.sh simulation
 

@@ -186,7 +186,7 @@ module)
     ;;
 simulation)
     list_tests "${profile[@]}" --locked --package kv_simulation ${EPHPM_KV_SIM_FEW_SLOTS:+--features few-slots}
-    rust "test(~${EPHPM_KV_SIM_TEST:-whatever_breaks_the_sums_are_exact})" --profile endless --no-capture
+    rust "test(~${EPHPM_KV_SIM_TEST:-whatever_breaks_the_sums_are_exact})" --profile endless --no-capture --run-ignored all
     ;;
 election)
     list_tests "${profile[@]}" --locked --package kv_simulation --test model

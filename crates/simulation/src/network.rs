@@ -97,6 +97,13 @@ struct Line {
     delay_ms: (u64, u64),
 }
 
+/// What a host has sent: requests and replies, and the bytes of their frames.
+#[derive(Clone, Copy, Default)]
+pub struct Traffic {
+    pub messages: u64,
+    pub bytes: u64,
+}
+
 /// What answers at a place.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum At {
@@ -112,6 +119,10 @@ pub enum At {
 pub struct Network {
     lines: Vec<Vec<Line>>,
     conns: BTreeMap<ConnId, Conn>,
+    /// The connections that may have packets, or are closed. One may be here twice.
+    busy: Vec<ConnId>,
+    /// By host.
+    traffic: Vec<Traffic>,
     at: Vec<At>,
     last_conn: ConnId,
     seq: u64,
@@ -142,6 +153,8 @@ impl Network {
             lines: vec![vec![Line { bytes: 0, cut_since: None, replied_at: 0, delay_ms }; places]; places],
             conns: BTreeMap::new(),
             at: vec![At::Nothing; places],
+            busy: Vec::new(),
+            traffic: vec![Traffic::default(); places],
             last_conn: 0,
             seq: 0,
             random,
@@ -197,8 +210,12 @@ impl Network {
         let (low, high) = self.lines[conn.source(way)][conn.target(way)].delay_ms;
         self.seq += 1;
         self.sent += 1;
+        self.busy.push(id);
         if let Packet::Bytes(frames) = &packet {
             self.lines[conn.source(way)][conn.target(way)].bytes += frames.len() as u64;
+            let traffic = &mut self.traffic[conn.source(way)];
+            traffic.messages += 1;
+            traffic.bytes += frames.len() as u64;
             self.states = self.states.map(|states| states + states_in(frames.clone()));
         }
         // In the order in which it was sent.
@@ -224,7 +241,8 @@ impl Network {
 
     /// Breaks what stands between two places: both sides learn it, what was on its way is lost.
     pub fn break_between(&mut self, a: HostIndex, b: HostIndex, now: u64) {
-        for conn in self.conns.values_mut().filter(|conn| conn.ends == [a, b] || conn.ends == [b, a]) {
+        for (id, conn) in self.conns.iter_mut().filter(|(_, conn)| conn.ends == [a, b] || conn.ends == [b, a]) {
+            self.busy.push(*id);
             conn.closed = true;
             for queue in &mut conn.queues {
                 queue.clear();
@@ -278,6 +296,11 @@ impl Network {
         self.lines[from][to].bytes
     }
 
+    /// What `place` has sent so far.
+    pub fn traffic_from(&self, place: HostIndex) -> Traffic {
+        self.traffic[place]
+    }
+
     /// When a line last delivered the reply to a request.
     pub fn replied_at(&self, from: HostIndex, to: HostIndex) -> u64 {
         self.lines[from][to].replied_at
@@ -287,8 +310,11 @@ impl Network {
     pub fn arrivals(&mut self, now: u64, awake: &[bool]) -> Vec<(HostIndex, Arrival)> {
         let mut out: Vec<(u64, u64, HostIndex, Arrival)> = Vec::new();
         let (mut over, mut unheard) = (Vec::new(), Vec::new());
-        let is_busy = |conn: &Conn| conn.closed || conn.queues.iter().any(|queue| !queue.is_empty());
-        for (id, conn) in self.conns.iter_mut().filter(|(_, conn)| is_busy(conn)) {
+        let mut busy = std::mem::take(&mut self.busy);
+        busy.sort_unstable();
+        busy.dedup();
+        for id in &busy {
+            let Some(conn) = self.conns.get_mut(id) else { continue };
             for way in [Way::There, Way::Back] {
                 let (source, target) = (conn.source(way), conn.target(way));
                 let passes = self.lines[source][target].cut_since.is_none() && now >= conn.not_before[way as usize];
@@ -319,7 +345,9 @@ impl Network {
                     }
                 }
             }
-            if conn.closed && conn.queues.iter().all(VecDeque::is_empty) {
+            if !conn.queues.iter().all(VecDeque::is_empty) {
+                self.busy.push(*id);
+            } else if conn.closed {
                 over.push(*id);
             }
         }
@@ -331,7 +359,7 @@ impl Network {
             }
         }
         over.iter().for_each(|id| drop(self.conns.remove(id)));
-        out.sort_by_key(|(due, seq, ..)| (*due, *seq));
+        out.sort_by_cached_key(|(due, seq, ..)| (*due, *seq));
         out.into_iter().map(|(_, _, place, arrival)| (place, arrival)).collect()
     }
 }

@@ -37,13 +37,14 @@ mod mixed;
 mod operator;
 mod planted;
 mod restarts;
+mod scale;
 mod scenes;
 mod unfollowed;
 
 /// Time moves in steps of this many milliseconds: what a coarse clock shows.
 const STEP_MS: u64 = 2;
 
-/// More messages in one run are a storm.
+/// More messages in one run are a storm. Above 20 hosts, the bound grows with their pairs.
 const SENT_MAX: u64 = 3_000_000;
 
 /// After a heal all copies agree within this.
@@ -276,7 +277,8 @@ impl Run {
 
     fn step(&mut self) {
         let (now, end) = (self.now, self.now + STEP_MS);
-        assert!(self.world.network.lock().sent < SENT_MAX, "seed {}: a storm of messages at {now} ms", self.seed);
+        let sent_max = SENT_MAX * (self.hosts.len().pow(2) as u64 / 400).max(1);
+        assert!(self.world.network.lock().sent < sent_max, "seed {}: a storm of messages at {now} ms", self.seed);
         self.world.log.lock().now = now;
         self.fail();
         if self.is_mixed {

@@ -108,7 +108,7 @@ impl Run {
     }
 
     /// Every visitor makes a request to the healed cluster.
-    fn visit_once_more(&mut self) {
+    pub(super) fn visit_once_more(&mut self) {
         let since = self.now;
         let is_due = |visitor: &Visitor| visitor.visits.last().is_none_or(|visit| visit.at < since);
         while self.visitors.iter().any(is_due) {
