@@ -20,7 +20,8 @@ use super::receivers::Receiver;
 /// A commit sends its key again after this time if a peer has missed it. The time doubles with each attempt.
 const RESEND_AFTER: Duration = Duration::from_millis(20);
 
-/// A commit first asks only as many peers as it needs. After this time it asks all.
+/// A commit first asks only as many peers as it needs. After this time it asks all. A larger cluster waits longer, up to a
+/// quarter of the timeout, because that costs more.
 const ASK_ALL_AFTER: Duration = Duration::from_millis(2);
 
 /// Up to so many nodes, an urgent write leaves at once. With more, its batches would delay the caller's next calls.
@@ -184,7 +185,8 @@ impl Replicator {
             }
         };
         let (deadline, mut done) = (Instant::now() + timeout, Box::pin(done));
-        if tokio::time::timeout(ASK_ALL_AFTER.min(timeout), &mut done).await.is_ok() {
+        let ask_all_after = ASK_ALL_AFTER * view.members.len().div_ceil(NODES_PER_MS) as u32;
+        if tokio::time::timeout(ask_all_after.min(timeout / 4), &mut done).await.is_ok() {
             return true;
         }
         self.hurry();
