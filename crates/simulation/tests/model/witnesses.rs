@@ -72,13 +72,13 @@ struct Search {
 impl Search {
     fn new(design: Design, planted: Option<Planted>) -> Self {
         let hosts = hosts(HOSTS, 1);
-        let old = Vote::new(1, design.voters(&hosts[..HOSTS - 1]));
+        let old = Vote::new(1, design.voters(&hosts[..HOSTS - 1]).into());
         let mut sets = vec![(Set::Old, old.voters.iter().cloned().collect())];
         for (at, host) in hosts.iter().enumerate() {
             let mut election = Election::default();
             election.vote = Vote { changes: [host.clone()].into(), ..old.clone() };
             sets.push((Set::Both(at), election.voters(|_| None)));
-            sets.push((Set::New(at), old.after(host).into_iter().collect()));
+            sets.push((Set::New(at), old.after(host).iter().cloned().collect()));
         }
         Self { design, planted, hosts, sets }
     }
