@@ -90,3 +90,26 @@ fn zones_are_shown_beside_the_released_module_and_apply_after_its_reload() {
     }
     assert_in_force(&hosts, ["a", "b", ""]);
 }
+
+/// The first new nodes meet the last old ones, and so see the old voter set end.
+#[test]
+fn a_reload_of_all_seven_hosts_flags_no_slot() {
+    let mut hosts = start_all(&plans(7));
+    for gap_ms in [20, 30, 50] {
+        let nodes: Vec<_> = hosts.iter().map(|host| host.client(0).node_pid()).collect();
+        std::thread::scope(|scope| {
+            for (at, host) in (0..).zip(&mut hosts) {
+                host.plan.ini.insert("zone".into(), format!("{gap_ms}-{}", at % 3));
+                scope.spawn(move || {
+                    std::thread::sleep(Duration::from_millis(at * gap_ms));
+                    host.reload();
+                });
+            }
+        });
+        for (host, node) in hosts.iter().zip(nodes) {
+            becomes(&host.client(0), &format!("in_array(ephpm_kv_info()['node_pid'], [0, {node}])"), "false");
+        }
+        await_ready(&hosts);
+    }
+    hosts.iter().for_each(|host| assert!(!host.log().contains("no witness of these slots"), "{}", host.log()));
+}

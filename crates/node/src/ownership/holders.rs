@@ -38,7 +38,12 @@ impl Holders {
         self.keepers.extend(view.owners_eligible().iter().map(|member| (member.info.voter(), None)));
         if self.voters != view.voters {
             let former = std::mem::replace(&mut self.voters, view.voters.clone());
-            if (holds_provisional || self.lacked_quorum) && !self.former_sets.contains(&former) {
+            let current: BTreeSet<Voter> = view.voters.all().collect();
+            if !former.all().any(|voter| current.contains(&voter)) {
+                // The whole cluster has stopped. Its snapshots and the count of lost keys account for that.
+                self.former_sets.clear();
+                self.keepers.retain(|_, former| former.is_none());
+            } else if (holds_provisional || self.lacked_quorum) && !self.former_sets.contains(&former) {
                 self.former_sets.push(former);
             }
         }

@@ -121,7 +121,10 @@ impl Leaver<'_> {
             }
             Action::EndCalls => {
                 node.segment.table().lease_until_ms.store(0, Ordering::Release);
-                if node.ownership.would_abandon_slots() {
+                // When all hosts stop, the last ones have no successor, and bring their keys back themselves.
+                let brings_keys_back = self.order.has_snapshots || self.order.exit == Exit::Replacement;
+                let is_last = !self.gather().successors.is_any_ready;
+                if node.ownership.would_abandon_slots() && !(is_last && brings_keys_back) {
                     self.gossip.set_number(ABANDONS_SLOTS, 1).await;
                 }
                 self.finish_calls().await;
