@@ -88,7 +88,7 @@ pub fn replicas(slot: u16, members: &[&str], n: usize) -> Vec<usize> {
 pub struct Order {
     /// Node ids with their hashes, as given.
     members: Vec<(String, u64)>,
-    /// The zone of each member. Empty if all are in one.
+    /// The zone of each member. Empty if all are in one, or any is in none.
     zones: Vec<Zone>,
 }
 
@@ -102,7 +102,7 @@ impl Order {
     /// Like [`Self::new`], with the zone of each member.
     pub fn with_zones<S: AsRef<str>>(members: impl IntoIterator<Item = (S, Zone)>) -> Self {
         let (node_ids, mut zones): (Vec<S>, Vec<Zone>) = members.into_iter().unzip();
-        if zones.iter().all(|zone| *zone == zones[0]) {
+        if zones.contains(&Zone::NONE) || zones.iter().all(|zone| *zone == zones[0]) {
             zones.clear();
         }
         Self { zones, ..Self::new(&node_ids) }
@@ -162,8 +162,10 @@ pub fn fixed_witnesses<'a>(slot: u16, voters: impl Iterator<Item = (&'a str, Zon
     let rank = |seed: u64, node_id: &'a str| (Reverse(weight(seed, xxh3_64(node_id.as_bytes()))), node_id);
     let (first, zone) = voters.clone().min_by_key(|(node_id, _)| rank(slot_mix(slot), node_id))?;
     let seed = xxh3_64(first.as_bytes());
+    let all_have_zones = voters.clone().all(|(_, zone)| zone != Zone::NONE);
     let others = voters.filter(|(node_id, _)| *node_id != first);
-    let (partner, _) = others.min_by_key(|(node_id, its_zone)| (*its_zone == zone, rank(seed, node_id)))?;
+    let (partner, _) =
+        others.min_by_key(|(node_id, its_zone)| (all_have_zones && *its_zone == zone, rank(seed, node_id)))?;
     Some([first, partner])
 }
 
@@ -271,20 +273,27 @@ mod tests {
     #[test]
     fn zones_keep_the_owner_and_spread_its_replicas_and_its_partner() {
         let node_ids: Vec<String> = (0..9).map(|at| format!("web{at}")).collect();
-        for zones in [[0, 0, 0, 1, 1, 1, 2, 2, 2], [0, 0, 0, 0, 0, 0, 0, 1, 2]] {
+        for zones in [[3, 3, 3, 1, 1, 1, 2, 2, 2], [3, 3, 3, 3, 3, 3, 3, 1, 2]] {
             let members = || node_ids.iter().map(String::as_str).zip(zones.map(Zone));
             let zone_of = |node_id: &str| members().find(|it| it.0 == node_id).unwrap().1;
             let (plain, spread) = (Order::new(&node_ids), Order::with_zones(members()));
             for slot in (0..SLOTS as u16).step_by(7) {
                 let first = spread.first(slot, 3);
                 assert_eq!(first[..1], plain.first(slot, 1));
-                assert!((0..3).all(|zone| first.iter().any(|node_id| zone_of(node_id) == Zone(zone))));
+                assert!((1..=3).all(|zone| first.iter().any(|node_id| zone_of(node_id) == Zone(zone))));
                 assert_eq!(spread.first(slot, 20).len(), 9);
                 let [owner, partner] = fixed_witnesses(slot, members()).unwrap();
                 assert_eq!(owner, first[0]);
                 assert_ne!(zone_of(owner), zone_of(partner));
             }
         }
+    }
+
+    #[test]
+    fn the_first_host_with_a_zone_gets_no_more_work() {
+        let members = |zone| ["a", "b", "c", "d", "e", "f"].into_iter().zip([zone, 0, 0, 0, 0, 0].map(Zone));
+        assert_eq!(Order::with_zones(members(7)), Order::with_zones(members(0)));
+        assert!((0..100).all(|slot| fixed_witnesses(slot, members(7)) == fixed_witnesses(slot, members(0))));
     }
 
     #[test]

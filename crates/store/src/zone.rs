@@ -5,14 +5,17 @@ use xxhash_rust::xxh3::xxh3_64;
 /// The bits of a voter id below its zone.
 const ID_BITS: u32 = 48;
 
-/// A hash of `ephpm_kv.zone`. The hosts without that setting are one zone, the default.
+/// A hash of `ephpm_kv.zone`.
 #[derive(Clone, Copy, Debug, Default, Hash, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Zone(pub u16);
 
 impl Zone {
+    /// The host has no such setting. Zones then place nothing.
+    pub const NONE: Self = Self(0);
+
     /// The zone with this name.
     pub fn named(name: &str) -> Self {
-        if name.is_empty() { Self::default() } else { Self(xxh3_64(name.as_bytes()) as u16) }
+        if name.is_empty() { Self::NONE } else { Self((xxh3_64(name.as_bytes()) as u16).max(1)) }
     }
 
     /// The id of a new voter in this zone. The voters agree on their ids, so all hosts know the zone of a dead one.

@@ -61,7 +61,9 @@ impl Design {
 
 /// The hosts are in the zones in turn.
 pub fn hosts(count: usize, zones: usize) -> Vec<Voter> {
-    (0..count).map(|at| Voter { node_id: format!("web{at:02}"), id: Zone((at % zones) as u16).voter_id(1) }).collect()
+    (0..count)
+        .map(|at| Voter { node_id: format!("web{at:02}"), id: Zone(1 + (at % zones) as u16).voter_id(1) })
+        .collect()
 }
 
 fn random_third(hosts: &[Voter], draw: usize) -> BTreeSet<Voter> {
