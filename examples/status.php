@@ -347,7 +347,7 @@ function zone_troubles(array $info, array $hosts, array $settings): iterable
         yield new Trouble(
             Trouble::WARNING,
             'No zone is set on ' . named($zones['']),
-            'Other members have one. All members without it count as one zone.',
+            'Other members have one. Zones place no copies until all members have one.',
             'Set ephpm_kv.zone there, and reload PHP. It needs release 0.4.0.',
         );
     }

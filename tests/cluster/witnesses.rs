@@ -95,6 +95,8 @@ fn the_death_of_all_witnesses_flags_new_locks_and_counters_of_their_slots() {
     assert_eq!(unwitnessed_slots(&mut cluster), slots);
     assert_eq!(sum(&mut cluster, r#"ephpm_kv_degraded_reasons_total{reason="unwitnessed"}"#), 2 * cluster.hosts.len());
     assert!(cluster.hosts[0].spec.stderr().contains("no witness of these slots has answered"));
+    let take = format!("echo ephpm_kv_getdel('{unwitnessed}'), strtok(ephpm_kv_degraded_reason(), ':');");
+    assert_eq!(cluster.hosts[0].run(&take), "8unwitnessed", "a lost call may have taken it before");
 }
 
 #[test]

@@ -194,6 +194,10 @@ impl Host {
             Some(new) => access.note_hold(key, ttl_ms, || reads_after(kind, expected.is_none(), new, is_first)),
             None => held_locks::release(key),
         }
+        // A conditional delete has one winner too, unless it releases the lock of a process.
+        if is_swapped && new.is_none() && expected.is_some_and(|old| Holder::parse(old).is_none()) {
+            access.flag_if_lost(key.namespace, key.name, None);
+        }
         Ok(is_swapped)
     }
 
@@ -416,7 +420,7 @@ impl SegmentAccess {
         Ok(value)
     }
 
-    /// An increment has begun a counter. Flags it if a takeover may have lost the previous one.
+    /// Flags the last call if a takeover may have lost an earlier one like it.
     #[cold]
     fn flag_if_lost(&self, namespace: &[u8], name: &[u8], ttl_ms: Option<u64>) {
         if may_have_been_lost(&self.store, Key { namespace, name }, ttl_ms) {

@@ -270,6 +270,8 @@ impl Replicator {
             let replicas = inner.scope.replicas(slot, me, &BTreeSet::new());
             return replicas.into_iter().all(has) && (!is_large || same_replicas);
         }
+        // The lock of a session also confirms its data. A direct caller's host has stored that.
+        let is_large = is_large || key.is_session_lock() && !inner.scope.has_spare_copies() && witness.is_none();
         let replicas = || inner.scope.replicas(slot, me, &inner.without_room());
         let is_kept = || replicas().is_empty() || same_replicas && replicas().iter().any(|node_id| has(node_id));
         view.confirms(slot, |node_id| Some(node_id) == witness || has(node_id)) && (!is_large || is_kept())

@@ -86,7 +86,7 @@ impl Replicator {
         Some(Witnesses { first: index(first)?, second: Some(index(second)?) })
     }
 
-    /// A slot of this host, if all of them have the same fixed witnesses. That holds unless the members are changing.
+    /// A slot of this host, if all of them have the same fixed witnesses. They do while the voters are the owners.
     fn typical_slot(&self, view: &View) -> Option<u16> {
         let mut owned = (0..placement::SLOTS as u16).filter(|slot| self.peers.table().holds(*slot));
         let first = owned.next()?;

@@ -162,7 +162,11 @@ impl Router {
         let now = Instant::now();
         for (lock, _) in self.locks.released.lock().extract_if(.., |(_, at)| now >= *at + ago) {
             let body = self.store.state(lock.key.as_key()).map(|state| Some(state?.body));
-            let has_ended = body.is_ok_and(|body| body != Some(Body::Bytes(lock.value.clone())));
+            let has_ended = match body {
+                Ok(Some(Body::Bytes(value))) => value != lock.value,
+                Ok(Some(Body::Placeholder { .. })) | Err(_) => false,
+                Ok(_) => true,
+            };
             if !(has_ended && self.peers.table().is_complete()) {
                 self.locks.orphan(lock);
             }

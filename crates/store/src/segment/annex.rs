@@ -142,6 +142,12 @@ pub struct Annex {
     pub copy_all_max: AtomicU32,
 }
 
+// A reload reads `lineage` in a segment of layout 8.
+const _: () = assert!(
+    std::mem::offset_of!(Annex, lineage) - std::mem::offset_of!(Annex, vote)
+        == size_of::<KeptText<28_000>>().next_multiple_of(8)
+);
+
 /// The kind of PHP process that has made a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Maker {
