@@ -38,7 +38,7 @@ const MEASURED_MS: u64 = 1_040;
 const CHANGE_MAX_MS: u64 = 8_000;
 
 /// Most messages that a node may send in a second, for each host of the cluster. Pings take 8, and batches 40.
-/// A round trip here is so slow that most confirmations also ask all members.
+/// Urgent writes take the rest.
 const IDLE_MESSAGES_MAX: u64 = 12;
 const BUSY_MESSAGES_MAX: u64 = 80;
 
@@ -259,6 +259,22 @@ fn a_segment_and_a_snapshot_hold_the_voters_of_a_full_table() {
 #[test]
 fn twenty_hosts_stay_exact_and_read_locally() {
     Fleet::of(20).live();
+}
+
+#[test]
+fn hosts_that_all_suspect_each_other_do_not_flood_the_network() {
+    let mut fleet = Fleet::of(20);
+    fleet.play(Fault::Start, 0..20);
+    fleet.time(&[("the cluster is founded", &all_serve)]);
+    for (.., process) in fleet.run.running() {
+        let peers = &process.node.peers;
+        fleet.run.hosts.iter().for_each(|host| peers.health().suspect(&host.node_id, peers.since_boot_ms()));
+    }
+    let sent = |fleet: &Fleet| fleet.traffic().iter().map(|traffic| traffic.messages).sum::<u64>() / 20;
+    let before = sent(&fleet);
+    fleet.pass(1_000);
+    // A ping to each host at each tick, with its answer, would be 1,900.
+    assert!(sent(&fleet) - before < 900, "{} messages", sent(&fleet) - before);
 }
 
 /// `EPHPM_KV_SIM_NODES` chooses one size.

@@ -59,6 +59,10 @@ impl Named {
         (0..4).any(|at| self.0 >> (16 * at) & 0xffff == Self::hash(member))
     }
 
+    fn is_full(self) -> bool {
+        self.0 >> 48 != 0
+    }
+
     fn hash(member: &NodeInfo) -> u64 {
         (member.origin % 0xffff) + 1
     }
@@ -122,7 +126,10 @@ impl PublishedNumbers {
 
     /// Publishes this node's judgement of the other members.
     pub async fn publish_complaints(&mut self, gossip: &dyn GossipHandle, suspects: Named, accused: Named) {
-        if self.set(gossip, SUSPECTS, suspects.0).await | self.set(gossip, COMPLAINS_OF, accused.0).await {
+        let has_changed =
+            self.set(gossip, SUSPECTS, suspects.0).await | self.set(gossip, COMPLAINS_OF, accused.0).await;
+        // With so many suspects the network is slow, and more gossip would slow it further.
+        if has_changed && !suspects.is_full() {
             gossip.hurry();
         }
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kv_net::cluster::{GossipHandle, Phase};
+use kv_net::cluster::{GossipHandle, Phase, View};
 use kv_net::wire::message::Request;
 use kv_store::error::Cause;
 use kv_store::error::NoReply::Unknown;
@@ -18,11 +18,15 @@ use tokio::time::Instant;
 use super::follow::{PING_TIMEOUT, follow_membership};
 use crate::inspect;
 use crate::node::parts::Node;
+use crate::node::parts::members::members;
 use crate::node::parts::rest::{TICK_MS, every};
 use crate::peers::PeerEvent;
 
 /// A member that has answered nothing for this long is pinged.
 const SILENCE_TO_PING: Duration = Duration::from_millis(250);
+
+/// After a stall of the network all members are suspected. Frequent pings between all of them would keep it congested.
+const WATCHED_MAX: usize = 4;
 
 /// The entries that the sweeper visits before it lets other tasks run.
 const SWEEP_STEP: usize = 512;
@@ -226,6 +230,15 @@ fn publish_silence(node: &Node, node_id: &str, has_link: bool) {
     node.segment.annex().delays.set_silent(index, !(has_link && has_answered));
 }
 
+/// The suspected members that get a ping at every tick. All nodes prefer the same ones, so that a quorum can complain.
+fn closely_watched<'v>(node: &Node, view: &'v View) -> Vec<&'v String> {
+    let others = members(view).filter(|member| !member.is_me).map(|member| &member.info.node_id);
+    let mut watched: Vec<&String> = others.filter(|node_id| node.peers.is_watched(node_id)).collect();
+    watched.sort_by_cached_key(|node_id| node.peers.has_released(node_id));
+    watched.truncate(WATCHED_MAX);
+    watched
+}
+
 /// Pings members whose circuit breaker is open, because a timely reply closes it. Also pings members that have not
 /// replied for a while, because the lease needs recent replies from a quorum, and suspected ones at every tick.
 async fn ping_members(node: Arc<Node>) {
@@ -237,12 +250,14 @@ async fn ping_members(node: Arc<Node>) {
         node.peers.health().tick(TICK_MS, node.peers.since_boot_ms());
         // A change of the voters waits for an answer of every member.
         let silence = SILENCE_TO_PING / if node.membership.lock().vote().promised.is_some() { 5 } else { 1 };
-        for member in node.peers.view().members.iter().filter(|member| !member.is_me) {
+        let view = node.peers.view();
+        let watched = closely_watched(&node, &view);
+        for member in view.members.iter().filter(|member| !member.is_me) {
             let node_id = &member.info.node_id;
             let breaker = node.peers.is_breaker_open(node_id);
             publish_silence(&node, node_id, breaker.is_some());
             let Some(open) = breaker else { continue };
-            if !member.info.client && node.peers.is_watched(node_id) {
+            if watched.contains(&node_id) {
                 let (node, node_id) = (node.clone(), node_id.clone());
                 tokio::spawn(async move {
                     node.peers.ask(&node_id, Request::Ping, PING_TIMEOUT + node.call_timeout()).await
