@@ -45,7 +45,7 @@ Warning: PHP Startup: ephpm_kv.replicate_ms: "1001" is not allowed (1 to 1000); 
 Warning: PHP Startup: ephpm_kv.replicas: "17" is not allowed (0 to 16); the default is used: "2"
 1 "2"
 Warning: PHP Startup: ephpm_kv.copy_all_max: "0" is not allowed (auto, or 1 to 256); the default is used: "auto"
-1 "16"
+1 "auto"
 Warning: PHP Startup: ephpm_kv.small_value_max: "65537" is not allowed (32 to 64K); the default is used: "512"
 1 "512"
 Warning: PHP Startup: ephpm_kv.value_max: "1000" is not allowed (1K to 16M); the default is used: "1M"
