@@ -3,8 +3,8 @@
 //! A survey stays valid while entries change, because its mark finds those. So one walk during the wait for
 //! the dead owner's lease serves this node and every other claimant.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use kv_net::wire::message::{Response, SlotRange, SurveyPage};
@@ -15,7 +15,7 @@ use kv_store::segment::position::WakeState;
 use kv_store::segment::table::Owner;
 use kv_store::store::{CELLS_PER_SLOT, Mark, Survey};
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use tokio::sync::Notify;
 
 use super::Replicator;
 use super::scope::SlotSet;
@@ -52,15 +52,21 @@ pub(super) struct Begun {
     owners: Vec<(Owner, Term)>,
     copies_dropped: u32,
     mark: Mark,
-    result: watch::Sender<Option<Result<CellDigests, Refusal>>>,
+    result: OnceLock<Result<CellDigests, Refusal>>,
+    /// It wakes the claimants in their order. A `watch` does so at random, and a seed would not repeat its run.
+    ended: Notify,
 }
 
 impl Begun {
     /// Waits for the end of the walk. Errors: Busy, Damaged.
     pub(super) async fn digests(&self) -> Result<CellDigests, Refusal> {
-        let mut result = self.result.subscribe();
-        let ended = result.wait_for(Option::is_some).await;
-        ended.ok().and_then(|it| it.clone()).expect("`self` has the sender")
+        loop {
+            let ended = self.ended.notified();
+            if let Some(result) = self.result.get() {
+                return result.clone();
+            }
+            ended.await;
+        }
     }
 }
 
@@ -105,7 +111,8 @@ impl Replicator {
             owners: (0..SLOTS as u16).map(|slot| table.ownership(slot)).collect(),
             copies_dropped: table.copies_dropped(),
             mark: self.store.mark_now(),
-            result: watch::Sender::new(None),
+            result: OnceLock::new(),
+            ended: Notify::new(),
         });
         surveys.push(begun.clone());
         tokio::spawn(self.clone().run_survey(begun.clone()));
@@ -115,7 +122,8 @@ impl Replicator {
     async fn run_survey(self: Arc<Self>, begun: Arc<Begun>) {
         let result = self.digest_cells(&begun.slots).await;
         let kept_for = if result.is_ok() { KEPT_FOR } else { crate::busy::RETRY_EVERY };
-        begun.result.send_replace(Some(result));
+        begun.result.get_or_init(|| result);
+        begun.ended.notify_waiters();
         tokio::time::sleep(kept_for).await;
         self.surveys.begun.lock().retain(|other| !Arc::ptr_eq(other, &begun));
     }
