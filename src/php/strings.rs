@@ -149,10 +149,7 @@ fn as_value(state: Option<State>) -> PhpValue {
 fn as_strings(table: *mut HashTable) -> Parsed<ZBox<ZendHashTable>> {
     let mut strings = ZendHashTable::new();
     each(table, |item| {
-        if item.value.is_string() {
-            push(&mut strings, item.value.shallow_clone());
-            return Ok(());
-        }
+        // Strings are copied too, so that `memory_limit` bounds the copies that a write makes of them.
         let mut string = Zval::new();
         // SAFETY: called from within a function call; the format has no conversions. A converted string is the caller's.
         unsafe {
