@@ -21,19 +21,8 @@ const LAYERS: [(&str, &[&[&str]]); 4] = [
     (
         "crates/store/src",
         &[
-            &[
-                "clock",
-                "error",
-                "kind",
-                "outcomes",
-                "placement",
-                "ratelimit",
-                "reason",
-                "signals",
-                "stamp",
-                "term",
-                "zone",
-            ],
+            &["zone"],
+            &["clock", "error", "kind", "outcomes", "placement", "ratelimit", "reason", "signals", "stamp", "term"],
             &["log_throttle", "metrics", "record"],
             &["config"],
             &["segment"],

@@ -18,7 +18,7 @@ use crate::wire::message::{Confirmation, Differences, DirectCalls, DirectReplies
 /// The second range of request types.
 const FURTHER: std::ops::RangeInclusive<u8> = kind::WAS_CONNECTED..=kind::BEHIND;
 const RESPONSES: std::ops::RangeInclusive<u8> = 0x81..=0x8b;
-const OF_TAKEOVER: std::ops::RangeInclusive<u8> = kind::SURVEY..=kind::RAISE;
+const OF_TAKEOVER: std::ops::RangeInclusive<u8> = kind::SURVEY..=kind::UNWITNESSED;
 
 fn is_request(kind: u8) -> bool {
     let ranges = [kind::REQUESTS, FURTHER, OF_TAKEOVER, kind::FOLD..=kind::FOLD];
