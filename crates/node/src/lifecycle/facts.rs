@@ -36,6 +36,8 @@ pub struct Report<'a> {
     pub identity: Identity,
     /// That cluster's latest start from snapshots.
     pub resumption: Resumption,
+    /// A later stamp than any in the snapshot that it has loaded.
+    pub loaded_at: Stamp,
 }
 
 impl Report<'_> {

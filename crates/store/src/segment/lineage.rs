@@ -140,6 +140,17 @@ impl LineageCell {
         store(&self.flags, [lineage.is_alone.into(), lineage.is_complete.into()]);
     }
 
+    /// Records that this host's copies are newer than the resumption at this stamp. `Stamp::NONE`: it has dropped them.
+    pub fn set_resumed_behind(&self, resumed_at: Stamp) {
+        self.set_fork(Fork { resumed_at, ..self.fork() });
+    }
+
+    /// When the cluster has resumed from older data than this host's. `None`: it has not, or may have folded since.
+    pub fn resumed_behind(&self, now: Stamp) -> Option<Stamp> {
+        let Resumption { at, open_until, .. } = self.get().resumption;
+        (now < open_until && at == self.fork().resumed_at).then_some(at)
+    }
+
     /// Valid while the host is [merging](super::position::WakeState::Merging).
     pub fn fork(&self) -> Fork {
         let [since, until, resumed_at, adds_after, deletes_before] = load(&self.fork).map(Stamp::from_bits);

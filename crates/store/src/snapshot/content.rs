@@ -133,7 +133,10 @@ pub fn load(store: &Store, config: &Config, mut input: impl Read + Seek) -> Resu
         return Err(LoadError::OtherCluster(header.cluster_id.chars().take(64).collect()));
     }
     let mut passes = [false; 2];
+    // The host went on while it wrote the file.
+    let mut latest = header.stamp;
     decoder.entries(|entry| {
+        latest = latest.max(entry.latest_stamp());
         passes[usize::from(entry.is_evictable())] = true;
         store.import_cover(entry);
     })?;
@@ -143,6 +146,7 @@ pub fn load(store: &Store, config: &Config, mut input: impl Read + Seek) -> Resu
         segment.set_hash_seed(header.hash_seed);
     }
     segment.hlc_observe(header.stamp, clock);
+    segment.hlc_observe(latest, clock);
     let at_ms = clock.now_ms() as i64 - clock.wall_ms().saturating_sub(header.wall_ms) as i64;
     let source = Source {
         origin: header.origin,

@@ -56,6 +56,7 @@ pub async fn drop_all(node: &Node, round: &Round<'_>, loss: Loss) {
     }
     // From here on, a snapshot of this host is no source of data.
     node.lineage().set(Lineage::default());
+    node.lineage().set_resumed_behind(Stamp::NONE);
     position.cluster_time.store(NEVER_JOINED, Relaxed);
     // After an isolation from a running cluster, the voter set says for whom this host must wait.
     let has_restart = loss != Loss::Isolation || round.others.iter().any(|other| other.wake.has_snapshot());

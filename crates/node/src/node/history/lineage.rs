@@ -9,7 +9,7 @@ use kv_store::record::Stamp;
 use kv_store::segment::lineage::{Identity, Lineage, Resumption};
 use kv_store::segment::position::{NEVER_JOINED, WakeState};
 
-use crate::lifecycle::{Report, resumption_of};
+use crate::lifecycle::{Copies, Report, resumption_of};
 use crate::node::parts::Node;
 use crate::node::parts::members::awaited;
 
@@ -106,6 +106,9 @@ fn next_identity(node: &Node, view: &View, own: Identity, others: &[Report<'_>])
 fn follow_resumption(node: &Node, lineage: &mut Lineage, others: &[Report<'_>]) {
     if let Some(theirs) = resumption_of(others).filter(|theirs| theirs.rank() > lineage.resumption.rank()) {
         node.segment.hlc_observe(theirs.run, node.store.clock());
+        if has_run_on(node, lineage, theirs) {
+            node.lineage().set_resumed_behind(theirs.at);
+        }
         lineage.resumption = theirs;
     }
     if others.iter().any(|other| other.is_ready()) {
@@ -116,8 +119,18 @@ fn follow_resumption(node: &Node, lineage: &mut Lineage, others: &[Report<'_>]) 
     }
 }
 
+/// Whether this host has its copies from an earlier run than `theirs`, and has followed that run for longer.
+fn has_run_on(node: &Node, lineage: &Lineage, theirs: Resumption) -> bool {
+    // A client has no cluster time, but drops its copies after a short isolation.
+    let is_client = node.peers.view().me().info.client;
+    let time = if is_client { u64::MAX } else { node.position().cluster_time.load(Relaxed) };
+    node.state().copies == Copies::Followed && theirs.lacks(lineage.resumption.run, time)
+}
+
 /// Carries out [`Action::Resume`](crate::lifecycle::Action::Resume).
-pub fn resume(node: &Node, adopted: Option<Resumption>, from: u64, is_awaited: bool) {
+pub fn resume(node: &Node, others: &[Report<'_>], adopted: Option<Resumption>, from: u64, is_awaited: bool) {
+    // Merges tell by this stamp which shares are of the snapshots, whatever the wall clocks say.
+    others.iter().for_each(|other| node.segment.hlc_observe(other.loaded_at, node.store.clock()));
     let (position, before, now) = (node.position(), node.lineage().get(), node.stamp());
     let (time, leased_at) = (position.cluster_time.load(Relaxed), position.leased_at.get());
     let resumption = match adopted {

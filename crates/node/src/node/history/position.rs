@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use kv_net::cluster::{GossipHandle, GossipState, Member, Phase, View};
 use kv_store::config::host_id;
+use kv_store::record::Stamp;
 use kv_store::segment::lineage::{Identity, Resumption};
 use kv_store::segment::position::{ClusterPosition, NEVER_JOINED, WakeState};
 use kv_store::store::TOMBSTONE_GRACE_MS;
@@ -18,9 +19,10 @@ use crate::node::parts::gossip_numbers::{MINORITY, peer_of};
 use crate::node::parts::members::{awaited, members};
 
 /// Gossip keys of a [`Report`]. Gossip keeps their order, so the last one shows that all have arrived.
-const NUMBERS: [&str; 10] = ["cluster", "from", "leased", "at", "open", "run", "wake", "runs", "tombstones", "time"];
+const NUMBERS: [&str; 11] =
+    ["cluster", "from", "leased", "at", "open", "run", "loaded", "wake", "runs", "tombstones", "time"];
 /// So many of them are the lineage. They are not published until they differ from 0.
-const OF_LINEAGE: usize = 6;
+const OF_LINEAGE: usize = 7;
 /// A new cluster starts at its wall clock, shifted by so many bits. So it is far ahead of every earlier cluster.
 const FOUNDING_SHIFT: u32 = 20;
 
@@ -47,7 +49,7 @@ pub fn reports<'a>(node: &Node, gossip_state: &GossipState, view: &'a View) -> V
         let node_id = member.info.node_id.as_str();
         let peer = peer_of(gossip_state, view, node_id);
         let number = |name: &str| peer?.numbers.get(name).copied();
-        let [identity, resumption @ .., wake, runs, tombstones_ms, time] = NUMBERS.map(number);
+        let [identity, resumption @ .., loaded_at, wake, runs, tombstones_ms, time] = NUMBERS.map(number);
         Report {
             node_id,
             phase: member.phase,
@@ -61,6 +63,7 @@ pub fn reports<'a>(node: &Node, gossip_state: &GossipState, view: &'a View) -> V
             cluster_time: time.unwrap_or(0),
             identity: Identity(identity.unwrap_or(0)),
             resumption: Resumption::of(resumption.map(|word| word.unwrap_or(0))),
+            loaded_at: Stamp::from_bits(loaded_at.unwrap_or(0)),
         }
     };
     members(view).filter(|member| !member.is_me).map(report).collect()
@@ -221,6 +224,7 @@ impl Recorder {
         }
         let lineage = node.lineage().get();
         let of_lineage = [lineage.identity.0].into_iter().chain(lineage.resumption.words());
+        let of_lineage = of_lineage.chain([position.loaded_at.get().to_bits()]);
         let values = of_lineage.chain([position.wake() as u64, runs.into(), tombstones_ms, time]);
         for ((name, value), published) in NUMBERS.into_iter().zip(values).zip(&mut self.published) {
             if published.replace(value) != Some(value) {

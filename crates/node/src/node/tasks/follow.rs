@@ -179,7 +179,9 @@ impl Follower {
                 tracing::info!("all members were isolated for a long time: keeping the copies");
                 self.isolation.keep_copies(node.segment.table(), &node.peers.view(), node.peers.since_boot_ms());
             }
-            Action::Resume { adopted, from, is_awaited } => lineage::resume(node, adopted, from, is_awaited),
+            Action::Resume { adopted, from, is_awaited } => {
+                lineage::resume(node, &round.others, adopted, from, is_awaited)
+            }
             Action::DropCopies(loss) => copies::drop_all(node, round, loss).await,
             Action::MergeInto(resumer) => merge::begin(node, &round.me, &round.others[resumer]).await,
             Action::CheckCopies => {

@@ -130,3 +130,46 @@ fn new_hosts_do_not_fold_while_a_host_may_have_failed_over() {
     stage.heal();
     stage.until_all_have("111");
 }
+
+/// The last `survivors` hosts are cut off with 110 in one share. The others crash, and resume with 100 from before that fold.
+fn resume_before_a_fold(hosts: usize, survivors: usize, owners: &[HostIndex]) -> Stage {
+    let all = Vec::from_iter(0..hosts);
+    let (crashed, live) = all.split_at(hosts - survivors);
+    let mut stage = Stage::empty(hosts);
+    stage.run.world.config.replicas = survivors as u32;
+    stage.place_key(owners);
+    stage.bring_up(&all);
+    stage.count(0, 100);
+    stage.until_all_have("100");
+    stage.save(crashed);
+    stage.count_degraded(1, 10);
+    until_folded(&mut stage, &all, "110");
+    stage.cut(crashed, live, Traffic::All);
+    stage.play(Fault::KillHost, crashed);
+    stage.play(Fault::Start, crashed);
+    stage.until("the majority has resumed", |it| it.is_authority(0) && it.has(0, b"100"));
+    stage
+}
+
+#[test]
+fn a_host_that_has_run_on_brings_its_folds_into_a_cluster_that_has_resumed_without_them() {
+    for (hosts, survivors, owners) in [(3, 1, [2, 0]), (3, 1, [0, 1]), (5, 2, [4, 0]), (5, 2, [0, 3])] {
+        let mut stage = resume_before_a_fold(hosts, survivors, &owners);
+        stage.count(0, 1_000);
+        (0..hosts).for_each(|place| stage.count_degraded(place, 1));
+        stage.run.heal();
+        for _ in 0..50 {
+            stage.count(0, 10_000);
+            stage.run.pass(10);
+        }
+        stage.until("all hosts serve", Stage::all_serve);
+        stage.until_all_have(&(501_110 + hosts).to_string());
+    }
+}
+
+#[test]
+fn an_idle_counter_gets_back_the_total_of_a_host_that_has_run_on() {
+    let mut stage = resume_before_a_fold(3, 1, &[0, 1]);
+    stage.run.heal();
+    stage.until_all_have("110");
+}

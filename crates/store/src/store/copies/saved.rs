@@ -13,7 +13,7 @@ use crate::segment::holder::Holder;
 use crate::segment::table::Owner;
 use crate::store::fold::records::{Epoch, is_floor};
 use crate::store::memory::buckets::GROUP;
-use crate::store::memory::item::{Content, Form, Item, SHARES_MAX};
+use crate::store::memory::item::{Content, Form, Item, SHARES_MAX, is_end_marker};
 use crate::store::memory::layout::{Meta, SHAPE, SHARDS, Shape};
 use crate::store::memory::room::Room;
 use crate::store::memory::shard::Locked;
@@ -163,6 +163,13 @@ impl<'a> SavedEntry<'a> {
     /// The encoded epochs, if [`Self::epochs`] has made this entry.
     pub(crate) fn as_epochs(&self) -> Option<&'a [u8]> {
         if let SavedBody::Bytes(epochs) = self.body { Some(epochs).filter(|_| self.key() == EPOCHS) } else { None }
+    }
+
+    /// When it was written, or one of its shares was last read.
+    pub(crate) fn latest_stamp(&self) -> Stamp {
+        let shares = self.shares.iter().filter(|share| !share.is_compaction() && !is_end_marker(share));
+        let own = self.own.map(|(_, sequence)| Stamp::from_bits(sequence));
+        shares.map(|share| share.read_at()).chain(own).fold(self.stamp, Stamp::max)
     }
 
     /// The records of folds, and the shares.

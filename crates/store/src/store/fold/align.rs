@@ -66,21 +66,28 @@ impl Item {
         self.shares.retain(|share| share.amount != 0 || !counts_in(share, owners.incarnation) || is_listed(share));
     }
 
-    /// Takes the shares of `current`, because this item has missed a fold. Only what lies above a floor is kept.
+    /// Takes the shares of `current`, because this item has missed a fold. It keeps what lies above a floor, and the
+    /// shares that were read since a [resumption](super::resumed).
     fn start_over(&mut self, current: &Self, incarnation: Incarnation) {
+        let resumed_at = current.resumption_of(self, incarnation);
         let theirs = current.sent_records();
         let outdated: Vec<Share> = self.shares.extract_if(.., |share| counts_in(share, incarnation)).collect();
         self.shares.extend(theirs.iter().filter(|share| counts_in(share, incarnation)));
         self.compactions.retain(|record| is_floor(record) || !is_about(record, incarnation));
         self.compactions.extend(theirs.iter().filter(|it| it.is_compaction() && is_about(it, incarnation)));
         for share in outdated {
-            let Some(at) = floor_at(&self.compactions, share.origin, incarnation) else { continue };
             let known = latest_share(&theirs, share.origin, incarnation);
             if known.is_some_and(|known| known.sequence >= share.sequence) {
                 continue;
             }
-            let undelivered = share.amount.wrapping_sub(self.compactions[at].amount);
-            let amount = known.map_or(0, |known| known.amount).wrapping_add(undelivered);
+            let amount = if resumed_at.is_some_and(|at| share.read_at() >= at) {
+                share.amount
+            } else if let Some(at) = floor_at(&self.compactions, share.origin, incarnation) {
+                let undelivered = share.amount.wrapping_sub(self.compactions[at].amount);
+                known.map_or(0, |known| known.amount).wrapping_add(undelivered)
+            } else {
+                continue;
+            };
             self.shares.retain(|other| Some(*other) != known);
             self.shares.push(Share { amount, ..share });
         }
@@ -110,8 +117,8 @@ impl Item {
 
 /// Whether `one` has missed a fold of `other`, if neither leads to the other.
 ///
-/// The term comes first. After a start from older snapshots, a host can return with a later epoch than the cluster's, and
-/// must not undo what that has counted since. A tombstone may have had no room for its epoch.
+/// The term comes first. Long after a start from older snapshots, a host can return with a later epoch than the
+/// cluster's, and must not undo what that has counted since. A tombstone may have had no room for its epoch.
 fn is_outdated(one: &Item, other: &Item, incarnation: Incarnation) -> bool {
     let are_counters = one.form == Form::Counter && other.form == Form::Counter;
     let rank = |item: &Item| (are_counters.then_some(item.term), Epoch::of(&item.compactions, incarnation));
@@ -129,6 +136,10 @@ pub(crate) fn align(one: &mut Item, other: &mut Item) -> bool {
             one.catch_up(other, incarnation);
         } else if other.leads_to(one, incarnation) {
             other.catch_up(one, incarnation);
+        } else if one.resumption_of(other, incarnation).is_some() {
+            other.start_over(one, incarnation);
+        } else if other.resumption_of(one, incarnation).is_some() {
+            one.start_over(other, incarnation);
         } else if is_outdated(one, other, incarnation) {
             one.start_over(other, incarnation);
             has_missed = true;
@@ -157,19 +168,20 @@ impl Locked<'_> {
         local.list_own(self.inner.origin(), self.inner.hlc().to_bits());
         let before = local.clone();
         let mut received = read(&copy.state);
+        let is_ahead = self.inner.note_resumption(&mut local, &received);
         let has_missed = align(&mut local, &mut received);
-        if local == before {
+        if local == before && !is_ahead {
             self.unpin();
         } else {
             if self.area.segment().table().holds(placement::slot(copy.key.as_key().name)) {
                 local.flags |= Meta::DIRTY;
-            } else if received.term >= local.term {
+            } else if received.term >= local.term && !is_ahead {
                 local.drop_empty_shares(&received);
             }
             adopt_own(&mut local, self.inner.origin());
-            if is_delivering {
+            if is_delivering || is_ahead {
                 // The owner may have ignored the share in its old epoch. Hinted handoff needs an own share, even of 0.
-                local.flags |= Meta::OWN | Meta::DIRTY;
+                local.flags |= Meta::OWN | Meta::PENDING | Meta::DIRTY;
             }
             self.save(copy.key.as_key(), hash, found, &local, Content::Shares, None)?;
             // A provisional owner may have had the only copy of another host's share.

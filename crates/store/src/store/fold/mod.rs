@@ -3,4 +3,5 @@
 
 pub(super) mod align;
 pub(super) mod records;
+mod resumed;
 pub(super) mod steps;
