@@ -121,7 +121,7 @@ impl Ownership {
     }
 
     /// Announces all slots to the connected nodes that missed an announcement.
-    pub(super) fn retry_announcements(self: &Arc<Self>) {
+    pub fn retry_announcements(self: &Arc<Self>) {
         let reachable: BTreeSet<String> = {
             let mut inner = self.inner.lock();
             let unannounced = std::mem::take(&mut inner.unannounced);

@@ -293,7 +293,6 @@ impl Ownership {
             self.claiming.store(false, Ordering::Release);
         }
         self.remind();
-        self.retry_announcements();
     }
 
     /// Runs one round of claims. Returns `false` if another round is needed.
@@ -477,6 +476,7 @@ impl Ownership {
     /// Asks every member to release the slots.
     async fn claim_from_all(&self, view: &View, ranges: &[SlotRange]) -> Claims {
         let (mut claims, mut asked) = (Claims::default(), tokio::task::JoinSet::new());
+        let mut awaited = BTreeMap::new();
         // A client owns nothing, but it may be the only node that remembers a killed owner's term.
         let contested = !self.inner.lock().contested.is_empty();
         let asks_clients =
@@ -492,12 +492,14 @@ impl Ownership {
             }
             let (peers, node_id) = (self.peers.clone(), member.info.node_id.clone());
             let request = Request::Claim { slots: ranges.to_vec(), synced_to: synced_to.unwrap_or(0) };
+            awaited.insert(node_id.clone(), member.phase);
             asked.spawn(async move {
                 let answer = peers.ask(&node_id, request, CLAIM_TIMEOUT).await;
                 (node_id, answer, synced_to.is_some())
             });
         }
         while let Some(Ok((node_id, answer, has_its_keys))) = asked.join_next().await {
+            awaited.remove(&node_id);
             let is_client = view.member(&node_id).is_some_and(|member| member.info.client);
             match answer {
                 Ok(Response::Claimed { term, .. }) if is_client => {
@@ -519,6 +521,11 @@ impl Ownership {
                 }
                 Ok(_) => claims.kept = true,
                 Err(_) => claims.silent.push(node_id),
+            }
+            // Released slots have no owner meanwhile, and a host that is gone may be switched off.
+            let is_handed_over = || ranges.iter().flat_map(slots_of).all(|slot| claims.released.contains(&slot));
+            if awaited.values().all(|phase| *phase == Phase::Gone) && is_handed_over() {
+                break;
             }
         }
         // An owner that a reply names must agree too. If only this node cannot reach it, it may still hold the lease.

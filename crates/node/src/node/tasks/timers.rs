@@ -132,6 +132,7 @@ async fn maintain_slots(node: Arc<Node>) {
         if !node.is_leaving() && node.peers.view().me().phase == Phase::Ready {
             node.ownership.tick().await;
         }
+        node.ownership.retry_announcements();
         node.handoff.retry();
     }
 }

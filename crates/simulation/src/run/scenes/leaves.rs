@@ -75,3 +75,29 @@ fn the_first_leave_of_a_host_that_leaves_twice_is_remembered() {
     }
     assert!(stage.node(0).peers.has_left("n2", first));
 }
+
+/// n3 refuses the first announcement, because n0 is not in its view yet.
+#[test]
+fn a_new_host_learns_the_slots_of_a_leaving_one() {
+    let mut stage = Stage::of(3);
+    stage.cut(&[0], &[1], Traffic::Tcp);
+    stage.run.play(Fault::Cut { lines: vec![(0, 3), (1, 3), (2, 3)], data: false, gossip: true });
+    stage.play(Fault::Start, &[3]);
+    stage.until("n0 has a link to n3", |it| it.node(0).peers.is_up("n3"));
+    stage.play(Fault::Leave, &[0]);
+    stage.run.pass(40);
+    stage.mend(&[0, 1, 2], &[3]);
+    stage.within(400, "n3 knows the owner", |it| it.node(3).peers.owner_of(it.slot()).as_deref() == Some("n0"));
+}
+
+/// The address of an ended pod swallows packets. The slots would be without an owner until the claim's timeout.
+#[test]
+fn a_handover_does_not_wait_for_a_host_that_has_just_left() {
+    let mut stage = Stage::of(5);
+    stage.play(Fault::Leave, &[4]);
+    stage.until("n4 is gone", |it| it.sees(1, 4) == Some(Phase::Gone));
+    stage.cut(&[0, 1, 2, 3], &[4], Traffic::Tcp);
+    stage.play(Fault::Leave, &[0]);
+    stage.until("n0 has released the slot", |it| !it.holds(0));
+    stage.within(50, "n1 has taken it", |it| it.holds(1));
+}
