@@ -16,6 +16,7 @@ mod lease;
 pub mod lifecycle;
 mod node;
 mod ownership;
+mod patience;
 mod peers;
 mod replicator;
 mod router;

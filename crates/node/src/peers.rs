@@ -462,6 +462,11 @@ impl Peers {
         self.answered_ago(node_id).is_some_and(|ago| ago < Duration::from_millis(LEASE_MS))
     }
 
+    /// Whether `node_id` has no connection, or has been silent for longer than the load explains.
+    pub fn is_silent(&self, node_id: &str) -> bool {
+        self.index_of(node_id).is_some_and(|index| self.segment.annex().delays.is_silent(index))
+    }
+
     /// Index in the table of a member of the view.
     pub fn index_of(&self, node_id: &str) -> Option<u16> {
         self.inner.lock().indices.get(node_id).copied()

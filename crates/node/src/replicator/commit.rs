@@ -16,6 +16,7 @@ use tokio::time::Instant;
 
 use super::Replicator;
 use super::receivers::Receiver;
+use crate::patience::Patience;
 
 /// A commit sends its key again after this time if a peer has missed it. The time doubles with each attempt.
 const RESEND_AFTER: Duration = Duration::from_millis(20);
@@ -149,7 +150,7 @@ impl Replicator {
     /// quorum or the slot's witnesses must have them, and one replica must have the bytes of a large value. Above `copy_all_max`,
     /// all replicas of the slot must have them. Returns `false` if `timeout` passes first, or if no quorum is connected.
     /// A `witness` counts as having them.
-    pub async fn commit(self: &Arc<Self>, key: &KeyBuf, begun: u64, timeout: Duration, witness: Option<&str>) -> bool {
+    pub async fn commit(self: &Arc<Self>, key: &KeyBuf, begun: u64, timeout: Patience, witness: Option<&str>) -> bool {
         let view = self.peers.view();
         if !view.voters.is_quorum(|node_id| view.is_me(node_id) || self.peers.is_up(node_id)) {
             return false;
@@ -184,13 +185,21 @@ impl Replicator {
                 }
             }
         };
-        let (deadline, mut done) = (Instant::now() + timeout, Box::pin(done));
+        let begun_at = Instant::now();
+        let mut done = Box::pin(done);
         let ask_all_after = ASK_ALL_AFTER * view.members.len().div_ceil(NODES_PER_MS) as u32;
-        if tokio::time::timeout(ask_all_after.min(timeout / 4), &mut done).await.is_ok() {
+        if tokio::time::timeout(ask_all_after.min(timeout.most / 4), &mut done).await.is_ok() {
             return true;
         }
         self.hurry();
-        tokio::time::timeout_at(deadline, done).await.is_ok() || attempts.iter().any(is_safe)
+        let is_in_vain = || self.needs_silent_replica(slot);
+        timeout.wait(begun_at, done, is_in_vain).await.is_some() || attempts.iter().any(is_safe)
+    }
+
+    fn needs_silent_replica(&self, slot: u16) -> bool {
+        let scope = self.scope();
+        let replicas = scope.replicas(slot, &self.peers.view().me().info.node_id, &BTreeSet::new());
+        !scope.copies_all() && replicas.into_iter().any(|node_id| self.peers.is_silent(node_id))
     }
 
     /// Chooses the peers that a commit needs: fixed witnesses first, then replicas. Each further one would cost two

@@ -35,6 +35,16 @@ impl Stage {
         stage
     }
 
+    /// Raises the timeout of these hosts to a second.
+    fn note_a_peak(&mut self, places: &[HostIndex]) {
+        for _ in 0..5 {
+            self.run.pass(100);
+            for store in places.iter().map(|place| self.store(*place)) {
+                store.segment().annex().delays.note(std::time::Duration::from_millis(900), store.clock().now_ms());
+            }
+        }
+    }
+
     #[track_caller]
     fn assert_session_opens(&mut self, place: HostIndex) {
         let Run { visitors, hosts, world, now, .. } = &mut self.run;
@@ -90,11 +100,20 @@ fn a_request_waits_only_once_for_an_owner_that_falls_silent_after_a_peak() {
     stage.run.world.config.timeout_max_ms = 1_000;
     stage.add_visitor_of_n0();
     stage.bring_up(&[0, 1, 2]);
-    for _ in 0..5 {
-        stage.run.pass(100);
-        let store = stage.store(2);
-        store.segment().annex().delays.note(std::time::Duration::from_millis(900), store.clock().now_ms());
-    }
+    stage.note_a_peak(&[2]);
     stage.cut(&[0], &[1, 2], Traffic::Tcp);
+    stage.assert_session_opens(2);
+}
+
+/// Above `copy_all_max`, the lock needs every replica.
+#[test]
+fn a_request_waits_only_once_for_a_replica_that_falls_silent_after_a_peak() {
+    let mut stage = Stage::empty(3);
+    stage.run.world.config.timeout_max_ms = 1_000;
+    stage.run.world.config.copy_all_max = 2;
+    stage.add_visitor_of_n0();
+    stage.bring_up(&[0, 1, 2]);
+    stage.note_a_peak(&[0, 2]);
+    stage.cut(&[1], &[0, 2], Traffic::Tcp);
     stage.assert_session_opens(2);
 }
