@@ -38,15 +38,18 @@ pub fn lost_decision(run: &Run, write: &Record) -> Option<Exception> {
     run.holders_died(slot, size(run, write), write.at, write.done).or(run.chronicle.second_cluster(write.at))
 }
 
-/// When its owner could send `write`. Replication skips a shard while a paused thread holds it.
+/// When a second host could first store `write`. Replication skips a shard while a paused thread holds it: on the owner,
+/// or on the only other host that keeps the key.
 fn sendable_at(run: &Run, write: &Record, is_owner: impl Fn(u64) -> bool) -> u64 {
+    let has_one_copy = run.config().replicas == 1 && run.hosts.len() > run.config().copy_all_max as usize;
     let mut paused = None;
-    for (at, fault) in run.plan.faults.iter().filter(|(at, _)| *at >= write.at) {
+    for (at, fault) in &run.plan.faults {
         let Fault::PauseInShards { place, keys } = fault else { continue };
-        if paused == Some(*place) {
+        if paused.take_if(|paused| paused == place).is_some() && *at > write.done {
             return *at;
         }
-        if *at <= write.done + LAG_MS && is_owner(run.origin(*place)) && run.blocks(*place, keys.clone(), write.key) {
+        let is_needed = has_one_copy || is_owner(run.origin(*place));
+        if *at <= write.done + LAG_MS && is_needed && run.blocks(*place, keys.clone(), write.key) {
             paused = Some(*place);
         }
     }
