@@ -8,7 +8,7 @@ const LAYERS: [(&str, &[&[&str]]); 4] = [
     (
         "crates/node/src",
         &[
-            &["gap", "health", "lease", "patience", "turn"],
+            &["gap", "health", "lease", "peer_wait", "turn"],
             &["busy", "caller", "inspect", "lifecycle", "peers"],
             &["direct", "drain"],
             &["replicator", "session"],

@@ -16,7 +16,7 @@ mod lease;
 pub mod lifecycle;
 mod node;
 mod ownership;
-mod patience;
+mod peer_wait;
 mod peers;
 mod replicator;
 mod router;

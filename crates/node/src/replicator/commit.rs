@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 use super::Replicator;
 use super::receivers::Receiver;
-use crate::patience::Patience;
+use crate::peer_wait::PeerWait;
 
 /// A commit sends its key again after this time if a peer has missed it. The time doubles with each attempt.
 const RESEND_AFTER: Duration = Duration::from_millis(20);
@@ -150,7 +150,7 @@ impl Replicator {
     /// quorum or the slot's witnesses must have them, and one replica must have the bytes of a large value. Above `copy_all_max`,
     /// all replicas of the slot must have them. Returns `false` if `timeout` passes first, or if no quorum is connected.
     /// A `witness` counts as having them.
-    pub async fn commit(self: &Arc<Self>, key: &KeyBuf, begun: u64, timeout: Patience, witness: Option<&str>) -> bool {
+    pub async fn commit(self: &Arc<Self>, key: &KeyBuf, begun: u64, timeout: PeerWait, witness: Option<&str>) -> bool {
         let view = self.peers.view();
         if !view.voters.is_quorum(|node_id| view.is_me(node_id) || self.peers.is_up(node_id)) {
             return false;
@@ -193,7 +193,7 @@ impl Replicator {
         }
         self.hurry();
         let is_in_vain = || self.needs_silent_replica(slot);
-        timeout.wait(begun_at, done, is_in_vain).await.is_some() || attempts.iter().any(is_safe)
+        timeout.run(begun_at, done, is_in_vain).await.is_some() || attempts.iter().any(is_safe)
     }
 
     fn needs_silent_replica(&self, slot: u16) -> bool {

@@ -16,7 +16,7 @@ use kv_store::store::{Op, Outcome, WriteRole};
 
 use super::{NEIGHBOURS_MAX, Router};
 use crate::caller::{incarnation_state, is_unwitnessed, least_timeout_ms_of, role_of_hit, role_of_write};
-use crate::patience::Patience;
+use crate::peer_wait::PeerWait;
 
 /// Where a call comes from.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -163,9 +163,9 @@ impl Router {
     }
 
     /// Less than the caller waits, so that a refusal still reaches it.
-    pub(super) fn commit_timeout(&self, call: &Call) -> Patience {
+    pub(super) fn commit_timeout(&self, call: &Call) -> PeerWait {
         let least = Duration::from_millis(least_timeout_ms_of(&self.config, call));
-        Patience { least: least * 3 / 4, most: self.timeout_of(call) * 3 / 4 }
+        PeerWait { least: least * 3 / 4, most: self.timeout_of(call) * 3 / 4 }
     }
 
     pub(super) fn owns(&self, slot: u16, term: Term) -> bool {

@@ -14,14 +14,14 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::{NEIGHBOURS_MAX, Router};
-use crate::patience::Patience;
+use crate::peer_wait::PeerWait;
 
 impl Router {
     /// Sends this host's copy of a session to the members, and merges theirs as they answer by `deadline`.
     pub async fn reconcile(self: Arc<Self>, key: KeyBuf, deadline: Instant) {
         let begun_at = Instant::now();
         let timeout = deadline.saturating_duration_since(begun_at);
-        let patience = Patience { least: Duration::from_millis(self.config.timeout_ms), most: Duration::MAX };
+        let wait = PeerWait { least: Duration::from_millis(self.config.timeout_ms), most: Duration::MAX };
         let ours = self.store.state(key.as_key()).ok().flatten().map(|state| KeyState { key: key.clone(), state });
         let mut asked = JoinSet::new();
         let slot = placement::slot(key.as_key().name);
@@ -41,9 +41,8 @@ impl Router {
             if self.peers.is_reachable(&node_id) && !has_left {
                 let (peers, fetch) = (self.peers.clone(), Request::Fetch { keys: vec![key.clone()], older: false });
                 asked.spawn(async move {
-                    let answer = patience
-                        .wait(begun_at, peers.ask(&node_id, fetch, timeout), || peers.is_silent(&node_id))
-                        .await;
+                    let answer =
+                        wait.run(begun_at, peers.ask(&node_id, fetch, timeout), || peers.is_silent(&node_id)).await;
                     (answer.unwrap_or(Err(Unknown(Cause::TimedOut))), peers.index_of(&node_id))
                 });
             }

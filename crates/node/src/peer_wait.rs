@@ -9,16 +9,16 @@ const LOOK_EVERY: Duration = Duration::from_millis(10);
 
 /// The length of a wait for other hosts.
 #[derive(Clone, Copy)]
-pub struct Patience {
+pub struct PeerWait {
     /// On an idle host, and for a silent peer.
     pub least: Duration,
     /// At the present load.
     pub most: Duration,
 }
 
-impl Patience {
+impl PeerWait {
     /// Waits for `work`, which has begun at `begun_at`. `None`: the time is up.
-    pub async fn wait<T>(
+    pub async fn run<T>(
         self,
         begun_at: Instant,
         work: impl Future<Output = T>,
