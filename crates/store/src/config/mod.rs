@@ -10,6 +10,7 @@ pub mod parse;
 pub mod secret;
 mod secret_file;
 pub mod settings;
+pub mod units;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;

@@ -25,9 +25,14 @@ fn is_padding(c: char) -> bool {
     c.is_whitespace() || QUOTES.contains(&c)
 }
 
+/// The value without the blanks and quotes around it.
+pub(super) fn unpadded(value: &str) -> &str {
+    value.trim_matches(is_padding)
+}
+
 /// A word in lower case, without the blanks and quotes around it. Those alone are not the empty word, which is `off`.
 pub fn word(value: &str) -> String {
-    Some(value.trim_matches(is_padding)).filter(|word| !word.is_empty()).unwrap_or(value).to_ascii_lowercase()
+    Some(unpadded(value)).filter(|word| !word.is_empty()).unwrap_or(value).to_ascii_lowercase()
 }
 
 /// The items of a list. Commas, semicolons, blanks, line breaks, backslashes and quotes separate them.
