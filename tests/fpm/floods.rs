@@ -101,3 +101,23 @@ fn incr_ttl_limits_new_clients_when_counters_are_full_and_flags_its_answers() {
         assert_eq!(late, format!("[{}]", ["[5,20]"; 20].join(",")));
     }
 }
+
+#[test]
+fn limits_of_requests_and_of_scripts_count_while_another_rule_fills_the_memory() {
+    for site in [1, 3].into_iter().map(Site::of) {
+        let passes = |host: usize, client: usize| {
+            let request = Request::new("floods.php").arg("code", "1").param("EPHPM_RATELIMIT", "3/2592000");
+            let request = request.param("REMOTE_ADDR", format!("192.0.2.{client}"));
+            let status = site.clients[host % site.clients.len()].send(request).expect("a reply").status;
+            let login = site.run(host, &format!("ephpm_ratelimit('login:{client}', 3, 3600)['allowed']"));
+            usize::from(status == 200) + usize::from(login == "true")
+        };
+        site.run(0, "$usedUp($names(9, 3500))");
+        let passed = [0, 1, 2, 3].map(|round| {
+            site.run(round, &format!("$usedUp($names({round}, 200))"));
+            (1..=20).map(|client| passes(round + 1, client)).sum::<usize>()
+        });
+        assert_eq!(passed, [40, 40, 40, 0]);
+        assert!(site.clients[0].metric("ephpm_kv_kind_evictions_total{kind=\"limits\"}") > 0.0);
+    }
+}

@@ -63,4 +63,10 @@ $limited = function (string $client): array {
     return [$passed, $flagged];
 };
 
+/** Takes each client to its limit of 2, and returns how many hits were allowed. */
+$usedUp = fn (array $clients): int => array_sum(array_map(
+    fn (string $key): int => count(array_filter([1, 2], fn (): bool => ephpm_ratelimit($key, 2, 3600)['allowed'])),
+    $clients,
+));
+
 echo json_encode(eval("return {$_GET['code']};"));

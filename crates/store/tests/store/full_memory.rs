@@ -27,7 +27,7 @@ pub const HOUR: Option<u64> = Some(3_600_000);
 
 pub struct Host {
     pub store: Store,
-    hand: Arc<AtomicU64>,
+    pub hand: Arc<AtomicU64>,
     role: WriteRole,
 }
 
@@ -37,7 +37,7 @@ pub fn key(name: &str) -> Key<'_> {
 
 impl Host {
     /// A host with a fixed seed. In a cluster it owns the slots that `owns` accepts.
-    fn with(identity: u8, memory: u64, owns: Option<fn(u16) -> bool>) -> Self {
+    pub fn with(identity: u8, memory: u64, owns: Option<fn(u16) -> bool>) -> Self {
         let (clock, hand) = Clock::manual(1_000_000);
         let segment = Segment::create_as(memory, &[identity; 32]).unwrap();
         if let Some(owns) = owns {

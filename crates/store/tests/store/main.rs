@@ -15,6 +15,7 @@ mod placeholders;
 mod ratelimit_model;
 mod reset;
 mod rival_writes;
+mod rules_in_full_memory;
 mod several_rules;
 mod shares;
 mod snapshot;

@@ -5,7 +5,8 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::buckets::Buckets;
-use super::prefix::{Prefix, Sampled, flooding};
+use super::layout::Meta;
+use super::prefix::{Lifetime, Prefix, Sampled, flooding, largest};
 use super::shard::Locked;
 use crate::kind::Kind;
 use crate::record::{Key, KeyBuf};
@@ -21,6 +22,8 @@ const VALID_EVICTIONS: u64 = 2_048;
 const VALID_PARTS: u64 = 16;
 /// Spared values take at most one part in this many of the cache. Otherwise unread ones would lower its hit rate.
 const SPARED_CACHE_PARTS: u64 = 4;
+/// Counts of a single hit decide which rule gives way while they have more than one part in this many of the limits.
+const ONE_HIT_PARTS: usize = 8;
 
 /// The entries that eviction spares. The default is all.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -46,17 +49,48 @@ impl Spared {
         (bits & Self::IS_SOME != 0).then_some(Self { only_endless: bits & Self::ONLY_ENDLESS != 0, flood })
     }
 
-    pub fn has<'k>(self, expires: bool, key: impl FnOnce() -> Key<'k>) -> bool {
-        !(self.only_endless && expires) && self.flood.is_none_or(|flood| !flood.covers(key(), expires))
+    pub fn has<'k>(self, lifetime: Lifetime, key: impl FnOnce() -> Key<'k>) -> bool {
+        (!self.only_endless || lifetime == Lifetime::ENDLESS)
+            && self.flood.is_none_or(|flood| !flood.covers(key(), lifetime))
     }
 }
 
+/// The rule that loses counts: the one with most counts of a single hit if those are many, and otherwise the largest.
+fn rule_giving_way(mut sample: Vec<Sampled>) -> Option<Prefix> {
+    let one_hit_bytes: usize = sample.iter().filter(|it| it.has_one_hit).map(|it| it.bytes).sum();
+    if one_hit_bytes * ONE_HIT_PARTS > sample.iter().map(|it| it.bytes).sum() {
+        sample.retain(|it| it.has_one_hit);
+    }
+    largest(&sample)
+}
+
 impl Locked<'_> {
+    pub(super) fn lifetime_of(&self, reference: u32) -> Lifetime {
+        let (entry, clock) = (self.area.checked_entry(reference), &self.inner.clock);
+        match entry.shape().expires_at() {
+            0 => Lifetime::ENDLESS,
+            // A copy lacks the window, but has its start and its end.
+            expires_at if entry.meta().is_of(Kind::Limit) => {
+                let age_ms = clock.wall_ms().saturating_sub(entry.incarnation().stamp.wall_ms());
+                Lifetime::of_window(age_ms + expires_at.saturating_sub(clock.now_ms()))
+            }
+            _ => Lifetime::ANY_TTL,
+        }
+    }
+
+    /// A counter shows its hits on every host. Only its writer knows those of another limit.
+    fn has_one_hit(&self, reference: u32) -> bool {
+        let entry = self.area.checked_entry(reference);
+        let is_known = entry.meta().has(Meta::COUNTER) || entry.incarnation().origin == self.inner.origin();
+        entry.meta().is_of(Kind::Limit) && is_known && self.uses_of(reference) == 0
+    }
+
     fn sampled(&self, reference: u32) -> Sampled {
         let entry = self.area.checked_entry(reference);
         Sampled {
             key: KeyBuf::new(self.key_of(reference, &mut Vec::new()).0),
-            expires: entry.shape().expires_at() != 0,
+            lifetime: self.lifetime_of(reference),
+            has_one_hit: self.has_one_hit(reference),
             bytes: self.size_of(reference),
             stamp: entry.incarnation().stamp,
         }
@@ -66,7 +100,7 @@ impl Locked<'_> {
 impl StoreCore {
     /// The entries of `kind` that the next eviction spares, if any. The caller holds no lock.
     pub(super) fn spared(&self, kind: Kind) -> Option<Spared> {
-        if !kind.is_cached() && kind != Kind::Marker {
+        if !kind.is_cached() && !matches!(kind, Kind::Marker | Kind::Limit) {
             return None;
         }
         let tally = self.area.tallies().of(kind);
@@ -89,7 +123,7 @@ impl StoreCore {
         let [entries, _] = self.usage_of(kind);
         let sample = self.sample_keys(kind);
         let spared = self.spared_by(sample.clone(), kind, entries);
-        let is_exposed = |it: &&Sampled| spared.is_none_or(|spared| !spared.has(it.expires, || it.key.as_key()));
+        let is_exposed = |it: &&Sampled| spared.is_none_or(|spared| !spared.has(it.lifetime, || it.key.as_key()));
         let exposed =
             entries.saturating_mul(sample.iter().filter(is_exposed).count() as u64) / sample.len().max(1) as u64;
         let tally = self.area.tallies().of(kind);
@@ -98,15 +132,18 @@ impl StoreCore {
     }
 
     fn spared_by(&self, mut sample: Vec<Sampled>, kind: Kind, entries: u64) -> Option<Spared> {
+        if kind == Kind::Limit {
+            return Some(Spared { only_endless: false, flood: Some(rule_giving_way(sample)?) });
+        }
         if kind != Kind::Cache {
             return Some(Spared { only_endless: false, flood: flooding(&sample).map(|(prefix, _)| prefix) });
         }
         let sampled = sample.len().max(1) as u64;
         let bytes_max = self.bytes_of(kind).max(2 * self.reserve_of(kind)) / SPARED_CACHE_PARTS;
-        sample.retain(|it| !it.expires);
+        sample.retain(|it| it.lifetime == Lifetime::ENDLESS);
         let are_few = |spared: &Spared| {
             let bytes: usize =
-                sample.iter().filter(|it| spared.has(false, || it.key.as_key())).map(|it| it.bytes).sum();
+                sample.iter().filter(|it| spared.has(it.lifetime, || it.key.as_key())).map(|it| it.bytes).sum();
             (bytes as u64).saturating_mul(entries) / sampled <= bytes_max
         };
         let endless = Spared { only_endless: true, flood: None };

@@ -20,9 +20,10 @@ use crate::store::{Fail, StoreCore, WriteRole};
 const UNUSED_ENOUGH: usize = 4;
 /// Markers go by their age alone, which needs a larger sample.
 const MARKERS_ENOUGH: usize = 24;
-/// It also ends when the hand has passed so many entries of the kind. Of a cache the best of a few is good enough.
+/// It also ends when the hand has passed so many entries of the kind. Of a cache, and of clients below their limit,
+/// the best of a few is good enough.
 const SAMPLE_MAX: usize = 192;
-const CACHE_SAMPLE_MAX: usize = 48;
+const SMALL_SAMPLE_MAX: usize = 48;
 /// The hand passes at most so many spared entries besides.
 const SPARED_MAX: usize = 4_096;
 /// A cached value loses one use in every so many rounds of the hand.
@@ -82,11 +83,11 @@ struct Sample {
 
 impl Sample {
     fn is_complete(&self, kind: Kind) -> bool {
-        let is_cache = kind.is_cached();
-        let has_harmless = self.best.is_some_and(|best| best.rank.1 < 2);
+        let is_cheap = |uses| kind.is_cached() || kind == Kind::Limit && uses < Meta::USES_MAX;
+        let has_harmless = self.best.is_some_and(|best| is_cheap(best.rank.0) && best.rank.1 < 2);
         self.unused >= if kind == Kind::Marker && self.skipped < SAMPLE_MAX { MARKERS_ENOUGH } else { UNUSED_ENOUGH }
             || self.skipped >= SPARED_MAX
-            || self.passed - self.skipped >= if is_cache && has_harmless { CACHE_SAMPLE_MAX } else { SAMPLE_MAX }
+            || self.passed - self.skipped >= if has_harmless { SMALL_SAMPLE_MAX } else { SAMPLE_MAX }
     }
 
     /// Whether one of so many `owners` should leave the eviction to the others. An owner that went on with less than half
@@ -146,7 +147,7 @@ impl Locked<'_> {
     }
 
     fn is_spared(&self, spared: Spared, reference: u32, key: &mut Vec<u8>) -> bool {
-        spared.has(self.area.checked_entry(reference).shape().expires_at() != 0, || self.key_of(reference, key).0)
+        spared.has(self.lifetime_of(reference), || self.key_of(reference, key).0)
     }
 
     /// The term in which this host owns the key with authority. A provisional owner's tombstone could outrank the
@@ -158,13 +159,16 @@ impl Locked<'_> {
     }
 
     /// How much an entry is worth keeping, from 0 to [`Meta::USES_MAX`].
-    fn uses_of(&self, reference: u32) -> u8 {
+    pub(super) fn uses_of(&self, reference: u32) -> u8 {
         let entry = self.area.checked_entry(reference);
         let (value, meta) = entry.halves();
+        let of_count = |count: i64| count.max(1).ilog2().min(COUNT_USES_MAX) as u8;
         match meta.kind() {
-            Kind::Limit if meta.has(Meta::COUNTER | Meta::OWN) && meta.uses() != 0 => {
-                meta.uses().max(value.max(1).ilog2().min(COUNT_USES_MAX) as u8)
+            // Another host has counted it. The first use of a copy only says that it has arrived twice.
+            Kind::Limit if meta.has(Meta::COUNTER) && !meta.has(Meta::OWN) && meta.uses() <= 1 => {
+                of_count(self.load(reference).total(self.inner.origin()))
             }
+            Kind::Limit if meta.has(Meta::COUNTER | Meta::OWN) && meta.uses() != 0 => meta.uses().max(of_count(value)),
             kind if kind.is_cached() || kind == Kind::Limit => meta.uses(),
             // Few hosts can have a copy of a key that has lived for less than a second. A session's version is no time.
             Kind::Tombstone => {
@@ -185,6 +189,8 @@ impl Locked<'_> {
         sample: &mut Sample,
     ) -> Option<usize> {
         let (now_ms, mut key, passed) = (self.inner.clock.now_ms(), Vec::new(), sample.passed);
+        // Other rules are no part of the sample: owners compare their shares of the one that gives way.
+        let (other_rules, spared) = if kind == Kind::Limit { (sample.spared, None) } else { (None, sample.spared) };
         for reference in self.entries_of(bucket) {
             let entry = self.area.checked_entry(reference);
             let meta = entry.meta();
@@ -197,6 +203,10 @@ impl Locked<'_> {
                 continue;
             }
             sample.passed += 1;
+            if other_rules.is_some_and(|it| self.is_spared(it, reference, &mut key)) {
+                sample.skipped += 1;
+                continue;
+            }
             let Some(eviction) = self.eviction(reference, reach, &mut key) else {
                 sample.beyond += usize::from(!self.is_session_part(reference, &mut key));
                 continue;
@@ -213,7 +223,7 @@ impl Locked<'_> {
             let candidate = Candidate { rank, bucket, reference, meta };
             let is_unused = rank.0 == 0 && harm == 0;
             let is_best = sample.best.is_none_or(|best| rank < best.rank);
-            if (is_unused || is_best) && sample.spared.is_some_and(|it| self.is_spared(it, reference, &mut key)) {
+            if (is_unused || is_best) && spared.is_some_and(|it| self.is_spared(it, reference, &mut key)) {
                 sample.skipped += 1;
                 sample.last_resort.get_or_insert(candidate);
                 continue;
@@ -289,6 +299,16 @@ impl StoreCore {
     /// which is 0 if the entry has become a tombstone of the same size. The caller holds no lock.
     pub(crate) fn evict_one(&self, kind: Kind, reach: Reach) -> Option<usize> {
         let spared = if reach == Reach::Expired { None } else { self.spared(kind) };
+        let freed = self.evict_unspared(kind, reach, spared);
+        if freed.is_some() || (kind, reach) != (Kind::Limit, Reach::Any) {
+            return freed;
+        }
+        // The rule's windows may have ended since the census. If its counts cannot go, a new client must still count.
+        self.outdate_census(kind);
+        self.evict_unspared(kind, reach, self.spared(kind)).or_else(|| self.evict_unspared(kind, reach, None))
+    }
+
+    fn evict_unspared(&self, kind: Kind, reach: Reach, spared: Option<Spared>) -> Option<usize> {
         let (area, mut sample) = (&self.area, Sample { spared, ..Sample::default() });
         let tally = area.tallies().of(kind);
         let hand = if reach == Reach::Expired { &tally.search_hand } else { &tally.hand };
@@ -318,7 +338,7 @@ impl StoreCore {
             }
         }
         hand.store(at, Relaxed);
-        if sample.best.is_none() && sample.skipped != 0 {
+        if sample.best.is_none() && sample.last_resort.is_some() {
             self.outdate_census(kind);
             sample.best = sample.last_resort.filter(|_| reach == Reach::Any && kind.is_evictable());
         }

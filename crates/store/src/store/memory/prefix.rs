@@ -2,6 +2,7 @@
 //!
 //! A name is a row of *words*, each with the separator after it. Numbers and hashes count as one and the same word. So
 //! `shop:0:seen:9f3a` and `shop:1:seen:07c2` have the prefix `shop:*:seen:*`, and `shop:0:job:7` has another.
+//! The key of a request's limit has one word, which is its rule.
 
 use std::collections::BTreeMap;
 
@@ -19,11 +20,33 @@ const YOUNG_PARTS: usize = 4;
 /// A flood has at least one part in this many of all bytes. Eviction would search too long for a smaller one.
 const FLOOD_PARTS: usize = 24;
 
+/// A limit of requests has the key `request:RULE:CLIENT`.
+const REQUEST: &[u8] = b"request:";
+/// The rule of another limit lies within so many bytes. So long names of clients do not slow eviction down.
+const RULE_LEN_MAX: usize = 96;
+
+/// How long a key lasts, roughly.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Lifetime(u8);
+
+impl Lifetime {
+    pub const ENDLESS: Self = Self(0);
+    pub const ANY_TTL: Self = Self(1);
+
+    /// Tells a limit's second, minute, hour, day and month apart. No usual window is near a bound.
+    pub fn of_window(ms: u64) -> Self {
+        const BOUNDS_S: [u64; 4] = [7, 7 * 60, 7 * 3_600, 4 * 86_400];
+        Self(1 + BOUNDS_S.partition_point(|bound| *bound < ms / 1_000) as u8)
+    }
+}
+
 /// A key of a sample.
 #[derive(Clone)]
 pub(crate) struct Sampled {
     pub key: KeyBuf,
-    pub expires: bool,
+    pub lifetime: Lifetime,
+    /// It is a limit that has had a single hit.
+    pub has_one_hit: bool,
     /// The memory that its entry takes.
     pub bytes: usize,
     /// When it was written, by the hybrid logical clock.
@@ -62,11 +85,21 @@ fn is_separator(byte: &u8) -> bool {
     byte.is_ascii_punctuation() || *byte == b' '
 }
 
-fn words_of(name: &[u8]) -> impl Iterator<Item = Word<'_>> {
-    name.split_inclusive(is_separator).map(Word::parse)
+fn words_of(key: Key<'_>) -> impl Iterator<Item = Word<'_>> {
+    // Rules may differ only in numbers. A client must not split its rule by the words that it sends.
+    let rule = key.name.strip_prefix(REQUEST).filter(|_| key.is_limit()).and_then(|rest| {
+        let stem = &key.name[..REQUEST.len() + memchr::memchr(b':', rest)?];
+        Some(Word { stem: Some(stem), has_number: false, separator: Some(b':') })
+    });
+    let name = match rule {
+        Some(_) => &[],
+        None if key.is_limit() => &key.name[..key.name.len().min(RULE_LEN_MAX)],
+        None => key.name,
+    };
+    rule.into_iter().chain(name.split_inclusive(is_separator).map(Word::parse))
 }
 
-/// The keys of one namespace that begin with the same words, and that all have a TTL or all have none.
+/// The keys of one namespace and one [`Lifetime`] that begin with the same words.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Prefix {
     hash: u32,
@@ -85,25 +118,25 @@ impl Prefix {
         Self { hash: bits as u32, words: (bits >> 32) as u8, is_open: bits >> 40 & 1 != 0 }
     }
 
-    pub fn covers(self, key: Key<'_>, expires: bool) -> bool {
-        self.hash_of(key, expires) == self.hash
+    pub fn covers(self, key: Key<'_>, lifetime: Lifetime) -> bool {
+        self.hash_of(key, lifetime) == self.hash
     }
 
-    fn words_in(self, name: &[u8]) -> impl Iterator<Item = Word<'_>> {
-        (1..=self.words).zip(words_of(name)).map(move |(number, word)| {
+    fn words_in(self, key: Key<'_>) -> impl Iterator<Item = Word<'_>> {
+        (1..=self.words).zip(words_of(key)).map(move |(number, word)| {
             if self.is_open && number == self.words { Word::any_before(word.separator) } else { word }
         })
     }
 
-    fn hash_of(self, key: Key<'_>, expires: bool) -> u32 {
-        let seed = xxh3_64_with_seed(key.namespace, expires.into());
-        self.words_in(key.name).fold(seed, |hash, word| word.hash(hash)) as u32
+    fn hash_of(self, key: Key<'_>, lifetime: Lifetime) -> u32 {
+        let seed = xxh3_64_with_seed(key.namespace, lifetime.0.into());
+        self.words_in(key).fold(seed, |hash, word| word.hash(hash)) as u32
     }
 
     /// The prefix as a pattern with stars. `key` is one that it covers.
     pub fn pattern(self, key: Key<'_>) -> Vec<u8> {
         let mut pattern = Vec::new();
-        for word in self.words_in(key.name) {
+        for word in self.words_in(key) {
             pattern.extend(word.stem.unwrap_or_default());
             pattern.extend(word.has_number.then_some(b'*'));
             pattern.extend(word.separator);
@@ -137,7 +170,7 @@ fn flooding_part<'a, L: Ord>(group: &Group<'a>, labels: impl IntoIterator<Item =
 
 /// Word `index` of each key. A word that no other key has there is a name or a token, and stands for any word.
 fn words_at<'a>(group: &Group<'a>, index: u8) -> Vec<Option<Word<'a>>> {
-    let word_of = |(sampled, _): &(&'a Sampled, usize)| words_of(sampled.key.as_key().name).nth(index.into());
+    let word_of = |(sampled, _): &(&'a Sampled, usize)| words_of(sampled.key.as_key()).nth(index.into());
     let words: Vec<_> = group.iter().map(word_of).collect();
     let mut counts = BTreeMap::<Word<'a>, usize>::new();
     words.iter().flatten().for_each(|word| *counts.entry(*word).or_default() += 1);
@@ -149,13 +182,23 @@ fn words_at<'a>(group: &Group<'a>, index: u8) -> Vec<Option<Word<'a>>> {
 pub(crate) fn flooding(sample: &[Sampled]) -> Option<(Prefix, Key<'_>)> {
     let mut group: Group<'_> = sample.iter().map(|sampled| (sampled, 0)).collect();
     group.sort_unstable_by_key(|(sampled, _)| std::cmp::Reverse(sampled.stamp));
-    let all_bytes = bytes_of(&group);
-    let mut left = all_bytes / YOUNG_PARTS;
+    let mut left = bytes_of(&group) / YOUNG_PARTS;
     for (sampled, young) in &mut group {
         *young = sampled.bytes.min(left);
         left -= *young;
     }
-    (_, group) = flooding_part(&group, group.iter().map(|(it, _)| (it.key.as_key().namespace, it.expires)))?;
+    narrow(group)
+}
+
+/// The prefix with the most bytes, whether it grows or not. `None`: the sample is empty.
+pub(crate) fn largest(sample: &[Sampled]) -> Option<Prefix> {
+    narrow(sample.iter().map(|sampled| (sampled, 0)).collect()).map(|(prefix, _)| prefix)
+}
+
+/// Follows the names word by word into the [`flooding_part`].
+fn narrow(mut group: Group<'_>) -> Option<(Prefix, Key<'_>)> {
+    let all_bytes = bytes_of(&group);
+    (_, group) = flooding_part(&group, group.iter().map(|(it, _)| (it.key.as_key().namespace, it.lifetime)))?;
     let mut prefix = Prefix { hash: 0, words: 0, is_open: false };
     while prefix.words < WORDS_MAX && !prefix.is_open {
         let (Some(word), part) = flooding_part(&group, words_at(&group, prefix.words))? else { break };
@@ -167,7 +210,7 @@ pub(crate) fn flooding(sample: &[Sampled]) -> Option<(Prefix, Key<'_>)> {
         prefix.is_open = word.stem.is_none();
     }
     let (example, _) = group.first()?;
-    prefix.hash = prefix.hash_of(example.key.as_key(), example.expires);
+    prefix.hash = prefix.hash_of(example.key.as_key(), example.lifetime);
     Some((prefix, example.key.as_key()))
 }
 
@@ -186,7 +229,8 @@ mod tests {
             let hash = xxh3_64_with_seed(b"", stamp);
             let user: String = hash.to_le_bytes().iter().map(|byte| char::from(b'g' + byte % 20)).collect();
             let name = name.replace('#', &stamp.to_string()).replace('%', &format!("{hash:x}")).replace('?', &user);
-            Sampled { key: KeyBuf::new(key(&name)), expires: true, bytes, stamp: Stamp::from_bits(stamp) }
+            let (key, stamp) = (KeyBuf::new(key(&name)), Stamp::from_bits(stamp));
+            Sampled { key, lifetime: Lifetime::ANY_TTL, has_one_hit: false, bytes, stamp }
         };
         names.zip(1..).map(sampled).collect()
     }
@@ -208,10 +252,15 @@ mod tests {
             assert_eq!(String::from_utf8(prefix.pattern(example)).unwrap(), pattern);
             assert_eq!(Prefix::from_bits(prefix.to_bits()), prefix);
             for (index, sampled) in sample.iter().enumerate() {
-                assert_eq!(prefix.covers(sampled.key.as_key(), true), (5..105).contains(&index), "{:?}", sampled.key);
+                assert_eq!(
+                    prefix.covers(sampled.key.as_key(), Lifetime::ANY_TTL),
+                    (5..105).contains(&index),
+                    "{:?}",
+                    sampled.key
+                );
             }
-            assert!(!prefix.covers(example, false));
-            assert!(!prefix.covers(Key { namespace: b"other", ..example }, true));
+            assert!(!prefix.covers(example, Lifetime::ENDLESS));
+            assert!(!prefix.covers(Key { namespace: b"other", ..example }, Lifetime::ANY_TTL));
         }
     }
 
