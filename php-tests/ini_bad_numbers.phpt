@@ -27,7 +27,7 @@ foreach ([
     "copy_all_max" => "0",
     "small_value_max" => "65537",
     "value_max" => "1000",
-    "sweep_interval" => "1h",
+    "sweep_interval" => "2h",
     "leave_timeout_ms" => "-1",
 ] as $name => $value) {
     echo start(["ephpm_kv.$name" => $value]);
@@ -50,7 +50,7 @@ Warning: PHP Startup: ephpm_kv.small_value_max: "65537" is not allowed (32 to 64
 1 "512"
 Warning: PHP Startup: ephpm_kv.value_max: "1000" is not allowed (1K to 16M); the default is used: "1M"
 1 "1M"
-Warning: PHP Startup: ephpm_kv.sweep_interval: "1h" is not allowed (1 to 3600); the default is used: "10"
+Warning: PHP Startup: ephpm_kv.sweep_interval: "2h" is not allowed (1 to 3600); the default is used: "10"
 1 "10"
-Warning: PHP Startup: ephpm_kv.leave_timeout_ms: "-1" is not allowed (0 to 60000); the default is used: "2000"
+Warning: PHP Startup: ephpm_kv.leave_timeout_ms: "-1" is not allowed (0 to 60000): it is no number with a unit; the default is used: "2000"
 1 "2000"

@@ -1,11 +1,12 @@
 //! Reads the entries of php.ini, with those that PHP would not give the module: other spellings of a name, arrays, and dropped text.
 
+use std::cell::LazyCell;
 use std::collections::BTreeMap;
 use std::ffi::CStr;
 
-use ext_php_rs::types::Zval;
+use ext_php_rs::types::{ZendStr, Zval};
 use kv_request_limits::settings as limits;
-use kv_store::config::ini_text::{are_addresses, as_typed};
+use kv_store::config::ini_text::{are_addresses, as_typed, before_php};
 use kv_store::config::settings::{self, BIND, JOIN};
 
 use super::multi::each;
@@ -74,9 +75,10 @@ pub fn read(is_cli: bool) -> Entries {
         // SAFETY: PHP is starting this module on its only thread, and nothing refers to the element.
         unsafe { ffi::zend_hash_str_del(table, name.as_ptr().cast(), name.len()) };
     }
+    let text = LazyCell::new(text_of_files);
+    undo_computing(&mut entries, &text);
     // A script without a cluster should not read every file again.
     if !is_cli || [BIND, JOIN].iter().any(|name| entries.values.contains_key(name)) {
-        let text = text_of_files();
         for name in [BIND, JOIN] {
             let parsed = entries.values.get(name).map(String::as_str);
             let typed = as_typed(&text, name, parsed, are_addresses)
@@ -91,6 +93,34 @@ pub fn read(is_cli: bool) -> Entries {
         }
     }
     entries
+}
+
+/// Gives a size or a duration the text from which PHP has computed its value. Any other entry keeps PHP's value with a
+/// warning: hosts must agree on it, or keys are stored under it.
+fn undo_computing(entries: &mut Entries, text: &LazyCell<String, impl FnOnce() -> String>) {
+    let may_be_computed = |value: &&mut String| value.bytes().all(|byte| byte.is_ascii_digit());
+    for setting in settings::all() {
+        let Some(parsed) = entries.values.get_mut(setting.name).filter(may_be_computed) else { continue };
+        let Some(typed) = before_php(text, setting.name, parsed) else { continue };
+        if setting.measure.is_some() {
+            *parsed = typed.to_owned();
+            replace_in_table(setting.name, typed);
+        } else if let Some(warning) = setting.misreading(typed, parsed) {
+            super::warn_at_startup(&warning);
+        }
+    }
+}
+
+/// Replaces a value in PHP's table, so that `ini_get()` and phpinfo show what is in force.
+fn replace_in_table(name: &str, value: &str) {
+    // SAFETY: PHP is starting this module on its only thread. The table owns persistent strings, and frees the new
+    // one. The few bytes of the old one stay allocated.
+    unsafe {
+        let found = ffi::zend_hash_str_find(ffi::php_ini_get_configuration_hash(), name.as_ptr().cast(), name.len());
+        if let Some(found) = found.as_mut().filter(|found| found.is_string()) {
+            found.value.str_ = ZendStr::new(value, true).into_raw();
+        }
+    }
 }
 
 /// The text of php.ini and of the files that PHP read after it.

@@ -44,7 +44,7 @@ fn page() -> String {
     format!(
         "<!-- Written by tests/docs/settings.rs. After a change in src/: EPHPM_KV_WRITE_DOCS=1 make test ONLY=settings:: -->\n\
          # Configuration\n\n\
-         Read this page when you edit php.ini. PHP reads the entries at its start, so reload it after a change. Sizes may end in K, M or G.\n\
+         Read this page when you edit php.ini. PHP reads the entries at its start, so reload it after a change.\n\
          [Operations](OPERATIONS.md) helps to choose: [memory](OPERATIONS.md#memory), [ports](OPERATIONS.md#the-network),\n\
          [the secret](OPERATIONS.md#the-secret), [pools](OPERATIONS.md#several-pools-users-masters), [the log](OPERATIONS.md#the-log),\n\
          [changes on a running cluster](OPERATIONS.md#planned-work).\n\n\
@@ -52,9 +52,14 @@ fn page() -> String {
          - Capitals do not matter in a word such as `observe` or in an entry's name, and neither do blanks or quotes around a word.\n\
          - Commas, semicolons, blanks or line breaks separate the items of a list. Several lines of `name[]=item` are a list too.\n  \
          Outside quotes, a semicolon after a blank begins a comment. In a pool's file, put a list in quotes and on one line.\n\
-         - Numbers, paths, ids and the namespace are taken as they are typed. Only commas separate secrets.\n\
+         - Paths, ids and the namespace are taken as they are typed. Only commas separate secrets.\n\
          - An invalid value gives a [warning](LOG.md#warnings-of-phps-start-up), and the default applies. But with an invalid `bind`, `join`\n  \
          or secret no cluster starts, and [a limit with unclear settings](LIMITS.md#unclear-settings) refuses no request.\n\n\
+         ## Sizes and durations\n\n\
+         - A size is `268435456`, `256M`, `256MB`, `256Mi` or `0.25G`. Every unit is a power of 1,024, in capitals or not.\n\
+         - A duration is `250ms`, `90s`, `5m`, `1h30m`, `1.5d` or `2 weeks`. A number alone has the unit that its row names.\n\
+         - `off` is 0, where 0 is allowed. After `php -d`, write 0: PHP passes `off` on as an empty value.\n\
+         - What has two readings is invalid, and the warning says why: `1,500`, `1h30`, `On`, or `5M` as a duration.\n\n\
          ## The cluster\n\n{}\n\
          ## Limits for requests\n\n\
          [How they work](LIMITS.md). These can be set for each php-fpm pool.\n\n{}",

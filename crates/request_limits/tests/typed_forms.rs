@@ -13,8 +13,11 @@ type Row = (&'static str, &'static [&'static str], &'static [&'static str]);
 const ON: &[&str] = &["1", "On", "YES", " true ", "'on'"];
 const OFF: &[&str] = &["0", "", "Off", "NO", " false ", "“none”"];
 const NO_SWITCH: &[&str] = &["2", "-1", "maybe", " ", "''", "on off"];
-const NO_MILLISECONDS: &[&str] = &["", "-1", "1.5", "50ms", "1e3", "1,000", "60001"];
-const NO_SECONDS: &[&str] = &["", "-1", "1.5", "5s", "1h", "never", "86401"];
+const MILLISECONDS: &[&str] = &["500", "0500", "500ms", "0.5s", " '500 MS' "];
+const SECONDS: &[&str] = &["300", "300s", "5m", "5 Minutes", "4m60s", "300000ms"];
+const ZERO: &[&str] = &["0", "0s", "off", "None"];
+const NO_MILLISECONDS: &[&str] = &["", "-1", "1.5", "1.000", "50.5ms", "2m", "on", "1e3", "1,000", "60001"];
+const NO_SECONDS: &[&str] = &["", "-1", "1.5", "1500ms", "5M", "25h", "on", "never", "86401"];
 const TOO_LONG: &str = "nnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnn";
 const NETWORKS: &[&str] = &[
     "10.0.0.0/8,2001:db8::,::1",
@@ -28,35 +31,38 @@ const NETWORKS: &[&str] = &[
 
 const CLUSTER: &[Row] = &[
     ("enabled", OFF, NO_SWITCH),
-    ("memory", &["1G", "1g", "1024M", "1073741824"], &["", "1M", "65G", "1 G", "1GB", "1.5G"]),
+    ("memory", &["1G", "1g", "1024M", "1073741824", "1 G", "1GB", "1.0Gi"], &["", "1M", "65G", "1,5G", "off"]),
     ("bind", &["0.0.0.0:7401", "*:7401", ":7401", "7401", " 'TCP://* : 7401' "], &["a:1,b:2", "a:0", "::1:7401", " "]),
     ("advertise", &["web1:7401", "WEB1 : 7401", "“tcp://web1:7401”"], &["0.0.0.0:7401", "*", "a b"]),
     ("join", &["a:1,b:2", "a:1 b:2", "A : 1;b:2", "a:1,,\r\n b:2,", "'a:1' “b:2”"], &["a:1,b:", "*:1", "a:99999"]),
-    ("join_wait_ms", &["500", "0500"], NO_MILLISECONDS),
+    ("join_wait_ms", MILLISECONDS, NO_MILLISECONDS),
     ("two_host_failover", ON, NO_SWITCH),
-    ("failover_after", &["60"], &["", "4", "1m", "never", "86401"]),
+    ("failover_after", SECONDS, &["", "4", "4s", "never", "86401"]),
     ("node_id", &["Web1"], &["web 1", "hüte", TOO_LONG]),
     ("cluster_id", &["Shop"], &["", "my shop", "“shop”", TOO_LONG]),
     ("insecure", ON, NO_SWITCH),
     ("role", &["member", "Member", " MEMBER ", "“member”"], &["", "owner", "member,client"]),
     ("runtime", &["thread", "Thread", " 'thread' "], &["", "threads", "fiber"]),
-    ("timeout_ms", &["500"], NO_MILLISECONDS),
-    ("conditional_timeout_ms", &["500"], NO_MILLISECONDS),
-    ("gossip_interval_ms", &["500"], NO_MILLISECONDS),
-    ("replicate_ms", &["500"], NO_MILLISECONDS),
+    ("timeout_ms", MILLISECONDS, NO_MILLISECONDS),
+    ("conditional_timeout_ms", MILLISECONDS, NO_MILLISECONDS),
+    ("gossip_interval_ms", MILLISECONDS, NO_MILLISECONDS),
+    ("replicate_ms", MILLISECONDS, NO_MILLISECONDS),
     ("replicas", &["3"], &["", "17", "all"]),
     ("copy_all_max", &["3"], &["", "0", "257"]),
     ("zone", &["eu-west-1a"], &["rack 7"]),
-    ("small_value_max", &["1K", "1k", "1024"], &["31", "65K", "1KB"]),
-    ("value_max", &["2M", "2m", "2048K"], &["0", "17M", "2 M"]),
-    ("sweep_interval", &["5"], NO_SECONDS),
+    ("small_value_max", &["1K", "1k", "1024", "1KB"], &["31", "65K", "1Kbit"]),
+    ("value_max", &["2M", "2m", "2048K", "2 M"], &["0", "17M", "16.1MB"]),
+    ("sweep_interval", SECONDS, NO_SECONDS),
     ("socket", &["off", "", "OFF", " 'off' "], &["kv.sock", "@", " "]),
     ("snapshot", OFF, &["kv.snapshot", "/var/lib/", " "]),
-    ("snapshot_interval", &["5"], NO_SECONDS),
-    ("leave_timeout_ms", &["500"], NO_MILLISECONDS),
+    ("snapshot_interval", SECONDS, NO_SECONDS),
+    ("leave_timeout_ms", MILLISECONDS, NO_MILLISECONDS),
     ("namespace", &["Blog "], &[TOO_LONG, "\0blog"]),
-    ("session_lock_ttl", &["5"], NO_SECONDS),
-    ("session_lock_wait", &["5"], NO_SECONDS),
+    ("session_lock_ttl", SECONDS, NO_SECONDS),
+    ("session_lock_wait", SECONDS, NO_SECONDS),
+    ("session_lock_ttl", ZERO, NO_SECONDS),
+    ("snapshot_interval", ZERO, NO_SECONDS),
+    ("join_wait_ms", ZERO, NO_MILLISECONDS),
     ("log", &["syslog", "Syslog", " “SYSLOG” "], &["", "kv.log"]),
     ("log_level", &["debug", "DEBUG", " 'Debug' "], &["", "2", "loud"]),
     ("secret", &["hush,still", " hush , still "], &["hush,,still", "hush,", "\"\"", "hush,b,c,d,e"]),

@@ -24,8 +24,8 @@ final class Host
     private function __construct()
     {
         $this->enabled = filter_var(self::setting('enabled', '1'), FILTER_VALIDATE_BOOL);
-        $this->memory = ini_parse_quantity(self::setting('memory', '64M'));
-        $this->valueMax = ini_parse_quantity(self::setting('value_max', '1M'));
+        $this->memory = self::size('memory', '64M');
+        $this->valueMax = self::size('value_max', '1M');
         $this->metrics = new Metrics();
         $this->keys = new Store($this->memory, $this->valueMax, $this->metrics);
         $this->limits = new Store($this->memory, $this->valueMax, $this->metrics);
@@ -36,6 +36,16 @@ final class Host
     {
         $value = get_cfg_var("ephpm_kv.$name");
         return $value === false ? $default : $value;
+    }
+
+    /** An entry in bytes, with the extension's units. PHP reads any other text, or warns about it. */
+    private static function size(string $name, string $default): int
+    {
+        $text = self::setting($name, $default);
+        if (!preg_match('/^\s*(\d+(?:\.\d+)?)\s*(?:([KMG])i?)?B?\s*$/i', $text, $parts)) {
+            return ini_parse_quantity($text);
+        }
+        return (int)round(floatval($parts[1]) * ini_parse_quantity('1' . ($parts[2] ?? '')));
     }
 
     public function metrics(): string

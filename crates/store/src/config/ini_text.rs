@@ -1,4 +1,4 @@
-//! Finds values in the text of php.ini that PHP's parser drops without a word.
+//! Finds values in the text of php.ini that PHP's parser drops or changes without a word.
 //!
 //! Outside quotes, a semicolon begins a comment and a line break ends the value. A line without `=` is ignored. Each of
 //! these can leave a host by itself, or a proxy untrusted.
@@ -25,6 +25,32 @@ pub fn as_typed(text: &str, name: &str, parsed: Option<&str>, continues: impl Fn
     let parts: Vec<&str> =
         [first.trim()].into_iter().chain(on_line).chain(below).filter(|part| !part.is_empty()).collect();
     Some(parts.join(",")).filter(|typed| Some(typed.as_str()) != parsed)
+}
+
+/// The value of the entry `name` as it was typed, if PHP has computed `parsed` from it: `1` from `On`, nothing from
+/// `off`, or a number from `a|b`.
+pub fn before_php<'a>(text: &'a str, name: &str, parsed: &str) -> Option<&'a str> {
+    let mut entries = text.lines().rev().filter_map(|line| line.split(';').next()?.split_once('='));
+    let typed = entries.find(|(head, _)| head.trim().eq_ignore_ascii_case(name))?.1.trim();
+    // Otherwise an option has replaced this line.
+    (typed != parsed && computed(typed)? == parsed).then_some(typed)
+}
+
+/// What PHP makes of a switch, or of words and numbers with operators between them.
+fn computed(typed: &str) -> Option<String> {
+    const OPERATORS: [char; 3] = ['|', '&', '^'];
+    if let Some(is_on) = parse::switch(typed).filter(|_| typed.bytes().all(|byte| byte.is_ascii_alphabetic())) {
+        return Some(if is_on { "1" } else { "" }.into());
+    }
+    let leading_number = |text: &str| text.trim().split(|c: char| !c.is_ascii_digit()).next()?.parse::<i32>().ok();
+    let mut numbers = typed.split(OPERATORS).map(|operand| leading_number(operand).unwrap_or(0));
+    let first = numbers.next().filter(|_| typed.contains(OPERATORS))?;
+    let result = typed.matches(OPERATORS).zip(numbers).fold(first, |left, (operator, right)| match operator {
+        "|" => left | right,
+        "&" => left & right,
+        _ => left ^ right,
+    });
+    Some(result.to_string())
 }
 
 /// After a blank, a semicolon is a comment on purpose.

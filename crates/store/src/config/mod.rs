@@ -6,6 +6,7 @@
 pub mod address;
 pub mod host_id;
 pub mod ini_text;
+pub mod measure;
 pub mod parse;
 pub mod secret;
 mod secret_file;

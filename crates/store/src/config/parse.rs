@@ -62,18 +62,6 @@ pub fn integer(value: &str, range: RangeInclusive<u64>) -> Option<u64> {
     value.parse().ok().filter(|number| range.contains(number))
 }
 
-/// A number of bytes within `range`, with an optional suffix K, M or G (powers of 1,024).
-pub fn size(value: &str, range: RangeInclusive<u64>) -> Option<u64> {
-    let (digits, shift) = match value.as_bytes().last()? {
-        b'k' | b'K' => (&value[..value.len() - 1], 10),
-        b'm' | b'M' => (&value[..value.len() - 1], 20),
-        b'g' | b'G' => (&value[..value.len() - 1], 30),
-        _ => (value, 0),
-    };
-    let bytes = integer(digits, 0..=u64::MAX)?.checked_mul(1 << shift)?;
-    range.contains(&bytes).then_some(bytes)
-}
-
 /// An id: 1 to [`ID_LEN_MAX`] printable ASCII bytes without spaces.
 pub fn id(value: &str) -> Option<String> {
     let fits = (1..=ID_LEN_MAX).contains(&value.len());
@@ -224,18 +212,6 @@ fn absolute(value: &str) -> Option<PathBuf> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn sizes_take_suffixes_and_keep_their_range() {
-        let range = 4096..=(64 << 30);
-        for (text, bytes) in [("4096", 4096), ("4k", 4096), ("64M", 64 << 20), ("64G", 64 << 30), ("1g", 1 << 30)] {
-            assert_eq!(size(text, range.clone()), Some(bytes), "{text}");
-        }
-        for text in ["", "M", "4095", "65G", "-4M", "4.5M", "4 M", "4MB", "0x1000", "99999999999999999999", "é"] {
-            assert_eq!(size(text, range.clone()), None, "{text}");
-        }
-        assert_eq!(size("18446744073709551615G", 0..=u64::MAX), None, "the product does not fit");
-    }
 
     #[test]
     fn integers_are_digits_only() {

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use zeroize::Zeroize;
 
 use super::address::{self, Network};
+use super::measure::Measure::{self, Bytes, Ms, Seconds};
 use super::secret::{self, Keyring, SECRETS_MAX};
 use super::{Config, HostPort, parse, secret_file};
 
@@ -27,6 +28,8 @@ pub struct Setting<D: 'static = Draft> {
     pub meaning: &'static str,
     /// Describes the allowed values, for the warning about an invalid one.
     pub allowed: &'static str,
+    /// What it counts, if it is a size or a duration of `ephpm_kv.`.
+    pub measure: Option<Measure>,
     /// Never shown, neither by phpinfo nor in a warning.
     pub hidden: bool,
     /// Parses and stores a value. `None`: it is invalid and was not stored.
@@ -58,9 +61,22 @@ impl Setting {
         [BIND, JOIN].contains(&self.name)
     }
 
-    /// The warning about an invalid value: its [`fault`](Self::fault), and what happens instead.
+    /// The warning if PHP has turned `typed` into a value with another meaning. An empty one is what `none` means.
+    pub fn misreading(&self, typed: &str, parsed: &str) -> Option<String> {
+        let meaning = |value| {
+            let mut draft = Draft::default();
+            (self.apply)(&mut draft, value).map(|()| draft)
+        };
+        (!self.hidden && !parsed.is_empty() && meaning(typed) != meaning(parsed)).then(|| {
+            let shown: String = typed.chars().take(SHOWN_MAX).flat_map(char::escape_default).collect();
+            format!("{}: without quotes, PHP reads {shown} as {parsed}", self.name)
+        })
+    }
+
+    /// The warning about an invalid value: its [`fault`](Self::fault), the cause, and what happens instead.
     fn complaint(&self, value: &str) -> String {
-        let fault = self.fault(value);
+        let cause = self.measure.and_then(|measure| measure.read(value).err());
+        let fault = self.fault(value) + &cause.map_or(String::new(), |cause| format!(": {cause}"));
         match self.default {
             _ if self.hidden => format!("{fault}; no cluster is started"),
             "" => format!("{fault}; the default is used: none"),
@@ -121,12 +137,13 @@ impl Draft {
 /// Builds a table of settings with a common name prefix.
 #[macro_export]
 macro_rules! settings {
-    ($prefix:literal: $($name:literal, $default:literal, $meaning:literal, $allowed:literal, $apply:expr;)*) => {
+    ($prefix:literal: $($name:literal $(in $measure:ident)?, $default:literal, $meaning:literal, $allowed:literal, $apply:expr;)*) => {
         [$($crate::config::settings::Setting {
             name: concat!($prefix, $name),
             default: $default,
             meaning: $meaning,
             allowed: $allowed,
+            measure: [$(Some($measure),)? None][0],
             hidden: false,
             apply: $apply,
         }),*]
@@ -148,20 +165,20 @@ fn optional(value: &str, parser: fn(&str) -> Option<HostPort>) -> Option<Option<
 static PLAIN: [Setting; 31] = settings! { "ephpm_kv.":
     "enabled", "1", "whether the extension does anything", "1 or 0",
         |draft, value| put(&mut draft.config.enabled, parse::switch(value));
-    "memory", "64M", "size of the host segment", "4M to 64G",
-        |draft, value| put(&mut draft.config.memory, parse::size(value, 4 << 20..=64 << 30));
+    "memory" in Bytes, "64M", "size of the host segment", "4M to 64G",
+        |draft, value| put(&mut draft.config.memory, Bytes.within(value, 4 << 20..=64 << 30));
     "bind", "", "address of the node, UDP and TCP; without a port, 7400; empty for no cluster", "host:port or empty",
         |draft, value| put(&mut draft.bind, optional(value, parse::host_port));
     "advertise", "", "address that peers dial; empty for the one of bind", "host:port without wildcard, or empty",
         |draft, value| put(&mut draft.advertise, optional(value, parse::dialable));
     "join", "", "list of seed nodes; without a port, that of bind", "host:port,host:port... or empty",
         |draft, value| put(&mut draft.config.join, parse::seeds(value));
-    "join_wait_ms", "2000", "how long the first calls wait for the cluster, in milliseconds from the node's start", "0 to 60000",
-        |draft, value| put(&mut draft.config.join_wait_ms, parse::integer(value, 0..=60_000));
+    "join_wait_ms" in Ms, "2000", "how long the first calls wait for the cluster, in milliseconds from the node's start", "0 to 60000",
+        |draft, value| put(&mut draft.config.join_wait_ms, Ms.within(value, 0..=60_000));
     "two_host_failover", "0", "whether each of two hosts takes over when the other is silent, also over a cut link", "1 or 0",
         |draft, value| put(&mut draft.config.two_host_failover, parse::switch(value));
-    "failover_after", "0", "seconds after which the survivors go on without a majority, also over a cut link; 0: never", "0, or 5 to 86400",
-        |draft, value| put(&mut draft.config.failover_after_s, parse::integer(value, 0..=86_400).filter(|s| !(1..5).contains(s)));
+    "failover_after" in Seconds, "0", "seconds after which the survivors go on without a majority, also over a cut link; 0: never", "0, or 5 to 86400",
+        |draft, value| put(&mut draft.config.failover_after_s, Seconds.within(value, 0..=86_400).filter(|s| !(1..5).contains(s)));
     "node_id", "", "stable identity of this host; empty for host name and port",
         "1 to 64 printable ASCII characters without spaces, or empty",
         |draft, value| {
@@ -179,41 +196,41 @@ static PLAIN: [Setting; 31] = settings! { "ephpm_kv.":
         |draft, value| put(&mut draft.config.role, parse::role(value));
     "runtime", "auto", "where the node runs", "auto, thread or process",
         |draft, value| put(&mut draft.config.runtime, parse::runtime(value));
-    "timeout_ms", "50", "deadline of one remote operation in milliseconds; unless it is set, it grows with the measured delays, up to 1000", "1 to 60000",
+    "timeout_ms" in Ms, "50", "deadline of one remote operation in milliseconds; unless it is set, it grows with the measured delays, up to 1000", "1 to 60000",
         |draft, value| {
-            draft.config.timeout_ms = parse::integer(value, 1..=60_000)?;
+            draft.config.timeout_ms = Ms.within(value, 1..=60_000)?;
             put(&mut draft.config.timeout_max_ms, Some(draft.config.timeout_ms))
         };
-    "conditional_timeout_ms", "1000", "deadline of a lock or a conditional write in milliseconds, so that a slow owner does not refuse a free lock; never shorter than `timeout_ms`", "1 to 60000",
-        |draft, value| put(&mut draft.config.conditional_timeout_ms, parse::integer(value, 1..=60_000));
-    "gossip_interval_ms", "100", "time between two gossip rounds in milliseconds", "20 to 10000",
-        |draft, value| put(&mut draft.config.gossip_interval_ms, parse::integer(value, 20..=10_000));
-    "replicate_ms", "10", "time between two batches of changes to a peer in milliseconds; `ephpm_kv_incr_async()` sends as often", "1 to 1000",
-        |draft, value| put(&mut draft.config.replicate_ms, parse::integer(value, 1..=1000));
+    "conditional_timeout_ms" in Ms, "1000", "deadline of a lock or a conditional write in milliseconds, so that a slow owner does not refuse a free lock; never shorter than `timeout_ms`", "1 to 60000",
+        |draft, value| put(&mut draft.config.conditional_timeout_ms, Ms.within(value, 1..=60_000));
+    "gossip_interval_ms" in Ms, "100", "time between two gossip rounds in milliseconds", "20 to 10000",
+        |draft, value| put(&mut draft.config.gossip_interval_ms, Ms.within(value, 20..=10_000));
+    "replicate_ms" in Ms, "10", "time between two batches of changes to a peer in milliseconds; `ephpm_kv_incr_async()` sends as often", "1 to 1000",
+        |draft, value| put(&mut draft.config.replicate_ms, Ms.within(value, 1..=1000));
     "replicas", "2", "copies of large values", "0 to 16",
         |draft, value| put(&mut draft.config.replicas, parse::integer(value, 0..=16).map(|n| n as u32));
     "copy_all_max", "auto", "up to this many members every one holds every small entry; `auto` is any number", "auto, or 1 to 256",
         |draft, value| put(&mut draft.config.copy_all_max, parse::copy_all_max(value));
-    "small_value_max", "512", "longest value that counts as small, in bytes", "32 to 64K",
-        |draft, value| put(&mut draft.config.small_value_max, parse::size(value, 32..=65_536).map(|n| n as u32));
-    "value_max", "1M", "longest value, in bytes", "1K to 16M",
-        |draft, value| put(&mut draft.config.value_max, parse::size(value, 1 << 10..=16 << 20).map(|n| n as u32));
-    "sweep_interval", "10", "time in which all expired entries are found, in seconds", "1 to 3600",
-        |draft, value| put(&mut draft.config.sweep_interval_s, parse::integer(value, 1..=3600));
+    "small_value_max" in Bytes, "512", "longest value that counts as small, in bytes", "32 to 64K",
+        |draft, value| put(&mut draft.config.small_value_max, Bytes.within(value, 32..=65_536).map(|n| n as u32));
+    "value_max" in Bytes, "1M", "longest value, in bytes", "1K to 16M",
+        |draft, value| put(&mut draft.config.value_max, Bytes.within(value, 1 << 10..=16 << 20).map(|n| n as u32));
+    "sweep_interval" in Seconds, "10", "time in which all expired entries are found, in seconds", "1 to 3600",
+        |draft, value| put(&mut draft.config.sweep_interval_s, Seconds.within(value, 1..=3600));
     "socket", "auto", "where the processes of this host meet", "auto, off, @name or an absolute path of at most 107 bytes",
         |draft, value| put(&mut draft.config.socket, parse::socket(value));
     "snapshot", "auto", "file that keeps the keys over a stop", "auto, off or the absolute path of a file",
         |draft, value| put(&mut draft.config.snapshot, parse::snapshot(value));
-    "snapshot_interval", "60", "time between two snapshots, in seconds; 0 for one at the stop only", "0 to 86400",
-        |draft, value| put(&mut draft.config.snapshot_interval_s, parse::integer(value, 0..=86_400));
-    "leave_timeout_ms", "2000", "how long a stop waits for an orderly leave, in milliseconds", "0 to 60000",
-        |draft, value| put(&mut draft.config.leave_timeout_ms, parse::integer(value, 0..=60_000));
+    "snapshot_interval" in Seconds, "60", "time between two snapshots, in seconds; 0 for one at the stop only", "0 to 86400",
+        |draft, value| put(&mut draft.config.snapshot_interval_s, Seconds.within(value, 0..=86_400));
+    "leave_timeout_ms" in Ms, "2000", "how long a stop waits for an orderly leave, in milliseconds", "0 to 60000",
+        |draft, value| put(&mut draft.config.leave_timeout_ms, Ms.within(value, 0..=60_000));
     "namespace", "", "prefix of all keys", "at most 64 bytes",
         |draft, value| put(&mut draft.config.namespace, parse::namespace(value));
-    "session_lock_ttl", "30", "how long a request has a session for itself at the most, in seconds; 0 for no lock", "0 to 86400",
-        |draft, value| put(&mut draft.config.session_lock_ttl_s, parse::integer(value, 0..=86_400));
-    "session_lock_wait", "10", "how long a request waits for a session that another has open, in seconds", "0 to 3600",
-        |draft, value| put(&mut draft.config.session_lock_wait_s, parse::integer(value, 0..=3_600));
+    "session_lock_ttl" in Seconds, "30", "how long a request has a session for itself at the most, in seconds; 0 for no lock", "0 to 86400",
+        |draft, value| put(&mut draft.config.session_lock_ttl_s, Seconds.within(value, 0..=86_400));
+    "session_lock_wait" in Seconds, "10", "how long a request waits for a session that another has open, in seconds", "0 to 3600",
+        |draft, value| put(&mut draft.config.session_lock_wait_s, Seconds.within(value, 0..=3_600));
     "log", "stderr", "where the node logs", "stderr, syslog or an absolute path",
         |draft, value| put(&mut draft.config.log, parse::log(value));
 };
@@ -223,6 +240,7 @@ static LOG_LEVEL: Setting = Setting {
     default: "warn",
     meaning: "least severe message that is logged",
     allowed: "error, warn, info, debug or trace",
+    measure: None,
     hidden: false,
     apply: |draft, value| put(&mut draft.config.log_level, parse::log_level(value)),
 };
@@ -232,6 +250,7 @@ static SECRET: Setting = Setting {
     default: "",
     meaning: "shared secret of the cluster; several, comma separated, for rotation",
     allowed: "1 to 4 secrets in UTF-8, separated by commas",
+    measure: None,
     hidden: true,
     apply: |draft, value| {
         draft.secret = secret::keys(value);
@@ -245,6 +264,7 @@ static SECRET_FILE: Setting = Setting {
     default: "",
     meaning: "file that holds the secret, or several; at most 16 KiB, with comments on lines that begin with `#`",
     allowed: "an absolute path",
+    measure: None,
     hidden: true,
     apply: |draft, value| {
         draft.secret_file = parse::secret_file(value);
