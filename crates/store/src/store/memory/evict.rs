@@ -86,7 +86,7 @@ impl Sample {
         let is_cheap = |uses| kind.is_cached() || kind == Kind::Limit && uses < Meta::USES_MAX;
         let has_harmless = self.best.is_some_and(|best| is_cheap(best.rank.0) && best.rank.1 < 2);
         self.unused >= if kind == Kind::Marker && self.skipped < SAMPLE_MAX { MARKERS_ENOUGH } else { UNUSED_ENOUGH }
-            || self.skipped >= SPARED_MAX
+            || self.skipped >= if kind == Kind::Limit && has_harmless { 4 * SAMPLE_MAX } else { SPARED_MAX }
             || self.passed - self.skipped >= if has_harmless { SMALL_SAMPLE_MAX } else { SAMPLE_MAX }
     }
 
@@ -338,7 +338,9 @@ impl StoreCore {
             }
         }
         hand.store(at, Relaxed);
-        if sample.best.is_none() && sample.last_resort.is_some() {
+        if sample.best.is_none()
+            && (sample.last_resort.is_some() || sample.passed != 0 && sample.skipped == sample.passed)
+        {
             self.outdate_census(kind);
             sample.best = sample.last_resort.filter(|_| reach == Reach::Any && kind.is_evictable());
         }
