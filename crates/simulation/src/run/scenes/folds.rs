@@ -2,7 +2,7 @@
 
 use kv_store::store::compactions_of;
 
-use super::stage::{GOES_ON_MS, Stage, Traffic};
+use super::stage::{GOES_ON_MS, SPREAD_MS, Stage, Traffic};
 use super::*;
 
 /// The shares and compaction records of the key on this host.
@@ -172,4 +172,33 @@ fn an_idle_counter_gets_back_the_total_of_a_host_that_has_run_on() {
     let mut stage = resume_before_a_fold(3, 1, &[0, 1]);
     stage.run.heal();
     stage.until_all_have("110");
+}
+
+/// n4 gets its old share back from the snapshots, and n3 then brings the fold that has absorbed it.
+#[test]
+fn a_second_host_that_has_run_on_does_not_count_its_folded_share_again() {
+    let mut stage = Stage::empty(5);
+    stage.run.world.config.replicas = 2;
+    stage.bring_up(&[0, 1, 2, 3, 4]);
+    stage.count(0, 100);
+    stage.until_all_have("100");
+    stage.run.pass(SPREAD_MS);
+    stage.count_degraded(4, 10);
+    stage.until_all_have("110");
+    assert_eq!(parts(&stage, 0), 2);
+    (0..3).for_each(|place| stage.run.hosts[place].save(false, &stage.run.world));
+    until_folded(&mut stage, &[0, 1, 2, 3, 4], "110");
+    stage.count(0, 1);
+    stage.until_all_have("111");
+    stage.cut(&[0, 1, 2, 3], &[4], Traffic::All);
+    stage.cut(&[0, 1, 2], &[3], Traffic::All);
+    stage.play(Fault::KillHost, &[0, 1, 2]);
+    stage.play(Fault::Start, &[0, 1, 2]);
+    stage.until("the majority has resumed", |it| it.is_authority(0));
+    assert!(stage.store(4).drop_copy(stage.key()));
+    stage.mend(&[0, 1, 2], &[4]);
+    stage.until("n4 has the old counter", |it| it.has(4, b"110"));
+    stage.run.heal();
+    stage.until_all_have("111");
+    stage.never_for(GOES_ON_MS, "the total has changed", |it| !it.has(0, b"111"));
 }

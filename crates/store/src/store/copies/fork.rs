@@ -25,8 +25,8 @@ pub(super) type Place<'a> = (Key<'a>, u64, Option<u32>);
 const FOLDED: u64 = 1 << 44;
 
 /// The origin of the share that corrects a total. It is even, so no segment has it.
-fn corrector(fork: &Fork) -> u64 {
-    (fork.resumed_at.to_bits() | 2) & !1
+pub(crate) fn corrector(resumed_at: Stamp) -> u64 {
+    (resumed_at.to_bits() | 2) & !1
 }
 
 fn is_amount(share: &&Share) -> bool {
@@ -146,7 +146,7 @@ impl Locked<'_> {
         is_newer: bool,
         has_ended: bool,
     ) -> Item {
-        let (me, origin) = (self.inner.origin(), corrector(fork));
+        let (me, origin) = (self.inner.origin(), corrector(fork.resumed_at));
         let is_early = |share: &&Share| is_amount(share) && share.read_at() < fork.resumed_at && share.origin != origin;
         let early = |item: &Item| item.shares.iter().filter(is_early).map(|it| i128::from(it.amount)).sum::<i128>();
         let theirs = self.item_of(state, self.inner.clock.now_ms(), true);

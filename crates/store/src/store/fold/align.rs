@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::records::{Epoch, compactions_of, counts_in, floor_at, is_about, is_floor, latest_share};
+use super::resumed::is_new;
 use crate::placement;
 use crate::record::{Body, Incarnation, KeyState, Share, State};
 use crate::store::Fail;
@@ -80,7 +81,7 @@ impl Item {
             if known.is_some_and(|known| known.sequence >= share.sequence) {
                 continue;
             }
-            let amount = if resumed_at.is_some_and(|at| share.read_at() >= at) {
+            let amount = if resumed_at.is_some_and(|at| is_new(&share, known, at)) {
                 share.amount
             } else if let Some(at) = floor_at(&self.compactions, share.origin, incarnation) {
                 let undelivered = share.amount.wrapping_sub(self.compactions[at].amount);
