@@ -2,6 +2,8 @@
 Each ban is longer than the one before, until the client is unblocked
 --EXTENSIONS--
 ephpm_kv
+--INI--
+error_log=/dev/null
 --FILE--
 <?php
 require __DIR__ . "/requests.inc";

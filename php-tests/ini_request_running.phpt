@@ -16,4 +16,5 @@ echo implode(" ", array_map(fn() => round(request(LIMIT)["headers"]["Retry-After
 --EXPECT--
 111111 0
 111111 0
+ephpm_kv: ban of the client "192.0.2.1" for 10m: rule "2/300 status=401", namespace "", mode enforce
 300 300 600 600

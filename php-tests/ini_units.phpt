@@ -32,7 +32,7 @@ start("timeout_ms=50|100", "-d", "ephpm_kv.timeout_ms=70");
 1h 8
 1 8
 Off 8
-ephpm_kv.session_lock_ttl: "" is not allowed (0 to 86400): PHP gives an empty value for an unset variable, and for off after -d; the default is used: "30"
+ephpm_kv.session_lock_ttl: "" is not allowed (0 to 86400): PHP gives an empty value for an unset variable; the default is used: "30"
 30 8
 ephpm_kv.timeout_ms: "On" is not allowed (1 to 60000): it does not say how much; the default is used: "50"
 50 8

@@ -16,3 +16,19 @@ function wait_until(callable $holds): void
         time() < $deadline || exit("timed out\n");
     }
 }
+
+/** Makes twenty whole requests, and returns how many have run. */
+function passed(string $limit = "", string $from = "192.0.2.1", array $more = [], int $status = 200): int
+{
+    for ($passed = $sent = 0; $sent < 20; $sent++) {
+        $answer = request($limit, $from, $more);
+        $passed += (int)($answer["status"] === null);
+        ephpm_ratelimit_finish($answer["ticket"] ?? 0, $status);
+    }
+    return $passed;
+}
+
+function show(string $what, mixed ...$values): void
+{
+    echo "$what: ", json_encode($values, JSON_UNESCAPED_SLASHES), "\n";
+}

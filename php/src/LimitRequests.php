@@ -25,7 +25,8 @@ final class LimitRequests implements MiddlewareInterface
             try {
                 $response = $handler->handle($request);
             } finally {
-                RequestLimit::finish($answer, $response?->getStatusCode());
+                $challenge = $response?->getHeaderLine('WWW-Authenticate') ?? '';
+                RequestLimit::finish($answer, $response?->getStatusCode(), $challenge);
             }
         } else {
             $response = $this->responses->createResponse($answer['status']);

@@ -32,11 +32,14 @@ final class RequestLimit
      *
      * @param array{ticket?: int} $answer
      * @param ?int $status null after an exception. The request stays counted then, because any status may follow
+     * @param string $challenge the response's header WWW-Authenticate
      */
-    public static function finish(array $answer, ?int $status): void
+    public static function finish(array $answer, ?int $status, string $challenge = ''): void
     {
         if (isset($answer['ticket'])) {
-            ephpm_ratelimit_finish($answer['ticket'], $status ?? 0);
+            // Release 0.3.0 takes no challenge.
+            $more = function_exists('ephpm_kv_check') ? [$challenge] : [];
+            ephpm_ratelimit_finish($answer['ticket'], $status ?? 0, ...$more);
         }
     }
 

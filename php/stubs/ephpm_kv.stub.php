@@ -418,9 +418,10 @@ function ephpm_ratelimit_request(array $server): array {}
  *
  * @param int $ticket of {@see ephpm_ratelimit_request()}, in the same process and thread
  * @param int $status the HTTP status of the response. With any other number the request stays counted
+ * @param string $challenge its header WWW-Authenticate. A 401 that only asks for a password does not count
  * @return bool whether the ticket was open
  */
-function ephpm_ratelimit_finish(int $ticket, int $status = 0): bool {}
+function ephpm_ratelimit_finish(int $ticket, int $status = 0, string $challenge = ""): bool {}
 
 /**
  * Refuses a client's requests before their scripts run, on all hosts. It replaces an earlier block of that client.
@@ -441,6 +442,74 @@ function ephpm_ratelimit_block(string $client, int|float $seconds): bool {}
  *     hand. `retry_after` is in seconds
  */
 function ephpm_ratelimit_bans(bool $all_namespaces = false): array {}
+
+/**
+ * Lists the rules that requests of this namespace have met lately, with their changes for all clients.
+ *
+ * @return list<array{rule: string, setting: string, limit: int|float, mode: string, observed_limit: int|float|null, idle: float}>
+ *     worker time and `idle` are in seconds
+ */
+function ephpm_ratelimit_rules(): array {}
+
+/**
+ * Says what one client has used of each rule, on all hosts. It counts nothing.
+ *
+ * @param string $client an address, a value of `ephpm_ratelimit.key`, or a client or key as a list shows it
+ * @return list<array{rule: string, setting: string, limit: int|float, mode: string, observed_limit: int|float|null, used: int|float, remaining: int|float, reset_after: float}>
+ *     worker time and `reset_after` are in seconds
+ * @throws ValueError if the client is empty, too long, or an unknown fingerprint
+ */
+function ephpm_ratelimit_usage(string $client): array {}
+
+/**
+ * Forgets what one client has used of one rule. Its other counts and all blocks stay.
+ *
+ * @param string $rule a name of {@see ephpm_ratelimit_rules()}
+ * @param string $client as for {@see ephpm_ratelimit_usage()}
+ * @return bool whether it had a count; false on a refusal, with a warning
+ * @throws ValueError if the rule is unknown, or the client is invalid
+ */
+function ephpm_ratelimit_reset_rule(string $rule, string $client): bool {}
+
+/**
+ * Sets a rule's amount or mode on all hosts, within a second. The change survives restarts and a full memory.
+ *
+ * @param string $rule a name of {@see ephpm_ratelimit_rules()}, or "all"
+ * @param string $to an amount, one of "enforce", "observe" and "off", or both, as in "20 observe"
+ * @param ?string $client as for {@see ephpm_ratelimit_usage()}, or a network; null for all clients
+ * @param int|float $ttl seconds; 0 for good
+ * @return bool false on a refusal, with a warning
+ * @throws ValueError if the rule is unknown, or the change, the client or the TTL is invalid
+ */
+function ephpm_ratelimit_change(string $rule, string $to, ?string $client = null, int|float $ttl = 0): bool {}
+
+/**
+ * Lists the changes of this namespace, by rule and client.
+ *
+ * @return list<array{rule: string, to: string, client: ?string, ttl: ?float}> `ttl` is in seconds; null for good
+ */
+function ephpm_ratelimit_changes(): array {}
+
+/**
+ * Takes back the change that has this rule and this client. Counts and bans stay.
+ *
+ * @param ?string $rule null for all changes of the client, or without a client for every change
+ * @param ?string $client as for {@see ephpm_ratelimit_change()}
+ * @return int how many there were; 0 on a refusal, with a warning
+ * @throws ValueError if the rule or the client is empty or invalid
+ */
+function ephpm_ratelimit_clear_changes(?string $rule = null, ?string $client = null): int {}
+
+/**
+ * Describes the settings of this process, and says what is wrong with them. It changes nothing.
+ *
+ * @param string $location a value of EPHPM_RATELIMIT
+ * @param ?string $pool the name of a pool of php-fpm; null for this process's
+ * @param array<string, string> $entries what that pool sets
+ * @return array{settings: list<array{entry: string, value: string, default: string, meaning: string}>, rules: list<array{rule: string, setting: string, limit: int|float, mode: string, observed_limit: int|float|null}>, faults: list<string>}
+ * @throws ValueError if an entry is no string
+ */
+function ephpm_kv_check(string $location = "", ?string $pool = null, array $entries = []): array {}
 
 /**
  * The keys of this namespace that match a pattern, in no order. It takes no lock, and other requests do not wait for it.

@@ -66,6 +66,16 @@ final class LimitRequestsTest extends TestCase
         $this->assertSame('thrown thrown 429', $server->script(self::APPLICATION . str_repeat($request, 3)));
     }
 
+    public function testAChallengeIsNoFailure(): void
+    {
+        $requests = [...array_fill(0, 3, ['PUT', []]), ...array_fill(0, 3, ['PUT', ['Authorization' => 'Basic YTpi']])];
+        foreach (['psr15', 'octane'] as $middleware) {
+            $server = self::server(['ephpm_ratelimit.count_status' => 401] + self::LIMIT);
+            $statuses = array_column(self::inScript($server, $middleware, $requests), 0);
+            $this->assertSame([401, 401, 401, 401, 401, 429], $statuses, $middleware);
+        }
+    }
+
     public function testBothCountTogetherAndEachRequestOnce(): void
     {
         $server = self::server(['ephpm_ratelimit.limit' => 3] + self::LIMIT);
@@ -121,7 +131,7 @@ final class LimitRequestsTest extends TestCase
     private static function inScript(Server $server, string $middleware, array $requests): array
     {
         $code = "echo json_encode(array_map(fn(\$it) => Ephpm\\Kv\\Tests\\$middleware(...\$it), " . var_export($requests, true) . '));';
-        $said = $server->script(self::APPLICATION . $code);
+        $said = preg_replace('/^ephpm_kv: ban of the client .*\n/', '', $server->script(self::APPLICATION . $code));
         return array_map(static fn(array $answer): array => self::comparable(...$answer), json_decode($said, true) ?? self::fail($said));
     }
 

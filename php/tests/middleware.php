@@ -31,6 +31,9 @@ function psr15(string $method, array $headers): array
     $application = new class implements RequestHandlerInterface {
         public function handle(ServerRequestInterface $request): ResponseInterface
         {
+            if ($request->getMethod() === 'PUT') {
+                return new Response(401, ['WWW-Authenticate' => 'Basic']);
+            }
             return $request->getMethod() === 'THROW' ? throw new \DomainException() : new Response(200, [], 'page');
         }
     };
@@ -50,6 +53,7 @@ function octane(string $method, array $headers): array
     $app->bootstrapWith([]);
     $app->register(Provider::class);
     $app['router']->any('/', static fn(): string => 'page');
+    $app['router']->put('/', static fn() => new \Illuminate\Http\Response('', 401, ['WWW-Authenticate' => 'Basic']));
     $request = Request::create('/', $method);
     $request->headers->add(array_filter($headers, static fn(string $name): bool => !str_contains($name, '_'), ARRAY_FILTER_USE_KEY));
     $response = $app[Kernel::class]->handle($request);

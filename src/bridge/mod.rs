@@ -11,15 +11,17 @@ mod operator;
 mod transport;
 
 pub use calls::admission::{Decider, Verdict};
-pub use calls::bans::Banned;
+pub use calls::bans::{Banned, NewBan};
 pub use calls::drain::{DrainError, Drained};
 pub use calls::locks::{HOLDERS_MAX, LockRequest, SEMAPHORE_KEY_LEN_MAX, is_holder_name};
 pub use calls::session_user::USER_LEN_MAX;
 pub use calls::values::{Read, Taken};
 pub use host::Host;
+pub use lifecycle::pools::{PoolLine, pool_lines, pool_name};
 pub use lifecycle::process::FREE_HEAP;
 pub use lifecycle::role::HAS_SERVER_OBJECT;
 pub use lifecycle::sapi::Sapi;
 pub use operator::info::{Info, MemberInfo};
+pub use operator::limits::{KnownRules, ListedChange};
 pub use operator::overview::HostReport;
 pub use operator::walk::{Cursor, Scope, Walk};

@@ -7,9 +7,10 @@ use kv_store::error::Refusal;
 
 use super::args::value_error;
 use super::functions::functions;
-use super::handler::{run, warn_without_key};
+use super::handler::run;
 use super::inspect::give;
-use super::ttl::{ArgError, Number, milliseconds_positive};
+use super::rules::{Failure, NamedClient, answer};
+use super::ttl::{Number, milliseconds_positive};
 use super::value::PhpValue::{self, Int, Map, Text};
 use super::{host, ini};
 use crate::bridge::Banned;
@@ -20,10 +21,7 @@ functions! {
         let given = args.by_spec(c"Sn")?;
         let client = given.key()?;
         let ttl_ms = milliseconds_positive(given.number(1).unwrap_or(Number::Int(0))).map_err(|it| value_error(2, it))?;
-        let blocked = target(client).map(|target| host().block(ini::limit_namespace(), &target, ttl_ms));
-        let blocked = blocked.ok_or_else(|| value_error(1, ArgError(c"must have a valid prefix length after the slash")))?;
-        result.set_bool(blocked.is_ok());
-        blocked.unwrap_or_else(warn_without_key);
+        answer(result, ban(client, ttl_ms), PhpValue::Bool)?;
     }
 
     /// `ephpm_ratelimit_unblock(string $client, bool $all_namespaces = false): int`
@@ -39,14 +37,19 @@ functions! {
     }
 }
 
-fn target(client: &[u8]) -> Option<Target> {
-    Target::parse(client, ini::request_limits().ipv6_prefix)
+fn ban(client: &[u8], ttl_ms: u64) -> Result<bool, Failure> {
+    let target = NamedClient::new(client, 1)?.target(ini::request_limits().ipv6_prefix)?;
+    host().block(ini::limit_namespace(), &target, ttl_ms)?;
+    Ok(true)
 }
 
 /// The search for a client's keys does not know every spelling that `block` takes, so this adds the block's own key.
 fn lift(client: &[u8], all_namespaces: bool) -> Result<u64, Refusal> {
-    let block = target(client).map(|target| target.key());
-    host().unblock((!all_namespaces).then(ini::limit_namespace), client, block.as_deref())
+    let namespace = (!all_namespaces).then(ini::limit_namespace);
+    let revealed = host().reveal(namespace, client)?;
+    let client = revealed.as_deref().unwrap_or(client);
+    let block = Target::parse(client, ini::request_limits().ipv6_prefix).map(|target| target.key());
+    host().unblock(namespace, client, block.as_deref())
 }
 
 fn banned(Banned { namespace, client, rule, left_ms }: Banned) -> PhpValue {

@@ -20,7 +20,9 @@ use super::handler::{emit, run, warn, warn_without_key};
 use super::multi::each;
 use super::text::StackText;
 use super::value::PhpValue;
-use super::{bans, counters, ffi, host, info, ini, inspect, limit, locks, multi, request_limits, strings};
+use super::{
+    bans, check, counters, ffi, host, info, ini, inspect, limit, locks, multi, request_limits, rules, strings,
+};
 
 const KEY: Parameter = Parameter(c"key", STRING, None);
 const BY: Parameter = Parameter(c"by", INT, None);
@@ -59,6 +61,14 @@ const RULES: Parameter = Parameter(c"rules", ARRAY, None);
 const SERVER: Parameter = Parameter(c"server", ARRAY, None);
 const TICKET: Parameter = Parameter(c"ticket", INT, None);
 const STATUS: Parameter = Parameter(c"status", INT, Some(c"0"));
+const CHALLENGE: Parameter = Parameter(c"challenge", STRING, Some(c"\"\""));
+const RULE: Parameter = Parameter(c"rule", STRING, None);
+const RULE_OR_NULL: Parameter = Parameter(c"rule", STRING | NULL, Some(c"null"));
+const CLIENT_OR_NULL: Parameter = Parameter(c"client", STRING | NULL, Some(c"null"));
+const TO: Parameter = Parameter(c"to", STRING, None);
+const LOCATION: Parameter = Parameter(c"location", STRING, Some(c"\"\""));
+const POOL: Parameter = Parameter(c"pool", STRING | NULL, Some(c"null"));
+const ENTRIES: Parameter = Parameter(c"entries", ARRAY, Some(c"[]"));
 const SECONDS: Parameter = Parameter(c"seconds", INT | FLOAT, None);
 const LIMIT: Parameter = Parameter(c"limit", INT, None);
 const WINDOW: Parameter = Parameter(c"window", INT | FLOAT, None);
@@ -104,11 +114,18 @@ pub static FUNCTIONS: &[Function] = table! {
     c"ephpm_ratelimit_multi", limit::multi, [RULES], ARRAY;
     c"ephpm_ratelimit_reset", limit::reset, [KEY], BOOL;
     c"ephpm_ratelimit_request", request_limits::request, [SERVER], ARRAY;
-    c"ephpm_ratelimit_finish", request_limits::finish, [TICKET, STATUS], BOOL;
+    c"ephpm_ratelimit_finish", request_limits::finish, [TICKET, STATUS, CHALLENGE], BOOL;
     c"ephpm_ratelimit_top", inspect::top, [TOP_COUNT, ALL_NAMESPACES], ARRAY;
     c"ephpm_ratelimit_unblock", bans::unblock, [CLIENT, ALL_NAMESPACES], INT;
     c"ephpm_ratelimit_block", bans::block, [CLIENT, SECONDS], BOOL;
     c"ephpm_ratelimit_bans", bans::bans, [ALL_NAMESPACES], ARRAY;
+    c"ephpm_ratelimit_rules", rules::rules, [], ARRAY;
+    c"ephpm_ratelimit_usage", rules::usage, [CLIENT], ARRAY;
+    c"ephpm_ratelimit_reset_rule", rules::reset_rule, [RULE, CLIENT], BOOL;
+    c"ephpm_ratelimit_change", rules::change, [RULE, TO, CLIENT_OR_NULL, TTL_NONE], BOOL;
+    c"ephpm_ratelimit_changes", rules::changes, [], ARRAY;
+    c"ephpm_ratelimit_clear_changes", rules::clear_changes, [RULE_OR_NULL, CLIENT_OR_NULL], INT;
+    c"ephpm_kv_check", check::check, [LOCATION, POOL, ENTRIES], ARRAY;
     c"ephpm_kv_keys", inspect::keys, [PATTERN, LOCAL], ARRAY;
     c"ephpm_kv_scan", inspect::scan, [CURSOR, PATTERN_OR_NULL, PAGE_COUNT, LOCAL], ARRAY;
     c"ephpm_kv_count_prefix", inspect::count_prefix, [PREFIX, LOCAL], INT;

@@ -1,11 +1,11 @@
-//! What the request limits add to a response, and what they read from it.
+//! What the request limits add to a response.
 
 use std::ptr;
 
 use ext_php_rs::ffi::{
     ext_php_rs_sapi_globals, php_output_write, sapi_header_line, sapi_header_op,
     sapi_header_op_enum_SAPI_HEADER_DELETE_ALL as DELETE_ALL, sapi_header_op_enum_SAPI_HEADER_REPLACE as REPLACE,
-    sapi_header_op_enum_SAPI_HEADER_SET_STATUS as SET_STATUS, sapi_header_struct,
+    sapi_header_op_enum_SAPI_HEADER_SET_STATUS as SET_STATUS,
 };
 use kv_request_limits::fields::{RateLimit, RateLimitPolicy, RetryAfter};
 use kv_request_limits::settings::RequestLimitSettings;
@@ -27,7 +27,7 @@ pub struct HttpAnswer {
     body: &'static str,
 }
 
-fn refusal_body(decider: Decider<'_>) -> &'static str {
+fn refusal_body(decider: &Decider) -> &'static str {
     match decider {
         Decider::Rule(_) => "Too many requests. Please try again later.\n",
         Decider::Concurrency => "Too many requests at the same time. Please try again later.\n",
@@ -37,35 +37,18 @@ fn refusal_body(decider: Decider<'_>) -> &'static str {
     }
 }
 
-/// The status of PHP's own response.
-pub fn response_status() -> Option<u16> {
-    // SAFETY: PHP's globals of this thread exist while PHP calls us. It frees the headers after the modules' shutdown.
-    let response = unsafe { &(*ext_php_rs_sapi_globals()).sapi_headers };
-    // Under CGI a script's `Status:` header wins, and PHP's own number does not show it.
-    let named = response.headers.iter::<sapi_header_struct>().find_map(|field| {
-        // SAFETY: a listed header has a line of this length.
-        let line = unsafe { std::slice::from_raw_parts(field.header.cast::<u8>(), field.header_len) };
-        let (_, value) = line.split_at_checked(7).filter(|(name, _)| name.eq_ignore_ascii_case(b"status:"))?;
-        str::from_utf8(value.trim_ascii().get(..3)?).ok()?.parse().ok()
-    });
-    named.filter(|_| super::sapi_name().ends_with("-fcgi")).or(match response.http_response_code {
-        0 => Some(200),
-        code => code.try_into().ok(),
-    })
-}
-
 impl HttpAnswer {
     /// The answer to a verdict.
-    pub fn of(settings: &RequestLimitSettings, verdict: &Verdict<'_>) -> Self {
+    pub fn of(settings: &RequestLimitSettings, verdict: &Verdict) -> Self {
         let mut answer = Self { refused: None, ticket: verdict.ticket, fields: [const { None }; 3], body: "" };
-        let shown = verdict.decided.filter(|(_, it)| settings.enforce && (settings.headers || !it.allowed));
+        let shown = verdict.decided.as_ref().filter(|(_, it)| settings.headers || !it.allowed);
         let Some((decider, decision)) = shown else { return answer };
         if let Decider::Rule(limit) = decider {
             answer.fields[0] = Some(StackText::new(format_args!("{}", RateLimitPolicy(limit))));
-            answer.fields[1] = Some(StackText::new(format_args!("{}", RateLimit(limit, &decision))));
+            answer.fields[1] = Some(StackText::new(format_args!("{}", RateLimit(limit, decision))));
         }
         if !decision.allowed {
-            answer.fields[2] = Some(StackText::new(format_args!("{}", RetryAfter(&decision))));
+            answer.fields[2] = Some(StackText::new(format_args!("{}", RetryAfter(decision))));
             (answer.refused, answer.body) = (Some(settings.status), refusal_body(decider));
         }
         answer

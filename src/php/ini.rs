@@ -1,5 +1,6 @@
 //! Registers the php.ini entries, validates their values and reads them once.
 
+use std::collections::BTreeMap;
 use std::ffi::{CStr, CString, c_int, c_void};
 use std::ptr;
 use std::sync::atomic::{AtomicBool, AtomicPtr, AtomicUsize, Ordering};
@@ -17,13 +18,14 @@ use kv_store::record::LIMIT_PREFIX;
 use parking_lot::Mutex;
 use zeroize::Zeroize;
 
+use super::check::{READ, Read};
 use super::ffi;
 use super::ffi::bytes_of;
-use super::ini_entries::{Entries, letters};
+use super::ini_entries::{Entries, as_typed_in_pool};
 use super::text::Shown;
 
 /// The only `ephpm_kv.` entry that an fpm pool may set. A pool may also set every `ephpm_ratelimit.` entry.
-const NAMESPACE: &str = "ephpm_kv.namespace";
+pub(super) const NAMESPACE: &str = "ephpm_kv.namespace";
 
 /// The entry whose value PHP does not keep.
 pub(super) const SECRET: &CStr = c"ephpm_kv.secret";
@@ -57,7 +59,8 @@ pub fn register_and_read(module_number: c_int) -> (Config, Keyring) {
         secret.or_else(|| entries.values.get(name).cloned())
     };
     let Reading { mut config, keyring, complaints, weak_secret } = settings::read(get, &address::System);
-    complaints.iter().for_each(|complaint| super::warn_at_startup(complaint));
+    let mut faults = [entries.misread.clone(), complaints].concat();
+    faults.iter().for_each(|fault| super::warn_at_startup(fault));
     // A script is usually a guest of a server, which has logged this. From cron, each run would send a mail.
     if let Some(why) = weak_secret.filter(|_| config.starts_cluster() && (!is_cli || config.role == Role::Member)) {
         super::log(
@@ -70,18 +73,36 @@ pub fn register_and_read(module_number: c_int) -> (Config, Keyring) {
     if lacks_bind && !is_cli {
         super::warn_at_startup("ephpm_kv.join is set, but ephpm_kv.bind is not: this host counts alone");
     }
-    for name in &entries.unknown {
+    faults.extend(lacks_bind.then(|| "ephpm_kv.join is set, but ephpm_kv.bind is not".into()));
+    for (name, _) in &entries.unknown {
         let why = format!("{} is not a setting", Shown(name.as_bytes()));
         if (lacks_bind || config.starts_cluster() && config.join.is_empty()) && entries.addresses.contains(name) {
             let empty = if lacks_bind { settings::BIND } else { settings::JOIN };
             (config.bind, config.refusal) = (None, Some(format!("{why}, and {empty} is empty")));
+            continue;
         } else if !is_cli {
             super::warn_at_startup(&format!("ignoring an entry of php.ini: {why}"));
         }
+        faults.push(why);
     }
+    faults.extend(config.refusal.iter().map(|why| format!("no cluster starts: {why}")));
+    *READ.lock() = Read { values: shown_values(entries), faults };
     set_namespace(config.namespace.as_bytes());
     VALUE_MAX.store(config.value_max as usize, Ordering::Relaxed);
     (config, keyring)
+}
+
+/// The entries that are in force, for people.
+fn shown_values(Entries { mut values, .. }: Entries) -> BTreeMap<&'static str, String> {
+    for setting in settings::all() {
+        let is_wiped = setting.name.as_bytes() == SECRET.to_bytes() && HAS_SECRET.load(Ordering::Relaxed);
+        match values.remove(setting.name).or(is_wiped.then(|| "?".into())) {
+            Some(value) if setting.hidden && !value.is_empty() => values.insert(setting.name, "(hidden)".into()),
+            Some(value) if setting.allows(&value) => values.insert(setting.name, value),
+            _ => None,
+        };
+    }
+    values
 }
 
 /// Reads the `ephpm_ratelimit.` entries, and warns about invalid values.
@@ -89,12 +110,16 @@ fn read_limits(entries: &Entries) {
     let mut read = RequestLimitSettings::default();
     for setting in limits::all() {
         if let Some(Err(fault)) = entries.values.get(setting.name).map(|value| read.set(setting, value)) {
-            super::warn_at_startup(&format!("{fault}; limits that depend on it refuse no request"));
+            if limits::has_safe_default(setting.name) {
+                super::warn_at_startup(&format!("{fault}; the default is used: \"{}\"", setting.default));
+            } else {
+                super::warn_at_startup(&format!("{fault}; limits that depend on it refuse no request"));
+            }
         }
     }
     // A mistyped name leaves a default in place, as an invalid value does.
-    for name in entries.unknown.iter().filter(|name| letters(name).contains("ratelimit")) {
-        read.faults.insert(name.clone(), format!("{} is not a setting", Shown(name.as_bytes())));
+    for (name, value) in &entries.unknown {
+        read.set_unknown(name, value, limits::all().iter().filter(|it| !entries.values.contains_key(it.name)));
     }
     LIMITS.store(Box::leak(Box::new(read)), Ordering::Release);
 }
@@ -200,6 +225,7 @@ unsafe extern "C" fn on_modify(
                 return ffi::FAILURE;
             }
             set_namespace(value);
+            READ.lock().values.insert(NAMESPACE, text.into());
             ffi::SUCCESS
         }
         // All other settings are read once at module startup, so a later change would have no effect.
@@ -247,7 +273,9 @@ unsafe extern "C" fn on_modify_limits(
         }
     }
     let mut changed = request_limits().clone();
+    let value = as_typed_in_pool(setting.name, &value);
     let result = changed.set(setting, &value);
+    READ.lock().values.insert(setting.name, value);
     if changed != *request_limits() {
         LIMITS.store(Box::leak(Box::new(changed)), Ordering::Release);
     }

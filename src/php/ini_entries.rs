@@ -3,7 +3,9 @@
 use std::cell::LazyCell;
 use std::collections::BTreeMap;
 use std::ffi::CStr;
+use std::sync::OnceLock;
 
+use ext_php_rs::ffi::ext_php_rs_sapi_module;
 use ext_php_rs::types::{ZendStr, Zval};
 use kv_request_limits::settings as limits;
 use kv_store::config::ini_text::{are_addresses, as_typed, before_php};
@@ -11,16 +13,22 @@ use kv_store::config::settings::{self, BIND, JOIN};
 
 use super::multi::each;
 use super::{ffi, ini};
+use crate::bridge::{PoolLine, pool_lines, pool_name};
+
+/// The master reads them, because a worker may have no access to the files.
+static POOL_LINES: OnceLock<Vec<PoolLine>> = OnceLock::new();
 
 /// The entries that are meant for this module.
 #[derive(Default)]
 pub struct Entries {
     /// By the right name. `ephpm_kv.secret` is missing if it has that name: see `ini`.
     pub values: BTreeMap<&'static str, String>,
-    /// Names that begin as ours do, and that no setting has.
-    pub unknown: Vec<String>,
+    /// Names that begin as ours do, and that no setting has, with their values.
+    pub unknown: Vec<(String, String)>,
     /// Those of them whose value looks like seeds.
     pub addresses: Vec<String>,
+    /// The warnings about values of which PHP has made something else.
+    pub misread: Vec<String>,
 }
 
 fn text_of(value: &Zval) -> String {
@@ -31,7 +39,7 @@ fn text_of(value: &Zval) -> String {
 }
 
 /// A name without the parts that people spell in several ways.
-pub fn letters(name: &str) -> String {
+fn letters(name: &str) -> String {
     name.chars().filter(char::is_ascii_alphanumeric).collect::<String>().to_ascii_lowercase()
 }
 
@@ -62,7 +70,7 @@ pub fn read(is_cli: bool) -> Entries {
             None => {
                 to_remove.extend(entry.value.is_array().then(|| name.clone()));
                 entries.addresses.extend(are_addresses(&text_of(entry.value)).then(|| name.clone()));
-                entries.unknown.push(name);
+                entries.unknown.push((name, text_of(entry.value)));
             }
         }
         Ok(())
@@ -92,10 +100,20 @@ pub fn read(is_cli: bool) -> Entries {
             entries.values.extend(as_typed(&text, setting.name, parsed, continues).map(|typed| (setting.name, typed)));
         }
     }
+    if super::sapi_name() == "fpm-fcgi" {
+        POOL_LINES.get_or_init(|| pool_lines(&ini::loaded_file()));
+    }
     entries
 }
 
-/// Gives a size or a duration the text from which PHP has computed its value. Any other entry keeps PHP's value with a
+/// The value of an `ephpm_ratelimit.` entry of this worker's pool. `parsed` is what PHP's parser has made of it.
+pub fn as_typed_in_pool(name: &str, parsed: &str) -> String {
+    let mut lines = POOL_LINES.get().into_iter().flatten().filter(|line| line.pool == pool_name());
+    let typed = lines.find_map(|line| before_php(&line.text, name, parsed));
+    typed.filter(|_| limits::needs_typed(name, parsed)).unwrap_or(parsed).to_owned()
+}
+
+/// Gives a size, a duration or a limit the text from which PHP has computed its value. Any other entry keeps PHP's value with a
 /// warning: hosts must agree on it, or keys are stored under it.
 fn undo_computing(entries: &mut Entries, text: &LazyCell<String, impl FnOnce() -> String>) {
     let may_be_computed = |value: &&mut String| value.bytes().all(|byte| byte.is_ascii_digit());
@@ -106,7 +124,16 @@ fn undo_computing(entries: &mut Entries, text: &LazyCell<String, impl FnOnce() -
             *parsed = typed.to_owned();
             replace_in_table(setting.name, typed);
         } else if let Some(warning) = setting.misreading(typed, parsed) {
-            super::warn_at_startup(&warning);
+            entries.misread.push(warning);
+        }
+    }
+    for name in limits::all().iter().map(|setting| setting.name) {
+        let parsed = entries.values.get_mut(name).filter(may_be_computed);
+        if let Some(parsed) = parsed.filter(|parsed| limits::needs_typed(name, parsed))
+            && let Some(typed) = before_php(text, name, parsed)
+        {
+            *parsed = typed.to_owned();
+            replace_in_table(name, typed);
         }
     }
 }
@@ -123,11 +150,19 @@ fn replace_in_table(name: &str, value: &str) {
     }
 }
 
-/// The text of php.ini and of the files that PHP read after it.
+/// The text of php.ini, of the files that PHP read after it, and of its options `-d`.
 fn text_of_files() -> String {
     // SAFETY: PHP has set it to NULL or to a C string, before any module starts.
     let scanned = unsafe { ffi::php_ini_scanned_files.as_ref().map(|text| CStr::from_ptr(text).to_string_lossy()) };
     let paths = format!("{},\n{}", ini::loaded_file(), scanned.unwrap_or_default());
     let files = paths.split(",\n").map(|path| std::path::Path::new(path.trim())).filter(|path| path.is_file());
-    files.flat_map(std::fs::read).map(|bytes| String::from_utf8_lossy(&bytes).into_owned() + "\n\n").collect()
+    // SAFETY: the SAPI has set it to NULL or to a C string, which lives until PHP ends.
+    let options = unsafe {
+        (*ext_php_rs_sapi_module()).ini_entries.as_ref().map(|text| CStr::from_ptr(text).to_bytes().to_vec())
+    };
+    files
+        .flat_map(std::fs::read)
+        .chain(options)
+        .map(|bytes| String::from_utf8_lossy(&bytes).into_owned() + "\n\n")
+        .collect()
 }

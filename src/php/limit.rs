@@ -48,7 +48,7 @@ pub unsafe extern "C" fn peek(frame: *mut ExecuteData, result: *mut Zval) {
 pub unsafe extern "C" fn reset(frame: *mut ExecuteData, result: *mut Zval) {
     run(frame, result, |args: Args<'_>, result| {
         let key = args.key()?;
-        match host().reset_limit(limit_key(key)) {
+        match host().reset_listed(limit_key(key)) {
             Ok(was_there) => result.set_bool(was_there),
             Err(refusal) => {
                 result.set_bool(false);

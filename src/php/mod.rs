@@ -8,6 +8,7 @@
 mod arg_info;
 mod args;
 mod bans;
+mod check;
 mod counters;
 mod endless_scan;
 mod ffi;
@@ -23,7 +24,10 @@ mod locks;
 mod long_lists;
 mod memory_limit;
 mod multi;
+mod plans;
 mod request_limits;
+mod response;
+mod rules;
 mod server_object;
 mod session;
 mod strings;

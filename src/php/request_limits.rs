@@ -12,7 +12,6 @@ use std::fmt::Display;
 use std::panic::catch_unwind;
 use std::ptr;
 use std::sync::atomic::{AtomicBool, AtomicPtr, Ordering};
-use std::time::UNIX_EPOCH;
 
 use ext_php_rs::ffi::{
     _zend_compile_position_ZEND_COMPILE_POSITION_AFTER_OPEN_TAG as AFTER_OPEN_TAG, TRACK_VARS_SERVER,
@@ -21,20 +20,25 @@ use ext_php_rs::ffi::{
 use ext_php_rs::types::{ZendHashTable, ZendStr, Zval};
 use ext_php_rs::zend::ExecuteData;
 use kv_request_limits::Variables;
-use kv_request_limits::blocks::Index;
+use kv_request_limits::blocks::{Index, Target};
 use kv_request_limits::client::Client;
-use kv_request_limits::location::Location;
+use kv_request_limits::limit::Mode;
+use kv_request_limits::location::VARIABLES;
 use kv_request_limits::proxy_watch::ProxyWatch;
+use kv_request_limits::rate::Window;
 use kv_request_limits::settings::{Part, RequestLimitSettings};
+use kv_request_limits::statuses::Response;
+use kv_store::error::Refusal;
 use kv_store::log_throttle::LogThrottle;
 use parking_lot::Mutex;
 use rustix::mm::{MapFlags, ProtFlags};
 
 use super::handler::run;
-use super::http_answer::{HttpAnswer, response_status};
+use super::http_answer::HttpAnswer;
+use super::plans::{self, SharedPlan};
 use super::text::{Shown, StackText};
-use super::{ffi, host, ini, log, log_throttled, unlimited_server};
-use crate::bridge::Verdict;
+use super::{ffi, host, ini, log, log_throttled, response, unlimited_server};
+use crate::bridge::{NewBan, Verdict};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stage {
@@ -96,7 +100,7 @@ pub fn begin(real: bool) {
 pub fn end() {
     STAGE.set(Stage::NoClient);
     if let Some(ticket) = TICKET.take() {
-        host().finish_request(ticket, response_status());
+        host().finish_request(ticket, Some(response::sent()));
     }
     host().drop_unfinished_requests(true);
 }
@@ -125,17 +129,18 @@ pub unsafe extern "C" fn request(frame: *mut ExecuteData, result: *mut Zval) {
     });
 }
 
-/// `ephpm_ratelimit_finish(int $ticket, int $status = 0): bool`
+/// `ephpm_ratelimit_finish(int $ticket, int $status = 0, string $challenge = ""): bool`
 ///
 /// # Safety
 /// Only PHP calls it.
 pub unsafe extern "C" fn finish(frame: *mut ExecuteData, result: *mut Zval) {
     run(frame, result, |args, result| {
-        let given = args.by_spec(c"l|l")?;
-        let status = given.int(1).filter(|status| (100..600).contains(status)).map(|status| status as u16);
+        let given = args.by_spec(c"l|lS")?;
+        let status = given.int(1).filter(|status| (100..600).contains(status));
+        let response = status.map(|status| Response::new(status as u16, given.text(2).into_iter()));
         // A script must not end the limits of PHP's own request.
         let ticket = given.int(0).and_then(|ticket| ticket.try_into().ok()).filter(|_| TICKET.get().is_none());
-        result.set_bool(ticket.is_some_and(|ticket| host().finish_request(ticket, status)));
+        result.set_bool(ticket.is_some_and(|ticket| host().finish_request(ticket, response)));
         Ok(())
     });
 }
@@ -148,6 +153,9 @@ unsafe extern "C" fn compile_file(file: *mut c_void, kind: c_int) -> *mut zend_o
                 STAGE.set(Stage::Refused);
             }
             TICKET.set(answer.ticket);
+            if answer.ticket.is_some() {
+                response::watch();
+            }
             answer.send();
         }
     }
@@ -192,8 +200,7 @@ fn decide_at_start() -> Option<HttpAnswer> {
 
 /// What can refuse a request, before its client is known.
 struct Scope {
-    location: Location,
-    has_limits: bool,
+    plan: SharedPlan,
     blocks: Option<Index>,
 }
 
@@ -201,11 +208,23 @@ impl Scope {
     /// `None`: nothing can.
     fn of(given: Variables) -> Option<Self> {
         let settings = ini::request_limits();
-        let location = location(given).inspect_err(log_unlimited).ok().filter(|location| !location.is_off)?;
-        let blocks = host().blocks(ini::limit_namespace());
-        let checked = blocks.map_or(Ok(()), |_| settings.check(&location)).and_then(|()| settings.limits(&location));
-        let scope = checked.map(move |has_limits| Self { location, has_limits, blocks });
-        scope.inspect_err(log_unlimited).ok().filter(|scope| scope.has_limits || blocks.is_some())
+        // A client cannot set these: its headers start with `HTTP_`.
+        let location = VARIABLES.into_iter().find_map(given).unwrap_or_default();
+        let may_limit = !location.is_empty() || settings.has_limit() || !settings.faults.is_empty();
+        let plan = may_limit.then(|| plans::at(&location));
+        if plan.as_ref().is_some_and(|plan| plan.borrow().is_off) {
+            return None;
+        }
+        let mut blocks = host().blocks(ini::limit_namespace());
+        let plan = plan.or_else(|| blocks.map(|_| plans::at(&location)))?;
+        let fault = plan.borrow().faults.first().cloned();
+        fault.iter().for_each(log_unlimited);
+        if let Some(fault) = blocks.and_then(|_| settings.fault_of_blocks()) {
+            log_unlimited(fault);
+            blocks = None;
+        }
+        let can_refuse = blocks.is_some() || !plan.borrow().groups.is_empty();
+        can_refuse.then_some(Self { plan, blocks })
     }
 }
 
@@ -215,29 +234,54 @@ fn decide(scope: &Scope, given: Variables) -> Option<HttpAnswer> {
     let given = |name: &str| given(name).filter(|value| !value.is_empty());
     let client = Client::of(settings, &given)?;
     let is_excluded = settings.is_excluded(&client, &given);
-    if let Some(blocks) = scope.blocks.filter(|_| !is_excluded)
-        && let Some(left_ms) = host().refuse_banned(namespace, &blocks.keys(settings, &client, &given))
-    {
-        return Some(HttpAnswer::of(settings, &Verdict::banned(left_ms)));
+    if let Some(blocks) = scope.blocks.filter(|_| !is_excluded && settings.mode != Mode::Off) {
+        let keys: Vec<_> = blocks.targets(settings, &client, &given).iter().map(Target::key).collect();
+        if let (Some(left_ms), Mode::Enforce) = (host().refuse_banned(namespace, &keys), settings.mode) {
+            return Some(HttpAnswer::of(settings, &Verdict::banned(left_ms)));
+        }
     }
-    if !scope.has_limits {
+    if scope.plan.borrow().groups.is_empty()
+        || settings.fault_of_client(&client, &given).inspect(log_unlimited).is_some()
+    {
         return None;
     }
     if is_excluded || settings.is_free_preflight(&given) {
         watch(settings, &client, &given, false);
         return None;
     }
-    let plan = settings.plan(&scope.location, &settings.identity(&client, &given), unix_ms);
-    let verdict = host().admit(namespace, settings, &plan)?;
-    let (answer, Verdict { failure, is_over_limit, .. }) = (HttpAnswer::of(settings, &verdict), verdict);
-    drop(plan);
-    failure.iter().for_each(log_unlimited);
-    watch(settings, &client, &given, is_over_limit);
-    Some(answer)
+    let verdict = host().admit(namespace, settings, &mut scope.plan.borrow_mut(), &client, &given)?;
+    verdict.failure.iter().for_each(log_unlimited);
+    verdict.unlisted.iter().for_each(log_unlisted);
+    verdict.new_ban.as_deref().into_iter().for_each(log_ban);
+    watch(settings, &client, &given, verdict.is_over_limit);
+    Some(HttpAnswer::of(settings, &verdict))
 }
 
-fn unix_ms() -> u64 {
-    UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64
+#[cold]
+fn log_ban(NewBan { client, rule, mode, length_ms, unlogged }: &NewBan) {
+    if *unlogged != 0 {
+        log(libc::LOG_NOTICE, format_args!("left {unlogged} bans out of the log: ephpm-kv bans lists all"));
+    }
+    log(
+        libc::LOG_NOTICE,
+        format_args!(
+            "ban of the client \"{}\" for {}: rule \"{rule}\", namespace \"{}\", mode {}",
+            Shown(client),
+            Window::Ms(*length_ms).with_unit(),
+            Shown(ini::namespace()),
+            mode.name()
+        ),
+    );
+}
+
+#[cold]
+fn log_unlisted((rule, refusal): &(String, Refusal)) {
+    static THROTTLE: Mutex<LogThrottle> = Mutex::new(LogThrottle::new());
+    let why: &dyn Display = if *refusal == Refusal::ValueTooLarge { &"too many rules are in use" } else { refusal };
+    log_throttled(
+        &THROTTLE,
+        format_args!("cannot list the rule \"{rule}\", so an edit would forget its counts: {why}"),
+    );
 }
 
 fn log_unlimited(why: &impl Display) {
@@ -254,18 +298,6 @@ fn watch(settings: &RequestLimitSettings, client: &Client, given: Variables, is_
         let proxy = Shown(proxy.as_bytes());
         log(libc::LOG_WARNING, format_args!("all visitors behind {proxy} count as one client: {advice}"));
     }
-}
-
-/// Reads the limit that the web server sets for this location. A client cannot set it: its headers start with `HTTP_`.
-/// Error: the value is invalid.
-fn location(given: Variables) -> Result<Location, String> {
-    let [name, _] = Location::VARIABLES;
-    let text = Location::VARIABLES.into_iter().find_map(given).unwrap_or_default();
-    if text.trim_ascii().is_empty() {
-        return Ok(Location::default());
-    }
-    let location = str::from_utf8(&text).ok().and_then(Location::parse);
-    location.ok_or_else(|| format!("{name}: \"{}\" is not allowed ({})", Shown(&text), Location::ALLOWED))
 }
 
 /// Reads one request variable, if the SAPI has `getenv`.

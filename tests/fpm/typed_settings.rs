@@ -59,7 +59,7 @@ const SECRETS: [(&[u8], &str); 12] = [
 
 /// Lines of php.ini after `limit=1`, or of the pool if they begin with `php_admin_value`. Then the words of the log if
 /// the limit is unclear; none if it must count each visitor of the proxy 10.0.0.1. `rl.` is `ephpm_ratelimit.`.
-const LIMITS: [(&str, &str); 19] = [
+const LIMITS: [(&str, &str); 22] = [
     ("rl.trusted_proxies=192.0.2.0/29 10.0.0.1", ""),
     ("rl.trusted_proxies=::1;10.0.0.1 ; the balancer", ""),
     ("rl.trusted_proxies=\"::1\",\n  10.0.0.1", ""),
@@ -72,11 +72,14 @@ const LIMITS: [(&str, &str); 19] = [
     ("rl.trusted_proxies=10.0.0.1 lb", "rl.trusted_proxies: \"10.0.0.1 lb\" is not allowed"),
     ("rl.trusted_proxies[]=10.0.0.1\nrl.trusted_proxies[]=lb", "rl.trusted_proxies: \"10.0.0.1,lb\" is not allowed"),
     ("rl.trusted_proxy=10.0.0.1", "rl.trusted_proxy is not a setting"),
-    ("rl.mode=off", "rl.mode: \"\" is not allowed"),
+    ("rl.mode=On", "rl.mode: \"On\" is not allowed"),
+    ("rl.trusted_proxies=10.0.0.1\nrl.window=1h\nrl.count_status=200|404", ""),
+    ("rl.trusted_proxies=10.0.0.1\nphp_admin_value[rl.count_status] = 200 | 404 ; both", ""),
+    ("php_admin_value[rl.limit] = On", "rl.limit: \"On\" is not allowed"),
     ("rl.MODE=watch", "rl.mode: \"watch\" is not allowed"),
     ("rl.mode: watch", "rl.mode: \"watch\" is not allowed"),
     ("rl.limit=1,000", "rl.limit: \"1,000\" is not allowed"),
-    ("rl.window=1s", "rl.window: \"1s\" is not allowed"),
+    ("rl.window=1M", "rl.window: \"1M\" is not allowed"),
     ("php_admin_value[rl.mode] = watch", "rl.mode: \"watch\" is not allowed"),
     ("php_admin_value[rl.limit] = 1k", "rl.limit: \"1k\" is not allowed"),
 ];

@@ -7,7 +7,7 @@ use ipnet::IpNet;
 use super::address::{address, unmapped};
 use super::client::{Client, Peer};
 use super::settings::{Part, RequestLimitSettings};
-use super::{Variables, address_in, identity_of, shortened};
+use super::{VALUE_MARK, Variables, address_in, identity_in, identity_of, shortened};
 
 /// How the keys of all bans begin. In that of a block, a colon and the client follow.
 pub const BANNED: &[u8] = b"request:banned";
@@ -18,7 +18,7 @@ pub const INDEX_KEY: &[u8] = b"request:blocks:";
 /// How the values of blocks begin. The store takes such a value for a lock, also if it arrives without its kind.
 pub const HELD: &[u8] = b"held:";
 
-/// What is blocked.
+/// The clients of a block or a change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Target {
     /// All addresses of a network.
@@ -30,7 +30,7 @@ pub enum Target {
 impl Target {
     /// Reads a client, or the key of one of its limits. `None`: a network with an invalid prefix length.
     pub fn parse(client: &[u8], ipv6_prefix: u8) -> Option<Self> {
-        let in_key = client.strip_prefix(b"request:").and_then(|rest| rest.splitn(2, |byte| *byte == b':').nth(1));
+        let in_key = identity_in(client);
         let text = str::from_utf8(in_key.unwrap_or(client)).unwrap_or_default().trim();
         let network = match address(text.split('/').next()?) {
             Some(_) if text.contains('/') => unmapped(text.parse().ok()?),
@@ -40,18 +40,35 @@ impl Target {
         Some(Self::Network(network.trunc()))
     }
 
+    /// A key that [`Self::parse`] reads as the client with exactly this identity.
+    pub fn key_for(identity: &[u8]) -> Vec<u8> {
+        [b"request::", identity].concat()
+    }
+
     /// The key of its block.
     pub fn key(&self) -> Vec<u8> {
-        let key = |client: &[u8]| [BANNED, b":", client].concat();
+        [BANNED, b":", &self.written()].concat()
+    }
+
+    /// Its text in that key, and in the keys of changes.
+    pub fn written(&self) -> Vec<u8> {
         match self {
-            Self::Network(IpNet::V4(one)) if one.prefix_len() == 32 => key(one.addr().to_string().as_bytes()),
-            Self::Network(network) => key(network.to_string().as_bytes()),
-            Self::Identity(identity) => key(identity),
+            Self::Network(IpNet::V4(one)) if one.prefix_len() == 32 => one.addr().to_string().into(),
+            Self::Network(network) => network.to_string().into(),
+            Self::Identity(identity) => identity.clone(),
+        }
+    }
+
+    /// Its text in the keys of counts.
+    pub fn identity(&self) -> Vec<u8> {
+        match self {
+            Self::Network(one) if one.prefix_len() == one.max_prefix_len() => one.addr().to_string().into(),
+            _ => self.written(),
         }
     }
 }
 
-/// The prefix lengths that blocks have, so that a request looks up only those.
+/// The prefix lengths that blocks or changes have, so that a request looks up only those.
 ///
 /// It has a bit for each, and then a version. With [`HELD`] it fits the least `ephpm_kv.small_value_max`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -92,24 +109,36 @@ impl Index {
         self.bits[usize::from(bit / 8)] & 1 << (bit % 8) != 0
     }
 
-    /// The keys of all blocks that would refuse a request.
-    pub fn keys(&self, settings: &RequestLimitSettings, client: &Client, given: Variables) -> Vec<Vec<u8>> {
-        let (mut peers, mut targets) = (vec![client.peer.clone()], Vec::new());
+    /// The targets that a request may belong to, the widest first.
+    pub fn targets(&self, settings: &RequestLimitSettings, client: &Client, given: Variables) -> Vec<Target> {
+        let (mut peers, mut identities) = (vec![client.peer.clone()], Vec::new());
         for part in &settings.key {
             if let Part::Variable(name) = part
                 && let Some(value) = given(name)
             {
                 peers.extend(address_in(name, &value));
-                targets.extend(self.has(IDENTITY_BIT).then(|| Target::Identity(identity_of(&value))));
+                identities.extend(self.has(IDENTITY_BIT).then(|| identity_of(&value)));
             }
         }
-        targets.extend(self.has(IDENTITY_BIT).then(|| Target::Identity(settings.identity(client, given))));
-        targets.dedup();
-        for peer in peers {
-            let Peer::Address(address) = peer else { continue };
-            let lengths = (0..=IpNet::from(address).prefix_len()).filter(|len| self.has(network_bit(address, *len)));
-            targets.extend(lengths.filter_map(|len| Some(Target::Network(IpNet::new(address, len).ok()?.trunc()))));
-        }
-        targets.iter().map(Target::key).collect()
+        identities.extend(self.has(IDENTITY_BIT).then(|| settings.identity(client, given)));
+        identities.dedup();
+        let addresses = peers.iter().filter_map(|peer| if let Peer::Address(it) = peer { Some(*it) } else { None });
+        addresses.flat_map(|it| self.networks(it.into())).chain(identities.into_iter().map(Target::Identity)).collect()
+    }
+
+    /// The same for a client as the keys of its counts name it.
+    pub fn targets_of(&self, identity: &[u8]) -> Vec<Target> {
+        let parts = identity.split(|byte| *byte == b'|');
+        let networks =
+            parts.clone().filter_map(|part| match Target::parse(part.strip_prefix(VALUE_MARK).unwrap_or(part), 128)? {
+                Target::Network(network) => Some(self.networks(network)),
+                Target::Identity(_) => None,
+            });
+        networks.flatten().chain(parts.chain([identity]).map(|it| Target::Identity(it.into()))).collect()
+    }
+
+    fn networks(&self, within: IpNet) -> impl Iterator<Item = Target> {
+        let lengths = (0..=within.prefix_len()).filter(move |len| self.has(network_bit(within.addr(), *len)));
+        lengths.filter_map(move |len| Some(Target::Network(IpNet::new(within.addr(), len).ok()?.trunc())))
     }
 }

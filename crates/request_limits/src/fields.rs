@@ -1,10 +1,18 @@
 //! Formats the response headers of draft-ietf-httpapi-ratelimit-headers-10, and RFC 9110's `Retry-After`.
 
 use std::fmt::{self, Display};
+use std::rc::Rc;
 
 use kv_store::ratelimit::{Decision, Policy, Rule};
 
-use super::RequestLimit;
+/// The rule that a response's headers show.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RequestLimit {
+    /// The configured name, or else the rule as text.
+    pub name: Rc<str>,
+    /// Limit, window and policy.
+    pub rule: Rule,
+}
 
 /// Rounds up to whole seconds, so that a client does not retry too early.
 fn seconds(ms: u64) -> u64 {
@@ -16,7 +24,7 @@ pub struct RateLimitPolicy<'a>(pub &'a RequestLimit);
 
 impl Display for RateLimitPolicy<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let RequestLimit { name, rule, .. } = self.0;
+        let RequestLimit { name, rule } = self.0;
         write!(f, "RateLimit-Policy: \"{name}\";q={};w={}", rule.limit, seconds(rule.window_ms))
     }
 }
@@ -60,12 +68,7 @@ mod tests {
     #[test]
     fn t_is_the_time_until_one_more_request_has_room() {
         for (policy, expected) in [(Policy::Gcra, [20, 20, 20, 20]), (Policy::Sliding, [120, 90, 80, 80])] {
-            let limited = RequestLimit {
-                name: "a".into(),
-                rule: Rule { limit: 3, window_ms: 60_000, policy },
-                key: Vec::new(),
-                left_ms: None,
-            };
+            let limited = RequestLimit { name: "a".into(), rule: Rule { limit: 3, window_ms: 60_000, policy } };
             let mut state = (Vec::new(), 0);
             for (request, t) in expected.into_iter().enumerate() {
                 let (decision, next) = limited.rule.weigh(Hit { cost: 1, counts: true }, Some((&state.0, state.1)));
@@ -80,7 +83,7 @@ mod tests {
     #[test]
     fn times_are_whole_seconds_that_are_long_enough() {
         let rule = Rule { limit: 5, window_ms: 1_500, policy: Policy::Fixed };
-        let limited = RequestLimit { name: "login".into(), rule, key: Vec::new(), left_ms: None };
+        let limited = RequestLimit { name: "login".into(), rule };
         let decision = Decision { allowed: true, remaining: 0, reset_ms: 1_001, retry_ms: 0 };
         assert_eq!(RateLimitPolicy(&limited).to_string(), "RateLimit-Policy: \"login\";q=5;w=2");
         assert_eq!(RateLimit(&limited, &decision).to_string(), "RateLimit: \"login\";r=0;t=2");

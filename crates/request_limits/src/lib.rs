@@ -3,52 +3,38 @@
 //!
 //! [`settings`] has the `ephpm_ratelimit.` entries of php.ini, [`location`] parses the web server's per-location limit,
 //! [`client`] identifies the client, [`proxy_watch`] notices when that fails, and [`fields`] formats the response headers.
-//! [`plan`] lists the limits of one request, and [`blocks`] names the bans by hand that would refuse it.
+//! [`plan`] lists the limits of one location. [`group`] and [`catalog`] give them an identity that outlives their numbers,
+//! and [`change`] has what operators set at run time. [`blocks`] names the bans by hand that would refuse a request.
 
 mod address;
 pub mod blocks;
+mod calendar;
+pub mod catalog;
+pub mod change;
 pub mod client;
 pub mod fields;
 mod forwarded;
+pub mod group;
+pub mod limit;
 pub mod location;
 pub mod plan;
 pub mod proxy_watch;
 pub mod rate;
+pub mod secret;
 pub mod settings;
+pub mod statuses;
+pub mod typed;
 
 use client::{Client, Peer, Source};
 use ipnet::IpNet;
-use kv_store::ratelimit::{Decision, Rule};
 use settings::{Part, RequestLimitSettings};
 use sha2::{Digest, Sha256};
 
 /// Looks up a name in a request's `$_SERVER`. An empty value is `None`.
 pub type Variables<'a> = &'a dyn Fn(&str) -> Option<Vec<u8>>;
 
-/// The limit that applies to a request.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RequestLimit {
-    /// The name in the response headers: the configured name, or else the rule as text.
-    pub name: String,
-    /// Limit, window and policy.
-    pub rule: Rule,
-    /// The `ephpm_ratelimit()` key of the request: `request:RULE:CLIENT` or `request:RULE NAME:CLIENT`. It includes the
-    /// rule, because two rules on one key would corrupt each other's state.
-    pub key: Vec<u8>,
-    /// The time until its day or month ends, if the window follows the calendar.
-    pub left_ms: Option<u64>,
-}
-
-impl RequestLimit {
-    /// Gives a decision the times of the calendar, if the window follows it.
-    pub fn within_period(&self, decision: Decision) -> Decision {
-        let until = |ms| Decision { reset_ms: ms, retry_ms: if decision.allowed { 0 } else { ms }, ..decision };
-        self.left_ms.map_or(decision, until)
-    }
-}
-
 /// A longer client identity is hashed. This bounds the key size, since a client can send a new long value each time.
-const CLIENT_MAX: usize = 64;
+pub const CLIENT_MAX: usize = 64;
 
 /// Precedes a variable's value that looks like an address, to keep it apart from the client with that address.
 /// [`escape`] cannot produce it. Other values have no mark, because hosts of release 0.2.0 must have the same keys.
@@ -81,6 +67,12 @@ impl RequestLimitSettings {
             Part::Ip => true,
             Part::Variable(name) => given(name).is_none(),
         })
+    }
+
+    /// The fault for which no limit applies to this client.
+    pub fn fault_of_client(&self, client: &Client, given: Variables) -> Option<&String> {
+        let is_ipv6 = matches!(client.peer, Peer::Address(address) if address.is_ipv6());
+        self.faults.get("ipv6_prefix").filter(|_| is_ipv6 && self.counts_by_address(given))
     }
 
     /// Whether no limit and no ban applies to the client.
@@ -116,11 +108,18 @@ pub fn identity_of(value: &[u8]) -> Vec<u8> {
     shortened(escape(value))
 }
 
+/// The client in the key of a request's limit. `None`: it is another key.
+pub fn identity_in(key: &[u8]) -> Option<&[u8]> {
+    key.strip_prefix(b"request:")?.splitn(2, |byte| *byte == b':').nth(1)
+}
+
 fn shortened(identity: Vec<u8>) -> Vec<u8> {
-    if identity.len() <= CLIENT_MAX {
-        return identity;
-    }
-    Sha256::digest(&identity).iter().flat_map(|byte| format!("{byte:02x}").into_bytes()).collect()
+    if identity.len() <= CLIENT_MAX { identity } else { sha256_hex(&identity) }
+}
+
+fn sha256_hex(bytes: &[u8]) -> Vec<u8> {
+    let digits = Sha256::digest(bytes).into_iter().flat_map(|byte| [byte >> 4, byte & 15]);
+    digits.map(|digit| b"0123456789abcdef"[usize::from(digit)]).collect()
 }
 
 /// Escapes the separator, so that a client's value cannot look like two parts.
@@ -135,7 +134,6 @@ fn escape(value: &[u8]) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
-    use super::location::Location;
     use super::*;
 
     pub fn settings(pairs: &[(&str, &str)]) -> RequestLimitSettings {
@@ -156,14 +154,11 @@ mod tests {
 
     fn key(settings: &RequestLimitSettings, location: Option<&str>, request: &[(&str, &str)]) -> Option<String> {
         let variable = variables(request);
-        let location = location.map(|text| Location::parse(text).expect(text)).unwrap_or_default();
         let client = Client::of(settings, &variable)?;
         let is_exempt = settings.is_free_preflight(&variable) || settings.is_excluded(&client, &variable);
-        if !settings.limits(&location).expect("clear settings") || is_exempt {
-            return None;
-        }
-        let limited = settings.plan(&location, &settings.identity(&client, &variable), || 0).rules.remove(0);
-        Some(String::from_utf8(limited.key).expect("text"))
+        let mut group = settings.plan("pool", location.unwrap_or("")).groups.pop().filter(|_| !is_exempt)?;
+        group.follow(b"", 0);
+        String::from_utf8(group.rules[0].counter.key(&settings.identity(&client, &variable))).ok()
     }
 
     #[test]

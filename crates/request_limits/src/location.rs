@@ -1,92 +1,164 @@
-//! Parses the limit that a web server sets for one location: `EPHPM_RATELIMIT "100/60"`.
+//! Parses `EPHPM_RATELIMIT` and `ephpm_ratelimit.rules`: *sections* of rules with their options, joined by `+`.
 
 use kv_store::config::parse;
 use kv_store::ratelimit::Policy;
 
+use super::limit::Mode;
 use super::rate::Rate;
-use super::settings::{self, ITEMS_MAX, Statuses};
+use super::statuses::Statuses;
+use super::typed::{self, ITEMS_MAX, Typed, quoted};
 
-/// The limits of one location. What is `None` or empty comes from the pool's setting of that name.
+/// The name of the web server's variable, and its name after a rewrite in Apache.
+pub const VARIABLES: [&str; 2] = ["EPHPM_RATELIMIT", "REDIRECT_EPHPM_RATELIMIT"];
+
+const WORDS: &str = "a rule such as 100/minute, a policy after it, observe, mode=, count_status=, concurrency=, \
+    worker_time=, ban=, ban_after=, name=, + or only off";
+
+/// An option of a section.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Location {
-    /// `off`: no limit and no ban applies.
-    pub is_off: bool,
-    /// Locations with the same limit share a count, unless their names differ. Only a blank ends a name.
-    pub(crate) name: Option<String>,
-    pub(crate) rules: Vec<Rate>,
-    pub(crate) policy: Option<Policy>,
-    pub(crate) count_status: Option<Statuses>,
-    pub(crate) concurrency: Option<u32>,
-    pub(crate) worker_time: Option<Option<Rate>>,
-    pub(crate) ban: Option<Vec<u64>>,
-    pub(crate) ban_after: Option<Rate>,
+pub(crate) enum Own<T> {
+    #[default]
+    Unset,
+    Unclear,
+    Is(T),
 }
 
-/// `None`: the value is invalid, or is the second one.
-fn set_once<T>(field: &mut Option<T>, value: Option<T>) -> Option<()> {
-    field.replace(value?).is_none().then_some(())
-}
+impl<T: Clone> Own<T> {
+    pub fn is_set(&self) -> bool {
+        !matches!(self, Self::Unset)
+    }
 
-impl Location {
-    /// The name of the variable, and its name after a rewrite in Apache.
-    pub const VARIABLES: [&str; 2] = ["EPHPM_RATELIMIT", "REDIRECT_EPHPM_RATELIMIT"];
-
-    /// Describes the syntax of [`parse`](Self::parse), for warnings.
-    pub const ALLOWED: &str = "off, or any of LIMIT/WINDOW with an optional policy, count_status=, concurrency=, \
-        worker_time=, ban= and ban_after=, with an optional name=NAME";
-
-    /// Whether the location has its own value for this `ephpm_ratelimit.` entry.
-    pub(crate) fn replaces(&self, entry: &str) -> bool {
-        match entry {
-            "limit" | "window" | "rules" => !self.rules.is_empty(),
-            "policy" => self.policy.is_some(),
-            "count_status" => self.count_status.is_some(),
-            "concurrency" => self.concurrency.is_some(),
-            "worker_time" => self.worker_time.is_some(),
-            "ban" => self.ban.is_some(),
-            "ban_after" => self.ban_after.is_some(),
-            _ => false,
+    /// Its value, or else `inherited`. `None`: that is unclear.
+    pub fn or(&self, inherited: Option<T>) -> Option<T> {
+        match self {
+            Self::Unset => inherited,
+            Self::Unclear => None,
+            Self::Is(value) => Some(value.clone()),
         }
     }
 
-    /// Returns `None` if `text` is invalid.
-    pub fn parse(text: &str) -> Option<Self> {
-        let (mut words, mut names) = (Vec::new(), Vec::new());
-        for part in text.split_ascii_whitespace() {
-            let (list, name) = part.split_at(part.to_ascii_lowercase().find("name=").unwrap_or(part.len()));
-            words.extend(parse::items(list));
+    fn set(&mut self, value: Typed<T>) -> Typed<()> {
+        if std::mem::replace(self, Self::Unclear).is_set() {
+            return Err("it is given twice; put + between rules with different options".into());
+        }
+        *self = Self::Is(value?);
+        Ok(())
+    }
+}
+
+/// Rules and the options that they share.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Section {
+    /// `None`: that rule is unclear.
+    pub rules: Vec<Option<Rate>>,
+    /// It has an unknown word, which may have meant `observe` or `off`.
+    pub is_unclear: bool,
+    pub name: Option<String>,
+    pub policy: Own<Policy>,
+    pub mode: Own<Mode>,
+    pub count_status: Own<Statuses>,
+    pub concurrency: Own<u64>,
+    pub worker_time: Own<Option<Rate>>,
+    pub ban: Own<Vec<u64>>,
+    pub ban_after: Own<Rate>,
+}
+
+impl Section {
+    pub fn has_ban(&self) -> bool {
+        self.ban.is_set() || self.ban_after.is_set()
+    }
+
+    /// Whether it has a limit that is no rule for requests.
+    pub fn has_other_limit(&self) -> bool {
+        self.concurrency.is_set() || self.worker_time.is_set() || self.has_ban()
+    }
+
+    fn add(&mut self, item: &str) -> Typed<()> {
+        let (option, value) = item.split_once('=').unwrap_or(("", item));
+        match parse::word(option).as_str() {
+            _ if value.is_empty() => self.spoil("it has no value"),
+            "count_status" => self.count_status.set(Statuses::parse(value)),
+            "concurrency" => self.concurrency.set(typed::places(value)),
+            "worker_time" => self.worker_time.set(typed::worker_time(value)),
+            "ban" => self.ban.set(typed::ban(value)),
+            "ban_after" => self.ban_after.set(typed::ban_after(value)),
+            "mode" => self.mode.set(typed::mode(value)),
+            // In `1/s 1,500/m`, the rule `500/m` is not meant.
+            "" if item.contains('/') && !item.contains(',') => {
+                let rate = typed::rule(item);
+                self.rules.push(rate.clone().ok());
+                rate.map(drop)
+            }
+            "" if typed::begins_with_digit(item) => self.spoil("a number lacks its window, as in 1500/minute"),
+            "" if typed::policy(item).is_ok() && !self.rules.is_empty() => self.policy.set(typed::policy(item)),
+            "" if typed::mode(item).is_ok_and(|mode| mode != Mode::Off) => self.mode.set(typed::mode(item)),
+            _ => self.spoil(&format!("write {WORDS}")),
+        }
+    }
+
+    fn set_name(&mut self, name: &str) -> Typed<()> {
+        match parse::id(name).filter(|id| !id.contains(['"', '\\', ':'])) {
+            None => self.spoil("a name has 1 to 64 ASCII characters, and no quote, backslash or colon"),
+            Some(_) if self.name.is_some() => self.spoil("it is the second name; put + between rules"),
+            Some(_) if *self == Self::default() => self.spoil("it names no limit"),
+            name => {
+                self.name = name;
+                Ok(())
+            }
+        }
+    }
+
+    fn spoil(&mut self, cause: &str) -> Typed<()> {
+        self.is_unclear = true;
+        Err(cause.into())
+    }
+}
+
+/// A parsed text.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Sections {
+    /// Not empty after [`Self::parse`].
+    pub all: Vec<Section>,
+    /// Each unclear item in quotes, with the cause.
+    pub faults: Vec<(String, String)>,
+}
+
+impl Sections {
+    pub fn parse(text: &str) -> Self {
+        let mut parsed = Self::default();
+        let mut words = String::new();
+        let mut names = Vec::new();
+        // Only a blank ends a name.
+        for word in text.split_ascii_whitespace() {
+            let (list, name) = word.split_at(word.to_ascii_lowercase().find("name=").unwrap_or(word.len()));
+            for (at, part) in list.split('+').enumerate() {
+                if at != 0 {
+                    parsed.push(&std::mem::take(&mut words), &std::mem::take(&mut names));
+                }
+                words.extend([part, " "]);
+            }
             names.extend(name.get("name=".len()..));
         }
-        let mut location = Self::default();
-        if parse::word(words.first()?) == "off" {
-            return (words.len() == 1 && names.is_empty()).then_some(Self { is_off: true, ..location });
+        parsed.push(&words, &names);
+        let mut surplus = parsed.all.iter_mut().flat_map(|it| &mut it.rules).skip(ITEMS_MAX).peekable();
+        if surplus.peek().is_some() {
+            surplus.for_each(|rule| *rule = None);
+            parsed.faults.push((quoted(text), format!("it has more than {ITEMS_MAX} rules")));
         }
-        // The further items of a list, as in `count_status=401,403`.
-        let continues = |word: &str| word.starts_with(|c: char| c.is_ascii_digit()) && !word.contains('/');
-        for item in words.chunk_by(|_, next| continues(next)) {
-            location.add(&item.join(","))?;
-        }
-        for name in names {
-            set_once(&mut location.name, parse::id(name).filter(|id| !id.contains(['"', '\\', ':'])))?;
-        }
-        Some(location)
+        parsed
     }
 
-    fn add(&mut self, item: &str) -> Option<()> {
-        let Some((entry, value)) = item.split_once('=').filter(|(_, value)| !value.is_empty()) else {
-            return match Rate::of_requests(item) {
-                Some(rate) => (self.rules.len() < ITEMS_MAX).then(|| self.rules.push(rate)),
-                None => set_once(&mut self.policy, settings::policy(item).filter(|_| !self.rules.is_empty())),
-            };
-        };
-        match parse::word(entry).as_str() {
-            "count_status" => set_once(&mut self.count_status, Statuses::parse(value)),
-            "concurrency" => set_once(&mut self.concurrency, settings::concurrency(value)),
-            "worker_time" => set_once(&mut self.worker_time, settings::worker_time(value)),
-            "ban" => set_once(&mut self.ban, settings::ban(value)),
-            "ban_after" => set_once(&mut self.ban_after, settings::ban_after(value)),
-            _ => None,
+    fn push(&mut self, words: &str, names: &[&str]) {
+        let mut section = Section::default();
+        // The further items of a list, as in `count_status=401,403`.
+        let continues = |word: &str| typed::begins_with_digit(word) && !word.contains('/');
+        for item in typed::items(words).chunk_by(|_, next| continues(next)).map(|words| words.join(",")) {
+            self.faults.extend(section.add(&item).err().map(|cause| (quoted(&item), cause)));
         }
+        for name in names {
+            self.faults.extend(section.set_name(name).err().map(|cause| (quoted(&format!("name={name}")), cause)));
+        }
+        self.all.push(section);
     }
 }
 
@@ -96,48 +168,51 @@ mod tests {
 
     #[test]
     fn locations_are_understood_or_refused() {
-        let limited = |name: &str, limit, window_ms, policy| {
+        let limited = |name: &str, amount, window_ms, policy| {
             let name = (!name.is_empty()).then(|| name.to_owned());
-            let rules = vec![Rate { amount: limit, window: crate::rate::Window::Ms(window_ms) }];
-            Some(Location { name, rules, policy, ..Location::default() })
+            let rules = vec![Some(Rate { amount, window: crate::rate::Window::Ms(window_ms) })];
+            Sections { all: vec![Section { name, rules, policy, ..Section::default() }], faults: Vec::new() }
         };
-        assert_eq!(Location::parse("100/60"), limited("", 100, 60_000, None));
-        assert_eq!(Location::parse(" 5/0.5  gcra name=login"), limited("login", 5, 500, Some(Policy::Gcra)));
-        assert_eq!(Location::parse("5/1 name=a sliding"), limited("a", 5, 1_000, Some(Policy::Sliding)));
-        assert_eq!(Location::parse("off"), Some(Location { is_off: true, ..Location::default() }));
-        assert_eq!(Location::parse(" 'OFF' "), Some(Location { is_off: true, ..Location::default() }));
-        assert_eq!(Location::parse("5/1, Sliding;Name=A"), limited("A", 5, 1_000, Some(Policy::Sliding)));
-        assert_eq!(Location::parse("5/1 name=a,name=b;"), limited("a,name=b;", 5, 1_000, None));
-        for bad in [
-            "",
-            "100",
-            "0/60",
-            "100/0",
-            "-1/60",
-            "100/60/1",
-            "off 1/1",
-            "1/1 fast",
-            "1/1 gcra gcra",
-            "1/1 name=",
-            "1/1 name=a:b",
-            "1/1 name=a\"b",
-            "1/1 name=a name=b",
-            "4294967296/1",
-            "1/1e3",
-            "1/.",
-            "1/week",
-            "1/1 5",
-            "gcra",
-            "name=a",
-            "concurrency=",
-            "concurrency=1,2",
-            "concurrency=1 concurrency=1",
-            "1/1 count_status=40",
-            "worker_time=5",
-            "bann=5",
-            "1/315576001",
+        for text in ["100/60", "100/m", "100r/m", "100 per Minute", "100 / 60 seconds", "100/1min"] {
+            assert_eq!(Sections::parse(text), limited("", 100, 60_000, Own::Unset), "{text}");
+        }
+        assert_eq!(Sections::parse(" 5/0.5  gcra name=login"), limited("login", 5, 500, Own::Is(Policy::Gcra)));
+        assert_eq!(Sections::parse("5/1 name=a+b sliding"), limited("a+b", 5, 1_000, Own::Is(Policy::Sliding)));
+        assert_eq!(Sections::parse("5/1, Sliding;Name=A"), limited("A", 5, 1_000, Own::Is(Policy::Sliding)));
+        assert_eq!(Sections::parse("5/1 name=a,name=b;"), limited("a,name=b;", 5, 1_000, Own::Unset));
+        for (bad, cause) in [
+            ("100", "lacks its window"),
+            ("0/60", "none or any"),
+            ("100/0", "1 ms to 10 years"),
+            ("-1/60", "no whole number"),
+            ("100/60/1", "no number"),
+            ("off 1/1", "only off"),
+            ("1/1 fast", "write a rule"),
+            ("1/1 gcra gcra", "twice"),
+            ("1/1 name=", "a name has"),
+            ("1/1 name=a:b", "a name has"),
+            ("1/1 name=a\"b", "a name has"),
+            ("1/1 name=a name=b", "second name"),
+            ("4294967296/1", "at most 4294967295"),
+            ("1/1e3", "units of time"),
+            ("1/.", "no number"),
+            ("1/M", "minutes or months"),
+            ("1/d", "day or 24h"),
+            ("1/1 5", "lacks its window"),
+            ("gcra", "a policy after it"),
+            ("name=a", "names no limit"),
+            ("concurrency=", "no value"),
+            ("concurrency=1,2", "no whole number"),
+            ("concurrency=1 concurrency=1", "twice"),
+            ("1/1 count_status=40", "no status"),
+            ("worker_time=5", "no window"),
+            ("bann=5", "ban="),
+            ("ban=On", "how long"),
+            ("1/315576001", "10 years"),
+            ("1/1 1/2 1/3 1/4 1/5 + 1/6 1/7 1/8 1/9", "more than 8"),
         ] {
-            assert_eq!(Location::parse(bad), None, "{bad}");
+            let faults = Sections::parse(bad).faults;
+            assert!(faults.len() == 1 && faults[0].1.contains(cause), "{bad}: {faults:?}");
         }
     }
 }

@@ -1,168 +1,218 @@
-//! Combines a pool's limits with those of a location, and gives each its key for one client.
+//! Combines a pool's limits with those of a location, and names them. A limit that needs an unclear value is left out.
 
-use std::cmp::Reverse;
+use kv_store::config::parse;
+use kv_store::ratelimit::Policy;
 
-use kv_store::ratelimit::{Policy, Rule};
-
-use super::RequestLimit;
-use super::blocks::BANNED;
-use super::location::Location;
+use super::catalog::Version;
+use super::group::{Group, NamedRule};
+use super::limit::{Limit, Measure};
+use super::location::{Own, Section, Sections, VARIABLES};
 use super::rate::{Rate, Window};
-use super::settings::{RequestLimitSettings, Statuses};
+use super::settings::RequestLimitSettings;
+use super::statuses::Statuses;
 
-/// All limits of one request.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// All limits of the requests at one location.
+#[derive(Clone, Debug, Default)]
 pub struct Plan {
-    /// The rules that count requests. The longest window is first, because its refusal has the longest wait.
-    pub rules: Vec<RequestLimit>,
-    /// The answers that they count.
-    pub count_status: Statuses,
-    /// The budget of worker time. A hit is a millisecond.
-    pub worker_time: Option<RequestLimit>,
-    /// The limit of requests in flight.
-    pub concurrency: Option<Concurrency>,
-    /// What happens to a client that goes on over its limit.
-    pub ban: Option<Ban>,
+    /// By name.
+    pub groups: Vec<Group>,
+    /// `off`: no block applies either.
+    pub is_off: bool,
+    /// The unclear values that have cost it a limit, and all those of the location.
+    pub faults: Vec<String>,
 }
 
-/// A client's semaphore.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Concurrency {
-    /// Its key.
-    pub key: Vec<u8>,
-    /// The key that counts requests in flight while the semaphore has no owner.
-    pub degraded_key: Vec<u8>,
-    /// Its size.
-    pub places: u32,
-}
-
-/// A client's automatic bans.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Ban {
-    /// So many refusals begin a ban.
-    pub after: Rate,
-    /// The length of the first ban, the second and so on. Not empty.
-    pub lengths_ms: Vec<u64>,
-    /// The end of all its keys.
-    scope: Vec<u8>,
-}
-
-impl Ban {
-    /// The key that exists during a ban.
-    pub fn key(&self) -> Vec<u8> {
-        [BANNED, &self.scope].concat()
-    }
-
-    /// The key that counts refusals.
-    pub fn refusals_key(&self) -> Vec<u8> {
-        [b"request:refusals", &self.scope[..]].concat()
-    }
-
-    /// The key that counts bans.
-    pub fn level_key(&self) -> Vec<u8> {
-        [b"request:bans", &self.scope[..]].concat()
+impl Plan {
+    /// Its rules.
+    pub fn rules(&self) -> impl Iterator<Item = &NamedRule> {
+        self.groups.iter().flat_map(|group| &group.rules)
     }
 }
 
-fn key(limit: &str, name: Option<&str>, identity: &[u8]) -> Vec<u8> {
-    let blank = if name.is_some() { &b" "[..] } else { b"" };
-    [b"request:", limit.as_bytes(), blank, name.unwrap_or("").as_bytes(), b":", identity].concat()
+struct Planner<'a> {
+    settings: &'a RequestLimitSettings,
+    pool: &'a str,
+    /// What the location's first section says about the limits that it takes from the pool.
+    inherited: Section,
+    limits: Vec<(String, Limit)>,
+    faults: Vec<String>,
 }
 
 impl RequestLimitSettings {
-    /// Whether a request at `location` has any limit.
-    ///
-    /// Error: an entry that its limits depend on is unclear. The caller must not refuse the request then, because the
-    /// entry's default may make all visitors one client, or enforce a limit that was only to be observed.
-    pub fn limits(&self, location: &Location) -> Result<bool, &str> {
-        let is_limit = |entry| matches!(entry, "limit" | "rules" | "concurrency" | "worker_time");
-        let has_limit = self.limit != 0
-            || !(self.rules.is_empty() && location.rules.is_empty())
-            || location.concurrency.unwrap_or(self.concurrency) != 0
-            || location.worker_time.unwrap_or(self.worker_time).is_some()
-            || self.faults_at(location).any(|(entry, _)| is_limit(entry));
-        if has_limit && !location.is_off { self.check(location).map(|()| true) } else { Ok(false) }
-    }
-
-    /// Error: the fault of an entry that `location` does not replace.
-    pub fn check(&self, location: &Location) -> Result<(), &str> {
-        self.faults_at(location).next().map_or(Ok(()), |(_, fault)| Err(fault))
-    }
-
-    fn faults_at<'a>(&'a self, location: &Location) -> impl Iterator<Item = (&'a str, &'a str)> {
-        let faults = self.faults.iter().map(|(name, fault)| (name.trim_start_matches("ephpm_ratelimit."), &**fault));
-        faults.filter(|(entry, _)| !location.replaces(entry))
-    }
-
-    /// The limits of the client with this [identity](Self::identity). `unix_ms` reads the wall clock.
-    pub fn plan(&self, location: &Location, identity: &[u8], unix_ms: fn() -> u64) -> Plan {
-        // A limit that the location takes from the pool also shares the pool's count.
-        let name_if = |is_own: bool| location.name.as_deref().filter(|_| is_own);
-        let limit = |mut written: String, mark: &str, rate: Rate, policy, name: Option<&str>| {
-            let (mut rule, period) =
-                (Rule { limit: rate.amount, window_ms: rate.window.longest_ms(), policy }, rate.window.period(unix_ms));
-            let mut date = String::new();
-            if let Some(period) = &period {
-                (rule.window_ms, rule.policy, date) = (period.length_ms, Policy::Fixed, format!(" {}", period.date));
-            } else if rule.plain().policy != Policy::Fixed {
-                written = format!("{written} {}", rule.policy.name());
-            }
-            let key = key(&[&written, &date, mark].concat(), name, identity);
-            RequestLimit { name: name.map_or(written, str::to_owned), rule, key, left_ms: period.map(|it| it.left_ms) }
-        };
-        let count_status = location.count_status.as_ref().unwrap_or(&self.count_status).clone();
-        let rules = self.rates(location).into_iter().map(|rate| {
-            let name = name_if(!location.rules.is_empty() || location.count_status.is_some());
-            let policy = location.policy.unwrap_or(self.policy);
-            limit(format!("{}/{}", rate.amount, rate.window), &count_status.in_key(), rate, policy, name)
-        });
-        let worker_time = location.worker_time.unwrap_or(self.worker_time).map(|rate| {
-            let written = format!("worker_time={}/{}", Window::Ms(rate.amount), rate.window);
-            limit(written, "", rate, Policy::Fixed, name_if(location.worker_time.is_some()))
-        });
-        let places = location.concurrency.unwrap_or(self.concurrency);
-        let concurrency = (places != 0).then(|| {
-            let key = |what| key(&format!("{what}={places}"), name_if(location.concurrency.is_some()), identity);
-            Concurrency { key: key("concurrency"), degraded_key: key("in_flight"), places }
-        });
-        Plan { rules: rules.collect(), count_status, worker_time, concurrency, ban: self.ban(location, identity) }
-    }
-
-    fn rates(&self, location: &Location) -> Vec<Rate> {
-        let mut rates = location.rules.clone();
-        if rates.is_empty() {
-            rates.extend((self.limit != 0).then_some(Rate { amount: self.limit, window: self.window }));
-            rates.extend(&self.rules);
+    /// The limits at a location with this `EPHPM_RATELIMIT`. `pool` is the name of the pool's rules.
+    pub fn plan(&self, pool: &str, location: &str) -> Plan {
+        if parse::items(location).map(parse::word).eq(["off"]) {
+            return Plan { is_off: true, ..Plan::default() };
         }
-        rates.sort_by_key(|it| (Reverse(it.window.longest_ms()), it.amount, matches!(it.window, Window::Ms(_))));
-        // A repeated rule would count each request twice.
-        rates.dedup();
-        rates
+        let Sections { all: sections, faults } = Sections::parse(location);
+        let faults = faults.iter().map(|(item, cause)| format!("{}: {item} is not allowed ({cause})", VARIABLES[0]));
+        let first = &sections[0];
+        let mut inherited = Section::default();
+        if first.rules.is_empty() && !first.has_other_limit() {
+            inherited.mode = first.mode.clone();
+        }
+        let mut planner = Planner { settings: self, pool, inherited, limits: Vec::new(), faults: faults.collect() };
+        if first.rules.is_empty() && !first.is_unclear {
+            planner.add_pools_rules(first);
+        }
+        sections.iter().for_each(|section| planner.add_rules(section, None));
+        planner.add_other(Measure::WorkerTime, sections.iter().filter(|it| it.worker_time.is_set()));
+        planner.add_other(Measure::Concurrency, sections.iter().filter(|it| it.concurrency.is_set()));
+        if !planner.limits.is_empty() {
+            planner.add_other(Measure::Ban, sections.iter().filter(|it| it.has_ban()));
+        }
+        planner.finish()
+    }
+}
+
+impl Planner<'_> {
+    /// The pool's `value` of an entry. `None`: it is unclear.
+    fn of_pool<T>(&mut self, entry: &str, value: T) -> Option<T> {
+        let Some(fault) = self.settings.faults.get(entry) else { return Some(value) };
+        self.faults.push(fault.clone());
+        None
     }
 
-    fn ban(&self, location: &Location, identity: &[u8]) -> Option<Ban> {
-        let lengths_ms = Some(location.ban.as_ref().unwrap_or(&self.ban)).filter(|it| !it.is_empty())?.clone();
-        let after = location.ban_after.unwrap_or(self.ban_after);
-        let lengths: Vec<String> = lengths_ms.iter().map(|ms| Window::Ms(*ms).to_string()).collect();
-        // A pool that only observes must not ban a client from the other pools.
-        let mode = if self.enforce { "" } else { " observed" };
-        let name = location.name.as_ref().filter(|_| location.ban.is_some() || location.ban_after.is_some());
-        let name = name.map_or(String::new(), |name| format!(" {name}"));
-        let scope = format!(" {} after {}/{}{mode}{name}:", lengths.join(","), after.amount, after.window);
-        Some(Ban { after, lengths_ms, scope: [scope.as_bytes(), identity].concat() })
+    /// A section's option, or else the pool's.
+    fn option<T: Clone>(&mut self, own: &Own<T>, entry: &str, value: &T) -> Option<T> {
+        if own.is_set() { own.or(None) } else { self.of_pool(entry, value.clone()) }
     }
+
+    fn add_pools_rules(&mut self, location: &Section) {
+        let settings = self.settings;
+        let amount = self.of_pool("limit", settings.limit).filter(|amount| *amount != 0);
+        let rate = amount.and_then(|amount| self.of_pool("window", Rate { amount, window: settings.window }));
+        // Its clear rules hold.
+        self.of_pool("rules", ());
+        let of_limit = Section { rules: vec![rate], ..Section::default() };
+        for mut section in [of_limit].into_iter().chain(settings.rules.iter().cloned()) {
+            let mut unnamed = self.pool.to_owned();
+            // A rule with a name or with statuses of its own is the same at every location.
+            if location.count_status.is_set() && !section.count_status.is_set() && section.name.is_none() {
+                section.count_status = location.count_status.clone();
+                section.name.clone_from(&location.name);
+                unnamed += &format!(" status={}", location.count_status.or(None).unwrap_or_default());
+            }
+            if self.inherited.mode.is_set() && !section.mode.is_set() {
+                section.mode = self.inherited.mode.clone();
+            }
+            self.add_rules(&section, Some(&unnamed));
+        }
+    }
+
+    fn add_rules(&mut self, section: &Section, unnamed: Option<&str>) {
+        for rate in section.rules.iter().flatten() {
+            let name = section.name.as_deref().or(unnamed).map_or_else(|| as_typed(section, *rate), str::to_owned);
+            let limit = self.limit(Measure::Requests, *rate, section);
+            self.limits.extend(limit.map(|limit| (name, limit)));
+        }
+    }
+
+    /// Adds the limits of the sections that have this measure, or else the pool's.
+    fn add_other<'s>(&mut self, measure: Measure, sections: impl Iterator<Item = &'s Section>) {
+        let mut has_own = false;
+        for section in sections {
+            has_own = true;
+            let Some(limit) = self.other(measure, section) else { continue };
+            let name = section.name.clone().or_else(|| Some(as_typed(section, (*section.rules.first()?)?)));
+            self.limits.push((name.map_or_else(|| limit.numbers(), |it| format!("{it}/{}", measure.name())), limit));
+        }
+        if !has_own && let Some(limit) = self.other(measure, &self.inherited.clone()) {
+            self.limits.push((format!("{}/{}", self.pool, measure.name()), limit));
+        }
+    }
+
+    fn other(&mut self, measure: Measure, section: &Section) -> Option<Limit> {
+        let settings = self.settings;
+        let mut bans_ms = Vec::new();
+        let rate = match measure {
+            Measure::Requests => return None,
+            Measure::WorkerTime => self.option(&section.worker_time, "worker_time", &settings.worker_time)??,
+            Measure::Concurrency => Rate {
+                amount: self
+                    .option(&section.concurrency, "concurrency", &settings.concurrency)
+                    .filter(|it| *it != 0)?,
+                window: self.of_pool("concurrency_ttl", Window::Ms(settings.concurrency_ttl_ms))?,
+            },
+            Measure::Ban => {
+                bans_ms = self.option(&section.ban, "ban", &settings.ban).filter(|it| !it.is_empty())?;
+                self.option(&section.ban_after, "ban_after", &settings.ban_after)?
+            }
+        };
+        Some(Limit { bans_ms, ..self.limit(measure, rate, section)? })
+    }
+
+    fn limit(&mut self, measure: Measure, rate: Rate, section: &Section) -> Option<Limit> {
+        let settings = self.settings;
+        // A default could make all visitors one client.
+        self.of_pool("key", ())?;
+        settings.entries_of_address().iter().try_for_each(|entry| self.of_pool(entry, ()))?;
+        let mut limit = Limit {
+            measure,
+            rate,
+            policy: Policy::Fixed,
+            statuses: Statuses::default(),
+            zone: None,
+            bans_ms: Vec::new(),
+            name: section.name.clone(),
+            mode: self.option(&section.mode, "mode", &settings.mode)?,
+        };
+        if measure == Measure::Requests {
+            limit.statuses = self.option(&section.count_status, "count_status", &settings.count_status)?;
+        }
+        if rate.window.is_calendar() {
+            limit.zone = self.of_pool("timezone", settings.calendar.zone())?.map(str::to_owned);
+        } else if measure == Measure::Requests {
+            limit.policy = self.option(&section.policy, "policy", &settings.policy)?;
+        }
+        (!section.is_unclear).then_some(limit)
+    }
+
+    fn finish(mut self) -> Plan {
+        let mut versions: Vec<Version> = Vec::new();
+        for (name, limit) in self.limits {
+            // A repeated rule would count each request twice.
+            if let Some(same) =
+                versions.iter_mut().flat_map(|it| &mut it.limits).find(|it| it.stem(None) == limit.stem(None))
+            {
+                same.mode = same.mode.min(limit.mode);
+            } else if let Some(version) = versions.iter_mut().find(|it| it.name == name) {
+                version.limits.push(limit);
+            } else {
+                versions.push(Version { name, limits: vec![limit], clients: self.settings.clients() });
+            }
+        }
+        self.faults.dedup();
+        let groups = versions.into_iter().map(|version| Group::new(version, &self.settings.calendar));
+        Plan { groups: groups.collect(), is_off: false, faults: self.faults }
+    }
+}
+
+/// The name of a location's rule without `name=`. Only its text tells it from the rules of other locations.
+fn as_typed(section: &Section, Rate { amount, window }: Rate) -> String {
+    let policy = section.policy.or(None).map(|policy| policy.name().to_owned());
+    let statuses = section.count_status.or(None).map(|statuses| format!("status={statuses}"));
+    policy.into_iter().chain(statuses).fold(format!("{amount}/{window}"), |name, option| name + " " + &option)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::limit::BanKey;
     use crate::tests::settings;
 
     fn keys(entries: &[(&str, &str)], location: &str) -> Vec<String> {
-        let plan = settings(entries).plan(&Location::parse(location).expect(location), b"c", || 0);
-        let limits = plan.rules.into_iter().chain(plan.worker_time).map(|limit| limit.key);
-        let keys = limits.chain(plan.concurrency.map(|it| it.key)).chain(plan.ban.map(|it| it.key()));
+        let mut plan = settings(entries).plan("pool", location);
+        plan.groups.iter_mut().for_each(|group| group.follow(b"", 0));
+        let keys = plan.rules().map(|NamedRule { counter, .. }| match counter.limit.measure {
+            Measure::Ban => counter.limit.ban_key(BanKey::Banned, counter.limit.mode, b"c"),
+            _ => counter.key(b"c"),
+        });
         keys.map(|key| String::from_utf8_lossy(&key["request:".len()..]).into()).collect()
+    }
+
+    fn names(plan: &Plan) -> String {
+        plan.rules().map(|rule| rule.name.replace("pool/", "")).collect::<Vec<_>>().join(" ")
     }
 
     #[test]
@@ -174,12 +224,45 @@ mod tests {
         );
         assert_eq!(
             keys(&pool, "concurrency=1 worker_time=0.5/month ban=off name=a"),
-            ["50/day 1970-01-01:c", "9/60 gcra:c", "worker_time=0.5/month 1970-01 a:c", "concurrency=1 a:c"]
+            ["9/60 gcra:c", "50/day 1970-01-01:c", "worker_time=0.5/month 1970-01 a:c", "concurrency=1 a:c"]
         );
+        assert_eq!(keys(&pool[..1], "+5/m count_status=400-499 name=a"), ["9/60:c", "5/60 status=4xx a:c"]);
+        assert!(keys(&pool, " 'OFF' ").is_empty());
     }
 
     #[test]
     fn an_observed_ban_is_apart_from_an_enforced_one() {
-        assert_ne!(keys(&[("mode", "observe")], "ban=5"), keys(&[], "ban=5"));
+        assert_ne!(keys(&[("mode", "observe")], "1/1 ban=5"), keys(&[], "1/1 ban=5"));
+    }
+
+    #[test]
+    fn an_unclear_value_disables_only_what_depends_on_it() {
+        let pool = [("limit", "9"), ("rules", "9/day"), ("worker_time", "9/m"), ("concurrency", "9"), ("ban", "9")];
+        let all = "1m day worker_time concurrency ban";
+        for entry in crate::settings::all() {
+            let expected = match entry.name.trim_start_matches("ephpm_ratelimit.") {
+                "key" | "trusted_proxies" | "exclude" | "mode" => "",
+                "limit" | "window" | "policy" | "rules" | "timezone" => "pool worker_time concurrency ban",
+                "count_status" => "worker_time concurrency ban",
+                "worker_time" => "1m day concurrency ban",
+                "concurrency" | "concurrency_ttl" => "1m day worker_time ban",
+                "ban" | "ban_after" => "1m day worker_time concurrency",
+                _ => all,
+            };
+            let mut settings = settings(&pool);
+            let fault = settings.set(entry, "? ?").unwrap_err();
+            let plan = settings.plan("pool", "");
+            assert_eq!(names(&plan), expected, "{fault}");
+            assert_eq!(plan.faults.contains(&fault), expected != all, "{fault}");
+            settings.set(entry, entry.default).unwrap();
+            assert!(settings.faults.is_empty(), "a pool can correct {}", entry.name);
+        }
+        for (location, expected) in [
+            ("1/s 2/M ban=On name=a", "a worker_time concurrency"),
+            ("1/s 1,500/m name=a + 1/s name=b", "b worker_time concurrency ban"),
+            ("+1/s obsreve", all),
+        ] {
+            assert_eq!(names(&settings(&pool).plan("pool", location)), expected, "{location}");
+        }
     }
 }

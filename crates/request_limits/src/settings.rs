@@ -1,15 +1,24 @@
 //! The settings of `ephpm_ratelimit.` in php.ini.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use kv_store::config::parse;
 use kv_store::config::settings::{Setting, put};
-use kv_store::ratelimit::{LIMIT_MAX, Policy, WINDOW_MS_MAX};
+use kv_store::ratelimit::Policy;
 use kv_store::settings;
 
 use super::address::Networks;
+use super::calendar::Calendar;
+use super::catalog::Clients;
 use super::forwarded::X_FORWARDED_FOR;
+use super::limit::Mode;
+use super::location::{Section, Sections};
 use super::rate::{Rate, Window};
+use super::secret::is_secret_variable;
+use super::statuses::Statuses;
+use super::typed::{self, Typed, quoted};
+
+const PREFIX: &str = "ephpm_ratelimit.";
 
 /// The names of the entries whose value is a list.
 pub const LISTS: [&str; 6] = [
@@ -49,11 +58,13 @@ pub struct RequestLimitSettings {
     /// Its window.
     pub window: Window,
     /// Further limits with their windows.
-    pub rules: Vec<Rate>,
+    pub(crate) rules: Vec<Section>,
+    /// The time zone of days and months.
+    pub(crate) calendar: Calendar,
     /// The answers that `limit` and `rules` count.
     pub count_status: Statuses,
     /// Requests in flight; 0: no limit.
-    pub concurrency: u32,
+    pub concurrency: u64,
     /// A request counts as in flight for at most so many milliseconds.
     pub concurrency_ttl_ms: u64,
     /// The budget of worker time.
@@ -76,16 +87,16 @@ pub struct RequestLimitSettings {
     pub exclude: Networks,
     /// HTTP status of a refused request.
     pub status: u16,
-    /// Whether a request over the limit is refused, or only counted as such.
-    pub enforce: bool,
+    /// The mode of blocks, and of the limits without their own.
+    pub mode: Mode,
     /// The behaviour while the owner is unreachable.
     pub degraded: Degraded,
     /// Whether allowed requests get the `RateLimit` fields.
     pub headers: bool,
     /// Whether CORS preflights are limited like other requests.
     pub count_preflights: bool,
-    /// What is wrong with each entry that has an invalid value or an unknown name, by its name.
-    pub faults: BTreeMap<String, String>,
+    /// What is wrong with each entry that is unclear, by its name without the prefix.
+    pub faults: BTreeMap<&'static str, String>,
 }
 
 impl Default for RequestLimitSettings {
@@ -107,7 +118,8 @@ impl Default for RequestLimitSettings {
             ipv6_prefix: 64,
             exclude: Networks::default(),
             status: 429,
-            enforce: true,
+            mode: Mode::Enforce,
+            calendar: Calendar::UTC,
             degraded: Degraded::Local,
             headers: true,
             count_preflights: false,
@@ -119,95 +131,99 @@ impl Default for RequestLimitSettings {
 impl RequestLimitSettings {
     /// Takes the value of an entry. If it is invalid, returns the fault, which stays until the entry gets a valid value.
     pub fn set(&mut self, setting: &Setting<Self>, value: &str) -> Result<(), String> {
-        self.faults.remove(setting.name);
+        let entry = &setting.name[PREFIX.len()..];
+        self.faults.remove(entry);
         (setting.apply)(self, value).ok_or_else(|| {
-            let fault = setting.fault(value);
-            self.faults.insert(setting.name.into(), fault.clone());
+            let with_cause = |cause| format!("{}: {} is not allowed ({cause})", setting.name, quoted(value));
+            let fault = cause(entry, value).map_or_else(|| setting.fault(value), with_cause);
+            self.faults.insert(entry, fault.clone());
             fault
         })
+    }
+
+    /// Takes an entry whose name no setting has. If it looks like a slip for one of the `unset` ones, that is unclear.
+    pub fn set_unknown<'a>(&mut self, name: &str, value: &str, unset: impl Iterator<Item = &'a Setting<Self>>) {
+        for setting in unset {
+            let entry = &setting.name[PREFIX.len()..];
+            let edits = strsim::osa_distance(&name.to_ascii_lowercase(), setting.name);
+            if edits <= (entry.len() / 4).max(1) && setting.allows(value) {
+                self.faults
+                    .insert(entry, format!("{} is not a setting, but {} is", name.escape_default(), setting.name));
+            }
+        }
     }
 
     /// Whether the pool has any limit.
     pub fn has_limit(&self) -> bool {
         self.limit != 0 || !self.rules.is_empty() || self.concurrency != 0 || self.worker_time.is_some()
     }
-}
 
-/// A set of HTTP statuses, each as `401` or `4xx`. The empty set stands for any status.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Statuses(BTreeSet<String>);
-
-impl Statuses {
-    pub(super) fn parse(text: &str) -> Option<Self> {
-        let status = |item: &str| {
-            let item = item.to_ascii_lowercase();
-            matches!(item.as_bytes(), [b'1'..=b'5', b'0'..=b'9', b'0'..=b'9'] | [b'1'..=b'5', b'x', b'x'])
-                .then_some(item)
-        };
-        Some(Self(list(text, status)?.into_iter().collect()))
+    /// The entries that say which address a client has, and whether that is limited.
+    pub(crate) fn entries_of_address(&self) -> &'static [&'static str] {
+        let all = &["address_header", "trusted_proxies", "exclude"];
+        &all[usize::from(self.trusted_proxies == Networks::default())..]
     }
 
-    /// Whether every answer counts.
-    pub fn is_any(&self) -> bool {
-        self.0.is_empty()
+    /// The fault for which no block applies.
+    pub fn fault_of_blocks(&self) -> Option<&String> {
+        self.entries_of_address().iter().chain(&["mode"]).find_map(|entry| self.faults.get(entry))
     }
 
-    /// Whether an answer with this status counts.
-    pub fn contains(&self, status: u16) -> bool {
-        self.is_any() || self.0.contains(&status.to_string()) || self.0.contains(&format!("{}xx", status / 100))
-    }
-
-    /// Keeps a rule's count apart from that of the same rule with other statuses.
-    pub(super) fn in_key(&self) -> String {
-        self.0.iter().enumerate().flat_map(|(at, status)| [if at == 0 { " status=" } else { "," }, status]).collect()
+    /// What other processes must know of its clients.
+    pub fn clients(&self) -> Clients {
+        let is_secret = self.key.iter().any(|part| matches!(part, Part::Variable(name) if is_secret_variable(name)));
+        Clients { ipv6_prefix: self.ipv6_prefix, has_parts: self.key.len() > 1, is_secret }
     }
 }
 
-/// Most items of a list. Each rule costs a call, and the other lists are parts of keys.
-pub(super) const ITEMS_MAX: usize = 8;
-
-fn is_off(text: &str) -> bool {
-    parse::switch(text) == Some(false)
+/// Whether no limit depends on the entry with this name, so that its default stands in for an unclear value.
+pub fn has_safe_default(name: &str) -> bool {
+    matches!(name.trim_start_matches(PREFIX), "status" | "degraded" | "headers" | "count_preflights")
 }
 
-fn list<T>(text: &str, item: impl Fn(&str) -> Option<T>) -> Option<Vec<T>> {
-    let items = parse::items(if is_off(text) { "" } else { text }).map(item).collect::<Option<Vec<_>>>();
-    items.filter(|items| items.len() <= ITEMS_MAX)
+/// Whether the entry with this name needs the text from which PHP has computed `parsed`, such as `On` or `401|403`.
+pub fn needs_typed(name: &str, parsed: &str) -> bool {
+    match name.trim_start_matches(PREFIX) {
+        "headers" | "count_preflights" => false,
+        // For the other entries, `off` and an empty value are the same.
+        "limit" | "mode" => true,
+        _ => !parsed.is_empty(),
+    }
 }
 
-pub(super) fn concurrency(text: &str) -> Option<u32> {
-    if is_off(text) { Some(0) } else { parse::integer(text, 0..=1_000).map(|places| places as u32) }
+/// Why a value is unclear. `None`: the list of allowed values says it.
+fn cause(entry: &str, value: &str) -> Option<String> {
+    match entry {
+        "limit" if value.contains('/') => Some("a limit with its window belongs into ephpm_ratelimit.rules".into()),
+        "limit" => typed::requests(value).err(),
+        "window" => Window::parse(value).err(),
+        "rules" => rules(value, &mut Vec::new()).err(),
+        "count_status" => Statuses::parse(value).err(),
+        "concurrency" => typed::places(value).err(),
+        "concurrency_ttl" => typed::time(value).err(),
+        "worker_time" => typed::worker_time(value).err(),
+        "ban" => typed::ban(value).err(),
+        "ban_after" => typed::ban_after(value).err(),
+        "timezone" => Calendar::parse(value).err(),
+        _ => None,
+    }
 }
 
-pub(super) fn worker_time(text: &str) -> Option<Option<Rate>> {
-    if is_off(text) { Some(None) } else { Rate::of_time(&parse::word(text)).map(Some) }
-}
-
-pub(super) fn ban(text: &str) -> Option<Vec<u64>> {
-    list(text, seconds)
-}
-
-pub(super) fn ban_after(text: &str) -> Option<Rate> {
-    Rate::of_requests(&parse::word(text)).filter(|rate| matches!(rate.window, Window::Ms(_)))
-}
-
-/// Parses a number of requests.
-pub(super) fn limit(text: &str) -> Option<u64> {
-    parse::integer(text, 0..=LIMIT_MAX)
-}
-
-/// Parses seconds with up to three decimals. Returns milliseconds.
-pub(super) fn seconds(text: &str) -> Option<u64> {
-    let (whole, part) = text.split_once('.').unwrap_or((text, "0"));
-    let whole = parse::integer(whole, 0..=WINDOW_MS_MAX / 1_000)?;
-    let part = (part.len() <= 3).then(|| parse::integer(&format!("{part:0<3}"), 0..=999)).flatten()?;
-    let ms = whole * 1_000 + part;
-    (1..=WINDOW_MS_MAX).contains(&ms).then_some(ms)
-}
-
-/// Parses the name of a policy.
-pub(super) fn policy(text: &str) -> Option<Policy> {
-    Policy::of(parse::word(text).as_bytes())
+/// Stores the clear rules, also if others are unclear.
+fn rules(text: &str, clear: &mut Vec<Section>) -> Typed<()> {
+    let Sections { all, faults } = if typed::is_off(text) { Sections::default() } else { Sections::parse(text) };
+    *clear = all.iter().filter(|it| !it.is_unclear && it.rules.iter().any(Option::is_some)).cloned().collect();
+    match faults.into_iter().next() {
+        Some((item, cause)) if item == quoted(text) => Err(cause),
+        Some((item, cause)) => Err(format!("{item}: {cause}")),
+        None if all.iter().any(Section::has_other_limit) => {
+            Err("concurrency, worker_time and bans have their own entries".into())
+        }
+        None if all.iter().any(|it| it.rules.is_empty() && *it != Section::default()) => {
+            Err("an option has no rule".into())
+        }
+        None => Ok(()),
+    }
 }
 
 fn is_name(text: &str) -> bool {
@@ -232,14 +248,6 @@ fn parts(text: &str) -> Option<Vec<Part>> {
     parse::items(&parse::tighten_colons(text)).map(part).collect::<Option<Vec<_>>>().filter(|parts| !parts.is_empty())
 }
 
-fn enforce(text: &str) -> Option<bool> {
-    match parse::word(text).as_str() {
-        "enforce" => Some(true),
-        "observe" => Some(false),
-        _ => None,
-    }
-}
-
 fn degraded(text: &str) -> Option<Degraded> {
     match parse::word(text).as_str() {
         "local" => Some(Degraded::Local),
@@ -251,13 +259,13 @@ fn degraded(text: &str) -> Option<Degraded> {
 
 /// The table, in the order of the documentation.
 pub fn all() -> &'static [Setting<RequestLimitSettings>] {
-    static ALL: [Setting<RequestLimitSettings>; 20] = settings! { "ephpm_ratelimit.":
-        "limit", "0", "requests that a client may make in a window; 0 for no limit", "0 to 4294967295",
-            |settings, value| put(&mut settings.limit, limit(value));
-        "window", "60", "length of the window in seconds, or that of the calendar in UTC", "0.001 to 315576000, day or month",
-            |settings, value| put(&mut settings.window, Window::parse(value));
+    static ALL: [Setting<RequestLimitSettings>; 21] = settings! { "ephpm_ratelimit.":
+        "limit", "0", "requests that a client may make in a window; 0 for no limit", "0 to 4294967295, or off",
+            |settings, value| put(&mut settings.limit, typed::requests(value).ok());
+        "window", "60", "length of the window; `day` and `month` follow the calendar", "1ms to 10y, such as 60, 5m or hour; day or month",
+            |settings, value| put(&mut settings.window, Window::parse(value).ok());
         "policy", "fixed", "how requests are counted", "fixed, sliding, gcra or allowance",
-            |settings, value| put(&mut settings.policy, policy(value));
+            |settings, value| put(&mut settings.policy, typed::policy(value).ok());
         "key", "ip", "what identifies a client", "a list of ip, header:NAME and server:NAME",
             |settings, value| put(&mut settings.key, parts(value));
         "trusted_proxies", "", "proxies that may name the client",
@@ -272,8 +280,8 @@ pub fn all() -> &'static [Setting<RequestLimitSettings>] {
             |settings, value| put(&mut settings.exclude, Networks::parse(value, false));
         "status", "429", "HTTP status of what is over the limit", "400 to 599",
             |settings, value| put(&mut settings.status, parse::integer(value, 400..=599).map(|n| n as u16));
-        "mode", "enforce", "whether what is over the limit is refused, or only counted as such", "enforce or observe",
-            |settings, value| put(&mut settings.enforce, enforce(value));
+        "mode", "enforce", "whether what is over the limit is refused, or only counted as such", "enforce, observe or off",
+            |settings, value| put(&mut settings.mode, typed::mode(value).ok());
         "degraded", "local", "without the key's owner: this host decides alone, allows all, or allows nothing",
             "local, open or closed",
             |settings, value| put(&mut settings.degraded, degraded(value));
@@ -282,23 +290,25 @@ pub fn all() -> &'static [Setting<RequestLimitSettings>] {
         "count_preflights", "0", "whether browsers' CORS preflights count and can be refused", "1 or 0",
             |settings, value| put(&mut settings.count_preflights, parse::switch(value));
         "rules", "", "further limits that hold at the same time",
-            "a list of up to 8 LIMIT/WINDOW, such as 10/1 or 5000/day, or empty",
-            |settings, value| put(&mut settings.rules, list(value, Rate::of_requests));
+            "up to 8 rules, such as 10/s or 5000/day, with their options; or off",
+            |settings, value| rules(value, &mut settings.rules).ok();
+        "timezone", "UTC", "where days and months end at midnight", "a zone of the system's tzdata, such as Europe/Berlin",
+            |settings, value| put(&mut settings.calendar, Calendar::parse(value).ok());
         "count_status", "", "the answers that `limit` and `rules` count; empty for all",
-            "a list of up to 8 statuses, such as 401 or 4xx, or empty",
-            |settings, value| put(&mut settings.count_status, Statuses::parse(value));
+            "a list of up to 8 statuses, such as 401, 4xx or 500-504, or empty",
+            |settings, value| put(&mut settings.count_status, Statuses::parse(value).ok());
         "concurrency", "0", "requests that a client may have in flight; 0 for no limit", "0 to 1000",
-            |settings, value| put(&mut settings.concurrency, concurrency(value));
-        "concurrency_ttl", "300", "seconds after which a request no longer counts as in flight", "0.001 to 315576000",
-            |settings, value| put(&mut settings.concurrency_ttl_ms, seconds(value));
-        "worker_time", "", "seconds that a client's requests may take in a window",
-            "SECONDS/WINDOW with up to 2000000 seconds, such as 30/60, or empty",
-            |settings, value| put(&mut settings.worker_time, worker_time(value));
-        "ban", "", "seconds of a client's first ban, its second and so on; empty for no automatic bans",
-            "a list of up to 8 numbers from 0.001 to 315576000, or empty",
-            |settings, value| put(&mut settings.ban, ban(value));
-        "ban_after", "10/60", "so many refusals in so many seconds begin a ban", "REFUSALS/SECONDS",
-            |settings, value| put(&mut settings.ban_after, ban_after(value));
+            |settings, value| put(&mut settings.concurrency, typed::places(value).ok());
+        "concurrency_ttl", "300", "time after which a request no longer counts as in flight", "1ms to 10y, such as 300 or 5m",
+            |settings, value| put(&mut settings.concurrency_ttl_ms, typed::time(value).ok());
+        "worker_time", "", "time that a client's requests may take in a window",
+            "TIME/WINDOW with up to 2000000 seconds, such as 30s/minute, or off",
+            |settings, value| put(&mut settings.worker_time, typed::worker_time(value).ok());
+        "ban", "", "length of a client's first ban, its second and so on; empty for no automatic bans",
+            "a list of up to 8 times from 1ms to 10y, such as 60 or 1h, or off",
+            |settings, value| put(&mut settings.ban, typed::ban(value).ok());
+        "ban_after", "10/60", "so many refusals in this time begin a ban", "REFUSALS/TIME, such as 10/minute",
+            |settings, value| put(&mut settings.ban_after, typed::ban_after(value).ok());
     };
     &ALL
 }
@@ -306,7 +316,6 @@ pub fn all() -> &'static [Setting<RequestLimitSettings>] {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::location::Location;
 
     #[test]
     fn the_defaults_of_the_table_are_the_default_settings() {
@@ -317,41 +326,20 @@ mod tests {
         assert_eq!(settings, RequestLimitSettings::default());
     }
 
-    fn set(settings: &mut RequestLimitSettings, name: &str, value: &str) -> Result<(), String> {
-        settings.set(all().iter().find(|entry| entry.name.ends_with(name)).expect(name), value)
-    }
-
     #[test]
-    fn an_unclear_entry_suspends_each_limit_that_depends_on_it() {
-        let [own_rule, own_policy] = ["5/1", "5/1 gcra"].map(|text| Location::parse(text).unwrap());
-        for entry in all() {
-            let mut settings = RequestLimitSettings { limit: 7, ..RequestLimitSettings::default() };
-            let fault = settings.set(entry, "? ?").unwrap_err();
-            assert_eq!(settings.limits(&Location::default()), Err(fault.as_str()));
-            let is_among = |names: &[&str]| names.contains(&entry.name.trim_start_matches("ephpm_ratelimit."));
-            assert_eq!(settings.limits(&own_rule).is_ok(), is_among(&["limit", "window", "rules"]), "{fault}");
-            assert_eq!(
-                settings.limits(&own_policy).is_ok(),
-                is_among(&["limit", "window", "rules", "policy"]),
-                "{fault}"
-            );
-            assert_eq!(settings.limits(&Location::parse("off").unwrap()), Ok(false));
-            settings.set(entry, entry.default).unwrap();
-            assert!(settings.limits(&Location::default()).is_ok(), "a pool can correct {}", entry.name);
+    fn without_a_limit_only_an_unclear_limit_matters() {
+        for (name, faults) in [(".mode", 0), (".limit", 1)] {
+            let mut settings = RequestLimitSettings::default();
+            settings.set(all().iter().find(|entry| entry.name.ends_with(name)).expect(name), "?").unwrap_err();
+            assert_eq!(settings.plan("pool", "").faults.len(), faults);
         }
     }
 
     #[test]
-    fn without_a_limit_only_an_unclear_limit_matters() {
-        let mut settings = RequestLimitSettings::default();
-        assert!(set(&mut settings, ".mode", "?").is_err() && settings.limits(&Location::default()) == Ok(false));
-        assert!(set(&mut settings, ".limit", "?").is_err() && settings.limits(&Location::default()).is_err());
-    }
-
-    #[test]
     fn seconds_may_have_decimals() {
-        for (text, ms) in [("60", 60_000), ("0.2", 200), ("1.25", 1_250), ("0.001", 1), ("315576000", WINDOW_MS_MAX)] {
-            assert_eq!(seconds(text), Some(ms), "{text}");
+        for (text, ms) in [("60", 60_000), ("0.2", 200), ("1.25", 1_250), ("0.001", 1), ("315576000", 315_576_000_000)]
+        {
+            assert_eq!(typed::time(text), Ok(ms), "{text}");
         }
     }
 }

@@ -22,7 +22,8 @@ final class LimitRequests
         try {
             $response = $next($request);
         } finally {
-            RequestLimit::finish($answer, $response?->getStatusCode());
+            $challenge = implode(', ', $response?->headers->all('WWW-Authenticate') ?? []);
+            RequestLimit::finish($answer, $response?->getStatusCode(), $challenge);
         }
         foreach ($answer['headers'] as $name => $value) {
             $response->headers->has($name) || $response->headers->set($name, $value);

@@ -19,7 +19,7 @@ final class Fault
                 ? null : 'must be "0" or come from the previous page',
             'count' => $value < 1 ? 'must be greater than 0' : null,
             'user' => $value === '' || strlen($value) > 256 ? 'must have 1 to 256 bytes' : null,
-            'key', 'client' => $value === '' ? 'must not be empty' : self::longer($value, 1024),
+            'key', 'client', 'rule', 'to' => $value === '' ? 'must not be empty' : self::longer($value ?? '', 1024),
             'value', 'expected', 'new', 'token' => self::longer($value ?? '', Host::here()->valueMax),
             'ttl', 'wait' => self::ofSeconds($value, $value >= 0, 'must be greater than or equal to 0'),
             'window', 'seconds' => $value === null ? null : self::ofSeconds($value, $value > 0, 'must be greater than 0'),

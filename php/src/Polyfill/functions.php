@@ -4,6 +4,7 @@
 declare(strict_types=1);
 
 use Ephpm\Kv\Polyfill\Call;
+use Ephpm\Kv\Polyfill\Changes;
 use Ephpm\Kv\Polyfill\Clients;
 use Ephpm\Kv\Polyfill\Drain;
 use Ephpm\Kv\Polyfill\Fault;
@@ -256,7 +257,7 @@ function ephpm_ratelimit_unblock(string $client, bool $all_namespaces = false): 
     return $call->run('del', 0, static fn(Store $keys, Store $limits) => Clients::unblock($limits, $client));
 }
 
-function ephpm_ratelimit_finish(int $ticket, int $status = 0): bool
+function ephpm_ratelimit_finish(int $ticket, int $status = 0, string $challenge = ""): bool
 {
     new Call(__FUNCTION__, func_num_args(), get_defined_vars());
     return false;
@@ -273,6 +274,48 @@ function ephpm_ratelimit_bans(bool $all_namespaces = false): array
 {
     $call = new Call(__FUNCTION__, func_num_args(), get_defined_vars());
     return $call->run('get', [], static fn(Store $keys, Store $limits) => Clients::bans($limits));
+}
+
+function ephpm_ratelimit_rules(): array
+{
+    new Call(__FUNCTION__, func_num_args(), get_defined_vars());
+    return [];
+}
+
+function ephpm_ratelimit_usage(string $client): array
+{
+    new Call(__FUNCTION__, func_num_args(), get_defined_vars());
+    return [];
+}
+
+function ephpm_ratelimit_reset_rule(string $rule, string $client): bool
+{
+    new Call(__FUNCTION__, func_num_args(), get_defined_vars());
+    return false;
+}
+
+function ephpm_ratelimit_change(string $rule, string $to, ?string $client = null, int|float $ttl = 0): bool
+{
+    new Call(__FUNCTION__, func_num_args(), get_defined_vars());
+    return Host::here()->enabled && Changes::set($rule, $to, $client, $ttl);
+}
+
+function ephpm_ratelimit_changes(): array
+{
+    new Call(__FUNCTION__, func_num_args(), get_defined_vars());
+    return Changes::all();
+}
+
+function ephpm_ratelimit_clear_changes(?string $rule = null, ?string $client = null): int
+{
+    new Call(__FUNCTION__, func_num_args(), get_defined_vars());
+    return Changes::clear($rule, $client);
+}
+
+function ephpm_kv_check(string $location = "", ?string $pool = null, array $entries = []): array
+{
+    new Call(__FUNCTION__, func_num_args(), get_defined_vars());
+    return ['settings' => [], 'rules' => [], 'faults' => ['PHP lacks the extension ephpm_kv']];
 }
 
 function ephpm_kv_session_user(string $user): bool

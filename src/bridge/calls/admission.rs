@@ -1,21 +1,30 @@
 //! Decides a request by all its limits. `in_flight` settles what it has taken. See `docs/design/limits.md`.
 
+use std::cell::{Cell, OnceCell};
+use std::cmp::Reverse;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use kv_request_limits::RequestLimit;
-use kv_request_limits::plan::{Concurrency, Plan};
+use kv_request_limits::Variables;
+use kv_request_limits::change::Terms;
+use kv_request_limits::client::Client;
+use kv_request_limits::fields::RequestLimit;
+use kv_request_limits::group::NamedRule;
+use kv_request_limits::limit::{BanKey, Measure, Mode};
+use kv_request_limits::plan::Plan;
 use kv_request_limits::settings::{Degraded, RequestLimitSettings};
 use kv_store::error::Refusal;
 use kv_store::outcomes::CallOutcome;
 use kv_store::ratelimit::{Decision, Hit, Policy, Rule};
 use kv_store::record::{Key, KeyBuf};
+use kv_store::segment::appendix::Ruling;
 use kv_store::segment::holder::Holder;
 
-use super::bans::{NO_RULE, denial};
-use super::in_flight::{CountedHit, InFlight, Place, answered_key};
+use super::bans::{NO_RULE, NewBan, denial};
+use super::in_flight::{CountedHit, InFlight, Meter, Place, answered_key};
 use super::locks::LockRequest;
+use super::rules::{Rules, Used};
 use super::session::bytes_of;
 use super::thread_stats;
 use crate::bridge::host::{Host, SegmentAccess};
@@ -26,11 +35,13 @@ const DEGRADED_WINDOW_MS: u64 = 10_000;
 /// The wait that a refusal names if no time is known.
 const RETRY_MS: u64 = 1_000;
 
+const PEEK: Hit = Hit { cost: 1, counts: false };
+
 /// The limit that speaks for a request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Decider<'p> {
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Decider {
     /// A rule that counts requests.
-    Rule(&'p RequestLimit),
+    Rule(RequestLimit),
     /// The requests in flight.
     Concurrency,
     /// The budget of worker time.
@@ -41,151 +52,291 @@ pub enum Decider<'p> {
     NoOwner,
 }
 
-type Decided<'p> = (Decider<'p>, Decision);
+type Decided = (Decider, Decision);
 
 /// The result of [`Host::admit`].
 #[derive(Default)]
-pub struct Verdict<'p> {
-    /// The refusal, or else the rule with the fewest requests left.
-    pub decided: Option<Decided<'p>>,
-    /// A limit has no room, whatever `ephpm_ratelimit.degraded` makes of that.
+pub struct Verdict {
+    /// The refusal, or else the enforced rule with the fewest requests left.
+    pub decided: Option<Decided>,
+    /// A limit has no room, whatever its mode and `ephpm_ratelimit.degraded` make of that.
     pub is_over_limit: bool,
     /// Why a limit was not applied.
     pub failure: Option<Refusal>,
+    /// A rule that the catalog has not taken, and why.
+    pub unlisted: Option<(String, Refusal)>,
+    /// The ban that the request has begun, if the log has room for it.
+    pub new_ban: Option<Box<NewBan>>,
     /// For [`Host::finish_request`], if the request's end matters.
     pub ticket: Option<u64>,
 }
 
-impl Verdict<'_> {
+impl Verdict {
     /// The verdict on a client whose ban lasts for `left_ms`.
     pub fn banned(left_ms: u64) -> Self {
         Self { decided: Some((Decider::Ban, denial(left_ms))), ..Self::default() }
     }
 }
 
-/// One request on its way through its limits. The `Err` of a step is its refusal.
-struct Admission<'a, 'p> {
-    host: &'a Host,
-    access: &'a SegmentAccess,
-    namespace: &'a [u8],
+/// A rule as it applies to one request.
+struct Applied<'p> {
+    rule: &'p NamedRule,
+    terms: Terms,
+    key: Vec<u8>,
+    /// What the client has used under former versions of the rule.
+    carried: OnceCell<Used>,
+    /// What the metrics get if the request passes.
+    ruling: Cell<Ruling>,
+}
+
+impl Applied<'_> {
+    fn measure(&self) -> Measure {
+        self.rule.counter.limit.measure
+    }
+
+    /// The rule as the client and the operator know it.
+    fn whole(&self) -> Rule {
+        self.rule.counter.rule(self.terms.amount)
+    }
+
+    fn decider(&self) -> Decider {
+        Decider::Rule(RequestLimit { name: self.rule.header_name.clone(), rule: self.whole() })
+    }
+}
+
+/// One request on its way through the limits of one mode. The `Err` of a step is its refusal.
+struct Admission<'a> {
+    rules: Rules<'a>,
     settings: &'a RequestLimitSettings,
+    identity: &'a [u8],
     taken: InFlight,
-    verdict: Verdict<'p>,
+    strictest: Option<Decided>,
+    verdict: Verdict,
 }
 
 impl Host {
     /// Decides a request. A refused one uses up no limit. The script does not see whether that was degraded.
     /// `None`: the extension is disabled.
-    pub fn admit<'p>(&self, namespace: &[u8], settings: &RequestLimitSettings, plan: &'p Plan) -> Option<Verdict<'p>> {
-        let access = self.access().ok()?;
-        if let Some(left_ms) = plan.ban.as_ref().and_then(|ban| self.refuse_banned(namespace, &[ban.key()])) {
-            return Some(Verdict::banned(left_ms));
+    pub fn admit(
+        &self,
+        namespace: &[u8],
+        settings: &RequestLimitSettings,
+        plan: &mut Plan,
+        client: &Client,
+        given: Variables,
+    ) -> Option<Verdict> {
+        let rules = Rules::of(self, namespace).ok()?;
+        let mut verdict = Verdict::default();
+        for group in &mut plan.groups {
+            if let Err(refusal) = rules.follow(group) {
+                verdict.unlisted = Some((group.rules[0].name.clone(), refusal));
+            }
         }
-        let (taken, verdict) = Default::default();
-        let mut admission = Admission { host: self, access, namespace, settings, taken, verdict };
-        let passed = admission.pass(plan).map_err(|refusal| admission.excuse_running(plan, refusal));
-        let Admission { taken, mut verdict, .. } = admission;
-        match passed {
-            Ok(()) => verdict.ticket = taken.open(namespace, plan),
-            Err((decider, decision)) => {
-                self.give_back(taken);
-                // A browser cannot know how many requests it may send at once, so those refusals lead to no ban.
-                let ban = plan.ban.as_ref().filter(|_| verdict.is_over_limit && decider != Decider::Concurrency);
-                verdict.decided = Some(match ban.and_then(|ban| self.escalate(namespace, ban).ok()?) {
-                    Some(length_ms) => (Decider::Ban, denial(length_ms.max(decision.retry_ms))),
-                    None => (decider, decision),
-                });
+        let identity = &settings.identity(client, given);
+        let changed = rules.changed_clients(|index| index.targets(settings, client, given));
+        let mut all = Vec::new();
+        for rule in plan.rules() {
+            let (terms, key) = (rules.terms(rule, &changed), rule.counter.key(identity));
+            all.push(Applied { rule, terms, key, carried: OnceCell::new(), ruling: Ruling::Allowed.into() });
+        }
+        // The longest window is first, because its refusal has the longest wait.
+        all.sort_by_key(|it| (it.terms.mode, it.measure(), Reverse(it.whole().window_ms), it.terms.amount));
+        let of_mode = |mode| {
+            &all[all.partition_point(|it| it.terms.mode < mode)..all.partition_point(|it| it.terms.mode <= mode)]
+        };
+        let mut admission =
+            Admission { rules, settings, identity, taken: InFlight::default(), strictest: None, verdict };
+        match admission.pass(of_mode(Mode::Enforce), &all) {
+            Err(refusal) => admission.verdict.decided = Some(refusal),
+            Ok(mut taken) => {
+                admission.verdict.decided = admission.strictest.take();
+                // Observed limits count as they would if they were enforced, and their refusal goes nowhere.
+                if let observed @ [_, ..] = of_mode(Mode::Observe) {
+                    taken.append(admission.pass(observed, observed).unwrap_or_default());
+                }
+                admission.verdict.ticket = taken.open(rules.access, given);
             }
         }
         thread_stats::set_degraded(false);
-        Some(verdict)
+        Some(admission.verdict)
     }
 }
 
-impl<'p> Admission<'_, 'p> {
-    fn pass(&mut self, plan: &'p Plan) -> Result<(), Decided<'p>> {
-        let rules = &plan.rules;
-        // A client over one rule must not cost calls for its other limits.
-        if rules.len() > 1 || plan.concurrency.is_some() || plan.worker_time.is_some() {
-            rules.iter().try_for_each(|limit| self.check_without_call(limit))?;
+impl Admission<'_> {
+    /// Takes from all `limits` or from none. A refusal counts towards the bans among `bans`.
+    fn pass(&mut self, limits: &[Applied<'_>], bans: &[Applied<'_>]) -> Result<InFlight, Decided> {
+        let refused = self.first_refusal(limits);
+        let taken = std::mem::take(&mut self.taken);
+        let Some((limit, refusal)) = refused else {
+            limits.iter().for_each(|limit| self.count(limit, limit.ruling.get()));
+            return Ok(taken);
+        };
+        self.rules.host.give_back(taken);
+        self.count(limit, if limit.terms.mode == Mode::Enforce { Ruling::Refused } else { Ruling::Observed });
+        // A browser cannot know how many requests it may send at once, so those refusals lead to no ban.
+        if !self.verdict.is_over_limit || matches!(refusal.0, Decider::Concurrency | Decider::Ban) {
+            return Err(refusal);
+        } else if self.is_full_of_running(limit) {
+            return Err((Decider::Concurrency, denial(RETRY_MS)));
         }
-        plan.worker_time.iter().try_for_each(|budget| self.check_budget(budget))?;
-        plan.concurrency.iter().try_for_each(|concurrency| self.enter(concurrency))?;
-        let may_refund = rules.len() > 1 || !plan.count_status.is_any();
-        rules.iter().try_for_each(|limit| self.hit(limit, may_refund))
+        let bans = bans.iter().filter(|it| it.measure() == Measure::Ban && it.terms.mode != Mode::Off);
+        Err(bans.fold(refusal, |refusal, ban| self.escalate(ban, limit, refusal)))
+    }
+
+    fn first_refusal<'l, 'p>(&mut self, limits: &'l [Applied<'p>]) -> Option<(&'l Applied<'p>, Decided)> {
+        let counting = limits.iter().filter(|it| it.measure() != Measure::Ban).count();
+        // A client over one rule must not cost calls for its other limits.
+        let without_call = limits.iter().find_map(|limit| match limit.measure() {
+            Measure::Ban => Some((limit, self.check_ban(limit).err()?)),
+            Measure::Requests if counting > 1 => Some((limit, self.check_without_call(limit).err()?)),
+            _ => None,
+        });
+        let mut take = |(at, limit): (usize, &'l Applied<'p>)| match limit.measure() {
+            Measure::Ban => None,
+            Measure::WorkerTime => Some((limit, self.check_budget(limit).err()?)),
+            Measure::Concurrency => Some((limit, self.enter(limit).err()?)),
+            Measure::Requests => Some((limit, self.hit(limit, &limits[at + 1..]).err()?)),
+        };
+        without_call.or_else(|| limits.iter().enumerate().find_map(&mut take))
+    }
+
+    fn count(&self, limit: &Applied<'_>, ruling: Ruling) {
+        self.rules.access.segment.appendix().rules.add(&self.rules.namespace[1..], &limit.rule.name, ruling);
+    }
+
+    fn check_ban(&self, ban: &Applied<'_>) -> Result<(), Decided> {
+        let keys = self.rules.ban_keys(ban.rule, BanKey::Banned, ban.terms.mode, self.identity);
+        let left_ms = self.rules.host.refuse_banned(self.rules.namespace, &keys);
+        left_ms.map_or(Ok(()), |left_ms| Err((Decider::Ban, denial(left_ms))))
+    }
+
+    /// Counts a refusal by `limit` towards `ban`. Returns the refusal that the client gets.
+    fn escalate(&mut self, ban: &Applied<'_>, limit: &Applied<'_>, refusal: Decided) -> Decided {
+        let mode = ban.terms.mode;
+        let Ok(Some(length_ms)) = self.rules.escalate(ban.rule, mode, self.identity) else { return refusal };
+        let access = self.rules.access;
+        if let Some(unlogged) = access.segment.appendix().ban_log.due(access.store.clock().now_ms()) {
+            let client = self.rules.shown(ban.rule.clients.hide(), self.identity);
+            self.verdict.new_ban =
+                Some(NewBan { client, rule: limit.rule.name.clone(), mode, length_ms, unlogged }.into());
+        }
+        if mode == Mode::Enforce { (Decider::Ban, denial(length_ms.max(refusal.1.retry_ms))) } else { refusal }
     }
 
     /// With `count_status`, requests that still run may have filled a rule. The client has only sent too many at once then.
-    fn excuse_running(&self, plan: &Plan, refusal: Decided<'p>) -> Decided<'p> {
-        let (Decider::Rule(limit), false, true) = (refusal.0, plan.count_status.is_any(), self.verdict.is_over_limit)
-        else {
-            return refusal;
+    fn is_full_of_running(&self, limit: &Applied<'_>) -> bool {
+        let has_room = |rule: Rule| {
+            let key = answered_key(self.rules.key(&limit.key));
+            self.rules.access.limit(key.as_key(), &rule.plain(), PEEK).is_ok_and(|it| it.allowed)
         };
-        let key = answered_key(Key { namespace: self.namespace, name: &limit.key });
-        let answered = self.access.limit(key.as_key(), &limit.rule.plain(), Hit { cost: 1, counts: false });
-        if answered.is_ok_and(|it| it.allowed) { (Decider::Concurrency, denial(RETRY_MS)) } else { refusal }
+        !limit.rule.counter.limit.statuses.is_any() && self.rest(limit).is_ok_and(has_room)
     }
 
-    fn check_without_call(&mut self, limit: &'p RequestLimit) -> Result<(), Decided<'p>> {
-        let denied = self.access.refuse_without_call(Key { namespace: self.namespace, name: &limit.key }, &limit.rule);
-        denied.map_or(Ok(()), |it| self.judge(Decider::Rule(limit), limit.within_period(it), false).map(drop))
-    }
-
-    fn hit(&mut self, limit: &'p RequestLimit, may_refund: bool) -> Result<(), Decided<'p>> {
-        let key = Key { namespace: self.namespace, name: &limit.key };
-        let asked_at = may_refund.then(Instant::now);
-        let decided = self.host.limit_request(key, &limit.rule);
-        if let Ok((decision @ Decision { allowed: true, .. }, degraded)) = &decided {
-            self.taken.hits.extend(asked_at.map(|at| CountedHit::new(key, limit.rule, at, decision)));
-            self.host.end_with_period(key, limit.left_ms.filter(|_| !degraded), decision);
+    /// The store's rule for what former versions have left of the amount. Error: they have left nothing.
+    fn rest(&self, limit: &Applied<'_>) -> Result<Rule, Decision> {
+        let carried = limit.carried.get_or_init(|| self.rules.carried(limit.rule, self.identity, limit.terms.amount));
+        match limit.terms.amount.saturating_sub(carried.amount) {
+            0 => Err(Decision { reset_ms: carried.reset_ms, ..denial(carried.retry_ms) }),
+            rest => Ok(limit.rule.counter.rule(rest)),
         }
-        let (decision, degraded) = self.or_undecided(&limit.rule, decided);
-        let decision = self.judge(Decider::Rule(limit), limit.within_period(decision), degraded)?;
-        if self.verdict.decided.is_none_or(|(_, other)| decision.remaining < other.remaining) {
-            self.verdict.decided = Some((Decider::Rule(limit), decision));
+    }
+
+    fn check_without_call(&mut self, limit: &Applied<'_>) -> Result<(), Decided> {
+        let known = |rule| self.rules.access.refuse_without_call(self.rules.key(&limit.key), &rule);
+        self.rest(limit).map_or_else(Some, known).map_or(Ok(()), |denied| self.judge_hit(limit, Ok((denied, false))))
+    }
+
+    fn hit(&mut self, limit: &Applied<'_>, later: &[Applied<'_>]) -> Result<(), Decided> {
+        let rule = match self.rest(limit) {
+            Ok(rule) => rule,
+            Err(denied) => return self.judge_hit(limit, Ok((denied, false))),
+        };
+        let key = self.rules.key(&limit.key);
+        let counter = &limit.rule.counter;
+        let statuses = &counter.limit.statuses;
+        let asked_at = (!later.is_empty() || !statuses.is_any()).then(Instant::now);
+        let decided = self.rules.host.limit_request(key, &rule);
+        if let Ok((decision @ Decision { allowed: true, .. }, degraded)) = &decided {
+            self.taken.hits.extend(asked_at.map(|at| (CountedHit::new(key, rule, at, decision), statuses.clone())));
+            let left_ms = counter.period_left_ms(self.rules.unix_ms);
+            self.rules.host.end_with_period(key, left_ms.filter(|_| !degraded), decision);
+            self.try_amount(limit, limit.whole(), limit.terms.amount.saturating_sub(decision.remaining));
+        }
+        self.judge_hit(limit, decided)
+    }
+
+    fn judge_hit(&mut self, limit: &Applied<'_>, decided: Result<(Decision, bool), Refusal>) -> Result<(), Decided> {
+        let (decision, degraded) = self.or_undecided(limit, decided);
+        if decided.is_ok() {
+            self.rules.access.count_decision(self.rules.key(&limit.key), &limit.whole(), &decision);
+        }
+        let decided = self.judge(limit.decider(), decision, degraded)?;
+        if self.strictest.as_ref().is_none_or(|(_, other)| decision.remaining < other.remaining) {
+            self.strictest = Some(decided);
         }
         Ok(())
     }
 
-    fn check_budget(&mut self, budget: &RequestLimit) -> Result<(), Decided<'p>> {
-        let key = Key { namespace: self.namespace, name: &budget.key };
-        let decided = self.access.limit(key, &budget.rule, Hit { cost: 1, counts: false });
-        let (decision, degraded) = self.or_undecided(&budget.rule, decided.map(|it| (it, self.host.degraded())));
-        self.host.count(if decision.allowed { CallOutcome::TimeAllowed } else { CallOutcome::TimeRefused });
-        self.access.note_refusal(key, &budget.rule, &decision);
-        self.judge(Decider::WorkerTime, budget.within_period(decision), degraded).map(drop)
+    /// Notes a request that brings its client's use to `used`, if that is over the amount on trial.
+    fn try_amount(&self, limit: &Applied<'_>, rule: Rule, used: u64) {
+        if let Some(trial) = limit.terms.trial.filter(|trial| used > *trial) {
+            limit.ruling.set(Ruling::Observed);
+            self.rules.access.note_refusal(self.rules.key(&limit.key), &Rule { limit: trial, ..rule }, &denial(0));
+        }
     }
 
-    fn enter(&mut self, concurrency: &Concurrency) -> Result<(), Decided<'p>> {
-        let (key, limit) = (Key { namespace: self.namespace, name: &concurrency.key }, concurrency.places.into());
-        match self.take_place(key, concurrency.places) {
+    fn check_budget(&mut self, budget: &Applied<'_>) -> Result<(), Decided> {
+        let Rules { host, access, namespace, unix_ms } = self.rules;
+        let key = Key { namespace, name: &budget.key };
+        host.charge_killed(access, key);
+        let peek = |rule| access.limit(key, &rule, PEEK).map(|it| (it, host.degraded()));
+        let decided = self.rest(budget).map_or_else(|denied| Ok((denied, false)), peek);
+        let (decision, degraded) = self.or_undecided(budget, decided);
+        host.count(if decision.allowed { CallOutcome::TimeAllowed } else { CallOutcome::TimeRefused });
+        access.note_refusal(key, &budget.whole(), &decision);
+        self.judge(Decider::WorkerTime, decision, degraded)?;
+        self.try_amount(budget, budget.whole(), budget.terms.amount.saturating_sub(decision.remaining) + 1);
+        self.taken.meters.push(Meter::new(key, budget.whole().window_ms, budget.rule.counter.period_left_ms(unix_ms)));
+        Ok(())
+    }
+
+    fn enter(&mut self, limit: &Applied<'_>) -> Result<(), Decided> {
+        let rules = self.rules;
+        let key = rules.key(&limit.key);
+        let places = limit.terms.amount;
+        let elsewhere = rules.places_from(places, limit.rule, self.identity);
+        match self.take_place(key, places.saturating_sub(elsewhere) as u32) {
             Ok(Some(token)) => {
-                self.host.count(CallOutcome::ConcurrencyAllowed);
-                self.taken.place = Some(Place::Locked(KeyBuf::new(key), token));
+                rules.host.count(CallOutcome::ConcurrencyAllowed);
+                self.taken.places.push(Place::Locked(KeyBuf::new(key), token));
+                if limit.terms.trial.is_some() {
+                    self.try_amount(limit, NO_RULE, elsewhere + rules.taken_places(&limit.key, 0..places));
+                }
                 Ok(())
             }
             Ok(None) => {
-                self.host.count(CallOutcome::ConcurrencyRefused);
-                self.access.note_refusal(key, &Rule { limit, ..NO_RULE }, &denial(RETRY_MS));
+                rules.host.count(CallOutcome::ConcurrencyRefused);
+                rules.access.note_refusal(key, &Rule { limit: places, ..NO_RULE }, &denial(RETRY_MS));
                 self.judge(Decider::Concurrency, denial(RETRY_MS), false).map(drop)
             }
             Err(_) => {
-                self.host.count(CallOutcome::ConcurrencyUndecided);
+                rules.host.count(CallOutcome::ConcurrencyUndecided);
+                let name = [b"request:in_flight", &limit.key["request:concurrency".len()..]].concat();
                 match self.settings.degraded {
                     Degraded::Open => Ok(()),
                     Degraded::Closed => Err((Decider::NoOwner, denial(RETRY_MS))),
-                    Degraded::Local => self.enter_degraded(Key { name: &concurrency.degraded_key, ..key }, limit),
+                    Degraded::Local => self.enter_degraded(rules.key(&name), places),
                 }
             }
         }
     }
 
     /// A lock needs an owner, but a hit and its refund do not.
-    fn enter_degraded(&mut self, key: Key<'_>, limit: u64) -> Result<(), Decided<'p>> {
+    fn enter_degraded(&mut self, key: Key<'_>, limit: u64) -> Result<(), Decided> {
         let rule = Rule { limit, window_ms: DEGRADED_WINDOW_MS, policy: Policy::Fixed };
         let now = Instant::now();
-        match self.access.limit(key, &rule, Hit { cost: 1, counts: true }) {
-            Ok(hit) if hit.allowed => self.taken.place = Some(Place::Counted(CountedHit::new(key, rule, now, &hit))),
+        match self.rules.access.limit(key, &rule, Hit { cost: 1, counts: true }) {
+            Ok(hit) if hit.allowed => self.taken.places.push(Place::Counted(CountedHit::new(key, rule, now, &hit))),
             Ok(_) => return self.judge(Decider::Concurrency, denial(RETRY_MS), true).map(drop),
             Err(refusal) => self.verdict.failure = Some(refusal),
         }
@@ -193,11 +344,11 @@ impl<'p> Admission<'_, 'p> {
     }
 
     fn take_place(&self, key: Key<'_>, holders: u32) -> Result<Option<Bytes>, Refusal> {
+        let host = self.rules.host;
         let attempt = || {
             // With this name the place ends with the process, and the request's end releases it only once.
-            let (holder, ttl_ms) = (self.host.lock_token(), Some(self.settings.concurrency_ttl_ms));
-            self.host
-                .try_lock(key, &LockRequest { ttl_ms, wait: Duration::ZERO, holders, holder: Some(holder.as_bytes()) })
+            let (holder, ttl_ms) = (host.lock_token(), Some(self.settings.concurrency_ttl_ms));
+            host.try_lock(key, &LockRequest { ttl_ms, wait: Duration::ZERO, holders, holder: Some(holder.as_bytes()) })
         };
         match attempt()? {
             None if (0..holders).any(|place| self.free_if_host_is_gone(key.place(place).as_key())) => attempt(),
@@ -207,28 +358,27 @@ impl<'p> Admission<'_, 'p> {
 
     /// No node frees the places of a host that has left the view. They would shut a client out until their TTL.
     fn free_if_host_is_gone(&self, place: Key<'_>) -> bool {
-        let segment = &self.access.segment;
-        let is_gone = |holder: Holder| {
-            let mut present = segment.table().members.iter().filter(|member| member.is_present());
-            !holder.is_of(segment.origin()) && !present.any(|it| holder.is_of(it.origin.load(Ordering::Acquire)))
-        };
-        let Ok(Some(token)) = self.access.store.read(place, bytes_of) else { return false };
-        Holder::parse(&token).is_some_and(is_gone) && self.host.cas(place, Some(&token), None, None) == Ok(true)
+        let Rules { host, access, .. } = self.rules;
+        let Ok(Some(token)) = access.store.read(place, bytes_of) else { return false };
+        Holder::parse(&token).is_some_and(|it| access.is_host_gone(it))
+            && host.cas(place, Some(&token), None, None) == Ok(true)
     }
 
-    /// After an error the limit has room, and is degraded.
-    fn or_undecided(&mut self, rule: &Rule, decided: Result<(Decision, bool), Refusal>) -> (Decision, bool) {
+    /// Gives a decision the times of the calendar and of the former counts. After an error the limit has room, and is
+    /// degraded.
+    fn or_undecided(&mut self, limit: &Applied<'_>, decided: Result<(Decision, bool), Refusal>) -> (Decision, bool) {
         self.verdict.failure = self.verdict.failure.or(decided.err());
-        decided.unwrap_or((Decision { allowed: true, remaining: rule.limit, reset_ms: 0, retry_ms: 0 }, true))
+        let open = Decision { allowed: true, remaining: limit.terms.amount, reset_ms: 0, retry_ms: 0 };
+        let (decision, degraded) = decided.unwrap_or((open, true));
+        let mut decision = limit.rule.counter.within_period(decision, self.rules.unix_ms);
+        if let Some(carried) = limit.carried.get().filter(|it| it.amount != 0) {
+            decision.retry_ms = decision.retry_ms.min(carried.retry_ms);
+        }
+        (decision, degraded)
     }
 
     /// Applies `ephpm_ratelimit.degraded`.
-    fn judge(
-        &mut self,
-        mut decider: Decider<'p>,
-        mut decision: Decision,
-        degraded: bool,
-    ) -> Result<Decision, Decided<'p>> {
+    fn judge(&mut self, mut decider: Decider, mut decision: Decision, degraded: bool) -> Result<Decided, Decided> {
         self.verdict.is_over_limit |= !decision.allowed;
         match self.settings.degraded {
             Degraded::Open if degraded => decision.allowed = true,
@@ -240,6 +390,20 @@ impl<'p> Admission<'_, 'p> {
             }
             _ => {}
         }
-        if decision.allowed { Ok(decision) } else { Err((decider, decision)) }
+        if decision.allowed { Ok((decider, decision)) } else { Err((decider, decision)) }
+    }
+}
+
+impl SegmentAccess {
+    fn is_host_gone(&self, holder: Holder) -> bool {
+        let mut present = self.segment.table().members.iter().filter(|member| member.is_present());
+        !holder.is_of(self.segment.origin()) && !present.any(|it| holder.is_of(it.origin.load(Ordering::Acquire)))
+    }
+
+    /// Whether this host knows that the request with this token has ended.
+    pub(super) fn is_holder_gone(&self, token: &[u8]) -> bool {
+        let is_gone =
+            |it: Holder| if it.is_of(self.segment.origin()) { it.process.is_gone() } else { self.is_host_gone(it) };
+        Holder::parse(token).is_some_and(is_gone)
     }
 }

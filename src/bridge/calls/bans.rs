@@ -1,12 +1,13 @@
 //! Writes, finds and lists bans. A ban is a key with a TTL. See `docs/design/limits.md`.
 
 use std::cell::Cell;
-use std::time::{Duration, Instant};
+use std::collections::BTreeMap;
 
 use kv_node::caller::ReadRoute;
 use kv_node::inspect::{Action, Selection};
 use kv_request_limits::blocks::{BANNED, HELD, INDEX_KEY, Index, Target};
-use kv_request_limits::plan::Ban;
+use kv_request_limits::group::NamedRule;
+use kv_request_limits::limit::{BanKey, FORGIVEN_AFTER_MS, Mode};
 use kv_store::error::Refusal;
 use kv_store::kind::Kind;
 use kv_store::outcomes::CallOutcome;
@@ -15,13 +16,11 @@ use kv_store::record::{Key, State};
 use kv_store::segment::table::NodeState;
 use kv_store::store::{Ttl, Value, text_of};
 
+use super::rules::Rules;
 use super::thread_stats;
 use super::values::Read;
 use crate::bridge::host::{Host, SegmentAccess};
 use crate::bridge::operator::walk::{Scope, query};
-
-/// So long after the end of a ban, a client's next one is its first again.
-const FORGIVEN_AFTER_MS: u64 = 86_400_000;
 
 /// The index outlives a block by up to this time, so that a series of blocks writes it once.
 const INDEX_SPARE_MS: u64 = 60_000;
@@ -41,12 +40,26 @@ thread_local! {
 pub struct Banned {
     /// The namespace of limits.
     pub namespace: Vec<u8>,
-    /// The client, with session ids masked.
+    /// The client, without secrets.
     pub client: Vec<u8>,
     /// The settings that have caused it; empty for a block.
     pub rule: Vec<u8>,
     /// The time until it ends.
     pub left_ms: u64,
+}
+
+/// An automatic ban that has just begun.
+pub struct NewBan {
+    /// The client, without secrets.
+    pub client: Vec<u8>,
+    /// The name of the rule that has refused it last.
+    pub rule: String,
+    /// The mode of the ban.
+    pub mode: Mode,
+    /// Its length.
+    pub length_ms: u64,
+    /// The bans of this host that the log has left out since its last line.
+    pub unlogged: u64,
 }
 
 /// A refusal that lasts for `retry_ms`.
@@ -57,31 +70,29 @@ pub(super) fn denial(retry_ms: u64) -> Decision {
 impl Host {
     /// Bans `target` by hand. Errors: NoOwner if the index cannot be changed, and the store's refusals.
     pub fn block(&self, namespace: &[u8], target: &Target, ttl_ms: u64) -> Result<(), Refusal> {
-        self.add_to_index(Key { namespace, name: INDEX_KEY }, target, ttl_ms)?;
+        self.add_to_index(Key { namespace, name: INDEX_KEY }, Some(target), ttl_ms)?;
         self.set_as(Some(Kind::Lock), Key { namespace, name: &target.key() }, HELD, Some(ttl_ms))?;
         self.count(CallOutcome::BanByHand);
         Ok(())
     }
 
-    fn add_to_index(&self, key: Key<'_>, target: &Target, ttl_ms: u64) -> Result<(), Refusal> {
+    /// Makes the index with this key find `target` for `ttl_ms`. Without a target it only has to exist.
+    pub(crate) fn add_to_index(&self, key: Key<'_>, target: Option<&Target>, ttl_ms: u64) -> Result<(), Refusal> {
         let access = self.access()?;
-        let deadline = Instant::now() + Duration::from_millis(access.config.conditional_timeout_ms);
-        loop {
+        self.repeat_until_swapped(|| {
             let state = access.state(key, Read::FRESH_VALUE)?.filter(|state| !state.is_tombstone());
             let (old, left_ms) = (state.as_ref().and_then(text_of), state.and_then(|it| it.ttl_ms).unwrap_or(0));
             let index = old.as_deref().and_then(Index::decode).unwrap_or_default();
-            if index.with(target) == index && left_ms >= ttl_ms + INDEX_SPARE_MS / 2 {
-                return Ok(());
+            let new = target.map_or(index, |target| index.with(target));
+            if new == index && left_ms >= ttl_ms + INDEX_SPARE_MS / 2 {
+                return Ok(Some(()));
             }
-            let (new, ttl_ms) = (index.with(target).encode(), left_ms.max(ttl_ms + INDEX_SPARE_MS).min(WINDOW_MS_MAX));
-            if self.cas_as(Some(Kind::Lock), key, old.as_deref(), Some(&new), Some(ttl_ms))? {
-                access.store.forget_denied(key);
-                FETCHED.set(None);
-                return Ok(());
-            } else if Instant::now() >= deadline {
-                return Err(Refusal::Busy);
-            }
-        }
+            let ttl_ms = left_ms.max(ttl_ms + INDEX_SPARE_MS).min(WINDOW_MS_MAX);
+            Ok(self.cas_as(Some(Kind::Lock), key, old.as_deref(), Some(&new.encode()), Some(ttl_ms))?.then_some(()))
+        })?;
+        access.store.forget_denied(key);
+        FETCHED.set(None);
+        Ok(())
     }
 
     /// The index, if the namespace may have blocks. Every request calls this, so under a web server it does not wait
@@ -118,35 +129,16 @@ impl Host {
         Some(left_ms)
     }
 
-    /// Counts a refusal towards a ban. Returns the length of the ban that it begins.
-    pub(super) fn escalate(&self, namespace: &[u8], ban: &Ban) -> Result<Option<u64>, Refusal> {
-        let names = [ban.refusals_key(), ban.level_key(), ban.key()];
-        let [refusals, level, banned] = names.each_ref().map(|name| Key { namespace, name });
-        // Of simultaneous refusals, exactly one gets this count.
-        if self.incr(refusals, 1, Some(ban.after.window.longest_ms()))? != ban.after.amount as i64 {
-            return Ok(None);
-        }
-        let number = self.incr(level, 1, Some(FORGIVEN_AFTER_MS))?.clamp(1, ban.lengths_ms.len() as i64);
-        let length_ms = ban.lengths_ms[number as usize - 1];
-        self.expire(level, Some((length_ms + FORGIVEN_AFTER_MS).min(WINDOW_MS_MAX)))?;
-        // After a reset, hosts that do not have the ban yet would count towards the next one.
-        self.expire(refusals, Some(length_ms))?;
-        // The ban is a limit that is used up by its second hit, because a flood evicts those last.
-        let rule = Rule { limit: 2, window_ms: length_ms, policy: Policy::Fixed };
-        for _ in 0..rule.limit {
-            self.access()?.limit(banned, &rule, Hit { cost: 1, counts: true })?;
-        }
-        self.count(CallOutcome::BanAutomatic);
-        Ok(Some(length_ms))
-    }
-
     /// The bans in this namespace of limits or in all, by client.
     pub fn bans(&self, namespace: Option<&[u8]>) -> Result<Vec<Banned>, Refusal> {
         let (access, with_prefix) = (self.access()?, Selection::Client([BANNED, b"..."].concat()));
         let found = access.walk(&query(namespace, with_prefix, Action::List), Scope::Cluster)?.found;
+        let mut hides = BTreeMap::new();
         let bans = found.iter().filter_map(|found| {
             let key = Key { namespace: namespace.unwrap_or(&found.namespace), name: &found.name };
-            let shown = self.redact(key);
+            let rules = Rules::of(self, key.namespace).ok()?;
+            let hide = hides.entry(key.namespace).or_insert_with(|| rules.hide());
+            let shown = self.redact(rules.key(&hide.in_key(key.name)));
             let mut parts = shown.strip_prefix(BANNED)?.splitn(2, |byte| *byte == b':');
             let (rule, client) = (parts.next()?.trim_ascii().into(), parts.next()?.into());
             Some(Banned { namespace: key.namespace.into(), client, rule, left_ms: access.ban_left_ms(key)? })
@@ -157,9 +149,45 @@ impl Host {
     }
 }
 
+impl Rules<'_> {
+    /// One of a client's keys under `ban`, and then the same under its former versions.
+    pub fn ban_keys(&self, ban: &NamedRule, key: BanKey, mode: Mode, identity: &[u8]) -> Vec<Vec<u8>> {
+        ban.counters(self.unix_ms).map(|it| it.limit.ban_key(key, mode, identity)).collect()
+    }
+
+    /// Counts a refusal towards a ban. Returns the length of the ban that it begins.
+    pub(super) fn escalate(&self, ban: &NamedRule, mode: Mode, identity: &[u8]) -> Result<Option<u64>, Refusal> {
+        let limit = &ban.counter.limit;
+        let carried = |names: &[Vec<u8>]| names[1..].iter().map(|name| self.number(name)).fold(0, i64::saturating_add);
+        let refusals = self.ban_keys(ban, BanKey::Refusals, mode, identity);
+        let after = limit.rate.amount as i64;
+        let count = self.host.incr(self.key(&refusals[0]), 1, Some(limit.rate.window.longest_ms()))?;
+        // Of simultaneous refusals, exactly one gets this count. During a rolling reload the sum can skip a number.
+        if count != after && count != after.saturating_sub(carried(&refusals)).max(1) {
+            return Ok(None);
+        }
+        let levels = self.ban_keys(ban, BanKey::Level, mode, identity);
+        let level = self.host.incr(self.key(&levels[0]), 1, Some(FORGIVEN_AFTER_MS))?.saturating_add(carried(&levels));
+        let length_ms = limit.bans_ms[level.clamp(1, limit.bans_ms.len() as i64) as usize - 1];
+        self.host.expire(self.key(&levels[0]), Some((length_ms + FORGIVEN_AFTER_MS).min(WINDOW_MS_MAX)))?;
+        // After a reset, hosts that do not have the ban yet would count towards the next one.
+        for name in &refusals {
+            self.host.expire(self.key(name), Some(length_ms))?;
+        }
+        // The ban is a limit that is used up by its second hit, because a flood evicts those last.
+        let rule = Rule { limit: 2, window_ms: length_ms, policy: Policy::Fixed };
+        let banned = limit.ban_key(BanKey::Banned, mode, identity);
+        for _ in 0..rule.limit {
+            self.access.limit(self.key(&banned), &rule, Hit { cost: 1, counts: true })?;
+        }
+        self.host.count(CallOutcome::BanAutomatic);
+        Ok(Some(length_ms))
+    }
+}
+
 impl SegmentAccess {
     /// A joining host goes by the copies that it has. Otherwise a request without any call would get a degraded answer.
-    fn trusts_copy_of(&self, key: Key<'_>) -> bool {
+    pub(super) fn trusts_copy_of(&self, key: Key<'_>) -> bool {
         let table = self.segment.table();
         table.is_complete()
             || table.state() == NodeState::Joining

@@ -5,14 +5,15 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use kv_request_limits::plan::Plan;
-use kv_request_limits::settings::Statuses;
+use kv_request_limits::Variables;
+use kv_request_limits::statuses::{Response, Statuses, has_credentials};
 use kv_store::outcomes::CallOutcome;
-use kv_store::ratelimit::{Decision, Hit, LIMIT_MAX, Rule};
-use kv_store::record::{Key, KeyBuf};
+use kv_store::ratelimit::{Decision, Hit, Rule};
+use kv_store::record::{Key, KeyBuf, Limited};
+use kv_store::segment::running::{Listed, charge};
 
 use super::thread_stats;
-use crate::bridge::host::Host;
+use crate::bridge::host::{Host, SegmentAccess};
 use crate::bridge::lifecycle::fork::pid;
 
 /// Most unfinished requests of a thread. It bounds the memory of a server that finishes none.
@@ -55,37 +56,50 @@ pub(super) enum Place {
 }
 
 /// A budget of worker time that a request uses.
-struct Meter {
+pub(super) struct Meter {
     key: KeyBuf,
-    rule: Rule,
+    window_ms: u64,
     period_left_ms: Option<u64>,
     since: Instant,
+}
+
+impl Meter {
+    pub(super) fn new(key: Key<'_>, window_ms: u64, period_left_ms: Option<u64>) -> Self {
+        Self { key: KeyBuf::new(key), window_ms, period_left_ms, since: Instant::now() }
+    }
 }
 
 /// What one request has taken.
 #[derive(Default)]
 pub(super) struct InFlight {
-    pub(super) hits: Vec<CountedHit>,
-    pub(super) place: Option<Place>,
-    count_status: Statuses,
-    meter: Option<Meter>,
+    /// Each with the answers for which it stays.
+    pub(super) hits: Vec<(CountedHit, Statuses)>,
+    pub(super) places: Vec<Place>,
+    pub(super) meters: Vec<Meter>,
+    /// The entries by which another process charges the meters if this one is killed.
+    listed: Vec<Listed>,
+    has_credentials: bool,
 }
 
 impl InFlight {
+    pub(super) fn append(&mut self, other: Self) {
+        self.hits.extend(other.hits);
+        self.places.extend(other.places);
+        self.meters.extend(other.meters);
+    }
+
     /// The request is admitted. Returns its ticket; `None`: its end changes nothing.
-    pub(super) fn open(mut self, namespace: &[u8], plan: &Plan) -> Option<u64> {
-        self.hits.retain(|_| !plan.count_status.is_any());
-        if self.hits.is_empty() && self.place.is_none() && plan.worker_time.is_none() {
+    pub(super) fn open(mut self, access: &SegmentAccess, given: Variables) -> Option<u64> {
+        self.hits.retain(|(_, statuses)| !statuses.is_any());
+        if self.hits.is_empty() && self.places.is_empty() && self.meters.is_empty() {
             return None;
         }
-        self.count_status = plan.count_status.clone();
-        self.meter = plan.worker_time.as_ref().map(|budget| Meter {
-            key: KeyBuf::new(Key { namespace, name: &budget.key }),
-            // The same window is the same count. With this limit, it also takes what is over the budget.
-            rule: Rule { limit: LIMIT_MAX, ..budget.rule },
-            period_left_ms: budget.left_ms,
-            since: Instant::now(),
-        });
+        self.has_credentials = self.hits.iter().any(|(_, statuses)| statuses.contains(401)) && has_credentials(given);
+        let running = &access.segment.appendix().running;
+        for meter in &mut self.meters {
+            meter.since = Instant::now();
+            self.listed.extend(running.add(meter.key.as_key(), meter.window_ms, access.store.clock().now_ms()));
+        }
         LAST_TICKET.set(LAST_TICKET.get() + 1);
         OPEN.with_borrow_mut(|open| open.insert(LAST_TICKET.get(), (pid(), self)));
         Some(LAST_TICKET.get())
@@ -93,15 +107,20 @@ impl InFlight {
 }
 
 impl Host {
-    /// Ends the request with this ticket; whether it was open. Without a `status` its hits stay counted.
-    pub fn finish_request(&self, ticket: u64, status: Option<u16>) -> bool {
+    /// Ends the request with this ticket; whether it was open. Without a `response` its hits stay counted.
+    pub fn finish_request(&self, ticket: u64, response: Option<Response>) -> bool {
         let Some(mut request) = take(ticket) else { return false };
         let was_degraded = self.degraded();
-        request.meter.take().inspect(|meter| self.charge(meter));
+        for Meter { key, window_ms, period_left_ms, since } in request.meters.drain(..) {
+            self.charge(&charge(key, window_ms, since.elapsed().as_micros().div_ceil(1_000) as u64), period_left_ms);
+        }
         if !request.hits.is_empty() {
-            let counts = status.is_none_or(|status| request.count_status.contains(status));
-            self.count(if counts { CallOutcome::StatusCounted } else { CallOutcome::StatusRefunded });
-            for CountedHit { key, rule, .. } in request.hits.extract_if(.., |_| counts) {
+            // A client that is asked for its password has not tried one yet.
+            let is_attempt = request.has_credentials || response.is_none_or(|it| !it.is_challenge);
+            let counts = |statuses: &Statuses| is_attempt && response.is_none_or(|it| statuses.contains(it.status));
+            let counts_any = request.hits.iter().any(|(_, statuses)| counts(statuses));
+            self.count(if counts_any { CallOutcome::StatusCounted } else { CallOutcome::StatusRefunded });
+            for (CountedHit { key, rule, .. }, _) in request.hits.extract_if(.., |(_, statuses)| counts(statuses)) {
                 let (key, hit) = (answered_key(key.as_key()), Hit { cost: 1, counts: true });
                 // If this fails, the client is refused all the same, and is only banned later.
                 _ = self.access().and_then(|access| access.limit(key.as_key(), &rule.plain(), hit));
@@ -119,19 +138,23 @@ impl Host {
         let oldest = || OPEN.with_borrow(|open| open.keys().next().copied().filter(|_| open.len() > most));
         let has_any = LAST_TICKET.get() != 0 && oldest().is_some();
         while has_any && let Some(ticket) = oldest() {
-            self.give_back(InFlight { place: take(ticket).and_then(|it| it.place), ..InFlight::default() });
+            self.give_back(InFlight { hits: Vec::new(), ..take(ticket).unwrap_or_default() });
         }
         has_any
     }
 
     /// Refunds the hits, and then frees the place. So the client's next request finds the refunds.
     pub(super) fn give_back(&self, request: InFlight) {
-        request.hits.iter().for_each(|hit| self.refund(hit));
-        match request.place {
-            // After an error the node frees it.
-            Some(Place::Locked(key, token)) => _ = self.unlock(key.as_key(), &token),
-            Some(Place::Counted(hit)) => self.refund(&hit),
-            None => {}
+        if let Ok(access) = self.current() {
+            request.listed.into_iter().for_each(|listed| access.segment.appendix().running.remove(listed));
+        }
+        request.hits.iter().for_each(|(hit, _)| self.refund(hit));
+        for place in request.places {
+            match place {
+                // After an error the node frees it.
+                Place::Locked(key, token) => _ = self.unlock(key.as_key(), &token),
+                Place::Counted(hit) => self.refund(&hit),
+            }
         }
     }
 
@@ -142,9 +165,14 @@ impl Host {
         }
     }
 
-    fn charge(&self, Meter { key, rule, period_left_ms, since }: &Meter) {
-        let hit = Hit { cost: since.elapsed().as_micros().div_ceil(1_000) as i64, counts: true };
-        match self.access().and_then(|access| access.limit(key.as_key(), rule, hit)) {
+    /// Charges the requests of killed workers that the node has not noticed yet, above all those of the budget `own`.
+    pub(super) fn charge_killed(&self, access: &SegmentAccess, own: Key<'_>) {
+        let killed = access.segment.appendix().running.take_killed(Some(own), access.store.clock().now_ms());
+        killed.iter().for_each(|it| self.charge(it, None));
+    }
+
+    fn charge(&self, Limited { key, rule, hit }: &Limited, period_left_ms: Option<u64>) {
+        match self.access().and_then(|access| access.limit(key.as_key(), rule, *hit)) {
             Ok(decision) => self.end_with_period(key.as_key(), period_left_ms.filter(|_| !self.degraded()), &decision),
             Err(_) => self.count(CallOutcome::TimeUncharged),
         }
@@ -159,7 +187,7 @@ impl Host {
 }
 
 /// The key that counts the hits of `key` that have stayed, because their answers had a counted status.
-pub(super) fn answered_key(key: Key<'_>) -> KeyBuf {
+pub(crate) fn answered_key(key: Key<'_>) -> KeyBuf {
     KeyBuf::new(Key {
         name: &[b"request:answered ", key.name.strip_prefix(b"request:").unwrap_or(key.name)].concat(),
         ..key

@@ -30,9 +30,10 @@ impl Host {
 
     /// The same for a request whose script has not begun. Also returns whether it was decided without the owner; the
     /// script does not see that flag. The last allowed hit of a sliding window gets the `retry_ms` of the next one.
+    /// The caller counts the decision in the metrics.
     pub fn limit_request(&self, key: Key<'_>, rule: &Rule) -> Result<(Decision, bool), Refusal> {
         let access = self.access()?;
-        let mut decision = access.decide(key, rule, Hit { cost: 1, counts: true });
+        let mut decision = access.limit(key, rule, Hit { cost: 1, counts: true });
         let degraded = self.degraded();
         // A flood is counted here too. But `ephpm_ratelimit.degraded` must neither open nor close the limit for it.
         decision.iter().for_each(|decision| _ = access.flag_inexact(rule, decision));
@@ -111,7 +112,7 @@ impl SegmentAccess {
         is_inexact
     }
 
-    fn count_decision(&self, key: Key<'_>, rule: &Rule, decision: &Decision) {
+    pub(super) fn count_decision(&self, key: Key<'_>, rule: &Rule, decision: &Decision) {
         self.segment.decisions(rule.policy)[usize::from(!decision.allowed)].fetch_add(1, Ordering::Relaxed);
         self.note_refusal(key, rule, decision);
     }
@@ -126,7 +127,7 @@ impl SegmentAccess {
                 self.segment.metrics().local_rejections.fetch_add(1, Ordering::Relaxed);
             }),
         };
-        known.filter(|decision| !decision.allowed).inspect(|decision| self.count_decision(key, rule, decision))
+        known.filter(|decision| !decision.allowed)
     }
 
     /// Adds a denial to the most refused clients.

@@ -10,6 +10,7 @@ pub(super) mod limit;
 mod lock_wait;
 pub(super) mod locks;
 pub(super) mod ops;
+pub(super) mod rules;
 pub(super) mod session;
 pub(super) mod session_user;
 pub(super) mod several;

@@ -2,7 +2,6 @@
 
 use std::cell::Cell;
 use std::ops::RangeInclusive;
-use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -103,7 +102,7 @@ impl Host {
     /// Adds to `ephpm_kv_outcomes_total`.
     pub fn count(&self, outcome: CallOutcome) {
         if let Ok(access) = self.current() {
-            access.segment.annex().outcomes[outcome as usize].fetch_add(1, Ordering::Relaxed);
+            access.segment.annex().count(outcome);
         }
     }
 

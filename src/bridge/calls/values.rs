@@ -41,7 +41,7 @@ pub enum Taken {
 
 impl Host {
     /// The owner's value. Errors: NoOwner if only a copy or a placeholder was read, and the store's refusals.
-    pub(super) fn get_at_owner(&self, key: Key<'_>) -> Result<Option<Bytes>, Refusal> {
+    pub(crate) fn get_at_owner(&self, key: Key<'_>) -> Result<Option<Bytes>, Refusal> {
         Ok(self.state_at_owner(key)?.as_ref().and_then(text_of))
     }
 
@@ -51,6 +51,22 @@ impl Host {
         // A caller that took a placeholder for a missing key would repeat its `cas` without end.
         let lacks_bytes = matches!(state, Some(State { body: Body::Placeholder { .. }, .. }));
         if self.degraded() || lacks_bytes { Err(Refusal::NoOwner) } else { Ok(state) }
+    }
+
+    /// Repeats a read and its `cas` until `attempt` has a result. Errors: its own, and Busy if other writers came first
+    /// for all of `ephpm_kv.conditional_timeout_ms`.
+    pub(crate) fn repeat_until_swapped<T>(
+        &self,
+        attempt: impl Fn() -> Result<Option<T>, Refusal>,
+    ) -> Result<T, Refusal> {
+        let deadline = Instant::now() + Duration::from_millis(self.access()?.config.conditional_timeout_ms);
+        loop {
+            match attempt()? {
+                Some(result) => return Ok(result),
+                None if Instant::now() >= deadline => return Err(Refusal::Busy),
+                None => {}
+            }
+        }
     }
 
     /// Deletes a value, and returns it. Errors: those of [`Self::cas`].

@@ -50,6 +50,11 @@ fn option_values<'a>(arguments: &'a [String], options: &'a [&str]) -> impl Itera
     })
 }
 
+/// The configuration file that php-fpm's command line names.
+pub(super) fn fpm_config() -> Option<PathBuf> {
+    option_values(&ARGUMENTS, &["-y", "--fpm-config"]).last().map(PathBuf::from)
+}
+
 /// Whether the command line loads the module, as in `php -d extension=ephpm_kv`.
 pub(crate) fn is_module_on_command_line() -> bool {
     option_values(&ARGUMENTS, &["-d", "--define"])

@@ -9,6 +9,7 @@ pub(super) mod fork;
 pub(super) mod identity;
 pub(super) mod launcher;
 pub(super) mod listeners;
+pub(super) mod pools;
 pub(super) mod presence;
 pub(super) mod process;
 pub(super) mod reaper;

@@ -201,7 +201,7 @@ impl Host {
                 .load(Ordering::Relaxed)
                 .saturating_add(access.segment.annex().buffer.unresolved.load(Ordering::Relaxed)),
             replication_lag_ms: table.replication_lag_ms.load(Ordering::Relaxed),
-        })
+        }) + &access.segment.appendix().rules.render()
     }
 }
 

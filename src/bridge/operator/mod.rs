@@ -2,5 +2,6 @@
 
 pub(super) mod forget;
 pub(super) mod info;
+pub(super) mod limits;
 pub(super) mod overview;
 pub(super) mod walk;

@@ -4,7 +4,8 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
-use kv_node::inspect::{self, Action, Answer, Group, Query, Report, Selection, redact};
+use kv_node::inspect::{self, Action, Answer, Found, Group, Query, Report, Selection, redact};
+use kv_request_limits::{catalog, change, identity_in};
 use kv_store::error::Refusal;
 use kv_store::metrics::OpKind;
 use kv_store::ratelimit::{Hit, LIMIT_MAX, Policy, Rule, WINDOW_MS_MAX};
@@ -13,6 +14,7 @@ use kv_store::record::Key;
 use kv_store::segment::refusals::Refused;
 
 use super::walk::{NoAnswer, Scope, query};
+use crate::bridge::calls::rules::Rules;
 use crate::bridge::calls::thread_stats;
 use crate::bridge::host::{Host, SegmentAccess};
 
@@ -39,6 +41,15 @@ impl SegmentAccess {
         answers
     }
 
+    /// The most refused keys of each host that answers, in this namespace of limits or in all.
+    pub(super) fn refusals_in(&self, namespace: Option<&[u8]>) -> impl Iterator<Item = Refused> {
+        let all = self.ask_all(&Query::Refusals).into_iter().flat_map(|(_, answer)| match answer {
+            Ok(Answer::Refusals(refusals)) => refusals,
+            _ => Vec::new(),
+        });
+        all.filter(move |it| namespace.is_none_or(|namespace| it.namespace == namespace))
+    }
+
     /// This host's zone. The running node decides, because a process that has attached may have another php.ini.
     pub(super) fn zone(&self) -> String {
         match self.segment.table().node_pid.load(Ordering::Acquire) {
@@ -56,7 +67,7 @@ impl SegmentAccess {
         }
     }
 
-    /// Replaces the numbers of the last refusal with those of now, and masks the key.
+    /// Replaces the numbers of the last refusal with those of now.
     fn refresh(&self, refused: &mut Refused) {
         let key = Key { namespace: &refused.namespace, name: &refused.name };
         let (limit, window_ms) = (refused.limit, refused.window_ms);
@@ -66,6 +77,11 @@ impl SegmentAccess {
         if let Some(Ok(now)) = rule.map(|rule| self.limit(key, &rule, Hit { cost: 1, counts: false })) {
             (refused.remaining, refused.retry_ms) = (now.remaining, now.retry_ms);
         }
+    }
+
+    /// Masks the session ids in its key.
+    fn mask(&self, refused: &mut Refused) {
+        let key = Key { namespace: &refused.namespace, name: &refused.name };
         // The last word of a cut key could be most of a session id.
         let cut =
             key.name.iter().rev().take(40).take_while(|byte| refused.is_cut && byte.is_ascii_alphanumeric()).count();
@@ -121,7 +137,13 @@ impl Host {
         let mut top: Vec<Refused> = by_key.into_values().collect();
         top.sort_by_key(|one| Reverse((one.recent, one.refused)));
         top.truncate(count);
-        top.iter_mut().for_each(|one| access.refresh(one));
+        for one in &mut top {
+            access.refresh(one);
+            if identity_in(&one.name).is_some() {
+                Rules::of(self, &one.namespace.clone())?.known().refresh(one)?;
+            }
+            access.mask(one);
+        }
         access.record(None, OpKind::Get, has_all);
         Ok(top)
     }
@@ -134,13 +156,22 @@ impl Host {
             Ok::<_, Refusal>(self.access()?.walk(&query, Scope::Owners)?.found)
         };
         let mut found = find(client)?;
+        // A client that former counts refuse is listed under a key that does not exist yet.
+        if found.is_empty() && identity_in(client).is_some() {
+            let listed = self.access()?.refusals_in(namespace).filter(|it| it.name == client);
+            found.extend(listed.map(|it| Found { namespace: it.namespace, name: it.name, value: Vec::new() }));
+        }
         // Walks again only if the key spells the client differently.
         if let Some(block) = block.filter(|block| !block.ends_with(client)) {
             found.retain(|found| found.name != block);
             found.extend(find(block)?);
         }
+        found.retain(|it| {
+            [catalog::PREFIX, change::PREFIX, change::INDEX_KEY].iter().all(|own| !it.name.starts_with(own))
+        });
         self.for_each(&found, |found| {
-            self.reset_limit(Key { namespace: namespace.unwrap_or(&found.namespace), name: &found.name })
+            let key = Key { namespace: namespace.unwrap_or(&found.namespace), name: &found.name };
+            if found.name == client { self.reset_listed(key) } else { self.reset_limit(key) }
         })
     }
 

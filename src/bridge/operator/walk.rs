@@ -223,7 +223,7 @@ impl SegmentAccess {
     }
 
     /// The next page of `walk`; `None`: it starts again.
-    fn step(&self, query: &PageQuery, walk: &mut Walk) -> Result<Option<Page>, Refusal> {
+    pub(super) fn step(&self, query: &PageQuery, walk: &mut Walk) -> Result<Option<Page>, Refusal> {
         let cursor = walk.cursor.unwrap_or_else(|| self.start(walk.scope));
         let Some((page, next)) = self.page(query, cursor)? else {
             walk.restarts += 1;

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use kv_request_limits::{client::address, identity_of};
+use kv_request_limits::{client::address, identity_in, identity_of};
 use kv_store::record::Key;
 use kv_store::store::Store;
 
@@ -32,9 +32,7 @@ impl<'a> Client<'a> {
     /// Whether the limit with this key is one of the client's.
     pub fn has(&self, store: &Store, key: Key<'_>) -> bool {
         // The rule in the key of a request names no client.
-        let after_rule =
-            key.name.strip_prefix(b"request:").and_then(|rest| rest.splitn(2, |byte| *byte == b':').nth(1));
-        let part = after_rule.unwrap_or(key.name);
+        let part = identity_in(key.name).unwrap_or(key.name);
         match self.address {
             Some(address) => has_address(part, address),
             None => {

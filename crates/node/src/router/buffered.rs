@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use kv_net::cluster::membership::remember_ms;
 use kv_net::wire::message::Call;
+use kv_request_limits::secret::Hide;
 use kv_store::error::NoReply::{NotApplied, Unknown};
 use kv_store::error::Refusal;
 use kv_store::log_throttle::LogThrottle;
@@ -182,6 +183,7 @@ impl Router {
         let refusal = result.err()?;
         if refusal != Refusal::Busy && self.deliveries.refused_log.lock().due() {
             let key = redact(Some(&self.store), buffered.key.as_key(), &mut 0);
+            let key = if buffered.key.as_key().is_limit() { Hide::Values.in_key(&key).into() } else { key };
             tracing::warn!(key = %key.escape_ascii(), %refusal, "dropped an amount of ephpm_kv_incr_async(), or hits of an allowance");
         }
         (refusal == Refusal::Busy).then_some(Waits::Retry)

@@ -29,6 +29,7 @@ use kv_store::config::Config;
 use kv_store::error::NoReply::{NotApplied, Unknown};
 use kv_store::error::{CallResult, Cause, Refusal};
 use kv_store::metrics::Lost;
+use kv_store::outcomes::CallOutcome;
 use kv_store::placement;
 use kv_store::record::{Body, KeyState, RequestId, Term};
 use kv_store::segment::table::Owner;
@@ -155,6 +156,20 @@ impl Router {
                     router.open.fetch_sub(1, Ordering::Relaxed);
                 });
             }
+        }
+    }
+
+    /// Charges the time of the requests whose workers were killed.
+    pub fn charge_killed(self: &Arc<Self>) {
+        for charge in self.store.segment().appendix().running.take_killed(None, self.store.clock().now_ms()) {
+            let call = Call { key: charge.key, op: Op::Limit { rule: charge.rule, hit: charge.hit } };
+            let deadline = Instant::now() + self.timeout_of(&call);
+            let router = self.clone();
+            tokio::spawn(async move {
+                if let Outcome::Refused(_) = router.decide(call, deadline).await.outcome {
+                    router.store.segment().annex().count(CallOutcome::TimeUncharged);
+                }
+            });
         }
     }
 

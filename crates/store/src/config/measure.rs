@@ -27,7 +27,7 @@ impl Measure {
         let text = parse::unpadded(value);
         // A missing variable of the environment must not turn the locks of sessions off.
         if text.is_empty() {
-            return Err("PHP gives an empty value for an unset variable, and for off after -d".into());
+            return Err("PHP gives an empty value for an unset variable".into());
         }
         if !text.contains(char::is_alphabetic) && text.contains('.') {
             return Err("a dot can mark a fraction or thousands, so add a unit".into());

@@ -26,7 +26,7 @@ fn is_padding(c: char) -> bool {
 }
 
 /// The value without the blanks and quotes around it.
-pub(super) fn unpadded(value: &str) -> &str {
+pub fn unpadded(value: &str) -> &str {
     value.trim_matches(is_padding)
 }
 

@@ -238,6 +238,11 @@ pub struct SnapshotStatus {
 }
 
 impl Annex {
+    /// Adds to `ephpm_kv_outcomes_total`.
+    pub fn count(&self, outcome: CallOutcome) {
+        self.outcomes[outcome as usize].fetch_add(1, Ordering::Relaxed);
+    }
+
     /// Counts `count` items that a bound has dropped. The node logs them.
     pub fn count_dropped(&self, what: Dropped, count: usize) {
         if count != 0 {

@@ -29,7 +29,7 @@ pub struct Holder {
 
 impl Process {
     /// This one; `None`: the kernel does not say when it began.
-    fn own() -> Option<Self> {
+    pub(super) fn own() -> Option<Self> {
         thread_local!(static OWN: Cell<Option<Process>> = const { Cell::new(None) });
         let id = std::process::id();
         // A child that was forked has its parent's.
@@ -45,9 +45,23 @@ impl Process {
         stat(id).ok().map(|(_, began)| Self { id, began })
     }
 
+    /// One word, not 0. Linux has at most 2^22 process ids.
+    pub(super) fn to_bits(self) -> u64 {
+        self.began << 22 | u64::from(self.id)
+    }
+
+    pub(super) fn from_bits(bits: u64) -> Self {
+        Self { id: (bits % (1 << 22)) as u32, began: bits >> 22 }
+    }
+
     /// Whether it is the calling process.
     pub fn is_own(self) -> bool {
         Self::own() == Some(self)
+    }
+
+    /// Whether no process has its id. It misses a zombie, and is much faster than [`Self::is_gone`].
+    pub(super) fn is_reaped(self) -> bool {
+        is_unused(self.id)
     }
 
     /// Whether it has ended.
@@ -99,8 +113,12 @@ pub(super) fn has_ended(thread: u32) -> bool {
     match stat(thread) {
         Ok((state, _)) => matches!(state, b'Z' | b'X'),
         // `/proc` may hide the processes of other users.
-        Err(_) => Pid::from_raw(thread as i32).is_none_or(|id| test_kill_process(id) == Err(Errno::SRCH)),
+        Err(_) => is_unused(thread),
     }
+}
+
+fn is_unused(id: u32) -> bool {
+    Pid::from_raw(id as i32).is_none_or(|id| test_kill_process(id) == Err(Errno::SRCH))
 }
 
 /// The state of a thread or a process, and when it began.

@@ -2,6 +2,7 @@
 
 pub mod allowances;
 pub mod annex;
+pub mod appendix;
 pub mod bell;
 pub mod calls;
 pub mod cgroup;
@@ -19,6 +20,7 @@ pub mod mutex;
 pub mod position;
 pub mod published;
 pub mod refusals;
+pub mod running;
 pub mod samples;
 pub mod stdio;
 pub mod table;
@@ -34,6 +36,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use annex::Annex;
+use appendix::Appendix;
 use calls::Calls;
 use descriptors::Descriptors;
 use mailbox::Mailbox;
@@ -111,7 +114,9 @@ const AREA_START: usize = 8 << 16;
 /// The mapping. Forked children share it; it is left out of core dumps; its pages are touched only when used.
 pub struct Segment {
     base: NonNull<u8>,
+    /// Without the appendix.
     size: usize,
+    mapped: usize,
     descriptors: Descriptors,
     /// A bit for each shard that counts as held by a paused process.
     #[cfg(feature = "testing")]
@@ -149,7 +154,8 @@ impl Segment {
             return Err(fail("atomics", &"this processor has no 16-byte compare-and-swap"));
         }
         let size = Self::size_of(memory_bytes);
-        let segment = Self::map(Descriptors::create(size)?, size)?;
+        let mut segment = Self::map(Descriptors::create(size + appendix::LEN)?, size + appendix::LEN)?;
+        segment.size = size;
         segment.initialise(random).map_err(|error| fail("robust mutexes", &error))?;
         Ok(Arc::new(segment))
     }
@@ -178,10 +184,13 @@ impl Segment {
     fn join_any(descriptors: Descriptors, layouts: &[u64]) -> Result<Arc<Self>, SetupError> {
         let refuse = |why: String| SetupError::new("host segment of another process", why);
         let size = descriptors.trusted_size().map_err(refuse)?;
-        if !(MEMORY_MIN..=MEMORY_MAX).contains(&size) || size % 0x1_0000 != 0 {
+        if !(MEMORY_MIN..=MEMORY_MAX + appendix::LEN as u64).contains(&size) || size % 0x1_0000 != 0 {
             return Err(refuse(format!("{size} bytes is not a valid segment size")));
         }
-        let segment = Self::map(descriptors, size as usize)?;
+        let mut segment = Self::map(descriptors, size as usize)?;
+        if !segment.is_outdated() {
+            segment.size -= appendix::LEN;
+        }
         let header = segment.header();
         if header.magic != MAGIC {
             return Err(refuse("not a segment".to_string()));
@@ -196,7 +205,7 @@ impl Segment {
                 layout() as u32
             )));
         }
-        if header.size != size {
+        if header.size != segment.size as u64 || header.size < MEMORY_MIN {
             return Err(refuse(format!("{size} bytes hold a segment of {}", header.size)));
         }
         if segment.is_damaged() {
@@ -223,6 +232,7 @@ impl Segment {
         Ok(Self {
             base,
             size,
+            mapped: size,
             descriptors,
             #[cfg(feature = "testing")]
             paused_shards: AtomicU64::new(0),
@@ -266,6 +276,14 @@ impl Segment {
         // SAFETY: it lies in the zeroed padding before the store's area (asserted above), is aligned as the header's words
         // are, and has atomics only.
         unsafe { self.base.add(size_of::<Header>()).cast::<Annex>().as_ref() }
+    }
+
+    /// The words behind the store's area. Panics in a segment that [is outdated](Self::is_outdated).
+    #[inline]
+    pub fn appendix(&self) -> &Appendix {
+        assert!(self.mapped == self.size + appendix::LEN, "a segment of an earlier release has no appendix");
+        // SAFETY: it lies in the mapping, begins at a page, and has atomics only.
+        unsafe { self.base.add(self.size).cast::<Appendix>().as_ref() }
     }
 
     /// The host's counters of events.
@@ -314,7 +332,7 @@ impl Segment {
         let Descriptors { memory, hangup, .. } = &self.descriptors;
         // SAFETY: the range stays mapped, and zero is valid for every field. The descriptor's number stays open.
         unsafe {
-            let _ = rustix::mm::mmap_anonymous(self.base.as_ptr().cast(), self.size, protection, flags);
+            let _ = rustix::mm::mmap_anonymous(self.base.as_ptr().cast(), self.mapped, protection, flags);
             libc::dup3(hangup.as_raw_fd(), memory.as_raw_fd(), libc::O_CLOEXEC);
         }
     }
@@ -347,7 +365,7 @@ impl Segment {
         self.wanted_hash() == config_hash && self.annex().started_for_hash.load(Ordering::Acquire) != config_hash
     }
 
-    /// Size of the mapping in bytes.
+    /// Size in bytes, without the appendix.
     pub fn size(&self) -> usize {
         self.size
     }
@@ -451,7 +469,7 @@ const fn layout_word(number: u32) -> u64 {
 impl Drop for Segment {
     fn drop(&mut self) {
         // SAFETY: the range is this mapping, and nothing borrows from it any more.
-        let _ = unsafe { rustix::mm::munmap(self.base.as_ptr().cast(), self.size) };
+        let _ = unsafe { rustix::mm::munmap(self.base.as_ptr().cast(), self.mapped) };
     }
 }
 

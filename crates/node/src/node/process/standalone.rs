@@ -4,9 +4,11 @@ use std::io::ErrorKind;
 use std::time::Duration;
 
 use kv_store::clock::Clock;
+use kv_store::outcomes::CallOutcome;
+use kv_store::record::{Limited, Term};
 use kv_store::segment::annex::{Maker, Usage};
 use kv_store::snapshot::Snapshots;
-use kv_store::store::{Store, StoreOptions};
+use kv_store::store::{Store, StoreOptions, WriteRole};
 
 use super::arguments::Start;
 use super::host_socket::HostSockets;
@@ -29,6 +31,7 @@ pub async fn live(start: Start, saves: Option<Requests>) {
     let options = StoreOptions { clustered: false, value_max: config.value_max };
     if let Ok(store) = Store::try_open(segment.clone(), Clock::System, options) {
         store.empty_buffer();
+        tokio::spawn(charge_killed(store));
     }
     for address in &sockets {
         match host_sockets.listen(address).await {
@@ -53,6 +56,18 @@ pub async fn live(start: Start, saves: Option<Requests>) {
     tokio::select! {
         _ = shutdown.take_jobs(no_jobs) => {}
         () = server_wants(borrowed) => segment.annex().advance_to(Usage::Closing),
+    }
+}
+
+/// Charges the time of the requests whose workers were killed. The next request may come much later.
+async fn charge_killed(store: Store) {
+    loop {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        for Limited { key, rule, hit } in store.segment().appendix().running.take_killed(None, store.clock().now_ms()) {
+            if store.limit(key.as_key(), &rule, hit, WriteRole::Owner { term: Term::NONE }).is_err() {
+                store.segment().annex().count(CallOutcome::TimeUncharged);
+            }
+        }
     }
 }
 

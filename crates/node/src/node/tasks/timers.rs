@@ -185,6 +185,7 @@ async fn housekeep(node: Arc<Node>) {
             dropped = so_far;
         }
         inspect::sample_if_due(&node.store);
+        node.router.charge_killed();
         if sweep(&node, sweep_begun).await {
             sweep_begun = Instant::now();
         }

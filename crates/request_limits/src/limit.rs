@@ -1,0 +1,220 @@
+//! One limit as the settings have it, and its keys. They are those of release 0.3.0, so that its hosts count with ours.
+
+use kv_store::ratelimit::{Decision, LIMIT_MAX, Policy, Rule, WINDOW_MS_MAX};
+use serde::{Deserialize, Serialize};
+
+use super::calendar::{Calendar, Period};
+use super::rate::{DAY_MS, Rate, Window};
+use super::statuses::Statuses;
+
+/// So long after the end of a ban, a client's next one is its first again.
+pub const FORGIVEN_AFTER_MS: u64 = DAY_MS;
+
+/// What a limit counts, in the order in which a request meets them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Measure {
+    /// Refusals, which begin a ban.
+    Ban,
+    /// Milliseconds of workers.
+    WorkerTime,
+    /// Requests in flight. The window is the TTL of a place.
+    Concurrency,
+    /// Requests.
+    Requests,
+}
+
+impl Measure {
+    /// The word that users see.
+    pub fn name(self) -> &'static str {
+        ["ban", "worker_time", "concurrency", "requests"][self as usize]
+    }
+
+    /// An amount as users type it.
+    pub fn written(self, amount: u64) -> String {
+        if self == Self::WorkerTime { Window::Ms(amount).with_unit() } else { amount.to_string() }
+    }
+}
+
+/// What happens to a request over a limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Mode {
+    /// It is refused.
+    Enforce,
+    /// It runs, and shows in the metrics and lists.
+    Observe,
+    /// Nothing is counted.
+    Off,
+}
+
+impl Mode {
+    /// The word that users type.
+    pub fn name(self) -> &'static str {
+        ["enforce", "observe", "off"][self as usize]
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "Policy")]
+enum StoredPolicy {
+    Fixed,
+    Sliding,
+    Gcra,
+    Allowance,
+}
+
+/// A limit for each client. The catalog stores it, so its fields are a format.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Limit {
+    /// What it counts.
+    pub measure: Measure,
+    /// How much of that it allows.
+    pub rate: Rate,
+    #[serde(with = "StoredPolicy")]
+    pub(crate) policy: Policy,
+    /// The answers that count.
+    pub statuses: Statuses,
+    /// The zone of its day or month, unless that is UTC.
+    pub(crate) zone: Option<String>,
+    /// The lengths of the first ban, the second and so on.
+    pub bans_ms: Vec<u64>,
+    /// The value of `name=`.
+    pub(crate) name: Option<String>,
+    pub(crate) mode: Mode,
+}
+
+impl Limit {
+    /// Whether the settings could have made it. A stored one may be damaged.
+    pub(crate) fn is_valid(&self) -> bool {
+        let mut times_ms = self.bans_ms.iter().copied().chain([self.rate.window.longest_ms()]);
+        let most = if self.measure == Measure::Concurrency { 1_000 } else { LIMIT_MAX };
+        (1..=most).contains(&self.rate.amount) && times_ms.all(|ms| (1..=WINDOW_MS_MAX).contains(&ms))
+    }
+
+    /// Its numbers, as keys and headers have them.
+    pub(crate) fn numbers(&self) -> String {
+        let Rate { amount, window } = self.rate;
+        match self.measure {
+            Measure::Requests if self.policy.adds_up() => format!("{amount}/{window}"),
+            Measure::Requests => format!("{amount}/{window} {}", self.policy.name()),
+            Measure::WorkerTime => format!("worker_time={}/{window}", Window::Ms(amount)),
+            Measure::Concurrency => format!("concurrency={amount}"),
+            Measure::Ban => {
+                let lengths: Vec<String> = self.bans_ms.iter().map(|ms| Window::Ms(*ms).to_string()).collect();
+                format!("{} after {amount}/{window}", lengths.join(","))
+            }
+        }
+    }
+
+    /// The part of its keys between the first two colons. Limits with the same stem have one count.
+    pub(crate) fn stem(&self, mark: Option<&str>) -> String {
+        let statuses = (!self.statuses.is_any()).then(|| format!("status={}", self.statuses));
+        let rest = [mark, self.zone.as_deref(), statuses.as_deref(), self.name.as_deref()];
+        rest.into_iter().flatten().fold(self.numbers(), |stem, part| stem + " " + part)
+    }
+
+    /// For how many milliseconds after a request its count can matter.
+    pub(crate) fn reach_ms(&self) -> u64 {
+        let windows = if self.policy == Policy::Sliding { 2 } else { 1 };
+        let bans_ms = self.bans_ms.iter().map(|ms| ms + FORGIVEN_AFTER_MS);
+        bans_ms.fold(windows * self.rate.window.longest_ms(), u64::max)
+    }
+
+    /// A key of an automatic ban. An observed ban has its own, because it must not hold where the ban is enforced.
+    pub fn ban_key(&self, key: BanKey, mode: Mode, identity: &[u8]) -> Vec<u8> {
+        let word = ["banned", "refusals", "bans"][key as usize];
+        let head = format!("request:{word} {}:", self.stem((mode == Mode::Observe).then_some("observed")));
+        [head.as_bytes(), identity].concat()
+    }
+
+    /// What it allows, for people.
+    pub fn in_words(&self) -> String {
+        let amount = self.measure.written(self.rate.amount);
+        let window = match self.rate.window {
+            window @ Window::Ms(_) => window.with_unit(),
+            period => format!("a calendar {period} ({})", self.zone.as_deref().unwrap_or("UTC")),
+        };
+        let policy = if self.policy == Policy::Fixed { String::new() } else { format!(", {}", self.policy.name()) };
+        match self.measure {
+            Measure::Requests if self.statuses.is_any() => format!("{amount} requests in {window}{policy}"),
+            Measure::Requests => format!("{amount} answers with status {} in {window}{policy}", self.statuses),
+            Measure::WorkerTime => format!("{amount} of worker time in {window}"),
+            Measure::Concurrency => format!("{amount} requests at once, each for up to {window}"),
+            Measure::Ban => {
+                let lengths: Vec<String> = self.bans_ms.iter().map(|ms| Window::Ms(*ms).with_unit()).collect();
+                format!("{amount} refusals in {window} begin a ban of {}", lengths.join(", then "))
+            }
+        }
+    }
+}
+
+/// The keys of one client's automatic bans.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BanKey {
+    /// It exists during a ban.
+    Banned,
+    /// It counts refusals.
+    Refusals,
+    /// It counts bans.
+    Level,
+}
+
+/// A limit in its current day or month.
+#[derive(Clone, Debug)]
+pub struct Counter {
+    /// The limit.
+    pub limit: Limit,
+    calendar: Calendar,
+    period: Option<Period>,
+    /// Its keys up to the client.
+    head: String,
+}
+
+impl Counter {
+    /// `known` saves a look into the zones' database, which a pool with a chroot lacks.
+    pub(crate) fn new(limit: Limit, known: &Calendar) -> Self {
+        let calendar = match limit.zone.as_deref() {
+            zone if zone == known.zone() => known.clone(),
+            zone => zone.and_then(|zone| Calendar::parse(zone).ok()).unwrap_or(Calendar::UTC),
+        };
+        Self { limit, calendar, period: None, head: String::new() }
+    }
+
+    /// Moves to the period of `unix_ms`. Call it before the other methods.
+    pub(crate) fn advance(&mut self, unix_ms: u64) {
+        if self.head.is_empty() || self.period.as_ref().is_some_and(|it| !(it.start_ms..it.end_ms).contains(&unix_ms)) {
+            self.period = self.calendar.period(self.limit.rate.window, unix_ms);
+            self.head = format!("request:{}:", self.limit.stem(self.period.as_ref().map(|it| &*it.date)));
+        }
+    }
+
+    /// The key of a client's count or semaphore.
+    pub fn key(&self, identity: &[u8]) -> Vec<u8> {
+        [self.head.as_bytes(), identity].concat()
+    }
+
+    /// The store's rule that allows `limit` hits.
+    pub fn rule(&self, limit: u64) -> Rule {
+        let period_ms = self.period.as_ref().map(|it| it.end_ms - it.start_ms);
+        Rule { limit, window_ms: period_ms.unwrap_or(self.limit.rate.window.longest_ms()), policy: self.limit.policy }
+    }
+
+    /// The milliseconds until its day or month ends.
+    pub fn period_left_ms(&self, unix_ms: u64) -> Option<u64> {
+        self.period.as_ref().map(|it| it.end_ms.saturating_sub(unix_ms))
+    }
+
+    /// Gives a decision the times of the calendar, if the window follows it.
+    pub fn within_period(&self, decision: Decision, unix_ms: u64) -> Decision {
+        let until = |ms| Decision { reset_ms: ms, retry_ms: if decision.allowed { 0 } else { ms }, ..decision };
+        self.period_left_ms(unix_ms).map_or(decision, until)
+    }
+
+    /// Until when a request at `hit_ms` counts, in milliseconds since 1970.
+    pub(crate) fn counts_until_ms(&self, hit_ms: u64) -> u64 {
+        match &self.period {
+            Some(period) if hit_ms < period.start_ms => period.start_ms,
+            Some(period) => period.end_ms,
+            None => hit_ms.saturating_add(self.limit.reach_ms()),
+        }
+    }
+}

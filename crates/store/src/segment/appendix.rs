@@ -1,0 +1,134 @@
+//! What a host notes about the limits of requests. It lies behind the bytes of `ephpm_kv.memory`, from layout 9 on.
+//! Zero is valid for every word, and a page takes memory only when it is used.
+
+use std::fmt::Write;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
+use super::published::Bytes;
+use super::running::Running;
+
+/// Its bytes in the mapping.
+pub(super) const LEN: usize = 8 << 16;
+
+const _: () = assert!(size_of::<Appendix>() <= LEN);
+
+/// Most rules with labels of their own.
+const RULES_MAX: usize = 100;
+
+/// Most lines about bans in a minute.
+const BAN_LINES_MAX: u64 = 60;
+
+/// The appendix.
+#[repr(C)]
+pub struct Appendix {
+    /// The throttle of the lines about bans.
+    pub ban_log: BanLog,
+    /// `ephpm_ratelimit_rule_requests_total`
+    pub rules: RuleCounts,
+    /// The requests that use a budget of worker time.
+    pub running: Running,
+}
+
+/// One throttle for all processes of the host.
+#[repr(C)]
+pub struct BanLog {
+    /// The minute in the upper half, and its lines in the lower.
+    lines: AtomicU64,
+    unlogged: AtomicU64,
+}
+
+impl BanLog {
+    /// Counts a ban at this coarse monotonic time. If it may be logged, returns how many were left out before it.
+    pub fn due(&self, now_ms: u64) -> Option<u64> {
+        self.lines.fetch_max((now_ms / 60_000) << 32, Relaxed);
+        if self.lines.fetch_add(1, Relaxed) & 0xffff_ffff < BAN_LINES_MAX {
+            return Some(self.unlogged.swap(0, Relaxed));
+        }
+        self.unlogged.fetch_add(1, Relaxed);
+        None
+    }
+}
+
+/// What a rule has made of a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Ruling {
+    /// It was within the rule, and was counted.
+    Allowed,
+    /// The rule has refused it.
+    Refused,
+    /// It was over a rule or an amount that is only observed.
+    Observed,
+}
+
+/// The rulings of the first rules that requests have met, and those of all others together.
+#[repr(C)]
+pub struct RuleCounts {
+    /// Of the namespace and the name; 0: the cell is free.
+    hashes: [AtomicU64; RULES_MAX],
+    counts: [[AtomicU64; 3]; RULES_MAX + 1],
+    /// The labels, as the metric has them.
+    labels: [Bytes<512>; RULES_MAX],
+}
+
+fn label(text: &[u8]) -> String {
+    String::from_utf8_lossy(text).replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
+}
+
+impl RuleCounts {
+    /// Counts a ruling. `namespace` is the value of `ephpm_kv.namespace`.
+    pub fn add(&self, namespace: &[u8], rule: &str, ruling: Ruling) {
+        let hash = xxh3_64_with_seed(rule.as_bytes(), xxh3_64(namespace)) | 1;
+        let claim = |at: usize| match self.hashes[at].compare_exchange(0, hash, Relaxed, Relaxed) {
+            Ok(_) => {
+                let labels = format!("namespace=\"{}\",rule=\"{}\"", label(namespace), label(rule.as_bytes()));
+                self.labels[at].set(labels.as_bytes());
+                hash
+            }
+            Err(other) => other,
+        };
+        let is_own = |at: &usize| match self.hashes[*at].load(Relaxed) {
+            0 => claim(*at) == hash,
+            taken => taken == hash,
+        };
+        self.counts[(0..RULES_MAX).find(is_own).unwrap_or(RULES_MAX)][ruling as usize].fetch_add(1, Relaxed);
+    }
+
+    /// The Prometheus text.
+    pub fn render(&self) -> String {
+        const NAME: &str = "ephpm_ratelimit_rule_requests_total";
+        let mut text = format!("# HELP {NAME} Requests by the rule that has decided them.\n# TYPE {NAME} counter\n");
+        for (at, counts) in self.counts.iter().enumerate() {
+            let counts = counts.each_ref().map(|count| count.load(Relaxed));
+            let labels =
+                || self.labels.get(at).map_or_else(|| b"namespace=\"\",rule=\"other rules\"".into(), Bytes::get);
+            let Some(labels) = (counts != [0; 3]).then(labels).filter(|it| !it.is_empty()) else { continue };
+            for (decision, count) in ["allowed", "refused", "observed"].into_iter().zip(counts) {
+                _ = writeln!(text, "{NAME}{{{},decision=\"{decision}\"}} {count}", String::from_utf8_lossy(&labels));
+            }
+        }
+        text
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::segment::Segment;
+
+    #[test]
+    fn labels_and_lines_are_bounded() {
+        let segment = Segment::create(4 << 20).unwrap();
+        let Appendix { rules, ban_log, .. } = segment.appendix();
+        (0..300).for_each(|number| rules.add(b"a\"\n\\", &(number / 2).to_string(), Ruling::Refused));
+        let text = rules.render();
+        assert_eq!(text.lines().count(), 2 + 3 * 101);
+        assert!(text.contains(r#"{namespace="a\"\n\\",rule="99",decision="refused"} 2"#), "{text}");
+        assert!(text.contains(r#"rule="other rules",decision="refused"} 100"#), "{text}");
+
+        assert_eq!((0..100).filter_map(|_| ban_log.due(60_000)).count(), 60);
+        assert_eq!([ban_log.due(120_000), ban_log.due(120_000)], [Some(40), Some(0)]);
+    }
+}

@@ -1,0 +1,298 @@
+//! What an operator does with the rules of requests: lists them, changes them, and looks at one client.
+
+use std::sync::atomic::Ordering;
+
+use kv_node::inspect::{Action, Found, Selection};
+use kv_request_limits::blocks::Target;
+use kv_request_limits::change::{self, Change, Terms};
+use kv_request_limits::group::{Group, NamedRule};
+use kv_request_limits::limit::{BanKey, Measure, Mode};
+use kv_request_limits::plan::Plan;
+use kv_request_limits::secret::{self, Hide};
+use kv_request_limits::{CLIENT_MAX, catalog, identity_in};
+use kv_store::error::Refusal;
+use kv_store::kind::Kind;
+use kv_store::ratelimit::WINDOW_MS_MAX;
+use kv_store::record::{KEY_LEN_MAX, Key};
+use kv_store::segment::annex::Maker;
+use kv_store::segment::refusals::Refused;
+use kv_store::store::text_of;
+
+use super::walk::{Scope, Walk, query};
+use crate::bridge::calls::in_flight::answered_key;
+use crate::bridge::calls::rules::{Rules, Used, forget_fetched};
+use crate::bridge::calls::values::Read;
+use crate::bridge::host::Host;
+
+/// The rules that requests of one namespace have met lately.
+pub struct KnownRules<'a> {
+    rules: Rules<'a>,
+    /// By name, each with the milliseconds since its entry in the catalog was renewed.
+    pub all: Vec<(NamedRule, u64)>,
+}
+
+/// A change for a list.
+pub struct ListedChange {
+    /// The name of its rule.
+    pub rule: String,
+    /// Its client, without secrets; empty for all.
+    pub client: Vec<u8>,
+    /// What it sets.
+    pub change: Change,
+    /// The time until it ends; `None`: it does not.
+    pub left_ms: Option<u64>,
+}
+
+impl Host {
+    /// The rules of a namespace of limits. `own` has those of this process, which no request may have met yet.
+    pub fn known_rules<'a>(&'a self, namespace: &'a [u8], own: &mut Plan) -> Result<KnownRules<'a>, Refusal> {
+        let rules = Rules::of(self, namespace)?;
+        let mut known = rules.known();
+        // A script beside a web server has no pool, and no request meets the rules of its php.ini.
+        if !rules.access.sapi.is_cli() || rules.access.segment.annex().maker() != Maker::Master {
+            // A request logs a failure.
+            own.groups.iter_mut().for_each(|group| _ = rules.follow(group));
+            known.all.retain(|(it, _)| own.rules().all(|rule| rule.group() != it.group()));
+            known.all.extend(own.rules().map(|rule| (rule.clone(), 0)));
+        }
+        known.all.sort_by(|(a, _), (b, _)| a.name.cmp(&b.name));
+        Ok(known)
+    }
+
+    /// The client or key that a list has shown with fingerprints. `None`: it has none, or no such client has a key.
+    pub fn reveal(&self, namespace: Option<&[u8]>, shown: &[u8]) -> Result<Option<Vec<u8>>, Refusal> {
+        let client = identity_in(shown).unwrap_or(shown);
+        if !secret::has_fingerprint(client) {
+            return Ok(None);
+        }
+        let reveal = |key: &[u8]| match change::parse_key(key) {
+            Some((_, identity)) => secret::revealed(client, &identity),
+            None => secret::revealed(client, identity_in(key)?),
+        };
+        // A refused client stays in the list for minutes after its counts have ended.
+        let found = match self.access()?.refusals_in(namespace).filter(|it| !it.is_cut).find_map(|it| reveal(&it.name))
+        {
+            None => self.find_request_key(namespace, reveal)?,
+            listed => listed,
+        };
+        Ok(found.map(|identity| [&shown[..shown.len() - client.len()], &identity].concat()))
+    }
+
+    /// Resets a limit by its key. A key of a request may have fingerprints, and stands for all versions of its rule.
+    pub fn reset_listed(&self, key: Key<'_>) -> Result<bool, Refusal> {
+        if identity_in(key.name).is_none() {
+            return self.reset_limit(key);
+        }
+        let name = self.reveal(Some(key.namespace), key.name)?.unwrap_or_else(|| key.name.into());
+        let known = Rules::of(self, key.namespace)?.known();
+        match known.counting_in(&name) {
+            Some((rule, identity)) => known.reset(rule, identity),
+            None => self.reset_limit(Key { name: &name, ..key }),
+        }
+    }
+
+    fn find_request_key<T>(
+        &self,
+        namespace: Option<&[u8]>,
+        pick: impl Fn(&[u8]) -> Option<T>,
+    ) -> Result<Option<T>, Refusal> {
+        let query = query(namespace, Selection::Client(b"request:...".into()), Action::List);
+        let mut walk = Walk::new(Scope::Cluster);
+        while !walk.is_done() {
+            let page = self.access()?.step(&query, &mut walk)?.unwrap_or_default();
+            if let picked @ Some(_) = page.found.iter().find_map(|found| pick(&found.name)) {
+                return Ok(picked);
+            }
+        }
+        Ok(None)
+    }
+}
+
+impl<'a> Rules<'a> {
+    pub(crate) fn known(self) -> KnownRules<'a> {
+        let groups = catalog::page_keys().flat_map(|key| self.read(&key, |page| Group::all_in(page, self.unix_ms)));
+        let all = groups.flat_map(|(group, renewed_ms)| {
+            group.rules.into_iter().map(move |rule| (rule, self.unix_ms.saturating_sub(renewed_ms)))
+        });
+        KnownRules { rules: self, all: all.collect() }
+    }
+
+    /// What lists hide in this namespace. The counts of a version with a secret key outlive that setting.
+    pub(crate) fn hide(&self) -> Hide {
+        if catalog::page_keys().any(|key| self.read(&key, catalog::has_secrets)) { Hide::Values } else { Hide::Tokens }
+    }
+
+    /// A client for a list or the log.
+    pub(crate) fn shown(&self, hide: Hide, identity: &[u8]) -> Vec<u8> {
+        self.host.redact(self.key(&hide.in_identity(identity)))
+    }
+}
+
+impl KnownRules<'_> {
+    /// The rule with this name.
+    pub fn named(&self, name: &[u8]) -> Option<&NamedRule> {
+        self.all.iter().map(|(rule, _)| rule).find(|rule| rule.name.as_bytes() == name)
+    }
+
+    /// The rule that counts requests or time in this key, and the client.
+    fn counting_in<'k>(&self, key: &'k [u8]) -> Option<(&NamedRule, &'k [u8])> {
+        let identity = identity_in(key).filter(|it| it.len() <= CLIENT_MAX)?;
+        let has_key = |rule: &&NamedRule| rule.counters(self.rules.unix_ms).any(|it| it.key(identity) == key);
+        let rule = self.all.iter().map(|(rule, _)| rule).find(has_key)?;
+        matches!(rule.counter.limit.measure, Measure::Requests | Measure::WorkerTime).then_some((rule, identity))
+    }
+
+    /// The terms of `rule` for a client, or for all.
+    pub fn terms(&self, rule: &NamedRule, identity: Option<&[u8]>) -> Terms {
+        let clients = self.rules.changed_clients(|index| identity.map(|it| index.targets_of(it)).unwrap_or_default());
+        self.rules.terms(rule, &clients)
+    }
+
+    /// What a client has used of `rule`. A banned client has used all its refusals, until the ban ends.
+    pub fn used(&self, rule: &NamedRule, terms: Terms, identity: &[u8]) -> Result<Used, Refusal> {
+        let rules = &self.rules;
+        let read = |name: &[u8]| -> Result<Used, Refusal> {
+            let left_ms = rule.counter.period_left_ms(rules.unix_ms).unwrap_or(u64::MAX);
+            Ok(Used::of(rules.access.state(rules.key(name), Read::FRESH_VALUE)?, &rule.counter, terms.amount, left_ms))
+        };
+        let of_ban = |key| -> Result<Used, Refusal> {
+            let names = rules.ban_keys(rule, key, terms.mode, identity);
+            names.iter().try_fold(Used::default(), |sum, name| Ok(sum.and(read(name)?)))
+        };
+        let name = rule.counter.key(identity);
+        match rule.counter.limit.measure {
+            Measure::Requests | Measure::WorkerTime => {
+                Ok(read(&name)?.and(rules.carried(rule, identity, terms.amount)))
+            }
+            Measure::Concurrency => {
+                let amount =
+                    rules.taken_places(&name, 0..terms.amount) + rules.places_from(terms.amount, rule, identity);
+                Ok(Used { amount, ..Used::default() })
+            }
+            Measure::Ban => match of_ban(BanKey::Banned)? {
+                Used { amount: 0, .. } => of_ban(BanKey::Refusals),
+                banned => Ok(Used { amount: terms.amount, ..banned }),
+            },
+        }
+    }
+
+    /// Deletes a client's counts under one rule. Returns whether it had any.
+    pub fn reset(&self, rule: &NamedRule, identity: &[u8]) -> Result<bool, Refusal> {
+        let rules = &self.rules;
+        let mut names = Vec::new();
+        for counter in rule.counters(rules.unix_ms) {
+            let name = counter.key(identity);
+            match counter.limit.measure {
+                Measure::Ban => {
+                    for key in [BanKey::Banned, BanKey::Refusals, BanKey::Level] {
+                        names.extend(
+                            [Mode::Enforce, Mode::Observe].map(|mode| counter.limit.ban_key(key, mode, identity)),
+                        );
+                    }
+                }
+                Measure::Concurrency => {
+                    let places = counter.limit.rate.amount.max(self.terms(rule, Some(identity)).amount) as u32;
+                    names.extend((0..places).map(|place| rules.key(&name).place(place).as_key().name.to_vec()));
+                }
+                Measure::Requests | Measure::WorkerTime => {
+                    names.extend([answered_key(rules.key(&name)).as_key().name.into(), name])
+                }
+            }
+        }
+        let found: Vec<Found> =
+            names.into_iter().map(|name| Found { name, namespace: Vec::new(), value: Vec::new() }).collect();
+        Ok(rules.host.for_each(&found, |found| rules.host.reset_limit(rules.key(&found.name)))? != 0)
+    }
+
+    /// Stores a change for `target`, or for all clients. Errors (nothing has changed): NoOwner, and the store's refusals.
+    pub fn change(
+        &self,
+        rule: &str,
+        target: Option<&Target>,
+        change: Change,
+        ttl_ms: Option<u64>,
+    ) -> Result<(), Refusal> {
+        // Within the longest TTL, so that not every change must renew the index.
+        let index_ms = ttl_ms.unwrap_or(WINDOW_MS_MAX).min(WINDOW_MS_MAX - 86_400_000);
+        self.rules.host.add_to_index(self.rules.key(change::INDEX_KEY), target, index_ms)?;
+        let name = change::key(rule, &target.map(Target::written).unwrap_or_default());
+        self.replace(&name, |earlier| Some(change.after(earlier)), ttl_ms).map(drop)
+    }
+
+    /// Removes the change of `rule` for `target`, or for all clients. Without a rule it removes all changes for
+    /// `target`, or every change. Returns their number.
+    pub fn clear(&self, rule: Option<&str>, target: Option<&Target>) -> Result<u64, Refusal> {
+        let client = target.map(Target::written).unwrap_or_default();
+        let mut names = match rule {
+            Some(rule) if change::key(rule, &client).len() > KEY_LEN_MAX => Vec::new(),
+            Some(rule) => vec![change::key(rule, &client)],
+            None => self.keys_of_changes()?,
+        };
+        names.retain(|name| target.is_none() || change::parse_key(name).is_some_and(|(_, it)| it == client));
+        names.iter().map(|name| self.replace(name, |_| None, None).map(u64::from)).sum()
+    }
+
+    /// Returns whether there was a change. A `cas` needs a quorum, so a host that is cut off reports no success.
+    fn replace(
+        &self,
+        name: &[u8],
+        next: impl Fn(Option<Change>) -> Option<Change>,
+        ttl_ms: Option<u64>,
+    ) -> Result<bool, Refusal> {
+        let Rules { host, access, .. } = self.rules;
+        let key = self.rules.key(name);
+        let had_one = host.repeat_until_swapped(|| {
+            let old = host.get_at_owner(key)?;
+            let new = next(old.as_deref().and_then(Change::decode)).map(|it| it.encode());
+            Ok(host.cas_as(Some(Kind::Lock), key, old.as_deref(), new.as_deref(), ttl_ms)?.then_some(old.is_some()))
+        })?;
+        forget_fetched();
+        access.segment.annex().snapshot.wanted.store(1, Ordering::Relaxed);
+        Ok(had_one)
+    }
+
+    fn keys_of_changes(&self) -> Result<Vec<Vec<u8>>, Refusal> {
+        let Rules { host, access, namespace, .. } = self.rules;
+        if host.get_at_owner(self.rules.key(change::INDEX_KEY)) == Ok(None) {
+            return Ok(Vec::new());
+        }
+        let query = query(Some(namespace), Selection::Client([change::PREFIX, b"..."].concat()), Action::List);
+        Ok(access.walk(&query, Scope::Owners)?.found.into_iter().map(|found| found.name).collect())
+    }
+
+    /// The changes, by rule and client.
+    pub fn changes(&self) -> Result<Vec<ListedChange>, Refusal> {
+        let hide = self.rules.hide();
+        let mut changes = Vec::new();
+        for name in self.keys_of_changes()? {
+            if let Some(state) = self.rules.access.state(self.rules.key(&name), Read::FRESH_VALUE)?
+                && let Some(change) = text_of(&state).as_deref().and_then(Change::decode)
+                && let Some((rule, client)) = change::parse_key(&name)
+            {
+                let client = self.rules.shown(hide, &client);
+                changes.push(ListedChange { rule: rule.into(), client, change, left_ms: state.ttl_ms });
+            }
+        }
+        changes.sort_by(|a, b| (&a.rule, &a.client).cmp(&(&b.rule, &b.client)));
+        Ok(changes)
+    }
+
+    /// Gives the row of a request's key the room that its rule has now, and hides its secrets.
+    pub(super) fn refresh(&self, refused: &mut Refused) -> Result<(), Refusal> {
+        // The fingerprint of half a secret would lead to no client.
+        let whole = |key: &[u8]| key.starts_with(&refused.name).then(|| key.to_vec());
+        if refused.is_cut
+            && let Some(name) = self.rules.host.find_request_key(Some(self.rules.namespace), whole)?
+        {
+            (refused.name, refused.is_cut) = (name, false);
+        }
+        if let Some((rule, identity)) = self.counting_in(&refused.name) {
+            let terms = self.terms(rule, Some(identity));
+            let used = self.used(rule, terms, identity)?;
+            refused.remaining = terms.amount.saturating_sub(used.amount);
+            refused.retry_ms = if refused.remaining == 0 && terms.mode != Mode::Off { used.retry_ms } else { 0 };
+        }
+        refused.name = self.rules.hide().in_key(&refused.name);
+        Ok(())
+    }
+}
