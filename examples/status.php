@@ -642,6 +642,22 @@ path { fill: none; stroke: currentColor; stroke-width: 1.5; vector-effect: non-s
     'Blocked for' => $it['retry_after'] > 0 ? duration($it['retry_after']) : '–',
 ], ephpm_ratelimit_top(10, true)), 'No client was refused in the last minutes.') ?>
 
+<?php if (function_exists('ephpm_ratelimit_rules') && ($rules = ephpm_ratelimit_rules())) : ?>
+<h2>Rules of requests</h2>
+<?= listing(array_map(static fn(array $it): array => [
+    'Rule' => name($it['rule']),
+    'Setting' => e($it['setting']),
+    'Limit now' => e("$it[limit]"),
+    'Mode' => e($it['mode'] . ($it['observed_limit'] === null ? '' : ", observe $it[observed_limit]")),
+], $rules), '') ?>
+<?= listing(array_map(static fn(array $it): array => [
+    'Changed rule' => name($it['rule']),
+    'To' => e($it['to']),
+    'Client' => $it['client'] === null ? 'all' : name($it['client']),
+    'Ends in' => $it['ttl'] === null ? 'never' : duration($it['ttl']),
+], ephpm_ratelimit_changes()), 'No rule is changed at run time.') ?>
+<?php endif ?>
+
 <?php
     $usage = ephpm_kv_usage();
     // The groups are estimates, so a small rest means nothing.
