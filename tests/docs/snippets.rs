@@ -12,13 +12,14 @@ use crate::pages::{Block, blocks};
 const BEFORE: &str = "$ip = '192.0.2.7';\n";
 
 /// Blocks that are neither PHP nor settings of ours, by how they begin, and why they are not run.
-const NOT_RUN: [(&str, &str); 14] = [
+const NOT_RUN: [(&str, &str); 15] = [
     ("make", "builds, installs or tests everything, as root"),
     ("(umask 077; openssl rand", "writes to /etc as root"),
     ("$ ephpm-kv why", "needs a cluster whose majority has died"),
     ("# nftables", "changes a firewall as root"),
     ("[Service]", "is for systemd"),
     ("map $request_uri", "is run by tests/servers/locations.rs"),
+    ("ephpm-kv limits ", "is run by tests/servers/locations.rs"),
     ("<If ", "is run by tests/servers/locations.rs"),
     ("location = ", "is for nginx"),
     ("services:", "needs a Symfony application"),
@@ -61,7 +62,9 @@ fn snippets_print_what_stands_below_them() {
             text.push_str("\necho 'page';");
             "page".into()
         });
-        for options in [&extension, &polyfill] {
+        // The polyfill has no rules for requests.
+        let polyfill = (!text.starts_with("// This needs the extension.")).then_some(&polyfill);
+        for options in [&extension].into_iter().chain(polyfill) {
             let printed = run(options, &text);
             if printed != output {
                 wrong.push(format!("{place} with {}:\n{printed}", options[1]));
