@@ -12,6 +12,7 @@ mod cron;
 mod daemons;
 mod damaged_memory;
 mod early_start;
+mod edited_limits;
 mod examples;
 mod fleet;
 mod floods;

@@ -17,7 +17,7 @@ fn run(mut php: Command, words: &str) -> String {
     (String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned() + &status).trim().to_owned()
 }
 
-fn kv(host: &Fpm, words: &str) -> String {
+pub fn kv(host: &Fpm, words: &str) -> String {
     run(php(host.path()), words)
 }
 

@@ -13,8 +13,8 @@ use support::host::released_module;
 use support::poll;
 use tempfile::TempDir;
 
-const ANNE: &str = "192.0.2.1";
-const BOB: &str = "198.51.100.1";
+pub const ANNE: &str = "192.0.2.1";
+pub const BOB: &str = "198.51.100.1";
 
 /// The folder of `in_flight.php`, and how many requests may be in it.
 struct Room(TempDir, usize);
@@ -68,29 +68,29 @@ impl Room {
     }
 }
 
-fn until(what: &str, mut holds: impl FnMut() -> bool) {
+pub fn until(what: &str, mut holds: impl FnMut() -> bool) {
     poll(what, Duration::from_secs(20), || holds().then_some(()).ok_or_else(String::new));
 }
 
-fn from(address: &str) -> Request {
+pub fn from(address: &str) -> Request {
     Request::new("limited.php").param("REMOTE_ADDR", address)
 }
 
-fn send(client: &Client, request: &Request) -> Reply {
+pub fn send(client: &Client, request: &Request) -> Reply {
     client.send(request.clone()).unwrap_or_else(|failure| panic!("{}: {failure:?}", client.name))
 }
 
-fn is_banned(client: &Client, address: &str) -> bool {
+pub fn is_banned(client: &Client, address: &str) -> bool {
     send(client, &from(address)).body.starts_with("You are blocked")
 }
 
 /// Hosts whose calls do not end degraded only because the machine is busy.
-fn patient(count: usize, lines: &[&str]) -> Vec<Plan> {
+pub fn patient(count: usize, lines: &[&str]) -> Vec<Plan> {
     let with_limits = |plan: Plan| plan.set("timeout_ms", "2000").php(lines).pools([Pool::new("www", 6, "www-data")]);
     plans(count).into_iter().map(with_limits).collect()
 }
 
-fn start(plans: &[Plan]) -> (Vec<Fpm>, Vec<Client>) {
+pub fn start(plans: &[Plan]) -> (Vec<Fpm>, Vec<Client>) {
     let hosts = start_all(plans);
     let clients: Vec<Client> = hosts.iter().map(|host| host.client(0)).collect();
     // Slots that still move would make calls degraded.
@@ -323,4 +323,51 @@ fn the_limits_hold_with_an_owner_of_the_last_release() {
         until("the block", || is_banned(&clients[1], &address));
     }
     becomes(&clients[0], "count(ephpm_ratelimit_bans())", "22");
+}
+
+#[test]
+fn the_node_charges_the_time_of_a_killed_worker() {
+    for plans in [vec![standalone()], patient(3, &[])] {
+        let hosts = if plans.len() == 1 { vec![Fpm::start(&plans[0])] } else { start(&plans).0 };
+        let [first, last] = [0, hosts.len() - 1].map(|at| hosts[at].client(0));
+        let limited = |request: Request| request.param("EPHPM_RATELIMIT", "worker_time=200ms/hour");
+        let room = Room::new(1);
+        let begun = Instant::now();
+        scope(|scope| {
+            scope.spawn(|| first.send(limited(room.held())));
+            room.wait_until_full();
+            let running = Instant::now();
+            until("the budget is used up", || running.elapsed() > Duration::from_millis(250));
+            proc::signal(room.holders()[0], libc::SIGKILL);
+        });
+        let used = || last.eval(&format!("ephpm_ratelimit_usage('{ANNE}')[0]['used'] ?? 0")).parse::<f64>().unwrap();
+        until("the charge", || used() > 0.2);
+        assert!(send(&last, &limited(from(ANNE))).body.contains("too much time"));
+        assert!(used() < begun.elapsed().as_secs_f64() + 0.02, "it is charged once");
+    }
+}
+
+#[test]
+fn the_status_that_the_client_got_counts_unless_it_is_a_challenge() {
+    let host = Fpm::start(&standalone().pools([Pool::new("www", 1, "www-data")]));
+    let basic = "header('WWW-Authenticate: Basic realm=a')";
+    let cases = [
+        ("http_response_code(401), print('a'), http_response_code(200)", "", [401, 429]),
+        ("http_response_code(401), fastcgi_finish_request(), http_response_code(200)", "", [401, 429]),
+        ("print('a'), http_response_code(401)", "", [200, 200]),
+        ("header('HTTP/1.1 401 No'), http_response_code(404)", "", [401, 429]),
+        ("header('HTTP/1.1 404 No'), http_response_code(401), exit()", "", [404, 404]),
+        ("header_register_callback(fn() => http_response_code(401))", "", [401, 429]),
+        (basic, "", [401, 401]),
+        (basic, "Basic YTpi", [401, 429]),
+        (basic, "Bearer a", [401, 429]),
+        ("header('WWW-Authenticate: Bearer')", "", [401, 429]),
+    ];
+    for (number, (code, authorization, expected)) in cases.into_iter().enumerate() {
+        let request =
+            Request::new("eval.php").arg("code", format!("[{code}]")).param("REMOTE_ADDR", format!("192.0.2.{number}"));
+        let request =
+            request.param("HTTP_AUTHORIZATION", authorization).param("EPHPM_RATELIMIT", "1/h count_status=401");
+        assert_eq!([0; 2].map(|_| send(&host.client(0), &request).status), expected, "{code} with {authorization}");
+    }
 }

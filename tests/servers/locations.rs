@@ -1,4 +1,4 @@
-//! The lines of `docs/LIMITS.md` for nginx and Apache hold for every spelling of a path.
+//! The lines of `docs/LIMITS.md` for nginx and Apache hold for every spelling of a path, and its commands end an attack.
 
 use std::fs;
 use std::net::TcpStream;
@@ -7,8 +7,8 @@ use std::process::{Child, Command};
 use std::time::Duration;
 
 use support::fpm::client::{Client, Request};
-use support::fpm::master::{Fpm, Plan};
-use support::fpm::standalone;
+use support::fpm::master::{Fpm, Plan, php};
+use support::fpm::{metric_sum, plans, standalone, start_all};
 use support::sources::root;
 use support::{poll, ports};
 
@@ -73,9 +73,8 @@ impl Drop for Nginx {
     }
 }
 
-#[test]
-fn the_nginx_lines_of_the_manual_hold() {
-    let fpm = Fpm::start(&plan());
+/// Starts an nginx with the manual's lines before `fpm`.
+fn nginx_before(fpm: &Fpm) -> (Nginx, Client) {
     let lines = lines_of_the_manual("nginx");
     let (map, parameter) = lines.split_once("\n}\n").expect("a map");
     let (dir, socket, port) = (fpm.path().display(), fpm.listen_path(0), ports::free_port());
@@ -109,7 +108,61 @@ fn the_nginx_lines_of_the_manual_hold() {
         assert_eq!(nginx.0.try_wait().expect("a status"), None, "nginx has ended");
         TcpStream::connect(("127.0.0.1", port)).map_err(|error| error.to_string())
     });
-    assert_limits_hold(&Client::new("nginx", "www", Http { port }), &fpm.path().join("www"), "192.0.2");
+    (nginx, Client::new("nginx", "www", Http { port }))
+}
+
+#[test]
+fn the_nginx_lines_of_the_manual_hold() {
+    let fpm = Fpm::start(&plan());
+    let (_nginx, client) = nginx_before(&fpm);
+    assert_limits_hold(&client, &fpm.path().join("www"), "192.0.2");
+}
+
+#[test]
+fn the_commands_of_the_manual_end_an_attack_without_a_reload() {
+    let [attacker, bot, customer, visitor] = ["203.0.113.9", "203.0.113.10", "198.51.100.7", "192.0.2.1"];
+    // No window may end during the test, and its own questions come from loopback.
+    let ini = lines_of_the_manual("ini").replace("10.0.0.0/8", "127.0.0.1").replace("/minute", "/hour");
+    let with_limit = |plan: Plan| plan.set("timeout_ms", "2000").php(&[&ini, "ephpm_ratelimit.exclude=127.0.0.1"]);
+    let hosts = start_all(&plans(3).into_iter().map(with_limit).collect::<Vec<_>>());
+    let (_nginx, clients): (Vec<_>, Vec<_>) = hosts.iter().map(nginx_before).unzip();
+    let passed = |from: &str, requests: usize| {
+        let request = Request::new("limited.php").param("HTTP_X_FORWARDED_FOR", from);
+        clients
+            .iter()
+            .cycle()
+            .take(requests)
+            .filter(|it| it.send(request.clone()).expect("a reply").status == 200)
+            .count()
+    };
+    let manual = lines_of_the_manual("sh");
+    let mut commands = manual.lines().zip(hosts.iter().cycle());
+    let mut next_command_says = |expected: &str| {
+        let (line, host) = commands.next().expect("a command");
+        let words = line.split_whitespace().skip(1).take_while(|word| *word != "#");
+        let output = php(host.path()).arg(root().join("php/bin/ephpm-kv")).args(words).output().expect("php runs");
+        let said = String::from_utf8_lossy(&output.stdout).split_whitespace().collect::<Vec<_>>().join(" ");
+        assert!(output.status.success() && said.contains(expected), "{line}: {output:?}");
+        // The manual promises this second.
+        std::thread::sleep(Duration::from_secs(said.starts_with("change").into()));
+    };
+    assert_eq!([passed(attacker, 330), passed(customer, 30), passed(visitor, 3)], [300, 30, 3]);
+    next_command_says(attacker);
+    next_command_says("pool.www 300 300 enforce");
+    next_command_says("pool.www 300 enforce 300 requests in 1h no changes");
+    next_command_says("changed");
+    assert_eq!([passed(attacker, 3), passed(bot, 30), passed(customer, 3), passed(visitor, 3)], [0, 30, 3, 3]);
+    next_command_says(customer);
+    next_command_says("changed");
+    assert_eq!([passed(bot, 3), passed(customer, 3), passed(visitor, 15)], [0, 0, 14]);
+    next_command_says("changed");
+    assert_eq!([passed(bot, 3), passed(customer, 30)], [0, 30]);
+    next_command_says("changes cleared: 2");
+    assert_eq!([passed(attacker, 3), passed(bot, 273), passed(visitor, 3)], [0, 270, 3]);
+    assert!(commands.next().is_none());
+    let sample =
+        |it| format!("ephpm_ratelimit_rule_requests_total{{namespace=\"\",rule=\"pool.www\",decision=\"{it}\"}}");
+    assert_eq!(["allowed", "refused", "observed"].map(|it| metric_sum(&clients, &sample(it))), [643.0, 49.0, 13.0]);
 }
 
 #[test]
