@@ -46,8 +46,8 @@ echo json_encode([ephpm_ratelimit_block("late", 600), count(ephpm_ratelimit_bans
 10.0.0.0/8 429 200 200 200 1 200
 2001:db8::/64 429 200 200 200 1 200
 2001:db8::/32 429 200 200 200 1 200
-a%c7Cb 429 200 200 200 1 200
-192.0.2.1|k 429 200 200 200 1 200
+secret-%x 429 200 200 200 1 200
+192.0.2.1|secret-%x 429 200 200 200 1 200
 ephpm_ratelimit_block(): Argument #1 ($client) %s empty
 ephpm_ratelimit_block(): Argument #2 ($seconds) must be greater than 0
 ephpm_ratelimit_block(): Argument #1 ($client) must have a valid prefix length after the slash

@@ -30,6 +30,12 @@ $wait("ban=10ms ban_after=1/h");
 wait_until(fn() => ephpm_ratelimit_bans() === []);
 show("second ban", $wait("ban=10ms,3h ban_after=1/h"));
 show("places", ...array_map(fn($places) => status("99/h concurrency=$places name=d"), [2, 2, 1, 3, 3]));
+show("no names", ...array_map(fn($places) => status("98/h concurrency=$places"), [3, 3, 1, 1]));
+show("their bans", passed("1/s ban=1h ban_after=1/h") < 20, wait_until(fn() => status("1/s ban=1ms") === 200));
+show("once", passed("99/h name=e"), passed("99/h name=e + 50/h observe name=e"), passed("50/h name=e"), passed("55/h name=e"));
+passed("99/h name=f");
+wait_until(fn() => status("99/h name=f") && status("5/h name=f") === 200);
+show("side by side", passed("99/h name=f", "192.0.2.4"), passed("5/h name=f", "192.0.2.4"));
 ?>
 --EXPECT--
 edits: [3,2,0,1,1,1,1,0]
@@ -45,3 +51,7 @@ refusals: [100,100,7200]
 ban: [7200,true,100]
 second ban: [10800]
 places: [200,200,429,200,429]
+no names: [200,200,200,429]
+their bans: [true,null]
+once: [20,20,20,15]
+side by side: [20,5]

@@ -438,7 +438,7 @@ function ephpm_ratelimit_block(string $client, int|float $seconds): bool {}
  * Lists the current bans of all hosts, by client.
  *
  * @param bool $all_namespaces also those of other pools
- * @return list<array{client: string, namespace: string, rule: string, retry_after: float}> `rule` is empty for a block by
+ * @return list<array{client: string, namespace: string, rule: string, retry_after: float, name?: string}> `rule` is empty for a block by
  *     hand. `retry_after` is in seconds
  */
 function ephpm_ratelimit_bans(bool $all_namespaces = false): array {}
@@ -455,8 +455,8 @@ function ephpm_ratelimit_rules(): array {}
  * Says what one client has used of each rule, on all hosts. It counts nothing.
  *
  * @param string $client an address, a value of `ephpm_ratelimit.key`, or a client or key as a list shows it
- * @return list<array{rule: string, setting: string, limit: int|float, mode: string, observed_limit: int|float|null, used: int|float, remaining: int|float, reset_after: float}>
- *     worker time and `reset_after` are in seconds
+ * @return list<array{rule: string, setting: string, limit: int|float, mode: string, observed_limit: int|float|null, used: int|float, remaining: int|float, reset_after: float, blocked_for: float}>
+ *     worker time, `reset_after` and `blocked_for` are in seconds
  * @throws ValueError if the client is empty, too long, or an unknown fingerprint
  */
 function ephpm_ratelimit_usage(string $client): array {}
@@ -567,7 +567,7 @@ function ephpm_kv_del_prefix(string $prefix): int {}
  * @param bool $all_namespaces also the limits of other pools
  * @return list<array{
  *     key: string, namespace: string, limit: int, window: float, policy: string, recent: int, refused: int,
- *     remaining: int, retry_after: float
+ *     remaining: int, retry_after: float, name?: string, observed?: bool
  * }> `recent` counts the last one to two minutes, and decides the order; `refused` the last five to six. `remaining` and
  *     `retry_after` (seconds) are those of now. A key of over about 170 bytes ends in `...`, and has those of its last refusal.
  * @throws ValueError if the count is below 1

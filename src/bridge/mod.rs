@@ -22,6 +22,6 @@ pub use lifecycle::process::FREE_HEAP;
 pub use lifecycle::role::HAS_SERVER_OBJECT;
 pub use lifecycle::sapi::Sapi;
 pub use operator::info::{Info, MemberInfo};
-pub use operator::limits::{KnownRules, ListedChange};
+pub use operator::limits::{KnownRules, ListedChange, RefusedBy};
 pub use operator::overview::HostReport;
 pub use operator::walk::{Cursor, Scope, Walk};

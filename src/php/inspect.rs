@@ -16,7 +16,7 @@ use super::text::StackText;
 use super::ttl::ArgError;
 use super::value::PhpValue::{self, Int, List, Map, Text};
 use super::{endless_scan, host, ini, long_lists, session};
-use crate::bridge::{Cursor, HostReport, Scope, USER_LEN_MAX};
+use crate::bridge::{Cursor, HostReport, RefusedBy, Scope, USER_LEN_MAX};
 
 functions! {
     /// `ephpm_kv_keys(string $pattern = "*", bool $local = false): array`
@@ -71,7 +71,7 @@ functions! {
     fn top(args, result) {
         let given = args.by_spec(c"|lb")?;
         let count = count(1, given.int(0).unwrap_or(20))?;
-        let top = host().most_refused((!given.flag(1)).then(ini::limit_namespace), count as usize);
+        let top = host().most_refused((!given.flag(1)).then(ini::limit_namespace), count as usize, ini::request_limits().clients().hide());
         give(result, top, |top| PhpValue::list(top, refused));
     }
 
@@ -159,8 +159,8 @@ fn names(found: Vec<Found>) -> PhpValue {
     PhpValue::list(found, |found| Text(found.name))
 }
 
-fn refused(one: Refused) -> PhpValue {
-    Map(vec![
+fn refused((one, by): (Refused, Option<RefusedBy>)) -> PhpValue {
+    let mut row = vec![
         ("key", Text(one.name)),
         ("namespace", PhpValue::text(one.namespace.get(1..).unwrap_or_default())),
         ("limit", Int(one.limit)),
@@ -170,7 +170,11 @@ fn refused(one: Refused) -> PhpValue {
         ("refused", Int(one.refused)),
         ("remaining", Int(one.remaining)),
         ("retry_after", PhpValue::seconds(one.retry_ms)),
-    ])
+    ];
+    if let Some(by) = by {
+        row.extend([("name", PhpValue::text(by.rule)), ("observed", PhpValue::Bool(by.is_observed))]);
+    }
+    Map(row)
 }
 
 fn group(Group { namespace, kind, prefix, entries, bytes }: Group) -> PhpValue {

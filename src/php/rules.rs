@@ -48,7 +48,7 @@ functions! {
     /// `ephpm_ratelimit_changes(): array`
     fn changes(args, result) {
         args.none()?;
-        give(result, known().and_then(|known| known.changes()), |all| PhpValue::list(all, listed_change));
+        give(result, known().and_then(|known| known.changes(ini::request_limits().clients().hide())), |all| PhpValue::list(all, listed_change));
     }
 
     /// `ephpm_ratelimit_clear_changes(?string $rule = null, ?string $client = null): int`
@@ -105,37 +105,48 @@ fn rule_named<'a>(known: &'a KnownRules<'_>, name: &[u8]) -> Result<&'a NamedRul
     })
 }
 
-/// A client as an argument names it, with its fingerprints revealed.
-pub struct NamedClient {
-    text: Vec<u8>,
-    position: u32,
+/// A client as an argument names it.
+pub enum NamedClient {
+    /// The identity behind a fingerprint. The client has chosen it, so it is never read as a network or a key.
+    Revealed(Vec<u8>),
+    /// The text of the argument at this position.
+    Literal(Vec<u8>, u32),
 }
 
 impl NamedClient {
-    pub fn new(text: &[u8], position: u32) -> Result<Self, Failure> {
-        let text = match host().reveal(Some(ini::limit_namespace()), text)? {
-            Some(key) if identity_in(text).is_some() => key,
-            Some(identity) => Target::key_for(&identity),
-            None if secret::has_fingerprint(identity_in(text).unwrap_or(text)) => {
-                let why = "is the fingerprint of no client that has a count, a ban or a change in this namespace";
-                return Err(Failure::Argument(position, why.into()));
-            }
-            None => text.into(),
-        };
-        Ok(Self { text, position })
+    fn new(text: &[u8], position: u32) -> Result<Self, Failure> {
+        if !secret::has_fingerprint(identity_in(text).unwrap_or(text)) {
+            return Ok(Self::Literal(text.into(), position));
+        }
+        let why = "is the fingerprint of no client that has a count, a ban or a change in this namespace";
+        Self::revealed(text)?.ok_or_else(|| Failure::Argument(position, why.into()))
+    }
+
+    /// `None`: the text has no fingerprint of a known client.
+    pub fn revealed(text: &[u8]) -> Result<Option<Self>, Refusal> {
+        let head_len = text.len() - identity_in(text).unwrap_or(text).len();
+        Ok(host().reveal(Some(ini::limit_namespace()), text)?.map(|it| Self::Revealed(it[head_len..].into())))
     }
 
     /// Its target, if it is a value of `ephpm_ratelimit.key` or a whole key.
     pub fn target(&self, ipv6_prefix: u8) -> Result<Target, Failure> {
         let why = "must have a valid prefix length after the slash";
-        Target::parse(&self.text, ipv6_prefix).ok_or_else(|| Failure::Argument(self.position, why.into()))
+        match self {
+            Self::Revealed(identity) => Ok(Target::Identity(identity.clone())),
+            Self::Literal(text, at) => {
+                Target::parse(text, ipv6_prefix).ok_or_else(|| Failure::Argument(*at, why.into()))
+            }
+        }
     }
 
     /// The same, and it may also be the end of a key: `192.0.2.7|anne`, `%=192.0.2.7`.
     fn among(&self, clients: Clients) -> Result<Target, Failure> {
-        let is_end = identity_in(&self.text).is_none() && clients.is_identity(&self.text);
-        let text = if is_end { Target::key_for(&self.text) } else { self.text.clone() };
-        Self { text, position: self.position }.target(clients.ipv6_prefix)
+        match self {
+            Self::Literal(text, at) if identity_in(text).is_none() && clients.is_identity(text) => {
+                Self::Literal(Target::key_for(text), *at).target(clients.ipv6_prefix)
+            }
+            _ => self.target(clients.ipv6_prefix),
+        }
     }
 }
 
@@ -156,7 +167,7 @@ fn store(name: &[u8], to: &[u8], client: Option<&[u8]>, ttl_ms: Option<u64>) -> 
     let rule = (name != ALL.as_bytes()).then(|| rule_named(&known, name)).transpose()?;
     let change = Change::parse(&String::from_utf8_lossy(to), rule.map(|rule| &rule.counter.limit));
     let change = change.map_err(|cause| Failure::Argument(2, format!("must be an amount, a mode or both: {cause}")))?;
-    known.change(rule.map_or(ALL, |rule| &rule.name), target(&known, name, client, 3)?.as_ref(), change, ttl_ms)?;
+    known.change(rule.map_or(ALL, |rule| &rule.id), target(&known, name, client, 3)?.as_ref(), change, ttl_ms)?;
     Ok(true)
 }
 
@@ -168,8 +179,9 @@ fn clear(rule: Option<&[u8]>, client: Option<&[u8]>) -> Result<u64, Failure> {
 
 fn reset(rule: &[u8], client: &[u8]) -> Result<bool, Failure> {
     let known = known()?;
-    let rule = rule_named(&known, rule)?;
-    Ok(known.reset(rule, &NamedClient::new(client, 2)?.among(rule.clients)?.identity())?)
+    let (name, client) = (&rule_named(&known, rule)?.name, NamedClient::new(client, 2)?);
+    let mut rules = known.all.iter().filter(|(rule, _)| rule.name == *name);
+    rules.try_fold(false, |had, (rule, _)| Ok(had | known.reset(rule, &client.among(rule.clients)?.identity())?))
 }
 
 fn usage_of(client: &[u8]) -> Result<Vec<PhpValue>, Failure> {
@@ -183,6 +195,7 @@ fn usage_of(client: &[u8]) -> Result<Vec<PhpValue>, Failure> {
         row.push(("used", amount(rule, used.amount)));
         row.push(("remaining", amount(rule, terms.amount.saturating_sub(used.amount))));
         row.push(("reset_after", PhpValue::seconds(used.reset_ms)));
+        row.push(("blocked_for", PhpValue::seconds(known.blocked_ms(&identity))));
         Ok(Map(row))
     };
     known.all.iter().map(row).collect()
@@ -209,10 +222,10 @@ fn listed(known: &KnownRules<'_>, rule: &NamedRule, idle_ms: u64) -> PhpValue {
     Map(row)
 }
 
-fn listed_change(ListedChange { rule, client, change, left_ms }: ListedChange) -> PhpValue {
+fn listed_change(ListedChange { rule, client, to, left_ms }: ListedChange) -> PhpValue {
     Map(vec![
         ("rule", PhpValue::text(rule)),
-        ("to", PhpValue::text(change.written())),
+        ("to", PhpValue::text(to)),
         ("client", if client.is_empty() { Null } else { Text(client) }),
         ("ttl", left_ms.map_or(Null, PhpValue::seconds)),
     ])

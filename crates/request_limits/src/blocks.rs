@@ -59,6 +59,11 @@ impl Target {
         }
     }
 
+    /// Reads the result of [`Self::written`].
+    pub fn of_written(text: Vec<u8>) -> Self {
+        Self::parse(&text, 128).filter(|it| it.written() == text).unwrap_or(Self::Identity(text))
+    }
+
     /// Its text in the keys of counts.
     pub fn identity(&self) -> Vec<u8> {
         match self {
@@ -93,6 +98,11 @@ impl Index {
     /// The value of the next version. So a `cas` notices another writer that has changed only the TTL.
     pub fn encode(&self) -> Vec<u8> {
         [HELD, &self.bits, &self.version.wrapping_add(1).to_le_bytes()].concat()
+    }
+
+    /// The index of the same version that finds nothing.
+    pub fn emptied(self) -> Self {
+        Self { version: self.version, ..Self::default() }
     }
 
     /// The index that also finds `target`.

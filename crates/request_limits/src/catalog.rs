@@ -4,19 +4,21 @@
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::VALUE_MARK;
 use super::blocks::HELD;
-use super::limit::Limit;
+use super::calendar::Calendar;
+use super::limit::{BanKey, Counter, Limit, Measure, Mode};
+use super::lineage::{self, Hosts, Lineage};
 use super::rate::DAY_MS;
 use super::secret::Hide;
+use super::{VALUE_MARK, identity_in};
 
 /// How the keys of pages begin.
 pub const PREFIX: &[u8] = b"request:rules ";
 
 const PAGES: u64 = 64;
 
-/// Most bytes of a page. A version takes about 50.
-const PAGE_LEN_MAX: usize = 4_096;
+/// Most bytes of a page. A version takes about 80, and 4 for each host.
+const PAGE_LEN_MAX: usize = 16_384;
 
 /// A version that is in use gets a new time so often.
 pub(crate) const RENEW_MS: u64 = 60_000;
@@ -55,21 +57,83 @@ pub(crate) struct Version {
     pub clients: Clients,
 }
 
+impl Version {
+    /// Whether one of its limits has the keys of `limit`.
+    pub fn has(&self, limit: &Limit) -> bool {
+        self.limits.iter().any(|it| it.stem(None) == limit.stem(None))
+    }
+
+    /// Such versions share an entry. They may differ in modes, order and clients.
+    pub fn has_keys_of(&self, other: &Self) -> bool {
+        self.limits.len() == other.limits.len() && other.limits.iter().all(|it| self.has(it))
+    }
+
+    /// Pairs its limits with those that they are in `other`, by their indexes: the same ones, and then the most alike.
+    pub fn pairs(&self, other: &Self) -> Vec<(usize, usize)> {
+        let all = (0..self.limits.len()).flat_map(|new| (0..other.limits.len()).map(move |old| (new, old)));
+        let mut all: Vec<_> =
+            all.filter(|(new, old)| self.limits[*new].measure == other.limits[*old].measure).collect();
+        all.sort_by_cached_key(|(new, old)| {
+            let (new, old) = (&self.limits[*new], &other.limits[*old]);
+            (new.stem(None) != old.stem(None), new.distance(old))
+        });
+        let mut pairs: Vec<(usize, usize)> = Vec::new();
+        for (new, old) in all {
+            if pairs.iter().all(|taken| taken.0 != new && taken.1 != old) {
+                pairs.push((new, old));
+            }
+        }
+        pairs
+    }
+
+    /// For each limit, the tag by which changes find it. It keeps the one that it has in `earlier`.
+    pub fn tags(&self, earlier: Option<&Entry>) -> Vec<String> {
+        let mut tags = vec![String::new(); self.limits.len()];
+        if let Some(earlier) = earlier {
+            self.pairs(&earlier.version).into_iter().for_each(|(new, old)| tags[new].clone_from(&earlier.tags[old]));
+        }
+        // A rule that the catalog has forgotten should get the same tag again, in any order.
+        let mut new: Vec<_> = self.limits.iter().enumerate().filter(|(at, _)| tags[*at].is_empty()).collect();
+        new.sort_by_key(|(_, limit)| std::cmp::Reverse(limit.rate.amount));
+        for (at, limit) in new {
+            let mut tag = limit.rate.window.with_unit();
+            if !limit.statuses.is_any() {
+                tag += &format!("/status={}", limit.statuses);
+            }
+            while tags.contains(&tag) {
+                tag.push('+');
+            }
+            tags[at] = tag;
+        }
+        tags
+    }
+}
+
 /// Times are milliseconds since 1970.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Entry {
     pub version: Version,
+    /// See [`Version::tags`].
+    tags: Vec<String>,
+    /// The counts of a secret key outlive that setting.
+    pub has_secrets: bool,
+    pub lineage: Lineage,
     pub first_used_ms: u64,
     pub renewed_ms: u64,
 }
 
 impl Entry {
+    pub fn new(version: &Version, earlier: Option<&Self>, lineage: Lineage, unix_ms: u64) -> Self {
+        let (tags, has_secrets) = (version.tags(earlier), version.clients.is_secret);
+        Self { version: version.clone(), tags, has_secrets, lineage, first_used_ms: unix_ms, renewed_ms: unix_ms }
+    }
+
     /// No request has used it after this time.
     pub fn used_until_ms(&self) -> u64 {
         self.renewed_ms.saturating_add(RENEW_MS)
     }
 
-    fn counts_until_ms(&self) -> u64 {
+    pub fn counts_until_ms(&self) -> u64 {
         self.used_until_ms().saturating_add(self.version.limits.iter().map(Limit::reach_ms).fold(0, u64::max))
     }
 }
@@ -90,20 +154,60 @@ pub(crate) fn page_key_of(name: &str) -> Vec<u8> {
 /// The entries of a page. The one that was renewed last is the last.
 pub(crate) fn entries(page: &[u8]) -> Vec<Entry> {
     let entries = page.strip_prefix(HELD).and_then(|bytes| postcard::from_bytes::<Vec<Entry>>(bytes).ok());
-    entries.into_iter().flatten().filter(|it| it.version.limits.iter().all(Limit::is_valid)).collect()
+    let is_valid =
+        |it: &Entry| it.tags.len() == it.version.limits.len() && it.version.limits.iter().all(Limit::is_valid);
+    entries.into_iter().flatten().filter(is_valid).collect()
 }
 
-/// Whether the clients of any version in a page may have secret keys.
-pub fn has_secrets(page: &[u8]) -> bool {
-    entries(page).iter().any(|it| it.version.clients.is_secret)
+/// What the lists of a namespace hide. The default knows nothing, and hides all values.
+#[derive(Default)]
+pub struct Secrecy {
+    /// The keys of the listed rules, up to the client. `None`: some rule may have secret keys.
+    open: Option<Vec<Vec<u8>>>,
+}
+
+impl Secrecy {
+    /// Takes all pages that exist.
+    pub fn of(pages: &[impl AsRef<[u8]>], unix_ms: u64) -> Self {
+        let pages: Vec<_> = pages.iter().map(|page| entries(page.as_ref())).collect();
+        if pages.iter().any(|page| page.is_empty() || page.iter().any(|it| it.has_secrets)) {
+            return Self::default();
+        }
+        let mut open = Vec::new();
+        for limit in pages.into_iter().flatten().flat_map(|it| it.version.limits) {
+            if limit.measure == Measure::Ban {
+                open.extend([Mode::Enforce, Mode::Observe].map(|mode| limit.ban_key(BanKey::Banned, mode, b"")));
+            } else {
+                let mut counter = Counter::new(limit, &Calendar::UTC);
+                counter.advance(unix_ms);
+                open.push(counter.key(b""));
+            }
+        }
+        Self { open: Some(open) }
+    }
+
+    /// For the client of a block or a change, which needs no rule.
+    pub fn hide(&self) -> Hide {
+        if self.open.is_some() { Hide::Tokens } else { Hide::Values }
+    }
+
+    /// A key for a list. The clients of a rule that is not listed may be secret.
+    pub fn in_key(&self, key: &[u8]) -> Vec<u8> {
+        let head = &key[..key.len() - identity_in(key).unwrap_or_default().len()];
+        let has_rule = head.iter().any(|byte| b"/=".contains(byte));
+        let is_unlisted = has_rule && !self.open.iter().flatten().any(|it| it == head);
+        (if is_unlisted { Hide::Values } else { self.hide() }).in_key(key)
+    }
 }
 
 /// The page with `version` in use now, and its TTL in milliseconds. `None`: it is full of versions that have counts.
-pub(crate) fn renewed(page: &[u8], version: &Version, unix_ms: u64) -> Option<(Vec<u8>, u64)> {
+pub(crate) fn renewed(page: &[u8], version: &Version, hosts: &Hosts, unix_ms: u64) -> Option<(Vec<u8>, u64)> {
     let mut entries = entries(page);
-    let old = entries.extract_if(.., |it| it.version == *version).next();
-    let first_used_ms = old.map_or(unix_ms, |it| it.first_used_ms);
-    entries.push(Entry { version: version.clone(), first_used_ms, renewed_ms: unix_ms });
+    let mut others = entries.extract_if(.., |it| it.version.name == version.name).collect();
+    let own = lineage::enter(&mut others, version, hosts, unix_ms);
+    let (tags, has_secrets) = (version.tags(Some(&own)), own.has_secrets || version.clients.is_secret);
+    entries.append(&mut others);
+    entries.push(Entry { version: version.clone(), tags, has_secrets, renewed_ms: unix_ms, ..own });
     [LISTED_MS, 0].into_iter().find_map(|spare_ms| {
         let left_ms = |it: &Entry| it.counts_until_ms().saturating_add(spare_ms).saturating_sub(unix_ms);
         entries.retain(|it| left_ms(it) != 0);

@@ -17,10 +17,26 @@ pub const PREFIX: &[u8] = b"request:change ";
 /// Stands for every rule.
 pub const ALL: &str = "all";
 
+/// A rule has one change of each layer for a client. A later layer lies over the earlier ones, and leaves them whole.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Layer {
+    /// For good.
+    Standing,
+    /// For a time.
+    Timed,
+    /// An amount with `observe`.
+    Trial,
+}
+
+impl Layer {
+    /// In their order.
+    pub const ALL: [Self; 3] = [Self::Standing, Self::Timed, Self::Trial];
+}
+
 /// The key of a change; an empty `client` is every client. Its colons are escaped, and it stands before the
 /// key's second colon. So `unblock` does not take the key for a count of the client, also on release 0.3.0.
-pub fn key(rule: &str, client: &[u8]) -> Vec<u8> {
-    let mut key = [PREFIX, rule.as_bytes(), b"\""].concat();
+pub fn key(rule: &str, client: &[u8], layer: Layer) -> Vec<u8> {
+    let mut key = [PREFIX, &[b'0' + layer as u8], rule.as_bytes(), b"\""].concat();
     for byte in client {
         match byte {
             b':' | b'\\' => key.extend([b'\\', byte + 1]),
@@ -33,7 +49,7 @@ pub fn key(rule: &str, client: &[u8]) -> Vec<u8> {
 
 /// The rule and the client of a [`key`].
 pub fn parse_key(key: &[u8]) -> Option<(&str, Vec<u8>)> {
-    let mut parts = key.strip_prefix(PREFIX)?.strip_suffix(b":")?.splitn(2, |byte| *byte == b'"');
+    let mut parts = key.strip_prefix(PREFIX)?.get(1..)?.strip_suffix(b":")?.splitn(2, |byte| *byte == b'"');
     let rule = str::from_utf8(parts.next()?).ok()?;
     let mut bytes = parts.next()?.iter();
     let unescaped = || match bytes.next()? {
@@ -70,9 +86,26 @@ impl Change {
         if items.is_empty() { Err("it is empty".into()) } else { Ok(change) }
     }
 
-    /// What replaces `earlier`. A mode alone keeps the amount, so that `enforce` can follow `20 observe`.
-    pub fn after(self, earlier: Option<Self>) -> Self {
-        Self { amount: self.amount.or(earlier.and_then(|it| it.amount)), ..self }
+    /// Where it is stored.
+    pub fn layer(&self, has_ttl: bool) -> Layer {
+        match (self.amount, self.mode) {
+            (Some(_), Some(Mode::Observe)) => Layer::Trial,
+            _ if has_ttl => Layer::Timed,
+            _ => Layer::Standing,
+        }
+    }
+
+    /// What replaces `earlier` in its layer. A mode alone keeps the amount, and `enforce` takes that of a `trial`.
+    pub fn after(self, earlier: Option<Self>, trial: Option<Self>) -> Self {
+        let all = [Some(self), trial.filter(|_| self.mode == Some(Mode::Enforce)), earlier].into_iter().flatten();
+        Self { amount: all.filter(|it| it.made_for == self.made_for).find_map(|it| it.amount), ..self }
+    }
+
+    /// An amount means nothing in another window. The window of requests in flight is only a TTL.
+    fn amount_for(&self, limit: &Limit) -> Option<u64> {
+        let (measure, window) = self.made_for?;
+        let fits = measure == limit.measure && (window == limit.rate.window || measure == Measure::Concurrency);
+        self.amount.filter(|_| fits).map(u64::from)
     }
 
     /// The stored value.
@@ -85,9 +118,13 @@ impl Change {
         postcard::from_bytes::<Self>(value.strip_prefix(HELD)?).ok().filter(|it| it.amount != Some(0))
     }
 
-    /// As users type it.
-    pub fn written(&self) -> String {
-        let amount = self.amount.zip(self.made_for).map(|(amount, (measure, _))| measure.written(amount.into()));
+    /// As users type it. An amount that does not hold for `limit` says so.
+    pub fn written(&self, limit: Option<&Limit>) -> String {
+        let amount = self.amount.zip(self.made_for).map(|(amount, (measure, window))| {
+            let amount = measure.written(amount.into());
+            let holds = limit.is_none_or(|it| self.amount_for(it).is_some());
+            if holds { amount } else { format!("{amount}/{} (not in force)", window.with_unit()) }
+        });
         amount.as_deref().into_iter().chain(self.mode.map(Mode::name)).collect::<Vec<_>>().join(" ")
     }
 }
@@ -119,22 +156,28 @@ pub struct Terms {
 }
 
 impl NamedRule {
+    /// The keys of the changes that it may have for `clients`. The last one wins.
+    pub fn change_keys(&self, clients: &[Vec<u8>]) -> impl Iterator<Item = (Layer, Vec<u8>)> {
+        clients.iter().flat_map(move |client| {
+            let of_all = [Layer::Standing, Layer::Timed].map(|layer| (layer, key(ALL, client, layer)));
+            of_all.into_iter().chain(Layer::ALL.map(|layer| (layer, key(&self.id, client, layer))))
+        })
+    }
+
     /// The terms after the changes for `clients`, of which the last wins. `find` reads the change with a [`key`].
     pub fn terms(&self, clients: &[Vec<u8>], find: impl Fn(&[u8]) -> Option<Change>) -> Terms {
         let limit = &self.counter.limit;
         let mut terms = Terms { amount: limit.rate.amount, mode: limit.mode, trial: None };
-        for client in clients {
-            let is_same = |it: &Change| it.made_for == Some((limit.measure, limit.rate.window));
-            let own = find(&key(&self.name, client)).or_else(|| find(&key(&self.alias, client)).filter(is_same));
-            for change in find(&key(ALL, client)).into_iter().chain(own) {
-                let mode = change.mode.unwrap_or(terms.mode);
-                terms = match change.amount.map(u64::from) {
-                    // To try a stricter amount during an attack must not lift the limit.
-                    trial @ Some(_) if (terms.mode, mode) == (Mode::Enforce, Mode::Observe) => Terms { trial, ..terms },
-                    Some(amount) => Terms { amount, mode, trial: None },
-                    None => Terms { mode, ..terms },
-                };
-            }
+        for (layer, key) in self.change_keys(clients) {
+            let Some(change) = find(&key) else { continue };
+            let mode = change.mode.unwrap_or(terms.mode);
+            terms = match (layer, change.amount_for(limit)) {
+                (Layer::Trial, None) => terms,
+                // To try a stricter amount during an attack must not lift the limit.
+                (Layer::Trial, trial) if terms.mode == Mode::Enforce => Terms { trial, ..terms },
+                (_, Some(amount)) => Terms { amount, mode, trial: None },
+                (_, None) => Terms { mode, ..terms },
+            };
         }
         terms
     }
@@ -147,7 +190,7 @@ mod tests {
     #[test]
     fn a_key_holds_any_client_and_a_change_is_small() {
         let client: Vec<u8> = (0..=255).collect();
-        let key = key("5/60 gcra", &client);
+        let key = key("5/60 gcra", &client, Layer::Timed);
         assert_eq!(crate::identity_in(&key), Some(&b""[..]));
         assert_eq!(parse_key(&key), Some(("5/60 gcra", client)));
         let made_for = Some((Measure::Requests, Window::Ms(u64::MAX)));

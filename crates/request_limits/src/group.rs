@@ -5,6 +5,7 @@ use std::rc::Rc;
 use super::calendar::Calendar;
 use super::catalog::{self, Clients, Entry, Version};
 use super::limit::{Counter, Limit, Measure};
+use super::lineage::{self, Hosts};
 
 /// The time between two attempts of a process to write a page of the catalog.
 const RETRY_MS: u64 = 1_000;
@@ -14,8 +15,10 @@ const RETRY_MS: u64 = 1_000;
 pub struct NamedRule {
     /// `login`, or `login/5m` if that name has several rules.
     pub name: String,
-    /// The other of these two. A change at run time must outlive a rule that is added beside it, or removed.
-    pub(crate) alias: String,
+    /// The name of its [`Group`].
+    pub group: String,
+    /// What the keys of its changes call it. No edit alters that.
+    pub id: String,
     /// Its name in the response headers.
     pub header_name: Rc<str>,
     /// Where it counts.
@@ -37,11 +40,6 @@ pub struct Former {
 }
 
 impl NamedRule {
-    /// The name of its [`Group`], which begins the longer of its two names.
-    pub fn group(&self) -> &str {
-        (&self.name).min(&self.alias)
-    }
-
     /// The versions whose counts add to the rule's own, each with the milliseconds for which it does.
     pub fn formers(&self, unix_ms: u64) -> impl Iterator<Item = (&Former, u64)> {
         self.formers.iter().filter_map(move |former| {
@@ -61,7 +59,7 @@ impl NamedRule {
     fn continue_from(&mut self, limit: &Limit, entry: &Entry, first_used_ms: u64, calendar: &Calendar) {
         let own = &self.counter.limit;
         let used_until_ms = entry.used_until_ms();
-        // Two locations may have `5/m name=api` and `900/day name=api` for good. The day's hits must not fill each minute.
+        // While hosts go from `900/day` to `5/m`, the day's hits must not fill each minute.
         let has_other_hits =
             limit.statuses != own.statuses || limit.rate.window.longest_ms() > own.rate.window.longest_ms();
         let changed_ms = first_used_ms.max(entry.first_used_ms);
@@ -69,7 +67,6 @@ impl NamedRule {
             Measure::Requests | Measure::WorkerTime if has_other_hits => changed_ms.min(used_until_ms),
             _ => used_until_ms,
         };
-        self.formers.retain(|it| it.counter.limit.stem(None) != limit.stem(None));
         self.formers.push(Former { counter: Counter::new(limit.clone(), calendar), used_until_ms, hit_ms });
     }
 }
@@ -88,40 +85,48 @@ pub struct Group {
     /// From when on the page needs a renewal, in milliseconds since 1970.
     listed_until_ms: u64,
     tried_ms: Option<u64>,
+    /// From when on the same page may mean something else, because hosts have gone.
+    read_until_ms: u64,
 }
 
 impl Group {
     pub(crate) fn new(version: Version, calendar: &Calendar) -> Self {
         let Version { name, limits, clients } = &version;
-        let rule = |(at, limit): (usize, &Limit)| {
-            let window = limit.rate.window;
-            let long = match limits[..at].iter().filter(|it| it.rate.window == window).count() {
-                0 => format!("{name}/{}", window.with_unit()),
-                earlier => format!("{name}/{}/{}", window.with_unit(), earlier + 1),
+        let rule = |(limit, tag): (&Limit, String)| {
+            let (group, id, window) = (name.clone(), format!("{name}/{tag}"), limit.rate.window.with_unit());
+            let name = if limits.len() == 1 {
+                name.clone()
+            } else if limits.iter().filter(|it| it.rate.window == limit.rate.window).count() == 1 {
+                format!("{name}/{window}")
+            } else if limits.iter().filter(|it| it.rate == limit.rate).count() == 1 {
+                format!("{name}/{window}/{}", limit.measure.written(limit.rate.amount))
+            } else {
+                format!("{name}/{}", limit.stem(None))
             };
-            let (name, alias) = if limits.len() == 1 { (name.clone(), long) } else { (long, name.clone()) };
             let header_name = limit.name.clone().unwrap_or_else(|| limit.numbers()).into();
             let counter = Counter::new(limit.clone(), calendar);
-            NamedRule { name, alias, header_name, counter, clients: *clients, formers: Vec::new() }
+            NamedRule { name, group, id, header_name, counter, clients: *clients, formers: Vec::new() }
         };
         Self {
-            rules: limits.iter().enumerate().map(rule).collect(),
+            rules: limits.iter().zip(version.tags(None)).map(rule).collect(),
             page_key: catalog::page_key_of(name).into(),
             version,
             calendar: calendar.clone(),
             page: Vec::new(),
             listed_until_ms: 0,
             tried_ms: None,
+            read_until_ms: 0,
         }
     }
 
-    /// The latest version of each name in a page, with the time of its renewal in milliseconds since 1970.
+    /// The latest version of each line in a page, with the time of its renewal in milliseconds since 1970.
     pub fn all_in(page: &[u8], unix_ms: u64) -> Vec<(Self, u64)> {
         let mut groups: Vec<(Self, u64)> = Vec::new();
+        let mut lines = std::collections::BTreeSet::new();
         for entry in catalog::entries(page).into_iter().rev() {
-            if groups.iter().all(|(it, _)| it.version.name != entry.version.name) {
+            if lines.insert((entry.version.name.clone(), entry.line())) {
                 let mut group = Self::new(entry.version, &Calendar::UTC);
-                group.follow(page, unix_ms);
+                group.follow(page, unix_ms, || None);
                 groups.push((group, entry.renewed_ms));
             }
         }
@@ -129,9 +134,10 @@ impl Group {
     }
 
     /// Brings the rules up to date with their page and the calendar. Call it before they are used.
-    pub fn follow(&mut self, page: &[u8], unix_ms: u64) {
-        if page != self.page {
-            self.read(page, unix_ms);
+    /// `hosts` gives `None` if this host only looks at them.
+    pub fn follow(&mut self, page: &[u8], unix_ms: u64, hosts: impl FnOnce() -> Option<Hosts>) {
+        if page != self.page || unix_ms >= self.read_until_ms {
+            self.read(page, unix_ms, hosts());
         }
         for rule in &mut self.rules {
             rule.counter.advance(unix_ms);
@@ -140,20 +146,43 @@ impl Group {
     }
 
     #[cold]
-    fn read(&mut self, page: &[u8], unix_ms: u64) {
-        let mut entries = catalog::entries(page);
-        entries.retain(|it| it.version.name == self.version.name);
-        let own = entries.iter().find(|it| it.version == self.version);
-        // Operators see the last version of a name. After a rollback, a new process makes that its own.
-        let is_hidden = self.page.is_empty() && entries.last().is_some_and(|it| it.version != self.version);
-        self.listed_until_ms = own.filter(|_| !is_hidden).map_or(0, Entry::used_until_ms);
-        self.rules.iter_mut().for_each(|rule| rule.formers.clear());
-        for entry in entries.iter().filter(|it| it.version != self.version) {
-            for (at, limit) in pairs(&self.version.limits, &entry.version.limits) {
-                self.rules[at].continue_from(limit, entry, own.map_or(unix_ms, |it| it.first_used_ms), &self.calendar);
+    fn read(&mut self, page: &[u8], unix_ms: u64, hosts: Option<Hosts>) {
+        let mut listed = catalog::entries(page);
+        listed.retain(|it| it.version.name == self.version.name);
+        // The rules go by what the page will say, so they are right even if it cannot be written.
+        let mut others = listed.clone();
+        let own = match hosts {
+            Some(hosts) => Some(lineage::enter(&mut others, &self.version, &hosts, unix_ms)),
+            None => others.extract_if(.., |it| it.version == self.version).next(),
+        };
+        let Some(own) = own else { return };
+        // Operators see the modes and clients of the last writer. After an edit of those, that is a new process.
+        let is_hidden = self.page.is_empty() && own.version != self.version;
+        let is_listed = !is_hidden && others.iter().chain([&own]).all(|it| listed.contains(it));
+        self.listed_until_ms = if is_listed { own.used_until_ms() } else { 0 };
+        self.read_until_ms =
+            if others.iter().all(|it| it.line() == own.line()) { u64::MAX } else { unix_ms + RETRY_MS };
+        self.page = page.into();
+        others.retain(|it| it.line() == own.line());
+        self.continue_line(&own, &others, unix_ms);
+    }
+
+    fn continue_line(&mut self, own: &Entry, line: &[Entry], unix_ms: u64) {
+        for (rule, tag) in self.rules.iter_mut().zip(self.version.tags(Some(own))) {
+            rule.id = format!("{}/{tag}", rule.group);
+            rule.formers.clear();
+        }
+        for entry in line.iter().rev() {
+            for (new, old) in self.version.pairs(&entry.version) {
+                let (rule, old) = (&mut self.rules[new], &entry.version.limits[old]);
+                // Limits of one version have counted the same requests, so only one of them may add to a sum.
+                let summed = || rule.formers.iter().map(|it| &it.counter).chain([&rule.counter]);
+                let counting = line.iter().filter(|it| unix_ms < it.counts_until_ms()).chain([entry]);
+                if !counting.filter(|it| it.version.has(old)).any(|it| summed().any(|one| it.version.has(&one.limit))) {
+                    rule.continue_from(old, entry, own.first_used_ms, &self.calendar);
+                }
             }
         }
-        self.page = page.into();
     }
 
     /// Whether the caller should write the [renewed](Self::renewed) page now. It notes the attempt.
@@ -166,30 +195,9 @@ impl Group {
     }
 
     /// The page that says that this version is in use, and its TTL in milliseconds. `None`: the page is full.
-    pub fn renewed(&self, page: &[u8], unix_ms: u64) -> Option<(Vec<u8>, u64)> {
-        catalog::renewed(page, &self.version, unix_ms)
+    pub fn renewed(&self, page: &[u8], hosts: &Hosts, unix_ms: u64) -> Option<(Vec<u8>, u64)> {
+        catalog::renewed(page, &self.version, hosts, unix_ms)
     }
-}
-
-/// Pairs the limits that only `own` has, by their index, with those that only `other` has. The most alike come first.
-fn pairs<'a>(own: &[Limit], other: &'a [Limit]) -> Vec<(usize, &'a Limit)> {
-    let lacks = |limits: &[Limit], limit: &Limit| limits.iter().all(|it| it.stem(None) != limit.stem(None));
-    let mut candidates = Vec::new();
-    for (at, new) in own.iter().enumerate().filter(|(_, new)| lacks(other, new)) {
-        candidates
-            .extend(other.iter().filter(|old| old.measure == new.measure && lacks(own, old)).map(|old| (at, old)));
-    }
-    candidates.sort_by_key(|(at, old)| {
-        let [new_ms, old_ms] = [&own[*at], old].map(|it| it.rate.window.longest_ms());
-        (own[*at].statuses != old.statuses, (new_ms.max(old_ms) << 20) / new_ms.min(old_ms))
-    });
-    let mut pairs: Vec<(usize, &Limit)> = Vec::new();
-    for (at, old) in candidates {
-        if pairs.iter().all(|taken| taken.0 != at && taken.1 != old) {
-            pairs.push((at, old));
-        }
-    }
-    pairs
 }
 
 #[cfg(test)]
@@ -201,9 +209,16 @@ mod tests {
         settings(&[("rules", rules)]).plan("pool", "").groups.remove(0)
     }
 
-    /// Uses each version at its second. Returns the formers of the last one, as `NEW<OLD`.
+    /// Uses each version at its second; `ba:1/m` does so on the host b, which sees a. Returns the formers of the last
+    /// one, as `NEW<OLD`.
     fn formers(uses: &[(&str, u64)]) -> String {
-        let renew = |page: Vec<u8>, (rules, at): &(&str, u64)| group(rules).renewed(&page, at * 1_000).unwrap().0;
+        let renew = |page: Vec<u8>, (rules, at): &(&str, u64)| {
+            let (hosts, rules) = rules.split_once(':').unwrap_or(("a", rules));
+            group(rules)
+                .renewed(&page, &Hosts::new(&hosts[..1], hosts.chars().map(String::from)), at * 1_000)
+                .unwrap()
+                .0
+        };
         let now_ms = uses[uses.len() - 1].1 * 1_000;
         let (last, _) = Group::all_in(&uses.iter().fold(Vec::new(), renew), now_ms).remove(0);
         let chain = |rule: &NamedRule| rule.counters(now_ms).map(|it| it.limit.numbers()).collect::<Vec<_>>().join("<");
@@ -225,18 +240,41 @@ mod tests {
     }
 
     #[test]
+    fn only_a_replaced_version_is_a_former() {
+        let check = |what: &str, uses: &[(&str, u64)], expected: &str| {
+            assert_eq!(formers(uses).replace("/3600", ""), expected, "{what}");
+        };
+        check("two hosts", &[("ab:9/h", 0), ("ba:2/h", 1)], "2");
+        check("one is edited", &[("ab:9/h", 0), ("ba:2/h", 1), ("ab:8/h", 2)], "8<9");
+        check("new pods", &[("a:9/h", 0), ("ba:2/h", 1), ("b:2/h", 2)], "2<9");
+        check("a host is back", &[("a:9/h", 0), ("b:2/h", 1), ("ab:9/h", 2), ("ba:2/h", 3)], "2");
+        check("a late failure", &[("a:9/h", 0), ("ba:2/h", 1), ("ab:9/h", 999), ("b:2/h", 999)], "2");
+        let slow = [("ab:9/h", 0), ("ba:9/h", 0), ("ba:2/h", 1), ("ab:9/h", 999), ("ba:2/h", 999), ("ab:2/h", 999)];
+        check("a rollout begins", &slow[..3], "2<9");
+        check("it stops", &slow[..5], "2");
+        check("it ends", &slow, "2<9");
+        let turns = [("9/h", 0), ("2/h", 10), ("9/h", 20), ("2/h", 30), ("9/h", 40), ("3/h", 50)];
+        check("taken back", &turns[..3], "9<2");
+        check("in turn", &turns[..4], "2");
+        check("for good", &turns[..5], "9");
+        check("one of them is edited", &turns, "3<2");
+        check("old workers", &[("9/h", 0), ("2/h", 10), ("9/h", 11), ("2/h", 20)], "2<9");
+    }
+
+    #[test]
     fn a_former_count_ends_with_the_shorter_window() {
-        assert_eq!(formers(&[("9/day", 0), ("1/m", 10), ("9/day", 69), ("1/m", 69)]), "1/60<9/day");
-        assert_eq!(formers(&[("9/day", 0), ("1/m", 10), ("9/day", 70), ("1/m", 70)]), "1/60");
+        assert_eq!(formers(&[("9/day", 0), ("1/m", 10), ("ba:9/day", 69), ("1/m", 69)]), "1/60<9/day");
+        assert_eq!(formers(&[("9/day", 0), ("1/m", 10), ("ba:9/day", 70), ("1/m", 70)]), "1/60");
         assert_eq!(formers(&[("1/month", 0), ("2/month", 31 * 86_400 - 1)]), "2/month<1/month");
         assert_eq!(formers(&[("1/month", 0), ("2/month", 31 * 86_400)]), "2/month");
     }
 
     #[test]
     fn a_full_page_drops_only_versions_without_counts() {
-        let mut page = Vec::new();
-        let fits = |amount: &u32| group(&format!("{amount}/h")).renewed(&page, 0).map(|it| page = it.0).is_some();
+        let (mut page, hosts) = (Vec::new(), Hosts::new("a", []));
+        let fits =
+            |amount: &u32| group(&format!("{amount}/h")).renewed(&page, &hosts, 0).map(|it| page = it.0).is_some();
         assert!((80..999).contains(&(1..1_000).take_while(fits).count()));
-        assert_eq!(catalog::entries(&group("5000/h").renewed(&page, 7_200_000).unwrap().0).len(), 1);
+        assert_eq!(catalog::entries(&group("5000/h").renewed(&page, &hosts, 7_200_000).unwrap().0).len(), 1);
     }
 }

@@ -16,6 +16,7 @@ pub mod fields;
 mod forwarded;
 pub mod group;
 pub mod limit;
+pub mod lineage;
 pub mod location;
 pub mod plan;
 pub mod proxy_watch;
@@ -157,7 +158,7 @@ mod tests {
         let client = Client::of(settings, &variable)?;
         let is_exempt = settings.is_free_preflight(&variable) || settings.is_excluded(&client, &variable);
         let mut group = settings.plan("pool", location.unwrap_or("")).groups.pop().filter(|_| !is_exempt)?;
-        group.follow(b"", 0);
+        group.follow(b"", 0, || None);
         String::from_utf8(group.rules[0].counter.key(&settings.identity(&client, &variable))).ok()
     }
 

@@ -112,6 +112,13 @@ impl Limit {
         rest.into_iter().flatten().fold(self.numbers(), |stem, part| stem + " " + part)
     }
 
+    /// Orders pairs of limits, the most alike first.
+    pub(crate) fn distance(&self, other: &Self) -> (bool, u64, u64) {
+        let ratio = |a: u64, b: u64| (a.max(b) << 20) / a.min(b);
+        let windows = ratio(self.rate.window.longest_ms(), other.rate.window.longest_ms());
+        (self.statuses != other.statuses, windows, ratio(self.rate.amount, other.rate.amount))
+    }
+
     /// For how many milliseconds after a request its count can matter.
     pub(crate) fn reach_ms(&self) -> u64 {
         let windows = if self.policy == Policy::Sliding { 2 } else { 1 };

@@ -102,9 +102,9 @@ impl Planner<'_> {
 
     fn add_rules(&mut self, section: &Section, unnamed: Option<&str>) {
         for rate in section.rules.iter().flatten() {
-            let name = section.name.as_deref().or(unnamed).map_or_else(|| as_typed(section, *rate), str::to_owned);
-            let limit = self.limit(Measure::Requests, *rate, section);
-            self.limits.extend(limit.map(|limit| (name, limit)));
+            let Some(limit) = self.limit(Measure::Requests, *rate, section) else { continue };
+            let name = section.name.as_deref().or(unnamed).map_or_else(|| own_name(&limit), str::to_owned);
+            self.limits.push((name, limit));
         }
     }
 
@@ -114,8 +114,8 @@ impl Planner<'_> {
         for section in sections {
             has_own = true;
             let Some(limit) = self.other(measure, section) else { continue };
-            let name = section.name.clone().or_else(|| Some(as_typed(section, (*section.rules.first()?)?)));
-            self.limits.push((name.map_or_else(|| limit.numbers(), |it| format!("{it}/{}", measure.name())), limit));
+            let name = section.name.as_ref().map_or_else(|| own_name(&limit), |it| format!("{it}/{}", measure.name()));
+            self.limits.push((name, limit));
         }
         if !has_own && let Some(limit) = self.other(measure, &self.inherited.clone()) {
             self.limits.push((format!("{}/{}", self.pool, measure.name()), limit));
@@ -188,11 +188,9 @@ impl Planner<'_> {
     }
 }
 
-/// The name of a location's rule without `name=`. Only its text tells it from the rules of other locations.
-fn as_typed(section: &Section, Rate { amount, window }: Rate) -> String {
-    let policy = section.policy.or(None).map(|policy| policy.name().to_owned());
-    let statuses = section.count_status.or(None).map(|statuses| format!("status={statuses}"));
-    policy.into_iter().chain(statuses).fold(format!("{amount}/{window}"), |name, option| name + " " + &option)
+/// The name of a location's limit without `name=`. Only its keys tell it from the limits of other locations.
+fn own_name(limit: &Limit) -> String {
+    format!("{}{}", if limit.measure == Measure::Ban { "ban=" } else { "" }, limit.stem(None))
 }
 
 #[cfg(test)]
@@ -203,7 +201,7 @@ mod tests {
 
     fn keys(entries: &[(&str, &str)], location: &str) -> Vec<String> {
         let mut plan = settings(entries).plan("pool", location);
-        plan.groups.iter_mut().for_each(|group| group.follow(b"", 0));
+        plan.groups.iter_mut().for_each(|group| group.follow(b"", 0, || None));
         let keys = plan.rules().map(|NamedRule { counter, .. }| match counter.limit.measure {
             Measure::Ban => counter.limit.ban_key(BanKey::Banned, counter.limit.mode, b"c"),
             _ => counter.key(b"c"),

@@ -13,7 +13,10 @@ final class Changes
     public static function set(string $rule, string $to, ?string $client, int|float $ttl): bool
     {
         $end = $ttl > 0 ? self::now() + $ttl : null;
-        self::$all["$rule\0$client"] = ['rule' => $rule, 'to' => $to, 'client' => $client, 'ttl' => $end];
+        // A change for a time lies over the standing one, and a new standing one ends it.
+        $key = "$rule\0$client\0";
+        unset(self::$all["{$key}timed"]);
+        self::$all[$end === null ? $key : "{$key}timed"] = ['rule' => $rule, 'to' => $to, 'client' => $client, 'ttl' => $end];
         ksort(self::$all, SORT_STRING);
         return true;
     }

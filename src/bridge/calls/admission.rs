@@ -27,6 +27,7 @@ use super::locks::LockRequest;
 use super::rules::{Rules, Used};
 use super::session::bytes_of;
 use super::thread_stats;
+use super::values::Read;
 use crate::bridge::host::{Host, SegmentAccess};
 
 /// The window of the count that stands in for a semaphore without an owner. A lost refund ends with it.
@@ -134,6 +135,7 @@ impl Host {
         }
         let identity = &settings.identity(client, given);
         let changed = rules.changed_clients(|index| index.targets(settings, client, given));
+        rules.fetch_changes(plan.rules(), &changed);
         let mut all = Vec::new();
         for rule in plan.rules() {
             let (terms, key) = (rules.terms(rule, &changed), rule.counter.key(identity));
@@ -255,7 +257,7 @@ impl Admission<'_> {
         let counter = &limit.rule.counter;
         let statuses = &counter.limit.statuses;
         let asked_at = (!later.is_empty() || !statuses.is_any()).then(Instant::now);
-        let decided = self.rules.host.limit_request(key, &rule);
+        let decided = self.refuse_overfull(limit, &rule).map_or_else(|| self.rules.host.limit_request(key, &rule), Ok);
         if let Ok((decision @ Decision { allowed: true, .. }, degraded)) = &decided {
             self.taken.hits.extend(asked_at.map(|at| (CountedHit::new(key, rule, at, decision), statuses.clone())));
             let left_ms = counter.period_left_ms(self.rules.unix_ms);
@@ -263,6 +265,18 @@ impl Admission<'_> {
             self.try_amount(limit, limit.whole(), limit.terms.amount.saturating_sub(decision.remaining));
         }
         self.judge_hit(limit, decided)
+    }
+
+    /// A refused hit cuts a bucket of `gcra` to the amount that it names, and so forgets hits. A peek does not.
+    fn refuse_overfull(&self, limit: &Applied<'_>, rule: &Rule) -> Option<(Decision, bool)> {
+        let (Rules { host, access, .. }, counter) = (self.rules, &limit.rule.counter);
+        if rule.policy != Policy::Gcra || rule.limit == counter.limit.rate.amount {
+            return None;
+        }
+        let key = self.rules.key(&limit.key);
+        let used = Used::of(access.state(key, Read::VALUE).ok()?, counter, rule.limit, u64::MAX);
+        let peeked = (used.amount > rule.limit).then(|| access.limit(key, rule, PEEK))?.ok()?;
+        (!peeked.allowed).then(|| (peeked, host.degraded()))
     }
 
     fn judge_hit(&mut self, limit: &Applied<'_>, decided: Result<(Decision, bool), Refusal>) -> Result<(), Decided> {

@@ -8,6 +8,7 @@ use kv_node::inspect::{Action, Selection};
 use kv_request_limits::blocks::{BANNED, HELD, INDEX_KEY, Index, Target};
 use kv_request_limits::group::NamedRule;
 use kv_request_limits::limit::{BanKey, FORGIVEN_AFTER_MS, Mode};
+use kv_request_limits::secret::Hide;
 use kv_store::error::Refusal;
 use kv_store::kind::Kind;
 use kv_store::outcomes::CallOutcome;
@@ -44,6 +45,8 @@ pub struct Banned {
     pub client: Vec<u8>,
     /// The settings that have caused it; empty for a block.
     pub rule: Vec<u8>,
+    /// The name of that rule, if it is listed.
+    pub name: Option<String>,
     /// The time until it ends.
     pub left_ms: u64,
 }
@@ -129,19 +132,21 @@ impl Host {
         Some(left_ms)
     }
 
-    /// The bans in this namespace of limits or in all, by client.
-    pub fn bans(&self, namespace: Option<&[u8]>) -> Result<Vec<Banned>, Refusal> {
+    /// The bans in this namespace of limits or in all, by client. `own` is what the caller's settings hide.
+    pub fn bans(&self, namespace: Option<&[u8]>, own: Hide) -> Result<Vec<Banned>, Refusal> {
         let (access, with_prefix) = (self.access()?, Selection::Client([BANNED, b"..."].concat()));
         let found = access.walk(&query(namespace, with_prefix, Action::List), Scope::Cluster)?.found;
-        let mut hides = BTreeMap::new();
+        let mut by_namespace = BTreeMap::new();
         let bans = found.iter().filter_map(|found| {
             let key = Key { namespace: namespace.unwrap_or(&found.namespace), name: &found.name };
             let rules = Rules::of(self, key.namespace).ok()?;
-            let hide = hides.entry(key.namespace).or_insert_with(|| rules.hide());
-            let shown = self.redact(rules.key(&hide.in_key(key.name)));
+            let (secrecy, known) =
+                by_namespace.entry(key.namespace).or_insert_with(|| (rules.secrecy(own), rules.known()));
+            let name = known.with_key(key.name).map(|(rule, _)| rule.name.clone());
+            let shown = self.redact(rules.key(&secrecy.in_key(key.name)));
             let mut parts = shown.strip_prefix(BANNED)?.splitn(2, |byte| *byte == b':');
             let (rule, client) = (parts.next()?.trim_ascii().into(), parts.next()?.into());
-            Some(Banned { namespace: key.namespace.into(), client, rule, left_ms: access.ban_left_ms(key)? })
+            Some(Banned { namespace: key.namespace.into(), client, rule, name, left_ms: access.ban_left_ms(key)? })
         });
         let mut bans: Vec<Banned> = bans.collect();
         bans.sort_by(|a, b| (&a.client, &a.rule).cmp(&(&b.client, &b.rule)));
@@ -201,7 +206,7 @@ impl SegmentAccess {
         state.ok()?.filter(|state| !state.is_tombstone())
     }
 
-    fn ban_left_ms(&self, key: Key<'_>) -> Option<u64> {
+    pub(crate) fn ban_left_ms(&self, key: Key<'_>) -> Option<u64> {
         if self.trusts_copy_of(key) {
             return if let Ok(Ttl::Ms(left_ms)) = self.store.ttl(key) { Some(left_ms) } else { None };
         }

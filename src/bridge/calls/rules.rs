@@ -2,13 +2,14 @@
 //! See `docs/design/limits.md`.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use kv_request_limits::blocks::{Index, Target};
 use kv_request_limits::change::{self, Change, Terms};
 use kv_request_limits::group::{Group, NamedRule};
 use kv_request_limits::limit::Counter;
+use kv_request_limits::lineage::Hosts;
 use kv_store::error::Refusal;
 use kv_store::kind::Kind;
 use kv_store::ratelimit::{Counts, Hit, LIMIT_MAX, WINDOW_MS_MAX};
@@ -22,7 +23,7 @@ use crate::bridge::host::{Host, SegmentAccess};
 const FETCHED_MS: u64 = 400;
 
 /// Most answers that a thread keeps.
-const FETCHED_MAX: usize = 1_024;
+const FETCHED_MAX: usize = 8_192;
 
 thread_local! {
     /// The values of which this host has no copy, and until when each counts.
@@ -106,31 +107,56 @@ impl<'a> Rules<'a> {
                 Ok(Some(None)) | Err(_) => {}
             }
         }
-        read(&self.fetch(key))
+        let key = KeyBuf::new(key);
+        self.fetch(vec![key.clone()]);
+        read(&FETCHED.with_borrow(|all| all.get(&key).cloned()).unwrap_or_default().0)
     }
 
+    /// Asks all owners at once for the values that are no longer believed. Without an answer the last one stays.
     #[cold]
-    fn fetch(&self, key: Key<'_>) -> Bytes {
+    fn fetch(&self, mut keys: Vec<KeyBuf>) {
         let now_ms = self.access.store.clock().now_ms();
-        let (known, until_ms) = FETCHED.with_borrow(|all| all.get(&KeyBuf::new(key)).cloned()).unwrap_or_default();
-        if now_ms < until_ms {
-            return known;
+        FETCHED.with_borrow(|all| keys.retain(|key| all.get(key).is_none_or(|(_, until_ms)| now_ms >= *until_ms)));
+        if keys.is_empty() {
+            return;
         }
-        let value = self.host.get_at_owner(key).map_or(known, Option::unwrap_or_default);
+        let mut states = self.host.read_each(&keys, Read::FRESH_VALUE).unwrap_or_default().into_iter();
+        // After a timeout, a time from before the call would have each key asked for again.
+        let until_ms = self.access.store.clock().now_ms() + FETCHED_MS;
         FETCHED.with_borrow_mut(|all| {
             if all.len() >= FETCHED_MAX {
                 all.clear();
             }
-            all.insert(KeyBuf::new(key), (value.clone(), now_ms + FETCHED_MS));
+            for key in keys {
+                let known = all.entry(key).or_default();
+                known.1 = until_ms;
+                if let Some((state, false)) = states.next() {
+                    known.0 = state.as_ref().and_then(text_of).unwrap_or_default();
+                }
+            }
         });
-        value
+    }
+
+    /// Saves [`Self::terms`] a round trip for each change of which this host has no copy.
+    pub fn fetch_changes<'r>(&self, rules: impl Iterator<Item = &'r NamedRule>, clients: &[Vec<u8>]) {
+        if !clients.is_empty() && !self.access.segment.table().is_complete() {
+            let names: BTreeSet<_> = rules.flat_map(|rule| rule.change_keys(clients)).map(|(_, name)| name).collect();
+            let keys = names.iter().map(|name| self.key(name)).filter(|key| !self.access.trusts_copy_of(*key));
+            self.fetch(keys.map(KeyBuf::new).collect());
+        }
+    }
+
+    fn hosts(&self) -> Hosts {
+        let present = self.access.segment.table().members.iter().filter(|it| it.is_present());
+        let own = if self.access.clustered { self.host.node_id() } else { String::new() };
+        Hosts::new(&own, present.map(|it| it.node_id.get()))
     }
 
     /// Gives the rules of `group` their formers, and lists its version in the catalog if that is due. Errors: it is not
     /// listed, and the rules still work. ValueTooLarge says that the page is full.
     pub fn follow(&self, group: &mut Group) -> Result<(), Refusal> {
         let name = group.page_key.clone();
-        self.read(&name, |page| group.follow(page, self.unix_ms));
+        self.read(&name, |page| group.follow(page, self.unix_ms, || Some(self.hosts())));
         if group.must_renew(self.unix_ms) { self.renew(group) } else { Ok(()) }
     }
 
@@ -140,14 +166,15 @@ impl<'a> Rules<'a> {
         let key = self.key(&group.page_key);
         // A copy may lack versions, and must not replace the owner's page.
         let Ok(page) = self.host.get_at_owner(key) else { return Ok(()) };
-        let (page, ttl_ms) = group.renewed(&page.unwrap_or_default(), self.unix_ms).ok_or(Refusal::ValueTooLarge)?;
+        let (page, ttl_ms) =
+            group.renewed(&page.unwrap_or_default(), &self.hosts(), self.unix_ms).ok_or(Refusal::ValueTooLarge)?;
         self.host.set_as(Some(Kind::Lock), key, &page, Some(ttl_ms.min(WINDOW_MS_MAX)))?;
-        group.follow(&page, self.unix_ms);
+        group.follow(&page, self.unix_ms, || Some(self.hosts()));
         forget_fetched();
         Ok(())
     }
 
-    /// The clients whose changes apply, in the form of their keys. It is empty if the namespace has never had a change.
+    /// The clients whose changes apply, in the form of their keys. It is empty if the namespace has no change.
     pub fn changed_clients(&self, targets: impl FnOnce(Index) -> Vec<Target>) -> Vec<Vec<u8>> {
         let Some(index) = self.read(change::INDEX_KEY, Index::decode) else { return Vec::new() };
         [Vec::new()].into_iter().chain(targets(index).iter().map(Target::written)).collect()

@@ -1,10 +1,12 @@
 //! What an operator does with the rules of requests: lists them, changes them, and looks at one client.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
 use kv_node::inspect::{Action, Found, Selection};
-use kv_request_limits::blocks::Target;
-use kv_request_limits::change::{self, Change, Terms};
+use kv_request_limits::blocks::{BANNED, Index, Target};
+use kv_request_limits::catalog::Secrecy;
+use kv_request_limits::change::{self, Change, Layer, Terms};
 use kv_request_limits::group::{Group, NamedRule};
 use kv_request_limits::limit::{BanKey, Measure, Mode};
 use kv_request_limits::plan::Plan;
@@ -13,7 +15,7 @@ use kv_request_limits::{CLIENT_MAX, catalog, identity_in};
 use kv_store::error::Refusal;
 use kv_store::kind::Kind;
 use kv_store::ratelimit::WINDOW_MS_MAX;
-use kv_store::record::{KEY_LEN_MAX, Key};
+use kv_store::record::{KEY_LEN_MAX, Key, KeyBuf};
 use kv_store::segment::annex::Maker;
 use kv_store::segment::refusals::Refused;
 use kv_store::store::text_of;
@@ -21,6 +23,7 @@ use kv_store::store::text_of;
 use super::walk::{Scope, Walk, query};
 use crate::bridge::calls::in_flight::answered_key;
 use crate::bridge::calls::rules::{Rules, Used, forget_fetched};
+use crate::bridge::calls::thread_stats;
 use crate::bridge::calls::values::Read;
 use crate::bridge::host::Host;
 
@@ -31,6 +34,14 @@ pub struct KnownRules<'a> {
     pub all: Vec<(NamedRule, u64)>,
 }
 
+/// The rule behind a row of the most refused clients.
+pub struct RefusedBy {
+    /// Its name.
+    pub rule: String,
+    /// The row includes requests that have run.
+    pub is_observed: bool,
+}
+
 /// A change for a list.
 pub struct ListedChange {
     /// The name of its rule.
@@ -38,9 +49,14 @@ pub struct ListedChange {
     /// Its client, without secrets; empty for all.
     pub client: Vec<u8>,
     /// What it sets.
-    pub change: Change,
+    pub to: String,
     /// The time until it ends; `None`: it does not.
     pub left_ms: Option<u64>,
+}
+
+/// For how long the index must find a change. It is within the longest TTL, so that not every change must renew it.
+fn index_ms(ttl_ms: Option<u64>) -> u64 {
+    ttl_ms.unwrap_or(WINDOW_MS_MAX).min(WINDOW_MS_MAX - 86_400_000)
 }
 
 impl Host {
@@ -52,7 +68,7 @@ impl Host {
         if !rules.access.sapi.is_cli() || rules.access.segment.annex().maker() != Maker::Master {
             // A request logs a failure.
             own.groups.iter_mut().for_each(|group| _ = rules.follow(group));
-            known.all.retain(|(it, _)| own.rules().all(|rule| rule.group() != it.group()));
+            known.all.retain(|(it, _)| own.rules().all(|rule| rule.group != it.group));
             known.all.extend(own.rules().map(|rule| (rule.clone(), 0)));
         }
         known.all.sort_by(|(a, _), (b, _)| a.name.cmp(&b.name));
@@ -84,10 +100,15 @@ impl Host {
             return self.reset_limit(key);
         }
         let name = self.reveal(Some(key.namespace), key.name)?.unwrap_or_else(|| key.name.into());
+        self.reset_versions(Key { name: &name, ..key })
+    }
+
+    /// The same for a key that is meant as it is.
+    pub(super) fn reset_versions(&self, key: Key<'_>) -> Result<bool, Refusal> {
         let known = Rules::of(self, key.namespace)?.known();
-        match known.counting_in(&name) {
+        match known.counting_in(key.name) {
             Some((rule, identity)) => known.reset(rule, identity),
-            None => self.reset_limit(Key { name: &name, ..key }),
+            None => self.reset_limit(key),
         }
     }
 
@@ -117,9 +138,15 @@ impl<'a> Rules<'a> {
         KnownRules { rules: self, all: all.collect() }
     }
 
-    /// What lists hide in this namespace. The counts of a version with a secret key outlive that setting.
-    pub(crate) fn hide(&self) -> Hide {
-        if catalog::page_keys().any(|key| self.read(&key, catalog::has_secrets)) { Hide::Values } else { Hide::Tokens }
+    /// What lists hide in this namespace. `own` is what the caller's settings hide.
+    pub(crate) fn secrecy(&self, own: Hide) -> Secrecy {
+        let keys: Vec<KeyBuf> = catalog::page_keys().map(|name| KeyBuf::new(self.key(&name))).collect();
+        let was_degraded = self.host.degraded();
+        let states = self.host.states(&keys, Read::VALUE).ok().filter(|_| own == Hide::Tokens && !self.host.degraded());
+        thread_stats::set_degraded(was_degraded);
+        let Some(states) = states else { return Secrecy::default() };
+        let pages = states.iter().flatten().filter(|it| !it.is_tombstone()).map(|it| text_of(it).unwrap_or_default());
+        Secrecy::of(&pages.collect::<Vec<_>>(), self.unix_ms)
     }
 
     /// A client for a list or the log.
@@ -134,17 +161,35 @@ impl KnownRules<'_> {
         self.all.iter().map(|(rule, _)| rule).find(|rule| rule.name.as_bytes() == name)
     }
 
+    /// The rule that has this key for a count, a semaphore or a ban, and the client.
+    pub(crate) fn with_key<'k>(&self, key: &'k [u8]) -> Option<(&NamedRule, &'k [u8])> {
+        let identity = identity_in(key).filter(|it| it.len() <= CLIENT_MAX)?;
+        let has_key = |rule: &&NamedRule| {
+            let mut bans = [Mode::Enforce, Mode::Observe]
+                .into_iter()
+                .flat_map(|mode| self.rules.ban_keys(rule, BanKey::Banned, mode, identity));
+            rule.counters(self.rules.unix_ms).any(|it| it.key(identity) == key) || bans.any(|it| it == key)
+        };
+        Some((self.all.iter().map(|(rule, _)| rule).find(has_key)?, identity))
+    }
+
+    /// The milliseconds until the last block of a client ends.
+    pub fn blocked_ms(&self, identity: &[u8]) -> u64 {
+        let rules = &self.rules;
+        let targets = rules.host.blocks(rules.namespace).map(|index| index.targets_of(identity)).unwrap_or_default();
+        targets.iter().filter_map(|it| rules.access.ban_left_ms(rules.key(&it.key()))).fold(0, u64::max)
+    }
+
     /// The rule that counts requests or time in this key, and the client.
     fn counting_in<'k>(&self, key: &'k [u8]) -> Option<(&NamedRule, &'k [u8])> {
-        let identity = identity_in(key).filter(|it| it.len() <= CLIENT_MAX)?;
-        let has_key = |rule: &&NamedRule| rule.counters(self.rules.unix_ms).any(|it| it.key(identity) == key);
-        let rule = self.all.iter().map(|(rule, _)| rule).find(has_key)?;
+        let (rule, identity) = self.with_key(key)?;
         matches!(rule.counter.limit.measure, Measure::Requests | Measure::WorkerTime).then_some((rule, identity))
     }
 
     /// The terms of `rule` for a client, or for all.
     pub fn terms(&self, rule: &NamedRule, identity: Option<&[u8]>) -> Terms {
         let clients = self.rules.changed_clients(|index| identity.map(|it| index.targets_of(it)).unwrap_or_default());
+        self.rules.fetch_changes([rule].into_iter(), &clients);
         self.rules.terms(rule, &clients)
     }
 
@@ -204,7 +249,8 @@ impl KnownRules<'_> {
         Ok(rules.host.for_each(&found, |found| rules.host.reset_limit(rules.key(&found.name)))? != 0)
     }
 
-    /// Stores a change for `target`, or for all clients. Errors (nothing has changed): NoOwner, and the store's refusals.
+    /// Stores a change of the rule with this id for `target`, or for all clients, and ends those that would lie over it.
+    /// Errors: NoOwner, and the store's refusals.
     pub fn change(
         &self,
         rule: &str,
@@ -212,24 +258,60 @@ impl KnownRules<'_> {
         change: Change,
         ttl_ms: Option<u64>,
     ) -> Result<(), Refusal> {
-        // Within the longest TTL, so that not every change must renew the index.
-        let index_ms = ttl_ms.unwrap_or(WINDOW_MS_MAX).min(WINDOW_MS_MAX - 86_400_000);
-        self.rules.host.add_to_index(self.rules.key(change::INDEX_KEY), target, index_ms)?;
-        let name = change::key(rule, &target.map(Target::written).unwrap_or_default());
-        self.replace(&name, |earlier| Some(change.after(earlier)), ttl_ms).map(drop)
+        let (host, index) = (self.rules.host, self.rules.key(change::INDEX_KEY));
+        let name = |layer| change::key(rule, &target.map(Target::written).unwrap_or_default(), layer);
+        let layer = change.layer(ttl_ms.is_some());
+        let trial = host.get_at_owner(self.rules.key(&name(Layer::Trial)))?.as_deref().and_then(Change::decode);
+        host.add_to_index(index, target, index_ms(ttl_ms))?;
+        self.replace(&name(layer), |earlier| Some(change.after(earlier, trial)), ttl_ms)?;
+        // Another process may have shrunk the index meanwhile.
+        host.add_to_index(index, target, index_ms(ttl_ms))?;
+        Layer::ALL
+            .into_iter()
+            .filter(|it| *it > layer)
+            .try_for_each(|it| self.replace(&name(it), |_| None, None).map(drop))
     }
 
-    /// Removes the change of `rule` for `target`, or for all clients. Without a rule it removes all changes for
+    /// Removes the changes of `rule` for `target`, or for all clients. Without a rule it removes all changes for
     /// `target`, or every change. Returns their number.
     pub fn clear(&self, rule: Option<&str>, target: Option<&Target>) -> Result<u64, Refusal> {
         let client = target.map(Target::written).unwrap_or_default();
-        let mut names = match rule {
-            Some(rule) if change::key(rule, &client).len() > KEY_LEN_MAX => Vec::new(),
-            Some(rule) => vec![change::key(rule, &client)],
+        let mut names = match rule.map(|name| self.named(name.as_bytes()).map_or(name, |rule| &rule.id)) {
+            Some(id) if change::key(id, &client, Layer::Standing).len() > KEY_LEN_MAX => Vec::new(),
+            Some(id) => Layer::ALL.map(|layer| change::key(id, &client, layer)).into(),
             None => self.keys_of_changes()?,
         };
         names.retain(|name| target.is_none() || change::parse_key(name).is_some_and(|(_, it)| it == client));
-        names.iter().map(|name| self.replace(name, |_| None, None).map(u64::from)).sum()
+        let cleared =
+            names.iter().map(|name| self.replace(name, |_| None, None).map(u64::from)).sum::<Result<_, _>>()?;
+        self.shrink_index()?;
+        Ok(cleared)
+    }
+
+    /// Leaves in the index only what the remaining changes need, so that requests stop looking for others.
+    fn shrink_index(&self) -> Result<(), Refusal> {
+        let (host, key) = (self.rules.host, self.rules.key(change::INDEX_KEY));
+        let Some(old) = host.get_at_owner(key)? else { return Ok(()) };
+        let target = |name: &Vec<u8>| {
+            let (_, client) = change::parse_key(name).filter(|(_, client)| !client.is_empty())?;
+            Some(Target::of_written(client))
+        };
+        let names = self.walk_changes()?;
+        // The walk may have missed some.
+        if host.degraded() {
+            return Ok(());
+        }
+        let keys: Vec<KeyBuf> = names.iter().map(|name| KeyBuf::new(self.rules.key(name))).collect();
+        let states = host.states(&keys, Read::FRESH_VALUE)?;
+        let ttl_ms = states.iter().map(|it| index_ms(it.as_ref().and_then(|it| it.ttl_ms)).max(1)).max();
+        let empty = Index::decode(&old).unwrap_or_default().emptied();
+        let new = ttl_ms.map(|_| names.iter().filter_map(target).fold(empty, |index, it| index.with(&it)).encode());
+        host.cas_as(Some(Kind::Lock), key, Some(&old), new.as_deref(), ttl_ms)?;
+        forget_fetched();
+        // A change that was made during the walk has relied on the old index.
+        let seen: BTreeSet<_> = names.into_iter().collect();
+        let mut late = self.walk_changes()?.into_iter().filter(|name| !seen.contains(name));
+        late.try_for_each(|name| host.add_to_index(key, target(&name).as_ref(), index_ms(None)))
     }
 
     /// Returns whether there was a change. A `cas` needs a quorum, so a host that is cut off reports no success.
@@ -244,6 +326,9 @@ impl KnownRules<'_> {
         let had_one = host.repeat_until_swapped(|| {
             let old = host.get_at_owner(key)?;
             let new = next(old.as_deref().and_then(Change::decode)).map(|it| it.encode());
+            if old.is_none() && new.is_none() {
+                return Ok(Some(false));
+            }
             Ok(host.cas_as(Some(Kind::Lock), key, old.as_deref(), new.as_deref(), ttl_ms)?.then_some(old.is_some()))
         })?;
         forget_fetched();
@@ -252,25 +337,34 @@ impl KnownRules<'_> {
     }
 
     fn keys_of_changes(&self) -> Result<Vec<Vec<u8>>, Refusal> {
-        let Rules { host, access, namespace, .. } = self.rules;
-        if host.get_at_owner(self.rules.key(change::INDEX_KEY)) == Ok(None) {
-            return Ok(Vec::new());
-        }
+        let has_none = self.rules.host.get_at_owner(self.rules.key(change::INDEX_KEY)) == Ok(None);
+        if has_none { Ok(Vec::new()) } else { self.walk_changes() }
+    }
+
+    fn walk_changes(&self) -> Result<Vec<Vec<u8>>, Refusal> {
+        let Rules { access, namespace, .. } = self.rules;
         let query = query(Some(namespace), Selection::Client([change::PREFIX, b"..."].concat()), Action::List);
         Ok(access.walk(&query, Scope::Owners)?.found.into_iter().map(|found| found.name).collect())
     }
 
-    /// The changes, by rule and client.
-    pub fn changes(&self) -> Result<Vec<ListedChange>, Refusal> {
-        let hide = self.rules.hide();
+    /// The changes, by rule, client and layer. `own` is what the caller's settings hide.
+    pub fn changes(&self, own: Hide) -> Result<Vec<ListedChange>, Refusal> {
+        let hide = self.rules.secrecy(own).hide();
         let mut changes = Vec::new();
-        for name in self.keys_of_changes()? {
+        for name in BTreeSet::from_iter(self.keys_of_changes()?) {
             if let Some(state) = self.rules.access.state(self.rules.key(&name), Read::FRESH_VALUE)?
                 && let Some(change) = text_of(&state).as_deref().and_then(Change::decode)
-                && let Some((rule, client)) = change::parse_key(&name)
+                && let Some((id, client)) = change::parse_key(&name)
             {
                 let client = self.rules.shown(hide, &client);
-                changes.push(ListedChange { rule: rule.into(), client, change, left_ms: state.ttl_ms });
+                let rule = self.all.iter().map(|(rule, _)| rule).find(|rule| rule.id == id);
+                let to = change.written(rule.map(|it| &it.counter.limit));
+                changes.push(ListedChange {
+                    rule: rule.map_or(id, |it| &it.name).into(),
+                    client,
+                    to,
+                    left_ms: state.ttl_ms,
+                });
             }
         }
         changes.sort_by(|a, b| (&a.rule, &a.client).cmp(&(&b.rule, &b.client)));
@@ -278,7 +372,7 @@ impl KnownRules<'_> {
     }
 
     /// Gives the row of a request's key the room that its rule has now, and hides its secrets.
-    pub(super) fn refresh(&self, refused: &mut Refused) -> Result<(), Refusal> {
+    pub(super) fn refresh(&self, refused: &mut Refused, own: Hide) -> Result<Option<RefusedBy>, Refusal> {
         // The fingerprint of half a secret would lead to no client.
         let whole = |key: &[u8]| key.starts_with(&refused.name).then(|| key.to_vec());
         if refused.is_cut
@@ -292,7 +386,17 @@ impl KnownRules<'_> {
             refused.remaining = terms.amount.saturating_sub(used.amount);
             refused.retry_ms = if refused.remaining == 0 && terms.mode != Mode::Off { used.retry_ms } else { 0 };
         }
-        refused.name = self.rules.hide().in_key(&refused.name);
-        Ok(())
+        if refused.name.starts_with(BANNED) {
+            refused.retry_ms = self.rules.access.ban_left_ms(self.rules.key(&refused.name)).unwrap_or(0);
+        }
+        let by = self.with_key(&refused.name).map(|(rule, identity)| {
+            let terms = self.terms(rule, Some(identity));
+            RefusedBy {
+                rule: rule.name.clone(),
+                is_observed: terms.mode == Mode::Observe || terms.trial == Some(refused.limit),
+            }
+        });
+        refused.name = self.rules.secrecy(own).in_key(&refused.name);
+        Ok(by)
     }
 }

@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
 use kv_node::inspect::{self, Action, Answer, Found, Group, Query, Report, Selection, redact};
+use kv_request_limits::blocks::Target;
+use kv_request_limits::secret::{self, Hide};
 use kv_request_limits::{catalog, change, identity_in};
 use kv_store::error::Refusal;
 use kv_store::metrics::OpKind;
@@ -13,6 +15,7 @@ use kv_store::reason::Reason;
 use kv_store::record::Key;
 use kv_store::segment::refusals::Refused;
 
+use super::limits::RefusedBy;
 use super::walk::{NoAnswer, Scope, query};
 use crate::bridge::calls::rules::Rules;
 use crate::bridge::calls::thread_stats;
@@ -121,7 +124,13 @@ impl Host {
     }
 
     /// The `count` limits with most refusals on all hosts, in this namespace of limits or in all.
-    pub fn most_refused(&self, namespace: Option<&[u8]>, count: usize) -> Result<Vec<Refused>, Refusal> {
+    /// `own` is what the caller's settings hide.
+    pub fn most_refused(
+        &self,
+        namespace: Option<&[u8]>,
+        count: usize,
+        own: Hide,
+    ) -> Result<Vec<(Refused, Option<RefusedBy>)>, Refusal> {
         let access = self.access()?;
         let (mut by_key, mut has_all) = (BTreeMap::<_, Refused>::new(), access.holds_lease());
         for (_, answer) in access.ask_all(&Query::Refusals) {
@@ -134,13 +143,13 @@ impl Host {
                 by_key.entry((one.namespace.clone(), one.name.clone())).and_modify(add).or_insert(one);
             }
         }
-        let mut top: Vec<Refused> = by_key.into_values().collect();
-        top.sort_by_key(|one| Reverse((one.recent, one.refused)));
+        let mut top: Vec<_> = by_key.into_values().map(|one| (one, None)).collect();
+        top.sort_by_key(|(one, _)| Reverse((one.recent, one.refused)));
         top.truncate(count);
-        for one in &mut top {
+        for (one, by) in &mut top {
             access.refresh(one);
             if identity_in(&one.name).is_some() {
-                Rules::of(self, &one.namespace.clone())?.known().refresh(one)?;
+                *by = Rules::of(self, &one.namespace.clone())?.known().refresh(one, own)?;
             }
             access.mask(one);
         }
@@ -151,6 +160,27 @@ impl Host {
     /// Resets every limit of `client` and the key of its `block`, in this namespace of limits or in all. Returns their
     /// number.
     pub fn unblock(&self, namespace: Option<&[u8]>, client: &[u8], block: Option<&[u8]>) -> Result<u64, Refusal> {
+        let revealed = match self.reveal(namespace, client)? {
+            // A client has chosen this text, so it is no pattern, and no word of another client's key.
+            Some(key) if identity_in(client).is_some() => {
+                let block = Target::Identity(identity_in(&key).unwrap_or_default().into()).key();
+                self.unblock_found(namespace, &key, Some(&block), |it| it == key || it == block)?
+            }
+            Some(identity) => self.unblock_found(namespace, &identity, None, |key| {
+                identity_in(key).is_some_and(|it| secret::revealed(client, it).is_some())
+            })?,
+            None => 0,
+        };
+        Ok(revealed + self.unblock_found(namespace, client, block, |_| true)?)
+    }
+
+    fn unblock_found(
+        &self,
+        namespace: Option<&[u8]>,
+        client: &[u8],
+        block: Option<&[u8]>,
+        is_meant: impl Fn(&[u8]) -> bool,
+    ) -> Result<u64, Refusal> {
         let find = |client: &[u8]| {
             let query = query(namespace, Selection::Client(client.to_vec()), Action::List);
             Ok::<_, Refusal>(self.access()?.walk(&query, Scope::Owners)?.found)
@@ -167,11 +197,12 @@ impl Host {
             found.extend(find(block)?);
         }
         found.retain(|it| {
-            [catalog::PREFIX, change::PREFIX, change::INDEX_KEY].iter().all(|own| !it.name.starts_with(own))
+            is_meant(&it.name)
+                && [catalog::PREFIX, change::PREFIX, change::INDEX_KEY].iter().all(|own| !it.name.starts_with(own))
         });
         self.for_each(&found, |found| {
             let key = Key { namespace: namespace.unwrap_or(&found.namespace), name: &found.name };
-            if found.name == client { self.reset_listed(key) } else { self.reset_limit(key) }
+            if found.name == client { self.reset_versions(key) } else { self.reset_limit(key) }
         })
     }
 

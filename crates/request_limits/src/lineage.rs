@@ -1,0 +1,146 @@
+//! Tells an edit from rules of one name that run side by side. Only the versions of one *line* count together.
+//! See `docs/design/limits.md`.
+
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::catalog::{Entry, Version};
+
+/// A rolling reload reaches its next host within this time.
+const ROLLOUT_MS: u64 = 15 * 60_000;
+
+/// For so long after its reload, a web server's old workers may still send the old version.
+const OVERLAP_MS: u64 = 3_000;
+
+/// Most hosts that a version remembers of those that have left it, and of those that have left the cluster.
+const PAST_HOSTS_MAX: usize = 16;
+
+/// A hash of a node id.
+type HostId = [u8; 4];
+
+/// This host, and those in its view.
+pub struct Hosts {
+    own: HostId,
+    present: Vec<HostId>,
+}
+
+impl Hosts {
+    /// Takes node ids.
+    pub fn new(own: &str, others: impl IntoIterator<Item = String>) -> Self {
+        let id = |node_id: &str| (xxh3_64(node_id.as_bytes()) as u32).to_le_bytes();
+        Self { own: id(own), present: others.into_iter().map(|it| id(&it)).chain([id(own)]).collect() }
+    }
+}
+
+/// Who uses a version, and with which others it counts.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Lineage {
+    own_line: u32,
+    /// The line that has replaced its own.
+    heir: Option<u32>,
+    hosts: Vec<HostId>,
+    /// Hosts that have once gone from it to another version.
+    left: Vec<HostId>,
+    /// When it began, or last took a host from another version, in milliseconds since 1970.
+    taken_ms: u64,
+    /// A host has used it in turn with a version of another line.
+    is_beside: bool,
+}
+
+impl Entry {
+    pub fn line(&self) -> u32 {
+        self.lineage.heir.unwrap_or(self.lineage.own_line)
+    }
+}
+
+/// Notes that this host uses `version`. `others` has the entries of its name. Takes its own out of them, or makes it.
+pub(crate) fn enter(others: &mut Vec<Entry>, version: &Version, hosts: &Hosts, unix_ms: u64) -> Entry {
+    let free_line = others.iter().map(|it| it.line().max(it.lineage.own_line).wrapping_add(1)).fold(0, u32::max);
+    let listed = others.extract_if(.., |it| it.version.has_keys_of(version)).next();
+    let before = used_before(others, listed.as_ref(), version, hosts.own);
+    let mut own = listed.unwrap_or_else(|| {
+        let before = before.map(|at| &others[at]);
+        let (own_line, is_beside) = before.map_or((free_line, false), |it| (it.line(), it.lineage.is_beside));
+        let lineage = Lineage { own_line, is_beside, taken_ms: unix_ms, ..Lineage::default() };
+        Entry::new(version, before.or(others.last()), lineage, unix_ms)
+    });
+    if !own.lineage.hosts.contains(&hosts.own) {
+        add_host(&mut own.lineage.hosts, hosts);
+        match before {
+            Some(at) if alternates(&others[at], &own, hosts.own) => {
+                (own.lineage.own_line, own.lineage.heir) = (free_line, None);
+                (own.lineage.is_beside, others[at].lineage.is_beside) = (true, true);
+            }
+            Some(at) => replace(others, at, &mut own, hosts.own, unix_ms),
+            // Its hosts were only away.
+            None if own.lineage.heir.is_some() => {
+                (own.lineage.heir, own.lineage.taken_ms) = (None, unix_ms);
+                let of_line = others.iter_mut().filter(|it| it.lineage.own_line == own.lineage.own_line);
+                of_line.for_each(|it| it.lineage.heir = None);
+            }
+            None => {}
+        }
+    }
+    // An edit that has stopped at some hosts was meant only for those.
+    if others.iter().any(|it| it.line() == own.line() && is_later(&own, it) && has_outlasted(it, &own)) {
+        (own.lineage.own_line, own.lineage.heir) = (free_line, None);
+    }
+    inherit_from_gone_hosts(others, &own, hosts);
+    own
+}
+
+/// The version that `host` has had in place of this one. Of several, it is the most alike.
+fn used_before(others: &[Entry], own: Option<&Entry>, version: &Version, host: HostId) -> Option<usize> {
+    let is_apart = |it: &Entry| own.is_some_and(|own| own.line() != it.line());
+    let is_beside = |it: &Entry| is_apart(it) && it.lineage.is_beside && own.is_some_and(|own| own.lineage.is_beside);
+    let distance = |it: &Entry| it.version.limits.iter().zip(&version.limits).map(|(a, b)| a.distance(b)).max();
+    let used = others.iter().enumerate().filter(|(_, it)| it.lineage.hosts.contains(&host) && !is_beside(it));
+    used.min_by_key(|(_, it)| (is_apart(it), distance(it))).map(|(at, _)| at)
+}
+
+fn add_host(list: &mut Vec<HostId>, hosts: &Hosts) {
+    let absent: Vec<HostId> = list.iter().rev().filter(|it| !hosts.present.contains(it)).copied().collect();
+    list.retain(|it| !absent.iter().skip(PAST_HOSTS_MAX).any(|old| old == it));
+    list.push(hosts.own);
+}
+
+/// Old, new, old is an edit that was taken back. Only the new one's second turn says more.
+fn alternates(from: &Entry, to: &Entry, host: HostId) -> bool {
+    to.first_used_ms >= from.first_used_ms && [from, to].iter().all(|it| it.lineage.left.contains(&host))
+}
+
+fn replace(others: &mut [Entry], at: usize, own: &mut Entry, host: HostId, unix_ms: u64) {
+    let from = &mut others[at];
+    let is_overlap = from.first_used_ms > own.first_used_ms && unix_ms.saturating_sub(from.first_used_ms) < OVERLAP_MS;
+    // A pool of php-fpm has one version at a time, however often it is edited.
+    if !own.version.name.starts_with("pool.") && !is_overlap && !from.lineage.left.contains(&host) {
+        from.lineage.left.insert(0, host);
+        from.lineage.left.truncate(PAST_HOSTS_MAX);
+    }
+    from.lineage.hosts.retain(|it| *it != host);
+    own.lineage.taken_ms = unix_ms;
+    let line = from.line();
+    let joining = others.iter_mut().filter(|it| it.line() == line && line != own.line());
+    joining.for_each(|it| (it.lineage.own_line, it.lineage.heir) = (own.line(), None));
+}
+
+fn is_later(one: &Entry, other: &Entry) -> bool {
+    one.lineage.taken_ms > other.lineage.taken_ms
+}
+
+fn has_outlasted(old: &Entry, new: &Entry) -> bool {
+    old.renewed_ms.saturating_sub(new.lineage.taken_ms) > ROLLOUT_MS
+}
+
+/// New hosts, such as pods, continue a line whose hosts all went when they came.
+fn inherit_from_gone_hosts(others: &mut [Entry], own: &Entry, hosts: &Hosts) {
+    if !others.iter().all(|it| is_later(own, it)) {
+        return;
+    }
+    let stays = |it: &&Entry| has_outlasted(it, own) || it.lineage.hosts.iter().any(|it| hosts.present.contains(it));
+    let staying: Vec<u32> = others.iter().filter(stays).chain([own]).map(Entry::line).collect();
+    for gone in others.iter_mut().filter(|it| !staying.contains(&it.line())) {
+        gone.lineage.heir = Some(own.line());
+        gone.lineage.hosts.clear();
+    }
+}
