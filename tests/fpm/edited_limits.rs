@@ -150,6 +150,17 @@ fn pools_with_different_rules_count_apart() {
 }
 
 #[test]
+fn pools_of_one_name_on_two_hosts_count_apart_and_each_keeps_its_counts() {
+    let mut plans = patient(2, &[EXCLUDE, "ephpm_ratelimit.rules=9/h"]);
+    plans[1].php.push("ephpm_ratelimit.rules=3/h".into());
+    let (mut hosts, clients) = start(&plans);
+    let at = |host: usize, count| passed(&clients[host..=host], &from(ANNE), count);
+    assert_eq!([at(0, 5), at(1, 9)], [5, 3]);
+    reload_with(&mut hosts[1], [("rules", "5/h")]);
+    assert_eq!([at(1, 9), at(0, 9)], [2, 4]);
+}
+
+#[test]
 fn a_change_reaches_every_host_and_costs_those_with_copies_no_call() {
     for copy_all_max in ["auto", "1"] {
         let plans = patient(3, &[EXCLUDE, "ephpm_ratelimit.rules=1/h"]).into_iter();
@@ -163,7 +174,37 @@ fn a_change_reaches_every_host_and_costs_those_with_copies_no_call() {
         let before = calls();
         assert_eq!(passed(&clients, &from(ANNE), 36), 36);
         assert_eq!(calls() == before, copy_all_max == "auto");
+        clients[0].eval("[ephpm_ratelimit_change('all', 'off'), ephpm_ratelimit_clear_changes(null, '192.0.2.0/24')]");
+        let round = AtomicUsize::new(0);
+        until("a new client costs no call", || {
+            let (round, before) = (round.fetch_add(1, Relaxed) % 256, calls());
+            let ran: usize = (0..60).map(|n| passed(&clients[..1], &from(&format!("10.{round}.{n}.1")), 2)).sum();
+            ran == 120 && calls() - before < 60.0
+        });
     }
+}
+
+#[test]
+fn the_command_says_what_holds_for_a_client() {
+    let host = Fpm::start(&standalone().php(&["ephpm_ratelimit.rules=3/h", "ephpm_ratelimit.ban=1h"]));
+    let passes = |address, count| passed(&[host.client(0)], &from(address), count);
+    let says = |words: &str, expected: &str| {
+        let said = kv(&host, words).split_whitespace().collect::<Vec<_>>().join(" ");
+        assert!(said.contains(expected), "{words}: {said}");
+    };
+    assert_eq!(passes(BOB, 13), 3);
+    says("bans", "pool.www/ban");
+    says(&format!("reset pool.www {BOB}"), "to lift that, reset pool.www/ban");
+    says("limit pool.www 1 observe --for 2h", "for 2h RULE");
+    assert_eq!(passes(ANNE, 2), 2);
+    says("limits", "observed pool.www request:3/3600:");
+    says("block 192.0.2.0/24 5m", "blocked");
+    assert_eq!(passes(ANNE, 1), 0);
+    says(&format!("usage {ANNE}"), "blocked by hand");
+    says(&format!("unblock {ANNE}"), "limits reset");
+    says("limits", "- request:banned:192.0.2.0/24");
+    says("set a 1 -n api", "OK");
+    says("limit pool.api 5", "-n api");
 }
 
 #[test]
@@ -244,9 +285,12 @@ fn check_reads_the_files_as_php_fpm_does_and_names_each_fault_before_a_reload() 
         said.contains(in_force.trim_matches('"')) && said.ends_with("no fault found") && !said.contains("hush"),
         "{said}"
     );
+    assert_eq!(check("rl.rule=5/m", "").matches("WRONG").count(), 1);
+    assert!(check("rl.ban=1h", "").contains("without a rule, these do nothing"));
     for (ini, of_pool, fault) in [
         ("ephpm_kv.replicas=many", "", "ephpm_kv.replicas: \"many\" is not allowed"),
         ("rl.ban=On", "", "rl.ban: \"On\" is not allowed (it does not say how long"),
+        ("ephpm_kv.snapshot=/usr/snapshot", "", "ephpm_kv.snapshot: the user www-data cannot write to /usr"),
         ("rl.enabled=1", "", "rl.enabled is not a setting"),
         ("rl.rules=5/m name=a", "", "syntax error"),
         ("", "php_admin_value[rl.ban] = On", "pool api: rl.ban: \"On\""),

@@ -161,7 +161,7 @@ fn refused_clients_of_a_pool_are_listed_and_let_in() {
     let first: Vec<&str> = listed.lines().nth(1).expect(&listed).split_whitespace().collect();
     assert_eq!(
         [&first[..5], &first[6..]].concat(),
-        ["5", "5", "1/60s", "fixed", "0", "blog", "request:1/60:2001:db8::/64"]
+        ["5", "5", "1/60s", "fixed", "0", "blog", "pool.blog", "request:1/60:2001:db8::/64"]
     );
     assert_eq!(hosts[0].client(0).eval("[ephpm_ratelimit_top(), ephpm_ratelimit_unblock('192.0.2.7')]"), "[[],0]");
     assert_eq!(kv(&hosts[1], "unblock 2001:DB8::99"), "limits reset: 1");
