@@ -14,7 +14,8 @@ $shown = fn(string $key) => "secret-" . substr(hash("sha256", $key), 0, 16);
 $passed("Bearer anne");
 foreach (["r...", "B...", "Bearer", "request:2/3600:Bearer anne", $shown("Bearer anne"), "10.0.0.1/99"] as $key) {
     $passed($key);
-    $lifted = array_map(fn($head) => [ephpm_ratelimit_unblock($head . $shown($key)), $passed($key)], ["", "request:2/3600:"]);
+    $lift = fn($head) => [ephpm_ratelimit_unblock($head . $shown($key)), $passed($key)];
+    $lifted = array_map($lift, ["", "request:2/3600:"]);
     show("lifted", $lifted, ephpm_ratelimit_usage($shown($key))[0]["used"], $passed("Bearer anne"));
 }
 foreach (["secret-0123456789abcdef", $shown("Bearer anne")] as $key) {

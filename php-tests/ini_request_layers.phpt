@@ -34,7 +34,8 @@ show("gcra", $change("c", "2"), passed($limit), ephpm_ratelimit_clear_changes("c
 foreach ([1, 2] as $_) {
     ephpm_ratelimit("request:1/60 unlisted:hush", 1, 60);
 }
-show("secret", array_map(fn($key) => str_contains($key, "hush"), [...preg_grep("/unlisted/", array_column(ephpm_ratelimit_top(99), "key"))]));
+$unlisted = [...preg_grep("/unlisted/", array_column(ephpm_ratelimit_top(99), "key"))];
+show("secret", array_map(fn($key) => str_contains($key, "hush"), $unlisted));
 ?>
 --EXPECT--
 edited: [9,2,20]

@@ -16,7 +16,8 @@ final class Changes
         // A change for a time lies over the standing one, and a new standing one ends it.
         $key = "$rule\0$client\0";
         unset(self::$all["{$key}timed"]);
-        self::$all[$end === null ? $key : "{$key}timed"] = ['rule' => $rule, 'to' => $to, 'client' => $client, 'ttl' => $end];
+        $change = ['rule' => $rule, 'to' => $to, 'client' => $client, 'ttl' => $end];
+        self::$all[$end === null ? $key : "{$key}timed"] = $change;
         ksort(self::$all, SORT_STRING);
         return true;
     }
