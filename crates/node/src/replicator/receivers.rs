@@ -185,7 +185,8 @@ impl Replicator {
         let Audience { view, scope, no_room } = audience;
         let len = copy.state.byte_len().filter(|len| scope.is_large(*len as usize))?;
         let key = copy.key.as_key();
-        if len > self.spare_copy_max(key) {
+        // Without replicas, only this host's snapshot would have the value, and the next start need not wait for that.
+        if len > self.spare_copy_max(key) && scope.does_any_stay() {
             return Some(scope.replicas(placement::slot(key.name), &view.me().info.node_id, no_room));
         }
         let with_room = view.members.iter().filter(|it| !it.info.client && !no_room.contains(&it.info.node_id));

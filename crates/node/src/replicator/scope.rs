@@ -159,6 +159,11 @@ impl Scope {
         self.order.len() <= self.copy_all_max()
     }
 
+    /// Whether any member may own slots. None does while all leave.
+    pub fn does_any_stay(&self) -> bool {
+        !self.order.is_empty()
+    }
+
     /// Whether every member gets the bytes of sessions.
     pub fn has_spare_copies(&self) -> bool {
         self.order.len() <= self.rules.copy_all_max

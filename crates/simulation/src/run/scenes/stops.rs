@@ -70,3 +70,17 @@ fn a_joint_stop_just_after_a_leave_keeps_the_replicas_of_large_values() {
     let snapshots = (1..4).filter(|place| stage.has(*place, LARGE)).count();
     assert!(snapshots >= 2, "only {snapshots} of the snapshots have the value");
 }
+
+/// n0 and n1 stay for n2, which cannot pull yet, and so is no replica either.
+#[test]
+fn a_large_value_gets_a_second_copy_while_all_members_leave() {
+    let mut stage = Stage::of(2);
+    stage.cut(&[2], &[0, 1], Traffic::Tcp);
+    stage.play(Fault::Start, &[2]);
+    stage.until("both see n2", |it| it.sees(0, 2).is_some() && it.sees(1, 2).is_some());
+    stage.play(Fault::Leave, &[0, 1]);
+    stage.until("n0 sees n1 leave", |it| it.sees(0, 1) == Some(Phase::Leaving));
+    stage.set(0, LARGE);
+    stage.within(100, "n1 has the value", |it| it.has(1, LARGE));
+    stage.never_for(1_000, "n1 has dropped it", |it| it.runs(1) && !it.has(1, LARGE));
+}
