@@ -28,14 +28,14 @@ struct Lacking {
     held: Held,
     /// When the search began.
     since: Instant,
-    /// The fallback: the newest earlier version with bytes, either fetched or kept here when it was replaced.
+    /// The fallback: the newest other version with bytes or a delete, either fetched or kept here when it was replaced.
     older: Option<KeyState>,
 }
 
 impl Lacking {
     fn offer(&mut self, copy: KeyState) {
-        if copy.state.has_owners_bytes() && self.older.as_ref().is_none_or(|older| copy.state.comes_after(&older.state))
-        {
+        let is_fallback = copy.state.has_owners_bytes() || copy.state.is_tombstone() && copy.state.diverged.is_none();
+        if is_fallback && self.older.as_ref().is_none_or(|older| copy.state.comes_after(&older.state)) {
             self.older = Some(copy);
         }
     }
@@ -89,6 +89,11 @@ impl Ownership {
                 break;
             }
             all_answered &= self.fetch_from(&member.info.node_id, &mut missing).await;
+        }
+        // A takeover may have its placeholder from a client, which has then written or read the value.
+        let clients = view.members.iter().filter(|member| member.info.client).map(|member| &member.info.node_id);
+        for node_id in clients.filter(|node_id| self.peers.is_reachable(node_id)) {
+            self.fetch_from(node_id, &mut missing).await;
         }
         (missing, all_answered)
     }
@@ -161,6 +166,7 @@ impl Ownership {
         let (mut older, mut deleted) = (0, 0);
         for (key, Lacking { held, older: copy, .. }) in missing {
             let slot = placement::slot(key.as_key().name);
+            let copy = copy.filter(|copy| !copy.state.is_tombstone());
             if self.peers.table().owns(slot) && self.store.give_up(&held, copy.as_ref(), table.term(slot)) {
                 *(if copy.is_some() { &mut older } else { &mut deleted }) += 1;
                 let written = self.store.state(key.as_key()).ok().flatten();

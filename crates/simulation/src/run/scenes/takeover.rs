@@ -225,3 +225,36 @@ fn slots_that_were_released_to_a_claimant_get_an_owner_when_it_is_ejected() {
     assert!(stage.is_authority(4));
     stage.heal();
 }
+
+#[test]
+fn a_new_owner_fetches_a_large_value_that_only_a_client_has() {
+    let mut stage = Stage::empty(3);
+    stage.run.hosts[3].client = true;
+    stage.run.world.config.replicas = 0;
+    stage.bring_up(&[0, 1, 2, 3]);
+    stage.set(0, LARGE);
+    stage.until("n1 has a placeholder", |it| it.has_placeholder(1));
+    let state = stage.state(0).expect("the value");
+    stage.play(Fault::KillHost, &[0]);
+    stage.store(3).apply_copy(&kv_store::record::KeyState { key: KeyBuf::new(stage.key()), state }, true);
+    stage.until("n1 has taken the slot over", |it| it.is_authority(1));
+    stage.within(1_000, "n1 has the value", |it| it.has(1, LARGE));
+}
+
+/// The takeover undoes the delete, which has freed the only bytes. The value before them must not come back.
+#[test]
+fn a_large_value_that_a_cut_off_owner_has_deleted_stays_deleted() {
+    let mut stage = Stage::empty(3);
+    stage.run.world.config.replicas = 0;
+    stage.bring_up(&[0, 1, 2]);
+    stage.set(0, b"old");
+    stage.until_all_have("old");
+    stage.set(0, LARGE);
+    stage.until("the others have placeholders", |it| it.has_placeholder(1) && it.has_placeholder(2));
+    stage.cut(&[0], &[1, 2], Traffic::All);
+    stage.call(0, Op::Del);
+    stage.until("n1 has taken the slot over", |it| it.is_authority(1));
+    stage.run.heal();
+    stage.until("the value is given up", |it| !it.has_placeholder(1));
+    assert!(stage.state(1).is_some_and(|state| state.is_tombstone()));
+}

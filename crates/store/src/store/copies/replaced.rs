@@ -91,11 +91,14 @@ impl Locked<'_> {
         Ok(())
     }
 
-    /// The state that `placeholder` replaces, if it has bytes that an owner wrote.
+    /// The state that `placeholder` replaces, if it has bytes that an owner wrote, or is a later delete in a lower term.
+    /// Such a delete may have freed the only bytes.
     fn replaced_by(&self, reference: u32, local: &Item, placeholder: &Item) -> Option<State> {
-        let replaces = matches!((local.form, placeholder.form), (Form::Bytes(_), Form::Placeholder(_)));
+        let is_later_delete = local.form == Form::Tombstone && local.stamp > placeholder.stamp;
+        let is_fallback = is_later_delete || matches!(local.form, Form::Bytes(_));
+        let replaces = is_fallback && matches!(placeholder.form, Form::Placeholder(_));
         let state = replaces.then(|| self.state_of(reference, local, self.inner.clock.now_ms()))??;
-        state.has_owners_bytes().then_some(State { diverged: None, ..state })
+        (is_later_delete || state.has_owners_bytes()).then_some(State { diverged: None, ..state })
     }
 
     /// Keeps `replaced` after `placeholder` has overwritten `local`. If `local` was a placeholder, too, the value that
