@@ -21,13 +21,16 @@ use kv_store::store::{Store, StoreOptions, WriteRole};
 
 #[path = "damage.rs"]
 mod damage;
+#[path = "settings.rs"]
+mod settings;
 pub use damage::segment;
+pub use settings::{records, settings};
 
 /// Takes arbitrary bytes. It may reject them but must not panic.
 pub type Decoder = fn(&[u8]);
 
 /// Every decoder by the name of its target.
-pub const ALL: [(&str, Decoder); 9] = [
+pub const ALL: [(&str, Decoder); 11] = [
     ("frames", frames),
     ("messages", messages),
     ("handshake", handshake),
@@ -37,6 +40,8 @@ pub const ALL: [(&str, Decoder); 9] = [
     ("segment", segment),
     ("snapshot", snapshot),
     ("queries", queries),
+    ("settings", settings),
+    ("records", records),
 ];
 
 /// Bytes that a frame may announce here.
