@@ -3,7 +3,8 @@
 use std::ffi::{c_char, c_int, c_void};
 
 use ext_php_rs::ffi::{
-    HashTable, dtor_func_t, zend_long, zend_module_entry, zend_op_array, zend_string, zend_ulong, zval,
+    HashTable, dtor_func_t, zend_class_entry, zend_long, zend_module_entry, zend_object, zend_op_array, zend_string,
+    zend_ulong, zval,
 };
 
 /// `ZEND_INI_STAGE_STARTUP`
@@ -33,6 +34,8 @@ pub type Compiler = unsafe extern "C" fn(*mut c_void, c_int) -> *mut zend_op_arr
 unsafe extern "C" {
     /// The files that PHP has read after php.ini, separated by a comma and a line break; NULL: none.
     pub static php_ini_scanned_files: *const c_char;
+    /// The interned empty string.
+    pub static zend_empty_string: *mut zend_string;
     /// The hook that compiles files; extensions wrap it.
     pub static mut zend_compile_file: Compiler;
     /// Writes a line to PHP's error log, with a syslog severity.
@@ -45,6 +48,17 @@ unsafe extern "C" {
     pub fn zend_argument_value_error(arg_num: u32, format: *const c_char, ...);
     /// Throws a `TypeError` about argument `arg_num` of the running function.
     pub fn zend_argument_type_error(arg_num: u32, format: *const c_char, ...);
+    /// Drops the pending exception.
+    pub fn zend_clear_exception();
+    /// Reads a property as a method of `scope` would. The result may point to `spare`.
+    pub fn zend_read_property(
+        scope: *mut zend_class_entry,
+        object: *mut zend_object,
+        name: *const c_char,
+        len: usize,
+        silent: bool,
+        spare: *mut zval,
+    ) -> *mut zval;
     /// The PHP name of a value's type.
     pub fn zend_zval_type_name(value: *const zval) -> *const c_char;
     /// Converts as `(string)` does. NULL: that has thrown.

@@ -8,6 +8,7 @@
 mod arg_info;
 mod args;
 mod bans;
+mod caught;
 mod check;
 mod counters;
 mod endless_scan;

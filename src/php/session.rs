@@ -1,5 +1,7 @@
 //! Implements `session.save_handler = ephpm_kv` on top of [`kv_node::session`].
 
+mod pair;
+
 use std::cell::{Cell, RefCell};
 use std::ffi::{CStr, c_char, c_int, c_void};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -21,7 +23,8 @@ use super::text::StackText;
 use super::{ffi, host, ini, ttl};
 use crate::bridge::Host;
 
-/// Points to the handler data that PHP keeps from open to close: a `Box<OpenSession>`, or NULL.
+/// Points to the handler data that PHP keeps from open to close: a `Box<OpenSession>`, or NULL. Other
+/// handlers have their own types.
 type Data = *mut *mut c_void;
 
 /// `ps_module` of ext/session/php_session.h.
@@ -39,6 +42,19 @@ struct SaveHandler {
     update_timestamp: unsafe extern "C" fn(Data, *mut zend_string, *mut zend_string, ffi::Long) -> c_int,
 }
 
+const HANDLER: SaveHandler = SaveHandler {
+    name: c"ephpm_kv".as_ptr(),
+    open,
+    close,
+    read,
+    write,
+    destroy,
+    gc,
+    create_sid,
+    validate_sid,
+    update_timestamp,
+};
+
 /// `php_session_create_id`
 static CREATE_ID: AtomicPtr<c_void> = AtomicPtr::new(ptr::null_mut());
 
@@ -47,30 +63,37 @@ thread_local! {
     static NEW_ID: Cell<Option<u128>> = const { Cell::new(None) };
     /// Whether the last session that this request read had data.
     static HAD_DATA: Cell<bool> = const { Cell::new(false) };
-    /// Whether the open session continues a session with data under a new id.
-    static REGENERATED: Cell<bool> = const { Cell::new(false) };
+    /// Whether the open session continues a session with data, under a new id or from another store.
+    static CONTINUES: Cell<bool> = const { Cell::new(false) };
     /// The id of the last session that this thread read, and its lifetime in milliseconds while it is open.
     static CURRENT: RefCell<(Vec<u8>, Option<u64>)> = const { RefCell::new((Vec::new(), None)) };
 /// This request has ended sessions since it opened its own. So it may keep its own, by naming the user again.
 pub(super) static HAS_ENDED_SESSIONS: Cell<bool> = const { Cell::new(false) };
 }
 
-/// The session that a request has open, once it is read.
+/// What a request has open.
 #[derive(Default)]
-struct OpenSession(Option<Session>);
+struct OpenSession {
+    /// The session, once it is read.
+    session: Option<Session>,
+    /// The lock also covers the writes to another store. So every read takes it, and only the close releases it.
+    is_paired: bool,
+    /// The last read has found that `ephpm_kv_end_sessions()` has ended the session.
+    was_ended: bool,
+}
 
 impl OpenSession {
     /// Returns the session with this id, and closes any other open one. A handler that wraps this one may read the
     /// client's id before it creates its own.
     fn of(&mut self, host: &Host, id: &[u8]) -> Result<&mut Session, SessionRefusal> {
-        let session = match self.0.take() {
+        let session = match self.session.take() {
             Some(session) if session.has_id(id) => session,
             other => {
                 other.into_iter().for_each(|session| host.close_session(session, false));
                 Session::new(ini::namespace(), id)?
             }
         };
-        Ok(self.0.insert(session))
+        Ok(self.session.insert(session))
     }
 }
 
@@ -81,30 +104,35 @@ fn has_script_ended() -> bool {
     unsafe { (*ext_php_rs::ffi::ext_php_rs_executor_globals()).flags & EG_FLAGS_IN_SHUTDOWN != 0 }
 }
 
-/// Has PHP start its session extension before this module, if it has one.
+/// Has PHP start its session extension and those with other save handlers before this module, if it has them.
 pub fn dependencies() -> *const Dependency {
     const OPTIONAL: u8 = 3;
     let end = Dependency { name: ptr::null(), rel: ptr::null(), version: ptr::null(), type_: 0 };
-    Box::leak(Box::new([Dependency { name: c"session".as_ptr(), type_: OPTIONAL, ..end }, end])).as_ptr()
+    let optional = |name: &CStr| Dependency { name: name.as_ptr(), type_: OPTIONAL, ..end };
+    Box::leak(Box::new([optional(c"session"), optional(c"redis"), optional(c"memcached"), end])).as_ptr()
 }
 
-/// Registers the handler if PHP has the session extension. Uses `dlsym`, so that the module also loads without it. Call
-/// it at every module startup: the extension forgets its handlers at shutdown.
+/// A symbol of the session extension, or NULL. The module must also load without that extension.
+fn find(name: &CStr) -> *mut c_void {
+    // SAFETY: the name is a C string.
+    unsafe { libc::dlsym(libc::RTLD_DEFAULT, name.as_ptr()) }
+}
+
+/// Registers the handlers if PHP has the session extension. Call it at every module startup: the extension
+/// forgets its handlers at shutdown.
 pub fn register() {
     // SAFETY: these symbols have the types declared in ext/session/php_session.h. The handler is never freed, and PHP
     // does not change it.
     unsafe {
-        let find = |name: &CStr| libc::dlsym(libc::RTLD_DEFAULT, name.as_ptr());
         let (register, create_id) = (find(c"php_session_register_module"), find(c"php_session_create_id"));
         if register.is_null() || create_id.is_null() {
             return;
         }
         let register: unsafe extern "C" fn(*const SaveHandler) -> c_int = std::mem::transmute(register);
         CREATE_ID.store(create_id, Ordering::Release);
-        let name = c"ephpm_kv".as_ptr();
-        let handler =
-            SaveHandler { name, open, close, read, write, destroy, gc, create_sid, validate_sid, update_timestamp };
-        register(Box::leak(Box::new(handler)));
+        for handler in [HANDLER].into_iter().chain(pair::handlers()) {
+            register(Box::leak(Box::new(handler)));
+        }
     }
 }
 
@@ -209,7 +237,7 @@ unsafe extern "C" fn close(data: Data) -> c_int {
     }
     handle(|host| {
         // SAFETY: PHP has no pointer to it any more.
-        if let OpenSession(Some(session)) = *unsafe { Box::from_raw(opened) } {
+        if let Some(session) = unsafe { Box::from_raw(opened) }.session {
             host.close_session(session, has_script_ended());
         }
         Ok(true)
@@ -219,11 +247,12 @@ unsafe extern "C" fn close(data: Data) -> c_int {
 unsafe extern "C" fn read(data: Data, id: *mut zend_string, value: *mut *mut zend_string, ttl: ffi::Long) -> c_int {
     // SAFETY: the session is open, the id a live string.
     let (opened, id) = unsafe { (opened(data), bytes_of(id)) };
-    let (read_only, strict) = (reads_and_closes(), ini::is_on("session.use_strict_mode"));
+    let (read_only, strict) = (reads_and_closes() && !opened.is_paired, ini::is_on("session.use_strict_mode"));
     let status = handle(|host| {
+        opened.was_ended = false;
         let session = opened.of(host, id)?;
         let is_new = NEW_ID.take() == Some(xxh3_128(id));
-        REGENERATED.set(is_new && HAD_DATA.get());
+        CONTINUES.set(is_new && HAD_DATA.get());
         let opening = Opening { ttl_ms: lifetime(ttl), read_only, is_new, strict };
         host.run_session(async |calls| session.open(calls, opening).await)?;
         let (previous, _) = CURRENT.replace((id.to_vec(), Some(opening.ttl_ms)));
@@ -233,6 +262,7 @@ unsafe extern "C" fn read(data: Data, id: *mut zend_string, value: *mut *mut zen
             host.copy_session_user(in_namespace(&previous), in_namespace(id), opening.ttl_ms)?;
         } else if !is_new && host.renew_session_user(in_namespace(id), opening.ttl_ms) {
             host.run_session(async |calls| Ok(session.discard(calls).await?))?;
+            opened.was_ended = true;
             // With the lock, no request from before the end has the session open any more.
             if !read_only {
                 host.clear_session_user(in_namespace(id));
@@ -241,7 +271,7 @@ unsafe extern "C" fn read(data: Data, id: *mut zend_string, value: *mut *mut zen
         Ok(true)
     });
     if status == ffi::SUCCESS {
-        let text = opened.0.as_ref().map(Session::data).unwrap_or_default();
+        let text = opened.session.as_ref().map(Session::data).unwrap_or_default();
         HAD_DATA.set(!text.is_empty());
         // SAFETY: PHP passes a valid out pointer and takes ownership of the string.
         unsafe { *value = ZendStr::new(text, false).into_raw() };
@@ -253,17 +283,17 @@ unsafe extern "C" fn write(data: Data, id: *mut zend_string, value: *mut zend_st
     // SAFETY: as in `read`.
     let (opened, id, value) = unsafe { (opened(data), bytes_of(id), bytes_of(value)) };
     handle(|host| {
-        let session = opened.of(host, id)?;
         // PHP closes the session next. A handler that wraps this one may do more under the lock.
-        let is_last = !is_wrapped();
+        let is_last = !is_wrapped() && !opened.is_paired;
+        let session = opened.of(host, id)?;
         NEW_ID.set(None);
         if host.renew_session_user(in_namespace(id), lifetime(ttl)) {
             return Ok(true);
         }
         host.run_session(async |calls| {
             session.write(calls, value, lifetime(ttl), is_last).await?;
-            if REGENERATED.take() {
-                // A second access marks the session as in use for eviction, as it was under its old id.
+            if CONTINUES.take() {
+                // A second access marks the session as in use for eviction, as it was before.
                 session.exists(calls, lifetime(ttl)).await?;
             }
             Ok(true)
@@ -336,7 +366,7 @@ unsafe extern "C" fn validate_sid(data: Data, id: *mut zend_string) -> c_int {
         let reads_next = call_of(b"session_start").is_some() && !reads_and_closes();
         let exists = host.run_session(async |calls| {
             Ok(match opened {
-                Some(OpenSession(open @ None)) if reads_next => {
+                Some(OpenSession { session: open @ None, .. }) if reads_next => {
                     open.insert(session).check_id(calls, lifetime(ttl)).await?
                 }
                 _ => session.exists(calls, lifetime(ttl)).await?,
