@@ -30,11 +30,22 @@ final class Provider extends ServiceProvider
         }));
         // The auth middleware changes the default guard for its request.
         $guard = $config->get('auth.defaults.guard');
-        $this->callAfterResolving('session', fn($sessions) => $sessions->extend('ephpm_kv', fn($app) => new SessionHandler(
+        $ours = fn($app) => new SessionHandler(
             (string)$app['config']->get('session.cookie'),
             60 * (float)$app['config']->get('session.lifetime'),
             static fn(): mixed => $app->resolved('auth') && $app['auth']->guard($guard)->hasUser() ? $app['auth']->guard($guard)->id() : null,
-        )));
+        );
+        $this->callAfterResolving('session', function ($sessions) use ($ours): void {
+            $sessions->extend('ephpm_kv', $ours);
+            $driver = (string)$sessions->getDefaultDriver();
+            if (preg_match('/^(?|ephpm_kv\+(.+)|(.+)\+ephpm_kv)$/', $driver, $old)) {
+                $sessions->extend($driver, fn($app) => new PairedSessionHandler(
+                    $ours($app),
+                    $sessions->driver($old[1])->getHandler(),
+                    oursIsPrimary: str_starts_with($driver, 'ephpm_kv+'),
+                ));
+            }
+        });
         $this->callAfterResolving(Kernel::class, static function (Kernel $kernel): void {
             if (method_exists($kernel, 'addToMiddlewarePriorityAfter')) {
                 $kernel->addToMiddlewarePriorityAfter(ThrottleRequests::class, Throttle::class);

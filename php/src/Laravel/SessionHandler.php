@@ -65,11 +65,9 @@ final class SessionHandler implements \SessionHandlerInterface
     public function write(string $id, string $data): bool
     {
         [$key, $seconds] = [$this->key($id), max(1, $this->seconds)];
-        [$unreadable, $withUser] = $this->lastRead[Task::current()] ?? [null, null];
+        [$unreadable] = $this->lastRead[Task::current()] ?? [null];
         $before = @ephpm_kv_get("$key:user");
-        // A later request removes the mark, so a user that has gone is an end too.
-        $hasEnded = static fn(?string $user): bool => $user === self::ENDED || $user === null && $id === $withUser;
-        if ($id === $unreadable || $hasEnded($before) && $hasEnded(Extension::fresh("$key:user"))) {
+        if ($id === $unreadable || $this->hasEnded($id, $before)) {
             return false;
         }
         $user = ($this->user)();
@@ -95,6 +93,20 @@ final class SessionHandler implements \SessionHandlerInterface
         return 0;
     }
 
+    /**
+     * Whether the session has ended since this task read it.
+     *
+     * @internal
+     * @param ?string $copy this host's copy of the user's key
+     */
+    public function hasEnded(string $id, ?string $copy): bool
+    {
+        [, $withUser] = $this->lastRead[Task::current()] ?? [null, null];
+        // A later request removes the mark, so a user that has gone is an end too.
+        $isEnd = static fn(?string $user): bool => $user === self::ENDED || $user === null && $id === $withUser;
+        return $isEnd($copy) && $isEnd(Extension::fresh($this->key($id) . ':user'));
+    }
+
     /** Laravel ignores a false, and the visitor would lose the session without a trace. */
     private static function store(string $key, string $data, float $seconds): void
     {
@@ -103,8 +115,12 @@ final class SessionHandler implements \SessionHandlerInterface
         );
     }
 
-    /** PHP's own ids have no dot, so no request can open this session as one of them. */
-    private function key(string $id): string
+    /**
+     * PHP's own ids have no dot, so no request can open this session as one of them.
+     *
+     * @internal
+     */
+    public function key(string $id): string
     {
         return 'session:{' . hash('xxh3', $this->application) . ".$id}";
     }
