@@ -73,6 +73,7 @@ frameworks() {
     want php-symfony-cache has_file /usr/share/php/Symfony/Component/Cache/autoload.php
     want php-symfony-lock has_file /usr/share/php/Symfony/Component/Lock/autoload.php
     want php-symfony-semaphore has_file /usr/share/php/Symfony/Component/Semaphore/autoload.php
+    want php-symfony-framework-bundle has_file /usr/share/php/Symfony/Bundle/FrameworkBundle/autoload.php
     want php-nyholm-psr7 has_file /usr/share/php/Nyholm/Psr7/autoload.php
     want php-laravel-framework has_file /usr/share/php/Illuminate/Foundation/Application.php
 }
@@ -100,6 +101,9 @@ test)
     want composer has composer
     want php-cache-integration-tests has_file /usr/share/php/Cache/IntegrationTests/autoload.php
     frameworks
+    # Sessions switch from Redis and back.
+    want "php$version-redis" extension_file redis
+    want redis-server has redis-server
     want wordpress has_file /usr/share/wordpress/wp-settings.php
     want mariadb-server-core has_file /usr/sbin/mariadbd
     want "php$version-mysql" extension_file mysqli
