@@ -30,6 +30,7 @@ mod reload;
 mod request_limits;
 mod restart;
 mod secret_file;
+mod session_switch;
 mod sessions;
 mod site;
 mod snapshot_cluster;
