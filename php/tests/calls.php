@@ -46,6 +46,11 @@ $calls = [
     },
     'ephpm_kv_mget' => fn() => [[$key(), 'named' => $key(), $one(12, 5, 1.5, true, null, [])]],
     'ephpm_kv_mset' => fn() => [[$key() => $value(), $key() => $one(7, 1.5, true, null, [])], $ttl()],
+    'ephpm_kv_parallel' => fn() => [[
+        $key() => $one(['get'], ['get_fresh'], ['get_copy'], ['del'], ['unlock_async', $holder()], ['del', 1], []),
+        $key() => $one(['set', $value(), $ttl(), $kind()], ['fill', $value(), $ttl()], ['set', $one('5', 5, null)]),
+        $key() => ['cas', $one(null, '7', $value()), $one(null, $value()), $ttl(), $kind()],
+    ]],
     'ephpm_kv_getdel' => fn() => [$key()], 'ephpm_kv_getex' => fn() => [$key(), $ttl()], 'ephpm_kv_persist' => fn() => [$key()],
     'ephpm_kv_strlen' => fn() => [$key()], 'ephpm_kv_type' => fn() => [$key()],
     'ephpm_kv_set_if_eq' => fn() => [$key(), $one('7', $value()), $value(), $one(-1, -1.0, -2, $ttl())],

@@ -21,7 +21,7 @@ use super::multi::each;
 use super::text::StackText;
 use super::value::PhpValue;
 use super::{
-    bans, check, counters, ffi, host, info, ini, inspect, limit, locks, multi, request_limits, rules, strings,
+    bans, check, counters, ffi, host, info, ini, inspect, limit, locks, multi, parallel, request_limits, rules, strings,
 };
 
 const KEY: Parameter = Parameter(c"key", STRING, None);
@@ -41,6 +41,7 @@ const CURSOR: Parameter = Parameter(c"cursor", STRING | INT, Some(c"\"0\""));
 const PATTERN: Parameter = Parameter(c"pattern", STRING, Some(c"\"*\""));
 const PATTERN_OR_NULL: Parameter = Parameter(c"pattern", STRING | NULL, Some(c"\"*\""));
 const KEYS: Parameter = Parameter(c"keys", ARRAY, None);
+const CALLS: Parameter = Parameter(c"calls", ARRAY, None);
 const VALUES: Parameter = Parameter(c"values", ARRAY, None);
 const EXPECTED_VALUE: Parameter = Parameter(c"expected", STRING, None);
 const WAIT: Parameter = Parameter(c"wait", INT | FLOAT, Some(c"0"));
@@ -144,6 +145,7 @@ pub static FUNCTIONS: &[Function] = table! {
     c"ephpm_kv_drain", counters::drain, [PREFIX, COMMITTED], ARRAY | FALSE;
     c"ephpm_kv_mget", strings::mget, [KEYS], ARRAY | FALSE;
     c"ephpm_kv_mset", strings::mset, [VALUES, TTL_NONE, KIND], BOOL;
+    c"ephpm_kv_parallel", parallel::parallel, [CALLS], ARRAY;
     c"ephpm_kv_getdel", strings::getdel, [KEY], STRING | NULL;
     c"ephpm_kv_getex", strings::getex, [KEY, TTL], STRING | NULL;
     c"ephpm_kv_persist", strings::persist, [KEY], BOOL;

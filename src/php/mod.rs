@@ -25,6 +25,7 @@ mod locks;
 mod long_lists;
 mod memory_limit;
 mod multi;
+mod parallel;
 mod plans;
 mod request_limits;
 mod response;

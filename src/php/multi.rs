@@ -144,7 +144,7 @@ pub(super) fn new_table(model: *mut HashTable) -> *mut HashTable {
     }
 }
 
-fn exception_pending() -> bool {
+pub(super) fn exception_pending() -> bool {
     // SAFETY: the globals of this thread exist while PHP calls us.
     unsafe { !(*ext_php_rs_executor_globals()).exception.is_null() }
 }

@@ -13,6 +13,7 @@ use Ephpm\Kv\Polyfill\Host;
 use Ephpm\Kv\Polyfill\Kind;
 use Ephpm\Kv\Polyfill\Limits;
 use Ephpm\Kv\Polyfill\Locks;
+use Ephpm\Kv\Polyfill\Parallel;
 use Ephpm\Kv\Polyfill\Rule;
 use Ephpm\Kv\Polyfill\Store;
 
@@ -427,6 +428,11 @@ function ephpm_kv_mset(array $values, int|float $ttl = 0, ?string $kind = null):
         }
     }
     return Host::here()->enabled;
+}
+
+function ephpm_kv_parallel(array $calls): array
+{
+    return Parallel::run(new Call(__FUNCTION__, func_num_args(), get_defined_vars()), $calls);
 }
 
 function ephpm_kv_getdel(string $key): ?string

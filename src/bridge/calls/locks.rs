@@ -7,16 +7,17 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_net::wire::message::{Call, Request};
-use kv_node::caller::leave_for_node;
+use kv_net::wire::message::{Call, DirectCalls, Request};
+use kv_node::caller::{Route, leave_for_node};
 use kv_node::inspect::{Answer, Query};
 use kv_store::clock::Clock;
 use kv_store::error::Refusal;
 use kv_store::kind::Kind;
-use kv_store::metrics::Dropped;
+use kv_store::metrics::{Dropped, OpKind, Path};
 use kv_store::placement;
 use kv_store::record::{Key, KeyBuf};
 use kv_store::segment::holder::Holder;
+use kv_store::segment::listed_locks::ListedLocks;
 use kv_store::segment::table::Owner;
 pub use kv_store::segment::widths::HOLDERS_MAX;
 use kv_store::store::{Op, Ttl, text_of};
@@ -156,18 +157,47 @@ impl Host {
         let place = key_of(key, token);
         let released = self.cas(place.as_key(), Some(token), None, None);
         if released.is_ok() {
-            self.current().iter().for_each(|access| access.note_use(key));
-            REQUEST_LOCKS.with_borrow_mut(|locks| {
-                if locks.get(token).is_some_and(|lock| lock.key.as_key() == key) {
-                    locks.remove(token);
-                }
-            });
+            self.note_release(key, token);
         } else if let Some(access) = self.current().ok().filter(|it| it.clustered && Holder::parse(token).is_some()) {
             held_locks::release(place.as_key());
             let op = Op::Cas { expected: Some(Bytes::copy_from_slice(token)), new: None, ttl_ms: None, kind: None };
             leave_for_node(&access.segment, &Request::Call(Call { key: place, op }), Dropped::LockWatch);
         }
         released.inspect_err(|refusal| self.flag_undecided(*refusal))
+    }
+
+    /// Like [`Self::unlock`], but in a healthy cluster it waits for no other host. If the release is lost, the node
+    /// repeats that of a process's token. A named holder's place then stays until its expiry.
+    pub(super) fn unlock_async(&self, key: Key<'_>, token: &Bytes) -> Result<(), Refusal> {
+        let (access, place) = (self.access()?, key_of(key, token));
+        let op = Op::Cas { expected: Some(token.clone()), new: None, ttl_ms: None, kind: None };
+        let (call, list) = (Call { key: place.clone(), op }, access.store.listed_locks());
+        let tag = Holder::parse(token).map(|_| ListedLocks::tag(&place, token));
+        // The node must see the release of a lock that is no longer listed.
+        let may_leave = access.clustered && tag.is_none_or(|tag| list.tags().any(|listed| listed == tag));
+        match access.route(place.as_key()) {
+            Route::Here(_, true) if may_leave && access.write_unconfirmed(place.as_key(), &call.op).is_ok() => {}
+            Route::Node if may_leave && access.post_directly(DirectCalls::new(vec![call.clone()])) => {
+                thread_stats::record(access.segment.metrics(), OpKind::Cas, Path::Remote);
+            }
+            _ => return self.unlock(key, token).map(drop),
+        }
+        held_locks::release(place.as_key());
+        self.note_release(key, token);
+        if tag.is_some_and(|tag| !list.mark_released(tag)) {
+            leave_for_node(&access.segment, &Request::Call(call), Dropped::LockWatch);
+        }
+        access.segment.ring();
+        Ok(())
+    }
+
+    fn note_release(&self, key: Key<'_>, token: &[u8]) {
+        self.current().iter().for_each(|access| access.note_use(key));
+        REQUEST_LOCKS.with_borrow_mut(|locks| {
+            if locks.get(token).is_some_and(|lock| lock.key.as_key() == key) {
+                locks.remove(token);
+            }
+        });
     }
 
     /// Gives the place of `token` a new TTL; whether it still had it. Errors: those of [`Self::lock`].

@@ -42,11 +42,7 @@ impl Host {
             if op.is_conditional() {
                 return Ok(access.conditional(key, op).0);
             }
-            let inline = |store: &Store, role| match store.execute(key, &op, role) {
-                Outcome::Refused(refusal) => Err(refusal),
-                outcome => Ok(outcome),
-            };
-            access.write(key, op.kind(), inline, || op.clone(), |reply, _| Ok(reply.outcome))
+            access.write_unconfirmed(key, &op)
         });
         outcome.unwrap_or_else(Outcome::Refused)
     }
@@ -185,17 +181,11 @@ impl Host {
     ) -> Result<bool, Refusal> {
         let access = self.access()?;
         let copy = |bytes: Option<&[u8]>| bytes.map(Bytes::copy_from_slice);
-        let (outcome, is_first) =
-            access.conditional(key, Op::Cas { expected: copy(expected), new: copy(new), ttl_ms, kind });
+        let op = Op::Cas { expected: copy(expected), new: copy(new), ttl_ms, kind };
+        let (outcome, is_first) = access.conditional(key, op.clone());
         let is_swapped = outcome.into_bool()?;
-        match new {
-            _ if !is_swapped => {}
-            Some(new) => access.note_hold(key, ttl_ms, || reads_after(kind, expected.is_none(), new, is_first)),
-            None => held_locks::release(key),
-        }
-        // A conditional delete has one winner too, unless it releases the lock of a process.
-        if is_swapped && new.is_none() && expected.is_some_and(|old| Holder::parse(old).is_none()) {
-            access.flag_if_lost(key.namespace, key.name, None);
+        if is_swapped {
+            access.note_swap(key, &op, is_first);
         }
         Ok(is_swapped)
     }
@@ -482,6 +472,8 @@ impl SegmentAccess {
     ) -> Result<Option<Option<R>>, Refusal> {
         let ReadRoute::Here { holds_lease } = self.route_read(key) else { return Ok(None) };
         if self.must_ask_owner(key, fresh) {
+            // A host keeps the bytes of a large value that it reads often.
+            self.store.count_read(key);
             return Ok(None);
         }
         let found = self.store.read(key, f)?;
@@ -516,6 +508,19 @@ impl SegmentAccess {
             && let Some(reads) = reads()
         {
             held_locks::take(key, reads, ttl_ms, self.store.clock().now_ms());
+        }
+    }
+
+    /// Notes the lock or marker that a successful `cas` has taken or released.
+    pub(super) fn note_swap(&self, key: Key<'_>, cas: &Op, is_first: bool) {
+        let Op::Cas { expected, new, ttl_ms, kind } = cas else { return };
+        match new {
+            Some(new) => self.note_hold(key, *ttl_ms, || reads_after(*kind, expected.is_none(), new, is_first)),
+            None => held_locks::release(key),
+        }
+        // A conditional delete has one winner too, unless it releases the lock of a process.
+        if new.is_none() && expected.as_ref().is_some_and(|old| Holder::parse(old).is_none()) {
+            self.flag_if_lost(key.namespace, key.name, None);
         }
     }
 
@@ -596,6 +601,15 @@ impl SegmentAccess {
         (Outcome::Refused(Refusal::NoOwner), false)
     }
 
+    /// Runs `op` as a set. If this host owns the key, not even a conditional one waits for a quorum.
+    pub(super) fn write_unconfirmed(&self, key: Key<'_>, op: &Op) -> Result<Outcome, Refusal> {
+        let inline = |store: &Store, role| match store.execute(key, op, role) {
+            Outcome::Refused(refusal) => Err(refusal),
+            outcome => Ok(outcome),
+        };
+        self.write(key, op.kind(), inline, || op.clone(), |reply, _| Ok(reply.outcome))
+    }
+
     /// Runs a set, a delete or a new expiry. `asked` builds the result from the node's reply and from an earlier local
     /// attempt, if any.
     fn write<T>(
@@ -656,9 +670,13 @@ impl SegmentAccess {
     pub(crate) fn ask(&self, key: Key<'_>, op: Op) -> Reply {
         let call = Call { key: KeyBuf::new(key), op };
         let deadline = self.deadline_of(&call);
+        let ask = |call: &Call| self.ask_owner(call, deadline).unwrap_or_else(|| self.ask_node(call, deadline));
         let reply = match self.follower.as_ref().filter(|_| self.is_orphan()) {
             Some(follower) => follower.backlog.apply(&self.store, &call),
-            None => self.ask_owner(&call, deadline).unwrap_or_else(|| self.ask_node(&call, deadline)),
+            None => self
+                .without_bytes(&call)
+                .and_then(|short| self.with_own_bytes(&call, ask(&short)))
+                .unwrap_or_else(|| ask(&call)),
         };
         self.record_reply(&call, &reply, deadline);
         reply

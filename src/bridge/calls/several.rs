@@ -3,21 +3,21 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kv_net::wire::message::{Call, DirectCalls, Reply};
+use kv_net::wire::message::{Call, Confirmation, DirectCalls, Reply};
 use kv_node::caller::direct_owner;
 use kv_node::direct;
 use kv_store::error::Refusal;
 use kv_store::kind::Kind;
 use kv_store::placement;
-use kv_store::record::{KeyBuf, State};
+use kv_store::record::{Body, KeyBuf, State};
 use kv_store::store::Op;
 
 use super::thread_stats;
 use super::values::Read;
 use crate::bridge::host::{Host, SegmentAccess};
 
-/// A part of a read ends with the value or the messages that bring it to so many bytes.
-const PART_BYTES: usize = 4 << 20;
+/// A part of a call on many keys ends with the value or the messages that bring it to so many bytes.
+pub const PART_BYTES: usize = 4 << 20;
 
 /// The number of a key, its state, and whether that is degraded.
 type Numbered = (usize, Option<State>, bool);
@@ -123,18 +123,41 @@ impl SegmentAccess {
         Ok(states)
     }
 
-    /// Sends numbered reads or sets straight to their owners. A call without a reply must be made by itself.
+    /// Sends numbered independent calls straight to their owners. A call without a reply must be made by itself.
     fn ask_owners(&self, calls: &[(usize, Call)]) -> BTreeMap<usize, Reply> {
         let mut room = usize::MAX;
         self.ask_owners_up_to(&mut room, calls)
     }
 
     /// The same, until the replies have used up `room` bytes.
-    fn ask_owners_up_to(&self, room: &mut usize, calls: &[(usize, Call)]) -> BTreeMap<usize, Reply> {
+    pub(super) fn ask_owners_up_to(&self, room: &mut usize, calls: &[(usize, Call)]) -> BTreeMap<usize, Reply> {
+        let short: BTreeMap<_, _> =
+            calls.iter().filter_map(|(at, call)| Some((*at, self.without_bytes(call)?))).collect();
+        let mut replies = self.ask_in_rounds(room, calls.iter().map(|(at, call)| (*at, short.get(at).unwrap_or(call))));
+        let mut changed = Vec::new();
+        for (at, call) in calls.iter().filter(|(at, _)| short.contains_key(at)) {
+            match replies.remove(at).filter(|_| *room != 0).map(|reply| self.with_own_bytes(call, reply)) {
+                Some(Some(reply)) => {
+                    take_room(room, reply.state.as_ref());
+                    replies.insert(*at, reply);
+                }
+                Some(None) => changed.push((*at, call)),
+                None => {}
+            }
+        }
+        replies.extend(self.ask_in_rounds(room, changed.into_iter()));
+        replies
+    }
+
+    fn ask_in_rounds<'c>(
+        &self,
+        room: &mut usize,
+        calls: impl Iterator<Item = (usize, &'c Call)>,
+    ) -> BTreeMap<usize, Reply> {
         let (mut by_owner, mut replies) = (BTreeMap::<u16, Vec<_>>::new(), BTreeMap::new());
-        for (at, call) in calls.iter().filter(|(_, call)| self.clustered && direct::is_possible(&self.store, call)) {
+        for (at, call) in calls.filter(|(_, call)| self.clustered && direct::keeps_order(&self.store, call)) {
             let owner = direct_owner(self.segment.table(), placement::slot(call.key.as_key().name));
-            owner.inspect(|owner| by_owner.entry(*owner).or_default().push((*at, call)));
+            owner.inspect(|owner| by_owner.entry(*owner).or_default().push((at, call)));
         }
         let mut unsent: Vec<_> = by_owner.iter().map(|(owner, calls)| (*owner, calls.as_slice())).collect();
         while !unsent.is_empty() && *room != 0 {
@@ -156,8 +179,10 @@ impl SegmentAccess {
     }
 }
 
-fn take_room(room: &mut usize, state: Option<&State>) {
-    *room = room.saturating_sub(state.and_then(State::byte_len).unwrap_or(0) as usize);
+pub(super) fn take_room(room: &mut usize, state: Option<&State>) {
+    if let Some(State { body: Body::Bytes(bytes), .. }) = state {
+        *room = room.saturating_sub(bytes.len());
+    }
 }
 
 /// The first of `calls` that fit in a message.
@@ -168,5 +193,6 @@ fn message_of<'c>(calls: impl Iterator<Item = &'c Call>) -> DirectCalls {
         bytes += call.key.as_bytes().len() + call.op.written().map_or(0, Bytes::len);
         before < DirectCalls::BYTES_MAX
     };
-    DirectCalls::new(calls.take(DirectCalls::CALLS_MAX).take_while(has_room).cloned().collect())
+    let calls = calls.take(DirectCalls::CALLS_MAX).take_while(has_room).cloned().collect();
+    DirectCalls { confirmation: Confirmation::Independent, ..DirectCalls::new(calls) }
 }

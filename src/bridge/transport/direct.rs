@@ -150,7 +150,7 @@ impl SegmentAccess {
         let until = deadline.for_node();
         let target = direct::target(&self.store, &direct).ok_or(Detour::Node)?;
         let (Target::Owner(index) | Target::Witness(index)) = target;
-        let has_several_keys = direct.calls.len() > 1 && !direct.calls.iter().any(|call| call.op.is_conditional());
+        let has_several_keys = direct.calls.len() > 1 && direct.are_independent();
         let asked = self.with_connection(index, has_several_keys, deadline, |connection, _| {
             let OwnerConnection { blocking, owner, .. } = connection;
             if blocking.version() < DIRECT_SINCE {

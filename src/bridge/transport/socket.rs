@@ -71,10 +71,36 @@ impl NodeSocket {
         patience: impl Patience,
         abandon: impl FnOnce(RequestId),
     ) -> CallResult<Response> {
+        self.with_connection(patience, |blocking| {
+            let result = blocking.call(request, patience);
+            if result == Err(Unknown(Cause::TimedOut)) {
+                abandon(RequestId { stream: blocking.stream(), id: blocking.id_last() });
+            }
+            result
+        })
+        .unwrap_or(Err(NotApplied(Cause::Disconnected)))
+    }
+
+    /// Sends all `requests` at once. Returns for each its response, or its id if it got none. `None`: nothing was sent.
+    pub(crate) fn ask_all(
+        &self,
+        requests: &[Request],
+        patience: impl Patience,
+    ) -> Option<Vec<Result<Response, RequestId>>> {
+        self.with_connection(patience, |blocking| {
+            let ids = (blocking.id_last() + 1..).take(requests.len());
+            let mut responses: Vec<_> = ids.map(|id| Err(RequestId { stream: blocking.stream(), id })).collect();
+            if blocking.call_all(requests, false, patience, |at, response| responses[at] = Ok(response)).is_err() {
+                // After a failed send, later requests would get these ids.
+                blocking.give_up();
+            }
+            responses
+        })
+    }
+
+    fn with_connection<T>(&self, patience: impl Patience, ask: impl FnOnce(&mut Blocking) -> T) -> Option<T> {
         // A thread that is being torn down has no connection any more: it counts for itself.
-        CONNECTION
-            .try_with(|connection| self.ask_on(connection, request, patience, abandon))
-            .unwrap_or(Err(NotApplied(Cause::Disconnected)))
+        CONNECTION.try_with(|held| self.connected(&mut *held.try_borrow_mut().ok()?, patience).map(ask)).ok()?
     }
 
     /// A missing node refuses at once. A busy one gets the call's whole timeout, which may grow meanwhile.
@@ -90,14 +116,11 @@ impl NodeSocket {
         None
     }
 
-    fn ask_on(
+    fn connected<'c>(
         &self,
-        connection: &RefCell<Option<OfProcess<NodeConnection>>>,
-        request: &Request,
+        connection: &'c mut Option<OfProcess<NodeConnection>>,
         patience: impl Patience,
-        abandon: impl FnOnce(RequestId),
-    ) -> CallResult<Response> {
-        let Ok(mut connection) = connection.try_borrow_mut() else { return Err(NotApplied(Cause::Disconnected)) };
+    ) -> Option<&'c mut Blocking> {
         let (origin, node_pid) = (self.hello.origin, self.segment.table().node_pid.load(Ordering::Acquire));
         let leads_there = |held: &NodeConnection| (held.origin, held.node_pid) == (origin, node_pid);
         let usable = connection.as_ref().and_then(OfProcess::get);
@@ -105,18 +128,11 @@ impl NodeSocket {
             // In a child this closes the child's end of the parent's connection, and takes nothing from the parent.
             *connection = None;
             if node_pid == 0 {
-                return Err(NotApplied(Cause::Disconnected));
+                return None;
             }
-            let blocking = self.connect(node_pid, patience).ok_or(NotApplied(Cause::Disconnected))?;
+            let blocking = self.connect(node_pid, patience)?;
             *connection = Some(OfProcess::new(NodeConnection { origin, node_pid, blocking }));
         }
-        let Some(held) = connection.as_mut().and_then(OfProcess::get_mut) else {
-            return Err(NotApplied(Cause::Disconnected));
-        };
-        let result = held.blocking.call(request, patience);
-        if result == Err(Unknown(Cause::TimedOut)) {
-            abandon(RequestId { stream: held.blocking.stream(), id: held.blocking.id_last() });
-        }
-        result
+        connection.as_mut().and_then(OfProcess::get_mut).map(|held| &mut held.blocking)
     }
 }

@@ -36,6 +36,12 @@ impl Call {
         matches!(self.op, Op::SetNx { .. } | Op::Cas { expected: None, .. } | Op::Cas { new: None, .. })
     }
 
+    /// Whether it stores a cached value unless the key exists. Such a value may be evicted at any time, so an
+    /// [independent](Confirmation::Independent) call may do without a quorum.
+    pub fn is_fill(&self) -> bool {
+        matches!(self.op, Op::SetNx { kind: Some(Kind::Cache), .. })
+    }
+
     /// Whether it takes a session lock. Such a lock ends when its holder's host is missing, so no other host must confirm it.
     pub fn locks_session(&self) -> bool {
         matches!(self.op, Op::Cas { new: Some(_), .. }) && self.key.as_key().is_session_lock()
@@ -67,11 +73,11 @@ pub struct Reply {
     pub degraded: bool,
 }
 
-/// Calls that a PHP process sends straight to the owner of their slot. Each runs only if the one before has answered
-/// `true`. None is an increment or a hit, and at most one is conditional.
+/// Calls that a PHP process sends straight to the owner of their slot. None is an increment or a hit. Unless they are
+/// [independent](Confirmation::Independent), each runs only if the one before has answered `true`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DirectCalls {
-    /// 1 to [`Self::CALLS_MAX`] calls. If one is conditional, all are of one slot.
+    /// 1 to [`Self::CALLS_MAX`] calls. At most one needs a confirmation, and then all are of one slot.
     pub calls: Vec<Call>,
     /// How long the caller waits, in milliseconds. After that its host may have sent later writes.
     pub within_ms: u32,
@@ -92,6 +98,11 @@ impl DirectCalls {
     pub fn new(calls: Vec<Call>) -> Self {
         Self { calls, within_ms: 0, reads_unless: None, confirmation: Confirmation::WithCaller }
     }
+
+    /// Whether each call runs whatever the others answer, and none is confirmed.
+    pub fn are_independent(&self) -> bool {
+        self.confirmation == Confirmation::Independent
+    }
 }
 
 /// Which hosts must have the change of a conditional call before its reply.
@@ -103,6 +114,9 @@ pub enum Confirmation {
     Quorum,
     /// A quorum, of which the caller's host may be a part. It is then the *witness*.
     WithCaller,
+    /// Only the owner, and nothing is undone. Each call runs whatever the others answer. Any number may be
+    /// [fills](Call::is_fill), and no other is conditional. It needs protocol 3.
+    Independent,
 }
 
 /// How much of another owner's key a host keeps.

@@ -1,8 +1,9 @@
 //! Turns messages into those of an earlier protocol.
 //!
 //! Protocol 2 adds the kinds of keys, a full host's request to evict, the stamp of an evicted tombstone, provisional
-//! announcements, and the version in the write of a session. Protocol 3 adds kept values and markers, and a kind for
-//! an append and a bounded increment. A message without these has the same bytes in all. So the decoder needs no version.
+//! announcements, and the version in the write of a session. Protocol 3 adds kept values and markers, a kind for
+//! an append and a bounded increment, and independent direct calls.
+//! A message without these has the same bytes in all. So the decoder needs no version.
 
 use std::borrow::Cow;
 
@@ -11,7 +12,7 @@ use kv_store::record::{Stamp, State};
 use kv_store::store::Op;
 
 use super::hello::PROTOCOL;
-use super::message::{Batch, HandoffResult, Reply, Request, Response};
+use super::message::{Batch, Call, Confirmation, HandoffResult, Reply, Request, Response};
 
 /// The kind that a peer has for a value of `len` bytes.
 fn kind_for(version: u16, kind: Option<Kind>, len: usize) -> Option<Kind> {
@@ -61,7 +62,17 @@ pub fn request_for(version: u16, request: &Request) -> Cow<'_, Request> {
         }
         Request::Behind | Request::CatchUp | Request::Check { .. } => request = Request::Ping,
         Request::Call(call) | Request::Undo(_, call) => fit_op(version, &mut call.op),
-        Request::Direct(direct) => direct.calls.iter_mut().for_each(|call| fit_op(version, &mut call.op)),
+        // The caller then makes each call by itself.
+        Request::Direct(direct) if direct.are_independent() && direct.calls.iter().any(Call::is_fill) => {
+            request = Request::Ping
+        }
+        Request::Direct(direct) => {
+            // Such a peer stops at the first `false`, and the caller sends the rest again.
+            if direct.are_independent() {
+                direct.confirmation = Confirmation::WithCaller;
+            }
+            direct.calls.iter_mut().for_each(|call| fit_op(version, &mut call.op));
+        }
         Request::Replicate(Batch { copies, .. })
         | Request::Handoff(copies)
         | Request::Offer(copies)

@@ -84,12 +84,13 @@ pub enum Target {
 pub fn target(store: &Store, direct: &DirectCalls) -> Option<Target> {
     let owner = direct_owner(store.segment().table(), placement::slot(direct.calls[0].key.as_key().name));
     let target = owner.map(Target::Owner).or_else(|| own::witness_of(store, direct).map(Target::Witness));
-    target.filter(|_| direct.calls.iter().all(|call| is_possible(store, call)))
+    let may_go = if direct.are_independent() { keeps_order } else { is_possible };
+    target.filter(|_| direct.calls.iter().all(|call| may_go(store, call)))
 }
 
 /// Whether `call` may go straight to its owner, as far as this host's state says.
 pub fn is_possible(store: &Store, call: &Call) -> bool {
-    let (key, now_ms) = (call.key.as_key(), store.clock().now_ms());
+    let key = call.key.as_key();
     let fits = mailed_len(call) <= MAILED_MAX;
     let is_mailable = match &call.op {
         Op::Limit { .. } if call.op.has_allowance() => return fits && !store.is_buffered(key),
@@ -100,11 +101,15 @@ pub fn is_possible(store: &Store, call: &Call) -> bool {
         }
         Op::Set { .. } | Op::Del | Op::Expire { .. } | Op::Get { .. } => true,
     };
+    is_mailable && keeps_order(store, call)
+}
+
+/// Whether a direct `call` cannot overtake an earlier write of this host.
+pub fn keeps_order(store: &Store, call: &Call) -> bool {
     // The node sends buffered increments before a later call.
-    is_mailable
-        && store.segment().table().holds_lease(now_ms)
+    store.segment().table().holds_lease(store.clock().now_ms())
         && !may_have_late_writes(store)
-        && !store.is_buffered(key)
+        && !store.is_buffered(call.key.as_key())
 }
 
 /// The bytes of the key and the values that the node needs if `call` gets no answer.
@@ -130,6 +135,9 @@ pub async fn ask(
     direct: DirectCalls,
     mut links: impl Links,
 ) -> Result<Vec<Reply>, Detour> {
+    if direct.are_independent() {
+        return ask_independent(store, owner, direct, links).await;
+    }
     let calls = direct.calls.clone();
     let at = calls.iter().position(|call| call.op.is_conditional()).unwrap_or(0);
     let sent_ms = store.clock().since_boot_ms();
@@ -180,6 +188,29 @@ pub async fn ask(
         replies = Err(Detour::Node);
     }
     replies
+}
+
+/// [`ask`] for calls that need no witness and no undo. The replies are those of the first calls.
+async fn ask_independent(
+    store: &Store,
+    owner: &Callee,
+    direct: DirectCalls,
+    mut links: impl Links,
+) -> Result<Vec<Reply>, Detour> {
+    let (calls, sent_ms) = (direct.calls.clone(), store.clock().since_boot_ms());
+    match links.ask(owner.index, Request::Direct(direct)).await {
+        (_, Ok(Response::Direct(answer))) if (1..=calls.len()).contains(&answer.replies.len()) => {
+            Ok(keep_states(store, &calls, answer).0)
+        }
+        (request, Err(Unknown(_))) => {
+            // The node must only count the timeout.
+            let read = Call { key: calls[0].key.clone(), op: Op::Get { bytes: false } };
+            leave_unanswered(store, owner, &read, request, sent_ms, None);
+            let are_reads = calls.iter().all(|call| matches!(call.op, Op::Get { .. }));
+            if are_reads { Err(Detour::Replicas) } else { Ok(vec![estimate(store, &calls[0])]) }
+        }
+        _ => Err(Detour::Node),
+    }
 }
 
 /// Read your writes. Returns the replies, and whether this host has all of their states that it should.

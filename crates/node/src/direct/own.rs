@@ -22,7 +22,7 @@ pub(super) fn witness_of(store: &Store, direct: &DirectCalls) -> Option<u16> {
     let (table, calls) = (store.segment().table(), &direct.calls);
     let witnesses = store.segment().annex().witness.get()?;
     // The undo of any other conditional call depends on their order, which only the node keeps.
-    let is_possible = direct.confirmation != Confirmation::Quorum
+    let is_possible = matches!(direct.confirmation, Confirmation::OwnerAlone | Confirmation::WithCaller)
         && calls.iter().any(Call::may_be_lock)
         && !calls.iter().any(needs_long_letter)
         && table.owns(placement::slot(calls[0].key.as_key().name))

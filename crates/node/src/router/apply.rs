@@ -27,6 +27,8 @@ pub(super) enum Caller<'a> {
     Node,
     /// A process of the host with this node id. It stores the state of the reply.
     Direct(&'a str),
+    /// The same, for a call that is neither confirmed nor undone.
+    Independent(&'a str),
 }
 
 /// A conditional call has changed its key, and is not confirmed yet.
@@ -58,9 +60,10 @@ impl Router {
         if is_conditional && !holds_lease {
             return Ok((super::refused(call), None));
         }
-        let position = is_conditional.then(|| self.replicator.position());
+        let is_confirmed = is_conditional && !matches!(caller, Caller::Independent(_));
+        let position = is_confirmed.then(|| self.replicator.position());
         // The release of a session is never undone.
-        let may_be_undone = is_conditional && !call.unlocks_session();
+        let may_be_undone = is_confirmed && !call.unlocks_session();
         let before = match may_be_undone.then(|| self.store.state_up_to(key, 0)).transpose() {
             Ok(state) => state.flatten(),
             Err(refusal) => {
@@ -72,7 +75,7 @@ impl Router {
             Caller::Own => (self.store.execute(key, &call.op, role), incarnation_state(&self.store, call)),
             // Callers never resolve hits on limits.
             Caller::Node if !matches!(call.op, Op::Limit { .. }) => self.store.call(key, &call.op, role, request)?,
-            Caller::Node | Caller::Direct(_) => self.store.call(key, &call.op, role, None)?,
+            Caller::Node | Caller::Direct(_) | Caller::Independent(_) => self.store.call(key, &call.op, role, None)?,
         };
         self.spread(caller, call, &outcome);
         let change = position.filter(|_| outcome.has_changed()).map(|position| {
@@ -109,7 +112,7 @@ impl Router {
         if has_changed && call.is_urgent() && self.store.segment().note_urgent_write() {
             match caller {
                 _ if call.may_be_lock() => self.replicator.hurry_soon(),
-                Caller::Direct(node_id) => self.replicator.spread(Some(node_id)),
+                Caller::Direct(node_id) | Caller::Independent(node_id) => self.replicator.spread(Some(node_id)),
                 Caller::Own | Caller::Node => self.replicator.spread(None),
             }
         }

@@ -25,13 +25,15 @@ impl Router {
     /// Applies the calls of another host's PHP process. Unless this host owns their slots under the lease, the answer is
     /// `NotOwner`, and the caller's node decides them.
     pub fn serve_direct(&self, peer: &Peer, id: u64, direct: DirectCalls) -> (Response, Option<Unconfirmed>) {
+        let are_independent = direct.are_independent();
+        let caller = if are_independent { Caller::Independent(&peer.node_id) } else { Caller::Direct(&peer.node_id) };
         let DirectCalls { calls, reads_unless, confirmation, .. } = direct;
         let slot_of = |call: &Call| placement::slot(call.key.as_key().name);
         let term_of = |call: &Call| self.peers.table().term(slot_of(call));
         let (is_conditional, request) =
             (calls.iter().any(|call| call.op.is_conditional()), RequestId { stream: peer.stream, id });
         let needs_node = |call: &Call| {
-            is_conditional && slot_of(call) != slot_of(&calls[0])
+            is_conditional && !are_independent && slot_of(call) != slot_of(&calls[0])
                 || !self.still_holds_lease(slot_of(call), term_of(call))
                 || self.lacks_bytes(call)
                 || self.store.resets_allowances(call.key.as_key(), &call.op)
@@ -43,7 +45,7 @@ impl Router {
             (DirectReplies { replies: Vec::new(), to_witness: None, second_witness: None }, None);
         let mut bytes = 0;
         for (at, call) in calls.iter().enumerate() {
-            let (mut reply, change) = self.apply_for(Caller::Direct(&peer.node_id), request, call, term_of(call));
+            let (mut reply, change) = self.apply_for(caller, request, call, term_of(call));
             if let Some(change) = change {
                 // A witness needs the bytes, which the reply to an append may lack.
                 let is_whole =
@@ -75,7 +77,8 @@ impl Router {
             );
             bytes += reply.state.as_ref().map_or(0, |state| state.body.size());
             let is_read = matches!(call.op, Op::Get { .. });
-            let goes_on = (is_read || reply.outcome == Outcome::Done(true)) && bytes < DirectCalls::BYTES_MAX;
+            let goes_on =
+                (are_independent || is_read || reply.outcome == Outcome::Done(true)) && bytes < DirectCalls::BYTES_MAX;
             answer.replies.push((reply, keeps));
             if !goes_on {
                 break;

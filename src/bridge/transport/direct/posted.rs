@@ -25,7 +25,7 @@ struct Posted<'a> {
     connection: OwnerConnection,
 }
 
-/// The links of reads or sets that have left already. Those make one request, and have no witnesses.
+/// The links of independent calls that have left already. Those make one request, and have no witnesses.
 struct Awaiting<'a> {
     access: &'a SegmentAccess,
     blocking: &'a mut Blocking,
@@ -53,7 +53,7 @@ impl SegmentAccess {
         self.with_connection(index, false, deadline, |connection, _| connection.post(direct, deadline)).is_some()
     }
 
-    /// Sends `messages` of reads or sets to the owners with these indices, all at once. `answered` gets the position, the
+    /// Sends `messages` of independent calls to the owners with these indices, all at once. `answered` gets the position, the
     /// replies and the deadline of each, unless the node must decide it.
     pub(crate) fn ask_at_once(
         &self,

@@ -5,7 +5,8 @@ use bytes::{BufMut, BytesMut};
 use super::{decode_request, encode_call, kind, put_receipt, put_reply, receipt, reply};
 use crate::wire::WireError;
 use crate::wire::body::{Reader, put_incarnation, put_list, put_option};
-use crate::wire::message::{Call, Confirmation, DirectCalls, DirectReplies, Keeps, Request};
+use crate::wire::message::Confirmation::{Independent, OwnerAlone, Quorum, WithCaller};
+use crate::wire::message::{Call, DirectCalls, DirectReplies, Keeps, Request};
 
 pub(super) fn put_calls(out: &mut BytesMut, direct: &DirectCalls) {
     put_list(out, &direct.calls, |out, call| encode_call(0, call, out));
@@ -16,11 +17,13 @@ pub(super) fn put_calls(out: &mut BytesMut, direct: &DirectCalls) {
 
 pub(super) fn calls(r: &mut Reader) -> Result<DirectCalls, WireError> {
     let calls = r.list_up_to(DirectCalls::CALLS_MAX, 1, call)?;
-    if calls.is_empty() || calls.iter().filter(|call| call.op.is_conditional()).count() > 1 {
+    let (within_ms, reads_unless) = (r.u32()?, r.option(Reader::incarnation)?);
+    let confirmation = one_of(r, &[OwnerAlone, Quorum, WithCaller, Independent])?;
+    let mut conditional = calls.iter().filter(|call| call.op.is_conditional());
+    let is_valid = if confirmation == Independent { conditional.all(Call::is_fill) } else { conditional.count() <= 1 };
+    if calls.is_empty() || !is_valid {
         return Err(r.invalid("list of calls"));
     }
-    let (within_ms, reads_unless) = (r.u32()?, r.option(Reader::incarnation)?);
-    let confirmation = one_of(r, &[Confirmation::OwnerAlone, Confirmation::Quorum, Confirmation::WithCaller])?;
     Ok(DirectCalls { calls, within_ms, reads_unless, confirmation })
 }
 

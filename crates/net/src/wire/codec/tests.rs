@@ -153,10 +153,14 @@ fn arb_op() -> impl Strategy<Value = Op> {
 fn arb_direct_calls() -> impl Strategy<Value = DirectCalls> {
     let op = arb_op()
         .prop_map(|op| if matches!(op, Op::Incr { .. } | Op::Limit { .. } | Op::LimitAll(_)) { Op::Del } else { op });
-    (arb_key(), op, 1..=2_usize, any::<u32>(), proptest::option::of(arb_incarnation()), 0..3_usize).prop_map(
+    (arb_key(), op, 1..=2_usize, any::<u32>(), proptest::option::of(arb_incarnation()), 0..4_usize).prop_map(
         |(key, op, count, within_ms, reads_unless, mode)| {
-            let calls = [op, Op::Expire { ttl_ms: None }].map(|op| Call { key: key.clone(), op })[..count].to_vec();
-            let confirmation = [Confirmation::OwnerAlone, Confirmation::Quorum, Confirmation::WithCaller][mode];
+            use Confirmation::{Independent, OwnerAlone, Quorum, WithCaller};
+            let confirmation = [OwnerAlone, Quorum, WithCaller, Independent][mode];
+            let fill = Op::SetNx { value: "x".into(), ttl_ms: None, kind: Some(Kind::Cache) };
+            let has_fills = confirmation == Independent && op.is_conditional();
+            let ops = if has_fills { [fill.clone(), fill] } else { [op, Op::Expire { ttl_ms: None }] };
+            let calls = ops.map(|op| Call { key: key.clone(), op })[..count].to_vec();
             DirectCalls { calls, within_ms, reads_unless, confirmation }
         },
     )

@@ -1,0 +1,149 @@
+//! Runs different calls on different keys at once. See `docs/design/direct.md`.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use kv_net::wire::message::{Call, Reply, Request, Response};
+use kv_node::caller::{Route, abandon, estimate, is_unwitnessed};
+use kv_store::error::Refusal;
+use kv_store::record::{Key, KeyBuf, State};
+use kv_store::store::{Op, text_of};
+
+use super::several::{PART_BYTES, take_room};
+use super::values::Read;
+use super::{held_locks, thread_stats};
+use crate::bridge::host::{Host, SegmentAccess};
+
+/// Up to so many `cas` calls go to their owners in turn. Through the node, any number takes two round trips.
+const SWAPS_IN_TURN_MAX: usize = 2;
+
+/// The node gets so many `cas` calls at once. After a timeout, each needs a letter of its mailbox.
+const SWAPS_AT_ONCE_MAX: usize = 32;
+
+/// What to do with one key.
+pub enum Step {
+    /// Reads the value.
+    Get(Read),
+    /// Reads this host's copy, also under a lock.
+    GetCopy,
+    /// A set, a delete, a `cas` or a [fill](Call::is_fill).
+    Write(Op),
+    /// Releases the lock of this token, and does not wait.
+    UnlockAsync(Bytes),
+}
+
+/// The result of a [`Step`].
+pub enum Answer {
+    /// Of a read. A release has no value.
+    Value(Option<Bytes>),
+    /// Of a write: whether it was applied.
+    Done(bool),
+}
+
+/// Results by the numbers of their steps.
+type Answers = BTreeMap<usize, Result<Answer, Refusal>>;
+
+impl Host {
+    /// Runs numbered `steps` in any order. It answers at least one, and leaves out the reads beyond a few MiB.
+    /// `is_degraded` is as for [`Self::carry_degraded`].
+    pub fn parallel(&self, steps: Vec<(usize, KeyBuf, Step)>, is_degraded: &mut bool) -> Answers {
+        let access = match self.access() {
+            Ok(access) => access,
+            Err(refusal) => return steps.iter().map(|(at, ..)| (*at, Err(refusal))).collect(),
+        };
+        let calls = steps.iter().filter_map(|(at, key, step)| Some((*at, access.call_of(key, step)?)));
+        let (swaps, independent): (Vec<_>, Vec<_>) = calls.partition(|(_, call)| matches!(call.op, Op::Cas { .. }));
+        let (mut room, mut answers) = (PART_BYTES, Answers::new());
+        let mut replies = access.ask_owners_up_to(&mut room, &independent);
+        for swaps in swaps.chunks(SWAPS_AT_ONCE_MAX).filter(|swaps| swaps.len() > SWAPS_IN_TURN_MAX) {
+            replies.extend(access.ask_node_at_once(swaps));
+        }
+        *is_degraded |= replies.values().any(|reply| reply.degraded);
+        for (at, key, step) in steps {
+            let key = key.as_key();
+            thread_stats::set_degraded(false);
+            let answer = match (step, replies.remove(&at)) {
+                (Step::Write(op), reply) => self.finish_write(key, op, reply).map(Answer::Done),
+                (Step::UnlockAsync(token), _) => self.unlock_async(key, &token).map(|()| Answer::Value(None)),
+                (_, Some(reply)) if !reply.degraded => Ok(Answer::Value(reply.state.as_ref().and_then(text_of))),
+                _ if room == 0 && !answers.is_empty() => continue,
+                (Step::Get(read), _) if read.fresh && key.is_session() => {
+                    room = 0;
+                    self.get_fresh(key).map(Answer::Value)
+                }
+                (Step::Get(read), _) => access.state(key, read).map(|state| value_in(&mut room, state)),
+                (Step::GetCopy, _) => access.store.state(key).map(|state| value_in(&mut room, state)),
+            };
+            *is_degraded |= self.degraded();
+            answers.insert(at, answer);
+        }
+        thread_stats::set_degraded(*is_degraded);
+        answers
+    }
+
+    /// Takes the result from the `reply`. Without one it makes the call by itself.
+    fn finish_write(&self, key: Key<'_>, op: Op, reply: Option<Reply>) -> Result<bool, Refusal> {
+        let access = self.access()?;
+        let done = match (reply, &op) {
+            (Some(reply), _) => {
+                thread_stats::set_degraded(reply.degraded || is_unwitnessed(&access.store, key, &op, &reply.outcome));
+                if op == Op::Del {
+                    held_locks::release(key);
+                } else if reply.outcome.has_changed() {
+                    access.note_swap(key, &op, reply.state.is_some_and(|state| state.is_first_marker()));
+                }
+                reply.outcome.into_bool()
+            }
+            (None, Op::Cas { expected, new, ttl_ms, kind }) => {
+                self.cas_as(*kind, key, expected.as_deref(), new.as_deref(), *ttl_ms)
+            }
+            (None, Op::Del) => self.del(key),
+            (None, _) => access.write_unconfirmed(key, &op)?.into_bool(),
+        };
+        if !op.is_conditional() {
+            self.deliver_session(key);
+        }
+        done
+    }
+}
+
+impl SegmentAccess {
+    /// The call of a step that waits for another host, and can leave together with others.
+    fn call_of(&self, key: &KeyBuf, step: &Step) -> Option<Call> {
+        let name = key.as_key();
+        let op = match (step, self.clustered.then(|| self.route(name))?) {
+            (Step::Write(op), Route::Node) | (Step::Write(op @ Op::Cas { .. }), Route::Here(_, true)) => op.clone(),
+            (Step::Get(read), Route::Node) if !name.is_session() && !self.copy_suffices(name, read.fresh) => {
+                self.store.count_read(name);
+                Op::Get { bytes: true }
+            }
+            _ => return None,
+        };
+        Some(Call { key: key.clone(), op })
+    }
+
+    fn copy_suffices(&self, key: Key<'_>, fresh: bool) -> bool {
+        self.gets_changes(key) && !self.must_ask_owner(key, fresh) && self.store.lacks_bytes(key) == Ok(false)
+    }
+
+    /// Has the node decide conditional `calls`, so that one batch confirms them. A call without a reply was not sent.
+    fn ask_node_at_once(&self, calls: &[(usize, Call)]) -> Vec<(usize, Reply)> {
+        let deadline = self.deadline_of(&calls[0].1);
+        let requests: Vec<_> = calls.iter().map(|(_, call)| Request::Call(call.clone())).collect();
+        let responses = if self.is_orphan() { None } else { self.socket.ask_all(&requests, deadline) };
+        let reply_to = |(response, (at, call)): (Result<Response, _>, &(usize, Call))| {
+            let reply = match response.map_err(|ticket| abandon(&self.store, &self.config, ticket, call)) {
+                Ok(Response::Reply(reply)) => reply,
+                _ => estimate(&self.store, call),
+            };
+            self.record_reply(call, &reply, deadline);
+            (*at, reply)
+        };
+        responses.into_iter().flatten().zip(calls).map(reply_to).collect()
+    }
+}
+
+fn value_in(room: &mut usize, state: Option<State>) -> Answer {
+    take_room(room, state.as_ref());
+    Answer::Value(state.as_ref().and_then(text_of))
+}
