@@ -30,13 +30,13 @@ final class Extension
     private static int|float $silenceEnd = 0;
     /** Whether the extension's writes take a kind. */
     private static bool $hasKinds;
-    /** Whether it has the kind `keep`. */
+    /** Whether it has the kinds `keep` and `marker`. */
     private static bool $hasKeep;
 
     /**
      * The last argument of a write, to be unpacked. It is empty for releases before 0.3.0, which throw for it.
      *
-     * @param 'cache'|'keep'|'limit'|'lock'|null $kind
+     * @param 'cache'|'keep'|'limit'|'lock'|'marker'|null $kind
      * @return list<?string>
      */
     public static function kind(?string $kind): array
@@ -45,7 +45,7 @@ final class Extension
         self::$hasKeep ??= (new \ReflectionFunction('ephpm_kv_append'))->getNumberOfParameters() > 2;
         return match (true) {
             !self::$hasKinds => [],
-            !self::$hasKeep && $kind === 'keep' => ['lock'],
+            !self::$hasKeep && ($kind === 'keep' || $kind === 'marker') => ['lock'],
             default => [$kind],
         };
     }
@@ -92,31 +92,10 @@ final class Extension
         return self::logged(static fn(): bool => ephpm_kv_set($key, $value, self::ttl($seconds), ...self::kind($kind))) ?? false;
     }
 
-    /** Writes a cached value. If it cannot be stored, the older value is deleted: it is out of date. A kept one stays. */
-    public static function cache(string $key, string $value, int|float|string $seconds, string $kind = 'cache'): bool
-    {
-        // A text needs no kind to be cached. Without one, a marker stays a marker when it gets its result.
-        $stored = self::set($key, $value, $seconds, $kind === 'cache' && !is_numeric($value) ? null : $kind);
-        $stored || $kind === 'keep' || self::delete($key);
-        return $stored;
-    }
-
-    /**
-     * Writes cached values with one message for each owner. After a false, the caller must write each with {@see cache()}.
-     *
-     * @param array<string, string> $values by key
-     */
-    public static function cacheAtOnce(array $values, int|float|string $seconds, string $kind = 'cache'): bool
-    {
-        // The `mset` of release 0.3.0 takes no kind, and an integer would not be a cached value.
-        return $kind === 'cache' && count($values) > 1 && function_exists('ephpm_kv_mset') && array_filter($values, is_numeric(...)) === []
-            && self::logged(static fn(): bool => ephpm_kv_mset($values, self::ttl($seconds)));
-    }
-
     /** True if the keys are gone, also if they were not there. */
     public static function delete(string ...$keys): bool
     {
-        return !in_array(null, array_map(static fn(string $key): ?int => self::logged(static fn(): int => ephpm_kv_del($key)), $keys), true);
+        return !in_array(null, Calls::run(array_fill_keys($keys, ['del'])), true);
     }
 
     /**

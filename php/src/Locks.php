@@ -22,6 +22,9 @@ final class Locks
     /** The pause between attempts where no change can be awaited, in microseconds. */
     private const PAUSE = 5_000;
 
+    /** The locks that this process has taken, less those that it has released. It only chooses how a cache reads. */
+    public static int $held = 0;
+
     /** Whether the extension has `ephpm_kv_lock()`. */
     public static function areNative(): bool
     {
@@ -47,6 +50,7 @@ final class Locks
             $turn?->awaitOthers(self::secondsUntil($until)) || self::awaitChange($key, @ephpm_kv_get($key), self::secondsUntil($until));
         }
         $turn?->end();
+        self::$held += (int)$taken;
         return $taken;
     }
 
@@ -59,7 +63,19 @@ final class Locks
 
     public static function release(string $key, string $holder): ?bool
     {
+        self::$held = max(0, self::$held - 1);
         return self::accepts($holder) ? Extension::logged(static fn(): bool => ephpm_kv_unlock($key, $holder)) : self::replace($key, $holder, null, 0);
+    }
+
+    /** Releases a lock and does not wait. A caller that comes right afterwards may still find it taken. */
+    public static function releaseAsync(string $key, string $holder): void
+    {
+        if (!Calls::areParallel()) {
+            self::release($key, $holder);
+            return;
+        }
+        self::$held = max(0, self::$held - 1);
+        Extension::logged(static fn(): array => ephpm_kv_parallel([$key => ['unlock_async', $holder]]));
     }
 
     /** Hands a lock to another holder in one step. Null is a free lock. */

@@ -22,7 +22,7 @@ final class Once
     /**
      * Calls `$load` under the lock of `$key`, or after the holder has finished. Without an owner of the lock it calls it at once.
      *
-     * @param \Closure(): mixed $load reads the key at its owner; computes and stores it if that is still needed
+     * @param \Closure(bool): mixed $load reads the key, at its owner if it gets true; computes and stores it if needed
      * @param (\Closure(): mixed)|null $old gives the result if another process has the lock, in place of a wait
      */
     public static function run(string $key, \Closure $load, ?\Closure $old = null): mixed
@@ -33,12 +33,14 @@ final class Once
         $rounds = array_filter(self::$held ?? [], $isOwn) || !function_exists('ephpm_kv_wait') ? 0 : self::ROUNDS;
         while ($rounds > 0 && hrtime(true) < $until) {
             $token = ephpm_kv_lock_token();
-            if (@ephpm_kv_setnx($lock, $token, self::SECONDS, ...Extension::kind('lock'))) {
+            // Under a marker, reads go to the owners only if it had an earlier holder, whose value they must find.
+            if (@ephpm_kv_setnx($lock, $token, self::SECONDS, ...Extension::kind('marker'))) {
                 // exit() and a fatal error skip a finally block, and a worker outlives both.
                 self::$held ?? register_shutdown_function(static fn() => array_map(self::release(...), array_keys(self::$held)));
                 self::$held[$token] = [$lock, getmypid(), Task::current()];
+                Locks::$held++;
                 try {
-                    return $load();
+                    return $load(!Locks::areNative());
                 } finally {
                     self::release($token);
                 }
@@ -55,7 +57,7 @@ final class Once
                 $rounds = Extension::fresh($key) === null ? $rounds - 1 : 0;
             }
         }
-        return $load();
+        return $load(true);
     }
 
     private static function release(string $token): void
@@ -63,6 +65,6 @@ final class Once
         [$lock, $pid] = self::$held[$token] ?? ['', null];
         unset(self::$held[$token]);
         // A forked child does not hold the locks of its parent.
-        $pid === getmypid() && @ephpm_kv_cas($lock, $token, null);
+        $pid === getmypid() && Locks::releaseAsync($lock, $token);
     }
 }

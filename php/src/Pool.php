@@ -18,10 +18,16 @@ final class Pool implements CacheItemPoolInterface
     /**
      * @param string $prefix of all keys of this pool; clear() deletes no others
      * @param 'cache'|'keep' $kind with `keep`, full memory evicts no value, and refuses new ones
+     * @param 'php'|'igbinary' $serializer of arrays and objects
+     * @param 'none'|'zlib' $compression of values from 1 KiB on
      */
-    public function __construct(string $prefix = 'pool:', string $kind = 'cache')
-    {
-        $this->space = new Space($prefix, kind: $kind);
+    public function __construct(
+        string $prefix = 'pool:',
+        string $kind = 'cache',
+        string $serializer = 'php',
+        string $compression = 'none',
+    ) {
+        $this->space = new Space($prefix, new Codec($serializer, $compression), $kind);
     }
 
     /** Deferred items are saved with the pool at the latest. */
@@ -32,22 +38,13 @@ final class Pool implements CacheItemPoolInterface
 
     public function getItem($key): Item
     {
-        $name = $this->name($key);
-        if (isset($this->deferred[$key])) {
-            return $this->deferred[$key]->asStored();
-        }
-        $stored = $this->space->get($name);
-        return $stored === null ? new Item($key) : new Item($key, true, $stored[0]);
+        return $this->items([$key])[$key];
     }
 
     /** @return iterable<string, Item> */
     public function getItems(array $keys = []): iterable
     {
-        $items = [];
-        foreach ($keys as $key) {
-            $items[$key] = $this->getItem($key);
-        }
-        return StringKeys::of($items);
+        return StringKeys::of($this->items($keys));
     }
 
     public function hasItem($key): bool
@@ -63,15 +60,16 @@ final class Pool implements CacheItemPoolInterface
 
     public function deleteItem($key): bool
     {
-        $name = $this->name($key);
-        unset($this->deferred[$key]);
-        return Extension::delete($name);
+        return $this->deleteItems([$key]);
     }
 
     public function deleteItems(array $keys): bool
     {
-        array_map(InvalidKey::check(...), $keys);
-        return !in_array(false, array_map($this->deleteItem(...), $keys), true);
+        $keys = array_map(InvalidKey::check(...), array_values($keys));
+        foreach ($keys as $key) {
+            unset($this->deferred[$key]);
+        }
+        return $this->space->delete(...$keys);
     }
 
     public function save(CacheItemInterface $item): bool
@@ -79,14 +77,10 @@ final class Pool implements CacheItemPoolInterface
         if (!$item instanceof Item) {
             return false;
         }
-        $name = $this->name($item->getKey());
         unset($this->deferred[$item->getKey()]);
         $left = $item->secondsLeft();
-        if ($left !== null && $left <= 0) {
-            return Extension::delete($name);
-        }
-        $saved = $this->space->set($name, $item->get(), $left ?? 0);
-        $saved && $item->markSaved();
+        $saved = $this->space->set([InvalidKey::check($item->getKey()) => [$item->get(), $left]]);
+        $saved && ($left ?? 1) > 0 && $item->markSaved();
         return $saved;
     }
 
@@ -106,15 +100,20 @@ final class Pool implements CacheItemPoolInterface
 
     public function commit(): bool
     {
-        $all = true;
-        foreach ($this->deferred as $item) {
-            $all = $this->save($item) && $all;
-        }
-        return $all;
+        $entries = array_map(static fn(Item $item): array => [$item->get(), $item->secondsLeft()], $this->deferred);
+        $this->deferred = [];
+        return $entries === [] || $this->space->set($entries);
     }
 
-    private function name(mixed $key): string
+    /** @return array<Item> by key */
+    private function items(array $keys): array
     {
-        return $this->space->name(InvalidKey::check($key));
+        $keys = array_map(InvalidKey::check(...), array_values($keys));
+        $items = [];
+        foreach ($this->space->getMany($keys) as $key => $found) {
+            $deferred = $this->deferred[$key] ?? null;
+            $items[$key] = $deferred?->asStored() ?? new Item((string)$key, $found !== null, $found[0] ?? null);
+        }
+        return $items;
     }
 }

@@ -21,15 +21,21 @@ final class SimpleCache implements CacheInterface
     /**
      * @param string $prefix of all keys of this cache; clear() deletes no others
      * @param 'cache'|'keep' $kind with `keep`, full memory evicts no value, and refuses new ones
+     * @param 'php'|'igbinary' $serializer of arrays and objects
+     * @param 'none'|'zlib' $compression of values from 1 KiB on
      */
-    public function __construct(string $prefix = 'cache:', string $kind = 'cache')
-    {
-        $this->space = new Space($prefix, kind: $kind);
+    public function __construct(
+        string $prefix = 'cache:',
+        string $kind = 'cache',
+        string $serializer = 'php',
+        string $compression = 'none',
+    ) {
+        $this->space = new Space($prefix, new Codec($serializer, $compression), $kind);
     }
 
     public function get($key, $default = null): mixed
     {
-        return ($this->space->get($this->name($key)) ?? [$default])[0];
+        return ($this->space->get(InvalidKey::check($key)) ?? [$default])[0];
     }
 
     /**
@@ -40,37 +46,34 @@ final class SimpleCache implements CacheInterface
      */
     public function remember(string $key, int|DateInterval|null $ttl, callable $compute, int $stale = 0): mixed
     {
-        [$name, $seconds] = [$this->name($key), self::seconds($ttl)];
+        [$key, $seconds] = [InvalidKey::check($key), self::seconds($ttl)];
         $stale = $seconds === null ? 0 : max(0, $stale);
         // This mark ends when the value becomes old.
-        $current = $this->space->name("current:$key");
-        $read = fn(bool $fresh): ?array => $stale === 0 || $this->space->get($current, $fresh) ? $this->space->get($name, $fresh) : null;
-        $store = function (mixed $value) use ($name, $current, $seconds, $stale): array {
-            if (($seconds ?? 1) > 0 && $this->space->set($name, $value, $seconds + $stale) && $stale !== 0) {
-                $this->space->set($current, true, $seconds);
+        $current = "current:$key";
+        $read = fn(bool $fresh): ?array => $stale === 0 || $this->space->get($current, $fresh) ? $this->space->get($key, $fresh) : null;
+        $store = function (mixed $value) use ($key, $current, $seconds, $stale): array {
+            $ttl = $seconds === null ? null : $seconds + $stale;
+            if (($seconds ?? 1) > 0 && $this->space->set([$key => [$value, $ttl]]) && $stale !== 0) {
+                $this->space->set([$current => [true, $seconds]]);
             }
             return [$value];
         };
         if ($found = $read(false)) {
             return $found[0];
         }
-        $old = $this->space->get($name);
-        return Once::run($name, static fn(): array => $read(true) ?? $store($compute()), $old ? static fn(): array => $old : null)[0];
+        $old = $stale === 0 ? null : $this->space->get($key);
+        $load = static fn(bool $fresh): array => $read($fresh) ?? $store($compute());
+        return Once::run($this->space->name($key), $load, $old ? static fn(): array => $old : null)[0];
     }
 
     public function set($key, $value, $ttl = null): bool
     {
-        $name = $this->name($key);
-        $seconds = self::seconds($ttl);
-        if ($seconds !== null && $seconds <= 0) {
-            return Extension::delete($name);
-        }
-        return $this->space->set($name, $value, $seconds ?? 0);
+        return $this->space->set([InvalidKey::check($key) => [$value, self::seconds($ttl)]]);
     }
 
     public function delete($key): bool
     {
-        return Extension::delete($this->name($key));
+        return $this->space->delete(InvalidKey::check($key));
     }
 
     public function clear(): bool
@@ -80,11 +83,8 @@ final class SimpleCache implements CacheInterface
 
     public function getMultiple($keys, $default = null): iterable
     {
-        [$keys, $values] = [self::each($keys), []];
-        foreach (Extension::many(array_map($this->name(...), $keys)) as $at => $stored) {
-            $values[$keys[$at]] = ($this->space->decode($stored) ?? [$default])[0];
-        }
-        return StringKeys::of($values);
+        $found = $this->space->getMany(self::each($keys));
+        return StringKeys::of(array_map(static fn(?array $it): mixed => ($it ?? [$default])[0], $found));
     }
 
     public function setMultiple($values, $ttl = null): bool
@@ -95,26 +95,22 @@ final class SimpleCache implements CacheInterface
         $items = [];
         foreach ($values as $key => $value) {
             // A key that looks like a number is one in an array.
-            $items[] = [InvalidKey::check(is_int($key) ? (string)$key : $key), $value];
+            $items[InvalidKey::check(is_int($key) ? (string)$key : $key)] = [$value, self::seconds($ttl)];
         }
-        $all = true;
-        foreach ($items as [$key, $value]) {
-            $all = $this->set($key, $value, $ttl) && $all;
-        }
-        return $all;
+        return $this->space->set($items);
     }
 
     public function deleteMultiple($keys): bool
     {
-        return Extension::delete(...array_map($this->name(...), self::each($keys)));
+        return $this->space->delete(...self::each($keys));
     }
 
     public function has($key): bool
     {
-        return $this->space->get($this->name($key)) !== null;
+        return $this->space->get(InvalidKey::check($key)) !== null;
     }
 
-    /** @return list<mixed> */
+    /** @return list<string> */
     private static function each(mixed $keys): array
     {
         if (!is_iterable($keys)) {
@@ -122,14 +118,9 @@ final class SimpleCache implements CacheInterface
         }
         $list = [];
         foreach ($keys as $key) {
-            $list[] = $key;
+            $list[] = InvalidKey::check($key);
         }
         return $list;
-    }
-
-    private function name(mixed $key): string
-    {
-        return $this->space->name(InvalidKey::check($key));
     }
 
     private static function seconds(mixed $ttl): ?int

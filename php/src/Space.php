@@ -19,10 +19,15 @@ final class Space
     private const PREFIX_MAX = 480;
 
     private readonly string $generation;
+    /** The generation at the last look. */
+    private ?string $seen = null;
 
-    /** @param list<string>|bool $classes the classes that a value may have, as in unserialize() */
-    public function __construct(public readonly string $prefix, private readonly array|bool $classes = true, private readonly string $kind = 'cache')
-    {
+    /** @param 'cache'|'keep' $kind */
+    public function __construct(
+        public readonly string $prefix,
+        private readonly Codec $codec = new Codec(),
+        private readonly string $kind = 'cache',
+    ) {
         Extension::checkKind($kind);
         $this->generation = Extension::key($prefix . self::GENERATION);
     }
@@ -30,7 +35,13 @@ final class Space
     /** The key of the cluster that stands for $key: another one after each {@see clear()}. */
     public function name(string $key): string
     {
-        return Extension::key($this->prefix . (@ephpm_kv_get($this->generation) ?? '0') . ":$key");
+        return $this->nameIn($this->current(), $key);
+    }
+
+    /** Reads the generation. Under a lock that costs a round trip, unless it is part of {@see call()}. */
+    public function current(): string
+    {
+        return $this->seen = @ephpm_kv_get($this->generation) ?? '0';
     }
 
     /** Announces keys that have no generation. The `#` keeps the announcement apart from a key named "generation". */
@@ -43,8 +54,8 @@ final class Space
     public function announce(): void
     {
         // Only a prefix with a digit before a colon can lie inside a generation.
-        if (preg_match('/\d:/', $this->prefix) && !@ephpm_kv_exists($this->generation)) {
-            @ephpm_kv_incr($this->generation, 0);
+        if (preg_match('/\d:/', $this->prefix) && Calls::copies($this->generation) === [null]) {
+            @ephpm_kv_exists($this->generation) || @ephpm_kv_incr($this->generation, 0);
         }
     }
 
@@ -59,51 +70,103 @@ final class Space
     }
 
     /** @return array{mixed}|null the value in a list; null if it is absent or unreadable */
-    public function get(string $name, bool $fresh = false): ?array
+    public function get(string $key, bool $fresh = false): ?array
     {
-        return $this->decode($fresh ? Extension::fresh($name) : @ephpm_kv_get($name));
+        return $this->codec->decode($this->read([$key], $fresh)[$key]);
     }
 
-    /** False if the value cannot be serialized or stored. The older value is deleted then, unless it is kept. */
-    public function set(string $name, mixed $value, int|float $ttl): bool
+    /**
+     * @param list<string> $keys
+     * @return array<array{mixed}|null> by key, as with {@see get()}
+     */
+    public function getMany(array $keys, bool $fresh = false): array
     {
-        $this->announce();
-        try {
-            return Extension::cache($name, self::encode($value), $ttl, $this->kind);
-        } catch (\Exception $exception) {
-            Extension::log("cannot serialize a value: {$exception->getMessage()}");
-            $this->kind === 'keep' || Extension::delete($name);
-            return false;
+        return array_map($this->codec->decode(...), $this->read($keys, $fresh));
+    }
+
+    /**
+     * False if a value cannot be serialized or stored. Its older value is deleted then, unless it is kept.
+     *
+     * @param array<array{mixed, int|float|null}> $entries by key: the value and its seconds; 0 or less deletes it
+     */
+    public function set(array $entries): bool
+    {
+        $calls = [];
+        $areSerialized = true;
+        foreach ($entries as $key => [$value, $ttl]) {
+            try {
+                $hasExpired = $ttl !== null && $ttl <= 0;
+                $calls[$key] = $hasExpired ? ['del'] : Calls::set($this->codec->encode($value), $ttl ?? 0, $this->kind);
+            } catch (\Exception $exception) {
+                Extension::log("cannot serialize a value: {$exception->getMessage()}");
+                $this->kind === 'keep' || $calls[$key] = ['del'];
+                $areSerialized = false;
+            }
         }
+        return $this->write($calls) && $areSerialized;
     }
 
-    /** Integers are stored bare, so that they can be counted in. */
-    public static function encode(mixed $value): string
+    /** True if the keys are gone, also if they were not there. */
+    public function delete(string ...$keys): bool
     {
-        return is_int($value) ? (string)$value : serialize($value);
+        return $this->write(array_fill_keys($keys, ['del']));
     }
 
-    /** @return array{mixed}|null as with {@see get()} */
-    public function decode(?string $stored): ?array
+    /** @param array<array> $calls sets and deletes by key. The result is false if any was refused */
+    public function write(array $calls): bool
     {
-        if ($stored === null || is_numeric($stored)) {
-            return $stored === null ? null : [$stored + 0];
+        in_array('set', array_column($calls, 0), true) && $this->announce();
+        return !in_array(null, $this->call($calls), true);
+    }
+
+    /**
+     * {@see Calls::run()} for keys of this cache.
+     *
+     * Under a lock the generation is read at its owner. So the calls guess it, and the same round trip checks that.
+     */
+    public function call(array $calls): array
+    {
+        $mayGuess = Locks::$held > 0 && Calls::areParallel();
+        $guess = $mayGuess ? Calls::copies($this->generation)[0] ?? $this->seen : null;
+        if ($guess !== null) {
+            $guessed = $this->byName($guess, $calls);
+            $results = Calls::run($guessed + [$this->generation => ['get']]);
+            if ((array_pop($results) ?? '0') === $guess) {
+                return array_combine(array_keys($calls), $results);
+            }
+            Extension::delete(...array_keys(array_filter($guessed, static fn(array $it): bool => $it[0] === 'set')));
         }
-        $callback = ini_set('unserialize_callback_func', self::class . '::refuseClass');
-        try {
-            $value = @unserialize($stored, ['allowed_classes' => $this->classes]);
-            return $value === false && $stored !== 'b:0;' ? null : [$value];
-        } catch (\Throwable) {
-            return null;
-        } finally {
-            ini_set('unserialize_callback_func', (string)$callback);
-        }
+        return array_combine(array_keys($calls), Calls::run($this->byName($this->current(), $calls)));
     }
 
-    /** PHP calls it for a class that no longer exists. */
-    public static function refuseClass(string $class): never
+    /**
+     * @param list<string> $keys
+     * @return array<?string> the bytes by key
+     */
+    private function read(array $keys, bool $fresh): array
     {
-        throw new \DomainException("there is no class $class");
+        if ($fresh || Locks::$held > 0 && Calls::areParallel()) {
+            return $this->call(array_fill_keys($keys, [$fresh ? 'get_fresh' : 'get']));
+        }
+        if (count($keys) === 1) {
+            return [$keys[0] => @ephpm_kv_get($this->name($keys[0]))];
+        }
+        $byName = $this->byName($this->current(), array_combine($keys, $keys));
+        return array_combine($byName, Extension::many(array_keys($byName)));
+    }
+
+    private function nameIn(string $generation, int|string $key): string
+    {
+        return Extension::key("$this->prefix$generation:$key");
+    }
+
+    private function byName(string $generation, array $byKey): array
+    {
+        $byName = [];
+        foreach ($byKey as $key => $item) {
+            $byName[$this->nameIn($generation, $key)] = $item;
+        }
+        return $byName;
     }
 
     /** Deletes the keys that begin with `$old`, except those of other caches. */

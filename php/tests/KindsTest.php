@@ -33,13 +33,13 @@ final class KindsTest extends TestCase
     public function testLocksAreLocks(): void
     {
         $kinds = $this->play('locks');
-        $this->assertCount(5, $kinds);
+        $this->assertCount(4, $kinds);
         $this->assertSame(array_fill_keys(array_keys($kinds), self::LOCK), $kinds);
     }
 
     public function testAnAddIsAMarker(): void
     {
-        $this->assertSame(array_fill(0, 5, self::MARKER), array_values($this->play('markers')));
+        $this->assertSame(array_fill(0, 6, self::MARKER), array_values($this->play('markers')));
     }
 
     public function testEachCacheCanKeepItsValues(): void

@@ -14,6 +14,7 @@ use Symfony\Component\RateLimiter\RateLimiterFactory;
 if (isset($argv[2])) {
     // The polyfill with the signatures of release 0.2.0. It throws for a kind and has no ephpm_kv_lock(), as that release.
     $functions = file_get_contents(__DIR__ . '/../src/Polyfill/functions.php');
+    $functions = str_replace('function ephpm_kv_parallel(', 'function absent_too(', $functions);
     eval(strtr($functions, ['<?php' => '', ', ?string $kind = null' => '', ', $kind)' => ', null)', 'function ephpm_kv_lock(' => 'function absent(']));
 }
 require __DIR__ . '/autoload.php';
@@ -110,9 +111,9 @@ $scenarios = [
         'without an end' => fn() => laravel()->lock('k')->get(),
         'refreshed' => fn() => ($lock = laravel()->lock('k', 60))->get() && $lock->refresh(0),
         'Symfony' => fn() => (new LockFactory(new Symfony\LockStore()))->createLock('k', 60, false)->acquire(),
-        'computing' => fn() => (new SimpleCache())->remember('k', 60, entries(...)),
     ]),
     'markers' => fn() => kinds_of([
+        'computing' => fn() => (new SimpleCache())->remember('k', 60, entries(...)),
         'scheduler' => fn() => laravel()->add('k', true, 60),
         'named like a timer' => fn() => laravel()->add('k:timer', time(), 60),
         'in a limited callback' => fn() => (new RateLimiter(laravel()))->attempt('a', 1, fn() => laravel()->add('k', 1, 60) ? entries() : []),

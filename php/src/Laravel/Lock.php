@@ -47,7 +47,8 @@ final class Lock extends \Illuminate\Cache\Lock
     /** Lets the lock last so many seconds from now; 0: without an end. Only its owner can. */
     public function refresh($seconds = null)
     {
-        return $this->ifOwned(fn(string $value): ?bool => Locks::extend($this->name, $value, (float)($seconds ?? $this->seconds)));
+        $extend = fn(string $value): ?bool => Locks::extend($this->name, $value, (float)($seconds ?? $this->seconds));
+        return $extend($this->token . $this->owner) || $this->ifOwned($extend);
     }
 
     public function forceRelease()

@@ -22,7 +22,8 @@ final class Provider extends ServiceProvider
         // Laravel binds these closures to its managers, so they must not be static.
         $this->callAfterResolving('cache', fn($cache) => $cache->extend('ephpm_kv', function ($app, array $config) use ($cache) {
             $prefix = $config['prefix'] ?? $app['config']->get('cache.prefix') ?? 'laravel:cache:';
-            $store = new Store($prefix, $app['config']->get('cache.serializable_classes'), $config['kind'] ?? 'cache');
+            $options = array_filter(array_intersect_key($config, ['kind' => 0, 'serializer' => 0, 'compression' => 0]));
+            $store = new Store($prefix, $app['config']->get('cache.serializable_classes'), ...$options);
             $repository = new Repository($store, array_intersect_key($config, ['store' => 0]));
             $events = $cache->repository($store, $config)->getEventDispatcher();
             $events && $repository->setEventDispatcher($events);

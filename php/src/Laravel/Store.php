@@ -4,7 +4,10 @@ declare(strict_types=1);
 
 namespace Ephpm\Kv\Laravel;
 
+use Ephpm\Kv\Calls;
+use Ephpm\Kv\Codec;
 use Ephpm\Kv\Extension;
+use Ephpm\Kv\Locks;
 use Ephpm\Kv\Once;
 use Ephpm\Kv\Space;
 use Ephpm\Kv\Task;
@@ -23,23 +26,32 @@ final class Store extends TaggableStore implements FlushesLocks, LockProvider
     private const FLOAT_MAX = 2 ** 53;
 
     private Space $space;
+    private readonly Codec $codec;
 
-    /** @var \WeakMap<object, list<string>> by task: the keys that it reads at their owner, during {@see once()} */
-    private \WeakMap $fresh;
+    /** @var \WeakMap<object, array<array{mixed}|null>> by task and key: what {@see once()} has read for Laravel */
+    private \WeakMap $readAhead;
 
     /**
      * @param list<string>|bool|null $classes Laravel's `cache.serializable_classes`; null: all
      * @param 'cache'|'keep' $kind with `keep`, full memory evicts no value, and refuses new ones
+     * @param 'php'|'igbinary' $serializer of arrays and objects
+     * @param 'none'|'zlib' $compression of values from 1 KiB on
      */
-    public function __construct(string $prefix = 'laravel:cache:', private readonly array|bool|null $classes = null, private readonly string $kind = 'cache')
-    {
-        $this->fresh = new \WeakMap();
+    public function __construct(
+        string $prefix = 'laravel:cache:',
+        array|bool|null $classes = null,
+        private readonly string $kind = 'cache',
+        string $serializer = 'php',
+        string $compression = 'none',
+    ) {
+        $this->codec = new Codec($serializer, $compression, $classes ?? true);
+        $this->readAhead = new \WeakMap();
         $this->setPrefix($prefix);
     }
 
     public function __clone()
     {
-        $this->fresh = clone $this->fresh;
+        $this->readAhead = new \WeakMap();
     }
 
     /** The key of the cluster that stands for a key of this store. */
@@ -63,47 +75,45 @@ final class Store extends TaggableStore implements FlushesLocks, LockProvider
      */
     public function once(array $keys, \Closure $load): mixed
     {
+        $task = Task::current();
         // Laravel 13's remember() calls rememberWithWarmth(), which must not wait a second time.
-        if ($keys === $this->freshKeys() || array_filter($keys, fn(string $key): bool => !@ephpm_kv_exists($this->name($key))) === []) {
+        if (array_key_exists($keys[0], $this->readAhead[$task] ?? [])) {
             return $load();
         }
-        [$task, $before] = [Task::current(), $this->freshKeys()];
-        $this->fresh[$task] = $keys;
-        try {
-            return Once::run($this->name($keys[0]), $load);
-        } finally {
-            $before === [] ? $this->fresh->offsetUnset($task) : $this->fresh[$task] = $before;
+        $found = $this->space->getMany($keys);
+        if (!in_array(null, $found, true)) {
+            return $this->loadWith($found, $task, $load);
         }
+        $reload = fn(bool $fresh): mixed => $this->loadWith($this->space->getMany($keys, $fresh), $task, $load);
+        return Once::run($this->name($keys[0]), $reload);
     }
 
     public function get($key)
     {
+        $key = (string)$key;
+        if ($found = $this->takeReadAhead([$key])) {
+            return $found[$key][0] ?? null;
+        }
         // Under its lock, flexible() reads this key to learn whether another process has just computed the value.
-        $fresh = in_array((string)$key, $this->freshKeys(), true) || str_starts_with((string)$key, Repository::CREATED);
-        return $this->space->get($this->name((string)$key), $fresh)[0] ?? null;
+        return $this->space->get($key, str_starts_with($key, Repository::CREATED))[0] ?? null;
     }
 
     public function many(array $keys)
     {
-        $names = array_map(fn($key): string => $this->name((string)$key), array_values($keys));
-        $stored = array_intersect($keys, $this->freshKeys()) ? array_map(Extension::fresh(...), $names) : Extension::many($names);
-        return array_combine($keys, array_map(fn(?string $value): mixed => $this->space->decode($value)[0] ?? null, $stored));
+        $keys = array_map(strval(...), array_values($keys));
+        $found = $this->takeReadAhead($keys) ?? $this->space->getMany($keys);
+        return array_combine($keys, array_map(static fn(string $key): mixed => $found[$key][0] ?? null, $keys));
     }
 
     public function put($key, $value, $seconds)
     {
         $kind = is_int($value) && self::isCalledByLimiter() ? 'limit' : $this->kind;
-        return Extension::cache($this->nameToWrite((string)$key), Space::encode($value), max(1, $seconds), $kind);
+        return $this->write([(string)$key => $value], max(1, $seconds), $kind);
     }
 
     public function putMany(array $values, $seconds)
     {
-        $names = array_map(fn($key): string => $this->nameToWrite((string)$key), array_keys($values));
-        [$stored, $all] = [array_combine($names, array_map(Space::encode(...), $values)), true];
-        foreach (Extension::cacheAtOnce($stored, max(1, $seconds), $this->kind) ? [] : $stored as $name => $value) {
-            $all = Extension::cache($name, $value, max(1, $seconds), $this->kind) && $all;
-        }
-        return $all;
+        return $this->write($values, max(1, $seconds), $this->kind);
     }
 
     /**
@@ -113,7 +123,7 @@ final class Store extends TaggableStore implements FlushesLocks, LockProvider
      */
     public function add($key, $value, $seconds)
     {
-        $stored = Space::encode($value);
+        $stored = $this->codec->encode($value);
         $kind = match (true) {
             is_int($value) && self::isCalledByLimiter() => 'limit',
             $seconds > 0 && $value !== 0 && $this->kind === 'cache' => null,
@@ -147,17 +157,17 @@ final class Store extends TaggableStore implements FlushesLocks, LockProvider
             $stored = $found;
             return null;
         });
-        return $taken ? $this->space->decode($stored)[0] ?? null : null;
+        return $taken ? $this->codec->decode($stored)[0] ?? null : null;
     }
 
     /** @internal the value of a key; if there is none, the first caller's `$value` is stored. Null without the key's owner */
     public function agree(string $key, mixed $value): mixed
     {
         $stored = null;
-        $agreed = Extension::change($this->nameToWrite($key), static function (?string $found) use (&$stored, $value): string {
-            return $stored = $found ?? Space::encode($value);
+        $agreed = Extension::change($this->nameToWrite($key), function (?string $found) use (&$stored, $value): string {
+            return $stored = $found ?? $this->codec->encode($value);
         }, $this->kind);
-        return $agreed ? $this->space->decode($stored)[0] ?? null : null;
+        return $agreed ? $this->codec->decode($stored)[0] ?? null : null;
     }
 
     public function tags($names)
@@ -167,7 +177,7 @@ final class Store extends TaggableStore implements FlushesLocks, LockProvider
 
     public function forever($key, $value)
     {
-        return Extension::cache($this->nameToWrite((string)$key), Space::encode($value), 0, $this->kind);
+        return $this->write([(string)$key => $value], 0, $this->kind);
     }
 
     /** Gives a key that is there another time to live. */
@@ -178,7 +188,7 @@ final class Store extends TaggableStore implements FlushesLocks, LockProvider
 
     public function forget($key)
     {
-        return Extension::logged(fn(): int => ephpm_kv_del($this->name((string)$key))) === 1;
+        return current($this->space->call([(string)$key => ['del']])) === true;
     }
 
     /** Clears this store's keys and no others, and frees their memory. Locks are kept. */
@@ -205,12 +215,14 @@ final class Store extends TaggableStore implements FlushesLocks, LockProvider
 
     public function setPrefix($prefix)
     {
-        $this->space = new Space((string)$prefix, $this->classes ?? true, $this->kind);
+        $this->space = new Space((string)$prefix, $this->codec, $this->kind);
     }
 
     public function lock($name, $seconds = 0, $owner = null)
     {
         $this->space->announce();
+        // The calls under the lock need a generation to guess.
+        Locks::$held > 0 || $this->space->current();
         return new Lock($this->lockName((string)$name), $seconds, $owner);
     }
 
@@ -225,10 +237,32 @@ final class Store extends TaggableStore implements FlushesLocks, LockProvider
         return $this->lock($name, 0, $owner);
     }
 
-    /** @return list<string> */
-    private function freshKeys(): array
+    /** Calls `$load`, whose first read gets `$found`. */
+    private function loadWith(array $found, object $task, \Closure $load): mixed
     {
-        return count($this->fresh) === 0 ? [] : $this->fresh[Task::current()] ?? [];
+        $this->readAhead[$task] = $found;
+        try {
+            return $load();
+        } finally {
+            unset($this->readAhead[$task]);
+        }
+    }
+
+    /** @param list<string> $keys */
+    private function takeReadAhead(array $keys): ?array
+    {
+        $found = count($this->readAhead) === 0 ? null : $this->readAhead[$task = Task::current()] ?? null;
+        if ($found === null || array_diff_key(array_flip($keys), $found) !== []) {
+            return null;
+        }
+        unset($this->readAhead[$task]);
+        return $found;
+    }
+
+    private function write(array $values, int|float|string $seconds, string $kind): bool
+    {
+        $set = fn(mixed $value): array => Calls::set($this->codec->encode($value), $seconds, $kind);
+        return $this->space->write(array_map($set, $values));
     }
 
     private function count(string $key, int|float|null $amount): int|float|false
@@ -239,9 +273,9 @@ final class Store extends TaggableStore implements FlushesLocks, LockProvider
             return $sum;
         }
         $changed = Extension::change($name, function (?string $stored) use ($amount, &$sum): string|false {
-            $number = $stored === null ? 0 : self::number($this->space->decode($stored)[0] ?? null);
+            $number = $stored === null ? 0 : self::number($this->codec->decode($stored)[0] ?? null);
             $sum = $number === null ? false : self::sum($number, $amount);
-            return $sum === false ? false : Space::encode($sum);
+            return $sum === false ? false : $this->codec->encode($sum);
         }, $this->kind);
         return $changed ? $sum : false;
     }

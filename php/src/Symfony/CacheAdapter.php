@@ -4,6 +4,7 @@ declare(strict_types=1);
 
 namespace Ephpm\Kv\Symfony;
 
+use Ephpm\Kv\Calls;
 use Ephpm\Kv\Extension;
 use Ephpm\Kv\Once;
 use Symfony\Component\Cache\Adapter\AbstractAdapter;
@@ -59,10 +60,9 @@ final class CacheAdapter extends AbstractAdapter
         // The older values are out of date.
         $this->kind === 'keep' || $this->doDelete(array_map(strval(...), $failed));
         $names = array_map(self::name(...), array_keys($values));
-        foreach (Extension::cacheAtOnce(array_combine($names, $values), $lifetime, $this->kind) ? [] : $values as $id => $value) {
-            Extension::cache(self::name((string)$id), $value, $lifetime, $this->kind) || $failed[] = $id;
-        }
-        return $failed;
+        $calls = array_map(fn(string $value): array => Calls::set($value, $lifetime, $this->kind), $values);
+        $results = array_combine(array_keys($values), Calls::run(array_combine($names, $calls)));
+        return [...$failed, ...array_keys($results, null, true)];
     }
 
     /** Symfony 5.4 keeps getId() private. */
@@ -80,8 +80,8 @@ final class CacheAdapter extends AbstractAdapter
     {
         // The value must be stored before the lock ends.
         $save = false;
-        $load = static function () use ($compute, $item, $pool, $addMetadata): mixed {
-            $pool->fresh = true;
+        $load = static function (bool $fresh) use ($compute, $item, $pool, $addMetadata): mixed {
+            $pool->fresh = $fresh;
             $stored = $item->isHit() ? null : $pool->getItem($item->getKey());
             [$pool->fresh, $keep] = [false, true];
             if ($stored?->isHit()) {

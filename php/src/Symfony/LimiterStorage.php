@@ -29,7 +29,7 @@ final class LimiterStorage implements StorageInterface
 
     public function fetch(string $limiterStateId): ?LimiterStateInterface
     {
-        $state = $this->space->get($this->space->name($limiterStateId), fresh: true)[0] ?? null;
+        $state = $this->space->get($limiterStateId, fresh: true)[0] ?? null;
         return $state instanceof LimiterStateInterface ? $state : null;
     }
 

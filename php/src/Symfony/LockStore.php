@@ -22,6 +22,11 @@ final class LockStore implements BlockingStoreInterface, BlockingSharedLockStore
 {
     /** How long a blocking acquire waits for a quorum, in seconds. A takeover takes about 2. */
     private const DEGRADED_MAX = 5;
+    /** The refresh after an acquire is left out if it would move the expiry by less than this part of the TTL. */
+    private const NEGLIGIBLE = 0.001;
+
+    /** @var \WeakMap<Key, float> when each lock was taken, in Unix seconds, until its first refresh */
+    private readonly \WeakMap $takenAt;
 
     /**
      * @param float $initialTtl seconds that a lock lasts until its first refresh
@@ -32,6 +37,7 @@ final class LockStore implements BlockingStoreInterface, BlockingSharedLockStore
         private readonly float $initialTtl = 300.0,
         private readonly bool $endsWithProcess = false,
     ) {
+        $this->takenAt = new \WeakMap();
     }
 
     public function save(Key $key): void
@@ -60,14 +66,27 @@ final class LockStore implements BlockingStoreInterface, BlockingSharedLockStore
 
     public function putOffExpiration(Key $key, float $ttl): void
     {
-        ($this->reader($key) === null ? $this->write($key, $ttl) : $this->read($key, $ttl)) || throw new LockConflictedException();
+        // Symfony refreshes each lock right after it has taken it.
+        $takenAt = $this->takenAt[$key] ?? 0;
+        if ($ttl === $this->initialTtl && abs(microtime(true) - $takenAt) < self::NEGLIGIBLE * $ttl) {
+            $this->limitLifetime($key, $takenAt, $ttl);
+        } elseif (!($this->reader($key) === null ? $this->write($key, $ttl) : $this->read($key, $ttl))) {
+            throw new LockConflictedException();
+        }
+        unset($this->takenAt[$key]);
     }
 
     public function delete(Key $key): void
     {
+        unset($this->takenAt[$key]);
         [$reader, $readers] = [$this->reader($key), $this->readers($key)];
-        // If the list stays unchanged, the end of the reader's own lock is enough.
-        $reader === null || $readers->remove($reader);
+        // A reader needs its entry in the list and its own lock, so the end of either is enough.
+        if ($reader !== null && $readers->remove($reader)) {
+            Locks::releaseAsync($readers->lockOf($reader), $reader);
+            $key->removeState($this->prefix);
+            $key->removeState("$this->prefix#process");
+            return;
+        }
         [$name, $holder] = $reader === null ? [$this->name($key), $this->token($key)] : [$readers->lockOf($reader), $reader];
         // Without an owner the lock would stay for its whole TTL, so this waits for a takeover.
         $until = hrtime(true) + ($key->hasState($this->prefix) ? self::DEGRADED_MAX * 1e9 : 0);
@@ -98,7 +117,7 @@ final class LockStore implements BlockingStoreInterface, BlockingSharedLockStore
             return ephpm_kv_degraded() ? null : false;
         }
         $this->becomeWriter($key);
-        $this->limitLifetime($key, $begun + $ttl);
+        $this->limitLifetime($key, $begun, $ttl);
         return true;
     }
 
@@ -126,7 +145,7 @@ final class LockStore implements BlockingStoreInterface, BlockingSharedLockStore
             return $result;
         }
         $key->setState($this->prefix, $reader);
-        $this->limitLifetime($key, $begun + $ttl);
+        $this->limitLifetime($key, $begun, $ttl);
         return true;
     }
 
@@ -151,6 +170,7 @@ final class LockStore implements BlockingStoreInterface, BlockingSharedLockStore
     private function begin(Key $key, float $ttl): float
     {
         $ttl > 0 || throw new InvalidTtlException("The TTL of the lock \"$key\" must be above 0, not $ttl.");
+        unset($this->takenAt[$key]);
         Space::announcePrefix($this->prefix);
         $this->endsWithProcess && $key->markUnserializable();
         return microtime(true);
@@ -159,13 +179,14 @@ final class LockStore implements BlockingStoreInterface, BlockingSharedLockStore
     private function becomeWriter(Key $key): void
     {
         $reader = $this->reader($key);
-        $reader === null || Locks::release($this->readers($key)->lockOf($reader), $reader);
+        $reader === null || Locks::releaseAsync($this->readers($key)->lockOf($reader), $reader);
         $key->setState($this->prefix, true);
     }
 
-    private function limitLifetime(Key $key, float $end): void
+    private function limitLifetime(Key $key, float $begun, float $ttl): void
     {
-        $key->reduceLifetime($end - microtime(true));
+        $this->takenAt[$key] = $begun;
+        $key->reduceLifetime($begun + $ttl - microtime(true));
         if ($key->isExpired()) {
             $this->delete($key);
             throw new LockExpiredException("The lock \"$key\" expired while it was being stored.");

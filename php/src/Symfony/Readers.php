@@ -4,6 +4,7 @@ declare(strict_types=1);
 
 namespace Ephpm\Kv\Symfony;
 
+use Ephpm\Kv\Calls;
 use Ephpm\Kv\Extension;
 use Ephpm\Kv\Locks;
 use Ephpm\Kv\Task;
@@ -38,13 +39,16 @@ final class Readers
 
     public function has(string $reader): bool
     {
-        return isset(self::parse(Extension::fresh($this->key))[self::id($reader)]) && Extension::fresh($this->lockOf($reader)) === $reader;
+        $stored = Calls::run([$this->key => ['get_fresh'], $this->lockOf($reader) => ['get_fresh']]);
+        return isset(self::parse($stored[$this->key])[self::id($reader)]) && end($stored) === $reader;
     }
 
     /** Whether another writer than `$token` has the lock, or it is free and another waiter is next. */
     public function areExcluded(string $token): bool
     {
-        $stored = Extension::fresh($this->key);
+        // If the copy shows no other writer, the change of the list decides.
+        [$copy] = Calls::copies($this->key);
+        $stored = $copy !== $token && self::parse($copy) === null ? Extension::fresh($this->key) : $copy;
         // A reader does not yield while others read: its process may be one of them, and would wait for itself.
         return $stored === null
             ? (new Turn($this->key, $token))->isTaken()
@@ -60,10 +64,10 @@ final class Readers
         });
     }
 
-    /** The last reader frees the lock. */
-    public function remove(string $reader): void
+    /** The last reader frees the lock. False if the list is unchanged. */
+    public function remove(string $reader): bool
     {
-        $this->change(function (?string $stored) use ($reader): ?array {
+        return $this->change(function (?string $stored) use ($reader): ?array {
             $listed = self::parse($stored);
             return isset($listed[self::id($reader)]) ? self::format($this->others($listed, $reader)) : null;
         });
@@ -72,13 +76,16 @@ final class Readers
     /** Gives the lock to the writer `$token`, unless it has another writer, a live reader other than `$reader`, or a longer waiter. */
     public function replaceBy(string $token, float $ttl, ?string $reader): bool
     {
-        return $this->change(function (?string $stored) use ($token, $ttl, $reader): ?array {
+        $replace = function (?string $stored) use ($token, $ttl, $reader): ?array {
             if ($stored === null && (new Turn($this->key, $token))->isTaken()) {
                 return null;
             }
             $listed = $stored === $token ? [] : self::parse($stored);
             return $listed !== null && $this->firstLive($listed, $reader) === null ? [$token, $ttl] : null;
-        });
+        };
+        // The caller has just found the lock taken, and that reply has updated the copy.
+        [$copy] = Calls::copies($this->key);
+        return ($reader !== null || $copy === null || $replace($copy) !== null) && $this->change($replace);
     }
 
     /** Sleeps until a reader other than `$reader` may have ended. False if the lock has no readers. */
@@ -104,8 +111,12 @@ final class Readers
     {
         [$until, $repeats, $before] = [hrtime(true) + self::CHANGE_MAX * 1e9, 0, false];
         for ($tries = 1; $repeats < self::REPEATS_MAX && hrtime(true) < $until; $tries++) {
-            $stored = Extension::fresh($this->key);
+            // The first try starts from the copy. Only the owner's value can make it give up.
+            $stored = $tries === 1 ? Calls::copies($this->key)[0] : Extension::fresh($this->key);
             $next = $change($stored);
+            if ($next === null && $tries === 1) {
+                continue;
+            }
             $done = $next === null ? null : Locks::replace($this->key, $stored, ...$next);
             if ($done !== false || ephpm_kv_degraded()) {
                 return $done === true;
@@ -124,7 +135,10 @@ final class Readers
     private function others(array $listed, ?string $reader): array
     {
         $listed = $reader === null ? $listed : array_diff_key($listed, [self::id($reader) => 0]);
-        $copies = Extension::many(array_map($this->keyOf(...), array_keys($listed)));
+        $locks = array_map($this->keyOf(...), array_keys($listed));
+        $copies = Calls::copies(...$locks);
+        // A host without copies asks for all in one message.
+        $copies = in_array(null, $copies, true) ? Extension::many($locks) : $copies;
         foreach (array_keys($listed) as $at => $id) {
             // A copy may not have arrived yet, and a refused read looks like a missing key.
             $hasEnded = fn(): bool => ephpm_kv_get_fresh($this->keyOf($id)) === null && !ephpm_kv_degraded();
