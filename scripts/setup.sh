@@ -107,6 +107,7 @@ test)
     want wordpress has_file /usr/share/wordpress/wp-settings.php
     want mariadb-server-core has_file /usr/sbin/mariadbd
     want "php$version-mysql" extension_file mysqli
+    want "php$version-igbinary" extension_file igbinary
     want "php$version-sqlite3" extension_file pdo_sqlite
     # The tests parse the stub file with PHPStan's parsers.
     want php-phpstan-phpdoc-parser has_file /usr/share/php/PHPStan/PhpDocParser/autoload.php

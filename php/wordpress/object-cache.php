@@ -30,6 +30,14 @@ class WP_Object_Cache
     private const STAMP_BYTES = 17;
     /** The time that a request has to fill the cache after a miss. */
     private const FILL_SECONDS = 30;
+    /** The most calls of one `ephpm_kv_parallel()`. */
+    private const AT_ONCE_MAX = 4096;
+    /** How values in other formats than serialize()'s begin. They end with `;`. */
+    private const IGBINARY = "\0i";
+    private const ZLIB = "\0z";
+    /** Values of these lengths are compressed, in bytes. A read gives up at twice the upper one. */
+    private const COMPRESSED_MIN = 1024;
+    private const COMPRESSED_MAX = 16 << 20;
 
     public int $cache_hits = 0;
     public int $cache_misses = 0;
@@ -44,6 +52,8 @@ class WP_Object_Cache
     public string $blog_prefix;
 
     private readonly string $site_prefix;
+    private readonly bool $uses_igbinary;
+    private readonly bool $uses_zlib;
     /** @var array<string, ?string> the bytes of each option key as this request knows them; null if they are unknown or outdated */
     private array $seen = [];
     /** @var array<string, list<mixed>> the arguments of {@see verify()} for each option that this request has changed */
@@ -56,6 +66,8 @@ class WP_Object_Cache
         // Hosts of one site may reach its database under different names, so DB_HOST is no part of it.
         $site = [DB_NAME, $GLOBALS['wpdb']->base_prefix ?? $GLOBALS['table_prefix'], defined('WP_CACHE_KEY_SALT') ? WP_CACHE_KEY_SALT : ''];
         $this->site_prefix = 'wp:' . hash('xxh3', serialize($site)) . ':';
+        $this->uses_igbinary = $this->uses('WP_EPHPM_KV_SERIALIZER', 'php', 'igbinary');
+        $this->uses_zlib = $this->uses('WP_EPHPM_KV_COMPRESSION', 'none', 'zlib');
         $this->multisite = is_multisite();
         $this->switch_to_blog($GLOBALS['blog_id'] ?? 1);
     }
@@ -72,28 +84,7 @@ class WP_Object_Cache
 
     public function set($key, $data, $group = 'default', $expire = 0): bool
     {
-        if (!self::accepts(__METHOD__, $key, $group)) {
-            return false;
-        }
-        $id = $this->id($key, $group);
-        $before = $this->cache[$group][$id] ?? [];
-        $this->cache[$group][$id] = self::copy($data);
-        if (isset($this->non_persistent_groups[$group])) {
-            return true;
-        }
-        $name = $this->name($key, $group);
-        if (isset(self::OPTION_GROUPS[$group])) {
-            // A reader only adds to the list of missing options. If readers deleted it in a conflict, a busy site would never have one.
-            $is_fill = preg_match('/^(\d+:)?notoptions$/', (string)$key) && !array_diff_key((array)$before, (array)$data);
-            $is_done = $this->attempt($name, fn(): bool => $this->swap($name, $data, $expire) || $is_fill || $this->resolve($name, $data));
-        } else {
-            // WordPress keeps two of its own locks in transients without an expiry.
-            $is_lock = $group === 'transient' && ($key === 'doing_cron' || str_starts_with((string)$key, 'wp_generating_att_'));
-            $is_done = $this->attempt($name, fn(): bool => ephpm_kv_set($name, ...self::entry(serialize($data), $expire, $is_lock ? 'lock' : null)));
-        }
-        // WordPress has changed its database, so the old value must not stay.
-        $is_done || $this->remove($name);
-        return $is_done;
+        return self::accepts(__METHOD__, $key, $group) && $this->set_all([$key => $data], $group, $expire)[$key];
     }
 
     /**
@@ -103,23 +94,8 @@ class WP_Object_Cache
      */
     public function add($key, $data, $group = 'default', $expire = 0): bool
     {
-        if (function_exists('wp_suspend_cache_addition') && wp_suspend_cache_addition() || !self::accepts(__METHOD__, $key, $group)) {
-            return false;
-        }
-        [$id, $name, $is_option] = [$this->id($key, $group), $this->name($key, $group), isset(self::OPTION_GROUPS[$group])];
-        if ($is_option ? $this->load($key, $group, false) : array_key_exists($id, $this->cache[$group] ?? [])) {
-            return false;
-        }
-        // Without a kind, `setnx` makes a marker.
-        $kind = static fn(string $stored): ?string => (int)$expire > 0 && $data !== 0 && strlen($stored) <= self::MARKER_BYTES_MAX ? null : 'cache';
-        $added = isset($this->non_persistent_groups[$group]) || $this->attempt($name, fn(): bool => $is_option
-            ? $this->swap($name, $data, $expire)
-            : ephpm_kv_setnx($name, ...self::entry($stored = serialize($data), $expire, $kind($stored))));
-        // WordPress expects to read what it has just added, also if the cluster could not store it.
-        if ($added || $is_option || !@ephpm_kv_exists($name)) {
-            $this->cache[$group][$id] = self::copy($data);
-        }
-        return $added;
+        return self::may_add() && self::accepts(__METHOD__, $key, $group)
+            && $this->add_all([$key => $data], $group, $expire)[$key];
     }
 
     public function replace($key, $data, $group = 'default', $expire = 0): bool
@@ -129,18 +105,7 @@ class WP_Object_Cache
 
     public function delete($key, $group = 'default', $deprecated = false): bool
     {
-        if (!self::accepts(__METHOD__, $key, $group)) {
-            return false;
-        }
-        [$id, $name] = [$this->id($key, $group), $this->name($key, $group)];
-        $found = array_key_exists($id, $this->cache[$group] ?? []);
-        unset($this->cache[$group][$id], $this->seen[$name]);
-        if (isset($this->non_persistent_groups[$group])) {
-            return $found;
-        }
-        // A stamp alone is no value.
-        $is_stamp = !$found && isset(self::OPTION_GROUPS[$group]) && self::is_stamp(@ephpm_kv_get_fresh($name));
-        return $this->remove($name) && !$is_stamp || $found;
+        return self::accepts(__METHOD__, $key, $group) && $this->delete_all([$key], $group)[$key];
     }
 
     /** Counts for all hosts, never below 0. False if the key is absent. A value that is no number counts as 0. */
@@ -156,22 +121,33 @@ class WP_Object_Cache
 
     public function get_multiple($keys, $group = 'default', $force = false): array
     {
-        return self::each($keys, fn(mixed $key): mixed => $this->get($key, $group, $force));
+        [$results, $valid] = self::accepted('get', $keys, $group);
+        $this->load_all($valid, $group, (bool)$force);
+        foreach ($valid as $key) {
+            $this->has($key, $group) ? $results[$key] = $this->get($key, $group) : $this->cache_misses++;
+        }
+        return $results;
     }
 
     public function set_multiple(array $data, $group = '', $expire = 0): array
     {
-        return self::each(array_keys($data), fn(int|string $key): bool => $this->set($key, $data[$key], $group, $expire));
+        [$results, $valid] = self::accepted('set', array_keys($data), $group);
+        return array_replace($results, $this->set_all(array_intersect_key($data, array_flip($valid)), $group, $expire));
     }
 
     public function add_multiple(array $data, $group = '', $expire = 0): array
     {
-        return self::each(array_keys($data), fn(int|string $key): bool => $this->add($key, $data[$key], $group, $expire));
+        [$results, $valid] = self::accepted('add', array_keys($data), $group);
+        $data = self::may_add() ? array_intersect_key($data, array_flip($valid)) : [];
+        return array_replace($results, $this->add_all($data, $group, $expire));
     }
 
     public function delete_multiple(array $keys, $group = ''): array
     {
-        return self::each($keys, fn(mixed $key): bool => $this->delete($key, $group));
+        [$results, $valid] = self::accepted('delete', $keys, $group);
+        // The second delete of a key finds nothing.
+        $repeated = array_fill_keys(array_diff_key($valid, array_unique($valid)), false);
+        return array_replace($results, $this->delete_all($valid, $group), $repeated);
     }
 
     /** Clears this site, or all sites of its network. False if a host may still have keys. */
@@ -275,10 +251,11 @@ class WP_Object_Cache
         $wpdb->suppress_errors($suppressed);
         $saved = $row ? (string)$row[0] : null;
         $is_saved = static fn(mixed $value): bool => is_scalar($value ?? '') && (string)$value === $saved;
+        $known = $this->read_at_owners($names);
         foreach ($names as $role => $name) {
-            $stored = @ephpm_kv_get_fresh($name);
-            $is_known = !ephpm_kv_degraded();
-            $value = self::decode($stored, $found);
+            $stored = $known[$name] ?? null;
+            $is_known = array_key_exists($name, $known);
+            $value = $this->decode($stored, $found);
             $agrees = $found && match ($role) {
                 'value' => $is_saved($group === 'options' ? $value : maybe_serialize($value)),
                 'all' => is_array($value) && (!isset($value[$option]) || $is_saved($value[$option])),
@@ -289,64 +266,262 @@ class WP_Object_Cache
                 continue;
             }
             $this->seen[$name] = null;
-            $this->remove($name);
+            $this->write([$name => ['del']]);
             if (ephpm_kv_degraded()) {
                 $this->report($name, "option \"$option\" has changed, and other hosts may keep its old value: " . ephpm_kv_degraded_reason());
             }
         }
     }
 
+    private function has(int|string $key, string $group): bool
+    {
+        return array_key_exists($this->id($key, $group), $this->cache[$group] ?? []);
+    }
+
     /** Copies a key from the cluster into this request's cache if necessary. Returns whether it is there. */
     private function load(int|string $key, string $group, bool $force): bool
     {
-        $id = $this->id($key, $group);
-        $found = array_key_exists($id, $this->cache[$group] ?? []);
-        if ($found && !$force || isset($this->non_persistent_groups[$group])) {
-            return $found;
+        if (!$force && $this->has($key, $group)) {
+            return true;
         }
-        $name = $this->name($key, $group);
-        if (!isset(self::OPTION_GROUPS[$group])) {
-            $stored = $force ? @ephpm_kv_get_fresh($name) : @ephpm_kv_get($name);
-        } elseif ($force || !self::is_stamp($stored = $this->seen[$name] ?? null)) {
-            $stored = $this->seen[$name] = $this->read_option($name);
-        }
-        $value = self::decode($stored, $found);
-        if ($found) {
-            $this->cache[$group][$id] = $value;
+        $this->load_all([$key], $group, $force);
+        return $this->has($key, $group);
+    }
+
+    /** @param list<int|string> $keys */
+    private function load_all(array $keys, string $group, bool $force): void
+    {
+        $names = $this->names($force ? $keys : array_filter($keys, fn($key) => !$this->has($key, $group)), $group);
+        if (isset(self::OPTION_GROUPS[$group])) {
+            $is_due = fn(string $name): bool => $force || !self::is_stamp($this->seen[$name] ?? null);
+            $this->read_options(array_filter($names, $is_due));
+            $stored = $this->seen;
         } else {
-            unset($this->cache[$group][$id]);
+            $stored = $this->read($names, $force);
         }
-        return $found;
+        foreach ($names as $key => $name) {
+            $value = $this->decode($stored[$name], $found);
+            if ($found) {
+                $this->cache[$group][$this->id($key, $group)] = $value;
+            } else {
+                unset($this->cache[$group][$this->id($key, $group)]);
+            }
+        }
     }
 
-    /** Reads at the owner, and stores a stamp if the key is absent. Without the owner it is null, so WordPress asks the database. */
-    private function read_option(string $name): ?string
+    /**
+     * Reads into {@see $seen} at the owners, and stores a stamp for each absent key. Without its owner a key is
+     * unknown, so WordPress asks the database.
+     *
+     * @param array<string> $names
+     */
+    private function read_options(array $names): void
     {
-        $stored = @ephpm_kv_get_fresh($name);
-        if ($stored === null && !ephpm_kv_degraded()) {
-            $stamp = self::stamp();
-            $is_first = $this->attempt($name, static fn(): bool => ephpm_kv_cas($name, null, ...self::entry($stamp, self::FILL_SECONDS)));
-            $stored = $is_first ? $stamp : @ephpm_kv_get_fresh($name);
+        // A key without a copy is probably absent, and then its stamp saves the read.
+        $has_copy = static fn(string $name): bool => @ephpm_kv_exists($name) || ephpm_kv_degraded();
+        $copied = array_filter($names, $has_copy);
+        $known = $this->read_at_owners($copied);
+        $stamps = [];
+        foreach ([...array_values(array_diff($names, $copied)), ...array_keys($known, null, true)] as $name) {
+            $stamps[$name] = ['cas', null, self::stamp(), self::FILL_SECONDS, 'cache'];
         }
-        return ephpm_kv_degraded() ? null : $stored;
+        $first = array_filter($this->write($stamps));
+        $known = $this->read_at_owners(array_keys(array_diff_key($stamps, $first))) + $known;
+        foreach ($names as $name) {
+            $this->seen[$name] = isset($first[$name]) ? $stamps[$name][2] : $known[$name] ?? null;
+        }
     }
 
-    /** Stores an option key, unless it has changed since this request read it. */
-    private function swap(string $name, mixed $value, mixed $seconds): bool
+    /** @return array<bool> by key */
+    private function set_all(array $data, string $group, mixed $expire): array
     {
-        [$was_read, $expected] = [array_key_exists($name, $this->seen), $this->seen[$name] ?? null];
-        $this->seen[$name] = null;
-        $entry = self::entry(serialize($value) . self::stamp(), $seconds);
-        $is_stored = $was_read ? $expected !== null && ephpm_kv_cas($name, $expected, ...$entry) : ephpm_kv_set($name, ...$entry);
-        $this->seen[$name] = $is_stored ? $entry[0] : null;
-        return $is_stored;
+        $names = $this->names(array_keys($data), $group);
+        $entries = $this->encode_all($names, $data);
+        $is_option = isset(self::OPTION_GROUPS[$group]);
+        $calls = [];
+        foreach ($is_option ? [] : $entries as $key => $stored) {
+            // WordPress keeps two of its own locks in transients without an expiry.
+            $is_lock = $group === 'transient' && preg_match('/^(doing_cron\z|wp_generating_att_)/', (string)$key);
+            $calls[$names[$key]] = ['set', $stored, self::ttl($expire), $is_lock ? 'lock' : null];
+        }
+        $written = $is_option ? $this->swap($names, $entries, $expire) : $this->write($calls);
+        $results = $outdated = [];
+        foreach ($data as $key => $value) {
+            $before = $this->cache[$group][$id = $this->id($key, $group)] ?? [];
+            $this->cache[$group][$id] = self::copy($value);
+            $name = $names[$key] ?? null;
+            $is_done = $name === null ? true : $written[$name] ?? null;
+            if ($is_option && $is_done === false) {
+                // A reader only adds to the list of missing options. If readers deleted it in a conflict, a busy site
+                // would never have one.
+                $is_list = preg_match('/^(\d+:)?notoptions$/', (string)$key);
+                $is_done = $is_list && !array_diff_key((array)$before, (array)$value)
+                    || $this->attempt($name, fn(): bool => $this->resolve($name, $entries[$key]));
+            }
+            $results[$key] = (bool)$is_done;
+            // WordPress has changed its database, so the old value must not stay.
+            $is_done || $outdated[$name] = ['del'];
+        }
+        $this->write($outdated);
+        return $results;
+    }
+
+    /** @return array<bool> by key */
+    private function add_all(array $data, string $group, mixed $expire): array
+    {
+        $is_option = isset(self::OPTION_GROUPS[$group]);
+        $is_option && $this->load_all(array_keys($data), $group, false);
+        $results = array_fill_keys(array_keys($data), false);
+        $data = array_filter($data, fn(int|string $key): bool => !$this->has($key, $group), ARRAY_FILTER_USE_KEY);
+        $names = $this->names(array_keys($data), $group);
+        $entries = $this->encode_all($names, $data);
+        $ttl = self::ttl($expire);
+        $calls = [];
+        foreach ($is_option ? [] : $entries as $key => $stored) {
+            $is_short = strlen($stored) <= self::MARKER_BYTES_MAX && !str_starts_with($stored, self::ZLIB);
+            // WordPress caches rows without an expiry. A quorum confirms whatever a plugin may mean as a lock.
+            // Without a kind, the `cas` makes a marker.
+            $calls[$names[$key]] = $ttl === 0 && (!$is_short || count($results) > 1)
+                ? ['fill', $stored]
+                : ['cas', null, $stored, $ttl, $ttl > 0 && $is_short && $data[$key] !== 0 ? null : 'cache'];
+        }
+        $written = $is_option ? $this->swap($names, $entries, $expire) : $this->write($calls);
+        $taken = [];
+        foreach ($data as $key => $value) {
+            $results[$key] = !isset($names[$key]) || ($written[$names[$key]] ?? false);
+            $results[$key] || $is_option || $taken[$key] = $names[$key];
+        }
+        // WordPress expects to read what it has just added, also if the cluster has no readable value.
+        $others = $this->read($taken, false);
+        foreach ($data as $key => $value) {
+            $found = false;
+            isset($taken[$key]) && $this->decode($others[$taken[$key]], $found);
+            $found || $this->cache[$group][$this->id($key, $group)] = self::copy($value);
+        }
+        return $results;
+    }
+
+    /**
+     * @param list<int|string> $keys
+     * @return array<bool> by key
+     */
+    private function delete_all(array $keys, string $group): array
+    {
+        $results = [];
+        foreach ($keys as $key) {
+            $results[$key] = $this->has($key, $group);
+            unset($this->cache[$group][$this->id($key, $group)]);
+        }
+        $names = $this->names($keys, $group);
+        // A stamp alone is no value.
+        $unread = isset(self::OPTION_GROUPS[$group]) ? array_diff_key($names, array_filter($results)) : [];
+        $stored = $this->read($unread, true);
+        $deleted = $this->write(array_fill_keys($names, ['del']));
+        foreach ($names as $key => $name) {
+            unset($this->seen[$name]);
+            $results[$key] = $results[$key] || $deleted[$name] && !self::is_stamp($stored[$name] ?? null);
+        }
+        return $results;
+    }
+
+    /**
+     * Stores option keys, unless they have changed since this request read them.
+     *
+     * @param array<string> $names by key
+     * @param array<string> $entries the bytes by key
+     * @return array<string, ?bool> as {@see write()}
+     */
+    private function swap(array $names, array $entries, mixed $seconds): array
+    {
+        $calls = $stamped = [];
+        foreach ($entries as $key => $stored) {
+            $name = $names[$key];
+            $entry = [$stamped[$name] = $stored . self::stamp(), self::ttl($seconds), 'cache'];
+            if (!array_key_exists($name, $this->seen)) {
+                $calls[$name] = ['set', ...$entry];
+            } elseif ($this->seen[$name] !== null) {
+                $calls[$name] = ['cas', $this->seen[$name], ...$entry];
+            }
+        }
+        $written = $this->write($calls) + array_fill_keys(array_keys($stamped), false);
+        foreach ($names as $name) {
+            $this->seen[$name] = empty($written[$name]) ? null : $stamped[$name];
+        }
+        return $written;
+    }
+
+    /**
+     * @param array<string> $names
+     * @return array<string, ?string> by name
+     */
+    private function read(array $names, bool $fresh): array
+    {
+        if (self::fit_one_call($names)) {
+            return @ephpm_kv_parallel(array_fill_keys($names, [$fresh ? 'get_fresh' : 'get']));
+        }
+        $stored = [];
+        foreach ($names as $name) {
+            $stored[$name] = $fresh ? @ephpm_kv_get_fresh($name) : @ephpm_kv_get($name);
+        }
+        return $stored;
+    }
+
+    /**
+     * @param array<string> $names
+     * @return array<string, ?string> by name; a key without a reachable owner is left out
+     */
+    private function read_at_owners(array $names): array
+    {
+        if (self::fit_one_call($names) && ($known = $this->read($names, true)) && !ephpm_kv_degraded()) {
+            return $known;
+        }
+        $known = [];
+        foreach ($names as $name) {
+            $stored = @ephpm_kv_get_fresh($name);
+            ephpm_kv_degraded() || $known[$name] = $stored;
+        }
+        return $known;
+    }
+
+    private static function fit_one_call(array $names): bool
+    {
+        return count($names) > 1 && count($names) <= self::AT_ONCE_MAX && function_exists('ephpm_kv_parallel');
+    }
+
+    /**
+     * @param array<string, list<mixed>> $calls by name, as for `ephpm_kv_parallel()`
+     * @return array<string, ?bool> whether each was applied; null after a refusal, which is logged
+     */
+    private function write(array $calls): array
+    {
+        $results = [];
+        foreach (function_exists('ephpm_kv_parallel') ? array_chunk($calls, self::AT_ONCE_MAX, true) : [] as $part) {
+            $answers = [];
+            $write = static function () use ($part, &$answers): bool {
+                $answers = ephpm_kv_parallel($part);
+                return true;
+            };
+            $is_clean = $this->attempt(count($part) > 1 ? "$this->site_prefix*" : key($part), $write);
+            // Without a warning, a null says that no owner has answered.
+            $results += $is_clean ? array_map(boolval(...), $answers) : $answers;
+        }
+        // The extension is older than 0.4.0, or one value that is too long has stopped all calls.
+        foreach (array_diff_key($calls, $results) as $name => $call) {
+            $results[$name] = $this->attempt($name, static fn(): bool => match ($call[0]) {
+                'set' => ephpm_kv_set($name, $call[1], $call[2], ...self::kind($call[3])),
+                'fill' => ephpm_kv_setnx($name, $call[1], 0, ...self::kind('cache')),
+                'cas' => ephpm_kv_cas($name, $call[1], $call[2], $call[3], ...self::kind($call[4])),
+                'del' => ephpm_kv_del($name) === 1,
+            });
+        }
+        return $results;
     }
 
     /** Ends a conflict. Only the database knows which value is newer, so the key stays only if both are equal. */
-    private function resolve(string $name, mixed $value): bool
+    private function resolve(string $name, string $own): bool
     {
         $stored = ephpm_kv_get_fresh($name);
-        if (ephpm_kv_degraded() || self::unstamped($stored ?? '') !== serialize($value)) {
+        if (ephpm_kv_degraded() || self::unstamped($stored ?? '') !== $own) {
             ephpm_kv_del($name);
         }
         return true;
@@ -376,12 +551,19 @@ class WP_Object_Cache
         $until = hrtime(true) + 1e9;
         do {
             $stored = @ephpm_kv_get_fresh($name);
-            $sum = self::sum(self::decode($stored, $found), $by);
+            $sum = self::sum($this->decode($stored, $found), $by);
             if (!$found) {
                 return false;
             }
+            $new = is_int($sum) ? (string)$sum : serialize($sum);
+            if (!is_numeric($stored) && function_exists('ephpm_kv_set_if_eq')) {
+                if (@ephpm_kv_set_if_eq($name, $stored, $new, -1)) {
+                    return $sum;
+                }
+                continue;
+            }
             if (!is_numeric($stored)) {
-                // A refused increment brings this host's copy up to date, with its expiry.
+                // Release 0.2.0 cannot keep an expiry. A refused increment brings it into this host's copy.
                 @ephpm_kv_incr_ttl($name, 0, 0.001, ...$kind);
             }
             $left = @ephpm_kv_pttl($name);
@@ -393,7 +575,7 @@ class WP_Object_Cache
                     $sum < 0 && $by < 0 && @ephpm_kv_incr_ttl($name, min(-$sum, -$by), 0.001, ...$kind);
                     return max(0, $sum);
                 }
-            } elseif (@ephpm_kv_cas($name, $stored, is_int($sum) ? (string)$sum : serialize($sum), $ttl)) {
+            } elseif (@ephpm_kv_cas($name, $stored, $new, $ttl)) {
                 return $sum;
             }
         } while (!ephpm_kv_degraded() && hrtime(true) < $until);
@@ -407,11 +589,6 @@ class WP_Object_Cache
         return $sum < 0 ? 0 : $sum;
     }
 
-    private function remove(string $name): bool
-    {
-        return $this->attempt($name, static fn(): bool => ephpm_kv_del($name) === 1);
-    }
-
     private function remove_all(string $prefix): bool
     {
         @ephpm_kv_del_prefix($prefix);
@@ -422,8 +599,8 @@ class WP_Object_Cache
         return false;
     }
 
-    /** Runs a write. A warning or an exception goes to the log, not into the page, and makes the result false. */
-    private function attempt(string $name, Closure $write): bool
+    /** Runs a write. A warning or an exception goes to the log, not into the page, and makes the result null. */
+    private function attempt(string $name, Closure $write): ?bool
     {
         $refusal = null;
         $previous = set_error_handler(static function (int $level, string $message, mixed ...$place) use (&$refusal, &$previous): bool {
@@ -446,7 +623,7 @@ class WP_Object_Cache
             return $result;
         }
         $this->report($name, "cannot write: $refusal");
-        return false;
+        return null;
     }
 
     /** Logs a key at most once a minute in the cluster, because every request may run into the same failure. */
@@ -471,6 +648,24 @@ class WP_Object_Cache
         return false;
     }
 
+    /** @return array{array<false>, list<int|string>} a false for each key, and the valid keys */
+    private static function accepted(string $method, mixed $keys, mixed &$group): array
+    {
+        $group = (string)($group ?: 'default');
+        $method = self::class . "::$method";
+        $results = $valid = [];
+        foreach ($keys as $key) {
+            self::accepts($method, $key, $group) && $valid[] = $key;
+            $results[$key] = false;
+        }
+        return [$results, $valid];
+    }
+
+    private static function may_add(): bool
+    {
+        return !function_exists('wp_suspend_cache_addition') || !wp_suspend_cache_addition();
+    }
+
     /** The key in {@see $cache}. Plugins read that array, so it is the key that WordPress's own class uses. */
     private function id(int|string $key, string $group): int|string
     {
@@ -480,7 +675,22 @@ class WP_Object_Cache
     /** The key in the cluster. */
     private function name(int|string $key, string $group): string
     {
-        return self::fit($this->prefix_of($group) . (isset($this->global_groups[$group]) ? '0:' : ($this->blog_prefix ?: '1:')) . $key, 1024);
+        return $this->names([$key], $group)[$key];
+    }
+
+    /**
+     * @param array<int|string> $keys
+     * @return array<string> the keys in the cluster, by key; none for a group that is not persistent
+     */
+    private function names(array $keys, string $group): array
+    {
+        $site = isset($this->global_groups[$group]) ? '0:' : ($this->blog_prefix ?: '1:');
+        $prefix = $this->prefix_of($group) . $site;
+        $names = [];
+        foreach (isset($this->non_persistent_groups[$group]) ? [] : $keys as $key) {
+            $names[$key] = self::fit($prefix . $key, 1024);
+        }
+        return $names;
     }
 
     private function prefix_of(string $group): string
@@ -498,16 +708,6 @@ class WP_Object_Cache
         return is_object($value) && !$value instanceof UnitEnum ? clone $value : $value;
     }
 
-    /** The results of `$call` by key. */
-    private static function each(mixed $keys, Closure $call): array
-    {
-        $results = [];
-        foreach ($keys as $key) {
-            $results[$key] = $call($key);
-        }
-        return $results;
-    }
-
     /** @return list<?string> the last argument of a write; none for release 0.2.0, which throws for it */
     private static function kind(?string $kind): array
     {
@@ -515,14 +715,9 @@ class WP_Object_Cache
         return self::$has_kinds ? [$kind] : [];
     }
 
-    /**
-     * Integers are serialized too. Release 0.2.0 evicts no bare integer, and WordPress caches many without an expiry.
-     *
-     * @return list<int|string|null> the value, TTL and kind of a write
-     */
-    private static function entry(string $stored, mixed $seconds, ?string $kind = 'cache'): array
+    private static function ttl(mixed $seconds): int
     {
-        return [$stored, max(0, min(self::TTL_MAX, (int)$seconds)), ...self::kind($kind)];
+        return max(0, min(self::TTL_MAX, (int)$seconds));
     }
 
     private static function stamp(): string
@@ -540,11 +735,71 @@ class WP_Object_Cache
         return str_ends_with($stored, '#') ? substr($stored, 0, -self::STAMP_BYTES) : $stored;
     }
 
-    private static function decode(?string $stored, mixed &$found = null): mixed
+    /** Whether a constant of wp-config.php asks for this PHP extension, and it is there. */
+    private function uses(string $constant, string $default, string $extension): bool
+    {
+        $asked = defined($constant) ? constant($constant) : $default;
+        if ($asked !== $default && $asked !== $extension) {
+            $this->report("$this->site_prefix*", "ignoring $constant: it must be \"$default\" or \"$extension\"");
+        }
+        return $asked === $extension && $this->is_loaded($extension);
+    }
+
+    private function is_loaded(string $extension): bool
+    {
+        static $reported = [];
+        if (!extension_loaded($extension) && !isset($reported[$extension])) {
+            $reported[$extension] = true;
+            $effect = 'it writes without it, and misses values that need it';
+            $this->report("$this->site_prefix*", "PHP lacks the extension $extension: $effect");
+        }
+        return extension_loaded($extension);
+    }
+
+    /**
+     * @param array<string> $names by key
+     * @return array<string> the bytes by key; a value that cannot be serialized is logged and left out
+     */
+    private function encode_all(array $names, array $data): array
+    {
+        $entries = [];
+        foreach ($names as $key => $name) {
+            try {
+                $entries[$key] = $this->encode($data[$key]);
+            } catch (Exception | ValueError $error) {
+                $this->report($name, "cannot write: {$error->getMessage()}");
+            }
+        }
+        return $entries;
+    }
+
+    /** Integers are serialized too. Release 0.2.0 evicts no bare integer, and WordPress caches many for good. */
+    private function encode(mixed $value): string
+    {
+        $is_binary = $this->uses_igbinary && (is_array($value) || is_object($value));
+        $stored = $is_binary ? self::IGBINARY . igbinary_serialize($value) . ';' : serialize($value);
+        if ($this->uses_zlib && strlen($stored) >= self::COMPRESSED_MIN && strlen($stored) <= self::COMPRESSED_MAX) {
+            $compressed = self::ZLIB . gzcompress($stored, 1) . ';';
+            return strlen($compressed) < strlen($stored) ? $compressed : $stored;
+        }
+        return $stored;
+    }
+
+    /** Reads every format, whichever this host writes. */
+    private function decode(?string $stored, mixed &$found = null): mixed
     {
         $stored = self::unstamped($stored ?? '');
         try {
-            $value = is_numeric($stored) ? max(0, (int)$stored) : ($stored === '' ? false : @unserialize($stored));
+            if (str_starts_with($stored, self::ZLIB) && $this->is_loaded('zlib')) {
+                $stored = (string)@gzuncompress(substr($stored, 2, -1), 2 * self::COMPRESSED_MAX);
+            }
+            $value = match (true) {
+                $stored === '' => false,
+                is_numeric($stored) => max(0, (int)$stored),
+                str_starts_with($stored, self::IGBINARY) && $this->is_loaded('igbinary')
+                    => @igbinary_unserialize(substr($stored, 2, -1)) ?? false,
+                default => @unserialize($stored),
+            };
         } catch (Throwable) {
             $value = false;
         }
