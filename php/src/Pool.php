@@ -38,13 +38,17 @@ final class Pool implements CacheItemPoolInterface
 
     public function getItem($key): Item
     {
-        return $this->items([$key])[$key];
+        return $this->item($key = InvalidKey::check($key), $this->space->get($key));
     }
 
     /** @return iterable<string, Item> */
     public function getItems(array $keys = []): iterable
     {
-        return StringKeys::of($this->items($keys));
+        $items = [];
+        foreach ($this->space->getMany(array_map(InvalidKey::check(...), array_values($keys))) as $key => $found) {
+            $items[$key] = $this->item((string)$key, $found);
+        }
+        return StringKeys::of($items);
     }
 
     public function hasItem($key): bool
@@ -105,15 +109,9 @@ final class Pool implements CacheItemPoolInterface
         return $entries === [] || $this->space->set($entries);
     }
 
-    /** @return array<Item> by key */
-    private function items(array $keys): array
+    /** @param array{mixed}|null $found */
+    private function item(string $key, ?array $found): Item
     {
-        $keys = array_map(InvalidKey::check(...), array_values($keys));
-        $items = [];
-        foreach ($this->space->getMany($keys) as $key => $found) {
-            $deferred = $this->deferred[$key] ?? null;
-            $items[$key] = $deferred?->asStored() ?? new Item((string)$key, $found !== null, $found[0] ?? null);
-        }
-        return $items;
+        return ($this->deferred[$key] ?? null)?->asStored() ?? new Item($key, $found !== null, $found[0] ?? null);
     }
 }

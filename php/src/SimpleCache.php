@@ -50,7 +50,8 @@ final class SimpleCache implements CacheInterface
         $stale = $seconds === null ? 0 : max(0, $stale);
         // This mark ends when the value becomes old.
         $current = "current:$key";
-        $read = fn(bool $fresh): ?array => $stale === 0 || $this->space->get($current, $fresh) ? $this->space->get($key, $fresh) : null;
+        $read = fn(bool $fresh): ?array
+            => $stale === 0 || $this->space->get($current, $fresh) ? $this->space->get($key, $fresh) : null;
         $store = function (mixed $value) use ($key, $current, $seconds, $stale): array {
             $ttl = $seconds === null ? null : $seconds + $stale;
             if (($seconds ?? 1) > 0 && $this->space->set([$key => [$value, $ttl]]) && $stale !== 0) {

@@ -72,7 +72,8 @@ final class Space
     /** @return array{mixed}|null the value in a list; null if it is absent or unreadable */
     public function get(string $key, bool $fresh = false): ?array
     {
-        return $this->codec->decode($this->read([$key], $fresh)[$key]);
+        $stored = $fresh || Locks::$held > 0 ? $this->read([$key], $fresh)[$key] : @ephpm_kv_get($this->name($key));
+        return $this->codec->decode($stored);
     }
 
     /**
@@ -147,9 +148,6 @@ final class Space
     {
         if ($fresh || Locks::$held > 0 && Calls::areParallel()) {
             return $this->call(array_fill_keys($keys, [$fresh ? 'get_fresh' : 'get']));
-        }
-        if (count($keys) === 1) {
-            return [$keys[0] => @ephpm_kv_get($this->name($keys[0]))];
         }
         $byName = $this->byName($this->current(), array_combine($keys, $keys));
         return array_combine($byName, Extension::many(array_keys($byName)));

@@ -93,7 +93,7 @@ final class KindsTest extends TestCase
 
     public function testAnOlderExtensionGetsNoKind(): void
     {
-        foreach (['caches' => 10, 'locks' => 5, 'markers' => 5, 'keep' => 9, 'limits' => 5] as $scenario => $writes) {
+        foreach (['caches' => 10, 'locks' => 4, 'markers' => 6, 'keep' => 9, 'limits' => 5] as $scenario => $writes) {
             $said = Process::php(__DIR__ . '/kinds.php', $scenario, 'old');
             $this->assertCount($writes, array_filter(json_decode($said, true) ?? []), $said);
         }

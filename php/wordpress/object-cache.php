@@ -132,7 +132,8 @@ class WP_Object_Cache
     public function set_multiple(array $data, $group = '', $expire = 0): array
     {
         [$results, $valid] = self::accepted('set', array_keys($data), $group);
-        return array_replace($results, $this->set_all(array_intersect_key($data, array_flip($valid)), $group, $expire));
+        $data = array_intersect_key($data, array_flip($valid));
+        return array_replace($results, $this->set_all($data, $group, $expire));
     }
 
     public function add_multiple(array $data, $group = '', $expire = 0): array
@@ -284,6 +285,9 @@ class WP_Object_Cache
         if (!$force && $this->has($key, $group)) {
             return true;
         }
+        if (!$force && !isset(self::OPTION_GROUPS[$group]) && !isset($this->non_persistent_groups[$group])) {
+            return $this->adopt($key, $group, @ephpm_kv_get($this->name($key, $group)));
+        }
         $this->load_all([$key], $group, $force);
         return $this->has($key, $group);
     }
@@ -291,7 +295,11 @@ class WP_Object_Cache
     /** @param list<int|string> $keys */
     private function load_all(array $keys, string $group, bool $force): void
     {
-        $names = $this->names($force ? $keys : array_filter($keys, fn($key) => !$this->has($key, $group)), $group);
+        $keys = $force ? $keys : array_filter($keys, fn(int|string $key): bool => !$this->has($key, $group));
+        if ($keys === []) {
+            return;
+        }
+        $names = $this->names($keys, $group);
         if (isset(self::OPTION_GROUPS[$group])) {
             $is_due = fn(string $name): bool => $force || !self::is_stamp($this->seen[$name] ?? null);
             $this->read_options(array_filter($names, $is_due));
@@ -300,13 +308,20 @@ class WP_Object_Cache
             $stored = $this->read($names, $force);
         }
         foreach ($names as $key => $name) {
-            $value = $this->decode($stored[$name], $found);
-            if ($found) {
-                $this->cache[$group][$this->id($key, $group)] = $value;
-            } else {
-                unset($this->cache[$group][$this->id($key, $group)]);
-            }
+            $this->adopt($key, $group, $stored[$name]);
         }
+    }
+
+    /** Makes this request's cache agree with the stored bytes. Returns whether they are a value. */
+    private function adopt(int|string $key, string $group, ?string $stored): bool
+    {
+        $value = $this->decode($stored, $found);
+        if ($found) {
+            $this->cache[$group][$this->id($key, $group)] = $value;
+        } else {
+            unset($this->cache[$group][$this->id($key, $group)]);
+        }
+        return $found;
     }
 
     /**
@@ -362,7 +377,7 @@ class WP_Object_Cache
             // WordPress has changed its database, so the old value must not stay.
             $is_done || $outdated[$name] = ['del'];
         }
-        $this->write($outdated);
+        $outdated && $this->write($outdated);
         return $results;
     }
 

@@ -200,8 +200,10 @@ impl Extremes {
                 let (first, second) = (self.pick(&[0, 1, 2, 4, 7, 8, 9]), self.pick(&[4, 7, 8, 9]));
                 let mut calls = vec![self.call(first)];
                 calls.extend(self.option(|it| Call { key: calls[0].key.clone(), ..it.call(second) }));
+                let may_be_independent = calls.iter().all(|call| call.is_fill() || !call.op.is_conditional());
+                let last = if may_be_independent { Confirmation::Independent } else { Confirmation::WithCaller };
                 let confirmation =
-                    self.pick(&[Confirmation::OwnerAlone, Confirmation::Quorum, Confirmation::WithCaller]);
+                    self.pick(&[Confirmation::OwnerAlone, Confirmation::Quorum, Confirmation::WithCaller, last]);
                 Request::Direct(DirectCalls {
                     calls,
                     within_ms: self.number() as u32,

@@ -17,6 +17,8 @@ pub struct Faults {
     pub answer_delay_ms: AtomicU64,
     /// Requests to the host arrive this much later, in ms (TCP).
     pub request_delay_ms: AtomicU64,
+    /// The bytes of the host's answers so far (TCP).
+    pub answered_bytes: AtomicU64,
     /// The relay drops datagrams from the hosts that bind these ports.
     pub deaf_to: Mutex<Vec<u16>>,
     /// The number of datagrams to the host that the relay has dropped.
@@ -102,7 +104,9 @@ fn connect(caller: TcpStream, host: TcpStream, faults: &Arc<Faults>) {
     };
     pump(caller, host, faults.clone(), move || shared.request_delay_ms.load(Ordering::Relaxed), keep);
     let shared = faults.clone();
-    pump(host_too, caller_too, faults.clone(), move || shared.answer_delay_ms.load(Ordering::Relaxed), |_| {});
+    let counter = faults.clone();
+    let count = move |piece: &[u8]| _ = counter.answered_bytes.fetch_add(piece.len() as u64, Ordering::Relaxed);
+    pump(host_too, caller_too, faults.clone(), move || shared.answer_delay_ms.load(Ordering::Relaxed), count);
 }
 
 /// Forwards one direction. Delays each piece by the value of `delay_ms` at its arrival.

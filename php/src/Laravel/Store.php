@@ -75,13 +75,17 @@ final class Store extends TaggableStore implements FlushesLocks, LockProvider
      */
     public function once(array $keys, \Closure $load): mixed
     {
+        // Under a lock, this look would cost round trips.
+        $isAbsent = fn(string $key): bool => !@ephpm_kv_exists($this->name($key));
+        if (Locks::$held === 0 && array_filter($keys, $isAbsent) === []) {
+            return $load();
+        }
         $task = Task::current();
         // Laravel 13's remember() calls rememberWithWarmth(), which must not wait a second time.
         if (array_key_exists($keys[0], $this->readAhead[$task] ?? [])) {
             return $load();
         }
-        $found = $this->space->getMany($keys);
-        if (!in_array(null, $found, true)) {
+        if (Locks::$held > 0 && !in_array(null, $found = $this->space->getMany($keys), true)) {
             return $this->loadWith($found, $task, $load);
         }
         $reload = fn(bool $fresh): mixed => $this->loadWith($this->space->getMany($keys, $fresh), $task, $load);
@@ -91,7 +95,7 @@ final class Store extends TaggableStore implements FlushesLocks, LockProvider
     public function get($key)
     {
         $key = (string)$key;
-        if ($found = $this->takeReadAhead([$key])) {
+        if (count($this->readAhead) > 0 && $found = $this->takeReadAhead([$key])) {
             return $found[$key][0] ?? null;
         }
         // Under its lock, flexible() reads this key to learn whether another process has just computed the value.

@@ -385,7 +385,7 @@ proptest! {
 
     #[test]
     fn a_peer_of_protocol_2_gets_only_its_own_kinds(request in arb_request(), response in arb_response()) {
-        let has_news = |shown: &str| ["Keep", "Marker", "Behind", "CallWithin", "CatchUp", "Check {", "Survey {", "Differences", "Prolong", "Unwitnessed", "Raise {", "Fold {"].iter().any(|word| shown.contains(word));
+        let has_news = |shown: &str| ["Keep", "Marker", "Behind", "CallWithin", "CatchUp", "Check {", "Survey {", "Differences", "Prolong", "Unwitnessed", "Raise {", "Fold {", "Independent"].iter().any(|word| shown.contains(word));
         let sent = format!("{request:?} {response:?}");
         let shown = format!("{:?} {:?}", request_for(2, &request), response_for(2, &response));
         prop_assert!(!has_news(&shown), "{}", shown);
