@@ -4,7 +4,6 @@ ephpm_kv_parallel(): each call, wrong calls, refusals, and more bytes than one p
 ephpm_kv
 --INI--
 ephpm_kv.memory=32M
-ephpm_kv.log=/dev/null
 --FILE--
 <?php
 
@@ -49,4 +48,4 @@ ValueError: ephpm_kv_parallel(): Argument #1 ($calls) must contain at most 4096 
 "one" 4096
 true
 Warning: ephpm_kv_parallel(): key "more": memory is full (ephpm_kv.memory)
-{"more":null,"c":"x"}
+{"more":null,"c":"x"}%A

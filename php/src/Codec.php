@@ -95,6 +95,7 @@ final class Codec
         throw new \DomainException("there is no class $class");
     }
 
+    /** @param 'igbinary'|'zlib' $extension */
     private static function has(string $extension): bool
     {
         if (!extension_loaded($extension)) {

@@ -695,11 +695,12 @@ function ephpm_kv_mset(array $values, int|float $ttl = 0, ?string $kind = null):
  *
  * A call is a list of a name and arguments, which are not converted:
  *
- * - `['get']`, `['get_fresh']`, `['set', $value, $ttl, $kind]`, `['cas', $expected, $new, $ttl, $kind]` and `['del']` act as the
- *   functions of these names. `$ttl` and `$kind` are optional.
+ * - `['get']`, `['get_fresh']`, `['set', $value, $ttl, $kind]`, `['cas', $expected, $new, $ttl, $kind]` and `['del']`
+ *   act as the functions of these names. `$ttl` and `$kind` are optional.
  * - `['get_copy']` reads this host's copy, also under a lock. It is null if this host lacks the bytes.
  * - `['fill', $value, $ttl]` stores a cached value unless the key exists. No quorum confirms it, so it is no lock.
- * - `['unlock_async', $token]` releases a lock, and does not wait. If that is lost, a named holder's lock stays until its expiry.
+ * - `['unlock_async', $token]` releases a lock, and does not wait. If that is lost, a named holder's lock stays
+ *   until its expiry.
  *
  * @param array<list<string|int|float|null>> $calls at most 4,096, by key
  * @return array<string|bool|null> by key, in the same order: a read's value, or whether a write was applied. Null for a

@@ -162,6 +162,21 @@ final class WordPressTest extends TestCase
         $this->assertMatchesRegularExpression('/\A.*' . implode('.*\n.*', $lines) . '.*\n\z/', $this->log());
     }
 
+    public function testEachValueOfAListHasItsOwnResult(): void
+    {
+        $host = $this->start(settings: ['value_max=1K']);
+        $values = "['new', str_repeat('x', 2000), [fn() => 1], 'new']";
+        foreach (['posts', 'options'] as $group) {
+            $call = fn(string $verb, string $list) => $this->ask($host, "wp_cache_{$verb}_multiple($list, '$group')");
+            $call('set', "['old']");
+            $this->assertSame([false, false, false, true], $call('add', $values));
+            $this->assertSame([false, true, true], $call('add', "['old', 'old', 'old']"));
+            $this->assertSame([true, false, false, true], $call('set', $values));
+            $this->assertSame(['new', false, false, 'new'], $call('get', '[0, 1, 2, 3]'));
+            $this->assertSame([true, false, false, true], $call('delete', '[0, 1, 2, 3]'));
+        }
+    }
+
     public function testAWriteThatFullMemoryRefusesIsLogged(): void
     {
         $host = $this->start(settings: ['memory=8M']);

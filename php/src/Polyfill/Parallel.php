@@ -39,7 +39,7 @@ final class Parallel
     /** @return array{string, \Closure(Store): mixed} the operation's name in the metrics, and what it does */
     private static function step(string $key, mixed $call): array
     {
-        if (!is_array($call) || !ksort($call) || !array_is_list($call)) {
+        if (!is_array($call) || array_diff_key(array_values($call), $call) !== []) {
             throw new \DomainException(self::NO_CALL);
         }
         $is = static fn(string $name, int ...$counts): bool
