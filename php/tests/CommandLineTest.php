@@ -4,6 +4,7 @@ declare(strict_types=1);
 
 namespace Ephpm\Kv\Tests;
 
+use Ephpm\Kv\Tools;
 use PHPUnit\Framework\TestCase;
 
 /** What people type: `ephpm-kv` understands every word, or it names the cause and changes nothing. */
@@ -286,17 +287,15 @@ final class CommandLineTest extends TestCase
 
     public function testEveryOptionAndCommandHasItsRows(): void
     {
-        preg_match_all('/^const .*?;$/ms', preg_replace('/<<<.*?^ +END;/ms', "'';", file_get_contents(Server::COMMAND)), $constants);
-        eval('namespace Declared; ' . implode($constants[0]));
-        $names = array_filter(array_merge(\Declared\COMMON_OPTIONS, ...array_values(\Declared\COMMANDS)), is_string(...));
-        $options = [...array_map(static fn(string $name): string => "--$name", $names), ...array_keys(\Declared\SHORT_OPTIONS)];
+        $names = array_filter(array_merge(Tools\COMMON_OPTIONS, ...array_values(Tools\COMMANDS)), is_string(...));
+        $options = [...array_map(static fn(string $name): string => "--$name", $names), ...array_keys(Tools\SHORT_OPTIONS)];
         $words = static fn(string ...$lines): array => preg_split('/[\s=,;:]+/', implode(' ', $lines));
         [$understood, $refused] = [$words(...array_keys(self::understood())), $words(...array_keys(self::refused()))];
         $this->assertContains('--prefix', $options);
         $this->assertSame([], array_diff($options, $understood), 'options without a row in UNDERSTOOD');
         $this->assertSame([], array_diff($options, $refused), 'options without a row in REFUSED');
         $this->assertSame([], array_diff($options, $words(self::$server->command('--help')[1])), 'options that --help lacks');
-        $this->assertSame([], array_diff(array_keys(\Declared\COMMANDS), $understood, $refused), 'commands without a row');
+        $this->assertSame([], array_diff(array_keys(Tools\COMMANDS), $understood, $refused), 'commands without a row');
     }
 
     public function testTheVersionIsTheModulesAndNeedsNoModule(): void

@@ -4,7 +4,11 @@ declare(strict_types=1);
 
 namespace Ephpm\Kv\Tests;
 
+use Ephpm\Kv\Tools\Facts;
+use Ephpm\Kv\Tools\Samples;
 use PHPUnit\Framework\TestCase;
+
+use function Ephpm\Kv\Tools\troubles;
 
 /** The status page and `ephpm-kv status` begin with what is wrong, in words. MemoryReportTest has the full memory. */
 final class StatusTest extends TestCase
@@ -91,9 +95,9 @@ final class StatusTest extends TestCase
         $this->assertSays($hosts[0], 'Trouble: Secrets do not match.*Give all hosts the same secret');
     }
 
-    public function testThePageAndTheCommandHaveTheSameRules(): void
+    public function testThePageAndTheCommandAreMadeFromTodaysSource(): void
     {
-        $this->assertSame(self::sharedLines(Server::PAGE), self::sharedLines(Server::COMMAND));
+        $this->assertSame('', Process::php('-n', __DIR__ . '/../../scripts/bundle.php', '--check'));
     }
 
     /**
@@ -102,7 +106,6 @@ final class StatusTest extends TestCase
      */
     public function testFactsBecomeWords(array $changes, string ...$expected): void
     {
-        function_exists('Shared\troubles') || eval('declare(strict_types=1); namespace Shared; ' . self::sharedLines(Server::PAGE));
         $history = [['age' => 300.0, 'calls' => 0, 'degraded' => 0], ['age' => 60.0, 'calls' => 50, 'degraded' => 9], ['age' => 0.0, 'calls' => 1050, 'degraded' => 9]];
         $host = ['state' => 'ready', 'reason' => '', 'version' => '0.3.0', 'history' => $history];
         $member = ['live' => true, 'client' => false, 'owner_slots' => 8192];
@@ -113,10 +116,10 @@ final class StatusTest extends TestCase
                 'snapshot' => '/file', 'snapshot_time' => time() - ($changes['snapshot_age'] ?? 0), 'snapshot_error' => '',
             ],
             'hosts' => [['node_id' => 'web1'] + $host, ['node_id' => 'web2'] + $host],
-            'samples' => [],
+            'samples' => new Samples(''),
             'settings' => ['ephpm_kv.join' => '10.0.0.1, alias.example:7400', 'ephpm_kv.snapshot_interval' => '60'],
         ], array_diff_key($changes, ['snapshot_age' => 0]));
-        $found = array_map(static fn(object $it): string => "$it->level: $it->what", \Shared\troubles(...$facts));
+        $found = array_map(static fn(object $it): string => "$it->level: $it->what", troubles(new Facts(...$facts)));
         $this->assertSame($expected, $found);
     }
 
@@ -124,7 +127,7 @@ final class StatusTest extends TestCase
     {
         $web2 = static fn(string $state, string $reason): array => ['hosts' => [1 => compact('state', 'reason')]];
         $degraded = static fn(int $total): array => ['hosts' => [1 => ['history' => [2 => ['degraded' => $total]]]]];
-        $metric = static fn(string $name, float $value): array => ['samples' => ["ephpm_kv_$name" => $value]];
+        $metric = static fn(string $name, float $value): array => ['samples' => new Samples("ephpm_kv_$name $value")];
         $guest = ['node_id' => 'web2#7', 'address' => '10.0.0.2:41000', 'live' => false, 'client' => true, 'owner_slots' => 0];
         $stops = static fn(string $what): string => "warning: The loss of $what would stop the cluster";
         $failover = ['settings' => ['ephpm_kv.two_host_failover' => '1']];
@@ -230,11 +233,5 @@ final class StatusTest extends TestCase
             in_array(false, $sockets, true) || $held[$address] = $sockets;
         }
         return array_keys($held);
-    }
-
-    private static function sharedLines(string $file): string
-    {
-        self::assertSame(1, preg_match('~^// The command ephpm-kv and .*^// End of the shared lines~ms', file_get_contents($file), $lines));
-        return $lines[0];
     }
 }

@@ -11,6 +11,8 @@ $packages = [
 foreach ($packages as $package) {
     require_once "$package/autoload.php";
 }
+require __DIR__ . '/../tools/report/all.php';
+require __DIR__ . '/../tools/command/syntax.php';
 require __DIR__ . '/contracts.php';
 require __DIR__ . '/Process.php';
 require __DIR__ . '/Server.php';

@@ -1,0 +1,90 @@
+<?php
+
+declare(strict_types=1);
+
+namespace Ephpm\Kv\Tools;
+
+use RuntimeException;
+
+/** Reads the files of php-fpm as it does: line by line, and the first value of an entry wins. */
+final class PoolFiles
+{
+    /** @var list<string> */
+    public array $files = [];
+    /** @var list<string> */
+    public array $faults = [];
+    /** @var array<array<string, array<string, string>>> our entries: by pool, then by `php` or `php_admin` */
+    private array $pools = [];
+    private string $section = 'global';
+    /** @var array<string> by pool */
+    private array $users = [];
+
+    /** @param string $prefix where a relative include begins */
+    public function read(string $file, string $prefix): void
+    {
+        $lines = is_file($file) ? @file($file) : false;
+        if ($lines === false) {
+            throw new RuntimeException("cannot read $file");
+        }
+        if (in_array(realpath($file), array_map(realpath(...), $this->files), true)) {
+            return;
+        }
+        $this->files[] = $file;
+        foreach (array_values($lines) as $at => $line) {
+            $this->readLine($line, "$file:" . ($at + 1), $prefix);
+        }
+    }
+
+    /** @return array<string> the pools' users who surely cannot write to this folder */
+    public function shutOutOf(string $folder): array
+    {
+        // A group's right may stand for an ACL.
+        if (!is_dir($folder) || ((int) fileperms($folder) & 0o022) !== 0) {
+            return [];
+        }
+        $accounts = all_matched('/^([^:\n]+):[^:]*:(\d+):/m', (string) @file_get_contents('/etc/passwd'));
+        $ids = array_column($accounts, 2, 1);
+        return array_filter(
+            array_unique($this->users),
+            static fn(string $user): bool => !in_array((int) ($ids[$user] ?? $user), [0, fileowner($folder)], true),
+        );
+    }
+
+    /** @return array<array<string, string>> by pool: its entries */
+    public function pools(): array
+    {
+        return array_map(
+            static fn(array $it): array => ($it['php_admin'] ?? []) + ($it['php'] ?? []),
+            array_diff_key($this->pools, ['global' => []]),
+        );
+    }
+
+    private function readLine(string $line, string $place, string $prefix): void
+    {
+        $parsed = @parse_ini_string($line, true);
+        if ($parsed === false) {
+            $this->faults[] = "$place: PHP cannot parse this line; put its value in quotes";
+        } elseif (str_starts_with(ltrim($line), '[')) {
+            $this->section = (string) key($parsed);
+            $this->pools[$this->section] ??= [];
+        } elseif (is_string($user = $parsed['user'] ?? null)) {
+            $this->users[$this->section] = str_replace('$pool', $this->section, $user);
+        } elseif (is_string($pattern = $parsed['include'] ?? null)) {
+            foreach (glob(str_starts_with($pattern, '/') ? $pattern : "$prefix/$pattern") ?: [] as $included) {
+                $this->read($included, $prefix);
+            }
+        } elseif ($part = matched('/^\s*(php|php_admin)_(?:value|flag)\[["\']?ephpm[^=]*=([^;]*)/i', $line)) {
+            /** @var array<string, string> $setting */
+            $setting = current($parsed);
+            [$entry, $typed] = [(string) key($setting), trim($part[2])];
+            // PHP makes 403 of 401|403, 1 of On, and nothing of off. The extension reads them as they are typed.
+            $off = preg_match('/\.(limit|mode)$/', $entry) ? '|off|no|false|none' : '';
+            $isComputed = preg_match("/^(on|yes|true$off|\d[^\"']*[|&^][^\"']*)$/i", $typed);
+            $value = $isComputed ? $typed : str_replace('$pool', $this->section, $setting[$entry]);
+            $this->pools[$this->section][$part[1]][$entry] ??= $value;
+            if ($this->section === 'global') {
+                $this->faults[] = "$place: this line is in no section of a pool";
+            }
+        }
+    }
+}
