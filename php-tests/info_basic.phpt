@@ -42,6 +42,10 @@ snapshot_time: int
 snapshot_error: string
 cluster: string
 zone: string
+cache_hits: int
+cache_misses: int
+read_hits: int
+read_misses: int
 ArgumentCountError: ephpm_kv_info() expects exactly 0 arguments, 1 given
 ArgumentCountError: ephpm_kv_degraded() expects exactly 0 arguments, 1 given
 ArgumentCountError: ephpm_kv_metrics() expects exactly 0 arguments, 1 given

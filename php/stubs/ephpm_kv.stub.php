@@ -307,7 +307,11 @@ function ephpm_kv_owner(string $key): string {}
  *     snapshot_time: int,
  *     snapshot_error: string,
  *     cluster: string,
- *     zone: string
+ *     zone: string,
+ *     cache_hits: int,
+ *     cache_misses: int,
+ *     read_hits: int,
+ *     read_misses: int
  * } `state` is disabled, alone, joining, ready or leaving, and `reason` says why in words. `node_pid` is the process
  *     that runs the node, 0 if none does. `clustered` says whether a cluster is configured. `epoch` counts changes of
  *     the view. `owner_slots` is how many of the 16,384 slots a member owns, and `left` says that it
@@ -318,6 +322,8 @@ function ephpm_kv_owner(string $key): string {}
  *     `memory` has this host's kinds, in this order: cache, integers, counters, locks, limits, new_sessions (opened once),
  *     sessions (in use), tombstones, keep and markers. `cluster` is the identity of the cluster, the same on all its hosts; empty without one.
  *     `zone` is this host's `ephpm_kv.zone`.
+ *     `cache_hits` and `cache_misses` are this host's totals of {@see ephpm_kv_count_lookups()}.
+ *     `read_hits` and `read_misses` count the keys whose value a function has read, or has not found.
  */
 function ephpm_kv_info(): array {}
 
@@ -327,6 +333,16 @@ function ephpm_kv_info(): array {}
  * @return string Prometheus text exposition, version 0.0.4
  */
 function ephpm_kv_metrics(): string {}
+
+/**
+ * Adds the lookups of a cache to this host's hit rate. The library's caches and the WordPress drop-in call it.
+ *
+ * @param int $hits lookups that found a value, 0 to 4,294,967,295
+ * @param int $misses lookups that found none, in the same range
+ * @return void it asks no other host, and leaves {@see ephpm_kv_degraded()} as it is
+ * @throws ValueError if a number is out of range
+ */
+function ephpm_kv_count_lookups(int $hits, int $misses): void {}
 
 /**
  * Removes dead hosts from the voters, so that the others have a quorum again. For an operator who knows that they are dead:
@@ -625,10 +641,11 @@ function ephpm_kv_degraded_reason(): string {}
  * @return list<array{
  *     node_id: string, version: string, state: string, reason: string, entries: int, memory_used: int, memory_total: int,
  *     history: list<array{age: float, calls: int, remote: int, degraded: int, refused: int, memory_used: int}>,
- *     zone: string
+ *     zone: string,
+ *     hit_history: list<array{age: float, cache_hits: int, cache_misses: int, read_hits: int, read_misses: int}>
  * }> as {@see ephpm_kv_info()} there. The state is `unknown` without an answer. `history` has
  *     running totals of the last 15 minutes, oldest first; `age` is in seconds.
- *     `zone` is empty without an answer, and for a host of release 0.3.0 or older.
+ *     `hit_history` is alike. It and `zone` are empty without an answer, and for a host of release 0.3.0 or older.
  */
 function ephpm_kv_hosts(): array {}
 

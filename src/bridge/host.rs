@@ -249,7 +249,7 @@ impl Host {
                 access.wait_for_server();
                 self.follow(access);
             }
-            thread_stats::flush(access.segment.metrics());
+            thread_stats::flush(&access.segment);
             access.sweep();
         }
     }
@@ -267,7 +267,7 @@ impl Host {
     /// At a normal exit of the process, with or without [`Self::shutdown`]. The last one waits for the node.
     pub fn exit(&self) {
         if let (Ok(inner), Ok(access)) = (&self.inner, self.current()) {
-            thread_stats::flush(access.segment.metrics());
+            thread_stats::flush(&access.segment);
             inner.family.exit(access);
         }
     }

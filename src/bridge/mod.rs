@@ -17,6 +17,7 @@ pub use calls::locks::{HOLDERS_MAX, LockRequest, SEMAPHORE_KEY_LEN_MAX, is_holde
 pub use calls::parallel::{Answer, Step};
 pub use calls::session_user::USER_LEN_MAX;
 pub use calls::several::PART_BYTES;
+pub use calls::thread_stats::record_hits;
 pub use calls::values::{Read, Taken};
 pub use host::Host;
 pub use lifecycle::pools::{PoolLine, pool_lines, pool_name};

@@ -446,6 +446,17 @@ impl<'a> Args<'a> {
         Ok(Given { args: *self, ints })
     }
 
+    /// Two integers of 32 bits without a sign.
+    #[inline]
+    pub fn two_counts(&self) -> Parsed<[u32; 2]> {
+        let [first, second] = match (self.count, self.int(0), self.int(1)) {
+            (2, Some(first), Some(second)) => [first, second],
+            _ => self.by_spec(c"ll").map(|given| [given.ints[0], given.ints[1]])?,
+        };
+        let refuse = |argument| value_error(argument, ArgError(c"must be between 0 and 4294967295"));
+        Ok([first.try_into().map_err(|_| refuse(1))?, second.try_into().map_err(|_| refuse(2))?])
+    }
+
     /// An array.
     pub fn table(&self) -> Parsed<*mut HashTable> {
         match (self.count, self.exact(0, IS_ARRAY)) {

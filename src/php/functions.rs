@@ -11,6 +11,7 @@ use ext_php_rs::zend::ExecuteData;
 use kv_store::error::Refusal;
 use kv_store::kind::Kind;
 use kv_store::record::Key;
+use kv_store::segment::hits::Counted;
 use kv_store::segment::table::{MEMBERS_MAX, NODE_ID_LEN_MAX};
 use kv_store::store::{Op, Ttl, Value};
 
@@ -23,6 +24,7 @@ use super::value::PhpValue;
 use super::{
     bans, check, counters, ffi, host, info, ini, inspect, limit, locks, multi, parallel, request_limits, rules, strings,
 };
+use crate::bridge::record_hits;
 
 const KEY: Parameter = Parameter(c"key", STRING, None);
 const BY: Parameter = Parameter(c"by", INT, None);
@@ -36,6 +38,8 @@ const DELTAS: Parameter = Parameter(c"deltas", ARRAY, None);
 const TTL_OR_NULL: Parameter = Parameter(c"ttl", INT | FLOAT | NULL, Some(c"null"));
 const LAST_VERSION: Parameter = Parameter(c"last_version", INT, None);
 const TIMEOUT_MS: Parameter = Parameter(c"timeout_ms", INT, None);
+const HITS: Parameter = Parameter(c"hits", INT, None);
+const MISSES: Parameter = Parameter(c"misses", INT, None);
 const NODE_IDS: Parameter = Parameter(c"node_ids", ARRAY, None);
 const CURSOR: Parameter = Parameter(c"cursor", STRING | INT, Some(c"\"0\""));
 const PATTERN: Parameter = Parameter(c"pattern", STRING, Some(c"\"*\""));
@@ -109,6 +113,7 @@ pub static FUNCTIONS: &[Function] = table! {
     c"ephpm_kv_owner", owner, [KEY], STRING;
     c"ephpm_kv_info", info_array, [], ARRAY;
     c"ephpm_kv_metrics", metrics, [], STRING;
+    c"ephpm_kv_count_lookups", count_lookups, [HITS, MISSES], VOID;
     c"ephpm_kv_forget", forget, [NODE_IDS], BOOL;
     c"ephpm_ratelimit", limit::ratelimit, [KEY, LIMIT, WINDOW, COST, POLICY], ARRAY;
     c"ephpm_ratelimit_peek", limit::peek, [KEY, LIMIT, WINDOW, POLICY], ARRAY;
@@ -222,7 +227,7 @@ functions! {
     /// `ephpm_kv_get(string $key): ?string`
     fn get(args, result) {
         let key = args.key()?;
-        match host().get(in_namespace(key), Got::of).map(Option::flatten) {
+        match host().get(in_namespace(key), Got::of).map(Option::flatten).inspect(count_read) {
             Ok(None) => {}
             // SAFETY: nothing has used the scratch buffer since.
             Ok(Some(got)) => unsafe { got.return_in(result) },
@@ -233,7 +238,7 @@ functions! {
     /// `ephpm_kv_get_fresh(string $key): ?string`
     fn get_fresh(args, result) {
         let key = args.key()?;
-        match host().get_fresh(in_namespace(key)) {
+        match host().get_fresh(in_namespace(key)).inspect(count_read) {
             Ok(value) => value.map_or(PhpValue::Null, PhpValue::text).return_in(result),
             Err(refusal) => warn(key, refusal),
         }
@@ -378,6 +383,14 @@ functions! {
         });
     }
 
+    /// `ephpm_kv_count_lookups(int $hits, int $misses): void`
+    fn count_lookups(args, _result) {
+        let [hits, misses] = args.two_counts()?;
+        if record_hits(Counted::Lookup, true, hits) | record_hits(Counted::Lookup, false, misses) {
+            host().flush_counts();
+        }
+    }
+
     /// `ephpm_kv_metrics(): string`
     fn metrics(args, result) {
         args.none()?;
@@ -400,6 +413,14 @@ functions! {
             let _ = array.push(text);
         }
         result.set_hashtable(array);
+    }
+}
+
+/// Counts a hit or a miss for a value that goes to PHP.
+#[inline(always)]
+pub fn count_read<T>(value: &Option<T>) {
+    if record_hits(Counted::Read, value.is_some(), 1) {
+        host().flush_counts();
     }
 }
 

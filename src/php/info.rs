@@ -8,6 +8,7 @@ use ext_php_rs::types::ZendHashTable;
 use ext_php_rs::zend::ModuleEntry;
 use kv_store::kind::Kind;
 use kv_store::metrics::KindUsage;
+use kv_store::segment::hits;
 
 use super::ffi;
 use super::text::StackText;
@@ -47,6 +48,9 @@ pub fn as_array(info: &Info) -> Result<ZBox<ZendHashTable>> {
     array.insert("snapshot_error", info.snapshot_error.as_str())?;
     array.insert("cluster", info.cluster.as_str())?;
     array.insert("zone", info.zone.as_str())?;
+    for (name, count) in hits::FIELDS.into_iter().zip(info.hits) {
+        array.insert(name, signed(count))?;
+    }
     Ok(array)
 }
 

@@ -7,7 +7,7 @@ use kv_store::error::Refusal;
 use kv_store::ratelimit::Policy;
 use kv_store::record::Key;
 use kv_store::segment::refusals::Refused;
-use kv_store::segment::samples::{FIELDS, Totals};
+use kv_store::segment::{hits, samples};
 
 use super::args::{Args, Parsed, in_namespace, key_error, value_error};
 use super::functions::functions;
@@ -187,10 +187,13 @@ fn group(Group { namespace, kind, prefix, entries, bytes }: Group) -> PhpValue {
     ])
 }
 
-fn host_report(HostReport { node_id, report, zone }: HostReport) -> PhpValue {
-    let sample = |(age_ms, totals): (u64, Totals)| {
-        Map([("age", PhpValue::seconds(age_ms))].into_iter().chain(FIELDS.into_iter().zip(totals.map(Int))).collect())
-    };
+fn history<const N: usize>(fields: [&'static str; N], samples: Vec<(u64, [u64; N])>) -> PhpValue {
+    PhpValue::list(samples, |(age_ms, totals)| {
+        Map([("age", PhpValue::seconds(age_ms))].into_iter().chain(fields.into_iter().zip(totals.map(Int))).collect())
+    })
+}
+
+fn host_report(HostReport { node_id, report, supplement }: HostReport) -> PhpValue {
     Map(vec![
         ("node_id", PhpValue::text(node_id)),
         ("version", PhpValue::text(report.version)),
@@ -199,7 +202,8 @@ fn host_report(HostReport { node_id, report, zone }: HostReport) -> PhpValue {
         ("entries", Int(report.entries)),
         ("memory_used", Int(report.memory_used)),
         ("memory_total", Int(report.memory_total)),
-        ("history", PhpValue::list(report.history, sample)),
-        ("zone", PhpValue::text(zone)),
+        ("history", history(samples::FIELDS, report.history)),
+        ("zone", PhpValue::text(supplement.zone)),
+        ("hit_history", history(hits::FIELDS, supplement.hit_history)),
     ])
 }

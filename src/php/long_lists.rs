@@ -12,7 +12,7 @@ use kv_store::record::{Key, KeyBuf};
 use kv_store::store::text_of;
 
 use super::args::in_namespace;
-use super::functions::{Got, parked};
+use super::functions::{Got, count_read, parked};
 use super::host;
 use super::memory_limit::{bounded, is_exceeded};
 use crate::bridge::{Scope, Walk};
@@ -29,6 +29,7 @@ pub fn values(names: &ZendHashTable) -> Result<ZBox<ZendHashTable>, Refusal> {
         match host().get_here(in_namespace(name), Got::of)? {
             Some(got) => {
                 host().carry_degraded(&mut is_degraded);
+                count_read(&got);
                 // SAFETY: nothing has used the scratch buffer since.
                 got.into_iter().for_each(|got| unsafe { got.return_in(&mut value) });
             }
@@ -55,6 +56,7 @@ pub fn values(names: &ZendHashTable) -> Result<ZBox<ZendHashTable>, Refusal> {
         let part: Vec<_> = part.into_iter().map(|(at, state)| (at, state.as_ref().and_then(text_of))).collect();
         parked(part, |part| {
             for (at, text) in bounded(part) {
+                count_read(text);
                 _ = values.insert_at_index(*at as i64, text.as_deref().map_or_else(Zval::new, string));
             }
         });

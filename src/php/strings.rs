@@ -2,16 +2,17 @@
 
 use std::ptr;
 
+use bytes::Bytes;
 use ext_php_rs::boxed::ZBox;
 use ext_php_rs::ffi::HashTable;
 use ext_php_rs::types::{ZendHashTable, ZendStr, Zval};
 use ext_php_rs::zend::ExecuteData;
 use kv_store::error::Refusal;
-use kv_store::record::{KeyBuf, State};
+use kv_store::record::KeyBuf;
 use kv_store::store::{KEEP_TTL, text_of};
 
 use super::args::{Parsed, Thrown, in_namespace, key_error, value_error};
-use super::functions::{decide, functions, refuse};
+use super::functions::{count_read, decide, functions, refuse};
 use super::handler::{emit, run, warn, warn_without_key};
 use super::long_lists::{push, texts};
 use super::multi::{check_name, each};
@@ -72,8 +73,9 @@ functions! {
     fn getdel(args, result) {
         let key = args.key()?;
         match host().get_and_delete(in_namespace(key)) {
-            Ok(Taken::Value(value)) => PhpValue::text(value).return_in(result),
-            Ok(Taken::Nothing) | Err(Refusal::NoOwner) => {}
+            Ok(Taken::Value(value)) => counted(Some(value)).return_in(result),
+            Ok(Taken::Nothing) => counted(None).return_in(result),
+            Err(Refusal::NoOwner) => {}
             Ok(Taken::Changing) => emit(&StackText::new(format_args!("key \"{}\": it changes too often to be taken", Shown(key)))),
             Err(refusal) => warn(key, refusal),
         }
@@ -83,7 +85,7 @@ functions! {
     fn getex(args, result) {
         let (key, ttl_ms) = args.key_and_ttl()?;
         match host().get_and_expire(in_namespace(key), ttl_ms) {
-            Ok(state) => as_value(state).return_in(result),
+            Ok(state) => counted(state.as_ref().and_then(text_of)).return_in(result),
             Err(refusal) => warn(key, refusal),
         }
     }
@@ -141,8 +143,10 @@ fn key_of(name: &[u8]) -> KeyBuf {
     KeyBuf::new(in_namespace(name))
 }
 
-fn as_value(state: Option<State>) -> PhpValue {
-    state.as_ref().and_then(text_of).map_or(PhpValue::Null, PhpValue::text)
+/// The result of a read, which counts as a hit or a miss.
+fn counted(value: Option<Bytes>) -> PhpValue {
+    count_read(&value);
+    value.map_or(PhpValue::Null, PhpValue::text)
 }
 
 /// Converts the values of the first argument to strings. PHP's memory holds them, because `__toString()` may `longjmp`.

@@ -24,6 +24,7 @@ final class Fault
             'ttl', 'wait' => self::ofSeconds($value, $value >= 0, 'must be greater than or equal to 0'),
             'window', 'seconds' => $value === null ? null : self::ofSeconds($value, $value > 0, 'must be greater than 0'),
             'limit' => $value < 1 || $value > 4_294_967_295 ? 'must be between 1 and 4294967295' : null,
+            'hits', 'misses' => $value < 0 || $value > 4_294_967_295 ? 'must be between 0 and 4294967295' : null,
             'holders' => $value < 1 || $value > 1000 ? 'must be between 1 and 1000' : null,
             'holder' => $value !== null && ($value === '' || strlen($value) > 200 || preg_match(Locks::PLACE, $value))
                 ? 'must have 1 to 200 bytes, and must not end with " place:" and a number' : null,

@@ -65,7 +65,7 @@ final class Host
         $fields = array_flip(['node_id', 'version', 'state', 'reason', 'entries', 'memory_used', 'memory_total']);
         $info = $this->info();
         $host = [...$fields, ...array_intersect_key($info, $fields), 'history' => [], 'zone' => $info['zone']];
-        return $this->enabled ? [$host] : [];
+        return $this->enabled ? [[...$host, 'hit_history' => [['age' => 0.0, ...$this->hits()]]]] : [];
     }
 
     /** @return array<string, mixed> */
@@ -94,7 +94,18 @@ final class Host
             'snapshot_error' => '',
             'cluster' => '',
             'zone' => $this->enabled ? self::setting('zone', '') : '',
+            ...$this->hits(),
         ];
+    }
+
+    /** @return array<string, int> */
+    private function hits(): array
+    {
+        $counts = [];
+        foreach (['cache_hits', 'cache_misses', 'read_hits', 'read_misses'] as $name) {
+            $counts[$name] = $this->enabled ? $this->metrics->value("ephpm_kv_{$name}_total") : 0;
+        }
+        return $counts;
     }
 
     /** @return array<string, array{bytes: int, entries: int, evictions: int, refusals: int}> */

@@ -10,9 +10,16 @@ final class Metrics
     /** @var array<string, int> by name and labels */
     private array $samples = [];
 
-    public function count(string $sample): void
+    public function count(string $sample, int $by = 1): void
     {
-        $this->samples[$sample] = $this->value($sample) + 1;
+        $this->samples[$sample] = $this->value($sample) + $by;
+    }
+
+    /** Counts a hit or a miss, and returns the value. */
+    public function read(?string $value): ?string
+    {
+        $this->count($value === null ? 'ephpm_kv_read_misses_total' : 'ephpm_kv_read_hits_total');
+        return $value;
     }
 
     public function value(string $sample): int

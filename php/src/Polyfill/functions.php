@@ -79,13 +79,13 @@ function ephpm_kv_incr_multi(array $deltas, int|float|null $ttl = null, ?string 
 function ephpm_kv_get(string $key): ?string
 {
     $call = new Call(__FUNCTION__, func_num_args(), get_defined_vars());
-    return $call->run('get', null, static fn(Store $keys) => $keys->get($key));
+    return $call->run('get', null, static fn(Store $keys) => Host::here()->metrics->read($keys->get($key)));
 }
 
 function ephpm_kv_get_fresh(string $key): ?string
 {
     $call = new Call(__FUNCTION__, func_num_args(), get_defined_vars());
-    return $call->run('get', null, static fn(Store $keys) => $keys->get($key));
+    return $call->run('get', null, static fn(Store $keys) => Host::here()->metrics->read($keys->get($key)));
 }
 
 function ephpm_kv_wait(string $key, int $last_version, int $timeout_ms): array|false
@@ -159,6 +159,13 @@ function ephpm_kv_info(): array
 {
     new Call(__FUNCTION__, func_num_args(), []);
     return Host::here()->info();
+}
+
+function ephpm_kv_count_lookups(int $hits, int $misses): void
+{
+    new Call(__FUNCTION__, func_num_args(), get_defined_vars());
+    Host::here()->metrics->count('ephpm_kv_cache_hits_total', $hits);
+    Host::here()->metrics->count('ephpm_kv_cache_misses_total', $misses);
 }
 
 function ephpm_kv_metrics(): string
@@ -457,8 +464,8 @@ function ephpm_kv_persist(string $key): bool
 
 function ephpm_kv_strlen(string $key): int
 {
-    new Call(__FUNCTION__, func_num_args(), get_defined_vars());
-    return strlen(ephpm_kv_get($key) ?? '');
+    $call = new Call(__FUNCTION__, func_num_args(), get_defined_vars());
+    return $call->run('get', 0, static fn(Store $keys) => strlen($keys->get($key) ?? ''));
 }
 
 function ephpm_kv_type(string $key): string

@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 use kv_node::caller::Why;
 use kv_store::metrics::{Metrics, OP_KINDS, OpKind, Path};
 use kv_store::segment::Segment;
+use kv_store::segment::hits::{self, Counted};
 
 use crate::bridge::lifecycle::fork::pid;
 
@@ -20,11 +21,13 @@ struct ThreadStats {
     why: Cell<Option<Why>>,
     /// By kind: calls that were answered here, and that the segment knows nothing of.
     local: [Cell<u64>; OP_KINDS],
+    /// Hits and misses that the segment knows nothing of.
+    hits: [Cell<u64>; hits::FIELDS.len()],
 }
 
 thread_local! {
     static STATS: ThreadStats = const {
-        ThreadStats { degraded: Cell::new(false), why: Cell::new(None), local: [const { Cell::new(0) }; OP_KINDS] }
+        ThreadStats { degraded: Cell::new(false), why: Cell::new(None), local: [const { Cell::new(0) }; OP_KINDS], hits: [const { Cell::new(0) }; hits::FIELDS.len()] }
     };
 }
 
@@ -44,18 +47,30 @@ pub(crate) fn record(metrics: &Metrics, op: OpKind, path: Path) {
     });
 }
 
+/// Counts hits, or misses, in this thread. Returns whether a flush is due.
+#[inline(always)]
+#[must_use]
+pub fn record_hits(counted: Counted, is_hit: bool, count: u32) -> bool {
+    STATS.with(move |stats| {
+        let cell = &stats.hits[counted as usize + usize::from(!is_hit)];
+        cell.set(cell.get() + u64::from(count));
+        cell.get() >= MANY
+    })
+}
+
 /// Adds this thread's counts to the segment.
-pub(crate) fn flush(metrics: &Metrics) {
+pub(crate) fn flush(segment: &Segment) {
     STATS.with(|stats| {
         for (op, local) in OpKind::ALL.into_iter().zip(&stats.local).filter(|(_, local)| local.get() > 0) {
-            metrics.count(pid() as usize, op, Path::Local, local.take());
+            segment.metrics().count(pid() as usize, op, Path::Local, local.take());
         }
+        segment.appendix().hits.add(pid() as usize, stats.hits.each_ref().map(Cell::take));
     });
 }
 
-/// Discards the counts in a forked child; the parent reports them.
+/// Discards the counts, as a forked child must: the parent reports them.
 pub(crate) fn discard() {
-    STATS.with(|stats| stats.local.iter().for_each(|local| local.set(0)));
+    STATS.with(|stats| stats.local.iter().chain(&stats.hits).for_each(|count| count.set(0)));
 }
 
 /// Whether this thread's last call was answered without the owner.

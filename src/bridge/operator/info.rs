@@ -7,8 +7,10 @@ use kv_store::metrics::{Gauges, KindUsage};
 use kv_store::placement;
 use kv_store::ratelimit::Policy;
 use kv_store::record::Key;
+use kv_store::segment::hits::Counts;
 use kv_store::segment::table::{NodeState, Owner, SLOTS};
 
+use crate::bridge::calls::thread_stats;
 use crate::bridge::host::Host;
 use crate::bridge::lifecycle::launcher::NodeLauncher;
 
@@ -68,9 +70,20 @@ pub struct Info {
     pub snapshot_time: u64,
     /// Why the last snapshot failed; empty after a success.
     pub snapshot_error: String,
+    /// Hits and misses since the segment was made.
+    pub hits: Counts,
 }
 
 impl Host {
+    /// Adds this thread's counts to the segment.
+    #[cold]
+    pub fn flush_counts(&self) {
+        match self.current() {
+            Ok(access) => thread_stats::flush(&access.segment),
+            Err(_) => thread_stats::discard(),
+        }
+    }
+
     /// See [`kv_node::inspect::report_memory`].
     pub fn report_memory(&self, warn: fn(std::fmt::Arguments<'_>)) {
         self.current().into_iter().for_each(|access| kv_node::inspect::report_memory(&access.store, warn));
@@ -114,6 +127,7 @@ impl Host {
             Ok(access) => access,
             Err(reason) => return Info::disabled(reason.to_string()),
         };
+        thread_stats::flush(&access.segment);
         let table = access.segment.table();
         let (stats, snapshot) = (access.store.stats(), &access.segment.annex().snapshot);
         let mut slots = vec![0_u32; table.members.len()];
@@ -164,13 +178,14 @@ impl Host {
             snapshot: snapshot.path.get(),
             snapshot_time: snapshot.current_at_ms.load(Ordering::Relaxed) / 1_000,
             snapshot_error: snapshot.error.get(),
+            hits: access.segment.appendix().hits.totals(),
         }
     }
 
     /// Prometheus text of this host.
     pub fn metrics(&self) -> String {
         let Ok(access) = self.current() else { return String::new() };
-        crate::bridge::calls::thread_stats::flush(access.segment.metrics());
+        thread_stats::flush(&access.segment);
         let table = access.segment.table();
         let (stats, snapshot) = (access.store.stats(), &access.segment.annex().snapshot);
         // A provisional owner queues no hinted handoff for its slots, but its shares wait all the same.
@@ -202,6 +217,7 @@ impl Host {
                 .saturating_add(access.segment.annex().buffer.unresolved.load(Ordering::Relaxed)),
             replication_lag_ms: table.replication_lag_ms.load(Ordering::Relaxed),
         }) + &access.segment.appendix().rules.render()
+            + &access.segment.appendix().hits.render()
     }
 }
 
@@ -227,6 +243,7 @@ impl Info {
             snapshot: String::new(),
             snapshot_time: 0,
             snapshot_error: String::new(),
+            hits: Counts::default(),
         }
     }
 }

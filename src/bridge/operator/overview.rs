@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
-use kv_node::inspect::{self, Action, Answer, Found, Group, Query, Report, Selection, redact};
+use kv_node::inspect::{self, Action, Answer, Found, Group, Query, Report, Selection, Supplement, redact};
 use kv_request_limits::blocks::Target;
 use kv_request_limits::secret::{self, Hide};
 use kv_request_limits::{catalog, change, identity_in};
@@ -27,8 +27,8 @@ pub struct HostReport {
     pub node_id: String,
     /// What it says, or what this host knows in its place.
     pub report: Report,
-    /// Its `ephpm_kv.zone`; empty if it has none, or has not answered.
-    pub zone: String,
+    /// Empty if it has not answered.
+    pub supplement: Supplement,
 }
 
 impl SegmentAccess {
@@ -61,12 +61,12 @@ impl SegmentAccess {
         }
     }
 
-    /// Asks the host with this index in the table for its zone. An earlier release rejects the query, and has none.
-    fn ask_zone(&self, index: usize) -> String {
+    /// Asks the host with this index in the table. An earlier release rejects the query.
+    fn ask_supplement(&self, index: usize) -> Supplement {
         let origin = self.segment.table().members[index].origin.load(Ordering::Relaxed);
-        match self.inspect_by_node(origin, &Query::Zone) {
-            Ok(Answer::Zone(zone)) => zone,
-            _ => String::new(),
+        match self.inspect_by_node(origin, &Query::Supplement) {
+            Ok(Answer::Supplement(supplement)) => supplement,
+            _ => Supplement::default(),
         }
     }
 
@@ -97,14 +97,14 @@ impl Host {
     /// The reports of all hosts in the view, by node id. It does not wait for a join.
     pub fn hosts(&self) -> Vec<HostReport> {
         let Ok(access) = self.current() else { return Vec::new() };
-        thread_stats::flush(access.segment.metrics());
+        thread_stats::flush(&access.segment);
         let describe = |(index, answer): (Option<usize>, _)| {
             let reason =
                 index.and_then(|index| access.segment.annex().member_reasons[index].get()).unwrap_or(Reason::Silent);
-            let zone = match (index, &answer) {
-                (None, _) => access.zone(),
-                (Some(index), Ok(_)) => access.ask_zone(index),
-                (Some(_), Err(_)) => String::new(),
+            let supplement = match (index, &answer) {
+                (None, _) => Supplement { zone: access.zone(), ..Supplement::of(&access.store) },
+                (Some(index), Ok(_)) => access.ask_supplement(index),
+                (Some(_), Err(_)) => Supplement::default(),
             };
             let report = match answer {
                 Ok(Answer::Report(report)) => report,
@@ -115,7 +115,7 @@ impl Host {
                 node_id: index
                     .map_or_else(|| self.node_id(), |index| access.segment.table().members[index].node_id.get()),
                 report,
-                zone,
+                supplement,
             }
         };
         let mut hosts: Vec<HostReport> = access.ask_all(&Query::Report).into_iter().map(describe).collect();

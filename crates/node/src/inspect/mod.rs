@@ -14,6 +14,7 @@ use kv_store::error::Refusal;
 use kv_store::metrics::{OpKind, Path};
 use kv_store::placement;
 use kv_store::record::Key;
+use kv_store::segment::hits::Counts;
 use kv_store::segment::refusals::Refused;
 use kv_store::segment::samples::Totals;
 use kv_store::store::{Store, Versioned};
@@ -37,8 +38,8 @@ pub enum Query {
     Version(Vec<u8>, Vec<u8>, u64),
     /// How many places of a semaphore may have a holder: namespace and name.
     Width(Vec<u8>, Vec<u8>),
-    /// Its `ephpm_kv.zone`.
-    Zone,
+    /// What its report lacks.
+    Supplement,
 }
 
 /// The answer to the [`Query`] of the same name.
@@ -50,7 +51,7 @@ pub enum Answer {
     Report(Report),
     Version(Versioned),
     Width(u32),
-    Zone(String),
+    Supplement(Supplement),
 }
 
 /// A host's account of itself.
@@ -67,6 +68,25 @@ pub struct Report {
     pub history: Vec<(u64, Totals)>,
 }
 
+/// The part of a host's account that came after the bytes of [`Report`] were released.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Supplement {
+    /// Its `ephpm_kv.zone`.
+    pub zone: String,
+    /// Its hits and misses, as in [`Report::history`].
+    pub hit_history: Vec<(u64, Counts)>,
+}
+
+impl Supplement {
+    /// That of this host.
+    pub fn of(store: &Store) -> Self {
+        let hits = &store.segment().appendix().hits;
+        let mut hit_history = hits.samples.list(store.clock().now_ms());
+        hit_history.push((0, hits.totals()));
+        Self { zone: store.segment().annex().zone.get(), hit_history }
+    }
+}
+
 /// Answers a query, with bounded work. Errors: Damaged, Busy; NoOwner if the query is for an owner.
 pub fn answer(store: &Store, query: &Query) -> Result<Answer, Refusal> {
     let (table, annex, now_ms) = (store.segment().table(), store.segment().annex(), store.clock().now_ms());
@@ -80,7 +100,7 @@ pub fn answer(store: &Store, query: &Query) -> Result<Answer, Refusal> {
             Answer::Version(store.versioned(Key { namespace, name }, *last, true)?)
         }
         Query::Width(namespace, name) => Answer::Width(store.semaphore_width(Key { namespace, name })),
-        Query::Zone => Answer::Zone(annex.zone.get()),
+        Query::Supplement => Answer::Supplement(Supplement::of(store)),
         Query::Report => {
             let stats = store.stats();
             Answer::Report(Report {
@@ -109,7 +129,12 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
 /// Samples the host's activity, if that is due. Otherwise it costs a clock read and one load.
 #[inline]
 pub fn sample_if_due(store: &Store) {
-    store.segment().annex().samples.take_if_due(store.clock().now_ms(), || totals(store));
+    let now_ms = store.clock().now_ms();
+    store.segment().annex().samples.take_if_due(now_ms, || {
+        let hits = &store.segment().appendix().hits;
+        hits.samples.take_if_due(now_ms, || hits.totals());
+        totals(store)
+    });
 }
 
 fn totals(store: &Store) -> Totals {

@@ -1,4 +1,4 @@
-//! What a host notes about the limits of requests. It lies behind the bytes of `ephpm_kv.memory`, from layout 9 on.
+//! What the header has no room for. It lies behind the bytes of `ephpm_kv.memory`, from layout 9 on.
 //! Zero is valid for every word, and a page takes memory only when it is used.
 
 use std::fmt::Write;
@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
+use super::hits::Hits;
 use super::published::Bytes;
 use super::running::Running;
 
@@ -24,6 +25,8 @@ const BAN_LINES_MAX: u64 = 60;
 /// The appendix.
 #[repr(C)]
 pub struct Appendix {
+    /// The hits and misses of lookups and reads.
+    pub hits: Hits,
     /// The throttle of the lines about bans.
     pub ban_log: BanLog,
     /// `ephpm_ratelimit_rule_requests_total`

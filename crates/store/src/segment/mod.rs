@@ -10,6 +10,7 @@ mod covers;
 pub mod damage;
 pub mod delays;
 pub mod descriptors;
+pub mod hits;
 pub mod holder;
 pub mod init;
 pub mod lineage;

@@ -12,20 +12,20 @@ pub const FIELDS: [&str; 5] = ["calls", "remote", "degraded", "refused", "memory
 pub type Totals = [u64; FIELDS.len()];
 
 #[repr(C)]
-struct Sample {
+struct Sample<const N: usize> {
     /// Coarse monotonic milliseconds; 0: none.
     at_ms: AtomicU64,
-    totals: [AtomicU64; FIELDS.len()],
+    totals: [AtomicU64; N],
 }
 
-/// The ring. Zero is an empty one.
+/// The ring, with `N` numbers in a sample. Zero is an empty one.
 #[repr(C)]
-pub struct Samples([Sample; KEPT]);
+pub struct Samples<const N: usize = { FIELDS.len() }>([Sample<N>; KEPT]);
 
-impl Samples {
+impl<const N: usize> Samples<N> {
     /// Stores `totals`, unless the current period has its sample.
     #[inline]
-    pub fn take_if_due(&self, now_ms: u64, totals: impl FnOnce() -> Totals) {
+    pub fn take_if_due(&self, now_ms: u64, totals: impl FnOnce() -> [u64; N]) {
         let sample = &self.0[(now_ms / EVERY_MS) as usize % KEPT];
         if sample.at_ms.load(Ordering::Relaxed) / EVERY_MS != now_ms / EVERY_MS {
             sample.totals.iter().zip(totals()).for_each(|(word, total)| word.store(total, Ordering::Relaxed));
@@ -34,8 +34,8 @@ impl Samples {
     }
 
     /// The samples with their age in milliseconds, oldest first.
-    pub fn list(&self, now_ms: u64) -> Vec<(u64, Totals)> {
-        let read = |sample: &Sample| {
+    pub fn list(&self, now_ms: u64) -> Vec<(u64, [u64; N])> {
+        let read = |sample: &Sample<N>| {
             let age_ms = now_ms.checked_sub(sample.at_ms.load(Ordering::Acquire))?;
             (age_ms < now_ms.min(EVERY_MS * (KEPT as u64 - 1)))
                 .then(|| (age_ms, sample.totals.each_ref().map(|word| word.load(Ordering::Relaxed))))
