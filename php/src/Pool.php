@@ -112,6 +112,10 @@ final class Pool implements CacheItemPoolInterface
     /** @param array{mixed}|null $found */
     private function item(string $key, ?array $found): Item
     {
-        return ($this->deferred[$key] ?? null)?->asStored() ?? new Item($key, $found !== null, $found[0] ?? null);
+        if (isset($this->deferred[$key])) {
+            return $this->deferred[$key]->asStored();
+        }
+        Lookups::count($found !== null);
+        return new Item($key, $found !== null, $found[0] ?? null);
     }
 }

@@ -35,7 +35,7 @@ final class SimpleCache implements CacheInterface
 
     public function get($key, $default = null): mixed
     {
-        return ($this->space->get(InvalidKey::check($key)) ?? [$default])[0];
+        return (self::counted($this->space->get(InvalidKey::check($key))) ?? [$default])[0];
     }
 
     /**
@@ -59,7 +59,7 @@ final class SimpleCache implements CacheInterface
             }
             return [$value];
         };
-        if ($found = $read(false)) {
+        if ($found = self::counted($read(false))) {
             return $found[0];
         }
         $old = $stale === 0 ? null : $this->space->get($key);
@@ -84,7 +84,7 @@ final class SimpleCache implements CacheInterface
 
     public function getMultiple($keys, $default = null): iterable
     {
-        $found = $this->space->getMany(self::each($keys));
+        $found = array_map(self::counted(...), $this->space->getMany(self::each($keys)));
         return StringKeys::of(array_map(static fn(?array $it): mixed => ($it ?? [$default])[0], $found));
     }
 
@@ -108,7 +108,17 @@ final class SimpleCache implements CacheInterface
 
     public function has($key): bool
     {
-        return $this->space->get(InvalidKey::check($key)) !== null;
+        return self::counted($this->space->get(InvalidKey::check($key))) !== null;
+    }
+
+    /**
+     * @param array{mixed}|null $found
+     * @return array{mixed}|null
+     */
+    private static function counted(?array $found): ?array
+    {
+        Lookups::count($found !== null);
+        return $found;
     }
 
     /** @return list<string> */

@@ -90,6 +90,19 @@ final class WordPressTest extends TestCase
         $this->assertSame('', $this->log());
     }
 
+    public function testTheHitRateIsThatOfWordPress(): void
+    {
+        $host = $this->start();
+        $totals = "[ephpm_kv_info()['cache_hits'], ephpm_kv_info()['cache_misses']]";
+        $this->ask($host, "wp_cache_set('a', false)");
+        [$hits, $misses] = $this->ask($host, $totals);
+        // The miss of an option leaves a stamp, which the next request reads.
+        $page = "[wp_cache_get('a'), wp_cache_get_multiple(['a', 'b', 'c']), wp_cache_get('none', 'options')]";
+        $this->ask($host, $page);
+        $this->ask($host, $page);
+        $this->assertSame([$hits + 4, $misses + 6], $this->ask($host, $totals));
+    }
+
     public static function interruptions(): array
     {
         $sql = static fn(string $query): string => "\$GLOBALS['wpdb']->query(\"$query\")";

@@ -72,6 +72,16 @@ class WP_Object_Cache
         $this->switch_to_blog($GLOBALS['blog_id'] ?? 1);
     }
 
+    /** Adds this request to the host's hit rate. A page cache ends its request without {@see close()}. */
+    public function __destruct()
+    {
+        if (function_exists('ephpm_kv_count_lookups')) {
+            // Plugins can write to both properties.
+            $fit = static fn(int $count): int => max(0, min(0xffff_ffff, $count));
+            ephpm_kv_count_lookups($fit($this->cache_hits ?? 0), $fit($this->cache_misses ?? 0));
+        }
+    }
+
     public function get($key, $group = 'default', $force = false, &$found = null): mixed
     {
         if (!self::accepts(__METHOD__, $key, $group)) {

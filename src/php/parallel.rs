@@ -15,7 +15,7 @@ use kv_store::record::KeyBuf;
 use kv_store::store::Op;
 
 use super::args::{Parsed, Thrown, in_namespace, value_error};
-use super::functions::{functions, parked};
+use super::functions::{count_read, functions, parked};
 use super::handler::{run, warn};
 use super::multi::{ArrayElement, check_name, each, exception_pending, new_table};
 use super::text::{Shown, StackText};
@@ -84,7 +84,10 @@ fn run_part(
                 // A call of a later part gets a null, which keeps its place in the order.
                 let mut value = ManuallyDrop::new(Zval::new());
                 match answers.get(&at) {
-                    Some(Ok(Answer::Value(Some(text)))) => value.set_zend_string(ZendStr::new(text, false)),
+                    Some(Ok(Answer::Value(text))) => {
+                        count_read(text);
+                        text.iter().for_each(|text| value.set_zend_string(ZendStr::new(text, false)));
+                    }
                     Some(Ok(Answer::Done(done))) => value.set_bool(*done),
                     _ => {}
                 }

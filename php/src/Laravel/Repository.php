@@ -10,6 +10,7 @@ use Illuminate\Cache\Limiters\ConcurrencyLimiterBuilder;
 /** Laravel's repository, in which one process computes a missing value while the others wait. */
 class Repository extends \Illuminate\Cache\Repository
 {
+    use CountsLookups;
     use Pulls;
 
     /** The prefix of the key in which Laravel notes the age of a flexible value. */

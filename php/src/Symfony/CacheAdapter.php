@@ -6,6 +6,7 @@ namespace Ephpm\Kv\Symfony;
 
 use Ephpm\Kv\Calls;
 use Ephpm\Kv\Extension;
+use Ephpm\Kv\Lookups;
 use Ephpm\Kv\Once;
 use Symfony\Component\Cache\Adapter\AbstractAdapter;
 use Symfony\Component\Cache\CacheItem;
@@ -36,12 +37,20 @@ final class CacheAdapter extends AbstractAdapter
     {
         $names = array_map(self::name(...), array_values($ids));
         $stored = $this->fresh ? array_map(Extension::fresh(...), $names) : Extension::many($names);
+        // A fresh read repeats a lookup. Symfony marks the keys of its tags with one of two bytes, by release.
+        foreach ($this->fresh ? [] : $names as $at => $name) {
+            if (!\str_contains($name, "\0") && !\str_contains($name, "\1")) {
+                Lookups::count($stored[$at] !== null);
+            }
+        }
         return array_map($this->marshaller->unmarshall(...), array_filter(array_combine($ids, $stored), is_string(...)));
     }
 
     protected function doHave(string $id): bool
     {
-        return @ephpm_kv_exists(self::name($id));
+        $isHit = @ephpm_kv_exists(self::name($id));
+        Lookups::count($isHit);
+        return $isHit;
     }
 
     protected function doClear(string $namespace): bool

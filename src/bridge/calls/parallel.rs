@@ -34,10 +34,12 @@ pub enum Step {
 
 /// The result of a [`Step`].
 pub enum Answer {
-    /// Of a read. A release has no value.
+    /// Of a read.
     Value(Option<Bytes>),
     /// Of a write: whether it was applied.
     Done(bool),
+    /// Of a release, whose result is not awaited.
+    Sent,
 }
 
 /// Results by the numbers of their steps.
@@ -64,7 +66,7 @@ impl Host {
             thread_stats::set_degraded(false);
             let answer = match (step, replies.remove(&at)) {
                 (Step::Write(op), reply) => self.finish_write(key, op, reply).map(Answer::Done),
-                (Step::UnlockAsync(token), _) => self.unlock_async(key, &token).map(|()| Answer::Value(None)),
+                (Step::UnlockAsync(token), _) => self.unlock_async(key, &token).map(|()| Answer::Sent),
                 (_, Some(reply)) if !reply.degraded => Ok(Answer::Value(reply.state.as_ref().and_then(text_of))),
                 _ if room == 0 && !answers.is_empty() => continue,
                 (Step::Get(read), _) if read.fresh && key.is_session() => {
