@@ -66,7 +66,6 @@ function all_matched(string $pattern, string $text): array
 {
     $matches = [];
     preg_match_all($pattern, $text, $matches, PREG_SET_ORDER);
-    /** @var list<array<string>> */
     return $matches;
 }
 
@@ -109,7 +108,8 @@ final class Samples
  * }
  * @psalm-type Host = array{
  *     node_id: string, version: string, state: string, reason: string, entries: int, memory_used: int,
- *     memory_total: int, history: list<array<string, int|float>>, zone?: string
+ *     memory_total: int, history: list<array<string, int|float>>, zone?: string,
+ *     hit_history?: list<array<string, int|float>>
  * }
  */
 final class Facts
@@ -117,7 +117,7 @@ final class Facts
     /**
      * @param Info $info
      * @param list<Host> $hosts empty if the other hosts were not asked
-     * @param array<?string> $settings the server's entries of php.ini; empty if they are unknown
+     * @param array<string> $settings the server's entries of php.ini; empty if they are unknown
      */
     public function __construct(
         public readonly array $info,
@@ -141,11 +141,75 @@ final class Facts
         return new self(ephpm_kv_info(), $hosts, new Samples(ephpm_kv_metrics()), $hasSettings ? self::settings() : []);
     }
 
-    /** @return array<?string> the entries of this process */
+    /** @return array<string> the entries of this process */
     public static function settings(): array
     {
-        /** @var array<?string> */
-        return ini_get_all('ephpm_kv', false) ?: [];
+        return array_map(strval(...), ini_get_all('ephpm_kv', false) ?: []);
+    }
+}
+
+// ---- php/tools/report/HitRate.php
+/** The hits and misses of lookups in caches, or of reads. */
+final class HitRate
+{
+    /** @param 'cache'|'read' $of */
+    private function __construct(public readonly string $of, public readonly int $hits, public readonly int $misses)
+    {
+    }
+
+    /**
+     * @param 'cache'|'read' $of
+     * @param array<mixed> $from a sample of `hit_history`; empty for the start of the server
+     * @param array<mixed> $to a later one, or ephpm_kv_info()
+     */
+    public static function between(string $of, array $from, array $to): self
+    {
+        $growth = static fn(string $field): int => max(0, (int) ($to[$field] ?? 0) - (int) ($from[$field] ?? 0));
+        return new self($of, $growth("{$of}_hits"), $growth("{$of}_misses"));
+    }
+
+    /**
+     * The rate over a host's history. It is that of reads only if no cache has ever counted there.
+     *
+     * @param list<array<string, int|float>> $history
+     */
+    public static function over(array $history): self
+    {
+        $now = $history[count($history) - 1] ?? [];
+        $of = self::between('cache', [], $now)->share() === null ? 'read' : 'cache';
+        return self::between($of, count($history) > 1 ? $history[0] : [], $now);
+    }
+
+    /** @return array<string, string> this host's totals in words, by title; none for what has not happened */
+    public static function totals(Facts $facts): array
+    {
+        $totals = [];
+        foreach ([self::between('cache', [], $facts->info), self::between('read', [], $facts->info)] as $it) {
+            if ($it->share() !== null) {
+                $misses = number_format($it->misses) . ($it->misses === 1 ? ' miss' : ' misses');
+                $totals[$it->title()] = "{$it->percent()} (" . counted($it->hits, 'hit') . ", $misses)";
+            }
+        }
+        return $totals;
+    }
+
+    public function title(): string
+    {
+        return ucfirst("$this->of hits");
+    }
+
+    /** From 0 to 1; null without a hit or a miss. */
+    public function share(): ?float
+    {
+        $all = $this->hits + $this->misses;
+        return $all === 0 ? null : (float) $this->hits / $all;
+    }
+
+    /** Empty without a hit or a miss. */
+    public function percent(): string
+    {
+        $share = $this->share();
+        return $share === null ? '' : sprintf('%.1F%%', 100 * $share);
     }
 }
 
@@ -276,7 +340,7 @@ function missing_seeds(Facts $facts): iterable
 // ---- php/tools/report/states.php
 // What the hosts say about themselves.
 
-/** Level, trouble and advice, by a pattern for a host's state and its reason. The first match counts. */
+// Level, trouble and advice, by a pattern for a host's state and its reason. The first match counts.
 const STATES = [
     '/^(disabled|missing)/' => [Trouble::HARM, 'ephpm_kv does not work', 'Correct that in php.ini, and reload PHP.'],
     '/paused or dead/' => [
@@ -387,8 +451,7 @@ function mixed_releases(Facts $facts): iterable
 /** @return iterable<int, Trouble> nothing unless a member has a zone */
 function zone_troubles(Facts $facts): iterable
 {
-    $isMember = static fn(array $it): bool => $it['live'] && !$it['client'];
-    $names = array_column(array_filter($facts->info['members'], $isMember), 'node_id');
+    $names = array_column(members($facts, live: true), 'node_id');
     $members = array_filter($facts->hosts, static fn(array $it): bool => in_array($it['node_id'], $names, true));
     $voters = array_filter($members, static fn(array $it): bool => $it['state'] === 'ready');
     // The zone of a silent member is unknown, and it could change the result.
@@ -434,7 +497,7 @@ function zone_troubles(Facts $facts): iterable
 // ---- php/tools/report/memory.php
 // Full memory is normal. This finds what is not.
 
-/** The kinds that an application cannot compute again: the noun for one entry, and the effect of evictions. */
+// The kinds that an application cannot compute again: the noun for one entry, and the effect of evictions.
 const PRECIOUS = [
     'sessions' => ['session', 'Their visitors were logged out.'],
     'limits' => ['limit', 'Their clients started again at zero, so more requests passed.'],
@@ -539,7 +602,7 @@ function snapshot_troubles(Facts $facts): iterable
 // ---- php/tools/report/calls.php
 // Calls that were degraded, and writes that are late or lost.
 
-/** By a metric that should be 0: level, trouble, the noun that it counts, detail and advice. */
+// By a metric that should be 0: level, trouble, the noun that it counts, detail and advice.
 const FAULTS = [
     'shares_pending' => [
         Trouble::WARNING,
@@ -678,8 +741,12 @@ function delivery_troubles(Samples $samples): iterable
 // ---- php/tools/page/access.php
 // The check of password and address.
 
-/** Returns only if the client may see the page. */
-function admit(string $hash, string ...$networks): void
+/**
+ * Returns only if the client may see the page.
+ *
+ * @param array<string> $networks
+ */
+function admit(string $hash, array $networks): void
 {
     if (is_allowed($_SERVER['REMOTE_ADDR'] ?? '', $networks)) {
         return;
@@ -702,10 +769,10 @@ function is_allowed(string $address, array $networks): bool
         return false;
     }
     foreach ($networks as $network) {
-        [$base, $bits] = explode('/', $network, 2) + [1 => (string)(8 * strlen($ip))];
-        $base = @inet_pton($base);
+        $parts = explode('/', $network, 2);
+        $base = @inet_pton($parts[0]);
         $range = ['min_range' => 0, 'max_range' => 8 * strlen($ip)];
-        $bits = filter_var($bits, FILTER_VALIDATE_INT, ['options' => $range]);
+        $bits = filter_var($parts[1] ?? 8 * strlen($ip), FILTER_VALIDATE_INT, ['options' => $range]);
         if ($base === false || strlen($base) !== strlen($ip) || $bits === false) {
             continue;
         }
@@ -893,6 +960,21 @@ final class Graphs
         return self::figure($title, $show(array_pop($rates) ?? 0), $line, 'peak ' . $show($peak));
     }
 
+    /** The share of hits, of a `hit_history`. */
+    public function hits(): string
+    {
+        $whole = HitRate::over($this->history);
+        [$shares, $now] = [[], $whole];
+        foreach ($this->steps as $at => [$from, $to]) {
+            $now = HitRate::between($whole->of, $from, $to);
+            if (($share = $now->share()) !== null) {
+                $shares[$at] = $share;
+            }
+        }
+        $line = $this->line($whole->title(), $shares, 1);
+        return self::figure($whole->title(), $now->percent() ?: '–', $line, 'mean ' . ($whole->percent() ?: '–'));
+    }
+
     public function memory(int $total): string
     {
         $used = array_map(static fn(array $step): int|float => $step[1]['memory_used'], $this->steps);
@@ -938,8 +1020,10 @@ function hosts_section(Facts $facts): string
         $parts[] = '<h3>' . e($host['node_id']) . ' <small>' . e($state) . '</small></h3>';
         if ($host['history'] !== []) {
             $graphs = new Graphs($host['history'], $span);
+            $hits = $host['hit_history'] ?? [];
             $parts[] = '<div class="graphs">'
                 . $graphs->rate('Calls', 'calls')
+                . ($hits ? (new Graphs($hits, $span))->hits() : '')
                 . ($clustered ? $graphs->rate('To other hosts', 'remote') : '')
                 . ($clustered ? $graphs->rate('Degraded', 'degraded', alarming: true) : '')
                 . $graphs->rate('Refused', 'refused')
@@ -989,7 +1073,7 @@ function settings_section(): string
 {
     $rows = [];
     foreach (Facts::settings() as $name => $value) {
-        $rows[$name] = str_contains("$name", 'secret') && ($value ?? '') !== '' ? '(hidden)' : e($value ?? '');
+        $rows[$name] = str_contains("$name", 'secret') && $value !== '' ? '(hidden)' : e($value);
     }
     return section('Settings', labelled($rows));
 }
@@ -1018,6 +1102,7 @@ function search(string $query, string $cursor): string
 {
     $pattern = strpbrk($query, '*?') === false ? addcslashes($query, '[\\') . '*' : $query;
     [$keys, $until] = [[], microtime(true) + 1];
+    // @mago-expect analysis:avoid-catching-error
     try {
         do {
             [$cursor, $page] = ephpm_kv_scan($cursor, $pattern, 50 - count($keys));
@@ -1126,7 +1211,7 @@ function memory_section(Facts $facts): string
 // ---- php/tools/page/calls.php
 // The sections from this host's metrics.
 
-/** The labels of degraded answers and of lost increments, in words. */
+// The labels of degraded answers and of lost increments, in words.
 const CAUSES = [
     'refused' => 'a host refused the connection',
     'silent' => 'a host did not answer in time',
@@ -1142,6 +1227,13 @@ const CAUSES = [
     'unresolved' => 'a host was killed',
     'window_ended' => 'the key had expired (harmless for limits)',
 ];
+
+function hits_section(Facts $facts): string
+{
+    $totals = HitRate::totals($facts);
+    $legend = '<p>Cache hits are what your framework counts. Read hits cover all keys, also those of its helpers.</p>';
+    return $totals ? section('Hits and misses <small>on this host</small>', labelled($totals), $legend) : '';
+}
 
 function operations_section(Samples $samples): string
 {
@@ -1213,7 +1305,7 @@ function serve(): void
     header('Referrer-Policy: no-referrer');
     header("Content-Security-Policy: default-src 'none'; style-src 'nonce-$nonce'; base-uri 'none'; "
         . "form-action 'self'; frame-ancestors 'none'");
-    admit(PASSWORD_HASH, ...ALLOWED_ADDRESSES);
+    admit(PASSWORD_HASH, ALLOWED_ADDRESSES);
     $range = ['min_range' => 1, 'max_range' => 3600];
     $refresh = filter_var(parameter('refresh'), FILTER_VALIDATE_INT, ['options' => $range]);
     if ($refresh !== false) {
@@ -1273,6 +1365,7 @@ function document(string $nonce): string
 function sections(Facts $facts): string
 {
     return hosts_section($facts)
+        . hits_section($facts)
         . keys_section(parameter('q'), parameter('cursor') ?? '0')
         . clients_section()
         . rules_section()

@@ -9,7 +9,7 @@ namespace Ephpm\Kv\Bundle;
 
 use RuntimeException;
 
-/** By generated file: its source, and the text before its opening tag. */
+// By generated file: its source, and the text before its opening tag.
 const BUNDLES = [
     'php/bin/ephpm-kv' => ['php/tools/ephpm-kv.php', "#!/usr/bin/env php\n"],
     'examples/status.php' => ['php/tools/status.php', ''],

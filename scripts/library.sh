@@ -10,17 +10,18 @@ trap 'rm -f "$report"' EXIT
 count() { # The outermost suite sums up the others.
     sed -nE "0,/<testsuite /s/.*<testsuite .* $1=\"([0-9]+)\".*/\1/p" "$report"
 }
-library() { # library OPTION...: PHPUnit in a PHP with these options
+library() { # library GROUP OPTION...: PHPUnit without the tests of that group, in a PHP with these options
     local status bad
     : >"$report"
-    php "$@" -d display_errors=stderr "$(command -v phpunit)" --no-configuration --do-not-cache-result \
-        --bootstrap php/tests/autoload.php --log-junit "$report" php/tests
+    php "${@:2}" -d display_errors=stderr "$(command -v phpunit)" --no-configuration --do-not-cache-result \
+        --bootstrap php/tests/autoload.php --exclude-group "$1" --log-junit "$report" php/tests
     status=$?
     bad=$(($(count errors) + $(count failures) + $(count skipped)))
     add_counts phpunit "$status" "$(($(count tests) - bad))" "$bad"
 }
 
-library -d extension="$PWD/modules/ephpm_kv.so"
-library
+library none -d extension="$PWD/modules/ephpm_kv.so"
+# These tests call only servers of their own, which have the module.
+library servers
 run_suite polyfill "$report" scripts/polyfill.sh
 summary

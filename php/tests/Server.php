@@ -61,6 +61,43 @@ final class Server
         return $last;
     }
 
+    public static function awaitReady(self ...$servers): void
+    {
+        foreach ($servers as $server) {
+            $state = '$it = ephpm_kv_info(); return "$it[state]$it[reason] of " . count($it["members"]);';
+            self::await('/^ready of ' . count($servers) . '$/', static fn(): string => $server->run($state));
+        }
+    }
+
+    /** @return list<string> addresses whose ports are free for TCP and UDP, and below those that the kernel hands out */
+    public static function freeAddresses(int $count): array
+    {
+        for ($held = []; count($held) < $count;) {
+            $address = '127.0.0.1:' . random_int(10_000, 19_999);
+            $sockets = [@stream_socket_server("tcp://$address"), @stream_socket_server("udp://$address", flags: STREAM_SERVER_BIND)];
+            in_array(false, $sockets, true) || $held[$address] = $sockets;
+        }
+        return array_keys($held);
+    }
+
+    /**
+     * Starts web1, web2 and web3 as one cluster, and waits until they are ready.
+     *
+     * @param array<string, string|int> $first further settings of web1
+     * @return list<self>
+     */
+    public static function threeHosts(array $first = []): array
+    {
+        $addresses = self::freeAddresses(3);
+        $common = ['join' => implode(',', $addresses), 'join_wait_ms' => 0, 'timeout_ms' => 1000];
+        $hosts = [];
+        foreach ($addresses as $at => $address) {
+            $hosts[] = new self(['bind' => $address, 'node_id' => 'web' . ($at + 1)] + ($at ? [] : $first) + $common);
+        }
+        self::awaitReady(...$hosts);
+        return $hosts;
+    }
+
     /** Kills the host. Its node is a thread of the same process. */
     public function kill(): void
     {

@@ -15,16 +15,16 @@ final class StatusTest extends TestCase
 {
     public function testKilledHostsAreNamedUntilTheyAreBack(): void
     {
-        $addresses = self::freeAddresses(3);
+        $addresses = Server::freeAddresses(3);
         $start = static fn(int $number, string $name): Server => new Server([
             'bind' => $addresses[$number], 'join' => implode(',', $addresses), 'node_id' => $name, 'join_wait_ms' => 0, 'timeout_ms' => 1000,
         ]);
         [$web1, $web2] = [$start(0, 'web1'), $start(1, 'web2')];
-        self::awaitReady($web1, $web2);
+        Server::awaitReady($web1, $web2);
         $this->assertSays($web1, "Warning: A host of ephpm_kv.join is missing No member is known as $addresses[2]");
 
         $web3 = $start(2, '<i>web3');
-        self::awaitReady($web1, $web2, $web3);
+        Server::awaitReady($web1, $web2, $web3);
         $this->assertSays($web1, 'No trouble');
 
         $web3->kill();
@@ -43,7 +43,7 @@ final class StatusTest extends TestCase
         $this->assertSame(['ready', 'trouble', 'No quorum on web1'], [$json['state'], $json['troubles'][1]['level'], $json['troubles'][1]['what']]);
 
         [$web2, $web3] = [$start(1, 'web2'), $start(2, '<i>web3')];
-        self::awaitReady($web1, $web2, $web3);
+        Server::awaitReady($web1, $web2, $web3);
         $this->assertSays($web1, '(?!.*(gone|Trouble:))');
 
         $web3->kill();
@@ -54,13 +54,13 @@ final class StatusTest extends TestCase
 
     public function testAZoneWithAMajorityIsNamed(): void
     {
-        $addresses = self::freeAddresses(3);
+        $addresses = Server::freeAddresses(3);
         $start = static fn(int $number, string $zone): Server => new Server([
             'bind' => $addresses[$number], 'join' => implode(',', $addresses), 'node_id' => "web$number",
             'zone' => $zone, 'join_wait_ms' => 0, 'timeout_ms' => 1000,
         ]);
         $hosts = array_map($start, [0, 1, 2], ['east', '<i>west', '<i>west']);
-        self::awaitReady(...$hosts);
+        Server::awaitReady(...$hosts);
         $this->assertSays($hosts[0], 'Warning: The loss of zone <i>west would stop .* 2 of 3 members: web1 and web2');
         [$status, $text] = $hosts[0]->command('status');
         $this->assertSame(0, $status);
@@ -89,7 +89,7 @@ final class StatusTest extends TestCase
 
     public function testAHostWithAnotherSecretSaysSo(): void
     {
-        $addresses = self::freeAddresses(2);
+        $addresses = Server::freeAddresses(2);
         $settings = ['join' => implode(',', $addresses), 'join_wait_ms' => 0];
         $hosts = array_map(static fn(string $it): Server => new Server(['bind' => $it, 'secret' => md5($it)] + $settings), $addresses);
         $this->assertSays($hosts[0], 'Trouble: Secrets do not match.*Give all hosts the same secret');
@@ -214,24 +214,5 @@ final class StatusTest extends TestCase
             return $flat($top[1] ?? self::fail($output));
         });
         $this->addToAssertionCount(2);
-    }
-
-    private static function awaitReady(Server ...$servers): void
-    {
-        foreach ($servers as $server) {
-            $state = '$it = ephpm_kv_info(); return "$it[state]$it[reason] of " . count($it["members"]);';
-            Server::await('/^ready of ' . count($servers) . '$/', static fn(): string => $server->run($state));
-        }
-    }
-
-    /** @return list<string> addresses whose ports are free for TCP and UDP, and below those that the kernel hands out */
-    private static function freeAddresses(int $count): array
-    {
-        for ($held = []; count($held) < $count;) {
-            $address = '127.0.0.1:' . random_int(10_000, 19_999);
-            $sockets = [@stream_socket_server("tcp://$address"), @stream_socket_server("udp://$address", flags: STREAM_SERVER_BIND)];
-            in_array(false, $sockets, true) || $held[$address] = $sockets;
-        }
-        return array_keys($held);
     }
 }

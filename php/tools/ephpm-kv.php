@@ -6,7 +6,7 @@ declare(strict_types=1);
 
 namespace Ephpm\Kv\Tools;
 
-/** The file that a PHP with other settings runs again. */
+// The file that a PHP with other settings runs again.
 const SCRIPT = __FILE__;
 
 require __DIR__ . '/command/syntax.php';

@@ -21,6 +21,9 @@ final class HostCommands extends Commands
             rtrim("$info[node_id] is $info[state]: $info[reason]", ': '),
             "snapshot: $snapshot",
         ];
+        foreach (HitRate::totals($facts) as $title => $totals) {
+            $lines[] = lcfirst("$title since the start: $totals");
+        }
         return new Answer([...$info, 'members' => $members->data, 'troubles' => $troubles], implode("\n\n", [
             implode("\n", array_map(shown(...), $lines)),
             paragraphs($troubles) ?: 'no trouble found',
@@ -111,15 +114,20 @@ final class HostCommands extends Commands
     private static function membersOf(Facts $facts): Answer
     {
         $hosts = array_column($facts->hosts, null, 'node_id');
-        $members = array_filter($facts->info['members'], static fn(array $it): bool => $it['live'] || !$it['client']);
-        // Of two members with one name, the first counts.
-        $byName = array_column(array_reverse($members), null, 'node_id');
+        $members = [];
+        foreach ($facts->info['members'] as $member) {
+            if ($member['live'] || !$member['client']) {
+                $members[$member['node_id']] ??= $member;
+            }
+        }
         [$data, $rows] = [[], []];
-        foreach (array_keys($hosts + array_column($members, null, 'node_id')) as $name) {
-            [$host, $member] = [$hosts[$name] ?? null, $byName[$name] ?? null];
+        foreach (array_keys($hosts + $members) as $name) {
+            [$host, $member] = [$hosts[$name] ?? null, $members[$name] ?? null];
             $state = $host['state'] ?? (($member['left'] ?? false) ? 'left' : 'gone');
             $total = $host['memory_total'] ?? 0;
-            $data[] = array_diff_key($host ?? ['state' => $state], ['history' => 0]) + ($member ?? []);
+            $rate = HitRate::over($host['hit_history'] ?? []);
+            $report = array_diff_key($host ?? ['state' => $state], ['history' => 0, 'hit_history' => 0]);
+            $data[] = [...$report, ...($member ?? []), 'recent_hits' => $rate];
             $rows[] = [
                 'node' => $name,
                 'address' => $member['address'] ?? '',
@@ -128,6 +136,8 @@ final class HostCommands extends Commands
                 'slots' => ($member['client'] ?? false) ? 'client' : $member['owner_slots'] ?? '',
                 'entries' => $total ? $host['entries'] ?? 0 : '',
                 'memory' => $total ? bytes($host['memory_used'] ?? 0) . ' of ' . bytes($total) : '',
+                'cache hits 15 min' => $rate->of === 'cache' ? $rate->percent() : '',
+                'read hits 15 min' => $rate->of === 'read' ? $rate->percent() : '',
                 'zone' => $host['zone'] ?? '',
             ];
         }

@@ -37,6 +37,7 @@ final class RuleCommands extends Commands
     public function reset(string $rule, string $client): Answer
     {
         $hadCount = ephpm_ratelimit_reset_rule($rule, self::client($client));
+        // @mago-expect analysis:avoid-catching-error
         try {
             $bans = self::bansIn(ephpm_ratelimit_usage($client));
         } catch (ValueError) {

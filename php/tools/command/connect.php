@@ -8,7 +8,7 @@ namespace Ephpm\Kv\Tools;
 
 use RuntimeException;
 
-/** Set in the PHP that this one starts with other settings. */
+// Set in the PHP that this one starts with other settings.
 const RESTARTED = 'EPHPM_KV_RESTARTED';
 
 /**

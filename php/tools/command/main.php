@@ -28,6 +28,7 @@ function main(array $words): int
     ini_set('memory_limit', '-1');
     set_error_handler(throw_warning(...), E_WARNING);
     error_reporting(E_ALL);
+    // @mago-expect analysis:avoid-catching-error
     try {
         [$command, $arguments, $options] = parse($words);
         // A node of its own would hide the server's faults.
@@ -58,7 +59,9 @@ function main(array $words): int
  */
 function run(string $command, array $arguments, array $options): Answer
 {
-    foreach (GROUPS as $group) {
+    /** @var list<class-string<Commands>> $groups */
+    $groups = GROUPS;
+    foreach ($groups as $group) {
         $method = [new $group($options), $command];
         if (is_callable($method)) {
             /** @var Answer */

@@ -10,7 +10,7 @@ const VERSION = '0.4.0';
 const HELP = <<<'END'
     Usage: ephpm-kv [OPTIONS] COMMAND
 
-      status                    what is wrong, and the members with their versions
+      status                    what is wrong, the hit rate, and the members with their versions
       why [KEY]                 why answers are degraded; ends with 1 if they are
       ping                      whether the server's node answers
       ready                     a probe: ends with 0 if this host has joined and has its copies

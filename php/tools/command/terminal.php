@@ -12,13 +12,19 @@ function table(array $rows, string $ifEmpty = ''): string
     $lines = [];
     foreach (array_keys(array_values($rows)[0] ?? []) as $heading) {
         $cells = [strtoupper($heading), ...array_map(static fn(array $row): string => shown($row[$heading]), $rows)];
-        $widths = array_map(static fn(string $cell): int => (int) preg_match_all('/./u', $cell), $cells);
+        $widths = array_map(width(...), $cells);
         $widest = max(0, ...array_values($widths));
         foreach (array_sum($widths) > strlen($heading) ? $cells : [] as $row => $cell) {
             $lines[$row] = ($lines[$row] ?? '') . str_pad($cell, strlen($cell) + $widest - $widths[$row] + 2);
         }
     }
     return implode("\n", array_map(rtrim(...), $lines)) ?: $ifEmpty;
+}
+
+/** The characters of a text in UTF-8, without the extension mbstring. */
+function width(string $text): int
+{
+    return strlen((string) preg_replace('/[\x80-\xbf]/', '', $text));
 }
 
 /** @param list<string> $items */

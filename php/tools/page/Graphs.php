@@ -38,6 +38,21 @@ final class Graphs
         return self::figure($title, $show(array_pop($rates) ?? 0), $line, 'peak ' . $show($peak));
     }
 
+    /** The share of hits, of a `hit_history`. */
+    public function hits(): string
+    {
+        $whole = HitRate::over($this->history);
+        [$shares, $now] = [[], $whole];
+        foreach ($this->steps as $at => [$from, $to]) {
+            $now = HitRate::between($whole->of, $from, $to);
+            if (($share = $now->share()) !== null) {
+                $shares[$at] = $share;
+            }
+        }
+        $line = $this->line($whole->title(), $shares, 1);
+        return self::figure($whole->title(), $now->percent() ?: '–', $line, 'mean ' . ($whole->percent() ?: '–'));
+    }
+
     public function memory(int $total): string
     {
         $used = array_map(static fn(array $step): int|float => $step[1]['memory_used'], $this->steps);

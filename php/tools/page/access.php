@@ -6,8 +6,12 @@ declare(strict_types=1);
 
 namespace Ephpm\Kv\Tools;
 
-/** Returns only if the client may see the page. */
-function admit(string $hash, string ...$networks): void
+/**
+ * Returns only if the client may see the page.
+ *
+ * @param array<string> $networks
+ */
+function admit(string $hash, array $networks): void
 {
     if (is_allowed($_SERVER['REMOTE_ADDR'] ?? '', $networks)) {
         return;
@@ -30,10 +34,10 @@ function is_allowed(string $address, array $networks): bool
         return false;
     }
     foreach ($networks as $network) {
-        [$base, $bits] = explode('/', $network, 2) + [1 => (string)(8 * strlen($ip))];
-        $base = @inet_pton($base);
+        $parts = explode('/', $network, 2);
+        $base = @inet_pton($parts[0]);
         $range = ['min_range' => 0, 'max_range' => 8 * strlen($ip)];
-        $bits = filter_var($bits, FILTER_VALIDATE_INT, ['options' => $range]);
+        $bits = filter_var($parts[1] ?? 8 * strlen($ip), FILTER_VALIDATE_INT, ['options' => $range]);
         if ($base === false || strlen($base) !== strlen($ip) || $bits === false) {
             continue;
         }

@@ -6,7 +6,7 @@ declare(strict_types=1);
 
 namespace Ephpm\Kv\Tools;
 
-/** The labels of degraded answers and of lost increments, in words. */
+// The labels of degraded answers and of lost increments, in words.
 const CAUSES = [
     'refused' => 'a host refused the connection',
     'silent' => 'a host did not answer in time',
@@ -22,6 +22,13 @@ const CAUSES = [
     'unresolved' => 'a host was killed',
     'window_ended' => 'the key had expired (harmless for limits)',
 ];
+
+function hits_section(Facts $facts): string
+{
+    $totals = HitRate::totals($facts);
+    $legend = '<p>Cache hits are what your framework counts. Read hits cover all keys, also those of its helpers.</p>';
+    return $totals ? section('Hits and misses <small>on this host</small>', labelled($totals), $legend) : '';
+}
 
 function operations_section(Samples $samples): string
 {

@@ -17,8 +17,10 @@ function hosts_section(Facts $facts): string
         $parts[] = '<h3>' . e($host['node_id']) . ' <small>' . e($state) . '</small></h3>';
         if ($host['history'] !== []) {
             $graphs = new Graphs($host['history'], $span);
+            $hits = $host['hit_history'] ?? [];
             $parts[] = '<div class="graphs">'
                 . $graphs->rate('Calls', 'calls')
+                . ($hits ? (new Graphs($hits, $span))->hits() : '')
                 . ($clustered ? $graphs->rate('To other hosts', 'remote') : '')
                 . ($clustered ? $graphs->rate('Degraded', 'degraded', alarming: true) : '')
                 . $graphs->rate('Refused', 'refused')
@@ -68,7 +70,7 @@ function settings_section(): string
 {
     $rows = [];
     foreach (Facts::settings() as $name => $value) {
-        $rows[$name] = str_contains("$name", 'secret') && ($value ?? '') !== '' ? '(hidden)' : e($value ?? '');
+        $rows[$name] = str_contains("$name", 'secret') && $value !== '' ? '(hidden)' : e($value);
     }
     return section('Settings', labelled($rows));
 }

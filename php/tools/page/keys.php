@@ -28,6 +28,7 @@ function search(string $query, string $cursor): string
 {
     $pattern = strpbrk($query, '*?') === false ? addcslashes($query, '[\\') . '*' : $query;
     [$keys, $until] = [[], microtime(true) + 1];
+    // @mago-expect analysis:avoid-catching-error
     try {
         do {
             [$cursor, $page] = ephpm_kv_scan($cursor, $pattern, 50 - count($keys));

@@ -14,7 +14,7 @@ function serve(): void
     header('Referrer-Policy: no-referrer');
     header("Content-Security-Policy: default-src 'none'; style-src 'nonce-$nonce'; base-uri 'none'; "
         . "form-action 'self'; frame-ancestors 'none'");
-    admit(PASSWORD_HASH, ...ALLOWED_ADDRESSES);
+    admit(PASSWORD_HASH, ALLOWED_ADDRESSES);
     $range = ['min_range' => 1, 'max_range' => 3600];
     $refresh = filter_var(parameter('refresh'), FILTER_VALIDATE_INT, ['options' => $range]);
     if ($refresh !== false) {
@@ -74,6 +74,7 @@ function document(string $nonce): string
 function sections(Facts $facts): string
 {
     return hosts_section($facts)
+        . hits_section($facts)
         . keys_section(parameter('q'), parameter('cursor') ?? '0')
         . clients_section()
         . rules_section()

@@ -16,7 +16,8 @@ namespace Ephpm\Kv\Tools;
  * }
  * @psalm-type Host = array{
  *     node_id: string, version: string, state: string, reason: string, entries: int, memory_used: int,
- *     memory_total: int, history: list<array<string, int|float>>, zone?: string
+ *     memory_total: int, history: list<array<string, int|float>>, zone?: string,
+ *     hit_history?: list<array<string, int|float>>
  * }
  */
 final class Facts
@@ -24,7 +25,7 @@ final class Facts
     /**
      * @param Info $info
      * @param list<Host> $hosts empty if the other hosts were not asked
-     * @param array<?string> $settings the server's entries of php.ini; empty if they are unknown
+     * @param array<string> $settings the server's entries of php.ini; empty if they are unknown
      */
     public function __construct(
         public readonly array $info,
@@ -48,10 +49,9 @@ final class Facts
         return new self(ephpm_kv_info(), $hosts, new Samples(ephpm_kv_metrics()), $hasSettings ? self::settings() : []);
     }
 
-    /** @return array<?string> the entries of this process */
+    /** @return array<string> the entries of this process */
     public static function settings(): array
     {
-        /** @var array<?string> */
-        return ini_get_all('ephpm_kv', false) ?: [];
+        return array_map(strval(...), ini_get_all('ephpm_kv', false) ?: []);
     }
 }

@@ -9,6 +9,7 @@ namespace Ephpm\Kv\Tools;
 require __DIR__ . '/words.php';
 require __DIR__ . '/Samples.php';
 require __DIR__ . '/Facts.php';
+require __DIR__ . '/HitRate.php';
 require __DIR__ . '/Trouble.php';
 require __DIR__ . '/troubles.php';
 require __DIR__ . '/members.php';

@@ -6,7 +6,7 @@ declare(strict_types=1);
 
 namespace Ephpm\Kv\Tools;
 
-/** By a metric that should be 0: level, trouble, the noun that it counts, detail and advice. */
+// By a metric that should be 0: level, trouble, the noun that it counts, detail and advice.
 const FAULTS = [
     'shares_pending' => [
         Trouble::WARNING,

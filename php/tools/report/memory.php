@@ -6,7 +6,7 @@ declare(strict_types=1);
 
 namespace Ephpm\Kv\Tools;
 
-/** The kinds that an application cannot compute again: the noun for one entry, and the effect of evictions. */
+// The kinds that an application cannot compute again: the noun for one entry, and the effect of evictions.
 const PRECIOUS = [
     'sessions' => ['session', 'Their visitors were logged out.'],
     'limits' => ['limit', 'Their clients started again at zero, so more requests passed.'],

@@ -6,7 +6,7 @@ declare(strict_types=1);
 
 namespace Ephpm\Kv\Tools;
 
-/** Level, trouble and advice, by a pattern for a host's state and its reason. The first match counts. */
+// Level, trouble and advice, by a pattern for a host's state and its reason. The first match counts.
 const STATES = [
     '/^(disabled|missing)/' => [Trouble::HARM, 'ephpm_kv does not work', 'Correct that in php.ini, and reload PHP.'],
     '/paused or dead/' => [

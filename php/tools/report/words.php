@@ -47,6 +47,5 @@ function all_matched(string $pattern, string $text): array
 {
     $matches = [];
     preg_match_all($pattern, $text, $matches, PREG_SET_ORDER);
-    /** @var list<array<string>> */
     return $matches;
 }

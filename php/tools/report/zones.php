@@ -7,8 +7,7 @@ namespace Ephpm\Kv\Tools;
 /** @return iterable<int, Trouble> nothing unless a member has a zone */
 function zone_troubles(Facts $facts): iterable
 {
-    $isMember = static fn(array $it): bool => $it['live'] && !$it['client'];
-    $names = array_column(array_filter($facts->info['members'], $isMember), 'node_id');
+    $names = array_column(members($facts, live: true), 'node_id');
     $members = array_filter($facts->hosts, static fn(array $it): bool => in_array($it['node_id'], $names, true));
     $voters = array_filter($members, static fn(array $it): bool => $it['state'] === 'ready');
     // The zone of a silent member is unknown, and it could change the result.
