@@ -89,6 +89,8 @@ test)
     want "libapache2-mod-php$version" has_file '/usr/lib/apache2/modules/libphp*.so'
     want "php$version-opcache" extension_file opcache
     want chromium has chromium
+    # With promtool: the alerts and the dashboard. It only recommends an exporter, so none is installed.
+    want prometheus has prometheus
     want nftables has nft
     # ip: hosts in network namespaces.
     want iproute2 has ip
@@ -176,6 +178,8 @@ if ((${#need[@]})); then
     fi
     apt-get update "${apt[@]}" >&2
     apt-get install -y --no-install-recommends "${apt[@]}" "${need[@]}" >&2
+    # After the next boot it would listen on all addresses.
+    [[ " ${need[*]} " != *" prometheus "* ]] || update-rc.d prometheus disable >&2
 fi
 
 php -n -r 'exit(function_exists("pcntl_fork") ? 0 : 1);' ||
