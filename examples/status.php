@@ -169,28 +169,28 @@ final class HitRate
     }
 
     /**
-     * The rate over a host's history. It is that of reads only if no cache has ever counted there.
+     * The rate since the start. It is that of reads only if no cache has counted: reads include a cache's helpers.
      *
-     * @param list<array<string, int|float>> $history
+     * @param array<mixed> $now a sample of `hit_history`, or ephpm_kv_info()
      */
+    public static function until(array $now): self
+    {
+        $cache = self::between('cache', [], $now);
+        return $cache->share() === null ? self::between('read', [], $now) : $cache;
+    }
+
+    /** @param list<array<string, int|float>> $history a host's `hit_history` */
     public static function over(array $history): self
     {
         $now = $history[count($history) - 1] ?? [];
-        $of = self::between('cache', [], $now)->share() === null ? 'read' : 'cache';
-        return self::between($of, count($history) > 1 ? $history[0] : [], $now);
+        return self::between(self::until($now)->of, count($history) > 1 ? $history[0] : [], $now);
     }
 
-    /** @return array<string, string> this host's totals in words, by title; none for what has not happened */
-    public static function totals(Facts $facts): array
+    /** The percentage with both counts. */
+    public function words(): string
     {
-        $totals = [];
-        foreach ([self::between('cache', [], $facts->info), self::between('read', [], $facts->info)] as $it) {
-            if ($it->share() !== null) {
-                $misses = number_format($it->misses) . ($it->misses === 1 ? ' miss' : ' misses');
-                $totals[$it->title()] = "{$it->percent()} (" . counted($it->hits, 'hit') . ", $misses)";
-            }
-        }
-        return $totals;
+        $misses = number_format($this->misses) . ($this->misses === 1 ? ' miss' : ' misses');
+        return "{$this->percent()} (" . counted($this->hits, 'hit') . ", $misses)";
     }
 
     public function title(): string
@@ -1034,6 +1034,10 @@ function hosts_section(Facts $facts): string
     foreach (members($facts, live: false) as $member) {
         $parts[] = '<h3>' . e($member['node_id']) . ' <small class="bad">gone</small></h3>';
     }
+    $rate = HitRate::until($facts->info);
+    if ($rate->share() !== null) {
+        $parts[] = "<p>{$rate->title()} of this host since its start: {$rate->words()}</p>";
+    }
     return section('Hosts <small>in the last ' . duration($span) . '</small>', ...$parts);
 }
 
@@ -1228,13 +1232,6 @@ const CAUSES = [
     'window_ended' => 'the key had expired (harmless for limits)',
 ];
 
-function hits_section(Facts $facts): string
-{
-    $totals = HitRate::totals($facts);
-    $legend = '<p>Cache hits are what your framework counts. Read hits cover all keys, also those of its helpers.</p>';
-    return $totals ? section('Hits and misses <small>on this host</small>', labelled($totals), $legend) : '';
-}
-
 function operations_section(Samples $samples): string
 {
     $html = '<thead><tr><th>Operation</th><th class="number">Here</th><th class="number">At the owner</th>'
@@ -1365,7 +1362,6 @@ function document(string $nonce): string
 function sections(Facts $facts): string
 {
     return hosts_section($facts)
-        . hits_section($facts)
         . keys_section(parameter('q'), parameter('cursor') ?? '0')
         . clients_section()
         . rules_section()

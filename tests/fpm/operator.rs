@@ -285,5 +285,5 @@ fn a_browser_shows_keys_clients_and_graphs_and_users_text_stays_text() {
     let _ = (server.kill(), server.wait());
     let counts = ["data-label=\"Owner\"", "data-label=\"Rule\"", "<svg", "&lt;***", "<img", id.trim_matches('"')]
         .map(|text| both.matches(text).count());
-    assert_eq!(counts, [61, 20, 20, 1, 0, 0], "{both}");
+    assert_eq!(counts, [61, 20, 24, 1, 0, 0], "{both}");
 }

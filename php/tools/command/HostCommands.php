@@ -21,8 +21,9 @@ final class HostCommands extends Commands
             rtrim("$info[node_id] is $info[state]: $info[reason]", ': '),
             "snapshot: $snapshot",
         ];
-        foreach (HitRate::totals($facts) as $title => $totals) {
-            $lines[] = lcfirst("$title since the start: $totals");
+        $rate = HitRate::until($info);
+        if ($rate->share() !== null) {
+            $lines[] = "$rate->of hits since the start: {$rate->words()}";
         }
         return new Answer([...$info, 'members' => $members->data, 'troubles' => $troubles], implode("\n\n", [
             implode("\n", array_map(shown(...), $lines)),

@@ -23,13 +23,6 @@ const CAUSES = [
     'window_ended' => 'the key had expired (harmless for limits)',
 ];
 
-function hits_section(Facts $facts): string
-{
-    $totals = HitRate::totals($facts);
-    $legend = '<p>Cache hits are what your framework counts. Read hits cover all keys, also those of its helpers.</p>';
-    return $totals ? section('Hits and misses <small>on this host</small>', labelled($totals), $legend) : '';
-}
-
 function operations_section(Samples $samples): string
 {
     $html = '<thead><tr><th>Operation</th><th class="number">Here</th><th class="number">At the owner</th>'

@@ -31,6 +31,10 @@ function hosts_section(Facts $facts): string
     foreach (members($facts, live: false) as $member) {
         $parts[] = '<h3>' . e($member['node_id']) . ' <small class="bad">gone</small></h3>';
     }
+    $rate = HitRate::until($facts->info);
+    if ($rate->share() !== null) {
+        $parts[] = "<p>{$rate->title()} of this host since its start: {$rate->words()}</p>";
+    }
     return section('Hosts <small>in the last ' . duration($span) . '</small>', ...$parts);
 }
 

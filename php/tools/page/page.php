@@ -74,7 +74,6 @@ function document(string $nonce): string
 function sections(Facts $facts): string
 {
     return hosts_section($facts)
-        . hits_section($facts)
         . keys_section(parameter('q'), parameter('cursor') ?? '0')
         . clients_section()
         . rules_section()

@@ -24,28 +24,28 @@ final class HitRate
     }
 
     /**
-     * The rate over a host's history. It is that of reads only if no cache has ever counted there.
+     * The rate since the start. It is that of reads only if no cache has counted: reads include a cache's helpers.
      *
-     * @param list<array<string, int|float>> $history
+     * @param array<mixed> $now a sample of `hit_history`, or ephpm_kv_info()
      */
+    public static function until(array $now): self
+    {
+        $cache = self::between('cache', [], $now);
+        return $cache->share() === null ? self::between('read', [], $now) : $cache;
+    }
+
+    /** @param list<array<string, int|float>> $history a host's `hit_history` */
     public static function over(array $history): self
     {
         $now = $history[count($history) - 1] ?? [];
-        $of = self::between('cache', [], $now)->share() === null ? 'read' : 'cache';
-        return self::between($of, count($history) > 1 ? $history[0] : [], $now);
+        return self::between(self::until($now)->of, count($history) > 1 ? $history[0] : [], $now);
     }
 
-    /** @return array<string, string> this host's totals in words, by title; none for what has not happened */
-    public static function totals(Facts $facts): array
+    /** The percentage with both counts. */
+    public function words(): string
     {
-        $totals = [];
-        foreach ([self::between('cache', [], $facts->info), self::between('read', [], $facts->info)] as $it) {
-            if ($it->share() !== null) {
-                $misses = number_format($it->misses) . ($it->misses === 1 ? ' miss' : ' misses');
-                $totals[$it->title()] = "{$it->percent()} (" . counted($it->hits, 'hit') . ", $misses)";
-            }
-        }
-        return $totals;
+        $misses = number_format($this->misses) . ($this->misses === 1 ? ' miss' : ' misses');
+        return "{$this->percent()} (" . counted($this->hits, 'hit') . ", $misses)";
     }
 
     public function title(): string
