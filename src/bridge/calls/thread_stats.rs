@@ -27,7 +27,12 @@ struct ThreadStats {
 
 thread_local! {
     static STATS: ThreadStats = const {
-        ThreadStats { degraded: Cell::new(false), why: Cell::new(None), local: [const { Cell::new(0) }; OP_KINDS], hits: [const { Cell::new(0) }; hits::FIELDS.len()] }
+        ThreadStats {
+            degraded: Cell::new(false),
+            why: Cell::new(None),
+            local: [const { Cell::new(0) }; OP_KINDS],
+            hits: [const { Cell::new(0) }; hits::FIELDS.len()],
+        }
     };
 }
 
