@@ -355,6 +355,35 @@ function ephpm_kv_count_lookups(int $hits, int $misses): void {}
 function ephpm_kv_forget(array $node_ids): bool {}
 
 /**
+ * Has every live host write its snapshot now, and waits up to 80 s for that.
+ *
+ * @return list<array{node_id: string, file: string, error: string}> each host has a file or an error
+ */
+function ephpm_kv_save(): array {}
+
+/**
+ * A page of the keys of all namespaces, read at their owners. It works only on the command line.
+ *
+ * @param string $cursor first "0", then that of the previous page
+ * @return array{string, list<array{namespace: string, kind: string, key: string, value: string, expires: ?int}>}|false
+ *     the next cursor ("0" at the end) and the records; `expires` is in milliseconds since 1970. False, with a warning,
+ *     if an owner is unreachable for 5 s, or keys have moved since the first page
+ * @throws ValueError if the cursor is not from this function
+ */
+function ephpm_kv_export(string $cursor = "0"): array|false {}
+
+/**
+ * Writes records of {@see ephpm_kv_export()} at their owners. It works only on the command line.
+ *
+ * @param array<array{namespace: string, kind: string, key: string, value: string, expires: ?int}> $records
+ * @param string $mode "add" leaves existing keys alone, "replace" overwrites them, and "check" writes nothing
+ * @return list<string>|false for each record "written", "exists", "missing", "expired", or the text of a refusal.
+ *     False, with a warning, if an owner is unreachable for 5 s; some records may be written then
+ * @throws ValueError if the mode is unknown, or a record is invalid or a lock
+ */
+function ephpm_kv_import(array $records, string $mode = "add"): array|false {}
+
+/**
  * Decides whether one more hit is within a limit and counts it if it is, in one atomic step at the key's owner: all hosts
  * together allow no more, unless an answer is degraded. A hit that is not allowed is not counted. Limits are apart from the keys
  * of other functions, and ephpm_kv_flush_all() leaves them alone. Only a flood of limits evicts limits, the least used first.

@@ -22,7 +22,8 @@ use super::multi::each;
 use super::text::StackText;
 use super::value::PhpValue;
 use super::{
-    bans, check, counters, ffi, host, info, ini, inspect, limit, locks, multi, parallel, request_limits, rules, strings,
+    bans, check, counters, ffi, host, info, ini, inspect, limit, locks, multi, parallel, request_limits, rules,
+    strings, transfer,
 };
 use crate::bridge::record_hits;
 
@@ -42,6 +43,9 @@ const HITS: Parameter = Parameter(c"hits", INT, None);
 const MISSES: Parameter = Parameter(c"misses", INT, None);
 const NODE_IDS: Parameter = Parameter(c"node_ids", ARRAY, None);
 const CURSOR: Parameter = Parameter(c"cursor", STRING | INT, Some(c"\"0\""));
+const TEXT_CURSOR: Parameter = Parameter(c"cursor", STRING, Some(c"\"0\""));
+const RECORDS: Parameter = Parameter(c"records", ARRAY, None);
+const MODE: Parameter = Parameter(c"mode", STRING, Some(c"\"add\""));
 const PATTERN: Parameter = Parameter(c"pattern", STRING, Some(c"\"*\""));
 const PATTERN_OR_NULL: Parameter = Parameter(c"pattern", STRING | NULL, Some(c"\"*\""));
 const KEYS: Parameter = Parameter(c"keys", ARRAY, None);
@@ -115,6 +119,9 @@ pub static FUNCTIONS: &[Function] = table! {
     c"ephpm_kv_metrics", metrics, [], STRING;
     c"ephpm_kv_count_lookups", count_lookups, [HITS, MISSES], VOID;
     c"ephpm_kv_forget", forget, [NODE_IDS], BOOL;
+    c"ephpm_kv_save", transfer::save, [], ARRAY;
+    c"ephpm_kv_export", transfer::export, [TEXT_CURSOR], ARRAY | FALSE;
+    c"ephpm_kv_import", transfer::import, [RECORDS, MODE], ARRAY | FALSE;
     c"ephpm_ratelimit", limit::ratelimit, [KEY, LIMIT, WINDOW, COST, POLICY], ARRAY;
     c"ephpm_ratelimit_peek", limit::peek, [KEY, LIMIT, WINDOW, POLICY], ARRAY;
     c"ephpm_ratelimit_multi", limit::multi, [RULES], ARRAY;

@@ -34,6 +34,7 @@ mod server_object;
 mod session;
 mod strings;
 mod text;
+mod transfer;
 mod ttl;
 mod unlimited_server;
 mod value;

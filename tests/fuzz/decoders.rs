@@ -232,4 +232,7 @@ pub fn queries(data: &[u8]) {
         return assert!(matches!(query, inspect::Query::Version(..)));
     };
     assert_eq!(inspect::decode(&inspect::encode(&answer)), Some(answer));
+    if matches!(query, inspect::Query::Import(..)) {
+        store.verify().expect("a sound store");
+    }
 }

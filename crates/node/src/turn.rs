@@ -25,7 +25,7 @@ pub fn key_of(lock: Key<'_>) -> KeyBuf {
 }
 
 /// Whether `key` is the turn of a lock.
-pub(crate) fn is_key(key: Key<'_>) -> bool {
+pub fn is_key(key: Key<'_>) -> bool {
     key.semaphore().is_some() && key.name.ends_with(b"}:next")
 }
 

@@ -180,6 +180,26 @@ function ephpm_kv_lock_token(): string
     return Kind::TOKEN . bin2hex(random_bytes(8));
 }
 
+function ephpm_kv_save(): array
+{
+    new Call(__FUNCTION__, func_num_args(), []);
+    return [['node_id' => ephpm_kv_info()['node_id'], 'file' => '', 'error' => 'PHP lacks the extension ephpm_kv']];
+}
+
+function ephpm_kv_export(string $cursor = "0"): array|false
+{
+    new Call(__FUNCTION__, func_num_args(), get_defined_vars());
+    trigger_error('ephpm_kv_export(): cannot go on: PHP lacks the extension ephpm_kv', E_USER_WARNING);
+    return false;
+}
+
+function ephpm_kv_import(array $records, string $mode = "add"): array|false
+{
+    new Call(__FUNCTION__, func_num_args(), get_defined_vars());
+    trigger_error('ephpm_kv_import(): cannot go on: PHP lacks the extension ephpm_kv', E_USER_WARNING);
+    return false;
+}
+
 function ephpm_kv_forget(array $node_ids): bool
 {
     $call = new Call(__FUNCTION__, func_num_args(), get_defined_vars());

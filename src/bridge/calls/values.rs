@@ -46,7 +46,7 @@ impl Host {
     }
 
     /// Like [`Self::get_at_owner`], with the whole state.
-    pub(super) fn state_at_owner(&self, key: Key<'_>) -> Result<Option<State>, Refusal> {
+    pub(crate) fn state_at_owner(&self, key: Key<'_>) -> Result<Option<State>, Refusal> {
         let state = self.access()?.state(key, Read::FRESH_VALUE)?;
         // A caller that took a placeholder for a missing key would repeat its `cas` without end.
         let lacks_bytes = matches!(state, Some(State { body: Body::Placeholder { .. }, .. }));

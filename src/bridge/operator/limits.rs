@@ -55,7 +55,7 @@ pub struct ListedChange {
 }
 
 /// For how long the index must find a change. It is within the longest TTL, so that not every change must renew it.
-fn index_ms(ttl_ms: Option<u64>) -> u64 {
+pub(super) fn index_ms(ttl_ms: Option<u64>) -> u64 {
     ttl_ms.unwrap_or(WINDOW_MS_MAX).min(WINDOW_MS_MAX - 86_400_000)
 }
 

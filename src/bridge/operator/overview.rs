@@ -33,7 +33,7 @@ pub struct HostReport {
 
 impl SegmentAccess {
     /// The answers of this host and of all others in the view, the latter with their index in the table.
-    fn ask_all(&self, query: &Query) -> Vec<(Option<usize>, Result<Answer, NoAnswer>)> {
+    pub(super) fn ask_all(&self, query: &Query) -> Vec<(Option<usize>, Result<Answer, NoAnswer>)> {
         let mut answers = vec![(None, inspect::answer(&self.store, query).map_err(|_| NoAnswer::Unreachable))];
         for (index, member) in self.segment.table().members.iter().enumerate().filter(|_| self.clustered) {
             let origin = member.origin.load(Ordering::Relaxed);

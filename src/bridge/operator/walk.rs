@@ -39,10 +39,10 @@ pub enum Scope {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Cursor {
     /// The segment that is being walked.
-    origin: u64,
-    position: u64,
+    pub(super) origin: u64,
+    pub(super) position: u64,
     /// A hash of all slots' terms in a walk over the owners; 0: the walk covers one segment.
-    owners: u64,
+    pub(super) owners: u64,
 }
 
 impl Cursor {
@@ -263,7 +263,7 @@ impl SegmentAccess {
     }
 
     /// A hash of the slots' terms; `None`: a slot has no reachable owner.
-    fn owners(&self) -> Option<u64> {
+    pub(super) fn owners(&self) -> Option<u64> {
         let table = self.segment.table();
         let reachable = table.members.each_ref().map(|member| member.takes_calls());
         let term = |slot| {

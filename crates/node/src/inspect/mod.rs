@@ -8,7 +8,10 @@ mod memory_log;
 mod page;
 mod pattern;
 mod redact;
+pub mod transfer;
 mod usage;
+
+use std::sync::atomic::Ordering::SeqCst;
 
 use kv_store::error::Refusal;
 use kv_store::metrics::{OpKind, Path};
@@ -23,6 +26,7 @@ pub use page::{Action, Found, Page, PageQuery, Selection};
 pub use redact::{MASK, redact};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use transfer::{Imported, Mode, Record};
 pub use usage::{Group, usage};
 
 /// A question to one host.
@@ -40,6 +44,17 @@ pub enum Query {
     Width(Vec<u8>, Vec<u8>),
     /// What its report lacks.
     Supplement,
+    /// The next records of the slots that it owns.
+    Export {
+        /// Where the walk goes on; first 0.
+        position: u64,
+        /// The [digest](transfer::digest_of_slots) of the slots that the caller expects there.
+        slots: u64,
+    },
+    /// Imports records that it owns.
+    Import(Vec<Record>, Mode),
+    /// Requests a snapshot, or asks about the request with this number.
+    Save(Option<u64>),
 }
 
 /// The answer to the [`Query`] of the same name.
@@ -52,6 +67,22 @@ pub enum Answer {
     Version(Versioned),
     Width(u32),
     Supplement(Supplement),
+    Export(Vec<Record>, Option<u64>),
+    Import(Vec<Imported>),
+    Save(Saving),
+}
+
+/// How far a requested snapshot is.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Saving {
+    /// The number of the request.
+    pub request: u64,
+    /// A write that began after the request has ended.
+    pub has_ended: bool,
+    /// The path; empty: the host writes no snapshots.
+    pub file: String,
+    /// Why the last write failed; empty after a success.
+    pub error: String,
 }
 
 /// A host's account of itself.
@@ -101,6 +132,18 @@ pub fn answer(store: &Store, query: &Query) -> Result<Answer, Refusal> {
         }
         Query::Width(namespace, name) => Answer::Width(store.semaphore_width(Key { namespace, name })),
         Query::Supplement => Answer::Supplement(Supplement::of(store)),
+        Query::Export { position, slots } => {
+            let (records, next) = transfer::export(store, *position, *slots)?;
+            Answer::Export(records, next)
+        }
+        Query::Import(records, mode) => Answer::Import(transfer::import(store, records, *mode)?),
+        Query::Save(_) if store.segment().is_damaged() => return Err(Refusal::Damaged),
+        Query::Save(request) => {
+            let (appendix, status) = (store.segment().appendix(), &annex.snapshot);
+            let request = request.unwrap_or_else(|| appendix.saves_requested.fetch_add(1, SeqCst).wrapping_add(1));
+            let has_ended = appendix.saves_ended.load(SeqCst) >= request;
+            Answer::Save(Saving { request, has_ended, file: status.path.get(), error: status.error.get() })
+        }
         Query::Report => {
             let stats = store.stats();
             Answer::Report(Report {

@@ -16,7 +16,7 @@ use super::redact::{LOOKUP_WORK, redact};
 use crate::turn;
 
 /// The work of one page, in entries. It takes about a millisecond, and its keys fit in a frame.
-const BUDGET: usize = 8_192;
+pub(super) const BUDGET: usize = 8_192;
 
 /// The keys that a walk selects in its namespace.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -188,8 +188,13 @@ fn user_of(store: &Store, key: Key<'_>) -> Result<Vec<u8>, Refusal> {
 }
 
 fn delete(store: &Store, key: Key<'_>) -> Result<bool, Refusal> {
+    store.del(key, owner_role(store, key)?)
+}
+
+/// Error: NoOwner, unless this host owns `key` under the lease.
+pub(super) fn owner_role(store: &Store, key: Key<'_>) -> Result<WriteRole, Refusal> {
     let table = store.segment().table();
     let own_term = || table.own_term(placement::slot(key.name)).filter(|_| table.holds_lease(store.clock().now_ms()));
     let term = if store.options().clustered { own_term().ok_or(Refusal::NoOwner)? } else { Term::NONE };
-    store.del(key, WriteRole::Owner { term })
+    Ok(WriteRole::Owner { term })
 }

@@ -33,6 +33,10 @@ pub struct Appendix {
     pub rules: RuleCounts,
     /// The requests that use a budget of worker time.
     pub running: Running,
+    /// How many snapshots `ephpm_kv_save()` has requested.
+    pub saves_requested: AtomicU64,
+    /// How many of those requests came before the last write that has ended, also with an error.
+    pub saves_ended: AtomicU64,
 }
 
 /// One throttle for all processes of the host.

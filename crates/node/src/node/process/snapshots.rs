@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 
 use super::log::LogSink;
 
-/// Time between two checks of whether the cluster wants a snapshot early.
+/// Time between two checks of whether the cluster or an operator wants a snapshot early.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// The pause after each block. Without it, the scheduler would interrupt the thread while it holds a shard.
 const PAUSE: Duration = Duration::from_micros(200);
@@ -104,26 +104,32 @@ fn write_until_stopped(snapshots: &Snapshots, requested: &Receiver<oneshot::Send
     let annex = snapshots.store.segment().annex();
     let has_file = annex.snapshot.current_at_ms.load(Ordering::Relaxed) != 0;
     let mut must_replace = in_cluster && has_file && snapshots.store.stats().pending != 0;
+    let appendix = snapshots.store.segment().appendix();
     loop {
-        let most = if in_cluster { LOOK_EVERY } else { interval };
         let sleep = match interval {
-            Duration::ZERO if must_replace => LOOK_EVERY,
-            Duration::ZERO => Duration::MAX,
-            _ => due.saturating_duration_since(Instant::now()).min(most),
+            Duration::ZERO => LOOK_EVERY,
+            _ => due.saturating_duration_since(Instant::now()).min(LOOK_EVERY),
         };
         let mut event = requested.recv_timeout(sleep);
         let is_quiet = |event: &Result<_, _>| matches!(event, Err(RecvTimeoutError::Timeout));
         let begun = Instant::now();
         // A host that waits for the others has delivered nothing yet.
         let is_due = must_replace && annex.position.wake() != WakeState::Waiting || !interval.is_zero() && begun >= due;
-        if is_quiet(&event) && (wanted.swap(0, Ordering::Relaxed) != 0 || is_due) {
-            must_replace = false;
+        let may_be_early = in_cluster && (must_replace || !interval.is_zero());
+        let requests = appendix.saves_requested.load(Ordering::SeqCst);
+        let is_requested = requests != appendix.saves_ended.load(Ordering::SeqCst);
+        if is_quiet(&event) && (is_due || is_requested || may_be_early && wanted.load(Ordering::Relaxed) != 0) {
+            let was_wanted = wanted.swap(0, Ordering::Relaxed) != 0;
+            must_replace &= !is_due && !was_wanted;
             // In a cluster, an unchanged snapshot still needs the new cluster time.
-            if in_cluster || !snapshots.is_current() {
+            if in_cluster || is_requested || !snapshots.is_current() {
                 snapshots.save(false, &mut || {
                     event = requested.recv_timeout(PAUSE);
                     if is_quiet(&event) { Ok(()) } else { Err(io::ErrorKind::Interrupted.into()) }
                 });
+            }
+            if is_quiet(&event) {
+                appendix.saves_ended.store(requests, Ordering::SeqCst);
             }
             // The next snapshot must be on disk one interval after this one began. Writing takes at most half of the time.
             let took = begun.elapsed();

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kv_net::wire::message::{Request, Response};
 
+use crate::inspect::transfer::Imported;
 use crate::inspect::{self, Action, Answer, Query};
 use crate::node::parts::Node;
 
@@ -28,17 +29,19 @@ pub async fn pass_on(node: Arc<Node>, origin: u64, query: Bytes) -> Response {
     }
 }
 
-/// Answers for this host. After a delete it waits until the other hosts have the tombstones.
+/// Answers for this host. After a delete or an import it waits until the other hosts have the changes.
 pub async fn answer(node: Arc<Node>, origin: u64, query: Bytes) -> Response {
     let Some(query) = inspect::decode::<Query>(&query) else { return Response::Error("unknown query".to_owned()) };
     // A position in a walk is valid in one segment only.
     let Some(Ok(answer)) = (origin == node.segment.origin()).then(|| inspect::answer(&node.store, &query)) else {
         return Response::Voided;
     };
-    if let (Query::Page(query), Answer::Page(page)) = (&query, &answer)
-        && query.action == Action::Delete
-        && page.count != 0
-    {
+    let has_written = match (&query, &answer) {
+        (Query::Page(query), Answer::Page(page)) => query.action == Action::Delete && page.count != 0,
+        (_, Answer::Import(results)) => results.contains(&Imported::Written),
+        _ => false,
+    };
+    if has_written {
         for node_id in node.peers.up().iter().filter(|node_id| node.peers.is_reachable(node_id)) {
             node.handoff.take(node.replicator.flush_to(node_id, u64::MAX, node.call_timeout()).await.1);
         }
