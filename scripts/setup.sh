@@ -101,6 +101,9 @@ test)
     # php/ is tested against the frameworks' own code.
     want phpunit has phpunit
     want composer has composer
+    # ephpm-kv import reads a real Redis.
+    want "php$version-redis" extension_file redis
+    want redis-server has redis-server
     want php-cache-integration-tests has_file /usr/share/php/Cache/IntegrationTests/autoload.php
     frameworks
     # Sessions switch from Redis and back.

@@ -15,7 +15,7 @@ final class CommandLineTest extends TestCase
 
     /**
      * The line, a pattern for the output, and the keys that change. `null` is a deleted key, and `+ttl` marks one that expires.
-     * SOCKET is the server's host socket. The directory of the command has the server's php.ini.
+     * SOCKET is the server's host socket, and REDIS a Redis. The directory of the command has the server's php.ini.
      */
     private const UNDERSTOOD = [
         ['', 'is alone'],
@@ -89,6 +89,13 @@ final class CommandLineTest extends TestCase
         ['del hits -- -dash -nblog', ' 2$', ['-dash' => null, 'hits' => null]],
         ['-n blog set -- page:1 --json', '^OK$', ['blog/page:1' => '--json']],
         ['-- set hits --', '^OK$', ['hits' => '--']],
+
+        ['export all.jsonl -n blog', '^keys exported: 1\n'],
+        ['import REDIS', 'exist already: 1$', ['app:new' => 'n']],
+        ['import REDIS --replace --restart-drains', '^keys imported: 2\n', ['app:new' => 'n', 'hits' => '9']],
+        ['import REDIS --replace --dry-run', '^keys to import: 2\n'],
+        ["import REDIS --only app: --rename '' --kind keep -n blog", 'keep: 1$', ['blog/new' => 'n']],
+        ['import REDIS --sessions app: --laravel shop_session', 'no sessions: 1$'],
     ];
 
     /** The line, the cause, and the exit status if it is not 2. LONG is a word of 1,025 bytes. */
@@ -192,9 +199,25 @@ final class CommandLineTest extends TestCase
         ["del --prefix page: ''", 'the key must'],
         ['del hits LONG', 'the key must'],
         ["unblock ''", 'the client must'],
+
+        ['save now', "it does not use 'now'"],
+        ['export', 'it needs FILE'],
+        ['export all.jsonl --replace', '--replace is not an option of export'],
+        ['export all.jsonl --dry-run', '--dry-run is not an option of export'],
+        ['export missing/all.jsonl', 'cannot create a file in ./missing', 1],
+        ['export .', 'is a link, a folder or a device', 1],
+        ['import missing.jsonl', 'cannot open ./missing.jsonl: No such file', 1],
+        ['import php.ini --restart-drains', 'the file is no export', 1],
+        ['import php.ini --only app:', '--only is only for an import from Redis'],
+        ['import REDIS --kind lock', "--kind needs cache, keep or marker, not 'lock'"],
+        ['import REDIS --laravel shop_session', '--laravel needs --sessions'],
+        ['import REDIS --sessions app: --rename new:', '--sessions imports only sessions'],
+        ['import REDIS/first', 'an address is redis://'],
+        ['import REDIS/99', 'Redis says: ERR DB index is out of range', 1],
     ];
 
     private static ?Server $server;
+    private static ?RedisSourceServer $redis;
     /** A long-running script in the namespace `blog`. It runs each line of its input. @var resource */
     private static $blog;
     /** @var array<resource> */
@@ -203,6 +226,8 @@ final class CommandLineTest extends TestCase
     public static function setUpBeforeClass(): void
     {
         self::$server = new Server();
+        self::$redis = new RedisSourceServer();
+        self::$redis->client->mset(['hits' => '9', 'app:new' => 'n']);
         $ini = self::$server->directory . '/php.ini';
         $loop = 'while ($code = fgets(STDIN)) echo json_encode(eval($code)), "\n";';
         $script = [PHP_BINARY, '-n', '-c', $ini, '-dephpm_kv.namespace=blog', '-r', $loop];
@@ -212,7 +237,7 @@ final class CommandLineTest extends TestCase
     public static function tearDownAfterClass(): void
     {
         proc_close(self::$blog);
-        self::$server = null;
+        self::$server = self::$redis = null;
     }
 
     /**
@@ -325,6 +350,7 @@ final class CommandLineTest extends TestCase
         $before = self::contents();
         $this->assertEquals(self::KEYS + ['limit of anne' => 'reached', 'session of anne' => 'open'], $before);
         $line = strtr($line, ['SOCKET' => self::$server->socket, 'LONG' => str_repeat('x', 1025)]);
+        $line = str_replace('REDIS', self::$redis->address, $line);
         $result = self::$server->command(...str_replace("''", '', preg_split('/ /', $line, flags: PREG_SPLIT_NO_EMPTY)));
         $after = self::contents();
         $changed = array_diff_assoc($after, $before) + array_fill_keys(array_keys(array_diff_key($before, $after)), null);

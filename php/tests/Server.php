@@ -131,6 +131,16 @@ final class Server
         return [proc_close($process), ...$texts];
     }
 
+    /** @return array{int, string} the exit status and all output of a line of bash, in which `kv` is the command */
+    public function shell(string $line): array
+    {
+        $command = implode(' ', array_map(escapeshellarg(...), [...$this->php(), self::COMMAND]));
+        $bash = ['bash', '-o', 'pipefail', '-c', "kv() { $command \"\$@\"; }; export -f kv; $line"];
+        $process = proc_open($bash, [['null'], ['pipe', 'w'], ['redirect', 1]], $pipes, $this->directory);
+        $said = stream_get_contents($pipes[1]);
+        return [proc_close($process), $said];
+    }
+
     /**
      * Runs PHP code on the command line with this host's php.ini and the system's extensions. Returns its output and errors.
      *

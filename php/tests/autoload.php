@@ -13,8 +13,10 @@ foreach ($packages as $package) {
 }
 require __DIR__ . '/../tools/report/all.php';
 require __DIR__ . '/../tools/command/syntax.php';
+require __DIR__ . '/../tools/transfer/all.php';
 require __DIR__ . '/contracts.php';
 require __DIR__ . '/Process.php';
 require __DIR__ . '/Server.php';
+require __DIR__ . '/RedisSourceServer.php';
 require __DIR__ . '/LimitAfter.php';
 require __DIR__ . '/Metrics.php';

@@ -11,11 +11,13 @@ final class Answer
      * @param mixed $data for `--json`
      * @param string $text for people, without the last newline
      * @param int $status the exit status
+     * @param bool $isAside it goes to the standard error, because the command has written data to the output
      */
     public function __construct(
         public readonly mixed $data,
         public readonly string $text,
         public readonly int $status = 0,
+        public readonly bool $isAside = false,
     ) {
     }
 

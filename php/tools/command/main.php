@@ -17,6 +17,7 @@ const GROUPS = [
     RuleCommands::class,
     ClientCommands::class,
     CheckCommand::class,
+    TransferCommands::class,
 ];
 
 /**
@@ -36,7 +37,8 @@ function main(array $words): int
         $command === 'check' ? load_settings($options, $words) : connect($command, $options, $words);
         $answer = run($command, $arguments, $options);
         $format = JSON_PRETTY_PRINT | JSON_UNESCAPED_SLASHES | JSON_INVALID_UTF8_SUBSTITUTE;
-        echo isset($options['json']) ? (string) json_encode($answer->data, $format) : $answer->text, "\n";
+        $text = isset($options['json']) ? (string) json_encode($answer->data, $format) : $answer->text;
+        $answer->isAside ? fwrite(STDERR, "$text\n") : print "$text\n";
         if (ephpm_kv_degraded() && $command !== 'why') {
             note(ephpm_kv_degraded_reason(), 'degraded');
         }
@@ -71,7 +73,8 @@ function run(string $command, array $arguments, array $options): Answer
     throw new LogicException("no class of GROUPS has the command $command");
 }
 
+/** PHP keeps a warning that `@` has silenced for error_get_last(). */
 function throw_warning(int $level, string $text): bool
 {
-    return error_reporting() & $level ? throw new RuntimeException($text) : true;
+    return error_reporting() & $level ? throw new RuntimeException($text) : false;
 }

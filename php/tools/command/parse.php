@@ -119,7 +119,8 @@ function checked(string $option, string $value): string
     $isWhole = (string) (int) $value === $value;
     $isValid = match ($option) {
         'namespace' => strlen($value) <= 64,
-        'location' => true,
+        'location', 'rename', 'sessions' => true,
+        'kind' => in_array($value, ['cache', 'keep', 'marker'], true),
         'for' => (seconds($value) ?? 0) > 0,
         'socket' => preg_match('~^(auto|[@/].{1,106})$~isD', $value) === 1,
         'ttl' => seconds($value) !== null,

@@ -43,6 +43,13 @@ const HELP = <<<'END'
       sessions [USER]           count sessions by user; --end: log that user out
       memory                    this host's memory by kind and by prefix; --count N
       forget NODE...            go on without hosts that are dead for good
+      save                      write the snapshots of all hosts now
+      export FILE               write the keys of all pools to a file, or with - to a pipe
+      import SOURCE             add the keys of an export, or the strings and sessions of redis://HOST:PORT/DB;
+                                --replace: overwrite existing keys; --dry-run: only count;
+                                --restart-drains: although drains then hand out their totals again.
+                                Of Redis, with its password in REDISCLI_AUTH: --only PREFIX; --rename NEW_PREFIX;
+                                --kind KIND; --sessions PREFIX: only sessions; --laravel COOKIE: those of Laravel
 
       --json                    print JSON
       -n, --namespace NAME      the ephpm_kv.namespace of a pool
@@ -86,6 +93,9 @@ const COMMANDS = [
     'sessions' => [0, 1, 'end'],
     'memory' => [0, 0, 'count'],
     'forget' => [1, 256],
+    'save' => [0, 0],
+    'export' => [1, 1],
+    'import' => [1, 1, 'replace', 'dry-run', 'restart-drains', 'only', 'rename', 'kind', 'sessions', 'laravel'],
 ];
 const COMMON_OPTIONS = ['json', 'help', 'version', 'namespace', 'ini', 'socket'];
 const SHORT_OPTIONS = ['-n' => '--namespace', '-c' => '--ini', '-h' => '--help'];
@@ -102,9 +112,14 @@ const VALUES = [
     'client' => 'an address, a network or a key',
     'for' => 'a time such as 90, 5m or 1h',
     'location' => 'a text',
+    'only' => 'a prefix',
+    'rename' => 'a prefix',
+    'kind' => 'cache, keep or marker',
+    'sessions' => 'a prefix',
+    'laravel' => 'the name of the session cookie',
 ];
 /** By release of the module: a function that came with it, and the commands and options that need it. */
 const NEEDS = [
     '0.3' => ['ephpm_kv_lock', ['mget', 'strlen', 'persist', 'locks', 'unlock', 'block', 'bans', '--min', '--max']],
-    '0.4' => ['ephpm_kv_check', ['limit', 'usage', 'reset']],
+    '0.4' => ['ephpm_kv_check', ['limit', 'usage', 'reset', 'save', 'export', 'import']],
 ];

@@ -1,0 +1,88 @@
+<?php
+
+declare(strict_types=1);
+
+namespace Ephpm\Kv\Tools;
+
+/** Decides which key and kind a string of Redis gets. */
+final class RedisKeys
+{
+    /** The options of `import` that only Redis takes. */
+    public const OPTIONS = ['only', 'rename', 'kind', 'sessions', 'laravel'];
+    /** An id of PHP. phpredis keeps the lock of a session beside it. */
+    private const SESSION = '([a-zA-Z0-9,-]{22,256})(_LOCK)?$';
+
+    /** Only keys that begin with it are read. */
+    public readonly string $prefix;
+
+    /**
+     * @param array<string, string> $options
+     * @throws UsageError if they contradict each other
+     */
+    public function __construct(private readonly array $options, private readonly string $namespace)
+    {
+        $fault = match (true) {
+            isset($options['laravel']) && !isset($options['sessions']) => '--laravel needs --sessions PREFIX',
+            isset($options['sessions']) && array_intersect(['only', 'rename', 'kind'], array_keys($options)) !== []
+                => '--sessions imports only sessions, so it takes no --only, --rename or --kind',
+            default => null,
+        };
+        $this->prefix = $fault === null ? $options['sessions'] ?? $options['only'] ?? '' : throw new UsageError($fault);
+    }
+
+    /** Null: the key is left out, and `$tally` has the reason. */
+    public function record(string $name, string $value, ?int $expires, Tally $tally): ?Record
+    {
+        $rest = substr($name, strlen($this->prefix));
+        if (isset($this->options['laravel'])) {
+            return $this->laravelSession($rest, $value, $expires, $tally);
+        }
+        $part = [];
+        $isSession = isset($this->options['sessions'])
+            ? preg_match('/^' . self::SESSION . '/D', $rest, $part)
+            : preg_match('/^(?:PHPREDIS_SESSION:|sf_s)' . self::SESSION . '/D', $name, $part);
+        if ($isSession && !isset($part[2])) {
+            return $this->session($part[1], $value, $expires);
+        }
+        if ($isSession || isset($this->options['sessions'])) {
+            $tally->skip($isSession ? 'locks' : 'no sessions');
+            return null;
+        }
+        if (str_contains($value, '"_token"') && preg_match('/[a-zA-Z0-9]{40}$/D', $name)) {
+            $tally->notes['laravel'] = 'some values look like sessions of Laravel, which need --sessions and --laravel';
+        }
+        $kind = $this->options['kind'] ?? ((string) (int) $value === $value ? 'counter' : 'cache');
+        $key = ($this->options['rename'] ?? $this->prefix) . $rest;
+        return new Record($this->namespace, $kind, $key, $value, $expires);
+    }
+
+    /** Laravel keeps a session in its cache, which serializes it. phpredis may serialize it once more. */
+    private function laravelSession(string $id, string $value, ?int $expires, Tally $tally): ?Record
+    {
+        // A SHA-1 has the length of an id, and is a usual key of that cache.
+        if (!preg_match('/^(?![0-9a-f]+$)[a-zA-Z0-9]{40}$/D', $id)) {
+            $tally->skip('no sessions');
+            return null;
+        }
+        $data = self::unserialized($value);
+        if ($data === null) {
+            $tally->fail("sessions that are compressed, or not in the format of PHP's serialize()");
+            return null;
+        }
+        // Ephpm\Kv\Laravel\SessionHandler names its sessions so.
+        $id = hash('xxh3', $this->options['laravel']) . ".$id";
+        return $this->session($id, self::unserialized($data) ?? $data, $expires);
+    }
+
+    private function session(string $id, string $data, ?int $expires): Record
+    {
+        return new Record($this->namespace, 'session', 'session:{' . $id . '}', $data, $expires);
+    }
+
+    /** Reads a serialized string. Bytes from another server must not reach unserialize(). */
+    private static function unserialized(string $value): ?string
+    {
+        $text = substr($value, (int) strpos($value, '"') + 1, -2);
+        return serialize($text) === $value ? $text : null;
+    }
+}
