@@ -27,7 +27,7 @@ MODULE := modules/ephpm_kv.so
 .NOTPARALLEL:
 .PHONY: all setup setup-test setup-bench demo test check test-module install phpt library compat test-php php84 php85 zts chaos simulation \
 	test-arm64 test-musl test-gvisor orders election \
-	fuzz sanitize bench bench-page bench-growth bench-cluster bench-snapshot bench-keys bench-allowance bench-wait lint soak dist deb packages clean
+	fuzz sanitize bench bench-page bench-growth bench-cluster bench-snapshot bench-keys bench-export bench-allowance bench-wait lint soak dist deb packages clean
 
 all: $(MODULE)
 
@@ -161,6 +161,10 @@ bench-snapshot: $(MODULE)
 # Lists and deletes by prefix among a million keys on three hosts, and times increments meanwhile.
 bench-keys: $(MODULE)
 	@php -n benches/keys.php $(CURDIR)/$(MODULE)
+
+# Exports 100,000 and a million keys from five hosts, imports them into three, and compares them. Needs 3 GiB.
+bench-export: $(MODULE)
+	@php -n benches/export.php $(CURDIR)/$(MODULE) 100000 1000000
 
 # Counts the hits of a limit that wait for another host, with and without allowances. About two minutes.
 bench-allowance: $(MODULE)
