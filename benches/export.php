@@ -75,7 +75,8 @@ function command(string $module, array $hosts, string $command, string $file): a
         usleep(10_000);
     }
     if ($status['exitcode'] !== 0) {
-        throw new RuntimeException("$command has failed: " . implode(array_map(stream_get_contents(...), $pipes)));
+        array_map(fpassthru(...), $pipes);
+        throw new RuntimeException("$command has failed");
     }
     return [microtime(true) - $begun, $peak, $ofNodes];
 }
