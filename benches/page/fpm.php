@@ -86,13 +86,21 @@ final class Worker
     /** Waits for the response and decodes its JSON. */
     public function receive(): mixed
     {
+        $response = $this->receiveText();
+        return json_decode(explode("\r\n\r\n", $response, 2)[1] ?? '', true)
+            ?? throw new RuntimeException("a request failed: $response");
+    }
+
+    /** Waits for the response, and returns its headers and its body. */
+    public function receiveText(): string
+    {
         $response = '';
         do {
             ['type' => $type, 'length' => $length, 'padding' => $padding] = unpack('x/Ctype/x2/nlength/Cpadding', $this->read(8));
             $content = substr($this->read($length + $padding), 0, $length);
             $response .= $type === self::STDOUT ? $content : '';
         } while ($type !== self::END_REQUEST);
-        return json_decode(explode("\r\n\r\n", $response, 2)[1] ?? '', true) ?? throw new RuntimeException("a request failed: $response");
+        return $response;
     }
 
     private function read(int $length): string

@@ -17,6 +17,38 @@ function wait_for(string $what, Closure $attempt): mixed
     return $result;
 }
 
+/**
+ * Runs a scenario as the first process of new namespaces. If that process or this one ends, even by SIGKILL, the kernel
+ * removes the scenario's processes, links and files.
+ *
+ * @return mixed the JSON that the script prints, or null if it fails
+ */
+function run_isolated(string $script, string $module, Scenario $scenario, int $rounds): mixed
+{
+    $isolate = ['setpriv', '--pdeathsig', 'KILL', 'unshare', '--pid', '--kill-child', '--mount-proc', '--net'];
+    $command = [...$isolate, ...php([]), $script, $module, $scenario->name, (string)$rounds];
+    $process = proc_open($command, [['file', '/dev/null', 'r'], ['pipe', 'w']], $pipes);
+    $output = stream_get_contents($pipes[1]);
+    return proc_close($process) === 0 ? json_decode($output, true, flags: JSON_THROW_ON_ERROR) : null;
+}
+
+/**
+ * Gives a script of run_isolated() a deadline and an empty /run.
+ *
+ * @return array{string, Scenario, int} the module, the scenario and the rounds
+ */
+function begin_isolated(): array
+{
+    // Outside those namespaces, the script would change the machine's own mounts and links.
+    getmypid() === 1 || throw new LogicException('only run_isolated() may start this script');
+    [, $module, $scenario, $rounds] = $_SERVER['argv'];
+    pcntl_async_signals(true);
+    pcntl_signal(SIGALRM, static fn() => throw new RuntimeException('the scenario timed out'), false);
+    pcntl_alarm(120 + 20 * (int)$rounds);
+    run('mount', '-t', 'tmpfs', '-o', 'mode=755', 'tmpfs', '/run');
+    return [$module, new Scenario($scenario), (int)$rounds];
+}
+
 final class NetworkHost
 {
     /** The name of its namespace and of its link. */

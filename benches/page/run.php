@@ -13,13 +13,7 @@ require __DIR__ . '/limits.php';
 require __DIR__ . '/Trace.php';
 require __DIR__ . '/Uses.php';
 
-// Outside those namespaces, this script would change the machine's own mounts and links.
-getmypid() === 1 || throw new LogicException('only benches/page.php may start this script');
-[$module, $scenario, $rounds] = [$argv[1], new Scenario($argv[2]), (int)$argv[3]];
-pcntl_async_signals(true);
-pcntl_signal(SIGALRM, static fn() => throw new RuntimeException('the scenario timed out'), false);
-pcntl_alarm(120 + 20 * $rounds);
-run('mount', '-t', 'tmpfs', '-o', 'mode=755', 'tmpfs', '/run');
+[$module, $scenario, $rounds] = begin_isolated();
 
 $programs = newer_redis_programs() ?: ['Redis' => 'redis-server'];
 $programs = $scenario->comparesUses ? array_slice($programs, 0, 1) : $programs;

@@ -46,6 +46,13 @@ const VISITORS = 49;
 const MEMORY_BYTES = 64 << 20;
 const DELAYED_ROUND_TRIP_US = 500;
 
+/** @throws InvalidArgumentException */
+function requested_rounds(int $default): int
+{
+    return filter_var(getenv('EPHPM_KV_BENCH_ROUNDS') ?: $default, FILTER_VALIDATE_INT, ['options' => ['min_range' => 1]])
+        ?: throw new InvalidArgumentException('EPHPM_KV_BENCH_ROUNDS must be a positive number');
+}
+
 final class Scenario
 {
     /** @var positive-int */

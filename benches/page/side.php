@@ -19,11 +19,12 @@ final class Side
     private array $idleVisitors;
     private int $sent = 0;
 
-    public static function ours(Network $network, Scenario $scenario, string $module): self
+    /** @param list<string> $extensions the names of further ones */
+    public static function ours(Network $network, Scenario $scenario, string $module, array $extensions = []): self
     {
         $hosts = $network->take($scenario->hosts);
         $settings = [
-            'extension' => $module,
+            'extension' => [...extension_files(...$extensions), $module],
             'session.save_handler' => 'ephpm_kv',
             'ephpm_kv.memory' => MEMORY_BYTES,
             'ephpm_kv.snapshot' => 'off',
@@ -49,19 +50,20 @@ final class Side
         return new self($scenario, $hosts, $sockets, ['hosts' => (string)$scenario->hosts]);
     }
 
-    public static function redis(Network $network, Scenario $scenario, string $program): self
+    /** @param list<string> $extensions the names of further ones */
+    public static function redis(Network $network, Scenario $scenario, string $program, array $extensions = []): self
     {
         [$server] = $network->take(1);
         $memory = ['--maxmemory', (string)MEMORY_BYTES, '--maxmemory-policy', 'allkeys-lru'];
         $server->start($program, '--bind', $server->address, '--protected-mode', 'no', '--save', '', '--dir', '/run', ...$memory);
         $settings = [
-            'extension' => extension_files('igbinary', 'redis'),
+            'extension' => extension_files('igbinary', 'redis', ...$extensions),
             'session.save_handler' => 'redis',
             'session.save_path' => "tcp://$server->address:6379?persistent=1",
             'redis.session.locking_enabled' => 1,
         ];
         if ($scenario->comparesUses) {
-            $settings['extension'] = extension_files('igbinary', 'redis', 'apcu');
+            array_push($settings['extension'], ...extension_files('apcu'));
             // The check would add a round trip to each session.
             $settings['redis.pconnect.echo_check_liveness'] = 0;
         }
@@ -75,7 +77,7 @@ final class Side
      * @param list<string> $sockets of php-fpm
      * @param array<string, string> $query tells the scripts which store they use
      */
-    private function __construct(private Scenario $scenario, array $hosts, array $sockets, array $query)
+    private function __construct(private Scenario $scenario, array $hosts, array $sockets, public readonly array $query)
     {
         for ($i = 0; $i < $scenario->workers; $i++) {
             $this->workers[] = new Worker($sockets[$i % count($sockets)], $query);
@@ -90,6 +92,12 @@ final class Side
     public function hasAllowance(): bool
     {
         return $this->workers[0]->setup('has_allowance');
+    }
+
+    /** Successive turns are on different hosts. */
+    public function worker(int $turn): Worker
+    {
+        return $this->workers[$turn % count($this->workers)];
     }
 
     /** @return list<int> */
@@ -130,7 +138,7 @@ final class Side
      */
     public function request(array $parts, array $variables = []): array
     {
-        $worker = $this->workers[$this->sent % count($this->workers)];
+        $worker = $this->worker($this->sent);
         $this->send($worker, $parts, $variables);
         return $this->receive($worker);
     }
@@ -195,8 +203,8 @@ final class Side
         ];
     }
 
-    /** @return list<mixed> */
-    private function onEachHost(string $action): array
+    /** @return list<mixed> the results of an action of www/setup.php */
+    public function onEachHost(string $action): array
     {
         return array_map(static fn(Worker $worker): mixed => $worker->setup($action), array_slice($this->workers, 0, $this->scenario->hosts));
     }

@@ -172,3 +172,11 @@ function markdown_table(array $headings, array $rows): string
     $line = static fn(array $cells): string => '| ' . implode(' | ', $cells) . " |\n";
     return "\n" . $line($headings) . str_repeat('|---', count($headings)) . "|\n" . implode(array_map($line, $rows));
 }
+
+function save_report(string $name, string $text): void
+{
+    $folder = dirname(__DIR__, 2) . '/target/bench';
+    is_dir($folder) || mkdir($folder, 0777, true);
+    file_put_contents("$folder/$name", $text);
+    echo "\nWritten: $folder/$name\n";
+}

@@ -45,4 +45,6 @@ echo json_encode(match ($_GET['action']) {
     'connect' => connect_to_owners((int)$_GET['hosts']),
     'fill' => fill(requested_store()),
     'evictions' => requested_store()->evictions(),
+    'keys' => requested_store()->keys(),
+    'degraded_answers' => requested_store()->degradedAnswers(),
 });

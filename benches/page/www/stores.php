@@ -35,6 +35,11 @@ interface Store
     public function isReady(): bool;
 
     public function evictions(): int;
+
+    public function keys(): int;
+
+    /** Of this host, since its start. */
+    public function degradedAnswers(): int;
 }
 
 final class OurStore implements Store
@@ -98,6 +103,22 @@ final class OurStore implements Store
     public function evictions(): int
     {
         return ephpm_kv_info()['memory']['cache']['evictions'];
+    }
+
+    public function keys(): int
+    {
+        return self::metric('ephpm_kv_entries');
+    }
+
+    public function degradedAnswers(): int
+    {
+        return self::metric('ephpm_kv_degraded_total');
+    }
+
+    private static function metric(string $name): int
+    {
+        preg_match("/^$name (\d+)$/m", ephpm_kv_metrics(), $found) || throw new RuntimeException("no metric $name");
+        return (int)$found[1];
     }
 }
 
@@ -169,6 +190,17 @@ final class RedisStore implements Store
     public function evictions(): int
     {
         return $this->redis->info('stats')['evicted_keys'];
+    }
+
+    public function keys(): int
+    {
+        $keys = static fn(string $database): int => sscanf($database, 'keys=%d')[0];
+        return array_sum(array_map($keys, $this->redis->info('keyspace')));
+    }
+
+    public function degradedAnswers(): int
+    {
+        return 0;
     }
 }
 
