@@ -27,7 +27,7 @@ MODULE := modules/ephpm_kv.so
 .NOTPARALLEL:
 .PHONY: all setup setup-test setup-bench demo test check test-module install phpt library compat test-php php84 php85 zts chaos simulation \
 	test-arm64 test-musl test-gvisor orders election \
-	fuzz sanitize bench bench-page bench-growth bench-cluster bench-snapshot bench-keys bench-export bench-allowance bench-wait lint soak dist deb packages clean
+	fuzz sanitize bench bench-page bench-sites bench-growth bench-cluster bench-snapshot bench-keys bench-export bench-allowance bench-wait lint soak dist deb packages clean
 
 all: $(MODULE)
 
@@ -143,6 +143,12 @@ bench: $(MODULE) setup-bench $(if $(EPHPM_KV_BENCH_ONLY),,bench-page)
 bench-page: $(MODULE) setup-bench
 	@if [ "$$(id -u)" = 0 ]; then php -n benches/page.php $(CURDIR)/$(MODULE); \
 		else echo 'The page needs root for its network namespaces: it is left out.'; fi
+
+# WordPress and Laravel on three php-fpm hosts with MariaDB, beside Redis. Needs root and about two minutes.
+# benches/sites/README.md has the method, and the variables that name other releases and WordPress's Redis plugin.
+bench-sites: $(MODULE) setup-bench
+	@scripts/setup.sh sites
+	@php -n benches/sites.php $(CURDIR)/$(MODULE)
 
 # The costs at the usual size and at ten times that: counters, values, hosts, processes. Needs 3 GiB.
 bench-growth: $(MODULE)

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Checks the prerequisites, then installs the Debian packages that a target needs and this machine lacks.
-# Usage: setup.sh build|conda|test|lint|bench|zts|arm64|musl|deb|packages
+# Usage: setup.sh build|conda|test|lint|bench|sites|zts|arm64|musl|deb|packages
 # Does nothing, and needs no root, when everything is there.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -76,6 +76,11 @@ frameworks() {
     want php-symfony-framework-bundle has_file /usr/share/php/Symfony/Bundle/FrameworkBundle/autoload.php
     want php-nyholm-psr7 has_file /usr/share/php/Nyholm/Psr7/autoload.php
     want php-laravel-framework has_file /usr/share/php/Illuminate/Foundation/Application.php
+    want wordpress has_file /usr/share/wordpress/wp-settings.php
+}
+database() {
+    want mariadb-server-core has_file /usr/sbin/mariadbd
+    want "php$version-mysql" extension_file mysqli
 }
 
 case "${1:-build}" in
@@ -101,18 +106,13 @@ test)
     # php/ is tested against the frameworks' own code.
     want phpunit has phpunit
     want composer has composer
-    # ephpm-kv import reads a real Redis.
+    # Imports and switches of sessions use a real Redis.
     want "php$version-redis" extension_file redis
     want redis-server has redis-server
     want php-cache-integration-tests has_file /usr/share/php/Cache/IntegrationTests/autoload.php
     frameworks
-    # Sessions switch from Redis and back.
-    want "php$version-redis" extension_file redis
-    want redis-server has redis-server
-    want wordpress has_file /usr/share/wordpress/wp-settings.php
-    want mariadb-server-core has_file /usr/sbin/mariadbd
-    want "php$version-mysql" extension_file mysqli
     want "php$version-igbinary" extension_file igbinary
+    database
     want "php$version-sqlite3" extension_file pdo_sqlite
     # The tests parse the stub file with PHPStan's parsers.
     want php-phpstan-phpdoc-parser has_file /usr/share/php/PHPStan/PhpDocParser/autoload.php
@@ -122,7 +122,7 @@ lint)
     build
     want shellcheck has shellcheck
     want php-codesniffer has phpcs
-    # The type checker reads the classes that php/ extends.
+    # The type checker reads the code that php/ and benches/sites/ use.
     frameworks
     ;;
 bench)
@@ -137,6 +137,14 @@ bench)
     want util-linux has setpriv
     want strace has strace
     want valgrind has valgrind
+    ;;
+sites)
+    frameworks
+    database
+    want wordpress-theme-twentytwentythree has_file /usr/share/wordpress/wp-content/themes/twentytwentythree
+    want mariadb-client-core has mariadb
+    want "php$version-mbstring" extension_file mbstring
+    want "php$version-xml" extension_file dom
     ;;
 zts) zts ;;
 arm64)
@@ -164,7 +172,7 @@ packages)
     # A FastCGI client for php-fpm.
     want libfcgi-bin has cgi-fcgi
     ;;
-*) refuse "usage: $0 build|conda|test|lint|bench|zts|arm64|musl|deb|packages" ;;
+*) refuse "usage: $0 build|conda|test|lint|bench|sites|zts|arm64|musl|deb|packages" ;;
 esac
 
 if ((${#need[@]})); then
