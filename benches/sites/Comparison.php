@@ -8,7 +8,7 @@ namespace Bench\Sites;
 final class Comparison
 {
     private const HOSTS = 3;
-    /** The copies of a flush or a cold page must have arrived before the next request. */
+    /** Longer than the usual lag of copies. Hosts can have equal numbers of keys while copies are under way. */
     private const SETTLE_US = 30_000;
     /** All hosts share the processors, so one side's background work should end before the next side begins. */
     private const PAUSE_US = 12_000;
@@ -32,7 +32,9 @@ final class Comparison
             }
         }
         foreach ($this->deployments as $deployment) {
-            $degraded = $deployment->count('degraded_answers');
+            // Keys that expire later would lower the next site's counts.
+            $deployment->flush(nextHost: 0);
+            $degraded = $deployment->degradedAnswers();
             if ($degraded > 0) {
                 $deployment->fail("$degraded answers were degraded");
             }
@@ -50,15 +52,14 @@ final class Comparison
         foreach ($cached as $deployment) {
             $deployment->flush(nextHost: $round);
         }
-        usleep(self::SETTLE_US);
-        $keys = array_map(static fn(Deployment $deployment): int => $deployment->count('keys'), $cached);
+        $before = self::settle($cached);
         $cold = $this->turn($page);
-        usleep(self::SETTLE_US);
+        $after = self::settle($cached);
         $warm = array_map(fn(int $_): array => $this->turn($page), range(1, self::HOSTS));
 
         foreach ($cached as $store => $deployment) {
-            if ($deployment->count('keys') <= $keys[$store]) {
-                $deployment->fail("{$page['path']} has added no key to the store");
+            if ($after[$store] <= $before[$store]) {
+                $deployment->fail("{$page['path']} has added no key: $before[$store] before it, $after[$store] after");
             }
             foreach ($warm as $turn) {
                 if (2 * $turn[$store]->figures['queries'] >= $cold[$store]->figures['queries']) {
@@ -67,6 +68,16 @@ final class Comparison
             }
         }
         return [$cold, $warm];
+    }
+
+    /**
+     * @param array<string, Deployment> $deployments
+     * @return array<string, int> the number of keys by store
+     */
+    private static function settle(array $deployments): array
+    {
+        usleep(self::SETTLE_US);
+        return array_map(static fn(Deployment $deployment): int => $deployment->settledKeys(), $deployments);
     }
 
     /**

@@ -61,10 +61,18 @@ final class Deployment
         $this->turn = $nextHost;
     }
 
-    /** @param 'keys'|'degraded_answers' $what as the store itself reports it, summed over the hosts */
-    public function count(string $what): int
+    /** Waits until the store reports the same number of keys to each host. Our copies lag on a busy machine. */
+    public function settledKeys(): int
     {
-        return array_sum(array_map(intval(...), $this->side->onEachHost($what)));
+        return (int) wait_for('the same number of keys on each host', function (): int|false {
+            $counts = array_map(intval(...), $this->side->onEachHost('keys'));
+            return count(array_unique($counts)) === 1 ? $counts[0] : false;
+        });
+    }
+
+    public function degradedAnswers(): int
+    {
+        return array_sum(array_map(intval(...), $this->side->onEachHost('degraded_answers')));
     }
 
     public function fail(string $reason): never
