@@ -1,6 +1,9 @@
 # Sourced by scripts that download packages from Debian's main archive without installing them.
 # The machine's apt configuration stays unchanged.
 
+# The release of Debian that has each PHP.
+declare -A archive_releases=([8.2]=bookworm [8.4]=trixie)
+
 archive() { # prints where this machine gets Debian's packages from, and its release
     local targets
     targets() {
@@ -43,16 +46,34 @@ archive_unpack() {
         rm -r "$packages"
 } >&2
 
-archive_php_source() { # archive_php_source FOLDER: unpacks the source of this release's PHP as FOLDER/php and sets $version
-    local work=$1 apt release
+archive_php_source() { # archive_php_source FOLDER 8.2|8.4: unpacks the source of that PHP as FOLDER/php and sets $version
+    local work=$1 apt
     # Avoids the security archive, which drops the sources of superseded versions.
-    read -r _ release < <(archive)
-    archive_apt "$work" deb-src "$release" || return
-    version=$(apt-cache "${apt[@]}" showsrc php8.2 | awk '/^Version:/ { print $2 }')
+    archive_apt "$work" deb-src "${archive_releases[$2]}" || return
+    version=$(apt-cache "${apt[@]}" showsrc "php$2" | awk '/^Version:/ { print $2 }' | sort -V | tail -n 1)
     [[ -n $version ]] || return
-    (cd "$work" && apt-get "${apt[@]}" source --download-only "php8.2=$version" >/dev/null) || return
+    (cd "$work" && apt-get "${apt[@]}" source --download-only "php$2=$version" >/dev/null) || return
     # Uses the upstream source: Debian's patches depend on Debian's build rules.
-    dpkg-source --no-check --skip-patches -x "$work"/php8.2_*.dsc "$work/php" >/dev/null
+    dpkg-source --no-check --skip-patches -x "$work/php$2"_*.dsc "$work/php" >/dev/null
+}
+
+# archive_php_build FOLDER 8.2|8.4 OPTION...: builds a small PHP with these options of ./configure as FOLDER/php, once.
+# Status 75 means that its source is unavailable.
+archive_php_build() {
+    local prefix=$1/php work=$1/work version
+    # PHP embeds its prefix, so a copy from another target folder does not count.
+    [[ -d $work || ! -x $prefix/bin/php || ! $("$prefix/bin/php-config" --prefix) -ef $prefix ]] || return 0
+    rm -rf "$work"
+    mkdir -p "$work"
+    archive_php_source "$work" "$2" || return 75
+    echo "Building PHP $version; the log is $work/log" >&2
+    local configure=(./configure --prefix="$prefix" --disable-all --disable-cgi --disable-phpdbg --without-valgrind
+        --enable-filter --enable-pcntl --enable-posix --enable-session CFLAGS='-O0 -w' "${@:3}")
+    (cd "$work/php" && "${configure[@]}" && make -j"$(nproc)" && make install) >"$work/log" 2>&1 || {
+        tail -n 20 "$work/log" >&2
+        return 1
+    }
+    rm -rf "$work"
 }
 
 wrapper() { # wrapper PATH: writes stdin as a script, but only if it differs, because cargo checks the mtime

@@ -20,7 +20,7 @@ if ! built; then
     rm -rf "$work"
     mkdir -p "$work"
     # Status 75 means that this PHP is unavailable (no root for the packages, or no source archive).
-    archive_php_source "$work" || exit 75
+    archive_php_source "$work" 8.2 || exit 75
     echo "Building PHP $version (thread-safe, debug); the log is $work/log" >&2
     prefix=$root/$version
     configure=(./configure --prefix="$prefix" --disable-all --enable-zts --enable-debug --disable-cgi --disable-phpdbg
