@@ -10,7 +10,7 @@ fn the_newest_release_names_its_layout_and_protocol() {
     assert!(newest.contains(&line), "not in CHANGELOG.md's newest section: {line}");
 }
 
-/// `scripts/deb.sh` takes a version for released when it finds `## [VERSION]`.
+/// `scripts/version.sh` takes a version for released when it finds `## [VERSION]`.
 #[test]
 fn every_release_has_its_version_date_layout_and_protocol() {
     let text = Page::read("CHANGELOG.md").text;
