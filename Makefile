@@ -27,7 +27,7 @@ MODULE := modules/ephpm_kv.so
 .NOTPARALLEL:
 .PHONY: all setup setup-test setup-bench demo test check test-module install phpt library compat test-php php84 php85 zts chaos simulation \
 	test-arm64 test-musl test-gvisor orders election \
-	fuzz sanitize bench bench-page bench-sites bench-growth bench-cluster bench-snapshot bench-keys bench-export bench-allowance bench-wait lint soak dist deb packages clean
+	fuzz sanitize bench bench-page bench-sites bench-growth bench-cluster bench-snapshot bench-keys bench-export bench-allowance bench-wait lint soak dist deb release packages clean
 
 all: $(MODULE)
 
@@ -199,10 +199,16 @@ dist:
 deb: $(MODULE)
 	@scripts/deb.sh
 
+# All files of a release page, in target/publish/. MODULES='8.2 8.4-arm64' picks modules; docs/INSTALL.md names them.
+MODULES :=
+release:
+	@scripts/release/all.sh publish $(MODULES)
+
 # Runs every command of docs/INSTALL.md on a clean machine, then a rolling upgrade under load. Needs root.
 # Not part of `make test`: a build from the source archive alone takes longer than two minutes.
-packages: deb dist
-	@scripts/packages.sh
+# ONLY=release installs only the files of a release, on a machine without Rust.
+packages:
+	@scripts/packages.sh '$(ONLY)'
 
 clean:
 	cargo clean

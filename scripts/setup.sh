@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Checks the prerequisites, then installs the Debian packages that a target needs and this machine lacks.
-# Usage: setup.sh build|conda|test|lint|bench|sites|zts|arm64|musl|deb|packages
+# Usage: setup.sh build|conda|test|lint|bench|sites|zts|arm64|musl|deb|release|packages
 # Does nothing, and needs no root, when everything is there.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -165,14 +165,19 @@ deb)
     want debhelper has dh
     want dh-php has dh_php
     ;;
+release)
+    want zip has zip
+    want binutils has readelf
+    ;;
 packages)
+    want iproute2 has ip
     want debootstrap has debootstrap
     want util-linux has nsenter
     want lintian has lintian
     # A FastCGI client for php-fpm.
     want libfcgi-bin has cgi-fcgi
     ;;
-*) refuse "usage: $0 build|conda|test|lint|bench|sites|zts|arm64|musl|deb|packages" ;;
+*) refuse "usage: $0 build|conda|test|lint|bench|sites|zts|arm64|musl|deb|release|packages" ;;
 esac
 
 if ((${#need[@]})); then
