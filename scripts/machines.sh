@@ -1,9 +1,9 @@
 # Sourced. Provides test machines: each is a Debian 12 with PHP, with its own mount and PID namespaces.
-# They share the host's network and stop when the script exits. Needs root.
+# They share the host's network until `disconnect`, and stop when the script exits. Needs root.
 #   target/packages/base         the base image; the first run creates it
 #   target/packages/NAME         the changed files of one machine, for debugging
 base=$PWD/target/packages
-declare -A machines
+declare -A machines networks
 
 if [[ ! -d $base/base ]]; then
     ((EUID == 0)) || { echo 'machines: creating the base image needs root' >&2; exit 1; }
@@ -32,9 +32,14 @@ end_machines() { # kills the machines and this script's other background jobs
 trap end_machines EXIT
 
 on() { # on NAME COMMAND...: runs the command in that machine's /root
-    local root=$base/$1/root spaces=/proc/${machines[$1]}/ns
+    local root=$base/$1/root spaces=/proc/${machines[$1]}/ns network=${networks[$1]:-}
     shift
-    nsenter --mount="$spaces/mnt" --pid="$spaces/pid_for_children" chroot "$root" env --chdir=/root "$@"
+    nsenter --mount="$spaces/mnt" --pid="$spaces/pid_for_children" ${network:+"--net=$network"} chroot "$root" env --chdir=/root "$@"
+}
+
+disconnect() { # disconnect NAME: later commands on that machine have only a loopback of their own
+    networks[$1]=/proc/${machines[$1]}/ns/net
+    nsenter --net="${networks[$1]}" ip link set lo up
 }
 
 soon() { # soon COMMAND...: repeats it until it succeeds, for a minute
@@ -45,26 +50,39 @@ soon() { # soon COMMAND...: repeats it until it succeeds, for a minute
     done
 }
 
-machine() { # machine NAME FILE...: starts a machine with these files in /root, the host's Rust and crates, and any PHP 8.5
+# machine NAME FILE...: starts a machine with these files in /root. With builds=1 it has the host's Rust, crates and PHP 8.5.
+machine() {
     local name=$1 files=$base/$1/changes/root
     shift
     rm -rf "${base:?}/$name"
     mkdir -p "$files" "$base/$name"/{work,root}
-    cp "$@" "$files"
-    unshare --mount --pid --fork --kill-child sh -ec '
+    cp -r "$@" "$files"
+    unshare --mount --net --pid --fork --kill-child sh -ec '
         cd "$1"
         mount -t overlay -o lowerdir=../base,upperdir=changes,workdir=work overlay root
         mount --rbind /dev root/dev
-        mount --bind "$2" root/usr/local
-        mkdir -p root/root/.cargo/registry
-        mount --bind "$3" root/root/.cargo/registry
-        if [ -d "$4" ]; then
-            mkdir -p "root$4"
+        if [ "$5" ]; then
+            mkdir -p root/root/.cargo/registry "root$4"
+            mount --bind "$2" root/usr/local
+            mount --bind "$3" root/root/.cargo/registry
             mount --bind "$4" "root$4"
         fi
         mount -t proc proc root/proc
         exec chroot root sh -c "while :; do sleep 1; done"' sh \
-        "$base/$name" "$(rustc --print sysroot)" "${CARGO_HOME:-$HOME/.cargo}/registry" "$PWD/target/php-8.5/php" &
+        "$base/$name" "$(rustc --print sysroot)" "${CARGO_HOME:-$HOME/.cargo}/registry" "$PWD/target/php-8.5/php" "${builds:-}" &
     machines[$name]=$!
     soon on "$name" test -d /proc/1 2>/dev/null
+}
+
+code() { # code FILE HEADING LANGUAGE NUMBER: a block of code under a heading
+    awk -v heading="$2" -v begin="\`\`\`$3" -v number="$4" '
+        /^```/ { code = !code; wanted = code && here && $0 == begin && ++blocks == number; next }
+        !code && /^#/ { here = $0 == heading }
+        wanted' "$1"
+}
+
+as_documented() { # as_documented NAME HEADING NUMBER [FOLDER]: runs that block of docs/INSTALL.md on a machine
+    local commands
+    commands=$(code docs/INSTALL.md "## $2" sh "$3")
+    [[ -n $commands ]] && on "$1" env --chdir="${4:-.}" sh -ec "$commands"
 }

@@ -1,42 +1,28 @@
 #!/usr/bin/env bash
 # Installs, tests and removes the module with the commands of docs/INSTALL.md, on machines without this
 # repository; then upgrades the hosts of a cluster under load. Ends with "N passed, N failed". As root.
+# Usage: packages.sh [release]    with `release`, only tests/packages/
 set -uo pipefail
 cd "$(dirname "$0")/.."
-scripts/setup.sh packages || exit
+[[ ${1:-release} == release ]] || { echo 'usage: make packages [ONLY=release]' >&2; exit 2; }
+. scripts/results.sh
+# A folder of its own keeps the output of `make release`, which may have more modules.
+scripts/setup.sh packages && scripts/release/all.sh publish-test 8.2 || exit
+mkdir -p target/tests
+run_suite publishing target/tests/publishing.log tests/packages/publishing.sh
+run_suite release target/tests/release.log tests/packages/release.sh target/publish-test
+if [[ ${1:-} ]]; then
+    summary
+    exit
+fi
+
 scripts/setup.sh conda && scripts/conda.sh target/php-8.5/php 'php 8.5.*' || exit
 . scripts/archive.sh
 . scripts/machines.sh
 package=$(ls "$PWD"/target/deb/*.deb)
 source=$(ls "$PWD"/target/dist/*.tgz)
 php85=$PWD/target/php-8.5/php/bin
-. scripts/results.sh
 
-code() { # code FILE HEADING LANGUAGE NUMBER: a block of code under a heading
-    awk -v heading="$2" -v begin="\`\`\`$3" -v number="$4" '
-        /^```/ { code = !code; wanted = code && here && $0 == begin && ++blocks == number; next }
-        !code && /^#/ { here = $0 == heading }
-        wanted' "$1"
-}
-
-check() { # check NAME COMMAND...: passes when it succeeds
-    local name=$1 status
-    shift
-    "$@" >"$base/output" 2>&1
-    status=$?
-    if ((status == 0)); then
-        pass "$name"
-    else
-        fail "$name" "$status"
-        tail -n 50 "$base/output"
-    fi
-}
-
-as_documented() { # as_documented NAME HEADING NUMBER: runs that block of docs/INSTALL.md
-    local commands
-    commands=$(code docs/INSTALL.md "## $2" sh "$3")
-    [[ -n $commands ]] && on "$1" sh -ec "$commands"
-}
 files() { # lists all files except apt's state and runtime files
     on "$1" find / -xdev -regex '/\(root\|run\|tmp\|var/cache\|var/lib/apt\|var/log\)' -prune -o -print | sort
 }
@@ -61,7 +47,7 @@ check 'Debian: nothing is left' nothing_is_left debian
 # Its php-fpm still has the module, and would keep the host socket from a later machine: they share one network.
 on debian invoke-rc.d php8.2-fpm stop >/dev/null
 
-machine source "$source"
+builds=1 machine source "$source"
 on source apt-get -qq update
 check 'source: what the build needs' as_documented source 'From source' 1
 files source >"$base/source/files"

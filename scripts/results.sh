@@ -45,6 +45,18 @@ fail() { # fail NAME STATUS
     failed=$((failed + 1))
 }
 
+check() { # check NAME COMMAND...: passes if the command succeeds, and shows its output otherwise
+    local output
+    output=$(mktemp)
+    if "${@:2}" >"$output" 2>&1; then
+        pass "$1"
+    else
+        fail "$1" $?
+        tail -n 50 "$output"
+    fi
+    rm "$output"
+}
+
 skip() { # skip NAME: counts a test or a suite that this machine cannot run
     echo "skipped $1"
     skipped=$((skipped + 1))
