@@ -27,7 +27,7 @@ tree() { # tree VERSION SOURCE: prints the hash of the library's files at that c
     # Composer finds the version of an archive only there.
     manifest=$(library cat-file blob "$2:php/composer.json" | sed "1a\\    \"version\": \"$1\"," | library hash-object -w --stdin)
     {
-        library ls-tree "$2:php" | grep -vE $'\t(tests|composer\\.json)$'
+        library ls-tree "$2:php" | grep -vE $'\t(tests|tools|composer\\.json)$'
         library ls-tree "$2" LICENSE
         printf '100644 blob %s\tcomposer.json\n' "$manifest"
     } | library mktree
