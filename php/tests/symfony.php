@@ -70,7 +70,12 @@ $works = $held[0]->acquire() && !$get('locks')->createLock('job')->acquire()
 // A second kernel of the process must find the session.
 $kernel->shutdown();
 $_COOKIE[session_name()] = $id;
-$card = $kernel->serve(fn(object $session): ?string => $session->get('card'))->getContent();
+$card = $kernel->serve(function (object $session): ?string {
+    $session->start();
+    // PHP reads the new id, to see whether it is free.
+    session_create_id();
+    return $session->get('card');
+})->getContent();
 
 $form = fn(mixed $data): ?string => $data ? (str_contains($data, 'secret text') ? 'plain' : 'encrypted') : null;
 $prefix = fn(string $part): ?string

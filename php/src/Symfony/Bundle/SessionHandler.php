@@ -14,8 +14,8 @@ use Symfony\Component\HttpFoundation\Session\Storage\Handler\StrictSessionHandle
  */
 final class SessionHandler extends StrictSessionHandler
 {
-    /** The bytes of the last read. */
-    private string $stored = '';
+    /** @var array<string, string> the bytes that were read since the last close, by id */
+    private array $stored = [];
 
     public function __construct(private readonly \SessionHandler|SessionPair $store)
     {
@@ -29,9 +29,26 @@ final class SessionHandler extends StrictSessionHandler
      */
     public function updateTimestamp(#[\SensitiveParameter] mixed $id, mixed $data): bool
     {
-        return $this->store instanceof SessionPair && $this->stored !== ''
-            ? $this->store->renew((string)$id, $this->stored)
-            : $this->write((string)$id, $this->stored);
+        $stored = $this->stored[(string)$id] ?? $this->doRead((string)$id);
+        return $this->store instanceof SessionPair && $stored !== ''
+            ? $this->store->renew((string)$id, $stored)
+            : $this->write((string)$id, $stored);
+    }
+
+    public function close(): bool
+    {
+        $this->stored = [];
+        return parent::close();
+    }
+
+    /**
+     * Symfony answers for a new id without {@see doRead}.
+     *
+     * @mago-expect analysis:incompatible-parameter-name PHP's interface and Symfony's class differ in it
+     */
+    public function read(#[\SensitiveParameter] mixed $sessionId): string
+    {
+        return $this->stored[(string)$sessionId] = parent::read((string)$sessionId);
     }
 
     /** @throws \RuntimeException if the read fails. With an empty result, the visitor would get a new session */
@@ -41,12 +58,13 @@ final class SessionHandler extends StrictSessionHandler
         if ($data === false) {
             throw new \RuntimeException("Cannot read the session: see PHP's warning.");
         }
-        return $this->stored = $data;
+        return $data;
     }
 
     protected function doDestroy(#[\SensitiveParameter] string $sessionId): bool
     {
         // For a session that was never stored, the old handler would delete a cookie that the visitor does not have.
-        return $this->store instanceof SessionPair && $this->stored === '' || parent::doDestroy($sessionId);
+        $isEmpty = ($this->stored[$sessionId] ?? null) === '';
+        return $this->store instanceof SessionPair && $isEmpty || parent::doDestroy($sessionId);
     }
 }
