@@ -185,17 +185,23 @@ if ((${#need[@]})); then
     has apt-get >/dev/null || refuse 'Not a Debian system: please install what these packages contain and try again.'
     ((EUID == 0)) || refuse "Please run as root, once: apt-get install --no-install-recommends ${need[*]}"
     export DEBIAN_FRONTEND=noninteractive
-    # Keeps redis-server, php-fpm, nginx and apache2 from starting services; tests and benchmarks start their own.
+    # Keeps the packages from starting services; tests and benchmarks start their own.
     policy=/usr/sbin/policy-rc.d
     if [[ ! -e $policy ]]; then
         trap 'rm -f "$policy"' EXIT
         printf '#!/bin/sh\nexit 101\n' >"$policy"
         chmod 755 "$policy"
     fi
+    # The next boot would start a new server, most of them on all addresses. WordPress brings Apache with it.
+    absent=()
+    for server in apache2 nginx "php$version-fpm" prometheus redis-server; do
+        [[ -e /etc/init.d/$server ]] || absent+=("$server")
+    done
     apt-get update "${apt[@]}" >&2
     apt-get install -y --no-install-recommends "${apt[@]}" "${need[@]}" >&2
-    # After the next boot it would listen on all addresses.
-    [[ " ${need[*]} " != *" prometheus "* ]] || update-rc.d prometheus disable >&2
+    for server in "${absent[@]}"; do
+        [[ ! -e /etc/init.d/$server ]] || update-rc.d "$server" disable >&2
+    done
 fi
 
 php -n -r 'exit(function_exists("pcntl_fork") ? 0 : 1);' ||
