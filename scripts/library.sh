@@ -14,11 +14,17 @@ library() { # library GROUP OPTION...: PHPUnit without the tests of that group, 
     local status bad
     : >"$report"
     php "${@:2}" -d display_errors=stderr "$(command -v phpunit)" --no-configuration --do-not-cache-result \
-        --bootstrap php/tests/autoload.php --exclude-group "$1" --log-junit "$report" php/tests
+        --bootstrap php/tests/autoload.php --exclude-group "$1$impossible" --log-junit "$report" php/tests
     status=$?
     bad=$(($(count errors) + $(count failures) + $(count skipped)))
     add_counts phpunit "$status" "$(($(count tests) - bad))" "$bad"
 }
+
+impossible=
+if ! git cat-file -e '6119ed6^{commit}' 2>/dev/null; then
+    impossible=,history
+    skip 'the library of 0.3.0: it is not in the history (a source archive or a shallow clone)'
+fi
 
 library none -d extension="$PWD/modules/ephpm_kv.so"
 # These tests call only servers of their own, which have the module.

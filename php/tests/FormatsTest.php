@@ -50,6 +50,7 @@ final class FormatsTest extends TestCase
         $this->assertSame(['Laravel' => self::ALL], array_unique($this->host('read', 'igbinary zlib')));
     }
 
+    /** @group history */
     public function testRelease030SharesTheDefaultFormatAndMissesTheOthers(): void
     {
         $root = escapeshellarg(__DIR__ . '/../..');
