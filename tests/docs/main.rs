@@ -10,3 +10,4 @@ mod messages;
 mod pages;
 mod settings;
 mod snippets;
+mod upgrading;

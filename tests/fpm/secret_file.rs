@@ -31,7 +31,7 @@ fn assert_stranger_stays_out(member: &Fpm) {
     becomes(&stranger.client(0), "str_contains(ephpm_kv_info()['reason'], 'another secret')", "true");
 }
 
-/// Follows the steps of `CHANGELOG.md`.
+/// Follows the steps of `docs/UPGRADING.md`.
 #[test]
 fn a_cluster_gets_rid_of_a_comment_as_its_secret_host_by_host() {
     let released = |plan| with_file(Plan { module: released_module("0.2.0"), ..plan }, &[COMMENT, SECRET]);

@@ -47,7 +47,7 @@ fn with_sessions(plan: Plan) -> Plan {
     plan.php(&["session.save_handler=ephpm_kv", "session.use_strict_mode=1", "session.use_cookies=0"])
 }
 
-/// Each host is out of the load balancer for its turn, as docs/INSTALL.md says.
+/// Each host is out of the load balancer for its turn, as docs/UPGRADING.md says.
 fn assert_rolling_upgrade(release: &str, upgrade: fn(Fpm) -> Fpm) {
     let released = |plan: Plan| {
         // An owner of 0.2.0 can leave a session locked when it hands a slot over. That lock must end before a request does.
