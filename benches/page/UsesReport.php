@@ -6,7 +6,7 @@ namespace Bench;
 
 use Scenario;
 
-/** Formats the figures of Uses. The summary has the tables of README.md and docs/PERFORMANCE.md. */
+/** Formats the figures of Uses. The summary has the tables of README.md, docs/PERFORMANCE.md and benches/README.md. */
 final class UsesReport
 {
     private const METRICS = [
@@ -77,7 +77,7 @@ final class UsesReport
         foreach (array_intersect_key($tables, $this->rows) as $table => $headings) {
             $text .= markdown_table($headings, [...$this->rows[$table], ...$this->lastRows[$table] ?? []]);
         }
-        $introduction = "\n## The uses in each scenario\n\ndocs/PERFORMANCE.md explains these tables.\n";
+        $introduction = "\n## The uses in each scenario\n\nbenches/README.md explains these tables.\n";
         return $text === '' ? '' : $introduction . $this->warnings . $text;
     }
 

@@ -25,7 +25,7 @@ fn leads_somewhere(page: &Page, target: &str) -> bool {
 #[test]
 fn every_link_leads_somewhere() {
     let mut lost = Vec::new();
-    for page in pages::all() {
+    for page in pages::all().into_iter().chain([Page::read("benches/README.md")]) {
         let text = page.flat();
         let targets = text.split("](").skip(1).filter_map(|rest| rest.split(')').next());
         for target in targets.filter(|target| !target.starts_with("http")) {
