@@ -1,4 +1,4 @@
-//! Sessions of PHP, Laravel and Symfony go from a real Redis to ephpm_kv and back, by the steps of `docs/SESSIONS.md`.
+//! Sessions of PHP, Laravel and Symfony go from a real Redis to ephpm_kv and back, by the steps of `docs/SWITCHING.md`.
 
 mod failures;
 mod site;
