@@ -46,13 +46,14 @@ final class Readers
     /** Whether another writer than `$token` has the lock, or it is free and another waiter is next. */
     public function areExcluded(string $token): bool
     {
-        // If the copy shows no other writer, the change of the list decides.
-        [$copy] = Calls::copies($this->key);
-        $stored = $copy !== $token && self::parse($copy) === null ? Extension::fresh($this->key) : $copy;
         // A reader does not yield while others read: its process may be one of them, and would wait for itself.
-        return $stored === null
+        $excludes = fn(?string $stored): bool => $stored === null
             ? (new Turn($this->key, $token))->isTaken()
-            : $stored !== $token && self::parse($stored) === null && !Locks::freeIfDead($this->key, $stored);
+            : $stored !== $token && self::parse($stored) === null;
+        // Only the owner's value can exclude. If the copy does not, the change of the list decides.
+        return $excludes(Calls::copies($this->key)[0])
+            && $excludes($stored = Extension::fresh($this->key))
+            && !Locks::freeIfDead($this->key, $stored ?? '');
     }
 
     /** Lists a reader that has just taken or extended its own lock. It replaces the writer `$token`, and no other. */
