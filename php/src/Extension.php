@@ -30,13 +30,13 @@ final class Extension
     private static int|float $silenceEnd = 0;
     /** Whether the extension's writes take a kind. */
     private static bool $hasKinds;
-    /** Whether it has the kinds `keep` and `marker`. */
+    /** Whether it has the kind `keep`. */
     private static bool $hasKeep;
 
     /**
      * The last argument of a write, to be unpacked. It is empty for releases before 0.3.0, which throw for it.
      *
-     * @param 'cache'|'keep'|'limit'|'lock'|'marker'|null $kind
+     * @param 'cache'|'keep'|'limit'|'lock'|null $kind
      * @return list<?string>
      */
     public static function kind(?string $kind): array
@@ -45,7 +45,7 @@ final class Extension
         self::$hasKeep ??= (new \ReflectionFunction('ephpm_kv_append'))->getNumberOfParameters() > 2;
         return match (true) {
             !self::$hasKinds => [],
-            !self::$hasKeep && ($kind === 'keep' || $kind === 'marker') => ['lock'],
+            !self::$hasKeep && $kind === 'keep' => ['lock'],
             default => [$kind],
         };
     }

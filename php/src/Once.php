@@ -22,7 +22,7 @@ final class Once
     /**
      * Calls `$load` under the lock of `$key`, or after the holder has finished. Without an owner of the lock it calls it at once.
      *
-     * @param \Closure(bool): mixed $load reads the key, at its owner if it gets true; computes and stores it if needed
+     * @param \Closure(): mixed $load reads the key at its owner; computes and stores it if that is still needed
      * @param (\Closure(): mixed)|null $old gives the result if another process has the lock, in place of a wait
      */
     public static function run(string $key, \Closure $load, ?\Closure $old = null): mixed
@@ -33,14 +33,14 @@ final class Once
         $rounds = array_filter(self::$held ?? [], $isOwn) || !function_exists('ephpm_kv_wait') ? 0 : self::ROUNDS;
         while ($rounds > 0 && hrtime(true) < $until) {
             $token = ephpm_kv_lock_token();
-            // Under a marker, reads go to the owners only if it had an earlier holder, whose value they must find.
-            if (@ephpm_kv_setnx($lock, $token, self::SECONDS, ...Extension::kind('marker'))) {
+            // Under a marker, `$load` would read copies, and what it computes from an old one would stay.
+            if (@ephpm_kv_setnx($lock, $token, self::SECONDS, ...Extension::kind('lock'))) {
                 // exit() and a fatal error skip a finally block, and a worker outlives both.
                 self::$held ?? register_shutdown_function(static fn() => array_map(self::release(...), array_keys(self::$held)));
                 self::$held[$token] = [$lock, getmypid(), Task::current()];
                 Locks::$held++;
                 try {
-                    return $load(!Locks::areNative());
+                    return $load();
                 } finally {
                     self::release($token);
                 }
@@ -57,7 +57,7 @@ final class Once
                 $rounds = Extension::fresh($key) === null ? $rounds - 1 : 0;
             }
         }
-        return $load(true);
+        return $load();
     }
 
     private static function release(string $token): void

@@ -52,18 +52,21 @@ final class SimpleCache implements CacheInterface
         $current = "current:$key";
         $read = fn(bool $fresh): ?array
             => $stale === 0 || $this->space->get($current, $fresh) ? $this->space->get($key, $fresh) : null;
-        $store = function (mixed $value) use ($key, $current, $seconds, $stale): array {
-            $ttl = $seconds === null ? null : $seconds + $stale;
-            if (($seconds ?? 1) > 0 && $this->space->set([$key => [$value, $ttl]]) && $stale !== 0) {
-                $this->space->set([$current => [true, $seconds]]);
-            }
-            return [$value];
-        };
         if ($found = self::counted($read(false))) {
             return $found[0];
         }
         $old = $stale === 0 ? null : $this->space->get($key);
-        $load = static fn(bool $fresh): array => $read($fresh) ?? $store($compute());
+        $store = function () use ($key, $current, $seconds, $stale, $compute): array {
+            // A clear during the computation must hide its result too.
+            $generation = $this->space->seen();
+            $value = $compute();
+            $ttl = $seconds === null ? null : $seconds + $stale;
+            if (($seconds ?? 1) > 0 && $this->space->set([$key => [$value, $ttl]], $generation) && $stale !== 0) {
+                $this->space->set([$current => [true, $seconds]], $generation);
+            }
+            return [$value];
+        };
+        $load = static fn(): array => $read(true) ?? $store();
         return Once::run($this->space->name($key), $load, $old ? static fn(): array => $old : null)[0];
     }
 

@@ -44,6 +44,12 @@ final class Space
         return $this->seen = @ephpm_kv_get($this->generation) ?? '0';
     }
 
+    /** The generation of the last call. */
+    public function seen(): string
+    {
+        return $this->seen ?? $this->current();
+    }
+
     /** Announces keys that have no generation. The `#` keeps the announcement apart from a key named "generation". */
     public static function announcePrefix(string $prefix): void
     {
@@ -89,8 +95,9 @@ final class Space
      * False if a value cannot be serialized or stored. Its older value is deleted then, unless it is kept.
      *
      * @param array<array{mixed, int|float|null}> $entries by key: the value and its seconds; 0 or less deletes it
+     * @param ?string $generation null for the current one
      */
-    public function set(array $entries): bool
+    public function set(array $entries, ?string $generation = null): bool
     {
         $calls = [];
         $areSerialized = true;
@@ -104,7 +111,7 @@ final class Space
                 $areSerialized = false;
             }
         }
-        return $this->write($calls) && $areSerialized;
+        return $this->write($calls, $generation) && $areSerialized;
     }
 
     /** True if the keys are gone, also if they were not there. */
@@ -114,10 +121,11 @@ final class Space
     }
 
     /** @param array<array> $calls sets and deletes by key. The result is false if any was refused */
-    public function write(array $calls): bool
+    public function write(array $calls, ?string $generation = null): bool
     {
         in_array('set', array_column($calls, 0), true) && $this->announce();
-        return !in_array(null, $this->call($calls), true);
+        $results = $generation === null ? $this->call($calls) : Calls::run($this->byName($generation, $calls));
+        return !in_array(null, $results, true);
     }
 
     /**
@@ -133,6 +141,7 @@ final class Space
             $guessed = $this->byName($guess, $calls);
             $results = Calls::run($guessed + [$this->generation => ['get']]);
             if ((array_pop($results) ?? '0') === $guess) {
+                $this->seen = $guess;
                 return array_combine(array_keys($calls), $results);
             }
             Extension::delete(...array_keys(array_filter($guessed, static fn(array $it): bool => $it[0] === 'set')));

@@ -35,6 +35,13 @@ final class ClearTest extends TestCase
         ];
     }
 
+    public function testAClearHidesAValueThatIsBeingComputed(): void
+    {
+        $cache = new SimpleCache('midway:');
+        $this->assertSame('old', $cache->remember('k', 60, fn() => $cache->clear() ? 'old' : ''));
+        $this->assertSame('new', $cache->remember('k', 60, fn() => 'new'));
+    }
+
     public function testEachWriteProtectsItsCache(): void
     {
         $writes = [

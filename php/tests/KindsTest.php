@@ -33,13 +33,13 @@ final class KindsTest extends TestCase
     public function testLocksAreLocks(): void
     {
         $kinds = $this->play('locks');
-        $this->assertCount(4, $kinds);
+        $this->assertCount(5, $kinds);
         $this->assertSame(array_fill_keys(array_keys($kinds), self::LOCK), $kinds);
     }
 
     public function testAnAddIsAMarker(): void
     {
-        $this->assertSame(array_fill(0, 6, self::MARKER), array_values($this->play('markers')));
+        $this->assertSame(array_fill(0, 5, self::MARKER), array_values($this->play('markers')));
     }
 
     public function testEachCacheCanKeepItsValues(): void
@@ -93,7 +93,7 @@ final class KindsTest extends TestCase
 
     public function testAnOlderExtensionGetsNoKind(): void
     {
-        foreach (['caches' => 10, 'locks' => 4, 'markers' => 6, 'keep' => 9, 'limits' => 5] as $scenario => $writes) {
+        foreach (['caches' => 10, 'locks' => 5, 'markers' => 5, 'keep' => 9, 'limits' => 5] as $scenario => $writes) {
             $said = Process::php(__DIR__ . '/kinds.php', $scenario, 'old');
             $this->assertCount($writes, array_filter(json_decode($said, true) ?? []), $said);
         }

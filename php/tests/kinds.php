@@ -111,9 +111,9 @@ $scenarios = [
         'without an end' => fn() => laravel()->lock('k')->get(),
         'refreshed' => fn() => ($lock = laravel()->lock('k', 60))->get() && $lock->refresh(0),
         'Symfony' => fn() => (new LockFactory(new Symfony\LockStore()))->createLock('k', 60, false)->acquire(),
+        'computing' => fn() => (new SimpleCache())->remember('k', 60, entries(...)),
     ]),
     'markers' => fn() => kinds_of([
-        'computing' => fn() => (new SimpleCache())->remember('k', 60, entries(...)),
         'scheduler' => fn() => laravel()->add('k', true, 60),
         'named like a timer' => fn() => laravel()->add('k:timer', time(), 60),
         'in a limited callback' => fn() => (new RateLimiter(laravel()))->attempt('a', 1, fn() => laravel()->add('k', 1, 60) ? entries() : []),

@@ -80,8 +80,7 @@ function laravel_rows(Illuminate\Cache\Repository $cache): array
         'forget' => [1, $cache->forget(...), $put],
         'pull' => [2, $cache->pull(...), $put],
         'remember, hit' => [0, $remember, $put],
-        'remember, miss' => [2, $remember],
-        'remember, miss again' => [3, $remember, fn($k) => $remember($k) && $cache->forget($k)],
+        'remember, miss' => [3, $remember],
         'tagged put' => [1, $tagged = fn($k) => $cache->tags('tag')->put($k, 'text', 60), $tagged],
         'tagged get' => [0, fn($k) => $cache->tags('tag')->get($k), $tagged],
         'tagged flush' => [1, fn() => $cache->tags('tag')->flush(), $tagged],
@@ -115,7 +114,7 @@ function pool_rows(CacheItemPoolInterface $pool): array
         'commit' => [1, fn() => $pool->commit(), $defer],
         'deleteItem' => [1, $pool->deleteItem(...), $save],
         'deleteItems' => [1, fn($k) => $pool->deleteItems(twenty($k))],
-        ...$pool instanceof Pool ? [] : ['get, miss' => [2, fn($k) => $pool->get($k, fn() => 'text')]],
+        ...$pool instanceof Pool ? [] : ['get, miss' => [3, fn($k) => $pool->get($k, fn() => 'text')]],
         'clear' => [$pool instanceof Pool ? 3 : 2, fn() => $pool->clear()],
     ];
 }
@@ -130,7 +129,7 @@ function simple_rows(Psr\SimpleCache\CacheInterface $cache): array
         'setMultiple' => [1, $setAll = fn($k) => $cache->setMultiple(values($k), 60)],
         'getMultiple' => [0, fn($k) => $cache->getMultiple(twenty($k)), $setAll],
         'deleteMultiple' => [1, fn($k) => $cache->deleteMultiple(twenty($k)), $setAll],
-        'remember, miss' => [2, fn($k) => $cache->remember($k, 60, fn() => 'text')],
+        'remember, miss' => [3, fn($k) => $cache->remember($k, 60, fn() => 'text')],
     ];
 }
 

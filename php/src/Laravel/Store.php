@@ -88,7 +88,7 @@ final class Store extends TaggableStore implements FlushesLocks, LockProvider
         if (Locks::$held > 0 && !in_array(null, $found = $this->space->getMany($keys), true)) {
             return $this->loadWith($found, $task, $load);
         }
-        $reload = fn(bool $fresh): mixed => $this->loadWith($this->space->getMany($keys, $fresh), $task, $load);
+        $reload = fn(): mixed => $this->loadWith($this->space->getMany($keys, fresh: true), $task, $load);
         return Once::run($this->name($keys[0]), $reload);
     }
 

@@ -89,8 +89,8 @@ final class CacheAdapter extends AbstractAdapter
     {
         // The value must be stored before the lock ends.
         $save = false;
-        $load = static function (bool $fresh) use ($compute, $item, $pool, $addMetadata): mixed {
-            $pool->fresh = $fresh;
+        $load = static function () use ($compute, $item, $pool, $addMetadata): mixed {
+            $pool->fresh = true;
             $stored = $item->isHit() ? null : $pool->getItem($item->getKey());
             [$pool->fresh, $keep] = [false, true];
             if ($stored?->isHit()) {
