@@ -18,6 +18,7 @@ use kv_store::segment::table::{Owner, SLOTS};
 use super::limits::index_ms;
 use super::walk::{Cursor, NoAnswer};
 use crate::bridge::host::{Host, SegmentAccess};
+use crate::bridge::lifecycle::launcher::only_attaches;
 
 /// How long a step is repeated. It outlasts a takeover.
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -98,9 +99,9 @@ impl Host {
         let deadline = Instant::now() + PATIENCE;
         loop {
             let access = self.access().map_err(|refusal| refusal.to_string())?;
-            // A page must not reach the sessions of all namespaces.
-            if !access.sapi.is_cli() {
-                return Err("it works only on the command line".to_owned());
+            // A page must not reach the sessions of all namespaces. The command may have the settings of a server.
+            if !access.sapi.is_script() && !only_attaches(&access.sapi) {
+                return Err("it works in no server, only on the command line".to_owned());
             }
             match step(access) {
                 _ if access.is_orphan() => return Err("the server has stopped".to_owned()),
