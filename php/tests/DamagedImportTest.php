@@ -26,7 +26,7 @@ final class DamagedImportTest extends TestCase
         $file = rtrim(implode([...ExportFormat::encode($records)]));
         $this->assertEquals($records, self::decoded($file));
         foreach (self::damaged($file) as $damaged) {
-            // The last line may have other blanks.
+            // Line ends and the last line may have other blanks.
             if (self::decoded($damaged) !== null) {
                 $this->assertSame(preg_replace('/\s/', '', $file), preg_replace('/\s/', '', $damaged));
             }

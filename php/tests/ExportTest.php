@@ -6,7 +6,11 @@ namespace Ephpm\Kv\Tests;
 
 use PHPUnit\Framework\TestCase;
 
-/** `ephpm-kv export`, `import` and `save`, with real hosts. */
+/**
+ * `ephpm-kv export`, `import` and `save`, with real hosts.
+ *
+ * @group servers
+ */
 final class ExportTest extends TestCase
 {
     private const SHARED = <<<'END'
@@ -130,6 +134,7 @@ final class ExportTest extends TestCase
             'cat all all' => 'goes on after its checksum',
             'sed 1s/:1,/:2,/ all' => 'another version',
             'gzip < all' => 'compressed',
+            'iconv -t UTF-16 all' => 'UTF-16',
             'true' => 'empty',
         ];
         foreach ($damages as $damage => $why) {
@@ -137,6 +142,64 @@ final class ExportTest extends TestCase
             $this->assertSays($host, $line, 1, "^(error: [^\n]*{$why}[^\n]*Nothing has changed\n){2}$");
         }
         $this->assertSame([], $host->run('return ephpm_kv_keys();'));
+    }
+
+    public function testACopyFromWindowsIsTheSameExport(): void
+    {
+        $host = new Server();
+        $host->run('ephpm_kv_set("text", "a\r\nb\r");');
+        $host->shell('kv export all; kv del text');
+        $copy = "\u{feff}" . str_replace("\n", "\r\n", file_get_contents("$host->directory/all") . "\n");
+        file_put_contents("$host->directory/copy", $copy);
+        $this->assertSays($host, 'kv import copy && cat copy | kv import -', 0, '^keys imported: 1\n.*already: 1$');
+        $this->assertSame("a\r\nb\r", $host->run('return ephpm_kv_get("text");'));
+    }
+
+    public function testAnExportOfOneNamespaceCountsTheRest(): void
+    {
+        $line = 'kv incr ours -n blog; kv incr theirs; kv export all -n blog; cat all';
+        $this->assertSays(new Server(), $line, 0, 'exported: 1\n.*in other namespaces: 1\n(?!.*theirs).*"ours"');
+    }
+
+    /**
+     * @testWith ["-INT 0"]
+     *           ["-HUP 0"]
+     *           ["-KILL $PPID"]
+     */
+    public function testAKilledExportLeavesNoDraft(string $kill): void
+    {
+        $code = 'require $argv[1]; Ephpm\Kv\Tools\Files::replace("all", (function () use ($argv) {
+            yield "half";
+            system("cat *draft* >&2; kill $argv[2]");
+        })());';
+        $php = [PHP_BINARY, '-n', '-r', $code, __DIR__ . '/../tools/transfer/Files.php', $kill];
+        // The pipe ends with the last process of the export.
+        $line = 'setsid -w env --default-signal ' . implode(' ', array_map(escapeshellarg(...), $php)) . ' |& cat';
+        $this->assertSays(new Server(), "echo old > all; $line; cat all; ls", 0, '^half.*old\nall\n(?!.*draft)');
+    }
+
+    public function testAKilledImportDoesNotGoOn(): void
+    {
+        $host = new Server();
+        $host->shell('kv incr hits -n blog; kv export all; kv del hits -n blog; mkfifo pipe');
+        // -n starts PHP again. The shell's open returns when that PHP has opened the pipe.
+        $import = escapeshellarg(PHP_BINARY) . ' -n -c php.ini ' . escapeshellarg(Server::COMMAND) . ' import pipe';
+        $this->assertSays($host, "$import -n blog & exec 3> pipe; kill $!; wait $!; echo $?; cat all >&3; :", 0, '143');
+        $this->assertSays($host, 'kv count -n blog', 0, ' 0$');
+    }
+
+    public function testAnAutomaticBanHoldsInAnotherCluster(): void
+    {
+        [$from, $to] = [new Server(), self::cluster(2)];
+        $request = '$request = fn($ip) => ephpm_ratelimit_request(
+            ["REMOTE_ADDR" => $ip, "EPHPM_RATELIMIT" => "1/hour name=api ban=9000 ban_after=2/600"]);';
+        $from->script($request . 'array_map($request, [...array_fill(0, 3, "192.0.2.1"), "192.0.2.2", "192.0.2.2"]);');
+        $from->command('export', 'all');
+        $this->assertSays($to[0], "kv import $from->directory/all && kv bans", 0, '^(?!.*192.0.2.2).*192.0.2.1');
+        // The second client's refusal has moved too, so one more bans it.
+        $waits = $to[1]->script($request . 'ini_set("error_log", "/dev/null"); $request("192.0.2.2");
+            echo json_encode(array_map(fn($n) => (int) $request("192.0.2.$n")["headers"]["Retry-After"], [1, 2]));');
+        $this->assertEqualsWithDelta([8950, 8950], json_decode($waits), 50, $waits);
     }
 
     public function testOnlyItsOwnerCanReadAnExport(): void
@@ -152,6 +215,9 @@ final class ExportTest extends TestCase
         $this->assertSays($host, $onTerminal, 1, 'exporting keys: 1.*importing keys: 1 of 1.*not shown on a terminal');
         $inPage = $host->run('return @ephpm_kv_export() ?: error_get_last()["message"];');
         $this->assertStringEndsWith('only on the command line', $inPage);
+        $inOctane = $host->script('@ephpm_kv_export() || print error_get_last()["message"];', ['RR_MODE' => 'http']);
+        $this->assertSame($inPage, $inOctane);
+        $this->assertSays($host, 'echo ephpm_kv.role=member >> php.ini; kv export new', 0, '^keys exported: 1');
     }
 
     /**
@@ -178,6 +244,17 @@ final class ExportTest extends TestCase
         $next = $to->run('$discarded = @ephpm_kv_drain("views:", 1); ephpm_kv_incr("views:a", 2);
             return ephpm_kv_drain("views:", $discarded["batch"]);');
         $this->assertSame(['views:a' => 2], $next['amounts']);
+    }
+
+    public function testADrainOfTheTargetNeedsConsentToo(): void
+    {
+        $host = new Server();
+        $host->shell('kv incr other; kv incr views:a -n blog; kv export undrained; kv incr views:a; kv export all');
+        $host->run('ephpm_kv_drain("views:", 0); ephpm_kv_drain("views:", 1);');
+        $this->assertSays($host, 'kv import all --replace', 1, "drain of 'views:'.*Nothing has changed");
+        $this->assertSays($host, 'kv import all && kv import undrained --replace', 0, 'keys imported: 2');
+        $this->assertSame([], $host->run('return ephpm_kv_drain("views:", 1)["amounts"];'));
+        $this->assertSays($host, 'kv import all --replace --restart-drains', 0, '^keys imported: 3');
     }
 
     public function testTheExampleOfTheManualIsAnExport(): void

@@ -13,7 +13,11 @@ use Illuminate\Session\Store;
 use PHPUnit\Framework\TestCase;
 use Symfony\Component\HttpFoundation\Session\Storage\Handler\RedisSessionHandler;
 
-/** `ephpm-kv import` from a real Redis, which the usual clients have filled. */
+/**
+ * `ephpm-kv import` from a real Redis, which the usual clients have filled.
+ *
+ * @group servers
+ */
 final class RedisImportTest extends TestCase
 {
     public function testStringsArriveAndTheRestIsReported(): void

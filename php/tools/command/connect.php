@@ -119,9 +119,15 @@ function restart(array $options, array $words, bool $captured = false): array
     foreach ($settings + (isset($options['socket']) ? ['bind' => ''] : []) as $name => $value) {
         array_push($command, '-d', "ephpm_kv.$name=\"" . addcslashes($value, '"\\$') . '"');
     }
+    array_push($command, SCRIPT, ...$words);
+    $environment = [RESTARTED => '1'] + getenv();
+    // A child would go on with an import after a `kill` of this process.
+    if (!$captured && function_exists('pcntl_exec')) {
+        pcntl_exec(PHP_BINARY, array_slice($command, 1), $environment);
+    }
     $streams = $captured ? [1 => ['pipe', 'w'], 2 => ['file', '/dev/null', 'w']] : [];
     $pipes = [];
-    $process = proc_open([...$command, SCRIPT, ...$words], $streams, $pipes, null, [RESTARTED => '1'] + getenv())
+    $process = proc_open($command, $streams, $pipes, null, $environment)
         ?: throw new RuntimeException('cannot start ' . PHP_BINARY);
     $output = isset($pipes[1]) ? (string) stream_get_contents($pipes[1]) : '';
     return [proc_close($process), $output];

@@ -12,19 +12,20 @@ final class Export
 {
     /**
      * @param ?string $namespace null for all
+     * @param string $doing begins the line of the progress
      * @return Generator<int, Record>
      * @throws RuntimeException if it may miss a key
      */
-    public static function records(?string $namespace, Tally $tally): Generator
+    public static function records(?string $namespace, Tally $tally, string $doing = 'exporting'): Generator
     {
-        $progress = new Progress('exporting');
+        $progress = new Progress($doing);
         $cursor = '0';
         do {
             [$cursor, $page] = ephpm_kv_export($cursor) ?: throw new RuntimeException('the export has failed');
             $progress->add(count($page));
             foreach ($page as $it) {
                 $record = new Record($it['namespace'], $it['kind'], $it['key'], $it['value'], $it['expires']);
-                $record = $record->namespace === ($namespace ?? $record->namespace) ? self::of($record, $tally) : null;
+                $record = self::of($record, $namespace, $tally);
                 if ($record !== null) {
                     $tally->count($record->kind);
                     yield $record;
@@ -34,8 +35,12 @@ final class Export
     }
 
     /** What the file says about a key. The marks of drains name incarnations, which no other cluster has. */
-    private static function of(Record $record, Tally $tally): ?Record
+    private static function of(Record $record, ?string $namespace, Tally $tally): ?Record
     {
+        if ($record->namespace !== ($namespace ?? $record->namespace)) {
+            $tally->skip('in other namespaces');
+            return null;
+        }
         $isOfDrain = str_starts_with($record->key, 'drain') && preg_match('/^batch \d+\n/', $record->value) === 1;
         if ($isOfDrain && str_starts_with($record->key, 'drain:')) {
             $tally->notes['drains'] = 'after an import, drains hand out the totals of their counters again';

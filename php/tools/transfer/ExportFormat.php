@@ -12,6 +12,7 @@ final class ExportFormat
 {
     private const NAME = 'ephpm-kv export';
     private const VERSION = 1;
+    private const BOM = "\u{feff}";
     private const HEADER_BYTES_MAX = 4096;
     /** JSON's escapes double a text at most. */
     private const LINE_BYTES_MAX = 2 * Record::VALUE_BYTES_MAX + (1 << 20);
@@ -50,18 +51,20 @@ final class ExportFormat
      */
     public static function decode(mixed $stream): Generator
     {
-        $header = (string) stream_get_line($stream, self::HEADER_BYTES_MAX, "\n");
+        $header = self::nextLine($stream, self::HEADER_BYTES_MAX) ?? throw new RuntimeException('the file is empty');
+        $header = str_starts_with($header, self::BOM) ? substr($header, strlen(self::BOM)) : $header;
         // A clock that is behind the exporter's must not prolong the keys.
         $behind = max(0, self::created($header) - Record::now());
         $hash = hash_init('sha256');
         hash_update($hash, "$header\n");
-        for ($number = 2; ($line = stream_get_line($stream, self::LINE_BYTES_MAX, "\n")) !== false; $number++) {
+        for ($number = 2; ($line = self::nextLine($stream, self::LINE_BYTES_MAX)) !== null; $number++) {
             $fields = json_decode($line, true, 2);
             if (is_array($fields) && array_keys($fields) === ['sha256']) {
                 if ($fields['sha256'] !== hash_final($hash)) {
                     throw new RuntimeException('the file is damaged: its checksum does not match');
                 }
-                if (fgetc($stream) !== false) {
+                $rest = (string) stream_get_contents($stream, self::CHUNK_BYTES);
+                if (trim($rest, " \t\r\n") !== '' || !feof($stream)) {
                     throw new RuntimeException("the file is damaged: it goes on after its checksum in line $number");
                 }
                 return;
@@ -71,6 +74,17 @@ final class ExportFormat
             hash_update($hash, "$line\n");
         }
         throw new RuntimeException("the file is cut: it ends before line $number, without a checksum");
+    }
+
+    /**
+     * A copy may have the line ends of Windows. No value loses a byte here, because JSON escapes its CRs.
+     *
+     * @param resource $stream
+     */
+    private static function nextLine(mixed $stream, int $bytesMax): ?string
+    {
+        $line = stream_get_line($stream, $bytesMax, "\n");
+        return $line === false ? null : rtrim($line, "\r");
     }
 
     /** @param array<string, string|int|null> $fields */
@@ -95,7 +109,7 @@ final class ExportFormat
         $created = $fields['created'] ?? null;
         if (($fields['format'] ?? null) !== self::NAME || !is_int($created) || $created < 0) {
             throw new RuntimeException(match (true) {
-                $header === '' => 'the file is empty, or its first line is',
+                str_starts_with($header, "\xff\xfe") => 'the file is in UTF-16: use iconv -f UTF-16 -t UTF-8 FILE',
                 str_starts_with($header, "\x1f\x8b") => 'the file is compressed: use zcat FILE | ephpm-kv import -',
                 default => 'the file is no export of ephpm-kv, or its first line is damaged',
             });

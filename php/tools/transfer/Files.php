@@ -38,13 +38,7 @@ final class Files
             throw new RuntimeException("$file is a link, a folder or a device: name a plain file, or - for a pipe");
         }
         $draft = self::create(dirname($path));
-        register_shutdown_function(static fn(): bool => @unlink($draft));
-        if (function_exists('pcntl_async_signals') && function_exists('pcntl_signal')) {
-            pcntl_async_signals(true);
-            foreach ([SIGINT, SIGTERM] as $signal) {
-                pcntl_signal($signal, static fn(): never => exit(128 + $signal));
-            }
-        }
+        self::removeAtEnd($draft);
         $stream = self::open($draft, 'r+');
         self::write($stream, $chunks, $file);
         error_clear_last();
@@ -74,6 +68,24 @@ final class Files
                 throw self::failure("cannot write $what");
             }
         }
+    }
+
+    /** A shell removes the file if this process is killed. Many builds of PHP cannot catch a signal themselves. */
+    private static function removeAtEnd(string $path): void
+    {
+        $command = ['sh', '-c', 'trap "" HUP INT QUIT TERM; echo; read -r _; rm -f "$0"', $path];
+        $pipes = [];
+        $shell = function_exists('proc_open') ? @proc_open($command, [['pipe', 'r'], ['pipe', 'w']], $pipes) : false;
+        if (isset($pipes[1])) {
+            // The line says that the shell ignores the signals.
+            fgets($pipes[1]);
+        }
+        register_shutdown_function(static function () use ($path, $shell): void {
+            @unlink($path);
+            if ($shell !== false) {
+                proc_close($shell);
+            }
+        });
     }
 
     /** @return resource */

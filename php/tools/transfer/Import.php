@@ -10,6 +10,9 @@ use RuntimeException;
 /** Writes records into the cluster. */
 final class Import
 {
+    /** @var ?array<string, list<string>> by namespace: the prefixes that this cluster drains */
+    private ?array $drained = null;
+
     /**
      * @param ?string $namespace the only one that may change; null for all
      * @param bool $restartsDrains the operator knows that drains hand out the totals again
@@ -72,6 +75,7 @@ final class Import
                 $drain = substr($record->key, strlen('drain:'));
                 $this->tally->skip('drains');
             } else {
+                $drain ??= $this->replaces && !$this->restartsDrains ? $this->drainOf($record) : null;
                 yield $record;
             }
         }
@@ -80,6 +84,37 @@ final class Import
                 "the drain of '$drain' would hand out its totals again: read EXPORT.md, and pass --restart-drains",
             );
         }
+    }
+
+    /** The prefix of a drain that runs here and would count this record. Redis or an early export cannot name it. */
+    private function drainOf(Record $record): ?string
+    {
+        if ($record->kind !== 'counter' && $record->kind !== 'integer') {
+            return null;
+        }
+        $this->drained ??= self::drainedPrefixes();
+        foreach ($this->drained[$record->namespace] ?? [] as $prefix) {
+            if (str_starts_with($record->key, $prefix)) {
+                return $prefix;
+            }
+        }
+        return null;
+    }
+
+    /** @return array<string, list<string>> by namespace. Only an export reaches all of them */
+    private static function drainedPrefixes(): array
+    {
+        $prefixes = [];
+        try {
+            foreach (Export::records(null, new Tally(), 'searching for drains among') as $record) {
+                if ($record->kind === 'drain') {
+                    $prefixes[$record->namespace][] = substr($record->key, strlen('drain:'));
+                }
+            }
+        } catch (RuntimeException $error) {
+            throw new RuntimeException("{$error->getMessage()}. --restart-drains skips this search for drains");
+        }
+        return $prefixes;
     }
 
     /** @return array<string, int> the number of refused records, by kind */
