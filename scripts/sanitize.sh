@@ -14,7 +14,16 @@ for sanitizer in thread address; do
         RUSTFLAGS="-Zsanitizer=$sanitizer" CARGO_TARGET_DIR="target/sanitize-$sanitizer" \
             cargo test --locked --quiet -Zbuild-std --target "$host" "$@" --test-threads=1
     }
-    with --package kv_store --lib --tests --
+    # A flood takes many minutes here. It has one thread, and smaller tests evict too.
+    skipped=(--skip flood --skip rules_in_full_memory)
+    if [[ $sanitizer == thread ]]; then
+        # A module that starts no thread has no race.
+        while read -r file; do
+            skipped+=(--skip "$(basename "$file" .rs)::")
+        done < <(grep -L thread crates/store/tests/store/*.rs)
+    fi
+    with --package kv_store --lib --
+    with --package kv_store --test '*' -- "${skipped[@]}"
     with --package kv_net --lib -- wire
 done
 unset RUSTC_BOOTSTRAP
