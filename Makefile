@@ -144,7 +144,7 @@ bench-page: $(MODULE) setup-bench
 	@if [ "$$(id -u)" = 0 ]; then php -n benches/page.php $(CURDIR)/$(MODULE); \
 		else echo 'The page needs root for its network namespaces: it is left out.'; fi
 
-# WordPress and Laravel on three php-fpm hosts with MariaDB, beside Redis. Needs root and about two minutes.
+# WordPress and Laravel on three php-fpm hosts with MariaDB, beside Redis. Needs root and about three minutes.
 # benches/sites/README.md has the method, and the variables that name other releases and WordPress's Redis plugin.
 bench-sites: $(MODULE) setup-bench
 	@scripts/setup.sh sites
