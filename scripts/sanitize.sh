@@ -16,14 +16,16 @@ for sanitizer in thread address; do
     }
     # A flood takes many minutes here. It has one thread, and smaller tests evict too.
     skipped=(--skip flood --skip rules_in_full_memory)
+    programs='*'
     if [[ $sanitizer == thread ]]; then
-        # A module that starts no thread has no race.
+        # A program or module that starts no thread has no race.
+        programs=store
         while read -r file; do
             skipped+=(--skip "$(basename "$file" .rs)::")
         done < <(grep -L thread crates/store/tests/store/*.rs)
     fi
     with --package kv_store --lib --
-    with --package kv_store --test '*' -- "${skipped[@]}"
+    with --package kv_store --test "$programs" -- "${skipped[@]}"
     with --package kv_net --lib -- wire
 done
 unset RUSTC_BOOTSTRAP
