@@ -20,6 +20,8 @@ final class CompatListTest extends TestCase
             'as listed' => [self::ENTRY, $differs, '4 passed, 0 failed'],
             'not listed' => ['', $differs, 'not as listed.*3 passed, 1 failed'],
             'one more line' => [self::ENTRY, "<failure>001+ pid 7\n002- x</failure>", 'new:  002- x.* 1 failed'],
+            'a maybe is absent' => [self::ENTRY . '<maybe>002- x', $differs, '4 passed, 0 failed'],
+            'a maybe is there' => [self::ENTRY . '<maybe>2- x', "<failure>001+ pid 7\n2- x</failure>", ' 0 failed'],
             'no longer' => [self::ENTRY, '', 'does not differ.*3 passed, 1 failed'],
             'no reason' => [str_replace('why:', 'why: ?', self::ENTRY), $differs, 'has no reason.* 1 failed'],
             'skipped' => ['', '<skipped/>', 'new:  skipped.* 1 failed'],

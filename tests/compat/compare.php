@@ -51,7 +51,8 @@ function listed(string $text): array
 function asListed(string $line, array $patterns): string
 {
     foreach ($patterns as $pattern) {
-        $expression = strtr(preg_quote($pattern, '/'), ['\<n\>' => '\d+', '\<x\>' => '[0-9a-f]+']);
+        $quoted = preg_quote(preg_replace('/^<maybe>/', '', $pattern), '/');
+        $expression = strtr($quoted, ['\<n\>' => '\d+', '\<x\>' => '[0-9a-f]+']);
         // The width of a column follows its numbers.
         $expression = preg_replace('/ {2,}/', ' {2,}', $expression);
         if (preg_match("/^$expression$/D", $line)) {
@@ -82,6 +83,8 @@ foreach (SUITES as $suite) {
     foreach (results("$folder/$suite.xml") as $test => $result) {
         [$why, $expected] = $listed[$test][$suite] ?? ['', []];
         $lines = array_map(fn(string $line): string => asListed($line, $expected), $result);
+        $absent = array_diff(preg_grep('/^<maybe>/', $expected), $lines);
+        $expected = array_values(array_diff($expected, $absent));
         if ($lines === []) {
             $passed += (int) ($expected === []);
             continue;
