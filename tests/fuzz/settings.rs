@@ -57,7 +57,7 @@ pub fn records(data: &[u8]) {
         assert_eq!(Batch::decode(&batch.encode()), Some(batch));
     }
     if let Some(index) = Index::decode(data) {
-        assert_eq!(Index::decode(&index.encode()), Some(index));
+        assert_ne!(Index::decode(&index.encode()).expect("an index"), index, "each write has a new version");
     }
     if let Some(holder) = Holder::parse(data) {
         assert_eq!(Holder::parse(holder.to_string().as_bytes()), Some(holder));
