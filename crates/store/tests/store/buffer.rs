@@ -56,7 +56,7 @@ fn it_refuses_what_no_node_would_send_and_what_does_not_fit() {
 
 #[test]
 fn a_half_full_buffer_finds_a_cell_for_nearly_every_key() {
-    let segment = kv_store::segment::Segment::create(64 << 20).unwrap();
+    let segment = crate::seeded::segment(64 << 20);
     segment.set_hash_seed(1);
     let options = kv_store::store::StoreOptions { clustered: true, value_max: 1 << 20 };
     let store = kv_store::store::Store::open(segment, kv_store::clock::Clock::System, options);

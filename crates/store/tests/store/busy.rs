@@ -3,7 +3,6 @@
 use kv_store::clock::Clock;
 use kv_store::error::Refusal::Busy;
 use kv_store::record::{Key, KeyBuf, KeyState, Term};
-use kv_store::segment::Segment;
 use kv_store::store::{Applied, Inherited, Store, StoreOptions, WriteRole};
 
 const OWNER: WriteRole = WriteRole::Owner { term: Term::with_count(1) };
@@ -12,7 +11,7 @@ const KEY: Key<'static> = Key { namespace: b"", name: b"key" };
 #[test]
 fn whatever_reads_a_held_shard_says_that_it_is_busy() {
     let options = StoreOptions { clustered: true, value_max: 1 << 20 };
-    let store = Store::open(Segment::create(4 << 20).unwrap(), Clock::System, options);
+    let store = Store::open(crate::seeded::segment(4 << 20), Clock::System, options);
     store.set(KEY, b"value", None, OWNER).unwrap();
     let copy = KeyState { key: KeyBuf::new(KEY), state: store.state(KEY).unwrap().unwrap() };
     let held = store.hold(KEY);

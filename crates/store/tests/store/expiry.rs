@@ -6,7 +6,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use kv_store::clock::Clock;
 use kv_store::placement;
 use kv_store::record::{Body, Key, KeyBuf, KeyState, Term};
-use kv_store::segment::Segment;
 use kv_store::segment::table::Owner;
 use kv_store::store::{Applied, Drained, Replayed, Store, StoreOptions, TOMBSTONE_GRACE_MS, Ttl, WriteRole};
 
@@ -16,7 +15,7 @@ const KEY: Key<'_> = Key { namespace: b"", name: b"key" };
 
 fn host() -> (Store, Arc<AtomicU64>) {
     let (clock, hand) = Clock::manual(1_000);
-    let segment = Segment::create(4 << 20).unwrap();
+    let segment = crate::seeded::segment(4 << 20);
     (Store::open(segment, clock, StoreOptions { clustered: true, value_max: 1 << 20 }), hand)
 }
 
@@ -203,7 +202,7 @@ fn a_diverged_write_without_a_base_leaves_nothing() {
 fn without_a_cluster_nothing_is_left() {
     let (clock, hand) = Clock::manual(1_000);
     let options = StoreOptions { clustered: false, value_max: 1 << 20 };
-    let store = Store::open(Segment::create(4 << 20).unwrap(), clock, options);
+    let store = Store::open(crate::seeded::segment(4 << 20), clock, options);
     store.incr(KEY, 1, None, WriteRole::Degraded).unwrap();
     store.expire(KEY, Some(1_000), WriteRole::Degraded).unwrap();
     hand.fetch_add(2_000, Ordering::Relaxed);

@@ -5,7 +5,6 @@ use std::time::Instant;
 
 use kv_store::clock::Clock;
 use kv_store::record::{Key, Term};
-use kv_store::segment::Segment;
 use kv_store::store::{Store, StoreOptions, WriteRole};
 
 const OWNER: WriteRole = WriteRole::Owner { term: Term::with_count(1) };
@@ -22,7 +21,7 @@ fn time(what: &str, rounds: u64, mut work: impl FnMut(u64)) {
 fn figures() {
     for clustered in [false, true] {
         let options = StoreOptions { clustered, value_max: 1 << 20 };
-        let store = Store::open(Segment::create(64 << 20).unwrap(), Clock::System, options);
+        let store = Store::open(crate::seeded::segment(64 << 20), Clock::System, options);
         let keys: Vec<String> = (0..100_000).map(|i| format!("rate:10.0.0.1:key{i:07}")).collect();
         assert_eq!(keys[0].len(), 24);
         let key = |i: u64| Key { namespace: b"", name: keys[i as usize % keys.len()].as_bytes() };

@@ -313,6 +313,7 @@ struct History {
 
 impl History {
     fn new(seed: u64) -> Self {
+        crate::seeded::reseed(seed);
         let mut dice = Dice(seed);
         let hosts: Vec<Host> = (0..2 + dice.below(3)).map(|at| Host::new(1_000_000 + at as u64 * 50_000)).collect();
         let mut terms = vec![0; hosts.len()];
@@ -441,4 +442,25 @@ fn a_repair_finds_the_folded_share_of_a_counter_that_has_ended_without_a_trace()
     web1.count(1, owner(1));
     web2.take(&web1.copy().unwrap());
     assert!(web2.store.contradicts(&web1.copy().unwrap(), web1.origin()));
+}
+
+#[test]
+fn no_counter_of_many_takes_the_fold_of_a_rival_owner_for_its_own() {
+    let (first, rival, heir) = (Host::new(1_000_000), Host::new(1_000_000), Host::new(1_000_000));
+    let wrong = (0..30_000).filter(|_| {
+        first.count(500, owner(1));
+        let [late, begun] = [(&rival, 2), (&heir, 3)].map(|(host, term)| {
+            host.take_over(&first, term);
+            host.count(0, owner(term));
+            host.store.begin_fold(KEY, Term::with_count(term)).unwrap()
+        });
+        heir.store.end_fold(&begun).unwrap();
+        heir.store.merge_handoff(&late, Term::with_count(3));
+        let total = heir.value();
+        for host in [&first, &rival, &heir] {
+            assert!(host.store.drop_copy(KEY));
+        }
+        total != Some(500)
+    });
+    assert_eq!(wrong.count(), 0);
 }

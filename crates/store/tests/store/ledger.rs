@@ -9,7 +9,6 @@ use kv_store::kind::Kind;
 use kv_store::metrics::Lost;
 use kv_store::placement::slot;
 use kv_store::record::{Key, Term};
-use kv_store::segment::Segment;
 use kv_store::segment::table::Owner;
 use kv_store::snapshot::{load, write};
 use kv_store::store::{COVER_MS, Drained, Ledger, Store, StoreOptions, WriteRole, text_of};
@@ -21,7 +20,7 @@ fn key(name: &str) -> Key<'_> {
 }
 
 fn host(clock: &Clock, clustered: bool) -> Store {
-    Store::open(Segment::create(4 << 20).unwrap(), clock.clone(), StoreOptions { clustered, value_max: 1 << 20 })
+    Store::open(crate::seeded::segment(4 << 20), clock.clone(), StoreOptions { clustered, value_max: 1 << 20 })
 }
 
 /// A host on which the drain of `v:` has called.

@@ -16,6 +16,7 @@ mod ratelimit_model;
 mod reset;
 mod rival_writes;
 mod rules_in_full_memory;
+mod seeded;
 mod several_rules;
 mod shares;
 mod snapshot;

@@ -6,7 +6,6 @@ use std::sync::atomic::Ordering;
 use kv_store::clock::Clock;
 use kv_store::error::Refusal;
 use kv_store::record::{Key, Term, canonical_integer};
-use kv_store::segment::Segment;
 use kv_store::store::{Store, StoreOptions, TOMBSTONE_GRACE_MS, Ttl, Value, WriteRole};
 use proptest::prelude::*;
 
@@ -171,7 +170,7 @@ proptest! {
     fn the_store_is_a_map_with_expiries(steps in steps(), clustered in any::<bool>()) {
         let mut now = 1_000_000;
         let (clock, hand) = Clock::manual(now);
-        let segment = Segment::create(6 << 20).unwrap();
+        let segment = crate::seeded::segment(6 << 20);
         let store = Store::open(segment, clock, StoreOptions { clustered, value_max: 1 << 20 });
         let mut model = Model::new();
         for one in &steps {

@@ -6,7 +6,6 @@ use std::sync::atomic::AtomicU64;
 use kv_store::clock::Clock;
 use kv_store::metrics::Lost;
 use kv_store::record::{Body, Key, KeyBuf, KeyState, Share, State};
-use kv_store::segment::Segment;
 use kv_store::store::{Store, StoreOptions, Value, counter_value};
 
 pub const KEY: Key<'static> = Key { namespace: b"", name: b"hits" };
@@ -19,7 +18,7 @@ pub struct Host {
 impl Host {
     pub fn new(now: u64) -> Self {
         let (clock, hand) = Clock::manual(now);
-        let segment = Segment::create(2 << 20).unwrap();
+        let segment = crate::seeded::segment(2 << 20);
         Self { store: Store::open(segment, clock, StoreOptions { clustered: true, value_max: 1 << 20 }), hand }
     }
 

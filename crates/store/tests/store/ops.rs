@@ -7,7 +7,6 @@ use kv_store::clock::Clock;
 use kv_store::error::NoReply::{NotApplied, Unknown};
 use kv_store::error::{CallResult, Cause, Refusal};
 use kv_store::record::{Body, Key, PROCESS_STREAM, State, Term};
-use kv_store::segment::Segment;
 use kv_store::store::{
     Drained, Op, Outcome, RequestId, Store, StoreOptions, TOMBSTONE_GRACE_MS, TOMBSTONE_GRACE_SHORT_MS, Ttl, Value,
     WriteRole,
@@ -22,7 +21,7 @@ fn key(name: &[u8]) -> Key<'_> {
 
 fn store(memory: u64, clustered: bool) -> (Store, Arc<AtomicU64>) {
     let (clock, hand) = Clock::manual(1_000_000);
-    let segment = Segment::create(memory).unwrap();
+    let segment = crate::seeded::segment(memory);
     (Store::open(segment, clock, StoreOptions { clustered, value_max: 16 * MB }), hand)
 }
 

@@ -9,7 +9,6 @@ use kv_store::kind::Kind;
 use kv_store::placement;
 use kv_store::ratelimit::{Hit, Policy, Rule};
 use kv_store::record::{Body, Incarnation, Key, KeyBuf, KeyState, Share, Stamp, State, Term};
-use kv_store::segment::Segment;
 use kv_store::segment::table::Owner;
 use kv_store::store::{Applied, Drained, Held, Store, StoreOptions, Ttl, Value, WriteRole};
 use proptest::prelude::*;
@@ -33,7 +32,7 @@ enum Read {
 impl Host {
     fn new() -> Self {
         let (clock, hand) = Clock::manual(1_000_000);
-        let segment = Segment::create(2 << 20).unwrap();
+        let segment = crate::seeded::segment(2 << 20);
         Self { store: Store::open(segment, clock, StoreOptions { clustered: true, value_max: 1 << 20 }), hand }
     }
 

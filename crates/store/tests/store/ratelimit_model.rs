@@ -6,7 +6,6 @@ use std::sync::atomic::Ordering;
 use kv_store::clock::Clock;
 use kv_store::ratelimit::{Decision, Hit, Policy, Rule};
 use kv_store::record::{Key, LIMIT_PREFIX, Term};
-use kv_store::segment::Segment;
 use kv_store::store::{Store, StoreOptions, WriteRole};
 
 const OWNER: WriteRole = WriteRole::Owner { term: Term::with_count(1) };
@@ -176,7 +175,7 @@ fn every_policy_is_its_definition() {
     let (first, runs) = (number("EPHPM_KV_SEED", 1), number("EPHPM_KV_LIMIT_RUNS", 3_000));
     for policy in Policy::ALL {
         let (clock, hand) = Clock::manual(1_000_000);
-        let segment = Segment::create(16 << 20).expect("a segment");
+        let segment = crate::seeded::segment(16 << 20);
         let store = Store::open(segment, clock, StoreOptions { clustered: false, value_max: 1 << 20 });
         for seed in first..first + runs {
             if let Err(difference) = play(&store, &hand, policy, seed) {
@@ -193,7 +192,7 @@ fn every_policy_is_its_definition() {
 #[test]
 fn a_changed_rule_is_kept_from_then_on() {
     let (clock, hand) = Clock::manual(1_000_000);
-    let segment = Segment::create(16 << 20).expect("a segment");
+    let segment = crate::seeded::segment(16 << 20);
     let store = Store::open(segment, clock, StoreOptions { clustered: false, value_max: 1 << 20 });
     let rule = |limit, window_ms, policy| Rule { limit, window_ms, policy };
     let hit = |name: &[u8], rule: Rule, cost| {

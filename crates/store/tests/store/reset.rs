@@ -6,14 +6,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use kv_store::clock::Clock;
 use kv_store::metrics::Lost;
 use kv_store::record::{Body, Incarnation, Key, KeyBuf, KeyState, Share, Stamp, Term};
-use kv_store::segment::Segment;
 use kv_store::store::{Inherited, Joined, Store, StoreOptions, Value, WriteRole};
 
 const OWNER: WriteRole = WriteRole::Owner { term: Term::with_count(1) };
 
 fn host() -> (Store, Arc<AtomicU64>) {
     let (clock, hand) = Clock::manual(1_000);
-    let segment = Segment::create(4 << 20).unwrap();
+    let segment = crate::seeded::segment(4 << 20);
     (Store::open(segment, clock, StoreOptions { clustered: true, value_max: 1 << 20 }), hand)
 }
 

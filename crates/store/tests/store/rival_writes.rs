@@ -2,7 +2,6 @@
 
 use kv_store::clock::Clock;
 use kv_store::record::{Body, Key, KeyBuf, KeyState, Term};
-use kv_store::segment::Segment;
 use kv_store::store::{Joined, Store, StoreOptions, WriteRole};
 
 const KEY: Key<'static> = Key { namespace: b"", name: b"report" };
@@ -12,7 +11,7 @@ const OWNER: WriteRole = WriteRole::Owner { term: TERM };
 
 fn host() -> Store {
     let (clock, _) = Clock::manual(1_000_000);
-    Store::open(Segment::create(2 << 20).unwrap(), clock, StoreOptions { clustered: true, value_max: 1024 })
+    Store::open(crate::seeded::segment(2 << 20), clock, StoreOptions { clustered: true, value_max: 1024 })
 }
 
 fn whole(store: &Store, key: Key<'_>) -> KeyState {

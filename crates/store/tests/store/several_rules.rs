@@ -6,7 +6,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use kv_store::clock::Clock;
 use kv_store::ratelimit::{Decision, Hit, Policy, Rule};
 use kv_store::record::{Key, KeyBuf, KeyState, LIMIT_PREFIX, Limited, Term};
-use kv_store::segment::Segment;
 use kv_store::store::{Store, StoreOptions, WriteRole};
 
 const OWNER: WriteRole = WriteRole::Owner { term: Term::with_count(1) };
@@ -22,7 +21,7 @@ impl Host {
     fn new(clustered: bool) -> Self {
         let (clock, hand) = Clock::manual(1_000_000);
         let options = StoreOptions { clustered, value_max: 1 << 20 };
-        Self(Store::open(Segment::create(4 << 20).unwrap(), clock, options), hand)
+        Self(Store::open(crate::seeded::segment(4 << 20), clock, options), hand)
     }
 
     fn hit(&self, rule: Rule, hit: Hit) -> Decision {

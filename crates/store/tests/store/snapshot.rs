@@ -7,7 +7,6 @@ use kv_store::clock::Clock;
 use kv_store::config::Config;
 use kv_store::metrics::Lost;
 use kv_store::record::{Key, KeyBuf, KeyState, Stamp, Term};
-use kv_store::segment::Segment;
 use kv_store::snapshot::{LoadError, Loaded, load, write};
 use kv_store::store::{Inherited, Store, StoreOptions, Ttl, Value, WriteRole};
 
@@ -18,7 +17,7 @@ const FORMAT_1: &[u8] = include_bytes!("snapshot-format-1");
 
 fn host(now_ms: u64, clustered: bool) -> Store {
     Store::open(
-        Segment::create(8 << 20).unwrap(),
+        crate::seeded::segment(8 << 20),
         Clock::manual(now_ms).0,
         StoreOptions { clustered, value_max: 1 << 20 },
     )
@@ -90,7 +89,7 @@ fn every_kind_of_entry_comes_back_also_from_format_1() {
 #[test]
 fn a_diverged_write_that_has_expired_comes_back_as_a_diverged_delete() {
     let (store, (clock, hand)) = (host(1_000, true), Clock::manual(1_000));
-    let apart = Store::open(Segment::create(8 << 20).unwrap(), clock, StoreOptions { clustered: true, value_max: 99 });
+    let apart = Store::open(crate::seeded::segment(8 << 20), clock, StoreOptions { clustered: true, value_max: 99 });
     store.set(key("k"), b"base", None, OWNER).unwrap();
     apart.apply_copy(&copy(&store, "k"), true);
     apart.set(key("k"), b"brief", Some(100), WriteRole::Degraded).unwrap();
@@ -198,7 +197,7 @@ fn a_small_store_loads_counters_before_values_and_evicts_nothing() {
         large.incr(key(&format!("n{number}")), 1, None, OWNER).unwrap();
         large.set(key(&format!("v{number}")), &[b'x'; 900], None, OWNER).unwrap();
     }
-    let small = Store::open(Segment::create(4 << 20).unwrap(), Clock::manual(1_000).0, large.options());
+    let small = Store::open(crate::seeded::segment(4 << 20), Clock::manual(1_000).0, large.options());
     let loaded = load_into(&small, &save(&large)).unwrap();
     assert!(loaded.keys > 5_000 && loaded.left_out > 0 && loaded.keys + loaded.left_out == 10_000, "{loaded:?}");
     assert!((0..5_000).all(|number| text(&small, &format!("n{number}")).is_some()));

@@ -6,7 +6,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use kv_store::clock::Clock;
 use kv_store::ratelimit::{Decision, Hit, Policy, Rule};
 use kv_store::record::{Key, LIMIT_PREFIX, Term};
-use kv_store::segment::Segment;
 use kv_store::store::{Drained, Store, StoreOptions, Value, WriteRole};
 
 const OWNER: WriteRole = WriteRole::Owner { term: Term::with_count(1) };
@@ -18,7 +17,7 @@ fn turns() -> u64 {
 }
 
 fn store() -> Store {
-    let segment = Segment::create(8 << 20).expect("a segment");
+    let segment = crate::seeded::segment(8 << 20);
     Store::open(segment, Clock::System, StoreOptions { clustered: true, value_max: 1 << 16 })
 }
 

@@ -150,7 +150,8 @@ pub(crate) fn export_layout_7(
     let mut reader = Reader { words, journal, left: words.len() };
     let mut save = |key: Key<'_>, item, bytes: &[u8], shortened: bool| {
         let shortened = shortened && segment.table().has_had_node();
-        SavedEntry::of(key, item, bytes, shortened, (since_ms, sequence)).inspect(|entry| each(entry));
+        SavedEntry::of(segment.origin(), key, item, bytes, shortened, (since_ms, sequence))
+            .inspect(|entry| each(entry));
     };
     let per_shard = (segment.size() / 1024 / SHARDS).next_power_of_two();
     for bucket in index * per_shard..(index + 1) * per_shard {

@@ -47,13 +47,12 @@ impl Locked<'_> {
         let room = entry.room(shape);
         let before = room.map(|word| word.load(Relaxed));
         let is_packed = shape.has_packed_share();
-        let stored =
-            if is_packed { (before[0], unpack(before[1]).1) } else { (state.incarnation.origin, Epoch::FIRST) };
+        let stored = if is_packed { (before[0], unpack(before).1) } else { (state.incarnation.origin, Epoch::FIRST) };
         let sequence = if is_packed { entry.halves().0 as u64 } else { before[0] };
         if stored != (share.origin, epoch) || sequence >= share.sequence {
             return None;
         }
-        let amount = if is_packed { pack(share.amount, epoch)? } else { share.amount as u64 };
+        let amount = if is_packed { pack(share, epoch)? } else { share.amount as u64 };
         if amount == before[1] {
             // One word needs no journal, and no script can see it.
             if is_packed {

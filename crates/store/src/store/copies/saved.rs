@@ -50,7 +50,8 @@ pub struct SavedEntry<'a> {
     /// The kind plus one (low 4 bits) and the uses; 0: unknown. A file has these bytes in [`SavedEntry::ranks`].
     #[serde(skip)]
     pub(crate) rank: u8,
-    /// The epoch of the incarnation. A file has it in [`SavedEntry::epochs`], where it takes a seventh of a record.
+    /// The incarnation's epoch, encoded for [`first_origin`]. A file has it in [`SavedEntry::epochs`], where it takes a
+    /// seventh of a record.
     #[serde(skip)]
     pub(crate) epoch: u64,
 }
@@ -86,10 +87,16 @@ pub struct Source {
     pub at_ms: i64,
 }
 
+/// The origin of the first share of an entry with these other `shares`, in the segment `me`.
+fn first_origin(shares: &[Share], me: u64) -> u64 {
+    shares.iter().find(|share| !share.is_compaction() && !is_end_marker(share)).map_or(me, |share| share.origin)
+}
+
 impl<'a> SavedEntry<'a> {
-    /// The entry to save for `item`; `None`: it has expired without a trace. Its TTL counts from `since_ms`, and its own
-    /// share gets `sequence`.
+    /// The entry to save for `item` of the segment `me`; `None`: it has expired without a trace. Its TTL counts from
+    /// `since_ms`, and its own share gets `sequence`.
     pub(crate) fn of(
+        me: u64,
         key: Key<'a>,
         mut item: Item,
         bytes: &'a [u8],
@@ -123,7 +130,7 @@ impl<'a> SavedEntry<'a> {
             shortened,
             used: item.kind == Kind::Session && key.is_session(),
             rank: (item.kind as u8 + 1) | item.uses << 4,
-            epoch: epoch.0,
+            epoch: epoch.encode(first_origin(&item.shares, me)),
             shares: item.shares,
         })
     }
@@ -176,7 +183,8 @@ impl<'a> SavedEntry<'a> {
     fn records(&self, source: &Source) -> (Vec<Share>, Vec<Share>) {
         // A host that went on may have delivered what lies above a floor.
         let valid = self.shares.iter().copied().filter(|record| source.is_final || !is_floor(record));
-        valid.chain(Epoch(self.epoch).record(self.incarnation)).partition(Share::is_compaction)
+        let epoch = Epoch::decode(self.epoch, first_origin(&self.shares, source.origin));
+        valid.chain(epoch.record(self.incarnation)).partition(Share::is_compaction)
     }
 
     fn kind(&self) -> Kind {
@@ -228,7 +236,9 @@ impl Locked<'_> {
         }
         let shortened = self.area.checked_entry(at).shape().has(Shape::SHORTENED) && self.inner.options.clustered;
         let ((namespace, name), bytes) = (key.split_at(namespace_len), self.load_bytes(at, &item));
-        if let Some(entry) = SavedEntry::of(Key { namespace, name }, item, &bytes, shortened, times) {
+        if let Some(entry) =
+            SavedEntry::of(self.inner.origin(), Key { namespace, name }, item, &bytes, shortened, times)
+        {
             each(&SavedEntry { ttl_ms: if is_owed { Some(0) } else { entry.ttl_ms }, ..entry });
         }
         bytes.len()

@@ -22,11 +22,13 @@ pub const COMPACTION_KEPT_S: u64 = 3_600;
 const EPOCH: u64 = 2;
 const FLOOR: u64 = 4;
 
-/// The bits of an [`Epoch`] below its count.
+/// The bits of the parts of an [`Epoch`]. Together they fit below [`COMPACTED`].
+const COUNT_BITS: u32 = 30;
+const ABSORBERS_BITS: u32 = 20;
 const CHECKSUM_BITS: u32 = 12;
 
-/// The number of an incarnation's folds, above a checksum of the records that the last one has removed. Amounts of
-/// different epochs do not compare.
+/// From the top: the number of an incarnation's folds, a hash of the absorbers in the last one, and a checksum of the
+/// records that it has removed. Amounts of different epochs do not compare.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Epoch(pub(crate) u64);
 
@@ -42,10 +44,37 @@ impl Epoch {
 
     /// The epoch that begins when the compaction records among `records` are removed. `None`: there are none.
     pub fn after(records: &[Share], incarnation: Incarnation) -> Option<Self> {
-        let hash = |it: &Share| hash_of([it.origin, it.incarnation.origin, it.sequence, it.amount as u64]);
-        let checksum = compactions_of(records, incarnation).map(hash).reduce(u64::wrapping_add)?;
-        let count = (Self::of(records, incarnation).0 >> CHECKSUM_BITS) + 1;
-        Some(Self(count << CHECKSUM_BITS | checksum >> (u64::BITS - CHECKSUM_BITS)))
+        let checksum = checksum_of(records, incarnation)?;
+        let absorbers: BTreeSet<u64> = compactions_of(records, incarnation).map(|it| it.incarnation.origin).collect();
+        let absorbers = absorbers.into_iter().fold(0, |hash, origin| hash ^ hash_of([origin]));
+        Some(Self::new(Self::of(records, incarnation).count() + 1, absorbers, checksum))
+    }
+
+    /// Takes the low bits of each part.
+    fn new(count: u64, absorbers: u64, checksum: u64) -> Self {
+        let upper = low_bits(count, COUNT_BITS) << ABSORBERS_BITS | low_bits(absorbers, ABSORBERS_BITS);
+        Self(upper << CHECKSUM_BITS | low_bits(checksum, CHECKSUM_BITS))
+    }
+
+    fn count(self) -> u64 {
+        self.0 >> (ABSORBERS_BITS + CHECKSUM_BITS)
+    }
+
+    /// The number to store beside a share of `origin`. It is small if `origin` was the only absorber.
+    pub(crate) fn encode(self, origin: u64) -> u64 {
+        if self == Self::FIRST {
+            return 0;
+        }
+        let others = low_bits(self.0 >> CHECKSUM_BITS ^ hash_of([origin]), ABSORBERS_BITS);
+        (others << COUNT_BITS | self.count()) << CHECKSUM_BITS | low_bits(self.0, CHECKSUM_BITS)
+    }
+
+    /// The inverse of [`Self::encode`].
+    pub(crate) fn decode(number: u64, origin: u64) -> Self {
+        if number == 0 {
+            return Self::FIRST;
+        }
+        Self::new(number >> CHECKSUM_BITS, number >> (COUNT_BITS + CHECKSUM_BITS) ^ hash_of([origin]), number)
     }
 
     /// Its record. The first epoch has none.
@@ -57,6 +86,16 @@ impl Epoch {
             amount: 0,
         })
     }
+}
+
+fn low_bits(word: u64, bits: u32) -> u64 {
+    word % (1 << bits)
+}
+
+/// The checksum of the compaction records of `incarnation`. `None`: there are none.
+pub(crate) fn checksum_of(records: &[Share], incarnation: Incarnation) -> Option<u64> {
+    let hash = |it: &Share| hash_of([it.origin, it.incarnation.origin, it.sequence, it.amount as u64]);
+    compactions_of(records, incarnation).map(hash).reduce(u64::wrapping_add)
 }
 
 fn hash_of<const N: usize>(words: [u64; N]) -> u64 {

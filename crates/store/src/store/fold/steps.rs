@@ -6,7 +6,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use super::records::{Epoch, compaction_record, compactions_of, counts_in, floor_at, latest_share};
+use super::records::{Epoch, checksum_of, compaction_record, compactions_of, counts_in, floor_at, latest_share};
 use crate::error::Refusal;
 use crate::placement;
 use crate::record::{Body, Incarnation, Key, KeyBuf, KeyState, Share, Stamp, State, Term};
@@ -38,10 +38,10 @@ pub(crate) fn is_lasting(key: Key<'_>, ttl_ms: Option<u64>) -> bool {
     !key.is_limit() || ttl_ms.is_none_or(|ttl_ms| ttl_ms > SHORT_LIMIT_MS)
 }
 
-/// What hosts must agree on: the epoch of a counter, and the one that its records lead to.
-fn progress(state: &State) -> Option<(Incarnation, Epoch, Option<Epoch>)> {
+/// What hosts must agree on: the epoch of a counter, and the whole checksum of its compaction records.
+fn progress(state: &State) -> Option<(Incarnation, Epoch, Option<u64>)> {
     let Body::Counter(records) = &state.body else { return None };
-    Some((state.incarnation, Epoch::of(records, state.incarnation), Epoch::after(records, state.incarnation)))
+    Some((state.incarnation, Epoch::of(records, state.incarnation), checksum_of(records, state.incarnation)))
 }
 
 impl Item {
@@ -120,12 +120,14 @@ impl Locked<'_> {
 
     fn end_fold(&mut self, agreed: &KeyState, hash: u64) -> Result<Option<KeyState>, Fail> {
         let key = agreed.key.as_key();
-        let Some((incarnation, _, Some(next))) = progress(&agreed.state) else { return Ok(None) };
+        let Some((incarnation, epoch, checksum)) = progress(&agreed.state) else { return Ok(None) };
         let Some((reference, mut item)) = self.open_fold(key, hash, agreed.state.term) else { return Ok(None) };
-        if Epoch::after(&item.compactions, incarnation) != Some(next) {
+        let records = &item.compactions;
+        let is_agreed = (Epoch::of(records, incarnation), checksum_of(records, incarnation)) == (epoch, checksum);
+        let Some(next) = Epoch::after(records, incarnation).filter(|_| is_agreed) else {
             self.unpin();
             return Ok(None);
-        }
+        };
         item.list_own(self.inner.origin(), self.inner.hlc().to_bits());
         item.advance(incarnation, next);
         adopt_own(&mut item, self.inner.origin());

@@ -13,7 +13,7 @@ use super::layout::{EntryRef, Meta, Shape};
 use crate::record::{Key, Share};
 use crate::store::fold::records::{Epoch, counts_in, floor_at, floor_record};
 
-/// The bits of an epoch that shares its word with an amount.
+/// The bits of an [encoded](Epoch::encode) epoch that shares its word with an amount.
 const EPOCH_BITS: u32 = 28;
 const HAS_FLOOR: u64 = 1 << 63;
 /// The flags that say what the room has.
@@ -33,13 +33,13 @@ pub(super) struct Inline {
 }
 
 /// The second word of a packed share. `None`: the two do not fit.
-pub(crate) fn pack(amount: i64, epoch: Epoch) -> Option<u64> {
-    let word = (amount << EPOCH_BITS) as u64 | epoch.0;
-    (unpack(word) == (amount, epoch)).then_some(word)
+pub(crate) fn pack(share: &Share, epoch: Epoch) -> Option<u64> {
+    let word = (share.amount << EPOCH_BITS) as u64 | epoch.encode(share.origin);
+    (unpack([share.origin, word]) == (share.amount, epoch)).then_some(word)
 }
 
-pub(crate) fn unpack(word: u64) -> (i64, Epoch) {
-    (word as i64 >> EPOCH_BITS, Epoch(word % (1 << EPOCH_BITS)))
+pub(crate) fn unpack([origin, word]: [u64; 2]) -> (i64, Epoch) {
+    (word as i64 >> EPOCH_BITS, Epoch::decode(word % (1 << EPOCH_BITS), origin))
 }
 
 impl Shape {
@@ -66,9 +66,9 @@ impl Inline {
         }
         let epoch_record = epoch.record(incarnation);
         records.retain(|record| Some(*record) != epoch_record);
+        let mut shares = records.iter().enumerate().filter(|(_, share)| counts_in(share, incarnation));
         if !item.has(Meta::OWN)
-            && let Some(at) = records.iter().position(|share| counts_in(share, incarnation))
-            && let Some(word) = pack(records[at].amount, epoch)
+            && let Some((at, word)) = shares.find_map(|(at, share)| Some((at, pack(share, epoch)?)))
         {
             let Share { origin, sequence, .. } = records.remove(at);
             return Some(Self { flags: ROOM_FLAGS, words: [origin, word], value: Some(sequence as i64) });
@@ -100,7 +100,7 @@ impl EntryRef<'_> {
         }
         let (value, meta) = self.halves();
         let sequence = if meta.has(Meta::OWN) { FORGOTTEN_SEQUENCE } else { value as u64 };
-        let (amount, epoch) = unpack(second);
+        let (amount, epoch) = unpack([first, second]);
         let share = Share { origin: first, incarnation, sequence, amount };
         [share].into_iter().chain(epoch.record(incarnation)).collect()
     }
