@@ -5,8 +5,8 @@
 //! *version*.
 //!
 //! From the top, a version has a flag, 22 random bits that identify the session's *lineage*, 8 bits that count its
-//! deletes, 24 that count the writes since the last delete, and 8 random bits. Within one lineage the version with the
-//! higher counts wins, regardless of terms. A delete has the highest write count.
+//! deletes, 24 that count the writes since the last delete, and 8 that tell writes with equal counts apart. Within one
+//! lineage the version with the higher counts wins, regardless of terms. A delete has the highest write count.
 
 use super::change::Change;
 use super::kinds::Write;
@@ -95,7 +95,7 @@ impl Locked<'_> {
         // against one with fewer writes.
         let is_behind = found.as_ref().is_none_or(|(_, held)| is_after(read, held.incarnation));
         if is_behind && self.next_version(change.key, None, value).is_some() {
-            let version = self.inner.version_after(Some(read));
+            let version = self.inner.version_after(Some(read), found.as_ref());
             let live = found.as_ref().filter(|(_, held)| held.is_live(now_ms));
             let change = Change { kind: live.map(|(_, held)| kind_after_use(held)).or(change.kind), ..*change };
             return Ok((true, Some(self.replace_in(&change, found, value, expires_at, Some(version))?)));
@@ -109,7 +109,7 @@ impl Locked<'_> {
         let Some((reference, rival)) = found.as_ref().filter(is_rival) else {
             return Ok((true, Some(self.replace_at(change, Write::Set, found, value, expires_at)?)));
         };
-        let version = self.inner.version_after(Some(read));
+        let version = self.inner.version_after(Some(read), found.as_ref());
         if is_after(rival.incarnation, version) {
             self.unpin();
             return Ok((false, Some(*reference)));
@@ -133,19 +133,22 @@ impl Locked<'_> {
                 {
                     item.incarnation
                 }
-                other => self.inner.version_after(other.map(|(_, item)| item.incarnation)),
+                other => self.inner.version_after(other.map(|(_, item)| item.incarnation), found),
             },
         )
     }
 }
 
 impl StoreCore {
-    /// The version that follows `over`; `None` begins a new lineage.
-    fn version_after(&self, over: Option<Incarnation>) -> Incarnation {
+    /// The version that follows `over`, and replaces the entry `found`. Without `over` it begins a new lineage.
+    fn version_after(&self, over: Option<Incarnation>, found: Option<&(u32, Item)>) -> Incarnation {
         let now = Incarnation { stamp: self.hlc(), origin: self.origin() };
         let counts = over.map_or(version(now), |over| (version(over) | 0xff).wrapping_add(1));
+        // Copies take equal versions for equal bytes, so writes over the same version must not differ only by chance.
+        let rival = found.map(|(_, held)| version(held.incarnation)).filter(|held| held & !0xff == counts);
+        let number = rival.map_or(mixed(now), |rival| (rival & 0xff) + 1);
         // Never 0xff, so that no write looks like a delete.
-        incarnation_of(counts | (mixed(now) % 0xff), now.origin)
+        incarnation_of(counts | (number % 0xff), now.origin)
     }
 }
 
@@ -156,7 +159,7 @@ impl Store {
         let change = self.change(key, WriteRole::Degraded);
         self.run(change.hash, |locked| {
             let (found, now_ms) = locked.open(&change);
-            let version = self.inner.version_after(Some(read));
+            let version = self.inner.version_after(Some(read), found.as_ref());
             let wins = |held: &Item| {
                 if is_same_lineage(held.incarnation, read) {
                     is_after(held.incarnation, version)
@@ -222,6 +225,22 @@ mod tests {
             let State { body, incarnation, .. } = copy(&replica).state;
             let (value, writes) = if rivals.len() < 2 { ("mine", 1) } else { ("b", 2) };
             assert_eq!((body, (version(incarnation) >> 8) - (version(read) >> 8)), (Body::Bytes(value.into()), writes));
+        }
+    }
+
+    #[test]
+    fn a_copy_gets_the_last_of_the_writes_over_one_version() {
+        let (owner, replica) = (host(), host());
+        write(&owner, OLD, &["login"]);
+        for _ in 0..2_000 {
+            let over = Some(copy(&owner).state.incarnation);
+            for (value, is_sent) in [("a", true), ("b", true), ("c", false), ("d", true)] {
+                owner.execute(KEY, &Op::Set { value: value.into(), ttl_ms: None, kind: None, over }, OLD);
+                if is_sent {
+                    replica.apply_copy(&copy(&owner), true);
+                    assert_eq!(copy(&replica).state.body, Body::Bytes(value.into()));
+                }
+            }
         }
     }
 
