@@ -170,6 +170,7 @@ proptest! {
     fn the_store_is_a_map_with_expiries(steps in steps(), clustered in any::<bool>()) {
         let mut now = 1_000_000;
         let (clock, hand) = Clock::manual(now);
+        crate::seeded::reseed(0);
         let segment = crate::seeded::segment(6 << 20);
         let store = Store::open(segment, clock, StoreOptions { clustered, value_max: 1 << 20 });
         let mut model = Model::new();

@@ -508,6 +508,7 @@ proptest! {
     /// it has, and the last state brings it to where the owner is.
     #[test]
     fn no_order_of_deliveries_leaves_stale_bytes(steps in steps()) {
+        crate::seeded::reseed(0);
         let (owner, receiver) = (Host::new(), Host::new());
         let mut history: Vec<KeyState> = Vec::new();
         let mut written: HashMap<Incarnation, Vec<u8>> = HashMap::new();
