@@ -4,6 +4,7 @@
 #   PHP, PHP_CONFIG, CARGO_TARGET_DIR   for another PHP than the system's: one target directory for each
 #   CARGO_BUILD_TARGET                  for another platform
 #   LTO=off                             for tests with another PHP: the link does not optimise all crates again
+#   MODULE_OPT_LEVEL=0                  for the same tests: the extension's own crate is not optimised
 set -eu
 cd -P "$(dirname "$0")/.."
 path=$1
@@ -22,7 +23,7 @@ if [ "${RUSTFLAGS+set}" ]; then
     RUSTFLAGS="$RUSTFLAGS -C embed-bitcode=yes"
     case ${CARGO_BUILD_TARGET:-$(rustc -vV)} in *-musl*) RUSTFLAGS="$RUSTFLAGS -C target-feature=-crt-static" ;; esac
 fi
-cargo rustc --release --lib --crate-type cdylib --locked "$@" -- -C lto="${LTO:-fat}"
+cargo rustc --release --lib --crate-type cdylib --locked "$@" -- -C lto="${LTO:-fat}" ${MODULE_OPT_LEVEL:+-C "opt-level=$MODULE_OPT_LEVEL"}
 mkdir -p "$(dirname "$path")"
 # Replaces the file by a rename, because a PHP process may have the old one mapped.
 cp "$target/${CARGO_BUILD_TARGET:-.}/release/libephpm_kv.so" "$path.new"

@@ -36,4 +36,5 @@ chroot '$root' php-config8.4 "\$@" | sed 's#/usr/include#$root&#g'
 END
 
 [[ ${1:-} != --without-module ]] || exit 0
-LTO=off PHP=$base/php PHP_CONFIG=$base/php-config CARGO_TARGET_DIR=$base/cargo scripts/build.sh "$base/modules/ephpm_kv.so"
+export LTO=off MODULE_OPT_LEVEL=0 PHP=$base/php PHP_CONFIG=$base/php-config CARGO_TARGET_DIR=$base/cargo
+scripts/build.sh "$base/modules/ephpm_kv.so"

@@ -10,5 +10,5 @@ base=$PWD/target/php-8.5
 # Status 75 means that this PHP is unavailable.
 scripts/conda.sh target/php-8.5/php 'php 8.5.*' || exit 75
 [[ ${1:-} != --without-module ]] || exit 0
-export LTO=off PHP=$base/php/bin/php PHP_CONFIG=$base/php/bin/php-config CARGO_TARGET_DIR=$base/cargo
+export LTO=off MODULE_OPT_LEVEL=0 PHP=$base/php/bin/php PHP_CONFIG=$base/php/bin/php-config CARGO_TARGET_DIR=$base/cargo
 scripts/build.sh "$base/modules/ephpm_kv.so"

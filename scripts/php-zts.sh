@@ -37,5 +37,5 @@ if ! built; then
 fi
 
 [[ ${1:-} != --without-module ]] || exit 0
-export LTO=off PHP=$root/php/bin/php PHP_CONFIG=$root/php/bin/php-config CARGO_TARGET_DIR=$root/cargo
+export LTO=off MODULE_OPT_LEVEL=0 PHP=$root/php/bin/php PHP_CONFIG=$root/php/bin/php-config CARGO_TARGET_DIR=$root/cargo
 scripts/build.sh "$root/modules/ephpm_kv.so"
