@@ -161,7 +161,7 @@ function lock_rows(LockFactory $locks, SemaphoreFactory $semaphores): array
         'promotion' => [2, $write, $read, $release],
         'semaphore' => [1, $place = fn($k) => $semaphore($k)->acquire(), null, $release],
         'semaphore, release' => [1, $release, $place],
-        'semaphore, weight 2' => [4, fn($k) => $semaphore($k, 2)->acquire(), null, $release],
+        'semaphore, weight 2' => [3, fn($k) => $semaphore($k, 2)->acquire(), null, $release],
     ];
 }
 

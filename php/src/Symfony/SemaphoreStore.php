@@ -43,7 +43,7 @@ final class SemaphoreStore implements PersistingStoreInterface
         try {
             $this->takePlaces($key, Extension::ttl($ttlInSecond));
         } finally {
-            $hasTurn && Locks::release($turn, $holder);
+            $hasTurn && Locks::releaseAsync($turn, $holder);
         }
     }
 
