@@ -21,9 +21,32 @@ final class Locks
     private const WAIT_MAX = 0.1;
     /** The pause between attempts where no change can be awaited, in microseconds. */
     private const PAUSE = 5_000;
+    /** Under a lock, the extension reads at the owners for at most so many seconds. */
+    private const HELD_MAX = 60;
 
-    /** The locks that this process has taken, less those that it has released. It only chooses how a cache reads. */
-    public static int $held = 0;
+    /** @var array<float> when each lock of this process ends, by hrtime(); the oldest lock is first */
+    private static array $ends = [];
+
+    /** Whether reads go to the owners, which the extension does not tell. A wrong answer costs only time. */
+    public static function areHeld(): bool
+    {
+        while (self::$ends !== [] && self::$ends[$oldest = array_key_first(self::$ends)] <= hrtime(true)) {
+            unset(self::$ends[$oldest]);
+        }
+        return self::$ends !== [];
+    }
+
+    /** If `$done`, notes that this process has a lock for `$ttl` seconds, or with null no longer. Returns `$done`. */
+    public static function note(string $key, ?float $ttl, ?bool $done = true): ?bool
+    {
+        if ($done && self::areHeld()) {
+            unset(self::$ends[$key]);
+        }
+        if ($done && $ttl !== null) {
+            self::$ends[$key] = hrtime(true) + 1e9 * min($ttl > 0 ? $ttl : INF, self::HELD_MAX);
+        }
+        return $done;
+    }
 
     /** Whether the extension has `ephpm_kv_lock()`. */
     public static function areNative(): bool
@@ -50,21 +73,22 @@ final class Locks
             $turn?->awaitOthers(self::secondsUntil($until)) || self::awaitChange($key, @ephpm_kv_get($key), self::secondsUntil($until));
         }
         $turn?->end();
-        self::$held += (int)$taken;
-        return $taken;
+        return self::note($key, $ttl, $taken);
     }
 
     public static function extend(string $key, string $holder, float $ttl): ?bool
     {
+        $extend = static fn(): bool => ephpm_kv_extend_lock($key, $holder, Extension::ttl($ttl));
         return self::accepts($holder)
-            ? Extension::logged(static fn(): bool => ephpm_kv_extend_lock($key, $holder, Extension::ttl($ttl)))
+            ? self::note($key, $ttl, Extension::logged($extend))
             : self::replace($key, $holder, $holder, $ttl);
     }
 
     public static function release(string $key, string $holder): ?bool
     {
-        self::$held = max(0, self::$held - 1);
-        return self::accepts($holder) ? Extension::logged(static fn(): bool => ephpm_kv_unlock($key, $holder)) : self::replace($key, $holder, null, 0);
+        return self::accepts($holder)
+            ? self::note($key, null, Extension::logged(static fn(): bool => ephpm_kv_unlock($key, $holder)))
+            : self::replace($key, $holder, null, 0);
     }
 
     /** Releases a lock and does not wait. A caller that comes right afterwards may still find it taken. */
@@ -74,14 +98,16 @@ final class Locks
             self::release($key, $holder);
             return;
         }
-        self::$held = max(0, self::$held - 1);
+        self::note($key, null);
         Extension::logged(static fn(): array => ephpm_kv_parallel([$key => ['unlock_async', $holder]]));
     }
 
     /** Hands a lock to another holder in one step. Null is a free lock. */
     public static function replace(string $key, ?string $holder, ?string $next, float $ttl): ?bool
     {
-        return Extension::logged(static fn(): bool => ephpm_kv_cas($key, $holder, $next, Extension::ttl($ttl), ...Extension::kind('lock')));
+        $swap = static fn(): bool
+            => ephpm_kv_cas($key, $holder, $next, Extension::ttl($ttl), ...Extension::kind('lock'));
+        return self::note($key, $next === null ? null : $ttl, Extension::logged($swap));
     }
 
     /** Frees a lock if `$holder` is a process that has ended. True if the lock is free then. */

@@ -38,7 +38,7 @@ final class Once
                 // exit() and a fatal error skip a finally block, and a worker outlives both.
                 self::$held ?? register_shutdown_function(static fn() => array_map(self::release(...), array_keys(self::$held)));
                 self::$held[$token] = [$lock, getmypid(), Task::current()];
-                Locks::$held++;
+                Locks::note($lock, self::SECONDS);
                 try {
                     return $load();
                 } finally {

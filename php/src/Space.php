@@ -78,7 +78,7 @@ final class Space
     /** @return array{mixed}|null the value in a list; null if it is absent or unreadable */
     public function get(string $key, bool $fresh = false): ?array
     {
-        $stored = $fresh || Locks::$held > 0 ? $this->read([$key], $fresh)[$key] : @ephpm_kv_get($this->name($key));
+        $stored = $fresh || Locks::areHeld() ? $this->read([$key], $fresh)[$key] : @ephpm_kv_get($this->name($key));
         return $this->codec->decode($stored);
     }
 
@@ -135,7 +135,7 @@ final class Space
      */
     public function call(array $calls): array
     {
-        $mayGuess = Locks::$held > 0 && Calls::areParallel();
+        $mayGuess = Locks::areHeld() && Calls::areParallel();
         $guess = $mayGuess ? Calls::copies($this->generation)[0] ?? $this->seen : null;
         if ($guess !== null) {
             $guessed = $this->byName($guess, $calls);
@@ -155,7 +155,7 @@ final class Space
      */
     private function read(array $keys, bool $fresh): array
     {
-        if ($fresh || Locks::$held > 0 && Calls::areParallel()) {
+        if ($fresh || Locks::areHeld() && Calls::areParallel()) {
             return $this->call(array_fill_keys($keys, [$fresh ? 'get_fresh' : 'get']));
         }
         $byName = $this->byName($this->current(), array_combine($keys, $keys));

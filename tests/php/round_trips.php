@@ -94,6 +94,10 @@ function laravel_rows(Illuminate\Cache\Repository $cache): array
         'many under a lock' => [1, fn($k) => $cache->many(twenty($k)), ...$locked],
         'remember under a lock' => [1, $remember, ...$locked],
         'put under a lock' => [1, $put, ...$locked],
+        'put under a lock, after a release in vain' => [1, $put, fn($k) => $lock($k) && !$release("$k-"), $release],
+        'get under a lock, after a release in vain' => [
+            1, $cache->get(...), fn($k) => $put($k) && $lock($k) && !$release("$k-"), $release,
+        ],
         'increment under a lock' => [2, $cache->increment(...), $lock, $release],
         'flush' => [3, fn() => $cache->flush()],
     ];

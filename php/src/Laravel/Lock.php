@@ -54,6 +54,7 @@ final class Lock extends \Illuminate\Cache\Lock
     public function forceRelease()
     {
         Extension::delete($this->name);
+        Locks::note($this->name, null);
     }
 
     protected function getCurrentOwner()

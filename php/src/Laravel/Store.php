@@ -77,7 +77,7 @@ final class Store extends TaggableStore implements FlushesLocks, LockProvider
     {
         // Under a lock, this look would cost round trips.
         $isAbsent = fn(string $key): bool => !@ephpm_kv_exists($this->name($key));
-        if (Locks::$held === 0 && array_filter($keys, $isAbsent) === []) {
+        if (!Locks::areHeld() && array_filter($keys, $isAbsent) === []) {
             return $load();
         }
         $task = Task::current();
@@ -85,7 +85,7 @@ final class Store extends TaggableStore implements FlushesLocks, LockProvider
         if (array_key_exists($keys[0], $this->readAhead[$task] ?? [])) {
             return $load();
         }
-        if (Locks::$held > 0 && !in_array(null, $found = $this->space->getMany($keys), true)) {
+        if (Locks::areHeld() && !in_array(null, $found = $this->space->getMany($keys), true)) {
             return $this->loadWith($found, $task, $load);
         }
         $reload = fn(): mixed => $this->loadWith($this->space->getMany($keys, fresh: true), $task, $load);
@@ -226,7 +226,7 @@ final class Store extends TaggableStore implements FlushesLocks, LockProvider
     {
         $this->space->announce();
         // The calls under the lock need a generation to guess.
-        Locks::$held > 0 || $this->space->current();
+        Locks::areHeld() || $this->space->current();
         return new Lock($this->lockName((string)$name), $seconds, $owner);
     }
 
