@@ -231,6 +231,22 @@ final class WordPressTest extends TestCase
         self::await('the new value in the cache', fn(): bool => $this->ask($reader, $cached) === ['new', 0]);
     }
 
+    public function testAnOptionThatIsNotCachedDoesNotWaitForAFrozenOwner(): void
+    {
+        $this->startCluster('timeout_ms=50', 'conditional_timeout_ms=5000');
+        $prefix = 'wp:' . hash('xxh3', serialize(['site', 'wp_', ''])) . ':options:1:';
+        $owners = $this->ask(0, "array_map(fn(\$key) => ephpm_kv_owner('$prefix' . \$key), range(0, 99))");
+        [$first, $second, $third] = array_keys($owners, 'host1');
+        proc_terminate($this->hosts[1][0], SIGSTOP);
+        self::await('the freeze', fn(): bool => proc_get_status($this->hosts[1][0])['stopped']);
+        $reads = "wp_cache_get($first, 'options'), wp_cache_get_multiple([$second, $third], 'options')";
+        // A conditional write would return only when the frozen host has left the view.
+        $this->assertSame(
+            [false, [$second => false, $third => false], 3],
+            $this->ask(0, "[$reads, count(ephpm_kv_info()['members'])]"),
+        );
+    }
+
     public function testAHostThatIsCutOffReadsTheDatabaseAndLogsItsChanges(): void
     {
         $silent = stream_socket_server('tcp://127.0.0.1:0');

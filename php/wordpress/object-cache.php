@@ -342,18 +342,17 @@ class WP_Object_Cache
      */
     private function read_options(array $names): void
     {
-        // A key without a copy is probably absent, and then its stamp saves the read.
-        $has_copy = static fn(string $name): bool => @ephpm_kv_exists($name) || ephpm_kv_degraded();
-        $copied = array_filter($names, $has_copy);
-        $known = $this->read_at_owners($copied);
+        // The read comes first, because a conditional write waits a second for a silent owner.
+        $known = $this->read_at_owners($names);
         $stamps = [];
-        foreach ([...array_values(array_diff($names, $copied)), ...array_keys($known, null, true)] as $name) {
-            $stamps[$name] = ['cas', null, self::stamp(), self::FILL_SECONDS, 'cache'];
+        foreach (array_keys($known, null, true) as $name) {
+            // A stamp needs no quorum: if it is lost, the `cas` that expects it fails.
+            $stamps[$name] = ['fill', self::stamp(), self::FILL_SECONDS];
         }
         $first = array_filter($this->write($stamps));
         $known = $this->read_at_owners(array_keys(array_diff_key($stamps, $first))) + $known;
         foreach ($names as $name) {
-            $this->seen[$name] = isset($first[$name]) ? $stamps[$name][2] : $known[$name] ?? null;
+            $this->seen[$name] = isset($first[$name]) ? $stamps[$name][1] : $known[$name] ?? null;
         }
     }
 
@@ -407,7 +406,7 @@ class WP_Object_Cache
             // WordPress caches rows without an expiry. A quorum confirms whatever a plugin may mean as a lock.
             // Without a kind, the `cas` makes a marker.
             $calls[$names[$key]] = $ttl === 0 && (!$is_short || count($results) > 1)
-                ? ['fill', $stored]
+                ? ['fill', $stored, 0]
                 : ['cas', null, $stored, $ttl, $ttl > 0 && $is_short && $data[$key] !== 0 ? null : 'cache'];
         }
         $written = $is_option ? $this->swap($names, $entries, $expire) : $this->write($calls);
@@ -534,7 +533,7 @@ class WP_Object_Cache
         foreach (array_diff_key($calls, $results) as $name => $call) {
             $results[$name] = $this->attempt($name, static fn(): bool => match ($call[0]) {
                 'set' => ephpm_kv_set($name, $call[1], $call[2], ...self::kind($call[3])),
-                'fill' => ephpm_kv_setnx($name, $call[1], 0, ...self::kind('cache')),
+                'fill' => ephpm_kv_setnx($name, $call[1], $call[2], ...self::kind('cache')),
                 'cas' => ephpm_kv_cas($name, $call[1], $call[2], $call[3], ...self::kind($call[4])),
                 'del' => ephpm_kv_del($name) === 1,
             });

@@ -194,11 +194,15 @@ function wordpress_rows(): array
         'delete' => [1, wp_cache_delete(...), $set],
         'delete_multiple' => [1, fn($k) => min(wp_cache_delete_multiple(twenty($k))), $setAll],
         'option, hit' => [1, $getOption, $setOption],
-        'option, miss' => [1, fn($k) => !$getOption($k)],
+        'option, miss' => [2, fn($k) => !$getOption($k)],
         'option, set of 2 KB' => [2, $setOption, fn($k) => !$getOption($k)],
         'option, delete' => [2, fn($k) => wp_cache_delete($k, 'options'), $setOption],
         'options, hits' => [1, $getOptions, $setOptions],
         'options, misses' => [2, $getOptions],
+        'options, 100 misses' => [2, fn($k) => wp_cache_get_multiple(preg_filter('/^/', $k, range(1, 100)), 'options')],
+        'options, hits and misses' => [
+            2, fn($k) => wp_cache_get_multiple([$k, ...twenty($k)], 'options')[$k], $setOption,
+        ],
         'options, set' => [2, $setOptions, $getOptions],
         'flush' => [2, fn() => wp_cache_flush()],
     ];
