@@ -233,18 +233,17 @@ final class WordPressTest extends TestCase
 
     public function testAnOptionThatIsNotCachedDoesNotWaitForAFrozenOwner(): void
     {
-        $this->startCluster('timeout_ms=50', 'conditional_timeout_ms=5000');
+        $this->startCluster('timeout_ms=50', 'conditional_timeout_ms=5000', 'gossip_interval_ms=300');
         $prefix = 'wp:' . hash('xxh3', serialize(['site', 'wp_', ''])) . ':options:1:';
         $owners = $this->ask(0, "array_map(fn(\$key) => ephpm_kv_owner('$prefix' . \$key), range(0, 99))");
         [$first, $second, $third] = array_keys($owners, 'host1');
         proc_terminate($this->hosts[1][0], SIGSTOP);
         self::await('the freeze', fn(): bool => proc_get_status($this->hosts[1][0])['stopped']);
         $reads = "wp_cache_get($first, 'options'), wp_cache_get_multiple([$second, $third], 'options')";
-        // A conditional write would return only when the frozen host has left the view.
-        $this->assertSame(
-            [false, [$second => false, $third => false], 3],
-            $this->ask(0, "[$reads, count(ephpm_kv_info()['members'])]"),
-        );
+        [$begun, $one, $list, $ended] = $this->ask(0, "[hrtime(true), $reads, hrtime(true)]");
+        $this->assertSame([false, [$second => false, $third => false]], [$one, $list]);
+        // A conditional write would wait for the takeover.
+        $this->assertLessThan(1.0, ($ended - $begun) / 1e9);
     }
 
     public function testAHostThatIsCutOffReadsTheDatabaseAndLogsItsChanges(): void
