@@ -117,7 +117,7 @@ simulation:
 fuzz: setup
 	@scripts/fuzz.sh
 
-# Finds races and invalid accesses in half an hour: sanitizers on store, segment and wire, valgrind on php-tests/.
+# Finds races and invalid accesses: sanitizers on store, segment and wire, valgrind on php-tests/.
 sanitize: $(MODULE)
 	@scripts/setup.sh bench
 	@scripts/sanitize.sh

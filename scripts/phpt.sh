@@ -7,7 +7,7 @@
 #   PHPT_ALLOW_SKIP   1: a skipped test is no failure
 #   PHPT_JOBS         tests at a time (default 2)
 #   TEST_TIMEOUT      seconds for one test (default 60)
-#   PHPT_VALGRIND     1: run under valgrind, without PCRE's JIT, which causes false reports
+#   PHPT_VALGRIND     1: run under valgrind, and fail if any process gets a report
 set -u
 cd -P "$(dirname "$0")/.." || exit 1
 
@@ -35,13 +35,27 @@ cp -r php-tests "$work" || exit 1
 cd "$work" || exit 1
 report=$work/report
 
-valgrind=
-[ "${PHPT_VALGRIND:-0}" = 1 ] && valgrind='-m -d pcre.jit=0'
+tested=$php
+mkdir valgrind
+if [ "${PHPT_VALGRIND:-0}" = 1 ]; then
+    # With the option -m of run-tests.php, each new process would erase the reports of those before it.
+    # PCRE's JIT would cause false reports.
+    tested=$work/php-in-valgrind
+    cat >"$tested" <<END
+#!/bin/sh
+exec valgrind -q --vgdb=no --read-inline-info=no --trace-children=yes --log-file='$work/valgrind/%p' \\
+    --trace-children-skip='*/sleep' --suppressions='$work/scripts/valgrind.supp' '$php' -d pcre.jit=0 "\$@"
+END
+    chmod +x "$tested"
+    # A start of PHP takes seconds here, and some tests have fifty.
+    export TEST_TIMEOUT="${TEST_TIMEOUT:-1200}" USE_ZEND_ALLOC=0 ZEND_DONT_UNLOAD_MODULES=1
+fi
 
-# shellcheck disable=SC2086
-NO_INTERACTION=1 TEST_PHP_EXECUTABLE=$php "$php" -n "$runner" -n -q -j"${PHPT_JOBS:-2}" \
-    $valgrind -d "extension_dir=$modules" "$@" >"$report" 2>&1
+NO_INTERACTION=1 TEST_PHP_EXECUTABLE=$tested "$php" -n "$runner" -n -q -j"${PHPT_JOBS:-2}" \
+    -d "extension_dir=$modules" "$@" >"$report" 2>&1
 code=$?
+reported=$(grep -rl . valgrind | wc -l)
+grep -rh . valgrind
 grep -E '^(FAIL|BORK|SKIP|WARN|LEAK|XFAIL|XLEAK) ' "$report"
 for test in "$@"; do
     for diff in "$test"/*.diff "${test%.phpt}.diff"; do
@@ -54,7 +68,7 @@ total() {
 }
 passed=$(total passed); failed=$(total failed); skipped=$(total skipped); warned=$(total warned)
 borked=$(grep -c '^BORK' "$report")
-failed=$((${failed:-0} + borked + ${warned:-0}))
+failed=$((${failed:-0} + borked + reported + ${warned:-0}))
 echo "${passed:-0} passed, $failed failed, ${skipped:-0} skipped"
 
 [ "${passed:-0}" -gt 0 ] || { cat "$report"; echo "phpt: no test passed" >&2; exit 1; }

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Finds races and invalid accesses. Runs the tests of store, segment and wire with the thread and address sanitizers, and the
-# phpt suite under valgrind. About half an hour, most of it to build the standard library twice.
+# phpt suite under valgrind.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 rustup component add rust-src
