@@ -21,8 +21,9 @@ ephpm_kv_set("k", "");
 var_dump(ephpm_kv_exists("k"));
 ephpm_kv_del("k");
 var_dump(ephpm_kv_exists("k"));
+ephpm_kv_set("long", "v", 600);
 ephpm_kv_set("short", "v", 0.03);
-var_dump(ephpm_kv_exists("short"), gone("short"));
+var_dump(ephpm_kv_exists("long"), gone("short"));
 ?>
 --EXPECT--
 bool(false)

@@ -5,6 +5,8 @@ ephpm_kv
 pcntl
 --FILE--
 <?php
+// Valgrind translates code at its first use. A child would hold the key's lock meanwhile.
+ephpm_kv_incr("warm");
 $sockets = [];
 for ($c = 0; $c < 3; $c++) {
     $pair = stream_socket_pair(STREAM_PF_UNIX, STREAM_SOCK_STREAM, 0);

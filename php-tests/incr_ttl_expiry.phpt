@@ -14,7 +14,7 @@ function gone(string $key): bool
     return false;
 }
 
-var_dump(ephpm_kv_incr_ttl("k", 5, 0.05), ephpm_kv_incr_ttl("k", 5, 0.05));
+var_dump(ephpm_kv_incr_ttl("k", 5, 1), ephpm_kv_incr_ttl("k", 5, 1));
 var_dump(gone("k"));
 var_dump(ephpm_kv_get("k"), ephpm_kv_pttl("k"), ephpm_kv_del("k"), ephpm_kv_expire("k", 60));
 var_dump(ephpm_kv_incr_ttl("k", 5, 60));

@@ -3,6 +3,8 @@ ephpm_kv_lock(): a wait takes no processor time, and ends with its time, an expi
 --EXTENSIONS--
 ephpm_kv
 pcntl
+--SKIPIF--
+<?php if (getenv("USE_ZEND_ALLOC") === "0") die("skip valgrind takes processor time of its own"); ?>
 --FILE--
 <?php
 require __DIR__ . "/show.inc";

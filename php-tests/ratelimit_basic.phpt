@@ -6,19 +6,19 @@ ephpm_kv
 <?php
 function show(array $said): void
 {
-    // Times to a quarter of a second: the test may be slow.
-    $about = fn(float $seconds) => round($seconds * 4) / 4;
+    // Times in units of 100 s, to a quarter: the test may be slow.
+    $about = fn(float $seconds) => round($seconds / 25) / 4;
     echo $said["allowed"] ? "yes" : "no", " {$said["remaining"]}/{$said["limit"]}, reset {$about($said["reset_after"])},",
         " retry {$about($said["retry_after"])}", $said["degraded"] ? ", degraded" : "", "\n";
 }
 foreach (["fixed", "sliding", "gcra", "allowance"] as $policy) {
     echo "$policy\n";
-    $hit = fn(int $cost = 1, int $limit = 3) => show(ephpm_ratelimit($policy, $limit, 600, $cost, $policy));
-    show(ephpm_ratelimit_peek($policy, 3, 600, $policy));
+    $hit = fn(int $cost = 1, int $limit = 3) => show(ephpm_ratelimit($policy, $limit, 60_000, $cost, $policy));
+    show(ephpm_ratelimit_peek($policy, 3, 60_000, $policy));
     $hit();
     $hit(2);
     $hit();
-    show(ephpm_ratelimit_peek($policy, 3, 600, $policy));
+    show(ephpm_ratelimit_peek($policy, 3, 60_000, $policy));
     $hit(0);
     $hit(-1);
     $hit();
@@ -28,10 +28,10 @@ foreach (["fixed", "sliding", "gcra", "allowance"] as $policy) {
     $hit();
 }
 // Another policy of the same key has its own count. No other function sees or touches the limits.
-show(ephpm_ratelimit("fixed", 3, 600, 1, "gcra"));
-show(ephpm_ratelimit("fixed", 3, 600));
+show(ephpm_ratelimit("fixed", 3, 60_000, 1, "gcra"));
+show(ephpm_ratelimit("fixed", 3, 60_000));
 var_dump(ephpm_kv_get("fixed"), ephpm_kv_flush_all());
-show(ephpm_ratelimit_peek("fixed", 3, 600));
+show(ephpm_ratelimit_peek("fixed", 3, 60_000));
 var_dump(ephpm_ratelimit("k", limit: 1, window: 0.5));
 ?>
 --EXPECT--
