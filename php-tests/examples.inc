@@ -26,7 +26,8 @@ function serve(string $example, array $constants, array $settings, callable $tes
     $router = tempnam(sys_get_temp_dir(), "ephpm_kv");
     file_put_contents($router, "<?php pcntl_alarm(60); require " . var_export($file, true) . ";");
     $address = "127.0.0.1:" . free_port();
-    $loaded = $settings === ["missing"] ? [PHP_BINARY, "-n", "-d", "display_errors=1"] : php($settings);
+    $bare = [PHP_BINARY, "-n", "-d", "display_errors=1", "-d", "pcre.jit=" . ini_get("pcre.jit")];
+    $loaded = $settings === ["missing"] ? $bare : php($settings);
     $null = ["file", "/dev/null", "a"];
     // The scripts of other tests must not attach to this server.
     $server = proc_open([...$loaded, "-d", "ephpm_kv.socket=off", "-S", $address, $router], [["file", "/dev/null", "r"], $null, $null], $pipes);
