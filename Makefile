@@ -114,7 +114,7 @@ simulation:
 	@EPHPM_KV_SIM_SEEDS=$${EPHPM_KV_SIM_SEEDS:-2000} scripts/test.sh simulation
 
 # Looks for inputs that break a decoder, ten minutes for each: EPHPM_KV_FUZZ_SECONDS.
-fuzz: setup
+fuzz: setup-test
 	@scripts/fuzz.sh
 
 # Finds races and invalid accesses: sanitizers on store, segment and wire, valgrind on php-tests/.
