@@ -56,6 +56,17 @@ echo 'strict: ', json_encode([session_id() === 'ended', $_SESSION]), "\n";
 start('files+ephpm_kv', 'ended', ['read_and_close' => true]);
 show('not strict', 'ended');
 
+start('files+ephpm_kv', 'stolen');
+$_SESSION['n'] = 1;
+ephpm_kv_session_user('anne');
+session_write_close();
+ephpm_kv_end_sessions('anne');
+var_dump(@start('files+ephpm_kv', 'stolen', ['save_path' => "$dir/missing"]));
+start('files+ephpm_kv', 'stolen', ['save_path' => $dir]);
+$_SESSION['new'] = 1;
+session_write_close();
+show('ended before a failed read', 'stolen');
+
 set_error_handler(function (int $level, string $message): void {
     echo "$message\n";
     session_abort();
@@ -91,6 +102,8 @@ garbage: 1
 logout: [false,null]
 strict: [false,[]]
 not strict: ["",""]
+bool(false)
+ended before a failed read: ["new|i:1;","new|i:1;"]
 bool(true)
 [%s] ephpm_kv: the two session stores may differ: files has failed: session_start(): open(%s/sess_ID, O_RDWR) failed: %s
 session_start(): another request has the session open, for longer than ephpm_kv.session_lock_wait

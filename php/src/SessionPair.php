@@ -38,7 +38,7 @@ class SessionPair implements \SessionHandlerInterface
         $this->secondary = $oursIsPrimary ? $old : $ours;
     }
 
-    /** Logs the failure of a secondary, at most once a minute. No other line of the library may silence this one. */
+    /** Logs the failure of a secondary, as often as {@see Extension::log} would. No other line may silence this one. */
     public static function report(string $store, string $why): void
     {
         if (time() < self::$silenceEnd) {
@@ -66,22 +66,27 @@ class SessionPair implements \SessionHandlerInterface
     public function read(string $id): string|false
     {
         $read = static fn(\SessionHandlerInterface $store): mixed => $store->read($id);
-        $hadUser = $this->user($id) !== null;
+        $user = $this->user($id);
+        // Only our store knows of an operator's logout, and its read removes the mark.
+        if ($user === self::ENDED && !$this->locks) {
+            // A simultaneous request that finds no mark must find no session either.
+            return $this->emptyOld($id) && $this->call($this->ours, $id, $read) !== false ? '' : false;
+        }
         // Every pair takes the locks in this order, so no two requests wait for each other.
         $ours = $this->call($this->ours, $id, $read);
+        if ($user !== null && $ours === '' && $this->user($id) === null) {
+            return $this->finishLogout($id) ? '' : false;
+        }
         $old = $ours === false ? false : $this->call($this->old, $id, $read);
         if ($old === false) {
             return false;
         }
-        // Only our store knows of an operator's logout. Its read then removes the user.
-        $wasEnded = $hadUser && $ours === '' && $this->user($id) === null;
-        $isFromOurs = $wasEnded || $this->primary === $this->ours;
-        $data = (string)($isFromOurs ? $ours : $old);
-        if ($ours === $old || $ours === null || $old === null || !($this->locks || $wasEnded)) {
+        $data = (string)($this->primary === $this->ours ? $ours : $old);
+        if ($ours === $old || $ours === null || $old === null || !$this->locks) {
             return $data;
         }
         $copy = static fn(\SessionHandlerInterface $store): mixed => $store->write($id, $data);
-        return $this->call($isFromOurs ? $this->old : $this->ours, $id, $copy) === false ? false : $data;
+        return $this->call($this->secondary, $id, $copy) === false ? false : $data;
     }
 
     public function write(string $id, string $data): bool
@@ -114,7 +119,25 @@ class SessionPair implements \SessionHandlerInterface
 
     private function user(string $id): ?string
     {
-        return Extension::fresh(Extension::key(($this->keyOf)($id) . ':user'));
+        return Extension::fresh($this->userKey($id));
+    }
+
+    private function userKey(string $id): string
+    {
+        return Extension::key(($this->keyOf)($id) . ':user');
+    }
+
+    /** Puts the mark back until the old store is empty. If this request fails, the next one finds it. */
+    private function finishLogout(string $id): bool
+    {
+        Extension::set($this->userKey($id), self::ENDED, (int)ini_get('session.gc_maxlifetime'), kind: null);
+        return $this->emptyOld($id) && Extension::delete($this->userKey($id));
+    }
+
+    private function emptyOld(string $id): bool
+    {
+        return $this->call($this->old, $id, static fn(\SessionHandlerInterface $store): bool
+            => $store->read($id) === '' || $store->write($id, '')) !== false;
     }
 
     /**

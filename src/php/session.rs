@@ -67,8 +67,8 @@ thread_local! {
     static CONTINUES: Cell<bool> = const { Cell::new(false) };
     /// The id of the last session that this thread read, and its lifetime in milliseconds while it is open.
     static CURRENT: RefCell<(Vec<u8>, Option<u64>)> = const { RefCell::new((Vec::new(), None)) };
-/// This request has ended sessions since it opened its own. So it may keep its own, by naming the user again.
-pub(super) static HAS_ENDED_SESSIONS: Cell<bool> = const { Cell::new(false) };
+    /// This request has ended sessions since it opened its own. So it may keep its own, by naming the user again.
+    pub(super) static HAS_ENDED_SESSIONS: Cell<bool> = const { Cell::new(false) };
 }
 
 /// What a request has open.
@@ -264,7 +264,8 @@ unsafe extern "C" fn read(data: Data, id: *mut zend_string, value: *mut *mut zen
             host.run_session(async |calls| Ok(session.discard(calls).await?))?;
             opened.was_ended = true;
             // With the lock, no request from before the end has the session open any more.
-            if !read_only {
+            // A pair removes the mark itself, once its other store is empty.
+            if !read_only && !opened.is_paired {
                 host.clear_session_user(in_namespace(id));
             }
         }

@@ -176,6 +176,14 @@ fn has_ended(id: &[u8], ttl: ffi::Long) -> bool {
     handle(|host| Ok(is_valid() && host.renew_session_user(in_namespace(id), lifetime(ttl)))) == SUCCESS
 }
 
+/// Removes the mark of an ended session. Until the old store is empty, the mark must stay for the next request.
+fn remove_mark(id: &[u8]) -> c_int {
+    handle(|host| {
+        host.clear_session_user(in_namespace(id));
+        Ok(true)
+    })
+}
+
 unsafe extern "C" fn open<const INDEX: usize, const OURS_IS_PRIMARY: bool>(
     data: Data,
     path: *const c_char,
@@ -242,7 +250,7 @@ unsafe extern "C" fn read(_: Data, id: *mut zend_string, value: *mut *mut zend_s
                 Some(_) if has_data => target.call(name, |store, data| renewal(store)(data, id, text, ttl)),
                 _ => Outcome::Done,
             };
-            status = outcome.status();
+            status = if was_ended && outcome != Outcome::Failed { remove_mark(name) } else { outcome.status() };
             if status == SUCCESS {
                 (*value, *source) = (text, None);
             }
