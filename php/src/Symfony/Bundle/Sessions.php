@@ -18,10 +18,13 @@ final class Sessions
     public const STORES = ['old', 'old+ephpm_kv', 'ephpm_kv+old', 'ephpm_kv'];
     private const SETTING = 'session.save_handler';
 
+    /** @var array{?string, ?string} the save handler that this class has last selected, and the one before it */
+    private static array $change = [null, null];
+
     /**
      * @param ?string $stores one of {@see STORES}. Null replaces only sessions in files
      * @param \Closure(): \SessionHandlerInterface $makeOld may connect to the old store
-     * @throws \InvalidArgumentException for other stores
+     * @throws \InvalidArgumentException for other stores, and for an old handler that cannot be paired
      * @throws \RuntimeException if PHP refuses the save handler
      */
     public static function handler(?string $stores, \Closure $makeOld): \SessionHandlerInterface
@@ -56,6 +59,14 @@ final class Sessions
         if ($stores === null || $stores === 'old') {
             return $old;
         }
+        if (self::reachesNative($old)) {
+            throw new \InvalidArgumentException(sprintf(
+                'ephpm_kv.session cannot be "%s", because %s wraps a save handler of PHP. Set it to "old", '
+                    . 'wrap a plain SessionHandler, and name both stores in session.save_handler.',
+                $stores,
+                get_debug_type($old),
+            ));
+        }
         self::select('ephpm_kv');
         $keyOf = static fn(string $id): string => 'session:{' . $id . '}';
         $oursIsPrimary = $stores === 'ephpm_kv+old';
@@ -71,6 +82,20 @@ final class Sessions
         return $handler instanceof \SessionHandler ? $handler : null;
     }
 
+    /**
+     * Such a handler would call our store in place of the old one.
+     *
+     * @param list<object> $outer the handlers around it
+     */
+    private static function reachesNative(mixed $handler, array $outer = []): bool
+    {
+        if (!$handler instanceof \SessionHandlerInterface || in_array($handler, $outer, true)) {
+            return false;
+        }
+        $reaches = static fn(mixed $inner): bool => self::reachesNative($inner, [...$outer, $handler]);
+        return $handler instanceof \SessionHandler || array_filter(get_mangled_object_vars($handler), $reaches) !== [];
+    }
+
     /** The save handler of php.ini, or the one that the old handler has chosen. */
     private static function nativeName(): string
     {
@@ -78,7 +103,8 @@ final class Sessions
         $settings = ini_get_all('session');
         ['global_value' => $configured, 'local_value' => $current] = $settings[self::SETTING];
         // An earlier kernel of this process may have changed the setting.
-        return $current === 'user' || str_contains($current, 'ephpm_kv') ? $configured : $current;
+        [$selected, $before] = self::$change;
+        return $current === 'user' || $current === $selected ? $before ?? $configured : $current;
     }
 
     private static function ours(): SessionHandler
@@ -90,6 +116,7 @@ final class Sessions
     /** Makes `\SessionHandler` call this save handler. */
     private static function select(string $name): void
     {
+        self::$change = [$name, self::nativeName()];
         // Symfony installs no handler then either.
         $isTooLate = headers_sent() || session_status() === PHP_SESSION_ACTIVE;
         if (!$isTooLate && ini_get(self::SETTING) !== $name && @ini_set(self::SETTING, $name) === false) {

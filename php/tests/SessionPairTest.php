@@ -1,0 +1,112 @@
+<?php
+
+declare(strict_types=1);
+
+namespace Ephpm\Kv\Tests;
+
+use PHPUnit\Framework\TestCase;
+
+/**
+ * An operator's logout while the old store is the primary, and the bundle's choice of a pair.
+ *
+ * @group servers
+ */
+final class SessionPairTest extends TestCase
+{
+    /** Each defines `$start()`, which opens one visitor's session with the store `$old`. */
+    private const FRAMEWORKS = [
+        'Laravel' => <<<'END'
+            $start = function () use ($old, &$id) {
+                $ours = new Ephpm\Kv\Laravel\SessionHandler('shop', 600, fn() => 'anne');
+                $pair = new Ephpm\Kv\Laravel\PairedSessionHandler($ours, $old, false);
+                return tap(new Illuminate\Session\Store('shop', $pair, $id))->start();
+            };
+            END,
+        'Symfony' => <<<'END'
+            $start = function () use ($old, &$id) {
+                $storage = new NativeSessionStorage([], Sessions::handler('old+ephpm_kv', fn() => $old));
+                $session = tap(new Session($storage))->setId($id);
+                $session->start();
+                ephpm_kv_session_user('anne');
+                return $session;
+            };
+            END,
+    ];
+    private const OLD_STORE = <<<'END'
+        $old = new class (10) extends Illuminate\Session\ArraySessionHandler {
+            public array $once = [];
+            public function read($id): string { $this->hook('read'); return parent::read($id); }
+            public function write($id, $data): bool { $this->hook('write'); return parent::write($id, $data); }
+            private function hook($call) { value(Illuminate\Support\Arr::pull($this->once, $call)); }
+        };
+        $id = str_repeat('a', 40);
+        END;
+
+    /**
+     * @testWith ["Laravel", "read"]
+     *           ["Laravel", "write"]
+     *           ["Symfony", "read"]
+     *           ["Symfony", "write"]
+     */
+    public function testALogoutOutlastsAFailureOfTheOldStore(string $framework, string $call): void
+    {
+        $this->assertLogoutHolds($framework, "
+            \$old->once['$call'] = fn() => throw new DomainException();
+            try { \$start(); echo 'no failure'; } catch (DomainException) { session_abort(); }");
+    }
+
+    /**
+     * @testWith ["read"]
+     *           ["write"]
+     */
+    public function testALogoutOutlastsASimultaneousRequestOfLaravel(string $call): void
+    {
+        $this->assertLogoutHolds('Laravel', "
+            \$old->once['$call'] = function () use (\$start, &\$second) { \$second = \$start(); };
+            \$start()->save();
+            \$second->save();");
+    }
+
+    public function testTheBundleRefusesToPairAWrappedSaveHandler(): void
+    {
+        $said = self::script('Sessions::handler("old+ephpm_kv", fn() => new Handler\MarshallingSessionHandler(
+            new Handler\StrictSessionHandler(new SessionHandler()), new Handler\IdentityMarshaller()));');
+        $this->assertStringContainsString('MarshallingSessionHandler wraps a save handler of PHP', $said);
+    }
+
+    public function testTheBundleKeepsAPairThatWasSetForTheRequest(): void
+    {
+        $said = self::script('ini_set("session.save_handler", "files+ephpm_kv");
+            foreach ([null, "ephpm_kv", null] as $stores) {
+                $handler = Sessions::handler($stores, fn() => new SessionHandler());
+                echo ini_get("session.save_handler"), " ";
+                session_set_save_handler($handler);
+            }');
+        $this->assertSame('files+ephpm_kv ephpm_kv files+ephpm_kv ', $said);
+    }
+
+    private function assertLogoutHolds(string $framework, string $requests): void
+    {
+        $said = self::script(self::OLD_STORE . self::FRAMEWORKS[$framework] . '
+            $visit = function ($user) use ($start, &$id) {
+                $session = $start();
+                echo $session->get("user", "nobody"), " ";
+                $session->replace(["user" => $user]);
+                $session->save();
+                $id = $session->getId();
+            };
+            array_map($visit, ["anne", "anne"]);
+            ephpm_kv_end_sessions("anne");' . $requests . 'array_map($visit, ["bert", "bert"]);');
+        $this->assertSame('nobody anne nobody bert ', $said);
+    }
+
+    private static function script(string $code): string
+    {
+        return (new Server())->script('use Ephpm\Kv\Symfony\Bundle\Sessions;
+            use Symfony\Component\HttpFoundation\Session\{Session, Storage\Handler, Storage\NativeSessionStorage};
+            require "' . __DIR__ . '/ours.php";
+            require "Illuminate/autoload.php";
+            require "Symfony/Component/Cache/autoload.php";
+            ob_start();' . $code);
+    }
+}
