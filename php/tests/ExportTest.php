@@ -135,6 +135,7 @@ final class ExportTest extends TestCase
             'sed 1s/:1,/:2,/ all' => 'another version',
             'gzip < all' => 'compressed',
             'iconv -t UTF-16 all' => 'UTF-16',
+            'echo REDIS0011' => 'is of Redis',
             'true' => 'empty',
         ];
         foreach ($damages as $damage => $why) {
@@ -159,6 +160,14 @@ final class ExportTest extends TestCase
     {
         $line = 'kv incr ours -n blog; kv incr theirs; kv export all -n blog; cat all';
         $this->assertSays(new Server(), $line, 0, 'exported: 1\n.*in other namespaces: 1\n(?!.*theirs).*"ours"');
+    }
+
+    public function testAMistakenExportWritesNothing(): void
+    {
+        $host = new Server();
+        $line = 'kv incr hits -n blog; echo old > all; kv export all -n bolg || cat all';
+        $this->assertSays($host, $line, 0, "'bolg' has no key to export. No file was written\nold$");
+        $this->assertSays($host, "kv export unix://$host->directory/redis", 2, 'cannot write to Redis');
     }
 
     /**

@@ -34,13 +34,15 @@ final class RedisImportTest extends TestCase
 
         $host->command('import', "unix://$redis->socket?db=3", '--only', 'a*[b]:', '--rename', 'new:');
         $this->assertSame(['new:1'], $host->run('return ephpm_kv_keys();'));
+        $said = $host->command('import', "$redis->address/3", '--only', 'axb:*')[1];
+        $this->assertStringContainsString("no key begins with 'axb:*'", $said);
         [$status, $output] = $host->command('import', "$redis->address/3", '--json');
         $this->assertEquals([1, [
             'keys' => 1205,
             'kinds' => ['cache' => 5, 'counter' => 1200],
             'skipped' => ['of the Redis type list' => 1, 'of the Redis type hash' => 1],
             'failed' => ['the key must have 1 to 1,024 bytes' => 1],
-            'notes' => ['other databases of this Redis have keys: 0'],
+            'notes' => ['this Redis also has keys in database 0'],
         ]], [$status, json_decode($output, true)]);
         $this->assertSame([1201, -1, '000d0afe', 1 << 20], $host->run('return [ephpm_kv_incr("1200"),
             ephpm_kv_ttl("7"), bin2hex(ephpm_kv_get("\xff\r\n\0")), ephpm_kv_strlen("large")];'));
@@ -58,8 +60,13 @@ final class RedisImportTest extends TestCase
         foreach (['symfony' => [], 'custom' => ['prefix' => 'shop_']] as $user => $options) {
             (new RedisSessionHandler($redis->client, $options))->write($ids[$user], 'user|' . serialize($user));
         }
-        $this->assertStringEndsWith("session: 2\nskipped, locks: 1\n", $host->command('import', $redis->address)[1]);
-        $host->command('import', $redis->address, '--sessions', 'shop_');
+        $said = $host->command('import', $redis->address, '--kind', 'keep', '--replace')[1];
+        $this->assertStringContainsString('skipped, sessions, which need --sessions "sf_s": 1', $said);
+        $this->assertStringStartsWith("keys imported: 1\n  keep: 1\n", $said);
+        foreach (['PHPREDIS_SESSION:' => "skipped, locks: 1\n", 'sf_s' => '', 'shop_' => ''] as $prefix => $rest) {
+            $said = $host->command('import', $redis->address, '--sessions', $prefix)[1];
+            $this->assertSame("keys imported: 1\n  session: 1\n$rest", $said);
+        }
         foreach ($ids as $user => $id) {
             $this->assertSame(['user' => $user], $host->run("session_id('$id');
                 session_start(['save_handler' => 'ephpm_kv', 'use_strict_mode' => 1]); return \$_SESSION;"));
@@ -78,8 +85,12 @@ final class RedisImportTest extends TestCase
         $session->save();
 
         $this->assertStringContainsString('of Laravel', $host->shell("kv import $redis->address --dry-run")[1]);
-        $line = "kv import $redis->address --sessions shop_database_{$cache->getPrefix()} --laravel shop_session";
-        $this->assertSame([0, "keys imported: 1\n  session: 1\nskipped, no sessions: 1\n"], $host->shell($line));
+        $line = "kv import $redis->address --sessions shop_database_{$cache->getPrefix()}";
+        $this->assertStringStartsWith("keys imported: 0\nFAILED, sessions of Laravel", $host->shell($line)[1]);
+        $this->assertSame(
+            [0, "keys imported: 1\n  session: 1\nskipped, no session id after the prefix: 1\n"],
+            $host->shell("$line --laravel shop_session"),
+        );
         $this->assertSame('anne', $host->script('require "' . __DIR__ . '/ours.php"; require "Illuminate/autoload.php";
             $handler = new Ephpm\Kv\Laravel\SessionHandler("shop_session", 7200, fn() => null);
             $session = new Illuminate\Session\Store("shop_session", $handler, "' . $session->getId() . '");

@@ -7,7 +7,7 @@ namespace Ephpm\Kv\Tests;
 use PHPUnit\Framework\TestCase;
 
 /**
- * An operator's logout while the old store is the primary, and the bundle's choice of a pair.
+ * An operator's logout while the old store is the primary, and the choice of a pair.
  *
  * @group servers
  */
@@ -83,6 +83,20 @@ final class SessionPairTest extends TestCase
                 session_set_save_handler($handler);
             }');
         $this->assertSame('files+ephpm_kv ephpm_kv files+ephpm_kv ', $said);
+    }
+
+    /**
+     * @testWith ["Files+ephpm_kv", 0]
+     *           ["files + ephpm_kv", 2]
+     *           ["files+ephpm-kv", 2]
+     *           ["memcached+ephpm_kv", 2]
+     */
+    public function testCheckFindsASaveHandlerThatPhpLacks(string $name, int $faults): void
+    {
+        $host = new Server(['session.save_handler' => $name]);
+        file_put_contents("$host->directory/pool.conf", "[www]\nphp_admin_value[session.save_handler] = $name\n");
+        [$status, $said] = $host->shell('kv check pool.conf');
+        $this->assertSame([min(1, $faults), $faults], [$status, substr_count($said, "\"$name\", so no")], $said);
     }
 
     private function assertLogoutHolds(string $framework, string $requests): void

@@ -28,7 +28,13 @@ final class CheckCommand extends Commands
         $common = ephpm_kv_check($location);
         $values = array_column($common['settings'], 'value', 'entry');
         $defaults = array_column($common['settings'], 'default', 'entry');
-        $faults = [...$fpm->faults, ...self::iniFaults(), ...$common['faults'], ...self::folderFaults($fpm, $values)];
+        $faults = [
+            ...$fpm->faults,
+            ...self::iniFaults(),
+            ...$common['faults'],
+            ...self::folderFaults($fpm, $values),
+            ...self::handlerFaults($fpm),
+        ];
         $parts = [
             'files: ' . shown(implode(', ', [php_ini_loaded_file() ?: 'no php.ini', ...$fpm->files])),
             self::differences($common, $defaults) ?: 'all settings have their defaults',
@@ -73,6 +79,22 @@ final class CheckCommand extends Commands
             $folder = dirname($values[$entry]);
             foreach (str_starts_with($folder, '/') ? $fpm->shutOutOf($folder) : [] as $user) {
                 yield "$entry: the user $user cannot write to $folder";
+            }
+        }
+    }
+
+    /** @return iterable<int, string> */
+    private static function handlerFaults(PoolFiles $fpm): iterable
+    {
+        // Only this text lists the save handlers.
+        ob_start();
+        if (extension_loaded('session')) {
+            (new \ReflectionExtension('session'))->info();
+        }
+        $known = trim(matched('/save handlers => (.*)/', (string) ob_get_clean())[1] ?? 'none');
+        foreach (['php.ini' => (string) ini_get('session.save_handler')] + $fpm->saveHandlers as $place => $name) {
+            if (stripos($name, 'ephpm') !== false && !in_array(strtolower($name), explode(' ', $known), true)) {
+                yield "$place: session.save_handler is \"$name\", so no session starts. This PHP has: $known";
             }
         }
     }

@@ -13,6 +13,8 @@ final class PoolFiles
     public array $files = [];
     /** @var list<string> */
     public array $faults = [];
+    /** @var array<string, string> the values of `session.save_handler`, by file and line */
+    public array $saveHandlers = [];
     /** @var array<array<string, array<string, string>>> our entries: by pool, then by `php` or `php_admin` */
     private array $pools = [];
     private string $section = 'global';
@@ -73,6 +75,8 @@ final class PoolFiles
             foreach (glob(str_starts_with($pattern, '/') ? $pattern : "$prefix/$pattern") ?: [] as $included) {
                 $this->read($included, $prefix);
             }
+        } elseif (is_array($entry = current($parsed)) && is_string($name = $entry['session.save_handler'] ?? null)) {
+            $this->saveHandlers[$place] = $name;
         } elseif ($part = matched('/^\s*(php|php_admin)_(?:value|flag)\[["\']?ephpm[^=]*=([^;]*)/i', $line)) {
             /** @var array<string, string> $setting */
             $setting = current($parsed);

@@ -11,6 +11,9 @@ final class TransferCommands extends Commands
 {
     public function export(string $file): Answer
     {
+        if (RedisConnection::isAddress($file)) {
+            throw new UsageError('export cannot write to Redis: name a file');
+        }
         $tally = new Tally();
         try {
             Files::replace($file, ExportFormat::encode(Export::records($this->options['namespace'] ?? null, $tally)));

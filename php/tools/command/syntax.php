@@ -45,11 +45,11 @@ const HELP = <<<'END'
       forget NODE...            go on without hosts that are dead for good
       save                      write the snapshots of all hosts now
       export FILE               write the keys of all pools to a file, or with - to a pipe
-      import SOURCE             add the keys of an export, or the strings and sessions of redis://HOST:PORT/DB;
+      import SOURCE             add the keys of an export, or the strings of redis://HOST:PORT/DB;
                                 --replace: overwrite existing keys; --dry-run: only count;
                                 --restart-drains: although drains then hand out their totals again.
                                 Of Redis, with its password in REDISCLI_AUTH: --only PREFIX; --rename NEW_PREFIX;
-                                --kind KIND; --sessions PREFIX: only sessions; --laravel COOKIE: those of Laravel
+                                --kind KIND; --sessions PREFIX: its sessions; --laravel COOKIE: those of Laravel
 
       --json                    print JSON
       -n, --namespace NAME      the ephpm_kv.namespace of a pool

@@ -14,12 +14,13 @@ final class Export
      * @param ?string $namespace null for all
      * @param string $doing begins the line of the progress
      * @return Generator<int, Record>
-     * @throws RuntimeException if it may miss a key
+     * @throws RuntimeException if it may miss a key, or if the namespace has none
      */
     public static function records(?string $namespace, Tally $tally, string $doing = 'exporting'): Generator
     {
         $progress = new Progress($doing);
         $cursor = '0';
+        $isEmpty = true;
         do {
             [$cursor, $page] = ephpm_kv_export($cursor) ?: throw new RuntimeException('the export has failed');
             $progress->add(count($page));
@@ -27,11 +28,16 @@ final class Export
                 $record = new Record($it['namespace'], $it['kind'], $it['key'], $it['value'], $it['expires']);
                 $record = self::of($record, $namespace, $tally);
                 if ($record !== null) {
+                    $isEmpty = false;
                     $tally->count($record->kind);
                     yield $record;
                 }
             }
         } while ($cursor !== '0');
+        // A mistyped name must not replace a backup with an empty one.
+        if ($isEmpty && $namespace !== null) {
+            throw new RuntimeException("the namespace '$namespace' has no key to export");
+        }
     }
 
     /** What the file says about a key. The marks of drains name incarnations, which no other cluster has. */

@@ -111,6 +111,7 @@ final class ExportFormat
             throw new RuntimeException(match (true) {
                 str_starts_with($header, "\xff\xfe") => 'the file is in UTF-16: use iconv -f UTF-16 -t UTF-8 FILE',
                 str_starts_with($header, "\x1f\x8b") => 'the file is compressed: use zcat FILE | ephpm-kv import -',
+                str_starts_with($header, 'REDIS0') => 'the file is of Redis: import from a Redis that has loaded it',
                 default => 'the file is no export of ephpm-kv, or its first line is damaged',
             });
         }

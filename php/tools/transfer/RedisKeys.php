@@ -11,6 +11,7 @@ final class RedisKeys
     public const OPTIONS = ['only', 'rename', 'kind', 'sessions', 'laravel'];
     /** An id of PHP. phpredis keeps the lock of a session beside it. */
     private const SESSION = '([a-zA-Z0-9,-]{22,256})(_LOCK)?$';
+    private const NO_ID = 'no session id after the prefix';
 
     /** Only keys that begin with it are read. */
     public readonly string $prefix;
@@ -37,15 +38,13 @@ final class RedisKeys
         if (isset($this->options['laravel'])) {
             return $this->laravelSession($rest, $value, $expires, $tally);
         }
-        $part = [];
-        $isSession = isset($this->options['sessions'])
-            ? preg_match('/^' . self::SESSION . '/D', $rest, $part)
-            : preg_match('/^(?:PHPREDIS_SESSION:|sf_s)' . self::SESSION . '/D', $name, $part);
-        if ($isSession && !isset($part[2])) {
-            return $this->session($part[1], $value, $expires);
+        if (isset($this->options['sessions'])) {
+            return $this->phpSession($rest, $value, $expires, $tally);
         }
-        if ($isSession || isset($this->options['sessions'])) {
-            $tally->skip($isSession ? 'locks' : 'no sessions');
+        // After a switch, Redis still has the sessions that visitors have changed or ended here.
+        $part = [];
+        if (preg_match('/^(PHPREDIS_SESSION:|sf_s)' . self::SESSION . '/D', $name, $part)) {
+            $tally->skip(isset($part[3]) ? 'locks' : "sessions, which need --sessions \"$part[1]\"");
             return null;
         }
         if (str_contains($value, '"_token"') && preg_match('/[a-zA-Z0-9]{40}$/D', $name)) {
@@ -56,12 +55,26 @@ final class RedisKeys
         return new Record($this->namespace, $kind, $key, $value, $expires);
     }
 
+    private function phpSession(string $id, string $value, ?int $expires, Tally $tally): ?Record
+    {
+        $part = [];
+        if (!preg_match('/^' . self::SESSION . '/D', $id, $part) || isset($part[2])) {
+            $tally->skip($part ? 'locks' : self::NO_ID);
+            return null;
+        }
+        if (strlen($id) === 40 && self::unserialized($value) !== null) {
+            $tally->fail('sessions of Laravel, which need --laravel');
+            return null;
+        }
+        return $this->session($id, $value, $expires);
+    }
+
     /** Laravel keeps a session in its cache, which serializes it. phpredis may serialize it once more. */
     private function laravelSession(string $id, string $value, ?int $expires, Tally $tally): ?Record
     {
         // A SHA-1 has the length of an id, and is a usual key of that cache.
         if (!preg_match('/^(?![0-9a-f]+$)[a-zA-Z0-9]{40}$/D', $id)) {
-            $tally->skip('no sessions');
+            $tally->skip(self::NO_ID);
             return null;
         }
         $data = self::unserialized($value);

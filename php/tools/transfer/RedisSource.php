@@ -29,14 +29,19 @@ final class RedisSource
     {
         $pattern = addcslashes($this->keys->prefix, '*?[]\\') . '*';
         $cursor = '0';
+        $matches = 0;
         do {
             $page = self::items($this->redis->ask([['SCAN', $cursor, 'MATCH', $pattern, 'COUNT', self::SCAN_KEYS]])[0]);
             $cursor = self::text($page[0] ?? null);
             $names = array_map(self::text(...), self::items($page[1] ?? null));
+            $matches += count($names);
             foreach ($this->stringsAmong($names) as $strings) {
                 yield from $this->read($strings);
             }
         } while ($cursor !== '0');
+        if ($matches === 0 && $this->keys->prefix !== '') {
+            $this->tally->notes['prefix'] = "no key begins with '{$this->keys->prefix}'; a prefix has no wildcards";
+        }
         $this->noteOtherKeys();
     }
 
@@ -113,7 +118,7 @@ final class RedisSource
         }
         $found = [];
         if (preg_match_all("/^db(?!{$this->redis->database}:)(\d+):/m", $info, $found)) {
-            $this->tally->notes['databases'] = 'other databases of this Redis have keys: ' . implode(', ', $found[1]);
+            $this->tally->notes['databases'] = 'this Redis also has keys in database ' . implode(' and ', $found[1]);
         }
         if (str_contains($info, 'cluster_enabled:1')) {
             $this->tally->notes['cluster'] = 'this is one node of a Redis Cluster: import each of its masters';
