@@ -61,6 +61,7 @@ $_SESSION['n'] = 1;
 ephpm_kv_session_user('anne');
 session_write_close();
 ephpm_kv_end_sessions('anne');
+echo 'days of the mark: ', intdiv(ephpm_kv_ttl('session:{stolen}:user'), 86400), "\n";
 var_dump(@start('files+ephpm_kv', 'stolen', ['save_path' => "$dir/missing"]));
 start('files+ephpm_kv', 'stolen', ['save_path' => $dir]);
 $_SESSION['new'] = 1;
@@ -102,6 +103,7 @@ garbage: 1
 logout: [false,null]
 strict: [false,[]]
 not strict: ["",""]
+days of the mark: 1
 bool(false)
 ended before a failed read: ["new|i:1;","new|i:1;"]
 bool(true)

@@ -14,6 +14,8 @@ class SessionPair implements \SessionHandlerInterface
 {
     /** The extension's value for the user of a session that an operator has ended. */
     private const ENDED = 'ended';
+    /** With this save path, the extension's read leaves that mark. */
+    private const PAIRED = 'ephpm_kv:paired';
     /** The end of the extension's warning about a session that stays locked. */
     private const LOCKED = 'ephpm_kv.session_lock_wait';
 
@@ -24,6 +26,7 @@ class SessionPair implements \SessionHandlerInterface
     private readonly \SessionHandlerInterface $secondary;
 
     /**
+     * @param \SessionHandlerInterface $ours its read must leave the mark of an ended session
      * @param \Closure(string): string $keyOf gives our key of a session id
      * @param bool $locks whether our handler locks a session. Only then may a read copy it
      */
@@ -51,7 +54,8 @@ class SessionPair implements \SessionHandlerInterface
 
     public function open(string $path, string $name): bool
     {
-        return $this->change('', static fn(\SessionHandlerInterface $store): mixed => $store->open($path, $name));
+        return $this->change('', fn(\SessionHandlerInterface $store): mixed
+            => $store->open($store === $this->ours ? self::PAIRED : $path, $name));
     }
 
     public function close(): bool
@@ -66,15 +70,9 @@ class SessionPair implements \SessionHandlerInterface
     public function read(string $id): string|false
     {
         $read = static fn(\SessionHandlerInterface $store): mixed => $store->read($id);
-        $user = $this->user($id);
-        // Only our store knows of an operator's logout, and its read removes the mark.
-        if ($user === self::ENDED && !$this->locks) {
-            // A simultaneous request that finds no mark must find no session either.
-            return $this->emptyOld($id) && $this->call($this->ours, $id, $read) !== false ? '' : false;
-        }
         // Every pair takes the locks in this order, so no two requests wait for each other.
         $ours = $this->call($this->ours, $id, $read);
-        if ($user !== null && $ours === '' && $this->user($id) === null) {
+        if ($ours !== false && $this->isMarked($id)) {
             return $this->finishLogout($id) ? '' : false;
         }
         $old = $ours === false ? false : $this->call($this->old, $id, $read);
@@ -91,7 +89,7 @@ class SessionPair implements \SessionHandlerInterface
 
     public function write(string $id, string $data): bool
     {
-        $data = $this->user($id) === self::ENDED ? '' : $data;
+        $data = $this->isMarked($id) ? '' : $data;
         return $this->change($id, static fn(\SessionHandlerInterface $store): mixed => $store->write($id, $data));
     }
 
@@ -117,27 +115,17 @@ class SessionPair implements \SessionHandlerInterface
         return (int)$this->call($this->old, '', fn(): mixed => $this->old->gc($max_lifetime));
     }
 
-    private function user(string $id): ?string
+    /** Whether an operator has ended the session. Only our store knows that. */
+    private function isMarked(string $id): bool
     {
-        return Extension::fresh($this->userKey($id));
+        return Extension::fresh(Extension::key(($this->keyOf)($id) . ':user')) === self::ENDED;
     }
 
-    private function userKey(string $id): string
-    {
-        return Extension::key(($this->keyOf)($id) . ':user');
-    }
-
-    /** Puts the mark back until the old store is empty. If this request fails, the next one finds it. */
+    /** Our destroy removes the mark, so it comes last: a request that finds no mark must find no session either. */
     private function finishLogout(string $id): bool
     {
-        Extension::set($this->userKey($id), self::ENDED, (int)ini_get('session.gc_maxlifetime'), kind: null);
-        return $this->emptyOld($id) && Extension::delete($this->userKey($id));
-    }
-
-    private function emptyOld(string $id): bool
-    {
-        return $this->call($this->old, $id, static fn(\SessionHandlerInterface $store): bool
-            => $store->read($id) === '' || $store->write($id, '')) !== false;
+        return $this->call($this->old, $id, fn(): mixed => $this->old->write($id, '')) !== false
+            && $this->call($this->ours, $id, fn(): mixed => $this->ours->destroy($id)) !== false;
     }
 
     /**

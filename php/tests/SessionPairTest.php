@@ -34,37 +34,44 @@ final class SessionPairTest extends TestCase
     ];
     private const OLD_STORE = <<<'END'
         $old = new class (10) extends Illuminate\Session\ArraySessionHandler {
-            public array $once = [];
-            public function read($id): string { $this->hook('read'); return parent::read($id); }
-            public function write($id, $data): bool { $this->hook('write'); return parent::write($id, $data); }
-            private function hook($call) { value(Illuminate\Support\Arr::pull($this->once, $call)); }
+            public array $beforeWrite = [];
+            public function write($id, $data): bool
+            {
+                return value(array_pop($this->beforeWrite)) !== false && parent::write($id, $data);
+            }
         };
         $id = str_repeat('a', 40);
         END;
 
     /**
-     * @testWith ["Laravel", "read"]
-     *           ["Laravel", "write"]
-     *           ["Symfony", "read"]
-     *           ["Symfony", "write"]
+     * @testWith ["Laravel", "false"]
+     *           ["Laravel", "throw new RuntimeException()"]
+     *           ["Symfony", "false"]
+     *           ["Symfony", "throw new RuntimeException()"]
      */
-    public function testALogoutOutlastsAFailureOfTheOldStore(string $framework, string $call): void
+    public function testALogoutOutlastsAFailureOfTheOldStore(string $framework, string $failure): void
     {
-        $this->assertLogoutHolds($framework, "
-            \$old->once['$call'] = fn() => throw new DomainException();
-            try { \$start(); echo 'no failure'; } catch (DomainException) { session_abort(); }");
+        $this->assertLogoutHolds($framework, '$old->beforeWrite = [fn() => ' . $failure . '];
+            try { $start(); } catch (RuntimeException) { session_abort(); }
+            echo $old->beforeWrite ? "no failure " : "";');
     }
 
-    /**
-     * @testWith ["read"]
-     *           ["write"]
-     */
-    public function testALogoutOutlastsASimultaneousRequestOfLaravel(string $call): void
+    public function testALogoutOutlastsASimultaneousRequestOfLaravel(): void
     {
-        $this->assertLogoutHolds('Laravel', "
-            \$old->once['$call'] = function () use (\$start, &\$second) { \$second = \$start(); };
-            \$start()->save();
-            \$second->save();");
+        $this->assertLogoutHolds('Laravel', '
+            $old->beforeWrite = [function () use ($start, &$second) { $second = $start(); }];
+            $start()->save();
+            $second->save();');
+    }
+
+    public function testALogoutOutlastsANewIdInSymfony(): void
+    {
+        $this->assertLogoutHolds('Symfony', '$session = $start();
+            $session->set("user", "anne");
+            ephpm_kv_end_sessions("anne");
+            $session->migrate(true);
+            $session->save();
+            $id = $session->getId();');
     }
 
     public function testTheBundleRefusesToPairAWrappedSaveHandler(): void
@@ -109,9 +116,9 @@ final class SessionPairTest extends TestCase
                 $session->save();
                 $id = $session->getId();
             };
-            array_map($visit, ["anne", "anne"]);
-            ephpm_kv_end_sessions("anne");' . $requests . 'array_map($visit, ["bert", "bert"]);');
-        $this->assertSame('nobody anne nobody bert ', $said);
+            $visit("anne");
+            echo ephpm_kv_end_sessions("anne"), " ";' . $requests . 'array_map($visit, ["bert", "bert"]);');
+        $this->assertSame('nobody 1 nobody bert ', $said);
     }
 
     private static function script(string $code): string

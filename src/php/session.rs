@@ -55,6 +55,9 @@ const HANDLER: SaveHandler = SaveHandler {
     update_timestamp,
 };
 
+/// The save path with which a pair opens this handler, also from `php/src/SessionPair.php`.
+const PAIRED: &CStr = c"ephpm_kv:paired";
+
 /// `php_session_create_id`
 static CREATE_ID: AtomicPtr<c_void> = AtomicPtr::new(ptr::null_mut());
 
@@ -217,12 +220,13 @@ fn lifetime(seconds: ffi::Long) -> u64 {
     seconds.clamp(1, ttl::SECONDS_MAX) as u64 * 1_000
 }
 
-unsafe extern "C" fn open(data: Data, _path: *const c_char, _name: *const c_char) -> c_int {
+unsafe extern "C" fn open(data: Data, path: *const c_char, _name: *const c_char) -> c_int {
     // SAFETY: `data` points to NULL or to this handler's pointer. The latter happens in session_reset(), which opens
-    // without closing and keeps its lock.
+    // without closing and keeps its lock. `path` is NULL or a C string.
     unsafe {
         if (*data).is_null() {
-            *data = Box::into_raw(Box::<OpenSession>::default()).cast();
+            let is_paired = !path.is_null() && CStr::from_ptr(path) == PAIRED;
+            *data = Box::into_raw(Box::new(OpenSession { is_paired, ..OpenSession::default() })).cast();
         }
     }
     ffi::SUCCESS

@@ -24,6 +24,7 @@ final class PairedSessionHandler extends SessionPair implements ExistenceAwareIn
         if ($old instanceof CookieSessionHandler) {
             throw new \InvalidArgumentException('session.driver cannot pair ephpm_kv with cookie, which has no store.');
         }
+        $handler->isPaired = true;
         parent::__construct($handler, $old, $oursIsPrimary, $handler->key(...), locks: false);
     }
 

@@ -22,6 +22,8 @@ final class SessionHandler implements \SessionHandlerInterface
      * @var \WeakMap<object, array{?string, ?string}>
      */
     private \WeakMap $lastRead;
+    /** @internal A pair removes the mark of an ended session itself, once its other store is empty. */
+    public bool $isPaired = false;
 
     /**
      * @param string $application keeps the sessions of applications apart
@@ -56,7 +58,7 @@ final class SessionHandler implements \SessionHandlerInterface
         $user = @ephpm_kv_get("$key:user");
         $this->lastRead[Task::current()] = [$unreadable, $data !== null && $user !== null && $user !== self::ENDED ? $id : null];
         if ($user === self::ENDED && Extension::fresh("$key:user") === self::ENDED) {
-            $this->destroy($id);
+            $this->isPaired || $this->destroy($id);
             return '';
         }
         return $data ?? '';

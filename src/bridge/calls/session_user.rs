@@ -21,6 +21,8 @@ pub const USER_LEN_MAX: usize = 256;
 const ENDED: &[u8] = b"ended";
 /// The key lasts this much longer than its session, in milliseconds. So most requests need not extend it.
 const SPARE_MS: u64 = 120_000;
+/// The same for the mark. The other store of a pair may serve an expired session until its garbage collection.
+const MARK_SPARE_MS: u64 = 86_400_000;
 
 /// The number of sessions, and those of each user.
 pub type SessionCounts = (u64, BTreeMap<Vec<u8>, u64>);
@@ -97,7 +99,7 @@ impl Host {
         let ended = self.for_each(&found, |found| {
             let key = Key { namespace, name: &found.name };
             let left_ms = if let Ttl::Ms(left_ms) = self.ttl(key)? { left_ms } else { 0 };
-            self.set(key, ENDED, Some(left_ms + SPARE_MS))?;
+            self.set(key, ENDED, Some(left_ms + MARK_SPARE_MS))?;
             self.del(Key { name: &[key.name.strip_suffix(SESSION_USER_END).unwrap_or_default(), b"}"].concat(), ..key })
         })?;
         // A cluster's node then writes a snapshot early. A standalone one sleeps until its interval ends.

@@ -18,7 +18,7 @@ use kv_store::error::SessionRefusal;
 use kv_store::log_throttle::LogThrottle;
 use parking_lot::Mutex;
 
-use super::{CONTINUES, Data, HAD_DATA, HANDLER, SaveHandler, find, handle, lifetime, opened};
+use super::{CONTINUES, Data, HAD_DATA, HANDLER, PAIRED, SaveHandler, find, handle, lifetime, opened};
 use crate::php::args::in_namespace;
 use crate::php::caught::catch;
 use crate::php::ffi::{self, FAILURE, SUCCESS, bytes_of};
@@ -198,8 +198,7 @@ unsafe extern "C" fn open<const INDEX: usize, const OURS_IS_PRIMARY: bool>(
             *data = ptr::dangling_mut();
         }
         let Pair { ours, old } = PAIR.get();
-        super::open(ours.data(), path, name);
-        opened(ours.data()).is_paired = true;
+        super::open(ours.data(), PAIRED.as_ptr(), name);
         if old.is_open() { SUCCESS } else { old.run(b"", |old, data| (old.open)(data, path, name)).status() }
     }
 }

@@ -16,6 +16,8 @@ final class SessionHandler extends StrictSessionHandler
 {
     /** @var array<string, string> the bytes that were read since the last close, by id */
     private array $stored = [];
+    /** The id whose bytes Symfony keeps for the next read. */
+    private ?string $validated = null;
 
     public function __construct(private readonly \SessionHandler|SessionPair $store)
     {
@@ -41,13 +43,26 @@ final class SessionHandler extends StrictSessionHandler
         return parent::close();
     }
 
+    /** @mago-expect analysis:incompatible-parameter-name PHP's interface and Symfony's class differ in it */
+    public function validateId(#[\SensitiveParameter] mixed $sessionId): bool
+    {
+        $exists = parent::validateId((string)$sessionId);
+        $this->validated = (string)$sessionId;
+        return $exists;
+    }
+
     /**
-     * Symfony answers for a new id without {@see doRead}.
+     * After an unknown id, Symfony would not read the new one. The lock and the user would then go to the unknown id.
      *
      * @mago-expect analysis:incompatible-parameter-name PHP's interface and Symfony's class differ in it
      */
     public function read(#[\SensitiveParameter] mixed $sessionId): string
     {
+        if ($this->validated !== null && $this->validated !== $sessionId) {
+            // Uses the kept bytes up.
+            parent::read($this->validated);
+        }
+        $this->validated = null;
         return $this->stored[(string)$sessionId] = parent::read((string)$sessionId);
     }
 

@@ -25,7 +25,7 @@ final class Sessions
      * @param ?string $stores one of {@see STORES}. Null replaces only sessions in files
      * @param \Closure(): \SessionHandlerInterface $makeOld may connect to the old store
      * @throws \InvalidArgumentException for other stores, and for an old handler that cannot be paired
-     * @throws \RuntimeException if PHP refuses the save handler
+     * @throws \RuntimeException if PHP refuses the save handler, or the extension is too old for a pair
      */
     public static function handler(?string $stores, \Closure $makeOld): \SessionHandlerInterface
     {
@@ -66,6 +66,10 @@ final class Sessions
                 $stores,
                 get_debug_type($old),
             ));
+        }
+        // An earlier release would remove the mark of an ended session before the pair sees it.
+        if (version_compare(phpversion('ephpm_kv') ?: '0.4', '0.4', '<')) {
+            throw new \RuntimeException("ephpm_kv.session \"$stores\" needs the extension ephpm_kv 0.4 or later.");
         }
         self::select('ephpm_kv');
         $keyOf = static fn(string $id): string => 'session:{' . $id . '}';
