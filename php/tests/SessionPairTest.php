@@ -68,6 +68,8 @@ final class SessionPairTest extends TestCase
     {
         $this->assertLogoutHolds('Symfony', '$session = $start();
             $session->set("user", "anne");
+            $session->save();
+            $session->start();
             ephpm_kv_end_sessions("anne");
             $session->migrate(true);
             $session->save();
