@@ -8,9 +8,13 @@ ephpm_kv.memory=4M
 <?php
 $full = false;
 for ($n = 0; $n < 1000000 && !$full; $n++) {
-    $full = @ephpm_kv_incr_within("short$n", 1, 0, 1, 3) === false;
+    $full = @ephpm_kv_incr_within("short$n", 1, 0, 1, 3600) === false;
 }
 var_dump($full);
+// With a short TTL from the start, a slow machine would never fill the memory.
+while ($n-- > 0) {
+    ephpm_kv_expire("short$n", 0.1);
+}
 for ($until = microtime(true) + 15; microtime(true) < $until && ephpm_kv_exists("short0"); usleep(10000));
 var_dump(ephpm_kv_exists("short0"));
 for ($until = microtime(true) + 15; microtime(true) < $until && @ephpm_kv_incr("late") === false; usleep(10000));
