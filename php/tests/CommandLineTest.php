@@ -95,7 +95,7 @@ final class CommandLineTest extends TestCase
         ['import REDIS --replace --restart-drains', '^keys imported: 2\n', ['app:new' => 'n', 'hits' => '9']],
         ['import REDIS --replace --dry-run', '^keys to import: 2\n'],
         ["import REDIS --only app: --rename '' --kind keep -n blog", 'keep: 1$', ['blog/new' => 'n']],
-        ['import REDIS --sessions app: --laravel shop_session', 'no sessions: 1$'],
+        ['import REDIS --sessions app: --laravel shop_session', 'no session id after the prefix: 1$'],
     ];
 
     /** The line, the cause, and the exit status if it is not 2. LONG is a word of 1,025 bytes. */
