@@ -289,6 +289,8 @@ final class ExportTest extends TestCase
             $restarted = new Server(['snapshot' => "$disk->directory/$file"] + $settings);
             $this->assertSame('saved', $restarted->run('return ephpm_kv_get("motd");'));
         }
+        // They write into the folder of $disk, which would otherwise go first.
+        unset($hosts, $restarted);
     }
 
     private function assertSays(Server $host, string $line, int $status, string $pattern): void
