@@ -1,6 +1,6 @@
 //! When an owner is killed under load, calls keep returning in time and every increment is accounted for.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use support::accounts::{after_kill, reconcile};
 use support::cluster::Cluster;
@@ -119,5 +119,30 @@ fn failover_after_an_owner_is_killed_is_fast_and_accounts_for_every_increment() 
         let (next, degraded) = cluster.hosts[2].incr(&key, 1);
         assert_eq!((next, degraded), (value + 1, false), "{key}");
     }
+    cluster.quit();
+}
+
+/// A stop may take 25 s only while another member takes keys.
+#[test]
+fn a_stop_gives_up_the_calls_to_a_killed_owner_and_logs_their_amount() {
+    let mut cluster = Cluster::with(3, |spec| _ = spec.ini.insert("timeout_ms".into(), "50".into()));
+    let keys = cluster.keys_owned_by("host2", "k", 2);
+    let victim = cluster.hosts.pop().expect("host2");
+    let mut caller = cluster.hosts.remove(0);
+    victim.stop();
+    caller.run(&format!("ephpm_kv_incr_async('{}', 4); ephpm_kv_incr('{}', 3);", keys[0], keys[1]));
+    poll("both calls are unresolved", Duration::from_secs(20), || match caller.metric("ephpm_kv_unresolved") {
+        7.0 => Ok(()),
+        other => Err(other.to_string()),
+    });
+    victim.kill();
+    caller.wait_ready(2);
+
+    let spec = caller.spec.clone();
+    let begun = Instant::now();
+    assert!(caller.quit().success());
+    println!("the stop took {:?}", begun.elapsed());
+    assert!(begun.elapsed() < Duration::from_secs(12));
+    assert!(spec.stderr().contains("unresolved increments amount=7"), "{}", spec.stderr());
     cluster.quit();
 }

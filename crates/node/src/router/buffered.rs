@@ -243,9 +243,11 @@ impl Router {
                 is_ours()?;
                 let mut node_ids = self.peers.table().members.iter().map(|member| member.node_id.get());
                 let (RequestId { stream, id }, origin) = (sent.request, sent.origin);
+                let is_awaited = self.awaits_missing_hosts.load(Ordering::Relaxed)
+                    && taken_at.elapsed() < Duration::from_millis(remember_ms());
                 match node_ids.find(|node_id| xxh3_64(node_id.as_bytes()) == sent.node) {
                     Some(node_id) => Some(Waits::Result(Pending { node_id, origin, stream, id, reply: None })),
-                    None if taken_at.elapsed() < Duration::from_millis(remember_ms()) => Some(Waits::Inherited(sent)),
+                    None if is_awaited => Some(Waits::Inherited(sent)),
                     None => {
                         self.store.lose_buffered(buffered, Lost::Unresolved);
                         None

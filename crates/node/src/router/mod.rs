@@ -69,6 +69,8 @@ pub struct Router {
     open: AtomicU64,
     deliveries: buffered::Deliveries,
     busy_queue: late::BusyQueue,
+    /// Cleared by [`Router::give_up_missing_hosts`].
+    awaits_missing_hosts: AtomicBool,
     /// The node is shutting down and has counted all unresolved calls as lost.
     gave_up: AtomicBool,
     /// Ends the conditional calls in progress at that moment.
@@ -112,6 +114,7 @@ impl Router {
             open: AtomicU64::new(0),
             deliveries: buffered::Deliveries::default(),
             busy_queue: late::BusyQueue::default(),
+            awaits_missing_hosts: AtomicBool::new(true),
             gave_up: AtomicBool::new(false),
             giving_up: Notify::new(),
             silent: Default::default(),

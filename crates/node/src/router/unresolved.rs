@@ -98,11 +98,22 @@ impl Router {
         while asked_at.elapsed() < Duration::from_millis(remember_ms()) {
             match self.ask_result(call, &pending).await {
                 Some(result) => return result.map(|()| None),
+                None if !self.awaits_missing_hosts.load(Ordering::Relaxed) && self.is_missing(&pending) => break,
                 None if asked_at.elapsed() < ASK_OFTEN_FOR => tokio::time::sleep(ASK_EVERY).await,
                 None => tokio::time::sleep(ASK_LATER_EVERY).await,
             }
         }
         Err(Unknown(Cause::Forgotten))
+    }
+
+    /// From now on, an unresolved call to a missing host counts as lost.
+    pub fn give_up_missing_hosts(&self) {
+        self.awaits_missing_hosts.store(false, Ordering::Relaxed);
+    }
+
+    /// Whether the called host has dropped out of the view without a leave.
+    fn is_missing(&self, pending: &Pending) -> bool {
+        self.peers.view().member(&pending.node_id).is_none() && !self.peers.has_left(&pending.node_id, pending.origin)
     }
 
     /// Asks for the result of a call. `None`: ask again later.

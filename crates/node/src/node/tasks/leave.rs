@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use kv_net::cluster::{ABANDONS_SLOTS, GossipHandle, GossipPeer, GossipState, Member, Phase, View, Vote, has_name};
+use kv_store::metrics::Lost;
 use kv_store::segment::position::WakeState;
 use kv_store::segment::table::{Owner, SLOTS};
 use kv_store::zone::Zone;
@@ -46,6 +47,7 @@ struct Leaver<'a> {
 /// Hands over slots and shares, stays while the other members need this node's vote, and lets them hear its last one.
 pub async fn leave(node: &Arc<Node>, gossip: &dyn GossipHandle, order: Order) {
     let deadline = Instant::now() + order.timeout;
+    let lost_before = node.segment.metrics().lost(Lost::Unresolved);
     if node.state().stage.is_outside() {
         find_owners(node, order.started + order.timeout).await;
     }
@@ -58,6 +60,11 @@ pub async fn leave(node: &Arc<Node>, gossip: &dyn GossipHandle, order: Order) {
     let goodbye = Duration::from_millis(ROUNDS_TO_SAY_GOODBYE * node.config.gossip_interval_ms);
     while leaver.step_begun.elapsed() < goodbye {
         leaver.step().await;
+    }
+    // The metric may end with the host before anybody reads it.
+    let amount = node.segment.metrics().lost(Lost::Unresolved).saturating_sub(lost_before);
+    if amount != 0 {
+        tracing::warn!(amount, "leaving with unresolved increments");
     }
     if node.store.has_stuck_changes() {
         tracing::warn!("leaving with unsent changes: the store is busy");
@@ -115,6 +122,10 @@ impl Leaver<'_> {
             Action::Stay => {
                 node.segment.annex().is_handing_over.store(1, Ordering::Release);
                 self.deadline = Instant::now() + self.order.timeout;
+                // An unresolved call makes the node stay too, and a dead host never answers.
+                if self.begun.elapsed() >= self.order.timeout && !node.ownership.holds_any() {
+                    node.router.give_up_missing_hosts();
+                }
             }
             Action::ReportLoss => {
                 tracing::error!("leaving before a new member has this host's keys: it has not joined in time");
