@@ -25,6 +25,12 @@ impl Served {
         page.time.end >= death.last_writes.start && page.time.start <= death.last_writes.end
     }
 
+    /// The degraded pages whose counter the killed pod owned. Only their increments may stay unresolved.
+    pub fn unanswered_by_dead_pod(&self) -> i64 {
+        let Some(death) = &self.death else { return 0 };
+        self.answers().filter(|answer| answer.is_degraded() && answer.counter_owner == death.pod).count() as i64
+    }
+
     /// Each page has an answer and a count, unless its pod was killed.
     pub fn check_answers(&self, violations: &mut Violations) {
         let killed = self.death.as_ref().map(|death| &death.pod);
@@ -79,7 +85,7 @@ impl Served {
     }
 
     /// Each counter has gained its pages. After a death, it may lack the dead pod's last writes, and the increments
-    /// that the others have `reported` as lost. Returns how many increments are missing.
+    /// that the others have `reported` as lost or unresolved. Returns how many increments are missing.
     pub fn check_gains(&self, gains: &[i64], reported: i64, violations: &mut Violations) -> i64 {
         let mut counted = [0; PAGE_COUNTERS];
         let mut at_risk = [0; PAGE_COUNTERS];
@@ -109,7 +115,7 @@ impl Served {
                 .add(&format!("{unexplained} increments are lost, {reported} reported: {gains:?} of {counted:?}"));
         }
         if self.death.is_none() && reported > 0 {
-            violations.add(&format!("ephpm_kv_lost_total rose by {reported} without a death"));
+            violations.add(&format!("the lost and unresolved amounts rose by {reported} without a death"));
         }
         missing
     }

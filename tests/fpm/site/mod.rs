@@ -16,7 +16,7 @@ use checks::Served;
 use pods::{Death, PODS, Pods, Reports};
 use support::fpm::client::{Client, Request};
 use support::fpm::random::Random;
-use support::fpm::settled;
+use support::fpm::settled_despite;
 use traffic::{PAGE_COUNTERS, Progress, Traffic, counter_key};
 use violations::Violations;
 
@@ -109,10 +109,11 @@ impl Site {
         served.check_sessions(&mut self.visits, &mut self.violations);
 
         let keys: Vec<String> = (0..PAGE_COUNTERS).map(counter_key).collect();
-        let totals = settled(&self.pods.clients(), &keys);
+        let most_unresolved = self.reports.unresolved + served.unanswered_by_dead_pod();
+        let totals = settled_despite(&self.pods.clients(), &keys, most_unresolved);
         let gains: Vec<i64> = totals.iter().zip(&self.totals).map(|(now, before)| now - before).collect();
         let reports = self.pods.reports();
-        let reported = reports.lost - self.reports.lost;
+        let reported = reports.missing() - self.reports.missing();
         self.tally.lost_increments += served.check_gains(&gains, reported, &mut self.violations);
         self.totals = totals;
         if reports.ejections > self.reports.ejections {

@@ -48,13 +48,20 @@ pub struct Death {
 pub struct Reports {
     pub ejections: i64,
     pub lost: i64,
+    pub unresolved: i64,
 }
 
 impl Reports {
+    /// The amount that the counters may lack. What stays unresolved counts as lost later.
+    pub fn missing(&self) -> i64 {
+        self.lost + self.unresolved
+    }
+
     fn with(self, pod: &Client) -> Self {
         Self {
             ejections: self.ejections + pod.metric_sum("ephpm_kv_ejections_total") as i64,
             lost: self.lost + pod.metric_sum("ephpm_kv_lost_total") as i64,
+            unresolved: self.unresolved + pod.metric("ephpm_kv_unresolved") as i64,
         }
     }
 }
@@ -123,7 +130,9 @@ impl Pods {
 
     fn take_oldest(&mut self) -> Fpm {
         let pod = self.running.pop_front().expect("a pod");
-        self.departed = self.departed.with(&pod.client(0));
+        let reports = self.departed.with(&pod.client(0));
+        // Its unresolved calls end with it.
+        self.departed = Reports { lost: reports.missing(), unresolved: 0, ..reports };
         pod
     }
 

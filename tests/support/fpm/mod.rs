@@ -52,13 +52,23 @@ pub fn ready(clients: &[Client], members: usize) {
 
 /// Waits until nothing is pending between the hosts and they agree on the keys. Returns the values.
 pub fn settled(clients: &[Client], keys: &[String]) -> Vec<i64> {
-    let mut before: Option<Vec<i64>> = None;
+    settled_despite(clients, keys, 0)
+}
+
+/// As [`settled`], but the hosts together may keep this amount unresolved. A call to a killed host stays so for
+/// 10 minutes, unless that host returns.
+pub fn settled_despite(clients: &[Client], keys: &[String], most_unresolved: i64) -> Vec<i64> {
+    let mut before: Option<(Vec<i64>, i64)> = None;
     poll("the hosts agree", Duration::from_secs(20), || {
-        let metrics = ["ephpm_kv_shares_pending", "ephpm_kv_unresolved", "ephpm_kv_replication_lag_seconds"];
         // Query every host in each round: only a request starts a node, and another node may be waiting for it.
-        let values = clients.iter().flat_map(|client| metrics.map(|metric| (client, metric, client.metric(metric))));
-        let values: Vec<_> = values.collect();
-        if let Some((client, metric, value)) = values.iter().find(|(_, _, value)| *value != 0.0) {
+        let unresolved = metric_sum(clients, "ephpm_kv_unresolved") as i64;
+        if unresolved > most_unresolved {
+            before = None;
+            return Err(format!("ephpm_kv_unresolved is {unresolved}, above {most_unresolved}"));
+        }
+        let metrics = ["ephpm_kv_shares_pending", "ephpm_kv_replication_lag_seconds"];
+        let mut values = clients.iter().flat_map(|client| metrics.map(|name| (client, name, client.metric(name))));
+        if let Some((client, metric, value)) = values.find(|(_, _, value)| *value != 0.0) {
             before = None;
             return Err(format!("{}: {metric} is {value}", client.name));
         }
@@ -71,7 +81,7 @@ pub fn settled(clients: &[Client], keys: &[String]) -> Vec<i64> {
             }
         }
         // Require the same values twice, with a pause, in case an update was in flight between two queries.
-        if before.replace(first.clone()) == Some(first.clone()) {
+        if before.replace((first.clone(), unresolved)) == Some((first.clone(), unresolved)) {
             return Ok(first);
         }
         std::thread::sleep(Duration::from_millis(200));
