@@ -73,7 +73,7 @@ phpt: $(MODULE)
 library: setup-test $(MODULE)
 	@scripts/library.sh
 
-# Runs the phpt suites and library tests of 0.2.0 and 0.3.0, from git, against today's module and library.
+# Runs the phpt suites and library tests of 0.2.0 and each later release, from git, against today's module and library.
 # tests/compat/ lists each difference with its reason. EPHPM_KV_SO names another module; RELEASE=0.3.0 picks one release.
 RELEASE :=
 compat: setup-test $(if $(EPHPM_KV_SO),,$(MODULE))

@@ -10,7 +10,7 @@ module=$(realpath -e "${EPHPM_KV_SO:-$(dirname "$0")/../modules/ephpm_kv.so}")
 cd -P "$(dirname "$0")/.."
 root=$PWD
 . scripts/results.sh
-declare -A commits=([0.2.0]=4ec9af8 [0.3.0]=6119ed6)
+declare -A commits=([0.2.0]=4ec9af8 [0.3.0]=6119ed6 [0.4.0]=9b96739a)
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 # Some tests load the module as another user.

@@ -38,6 +38,7 @@ rm -rf "$work"
 build 0.1.0 4a695ef ephpm_kv
 build 0.2.0 4ec9af8 ephpm_kv
 build 0.3.0 6119ed6 ephpm_kv kv_net kv_node kv_request_limits kv_store
+build 0.4.0 9b96739a ephpm_kv kv_net kv_node kv_request_limits kv_store
 if [[ ${1:-} == --optimised ]]; then
     build 0.3.0-optimised 6119ed6 ephpm_kv kv_request_limits
 fi

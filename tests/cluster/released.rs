@@ -144,6 +144,11 @@ fn sessions_locks_and_counts_work_with_a_host_of_0_3() {
     assert_sessions_locks_and_counts_work("0.3.0");
 }
 
+#[test]
+fn sessions_locks_and_counts_work_with_a_host_of_0_4() {
+    assert_sessions_locks_and_counts_work("0.4.0");
+}
+
 fn assert_sessions_locks_and_counts_work(release: &str) {
     let module = released_module(release);
     let mut cluster = Cluster::with(3, |spec| {
@@ -188,6 +193,11 @@ fn a_host_of_0_2_has_the_keys_of_every_kind_and_follows_evictions() {
 #[test]
 fn a_host_of_0_3_has_the_keys_of_every_kind_and_follows_evictions() {
     assert_same_keys("0.3.0");
+}
+
+#[test]
+fn a_host_of_0_4_has_the_keys_of_every_kind_and_follows_evictions() {
+    assert_same_keys("0.4.0");
 }
 
 fn assert_same_keys(release: &str) {

@@ -158,7 +158,7 @@ fn a_cluster_of_the_first_release_takes_all_its_data_through_each_release() {
     assert_eq!(clients[0].eval(&format!("fill(300, {end})")), "true");
     assert_eq!(clients[1].eval(&format!("fill_values(30, {end})")), "true");
     let mut steps = 0;
-    let releases = ["0.2.0", "0.3.0"].map(|version| (released_module(version), version));
+    let releases = ["0.2.0", "0.3.0", "0.4.0"].map(|version| (released_module(version), version));
     for (module, version) in releases.into_iter().chain([(module(), env!("CARGO_PKG_VERSION"))]) {
         for (turn, host) in hosts.iter_mut().enumerate() {
             for client in &clients {

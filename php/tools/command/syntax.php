@@ -6,7 +6,7 @@ declare(strict_types=1);
 
 namespace Ephpm\Kv\Tools;
 
-const VERSION = '0.4.0';
+const VERSION = '0.5.0';
 const HELP = <<<'END'
     Usage: ephpm-kv [OPTIONS] COMMAND
 
