@@ -18,6 +18,7 @@ use kv_store::reason::Reason;
 use kv_store::record::{KeyBuf, KeyState, Term};
 use kv_store::segment::Segment;
 use kv_store::segment::table::{MEMBERS_MAX, MemberCell, Owner, SLOTS, Table};
+use kv_store::zone::Zone;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
@@ -250,7 +251,7 @@ impl Peers {
         let indices: BTreeMap<String, u16> = view
             .members
             .iter()
-            .filter_map(|member| Some((member.info.node_id.clone(), publish(&self.segment, &view, member)?)))
+            .filter_map(|member| Some((member.info.node_id.clone(), publish(&self.segment, member)?)))
             .collect();
         table.members_live.store(view.members.len() as u32, Ordering::Release);
         table.epoch.store(view.epoch, Ordering::Release);
@@ -661,7 +662,7 @@ impl PeersState {
 
 /// Writes `member` to its cell and returns the index. A new member gets a free cell, or that of a dead node without
 /// slots. `None`: the table is full.
-fn publish(segment: &Segment, view: &View, member: &Member) -> Option<u16> {
+fn publish(segment: &Segment, member: &Member) -> Option<u16> {
     let table = segment.table();
     let known = table.index_of(&member.info.node_id);
     let index = known.or_else(|| table.free_cell());
@@ -671,8 +672,7 @@ fn publish(segment: &Segment, view: &View, member: &Member) -> Option<u16> {
     };
     let cell = table.member(index);
     let same_generation = known.is_some() && cell.generation.load(Ordering::Acquire) == member.info.generation;
-    segment.annex().protocols[usize::from(index)].store(member.info.protocol, Ordering::Release);
-    segment.annex().zones[usize::from(index)].store(view.zone_of(member.info.voter_id).0, Ordering::Relaxed);
+    segment.annex().zones[usize::from(index)].store(Zone::of_voter(member.info.voter_id).0, Ordering::Relaxed);
     cell.node_id.set(&member.info.node_id);
     cell.address.set(&member.info.address.to_string());
     cell.origin.store(member.info.origin, Ordering::Release);

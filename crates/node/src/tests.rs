@@ -6,7 +6,7 @@ use kv_net::cluster::{GossipPeer, GossipState, Membership, NodeInfo, Phase, View
 
 pub fn info(node_id: char) -> NodeInfo {
     let (address, origin) = (([127, 0, 0, 1], node_id as u16).into(), node_id.into());
-    NodeInfo { node_id: node_id.into(), generation: 1, address, client: false, origin, voter_id: 1, protocol: 2 }
+    NodeInfo { node_id: node_id.into(), generation: 1, address, client: false, origin, voter_id: 1, protocol: 3 }
 }
 
 /// These other nodes are live and ready.
@@ -25,7 +25,7 @@ pub fn gossip(others: &str) -> GossipState {
 pub fn view(voters: &str, gossip_state: &GossipState) -> Arc<View> {
     let vote = Vote::new(1, voters.chars().map(|node_id| info(node_id).voter()).collect());
     let mut gossip_state = gossip_state.clone();
-    gossip_state.peers.iter_mut().for_each(|peer| peer.vote = Some(vote.clone().into()));
+    gossip_state.peers.iter_mut().for_each(|peer| peer.vote = vote.clone().into());
     let mut membership = Membership::new(info('a'), false);
     membership.set_phase(Phase::Ready);
     membership.resume(vote);

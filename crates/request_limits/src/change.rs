@@ -34,7 +34,7 @@ impl Layer {
 }
 
 /// The key of a change; an empty `client` is every client. Its colons are escaped, and it stands before the
-/// key's second colon. So `unblock` does not take the key for a count of the client, also on release 0.3.0.
+/// key's second colon. So `unblock` does not take the key for a count of the client.
 pub fn key(rule: &str, client: &[u8], layer: Layer) -> Vec<u8> {
     let mut key = [PREFIX, &[b'0' + layer as u8], rule.as_bytes(), b"\""].concat();
     for byte in client {

@@ -38,7 +38,7 @@ pub type Variables<'a> = &'a dyn Fn(&str) -> Option<Vec<u8>>;
 pub const CLIENT_MAX: usize = 64;
 
 /// Precedes a variable's value that looks like an address, to keep it apart from the client with that address.
-/// [`escape`] cannot produce it. Other values have no mark, because hosts of release 0.2.0 must have the same keys.
+/// [`escape`] cannot produce it. Other values have no mark, because users have stored counts under those keys.
 const VALUE_MARK: &[u8] = b"%=";
 
 impl RequestLimitSettings {

@@ -1,4 +1,4 @@
-//! One limit as the settings have it, and its keys. They are those of release 0.3.0, so that its hosts count with ours.
+//! One limit as the settings have it, and its keys. Users have stored counts under these keys, so they stay.
 
 use kv_store::ratelimit::{Decision, LIMIT_MAX, Policy, Rule, WINDOW_MS_MAX};
 use serde::{Deserialize, Serialize};

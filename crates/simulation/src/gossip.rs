@@ -258,7 +258,7 @@ impl Gossips {
         let me = GossipPeer {
             phase: said.phase,
             numbers: said.numbers.clone(),
-            vote: Some(said.vote.clone()),
+            vote: said.vote.clone(),
             ..GossipPeer::clone(&talker.me)
         };
         if *talker.me != me {

@@ -99,8 +99,6 @@ pub struct Host {
     pub place: HostIndex,
     pub node_id: String,
     pub client: bool,
-    /// The version that its node names in gossip.
-    pub protocol: u16,
     /// `ephpm_kv.zone`
     pub zone: String,
     pub machine: Option<Machine>,
@@ -153,7 +151,6 @@ impl Host {
             place,
             node_id: format!("n{place}"),
             client,
-            protocol: PROTOCOL,
             zone: String::new(),
             machine: None,
             process: None,
@@ -198,10 +195,15 @@ impl Host {
             client: self.client,
             origin,
             voter_id: voter_id(&segment, &config, generation),
-            protocol: self.protocol,
+            protocol: PROTOCOL,
         };
-        let peer =
-            GossipPeer { info: me.clone(), phase: Phase::Joining, live: true, numbers: Arc::default(), vote: None };
+        let peer = GossipPeer {
+            info: me.clone(),
+            phase: Phase::Joining,
+            live: true,
+            numbers: Arc::default(),
+            vote: Arc::default(),
+        };
         let handle = gossips.begin(self.place, life, peer, now);
         let hello = Peer {
             node_id: self.node_id.clone(),
@@ -211,7 +213,6 @@ impl Host {
             address: Some(address),
             client: self.client,
             local: false,
-            version: PROTOCOL,
         };
         let dialled = Arc::default();
         let (node, time, lines) = runtime.block_on(async {
@@ -423,7 +424,6 @@ fn receive(
                     address: Some(me.info.address),
                     client: me.info.client,
                     local: false,
-                    version: PROTOCOL,
                 }
             });
             world.network.lock().send(conn, Way::Back, Packet::Answer(answer), time.now_ms());

@@ -15,7 +15,7 @@ impl Members {
         let me = view.me();
         let joiner = (me.phase == Phase::Joining && !me.info.client).then_some(me);
         let members = view.owners_eligible().into_iter().chain(joiner);
-        Self(members.map(|it| (it.info.node_id.clone(), view.zone_of(it.info.voter_id))).collect())
+        Self(members.map(|it| (it.info.node_id.clone(), Zone::of_voter(it.info.voter_id))).collect())
     }
 
     pub fn copy_all(&self, config: &Config) -> bool {

@@ -1,6 +1,6 @@
 //! The kinds of keys, and their claims on a full memory. See `docs/design/memory.md`.
 
-/// A longer value of `setnx` is a [`Kind::LooseMarker`], in bytes. Release 0.3.0 has it as a cached value.
+/// A longer value of `setnx` is a [`Kind::LooseMarker`], in bytes.
 pub const MARKER_LEN_MAX: usize = 256;
 
 /// What a key is used for. It decides what gives way when memory is full.

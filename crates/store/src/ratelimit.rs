@@ -77,7 +77,7 @@ pub struct Hit {
 }
 
 impl Hit {
-    /// Gives the rule a count on its key, and counts nothing. Release 0.2.0 takes it for a peek.
+    /// Gives the rule a count on its key, and counts nothing.
     pub const ADD_RULE: Self = Self { cost: 0, counts: false };
 
     /// Changes nothing. Its decision says how much room there is, and for how long.

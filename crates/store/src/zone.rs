@@ -23,7 +23,7 @@ impl Zone {
         (u64::from(self.0) << ID_BITS) | (generation % (1 << ID_BITS))
     }
 
-    /// The zone in a voter id. That of an earlier release has arbitrary bits there.
+    /// The zone in a voter id.
     pub fn of_voter(voter_id: u64) -> Self {
         Self((voter_id >> ID_BITS) as u16)
     }

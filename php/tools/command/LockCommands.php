@@ -12,7 +12,7 @@ final class LockCommands extends Commands
         $byKind = $key === null && function_exists('ephpm_kv_locks');
         $places = self::places($key, $byKind);
         if ($byKind && ephpm_kv_degraded()) {
-            note('locks may be missing: a host is unreachable, or runs a release before 0.4.0');
+            note('locks may be missing: a host is unreachable');
         }
         [$locks, $origin] = [[], ltrim(ephpm_kv_info()['origin'], '0')];
         foreach ($places as $name => [$of, $place]) {

@@ -66,14 +66,7 @@ final class RuleCommands extends Commands
 
     private function changeRule(string $rule, string $change, ?string $client): Answer
     {
-        $old = array_filter(
-            ephpm_kv_hosts(),
-            static fn(array $it): bool => $it['version'] !== '' && version_compare($it['version'], '0.4.0', '<'),
-        );
         $changed = ephpm_ratelimit_change($rule, $change, $client, $this->time('for'));
-        if ($old) {
-            note('a release before 0.4.0 ignores changes, on ' . named(array_column($old, 'node_id')));
-        }
         if ($rule === 'all') {
             self::hint();
         }

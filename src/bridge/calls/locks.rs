@@ -232,7 +232,7 @@ impl SegmentAccess {
         seen.unwrap_or(limit).clamp(limit, HOLDERS_MAX)
     }
 
-    /// `None`: the owner is unreachable, or of a release before 0.4.0.
+    /// `None`: the owner is unreachable.
     fn owners_width(&self, key: Key<'_>) -> Option<u32> {
         let table = self.segment.table();
         let Owner::Member(index) = table.owner(placement::slot(key.place(1).as_key().name)) else { return None };

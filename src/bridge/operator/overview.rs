@@ -61,7 +61,7 @@ impl SegmentAccess {
         }
     }
 
-    /// Asks the host with this index in the table. An earlier release rejects the query.
+    /// Asks the host with this index in the table.
     fn ask_supplement(&self, index: usize) -> Supplement {
         let origin = self.segment.table().members[index].origin.load(Ordering::Relaxed);
         match self.inspect_by_node(origin, &Query::Supplement) {

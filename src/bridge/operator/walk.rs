@@ -128,14 +128,8 @@ impl Host {
         let with =
             |owners| origins.clone().map(|origin| Cursor { origin, position, owners }).find(|it| it.number() == number);
         let cursor = with(0).or_else(|| with(access.owners()?));
-        let query = |keys_max| PageQuery { keys_max, whole_groups: true, ..listing(pattern) };
-        let (mut found, mut next) = access.next_page(&query(keys_max), cursor, scope)?;
-        // An owner of release 0.2.0 stops within a group, where no integer can point.
-        while next.is_some_and(|next| next.position as u32 != 0) {
-            let (more, after) = access.next_page(&query(1), next, scope)?;
-            found.extend(more);
-            next = after;
-        }
+        let query = PageQuery { keys_max, whole_groups: true, ..listing(pattern) };
+        let (found, next) = access.next_page(&query, cursor, scope)?;
         Ok((found, next.map_or(0, Cursor::number)))
     }
 
@@ -173,7 +167,7 @@ impl Host {
             };
             cursor = next;
         }
-        // An owner is unreachable or of an earlier release, or slots have moved. Single deletes cope with all that.
+        // An owner is unreachable, or slots have moved. Single deletes cope with all that.
         let found = access.walk(&list, Scope::Cluster)?.found;
         Ok(deleted + self.for_each(&found, |found| self.del(Key { name: &found.name, ..prefix }))?)
     }

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use kv_net::dataplane::Limits;
 use kv_net::dataplane::client_blocking::{Blocking, ConnectError, RemoteNode};
 use kv_net::dataplane::descriptors::DirectPermit;
-use kv_net::wire::hello::{DIRECT_SINCE, LocalHello};
+use kv_net::wire::hello::LocalHello;
 use kv_net::wire::message::{Call, DirectCalls, Reply, Request, Response};
 use kv_node::caller::{direct_owner, estimate, keep_answer, note_reply};
 use kv_node::direct::{self, Callee, Detour, Exchanged, Links, PART_FOR_OTHERS, PART_FOR_WITNESS, Target};
@@ -153,9 +153,6 @@ impl SegmentAccess {
         let has_several_keys = direct.calls.len() > 1 && direct.are_independent();
         let asked = self.with_connection(index, has_several_keys, deadline, |connection, _| {
             let OwnerConnection { blocking, owner, .. } = connection;
-            if blocking.version() < DIRECT_SINCE {
-                return None;
-            }
             let links = CallLinks { access: self, blocking, first: owner, deadline };
             let within_ms = until.left().as_millis() as u32;
             let direct = DirectCalls { within_ms, ..direct };
@@ -326,7 +323,6 @@ impl SegmentAccess {
             address: member.address.get().parse().ok()?,
             node_id: member.node_id.get(),
             key: seals.and_then(|seals| seals.now().channel.first().cloned()),
-            version: self.segment.annex().protocols[usize::from(index)].load(Ordering::Acquire),
         };
         let hello = LocalHello {
             cluster_id: self.config.cluster_id.clone(),

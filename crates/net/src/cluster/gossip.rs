@@ -18,7 +18,6 @@ use tokio::time::{Instant, MissedTickBehavior};
 
 use super::gossip_peer::{GossipState, Phase, SeedsHeard};
 use super::seeds::{Lookup, RETRY, Seeds, system_lookup};
-use super::short_vote::SHORT_VOTE_SINCE;
 use super::transport::{GossipStats, bind, prepare};
 use super::vote::Vote;
 use crate::seal::Seals;
@@ -348,7 +347,7 @@ impl Supervisor {
             }
             Command::Vote(vote) => {
                 if let Some(task) = task {
-                    task.publish_vote(&vote, self.knows_earlier_release()).await;
+                    task.publish_vote(&vote).await;
                     self.contact_some(task);
                 }
                 self.published.vote = vote;
@@ -390,10 +389,6 @@ impl Supervisor {
         live.iter().take(HURRIED_MAX).for_each(|info| task.contact(info.address));
     }
 
-    fn knows_earlier_release(&self) -> bool {
-        self.seen.iter().any(|seen| seen.peer.info.protocol < SHORT_VOTE_SINCE)
-    }
-
     /// Whether a live node has this address.
     fn hears(&self, address: SocketAddr) -> bool {
         self.seen.iter().any(|seen| seen.peer.live && seen.peer.info.address == address)
@@ -421,7 +416,6 @@ impl Supervisor {
     }
 
     async fn refresh(&mut self, task: &GossipTask) {
-        let knew_earlier_release = self.knows_earlier_release();
         self.seen = self.departed.complete(task.peers().await);
         if Instant::now() < self.carried_until {
             for old in &self.carried {
@@ -432,9 +426,6 @@ impl Supervisor {
                     self.seen.push(old.clone());
                 }
             }
-        }
-        if self.knows_earlier_release() && !knew_earlier_release {
-            task.publish_vote(&self.published.vote, true).await;
         }
         let gossip_state = task::gossip_state(&self.cfg, &self.seen, self.seeds.are_me());
         let seeds_silent = !self.seeds.are_heard(|address| self.hears(address));

@@ -55,7 +55,7 @@ pub struct NodeInfo {
     pub client: bool,
     /// The origin of its segment.
     pub origin: u64,
-    /// The zone and the generation of the first node that has kept its vote in this segment. 0 for release 0.2.0.
+    /// The zone and the generation of the first node that has kept its vote in this segment.
     pub voter_id: u64,
     /// Its protocol version.
     pub protocol: u16,
@@ -79,15 +79,15 @@ pub struct GossipPeer {
     pub live: bool,
     /// The small numbers it publishes, by name.
     pub numbers: Arc<BTreeMap<String, u64>>,
-    /// Its voter set; `None`: it runs release 0.1.0.
-    pub vote: Option<Arc<Vote>>,
+    /// Its voter set. It is empty if the node's protocol is not compatible.
+    pub vote: Arc<Vote>,
 }
 
 impl GossipPeer {
     /// Of two generations at one address, the higher rank counts before the later start. A clock that was set back makes
     /// a restart look older, and gossip reports a node live for a second after it has left.
     pub fn liveness_rank(&self) -> u8 {
-        let has_ended = self.vote.as_ref().is_some_and(|vote| vote.left.contains(&self.info.voter()));
+        let has_ended = self.vote.left.contains(&self.info.voter());
         match self.phase {
             _ if !self.live => 0,
             _ if has_ended => 1,

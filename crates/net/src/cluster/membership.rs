@@ -7,13 +7,12 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use kv_store::config::testing_number;
-use kv_store::zone::Zone;
 
 use super::election::Election;
 use super::gossip_peer::{GossipPeer, GossipState, NodeInfo, Phase};
 use super::quorum::Voters;
 use super::vote::Voter;
-use crate::wire::hello::ZONES_SINCE;
+use crate::wire::hello::{is_compatible, protocol, way_up};
 
 mod capacity;
 mod voters;
@@ -58,6 +57,29 @@ pub enum Departure {
     Abandoned,
 }
 
+/// A node whose protocol this node does not speak. `Display` tells the operator what to do.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Incompatible {
+    node_id: String,
+    protocol: u16,
+    /// It is a ready member. While it lives, this node neither joins nor takes the lease: a key could have two owners.
+    pub may_own: bool,
+}
+
+impl Incompatible {
+    fn of(peer: &GossipPeer) -> Self {
+        let may_own = peer.phase == Phase::Ready && !peer.info.client;
+        Self { node_id: peer.info.node_id.clone(), protocol: peer.info.protocol, may_own }
+    }
+}
+
+impl std::fmt::Display for Incompatible {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let (node_id, theirs) = (&self.node_id, self.protocol);
+        write!(f, "{node_id} is live and speaks protocol {theirs}, {} here: {}", protocol(), way_up(theirs))
+    }
+}
+
 /// The nodes that this node considers alive. Two of its views with the same epoch differ at most in `last_heard_ms`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct View {
@@ -71,8 +93,6 @@ pub struct View {
     pub voters: Voters,
     /// The voters and the members that have ended their leave.
     pub left: BTreeMap<Voter, Departure>,
-    /// A member or a voter runs an earlier release, which knows neither zones nor fixed witnesses.
-    pub has_earlier_release: bool,
     /// A member or a voter has a bound on the hosts that get all keys.
     pub bounds_copies: bool,
     /// Members that do not know this node's latest voter set. This node does not vouch for them.
@@ -86,8 +106,8 @@ pub struct View {
     pub quorum: bool,
     /// Why this node must not take part: another node has its id and was there first, or the cluster is full.
     pub refused: Option<String>,
-    /// A live node of release 0.1.0, with whether it may own slots. Such a node has no vote, and is in no view.
-    pub too_old: Option<(String, bool)>,
+    /// A live node that is in no view because of its protocol. One that may own slots comes first.
+    pub incompatible: Option<Incompatible>,
 }
 
 impl View {
@@ -108,13 +128,7 @@ impl View {
     pub fn confirms(&self, slot: u16, has_it: impl Fn(&str) -> bool) -> bool {
         // A leaving voter would take its copy with it.
         let is_ready = |node_id: &str| self.member(node_id).is_some_and(|member| member.phase == Phase::Ready);
-        let may_witness = |node_id: &str| !self.has_earlier_release && is_ready(node_id);
-        self.voters.confirm(slot, |node_id| self.is_me(node_id) || has_it(node_id), may_witness)
-    }
-
-    /// The zone by which the replicas on the voter with this id are placed.
-    pub fn zone_of(&self, voter_id: u64) -> Zone {
-        if self.has_earlier_release { Zone::default() } else { Zone::of_voter(voter_id) }
+        self.voters.confirm(slot, |node_id| self.is_me(node_id) || has_it(node_id), is_ready)
     }
 
     /// Whether `node_id` is this node's.
@@ -194,7 +208,7 @@ pub struct Membership {
     /// See [`Membership::set_provisional`].
     is_provisional: bool,
     election: Election,
-    too_old: Option<(String, bool)>,
+    incompatible: Option<Incompatible>,
     started_ms: Option<u64>,
     nodes_max: usize,
     /// The cluster has no room for this node.
@@ -218,7 +232,7 @@ impl Membership {
             is_resending: false,
             is_provisional: false,
             election: Election::default(),
-            too_old: None,
+            incompatible: None,
             started_ms: None,
             nodes_max: capacity::nodes_max(),
             is_surplus: false,
@@ -248,22 +262,19 @@ impl Membership {
         self.observe_namesakes(&gossip_state.namesakes, now_ms);
         let mut by_id: BTreeMap<&str, Vec<&GossipPeer>> = BTreeMap::new();
         let others = || gossip_state.peers.iter().filter(|peer| peer.info.node_id != self.me.node_id);
-        let too_old = others().filter(|peer| peer.live && peer.vote.is_none());
-        self.too_old = too_old
-            .map(|peer| (peer.info.node_id.clone(), peer.phase == Phase::Ready && !peer.info.client))
-            .max_by_key(|(_, owns)| *owns);
+        let incompatible = others().filter(|peer| peer.live && !is_compatible(peer.info.protocol));
+        self.incompatible = incompatible.map(Incompatible::of).max_by_key(|it| it.may_own);
         let surplus = self.surplus(gossip_state);
         self.is_surplus = surplus.contains(&self.me.node_id);
         self.known.retain(|node_id, _| !surplus.contains(node_id));
-        for peer in others().filter(|peer| peer.vote.is_some() && !surplus.contains(&peer.info.node_id)) {
+        for peer in others().filter(|peer| is_compatible(peer.info.protocol) && !surplus.contains(&peer.info.node_id)) {
             by_id.entry(&peer.info.node_id).or_default().push(peer);
         }
         // A node that is missing from the gossip state is not live either.
         for known in self.known.values_mut() {
             known.peer.live = false;
         }
-        let mut votes = gossip_state.peers.iter().filter(|peer| peer.live).filter_map(|peer| peer.vote.as_ref());
-        self.heard_of_voters |= votes.any(|vote| vote.voters.len() > 1);
+        self.heard_of_voters |= gossip_state.peers.iter().any(|peer| peer.live && peer.vote.voters.len() > 1);
         for (node_id, peers) in by_id {
             let Some(chosen) = choose(self.known.get(node_id), &peers) else { continue };
             // Many scripts can start together, so a client that has not joined is no evidence of a cluster.
@@ -380,25 +391,22 @@ impl Membership {
         let quorum = self.joined && refused.is_none() && majority;
         let remembered = |known: &KnownNode| now_ms.saturating_sub(known.last_heard_ms) < self.remember_ms;
         let anyone_away = self.known.values().any(|known| known.is_away() && remembered(known));
-        let (outdated, joined, too_old) = (self.outdated(), self.joined, self.too_old.clone());
+        let (outdated, joined, incompatible) = (self.outdated(), self.joined, self.incompatible.clone());
         let me_at = members.partition_point(|member| member.info.node_id < self.me.node_id);
-        let has_earlier_release =
-            self.me.protocol < ZONES_SINCE || self.any_counts(|peer| peer.info.protocol < ZONES_SINCE);
-        let bounds_copies = has_earlier_release || self.any_counts(|peer| peer.numbers.contains_key(BOUNDS_COPIES));
+        let bounds_copies = self.any_counts(|peer| peer.numbers.contains_key(BOUNDS_COPIES));
         let mut view = View {
             epoch: 1,
             members,
             me_at,
             voters,
             left: self.left(),
-            has_earlier_release,
             bounds_copies,
             outdated,
             anyone_away,
             joined,
             quorum,
             refused,
-            too_old,
+            incompatible,
         };
         if let Some(last) = &self.view {
             view.epoch = last.epoch + u64::from(!same(last, &view));
@@ -444,8 +452,8 @@ fn member(known: &KnownNode) -> Member {
 fn same(a: &View, b: &View) -> bool {
     let alike = |a: &Member, b: &Member| *a == Member { last_heard_ms: a.last_heard_ms, ..b.clone() };
     (a.joined, a.quorum, &a.refused, &a.voters) == (b.joined, b.quorum, &b.refused, &b.voters)
-        && (&a.outdated, a.anyone_away, &a.too_old) == (&b.outdated, b.anyone_away, &b.too_old)
-        && (&a.left, a.has_earlier_release, a.bounds_copies) == (&b.left, b.has_earlier_release, b.bounds_copies)
+        && (&a.outdated, a.anyone_away, &a.incompatible) == (&b.outdated, b.anyone_away, &b.incompatible)
+        && (&a.left, a.bounds_copies) == (&b.left, b.bounds_copies)
         && a.members.len() == b.members.len()
         && a.members.iter().zip(&b.members).all(|(a, b)| alike(a, b))
 }

@@ -19,7 +19,7 @@ mod voter_set;
 pub use gossip::{Gossip, GossipConfig};
 pub use gossip_peer::{GossipPeer, GossipState, NodeInfo, Phase, SeedsHeard};
 pub use handle::GossipHandle;
-pub use membership::{ABANDONS_SLOTS, BOUNDS_COPIES, Departure, Member, Membership, View};
+pub use membership::{ABANDONS_SLOTS, BOUNDS_COPIES, Departure, Incompatible, Member, Membership, View};
 pub use quorum::Voters;
 pub use schema::parse_peer;
 pub use seeds::{has_name, names_others};

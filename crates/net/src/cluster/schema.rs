@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::gossip_peer::{GossipPeer, NodeInfo, Phase};
 use super::short_vote::VoteReader;
-use super::vote::Vote;
+use crate::wire::hello::is_compatible;
 
 /// A [`Phase`].
 pub(super) const PHASE: &str = "phase";
@@ -14,20 +14,19 @@ pub(super) const PHASE: &str = "phase";
 pub(super) const ROLE: &str = "role";
 /// The origin of the segment, in hexadecimal.
 pub(super) const ORIGIN: &str = "origin";
-/// The protocol version, but at most [`PROTOCOL_SHOWN_MAX`].
+/// The protocol version.
 pub(super) const PROTOCOL: &str = "protocol";
-/// Release 0.2.0 takes a member with a higher version for one that cannot speak its own.
-pub(super) const PROTOCOL_SHOWN_MAX: u16 = 2;
-/// The protocol version without that bound. Releases before 0.4.0 have none.
-pub(super) const SPEAKS: &str = "speaks";
+/// Release 0.4.0 has its version here, and a lower one in [`PROTOCOL`].
+const SPEAKS: &str = "speaks";
 /// The node's start time in nanoseconds.
 pub(super) const GENERATION: &str = "generation";
-/// The voter id, in hexadecimal. Release 0.2.0 has none.
+/// The voter id, in hexadecimal.
 pub(super) const VOTER_ID: &str = "voter";
-/// A [`Vote`], and the same for release 0.2.0. The second name is a prefix of the first.
+/// The prefix of the next two.
+pub(super) const ANY_VOTE: &str = "vote.";
+/// A whole [`Vote`](super::Vote).
 pub(super) const VOTE: &str = "vote.2";
-pub(super) const VOTE_BY_NAME: &str = "vote";
-/// A [short vote](super::short_vote). Releases before 0.4.0 have none.
+/// A [short vote](super::short_vote).
 pub(super) const SHORT_VOTE: &str = "vote.3";
 /// The prefix of a number's name.
 pub(super) const NUMBER: &str = "n.";
@@ -53,17 +52,16 @@ pub(super) fn parse_peer_with<'a>(
     values: impl Iterator<Item = (&'a str, &'a str)>,
 ) -> Option<GossipPeer> {
     let (mut generation, mut phase, mut client, mut origin, mut protocol) = (None, None, None, None, None);
-    let (mut numbers, mut vote, mut short, mut by_name, mut voter_id) = (BTreeMap::new(), None, None, None, 0);
+    let (mut numbers, mut vote, mut short, mut voter_id) = (BTreeMap::new(), None, None, None);
     for (name, value) in values {
         match name {
             PHASE => phase = Phase::parse(value),
             ROLE => client = Some(value == CLIENT),
             ORIGIN => origin = u64::from_str_radix(value, 16).ok(),
             PROTOCOL | SPEAKS => protocol = protocol.max(value.parse().ok()),
-            VOTER_ID => voter_id = u64::from_str_radix(value, 16).ok()?,
+            VOTER_ID => voter_id = u64::from_str_radix(value, 16).ok(),
             VOTE => vote = Some(value),
             SHORT_VOTE => short = Some(value),
-            VOTE_BY_NAME => by_name = Some(value),
             GENERATION => generation = value.parse().ok(),
             _ => {
                 if let (Some(name), Ok(value)) = (name.strip_prefix(NUMBER), value.parse()) {
@@ -73,11 +71,8 @@ pub(super) fn parse_peer_with<'a>(
         }
     }
     // A key that changes moves to the end. So the phase can arrive before the vote, if a message is full.
-    let vote = if voter_id == 0 {
-        by_name.and_then(Vote::parse_by_name).map(Arc::new)
-    } else {
-        Some(votes.read(vote?, short)?)
-    };
+    let (voter_id, vote) =
+        if is_compatible(protocol?) { (voter_id?, votes.read(vote?, short?)?) } else { (0, Arc::default()) };
     Some(GossipPeer {
         info: NodeInfo {
             node_id: node_id.to_owned(),

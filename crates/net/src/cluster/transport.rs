@@ -26,7 +26,7 @@ mod parts;
 use digests::Digests;
 use parts::{Joiner, MESSAGE_MAX, PART_MAX, Part};
 
-/// Largest datagram in bytes, sent or accepted. This is the limit of UDP over IPv4.
+/// Largest accepted datagram in bytes. This is the limit of UDP over IPv4.
 pub(super) const DATAGRAM_MAX: usize = 65_507;
 
 /// Requested size of the receive buffer, in bytes. It must hold a burst of full-size replies from many nodes.
@@ -135,7 +135,6 @@ impl Transport for UdpTransport {
             number: self.me.generation_id as u32,
             foreign: LogThrottle::default(),
             unopened: KeyedLogThrottle::default(),
-            oversized: LogThrottle::default(),
         }))
     }
 }
@@ -160,7 +159,6 @@ struct GossipSocket {
     number: u32,
     foreign: LogThrottle,
     unopened: KeyedLogThrottle<IpAddr>,
-    oversized: LogThrottle,
 }
 
 #[async_trait]
@@ -168,7 +166,7 @@ impl Socket for GossipSocket {
     async fn send(&mut self, to: SocketAddr, mut message: ChitchatMessage) -> anyhow::Result<()> {
         self.digests.edit_to_send(to, &mut message)?;
         let message = message.serialize_to_vec();
-        if message.len() <= PART_MAX || !self.digests.takes_parts(to) {
+        if message.len() <= PART_MAX {
             self.send_datagram(to, message).await;
             return Ok(());
         }
@@ -244,12 +242,7 @@ impl GossipSocket {
             }
             datagram = exchange.seal(to, &datagram);
         }
-        if datagram.len() > DATAGRAM_MAX {
-            bump(&self.stats.send_errors);
-            if self.oversized.due() {
-                tracing::error!(bytes = datagram.len(), "the gossip state does not fit a datagram");
-            }
-        } else if let Err(error) = self.socket.send_to(&datagram, to).await {
+        if let Err(error) = self.socket.send_to(&datagram, to).await {
             // The failure detector handles unreachable peers. chitchat would only log a returned error at each tick.
             bump(&self.stats.send_errors);
             tracing::debug!(%to, %error, "cannot send a gossip datagram");

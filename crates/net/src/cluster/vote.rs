@@ -87,43 +87,6 @@ impl Vote {
         }
         Some(Self { voters: voters.into_iter().collect(), ..vote })
     }
-
-    /// The text for release 0.2.0, which knows voters only by their node ids.
-    pub fn by_name(&self) -> String {
-        let ballot = |ballot: &Option<Ballot>| {
-            ballot.as_ref().map_or(String::new(), |it| format!("{} {}", it.round, it.voter.node_id))
-        };
-        let head = [self.number.to_string(), ballot(&self.promised), ballot(&self.accepted)];
-        head.iter().chain(self.voters.iter().map(|voter| &voter.node_id)).map(|line| format!("{line}\n")).collect()
-    }
-
-    /// Parses the output of [`Self::by_name`]. Every voter gets the id 0. `None`: the text is invalid.
-    pub fn parse_by_name(text: &str) -> Option<Self> {
-        let voter = |node_id: &str| Voter { node_id: node_id.to_owned(), id: 0 };
-        let ballot = |line: &str| match line.split_once(' ') {
-            Some((round, node_id)) => Some(Some(Ballot { round: round.parse().ok()?, voter: voter(node_id) })),
-            None => line.is_empty().then_some(None),
-        };
-        let mut lines = text.lines();
-        Some(Self {
-            number: lines.next()?.parse().ok()?,
-            promised: ballot(lines.next()?)?,
-            accepted: ballot(lines.next()?)?,
-            voters: lines.map(voter).collect(),
-            ..Self::default()
-        })
-    }
-
-    /// This vote of release 0.2.0, with the voter ids that `id_of` gives for its node ids.
-    pub fn with_ids(&self, id_of: impl Fn(&str) -> u64) -> Self {
-        let voter = |voter: &Voter| Voter { node_id: voter.node_id.clone(), id: id_of(&voter.node_id) };
-        let ballot = |ballot: &Ballot| Ballot { round: ballot.round, voter: voter(&ballot.voter) };
-        Self {
-            promised: self.promised.as_ref().map(ballot),
-            accepted: self.accepted.as_ref().map(ballot),
-            ..Self::new(self.number, self.voters.iter().map(voter).collect())
-        }
-    }
 }
 
 impl fmt::Display for Vote {

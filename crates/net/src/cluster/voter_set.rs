@@ -87,7 +87,7 @@ impl PartialOrd for VoterSet {
     }
 }
 
-/// The order of the voters, because earlier releases rank sets by it.
+/// The order of the voters, because all hosts must rank sets alike.
 impl Ord for VoterSet {
     fn cmp(&self, other: &Self) -> Ordering {
         if self == other { Ordering::Equal } else { self.voters.cmp(&other.voters) }

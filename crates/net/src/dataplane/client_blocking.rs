@@ -30,7 +30,6 @@ use crate::seal::DecryptError;
 use crate::seal::channel::{ANSWER_LEN, Algorithm, Cipher, Handshake};
 use crate::wire::hello::{HELLO_LEN_MAX, Hello, HelloRefused, LocalHello, RefusalCode, decode_answer, encode_hello};
 use crate::wire::message::{Request, Response};
-use crate::wire::older::request_for;
 use crate::wire::{Frame, WireError, decode_frame, decode_response, encode_request};
 
 /// No connection was made; nothing was sent.
@@ -59,8 +58,6 @@ pub struct RemoteNode {
     pub node_id: String,
     /// The encryption key; `None`: no encryption.
     pub key: Option<SecretKey>,
-    /// The highest protocol version that it speaks.
-    pub version: u16,
 }
 
 /// After this idle time, [`Blocking::is_open`] checks whether the peer has closed the connection. A proxy may close
@@ -90,8 +87,6 @@ const READ_MAX: usize = 16 << 10;
 pub struct Blocking {
     socket: OwnedFd,
     stream: u64,
-    /// The protocol that the other side speaks.
-    version: u16,
     id_last: u64,
     frame_max: usize,
     lost: bool,
@@ -168,7 +163,7 @@ impl Blocking {
         let socket = descriptors::higher(&stream).unwrap_or_else(|| stream.into());
         let mut blocking = Self { remote: Some(Box::default()), ..Self::over(socket, frame_max)? };
         if let Some(key) = &remote.key {
-            let cipher = blocking.seal(key, Algorithm::fastest(remote.version), deadline)?;
+            let cipher = blocking.seal(key, Algorithm::fastest(), deadline)?;
             blocking.remote = Some(Box::new(RemoteState { cipher: Some(cipher), ..RemoteState::default() }));
         }
         let answer = blocking.shake_hands(hello, false, deadline)?;
@@ -176,7 +171,7 @@ impl Blocking {
             let reason = format!("{} is at {}", answer.node_id, remote.address);
             return Err(HelloRefused { code: RefusalCode::OtherNode, reason }.into());
         }
-        blocking.version = hello.judge(&answer)?;
+        hello.judge(&answer)?;
         Ok((blocking, answer))
     }
 
@@ -185,7 +180,6 @@ impl Blocking {
         Ok(Self {
             socket,
             stream: stream_of_process(),
-            version: crate::wire::hello::PROTOCOL,
             id_last: 0,
             frame_max,
             lost: false,
@@ -254,11 +248,6 @@ impl Blocking {
         if let Some(remote) = &mut self.remote {
             remote.clock_sender = ClockSender::default();
         }
-    }
-
-    /// The protocol that the other side speaks.
-    pub fn version(&self) -> u16 {
-        self.version
     }
 
     /// How long the last answered [`Blocking::call`] took.
@@ -336,7 +325,7 @@ impl Blocking {
         let mut next = first;
         for request in requests {
             let start = self.write.len();
-            encode_request(next, &request_for(self.version, request), &mut self.write);
+            encode_request(next, request, &mut self.write);
             if self.write.len() - start - 4 > self.frame_max {
                 return Err(NotApplied(Cause::TooLarge));
             }

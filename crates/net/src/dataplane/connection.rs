@@ -19,7 +19,6 @@ use super::sealed::Channel;
 use super::{Answer, Handler, Limits, Peer};
 use crate::buffer::free_empty;
 use crate::wire::message::{Request, Response};
-use crate::wire::older::response_for;
 use crate::wire::{WireError, decode_frame, decode_request, encode_response};
 
 /// Timeout of each step of closing: writing the last responses, and draining the peer's input.
@@ -57,8 +56,6 @@ pub(super) struct Connection<S> {
     clock_sender: ClockSender,
     /// Whether to send clock frames. Processes on the Unix socket do not understand them.
     sends_clock: bool,
-    /// The protocol that the peer speaks.
-    version: u16,
     /// A timer that runs while writes make no progress.
     stalled: Option<Pin<Box<Sleep>>>,
     limits: Limits,
@@ -78,7 +75,6 @@ impl<S: Stream> Connection<S> {
             ages,
             clock_sender,
             sends_clock: false,
-            version: 0,
             stalled: None,
             limits,
             frames_received: Arc::default(),
@@ -102,7 +98,7 @@ impl<S: Stream> Connection<S> {
 
     /// Serves until the connection ends. May be dropped at any point and [`Connection::close`]d then.
     pub(super) async fn serve(&mut self, peer: &Peer, handler: &dyn Handler, keeps_buffers: bool) -> End {
-        (self.sends_clock, self.version) = (!peer.local, peer.version);
+        self.sends_clock = !peer.local;
         poll_fn(|cx| {
             let polled = self.poll(peer, handler, cx);
             if !keeps_buffers {
@@ -194,7 +190,7 @@ impl<S: Stream> Connection<S> {
             self.clock_sender.stamp(Clock::System.since_boot_ms(), &mut self.write);
         }
         let start = self.write.len();
-        encode_response(id, &response_for(self.version, response), &mut self.write);
+        encode_response(id, response, &mut self.write);
         let len = self.write.len() - start - 4;
         if len > self.limits.frame_max {
             self.write.truncate(start);

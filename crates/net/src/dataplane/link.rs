@@ -25,7 +25,6 @@ use super::{Limits, Peer, random, stream_of_node};
 use crate::seal::Seals;
 use crate::wire::hello::{HelloRefused, LocalHello, RefusalCode, decode_answer, encode_hello};
 use crate::wire::message::{Request, Response};
-use crate::wire::older::request_for;
 use crate::wire::{decode_frame, decode_response, encode_request};
 
 /// Timeout for connecting, and again for the handshake.
@@ -212,7 +211,7 @@ impl Link {
     pub fn call(&self, request: &Request) -> CallResult<InFlight> {
         let limits = &self.shared.limits;
         let mut state = self.shared.state.lock();
-        let Some((stream, version)) = state.peer.as_ref().map(|peer| (peer.stream, peer.version)) else {
+        let Some(stream) = state.peer.as_ref().map(|peer| peer.stream) else {
             return Err(NotApplied(Cause::Disconnected));
         };
         if state.pending.len() >= limits.pending_max || state.out.len() >= limits.write_buffer_max {
@@ -222,7 +221,7 @@ impl Link {
         let LinkState { out, clock_sender, .. } = &mut *state;
         clock_sender.stamp(Clock::System.since_boot_ms(), out);
         let start = out.len();
-        encode_request(id, &request_for(version, request), out);
+        encode_request(id, request, out);
         if out.len() - start - 4 > limits.frame_max {
             state.out.truncate(start);
             return Err(NotApplied(Cause::TooLarge));
@@ -376,10 +375,10 @@ async fn shake_hands<S: Stream>(
         let reason = format!("{} is at {}", answer.node_id, target.address);
         return Err(Failed::Refused(HelloRefused { code: RefusalCode::OtherNode, reason }));
     }
-    let version = hello.judge(&answer).map_err(Failed::Refused)?;
+    hello.judge(&answer).map_err(Failed::Refused)?;
     // The calling side chooses the stream id, so the id in the answer is ignored.
     answer.stream = name;
-    Ok(Peer::new(answer, version, false))
+    Ok(Peer::new(answer, false))
 }
 
 fn poll<S: Stream>(

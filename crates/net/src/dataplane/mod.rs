@@ -128,8 +128,6 @@ pub struct Peer {
     pub client: bool,
     /// It called on the Unix socket: a process of this host segment.
     pub local: bool,
-    /// The protocol version spoken with it.
-    pub version: u16,
 }
 
 impl Peer {
@@ -138,7 +136,7 @@ impl Peer {
         self.generation == 0
     }
 
-    fn new(hello: Hello, version: u16, local: bool) -> Self {
+    fn new(hello: Hello, local: bool) -> Self {
         Self {
             node_id: hello.node_id,
             generation: hello.generation,
@@ -147,7 +145,6 @@ impl Peer {
             address: hello.address,
             client: hello.client,
             local,
-            version,
         }
     }
 }

@@ -163,8 +163,8 @@ impl ServerShared {
     /// Judges a hello, and tells the handler of the new peer.
     fn admit(&self, hello: Hello, caller: Caller, permit: &mut Permit) -> Result<Peer, HelloRefused> {
         let local = caller == Caller::Local;
-        let version = if local { self.hello.judge_local(&hello) } else { self.hello.judge(&hello) }?;
-        let peer = Peer::new(hello, version, local);
+        if local { self.hello.judge_local(&hello) } else { self.hello.judge(&hello) }?;
+        let peer = Peer::new(hello, local);
         let refused = |reason| HelloRefused { code: RefusalCode::NotAdmitted, reason };
         permit.admit(!local && peer.is_process()).map_err(|reason| refused(reason.to_owned()))?;
         self.handler.connected(&peer).map_err(refused)?;

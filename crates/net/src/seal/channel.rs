@@ -16,26 +16,23 @@ use crate::buffer::consume;
 /// Length of the prefix of an opening; no plain hello starts with one.
 pub const MAGIC_LEN: usize = 4;
 
-/// The first protocol version with [`Algorithm::Aes`].
-const AES_SINCE: u16 = 2;
-
 /// How records are encrypted. The initiator chooses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Algorithm {
-    /// ChaCha20-Poly1305. Every release knows it.
+    /// ChaCha20-Poly1305.
     ChaCha,
     /// AES-256-GCM.
     Aes,
 }
 
 impl Algorithm {
-    /// The fastest on this processor that a peer of this protocol version knows.
-    pub fn fastest(version: u16) -> Self {
+    /// The fastest on this processor.
+    pub fn fastest() -> Self {
         #[cfg(target_arch = "x86_64")]
         let has_aes = std::arch::is_x86_feature_detected!("aes");
         #[cfg(not(target_arch = "x86_64"))]
         let has_aes = false;
-        if has_aes && version >= AES_SINCE { Self::Aes } else { Self::ChaCha }
+        if has_aes { Self::Aes } else { Self::ChaCha }
     }
 
     /// The algorithm of the opening that begins with these bytes. `None`: it is no opening.

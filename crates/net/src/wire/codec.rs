@@ -48,6 +48,7 @@ mod kind {
     pub const APPEND: u8 = 0x0f;
     pub const CAS: u8 = 0x10;
     pub const FETCH: u8 = 0x11;
+    /// The same as [`SHARE`]. Release 0.4.0 sends it for diverged writes.
     pub const REPLAY: u8 = 0x12;
     pub const LIMIT: u8 = 0x13;
     pub const LIMIT_ALL: u8 = 0x14;
@@ -161,11 +162,7 @@ pub fn encode_request(id: u64, request: &Request, out: &mut BytesMut) {
             out.put_u64_le(term.to_bits());
             takeover::put_raised_keys(out, keys);
         }),
-        Request::Handoff(copies) => {
-            // Release 0.1.0 decides by the kind of the message.
-            let kind = if copies.iter().any(|copy| copy.state.diverged.is_some()) { kind::REPLAY } else { kind::SHARE };
-            encode_frame(kind, id, out, |out| put_list(out, copies, put_copy))
-        }
+        Request::Handoff(copies) => encode_frame(kind::SHARE, id, out, |out| put_list(out, copies, put_copy)),
         Request::Resolve { stream, ids, of: (node_id, origin) } => encode_frame(kind::RESOLVE, id, out, |out| {
             out.put_u64_le(*stream);
             put_ids(out, ids);

@@ -15,26 +15,11 @@ use super::frame::{Frame, encode_frame};
 /// The protocol this release speaks.
 pub const PROTOCOL: u16 = 3;
 
-/// The first version with direct calls of every kind, and with allowances.
-pub const DIRECT_SINCE: u16 = 2;
-
-/// The first version whose announcements say that they are provisional.
-pub const PROVISIONAL_SINCE: u16 = 2;
-
-/// The first version whose hosts compare their copies when a slot changes its owner.
-pub const SURVEY_SINCE: u16 = 3;
-
-/// The first version whose hosts check the copies of slots that they do not follow.
-pub const CHECK_SINCE: u16 = 3;
-
-/// The first version whose hosts fold counters.
-pub const FOLD_SINCE: u16 = 3;
-
-/// The first version that knows zones and fixed witnesses.
-pub const ZONES_SINCE: u16 = 3;
-
 /// The oldest protocol that this release speaks, so that a cluster stays whole during a rolling upgrade.
-pub const PROTOCOL_OLDEST: u16 = 1;
+pub const PROTOCOL_OLDEST: u16 = 3;
+
+/// The release that has brought [`PROTOCOL_OLDEST`].
+const RELEASE_OLDEST: &str = "0.4.0";
 
 /// [`PROTOCOL`], unless a test overrides it to imitate another release.
 pub fn protocol() -> u16 {
@@ -48,10 +33,19 @@ fn protocol_oldest() -> u16 {
     if protocol() == PROTOCOL { PROTOCOL_OLDEST } else { protocol() - 1 }
 }
 
-/// Whether a node that announces protocol `theirs` and this one understand each other: each speaks its own and at least
-/// the one before.
+/// Whether this node and one that announces protocol `theirs` understand each other. A later release speaks its own
+/// protocol and the one before.
 pub fn is_compatible(theirs: u16) -> bool {
     (protocol_oldest()..=protocol() + 1).contains(&theirs)
+}
+
+/// What an operator does about a host whose protocol `theirs` is not [compatible](is_compatible).
+pub fn way_up(theirs: u16) -> String {
+    if theirs < PROTOCOL_OLDEST {
+        format!("upgrade all hosts to {RELEASE_OLDEST} first")
+    } else {
+        "upgrade all hosts by one protocol at a time".to_owned()
+    }
 }
 
 /// Largest `len` of a handshake frame. It limits the memory that an unknown peer can make a node allocate.
@@ -121,9 +115,9 @@ impl LocalHello {
         }
     }
 
-    /// Checks a hello that arrived over TCP. Returns the protocol version to speak, or the refusal.
-    pub fn judge(&self, peer: &Hello) -> Result<u16, HelloRefused> {
-        let version = common_version(peer)?;
+    /// Checks a hello that arrived over TCP. The error is the refusal.
+    pub fn judge(&self, peer: &Hello) -> Result<(), HelloRefused> {
+        check_version(peer)?;
         if peer.cluster_id != self.cluster_id {
             let reason =
                 format!("cluster id \"{}\" here, \"{}\" at {}", self.cluster_id, peer.cluster_id, peer.node_id);
@@ -146,12 +140,12 @@ impl LocalHello {
                 return Err(HelloRefused { code: RefusalCode::Settings, reason });
             }
         }
-        Ok(version)
+        Ok(())
     }
 
     /// Checks the hello of a local process on the Unix socket. The process must know the segment's token.
-    pub fn judge_local(&self, peer: &Hello) -> Result<u16, HelloRefused> {
-        let version = common_version(peer)?;
+    pub fn judge_local(&self, peer: &Hello) -> Result<(), HelloRefused> {
+        check_version(peer)?;
         let same = peer.token.is_some_and(|token| {
             // Compare in constant time, so that timing reveals nothing about the token.
             token.iter().zip(&self.token).fold(0, |difference, (a, b)| difference | (a ^ b)) == 0
@@ -160,20 +154,23 @@ impl LocalHello {
             let reason = "the caller's token is not this host segment's".to_owned();
             return Err(HelloRefused { code: RefusalCode::Token, reason });
         }
-        Ok(version)
+        Ok(())
     }
 }
 
-/// The highest version that both sides speak.
-fn common_version(peer: &Hello) -> Result<u16, HelloRefused> {
+/// Refuses a peer that speaks none of this node's versions.
+fn check_version(peer: &Hello) -> Result<(), HelloRefused> {
     let (oldest, newest) = (protocol_oldest(), protocol());
     let version = peer.version.min(newest);
     if version >= peer.version_oldest && (oldest..=newest).contains(&version) {
-        return Ok(version);
+        return Ok(());
     }
     let reason = format!(
-        "protocol versions {oldest} to {newest} here, {} to {} at {}",
-        peer.version_oldest, peer.version, peer.node_id
+        "protocol versions {oldest} to {newest} here, {} to {} at {}: {}",
+        peer.version_oldest,
+        peer.version,
+        peer.node_id,
+        way_up(peer.version)
     );
     Err(HelloRefused { code: RefusalCode::Version, reason })
 }
@@ -399,7 +396,7 @@ mod tests {
                 "0000000000000000",
                 "45504b56", // EPKV
                 "0300",     // version
-                "0100",     // oldest
+                "0300",     // oldest
                 "040073686f70",
                 "010061",
                 "0700000000000000", // generation
@@ -436,13 +433,17 @@ mod tests {
         let mut sent = frame(|out| encode_hello(&newer, out));
         sent.body = [&sent.body[..], b"more"].concat().into();
         assert_eq!(decode_hello(sent), Ok(newer.clone()));
-        assert_eq!(local("b").judge(&newer), Ok(PROTOCOL));
-        let older = Hello { version: PROTOCOL - 1, version_oldest: 0, ..newer.clone() };
-        assert_eq!(local("b").judge(&older), Ok(PROTOCOL - 1));
+        assert_eq!(local("b").judge(&newer), Ok(()));
+        let older = Hello { version: 2, version_oldest: 1, ..newer.clone() };
+        let reason = "protocol versions 3 to 3 here, 1 to 2 at a: upgrade all hosts to 0.4.0 first".to_owned();
+        assert_eq!(local("b").judge(&older), Err(HelloRefused { code: RefusalCode::Version, reason }));
         let far = Hello { version: PROTOCOL + 2, version_oldest: PROTOCOL + 1, ..newer };
         let refused = local("b").judge(&far).unwrap_err();
         assert_eq!(refused.code, RefusalCode::Version);
-        assert_eq!(refused.reason, "protocol versions 1 to 3 here, 4 to 5 at a");
+        assert_eq!(
+            refused.reason,
+            "protocol versions 3 to 3 here, 4 to 5 at a: upgrade all hosts by one protocol at a time"
+        );
         let mut sent = frame(|out| encode_hello(&local("a").hello(1, false), out));
         sent.body = [&sent.body[..], b"more"].concat().into();
         assert_eq!(decode_hello(sent), Err(WireError::Trailing { kind: HELLO, left: 4 }));
@@ -466,13 +467,13 @@ mod tests {
         assert_eq!(refused.reason, "ephpm_kv.replicas must agree: 2 at a, 3 at b");
         assert!(refusal(|hello| hello.settings.copy_all_max = 3).reason.starts_with("ephpm_kv.copy_all_max must"));
         assert!(refusal(|hello| hello.settings.slots = 3).reason.starts_with("the number of slots must"));
-        assert_eq!(local("a").judge(&local("b").hello(1, false)), Ok(PROTOCOL));
+        assert_eq!(local("a").judge(&local("b").hello(1, false)), Ok(()));
     }
 
     #[test]
     fn the_unix_socket_asks_for_the_token_only() {
         let node = local("a");
-        assert_eq!(node.judge_local(&node.hello(1, true)), Ok(PROTOCOL));
+        assert_eq!(node.judge_local(&node.hello(1, true)), Ok(()));
         assert_eq!(node.judge_local(&node.hello(1, false)).unwrap_err().code, RefusalCode::Token);
         let mut hello = node.hello(1, true);
         hello.token.as_mut().unwrap()[15] = 0;

@@ -115,7 +115,7 @@ pub enum Confirmation {
     /// A quorum, of which the caller's host may be a part. It is then the *witness*.
     WithCaller,
     /// Only the owner, and nothing is undone. Each call runs whatever the others answer. Any number may be
-    /// [fills](Call::is_fill), and no other is conditional. It needs protocol 3.
+    /// [fills](Call::is_fill), and no other is conditional.
     Independent,
 }
 
@@ -190,7 +190,7 @@ pub struct Batch {
     /// Counts the batches of one sender generation from 1.
     pub position: u64,
     /// Position of the previous batch for this receiver. A receiver that lacks that one refuses this batch, or pulls
-    /// if this batch is empty. Before protocol 3, it pulls whenever it is at another position.
+    /// if this batch is empty.
     pub after: u64,
     /// The latest state of each changed key.
     pub copies: Vec<KeyState>,
@@ -308,7 +308,7 @@ pub enum Request {
     /// An operation on a key that the receiver should own.
     Call(Call),
     /// A call whose sender waits longer than usual, for so many milliseconds. The handler gets it as a
-    /// [`Request::Call`], and so does a peer before protocol 3.
+    /// [`Request::Call`].
     CallWithin(u32, Call),
     /// Copies from an owner.
     Replicate(Batch),
@@ -331,8 +331,7 @@ pub enum Request {
         /// If the receiver has only a placeholder, it returns the value that the placeholder replaced.
         older: bool,
     },
-    /// Asks for the handover of slots that the sender should own. An empty list asks which members may hold the lease;
-    /// release 0.1.0 names none.
+    /// Asks for the handover of slots that the sender should own. An empty list asks which members may hold the lease.
     Claim {
         /// The slots.
         slots: Vec<SlotRange>,
@@ -345,11 +344,10 @@ pub enum Request {
         slots: Vec<SlotRange>,
         /// The term.
         term: Term,
-        /// The sender has taken them without a quorum, so another owner may hold the lease. Since protocol 2.
+        /// The sender has taken them without a quorum, so another owner may hold the lease.
         provisional: bool,
     },
     /// Hinted handoff: the owner replays the states that are diverged writes, and merges the shares of the others.
-    /// Release 0.1.0 needs either all or none of them to be diverged.
     Handoff(Vec<KeyState>),
     /// Asks for the results of these requests, and voids those that are not applied yet.
     Resolve {
@@ -377,15 +375,14 @@ pub enum Request {
     /// States that the receiver, as their owner, lacks; or copies of sessions.
     Offer(Vec<KeyState>),
     /// The owner folds these counters. The answer is a page of the receiver's states that have other records, or an
-    /// error if it allows no fold now. It needs protocol 3.
+    /// error if it allows no fold now.
     Fold {
         /// The owner's states.
         copies: Vec<KeyState>,
         /// How much they need it.
         urgency: kv_store::store::Urgency,
     },
-    /// The sender has applied a conditional call. An earlier release of protocol 1 answers this variant and all later
-    /// ones with an error.
+    /// The sender has applied a conditional call.
     Receipt(Receipt),
     /// The caller of this conditional call got `false`: the receiver undoes the call in its copy.
     Undo(RequestId, Call),
@@ -400,7 +397,7 @@ pub enum Request {
     Forget(Vec<String>),
     /// An encoded `inspect::Query` for the host with this origin. The node of a PHP process passes it on.
     Inspect(u64, Bytes),
-    /// From a PHP process of another host. This variant and all later ones need protocol 2.
+    /// From a PHP process of another host.
     Direct(DirectCalls),
     /// From a PHP process that could not be a witness: a quorum of nodes must confirm the key, in this term. Answered with
     /// Voided if none does.
@@ -412,13 +409,12 @@ pub enum Request {
     /// The receiver ends its allowance and reports its hits: of this key for so many milliseconds, or of all keys of the
     /// sender until a new grant. Answered with Voided if some hits have not reached the sender.
     Recall(Option<(KeyBuf, u64)>),
-    /// Changes have waited for the receiver, and more of them follow the next batch. It needs protocol 3.
+    /// Changes have waited for the receiver, and more of them follow the next batch.
     Behind,
     /// The receiver sends all its changes, and answers `Done` when the sender has them; otherwise `Voided`. The node of a
-    /// PHP process passes it on to all members. It needs protocol 3.
+    /// PHP process passes it on to all members.
     CatchUp,
-    /// Asks for the digests of the receiver's copies. After `Voided` the sender must use Sync. This variant and the
-    /// next three need protocol 3.
+    /// Asks for the digests of the receiver's copies. After `Voided` the sender must use Sync.
     Survey {
         /// The slots.
         slots: Vec<SlotRange>,
@@ -429,7 +425,7 @@ pub enum Request {
     Differences(Differences),
     /// The sender's takeover is still under way, so its fences must begin anew. `Voided`: they have ended.
     Prolong,
-    /// Names the slots that were taken over without any witness. Protocol 3.
+    /// Names the slots that were taken over without any witness.
     Unwitnessed {
         /// All that the sender knows of.
         slots: Vec<SlotRange>,
@@ -443,7 +439,7 @@ pub enum Request {
         /// The keys.
         keys: Vec<RaisedKey>,
     },
-    /// Asks about copies of slots that the sender does not follow. It needs protocol 3.
+    /// Asks about copies of slots that the sender does not follow.
     Check {
         /// The copies. Values come as placeholders.
         copies: Vec<KeyState>,
@@ -473,7 +469,7 @@ pub enum Response {
     Voided,
     /// To Replicate.
     Acked {
-        /// The batch's position; 0 while the receiver has to pull earlier ones. Release 0.2.0 never says 0, nor reads it.
+        /// The batch's position; 0 while the receiver has to pull earlier ones.
         position: u64,
         /// Indexes of the batch's copies that did not fit in memory.
         full: Vec<u32>,

@@ -9,7 +9,6 @@ pub mod codec;
 pub mod frame;
 pub mod hello;
 pub mod message;
-pub mod older;
 
 pub use codec::{decode_request, decode_response, encode_request, encode_response};
 pub use frame::{Frame, decode_frame, frame_cap};

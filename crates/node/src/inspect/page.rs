@@ -60,14 +60,13 @@ pub struct PageQuery {
     /// The page ends after so many keys.
     pub keys_max: u32,
     /// It may have more, so that the lower half of the next position is 0.
-    #[serde(deserialize_with = "default_if_missing")]
     pub whole_groups: bool,
     /// The stamp of the drain's call that walks this prefix. The page then has the expired counters that it waits for.
     #[serde(deserialize_with = "default_if_missing", skip_serializing_if = "Option::is_none")]
     pub drain_call: Option<Stamp>,
 }
 
-/// A query of an earlier release ends before this field, and a host of that release ignores the field.
+/// A query without a value ends before this field.
 fn default_if_missing<'de, D: serde::Deserializer<'de>, T: Deserialize<'de> + Default>(from: D) -> Result<T, D::Error> {
     Ok(T::deserialize(from).unwrap_or_default())
 }

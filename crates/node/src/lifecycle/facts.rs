@@ -78,7 +78,7 @@ pub struct Round<'a> {
     pub strangers: Option<Meanwhile>,
     /// A quorum complains of it, or did so a moment ago.
     pub is_accused: bool,
-    /// Another node has its node id, or a host of release 0.1.0 owns slots.
+    /// Another node has its node id, or a host of another protocol owns slots.
     pub is_refused: bool,
     /// It has not pulled all keys of the ready members, or of the leaving ones if none is ready.
     pub lacks_keys: bool,

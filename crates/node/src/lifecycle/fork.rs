@@ -36,7 +36,7 @@ fn has_resumed(round: &Round<'_>, other: &Report<'_>) -> bool {
     if !other.is_ready() {
         return other.wake.has_snapshot() && precedes(me, other, round.now);
     }
-    // Release 0.2.0 records neither the identity nor the run.
+    // A snapshot of release 0.2.0 has neither the identity nor the run.
     let theirs = other.resumption;
     let span_ms = round.saved.leased_at.ms_since(theirs.leased_at);
     let is_near = me.cluster_time.saturating_sub(theirs.from) <= span_ms + CLOCKS_APART_MS;
@@ -52,13 +52,9 @@ pub fn is_far_ahead(me: &Report<'_>, resumer: &Report<'_>) -> bool {
 
 /// Whether this host's snapshot can be merged into the cluster of `resumer`.
 pub(super) fn can_merge(round: &Round<'_>, resumer: &Report<'_>) -> bool {
+    // This snapshot would bring back the keys that a much newer one has deleted.
     let forbids = |other: &Report<'_>| {
-        if other.is_ready() {
-            // An owner of release 0.2.0 may have compacted shares, which would then count twice.
-            return other.identity.0 == 0;
-        }
-        // This snapshot would bring back the keys that a much newer one has deleted.
-        other.resumption.run != resumer.resumption.run && other.is_ahead_of(round.me.cluster_time)
+        !other.is_ready() && other.resumption.run != resumer.resumption.run && other.is_ahead_of(round.me.cluster_time)
     };
     round.now < resumer.resumption.open_until && !round.others.iter().any(forbids)
 }

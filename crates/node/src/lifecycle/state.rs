@@ -109,7 +109,7 @@ impl State {
         Self { stage: Stage::Searching, copies }
     }
 
-    /// The phase in gossip. Its four words are those that earlier releases know.
+    /// The phase in gossip.
     pub fn phase(&self) -> Phase {
         match &self.stage {
             Stage::Claiming | Stage::Serving => Phase::Ready,

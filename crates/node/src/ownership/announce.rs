@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use kv_net::cluster::View;
 use kv_net::dataplane::Peer;
-use kv_net::wire::hello::PROVISIONAL_SINCE;
 use kv_net::wire::message::{Request, Response, SlotRange};
 use kv_store::record::Term;
 use kv_store::segment::table::{Owner, SLOTS};
@@ -216,7 +215,7 @@ impl Ownership {
             }
             if table.ownership(slot) != (Owner::Member(index), term) {
                 self.peers.lease().hidden.outrank(slot, index);
-            } else if !provisional && peer.version >= PROVISIONAL_SINCE {
+            } else if !provisional {
                 self.peers.lease().hidden.settle(slot);
             }
         }

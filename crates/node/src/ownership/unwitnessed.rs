@@ -20,9 +20,9 @@ fn is_in(view: &View, voter: &Voter) -> bool {
 
 /// If so, each slot has a keeper that is none of the `voters`.
 fn are_in_one_of_several_zones(view: &View, voters: &BTreeSet<Voter>) -> bool {
-    let zones: BTreeSet<Zone> = voters.iter().map(|voter| view.zone_of(voter.id)).collect();
+    let zones: BTreeSet<Zone> = voters.iter().map(|voter| Zone::of_voter(voter.id)).collect();
     let mut all = zones.clone();
-    all.extend(view.owners_eligible().iter().map(|member| view.zone_of(member.info.voter_id)));
+    all.extend(view.owners_eligible().iter().map(|member| Zone::of_voter(member.info.voter_id)));
     zones.len() == 1 && all.len() > 1 && !all.contains(&Zone::NONE)
 }
 

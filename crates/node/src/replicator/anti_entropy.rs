@@ -329,10 +329,7 @@ impl Replicator {
     }
 
     /// Merges the copies that a peer offers: keys that this owner lacks, counters with more shares, and newer states.
-    pub fn take_offer(&self, peer: &Peer, mut copies: Vec<KeyState>) -> Response {
-        if self.is_earlier_release(&peer.node_id) {
-            copies.retain(|copy| !self.is_leftover(copy));
-        }
+    pub fn take_offer(&self, copies: Vec<KeyState>) -> Response {
         let table = self.peers.table();
         let holds_lease = table.holds_lease(self.store.clock().now_ms());
         for copy in copies {

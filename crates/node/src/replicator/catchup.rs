@@ -59,10 +59,9 @@ impl Replicator {
         let Some(sender) = inner.senders.get_mut(node_id).filter(|sender| sender.generation == generation) else {
             return;
         };
-        let patience = if self.is_earlier_release(node_id) { AHEAD_FOR } else { PULL_AFTER };
         if position < sender.next || sender.pulling || !self.peers.is_up(node_id) {
             sender.ahead_since = None;
-        } else if sender.ahead_since.get_or_insert_with(Instant::now).elapsed() >= patience {
+        } else if sender.ahead_since.get_or_insert_with(Instant::now).elapsed() >= PULL_AFTER {
             sender.ahead_since = None;
             // The pull brings states that are at least as new as `position`.
             sender.next = position + 1;

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use kv_net::wire::hello::SURVEY_SINCE;
 use kv_net::wire::message::{Differences, Request, Response, SlotRange};
 use kv_store::error::Refusal;
 use kv_store::placement::SLOTS;
@@ -91,9 +90,6 @@ impl Replicator {
     }
 
     async fn compare(&self, node_id: &str, slots: Vec<SlotRange>, own: &Begun) -> Compared {
-        if self.peers.view().member(node_id).is_some_and(|member| member.info.protocol < SURVEY_SINCE) {
-            return Compared::NeedsFullPull;
-        }
         let mut cells = vec![0; SLOTS];
         let mut first = 0;
         let mut earliest = None;

@@ -384,8 +384,7 @@ impl Replicator {
             let acked = Response::Acked { position: batch.position, full: Vec::new(), vouches: false, shortage: None };
             return merge_ids().map_or_else(Response::from, |()| acked);
         }
-        let resends = !self.is_earlier_release(&peer.node_id);
-        if resends && self.follows_missed_batch(peer, &batch) {
+        if self.follows_missed_batch(peer, &batch) {
             return Response::Voided;
         }
         let (mut full, mut no_room, mut is_busy) = (Vec::new(), false, false);
@@ -397,7 +396,7 @@ impl Replicator {
             }
             no_room |= taken == Stored::NoRoom;
             is_busy |= taken == Stored::Busy;
-            if is_busy && resends {
+            if is_busy {
                 // Each further key of that shard would block this node again.
                 break;
             }
@@ -415,7 +414,7 @@ impl Replicator {
         };
         let last = sender.next.saturating_sub(1);
         // A sender that has lost acknowledgements goes back to an earlier position.
-        let has_missed = if resends { batch.after > last } else { batch.after != last || is_busy };
+        let has_missed = batch.after > last;
         // A new sender may hold keys that no batch has brought. A copy that did not fit counts as missed, too.
         let gap = !known || has_missed || no_room;
         sender.next = batch.position + 1;
@@ -589,7 +588,6 @@ impl Replicator {
         let ask = |cursor, wants| {
             self.peers.send(node_id, Request::Sync { cursor, slots: slots.to_vec(), owned: sender_owns, wants }).ok()
         };
-        let may_send_leftovers = !sender_owns && self.is_earlier_release(node_id);
         let mut asked = ask(*cursor, wants);
         loop {
             let Some(in_flight) = asked else { return Pulled::Interrupted };
@@ -603,9 +601,6 @@ impl Replicator {
                 tokio::task::yield_now().await;
             }
             for copy in self.store.preloading(&copies) {
-                if may_send_leftovers && self.is_leftover(copy) {
-                    continue;
-                }
                 // Searching for memory for the remaining copies would be slow and would fail. A delete needs none.
                 let deletes = || copy.state.is_tombstone() && self.store.state_up_to(copy.key.as_key(), 0) != Ok(None);
                 let is_evictable = copy.state.kind.unwrap_or(copy.state.body.usual_kind()).is_evictable();

@@ -103,7 +103,6 @@ impl Supply {
             let check = Request::Check { copies: copies.clone(), is_late: false };
             let findings = match peers.ask(node_id, check, PAGE_TIMEOUT).await {
                 Ok(Response::Checked(findings)) if !findings.is_empty() => findings,
-                // Release 0.3.0 cannot tell.
                 _ => return keys.to_vec(),
             };
             let is_pulling = findings.iter().all(|finding| *finding == Finding::AskOwner);

@@ -8,7 +8,6 @@ use std::time::Duration;
 use kv_net::cluster::Member;
 use kv_net::dataplane::Peer;
 use kv_net::dataplane::link::InFlight;
-use kv_net::wire::hello::SURVEY_SINCE;
 use kv_net::wire::message::{Keeps, RaisedKey, Request, Response};
 use kv_store::placement;
 use kv_store::record::{KeyBuf, KeyState, Term};
@@ -37,7 +36,7 @@ impl Replicator {
                 continue;
             }
             let names = keys.iter().map(|raised| raised.key.clone()).collect();
-            let can_answer = member.info.protocol >= SURVEY_SINCE && !overdue.0.contains_key(&node_id);
+            let can_answer = !overdue.0.contains_key(&node_id);
             let request = can_answer.then(|| self.peers.send(&node_id, Request::Raise { term, keys }));
             peers.spawn(self.clone().send_differing(node_id, names, request.and_then(Result::ok)));
         }

@@ -6,6 +6,7 @@ use kv_net::cluster::{Phase, View};
 use kv_net::wire::message::{SlotRange, Wants};
 use kv_store::config::{COPY_ALL_AUTO, Config};
 use kv_store::placement::{Order, SLOTS};
+use kv_store::zone::Zone;
 
 /// The settings that decide which hosts get copies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -143,7 +144,7 @@ impl Scope {
         if me.phase == Phase::Joining && !me.info.client && view.refused.is_none() {
             members.push(me);
         }
-        let order = Order::with_zones(members.iter().map(|it| (&it.info.node_id, view.zone_of(it.info.voter_id))));
+        let order = Order::with_zones(members.iter().map(|it| (&it.info.node_id, Zone::of_voter(it.info.voter_id))));
         let member = (!me.info.client).then(|| me.info.node_id.clone());
         let is_bounded = rules.is_bounded || view.bounds_copies;
         Self { rules: Rules { is_bounded, ..rules }, order, member }

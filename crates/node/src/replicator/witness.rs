@@ -5,7 +5,6 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use kv_net::cluster::{Member, NodeInfo, Phase, View};
 use kv_net::dataplane::Peer;
-use kv_net::wire::hello::DIRECT_SINCE;
 use kv_net::wire::message::Response;
 use kv_store::placement;
 use kv_store::record::{KeyState, Term};
@@ -58,11 +57,8 @@ impl Replicator {
         let all = fixed.chain(after.iter().chain(before).filter(|it| !it.info.client).take(CANDIDATES_MAX));
         let able =
             all.filter(move |member| member.info.node_id != node_id && self.may_witness(view, member, MAILED_MAX));
-        able.map(|member| &member.info).filter(|info| {
-            info.protocol >= DIRECT_SINCE
-                && self.peers.is_reachable(&info.node_id)
-                && !self.peers.is_watched(&info.node_id)
-        })
+        able.map(|member| &member.info)
+            .filter(|info| self.peers.is_reachable(&info.node_id) && !self.peers.is_watched(&info.node_id))
     }
 
     /// A member that confirms a write to `slot` together with this host and `node_id`.

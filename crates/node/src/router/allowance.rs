@@ -6,9 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use kv_net::cluster::{Member, Phase};
+use kv_net::cluster::Phase;
 use kv_net::dataplane::Peer;
-use kv_net::wire::hello::DIRECT_SINCE;
 use kv_net::wire::message::{Call, Reply, Request, Response};
 use kv_store::error::Refusal;
 use kv_store::placement;
@@ -204,7 +203,7 @@ impl Router {
         }
         let others = || view.members.iter().filter(|it| !it.is_me && !it.info.client);
         let in_phase = |phase| -> Vec<String> {
-            others().filter(|it| it.phase == phase && knows_allowances(it)).map(|it| it.info.node_id.clone()).collect()
+            others().filter(|it| it.phase == phase).map(|it| it.info.node_id.clone()).collect()
         };
         let is_recalled = self.store.await_deciding_threads().is_ok()
             && self.report_hits(None, deadline).await
@@ -212,8 +211,7 @@ impl Router {
                 .ask_all(&[Phase::Ready, Phase::Leaving].map(in_phase).concat(), Request::Recall(None), deadline)
                 .await;
         if is_recalled {
-            // An owner of an earlier release could take slots over, and would recall nothing.
-            let grants = self.peers.table().copies_all() && others().all(knows_allowances);
+            let grants = self.peers.table().copies_all();
             let holders = if grants { in_phase(Phase::Ready) } else { Vec::new() };
             self.allowances.closed.lock().clear();
             self.store.segment().annex().allowances.has_holders.store((!holders.is_empty()).into(), Ordering::SeqCst);
@@ -266,9 +264,7 @@ impl Router {
         }
         *asked_at = Some(Instant::now());
         let view = self.peers.view();
-        for owner in
-            view.owners_eligible().into_iter().filter(|it| !it.is_me && !view.me().info.client && knows_allowances(it))
-        {
+        for owner in view.owners_eligible().into_iter().filter(|it| !it.is_me && !view.me().info.client) {
             let (router, node_id) = (self.clone(), owner.info.node_id.clone());
             let Some(index) = self.peers.index_of(&node_id).filter(|index| self.grant(*index).get().is_none()) else {
                 continue;
@@ -330,8 +326,4 @@ impl Router {
             let _ = self.store.close_allowance(key, decision.reset_ms.min(rule.window_ms));
         }
     }
-}
-
-fn knows_allowances(member: &Member) -> bool {
-    member.info.protocol >= DIRECT_SINCE
 }

@@ -84,14 +84,9 @@ impl Router {
         });
         // This process may have been paused meanwhile. For a change, its confirmation decides that.
         let degraded = change.is_none() && !(holds_lease && self.still_holds_lease(placement::slot(key.name), term));
-        let degraded = degraded || caller != Caller::Own && self.flags_for_caller(call, &outcome);
+        // The caller's host may not know that the slot is unwitnessed: this node may have no connection to it.
+        let degraded = degraded || caller != Caller::Own && is_unwitnessed(&self.store, key, &call.op, &outcome);
         Ok((Reply { outcome, state, degraded }, change))
-    }
-
-    /// The caller's host may not know that the slot is unwitnessed: this node may have no connection to it. A node of an
-    /// earlier release would not watch the holder of a flagged lock.
-    fn flags_for_caller(&self, call: &Call, outcome: &Outcome) -> bool {
-        is_unwitnessed(&self.store, call.key.as_key(), &call.op, outcome) && !self.peers.view().has_earlier_release
     }
 
     /// [`Self::apply`] for a process, whose request ids are not recorded.

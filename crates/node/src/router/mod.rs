@@ -23,7 +23,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use kv_net::wire::hello::DIRECT_SINCE;
 use kv_net::wire::message::{Call, Keeps, Reply, Request, Response};
 use kv_store::config::Config;
 use kv_store::error::NoReply::{NotApplied, Unknown};
@@ -33,7 +32,7 @@ use kv_store::outcomes::CallOutcome;
 use kv_store::placement;
 use kv_store::record::{Body, KeyState, RequestId, Term};
 use kv_store::segment::table::Owner;
-use kv_store::store::{KEEP_TTL, Op, Outcome, Store, WriteRole};
+use kv_store::store::{Op, Outcome, Store, WriteRole};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
@@ -315,7 +314,7 @@ impl Router {
 
     /// Sends `call` to the member at `index`, once.
     fn send_call(&self, index: u16, call: &Call, deadline: Instant) -> CallResult<Pending> {
-        let call = self.as_understood_by(index, call);
+        let call = call.clone();
         // The owner would take the call for a late one at the age that follows from its own settings.
         let request = if self.call_timeout() > Duration::from_millis(self.config.timeout_ms) {
             Request::CallWithin(deadline.saturating_duration_since(Instant::now()).as_millis() as u32, call)
@@ -327,18 +326,6 @@ impl Router {
         let cell = self.peers.table().member(index);
         let (node_id, origin) = (cell.node_id.get(), cell.origin.load(Ordering::Acquire));
         Ok(Pending { node_id, origin, stream: in_flight.stream, id: in_flight.id, reply: Some(in_flight.reply) })
-    }
-
-    /// An owner of release 0.2.0 cannot keep an expiry, so it gets that of this host's copy.
-    fn as_understood_by(&self, index: u16, call: &Call) -> Call {
-        let mut call = call.clone();
-        if let Op::Cas { ttl_ms: ttl_ms @ Some(KEEP_TTL), .. } = &mut call.op
-            && let Some(owner) = self.peers.view().member(&self.peers.table().member(index).node_id.get())
-            && owner.info.protocol < DIRECT_SINCE
-        {
-            *ttl_ms = self.store.state_up_to(call.key.as_key(), 0).ok().flatten().and_then(|state| state.ttl_ms);
-        }
-        call
     }
 
     /// Waits for the reply to a call that was just sent. After a timeout, `pending` can still get that reply.

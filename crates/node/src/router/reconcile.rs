@@ -25,12 +25,6 @@ impl Router {
         let ours = self.store.state(key.as_key()).ok().flatten().map(|state| KeyState { key: key.clone(), state });
         let mut asked = JoinSet::new();
         let slot = placement::slot(key.as_key().name);
-        if let Some((copy, owner)) =
-            ours.as_ref().filter(|copy| copy.state.awaits_replay()).zip(self.peers.owner_of(slot))
-        {
-            // An owner of an earlier release ignores the offer, but needs the write before the lock is released.
-            let _ = self.peers.send(&owner, Request::Handoff(vec![copy.clone()]));
-        }
         for node_id in self.replicator.likely_holders(slot).into_iter().take(NEIGHBOURS_MAX) {
             if let Some(copy) = &ours {
                 // Send to a silent member, too: a paused host reads the offer when it resumes.

@@ -157,7 +157,7 @@ impl Session {
         let key = |end: &[u8]| KeyBuf::new(Key { namespace, name: &[SESSION_PREFIX, id, end].concat() });
         Ok(Self {
             key: key(b"}"),
-            // The turn is named like a session's lock. So it has that kind and timeout, also at an older owner.
+            // The turn is named like a session's lock. So it has that kind and timeout.
             lock: Lock::new(key(b"}:lock"), key(b"}:{next}:lock")),
             data: None,
             degraded: false,
@@ -328,11 +328,7 @@ impl Session {
         self.has_changed = Some(true);
         let (store, key, data) = (host.store(), self.key.as_key(), Bytes::copy_from_slice(data));
         let held = self.held_version(store)?;
-        let mut has_changed = held.is_some() && held != self.version;
-        // An owner of an earlier release gives the data another version when it replays it.
-        if has_changed && store.state(key)?.map(|state| state.body) == self.data.clone().map(Body::Bytes) {
-            (self.version, has_changed) = (held, false);
-        }
+        let has_changed = held.is_some() && held != self.version;
         // The owner would count this write on top of its own version, which need not be the one that was read.
         let has_rival = self.lock.is_missed() || self.lock.is_held() && (has_changed || is_after_fault(host));
         let in_doubt = has_rival || self.degraded || self.awaits_replay(store)?;

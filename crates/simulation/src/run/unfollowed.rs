@@ -3,8 +3,7 @@
 use bytes::Bytes;
 use kv_store::kind::Kind;
 use kv_store::placement;
-use kv_store::record::KeyState;
-use kv_store::store::{Store, TOMBSTONE_GRACE_MS, TOMBSTONE_GRACE_SHORT_MS, WriteRole, counter_value};
+use kv_store::store::{Store, TOMBSTONE_GRACE_MS, WriteRole, counter_value};
 
 use super::*;
 
@@ -346,30 +345,4 @@ fn no_host_takes_a_key_for_absent_after_a_death_has_shrunk_the_cluster() {
     scene.play(Fault::KillHost, &[0]);
     scene.wait("rank 4 reads its own copies", |scene| scene.store(4).segment().table().is_complete());
     scene.assert_has(4, b"token");
-}
-
-#[test]
-fn a_host_drops_the_copies_that_hosts_of_an_earlier_release_have() {
-    let mut scene = Scene::new(3, &[2, 3, 4]);
-    scene.call(2, set(LARGE));
-    (0..2).for_each(|rank| scene.run.hosts[scene.order[rank]].protocol = 2);
-    scene.play(Fault::Start, &[0, 1]);
-    scene.wait("the copies are dropped", |scene| !(2..HOSTS).any(|rank| scene.has(rank)));
-    (0..2).for_each(|rank| scene.assert_has(rank, LARGE));
-}
-
-#[test]
-fn a_takeover_ignores_the_copy_that_a_host_of_an_earlier_release_has_kept() {
-    let mut scene = Scene::new(2, &[0, 1, 2, 3]);
-    scene.run.hosts[scene.order[4]].protocol = 2;
-    scene.play(Fault::Start, &[4]);
-    scene.call(0, set(b"token"));
-    let copy = KeyState { key: KeyBuf::new(scene.key()), state: scene.state(0).expect("the value") };
-    scene.delete();
-    scene.forget_delete_after(TOMBSTONE_GRACE_SHORT_MS / 2 + 2 * SETTLED_MS);
-    scene.store(4).apply_copy(&copy, true);
-    scene.kill_owner();
-    // By now rank 4 has offered it, too.
-    scene.run.pass(CHECKED_MS);
-    assert!(!scene.has(1), "{:?}", scene.state(1));
 }

@@ -64,7 +64,7 @@ pub fn keys(text: &str) -> Option<Keyring> {
     (fits && secrets.iter().all(|secret| !bare(secret).is_empty())).then(|| keys_of(&secrets))
 }
 
-/// Release 0.1.0 takes a byte order mark or quotes as part of a secret, and must still understand this host. So each
+/// Released hosts encrypt with a key that has the byte order mark or the quotes of their secret. So each
 /// secret keeps the key of its spelling, and the keys of its other spellings fill the keyring.
 fn keys_of(secrets: &[&str]) -> Keyring {
     const SPELLINGS: [[&str; 2]; 4] = [["", ""], [BOM, ""], ["\"", "\""], ["'", "'"]];

@@ -120,8 +120,8 @@ pub struct Annex {
     pub outcomes: [AtomicU64; CallOutcome::LABELS.len()],
     /// 1 while the node is about to send a lock that a thread has changed.
     pub(super) has_rung_for_lock: AtomicU32,
-    /// By index of the table: the highest protocol version of that member.
-    pub protocols: [AtomicU16; MEMBERS_MAX],
+    /// Keeps the later fields where layout 9 has them.
+    _unused: [AtomicU16; MEMBERS_MAX],
     /// The prefixes that drains cover.
     pub(crate) covers: Covers,
     /// The delays that timeouts follow.

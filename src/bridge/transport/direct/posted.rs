@@ -4,7 +4,6 @@ use std::rc::Rc;
 
 use kv_net::dataplane::Patience;
 use kv_net::dataplane::client_blocking::Blocking;
-use kv_net::wire::hello::DIRECT_SINCE;
 use kv_net::wire::message::{DirectCalls, Reply, Request};
 use kv_node::direct::{self, Callee, Exchanged, Links, Target};
 use kv_store::record::RequestId;
@@ -119,9 +118,6 @@ impl DirectLink {
 impl OwnerConnection {
     /// `None`: the owner will not apply `direct`.
     fn post(&mut self, direct: DirectCalls, deadline: Deadline<'_>) -> Option<()> {
-        if self.blocking.version() < DIRECT_SINCE {
-            return None;
-        }
         let until = deadline.for_node();
         let within_ms = until.left().as_millis() as u32;
         self.blocking.stamp_next();

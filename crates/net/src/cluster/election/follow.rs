@@ -79,7 +79,7 @@ impl Election {
             }
         }
         left.retain(|voter| known.present().chain([own]).any(|vote| vote.counts(voter)));
-        // A voter of release 0.3.0 can come back after its leave.
+        // A voter in the view counts until this node has its last vote.
         left.retain(|voter| !known.still_votes(voter));
         self.vote.left = left;
     }

@@ -13,8 +13,7 @@ use tokio::sync::{Notify, watch};
 use super::{GossipConfig, PublishedState};
 use crate::cluster::gossip_peer::{GossipPeer, GossipState, Phase};
 use crate::cluster::schema::{
-    CLIENT, GENERATION, MEMBER, NUMBER, ORIGIN, PHASE, PROTOCOL, PROTOCOL_SHOWN_MAX, ROLE, SPEAKS, VOTE_BY_NAME,
-    VOTER_ID, parse_peer_with,
+    ANY_VOTE, CLIENT, GENERATION, MEMBER, NUMBER, ORIGIN, PHASE, PROTOCOL, ROLE, VOTER_ID, parse_peer_with,
 };
 use crate::cluster::short_vote::{VoteReader, VoteWriter};
 use crate::cluster::transport::{GossipStats, UdpTransport};
@@ -83,12 +82,11 @@ impl GossipTask {
             (VOTER_ID.to_owned(), format!("{:x}", cfg.voter_id)),
             (ROLE.to_owned(), role.to_owned()),
             (ORIGIN.to_owned(), format!("{:x}", cfg.origin)),
-            (SPEAKS.to_owned(), cfg.protocol.to_string()),
-            (PROTOCOL.to_owned(), cfg.protocol.min(PROTOCOL_SHOWN_MAX).to_string()),
+            (PROTOCOL.to_owned(), cfg.protocol.to_string()),
             (GENERATION.to_owned(), cfg.generation.to_string()),
         ];
         let mut writer = VoteWriter::default();
-        state.extend(writer.write(&published.vote, true).into_iter().map(|(key, text)| (key.to_owned(), text)));
+        state.extend(writer.write(&published.vote).into_iter().map(|(key, text)| (key.to_owned(), text)));
         state.extend(published.numbers.iter().map(|(name, value)| (format!("{NUMBER}{name}"), value.to_string())));
         // Keys travel in this order. The phase is last, so a peer that has the phase has all keys.
         state.push((PHASE.to_owned(), published.phase.as_str().to_owned()));
@@ -119,7 +117,7 @@ impl GossipTask {
     pub async fn news(&self) -> Arc<Notify> {
         let news = Arc::new(Notify::new());
         let subscribe = |chitchat: &mut chitchat::Chitchat| {
-            for prefix in [PHASE, VOTE_BY_NAME, &format!("{NUMBER}health.")] {
+            for prefix in [PHASE, ANY_VOTE, &format!("{NUMBER}health.")] {
                 let news = news.clone();
                 chitchat.subscribe_event(prefix, move |_| news.notify_one()).forever();
             }
@@ -137,8 +135,8 @@ impl GossipTask {
         self.handle.with_chitchat(|chitchat| chitchat.self_node_state().set(PHASE, phase.as_str())).await;
     }
 
-    pub async fn publish_vote(&self, vote: &Vote, for_all_releases: bool) {
-        let values = self.writer.lock().write(vote, for_all_releases);
+    pub async fn publish_vote(&self, vote: &Vote) {
+        let values = self.writer.lock().write(vote);
         let publish = |chitchat: &mut chitchat::Chitchat| {
             values.iter().for_each(|(key, text)| chitchat.self_node_state().set(key, text));
         };
@@ -236,12 +234,12 @@ mod tests {
                 client: false,
                 origin: 1,
                 voter_id: 1,
-                protocol: 1,
+                protocol: 3,
             },
             phase: Phase::Ready,
             live,
             numbers: Arc::default(),
-            vote: None,
+            vote: Arc::default(),
         };
         Seen { peer, task_generation }
     }
@@ -258,7 +256,7 @@ mod tests {
             origin: 1,
             voter_id: 1,
             client: false,
-            protocol: 1,
+            protocol: 3,
             seals: None,
         }
     }

@@ -34,7 +34,7 @@ fn config(node_id: &str, socket: &UdpSocket, seeds: &[SocketAddr]) -> GossipConf
         origin: u64::from(address.port()),
         voter_id: 1,
         client: false,
-        protocol: 1,
+        protocol: 3,
         seals: Some(Arc::new(Seals::new(&keys("hush").unwrap()))),
     }
 }
@@ -93,7 +93,7 @@ async fn three_nodes_find_each_other_within_a_second() {
     assert!(gossip_state.heard_anyone && gossip_state.seeds_are_me && gossip_state.namesakes.is_empty());
     let peer = &gossip_state.peers[0];
     assert_eq!((peer.info.node_id.as_str(), peer.info.address), ("n1", second.advertise()));
-    assert_eq!((peer.phase, peer.info.client, peer.info.protocol), (Phase::Joining, false, 1));
+    assert_eq!((peer.phase, peer.info.client, peer.info.protocol), (Phase::Joining, false, 3));
     assert_eq!(peer.info.origin, u64::from(second.advertise().port()));
     assert!(!second.watch().borrow().seeds_are_me);
 }
@@ -227,7 +227,7 @@ async fn a_second_node_with_the_same_id_is_refused_and_the_first_goes_on() {
             client: false,
             origin: u64::from(gossip.advertise().port()),
             voter_id: 1,
-            protocol: 1,
+            protocol: 3,
         };
         let mut membership = Membership::new(me, true);
         membership.set_phase(phase);

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::cluster::{Vote, Voter};
+use crate::wire::hello::PROTOCOL;
 
 const GENERATION: u64 = 100;
 
@@ -17,7 +18,7 @@ fn me(node_id: &str) -> NodeInfo {
         client: false,
         origin: 1,
         voter_id: 1,
-        protocol: 1,
+        protocol: PROTOCOL,
     }
 }
 
@@ -31,12 +32,12 @@ fn node(node_id: &str, port: u16) -> GossipPeer {
             client: false,
             origin: port.into(),
             voter_id: 1,
-            protocol: 1,
+            protocol: PROTOCOL,
         },
         phase: Phase::Ready,
         live: true,
         numbers: Arc::default(),
-        vote: Some(Arc::default()),
+        vote: Arc::default(),
     }
 }
 
@@ -46,7 +47,7 @@ fn set(number: u64, node_ids: &str) -> Vote {
 }
 
 fn with_vote(vote: Vote, peer: GossipPeer) -> GossipPeer {
-    GossipPeer { vote: Some(vote.into()), ..peer }
+    GossipPeer { vote: vote.into(), ..peer }
 }
 
 /// A host that has come back without its segment.
@@ -455,7 +456,10 @@ fn the_smaller_side_of_the_founders_waits_longer() {
 
 #[test]
 fn a_node_learns_from_others_that_voters_which_it_has_never_met_have_left() {
-    let leaver = |node_id, port| GossipPeer { phase: Phase::Gone, ..with_vote(set(1, "xy"), node(node_id, port)) };
+    let leaver = |node_id, port| {
+        let peer = GossipPeer { phase: Phase::Gone, ..node(node_id, port) };
+        with_vote(Vote { left: [peer.info.voter()].into(), ..set(1, "xy") }, peer)
+    };
     let vote_after = |node_id: &str, leavers: &[GossipPeer], other: GossipPeer| {
         let mut membership = Membership::new(me(node_id), true);
         membership.observe(&seen(leavers), 0);
@@ -476,8 +480,7 @@ fn a_node_learns_from_others_that_voters_which_it_has_never_met_have_left() {
 fn only_their_last_votes_let_a_node_go_on_without_a_leaving_majority() {
     let voters_after = |vote: Vote, casts_last_vote: bool| {
         let leaver = |node_id, port| {
-            let mut peer = GossipPeer { phase: Phase::Gone, ..node(node_id, port) };
-            peer.info.protocol = 3;
+            let peer = GossipPeer { phase: Phase::Gone, ..node(node_id, port) };
             let left = casts_last_vote.then(|| peer.info.voter()).into_iter().collect();
             dead(with_vote(Vote { left, ..vote.clone() }, peer))
         };
@@ -512,22 +515,19 @@ fn the_set_of_a_dead_cluster_does_not_replace_that_of_a_running_one() {
 }
 
 #[test]
-fn a_vote_of_release_0_2_names_the_voters_that_this_node_knows() {
-    let mut old = with_vote(Vote::parse_by_name(&set(2, "abc").by_name()).unwrap(), node("a", 2));
-    old.info.voter_id = 0;
-    let mut membership = member_of("b");
-    membership.observe(&seen([old, replaced(node("c", 3))]), 0);
-    membership.elect(false, &|| false, 0);
-    assert_eq!(membership.vote().voters.iter().map(|voter| voter.id).collect::<Vec<_>>(), [0, 1, 200]);
-    assert_eq!(membership.vote().by_name(), "2\n\n\na\nb\nc\n");
-}
-
-#[test]
-fn a_node_of_release_0_1_is_in_no_view() {
-    let mut membership = three();
-    membership.observe(&seen([node("a", 2), node("c", 3), GossipPeer { vote: None, ..node("d", 4) }]), 1);
-    let view = membership.view(1);
-    assert_eq!((ids(&view), &view.too_old), (vec!["a", "b", "c"], &Some(("d".to_owned(), true))));
+fn a_node_of_another_protocol_is_in_no_view() {
+    let far_ahead = "d is live and speaks protocol 5, 3 here: upgrade all hosts by one protocol at a time";
+    let too_old = "d is live and speaks protocol 2, 3 here: upgrade all hosts to 0.4.0 first";
+    for (protocol, phase, text) in [(5, Phase::Joining, far_ahead), (2, Phase::Ready, too_old)] {
+        let mut other = GossipPeer { phase, ..node("d", 4) };
+        other.info.protocol = protocol;
+        let mut membership = three();
+        membership.observe(&seen([node("a", 2), node("c", 3), other]), 1);
+        let view = membership.view(1);
+        assert_eq!(ids(&view), ["a", "b", "c"]);
+        let found = view.incompatible.as_ref().unwrap();
+        assert_eq!((found.to_string().as_str(), found.may_own), (text, phase == Phase::Ready));
+    }
 }
 
 #[test]

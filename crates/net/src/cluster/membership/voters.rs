@@ -1,7 +1,6 @@
 //! Connects the election to the known nodes, and computes the voters of a view.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use super::{ABANDONS_SLOTS, Departure, KnownNode, Membership};
 use crate::cluster::election::{Elector, Facts};
@@ -12,9 +11,6 @@ const FOUNDER_KEPT_MS: u64 = 10_000;
 
 /// The same if the silent founders are fewer than the others, so that the larger side of a partition founds first.
 const FEW_FOUNDERS_KEPT_MS: u64 = 7_000;
-
-/// The first protocol version whose nodes cast a last vote.
-const LAST_VOTE_SINCE: u16 = 3;
 
 impl Membership {
     /// Sets `ephpm_kv.two_host_failover`.
@@ -41,7 +37,7 @@ impl Membership {
     pub fn elect(&mut self, has_lease: bool, slots_are_owned: &dyn Fn() -> bool, now_ms: u64) {
         let ran_ms = now_ms.saturating_sub(*self.started_ms.get_or_insert(now_ms));
         let knows_the_dead = ran_ms >= self.remember_ms;
-        let members = self.with_votes();
+        let members = self.with_voters();
         let others: Vec<Elector<'_>> = members.iter().map(elector).collect();
         // A node that is refused as a duplicate must not vote.
         let me = (!self.me.client && self.refused(now_ms).is_none()).then(|| self.me.voter());
@@ -70,7 +66,7 @@ impl Membership {
 
     /// See [`Election::cast_last_vote`](crate::cluster::election::Election::cast_last_vote). Call [`Self::elect`] no more.
     pub fn cast_last_vote(&mut self) -> Vote {
-        let members = self.with_votes();
+        let members = self.with_voters();
         let others: Vec<Elector<'_>> = members.iter().map(elector).collect();
         let mut election = self.election.clone();
         election.cast_last_vote(&self.me.voter(), &others);
@@ -78,8 +74,8 @@ impl Membership {
         self.vote().clone()
     }
 
-    fn with_votes(&self) -> Vec<(&KnownNode, Voter, Arc<Vote>)> {
-        self.members().map(|known| (known, known.peer.info.voter(), self.vote_of(known))).collect()
+    fn with_voters(&self) -> Vec<(&KnownNode, Voter)> {
+        self.members().map(|known| (known, known.peer.info.voter())).collect()
     }
 
     /// The other members that this node proposes for the first set, when it has run for `ran_ms`.
@@ -150,7 +146,7 @@ impl Membership {
         let mut left: BTreeMap<_, _> = named.map(|voter| (voter.clone(), Departure::HandedOver)).collect();
         for known in self.members().filter(|known| known.peer.phase.leaves()) {
             let (peer, voter) = (&known.peer, known.peer.info.voter());
-            let has_ended = peer.phase == Phase::Gone || peer.vote.as_ref().is_some_and(|it| it.left.contains(&voter));
+            let has_ended = peer.phase == Phase::Gone || peer.vote.left.contains(&voter);
             if has_ended && (known.in_view() || self.vote().counts(&voter)) {
                 let abandons = peer.numbers.contains_key(ABANDONS_SLOTS);
                 left.insert(voter, if abandons { Departure::Abandoned } else { Departure::HandedOver });
@@ -166,37 +162,12 @@ impl Membership {
     }
 
     pub(super) fn outdated(&self) -> BTreeSet<String> {
-        let is_outdated = |known: &&KnownNode| known.in_view() && self.election.is_outdated(&self.vote_of(known));
+        let is_outdated = |known: &&KnownNode| known.in_view() && self.election.is_outdated(&known.peer.vote);
         self.members().filter(is_outdated).map(|known| known.peer.info.node_id.clone()).collect()
     }
 
     fn members(&self) -> impl Iterator<Item = &KnownNode> {
         self.known.values().filter(|known| !known.peer.info.client)
-    }
-
-    /// The vote of a member. Earlier releases cast no last vote, so silence in the phase gone must do.
-    fn vote_of(&self, known: &KnownNode) -> Arc<Vote> {
-        let vote = self.vote_with_ids(known);
-        if known.peer.info.protocol >= LAST_VOTE_SINCE {
-            return vote;
-        }
-        let has_left = known.peer.phase == Phase::Gone && !known.in_view();
-        // They also name voters that were only seen leaving. This node judges those that it has met by itself.
-        let never_met = vote.left.iter().filter(|voter| self.is_unknown(voter)).cloned();
-        let left = never_met.chain(has_left.then(|| known.peer.info.voter())).collect();
-        Arc::new(Vote { left, ..Vote::clone(&vote) })
-    }
-
-    /// A vote of release 0.2.0 has only node ids: they stand for the voters that this node knows.
-    fn vote_with_ids(&self, known: &KnownNode) -> Arc<Vote> {
-        let vote = known.peer.vote.clone().unwrap_or_default();
-        if known.peer.info.voter_id != 0 {
-            return vote;
-        }
-        let in_set = |node_id: &str| self.vote().candidates().find(|voter| voter.node_id == node_id);
-        let of_node =
-            |node_id: &str| self.id_in_view(node_id).or(self.known.get(node_id).map(|it| it.peer.info.voter_id));
-        Arc::new(vote.with_ids(|node_id| in_set(node_id).map(|voter| voter.id).or(of_node(node_id)).unwrap_or(0)))
     }
 
     /// The voter id of the node with this name in the view.
@@ -210,6 +181,6 @@ impl Membership {
     }
 }
 
-fn elector<'a>((known, voter, vote): &'a (&KnownNode, Voter, Arc<Vote>)) -> Elector<'a> {
-    Elector { voter, phase: known.peer.phase, present: known.in_view(), vote }
+fn elector<'a>((known, voter): &'a (&KnownNode, Voter)) -> Elector<'a> {
+    Elector { voter, phase: known.peer.phase, present: known.in_view(), vote: &known.peer.vote }
 }

@@ -2,8 +2,7 @@
 //!
 //! A *digest* lists each node that the sender knows, with its heartbeat and the version of its state. chitchat adopts
 //! every node that a digest lists, sends the whole state of every node that it does not list, and panics if its own
-//! digest outgrows a datagram. `docs/design/membership.md` has the rules that follow from this. An edited digest is
-//! still one that release 0.2.0 reads.
+//! digest outgrows a datagram. `docs/design/membership.md` has the rules that follow from this.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -12,9 +11,7 @@ use std::time::Duration;
 use chitchat::{ChitchatId, ChitchatMessage, Deserializable, Serializable};
 use tokio::time::Instant;
 
-use super::DATAGRAM_MAX;
 use super::parts::{MESSAGE_MAX, PART_MAX};
-use crate::seal::datagram::OVERHEAD;
 
 /// chitchat's own digest grows to this many bytes: 410 nodes with ids of 64 bytes and IPv6 addresses. chitchat can
 /// panic if the digest leaves less than 16 KiB of a datagram.
@@ -24,11 +21,11 @@ const DIGEST_MAX: usize = 48_000;
 const UNCONFIRMED: u64 = 0;
 /// As a version: the sender wants no state of this node.
 const DECLINED: u64 = u64::MAX;
-/// As the version of the last deleted key: this is the sender, and it joins parts. No node deletes keys, so chitchat
-/// ignores that field.
+/// As the version of the last deleted key: this is the sender. Release 0.4.0 sends parts only to a node that has this
+/// mark. No node deletes keys, so chitchat ignores the field.
 const TAKES_PARTS: u64 = u64::MAX;
 
-/// After this many unanswered requests, a peer may have been replaced by another release.
+/// After this many unanswered requests, a peer may have died, or be of a release that joins no parts.
 const UNANSWERED_MAX: u32 = 3;
 /// A node or peer is forgotten after one to two such periods without a mention.
 const MEMORY: Duration = Duration::from_secs(5 * 60);
@@ -91,7 +88,6 @@ struct Node {
 /// What the last digest from an address has shown.
 #[derive(Clone)]
 struct Peer {
-    takes_parts: bool,
     /// The nodes that it lists and this node does not want.
     declined: Vec<ChitchatId>,
     unanswered: u32,
@@ -123,11 +119,6 @@ impl Digests {
         Self { me, nodes, peers, edition: 1, own_len: 0, period: 0, period_began: Instant::now() }
     }
 
-    /// Whether the node at `address` is known to join parts.
-    pub fn takes_parts(&self, address: SocketAddr) -> bool {
-        self.peers.get(&canonical(address)).is_some_and(|peer| peer.takes_parts)
-    }
-
     /// Removes the nodes that chitchat must not adopt. Error: chitchat has changed its format.
     pub fn edit_received(&mut self, from: SocketAddr, message: &mut ChitchatMessage) -> anyhow::Result<()> {
         let (ChitchatMessage::Syn { digest, .. } | ChitchatMessage::SynAck { digest, .. }) = message else {
@@ -136,7 +127,7 @@ impl Digests {
         self.forget_old();
         let mut entries = entries(digest)?;
         let sender = entries.iter().find(|it| it.last_gc_version == TAKES_PARTS).map(|it| it.id.gossip_advertise_addr);
-        let mut peer = Peer { takes_parts: sender.is_some(), declined: Vec::new(), unanswered: 0, period: self.period };
+        let mut peer = Peer { declined: Vec::new(), unanswered: 0, period: self.period };
         entries.retain(|entry| {
             let passes = self.passes(entry);
             // Two nodes must not decline each other's refusals for ever.
@@ -160,7 +151,7 @@ impl Digests {
         let is_news = entry.heartbeat > node.heartbeat;
         node.was_alive |= is_news && node.heartbeat != UNCONFIRMED;
         (node.heartbeat, node.period) = (node.heartbeat.max(entry.heartbeat), self.period);
-        // Release 0.2.0 lists hundreds of departed nodes. They must leave room for the live ones.
+        // Departed nodes must leave room for the live ones.
         let limit = if node.was_alive { DIGEST_MAX } else { DIGEST_MAX / 2 };
         if node.edition != self.edition && is_news && self.own_len + entry.len() <= limit {
             node.edition = self.edition;
@@ -189,7 +180,7 @@ impl Digests {
         match self.peers.get_mut(&canonical(to)).filter(|peer| peer.unanswered < UNANSWERED_MAX) {
             Some(peer) => {
                 peer.unanswered += u32::from(is_request);
-                let mut room = if peer.takes_parts { MESSAGE_MAX } else { DATAGRAM_MAX - OVERHEAD }.saturating_sub(len);
+                let mut room = MESSAGE_MAX.saturating_sub(len);
                 let is_listed = |id: &ChitchatId| self.nodes.get(id).is_some_and(|node| node.edition == self.edition);
                 for id in peer.declined.iter().filter(|id| !is_listed(id)) {
                     let entry = Entry { id: id.clone(), heartbeat: UNCONFIRMED, last_gc_version: 0, version: DECLINED };
@@ -198,7 +189,7 @@ impl Digests {
                     entries.push(entry);
                 }
             }
-            // Every release and every network passes a short request. The reply shows what the peer takes.
+            // One datagram is enough to find a peer, also one that must be refused.
             None if is_request && len > PART_MAX => entries.retain(|entry| entry.id == self.me),
             None => {}
         }
@@ -289,7 +280,7 @@ mod tests {
         own.extend(digests.receive(3, &many(1_000..1_600, 6)));
         assert_eq!(own.len(), DIGEST_MAX / len);
         let sent = digests.send(2, &own);
-        assert!(sent.len() > own.len() && sent.len() * len < DATAGRAM_MAX - OVERHEAD, "{}", sent.len());
+        assert!(sent.len() > own.len() && sent.len() * len < MESSAGE_MAX, "{}", sent.len());
     }
 
     #[test]
@@ -298,11 +289,7 @@ mod tests {
         assert_eq!(digests.send(2, &own).len(), 1);
         // The reply comes from another address of that host.
         digests.receive(99, &Digests::of(2).send(1, &[entry(2, 5)]));
-        assert!(digests.takes_parts(at(2)) && digests.takes_parts("[::ffff:10.0.0.1]:99".parse().unwrap()));
         assert_eq!([(); 4].map(|()| digests.send(2, &own).len()), [29, 29, 29, 1]);
-        // Release 0.2.0 has taken its place.
-        digests.receive(2, &[entry(2, 5)]);
-        assert!(!digests.takes_parts(at(2)) && digests.send(2, &own).len() == 29);
     }
 
     #[tokio::test(start_paused = true)]

@@ -281,12 +281,7 @@ impl RemoteHost {
     fn connect(&self, node_id: &str, secret: &str) -> Result<Blocking, ConnectError> {
         let channel = |key: &SecretKey| Seals::new(std::slice::from_ref(key)).now().channel[0].clone();
         let key = keys(secret).unwrap().first().map(channel);
-        let remote = RemoteNode {
-            address: self.address,
-            node_id: node_id.into(),
-            key,
-            version: crate::wire::hello::DIRECT_SINCE,
-        };
+        let remote = RemoteNode { address: self.address, node_id: node_id.into(), key };
         let process = LocalHello { generation: 0, address: None, client: true, ..local("near") };
         Ok(Blocking::connect_remote(&remote, &process, limits().frame_max, TIMEOUT)?.0)
     }

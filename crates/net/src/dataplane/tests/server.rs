@@ -4,7 +4,7 @@ use proptest::prelude::Rng;
 use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
 
 use super::*;
-use crate::wire::hello::{PROTOCOL, RefusalCode};
+use crate::wire::hello::RefusalCode;
 
 fn random_bytes() -> TestRng {
     TestRunner::new_with_rng(Config::default(), TestRng::deterministic_rng(RngAlgorithm::ChaCha)).new_rng()
@@ -19,7 +19,7 @@ async fn requests_sent_in_one_go_are_answered_in_order() {
         assert_eq!(raw.response().await, Some((id, value(2 * id as i64))));
     }
     let peer = node.handler.peers.lock()[0].clone();
-    assert_eq!((peer.node_id.as_str(), peer.stream, peer.version, peer.local), ("raw", 5, PROTOCOL, false));
+    assert_eq!((peer.node_id.as_str(), peer.stream, peer.local), ("raw", 5, false));
     drop(raw);
     until(|| !node.handler.gone.lock().is_empty()).await;
     assert_eq!(*node.handler.gone.lock(), [peer]);
@@ -178,7 +178,10 @@ async fn refusals_say_why() {
     assert_eq!(refused.reason, "cluster id \"test\" here, \"other\" at raw");
     let refused = refusal(|hello| (hello.version, hello.version_oldest) = (9, 8)).await;
     assert_eq!(refused.code, RefusalCode::Version);
-    assert_eq!(refused.reason, "protocol versions 1 to 3 here, 8 to 9 at raw");
+    assert_eq!(
+        refused.reason,
+        "protocol versions 3 to 3 here, 8 to 9 at raw: upgrade all hosts by one protocol at a time"
+    );
     let refused = refusal(|hello| hello.settings.copy_all_max = 3).await;
     assert_eq!(refused.code, RefusalCode::Settings);
     assert_eq!(refused.reason, "ephpm_kv.copy_all_max must agree: 16 at node, 3 at raw");

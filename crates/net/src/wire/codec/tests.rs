@@ -11,7 +11,6 @@ use proptest::prelude::*;
 
 use super::super::body::NUMBER_END;
 use super::super::frame::{HEADER_LEN, decode_frame};
-use super::super::older::{request_for, response_for};
 use super::*;
 use crate::wire::message::{Confirmation, Differences, DirectCalls, DirectReplies, Keeps, RaisedKey, SurveyPage};
 
@@ -375,33 +374,13 @@ proptest! {
     }
 
     #[test]
-    fn a_peer_of_protocol_1_gets_no_kind_and_no_shortage(request in arb_request(), response in arb_response()) {
-        // These go only to peers of protocol 2.
-        prop_assume!(!matches!(request, Request::Direct(_) | Request::Witness(..)) && !matches!(response, Response::Direct(_)));
-        let shown = format!("{:?} {:?}", request_for(1, &request), response_for(1, &response));
-        prop_assert!(!shown.contains("kind: Some") && !shown.contains("shortage: Some"), "{}", shown);
-        prop_assert!(!shown.contains("forgotten_delete") || shown.contains("forgotten_delete: 0 "), "{}", shown);
-    }
-
-    #[test]
-    fn a_peer_of_protocol_2_gets_only_its_own_kinds(request in arb_request(), response in arb_response()) {
-        let has_news = |shown: &str| ["Keep", "Marker", "Behind", "CallWithin", "CatchUp", "Check {", "Survey {", "Differences", "Prolong", "Unwitnessed", "Raise {", "Fold {", "Independent"].iter().any(|word| shown.contains(word));
-        let sent = format!("{request:?} {response:?}");
-        let shown = format!("{:?} {:?}", request_for(2, &request), response_for(2, &response));
-        prop_assert!(!has_news(&shown), "{}", shown);
-        prop_assert!(shown == sent || has_news(&sent) || sent.contains("Append") || sent.contains("IncrWithin"));
-        prop_assert_eq!((&*request_for(3, &request), &*response_for(3, &response)), (&request, &response));
-    }
-
-    #[test]
     fn random_bytes_never_panic(kind: u8, id: u64, body in vec(any::<u8>(), 0..200)) {
         let frame = Frame { kind, id, body: body.into() };
         // The encoding is canonical: a decoded message must encode to the same bytes.
         let mut out = BytesMut::new();
         if let Ok((id, request)) = decode_request(frame.clone()) {
             encode_request(id, &request, &mut out);
-            // The content of a handoff decides its kind.
-            let kind = if matches!(request, Request::Handoff(_)) { one_frame(&out).kind } else { kind };
+            let kind = if kind == kind::REPLAY { kind::SHARE } else { kind };
             prop_assert_eq!(one_frame(&out), Frame { kind, ..frame });
         } else if let Ok((id, response)) = decode_response(frame.clone()) {
             encode_response(id, &response, &mut out);
@@ -563,23 +542,10 @@ fn byte_counts_are_pinned() {
 }
 
 #[test]
-fn a_handoff_has_the_kind_that_release_0_1_expects() {
-    for (diverged, kind) in
-        [(None, kind::SHARE), (Some(Diverged { at: Stamp::from_bits(1), amount: 0, sets: true }), kind::REPLAY)]
-    {
-        let body = Body::Counter(Vec::new());
-        let state = State {
-            term: Term::NONE,
-            stamp: Stamp::NONE,
-            incarnation: Incarnation::default(),
-            ttl_ms: None,
-            diverged,
-            body,
-            kind: None,
-        };
-        let mut bytes = BytesMut::new();
-        encode_request(1, &Request::Handoff(vec![KeyState { key: key(b"k"), state }]), &mut bytes);
-        assert_eq!(one_frame(&bytes).kind, kind);
+fn both_kinds_of_a_handoff_of_release_0_4_are_read() {
+    for kind in [kind::SHARE, kind::REPLAY] {
+        let frame = Frame { kind, id: 1, body: vec![0; 4].into() };
+        assert_eq!(decode_request(frame), Ok((1, Request::Handoff(Vec::new()))));
     }
 }
 

@@ -201,7 +201,7 @@ mod tests {
         let address = ([127, 0, 0, 1], origin as u16).into();
         let (node_id, numbers) = (node_id.to_string(), Default::default());
         GossipPeer {
-            info: NodeInfo { node_id, generation: 1, address, client: false, origin, voter_id: 1, protocol: 1 },
+            info: NodeInfo { node_id, generation: 1, address, client: false, origin, voter_id: 1, protocol: 3 },
             phase,
             live: true,
             numbers,

@@ -48,7 +48,7 @@ impl Follower {
             if node.peers.since_boot_ms() >= self.shown_until_ms {
                 lineage.identity = next_identity(node, view, lineage.identity, others);
             }
-            follow_resumption(node, view, &mut lineage, others);
+            follow_resumption(node, &mut lineage, others);
         }
         if view.me().phase == Phase::Ready && node.segment.table().holds_lease(node.now_ms()) {
             lineage.is_complete = node.segment.table().is_complete() && node.segment.table().copies_dropped() == 0;
@@ -103,11 +103,10 @@ fn next_identity(node: &Node, view: &View, own: Identity, others: &[Report<'_>])
     best.with_agreed(is_ready && (best.is_agreed() || !is_client && all_have_it()))
 }
 
-fn follow_resumption(node: &Node, view: &View, lineage: &mut Lineage, others: &[Report<'_>]) {
+fn follow_resumption(node: &Node, lineage: &mut Lineage, others: &[Report<'_>]) {
     if let Some(theirs) = resumption_of(others).filter(|theirs| theirs.rank() > lineage.resumption.rank()) {
         node.segment.hlc_observe(theirs.run, node.store.clock());
-        // An owner of an earlier release would add up the shares of two epochs.
-        if has_run_on(node, lineage, theirs) && !view.has_earlier_release {
+        if has_run_on(node, lineage, theirs) {
             node.lineage().set_resumed_behind(theirs.at);
         }
         lineage.resumption = theirs;

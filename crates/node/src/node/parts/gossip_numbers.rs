@@ -86,7 +86,7 @@ pub fn is_live(gossip_state: &GossipState, view: &View, node_id: &str) -> bool {
     peer_of(gossip_state, view, node_id).is_some_and(|peer| peer.live)
 }
 
-/// The number of keys that a member reports. Release 0.2.0 reports none.
+/// The number of keys that a member reports.
 pub fn keys_of(gossip_state: &GossipState, view: &View, node_id: &str) -> u64 {
     number_of(gossip_state, view, node_id, KEYS).unwrap_or(0)
 }

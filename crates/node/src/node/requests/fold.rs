@@ -5,7 +5,6 @@ use std::sync::atomic::Ordering::Relaxed;
 use kv_net::cluster::membership::remember_ms;
 use kv_net::cluster::{GossipPeer, Phase};
 use kv_net::dataplane::Peer;
-use kv_net::wire::hello::FOLD_SINCE;
 use kv_net::wire::message::Response;
 use kv_store::record::KeyState;
 use kv_store::store::Urgency;
@@ -19,9 +18,7 @@ use crate::node::parts::members::members;
 /// A node out of the view that may come back with shares.
 fn absent(node: &Node) -> Option<String> {
     let may_return = |(peer, heard_ms): &(&GossipPeer, u64)| {
-        // Release 0.3.0 does not tell a reload from a stop.
-        let has_stopped =
-            peer.phase == Phase::Gone && !peer.numbers.contains_key(RETURNS) && peer.info.protocol >= FOLD_SINCE;
+        let has_stopped = peer.phase == Phase::Gone && !peer.numbers.contains_key(RETURNS);
         // Scripts are often killed, and each may be a client.
         let is_isolated = peer.info.client && node.now_ms().saturating_sub(*heard_ms) > 2 * away_max_ms(true);
         !has_stopped && !is_isolated
@@ -32,9 +29,6 @@ fn absent(node: &Node) -> Option<String> {
 /// Whether this node lets counters of this urgency be folded now. The error says why not.
 pub fn consent(node: &Node, urgency: Urgency) -> Result<(), String> {
     let view = node.peers.view();
-    if let Some(member) = view.members.iter().find(|member| member.info.protocol < FOLD_SINCE) {
-        return Err(format!("{} runs an earlier release", member.info.node_id));
-    }
     if node.state().copies != Copies::Followed || node.segment.table().is_isolated() {
         return Err(format!("{} has not rejoined", view.me().info.node_id));
     }
@@ -59,7 +53,7 @@ pub fn consent(node: &Node, urgency: Urgency) -> Result<(), String> {
         return Err("the second host may be counting alone".to_owned());
     }
     if node.segment.annex().folds_wait_until_ms.load(Relaxed) != 0 {
-        return Err("a host may return that has failed over, or runs an earlier release".to_owned());
+        return Err("a host may return that has failed over".to_owned());
     }
     absent(node).map_or(Ok(()), |node_id| Err(format!("{node_id} may return")))
 }

@@ -134,7 +134,7 @@ impl PeerHandler {
                 node.replicator.take_digest(peer, small_max, slots);
                 Answer::Now(Response::Done)
             }
-            Request::Offer(copies) => Answer::Now(node.replicator.take_offer(peer, copies)),
+            Request::Offer(copies) => Answer::Now(node.replicator.take_offer(copies)),
             Request::Check { copies, is_late } => Answer::Now(node.replicator.answer_check(&copies, is_late)),
             Request::Receipt(receipt) => {
                 node.router.take_receipt(receipt);

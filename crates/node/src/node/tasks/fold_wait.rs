@@ -1,19 +1,18 @@
 //! Keeps counters unfolded while a node is absent whose increments have no floor. See `docs/design/folding.md`.
 //!
-//! web3 runs release 0.3.0 and is cut off, while all other hosts are upgraded. Their new nodes have never seen web3. If
-//! they folded, web3 would return and add the old shares to the new one. So a node passes its wait on when it ends.
+//! web3 is cut off and fails over, while all other hosts are restarted. Their new nodes have never seen web3. If they
+//! folded, web3 would return and add the old shares to the new one. So a node passes its wait on when it ends.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 
 use kv_net::cluster::membership::remember_ms;
 use kv_net::cluster::{GossipState, View};
-use kv_net::wire::hello::FOLD_SINCE;
 
 use crate::node::parts::Node;
 use crate::node::parts::gossip_numbers::FOLDS_WAIT_UNTIL;
 
-/// The wait lasts so many times as long as a node is remembered: 80 minutes. Release 0.3.0 recognises a share for that long.
+/// The wait lasts so many times as long as a node is remembered: 80 minutes.
 const WAIT_FACTOR: u64 = 8;
 
 /// All times are wall-clock milliseconds, because other hosts read them.
@@ -36,8 +35,7 @@ impl FoldWait {
         let latest_ms = now_ms + WAIT_FACTOR * remember_ms();
         let has_failover = node.config.two_host_failover || node.config.failover_after_s != 0;
         for (peer, _) in node.membership.lock().out_of_view().filter(|(peer, _)| !peer.phase.leaves()) {
-            let may_fail_over = has_failover && !peer.info.client;
-            if may_fail_over || peer.info.protocol < FOLD_SINCE {
+            if has_failover && !peer.info.client {
                 self.own.entry(peer.info.node_id.clone()).or_insert(latest_ms);
             }
         }

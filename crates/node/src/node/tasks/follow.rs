@@ -315,8 +315,8 @@ impl Follower {
             members(&before).filter(is_lost).for_each(|_| node.segment.annex().allowances.note_loss(self.now));
             node.segment.annex().allowances.clear();
         }
-        if let Some((peer, _)) = view.too_old.as_ref().filter(|_| before.too_old.is_none()) {
-            tracing::error!(peer, "a host of release 0.1.0 is refused: upgrade all hosts to 0.2.0 first");
+        if let Some(why) = view.incompatible.as_ref().filter(|_| before.incompatible.is_none()) {
+            tracing::error!(%why, "a host of another protocol is refused");
         }
         node.peers.set_view(view.clone());
         node.replicator.set_view();

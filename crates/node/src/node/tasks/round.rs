@@ -39,7 +39,7 @@ pub fn gather<'a>(node: &Node, gossip_state: &GossipState, view: &'a View, stead
         is_isolated: node.segment.table().is_isolated(),
         strangers: None,
         is_accused: false,
-        is_refused: view.refused.is_some() || view.too_old.as_ref().is_some_and(|(_, owns)| *owns),
+        is_refused: view.refused.is_some() || view.incompatible.as_ref().is_some_and(|it| it.may_own),
         lacks_keys: awaited(node, view).next().is_some(),
         replicas: node.config.replicas as usize,
         has_failover: node.config.two_host_failover,

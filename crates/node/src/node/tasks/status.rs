@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use kv_net::cluster::{Member, View};
-use kv_net::wire::hello::{is_compatible, protocol};
 use kv_net::wire::message::{Call, Request, Response};
 use kv_store::placement;
 use kv_store::reason::Reason;
@@ -33,20 +32,6 @@ fn behind(node: &Node, view: &View) -> String {
     if waits_for.is_empty() { String::new() } else { format!(": waiting for {}", waits_for.join(", ")) }
 }
 
-/// The reason to report if a live member has an incompatible protocol. Answers are then degraded, because that member
-/// may own the same keys.
-fn incompatible(view: &View) -> Option<String> {
-    if let Some((node_id, true)) = &view.too_old {
-        return Some(format!("{node_id} runs release 0.1.0: upgrade all hosts to 0.2.0 first; answers are degraded"));
-    }
-    let others = view.members.iter().filter(|member| !member.is_me && !member.info.client && !member.phase.leaves());
-    let mut incompatible = others.filter(|member| !is_compatible(member.info.protocol));
-    incompatible.next().map(|member| {
-        let (node_id, theirs, ours) = (&member.info.node_id, member.info.protocol, protocol());
-        format!("{node_id} is live and speaks protocol {theirs}, {ours} here: answers are degraded")
-    })
-}
-
 /// What the reason follows from.
 struct Facts {
     state: State,
@@ -66,7 +51,8 @@ pub fn publish(node: &Arc<Node>, diagnosis: &mut Diagnosis, view: &View, claimin
     // A new member takes the lease before it takes slots, so that it answers their first calls under it.
     let may_begin = node.state().stage == Stage::Claiming && (0..SLOTS as u16).all(is_owned);
     let hears_quorum = node.peers.lease_left_ms() != 0;
-    let incompatible = incompatible(view);
+    let other_owner = view.incompatible.as_ref().filter(|it| it.may_own);
+    let incompatible = other_owner.map(|it| format!("{it}; answers are degraded"));
     let able = hears_quorum && (may_begin || node.state().shown() == NodeState::Ready);
     if !table.holds_lease(now) || awaited(node, view).next().is_some() {
         annex.reconcile_until_ms.store(now + REPLAYED_WITHIN_MS, Ordering::Relaxed);

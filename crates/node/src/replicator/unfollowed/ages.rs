@@ -1,4 +1,4 @@
-//! Records for each slot how long this host has followed it, and when its copies were last checked.
+//! Records for each slot when its copies were last checked.
 //!
 //! This module does no I/O and reads no clock. Times are milliseconds since boot.
 
@@ -25,9 +25,6 @@ pub(super) enum Tie {
 struct Age {
     /// No copy is of a key that had ended by then. `None`: unknown.
     checked_ms: Option<u64>,
-    /// When the host first and last followed the slot, since it may have given up keys of it.
-    followed_since_ms: Option<u64>,
-    followed_until_ms: u64,
     /// Since when each check has heard that an owner serves the slot, and has not reached it.
     out_of_reach_since_ms: Option<u64>,
     missed_ticks: u8,
@@ -47,21 +44,9 @@ impl Ages {
         let mut unfollowed = SlotSet::new();
         for (slot, age) in (0..).zip(&mut self.0) {
             match tie_of(slot) {
-                Tie::Follows => {
-                    let followed_since_ms = age.followed_since_ms.or(Some(now_ms));
-                    *age = Age {
-                        checked_ms: Some(now_ms),
-                        followed_since_ms,
-                        followed_until_ms: now_ms,
-                        ..Age::default()
-                    };
-                }
+                Tie::Follows => *age = Age { checked_ms: Some(now_ms), ..Age::default() },
                 Tie::Misses if age.missed_ticks < MISSED_TICKS_MAX => age.missed_ticks += 1,
-                Tie::Misses => unfollowed.insert(slot),
-                Tie::Unwanted => {
-                    age.followed_since_ms = None;
-                    unfollowed.insert(slot);
-                }
+                Tie::Misses | Tie::Unwanted => unfollowed.insert(slot),
             }
         }
         unfollowed
@@ -96,17 +81,6 @@ impl Ages {
         elapsed_ms(self.0[usize::from(slot)].checked_ms, now_ms).unwrap_or(u64::MAX)
     }
 
-    /// When the host last followed `slot`. `None`: it had not done so for `span_ms` by then.
-    pub(super) fn followed_until_ms(&self, slot: u16, span_ms: u64) -> Option<u64> {
-        let age = &self.0[usize::from(slot)];
-        (elapsed_ms(age.followed_since_ms, age.followed_until_ms)? >= span_ms).then_some(age.followed_until_ms)
-    }
-
-    /// Records that the host has dropped a key of `slot` that may live.
-    pub(super) fn note_loss(&mut self, slot: u16) {
-        self.0[usize::from(slot)].followed_since_ms = None;
-    }
-
     pub(super) fn out_of_reach_for_ms(&self, slot: u16, now_ms: u64) -> u64 {
         elapsed_ms(self.0[usize::from(slot)].out_of_reach_since_ms, now_ms).unwrap_or(0)
     }
@@ -114,7 +88,7 @@ impl Ages {
     #[cfg(feature = "testing")]
     pub(super) fn add(&mut self, ms: u64) {
         for age in &mut self.0 {
-            let times = [&mut age.checked_ms, &mut age.followed_since_ms, &mut age.out_of_reach_since_ms];
+            let times = [&mut age.checked_ms, &mut age.out_of_reach_since_ms];
             times.into_iter().flatten().for_each(|time| *time = time.saturating_sub(ms));
         }
     }

@@ -64,7 +64,7 @@ impl Replicator {
 }
 
 /// The finding of an owner that has `current` with its bytes, in the segment `holder`.
-pub(super) fn compare(copy: &KeyState, current: &State, holder: u64) -> Finding {
+fn compare(copy: &KeyState, current: &State, holder: u64) -> Finding {
     if current.diverged.is_some() {
         return Finding::HasPart;
     }

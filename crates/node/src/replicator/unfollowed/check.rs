@@ -109,9 +109,7 @@ impl<'a> Check<'a> {
         let scope = replicator.inner.lock().scope.clone();
         let can_tell = |place: &usize| {
             let info = &view.members[*place].info;
-            !info.client
-                && replicator.peers.is_reachable(&info.node_id)
-                && !replicator.is_earlier_release(&info.node_id)
+            !info.client && replicator.peers.is_reachable(&info.node_id)
         };
         let others: Vec<usize> = (0..view.members.len()).filter(can_tell).collect();
         let case_of = |copy: KeyState| {
@@ -276,9 +274,6 @@ impl Replicator {
         copies: Vec<KeyState>,
     ) -> Option<Vec<Finding>> {
         let node_id = node_id.filter(|node_id| self.peers.is_reachable(node_id))?;
-        if self.is_earlier_release(&node_id) {
-            return self.check_by_fetch(&node_id, &copies).await;
-        }
         let count = copies.len();
         let is_late = copies.iter().any(|copy| self.is_late(placement::slot(copy.key.as_key().name)));
         match self.peers.ask(&node_id, Request::Check { copies, is_late }, ANSWER_TIMEOUT).await {
@@ -294,7 +289,6 @@ impl Replicator {
 
     /// This host has dropped a key of `slot` that may live, and no batch would bring it again.
     fn pull_again(self: &Arc<Self>, slot: u16) {
-        self.unfollowed.ages.lock().note_loss(slot);
         let Some(owner) = self.peers.owner_of(slot) else { return };
         if let Some(sender) = self.inner.lock().senders.get_mut(&owner) {
             self.begin_pull(&owner, sender);

@@ -10,13 +10,12 @@
 mod ages;
 mod answer;
 mod check;
-mod earlier_release;
 mod inquiry;
 mod ties;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::{Acquire, Relaxed};
-use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use ages::Ages;
@@ -41,8 +40,6 @@ pub(super) struct Unfollowed {
     /// See [`grace_margin_ms`].
     margin_ms: u64,
     ages: Mutex<Ages>,
-    /// This node has been in a cluster above `copy_all_max`.
-    has_seen_unwanted: AtomicBool,
     /// In milliseconds since boot.
     peer_is_late_until_ms: AtomicU64,
 }
@@ -56,7 +53,6 @@ impl Unfollowed {
         Self {
             margin_ms,
             ages: Mutex::new(Ages::new(is_recent.then_some(checked_ms))),
-            has_seen_unwanted: AtomicBool::new(false),
             peer_is_late_until_ms: AtomicU64::new(0),
         }
     }
@@ -100,7 +96,6 @@ impl Replicator {
             self.unfollowed.ages.lock().interrupt();
             return SlotSet::new();
         }
-        self.unfollowed.has_seen_unwanted.fetch_or(!self.peers.table().copies_all(), Relaxed);
         let ties = self.ties();
         let mut ages = self.unfollowed.ages.lock();
         let slots = ages.tick(|slot| ties.of(slot), self.peers.since_boot_ms());

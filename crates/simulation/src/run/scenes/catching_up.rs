@@ -224,20 +224,6 @@ fn a_host_pulls_all_keys_if_its_backlog_is_too_long() {
     assert!(site.sent(2) - before > PAGES * PAGE_LEN + 14_000 * 1_000, "the backlog has no bound");
 }
 
-/// n2 takes n0 for release 0.3.0, and so treats its batches as that release does.
-#[test]
-fn a_receiver_with_the_earlier_rules_gets_the_backlog_too() {
-    let mut stage = Stage::empty(3);
-    stage.run.hosts[0].protocol = 2;
-    let mut site = Site::on(stage);
-    let before = site.sent(2);
-    site.write(0..100, b'b');
-    site.lose_batches();
-    site.stage.mend(&[0], &[2]);
-    site.until_has(2, 0..100, b'b');
-    site.assert_sent_at_most(2, before, WINDOW + 100 * PAGE_LEN);
-}
-
 #[test]
 fn only_the_joining_host_gets_values_and_each_of_them_once() {
     let mut site = Site::new();

@@ -127,31 +127,26 @@ fn a_takeover_finds_a_copy_that_has_changed_after_the_survey() {
     assert!(stage.has(1, b"blue"));
 }
 
-/// n1 has the first 5, n2 the 6, and n3 the second 5. With protocol 2, n2 is asked for no survey.
+/// n1 has the first 5, n2 the 6, and n3 the second 5.
 #[test]
 fn a_takeover_finds_a_decrement_that_restores_the_claimants_value() {
-    for has_earlier_release in [false, true] {
-        let mut stage = Stage::empty(4);
-        if has_earlier_release {
-            stage.run.hosts[2].protocol = 2;
-        }
-        stage.bring_up(&[0, 1, 2, 3]);
-        // The invariants allow no decrement of the stage's key.
-        let name = tag_of(|slot| slot == stage.slot());
-        let has = |it: &Stage, place: HostIndex, value: &str| {
-            let state = it.store(place).state(key(&name)).expect("a free shard");
-            state.as_ref().and_then(kv_store::store::text_of).is_some_and(|text| text == value.as_bytes())
-        };
-        for (first, by, value) in [(1, 5, "5"), (2, 1, "6"), (3, -1, "5")] {
-            let (store, role) = stage.owner_of(&name);
-            store.incr(key(&name), by, None, role).expect("room");
-            stage.until("the connected hosts have the value", |it| (first..4).all(|place| has(it, place, value)));
-            stage.hold_back(0, first);
-        }
-        stage.play(Fault::KillHost, &[0]);
-        stage.until("n1 has the slot", |it| it.holds(1));
-        assert!(has(&stage, 1, "5"), "the decrement is lost");
+    let mut stage = Stage::empty(4);
+    stage.bring_up(&[0, 1, 2, 3]);
+    // The invariants allow no decrement of the stage's key.
+    let name = tag_of(|slot| slot == stage.slot());
+    let has = |it: &Stage, place: HostIndex, value: &str| {
+        let state = it.store(place).state(key(&name)).expect("a free shard");
+        state.as_ref().and_then(kv_store::store::text_of).is_some_and(|text| text == value.as_bytes())
+    };
+    for (first, by, value) in [(1, 5, "5"), (2, 1, "6"), (3, -1, "5")] {
+        let (store, role) = stage.owner_of(&name);
+        store.incr(key(&name), by, None, role).expect("room");
+        stage.until("the connected hosts have the value", |it| (first..4).all(|place| has(it, place, value)));
+        stage.hold_back(0, first);
     }
+    stage.play(Fault::KillHost, &[0]);
+    stage.until("n1 has the slot", |it| it.holds(1));
+    assert!(has(&stage, 1, "5"), "the decrement is lost");
 }
 
 #[test]

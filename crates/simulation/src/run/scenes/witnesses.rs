@@ -105,15 +105,6 @@ fn without_the_partner_a_lock_needs_a_quorum() {
     }
 }
 
-/// That member would take the slot over without a flag.
-#[test]
-fn beside_an_earlier_release_a_lock_needs_a_quorum() {
-    for (group, is_granted) in [(3, false), (4, true)] {
-        let (mut stage, hosts) = Stage::of_seven(|run| run.hosts[4].protocol = 2);
-        assert_eq!(stage.locks_within(&hosts[..group]), is_granted);
-    }
-}
-
 #[test]
 fn a_lock_survives_on_the_partner_alone() {
     let (mut stage, hosts) = Stage::with_a_witnessed_lock();

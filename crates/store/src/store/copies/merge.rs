@@ -187,8 +187,6 @@ fn rank(item: &mut Item, local: &Item, state: &State) {
         (kind, None) | (Kind::Counter, Some(kind)) if kind.is_uncounted() && item.form == Form::Counter => {
             Kind::Counter
         }
-        // Release 0.3.0 has these as locks.
-        (kind @ (Kind::Keep | Kind::Marker), Some(Kind::Lock)) => kind,
         (kind, None) | (_, Some(kind)) => kind,
     };
     item.uses = local.uses.max(u8::from(item.kind == Kind::Limit));

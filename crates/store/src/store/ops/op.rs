@@ -30,7 +30,7 @@ pub enum Op {
         /// The kind of a counter that they create; `None`: a counter of a script.
         kind: Option<Kind>,
     },
-    /// Adds to a counter, if the result is within bounds. Never degraded. Protocol 1 lacks it.
+    /// Adds to a counter, if the result is within bounds. Never degraded.
     IncrWithin {
         /// The amount.
         by: i64,
@@ -38,7 +38,7 @@ pub enum Op {
         bounds: RangeInclusive<i64>,
         /// Milliseconds; `None`: no expiry on creation.
         ttl_ms: Option<u64>,
-        /// The kind of a counter that it creates. Protocol 2 lacks it.
+        /// The kind of a counter that it creates.
         kind: Option<Kind>,
     },
     /// Replaces the value. `None`: no expiry.
@@ -65,7 +65,7 @@ pub enum Op {
     Append {
         /// The bytes.
         value: Bytes,
-        /// `None`: the key keeps its kind. Protocol 2 lacks it.
+        /// `None`: the key keeps its kind.
         kind: Option<Kind>,
     },
     /// Replaces the value if it is the expected one. Never degraded.

@@ -71,8 +71,8 @@ async fn all_meet(nodes: &[Gossip]) {
     }
 }
 
-/// Release 0.2.0 without a secret: chitchat as it comes, which lists a dead node for five minutes.
-async fn released(node_id: &str, seed: SocketAddr) -> ChitchatHandle {
+/// Release 0.1.0 without a secret: chitchat as it comes, which joins no parts.
+async fn first_release(node_id: &str, seed: SocketAddr) -> ChitchatHandle {
     let (address, interval) = (socket().local_addr().unwrap(), Duration::from_millis(100));
     let config = ChitchatConfig {
         chitchat_id: ChitchatId::new(node_id, 1, address),
@@ -139,7 +139,7 @@ async fn two_large_clusters_merge_and_exchange_long_votes() {
     let vote = Vote::new(7, (0..=40).map(voter).collect());
     nodes.iter().for_each(|node| node.set_vote(vote.clone()));
     for node in &nodes {
-        let has_it = |peer: &crate::cluster::GossipPeer| peer.live && peer.vote.as_deref() == Some(&vote);
+        let has_it = |peer: &crate::cluster::GossipPeer| peer.live && *peer.vote == vote;
         wait(node, "all votes", |gossip_state| gossip_state.peers.iter().all(has_it)).await;
     }
 }
@@ -164,59 +164,18 @@ async fn a_peer_is_remembered_and_contacted_for_ten_minutes() {
     assert_eq!(first.watch().borrow().peers, []);
 }
 
+/// Otherwise it would own keys unnoticed. The digest of so many nodes needs parts.
 #[tokio::test(start_paused = true)]
-async fn a_released_host_that_lists_many_departed_nodes_stays_in_the_cluster() {
+async fn a_host_of_the_first_release_is_heard() {
     limit_latency();
-    let first = unsealed(0, &[]).await;
-    let old = released("old", first.advertise()).await;
-    let seed = [old.chitchat_id().gossip_advertise_addr];
-    // A long vote makes the state of the departed nodes larger than one message.
-    for batch in 0..15 {
-        let mut pods = Vec::new();
-        for number in 1 + batch * 10..=(batch + 1) * 10 {
-            pods.push(unsealed(number, &seed).await);
-            pods.last().unwrap().set_vote(Vote::new(1, (0..20).map(|at| voter(number * 1_000 + at)).collect()));
-        }
-        wait(&first, "ten pods", |gossip_state| (1..=10).all(|at| sees(gossip_state, &name(batch * 10 + at)))).await;
+    let mut nodes = vec![unsealed(0, &[]).await];
+    for number in 1..15 {
+        nodes.push(unsealed(number, &[nodes[0].advertise()]).await);
     }
-    // Today's hosts forget them meanwhile.
-    tokio::time::sleep(Duration::from_secs(12)).await;
-    assert_eq!(old.with_chitchat(|chitchat| chitchat.node_states().len()).await, 152);
-    old.with_chitchat(|chitchat| chitchat.self_node_state().set("n.position", 7)).await;
-    wait(&first, "its number", |gossip_state| live(gossip_state).iter().any(|peer| !peer.numbers.is_empty())).await;
-
-    let last = unsealed(1_000, &seed).await;
-    wait(&last, "both", |gossip_state| sees(gossip_state, "old") && sees(gossip_state, &name(0))).await;
-    for node in [&first, &last] {
-        node.set_phase(Phase::Ready).await;
-    }
-    let mut seen = old.with_chitchat(|chitchat| chitchat.live_nodes_watcher()).await;
-    let all_ready = seen.wait_for(|live| live.values().filter(|it| it.get("phase") == Some("ready")).count() == 3);
-    tokio::time::timeout(Duration::from_secs(5), all_ready).await.expect("the old host sees both").unwrap();
-}
-
-async fn current_pod(number: usize, seeds: &[SocketAddr]) -> Gossip {
-    let socket = narrow_socket();
-    let config = GossipConfig { protocol: SHORT_VOTE_SINCE, ..config(&name(number), &socket, seeds) };
-    Gossip::start(config, Some(socket)).await.unwrap()
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_released_host_gets_whole_votes_after_short_ones() {
-    limit_latency();
-    let socket = socket();
-    let config = GossipConfig { seals: None, protocol: SHORT_VOTE_SINCE, ..config("new", &socket, &[]) };
-    let node = Gossip::start(config, Some(socket)).await.unwrap();
-    let vote = |voters: usize| Vote::new(voters as u64, (0..voters).map(voter).collect());
-    node.set_vote(vote(40));
-    node.set_vote(vote(41));
-    let old = released("old", node.advertise()).await;
-    let mut seen = old.with_chitchat(|chitchat| chitchat.live_nodes_watcher()).await;
-    for voters in [41, 42] {
-        let (whole, by_name) = (vote(voters).to_string(), vote(voters).by_name());
-        let has_both = |it: &chitchat::NodeState| it.get("vote.2") == Some(&whole) && it.get("vote") == Some(&by_name);
-        tokio::time::timeout(TIMEOUT, seen.wait_for(|live| live.values().any(has_both))).await.unwrap().unwrap();
-        node.set_vote(vote(voters + 1));
+    all_meet(&nodes).await;
+    let _old = first_release("old", nodes[0].advertise()).await;
+    for node in &nodes {
+        wait(node, "the old host", |gossip_state| live(gossip_state).iter().any(|peer| peer.info.protocol == 1)).await;
     }
 }
 
@@ -237,15 +196,15 @@ async fn measure(nodes: &[Gossip], what: &str, work: impl Future<Output = ()>) {
 async fn votes_reach_more_nodes_than_are_told_at_once() {
     limit_latency();
     let size = std::env::var("EPHPM_KV_GOSSIP_NODES").map_or(30, |size| size.parse().unwrap());
-    let mut nodes = vec![current_pod(0, &[]).await];
+    let mut nodes = vec![pod(0, &[]).await];
     for number in 1..size {
-        nodes.push(current_pod(number, &[nodes[0].advertise()]).await);
+        nodes.push(pod(number, &[nodes[0].advertise()]).await);
     }
     all_meet(&nodes).await;
     measure(&nodes, "idle", tokio::time::sleep(Duration::from_millis(500))).await;
     for (what, voters) in [("the first vote", size - 1), ("the next vote", size)] {
         let vote = Vote::new(voters as u64, (0..voters).map(voter).collect());
-        let has_it = |peer: &&GossipPeer| peer.live && peer.vote.as_deref() == Some(&vote);
+        let has_it = |peer: &&GossipPeer| peer.live && *peer.vote == vote;
         let spread = async {
             nodes.iter().for_each(|node| node.set_vote(vote.clone()));
             for node in &nodes {
