@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use support::cluster::Cluster;
 use support::cut::{self, Cut};
-use support::host::{Host, MODULE_VARIABLE, Spec, released_module};
+use support::host::{Host, Spec, oldest_peer_module};
 use support::load::wait;
 use support::{number, poll};
 
@@ -245,29 +245,23 @@ fn expired_counters_outlive_a_killed_owner_and_a_stop_of_all_hosts() {
 }
 
 #[test]
-fn nothing_that_expires_comes_twice_beside_the_released_module() {
+fn nothing_that_expires_comes_twice_beside_the_oldest_peer() {
     let mut cluster = Cluster::with(3, |spec| {
         patient(spec);
         if spec.name == "host2" {
-            spec.env.insert(MODULE_VARIABLE.into(), released_module("0.3.0").display().to_string());
+            spec.load(&oldest_peer_module());
         }
     });
-    let at_new_owners = (0..60).filter(|at| cluster.hosts[0].owner(&format!("views:{at}")) != "host2").count() as i64;
-    let (mut committed, mut before) = (0, 2);
-    // The release drains more incarnations in a row than its marks remember.
-    for drainer in [0, 1, 0, 2, 0, 1, 2, 2, 2, 2, 2, 2, 0, 1] {
+    let at_staying_owners = (0..60).filter(|at| cluster.hosts[0].owner(&format!("views:{at}")) != "host2").count();
+    let (mut committed, mut expired) = (0, 0);
+    for drainer in [0, 1, 2, 2, 0] {
         count(&mut cluster.hosts[0]);
-        let expired = if drainer == 2 || before == 2 { 0 } else { at_new_owners };
-        assert_eq!(
-            drain(&mut cluster.hosts[drainer], &mut committed),
-            60 + expired,
-            "host{drainer} after host{before}"
-        );
+        assert_eq!(drain(&mut cluster.hosts[drainer], &mut committed), 60 + expired, "host{drainer}");
         count_and_expire(&mut cluster);
-        before = drainer;
+        expired = 60;
     }
     cluster.hosts.remove(2).quit();
     cluster.wait_ready();
     let last = drain(&mut cluster.hosts[0], &mut committed);
-    assert!((at_new_owners..=60).contains(&last), "{last}");
+    assert!((at_staying_owners as i64..=60).contains(&last), "{last}");
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use support::cluster::Cluster;
-use support::host::{Host, MODULE_VARIABLE, released_module};
+use support::host::{Host, oldest_peer_module};
 use support::poll;
 
 const LIMIT: Duration = Duration::from_secs(20);
@@ -97,10 +97,10 @@ fn turns_and_lowered_limits_work_on_hosts_without_copies() {
 }
 
 #[test]
-fn turns_and_lowered_limits_work_at_an_owner_with_the_released_module() {
+fn turns_and_lowered_limits_work_at_the_oldest_peer() {
     let mut cluster = Cluster::with(3, |spec| {
         if spec.name == "host0" {
-            spec.env.insert(MODULE_VARIABLE.into(), released_module("0.3.0").display().to_string());
+            spec.load(&oldest_peer_module());
         }
     });
     compete_for_locks(&mut cluster, "host0");

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use kv_net::dataplane::client_blocking::{Blocking, ConnectError, RemoteNode};
 use kv_net::dataplane::descriptors::raise_limit;
 use kv_net::seal::Seals;
-use kv_net::wire::hello::{LocalHello, PROTOCOL};
+use kv_net::wire::hello::LocalHello;
 use kv_net::wire::message::{Call, Request, Response};
 use kv_store::config::{Config, secret};
 use kv_store::record::{Key, KeyBuf};
@@ -22,8 +22,7 @@ const REFUSAL: &str = "too many direct connections";
 /// Connects to the node of `spec` as a worker of another host does.
 pub fn connect(spec: &Spec) -> Result<Blocking, ConnectError> {
     let key = spec.ini.get("secret").map(|text| Seals::new(&secret::keys(text).unwrap()).now().channel[0].clone());
-    let node =
-        RemoteNode { address: ([127, 0, 0, 1], spec.port).into(), node_id: spec.name.clone(), key, version: PROTOCOL };
+    let node = RemoteNode { address: ([127, 0, 0, 1], spec.port).into(), node_id: spec.name.clone(), key };
     let hello = LocalHello {
         cluster_id: "ephpm".into(),
         node_id: "another".into(),

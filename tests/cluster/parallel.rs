@@ -1,7 +1,7 @@
 //! `ephpm_kv_parallel()` over several owners.
 
 use support::cluster::Cluster;
-use support::host::{MODULE_VARIABLE, released_module};
+use support::host::oldest_peer_module;
 
 /// An expression that makes `call` for 60 keys.
 fn for_all(call: &str) -> String {
@@ -13,10 +13,10 @@ fn successes(call: &str) -> String {
 }
 
 #[test]
-fn each_key_has_one_winner_also_at_a_released_owner() {
+fn each_key_has_one_winner() {
     let mut cluster = Cluster::with(3, |spec| {
         if spec.name == "host2" {
-            spec.env.insert(MODULE_VARIABLE.into(), released_module("0.3.0").display().to_string());
+            spec.load(&oldest_peer_module());
         }
     });
     for claim in ["['fill', $v]", "['fill', str_pad($v, 20000)]", "['cas', null, $v, 60]"].repeat(3) {

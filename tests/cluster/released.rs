@@ -1,9 +1,10 @@
-//! A released module and the current one form one cluster. `scripts/released.sh` builds the released modules.
+//! The last release and today's module form one cluster. Earlier releases are refused.
 
 use std::time::Duration;
 
+use kv_net::wire::hello::PROTOCOL;
 use support::cluster::Cluster;
-use support::host::{Host, MODULE_VARIABLE, Spec, released_module};
+use support::host::{Host, LAST_RELEASE, MODULE_VARIABLE, released_module};
 use support::{now_ns, poll};
 
 const LIMIT: Duration = Duration::from_secs(15);
@@ -102,58 +103,55 @@ fn prepare(host: &mut Host, released: bool) {
     assert_eq!(found, released.to_string(), "whether {} runs the released module", host.spec.name);
 }
 
-#[test]
-fn a_host_of_the_first_release_and_one_of_today_refuse_to_be_a_cluster() {
-    let first = |spec: &mut Spec| {
-        spec.env.insert(MODULE_VARIABLE.into(), released_module("0.1.0").display().to_string());
-    };
-    let mut cluster = Cluster::with(2, first);
-    let mut spec = cluster.hosts.remove(1).kill();
-    spec.env.remove(MODULE_VARIABLE);
-    let mut today = Host::start(&spec);
-    poll("the new host says why it does not join", LIMIT, || {
-        let info = today.info();
-        if info.state == "joining" && info.reason.starts_with("host0 runs release 0.1.0") {
-            Ok(())
-        } else {
-            Err(info.reason)
-        }
-    });
-    assert!(today.incr("n", 1).1, "degraded");
+/// The releases before [`LAST_RELEASE`], each with its protocol.
+const REFUSED: [(&str, u16); 3] = [("0.1.0", 1), ("0.2.0", 1), ("0.3.0", 2)];
 
-    let mut cluster = Cluster::new(3);
-    let mut spec = cluster.hosts.remove(2).kill();
-    first(&mut spec);
-    let mut old = Host::start(&spec);
-    assert!(old.incr("n", 1).1, "degraded");
-    poll("the others say why, and go on", LIMIT, || {
-        let is_logged = cluster.hosts[0].spec.stderr().contains("a host of release 0.1.0 is refused");
-        let info = cluster.hosts[0].info();
-        if is_logged && info.members == 2 && info.reason.is_empty() { Ok(()) } else { Err(format!("{info:?}")) }
-    });
-    assert_eq!(old.info().state, "joining");
+const WAY_UP: &str = "upgrade all hosts to 0.4.0 first";
+
+#[test]
+fn a_host_stays_out_of_a_cluster_of_an_earlier_release_and_names_the_way_up() {
+    for (release, protocol) in REFUSED {
+        let mut cluster = Cluster::with(2, |spec| spec.load(&released_module(release)));
+        let mut spec = cluster.hosts.remove(1).kill();
+        spec.env.remove(MODULE_VARIABLE);
+        let mut today = Host::start(&spec);
+        let why =
+            format!("host0 is live and speaks protocol {protocol}, {PROTOCOL} here: {WAY_UP}; answers are degraded");
+        poll(&format!("the new host says why it does not join {release}"), LIMIT, || {
+            let info = today.info();
+            if info.state == "joining" && info.reason == why { Ok(()) } else { Err(info.reason) }
+        });
+        assert!(today.incr("n", 1).1, "degraded");
+    }
 }
 
 #[test]
-fn sessions_locks_and_counts_work_with_a_host_of_0_2() {
-    assert_sessions_locks_and_counts_work("0.2.0");
+fn a_cluster_refuses_a_host_of_an_earlier_release_and_goes_on() {
+    for (release, _) in REFUSED {
+        let mut cluster = Cluster::new(3);
+        let mut spec = cluster.hosts.remove(2).kill();
+        spec.load(&released_module(release));
+        let mut old = Host::start(&spec);
+        assert!(old.incr("n", 1).1, "degraded");
+        poll(&format!("the others say why they refuse {release}, and go on"), LIMIT, || {
+            let is_logged = cluster.hosts[0].spec.stderr().contains(WAY_UP);
+            let info = cluster.hosts[0].info();
+            if is_logged && info.members == 2 && info.reason.is_empty() { Ok(()) } else { Err(format!("{info:?}")) }
+        });
+        cluster.hosts[0].becomes("[ephpm_kv_incr('m') > 0, ephpm_kv_degraded()]", "[true,false]");
+        poll(&format!("the host of {release} logs the way up"), LIMIT, || {
+            let log = old.spec.stderr();
+            if release != "0.3.0" || log.contains(WAY_UP) { Ok(()) } else { Err(log) }
+        });
+        assert_eq!(old.info().state, "joining");
+    }
 }
 
 #[test]
-fn sessions_locks_and_counts_work_with_a_host_of_0_3() {
-    assert_sessions_locks_and_counts_work("0.3.0");
-}
-
-#[test]
-fn sessions_locks_and_counts_work_with_a_host_of_0_4() {
-    assert_sessions_locks_and_counts_work("0.4.0");
-}
-
-fn assert_sessions_locks_and_counts_work(release: &str) {
-    let module = released_module(release);
+fn sessions_locks_and_counts_work_with_a_host_of_the_last_release() {
     let mut cluster = Cluster::with(3, |spec| {
         if spec.name == "host0" {
-            spec.env.insert(MODULE_VARIABLE.into(), module.display().to_string());
+            spec.load(&released_module(LAST_RELEASE));
         }
     });
     cluster.hosts.iter_mut().enumerate().for_each(|(index, host)| prepare(host, index == 0));
@@ -186,24 +184,10 @@ fn assert_sessions_locks_and_counts_work(release: &str) {
 }
 
 #[test]
-fn a_host_of_0_2_has_the_keys_of_every_kind_and_follows_evictions() {
-    assert_same_keys("0.2.0");
-}
-
-#[test]
-fn a_host_of_0_3_has_the_keys_of_every_kind_and_follows_evictions() {
-    assert_same_keys("0.3.0");
-}
-
-#[test]
-fn a_host_of_0_4_has_the_keys_of_every_kind_and_follows_evictions() {
-    assert_same_keys("0.4.0");
-}
-
-fn assert_same_keys(release: &str) {
+fn a_host_of_the_last_release_has_the_keys_of_every_kind_and_follows_evictions() {
     let mut cluster = Cluster::with(2, |spec| {
         if spec.name == "host0" {
-            spec.env.insert(MODULE_VARIABLE.into(), released_module(release).display().to_string());
+            spec.load(&released_module(LAST_RELEASE));
         } else {
             spec.ini.insert("memory".into(), "4M".into());
         }

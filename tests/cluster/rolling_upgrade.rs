@@ -13,6 +13,8 @@ use tempfile::TempDir;
 /// This build's protocol version and the next one.
 const PROTOCOLS: [u16; 2] = [kv_net::wire::hello::PROTOCOL, kv_net::wire::hello::PROTOCOL + 1];
 
+const LIMIT: Duration = Duration::from_secs(15);
+
 /// The protocol that a host says it speaks.
 fn protocol(host: &mut Host) -> String {
     host.run("echo ephpm_kv_info()['protocol'];")
@@ -67,7 +69,7 @@ fn a_rolling_upgrade_under_load_loses_nothing() {
 }
 
 #[test]
-fn a_live_host_two_protocols_away_is_refused_and_makes_answers_degraded() {
+fn a_live_host_two_protocols_away_is_refused_and_its_slots_make_answers_degraded() {
     let dir = TempDir::new().expect("a directory");
     let specs = specs(3, dir.path());
     let mut hosts: Vec<Host> = specs[..2].iter().map(Host::start).collect();
@@ -81,28 +83,33 @@ fn a_live_host_two_protocols_away_is_refused_and_makes_answers_degraded() {
     let mut far = specs[2].clone();
     far.env.insert("EPHPM_KV_TEST_PROTOCOL".into(), (PROTOCOLS[1] + 1).to_string());
     let mut stranger = Host::start(&far);
+    let is_refused = |host: &mut Host, text: &str| {
+        let (degraded, info) = (host.incr("meanwhile", 1).1, host.info());
+        if degraded && info.reason.contains(text) { Ok(()) } else { Err(format!("{degraded} {info:?}")) }
+    };
+    poll("the stranger says why", LIMIT, || is_refused(&mut stranger, "by one protocol at a time"));
+    assert_eq!(stranger.info().state, "joining");
+    let why = format!("host2 is live and speaks protocol {}", PROTOCOLS[1] + 1);
     for host in &mut hosts {
-        poll(&format!("{} says why", host.spec.name), Duration::from_secs(15), || {
-            stranger.call("ephpm_kv_get", &[Value::text("warm")]);
-            let (info, (_, degraded)) = (host.info(), host.incr("meanwhile", 1));
-            if degraded && info.reason.contains(&format!("host2 is live and speaks protocol {}", PROTOCOLS[1] + 1)) {
-                Ok(())
-            } else {
-                Err(format!("{degraded} {info:?}"))
-            }
-        });
+        poll("the log says why", LIMIT, || host.spec.stderr().contains(&why).then_some(()).ok_or(host.spec.stderr()));
+        assert!(!host.incr("far", 1).1, "a host without slots degrades nothing");
     }
-    let info = stranger.info();
-    assert!(info.state != "ready" && info.reason.contains("speaks protocol"), "{info:?}");
-    assert!(stranger.incr("meanwhile", 1).1, "the stranger counts for itself");
-    poll("the log says why", Duration::from_secs(15), || {
-        let logs: String = specs.iter().map(|spec| spec.stderr()).collect();
-        if logs.contains("protocol versions") { Ok(()) } else { Err(logs) }
-    });
+
+    // Without seeds, and unknown to the others, it founds a cluster of its own.
+    stranger.kill();
+    hosts.iter().for_each(Host::stop);
+    far.ini.insert("join".into(), String::new());
+    let mut stranger = Host::start(&far);
+    stranger.wait_ready(1);
+    hosts.iter().for_each(|host| host.signal(libc::SIGCONT));
+    for host in &mut hosts {
+        poll(&format!("{} says why", host.spec.name), LIMIT, || is_refused(host, &why));
+    }
+    poll("the stranger gives up its lease", LIMIT, || is_refused(&mut stranger, "speaks protocol"));
     // Kill the incompatible host, as a rollback would. Its increments cannot reach the cluster.
     stranger.kill();
     for host in &mut hosts {
-        poll(&format!("{} is whole again", host.spec.name), Duration::from_secs(15), || match host.incr("after", 1) {
+        poll(&format!("{} is whole again", host.spec.name), LIMIT, || match host.incr("after", 1) {
             (_, false) => Ok(()),
             answer => Err(format!("{answer:?} {:?}", host.info())),
         });

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use support::cluster::Cluster;
-use support::host::{MODULE_VARIABLE, Spec, released_module};
+use support::host::{Spec, oldest_peer_module};
 use support::poll;
 use support::ports::free_ports;
 use support::relay::Relay;
@@ -53,7 +53,7 @@ fn a_read_at_the_owner_moves_bytes_only_if_they_have_changed() {
     let (mut cluster, relays) = behind_relays(3, |spec| {
         spec.ini.insert("replicas".into(), "1".into());
         if spec.name == "host2" {
-            spec.env.insert(MODULE_VARIABLE.into(), released_module("0.3.0").display().to_string());
+            spec.load(&oldest_peer_module());
         }
     });
     for (owner, reader) in [(1, 0), (2, 0), (2, 1)] {

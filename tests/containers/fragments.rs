@@ -4,7 +4,7 @@ use std::path::Path;
 
 use support::cluster::specs;
 use support::fpm::need_own_namespaces;
-use support::host::{Host, MODULE_VARIABLE, Spec, released_module};
+use support::host::{Host, LAST_RELEASE, Spec, released_module};
 use tempfile::TempDir;
 
 use crate::engine::{DROP_FRAGMENTS, sh};
@@ -73,9 +73,9 @@ fn hosts_join_without_fragments_after_many_have_left_and_when_many_run_in_namesp
 fn the_released_module_and_todays_exchange_long_digests_in_namespaces() {
     let dir = TempDir::new().expect("a directory");
     let mut specs = narrow_network(HOSTS + 2, dir.path());
-    // The released hosts need fragments. The last two hosts each know one host of the other release.
+    // The last two hosts each know one host of the other release.
     for index in [0, HOSTS] {
-        specs[index].env.insert(MODULE_VARIABLE.into(), released_module("0.2.0").display().to_string());
+        specs[index].load(&released_module(LAST_RELEASE));
     }
     for (index, seed) in [(HOSTS, 1), (HOSTS + 1, 0)] {
         let join = format!("127.0.0.1:{}", specs[seed].port);

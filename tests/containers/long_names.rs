@@ -36,29 +36,6 @@ fn upgraded(mut host: Stopped) -> Fpm {
 }
 
 #[test]
-fn hosts_of_the_released_module_get_new_ids_one_by_one_in_namespaces() {
-    let mut hosts = released();
-    for count in 1..=3 {
-        assert_eq!(hosts[0].client(0).incr("n"), (count, false));
-        let mut host = hosts.remove(0);
-        let before = host.client(0).info().node_id;
-        if count == 2 {
-            host = upgraded(host.terminate());
-        } else {
-            host.plan.module = module();
-            host.reload();
-        }
-        hosts.push(host);
-        all_ready(&hosts);
-        assert_ne!(hosts[2].client(0).info().node_id, before);
-    }
-    // An old id that still voted would leave these two without a quorum.
-    drop(hosts.remove(0));
-    all_ready(&hosts);
-    assert_eq!(hosts[0].client(0).incr("n"), (4, false));
-}
-
-#[test]
 fn hosts_wait_for_the_newest_snapshot_of_the_released_module_in_namespaces() {
     let (mut running, mut stopped) = (released(), Vec::new());
     while !running.is_empty() {

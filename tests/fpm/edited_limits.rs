@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use support::fpm::client::{Client, Request};
 use support::fpm::master::{Fpm, Plan, Pool};
 use support::fpm::{becomes, ready, standalone};
-use support::host::{module, released_module};
+use support::host::{LAST_RELEASE, module, released_module};
 
 use crate::operator::kv;
 use crate::whole_request::{ANNE, BOB, from, is_banned, patient, send, start, until};
@@ -16,6 +16,9 @@ const FAKETIME: &str = "/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1";
 
 /// The test's own questions have no limit.
 const EXCLUDE: &str = "ephpm_ratelimit.exclude=127.0.0.1";
+
+const QUOTA_WITH_BANS: [&str; 4] =
+    [EXCLUDE, "ephpm_ratelimit.rules=10/month", "ephpm_ratelimit.ban=3600", "ephpm_ratelimit.ban_after=30/3600"];
 
 /// Each entry with its first value and its edit. The entries of one row are edited in one rolling reload.
 const EDITS: [&[(&str, &str, &str)]; 6] = [
@@ -115,11 +118,21 @@ fn no_edit_of_a_setting_forgets_a_count_or_a_ban() {
 }
 
 #[test]
-fn the_counts_and_bans_of_the_last_release_carry_over_in_a_mixed_cluster() {
-    let lines =
-        [EXCLUDE, "ephpm_ratelimit.rules=10/month", "ephpm_ratelimit.ban=3600", "ephpm_ratelimit.ban_after=30/3600"];
-    let mut plans = patient(3, &lines);
-    plans.iter_mut().for_each(|plan| plan.module = released_module("0.3.0"));
+fn the_counts_and_bans_of_the_released_module_0_3_carry_over() {
+    let mut host = Fpm::start(&Plan { module: released_module("0.3.0"), ..standalone().php(&QUOTA_WITH_BANS) });
+    let clients = [host.client(0)];
+    until("the ban", || is_banned(&clients[0], BOB));
+    assert_eq!(passed(&clients, &from(ANNE), 4), 4);
+    host.plan.module = module();
+    host.reload();
+    assert_eq!(passed(&clients, &from(ANNE), 9), 6);
+    assert!(is_banned(&clients[0], BOB));
+}
+
+#[test]
+fn counts_and_bans_carry_over_beside_the_released_module() {
+    let mut plans = patient(3, &QUOTA_WITH_BANS);
+    plans.iter_mut().for_each(|plan| plan.module = released_module(LAST_RELEASE));
     let (mut hosts, clients) = start(&plans);
     until("the ban", || is_banned(&clients[0], BOB));
     assert_eq!(passed(&clients, &from(ANNE), 4), 4);
@@ -134,7 +147,7 @@ fn the_counts_and_bans_of_the_last_release_carry_over_in_a_mixed_cluster() {
         assert_eq!(passed(&clients, &from(ANNE), 9), expected);
         assert!(clients.iter().all(|client| is_banned(client, BOB)));
     }
-    assert!(kv(&hosts[0], &format!("limit pool.www 13 --client {ANNE}")).contains("before 0.4.0 ignores changes"));
+    kv(&hosts[0], &format!("limit pool.www 13 --client {ANNE}"));
     until("the change", || send(&clients[1], &from(ANNE)).status == 200);
     assert_eq!(passed(&clients, &from(ANNE), 3), 0);
     clients[2].eval(&format!("ephpm_ratelimit_unblock('{ANNE}')"));

@@ -39,6 +39,7 @@ mod snapshot_files;
 mod snapshot_host;
 mod starts_nothing;
 mod stopped_server;
+mod stored;
 mod stuck_workers;
 mod typed_settings;
 mod upgrade;

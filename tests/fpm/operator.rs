@@ -6,7 +6,7 @@ use std::time::Duration;
 use support::fpm::client::Request;
 use support::fpm::master::{Fpm, Plan, Pool, php};
 use support::fpm::{becomes, need_own_namespaces, plans, proc, standalone, start_all};
-use support::host::module;
+use support::host::{LAST_RELEASE, module};
 use support::sources::root;
 use support::{poll, ports};
 
@@ -136,13 +136,13 @@ fn keys_are_found_where_each_host_has_a_part_also_over_a_leave() {
 #[test]
 fn keys_and_versions_are_found_beside_the_released_module() {
     let mut plans = plans(3);
-    plans[2].module = support::host::released_module("0.2.0");
-    // That release takes the quotes as part of the secret.
+    plans[2].module = support::host::released_module(LAST_RELEASE);
+    // The quotes are part of the key that a host encrypts with.
     let hosts = start_all(&plans.into_iter().map(|plan| plan.set("secret", "'hush'")).collect::<Vec<_>>());
     finds_counts_and_deletes(&hosts, 2);
     let members = kv(&hosts[0], "members");
     let versions: Vec<_> = members.lines().filter_map(|line| line.split_whitespace().nth(2)).collect();
-    assert_eq!(versions, ["VERSION", env!("CARGO_PKG_VERSION"), env!("CARGO_PKG_VERSION"), "0.2.0"]);
+    assert_eq!(versions, ["VERSION", env!("CARGO_PKG_VERSION"), env!("CARGO_PKG_VERSION"), LAST_RELEASE]);
 }
 
 #[test]

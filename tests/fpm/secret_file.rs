@@ -1,13 +1,14 @@
 //! A secret file with a comment, which release 0.2.0 takes for the secret.
 
 use std::fs::{self, Permissions};
+use std::iter::repeat;
 use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
 use support::fpm::client::Client;
 use support::fpm::master::{Fpm, Plan};
 use support::fpm::{becomes, plans, ready, start_all};
-use support::host::{module, released_module};
+use support::host::{LAST_RELEASE, module, released_module};
 use support::poll;
 use tempfile::NamedTempFile;
 
@@ -33,7 +34,7 @@ fn assert_stranger_stays_out(member: &Fpm) {
 
 /// Follows the steps of `docs/UPGRADING.md`.
 #[test]
-fn a_cluster_gets_rid_of_a_comment_as_its_secret_host_by_host() {
+fn a_cluster_of_the_released_module_gets_rid_of_a_comment_as_its_secret_host_by_host() {
     let released = |plan| with_file(Plan { module: released_module("0.2.0"), ..plan }, &[COMMENT, SECRET]);
     let (plans, files): (Vec<Plan>, Vec<NamedTempFile>) = plans(3).into_iter().map(released).unzip();
     let mut hosts = start_all(&plans);
@@ -58,11 +59,12 @@ fn a_cluster_gets_rid_of_a_comment_as_its_secret_host_by_host() {
         });
         assert_one_cluster(&hosts);
     }
-    for (turn, file) in files.iter().enumerate() {
+    let modules = [released_module(LAST_RELEASE), module()];
+    for (module, (turn, file)) in modules.iter().flat_map(|module| repeat(module).zip(files.iter().enumerate())) {
         // An upgraded host may have its comment on top again.
         fs::write(file.path(), [COMMENT, SECRET].join("\n")).expect("the secret");
         let mut stopped = hosts.remove(turn).terminate();
-        stopped.plan.module = module();
+        stopped.plan.module = module.clone();
         hosts.insert(turn, stopped.start());
         assert_one_cluster(&hosts);
     }

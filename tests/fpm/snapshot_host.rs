@@ -68,6 +68,8 @@ fn a_reload_from_the_released_module_keeps_everything() {
         ("0.2.0", "7", "64M", true),
         ("0.3.0", "8", "64M", false),
         ("0.3.0", "8", "128M", true),
+        ("0.4.0", "9", "64M", false),
+        ("0.4.0", "9", "128M", true),
     ] {
         let (mut host, has_all) = filled(Plan { module: released_module(release), ..standalone() }, 30_000);
         assert_eq!(host.client(0).eval("ephpm_kv_info()['layout']"), layout);
@@ -83,7 +85,7 @@ fn a_reload_from_the_released_module_keeps_everything() {
 #[test]
 fn a_reload_from_the_released_module_needs_no_snapshot() {
     let both_plans = |release| [(release, standalone()), (release, plans(1).remove(0))];
-    for (release, plan) in ["0.2.0", "0.3.0"].into_iter().flat_map(both_plans) {
+    for (release, plan) in ["0.2.0", "0.3.0", "0.4.0"].into_iter().flat_map(both_plans) {
         let (mut host, has_all) =
             filled(Plan { module: released_module(release), ..plan.set("snapshot", "off") }, 1_000);
         host.client(0).eval("ephpm_kv_set('large', implode(',', range(1, 100000)))");
@@ -96,7 +98,7 @@ fn a_reload_from_the_released_module_needs_no_snapshot() {
 
 #[test]
 fn a_reload_back_to_the_released_module_keeps_everything() {
-    for (release, layout) in [("0.2.0", 7), ("0.3.0", 8)] {
+    for (release, layout) in [("0.2.0", 7), ("0.3.0", 8), ("0.4.0", 9)] {
         let (mut host, has_all) = filled(standalone(), 1_000);
         let entries = host.client(0).eval("ephpm_kv_info()['entries']");
         host.plan.module = released_module(release);

@@ -6,7 +6,7 @@ use support::fpm::client::{Client, Request};
 use support::fpm::load::{Ledger, Load, Work};
 use support::fpm::master::{Fpm, Plan};
 use support::fpm::{becomes, metric_sum, plans, ready, settled, start_all, unix_time};
-use support::host::{module, released_module};
+use support::host::{LAST_RELEASE, module, released_module};
 use support::seed;
 
 /// Visitors with their numbers of visits, by session id. Each request goes to the next host.
@@ -48,12 +48,8 @@ fn with_sessions(plan: Plan) -> Plan {
 }
 
 /// Each host is out of the load balancer for its turn, as docs/UPGRADING.md says.
-fn assert_rolling_upgrade(release: &str, upgrade: fn(Fpm) -> Fpm) {
-    let released = |plan: Plan| {
-        // An owner of 0.2.0 can leave a session locked when it hands a slot over. That lock must end before a request does.
-        let plan = with_sessions(plan).set("session_lock_ttl", "4");
-        Plan { module: released_module(release), ..plan }
-    };
+fn assert_rolling_upgrade(upgrade: fn(Fpm) -> Fpm) {
+    let released = |plan: Plan| Plan { module: released_module(LAST_RELEASE), ..with_sessions(plan) };
     let mut hosts = start_all(&plans(3).into_iter().map(released).collect::<Vec<_>>());
     let clients: Vec<Client> = hosts.iter().map(|host| host.client(0)).collect();
     let work = Work { keys: (0..40).map(|number| format!("upgrade:{number}")).collect(), per_request: 5, seed: seed() };
@@ -70,9 +66,8 @@ fn assert_rolling_upgrade(release: &str, upgrade: fn(Fpm) -> Fpm) {
         ledger.add(loads.remove(turn).stop());
         let mut host = hosts.remove(turn);
         let version = || clients[turn].eval("phpversion('ephpm_kv')");
-        assert_eq!(version(), format!("{release:?}"));
+        assert_eq!(version(), format!("{LAST_RELEASE:?}"));
         host.plan.module = module();
-        host.plan.ini.remove("session_lock_ttl");
         let others: Vec<Client> = hosts.iter().map(|host| host.client(0)).collect();
         let host = visitors.visit_during(&others, || {
             let host = upgrade(host);
@@ -94,44 +89,25 @@ fn assert_rolling_upgrade(release: &str, upgrade: fn(Fpm) -> Fpm) {
 }
 
 #[test]
-fn restarts_from_the_released_module_0_2_fail_no_request_and_lose_no_count() {
-    assert_rolling_upgrade("0.2.0", |host| host.terminate().start());
+fn restarts_from_the_released_module_fail_no_request_and_lose_no_count() {
+    assert_rolling_upgrade(|host| host.terminate().start());
 }
 
 #[test]
-fn restarts_from_the_released_module_0_3_fail_no_request_and_lose_no_count() {
-    assert_rolling_upgrade("0.3.0", |host| host.terminate().start());
-}
-
-#[test]
-fn reloads_from_the_released_module_0_2_fail_no_request_and_lose_no_count() {
-    assert_rolling_upgrade("0.2.0", reloaded);
-}
-
-#[test]
-fn reloads_from_the_released_module_0_3_fail_no_request_and_lose_no_count() {
-    assert_rolling_upgrade("0.3.0", reloaded);
-}
-
-#[test]
-fn reloads_under_traffic_to_and_from_the_released_module_0_2_keep_every_session() {
-    assert_reloads_under_traffic("0.2.0");
-}
-
-#[test]
-fn reloads_under_traffic_to_and_from_the_released_module_0_3_keep_every_session() {
-    assert_reloads_under_traffic("0.3.0");
+fn reloads_from_the_released_module_fail_no_request_and_lose_no_count() {
+    assert_rolling_upgrade(reloaded);
 }
 
 /// The package reloads php-fpm while the host serves.
-fn assert_reloads_under_traffic(release: &str) {
+#[test]
+fn reloads_under_traffic_to_and_from_the_released_module_keep_every_session() {
     let plan = |plan| with_sessions(plan).set("snapshot", "off").set("join_wait_ms", "10000");
     let mut hosts = start_all(&plans(3).into_iter().map(plan).collect::<Vec<_>>());
     let clients: Vec<Client> = hosts.iter().map(|host| host.client(0)).collect();
     let mut visitors = Visitors::default();
     clients.iter().cycle().take(11).for_each(|client| visitors.log_in(client));
     // The last step keeps the segment, and replaces only the node.
-    for (module, timeout_ms) in [(released_module(release), "2000"), (module(), "2000"), (module(), "3000")] {
+    for (module, timeout_ms) in [(released_module(LAST_RELEASE), "2000"), (module(), "2000"), (module(), "3000")] {
         let host = &mut hosts[0];
         host.plan.module = module;
         host.plan.ini.insert("timeout_ms".into(), timeout_ms.into());
@@ -150,7 +126,7 @@ fn assert_reloads_under_traffic(release: &str) {
 
 /// Fills the cluster at the first release, and counts on in each step.
 #[test]
-fn a_cluster_of_the_first_release_takes_all_its_data_through_each_release() {
+fn a_cluster_takes_all_its_data_through_each_released_module() {
     let first = |plan: Plan| Plan { module: released_module("0.1.0"), ..plan.set("snapshot", "off") };
     let mut hosts = start_all(&plans(3).into_iter().map(first).collect::<Vec<_>>());
     let clients: Vec<Client> = hosts.iter().map(|host| host.client(0)).collect();

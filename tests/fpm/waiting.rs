@@ -84,7 +84,7 @@ fn a_change_wakes_hosts_without_a_copy() {
 #[test]
 fn a_change_wakes_a_host_beside_the_released_module() {
     let mut plans = plans(2);
-    plans[1].module = support::host::released_module("0.2.0");
+    plans[1].module = support::host::released_module(support::host::LAST_RELEASE);
     let hosts = start_all(&plans);
     all_follow(&hosts[..1], &hosts[0].client(0).keys_owned_by(&plans[1].name, "k", 1)[0]);
 }

@@ -9,7 +9,7 @@ use support::fpm::client::{Client, Request};
 use support::fpm::fcgi::Reply;
 use support::fpm::master::{Fpm, Plan, Pool};
 use support::fpm::{becomes, plans, proc, standalone, start_all};
-use support::host::released_module;
+use support::host::{LAST_RELEASE, released_module};
 use support::poll;
 use tempfile::TempDir;
 
@@ -307,9 +307,9 @@ fn a_block_needs_no_limit_and_no_copy() {
 }
 
 #[test]
-fn the_limits_hold_with_an_owner_of_the_last_release() {
+fn the_limits_hold_at_an_owner_with_the_released_module() {
     let mut plans = patient(3, &[]);
-    plans[2].module = released_module("0.2.0");
+    plans[2].module = released_module(LAST_RELEASE);
     let (_hosts, clients) = start(&plans);
     // A third of these clients' keys are on the released host.
     for address in (1..=10).map(|number| format!("192.0.2.{number}")).chain([address_owned_by(&clients[2])]) {

@@ -7,7 +7,7 @@ use kv_store::config::COPY_ALL_AUTO;
 use kv_store::zone::Zone;
 use support::fpm::master::Fpm;
 use support::fpm::{becomes, plans, ready, start_all};
-use support::host::{module, released_module};
+use support::host::{LAST_RELEASE, module, released_module};
 use support::poll;
 
 const LIMIT: Duration = Duration::from_secs(20);
@@ -74,12 +74,12 @@ fn a_reload_without_a_quorum_says_that_the_zone_stays() {
 }
 
 #[test]
-fn zones_are_shown_beside_the_released_module_and_apply_after_its_reload() {
+fn zones_apply_beside_the_released_module_and_after_its_reload() {
     let mut plans = plans(3);
     plans[0].ini.insert("zone".into(), "a".into());
-    plans[1..].iter_mut().for_each(|plan| plan.module = released_module("0.3.0"));
+    plans[1..].iter_mut().for_each(|plan| plan.module = released_module(LAST_RELEASE));
     let mut hosts = start_all(&plans);
-    assert_shown(&hosts[0], ["a", "", ""]);
+    assert_in_force(&hosts, ["a", "", ""]);
     for host in &hosts {
         becomes(&host.client(0), "array_column(ephpm_kv_hosts(), 'state')", r#"["ready","ready","ready"]"#);
     }

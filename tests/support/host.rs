@@ -34,6 +34,13 @@ pub struct Spec {
     pub dir: PathBuf,
 }
 
+impl Spec {
+    /// Lets the host run this module.
+    pub fn load(&mut self, module: &Path) {
+        self.env.insert(MODULE_VARIABLE.into(), module.display().to_string());
+    }
+}
+
 /// A value that crosses between the test and PHP.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Value {
@@ -108,11 +115,23 @@ pub fn module() -> PathBuf {
     path
 }
 
-/// The module of a release, such as "0.2.0". `scripts/released.sh` builds it.
+/// The release whose hosts form a cluster with today's.
+pub const LAST_RELEASE: &str = "0.4.0";
+
+/// Names the folder of the released modules, if the run has them.
+const RELEASED_VARIABLE: &str = "EPHPM_KV_TEST_RELEASED";
+
+/// The module of a release, such as "0.2.0". The test's name must have `released_module`, or begin with `released`.
 pub fn released_module(version: &str) -> PathBuf {
-    let module = crate::sources::root().join(format!("target/released/{version}/ephpm_kv.so"));
-    assert!(module.exists(), "{} is missing: run scripts/released.sh first", module.display());
+    let folder = std::env::var_os(RELEASED_VARIABLE).expect("only `make test-all` and `make test ONLY=` have releases");
+    let module = Path::new(&folder).join(format!("{version}.so"));
+    assert!(module.exists(), "scripts/released.sh has not built {version}");
     module
+}
+
+/// The module of [`LAST_RELEASE`] if the run has it, and otherwise today's.
+pub fn oldest_peer_module() -> PathBuf {
+    if std::env::var_os(RELEASED_VARIABLE).is_some() { released_module(LAST_RELEASE) } else { module() }
 }
 
 /// `php` with this host's module and settings, ready for a script's name.

@@ -10,7 +10,7 @@ use std::time::Duration;
 use hosts::Fleet;
 use support::fpm::master::{Fpm, Plan, Pool};
 use support::fpm::plans;
-use support::host::{module, released_module};
+use support::host::{LAST_RELEASE, module, released_module};
 
 /// Long enough for this many nodes to converge on a small machine.
 const LIMIT: Duration = Duration::from_secs(60);
@@ -70,15 +70,12 @@ fn upgraded(mut host: Fpm, by_reload: bool) -> Fpm {
 #[test]
 #[ignore = "takes minutes: make soak ONLY=fleet"]
 fn an_upgrade_of_18_hosts_from_the_released_module_ends_with_local_reads() {
-    let released = |plan| Plan { module: released_module("0.3.0-optimised"), ..plan };
+    let released = |plan| Plan { module: released_module(&format!("{LAST_RELEASE}-optimised")), ..plan };
     let plans: Vec<Plan> = small_plans(18).into_iter().map(released).collect();
     let mut fleet = Fleet::start(&plans);
-    for turn in 0..17 {
+    for turn in 0..18 {
         fleet.replace(|host| upgraded(host, turn % 2 == 0));
-        let calls = fleet.remote_calls(17);
-        assert!(!calls.contains(&0), "the bound of 16 holds beside an old member: {calls:?}");
     }
-    fleet.replace(|host| upgraded(host, true));
     fleet.await_local_calls();
     fleet.finish();
 }

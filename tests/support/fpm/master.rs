@@ -325,15 +325,19 @@ impl Fpm {
         proc::nodes(&self.plan.name)
     }
 
-    /// The host's segment, which the caller can look at even when every process is gone.
-    pub fn segment(&self) -> Arc<Segment> {
+    /// The file of the host's segment.
+    pub fn memory(&self) -> File {
         let worker = self.workers()[0];
         let descriptors = proc::descriptors(worker);
         let (number, _) = descriptors.iter().find(|(_, link)| link.contains("memfd:ephpm_kv")).expect("the segment");
-        let memory = File::options().read(true).write(true).open(format!("/proc/{worker}/fd/{number}"));
+        File::options().read(true).write(true).open(format!("/proc/{worker}/fd/{number}")).expect("the segment")
+    }
+
+    /// The host's segment, which the caller can look at even when every process is gone.
+    pub fn segment(&self) -> Arc<Segment> {
         // Use a separate lifeline, so that the test does not keep the node alive.
         let lifeline = Descriptors::create(1 << 16).expect("a pipe");
-        Segment::join(Descriptors { memory: memory.expect("the segment").into(), ..lifeline }).expect("a segment")
+        Segment::join(Descriptors { memory: self.memory().into(), ..lifeline }).expect("a segment")
     }
 
     /// Sends a signal to the master.

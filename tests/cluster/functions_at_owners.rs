@@ -1,16 +1,15 @@
-//! The functions that release 0.2.0 lacks, for keys that a host of that release owns.
+//! Strings, locks, drains, bounded increments and walks, for the keys of each owner.
 
 use support::cluster::Cluster;
-use support::host::{MODULE_VARIABLE, released_module};
+use support::host::oldest_peer_module;
 
 use crate::several_keys::scan;
 
-/// host0 runs the release.
 fn mixed(copy_all_max: &str) -> Cluster {
     Cluster::with(3, |spec| {
         spec.ini.extend([("copy_all_max".into(), copy_all_max.into()), ("replicas".into(), "1".into())]);
         if spec.name == "host0" {
-            spec.env.insert(MODULE_VARIABLE.into(), released_module("0.2.0").display().to_string());
+            spec.load(&oldest_peer_module());
         }
     })
 }
@@ -30,7 +29,7 @@ const CALLS: &[(&str, &str)] = &[
 ];
 
 #[test]
-fn strings_locks_and_drains_work_at_a_released_owner() {
+fn strings_locks_and_drains_work_at_each_owner() {
     let mut cluster = mixed("16");
     for owner in ["host0", "host1", "host2"] {
         let key = cluster.keys_owned_by(owner, "tag", 1).remove(0);
@@ -58,24 +57,22 @@ fn strings_locks_and_drains_work_at_a_released_owner() {
 }
 
 #[test]
-fn a_released_owner_decides_no_bounded_increment_but_copies_those_of_others() {
+fn each_owner_decides_and_copies_bounded_increments() {
     let mut cluster = mixed("16");
-    for (owner, answer, left) in
-        [("host0", "[false,true]", 50), ("host1", "[true,false]", 30), ("host2", "[true,false]", 30)]
-    {
+    for owner in ["host0", "host1", "host2"] {
         let key = cluster.keys_owned_by(owner, "stock", 1).remove(0);
         assert_eq!(cluster.hosts[0].incr(&key, 50), (50, false));
         for _ in 0..20 {
             let code = format!("[ephpm_kv_incr_within('{key}', -1, 0, 99) !== false, ephpm_kv_degraded()]");
-            assert_eq!(cluster.hosts[1].eval(&code), answer, "at {owner}");
+            assert_eq!(cluster.hosts[1].eval(&code), "[true,false]", "at {owner}");
         }
-        assert_eq!(cluster.hosts[1].incr(&key, 0), (left, false), "at {owner}");
-        cluster.hosts[0].becomes(&format!("(int)ephpm_kv_get('{key}')"), &left.to_string());
+        assert_eq!(cluster.hosts[1].incr(&key, 0), (30, false), "at {owner}");
+        cluster.hosts[0].becomes(&format!("(int)ephpm_kv_get('{key}')"), "30");
     }
 }
 
 #[test]
-fn walks_over_the_owners_find_all_keys_beside_a_released_host() {
+fn walks_over_the_owners_find_all_keys() {
     let mut cluster = mixed("2");
     cluster.hosts[1].run("for ($i = 0; $i < 1500; $i++) ephpm_kv_incr(\"key:$i\");");
     for host in &mut cluster.hosts {

@@ -1,17 +1,17 @@
-//! Kept values and markers in a cluster with a host of release 0.3.0, which has neither kind.
+//! Kept values and markers in a cluster.
 
 use std::time::Duration;
 
 use support::cluster::Cluster;
-use support::host::{MODULE_VARIABLE, released_module};
+use support::host::oldest_peer_module;
 use support::poll;
 
 #[test]
-fn the_released_module_holds_kept_values_and_markers_as_locks() {
+fn kept_values_and_markers_have_their_kinds_on_all_hosts() {
     let mut cluster = Cluster::with(3, |spec| {
         spec.ini.insert("replicate_ms".into(), "1000".into());
         if spec.name == "host0" {
-            spec.env.insert(MODULE_VARIABLE.into(), released_module("0.3.0").display().to_string());
+            spec.load(&oldest_peer_module());
         }
     });
     // So many calls go through the node first, and then straight to their owner.
@@ -25,14 +25,14 @@ fn the_released_module_holds_kept_values_and_markers_as_locks() {
     assert_eq!(cluster.hosts[0].run(&for_all(read)), "text!31".repeat(30));
 
     let entries = "echo json_encode(array_filter(array_map(fn($it) => $it['entries'], ephpm_kv_info()['memory'])));";
-    for (host, expected) in [(0, r#"{"locks":120}"#), (2, r#"{"locks":40,"keep":40,"markers":40}"#)] {
+    for host in [0, 2] {
         poll("all copies", Duration::from_secs(15), || {
             let found = cluster.hosts[host].run(entries);
-            if found == expected { Ok(()) } else { Err(found) }
+            if found == r#"{"keep":60,"markers":60}"# { Ok(()) } else { Err(found) }
         });
     }
 
-    // The released host cannot be asked to catch up, so the next holder of a marker reads all its keys there.
+    // The next holder of a marker reads the writes of the one before, although copies are a second late.
     let lock = cluster.keys_owned_by("host1", "lock", 1).remove(0);
     for (host, function) in [(0, "incr"), (2, "get")] {
         let each = for_all(&format!("echo ephpm_kv_{function}($k . 'b');"));
