@@ -1,6 +1,7 @@
 # make           build modules/ephpm_kv.so
 # make demo      run three web servers as one cluster and kill one of them
-# make test      run all tests (unit, phpt, real processes); ends with "N passed, N failed"
+# make test      test every guarantee (unit, phpt, simulation, real processes); ends with "N passed, N failed"
+# make test-all  the same at full size, and with other PHPs and released modules
 # make check     run lint, unit tests and phpt
 # Each target installs what it needs (Debian 12 with Rust; missing packages need root).
 
@@ -23,9 +24,10 @@ endif
 
 SOURCES := Cargo.toml Cargo.lock build.rs $(shell find src crates -path '*/tests' -prune -o -path crates/simulation -prune -o \( -name '*.rs' -o -name Cargo.toml \) -print)
 MODULE := modules/ephpm_kv.so
+DEMO_MODULE := target/demo/ephpm_kv.so
 
 .NOTPARALLEL:
-.PHONY: all setup setup-test setup-bench demo test check test-module install phpt library compat test-php php84 php85 zts chaos simulation \
+.PHONY: all setup setup-test setup-bench demo test test-all check test-module install phpt library compat test-php php84 php85 zts chaos simulation \
 	test-arm64 test-musl test-gvisor orders election \
 	fuzz sanitize bench bench-page bench-sites bench-growth bench-cluster bench-snapshot bench-keys bench-export bench-allowance bench-wait lint soak dist deb release packages clean
 
@@ -40,8 +42,11 @@ setup-test:
 $(MODULE): $(SOURCES) | setup
 	@scripts/build.sh $@
 
-demo: $(MODULE)
-	@php -n examples/demo/run.php $(CURDIR)/$(MODULE)
+$(DEMO_MODULE): $(SOURCES) | setup
+	@EPHPM_KV_UNOPTIMISED=1 scripts/build.sh $@
+
+demo: $(DEMO_MODULE)
+	@php -n examples/demo/run.php $(CURDIR)/$(DEMO_MODULE)
 
 # `make test CRATE=store` runs the tests of one folder of crates/. `CRATE=extension` runs those of src/ and php-tests/.
 # `make test ONLY=failover` runs the Rust tests whose name or module has that word.
@@ -56,8 +61,12 @@ test: setup-test
 else
 # The script installs the tests' packages while it builds the module.
 test: setup
-	@scripts/test.sh all
+	@scripts/test.sh quick
 endif
+
+# The phpt tests and the library run with the optimised module here.
+test-all: setup-test $(MODULE)
+	@scripts/test.sh all
 
 check: lint
 	@scripts/test.sh check
@@ -81,11 +90,11 @@ compat: setup-test $(if $(EPHPM_KV_SO),,$(MODULE))
 
 # Runs php-tests/ with another PHP: PHP=8.4 (needs root), PHP=8.5, or PHP=zts (a thread-safe debug build, also tested in
 # a threaded server). The first run downloads or builds that PHP.
-test-php: setup-test $(MODULE)
+test-php: setup-test $(DEMO_MODULE)
 	@scripts/other-php.sh $(subst .,,$(PHP))
 
 # Aliases of test-php.
-php84 php85 zts: setup-test $(MODULE)
+php84 php85 zts: setup-test $(DEMO_MODULE)
 	@scripts/other-php.sh $(@:php%=%)
 
 # Run php-tests/ and tests/platforms/ on another platform: arm64 under QEMU, musl with BusyBox, gVisor (needs root).
@@ -130,7 +139,7 @@ soak: setup-test
 
 setup-bench:
 	@scripts/setup.sh bench
-	@scripts/setup.sh conda && scripts/conda.sh target/conda/redis 'redis-server 8.*' && scripts/conda.sh target/conda/valkey 'valkey-server 9.*' \
+	@scripts/conda.sh target/conda/redis 'redis-server 8.*' && scripts/conda.sh target/conda/valkey 'valkey-server 9.*' \
 		|| echo 'Redis 8 and Valkey 9 could not be installed from conda-forge: their rows are left out.'
 
 # The page, then hot loops, full memory and a join. EPHPM_KV_BENCH_ONLY=regex runs only those rows of benches/bench.php.

@@ -3,8 +3,7 @@
 # ext/ calls this script, also on Alpine: it needs only a POSIX shell.
 #   PHP, PHP_CONFIG, CARGO_TARGET_DIR   for another PHP than the system's: one target directory for each
 #   CARGO_BUILD_TARGET                  for another platform
-#   LTO=off                             for tests with another PHP: the link does not optimise all crates again
-#   MODULE_OPT_LEVEL=0                  for the same tests: the extension's own crate is not optimised
+#   EPHPM_KV_UNOPTIMISED=1              for the demo and for tests: the quickest build, of a slow module
 set -eu
 cd -P "$(dirname "$0")/.."
 path=$1
@@ -12,19 +11,20 @@ shift
 # Overrides any target folder in cargo's configuration.
 export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-$PWD/target}"
 target=$CARGO_TARGET_DIR
-if [ ! -d "$target" ] && [ -d target/release ]; then
+profile=release folder=release
+[ -z "${EPHPM_KV_UNOPTIMISED:-}" ] || profile=dev folder=debug
+if [ ! -d "$target" ] && [ -d "target/$folder" ]; then
     # Reuses the main build: only crates that depend on PHP's headers compile again.
-    mkdir -p "$target/release/deps"
-    cp -a target/release/.fingerprint target/release/build "$target/release"
-    cp -a target/release/deps/lib* "$target/release/deps"
+    mkdir -p "$target/$folder/deps"
+    cp -a "target/$folder/.fingerprint" "target/$folder/build" "$target/$folder"
+    cp -a "target/$folder"/deps/lib* "$target/$folder/deps"
 fi
 # RUSTFLAGS overrides the flags in .cargo/config.toml.
 if [ "${RUSTFLAGS+set}" ]; then
-    RUSTFLAGS="$RUSTFLAGS -C embed-bitcode=yes"
     case ${CARGO_BUILD_TARGET:-$(rustc -vV)} in *-musl*) RUSTFLAGS="$RUSTFLAGS -C target-feature=-crt-static" ;; esac
 fi
-cargo rustc --release --lib --crate-type cdylib --locked "$@" -- -C lto="${LTO:-fat}" ${MODULE_OPT_LEVEL:+-C "opt-level=$MODULE_OPT_LEVEL"}
+cargo build --profile "$profile" --lib --locked "$@"
 mkdir -p "$(dirname "$path")"
 # Replaces the file by a rename, because a PHP process may have the old one mapped.
-cp "$target/${CARGO_BUILD_TARGET:-.}/release/libephpm_kv.so" "$path.new"
+cp "$target/${CARGO_BUILD_TARGET:-.}/$folder/libephpm_kv.so" "$path.new"
 mv -f "$path.new" "$path"

@@ -10,7 +10,11 @@ module=$(realpath -e "${EPHPM_KV_SO:-$(dirname "$0")/../modules/ephpm_kv.so}")
 cd -P "$(dirname "$0")/.."
 root=$PWD
 . scripts/results.sh
-declare -A commits=([0.2.0]=4ec9af8 [0.3.0]=6119ed6 [0.4.0]=9b96739a)
+declare -A commits
+while read -r version commit _; do
+    # The first release predates the promise that programs keep working.
+    [[ $version == 0.1.0 ]] || commits[$version]=$commit
+done < <(grep '^[0-9]' packaging/releases.txt)
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 # Some tests load the module as another user.

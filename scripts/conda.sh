@@ -1,14 +1,19 @@
 #!/usr/bin/env bash
-# Installs programs that Debian lacks from conda-forge, into a folder below target/.
-# Usage: conda.sh FOLDER PACKAGE...    Does nothing when they are there.
-#   target/conda/client          the program that installs them
+# Installs programs that Debian lacks from conda-forge, into the cache. Does nothing when they are there.
+# Usage: conda.sh LINK PACKAGE...    LINK, a path below target/, then leads to their folder.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-folder=$PWD/$1
+. scripts/cache.sh
+lock_cache conda
+folder=$cache/conda/${1//\//-}
+mkdir -p "$(dirname "$1")"
+[[ -L $1 ]] || rm -rf "$1"
+ln -sfn "$folder" "$1"
 shift
 # The programs embed their install path, so a copied folder needs a new install.
 [[ -f $folder/installed && $(<"$folder/installed") == "$folder: $*" ]] && exit
-client=target/conda/client
+scripts/setup.sh conda
+client=$cache/conda/client
 [[ -x $client/bin/python ]] || python3 -m venv "$client"
 "$client/bin/python" -c 'import rattler' 2>/dev/null || "$client/bin/python" -m pip install --quiet 'py-rattler>=0.20,<1' >&2
 rm -rf "$folder"

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Runs php/tests/ with PHPUnit, once with the built module and once with the polyfill, and the polyfill through php-tests/.
 # Builds nothing. Ends with "N passed, N failed".
+#   EPHPM_KV_SO   the module (default: modules/ephpm_kv.so)
 set -uo pipefail
 cd "$(dirname "$0")/.."
 report=$(mktemp)
@@ -26,7 +27,7 @@ if ! git cat-file -e '6119ed6^{commit}' 2>/dev/null; then
     skip 'the library of 0.3.0: it is not in the history (a source archive or a shallow clone)'
 fi
 
-library none -d extension="$PWD/modules/ephpm_kv.so"
+library none -d extension="${EPHPM_KV_SO:-$PWD/modules/ephpm_kv.so}"
 # These tests call only servers of their own, which have the module.
 library servers
 run_suite polyfill "$report" scripts/polyfill.sh

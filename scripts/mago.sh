@@ -4,19 +4,17 @@
 set -euo pipefail
 # Later versions need a newer Rust.
 version=1.29.0
-cache=${XDG_CACHE_HOME:-$HOME/.cache}/ephpm_kv/mago-$version
+# shellcheck source=scripts/cache.sh
+. "$(dirname "$0")/cache.sh"
+root=$cache/mago-$version
 
-if [[ ! -x $cache/bin/mago ]]; then
-    mkdir -p "$cache"
-    (
-        flock 9
-        [[ ! -x $cache/bin/mago ]] || exit 0
-        echo "Compiling Mago $version into $cache. This takes some minutes, once." >&2
-        # Optimising would take longer than all the checks that follow.
-        nice cargo install mago --version "$version" --locked --debug --root "$cache" --target-dir "$cache/target" \
-            --config profile.dev.debug=false --config profile.dev.debug-assertions=false \
-            --config profile.dev.incremental=false >&2
-        rm -rf "$cache/target"
-    ) 9>"$cache/lock"
+lock_cache mago
+if [[ ! -x $root/bin/mago ]]; then
+    echo "Compiling Mago $version into $root. This takes some minutes, once." >&2
+    # Optimising would take longer than all the checks that follow.
+    nice cargo install mago --version "$version" --locked --debug --root "$root" --target-dir "$root/target" \
+        --config profile.dev.debug=false --config profile.dev.debug-assertions=false \
+        --config profile.dev.incremental=false >&2
+    rm -rf "$root/target"
 fi
-exec "$cache/bin/mago" "$@"
+exec "$root/bin/mago" "$@" 9>&-

@@ -16,12 +16,12 @@ if [[ ${1:-} ]]; then
     exit
 fi
 
-scripts/setup.sh conda && scripts/conda.sh target/php-8.5/php 'php 8.5.*' || exit
+scripts/conda.sh target/php-8.5/php 'php 8.5.*' || exit
 . scripts/archive.sh
 . scripts/machines.sh
 package=$(ls "$PWD"/target/deb/*.deb)
 source=$(ls "$PWD"/target/dist/*.tgz)
-php85=$PWD/target/php-8.5/php/bin
+php85=$(realpath target/php-8.5/php/bin)
 
 files() { # lists all files except apt's state and runtime files
     on "$1" find / -xdev -regex '/\(root\|run\|tmp\|var/cache\|var/lib/apt\|var/log\)' -prune -o -print | sort

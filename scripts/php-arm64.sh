@@ -13,4 +13,4 @@ base=$PWD/target/php-arm64
 
 cross_rust "$base"
 cross_arm64 "$base" 8.2
-LTO=off scripts/build.sh "$base/modules/ephpm_kv.so"
+CARGO_PROFILE_RELEASE_LTO=off scripts/build.sh "$base/modules/ephpm_kv.so"

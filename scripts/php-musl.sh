@@ -13,7 +13,7 @@ base=$PWD/target/php-musl
 cross_rust "$base"
 cross_musl "$base" 8.2
 # This build tests the C library. Without optimisation it takes a fraction of the time.
-export CARGO_PROFILE_RELEASE_OPT_LEVEL=0 LTO=off
+export EPHPM_KV_UNOPTIMISED=1
 
 # The build takes a user's steps in a copy of ext/, with the programs of Alpine: BusyBox and no bash.
 rm -rf "$base/bin" "$base/source"

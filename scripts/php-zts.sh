@@ -1,18 +1,20 @@
 #!/usr/bin/env bash
-# Builds a thread-safe debug PHP from Debian's source package, and the module for it. Both are kept below
-# target/php-zts/, so that a second run only checks whether the module is up to date.
+# Builds a thread-safe debug PHP from Debian's source package, once, and the module for it.
 # Downloads from this machine's apt mirror and leaves the apt configuration unchanged.
 # Usage: php-zts.sh [--without-module]
-#   target/php-zts/php           the PHP, a link to the folder of its version
+#   target/php-zts/php           the PHP, a link into the cache
 #   target/php-zts/modules       the module
 set -euo pipefail
 cd -P "$(dirname "$0")/.."
 scripts/setup.sh zts
 . scripts/archive.sh
-root=$PWD/target/php-zts
+. scripts/cache.sh
+lock_cache php-zts
+base=$PWD/target/php-zts
+root=$cache/php-zts
 work=$root/work
 
-built() { # PHP embeds its prefix, so a copy from another target folder does not count
+built() { # PHP embeds its prefix, so a copy from another folder does not count
     [[ -x $root/php/bin/php && $("$root/php/bin/php-config" --prefix) -ef $root/php ]]
 }
 
@@ -35,7 +37,9 @@ if ! built; then
     ln -sfn "$version" "$root/php"
     rm -rf "$work"
 fi
+mkdir -p "$base"
+ln -sfn "$root/php" "$base/php"
 
 [[ ${1:-} != --without-module ]] || exit 0
-export LTO=off MODULE_OPT_LEVEL=0 PHP=$root/php/bin/php PHP_CONFIG=$root/php/bin/php-config CARGO_TARGET_DIR=$root/cargo
-scripts/build.sh "$root/modules/ephpm_kv.so"
+export EPHPM_KV_UNOPTIMISED=1 PHP=$root/php/bin/php PHP_CONFIG=$root/php/bin/php-config CARGO_TARGET_DIR=$base/cargo
+scripts/build.sh "$base/modules/ephpm_kv.so"

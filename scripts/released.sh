@@ -1,45 +1,46 @@
 #!/usr/bin/env bash
-# Builds the released modules from the history, once: target/released/VERSION/ephpm_kv.so.
-# With --optimised it also builds 0.3.0-optimised, of which many nodes fit on a small machine.
+# Builds the module of each release in packaging/releases.txt from the history, once. Prints the folder that has them as VERSION.so.
+# With --optimised it also builds the last one as VERSION-optimised.so, of which many nodes fit on a small machine.
 # Ends with status 75 if the history does not have the releases.
 set -euo pipefail
 cd -P "$(dirname "$0")/.."
-work=$PWD/target/released/work
+. scripts/cache.sh
+lock_cache released
+folder=$cache/released/php-$("${PHP_CONFIG:-php-config}" --version)
+work=$PWD/target/released
 
-build() { # build VERSION COMMIT CRATE...: these crates of its workspace are not optimised
-    local dir=target/released/$1 built crate unoptimised=() today=${CARGO_TARGET_DIR:-target}/release
-    built="$2 for PHP $("${PHP_CONFIG:-php-config}" --version)"
-    if [[ -f $dir/ephpm_kv.so && -f $dir/built && $(<"$dir/built") == "$built" ]]; then
-        return
-    fi
+build() { # build NAME COMMIT LEVEL: the level of optimisation of the release's own crates
+    local setting options=() today=${CARGO_TARGET_DIR:-target}/debug
+    [[ ! -f $folder/$1.so ]] || return 0
     if [[ ! -e .git ]] || ! git cat-file -e "$2^{commit}" 2>/dev/null; then
         echo "released: commit $2 is not in the history (a source archive or a shallow clone)" >&2
         exit 75
     fi
     # Uses a separate target folder, because all versions give their library the same name.
     if [[ ! -d $work/target && -d $today/deps ]]; then
-        mkdir -p "$work/target/release/deps"
-        cp -a "$today"/{.fingerprint,build} "$work/target/release"
-        find "$today/deps" -name 'lib*' ! -name 'libephpm_kv*' ! -name 'libkv_*' -exec cp -a -t "$work/target/release/deps" {} +
+        mkdir -p "$work/target/debug/deps"
+        cp -a "$today"/{.fingerprint,build} "$work/target/debug"
+        find "$today/deps" -name 'lib*' ! -name 'libephpm_kv*' ! -name 'libkv_*' -exec cp -a -t "$work/target/debug/deps" {} +
     fi
-    mkdir -p "$work/$1" "$dir"
+    mkdir -p "$work/$1" "$folder"
     git archive "$2" | tar -x -C "$work/$1"
-    # The current flags and profile let cargo reuse the dependencies. Most tests need no optimised module.
-    for crate in "${@:3}"; do
-        unoptimised+=(--config "profile.release.package.$crate.opt-level=0")
+    # Today's tests build their dependencies like this, so cargo reuses them.
+    for setting in "opt-level=$3" debug=false debug-assertions=false overflow-checks=false incremental=false 'lto="off"' \
+        'package."*".opt-level=1' package.zstd-sys.opt-level=0; do
+        options+=(--config "profile.dev.$setting")
     done
-    CARGO_TARGET_DIR=$work/target cargo rustc --manifest-path "$work/$1/Cargo.toml" --release --lib --crate-type cdylib --locked \
-        --config 'profile.release.lto="off"' "${unoptimised[@]}"
-    cp "$work/target/release/libephpm_kv.so" "$dir/ephpm_kv.so"
-    echo "$built" >"$dir/built"
+    CARGO_TARGET_DIR=$work/target cargo build --manifest-path "$work/$1/Cargo.toml" --lib --locked "${options[@]}"
+    cp "$work/target/debug/libephpm_kv.so" "$folder/new"
+    mv "$folder/new" "$folder/$1.so"
 }
 
 rm -rf "$work"
-build 0.1.0 4a695ef ephpm_kv
-build 0.2.0 4ec9af8 ephpm_kv
-build 0.3.0 6119ed6 ephpm_kv kv_net kv_node kv_request_limits kv_store
-build 0.4.0 9b96739a ephpm_kv kv_net kv_node kv_request_limits kv_store
+while read -r -u 3 version commit _; do
+    build "$version" "$commit" 0
+    last=("$version-optimised" "$commit")
+done 3< <(grep '^[0-9]' packaging/releases.txt)
 if [[ ${1:-} == --optimised ]]; then
-    build 0.3.0-optimised 6119ed6 ephpm_kv kv_request_limits
+    build "${last[@]}" 2
 fi
 rm -rf "$work"
+echo "$folder"

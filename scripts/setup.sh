@@ -101,8 +101,7 @@ test)
     want iproute2 has ip
     # unshare: php-fpm as the first process of a container, and processes of other namespaces.
     want util-linux has unshare
-    conda
-    zts
+    build
     # php/ is tested against the frameworks' own code.
     want phpunit has phpunit
     want composer has composer

@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
 # Runs tests and ends with one line "N passed, N failed", and ", N skipped" if this machine cannot run some.
-# Usage: test.sh all|crate NAME|only WORD|check|module|simulation|election|chaos|soak [WORD]
+# Usage: test.sh quick|all|crate NAME|only WORD|check|module|simulation|election|chaos|soak [WORD]
 # Fails if a test fails, a suite cannot start or no test runs.
-#   target/testing-modules/ephpm_kv.so   the module for the Rust tests, with assertions and fault injection
-#   target/released/VERSION/ephpm_kv.so  the released modules, for a cluster of two versions
+#   target/testing-modules/ephpm_kv.so   the module of the tests, with assertions and fault injection
 #   target/tests/NAME.log                the output of a background suite
+#   target/tests/costs.txt               the processor time of each Rust test, in milliseconds (as root)
 set -uo pipefail
 cd -P "$(dirname "$0")/.."
 # Overrides any target folder in cargo's configuration.
@@ -16,9 +16,8 @@ trap 'kill $(jobs -p) 2>/dev/null; rm -rf "$work"' EXIT
 # The servers of the tests write their snapshots here.
 export STATE_DIRECTORY=$work/state
 
-# Dependencies are compiled once, for the module and for the tests.
-profile=(--config .config/cargo-tests.toml --release)
-everything=("${profile[@]}" --locked --workspace --exclude kv_benches --features testing --lib --tests)
+wrapper=(--config "build.rustc-workspace-wrapper='$PWD/scripts/rustc-for-tests.sh'")
+packages=(--locked --workspace --exclude kv_benches --features testing)
 
 nextest() { # runs the installed nextest, or else conda-forge's
     if cargo nextest --version >/dev/null 2>&1; then
@@ -30,21 +29,21 @@ nextest() { # runs the installed nextest, or else conda-forge's
 
 # Builds tests with these options of cargo, and sets `built`. With it nextest runs them without cargo, which may be busy.
 list_tests() {
-    nextest list "$@" --list-type binaries-only --message-format json >"$work/binaries.json" || exit
+    nextest list "${wrapper[@]}" "$@" --list-type binaries-only --message-format json >"$work/binaries.json" || exit
     cargo metadata --locked --format-version 1 >"$work/metadata.json" || exit
     built=(--binaries-metadata "$work/binaries.json" --cargo-metadata "$work/metadata.json")
 }
 
 build() { # builds all Rust tests and their module
-    cargo build "${everything[@]}" || exit
+    cargo build "${wrapper[@]}" --profile test "${packages[@]}" --lib --tests || exit
     mkdir -p target/testing-modules
-    cp "$CARGO_TARGET_DIR/release/libephpm_kv.so" target/testing-modules/new
+    cp "$CARGO_TARGET_DIR/debug/libephpm_kv.so" target/testing-modules/new
     mv -f target/testing-modules/{new,ephpm_kv.so}
     # Some tests load the module as another user, which may lack access to the repository.
     chmod 755 "$work"
     cp target/testing-modules/ephpm_kv.so "$work"
     export EPHPM_KV_TEST_MODULE=$work/ephpm_kv.so
-    list_tests "${everything[@]}"
+    list_tests "${packages[@]}" --lib --tests
 }
 
 # The tests that this machine cannot run, and nextest's profile.
@@ -55,17 +54,28 @@ use_namespaces() { # gives each test its own network and PID namespaces, so that
     if ((EUID == 0)) && scripts/alone.sh true 2>/dev/null; then
         export "CARGO_TARGET_$(rustc -vV | sed -n 's/^host: //p' | tr a-z- A-Z_)_RUNNER=$PWD/scripts/alone.sh"
         own=(--profile alone)
+        mkdir -p "$logs"
+        export EPHPM_KV_TEST_COSTS=$PWD/$logs/costs.txt
+        : >"$EPHPM_KV_TEST_COSTS"
     else
         impossible+=' + test(/_in_namespaces$/)'
     fi
 }
+# These tests load a released module.
+with_releases='test(/^released::|released_module/)'
 build_released() { # build_released [OPTION]
-    scripts/released.sh "$@"
+    local folder
+    folder=$(scripts/released.sh "$@")
     case $? in
-    0) ;;
-    75) impossible+=' + test(/^released::|the_released_module/)' ;;
+    0) cp -r "$folder" "$work/released" && export EPHPM_KV_TEST_RELEASED=$work/released ;;
+    75) impossible+=" + $with_releases" ;;
     *) exit 1 ;;
     esac
+}
+
+names() { # names FILTER: prints the built tests that the filter picks
+    nextest list "${built[@]}" -E "$1" --message-format json 2>/dev/null |
+        grep -oE '"[a-z0-9_:]+":\{[^{}]*"filter-match":\{"status":"matches"' | cut -d '"' -f 2
 }
 
 rust() { # rust FILTER NEXTEST-OPTION...: runs the built tests that the filter picks, and names those that it skips
@@ -73,8 +83,7 @@ rust() { # rust FILTER NEXTEST-OPTION...: runs the built tests that the filter p
     shift
     while read -r name; do
         skip "$name"
-    done < <(nextest list "${built[@]}" -E "($filter) & ($impossible)" --message-format json 2>/dev/null |
-        grep -oE '"[a-z0-9_:]+":\{[^{}]*"filter-match":\{"status":"matches"' | cut -d '"' -f 2)
+    done < <(names "($filter) & ($impossible)")
     nextest run "${built[@]}" -E "($filter) - ($impossible)" "$@" 2>&1 | tee "$work/log"
     add_log nextest "${PIPESTATUS[0]}" "$work/log"
 }
@@ -107,92 +116,109 @@ finish() {
     add_log "$1" "$status" "$logs/$1.log"
 }
 
-quickly() { # quickly CARGO-OPTION...: runs tests, by default in the dev profile, which compiles incrementally
+quickly() { # quickly CARGO-OPTION...: builds and runs only those tests
     list_tests --locked "$@"
     rust 'all()'
 }
-quickly_with_phpt() {
-    cargo build --locked || exit
-    cp "$CARGO_TARGET_DIR/debug/libephpm_kv.so" "$work/ephpm_kv.so"
+quickly_with_phpt() { # quickly_with_phpt FILTER
+    build
     PHPT_MODULES=$work beside phpt scripts/phpt.sh
-    quickly "$@"
+    rust "$1"
     finish phpt
 }
 
 others=(84 85 zts)
-each_other_php() { # each_other_php [OPTION]: runs scripts/php-NAME.sh. A failure shows again in the suite of that PHP.
+build_for_other_phps() { # a failure shows again in the suite of that PHP
     local name
+    # The modules of the other PHPs reuse this build.
+    make --no-print-directory target/demo/ephpm_kv.so
     for name in "${others[@]}"; do
-        scripts/php-"$name".sh "$@"
+        scripts/php-"$name".sh
     done
     true
 }
-install_tools() {
-    scripts/setup.sh test && each_other_php --without-module
-}
 
-case "${1:-all}" in
-all)
-    beside tools install_tools
-    make --no-print-directory modules/ephpm_kv.so || exit
-    build
-    build_released
-    await tools
+# Most tests wait for timers. The steps that only compute get the processor time that those leave.
+computing='package(kv_simulation) + binary(fuzz)'
+run_rust() { # run_rust FILTER: the tests that only compute go on as the suite `simulation`
     use_namespaces
-    # Most tests wait for timers. The steps that only compute get the processor time that those leave.
-    computing='package(kv_simulation) + binary(fuzz)'
-    beside modules niced 10 each_other_php
     beside simulation niced 19 nextest run "${built[@]}" --profile computing -E "$computing"
-    rust "not ($computing)" "${own[@]}"
-    await modules
-    for name in "${others[@]}"; do
-        beside "php-$name" scripts/other-php.sh "$name"
-    done
-    beside phpt scripts/phpt.sh
-    beside library scripts/library.sh
-    for name in phpt library "${others[@]/#/php-}" simulation; do
+    rust "($1) - ($computing)" "${own[@]}"
+}
+start_php_suites() { # start_php_suites FOLDER: with the module in that folder
+    PHPT_MODULES=$1 beside phpt scripts/phpt.sh
+    EPHPM_KV_SO=$1/ephpm_kv.so beside library scripts/library.sh
+}
+finish_all() { # finish_all NAME...
+    local name
+    for name; do
         finish "$name"
     done
     # A reader of a long log begins at its end.
-    for name in phpt library "${others[@]/#/php-}"; do
-        grep -E -A 8 '^([a-z]+: )?(--- .*\.diff$|FAILED |[0-9]+\) )' "$logs/$name.log" | cut -c 1-300 | sed "s/^/failed in $name: /"
+    for name; do
+        grep -E -A 8 '^([a-z]+: )?(--- .*\.diff$|FAIL(ED)? |BORK |[0-9]+\) )' "$logs/$name.log" | cut -c 1-300 | sed "s/^/failed in $name: /"
     done
+}
+
+case "${1:-quick}" in
+quick)
+    beside tools scripts/setup.sh test
+    build
+    await tools
+    run_rust "not $with_releases"
+    start_php_suites "$work"
+    finish_all phpt library simulation
+    ;;
+all)
+    export EPHPM_KV_TEST_FULL=1
+    build
+    build_released
+    beside modules niced 10 build_for_other_phps
+    run_rust 'all()'
+    await modules
+    start_php_suites "$PWD/modules"
+    finish_all phpt library
+    beside dependencies scripts/dependencies.sh
+    for name in "${others[@]}"; do
+        beside "php-$name" scripts/other-php.sh "$name"
+    done
+    finish_all "${others[@]/#/php-}" dependencies simulation
     ;;
 crate)
     case $2 in
-    extension) quickly_with_phpt --package ephpm_kv ;;
-    simulation) quickly "${profile[@]}" --package kv_simulation ;;
+    extension) quickly_with_phpt 'package(ephpm_kv)' ;;
     *) quickly --package "kv_$2" ;;
     esac
     ;;
 only)
     build
-    build_released
-    use_namespaces
     # nextest refuses a filter that names no test program.
     filter="test(~$2)"
     if [ -f "tests/$2/main.rs" ] || [ -f "tests/$2.rs" ] || [ -d "crates/$2" ]; then
         filter+=" + binary_id(/$2/)"
     fi
+    [[ -z $(names "($filter) & $with_releases") ]] || build_released
+    use_namespaces
     rust "$filter" "${own[@]}"
     ;;
 check)
     # The simulation takes longer than all the rest.
-    quickly_with_phpt --workspace --exclude kv_simulation --exclude kv_tests --exclude kv_benches --lib
+    quickly_with_phpt 'kind(lib) + kind(cdylib) - package(kv_simulation)'
     ;;
 module)
     build
     exit
     ;;
 simulation)
-    list_tests "${profile[@]}" --locked --package kv_simulation ${EPHPM_KV_SIM_FEW_SLOTS:+--features few-slots}
+    list_tests --cargo-profile simulation --locked --package kv_simulation ${EPHPM_KV_SIM_FEW_SLOTS:+--features few-slots}
     rust "test(~${EPHPM_KV_SIM_TEST:-whatever_breaks_the_sums_are_exact})" --profile endless --no-capture --run-ignored all
     ;;
 election)
-    list_tests "${profile[@]}" --locked --package kv_simulation --test model
+    list_tests --cargo-profile simulation --locked --package kv_simulation --test model
     rust 'all()' --profile endless --no-capture --run-ignored all
     ;;
 chaos)
+    export EPHPM_KV_TEST_FULL=1
     build
     export EPHPM_KV_CHAOS_ROUNDS=${EPHPM_KV_CHAOS_ROUNDS:-3}
     rust 'binary(chaos)' --no-capture --run-ignored only
@@ -215,7 +241,7 @@ soak)
     rust "($long) & test(/${2:-.}/)" --no-capture --run-ignored only
     ;;
 *)
-    echo "usage: $0 all|crate NAME|only WORD|check|module|simulation|election|chaos|soak [WORD]" >&2
+    echo "usage: $0 quick|all|crate NAME|only WORD|check|module|simulation|election|chaos|soak [WORD]" >&2
     exit 2
     ;;
 esac

@@ -5,7 +5,7 @@ cd -P "$(dirname "$0")/.."
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 mkdir -p "$work"/{benches,scripts,php-tests,php/{bin,src,tests}}
-cp -r --parents scripts/{lint-scripts.sh,mago.sh,setup.sh} php/stubs Cargo.toml {phpcs.xml,mago.toml} "$work"
+cp -r --parents scripts/{cache.sh,lint-scripts.sh,mago.sh,setup.sh} php/stubs Cargo.toml {phpcs.xml,mago.toml} "$work"
 cd "$work"
 find . -type f -printf '%P\n' >scripts/lint-exempt.txt
 # The planted files use no framework, and reading those takes the most time.

@@ -11,7 +11,10 @@ pub mod load;
 pub mod ports;
 pub mod relay;
 mod script;
+mod size;
 pub mod sources;
+
+pub use size::size;
 
 use std::time::{Duration, Instant};
 
