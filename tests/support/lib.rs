@@ -18,6 +18,19 @@ pub use size::size;
 
 use std::time::{Duration, Instant};
 
+/// The deadline of every wait for a condition. Only a failing test reaches it, even on a slow and busy machine.
+pub const PATIENCE: Duration = Duration::from_secs(60);
+
+/// Prints a time that only real processes can show. Asserts its bound only under `make bench-times`, which sets
+/// `EPHPM_KV_TEST_TIMES` and runs one test at a time on an idle machine.
+#[track_caller]
+pub fn assert_in_time(what: &str, took: Duration, bound: Duration) {
+    println!("{what}: {took:?} (bound: {bound:?})");
+    if std::env::var_os("EPHPM_KV_TEST_TIMES").is_some() {
+        assert!(took <= bound, "{what}: {took:?} is more than {bound:?}");
+    }
+}
+
 /// The number in an environment variable, or the default.
 pub fn number(name: &str, default: u64) -> u64 {
     match std::env::var(name) {
