@@ -17,8 +17,8 @@ use tokio::time::Instant;
 
 use crate::busy::until_free;
 use crate::peers::Peers;
-use crate::replicator::scope::SlotSet;
-use crate::replicator::{BATCH_BYTES_MAX, ranges_of, weight};
+use crate::replicator::{BATCH_BYTES_MAX, weight};
+use crate::slots::SlotSet;
 
 /// Most shares in one request.
 const SHARES_MAX: usize = 512;
@@ -94,11 +94,11 @@ impl HintedHandoff {
     }
 
     /// Delivers the shares in `slots`, which this host has lost without a handover.
-    pub fn take_slots(self: &Arc<Self>, slots: &[u16]) {
+    pub fn take_slots(self: &Arc<Self>, slots: SlotSet) {
         if slots.is_empty() {
             return;
         }
-        let (handoff, slots) = (self.clone(), SlotSet::of(&ranges_of(slots)));
+        let handoff = self.clone();
         self.inner.lock().walks += 1;
         tokio::spawn(async move {
             let is_lost = |key: Key<'_>| slots.contains(placement::slot(key.name)).then_some(0);

@@ -21,6 +21,7 @@ mod peers;
 mod replicator;
 mod router;
 pub mod session;
+mod slots;
 #[cfg(test)]
 mod tests;
 pub mod turn;

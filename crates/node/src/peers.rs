@@ -17,7 +17,7 @@ use kv_store::error::{CallResult, Cause};
 use kv_store::reason::Reason;
 use kv_store::record::{KeyBuf, KeyState, Term};
 use kv_store::segment::Segment;
-use kv_store::segment::table::{MEMBERS_MAX, MemberCell, Owner, SLOTS, Table};
+use kv_store::segment::table::{MEMBERS_MAX, MemberCell, Owner, Table};
 use kv_store::zone::Zone;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, mpsc};
@@ -25,6 +25,7 @@ use tokio::time::Instant;
 
 use crate::health::Health;
 use crate::lease::{LEASE_MS, Lease};
+use crate::slots::{Owners, SlotSet};
 
 /// Consecutive timeouts that open a member's circuit breaker.
 const TIMEOUTS_TO_OPEN: u32 = 3;
@@ -66,6 +67,8 @@ pub struct Peers {
     clock: Clock,
     inner: Mutex<PeersState>,
     lease: Mutex<Lease>,
+    /// See [`Self::owners`].
+    owners: Mutex<Arc<Owners>>,
     health: Mutex<Health>,
     /// Another member reports that a member is away. This node may never have seen that one.
     others_miss: AtomicBool,
@@ -113,6 +116,7 @@ impl Peers {
         events: mpsc::UnboundedSender<(String, PeerEvent)>,
     ) -> Self {
         Self {
+            owners: Mutex::new(Arc::new(Owners::read(segment.table()))),
             segment,
             dialer,
             events,
@@ -139,6 +143,48 @@ impl Peers {
     #[inline]
     pub fn table(&self) -> &Table {
         self.segment.table()
+    }
+
+    /// The owners and terms in the table. It reads them again only after a change.
+    pub fn owners(&self) -> Arc<Owners> {
+        let mut owners = self.owners.lock();
+        if !owners.is_current(self.table()) {
+            *owners = Arc::new(Owners::read(self.table()));
+        }
+        owners.clone()
+    }
+
+    /// The slots that this node owns and has not frozen.
+    pub fn owned(&self) -> SlotSet {
+        self.owners().slots(|owner, _| self.table().is_self(owner))
+    }
+
+    /// The slots that this node owns or is handing over.
+    pub fn held(&self) -> SlotSet {
+        self.owners().slots(|owner, _| self.table().is_held(owner))
+    }
+
+    /// Whether this node owns any slot, or is handing one over.
+    pub fn holds_any(&self) -> bool {
+        self.owners().any(|owner| self.table().is_held(owner))
+    }
+
+    /// Whether every slot has an owner in the view.
+    pub fn are_all_slots_owned(&self) -> bool {
+        !self.owners().any(|owner| !self.table().is_present(owner))
+    }
+
+    /// Gives `slots` to `owner`. They keep their terms.
+    pub fn assign(&self, slots: &SlotSet, owner: Owner) {
+        slots.iter().for_each(|slot| self.table().set_owner(slot, owner, self.table().term(slot)));
+    }
+
+    /// Leaves the slots that the member at `index` owns in a term up to `term` without an owner. Returns whether there
+    /// were any.
+    fn disown(&self, index: u16, term: Term) -> bool {
+        let slots = self.owners().slots(|owner, known| owner == Owner::Member(index) && known <= term);
+        self.assign(&slots, Owner::Nobody);
+        !slots.is_empty()
     }
 
     /// The current view.
@@ -203,7 +249,7 @@ impl Peers {
     pub fn set_released(&self, terms: BTreeMap<String, Term>) {
         for (index, term) in terms.iter().filter_map(|(node_id, term)| Some((self.index_of(node_id)?, *term))) {
             self.lease().hidden.forget(index);
-            if self.table().disown(index, term) {
+            if self.disown(index, term) {
                 self.changed.notify_waiters();
             }
         }
@@ -297,8 +343,7 @@ impl Peers {
                 continue;
             }
             let was_hidden = self.lease().hidden.forget(index);
-            if (self.table().disown(index, Term::from_bits(u64::MAX)) || was_hidden) && !self.has_left(node_id, before)
-            {
+            if (self.disown(index, Term::from_bits(u64::MAX)) || was_hidden) && !self.has_left(node_id, before) {
                 self.lease().lose_track_of(node_id.clone(), before, now_ms);
             }
         }
@@ -569,31 +614,21 @@ impl Peers {
         }
     }
 
-    /// Publishes the member at `index` as the owner of `slot` if `term` is higher than the known one, or equal while
-    /// the slot has no owner. Returns whether it did.
-    pub fn learn_owner(&self, slot: u16, index: u16, term: Term) -> bool {
-        let table = self.table();
-        let known = table.term(slot);
-        if term < known || term == known && table.owner(slot) != Owner::Nobody {
-            return false;
+    /// Publishes the member at `index` as the owner of `slots`, which have one owner and one term so far. `term` must be
+    /// higher than that, or equal while the slots have no owner. Returns whether it was.
+    pub fn learn_owner(&self, slots: &SlotSet, index: u16, term: Term) -> bool {
+        let Some((before, known)) = slots.iter().next().map(|slot| self.table().ownership(slot)) else { return false };
+        let is_news = term > known || term == known && before == Owner::Nobody;
+        if is_news {
+            self.replace_owner(slots, before, index, term);
         }
-        self.replace_owner(slot, index, term);
-        true
+        is_news
     }
 
-    /// Publishes an owner of `slot` that may be provisional, and remembers the owner that it hides.
-    pub fn replace_owner(&self, slot: u16, index: u16, term: Term) {
-        let before = self.other_owner(slot).filter(|before| *before != index);
-        self.lease().hidden.replace(slot, before);
-        self.table().set_owner(slot, Owner::Member(index), term);
-    }
-
-    /// The index of the owner of `slot` in the table, unless that is this node.
-    pub fn other_owner(&self, slot: u16) -> Option<u16> {
-        match self.table().owner(slot) {
-            Owner::Member(index) if !self.table().owns(slot) => Some(index),
-            _ => None,
-        }
+    /// Publishes an owner that may be provisional, and remembers the owner that the slots had `before`.
+    pub fn replace_owner(&self, slots: &SlotSet, before: Owner, index: u16, term: Term) {
+        self.lease().hidden.replace(slots, self.table().other(before).filter(|before| *before != index));
+        slots.iter().for_each(|slot| self.table().set_owner(slot, Owner::Member(index), term));
     }
 
     /// Notes the term of a received copy. Its owner may end before this node gets the announcement of that term.
@@ -607,18 +642,16 @@ impl Peers {
 
     /// The highest term that an announcement or a copy has shown for any slot; 0 if none of `slots` has had an owner. All
     /// slots count, because a handover behind a partition can give one slot the term of another.
-    pub fn highest_term(&self, slots: &[u16]) -> Term {
-        let inner = self.inner.lock();
-        let term = |slot: u16| self.table().term(slot).max(inner.copy_terms.get(&slot).copied().unwrap_or(Term::NONE));
-        if slots.iter().all(|slot| term(*slot) == Term::NONE) {
-            Term::NONE
-        } else {
-            (0..SLOTS as u16).map(term).max().unwrap_or(Term::NONE)
-        }
+    pub fn highest_term(&self, slots: &SlotSet) -> Term {
+        let owners = self.owners();
+        let copy_terms = &self.inner.lock().copy_terms;
+        let has_had_owner = owners.iter().any(|(_, term, all)| term != Term::NONE && all.overlaps(slots))
+            || copy_terms.keys().any(|slot| slots.contains(*slot));
+        if has_had_owner { copy_terms.values().copied().fold(owners.highest_term(), Term::max) } else { Term::NONE }
     }
 
     /// The slots in which copies on this host outrank the owner's writes. Their owner must claim them again.
-    pub fn outranked_slots(&self) -> BTreeSet<u16> {
+    pub fn outranked_slots(&self) -> SlotSet {
         let mut inner = self.inner.lock();
         inner.copy_terms.retain(|slot, term| *term > self.table().term(*slot));
         inner.copy_terms.keys().copied().collect()

@@ -16,7 +16,7 @@ pub fn gossip(others: &str) -> GossipState {
         phase: Phase::Ready,
         live: true,
         numbers: Arc::default(),
-        vote: Some(Arc::default()),
+        vote: Arc::default(),
     };
     GossipState { peers: others.chars().map(peer).collect(), ..GossipState::default() }
 }

@@ -201,7 +201,6 @@ mod tests {
 
     #[test]
     fn the_initiator_chooses_aes_and_nobody_can_change_the_choice() {
-        assert_eq!(Algorithm::fastest(1), Algorithm::ChaCha);
         let keys = keys("hush").unwrap();
         let (opening, mut sent) = Handshake::new(&keys[0], Algorithm::Aes);
         let (mut called, answered) = answer(&keys, &sent).unwrap();

@@ -6,14 +6,15 @@ use std::collections::BTreeMap;
 use kv_store::record::Term;
 
 use super::FENCE_MS;
+use crate::slots::{Owners, SlotSet};
 
-/// By claimant: when this node agreed to its last claim, and the term that each slot had then.
+/// By claimant: when this node agreed to its last claim, and its slots by the term that they had then.
 #[derive(Debug, Default)]
-pub struct AgreedClaims(BTreeMap<String, (u64, BTreeMap<u16, Term>)>);
+pub struct AgreedClaims(BTreeMap<String, (u64, BTreeMap<Term, SlotSet>)>);
 
 impl AgreedClaims {
     /// Records a claim, and forgets those that are too old for a takeover.
-    pub fn record(&mut self, claimant: &str, terms: BTreeMap<u16, Term>, now_ms: u64) {
+    pub fn record(&mut self, claimant: &str, terms: BTreeMap<Term, SlotSet>, now_ms: u64) {
         self.0.retain(|_, (at_ms, _)| now_ms < *at_ms + FENCE_MS);
         self.0.insert(claimant.to_owned(), (now_ms, terms));
     }
@@ -24,16 +25,15 @@ impl AgreedClaims {
         Some(std::mem::replace(at_ms, now_ms))
     }
 
-    /// Ends the claim of the `slots` that `claimant` announces in `term`. Each comes with its term in the table. Returns
-    /// whether one of those has changed since the claim.
-    pub fn end(&mut self, claimant: &str, term: Term, slots: impl Iterator<Item = (u16, Term)>) -> bool {
+    /// Ends the claim of the `slots` that `claimant` announces in `term`. Returns whether the term of one of them in the
+    /// table has changed since the claim.
+    pub fn end(&mut self, claimant: &str, term: Term, slots: &SlotSet, table: &Owners) -> bool {
         let Some((_, terms)) = self.0.get_mut(claimant) else { return false };
         let mut has_changed = false;
-        for (slot, present) in slots {
-            // An owner that claims its slot again may still announce the old term.
-            if terms.get(&slot).is_some_and(|before| *before < term) {
-                has_changed |= terms.remove(&slot) != Some(present);
-            }
+        // An owner that claims its slot again may still announce the old term.
+        for (before, claimed) in terms.range_mut(..term) {
+            has_changed |= claimed.and(slots).overlaps(&table.slots(|_, present| present != *before));
+            claimed.remove(slots);
         }
         has_changed
     }

@@ -6,8 +6,8 @@ use kv_store::record::{KeyBuf, Term};
 
 use super::Ownership;
 use crate::busy::until_free;
-use crate::replicator::scope::SlotSet;
-use crate::replicator::{BATCH_BYTES_MAX, Overdue, ranges_of};
+use crate::replicator::{BATCH_BYTES_MAX, Overdue};
+use crate::slots::SlotSet;
 
 /// Keys in one request to the peers. Even the longest keys fit into a frame.
 const KEYS_PER_PAGE: usize = 768;
@@ -29,14 +29,13 @@ impl Ownership {
     /// Adopts the keys of newly taken slots. This host's shares in them need no handoff any more, and each
     /// peer gets the states that it lacks. The keys get `term` only if this host `is_sure` that it has their
     /// newest state.
-    pub(super) async fn adopt_keys(&self, slots: &[u16], term: Term, is_sure: bool) {
-        self.inner.lock().resending.extend(slots);
-        let wanted = SlotSet::of(&ranges_of(slots));
+    pub(super) async fn adopt_keys(&self, slots: &SlotSet, term: Term, is_sure: bool) {
+        self.inner.lock().resending.add(slots);
         let mut adoption = Adoption { term, is_sure, overdue: Overdue::default(), unsent_bytes: 0 };
         let mut keys = Vec::new();
         let mut cursor = Some(0);
         while let Some(from) = cursor {
-            let (found, next) = until_free(|| self.store.keys_in(from, &|slot| wanted.contains(slot))).await;
+            let (found, next) = until_free(|| self.store.keys_in(from, &|slot| slots.contains(slot))).await;
             keys.extend(found);
             cursor = next;
             let enough = if next.is_some() { KEYS_PER_PAGE } else { 1 };
@@ -46,8 +45,7 @@ impl Ownership {
             }
             self.replicator.give_way().await;
         }
-        let mut inner = self.inner.lock();
-        slots.iter().for_each(|slot| _ = inner.resending.remove(slot));
+        self.inner.lock().resending.remove(slots);
     }
 
     /// Whether this node has taken slots, and a peer may still lack some of their keys.

@@ -8,11 +8,11 @@ use kv_net::cluster::View;
 use kv_net::dataplane::Peer;
 use kv_net::wire::message::{Request, Response, SlotRange};
 use kv_store::record::Term;
-use kv_store::segment::table::{Owner, SLOTS};
+use kv_store::segment::table::Owner;
 use tokio::time::Instant;
 
 use super::{IDLE_SCAN_EVERY, Ownership};
-use crate::replicator::{ranges_of, slots_of};
+use crate::slots::SlotSet;
 
 /// Timeout of an announcement.
 pub(super) const ANNOUNCE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -24,19 +24,19 @@ const REMIND_EVERY: Duration = Duration::from_millis(200);
 const MISPLACED_MAX: Duration = Duration::from_millis(1_500);
 
 impl Ownership {
-    pub(super) fn announcement(&self, slots: Vec<SlotRange>, term: Term) -> Request {
-        let provisional = slots.iter().flat_map(slots_of).any(|slot| self.provisional().contains(slot));
-        Request::Announce { slots, term, provisional }
+    pub(super) fn announcement(&self, slots: &SlotSet, term: Term) -> Request {
+        let provisional = self.provisional().slots().any(|slot| slots.contains(slot));
+        Request::Announce { slots: slots.ranges(), term, provisional }
     }
 
-    /// Announces to `node_id` that this node owns `ranges` in `term`. After a failure, all slots are announced later.
-    pub(super) fn announce(self: &Arc<Self>, node_id: &str, ranges: &[SlotRange], term: Term) {
-        let request = self.announcement(ranges.to_vec(), term);
+    /// Announces to `node_id` that this node owns `slots` in `term`. After a failure, all slots are announced later.
+    pub(super) fn announce(self: &Arc<Self>, node_id: &str, slots: &SlotSet, term: Term) {
+        let request = self.announcement(slots, term);
         let (ownership, node_id) = (self.clone(), node_id.to_string());
         tokio::spawn(async move {
             let told = ownership.peers.ask(&node_id, request, ANNOUNCE_TIMEOUT).await;
             match told {
-                Ok(Response::Announced { contested }) => ownership.contest(&contested),
+                Ok(Response::Announced { contested }) => ownership.contest(&SlotSet::of(&contested)),
                 _ => drop(ownership.inner.lock().unannounced.insert(node_id)),
             }
         });
@@ -45,18 +45,12 @@ impl Ownership {
     /// Announces a takeover before this node writes in its term. Returns whether a quorum has accepted the term. Then
     /// every later owner hears of it, and takes a higher one. Only the nodes that have `agreed` to the claim can tell
     /// whether a rival has come first.
-    pub(super) async fn announce_to_quorum(
-        &self,
-        view: &View,
-        agreed: &[String],
-        ranges: &[SlotRange],
-        term: Term,
-    ) -> bool {
+    pub(super) async fn announce_to_quorum(&self, view: &View, agreed: &[String], slots: &SlotSet, term: Term) -> bool {
         let mut asked = tokio::task::JoinSet::new();
         for member in view.members.iter().filter(|member| agreed.contains(&member.info.node_id) && !member.info.client)
         {
             let (peers, node_id) = (self.peers.clone(), member.info.node_id.clone());
-            let request = Request::Announce { slots: ranges.to_vec(), term, provisional: false };
+            let request = Request::Announce { slots: slots.ranges(), term, provisional: false };
             asked.spawn(async move { (peers.ask(&node_id, request, ANNOUNCE_TIMEOUT).await, node_id) });
         }
         let mut accepted = BTreeSet::new();
@@ -78,9 +72,9 @@ impl Ownership {
 
     /// Announces all slots of this node to `node_id`, which may have missed announcements while it was disconnected.
     pub fn link_up(self: &Arc<Self>, node_id: &str) {
-        self.name_unwitnessed(node_id, 0..SLOTS as u16);
-        for (term, slots) in self.by_term((0..SLOTS as u16).filter(|slot| self.peers.table().owns(*slot))) {
-            self.announce(node_id, &ranges_of(&slots), term);
+        self.name_unwitnessed(node_id, &SlotSet::all());
+        for (term, slots) in self.peers.owners().by_term(&self.peers.owned()) {
+            self.announce(node_id, &slots, term);
         }
     }
 
@@ -97,26 +91,19 @@ impl Ownership {
         self.link_up(node_id);
     }
 
-    pub(super) fn by_term(&self, slots: impl Iterator<Item = u16>) -> BTreeMap<Term, Vec<u16>> {
-        let table = self.peers.table();
-        let mut by_term: BTreeMap<Term, Vec<u16>> = BTreeMap::new();
-        slots.for_each(|slot| by_term.entry(table.term(slot)).or_default().push(slot));
-        by_term
-    }
-
     /// Records that a peer contests slots of this node. If this node should own them, it claims them again.
-    pub(super) fn contest(&self, ranges: &[SlotRange]) {
-        if ranges.is_empty() {
+    pub(super) fn contest(&self, slots: &SlotSet) {
+        if slots.is_empty() {
             return;
         }
         let mut inner = self.inner.lock();
-        inner.contested.extend(ranges.iter().flat_map(slots_of).filter(|slot| self.peers.table().holds(*slot)));
+        inner.contested.add(&slots.and(&self.peers.held()));
         inner.stale = true;
     }
 
     /// Claims all slots of this node again, which merges every member's copies of them.
     pub fn claim_again(&self) {
-        self.contest(&[SlotRange { first: 0, count: SLOTS as u16 }]);
+        self.contest(&SlotSet::all());
     }
 
     /// Announces all slots to the connected nodes that missed an announcement.
@@ -137,8 +124,7 @@ impl Ownership {
     /// - If the slot stays outranked or with another owner, this node asks the intended owner for an announcement. That
     ///   member may never have heard of the other owner, which may have died or forgotten its term.
     pub(super) fn remind(self: &Arc<Self>) {
-        let table = self.peers.table();
-        let mut by_node: BTreeMap<(String, Term), Vec<u16>> = BTreeMap::new();
+        let mut by_node: BTreeMap<(String, Term), SlotSet> = BTreeMap::new();
         let mut silent: BTreeSet<String> = BTreeSet::new();
         {
             let mut inner = self.inner.lock();
@@ -148,15 +134,12 @@ impl Ownership {
             }
             inner.reminded = Instant::now();
             let outranked = self.peers.outranked_slots();
-            let indexes: Vec<Option<u16>> = inner.eligible.iter().map(|node_id| self.peers.index_of(node_id)).collect();
-            for slot in (0..SLOTS as u16).filter(|slot| !Self::should_own(&inner, *slot)) {
-                let Some(at) = inner.placement.as_ref().and_then(|placement| placement.owner(slot)) else { continue };
-                let wanted = &inner.eligible[usize::from(at)];
-                let in_place = indexes[usize::from(at)].is_some_and(|index| table.owner(slot) == Owner::Member(index));
-                if table.owns(slot) {
-                    by_node.entry((wanted.clone(), table.term(slot))).or_default().push(slot);
-                } else if (!in_place || outranked.contains(&slot)) && !silent.contains(wanted) {
-                    silent.insert(wanted.clone());
+            let (owners, owned) = (self.peers.owners(), self.peers.owned());
+            for (node_id, slots) in inner.intended().filter(|(_, slots)| !slots.overlaps(&inner.to_own)) {
+                let to_claim = owners.by_term(&slots.and(&owned));
+                by_node.extend(to_claim.into_iter().map(|(term, slots)| ((node_id.clone(), term), slots)));
+                if !slots.minus(&owned).is_subset(&self.slots_of(&owners, node_id).minus(&outranked)) {
+                    silent.insert(node_id.clone());
                 }
             }
             inner.in_place = by_node.is_empty() && silent.is_empty();
@@ -170,9 +153,9 @@ impl Ownership {
             }
         }
         for ((node_id, term), slots) in by_node {
-            self.announce(&node_id, &ranges_of(&slots), term);
+            self.announce(&node_id, &slots, term);
         }
-        silent.iter().for_each(|node_id| self.announce(node_id, &[], Term::NONE));
+        silent.iter().for_each(|node_id| self.announce(node_id, &SlotSet::new(), Term::NONE));
     }
 
     /// Serves the announcement that `peer` owns `ranges` in `term`. Empty `ranges` ask this node to announce its slots.
@@ -190,50 +173,51 @@ impl Ownership {
             self.announce_throttled(&peer.node_id);
         }
         let table = self.peers.table();
-        let announced = ranges.iter().flat_map(slots_of).map(|slot| (slot, table.term(slot)));
-        if self.peers.lease().agreed.end(&peer.node_id, term, announced) {
+        let (slots, owners) = (SlotSet::of(ranges), self.peers.owners());
+        if self.peers.lease().agreed.end(&peer.node_id, term, &slots, &owners) {
             // If the sender has its quorum all the same, it announces again.
             return Response::Error("another node has announced a slot since the claim".to_string());
         }
-        let (mut superseded, mut contested, mut takes_over) = (Vec::new(), Vec::new(), false);
         let outranked = self.peers.outranked_slots();
-        for slot in ranges.iter().flat_map(slots_of) {
-            let (mine, before) = (table.holds(slot), table.owner(slot));
-            if mine && Self::should_own(&self.inner.lock(), slot) {
-                // Both nodes own it after a partition. This node is the intended owner, so it claims a higher term.
-                self.inner.lock().contested.insert(slot);
-                contested.push(slot);
-            } else if self.peers.learn_owner(slot, index, term) {
+        // Both nodes own these after a partition. This node is the intended owner, so it claims a higher term.
+        let mut contested = slots.and(&self.peers.held()).and(&self.inner.lock().to_own);
+        self.inner.lock().contested.add(&contested);
+        // The slots in which the table has the peer as the owner in `term` afterwards.
+        let mut accepted = slots.and(&owners.slots(|owner, known| (owner, known) == (Owner::Member(index), term)));
+        let (mut superseded, mut takes_over) = (SlotSet::new(), false);
+        for (before, known, slots) in owners.among(&slots.minus(&contested)) {
+            if self.peers.learn_owner(&slots, index, term) {
+                accepted.add(&slots);
                 takes_over |= before != Owner::Member(index);
-                if mine {
-                    superseded.push(slot);
+                if table.is_held(before) {
+                    superseded.add(&slots);
                 }
-            } else if table.owner(slot) != Owner::Member(index) || term < table.term(slot) || outranked.contains(&slot)
-            {
+            } else if (before, known) == (Owner::Member(index), term) {
+                contested.add(&slots.and(&outranked));
+            } else {
                 // Another owner, or the peer before a restart, had a higher term. Its copies would outrank new writes.
-                contested.push(slot);
+                contested.add(&slots);
             }
-            if table.ownership(slot) != (Owner::Member(index), term) {
-                self.peers.lease().hidden.outrank(slot, index);
-            } else if !provisional {
-                self.peers.lease().hidden.settle(slot);
-            }
+        }
+        self.peers.lease().hidden.outrank(&slots.minus(&accepted), index);
+        if !provisional {
+            self.peers.lease().hidden.settle(&accepted);
         }
         if takes_over {
             self.store.segment().annex().allowances.grants[usize::from(index)].clear();
             self.peers.lease().lift_fences(&peer.node_id, self.peers.since_boot_ms());
         }
-        if contested.iter().any(|slot| self.peers.table().owns(*slot)) {
+        if contested.iter().any(|slot| table.owns(slot)) {
             // The peer may not know that this node owns them.
             self.announce_throttled(&peer.node_id);
         }
         if !superseded.is_empty() {
             // This node did not know that it was replaced.
             tracing::warn!(peer = %peer.node_id, slots = superseded.len(), "another node took over slots of this node");
-            self.handoff.take_slots(&superseded);
+            self.handoff.take_slots(superseded);
         }
         self.inner.lock().stale = true;
         self.peers.changed.notify_waiters();
-        Response::Announced { contested: ranges_of(&contested) }
+        Response::Announced { contested: contested.ranges() }
     }
 }

@@ -6,12 +6,13 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use kv_net::cluster::View;
-use kv_net::wire::message::{Request, Response, SlotRange};
+use kv_net::wire::message::{Request, Response};
 use kv_store::record::Term;
 
 use super::{CLAIM_TIMEOUT, Claims, Ownership};
 use crate::lease::FENCE_MS;
-use crate::replicator::{Pulled, slots_of};
+use crate::replicator::Pulled;
+use crate::slots::SlotSet;
 
 /// Time between two requests to prolong the fences.
 const PROLONG_EVERY: Duration = Duration::from_millis(250);
@@ -23,21 +24,21 @@ impl Ownership {
         &self,
         view: &View,
         claims: &Claims,
-        ranges: &[SlotRange],
+        slots: &SlotSet,
         fenced_ms: &mut u64,
     ) -> Option<bool> {
         let can_tell = claims.unsynced.iter().filter(|node_id| self.peers.is_up(node_id));
         let members: Vec<String> = claims.answered.iter().chain(can_tell).cloned().collect();
         let mut heard = tokio::select! {
             biased;
-            pulled = self.collect_copies(&members, ranges) => pulled?,
+            pulled = self.collect_copies(&members, slots) => pulled?,
             never = self.prolong_fences(view, &claims.answered, fenced_ms) => match never {},
         };
         // A member counts only if it agreed to the claim before the pull. Otherwise it could still confirm writes of
         // an owner that this node cannot see.
         heard.retain(|node_id| claims.has_agreed(node_id));
         let has_quorum = view.voters.is_quorum(|node_id| view.is_me(node_id) || heard.contains(node_id));
-        let orphans: Vec<u16> = ranges.iter().flat_map(slots_of).filter(|it| !claims.released.contains(it)).collect();
+        let orphans = slots.minus(&claims.released);
         let has_had_owner = claims.term.max(self.peers.highest_term(&orphans)) != Term::NONE;
         if has_quorum && has_had_owner {
             self.flag_unwitnessed(view, &heard, &orphans).await;
@@ -49,9 +50,9 @@ impl Ownership {
 
     /// Pulls the slots' copies from `members`. Returns the members whose pull finished. `None`: the pull from a
     /// connected member was interrupted or did not fit, and the caller must retry.
-    pub(super) async fn collect_copies(&self, members: &[String], ranges: &[SlotRange]) -> Option<BTreeSet<String>> {
+    pub(super) async fn collect_copies(&self, members: &[String], slots: &SlotSet) -> Option<BTreeSet<String>> {
         let mut finished = BTreeSet::new();
-        for (node_id, pulled) in self.replicator.pull_differences(members, ranges).await {
+        for (node_id, pulled) in self.replicator.pull_differences(members, slots).await {
             match pulled {
                 Pulled::All => _ = finished.insert(node_id),
                 Pulled::NoRoom => return None,

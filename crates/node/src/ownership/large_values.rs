@@ -1,6 +1,6 @@
 //! Fetches the bytes of large values for which a new owner has only placeholders.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -12,6 +12,7 @@ use kv_store::store::Held;
 use tokio::time::Instant;
 
 use super::Ownership;
+use crate::slots::SlotSet;
 
 /// Time between two rounds of fetches: at first, and after [`GIVE_UP_AFTER`].
 const ASK_EVERY: Duration = Duration::from_millis(100);
@@ -57,17 +58,17 @@ impl Ownership {
         }
     }
 
-    /// Those of the ascending `slots` that may have a placeholder on this host.
-    pub(super) async fn lacking_bytes(&self, slots: &[u16]) -> BTreeSet<u16> {
-        let Ok(placeholders) = self.placeholders(&|slot| slots.binary_search(&slot).is_ok()).await else {
-            return slots.iter().copied().collect();
+    /// Those of `slots` that may have a placeholder on this host.
+    pub(super) async fn lacking_bytes(&self, slots: &SlotSet) -> SlotSet {
+        let Ok(placeholders) = self.placeholders(&|slot| slots.contains(slot)).await else {
+            return slots.clone();
         };
         placeholders.iter().map(|held| placement::slot(held.key.as_key().name)).collect()
     }
 
     /// Fetches the large values of slots that this node is about to claim.
-    pub(super) async fn prefetch_bytes(&self, slots: &BTreeSet<u16>) {
-        self.fetch_bytes(&|slot| slots.contains(&slot), Missing::new()).await;
+    pub(super) async fn prefetch_bytes(&self, slots: &SlotSet) {
+        self.fetch_bytes(&|slot| slots.contains(slot), Missing::new()).await;
     }
 
     /// Asks the members for the bytes of the placeholders in the `wanted` slots. `known` is the previous round's

@@ -35,8 +35,8 @@ use self::term::{Claimant, Occasion};
 use crate::hinted_handoff::HintedHandoff;
 use crate::lease::FENCE_MS;
 use crate::peers::Peers;
-use crate::replicator::scope::SlotSet;
-use crate::replicator::{Replicator, ranges_of, slots_of};
+use crate::replicator::Replicator;
+use crate::slots::{Owners, SlotSet};
 
 /// Timeout of one claim at one member.
 const CLAIM_TIMEOUT: Duration = Duration::from_millis(500);
@@ -71,15 +71,19 @@ pub struct Ownership {
 
 struct OwnershipState {
     /// The intended owner of each slot, computed from `eligible`.
-    placement: Option<Placement>,
+    placement: Placement,
     eligible: Vec<String>,
+    /// The slots that each of `eligible` should own.
+    intended: Vec<SlotSet>,
+    /// Those of this node.
+    to_own: SlotSet,
     holders: holders::Holders,
     /// The unwitnessed slots of the takeovers that are under way. These can need several attempts.
-    counted_as_lost: BTreeSet<u16>,
+    counted_as_lost: SlotSet,
     /// This member was ejected, and has given up slots whose last changes no other member has acknowledged.
     has_abandoned_slots: bool,
-    /// This node's index in `eligible`.
-    self_index: Option<u16>,
+    /// This node is among `eligible`.
+    is_eligible: bool,
     /// The highest term that this node has claimed.
     highest_term: Term,
     /// This node owns only in higher terms: it has released its slots up to this one, or a dead quorum may have used it.
@@ -91,11 +95,11 @@ struct OwnershipState {
     /// The voters of the last view, if this node was one of them and had no quorum.
     out_of_reach: Option<Voters>,
     /// Slots of this node that need a new claim, because another node owns them too or a higher term exists.
-    contested: BTreeSet<u16>,
+    contested: SlotSet,
     /// The slots whose keys this node is still resending. A peer may lack those, although it has every batch.
-    resending: BTreeSet<u16>,
-    /// The slots of the claim that is under way, in ascending order.
-    claimed: Vec<u16>,
+    resending: SlotSet,
+    /// The slots of the claim that is under way.
+    claimed: SlotSet,
     /// This node has given up all slots since that claim began, so others may be taking them over.
     is_claim_void: bool,
     /// Whether something has changed since the last scan of the slots, and the time of that scan.
@@ -118,13 +122,20 @@ struct OwnershipState {
     fallbacks: Vec<(WriteId, WriteId)>,
 }
 
+impl OwnershipState {
+    /// Each eligible member with the slots that it should own.
+    fn intended(&self) -> impl Iterator<Item = (&String, &SlotSet)> {
+        self.eligible.iter().zip(&self.intended)
+    }
+}
+
 /// The members' combined replies to a claim.
 #[derive(Default)]
 struct Claims {
     /// Largest term that any of them knows.
     term: Term,
     /// Slots that their owner handed over with all their data. The other slots need a takeover.
-    released: BTreeSet<u16>,
+    released: SlotSet,
     /// The nodes that agreed. They own none of the slots now.
     answered: Vec<String>,
     /// A member refused, or a reply names an owner that has not agreed.
@@ -147,20 +158,22 @@ impl Ownership {
     /// Starts without a placement; [`Ownership::set_view`] computes it.
     pub fn new(store: Store, peers: Arc<Peers>, replicator: Arc<Replicator>, handoff: Arc<HintedHandoff>) -> Self {
         let inner = OwnershipState {
-            placement: None,
+            placement: Placement::default(),
+            intended: Vec::new(),
+            to_own: SlotSet::new(),
             eligible: Vec::new(),
             holders: holders::Holders::default(),
-            counted_as_lost: BTreeSet::new(),
+            counted_as_lost: SlotSet::new(),
             has_abandoned_slots: false,
-            self_index: None,
+            is_eligible: false,
             highest_term: Term::NONE,
             spent_term: Term::NONE,
             has_lost_quorum: false,
             has_had_voters: false,
             out_of_reach: None,
-            contested: BTreeSet::new(),
-            resending: BTreeSet::new(),
-            claimed: Vec::new(),
+            contested: SlotSet::new(),
+            resending: SlotSet::new(),
+            claimed: SlotSet::new(),
             is_claim_void: false,
             stale: true,
             scanned_at: Instant::now(),
@@ -202,35 +215,31 @@ impl Ownership {
         let has_forgotten_quorum = inner.out_of_reach.take().is_some_and(is_forgotten) && !inner.has_lost_quorum;
         inner.out_of_reach = (!view.quorum && view.voters.any(|voter| view.is_me(voter))).then(|| view.voters.clone());
         if !std::mem::replace(&mut inner.has_lost_quorum, has_lost_quorum) && has_lost_quorum || has_forgotten_quorum {
-            let known = self.peers.highest_term(&(0..SLOTS as u16).collect::<Vec<_>>());
+            let known = self.peers.highest_term(&SlotSet::all());
             inner.spent_term = term::choose(Occasion::LostQuorum { spent: inner.spent_term }, known);
         }
         let eligible: Vec<String> = view.owners_eligible().iter().map(|member| member.info.node_id.clone()).collect();
-        if eligible != inner.eligible || inner.placement.is_none() {
-            inner.placement = Some(inner.placement.take().unwrap_or_default().with_members(&eligible));
-            inner.self_index = eligible.iter().position(|node_id| view.is_me(node_id)).map(|at| at as u16);
+        if eligible != inner.eligible {
+            let placement = inner.placement.with_members(&eligible);
+            let mut intended = vec![SlotSet::new(); eligible.len()];
+            for slot in 0..SLOTS as u16 {
+                placement.owner(slot).inspect(|at| intended[usize::from(*at)].insert(slot));
+            }
+            let own = eligible.iter().position(|node_id| view.is_me(node_id));
+            inner.is_eligible = own.is_some();
+            inner.to_own = own.map(|at| intended[at].clone()).unwrap_or_default();
+            inner.placement = placement;
+            inner.intended = intended;
             inner.eligible = eligible;
-            let is_orphan = |slot: &u16| self.peers.other_owner(*slot).is_some() && !self.has_owner(*slot);
-            let is_eligible = inner.self_index.is_some();
-            let orphans: Vec<u16> = (0..SLOTS as u16).filter(|slot| is_eligible && is_orphan(slot)).collect();
-            self.replicator.survey_ahead(&SlotSet::of(&ranges_of(&orphans)));
+            let table = self.peers.table();
+            let is_gone = |owner| table.other(owner).is_some() && !table.is_present(owner);
+            self.replicator.survey_ahead(&self.peers.owners().slots(|owner, _| own.is_some() && is_gone(owner)));
         }
-    }
-
-    /// Whether this node should own `slot`.
-    fn should_own(inner: &OwnershipState, slot: u16) -> bool {
-        inner.self_index.is_some()
-            && inner.placement.as_ref().is_some_and(|placement| placement.owner(slot) == inner.self_index)
-    }
-
-    /// The node id of the member that should own `slot`.
-    fn wanted(inner: &OwnershipState, slot: u16) -> Option<&str> {
-        inner.placement.as_ref()?.owner_id(slot)
     }
 
     /// Whether this node owns any slot, or is handing one over.
     pub fn holds_any(&self) -> bool {
-        (0..SLOTS as u16).any(|slot| self.peers.table().holds(slot))
+        self.peers.holds_any()
     }
 
     /// Whether the last writes of some slot would end with this node.
@@ -251,9 +260,9 @@ impl Ownership {
 
     /// Freezes the slots that this node owns, and returns whether there were any.
     fn freeze_all(&self) -> bool {
-        let table = self.peers.table();
-        let owned = (0..SLOTS as u16).filter(|slot| table.owns(*slot));
-        owned.map(|slot| table.set_owner(slot, Owner::Frozen, table.term(slot))).count() != 0
+        let owned = self.peers.owned();
+        self.peers.assign(&owned, Owner::Frozen);
+        !owned.is_empty()
     }
 
     /// Whether a claim is under way that may give this node slots.
@@ -263,14 +272,14 @@ impl Ownership {
 
     /// Whether every slot is where it should be, as far as this node knows.
     pub fn is_settled(&self) -> bool {
-        let table = self.peers.table();
-        let inner = self.inner.lock();
-        let indexes: Vec<Option<u16>> = inner.eligible.iter().map(|node_id| self.peers.index_of(node_id)).collect();
-        let wanted = |slot| indexes[usize::from(inner.placement.as_ref()?.owner(slot)?)];
-        (0..SLOTS as u16).all(|slot| match table.owner(slot) {
-            Owner::Member(index) => wanted(slot) == Some(index),
-            Owner::Nobody | Owner::Frozen => false,
-        })
+        let (owners, inner) = (self.peers.owners(), self.inner.lock());
+        !inner.eligible.is_empty() && inner.intended().all(|(node_id, slots)| *slots == self.slots_of(&owners, node_id))
+    }
+
+    /// The slots that a member of the view owns.
+    fn slots_of(&self, owners: &Owners, node_id: &str) -> SlotSet {
+        let member = self.peers.index_of(node_id).map(Owner::Member);
+        owners.slots(|owner, _| Some(owner) == member)
     }
 
     /// Claims the slots that this node should own, and reminds other members of the slots that they should claim.
@@ -288,7 +297,7 @@ impl Ownership {
                 (inner.stale, inner.scanned_at) = (false, Instant::now());
             }
             let settled = self.acquire().await;
-            self.inner.lock().claimed.clear();
+            self.inner.lock().claimed = SlotSet::new();
             self.inner.lock().stale |= !settled;
             self.claiming.store(false, Ordering::Release);
         }
@@ -303,49 +312,28 @@ impl Ownership {
         if slots.is_empty() {
             return self.end_claims(&view);
         }
-        let ranges = ranges_of(&slots);
+        let table = self.peers.table();
         // Fetch large values before a handover, while the old owner can still serve them.
-        let handovers: BTreeSet<u16> = slots.iter().copied().filter(|slot| self.has_owner(*slot)).collect();
-        self.prefetch_bytes(&handovers).await;
-        let owners: BTreeMap<u16, (Owner, Term)> =
-            slots.iter().map(|slot| (*slot, self.peers.table().ownership(*slot))).collect();
+        let with_other_owner = self.peers.owners().slots(|owner, _| table.is_present(owner) && !table.is_self(owner));
+        self.prefetch_bytes(&slots.and(&with_other_owner)).await;
+        let before = self.peers.owners();
         let mut fenced_ms = self.peers.since_boot_ms();
         self.inner.lock().claimed.clone_from(&slots);
-        let claims = self.claim_from_all(&view, &ranges).await;
+        let claims = self.claim_from_all(&view, &slots).await;
         let slots = self.granted(slots, &claims);
         if slots.is_empty() {
             return false;
         }
-        let ranges = ranges_of(&slots);
-        let orphans = slots.iter().any(|slot| !claims.released.contains(slot));
+        let orphans = !slots.is_subset(&claims.released);
         let mut sure = true;
         if orphans {
-            let Some(has_all) = self.collect_fenced(&view, &claims, &ranges, &mut fenced_ms).await else {
+            let Some(has_all) = self.collect_fenced(&view, &claims, &slots, &mut fenced_ms).await else {
                 return false;
             };
             sure = has_all;
         }
-        let table = self.peers.table();
         let Some(index) = table.self_index() else { return false };
-        // The view may have changed meanwhile. A slot may now be intended for another node, or its owner may have
-        // returned and hold the lease.
-        let is_back = |slot: u16| {
-            let lease = self.peers.lease();
-            let mut owners = lease.hidden.of(slot).chain(self.peers.other_owner(slot)).map(|owner| table.member(owner));
-            owners.any(|cell| cell.is_present() && view.member(&cell.node_id.get()).is_none())
-        };
-        // Another node may also have announced the slot.
-        let has_changed = |slot: u16| owners.get(&slot) != Some(&table.ownership(slot));
-        // A released slot has no other owner. Unless this node takes it and hands it on, it needs a takeover.
-        let is_left_to_it = |slot: &u16| claims.released.contains(slot) && !self.closed.load(Ordering::Acquire);
-        let is_void = || self.inner.lock().is_claim_void;
-        let may_take = |slot: &u16| {
-            !is_void()
-                && (is_left_to_it(slot) || Self::should_own(&self.inner.lock(), *slot))
-                && !is_back(*slot)
-                && !has_changed(*slot)
-        };
-        let mut slots: Vec<u16> = slots.into_iter().filter(may_take).collect();
+        let slots = slots.and(&self.still_free(&view, &claims, &before));
         let known = claims.term.max(self.peers.highest_term(&slots));
         let is_takeover = orphans && sure;
         let occasion = match (orphans, sure) {
@@ -354,38 +342,63 @@ impl Ownership {
             (true, false) => Occasion::ProvisionalTakeover,
         };
         let term = self.next_term(occasion, known);
-        if is_takeover
-            && !slots.is_empty()
-            && !self.announce_to_quorum(&view, &claims.answered, &ranges_of(&slots), term).await
-        {
+        if is_takeover && !slots.is_empty() && !self.announce_to_quorum(&view, &claims.answered, &slots, term).await {
             return false;
         }
-        slots.retain(may_take);
+        let slots = slots.and(&self.still_free(&view, &claims, &before));
         if slots.is_empty() {
             return false;
         }
-        let ranges = ranges_of(&slots);
         // Include members that joined meanwhile: when they connected, these slots were not announced yet.
         let view = self.peers.view();
         // If this node was paused during the claim, another node may have taken the slots long ago.
         sure &= self.peers.lease_left_ms() != 0 && (!orphans || self.peers.since_boot_ms() - fenced_ms < FENCE_MS);
         self.note_taken(&slots, sure);
-        for slot in &slots {
-            self.peers.replace_owner(*slot, index, term);
-            if sure {
-                self.peers.lease().hidden.settle(*slot);
-            }
+        for (owner, _, slots) in self.peers.owners().among(&slots) {
+            self.peers.replace_owner(&slots, owner, index, term);
+        }
+        if sure {
+            self.peers.lease().hidden.settle(&slots);
         }
         self.replicator.publish_witness();
         tracing::info!(slots = slots.len(), term = term.count(), "took ownership of slots");
         for member in view.members.iter().filter(|member| !member.is_me) {
-            self.announce(&member.info.node_id, &ranges, term);
+            self.announce(&member.info.node_id, &slots, term);
         }
         // A host may have missed keys while the slots moved, so `adopt_keys` compares every key with all hosts.
         self.peers.changed.notify_waiters();
         self.adopt_keys(&slots, term, sure).await;
         self.fetch_missing_values();
         false
+    }
+
+    /// The slots that this node may still take. It has made its claim in `view`, when the table was as `before`.
+    fn still_free(&self, view: &View, claims: &Claims, before: &Owners) -> SlotSet {
+        let inner = self.inner.lock();
+        if inner.is_claim_void {
+            return SlotSet::new();
+        }
+        // A slot may now be intended for another node.
+        let mut free = inner.to_own.clone();
+        // A released slot has no other owner. Unless this node takes it and hands it on, it needs a takeover.
+        if !self.closed.load(Ordering::Acquire) {
+            free.add(&claims.released);
+        }
+        // An owner may have returned, and hold the lease.
+        let is_back = |index: u16| {
+            let cell = self.peers.table().member(index);
+            cell.is_present() && view.member(&cell.node_id.get()).is_none()
+        };
+        free.remove(&self.slots_of_any(is_back));
+        // Another node may have announced a slot.
+        free.and(&self.peers.owners().unchanged_since(before))
+    }
+
+    /// The slots with another owner than this node that matches `pick`, in the table or hidden.
+    fn slots_of_any(&self, pick: impl Fn(u16) -> bool) -> SlotSet {
+        let mut slots = self.peers.owners().slots(|owner, _| self.peers.table().other(owner).is_some_and(&pick));
+        self.peers.lease().hidden.iter().filter(|(owner, _)| pick(*owner)).for_each(|(_, hidden)| slots.add(hidden));
+        slots
     }
 
     /// There is no slot to claim. Returns `false` if the end of another node's lease may bring some.
@@ -396,9 +409,9 @@ impl Ownership {
         };
         let mut inner = self.inner.lock();
         inner.silent_since = None;
-        if is_final && view.quorum && inner.self_index.is_some() && !self.holds_provisional() {
+        if is_final && view.quorum && inner.is_eligible && !self.holds_provisional() {
             inner.holders.forget_former_sets();
-            inner.counted_as_lost.clear();
+            inner.counted_as_lost = SlotSet::new();
         }
         is_final
     }
@@ -414,17 +427,15 @@ impl Ownership {
 
     /// Records that this node takes `slots`. Unless it is `sure` that it has their newest state, they are provisional
     /// and the node gives up the lease.
-    fn note_taken(&self, slots: &[u16], sure: bool) {
+    fn note_taken(&self, slots: &SlotSet, sure: bool) {
         self.store.segment().annex().allowances.reserve.clear();
         self.replicator.forget_witnesses();
         let mut inner = self.inner.lock();
         inner.silent_since = None;
         inner.has_abandoned_slots = false;
-        inner.claimed.clear();
-        for slot in slots {
-            inner.contested.remove(slot);
-            self.provisional().set(*slot, !sure);
-        }
+        inner.claimed = SlotSet::new();
+        inner.contested.remove(slots);
+        slots.iter().for_each(|slot| self.provisional().set(slot, !sure));
         if !sure {
             // PHP threads must see this now, not at the next renewal.
             self.peers.lease().lose();
@@ -437,13 +448,8 @@ impl Ownership {
         &self.store.segment().annex().provisional
     }
 
-    /// Whether a member of the view other than this node owns `slot`.
-    fn has_owner(&self, slot: u16) -> bool {
-        self.peers.other_owner(slot).is_some_and(|index| self.peers.table().member(index).is_present())
-    }
-
     /// The slots to claim. Those whose owner is gone, but whose lease may still run, are left out.
-    fn to_claim(&self) -> Vec<u16> {
+    fn to_claim(&self) -> SlotSet {
         let table = self.peers.table();
         let (may_hold_lease, knows_all): (Vec<u16>, bool) = {
             let (lease, now_ms) = (self.peers.lease(), self.peers.since_boot_ms());
@@ -451,36 +457,26 @@ impl Ownership {
             (just_gone.collect(), lease.knows_all_holders(now_ms))
         };
         let mut inner = self.inner.lock();
-        inner.contested.extend(self.peers.outranked_slots());
-        inner.contested.retain(|slot| self.peers.table().holds(*slot));
-        let mut slots = Vec::new();
-        for slot in 0..SLOTS as u16 {
-            if !Self::should_own(&inner, slot) {
-                continue;
-            }
-            match table.owner(slot) {
-                owner if table.is_self(owner) => {
-                    if inner.contested.contains(&slot) || table.term(slot) <= inner.spent_term {
-                        slots.push(slot);
-                    }
-                }
-                Owner::Member(index) if may_hold_lease.contains(&index) => {}
-                Owner::Nobody if !knows_all => {}
-                Owner::Frozen => {}
-                Owner::Member(_) | Owner::Nobody => slots.push(slot),
-            }
-        }
-        slots
+        inner.contested.add(&self.peers.outranked_slots());
+        inner.contested = inner.contested.and(&self.peers.held());
+        let mut slots = self.peers.owners().slots(|owner, term| match owner {
+            _ if table.is_self(owner) => term <= inner.spent_term,
+            Owner::Member(index) => !may_hold_lease.contains(&index),
+            Owner::Nobody => knows_all,
+            Owner::Frozen => false,
+        });
+        slots.add(&inner.contested.and(&self.peers.owned()));
+        slots.and(&inner.to_own)
     }
 
     /// Asks every member to release the slots.
-    async fn claim_from_all(&self, view: &View, ranges: &[SlotRange]) -> Claims {
+    async fn claim_from_all(&self, view: &View, slots: &SlotSet) -> Claims {
+        let ranges = &slots.ranges();
         let (mut claims, mut asked) = (Claims::default(), tokio::task::JoinSet::new());
         let mut awaited = BTreeMap::new();
         // A client owns nothing, but it may be the only node that remembers a killed owner's term.
         let contested = !self.inner.lock().contested.is_empty();
-        let asks_clients =
-            contested || ranges.iter().flat_map(slots_of).any(|slot| self.peers.table().term(slot) == Term::NONE);
+        let asks_clients = contested || slots.overlaps(&self.peers.owners().slots(|_, term| term == Term::NONE));
         let clients = view.members.iter().filter(|member| asks_clients && member.info.client && !member.is_me);
         for member in self.peers.consulted(view).into_iter().chain(clients) {
             let synced_to = self.replicator.synced_to(&member.info.node_id, member.info.generation, ranges);
@@ -512,7 +508,9 @@ impl Ownership {
                 Ok(Response::Claimed { term, released, owners }) => {
                     claims.term = claims.term.max(term);
                     claims.others.extend(owners);
-                    claims.released.extend(released.iter().filter(|_| has_its_keys).flat_map(slots_of));
+                    if has_its_keys {
+                        claims.released.add(&SlotSet::of(&released));
+                    }
                     claims.answered.push(node_id);
                 }
                 Ok(Response::NotOwner { term, .. }) => {
@@ -523,8 +521,7 @@ impl Ownership {
                 Err(_) => claims.silent.push(node_id),
             }
             // Released slots have no owner meanwhile, and a host that is gone may be switched off.
-            let is_handed_over = || ranges.iter().flat_map(slots_of).all(|slot| claims.released.contains(&slot));
-            if awaited.values().all(|phase| *phase == Phase::Gone) && is_handed_over() {
+            if awaited.values().all(|phase| *phase == Phase::Gone) && slots.is_subset(&claims.released) {
                 break;
             }
         }
@@ -536,7 +533,7 @@ impl Ownership {
     /// The slots that these replies allow this node to take. A released slot is always granted, the others only if no
     /// member keeps any. A silent member blocks them for [`SILENCE_TIMEOUT`]. After that it blocks only its own slots
     /// and the contested ones, because the table does not name their second owner.
-    fn granted(&self, slots: Vec<u16>, claims: &Claims) -> Vec<u16> {
+    fn granted(&self, slots: SlotSet, claims: &Claims) -> SlotSet {
         let view = self.peers.view();
         let has_quorum = view.voters.is_quorum(|node_id| view.is_me(node_id) || claims.has_agreed(node_id));
         let risks_lease = !has_quorum && self.peers.table().holds_lease(self.store.clock().now_ms());
@@ -545,44 +542,38 @@ impl Ownership {
             let mut inner = self.inner.lock();
             if claims.silent.is_empty() {
                 inner.silent_since = None;
-                (false, BTreeSet::new())
+                (false, SlotSet::new())
             } else {
                 let waits = inner.silent_since.get_or_insert_with(Instant::now).elapsed() < timeout;
                 (waits, inner.contested.clone())
             }
         };
-        let silent: Vec<u16> = claims.silent.iter().filter_map(|node_id| self.peers.index_of(node_id)).collect();
-        let table = self.peers.table();
-        let (lease, now_ms) = (self.peers.lease(), self.peers.since_boot_ms());
-        let just_gone: Vec<u16> = lease.just_gone(now_ms).filter_map(|node_id| table.index_of(node_id)).collect();
-        // An owner can leave the view while the claim waits for it.
-        let may_hold_lease = |index: u16| silent.contains(&index) || just_gone.contains(&index);
-        let may_hide_holder = |slot: u16| {
-            lease.hidden.of(slot).any(may_hold_lease)
-                || lease.hidden.is_unsettled(slot) && !lease.knows_all_holders(now_ms)
-        };
-        let free = |slot: &u16| {
-            let owner_is_silent = matches!(table.owner(*slot), Owner::Member(index) if may_hold_lease(index));
-            let theirs = owner_is_silent || contested.contains(slot) || may_hide_holder(*slot);
-            claims.released.contains(slot) || !claims.kept && !waits && !theirs
-        };
-        slots.into_iter().filter(free).collect()
+        if claims.kept || waits {
+            return slots.and(&claims.released);
+        }
+        let mut theirs = contested;
+        let mut may_hold_lease: Vec<u16> = claims.silent.iter().filter_map(|it| self.peers.index_of(it)).collect();
+        {
+            let (lease, now_ms) = (self.peers.lease(), self.peers.since_boot_ms());
+            // An owner can leave the view while the claim waits for it.
+            may_hold_lease.extend(lease.just_gone(now_ms).filter_map(|node_id| self.peers.table().index_of(node_id)));
+            if !lease.knows_all_holders(now_ms) {
+                theirs.add(lease.hidden.unsettled());
+            }
+        }
+        theirs.add(&self.slots_of_any(|index| may_hold_lease.contains(&index)));
+        slots.minus(&theirs.minus(&claims.released))
     }
 
     /// The owners of `slots` other than this node and `claimant`, in two lists. Those in the first may hold the lease,
     /// because they are in the view or have only just left it. Those in the second are gone.
-    fn other_owners(&self, claimant: &str, slots: &[u16]) -> (Vec<String>, Vec<String>) {
+    fn other_owners(&self, claimant: &str, slots: &SlotSet) -> (Vec<String>, Vec<String>) {
         let table = self.peers.table();
-        let mut owners = self.hidden_owners(slots);
-        owners.extend(slots.iter().filter_map(|slot| self.peers.other_owner(*slot)));
+        let mut owners: BTreeSet<u16> = self.peers.owners().among(slots).filter_map(|it| table.other(it.0)).collect();
+        owners.extend(self.peers.lease().hidden.iter().filter(|it| it.1.overlaps(slots)).map(|(owner, _)| owner));
         let possible = self.possible_lease_holders();
         let node_ids = owners.into_iter().map(|index| table.member(index).node_id.get());
         node_ids.filter(|node_id| node_id != claimant).partition(|node_id| possible.contains(node_id))
-    }
-
-    fn hidden_owners(&self, slots: &[u16]) -> BTreeSet<u16> {
-        let lease = self.peers.lease();
-        slots.iter().flat_map(|slot| lease.hidden.of(*slot)).collect()
     }
 
     fn possible_lease_holders(&self) -> BTreeSet<String> {
@@ -610,53 +601,48 @@ impl Ownership {
             return Response::Claimed { term: Term::NONE, released: Vec::new(), owners };
         }
         let table = self.peers.table();
-        if ranges.iter().flat_map(slots_of).any(|slot| table.owns(slot)) {
+        let slots = SlotSet::of(&ranges);
+        if slots.overlaps(&self.peers.owned()) {
             self.settle_expired_counters().await;
         }
         let me = self.peers.view().me().info.node_id.clone();
-        let slots: Vec<u16> = ranges.iter().flat_map(slots_of).collect();
         let term = self.peers.highest_term(&slots).max(self.inner.lock().spent_term);
         let now_ms = self.peers.since_boot_ms();
         let knows_all = self.peers.lease().knows_all_holders(now_ms);
-        let is_untraced =
-            |slot: u16| table.owner(slot) == Owner::Nobody || self.peers.lease().hidden.is_unsettled(slot);
+        let is_untraced = !knows_all && slots.overlaps(self.peers.lease().hidden.unsettled());
+        let is_in_doubt = |owner, _| owner == Owner::Frozen || owner == Owner::Nobody && !knows_all;
         // A client with a snapshot refuses pulls until the cluster runs, so the takeover must not wait for its copies.
         let is_waiting_client =
             self.peers.view().me().info.client && self.store.segment().annex().position.wake() == WakeState::Waiting;
-        if is_waiting_client
-            || slots.iter().any(|slot| table.owner(*slot) == Owner::Frozen || !knows_all && is_untraced(*slot))
-        {
+        if is_waiting_client || is_untraced || slots.overlaps(&self.peers.owners().slots(is_in_doubt)) {
             return Response::NotOwner { owner: None, term };
         }
-        let mine: Vec<u16> = slots.iter().copied().filter(|slot| self.peers.table().owns(*slot)).collect();
+        let mine = slots.and(&self.peers.owned());
         {
             let inner = self.inner.lock();
             // If this node should own one of the slots, it may be claiming it right now. Two concurrent claims must not
             // both succeed.
-            let ours =
-                slots.iter().any(|slot| Self::should_own(&inner, *slot) || inner.claimed.binary_search(slot).is_ok());
-            let others = mine.iter().any(|slot| Self::wanted(&inner, *slot) != Some(peer.node_id.as_str()));
-            if ours || others || mine.iter().any(|slot| inner.resending.contains(slot)) {
+            let ours = slots.overlaps(&inner.to_own) || slots.overlaps(&inner.claimed);
+            let are_theirs = inner.intended().any(|(node_id, all)| *node_id == peer.node_id && mine.is_subset(all));
+            if ours || !mine.is_empty() && !are_theirs || mine.overlaps(&inner.resending) {
                 return Response::NotOwner { owner: Some(me), term };
             }
         }
         if !mine.is_empty() && !self.replicator.pause_witnesses() {
             return Response::NotOwner { owner: Some(me), term };
         }
-        self.name_unwitnessed(&peer.node_id, slots.iter().copied());
+        self.name_unwitnessed(&peer.node_id, &slots);
         let (owners, gone) = self.other_owners(&peer.node_id, &slots);
         // If one of these owners returns during the takeover, this node must not vouch for it.
         for (node_id, cell) in gone.iter().filter_map(|node_id| Some((node_id, self.peers.cell(node_id)?))) {
             self.peers.lease().fence(node_id, cell.generation.load(Ordering::Acquire), &peer.node_id, now_ms);
         }
-        let terms = slots.iter().map(|slot| (*slot, table.term(*slot))).collect();
+        let terms = self.peers.owners().by_term(&slots);
         self.peers.lease().agreed.record(&peer.node_id, terms, now_ms);
         if mine.is_empty() {
             return Response::Claimed { term, released: Vec::new(), owners };
         }
-        for slot in &mine {
-            table.set_owner(*slot, Owner::Frozen, table.term(*slot));
-        }
+        self.peers.assign(&mine, Owner::Frozen);
         // An owner sends no placeholder of its own, so the flush leaves these slots incomplete.
         let incomplete = self.lacking_bytes(&mine).await;
         let deadline = Instant::now() + FLUSH_TIMEOUT;
@@ -672,21 +658,18 @@ impl Ownership {
         // The claimant has reserved nothing for this host in these slots.
         successor.inspect(|index| self.store.segment().annex().allowances.grants[usize::from(*index)].clear());
         // An announcement may have given some to another owner meanwhile.
-        let released: Vec<u16> = mine.into_iter().filter(|slot| table.owner(*slot) == Owner::Frozen).collect();
-        for slot in &released {
-            table.set_owner(*slot, next, table.term(*slot));
-        }
+        let given = mine.and(&self.peers.owners().slots(|owner, _| owner == Owner::Frozen));
+        self.peers.assign(&given, next);
         // Other members may have newer copies of a slot that was provisional, contested or without the lease. The reply
         // lists neither these nor incomplete slots as released, so the claimant pulls from all members.
-        let stale = !table.holds_lease(self.store.clock().now_ms());
-        let contested = self.inner.lock().contested.clone();
-        let (unsure, released): (Vec<u16>, Vec<u16>) = released.into_iter().partition(|slot| {
-            stale || incomplete.contains(slot) || contested.contains(slot) || self.provisional().contains(*slot)
-        });
+        let mut released = if table.holds_lease(self.store.clock().now_ms()) { given.clone() } else { SlotSet::new() };
+        released.remove(&incomplete);
+        released.remove(&self.inner.lock().contested);
+        released.remove(&self.provisional().slots().collect());
         self.peers.changed.notify_waiters();
         if successor.is_some() {
-            tracing::info!(peer = %peer.node_id, slots = released.len() + unsure.len(), "handed slots over");
-            Response::Claimed { term, released: ranges_of(&released), owners }
+            tracing::info!(peer = %peer.node_id, slots = given.len(), "handed slots over");
+            Response::Claimed { term, released: released.ranges(), owners }
         } else {
             Response::NotOwner { owner: Some(me), term }
         }

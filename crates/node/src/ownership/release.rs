@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use kv_store::record::Term;
-use kv_store::segment::table::{Owner, SLOTS};
+use kv_store::segment::table::Owner;
 use tokio::time::Instant;
 
 use super::Ownership;
@@ -16,25 +16,19 @@ impl Ownership {
         if self.holds_any() && !self.deliver_last_changes().await {
             return None;
         }
-        let (table, mut inner, mut released) = (self.peers.table(), self.inner.lock(), Vec::new());
-        let indexes: Vec<Option<u16>> = inner.eligible.iter().map(|node_id| self.peers.index_of(node_id)).collect();
-        for slot in 0..SLOTS as u16 {
-            let (owner, term) = table.ownership(slot);
-            if table.holds(slot) {
-                inner.highest_term = inner.highest_term.max(term);
-                released.push(slot);
-            } else if owner != Owner::Nobody {
-                continue;
-            }
-            let wanted = inner.placement.as_ref().and_then(|placement| indexes[usize::from(placement.owner(slot)?)]);
-            table.set_owner(slot, wanted.map_or(Owner::Nobody, Owner::Member), term);
+        let (owners, released, mut inner) = (self.peers.owners(), self.peers.held(), self.inner.lock());
+        let unowned = owners.slots(|owner, _| owner == Owner::Nobody || self.peers.table().is_held(owner));
+        if inner.eligible.is_empty() {
+            self.peers.assign(&released, Owner::Nobody);
+        }
+        for (node_id, slots) in inner.intended() {
+            self.peers.assign(&slots.and(&unowned), self.peers.index_of(node_id).map_or(Owner::Nobody, Owner::Member));
         }
         // An owner may have released slots to this node in a reply that never came. It names this node as their
         // owner, which blocks every other claim, until the result covers the term in which it owned them.
-        let known = (0..SLOTS as u16).map(|slot| table.term(slot)).max().unwrap_or(Term::NONE);
-        inner.spent_term = inner.spent_term.max(inner.highest_term).max(known);
+        inner.spent_term = inner.spent_term.max(inner.highest_term).max(owners.highest_term());
         inner.is_claim_void = true;
-        self.handoff.take_slots(&released);
+        self.handoff.take_slots(released);
         inner.releasing_since = None;
         Some(inner.spent_term)
     }

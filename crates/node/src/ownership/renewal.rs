@@ -4,12 +4,11 @@ use std::sync::Arc;
 
 use kv_net::cluster::View;
 use kv_net::wire::message::{Request, Response};
-use kv_store::segment::table::SLOTS;
 
 use super::Ownership;
 use super::announce::ANNOUNCE_TIMEOUT;
 use crate::lease::{LEASE_MS, Step};
-use crate::replicator::ranges_of;
+use crate::slots::SlotSet;
 
 impl Ownership {
     /// Takes, renews or revokes the lease. `able`: this node has joined and a quorum vouches for it. Returns whether it
@@ -57,12 +56,12 @@ impl Ownership {
         let view = self.peers.view();
         let mut asked = tokio::task::JoinSet::new();
         // A frozen slot counts too: it stays with this node if its handover fails.
-        let held = self.by_term((0..SLOTS as u16).filter(|slot| self.peers.table().holds(*slot)));
+        let held = self.peers.owners().by_term(&self.peers.held());
         if held.first_key_value().is_some_and(|(term, _)| *term <= self.inner.lock().spent_term) {
             return false;
         }
         for member in self.peers.consulted(&view) {
-            let announcements = held.iter().map(|(term, slots)| self.announcement(ranges_of(slots), *term));
+            let announcements = held.iter().map(|(term, slots)| self.announcement(slots, *term));
             for request in announcements.chain([Request::Claim { slots: Vec::new(), synced_to: 0 }]) {
                 let (peers, node_id) = (self.peers.clone(), member.info.node_id.clone());
                 asked.spawn(async move { peers.ask(&node_id, request, ANNOUNCE_TIMEOUT).await });
@@ -73,7 +72,7 @@ impl Ownership {
             match answer {
                 Ok(Ok(Response::Announced { contested })) => {
                     confirmed &= contested.is_empty();
-                    self.contest(&contested);
+                    self.contest(&SlotSet::of(&contested));
                 }
                 Ok(Ok(Response::Claimed { owners, .. })) => {
                     confirmed &= owners.iter().all(|node_id| view.member(node_id).is_some());
@@ -88,22 +87,21 @@ impl Ownership {
     /// Pulls the provisional slots from every member, because another owner may have made authoritative writes before
     /// or after the takeover. The members have already accepted this node as the owner. Returns whether it succeeded.
     async fn sync_provisional(self: &Arc<Self>, view: &View) -> bool {
-        let is_provisional = |slot: &u16| self.provisional().contains(*slot) && self.peers.table().holds(*slot);
-        let by_term = self.by_term((0..SLOTS as u16).filter(is_provisional));
+        let by_term = self.peers.owners().by_term(&self.peers.held().and(&self.provisional().slots().collect()));
         if !view.quorum && !by_term.is_empty() {
             return false;
         }
         let others: Vec<String> = self.peers.consulted(view).iter().map(|member| member.info.node_id.clone()).collect();
         for (term, slots) in by_term {
-            let asked = self.collect_copies(&others, &ranges_of(&slots)).await;
+            let asked = self.collect_copies(&others, &slots).await;
             let Some(heard) = asked.filter(|asked| asked.len() == others.len()) else { return false };
             self.flag_unwitnessed(view, &heard, &slots).await;
             // In this order every key gets the term, also one that a thread begins during the walk.
-            slots.iter().for_each(|slot| self.provisional().set(*slot, false));
-            let owned: Vec<u16> =
-                slots.iter().copied().filter(|slot| self.peers.table().own_term(*slot) == Some(term)).collect();
-            owned.iter().for_each(|slot| self.peers.lease().hidden.settle(*slot));
-            others.iter().for_each(|node_id| self.announce(node_id, &ranges_of(&owned), term));
+            slots.iter().for_each(|slot| self.provisional().set(slot, false));
+            let is_own = |owner, known| self.peers.table().is_self(owner) && known == term;
+            let owned = slots.and(&self.peers.owners().slots(is_own));
+            self.peers.lease().hidden.settle(&owned);
+            others.iter().for_each(|node_id| self.announce(node_id, &owned, term));
             self.adopt_keys(&slots, term, true).await;
             self.fetch_missing_values();
         }

@@ -12,7 +12,7 @@ use kv_store::zone::Zone;
 
 use super::Ownership;
 use super::announce::ANNOUNCE_TIMEOUT;
-use crate::replicator::{ranges_of, slots_of};
+use crate::slots::SlotSet;
 
 fn is_in(view: &View, voter: &Voter) -> bool {
     view.member(&voter.node_id).is_some_and(|member| member.info.voter_id == voter.id)
@@ -33,13 +33,14 @@ impl Ownership {
 
     /// This node is about to answer for `slots` with the copies of the `heard` members. Flags the slots that may lack a
     /// confirmed write, and waits until the connected nodes know of them.
-    pub(super) async fn flag_unwitnessed(&self, view: &View, heard: &BTreeSet<String>, slots: &[u16]) {
+    pub(super) async fn flag_unwitnessed(&self, view: &View, heard: &BTreeSet<String>, slots: &SlotSet) {
         let now_ms = self.store.clock().now_ms();
         let slots = self.find_unwitnessed(view, heard, slots);
         if slots.is_empty() {
             return;
         }
-        let new = slots.iter().filter(|slot| self.inner.lock().counted_as_lost.insert(**slot)).count();
+        let new = slots.minus(&self.inner.lock().counted_as_lost).len();
+        self.inner.lock().counted_as_lost.add(&slots);
         if new != 0 {
             self.unwitnessed().taken.fetch_add(new as u64, Relaxed);
             tracing::error!(
@@ -47,8 +48,8 @@ impl Ownership {
                 "no witness of these slots has answered: their last locks and writes may be lost (ephpm_kv_lost_total)"
             );
         }
-        self.unwitnessed().add(slots.iter().copied(), REMEMBERED_MS, now_ms);
-        let Some(request) = self.list_unwitnessed(slots.into_iter()) else { return };
+        self.unwitnessed().add(slots.iter(), REMEMBERED_MS, now_ms);
+        let Some(request) = self.list_unwitnessed(&slots) else { return };
         let mut asked = tokio::task::JoinSet::new();
         for node_id in self.peers.up() {
             // A silent node reads the list before any announcement that follows.
@@ -59,7 +60,7 @@ impl Ownership {
         asked.join_all().await;
     }
 
-    fn find_unwitnessed(&self, view: &View, heard: &BTreeSet<String>, slots: &[u16]) -> Vec<u16> {
+    fn find_unwitnessed(&self, view: &View, heard: &BTreeSet<String>, slots: &SlotSet) -> SlotSet {
         let scope = self.replicator.scope();
         let holders = &mut self.inner.lock().holders;
         holders.forget_replaced();
@@ -79,7 +80,7 @@ impl Ownership {
             && (scope.replicas_max() == 0 || !are_in_one_of_several_zones(view, &unheard));
         let sets = || holders.former_sets().iter().chain([&view.voters]);
         let may_lack_write = |slot: &u16| may_be_all_keepers || sets().any(|it| it.may_hide_write(*slot, &unheard));
-        slots.iter().copied().filter(may_lack_write).collect()
+        slots.iter().filter(may_lack_write).collect()
     }
 
     /// Whether `voter` is ready and connected. A claim leaves out such a member if it has only just joined.
@@ -89,17 +90,17 @@ impl Ownership {
         is_in(&view, voter) && is_ready && self.peers.is_reachable(&voter.node_id)
     }
 
-    /// The request that names such slots `among` these, which ascend. `None`: there are none.
-    fn list_unwitnessed(&self, among: impl Iterator<Item = u16>) -> Option<Request> {
+    /// The request that names such slots `among` these. `None`: there are none.
+    fn list_unwitnessed(&self, among: &SlotSet) -> Option<Request> {
         let now_ms = self.store.clock().now_ms();
         let left_ms = Some(self.unwitnessed().left_ms(now_ms) as u32).filter(|left_ms| *left_ms != 0)?;
-        let slots: Vec<u16> =
-            among.filter(|it| self.unwitnessed().may_lack(*it, Some(REMEMBERED_MS), now_ms)).collect();
-        (!slots.is_empty()).then(|| Request::Unwitnessed { slots: ranges_of(&slots), left_ms })
+        let slots: SlotSet =
+            among.iter().filter(|it| self.unwitnessed().may_lack(*it, Some(REMEMBERED_MS), now_ms)).collect();
+        (!slots.is_empty()).then(|| Request::Unwitnessed { slots: slots.ranges(), left_ms })
     }
 
     /// Names such slots `among` these to `node_id`. If that is lost with the connection, the next one names all.
-    pub(super) fn name_unwitnessed(&self, node_id: &str, among: impl Iterator<Item = u16>) {
+    pub(super) fn name_unwitnessed(&self, node_id: &str, among: &SlotSet) {
         if let Some(request) = self.list_unwitnessed(among) {
             let _ = self.peers.send(node_id, request);
         }
@@ -107,7 +108,7 @@ impl Ownership {
 
     /// Serves [`Request::Unwitnessed`].
     pub fn take_unwitnessed(&self, slots: &[SlotRange], left_ms: u32) -> Response {
-        self.unwitnessed().add(slots.iter().flat_map(slots_of), left_ms.into(), self.store.clock().now_ms());
+        self.unwitnessed().add(SlotSet::of(slots).iter(), left_ms.into(), self.store.clock().now_ms());
         Response::Done
     }
 }

@@ -27,14 +27,15 @@ use kv_store::config::testing_number;
 use kv_store::log_throttle::LogThrottle;
 use kv_store::placement;
 use kv_store::record::{Body, Key, KeyBuf, KeyState, State};
-use kv_store::segment::table::{NodeState, SLOTS};
+use kv_store::segment::table::NodeState;
 use kv_store::store::{Applied, Digests};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::scope::Wanted;
-use super::{BATCH_BYTES_MAX, PAGE_TIMEOUT, Replicator, ranges_of};
+use super::{BATCH_BYTES_MAX, PAGE_TIMEOUT, Replicator};
+use crate::slots::SlotSet;
 
 /// Time between two comparisons.
 const COMPARE_EVERY_MS: u64 = 10_000;
@@ -155,8 +156,7 @@ impl Replicator {
         if !table.holds_lease(self.store.clock().now_ms()) {
             return;
         }
-        let own = (0..SLOTS as u16).filter(|slot| table.owns(*slot));
-        let slots: Vec<(u16, u64)> = own.map(|slot| (slot, digests.of(slot))).collect();
+        let slots: Vec<(u16, u64)> = self.peers.owned().iter().map(|slot| (slot, digests.of(slot))).collect();
         if slots.is_empty() {
             return;
         }
@@ -231,7 +231,12 @@ impl Replicator {
         let (mut known, mut offers, mut repaired, mut cursor) = (BTreeSet::new(), Vec::new(), 0, 0);
         let Some(origin) = self.peers.view().member(owner).map(|member| member.info.origin) else { return };
         loop {
-            let request = Request::Sync { cursor, slots: ranges_of(slots), owned: true, wants: None };
+            let request = Request::Sync {
+                cursor,
+                slots: SlotSet::from_iter(slots.iter().copied()).ranges(),
+                owned: true,
+                wants: None,
+            };
             let Ok(Response::Page { copies, next }) = self.peers.ask(owner, request, PAGE_TIMEOUT).await else {
                 return;
             };

@@ -1,7 +1,6 @@
 //! Pulls the copies in which the members differ from a claimant, and serves such pulls. See
 //! `docs/design/takeover.md`.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -14,9 +13,9 @@ use kv_store::store::{CELLS_PER_SLOT, Mark};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::scope::SlotSet;
 use super::survey::{Begun, slot_of};
 use super::{BATCH_BYTES_MAX, NO_ROOM_RETRY, PAGE_TIMEOUT, Pulled, Replicator, Stored, weight};
+use crate::slots::SlotSet;
 
 /// The search for a page ends after this time, or with so many keys.
 const SEARCH_MAX: Duration = Duration::from_millis(100);
@@ -32,31 +31,31 @@ enum Compared {
         cells: Vec<u16>,
         mark: Mark,
     },
-    /// It makes no survey: its release is too old, or it doubts its copies.
+    /// It makes no survey: it doubts its copies.
     NeedsFullPull,
     Interrupted,
 }
 
 impl Replicator {
     /// Has the effect of a [`Self::pull`] from each of `members`, and returns the result for each.
-    pub async fn pull_differences(self: &Arc<Self>, members: &[String], slots: &[SlotRange]) -> Vec<(String, Pulled)> {
+    pub async fn pull_differences(self: &Arc<Self>, members: &[String], wanted: &SlotSet) -> Vec<(String, Pulled)> {
         let lacks_room = self.inner.lock().no_room_at.is_some_and(|at| at.elapsed() < NO_ROOM_RETRY.0);
         if lacks_room {
             return members.iter().map(|node_id| (node_id.clone(), Pulled::NoRoom)).collect();
         }
-        let wanted = SlotSet::of(slots);
+        let slots = wanted.ranges();
         let mut comparisons = JoinSet::new();
         for node_id in members.iter().cloned() {
             let replicator = self.clone();
             let slots = slots.to_vec();
-            let own = self.own_survey(&wanted);
+            let own = self.own_survey(wanted);
             let generation = self.generation_of(&node_id);
             comparisons.spawn(async move { (replicator.compare(&node_id, slots, &own).await, node_id, generation) });
         }
         let comparisons = comparisons.join_all().await;
         // A share goes from 5 to 6 and back. This host has the first 5, web2 the 6, and web3 the second 5.
         // Only web2 differs, and its 6 would win. So a cell that differs anywhere comes from all members.
-        let mut anywhere: BTreeMap<u16, u16> = wanted.iter().map(|slot| (slot, 0)).collect();
+        let mut anywhere: Vec<(u16, u16)> = wanted.iter().map(|slot| (slot, 0)).collect();
         for (compared, ..) in &comparisons {
             if let Compared::Differs { cells, .. } = compared {
                 anywhere.iter_mut().for_each(|(slot, all)| *all |= cells[usize::from(*slot)]);
@@ -68,7 +67,7 @@ impl Replicator {
         for (compared, node_id, generation) in comparisons {
             let replicator = self.clone();
             let slots = slots.to_vec();
-            let cells = anywhere.iter().map(|(slot, cells)| (*slot, *cells)).collect();
+            let cells = anywhere.clone();
             pulls.spawn(async move {
                 let pulled = match compared {
                     Compared::Differs { mark, .. } if has_all_surveys => {

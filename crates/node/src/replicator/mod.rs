@@ -544,7 +544,7 @@ impl Replicator {
             (Some(Wanted::All) | None, Wanted::Slots(set)) => set.clone(),
         };
         let cursor = if lacking.is_empty() { CURSOR_END } else { 0 };
-        Some((wanted, cursor, ranges_of(&lacking.iter().collect::<Vec<u16>>())))
+        Some((wanted, cursor, lacking.ranges()))
     }
 
     /// Records the result of a pull and returns whether this host has caught up. `None`: that sender is gone.
@@ -647,39 +647,7 @@ impl Replicator {
     }
 }
 
-/// The slots of a range.
-pub fn slots_of(range: &SlotRange) -> impl Iterator<Item = u16> + use<> {
-    let first = range.first;
-    (0..range.count).map(move |offset| first.wrapping_add(offset) % kv_store::segment::table::SLOTS as u16)
-}
-
-/// Ranges that cover exactly `slots`, which must be ascending.
-pub fn ranges_of(slots: &[u16]) -> Vec<SlotRange> {
-    let mut ranges: Vec<SlotRange> = Vec::new();
-    for slot in slots {
-        match ranges.last_mut() {
-            Some(range) if range.first + range.count == *slot => range.count += 1,
-            _ => ranges.push(SlotRange { first: *slot, count: 1 }),
-        }
-    }
-    ranges
-}
-
 /// The approximate size of a copy on the wire, in bytes.
 pub fn weight(copy: &KeyState) -> usize {
     copy.key.as_bytes().len() + copy.state.body.size() + 64
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn ranges_cover_exactly_their_slots() {
-        let slots = [0, 1, 2, 5, 16_382, 16_383];
-        let ranges = ranges_of(&slots);
-        assert_eq!(ranges.len(), 3);
-        assert_eq!(ranges.iter().flat_map(slots_of).collect::<Vec<_>>(), slots);
-        assert!(ranges_of(&[]).is_empty());
-    }
 }

@@ -46,7 +46,7 @@ impl Replicator {
             after: after.clone(),
             begun: Instant::now(),
         });
-        let new: BTreeSet<&str> = (0..placement::SLOTS as u16).flat_map(|slot| supply.new_replicas(slot)).collect();
+        let new: BTreeSet<&str> = self.peers.held().iter().flat_map(|slot| supply.new_replicas(slot)).collect();
         // A silent member must not hold the others up.
         for node_id in new.into_iter().filter(|node_id| !view.is_me(node_id)) {
             tokio::spawn(supply.clone().run(node_id.to_owned()));

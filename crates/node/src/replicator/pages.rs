@@ -10,11 +10,11 @@ use kv_store::error::Refusal;
 use kv_store::placement;
 use kv_store::record::{Body, Key, KeyBuf, KeyState, State};
 use kv_store::segment::position::WakeState;
-use kv_store::segment::table::SLOTS;
 
 use super::receivers::BATCH_BYTES_MAX;
-use super::scope::{SlotSet, Wanted};
+use super::scope::Wanted;
 use super::{DROPPED_RETRY, Replicator, weight};
+use crate::slots::SlotSet;
 
 /// Longest session that every member keeps, in bytes.
 const SPARE_SESSION_MAX: u32 = 64 * 1024;
@@ -57,10 +57,7 @@ impl Replicator {
             (inner.scope.clone(), inner.without_room(), whole)
         };
         // The peer would mistake the keys of a slot that has moved for keys that have ended.
-        if owned
-            && (is_repair || !whole)
-            && slots.iter().flat_map(super::slots_of).any(|slot| !self.peers.table().holds(slot))
-        {
+        if owned && (is_repair || !whole) && !SlotSet::of(slots).is_subset(&self.peers.held()) {
             return Response::Error("slots are changing their owner".into());
         }
         let me = self.peers.view().me().info.node_id.clone();
@@ -79,7 +76,7 @@ impl Replicator {
             asked.then(|| scope.small_value_max())
         };
         // A client would walk all its copies for each member.
-        let owns_none = owned && cursor == 0 && !(0..SLOTS as u16).any(|slot| self.peers.table().holds(slot));
+        let owns_none = owned && cursor == 0 && !self.peers.holds_any();
         let page = if owns_none {
             Ok((Vec::new(), None))
         } else {

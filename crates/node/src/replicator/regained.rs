@@ -7,10 +7,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use kv_store::placement::SLOTS;
+use kv_store::segment::table::Owner;
 
-use super::scope::{SlotSet, Wanted};
-use super::{NO_ROOM_RETRY, PULL_RETRY, Pulled, Replicator, ranges_of};
+use super::scope::Wanted;
+use super::{NO_ROOM_RETRY, PULL_RETRY, Pulled, Replicator};
+use crate::slots::SlotSet;
 
 /// The slots that this host has not wanted at some time, and has not pulled by name since.
 #[derive(Default)]
@@ -24,7 +25,7 @@ pub(super) struct Regained {
 impl Regained {
     pub(super) fn note_wanted(&mut self, wanted: &Wanted) {
         self.changes += 1;
-        (0..SLOTS as u16).filter(|slot| !wanted.contains(*slot)).for_each(|slot| self.lacking.insert(slot));
+        self.lacking.add(&SlotSet::all().minus(&wanted.slots()));
     }
 }
 
@@ -41,11 +42,11 @@ impl Replicator {
     }
 
     async fn pull_regained(self: Arc<Self>, lacking: SlotSet, changes: u64) {
-        let mut by_owner: BTreeMap<String, Vec<u16>> = BTreeMap::new();
+        let mut by_owner: BTreeMap<String, SlotSet> = BTreeMap::new();
         // An owner on the smaller side of a partition may lack the keys too.
-        for slot in lacking.iter().filter(|_| self.holds_lease()) {
-            if let Some(owner) = self.peers.owner_of(slot) {
-                by_owner.entry(owner).or_default().push(slot);
+        for (owner, _, slots) in self.peers.owners().among(&lacking).filter(|_| self.holds_lease()) {
+            if let Owner::Member(index) = owner {
+                by_owner.entry(self.peers.table().member(index).node_id.get()).or_default().add(&slots);
             }
         }
         let has_changed = || self.inner.lock().regained.changes != changes;
@@ -54,7 +55,7 @@ impl Replicator {
             if has_changed() {
                 break;
             }
-            let ranges = ranges_of(&slots);
+            let ranges = slots.ranges();
             // The owner refuses a page if one of the slots has moved.
             let pulled = match self.peers.view().is_me(&owner) {
                 true => Pulled::All,
@@ -63,8 +64,7 @@ impl Replicator {
             if pulled == Pulled::NoRoom {
                 pause = NO_ROOM_RETRY.1;
             } else if pulled == Pulled::All && !has_changed() {
-                let regained = &mut self.inner.lock().regained;
-                regained.lacking = regained.lacking.minus(&SlotSet::of(&ranges));
+                self.inner.lock().regained.lacking.remove(&slots);
             }
         }
         tokio::time::sleep(pause).await;

@@ -8,6 +8,8 @@ use kv_store::config::{COPY_ALL_AUTO, Config};
 use kv_store::placement::{Order, SLOTS};
 use kv_store::zone::Zone;
 
+use crate::slots::SlotSet;
+
 /// The settings that decide which hosts get copies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rules {
@@ -33,57 +35,6 @@ impl Rules {
     }
 }
 
-/// A set of slots.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SlotSet(Vec<u64>);
-
-impl SlotSet {
-    /// An empty set.
-    pub fn new() -> Self {
-        Self(vec![0; SLOTS / 64])
-    }
-
-    /// The slots in `ranges`, without those that do not exist.
-    pub fn of(ranges: &[SlotRange]) -> Self {
-        let mut set = Self::new();
-        let slots = ranges.iter().flat_map(|range| (0..range.count).map(|offset| range.first.saturating_add(offset)));
-        slots.filter(|slot| usize::from(*slot) < SLOTS).for_each(|slot| set.insert(slot));
-        set
-    }
-
-    /// Adds `slot`.
-    pub fn insert(&mut self, slot: u16) {
-        self.0[usize::from(slot) / 64] |= 1 << (slot % 64);
-    }
-
-    /// Whether the set has `slot`.
-    pub fn contains(&self, slot: u16) -> bool {
-        self.0[usize::from(slot) / 64] & 1 << (slot % 64) != 0
-    }
-
-    /// The slots of this set that are not in `other`.
-    pub fn minus(&self, other: &Self) -> Self {
-        Self(self.0.iter().zip(&other.0).map(|(mine, theirs)| mine & !theirs).collect())
-    }
-
-    /// Whether the set is empty.
-    pub fn is_empty(&self) -> bool {
-        self.0.iter().all(|word| *word == 0)
-    }
-
-    /// The slots in ascending order.
-    pub fn iter(&self) -> impl Iterator<Item = u16> + '_ {
-        let words = (0..).zip(&self.0).filter(|(_, word)| **word != 0);
-        words.flat_map(|(at, _)| 64 * at..64 * (at + 1)).filter(|slot| self.contains(*slot))
-    }
-}
-
-impl Default for SlotSet {
-    fn default() -> Self {
-        Self::new()
-    }
-}
-
 /// The copies that a host wants from the owners.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Wanted {
@@ -98,7 +49,7 @@ impl Wanted {
     pub fn to_wire(&self) -> Wants {
         match self {
             Self::All => Wants::All,
-            Self::Slots(set) => Wants::Slots(super::ranges_of(&set.iter().collect::<Vec<u16>>())),
+            Self::Slots(set) => Wants::Slots(set.ranges()),
         }
     }
 
@@ -118,11 +69,19 @@ impl Wanted {
         }
     }
 
+    /// The included slots.
+    pub fn slots(&self) -> SlotSet {
+        match self {
+            Self::All => SlotSet::all(),
+            Self::Slots(set) => set.clone(),
+        }
+    }
+
     /// Whether all of these slots are included.
     pub fn covers(&self, ranges: &[SlotRange]) -> bool {
         match self {
             Self::All => true,
-            Self::Slots(set) => SlotSet::of(ranges).minus(set).is_empty(),
+            Self::Slots(set) => SlotSet::of(ranges).is_subset(set),
         }
     }
 }
@@ -302,7 +261,5 @@ mod tests {
         let wanted = Wanted::Slots(set);
         assert!(wanted.covers(&[SlotRange { first: 63, count: 2 }, SlotRange { first: 0, count: 2 }]));
         assert!(!wanted.covers(&[SlotRange { first: 0, count: 3 }]));
-        let beyond = SlotSet::of(&[SlotRange { first: 16_383, count: 40_000 }]);
-        assert_eq!(beyond.iter().collect::<Vec<_>>(), [16_383]);
     }
 }

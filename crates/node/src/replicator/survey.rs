@@ -9,8 +9,6 @@ use std::time::Duration;
 
 use kv_net::wire::message::{Response, SlotRange, SurveyPage};
 use kv_store::error::Refusal;
-use kv_store::placement::SLOTS;
-use kv_store::record::Term;
 use kv_store::segment::position::WakeState;
 use kv_store::segment::table::Owner;
 use kv_store::store::{CELLS_PER_SLOT, Mark, Survey};
@@ -18,7 +16,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::Replicator;
-use super::scope::SlotSet;
+use crate::slots::{Owners, SlotSet};
 
 /// How long a finished survey is used. The older it is, the more entries have changed since.
 const KEPT_FOR: Duration = Duration::from_secs(3);
@@ -48,8 +46,8 @@ pub(super) struct Surveys {
 /// A survey, with what held at its start.
 pub(super) struct Begun {
     slots: SlotSet,
-    /// By slot. If this host has owned a slot meanwhile, the mark misses its increments.
-    owners: Vec<(Owner, Term)>,
+    /// If this host has owned a slot meanwhile, the mark misses its increments.
+    owners: Arc<Owners>,
     copies_dropped: u32,
     mark: Mark,
     result: OnceLock<Result<CellDigests, Refusal>>,
@@ -92,23 +90,21 @@ impl Replicator {
 
     fn find_or_begin(self: &Arc<Self>, slots: &SlotSet, suits: impl Fn(&Begun) -> bool) -> Arc<Begun> {
         let table = self.peers.table();
-        let covers = |begun: &Begun, slot: u16| {
-            begun.slots.contains(slot) && begun.owners[usize::from(slot)] == table.ownership(slot)
-        };
+        let owners = self.peers.owners();
         let mut surveys = self.surveys.begun.lock();
-        let covering = surveys.iter().filter(|it| slots.iter().all(|slot| covers(it, slot)));
+        let covering = surveys.iter().filter(|it| slots.is_subset(&it.slots.and(&owners.unchanged_since(&it.owners))));
         if let Some((_, begun)) = (1..).zip(covering).find(|(count, it)| suits(it) || *count == SURVEYS_MAX) {
             return begun.clone();
         }
         // At the start of a cluster all members claim slots without an owner. One walk must serve them all.
-        let is_unowned = |slot: u16| table.owner(slot) == Owner::Nobody;
+        let unowned = owners.slots(|owner, _| owner == Owner::Nobody);
         let mut slots = slots.clone();
-        if slots.iter().any(is_unowned) {
-            (0..SLOTS as u16).filter(|slot| is_unowned(*slot)).for_each(|slot| slots.insert(slot));
+        if slots.overlaps(&unowned) {
+            slots.add(&unowned);
         }
         let begun = Arc::new(Begun {
             slots,
-            owners: (0..SLOTS as u16).map(|slot| table.ownership(slot)).collect(),
+            owners,
             copies_dropped: table.copies_dropped(),
             mark: self.store.mark_now(),
             result: OnceLock::new(),
@@ -136,8 +132,8 @@ impl Replicator {
             tokio::task::yield_now().await;
         }
         // The claim's term must also exceed those of the copies that do not travel.
-        slots.iter().for_each(|slot| self.peers.note_copy_term(slot, survey.terms[usize::from(slot)]));
-        Ok((0..).zip(survey.digests).filter(|(_, digest)| *digest != 0).collect())
+        survey.terms().for_each(|(slot, term)| self.peers.note_copy_term(slot, term));
+        Ok(survey.digests().collect())
     }
 
     /// Whether [`Self::page`] withholds this host's copies.

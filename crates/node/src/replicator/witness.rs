@@ -84,7 +84,8 @@ impl Replicator {
 
     /// A slot of this host, if all of them have the same fixed witnesses. They do while the voters are the owners.
     fn typical_slot(&self, view: &View) -> Option<u16> {
-        let mut owned = (0..placement::SLOTS as u16).filter(|slot| self.peers.table().holds(*slot));
+        let held = self.peers.held();
+        let mut owned = held.iter();
         let first = owned.next()?;
         let witnesses: Vec<_> = view.voters.fixed_witnesses(first).collect();
         let has_the_same = |slot| view.voters.fixed_witnesses(slot).eq(witnesses.iter().copied());

@@ -41,6 +41,7 @@ use self::deadline::Deadline;
 use crate::caller::{Group, apply_degraded, can_be_abandoned, may_have_late_writes, note_reply, still_holds_lease};
 use crate::peers::Peers;
 use crate::replicator::Replicator;
+use crate::slots::SlotSet;
 
 /// Redirections that one call follows before it degrades.
 const REDIRECTS_MAX: u32 = 3;
@@ -377,7 +378,7 @@ impl Router {
                 // Only its own claim makes this node an owner.
                 let is_other = |index: &u16| self.peers.table().self_index() != Some(*index);
                 let index = owner.and_then(|owner| self.peers.index_of(&owner)).filter(is_other);
-                let news = index.is_some_and(|index| self.peers.learn_owner(slot, index, term));
+                let news = index.is_some_and(|index| self.peers.learn_owner(&SlotSet::from_iter([slot]), index, term));
                 Err(NotApplied(if news { Cause::Redirected } else { Cause::SlotMoving }))
             }
             // An owner that was paused takes the request for a late one. A caller that still waits sends it again.

@@ -5,7 +5,7 @@ use kv_net::wire::message::{Call, Reply, Response};
 use kv_store::placement;
 use kv_store::ratelimit::Rule;
 use kv_store::record::{Key, Limited};
-use kv_store::segment::table::{Owner, SLOTS};
+use kv_store::segment::table::Owner;
 use kv_store::store::{Op, Outcome, RequestId, Store, WriteRole};
 
 use super::Router;
@@ -54,7 +54,7 @@ impl Router {
     pub async fn flush_owned(&self, namespace: &[u8]) -> bool {
         let table = self.peers.table();
         let provisional = &self.store.segment().annex().provisional;
-        let is_final = !(0..SLOTS as u16).any(|slot| provisional.contains(slot) && table.owns(slot));
+        let is_final = !provisional.slots().any(|slot| table.owns(slot));
         let mut cursor = Some(0);
         while let Some(from) = cursor {
             let in_it = |key: Key<'_>| {
@@ -75,7 +75,7 @@ impl Router {
             // The node's other tasks run on this thread, too.
             tokio::task::yield_now().await;
         }
-        is_final && (0..SLOTS as u16).all(|slot| table.owner(slot) != Owner::Frozen)
+        is_final && !self.peers.owners().any(|owner| owner == Owner::Frozen)
     }
 }
 

@@ -56,6 +56,11 @@ const NOBODY: u16 = 0;
 const FROZEN: u16 = u16::MAX;
 
 impl Owner {
+    /// The member's index in the table.
+    pub fn index(self) -> Option<u16> {
+        if let Self::Member(index) = self { Some(index) } else { None }
+    }
+
     fn encode(self) -> u16 {
         match self {
             Self::Nobody => NOBODY,
@@ -155,6 +160,8 @@ pub struct Table {
     users: [AtomicU32; USERS_MAX],
     /// Live members in the view, this node included.
     pub members_live: AtomicU32,
+    /// See [`Table::owners_version`]. Earlier layouts have padding here.
+    owners_version: AtomicU32,
     /// Shares of this host that no owner has acknowledged.
     pub shares_pending: AtomicU64,
     /// Sum of the absolute deltas of the calls whose result is still unknown.
@@ -365,6 +372,12 @@ impl Table {
         }
         self.terms[slot as usize].store(term.to_bits(), Ordering::Release);
         self.owners[slot as usize].store(owner.encode(), Ordering::Release);
+        self.owners_version.store(self.owners_version().wrapping_add(1), Ordering::Relaxed);
+    }
+
+    /// Another number after each [`Table::set_owner`]. Only the holder of the node mutex may rely on it.
+    pub fn owners_version(&self) -> u32 {
+        self.owners_version.load(Ordering::Relaxed)
     }
 
     /// Whether an inline operation at `now_ms` holds the lease.
@@ -413,13 +426,6 @@ impl Table {
     pub fn revoke_lease(&self) {
         self.lease_until_ms.store(0, Ordering::Release);
         self.set_lease_status_held(false);
-    }
-
-    /// Leaves the slots that the member at `index` owns in a term up to `term` without an owner. Returns whether there
-    /// were any.
-    pub fn disown(&self, index: u16, term: Term) -> bool {
-        let is_owned = |slot: &u16| self.owner(*slot) == Owner::Member(index) && self.term(*slot) <= term;
-        (0..SLOTS as u16).filter(is_owned).map(|slot| self.set_owner(slot, Owner::Nobody, self.term(slot))).count() != 0
     }
 
     /// Whether the node has stopped renewing its lease without taking it back: it is stuck, or dead.
@@ -492,10 +498,26 @@ impl Table {
         self.is_self(self.owner(slot))
     }
 
-    /// Whether this host's node owns `slot` or is handing it over. A node freezes only its own slots.
+    /// Whether this host's node owns `slot` or is handing it over.
+    #[inline]
     pub fn holds(&self, slot: u16) -> bool {
-        let owner = self.owner(slot);
+        self.is_held(self.owner(slot))
+    }
+
+    /// The same for a slot of `owner`. A node freezes only its own slots.
+    #[inline]
+    pub fn is_held(&self, owner: Owner) -> bool {
         self.is_self(owner) || owner == Owner::Frozen
+    }
+
+    /// The index of `owner`, unless that is this host's node.
+    pub fn other(&self, owner: Owner) -> Option<u16> {
+        owner.index().filter(|_| !self.is_self(owner))
+    }
+
+    /// Whether `owner` is in the view.
+    pub fn is_present(&self, owner: Owner) -> bool {
+        owner.index().is_some_and(|index| self.member(index).is_present())
     }
 
     /// A cell for a member that has none: one never used, else one of a node that is gone and that no slot names.

@@ -23,10 +23,10 @@ fn replicate(owner: &Store, replica: &Store) {
     replica.apply_copy(&KeyState { key: KeyBuf::new(KEY), state: owner.state(KEY).unwrap().unwrap() }, true);
 }
 
-fn digests(store: &Store) -> Vec<u64> {
+fn digests(store: &Store) -> Vec<(u32, u64)> {
     let mut survey = Survey::new(512);
     assert_eq!(store.survey(0, &|_| true, &mut survey), Ok(None));
-    survey.digests
+    survey.digests().collect()
 }
 
 fn has_changed(store: &Store, mark: &Mark) -> bool {

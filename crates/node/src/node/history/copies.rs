@@ -14,6 +14,7 @@ use crate::busy::each_page;
 use crate::lifecycle::fork::CLOCKS_APART_MS;
 use crate::lifecycle::{Loss, Report, Round};
 use crate::node::parts::Node;
+use crate::slots::SlotSet;
 
 /// Makes this node own no slot and refuse pulls.
 pub fn withdraw(node: &Node) {
@@ -30,9 +31,7 @@ pub fn withdraw(node: &Node) {
     node.membership.lock().set_phase(state.phase());
     let view = node.membership.lock().view(node.now_ms());
     node.ownership.set_view(&view);
-    for slot in 0..SLOTS as u16 {
-        table.set_owner(slot, Owner::Nobody, table.term(slot));
-    }
+    node.peers.assign(&SlotSet::all(), Owner::Nobody);
     node.peers.set_view(view);
     node.replicator.set_view();
 }

@@ -205,7 +205,7 @@ mod tests {
             phase,
             live: true,
             numbers,
-            vote: Some(Arc::default()),
+            vote: Arc::default(),
         }
     }
 

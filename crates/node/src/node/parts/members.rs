@@ -1,10 +1,9 @@
 //! Questions about the members of a view.
 
-use std::cell::LazyCell;
 use std::time::Duration;
 
 use kv_net::cluster::{GossipState, Member, Phase, View};
-use kv_store::segment::table::{MEMBERS_MAX, Owner, SLOTS};
+use kv_store::segment::table::Owner;
 
 use super::Node;
 use super::gossip_numbers::{PROMISED_AT, number_of};
@@ -41,14 +40,7 @@ pub fn ready_others(view: &View) -> impl Iterator<Item = &Member> {
 /// lacks some.
 pub fn in_sync_as_of(node: &Node, gossip_state: &GossipState, now: u64) -> Option<u64> {
     let view = node.peers.view();
-    let are_owners = LazyCell::new(|| {
-        let mut are_owners = [false; MEMBERS_MAX];
-        (0..SLOTS as u16)
-            .filter_map(|slot| node.peers.other_owner(slot))
-            .for_each(|index| are_owners[usize::from(index)] = true);
-        are_owners
-    });
-    let owns_slots = |index: u16| are_owners[usize::from(index)];
+    let owns_slots = |index: u16| node.peers.owners().any(|owner| owner == Owner::Member(index));
     let is_owner = |member: &&Member| {
         member.phase == Phase::Ready || node.peers.index_of(&member.info.node_id).is_some_and(owns_slots)
     };
@@ -67,11 +59,4 @@ pub fn in_sync_as_of(node: &Node, gossip_state: &GossipState, now: u64) -> Optio
     let mut answered_ago = owners.iter().map(|member| node.peers.answered_ago(&member.info.node_id));
     let longest = answered_ago.try_fold(Duration::ZERO, |longest, ago| Some(longest.max(ago?)))?;
     Some(now.saturating_sub(longest.as_millis() as u64))
-}
-
-/// Whether every slot has an owner in the view.
-pub fn slots_are_owned(node: &Node) -> bool {
-    let table = node.segment.table();
-    let has_owner = |slot| matches!(table.owner(slot), Owner::Member(index) if table.member(index).is_present());
-    (0..SLOTS as u16).all(has_owner)
 }

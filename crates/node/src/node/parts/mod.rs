@@ -21,7 +21,6 @@ use kv_store::record::{RequestId, Stamp};
 use kv_store::segment::Segment;
 use kv_store::segment::lineage::LineageCell;
 use kv_store::segment::position::ClusterPosition;
-use kv_store::segment::table::{Owner, SLOTS};
 use kv_store::snapshot::Snapshots;
 use kv_store::store::{Op, Store};
 use parking_lot::Mutex;
@@ -183,13 +182,8 @@ impl Node {
             let request = Request::Flush { namespace: namespace.clone().into() };
             asked.spawn(async move { matches!(peers.ask(&node_id, request, timeout).await, Ok(Response::Done)) });
         }
-        let table = self.segment.table();
         // A slot whose owner has left the view cannot be flushed.
-        let asked_of = |slot: u16| match table.owner(slot) {
-            Owner::Member(index) => table.member(index).is_present(),
-            Owner::Nobody | Owner::Frozen => false,
-        };
-        let mut all = view.joined && view.quorum && (0..SLOTS as u16).all(asked_of);
+        let mut all = view.joined && view.quorum && self.peers.are_all_slots_owned();
         all &= self.router.flush_owned(&namespace).await;
         while let Some(done) = asked.join_next().await {
             all &= done.unwrap_or(false);

@@ -13,7 +13,7 @@ use kv_store::snapshot::NOTICE;
 
 use crate::node::parts::Node;
 use crate::node::parts::fault::Fault;
-use crate::node::parts::members::{ready_others, slots_are_owned};
+use crate::node::parts::members::ready_others;
 
 /// When a node that has not joined first probes its seeds. That is before one of two hosts may start alone.
 const FIRST_PROBE: Duration = Duration::from_millis(500);
@@ -78,7 +78,7 @@ impl Diagnosis {
             return node.seed_faults.lock().clone();
         }
         let (table, mut reasons, mut faults) = (node.segment.table(), [None; MEMBERS_MAX], Vec::new());
-        let mut found = node.peers.faults(|| !view.quorum || !slots_are_owned(node));
+        let mut found = node.peers.faults(|| !view.quorum || !node.peers.are_all_slots_owned());
         for node_id in self.in_minority.iter().filter(|_| table.holds_lease(now)) {
             found.entry(node_id.clone()).or_insert(Reason::NoQuorum);
         }

@@ -10,7 +10,6 @@ use kv_net::dataplane::age::CHANGE_AGE_MAX;
 use kv_net::wire::message::{Request, Response};
 use kv_store::placement;
 use kv_store::record::{Body, KeyBuf, KeyState, Term};
-use kv_store::segment::table::SLOTS;
 use kv_store::store::Urgency;
 use tokio::time::{Instant, sleep};
 
@@ -74,8 +73,9 @@ fn report_missed_folds(node: &Node) {
 impl Folder {
     fn look(&mut self) {
         let node = &self.node;
-        let own_terms = (0..SLOTS as u16).filter_map(|slot| node.segment.table().own_term(slot));
-        let terms = own_terms.map(Term::to_bits).fold(0, u64::wrapping_add);
+        let by_term = node.peers.owners().by_term(&node.peers.owned());
+        let sums = by_term.iter().map(|(term, slots)| term.to_bits().wrapping_mul(slots.len() as u64));
+        let terms = sums.fold(0, u64::wrapping_add);
         let has_other_slots = std::mem::replace(&mut self.terms, terms) != terms;
         self.due = self.due.max(node.store.take_urgency()).max(has_other_slots.then_some(Urgency::Normal));
     }

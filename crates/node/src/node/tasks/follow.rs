@@ -19,7 +19,7 @@ use crate::node::history::position::{Recorder, rename_voters};
 use crate::node::history::{copies, lineage, merge, missed_deletes};
 use crate::node::parts::fault::Fault;
 use crate::node::parts::gossip_numbers::{PublishedNumbers, is_isolated, keys_of, read_numbers};
-use crate::node::parts::members::{in_sync_as_of, members, ready_others, slots_are_owned, sources};
+use crate::node::parts::members::{in_sync_as_of, members, ready_others, sources};
 use crate::node::parts::rest::{TICK_MS, every};
 use crate::node::parts::{Node, kept_vote};
 use crate::ownership::term::{self, Occasion};
@@ -221,7 +221,7 @@ impl Follower {
         {
             membership.start_alone();
         }
-        membership.elect(node.segment.table().holds_lease(now), &|| slots_are_owned(node), now);
+        membership.elect(node.segment.table().holds_lease(now), &|| node.peers.are_all_slots_owned(), now);
         let vote = membership.vote().clone();
         if vote != self.kept && !me.client {
             kept_vote::store(&node.segment, me.voter_id, &vote);

@@ -7,7 +7,7 @@ use std::time::Duration;
 use kv_net::cluster::{ABANDONS_SLOTS, GossipHandle, GossipPeer, GossipState, Member, Phase, View, Vote, has_name};
 use kv_store::metrics::Lost;
 use kv_store::segment::position::WakeState;
-use kv_store::segment::table::{Owner, SLOTS};
+use kv_store::segment::table::Owner;
 use kv_store::zone::Zone;
 use tokio::time::Instant;
 
@@ -264,11 +264,11 @@ fn is_awaited(node: &Node, others: &[Report<'_>]) -> bool {
 
 /// Whether every slot has an owner that stays. A takeover may need this host's copies of any other.
 fn others_own_all(node: &Node) -> bool {
-    let (view, table) = (node.peers.view(), node.segment.table());
+    let view = node.peers.view();
     let staying = members(&view).filter(|member| !member.is_me && !member.phase.leaves());
     let staying: Vec<Owner> =
         staying.filter_map(|it| node.peers.index_of(&it.info.node_id)).map(Owner::Member).collect();
-    (0..SLOTS as u16).all(|slot| staying.contains(&table.owner(slot)))
+    !node.peers.owners().any(|owner| !staying.contains(&owner))
 }
 
 /// Whether a quorum of the other voters, and every member that is no voter yet, knows the requests that this node

@@ -47,9 +47,8 @@ pub fn publish(node: &Arc<Node>, diagnosis: &mut Diagnosis, view: &View, claimin
     let table = node.segment.table();
     let annex = node.segment.annex();
     let now = node.now_ms();
-    let is_owned = |slot| table.owner(slot) != Owner::Nobody;
     // A new member takes the lease before it takes slots, so that it answers their first calls under it.
-    let may_begin = node.state().stage == Stage::Claiming && (0..SLOTS as u16).all(is_owned);
+    let may_begin = node.state().stage == Stage::Claiming && !node.peers.owners().any(|owner| owner == Owner::Nobody);
     let hears_quorum = node.peers.lease_left_ms() != 0;
     let other_owner = view.incompatible.as_ref().filter(|it| it.may_own);
     let incompatible = other_owner.map(|it| format!("{it}; answers are degraded"));
@@ -199,6 +198,7 @@ fn owners_answer(node: &Arc<Node>, view: &View) -> bool {
 /// Any key that `node_id` owns.
 fn key_of(node: &Node, node_id: &str) -> Option<KeyBuf> {
     let owner = Owner::Member(node.peers.index_of(node_id)?);
+    node.peers.owners().any(|it| it == owner).then_some(())?;
     let name = (0..SLOTS as u16)
         .map(u16::to_le_bytes)
         .find(|name| node.segment.table().owner(placement::slot(name)) == owner)?;

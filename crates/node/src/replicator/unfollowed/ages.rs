@@ -4,22 +4,11 @@
 
 use kv_store::placement::SLOTS;
 
-use crate::replicator::scope::SlotSet;
+use crate::slots::SlotSet;
 
 /// A wanted slot is checked after so many ticks without its batches. Until then a pull or a takeover
 /// is likely to close the gap.
 const MISSED_TICKS_MAX: u8 = 10;
-
-/// How this host stands to a slot at one tick.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Tie {
-    /// It owns the slot, or has the owner's keys and gets its batches.
-    Follows,
-    /// It wants the batches, and does not have them all.
-    Misses,
-    /// Other hosts keep the slot.
-    Unwanted,
-}
 
 #[derive(Clone, Copy, Default)]
 struct Age {
@@ -31,38 +20,53 @@ struct Age {
 }
 
 /// The ages of all slots.
-pub(super) struct Ages(Vec<Age>);
+pub(super) struct Ages {
+    /// The slots that the host followed at its last tick with a quorum, and the time of that tick.
+    followed: SlotSet,
+    followed_ms: u64,
+    /// By slot. It is valid for the other slots.
+    ages: Vec<Age>,
+}
 
 impl Ages {
     /// `checked_ms` is the last [`Self::oldest_check_ms`] of the segment's previous node.
     pub(super) fn new(checked_ms: Option<u64>) -> Self {
-        Self(vec![Age { checked_ms, ..Age::default() }; SLOTS])
+        Self { followed: SlotSet::new(), followed_ms: 0, ages: vec![Age { checked_ms, ..Age::default() }; SLOTS] }
     }
 
     /// Records one tick of a host with a quorum. Returns the slots whose copies need checks.
-    pub(super) fn tick(&mut self, mut tie_of: impl FnMut(u16) -> Tie, now_ms: u64) -> SlotSet {
-        let mut unfollowed = SlotSet::new();
-        for (slot, age) in (0..).zip(&mut self.0) {
-            match tie_of(slot) {
-                Tie::Follows => *age = Age { checked_ms: Some(now_ms), ..Age::default() },
-                Tie::Misses if age.missed_ticks < MISSED_TICKS_MAX => age.missed_ticks += 1,
-                Tie::Misses | Tie::Unwanted => unfollowed.insert(slot),
+    pub(super) fn tick(&mut self, followed: SlotSet, wanted: &SlotSet, now_ms: u64) -> SlotSet {
+        for slot in self.followed.minus(&followed).iter() {
+            self.ages[usize::from(slot)] = self.of(slot);
+        }
+        self.followed = followed;
+        self.followed_ms = now_ms;
+        let mut unfollowed = SlotSet::all().minus(wanted).minus(&self.followed);
+        for slot in wanted.minus(&self.followed).iter() {
+            match &mut self.ages[usize::from(slot)].missed_ticks {
+                ticks if *ticks < MISSED_TICKS_MAX => *ticks += 1,
+                _ => unfollowed.insert(slot),
             }
         }
         unfollowed
     }
 
+    fn of(&self, slot: u16) -> Age {
+        let followed = Age { checked_ms: Some(self.followed_ms), ..Age::default() };
+        if self.followed.contains(slot) { followed } else { self.ages[usize::from(slot)] }
+    }
+
     /// Records one tick of a host that has no quorum, or whose copies are judged as a whole.
     pub(super) fn interrupt(&mut self) {
-        for age in &mut self.0 {
-            *age = Age { checked_ms: age.checked_ms, ..Age::default() };
+        for slot in SlotSet::all().minus(&self.followed).iter() {
+            self.ages[usize::from(slot)] = Age { checked_ms: self.of(slot).checked_ms, ..Age::default() };
         }
     }
 
     /// Records a check of `slots` that began at `begun_ms`.
     pub(super) fn note_check(&mut self, slots: &SlotSet, left: &Left, begun_ms: u64) {
         for slot in slots.iter() {
-            let age = &mut self.0[usize::from(slot)];
+            let age = &mut self.ages[usize::from(slot)];
             if !left.unchecked.contains(slot) {
                 age.checked_ms = Some(begun_ms);
             }
@@ -73,21 +77,23 @@ impl Ages {
 
     /// `None`: the copies of some slot are of unknown age.
     pub(super) fn oldest_check_ms(&self) -> Option<u64> {
-        self.0.iter().map(|age| age.checked_ms).min().flatten()
+        let others = SlotSet::all().minus(&self.followed);
+        others.iter().chain(self.followed.iter().next()).map(|slot| self.of(slot).checked_ms).min().flatten()
     }
 
     /// `u64::MAX` if it is unknown.
     pub(super) fn unchecked_for_ms(&self, slot: u16, now_ms: u64) -> u64 {
-        elapsed_ms(self.0[usize::from(slot)].checked_ms, now_ms).unwrap_or(u64::MAX)
+        elapsed_ms(self.of(slot).checked_ms, now_ms).unwrap_or(u64::MAX)
     }
 
     pub(super) fn out_of_reach_for_ms(&self, slot: u16, now_ms: u64) -> u64 {
-        elapsed_ms(self.0[usize::from(slot)].out_of_reach_since_ms, now_ms).unwrap_or(0)
+        elapsed_ms(self.of(slot).out_of_reach_since_ms, now_ms).unwrap_or(0)
     }
 
     #[cfg(feature = "testing")]
     pub(super) fn add(&mut self, ms: u64) {
-        for age in &mut self.0 {
+        self.followed_ms = self.followed_ms.saturating_sub(ms);
+        for age in &mut self.ages {
             let times = [&mut age.checked_ms, &mut age.out_of_reach_since_ms];
             times.into_iter().flatten().for_each(|time| *time = time.saturating_sub(ms));
         }

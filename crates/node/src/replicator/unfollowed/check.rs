@@ -14,13 +14,14 @@ use kv_store::store::{counter_value, is_end_marker};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::ages::{Left, Tie};
+use super::ages::Left;
 use super::inquiry::{Delay, Known, Need, Role};
-use super::ties::Ties;
+use super::ties::{Tie, Ties};
 use crate::busy::until_free;
 use crate::gap::Verdict;
-use crate::replicator::scope::{Scope, SlotSet};
+use crate::replicator::scope::Scope;
 use crate::replicator::{BATCH_BYTES_MAX, Replicator, weight};
+use crate::slots::SlotSet;
 
 /// The size of one step of the walk, in bytes. That is about 800 copies.
 const STEP_BYTES: usize = 128 * 1024;

@@ -26,8 +26,8 @@ use parking_lot::Mutex;
 use tokio::time::MissedTickBehavior;
 
 use super::Replicator;
-use super::scope::SlotSet;
 use crate::gap::grace_margin_ms;
+use crate::slots::SlotSet;
 
 /// The ticks in [`Unfollowed::margin_ms`]. A tick is then one second.
 const TICKS_PER_MARGIN: u64 = 30;
@@ -98,7 +98,7 @@ impl Replicator {
         }
         let ties = self.ties();
         let mut ages = self.unfollowed.ages.lock();
-        let slots = ages.tick(|slot| ties.of(slot), self.peers.since_boot_ms());
+        let slots = ages.tick(ties.followed(&self.peers.owners()), &ties.wanted.slots(), self.peers.since_boot_ms());
         self.store.segment().annex().copies_checked_ms.store(ages.oldest_check_ms().unwrap_or(0), Relaxed);
         slots
     }

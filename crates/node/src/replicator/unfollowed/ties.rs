@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use kv_store::segment::table::{Owner, Table};
 
-use super::ages::Tie;
 use crate::replicator::Replicator;
 use crate::replicator::scope::Wanted;
+use crate::slots::{Owners, SlotSet};
 
 /// The owner of a slot, as this host sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,10 +18,21 @@ pub(super) enum Source {
     Unreachable,
 }
 
+/// How this host stands to a slot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Tie {
+    /// It owns the slot, or has the owner's keys and gets its batches.
+    Follows,
+    /// It wants the batches, and does not have them all.
+    Misses,
+    /// Other hosts keep the slot.
+    Unwanted,
+}
+
 /// Valid until the task awaits.
 pub(super) struct Ties<'a> {
     table: &'a Table,
-    wanted: Wanted,
+    pub wanted: Wanted,
     /// By the index of each reachable member: the part of its keys that this host has.
     reachable: BTreeMap<u16, Option<Wanted>>,
 }
@@ -45,6 +56,19 @@ impl Ties<'_> {
             _ if self.wanted.contains(slot) => Tie::Misses,
             _ => Tie::Unwanted,
         }
+    }
+
+    /// All slots that this host [follows](Tie::Follows).
+    pub(super) fn followed(&self, owners: &Owners) -> SlotSet {
+        let mut followed = SlotSet::new();
+        for (owner, _, slots) in owners.iter() {
+            if self.table.is_held(owner) {
+                followed.add(slots);
+            } else if let Some(Some(have)) = owner.index().and_then(|index| self.reachable.get(&index)) {
+                followed.add(&slots.and(&have.slots()).and(&self.wanted.slots()));
+            }
+        }
+        followed
     }
 }
 

@@ -33,17 +33,26 @@ impl Mark {
 
 /// What a survey has found so far.
 pub struct Survey {
-    /// By cell, slot after slot. 0: the cell is empty.
-    pub digests: Vec<u64>,
-    /// By slot: the highest term of an entry.
-    pub terms: Vec<Term>,
+    /// By slot, if it has entries: the digests of its cells, and the highest term of an entry.
+    slots: Vec<Option<Box<([u64; CELLS_PER_SLOT], Term)>>>,
     small_max: u32,
 }
 
 impl Survey {
     /// An empty survey. Every host should have the bytes of a value of up to `small_max` bytes.
     pub fn new(small_max: u32) -> Self {
-        Self { digests: vec![0; SLOTS * CELLS_PER_SLOT], terms: vec![Term::NONE; SLOTS], small_max }
+        Self { slots: vec![None; SLOTS], small_max }
+    }
+
+    /// The cells that have entries, counted slot after slot, each with its digest.
+    pub fn digests(&self) -> impl Iterator<Item = (u32, u64)> {
+        let slots = (0..).zip(&self.slots).filter_map(|(slot, found)| Some((slot, found.as_ref()?.0)));
+        slots.flat_map(|(slot, digests)| (slot * CELLS_PER_SLOT as u32..).zip(digests)).filter(|cell| cell.1 != 0)
+    }
+
+    /// The slots that have entries, each with the highest term of one.
+    pub fn terms(&self) -> impl Iterator<Item = (u16, Term)> {
+        (0..).zip(&self.slots).filter_map(|(slot, found)| Some((slot, found.as_ref()?.1)))
     }
 }
 
@@ -137,10 +146,10 @@ impl Store {
             let lacks_bytes = matches!(item.form, Form::Placeholder(len) if len <= survey.small_max);
             let key_hash = hash_key(key);
             let hash = hash_words([key_hash, fingerprint(&state), state.term.to_bits(), lacks_bytes.into()]);
-            let slot = usize::from(slot);
-            let digest = &mut survey.digests[slot * CELLS_PER_SLOT + key_hash as usize % CELLS_PER_SLOT];
+            let (digests, term) = &mut **survey.slots[usize::from(slot)].get_or_insert_default();
+            let digest = &mut digests[key_hash as usize % CELLS_PER_SLOT];
             *digest = digest.wrapping_add(hash);
-            survey.terms[slot] = survey.terms[slot].max(state.term);
+            *term = state.term.max(*term);
         })
     }
 

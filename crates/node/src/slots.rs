@@ -1,0 +1,251 @@
+//! Sets of slots. An operation on a whole set takes about as long as a look at ten slots.
+
+use std::collections::BTreeMap;
+
+use kv_net::wire::message::SlotRange;
+use kv_store::placement::SLOTS;
+use kv_store::record::Term;
+use kv_store::segment::table::{Owner, Table};
+
+const WORDS: usize = SLOTS / 64;
+
+/// A set of slots.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SlotSet(Box<[u64; WORDS]>);
+
+/// The positions of the set bits, in ascending order.
+fn bits(mut words: impl Iterator<Item = u64>) -> impl Iterator<Item = u16> {
+    let (mut word, mut end) = (0_u64, 0);
+    std::iter::from_fn(move || {
+        while word == 0 {
+            word = words.next()?;
+            end += 64;
+        }
+        let position = end - 64 + word.trailing_zeros() as u16;
+        word &= word - 1;
+        Some(position)
+    })
+}
+
+impl SlotSet {
+    /// An empty set.
+    pub fn new() -> Self {
+        Self(Box::new([0; WORDS]))
+    }
+
+    /// All slots.
+    pub fn all() -> Self {
+        Self(Box::new([u64::MAX; WORDS]))
+    }
+
+    /// The slots in `ranges`, without those that do not exist.
+    pub fn of(ranges: &[SlotRange]) -> Self {
+        let mut set = Self::new();
+        for range in ranges {
+            let mut slot = usize::from(range.first);
+            let end = SLOTS.min(slot + usize::from(range.count));
+            while slot < end {
+                let count = (end - slot).min(64 - slot % 64);
+                set.0[slot / 64] |= u64::MAX >> (64 - count) << (slot % 64);
+                slot += count;
+            }
+        }
+        set
+    }
+
+    /// The fewest ranges that have these slots, in ascending order.
+    pub fn ranges(&self) -> Vec<SlotRange> {
+        let mut before = 0;
+        let changes = |word: &u64| word ^ (word << 1 | std::mem::replace(&mut before, word >> 63));
+        let mut edges = bits(self.0.iter().chain(&[0]).map(changes));
+        let range = || edges.next().zip(edges.next()).map(|(first, end)| SlotRange { first, count: end - first });
+        std::iter::from_fn(range).collect()
+    }
+
+    /// Adds `slot`.
+    pub fn insert(&mut self, slot: u16) {
+        self.0[usize::from(slot) / 64] |= 1 << (slot % 64);
+    }
+
+    /// Whether the set has `slot`.
+    pub fn contains(&self, slot: u16) -> bool {
+        self.0[usize::from(slot) / 64] & 1 << (slot % 64) != 0
+    }
+
+    /// Adds the slots of `other`.
+    pub fn add(&mut self, other: &Self) {
+        self.0.iter_mut().zip(&*other.0).for_each(|(mine, theirs)| *mine |= theirs);
+    }
+
+    /// Removes the slots of `other`.
+    pub fn remove(&mut self, other: &Self) {
+        self.0.iter_mut().zip(&*other.0).for_each(|(mine, theirs)| *mine &= !theirs);
+    }
+
+    /// The slots that are in both sets.
+    pub fn and(&self, other: &Self) -> Self {
+        Self(Box::new(std::array::from_fn(|at| self.0[at] & other.0[at])))
+    }
+
+    /// The slots of this set that are not in `other`.
+    pub fn minus(&self, other: &Self) -> Self {
+        Self(Box::new(std::array::from_fn(|at| self.0[at] & !other.0[at])))
+    }
+
+    /// Whether any slot is in both sets.
+    pub fn overlaps(&self, other: &Self) -> bool {
+        self.0.iter().zip(&*other.0).any(|(mine, theirs)| mine & theirs != 0)
+    }
+
+    /// Whether `other` has all of these slots.
+    pub fn is_subset(&self, other: &Self) -> bool {
+        self.0.iter().zip(&*other.0).all(|(mine, theirs)| mine & !theirs == 0)
+    }
+
+    /// The number of slots.
+    pub fn len(&self) -> usize {
+        self.0.iter().map(|word| word.count_ones() as usize).sum()
+    }
+
+    /// Whether the set is empty.
+    pub fn is_empty(&self) -> bool {
+        *self.0 == [0; WORDS]
+    }
+
+    /// The slots in ascending order.
+    pub fn iter(&self) -> impl Iterator<Item = u16> {
+        bits(self.0.iter().copied())
+    }
+}
+
+impl Default for SlotSet {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+impl FromIterator<u16> for SlotSet {
+    fn from_iter<I: IntoIterator<Item = u16>>(slots: I) -> Self {
+        let mut set = Self::new();
+        slots.into_iter().for_each(|slot| set.insert(slot));
+        set
+    }
+}
+
+/// The slots of the table at one moment, grouped by their owner and term. No group is empty.
+#[derive(Debug)]
+pub struct Owners {
+    version: u32,
+    groups: Vec<((Owner, Term), SlotSet)>,
+}
+
+impl Owners {
+    /// Visits every slot. Only the node may call it, because only the node changes owners.
+    pub fn read(table: &Table) -> Self {
+        let mut groups: Vec<((Owner, Term), SlotSet)> = Vec::new();
+        // By a hash of the owner and the term: where their group was found last.
+        let mut hints = [0; 1 << u8::BITS];
+        for slot in 0..SLOTS as u16 {
+            let ownership @ (owner, term) = (table.owner(slot), table.term(slot));
+            let hash = (term.to_bits() ^ u64::from(owner.index().unwrap_or(0))).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+            let hint = &mut hints[(hash >> 56) as usize];
+            if groups.get(*hint).is_none_or(|group| group.0 != ownership) {
+                *hint = groups.iter().position(|group| group.0 == ownership).unwrap_or_else(|| {
+                    groups.push((ownership, SlotSet::new()));
+                    groups.len() - 1
+                });
+            }
+            groups[*hint].1.insert(slot);
+        }
+        Self { version: table.owners_version(), groups }
+    }
+
+    /// Whether no slot of the table has changed since.
+    pub fn is_current(&self, table: &Table) -> bool {
+        self.version == table.owners_version()
+    }
+
+    /// Each group.
+    pub fn iter(&self) -> impl Iterator<Item = (Owner, Term, &SlotSet)> {
+        self.groups.iter().map(|((owner, term), slots)| (*owner, *term, slots))
+    }
+
+    /// Each group that has any of `slots`, with only those.
+    pub fn among(&self, slots: &SlotSet) -> impl Iterator<Item = (Owner, Term, SlotSet)> {
+        self.iter().filter(|(.., all)| all.overlaps(slots)).map(|(owner, term, all)| (owner, term, all.and(slots)))
+    }
+
+    /// Whether the owner of any slot matches `pick`.
+    pub fn any(&self, pick: impl Fn(Owner) -> bool) -> bool {
+        self.iter().any(|(owner, ..)| pick(owner))
+    }
+
+    /// The slots whose owner and term match `pick`.
+    pub fn slots(&self, pick: impl Fn(Owner, Term) -> bool) -> SlotSet {
+        let mut picked = SlotSet::new();
+        self.iter().filter(|(owner, term, _)| pick(*owner, *term)).for_each(|(.., slots)| picked.add(slots));
+        picked
+    }
+
+    /// `slots` by their term.
+    pub fn by_term(&self, slots: &SlotSet) -> BTreeMap<Term, SlotSet> {
+        let mut by_term: BTreeMap<Term, SlotSet> = BTreeMap::new();
+        self.among(slots).for_each(|(_, term, slots)| by_term.entry(term).or_default().add(&slots));
+        by_term
+    }
+
+    /// The highest term of any slot.
+    pub fn highest_term(&self) -> Term {
+        self.iter().map(|(_, term, _)| term).max().unwrap_or(Term::NONE)
+    }
+
+    /// The slots that had the same owner and term `before`.
+    pub fn unchanged_since(&self, before: &Self) -> SlotSet {
+        let mut unchanged = SlotSet::new();
+        for (ownership, slots) in &self.groups {
+            let same = before.groups.iter().find(|group| group.0 == *ownership);
+            same.inspect(|group| unchanged.add(&slots.and(&group.1)));
+        }
+        unchanged
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kv_store::segment::{MEMORY_MIN, Segment};
+
+    use super::*;
+
+    const LAST: u16 = SLOTS as u16 - 1;
+
+    #[test]
+    fn ranges_cover_exactly_their_slots() {
+        let slots: Vec<u16> = [0, 1, 2, 5].into_iter().chain(60..200).chain([256, LAST - 1, LAST]).collect();
+        let ranges = slots.iter().copied().collect::<SlotSet>().ranges();
+        let pairs: Vec<_> = ranges.iter().map(|range| (range.first, range.count)).collect();
+        assert_eq!(pairs, [(0, 3), (5, 1), (60, 140), (256, 1), (LAST - 1, 2)]);
+        assert_eq!(Vec::from_iter(SlotSet::of(&ranges).iter()), slots);
+        assert_eq!(SlotSet::new().ranges(), []);
+        assert_eq!(SlotSet::all().ranges(), [SlotRange { first: 0, count: LAST + 1 }]);
+        assert_eq!(SlotSet::of(&[SlotRange { first: LAST, count: 60_000 }]), SlotSet::from_iter([LAST]));
+    }
+
+    #[test]
+    fn the_groups_follow_the_table() {
+        let segment = Segment::create(MEMORY_MIN).unwrap();
+        let table = segment.table();
+        let before = Owners::read(table);
+        // More groups than hints.
+        for slot in 1..=LAST {
+            table.set_owner(slot, Owner::Member(slot % 200), Term::with_count(u64::from(slot % 3)));
+        }
+        let owners = Owners::read(table);
+        assert!(owners.is_current(table) && !before.is_current(table));
+        assert_eq!(owners.iter().count(), 601);
+        assert_eq!(owners.iter().map(|(.., slots)| slots.len()).sum::<usize>(), SLOTS);
+        for (owner, term, slots) in owners.iter() {
+            assert!(slots.iter().all(|slot| table.ownership(slot) == (owner, term)));
+        }
+        assert_eq!(owners.unchanged_since(&before), SlotSet::from_iter([0]));
+    }
+}
