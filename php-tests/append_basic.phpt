@@ -4,9 +4,10 @@ ephpm_kv_append(): adds at the end and keeps the expiry
 ephpm_kv
 --FILE--
 <?php
+require __DIR__ . "/time.inc";
 var_dump(ephpm_kv_append("log", "a"), ephpm_kv_ttl("log"));
 ephpm_kv_expire("log", 60);
-var_dump(ephpm_kv_append("log", "bc"), ephpm_kv_get("log"), ephpm_kv_ttl("log"));
+var_dump(ephpm_kv_append("log", "bc"), ephpm_kv_get("log"), ttl("log", 60));
 var_dump(ephpm_kv_append("log", ""), ephpm_kv_append("log", "\0"), ephpm_kv_get("log") === "abc\0");
 ephpm_kv_set("n", "4");
 var_dump(ephpm_kv_append("n", "1"), ephpm_kv_incr("n"), ephpm_kv_append("n", "x"), ephpm_kv_get("n"));

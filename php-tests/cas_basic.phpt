@@ -4,9 +4,10 @@ ephpm_kv_cas(): replaces, creates and deletes what is as expected
 ephpm_kv
 --FILE--
 <?php
+require __DIR__ . "/time.inc";
 var_dump(ephpm_kv_cas("k", "a", "b"), ephpm_kv_cas("k", null, "a", 60));
-var_dump(ephpm_kv_cas("k", null, "x"), ephpm_kv_cas("k", "A", "x"), ephpm_kv_get("k"), ephpm_kv_ttl("k"));
-var_dump(ephpm_kv_cas("k", "a", "b", 90), ephpm_kv_get("k"), ephpm_kv_ttl("k"));
+var_dump(ephpm_kv_cas("k", null, "x"), ephpm_kv_cas("k", "A", "x"), ephpm_kv_get("k"), ttl("k", 60));
+var_dump(ephpm_kv_cas("k", "a", "b", 90), ephpm_kv_get("k"), ttl("k", 90));
 var_dump(ephpm_kv_cas("k", "b", "c"), ephpm_kv_ttl("k"));
 var_dump(ephpm_kv_cas("k", "b", null), ephpm_kv_cas("k", "c", null), ephpm_kv_exists("k"));
 var_dump(ephpm_kv_cas("k", null, null), ephpm_kv_exists("k"), ephpm_kv_cas("k", "", null));

@@ -6,6 +6,7 @@ ephpm_kv
 ephpm_kv.value_max=2K
 --FILE--
 <?php
+require __DIR__ . "/time.inc";
 function attempt(callable $call): void
 {
     try {
@@ -23,7 +24,7 @@ attempt(fn() => ephpm_kv_cas("k", null, "v", -1));
 attempt(fn() => ephpm_kv_cas("k", [], "v"));
 attempt(fn() => ephpm_kv_cas("k", null));
 attempt(fn() => ephpm_kv_cas(5, null, 7, "60"));
-attempt(fn() => ephpm_kv_ttl("5"));
+attempt(fn() => ttl("5", 60));
 attempt(fn() => ephpm_kv_setnx("", "v"));
 attempt(fn() => ephpm_kv_setnx("k", $long));
 attempt(fn() => ephpm_kv_setnx("k", "v", NAN));

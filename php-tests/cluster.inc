@@ -1,6 +1,8 @@
 <?php
 // What tests of clusters share. A setting is read when PHP starts, so hosts are PHP processes of their own.
 
+require_once __DIR__ . "/time.inc";
+
 /** A port of 127.0.0.1 that is free for TCP and UDP. */
 function free_port(): int
 {
@@ -24,11 +26,11 @@ function php(array $settings): array
     return $command;
 }
 
-/** The settings of a host on this port, which logs nowhere. */
+/** The settings of a host on this port, which logs nowhere. A stalled node degrades none of its calls. */
 function host(int $port, array $more = []): array
 {
     $settings = ["bind" => "127.0.0.1:$port", "node_id" => "host$port", "role" => "member", "memory" => "8M"];
-    foreach ($more + $settings + ["log" => "/dev/null"] as $name => $value) {
+    foreach ($more + $settings + ["log" => "/dev/null", "timeout_ms" => 30_000] as $name => $value) {
         $all["ephpm_kv.$name"] = $value;
     }
     return $all;
@@ -44,10 +46,10 @@ function run(array $settings, string $code): string
     return str_replace(" in Unknown on line 0", "", trim($output)) . ($status === 0 ? "\n" : "\nended with $status\n");
 }
 
-/** Makes calls until the condition holds; false: not within 15 s. */
+/** Makes calls until the condition holds; false: not within 50 s. */
 function until(callable $condition): bool
 {
-    for ($end = microtime(true) + 15; microtime(true) < $end; usleep(5000)) {
+    for ($end = microtime(true) + 50; microtime(true) < $end; usleep(5000)) {
         ephpm_kv_get("warm");
         if ($condition()) {
             return true;

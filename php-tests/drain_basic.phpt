@@ -20,7 +20,7 @@ show(ephpm_kv_drain("v:a", 0), ephpm_kv_drain(7, "0")["amounts"][71]);
 
 echo "a counter that begins again counts from 0\n";
 ephpm_kv_del("v:a");
-show(ephpm_kv_drain("v:", 2)["amounts"], ephpm_kv_ttl("drained:2:v:a"));
+show(ephpm_kv_drain("v:", 2)["amounts"], ttl("drained:2:v:a", 3600));
 ephpm_kv_incr("v:a", 4);
 ephpm_kv_set("v:b", "10");
 show(ephpm_kv_drain("v:", 2), ephpm_kv_drain("v:", 3)["amounts"], ephpm_kv_ttl("drained:2:v:a"));

@@ -33,8 +33,8 @@ function serve(string $example, array $constants, array $settings, callable $tes
     $server = proc_open([...$loaded, "-d", "ephpm_kv.socket=off", "-S", $address, $router], [["file", "/dev/null", "r"], $null, $null], $pipes);
     $ask = function (string $query = "", string $header = "") use ($address): array {
         $stream = null;
-        for ($end = microtime(true) + 15; !$stream && microtime(true) < $end; usleep(5000)) {
-            $stream = @stream_socket_client("tcp://$address", $code, $reason, 15);
+        for ($end = microtime(true) + 50; !$stream && microtime(true) < $end; usleep(5000)) {
+            $stream = @stream_socket_client("tcp://$address", $code, $reason, 50);
         }
         $stream or die("the server does not start\n");
         fwrite($stream, "GET /?$query HTTP/1.0\r\nHost: test\r\n" . ($header === "" ? "" : "$header\r\n") . "\r\n");

@@ -37,7 +37,7 @@ echo "hostile names\n";
 $hostile = host(free_port(), ["node_id" => "<b>&'node</b>", "namespace" => "'><script>alert(1)</script>"]);
 $open = ["ALLOWED_ADDRESSES" => ["127.0.0.1"]];
 serve("status.php", $open, $hostile, function ($ask) {
-    $deadline = microtime(true) + 15;
+    $deadline = microtime(true) + 50;
     do {
         [$status, $head, $body] = $ask("refresh=7");
     } while (!str_contains($body, ">ready, version") && microtime(true) < $deadline && usleep(20000) === null);

@@ -4,16 +4,7 @@ ephpm_kv_exists()
 ephpm_kv
 --FILE--
 <?php
-function gone(string $key): bool
-{
-    for ($until = microtime(true) + 5; microtime(true) < $until; usleep(1000)) {
-        if (!ephpm_kv_exists($key)) {
-            return true;
-        }
-    }
-    return false;
-}
-
+require __DIR__ . "/time.inc";
 var_dump(ephpm_kv_exists("k"));
 ephpm_kv_incr("k", 0);
 var_dump(ephpm_kv_exists("k"));
@@ -23,7 +14,7 @@ ephpm_kv_del("k");
 var_dump(ephpm_kv_exists("k"));
 ephpm_kv_set("long", "v", 600);
 ephpm_kv_set("short", "v", 0.03);
-var_dump(ephpm_kv_exists("long"), gone("short"));
+var_dump(ephpm_kv_exists("long"), wait_until(fn() => !ephpm_kv_exists("short")));
 ?>
 --EXPECT--
 bool(false)

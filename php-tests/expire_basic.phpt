@@ -4,22 +4,13 @@ ephpm_kv_expire(): sets and removes the expiry, never the value
 ephpm_kv
 --FILE--
 <?php
-function gone(string $key): bool
-{
-    for ($until = microtime(true) + 5; microtime(true) < $until; usleep(1000)) {
-        if (!ephpm_kv_exists($key)) {
-            return true;
-        }
-    }
-    return false;
-}
-
+require __DIR__ . "/time.inc";
 var_dump(ephpm_kv_expire("k", 60));
 ephpm_kv_incr("k", 5);
-var_dump(ephpm_kv_expire("k", 60), ephpm_kv_ttl("k"));
-var_dump(ephpm_kv_expire("k", "30"), ephpm_kv_ttl("k"));
+var_dump(ephpm_kv_expire("k", 60), ttl("k", 60));
+var_dump(ephpm_kv_expire("k", "30"), ttl("k", 30));
 var_dump(ephpm_kv_expire("k", 0), ephpm_kv_ttl("k"), ephpm_kv_get("k"));
-var_dump(ephpm_kv_expire("k", 0.02), gone("k"), ephpm_kv_incr("k"), ephpm_kv_ttl("k"));
+var_dump(ephpm_kv_expire("k", 0.02), wait_until(fn() => !ephpm_kv_exists("k")), ephpm_kv_incr("k"), ephpm_kv_ttl("k"));
 ?>
 --EXPECT--
 bool(false)

@@ -4,6 +4,7 @@ ephpm_kv_expire(): a negative TTL throws and keeps the expiry
 ephpm_kv
 --FILE--
 <?php
+require __DIR__ . "/time.inc";
 function attempt(callable $call): void
 {
     try {
@@ -22,7 +23,7 @@ attempt(fn() => ephpm_kv_expire("k", 1e300));
 attempt(fn() => ephpm_kv_expire("", 1));
 attempt(fn() => ephpm_kv_expire("k"));
 attempt(fn() => ephpm_kv_expire("k", "soon"));
-var_dump(ephpm_kv_ttl("k"), ephpm_kv_get("k"));
+var_dump(ttl("k", 60), ephpm_kv_get("k"));
 attempt(fn() => ephpm_kv_expire("k", -0.0));
 var_dump(ephpm_kv_ttl("k"));
 ?>

@@ -5,21 +5,22 @@ ephpm_kv
 pcntl
 --FILE--
 <?php
+require __DIR__ . "/time.inc";
 ephpm_kv_incr("k", 100);
 $children = [];
 for ($c = 0; $c < 4; $c++) {
     if (($pid = pcntl_fork()) === 0) {
         for ($n = 0; $n < 1000; $n++) {
-            ephpm_kv_incr("k");
-            ephpm_kv_incr_ttl("t", 2, 60);
+            patiently(fn() => ephpm_kv_incr("k"));
+            patiently(fn() => ephpm_kv_incr_ttl("t", 2, 60));
         }
-        ephpm_kv_set("child$c", "done", 60);
+        patiently(fn() => ephpm_kv_set("child$c", "done", 60));
         exit(0);
     }
     $children[] = $pid;
 }
 for ($n = 0; $n < 1000; $n++) {
-    ephpm_kv_incr("k");
+    patiently(fn() => ephpm_kv_incr("k"));
 }
 foreach ($children as $pid) {
     pcntl_waitpid($pid, $status);

@@ -5,6 +5,7 @@ ephpm_kv
 pcntl
 --FILE--
 <?php
+require __DIR__ . "/time.inc";
 // Valgrind translates code at its first use. A child would hold the key's lock meanwhile.
 ephpm_kv_incr("warm");
 $sockets = [];
@@ -13,7 +14,7 @@ for ($c = 0; $c < 3; $c++) {
     if (pcntl_fork() === 0) {
         $seen = [];
         for ($n = 0; $n < 2000; $n++) {
-            $seen[] = ephpm_kv_incr("k");
+            $seen[] = patiently(fn() => ephpm_kv_incr("k"));
         }
         fwrite($pair[1], implode(",", $seen) . "\n");
         exit(0);

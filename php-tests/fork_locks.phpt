@@ -29,12 +29,12 @@ foreach ([[1, null], [3, null], [1, "job"], [3, "job"]] as $n => [$holders, $hol
 
 echo "the holder dies during the wait\n";
 if (pcntl_fork() === 0) {
-    ephpm_kv_lock("awaited", 600);
+    ephpm_kv_lock("awaited", 7200);
     ephpm_kv_set("ready", "1");
     exec("sleep 0.2; kill -9 " . getmypid());
 }
-for ($begun = time(); !ephpm_kv_exists("ready") && time() < $begun + 10; usleep(1000));
-show(is_string(ephpm_kv_lock("awaited", 600, 30)), time() < $begun + 10);
+wait_until(fn() => ephpm_kv_exists("ready"));
+show(is_string(ephpm_kv_lock("awaited", 600, 3600)));
 ?>
 --EXPECT--
 false true "job"
@@ -44,4 +44,4 @@ true 3
 true 1
 true 3
 the holder dies during the wait
-true true
+true

@@ -4,6 +4,7 @@ ephpm_kv_incr_async(): on one host it counts at once, and returns nothing
 ephpm_kv
 --FILE--
 <?php
+require __DIR__ . "/time.inc";
 var_dump(ephpm_kv_incr_async("n"));
 ephpm_kv_incr_async("n", 5);
 ephpm_kv_incr_async("n", "-2", 60);
@@ -13,7 +14,7 @@ ephpm_kv_incr_async("timed", ttl: 60);
 ephpm_kv_incr_async("timed", 1, 3600.5);
 ephpm_kv_incr_async(7);
 ephpm_kv_incr_async(7, 1, 0);
-echo ephpm_kv_get("timed"), " ", ephpm_kv_ttl("timed"), " ", ephpm_kv_get("7"), " ", ephpm_kv_ttl("7"), "\n";
+echo ephpm_kv_get("timed"), " ", ttl("timed", 60), " ", ephpm_kv_get("7"), " ", ephpm_kv_ttl("7"), "\n";
 
 ephpm_kv_set("text", "abc");
 ephpm_kv_incr_async("text");

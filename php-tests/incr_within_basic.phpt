@@ -6,7 +6,7 @@ ephpm_kv
 <?php
 require __DIR__ . "/show.inc";
 show(ephpm_kv_incr_within("k", -1, 0, 5), ephpm_kv_degraded(), ephpm_kv_exists("k"));
-show(ephpm_kv_incr_within("k", 5, 0, 5, 60), ephpm_kv_incr_within("k", 1, 0, 5), ephpm_kv_incr_within("k", -5, 0, 5, 900), ephpm_kv_ttl("k"));
+show(ephpm_kv_incr_within("k", 5, 0, 5, 60), ephpm_kv_incr_within("k", 1, 0, 5), ephpm_kv_incr_within("k", -5, 0, 5, 900), ttl("k", 60));
 // A plain increment ignores the bounds.
 show(ephpm_kv_incr("k", 9), ephpm_kv_incr_within("k", -1, 0, 5), ephpm_kv_incr_within("k", -4, 0, 5));
 show(ephpm_kv_incr_within("k", PHP_INT_MAX, PHP_INT_MIN, PHP_INT_MAX), ephpm_kv_get("k"));

@@ -10,10 +10,11 @@ date.timezone=UTC
 --FILE--
 <?php
 require __DIR__ . "/requests.inc";
-wait_until(fn() => strtotime("tomorrow") - time() > 10);
+wait_until(fn() => strtotime("tomorrow") - time() > 30);
 foreach (["" => "tomorrow", "2/month" => "midnight first day of next month"] as $limit => $end) {
     echo request($limit)["headers"]["RateLimit"], " ", status($limit), "\n";
-    [$most, $wait, $least] = [strtotime($end) - time(), request($limit)["headers"]["Retry-After"], strtotime($end) - time()];
+    // The store's clock is up to a tick behind.
+    [$most, $wait, $least] = [ceil(strtotime($end) - microtime(true) + 0.02), request($limit)["headers"]["Retry-After"], strtotime($end) - time()];
     var_dump($least <= $wait && $wait <= $most);
 }
 $waits = array_column(ephpm_ratelimit_top(), "retry_after", "key");

@@ -28,7 +28,8 @@ ephpm_ratelimit_block("2001:db8::/32", 600);
 show("reset", ephpm_ratelimit_reset_rule("pool/1h", "2001:db8::5"), $used("2001:db8::2"), status("", "2001:db8::2"));
 $clear = ephpm_ratelimit_clear_changes(...);
 show("cleared", $clear("pool/1h"), $clear(client: "192.0.2.9"), $clear(), passed("", "192.0.2.9"));
-show("for a time", ephpm_ratelimit_change("pool/1h", "observe", ttl: 1), status("", "192.0.2.9"));
+show("for a time", ephpm_ratelimit_change("pool/1h", "observe", ttl: 600), status("", "192.0.2.9"));
+ephpm_ratelimit_change("pool/1h", "observe", ttl: 0.05);
 wait_until(fn() => status("", "192.0.2.9") === 429);
 
 $ready = "9/h concurrency=3 worker_time=1/h mode=off name=a";

@@ -22,8 +22,8 @@ show("added", passed($scan, "192.0.2.2"), passed($scan, "192.0.2.3", status: 404
 show("observed", passed("99/h ban=1h + 2/h observe name=try"), ephpm_ratelimit_bans(), passed("observe"));
 echo implode("\n", preg_grep('/"try"/', explode("\n", ephpm_kv_metrics()))), "\n";
 
-$wait = fn(string $ban) => round((int)request("1/m name=c $ban")["headers"]["Retry-After"], -2);
-request("1/m name=c");
+$wait = fn(string $ban) => round((int)request("1/2m name=c $ban")["headers"]["Retry-After"], -2);
+request("1/2m name=c");
 show("refusals", $wait("ban=1h ban_after=3/h"), $wait("ban=1h ban_after=4/h"), $wait("ban=2h ban_after=3/h"));
 show("ban", $wait("ban=1s"), ephpm_ratelimit_reset_rule("c/ban", "192.0.2.1"), $wait("ban=1s"));
 $wait("ban=10ms ban_after=1/h");
@@ -53,6 +53,6 @@ ban: [7200,true,100]
 second ban: [10800]
 places: [200,200,429,200,429]
 no names: [200,200,200,429]
-their bans: [true,null]
+their bans: [true,true]
 once: [20,20,20,15]
 side by side: [20,5]

@@ -19,10 +19,14 @@ foreach (["fixed", "sliding", "gcra", "allowance"] as $policy) {
 }
 
 echo "a request that outlasts its window refunds nothing: ";
-$long = request("1/1 count_status=401");
-wait_until(fn() => status("1/1 count_status=401") === 200);
-ephpm_ratelimit_finish($long["ticket"], 200);
-echo status("1/1 count_status=401"), "\n";
+// After two seconds the next window may have ended too.
+echo within(2, function (int $run): int {
+    $request = ["1/1 count_status=401", "10.0.0.$run"];
+    $long = request(...$request);
+    wait_until(fn() => status(...$request) === 200);
+    ephpm_ratelimit_finish($long["ticket"], 200);
+    return status(...$request);
+}), "\n";
 
 for ($i = 0; $i < 16384; $i++) {
     request("worker_time=1/60");

@@ -24,7 +24,8 @@ show("listed", array_column(ephpm_ratelimit_changes(), "rule", "to"), ephpm_rate
 
 request($limit = "9/h name=b");
 $change("b", "5");
-show("for a time", $change("b", "off", ttl: 1), $fresh($limit));
+show("for a time", $change("b", "off", ttl: 600), $fresh($limit));
+$change("b", "off", ttl: 0.05);
 wait_until(fn() => array_column(ephpm_ratelimit_rules(), "mode", "rule")["b"] === "enforce");
 show("trial", $fresh($limit), $change("b", "2 observe"), $fresh($limit), $change("b", "enforce"), $fresh($limit));
 

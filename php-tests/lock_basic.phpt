@@ -6,9 +6,9 @@ ephpm_kv
 <?php
 require __DIR__ . "/show.inc";
 $token = ephpm_kv_lock("k", 60);
-show(is_string($token), ephpm_kv_lock("k", 60), ephpm_kv_degraded(), ephpm_kv_ttl("k"));
+show(is_string($token), ephpm_kv_lock("k", 60), ephpm_kv_degraded(), ttl("k", 60));
 show(ephpm_kv_unlock("k", "other"), ephpm_kv_unlock("other", $token), ephpm_kv_extend_lock("k", "other", 5));
-show(ephpm_kv_extend_lock("k", $token, 600), ephpm_kv_ttl("k"), ephpm_kv_extend_lock("k", $token, 0), ephpm_kv_ttl("k"));
+show(ephpm_kv_extend_lock("k", $token, 600), ttl("k", 600), ephpm_kv_extend_lock("k", $token, 0), ephpm_kv_ttl("k"));
 show(ephpm_kv_unlock("k", $token), ephpm_kv_unlock("k", $token), ephpm_kv_extend_lock("k", $token, 5), ephpm_kv_exists("k"));
 show(ephpm_kv_lock("k", 60, holder: "job"), ephpm_kv_lock("k", 60, holder: "job"), ephpm_kv_unlock("k", "job"));
 outcomes("lock");
@@ -20,7 +20,7 @@ foreach ([["s", 3, null], ["{a}b}", 4, "job"], [str_repeat("k", 1000), 11, null]
     show(count($tokens), $release($tokens[1]), is_string($tokens[1] = $take()), $take(), count(array_filter($tokens, $release)), ephpm_kv_keys());
 }
 // Weak typing.
-show(ephpm_kv_lock(5, "60", "0.0", "1", 7), ephpm_kv_extend_lock(5, 7, "90"), ephpm_kv_ttl("5"), ephpm_kv_unlock(5, 7));
+show(ephpm_kv_lock(5, "60", "0.0", "1", 7), ephpm_kv_extend_lock(5, 7, "90"), ttl("5", 90), ephpm_kv_unlock(5, 7));
 ?>
 --EXPECT--
 true false false 60

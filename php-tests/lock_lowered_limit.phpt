@@ -25,7 +25,7 @@ for ($held = 0; $held < 32; $held++) {
 [$first, $second] = fill("import", 2);
 ephpm_kv_unlock("import", $first);
 ephpm_kv_extend_lock("import", $second, 0.1);
-var_dump(ephpm_kv_lock("import", 60, 20, 1, "waiter"), ephpm_kv_unlock("import", $second));
+var_dump(ephpm_kv_lock("import", 60, 3600, 1, "waiter"), ephpm_kv_unlock("import", $second));
 ?>
 --EXPECT--
 string(6) "waiter"

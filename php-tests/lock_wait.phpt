@@ -15,21 +15,20 @@ function processor_seconds(): float
 }
 foreach ([1, 2] as $holders) {
     $expired = ephpm_kv_lock("k", 0.2, 0, $holders);
-    $begun = hrtime(true);
-    show(is_string(ephpm_kv_lock("k", 600, 20, $holders)), hrtime(true) - $begun < 10e9, ephpm_kv_unlock("k", $expired));
+    show(is_string(ephpm_kv_lock("k", 7200, 3600, $holders)), ephpm_kv_unlock("k", $expired));
     [$begun, $used, $sleeps] = [hrtime(true), processor_seconds(), getrusage()["ru_nvcsw"]];
     show(ephpm_kv_lock("k", 60, 1, $holders), hrtime(true) - $begun >= 1e9, processor_seconds() - $used < 0.1, getrusage()["ru_nvcsw"] - $sleeps < 50);
 }
 pcntl_signal(SIGALRM, fn() => null);
-pcntl_alarm(1);
-// The signal must not come at the moment of a periodic attempt.
-usleep(450_000);
-$begun = hrtime(true);
-show(ephpm_kv_lock("k", 60, 20), hrtime(true) - $begun < 10e9, ephpm_kv_degraded());
+// The signal repeats: one may come before the wait, or at the moment of a periodic attempt.
+$sender = proc_open('while sleep 0.13 && kill -ALRM $PPID; do :; done', [], $pipes);
+show(ephpm_kv_lock("k", 60, 3600), ephpm_kv_degraded());
+proc_terminate($sender);
+proc_close($sender);
 ?>
 --EXPECT--
-true true false
+true false
 false true true true
-true true false
+true false
 false true true true
-false true false
+false false

@@ -11,7 +11,7 @@ $log = tempnam(sys_get_temp_dir(), "ephpm_kv");
 echo run(host($port, ["log" => $log]), <<<'CODE'
     var_dump(ready(), ephpm_kv_incr("k"));
     $peer = stream_socket_client("tcp://" . ini_get("ephpm_kv.bind"));
-    stream_set_timeout($peer, 10);
+    stream_set_timeout($peer, 50);
     fwrite($peer, "\xff\xff\xff\xff" . str_repeat("x", 100));
     $answer = @stream_get_contents($peer);
     var_dump(strlen($answer) < 1000, stream_get_meta_data($peer)["timed_out"]);

@@ -21,12 +21,12 @@ while (($line = fgets($pipes[1])) !== false && $line !== "up\n") {
     echo $line;
 }
 echo "the stranger:\n", run(host($there, ["join" => $both, "cluster_id" => "other", "log" => $log]), <<<'CODE'
-    for ($end = microtime(true) + 2; microtime(true) < $end; usleep(20000)) {
-        ephpm_kv_get("warm");
+    until(function (): bool {
         if (ephpm_kv_info()["state"] === "ready") {
             echo "it was let in\n";
         }
-    }
+        return elapsed() > 2 && str_contains(file_get_contents(ini_get("ephpm_kv.log")), "another cluster");
+    });
     var_dump(ephpm_kv_incr("k"), ephpm_kv_degraded(), ephpm_kv_info()["state"], ephpm_kv_owner("k"));
     CODE);
 var_dump(str_contains(file_get_contents($log), "belongs to another cluster (ephpm_kv.cluster_id)"));

@@ -11,8 +11,8 @@ echo run(host(free_port(), ["join" => "no-such-host.invalid:7400", "log" => $log
     var_dump(ephpm_kv_incr("k"), ephpm_kv_degraded());
     $named = fn() => str_contains(file_get_contents(ini_get("ephpm_kv.log")), "no-such-host.invalid");
     var_dump(until($named));
-    $start = hrtime(true);
-    var_dump(ephpm_kv_incr("k"), ephpm_kv_degraded(), hrtime(true) - $start < 1_000_000_000);
+    // If each of these calls waited for the cluster, the test would run out of time.
+    var_dump(max(array_map(fn() => ephpm_kv_incr("k"), range(1, 1000))), ephpm_kv_degraded());
     var_dump(ephpm_kv_info()["state"], ephpm_kv_info()["reason"] !== "");
     CODE);
 unlink($log);
@@ -21,8 +21,7 @@ unlink($log);
 int(1)
 bool(true)
 bool(true)
-int(2)
-bool(true)
+int(1001)
 bool(true)
 string(7) "joining"
 bool(true)

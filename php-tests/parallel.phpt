@@ -11,7 +11,7 @@ require __DIR__ . "/show.inc";
 $run = fn(array $calls) => show(ephpm_kv_parallel($calls));
 $run([]);
 $run(["a" => ["set", "one", 60, "keep"], 7 => ["fill", "5"], "c" => ["cas", null, "x", 0.5e3], "d" => ["del"]]);
-show(ephpm_kv_ttl("a"), ephpm_kv_ttl("7"), ephpm_kv_info()["memory"]["cache"]["entries"]);
+show(ttl("a", 60), ephpm_kv_ttl("7"), ephpm_kv_info()["memory"]["cache"]["entries"]);
 $run(["a" => ["get"], 7 => ["get_fresh"], "c" => ["get_copy"], "d" => ["get"]]);
 $run(["a" => ["fill", "two"], 7 => ["del"], "c" => ["cas", "y", null]]);
 $run(["a" => ["unlock_async", "another"], "l" => ["unlock_async", ephpm_kv_lock("l", 60)]]);

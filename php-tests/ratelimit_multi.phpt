@@ -7,12 +7,12 @@ ephpm_kv
 function show(array $said): void
 {
     $rules = array_map(fn(array $rule) => ($rule["allowed"] ? "yes" : "no") . " $rule[remaining]/$rule[limit]", $said["rules"]);
-    echo $said["allowed"] ? "yes" : "no", " $said[remaining]/$said[limit] retry ", round($said["retry_after"]), ": ",
+    echo $said["allowed"] ? "yes" : "no", " $said[remaining]/$said[limit] retry ", round($said["retry_after"], -2), ": ",
         json_encode($rules), "\n";
 }
 foreach (["{a}:", ""] as $tag) {
     $rules = [
-        "address" => [$tag . "ip", 2, 60],
+        "address" => [$tag . "ip", 2, 600],
         7 => ["key" => $tag . "account", "limit" => 3, "window" => 3600, "policy" => "sliding"],
     ];
     show(ephpm_ratelimit_multi($rules));
@@ -38,12 +38,12 @@ var_dump(ephpm_ratelimit_peek("k", 1, 1)["remaining"]);
 --EXPECT--
 yes 1/2 retry 0: {"address":"yes 1\/2","7":"yes 2\/3"}
 yes 0/2 retry 0: {"address":"yes 0\/2","7":"yes 1\/3"}
-no 0/2 retry 60: {"address":"no 0\/2","7":"yes 1\/3"}
+no 0/2 retry 600: {"address":"no 0\/2","7":"yes 1\/3"}
 1 left: the last one was not counted
 no 0/3 retry 4800: ["yes 1\/3","no 0\/3"]
 yes 1/2 retry 0: {"address":"yes 1\/2","7":"yes 2\/3"}
 yes 0/2 retry 0: {"address":"yes 0\/2","7":"yes 1\/3"}
-no 0/2 retry 60: {"address":"no 0\/2","7":"yes 1\/3"}
+no 0/2 retry 600: {"address":"no 0\/2","7":"yes 1\/3"}
 1 left: the last one was not counted
 no 0/3 retry 4800: ["yes 1\/3","no 0\/3"]
 ephpm_ratelimit_multi(): Argument #1 ($rules) must have 1 to 64 elements

@@ -4,6 +4,7 @@ A refusal by any counting function leaves value and expiry as they were, and cre
 ephpm_kv
 --FILE--
 <?php
+require __DIR__ . "/time.inc";
 $calls = [
     "incr" => fn($key, $by) => ephpm_kv_incr($key, $by),
     "incr_by" => fn($key, $by) => ephpm_kv_incr_by($key, $by),
@@ -25,7 +26,7 @@ foreach ($calls as $name => $call) {
     foreach ($refused as $number => [$value, $by]) {
         ephpm_kv_set("k", $value, 60);
         $result = $call("k", $by);
-        if ($result !== false || ephpm_kv_get("k") !== $value || ephpm_kv_ttl("k") !== 60 || ephpm_kv_degraded()) {
+        if ($result !== false || ephpm_kv_get("k") !== $value || ttl("k", 60) !== 60 || ephpm_kv_degraded()) {
             echo "$name, case $number: ", var_export($result, true), " ", var_export(ephpm_kv_get("k"), true), "\n";
         }
     }
@@ -34,7 +35,7 @@ echo count($warnings), " warnings:\n", implode("\n", array_unique($warnings)), "
 // Right at the limits nothing is refused.
 ephpm_kv_set("k", (string) (PHP_INT_MAX - 1), 60);
 var_dump(ephpm_kv_incr("k") === PHP_INT_MAX, ephpm_kv_incr("k", 0) === PHP_INT_MAX, ephpm_kv_incr("k", PHP_INT_MIN));
-var_dump(ephpm_kv_incr_ttl("low", PHP_INT_MIN, 60) === PHP_INT_MIN, ephpm_kv_ttl("low"));
+var_dump(ephpm_kv_incr_ttl("low", PHP_INT_MIN, 60) === PHP_INT_MIN, ttl("low", 60));
 ?>
 --EXPECT--
 55 warnings:

@@ -1,4 +1,6 @@
 <?php
+require_once __DIR__ . "/time.inc";
+
 /** Begins a request of a long-running server. */
 function request(string $limit = "", string $from = "192.0.2.1", array $more = []): array
 {
@@ -8,13 +10,6 @@ function request(string $limit = "", string $from = "192.0.2.1", array $more = [
 function status(mixed ...$arguments): int
 {
     return request(...$arguments)["status"] ?? 200;
-}
-
-function wait_until(callable $holds): void
-{
-    for ($deadline = time() + 20; !$holds(); usleep(5000)) {
-        time() < $deadline || exit("timed out\n");
-    }
 }
 
 /** Makes twenty whole requests, and returns how many have run. */

@@ -21,7 +21,7 @@ foreach (["auto", "thread", "process"] as $runtime) {
 $node = (int) substr(strrchr($printed, " "), 1);
 // One that has ended and that nobody has asked after yet has no arguments any more.
 $lives = fn() => (string) @file_get_contents("/proc/$node/cmdline") !== "";
-for ($end = microtime(true) + 10; $lives() && microtime(true) < $end; usleep(10000));
+wait_until(fn() => !$lives());
 echo $node > 1 && !$lives() ? "it has ended\n" : "$node is still there\n";
 // Without a cluster there is no node.
 echo run(["ephpm_kv.runtime" => "process"], 'echo ephpm_kv_incr("k");');

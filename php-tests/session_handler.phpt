@@ -10,19 +10,20 @@ session.gc_maxlifetime=100
 session.cache_limiter=
 --FILE--
 <?php
+require __DIR__ . "/time.inc";
 // Sessions cannot be changed once something has been sent.
 ob_start();
 var_dump(session_module_name(), session_start());
 $id = session_id();
 $_SESSION["name"] = "value";
-var_dump(ephpm_kv_exists("session:{{$id}}:lock"), ephpm_kv_ttl("session:{{$id}}:lock"));
+var_dump(ephpm_kv_exists("session:{{$id}}:lock"), ttl("session:{{$id}}:lock", 30));
 session_write_close();
-var_dump(ephpm_kv_exists("session:{{$id}}:lock"), ephpm_kv_get("session:{{$id}}"), ephpm_kv_ttl("session:{{$id}}"));
+var_dump(ephpm_kv_exists("session:{{$id}}:lock"), ephpm_kv_get("session:{{$id}}"), ttl("session:{{$id}}", 100));
 
 // What has not changed is not written again, but lives on.
-ephpm_kv_expire("session:{{$id}}", 5);
+ephpm_kv_expire("session:{{$id}}", 50);
 session_start(["read_and_close" => true]);
-var_dump($_SESSION, ephpm_kv_ttl("session:{{$id}}"));
+var_dump($_SESSION, ttl("session:{{$id}}", 100));
 
 session_start();
 session_regenerate_id(true);

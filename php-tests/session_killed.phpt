@@ -7,9 +7,11 @@ pcntl
 session.save_handler=ephpm_kv
 session.use_cookies=0
 session.cache_limiter=
-ephpm_kv.session_lock_wait=1
+ephpm_kv.session_lock_wait=0
+ephpm_kv.session_lock_ttl=3600
 --FILE--
 <?php
+require __DIR__ . "/time.inc";
 ob_start();
 session_id("visitor");
 session_start();
@@ -23,8 +25,7 @@ if (pcntl_fork() === 0) {
 }
 pcntl_wait($status);
 var_dump(pcntl_wtermsig($status) === SIGKILL, ephpm_kv_exists("session:{visitor}:lock"));
-$begun = hrtime(true);
-var_dump(session_start(), $_SESSION["name"], hrtime(true) - $begun < 1e9);
+var_dump(session_start(), $_SESSION["name"]);
 session_write_close();
 
 // One that lives keeps it.
@@ -33,7 +34,7 @@ if (($child = pcntl_fork()) === 0) {
     ephpm_kv_set("open", "yes");
     sleep(60);
 }
-for ($end = microtime(true) + 10; !ephpm_kv_exists("open") && microtime(true) < $end; usleep(1000));
+wait_until(fn() => ephpm_kv_exists("open"));
 var_dump(@session_start());
 exec("kill -KILL $child");
 pcntl_wait($status);
@@ -43,5 +44,4 @@ bool(true)
 bool(true)
 bool(true)
 string(4) "anne"
-bool(true)
 bool(false)

@@ -32,7 +32,7 @@ ephpm_kv_set("in:cart{$phone}items", "3");
 echo json_encode(ephpm_kv_keys("in:*")), "\n";
 
 // A request extends the user with the session.
-ephpm_kv_expire("session:{{$phone}}:user", 5);
+ephpm_kv_expire("session:{{$phone}}:user", 60);
 visit($phone);
 var_dump(ephpm_kv_ttl("session:{{$phone}}:user") > ephpm_kv_ttl("session:{{$phone}}"));
 

@@ -1,6 +1,8 @@
 <?php
 // Prints results, errors and warnings, one line each.
 
+require_once __DIR__ . "/time.inc";
+
 set_error_handler(function (int $level, string $message): void {
     echo error_reporting() & $level ? "Warning: $message\n" : "";
 });

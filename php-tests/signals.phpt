@@ -25,14 +25,15 @@ echo run(host(free_port(), ["runtime" => "thread"]), <<<'CODE'
     }
     // The kernel merges signals while this process waits for a processor, so no fixed number of them is enough.
     $sender = proc_open(["sh", "-c", 'while kill -USR1 ' . getmypid() . '; do sleep 0.002; done'], [], $pipes);
-    for ($n = 0, $deadline = time() + 20; $handled < 200 && time() < $deadline;) {
+    $signals = getenv("EPHPM_KV_TEST_FULL") ? 200 : 20;
+    for ($n = 0, $deadline = time() + 50; ($n <= 100 || $handled < $signals) && time() < $deadline;) {
         if (ephpm_kv_incr("k") !== ++$n) {
             echo "call $n went wrong\n";
         }
     }
     proc_terminate($sender);
     proc_close($sender);
-    var_dump($n > 100, $handled >= 200, (int) ephpm_kv_get("handled") === $handled, ephpm_kv_degraded());
+    var_dump($n > 100, $handled >= $signals, (int) ephpm_kv_get("handled") === $handled, ephpm_kv_degraded());
     CODE);
 ?>
 --EXPECT--

@@ -4,6 +4,7 @@ TTLs that are none, in every function that takes one: nothing changes
 ephpm_kv
 --FILE--
 <?php
+require __DIR__ . "/time.inc";
 $calls = [
     "incr_ttl" => fn($ttl) => ephpm_kv_incr_ttl("k", 1, $ttl),
     "incr_multi" => fn($ttl) => ephpm_kv_incr_multi(["k" => 1], $ttl),
@@ -23,7 +24,7 @@ foreach ($calls as $name => $call) {
     echo $name, ": ", count($messages[$name]), " refused\n";
 }
 echo implode("\n", array_unique($messages["set"])), "\n";
-var_dump(ephpm_kv_exists("k"), ephpm_kv_ttl("there"), ephpm_kv_get("there"));
+var_dump(ephpm_kv_exists("k"), ttl("there", 60), ephpm_kv_get("there"));
 foreach (["incr_ttl", "incr_multi"] as $name) {
     foreach ([0, 0.0, -0.0, "0"] as $ttl) {
         try {

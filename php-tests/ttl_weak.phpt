@@ -4,6 +4,7 @@ TTLs in weak mode
 ephpm_kv
 --FILE--
 <?php
+require __DIR__ . "/time.inc";
 function attempt(callable $call): void
 {
     try {
@@ -16,7 +17,7 @@ function attempt(callable $call): void
 attempt(fn() => ephpm_kv_incr_ttl("a", 1, "60"));
 attempt(fn() => ephpm_kv_incr_ttl("b", 1, "1e2"));
 attempt(fn() => ephpm_kv_incr_ttl("c", 1, true));
-attempt(fn() => [ephpm_kv_ttl("a"), ephpm_kv_ttl("b"), ephpm_kv_ttl("c")] == [60, 100, 1]);
+attempt(fn() => [ttl("a", 60), ttl("b", 100), ttl("c", 1)] == [60, 100, 1]);
 attempt(fn() => ephpm_kv_expire("a", "0.5"));
 attempt(fn() => ephpm_kv_set("a", "v", "-1"));
 attempt(fn() => ephpm_kv_incr_multi(["e" => 1], "60"));

@@ -4,6 +4,7 @@ Weak mode: int and Stringable keys in every function
 ephpm_kv
 --FILE--
 <?php
+require __DIR__ . "/time.inc";
 class Name
 {
     public function __toString(): string
@@ -21,8 +22,8 @@ $calls = [
     "set" => fn($key) => ephpm_kv_set($key, 40, "60"),
     "expire" => fn($key) => ephpm_kv_expire($key, "60.5"),
     "exists" => fn($key) => ephpm_kv_exists($key),
-    "ttl" => fn($key) => ephpm_kv_ttl($key),
-    "pttl" => fn($key) => ephpm_kv_pttl($key) > 60000,
+    "ttl" => fn($key) => ttl($key, 60.5),
+    "pttl" => fn($key) => ephpm_kv_pttl($key) >= 1000 * (60.5 - elapsed()),
     "owner" => fn($key) => ephpm_kv_owner($key) !== "",
     "del" => fn($key) => ephpm_kv_del($key),
 ];

@@ -23,7 +23,7 @@ $firsts = ['shared', "own:$thread", $key, '', str_repeat('k', 2000), null, 7, ['
     ['shared' => 'x'], ['' => 1]];
 $seconds = [1, -1, '5', 'text', PHP_INT_MAX, null, 0.5, INF];
 $thirds = [60, 0, -1, 0.001, '3', NAN];
-foreach (get_extension_funcs('ephpm_kv') as $function) {
+foreach (preg_grep('/^ephpm_kv_test_/', get_extension_funcs('ephpm_kv'), PREG_GREP_INVERT) as $function) {
     $lists = [[]];
     foreach ($firsts as $first) {
         $lists[] = [$first];

@@ -3,7 +3,7 @@
 
 $own = ($cycle + 1) * $requests * 250;
 $shared = max(1, (int) getenv('ZTS_HOSTS')) * $threads * $own;
-for ($end = microtime(true) + 20; (int) ephpm_kv_get('shared') < $shared && microtime(true) < $end; usleep(5000));
+for ($end = microtime(true) + 50; (int) ephpm_kv_get('shared') < $shared && microtime(true) < $end; usleep(5000));
 $wrong = ephpm_kv_get('shared') === (string) $shared ? [] : ["shared is not $shared"];
 for ($thread = 0; $thread < $threads; $thread++) {
     if (ephpm_kv_get('own:' . getmypid() . ":$thread") !== (string) $own) {
