@@ -6,7 +6,11 @@ namespace Ephpm\Kv\Tests;
 
 use PHPUnit\Framework\TestCase;
 
-/** `examples/opcache_version.php` where a reset restarts PHP. `tests/fpm/examples.rs` runs it under php-fpm. */
+/**
+ * `examples/opcache_version.php` where a reset restarts PHP. `tests/fpm/examples.rs` runs it under php-fpm.
+ *
+ * @group servers
+ */
 final class CodeVersionTest extends TestCase
 {
     /** One process plays three servers. Each letter is a request of that server; a capital letter is its restart. */

@@ -7,7 +7,11 @@ namespace Ephpm\Kv\Tests;
 use Ephpm\Kv\Tools;
 use PHPUnit\Framework\TestCase;
 
-/** What people type: `ephpm-kv` understands every word, or it names the cause and changes nothing. */
+/**
+ * What people type: `ephpm-kv` understands every word, or it names the cause and changes nothing.
+ *
+ * @group servers
+ */
 final class CommandLineTest extends TestCase
 {
     /** The keys before each row. Those of the namespace `blog` have `blog/` before their names. */

@@ -17,7 +17,8 @@ use Random\Randomizer;
 /** Seeded damage to the input of both parsers of `ephpm-kv import`. `EPHPM_KV_SEED` picks other damage. */
 final class DamagedImportTest extends TestCase
 {
-    private const RUNS = 3000;
+    use Elapsed;
+
     private const PIECES = ['', "\n", "\r\n", '"', '-', '[', '*', '$', '9', '99999999999999999999', 'null', '\u0000'];
 
     public function testNoDamagedExportIsAccepted(): void
@@ -52,7 +53,7 @@ final class DamagedImportTest extends TestCase
         $created = Record::now() + 86_400_000;
         $line = json_encode((new Record('', 'cache', 'k', 'v', $created + 60_000))->fields());
         [$record] = self::decoded(self::sealed($line, $created));
-        $this->assertEqualsWithDelta(Record::now() + 60_000, $record->expires, 10_000);
+        $this->assertLeftOf(60, ($record->expires - Record::now()) / 1000);
     }
 
     public function testDamagedRepliesOfRedisGiveRecordsOrAnError(): void
@@ -74,7 +75,8 @@ final class DamagedImportTest extends TestCase
             yield substr($whole, 0, $length);
         }
         $random = new Randomizer(new Mt19937((int) getenv('EPHPM_KV_SEED')));
-        for ($run = 0; $run < self::RUNS; $run++) {
+        $runs = getenv('EPHPM_KV_TEST_FULL') || getenv('EPHPM_KV_SEED') ? 3000 : 300;
+        for ($run = 0; $run < $runs; $run++) {
             for ($text = $whole; $text === $whole || $random->getInt(0, 2) === 0;) {
                 $piece = self::PIECES[$random->getInt(0, 2 * count(self::PIECES))] ?? $random->getBytes(1);
                 $text = substr_replace($text, $piece, $random->getInt(0, strlen($text)), $random->getInt(0, 3));

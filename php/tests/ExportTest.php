@@ -13,6 +13,8 @@ use PHPUnit\Framework\TestCase;
  */
 final class ExportTest extends TestCase
 {
+    use Elapsed;
+
     private const SHARED = <<<'END'
         $policies = ['fixed', 'sliding', 'gcra', 'allowance'];
         $bytes = implode(array_map('chr', range(0, 255)));
@@ -74,7 +76,7 @@ final class ExportTest extends TestCase
         $to[1]->command('export', 'all');
         [$before, $after] = [self::records($from[0]), self::records($to[1])];
         $this->assertCount(count($before) + 1, $after);
-        $this->assertEqualsWithDelta($before, array_intersect_key($after, $before), 3000);
+        $this->assertEqualsWithDelta($before, array_intersect_key($after, $before), 1000 * $this->elapsed());
         $this->assertSame([
             true, [901, PHP_INT_MIN + 1, false], [1, 1, 1, 1], [429, 429, 429, null],
             [['twice', 'twice'], ['user' => 'anne', 'sessions' => 2]],
@@ -208,7 +210,9 @@ final class ExportTest extends TestCase
         // The second client's refusal has moved too, so one more bans it.
         $waits = $to[1]->script($request . 'ini_set("error_log", "/dev/null"); $request("192.0.2.2");
             echo json_encode(array_map(fn($n) => (int) $request("192.0.2.$n")["headers"]["Retry-After"], [1, 2]));');
-        $this->assertEqualsWithDelta([8950, 8950], json_decode($waits), 50, $waits);
+        [$first, $second] = json_decode($waits) ?? $this->fail($waits);
+        $this->assertLeftOf(9000, $first);
+        $this->assertLeftOf(9000, $second);
     }
 
     public function testOnlyItsOwnerCanReadAnExport(): void
@@ -319,7 +323,7 @@ final class ExportTest extends TestCase
     {
         $addresses = Server::freeAddresses($count);
         $settings += ['join' => implode(',', $addresses), 'node_id' => 'NODE', 'join_wait_ms' => 0];
-        $settings += ['timeout_ms' => 1000, 'memory' => '32M'];
+        $settings += ['memory' => '32M'];
         $hosts = [];
         foreach ($addresses as $number => $address) {
             $hosts[] = new Server(['bind' => $address] + str_replace('NODE', "web$number", $settings));

@@ -15,7 +15,7 @@ final class HeldLocksTest extends TestCase
         function hrtime(): int { return ($GLOBALS['now'] ?? 0) * 1_000_000_000; }
         require $argv[1];
         $lock = fn($name, $seconds = 0, $owner = 'anne') => (new Laravel\Store())->lock($name, $seconds, $owner);
-        $lock('a', 10)->get();
+        $lock('a', 40)->get();
         PHP;
 
     public static function histories(): array
@@ -24,9 +24,9 @@ final class HeldLocksTest extends TestCase
             'released' => [false, '$lock("a")->release();'],
             'released by force' => [false, '$lock("a")->forceRelease();'],
             'released in vain' => [true, '$lock("b")->release(); $lock("a", 0, "ben")->release();'],
-            'expired' => [false, '$now = 11;'],
-            'one of two expired' => [true, '$lock("b")->get(); $now = 11;'],
-            'refreshed' => [true, '$lock("a")->refresh(20); $now = 11;'],
+            'expired' => [false, '$now = 41;'],
+            'one of two expired' => [true, '$lock("b")->get(); $now = 41;'],
+            'refreshed' => [true, '$lock("a")->refresh(50); $now = 41;'],
             'left to a job' => [false, '$lock("b")->get(); $now = 61;'],
         ];
     }

@@ -6,7 +6,11 @@ namespace Ephpm\Kv\Tests;
 
 use PHPUnit\Framework\TestCase;
 
-/** A waiter gets a lock when the holder in another process ends. That always needs the module. */
+/**
+ * A waiter gets a lock when the holder in another process ends. That always needs the module.
+ *
+ * @group servers
+ */
 final class HoldersTest extends TestCase
 {
     /**

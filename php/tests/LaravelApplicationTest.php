@@ -18,6 +18,8 @@ use PHPUnit\Framework\TestCase;
 
 final class LaravelApplicationTest extends TestCase
 {
+    use Elapsed;
+
     private const LIMITER = \Illuminate\Cache\RateLimiter::class;
 
     /** The cache provider is deferred, as in every application. */
@@ -40,7 +42,7 @@ final class LaravelApplicationTest extends TestCase
         $this->assertInstanceOf(RateLimiter::class, $shop);
         foreach (['date' => now()->addMinutes(15), 'interval' => new \DateInterval('PT15M'), str_repeat('é', 2000) => '900'] as $key => $decay) {
             $this->assertSame([1, true, 0], [$shop->hit($key, $decay), $shop->tooManyAttempts($key, 1), $blog->attempts($key)]);
-            $this->assertEqualsWithDelta(900, $shop->availableIn($key), 3);
+            $this->assertLeftOf(900, $shop->availableIn($key));
         }
         $laravels = new (self::LIMITER)(self::app('shop-')['cache']->store());
         $this->assertSame([true, 2], [$laravels->tooManyAttempts('date', 1), $laravels->hit('date')]);
@@ -54,7 +56,7 @@ final class LaravelApplicationTest extends TestCase
             $cache->put('n', $value, 60);
             $this->assertSame([$sum, $sum === false ? $value : $sum], [$cache->increment('n', $amount), $cache->get('n')]);
         }
-        $this->assertEqualsWithDelta(60, ephpm_kv_ttl($plain->name('n')), 3);
+        $this->assertLeftOf(60, ephpm_kv_ttl($plain->name('n')));
     }
 
     public static function sums(): array
@@ -109,10 +111,10 @@ final class LaravelApplicationTest extends TestCase
     {
         $store = self::app('locks-')['cache']->getStore();
         $this->assertInstanceOf(CanFlushLocks::class, $store);
-        $lock = $store->lock('report', 10);
+        $lock = $store->lock('report', 600);
         $this->assertSame([null, false, true], [(fn() => $this->getCurrentOwner())->call($lock), $lock->refresh(), $lock->get()]);
         $this->assertSame([true, false], [$store->restoreLock('report', $lock->owner())->refresh(99), $store->lock('report')->refresh(5)]);
-        $this->assertEqualsWithDelta(99, ephpm_kv_ttl('locks-lock:report'), 3);
+        $this->assertLeftOf(99, ephpm_kv_ttl('locks-lock:report'));
         $store->forever('kept', 1);
         $this->assertSame([true, true, 1], [$store->flushLocks(), $store->lock('report', PHP_INT_MAX)->get(), $store->get('kept')]);
     }

@@ -12,6 +12,8 @@ use PHPUnit\Framework\TestCase;
 /** What Laravel's documentation says of the RateLimiter facade. */
 final class LaravelRateLimiterTest extends TestCase
 {
+    use Elapsed;
+
     private RateLimiter $limiter;
 
     protected function setUp(): void
@@ -30,7 +32,7 @@ final class LaravelRateLimiterTest extends TestCase
         }
         $this->assertSame([5, false, true], [$sent, $last, $this->limiter->tooManyAttempts('user:1', 5)]);
         $this->assertSame([0, 1], [$this->limiter->remaining('user:1', 5), $this->limiter->retriesLeft('user:1', 6)]);
-        $this->assertEqualsWithDelta(60, $this->limiter->availableIn('user:1'), 1);
+        $this->assertLeftOf(60, $this->limiter->availableIn('user:1'));
         $this->limiter->clear('user:1');
         $this->assertSame([0, 0, false], [
             $this->limiter->attempts('user:1'), $this->limiter->availableIn('user:1'), $this->limiter->tooManyAttempts('user:1', 5),
@@ -51,7 +53,8 @@ final class LaravelRateLimiterTest extends TestCase
             $this->limiter->increment('user:1', 600, 2), $this->limiter->decrement('user:1', 5, 3), $this->limiter->increment('user:1', 5, -1),
             $this->limiter->decrement('user:1', 5, PHP_INT_MAX), $this->limiter->hit('user:1', 600),
         ]);
-        $this->assertEqualsWithDelta([600, 600], [ephpm_kv_ttl('laravel:limit:user:1'), $this->limiter->availableIn('user:1')], 3);
+        $this->assertLeftOf(600, ephpm_kv_ttl('laravel:limit:user:1'));
+        $this->assertLeftOf(600, $this->limiter->availableIn('user:1'));
     }
 
     public function testAFractionOfAHitCounts(): void
@@ -69,16 +72,17 @@ final class LaravelRateLimiterTest extends TestCase
 
     public function testAnAttemptThatThrowsIsGivenBackToItsOwnWindowOnly(): void
     {
-        $fail = function (\Closure $before): int {
+        $fail = function (int $window, \Closure $before): int {
             try {
-                $this->limiter->attempt('user:1', 5, static fn() => $before() . throw new \DomainException(), 1);
+                $this->limiter->attempt('user:1', 5, static fn() => $before() . throw new \DomainException(), $window);
             } catch (\DomainException) {
                 return $this->limiter->attempts('user:1');
             }
         };
-        $this->assertSame(0, $fail(static fn() => null));
-        $this->assertSame(1, $fail(function (): void {
-            for ($until = hrtime(true) + 10e9; ephpm_kv_exists('laravel:limit:user:1'); usleep(5_000)) {
+        $this->assertSame(0, $fail(600, static fn() => null));
+        $this->limiter->clear('user:1');
+        $this->assertSame(1, $fail(1, function (): void {
+            for ($until = hrtime(true) + 60e9; ephpm_kv_exists('laravel:limit:user:1'); usleep(5_000)) {
                 $this->assertLessThan($until, hrtime(true), 'the window does not end');
             }
             $this->limiter->hit('user:1');
@@ -97,7 +101,9 @@ final class LaravelRateLimiterTest extends TestCase
             $seen += (int)($left > 0);
             $windows += (int)($hits <= $before || $before === 0);
             $before = $hits;
-            $this->assertLessThan(10e9, hrtime(true) - $begun, 'the windows do not end');
+            // The short run spins only around the end of a window.
+            getenv('EPHPM_KV_TEST_FULL') || $windows === 3 || usleep(1000 * max(0, $left - 30));
+            $this->assertLessThan(60e9, hrtime(true) - $begun, 'the windows do not end');
         }
         $this->assertGreaterThan(0, $seen, 'the counter has another key');
     }

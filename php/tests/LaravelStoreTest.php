@@ -16,6 +16,8 @@ use PHPUnit\Framework\TestCase;
 /** Laravel's own cache manager and repository, with our driver. */
 final class LaravelStoreTest extends TestCase
 {
+    use Elapsed;
+
     private Container $app;
     private Repository $cache;
 
@@ -49,7 +51,7 @@ final class LaravelStoreTest extends TestCase
         $this->assertSame([true, false, 1], [$this->cache->add('once', 1, 60), $this->cache->add('once', 2, 60), $this->cache->get('once')]);
         $this->assertSame([true, false], [$this->cache->forget('once'), $this->cache->has('once')]);
         $this->assertTrue($this->cache->getStore()->touch('n', 60));
-        $this->assertEqualsWithDelta(60, ephpm_kv_ttl($this->name('n')), 1);
+        $this->assertLeftOf(60, ephpm_kv_ttl($this->name('n')));
         $this->cache->put('gone', 1, -1);
         $this->assertNull($this->cache->get('gone'));
     }
@@ -70,15 +72,15 @@ final class LaravelStoreTest extends TestCase
 
     public function testALockHasOneHolder(): void
     {
-        $lock = $this->cache->lock('report', 10);
+        $lock = $this->cache->lock('report', 600);
         $this->assertTrue($lock->get());
-        $this->assertFalse($this->cache->lock('report', 10)->get());
-        $this->assertFalse($this->cache->lock('report', 10)->release(), 'only its owner releases it');
+        $this->assertFalse($this->cache->lock('report', 600)->get());
+        $this->assertFalse($this->cache->lock('report', 600)->release(), 'only its owner releases it');
         $this->assertTrue($this->cache->restoreLock('report', $lock->owner())->release());
-        $this->assertSame('done', $this->cache->lock('report', 10)->get(fn() => 'done'));
+        $this->assertSame('done', $this->cache->lock('report', 600)->get(fn() => 'done'));
         $lock->get();
         $this->cache->lock('report')->forceRelease();
-        $this->assertTrue($this->cache->lock('report', 10)->get());
+        $this->assertTrue($this->cache->lock('report', 600)->get());
         $this->cache->lock('report')->forceRelease();
     }
 
@@ -101,9 +103,9 @@ final class LaravelStoreTest extends TestCase
 
     public function testALockAroundACallbackKeepsItsOwner(): void
     {
-        $lock = $this->cache->lock('export', 10);
+        $lock = $this->cache->lock('export', 600);
         $this->assertSame([false, true], $lock->block(1, fn() => [
-            $this->cache->lock('export', 10)->release(),
+            $this->cache->lock('export', 600)->release(),
             $this->cache->restoreLock('export', $lock->owner())->release(),
         ]));
     }

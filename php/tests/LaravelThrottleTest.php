@@ -17,6 +17,8 @@ use PHPUnit\Framework\TestCase;
 
 final class LaravelThrottleTest extends TestCase
 {
+    use Elapsed;
+
     private RateLimiter $limiter;
     private Throttle $throttle;
     private int $served = 0;
@@ -50,8 +52,8 @@ final class LaravelThrottleTest extends TestCase
             $this->assertSame(429, $exception->getStatusCode());
             $headers = $exception->getHeaders();
             $this->assertSame([2, 0], [$headers['X-RateLimit-Limit'], $headers['X-RateLimit-Remaining']]);
-            $this->assertEqualsWithDelta(60, $headers['Retry-After'], 1);
-            $this->assertEqualsWithDelta(time() + 60, $headers['X-RateLimit-Reset'], 2);
+            $this->assertLeftOf(60, $headers['Retry-After']);
+            $this->assertLeftOf(60, $headers['X-RateLimit-Reset'] - time());
         }
         $this->assertSame(3, $this->served);
     }

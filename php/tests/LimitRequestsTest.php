@@ -6,7 +6,11 @@ namespace Ephpm\Kv\Tests;
 
 use PHPUnit\Framework\TestCase;
 
-/** The middlewares against the limit at a request's start, and the warning for a server that has neither. */
+/**
+ * The middlewares against the limit at a request's start, and the warning for a server that has neither.
+ *
+ * @group servers
+ */
 final class LimitRequestsTest extends TestCase
 {
     private const LIMIT = ['ephpm_ratelimit.limit' => 2, 'ephpm_ratelimit.window' => 3600];

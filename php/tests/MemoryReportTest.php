@@ -6,7 +6,11 @@ namespace Ephpm\Kv\Tests;
 
 use PHPUnit\Framework\TestCase;
 
-/** What `ephpm-kv` and the status page say about the memory of a server. */
+/**
+ * What `ephpm-kv` and the status page say about the memory of a server.
+ *
+ * @group servers
+ */
 final class MemoryReportTest extends TestCase
 {
     private const PAGES = 'for ($i = 0; $i < 6000; $i++) ephpm_kv_set("page:$i", str_repeat("x", 4000));';

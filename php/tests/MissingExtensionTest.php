@@ -6,7 +6,11 @@ namespace Ephpm\Kv\Tests;
 
 use PHPUnit\Framework\TestCase;
 
-/** A PHP that has the library, and lacks the extension. */
+/**
+ * A PHP that has the library, and lacks the extension.
+ *
+ * @group servers
+ */
 final class MissingExtensionTest extends TestCase
 {
     private const LINE = 'lacks the extension ephpm_kv';

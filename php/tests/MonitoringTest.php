@@ -73,17 +73,17 @@ final class MonitoringTest extends TestCase
             $await('/=( [\d.e-]+)+$/', $query);
             preg_match_all('/{{(\w+)}}/', $legend, $labels);
             // Prometheus drops an empty label, such as the default namespace.
-            $lacks = array_diff($labels[1], array_keys($this->query($query)[0]['metric']), ['namespace']);
+            $lacks = array_diff($labels[1], array_keys($this->found($query)[0]['metric']), ['namespace']);
             $this->assertSame([], $lacks, "the legend of $query");
         }
         $await('/= 3$/', $panels['Hosts up']['targets'][0]['expr']);
         $await('/= 75$/', "round(100 * ({$panels['Cache hit rate']['targets'][0]['expr']}))");
         foreach (['job' => 1, 'instance' => 3] as $name => $count) {
             $query = array_column($dashboard['templating']['list'], 'query', 'name')[$name];
-            $values = $this->query(preg_replace('/^label_values\((.*), (\w+)\)$/', 'count by ($2) ($1)', $query));
-            $this->assertCount($count, $values);
+            $await("/= $count$/", preg_replace('/^label_values\((.*), (\w+)\)$/', 'count(count by ($2) ($1))', $query));
         }
 
+        Server::await('/^(?!.*"health":"unknown")/', fn(): string => json_encode($this->ask('rules')));
         $rules = $this->ask('rules')['groups'][0]['rules'];
         $this->assertSame(['ok'], array_unique(array_column($rules, 'health')));
         array_map($this->assertSelectorsMatch(...), array_column($rules, 'query'));
@@ -100,11 +100,11 @@ final class MonitoringTest extends TestCase
         preg_match_all('/\b(up|ephpm_\w+)\b(\{.*?})?/', $query, $selectors, PREG_SET_ORDER);
         $this->assertNotEmpty($selectors, $query);
         foreach ($selectors as [$selector, $metric]) {
-            $this->assertNotEmpty($this->query($selector), $selector);
+            $this->found($selector);
             preg_match_all('/(\w+)[=!~]+"(.*?)"/', $selector, $matchers, PREG_SET_ORDER);
             foreach ($matchers as [, $label, $values]) {
                 foreach (explode('|', $values) as $value) {
-                    $this->assertNotEmpty($this->query($metric . "{{$label}=~\"$value\"}"), "$value in $selector");
+                    $this->found($metric . "{{$label}=~\"$value\"}");
                 }
             }
         }
@@ -139,6 +139,15 @@ final class MonitoringTest extends TestCase
     private function query(string $query): array
     {
         return $this->ask('query?query=' . urlencode(strtr($query, self::VARIABLES)))['result'];
+    }
+
+    /** Waits for a result that is not empty. A scrape that times out hides its series until the next one. */
+    private function found(string $query): array
+    {
+        Server::await('/ has [1-9]\d* series$/', function () use ($query, &$result): string {
+            return "$query has " . count($result = $this->query($query)) . ' series';
+        });
+        return $result;
     }
 
     /** @return array<string, mixed> */

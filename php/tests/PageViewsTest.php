@@ -6,7 +6,11 @@ namespace Ephpm\Kv\Tests;
 
 use PHPUnit\Framework\TestCase;
 
-/** examples/page_views.php with two drainers at once. tests/cluster/drains.rs kills them. */
+/**
+ * examples/page_views.php with two drainers at once. tests/cluster/drains.rs kills them.
+ *
+ * @group servers
+ */
 final class PageViewsTest extends TestCase
 {
     private string $folder;

@@ -12,13 +12,15 @@ final class PolyfillTest extends TestCase
 {
     private const POLYFILL = ['-d', 'auto_prepend_file=' . __DIR__ . '/polyfill.php'];
 
+    /** @group servers */
     public function testRandomCallsGetTheSameAnswers(): void
     {
         $seed = getenv('EPHPM_KV_SEED') ?: (string)random_int(1, 1_000_000);
-        $calls = [__DIR__ . '/calls.php', $seed];
+        $count = getenv('EPHPM_KV_TEST_FULL') || getenv('EPHPM_KV_SEED') ? 8000 : 2000;
+        $calls = [__DIR__ . '/calls.php', $seed, (string)$count];
         $expected = explode("\n", Process::php('-n', '-dextension=' . Process::module(), ...$calls));
         $given = explode("\n", Process::php('-n', ...self::POLYFILL, ...$calls));
-        $this->assertCount(8001, $expected);
+        $this->assertCount($count + 1, $expected);
         foreach ($expected as $number => $line) {
             [$answer, $times] = json_decode($line, true) ?? [null, []];
             [$ours, $oursTimes] = json_decode($given[$number] ?? '', true) ?? [null, []];

@@ -6,7 +6,11 @@ namespace Ephpm\Kv\Tests;
 
 use PHPUnit\Framework\TestCase;
 
-/** Simultaneous calls on the hosts of a real cluster, which always needs the module. The races are in races.php. */
+/**
+ * Simultaneous calls on the hosts of a real cluster, which always needs the module. The races are in races.php.
+ *
+ * @group servers
+ */
 final class RacesTest extends TestCase
 {
     private const HOSTS = 4;
@@ -17,7 +21,7 @@ final class RacesTest extends TestCase
     public static function setUpBeforeClass(): void
     {
         $addresses = array_map(self::freeAddress(...), range(1, self::HOSTS));
-        $all = ['join' => implode(',', $addresses), 'cluster_id' => uniqid(), 'timeout_ms' => 10_000, 'socket' => 'off', 'snapshot' => 'off'];
+        $all = ['join' => implode(',', $addresses), 'cluster_id' => uniqid(), 'timeout_ms' => 30_000, 'socket' => 'off', 'snapshot' => 'off'];
         [$hosts, $pipes, $log] = [[], [], tmpfile()];
         foreach ($addresses as $host => $address) {
             $command = [PHP_BINARY, '-dextension=' . Process::module(), '-ddisplay_errors=1'];

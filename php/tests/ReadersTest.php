@@ -13,7 +13,7 @@ final class ReadersTest extends TestCase
     public function testAReaderWithoutACopyOfTheListJoinsItWhileAWriterWaits(): void
     {
         [$first, $second] = Server::freeAddresses(2);
-        $common = ['join' => "$first,$second", 'join_wait_ms' => 0, 'timeout_ms' => 5000, 'replicas' => 0];
+        $common = ['join' => "$first,$second", 'join_wait_ms' => 0, 'replicas' => 0];
         $owner = new Server(['bind' => $first, 'node_id' => 'owner'] + $common);
         $other = new Server(['bind' => $second, 'node_id' => 'other'] + $common);
         Server::awaitReady($owner, $other);

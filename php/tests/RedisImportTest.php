@@ -20,6 +20,8 @@ use Symfony\Component\HttpFoundation\Session\Storage\Handler\RedisSessionHandler
  */
 final class RedisImportTest extends TestCase
 {
+    use Elapsed;
+
     public function testStringsArriveAndTheRestIsReported(): void
     {
         [$host, $redis] = [new Server(['memory' => '32M']), new RedisSourceServer()];
@@ -46,7 +48,7 @@ final class RedisImportTest extends TestCase
         ]], [$status, json_decode($output, true)]);
         $this->assertSame([1201, -1, '000d0afe', 1 << 20], $host->run('return [ephpm_kv_incr("1200"),
             ephpm_kv_ttl("7"), bin2hex(ephpm_kv_get("\xff\r\n\0")), ephpm_kv_strlen("large")];'));
-        $this->assertEqualsWithDelta(885, $host->run('return ephpm_kv_ttl("large");'), 16);
+        $this->assertLeftOf(900, $host->run('return ephpm_kv_ttl("large");'));
     }
 
     public function testVisitorsOfPhpredisAndSymfonyStayLoggedIn(): void

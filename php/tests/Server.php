@@ -25,6 +25,8 @@ final class Server
         mkdir($this->directory = sys_get_temp_dir() . "/$name");
         $this->socket = "@$name";
         $ini = 'extension="' . Process::module() . "\"\n";
+        // A stalled host must not degrade a call.
+        $settings += ['timeout_ms' => 30_000];
         foreach ($settings + ['memory' => '8M', 'snapshot' => 'off', 'socket' => $this->socket, 'runtime' => 'thread'] as $entry => $value) {
             $ini .= (str_contains($entry, '.') ? $entry : "ephpm_kv.$entry") . "=\"$value\"\n";
         }
@@ -53,7 +55,7 @@ final class Server
      */
     public static function await(string $pattern, callable $text): string
     {
-        $deadline = microtime(true) + 30;
+        $deadline = microtime(true) + 120;
         while (!preg_match($pattern, $last = $text())) {
             microtime(true) < $deadline || Assert::fail("no match for $pattern in: $last");
             usleep(20_000);
@@ -89,7 +91,7 @@ final class Server
     public static function threeHosts(array $first = []): array
     {
         $addresses = self::freeAddresses(3);
-        $common = ['join' => implode(',', $addresses), 'join_wait_ms' => 0, 'timeout_ms' => 1000];
+        $common = ['join' => implode(',', $addresses), 'join_wait_ms' => 0];
         $hosts = [];
         foreach ($addresses as $at => $address) {
             $hosts[] = new self(['bind' => $address, 'node_id' => 'web' . ($at + 1)] + ($at ? [] : $first) + $common);

@@ -10,14 +10,18 @@ use PHPUnit\Framework\TestCase;
 
 use function Ephpm\Kv\Tools\troubles;
 
-/** The status page and `ephpm-kv status` begin with what is wrong, in words. MemoryReportTest has the full memory. */
+/**
+ * The status page and `ephpm-kv status` begin with what is wrong, in words. MemoryReportTest has the full memory.
+ *
+ * @group servers
+ */
 final class StatusTest extends TestCase
 {
     public function testKilledHostsAreNamedUntilTheyAreBack(): void
     {
         $addresses = Server::freeAddresses(3);
         $start = static fn(int $number, string $name): Server => new Server([
-            'bind' => $addresses[$number], 'join' => implode(',', $addresses), 'node_id' => $name, 'join_wait_ms' => 0, 'timeout_ms' => 1000,
+            'bind' => $addresses[$number], 'join' => implode(',', $addresses), 'node_id' => $name, 'join_wait_ms' => 0,
         ]);
         [$web1, $web2] = [$start(0, 'web1'), $start(1, 'web2')];
         Server::awaitReady($web1, $web2);
@@ -57,7 +61,7 @@ final class StatusTest extends TestCase
         $addresses = Server::freeAddresses(3);
         $start = static fn(int $number, string $zone): Server => new Server([
             'bind' => $addresses[$number], 'join' => implode(',', $addresses), 'node_id' => "web$number",
-            'zone' => $zone, 'join_wait_ms' => 0, 'timeout_ms' => 1000,
+            'zone' => $zone, 'join_wait_ms' => 0,
         ]);
         $hosts = array_map($start, [0, 1, 2], ['east', '<i>west', '<i>west']);
         Server::awaitReady(...$hosts);

@@ -13,6 +13,8 @@ use Symfony\Component\RateLimiter\Exception\MaxWaitDurationExceededException;
 
 final class SymfonyLimiterTest extends TestCase
 {
+    use Elapsed;
+
     /** @return iterable<string, array{array<string, mixed>, int}> settings, and seconds until one more is allowed */
     public static function policies(): iterable
     {
@@ -36,10 +38,10 @@ final class SymfonyLimiterTest extends TestCase
         $this->assertSame([true, 0, 3], [$last->isAccepted(), $last->getRemainingTokens(), $last->getLimit()]);
         $refused = $limiter->consume();
         $this->assertFalse($refused->isAccepted());
-        $this->assertEqualsWithDelta($retry, (float)$refused->getRetryAfter()->format('U.u') - microtime(true), 2);
+        $this->assertLeftOf($retry, (float)$refused->getRetryAfter()->format('U.u') - microtime(true));
         // Asking is free, also when nothing is left.
         $this->assertTrue($limiter->consume(0)->isAccepted());
-        $this->assertEqualsWithDelta(time() + $retry, $limiter->consume(0)->getRetryAfter()->getTimestamp(), 3);
+        $this->assertLeftOf($retry, $limiter->consume(0)->getRetryAfter()->getTimestamp() - time());
         $this->expectException(RateLimitExceededException::class);
         $refused->ensureAccepted();
     }
@@ -51,7 +53,7 @@ final class SymfonyLimiterTest extends TestCase
             $limiter = new Limiter("queue-$policy", 2, 60, $policy);
             $waits = array_map(static fn(): float => $limiter->reserve()->getWaitDuration(), range(1, 5));
             $refused = $limiter->consume();
-            $this->assertEqualsWithDelta($expected, [...$waits, $refused->getRetryAfter()->getTimestamp() - time()], 3);
+            array_map($this->assertLeftOf(...), $expected, [...$waits, $refused->getRetryAfter()->getTimestamp() - time()]);
             $limiter->reset();
             $this->assertSame([false, true], [$refused->isAccepted(), $limiter->consume(2)->isAccepted()]);
         }

@@ -7,8 +7,10 @@ namespace Ephpm\Kv\Tests;
 use Ephpm\Kv\Symfony\LockStore;
 use PHPUnit\Framework\TestCase;
 use Symfony\Component\Lock\Exception\LockConflictedException;
+use Symfony\Component\Lock\Exception\LockExpiredException;
 use Symfony\Component\Lock\Key;
 use Symfony\Component\Lock\LockFactory;
+use Symfony\Component\Lock\LockInterface;
 
 final class SymfonyLockTest extends TestCase
 {
@@ -21,7 +23,7 @@ final class SymfonyLockTest extends TestCase
         $this->assertSame([true, false], [$first->isAcquired(), $second->isAcquired()]);
         $first->release();
         $this->assertTrue($second->acquire());
-        $second->refresh(1);
+        self::shorten($second);
         $this->assertSame([true, false], [$first->acquire(blocking: true), $second->isAcquired()]);
         $this->expectException(LockConflictedException::class);
         $second->refresh();
@@ -42,7 +44,7 @@ final class SymfonyLockTest extends TestCase
     public function testEachReaderHasItsOwnTtl(): void
     {
         [$dead, $live, $writer] = array_map((new LockFactory(new LockStore()))->createLock(...), array_fill(0, 3, 'prices'));
-        [$live->acquireRead(), $dead->acquireRead(), $dead->refresh(0.5)];
+        [$live->acquireRead(), $dead->acquireRead(), self::shorten($dead)];
         $this->assertGreaterThan(200, ephpm_kv_ttl('symfony:lock:prices'));
         $this->assertSame([true, false, false], [$live->acquire(blocking: true), $dead->isAcquired(), $writer->acquire()]);
         $this->expectException(LockConflictedException::class);
@@ -63,5 +65,15 @@ final class SymfonyLockTest extends TestCase
         $this->assertSame(['42', true], [ephpm_kv_get('old:job'), ephpm_kv_ttl('old:job') > 60]);
         $store->delete($passed);
         $this->assertFalse(ephpm_kv_exists('old:job'));
+    }
+
+    private static function shorten(LockInterface $lock): void
+    {
+        try {
+            $lock->refresh(0.5);
+        } catch (\Exception $error) {
+            // After a stall the lock has expired already. Symfony wraps the store's exception.
+            ($error->getPrevious() ?? $error) instanceof LockExpiredException || throw $error;
+        }
     }
 }

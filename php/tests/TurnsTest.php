@@ -6,7 +6,11 @@ namespace Ephpm\Kv\Tests;
 
 use PHPUnit\Framework\TestCase;
 
-/** A waiter gets a lock that busy workers take again and again. That always needs the module. */
+/**
+ * A waiter gets a lock that busy workers take again and again. That always needs the module.
+ *
+ * @group servers
+ */
 final class TurnsTest extends TestCase
 {
     /**

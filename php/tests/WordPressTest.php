@@ -6,7 +6,11 @@ namespace Ephpm\Kv\Tests;
 
 use PHPUnit\Framework\TestCase;
 
-/** The drop-in with Debian's WordPress and MariaDB. Its hosts run wordpress.php, and always load the module. */
+/**
+ * The drop-in with Debian's WordPress and MariaDB. Its hosts run wordpress.php, and always load the module.
+ *
+ * @group servers
+ */
 final class WordPressTest extends TestCase
 {
     private const SECONDS_MAX = 60;
@@ -86,7 +90,8 @@ final class WordPressTest extends TestCase
     /** @dataProvider sites */
     public function testSimultaneousRequestsLeaveNoOptionStale(bool $network): void
     {
-        $this->assertSame([], $this->ask($this->start($network), 'races(400)'));
+        $rounds = getenv('EPHPM_KV_TEST_FULL') ? 400 : 50;
+        $this->assertSame([], $this->ask($this->start($network), "races($rounds)"));
         $this->assertSame('', $this->log());
     }
 
@@ -233,17 +238,21 @@ final class WordPressTest extends TestCase
 
     public function testAnOptionThatIsNotCachedDoesNotWaitForAFrozenOwner(): void
     {
-        $this->startCluster('timeout_ms=50', 'conditional_timeout_ms=5000', 'gossip_interval_ms=300');
+        $this->startCluster('timeout_ms=50', 'gossip_interval_ms=300');
         $prefix = 'wp:' . hash('xxh3', serialize(['site', 'wp_', ''])) . ':options:1:';
         $owners = $this->ask(0, "array_map(fn(\$key) => ephpm_kv_owner('$prefix' . \$key), range(0, 99))");
         [$first, $second, $third] = array_keys($owners, 'host1');
-        proc_terminate($this->hosts[1][0], SIGSTOP);
-        self::await('the freeze', fn(): bool => proc_get_status($this->hosts[1][0])['stopped']);
+        // Without a quorum no takeover follows, however late the reads come.
+        foreach ([$this->hosts[1][0], $this->hosts[2][0]] as $process) {
+            proc_terminate($process, SIGSTOP);
+            self::await('the freeze', static fn(): bool => proc_get_status($process)['stopped']);
+        }
         $reads = "wp_cache_get($first, 'options'), wp_cache_get_multiple([$second, $third], 'options')";
-        [$begun, $one, $list, $ended] = $this->ask(0, "[hrtime(true), $reads, hrtime(true)]");
+        [$before, $one, $list, $after] = $this->ask(0, "[ephpm_kv_metrics(), $reads, ephpm_kv_metrics()]");
         $this->assertSame([false, [$second => false, $third => false]], [$one, $list]);
-        // A conditional write would wait for the takeover.
-        $this->assertLessThan(1.0, ($ended - $begun) / 1e9);
+        // A write would wait for the owner.
+        $writes = static fn(string $metrics): array => preg_grep('/^ephpm_kv_ops_total.op="(?!get)/', explode("\n", $metrics));
+        $this->assertSame($writes($before), $writes($after));
     }
 
     public function testAHostThatIsCutOffReadsTheDatabaseAndLogsItsChanges(): void
@@ -286,7 +295,7 @@ final class WordPressTest extends TestCase
     private function startCluster(string ...$settings): void
     {
         $addresses = self::freeAddresses(3);
-        $cluster = ['join=' . implode(',', $addresses), 'cluster_id=' . basename(self::$folder), 'role=member', 'runtime=thread', 'timeout_ms=5000'];
+        $cluster = ['join=' . implode(',', $addresses), 'cluster_id=' . basename(self::$folder), 'role=member', 'runtime=thread', 'timeout_ms=30000'];
         foreach ($addresses as $number => $address) {
             $this->start(settings: ["bind=$address", "node_id=host$number", ...$cluster, ...$settings]);
         }

@@ -15,6 +15,7 @@ require __DIR__ . '/../tools/report/all.php';
 require __DIR__ . '/../tools/command/syntax.php';
 require __DIR__ . '/../tools/transfer/all.php';
 require __DIR__ . '/contracts.php';
+require __DIR__ . '/Elapsed.php';
 require __DIR__ . '/Process.php';
 require __DIR__ . '/Server.php';
 require __DIR__ . '/RedisSourceServer.php';

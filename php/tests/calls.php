@@ -1,5 +1,5 @@
 <?php
-// Calls functions with random arguments: calls.php SEED. Each line has a call with its answer, and apart from it the times in it.
+// Calls functions with random arguments: calls.php SEED CALLS. Each line has a call with its answer, and apart from it the times in it.
 
 declare(strict_types=1);
 
@@ -57,7 +57,7 @@ $calls = [
     'ephpm_kv_del_if_eq' => fn() => [$key(), $one('7', $value())],
     'ephpm_kv_flush_all' => fn() => mt_rand(0, 9) ? [1] : [],
 ];
-for ($n = 0; $n < 8000; $n++) {
+for ($n = 0; $n < $argv[2]; $n++) {
     $function = array_rand($calls);
     $arguments = $calls[$function]();
     $warning = null;

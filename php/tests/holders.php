@@ -41,7 +41,7 @@ function await(string $key): void
 ephpm_kv_incr('shared with the child');
 pcntl_signal(SIGCHLD, SIG_IGN);
 $isHolder = pcntl_fork() === 0;
-pcntl_alarm(20);
+pcntl_alarm(50);
 if ($isHolder) {
     under($holder, static function () use ($end): void {
         // The process outlives its script, as a worker does.

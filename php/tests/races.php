@@ -24,7 +24,7 @@ require __DIR__ . '/autoload.php';
 
 define('HOST', (int)$argv[1]);
 define('HOSTS', (int)$argv[2]);
-const ROUNDS = 20;
+define('ROUNDS', getenv('EPHPM_KV_TEST_FULL') ? 20 : HOSTS);
 
 function await(string $what, Closure $condition): void
 {

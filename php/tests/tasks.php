@@ -60,28 +60,28 @@ namespace Ephpm\Kv\Tests {
     $thrice = static fn(Closure $task): string => scene($task, $task, $task);
 
     $seen['Symfony lock'] = $thrice(static function (Closure $sleep, Closure $note) use ($locks, $work): void {
-        ($lock = $locks->createLock('cart', 10))->acquire(true);
+        ($lock = $locks->createLock('cart', 600))->acquire(true);
         $work($sleep, $note)();
         $lock->isAcquired() || $note('lost');
         $lock->release();
     });
-    $seen['Laravel lock'] = $thrice(static fn(Closure $sleep, Closure $note) => $store->lock('cart', 10)
-        ->betweenBlockedAttemptsSleepFor(5)->block(5, $work($sleep, $note)));
+    $seen['Laravel lock'] = $thrice(static fn(Closure $sleep, Closure $note) => $store->lock('cart', 600)
+        ->betweenBlockedAttemptsSleepFor(5)->block(600, $work($sleep, $note)));
     $mode = static fn(string $acquire): Closure => static function (Closure $sleep, Closure $note) use ($locks, $work, $acquire): void {
-        ($lock = $locks->createLock('catalog', 10))->$acquire(true);
+        ($lock = $locks->createLock('catalog', 600))->$acquire(true);
         [$work($sleep, $note)(), $lock->release()];
     };
     $seen['readers first'] = scene($mode('acquireRead'), $mode('acquireRead'), $mode('acquire'));
     $seen['writer first'] = scene($mode('acquire'), $mode('acquireRead'));
     $seen['funnel'] = $thrice(static function (Closure $sleep, Closure $note) use ($repository, $work): void {
         $funnel = $repository->funnel('export');
-        [$funnel->maxLocks, $funnel->timeout] = [1, 5];
+        [$funnel->maxLocks, $funnel->timeout] = [1, 600];
         $funnel->then($work($sleep, $note));
     });
     $seen['Laravel timeout'] = scene(static function (Closure $sleep, Closure $note) use ($store): void {
         try {
-            $note($store->lock('held', 10)->block(0));
-            $store->lock('held', 10)->betweenBlockedAttemptsSleepFor(5)->block(0.02);
+            $note($store->lock('held', 600)->block(0));
+            $store->lock('held', 600)->betweenBlockedAttemptsSleepFor(5)->block(0.02);
         } catch (LockTimeoutException) {
             $note('timeout');
         }
@@ -105,7 +105,7 @@ namespace Ephpm\Kv\Tests {
     $seen['Symfony release'] = scene($release($locks->createLock('job')), $takeover);
     $seen['Laravel release'] = scene($release($store->lock('job')), $takeover);
     $seen['reservation'] = scene(static function (Closure $sleep, Closure $note): void {
-        ($limiter = new Symfony\Limiter('api', 1, 0.5))->consume();
+        ($limiter = new Symfony\Limiter('api', 1, 600))->consume();
         $GLOBALS['outage'] = true;
         $limiter->reserve();
         $note('reserved');

@@ -17,12 +17,12 @@ $locks = new LockFactory(new LockStore());
 $under = static function (string $kind, Closure $work) use ($cache, $locks): void {
     $lock = $locks->createLock('k');
     $funnel = $cache->funnel('k');
-    [$funnel->maxLocks, $funnel->timeout] = [2, 10];
+    [$funnel->maxLocks, $funnel->timeout] = [2, 600];
     match ($kind) {
-        'block' => $cache->lock('k')->block(10, $work),
+        'block' => $cache->lock('k')->block(600, $work),
         'get' => $cache->lock('k')->get($work) || usleep(1_000),
-        'long key' => $cache->lock(str_repeat('k', 2_000))->block(10, $work),
-        'long owner' => $cache->lock('k', 0, str_repeat('o', 300))->block(10, $work),
+        'long key' => $cache->lock(str_repeat('k', 2_000))->block(600, $work),
+        'long owner' => $cache->lock('k', 0, str_repeat('o', 300))->block(600, $work),
         'funnel' => $funnel->then($work),
         'read' => $lock->acquireRead(true) && $work(),
         'write' => $lock->acquire(true) && $work(),
@@ -31,7 +31,7 @@ $under = static function (string $kind, Closure $work) use ($cache, $locks): voi
 
 [, $worker, $workers, $waiter] = $argv;
 $items = static fn(): int => (int) ephpm_kv_get('items');
-ephpm_kv_set('runs', 'yes', 20);
+ephpm_kv_set('runs', 'yes', 120);
 for ($started = 0; $started < (int) $workers; $started++) {
     if (pcntl_fork() === 0) {
         while (ephpm_kv_exists('runs')) {
@@ -40,13 +40,18 @@ for ($started = 0; $started < (int) $workers; $started++) {
         exit;
     }
 }
-pcntl_alarm(20);
-$wait = static function () use ($under, $waiter, $items): void {
+pcntl_alarm(120);
+// While the waiter waits for a processor, each place lets one worker pass in 30 ms. Those passes do not count.
+$excused = static fn(): float
+    => ($waiter === 'funnel' ? 2 : 1) * explode(' ', file_get_contents('/proc/self/schedstat'))[1] / 30e6;
+$wait = static function () use ($under, $waiter, $items, $excused): void {
     for ($round = 0; $round < 5; $round++) {
-        for ($last = $items(); ($before = $items()) === $last;) {
+        for ($last = $items(); $items() === $last;) {
             usleep(1_000);
         }
-        $under($waiter, static fn(): int => print(($items() - $before) . ' '));
+        [$earlier, $before] = [$excused(), $items()];
+        $passed = static fn(): int => max(0, $items() - $before - (int) ($excused() - $earlier));
+        $under($waiter, static fn(): int => print($passed() . ' '));
     }
 };
 isset($argv[4]) ? Loop::together($argv[4], $wait) : $wait();

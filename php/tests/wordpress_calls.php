@@ -56,7 +56,7 @@ function random_calls(bool $forgets): array
     $expire = static fn(): mixed => $any(0, 600, '600', -1, null, PHP_INT_MAX);
     $cache = $GLOBALS['wp_object_cache'];
     $said = [];
-    for ($count = 0; $count < 5000; $count++) {
+    for ($count = 0; $count < (getenv('EPHPM_KV_TEST_FULL') ? 5000 : 1000); $count++) {
         $forgets && wp_using_ext_object_cache() && wp_cache_flush_runtime();
         $group = $any('', 'default', null, 'users', 'options', 'site-options', 5, $forgets ? '' : 'counts');
         $name = $any('get', 'get', 'set', 'add', 'replace', 'delete', 'incr', 'decr', $any('get_multiple', 'set_multiple', 'add_multiple', 'delete_multiple', 'other'));
