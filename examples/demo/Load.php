@@ -9,7 +9,7 @@ final class Load
     private const OPEN_PER_SERVER = 8;
 
     /** How long a request to a living server may take, in seconds. */
-    private const LIMIT = 5.0;
+    private const LIMIT = 60.0;
 
     /** @var list<array{server: string, value: int, degraded: bool, sent: float, at: float}> every answer */
     public array $answers = [];

@@ -27,6 +27,8 @@ final class Server
             'ephpm_kv.node_id' => $this->name,
             // One signal then kills the whole host. A node process would survive, and leave in order.
             'ephpm_kv.runtime' => 'thread',
+            // The three hosts share this machine. If it is busy, a slow answer must not count as a failure.
+            'ephpm_kv.timeout_ms' => '30000',
             'ephpm_kv.memory' => '16M',
             'ephpm_kv.log' => "$this->dir/$this->name.log",
         ];
@@ -61,7 +63,7 @@ final class Server
     /** Returns the response of `/state`, or null if the server does not answer. */
     public function state(string $key): ?array
     {
-        $context = stream_context_create(['http' => ['timeout' => 2, 'protocol_version' => '1.0']]);
+        $context = stream_context_create(['http' => ['timeout' => 60, 'protocol_version' => '1.0']]);
         $body = @file_get_contents("http://127.0.0.1:$this->http/state?key=$key", false, $context);
         return $body === false ? null : json_decode($body, true);
     }

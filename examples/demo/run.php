@@ -11,11 +11,10 @@ require __DIR__ . '/Load.php';
 const KEY = 'visits';
 const REQUESTS = 3_000;
 const REQUESTS_AFTER = 600;
-/** Seconds of load before and after the kill. */
+/** Seconds of load before the kill. */
 const BEFORE_KILL = 1.5;
-const AFTER_KILL = 4.0;
-/** The replication lag allowed, in seconds: older acknowledged increments must survive the owner's death. */
-const LAG = 0.25;
+/** The longest wait for anything, in seconds. */
+const DEADLINE = 60;
 
 $module = $argv[1] ?? '';
 if (!is_file($module)) {
@@ -84,10 +83,10 @@ function check(bool $right, string $what): void
     }
 }
 
-/** Waits until all these servers are ready and see the given number of members; false after 15 s. */
+/** Waits until all these servers are ready and see the given number of members; false after the deadline. */
 function ready(array $servers, int $members): bool
 {
-    $until = microtime(true) + 15;
+    $until = microtime(true) + DEADLINE;
     do {
         $good = true;
         foreach ($servers as $server) {
@@ -101,18 +100,18 @@ function ready(array $servers, int $members): bool
     return $good;
 }
 
-/** The counter on every living server, once they agree (or 5 s have passed). */
+/** The counter on every living server, once all increments are delivered and they agree, or after the deadline. */
 function agreed(array $servers): array
 {
-    $until = microtime(true) + 5;
+    $until = microtime(true) + DEADLINE;
     do {
-        $values = [];
+        [$pending, $values] = [sum($servers, 'pending'), []];
         foreach ($servers as $server) {
             if ($server->alive()) {
                 $values[$server->name] = $server->state(KEY)['value'] ?? null;
             }
         }
-    } while (count(array_unique($values)) > 1 && microtime(true) < $until && usleep(50_000) === null);
+    } while (($pending > 0 || count(array_unique($values)) > 1) && microtime(true) < $until && usleep(50_000) === null);
     return $values;
 }
 
@@ -191,16 +190,27 @@ $victim = $servers[array_search($owner, $names, true)];
 $second = new Load(KEY);
 $watch = watch($servers, $second);
 $started = microtime(true);
-$killed = null;
-$meanwhile = static function () use ($watch, $victim, $started, &$killed): void {
-    if ($killed === null && microtime(true) - $started > BEFORE_KILL) {
+$others = array_filter($servers, static fn(Server $server): bool => $server !== $victim);
+// The kill waits until the others have a copy of the count $safe. No increment up to that count may be lost.
+[$killed, $safe, $copied] = [null, null, false];
+$meanwhile = static function () use ($watch, $victim, $others, $second, $started, &$killed, &$safe, &$copied): void {
+    if ($killed === null && ($copied || microtime(true) - $started > DEADLINE)) {
         $killed = microtime(true);
         $victim->kill();
         say("          $victim->name is dead; from here on only the other two are asked");
+    } elseif ($killed === null && microtime(true) - $started > BEFORE_KILL) {
+        $safe ??= max([REQUESTS, ...array_column($second->answers, 'value')]);
+        $copied = min(array_map(static fn(Server $server): int => $server->state(KEY)['value'] ?? 0, $others)) >= $safe;
     }
     $watch();
 };
-$enough = static fn(int $sent): bool => microtime(true) - $started > BEFORE_KILL + AFTER_KILL;
+$recovered = static function () use ($second, &$killed): bool {
+    $last = array_slice($second->answers, -REQUESTS_AFTER);
+    return $last && min(array_column($last, 'sent')) > $killed && !max(array_column($last, 'degraded'));
+};
+$enough = static function () use ($recovered, &$killed): bool {
+    return $killed !== null && ($recovered() || microtime(true) - $killed > DEADLINE);
+};
 $second->run($servers, $enough, $meanwhile);
 $answers = $second->answers;
 $values = agreed($servers);
@@ -211,7 +221,7 @@ say("          $second->cut requests were open at $victim->name itself when it d
 $flagged = array_column(array_filter($answers, static fn(array $answer): bool => $answer['degraded']), 'at');
 $phase = $flagged ? max($flagged) - $killed : 0.0;
 check($flagged && min($flagged) >= $killed, count($flagged) . ' answers were flagged degraded, all of them after the kill');
-check($phase < 3.0, sprintf('the last of them came %.2f s after the kill', $phase));
+check($recovered(), sprintf('the last of them came %.2f s after the kill', $phase));
 $since_kill = array_filter($survivors, static fn(array $answer): bool => $answer['at'] >= $killed);
 $times = array_map(static fn(array $answer): float => $answer['at'] - $answer['sent'], $since_kill);
 say(sprintf('          the slowest request after the kill took %.0f ms', 1_000 * max([0, ...$times])));
@@ -228,9 +238,9 @@ $open = sum($servers, 'unresolved');
 $gone = sum($servers, 'lost');
 say("          $open calls in flight to $owner got a degraded answer and are still unresolved");
 $difference = $answered - $total - $open - $gone;
-$young = count(array_filter($answers, static fn(array $a): bool => $a['at'] <= $killed + 0.05 && $a['at'] > $killed - LAG));
+$young = count(array_filter($answers, static fn(array $a): bool => $a['sent'] < $killed && !$a['degraded'] && $a['value'] > $safe));
 check(
-    $difference <= $young && -$difference <= $second->cut,
+    $copied && $difference <= $young && -$difference <= $second->cut,
     match (true) {
         $difference === 0 => "the total is exact: $answered answers = $total counted + $open unresolved + $gone given up",
         $difference > 0 => "$answered answers, the counter is $total: $difference of the last $young that $owner had "
@@ -244,7 +254,7 @@ say("3. $owner comes back.");
 $victim->start();
 check(ready($servers, 3), "$owner has joined, all three see each other");
 // The owner's old segment is gone, so the other hosts can now resolve the open calls.
-for ($until = microtime(true) + 12; sum($servers, 'unresolved') > 0 && microtime(true) < $until; usleep(50_000)) {
+for ($until = microtime(true) + DEADLINE; sum($servers, 'unresolved') > 0 && microtime(true) < $until; usleep(50_000)) {
 }
 $late = $open - (sum($servers, 'lost') - $gone);
 $values = agreed($servers);

@@ -1,7 +1,7 @@
 <?php
 // One host of the demo's cluster: counts a request, or reports its state.
 //   /count?key=K   {"value": the counter after this request, "degraded": bool}
-//   /state?key=K   {"value", "owner", "state", "members", "local", "remote", "degraded", "unresolved", "lost"}
+//   /state?key=K   {"value", "owner", "state", "members", "local", "remote", "degraded", "pending", "unresolved", "lost"}
 
 declare(strict_types=1);
 
@@ -34,6 +34,7 @@ echo json_encode([
     'local' => metric($metrics, 'ephpm_kv_ops_total{op="incr",path="local"}'),
     'remote' => metric($metrics, 'ephpm_kv_ops_total{op="incr",path="remote"}'),
     'degraded' => metric($metrics, 'ephpm_kv_ops_total{op="incr",path="degraded"}'),
+    'pending' => metric($metrics, 'ephpm_kv_shares_pending'),
     'unresolved' => metric($metrics, 'ephpm_kv_unresolved'),
     'lost' => metric($metrics, 'ephpm_kv_lost_total{reason="unresolved"}'),
 ]);
