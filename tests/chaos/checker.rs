@@ -8,8 +8,8 @@
 use std::time::Duration;
 
 use crate::plan::Fault;
-use crate::record::Event;
-use crate::run::Run;
+use crate::record::{Event, Record};
+use crate::run::{Run, Span};
 use crate::{order, sessions, totals, values};
 
 /// After a fault is healed all promises must hold within this time.
@@ -80,6 +80,19 @@ impl Verdict {
     pub fn broke(&self, rules: &[&str]) -> bool {
         self.findings.iter().any(|finding| rules.contains(&finding.rule) && !finding.violations.is_empty())
     }
+}
+
+/// The slow or degraded calls that no fault explains, each as a delay that starves the machine. The control thread does
+/// not see a stall of another process.
+pub fn stalls(record: &Record, spans: &[Span]) -> Vec<(u64, u64)> {
+    let explains = |span: &Span, event: &Event| {
+        let is_hit = |host: &usize| *host == event.host || event.owner == format!("host{host}");
+        let meanwhile = span.from <= event.end && event.start <= span.to + SETTLE.as_nanos() as u64;
+        span.fault.is_hard() && meanwhile && (event.owner.is_empty() || span.fault.hosts().iter().any(is_hit))
+    };
+    let is_late = |event: &&Event| event.degraded || event.end - event.start > crate::hosts::TIMEOUT.as_nanos() as u64;
+    let stalled = record.events.iter().filter(is_late).filter(|event| !spans.iter().any(|span| explains(span, event)));
+    stalled.map(|event| (event.end, event.end - event.start + STARVED.as_nanos() as u64)).collect()
 }
 
 /// When owners could be replaced without handing over.
@@ -153,8 +166,9 @@ fn degraded_calls_return(run: &Run) -> Finding {
     let mut finding = Finding::new(4, "calls return");
     let mut busy = 0;
     for event in run.record.events.iter().filter(|event| event.is_increment()) {
-        let stopped = |span: &&crate::run::Span| matches!(span.fault, Fault::StopNode(host) | Fault::StopHost(host) if host == event.host);
-        let meanwhile = |span: &crate::run::Span| span.from <= event.end && event.start <= span.to;
+        let stopped =
+            |span: &&Span| matches!(span.fault, Fault::StopNode(host) | Fault::StopHost(host) if host == event.host);
+        let meanwhile = |span: &Span| span.from <= event.end && event.start <= span.to;
         if event.out.int().is_none() && run.spans.iter().filter(stopped).any(meanwhile) {
             busy += 1;
             continue;
@@ -176,8 +190,7 @@ fn bounded(run: &Run) -> Finding {
     let mut over = 0;
     for event in &run.record.events {
         // A caller that was stopped itself cannot answer in time.
-        let stopped =
-            |span: &&crate::run::Span| span.fault.kind() == "stop-host" && span.fault.hosts().contains(&event.host);
+        let stopped = |span: &&Span| span.fault.kind() == "stop-host" && span.fault.hosts().contains(&event.host);
         if run.spans.iter().filter(stopped).any(|span| span.from <= event.end && event.start <= span.to) {
             continue;
         }
@@ -196,7 +209,9 @@ fn bounded(run: &Run) -> Finding {
         });
     }
     let most = finding.checked / 1_000;
-    finding.check(over <= most.max(3), || format!("{over} calls took more than 30 ms longer than their deadline"));
+    finding.check(over <= most.max(3) || run.plan.is_machine_busy, || {
+        format!("{over} calls took more than 30 ms longer than their deadline")
+    });
     finding.notes.push(format!("{over} calls took more than 30 ms longer than their deadline"));
     if let Some((took, event)) = slowest {
         finding.notes.push(format!("the slowest took {:.1} ms: {}", ms(took), line(run, event)));

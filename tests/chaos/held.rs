@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use support::now_ns;
+use support::{PATIENCE, now_ns};
 
 use crate::hosts::Fleet;
+use crate::plan::Plan;
 use crate::record::Record;
 use crate::run::{LOOK_EVERY, sleep};
 
@@ -50,12 +51,13 @@ pub struct Held {
 }
 
 impl Held {
-    /// Asks all hosts for every key of the record until they agree, within 5 s of `ended`.
-    pub fn agreed(fleet: &Fleet, record: &Record, hosts: usize, ended: u64) -> Self {
+    /// Asks all hosts for every key of the record until they agree: on an idle machine within 5 s of `ended`.
+    pub fn agreed(fleet: &Fleet, record: &Record, plan: &Plan, ended: u64) -> Self {
+        let (hosts, limit) = (plan.hosts, if plan.is_machine_busy { PATIENCE } else { AGREE_LIMIT });
         let mut keys: Vec<String> = record.events.iter().map(|event| event.key.clone()).collect();
         keys.sort_unstable();
         keys.dedup();
-        let deadline = now_ns().max(ended + AGREE_LIMIT.as_nanos() as u64);
+        let deadline = now_ns().max(ended + limit.as_nanos() as u64);
         loop {
             let dumps: Result<Vec<_>, _> = (0..hosts).map(|host| fleet.dump(host, &keys)).collect();
             let asked = now_ns();
@@ -73,11 +75,7 @@ impl Held {
                 let problems = differ.iter().take(TOLD_MAX).map(|index| {
                     let held =
                         dumps.iter().map(|dump| format!("{} ({} ms)", dump[*index].value, dump[*index].pttl_at(asked)));
-                    format!(
-                        "copies differ after {AGREE_LIMIT:?}: {}: {}",
-                        keys[*index],
-                        held.collect::<Vec<_>>().join(" | ")
-                    )
+                    format!("copies differ after {limit:?}: {}: {}", keys[*index], held.collect::<Vec<_>>().join(" | "))
                 });
                 let mut problems: Vec<String> = problems.collect();
                 if differ.len() > TOLD_MAX {
@@ -93,9 +91,15 @@ impl Held {
 
     /// Every host must hold the lease again, with the value that all copies have.
     pub fn holds_lease(&mut self, fleet: &Fleet, hosts: usize) {
+        let deadline = now_ns() + PATIENCE.as_nanos() as u64;
         for (key, Reading { value, .. }) in self.finals.iter().filter(|(key, _)| key.starts_with("c:")) {
             for host in 0..hosts {
-                match fleet.add_nothing(host, key) {
+                let mut answer = fleet.add_nothing(host, key);
+                while matches!(answer, Ok((_, true))) && now_ns() < deadline {
+                    sleep(LOOK_EVERY);
+                    answer = fleet.add_nothing(host, key);
+                }
+                match answer {
                     Ok((Some(found), false)) if format!("s{found}") == *value => {}
                     other => {
                         self.problems.push(format!("host{host} answers for {key} {other:?}, the copies say {value}"));

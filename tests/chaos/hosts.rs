@@ -6,7 +6,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use support::host::{Host, Spec, Value, escape, unescape};
-use support::now_ns;
+use support::{PATIENCE, now_ns};
 
 use crate::held::Reading;
 use crate::net::{self, Net};
@@ -21,18 +21,11 @@ pub const TIMEOUT: Duration = Duration::from_millis(50);
 /// The default of `ephpm_kv.conditional_timeout_ms`.
 pub const CONDITIONAL_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long a new host's first call may take: the default of `ephpm_kv.join_wait_ms`, and a second for a busy machine.
+/// How long a new host's first call may take: the default of `ephpm_kv.join_wait_ms`, and a second.
 const FIRST_CALL_LIMIT: Duration = Duration::from_secs(3);
 
 /// TTL of the counters made with one, ms.
 pub const TTL_MS: u64 = 700;
-
-/// How long an orderly end may take before it counts as stuck.
-const END_LIMIT: Duration = Duration::from_secs(20);
-
-/// How long a host may take to answer one command: an answer that came after nobody waited for it any more would be
-/// taken for the next one.
-const ASK_LIMIT: Duration = Duration::from_secs(30);
 
 /// The hosts, by number. A slow action holds the lock of its host.
 pub struct Fleet {
@@ -48,6 +41,7 @@ pub struct Fleet {
     until: Mutex<u64>,
     pause_us: u64,
     is_full: bool,
+    first_call_limit: Duration,
 }
 
 /// One host.
@@ -102,6 +96,7 @@ impl Fleet {
             until: Mutex::new(0),
             pause_us: plan.pause_us,
             is_full: plan.is_full,
+            first_call_limit: if plan.is_machine_busy { PATIENCE } else { FIRST_CALL_LIMIT },
         }
     }
 
@@ -124,7 +119,7 @@ impl Fleet {
         slot.lives += 1;
         slot.load.clear();
         slot.visitors = None;
-        if took <= FIRST_CALL_LIMIT { Ok(()) } else { Err(format!("host{number}: its first call took {took:?}")) }
+        if took <= self.first_call_limit { Ok(()) } else { Err(format!("host{number}: its first call took {took:?}")) }
     }
 
     /// Starts (more) processes that call, so that there are as many as there should be.
@@ -187,7 +182,7 @@ impl Fleet {
     pub fn signal_node(&self, number: usize, signal: i32) -> bool {
         let mut slot = self.slot(number);
         let Some(host) = slot.host.as_mut() else { return false };
-        let Ok(fields) = host.ask_within(ASK_LIMIT, &["info"]) else { return false };
+        let Ok(fields) = host.ask_within(PATIENCE, &["info"]) else { return false };
         let node = fields.get(3).and_then(|pid| pid.parse().ok()).unwrap_or(0);
         node != host.pid() as i32 && self.net.namespace(number).signal(node, signal)
     }
@@ -217,7 +212,7 @@ impl Fleet {
             namespace.signal(pid, libc::SIGUSR1);
         }
         if let Some(host) = slot.host.as_mut() {
-            host.ask_within(END_LIMIT, &["wait"])
+            host.ask_within(PATIENCE, &["wait"])
                 .map_err(|reason| format!("host{number}: its load does not end: {reason}"))?;
         }
         slot.keep_metrics();
@@ -228,7 +223,7 @@ impl Fleet {
             return Err(format!("host{number} ended with {status}"));
         }
         // A node of its own leaves after the last PHP process has ended.
-        let deadline = Instant::now() + END_LIMIT;
+        let deadline = Instant::now() + PATIENCE;
         while !namespace.processes().is_empty() {
             if Instant::now() >= deadline {
                 return Err(format!("host{number}: processes are left: {:?}", namespace.processes()));
@@ -257,8 +252,8 @@ impl Fleet {
     pub fn state(&self, number: usize) -> Result<(String, u64, String), String> {
         let mut slot = self.slot(number);
         let host = slot.host.as_mut().ok_or("not started")?;
-        host.ask_within(ASK_LIMIT, &["call", "ephpm_kv_get", "s:warm"])?;
-        let fields = host.ask_within(ASK_LIMIT, &["info"])?;
+        host.ask_within(PATIENCE, &["call", "ephpm_kv_get", "s:warm"])?;
+        let fields = host.ask_within(PATIENCE, &["info"])?;
         Ok((fields[0].clone(), fields[1].parse().unwrap_or_default(), unescape(&fields[7])))
     }
 
@@ -275,7 +270,7 @@ impl Fleet {
         let mut command = vec!["dump".to_owned()];
         command.extend(keys.iter().map(|key| escape(key)));
         let fields: Vec<&str> = command.iter().map(String::as_str).collect();
-        let answer = host.ask_within(ASK_LIMIT, &fields)?;
+        let answer = host.ask_within(PATIENCE, &fields)?;
         let held = |text: &String| {
             let mut fields = text.rsplitn(3, ' ');
             Some(Reading {
@@ -373,7 +368,7 @@ impl Slot {
 
 fn read_metrics(host: &mut Host) -> Metrics {
     // A host that is stopped does not answer.
-    let Ok(answer) = host.ask_within(ASK_LIMIT, &["metrics"]) else { return Metrics::new() };
+    let Ok(answer) = host.ask_within(PATIENCE, &["metrics"]) else { return Metrics::new() };
     let text = unescape(&answer[0]);
     let lines = text.lines().filter(|line| !line.starts_with('#'));
     lines

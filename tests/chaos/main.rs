@@ -23,7 +23,7 @@ use std::path::PathBuf;
 
 use checker::Verdict;
 use plan::{Menu, Plan};
-use support::{now_ns, number};
+use support::{checks_times, now_ns, number, size};
 
 /// Kinds of calls and their weights.
 const KINDS: &str = "count:40,ttl:13,reset:11,own:26,lock:4,version:3,list:3,once:2";
@@ -145,7 +145,9 @@ fn menu(seed: u64) -> Menu {
 fn a_short_run_keeps_all_promises_in_namespaces() {
     let seed = number("EPHPM_KV_SEED", now_ns() % 1_000_000);
     println!("seed: EPHPM_KV_SEED={seed}");
-    let plan = Plan::draw(seed, 3, 10, menu(seed));
+    let mut plan = Plan::draw(seed, 3, 10, menu(seed));
+    plan.pause_us *= size(3, 1);
+    plan.is_machine_busy = !checks_times();
     assert!(judged(&plan, None, &format!("{seed}-short")).is_right(), "seed {seed}: see above");
 }
 

@@ -208,6 +208,8 @@ pub struct Plan {
     pub pause_us: u64,
     /// The load also caches pages, so many that every host's memory is full throughout.
     pub is_full: bool,
+    /// Other work may stall any process. Slow calls then count as stalls, and the hosts get more time to agree.
+    pub is_machine_busy: bool,
     /// What happens, in the order of time.
     pub faults: Vec<Planned>,
 }
@@ -241,6 +243,7 @@ impl Plan {
             processes: 2,
             pause_us: if hosts > 3 { 6_000 } else { 4_000 },
             is_full: !seed.is_multiple_of(5),
+            is_machine_busy: false,
             faults: Vec::new(),
         };
         if menu != Menu::Nothing {

@@ -8,8 +8,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use support::control::{Control, Delays};
-use support::now_ns;
+use support::{PATIENCE, now_ns};
 
+use crate::checker::stalls;
 use crate::held::Held;
 use crate::hosts::Fleet;
 use crate::net::Net;
@@ -18,12 +19,6 @@ use crate::record::Record;
 
 /// Ends of fault phases, ready hosts and the like are looked for this often.
 pub const LOOK_EVERY: Duration = Duration::from_millis(50);
-
-/// How long hosts may take to be ready with all others in view.
-const READY_LIMIT: Duration = Duration::from_secs(30);
-
-/// How long the result of a call may stay unknown.
-const UNRESOLVED_LIMIT: Duration = Duration::from_secs(20);
 
 /// A signal has interrupted the test, which then cleans up.
 static INTERRUPTED: AtomicBool = AtomicBool::new(false);
@@ -63,7 +58,7 @@ pub struct Run {
     pub lost: BTreeMap<String, u64>,
     /// What went wrong besides the calls: hosts that did not get ready, did not end, copies that differ.
     pub problems: Vec<String>,
-    /// How late the machine woke a thread that did nothing.
+    /// How late the machine woke a thread that did nothing. On a busy machine, also the [`stalls`].
     pub delays: Delays,
 }
 
@@ -133,12 +128,12 @@ pub fn run(plan: &Plan, dir: &Path, kinds: &str, injection: Option<&str>) -> Res
     }
     sleep_until(began + plan.load_ms * 1_000_000);
     for host in 0..plan.hosts {
-        stage.check(fleet.wait_load(host, Duration::from_secs(30)));
+        stage.check(fleet.wait_load(host, PATIENCE));
     }
     let ended = now_ns();
     let unresolved = stage.await_resolved();
     let record = Record::read(dir);
-    let mut held = Held::agreed(&fleet, &record, plan.hosts, ended);
+    let mut held = Held::agreed(&fleet, &record, plan, ended);
     held.holds_lease(&fleet, plan.hosts);
     let has_evicted = |host| fleet.metrics(host).get("ephpm_kv_evictions_total").is_some_and(|count| *count > 0.0);
     if plan.is_full && !(0..plan.hosts).any(has_evicted) {
@@ -153,7 +148,10 @@ pub fn run(plan: &Plan, dir: &Path, kinds: &str, injection: Option<&str>) -> Res
     if unresolved > 0 {
         lost.insert("still unresolved".into(), unresolved);
     }
-    let delays = control.stop();
+    let mut delays = control.stop();
+    if plan.is_machine_busy {
+        delays.0.extend(stalls(&record, &spans));
+    }
     for host in 0..plan.hosts {
         stage.check(fleet.end(host));
     }
@@ -192,7 +190,7 @@ impl Stage<'_> {
 
     /// Waits until every host that is to be there is ready and sees all others, and nobody else.
     fn await_ready(&self) -> Result<(), String> {
-        (0..self.plan.hosts).try_for_each(|host| self.await_host(host, self.plan.hosts as u64, READY_LIMIT))
+        (0..self.plan.hosts).try_for_each(|host| self.await_host(host, self.plan.hosts as u64, PATIENCE))
     }
 
     fn await_host(&self, host: usize, members: u64, limit: Duration) -> Result<(), String> {
@@ -316,7 +314,7 @@ impl Stage<'_> {
 
     /// Waits until all calls are resolved and all shares handed off. Returns the unresolved amount.
     fn await_resolved(&self) -> u64 {
-        let deadline = now_ns() + UNRESOLVED_LIMIT.as_nanos() as u64;
+        let deadline = now_ns() + PATIENCE.as_nanos() as u64;
         loop {
             let sum = |name: &str| -> f64 {
                 (0..self.plan.hosts).map(|host| self.fleet.metrics(host).get(name).copied().unwrap_or_default()).sum()
@@ -326,7 +324,7 @@ impl Stage<'_> {
                 return 0;
             }
             if now_ns() >= deadline {
-                self.problem(format!("after {UNRESOLVED_LIMIT:?}: {unresolved} unresolved, {pending} shares pending"));
+                self.problem(format!("after {PATIENCE:?}: {unresolved} unresolved, {pending} shares pending"));
                 return unresolved as u64;
             }
             sleep(LOOK_EVERY);

@@ -115,7 +115,8 @@ fn exposed(run: &Run, event: &Event) -> bool {
             let apart = event.host == *host && event.degraded;
             let since = untroubled_since(run, (!apart).then_some(*host), killed, span);
             let of_it = apart || (!event.degraded && (event.owner == format!("host{host}") || since + LAG_NS < killed));
-            of_it && event.start <= killed + LAG_NS && event.end + LAG_NS >= since
+            let stall = run.delays.worst_between(since - LAG_NS, since);
+            of_it && event.start <= killed + LAG_NS && event.end + LAG_NS + stall >= since
         }
         // Its segment lives: lost is at most what it was asking after, whose callers have been answered degraded.
         Fault::KillNode(host) => {

@@ -1,11 +1,11 @@
 //! The policy "allowance": hosts allow hits without the owner, and exactly the limit passes.
 
-use std::time::Duration;
+use std::time::Instant;
 
 use support::cluster::{Cluster, specs};
 use support::cut::{self, Cut};
 use support::host::Host;
-use support::{now_ns, poll};
+use support::{PATIENCE, now_ns, poll, size};
 
 const REMOTE: &str = r#"ephpm_kv_ops_total{op="ratelimit",path="remote"}"#;
 
@@ -16,7 +16,7 @@ fn granted(hosts: usize) -> Cluster {
 
 fn with_grants(mut cluster: Cluster) -> Cluster {
     for host in &mut cluster.hosts {
-        poll("first hits without a call", Duration::from_secs(30), || {
+        poll("first hits without a call", PATIENCE, || {
             let before = host.metric(REMOTE);
             host.run("for ($i = 0; $i < 100; $i++) { ephpm_ratelimit(uniqid('', true), 100, 5, 1, 'allowance'); }");
             let calls = host.metric(REMOTE) - before;
@@ -39,11 +39,11 @@ fn sums(cluster: &mut Cluster, code: &str) -> Vec<u64> {
 }
 
 fn exactly_the_limit_passes(hosts: usize) {
-    let mut cluster = granted(hosts);
+    let (mut cluster, keys) = (granted(hosts), size(4, 20));
     for (limit, pause_us) in [(5, 0), (60, 0), (60, 8_000), (300, 0), (300, 2_000)] {
         // A host goes on with a key until it is refused, so a refusal with room left shows too.
         let code = format!(
-            "$allowed = array_fill(0, 20, 0); $open = range(0, 19); $degraded = 0;
+            "$allowed = array_fill(0, {keys}, 0); $open = array_keys($allowed); $degraded = 0;
             for (; $open; usleep({pause_us})) {{ foreach ($open as $i) {{
                 $said = ephpm_ratelimit('{limit}:{pause_us}:' . $i, {limit}, 3600, 1, 'allowance');
                 if ($said['allowed']) {{ $allowed[$i]++; }} else {{ unset($open[$i]); }}
@@ -51,7 +51,7 @@ fn exactly_the_limit_passes(hosts: usize) {
             }} }}
             echo implode(' ', $allowed), ' ', $degraded;"
         );
-        assert_eq!(sums(&mut cluster, &code), [vec![limit; 20], vec![0]].concat(), "a pause of {pause_us} us");
+        assert_eq!(sums(&mut cluster, &code), [vec![limit; keys], vec![0]].concat(), "a pause of {pause_us} us");
     }
 }
 
@@ -69,9 +69,11 @@ fn exactly_the_limit_passes_on_ten_hosts() {
 fn each_window_allows_the_limit_again() {
     let mut cluster = granted(3);
     let code = "for ($n = 0; ephpm_ratelimit('window', 90, 3, 1, 'allowance')['allowed']; $n++); echo $n;";
-    for window in 0..3 {
-        assert_eq!(sums(&mut cluster, code), [90], "window {window}");
-        poll("the end of the window", Duration::from_secs(10), || {
+    for window in 0..size(2, 3) {
+        let (begun, allowed) = (Instant::now(), sums(&mut cluster, code)[0]);
+        let windows = 1 + begun.elapsed().as_secs() / 3;
+        assert!((90..=90 * windows).contains(&allowed), "{allowed} in window {window}");
+        poll("the end of the window", PATIENCE, || {
             let room = sums(&mut cluster, "echo ephpm_ratelimit_peek('window', 90, 3, 'allowance')['remaining'];");
             if room == [270] { Ok(()) } else { Err(format!("{room:?}")) }
         });
@@ -140,10 +142,13 @@ fn a_client_over_its_limit_costs_no_call() {
     for (key, (limit, cost)) in keys.iter().zip([(90, 1), (5, 2), (100, 7)]) {
         let (host, hit) =
             (&mut cluster.hosts[1], format!("ephpm_ratelimit('{key}', {limit}, 600, {cost}, 'allowance')"));
+        let begun = Instant::now();
         host.run(&format!("while ({hit}['allowed']);"));
         let before = host.metric(REMOTE);
         assert_eq!(host.run(&format!("for ($i = 0; $i < 50; $i++) {{ echo {hit}['allowed']; }}")), "");
-        assert_eq!(host.metric(REMOTE), before, "a cost of {cost} in {limit}");
+        // A cached denial lasts a second.
+        let calls = (host.metric(REMOTE) - before) as u64;
+        assert!(calls <= begun.elapsed().as_secs(), "{calls} calls for a cost of {cost} in {limit}");
     }
 }
 

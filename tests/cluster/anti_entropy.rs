@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use support::cluster::Cluster;
 use support::host::{Spec, Value};
-use support::load::{Load, wait};
-use support::{poll, seed};
+use support::load::{Load, stop};
+use support::{PATIENCE, poll, seed, size};
 
 /// Runs anti-entropy every 500 ms.
 fn frequent_anti_entropy(spec: &mut Spec) {
@@ -38,7 +38,7 @@ fn anti_entropy_repairs_lost_copies() {
             _ => {}
         }
     }
-    poll("all copies are right", Duration::from_secs(60), || {
+    poll("all copies are right", PATIENCE, || {
         for host in &mut cluster.hosts {
             for (number, name) in names.iter().enumerate() {
                 let text = host.call("ephpm_kv_get", &[Value::text(&format!("text:{name}"))]).value;
@@ -68,8 +68,8 @@ fn anti_entropy_finds_nothing_to_repair_in_a_busy_cluster() {
     let mut cluster = Cluster::with(3, frequent_anti_entropy);
     let dir = cluster.path().to_owned();
     let load = Load::new(1, seed()).with("prefix", "busy").with("keys", 300).with("mix", "incr,incr_ttl,incr_by");
-    load.with("ttl", 2).with("pause_us", 1_000).lasting(Duration::from_secs(12)).start_all(&mut cluster.hosts, &dir);
-    for round in 0..10 {
+    load.with("ttl", 2).with("pause_us", size(4_000, 1_000)).start_all(&mut cluster.hosts, &dir);
+    for round in 0..size(4, 12) {
         for host in &mut cluster.hosts {
             for number in 0..20 {
                 let key = Value::text(&format!("value:{number}"));
@@ -81,9 +81,7 @@ fn anti_entropy_finds_nothing_to_repair_in_a_busy_cluster() {
         }
         std::thread::sleep(Duration::from_secs(1));
     }
-    for host in &mut cluster.hosts {
-        wait(host, Duration::from_secs(60));
-    }
+    stop(&mut cluster.hosts, &dir);
     std::thread::sleep(Duration::from_secs(3));
     for host in &mut cluster.hosts {
         assert_eq!(host.metric("ephpm_kv_repairs_total"), 0.0, "{}", host.spec.stderr());

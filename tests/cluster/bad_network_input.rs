@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use support::cluster::{Cluster, specs};
 use support::host::{Host, Info, Value};
-use support::{poll, seed};
+use support::{PATIENCE, poll, seed};
 use tempfile::TempDir;
 
 /// Asserts that every host sees all members and increments `key`, from `value` on, without being degraded.
@@ -29,7 +29,7 @@ fn a_frame_of_4_gib_is_refused_at_once() {
     let before: u64 = cluster.hosts[0].usage()[0].rss_kib;
     for announced in [u32::MAX, 1 << 31, 64 << 20] {
         let mut stream = TcpStream::connect(("127.0.0.1", cluster.hosts[0].spec.port)).expect("a connection");
-        stream.set_read_timeout(Some(Duration::from_secs(5))).expect("a timeout");
+        stream.set_read_timeout(Some(PATIENCE)).expect("a timeout");
         stream.write_all(&announced.to_le_bytes()).expect("the length");
         let _ = stream.write_all(&[1; 64]);
         // The node must close the connection. It may answer first.
@@ -112,15 +112,16 @@ fn an_unresolvable_seed_degrades_calls_and_is_logged() {
     let mut spec = specs(1, dir.path()).remove(0);
     spec.ini.insert("join".into(), "no-such-host.invalid:7400".into());
     spec.ini.insert("join_wait_ms".into(), "0".into());
+    spec.ini.insert("timeout_ms".into(), PATIENCE.as_millis().to_string());
     let mut host = Host::start(&spec);
     for expected in 1..=20 {
         let answer = host.call("ephpm_kv_incr", &[Value::text("alone")]);
         assert_eq!((answer.value, answer.degraded), (Value::Int(expected), true));
-        assert!(answer.elapsed < Duration::from_secs(1), "call {expected} took {:?}", answer.elapsed);
+        assert!(answer.elapsed < PATIENCE / 2, "call {expected} has waited for its timeout");
     }
     let info = host.info();
     assert_eq!(info.state, "joining", "{info:?}");
-    poll("the log names the host", Duration::from_secs(15), || {
+    poll("the log names the host", PATIENCE, || {
         let log = spec.stderr();
         if log.contains("no-such-host.invalid") { Ok(()) } else { Err(log) }
     });
@@ -139,14 +140,14 @@ fn a_port_in_use_leaves_the_host_alone_until_it_is_free() {
     for expected in 1..=5 {
         assert_eq!(host.incr("port", 1), (expected, true));
     }
-    let info = poll("it says why", Duration::from_secs(10), || {
+    let info = poll("it says why", PATIENCE, || {
         let info = nudge(&mut host);
         let said = format!("{} {}", info.reason, specs[1].stderr());
         if info.state != "ready" && said.contains(&specs[1].port.to_string()) { Ok(info) } else { Err(said) }
     });
     println!("{info:?}");
     drop((tcp, udp));
-    poll("it joins when the port is free", Duration::from_secs(30), || {
+    poll("it joins when the port is free", PATIENCE, || {
         let (here, there) = (nudge(&mut host), nudge(&mut seed));
         if here.state == "ready" && there.state == "ready" && there.members == 2 {
             Ok(())
@@ -155,7 +156,7 @@ fn a_port_in_use_leaves_the_host_alone_until_it_is_free() {
         }
     });
     // The increments from before the join reach the cluster.
-    poll("its count came along", Duration::from_secs(10), || match (host.get("port"), seed.get("port")) {
+    poll("its count came along", PATIENCE, || match (host.get("port"), seed.get("port")) {
         (5, 5) => Ok(()),
         values => Err(format!("{values:?}")),
     });
@@ -178,7 +179,7 @@ fn a_host_whose_seed_is_not_up_counts_alone_and_joins_when_it_is() {
     for host in [&mut early, &mut seed] {
         host.wait_ready(2);
     }
-    poll("the count came along", Duration::from_secs(10), || match (early.get("early"), seed.get("early")) {
+    poll("the count came along", PATIENCE, || match (early.get("early"), seed.get("early")) {
         (10, 10) => Ok(()),
         values => Err(format!("{values:?}")),
     });

@@ -14,7 +14,7 @@ use kv_store::record::{Key, KeyBuf};
 use kv_store::store::Op;
 use support::cluster::Cluster;
 use support::host::Value;
-use support::{number, poll, seed};
+use support::{PATIENCE, number, poll, seed, size};
 
 use crate::extreme_requests::Extremes;
 
@@ -45,7 +45,7 @@ impl Peer {
 
     fn connect_as(port: u16, hello: &Hello) -> (Self, HelloAnswer) {
         let stream = TcpStream::connect(("127.0.0.1", port)).expect("a connection");
-        stream.set_read_timeout(Some(Duration::from_secs(5))).expect("a timeout");
+        stream.set_read_timeout(Some(PATIENCE)).expect("a timeout");
         let mut peer = Self { stream, read: BytesMut::new() };
         let mut out = BytesMut::new();
         encode_hello(hello, &mut out);
@@ -143,7 +143,9 @@ fn well_formed_requests_with_extreme_fields_end_no_task() {
         (Extremes::new(number("EPHPM_KV_SEED", 878_330), keys), cluster.hosts[0].usage()[0].rss_kib);
     let (mut answered, mut peer) = ([0; Extremes::KINDS], None);
     // The last kinds spoil the ownership of slots, which the others need to reach the store.
-    let kinds = (0..300).flat_map(|_| 0..Extremes::KINDS - 2).chain((0..60).flat_map(|_| 0..Extremes::KINDS));
+    let kinds = (0..size(60, 300))
+        .flat_map(|_| 0..Extremes::KINDS - 2)
+        .chain((0..size(20, 60)).flat_map(|_| 0..Extremes::KINDS));
     for (id, kind) in (1..).zip(kinds) {
         let connection = peer.get_or_insert_with(|| Peer::connect_as(port, &Hello { stream: id, ..member.clone() }).0);
         match connection.ask(id, &extremes.request(kind)) {
@@ -185,10 +187,7 @@ fn the_handshake_accepts_adjacent_protocol_versions_and_refuses_others() {
 
 #[test]
 fn a_peer_that_stops_reading_is_disconnected_and_degrades_no_call() {
-    let mut cluster = Cluster::with(3, |spec| {
-        // The node builds megabytes of replies meanwhile, which is slow on a busy machine.
-        spec.ini.insert("timeout_ms".into(), "500".into());
-    });
+    let mut cluster = Cluster::new(3);
     let key = cluster.keys_owned_by("host0", "large", 1).remove(0);
     let made = cluster.hosts[0].run(&format!("var_dump(ephpm_kv_set('{key}', str_repeat('x', 1 << 20)));"));
     assert!(made.contains("bool(true)"), "{made}");
@@ -211,11 +210,12 @@ fn a_peer_that_stops_reading_is_disconnected_and_degrades_no_call() {
             assert!(!answer.degraded, "{}", host.spec.name);
             worst = worst.max(answer.elapsed);
         }
+        std::thread::sleep(Duration::from_millis(size(20, 0)));
     }
     let after = cluster.hosts[0].usage()[0].rss_kib;
     println!("the slowest call took {worst:?}; {before} KiB before, {after} KiB after");
     assert!(after < before + 64 * 1_024, "{before} KiB before, {after} KiB after");
-    poll("it is cut off", Duration::from_secs(20), || {
+    poll("it is cut off", PATIENCE, || {
         let mut one = BytesMut::new();
         encode_request(900, &Request::Ping, &mut one);
         match peer.stream.write_all(&one) {
@@ -229,19 +229,16 @@ fn a_peer_that_stops_reading_is_disconnected_and_degrades_no_call() {
 
 #[test]
 fn a_full_disk_under_the_log_stops_no_counting() {
-    let mut cluster = Cluster::with(3, |spec| {
-        spec.ini.insert("log".into(), "/dev/full".into());
-        // This test is not about latency.
-        spec.ini.insert("timeout_ms".into(), "500".into());
-    });
+    let mut cluster = Cluster::with(3, |spec| _ = spec.ini.insert("log".into(), "/dev/full".into()));
     assert_healthy(&mut cluster, "full");
+    cluster.wait_value("full", 3);
     let lost = cluster.hosts.pop().expect("host2").kill();
     for host in &mut cluster.hosts {
         host.wait_ready(2);
     }
     cluster.hosts.push(support::host::Host::start(&lost));
     cluster.wait_ready();
-    cluster.wait_value("full", 3, Duration::from_secs(5));
+    cluster.wait_value("full", 3);
     assert_healthy(&mut cluster, "full again");
     cluster.quit();
 }

@@ -1,16 +1,17 @@
 //! `ephpm_kv_incr_within()` never sells an item twice. A file outside the store is the ledger.
 
 use std::path::PathBuf;
-use std::time::Duration;
 
 use support::cluster::Cluster;
 use support::cut::{self, Cut};
 use support::load::wait;
-use support::poll;
+use support::{PATIENCE, poll, size};
 
 const ITEMS: usize = 500;
-const BUYERS: usize = 10_000;
-const LIMIT: Duration = Duration::from_secs(60);
+
+fn buyers() -> usize {
+    size(1_200, 10_000)
+}
 
 struct Shop {
     cluster: Cluster,
@@ -21,12 +22,12 @@ impl Shop {
     fn open(mut cluster: Cluster) -> Self {
         cluster.hosts.iter_mut().for_each(|host| host.require("buyers.php"));
         cluster.hosts[0].run(&format!("ephpm_kv_set('stock', '{ITEMS}', kind: 'lock');"));
-        cluster.wait_value("stock", ITEMS as i64, LIMIT);
+        cluster.wait_value("stock", ITEMS as i64);
         Self { ledger: cluster.path().join("ledger"), cluster }
     }
 
     fn owner(&mut self) -> usize {
-        poll("an owner", LIMIT, || {
+        poll("an owner", PATIENCE, || {
             let owner = self.cluster.hosts[0].owner("stock");
             self.cluster.hosts.iter().position(|host| host.spec.name == owner).ok_or(owner)
         })
@@ -41,7 +42,7 @@ impl Shop {
     }
 
     fn finish(&mut self) {
-        self.cluster.hosts.iter_mut().for_each(|host| wait(host, LIMIT));
+        self.cluster.hosts.iter_mut().for_each(|host| wait(host, PATIENCE));
     }
 
     /// Sold, out of stock, undecided.
@@ -53,7 +54,7 @@ impl Shop {
     /// Sends small groups of buyers until so many more items are sold.
     fn sell(&mut self, more: usize) {
         let goal = self.answers()[0] + more;
-        poll("further sales", LIMIT, || {
+        poll("further sales", PATIENCE, || {
             self.start(12, 0);
             self.finish();
             if self.answers()[0] >= goal { Ok(()) } else { Err(format!("{:?}", self.answers())) }
@@ -64,10 +65,10 @@ impl Shop {
 #[test]
 fn a_healthy_cluster_sells_exactly_the_stock() {
     let mut shop = Shop::open(Cluster::new(3));
-    shop.start(BUYERS, 0);
+    shop.start(buyers(), 0);
     shop.finish();
-    assert_eq!(shop.answers(), [ITEMS, BUYERS.next_multiple_of(6) - ITEMS, 0]);
-    shop.cluster.wait_value("stock", 0, LIMIT);
+    assert_eq!(shop.answers(), [ITEMS, buyers().next_multiple_of(6) - ITEMS, 0]);
+    shop.cluster.wait_value("stock", 0);
 }
 
 #[test]
@@ -89,14 +90,17 @@ fn a_cut_and_a_killed_owner_never_oversell_in_namespaces() {
     shop.cluster.hosts.remove(owner).kill();
     shop.finish();
     shop.sell(20);
-    shop.start(BUYERS, 0);
-    shop.finish();
+    poll("the stock is sold", PATIENCE, || {
+        shop.start(buyers(), 0);
+        shop.finish();
+        if shop.answers()[1] > 0 { Ok(()) } else { Err(format!("{:?}", shop.answers())) }
+    });
     for host in &mut shop.cluster.hosts {
         assert!(host.get("stock") >= 0, "the stock is below its bound");
     }
     let [sold, out_of_stock, undecided] = shop.answers();
     println!("{sold} sold, {out_of_stock} out of stock, {undecided} undecided");
-    assert!(sold <= ITEMS && out_of_stock > 0);
+    assert!(sold <= ITEMS);
     // Only an undecided buyer, or one of the two that were killed, can leave an item unsold.
     assert!(sold + undecided + 2 >= ITEMS);
 }

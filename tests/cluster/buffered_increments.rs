@@ -4,10 +4,8 @@ use std::time::{Duration, Instant};
 
 use support::cluster::Cluster;
 use support::host::Host;
-use support::{number, poll, signal};
+use support::{PATIENCE, assert_in_time, number, poll, signal, size};
 use tempfile::TempDir;
-
-const SOON: Duration = Duration::from_secs(15);
 
 fn with_node_processes(count: usize) -> Cluster {
     Cluster::with(count, |spec| _ = spec.ini.insert("runtime".into(), "process".into()))
@@ -19,7 +17,7 @@ fn node_of(host: &mut Host) -> i32 {
 
 fn kill_node(node: i32) {
     signal(node, libc::SIGKILL);
-    poll("the node is gone", SOON, || match std::fs::read_to_string(format!("/proc/{node}/status")) {
+    poll("the node is gone", PATIENCE, || match std::fs::read_to_string(format!("/proc/{node}/status")) {
         Ok(status) if !status.contains("zombie") || !status.contains("Threads:\t1\n") => Err(status),
         _ => Ok(()),
     });
@@ -40,13 +38,13 @@ fn a_call_does_not_wait_for_a_paused_owner_and_counts_once() {
     let code = format!("for ($i = 0; $i < 60; $i++, usleep(8_000)) ephpm_kv_incr_async('{key}', 2, 600);");
     let begun = Instant::now();
     assert_eq!(cluster.hosts[0].run(&code), "");
-    assert!(begun.elapsed() < Duration::from_secs(2), "an increment waits for `timeout_ms`");
-    poll("the amount that was sent is unresolved", SOON, || match cluster.hosts[0].metric("ephpm_kv_unresolved") {
+    assert_in_time("60 increments, 8 ms apart", begun.elapsed(), Duration::from_secs(1));
+    poll("the amount that was sent is unresolved", PATIENCE, || match cluster.hosts[0].metric("ephpm_kv_unresolved") {
         2.0.. => Ok(()),
         less => Err(less.to_string()),
     });
     signal(owner, libc::SIGCONT);
-    cluster.wait_value(&key, 120, SOON);
+    cluster.wait_value(&key, 120);
     assert_eq!(cluster.hosts[2].run(&format!("echo round(ephpm_kv_ttl('{key}'), -2);")), "600");
     cluster.quit();
 }
@@ -91,7 +89,7 @@ fn a_refusal_at_the_owner_is_logged_and_counted() {
     let key = cluster.keys_owned_by("host1", "text", 1).remove(0);
     let host = &mut cluster.hosts[0];
     assert_eq!(host.run(&format!("ephpm_kv_set('{key}', 'text'); ephpm_kv_incr_async('{key}', 7);")), "");
-    poll("the refusal is logged", SOON, || match host.spec.stderr() {
+    poll("the refusal is logged", PATIENCE, || match host.spec.stderr() {
         log if log.lines().any(|line| line.contains(&key) && line.contains("is not an integer")) => Ok(()),
         log => Err(log),
     });
@@ -106,7 +104,7 @@ fn a_host_that_leaves_delivers_what_waits() {
     let mut leaver = cluster.hosts.pop().expect("host2");
     leaver.run(&format!("ephpm_kv_incr_async('{key}', 11);"));
     assert!(leaver.quit().success());
-    cluster.wait_value(&key, 11, SOON);
+    cluster.wait_value(&key, 11);
     cluster.quit();
 }
 
@@ -127,7 +125,7 @@ fn a_snapshot_has_what_a_killed_node_has_left() {
     assert_eq!(cluster.hosts[0].get(&key), 0);
     cluster.hosts.push(Host::start(&spec));
     cluster.wait_ready();
-    cluster.wait_value(&key, 11, SOON);
+    cluster.wait_value(&key, 11);
     cluster.quit();
 }
 
@@ -143,7 +141,7 @@ fn a_script_delivers_what_waits_before_it_moves_to_a_new_segment() {
     kill_node(node);
     cluster.hosts.push(Host::start(&old.spec));
     cluster.wait_ready();
-    poll("the amount is at its owner", SOON, || {
+    poll("the amount is at its owner", PATIENCE, || {
         script.get(&key);
         match cluster.hosts[0].get(&key) {
             11 => Ok(()),
@@ -161,7 +159,7 @@ const WORKER: &str = "
             ephpm_kv_incr_async('sum:' . $calls % 30);
             fseek($noted, 0);
             fwrite($noted, (string)$calls);
-            $calls % 100 === 0 && usleep(1_000);
+            $calls % BURST === 0 && usleep(1_000);
         }
     }
     echo $pid;";
@@ -171,36 +169,41 @@ fn sums_are_exact_while_processes_and_nodes_are_killed() {
     let mut cluster = with_node_processes(3);
     let directory = TempDir::new().expect("a directory");
     let worker = WORKER.replace("DIRECTORY", &format!("'{}'", directory.path().display()));
+    let worker = worker.replace("BURST", size("4", "100"));
     let start = |host: &mut Host| -> i32 { host.run(&worker).parse().expect("a process") };
     let kill = |host: &mut Host, pid: i32| {
         signal(pid, libc::SIGKILL);
         host.run(&format!("pcntl_waitpid({pid}, $status);"));
     };
     let mut workers: Vec<i32> = cluster.hosts.iter_mut().map(start).collect();
-    let (node_kills, mut worker_kills) = (number("EPHPM_KV_TEST_SECONDS", 6) as usize, 3);
+    let (node_kills, mut worker_kills) = (number("EPHPM_KV_TEST_SECONDS", size(3, 6)) as usize, 3);
     for place in (0..3).cycle().take(node_kills) {
         let host = &mut cluster.hosts[place];
         let node = node_of(host);
         signal(node, libc::SIGKILL);
-        poll("the host has a new node", SOON, || {
+        poll("the host has a new node", PATIENCE, || {
             kill(host, workers[place]);
             (workers[place], worker_kills) = (start(host), worker_kills + 1);
             if [0, node].contains(&node_of(host)) { Err("none yet".into()) } else { Ok(()) }
         });
         cluster.wait_ready();
     }
+    let noted = || -> i64 {
+        let files = std::fs::read_dir(directory.path()).expect("a directory").map(|file| file.expect("a file").path());
+        files.map(|file| std::fs::read_to_string(file).expect("a file").parse().unwrap_or(0)).sum()
+    };
+    poll("enough calls", PATIENCE, || if noted() > 10_000 { Ok(()) } else { Err(noted().to_string()) });
     cluster.hosts.iter_mut().zip(workers).for_each(|(host, pid)| kill(host, pid));
 
-    let files = std::fs::read_dir(directory.path()).expect("a directory").map(|file| file.expect("a file").path());
-    let noted: i64 = files.map(|file| std::fs::read_to_string(file).expect("a file").parse().unwrap_or(0)).sum();
+    let noted = noted();
     let keys: Vec<String> = (0..30).map(|number| format!("sum:{number}")).collect();
-    let (sum, lost) = poll("all amounts have arrived", SOON, || {
+    let (sum, lost) = poll("all amounts have arrived", PATIENCE, || {
         let sum: i64 = cluster.settled(keys.iter().map(String::as_str)).values().sum();
         let lost: i64 = cluster.hosts.iter_mut().map(lost).sum();
         if sum + lost >= noted { Ok((sum, lost)) } else { Err(format!("{sum} and {lost} lost, of {noted}")) }
     });
     println!("{noted} calls, sum {sum}, {lost} lost; {node_kills} nodes and {worker_kills} processes killed");
-    assert!(noted > 10_000 && sum <= noted + worker_kills, "{sum} of {noted}: counted twice");
+    assert!(sum <= noted + worker_kills, "{sum} of {noted}: counted twice");
     // Only a call that found the buffer full can be lost, when its node dies with it.
     assert!(lost <= node_kills as i64, "{lost} lost");
     cluster.quit();

@@ -1,12 +1,12 @@
 //! Expiry follows the owner's clock, even if the hosts' wall clocks differ by minutes.
 
 use std::path::Path;
-use std::time::Duration;
+use std::time::Instant;
 
 use support::cluster::Cluster;
 use support::host::Value;
 use support::load::{Load, history, wait};
-use support::{poll, seed};
+use support::{PATIENCE, poll, seed, size};
 
 /// Debian's libfaketime. The test preloads it because the `faketime` command would add a process between the test and
 /// PHP.
@@ -59,13 +59,13 @@ fn one_count_and_ttl(minutes: &str) {
         for owner in ["host0", "host1", "host2"] {
             let key = &cluster.keys_owned_by(owner, &format!("ttl{maker}"), 1)[0];
             let made =
-                cluster.hosts[maker].call("ephpm_kv_incr_ttl", &[Value::text(key), Value::Int(1), Value::Int(20)]);
+                cluster.hosts[maker].call("ephpm_kv_incr_ttl", &[Value::text(key), Value::Int(1), Value::Int(1_000)]);
             assert_eq!((made.value, made.degraded), (Value::Int(1), false), "{key}");
             for host in &mut cluster.hosts {
                 let name = host.spec.name.clone();
-                poll(&format!("{name} has {key}"), Duration::from_secs(3), || {
+                poll(&format!("{name} has {key}"), PATIENCE, || {
                     match host.call("ephpm_kv_pttl", &[Value::text(key)]).value {
-                        Value::Int(left) if (15_000..=20_000).contains(&left) => Ok(()),
+                        Value::Int(left) if (900_000..=1_000_000).contains(&left) => Ok(()),
                         other => Err(format!("pttl of {key} made on host{maker}, owned by {owner}: {other:?}")),
                     }
                 });
@@ -77,6 +77,7 @@ fn one_count_and_ttl(minutes: &str) {
     for owner in ["host0", "host1", "host2"] {
         for (policy, longest) in [("fixed", 20), ("sliding", 30), ("gcra", 10)] {
             let key = &cluster.keys_owned_by(owner, policy, 1)[0];
+            let begun = Instant::now();
             let said = cluster.hosts.iter_mut().map(|host| {
                 host.run(&format!(
                     "$said = ephpm_ratelimit('{key}', 2, 20, 1, '{policy}');
@@ -87,17 +88,21 @@ fn one_count_and_ttl(minutes: &str) {
             let (no, retry) = said[2].split_once(' ').expect("two words");
             assert_eq!((&said[0][..], &said[1][..], no), ("11 0", "10 0", "00"), "{key} at {owner}");
             let retry: u64 = retry.parse().expect("seconds");
-            assert!((longest - 3..=longest).contains(&retry), "{key} at {owner}: {retry} s");
+            let passed = begun.elapsed().as_secs() + 1;
+            assert!((longest..=longest + passed).contains(&(retry + passed)), "{key} at {owner}: {retry} s");
         }
     }
 
     // Expiry and order under load.
     let dir = cluster.path().to_owned();
-    let load =
-        Load::new(2, seed).with("prefix", "clock").with("keys", 9).with("mix", "incr,incr_by").with("calls", 1_500);
+    let load = Load::new(2, seed)
+        .with("prefix", "clock")
+        .with("keys", 9)
+        .with("mix", "incr,incr_by")
+        .with("calls", size(300, 1_500));
     load.with("low", -5).with("high", 9).start_all(&mut cluster.hosts, &dir);
     for host in &mut cluster.hosts {
-        wait(host, Duration::from_secs(60));
+        wait(host, PATIENCE);
     }
     let all = history(&dir);
     let finals = cluster.settled(all.increments().into_keys());
@@ -106,10 +111,10 @@ fn one_count_and_ttl(minutes: &str) {
     let short = dir.join("short");
     std::fs::create_dir(&short).expect("a directory");
     let load = Load::new(2, seed).with("prefix", "brief").with("keys", 6).with("mix", "incr_ttl,pttl");
-    let load = load.with("ttl", 0.2).with("low", 5).with("high", 5).with("pause_us", 300);
-    load.lasting(Duration::from_secs(2)).start_all(&mut cluster.hosts, &short);
+    let load = load.with("ttl", 0.2).with("low", 5).with("high", 5).with("pause_us", size(3_000, 300));
+    load.with("calls", size(250, 4_000)).start_all(&mut cluster.hosts, &short);
     for host in &mut cluster.hosts {
-        wait(host, Duration::from_secs(60));
+        wait(host, PATIENCE);
     }
     history(&short).incarnations(200, 20).expect("incarnations");
     cluster.quit();

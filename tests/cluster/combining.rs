@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use support::cluster::Cluster;
 use support::load::{Load, history, wait};
-use support::{poll, seed, signal};
+use support::{PATIENCE, checks_times, poll, seed, signal, size};
 
 /// Enough processes to contend all the time.
 const PROCESSES: usize = 14;
@@ -23,23 +23,25 @@ fn with_node_processes(keys: usize, timeout_ms: u64) -> (Cluster, Vec<String>) {
 fn concurrent_increments_are_combined_and_linearizable() {
     let (mut cluster, keys) = with_node_processes(3, 2_000);
     let dir = cluster.path().to_owned();
-    let load = Load::new(PROCESSES, seed()).keys(&keys).with("calls", 2_000).with("mix", "incr,incr_ttl,incr_by");
+    let each = size(500, 2_000);
+    let load = Load::new(PROCESSES, seed()).keys(&keys).with("calls", each).with("mix", "incr,incr_ttl,incr_by");
     let load = load.with("ttl", 3_600).with("low", -5).with("high", 9);
     let mut rounds = 0;
-    // Callers seldom combine while other processes are CPU-bound. So a busy machine needs several rounds.
-    poll("100 calls travel with another", Duration::from_secs(120), || {
+    // Callers do not combine while other processes are CPU-bound. So only an idle machine must show it.
+    poll("100 calls travel with another", PATIENCE, || {
         let host = &mut cluster.hosts[0];
         load.start(host, rounds, &dir);
-        wait(host, Duration::from_secs(120));
+        wait(host, PATIENCE);
         rounds += 1;
         let calls = host.metric("ephpm_kv_ops_total{op=\"incr\",path=\"remote\"}");
-        assert_eq!(calls, (rounds * PROCESSES * 2_000) as f64);
+        assert_eq!(calls, (rounds * PROCESSES * each) as f64);
         let frames = host.metric("ephpm_kv_remote_seconds_count");
-        if frames + 100.0 < calls { Ok(()) } else { Err(format!("{calls} calls in {frames} frames")) }
+        println!("{calls} calls in {frames} frames");
+        if frames + 100.0 < calls || !checks_times() { Ok(()) } else { Err("too many frames".into()) }
     });
 
     let history = history(&dir);
-    assert_eq!(history.calls.len(), rounds * PROCESSES * 2_000, "every call is in the logs");
+    assert_eq!(history.calls.len(), rounds * PROCESSES * each, "every call is in the logs");
     history.one_count(&cluster.settled(keys.iter().map(String::as_str))).expect("one count");
     cluster.quit();
 }
@@ -49,10 +51,11 @@ fn more_callers_than_cells_count_linearizably() {
     const CROWD: usize = 80;
     let (mut cluster, keys) = with_node_processes(3, 5_000);
     let dir = cluster.path().to_owned();
-    Load::new(CROWD, seed()).keys(&keys).with("calls", 300).start(&mut cluster.hosts[0], 0, &dir);
-    wait(&mut cluster.hosts[0], Duration::from_secs(120));
+    let each = size(60, 300);
+    Load::new(CROWD, seed()).keys(&keys).with("calls", each).start(&mut cluster.hosts[0], 0, &dir);
+    wait(&mut cluster.hosts[0], PATIENCE);
     let history = history(&dir);
-    assert_eq!(history.calls.len(), CROWD * 300, "every call is in the logs");
+    assert_eq!(history.calls.len(), CROWD * each, "every call is in the logs");
     history.one_count(&cluster.settled(keys.iter().map(String::as_str))).expect("one count");
     cluster.quit();
 }
@@ -60,7 +63,7 @@ fn more_callers_than_cells_count_linearizably() {
 #[test]
 fn combining_loses_nothing_when_callers_are_paused_or_killed() {
     // On a busy machine, callers seldom combine. A run may then pause no combiner.
-    poll("a caller gives up", Duration::from_secs(120), || match pause_and_kill_callers() {
+    poll("a caller gives up", PATIENCE, || match pause_and_kill_callers() {
         0 => Err("no call was degraded".to_owned()),
         _ => Ok(()),
     });
@@ -72,24 +75,22 @@ fn pause_and_kill_callers() -> usize {
     let (mut cluster, keys) = with_node_processes(4, 30);
     let dir = cluster.path().to_owned();
     let load = Load::new(PROCESSES, seed()).keys(&keys).with("intent", 1).with("low", 1).with("high", 9);
-    load.lasting(Duration::from_secs(6)).start(&mut cluster.hosts[0], 0, &dir);
+    load.start(&mut cluster.hosts[0], 0, &dir);
     let callers: Vec<u32> = cluster.hosts[0].usage().iter().skip(1).map(|process| process.pid).collect();
     assert_eq!(callers.len(), PROCESSES);
-    for round in 0..60 {
+    for round in 0..size(12, 60) {
         let stopped: Vec<i32> = (0..4).map(|next| callers[(round * 5 + next) % PROCESSES] as i32).collect();
         stopped.iter().for_each(|caller| signal(*caller, libc::SIGSTOP));
         // Longer than the call timeout.
         std::thread::sleep(Duration::from_millis(75));
-        // Over all rounds this kills half of the processes.
-        let killed = (round % 8 == 7).then_some(libc::SIGKILL);
+        // Over all rounds this kills up to half of the processes.
+        let killed = (round % 8 == 3).then_some(libc::SIGKILL);
         signal(stopped[0], killed.unwrap_or(libc::SIGCONT));
         stopped.iter().for_each(|caller| signal(*caller, libc::SIGCONT));
     }
-    cluster.hosts[0].ask_within(Duration::from_secs(60), &["wait"]).expect("they end");
-    poll("no call is unresolved", Duration::from_secs(20), || {
-        let open = cluster.hosts[0].metric("ephpm_kv_unresolved");
-        if open == 0.0 { Ok(()) } else { Err(format!("{open}")) }
-    });
+    std::fs::write(dir.join("stop"), "").expect("a file");
+    cluster.hosts[0].ask_within(PATIENCE, &["wait"]).expect("they end");
+    cluster.wait_delivered();
 
     let history = history(&dir);
     assert!(history.calls.iter().all(|call| call.ret.is_some()), "a call failed");

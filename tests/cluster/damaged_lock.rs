@@ -1,9 +1,7 @@
 //! PHP survives when a lock in the segment is overwritten while its node thread holds the lock.
 
-use std::time::Duration;
-
 use support::cluster::Cluster;
-use support::poll;
+use support::{PATIENCE, poll};
 
 /// Overwrites a key's entry and the pointers in the node's lock, the second one in the header. The script recognises a
 /// lock by its kind, which is stored twice.
@@ -35,7 +33,7 @@ fn a_process_survives_damage_to_a_lock_that_its_node_holds() {
     host.incr("key-to-be-spoilt", 1);
     assert_eq!(host.run(SPOIL), "spoilt");
     assert!(host.run("var_dump(ephpm_kv_get('key-to-be-spoilt'));").contains("memory is damaged"));
-    poll("the node ends", Duration::from_secs(5), || match host.info().state.as_str() {
+    poll("the node ends", PATIENCE, || match host.info().state.as_str() {
         "alone" => Ok(()),
         state => Err(state.to_owned()),
     });

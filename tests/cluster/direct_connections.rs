@@ -1,9 +1,9 @@
 //! A process that calls an owner often connects to it directly and bypasses its own node.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use support::cluster::Cluster;
-use support::{poll, signal};
+use support::{PATIENCE, poll, signal, size};
 
 /// Starts two hosts whose nodes are separate processes. Also returns the pid of host0's node.
 fn with_node_processes() -> (Cluster, i32) {
@@ -20,15 +20,16 @@ fn a_direct_connection_works_while_the_callers_node_is_paused() {
     let (mut cluster, node) = with_node_processes();
     let key = cluster.keys_owned_by("host1", "direct", 1).remove(0);
     // Retry, because connecting may be slow on a busy machine. Each pause is shorter than the lease (1 s).
-    poll("an answer without the node", Duration::from_secs(30), || {
+    poll("an answer without the node", PATIENCE, || {
         let before = (0..20).map(|_| cluster.hosts[0].incr(&key, 1).0).last().expect("some");
         signal(node, libc::SIGSTOP);
-        let begun = Instant::now();
         let (value, degraded) = cluster.hosts[0].incr(&key, 1);
-        let took = begun.elapsed();
         signal(node, libc::SIGCONT);
-        let direct = !degraded && value == before + 1 && took < Duration::from_millis(400);
-        if direct { Ok(()) } else { Err(format!("{value} after {before}, degraded: {degraded}, {took:?}")) }
+        if !degraded && value == before + 1 {
+            Ok(())
+        } else {
+            Err(format!("{value} after {before}, degraded: {degraded}"))
+        }
     });
     cluster.quit();
 }
@@ -40,18 +41,22 @@ fn a_direct_call_that_times_out_is_counted_once() {
     let owner: i32 = cluster.hosts[1].run("echo ephpm_kv_info()['node_pid'];").parse().expect("a process");
     let (mut sum, mut degraded) = (0, 0);
     for round in 0..3 {
-        (0..20).for_each(|_| assert!(!cluster.hosts[0].incr(&keys[0], 1).1, "round {round}"));
+        poll("20 answers of the owner", PATIENCE, || {
+            sum += 20;
+            let degraded = (0..20).filter(|_| cluster.hosts[0].incr(&keys[0], 1).1).count();
+            if degraded == 0 { Ok(()) } else { Err(format!("{degraded} degraded")) }
+        });
         signal(owner, libc::SIGSTOP);
         // Also hit a rate limit: an unanswered hit is counted by the owner or not at all.
         cluster.hosts[0].run(&format!("ephpm_ratelimit('{}', 100, 60);", keys[1]));
         degraded += i64::from(cluster.hosts[0].incr(&keys[0], 5).1);
         signal(owner, libc::SIGCONT);
-        sum += 25;
+        sum += 5;
+        cluster.wait_delivered();
         assert_eq!(cluster.settled([keys[0].as_str()])[&keys[0]], sum, "round {round}");
     }
     assert!(degraded > 0, "the owner answered all the time");
     for host in &mut cluster.hosts {
-        assert_eq!(host.metric("ephpm_kv_unresolved"), 0.0);
         assert_eq!(host.metric("ephpm_kv_lost_total{reason=\"unresolved\"}"), 0.0);
     }
     cluster.quit();
@@ -78,7 +83,7 @@ fn writes_reads_and_locks_need_no_node_on_the_callers_host() {
         $is(ephpm_kv_setnx($k, $long)); $is(ephpm_kv_append($k, '!') === 301); $is(ephpm_kv_get($k) === $long . '!');
         $is(ephpm_kv_cas($k, $long . '!', 'a')); $is(ephpm_kv_append($k, 'b') === 2); $is(ephpm_kv_get($k) === 'ab');"
     );
-    poll("answers without the node", Duration::from_secs(60), || {
+    poll("answers without the node", PATIENCE, || {
         cluster.hosts[0].run(&connect(&key));
         signal(node, libc::SIGSTOP);
         let results = cluster.hosts[0].run(&calls);
@@ -99,7 +104,7 @@ fn a_session_takes_two_messages_and_reads_the_write_of_another_host() {
         let id = (0..).map(|at| format!("v{at}")).find(|it| cluster.hosts[0].owner(it) == "host2").unwrap();
         cluster.hosts[0].run(&format!("ephpm_kv_set('session:{{{id}}}', 'n|i:0;', 600);"));
         let mut writes = 0;
-        poll("two messages", Duration::from_secs(30), || {
+        poll("two messages", PATIENCE, || {
             let mut messages = Vec::new();
             for (host, step) in [(0, 1), (1, 1), (0, 0), (0, 1)] {
                 let (host, before) = (&mut cluster.hosts[host], writes);
@@ -133,14 +138,14 @@ fn a_host_reads_its_own_conditional_writes_of_any_length() {
 
 #[test]
 fn a_direct_lock_ends_with_its_process() {
-    let (mut cluster, _) = with_node_processes();
+    let mut cluster = Cluster::with(2, |spec| _ = spec.ini.insert("runtime".into(), "process".into()));
     // The node has taken the second lock off the segment's list when its process ends.
     for (key, held_ms) in cluster.keys_owned_by("host1", "lock", 2).iter().zip([0, 2_500]) {
         let take = format!(
             "echo (int)ephpm_kv_setnx('{key}', ephpm_kv_lock_token(), 600); usleep({held_ms} * 1000); echo (int)ephpm_kv_exists('{key}');"
         );
         assert_eq!(cluster.hosts[0].run_in_child(&(connect(key) + &take)), "11");
-        poll("a free lock", Duration::from_secs(10), || {
+        poll("a free lock", PATIENCE, || {
             let holder = cluster.hosts[1].run(&format!("echo ephpm_kv_get('{key}');"));
             if holder.is_empty() { Ok(()) } else { Err(holder) }
         });
@@ -165,7 +170,7 @@ fn a_large_value_that_a_host_reads_often_is_read_there_until_it_changes() {
             "for ($i = 0; $i < 30; $i++) {{ ephpm_kv_set('page' . $i, str_repeat('{letter}', 20000)); }}"
         ));
         let host = &mut cluster.hosts[1];
-        poll("reads without a call", Duration::from_secs(10), || {
+        poll("reads without a call", PATIENCE, || {
             let before = host.metric(MESSAGES);
 
             let read = host.run("for ($i = 0; $i < 30; $i++) { echo ephpm_kv_get('page' . $i)[19999] ?? '-'; }");
@@ -180,11 +185,14 @@ fn a_large_value_that_a_host_reads_often_is_read_there_until_it_changes() {
 fn requests_that_contend_for_a_session_lose_no_write() {
     let mut cluster = Cluster::new(4);
     cluster.hosts[0].run("ephpm_kv_set('session:{busy}', 'n|i:0;', 600);");
-    let code = "use_sessions(); session_id('busy');
-        for ($writes = 0, $end = microtime(true) + 8; microtime(true) < $end; usleep(mt_rand(0, 1500))) {
+    let code = &format!(
+        "use_sessions(); session_id('busy');
+        for ($writes = $i = 0; $i < {}; $i++, usleep(mt_rand(0, 1500))) {{
             session_start(); $_SESSION['n']++; usleep(mt_rand(0, 600)); $writes += (int)session_write_close();
-        }
-        echo $writes;";
+        }}
+        echo $writes;",
+        size(150, 1_500)
+    );
     let writes: u64 = std::thread::scope(|scope| {
         let threads: Vec<_> = cluster.hosts.iter_mut().map(|host| scope.spawn(|| host.run(code))).collect();
         threads.into_iter().map(|thread| thread.join().unwrap().parse::<u64>().unwrap()).sum()

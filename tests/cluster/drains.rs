@@ -1,14 +1,13 @@
 //! The batches of `ephpm_kv_drain()` add up to the counters.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use support::cluster::Cluster;
 use support::cut::{self, Cut};
 use support::host::{Host, Spec, oldest_peer_module};
 use support::load::wait;
-use support::{number, poll};
+use support::{PATIENCE, number, poll, size};
 
-const LIMIT: Duration = Duration::from_secs(60);
 const DEGRADED: &str = r#"ephpm_kv_ops_total{op="incr",path="degraded"}"#;
 
 fn outcomes(cluster: &mut Cluster, outcome: &str) -> f64 {
@@ -16,11 +15,16 @@ fn outcomes(cluster: &mut Cluster, outcome: &str) -> f64 {
     cluster.hosts.iter_mut().map(|host| host.metric(&metric)).sum()
 }
 
+/// The factor of the pauses in the loads.
+fn slowdown() -> u32 {
+    size(8, 1)
+}
+
 /// Waits for so many further kills, and for a new batch.
 fn go_on(cluster: &mut Cluster, more: u64) {
     let kills = |cluster: &Cluster| cluster.path().join("kills").metadata().map_or(0, |file| file.len());
     let before = (kills(cluster), outcomes(cluster, "new"));
-    poll("kills and a batch", LIMIT, || match (kills(cluster), outcomes(cluster, "new")) {
+    poll("kills and a batch", PATIENCE, || match (kills(cluster), outcomes(cluster, "new")) {
         (kills, batches) if kills >= before.0 + more && batches > before.1 => Ok(()),
         now => Err(format!("{now:?} after {before:?}")),
     });
@@ -32,11 +36,11 @@ fn killed_drainers_and_a_cut_leave_the_exact_total_in_namespaces() {
     let dir = cluster.path().display().to_string();
     for host in &mut cluster.hosts {
         host.require("drainers.php");
-        let start =
-            format!("in_background(fn() => count_views('{dir}')); in_background(fn() => kill_drainers('{dir}'));");
-        assert_eq!(host.run(&start), "");
+        for load in ["count_views", "kill_drainers"] {
+            assert_eq!(host.run(&format!("in_background(fn() => {load}('{dir}', {}));", slowdown())), "");
+        }
     }
-    let third = number("EPHPM_KV_KILLS", 200).div_ceil(3);
+    let third = number("EPHPM_KV_KILLS", size(24, 200)).div_ceil(3);
     go_on(&mut cluster, third);
     let owner = cluster.hosts[0].owner("drain:views:");
     let at = cluster.hosts.iter().position(|host| host.spec.name == owner).expect("an owner");
@@ -47,12 +51,12 @@ fn killed_drainers_and_a_cut_leave_the_exact_total_in_namespaces() {
     drop(cut);
     cluster.wait_ready();
     go_on(&mut cluster, third);
-    poll("a kill between a batch and its commit", LIMIT, || {
+    poll("a kill between a batch and its commit", PATIENCE, || {
         if outcomes(&mut cluster, "repeated") > 0.0 { Ok(()) } else { Err("no batch has come again".into()) }
     });
     std::fs::write(cluster.path().join("stop"), "").expect("a file");
     for host in &mut cluster.hosts {
-        wait(host, LIMIT);
+        wait(host, PATIENCE);
         let log = host.spec.stderr();
         assert_eq!(log.lines().find(|line| line.contains("Warning:") || line.contains("Fatal error")), None);
     }
@@ -67,7 +71,7 @@ fn killed_drainers_and_a_cut_leave_the_exact_total_in_namespaces() {
 
 #[test]
 fn thousands_of_counters_come_once_in_batches_on_changing_hosts() {
-    let counters = number("EPHPM_KV_TEST_COUNTERS", 4_000);
+    let counters = number("EPHPM_KV_TEST_COUNTERS", size(2_000, 4_000));
     let mut cluster = Cluster::with(3, |spec| _ = spec.ini.insert("memory".into(), "128M".into()));
     let mut committed = 0;
     for by in [2, 3] {
@@ -95,7 +99,7 @@ fn thousands_of_counters_come_once_in_batches_on_changing_hosts() {
 #[test]
 fn simultaneous_drainers_get_the_same_batch() {
     let mut cluster = Cluster::new(3);
-    for committed in 0..50 {
+    for committed in 0..size(15, 50) {
         let code = format!(
             "for ($i = 0; $i < 9; $i++) ephpm_kv_incr(\"views:$i\"); echo json_encode(ephpm_kv_drain('views:', {committed}));"
         );
@@ -151,11 +155,6 @@ fn counters_that_fill_the_memory_before_a_commit_stop_no_drain() {
     );
 }
 
-/// No call runs into its timeout on a busy machine: a degraded increment may end with its counter.
-fn patient(spec: &mut Spec) {
-    spec.ini.insert("timeout_ms".into(), "2000".into());
-}
-
 /// Counts 1 in each of 60 counters.
 fn count(host: &mut Host) {
     assert_eq!(host.run("for ($i = 0; $i < 60; $i++) ephpm_kv_incr(\"views:$i\");"), "");
@@ -164,6 +163,7 @@ fn count(host: &mut Host) {
 /// Counts, and lets the counters expire after all hosts have their copies.
 fn count_and_expire(cluster: &mut Cluster) {
     count(&mut cluster.hosts[0]);
+    cluster.hosts.iter_mut().for_each(|host| host.becomes("ephpm_kv_count_prefix('views:', local: true)", "60"));
     cluster.hosts[0].run("for ($i = 0; $i < 60; $i++) ephpm_kv_expire(\"views:$i\", 0.1);");
     cluster.hosts.iter_mut().for_each(|host| host.becomes("ephpm_kv_count_prefix('views:', local: true)", "0"));
 }
@@ -171,7 +171,7 @@ fn count_and_expire(cluster: &mut Cluster) {
 /// Drains until a whole round is empty, and returns the sum.
 fn drain(host: &mut Host, committed: &mut i64) -> i64 {
     let mut total = 0;
-    poll("an empty round", LIMIT, || {
+    poll("an empty round", PATIENCE, || {
         let answer = host.run(&format!(
             "$d = ephpm_kv_drain('views:', {committed});
              if ($d) echo $d['batch'], ' ', array_sum($d['amounts']), ' ', (int)($d['amounts'] || ephpm_kv_degraded());"
@@ -186,20 +186,17 @@ fn drain(host: &mut Host, committed: &mut i64) -> i64 {
 
 #[test]
 fn counters_that_expire_come_once_with_killed_drainers_and_handovers() {
-    let mut cluster = Cluster::with(3, |spec| {
-        patient(spec);
-        spec.ini.insert("sweep_interval".into(), "1".into());
-    });
+    let mut cluster = Cluster::with(3, |spec| _ = spec.ini.insert("sweep_interval".into(), "1".into()));
     let dir = cluster.path().display().to_string();
     drain(&mut cluster.hosts[0], &mut 0);
     for host in &mut cluster.hosts[..2] {
         host.require("drainers.php");
         host.require("expiring_views.php");
         for load in ["count_expiring_views", "kill_drainers"] {
-            assert_eq!(host.run(&format!("in_background(fn() => {load}('{dir}'));")), "");
+            assert_eq!(host.run(&format!("in_background(fn() => {load}('{dir}', {}));", slowdown())), "");
         }
     }
-    for _ in 0..2 {
+    for _ in 0..size(1, 2) {
         go_on(&mut cluster, 5);
         let spec = cluster.hosts[2].spec.clone();
         cluster.hosts.remove(2).quit();
@@ -209,7 +206,7 @@ fn counters_that_expire_come_once_with_killed_drainers_and_handovers() {
         cluster.wait_ready();
     }
     std::fs::write(cluster.path().join("stop"), "").expect("a file");
-    cluster.hosts[..2].iter_mut().for_each(|host| wait(host, LIMIT));
+    cluster.hosts[..2].iter_mut().for_each(|host| wait(host, PATIENCE));
     for host in &mut cluster.hosts[..2] {
         host.becomes(&format!("[(new PageViews(database('{dir}')))->drain(), differences('{dir}')]"), "[true,[]]");
     }
@@ -218,7 +215,6 @@ fn counters_that_expire_come_once_with_killed_drainers_and_handovers() {
 #[test]
 fn expired_counters_outlive_a_killed_owner_and_a_stop_of_all_hosts() {
     let mut cluster = Cluster::with(3, |spec| {
-        patient(spec);
         spec.ini.insert("snapshot".into(), spec.dir.join(format!("{}.snapshot", spec.name)).display().to_string());
     });
     let mut committed = 0;
@@ -237,7 +233,7 @@ fn expired_counters_outlive_a_killed_owner_and_a_stop_of_all_hosts() {
     cluster.hosts[0].run("for ($i = 0; $i < 30; $i++) ephpm_kv_incr(\"views:$i\");");
     cluster.wait_ready();
     let mut total = 0;
-    poll("all amounts", LIMIT, || {
+    poll("all amounts", PATIENCE, || {
         total += drain(&mut cluster.hosts[1], &mut committed);
         let live: i64 = cluster.hosts[1].eval("count(ephpm_kv_keys('views:*'))").parse().expect("a number");
         if total == 120 + live { Ok(()) } else { Err(format!("{total} with {live} live counters")) }
@@ -247,7 +243,6 @@ fn expired_counters_outlive_a_killed_owner_and_a_stop_of_all_hosts() {
 #[test]
 fn nothing_that_expires_comes_twice_beside_the_oldest_peer() {
     let mut cluster = Cluster::with(3, |spec| {
-        patient(spec);
         if spec.name == "host2" {
             spec.load(&oldest_peer_module());
         }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use support::cluster::Cluster;
 use support::host::Host;
-use support::poll;
+use support::{PATIENCE, poll, size};
 
 #[test]
 fn folds_keep_counts_after_many_owner_restarts() {
@@ -14,7 +14,7 @@ fn folds_keep_counts_after_many_owner_restarts() {
     });
     let keys: Vec<String> = (0..30).map(|number| format!("fold:{number}")).collect();
     let mut due = 0;
-    for turn in 0..6 {
+    for turn in 0..size(3, 6) {
         for host in &mut cluster.hosts {
             for key in &keys {
                 let (_, degraded) = host.incr(key, 1);
@@ -23,7 +23,7 @@ fn folds_keep_counts_after_many_owner_restarts() {
         }
         due += 3;
         for key in &keys {
-            cluster.wait_value(key, due, Duration::from_secs(5));
+            cluster.wait_value(key, due);
         }
         // The host's increments are replicated, so they survive both a graceful leave and a kill.
         let host = cluster.hosts.remove(turn % 3);
@@ -37,17 +37,17 @@ fn folds_keep_counts_after_many_owner_restarts() {
         cluster.wait_ready();
     }
     let specs: Vec<_> = cluster.hosts.iter().map(|host| host.spec.clone()).collect();
-    poll("shares are folded", Duration::from_secs(30), || {
+    poll("shares are folded", PATIENCE, || {
         let log: String = specs.iter().map(|spec| spec.stderr()).collect();
         if log.contains("folded the shares") { Ok(()) } else { Err("not yet".into()) }
     });
     std::thread::sleep(Duration::from_secs(4));
     for key in &keys {
-        cluster.wait_value(key, due, Duration::from_secs(5));
+        cluster.wait_value(key, due);
         for host in &mut cluster.hosts {
             assert!(!host.incr(key, 1).1, "{key}");
         }
-        cluster.wait_value(key, due + 3, Duration::from_secs(5));
+        cluster.wait_value(key, due + 3);
     }
     for host in &mut cluster.hosts {
         assert_eq!(host.metric("ephpm_kv_repairs_total"), 0.0);

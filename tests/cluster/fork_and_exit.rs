@@ -3,12 +3,11 @@
 use std::net::{TcpListener, UdpSocket};
 use std::os::unix::process::CommandExt;
 use std::process::{Command, Output, Stdio};
-use std::time::Duration;
 
 use support::cluster::specs;
 use support::host::{Host, Spec, php};
-use support::poll;
 use support::sources::root;
+use support::{PATIENCE, poll, size};
 use tempfile::TempDir;
 
 /// The spec of a single-host cluster, whose node is a thread. `tests/servers/forks.rs` has the same with a process.
@@ -36,7 +35,7 @@ fn result(output: &Output) -> Vec<String> {
 
 /// Waits until the process group is gone and the TCP and UDP ports are free.
 fn nothing_left(group: u32, port: u16) {
-    poll("nothing is left", Duration::from_secs(5), || {
+    poll("nothing is left", PATIENCE, || {
         // SAFETY: signal 0 only asks whether the group exists.
         let lives = unsafe { libc::kill(-(group as i32), 0) } == 0;
         let free = TcpListener::bind(("127.0.0.1", port)).is_ok() && UdpSocket::bind(("127.0.0.1", port)).is_ok();
@@ -73,9 +72,8 @@ fn a_child_takes_the_node_over_when_its_parent_is_killed() {
         script(&spec, "parent_dies.php", &["dies", &file.display().to_string()]).spawn().expect("php starts");
     let group = child.id();
     assert!(!child.wait().expect("its end").success(), "the parent was to be killed");
-    let text = poll("the child's result", Duration::from_secs(20), || {
-        std::fs::read_to_string(&file).map_err(|error| error.to_string())
-    });
+    let text =
+        poll("the child's result", PATIENCE, || std::fs::read_to_string(&file).map_err(|error| error.to_string()));
     assert_eq!(text, "11 exact 0 1 1");
     nothing_left(group, spec.port);
 }
@@ -84,7 +82,7 @@ fn a_child_takes_the_node_over_when_its_parent_is_killed() {
 fn a_script_that_counts_ends_with_status_0_and_leaves_nothing() {
     let dir = TempDir::new().expect("a directory");
     let spec = alone(&dir);
-    for round in 0..15 {
+    for round in 0..size(5, 15) {
         let mut command = php(&spec);
         let code = "$v = ephpm_kv_incr('exit'); echo 'RESULT ', $v, ' ', ephpm_kv_get('exit');";
         command.args(["-r", code]).process_group(0).stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -115,10 +113,10 @@ fn counting_continues_after_workers_are_killed() {
     let dir = TempDir::new().expect("a directory");
     let mut host = Host::start(&alone(&dir));
     host.wait_ready(1);
-    for round in 0..10 {
+    for round in 0..size(4, 10) {
         let before: i64 = KEYS.iter().map(|key| host.get(key)).sum();
         let pids = host.ask(&["load", "procs=2", "seed=1", "prefix=killed", "keys=3", "mix=incr", "calls=0"]);
-        poll("they are counting", Duration::from_secs(10), || {
+        poll("they are counting", PATIENCE, || {
             let now: i64 = KEYS.iter().map(|key| host.get(key)).sum();
             if now > before + 100 { Ok(()) } else { Err(format!("{now}")) }
         });

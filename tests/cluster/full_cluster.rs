@@ -1,10 +1,8 @@
 //! A cluster refuses the hosts beyond its limit.
 
-use std::time::Duration;
-
 use support::cluster::{Cluster, specs};
 use support::host::Host;
-use support::poll;
+use support::{PATIENCE, poll};
 
 const FULL: &str = "the cluster is full with 3 hosts: this host joins when another has left";
 
@@ -29,7 +27,7 @@ fn a_host_past_the_limit_says_so_and_joins_when_another_leaves() {
     };
 
     let mut surplus = Host::start(&specs[3]);
-    poll("the reason is in the info and in the log", Duration::from_secs(15), || {
+    poll("the reason is in the info and in the log", PATIENCE, || {
         assert_undisturbed(&mut cluster);
         let info = surplus.info();
         let is_logged = surplus.spec.stderr().lines().any(|line| line.contains("WARN") && line.contains(FULL));
@@ -45,5 +43,5 @@ fn a_host_past_the_limit_says_so_and_joins_when_another_leaves() {
     cluster.hosts.push(surplus);
     cluster.wait_ready();
     assert_undisturbed(&mut cluster);
-    cluster.wait_value("meanwhile", 20, Duration::from_secs(15));
+    cluster.wait_value("meanwhile", 20);
 }

@@ -38,7 +38,7 @@ fn strings_locks_and_drains_work_at_each_owner() {
             let code = format!("[{}, ephpm_kv_degraded()]", call.replace('K', &format!("{{{key}}}")));
             assert_eq!(cluster.hosts[1].eval(&code), format!("[{result},false]"), "{code} at {owner}");
         }
-        let take = format!("ephpm_kv_lock('{key}', 600, wait: 10, holders: 2)");
+        let take = format!("ephpm_kv_lock('{key}', 600, wait: 50, holders: 2)");
         let killed = cluster.hosts[1].run_in_child(&format!("{take} && {take} && exec('kill -9 ' . getmypid());"));
         assert_eq!(killed, "child: status 9\n");
         let code = format!(

@@ -5,12 +5,11 @@ use std::time::Duration;
 
 use support::accounts::nothing_lost;
 use support::cluster::Cluster;
-use support::control::Control;
 use support::host::Host;
-use support::load::{Latencies, Load, history, wait};
+use support::load::{Latencies, Load, history, stop, wait_increments};
 use support::ports::free_ports;
 use support::relay::Relay;
-use support::{number, poll, seed};
+use support::{PATIENCE, assert_in_time, number, poll, seed, size};
 
 /// Three hosts, each reached through a relay.
 fn relayed() -> (Cluster, Vec<Relay>) {
@@ -42,23 +41,20 @@ fn ports(cluster: &Cluster) -> Vec<u16> {
     cluster.hosts.iter().map(|host| host.spec.port).collect()
 }
 
-/// Heals the partition. Asserts that calls succeeded within their deadline and each increment counted once.
-fn heal_and_judge(mut cluster: Cluster, relays: &[Relay], ports: &[u16], control: Control) {
+/// Heals the partition. Asserts that all calls succeeded and each increment counted once.
+fn heal_and_judge(mut cluster: Cluster, relays: &[Relay], ports: &[u16]) {
     let dropped: u64 = relays.iter().map(|relay| relay.faults.dropped.load(Ordering::Relaxed)).sum();
     assert!(dropped > 0, "the partition dropped no datagram");
     cut(relays, ports, false);
-    for host in &mut cluster.hosts {
-        wait(host, Duration::from_secs(60));
-    }
-    let delays = control.stop();
     cluster.wait_ready();
-    let history = history(cluster.path());
+    wait_increments(&mut cluster.hosts, 50);
+    let dir = cluster.path().to_owned();
+    stop(&mut cluster.hosts, &dir);
+    cluster.wait_delivered();
+    let history = history(&dir);
     let latencies = Latencies::of(history.calls.iter());
-    println!("{}; the control was up to {} ms late", latencies.line(), delays.worst_between(0, u64::MAX) / 1_000_000);
-    // A redirect loop would use up a call's deadline. Allow a few slow calls: six busy processes compete for the CPU,
-    // and the sleeping control thread may not see that delay.
-    assert!(latencies.within(Duration::from_millis(60)) >= 0.999, "calls took longer than their deadline");
-    assert!(latencies.quantile_ms(1.0) < 500.0, "a call took {} ms", latencies.quantile_ms(1.0));
+    assert_in_time("999 of 1,000 calls", latencies.quantile(0.999), Duration::from_millis(60));
+    assert_in_time("the slowest call", latencies.quantile(1.0), Duration::from_millis(500));
     assert!(history.calls.iter().all(|call| call.ret.is_some()), "no call fails");
     let values = cluster.settled(history.increments().into_keys());
     for (key, calls) in history.increments() {
@@ -71,48 +67,47 @@ fn heal_and_judge(mut cluster: Cluster, relays: &[Relay], ports: &[u16], control
 
 fn load(seed: u64) -> Load {
     let load = Load::new(2, seed).with("prefix", "cut").with("keys", 12).with("mix", "incr");
-    load.with("low", 1).with("high", 9).with("pause_us", 500)
+    load.with("low", 1).with("high", 9).with("pause_us", size(8_000, 500))
 }
 
 #[test]
 fn a_gossip_partition_loses_no_increment() {
     let (mut cluster, relays) = relayed();
     let (ports, dir) = (ports(&cluster), cluster.path().to_owned());
-    let cut_for = Duration::from_secs(number("EPHPM_KV_TEST_SECONDS", 5));
-    load(seed()).lasting(cut_for + Duration::from_secs(4)).start_all(&mut cluster.hosts, &dir);
-    let control = Control::start();
+    let cut_for = Duration::from_secs(number("EPHPM_KV_TEST_SECONDS", size(3, 5)));
+    load(seed()).start_all(&mut cluster.hosts, &dir);
 
-    std::thread::sleep(Duration::from_secs(1));
+    wait_increments(&mut cluster.hosts, 50);
     cut(&relays, &ports, true);
     std::thread::sleep(cut_for);
     for host in &mut cluster.hosts {
         println!("cut: {:?}", host.info());
     }
-    heal_and_judge(cluster, &relays, &ports, control);
+    heal_and_judge(cluster, &relays, &ports);
 }
 
 #[test]
 fn a_join_during_a_gossip_partition_loses_no_increment() {
     let (mut cluster, relays) = relayed();
     let (ports, dir, seed) = (ports(&cluster), cluster.path().to_owned(), seed());
-    let cut_for = Duration::from_secs(number("EPHPM_KV_TEST_SECONDS", 5));
+    let cut_for = Duration::from_secs(number("EPHPM_KV_TEST_SECONDS", size(3, 5)));
     // host2 leaves and rejoins while host0 is partitioned. Then host1 has host2 in its view, and host0 does not.
     let absent = cluster.hosts.pop().expect("host2");
     let spec = absent.spec.clone();
     assert!(absent.quit().success());
-    load(seed).lasting(cut_for + Duration::from_secs(5)).start_all(&mut cluster.hosts, &dir);
-    let control = Control::start();
-    std::thread::sleep(Duration::from_secs(1));
+    cluster.wait_ready();
+    load(seed).start_all(&mut cluster.hosts, &dir);
+    wait_increments(&mut cluster.hosts, 50);
     cut(&relays, &ports, true);
     let mut back = Host::start(&spec);
-    load(seed).lasting(cut_for + Duration::from_secs(3)).start(&mut back, 2, &dir);
+    load(seed).start(&mut back, 2, &dir);
     cluster.hosts.push(back);
     let seen = |host: &mut Host| host.info().members;
-    poll("host1 sees host2", Duration::from_secs(10), || match seen(&mut cluster.hosts[1]) {
+    poll("host1 sees host2", PATIENCE, || match seen(&mut cluster.hosts[1]) {
         3 => Ok(()),
         members => Err(format!("{members} members")),
     });
     std::thread::sleep(cut_for);
     assert_eq!(seen(&mut cluster.hosts[0]), 2, "host0 has not heard of host2: they disagree");
-    heal_and_judge(cluster, &relays, &ports, control);
+    heal_and_judge(cluster, &relays, &ports);
 }

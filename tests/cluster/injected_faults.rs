@@ -1,10 +1,8 @@
 //! The checker detects faults that are injected into the owners of a real cluster.
 
-use std::time::Duration;
-
 use support::cluster::Cluster;
 use support::load::{Load, history, wait};
-use support::seed;
+use support::{PATIENCE, seed, size};
 
 /// Runs a load in which owners mishandle remote increments as `injection` says. Returns the checker's verdict.
 fn verdict(injection: &str) -> Result<(), String> {
@@ -15,13 +13,14 @@ fn verdict(injection: &str) -> Result<(), String> {
         }
     });
     let dir = cluster.path().to_owned();
-    let load = Load::new(2, seed).with("prefix", "plant").with("keys", 10).with("calls", 3_000);
+    let each = size(500, 3_000);
+    let load = Load::new(2, seed).with("prefix", "plant").with("keys", 10).with("calls", each);
     load.with("mix", "incr,incr_by").with("low", 1).with("high", 4).start_all(&mut cluster.hosts, &dir);
     for host in &mut cluster.hosts {
-        wait(host, Duration::from_secs(120));
+        wait(host, PATIENCE);
     }
     let history = history(&dir);
-    assert_eq!(history.calls.len(), 18_000);
+    assert_eq!(history.calls.len(), 6 * each);
     let finals = cluster.settled(history.increments().into_keys());
     let degraded = history.calls.iter().filter(|call| call.degraded || call.ret.is_none()).count();
     assert_eq!(degraded, 0, "only the injected fault may fail the checker");

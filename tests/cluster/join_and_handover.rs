@@ -1,13 +1,13 @@
 //! A host repeatedly joins and leaves gracefully under load. Handovers lose nothing and move only its keys.
 
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use support::accounts::{growing, nothing_lost};
 use support::cluster::{Cluster, specs};
 use support::host::{Host, Spec};
-use support::load::{Load, history, wait};
-use support::{number, poll, seed};
+use support::load::{Load, history, stop, wait};
+use support::{PATIENCE, number, poll, seed, size};
 
 /// Keys whose owners are compared.
 const KEYS: usize = 10_000;
@@ -50,7 +50,7 @@ fn owners(host: &mut Host) -> Vec<String> {
 
 /// Returns the owners once all hosts agree on them. `among` says whether host `with` must be one of them.
 fn settled_owners(hosts: &mut [Host], with: &str, among: bool) -> Vec<String> {
-    poll("all know the owners", Duration::from_secs(10), || {
+    poll("all know the owners", PATIENCE, || {
         let first = owners(&mut hosts[0]);
         if first.iter().any(|owner| owner == with) != among || first.iter().any(String::is_empty) {
             return Err(format!("{with} owns something: not {among}"));
@@ -75,8 +75,6 @@ fn lost(host: &mut Host) -> f64 {
 
 /// Runs one join and one graceful leave under load.
 fn round(cluster: &mut Cluster, extra: &Spec, dir: &Path, load: &Load, figures: &mut Figures) {
-    let stop = dir.join("stop");
-    let load = load.clone().with("stop", stop.display());
     for (index, host) in cluster.hosts.iter_mut().enumerate() {
         load.start(host, index, dir);
     }
@@ -91,8 +89,8 @@ fn round(cluster: &mut Cluster, extra: &Spec, dir: &Path, load: &Load, figures: 
     let during = settled_owners(&mut cluster.hosts, &extra.name, true);
     let mut newcomer = cluster.hosts.pop().expect("the newcomer");
     // The newcomer also counts until it leaves.
-    load.clone().with("calls", 300).start(&mut newcomer, members, dir);
-    wait(&mut newcomer, Duration::from_secs(60));
+    load.clone().with("calls", size(100, 300)).start(&mut newcomer, members, dir);
+    wait(&mut newcomer, PATIENCE);
     assert_eq!(lost(&mut newcomer), 0.0, "{}", extra.name);
     let begun = Instant::now();
     let status = newcomer.quit();
@@ -100,10 +98,7 @@ fn round(cluster: &mut Cluster, extra: &Spec, dir: &Path, load: &Load, figures: 
     figures.leave_ms.push(begun.elapsed().as_secs_f64() * 1_000.0);
     let after = settled_owners(&mut cluster.hosts, &extra.name, false);
 
-    std::fs::write(&stop, "").expect("a file");
-    for host in &mut cluster.hosts {
-        wait(host, Duration::from_secs(60));
-    }
+    stop(&mut cluster.hosts, dir);
     assert_eq!(before, after, "who owned a key before owns it again");
     let strangers = before.iter().zip(&during).filter(|(one, two)| one != two && **two != extra.name).count();
     assert_eq!(strangers, 0, "keys moved between hosts that stayed");
@@ -116,6 +111,7 @@ fn round(cluster: &mut Cluster, extra: &Spec, dir: &Path, load: &Load, figures: 
 
 /// Asserts on every host that each increment of the round counted exactly once.
 fn account(cluster: &mut Cluster, dir: &Path, figures: &mut Figures) {
+    cluster.wait_delivered();
     let history = history(dir);
     let increments = history.increments();
     let values = cluster.settled(increments.keys().copied());
@@ -126,7 +122,6 @@ fn account(cluster: &mut Cluster, dir: &Path, figures: &mut Figures) {
     }
     for host in &mut cluster.hosts {
         assert_eq!(lost(host), 0.0, "{}", host.spec.name);
-        assert_eq!(host.metric("ephpm_kv_unresolved"), 0.0, "{}", host.spec.name);
     }
     figures.calls += history.calls.len();
     figures.degraded += history.calls.iter().filter(|call| call.degraded).count();
@@ -135,7 +130,7 @@ fn account(cluster: &mut Cluster, dir: &Path, figures: &mut Figures) {
 #[test]
 fn handovers_on_join_and_graceful_leave_lose_nothing_and_move_few_keys() {
     let seed = seed();
-    let rounds = number("EPHPM_KV_JOINS", 3);
+    let rounds = number("EPHPM_KV_JOINS", size(1, 3));
     let mut cluster = Cluster::new(3);
     // The newcomer's seeds are the others and itself.
     let mut extra = specs(1, cluster.path()).remove(0);
@@ -148,7 +143,7 @@ fn handovers_on_join_and_graceful_leave_lose_nothing_and_move_few_keys() {
         let dir = cluster.path().join(format!("round{number}"));
         std::fs::create_dir(&dir).expect("a directory");
         let load = Load::new(2, seed + number).with("prefix", format!("round{number}")).with("keys", 40);
-        let load = load.with("mix", "incr").with("low", 1).with("high", 9);
+        let load = load.with("mix", "incr").with("low", 1).with("high", 9).with("pause_us", size(2_000, 0));
         round(&mut cluster, &extra, &dir, &load, &mut figures);
         account(&mut cluster, &dir, &mut figures);
         std::fs::remove_dir_all(&dir).expect("its logs");
@@ -160,8 +155,9 @@ fn handovers_on_join_and_graceful_leave_lose_nothing_and_move_few_keys() {
 #[test]
 fn hosts_that_all_stop_at_once_wait_until_new_ones_have_their_keys() {
     let mut old = Cluster::new(3);
-    let each = |call: &str| format!("$n = 0; for ($i = 0; $i < 5000; $i++) $n += {call}(\"u$i\"); echo $n;");
-    assert_eq!(old.hosts[0].run(&each("ephpm_kv_incr")), "5000");
+    let keys = size("1500", "5000");
+    let each = |call: &str| format!("$n = 0; for ($i = 0; $i < {keys}; $i++) $n += {call}(\"u$i\"); echo $n;");
+    assert_eq!(old.hosts[0].run(&each("ephpm_kv_incr")), keys);
     let start = |mut spec: Spec| {
         spec.name = spec.name.replace("host", "new");
         let join = format!("{},{}", old.hosts[0].spec.ini["join"], spec.ini["join"]);
@@ -173,13 +169,13 @@ fn hosts_that_all_stop_at_once_wait_until_new_ones_have_their_keys() {
         host
     };
     let mut new: Vec<Host> = specs(3, old.path()).into_iter().map(start).collect();
-    poll("a new host has met the old ones", Duration::from_secs(10), || {
+    poll("a new host has met the old ones", PATIENCE, || {
         if new[0].info().members > 3 { Ok(()) } else { Err(new[0].info().reason) }
     });
     std::thread::scope(|scope| old.hosts.drain(..).for_each(|host| _ = scope.spawn(|| host.quit())));
     for host in &mut new {
         host.wait_ready(3);
-        assert_eq!(host.run(&each("(int)ephpm_kv_get")), "5000");
+        assert_eq!(host.run(&each("(int)ephpm_kv_get")), keys);
     }
     assert_eq!(new[0].incr("u1", 1), (2, false));
 }

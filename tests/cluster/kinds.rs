@@ -1,10 +1,8 @@
 //! Kept values and markers in a cluster.
 
-use std::time::Duration;
-
 use support::cluster::Cluster;
 use support::host::oldest_peer_module;
-use support::poll;
+use support::{PATIENCE, poll};
 
 #[test]
 fn kept_values_and_markers_have_their_kinds_on_all_hosts() {
@@ -26,7 +24,7 @@ fn kept_values_and_markers_have_their_kinds_on_all_hosts() {
 
     let entries = "echo json_encode(array_filter(array_map(fn($it) => $it['entries'], ephpm_kv_info()['memory'])));";
     for host in [0, 2] {
-        poll("all copies", Duration::from_secs(15), || {
+        poll("all copies", PATIENCE, || {
             let found = cluster.hosts[host].run(entries);
             if found == r#"{"keep":60,"markers":60}"# { Ok(()) } else { Err(found) }
         });

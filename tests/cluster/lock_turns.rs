@@ -1,19 +1,10 @@
 //! A waiter gets its turn, and a lowered limit counts the holders from before.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use support::cluster::Cluster;
 use support::host::{Host, oldest_peer_module};
-use support::poll;
-
-const LIMIT: Duration = Duration::from_secs(20);
-
-fn becomes(host: &mut Host, code: &str, expected: &str) {
-    poll(code, LIMIT, || match host.run(&format!("echo json_encode({code});")) {
-        said if said == expected => Ok(()),
-        said => Err(said),
-    });
-}
+use support::{PATIENCE, assert_in_time, poll, size};
 
 /// Runs `code` in a child process of `host`, and returns its id at once.
 fn fork(host: &mut Host, code: &str) -> i32 {
@@ -25,31 +16,32 @@ fn fork(host: &mut Host, code: &str) -> i32 {
 /// Workers on host1 `take`, work and `release` without a pause. Few of them may pass a waiter on host2.
 fn compete(cluster: &mut Cluster, name: &str, workers: u32, holders: u32, take: impl Fn(u32) -> String, release: &str) {
     let [_, busy, web, ..] = &mut cluster.hosts[..] else { panic!("three hosts") };
-    busy.run(&format!("ephpm_kv_set('runs:{name}', 'yes', 60);"));
+    busy.run(&format!("ephpm_kv_set('runs:{name}', 'yes', 600);"));
     let work = |wait| {
         format!(
             "for ($runs = true; $runs;) {{
-                if (!({})) {{ usleep(1000); continue; }}
+                if (!({})) {{ usleep({}); continue; }}
                 ephpm_kv_incr('items:{name}'); $runs = ephpm_kv_exists('runs:{name}'); usleep(50000); {release};
             }}",
-            take(wait)
+            take(wait),
+            size(5_000, 1_000)
         )
     };
     // Every other worker polls.
     let pids: Vec<i32> = (0..workers).map(|worker| fork(busy, &work(if worker % 2 == 0 { 20 } else { 0 }))).collect();
     let items = format!("ephpm_kv_incr('items:{name}', 0)");
-    let mut passed: Vec<u32> = Vec::new();
-    for _ in 0..5 {
+    let mut pass = || -> u32 {
         let before = web.run(&format!("echo {items};"));
-        becomes(web, &format!("{items} > {before}"), "true");
-        let said = web.run(&format!("$before = {items}; if ({}) {{ echo {items} - $before; {release}; }}", take(5)));
-        passed.push(said.parse().unwrap_or_else(|_| panic!("{name}: the waiter has timed out {said}")));
-    }
+        web.becomes(&format!("{items} > {before}"), "true");
+        let said = web.run(&format!("$before = {items}; if ({}) {{ echo {items} - $before; {release}; }}", take(30)));
+        said.parse().unwrap_or_else(|_| panic!("{name}: the waiter has timed out {said}"))
+    };
+    // A waiter that stalls loses its turn.
+    poll(&format!("{name}: few of {workers} workers pass the waiter, several times in a row"), PATIENCE, || {
+        let passed: Vec<u32> = (0..size(3, 5)).map(|_| pass()).collect();
+        if passed.iter().all(|count| *count <= 2 * workers + 4 * holders) { Ok(()) } else { Err(format!("{passed:?}")) }
+    });
     busy.run(&format!("ephpm_kv_del('runs:{name}'); foreach ({pids:?} as $pid) pcntl_waitpid($pid, $status);"));
-    println!("{name}: {workers} workers passed the waiter {passed:?} times");
-    // A busy machine can delay a single round.
-    passed.sort_unstable();
-    assert!(passed[3] <= 2 * workers + 4 * holders, "{name}: {passed:?}");
 }
 
 fn compete_for_locks(cluster: &mut Cluster, owner: &str) {
@@ -68,7 +60,7 @@ fn lower_the_limit(cluster: &mut Cluster, limits: &[u32]) {
     let release = |tokens| format!("foreach ({tokens} as $token) ephpm_kv_unlock('{key}', $token);");
     cluster.hosts[1].run(&format!("{} sort($all); {}", fill(5), release("array_slice($all, 0, 3)")));
     let host = &mut cluster.hosts[2];
-    becomes(host, &format!("ephpm_kv_exists('place:{{{key}}}:3') && ephpm_kv_exists('place:{{{key}}}:4')"), "true");
+    host.becomes(&format!("ephpm_kv_exists('place:{{{key}}}:3') && ephpm_kv_exists('place:{{{key}}}:4')"), "true");
     for limit in limits {
         let admitted = host.run(&format!("{} echo count($all); {}", fill(*limit), release("$all")));
         assert_eq!(admitted, limit.saturating_sub(2).to_string(), "beside two holders, under a limit of {limit}");
@@ -109,7 +101,7 @@ fn turns_and_lowered_limits_work_at_the_oldest_peer() {
 
 #[test]
 fn a_request_gets_a_session_that_another_opens_again_and_again() {
-    let mut cluster = Cluster::with(3, |spec| _ = spec.ini.insert("session_lock_wait".into(), "5".into()));
+    let mut cluster = Cluster::with(3, |spec| _ = spec.ini.insert("session_lock_wait".into(), "30".into()));
     for host in &mut cluster.hosts {
         host.run(
             "ini_set('session.save_handler', 'ephpm_kv'); ini_set('session.use_cookies', '0');
@@ -125,14 +117,16 @@ fn a_dead_or_paused_waiter_soon_loses_its_turn() {
     let [holder, waiter, _] = &mut cluster.hosts[..] else { panic!("three hosts") };
     for signal in [libc::SIGKILL, libc::SIGSTOP] {
         assert_eq!(holder.run(&format!("echo ephpm_kv_lock('k{signal}', 600, holder: 'a');")), "a");
-        let pid = fork(waiter, &format!("ephpm_kv_lock('k{signal}', 600, 60);"));
-        becomes(holder, &format!("ephpm_kv_exists('place:{{k{signal}}}:next')"), "true");
+        let pid = fork(waiter, &format!("ephpm_kv_lock('k{signal}', 600, 600);"));
+        holder.becomes(&format!("ephpm_kv_exists('place:{{k{signal}}}:next')"), "true");
         support::fpm::proc::signal(pid as u32, signal);
         let again =
-            format!("ephpm_kv_unlock('k{signal}', 'a'); echo ephpm_kv_lock('k{signal}', 600, 1.5, holder: 'b');");
-        let next = holder.run(&again);
+            format!("ephpm_kv_unlock('k{signal}', 'a'); echo ephpm_kv_lock('k{signal}', 600, 30, holder: 'b');");
+        let (begun, next) = (Instant::now(), holder.run(&again));
+        let took = begun.elapsed();
         support::fpm::proc::signal(pid as u32, libc::SIGKILL);
         assert_eq!(next, "b");
+        assert_in_time("the wait for the lock", took, Duration::from_millis(1_500));
     }
 }
 

@@ -1,7 +1,8 @@
 //! Real PHP processes as the hosts of real clusters, on loopback.
 //!
 //! They need the module built with `--features testing`: `make test-module`. Sizes are for a small machine;
-//! `EPHPM_KV_TEST_CALLS` and `EPHPM_KV_TEST_SECONDS` make them larger, `EPHPM_KV_SEED` repeats a run.
+//! `make test-all`, `EPHPM_KV_TEST_CALLS` and `EPHPM_KV_TEST_SECONDS` make them larger.
+//! `EPHPM_KV_SEED` repeats a run.
 
 mod allowance;
 mod anti_entropy;

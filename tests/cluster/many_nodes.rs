@@ -6,15 +6,12 @@ use std::time::{Duration, Instant};
 use support::accounts::{after_kill, reconcile};
 use support::cluster::specs;
 use support::host::{Host, Spec};
-use support::load::{Load, history, wait};
-use support::{now_ns, number, poll, seed};
+use support::load::{Load, history, stop, wait_increments, wait_replicated};
+use support::{PATIENCE, now_ns, number, poll, seed, size};
 use tempfile::TempDir;
 
-/// Upper bound of a killed host's replication lag, on a machine with many more nodes than cores.
-const LAG_MS: u64 = 1_000;
-
 /// Long enough for this many nodes to converge on a small machine.
-const TIMEOUT: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = PATIENCE.saturating_mul(2);
 
 /// Every third host is a client, which owns nothing.
 fn is_client(index: usize) -> bool {
@@ -28,8 +25,6 @@ fn small(count: usize, dir: &std::path::Path) -> Vec<Spec> {
         spec.ini.insert("join".into(), seeds.join(","));
         spec.ini.insert("memory".into(), "4M".into());
         spec.ini.insert("log_level".into(), "warn".into());
-        // This test is not about timeouts.
-        spec.ini.insert("timeout_ms".into(), "1000".into());
         if is_client(index) {
             spec.ini.insert("role".into(), "client".into());
         }
@@ -76,19 +71,12 @@ fn show_cost(hosts: &mut [Host]) {
     line("resident MiB per host, PHP included", &rss);
 }
 
-/// The counters as one host sees them.
-fn seen(host: &mut Host, keys: &[String]) -> Vec<i64> {
-    let names: Vec<String> = keys.iter().map(|key| format!("'{key}'")).collect();
-    let code = format!("foreach ([{}] as $key) {{ echo (int)ephpm_kv_get($key), \"\\n\"; }}", names.join(","));
-    host.run(&code).lines().map(|line| line.parse().expect("a number")).collect()
-}
-
 /// The counters once all hosts see the same.
 fn agreed(hosts: &mut [Host], keys: &[String]) -> BTreeMap<String, i64> {
     let values = poll("the hosts agree", TIMEOUT, || {
-        let first = seen(&mut hosts[0], keys);
+        let first = hosts[0].get_all(keys);
         for host in &mut hosts[1..] {
-            let other = seen(host, keys);
+            let other = host.get_all(keys);
             if let Some(index) = first.iter().zip(&other).position(|(one, two)| one != two) {
                 let (key, one, two) = (&keys[index], first[index], other[index]);
                 return Err(format!("{key} is {one} on the first host, {two} on {}", host.spec.name));
@@ -106,7 +94,7 @@ fn sum(hosts: &mut [Host], metric: &str) -> i128 {
 #[test]
 fn failover_accounts_for_every_increment_when_a_third_of_many_hosts_is_killed() {
     let seed = seed();
-    let count = number("EPHPM_KV_NODES", 12) as usize;
+    let count = number("EPHPM_KV_NODES", size(9, 12)) as usize;
     let dir = TempDir::new().expect("a directory");
     let specs = small(count, dir.path());
     let names: Vec<String> = specs.iter().map(|spec| spec.name.clone()).collect();
@@ -120,7 +108,9 @@ fn failover_accounts_for_every_increment_when_a_third_of_many_hosts_is_killed() 
         "{count} hosts, {} of them members, formed within {formed:.1} s, {used:.2} s of processor time each",
         members.len()
     );
-    show_cost(&mut hosts);
+    if size(false, true) {
+        show_cost(&mut hosts);
+    }
 
     // One counter, counted from everywhere.
     for turn in 0..2 * count {
@@ -133,33 +123,34 @@ fn failover_accounts_for_every_increment_when_a_third_of_many_hosts_is_killed() 
     let dead = |name: &str| names.iter().position(|one| one == name).is_some_and(|index| index % 3 == (index / 3) % 3);
     let keys: Vec<String> = (0..60).map(|number| format!("many:{number}")).collect();
     let load = Load::new(1, seed).keys(&keys).with("mix", "incr").with("low", 1).with("high", 9);
-    let load = load.with("pause_us", 1_000 * count).with("intent", 1).with("stop", dir.path().join("stop").display());
+    let load = load.with("pause_us", 1_000 * count).with("intent", 1);
     load.start_all(&mut hosts, dir.path());
-    std::thread::sleep(Duration::from_secs(3));
+    wait_increments(&mut hosts, size(60, 250));
+    let replicated_at = wait_replicated(&mut hosts, &keys);
     let (victims, mut hosts): (Vec<Host>, Vec<Host>) = hosts.into_iter().partition(|host| dead(&host.spec.name));
     println!("killed: {}", victims.iter().map(|host| host.spec.name.as_str()).collect::<Vec<_>>().join(" "));
     // Pause them first: one host's exit can delay the kill of the next, which would count past `killed_at`.
     victims.iter().for_each(|host| host.signal(libc::SIGSTOP));
     let killed_at = now_ns();
+    let lag_ms = (killed_at - replicated_at).div_ceil(1_000_000);
     let specs = Host::kill_all(victims);
     poll("the others know", TIMEOUT, || {
         let views: Vec<u64> = hosts.iter_mut().map(|host| host.info().members).collect();
         if views.iter().all(|view| *view == hosts.len() as u64) { Ok(()) } else { Err(format!("{views:?}")) }
     });
     println!("all survivors see the rest {:.1} s after the kill", (now_ns() - killed_at) as f64 / 1e9);
-    std::thread::sleep(Duration::from_secs(3));
-    std::fs::write(dir.path().join("stop"), "").expect("a file");
-    for host in &mut hosts {
-        wait(host, TIMEOUT);
-    }
+    wait_increments(&mut hosts, size(100, 250));
+    stop(&mut hosts, dir.path());
     agreed(&mut hosts, &keys);
 
     // The calls in flight at the kill are resolved once the hosts restart under the same node ids.
     hosts.extend(specs.iter().map(Host::start));
     wait_ready(&mut hosts);
-    poll("no call is unresolved", TIMEOUT, || match sum(&mut hosts, "ephpm_kv_unresolved") {
-        0 => Ok(()),
-        open => Err(format!("{open}")),
+    poll("no call is unresolved", TIMEOUT, || {
+        match ["ephpm_kv_unresolved", "ephpm_kv_shares_pending"].map(|name| sum(&mut hosts, name)) {
+            [0, 0] => Ok(()),
+            open => Err(format!("{open:?}")),
+        }
     });
     let mut lost = |reason: &str| sum(&mut hosts, &format!("ephpm_kv_lost_total{{reason=\"{reason}\"}}"));
     assert_eq!((lost("window_ended"), lost("memory_full")), (0, 0));
@@ -170,7 +161,7 @@ fn failover_accounts_for_every_increment_when_a_third_of_many_hosts_is_killed() 
     let explain = |key: &String| {
         let open = history.unfinished.iter().filter(|open| open.key == *key).map(|open| open.delta);
         let calls = &increments[key.as_str()];
-        after_kill(calls, &open.collect::<Vec<i64>>(), values[key], killed_at, LAG_MS, dropped)
+        after_kill(calls, &open.collect::<Vec<i64>>(), values[key], killed_at, lag_ms, dropped)
             .unwrap_or_else(|reason| panic!("{key}: {reason}"))
     };
     let accounts = reconcile(&keys.iter().map(explain).collect::<Vec<_>>(), dropped).expect("the sums");

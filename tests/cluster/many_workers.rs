@@ -1,7 +1,7 @@
 //! An owner serves thousands of direct connections from one address. Beyond its descriptors, workers use their nodes.
 
 use std::os::unix::process::CommandExt;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use kv_net::dataplane::client_blocking::{Blocking, ConnectError, RemoteNode};
 use kv_net::dataplane::descriptors::raise_limit;
@@ -13,10 +13,9 @@ use kv_store::record::{Key, KeyBuf};
 use kv_store::store::{Op, Outcome};
 use support::cluster::specs;
 use support::host::{Host, Spec};
-use support::poll;
+use support::{PATIENCE, poll, size};
 use tempfile::TempDir;
 
-const TIMEOUT: Duration = Duration::from_secs(30);
 const REFUSAL: &str = "too many direct connections";
 
 /// Connects to the node of `spec` as a worker of another host does.
@@ -33,7 +32,7 @@ pub fn connect(spec: &Spec) -> Result<Blocking, ConnectError> {
         settings: kv_node::settings_of(&Config::default()),
         token: [0; 16],
     };
-    Ok(Blocking::connect_remote(&node, &hello, 4 << 20, TIMEOUT)?.0)
+    Ok(Blocking::connect_remote(&node, &hello, 4 << 20, PATIENCE)?.0)
 }
 
 /// Starts a cluster with a secret and these soft and hard limits of descriptors.
@@ -58,9 +57,9 @@ fn start(dir: &TempDir, count: usize, runtime: &str, (rlim_cur, rlim_max): (u64,
 /// Sends one call on all connections, and only then reads the answers.
 fn call_on_all(workers: &mut [Blocking], name: &str, op: Op) {
     let request = Request::Call(Call { key: KeyBuf::new(Key { namespace: b"", name: name.as_bytes() }), op });
-    workers.iter_mut().for_each(|worker| worker.post(&request, Instant::now() + TIMEOUT).unwrap());
+    workers.iter_mut().for_each(|worker| worker.post(&request, Instant::now() + PATIENCE).unwrap());
     for worker in workers {
-        let response = worker.response(Instant::now() + TIMEOUT).unwrap();
+        let response = worker.response(Instant::now() + PATIENCE).unwrap();
         let Response::Reply(reply) = response else { panic!("{response:?}") };
         assert!(matches!(reply.outcome, Outcome::Values(_) | Outcome::Done(true)), "{:?}", reply.outcome);
         worker.free_buffers();
@@ -70,6 +69,7 @@ fn call_on_all(workers: &mut [Blocking], name: &str, op: Op) {
 #[test]
 fn an_owner_serves_3000_workers_from_one_address_in_little_memory() {
     raise_limit();
+    let count = size(1_200, 3_000);
     for runtime in ["process", "thread"] {
         let dir = TempDir::new().unwrap();
         let mut owner = start(&dir, 1, runtime, (1_024, 8_192)).remove(0);
@@ -79,17 +79,18 @@ fn an_owner_serves_3000_workers_from_one_address_in_little_memory() {
         let spec = &owner.spec;
         let mut workers: Vec<Blocking> = std::thread::scope(|scope| {
             let connect_some =
-                || (0..15).map(|_| poll("a connection", TIMEOUT, || connect(spec).map_err(|it| it.to_string())));
-            let threads: Vec<_> = (0..200).map(|_| scope.spawn(move || connect_some().collect::<Vec<_>>())).collect();
+                || (0..15).map(|_| poll("a connection", PATIENCE, || connect(spec).map_err(|it| it.to_string())));
+            let threads: Vec<_> =
+                (0..count / 15).map(|_| scope.spawn(move || connect_some().collect::<Vec<_>>())).collect();
             threads.into_iter().flat_map(|thread| thread.join().unwrap()).collect()
         });
         let took = begun.elapsed();
         call_on_all(&mut workers, "hits", Op::Incr { deltas: vec![1], ttl_ms: None, kind: None });
         workers.chunks_mut(100).for_each(|host| call_on_all(host, "page", Op::Get { bytes: true }));
-        assert_eq!(owner.get("hits"), 3_000);
+        assert_eq!(owner.get("hits"), count as i64);
         let (usage, refused) = (owner.usage()[0], owner.metric("ephpm_kv_refused_total{plane=\"data\"}"));
         println!("{runtime}: connected in {took:?}, {refused} refused; {before_kib} KiB before, then {usage:?}");
-        assert!(usage.descriptors > 3_000 && usage.rss_kib < before_kib + 3_000 * 10);
+        assert!(usage.descriptors > count && usage.rss_kib < before_kib + 6_000 + count * 8);
         let select =
             "$pair = stream_socket_pair(STREAM_PF_UNIX, STREAM_SOCK_STREAM, 0); echo stream_select($r, $pair, $e, 0);";
         assert_eq!(owner.run(select), "2", "the script still gets low descriptors");
@@ -120,8 +121,9 @@ fn count_with_workers(hosts: &mut [Host], count: i64) -> u64 {
 #[test]
 fn php_workers_beyond_half_of_an_owners_descriptors_call_through_their_node() {
     let dir = TempDir::new().unwrap();
-    let mut hosts = start(&dir, 2, "process", (1_024, 1_100));
-    let direct = count_with_workers(&mut hosts, 600);
-    assert!((545..=555).contains(&direct), "{direct} direct connections");
+    let (limits, workers) = size(((200, 240), 150), ((1_024, 1_100), 600));
+    let mut hosts = start(&dir, 2, "process", limits);
+    let direct = count_with_workers(&mut hosts, workers);
+    assert!(direct.abs_diff(limits.1 / 2) <= 5, "{direct} direct connections");
     assert_eq!(hosts[1].spec.stderr().matches(REFUSAL).count(), 1);
 }

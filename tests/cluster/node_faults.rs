@@ -1,15 +1,11 @@
 //! A node says what goes wrong inside it: a task that panics, and work that a bound drops.
 
-use std::time::Duration;
-
 use support::cluster::Cluster;
 use support::host::Host;
-use support::poll;
+use support::{PATIENCE, poll, retry_after_stalls};
 
 fn wait_for_log(host: &Host, text: &str) {
-    poll(text, Duration::from_secs(10), || {
-        Some(host.spec.stderr()).filter(|log| !log.contains(text)).map_or(Ok(()), Err)
-    });
+    poll(text, PATIENCE, || Some(host.spec.stderr()).filter(|log| !log.contains(text)).map_or(Ok(()), Err));
 }
 
 #[test]
@@ -25,7 +21,7 @@ fn a_node_whose_task_panics_says_why_and_is_replaced() {
         std::fs::write(cluster.path().join("host0.panic"), "").unwrap();
         wait_for_log(&cluster.hosts[0], "node ended reason=a task of the node panicked at crates/node/src/");
         wait_for_log(&cluster.hosts[0], "a test has asked for it");
-        poll("a new node answers", Duration::from_secs(15), || {
+        poll("a new node answers", PATIENCE, || {
             let answers: Vec<_> = cluster.hosts.iter_mut().map(|host| host.incr(&key, 0)).collect();
             if answers == [(1, false); 3] { Ok(()) } else { Err(format!("{runtime}: {answers:?}")) }
         });
@@ -36,17 +32,20 @@ fn a_node_whose_task_panics_says_why_and_is_replaced() {
 
 #[test]
 fn undo_requests_that_do_not_fit_are_counted_and_logged() {
-    let mut cluster = Cluster::with(3, |spec| {
-        spec.ini.extend(["timeout_ms", "conditional_timeout_ms"].map(|name| (name.into(), "100".into())))
-    });
+    let mut cluster = Cluster::with_impatient(3, "host0", 100);
     let keys = cluster.keys_owned_by("host0", "large", 5).join("', '");
-    // No quorum confirms these writes, so each must be undone.
-    cluster.hosts[1..].iter().for_each(Host::stop);
-    cluster.hosts[0]
-        .run(&format!("foreach (['{keys}'] as $key) {{ ephpm_kv_setnx($key, str_repeat('x', 1 << 20)); }}"));
+    let take = format!("foreach (['{keys}'] as $key) {{ ephpm_kv_setnx($key, str_repeat('x', 1 << 20)); }}");
+    // No quorum confirms these writes, so each must be undone. After its lease the owner refuses them at once.
+    retry_after_stalls("an undo is dropped", || {
+        cluster.wait_ready();
+        cluster.hosts[0].becomes("ephpm_kv_info()['reason']", "\"\"");
+        cluster.hosts[1..].iter().for_each(Host::stop);
+        cluster.hosts[0].run(&take);
+        let dropped = cluster.hosts[0].metric(r#"ephpm_kv_dropped_total{what="undo"}"#);
+        cluster.hosts[1..].iter().for_each(|host| host.signal(libc::SIGCONT));
+        if dropped >= 1.0 { Ok(()) } else { Err("none".into()) }
+    });
     wait_for_log(&cluster.hosts[0], "a full queue has dropped work");
-    assert!(cluster.hosts[0].metric(r#"ephpm_kv_dropped_total{what="undo"}"#) >= 1.0);
-    cluster.hosts[1..].iter().for_each(|host| host.signal(libc::SIGCONT));
     cluster.quit();
 }
 

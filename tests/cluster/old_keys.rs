@@ -1,11 +1,9 @@
 //! A key that has lived through a restart or a partition answers every function as a new key does.
 
-use std::time::Duration;
-
 use support::cluster::Cluster;
 use support::cut::Cut;
 use support::host::Host;
-use support::poll;
+use support::{PATIENCE, poll};
 
 /// How each type of key is written.
 const WRITES: [&str; 6] = [
@@ -61,7 +59,7 @@ fn write(host: &mut Host, prefixes: &[String]) {
 fn wait_for_copies(cluster: &mut Cluster, prefixes: &[String]) {
     let keys: Vec<String> = prefixes.iter().flat_map(|prefix| keys(prefix)).map(|(key, ..)| key).collect();
     let digest = format!("echo md5(serialize(array_map('ephpm_kv_get', {keys:?})));");
-    poll("the hosts agree", Duration::from_secs(30), || {
+    poll("the hosts agree", PATIENCE, || {
         let state = |host: &mut Host| (host.run(&digest), host.owner(&keys[0]), host.metric("ephpm_kv_shares_pending"));
         let states: Vec<_> = cluster.hosts.iter_mut().map(state).collect();
         let wanted = (states[0].0.clone(), cluster.hosts[0].spec.name.clone(), 0.0);
@@ -116,7 +114,7 @@ fn after_they_were_written_behind_a_partition_in_namespaces() {
     let old = prefixes(&mut cluster, "old");
     let cut = Cut::off(&cluster.hosts[1]);
     let host = &mut cluster.hosts[1];
-    poll("a provisional owner", Duration::from_secs(30), || match host.owner(&old[0]) {
+    poll("a provisional owner", PATIENCE, || match host.owner(&old[0]) {
         owner if owner == host.spec.name => Ok(()),
         owner => Err(owner),
     });

@@ -1,22 +1,20 @@
 //! Increments from three hosts with four processes each are linearizable: gapless and in real-time order.
 
-use std::time::Duration;
-
 use support::cluster::Cluster;
 use support::load::{Latencies, Load, history, wait};
-use support::{number, seed};
+use support::{PATIENCE, number, seed, size};
 
 #[test]
 fn increments_of_three_hosts_are_linearizable() {
     let seed = seed();
-    let calls = number("EPHPM_KV_TEST_CALLS", 60_000) / 12;
+    let calls = number("EPHPM_KV_TEST_CALLS", size(12_000, 60_000)) / 12;
     let mut cluster = Cluster::new(3);
     let dir = cluster.path().to_owned();
     let load = Load::new(4, seed).with("prefix", "one").with("keys", 50).with("calls", calls);
     let load = load.with("mix", "incr,incr_ttl,incr_by").with("ttl", 3_600).with("low", -5).with("high", 9);
     load.start_all(&mut cluster.hosts, &dir);
     for host in &mut cluster.hosts {
-        wait(host, Duration::from_secs(300));
+        wait(host, 5 * PATIENCE);
     }
 
     let history = history(&dir);

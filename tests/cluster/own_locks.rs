@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use support::cluster::Cluster;
-use support::{poll, signal};
+use support::{PATIENCE, poll, retry_after_stalls, signal};
 
 /// Each gives `true` if it has taken and released the lock of `$key`.
 const LOCK: &str = "$token = ephpm_kv_lock($key, 5); $done = $token && ephpm_kv_unlock($key, $token);";
@@ -25,6 +25,11 @@ fn a_paused_second_witness_refuses_no_lock_and_no_session() {
 
 /// Runs `code` on the first host, for a key of `owner`.
 fn pause_a_witness(hosts: usize, owner: &str, paused: usize, code: &str) {
+    // The timeouts must end before the paused host leaves the view, so a stall can use them up.
+    retry_after_stalls(&format!("host{paused} is paused: {code}"), || try_to_pause(hosts, owner, paused, code));
+}
+
+fn try_to_pause(hosts: usize, owner: &str, paused: usize, code: &str) -> Result<(), String> {
     let mut cluster = Cluster::with(hosts, |spec| {
         spec.ini.extend([("runtime".into(), "process".into()), ("timeout_ms".into(), "500".into())]);
     });
@@ -37,7 +42,7 @@ fn pause_a_witness(hosts: usize, owner: &str, paused: usize, code: &str) {
         )
     };
     let node = host.eval("ephpm_kv_info()['node_pid']").parse().expect("a process");
-    poll("a lock without this host's node", Duration::from_secs(40), || {
+    poll("a lock without this host's node", PATIENCE, || {
         host.run(&repeat(20));
         signal(node, libc::SIGSTOP);
         let printed = host.run(&repeat(1));
@@ -50,9 +55,12 @@ fn pause_a_witness(hosts: usize, owner: &str, paused: usize, code: &str) {
         Err(printed)
     });
     cluster.hosts[paused].stop();
-    poll("locks until the paused host has left the view", Duration::from_secs(20), || {
+    poll("locks until the paused host has left the view", PATIENCE, || {
         let members = cluster.hosts[0].info().members;
-        assert_eq!(cluster.hosts[0].run(&repeat(5)), "", "host{paused} is paused: {code}");
-        if members == hosts as u64 - 1 { Ok(()) } else { Err(format!("{members} members")) }
-    });
+        match cluster.hosts[0].run(&repeat(5)) {
+            printed if !printed.is_empty() => Ok(Err(printed)),
+            _ if members == hosts as u64 - 1 => Ok(Ok(())),
+            _ => Err(format!("{members} members")),
+        }
+    })
 }

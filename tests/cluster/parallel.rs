@@ -48,11 +48,7 @@ fn each_key_has_one_winner() {
 
 #[test]
 fn a_silent_owner_grants_nothing_and_its_late_swaps_are_undone() {
-    let mut cluster = Cluster::with(3, |spec| {
-        if spec.name == "host0" {
-            spec.ini.extend(["timeout_ms", "conditional_timeout_ms"].map(|name| (name.into(), "100".into())));
-        }
-    });
+    let mut cluster = Cluster::with_impatient(3, "host0", 100);
     let tag = cluster.keys_owned_by("host1", "tag", 1).remove(0);
     let three = |call: &str| {
         let calls = format!("array_fill_keys(['{{{tag}}}a', '{{{tag}}}b', '{{{tag}}}c'], {call})");

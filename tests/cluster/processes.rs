@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use support::cluster::Cluster;
 use support::host::Host;
-use support::poll;
+use support::{PATIENCE, poll};
 
 /// Returns one key that host0 owns and one that host1 owns.
 fn keys(cluster: &mut Cluster, prefix: &str) -> [String; 2] {
@@ -37,7 +37,7 @@ fn children_and_their_children_count_with_their_host() {
     );
     assert_eq!(cluster.hosts[0].run(&code), r#"["250","250",true]"#);
     for key in [&own, &others] {
-        cluster.wait_value(key, 250, Duration::from_secs(5));
+        cluster.wait_value(key, 250);
     }
     cluster.quit();
 }
@@ -94,7 +94,7 @@ fn parent_and_child_become_ready_after_a_fork_during_node_start() {
         // The first call starts the node, and the fork follows at once. Either process may win the claim. If the child
         // wins, it leaves gracefully on exit and the parent starts the next node.
         let code = "ephpm_kv_get('warm'); echo in_child(function () {
-                for ($until = microtime(true) + 10; microtime(true) < $until; usleep(2000)) {
+                for ($until = microtime(true) + 50; microtime(true) < $until; usleep(2000)) {
                     ephpm_kv_get('warm');
                     if (ephpm_kv_info()['state'] === 'ready') {
                         echo 'ready';
@@ -107,7 +107,7 @@ fn parent_and_child_become_ready_after_a_fork_during_node_start() {
         cluster.wait_ready();
         for key in [&own, &others] {
             assert_eq!(cluster.hosts[0].incr(key, 1), (round, false), "{key}");
-            cluster.wait_value(key, round, Duration::from_secs(5));
+            cluster.wait_value(key, round);
         }
     }
     cluster.quit();
@@ -121,21 +121,22 @@ fn signals_do_not_disturb_remote_calls() {
         "$handled = 0; $wrong = 0; $degraded = 0;
          pcntl_async_signals(true);
          pcntl_signal(SIGUSR1, function () use (&$handled) {{ $handled++; }});
-         $kill = 'for i in $(seq 200); do kill -USR1 ' . getmypid() . '; sleep 0.002; done';
+         $kill = 'while kill -USR1 ' . getmypid() . '; do sleep 0.002; done';
          $sender = proc_open(['sh', '-c', $kill], [], $pipes);
-         for ($n = 0; proc_get_status($sender)['running'];) {{
+         for ($n = 0; $handled < 100 || $n < 100;) {{
              $wrong += (int)(ephpm_kv_incr('{others}') !== ++$n);
              $degraded += (int)ephpm_kv_degraded();
          }}
+         proc_terminate($sender);
          proc_close($sender);
          pcntl_signal(SIGUSR1, SIG_DFL);
-         echo json_encode([$wrong, $degraded, $handled > 100, $n > 100]);"
+         echo json_encode([$wrong, $degraded]);"
     );
-    assert_eq!(cluster.hosts[0].run(&code), "[0,0,true,true]");
+    assert_eq!(cluster.hosts[0].run(&code), "[0,0]");
     // Repeat in a child, which reaches the node through a socket.
     let [_, others_too] = keys(&mut cluster, "signal:child");
     let code = code.replace(&others, &others_too);
-    assert_eq!(cluster.hosts[0].run_in_child(&code), "[0,0,true,true]");
+    assert_eq!(cluster.hosts[0].run_in_child(&code), "[0,0]");
     cluster.quit();
 }
 
@@ -163,7 +164,7 @@ fn peer_restarts_leak_no_threads_or_descriptors() {
         let spec = cluster.hosts.pop().expect("host1").kill();
         cluster.hosts.push(Host::start(&spec));
         cluster.wait_ready();
-        let usage = poll("it settles", Duration::from_secs(10), || {
+        let usage = poll("it settles", PATIENCE, || {
             let usage = cluster.hosts[0].usage()[0];
             std::thread::sleep(Duration::from_millis(300));
             let again = cluster.hosts[0].usage()[0];

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use support::cluster::{Cluster, settings};
 use support::host::{Host, Spec};
-use support::{now_ns, number, poll, ports};
+use support::{PATIENCE, assert_in_time, now_ns, number, poll, ports};
 
 /// How many of 30 new locks this host gets.
 fn locks(host: &mut Host) -> String {
@@ -12,8 +12,8 @@ fn locks(host: &mut Host) -> String {
     host.run(&format!("$n = 0; for ($i = 0; $i < 30; $i++) $n += ephpm_kv_setnx(\"{id}:$i\", 'x', 60); echo $n;"))
 }
 
-fn wait_for_quorum(hosts: &mut [Host], limit: Duration) {
-    poll("every host gets its locks", limit, || {
+fn wait_for_quorum(hosts: &mut [Host]) {
+    poll("every host gets its locks", PATIENCE, || {
         let said: Vec<_> = hosts.iter_mut().map(|host| (locks(host), host.info().reason)).collect();
         if said.iter().all(|(locks, reason)| locks == "30" && reason.is_empty()) {
             Ok(())
@@ -35,7 +35,7 @@ fn hosts_with_new_names_replace_dead_ones() {
         let join: Vec<String> = cluster.hosts.iter().map(|host| format!("127.0.0.1:{}", host.spec.port)).collect();
         let (name, port) = (format!("pod{round}"), ports::free_ports(1)[0]);
         cluster.hosts.push(Host::start(&Spec { ini: settings(port, &name, &join.join(",")), name, port, ..dead }));
-        wait_for_quorum(&mut cluster.hosts, Duration::from_secs(10));
+        wait_for_quorum(&mut cluster.hosts);
     }
     cluster.quit();
 }
@@ -48,7 +48,7 @@ fn a_minority_regains_a_quorum_only_when_an_operator_forgets_dead_voters() {
     });
     let dead = Host::kill_all(cluster.hosts.split_off(1));
     let (host, killed) = (&mut cluster.hosts[0], Instant::now());
-    poll("the dead are no longer remembered", Duration::from_secs(20), || {
+    poll("the dead are no longer remembered", PATIENCE, || {
         assert_eq!(locks(host), "0");
         if killed.elapsed() > 2 * remember { Ok(()) } else { Err("not yet".into()) }
     });
@@ -58,9 +58,9 @@ fn a_minority_regains_a_quorum_only_when_an_operator_forgets_dead_voters() {
         assert!(said.contains(why) && said.ends_with("false"), "{said}");
     }
     assert_eq!(forget(host, "'host1', 'host2'"), "true");
-    wait_for_quorum(&mut cluster.hosts, Duration::from_secs(5));
+    wait_for_quorum(&mut cluster.hosts);
     cluster.hosts.extend(dead.iter().map(Host::start));
-    wait_for_quorum(&mut cluster.hosts, Duration::from_secs(10));
+    wait_for_quorum(&mut cluster.hosts);
     cluster.quit();
 }
 
@@ -68,13 +68,13 @@ fn a_minority_regains_a_quorum_only_when_an_operator_forgets_dead_voters() {
 fn with_failover_after_the_survivor_of_a_dead_majority_goes_on() {
     let mut cluster = Cluster::with(3, |spec| _ = spec.ini.insert("failover_after".into(), "5".into()));
     assert_eq!(cluster.hosts[0].incr("orders", 7), (7, false));
-    cluster.wait_value("orders", 7, Duration::from_secs(5));
-    let (dead, killed) = (Host::kill_all(cluster.hosts.drain(..2).collect()), Instant::now());
+    cluster.wait_value("orders", 7);
+    let (killed, dead) = (Instant::now(), Host::kill_all(cluster.hosts.drain(..2).collect()));
     // A pod with a new name replaces one of them.
     let mut pod = dead[0].clone();
     pod.ini.insert("node_id".into(), "pod".into());
     cluster.hosts.push(Host::start(&pod));
-    wait_for_quorum(&mut cluster.hosts, Duration::from_secs(20));
+    wait_for_quorum(&mut cluster.hosts);
     assert!(killed.elapsed() >= Duration::from_secs(5), "{:?}", killed.elapsed());
     assert_eq!(cluster.hosts[1].incr("orders", 1), (8, false));
     assert!(cluster.hosts[0].spec.stderr().contains("a lock can have two winners"));
@@ -87,13 +87,13 @@ fn a_host_that_comes_back_empty_gives_no_quorum_while_another_voter_is_away() {
     cluster.hosts[2].stop();
     let spec = cluster.hosts.remove(1).kill();
     cluster.hosts.push(Host::start(&spec));
-    poll("the new host waits for the paused one", Duration::from_secs(10), || {
+    poll("the new host waits for the paused one", PATIENCE, || {
         let reason = cluster.hosts[2].info().reason;
         if reason.contains("missing: host2") { Ok(()) } else { Err(reason) }
     });
     assert_eq!(locks(&mut cluster.hosts[0]), "0");
     cluster.hosts[1].signal(libc::SIGCONT);
-    wait_for_quorum(&mut cluster.hosts, Duration::from_secs(10));
+    wait_for_quorum(&mut cluster.hosts);
     cluster.quit();
 }
 
@@ -101,10 +101,10 @@ fn a_host_that_comes_back_empty_gives_no_quorum_while_another_voter_is_away() {
 fn the_survivor_goes_on_when_a_majority_comes_back_empty() {
     let mut cluster = Cluster::new(3);
     assert_eq!(cluster.hosts[0].incr("orders", 7), (7, false));
-    cluster.wait_value("orders", 7, Duration::from_secs(5));
+    cluster.wait_value("orders", 7);
     let dead = Host::kill_all(cluster.hosts.drain(..2).collect());
     cluster.hosts.extend(dead.iter().map(Host::start));
-    wait_for_quorum(&mut cluster.hosts, Duration::from_secs(15));
+    wait_for_quorum(&mut cluster.hosts);
     assert_eq!(cluster.hosts[1].incr("orders", 1), (8, false));
     cluster.quit();
 }
@@ -117,7 +117,7 @@ fn two_host_failover_survives_the_kill_of_either_host() {
             format!("$n = 0; for ($i = 0; $i < 20; $i++) $n += ephpm_kv_setnx(\"job{round}:$i\", 'x'); echo $n;");
         assert_eq!(cluster.hosts[0].run(&take), "20");
         let dead = cluster.hosts.remove(0).kill();
-        wait_for_quorum(&mut cluster.hosts, Duration::from_secs(5));
+        wait_for_quorum(&mut cluster.hosts);
         assert_eq!(cluster.hosts[0].run(&take), "0", "the survivor knows the locks of the dead host");
         // A host with a new node id replaces the dead voter.
         let mut new = dead;
@@ -126,7 +126,9 @@ fn two_host_failover_survives_the_kill_of_either_host() {
         cluster.wait_ready();
     }
     let dead = Host::kill_all(std::mem::take(&mut cluster.hosts));
-    wait_for_quorum(&mut [Host::start(&dead[1])], Duration::from_secs(5));
+    let begun = Instant::now();
+    wait_for_quorum(&mut [Host::start(&dead[1])]);
+    assert_in_time("the start beside a silent seed", begun.elapsed(), Duration::from_secs(5));
 }
 
 #[test]
@@ -135,6 +137,6 @@ fn the_last_host_has_a_quorum_after_graceful_leaves() {
     for host in cluster.hosts.drain(..3) {
         assert!(host.quit().success());
     }
-    wait_for_quorum(&mut cluster.hosts, Duration::from_secs(10));
+    wait_for_quorum(&mut cluster.hosts);
     cluster.quit();
 }

@@ -1,10 +1,8 @@
 //! All hosts together never allow more than a rate limit, and each host caches the owner's denials.
 
-use std::time::Duration;
-
 use support::cluster::Cluster;
 use support::host::{Host, escape, unescape};
-use support::{now_ns, number, poll};
+use support::{PATIENCE, now_ns, number, poll, size};
 
 const POLICIES: [&str; 3] = ["fixed", "sliding", "gcra"];
 
@@ -17,7 +15,7 @@ const LIMIT: u64 = 50;
 fn hits(host: &mut Host, keys: &[String], calls: u64, policy: &str, at: u64) -> (Vec<u64>, u64) {
     let code = format!(
         r#"$keys = {keys:?}; $allowed = array_fill(0, count($keys), 0); $degraded = 0;
-        while (hrtime(true) < {at}) {{}}
+        usleep(max(0, intdiv({at} - hrtime(true), 1000)));
         for ($call = 0; $call < {calls}; $call++) {{
             foreach ($keys as $index => $key) {{
                 $said = ephpm_ratelimit($key, {LIMIT}, 3600, 1, '{policy}');
@@ -27,7 +25,7 @@ fn hits(host: &mut Host, keys: &[String], calls: u64, policy: &str, at: u64) -> 
         }}
         echo implode(' ', $allowed), ' ', $degraded;"#
     );
-    let answer = host.ask_within(Duration::from_secs(120), &["run", &escape(&code)]);
+    let answer = host.ask_within(PATIENCE, &["run", &escape(&code)]);
     let printed = unescape(&answer.unwrap_or_else(|reason| panic!("{}: {reason}", host.spec.name))[0]);
     let mut numbers: Vec<u64> = printed.split(' ').map(|word| word.parse().expect(&printed)).collect();
     let degraded = numbers.pop().expect("a last number");
@@ -36,11 +34,11 @@ fn hits(host: &mut Host, keys: &[String], calls: u64, policy: &str, at: u64) -> 
 
 #[test]
 fn two_hundred_calls_at_once_are_allowed_fifty_times() {
-    let rounds = number("EPHPM_KV_LIMITS", 30);
+    let rounds = number("EPHPM_KV_LIMITS", size(8, 30));
     let mut cluster = Cluster::new(3);
-    for policy in POLICIES {
-        let keys: Vec<String> = (0..rounds).map(|round| format!("{policy}:{round}")).collect();
+    let mut race = |policy: &str| {
         let at = now_ns() + 50_000_000;
+        let keys: Vec<String> = (0..rounds).map(|round| format!("{policy}:{at}:{round}")).collect();
         let answers: Vec<(Vec<u64>, u64)> = std::thread::scope(|scope| {
             let calls = cluster.hosts.iter_mut().zip(CALLS);
             let threads: Vec<_> = calls
@@ -59,7 +57,10 @@ fn two_hundred_calls_at_once_are_allowed_fifty_times() {
             shared += usize::from(each.iter().filter(|allowed| **allowed > 0).count() > 1);
         }
         println!("{policy}: {LIMIT} of 200 allowed, {} times; {shared} times to several hosts", keys.len());
-        assert!(shared > keys.len() / 2, "{policy}: the hosts were not there at the same time");
+        if shared > keys.len() / 2 { Ok(()) } else { Err(format!("only at {shared} keys")) }
+    };
+    for policy in POLICIES {
+        poll(&format!("{policy}: the hosts contend"), PATIENCE, || race(policy));
     }
     cluster.quit();
 }
@@ -93,19 +94,18 @@ fn several_limits_count_a_hit_together_or_not_at_all() {
     cluster.quit();
 }
 
-/// Three hosts hit windows of 0.2 s. Each window keeps its limit and expires.
+/// Three hosts hit windows of 0.2 s. Each window keeps its limit. The hosts reach their goal only if windows expire.
 #[test]
 fn short_windows_keep_their_limit_and_expiry_under_load() {
     const WINDOW_MS: u64 = 200;
-    let seconds = number("EPHPM_KV_TEST_SECONDS", 3);
+    let (goal, pause_us) = (15 + 15 * number("EPHPM_KV_TEST_SECONDS", size(1, 3)), size(2_000, 100));
     let mut cluster = Cluster::new(3);
     for policy in POLICIES {
         let code = format!(
             r#"$begun = hrtime(true);
-            $end = $begun + {seconds} * 1_000_000_000;
-            for ($allowed = $longest = 0; hrtime(true) < $end; usleep(100)) {{
+            for ($allowed = $longest = 0; ephpm_kv_get('{policy}') < {goal} || !$longest; usleep({pause_us})) {{
                 $said = ephpm_ratelimit('short {policy}', 5, {WINDOW_MS} / 1000, 1, '{policy}');
-                $allowed += (int)$said['allowed'];
+                $allowed += (int)($said['allowed'] && ephpm_kv_incr('{policy}'));
                 $longest = max($longest, (int)ceil($said['retry_after'] * 1000));
             }}
             echo $allowed, ' ', $longest, ' ', $begun, ' ', hrtime(true);"#
@@ -125,7 +125,7 @@ fn short_windows_keep_their_limit_and_expiry_under_load() {
         let took_ms = (answers.iter().map(|answer| answer[3]).max().unwrap_or(0) - begun) / 1_000_000;
         // The first window is full at once, and the last may have just begun.
         let most = 5 * (took_ms / WINDOW_MS + 2);
-        assert!((most / 3..=most).contains(&allowed), "{policy}: {allowed} allowed, at most {most}");
+        assert!(allowed <= most, "{policy}: {allowed} allowed, at most {most}");
         let longest = answers.iter().map(|answer| answer[1]).max().unwrap_or(0);
         assert!((1..=2 * WINDOW_MS).contains(&longest), "{policy}: told to come back in {longest} ms");
     }
@@ -143,26 +143,27 @@ fn a_rate_limit_survives_failover() {
             assert_eq!(ask(&mut cluster.hosts[index], &call(policy, key)), (true, left), "{policy}");
         }
     }
-    poll("the copies are there", Duration::from_secs(5), || {
-        let lag = cluster.hosts[0].metric("ephpm_kv_replication_lag_seconds");
-        if lag == 0.0 { Ok(()) } else { Err(lag.to_string()) }
-    });
+    // The owner's batches keep their order, so this counter arrives after the hits.
+    let last = cluster.keys_owned_by(&owner, "last", 1).remove(0);
+    cluster.hosts[0].incr(&last, 1);
+    cluster.wait_value(&last, 1);
     cluster.hosts.remove(0).kill();
     let [one, two] = &mut cluster.hosts[..] else { panic!("two hosts") };
     for (policy, key) in &keys {
-        poll("another owner", Duration::from_secs(10), || match one.run(&format!("echo ephpm_kv_owner('{key}');")) {
+        poll("another owner", PATIENCE, || match one.run(&format!("echo ephpm_kv_owner('{key}');")) {
             name if name != owner && !name.is_empty() => Ok(()),
             name => Err(name),
         });
         let mut allowed = 0;
-        poll("the limit is reached", Duration::from_secs(10), || {
+        poll("the limit is reached", PATIENCE, || {
             // Until the new owner holds the lease its decisions are degraded.
             let printed = two.run(&format!("$said = {}; echo json_encode($said);", call(policy, key)));
             allowed += u32::from(printed.contains(r#""allowed":true"#));
             if printed.contains(r#""allowed":false,"#) { Ok(()) } else { Err(printed) }
         });
         assert_eq!(allowed, 2, "{policy}: 3 of 5 were taken");
-        assert_eq!(ask(one, &call(policy, key)), (false, 0), "{policy}");
+        let said = format!("[($said = {})['allowed'], $said['remaining'], $said['degraded']]", call(policy, key));
+        one.becomes(&said, "[false,0,false]");
     }
     cluster.quit();
 }
@@ -200,7 +201,7 @@ fn a_host_caches_a_denial_until_the_limit_changes() {
         assert_eq!([ask(two, &call(2, 1)), ask(two, &call(2, 1))], [(true, 0), (false, 0)], "{policy}");
         // A reset on another host clears the cached denial.
         assert_eq!(three.run(&format!("var_dump(ephpm_ratelimit_reset('{key}'));")).trim(), "bool(true)");
-        poll("the reset is heard of", Duration::from_secs(2), || match ask(two, &call(2, 1)) {
+        poll("the reset is heard of", PATIENCE, || match ask(two, &call(2, 1)) {
             (true, 1) => Ok(()),
             answer => Err(format!("{policy}: {answer:?}")),
         });

@@ -1,9 +1,6 @@
 //! The holder of a lock sees what its earlier holders wrote. Other reads stay local.
 
-use std::time::Duration;
-
 use support::cluster::Cluster;
-use support::poll;
 
 const REMOTE_READS: &str = r#"ephpm_kv_ops_total{op="get",path="remote"}"#;
 
@@ -47,9 +44,7 @@ fn reads_are_local_after_a_lock_and_after_a_write_that_is_no_lock() {
     let mut cluster = Cluster::new(3);
     let key = cluster.keys_owned_by("host1", "data", 1).remove(0);
     let host = &mut cluster.hosts[0];
-    poll("every key is here", Duration::from_secs(10), || {
-        if host.metric("ephpm_kv_complete") == 1.0 { Ok(()) } else { Err("not yet".to_owned()) }
-    });
+    host.wait_metric("ephpm_kv_complete", 1.0);
     for (code, remote) in [
         // Before any lock has ended: a marker can share its cell with one, and is then taken for its next holder.
         ("foreach (range(1, 100) as $i) ephpm_kv_setnx(\"seen:$i\", 'yes', 60);", 0.0),
@@ -73,9 +68,7 @@ fn the_next_holder_of_a_marker_catches_up_once_and_then_reads_its_copies() {
     let mut cluster = cluster_with_late_copies();
     let lock = cluster.keys_owned_by("host0", "lock", 1).remove(0);
     let counters = cluster.keys_owned_by("host1", "counter", 50).join("','");
-    poll("every key is here", Duration::from_secs(10), || {
-        if cluster.hosts[2].metric("ephpm_kv_complete") == 1.0 { Ok(()) } else { Err("not yet".to_owned()) }
-    });
+    cluster.hosts[2].wait_metric("ephpm_kv_complete", 1.0);
     let under_lock = |function: &str| {
         format!(
             "ephpm_kv_setnx('{lock}', 'mine', 10) or print('taken'); \

@@ -1,13 +1,9 @@
 //! The last release and today's module form one cluster. Earlier releases are refused.
 
-use std::time::Duration;
-
 use kv_net::wire::hello::PROTOCOL;
 use support::cluster::Cluster;
 use support::host::{Host, LAST_RELEASE, MODULE_VARIABLE, released_module};
-use support::{now_ns, poll};
-
-const LIMIT: Duration = Duration::from_secs(15);
+use support::{PATIENCE, now_ns, poll};
 
 /// A session, a counter and a lock of one slot. Each request adds one to the session and to the counter.
 struct Visitor {
@@ -18,7 +14,7 @@ struct Visitor {
 impl Visitor {
     /// Logs in on `host`, with a session that `owner` owns.
     fn new(host: &mut Host, owner: &str) -> Self {
-        let id = poll(&format!("a session of {owner}"), LIMIT, || {
+        let id = poll(&format!("a session of {owner}"), PATIENCE, || {
             let id = host.run(
                 "session_id(''); session_start(); $_SESSION = ['n' => 0]; session_write_close(); echo session_id();",
             );
@@ -64,7 +60,7 @@ fn wait_for_owners(cluster: &mut Cluster, visitors: &[Visitor]) {
     for Visitor { id, .. } in visitors {
         let key = format!("probe:{{{id}}}");
         let probe = format!("ephpm_kv_append('{key}', '.'); echo (int)ephpm_kv_degraded(), ephpm_kv_owner('{key}');");
-        poll("all hosts reach one owner", LIMIT, || {
+        poll("all hosts reach one owner", PATIENCE, || {
             let seen: Vec<String> = cluster.hosts.iter_mut().map(|host| host.run(&probe)).collect();
             if seen.iter().all(|one| one.starts_with('0') && *one == seen[0]) {
                 Ok(())
@@ -86,9 +82,9 @@ fn visit(stage: &str, cluster: &mut Cluster, visitors: &mut [Visitor]) {
     }
     // Wait for replication, because the next stage may kill a host.
     for Visitor { id, requests } in visitors {
-        cluster.wait_value(&format!("count:{{{id}}}"), *requests, LIMIT);
+        cluster.wait_value(&format!("count:{{{id}}}"), *requests);
         for host in &mut cluster.hosts {
-            poll("every host has the closed session", LIMIT, || {
+            poll("every host has the closed session", PATIENCE, || {
                 let held =
                     host.run(&format!("echo ephpm_kv_get('session:{{{id}}}'), ephpm_kv_get('session:{{{id}}}:lock');"));
                 if held.ends_with(&format!("n|i:{requests};")) { Ok(()) } else { Err(held) }
@@ -117,7 +113,7 @@ fn a_host_stays_out_of_a_cluster_of_an_earlier_release_and_names_the_way_up() {
         let mut today = Host::start(&spec);
         let why =
             format!("host0 is live and speaks protocol {protocol}, {PROTOCOL} here: {WAY_UP}; answers are degraded");
-        poll(&format!("the new host says why it does not join {release}"), LIMIT, || {
+        poll(&format!("the new host says why it does not join {release}"), PATIENCE, || {
             let info = today.info();
             if info.state == "joining" && info.reason == why { Ok(()) } else { Err(info.reason) }
         });
@@ -133,13 +129,13 @@ fn a_cluster_refuses_a_host_of_an_earlier_release_and_goes_on() {
         spec.load(&released_module(release));
         let mut old = Host::start(&spec);
         assert!(old.incr("n", 1).1, "degraded");
-        poll(&format!("the others say why they refuse {release}, and go on"), LIMIT, || {
+        poll(&format!("the others say why they refuse {release}, and go on"), PATIENCE, || {
             let is_logged = cluster.hosts[0].spec.stderr().contains(WAY_UP);
             let info = cluster.hosts[0].info();
             if is_logged && info.members == 2 && info.reason.is_empty() { Ok(()) } else { Err(format!("{info:?}")) }
         });
         cluster.hosts[0].becomes("[ephpm_kv_incr('m') > 0, ephpm_kv_degraded()]", "[true,false]");
-        poll(&format!("the host of {release} logs the way up"), LIMIT, || {
+        poll(&format!("the host of {release} logs the way up"), PATIENCE, || {
             let log = old.spec.stderr();
             if release != "0.3.0" || log.contains(WAY_UP) { Ok(()) } else { Err(log) }
         });
@@ -198,7 +194,7 @@ fn a_host_of_the_last_release_has_the_keys_of_every_kind_and_follows_evictions()
     assert_eq!(cluster.hosts[1].run(write), "");
     let mut agree = |what: &str, code: &str| {
         cluster.hosts[1].run(code);
-        poll(what, LIMIT, || {
+        poll(what, PATIENCE, || {
             let entries = [0, 1].map(|host| cluster.hosts[host].metric("ephpm_kv_entries") as u64);
             if entries[0] == entries[1] { Ok(entries[0]) } else { Err(format!("{entries:?}")) }
         })

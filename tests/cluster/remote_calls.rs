@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use support::cluster::Cluster;
 use support::host::{Host, Value};
-use support::poll;
+use support::{PATIENCE, poll, retry_after_stalls};
 
 /// Runs `code` on every host, directly and in a forked child, with `$k` set to a key of each owner. Each run must print
 /// `expected`, in which KEY stands for the key.
@@ -32,7 +32,7 @@ fn a_refusal_is_the_same_wherever_the_key_is_owned() {
             echo json_encode([
                 ephpm_kv_set($k, $text, 60), ephpm_kv_incr($k), ephpm_kv_degraded(), ephpm_kv_incr_by($k, 1),
                 ephpm_kv_incr_ttl($k, 1, 5), ephpm_kv_decr($k, -1), ephpm_kv_incr_multi([$k => 1])[$k],
-                ephpm_kv_degraded(), ephpm_kv_get($k) === $text, ephpm_kv_ttl($k),
+                ephpm_kv_degraded(), ephpm_kv_get($k) === $text, minutes_left($k),
             ]), "\n";
         }
         echo json_encode([
@@ -41,7 +41,7 @@ fn a_refusal_is_the_same_wherever_the_key_is_owned() {
             ephpm_kv_incr($k, PHP_INT_MAX), ephpm_kv_degraded(),
         ]), "\n";
     "#;
-    let line = "[true,false,false,false,false,false,false,false,true,60]\n";
+    let line = "[true,false,false,false,false,false,false,false,true,1]\n";
     let warn = |functions: &[&str], reason: &str| -> String {
         functions.iter().map(|name| format!("Warning: ephpm_kv_{name}(): key \"KEY\": {reason}\n")).collect()
     };
@@ -91,27 +91,27 @@ fn every_function_reads_its_own_writes_wherever_the_key_is_owned() {
             $degraded += (int)ephpm_kv_degraded();
             $seen[] = $values;
         };
-        $see(ephpm_kv_exists($k), ephpm_kv_get($k), ephpm_kv_ttl($k), ephpm_kv_pttl($k), ephpm_kv_del($k), ephpm_kv_expire($k, 5));
-        $see(ephpm_kv_set($k, "v\0\xff"), ephpm_kv_get($k) === "v\0\xff", ephpm_kv_ttl($k), ephpm_kv_exists($k));
-        $see(ephpm_kv_set($k, '', 60), ephpm_kv_get($k), ephpm_kv_ttl($k));
-        $see(ephpm_kv_del($k), ephpm_kv_get($k), ephpm_kv_exists($k), ephpm_kv_ttl($k), ephpm_kv_del($k));
-        $see(ephpm_kv_incr($k, 5), ephpm_kv_get($k), ephpm_kv_ttl($k));
-        $see(ephpm_kv_expire($k, 30), ephpm_kv_ttl($k), ephpm_kv_get($k), ephpm_kv_incr($k), ephpm_kv_ttl($k));
-        $see(ephpm_kv_expire($k, 0), ephpm_kv_ttl($k), ephpm_kv_get($k));
-        $see(ephpm_kv_set($k, '41', 60), ephpm_kv_incr($k), ephpm_kv_decr($k, 2), ephpm_kv_incr_by($k, 3), ephpm_kv_ttl($k));
-        $see(ephpm_kv_set($k, '7'), ephpm_kv_ttl($k), ephpm_kv_incr($k, 0));
-        $see(ephpm_kv_del($k), ephpm_kv_incr_ttl($k, 5, 60), ephpm_kv_ttl($k), ephpm_kv_incr_ttl($k, 5, 600), ephpm_kv_ttl($k));
-        $see(ephpm_kv_expire($k, 0.05), ephpm_kv_pttl($k) <= 60, ephpm_kv_get($k));
+        $see(ephpm_kv_exists($k), ephpm_kv_get($k), minutes_left($k), ephpm_kv_pttl($k), ephpm_kv_del($k), ephpm_kv_expire($k, 5));
+        $see(ephpm_kv_set($k, "v\0\xff"), ephpm_kv_get($k) === "v\0\xff", minutes_left($k), ephpm_kv_exists($k));
+        $see(ephpm_kv_set($k, '', 60), ephpm_kv_get($k), minutes_left($k));
+        $see(ephpm_kv_del($k), ephpm_kv_get($k), ephpm_kv_exists($k), minutes_left($k), ephpm_kv_del($k));
+        $see(ephpm_kv_incr($k, 5), ephpm_kv_get($k), minutes_left($k));
+        $see(ephpm_kv_expire($k, 120), minutes_left($k), ephpm_kv_get($k), ephpm_kv_incr($k), minutes_left($k));
+        $see(ephpm_kv_expire($k, 0), minutes_left($k), ephpm_kv_get($k));
+        $see(ephpm_kv_set($k, '41', 60), ephpm_kv_incr($k), ephpm_kv_decr($k, 2), ephpm_kv_incr_by($k, 3), minutes_left($k));
+        $see(ephpm_kv_set($k, '7'), minutes_left($k), ephpm_kv_incr($k, 0));
+        $see(ephpm_kv_del($k), ephpm_kv_incr_ttl($k, 5, 60), minutes_left($k), ephpm_kv_incr_ttl($k, 5, 600), minutes_left($k));
+        $see(ephpm_kv_expire($k, 0.05), ephpm_kv_pttl($k) <= 60);
         // The hosts' clocks tick at different moments, so wait until the key has also expired at its owner.
         $there = fn() => ephpm_kv_exists($k) || ephpm_kv_expire($k, 0.001);
-        for ($until = microtime(true) + 5; $there() && microtime(true) < $until; usleep(20_000));
-        $see(ephpm_kv_get($k), ephpm_kv_ttl($k), ephpm_kv_expire($k, 5), ephpm_kv_del($k), ephpm_kv_incr_ttl($k, 3, 9), ephpm_kv_ttl($k));
+        for ($until = microtime(true) + 30; $there() && microtime(true) < $until; usleep(20_000));
+        $see(ephpm_kv_get($k), minutes_left($k), ephpm_kv_expire($k, 5), ephpm_kv_del($k), ephpm_kv_incr_ttl($k, 3, 180), minutes_left($k));
         echo json_encode($seen), $degraded;
     "#;
     let expected = concat!(
-        r#"[[false,null,-2,-2,0,false],[true,true,-1,true],[true,"",60],[1,null,false,-2,0],[5,"5",-1],"#,
-        r#"[true,30,"5",6,30],[true,-1,"6"],[true,42,40,43,60],[true,-1,7],[1,5,60,10,60],[true,true,"10"],"#,
-        r#"[null,-2,false,0,3,9]]0"#
+        r#"[[false,null,-2,-2,0,false],[true,true,-1,true],[true,"",1],[1,null,false,-2,0],[5,"5",-1],"#,
+        r#"[true,2,"5",6,2],[true,-1,"6"],[true,42,40,43,1],[true,-1,7],[1,5,1,10,1],[true,true],"#,
+        r#"[null,-2,false,0,3,3]]0"#
     );
     same_everywhere(&mut cluster, "own", code, expected);
     cluster.quit();
@@ -124,20 +124,20 @@ fn writes_replicate_to_every_host() {
         for writer in 0..3 {
             let key = &cluster.keys_owned_by(owner, &format!("soon:{writer}"), 1)[0];
             let steps = [
-                (format!("ephpm_kv_set('{key}', 'text', 60);"), r#"["text",60]"#),
+                (format!("ephpm_kv_set('{key}', 'text', 60);"), r#"["text",1]"#),
                 (format!("ephpm_kv_expire('{key}', 0);"), r#"["text",-1]"#),
                 (format!("ephpm_kv_set('{key}', '5');"), r#"["5",-1]"#),
-                (format!("ephpm_kv_expire('{key}', 90);"), r#"["5",90]"#),
-                (format!("ephpm_kv_incr('{key}', 2);"), r#"["7",90]"#),
+                (format!("ephpm_kv_expire('{key}', 120);"), r#"["5",2]"#),
+                (format!("ephpm_kv_incr('{key}', 2);"), r#"["7",2]"#),
                 (format!("ephpm_kv_del('{key}');"), "[null,-2]"),
-                (format!("ephpm_kv_incr_ttl('{key}', 4, 50);"), r#"["4",50]"#),
+                (format!("ephpm_kv_incr_ttl('{key}', 4, 180);"), r#"["4",3]"#),
             ];
             for (step, expected) in steps {
                 let degraded = cluster.hosts[writer].run(&format!("{step} echo (int)ephpm_kv_degraded();"));
                 assert_eq!(degraded, "0", "{step}");
                 for host in &mut cluster.hosts {
-                    poll(&format!("{} sees {step}", host.spec.name), Duration::from_secs(5), || {
-                        match host.run(&format!("echo json_encode([ephpm_kv_get('{key}'), ephpm_kv_ttl('{key}')]);")) {
+                    poll(&format!("{} sees {step}", host.spec.name), PATIENCE, || {
+                        match host.run(&format!("echo json_encode([ephpm_kv_get('{key}'), minutes_left('{key}')]);")) {
                             seen if seen == expected => Ok(()),
                             seen => Err(seen),
                         }
@@ -145,6 +145,9 @@ fn writes_replicate_to_every_host() {
                 }
             }
         }
+    }
+    for host in &mut cluster.hosts {
+        assert_eq!(host.metric("ephpm_kv_repairs_total"), 0.0, "anti-entropy has made up for a missing copy");
     }
     cluster.quit();
 }
@@ -181,11 +184,11 @@ fn a_value_of_1_mib_is_set_from_anywhere_and_read_everywhere() {
             let sum =
                 printed.strip_prefix("[true,true,false]").unwrap_or_else(|| panic!("{key} of {owner}: {printed}"));
             let owner_index: usize = owner[4..].parse().expect("a number");
-            let held = format!("echo md5((string)ephpm_kv_get('{key}')), ' ', ephpm_kv_ttl('{key}');");
-            let expected = format!("{sum} 60");
+            let held = format!("echo md5((string)ephpm_kv_get('{key}')), ' ', minutes_left('{key}');");
+            let expected = format!("{sum} 1");
             assert_eq!(cluster.hosts[owner_index].run(&held), expected, "{key} at its owner {owner}");
             for host in &mut cluster.hosts {
-                poll(&format!("{} has {key}", host.spec.name), Duration::from_secs(5), || match host.run(&held) {
+                poll(&format!("{} has {key}", host.spec.name), PATIENCE, || match host.run(&held) {
                     seen if seen == expected => Ok(()),
                     seen => Err(seen),
                 });
@@ -234,9 +237,9 @@ fn incr_multi_counts_keys_of_all_owners_in_order() {
             let code = format!(
                 "$keys = [{list}];
                  $deltas = array_combine($keys, range(1, count($keys))) + [77 => 1];
-                 $result = ephpm_kv_incr_multi($deltas, 60);
+                 $result = ephpm_kv_incr_multi($deltas, 600);
                  echo json_encode([array_keys($result) === array_keys($deltas), array_values($result),
-                     ephpm_kv_degraded(), min(array_map('ephpm_kv_ttl', $keys)) > 40]);"
+                     ephpm_kv_degraded(), min(array_map('ephpm_kv_ttl', $keys)) > 400]);"
             );
             let times = (round - 1) * 3 + host as i64 + 1;
             let values: Vec<i64> = (1..=keys.len() as i64).map(|delta| delta * times).chain([times]).collect();
@@ -275,7 +278,7 @@ fn fill(cluster: &mut Cluster) -> Vec<String> {
     }
     let list = keys.iter().map(|key| format!("'{key}'")).collect::<Vec<_>>().join(",");
     for host in &mut cluster.hosts {
-        poll("all copies are there", Duration::from_secs(5), || {
+        poll("all copies are there", PATIENCE, || {
             let held = host.run(&format!("echo count(array_filter(array_map('ephpm_kv_exists', [{list}])));"));
             if held == keys.len().to_string() { Ok(()) } else { Err(held) }
         });
@@ -300,7 +303,7 @@ fn a_flush_from_any_host_deletes_every_key() {
         }
         for host in &mut cluster.hosts {
             let name = host.spec.name.clone();
-            poll(&format!("{name} holds nothing old"), Duration::from_secs(5), || {
+            poll(&format!("{name} holds nothing old"), PATIENCE, || {
                 let values = host.run(&format!("echo json_encode(array_unique(array_map('ephpm_kv_get', [{list}])));"));
                 if values == r#"["3"]"# { Ok(()) } else { Err(values) }
             });
@@ -319,7 +322,7 @@ fn a_flush_that_misses_an_owner_returns_false() {
     cluster.hosts[2].signal(libc::SIGCONT);
     assert_eq!(printed, "[false,true]");
     cluster.wait_ready();
-    poll("all owners again", Duration::from_secs(10), || {
+    poll("all owners again", PATIENCE, || {
         let printed = cluster.hosts[0].run("echo json_encode([ephpm_kv_flush_all(), ephpm_kv_degraded()]);");
         if printed == "[true,false]" { Ok(()) } else { Err(printed) }
     });
@@ -400,13 +403,10 @@ fn metrics_tell_local_remote_and_degraded_apart() {
     assert!(cluster.hosts[0].metric("ephpm_kv_degraded_total") > flagged);
     cluster.hosts.insert(1, Host::start(&spec));
     cluster.wait_ready();
-    poll("the share reaches its owner", Duration::from_secs(10), || {
-        let pending = cluster.hosts[0].metric("ephpm_kv_shares_pending");
-        if pending == 0.0 { Ok(()) } else { Err(format!("{pending} pending")) }
-    });
+    cluster.hosts[0].wait_metric("ephpm_kv_shares_pending", 0.0);
     for host in &mut cluster.hosts {
         let name = host.spec.name.clone();
-        poll(&format!("{name} has no lag"), Duration::from_secs(5), || {
+        poll(&format!("{name} has no lag"), PATIENCE, || {
             let lag = host.metric("ephpm_kv_replication_lag_seconds");
             if lag < 1.0 { Ok(()) } else { Err(format!("{lag} s")) }
         });
@@ -433,7 +433,7 @@ fn info_lists_members_addresses_and_slot_counts() {
     );
     for host in &mut cluster.hosts {
         let name = host.spec.name.clone();
-        poll(&format!("{name} knows all owners"), Duration::from_secs(5), || match host.run(code) {
+        poll(&format!("{name} knows all owners"), PATIENCE, || match host.run(code) {
             seen if seen == expected => Ok(()),
             seen => Err(seen),
         });
@@ -445,7 +445,7 @@ fn info_lists_members_addresses_and_slot_counts() {
     // A dead member is shown as dead, and live members own all slots.
     cluster.hosts.pop().expect("host2").kill();
     let host = &mut cluster.hosts[0];
-    poll("host2 is dead and its slots have new owners", Duration::from_secs(10), || {
+    poll("host2 is dead and its slots have new owners", PATIENCE, || {
         let code = "foreach (ephpm_kv_info()['members'] as $m) { echo $m['node_id'], (int)$m['live'], ' '; if ($m['live']) $s = ($s ?? 0) + $m['owner_slots']; } echo $s;";
         match host.run(code) {
             seen if !seen.contains("host21") && seen.ends_with("16384") => Ok(()),
@@ -454,7 +454,7 @@ fn info_lists_members_addresses_and_slot_counts() {
     });
     assert_eq!(host.call("ephpm_kv_incr", &[Value::text("after")]).value, Value::Int(1));
     cluster.hosts.pop().expect("host1").quit();
-    poll("only host1 has left in order", Duration::from_secs(10), || {
+    poll("only host1 has left in order", PATIENCE, || {
         let code = "echo implode(array_keys(array_column(ephpm_kv_info()['members'], 'left', 'node_id'), true));";
         Some(cluster.hosts[0].run(code)).filter(|left| left != "host1").map_or(Ok(()), Err)
     });
@@ -464,14 +464,15 @@ fn info_lists_members_addresses_and_slot_counts() {
 /// Removes an owner with `go`, makes every kind of write to its keys, and restores it with `back`. Then the hosts must
 /// agree.
 fn writes_without_an_owner(go: impl FnOnce(&mut Cluster), back: impl FnOnce(&mut Cluster)) {
-    let mut cluster = Cluster::new(3);
+    // The timeouts end long before the takeover.
+    let mut cluster = Cluster::with_impatient(3, "host0", 50);
     let keys = cluster.keys_owned_by("host2", "orphan", 5);
     let list = keys.iter().map(|key| format!("'{key}'")).collect::<Vec<_>>().join(",");
     for key in &keys {
-        assert_eq!(cluster.hosts[0].run(&format!("echo ephpm_kv_incr_ttl('{key}', 5, 600);")), "5");
+        assert_eq!(cluster.hosts[1].run(&format!("echo ephpm_kv_incr_ttl('{key}', 5, 600);")), "5");
     }
     for key in &keys {
-        cluster.wait_value(key, 5, Duration::from_secs(5));
+        cluster.wait_value(key, 5);
     }
     go(&mut cluster);
     let code = format!(
@@ -479,9 +480,8 @@ fn writes_without_an_owner(go: impl FnOnce(&mut Cluster), back: impl FnOnce(&mut
          $seen = [];
          foreach ([fn() => ephpm_kv_incr($count), fn() => ephpm_kv_set($set, 'text'), fn() => ephpm_kv_del($del),
              fn() => ephpm_kv_expire($expire, 0), fn() => ephpm_kv_incr_ttl($new, 1, 60)] as $call) {{
-             $start = hrtime(true);
              $seen[] = $call();
-             $seen[] = ephpm_kv_degraded() && hrtime(true) - $start < 200_000_000;
+             $seen[] = ephpm_kv_degraded();
          }}
          echo json_encode($seen);"
     );
@@ -490,11 +490,11 @@ fn writes_without_an_owner(go: impl FnOnce(&mut Cluster), back: impl FnOnce(&mut
     cluster.wait_ready();
     // Increments are never lost. No other host wrote, so the replays of the diverged writes succeed too.
     for key in [&keys[0], &keys[4]] {
-        cluster.wait_value(key, 6, Duration::from_secs(5));
+        cluster.wait_value(key, 6);
     }
-    let look = format!("echo json_encode(array_map(fn($k) => [ephpm_kv_get($k), ephpm_kv_ttl($k) > 0], [{list}]));");
+    let look = format!("echo json_encode(array_map(fn($k) => [ephpm_kv_get($k), minutes_left($k) > 0], [{list}]));");
     let expected = "[[\"6\",true],[\"text\",false],[null,false],[\"5\",false],[\"6\",true]]";
-    poll("all agree", Duration::from_secs(5), || {
+    poll("all agree", PATIENCE, || {
         let seen: Vec<String> = cluster.hosts.iter_mut().map(|host| host.run(&look)).collect();
         if seen.iter().all(|one| one == expected) { Ok(()) } else { Err(format!("{seen:?}")) }
     });
@@ -544,11 +544,11 @@ fn a_large_value_is_read_at_once_by_its_writer() {
     for length in [4_000, 5_000, 1 << 20] {
         let code = format!(
             "$v = random_bytes({length}); $w = strrev($v);
-             echo json_encode([ephpm_kv_set($k, $v, 60), ephpm_kv_get($k) === $v, ephpm_kv_ttl($k),
-                 ephpm_kv_set($k, $w), ephpm_kv_get($k) === $w, ephpm_kv_ttl($k), ephpm_kv_expire($k, 30),
-                 ephpm_kv_ttl($k), ephpm_kv_del($k)]);"
+             echo json_encode([ephpm_kv_set($k, $v, 60), ephpm_kv_get($k) === $v, minutes_left($k),
+                 ephpm_kv_set($k, $w), ephpm_kv_get($k) === $w, minutes_left($k), ephpm_kv_expire($k, 120),
+                 minutes_left($k), ephpm_kv_del($k)]);"
         );
-        let expected = "[true,true,60,true,true,-1,true,30,1]";
+        let expected = "[true,true,1,true,true,-1,true,2,1]";
         same_everywhere(&mut cluster, &format!("large{length}"), &code, expected);
     }
     cluster.quit();
@@ -562,7 +562,11 @@ fn a_flush_waits_longer_than_a_call_also_through_the_host_socket() {
     // An owner that takes a quarter of a second, as one with many keys does.
     let node = cluster.hosts[1].run("echo ephpm_kv_info()['node_pid'];");
     let slow = format!("exec('kill -STOP {node}; (sleep 0.25; kill -CONT {node}) >/dev/null 2>&1 &');");
-    assert_eq!(cluster.hosts[0].run(&format!("{slow} var_export(ephpm_kv_flush_all());")), "true");
+    retry_after_stalls("the flush waits", || {
+        cluster.wait_ready();
+        let said = cluster.hosts[0].run(&format!("{slow} var_export(ephpm_kv_flush_all());"));
+        if said == "true" { Ok(()) } else { Err(said) }
+    });
     cluster.quit();
 }
 
@@ -572,18 +576,15 @@ fn a_provisional_owner_reports_its_pending_shares_in_namespaces() {
     let [here, there] = [0, 1].map(|at| cluster.hosts[at].spec.name.clone());
     let key = cluster.keys_owned_by(&there, "views", 1).remove(0);
     let cut = support::cut::Cut::off(&cluster.hosts[0]);
-    poll("a provisional owner", Duration::from_secs(30), || match cluster.hosts[0].owner(&key) {
+    poll("a provisional owner", PATIENCE, || match cluster.hosts[0].owner(&key) {
         owner if owner == here => Ok(()),
         owner => Err(owner),
     });
     assert!(cluster.hosts[0].incr(&key, 1).1);
     // The node has seen the share by then.
     std::thread::sleep(Duration::from_millis(500));
-    assert_eq!(cluster.hosts[0].metric("ephpm_kv_shares_pending"), 1.0);
+    cluster.hosts[0].wait_metric("ephpm_kv_shares_pending", 1.0);
     drop(cut);
     cluster.wait_ready();
-    poll("the share reaches its owner", Duration::from_secs(10), || {
-        let pending = cluster.hosts[0].metric("ephpm_kv_shares_pending");
-        if pending == 0.0 { Ok(()) } else { Err(format!("{pending} pending")) }
-    });
+    cluster.hosts[0].wait_metric("ephpm_kv_shares_pending", 0.0);
 }

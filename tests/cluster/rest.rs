@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use support::cluster::Cluster;
-use support::poll;
+use support::{PATIENCE, assert_in_time, poll};
 
 /// Prints the median of the milliseconds until this host sees what it has sent to the owner of `$k`. The node has time
 /// to rest before each call.
@@ -33,12 +33,13 @@ fn an_idle_node_wakes_seldom_and_a_call_wakes_it_at_once() {
         };
         threads.filter_map(|thread| of(std::fs::read_to_string(thread.ok()?.path().join("status")).ok()?)).sum()
     };
-    poll("the node wakes less often than its ticks of 20 ms", Duration::from_secs(20), || {
+    poll("the node wakes less often than its ticks of 20 ms", PATIENCE, || {
         let before = wakes();
         std::thread::sleep(Duration::from_secs(1));
         Some(wakes() - before).filter(|count| *count < 45).map(drop).ok_or("it does not rest".into())
     });
     let delay: f64 = cluster.hosts[0].run(&format!("$k = '{key}'; {DELAYS}")).parse().expect("a number");
-    assert!(delay < 25.0, "{delay} ms: it waits for the slow tick of 100 ms");
+    // The slow tick takes 100 ms.
+    assert_in_time("an increment after a rest", Duration::from_secs_f64(delay / 1e3), Duration::from_millis(25));
     cluster.quit();
 }

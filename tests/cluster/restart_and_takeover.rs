@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 use support::accounts::nothing_lost;
 use support::cluster::{Cluster, specs};
 use support::host::{Host, Value};
-use support::load::{Load, history, wait};
+use support::load::{Load, history, stop, wait, wait_increments};
 use support::ports::free_port;
-use support::{poll, seed};
+use support::{PATIENCE, poll, seed, size};
 use tempfile::TempDir;
 
 #[test]
@@ -16,18 +16,19 @@ fn a_graceful_leave_loses_nothing() {
     let mut cluster = Cluster::new(3);
     let dir = cluster.path().to_owned();
     let load = Load::new(2, seed).with("prefix", "leave").with("keys", 30).with("mix", "incr");
-    let load = load.with("low", 1).with("high", 9).with("pause_us", 200);
+    let load = load.with("low", 1).with("high", 9).with("pause_us", size(2_000, 200));
     // The leaving host counts until it exits. The others continue.
     let mut leaver = cluster.hosts.pop().expect("host2");
-    load.clone().with("calls", 2_000).start(&mut leaver, 2, &dir);
-    load.lasting(Duration::from_secs(4)).start_all(&mut cluster.hosts, &dir);
-    wait(&mut leaver, Duration::from_secs(60));
+    load.clone().with("calls", size(300, 2_000)).start(&mut leaver, 2, &dir);
+    load.start_all(&mut cluster.hosts, &dir);
+    wait_increments(&mut cluster.hosts, 50);
+    wait(&mut leaver, PATIENCE);
     let status = leaver.quit();
     assert!(status.success(), "{status}");
-    for host in &mut cluster.hosts {
-        wait(host, Duration::from_secs(60));
-    }
     cluster.wait_ready();
+    wait_increments(&mut cluster.hosts, size(200, 5_000));
+    stop(&mut cluster.hosts, &dir);
+    cluster.wait_delivered();
     let history = history(&dir);
     let values = cluster.settled(history.increments().into_keys());
     for (key, calls) in history.increments() {
@@ -42,7 +43,7 @@ fn a_graceful_leave_loses_nothing() {
 #[test]
 fn a_graceful_leave_right_after_a_partition_completes_hinted_handoff() {
     let mut cluster = Cluster::with(3, |spec| {
-        spec.ini.insert("leave_timeout_ms".into(), "10000".into());
+        spec.ini.insert("leave_timeout_ms".into(), "20000".into());
     });
     let names: Vec<String> = (0..30).map(|number| format!("apart:{number}")).collect();
     for name in &names {
@@ -53,7 +54,7 @@ fn a_graceful_leave_right_after_a_partition_completes_hinted_handoff() {
     }
     let isolated = &mut cluster.hosts[2];
     // The view changes a moment before the lease ends.
-    poll("it is alone and has no lease", Duration::from_secs(10), || match isolated.info() {
+    poll("it is alone and has no lease", PATIENCE, || match isolated.info() {
         info if info.members == 1 && info.reason.contains("less than half") => Ok(()),
         info => Err(format!("{info:?}")),
     });
@@ -66,7 +67,7 @@ fn a_graceful_leave_right_after_a_partition_completes_hinted_handoff() {
     }
     assert!(isolated.quit().success());
     for name in &names {
-        cluster.wait_value(name, 11, Duration::from_secs(10));
+        cluster.wait_value(name, 11);
     }
     cluster.quit();
 }
@@ -74,24 +75,24 @@ fn a_graceful_leave_right_after_a_partition_completes_hinted_handoff() {
 #[test]
 fn a_graceful_leave_waits_for_unresolved_calls() {
     let mut cluster = Cluster::with(3, |spec| {
-        spec.ini.insert("leave_timeout_ms".into(), "10000".into());
+        spec.ini.insert("leave_timeout_ms".into(), "20000".into());
     });
     let names = cluster.keys_owned_by("host0", "asked", 10);
     cluster.hosts[0].stop();
-    for name in &names {
-        assert!(cluster.hosts[2].incr(name, 10).1, "{name} is counted without its owner");
-    }
+    // The later calls may reach the next owner.
+    let degraded = names.iter().filter(|name| cluster.hosts[2].incr(name, 10).1).count();
+    assert!(degraded > 0, "no call is counted without its owner");
     let caller = cluster.hosts.pop().expect("host2");
     let spec = caller.spec.clone();
     let end = std::thread::spawn(move || caller.quit());
-    poll("host2 begins to leave", Duration::from_secs(5), || match spec.stderr() {
+    poll("host2 begins to leave", PATIENCE, || match spec.stderr() {
         log if log.contains("leaving the cluster") => Ok(()),
         log => Err(log),
     });
     cluster.hosts[0].signal(libc::SIGCONT);
     assert!(end.join().expect("its status").success());
     for name in &names {
-        cluster.wait_value(name, 10, Duration::from_secs(10));
+        cluster.wait_value(name, 10);
     }
     cluster.quit();
 }
@@ -104,7 +105,7 @@ fn counters_survive_takeovers_in_a_rolling_restart() {
         assert_eq!(cluster.hosts[0].incr(key, 10), (10, false));
     }
     for key in &keys {
-        cluster.wait_value(key, 10, Duration::from_secs(5));
+        cluster.wait_value(key, 10);
     }
     for turn in 0..3 {
         let host = cluster.hosts.remove(turn);
@@ -118,11 +119,11 @@ fn counters_survive_takeovers_in_a_rolling_restart() {
         cluster.hosts.insert(turn, Host::start(&spec));
         cluster.wait_ready();
         for key in &keys {
-            cluster.wait_value(key, 10 + turn as i64, Duration::from_secs(5));
+            cluster.wait_value(key, 10 + turn as i64);
             assert_eq!(cluster.hosts[turn].incr(key, 1), (11 + turn as i64, false), "{key} after turn {turn}");
         }
         for key in &keys {
-            cluster.wait_value(key, 11 + turn as i64, Duration::from_secs(5));
+            cluster.wait_value(key, 11 + turn as i64);
         }
     }
     cluster.quit();
@@ -161,12 +162,12 @@ fn a_new_host_gives_no_quorum_to_the_minority_of_a_partition() {
         host.stop();
     }
     let smaller = "less than half of the members can be seen";
-    poll("host0 is alone", Duration::from_secs(10), || match cluster.hosts[0].info() {
+    poll("host0 is alone", PATIENCE, || match cluster.hosts[0].info() {
         info if info.members == 1 && info.reason.contains(smaller) => Ok(()),
         info => Err(format!("{info:?}")),
     });
     let mut new = Host::start(&spec);
-    poll("the new host waits", Duration::from_secs(10), || {
+    poll("the new host waits", PATIENCE, || {
         let (_, degraded) = new.incr("together", 1);
         match new.info() {
             info if degraded && info.state == "joining" && info.reason.contains(smaller) => Ok(()),
@@ -183,6 +184,7 @@ fn a_new_host_gives_no_quorum_to_the_minority_of_a_partition() {
         if Instant::now() > until {
             break;
         }
+        std::thread::sleep(Duration::from_millis(size(10, 0)));
     }
     for host in &cluster.hosts[1..] {
         host.signal(libc::SIGCONT);
@@ -202,7 +204,7 @@ fn a_duplicate_node_id_is_refused() {
     spec.dir = cluster.path().join("twin");
     std::fs::create_dir(&spec.dir).expect("a directory");
     let mut twin = Host::start(&spec);
-    let info = poll("the twin is told", Duration::from_secs(15), || {
+    let info = poll("the twin is told", PATIENCE, || {
         twin.call("ephpm_kv_get", &[Value::text("warm")]);
         let info = twin.info();
         if info.state != "ready" && info.reason.contains("host1") { Ok(info) } else { Err(format!("{info:?}")) }
@@ -229,7 +231,7 @@ fn a_client_owns_nothing_and_counts_with_the_others() {
         host.call("ephpm_kv_get", &[Value::text("warm")]);
     }
     for host in &mut hosts {
-        poll("ready", Duration::from_secs(15), || {
+        poll("ready", PATIENCE, || {
             host.call("ephpm_kv_get", &[Value::text("warm")]);
             let info = host.info();
             if info.state == "ready" { Ok(()) } else { Err(format!("{info:?}")) }

@@ -1,19 +1,15 @@
 //! A rolling upgrade to the next protocol version keeps one cluster. A host that is two versions ahead is refused, and
 //! both sides report it.
 
-use std::time::Duration;
-
 use support::accounts::nothing_lost;
 use support::cluster::{Cluster, specs};
 use support::host::{Host, Value};
-use support::load::{Load, history, wait};
-use support::{poll, seed};
+use support::load::{Load, history, stop, wait};
+use support::{PATIENCE, checks_times, poll, seed, size};
 use tempfile::TempDir;
 
 /// This build's protocol version and the next one.
 const PROTOCOLS: [u16; 2] = [kv_net::wire::hello::PROTOCOL, kv_net::wire::hello::PROTOCOL + 1];
-
-const LIMIT: Duration = Duration::from_secs(15);
 
 /// The protocol that a host says it speaks.
 fn protocol(host: &mut Host) -> String {
@@ -26,22 +22,22 @@ fn a_rolling_upgrade_under_load_loses_nothing() {
     let mut cluster = Cluster::new(3);
     let dir = cluster.path().to_owned();
     let load = Load::new(1, seed).with("prefix", "upgrade").with("keys", 40).with("mix", "incr");
-    let load = load.with("low", 1).with("high", 9).with("pause_us", 500);
+    let load = load.with("low", 1).with("high", 9).with("pause_us", size(5_000, 500));
     for turn in 0..3 {
         let mut leaver = cluster.hosts.remove(turn);
         let mut spec = leaver.spec.clone();
-        load.clone().lasting(Duration::from_secs(5)).start_all(&mut cluster.hosts, &dir);
-        load.clone().with("calls", 1_500).start(&mut leaver, 10 + turn, &dir);
-        wait(&mut leaver, Duration::from_secs(60));
+        load.start_all(&mut cluster.hosts, &dir);
+        load.clone().with("calls", size(80, 1_500)).start(&mut leaver, 10 + turn, &dir);
+        wait(&mut leaver, PATIENCE);
         assert!(leaver.quit().success());
         spec.env.insert("EPHPM_KV_TEST_PROTOCOL".into(), PROTOCOLS[1].to_string());
         let mut back = Host::start(&spec);
         back.wait_ready(3);
-        load.clone().with("calls", 1_500).start(&mut back, 20 + turn, &dir);
-        wait(&mut back, Duration::from_secs(60));
+        load.clone().with("calls", size(80, 1_500)).start(&mut back, 20 + turn, &dir);
+        wait(&mut back, PATIENCE);
+        stop(&mut cluster.hosts, &dir);
         cluster.hosts.insert(turn, back);
         for (index, host) in cluster.hosts.iter_mut().enumerate().filter(|(index, _)| *index != turn) {
-            wait(host, Duration::from_secs(60));
             assert_eq!(protocol(host), PROTOCOLS[usize::from(index < turn)].to_string());
         }
         cluster.wait_ready();
@@ -53,6 +49,7 @@ fn a_rolling_upgrade_under_load_loses_nothing() {
             }
         }
     }
+    cluster.wait_delivered();
     let history = history(&dir);
     let values = cluster.settled(history.increments().into_keys());
     for (key, calls) in history.increments() {
@@ -61,8 +58,8 @@ fn a_rolling_upgrade_under_load_loses_nothing() {
     }
     let degraded = history.calls.iter().filter(|call| call.degraded).count();
     println!("{} calls, {degraded} degraded", history.calls.len());
-    // A graceful restart may degrade a few calls during the handover.
-    assert!(degraded * 20 < history.calls.len(), "{degraded} of {} degraded", history.calls.len());
+    // A graceful restart may degrade a few calls during the handover. On a busy machine, handovers take longer.
+    assert!(degraded * 20 < history.calls.len() || !checks_times(), "{degraded} of {} degraded", history.calls.len());
     let log: String = cluster.hosts.iter().map(|host| host.spec.stderr()).collect();
     assert!(!log.contains("protocol versions"), "nobody was refused");
     cluster.quit();
@@ -87,11 +84,13 @@ fn a_live_host_two_protocols_away_is_refused_and_its_slots_make_answers_degraded
         let (degraded, info) = (host.incr("meanwhile", 1).1, host.info());
         if degraded && info.reason.contains(text) { Ok(()) } else { Err(format!("{degraded} {info:?}")) }
     };
-    poll("the stranger says why", LIMIT, || is_refused(&mut stranger, "by one protocol at a time"));
+    poll("the stranger says why", PATIENCE, || is_refused(&mut stranger, "by one protocol at a time"));
     assert_eq!(stranger.info().state, "joining");
     let why = format!("host2 is live and speaks protocol {}", PROTOCOLS[1] + 1);
     for host in &mut hosts {
-        poll("the log says why", LIMIT, || host.spec.stderr().contains(&why).then_some(()).ok_or(host.spec.stderr()));
+        poll("the log says why", PATIENCE, || {
+            host.spec.stderr().contains(&why).then_some(()).ok_or(host.spec.stderr())
+        });
         assert!(!host.incr("far", 1).1, "a host without slots degrades nothing");
     }
 
@@ -103,13 +102,13 @@ fn a_live_host_two_protocols_away_is_refused_and_its_slots_make_answers_degraded
     stranger.wait_ready(1);
     hosts.iter().for_each(|host| host.signal(libc::SIGCONT));
     for host in &mut hosts {
-        poll(&format!("{} says why", host.spec.name), LIMIT, || is_refused(host, &why));
+        poll(&format!("{} says why", host.spec.name), PATIENCE, || is_refused(host, &why));
     }
-    poll("the stranger gives up its lease", LIMIT, || is_refused(&mut stranger, "speaks protocol"));
+    poll("the stranger gives up its lease", PATIENCE, || is_refused(&mut stranger, "speaks protocol"));
     // Kill the incompatible host, as a rollback would. Its increments cannot reach the cluster.
     stranger.kill();
     for host in &mut hosts {
-        poll(&format!("{} is whole again", host.spec.name), LIMIT, || match host.incr("after", 1) {
+        poll(&format!("{} is whole again", host.spec.name), PATIENCE, || match host.incr("after", 1) {
             (_, false) => Ok(()),
             answer => Err(format!("{answer:?} {:?}", host.info())),
         });

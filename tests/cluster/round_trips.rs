@@ -1,13 +1,12 @@
 //! The round trips and bytes that the calls of frameworks need. `tests/php/round_trips.php` has the calls.
 
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
 
 use support::cluster::Cluster;
 use support::host::{Spec, oldest_peer_module};
-use support::poll;
 use support::ports::free_ports;
 use support::relay::Relay;
+use support::{PATIENCE, poll};
 
 /// Each answer of a host is so late. A call with n round trips in sequence cannot be faster than n times this.
 /// A busy machine only adds time, so a call that is too slow is tried again with the next delay.
@@ -68,7 +67,7 @@ fn a_read_at_the_owner_moves_bytes_only_if_they_have_changed() {
                 let value = cluster.hosts[owner].eval(&format!("md5(ephpm_kv_get('{key}'))"));
                 assert_eq!(cluster.hosts[reader].eval(&read), value, "{read} after {write}");
                 lag.store(0, Relaxed);
-                poll("a read without the bytes", Duration::from_secs(10), || {
+                poll("a read without the bytes", PATIENCE, || {
                     relays[owner].faults.answered_bytes.store(0, Relaxed);
                     assert_eq!(cluster.hosts[reader].eval(&read), value);
                     let bytes = relays[owner].faults.answered_bytes.load(Relaxed);

@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 
 use support::cluster::{Cluster, specs};
 use support::host::{Host, Value};
-use support::poll;
 use support::ports::free_port;
 use support::relay::{Record, Relay};
+use support::{PATIENCE, poll};
 
 #[test]
 fn a_host_without_the_secret_cannot_join_and_is_logged_once() {
@@ -57,7 +57,7 @@ fn replay(record: &Record, port: u16) {
     }
     for bytes in record.connections.values() {
         let mut stream = TcpStream::connect(("127.0.0.1", port)).expect("a connection");
-        stream.set_read_timeout(Some(Duration::from_secs(5))).expect("a timeout");
+        stream.set_read_timeout(Some(PATIENCE)).expect("a timeout");
         // The node may close the connection during the write.
         let _ = stream.write_all(bytes);
         let mut answered = Vec::new();
@@ -87,9 +87,12 @@ fn recorded_traffic_is_unreadable_and_resending_it_changes_nothing() {
     }
     assert_eq!(cluster.hosts[0].call("ephpm_kv_set", &text).value, Value::Bool(true));
     cluster.hosts[0].call("ephpm_kv_del", &[Value::text(&keys[1])]);
-    let record = relay.faults.record.lock().expect("the record").clone();
+    let record = poll("enough traffic", PATIENCE, || {
+        let record = relay.faults.record.lock().expect("the record").clone();
+        if record.datagrams.len() > 10 { Ok(record) } else { Err("few datagrams".into()) }
+    });
     let sent = || record.datagrams.iter().chain(record.connections.values());
-    assert!(record.datagrams.len() > 10 && record.connections.values().any(|bytes| bytes.len() > 1_000));
+    assert!(record.connections.values().any(|bytes| bytes.len() > 1_000));
     for text in ["visitor", "nobody may read", "shop-cluster", "host0", "host1", "EPKV"] {
         let shown = |bytes: &Vec<u8>| bytes.windows(text.len()).any(|window| window == text.as_bytes());
         assert!(!sent().any(shown), "{text:?} can be read on the way");
@@ -97,9 +100,9 @@ fn recorded_traffic_is_unreadable_and_resending_it_changes_nothing() {
 
     // Copies may take a moment to arrive.
     for key in &keys[2..] {
-        cluster.wait_value(key, 5, Duration::from_secs(5));
+        cluster.wait_value(key, 5);
     }
-    cluster.wait_value(&keys[1], 0, Duration::from_secs(5));
+    cluster.wait_value(&keys[1], 0);
 
     let unchanged = |cluster: &mut Cluster, when: &str| {
         let target = cluster.hosts[1].spec.port;
@@ -119,7 +122,7 @@ fn recorded_traffic_is_unreadable_and_resending_it_changes_nothing() {
     cluster.hosts.insert(1, Host::start(&spec));
     cluster.wait_ready();
     unchanged(&mut cluster, "to one that was started since");
-    let log = poll("it was noticed", Duration::from_secs(5), || match spec.stderr() {
+    let log = poll("it was noticed", PATIENCE, || match spec.stderr() {
         log if log.contains("connection from 127.0.0.1") => Ok(log),
         log => Err(log),
     });

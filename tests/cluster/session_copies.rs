@@ -1,9 +1,7 @@
 //! Every member stores sessions longer than `small_value_max`. If memory is short, only owner and replicas do.
 
-use std::time::Duration;
-
 use support::cluster::Cluster;
-use support::poll;
+use support::{PATIENCE, poll, size};
 
 const SESSIONS: usize = 40;
 
@@ -18,10 +16,10 @@ fn opened_in_isolation(mut cluster: Cluster) -> usize {
     for owner in 0..5 {
         let key = cluster.keys_owned_by(&format!("host{owner}"), "last", 1).remove(0);
         cluster.hosts[0].incr(&key, 1);
-        cluster.wait_value(&key, 1, Duration::from_secs(5));
+        cluster.wait_value(&key, 1);
     }
     cluster.hosts[..4].iter().for_each(|host| host.stop());
-    poll("the last host is alone", Duration::from_secs(15), || {
+    poll("the last host is alone", PATIENCE, || {
         let members = cluster.hosts[4].info().members;
         if members == 1 { Ok(()) } else { Err(format!("{members} members")) }
     });
@@ -39,11 +37,13 @@ fn an_isolated_member_opens_every_session() {
 
 #[test]
 fn only_replicas_keep_sessions_when_memory_is_half_full() {
-    let mut cluster = Cluster::new(5);
-    cluster.hosts[0].run("for ($i = 0; $i < 15000; $i++) { ephpm_kv_set(\"fill:$i\", str_repeat('x', 500)); }");
-    poll("every host has the values", Duration::from_secs(10), || {
+    let (mib, values) = size((4, 3_750), (16, 15_000));
+    let mut cluster = Cluster::with(5, |spec| _ = spec.ini.insert("memory".into(), format!("{mib}M")));
+    cluster.hosts[0]
+        .run(&format!("for ($i = 0; $i < {values}; $i++) ephpm_kv_set(\"fill:$i\", str_repeat('x', 500));"));
+    poll("every host has the values", PATIENCE, || {
         let used: Vec<u64> = cluster.hosts.iter_mut().map(|host| host.info().memory_used).collect();
-        if used.iter().all(|bytes| *bytes > 8 << 20) { Ok(()) } else { Err(format!("{used:?}")) }
+        if used.iter().all(|bytes| *bytes > (mib << 20) / 2) { Ok(()) } else { Err(format!("{used:?}")) }
     });
     let opened = opened_in_isolation(cluster);
     assert!((1..SESSIONS).contains(&opened), "{opened}");

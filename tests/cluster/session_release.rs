@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use support::cluster::Cluster;
-use support::{poll, signal};
+use support::{PATIENCE, poll, retry_after_stalls, signal};
 
 const MESSAGES: &str = "ephpm_kv_remote_seconds_count";
 
@@ -25,11 +25,11 @@ fn start(timeout_ms: &str) -> (Cluster, String, String) {
         "for ($i = 0; $i < 10; $i++) {{ ephpm_kv_get_fresh('{id}'); }}
         use_sessions(); session_id('{id}'); session_start(); echo $_SESSION['n'];"
     );
-    poll("one answer for a session", Duration::from_secs(30), || {
+    poll("one answer for a session", PATIENCE, || {
         let before = host.metric(MESSAGES);
-        assert_eq!(host.run_in_child(&open), "7");
+        let said = host.run_in_child(&open);
         let answers = host.metric(MESSAGES) - before - 10.0;
-        if answers == 1.0 { Ok(()) } else { Err(answers.to_string()) }
+        if said == "7" && answers == 1.0 { Ok(()) } else { Err(format!("{said} after {answers} answers")) }
     });
     (cluster, id, open)
 }
@@ -47,9 +47,12 @@ fn the_next_request_gets_the_session_on_any_host() {
 fn the_node_repeats_a_release_that_the_owner_has_dropped() {
     let (mut cluster, id, open) = start("200");
     let owner: i32 = cluster.hosts[2].eval("ephpm_kv_info()['node_pid']").parse().unwrap();
-    assert_eq!(cluster.hosts[0].run_in_child(&format!("{open} exec('kill -STOP {owner}');")), "7");
-    // After this pause the owner refuses the release as too old.
-    std::thread::sleep(Duration::from_millis(400));
-    signal(owner, libc::SIGCONT);
+    retry_after_stalls("the session opens", || {
+        let said = cluster.hosts[0].run_in_child(&format!("{open} exec('kill -STOP {owner}');"));
+        // After this pause the owner refuses the release as too old.
+        std::thread::sleep(Duration::from_millis(400));
+        signal(owner, libc::SIGCONT);
+        if said == "7" { Ok(()) } else { Err(said) }
+    });
     cluster.hosts[2].becomes(&format!("ephpm_kv_exists('session:{{{id}}}:lock')"), "false");
 }

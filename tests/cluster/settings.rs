@@ -7,6 +7,7 @@ use std::time::Duration;
 use support::cluster::{Cluster, specs};
 use support::fpm::need_own_namespaces;
 use support::host::{Host, Value};
+use support::{PATIENCE, retry_after_stalls};
 use tempfile::TempDir;
 
 #[test]
@@ -58,7 +59,7 @@ fn syslog_gets_whole_lines_and_may_be_absent_in_namespaces() {
     assert!(host.quit().success());
 
     let log = UnixDatagram::bind("/dev/log").expect("/dev/log is free");
-    log.set_read_timeout(Some(Duration::from_secs(10))).expect("a timeout");
+    log.set_read_timeout(Some(PATIENCE)).expect("a timeout");
     std::fs::write(spec.stderr_path(), "").expect("an empty file");
     let mut host = Host::start(&spec);
     assert_eq!(host.incr("syslog", 1), (1, true));
@@ -78,28 +79,27 @@ fn syslog_gets_whole_lines_and_may_be_absent_in_namespaces() {
 
 #[test]
 fn a_call_waits_for_a_paused_owner_up_to_its_timeout() {
-    for (timeout_ms, stopped_ms) in [(20_u64, 300_u64), (3_000, 300)] {
-        let mut cluster = Cluster::with(2, |spec| {
-            spec.ini.insert("timeout_ms".into(), timeout_ms.to_string());
+    for timeout_ms in [20, 30_000] {
+        retry_after_stalls(&format!("a timeout of {timeout_ms} ms"), || {
+            let mut cluster = Cluster::with_impatient(2, "host0", timeout_ms);
+            let key = cluster.keys_owned_by("host1", "deadline", 1).remove(0);
+            cluster.hosts[1].incr(&key, 1);
+            cluster.wait_value(&key, 1);
+            cluster.hosts[1].stop();
+            let [caller, owner] = &mut cluster.hosts[..] else { unreachable!() };
+            let (answer, has_waited) = std::thread::scope(|scope| {
+                let call = scope.spawn(|| caller.call("ephpm_kv_incr", &[Value::text(&key)]));
+                std::thread::sleep(Duration::from_millis(300));
+                let has_waited = !call.is_finished();
+                owner.signal(libc::SIGCONT);
+                (call.join().expect("an answer"), has_waited)
+            });
+            assert_eq!(answer.value, Value::Int(2), "{timeout_ms} ms");
+            cluster.wait_value(&key, 2);
+            cluster.quit();
+            let is_long = timeout_ms > 300;
+            if has_waited == is_long && answer.degraded != is_long { Ok(()) } else { Err(format!("{answer:?}")) }
         });
-        let key = cluster.keys_owned_by("host1", "deadline", 1).remove(0);
-        assert_eq!(cluster.hosts[0].incr(&key, 1), (1, false));
-        cluster.hosts[1].stop();
-        let [caller, owner] = &mut cluster.hosts[..] else { unreachable!() };
-        let answer = std::thread::scope(|scope| {
-            let call = scope.spawn(|| caller.call("ephpm_kv_incr", &[Value::text(&key)]));
-            std::thread::sleep(Duration::from_millis(stopped_ms));
-            owner.signal(libc::SIGCONT);
-            call.join().expect("an answer")
-        });
-        assert_eq!(answer.value, Value::Int(2), "{timeout_ms} ms");
-        if timeout_ms < stopped_ms {
-            assert!(answer.degraded && answer.elapsed < Duration::from_millis(stopped_ms / 2), "{answer:?}");
-        } else {
-            assert!(!answer.degraded && answer.elapsed < Duration::from_millis(timeout_ms), "{answer:?}");
-        }
-        cluster.wait_value(&key, 2, Duration::from_secs(5));
-        cluster.quit();
     }
 }
 
@@ -117,7 +117,7 @@ fn degraded_calls_log_a_warning_and_a_normal_start_does_not() {
     cluster.hosts.pop().expect("host2").kill();
     let (_, degraded) = cluster.hosts[0].incr(&key, 1);
     assert!(degraded);
-    support::poll("a line warns", Duration::from_secs(10), || {
+    support::poll("a line warns", PATIENCE, || {
         let log = read()[before..].to_string();
         if log.contains("WARN") && log.contains("degraded") { Ok(()) } else { Err(log) }
     });

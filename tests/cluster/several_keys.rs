@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use support::cluster::Cluster;
 use support::host::Host;
-use support::poll;
+use support::{PATIENCE, assert_in_time, poll};
 
 const SET: &str = "[ephpm_kv_mset($GLOBALS['values'], 600), ephpm_kv_degraded()]";
 const GET: &str =
@@ -21,11 +21,15 @@ fn prepare(cluster: &mut Cluster, keys: u32, bytes: u32) {
 
 /// Calls go through the node for a while after a change of owners, so this repeats `code` until it takes few messages.
 fn takes_messages(host: &mut Host, code: &str, most: f64) {
-    poll(&format!("{code} in 2 to {most} messages"), Duration::from_secs(30), || {
+    poll(&format!("{code} in 2 to {most} messages"), PATIENCE, || {
         let before = host.metric("ephpm_kv_remote_seconds_count");
         assert_eq!(host.eval(code), "[true,false]");
         let sent = host.metric("ephpm_kv_remote_seconds_count") - before;
-        if (2.0..=most).contains(&sent) { Ok(()) } else { Err(sent.to_string()) }
+        if (2.0..=most).contains(&sent) {
+            return Ok(());
+        }
+        std::thread::sleep(Duration::from_millis(300));
+        Err(sent.to_string())
     });
 }
 
@@ -54,7 +58,7 @@ fn large_values_that_a_host_reads_often_need_no_message() {
         takes_messages(&mut cluster.hosts[0], SET, 3.0);
         let host = &mut cluster.hosts[1];
         let first = host.metric("ephpm_kv_remote_seconds_count");
-        poll("reads without a message", Duration::from_secs(10), || {
+        poll("reads without a message", PATIENCE, || {
             let before = host.metric("ephpm_kv_remote_seconds_count");
             let read = host.eval(GET);
             if read == "[true,false]" && host.metric("ephpm_kv_remote_seconds_count") == before {
@@ -79,7 +83,7 @@ fn no_owner_waits_for_the_answer_of_another() {
         paused.stop();
         std::thread::scope(|scope| {
             let call = scope.spawn(|| caller.eval(SET));
-            poll("a value at the other owner", Duration::from_secs(5), || {
+            poll("a value at the other owner", PATIENCE, || {
                 Some(other.eval(&format!("ephpm_kv_strlen('{key}')"))).filter(|len| len != "30").map_or(Ok(()), Err)
             });
             assert!(!call.is_finished());
@@ -109,8 +113,7 @@ fn a_silent_owner_costs_no_timeout_for_each_key() {
     cluster.hosts[2].stop();
     let begun = Instant::now();
     assert_eq!(cluster.hosts[0].eval(GET), "[true,true]");
-    println!("mget beside a silent owner: {:?}", begun.elapsed());
-    assert!(begun.elapsed() < Duration::from_secs(5));
+    assert_in_time("mget beside a silent owner", begun.elapsed(), Duration::from_secs(5));
 }
 
 /// The keys of ePHPm's loop over `key:*`, with each page on the next of `hosts`.

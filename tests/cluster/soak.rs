@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use support::cluster::Cluster;
 use support::host::Usage;
 use support::load::Load;
-use support::{number, seed};
+use support::{PATIENCE, number, seed};
 
 const SAMPLE: Duration = Duration::from_secs(10);
 
@@ -75,7 +75,7 @@ fn memory_descriptors_and_threads_stay_flat() {
         }
     }
     for host in &mut cluster.hosts {
-        support::load::wait(host, Duration::from_secs(60));
+        support::load::wait(host, PATIENCE);
         // On a busy machine some calls miss their deadline, so degraded calls are only reported.
         let ops = |path: &str| format!("ephpm_kv_ops_total{{op=\"incr\",path=\"{path}\"}}");
         let [local, remote, degraded] = ["local", "remote", "degraded"].map(|path| host.metric(&ops(path)));

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use support::cluster::Cluster;
 use support::host::Host;
-use support::number;
+use support::{PATIENCE, number};
 
 /// Statistics of remote calls, measured in PHP.
 struct Calls {
@@ -31,13 +31,14 @@ impl std::fmt::Display for Calls {
 
 /// Counts for a second on keys that others own.
 fn calls(host: &mut Host, keys: &[String]) -> Calls {
+    let pause_us = support::size(5_000, 200);
     let code = format!(
         r#"$keys = {keys:?}; $took = []; $degraded = 0; $end = hrtime(true) + 1_000_000_000;
-        while (($begin = hrtime(true)) < $end) {{
+        while (($begin = hrtime(true)) < $end || !$took) {{
             ephpm_kv_incr($keys[count($took) % count($keys)]);
             $took[] = hrtime(true) - $begin;
             $degraded += (int)ephpm_kv_degraded();
-            usleep(200);
+            usleep({pause_us});
         }}
         sort($took);
         $at = fn($part) => intdiv($took[(int)(count($took) * $part)], 1000);
@@ -155,11 +156,11 @@ fn unauthenticated_traffic_degrades_no_call_and_uses_bounded_memory() {
         bytes >> 20
     );
     for (what, calls) in &told {
-        assert!(calls.count > 0 && calls.degraded == 0, "{what}: {calls}");
+        assert!(calls.degraded == 0, "{what}: {calls}");
     }
     assert!(after < before + 32 * 1_024, "{before} KiB before, {after} KiB after");
     assert_eq!(cluster.hosts[0].info().members, 3);
-    support::poll("the node counts the flood", Duration::from_secs(10), || {
+    support::poll("the node counts the flood", PATIENCE, || {
         let refused = cluster.hosts[1].metric("ephpm_kv_refused_total{plane=\"gossip\"}");
         if refused > 0.0 { Ok(()) } else { Err("it has refused no datagram".to_owned()) }
     });

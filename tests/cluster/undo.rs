@@ -1,21 +1,15 @@
 //! A `setnx`, `cas` or `append` that answered `false` leaves nothing behind.
 
-use std::time::Duration;
-
 use support::cluster::Cluster;
-use support::poll;
+use support::{PATIENCE, poll};
 
 #[test]
 fn a_conditional_write_applied_after_its_timeout_is_undone() {
     // Only the caller has a short timeout, so the owner still accepts the late call.
-    let mut cluster = Cluster::with(3, |spec| {
-        if spec.name == "host0" {
-            spec.ini.extend(["timeout_ms", "conditional_timeout_ms"].map(|name| (name.into(), "100".into())));
-        }
-    });
+    let mut cluster = Cluster::with_impatient(3, "host0", 100);
     let keys = cluster.keys_owned_by("host1", "late", 4);
     let cases = [
-        ("ephpm_kv_setnx($k, '1', 60)", "null"),
+        ("ephpm_kv_setnx($k, '1', 600)", "null"),
         ("ephpm_kv_cas($k, 'old', 'new')", "'old'"),
         ("ephpm_kv_cas($k, 'old', null)", "'old'"),
         ("ephpm_kv_append($k, 'er') || ephpm_kv_append($k, 'st')", "'old'"),
@@ -28,11 +22,11 @@ fn a_conditional_write_applied_after_its_timeout_is_undone() {
         assert!(said.ends_with("false"), "{said}");
         // This follows the late call on its connection.
         let answered = format!("ephpm_kv_cas('{key}', 'never', 'x'); var_export(ephpm_kv_degraded());");
-        poll("the owner answers", Duration::from_secs(5), || {
+        poll("the owner answers", PATIENCE, || {
             Some(cluster.hosts[0].run(&answered)).filter(|said| said != "false").map_or(Ok(()), Err)
         });
         let look = format!("var_export(ephpm_kv_get('{key}') === {before} && ephpm_kv_ttl('{key}') !== -1);");
-        poll(call, Duration::from_secs(2), || {
+        poll(call, PATIENCE, || {
             let said: Vec<String> = cluster.hosts.iter_mut().map(|host| host.run(&look)).collect();
             if said == ["true"; 3] { Ok(()) } else { Err(format!("{said:?}")) }
         });

@@ -1,9 +1,10 @@
 //! In unwitnessed slots every call still works, and a script sees the flag of those that may repeat a lost write.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use kv_net::wire::message::{Request, Response, SlotRange};
 use kv_store::segment::unwitnessed::REMEMBERED_MS;
+use support::PATIENCE;
 use support::cluster::Cluster;
 
 use crate::many_workers::connect;
@@ -39,7 +40,7 @@ fn a_script_sees_the_flag_on_every_route() {
     let host = &mut cluster.hosts[0];
     let all =
         Request::Unwitnessed { slots: vec![SlotRange { first: 0, count: 16_384 }], left_ms: REMEMBERED_MS as u32 };
-    assert_eq!(connect(&host.spec).unwrap().call(&all, Instant::now() + Duration::from_secs(20)), Ok(Response::Done));
+    assert_eq!(connect(&host.spec).unwrap().call(&all, Instant::now() + PATIENCE), Ok(Response::Done));
     let cases = FLAGGED.map(|code| (code, "unwitnessed")).into_iter().chain(UNFLAGGED.map(|code| (code, "")));
     for (case, (code, reason)) in cases.enumerate() {
         for owner in ["host0", "host1"] {

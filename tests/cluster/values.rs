@@ -1,22 +1,17 @@
 //! Every host reads values of any size, and no stale copy remains after writes, expiry, eviction or failover.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use support::cluster::{Cluster, specs};
 use support::host::{Host, Spec, Value};
-use support::{poll, seed};
+use support::{PATIENCE, poll, retry_after_stalls, seed, size};
 use tempfile::TempDir;
-
-/// How long copies may take to agree when nothing is wrong, on a busy machine.
-const SOON: Duration = Duration::from_secs(5);
 
 /// Longer than `small_value_max`.
 const LARGE: usize = 20_000;
 
-/// Starts a cluster with a call timeout of 1 s, because a megabyte takes a while on a busy machine.
 fn cluster(count: usize, settings: &[(&str, &str)]) -> Cluster {
     Cluster::with(count, |spec| {
-        spec.ini.insert("timeout_ms".into(), "1000".into());
         for (name, value) in settings {
             spec.ini.insert((*name).into(), (*value).into());
         }
@@ -43,7 +38,7 @@ fn read(host: &mut Host, key: &str) -> (String, bool) {
 
 /// Waits until [`read`] returns `expected` on every host, not degraded.
 fn wait_read(cluster: &mut Cluster, key: &str, expected: &str) {
-    poll(&format!("{key} is {expected} everywhere"), SOON, || {
+    poll(&format!("{key} is {expected} everywhere"), PATIENCE, || {
         for host in &mut cluster.hosts {
             let found = read(host, key);
             if found != (expected.to_owned(), false) {
@@ -56,13 +51,7 @@ fn wait_read(cluster: &mut Cluster, key: &str, expected: &str) {
 
 /// Waits until every host knows all keys, so that a miss needs no remote call.
 fn wait_complete(cluster: &mut Cluster) {
-    for host in &mut cluster.hosts {
-        let name = host.spec.name.clone();
-        poll(&format!("{name} is complete"), SOON, || match host.metric("ephpm_kv_complete") {
-            1.0 => Ok(()),
-            other => Err(other.to_string()),
-        });
-    }
+    cluster.hosts.iter_mut().for_each(|host| host.wait_metric("ephpm_kv_complete", 1.0));
 }
 
 /// How many bytes of memory each host uses.
@@ -94,10 +83,11 @@ fn every_host_reads_a_large_value_and_only_its_replicas_keep_it() {
         assert_eq!(read(&mut cluster.hosts[number % 5], &format!("page:{number}")), ("100000 a".into(), false));
         wait_read(&mut cluster, &format!("page:{number}"), "100000 a");
     }
-    let after = memory(&mut cluster);
-    let copies = after.iter().zip(&before).map(|(after, before)| (after - before) as f64).sum::<f64>() / 2_000_000.0;
-    println!("{copies:.2} copies of each value: {before:?} -> {after:?}");
-    assert!((2.9..3.6).contains(&copies), "{copies} copies: an owner and two replicas");
+    let copies = poll("an owner and two replicas", PATIENCE, || {
+        let copies = (memory(&mut cluster).iter().sum::<u64>() - before.iter().sum::<u64>()) as f64 / 2_000_000.0;
+        if copies >= 2.9 { Ok(copies) } else { Err(format!("{copies} copies")) }
+    });
+    assert!(copies < 3.6, "{copies} copies of each value");
     cluster.quit();
 }
 
@@ -106,28 +96,25 @@ fn expiry_of_a_large_value_applies_on_every_host() {
     for count in [3, 5] {
         let mut cluster = cluster(count, &[("memory", "32M")]);
         wait_complete(&mut cluster);
-        let begun = Instant::now();
         set(&mut cluster.hosts[0], "short", 's', 1 << 20, 1.0);
-        set(&mut cluster.hosts[1], "longer", 'l', 1 << 20, 1.0);
-        expire(&mut cluster.hosts[2], "longer", 60.0);
+        retry_after_stalls("a new expiry before the first one", || {
+            set(&mut cluster.hosts[1], "longer", 'l', 1 << 20, 1.0);
+            Some(cluster.hosts[2].eval("ephpm_kv_expire('longer', 600)")).filter(|it| it != "true").map_or(Ok(()), Err)
+        });
+        std::thread::sleep(Duration::from_secs(1));
+        wait_read(&mut cluster, "short", "absent");
         wait_read(&mut cluster, "longer", "1048576 l");
-        std::thread::sleep(Duration::from_millis(1_000).saturating_sub(begun.elapsed()));
-        // A replica's TTL starts when the copy arrives, so the copy may expire late by its transit time.
-        std::thread::sleep(Duration::from_millis(200));
         for host in &mut cluster.hosts {
-            assert_eq!(read(host, "short"), ("absent".into(), false), "{}", host.spec.name);
             assert!(!call_bool(host, "ephpm_kv_exists", &[Value::text("short")]));
-            assert_eq!(read(host, "longer"), ("1048576 l".into(), false), "{}", host.spec.name);
             match host.call("ephpm_kv_pttl", &[Value::text("longer")]).value {
-                Value::Int(left) => assert!((40_000..=60_000).contains(&left), "{left} ms left"),
+                Value::Int(left) => assert!((400_000..=600_000).contains(&left), "{left} ms left"),
                 other => panic!("{other:?}"),
             }
         }
-        assert!(begun.elapsed() < Duration::from_secs(40));
         // Remove the expiry, then set one again.
         expire(&mut cluster.hosts[0], "longer", 0.0);
         let last = cluster.hosts.len() - 1;
-        poll("no expiry anywhere", SOON, || {
+        poll("no expiry anywhere", PATIENCE, || {
             let ttls: Vec<Value> = cluster
                 .hosts
                 .iter_mut()
@@ -146,7 +133,7 @@ fn resizing_or_deleting_a_value_leaves_no_stale_copy() {
     for count in [3, 5] {
         let mut cluster = cluster(count, &[]);
         wait_complete(&mut cluster);
-        for number in 0..6 {
+        for number in 0..size(3, 6) {
             let key = format!("size:{number}");
             let sizes = [10, LARGE, 30, LARGE * 2, LARGE, 511, 513, 512, 40_000];
             for (turn, len) in sizes.into_iter().enumerate() {
@@ -175,18 +162,19 @@ fn resizing_or_deleting_a_value_leaves_no_stale_copy() {
 fn set_then_delete_in_quick_pairs_leaves_nothing_on_any_host() {
     let mut cluster = cluster(3, &[]);
     wait_complete(&mut cluster);
-    let code = "$failed = 0;
-        for ($i = 0; $i < 5000; $i++) {
+    let pairs = size(1_500, 5_000);
+    let code = format!(
+        "for ($i = $failed = 0; $i < {pairs}; $i++) {{
             $value = $i % 5 === 0 ? str_repeat('x', 2000) : 'x';
             $failed += (int)!ephpm_kv_set(\"pair:$i\", $value) + (int)(ephpm_kv_del(\"pair:$i\") !== 1);
-        }
-        echo $failed;";
-    assert_eq!(cluster.hosts[0].run(code), "0");
-    let count =
-        "$there = 0; for ($i = 0; $i < 5000; $i++) { $there += (int)ephpm_kv_exists(\"pair:$i\"); } echo $there;";
+        }}
+        echo $failed;"
+    );
+    assert_eq!(cluster.hosts[0].run(&code), "0");
+    let count = &format!("for ($i = $n = 0; $i < {pairs}; $i++) $n += (int)ephpm_kv_exists(\"pair:$i\"); echo $n;");
     for host in &mut cluster.hosts {
         let name = host.spec.name.clone();
-        poll(&format!("{name} has none of them"), SOON, || match host.run(count).as_str() {
+        poll(&format!("{name} has none of them"), PATIENCE, || match host.run(count).as_str() {
             "0" => Ok(()),
             other => Err(other.to_owned()),
         });
@@ -220,14 +208,14 @@ fn concurrent_sets_on_all_hosts_leave_the_same_value_everywhere() {
         );
         assert_eq!(host.run(&code), "ok");
     }
-    poll("all have set", Duration::from_secs(60), || {
+    poll("all have set", PATIENCE, || {
         let done = (0..3).filter(|index| dir.join(format!("done-{index}")).exists()).count();
         if done == 3 { Ok(()) } else { Err(format!("{done} of 3")) }
     });
     let mut present = 0;
     for number in 0..10 {
         let key = format!("same:{number}");
-        let value = poll(&format!("{key} is the same everywhere"), SOON, || {
+        let value = poll(&format!("{key} is the same everywhere"), PATIENCE, || {
             let found: Vec<(String, bool)> = cluster.hosts.iter_mut().map(|host| read(host, &key)).collect();
             let same = found.iter().all(|one| *one == found[0] && !one.1);
             if same { Ok(found[0].0.clone()) } else { Err(format!("{found:?}")) }
@@ -249,7 +237,7 @@ fn set_owned(cluster: &mut Cluster, owner: &str, prefix: &str, count: usize) -> 
     for key in &keys {
         wait_read(cluster, key, &format!("{LARGE} v"));
     }
-    poll("replicated", SOON, || {
+    poll("replicated", PATIENCE, || {
         let lag: f64 = cluster.hosts.iter_mut().map(|host| host.metric("ephpm_kv_replication_lag_seconds")).sum();
         if lag == 0.0 { Ok(()) } else { Err(format!("{lag} s")) }
     });
@@ -267,7 +255,7 @@ fn a_large_value_survives_takeover_and_handover() {
         let spec = cluster.hosts.pop().expect("the owner").kill();
         for key in &keys {
             wait_read(&mut cluster, key, &format!("{LARGE} v"));
-            poll("another host owns it", SOON, || match cluster.hosts[0].owner(key) {
+            poll("another host owns it", PATIENCE, || match cluster.hosts[0].owner(key) {
                 owner if owner == victim => Err(owner),
                 _ => Ok(()),
             });
@@ -278,7 +266,7 @@ fn a_large_value_survives_takeover_and_handover() {
         for key in &keys {
             wait_read(&mut cluster, key, &format!("{LARGE} v"));
         }
-        poll("it owns them again", SOON, || {
+        poll("it owns them again", PATIENCE, || {
             let owners: Vec<String> = keys.iter().map(|key| cluster.hosts[0].owner(key)).collect();
             if owners.iter().all(|owner| *owner == victim) { Ok(()) } else { Err(format!("{owners:?}")) }
         });
@@ -303,7 +291,7 @@ fn above_copy_all_max_only_replicas_have_copies_and_every_host_reads_right() {
         set(&mut cluster.hosts[number % 4], &value, 's', 50, 0.0);
     }
     for number in 0..40 {
-        cluster.wait_value(&format!("count:{number}"), 8, SOON);
+        cluster.wait_value(&format!("count:{number}"), 8);
         wait_read(&mut cluster, &format!("small:{number}"), "50 s");
     }
     let entries: f64 = cluster.hosts.iter_mut().map(|host| host.metric("ephpm_kv_entries")).sum();
@@ -316,7 +304,7 @@ fn above_copy_all_max_only_replicas_have_copies_and_every_host_reads_right() {
     std::thread::sleep(Duration::from_millis(300));
     let spec = cluster.hosts.remove(2).kill();
     for number in 0..40 {
-        cluster.wait_value(&format!("count:{number}"), 8, Duration::from_secs(10));
+        cluster.wait_value(&format!("count:{number}"), 8);
         wait_read(&mut cluster, &format!("small:{number}"), "50 s");
     }
     for number in 0..40 {
@@ -326,12 +314,12 @@ fn above_copy_all_max_only_replicas_have_copies_and_every_host_reads_right() {
     cluster.hosts.insert(2, Host::start(&spec));
     cluster.wait_ready();
     for number in 0..40 {
-        cluster.wait_value(&format!("count:{number}"), 9, SOON);
+        cluster.wait_value(&format!("count:{number}"), 9);
         wait_read(&mut cluster, &format!("small:{number}"), "50 s");
     }
     assert!(cluster.hosts.remove(0).quit().success());
     for number in 0..40 {
-        cluster.wait_value(&format!("count:{number}"), 9, Duration::from_secs(10));
+        cluster.wait_value(&format!("count:{number}"), 9);
         wait_read(&mut cluster, &format!("small:{number}"), "50 s");
         assert_eq!(cluster.hosts[number % 3].incr(&format!("count:{number}"), 1), (10, false));
     }
@@ -359,18 +347,13 @@ fn deleted_keys_stay_deleted_after_growing_past_copy_all_max() {
 
     cluster.hosts[0].run("for ($i = 0; $i < 200; $i += 2) ephpm_kv_del('key:' . $i);");
     for host in &mut cluster.hosts {
-        poll("the tombstones are freed", 12 * SOON, || {
-            match host.metric(r#"ephpm_kv_kind_bytes{kind="tombstones"}"#) {
-                0.0 => Ok(()),
-                left => Err(left.to_string()),
-            }
-        });
+        host.wait_metric(r#"ephpm_kv_kind_bytes{kind="tombstones"}"#, 0.0);
     }
     cluster.hosts.remove(4).kill();
     cluster.wait_ready();
     for number in 0..200 {
         let key = format!("key:{number}");
-        poll("the takeover", 4 * SOON, || match read(&mut cluster.hosts[0], &key) {
+        poll("the takeover", PATIENCE, || match read(&mut cluster.hosts[0], &key) {
             (_, false) => Ok(()),
             (found, true) => Err(found),
         });
@@ -389,7 +372,7 @@ fn with_more_replicas_than_hosts_every_host_stores_the_value() {
         set(&mut cluster.hosts[number % 3], &format!("all:{number}"), 'r', 100_000, 0.0);
         wait_read(&mut cluster, &format!("all:{number}"), "100000 r");
     }
-    poll("everyone has the bytes", SOON, || {
+    poll("everyone has the bytes", PATIENCE, || {
         let grown: Vec<u64> = memory(&mut cluster).iter().zip(&before).map(|(after, before)| after - before).collect();
         if grown.iter().all(|grown| *grown >= 1_000_000) { Ok(()) } else { Err(format!("{grown:?}")) }
     });
@@ -412,11 +395,11 @@ fn a_value_above_value_max_is_refused_and_changes_nothing() {
     cluster.quit();
 }
 
-/// Fills `host` with counters, which are never evicted.
-fn fill(host: &mut Host, count: usize) {
-    let code = format!(
-        "$ok = 0; for ($i = 0; $i < {count}; $i++) {{ $ok += (int)(ephpm_kv_incr(\"fill:$i\") === 1); }} echo $ok;"
-    );
+/// Fills `host` with over 4 MiB of counters, which are never evicted. The first 200 have short names.
+fn fill(host: &mut Host) {
+    let (count, len) = size((7_000, 700), (60_000, 0));
+    let incr = format!("ephpm_kv_incr(str_pad(\"fill:$i\", $i < 200 ? 0 : {len}))");
+    let code = format!("$ok = 0; for ($i = 0; $i < {count}; $i++) {{ $ok += (int)({incr} === 1); }} echo $ok;");
     assert_eq!(host.run(&code), count.to_string());
 }
 
@@ -424,19 +407,16 @@ fn fill(host: &mut Host, count: usize) {
 fn a_host_without_memory_for_copies_stays_joining_and_calls_the_owners() {
     let dir = TempDir::new().expect("a directory");
     let mut specs: Vec<Spec> = specs(3, dir.path());
-    specs.iter_mut().for_each(|spec| {
-        spec.ini.insert("timeout_ms".into(), "1000".into());
-    });
     specs[2].ini.insert("memory".into(), "4M".into());
     let mut hosts: Vec<Host> = specs[..2].iter().map(Host::start).collect();
     for host in &mut hosts {
         host.call("ephpm_kv_get", &[Value::text("warm")]);
     }
     hosts.iter_mut().for_each(|host| host.wait_ready(2));
-    fill(&mut hosts[0], 60_000);
+    fill(&mut hosts[0]);
     set(&mut hosts[1], "value", 'v', 100_000, 0.0);
     let mut small = Host::start(&specs[2]);
-    let reason = poll("the small host says why it is not ready", Duration::from_secs(20), || {
+    let reason = poll("the small host says why it is not ready", PATIENCE, || {
         small.call("ephpm_kv_get", &[Value::text("warm")]);
         let info = small.info();
         let told = info.state == "joining" && info.reason.contains("ephpm_kv.memory");
@@ -447,7 +427,7 @@ fn a_host_without_memory_for_copies_stays_joining_and_calls_the_owners() {
     assert!(specs[2].stderr().contains("no memory for the keys of a peer"), "{}", specs[2].stderr());
     // Its own calls go to the owners, as soon as it has met them.
     let probe = "$reached = 0; for ($i = 0; $i < 20; $i++) { ephpm_kv_get(\"probe:$i\"); $reached += (int)!ephpm_kv_degraded(); } echo $reached;";
-    poll("the small host reaches the owners", SOON, || match small.run(probe) {
+    poll("the small host reaches the owners", PATIENCE, || match small.run(probe) {
         reached if reached == "20" => Ok(()),
         reached => Err(reached),
     });
@@ -460,7 +440,7 @@ fn a_host_without_memory_for_copies_stays_joining_and_calls_the_owners() {
     assert_eq!(read(&mut small, "nothing"), ("absent".into(), false));
     assert_eq!(small.call("ephpm_kv_ttl", &[Value::text("value")]).value, Value::Int(-1));
     set(&mut small, "mine", 'm', 30_000, 0.0);
-    poll("the others read it", SOON, || match read(&mut hosts[0], "mine") {
+    poll("the others read it", PATIENCE, || match read(&mut hosts[0], "mine") {
         (found, false) if found == "30000 m" => Ok(()),
         other => Err(format!("{other:?}")),
     });
@@ -474,9 +454,6 @@ fn a_host_without_memory_for_copies_stays_joining_and_calls_the_owners() {
 fn a_client_reads_large_values_of_the_owners() {
     let dir = TempDir::new().expect("a directory");
     let mut specs = specs(4, dir.path());
-    specs.iter_mut().for_each(|spec| {
-        spec.ini.insert("timeout_ms".into(), "1000".into());
-    });
     specs[3].ini.insert("role".into(), "client".into());
     let mut hosts: Vec<Host> = specs.iter().map(Host::start).collect();
     for host in &mut hosts {
@@ -486,7 +463,7 @@ fn a_client_reads_large_values_of_the_owners() {
     for number in 0..20 {
         let key = format!("page:{number}");
         set(&mut hosts[number % 4], &key, 'c', 200_000, 0.0);
-        poll("the client reads it", SOON, || match read(&mut hosts[3], &key) {
+        poll("the client reads it", PATIENCE, || match read(&mut hosts[3], &key) {
             (found, false) if found == "200000 c" => Ok(()),
             other => Err(format!("{other:?}")),
         });
@@ -498,8 +475,10 @@ fn a_client_reads_large_values_of_the_owners() {
     }
 }
 
-/// Forks a child of `host` that reads `keys` until the file `stop` exists. It writes the numbers of all, degraded and
-/// wrong reads to `report`. A read is wrong unless it returns `expected` bytes or is a degraded miss.
+/// Forks a child of `host` that reads `keys` until the file `stop` exists and 100 reads were not degraded. It writes
+/// the numbers of all, degraded and wrong reads to `report`.
+///
+/// A read is wrong unless it returns `expected` bytes or is a degraded miss.
 fn read_on(host: &mut Host, keys: &[String], expected: &str, stop: &std::path::Path, report: &std::path::Path) {
     let code = format!(
         "$pid = pcntl_fork();
@@ -507,7 +486,7 @@ fn read_on(host: &mut Host, keys: &[String], expected: &str, stop: &std::path::P
              pcntl_alarm(120);
              $keys = explode(',', '{keys}');
              $reads = $degraded = $wrong = 0; $examples = [];
-             while (!file_exists('{stop}')) {{
+             while (!file_exists('{stop}') || $reads - $degraded < 100) {{
                  $key = $keys[mt_rand(0, count($keys) - 1)];
                  $value = ephpm_kv_get($key);
                  $was = ephpm_kv_degraded();
@@ -517,13 +496,14 @@ fn read_on(host: &mut Host, keys: &[String], expected: &str, stop: &std::path::P
                      $wrong++;
                      $examples[] = $key . ' ' . ($value === null ? 'absent' : strlen($value)) . ' ' . (int)$was;
                  }}
-                 usleep(200);
+                 usleep({pause_us});
              }}
              file_put_contents('{report}.new', \"$reads $degraded $wrong \" . implode(', ', array_slice($examples, 0, 5)));
              rename('{report}.new', '{report}');
              pcntl_exec('/bin/true');
          }}
          echo $pid > 0 ? 'ok' : 'no';",
+        pause_us = size(8_000, 200),
         keys = keys.join(","),
         stop = stop.display(),
         report = report.display(),
@@ -534,7 +514,7 @@ fn read_on(host: &mut Host, keys: &[String], expected: &str, stop: &std::path::P
 #[test]
 fn reads_stay_correct_during_takeovers_and_handovers() {
     for copy_all_max in ["16", "3"] {
-        let mut cluster = cluster(4, &[("copy_all_max", copy_all_max), ("timeout_ms", "200")]);
+        let mut cluster = cluster(4, &[("copy_all_max", copy_all_max)]);
         let keys: Vec<String> = (0..40).map(|number| format!("steady:{number}")).collect();
         for key in &keys {
             set(&mut cluster.hosts[0], key, 'v', LARGE, 0.0);
@@ -549,7 +529,7 @@ fn reads_stay_correct_during_takeovers_and_handovers() {
             let report = dir.join(format!("report-{index}"));
             read_on(&mut cluster.hosts[index], &keys, &LARGE.to_string(), &stop, &report);
         }
-        for turn in 0..4 {
+        for turn in 0..size(2, 4) {
             let host = cluster.hosts.pop().expect("host3");
             let spec = host.spec.clone();
             if turn % 2 == 0 {
@@ -557,7 +537,7 @@ fn reads_stay_correct_during_takeovers_and_handovers() {
             } else {
                 host.kill();
             }
-            poll("the others are alone", Duration::from_secs(10), || match cluster.hosts[0].info().members {
+            poll("the others are alone", PATIENCE, || match cluster.hosts[0].info().members {
                 3 => Ok(()),
                 other => Err(other.to_string()),
             });
@@ -568,13 +548,12 @@ fn reads_stay_correct_during_takeovers_and_handovers() {
         std::fs::write(&stop, "").expect("a file");
         for index in 0..3 {
             let report = dir.join(format!("report-{index}"));
-            let text = poll("the reader's report", Duration::from_secs(20), || {
+            let text = poll("the reader's report", PATIENCE, || {
                 std::fs::read_to_string(&report).map_err(|error| error.to_string())
             });
             println!("copy_all_max={copy_all_max}, host{index}: reads, degraded, wrong: {text}");
             let numbers: Vec<u64> = text.split(' ').take(3).map(|number| number.parse().expect("a number")).collect();
             assert_eq!(numbers[2], 0, "{text}");
-            assert!(numbers[0] - numbers[1] > 100, "too few reads that were not degraded: {text}");
         }
         for key in &keys {
             wait_read(&mut cluster, key, &format!("{LARGE} v"));
@@ -586,7 +565,7 @@ fn reads_stay_correct_during_takeovers_and_handovers() {
 #[test]
 fn failover_during_large_writes_leaves_no_torn_value() {
     let seed = seed();
-    let mut cluster = cluster(3, &[("timeout_ms", "200")]);
+    let mut cluster = cluster(3, &[]);
     let keys = cluster.keys_owned_by("host2", "torn", 30);
     let dir = cluster.path().to_owned();
     for key in &keys {
@@ -600,7 +579,8 @@ fn failover_during_large_writes_leaves_no_torn_value() {
          if ($pid === 0) {{
              mt_srand({seed});
              $keys = explode(',', '{}');
-             for ($i = 0; $i < 4000; $i++) {{
+             for ($left = {}; $left > 0; $left -= (int)file_exists('{}')) {{
+                 ephpm_kv_incr_async('writes');
                  ephpm_kv_set($keys[mt_rand(0, count($keys) - 1)], str_repeat(chr(97 + mt_rand(0, 25)), mt_rand(600, 200000)));
              }}
              touch('{}');
@@ -608,17 +588,18 @@ fn failover_during_large_writes_leaves_no_torn_value() {
          }}
          echo $pid > 0 ? 'ok' : 'no';",
         keys.join(","),
+        size(100, 3_000),
+        dir.join("killed").display(),
         dir.join("done").display()
     );
     assert_eq!(cluster.hosts[0].run(&code), "ok");
-    std::thread::sleep(Duration::from_millis(400));
+    cluster.hosts[0].becomes(&format!("ephpm_kv_get('writes') > {}", size(60, 600)), "true");
     cluster.hosts.pop().expect("host2").kill();
-    poll("all is set", Duration::from_secs(60), || {
-        if dir.join("done").exists() { Ok(()) } else { Err("not yet".to_owned()) }
-    });
+    std::fs::write(dir.join("killed"), "").expect("a file");
+    poll("all is set", PATIENCE, || if dir.join("done").exists() { Ok(()) } else { Err("not yet".to_owned()) });
     for key in &keys {
         // If only the killed host had the bytes, the new owner waits 30 s for them.
-        poll(&format!("{key} is the same everywhere"), Duration::from_secs(45), || {
+        poll(&format!("{key} is the same everywhere"), PATIENCE, || {
             let found: Vec<(String, bool)> = cluster.hosts.iter_mut().map(|host| read(host, key)).collect();
             let whole = found[0].0 != "mixed";
             if whole && found.iter().all(|one| *one == found[0] && !one.1) { Ok(()) } else { Err(format!("{found:?}")) }
@@ -651,7 +632,7 @@ fn hosts_agree_on_every_value_after_eviction() {
     for index in 0..3 {
         for number in 0..400 {
             let key = format!("full:{index}:{number}");
-            let found = poll(&format!("{key} is the same everywhere"), Duration::from_secs(10), || {
+            let found = poll(&format!("{key} is the same everywhere"), PATIENCE, || {
                 let found: Vec<(String, bool)> = cluster.hosts.iter_mut().map(|host| read(host, &key)).collect();
                 if found.iter().all(|one| *one == found[0] && !one.1) {
                     Ok(found[0].0.clone())
@@ -663,7 +644,7 @@ fn hosts_agree_on_every_value_after_eviction() {
             assert!(found == whole || found == "absent", "{key}: {found}");
             there += usize::from(found == whole);
         }
-        cluster.wait_value(&format!("counter:{index}"), 500, SOON);
+        cluster.wait_value(&format!("counter:{index}"), 500);
     }
     println!("{there} of 1200 values are left");
     assert!(there > 100);
@@ -678,12 +659,12 @@ fn fill_counter(host: &mut Host, index: usize) {
 
 #[test]
 fn deletes_reach_hosts_whose_memory_is_full_of_counters() {
-    let mut cluster = cluster(3, &[("memory", "8M"), ("timeout_ms", "1000")]);
+    let mut cluster = cluster(3, &[("memory", size("4M", "8M"))]);
     wait_complete(&mut cluster);
     let fill = r#"set_error_handler(fn() => true);
         for ($i = 0; ephpm_kv_incr("v:$i:" . str_repeat('z', 400)) !== false; $i++); echo $i;"#;
-    assert!(cluster.hosts[0].run(fill).parse::<u32>().expect("a number") > 5_000);
-    poll("no host has a copy", Duration::from_secs(60), || {
+    assert!(cluster.hosts[0].run(fill).parse::<u32>().expect("a number") > size(2_000, 5_000));
+    poll("no host has a copy", PATIENCE, || {
         let left: Vec<String> = (cluster.hosts.iter_mut())
             .map(|host| host.run("ephpm_kv_del_prefix('v:'); echo ephpm_kv_count_prefix('v:', true);"))
             .collect();

@@ -1,15 +1,12 @@
 //! Three of seven hosts die together: an owner, the partner that it has without zones, and a third.
 
-use std::time::Duration;
-
 use kv_store::placement;
 use kv_store::zone::Zone;
 use support::cluster::Cluster;
 use support::host::{Host, Value};
-use support::poll;
+use support::{PATIENCE, poll};
 
 const HOSTS: [&str; 7] = ["host0", "host1", "host2", "host3", "host4", "host5", "host6"];
-const LIMIT: Duration = Duration::from_secs(30);
 
 /// The fixed witnesses of a slot without zones.
 fn witnesses(slot: u16) -> [&'static str; 2] {
@@ -44,7 +41,7 @@ fn await_owners(cluster: &mut Cluster) {
         "$info = ephpm_kv_info(); $slots = array_filter(array_column($info['members'], 'owner_slots', 'node_id'));
         ksort($slots); echo $info['reason'], '[', implode(', ', $slots), ']';";
     for host in &mut cluster.hosts {
-        poll("every slot has its owner", LIMIT, || {
+        poll("every slot has its owner", PATIENCE, || {
             Some(host.run(code)).filter(|it| *it != expected).map_or(Ok(()), Err)
         });
     }
@@ -84,7 +81,7 @@ fn the_death_of_all_witnesses_flags_new_locks_and_counters_of_their_slots() {
     let tag = |dead| tags(|slot| deaths(slot) == dead).next().expect("a tag");
     let unwitnessed = tag([true, true]);
     assert_eq!(cluster.hosts[0].incr(&unwitnessed, 7), (7, false));
-    cluster.wait_value(&unwitnessed, 7, LIMIT);
+    cluster.wait_value(&unwitnessed, 7);
 
     kill_victims(&mut cluster);
     assert_new_keys(&mut cluster, &unwitnessed, "unwitnessed");
@@ -118,16 +115,13 @@ fn the_death_of_one_of_three_zones_flags_nothing_and_loses_no_large_value() {
         assert_eq!(writer.call("ephpm_kv_set", &[Value::text(tag), large(tag)]).value, Value::Bool(true));
     }
     for host in &mut cluster.hosts {
-        poll("the writes have arrived", LIMIT, || {
-            let entries = host.metric("ephpm_kv_entries") as usize;
-            if entries == tags.len() { Ok(()) } else { Err(entries.to_string()) }
-        });
+        host.wait_metric("ephpm_kv_entries", tags.len() as f64);
     }
 
     kill_victims(&mut cluster);
     for tag in &tags {
         for host in &mut cluster.hosts {
-            poll(&format!("{tag} on {}", host.spec.name), LIMIT, || {
+            poll(&format!("{tag} on {}", host.spec.name), PATIENCE, || {
                 let answer = host.call("ephpm_kv_get", &[Value::text(tag)]);
                 assert!(answer.degraded || answer.value == large(tag), "{tag} is lost");
                 if answer.degraded { Err(host.run("echo ephpm_kv_degraded_reason();")) } else { Ok(()) }

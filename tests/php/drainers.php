@@ -28,9 +28,9 @@ function database(string $directory): PDO
 }
 
 /** Counts until the file `stop` appears, and then writes its tally. New pages keep appearing, so both sides of a cut begin some. */
-function count_views(string $directory): void
+function count_views(string $directory, int $slowdown): void
 {
-    for ($tally = []; !file_exists("$directory/stop"); usleep(1000)) {
+    for ($tally = []; !file_exists("$directory/stop"); usleep(1000 * $slowdown)) {
         $page = mt_rand(0, 3) ? 'page' . mt_rand(1, 20) : 'news' . intdiv(hrtime(true), 200_000_000);
         mt_rand(0, 1) ? PageViews::count($page) : ephpm_kv_incr("views:$page");
         $tally[$page] = ($tally[$page] ?? 0) + 1;
@@ -39,7 +39,7 @@ function count_views(string $directory): void
 }
 
 /** Starts a drainer and kills it, until the file `stop` appears. Each kill adds a byte to the file `kills`. */
-function kill_drainers(string $directory): void
+function kill_drainers(string $directory, int $slowdown): void
 {
     while (!file_exists("$directory/stop")) {
         [$here, $there] = stream_socket_pair(STREAM_PF_UNIX, STREAM_SOCK_STREAM, 0);
@@ -62,7 +62,7 @@ function kill_drainers(string $directory): void
         pcntl_waitpid($pid, $status);
         file_put_contents("$directory/kills", '.', FILE_APPEND);
         // SQLite has no queue, so the drainers of other hosts need a gap.
-        usleep(mt_rand(0, 40_000));
+        usleep(mt_rand(0, 40_000 * $slowdown));
     }
 }
 

@@ -1,9 +1,9 @@
 <?php
 // Starts the node, then forks three children. All four processes count. argv: key, calls. Prints "RESULT total degraded
 // statuses".
-pcntl_alarm(60);
+pcntl_alarm(120);
 [, $key, $calls] = $argv;
-$until = hrtime(true) + 10_000_000_000;
+$until = hrtime(true) + 60_000_000_000;
 do {
     ephpm_kv_get('warm');
 } while (ephpm_kv_info()['state'] !== 'ready' && hrtime(true) < $until && usleep(10_000) === null);

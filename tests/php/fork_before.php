@@ -1,11 +1,11 @@
 <?php
 // Forks before the first use: a child's first call starts the node, the parent's comes later. argv: key.
 // Prints "RESULT child's value, parent's value, same node".
-pcntl_alarm(60);
+pcntl_alarm(120);
 [, $key] = $argv;
 function ready(): void
 {
-    $until = hrtime(true) + 10_000_000_000;
+    $until = hrtime(true) + 60_000_000_000;
     do {
         ephpm_kv_get('warm');
     } while (ephpm_kv_info()['state'] !== 'ready' && hrtime(true) < $until && usleep(10_000) === null);

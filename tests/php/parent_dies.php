@@ -1,9 +1,9 @@
 <?php
 // The parent runs the node and is killed. Its child starts the next node. argv: key, result file. The child writes its
 // first value, "exact" if the sum is right, and three flags: degraded, runs the node, values were consecutive.
-pcntl_alarm(60);
+pcntl_alarm(120);
 [, $key, $file] = $argv;
-$until = hrtime(true) + 10_000_000_000;
+$until = hrtime(true) + 60_000_000_000;
 do {
     ephpm_kv_get('warm');
 } while (ephpm_kv_info()['state'] !== 'ready' && hrtime(true) < $until && usleep(10_000) === null);
@@ -21,7 +21,7 @@ exec("kill -9 $parent");
 $calls = 0;
 $expected = $before;
 $line = 1;
-$until = hrtime(true) + 15_000_000_000;
+$until = hrtime(true) + 60_000_000_000;
 do {
     $value = ephpm_kv_incr($key);
     $line &= (int)($value === ++$expected);

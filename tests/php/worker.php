@@ -141,16 +141,18 @@ function load(array $option, string $host, int $number): void
                 throw new Error("no such op: $op");
         }
         $end = hrtime(true);
+        $degraded = (int)ephpm_kv_degraded();
+        [$stamp, $origin] = $op === 'pttl' ? ['0', '0'] : window();
+        if ($op === 'incr_expire' && $result === $by) {
+            ephpm_kv_expire($key, $ttl);
+            // The TTL begins within the logged time of the call that creates the key.
+            $end = hrtime(true);
+        }
         if ($log) {
-            $degraded = (int)ephpm_kv_degraded();
-            [$stamp, $origin] = $op === 'pttl' ? ['0', '0'] : window();
             $value = $result === false ? 'F' : $result;
             $logged = $op === 'incr_expire' ? 'incr' : $op;
             $ms = $op === 'incr_ttl' ? (int)round($ttl * 1000) : 0;
             $buffer .= "$start\t$end\t$host\t$pid\t$name\t$logged\t$by\t$ms\t$value\t$degraded\t$stamp\t$origin\n";
-        }
-        if ($op === 'incr_expire' && $result === $by) {
-            ephpm_kv_expire($key, $ttl);
         }
         if ($log && ($intent || strlen($buffer) > 65536)) {
             fwrite($log, $buffer);
@@ -164,6 +166,13 @@ function load(array $option, string $host, int $number): void
         fwrite($log, $buffer . "# end\n");
         fclose($log);
     }
+}
+
+/** A key's TTL in minutes, rounded up, so that a slow test sees the same number. -1 and -2 stay. */
+function minutes_left(string $key): int
+{
+    $ttl = ephpm_kv_ttl($key);
+    return $ttl < 0 ? $ttl : intdiv($ttl + 59, 60);
 }
 
 function usage(int $pid): string

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
 use super::host::{Host, Spec};
-use super::{poll, ports};
+use super::{PATIENCE, poll, ports};
 
 /// A cluster and the directory that its logs are in.
 pub struct Cluster {
@@ -59,6 +59,16 @@ impl Cluster {
         Self::with(count, |spec| _ = spec.ini.insert("runtime".into(), "thread".into()))
     }
 
+    /// Like [`Self::new`], but the calls of one host time out after `timeout_ms`. One host alone cannot eject another.
+    pub fn with_impatient(count: usize, name: &str, timeout_ms: u64) -> Self {
+        let timeouts = ["timeout_ms", "conditional_timeout_ms"].map(|name| (name.to_owned(), timeout_ms.to_string()));
+        Self::with(count, |spec| {
+            if spec.name == name {
+                spec.ini.extend(timeouts.clone());
+            }
+        })
+    }
+
     /// Like [`Self::new`], but first applies `change` to each host's spec.
     pub fn with(count: usize, mut change: impl FnMut(&mut Spec)) -> Self {
         let dir = TempDir::new().expect("a directory");
@@ -74,7 +84,7 @@ impl Cluster {
         self.dir.path()
     }
 
-    /// Waits until every host is ready and sees all the others.
+    /// Waits until every host is ready and sees all the others, and all have the same table of owners.
     pub fn wait_ready(&mut self) {
         let count = self.hosts.len() as u64;
         for host in &mut self.hosts {
@@ -84,11 +94,25 @@ impl Cluster {
         for host in &mut self.hosts {
             host.wait_ready(count);
         }
+        let slots = "$slots = array_filter(array_column(ephpm_kv_info()['members'], 'owner_slots', 'node_id'));
+            ksort($slots); echo json_encode($slots);";
+        poll("the hosts agree on the owners", PATIENCE, || {
+            let tables: Vec<String> = self.hosts.iter_mut().map(|host| host.run(slots)).collect();
+            if tables.iter().all(|table| *table == tables[0]) { Ok(()) } else { Err(format!("{tables:?}")) }
+        });
     }
 
-    /// Waits until every host gives this value for the key, as it must within 5 s of the last fault.
-    pub fn wait_value(&mut self, key: &str, value: i64, limit: Duration) {
-        poll(&format!("every host has {key} = {value}"), limit, || {
+    /// Waits until every increment that was degraded or has timed out is at its owner.
+    pub fn wait_delivered(&mut self) {
+        for host in &mut self.hosts {
+            host.wait_metric("ephpm_kv_unresolved", 0.0);
+            host.wait_metric("ephpm_kv_shares_pending", 0.0);
+        }
+    }
+
+    /// Waits until every host gives this value for the key.
+    pub fn wait_value(&mut self, key: &str, value: i64) {
+        poll(&format!("every host has {key} = {value}"), PATIENCE, || {
             let values: Vec<i64> = self.hosts.iter_mut().map(|host| host.get(key)).collect();
             if values.iter().all(|found| *found == value) { Ok(()) } else { Err(format!("{values:?}")) }
         });
@@ -98,8 +122,8 @@ impl Cluster {
     pub fn settled<'a>(&mut self, keys: impl IntoIterator<Item = &'a str>) -> BTreeMap<String, i64> {
         let keys: Vec<&str> = keys.into_iter().collect();
         let mut since: Option<(Vec<i64>, Instant)> = None;
-        let values = poll("the hosts agree", Duration::from_secs(10), || {
-            let mut all = self.hosts.iter_mut().map(|host| keys.iter().map(|key| host.get(key)).collect::<Vec<i64>>());
+        let values = poll("the hosts agree", PATIENCE, || {
+            let mut all = self.hosts.iter_mut().map(|host| host.get_all(&keys));
             let first = all.next().unwrap_or_default();
             for (other, host) in all.zip(1..) {
                 if let Some(index) = first.iter().zip(&other).position(|(one, two)| one != two) {

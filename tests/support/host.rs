@@ -10,11 +10,8 @@ use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
 use super::fpm::proc;
-use super::poll;
+use super::{PATIENCE, poll};
 use crate::sources::root;
-
-/// The default timeout of a command to a host.
-const ANSWER_LIMIT: Duration = Duration::from_secs(30);
 
 /// Names the module to load. In [`Spec::env`] it does so for one host.
 pub const MODULE_VARIABLE: &str = "EPHPM_KV_TEST_MODULE";
@@ -191,7 +188,7 @@ impl Host {
 
     /// Sends one command and gives the fields of its answer.
     pub fn ask(&mut self, fields: &[&str]) -> Vec<String> {
-        self.ask_within(ANSWER_LIMIT, fields).unwrap_or_else(|reason| panic!("{} {fields:?}: {reason}", self.spec.name))
+        self.ask_within(PATIENCE, fields).unwrap_or_else(|reason| panic!("{} {fields:?}: {reason}", self.spec.name))
     }
 
     /// Like [`Self::ask`], but takes a timeout and returns errors.
@@ -249,6 +246,13 @@ impl Host {
         }
     }
 
+    /// Like [`Self::get`] for each key, in one command.
+    pub fn get_all(&mut self, keys: &[impl AsRef<str>]) -> Vec<i64> {
+        let keys: Vec<String> = keys.iter().map(|key| escape(key.as_ref())).collect();
+        let printed = self.run(&format!("foreach ({keys:?} as $key) echo ephpm_kv_get(rawurldecode($key)) ?? 0, ' ';"));
+        printed.split_whitespace().map(|value| value.parse().expect(&printed)).collect()
+    }
+
     /// `ephpm_kv_owner`.
     pub fn owner(&mut self, key: &str) -> String {
         match self.call("ephpm_kv_owner", &[Value::text(key)]).value {
@@ -266,15 +270,29 @@ impl Host {
 
     /// The value of one metric, as it stands in the Prometheus text (name and labels). Panics if it is missing.
     pub fn metric(&mut self, name: &str) -> f64 {
+        self.metrics([name])[0]
+    }
+
+    /// Like [`Self::metric`] for each name, in one command.
+    pub fn metrics<const N: usize>(&mut self, names: [&str; N]) -> [f64; N] {
         let text = unescape(&self.ask(&["metrics"])[0]);
-        let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ').map(str::to_owned));
-        line.unwrap_or_else(|| panic!("no metric {name}: {text}")).trim().parse().expect("a number")
+        names.map(|name| {
+            let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+            line.unwrap_or_else(|| panic!("no metric {name}: {text}")).trim().parse().expect("a number")
+        })
+    }
+
+    /// Waits until a metric has this value.
+    pub fn wait_metric(&mut self, name: &str, value: f64) {
+        poll(&format!("{}: {name} is {value}", self.spec.name), PATIENCE, || {
+            Some(self.metric(name)).filter(|found| *found != value).map_or(Ok(()), |found| Err(found.to_string()))
+        });
     }
 
     /// Makes calls, which start the node, until it is ready and sees `members` members.
     pub fn wait_ready(&mut self, members: u64) {
         let name = self.spec.name.clone();
-        poll(&format!("{name} ready with {members} members"), Duration::from_secs(15), || {
+        poll(&format!("{name} ready with {members} members"), PATIENCE, || {
             self.call("ephpm_kv_get", &[Value::text("warm")]);
             let info = self.info();
             if info.state == "ready" && info.members == members { Ok(()) } else { Err(format!("{info:?}")) }
@@ -320,7 +338,7 @@ impl Host {
     pub fn stop(&self) {
         self.signal(libc::SIGSTOP);
         let processes = [self.nodes(), vec![self.pid()]].concat();
-        poll(&format!("{} is paused", self.spec.name), Duration::from_secs(5), || {
+        poll(&format!("{} is paused", self.spec.name), PATIENCE, || {
             let tasks = processes.iter().flat_map(|pid| std::fs::read_dir(format!("/proc/{pid}/task")));
             for task in tasks.flatten().flatten() {
                 let stat = std::fs::read_to_string(task.path().join("stat")).unwrap_or_default();
@@ -340,7 +358,7 @@ impl Host {
     /// Waits until the killed host's processes have ended, with its `nodes` and any that has started since.
     fn await_end(mut self, mut nodes: Vec<u32>) -> Spec {
         self.child.wait().expect("its end");
-        poll("the node ends", Duration::from_secs(10), || {
+        poll("the node ends", PATIENCE, || {
             nodes.extend(self.nodes().into_iter().inspect(|node| proc::signal(*node, libc::SIGKILL)));
             nodes.retain(|node| !proc::has_ended(*node));
             if nodes.is_empty() { Ok(()) } else { Err(format!("{nodes:?}")) }
@@ -362,7 +380,7 @@ impl Host {
             // The process may have exited already. Its status shows that.
             let _ = writeln!(stdin, "exit");
         }
-        let status = poll(&format!("{} ends", self.spec.name), Duration::from_secs(15), || {
+        let status = poll(&format!("{} ends", self.spec.name), PATIENCE, || {
             self.child.try_wait().expect("a status").ok_or_else(|| "still running".to_owned())
         });
         // Its children ended before it: worker.php waits for them.

@@ -21,14 +21,23 @@ use std::time::{Duration, Instant};
 /// The deadline of every wait for a condition. Only a failing test reaches it, even on a slow and busy machine.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Prints a time that only real processes can show. Asserts its bound only under `make bench-times`, which sets
-/// `EPHPM_KV_TEST_TIMES` and runs one test at a time on an idle machine.
+/// Whether the machine is idle and runs one test at a time, as in `make bench-times`.
+pub fn checks_times() -> bool {
+    std::env::var_os("EPHPM_KV_TEST_TIMES").is_some()
+}
+
+/// Prints a time that only real processes can show. Asserts its bound only if the run [`checks_times`].
 #[track_caller]
 pub fn assert_in_time(what: &str, took: Duration, bound: Duration) {
     println!("{what}: {took:?} (bound: {bound:?})");
-    if std::env::var_os("EPHPM_KV_TEST_TIMES").is_some() {
-        assert!(took <= bound, "{what}: {took:?} is more than {bound:?}");
-    }
+    assert!(took <= bound || !checks_times(), "{what}: {took:?} is more than {bound:?}");
+}
+
+/// Repeats a scenario that a stall can spoil, such as one that must fit into a lease. The fault under test must spoil
+/// every attempt. If the run [`checks_times`], the first attempt must succeed.
+pub fn retry_after_stalls<T>(what: &str, mut attempt: impl FnMut() -> Result<T, String>) -> T {
+    let limit = if checks_times() { Duration::ZERO } else { PATIENCE };
+    poll(what, limit, || attempt().inspect_err(|reason| println!("{what}: an attempt has failed: {reason}")))
 }
 
 /// The number in an environment variable, or the default.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::checker::{Call, History};
 use super::host::{Host, escape};
-use super::now_ns;
+use super::{PATIENCE, now_ns, poll};
 
 /// The options of each forked process.
 #[derive(Clone, Debug)]
@@ -37,9 +37,10 @@ impl Load {
         self.with("until", now_ns() + time.as_nanos() as u64)
     }
 
-    /// Starts the load on a host. `index` gives each host different random numbers.
+    /// Starts the load on a host. `index` gives each host different random numbers. Without a number of calls or a
+    /// time, it runs until [`stop`].
     pub fn start(&self, host: &mut Host, index: usize, dir: &Path) {
-        self.clone().with("dir", dir.display()).start_without_log(host, index);
+        self.clone().with("dir", dir.display()).with("stop", dir.join("stop").display()).start_without_log(host, index);
     }
 
     /// Like [`Self::start`], but does not log the calls.
@@ -68,6 +69,51 @@ pub fn wait(host: &mut Host, limit: Duration) {
     }
 }
 
+/// Ends the loads that log to `dir`, and waits for those of these hosts.
+pub fn stop(hosts: &mut [Host], dir: &Path) {
+    std::fs::write(dir.join("stop"), "").expect("a file");
+    hosts.iter_mut().for_each(|host| wait(host, PATIENCE));
+    std::fs::remove_file(dir.join("stop")).expect("the file");
+}
+
+/// Waits until each host has made `count` further increments in a row that were not degraded.
+pub fn wait_increments(hosts: &mut [Host], count: u32) {
+    let names =
+        ["local", "remote", "degraded"].map(|path| format!("ephpm_kv_ops_total{{op=\"incr\",path=\"{path}\"}}"));
+    let read = |host: &mut Host| {
+        let [local, remote, degraded] = host.metrics(names.each_ref().map(String::as_str));
+        (local + remote, degraded)
+    };
+    let mut waiting: Vec<_> = hosts.iter_mut().map(|host| (read(host), host)).collect();
+    poll(&format!("{count} increments that are not degraded"), PATIENCE, || {
+        // Reading the metrics costs as much as many increments.
+        std::thread::sleep(Duration::from_millis(80));
+        waiting.retain_mut(|(since, host)| {
+            let now = read(host);
+            if now.1 > since.1 {
+                *since = now;
+            }
+            now.0 < since.0 + f64::from(count)
+        });
+        waiting.first().map_or(Ok(()), |(_, host)| Err(format!("not on {}", host.spec.name)))
+    });
+}
+
+/// Waits until all hosts have the increments so far, which must be positive. Returns a monotonic time in ns: no kill
+/// can lose an increment that was acknowledged before it.
+pub fn wait_replicated(hosts: &mut [Host], keys: &[String]) -> u64 {
+    let begun = now_ns();
+    let highest = |one: Vec<i64>, other: Vec<i64>| one.into_iter().zip(other).map(|(one, two)| one.max(two)).collect();
+    let values = hosts.iter_mut().map(|host| host.get_all(keys)).reduce(highest).expect("a host");
+    for host in hosts {
+        poll(&format!("{} has {values:?}", host.spec.name), PATIENCE, || {
+            let found = host.get_all(keys);
+            if found.iter().zip(&values).all(|(found, due)| found >= due) { Ok(()) } else { Err(format!("{found:?}")) }
+        });
+    }
+    begun
+}
+
 /// Reads every log in a directory.
 pub fn history(dir: &Path) -> History {
     let mut history = History::default();
@@ -81,7 +127,7 @@ pub fn history(dir: &Path) -> History {
     history
 }
 
-/// Durations of calls: median, 99th percentile, share within a limit, and the longest.
+/// The durations of calls.
 pub struct Latencies {
     /// Sorted, ns.
     sorted: Vec<u64>,
@@ -96,21 +142,14 @@ impl Latencies {
         Self { sorted }
     }
 
-    /// The duration that this fraction of the calls stayed within, ms.
-    pub fn quantile_ms(&self, fraction: f64) -> f64 {
-        let index = ((self.sorted.len() - 1) as f64 * fraction).round() as usize;
-        self.sorted[index] as f64 / 1e6
-    }
-
-    /// The fraction of calls that stayed within a limit.
-    pub fn within(&self, limit: Duration) -> f64 {
-        let limit = limit.as_nanos() as u64;
-        self.sorted.partition_point(|took| *took <= limit) as f64 / self.sorted.len() as f64
+    /// The duration that this fraction of the calls stayed within.
+    pub fn quantile(&self, fraction: f64) -> Duration {
+        Duration::from_nanos(self.sorted[((self.sorted.len() - 1) as f64 * fraction).round() as usize])
     }
 
     /// A one-line summary.
     pub fn line(&self) -> String {
-        let ms = |fraction| self.quantile_ms(fraction);
+        let ms = |fraction| self.quantile(fraction).as_secs_f64() * 1e3;
         format!("{} calls: p50 {:.3} ms, p99 {:.3} ms, max {:.1} ms", self.sorted.len(), ms(0.5), ms(0.99), ms(1.0))
     }
 }

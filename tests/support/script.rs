@@ -1,10 +1,8 @@
 //! Evaluates PHP on a test host.
 
-use std::time::Duration;
-
 use crate::host::Host;
-use crate::poll;
 use crate::sources::root;
+use crate::{PATIENCE, poll};
 
 impl Host {
     /// Loads a file of `tests/php/`.
@@ -19,7 +17,7 @@ impl Host {
 
     /// Waits until a PHP expression has this value.
     pub fn becomes(&mut self, code: &str, expected: &str) {
-        poll(&format!("{}: {code} is {expected}", self.spec.name), Duration::from_secs(30), || {
+        poll(&format!("{}: {code} is {expected}", self.spec.name), PATIENCE, || {
             Some(self.eval(code)).filter(|found| found != expected).map_or(Ok(()), Err)
         });
     }
