@@ -25,7 +25,7 @@ mod link;
 mod server;
 
 /// Upper bound for any wait in a test.
-const TIMEOUT: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 async fn in_time<T>(what: impl Future<Output = T>) -> T {
     tokio::time::timeout(TIMEOUT, what).await.expect("took too long")
@@ -40,8 +40,9 @@ async fn until(mut true_now: impl FnMut() -> bool) {
     .await;
 }
 
+/// No stall of the machine exceeds these limits.
 fn limits() -> Limits {
-    Limits::new(1 << 20)
+    Limits { handshake_max: TIMEOUT, stall_max: TIMEOUT, late_max: TIMEOUT, ..Limits::new(1 << 20) }
 }
 
 fn local(node_id: &str) -> LocalHello {

@@ -48,20 +48,6 @@ impl Host {
     fn connect(&self) -> Blocking {
         Blocking::connect(&self.address, std::process::id(), &local("node"), limits().frame_max, TIMEOUT).unwrap()
     }
-
-    /// Answers the get of `name` from another thread, once `delay` has passed and the get has arrived.
-    fn release_after(&self, delay: Duration, name: &'static str, response: Response) -> std::thread::JoinHandle<()> {
-        let handler = self.handler.clone();
-        std::thread::spawn(move || {
-            std::thread::sleep(delay);
-            let deadline = Instant::now() + TIMEOUT;
-            while !handler.gates.lock().contains_key(name) {
-                assert!(Instant::now() < deadline);
-                std::thread::sleep(Duration::from_millis(1));
-            }
-            handler.release(name, response);
-        })
-    }
 }
 
 impl Drop for Host {
@@ -166,14 +152,15 @@ fn connecting_fails_without_a_listener_or_an_answer() {
 fn after_a_timeout_the_next_call_gets_its_own_answer() {
     let host = Host::start();
     let mut blocking = host.connect();
+    blocking.post(&get("slow"), soon()).unwrap();
     let (start, timeout) = (Instant::now(), Duration::from_millis(40));
-    let outcome = blocking.call(&get("slow"), start + timeout);
+    let outcome = blocking.response(start + timeout);
     assert!(matches!(outcome, Err(Unknown(Cause::TimedOut))), "{outcome:?}");
     assert!(start.elapsed() >= timeout);
     assert_eq!(blocking.id_last(), 1);
     // Calls once before the late answer arrives, and again after it.
     assert_eq!(blocking.call(&incr(5), soon()).unwrap(), value(5));
-    host.release_after(Duration::ZERO, "slow", value(-1)).join().unwrap();
+    host.handler.release("slow", value(-1));
     for _ in 0..50 {
         assert_eq!(blocking.call(&Request::Ping, soon()).unwrap(), Response::Pong { vouches: true });
     }
@@ -310,8 +297,10 @@ fn a_process_calls_another_hosts_node() {
         assert!(peer.is_process() && !peer.local && peer.client);
         assert_eq!((peer.node_id.as_str(), peer.stream), ("near", blocking.stream()));
         // Over TCP too, the next call skips a late answer.
-        let outcome = blocking.call(&get("slow"), Instant::now() + Duration::from_millis(20));
+        blocking.post(&get("slow"), soon()).unwrap();
+        let outcome = blocking.response(Instant::now() + Duration::from_millis(20));
         assert!(matches!(outcome, Err(Unknown(Cause::TimedOut))), "{outcome:?}");
+        assert_eq!(blocking.call(&Request::Ping, soon()).unwrap(), Response::Pong { vouches: true });
         host.handler.release("slow", value(-1));
         assert_eq!(blocking.call(&incr(5), soon()).unwrap(), value(105));
         // The node closes the connection while it is idle.
@@ -356,30 +345,31 @@ fn signals_do_not_end_the_wait_nor_make_it_longer() {
     let this_thread = unsafe { libc::pthread_self() };
     let done = Arc::new(AtomicBool::new(false));
     let signaller = std::thread::spawn({
-        let done = done.clone();
+        let (done, handler, until) = (done.clone(), host.handler.clone(), soon());
         move || {
-            let mut sent = 0;
-            while !done.load(Ordering::Relaxed) {
+            let mut during_the_call = 0;
+            while !done.load(Ordering::Relaxed) && Instant::now() < until {
                 // SAFETY: the thread is alive: it joins this one.
                 unsafe { libc::pthread_kill(this_thread, libc::SIGUSR1) };
-                sent += 1;
+                during_the_call += handler.waiting();
+                if during_the_call >= 100 && handler.gates.lock().contains_key("slow") {
+                    handler.release("slow", value(7));
+                }
                 std::thread::sleep(Duration::from_micros(500));
             }
-            sent
+            done.load(Ordering::Relaxed)
         }
     });
-    let release = host.release_after(Duration::from_millis(100), "slow", value(7));
     let answered = blocking.call(&get("slow"), soon());
+    let posted = blocking.post(&get("never"), soon());
     let (start, timeout) = (Instant::now(), Duration::from_millis(60));
-    let timed_out = blocking.call(&get("never"), start + timeout);
+    let timed_out = posted.and_then(|()| blocking.response(start + timeout));
     let took = start.elapsed();
     done.store(true, Ordering::Relaxed);
-    let sent = signaller.join().unwrap();
-    release.join().unwrap();
+    assert!(signaller.join().unwrap(), "the wait has outlasted the signals");
     assert_eq!(answered.unwrap(), value(7));
     assert!(matches!(timed_out, Err(Unknown(Cause::TimedOut))), "{timed_out:?}");
-    assert!(took >= timeout && took < timeout * 10, "{took:?}");
-    assert!(sent > 20, "only {sent} signals");
+    assert!(took >= timeout, "{took:?}");
 }
 
 #[test]

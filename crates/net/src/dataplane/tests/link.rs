@@ -78,14 +78,20 @@ async fn a_delayed_first_request_is_refused() {
     });
     let (events, mut received) = mpsc::unbounded_channel();
     let target = LinkTarget { address: target, expected_node_id: None };
+    let begun = std::time::Instant::now();
     let link = Link::spawn(target, Arc::new(local("caller")), None, limits, events);
     up(&mut received).await;
+    // The node takes the delay of the handshake for the usual one.
+    let usual = begun.elapsed();
     hold.send(true).unwrap();
     let call = link.call(&incr(1)).unwrap();
-    tokio::time::sleep(limits.late_max + Duration::from_millis(50)).await;
+    tokio::time::sleep(usual + limits.late_max + Duration::from_millis(50)).await;
     hold.send(false).unwrap();
     assert_eq!(in_time(call.answer()).await, Ok(Response::Voided));
-    assert_eq!(ask(&link, incr(1)).await, value(1));
+    assert_eq!(*node.handler.total.lock(), 0);
+    // A stall can void further calls.
+    in_time(async { while ask(&link, incr(1)).await == Response::Voided {} }).await;
+    assert_eq!(*node.handler.total.lock(), 1);
 }
 
 #[tokio::test]

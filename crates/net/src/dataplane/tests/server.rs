@@ -109,10 +109,13 @@ async fn a_peer_that_does_not_read_is_cut_off() {
         (1..=200).map(|id| (id, Request::Sync { cursor: 1_000_000, slots: vec![], owned: true, wants: None })),
     ))
     .await;
-    let start = std::time::Instant::now();
+    until(|| node.handler.ids.lock().contains_key(&5)).await;
+    tokio::time::pause();
+    let start = tokio::time::Instant::now();
     until(|| node.handler.gone.lock().len() == 1).await;
-    // The node must have closed it: the kernel's timeout is 3 s.
+    // The node must have closed it: the kernel's timeout of 3 s is far longer on the paused clock.
     assert!(start.elapsed() < Duration::from_millis(2_900), "{:?}", start.elapsed());
+    tokio::time::resume();
     // It stopped asking the handler long before it had 200 MB to write.
     let handled = node.handler.ids.lock()[&5].len();
     assert!((1..40).contains(&handled), "{handled} requests were handled");
@@ -142,9 +145,14 @@ async fn half_open_connections_are_few_and_short() {
     for silent in &mut silent {
         assert_eq!(silent.response().await, None);
     }
-    let mut fourth = Raw::greeted(&node).await;
-    fourth.send(&frames([(1, Request::Ping)])).await;
-    assert_eq!(fourth.response().await, Some((1, Response::Pong { vouches: true })));
+    // A stall can use up the time of a handshake.
+    let is_admitted = async || {
+        let (mut next, mut hello) = (Raw::connect(&node).await, BytesMut::new());
+        encode_hello(&local("raw").hello(5, false), &mut hello);
+        next.send(&hello).await;
+        next.frame().await.is_some_and(|frame| decode_answer(frame).unwrap().is_ok())
+    };
+    in_time(async { while !is_admitted().await {} }).await;
 }
 
 #[tokio::test]

@@ -35,13 +35,10 @@ fn narrow_socket() -> UdpSocket {
     socket
 }
 
-/// The paused clock jumps to the next timer while a datagram waits. With this timer a datagram takes 2 ms at most.
-fn limit_latency() {
-    tokio::spawn(async {
-        loop {
-            tokio::time::sleep(Duration::from_millis(2)).await;
-        }
-    });
+/// Like [`super::wait`], with a bound on the paused clock.
+async fn wait(node: &Gossip, what: &str, holds: impl Fn(&GossipState) -> bool) {
+    let (_, took) = super::wait(node, what, holds).await;
+    assert!(took <= Duration::from_secs(10), "{what}: {took:?}");
 }
 
 /// A node id of 64 bytes that does not compress well.
