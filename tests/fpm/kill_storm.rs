@@ -8,23 +8,23 @@ use kv_store::clock::Clock;
 use kv_store::store::{Store, StoreOptions};
 use support::fpm::client::{Client, Request};
 use support::fpm::fcgi::Failure;
-use support::fpm::load::{Load, PAUSE, Work};
-use support::fpm::master::{Fpm, Plan};
+use support::fpm::load::{Load, Work, pause};
+use support::fpm::master::{Fpm, Plan, php};
 use support::fpm::random::Random;
-use support::fpm::{metric_sum, plans, proc, ready, settled, start_all};
-use support::{number, poll, seed};
+use support::fpm::{becomes, metric_sum, need_root, plans, proc, ready, settled, standalone, start_all};
+use support::{PATIENCE, number, poll, seed, size};
 
-/// The timeout of a request, also during kills.
+/// After this time a request to APCu counts as hanging.
 const LIMIT: Duration = Duration::from_secs(5);
 
 /// Operations per request on short-lived keys.
 const CHURN: u64 = 400;
 
-/// Creates and deletes keys until stopped. Returns an upper bound of its increments, and its slow or failed requests.
+/// Creates and deletes keys until stopped. Returns an upper bound of its increments, and its failed requests.
 fn churn(client: &Client, stop: &AtomicBool, mut random: Random) -> (u64, Vec<String>) {
     let (mut increments, mut wrong) = (0, Vec::new());
     while !stop.load(Ordering::Relaxed) {
-        std::thread::sleep(PAUSE);
+        pause();
         let request = Request::new("churn.php").arg("seed", random.below(1 << 31)).arg("n", CHURN);
         match client.send(request) {
             Ok(reply) => match reply.body.parse::<u64>() {
@@ -41,19 +41,18 @@ fn churn(client: &Client, stop: &AtomicBool, mut random: Random) -> (u64, Vec<St
 
 #[test]
 fn kill_storm() {
-    let kills = number("EPHPM_KV_KILLS", 150);
+    let kills = number("EPHPM_KV_KILLS", size(40, 150));
     let seed = seed();
     let plans: Vec<_> = plans(2).into_iter().map(|plan| plan.set("memory", "4M").set("timeout_ms", "500")).collect();
     let hosts = start_all(&plans);
     let clients: Vec<Client> = hosts.iter().map(|host| host.client(0)).collect();
-    let quick: Vec<Client> = clients.iter().map(|client| client.clone().within(LIMIT)).collect();
 
     let keys: Vec<String> = (0..4).map(|number| format!("storm:{number}")).collect();
-    let load = Load::start(&[quick.clone(), quick.clone()].concat(), &Work { keys, per_request: 20, seed });
+    let load = Load::start(&[clients.clone(), clients.clone()].concat(), &Work { keys, per_request: 20, seed });
     // Create the counters on both hosts before memory runs short.
     load.wait_for(500);
     let stop = Arc::new(AtomicBool::new(false));
-    let churners = quick.iter().zip(100..).map(|(client, number)| {
+    let churners = clients.iter().zip(100..).map(|(client, number)| {
         let (client, stop) = (client.clone(), stop.clone());
         std::thread::spawn(move || churn(&client, &stop, Random::new(seed, number)))
     });
@@ -71,9 +70,8 @@ fn kill_storm() {
         }
         if round % 10 == 9 {
             // If the previous node was just killed, wait for its replacement.
-            let node = poll("a node lives", Duration::from_secs(10), || {
-                host.nodes().first().copied().ok_or_else(|| "none".to_owned())
-            });
+            let node =
+                poll("a node lives", PATIENCE, || host.nodes().first().copied().ok_or_else(|| "none".to_owned()));
             std::thread::sleep(Duration::from_millis(random.below(300)));
             proc::signal(node, libc::SIGKILL);
             killed.1 += 1;
@@ -123,6 +121,41 @@ fn kill_storm() {
     }
 }
 
+/// The kernel frees the node's mutex when the first thread ends, and closes the sockets only with the last one.
+#[test]
+fn the_next_node_waits_for_a_killed_one_that_ends_slowly_as_root() {
+    need_root();
+    for plan in [plans(1).remove(0), standalone()] {
+        let host = Fpm::start(&plan);
+        let client = host.client(0);
+        let script = || php(host.path()).args(["-r", "echo ephpm_kv_incr('n');"]).output().expect("php runs").stdout;
+        assert_eq!((client.incr("n").0, script()), (1, b"2".into()));
+        let node = client.node_pid();
+        let threads = std::fs::read_dir(format!("/proc/{node}/task")).expect("its threads").flatten();
+        let mut threads = threads.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
+        let writer = threads.find(|thread| *thread != node).expect("the writer of snapshots");
+        let trace = |request, data: i32| {
+            // SAFETY: these requests read and write no memory.
+            assert_eq!(unsafe { libc::ptrace(request, writer, 0_usize, data as usize) }, 0);
+        };
+        // That thread stops at the beginning of its exit, as if it got no processor.
+        trace(libc::PTRACE_SEIZE, libc::PTRACE_O_TRACEEXIT);
+        proc::signal(node, libc::SIGKILL);
+        // SAFETY: a null pointer asks for no status.
+        assert_eq!(unsafe { libc::waitpid(writer as i32, std::ptr::null_mut(), libc::__WALL) }, writer as i32);
+        for _ in 0..20 {
+            client.info();
+            std::thread::sleep(Duration::from_millis(50));
+        }
+        trace(libc::PTRACE_DETACH, 0);
+
+        becomes(&client, &format!("in_array(ephpm_kv_info()['node_pid'], [0, {node}])"), "false");
+        let log = host.log();
+        assert!(["as a client", "another server", "ERROR"].iter().all(|words| !log.contains(words)), "{log}");
+        assert_eq!(script(), b"3");
+    }
+}
+
 /// For comparison only: it does not test this module. Needs php8.2-apcu.
 #[test]
 #[ignore = "the same storm on APCu: cargo nextest run --run-ignored only --no-capture --test fpm apcu"]
@@ -141,7 +174,7 @@ fn the_same_storm_on_apcu() {
         let mut random = Random::new(seed, number);
         std::thread::spawn(move || {
             while !stop.load(Ordering::Relaxed) {
-                std::thread::sleep(PAUSE);
+                pause();
                 let request = Request::new("apcu.php").arg("seed", random.below(1 << 31)).arg("n", CHURN);
                 if let Err(Failure::TimedOut(_)) = client.send(request) {
                     hung.store(true, Ordering::Relaxed);

@@ -29,6 +29,9 @@ const LOOK_EVERY_MS: u64 = 100;
 /// Time between two starts of a segment's node: a pile of requests that find it gone starts one.
 const START_PAUSE_MS: u64 = 500;
 
+/// The longest wait for the end of a killed node, in milliseconds. On a disk that hangs, it may never end.
+const KILLED_WAIT_MS: u64 = 10_000;
+
 /// After a request has found the node of a script, scripts leave the node to the server for so many milliseconds.
 const SERVER_WAITS_MS: u64 = 3_000;
 /// How much longer than `leave_timeout_ms` the end of PHP may take.
@@ -62,6 +65,8 @@ pub(crate) struct NodeLauncher {
     guest: AtomicBool,
     running: Mutex<Option<OfProcess<Running>>>,
     next_look_ms: AtomicU64,
+    /// The last killed node that this process has waited for, and since when.
+    killed: Mutex<(u32, u64)>,
 }
 
 struct Running {
@@ -96,6 +101,7 @@ impl NodeLauncher {
             guest: AtomicBool::new(false),
             running: Mutex::new(None),
             next_look_ms: AtomicU64::new(0),
+            killed: Mutex::default(),
         }
     }
 
@@ -208,7 +214,7 @@ impl NodeLauncher {
 
     /// Starts the node.
     pub(crate) fn start(&self, now_ms: u64) {
-        if !self.is_wanted(now_ms) || self.segment.is_damaged() {
+        if !self.is_wanted(now_ms) || self.segment.is_damaged() || self.awaits_killed_node(now_ms) {
             return;
         }
         let successor_hash = &self.segment.annex().successor_hash;
@@ -226,6 +232,20 @@ impl NodeLauncher {
             Runtime::Process => self.start_process(),
             Runtime::Thread | Runtime::Auto => self.start_thread(),
         }
+    }
+
+    /// Whether a killed node still has its sockets. The kernel frees the node mutex when the first thread ends, and closes
+    /// the sockets with the last one. A node that started in between would take them for those of another segment.
+    fn awaits_killed_node(&self, now_ms: u64) -> bool {
+        let node = self.segment.table().node_pid.load(Ordering::Acquire);
+        if node == 0 || !process::is_ending(node) {
+            return false;
+        }
+        let mut killed = self.killed.lock();
+        if killed.0 != node {
+            *killed = (node, now_ms);
+        }
+        now_ms < killed.1 + KILLED_WAIT_MS
     }
 
     /// Whether the segment should get a node of this process.

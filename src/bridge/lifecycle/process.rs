@@ -12,6 +12,7 @@ use std::os::fd::{AsRawFd, RawFd};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::OnceLock;
 
+use kv_store::segment::stdio;
 use kv_store::signals::with_signals_blocked;
 
 use super::reaper;
@@ -78,6 +79,16 @@ pub(crate) fn run_aside(keep: &[RawFd], work: impl FnOnce()) -> io::Result<()> {
         child => wait(child),
     })?;
     done.read_exact(&mut [0])
+}
+
+/// Whether the process has begun to exit, and a thread of it has not finished. `false` without `/proc`.
+pub(crate) fn is_ending(pid: u32) -> bool {
+    let _stdio = stdio::reserve();
+    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
+    let fields: Vec<&str> = stat.rsplit(") ").next().unwrap_or_default().split(' ').collect();
+    let ([state, _, _, _, _, _, flags, ..], Some(threads)) = (&fields[..], fields.get(17)) else { return false };
+    let has_ended = matches!(*state, "Z" | "X") && matches!(*threads, "0" | "1");
+    !has_ended && flags.parse::<u32>().is_ok_and(|flags| flags & libc::PF_EXITING as u32 != 0)
 }
 
 fn wait(child: libc::pid_t) -> io::Result<()> {
