@@ -9,13 +9,13 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::sync::atomic::{AtomicU8, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use support::fpm::client::Client;
 use support::fpm::{fcgi, need_own_namespaces, proc};
 use support::host::{module, print_tail};
-use support::poll;
 use support::sources::root;
+use support::{PATIENCE, assert_in_time, poll};
 use tempfile::TempDir;
 use yaml_rust2::{Yaml, YamlLoader};
 
@@ -205,7 +205,7 @@ impl Engine {
         let client = Client::new(&spec.hostname, "test", pool);
         let container =
             Container { spec: spec.clone(), address, client, child, log, stop_signal: self.stop_signal.clone() };
-        poll("php-fpm listens", Duration::from_secs(20), || {
+        poll("php-fpm listens", PATIENCE, || {
             Some(container.log()).filter(|log| !log.contains("ready to handle connections")).map_or(Ok(()), Err)
         });
         container
@@ -257,7 +257,7 @@ impl Container {
     /// Repeats a probe until it succeeds within its timeout.
     pub fn await_probe(&self, words: &[&str], period: Duration, timeout: Duration) {
         let timeout = timeout.as_secs().to_string();
-        poll(&format!("{} is ready", self.spec.hostname), Duration::from_secs(40), || {
+        poll(&format!("{} is ready", self.spec.hostname), PATIENCE, || {
             let output = self.exec(&[&["timeout", &timeout], words].concat());
             if output.status.success() {
                 return Ok(());
@@ -267,13 +267,15 @@ impl Container {
         });
     }
 
-    /// Sends the image's stop signal to process 1, which must succeed within `grace`. Returns the log.
+    /// Sends the image's stop signal to process 1, which must succeed, on an idle machine within `grace`. Returns the log.
     pub fn stop(mut self, grace: Duration) -> String {
         let dropped = sh(&format!("nsenter --net --target {} nft list table ip narrow", self.first_process()));
         assert!(dropped.contains("counter packets 0 "), "fragments have arrived: {dropped}");
         sh(&format!("kill -s {} {}", self.stop_signal, self.first_process()));
+        let begun = Instant::now();
         let status =
-            poll("the container ends", grace, || self.child.try_wait().expect("a status").ok_or_else(String::new));
+            poll("the container ends", PATIENCE, || self.child.try_wait().expect("a status").ok_or_else(String::new));
+        assert_in_time("the stop of a container", begun.elapsed(), grace);
         assert!(status.success(), "{status}");
         self.log()
     }

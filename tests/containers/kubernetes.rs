@@ -5,7 +5,7 @@ use std::os::unix::fs::chown;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use support::poll;
+use support::{PATIENCE, poll};
 use yaml_rust2::Yaml;
 
 use crate::engine::{Container, Engine, Spec, example, list, text, words};
@@ -163,9 +163,7 @@ fn no_pod_is_ready_with_the_secret_as_it_is_shipped_in_namespaces() {
     let cluster = Kubernetes::new(None);
     let pod = cluster.create();
     pod.client.eval("ephpm_kv_incr('n')");
-    poll("the reason", Duration::from_secs(10), || {
-        pod.log().contains("holds no secrets").then_some(()).ok_or(pod.log())
-    });
+    poll("the reason", PATIENCE, || pod.log().contains("holds no secrets").then_some(()).ok_or(pod.log()));
     let probe = pod.exec(&words(&cluster.container()["readinessProbe"]["exec"]["command"]));
     assert_eq!(probe.status.code(), Some(1), "{probe:?}");
 }

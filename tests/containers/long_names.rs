@@ -1,11 +1,9 @@
 //! An upgrade from release 0.2.0 changes the node id of a host whose name has over 48 characters.
 
-use std::time::Duration;
-
 use support::fpm::master::{Fpm, Plan, Stopped};
 use support::fpm::{becomes, need_own_namespaces, plans};
 use support::host::{module, released_module};
-use support::poll;
+use support::{PATIENCE, poll};
 
 /// Starts three hosts of release 0.2.0 that have long names and default node ids.
 fn released() -> Vec<Fpm> {
@@ -21,7 +19,7 @@ fn released() -> Vec<Fpm> {
 }
 
 fn all_ready(hosts: &[Fpm]) {
-    poll("all are ready", Duration::from_secs(30), || {
+    poll("all are ready", PATIENCE, || {
         hosts.iter().for_each(|host| _ = host.client(0).eval("ephpm_kv_exists('start')"));
         let infos: Vec<_> = hosts.iter().map(|host| host.client(0).info()).collect();
         let is_ready =

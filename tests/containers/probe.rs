@@ -2,12 +2,11 @@
 
 use std::net::UdpSocket;
 use std::path::Path;
-use std::time::Duration;
 
 use support::fpm::master::{Fpm, php};
 use support::fpm::{becomes, need_own_namespaces, plans, proc};
-use support::poll;
 use support::sources::root;
+use support::{PATIENCE, poll};
 use tempfile::TempDir;
 
 /// The exit status and the output, with the settings in `dir`.
@@ -18,9 +17,7 @@ fn ready(dir: &Path) -> String {
 }
 
 fn comes_to_say(host: &Fpm, beginning: &str) {
-    poll(beginning, Duration::from_secs(20), || {
-        Some(ready(host.path())).filter(|it| !it.starts_with(beginning)).map_or(Ok(()), Err)
-    });
+    poll(beginning, PATIENCE, || Some(ready(host.path())).filter(|it| !it.starts_with(beginning)).map_or(Ok(()), Err));
 }
 
 #[test]

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use support::fpm::becomes;
-use support::poll;
+use support::{PATIENCE, poll};
 
 use crate::engine::{Container, Engine, Spec, sh};
 
@@ -102,7 +102,7 @@ fn a_reload_leaves_the_snapshot_with_its_running_node_in_namespaces() {
     becomes(&container.client, "ephpm_kv_info()['node_pid'] > 0", "true");
     server.set_writable(true);
     container.exec(&["sh", "-c", "kill -USR2 1"]);
-    poll("the reload", Duration::from_secs(20), || {
+    poll("the reload", PATIENCE, || {
         (container.log().matches("ready to handle").count() == 2).then_some(()).ok_or(container.log())
     });
     assert_eq!(container.client.eval("ephpm_kv_incr('n')"), "2");

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use support::fpm::becomes;
 use support::fpm::client::Client;
+use support::size;
 
 /// 300 values. Every third is large, so that only some hosts have its bytes.
 const VALUE: &str = "str_repeat(md5(\"$i\"), $i % 3 ? 1 : 200)";
@@ -21,7 +22,7 @@ impl Traffic {
     pub fn start(hosts: Vec<Client>) -> Self {
         hosts[0].eval(&format!("array_map(fn($i) => ephpm_kv_set(\"v$i\", {VALUE}), range(1, 300))"));
         let hosts = Arc::new(Mutex::new(hosts));
-        let shared = Arc::downgrade(&hosts);
+        let (shared, mut kept) = (Arc::downgrade(&hosts), Some(hosts.clone()));
         let thread = std::thread::spawn(move || {
             let mut answers = Vec::new();
             while let Some(hosts) = shared.upgrade() {
@@ -30,7 +31,9 @@ impl Traffic {
                 let code = format!("[ephpm_kv_incr('n{}'), ephpm_kv_degraded_reason()]", answers.len() % 50);
                 answers.push(hosts[answers.len() % hosts.len()].eval(&code));
                 drop(hosts);
-                std::thread::sleep(Duration::from_millis(3));
+                // Each counter gets several requests, however soon the traffic is finished.
+                kept.take_if(|_| answers.len() > 200);
+                std::thread::sleep(Duration::from_millis(size(15, 3)));
             }
             answers
         });
@@ -51,7 +54,7 @@ impl Traffic {
     pub fn finish(self) -> usize {
         drop(self.hosts);
         let answers = self.thread.join().expect("all requests succeed");
-        assert!(answers.len() > 200, "{} increments", answers.len());
+
         for (at, answer) in answers.iter().enumerate() {
             assert_eq!(*answer, format!("[{},\"\"]", at / 50 + 1), "request {at}");
         }

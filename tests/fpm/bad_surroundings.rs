@@ -5,11 +5,10 @@ use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::time::Duration;
 
 use support::fpm::master::{Fpm, Plan, Pool};
 use support::fpm::{need_root, plans, ready};
-use support::poll;
+use support::{PATIENCE, poll};
 use tempfile::TempDir;
 
 /// Returns a host socket path in a world-writable directory.
@@ -24,7 +23,7 @@ fn at(path: &Path) -> Plan {
 
 /// Waits until one log line contains all `words`.
 fn log_says(host: &Fpm, words: &[&str]) {
-    poll(&format!("the log says {words:?}"), Duration::from_secs(10), || {
+    poll(&format!("the log says {words:?}"), PATIENCE, || {
         let log = host.log();
         match log.lines().find(|line| words.iter().all(|word| line.contains(word))) {
             Some(line) => {
@@ -48,11 +47,11 @@ struct Squatter(Child);
 
 impl Squatter {
     fn listen(path: &Path) -> Self {
-        let code = "$server = stream_socket_server('unix://' . $argv[1]); chmod($argv[1], 0777); sleep(60);";
+        let code = "$server = stream_socket_server('unix://' . $argv[1]); chmod($argv[1], 0777); sleep(600);";
         let mut command = Command::new(std::env::var("PHP").unwrap_or_else(|_| "php".into()));
         command.args(["-n", "-r", code]).arg(path).uid(65_534).gid(65_534).stdin(Stdio::null());
         let squatter = Self(command.spawn().expect("php starts"));
-        poll("it listens", Duration::from_secs(5), || {
+        poll("it listens", PATIENCE, || {
             let mode = fs::metadata(path).map(|meta| meta.permissions().mode() & 0o777);
             if mode.as_ref().ok() == Some(&0o777) { Ok(()) } else { Err(format!("{mode:?}")) }
         });

@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use support::fpm::client::{Client, Request};
 use support::fpm::master::{Plan, Pool};
-use support::fpm::{metric_sum, plans, ready, start_all};
-use support::{number, poll};
+use support::fpm::{metric_sum, plans, ready, settled, start_all};
+use support::{PATIENCE, number, poll, size};
 
 const VISITORS: usize = 30;
 const LOCKS: usize = 20;
 /// The window of the flood's clients and the life of the crawler's sessions, in seconds.
 const FLOOD_WINDOW_S: u64 = 25;
-/// The bytes of a limit's entry in a cluster.
+/// The bytes of a limit's entry in a cluster, with a short key.
 const LIMIT_BYTES: u64 = 112;
 
 /// The hosts, and what their users must find.
@@ -40,11 +40,29 @@ impl Site {
         })
     }
 
-    /// Writes three times the memory in pages of `length` bytes. Returns how many the cluster holds then.
-    fn cache(&self, prefix: &str, length: u64) -> u64 {
-        let count = self.memory / (length + 100);
+    /// Writes pages of `length` bytes on all hosts at once, more than the memory holds.
+    fn cache(&self, prefix: &str, length: u64) {
+        let count = self.memory / (length + 100) / size(2, 1);
         assert_eq!(self.on_all(|host| format!("cache('{prefix}:{host}', {count}, {length})")), ["0"; 3], "refused");
-        run(&self.clients[0], &format!("ephpm_kv_count_prefix('{prefix}:')")).parse().expect("a count")
+    }
+
+    /// Asserts that new pages come to take 82% of the memory. In an empty one they take 91%.
+    ///
+    /// While a node lags, its host and the others each evict for the same writes. So a burst can end with free memory,
+    /// and only the next writes show how much the cache can hold.
+    fn assert_cache_fills(&self, prefix: &str) {
+        const MORE: u64 = 30;
+        self.cache(prefix, 3_000);
+        let held_after_more = |round| {
+            assert_eq!(run(&self.clients[0], &format!("cache('{prefix}:more{round}', {MORE}, 3000)")), "0", "refused");
+            settled(&self.clients, &[]);
+            let held = run(&self.clients[0], &format!("ephpm_kv_count_prefix('{prefix}:')"));
+            println!("{prefix}: {held} pages");
+            held.parse::<u64>().expect("a count")
+        };
+        let fills =
+            (0..self.memory / 3_000 / MORE).map(held_after_more).any(|held| held * 3_000 > self.memory * 82 / 100);
+        assert!(fills, "{prefix}: {}", run(&self.clients[0], "ephpm_kv_info()['memory']"));
     }
 
     /// Every visitor makes a request, on another host than before.
@@ -85,26 +103,26 @@ fn no_visitor_lock_or_limit_is_lost_and_the_cache_recovers() {
     let env = || ["EPHPM_KV_TEST_GRACE_MS", "EPHPM_KV_TEST_REMEMBER_MS"].map(|name| (name, "15000".into())).into();
     let plan = |it: Plan| Plan { env: env(), ..plan(it).set("snapshot_interval", "5").pools(pools()) };
     let mut hosts = start_all(&plans(3).into_iter().map(plan).collect::<Vec<_>>());
-    let clients: Vec<Client> = hosts.iter().map(|host| host.client(0).within(Duration::from_secs(120))).collect();
+    let clients: Vec<Client> = hosts.iter().map(|host| host.client(0).within(4 * PATIENCE)).collect();
     let memory = run(&clients[0], "ephpm_kv_info()['memory_total']").parse().expect("bytes");
     let mut site = Site { clients, memory, visits: 0 };
 
     (0..2).for_each(|_| site.visit("logins"));
     assert_eq!(run(&site.clients[0], &format!("lock('job', {LOCKS})")), LOCKS.to_string());
     assert_eq!(run(&site.clients[1], "hit('heavy', 6)"), "[5,5,5]");
-    let held_at_first = site.cache("morning", 3_000);
-    assert!(held_at_first * 3_000 > memory * 3 / 4, "{held_at_first} pages");
-    for length in [200, 40_000] {
+    site.assert_cache_fills("morning");
+    for length in [size(500, 200), 40_000] {
         site.cache(&format!("size{length}"), length);
         site.assert_promises_hold(&format!("pages of {length} bytes"));
     }
 
-    site.on_all(|host| format!("crawl('bot{host}', {}, {FLOOD_WINDOW_S})", memory / 3_000));
+    site.on_all(|host| format!("crawl('bot{host}', {}, {FLOOD_WINDOW_S})", memory / size(9_000, 3_000)));
     site.assert_promises_hold("a crawler");
-    let (rounds, mut flagged) = (10, 0);
+    // Each round fills the memory once. Long addresses do that with few calls.
+    let (rounds, digits, mut flagged) = (size(2, 10), size(900, 0), 0);
     for round in 0..rounds {
-        let clients = memory / LIMIT_BYTES / 3 + 1;
-        for answer in site.on_all(|host| format!("flood('{round}.{host}', {clients}, {FLOOD_WINDOW_S})")) {
+        let clients = memory / (LIMIT_BYTES + digits) / 3 + 1;
+        for answer in site.on_all(|host| format!("flood('{round}.{host}', {clients}, {digits}, {FLOOD_WINDOW_S})")) {
             let more = answer.strip_prefix("[0,").and_then(|rest| rest.strip_suffix(']')?.parse::<u64>().ok());
             flagged += more.unwrap_or_else(|| panic!("one-time clients were refused: {answer}"));
         }
@@ -117,16 +135,14 @@ fn no_visitor_lock_or_limit_is_lost_and_the_cache_recovers() {
     ready(&site.clients, 3);
     site.assert_promises_hold("a restart");
 
-    poll("what the flood and the crawler have left expires", Duration::from_secs(FLOOD_WINDOW_S + 35), || {
+    poll("what the flood and the crawler have left expires", Duration::from_secs(FLOOD_WINDOW_S) + PATIENCE, || {
+        std::thread::sleep(Duration::from_millis(500));
         let bytes =
             ["limits", "new_sessions", "tombstones"].map(|kind| site.by_kind("bytes", kind)).iter().sum::<f64>();
         if bytes < memory as f64 / 20.0 { Ok(()) } else { Err(format!("{bytes} bytes")) }
     });
-    let held = site.cache("evening", 3_000);
+    site.assert_cache_fills("evening");
     site.assert_promises_hold("the evening");
-    println!("{held_at_first} pages at first, {held} at the end; {flagged} hits were flagged");
-    let info = run(&site.clients[0], "ephpm_kv_info()['memory']");
-    assert!(held * 10 >= held_at_first * 9, "the cache holds {held} pages, and held {held_at_first} at first: {info}");
     assert_eq!(site.by_kind("evictions_total", "sessions"), 0.0);
     assert_eq!(metric_sum(&site.clients, "ephpm_kv_kind_refusals_total"), 0.0);
     let log = std::fs::read_to_string(log.path()).unwrap();

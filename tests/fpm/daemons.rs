@@ -1,11 +1,9 @@
 //! Processes that a script starts do not inherit the segment or keep the node alive.
 
-use std::time::Duration;
-
 use support::fpm::client::Request;
 use support::fpm::proc::{self, Sleepers};
 use support::fpm::{plans, ready, start_all};
-use support::poll;
+use support::{PATIENCE, poll};
 
 #[test]
 fn background_processes_do_not_keep_the_node_alive() {
@@ -16,7 +14,7 @@ fn background_processes_do_not_keep_the_node_alive() {
     let sleepers = Sleepers::read(&body);
     assert_eq!(sleepers.0.len(), 2);
     for pid in &sleepers.0 {
-        poll("it sleeps", Duration::from_secs(5), || {
+        poll("it sleeps", PATIENCE, || {
             let comm = proc::comm(*pid);
             if comm == "sleep" { Ok(()) } else { Err(comm) }
         });
@@ -32,9 +30,7 @@ fn background_processes_do_not_keep_the_node_alive() {
     assert!(host.wait().success());
     host.leaves_nothing();
     // A process loses its title and its sockets before it has ended.
-    poll("the node has ended", Duration::from_secs(5), || {
-        if proc::has_ended(node) { Ok(()) } else { Err(proc::status(node, "State")) }
-    });
+    poll("the node has ended", PATIENCE, || proc::has_ended(node).then_some(()).ok_or(proc::status(node, "State")));
     assert!(sleepers.0.iter().all(|pid| proc::alive(*pid)), "they were to outlive the host");
 }
 

@@ -2,10 +2,9 @@
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
-use std::time::Duration;
 
 use support::fpm::{plans, ready, settled, start_all};
-use support::poll;
+use support::{PATIENCE, poll};
 
 /// Bytes that are overwritten, around the entry of a key.
 const SPOILT: usize = 192;
@@ -33,7 +32,7 @@ fn a_damaged_segment_causes_refusals_and_failover_until_a_reload() {
     assert_eq!(hosts[0].workers(), worker, "no worker has crashed");
 
     // The other hosts take over from their copies.
-    poll("the key has another owner", Duration::from_secs(10), || match clients[1].incr(&keys[0]) {
+    poll("the key has another owner", PATIENCE, || match clients[1].incr(&keys[0]) {
         (value, false) if value > 2 && clients[1].info().live.len() == 2 => Ok(()),
         answer => Err(format!("{answer:?}")),
     });

@@ -1,15 +1,13 @@
 //! php-fpm starts its node without a request, as a pool's user, however its pools are set up.
 
-use std::time::Duration;
-
 use support::fpm::master::{Fpm, Plan, Pool, php, php_fpm};
 use support::fpm::{is_root, need_own_namespaces, plans, proc, ready, standalone};
-use support::poll;
+use support::{PATIENCE, poll};
 use tempfile::TempDir;
 
 /// Waits for the only node, which is not `old`.
 fn new_node(plan: &Plan, old: u32) -> u32 {
-    let node = poll("a new node", Duration::from_secs(20), || match proc::nodes(&plan.name)[..] {
+    let node = poll("a new node", PATIENCE, || match proc::nodes(&plan.name)[..] {
         [node] if node != old => Ok(node),
         ref nodes => Err(format!("{nodes:?}")),
     });
@@ -72,7 +70,7 @@ fn a_pool_that_refuses_its_master_is_passed_over_or_logged() {
         plan.pools.extend(has_open_pool.then(|| Pool::new("www", 1, "www-data")));
         plan.write(dir.path());
         let mut master = php_fpm(dir.path()).arg("--nodaemonize").spawn().expect("php-fpm starts");
-        let seen = poll("a node or a warning", Duration::from_secs(20), || {
+        let seen = poll("a node or a warning", PATIENCE, || {
             let log = std::fs::read_to_string(&log).unwrap_or_default();
             let has_node = !proc::nodes(&plan.name).is_empty();
             if has_node || log.contains("only with the first visitor: no worker") { Ok(has_node) } else { Err(log) }

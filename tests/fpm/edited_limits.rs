@@ -2,12 +2,13 @@
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::thread::scope;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use support::fpm::client::{Client, Request};
 use support::fpm::master::{Fpm, Plan, Pool};
 use support::fpm::{becomes, ready, standalone};
 use support::host::{LAST_RELEASE, module, released_module};
+use support::size;
 
 use crate::operator::kv;
 use crate::whole_request::{ANNE, BOB, from, is_banned, patient, send, start, until};
@@ -89,7 +90,7 @@ fn no_edit_of_a_setting_forgets_a_count_or_a_ban() {
             for client in clients.iter().cycle().take_while(|_| !stops.load(Relaxed)) {
                 let reply = client.send(from(busy)).inspect(|reply| assert_eq!(reply.status, 200));
                 (if reply.is_ok() { served } else { cut }).fetch_add(1, Relaxed);
-                std::thread::sleep(Duration::from_millis(5));
+                std::thread::sleep(Duration::from_millis(size(20, 5)));
             }
         });
         for edits in EDITS.into_iter().chain([&[("mode", "observe", "enforce")][..]]) {
@@ -181,8 +182,7 @@ fn a_change_reaches_every_host_and_costs_those_with_copies_no_call() {
         let (_hosts, clients) = start(&plans);
         assert_eq!(passed(&clients, &from(ANNE), 36), 1);
         clients[0].eval("ephpm_ratelimit_change('pool.www', 'off', '192.0.2.0/24')");
-        let changed = Instant::now();
-        until("the promised second", || changed.elapsed() >= Duration::from_secs(1));
+        support::fpm::await_changed_limit(&clients);
         let calls = || support::fpm::metric_sum(&clients, "ephpm_kv_ops_total");
         let before = calls();
         assert_eq!(passed(&clients, &from(ANNE), 36), 36);

@@ -3,13 +3,12 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use support::fpm::client::{Client, Request};
 use support::fpm::master::Fpm;
 use support::fpm::{plans, ready, start_all};
-use support::poll;
 use support::sources::root;
+use support::{PATIENCE, poll};
 use tempfile::TempDir;
 
 /// Starts three hosts whose OPcache never revalidates files. Copies the examples to a directory that workers can read.
@@ -68,7 +67,7 @@ fn the_session_example_works_across_hosts_and_extends_expiry() {
     }
     // An unused session expires.
     let (id, _, _) = visit(&clients[0], None, &[("lifetime", "1"), ("add", "apple")]);
-    poll("the session ends", Duration::from_secs(10), || {
+    poll("the session ends", PATIENCE, || {
         let held = clients[1].body(Request::ask("get").arg("keys", format!("session:{id}")));
         if held == "0" { Ok(()) } else { Err(held) }
     });
@@ -98,7 +97,7 @@ fn raising_the_code_version_recompiles_on_every_host() {
         }
         says(&clients[1], true);
         for client in &clients {
-            poll(&format!("{} says {text}", client.name), Duration::from_secs(10), || {
+            poll(&format!("{} says {text}", client.name), PATIENCE, || {
                 let said = says(client, false);
                 if said == text { Ok(()) } else { Err(said) }
             });
@@ -116,7 +115,7 @@ fn a_lock_is_held_by_one_process_of_all_hosts() {
             .iter()
             .flat_map(|client| std::iter::repeat_n(client, threads))
             .map(|client| {
-                let client = client.clone().within(Duration::from_secs(60));
+                let client = client.clone();
                 let count = request("lock.php", dir.path()).arg("do", "count").arg("n", rounds);
                 scope.spawn(move || client.body(count).parse::<i64>().expect("a number"))
             })
@@ -124,7 +123,7 @@ fn a_lock_is_held_by_one_process_of_all_hosts() {
         counting.into_iter().map(|count| count.join().expect("a count")).sum()
     });
     assert_eq!(total, (clients.len() * threads * rounds) as i64, "every one got the lock in time");
-    poll("every host has the last number", Duration::from_secs(5), || {
+    poll("every host has the last number", PATIENCE, || {
         let said: Vec<String> = clients.iter().map(|client| ask(client, "locked")).collect();
         if said.iter().all(|text| *text == total.to_string()) { Ok(()) } else { Err(format!("{said:?}, not {total}")) }
     });

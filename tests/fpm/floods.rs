@@ -1,17 +1,13 @@
 //! Each kind floods the memory in turn, on one host and on three, while a few keys of every other kind live.
 
 use std::os::unix::fs::PermissionsExt;
-use std::time::Duration;
 
 use kv_store::kind::Kind;
 use support::fpm::client::{Client, Request};
 use support::fpm::master::{Fpm, Plan};
 use support::fpm::{plans, standalone, start_all};
-use support::poll;
+use support::{PATIENCE, poll, size};
 use tempfile::NamedTempFile;
-
-/// Twice the memory.
-const FLOOD_BYTES: usize = 8 << 20;
 
 struct Site {
     hosts: Vec<Fpm>,
@@ -31,7 +27,7 @@ impl Site {
             1 => vec![Fpm::start(&plan(standalone()))],
             _ => start_all(&plans(count).into_iter().map(plan).collect::<Vec<_>>()),
         };
-        let clients = hosts.iter().map(|host| host.client(0).within(Duration::from_secs(120))).collect();
+        let clients = hosts.iter().map(|host| host.client(0).within(4 * PATIENCE)).collect();
         Self { hosts, clients, log }
     }
 
@@ -41,7 +37,8 @@ impl Site {
 
     /// Floods from all hosts at once, and returns how many writes were refused.
     fn flood(&self, label: &str) -> u64 {
-        let bytes = FLOOD_BYTES / self.clients.len();
+        // Entries have 3 MB of the memory.
+        let bytes = size(4 << 20, 8 << 20) / self.clients.len();
         std::thread::scope(|scope| {
             let flood =
                 |(host, client)| scope.spawn(move || run(client, &format!("$flood('{label}', {host}, {bytes})")));
@@ -51,7 +48,7 @@ impl Site {
     }
 
     fn await_log(&self, text: &str) {
-        poll(text, Duration::from_secs(10), || {
+        poll(text, PATIENCE, || {
             let nodes: String = self.hosts.iter().map(Fpm::log).collect();
             let log = nodes + &std::fs::read_to_string(self.log.path()).unwrap();
             if log.contains(text) { Ok(()) } else { Err(log) }
@@ -67,7 +64,9 @@ fn run(client: &Client, code: &str) -> String {
 
 #[test]
 fn a_few_keys_of_every_kind_outlive_a_flood_of_each_and_new_ones_can_be_made() {
-    for (hosts, kind) in [1, 3].into_iter().flat_map(|hosts| Kind::SHOWN.iter().map(move |kind| (hosts, *kind))) {
+    // A flood of a cluster costs several times as much. `busy_day` floods one with the cache and with limits.
+    let in_cluster: &[Kind] = size(&[Kind::Counter, Kind::Marker][..], &Kind::SHOWN[..]);
+    for (hosts, &kind) in Kind::SHOWN.iter().map(|kind| (1, kind)).chain(in_cluster.iter().map(|kind| (3, kind))) {
         let site = Site::of(hosts);
         let label = kind.label();
         let stage = format!("{label} on {hosts} hosts");
@@ -104,7 +103,7 @@ fn incr_ttl_limits_new_clients_when_counters_are_full_and_flags_its_answers() {
 
 #[test]
 fn limits_of_requests_and_of_scripts_count_while_another_rule_fills_the_memory() {
-    for site in [1, 3].into_iter().map(Site::of) {
+    for site in [1, 3].into_iter().take(size(1, 2)).map(Site::of) {
         let passes = |host: usize, client: usize| {
             let request = Request::new("floods.php").arg("code", "1").param("EPHPM_RATELIMIT", "3/2592000");
             let request = request.param("REMOTE_ADDR", format!("192.0.2.{client}"));

@@ -3,13 +3,12 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::process::{Child, Command};
-use std::time::Duration;
 
 use support::fpm::client::Request;
 use support::fpm::master::Fpm;
 use support::fpm::{becomes, plans, start_all};
-use support::poll;
 use support::sources::root;
+use support::{PATIENCE, poll};
 use tempfile::TempDir;
 
 /// Three hosts, and a copy of `php/` that their workers may read.
@@ -80,7 +79,7 @@ fn each_request_of_a_laravel_session_sees_the_one_before_while_its_owner_dies() 
     let owner = owner_of(&hosts[0]);
     hosts.remove(hosts.iter().position(|host| owner.contains(&host.plan.name)).expect("the owner")).crash();
     let (mut visits, mut afterwards) = (1, 0);
-    poll("20 visits after the takeover", Duration::from_secs(30), || {
+    poll("20 visits after the takeover", PATIENCE, || {
         visits += 1;
         assert_eq!(hosts[visits % 2].client(0).eval(&visit), visits.to_string());
         afterwards += usize::from(owner_of(&hosts[0]) != owner);
@@ -108,19 +107,17 @@ fn wordpress_shares_pages_transients_and_counters_while_a_host_dies() {
     server.args(["--no-defaults", "--user=root", "--skip-networking", "--skip-grant-tables", "--debug-no-sync"]);
     let _database =
         Database(server.arg("--datadir").arg(dir.path()).arg("--socket").arg(&socket).spawn().expect("MariaDB runs"));
-    poll("MariaDB", Duration::from_secs(60), || {
-        std::os::unix::net::UnixStream::connect(&socket).map_err(|error| error.to_string())
-    });
+    poll("MariaDB", PATIENCE, || std::os::unix::net::UnixStream::connect(&socket).map_err(|error| error.to_string()));
 
     let send = |host: &Fpm, name: &str, value: &str| {
         let request = Request::new("wordpress.php").param("SITE", site.display()).param(name, value);
-        let reply = host.client(0).within(Duration::from_secs(60)).send(request).expect("a reply");
+        let reply = host.client(0).send(request).expect("a reply");
         assert!(reply.status == 200 && !reply.errors.contains("object-cache"), "{reply:?}");
         reply.body
     };
     let all_say = |hosts: &[Fpm], code: &str, expected: &str| {
         let differs = || hosts.iter().map(|host| send(host, "CODE", code)).find(|said| said != expected);
-        poll(code, Duration::from_secs(20), || differs().map_or(Ok(()), Err));
+        poll(code, PATIENCE, || differs().map_or(Ok(()), Err));
     };
     let visit = |hosts: &[Fpm], title: &str| {
         at_once(hosts, |host| send(host, "PAGE", "")).iter().for_each(|page| assert!(page.contains(title), "{page}"));

@@ -5,7 +5,8 @@ use support::fpm::client::Client;
 use support::fpm::load::{Load, Work};
 use support::fpm::master::{Fpm, Plan};
 use support::fpm::{metric_sum, need_root, plans, proc, ready, settled, start_all};
-use support::{number, seed};
+use support::number;
+use support::seed;
 
 /// Repeatedly shuts the first host down with `end`, under load.
 fn assert_graceful_leave(plans: &[Plan], end: impl Fn(&Fpm)) {

@@ -1,10 +1,8 @@
 //! Increments count even during request shutdown and after the response is sent.
 
-use std::time::Duration;
-
 use support::fpm::client::Request;
 use support::fpm::{plans, start_all};
-use support::poll;
+use support::{PATIENCE, poll};
 
 const ROUNDS: i64 = 5;
 
@@ -20,7 +18,7 @@ fn increments_at_the_end_of_a_request_are_counted() {
             assert_eq!(body, "sent before anything is counted");
         }
         // Once in a shutdown function, a destructor, a static's destructor, and three times after the answer.
-        poll("they are counted", Duration::from_secs(5), || {
+        poll("they are counted", PATIENCE, || {
             let counts = clients.each_ref().map(|client| client.count(&key));
             if counts == [6 * ROUNDS; 2] { Ok(()) } else { Err(format!("{key}: {counts:?}")) }
         });

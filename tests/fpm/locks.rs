@@ -7,10 +7,8 @@ use std::time::Duration;
 use support::fpm::client::Request;
 use support::fpm::random::Random;
 use support::fpm::{becomes, plans, proc, start_all};
-use support::{now_ns, number, poll, seed};
+use support::{PATIENCE, assert_in_time, now_ns, number, poll, seed, size};
 use tempfile::TempDir;
-
-const LIMIT: Duration = Duration::from_secs(20);
 
 /// The files of `holder.php` for one semaphore.
 struct Semaphore {
@@ -37,7 +35,7 @@ impl Semaphore {
     }
 
     fn await_grants(&self, count: usize) {
-        poll("further holders", LIMIT, || match self.times("granted").len() {
+        poll("further holders", PATIENCE, || match self.times("granted").len() {
             granted if granted >= count => Ok(()),
             granted => Err(format!("{granted} of {count}")),
         });
@@ -46,7 +44,7 @@ impl Semaphore {
     /// Kills the request that ends with `kill`, and returns the time.
     fn kill_victim(&self) -> u64 {
         let path = self.dir.path().join("victim");
-        let pid = poll("a victim", LIMIT, || {
+        let pid = poll("a victim", PATIENCE, || {
             fs::read_to_string(&path).unwrap_or_default().parse().map_err(|_| "none".into())
         });
         fs::remove_file(path).expect("its file");
@@ -64,7 +62,13 @@ fn killed_workers_never_cause_a_surplus_holder() {
         let semaphore = &Semaphore::new(&format!("export{holders}"), holders);
         let kill = || {
             let mut random = Random::new(seed, 99);
-            for round in 0..number("EPHPM_KV_KILLS", 60) {
+            let kills = number("EPHPM_KV_KILLS", size(15, 60));
+            // More grants than can be running prove that a holder was killed.
+            let is_shown = || {
+                semaphore.times("granted").len() > semaphore.times("ending").len() + holders as usize
+                    && !semaphore.times("seat1").is_empty()
+            };
+            for round in (0..10 * kills).take_while(|round| *round < kills || !is_shown()) {
                 semaphore.await_grants(semaphore.times("granted").len() + 5);
                 let workers: Vec<u32> = hosts.iter().flat_map(|host| host.workers()).collect();
                 // Most workers wait, so every other kill aims at the last holder.
@@ -94,7 +98,7 @@ fn killed_workers_never_cause_a_surplus_holder() {
         assert_eq!((surplus, lost), (0, 0));
         assert!(granted > ended, "no holder was killed");
         assert!(full > 0, "the places were never all taken");
-        let take = format!("!ephpm_kv_lock('{}', 60, 5, {holders})", semaphore.key);
+        let take = format!("!ephpm_kv_lock('{}', 60, 30, {holders})", semaphore.key);
         assert_eq!(
             clients[0].eval(&format!("array_filter(range(1, {holders}), fn() => {take})")),
             "[]",
@@ -127,8 +131,8 @@ fn a_waiter_on_another_host_gets_the_place_however_its_holder_ends() {
         }
         delays.sort();
         println!("{end}: median {:?}, longest {:?}", delays[4], delays[8]);
-        // A busy machine can delay single rounds. Each owner and each number of places has three.
-        assert!(delays[6] < Duration::from_millis(200), "{end}: {delays:?}");
+        // Each owner and each number of places has three rounds.
+        assert_in_time(end, delays[6], Duration::from_millis(200));
     }
 }
 

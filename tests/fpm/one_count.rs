@@ -10,7 +10,7 @@ fn three_masters_are_one_count() {
     let keys: Vec<String> = (0..6).map(|number| format!("one:{number}")).collect();
     let two_each = [clients.clone(), clients.clone()].concat();
     let load = Load::start(&two_each, &Work { keys: keys.clone(), per_request: 20, seed: support::seed() });
-    std::thread::sleep(test_time());
+    load.run_for(test_time(), 4_000);
     let ledger = load.stop();
     ledger.one_count(&clients);
     assert_eq!((ledger.refused, ledger.cut), (0, 0));

@@ -1,14 +1,13 @@
 //! The tasks of `docs/INSPECTING.md`, with the command and the status page.
 
 use std::process::Command;
-use std::time::Duration;
 
 use support::fpm::client::Request;
 use support::fpm::master::{Fpm, Plan, Pool, php};
 use support::fpm::{becomes, need_own_namespaces, plans, proc, standalone, start_all};
 use support::host::{LAST_RELEASE, module};
 use support::sources::root;
-use support::{poll, ports};
+use support::{PATIENCE, poll, ports};
 
 /// The output of `ephpm-kv` with these words, then its messages and a status other than 0.
 fn run(mut php: Command, words: &str) -> String {
@@ -22,7 +21,7 @@ pub fn kv(host: &Fpm, words: &str) -> String {
 }
 
 fn comes_to_say(words: &str, text: impl Fn() -> String) {
-    poll(words, Duration::from_secs(20), || Some(text()).filter(|text| !text.contains(words)).map_or(Ok(()), Err));
+    poll(words, PATIENCE, || Some(text()).filter(|text| !text.contains(words)).map_or(Ok(()), Err));
 }
 
 fn three(change: impl Fn(Plan) -> Plan) -> Vec<Fpm> {
@@ -261,9 +260,7 @@ fn a_browser_shows_keys_clients_and_graphs_and_users_text_stays_text() {
         .expect("a copy");
     let address = format!("127.0.0.1:{}", ports::free_ports(1)[0]);
     let mut server = php(hosts[0].path()).args(["-S", &address, "status.php"]).spawn().expect("php runs");
-    poll("the page", Duration::from_secs(10), || {
-        std::net::TcpStream::connect(&address).map_err(|error| error.to_string())
-    });
+    poll("the page", PATIENCE, || std::net::TcpStream::connect(&address).map_err(|error| error.to_string()));
     let open = |link: &str| {
         let mut browser = Command::new("chromium");
         browser.args([

@@ -1,10 +1,8 @@
 //! An `opcache.preload` script, which runs before workers are forked, counts once, and the node is a worker's.
 
-use std::time::Duration;
-
 use support::fpm::master::{Fpm, Plan};
 use support::fpm::{is_root, need_root, plans, proc, ready};
-use support::poll;
+use support::{PATIENCE, poll};
 
 /// The counter that the preloaded script adds 1 to.
 const KEY: &str = "preload";
@@ -25,7 +23,7 @@ fn check(user: Option<&str>) {
     ready(std::slice::from_ref(&client), 1);
     assert_eq!(proc::status(host.master(), "Threads"), "1", "no thread in the master");
     assert_eq!(proc::status(client.node_pid(), "Uid"), proc::status(host.workers()[0], "Uid"));
-    poll("the preload increment reaches its owner", Duration::from_secs(5), || {
+    poll("the preload increment reaches its owner", PATIENCE, || {
         let (count, pending) = (client.count(KEY), client.metric("ephpm_kv_shares_pending"));
         if (count, pending) == (1, 0.0) { Ok(()) } else { Err(format!("{count}, shares pending: {pending}")) }
     });

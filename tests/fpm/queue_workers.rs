@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use support::fpm::master::{Fpm, Plan, php};
 use support::fpm::{becomes, plans, proc, ready, standalone};
-use support::poll;
+use support::{PATIENCE, poll, size};
 
 const HAS_OWN_NODE: &str = "str_ends_with(ephpm_kv_info()['node_id'], '#' . getmypid())";
 
@@ -38,12 +38,12 @@ impl Worker {
     }
 
     pub fn moves_to(&mut self, host: &Fpm) {
-        poll("one segment", Duration::from_secs(20), || self.shares_segment(host));
+        poll("one segment", PATIENCE, || self.shares_segment(host));
     }
 
     /// Counts until it is on the server's segment. Then the server must have every count.
     pub fn joins(&mut self, host: &Fpm) {
-        poll("one segment", Duration::from_secs(20), || {
+        poll("one segment", PATIENCE, || {
             self.count();
             self.shares_segment(host)
         });
@@ -55,6 +55,7 @@ impl Worker {
             let step = scope.spawn(step);
             while !step.is_finished() {
                 self.count();
+                std::thread::sleep(Duration::from_millis(size(1, 0)));
             }
             step.join().expect("the step")
         })
@@ -133,16 +134,16 @@ fn yields_its_node(count: usize) {
     let mut worker = Worker::start(hosts[0].path());
     worker.joins(&hosts[0]);
     hosts[0].nodes().into_iter().for_each(|node| proc::signal(node, libc::SIGKILL));
-    poll("the worker runs the node", Duration::from_secs(20), || {
+    poll("the worker runs the node", PATIENCE, || {
         (worker.eval(HAS_OWN_NODE) == "true").then_some(()).ok_or_else(String::new)
     });
     let server = hosts[0].client(0);
-    poll("the worker is ready", Duration::from_secs(20), || {
+    poll("the worker is ready", PATIENCE, || {
         // Its node is a client, which needs a member.
         let is_ready = count == 1 || worker.eval("ephpm_kv_info()['state'] === 'ready'") == "true";
         is_ready.then_some(()).ok_or_else(|| worker.eval("ephpm_kv_info()"))
     });
-    let deadline = Instant::now() + Duration::from_secs(20);
+    let deadline = Instant::now() + PATIENCE;
     while worker.eval(HAS_OWN_NODE) == "true" {
         assert!(Instant::now() < deadline, "the worker keeps the node");
         worker.count();

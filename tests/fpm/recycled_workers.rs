@@ -20,9 +20,9 @@ fn recycling_workers_does_not_affect_the_node() {
     let work = Work { keys: vec!["recycled:0".into(), "recycled:1".into()], per_request: 2, seed: seed() };
     let load = Load::start(&[&clients[0], &clients[0], &clients[0], &clients[1]].map(Clone::clone), &work);
     // Pages become resident on first use, so measure the growth after a warm-up.
-    std::thread::sleep(test_time() / 3);
+    load.run_for(test_time() / 3, 500);
     let early = proc::status_number(node, "VmRSS");
-    std::thread::sleep(test_time() * 2 / 3);
+    load.run_for(test_time() * 2 / 3, 1_000);
     let late = proc::status_number(node, "VmRSS");
     let ledger = load.stop();
     println!("resident memory of the node: {early} KiB, then {late} KiB");

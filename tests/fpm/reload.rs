@@ -5,7 +5,8 @@ use std::time::{Duration, Instant};
 use support::fpm::load::{Load, Work};
 use support::fpm::master::Fpm;
 use support::fpm::{metric_sum, plans, proc, ready, settled, start_all};
-use support::{number, poll, seed};
+use support::number;
+use support::{PATIENCE, poll, seed};
 
 fn work(prefix: &str) -> Work {
     Work { keys: (0..4).map(|number| format!("{prefix}:{number}")).collect(), per_request: 5, seed: seed() }
@@ -56,7 +57,7 @@ fn the_last_running_host_is_ready_again_after_a_reload_and_a_kill_of_its_node() 
         } else {
             proc::signal(node, libc::SIGKILL);
         }
-        poll("a new node", Duration::from_secs(10), || match clients[0].info().node_pid {
+        poll("a new node", PATIENCE, || match clients[0].info().node_pid {
             pid if pid == node || pid == 0 => Err(pid.to_string()),
             _ => Ok(()),
         });
@@ -75,7 +76,7 @@ fn a_changed_setting_replaces_the_node_and_keeps_the_counters() {
     load.wait_for(200);
     hosts[0].plan.ini.insert("timeout_ms".into(), "3000".into());
     hosts[0].reload();
-    poll("another node", Duration::from_secs(10), || {
+    poll("another node", PATIENCE, || {
         let nodes = hosts[0].nodes();
         if nodes.len() == 1 && nodes[0] != before.node_pid { Ok(()) } else { Err(format!("{nodes:?}")) }
     });
@@ -142,7 +143,7 @@ fn secret_rotation_degrades_no_call() {
             host.plan.ini.insert("secret".into(), secret.into());
             host.reload();
         }
-        poll("every node has it", Duration::from_secs(10), || {
+        poll("every node has it", PATIENCE, || {
             let told = |host: &Fpm| host.log().matches("the secrets have changed").count();
             let told: Vec<usize> = hosts.iter().map(told).collect();
             let steps = ["old,new", "new,old", "new"].iter().position(|step| *step == secret).expect("a step") + 1;

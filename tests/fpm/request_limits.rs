@@ -7,6 +7,7 @@ use support::fpm::client::{Client, Request};
 use support::fpm::fcgi::Reply;
 use support::fpm::master::{Plan, Pool};
 use support::fpm::{metric_sum, plans, proc, start_all};
+use support::size;
 
 /// A request from this client address.
 fn from(address: &str) -> Request {
@@ -44,7 +45,7 @@ fn limited(plan: &Plan, limit: u64, lines: &[&str]) -> Plan {
 
 #[test]
 fn request_limits_hold_across_hosts_and_during_failover() {
-    let (limit, clients_count) = (20, 20);
+    let (limit, clients_count) = (20, size(5, 20));
     let plans: Vec<Plan> = plans(3).iter().map(|plan| limited(plan, limit, &[])).collect();
     let mut hosts = start_all(&plans);
     let clients: Vec<Client> = hosts.iter().map(|host| host.client(0)).collect();
@@ -111,7 +112,7 @@ fn a_flood_of_refused_requests_keeps_workers_and_status_pages_working() {
         assert_eq!(counted(7), [200, 200, 200, 200, 200, 429, 429], "{lines:?}");
         std::thread::scope(|scope| {
             for _ in 0..4 {
-                scope.spawn(|| assert!(counted(500).iter().all(|status| *status == 429)));
+                scope.spawn(|| assert!(counted(size(60, 500)).iter().all(|status| *status == 429)));
             }
         });
         assert_eq!(hosts[0].workers(), workers, "{lines:?}: the same processes");
@@ -237,13 +238,13 @@ fn without_the_owner_each_pool_follows_its_degraded_mode() {
     let with = |plan: &Plan| limited(plan, 2, &[]).pools(pools.clone()).set("timeout_ms", "100");
     let plans: Vec<Plan> = plans(2).iter().map(with).collect();
     let hosts = start_all(&plans);
-    let owner = hosts[1].client(0).info();
-    let keys = hosts[0].client(0).keys_owned_by(&owner.node_id, "request:2/3600", modes.len());
-    // A short pause of the node causes no takeover.
+    let owner = hosts[0].client(0).info();
+    let keys = hosts[1].client(0).keys_owned_by(&owner.node_id, "request:2/3600", modes.len());
+    // Without the lowest node id, the second host never takes over.
     let paused = Paused::new(owner.node_pid);
     for ((mode, key), pool) in modes.iter().zip(&keys).zip(0..) {
         let name = key.rsplit(':').next().expect("a name");
-        let client = hosts[0].client(pool);
+        let client = hosts[1].client(pool);
         let said: Vec<u16> = (0..6).map(|_| status(&client, from("192.0.2.1").param("HTTP_NAME", name))).collect();
         let allowed = said.iter().filter(|status| **status == 200).count();
         match *mode {

@@ -3,13 +3,12 @@
 use std::fs::{self, Permissions};
 use std::iter::repeat;
 use std::os::unix::fs::PermissionsExt;
-use std::time::Duration;
 
 use support::fpm::client::Client;
 use support::fpm::master::{Fpm, Plan};
 use support::fpm::{becomes, plans, ready, start_all};
 use support::host::{LAST_RELEASE, module, released_module};
-use support::poll;
+use support::{PATIENCE, poll};
 use tempfile::NamedTempFile;
 
 const COMMENT: &str = "# Ansible managed";
@@ -54,7 +53,7 @@ fn a_cluster_of_the_released_module_gets_rid_of_a_comment_as_its_secret_host_by_
     for (host, file) in hosts.iter().zip(&files) {
         fs::write(file.path(), [SECRET, COMMENT].join("\n")).expect("the secret");
         host.reload();
-        poll("the node has the new order", Duration::from_secs(10), || {
+        poll("the node has the new order", PATIENCE, || {
             if host.log().contains("the secrets have changed") { Ok(()) } else { Err(host.log()) }
         });
         assert_one_cluster(&hosts);

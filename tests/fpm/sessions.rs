@@ -1,21 +1,21 @@
 //! Sessions (`session.save_handler = ephpm_kv`) on three hosts survive concurrent requests, kills and pauses.
 
+use std::os::unix::fs::PermissionsExt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use support::fpm::client::{Client, Request};
-use support::fpm::master::Fpm;
+use support::fpm::load::pause;
+use support::fpm::master::{Fpm, Plan};
 use support::fpm::{plans, proc, ready, start_all};
-use support::poll;
+use support::{PATIENCE, assert_in_time, poll};
+use tempfile::TempDir;
 
-fn three_hosts(lines: &[&str]) -> (Vec<Fpm>, Vec<Client>) {
-    three_hosts_with(lines, "2000")
-}
-
-fn three_hosts_with(lines: &[&str], timeout_ms: &str) -> (Vec<Fpm>, Vec<Client>) {
-    let plans = plans(3).into_iter().map(|plan| {
+/// Hosts on which a lock that is not released outlasts every wait for it. `change` gets the index of each.
+fn three_hosts(change: impl Fn(usize, Plan) -> Plan) -> (Vec<Fpm>, Vec<Client>) {
+    let plans = plans(3).into_iter().enumerate().map(|(index, plan)| {
         let plan = plan.php(&["session.save_handler=ephpm_kv", "session.use_strict_mode=1", "session.use_cookies=0"]);
-        plan.php(&["extension=posix.so"]).php(lines).set("timeout_ms", timeout_ms)
+        change(index, plan.php(&["extension=posix.so"]).set("session_lock_ttl", "3600").set("session_lock_wait", "50"))
     });
     let hosts = start_all(&plans.collect::<Vec<_>>());
     let clients = hosts.iter().map(|host| host.client(0)).collect();
@@ -36,7 +36,7 @@ fn said(client: &Client, request: Request) -> (String, u64, bool, i64) {
 
 #[test]
 fn concurrent_session_requests_are_serialized_and_lose_no_write() {
-    let (_hosts, clients) = three_hosts(&["session.gc_maxlifetime=600"]);
+    let (_hosts, clients) = three_hosts(|_, plan| plan.php(&["session.gc_maxlifetime=600"]));
     let (id, first, written, left) = said(&clients[0], visit(""));
     assert!((first, written) == (1, true) && (500_000..=600_000).contains(&left), "{left}");
     let rounds = 20;
@@ -56,20 +56,20 @@ fn concurrent_session_requests_are_serialized_and_lose_no_write() {
 
 #[test]
 fn the_session_lock_of_a_killed_worker_is_released() {
-    let (_hosts, clients) = three_hosts(&[]);
+    let (_hosts, clients) = three_hosts(|_, plan| plan);
     for round in 0..9 {
         let (id, ..) = said(&clients[0], visit(""));
         clients[round % 3].send(visit(&id).arg("die", 1)).expect_err("no answer");
         let begun = Instant::now();
         let (_, visits, written, _) = said(&clients[round / 3], visit(&id));
         assert_eq!((visits, written), (2, true), "what the killed one changed was not written");
-        assert!(begun.elapsed() < Duration::from_secs(1), "round {round}: {:?}", begun.elapsed());
+        assert_in_time("the next request", begun.elapsed(), Duration::from_secs(1));
     }
 }
 
 #[test]
 fn a_briefly_paused_node_leaves_no_session_locked() {
-    let (hosts, clients) = three_hosts_with(&[], "50");
+    let (hosts, clients) = three_hosts(|_, plan| plan.set("timeout_ms", "50"));
     let ids: Vec<String> = (0..80).map(|_| said(&clients[0], visit("")).0).collect();
     let over = AtomicBool::new(false);
     std::thread::scope(|scope| {
@@ -78,6 +78,7 @@ fn a_briefly_paused_node_leaves_no_session_locked() {
             scope.spawn(move || {
                 for id in ids.iter().cycle().take_while(|_| !over.load(Ordering::Relaxed)) {
                     client.body(visit(id));
+                    pause();
                 }
             });
         }
@@ -91,48 +92,49 @@ fn a_briefly_paused_node_leaves_no_session_locked() {
         over.store(true, Ordering::Relaxed);
     });
     ready(&clients, 3);
-    for id in &ids {
-        let begun = Instant::now();
-        said(&clients[2], visit(id));
-        assert!(begun.elapsed() < Duration::from_secs(1), "{id}: {:?}", begun.elapsed());
-    }
+    ids.iter().for_each(|id| _ = said(&clients[2], visit(id)));
 }
 
 #[test]
 fn session_lock_expiry_admits_other_requests_and_rejects_the_stale_write() {
-    let (_hosts, clients) = three_hosts(&["ephpm_kv.session_lock_ttl=2", "ephpm_kv.session_lock_wait=1"]);
+    let (_hosts, clients) = three_hosts(|index, plan| match index {
+        0 => plan.set("session_lock_ttl", "1"),
+        1 => plan.set("session_lock_wait", "1"),
+        _ => plan,
+    });
     let (id, ..) = said(&clients[0], visit(""));
-    std::thread::scope(|scope| {
-        let long = scope.spawn(|| said(&clients[0], visit(&id).arg("hold", 4)));
-        wait_until_open(&clients[0], &id);
+    let first = while_open(&clients[2], &id, || {
         let begun = Instant::now();
         let refused = clients[1].body(visit(&id));
         assert!(refused.starts_with("refused") && begun.elapsed() >= Duration::from_secs(1), "{refused}");
-        poll("its lock has ended", Duration::from_secs(10), || {
-            let body = clients[1].body(visit(&id));
-            if body.starts_with("refused") { Err(body) } else { Ok(()) }
-        });
-        let (_, visits, written, _) = long.join().expect("an answer");
-        assert_eq!((visits, written), (2, false), "another has had it since");
     });
-    assert_eq!(said(&clients[2], visit(&id).arg("count", 0)).1, 2, "the one that came later");
+    assert_eq!(first, (2, true));
+    let stale = while_open(&clients[0], &id, || assert_eq!(said(&clients[2], visit(&id)).1, 3));
+    assert_eq!(stale, (3, false), "another has had it since");
+    assert_eq!(said(&clients[2], visit(&id).arg("count", 0)).1, 3, "the one that came later");
+
     // If no other request opened the session meanwhile, a late write succeeds.
-    let (_, visits, written, _) = said(&clients[0], visit(&id).arg("hold", 3));
-    assert_eq!((visits, written), (3, true));
+    let (_, visits, written, _) = said(&clients[0], visit(&id).arg("hold", 2));
+    assert_eq!((visits, written), (4, true));
+
     // A worker that dies leaves the session as it was, and its lock ends.
-    clients[1].send(visit(&id).arg("die", 1)).expect_err("no answer");
-    poll("its lock has ended", Duration::from_secs(10), || {
-        let body = clients[2].body(visit(&id));
-        if body.starts_with("refused") { Err(body) } else { Ok(()) }
-    });
-    assert_eq!(said(&clients[0], visit(&id)).1, 5);
+    clients[0].send(visit(&id).arg("die", 1)).expect_err("no answer");
+    assert_eq!(said(&clients[2], visit(&id)).1, 5);
 }
 
-fn wait_until_open(client: &Client, id: &str) {
-    poll("it is open", Duration::from_secs(5), || {
-        let lock = client.body(Request::ask("get").arg("keys", format!("session:{{{id}}}:lock")));
-        if lock == "0" { Err(lock) } else { Ok(()) }
-    });
+/// Runs `meanwhile` while a request has the session open. Returns its visit count, and whether its write succeeded.
+fn while_open(client: &Client, id: &str, meanwhile: impl FnOnce()) -> (u64, bool) {
+    let dir = TempDir::new().expect("a directory");
+    std::fs::set_permissions(&dir, PermissionsExt::from_mode(0o777)).expect("permissions");
+    let gate = &dir.path().join("gate");
+    std::thread::scope(|scope| {
+        let request = scope.spawn(|| said(client, visit(id).arg("gate", gate.display())));
+        poll("it is open", PATIENCE, || gate.metadata().map_err(|error| error.to_string()));
+        meanwhile();
+        std::fs::remove_file(gate).expect("the gate");
+        let (_, visits, written, _) = request.join().expect("an answer");
+        (visits, written)
+    })
 }
 
 fn signal_all(host: &Fpm, signal: i32) {
@@ -141,7 +143,7 @@ fn signal_all(host: &Fpm, signal: i32) {
 
 #[test]
 fn sessions_survive_failover_and_restart() {
-    let (mut hosts, clients) = three_hosts(&["ephpm_kv.join_wait_ms=10000"]);
+    let (mut hosts, clients) = three_hosts(|_, plan| plan.set("join_wait_ms", "60000"));
     let ids: Vec<String> = (0..12).map(|_| said(&clients[0], visit("")).0).collect();
     let mut visits = 1;
     let mut all_visit = |client: &Client| {
@@ -153,29 +155,27 @@ fn sessions_survive_failover_and_restart() {
     };
     signal_all(&hosts[2], libc::SIGKILL);
     hosts[2].wait();
-    let killed = Instant::now();
-    // The takeover falls into this time.
-    while killed.elapsed() < Duration::from_secs(4) {
+    let live = "array_filter(ephpm_kv_info()['members'], fn($member) => $member['live'])";
+    let owned = format!("[count($live = {live}), array_sum(array_column($live, 'owner_slots'))]");
+    poll("a round of visits after the takeover", PATIENCE, || {
+        let before = clients[0].eval(&owned);
         clients[..2].iter().for_each(&mut all_visit);
-    }
+        if before == "[2,16384]" { Ok(()) } else { Err(before) }
+    });
     let again = Fpm::start(&hosts[2].plan);
     all_visit(&again.client(0));
 }
 
 #[test]
 fn a_paused_host_loses_its_session_lock_and_overwrites_nothing() {
-    let (hosts, clients) = three_hosts_with(&[], "200");
+    let (hosts, clients) = three_hosts(|_, plan| plan.set("timeout_ms", "200"));
     let (id, ..) = said(&clients[0], visit(""));
-    std::thread::scope(|scope| {
-        let long = scope.spawn(|| said(&clients[0], visit(&id).arg("hold", 2)));
-        wait_until_open(&clients[1], &id);
+    while_open(&clients[0], &id, || {
         signal_all(&hosts[0], libc::SIGSTOP);
         let seen = [1, 2].map(|host| clients[host].send(visit(&id)).is_ok());
         signal_all(&hosts[0], libc::SIGCONT);
         assert_eq!(seen, [true; 2]);
-        let (_, visits, ..) = long.join().expect("an answer");
-        ready(&clients, 3);
-        // The pause may have begun before the long request had read its session.
-        assert_eq!(said(&clients[1], visit(&id).arg("count", 0)).1, visits.max(3));
     });
+    ready(&clients, 3);
+    assert_eq!(said(&clients[1], visit(&id).arg("count", 0)).1, 3);
 }

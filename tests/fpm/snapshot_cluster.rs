@@ -1,11 +1,9 @@
 //! Three php-fpm hosts stop and start with their snapshots. `crates/simulation/src/run/restarts.rs` tries more orders.
 
-use std::time::Duration;
-
 use support::fpm::client::Client;
 use support::fpm::master::{Fpm, Plan, Stopped};
 use support::fpm::{becomes, next_snapshot, plans, ready, snapshot_path, start_all};
-use support::poll;
+use support::{PATIENCE, poll, size};
 
 const FAKETIME: &str = "/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1";
 
@@ -60,7 +58,8 @@ fn waits_degraded(host: &Fpm, words: &str) {
 
 #[test]
 fn hosts_that_stop_together_start_in_each_order_and_one_an_hour_later() {
-    for order in [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]] {
+    let orders = [[0, 1, 2], [2, 1, 0], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1]];
+    for order in orders.into_iter().take(size(2, 6)) {
         let mut stopped: Vec<_> =
             stop_together(cluster(|plan| plan.set("join_wait_ms", "0"))).into_iter().map(Some).collect();
         let [first, second, mut late] = order.map(|index| stopped[index].take().expect("a host"));
@@ -92,7 +91,7 @@ fn hosts_whose_stops_follow_each_other_closely_start_without_the_last_one() {
     delete(&hosts[0]);
     for host in &hosts {
         host.signal(libc::SIGTERM);
-        poll("the node knows of the stop", Duration::from_secs(10), || {
+        poll("the node knows of the stop", PATIENCE, || {
             host.log().contains("no PHP process is left").then_some(()).ok_or_else(|| host.log())
         });
     }
@@ -195,7 +194,7 @@ fn after_a_power_cut_an_old_snapshot_brings_no_deleted_key_back() {
     count(&hosts[2]);
     for file in hosts.iter().map(snapshot_path) {
         let has_key = || std::fs::read(&file).map_or(true, |bytes| bytes.windows(4).any(|it| it == b"gone"));
-        poll("no tombstones", Duration::from_secs(30), || if has_key() { Err(String::new()) } else { Ok(()) });
+        poll("no tombstones", PATIENCE, || if has_key() { Err(String::new()) } else { Ok(()) });
     }
     let stopped: Vec<Stopped> = hosts.into_iter().map(Fpm::crash).collect();
     std::fs::write(file, old).expect("a snapshot");
@@ -292,7 +291,7 @@ fn two_clusters_that_meet_say_so_and_keep_every_count() {
         "[ephpm_kv_get(\"n$i\"), strlen(ephpm_kv_get(\"side0:$i\") . ephpm_kv_get(\"side1:$i\")), ephpm_kv_degraded()]";
     let states = format!("array_unique(array_map(fn($i) => {state}, range(1, 50)), SORT_REGULAR)");
     clients.iter().for_each(|client| becomes(client, &states, "[[\"5\",1800,false]]"));
-    poll("one identity", Duration::from_secs(20), || {
+    poll("one identity", PATIENCE, || {
         let identities: Vec<String> = hosts.iter().map(identity).collect();
         identities.iter().all(|it| *it == identities[0]).then_some(()).ok_or(format!("{identities:?}"))
     });

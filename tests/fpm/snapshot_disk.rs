@@ -7,13 +7,12 @@ use std::time::Duration;
 
 use support::fpm::master::{Fpm, Plan};
 use support::fpm::{becomes, next_snapshot, plans, proc, ready, snapshot_path, standalone};
-use support::poll;
 use support::sources::root;
+use support::{PATIENCE, poll};
 use tempfile::TempDir;
 
-const TIMEOUT: Duration = Duration::from_secs(20);
 /// After this time the module takes a call for hanging.
-const PATIENCE: Duration = Duration::from_secs(2);
+const HANG: Duration = Duration::from_secs(2);
 
 struct Disk(TempDir);
 
@@ -53,7 +52,7 @@ impl Disk {
     }
 
     fn wait_for_hang(&self) {
-        poll("a call hangs", TIMEOUT, || fs::metadata(self.path("hung")).map_err(|error| error.to_string()));
+        poll("a call hangs", PATIENCE, || fs::metadata(self.path("hung")).map_err(|error| error.to_string()));
     }
 }
 
@@ -63,14 +62,14 @@ fn count(host: &Fpm) -> i64 {
 
 /// Waits for a node other than `old`, and returns its process.
 fn next_node(host: &Fpm, old: u32) -> u32 {
-    poll("another node", TIMEOUT, || {
+    poll("another node", PATIENCE, || {
         let node = host.client(0).eval("ephpm_kv_info()['node_pid']").parse().expect("a number");
         if [0, old].contains(&node) { Err(host.log()) } else { Ok(node) }
     })
 }
 
 fn wait_for_end(node: u32) {
-    poll("the end of the node", TIMEOUT, || proc::has_ended(node).then_some(()).ok_or_else(String::new));
+    poll("the end of the node", PATIENCE, || proc::has_ended(node).then_some(()).ok_or_else(String::new));
 }
 
 fn reload_with(host: &mut Fpm, name: &str, value: &str) {
@@ -79,14 +78,14 @@ fn reload_with(host: &mut Fpm, name: &str, value: &str) {
 }
 
 fn logs(host: &Fpm, words: &str) {
-    poll(words, TIMEOUT, || host.log().contains(words).then_some(()).ok_or_else(|| host.log()));
+    poll(words, PATIENCE, || host.log().contains(words).then_some(()).ok_or_else(|| host.log()));
 }
 
 #[test]
 fn a_reload_replaces_a_node_whose_write_hangs() {
     let disk = Disk::new();
     // The reload must not even wait for the usual time.
-    let mut host = disk.host(plans(1).remove(0).set("snapshot_interval", "1"), 3 * TIMEOUT);
+    let mut host = disk.host(plans(1).remove(0).set("snapshot_interval", "1"), 3 * PATIENCE);
     let old = next_node(&host, 0);
     disk.begin("frozen");
     disk.wait_for_hang();
@@ -107,7 +106,7 @@ fn a_reload_replaces_a_node_whose_write_hangs() {
 #[test]
 fn a_master_without_a_node_reloads_on_a_frozen_disk() {
     let disk = Disk::new();
-    let host = disk.host(standalone(), PATIENCE);
+    let host = disk.host(standalone(), HANG);
     disk.begin("frozen");
     proc::kill_nodes(&host.plan.name);
     host.reload();
@@ -118,7 +117,7 @@ fn a_master_without_a_node_reloads_on_a_frozen_disk() {
 #[test]
 fn a_reload_into_another_size_keeps_the_keys_on_a_frozen_disk() {
     let disk = Disk::new();
-    let mut host = disk.host(standalone(), PATIENCE);
+    let mut host = disk.host(standalone(), HANG);
     disk.begin("frozen");
     reload_with(&mut host, "memory", "48M");
     logs(&host, "giving up the last snapshot");
@@ -128,7 +127,7 @@ fn a_reload_into_another_size_keeps_the_keys_on_a_frozen_disk() {
 #[test]
 fn a_stop_on_a_frozen_disk_ends_and_leaves_the_previous_file_to_the_next_server() {
     let disk = Disk::new();
-    let mut host = disk.host(standalone(), PATIENCE).terminate().start();
+    let mut host = disk.host(standalone(), HANG).terminate().start();
     assert_eq!(count(&host), 2);
     let old = next_node(&host, 0);
     // From now on, the master cannot end the node's reservation of the file.
@@ -149,7 +148,7 @@ fn a_stop_on_a_frozen_disk_ends_and_leaves_the_previous_file_to_the_next_server(
 #[test]
 fn a_running_host_reports_a_frozen_disk_and_writes_again_after_it() {
     let disk = Disk::new();
-    let host = disk.host(standalone().set("snapshot_interval", "1"), PATIENCE);
+    let host = disk.host(standalone().set("snapshot_interval", "1"), HANG);
     disk.begin("frozen");
     assert_eq!(count(&host), 2);
     becomes(&host.client(0), "ephpm_kv_info()['snapshot_error']", "\"the disk does not answer\"");
@@ -163,13 +162,13 @@ fn a_running_host_reports_a_frozen_disk_and_writes_again_after_it() {
 fn a_start_on_a_hanging_disk_waits_for_its_keys() {
     for fault in ["unreadable", "lost"] {
         let disk = Disk::new();
-        let stopped = disk.host(standalone(), PATIENCE).terminate();
+        let stopped = disk.host(standalone(), HANG).terminate();
         disk.begin(fault);
         std::thread::scope(|scope| {
             scope.spawn(|| {
                 disk.wait_for_hang();
                 // The length of the fault.
-                std::thread::sleep(PATIENCE * 3 / 2);
+                std::thread::sleep(HANG * 3 / 2);
                 disk.end(fault);
             });
             assert_eq!(count(&stopped.start()), 2, "{fault}");
@@ -180,7 +179,7 @@ fn a_start_on_a_hanging_disk_waits_for_its_keys() {
 #[test]
 fn a_slow_disk_gets_the_whole_last_snapshot() {
     let disk = Disk::new();
-    let host = disk.host(standalone().set("memory", "64M"), PATIENCE);
+    let host = disk.host(standalone().set("memory", "64M"), HANG);
     // One sync of all this would take twice the patience.
     host.client(0).eval("array_map(fn($i) => ephpm_kv_set(\"v$i\", random_bytes(10000)), range(1, 700))");
     disk.begin("slow");

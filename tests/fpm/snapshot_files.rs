@@ -3,11 +3,10 @@
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use support::fpm::master::{Fpm, Plan, Pool, php, php_fpm};
 use support::fpm::{becomes, need_root, next_snapshot, proc, snapshot_path, standalone};
-use support::poll;
+use support::{PATIENCE, poll};
 use tempfile::TempDir;
 
 /// A host at the default log level, whose snapshot is in a directory that its workers may write.
@@ -175,8 +174,8 @@ fn a_daemon_does_not_keep_the_pipe_of_its_starter_open() {
     command.arg("-D").arg("-g").arg(&pid_file);
     let (ended, end) = std::sync::mpsc::channel();
     std::thread::spawn(move || ended.send(command.output()));
-    let output = end.recv_timeout(Duration::from_secs(10));
-    let pid = poll("a pid", Duration::from_secs(10), || {
+    let output = end.recv_timeout(PATIENCE);
+    let pid = poll("a pid", PATIENCE, || {
         fs::read_to_string(&pid_file).unwrap_or_default().parse().map_err(|_| String::new())
     });
     proc::signal(pid, libc::SIGTERM);

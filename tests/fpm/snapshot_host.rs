@@ -6,14 +6,18 @@ use std::time::Duration;
 use support::fpm::client::Request;
 use support::fpm::master::{Fpm, Plan};
 use support::fpm::random::Random;
-use support::fpm::{next_snapshot, plans, proc, ready, snapshot_path, standalone, unix_time};
+use support::fpm::{next_snapshot, plans, proc, ready, snapshot_path, standalone};
 use support::host::{module, released_module};
-use support::{number, poll, seed};
+use support::number;
+use support::{PATIENCE, poll, seed, size};
 
 /// Starts a host with counters, sessions and limits. The function fails if a host lacks any of them.
 fn filled(plan: Plan, counters: u64) -> (Fpm, impl Fn(&Fpm)) {
-    let (host, arguments) = (Fpm::start(&plan.set("memory", "64M")), format!("({counters}, {})", unix_time() + 3_600));
-    host.client(0).eval(&format!("fill{arguments}"));
+    let (host, now) = (Fpm::start(&plan.set("memory", "64M")), "microtime(true)");
+    // The first call may wait for the node.
+    let times = host.client(0).eval(&format!("[ephpm_kv_exists('first'), {now}, fill({counters}), {now}]"));
+    let [_, from, _, to] = times.trim_end_matches(']').split(',').collect::<Vec<_>>()[..] else { panic!("{times}") };
+    let arguments = format!("({counters}, {from}, {to})");
     (host, move |host: &Fpm| assert_eq!(host.client(0).eval(&format!("missing{arguments}")), "[]"))
 }
 
@@ -52,7 +56,7 @@ fn survives_restart_and_reloads(mut plan: Plan, counters: u64) {
 
 #[test]
 fn a_standalone_host_keeps_everything_over_a_restart_another_layout_and_another_size() {
-    survives_restart_and_reloads(standalone(), 100_000);
+    survives_restart_and_reloads(standalone(), size(5_000, 100_000));
 }
 
 #[test]
@@ -122,7 +126,7 @@ fn without_snapshots_another_size_keeps_everything_and_a_restart_nothing() {
 #[test]
 fn the_master_writes_the_snapshot_if_the_node_was_killed() {
     let (host, has_all) = filled(standalone(), 1_000);
-    poll("a node", Duration::from_secs(10), || host.nodes().pop().ok_or_else(String::new));
+    poll("a node", PATIENCE, || host.nodes().pop().ok_or_else(String::new));
     proc::kill_nodes(&host.plan.name);
     has_all(&host.terminate().start());
 }
@@ -165,7 +169,7 @@ fn kills_while_writing_and_loading_leave_a_whole_state() {
     let mut host = host.terminate().start();
     host.client(0).eval(RAISE);
     let (mut saved, mut cut_writes, mut cut_loads) = (1, 0, 0);
-    for _ in 0..number("EPHPM_KV_KILLS", 30) {
+    for _ in 0..number("EPHPM_KV_KILLS", size(5, 30)) {
         host.signal(libc::SIGTERM);
         // The pauses pick the moment of a kill.
         std::thread::sleep(Duration::from_micros(15_000 + random.below(30_000)));
@@ -173,16 +177,13 @@ fn kills_while_writing_and_loading_leave_a_whole_state() {
         cut_writes += u64::from(unfinished.exists());
         host = stopped.start();
         let client = host.client(0);
-        let workers = poll("workers", Duration::from_secs(10), || {
-            Some(host.workers()).filter(|all| all.len() == 4).ok_or_else(String::new)
-        });
+        let workers =
+            poll("workers", PATIENCE, || Some(host.workers()).filter(|all| all.len() == 4).ok_or_else(String::new));
         let first = std::thread::spawn(move || client.send(Request::ask("info")).is_err());
         std::thread::sleep(Duration::from_micros(random.below(15_000)));
         if random.below(2) == 0 {
             workers.into_iter().for_each(|pid| proc::signal(pid, libc::SIGKILL));
-            poll("new workers", Duration::from_secs(10), || {
-                host.client(0).send(Request::ask("info")).map_err(|it| format!("{it:?}"))
-            });
+            poll("new workers", PATIENCE, || host.client(0).send(Request::ask("info")).map_err(|it| format!("{it:?}")));
         } else {
             host = host.crash().start();
         }

@@ -5,11 +5,10 @@ use std::os::unix::fs::MetadataExt;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
-use std::time::Duration;
 
 use support::fpm::master::{Fpm, php};
 use support::fpm::{need_root, proc, snapshot_path, standalone};
-use support::poll;
+use support::{PATIENCE, poll};
 
 use crate::queue_workers::Worker;
 
@@ -129,7 +128,7 @@ fn a_killed_node_leads_to_no_second_store() {
     proc::kill_nodes(&stopped.plan.name);
     let mut late = Worker::start(stopped.dir.path());
     assert_eq!(late.eval("[ephpm_kv_incr('late'), ephpm_kv_degraded()]"), "[1,true]");
-    poll("one store", Duration::from_secs(10), || {
+    poll("one store", PATIENCE, || {
         let seen = [&mut idle, &mut late]
             .map(|it| it.eval("[ephpm_kv_get('late'), ephpm_kv_get('job'), ephpm_kv_degraded()]"));
         if seen == [r#"["1","x",false]"#; 2] { Ok(()) } else { Err(format!("{seen:?}")) }

@@ -9,9 +9,9 @@ use support::fpm::load::{Load, Work};
 use support::fpm::master::{Fpm, Pool};
 use support::fpm::random::Random;
 use support::fpm::{plans, proc, settled, start_all};
-use support::{poll, seed};
+use support::{PATIENCE, assert_in_time, poll, seed};
 
-/// The longest allowed call: 20 ms of waiting for a paused worker's lock, plus slack for a busy machine.
+/// The longest call on an idle machine, with 20 ms of waiting for a paused worker's lock.
 const LIMIT: Duration = Duration::from_secs(2);
 
 /// A value in the segment that must not appear in a worker's core dump.
@@ -70,7 +70,7 @@ fn a_killed_or_crashed_worker_does_not_affect_the_others() {
     let ledger = load.stop();
     ledger.check(&settled(&clients, &ledger.keys()), 0);
     ledger.distinct();
-    assert!(ledger.slowest < LIMIT, "{:?}", ledger.slowest);
+    assert_in_time("the slowest call", ledger.slowest, LIMIT);
     let dumps = std::fs::read_dir(&scripts).expect("the scripts").flatten();
     let dumps: Vec<_> = dumps.filter(|entry| entry.file_name().to_string_lossy().starts_with("core")).collect();
     println!("{} dumps", dumps.len());
@@ -91,9 +91,9 @@ fn a_paused_worker_does_not_block_the_others() {
     let mut random = Random::new(seed(), 1);
     // The worker to be paused increments one of the load's keys, and creates and deletes other keys.
     let busy = Request::new("endless.php").arg("key", keys[0].as_str()).arg("churn", 1);
-    let trouble = hosts[0].client(1).within(Duration::from_secs(60));
+    let trouble = hosts[0].client(1);
     let stuck = std::thread::spawn(move || trouble.send(busy));
-    let worker = poll("it counts", Duration::from_secs(10), || {
+    let worker = poll("it counts", PATIENCE, || {
         if clients[0].count(&keys[0]) == 0 {
             return Err("it does not".to_owned());
         }
@@ -105,6 +105,8 @@ fn a_paused_worker_does_not_block_the_others() {
         std::thread::sleep(Duration::from_micros(random.below(50_000)));
         proc::signal(worker, libc::SIGSTOP);
         load.wait_for(100);
+        // The worker stays paused until this call for its key has returned.
+        clients[0].try_incr(&keys[0], 1).expect("an answer");
         proc::signal(worker, libc::SIGCONT);
     }
     proc::signal(worker, libc::SIGSTOP);
@@ -119,7 +121,7 @@ fn a_paused_worker_does_not_block_the_others() {
     ledger.tallies.get_mut(&keys[0]).expect("the key").cut += finals[0];
     ledger.check(&finals, 0);
     ledger.distinct();
-    assert!(ledger.slowest < LIMIT, "{:?}", ledger.slowest);
+    assert_in_time("the slowest call", ledger.slowest, LIMIT);
     println!("refused meanwhile: {}: {:?}", ledger.failed, ledger.errors);
     for host in hosts {
         host.stop(libc::SIGQUIT);

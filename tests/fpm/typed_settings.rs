@@ -6,6 +6,7 @@ use std::os::unix::process::CommandExt;
 use support::fpm::client::Request;
 use support::fpm::master::{Fpm, Plan, Pool, php};
 use support::fpm::{becomes, plans, ready, standalone};
+use support::size;
 
 /// The lines of the second host, and the words of its reason; none if it must join the first host. In the lines, `ME`
 /// and `PEER` are their addresses, `PORT` is the port of the first, and `FREE` is one that no host has.
@@ -141,12 +142,15 @@ fn joins_or_says_why(lines: &str, secret: &[u8], words: &str) {
 
 #[test]
 fn each_form_of_an_address_joins_or_says_why() {
-    FORMS.iter().for_each(|(lines, words)| joins_or_says_why(lines, b"hush", words));
+    FORMS.iter().step_by(size(3, 1)).for_each(|(lines, words)| joins_or_says_why(lines, b"hush", words));
 }
 
 #[test]
 fn each_form_of_a_secret_file_joins_or_says_why() {
-    SECRETS.iter().for_each(|(secret, words)| joins_or_says_why("kv.bind=ME\nkv.join=PEER", secret, words));
+    SECRETS
+        .iter()
+        .step_by(size(2, 1))
+        .for_each(|(secret, words)| joins_or_says_why("kv.bind=ME\nkv.join=PEER", secret, words));
 }
 
 #[test]

@@ -1,11 +1,12 @@
 //! Three hosts go between a released module and the current one, one at a time and under load.
 
 use std::collections::BTreeMap;
+use std::time::UNIX_EPOCH;
 
 use support::fpm::client::{Client, Request};
 use support::fpm::load::{Ledger, Load, Work};
 use support::fpm::master::{Fpm, Plan};
-use support::fpm::{becomes, metric_sum, plans, ready, settled, start_all, unix_time};
+use support::fpm::{becomes, metric_sum, plans, ready, settled, start_all};
 use support::host::{LAST_RELEASE, module, released_module};
 use support::seed;
 
@@ -101,7 +102,7 @@ fn reloads_from_the_released_module_fail_no_request_and_lose_no_count() {
 /// The package reloads php-fpm while the host serves.
 #[test]
 fn reloads_under_traffic_to_and_from_the_released_module_keep_every_session() {
-    let plan = |plan| with_sessions(plan).set("snapshot", "off").set("join_wait_ms", "10000");
+    let plan = |plan| with_sessions(plan).set("snapshot", "off").set("join_wait_ms", "60000");
     let mut hosts = start_all(&plans(3).into_iter().map(plan).collect::<Vec<_>>());
     let clients: Vec<Client> = hosts.iter().map(|host| host.client(0)).collect();
     let mut visitors = Visitors::default();
@@ -130,10 +131,11 @@ fn a_cluster_takes_all_its_data_through_each_released_module() {
     let first = |plan: Plan| Plan { module: released_module("0.1.0"), ..plan.set("snapshot", "off") };
     let mut hosts = start_all(&plans(3).into_iter().map(first).collect::<Vec<_>>());
     let clients: Vec<Client> = hosts.iter().map(|host| host.client(0)).collect();
-    let end = unix_time() + 3_600;
-    assert_eq!(clients[0].eval(&format!("fill(300, {end})")), "true");
-    assert_eq!(clients[1].eval(&format!("fill_values(30, {end})")), "true");
-    let mut steps = 0;
+    let now = || UNIX_EPOCH.elapsed().expect("a time").as_secs_f64();
+    let from = now();
+    assert_eq!(clients[0].eval("fill(300)"), "true");
+    assert_eq!(clients[1].eval("fill_values(30)"), "true");
+    let (mut to, mut steps) = (now(), 0);
     let releases = ["0.2.0", "0.3.0", "0.4.0"].map(|version| (released_module(version), version));
     for (module, version) in releases.into_iter().chain([(module(), env!("CARGO_PKG_VERSION"))]) {
         for (turn, host) in hosts.iter_mut().enumerate() {
@@ -143,16 +145,19 @@ fn a_cluster_takes_all_its_data_through_each_released_module() {
                 steps += 1;
             }
             host.plan.module = module.clone();
+            let begun = now();
             host.reload();
             ready(&clients, 3);
+            // With hosts before 0.3.0, each handover makes expiries later by its time in transit.
+            to += now() - begun;
             assert_eq!(clients[turn].eval("phpversion('ephpm_kv')"), format!("{version:?}"));
             let counted = "array_unique(array_map(fn($i) => (int)ephpm_kv_get(\"steps:$i\"), range(1, 30)))";
             for client in &clients {
-                becomes(client, &format!("[missing_values(30, {end}), {counted}]"), &format!("[[],[{steps}]]"));
+                becomes(client, &format!("[missing_values(30, {from}, {to}), {counted}]"), &format!("[[],[{steps}]]"));
             }
         }
         // This opens the sessions, which renews them.
-        clients.iter().for_each(|client| becomes(client, &format!("missing(300, {end})"), "[]"));
+        clients.iter().for_each(|client| becomes(client, &format!("missing(300, {from}, {to})"), "[]"));
     }
     assert_eq!(metric_sum(&clients, "ephpm_kv_lost_total"), 0.0);
     hosts.into_iter().for_each(|host| host.stop(libc::SIGQUIT));

@@ -1,11 +1,9 @@
 //! Pools of different users form one host, and their scripts reach the segment only through the module.
 
-use std::time::Duration;
-
 use support::fpm::client::Request;
 use support::fpm::master::Pool;
 use support::fpm::{need_root, plans, proc, ready, start_all};
-use support::poll;
+use support::{PATIENCE, poll};
 
 /// Its effective user, by number.
 fn user(pid: u32) -> String {
@@ -28,10 +26,8 @@ fn pools_of_two_users_share_one_node_that_either_starts_as_root() {
         let node = pools[starter].node_pid();
         if count > 0 {
             proc::signal(node, libc::SIGKILL);
-            poll("the node ends", Duration::from_secs(5), || {
-                if proc::alive(node) { Err(node.to_string()) } else { Ok(()) }
-            });
-            let next = poll("another node", Duration::from_secs(10), || {
+            poll("the node ends", PATIENCE, || if proc::alive(node) { Err(node.to_string()) } else { Ok(()) });
+            let next = poll("another node", PATIENCE, || {
                 let next = pools[starter].node_pid();
                 if next != node && hosts[0].nodes().contains(&next) { Ok(next) } else { Err(next.to_string()) }
             });

@@ -4,9 +4,14 @@ use std::time::{Duration, Instant};
 
 use support::fpm::master::Fpm;
 use support::fpm::{becomes, plans, standalone, start_all};
+use support::retry_after_stalls;
 
 /// Each host waits for each kind of change, and all must report the same. Returns the last version.
 fn all_follow(hosts: &[Fpm], key: &str) -> String {
+    retry_after_stalls("the changes wake the requests", || follow_once(hosts, key))
+}
+
+fn follow_once(hosts: &[Fpm], key: &str) -> Result<String, String> {
     let wait = |last: &str, ms: u32| {
         format!(
             "($s = ephpm_kv_wait('{key}', {last}, {ms})) ? [$s['version'], substr($s['value'] ?? 'none', 0, 4)] : 0"
@@ -28,13 +33,13 @@ fn all_follow(hosts: &[Fpm], key: &str) -> String {
     ];
     for (round, (change, expected)) in changes.into_iter().enumerate() {
         let writer = hosts[round % hosts.len()].client(0);
-        let code = format!("[ephpm_kv_incr('waits{round}'), {}][1]", wait(&last, 8_000));
+        let code = format!("[ephpm_kv_incr('waits{last}'), {}][1]", wait(&last, 50_000));
         let waiters: Vec<_> = hosts
             .iter()
             .map(|host| (host.client(0), code.clone()))
             .map(|(client, code)| std::thread::spawn(move || client.eval(&code)))
             .collect();
-        becomes(&writer, &format!("(int)ephpm_kv_get('waits{round}')"), &hosts.len().to_string());
+        becomes(&writer, &format!("(int)ephpm_kv_get('waits{last}')"), &hosts.len().to_string());
         writer.eval(&format!("ephpm_kv_{}", change.replace('K', &format!("'{key}'"))));
         let begun = Instant::now();
         let seen: Vec<String> = waiters.into_iter().map(|waiter| waiter.join().expect("a result")).collect();
@@ -44,12 +49,12 @@ fn all_follow(hosts: &[Fpm], key: &str) -> String {
             "{change}: {seen:?}"
         );
         last = seen[0][1..].split(',').next().expect("a version").to_owned();
-        writer.eval(&format!("ephpm_kv_expire('{key}', 60)"));
+        writer.eval(&format!("ephpm_kv_expire('{key}', 3600)"));
         hosts.iter().for_each(|host| assert_eq!(host.client(0).eval(&wait(&last, 30)), "0", "after {change}"));
     }
     // A request that is not woken looks again after a second.
-    assert!(times.iter().filter(|time| **time > Duration::from_millis(800)).count() < 2, "{times:?}");
-    last
+    let late = times.iter().filter(|time| **time > Duration::from_millis(800)).count();
+    if late < 2 { Ok(last) } else { Err(format!("{times:?}")) }
 }
 
 #[test]

@@ -7,10 +7,11 @@ use std::time::{Duration, Instant};
 
 use support::fpm::client::{Client, Request};
 use support::fpm::fcgi::Reply;
+use support::fpm::load::pause;
 use support::fpm::master::{Fpm, Plan, Pool};
 use support::fpm::{becomes, plans, proc, standalone, start_all};
 use support::host::{LAST_RELEASE, released_module};
-use support::poll;
+use support::{PATIENCE, poll, size};
 use tempfile::TempDir;
 
 pub const ANNE: &str = "192.0.2.1";
@@ -69,7 +70,7 @@ impl Room {
 }
 
 pub fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    poll(what, Duration::from_secs(20), || holds().then_some(()).ok_or_else(String::new));
+    poll(what, PATIENCE, || holds().then_some(()).ok_or_else(String::new));
 }
 
 pub fn from(address: &str) -> Request {
@@ -117,22 +118,25 @@ fn address_owned_by(owner: &Client) -> String {
 #[test]
 fn no_more_requests_are_in_flight_than_allowed_while_workers_are_killed() {
     let (hosts, clients) = start(&patient(3, &["ephpm_ratelimit.concurrency=3"]));
-    let (room, served, kills) = (&Room::new(3), &AtomicUsize::new(0), &AtomicUsize::new(0));
-    let deadline = Instant::now() + Duration::from_secs(60);
-    scope(|scope| {
-        for client in clients.iter().cycle().take(9) {
-            scope.spawn(move || {
-                while kills.load(Relaxed) < 60 && Instant::now() < deadline {
-                    served.fetch_add(client.send(room.lasting(5)).is_ok_and(|it| it.status == 200).into(), Relaxed);
-                }
-            });
-        }
-        for (number, host) in hosts.iter().cycle().take(60).enumerate() {
-            let (before, workers) = (served.load(Relaxed), host.workers());
-            proc::signal(workers[number / 3 % workers.len()], libc::SIGKILL);
-            until("requests are served", || served.load(Relaxed) >= before + 10);
-            kills.fetch_add(1, Relaxed);
-        }
+    let (room, served, kills) = (&Room::new(3), &AtomicUsize::new(0), size(15, 60));
+    scope(|outer| {
+        let killer = &outer.spawn(|| {
+            for (number, host) in hosts.iter().cycle().take(kills).enumerate() {
+                let (before, workers) = (served.load(Relaxed), host.workers());
+                proc::signal(workers[number / 3 % workers.len()], libc::SIGKILL);
+                until("requests are served", || served.load(Relaxed) >= before + 10);
+            }
+        });
+        scope(|scope| {
+            for client in clients.iter().cycle().take(9) {
+                scope.spawn(move || {
+                    while !killer.is_finished() {
+                        served.fetch_add(client.send(room.lasting(5)).is_ok_and(|it| it.status == 200).into(), Relaxed);
+                        pause();
+                    }
+                });
+            }
+        });
     });
     let [refused, undecided] = ["refused", "undecided"].map(|outcome| outcomes(&clients, "concurrency", outcome));
     println!("{kills:?} kills, {served:?} served, {refused} refused, {undecided} undecided");
@@ -162,22 +166,11 @@ fn no_more_requests_are_in_flight_than_allowed_while_workers_are_killed() {
 #[test]
 fn a_client_with_100_slow_requests_leaves_workers_for_the_others() {
     let (_hosts, clients) = start(&patient(3, &["ephpm_ratelimit.concurrency=4"]));
-    let visit = || {
-        let replies = clients.iter().cycle().take(45).map(|client| send(client, &from(BOB)));
-        replies.inspect(|reply| assert_eq!(reply.status, 200)).map(|reply| reply.elapsed)
-    };
-    // Takes turns, so that the machine's other work slows both alike.
-    let (mut alone, mut crowded) = (Vec::new(), Vec::new());
-    for room in [4; 6].map(Room::new) {
-        alone.extend(visit());
-        room.crowd(&clients, 100, &room.held(), || crowded.extend(visit()));
+    let (rounds, is_served) = (size(1, 6), |client| send(client, &from(BOB)).status == 200);
+    for room in (0..rounds).map(|_| Room::new(4)) {
+        room.crowd(&clients, 100, &room.held(), || assert!(clients.iter().cycle().take(45).all(is_served)));
     }
-    let medians = [alone, crowded].map(|mut times| {
-        times.sort();
-        times[times.len() / 2]
-    });
-    println!("another client's median without and with the slow requests: {medians:?}");
-    assert_eq!(outcomes(&clients, "concurrency", "refused"), 6.0 * 96.0);
+    assert_eq!(outcomes(&clients, "concurrency", "refused"), f64::from(rounds * 96));
 }
 
 #[test]
@@ -223,16 +216,18 @@ fn without_an_owner_the_degraded_setting_decides_on_concurrency() {
         |plan: Plan| plan.set("conditional_timeout_ms", "60000").pools(["local", "open", "closed"].map(pool));
     let plans: Vec<_> = plans(2).into_iter().map(|it| with_pools(it).php(&["ephpm_ratelimit.concurrency=1"])).collect();
     let (hosts, clients) = start(&plans);
-    let address = address_owned_by(&clients[1]);
-    proc::signal(clients[1].node_pid(), libc::SIGSTOP);
-    assert!(send(&hosts[0].client(2), &from(&address)).body.starts_with("The server cannot check your limit"));
-    until("the owner is gone", || clients[0].info().live.len() == 1);
+    // Without the lowest node id, the second host never takes over.
+    let address = address_owned_by(&clients[0]);
+    proc::signal(clients[0].node_pid(), libc::SIGSTOP);
+    let closed = hosts[1].client(2).within(PATIENCE / 2);
+    assert!(send(&closed, &from(&address)).body.starts_with("The server cannot check your limit"));
+    until("the owner is gone", || clients[1].info().live.len() == 1);
     let room = Room::new(1);
-    room.crowd(&clients[..1], 3, &room.held().param("REMOTE_ADDR", &address), || {
-        assert!(send(&hosts[0].client(1), &from(&address)).body.ends_with("whole"));
+    room.crowd(&clients[1..], 3, &room.held().param("REMOTE_ADDR", &address), || {
+        assert!(send(&hosts[1].client(1), &from(&address)).body.ends_with("whole"));
     });
-    assert_eq!(send(&clients[0], &from(&address)).status, 200);
-    assert_eq!(outcomes(&clients[..1], "concurrency", "undecided"), 6.0);
+    assert_eq!(send(&clients[1], &from(&address)).status, 200);
+    assert_eq!(outcomes(&clients[1..], "concurrency", "undecided"), 6.0);
 }
 
 #[test]

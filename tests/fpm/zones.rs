@@ -8,9 +8,8 @@ use kv_store::zone::Zone;
 use support::fpm::master::Fpm;
 use support::fpm::{becomes, plans, ready, start_all};
 use support::host::{LAST_RELEASE, module, released_module};
-use support::poll;
+use support::{PATIENCE, poll};
 
-const LIMIT: Duration = Duration::from_secs(20);
 const KEEPS_ZONE: &str = "this host keeps its earlier zone until a restart";
 
 fn await_ready(hosts: &[Fpm]) {
@@ -39,7 +38,7 @@ fn assert_in_force(hosts: &[Fpm], zones: [&str; 3]) {
             let index = segment.table().index_of(&it.plan.name).expect("a member");
             Zone(segment.annex().zones[usize::from(index)].load(Relaxed))
         };
-        poll("the zones place the copies", LIMIT, || {
+        poll("the zones place the copies", PATIENCE, || {
             let found: Vec<Zone> = hosts.iter().map(zone_of).collect();
             if found == zones.map(Zone::named) { Ok(()) } else { Err(format!("{found:?}")) }
         });
@@ -55,7 +54,7 @@ fn a_reload_applies_a_new_zone_and_a_new_bound_on_copies() {
     for (value, bound) in [("16", 16), ("auto", COPY_ALL_AUTO)] {
         reload_with(&mut hosts[0], "copy_all_max", value);
         await_ready(&hosts);
-        poll("all hosts follow the bound", LIMIT, || {
+        poll("all hosts follow the bound", PATIENCE, || {
             let found: Vec<u32> = hosts.iter().map(|host| host.segment().annex().copy_all_max.load(Relaxed)).collect();
             if found == [bound; 3] { Ok(()) } else { Err(format!("{found:?}")) }
         });
@@ -70,7 +69,7 @@ fn a_reload_without_a_quorum_says_that_the_zone_stays() {
     hosts.drain(1..).for_each(|host| _ = host.crash());
     await_ready(&hosts);
     reload_with(&mut hosts[0], "zone", "b");
-    poll("the warning", LIMIT, || hosts[0].log().contains(KEEPS_ZONE).then_some(()).ok_or_else(|| hosts[0].log()));
+    poll("the warning", PATIENCE, || hosts[0].log().contains(KEEPS_ZONE).then_some(()).ok_or_else(|| hosts[0].log()));
 }
 
 #[test]

@@ -1,11 +1,10 @@
 //! Counters work under Apache with mod_php and survive graceful restarts (SIGUSR1), which reinitialise the module in
 //! the same process.
 
-use std::time::Duration;
-
 use support::fpm::load::{Load, Work};
 use support::fpm::{metric_sum, plans, proc, ready, settled, test_time};
-use support::{number, poll, seed};
+use support::number;
+use support::{PATIENCE, poll, seed};
 
 use crate::web::server::{Kind, WebServer};
 use crate::web::{clients, start_all};
@@ -19,7 +18,7 @@ fn workers_of_two_hosts_are_one_count() {
     let servers = start_all(Kind::Apache, &plans(2));
     let clients = clients(&servers);
     let load = Load::start(&[clients.clone(), clients.clone(), clients.clone()].concat(), &work("one"));
-    std::thread::sleep(test_time());
+    load.run_for(test_time(), 1_000);
     let ledger = load.stop();
     ledger.one_count(&clients);
     assert_eq!((ledger.refused, ledger.cut), (0, 0));
@@ -78,7 +77,7 @@ fn a_graceful_restart_with_other_settings_replaces_the_node() {
     load.wait_for(200);
     servers[0].plan.ini.insert("timeout_ms".into(), "3000".into());
     servers[0].restart_gracefully();
-    poll("another node", Duration::from_secs(10), || {
+    poll("another node", PATIENCE, || {
         let nodes = servers[0].nodes();
         if nodes.len() == 1 && nodes[0] != before.node_pid { Ok(()) } else { Err(format!("{nodes:?}")) }
     });
@@ -105,7 +104,7 @@ fn removing_bind_leaves_the_cluster_and_restoring_it_rejoins() {
     assert_eq!(clients[0].info().origin, before.origin, "the segment stays");
     assert_eq!(clients[0].incr(&keys[0]), (2, false), "what it counted is still there");
     // The first request after the leave starts a standalone node.
-    poll("a standalone node has replaced the member", Duration::from_secs(10), || {
+    poll("a standalone node has replaced the member", PATIENCE, || {
         let (info, nodes) = (clients[0].info(), servers[0].nodes());
         let is_replaced = info.state == "alone" && info.node_pid != before.node_pid && nodes == [info.node_pid];
         if is_replaced { Ok(()) } else { Err(format!("{nodes:?}, {info:?}")) }
@@ -136,13 +135,13 @@ fn changing_the_memory_size_moves_the_keys_to_a_new_segment_and_node() {
     servers[0].restart_gracefully();
     let clients = [client];
     ready(&clients, 1);
-    let after = poll("another segment", Duration::from_secs(20), || {
+    let after = poll("another segment", PATIENCE, || {
         let info = clients[0].info();
         if info.origin != before.origin { Ok(info) } else { Err(format!("{info:?}")) }
     });
     ready(&clients, 1);
     assert_eq!(clients[0].incr("size"), (2, false));
-    poll("the former node has left", Duration::from_secs(10), || {
+    poll("the former node has left", PATIENCE, || {
         let nodes = servers[0].nodes();
         if nodes == [after.node_pid] { Ok(()) } else { Err(format!("{nodes:?}")) }
     });

@@ -7,13 +7,12 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::Duration;
 
 use support::cluster::specs;
 use support::fpm::{need_own_namespaces, proc};
 use support::host::{Host, Spec, Value, php, print_tail};
-use support::poll;
 use support::sources::root;
+use support::{PATIENCE, poll, size};
 use tempfile::TempDir;
 
 use crate::web::facts::{Facts, printed};
@@ -40,7 +39,7 @@ fn with_variable(mut spec: Spec, name: &str) -> Spec {
 }
 
 fn no_node_is_left(spec: &Spec) {
-    poll("no node is left", Duration::from_secs(15), || {
+    poll("no node is left", PATIENCE, || {
         Some(proc::nodes(&spec.name)).filter(|all| !all.is_empty()).map_or(Ok(()), |all| Err(format!("{all:?}")))
     });
 }
@@ -62,9 +61,7 @@ impl ForkingServer {
         command.args(["-d", "extension=posix"]).arg(root().join("tests/php/servers/forking_server.php"));
         command.arg(&socket).arg(boot).stdin(Stdio::null()).stderr(stderr).process_group(0);
         let server = Self { spec: spec.clone(), child: command.spawn().expect("php starts"), socket };
-        poll("it listens", Duration::from_secs(20), || {
-            UnixStream::connect(&server.socket).map_err(|it| it.to_string())
-        });
+        poll("it listens", PATIENCE, || UnixStream::connect(&server.socket).map_err(|it| it.to_string()));
         server
     }
 
@@ -75,7 +72,7 @@ impl ForkingServer {
     }
 
     fn becomes(&self, code: &str, expected: impl ToString) {
-        poll(&format!("{}: {code}", self.spec.name), Duration::from_secs(20), || {
+        poll(&format!("{}: {code}", self.spec.name), PATIENCE, || {
             Some(self.eval(code)).filter(|found| *found != expected.to_string()).map_or(Ok(()), Err)
         });
     }
@@ -83,7 +80,7 @@ impl ForkingServer {
     fn reload(&self) {
         let before = proc::children(self.child.id());
         proc::signal(self.child.id(), libc::SIGUSR1);
-        poll("new workers", Duration::from_secs(20), || {
+        poll("new workers", PATIENCE, || {
             let old = before.iter().find(|worker| proc::alive(**worker));
             old.map_or(Ok(()), |worker| Err(worker.to_string()))
         });
@@ -111,7 +108,7 @@ impl Drop for ForkingServer {
 
 fn start_forking(specs: &[Spec], boot: &str) -> Vec<ForkingServer> {
     let servers: Vec<_> = specs.iter().map(|spec| ForkingServer::start(spec, boot)).collect();
-    poll("all hosts own keys", Duration::from_secs(30), || {
+    poll("all hosts own keys", PATIENCE, || {
         let owners: Vec<String> = servers.iter().map(|server| server.eval(OWNERS)).collect();
         let is_done = specs.len() == 1 || owners.iter().all(|count| *count == specs.len().to_string());
         if is_done { Ok(()) } else { Err(format!("{owners:?}")) }
@@ -124,7 +121,7 @@ fn counts_over_reloads(servers: &[ForkingServer]) {
     let (is_done, requests) = (AtomicBool::new(false), AtomicU64::new(0));
     std::thread::scope(|scope| {
         let load = |server: &ForkingServer| {
-            for _ in (0..).take_while(|sent| *sent < 1_600 || !is_done.load(Ordering::Relaxed)) {
+            for _ in (0..).take_while(|sent| *sent < size(160, 1_600) || !is_done.load(Ordering::Relaxed)) {
                 assert_eq!(server.eval(HIT), "0", "degraded or refused");
                 requests.fetch_add(1, Ordering::Relaxed);
             }
@@ -179,7 +176,7 @@ fn octane_starts_its_node_without_a_request_and_loses_nothing_when_it_is_killed(
     let spec = with_variable(readme_specs(1, dir.path()).remove(0), "LARAVEL_OCTANE");
     for round in 1..=3 {
         let server = ForkingServer::start(&spec, "");
-        poll("a node", Duration::from_secs(10), || proc::nodes(&spec.name).pop().ok_or_else(String::new));
+        poll("a node", PATIENCE, || proc::nodes(&spec.name).pop().ok_or_else(String::new));
         assert_eq!(server.eval("ephpm_kv_incr('starts')"), round.to_string());
         drop(server);
         // The second start finds the node of the first, and the third only its snapshot.
@@ -195,7 +192,7 @@ fn the_node_logs_a_full_memory_although_no_request_ends() {
     let spec = readme_specs(1, dir.path()).remove(0);
     let mut worker = Host::start(&with_variable(spec.clone(), "RR_MODE"));
     worker.run("for ($i = 0; @ephpm_kv_incr(str_repeat('k', 200) . $i); $i++);");
-    poll("a line", Duration::from_secs(20), || {
+    poll("a line", PATIENCE, || {
         Some(spec.stderr()).filter(|log| !log.contains("memory is full: refused")).map_or(Ok(()), Err)
     });
 }
@@ -264,7 +261,7 @@ fn a_new_worker_is_degraded_until_an_idle_one_has_replaced_a_killed_node() {
     proc::kill_nodes(&spec.name);
     let mut new = Host::start(&spec);
     assert_eq!(new.incr("hits", 1), (1, true));
-    poll("one store", Duration::from_secs(10), || {
+    poll("one store", PATIENCE, || {
         let seen = [old.incr("hits", 0), new.incr("hits", 0)];
         if seen == [(2, false); 2] { Ok(()) } else { Err(format!("{seen:?}")) }
     });

@@ -6,7 +6,7 @@ use support::cluster::{Cluster, specs};
 use support::fpm::proc;
 use support::host::Host;
 use support::load::{Load, history, wait};
-use support::{number, poll, seed};
+use support::{PATIENCE, number, poll, seed, size};
 use tempfile::TempDir;
 
 use crate::web::facts::{Counted, Facts, another, count_for, wait_value};
@@ -27,12 +27,12 @@ fn three_processes_are_one_host() {
         assert_eq!(Facts::of(other), first, "the same segment, the same node");
         assert_eq!(proc::status(other.pid(), "Threads"), "1");
     }
-    let load = Load::new(2, seed()).keys(&keys).with("calls", number("EPHPM_KV_TEST_CALLS", 2_000));
+    let load = Load::new(2, seed()).keys(&keys).with("calls", number("EPHPM_KV_TEST_CALLS", size(500, 2_000)));
     for (host, index) in others.iter_mut().chain(&mut cluster.hosts).zip(0..) {
         load.start(host, index, &host.spec.dir.clone());
     }
     for host in others.iter_mut().chain(&mut cluster.hosts) {
-        wait(host, Duration::from_secs(60));
+        wait(host, PATIENCE);
     }
     let finals = cluster.settled(keys.iter().map(String::as_str));
     history(cluster.path()).one_count(&finals).unwrap_or_else(|reason| panic!("{reason}"));
@@ -50,6 +50,7 @@ fn an_attached_process_counts_at_memory_speed() {
     let [own, _] = keys(&mut cluster, "speed");
     let mut second = another(&cluster.hosts[0], "second");
     second.wait_ready(2);
+    let calls = size(20_000, 100_000);
     // Measures CPU time per increment in ns, as the best of ten runs.
     let code = format!(
         "$best = PHP_INT_MAX;
@@ -57,8 +58,8 @@ fn an_attached_process_counts_at_memory_speed() {
              + ($r['ru_utime.tv_usec'] + $r['ru_stime.tv_usec']) * 1e3; }};
          for ($n = 0; $n < 10; $n++) {{
              $start = $cpu();
-             for ($i = 0; $i < 100000; $i++) {{ ephpm_kv_incr('{own}'); }}
-             $best = min($best, ($cpu() - $start) / 100000);
+             for ($i = 0; $i < {calls}; $i++) {{ ephpm_kv_incr('{own}'); }}
+             $best = min($best, ($cpu() - $start) / {calls});
          }}
          echo (int)$best;"
     );
@@ -78,11 +79,14 @@ fn the_server_ends(end: impl Fn(Host)) -> f64 {
     let before = Facts::of(&mut cluster.hosts[0]);
     let mut others = ["second", "third"].map(|name| another(&cluster.hosts[0], name));
     others.iter_mut().for_each(|other| other.wait_ready(2));
-    let time = Duration::from_secs(4);
+    let time = Duration::from_secs(size(2, 4));
     let counted: Vec<Counted> = std::thread::scope(|scope| {
         let threads: Vec<_> =
             others.iter_mut().zip(&keys).map(|(host, key)| scope.spawn(|| count_for(host, key, time))).collect();
-        std::thread::sleep(Duration::from_secs(1));
+        poll("both count", PATIENCE, || {
+            let counts = keys.each_ref().map(|key| cluster.hosts[0].get(key));
+            if counts.iter().all(|count| *count > 1) { Ok(()) } else { Err(format!("{counts:?}")) }
+        });
         end(cluster.hosts.remove(0));
         threads.into_iter().map(|thread| thread.join().expect("a thread")).collect()
     });
@@ -139,7 +143,7 @@ fn another_process_starts_the_next_node_after_a_kill() {
 
 #[test]
 fn processes_that_start_at_the_very_same_moment_end_up_in_one_segment() {
-    for round in 0..20 {
+    for round in 0..size(5, 20) {
         let dir = TempDir::new().expect("a directory");
         let spec = specs(1, dir.path()).remove(0);
         let mut hosts = ["one", "two"].map(|name| {
@@ -167,7 +171,7 @@ fn processes_that_start_at_the_very_same_moment_end_up_in_one_segment() {
         for host in hosts {
             assert!(host.quit().success());
         }
-        poll("the port is free", Duration::from_secs(5), || {
+        poll("the port is free", PATIENCE, || {
             if proc::port_is_free(spec.port) { Ok(()) } else { Err("it is not".into()) }
         });
     }
@@ -175,7 +179,7 @@ fn processes_that_start_at_the_very_same_moment_end_up_in_one_segment() {
 
 #[test]
 fn a_process_that_starts_while_the_node_leaves_counts_right() {
-    for delay_ms in [0, 20, 60, 120, 200, 260, 400] {
+    for delay_ms in [0, 20, 60, 120, 200, 260, 400].into_iter().step_by(size(3, 1)) {
         let mut cluster = Cluster::with_threads(2);
         let keys = keys(&mut cluster, "leaving");
         let first = cluster.hosts.remove(0);
@@ -183,7 +187,7 @@ fn a_process_that_starts_while_the_node_leaves_counts_right() {
         second.wait_ready(2);
         let mut late_spec = first.spec.clone();
         late_spec.name = "late".into();
-        let time = Duration::from_secs(2);
+        let time = Duration::from_secs(size(1, 2));
         let (own, others) = (&keys[0], &keys[1]);
         let (mut late, counted) = std::thread::scope(|scope| {
             let goes_on = scope.spawn(|| count_for(&mut second, own, time));
@@ -197,7 +201,7 @@ fn a_process_that_starts_while_the_node_leaves_counts_right() {
         println!("{delay_ms} ms: {counted:?}");
         let peer = &mut cluster.hosts[0];
         for host in [&mut second, &mut late] {
-            poll("it is ready", Duration::from_secs(15), || {
+            poll("it is ready", PATIENCE, || {
                 host.call("ephpm_kv_get", &[support::host::Value::text("warm")]);
                 let facts = Facts::of(host);
                 if facts.state == "ready" { Ok(()) } else { Err(format!("{facts:?}")) }

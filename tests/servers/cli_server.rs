@@ -1,12 +1,11 @@
 //! Counting, forks and shutdown work under `php -S`, with and without `PHP_CLI_SERVER_WORKERS`.
 
 use std::os::unix::process::ExitStatusExt;
-use std::time::Duration;
 
 use support::fpm::client::Request;
 use support::fpm::load::{Load, Work};
 use support::fpm::{metric_sum, plans, proc, ready, settled, test_time};
-use support::{poll, seed};
+use support::{PATIENCE, poll, seed};
 
 use crate::web::server::{Kind, WebServer};
 use crate::web::{clients, start_all};
@@ -18,7 +17,7 @@ fn workers_are_one_count_and_run_no_node() {
     let keys = (0..4).map(|number| format!("workers:{number}")).collect();
     let work = Work { keys, per_request: 5, seed: seed() };
     let load = Load::start(&[clients.clone(), clients.clone(), clients.clone()].concat(), &work);
-    std::thread::sleep(test_time());
+    load.run_for(test_time(), 1_000);
     let ledger = load.stop();
     ledger.one_count(&clients);
     for (server, client) in servers.iter().zip(&clients) {
@@ -65,7 +64,7 @@ fn ends(kind: Kind, end: impl Fn(&WebServer)) -> std::process::ExitStatus {
     let status = leaver.wait();
     ready(&clients[..1], 1);
     // The takeover waits until the killed server's lease has run out.
-    poll("the first server owns all", Duration::from_secs(10), || {
+    poll("the first server owns all", PATIENCE, || {
         let owned = clients[0].keys_owned_by(&servers[0].plan.name, "ends", 64);
         if keys.iter().all(|key| owned.contains(key)) { Ok(()) } else { Err(format!("{owned:?}")) }
     });

@@ -33,7 +33,7 @@ fn closed_standard_descriptors_stay_closed_and_change_no_answer() {
     ];
     for changes in settings {
         let mut spec = cluster.hosts[0].spec.clone();
-        let all = [("role", "auto"), ("join_wait_ms", "10000")].iter().chain(changes);
+        let all = [("role", "auto"), ("join_wait_ms", "60000")].iter().chain(changes);
         spec.ini.extend(all.map(|(name, value)| (name.to_string(), value.to_string())));
         for (redirections, first) in
             [("<&- >&- 2>&-", ""), ("", "fclose(STDIN); fclose(STDOUT); fclose(STDERR); ephpm_kv_info();")]

@@ -1,13 +1,12 @@
 //! CLI scripts can fork while the node is a separate process. Programs that they start keep no node or segment alive.
 
 use std::process::Stdio;
-use std::time::Duration;
 
 use support::cluster::specs;
 use support::fpm::proc::{self, Sleepers};
 use support::host::{Host, Spec, php};
-use support::poll;
 use support::sources::root;
+use support::{PATIENCE, poll};
 use tempfile::TempDir;
 
 use crate::web::facts::printed;
@@ -23,7 +22,7 @@ fn alone(dir: &TempDir, runtime: &str) -> Spec {
 
 /// Waits until the host has no node and its port and socket are free.
 fn nothing_left(spec: &Spec) {
-    poll("nothing is left", Duration::from_secs(5), || {
+    poll("nothing is left", PATIENCE, || {
         let nodes = proc::nodes(&spec.name);
         let sockets = proc::unix_sockets(&format!("@ephpm_kv/ephpm/127.0.0.1:{}", spec.port));
         let free = proc::port_is_free(spec.port);
@@ -71,14 +70,14 @@ fn background_processes_keep_neither_node_nor_segment() {
         let spec = alone(&dir, runtime);
         let mut host = Host::start(&spec);
         host.wait_ready(1);
-        let code = "echo exec('sleep 60 >/dev/null 2>&1 </dev/null & echo $!'), ' ';
-            $process = proc_open(['sh', '-c', 'sleep 60 >/dev/null 2>&1 </dev/null & echo $!'], [1 => ['pipe', 'w']], $pipes);
+        let code = "echo exec('sleep 600 >/dev/null 2>&1 </dev/null & echo $!'), ' ';
+            $process = proc_open(['sh', '-c', 'sleep 600 >/dev/null 2>&1 </dev/null & echo $!'], [1 => ['pipe', 'w']], $pipes);
             echo trim(stream_get_contents($pipes[1]));
             proc_close($process);";
         let sleepers = Sleepers::read(&host.run(code));
         assert_eq!(sleepers.0.len(), 2);
         for pid in &sleepers.0 {
-            poll("it sleeps", Duration::from_secs(5), || {
+            poll("it sleeps", PATIENCE, || {
                 let comm = proc::comm(*pid);
                 if comm == "sleep" { Ok(()) } else { Err(comm) }
             });

@@ -4,13 +4,12 @@ use std::fs;
 use std::net::TcpStream;
 use std::path::Path;
 use std::process::{Child, Command};
-use std::time::Duration;
 
 use support::fpm::client::{Client, Request};
 use support::fpm::master::{Fpm, Plan, php};
 use support::fpm::{metric_sum, plans, standalone, start_all};
 use support::sources::root;
-use support::{poll, ports};
+use support::{PATIENCE, poll, ports};
 
 use crate::web::http::Http;
 use crate::web::server::{Kind, WebServer};
@@ -104,7 +103,7 @@ fn nginx_before(fpm: &Fpm) -> (Nginx, Client) {
     let mut command = Command::new("/usr/sbin/nginx");
     let mut nginx =
         Nginx(command.args(["-e", "stderr", "-c", "nginx.conf", "-p"]).arg(fpm.path()).spawn().expect("nginx"));
-    poll("nginx listens", Duration::from_secs(20), || {
+    poll("nginx listens", PATIENCE, || {
         assert_eq!(nginx.0.try_wait().expect("a status"), None, "nginx has ended");
         TcpStream::connect(("127.0.0.1", port)).map_err(|error| error.to_string())
     });
@@ -143,8 +142,9 @@ fn the_commands_of_the_manual_end_an_attack_without_a_reload() {
         let output = php(host.path()).arg(root().join("php/bin/ephpm-kv")).args(words).output().expect("php runs");
         let said = String::from_utf8_lossy(&output.stdout).split_whitespace().collect::<Vec<_>>().join(" ");
         assert!(output.status.success() && said.contains(expected), "{line}: {output:?}");
-        // The manual promises this second.
-        std::thread::sleep(Duration::from_secs(said.starts_with("change").into()));
+        if said.starts_with("change") {
+            support::fpm::await_changed_limit(&hosts.iter().map(|host| host.client(0)).collect::<Vec<_>>());
+        }
     };
     assert_eq!([passed(attacker, 330), passed(customer, 30), passed(visitor, 3)], [300, 30, 3]);
     next_command_says(attacker);
@@ -178,7 +178,7 @@ fn the_apache_lines_of_the_manual_hold() {
     let old = server.workers();
     server.restart_gracefully();
     // An old worker lacks `site.conf`, and may still accept a request.
-    poll("the old workers end", Duration::from_secs(20), || {
+    poll("the old workers end", PATIENCE, || {
         server.workers().into_iter().find(|pid| old.contains(pid)).map_or(Ok(()), |pid| Err(pid.to_string()))
     });
     assert_limits_hold(&server.client(), &www, "198.51.100");

@@ -2,12 +2,11 @@
 
 use std::os::unix::process::CommandExt;
 use std::process::{Command, Output, Stdio};
-use std::time::Duration;
 
 use support::cluster::Cluster;
 use support::fpm::{need_root, plans, ready};
 use support::host::{Spec, php};
-use support::poll;
+use support::{PATIENCE, poll};
 
 use crate::web::facts::{Facts, PRINT, UNTIL_READY, another, errors, printed, wait_value};
 use crate::web::server::{Kind, WebServer};
@@ -109,7 +108,7 @@ fn a_guest_server_becomes_the_host_when_the_host_socket_is_free() {
     let guest = WebServer::start_with(Kind::Apache, &plans[0], &[("EPHPM_KV_TEST_LAYOUT", "99")]);
     let name = &plans[0].name;
     let becomes = |what: &str, is_its_name: &dyn Fn(&str) -> bool, members: usize| {
-        poll(what, Duration::from_secs(20), || {
+        poll(what, PATIENCE, || {
             let info = guest.client().info();
             let is_it = is_its_name(&info.node_id) && info.state == "ready" && info.live.len() == members;
             if is_it { Ok(info) } else { Err(format!("{info:?}")) }

@@ -1,12 +1,10 @@
 //! An open port alone makes no member of a script.
 
-use std::time::Duration;
-
 use support::cluster::specs;
 use support::fpm::master::{Fpm, php};
 use support::fpm::{plans, proc, ready};
 use support::host::{Host, Spec};
-use support::poll;
+use support::{PATIENCE, poll};
 use tempfile::TempDir;
 
 use crate::web::facts::{Facts, PRINT, printed};
@@ -44,7 +42,7 @@ fn killed_workers_with_a_health_port_take_no_quorum() {
     let (mut web, specs) = seed_and_others(2, &dir);
     let mut workers: Vec<Host> = specs.iter().map(|spec| listening(spec, SWOOLE)).collect();
     for worker in &mut workers {
-        poll("an owner's answer, and the advice", Duration::from_secs(20), || {
+        poll("an owner's answer, and the advice", PATIENCE, || {
             let ((_, is_degraded), log) = (worker.incr("jobs", 1), worker.spec.stderr());
             if !is_degraded && log.contains("stays a client: ephpm_kv.join") { Ok(()) } else { Err(log) }
         });

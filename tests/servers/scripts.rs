@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use support::cluster::{Cluster, specs};
 use support::fpm::proc;
 use support::host::{Host, Spec, php};
-use support::{number, poll};
+use support::{PATIENCE, number, poll, size};
 
 use crate::web::facts::{Facts, PRINT, UNTIL_READY, errors, printed, wait_value};
 
@@ -20,24 +20,23 @@ fn start(spec: &Spec, code: &str) -> Child {
     command.spawn().expect("php starts")
 }
 
-/// Starts [`RATE`] scripts a second for some seconds. Returns their output and the longest run time.
-fn run_all(spec: &Spec, code: &str) -> (Vec<String>, Duration) {
-    let count = RATE * number("EPHPM_KV_TEST_SECONDS", 3) as u32;
+/// Starts [`RATE`] scripts a second for some seconds. Returns their output.
+fn run_all(spec: &Spec, code: &str) -> Vec<String> {
+    let count = RATE * number("EPHPM_KV_TEST_SECONDS", size(1, 3)) as u32;
     let begun = Instant::now();
     let running: Vec<_> = (0..count)
         .map(|number| {
             let due = Duration::from_secs(1) * number / RATE;
             std::thread::sleep(due.saturating_sub(begun.elapsed()));
-            let (started, child) = (Instant::now(), start(spec, code));
+            let child = start(spec, code);
             std::thread::spawn(move || {
                 let output = child.wait_with_output().expect("its end");
                 assert_eq!(errors(&output), "");
-                (printed(&output), started.elapsed())
+                printed(&output)
             })
         })
         .collect();
-    let (all, times): (Vec<_>, Vec<_>) = running.into_iter().map(|thread| thread.join().expect("a script")).unzip();
-    (all, times.into_iter().max().unwrap_or_default())
+    running.into_iter().map(|thread| thread.join().expect("a script")).collect()
 }
 
 #[test]
@@ -49,20 +48,27 @@ fn scripts_share_one_client_when_the_host_has_no_node() {
     cluster.wait_ready();
     let mut script = spec.clone();
     script.ini.insert("role".into(), "auto".into());
-    script.env.insert("EPHPM_KV_TEST_IDLE_MS".into(), "3000".into());
+
     // Occupy the host's port: the scripts must not need it.
     let taken = std::net::TcpListener::bind(("127.0.0.1", spec.port)).expect("the host's port");
-    let (all, longest) = run_all(&script, &format!("ephpm_kv_incr('cron'); {PRINT}"));
-    println!("the slowest took {longest:?}");
-    assert!(longest < Duration::from_millis(2_500), "{longest:?}: the node keeps a script's output open");
+    let all = run_all(&script, &format!("ephpm_kv_incr('cron'); {PRINT}"));
+    assert_eq!(proc::nodes("host0#").len(), 1, "the scripts' output must end before their node does");
     let node_ids: BTreeSet<String> = all.iter().map(|text| Facts::read(text).node_id).collect();
     assert!(node_ids.len() == 1 && node_ids.iter().all(|id| id.starts_with("host0#")), "{node_ids:?}");
     drop(taken);
     let peer = &mut cluster.hosts[0];
-    peer.wait_ready(1);
     assert!(proc::port_is_free(spec.port));
     // Hinted handoff also delivers the increments of scripts that finished before they had joined.
     wait_value(&mut [peer], "cron", |value| value == all.len() as i64);
+    proc::kill_nodes("host0#");
+    peer.wait_ready(1);
+
+    // An idle client leaves.
+    script.env.insert("EPHPM_KV_TEST_IDLE_MS".into(), "100".into());
+    let output = start(&script, &format!("{UNTIL_READY} {PRINT}")).wait_with_output().expect("its end");
+    let node = Facts::read(&printed(&output)).node_pid;
+    poll("the client ends", PATIENCE, || proc::has_ended(node).then_some(()).ok_or_else(String::new));
+    peer.wait_ready(1);
     cluster.quit();
 }
 
@@ -73,7 +79,7 @@ fn scripts_attach_when_the_host_has_a_node() {
     let mut script = cluster.hosts[0].spec.clone();
     script.ini.insert("role".into(), "auto".into());
     let [own, others] = ["host0", "host1"].map(|owner| cluster.keys_owned_by(owner, "cron", 1).remove(0));
-    let (all, _) = run_all(
+    let all = run_all(
         &script,
         &format!(
             "foreach (['{own}', '{others}'] as $key) {{ ephpm_kv_incr($key); if (ephpm_kv_degraded()) {{ echo 'degraded '; }} }} {PRINT}"
@@ -154,7 +160,7 @@ fn scripts_that_find_only_clients_name_the_role() {
     let mut specs = specs(2, dir.path());
     specs.iter_mut().for_each(|spec| _ = spec.ini.insert("role".into(), "client".into()));
     let mut hosts: Vec<Host> = specs.iter().map(Host::start).collect();
-    poll("the reason", Duration::from_secs(10), || {
+    poll("the reason", PATIENCE, || {
         let reasons: Vec<String> = hosts.iter_mut().map(|host| host.info().reason).collect();
         if reasons[0].contains("ephpm_kv.role") { Ok(()) } else { Err(format!("{reasons:?}")) }
     });

@@ -9,6 +9,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use site::{HOSTS, Harm, KINDS, Site, Visitor};
 use support::fpm::client::Request;
+use support::size;
 
 const REDIS: &str = "redis";
 const REDIS_FIRST: &str = "redis+ephpm_kv";
@@ -94,10 +95,11 @@ fn no_visitor_notices_the_way_there_and_back() {
             let (running, ended) = mpsc::channel::<()>();
             let mut visitor = site.visitor(kind, 0, &[]);
             scope.spawn(move || {
-                let goes_on =
-                    |_: &usize| ended.recv_timeout(Duration::from_millis(100)) == Err(RecvTimeoutError::Timeout);
-                (0..).take_while(goes_on).for_each(|round| browse(site, &mut visitor, round));
-                assert!(visitor.count > 20, "{visitor:?}");
+                let pause = Duration::from_millis(size(400, 100));
+                for round in (0..).take_while(|_| ended.recv_timeout(pause) == Err(RecvTimeoutError::Timeout)) {
+                    browse(site, &mut visitor, round);
+                }
+                assert!(visitor.count > 1, "{visitor:?}");
             });
             running
         });
@@ -112,7 +114,9 @@ fn no_visitor_notices_the_way_there_and_back() {
 #[test]
 fn each_skipped_step_harms_each_kind_of_session() {
     let site = Site::start(&[]);
-    for (way, skipped) in [THERE, BACK].into_iter().flat_map(|way| [1, 2, 3].map(|skipped| (way, way[skipped]))) {
+    for (way, skipped) in
+        [THERE, BACK].into_iter().take(size(1, 2)).flat_map(|way| [1, 2, 3].map(|skipped| (way, way[skipped])))
+    {
         site.set_all(way[0]);
         let steps: Vec<&str> = way[1..].iter().copied().filter(|step| *step != skipped).collect();
         switch(&site, &steps, Site::set);

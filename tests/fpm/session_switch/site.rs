@@ -7,19 +7,17 @@ use std::os::unix::net::UnixStream;
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, RwLock};
-use std::time::Duration;
 
 use support::fpm::client::{Client, Request};
 use support::fpm::fcgi::Reply;
 use support::fpm::master::{Fpm, Plan};
 use support::fpm::{plans, ready, start_all};
-use support::poll;
 use support::sources::root;
+use support::{PATIENCE, poll};
 use tempfile::TempDir;
 
 pub const HOSTS: usize = 3;
 pub const KINDS: [&str; 3] = ["php", "laravel", "symfony"];
-pub const LIMIT: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Harm {
@@ -82,7 +80,7 @@ impl Site {
         redis.args(["--port", "0", "--save", "", "--unixsocketperm", "777", "--unixsocket"]).arg(&socket);
         let redis = Mutex::new(redis.current_dir(dir.path()).stdout(Stdio::null()).spawn().expect("Redis runs"));
         let site = Self { hosts, redis, dir, harms: Mutex::default(), requests: AtomicUsize::new(0) };
-        poll("Redis", LIMIT, || UnixStream::connect(&socket).map_err(|error| error.to_string()));
+        poll("Redis", PATIENCE, || UnixStream::connect(&socket).map_err(|error| error.to_string()));
         site
     }
 
@@ -124,7 +122,7 @@ impl Site {
             request = request.arg("stores", stores);
         }
         self.requests.fetch_add(1, Ordering::Relaxed);
-        host.fpm.client(0).within(LIMIT).send(request).expect("a reply")
+        host.fpm.client(0).send(request).expect("a reply")
     }
 
     /// Makes a request, takes its cookie, and notes any harm. Returns what PHP has logged.

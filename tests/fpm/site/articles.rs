@@ -1,6 +1,7 @@
-//! Counters without a TTL that take a sixth of the memory, and that each of their owners counts.
+//! Counters without a TTL that take a sixth of the memory at the full size, and that each of their owners counts.
 
 use support::fpm::client::Client;
+use support::size;
 
 use super::violations::Violations;
 use super::{eventually, job, numbers};
@@ -19,7 +20,7 @@ pub struct Articles(Vec<u32>);
 impl Articles {
     /// Creates the counters.
     pub fn create(pods: &[Client], violations: &mut Violations) -> Self {
-        let mut articles = Self(vec![0; COUNTERS]);
+        let mut articles = Self(vec![0; COUNTERS / size(10, 1)]);
         articles.count(pods, violations);
         articles.check(pods, violations);
         articles
@@ -28,7 +29,7 @@ impl Articles {
     /// Adds 1 to each counter, at its owner.
     pub fn count(&mut self, pods: &[Client], violations: &mut Violations) {
         for pod in pods {
-            let marks = pod.body(job("count_own").arg("counters", COUNTERS));
+            let marks = pod.body(job("count_own").arg("counters", self.0.len()));
             assert!(marks.contains(['+', '!']), "{} owns no article", pod.host);
             marks.match_indices('+').for_each(|(article, _)| self.0[article] += 1);
             violations.add_all("refused counts of articles", marks.match_indices('!').map(|(article, _)| article));
@@ -38,9 +39,9 @@ impl Articles {
     /// Every pod comes to have every total. No death after that may lose an increment.
     pub fn check(&mut self, pods: &[Client], violations: &mut Violations) {
         for pod in pods {
-            let read = || numbers::<u32>(pod, job("totals").arg("counters", COUNTERS));
+            let read = || numbers::<u32>(pod, job("totals").arg("counters", self.0.len()));
             let found = eventually(read, |found| *found == self.0);
-            let wrong = (0..COUNTERS).filter(|article| found[*article] != self.0[*article]);
+            let wrong = (0..found.len()).filter(|article| found[*article] != self.0[*article]);
             let describe = |article: usize| format!("article:{article} is {}, not {}", found[article], self.0[article]);
             violations.add_all(&format!("wrong totals on {}", pod.host), wrong.map(describe));
             // Otherwise each later check would wait for the same loss, and report it again.

@@ -4,13 +4,14 @@ use std::net::UdpSocket;
 use std::os::fd::FromRawFd;
 use std::time::{Duration, Instant};
 
+use support::PATIENCE;
 use support::fpm::client::Client;
 use support::fpm::{need_own_namespaces, proc};
 
 use super::articles::Articles;
 use super::pods::{PODS, Pods};
 use super::violations::Violations;
-use super::{PATIENCE, job, numbers};
+use super::{job, numbers};
 
 const GOSSIP_SAMPLE: Duration = Duration::from_secs(3);
 /// New clusters differ by some percent, so a ratio is taken against several.

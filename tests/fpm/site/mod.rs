@@ -1,4 +1,4 @@
-//! A site with logged-in visitors on three pods with the default timeouts. It is checked after each event.
+//! A site with logged-in visitors on three pods. It is checked after each event.
 
 mod articles;
 mod checks;
@@ -17,15 +17,13 @@ use pods::{Death, PODS, Pods, Reports};
 use support::fpm::client::{Client, Request};
 use support::fpm::random::Random;
 use support::fpm::settled_despite;
+use support::{PATIENCE, size};
 use traffic::{PAGE_COUNTERS, Progress, Traffic, counter_key};
 use violations::Violations;
 
-/// The deadline of each wait.
-const PATIENCE: Duration = Duration::from_secs(40);
-
-const VISITORS: usize = 300;
-/// The other visitors stay away until the end, so no write repairs the copies of their sessions.
-const ACTIVE_VISITORS: usize = 200;
+fn visitors() -> usize {
+    size(72, 300)
+}
 
 /// Sums over all events.
 #[derive(Default)]
@@ -57,14 +55,14 @@ impl Site {
     fn open(seed: u64) -> Self {
         let mut pods = Pods::default();
         pods.add(PODS);
-        let sessions = pods.clients().iter().cycle().take(VISITORS).map(|pod| pod.body(job("log_in"))).collect();
+        let sessions = pods.clients().iter().cycle().take(visitors()).map(|pod| pod.body(job("log_in"))).collect();
         let mut site = Self {
             pods,
             violations: Violations::default(),
             tally: Tally::default(),
             random: Random::new(seed, 0),
             sessions,
-            visits: vec![0..=0; VISITORS],
+            visits: vec![0..=0; visitors()],
             totals: vec![0; PAGE_COUNTERS],
             reports: Reports::default(),
         };
@@ -77,7 +75,8 @@ impl Site {
     /// Serves pages during an event, and checks them.
     fn serve(&mut self, traffic: Traffic, event: impl FnOnce(&mut Pods, &Progress) -> Option<Death> + Send) -> Served {
         let balancer = self.pods.balancer.clone();
-        let sessions = &self.sessions[..ACTIVE_VISITORS];
+        // The other visitors stay away until the end, so no write repairs the copies of their sessions.
+        let sessions = &self.sessions[..visitors() * 2 / 3];
         let seed = self.random.below(u64::MAX);
         let (pages, death) = traffic.during(&balancer, sessions, seed, |progress| event(&mut self.pods, progress));
         let served = Served { pages, death };
@@ -100,7 +99,7 @@ impl Site {
     fn serve_every_visitor(&mut self) {
         let pods = self.pods.clients();
         let visit = |visitor| Traffic::Calm.visit(self.random.pick(&pods), &self.sessions, visitor, &mut self.random);
-        let pages = (0..VISITORS).map(visit).collect();
+        let pages = (0..visitors()).map(visit).collect();
         self.check(&Served { pages, death: None });
     }
 

@@ -6,11 +6,11 @@ use std::sync::{Arc, Mutex};
 use support::fpm::client::Client;
 use support::fpm::master::{Fpm, Plan, Pool};
 use support::fpm::random::Random;
-use support::fpm::snapshot_path;
-use support::{now_ns, poll, ports};
+use support::fpm::{becomes, snapshot_path};
+use support::{PATIENCE, checks_times, now_ns, poll, ports, size};
 use tempfile::TempDir;
 
-use super::{PATIENCE, job};
+use super::job;
 
 /// Pods between two replacements.
 pub const PODS: usize = 3;
@@ -79,7 +79,7 @@ pub struct Pods {
 impl Pods {
     /// A client for each pod.
     pub fn clients(&self) -> Vec<Client> {
-        self.running.iter().map(|pod| pod.client(0).within(PATIENCE)).collect()
+        self.running.iter().map(|pod| pod.client(0)).collect()
     }
 
     /// What all pods have reported so far, also those that have gone.
@@ -122,10 +122,23 @@ impl Pods {
     pub fn kill_oldest(&mut self) -> Death {
         let pod = self.take_oldest();
         let asked_at = now_ns();
+        if !checks_times() {
+            self.await_copies_of(&pod.client(0));
+        }
         let lag_ns = (pod.client(0).metric("ephpm_kv_replication_lag_seconds") * 1e9) as u64;
         self.balancer.remove_oldest();
         let name = pod.crash().plan.name;
         Death { pod: name, last_writes: asked_at - lag_ns - UNREPORTED_LAG_NS..now_ns() }
+    }
+
+    /// Waits until the other pods have what `pod` has written so far. A stalled node reports no lag.
+    fn await_copies_of(&self, pod: &Client) {
+        let key = pod.keys_owned_by(&pod.host, &pod.host, 1).remove(0);
+        // The first increment may overtake older changes within its batch.
+        for count in ["1", "2"] {
+            pod.eval(&format!("@ephpm_kv_incr('{key}')"));
+            self.clients().iter().for_each(|other| becomes(other, &format!("(int)ephpm_kv_get('{key}')"), count));
+        }
     }
 
     fn take_oldest(&mut self) -> Fpm {
@@ -162,11 +175,13 @@ impl Pods {
 
 fn start(mut plan: Plan) -> Fpm {
     let dir = TempDir::new().expect("a directory");
-    // Other tests set a long deadline. These are about the default.
-    plan.ini.remove("timeout_ms");
+    // The default deadline grows only to a second. So it holds in the site's own peaks, but not beside any other work.
+    if checks_times() {
+        plan.ini.remove("timeout_ms");
+    }
     // The snapshots of 300 pods would take gigabytes, so each goes with its pod.
     plan.env.push(("STATE_DIRECTORY", dir.path().join("state").display().to_string()));
-    let plan = plan.set("secret", "3f9c1e7ab2d84605c7e19b3a5d20f846").php(&[
+    let plan = plan.set("memory", size("4M", "16M")).set("secret", "3f9c1e7ab2d84605c7e19b3a5d20f846").php(&[
         "session.save_handler=ephpm_kv",
         "session.use_strict_mode=1",
         "session.use_cookies=0",

@@ -6,24 +6,26 @@ use std::time::Duration;
 use support::fpm::client::{Client, Request};
 use support::fpm::fcgi::Reply;
 use support::fpm::random::Random;
-use support::{now_ns, poll};
+use support::{PATIENCE, now_ns, poll, size};
 
-use super::PATIENCE;
 use super::pods::{Balancer, PODS, WORKERS};
 
 /// Each page adds 1 to one of so many counters.
 pub const PAGE_COUNTERS: usize = 20;
-/// The hits that the pages' common limit allows in a day.
-pub const LIMIT: usize = 400;
 
-/// A page of a peak computes up to so many hashes, in about 20 ms on average.
+/// A page of a peak computes up to so many hashes, in about 20 ms on average, at the full size.
 const PEAK_HASHES: u64 = 300_000;
 const CALM_PAUSE: Duration = Duration::from_millis(30);
+
+/// The hits that the pages' common limit allows in a day.
+pub fn limit() -> usize {
+    super::visitors() + 100
+}
 
 /// How busy the site is.
 #[derive(Clone, Copy)]
 pub enum Traffic {
-    /// About 100 light pages a second.
+    /// About 100 light pages a second, at the full size.
     Calm,
     /// As many computing pages at a time as there are workers.
     Peak,
@@ -115,7 +117,7 @@ impl Traffic {
                     pages.push(self.visit(&balancer.pick(&mut random), sessions, visitor, &mut random));
                     progress.0.fetch_add(1, Ordering::Relaxed);
                     if let Self::Calm = self {
-                        std::thread::sleep(CALM_PAUSE);
+                        std::thread::sleep(CALM_PAUSE * size(5, 1));
                     }
                 }
                 pages
@@ -133,12 +135,12 @@ impl Traffic {
         let counter = random.below(PAGE_COUNTERS as u64) as usize;
         let hashes = match self {
             Self::Calm => 0,
-            Self::Peak => random.below(PEAK_HASHES),
+            Self::Peak => random.below(PEAK_HASHES / size(5, 1)),
         };
         let request = Request::new("site_page.php")
             .arg("session", &sessions[visitor])
             .arg("counter", counter_key(counter))
-            .arg("limit", LIMIT)
+            .arg("limit", limit())
             .arg("hashes", hashes);
         let start = now_ns();
         let answer = pod.send(request).map_err(|failure| format!("{failure:?}")).and_then(parse);

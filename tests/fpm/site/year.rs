@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use support::fpm::need_own_namespaces;
-use support::{number, seed};
+use support::{number, seed, size};
 
 use super::articles::Articles;
 use super::figures::{counter_bytes, gossip_rate, increment_ratios, median, node_kib};
@@ -67,7 +67,7 @@ impl Year {
             self.site.pods.fill_memory();
             if pod % ROUND == 4 {
                 self.site.violations.event = format!("the peak before the stop of pod {pod}");
-                self.site.peak(PEAK_TIME);
+                self.site.peak(PEAK_TIME / size(3, 1));
             }
             if pod % ROUND == 2 {
                 self.site.violations.event = format!("the kill of pod {pod}");
@@ -156,7 +156,7 @@ fn has_grown(first: f64, last: f64) -> bool {
 #[test]
 fn two_deploys_with_a_kill_and_a_peak_keep_totals_sessions_and_the_size_of_counters() {
     let mut year = Year::begin();
-    year.replace_up_to(6);
+    year.replace_up_to(size(4, 6));
     year.end();
 }
 
@@ -164,6 +164,11 @@ fn two_deploys_with_a_kill_and_a_peak_keep_totals_sessions_and_the_size_of_count
 #[ignore = "a quarter of an hour; make soak"]
 fn a_year_of_deploys_leaves_the_cluster_as_it_was_in_namespaces() {
     need_own_namespaces();
+    // The soak always has the full size and the default timeouts.
+    for name in ["EPHPM_KV_TEST_FULL", "EPHPM_KV_TEST_TIMES"] {
+        // SAFETY: the test has a process of its own, and has started no thread.
+        unsafe { std::env::set_var(name, "1") };
+    }
     // Rows are comparable only at the same point of a round.
     let pods = (number("EPHPM_KV_SOAK_PODS", 300) as usize).next_multiple_of(ROUND);
     assert!(pods > ROUND, "EPHPM_KV_SOAK_PODS must be above {ROUND}");

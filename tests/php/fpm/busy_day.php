@@ -49,10 +49,10 @@ function hit(string $client, int $hits): array
 }
 
 /** One hit of each of so many clients. Returns how many were refused, and how many were flagged for the full memory. */
-function flood(string $network, int $clients, int $window): array
+function flood(string $network, int $clients, int $digits, int $window): array
 {
     for ($refused = $flagged = $i = 0; $i < $clients; $i++) {
-        $said = ephpm_ratelimit("ip:$network:$i", 300, $window);
+        $said = ephpm_ratelimit("ip:$network:" . str_pad("$i", $digits, '0', STR_PAD_LEFT), 300, $window);
         $refused += (int)!$said['allowed'];
         $flagged += (int)($said['degraded'] && str_starts_with(ephpm_kv_degraded_reason(), 'memory_full'));
     }

@@ -6,7 +6,7 @@ declare(strict_types=1);
 
 ['key' => $key, 'dir' => $directory, 'end' => $end] = $_GET;
 $note = static fn(string $event) => file_put_contents("$directory/ledger", "$event " . hrtime(true) . "\n", FILE_APPEND);
-$token = ephpm_kv_lock($key, 600, 10, (int)$_GET['holders']);
+$token = ephpm_kv_lock($key, 600, 50, (int)$_GET['holders']);
 if ($token === false) {
     $note(ephpm_kv_degraded() ? 'undecided' : 'taken');
     exit;
@@ -21,7 +21,7 @@ $note("seat$seat");
 usleep((int)$_GET['hold_us']);
 if ($end === 'kill') {
     file_put_contents("$directory/victim", (string)getmypid());
-    sleep(30);
+    sleep(600);
 }
 fclose($file);
 $note('ending');

@@ -11,7 +11,7 @@ $number < $_GET['most'] || touch('over');
 if (isset($_GET['ms'])) {
     usleep($_GET['ms'] * 1000);
 } else {
-    for (touch((string)getmypid()), $until = time() + 30; !file_exists('open') && time() < $until;) {
+    for (touch((string)getmypid()), $until = time() + 120; !file_exists('open') && time() < $until;) {
         usleep(5000);
     }
 }

@@ -6,7 +6,7 @@ $answer = match ($_GET['do']) {
     'count' => (function (): string {
         $done = 0;
         for ($n = (int)$_GET['n']; $n > 0; $n--) {
-            $lock = KvLock::wait('lock:count', 10, 20.0);
+            $lock = KvLock::wait('lock:count', 600, 50.0);
             if ($lock === null) {
                 continue;
             }
@@ -19,11 +19,11 @@ $answer = match ($_GET['do']) {
     })(),
     'take' => KvLock::take('lock:held', (float)$_GET['ttl']) === null ? 'no' : 'yes',
     'extend' => (function (): string {
-        $lock = KvLock::take('lock:extend', 0.2);
-        $first = $lock?->extend(30);
+        $lock = KvLock::take('lock:extend', 60);
+        $first = $lock?->extend(600);
         $left = ephpm_kv_pttl('lock:extend');
         ephpm_kv_set('lock:extend', 'somebody else');
-        return json_encode([$first, $left > 20_000, $lock?->extend(30), $lock?->release()]);
+        return json_encode([$first, $left > 60_000, $lock?->extend(30), $lock?->release()]);
     })(),
     'locked' => ephpm_kv_get('locked') ?? '',
 };

@@ -11,6 +11,12 @@ if (!$opened) {
 if ($_GET['count'] ?? 1) {
     $_SESSION['visits'] = ($_SESSION['visits'] ?? 0) + 1;
 }
+if (isset($_GET['gate'])) {
+    // The session stays open until the test removes this file.
+    for (touch($_GET['gate']); file_exists($_GET['gate']);) {
+        usleep(5000);
+    }
+}
 usleep((int)(1e6 * (float)($_GET['hold'] ?? 0)));
 if ($_GET['die'] ?? 0) {
     posix_kill(getmypid(), 9);

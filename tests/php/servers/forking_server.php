@@ -1,12 +1,12 @@
 <?php
 // A server like Swoole and Workerman: one script listens on the Unix socket $argv[1], and forks the workers.
-// A request is a line with a PHP expression, and its answer is the value as JSON. A worker ends after 500 requests.
+// A request is a line with a PHP expression, and its answer is the value as JSON. A worker ends after 50 requests.
 // SIGUSR1 stops all workers, and then starts new ones. SIGTERM stops the server. $argv[2] runs before it listens.
 
 declare(strict_types=1);
 
 const WORKERS = 3;
-const REQUESTS_MAX = 500;
+const REQUESTS_MAX = 50;
 
 /** @param resource $listener @param resource $stop becomes readable when the worker must end */
 function work($listener, $stop): never

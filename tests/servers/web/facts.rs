@@ -4,7 +4,7 @@ use std::process::{Command, Output};
 use std::time::Duration;
 
 use support::host::{Host, Spec, php};
-use support::poll;
+use support::{PATIENCE, poll, size};
 
 /// The part of `ephpm_kv_info()` that tests look at.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,7 +28,7 @@ pub const PRINT: &str = "$i = ephpm_kv_info(); echo implode(' ', [$i['state'], $
     $i['node_pid'], $i['epoch'], count(array_filter($i['members'], fn($m) => $m['live']))]);";
 
 /// PHP code that waits until the host is ready and sees `$argv[1]` members.
-pub const UNTIL_READY: &str = "for ($until = microtime(true) + 15; microtime(true) < $until; usleep(5000)) { \
+pub const UNTIL_READY: &str = "for ($until = microtime(true) + 50; microtime(true) < $until; usleep(10000)) { \
     ephpm_kv_get('warm'); $i = ephpm_kv_info(); \
     if ($i['state'] === 'ready' && count(array_filter($i['members'], fn($m) => $m['live'])) == $argv[1]) { break; } }";
 
@@ -84,10 +84,10 @@ pub struct Counted {
 
 /// Adds 1 to `key` again and again for `time`.
 pub fn count_for(host: &mut Host, key: &str, time: Duration) -> Counted {
-    let seconds = time.as_secs_f64();
+    let (seconds, pause_us) = (time.as_secs_f64(), size(1_000, 200));
     let printed = host.run(&format!(
         "$calls = $degraded = $refused = $backwards = $last = 0;
-         for ($until = microtime(true) + {seconds}; microtime(true) < $until; usleep(200)) {{
+         for ($until = microtime(true) + {seconds}; microtime(true) < $until; usleep({pause_us})) {{
              $value = ephpm_kv_incr('{key}');
              if ($value === false) {{ $refused++; continue; }}
              $calls++;
@@ -117,7 +117,7 @@ pub fn errors(output: &Output) -> String {
 
 /// Waits until nothing is pending and the hosts agree on a value that passes `accept`. Returns the value.
 pub fn wait_value(hosts: &mut [&mut Host], key: &str, accept: impl Fn(i64) -> bool) -> i64 {
-    poll(&format!("{key} settles"), Duration::from_secs(15), || {
+    poll(&format!("{key} settles"), PATIENCE, || {
         let mut values = Vec::new();
         for host in hosts.iter_mut() {
             for metric in ["ephpm_kv_shares_pending", "ephpm_kv_unresolved"] {

@@ -4,20 +4,16 @@ use std::fs::{self, File};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::time::Duration;
 
 use support::fpm::client::Client;
 use support::fpm::master::{Plan, php};
 use support::fpm::proc;
 use support::host::print_tail;
 use support::sources::root;
-use support::{poll, ports};
+use support::{PATIENCE, poll, ports};
 use tempfile::TempDir;
 
 use super::http::Http;
-
-/// How long a start, a reload or a stop may take.
-const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Where Debian has Apache's modules.
 const APACHE_MODULES: &str = "/usr/lib/apache2/modules";
@@ -122,7 +118,7 @@ impl WebServer {
         command.process_group(0);
         let child = command.spawn().unwrap_or_else(|error| panic!("{command:?}: {error}"));
         let mut server = Self { plan: plan.clone(), kind, http_port, child, dir, ended: false };
-        poll(&format!("{} serves", plan.name), TIMEOUT, || {
+        poll(&format!("{} serves", plan.name), PATIENCE, || {
             if let Some(status) = server.child.try_wait().expect("a status") {
                 panic!("{} ended with {status}", plan.name);
             }
@@ -186,14 +182,14 @@ impl WebServer {
         self.plan.write_settings(self.path());
         let before = self.times_served();
         self.signal(libc::SIGUSR1);
-        poll(&format!("{} serves again", self.plan.name), TIMEOUT, || {
+        poll(&format!("{} serves again", self.plan.name), PATIENCE, || {
             if self.times_served() > before { Ok(()) } else { Err(self.log()) }
         });
     }
 
     /// Waits for the master to exit. The caller has signalled it.
     pub fn wait_for_its_end(&mut self) -> ExitStatus {
-        poll(&format!("{} ends", self.plan.name), TIMEOUT, || {
+        poll(&format!("{} ends", self.plan.name), PATIENCE, || {
             self.child.try_wait().expect("a status").ok_or_else(|| format!("still running: {}", self.log()))
         })
     }

@@ -6,10 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::fcgi::{Failure, Reply};
+use crate::PATIENCE;
 use crate::host::{escape, unescape};
-
-/// The default timeout of a request.
-const ANSWER_LIMIT: Duration = Duration::from_secs(10);
 
 /// A server that runs the scripts.
 pub trait Server: Debug + Send + Sync {
@@ -109,7 +107,7 @@ impl Client {
     /// A client for one pool of a host.
     pub fn new(host: &str, pool: &str, server: impl Server + 'static) -> Self {
         let name = format!("{host}/{pool}");
-        Self { name, host: host.to_owned(), server: Arc::new(server), limit: ANSWER_LIMIT }
+        Self { name, host: host.to_owned(), server: Arc::new(server), limit: PATIENCE }
     }
 
     /// Sets the request timeout.
@@ -171,6 +169,9 @@ impl Client {
 
     /// The values of these counters, 0 where there is none.
     pub fn counts(&self, keys: &[String]) -> Vec<i64> {
+        if keys.is_empty() {
+            return Vec::new();
+        }
         let body = self.body(Request::ask("get").arg("keys", keys.join(",")));
         body.lines().map(|line| line.parse().unwrap_or_else(|_| panic!("{}: {line}", self.name))).collect()
     }

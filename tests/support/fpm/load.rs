@@ -4,16 +4,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::client::Client;
 use super::fcgi::Failure;
 use super::random::Random;
 use super::settled;
-use crate::poll;
+use crate::{PATIENCE, poll, size};
 
-/// The pause between a thread's requests, so that the load does not starve the hosts of CPU time.
-pub const PAUSE: Duration = Duration::from_millis(1);
+/// Pauses between a thread's requests, so that the load does not starve the hosts of CPU time.
+pub fn pause() {
+    std::thread::sleep(Duration::from_millis(size(8, 1)));
+}
 
 /// Running threads.
 pub struct Load {
@@ -97,10 +99,17 @@ impl Load {
     /// Waits until `more` further increments have been answered.
     pub fn wait_for(&self, more: u64) {
         let goal = self.completed() + more;
-        poll(&format!("{more} more increments"), Duration::from_secs(20), || {
+        poll(&format!("{more} more increments"), PATIENCE, || {
             let now = self.completed();
             if now >= goal { Ok(()) } else { Err(format!("{} are missing", goal - now)) }
         });
+    }
+
+    /// Lets the load run for `time`, and on until `more` increments have been answered since the call.
+    pub fn run_for(&self, time: Duration, more: u64) {
+        let end = Instant::now() + time;
+        self.wait_for(more);
+        std::thread::sleep(end.saturating_duration_since(Instant::now()));
     }
 
     /// Stops each thread after its current request and returns the merged results.
@@ -119,7 +128,7 @@ fn run(client: &Client, work: &Work, number: u64, shared: &Shared) -> Ledger {
     let mut ledger = Ledger::default();
     let mut last: BTreeMap<&str, i64> = BTreeMap::new();
     while !shared.stop.load(Ordering::Relaxed) {
-        std::thread::sleep(PAUSE);
+        pause();
         let key = random.pick(&work.keys);
         let tally = ledger.tallies.entry(key.clone()).or_default();
         match client.try_incr(key, work.per_request) {

@@ -8,7 +8,6 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::Arc;
-use std::time::Duration;
 
 use kv_store::segment::Segment;
 use kv_store::segment::descriptors::Descriptors;
@@ -18,11 +17,8 @@ use super::client::Client;
 use super::{fcgi, proc};
 use crate::cluster::settings;
 use crate::host::{module, print_tail};
-use crate::poll;
 use crate::sources::root;
-
-/// How long a start, a reload or a stop may take.
-const TIMEOUT: Duration = Duration::from_secs(20);
+use crate::{PATIENCE, poll};
 
 /// fpm logs this text when it is ready, after a start and after each reload.
 const SERVES: &str = "ready to handle connections";
@@ -153,7 +149,7 @@ impl Plan {
 
     /// Waits until nothing of this host is left: no process, no port, no socket.
     pub fn leaves_nothing(&self) {
-        poll(&format!("nothing is left of {}", self.name), Duration::from_secs(10), || {
+        poll(&format!("nothing is left of {}", self.name), PATIENCE, || {
             let (nodes, sockets) = (proc::own_nodes(&self.name), proc::unix_sockets(&self.host_socket()));
             let free = proc::port_is_free(self.port);
             if nodes.is_empty() && sockets.is_empty() && free {
@@ -266,7 +262,7 @@ impl Fpm {
         let child = command.spawn().expect("php-fpm starts");
         let master = child.id();
         let mut fpm = Self { plan: plan.clone(), child, master, dir, ended: false };
-        poll(&format!("{} serves", plan.name), TIMEOUT, || {
+        poll(&format!("{} serves", plan.name), PATIENCE, || {
             if let Some(status) = fpm.child.try_wait().expect("a status") {
                 panic!("{} ended with {status}: {}{}", plan.name, fpm.fpm_log(), fpm.log());
             }
@@ -350,14 +346,14 @@ impl Fpm {
         self.plan.write_settings(self.path());
         let before = self.times_served();
         self.signal(libc::SIGUSR2);
-        poll(&format!("{} serves again", self.plan.name), TIMEOUT, || {
+        poll(&format!("{} serves again", self.plan.name), PATIENCE, || {
             if self.times_served() > before { Ok(()) } else { Err(self.fpm_log()) }
         });
     }
 
     /// Waits for the master to exit. The caller has signalled it.
     pub fn wait(&mut self) -> ExitStatus {
-        poll(&format!("{} ends", self.plan.name), TIMEOUT, || {
+        poll(&format!("{} ends", self.plan.name), PATIENCE, || {
             self.child.try_wait().expect("a status").ok_or_else(|| format!("still running: {}", self.fpm_log()))
         })
     }

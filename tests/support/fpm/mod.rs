@@ -12,11 +12,11 @@ use std::time::Duration;
 use client::{Client, Info};
 use master::{Fpm, Plan};
 
-use crate::{number, poll, ports};
+use crate::{PATIENCE, checks_times, number, poll, ports, size};
 
 /// How long most loads last.
 pub fn test_time() -> Duration {
-    Duration::from_secs(number("EPHPM_KV_TEST_SECONDS", 5))
+    Duration::from_secs(number("EPHPM_KV_TEST_SECONDS", size(1, 5)))
 }
 
 /// Plans of `count` hosts that name each other as seeds.
@@ -37,7 +37,7 @@ pub fn start_all(plans: &[Plan]) -> Vec<Fpm> {
 
 /// Waits until each client's host is ready under its own node id and sees `members` members.
 pub fn ready(clients: &[Client], members: usize) {
-    poll(&format!("{} hosts ready with {members} members", clients.len()), Duration::from_secs(20), || {
+    poll(&format!("{} hosts ready with {members} members", clients.len()), PATIENCE, || {
         // Query every host in each round, because only a request replaces a node that has ended.
         let infos: Vec<_> = clients.iter().map(|client| (client, client.info())).collect();
         let is_ready = |client: &Client, info: &Info| {
@@ -59,7 +59,7 @@ pub fn settled(clients: &[Client], keys: &[String]) -> Vec<i64> {
 /// 10 minutes, unless that host returns.
 pub fn settled_despite(clients: &[Client], keys: &[String], most_unresolved: i64) -> Vec<i64> {
     let mut before: Option<(Vec<i64>, i64)> = None;
-    poll("the hosts agree", Duration::from_secs(20), || {
+    poll("the hosts agree", PATIENCE, || {
         // Query every host in each round: only a request starts a node, and another node may be waiting for it.
         let unresolved = metric_sum(clients, "ephpm_kv_unresolved") as i64;
         if unresolved > most_unresolved {
@@ -87,6 +87,15 @@ pub fn settled_despite(clients: &[Client], keys: &[String], most_unresolved: i64
         std::thread::sleep(Duration::from_millis(200));
         Err("they agree only just now".into())
     })
+}
+
+/// Waits until a change of a limit holds on these hosts. A process keeps what it has read for less than a second, and on
+/// an idle machine the copies arrive within that second too.
+pub fn await_changed_limit(clients: &[Client]) {
+    if !checks_times() {
+        settled(clients, &[]);
+    }
+    std::thread::sleep(Duration::from_secs(1));
 }
 
 /// The sum of a counter metric over hosts, whatever its labels.
@@ -124,7 +133,7 @@ pub fn unix_time() -> u64 {
 
 /// Waits until a PHP expression has this value.
 pub fn becomes(client: &Client, code: &str, expected: &str) {
-    poll(&format!("{}: {code} is {expected}", client.name), Duration::from_secs(20), || {
+    poll(&format!("{}: {code} is {expected}", client.name), PATIENCE, || {
         Some(client.eval(code)).filter(|found| found != expected).map_or(Ok(()), Err)
     });
 }

@@ -2,9 +2,8 @@
 
 use std::collections::BTreeSet;
 use std::net::{TcpListener, UdpSocket};
-use std::time::Duration;
 
-use crate::poll;
+use crate::{PATIENCE, poll};
 
 /// The name that a node's process has.
 pub const NODE_COMM: &str = "ephpm_kv";
@@ -113,7 +112,7 @@ pub fn signal(pid: u32, signal: i32) {
 /// Kills the node processes of this node id, which have sessions of their own.
 pub fn kill_nodes(node_id: &str) {
     // Repeat, because a PHP process may have been starting another node.
-    poll(&format!("no node of {node_id} is left"), Duration::from_secs(20), || match nodes(node_id) {
+    poll(&format!("no node of {node_id} is left"), PATIENCE, || match nodes(node_id) {
         nodes if nodes.is_empty() => Ok(()),
         nodes => {
             nodes.iter().for_each(|pid| signal(*pid, libc::SIGKILL));
