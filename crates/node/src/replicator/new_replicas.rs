@@ -46,17 +46,28 @@ impl Replicator {
             after: after.clone(),
             begun: Instant::now(),
         });
-        let new: BTreeSet<&str> = self.peers.held().iter().flat_map(|slot| supply.new_replicas(slot)).collect();
-        // A silent member must not hold the others up.
-        for node_id in new.into_iter().filter(|node_id| !view.is_me(node_id)) {
-            tokio::spawn(supply.clone().run(node_id.to_owned()));
-        }
+        tokio::spawn(supply.start());
     }
 }
 
 impl Supply {
-    async fn run(self: Arc<Self>, node_id: String) {
-        let mut cursor = Some(0);
+    /// Begins a walk for each member that is a new replica of some value. A silent one must not hold the others up.
+    async fn start(self: Arc<Self>) {
+        let (mut cursor, mut started) = (Some(0), BTreeSet::from([self.me.as_str()]));
+        while let Some(from) = cursor {
+            let (values, next) = until_free(|| self.replicator.store.values(from, self.after.small_value_max())).await;
+            for node_id in values.iter().flat_map(|held| self.new_replicas(slot_of(&held.key))) {
+                if started.insert(node_id) {
+                    tokio::spawn(self.clone().run(node_id.to_owned(), from));
+                }
+            }
+            cursor = next;
+            tokio::task::yield_now().await;
+        }
+    }
+
+    async fn run(self: Arc<Self>, node_id: String, from: u64) {
+        let mut cursor = Some(from);
         while let Some(from) = cursor {
             let (values, next) = until_free(|| self.replicator.store.values(from, self.after.small_value_max())).await;
             let whole = values.into_iter().filter(|held| held.whole).map(|held| held.key);
