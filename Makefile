@@ -27,14 +27,17 @@ MODULE := modules/ephpm_kv.so
 DEMO_MODULE := target/demo/ephpm_kv.so
 
 .NOTPARALLEL:
-.PHONY: all setup setup-test setup-bench demo test test-all check test-module install phpt library compat test-php php84 php85 zts chaos simulation \
+.PHONY: all setup setup-demo setup-test setup-bench demo test test-all check test-module install phpt library compat test-php php84 php85 zts chaos simulation \
 	test-arm64 test-musl test-gvisor orders election \
-	fuzz sanitize bench bench-page bench-sites bench-growth bench-cluster bench-snapshot bench-keys bench-export bench-allowance bench-wait lint soak dist deb release packages clean
+	fuzz sanitize bench bench-page bench-sites bench-growth bench-cluster bench-snapshot bench-keys bench-export bench-allowance bench-wait bench-times lint soak dist deb release packages clean
 
 all: $(MODULE)
 
 setup:
 	@scripts/setup.sh build
+
+setup-demo:
+	@scripts/setup.sh demo
 
 setup-test:
 	@scripts/setup.sh test
@@ -42,7 +45,7 @@ setup-test:
 $(MODULE): $(SOURCES) | setup
 	@scripts/build.sh $@
 
-$(DEMO_MODULE): $(SOURCES) | setup
+$(DEMO_MODULE): $(SOURCES) | setup-demo
 	@EPHPM_KV_UNOPTIMISED=1 scripts/build.sh $@
 
 demo: $(DEMO_MODULE)
@@ -188,6 +191,10 @@ bench-allowance: $(MODULE)
 # Wakes 201 waiting processes on three hosts, 10,000 times.
 bench-wait: $(MODULE)
 	@php -n benches/wait.php $(CURDIR)/$(MODULE) 10000
+
+# Checks the times that the manual promises and that only real processes show. Needs an idle machine.
+bench-times: setup-test
+	@scripts/test.sh times
 
 lint: setup
 	@scripts/lint.sh

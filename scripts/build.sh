@@ -12,7 +12,13 @@ shift
 export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-$PWD/target}"
 target=$CARGO_TARGET_DIR
 profile=release folder=release
-[ -z "${EPHPM_KV_UNOPTIMISED:-}" ] || profile=dev folder=debug
+if [ "${EPHPM_KV_UNOPTIMISED:-}" ]; then
+    profile=dev folder=debug
+    # This module stays on this machine, so it may link the system's zstd.
+    if [ -z "${CARGO_BUILD_TARGET:-}" ] && pkg-config --exists libzstd 2>/dev/null; then
+        export ZSTD_SYS_USE_PKG_CONFIG=1
+    fi
+fi
 if [ ! -d "$target" ] && [ -d "target/$folder" ]; then
     # Reuses the main build: only crates that depend on PHP's headers compile again.
     mkdir -p "$target/$folder/deps"

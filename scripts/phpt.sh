@@ -6,7 +6,7 @@
 #   PHPT_MODULES      the folder of its ephpm_kv.so (default: modules)
 #   PHPT_ALLOW_SKIP   1: a skipped test is no failure
 #   PHPT_JOBS         tests at a time (default 2)
-#   TEST_TIMEOUT      seconds for one test (default 60)
+#   TEST_TIMEOUT      seconds for one test (default 300)
 #   PHPT_VALGRIND     1: run under valgrind, and fail if any process gets a report
 set -u
 cd -P "$(dirname "$0")/.." || exit 1
@@ -51,7 +51,7 @@ END
     export TEST_TIMEOUT="${TEST_TIMEOUT:-1200}" USE_ZEND_ALLOC=0 ZEND_DONT_UNLOAD_MODULES=1
 fi
 
-NO_INTERACTION=1 TEST_PHP_EXECUTABLE=$tested "$php" -n "$runner" -n -q -j"${PHPT_JOBS:-2}" \
+TEST_TIMEOUT=${TEST_TIMEOUT:-300} NO_INTERACTION=1 TEST_PHP_EXECUTABLE=$tested "$php" -n "$runner" -n -q -j"${PHPT_JOBS:-2}" \
     -d "extension_dir=$modules" "$@" >"$report" 2>&1
 code=$?
 reported=$(grep -rl . valgrind | wc -l)

@@ -26,7 +26,7 @@ build() { # build NAME COMMIT LEVEL: the level of optimisation of the release's 
     git archive "$2" | tar -x -C "$work/$1"
     # Today's tests build their dependencies like this, so cargo reuses them.
     for setting in "opt-level=$3" debug=false debug-assertions=false overflow-checks=false incremental=false 'lto="off"' \
-        'package."*".opt-level=1' package.zstd-sys.opt-level=0; do
+        'package."*".opt-level=1'; do
         options+=(--config "profile.dev.$setting")
     done
     CARGO_TARGET_DIR=$work/target cargo build --manifest-path "$work/$1/Cargo.toml" --lib --locked "${options[@]}"

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Checks the prerequisites, then installs the Debian packages that a target needs and this machine lacks.
-# Usage: setup.sh build|conda|test|lint|bench|sites|zts|arm64|musl|deb|release|packages
+# Usage: setup.sh build|demo|conda|test|lint|bench|sites|zts|arm64|musl|deb|release|packages
 # Does nothing, and needs no root, when everything is there.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -85,6 +85,11 @@ database() {
 
 case "${1:-build}" in
 build) build ;;
+demo)
+    build
+    # Saves the compilation of zstd. Only root installs it, because the demo also builds without.
+    ((EUID != 0)) || ! has apt-get >/dev/null || want libzstd-dev has_file /usr/include/zstd.h
+    ;;
 conda) conda ;;
 test)
     want faketime has_file '/usr/lib/*/faketime/libfaketimeMT.so.1'
@@ -176,7 +181,7 @@ packages)
     # A FastCGI client for php-fpm.
     want libfcgi-bin has cgi-fcgi
     ;;
-*) refuse "usage: $0 build|conda|test|lint|bench|sites|zts|arm64|musl|deb|release|packages" ;;
+*) refuse "usage: $0 build|demo|conda|test|lint|bench|sites|zts|arm64|musl|deb|release|packages" ;;
 esac
 
 if ((${#need[@]})); then

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Runs tests and ends with one line "N passed, N failed", and ", N skipped" if this machine cannot run some.
-# Usage: test.sh quick|all|crate NAME|only WORD|check|module|simulation|election|chaos|soak [WORD]
+# Usage: test.sh quick|all|times|crate NAME|only WORD|check|module|simulation|election|chaos|soak [WORD]
 # Fails if a test fails, a suite cannot start or no test runs.
 #   target/testing-modules/ephpm_kv.so   the module of the tests, with assertions and fault injection
 #   target/tests/NAME.log                the output of a background suite
@@ -184,6 +184,14 @@ all)
     done
     finish_all "${others[@]/#/php-}" dependencies simulation
     ;;
+times)
+    build
+    use_namespaces
+    # One at a time, and only the modules that measure a time.
+    modules=$(grep -rlE '(assert_in_time|checks_times|retry_after_stalls|await_changed_limit)\(' tests/{cluster,containers,fpm,servers} |
+        cut -d / -f 3 | sed 's/\.rs$//' | sort -u | paste -sd '|')
+    EPHPM_KV_TEST_TIMES=1 rust "package(kv_tests) & test(/^($modules)::|^a_short_run_/) - $with_releases" --no-capture
+    ;;
 crate)
     case $2 in
     extension) quickly_with_phpt 'package(ephpm_kv)' ;;
@@ -241,7 +249,7 @@ soak)
     rust "($long) & test(/${2:-.}/)" --no-capture --run-ignored only
     ;;
 *)
-    echo "usage: $0 quick|all|crate NAME|only WORD|check|module|simulation|election|chaos|soak [WORD]" >&2
+    echo "usage: $0 quick|all|times|crate NAME|only WORD|check|module|simulation|election|chaos|soak [WORD]" >&2
     exit 2
     ;;
 esac

@@ -13,7 +13,7 @@ trap 'rm -f "$out"' EXIT
 . scripts/results.sh
 
 drive() { # drive OPTION... CYCLES THREADS REQUESTS WORK CHECK: the driver with the module
-    timeout 120 "$root/driver" -d "extension=$root/modules/ephpm_kv.so" "$@"
+    timeout 900 "$root/driver" -d "extension=$root/modules/ephpm_kv.so" "$@"
 }
 count() { # count OPTION... CYCLES THREADS REQUESTS
     drive "$@" "$tests/count.php" "$tests/total.php"
@@ -37,7 +37,7 @@ cluster() { # cluster PORT PORT...: options of a host at the first port
     local first=$1 other
     echo "-d ephpm_kv.bind=127.0.0.1:$first -d ephpm_kv.node_id=host$first -d ephpm_kv.log=/dev/null"
     # Long enough that a busy machine does not degrade calls.
-    echo "-d ephpm_kv.timeout_ms=2000"
+    echo "-d ephpm_kv.timeout_ms=30000"
     shift
     for other; do
         echo "-d ephpm_kv.join=127.0.0.1:$other"

@@ -17,7 +17,7 @@ fn corpus(target: &str) -> Vec<Vec<u8>> {
 
 #[test]
 fn no_decoder_breaks_on_what_strangers_send() {
-    let runs = std::env::var("EPHPM_KV_FUZZ_RUNS").ok().and_then(|runs| runs.parse().ok()).unwrap_or(10_000);
+    let runs = support::number("EPHPM_KV_FUZZ_RUNS", support::size(500, 10_000)) as u32;
     for (target, decode) in decoders::ALL {
         let inputs = corpus(target);
         inputs.iter().for_each(|input| decode(input));

@@ -126,7 +126,7 @@ impl PeerLink for SimulatedLink {
         let Some(conn) = inner.conn else { return Err(NotApplied(Cause::Disconnected)) };
         inner.id_last += 1;
         let (stream, id) = (inner.stream, inner.id_last);
-        let mut bytes = BytesMut::new();
+        let mut bytes = super::network::frame_buffer();
         if let Request::Direct(_) = request {
             inner.clock_sender = ClockSender::default();
         }

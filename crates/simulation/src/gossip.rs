@@ -178,6 +178,11 @@ impl Gossips {
         self.cut[from][to]
     }
 
+    /// Whether no datagram is on its way.
+    pub fn is_idle(&self) -> bool {
+        self.letters.is_empty()
+    }
+
     pub fn is_any_line_cut(&self) -> bool {
         self.cut.iter().flatten().any(|is_cut| *is_cut)
     }

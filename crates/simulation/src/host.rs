@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use bytes::BytesMut;
 use kv_net::cluster::{GossipPeer, NodeInfo, Phase};
 use kv_net::dataplane::age::{ClockSender, DelayEstimator, aged};
 use kv_net::dataplane::{Answer, Limits, Peer};
@@ -462,7 +461,7 @@ fn serve(
 ) {
     let (network, clock_sender) = (world.network.clone(), served.clock_sender.clone());
     let respond = move |response: &Response| {
-        let mut bytes = BytesMut::new();
+        let mut bytes = super::network::frame_buffer();
         clock_sender.lock().stamp(time.clock_ms(), &mut bytes);
         encode_response(id, response, &mut bytes);
         network.lock().send(conn, Way::Back, Packet::Bytes(bytes), time.now_ms());

@@ -30,6 +30,8 @@ mod planted;
 mod random;
 mod run;
 mod series;
+#[path = "../../../tests/support/size.rs"]
+mod size;
 mod trace;
 mod visitors;
 mod visits;
@@ -38,8 +40,13 @@ use faults::Plan;
 use injection::Injection;
 use run::Run;
 use series::{Sums, run_all};
+use size::size;
 
-/// Seeds that every test run tries.
+/// A run allocates all the time, and takes a sixth longer with the C library's allocator.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+/// The seeds of a series in `make test-all`. Fewer say little about how often each check applies.
 const SEEDS: u64 = 40;
 
 fn number(name: &str) -> Option<u64> {
@@ -55,7 +62,7 @@ fn tell(run: Run) {
 
 #[test]
 fn whatever_breaks_the_sums_are_exact() {
-    let sums = all_runs_hold(|seed, traced| Run::new(seed, Injection::Nothing, traced));
+    let sums = all_runs_hold(size(16, SEEDS), |seed, traced| Run::new(seed, Injection::Nothing, traced));
     if sums.runs >= SEEDS {
         sums.assert_every_check_applied();
     }
@@ -63,17 +70,17 @@ fn whatever_breaks_the_sums_are_exact() {
 
 /// For the plans that aim at an order of events which the mixed plan seldom draws.
 fn all_hold(plan: fn(&mut random::Random) -> Plan) {
-    let sums = all_runs_hold(|seed, traced| Run::with(seed, plan, Injection::Nothing, traced));
+    let sums = all_runs_hold(size(4, SEEDS), |seed, traced| Run::with(seed, plan, Injection::Nothing, traced));
     sums.assert_is_rare(exceptions::Exception::OperatorNeeded, 200);
 }
 
-fn all_runs_hold(run_of: impl Fn(u64, bool) -> Run + Sync) -> Sums {
+fn all_runs_hold(seeds: u64, run_of: impl Fn(u64, bool) -> Run + Sync) -> Sums {
     if let Some(seed) = number("EPHPM_KV_SEED") {
         tell(run_of(seed, true));
         return Sums::default();
     }
     let first = number("EPHPM_KV_SIM_FIRST").unwrap_or(1);
-    let seeds = number("EPHPM_KV_SIM_SEEDS").unwrap_or(SEEDS);
+    let seeds = number("EPHPM_KV_SIM_SEEDS").unwrap_or(seeds);
     let (failed, sums) = run_all(first, seeds, |seed| run_of(seed, false).go().1, |it| !it.violations.is_empty());
     println!("{sums:#?}");
     assert!(failed.is_empty(), "{} of {seeds} seeds failed, the first is EPHPM_KV_SEED={}", failed.len(), failed[0].0);
@@ -114,7 +121,7 @@ fn without_logs(story: &str) -> impl Iterator<Item = &str> {
 
 #[test]
 fn a_seed_repeats_its_run() {
-    for seed in [3, 11, 12] {
+    for &seed in size(&[3][..], &[3, 11, 12]) {
         let (one, first) = Run::new(seed, Injection::Nothing, true).go();
         let (other, second) = Run::new(seed, Injection::Nothing, true).go();
         let (story, again) = (one.story(), other.story());

@@ -115,11 +115,16 @@ pub enum At {
     Node(Life),
 }
 
+/// A buffer in which most frames fit without growing.
+pub fn frame_buffer() -> BytesMut {
+    BytesMut::with_capacity(512)
+}
+
 /// Everything on its way.
 pub struct Network {
     lines: Vec<Vec<Line>>,
     conns: BTreeMap<ConnId, Conn>,
-    /// The connections that may have packets, or are closed. One may be here twice.
+    /// The connections that may have packets on a line that passes, or are closed. One may be here twice.
     busy: Vec<ConnId>,
     /// By host.
     traffic: Vec<Traffic>,
@@ -261,10 +266,11 @@ impl Network {
     pub fn mend(&mut self, from: HostIndex, to: HostIndex, now: u64) {
         let Some(since) = self.lines[from][to].cut_since.take() else { return };
         let late = (now - since).min(RETRANSMIT_MAX_MS);
-        for conn in self.conns.values_mut() {
+        for (id, conn) in &mut self.conns {
             for way in [Way::There, Way::Back] {
                 let held = (conn.source(way), conn.target(way)) == (from, to) && !conn.queues[way as usize].is_empty();
                 if held {
+                    self.busy.push(*id);
                     let at = now + self.random.between(0, late);
                     conn.not_before[way as usize] = conn.not_before[way as usize].max(at);
                 }
@@ -289,6 +295,11 @@ impl Network {
         let is_usual = |line: &Line| line.cut_since.is_none() && line.delay_ms == super::faults::DELAY_MS;
         self.lines.iter().flatten().all(is_usual)
             && self.conns.values().flat_map(|it| it.not_before).all(|at| at <= now)
+    }
+
+    /// Whether no packet is on its way, other than on a line that is cut.
+    pub fn is_idle(&self) -> bool {
+        self.busy.is_empty()
     }
 
     /// How many bytes were sent on a line.
@@ -345,9 +356,13 @@ impl Network {
                     }
                 }
             }
-            if !conn.queues.iter().all(VecDeque::is_empty) {
+            let is_under_way = |way: Way| {
+                !conn.queues[way as usize].is_empty()
+                    && self.lines[conn.source(way)][conn.target(way)].cut_since.is_none()
+            };
+            if is_under_way(Way::There) || is_under_way(Way::Back) {
                 self.busy.push(*id);
-            } else if conn.closed {
+            } else if conn.closed && conn.queues.iter().all(VecDeque::is_empty) {
                 over.push(*id);
             }
         }

@@ -36,6 +36,7 @@ mod flags;
 mod mixed;
 mod operator;
 mod planted;
+mod quiet;
 mod restarts;
 mod scale;
 mod scenes;
@@ -97,6 +98,9 @@ pub struct Run {
     memory: u64,
     gossips: Gossips,
     now: u64,
+    /// The number of steps so far, and the time of the last one.
+    steps: u64,
+    stepped_at: u64,
     lives: Life,
     stopped_hosts: Vec<u64>,
     /// By host: the keys in whose shards a thread is paused.
@@ -193,6 +197,8 @@ impl Run {
             world: World { network, config, injection, log },
             gossips,
             now: 0,
+            steps: 0,
+            stepped_at: 0,
             lives: 0,
             stopped_hosts: vec![0; plan.places],
             paused_in: vec![0..0; plan.places],
@@ -318,7 +324,10 @@ impl Run {
             if awake[place] {
                 super::trace::here(now, place);
                 self.hosts[place].run(now, end, arrivals, &self.world);
-                let is_due = self.snapshot_every_ms.is_some_and(|every| now % every == 100 * place as u64);
+                let is_due = self.snapshot_every_ms.is_some_and(|every| {
+                    let period = |at: u64| (at + every - 100 * place as u64 % every) / every;
+                    period(now) != period(self.stepped_at)
+                });
                 if is_due && self.paused_in[place].is_empty() {
                     self.hosts[place].save(false, &self.world);
                 }
@@ -329,6 +338,8 @@ impl Run {
         let mut watcher = std::mem::take(&mut self.watcher);
         watcher.check(self);
         self.watcher = watcher;
+        self.steps += 1;
+        self.stepped_at = now;
         self.now = end;
         self.part();
         self.watch();

@@ -3,11 +3,8 @@
 use kv_store::error::Refusal;
 use kv_store::kind::Kind;
 
-use crate::full_memory::{HOUR, Host, OWNER, key};
-
-fn hosts() -> [Host; 2] {
-    [Host::alone(), Host::owner()]
-}
+use crate::full_memory::{HOUR, Host, OWNER, hosts, key};
+use crate::size::size;
 
 /// Writes keys of `kind` until they take `percent` of the memory, and returns their number.
 fn fill(host: &Host, kind: Kind, percent: u64) -> u64 {
@@ -45,7 +42,8 @@ fn a_flood_of_markers_evicts_its_own_oldest() {
 
 #[test]
 fn a_flood_of_markers_gives_memory_back() {
-    for (kind, percent) in [(Kind::Session, 55), (Kind::Limit, 30), (Kind::Lock, 30), (Kind::Counter, 30)] {
+    let takers = [(Kind::Session, 55), (Kind::Limit, 30), (Kind::Lock, 30), (Kind::Counter, 30)];
+    for (kind, percent) in takers.into_iter().take(size(1, 4)) {
         for host in hosts() {
             host.flood(Kind::Marker);
             host.flood(kind);
@@ -56,7 +54,7 @@ fn a_flood_of_markers_gives_memory_back() {
 
 #[test]
 fn no_lasting_kind_takes_the_memory_of_sessions_and_limits() {
-    for flood in Kind::LASTING {
+    for flood in Kind::LASTING.into_iter().take(size(1, usize::MAX)) {
         for host in hosts() {
             let before = [fill(&host, Kind::Session, 20), fill(&host, Kind::Limit, 15)];
             host.flood(Kind::Cache);
@@ -89,7 +87,7 @@ fn a_smaller_lasting_kind_still_grows_after_a_flood() {
 
 #[test]
 fn every_kind_has_its_reserve_after_floods_of_all_others() {
-    for last in [Kind::Lock, Kind::Keep, Kind::Marker, Kind::Limit] {
+    for last in [Kind::Lock, Kind::Keep, Kind::Marker, Kind::Limit].into_iter().take(size(1, 4)) {
         for host in hosts() {
             Kind::SHOWN.iter().filter(|kind| **kind != last).for_each(|kind| _ = host.flood(*kind));
             (0..80).for_each(|number| {
@@ -136,10 +134,14 @@ fn a_new_counter_with_a_ttl_is_a_limit_only_when_counters_are_full() {
 #[test]
 fn a_few_values_without_a_ttl_outlive_a_flood_that_is_read() {
     for (few, flood) in [(&b"revoked"[..], &[b'p'; 900][..]), (b"20", b"1767000000")] {
-        for (host, ttl_ms) in hosts().into_iter().chain(hosts()).zip([None, None, HOUR, HOUR]) {
+        for (host, ttl_ms) in
+            [None, HOUR].into_iter().flat_map(|ttl_ms| hosts().into_iter().map(move |it| (it, ttl_ms)))
+        {
             let names = || (0..100).map(|number| format!("app:0:token:{number}"));
             names().for_each(|name| host.store.set(key(&name), few, None, OWNER).unwrap());
-            for name in (0..40_000).map(|number| format!("app:0:page:{number}")) {
+            for name in (0..if flood.len() > 100 { size(4_000, 40_000) } else { 40_000 })
+                .map(|number| format!("app:0:page:{number}"))
+            {
                 host.store.set(key(&name), flood, ttl_ms, OWNER).unwrap();
                 host.store.read(key(&name), |_| ()).unwrap();
                 host.drain();

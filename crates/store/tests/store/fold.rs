@@ -403,13 +403,14 @@ impl History {
 #[test]
 fn random_histories_with_folds_end_exact_and_small() {
     let mut folds = 0;
-    for seed in 0..1_000 {
+    let seeds = crate::size::size(150, 1_000);
+    for seed in 0..seeds {
         let mut history = History::new(seed);
         (0..20 + seed % 150).for_each(|_| history.step());
         folds += history.folds;
         history.check(seed);
     }
-    assert!(folds > 3_000, "only {folds} folds");
+    assert!(folds as u64 > 3 * seeds, "only {folds} folds");
 }
 
 /// An owner and a copy of a folded counter of 11, which the second host has begun without an owner.

@@ -17,6 +17,7 @@ use kv_store::snapshot;
 use kv_store::store::{Applied, Drained, Op, Outcome, Store, StoreOptions, Ttl, Value, WriteRole};
 
 use crate::one_key::Dice;
+use crate::size::size;
 
 /// Bytes of a segment whose store has 1,600 KiB: just enough for a value of 1 MiB.
 const SEGMENT: u64 = 2_112 << 10;
@@ -29,6 +30,11 @@ pub struct Host {
     pub store: Store,
     pub hand: Arc<AtomicU64>,
     role: WriteRole,
+}
+
+/// The owner in a cluster, and at full size also a host without one.
+pub fn hosts() -> Vec<Host> {
+    size(vec![Host::owner()], vec![Host::alone(), Host::owner()])
 }
 
 pub fn key(name: &str) -> Key<'_> {
@@ -111,8 +117,8 @@ impl Host {
             }
             self.write(kind, &format!("{kind:?} flood {number}"))
         };
-        let size = if matches!(kind, Kind::Cache | Kind::NewSession | Kind::Session) { 200 } else { 40 };
-        (0..self.total() / size).map(write).filter(Result::is_err).count()
+        let bytes = if matches!(kind, Kind::Cache | Kind::NewSession | Kind::Session) { 200 } else { 40 };
+        (0..self.total() / bytes).map(write).filter(Result::is_err).count()
     }
 
     pub fn pass(&self, ms: u64) {
@@ -142,7 +148,7 @@ fn one_large_cached_value_logs_no_visitor_out() {
 #[test]
 fn a_flood_of_any_kind_leaves_every_other_kind_its_keys_and_room_for_more() {
     for flood in Kind::SHOWN {
-        for host in [Host::alone(), Host::owner()] {
+        for host in hosts() {
             let others = || Kind::SHOWN.iter().filter(|kind| ![flood, &Kind::Tombstone].contains(kind));
             let write_some = |round: &str| {
                 for (kind, number) in others().flat_map(|kind| (0..8).map(move |number| (*kind, number))) {
@@ -248,7 +254,9 @@ fn counters_take_no_memory_from_visitors_who_have_half_of_it() {
 
 #[test]
 fn a_flood_frees_no_client_from_its_limit() {
-    for (mut host, role) in [(Host::alone(), OWNER), (Host::owner(), OWNER), (Host::owner(), WriteRole::Degraded)] {
+    let roles = [(Host::owner(), OWNER), (Host::alone(), OWNER), (Host::owner(), WriteRole::Degraded)];
+    let bots = size(15_000, 100_000);
+    for (mut host, role) in roles.into_iter().take(size(1, 3)) {
         host.role = role;
         let clients = || {
             Policy::ALL
@@ -266,10 +274,10 @@ fn a_flood_frees_no_client_from_its_limit() {
         assert_eq!(host.flood(Kind::Limit), 0);
         assert_eq!(passed(5), 80 * 2, "clients that had come again");
         // Nothing takes the changes now, as if the node were stopped.
-        (0..100_000).for_each(|number| host.write(Kind::Limit, &format!("bot {number}")).unwrap());
+        (0..bots).for_each(|number| host.write(Kind::Limit, &format!("bot {number}")).unwrap());
         assert_eq!(passed(1), 0);
         assert_eq!((0..9).filter(|_| host.hit("new", Policy::Fixed).unwrap()).count(), 5);
-        assert!(host.store.has_evicted_limit_within(1) && host.usage(Kind::Limit).evictions > 100_000);
+        assert!(host.store.has_evicted_limit_within(1) && host.usage(Kind::Limit).evictions > bots);
         host.store.verify().unwrap();
     }
 }

@@ -19,6 +19,8 @@ mod rules_in_full_memory;
 mod seeded;
 mod several_rules;
 mod shares;
+#[path = "../../../../tests/support/size.rs"]
+mod size;
 mod snapshot;
 mod survey;
 mod threads;

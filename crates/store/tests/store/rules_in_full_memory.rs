@@ -11,6 +11,7 @@ use kv_store::store::Ttl;
 
 use crate::full_memory::{Host, OWNER};
 use crate::one_key::Dice;
+use crate::size::size;
 
 const MEMORY: u64 = 2 << 20;
 const HOUR_MS: u64 = 3_600_000;
@@ -116,7 +117,7 @@ fn kept_by(host: &Host, keys: Keys, clients: u32) -> u32 {
 
 fn for_each_site(pairs: &[(Keys, Keys)], check: impl Fn(&Site, Keys, Keys)) {
     let first: u8 = std::env::var("EPHPM_KV_SEED").map_or(0, |seed| (seed.parse::<u64>().unwrap() % 100) as u8);
-    for ((quota, login), seed) in pairs.iter().zip(first + 1..) {
+    for ((quota, login), seed) in pairs.iter().zip(first + 1..).take(size(1, pairs.len())) {
         for site in Site::each(seed) {
             println!("{quota:?} and {login:?} on {} hosts", site.0.len());
             check(&site, *quota, *login);
@@ -182,7 +183,7 @@ fn two_rules_that_both_want_all_get_half_each() {
 
 #[test]
 fn a_host_that_must_drop_copies_drops_those_of_the_flood() {
-    for (quota, login) in PAIRS {
+    for (quota, login) in PAIRS.into_iter().take(size(1, PAIRS.len())) {
         let (owner, small) = (Host::with(1, 4 * MEMORY, Some(|_| true)), Host::with(2, MEMORY, Some(|_| false)));
         let site = Site(vec![owner]);
         for (keys, clients) in [(quota, 2_500), (login, 14_000)] {
