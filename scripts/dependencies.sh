@@ -11,7 +11,7 @@ scripts/conda.sh target/conda/machete cargo-machete
 check 'no dependency is unused' target/conda/machete/bin/cargo-machete --skip-target-dir
 if [[ -d $advisories ]]; then
     scripts/conda.sh target/conda/audit cargo-audit
-    check 'no dependency has an advisory' target/conda/audit/bin/cargo-audit audit --db "$advisories" --no-fetch --no-yanked
+    check 'no dependency has an advisory' target/conda/audit/bin/cargo-audit audit --db "$advisories" --no-fetch
 else
     skip "cargo audit: $advisories does not exist"
 fi

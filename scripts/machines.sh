@@ -69,7 +69,7 @@ machine() {
         fi
         mount -t proc proc root/proc
         exec chroot root sh -c "while :; do sleep 1; done"' sh \
-        "$base/$name" "$(rustc --print sysroot)" "${CARGO_HOME:-$HOME/.cargo}/registry" "$(realpath target/php-8.5/php)" "${builds:-}" &
+        "$base/$name" "$(rustc --print sysroot)" "${CARGO_HOME:-$HOME/.cargo}/registry" "$(realpath -m target/php-8.5/php)" "${builds:-}" &
     machines[$name]=$!
     soon on "$name" test -d /proc/1 2>/dev/null
 }

@@ -7,6 +7,8 @@ rustup component add rust-src
 host=$(rustc -vV | sed -n 's/^host: //p')
 # Allows the unstable sanitizer flags on a stable compiler.
 export RUSTC_BOOTSTRAP=1 TSAN_OPTIONS=halt_on_error=1
+# A report must name its file and line.
+export CARGO_PROFILE_TEST_DEBUG=line-tables-only
 for sanitizer in thread address; do
     with() {
         echo "== $sanitizer sanitizer: $*"

@@ -87,8 +87,8 @@ case "${1:-build}" in
 build) build ;;
 demo)
     build
-    # Saves the compilation of zstd. Only root installs it, because the demo also builds without.
-    ((EUID != 0)) || ! has apt-get >/dev/null || want libzstd-dev has_file /usr/include/zstd.h
+    # Saves the compilation of zstd. The demo also builds without it, so it only comes with other packages.
+    ((${#need[@]} == 0)) || want libzstd-dev has_file /usr/include/zstd.h
     ;;
 conda) conda ;;
 test)

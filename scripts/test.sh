@@ -211,7 +211,7 @@ only)
     ;;
 check)
     # The simulation takes longer than all the rest.
-    quickly_with_phpt 'kind(lib) + kind(cdylib) - package(kv_simulation)'
+    quickly_with_phpt '(kind(lib) + kind(cdylib)) - package(kv_simulation)'
     ;;
 module)
     build

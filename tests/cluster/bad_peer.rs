@@ -7,7 +7,9 @@ use std::time::{Duration, Instant};
 
 use bytes::{BufMut, BytesMut};
 use kv_net::wire::frame::time_of;
-use kv_net::wire::hello::{Hello, HelloAnswer, LocalHello, PROTOCOL, Settings, decode_answer, encode_hello};
+use kv_net::wire::hello::{
+    Hello, HelloAnswer, LocalHello, PROTOCOL, PROTOCOL_OLDEST, Settings, decode_answer, encode_hello,
+};
 use kv_net::wire::message::{Call, Request, Response};
 use kv_net::wire::{decode_frame, decode_response, encode_request};
 use kv_store::record::{Key, KeyBuf};
@@ -170,12 +172,12 @@ fn well_formed_requests_with_extreme_fields_end_no_task() {
 fn the_handshake_accepts_adjacent_protocol_versions_and_refuses_others() {
     let mut cluster = Cluster::new(3);
     let port = cluster.hosts[0].spec.port;
-    for versions in [[PROTOCOL - 1, PROTOCOL - 1], [PROTOCOL - 1, PROTOCOL], [PROTOCOL, PROTOCOL + 1]] {
+    for versions in [[1, PROTOCOL_OLDEST], [PROTOCOL, PROTOCOL], [PROTOCOL, PROTOCOL + 1]] {
         let (mut peer, answer) = Peer::connect(port, versions);
         answer.unwrap_or_else(|refused| panic!("{versions:?}: {refused}"));
         assert_eq!(peer.ask(1, &Request::Ping), Some(Response::Pong { vouches: false }), "{versions:?}");
     }
-    for versions in [[PROTOCOL + 1, PROTOCOL + 2], [900, 901]] {
+    for versions in [[1, PROTOCOL_OLDEST - 1], [PROTOCOL + 1, PROTOCOL + 2], [900, 901]] {
         let (mut peer, answer) = Peer::connect(port, versions);
         let refused = answer.expect_err("no version in common");
         assert!(refused.reason.starts_with("protocol versions "), "{refused}");

@@ -86,9 +86,11 @@ pub(crate) fn is_ending(pid: u32) -> bool {
     let _stdio = stdio::reserve();
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     let fields: Vec<&str> = stat.rsplit(") ").next().unwrap_or_default().split(' ').collect();
-    let ([state, _, _, _, _, _, flags, ..], Some(threads)) = (&fields[..], fields.get(17)) else { return false };
-    let has_ended = matches!(*state, "Z" | "X") && matches!(*threads, "0" | "1");
-    !has_ended && flags.parse::<u32>().is_ok_and(|flags| flags & libc::PF_EXITING as u32 != 0)
+    let number = |field: usize| fields.get(field).and_then(|text| text.parse::<u64>().ok()).unwrap_or(0);
+    let (flags, threads, pending_signals) = (number(6), number(17), number(28));
+    let has_ended = matches!(fields[0], "Z" | "X") && threads <= 1;
+    // The fields are those of the first thread, and another one may get the processor and end before it.
+    !has_ended && (flags & libc::PF_EXITING as u64 != 0 || pending_signals & (1 << (libc::SIGKILL - 1)) != 0)
 }
 
 fn wait(child: libc::pid_t) -> io::Result<()> {

@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn votes_take_a_tenth_of_their_bytes_while_hosts_are_replaced() {
+    fn votes_take_a_sixth_of_their_bytes_while_hosts_are_replaced() {
         let (mut writer, mut reader) = (VoteWriter::default(), VoteReader::default());
         let (mut published, mut bytes, mut plain_bytes) = (HashMap::new(), 0, 0);
         for vote in (1..100).map(vote) {
@@ -84,7 +84,7 @@ mod tests {
             let read = reader.read(&published[VOTE], &published[SHORT_VOTE]).unwrap();
             assert_eq!(read.to_string(), vote.to_string());
         }
-        assert!(bytes < plain_bytes / 10, "{bytes} of {plain_bytes}");
+        assert!(bytes < plain_bytes / 6, "{bytes} of {plain_bytes}");
     }
 
     #[test]

@@ -35,7 +35,7 @@ impl Replicator {
     /// Starts sending this host's large values to the replicas that they have `after` a change, and had not `before`.
     pub(super) fn supply_new_replicas(self: &Arc<Self>, before: &Arc<Scope>, after: &Arc<Scope>) {
         // In a larger cluster a new replica pulls its slots, with their bytes.
-        if !after.copies_all() {
+        if !after.copies_all() || !self.peers.holds_any() {
             return;
         }
         let view = self.peers.view();
