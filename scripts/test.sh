@@ -147,7 +147,7 @@ run_rust() { # run_rust FILTER: the tests that only compute go on as the suite `
 }
 start_php_suites() { # start_php_suites FOLDER: with the module in that folder
     PHPT_MODULES=$1 beside phpt scripts/phpt.sh
-    EPHPM_KV_SO=$1/ephpm_kv.so beside library scripts/library.sh
+    PHPT_MODULES=$1 EPHPM_KV_SO=$1/ephpm_kv.so beside library scripts/library.sh
 }
 finish_all() { # finish_all NAME...
     local name
@@ -218,10 +218,12 @@ module)
     exit
     ;;
 simulation)
+    export EPHPM_KV_TEST_FULL=1
     list_tests --cargo-profile simulation --locked --package kv_simulation ${EPHPM_KV_SIM_FEW_SLOTS:+--features few-slots}
     rust "test(~${EPHPM_KV_SIM_TEST:-whatever_breaks_the_sums_are_exact})" --profile endless --no-capture --run-ignored all
     ;;
 election)
+    export EPHPM_KV_TEST_FULL=1
     list_tests --cargo-profile simulation --locked --package kv_simulation --test model
     rust 'all()' --profile endless --no-capture --run-ignored all
     ;;

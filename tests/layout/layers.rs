@@ -112,7 +112,8 @@ fn only_test_modules_are_left_out() {
 #[test]
 fn every_crate_is_read() {
     let crates = std::fs::read_dir(root().join("crates")).expect("crates");
-    for name in crates.map(|entry| entry.expect("a crate").file_name()).filter(|name| name != "simulation") {
+    let names = crates.map(|entry| entry.expect("a crate").file_name());
+    for name in names.filter(|name| name != "simulation" && name != "skeptic") {
         let folder = format!("crates/{}/src", name.display());
         assert!(PRODUCT.contains(&folder.as_str()), "{folder} is not among the product's sources");
     }

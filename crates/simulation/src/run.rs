@@ -325,7 +325,7 @@ impl Run {
                 super::trace::here(now, place);
                 self.hosts[place].run(now, end, arrivals, &self.world);
                 let is_due = self.snapshot_every_ms.is_some_and(|every| {
-                    let period = |at: u64| (at + every - 100 * place as u64 % every) / every;
+                    let period = |at: u64| at.checked_sub(100 * place as u64).map(|since| since / every);
                     period(now) != period(self.stepped_at)
                 });
                 if is_due && self.paused_in[place].is_empty() {

@@ -4,7 +4,7 @@
 
 declare(strict_types=1);
 
-/** The longest window of a limit, in seconds. */
+// The longest window of a limit, in seconds.
 const TEN_YEARS = 315_576_000;
 const POLICIES = ['fixed', 'sliding', 'gcra'];
 

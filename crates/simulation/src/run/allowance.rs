@@ -157,7 +157,7 @@ impl Hits {
 #[test]
 fn exactly_the_limit_passes_while_hosts_join_and_leave() {
     let (mut clients, mut degraded) = (0, 0);
-    for seed in 1..=crate::number("EPHPM_KV_SIM_SEEDS").unwrap_or(20) {
+    for seed in 1..=crate::number("EPHPM_KV_SIM_SEEDS").unwrap_or(crate::size(6, 20)) {
         let hits = Hits::of(seed, Injection::Nothing);
         assert_eq!(hits.violations, [""; 0], "seed {seed}");
         assert!(hits.spent >= 100, "seed {seed}: only {} hits used an allowance", hits.spent);

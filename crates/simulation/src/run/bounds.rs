@@ -34,7 +34,7 @@ fn sale(seed: u64, injection: Injection) -> (Run, i64, i64) {
 
 #[test]
 fn no_fault_sells_more_than_the_stock_and_a_refused_call_takes_nothing() {
-    let (seeds, mut sold_out) = (crate::number("EPHPM_KV_SIM_SEEDS").unwrap_or(30), 0);
+    let (seeds, mut sold_out) = (crate::number("EPHPM_KV_SIM_SEEDS").unwrap_or(crate::size(9, 30)), 0);
     for seed in 1..=seeds {
         let (run, sold, counter) = sale(seed, Injection::Nothing);
         let slot = run.workload.keys[0].slot;

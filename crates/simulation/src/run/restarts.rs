@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use kv_node::caller::as_owner;
 use kv_store::store::{Store, Value, WriteRole};
 
-use super::super::{SEEDS, number, run_all};
+use super::super::{SEEDS, number, run_all, size};
 use super::*;
 
 mod lineage;
@@ -237,10 +237,12 @@ fn a_cluster_that_stops_and_starts_in_any_order_has_everything() {
         return assert_eq!(result, Ok(()));
     }
     let play = |seed| Restarts::new(seed, false).play().map_or_else(Verdict::failed, |()| Verdict::default());
-    let (failed, _) =
-        run_all(number("EPHPM_KV_SIM_FIRST").unwrap_or(1), number("EPHPM_KV_SIM_SEEDS").unwrap_or(SEEDS), play, |it| {
-            !it.violations.is_empty()
-        });
+    let (failed, _) = run_all(
+        number("EPHPM_KV_SIM_FIRST").unwrap_or(1),
+        number("EPHPM_KV_SIM_SEEDS").unwrap_or(size(8, SEEDS)),
+        play,
+        |it| !it.violations.is_empty(),
+    );
     failed.iter().for_each(|(seed, verdict)| println!("EPHPM_KV_SEED={seed}: {}", verdict.violations[0]));
     assert!(failed.is_empty());
 }

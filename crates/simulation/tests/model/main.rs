@@ -6,6 +6,8 @@ mod cluster;
 mod designs;
 mod election;
 mod host;
+#[path = "../../../../tests/support/size.rs"]
+mod size;
 mod story;
 mod witnesses;
 
@@ -29,7 +31,7 @@ fn a_founder_leaves() {
 
 #[test]
 fn two_of_three_hosts_leave() {
-    SHRINK.holds();
+    Story { cuts: size::size(0, 1), ..SHRINK }.holds();
 }
 
 #[test]

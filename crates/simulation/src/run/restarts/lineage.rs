@@ -83,7 +83,7 @@ type Model = BTreeMap<String, Option<String>>;
 
 #[test]
 fn two_clusters_that_meet_become_one_with_every_count() {
-    for seed in 1..=number("EPHPM_KV_SIM_SEEDS").unwrap_or(3) {
+    for seed in 1..=number("EPHPM_KV_SIM_SEEDS").unwrap_or(crate::size(1, 3)) {
         let mut it = Restarts::with(seed, |random| Restarts::plan(6, random), false);
         // The invariants are those of one cluster.
         it.is_checked = false;
@@ -169,7 +169,7 @@ fn restore(seed: u64, backup_age_ms: u64, alone_ms: &[u64], together: bool) {
 
 #[test]
 fn newer_snapshots_are_merged_into_a_cluster_that_resumed_from_a_backup() {
-    for seed in 1..=number("EPHPM_KV_SIM_SEEDS").unwrap_or(2) {
+    for seed in 1..=number("EPHPM_KV_SIM_SEEDS").unwrap_or(crate::size(1, 2)) {
         restore(seed, 0, &[0], false);
         // Its cluster time passes that of the others.
         restore(seed, 86_400_000, &[20_000, 0], false);

@@ -94,7 +94,7 @@ fn the_timeout_grows_up_to_a_second_at_a_peak_and_falls_after_it() {
     }
 }
 
-/// The connections of a killed node close, so no call needs to wait for it.
+/// The connections of a killed node close. No call that begins after their end needs to wait for it.
 #[test]
 fn a_lock_is_refused_at_once_if_the_node_of_its_owner_or_the_quorum_is_dead() {
     for (caller, dead) in [(2, [0, 1]), (0, [1, 2])] {
@@ -102,6 +102,7 @@ fn a_lock_is_refused_at_once_if_the_node_of_its_owner_or_the_quorum_is_dead() {
         stage.run.world.config.conditional_timeout_ms = 5_000;
         stage.bring_up(&[0, 1, 2]);
         stage.play(Fault::KillNode, &dead);
+        stage.run.pass(MESSAGE_MS);
         assert!(!stage.lock(caller, "mine"));
         let (took_ms, _) = stage.last_call();
         assert!(took_ms < 500, "n{caller} has waited {took_ms} ms");
