@@ -31,10 +31,13 @@ impl Mark {
     pub const LEN: usize = SHARDS;
 }
 
+/// The digests of a slot's cells, and the highest term of an entry.
+type SlotSums = ([u64; CELLS_PER_SLOT], Term);
+
 /// What a survey has found so far.
 pub struct Survey {
-    /// By slot, if it has entries: the digests of its cells, and the highest term of an entry.
-    slots: Vec<Option<Box<([u64; CELLS_PER_SLOT], Term)>>>,
+    /// By slot, if it has entries.
+    slots: Vec<Option<Box<SlotSums>>>,
     small_max: u32,
 }
 
