@@ -138,11 +138,11 @@ build_for_other_phps() { # a failure shows again in the suite of that PHP
     true
 }
 
-# Most tests wait for timers. The steps that only compute get the processor time that those leave.
+# Most tests wait for timers, so those that only compute run beside them. The lowest priority would starve on a busy machine.
 computing='package(kv_simulation) + binary(fuzz)'
 run_rust() { # run_rust FILTER: the tests that only compute go on as the suite `simulation`
     use_namespaces
-    beside simulation niced 19 nextest run "${built[@]}" --profile computing -E "$computing"
+    beside simulation niced 5 nextest run "${built[@]}" --profile computing -E "$computing"
     rust "($1) - ($computing)" "${own[@]}"
 }
 start_php_suites() { # start_php_suites FOLDER: with the module in that folder
