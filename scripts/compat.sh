@@ -28,8 +28,8 @@ lay_out() { # lay_out COMMIT FOLDER: the tests and examples of the release, arou
     fi
     mkdir -p "$2/modules"
     git archive "$1" | tar -x -C "$2"
-    rm -r "${2:?}"/php/{bin,src,stubs,wordpress}
-    cp -r php/{bin,src,stubs,wordpress} "$2/php"
+    rm -rf "${2:?}"/php/{bin,src,stubs,tools,wordpress}
+    cp -r php/{bin,src,stubs,tools,wordpress} "$2/php"
     cp "$module" "$2/modules/ephpm_kv.so"
     sed -i 's/^use PHPUnit\\Framework\\TestCase;/use Ephpm\\Kv\\Compat\\TestCase;/' "$2"/php/tests/*Test.php
     cp tests/compat/TestCase.php "$2"
@@ -44,6 +44,9 @@ library() { # library RESULT OPTION...: PHPUnit in a PHP with these options
 }
 
 run_suites() ( # run_suites FOLDER RESULTS
+    # A test of 0.4.0 takes the library of 0.3.0 from the history.
+    GIT_DIR=$(git rev-parse --absolute-git-dir)
+    export GIT_DIR
     cd "$1"
     export EPHPM_KV_SO=$1/modules/ephpm_kv.so PHPT_MODULES=$1/modules
     # A listed difference fails its suite. The comparison judges that, and a suite that leaves no results.
