@@ -12,6 +12,7 @@ use std::os::fd::{AsRawFd, RawFd};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::OnceLock;
 
+use kv_store::segment::proc_stat::ProcStat;
 use kv_store::segment::stdio;
 use kv_store::signals::with_signals_blocked;
 
@@ -83,12 +84,13 @@ pub(crate) fn run_aside(keep: &[RawFd], work: impl FnOnce()) -> io::Result<()> {
 
 /// Whether the process has begun to exit, and a thread of it has not finished. `false` without `/proc`.
 pub(crate) fn is_ending(pid: u32) -> bool {
+    const FLAGS: usize = 9;
+    const THREADS: usize = 20;
+    const PENDING_SIGNALS: usize = 31;
     let _stdio = stdio::reserve();
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    let fields: Vec<&str> = stat.rsplit(") ").next().unwrap_or_default().split(' ').collect();
-    let number = |field: usize| fields.get(field).and_then(|text| text.parse::<u64>().ok()).unwrap_or(0);
-    let (flags, threads, pending_signals) = (number(6), number(17), number(28));
-    let has_ended = matches!(fields[0], "Z" | "X") && threads <= 1;
+    let Ok(stat) = ProcStat::read(&format!("/proc/{pid}/stat")) else { return false };
+    let [flags, threads, pending_signals] = [FLAGS, THREADS, PENDING_SIGNALS].map(|it| stat.number(it).unwrap_or(0));
+    let has_ended = matches!(stat.state(), Some(b'Z' | b'X')) && threads <= 1;
     // The fields are those of the first thread, and another one may get the processor and end before it.
     !has_ended && (flags & libc::PF_EXITING as u64 != 0 || pending_signals & (1 << (libc::SIGKILL - 1)) != 0)
 }
@@ -226,10 +228,9 @@ unsafe extern "C" {
 /// Writes `title` over the arguments, where `ps` reads it. They and the environment lie one behind the other; the
 /// environment moves away first.
 fn show(title: &str) {
-    let Ok(stat) = std::fs::read_to_string("/proc/self/stat") else { return };
-    let Some((_, fields)) = stat.rsplit_once(')') else { return };
-    // Fields 48 to 51 of proc(5): where arguments and environment begin and end; the state, number 3, comes first.
-    let numbers: Vec<usize> = fields.split_ascii_whitespace().skip(45).take(4).flat_map(str::parse).collect();
+    let Ok(stat) = ProcStat::read("/proc/self/stat") else { return };
+    // Where the arguments and the environment begin and end.
+    let numbers: Vec<usize> = (48..=51).filter_map(|field| stat.number(field)?.try_into().ok()).collect();
     let [from, arguments_end, environment, to] = numbers[..] else { return };
     if from == 0 || arguments_end <= from || environment < arguments_end || to < environment {
         return;

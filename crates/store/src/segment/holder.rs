@@ -7,6 +7,8 @@ use std::hash::{BuildHasher, RandomState};
 use rustix::io::Errno;
 use rustix::process::{Pid, test_kill_process};
 
+use super::proc_stat::ProcStat;
+
 /// A live or ended process of this host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Process {
@@ -123,15 +125,11 @@ fn is_unused(id: u32) -> bool {
 
 /// The state of a thread or a process, and when it began.
 pub(super) fn stat(thread: u32) -> std::io::Result<(u8, u64)> {
+    const START_TIME: usize = 22;
     let _stdio = super::stdio::reserve();
     // QEMU's user mode makes up the `/proc/ID/stat` of the process that reads it.
-    let text = std::fs::read(format!("/proc/{thread}/task/{thread}/stat"))?;
-    // They follow the name, which is in parentheses and may contain anything.
-    let rest = text.rsplit(|byte| *byte == b')').next().unwrap_or_default();
-    let mut fields = rest.split(|byte| *byte == b' ').skip(1);
-    let state = fields.next().and_then(|field| field.first().copied());
-    let began = fields.nth(18).and_then(|field| std::str::from_utf8(field).ok()?.parse().ok());
-    state.zip(began).ok_or_else(|| std::io::ErrorKind::InvalidData.into())
+    let stat = ProcStat::read(&format!("/proc/{thread}/task/{thread}/stat"))?;
+    stat.state().zip(stat.number(START_TIME)).ok_or_else(|| std::io::ErrorKind::InvalidData.into())
 }
 
 #[cfg(test)]

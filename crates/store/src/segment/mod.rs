@@ -19,6 +19,7 @@ pub mod long_mail;
 pub mod mailbox;
 pub mod mutex;
 pub mod position;
+pub mod proc_stat;
 pub mod published;
 pub mod refusals;
 pub mod running;
