@@ -123,8 +123,6 @@ pub struct Gossips {
     interval_ms: u64,
     /// The hosts that `ephpm_kv.join` names.
     pub seeds: Vec<HostIndex>,
-    /// As in the product, a node sees most numbers only at its next round. Otherwise it looks after each letter.
-    pub numbers_wait_for_round: bool,
     /// Of 100 datagrams.
     lost_percent: u64,
     random: Random,
@@ -139,7 +137,6 @@ impl Gossips {
             letters: Vec::new(),
             interval_ms,
             seeds: (0..seeds).collect(),
-            numbers_wait_for_round: false,
             lost_percent,
             random,
         }
@@ -195,7 +192,7 @@ impl Gossips {
             if self.cut[letter.from][letter.to] || !awake[letter.to] || self.talkers[letter.to].is_none() {
                 continue;
             }
-            news[letter.to] |= self.take(&letter, now) || !self.numbers_wait_for_round;
+            news[letter.to] |= self.take(&letter, now);
             if !letter.is_answer {
                 self.tell(letter.to, letter.from, true, now);
             }
@@ -275,7 +272,7 @@ impl Gossips {
         self.letters.push(Letter { due, from, to, news, is_answer });
     }
 
-    /// Returns whether the letter has news that wakes a real node.
+    /// Returns whether the letter has news that wakes a real node. It sees most numbers only at its next round.
     fn take(&mut self, letter: &Letter, now: u64) -> bool {
         let Some(talker) = &mut self.talkers[letter.to] else { return false };
         let mut wakes = false;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use kv_net::cluster::View;
-use kv_store::record::{Share, State};
+use kv_store::record::{KeyBuf, Share, State};
 use kv_store::segment::position::WakeState;
 use kv_store::segment::table::NodeState;
 use kv_store::store::Revision;
@@ -28,7 +28,6 @@ pub struct Entry {
     is_foreign: bool,
     /// That was so at some time since the cluster was last settled. The host may drop such a copy.
     pub has_gap: bool,
-    revision: Revision,
 }
 
 /// An entry that has changed in this step.
@@ -43,6 +42,9 @@ pub struct Change {
 struct Mirror {
     origin: u64,
     entries: Vec<Entry>,
+    /// Of the entries. `None`: the key was not looked at yet.
+    revisions: Vec<Option<Revision>>,
+    is_returning: bool,
     view: Option<Arc<View>>,
     is_isolated: bool,
 }
@@ -58,6 +60,8 @@ pub struct OnlyCopy {
 pub struct Copies {
     /// By host. `None`: the machine is off.
     mirrors: Vec<Option<Mirror>>,
+    /// The keys at the last step. A scene may replace one.
+    keys: Vec<KeyBuf>,
     folds: Folds,
     pub only_copies: Vec<OnlyCopy>,
 }
@@ -87,14 +91,17 @@ impl Mirror {
         self.is_isolated = table.is_isolated();
         let is_returning = machine.segment.annex().position.wake() != WakeState::Awake
             || self.is_isolated && table.state() == NodeState::Joining;
-        for (key, (usage, entry)) in run.workload.keys.iter().zip(&mut self.entries).enumerate() {
-            let name = usage.key.as_key();
-            let revision = machine.store.revision(name, entry.revision);
-            if revision != entry.revision || is_returning != entry.is_returning {
-                let state = machine.store.state(name).unwrap();
+        let was_returning = std::mem::replace(&mut self.is_returning, is_returning);
+        for (key, known) in self.revisions.iter_mut().enumerate() {
+            if is_returning == was_returning && known.is_some_and(|known| machine.store.is_current(known)) {
+                continue;
+            }
+            let name = run.workload.keys[key].key.as_key();
+            let revision = Some(machine.store.revision(name));
+            if std::mem::replace(known, revision) != revision || is_returning != was_returning {
+                let (entry, state) = (&mut self.entries[key], machine.store.state(name).unwrap());
                 let shares = folds.undo(state.as_ref());
-                let now =
-                    Entry { state, shares, pending: machine.store.is_pending(name), is_returning, revision, ..*entry };
+                let now = Entry { state, shares, pending: machine.store.is_pending(name), is_returning, ..*entry };
                 changes.push(Change { place, key, before: std::mem::replace(entry, now) });
             }
         }
@@ -104,6 +111,13 @@ impl Mirror {
 impl Copies {
     pub fn refresh(&mut self, run: &Run) -> Vec<Change> {
         self.mirrors.resize(run.hosts.len(), None);
+        let keys = run.workload.keys.iter().map(|it| &it.key);
+        if keys.clone().ne(&self.keys) {
+            self.keys = keys.cloned().collect();
+            for mirror in self.mirrors.iter_mut().flatten() {
+                mirror.revisions = vec![None; mirror.entries.len().min(self.keys.len())];
+            }
+        }
         let mut changes = Vec::new();
         for host in &run.hosts {
             let origin = run.origin(host.place);
@@ -119,7 +133,8 @@ impl Copies {
             }
             let mirror = self.mirrors[host.place].get_or_insert_with(|| {
                 let entries = vec![Entry::default(); run.workload.keys.len()];
-                Mirror { origin, entries, view: None, is_isolated: false }
+                let revisions = vec![None; entries.len()];
+                Mirror { origin, entries, revisions, is_returning: false, view: None, is_isolated: false }
             });
             mirror.follow_view(run, host);
             mirror.read(run, host.place, machine, &mut self.folds, &mut changes);

@@ -48,6 +48,17 @@ pub struct Slots {
     last: Vec<Option<(Authority, bool)>>,
     /// By host: the end of its lease, on its own clock.
     leases: Vec<u64>,
+    /// By key: its slot, and the first two authorities. They are read again when a lease or a table has changed.
+    authorities: Vec<(u16, [Option<Authority>; 2])>,
+    read_from: Vec<TableVersion>,
+}
+
+/// The state of a table whose host holds the lease.
+#[derive(PartialEq, Eq)]
+struct TableVersion {
+    origin: u64,
+    self_index: Option<u16>,
+    owners: u32,
 }
 
 impl Slots {
@@ -59,18 +70,13 @@ impl Slots {
         self.leases.resize(run.hosts.len(), 0);
         self.lease_has_quorum(run, broken);
         Self::one_voter_set(run, broken);
-        // The lease is a time in the segment. It holds while the node is dead or the host is paused.
-        let machines = run.hosts.iter().filter_map(|host| Some((host.place, host.machine.as_ref()?)));
-        let holders: Vec<_> = machines.filter(|(_, it)| it.holds_lease_at(run.now())).collect();
+        self.read_authorities(run);
         let mut moved = Vec::new();
         for (key, slot) in run.workload.keys.iter().map(|key| key.slot).enumerate() {
-            let mut owners = holders.iter().filter_map(|(place, machine)| {
-                let term = machine.segment.table().own_term(slot)?;
-                Some(Authority { place: *place, origin: machine.segment.origin(), term })
-            });
-            let before = std::mem::replace(&mut self.now[key], owners.next());
+            let (_, [first, second]) = self.authorities[key];
+            let before = std::mem::replace(&mut self.now[key], first);
             if let Some((last, has_lease)) = &mut self.last[key] {
-                *has_lease &= holders.iter().any(|(_, machine)| machine.segment.origin() == last.origin);
+                *has_lease &= self.read_from.iter().any(|table| table.origin == last.origin);
             }
             let Some(owner) = self.now[key] else { continue };
             let previous = self.reigns[key].last().copied();
@@ -78,7 +84,7 @@ impl Slots {
                 Some(reign) if before == Some(owner) => reign.until = run.now(),
                 _ => self.reigns[key].push(Reign { origin: owner.origin, from: run.now(), until: run.now() }),
             }
-            if let Some(other) = owners.next() {
+            if let Some(other) = second {
                 broken.note_unless(
                     second_cluster(run),
                     run,
@@ -103,6 +109,30 @@ impl Slots {
             moved.push(Moved { key, is_handover: last.is_some_and(|(_, has_lease)| has_lease) });
         }
         moved
+    }
+
+    fn read_authorities(&mut self, run: &Run) {
+        // The lease is a time in the segment. It holds while the node is dead or the host is paused.
+        let machines = run.hosts.iter().filter_map(|host| Some((host.place, host.machine.as_ref()?)));
+        let holders = machines.filter(|(_, it)| it.holds_lease_at(run.now())).map(|(place, it)| (place, &it.segment));
+        let versions = holders.clone().map(|(_, segment)| TableVersion {
+            origin: segment.origin(),
+            self_index: segment.table().self_index(),
+            owners: segment.table().owners_version(),
+        });
+        let versions: Vec<_> = versions.collect();
+        let slots = run.workload.keys.iter().map(|key| key.slot);
+        if versions == self.read_from && slots.clone().eq(self.authorities.iter().map(|(slot, _)| *slot)) {
+            return;
+        }
+        self.read_from = versions;
+        let authorities_of = |slot| {
+            let mut owners = holders.clone().filter_map(|(place, segment)| {
+                Some(Authority { place, origin: segment.origin(), term: segment.table().own_term(slot)? })
+            });
+            [owners.next(), owners.next()]
+        };
+        self.authorities = slots.map(|slot| (slot, authorities_of(slot))).collect();
     }
 
     /// The origins of the authorities of `key` between two times. A call runs a step after the check that saw its owner.

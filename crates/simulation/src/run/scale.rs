@@ -62,7 +62,6 @@ impl Fleet {
         let mut run = Run::with(seed.unwrap_or(1), plan, Injection::Nothing, seed.is_some());
         run.world.config = Config { join: run.config().join.clone(), ..Config::default() };
         run.gossips = Gossips::new(size + 1, 2, run.config().gossip_interval_ms, 0, run.random.fork());
-        run.gossips.numbers_wait_for_round = true;
         run.hosts.iter_mut().for_each(|host| host.node_id = format!("{:-<NODE_ID_LEN_MAX$}", host.node_id));
         run.threads.clear();
         run.visitors = (0..size / HOSTS_PER_VISITOR).map(|_| Visitor::new(run.random.fork())).collect();

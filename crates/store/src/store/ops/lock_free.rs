@@ -243,22 +243,36 @@ impl crate::store::Store {
 
     /// A value that differs after every change of the key's entry.
     #[cfg(feature = "testing")]
-    pub fn revision(&self, key: Key<'_>, known: Revision) -> Revision {
-        let area = &self.inner.area;
-        let at = |reference| {
-            let (value, meta) = area.checked_entry(reference).halves();
-            Revision(reference, pair(value, Meta(meta.0 & !(Meta::DIRTY | Meta::USES))))
-        };
-        if known.0 != 0 && at(known.0) == known {
-            return known;
-        }
-        let hash = area.hash(key);
+    pub fn revision(&self, key: Key<'_>) -> Revision {
+        let hash = self.inner.area.hash(key);
         let find = || self.inner.lock(shard_of(hash)).ok()?.find(key, hash);
-        if matches!(self.inner.look(key, hash), Quick::Absent) { None } else { find() }.map(at).unwrap_or_default()
+        let reference = if matches!(self.inner.look(key, hash), Quick::Absent) { None } else { find() };
+        reference.map_or(Revision::Absent { hash }, |reference| self.revision_at(reference))
+    }
+
+    #[cfg(feature = "testing")]
+    #[inline]
+    fn revision_at(&self, reference: u32) -> Revision {
+        let (value, meta) = self.inner.area.checked_entry(reference).halves();
+        Revision::Present { reference, value, meta: meta.0 & !(Meta::DIRTY | Meta::USES) }
+    }
+
+    /// Whether the key of `known` surely has that revision still. It needs no look at the key.
+    #[cfg(feature = "testing")]
+    #[inline]
+    pub fn is_current(&self, known: Revision) -> bool {
+        match known {
+            Revision::Absent { hash } => self.inner.area.first_of(self.inner.area.bucket_of(hash)) == 0,
+            Revision::Present { reference, .. } => self.revision_at(reference) == known,
+        }
     }
 }
 
-/// Where the entry of a key was, and what it held. The default: the key had no entry.
+/// Where the entry of a key was, and what it held.
 #[cfg(feature = "testing")]
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Revision(u32, u128);
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[allow(missing_docs)]
+pub enum Revision {
+    Absent { hash: u64 },
+    Present { reference: u32, value: i64, meta: u64 },
+}
