@@ -145,13 +145,18 @@ impl Peers {
         self.segment.table()
     }
 
-    /// The owners and terms in the table. It reads them again only after a change.
+    /// The owners and terms in the table.
     pub fn owners(&self) -> Arc<Owners> {
+        self.current_owners().clone()
+    }
+
+    /// Reads the table again only if it was changed in another way than through these owners.
+    fn current_owners(&self) -> MutexGuard<'_, Arc<Owners>> {
         let mut owners = self.owners.lock();
         if !owners.is_current(self.table()) {
             *owners = Arc::new(Owners::read(self.table()));
         }
-        owners.clone()
+        owners
     }
 
     /// The slots that this node owns and has not frozen.
@@ -176,7 +181,7 @@ impl Peers {
 
     /// Gives `slots` to `owner`. They keep their terms.
     pub fn assign(&self, slots: &SlotSet, owner: Owner) {
-        slots.iter().for_each(|slot| self.table().set_owner(slot, owner, self.table().term(slot)));
+        Arc::make_mut(&mut self.current_owners()).assign(self.table(), slots, owner, None);
     }
 
     /// Leaves the slots that the member at `index` owns in a term up to `term` without an owner. Returns whether there
@@ -628,7 +633,7 @@ impl Peers {
     /// Publishes an owner that may be provisional, and remembers the owner that the slots had `before`.
     pub fn replace_owner(&self, slots: &SlotSet, before: Owner, index: u16, term: Term) {
         self.lease().hidden.replace(slots, self.table().other(before).filter(|before| *before != index));
-        slots.iter().for_each(|slot| self.table().set_owner(slot, Owner::Member(index), term));
+        Arc::make_mut(&mut self.current_owners()).assign(self.table(), slots, Owner::Member(index), Some(term));
     }
 
     /// Notes the term of a received copy. Its owner may end before this node gets the announcement of that term.

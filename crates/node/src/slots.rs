@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use kv_net::wire::message::SlotRange;
 use kv_store::placement::SLOTS;
 use kv_store::record::Term;
+use kv_store::segment::annex::SlotBits;
 use kv_store::segment::table::{Owner, Table};
 
 const WORDS: usize = SLOTS / 64;
@@ -124,6 +125,12 @@ impl Default for SlotSet {
     }
 }
 
+impl From<&SlotBits> for SlotSet {
+    fn from(bits: &SlotBits) -> Self {
+        Self(Box::new(bits.words()))
+    }
+}
+
 impl FromIterator<u16> for SlotSet {
     fn from_iter<I: IntoIterator<Item = u16>>(slots: I) -> Self {
         let mut set = Self::new();
@@ -133,7 +140,7 @@ impl FromIterator<u16> for SlotSet {
 }
 
 /// The slots of the table at one moment, grouped by their owner and term. No group is empty.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Owners {
     version: u32,
     groups: Vec<((Owner, Term), SlotSet)>,
@@ -158,6 +165,21 @@ impl Owners {
             groups[*hint].1.insert(slot);
         }
         Self { version: table.owners_version(), groups }
+    }
+
+    /// Gives `slots` to `owner`, here and in `table`, which must be the same so far. `None`: they keep their terms.
+    pub fn assign(&mut self, table: &Table, slots: &SlotSet, owner: Owner, term: Option<Term>) {
+        let by_term = term.map_or_else(|| self.by_term(slots), |term| [(term, slots.clone())].into());
+        self.groups.iter_mut().for_each(|(_, group)| group.remove(slots));
+        for (term, slots) in by_term {
+            slots.iter().for_each(|slot| table.set_owner(slot, owner, term));
+            match self.groups.iter_mut().find(|(ownership, _)| *ownership == (owner, term)) {
+                Some((_, group)) => group.add(&slots),
+                None => self.groups.push(((owner, term), slots)),
+            }
+        }
+        self.groups.retain(|(_, group)| !group.is_empty());
+        self.version = table.owners_version();
     }
 
     /// Whether no slot of the table has changed since.
@@ -247,5 +269,14 @@ mod tests {
             assert!(slots.iter().all(|slot| table.ownership(slot) == (owner, term)));
         }
         assert_eq!(owners.unchanged_since(&before), SlotSet::from_iter([0]));
+
+        let mut owners = owners;
+        owners.assign(table, &SlotSet::from_iter(0..9_000), Owner::Frozen, None);
+        owners.assign(table, &SlotSet::from_iter(5_000..12_000), Owner::Member(7), Some(Term::with_count(1)));
+        assert_eq!(table.ownership(4_999), (Owner::Frozen, Term::with_count(1)));
+        assert_eq!(table.ownership(5_000), (Owner::Member(7), Term::with_count(1)));
+        assert!(owners.is_current(table));
+        assert_eq!(owners.unchanged_since(&Owners::read(table)), SlotSet::all());
+        assert_eq!(owners.iter().map(|(.., slots)| slots.len()).sum::<usize>(), SLOTS);
     }
 }

@@ -141,6 +141,23 @@ impl Order {
         first.into_iter().map(|(_, id)| id).collect()
     }
 
+    /// Returns a test for whether `node_id` is among the [first](Self::first) `n` of a slot. Use it for many slots.
+    pub fn is_among_first(&self, node_id: &str, n: usize) -> impl Fn(u16) -> bool {
+        let own_hash = self.members.iter().find(|(id, _)| id == node_id).map(|(_, hash)| *hash);
+        move |slot| {
+            let Some(own_hash) = own_hash else { return false };
+            let mix = slot_mix(slot);
+            if !self.zones.is_empty() {
+                return self.first_across_zones(mix, n).contains(&node_id);
+            }
+            let own_weight = weight(mix, own_hash);
+            let is_ahead = |(id, hash): &&(String, u64)| {
+                weight(mix, *hash) > own_weight || *hash == own_hash && id.as_str() < node_id
+            };
+            self.members.iter().filter(is_ahead).count() < n
+        }
+    }
+
     fn first_across_zones(&self, slot_mix: u64, n: usize) -> Vec<&str> {
         let mut chosen: Vec<usize> = Vec::with_capacity(n);
         for _ in 0..n {
@@ -192,29 +209,32 @@ impl Placement {
             .take(usize::from(u16::MAX))
             .map(|id| (id.as_ref().to_owned(), xxh3_64(id.as_ref().as_bytes())))
             .collect();
-        let moved_to: Vec<Option<usize>> =
-            self.members.iter().map(|old| members.iter().position(|it| it.1 == old.1 && it.0 == old.0)).collect();
-        let all: Vec<usize> = (0..members.len()).collect();
-        let new: Vec<usize> = all.iter().copied().filter(|index| !moved_to.contains(&Some(*index))).collect();
-        let owner = |slot| match self.owner(slot).and_then(|old| moved_to[usize::from(old)]) {
-            Some(index) => Self::first(slot, &members, index, &new),
-            None => Self::first(slot, &members, 0, &all[1..]),
+        // Only equal hashes give equal weights, and then the smaller node id always wins.
+        let can_win = |(id, hash): &(String, u64)| !members.iter().any(|other| other.1 == *hash && other.0 < *id);
+        let all: Vec<(u16, u64)> =
+            (0..=u16::MAX).zip(&members).filter(|(_, it)| can_win(it)).map(|(index, it)| (index, it.1)).collect();
+        let find = |old: &(String, u64)| all.iter().copied().find(|(index, _)| members[usize::from(*index)] == *old);
+        let staying: Vec<Option<(u16, u64)>> = self.members.iter().map(find).collect();
+        let new: Vec<_> = all.iter().copied().filter(|it| !staying.contains(&Some(*it))).collect();
+        let owner = |slot: u16| match self.owner(slot).and_then(|old| staying[usize::from(old)]) {
+            Some((index, _)) if new.is_empty() => index,
+            Some(kept) => Self::first(slot, kept, &new),
+            None => Self::first(slot, all[0], &all[1..]),
         };
         let owners = if members.is_empty() { Vec::new() } else { (0..SLOTS as u16).map(owner).collect() };
         Self { members, owners }
     }
 
-    fn first(slot: u16, members: &[(String, u64)], mut best: usize, rivals: &[usize]) -> u16 {
+    /// Members are given as their index and their hash.
+    #[inline]
+    fn first(slot: u16, (index, hash): (u16, u64), rivals: &[(u16, u64)]) -> u16 {
         let mix = slot_mix(slot);
-        let mut best_weight = weight(mix, members[best].1);
-        for &index in rivals {
-            let (id, hash) = &members[index];
-            let weight = weight(mix, *hash);
-            if weight > best_weight || (weight == best_weight && *id < members[best].0) {
-                (best, best_weight) = (index, weight);
-            }
+        let mut best = (index, weight(mix, hash));
+        for (index, hash) in rivals {
+            let rival = (*index, weight(mix, *hash));
+            best = std::hint::select_unpredictable(rival.1 > best.1, rival, best);
         }
-        best as u16
+        best.0
     }
 
     /// Index of the member that should own `slot`; `None` when there are no members.

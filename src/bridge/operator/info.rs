@@ -8,7 +8,7 @@ use kv_store::placement;
 use kv_store::ratelimit::Policy;
 use kv_store::record::Key;
 use kv_store::segment::hits::Counts;
-use kv_store::segment::table::{NodeState, Owner, SLOTS};
+use kv_store::segment::table::{NodeState, Owner};
 
 use crate::bridge::calls::thread_stats;
 use crate::bridge::host::Host;
@@ -130,12 +130,7 @@ impl Host {
         thread_stats::flush(&access.segment);
         let table = access.segment.table();
         let (stats, snapshot) = (access.store.stats(), &access.segment.annex().snapshot);
-        let mut slots = vec![0_u32; table.members.len()];
-        for slot in 0..SLOTS as u16 {
-            if let Owner::Member(index) = table.owner(slot) {
-                slots[index as usize] += 1;
-            }
-        }
+        let slots = table.slot_counts();
         let members = table
             .members
             .iter()

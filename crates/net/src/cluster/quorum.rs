@@ -102,6 +102,16 @@ impl Voters {
         self.0.iter().filter_map(move |set| fixed_witnesses_of(set, slot))
     }
 
+    /// Whether each of `others` has the fixed witnesses of `slot`.
+    pub fn have_same_witnesses(&self, slot: u16, mut others: impl Iterator<Item = u16>) -> bool {
+        // The first witness of a set decides the second.
+        let first_of =
+            |set| Some((fixed_witnesses_of(set, slot)?[0], placement::Order::new(&Vec::from_iter(set.keys()))));
+        let firsts: Vec<_> = self.0.iter().filter_map(first_of).collect();
+        let are_first: Vec<_> = firsts.iter().map(|(first, order)| order.is_among_first(first, 1)).collect();
+        are_first.is_empty() || others.all(|other| are_first.iter().all(|is_first| is_first(other)))
+    }
+
     /// Whether a write to `slot` is confirmed if the voters that match `has_it` have it. Unless they are a quorum, only
     /// those count that `may_witness`.
     pub fn confirm(&self, slot: u16, has_it: impl Fn(&str) -> bool, may_witness: impl Fn(&str) -> bool) -> bool {

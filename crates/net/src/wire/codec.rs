@@ -649,22 +649,23 @@ fn ids(r: &mut Reader) -> Result<Vec<u64>, WireError> {
     r.list(8, Reader::u64)
 }
 
+/// A host's slots are thousands of ranges, so they are written and read as one block.
 fn put_slots(out: &mut BytesMut, slots: &[SlotRange]) {
-    put_list(out, slots, |out, range| {
-        out.put_u16_le(range.first);
-        out.put_u16_le(range.count);
-    });
+    let encode = |range: &SlotRange| (u32::from(range.first) | u32::from(range.count) << 16).to_le_bytes();
+    out.put_u32_le(slots.len() as u32);
+    out.put_slice(Vec::from_iter(slots.iter().map(encode)).as_flattened());
 }
 
 /// Reads ranges of existing slots. Together they are no longer than all slots, so that listing them takes little memory.
 fn slots(r: &mut Reader) -> Result<Vec<SlotRange>, WireError> {
-    let mut total = 0;
-    r.list(4, |r| {
-        let range = SlotRange { first: r.u16()?, count: r.u16()? };
-        total += usize::from(range.count);
-        let end = usize::from(range.first) + usize::from(range.count);
-        if range.count == 0 || end > SLOTS || total > SLOTS { Err(r.invalid("slot range")) } else { Ok(range) }
-    })
+    let count = r.u32()? as usize;
+    let block = r.take(count.saturating_mul(4))?;
+    let decode =
+        |&bytes| SlotRange { first: u32::from_le_bytes(bytes) as u16, count: (u32::from_le_bytes(bytes) >> 16) as u16 };
+    let ranges = block.as_chunks().0.iter().map(decode);
+    let exists = |range: SlotRange| range.count != 0 && usize::from(range.first) + usize::from(range.count) <= SLOTS;
+    let total: usize = ranges.clone().map(|range| usize::from(range.count)).sum();
+    if total <= SLOTS && ranges.clone().all(exists) { Ok(ranges.collect()) } else { Err(r.invalid("slot range")) }
 }
 
 fn put_wants(out: &mut BytesMut, wants: Option<&Wants>) {

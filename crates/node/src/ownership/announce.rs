@@ -25,7 +25,7 @@ const MISPLACED_MAX: Duration = Duration::from_millis(1_500);
 
 impl Ownership {
     pub(super) fn announcement(&self, slots: &SlotSet, term: Term) -> Request {
-        let provisional = self.provisional().slots().any(|slot| slots.contains(slot));
+        let provisional = self.provisional().overlaps(slots);
         Request::Announce { slots: slots.ranges(), term, provisional }
     }
 
@@ -47,10 +47,10 @@ impl Ownership {
     /// whether a rival has come first.
     pub(super) async fn announce_to_quorum(&self, view: &View, agreed: &[String], slots: &SlotSet, term: Term) -> bool {
         let mut asked = tokio::task::JoinSet::new();
+        let request = Request::Announce { slots: slots.ranges(), term, provisional: false };
         for member in view.members.iter().filter(|member| agreed.contains(&member.info.node_id) && !member.info.client)
         {
-            let (peers, node_id) = (self.peers.clone(), member.info.node_id.clone());
-            let request = Request::Announce { slots: slots.ranges(), term, provisional: false };
+            let (peers, node_id, request) = (self.peers.clone(), member.info.node_id.clone(), request.clone());
             asked.spawn(async move { (peers.ask(&node_id, request, ANNOUNCE_TIMEOUT).await, node_id) });
         }
         let mut accepted = BTreeSet::new();
@@ -207,7 +207,7 @@ impl Ownership {
             self.store.segment().annex().allowances.grants[usize::from(index)].clear();
             self.peers.lease().lift_fences(&peer.node_id, self.peers.since_boot_ms());
         }
-        if contested.iter().any(|slot| table.owns(slot)) {
+        if contested.overlaps(&self.peers.owned()) {
             // The peer may not know that this node owns them.
             self.announce_throttled(&peer.node_id);
         }

@@ -24,7 +24,6 @@ use kv_net::dataplane::Peer;
 use kv_net::wire::message::{Request, Response, SlotRange};
 use kv_store::placement::Placement;
 use kv_store::record::{Term, WriteId};
-use kv_store::segment::annex::SlotBits;
 use kv_store::segment::position::WakeState;
 use kv_store::segment::table::{Owner, SLOTS};
 use kv_store::store::Store;
@@ -249,7 +248,11 @@ impl Ownership {
 
     /// Whether this node holds a slot without having pulled the copies of a quorum.
     pub fn holds_provisional(&self) -> bool {
-        self.provisional().slots().any(|slot| self.peers.table().holds(slot))
+        let provisional = self.provisional();
+        self.peers
+            .owners()
+            .iter()
+            .any(|(owner, _, slots)| self.peers.table().is_held(owner) && slots.overlaps(&provisional))
     }
 
     /// Freezes this node's remaining slots for good, because later writes would be lost with the segment.
@@ -435,7 +438,7 @@ impl Ownership {
         inner.has_abandoned_slots = false;
         inner.claimed = SlotSet::new();
         inner.contested.remove(slots);
-        slots.iter().for_each(|slot| self.provisional().set(slot, !sure));
+        self.set_provisional(slots, !sure);
         if !sure {
             // PHP threads must see this now, not at the next renewal.
             self.peers.lease().lose();
@@ -444,8 +447,14 @@ impl Ownership {
     }
 
     /// Valid only for the slots that this node holds.
-    fn provisional(&self) -> &SlotBits {
-        &self.store.segment().annex().provisional
+    fn provisional(&self) -> SlotSet {
+        SlotSet::from(&self.store.segment().annex().provisional)
+    }
+
+    fn set_provisional(&self, slots: &SlotSet, are_provisional: bool) {
+        let (marked, bits) = (self.provisional(), &self.store.segment().annex().provisional);
+        let changed = if are_provisional { slots.minus(&marked) } else { slots.and(&marked) };
+        changed.iter().for_each(|slot| bits.set(slot, are_provisional));
     }
 
     /// The slots to claim. Those whose owner is gone, but whose lease may still run, are left out.
@@ -665,7 +674,7 @@ impl Ownership {
         let mut released = if table.holds_lease(self.store.clock().now_ms()) { given.clone() } else { SlotSet::new() };
         released.remove(&incomplete);
         released.remove(&self.inner.lock().contested);
-        released.remove(&self.provisional().slots().collect());
+        released.remove(&self.provisional());
         self.peers.changed.notify_waiters();
         if successor.is_some() {
             tracing::info!(peer = %peer.node_id, slots = given.len(), "handed slots over");

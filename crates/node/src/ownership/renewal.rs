@@ -87,7 +87,7 @@ impl Ownership {
     /// Pulls the provisional slots from every member, because another owner may have made authoritative writes before
     /// or after the takeover. The members have already accepted this node as the owner. Returns whether it succeeded.
     async fn sync_provisional(self: &Arc<Self>, view: &View) -> bool {
-        let by_term = self.peers.owners().by_term(&self.peers.held().and(&self.provisional().slots().collect()));
+        let by_term = self.peers.owners().by_term(&self.peers.held().and(&self.provisional()));
         if !view.quorum && !by_term.is_empty() {
             return false;
         }
@@ -97,7 +97,7 @@ impl Ownership {
             let Some(heard) = asked.filter(|asked| asked.len() == others.len()) else { return false };
             self.flag_unwitnessed(view, &heard, &slots).await;
             // In this order every key gets the term, also one that a thread begins during the walk.
-            slots.iter().for_each(|slot| self.provisional().set(slot, false));
+            self.set_provisional(&slots, false);
             let is_own = |owner, known| self.peers.table().is_self(owner) && known == term;
             let owned = slots.and(&self.peers.owners().slots(is_own));
             self.peers.lease().hidden.settle(&owned);

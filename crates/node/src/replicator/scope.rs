@@ -181,12 +181,9 @@ impl Scope {
         if self.copies_all() {
             return Wanted::All;
         }
-        let mut set = SlotSet::new();
-        if let Some(me) = &self.member {
-            let mine = |slot: &u16| self.keepers(*slot).contains(&me.as_str());
-            (0..SLOTS as u16).filter(mine).for_each(|slot| set.insert(slot));
-        }
-        Wanted::Slots(set)
+        let Some(me) = &self.member else { return Wanted::Slots(SlotSet::new()) };
+        let is_keeper = self.order.is_among_first(me, self.rules.replicas + 1);
+        Wanted::Slots((0..SLOTS as u16).filter(|slot| is_keeper(*slot)).collect())
     }
 
     /// Whether both scopes have the same members and rules.

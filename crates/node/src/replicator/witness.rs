@@ -85,12 +85,9 @@ impl Replicator {
     /// A slot of this host, if all of them have the same fixed witnesses. They do while the voters are the owners.
     fn typical_slot(&self, view: &View) -> Option<u16> {
         let held = self.peers.held();
-        let mut owned = held.iter();
-        let first = owned.next()?;
-        let witnesses: Vec<_> = view.voters.fixed_witnesses(first).collect();
-        let has_the_same = |slot| view.voters.fixed_witnesses(slot).eq(witnesses.iter().copied());
+        let first = held.iter().next()?;
         let is_known = self.same_witnesses_epoch.load(Relaxed) == view.epoch;
-        if !is_known && !witnesses.is_empty() && !owned.all(has_the_same) {
+        if !is_known && !view.voters.have_same_witnesses(first, held.iter()) {
             return None;
         }
         self.same_witnesses_epoch.store(view.epoch, Relaxed);

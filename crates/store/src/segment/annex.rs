@@ -177,6 +177,11 @@ impl SlotBits {
         words.flat_map(|(at, _)| 64 * at..64 * (at + 1)).filter(|slot| self.contains(*slot))
     }
 
+    /// All bits, from slot 0 on.
+    pub fn words(&self) -> [u64; SLOTS / 64] {
+        self.0.each_ref().map(|word| word.load(Ordering::Acquire))
+    }
+
     /// Sets or clears the bit of `slot`.
     pub fn set(&self, slot: u16, is_set: bool) {
         let (word, bit) = (&self.0[usize::from(slot / 64)], 1 << (slot % 64));

@@ -358,6 +358,17 @@ impl Table {
         Owner::decode(self.owners[slot as usize].load(Ordering::SeqCst))
     }
 
+    /// By the index of a member: how many slots it owns.
+    pub fn slot_counts(&self) -> [u32; MEMBERS_MAX] {
+        let mut counts = [0; MEMBERS_MAX];
+        for slot in 0..SLOTS as u16 {
+            if let Owner::Member(index) = self.owner(slot) {
+                counts[usize::from(index)] += 1;
+            }
+        }
+        counts
+    }
+
     /// The term that goes with [`Table::owner`].
     #[inline]
     pub fn term(&self, slot: u16) -> Term {

@@ -203,7 +203,9 @@ impl Recorder {
         } else {
             voters.clone_from(&self.voters);
         }
-        node.segment.annex().set_voters(&voters);
+        if voters != node.segment.annex().voters() {
+            node.segment.annex().set_voters(&voters);
+        }
         true
     }
 

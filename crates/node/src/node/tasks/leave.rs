@@ -190,7 +190,7 @@ impl Leaver<'_> {
             is_overdue: Instant::now() >= self.deadline,
             is_client: view.me().info.client,
             has_snapshots: self.order.has_snapshots,
-            has_keys: node.store.stats().entries != 0,
+            has_keys: node.store.has_keys(),
             has_name: has_name(&node.config.join),
             has_quorum: view.quorum,
             is_voter: view.voters.any(|voter| view.is_me(voter)),

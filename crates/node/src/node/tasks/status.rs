@@ -198,7 +198,9 @@ fn owners_answer(node: &Arc<Node>, view: &View) -> bool {
 /// Any key that `node_id` owns.
 fn key_of(node: &Node, node_id: &str) -> Option<KeyBuf> {
     let owner = Owner::Member(node.peers.index_of(node_id)?);
-    node.peers.owners().any(|it| it == owner).then_some(())?;
+    if !node.peers.owners().any(|it| it == owner) {
+        return None;
+    }
     let name = (0..SLOTS as u16)
         .map(u16::to_le_bytes)
         .find(|name| node.segment.table().owner(placement::slot(name)) == owner)?;

@@ -2,7 +2,7 @@
 //!
 //! This module does no I/O and reads no clock. Times are milliseconds since boot.
 
-use kv_store::placement::SLOTS;
+use std::collections::BTreeMap;
 
 use crate::slots::SlotSet;
 
@@ -10,7 +10,7 @@ use crate::slots::SlotSet;
 /// is likely to close the gap.
 const MISSED_TICKS_MAX: u8 = 10;
 
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Age {
     /// No copy is of a key that had ended by then. `None`: unknown.
     checked_ms: Option<u64>,
@@ -19,66 +19,60 @@ struct Age {
     missed_ticks: u8,
 }
 
-/// The ages of all slots.
-pub(super) struct Ages {
-    /// The slots that the host followed at its last tick with a quorum, and the time of that tick.
-    followed: SlotSet,
-    followed_ms: u64,
-    /// By slot. It is valid for the other slots.
-    ages: Vec<Age>,
-}
+/// All slots, grouped by their age. No group is empty.
+pub(super) struct Ages(BTreeMap<Age, SlotSet>);
 
 impl Ages {
     /// `checked_ms` is the last [`Self::oldest_check_ms`] of the segment's previous node.
     pub(super) fn new(checked_ms: Option<u64>) -> Self {
-        Self { followed: SlotSet::new(), followed_ms: 0, ages: vec![Age { checked_ms, ..Age::default() }; SLOTS] }
-    }
-
-    /// Records one tick of a host with a quorum. Returns the slots whose copies need checks.
-    pub(super) fn tick(&mut self, followed: SlotSet, wanted: &SlotSet, now_ms: u64) -> SlotSet {
-        for slot in self.followed.minus(&followed).iter() {
-            self.ages[usize::from(slot)] = self.of(slot);
-        }
-        self.followed = followed;
-        self.followed_ms = now_ms;
-        let mut unfollowed = SlotSet::all().minus(wanted).minus(&self.followed);
-        for slot in wanted.minus(&self.followed).iter() {
-            match &mut self.ages[usize::from(slot)].missed_ticks {
-                ticks if *ticks < MISSED_TICKS_MAX => *ticks += 1,
-                _ => unfollowed.insert(slot),
-            }
-        }
-        unfollowed
+        Self([(Age { checked_ms, ..Age::default() }, SlotSet::all())].into())
     }
 
     fn of(&self, slot: u16) -> Age {
-        let followed = Age { checked_ms: Some(self.followed_ms), ..Age::default() };
-        if self.followed.contains(slot) { followed } else { self.ages[usize::from(slot)] }
+        self.0.iter().find(|(_, group)| group.contains(slot)).map_or_else(Age::default, |(age, _)| *age)
+    }
+
+    /// Gives each of `slots` the age that `change` makes of its present one.
+    fn change(&mut self, slots: &SlotSet, change: impl Fn(Age) -> Age) {
+        let mut moved = Vec::new();
+        self.0.retain(|age, group| {
+            if change(*age) != *age && group.overlaps(slots) {
+                moved.push((change(*age), group.and(slots)));
+                group.remove(slots);
+            }
+            !group.is_empty()
+        });
+        moved.into_iter().for_each(|(age, slots)| self.0.entry(age).or_default().add(&slots));
+    }
+
+    /// Records one tick of a host with a quorum. Returns the slots whose copies need checks.
+    pub(super) fn tick(&mut self, followed: &SlotSet, wanted: &SlotSet, now_ms: u64) -> SlotSet {
+        self.change(followed, |_| Age { checked_ms: Some(now_ms), ..Age::default() });
+        let mut awaited = wanted.minus(followed);
+        self.0
+            .iter()
+            .filter(|(age, _)| age.missed_ticks == MISSED_TICKS_MAX)
+            .for_each(|(_, group)| awaited.remove(group));
+        self.change(&awaited, |age| Age { missed_ticks: age.missed_ticks + 1, ..age });
+        SlotSet::all().minus(followed).minus(&awaited)
     }
 
     /// Records one tick of a host that has no quorum, or whose copies are judged as a whole.
     pub(super) fn interrupt(&mut self) {
-        for slot in SlotSet::all().minus(&self.followed).iter() {
-            self.ages[usize::from(slot)] = Age { checked_ms: self.of(slot).checked_ms, ..Age::default() };
-        }
+        self.change(&SlotSet::all(), |age| Age { checked_ms: age.checked_ms, ..Age::default() });
     }
 
     /// Records a check of `slots` that began at `begun_ms`.
     pub(super) fn note_check(&mut self, slots: &SlotSet, left: &Left, begun_ms: u64) {
-        for slot in slots.iter() {
-            let age = &mut self.ages[usize::from(slot)];
-            if !left.unchecked.contains(slot) {
-                age.checked_ms = Some(begun_ms);
-            }
-            let since_ms = age.out_of_reach_since_ms.unwrap_or(begun_ms);
-            age.out_of_reach_since_ms = left.out_of_reach.contains(slot).then_some(since_ms);
-        }
+        self.change(&slots.minus(&left.unchecked), |age| Age { checked_ms: Some(begun_ms), ..age });
+        self.change(&slots.minus(&left.out_of_reach), |age| Age { out_of_reach_since_ms: None, ..age });
+        let since_ms = |age: Age| age.out_of_reach_since_ms.or(Some(begun_ms));
+        self.change(&slots.and(&left.out_of_reach), |age| Age { out_of_reach_since_ms: since_ms(age), ..age });
     }
 
     /// `None`: the copies of some slot are of unknown age.
     pub(super) fn oldest_check_ms(&self) -> Option<u64> {
-        let others = SlotSet::all().minus(&self.followed);
-        others.iter().chain(self.followed.iter().next()).map(|slot| self.of(slot).checked_ms).min().flatten()
+        self.0.keys().map(|age| age.checked_ms).min().flatten()
     }
 
     /// `u64::MAX` if it is unknown.
@@ -92,11 +86,12 @@ impl Ages {
 
     #[cfg(feature = "testing")]
     pub(super) fn add(&mut self, ms: u64) {
-        self.followed_ms = self.followed_ms.saturating_sub(ms);
-        for age in &mut self.ages {
-            let times = [&mut age.checked_ms, &mut age.out_of_reach_since_ms];
-            times.into_iter().flatten().for_each(|time| *time = time.saturating_sub(ms));
-        }
+        let earlier = |time_ms: Option<u64>| time_ms.map(|time_ms| time_ms.saturating_sub(ms));
+        self.change(&SlotSet::all(), |age| Age {
+            checked_ms: earlier(age.checked_ms),
+            out_of_reach_since_ms: earlier(age.out_of_reach_since_ms),
+            ..age
+        });
     }
 }
 

@@ -83,6 +83,12 @@ impl StoreCore {
 }
 
 impl Store {
+    /// Whether [`Stats::entries`] is above 0.
+    pub fn has_keys(&self) -> bool {
+        let kinds = || Kind::ALL.into_iter().filter(|kind| !kind.is_tombstone());
+        (0..SHARDS).any(|index| kinds().any(|kind| self.inner.area.shard(index).usage(kind)[0].load(Relaxed) != 0))
+    }
+
     /// How full the store is.
     pub fn stats(&self) -> Stats {
         let area = &self.inner.area;
