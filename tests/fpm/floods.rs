@@ -65,7 +65,7 @@ fn run(client: &Client, code: &str) -> String {
 #[test]
 fn a_few_keys_of_every_kind_outlive_a_flood_of_each_and_new_ones_can_be_made() {
     // A flood of a cluster costs several times as much. `busy_day` floods one with the cache and with limits.
-    let in_cluster: &[Kind] = size(&[Kind::Counter, Kind::Marker][..], Kind::SHOWN);
+    let in_cluster: &[Kind] = size(&[Kind::Counter][..], Kind::SHOWN);
     for (hosts, &kind) in Kind::SHOWN.iter().map(|kind| (1, kind)).chain(in_cluster.iter().map(|kind| (3, kind))) {
         let site = Site::of(hosts);
         let label = kind.label();

@@ -8,7 +8,7 @@ use kv_store::zone::Zone;
 use support::fpm::master::Fpm;
 use support::fpm::{becomes, plans, ready, start_all};
 use support::host::{LAST_RELEASE, module, released_module};
-use support::{PATIENCE, poll};
+use support::{PATIENCE, poll, size};
 
 const KEEPS_ZONE: &str = "this host keeps its earlier zone until a restart";
 
@@ -94,7 +94,7 @@ fn zones_apply_beside_the_released_module_and_after_its_reload() {
 #[test]
 fn a_reload_of_all_seven_hosts_flags_no_slot() {
     let mut hosts = start_all(&plans(7));
-    for gap_ms in [20, 30, 50] {
+    for &gap_ms in size(&[30][..], &[20, 30, 50]) {
         let nodes: Vec<_> = hosts.iter().map(|host| host.client(0).node_pid()).collect();
         std::thread::scope(|scope| {
             for (at, host) in (0..).zip(&mut hosts) {

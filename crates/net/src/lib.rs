@@ -8,3 +8,7 @@ pub mod cluster;
 pub mod dataplane;
 pub mod seal;
 pub mod wire;
+
+#[cfg(test)]
+#[path = "../../../tests/support/size.rs"]
+mod load;

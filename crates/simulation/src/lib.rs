@@ -49,6 +49,11 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// The seeds of a series in `make test-all`. Fewer say little about how often each check applies.
 const SEEDS: u64 = 40;
 
+/// The seeds of a scene: `full` in `make test-all`, and otherwise half of them.
+fn seeds(full: u64) -> std::ops::RangeInclusive<u64> {
+    1..=size(full.div_ceil(2), full)
+}
+
 fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok()?.parse().ok()
 }
@@ -62,7 +67,7 @@ fn tell(run: Run) {
 
 #[test]
 fn whatever_breaks_the_sums_are_exact() {
-    let sums = all_runs_hold(size(16, SEEDS), |seed, traced| Run::new(seed, Injection::Nothing, traced));
+    let sums = all_runs_hold(size(10, SEEDS), |seed, traced| Run::new(seed, Injection::Nothing, traced));
     if sums.runs >= SEEDS {
         sums.assert_every_check_applied();
     }
@@ -70,7 +75,7 @@ fn whatever_breaks_the_sums_are_exact() {
 
 /// For the plans that aim at an order of events which the mixed plan seldom draws.
 fn all_hold(plan: fn(&mut random::Random) -> Plan) {
-    let sums = all_runs_hold(size(4, SEEDS), |seed, traced| Run::with(seed, plan, Injection::Nothing, traced));
+    let sums = all_runs_hold(size(2, SEEDS), |seed, traced| Run::with(seed, plan, Injection::Nothing, traced));
     sums.assert_is_rare(exceptions::Exception::OperatorNeeded, 200);
 }
 

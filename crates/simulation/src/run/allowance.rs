@@ -181,7 +181,7 @@ fn a_host_that_ignores_a_refund_is_found() {
 /// Needs the memory of a loss. Without it, the 61st hit passes without a flag.
 #[test]
 fn hits_that_a_dead_host_has_not_reported_let_none_pass_without_a_flag() {
-    for seed in 1..=4 {
+    for seed in crate::seeds(4) {
         let mut run = Run::with(seed, |random| Plan::of_hosts(3, random), Injection::Nothing, false);
         (run.threads, run.visitors) = (Vec::new(), Vec::new());
         run.pass(2_500);

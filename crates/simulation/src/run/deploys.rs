@@ -99,7 +99,7 @@ impl Drop for Deploy {
 /// Needs the wait for an owner that the table no longer names.
 #[test]
 fn a_provisional_owner_that_returns_does_not_shorten_the_wait_for_a_lease() {
-    for mut deploy in (1..=4).map(Deploy::new) {
+    for mut deploy in crate::seeds(4).map(Deploy::new) {
         let lines_of = |place| (0..4).flat_map(|other| [(place, other), (other, place)]).collect::<Vec<_>>();
         let owner = deploy.order[0];
         deploy.run.play(Fault::Start(3));
@@ -120,7 +120,7 @@ fn a_provisional_owner_that_returns_does_not_shorten_the_wait_for_a_lease() {
 /// Needs the replies that name a hidden owner.
 #[test]
 fn a_provisional_owner_does_not_hide_an_owner_that_the_claimant_cannot_see() {
-    for mut deploy in (1..=4).map(Deploy::before_founding) {
+    for mut deploy in crate::seeds(4).map(Deploy::before_founding) {
         [3, 4].into_iter().for_each(|place| deploy.run.play(Fault::Start(place)));
         deploy.run.pass(3_500);
         let slot = deploy.run.workload.keys[0].slot;
@@ -142,7 +142,7 @@ fn a_provisional_owner_does_not_hide_an_owner_that_the_claimant_cannot_see() {
 /// Needs the voter id.
 #[test]
 fn a_lock_stays_if_the_host_that_confirmed_it_comes_back_empty() {
-    for mut deploy in (1..=3).map(Deploy::new) {
+    for mut deploy in crate::seeds(3).map(Deploy::new) {
         let [owner, witness, third] = deploy.order[..] else { panic!("three hosts") };
         deploy.cut(owner, third, true);
         assert!(deploy.lock(owner));
@@ -159,7 +159,7 @@ fn a_lock_stays_if_the_host_that_confirmed_it_comes_back_empty() {
 /// Needs the wait of a node that has just started.
 #[test]
 fn a_restarted_node_grants_no_takeover_while_a_lease_that_it_vouched_for_runs() {
-    for mut deploy in (1..=4).map(Deploy::new) {
+    for mut deploy in crate::seeds(4).map(Deploy::new) {
         let [owner, successor, witness] = deploy.order[..] else { panic!("three hosts") };
         // Only TCP keeps the owner in the view of the witness, so the successor does not hear of it.
         deploy.cut(owner, successor, true);
@@ -178,7 +178,7 @@ fn a_restarted_node_grants_no_takeover_while_a_lease_that_it_vouched_for_runs() 
 /// Needs the terms that the survivor of a quorum skips.
 #[test]
 fn terms_grow_when_a_host_that_was_a_quorum_alone_comes_back_empty() {
-    for seed in 1..=3 {
+    for seed in crate::seeds(3) {
         let mut run = Run::with(seed, |random| Plan::of_hosts(2, random), Injection::Nothing, false);
         run.pass(2_500);
         run.play(Fault::Cut { lines: vec![(0, 1), (1, 0)], data: true, gossip: true });
@@ -192,7 +192,7 @@ fn terms_grow_when_a_host_that_was_a_quorum_alone_comes_back_empty() {
 /// Needs the same when no voter is left, and the voter set begins anew.
 #[test]
 fn terms_grow_when_all_voters_come_back_empty_one_after_the_other() {
-    for seed in 1..=4 {
+    for seed in crate::seeds(4) {
         let mut run = Run::with(seed, |random| Plan::of_hosts(2, random), Injection::Nothing, false);
         run.pass(2_500);
         for fault in [Fault::KillHost(1), Fault::Start(1), Fault::KillHost(0)] {
@@ -272,7 +272,7 @@ fn a_joiner_gets_the_keys_of_a_slot_that_moved_between_its_pulls() {
 /// Needs a former owner that passes on the shares of a host that has gone.
 #[test]
 fn a_share_outlives_its_host_and_the_owner_that_acknowledged_it() {
-    for seed in 1..=3 {
+    for seed in crate::seeds(3) {
         let mut deploy = Deploy::new(seed);
         let [owner, successor, third] = deploy.order[..] else { panic!("three hosts") };
         let (key, term) = (deploy.run.workload.keys[0].key.clone(), Term::NONE);
@@ -296,7 +296,7 @@ fn a_share_outlives_its_host_and_the_owner_that_acknowledged_it() {
 /// Needs a claimant that takes the slots that were released to it, although it should no longer own them.
 #[test]
 fn released_slots_get_an_owner_although_their_claimant_begins_to_leave() {
-    for seed in 1..=3 {
+    for seed in crate::seeds(3) {
         let mut deploy = Deploy::new(seed);
         let ([owner, successor, third], slot) =
             ([0, 1, 2].map(|at| deploy.order[at]), deploy.run.workload.keys[0].slot);
@@ -336,7 +336,7 @@ fn a_joining_host_delays_no_takeover() {
 /// Needs an undo that goes to members outside the view.
 #[test]
 fn a_lock_is_undone_if_its_call_ends_because_the_owner_leaves_the_view() {
-    for mut deploy in (1..=3).map(Deploy::new) {
+    for mut deploy in crate::seeds(3).map(Deploy::new) {
         let [owner, caller, third] = deploy.order[..] else { panic!("three hosts") };
         deploy.run.play(Fault::Cut { lines: vec![(owner, caller), (third, caller)], data: true, gossip: true });
         deploy.run.pass(700);
@@ -366,7 +366,7 @@ fn a_new_host_whose_sources_die_waits_and_then_reports_the_loss() {
 /// Needs the longer wait of hosts that hear just half of the seeds.
 #[test]
 fn a_seed_that_comes_back_empty_behind_a_short_partition_founds_no_cluster_with_a_new_host() {
-    for mut deploy in (1..=2).map(Deploy::before_founding) {
+    for mut deploy in crate::seeds(2).map(Deploy::before_founding) {
         deploy.run.gossips = Gossips::new(6, 2, 100, 0, deploy.run.random.fork());
         deploy.run.pass(2_500);
         for (one, other) in [(0, 1), (0, 2), (3, 1), (3, 2)] {
@@ -385,7 +385,7 @@ fn a_seed_that_comes_back_empty_behind_a_short_partition_founds_no_cluster_with_
 /// they skip after `forget`.
 #[test]
 fn the_survivors_of_a_quorum_that_has_gone_unseen_wait_for_an_operator() {
-    for seed in 1..=3 {
+    for seed in crate::seeds(3) {
         let mut deploy = Deploy::new(seed);
         deploy.run.play(Fault::Start(3));
         deploy.run.pass(2_000);
@@ -411,7 +411,7 @@ fn the_survivors_of_a_quorum_that_has_gone_unseen_wait_for_an_operator() {
 /// Needs a leaving voter that stays for a member which is still joining.
 #[test]
 fn the_last_old_member_keeps_its_quorum_until_a_new_one_is_ready() {
-    for mut deploy in (1..=3).map(Deploy::new) {
+    for mut deploy in crate::seeds(3).map(Deploy::new) {
         deploy.run.play(Fault::Leave(0));
         deploy.run.pass(1_500);
         deploy.cut(2, 3, false);
@@ -428,7 +428,7 @@ fn the_last_old_member_keeps_its_quorum_until_a_new_one_is_ready() {
 /// Needs a leave that sees its own phase before it counts the voters that stay. An ejected voter has no slots to wait for.
 #[test]
 fn an_ejected_voter_stays_while_the_others_need_its_vote() {
-    for mut deploy in (1..=3).map(Deploy::new) {
+    for mut deploy in crate::seeds(3).map(Deploy::new) {
         let [ejected, dead, last] = deploy.order[..] else { panic!("three hosts") };
         deploy.cut(ejected, dead, false);
         deploy.cut(ejected, last, false);
@@ -445,7 +445,7 @@ fn an_ejected_voter_stays_while_the_others_need_its_vote() {
 /// Needs a commit that sends its key again when the replicas have changed.
 #[test]
 fn a_large_conditional_write_succeeds_although_a_member_leaves_meanwhile() {
-    for mut deploy in (1..=3).map(Deploy::before_founding) {
+    for mut deploy in crate::seeds(3).map(Deploy::before_founding) {
         let [owner, replica, leaver] = deploy.order[..] else { panic!("three hosts") };
         (deploy.run.world.config.small_value_max, deploy.run.world.config.replicas) = (1, 1);
         deploy.run.pass(2_500);

@@ -239,7 +239,7 @@ fn a_cluster_that_stops_and_starts_in_any_order_has_everything() {
     let play = |seed| Restarts::new(seed, false).play().map_or_else(Verdict::failed, |()| Verdict::default());
     let (failed, _) = run_all(
         number("EPHPM_KV_SIM_FIRST").unwrap_or(1),
-        number("EPHPM_KV_SIM_SEEDS").unwrap_or(size(8, SEEDS)),
+        number("EPHPM_KV_SIM_SEEDS").unwrap_or(size(5, SEEDS)),
         play,
         |it| !it.violations.is_empty(),
     );

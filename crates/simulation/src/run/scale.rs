@@ -256,8 +256,8 @@ fn a_segment_and_a_snapshot_hold_the_voters_of_a_full_table() {
 }
 
 #[test]
-fn twenty_hosts_stay_exact_and_read_locally() {
-    Fleet::of(20).live();
+fn many_hosts_stay_exact_and_read_locally() {
+    Fleet::of(crate::size(12, 20)).live();
 }
 
 #[test]

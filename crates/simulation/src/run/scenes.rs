@@ -190,7 +190,7 @@ fn an_owner_with_a_busy_shard_reports_no_miss_and_no_flush() {
 /// Needs the provisional takeover. An application's own session handler uses such plain keys.
 #[test]
 fn the_hosts_of_a_smaller_side_share_their_writes() {
-    for mut scene in (1..=2).map(Scene::new) {
+    for mut scene in crate::seeds(2).map(Scene::new) {
         scene.cut(|from, to| (from < 3) != (to < 3));
         scene.run.pass(4_000);
         scene.set(4, b"logged in");
@@ -242,7 +242,7 @@ fn a_confirmed_value_outranks_the_flush_of_a_smaller_side() {
 /// Needs the time that a node has to take back an ended lease. Threads do not ask a silent node.
 #[test]
 fn a_node_that_loses_its_quorum_is_not_silent() {
-    for mut scene in (1..=3).map(Scene::new) {
+    for mut scene in crate::seeds(3).map(Scene::new) {
         // The replies to a write renew the lease, so that it ends between two ticks.
         scene.run.pass(10 * scene.run.seed);
         scene.set(0, b"renews");
@@ -265,7 +265,7 @@ fn a_node_that_loses_its_quorum_is_not_silent() {
 /// Needs the offers of anti-entropy.
 #[test]
 fn a_write_stays_if_its_only_copy_was_paused_during_the_takeover() {
-    for mut scene in (1..=2).map(Scene::new) {
+    for mut scene in crate::seeds(2).map(Scene::new) {
         scene.cut(|from, to| from == 0 && to != 4);
         scene.set(0, b"written");
         scene.run.pass(IN_FLIGHT_MS);
@@ -292,7 +292,7 @@ fn a_value_stays_if_the_owner_dies_before_its_replica_has_an_append() {
 /// Needs them too, even if a placeholder waits until the replica has its bytes.
 #[test]
 fn a_value_stays_if_owner_and_replica_undo_an_append_behind_a_partition() {
-    for mut scene in (1..=4).map(Scene::new) {
+    for mut scene in crate::seeds(4).map(Scene::new) {
         scene.append(LARGE);
         scene.cut(|from, to| from >= 2 && to < 2);
         scene.append(b"refused,");
@@ -365,7 +365,7 @@ fn a_value_stays_if_its_owner_hands_it_over_without_the_bytes() {
 /// Needs a quorum that knows the term of a takeover. Otherwise the next owner's term may be lower.
 #[test]
 fn a_claimant_that_is_cut_off_at_its_takeover_outranks_no_later_write() {
-    for mut scene in (1..=4).map(Scene::new) {
+    for mut scene in crate::seeds(4).map(Scene::new) {
         scene.append(b"1,");
         scene.run.play(Fault::KillHost(scene.order[0]));
         scene.cut_off_at_its_claim(1);
@@ -380,7 +380,7 @@ fn a_claimant_that_is_cut_off_at_its_takeover_outranks_no_later_write() {
 /// Needs a quorum that knows the first term of a slot.
 #[test]
 fn a_first_owner_that_is_cut_off_at_its_claim_outranks_no_later_write() {
-    for seed in 1..=8 {
+    for seed in crate::seeds(8) {
         let mut scene = Scene::before_founding(Run::with(seed, Plan::of_five_hosts, Injection::Nothing, false));
         scene.cut_off_at_its_claim(0);
         scene.run.pass(5_000);
@@ -509,7 +509,7 @@ fn a_provisional_owner_takes_no_lease_while_a_member_sees_the_previous_owner() {
 /// Needs the reminder for a slot whose owner is alive, but is not the intended one.
 #[test]
 fn a_host_does_not_stay_with_an_owner_that_has_forgotten_its_takeover() {
-    for Scene { mut run, order } in (1..=3).map(Scene::new) {
+    for Scene { mut run, order } in crate::seeds(3).map(Scene::new) {
         let (slot, owner, forgetful, witness) = (run.workload.keys[0].slot, order[0], order[1], order[4]);
         let owner_for_witness = |run: &Run| {
             let owner = run.hosts[witness].process.as_ref().expect("a node").node.peers.owner_of(slot);
@@ -622,7 +622,7 @@ fn a_new_host_joins_the_survivor_of_two_founders_with_failover() {
 /// Needs the origin that a link has reached. Without gossip, the caller still has the old segment in its view.
 #[test]
 fn an_owner_that_starts_empty_does_not_deny_an_increment_of_its_old_segment() {
-    for seed in 1..=4 {
+    for seed in crate::seeds(4) {
         let mut scene = Scene::new(seed);
         scene.run.workload.keys[0].usage = Use::Count;
         let (owner, caller) = (scene.order[0], scene.order[4]);

@@ -10,7 +10,8 @@ const NAMES: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
 #[test]
 fn partitions_yield_one_set_per_number_and_no_disjoint_quorums() {
     let mut changes = 0;
-    for seed in 0..60_u64 {
+    let seeds = crate::load::size(6, 60);
+    for seed in 0..seeds as u64 {
         let mut count = 0_u64;
         let mut below = |limit: usize| {
             count += 1;
@@ -61,7 +62,7 @@ fn partitions_yield_one_set_per_number_and_no_disjoint_quorums() {
         }
         changes += chosen.len();
     }
-    assert!(changes > 300, "only {changes} sets were chosen");
+    assert!(changes > 5 * seeds, "only {changes} sets were chosen");
 }
 
 /// Whether node `at` has a quorum among the nodes of `side` (a bit mask) that vouch for it.

@@ -61,7 +61,7 @@ impl Deploy {
 /// Runs `scene` with the seeds in which no batch has carried the lock.
 fn with_unreplicated_lock(scene: impl Fn(Deploy, [HostIndex; 3], Thread)) {
     let mut played = 0;
-    for (mut deploy, order) in (1..=12).map(Deploy::connected) {
+    for (mut deploy, order) in crate::seeds(12).map(Deploy::connected) {
         let thread = deploy.grant_unreplicated(order);
         if !deploy.has(order[1], "direct") && !deploy.has(order[2], "direct") {
             scene(deploy, order, thread);
@@ -132,7 +132,7 @@ fn a_long_conditional_call_without_a_reply_is_undone() {
 /// Needs the time limit in a direct call.
 #[test]
 fn a_write_that_has_timed_out_does_not_overwrite_a_later_one() {
-    for (mut deploy, [owner, other, caller]) in (1..=3).map(Deploy::connected) {
+    for (mut deploy, [owner, other, caller]) in crate::seeds(3).map(Deploy::connected) {
         deploy.run.world.network.lock().slow(caller, owner, (90, 90));
         deploy.begin(caller, set("red"));
         assert!(deploy.succeeds(1) && deploy.run.workload.records[1].degraded);
@@ -169,7 +169,7 @@ impl Deploy {
 /// Needs a witness that stores the state.
 #[test]
 fn an_own_lock_that_no_batch_has_carried_survives_its_host() {
-    for (mut deploy, [owner, _, third]) in (1..=3).map(Deploy::with_witness) {
+    for (mut deploy, [owner, _, third]) in crate::seeds(3).map(Deploy::with_witness) {
         deploy.begin(owner, lock());
         deploy.machine(owner).store.drain(10, &mut Default::default());
         assert!(deploy.succeeds(1) && !deploy.has(third, "direct"));
@@ -182,7 +182,7 @@ fn an_own_lock_that_no_batch_has_carried_survives_its_host() {
 /// Needs the confirmation by the owner's node.
 #[test]
 fn a_silent_witness_refuses_no_own_lock() {
-    for (mut deploy, [owner, witness, third]) in (1..=3).map(Deploy::with_witness) {
+    for (mut deploy, [owner, witness, third]) in crate::seeds(3).map(Deploy::with_witness) {
         deploy.cut(owner, witness, true);
         deploy.begin(owner, lock());
         assert!(deploy.succeeds(1) && deploy.has(third, "direct"));
@@ -192,7 +192,7 @@ fn a_silent_witness_refuses_no_own_lock() {
 /// Needs the receipt that goes with an undo.
 #[test]
 fn an_own_lock_that_was_refused_is_undone_at_the_next_owner() {
-    for (mut deploy, [owner, witness, third]) in (1..=3).map(Deploy::with_witness) {
+    for (mut deploy, [owner, witness, third]) in crate::seeds(3).map(Deploy::with_witness) {
         deploy.begin(owner, lock());
         deploy.run.play(Fault::Cut { lines: vec![(witness, owner), (third, owner)], data: true, gossip: true });
         deploy.run.pass(20);
@@ -255,7 +255,7 @@ fn without_its_second_witness_a_lock_needs_a_quorum_of_nodes() {
 /// Their locks are taken directly, with a witness and through the node, in any order.
 #[test]
 fn requests_that_contend_for_one_session_lose_no_write() {
-    for (Deploy { ref mut run, .. }, _) in (1..=6).map(Deploy::with_witness) {
+    for (Deploy { ref mut run, .. }, _) in crate::seeds(6).map(Deploy::with_witness) {
         (run.visitors, run.workload.until) = (vec![Visitor::new(run.random.fork())], 12_000);
         while run.visitors[0].visits.is_empty() {
             run.step();

@@ -27,7 +27,7 @@ impl Deploy {
 /// Needs the wait for an acknowledgement before the release.
 #[test]
 fn an_ejected_owner_delivers_its_last_increments_before_it_gives_up_its_slots() {
-    for mut deploy in (1..=4).map(Deploy::before_a_release) {
+    for mut deploy in crate::seeds(4).map(Deploy::before_a_release) {
         let [owner, successor, third] = deploy.order[..] else { panic!("three hosts") };
         deploy.run.pass(400);
         deploy.run.play(Fault::Mend { lines: vec![(owner, third)] });
@@ -39,7 +39,7 @@ fn an_ejected_owner_delivers_its_last_increments_before_it_gives_up_its_slots() 
 /// Needs an acknowledgement that says whether its sender has to pull.
 #[test]
 fn an_ejected_owner_keeps_its_slots_until_a_member_has_pulled_a_lost_batch() {
-    for mut deploy in (1..=2).map(Deploy::before_a_release) {
+    for mut deploy in crate::seeds(2).map(Deploy::before_a_release) {
         let (owner, third, slot) = (deploy.order[0], deploy.order[2], deploy.run.workload.keys[0].slot);
         deploy.run.pass(100);
         deploy.run.play(Fault::Mend { lines: vec![(owner, third)] });
@@ -55,7 +55,7 @@ fn an_ejected_owner_keeps_its_slots_until_a_member_has_pulled_a_lost_batch() {
 /// Needs a vote that waits for the keys of a leaving owner.
 #[test]
 fn hosts_without_the_lock_of_a_leaving_owner_become_no_quorum() {
-    for mut deploy in (1..=2).map(Deploy::new) {
+    for mut deploy in crate::seeds(2).map(Deploy::new) {
         let [owner, successor, third] = deploy.order[..] else { panic!("three hosts") };
         deploy.cut(owner, successor, false);
         deploy.cut(owner, 3, false);
@@ -97,7 +97,7 @@ fn the_term_of_a_takeover_is_above_those_of_all_other_slots() {
 /// The new hosts cannot tell this from a first start, so they found a cluster.
 #[test]
 fn a_host_that_is_paused_while_all_others_come_back_empty_keeps_its_counts() {
-    for mut deploy in (1..=3).map(Deploy::new) {
+    for mut deploy in crate::seeds(3).map(Deploy::new) {
         deploy.fill();
         deploy.run.play(Fault::StopNode { place: 2, until: deploy.run.now + 3_000 });
         [Fault::KillHost(0), Fault::KillHost(1), Fault::Start(0), Fault::Start(1)]

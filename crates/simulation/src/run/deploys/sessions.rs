@@ -40,7 +40,7 @@ impl Deploy {
 
 #[test]
 fn no_request_waits_for_the_session_lock_of_a_host_that_has_left() {
-    for mut deploy in (1..=4).map(Deploy::closing_with_open_session) {
+    for mut deploy in crate::seeds(4).map(Deploy::closing_with_open_session) {
         deploy.pass_until("end of the host", |it| it.run.hosts[2].machine.is_none());
         deploy.assert_session_opens_soon();
     }
@@ -48,7 +48,7 @@ fn no_request_waits_for_the_session_lock_of_a_host_that_has_left() {
 
 #[test]
 fn no_request_waits_for_the_session_lock_of_a_node_that_closes_slowly() {
-    for mut deploy in (1..=4).map(Deploy::closing_with_open_session) {
+    for mut deploy in crate::seeds(4).map(Deploy::closing_with_open_session) {
         // The cut must not hold back the reply that releases the slots.
         let is_taken = |it: &Deploy, slot| it.run.holds(0, slot) || it.run.holds(1, slot);
         deploy.pass_until("end of the handover", |it| (0..SLOTS as u16).all(|slot| is_taken(it, slot)));

@@ -9,9 +9,6 @@ use chitchat::{ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig
 
 use super::*;
 
-#[path = "../../../../../../tests/support/size.rs"]
-mod load;
-
 /// The UDP header and payload that fit an IPv6 packet of 1,280 bytes.
 const UDP_LEN_MAX: u32 = 1_280 - 40;
 
@@ -106,7 +103,7 @@ async fn hosts_join_while_hundreds_come_and_go() {
     let seed = [members[0].advertise()];
     // The pods overlap, so each could pass the departed ones on to the next.
     let mut running = VecDeque::new();
-    for number in 2..load::size(122, 702) {
+    for number in 2..crate::load::size(122, 702) {
         running.push_back(pod(number, &seed).await);
         wait(&members[1], &format!("pod {number}"), |gossip_state| sees(gossip_state, &name(number))).await;
         if running.len() > 1 {
@@ -129,7 +126,7 @@ async fn hosts_join_while_hundreds_come_and_go() {
 async fn two_large_clusters_merge_and_exchange_long_votes() {
     limit_latency();
     let late = narrow_socket();
-    let count = load::size(16, 40);
+    let count = crate::load::size(16, 40);
     let mut nodes = pods(0..count / 2, &[late.local_addr().unwrap()]).await;
     let others = pods(count / 2..count, &[]).await;
     all_meet(&nodes).await;
@@ -196,7 +193,7 @@ async fn measure(nodes: &[Gossip], what: &str, work: impl Future<Output = ()>) {
 #[tokio::test(start_paused = true)]
 async fn votes_reach_more_nodes_than_are_told_at_once() {
     limit_latency();
-    let size = std::env::var("EPHPM_KV_GOSSIP_NODES").map_or(load::size(26, 30), |size| size.parse().unwrap());
+    let size = std::env::var("EPHPM_KV_GOSSIP_NODES").map_or(crate::load::size(26, 30), |size| size.parse().unwrap());
     let mut nodes = vec![pod(0, &[]).await];
     for number in 1..size {
         nodes.push(pod(number, &[nodes[0].advertise()]).await);
