@@ -9,6 +9,7 @@ mod announce;
 mod collect;
 mod holders;
 mod large_values;
+mod quorum_loss;
 mod release;
 mod renewal;
 pub mod term;
@@ -19,7 +20,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use kv_net::cluster::{Phase, View, Voters};
+use kv_net::cluster::{Phase, View};
 use kv_net::dataplane::Peer;
 use kv_net::wire::message::{Request, Response, SlotRange};
 use kv_store::placement::Placement;
@@ -87,12 +88,7 @@ struct OwnershipState {
     highest_term: Term,
     /// This node owns only in higher terms: it has released its slots up to this one, or a dead quorum may have used it.
     spent_term: Term,
-    /// A quorum of the voters has been replaced.
-    has_lost_quorum: bool,
-    /// When all voters have been replaced, the set is empty again.
-    has_had_voters: bool,
-    /// The voters of the last view, if this node was one of them and had no quorum.
-    out_of_reach: Option<Voters>,
+    quorum_loss: quorum_loss::QuorumLoss,
     /// Slots of this node that need a new claim, because another node owns them too or a higher term exists.
     contested: SlotSet,
     /// The slots whose keys this node is still resending. A peer may lack those, although it has every batch.
@@ -167,9 +163,7 @@ impl Ownership {
             is_eligible: false,
             highest_term: Term::NONE,
             spent_term: Term::NONE,
-            has_lost_quorum: false,
-            has_had_voters: false,
-            out_of_reach: None,
+            quorum_loss: quorum_loss::QuorumLoss::default(),
             contested: SlotSet::new(),
             resending: SlotSet::new(),
             claimed: SlotSet::new(),
@@ -205,15 +199,7 @@ impl Ownership {
         inner.announced_at.retain(|node_id, _| view.member(node_id).is_some());
         inner.holders.set_view(view, copy_all_max, self.holds_provisional());
         inner.stale = true;
-        inner.has_had_voters |= !view.voters.names().is_empty();
-        let has_lost_quorum = inner.has_had_voters && !view.voters.is_quorum(|_| true);
-        // The quorum that this node could not reach has left, or was forgotten.
-        let stays =
-            |voter: &str| view.voters.any(|it| it == voter) && view.member(voter).is_some_and(|it| !it.phase.leaves());
-        let is_forgotten = |old: Voters| view.quorum && !old.is_quorum(stays);
-        let has_forgotten_quorum = inner.out_of_reach.take().is_some_and(is_forgotten) && !inner.has_lost_quorum;
-        inner.out_of_reach = (!view.quorum && view.voters.any(|voter| view.is_me(voter))).then(|| view.voters.clone());
-        if !std::mem::replace(&mut inner.has_lost_quorum, has_lost_quorum) && has_lost_quorum || has_forgotten_quorum {
+        if inner.quorum_loss.happens_with(view) {
             let known = self.peers.highest_term(&SlotSet::all());
             inner.spent_term = term::choose(Occasion::LostQuorum { spent: inner.spent_term }, known);
         }

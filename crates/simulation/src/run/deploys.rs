@@ -189,7 +189,7 @@ fn terms_grow_when_a_host_that_was_a_quorum_alone_comes_back_empty() {
     }
 }
 
-/// Needs the same when no voter is left, and the voter set begins anew.
+/// Needs the same when no voter is left, and the voter set begins anew. With seed 2, both happen in one view.
 #[test]
 fn terms_grow_when_all_voters_come_back_empty_one_after_the_other() {
     for seed in crate::seeds(4) {

@@ -1,0 +1,48 @@
+//! Notices when a quorum of the voters has ended. It may have used terms that no survivor knows.
+
+use kv_net::cluster::{View, Voters};
+
+/// What this node remembers of its last view.
+#[derive(Default)]
+pub(super) struct QuorumLoss {
+    /// `None`: no view has had voters yet. When all voters have been replaced, the set is empty again.
+    voters: Option<Voters>,
+    /// This node was one of them, and had no quorum.
+    was_stranded: bool,
+}
+
+impl QuorumLoss {
+    /// Takes the next view. Returns whether a quorum was lost since the last one.
+    pub(super) fn happens_with(&mut self, view: &View) -> bool {
+        let can_have_quorum = |voters: &Voters| voters.is_quorum(|_| true);
+        let is_lost = match &self.voters {
+            None => !view.voters.names().is_empty() && !can_have_quorum(&view.voters),
+            Some(last) if !can_have_quorum(last) => false,
+            // One view can bring both the end of a set and the next set, so the last set is judged too.
+            Some(last) => {
+                !can_have_quorum(&view.voters)
+                    || is_replaced(last, view)
+                    || self.was_stranded && is_forgotten(last, view)
+            }
+        };
+        if self.voters.is_some() || !view.voters.names().is_empty() {
+            self.voters = Some(view.voters.clone());
+        }
+        self.was_stranded = !view.quorum && view.voters.any(|voter| view.is_me(voter));
+        is_lost
+    }
+}
+
+/// Whether so many of `voters` have come back empty that the rest are no quorum.
+fn is_replaced(voters: &Voters, view: &View) -> bool {
+    let remains =
+        |node_id: &str| view.member(node_id).is_none_or(|member| voters.all().any(|it| it == member.info.voter()));
+    !voters.is_quorum(remains)
+}
+
+/// Whether `view` has a quorum only because so many of `voters` have left, or were forgotten.
+fn is_forgotten(voters: &Voters, view: &View) -> bool {
+    let stays =
+        |node_id: &str| view.voters.counts(node_id) && view.member(node_id).is_some_and(|it| !it.phase.leaves());
+    view.quorum && !voters.is_quorum(stays)
+}
