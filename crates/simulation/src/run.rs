@@ -641,27 +641,20 @@ impl Run {
             .count()
     }
 
-    /// How many of some slots each node says to own.
-    fn owners_of(&self, pick: impl Fn(u16) -> bool) -> Vec<(HostIndex, usize)> {
-        let owns = |machine: &Machine| {
-            let table = machine.segment.table();
-            let mine = table.self_index().map(Owner::Member);
-            (0..SLOTS as u16).filter(|slot| pick(*slot) && Some(table.owner(*slot)) == mine).count()
-        };
-        self.running().map(|(host, machine, _)| (host.place, owns(machine))).collect()
-    }
-
     /// Whether everybody is ready.
     pub fn all_ready(&self) -> Result<(), String> {
         for (host, machine, process) in self.running() {
             let table = machine.segment.table();
             if table.state() != NodeState::Ready || process.is_leaving() {
-                let nobodys = (0..SLOTS as u16).filter(|slot| table.owner(*slot) == Owner::Nobody).count();
                 let (state, reason) = (table.state(), table.reason.get());
-                let owners = self.owners_of(|slot| table.owner(slot) == Owner::Nobody);
+                let nobodys = process.node.peers.owners().slots(|owner, _| owner == Owner::Nobody);
+                let owners =
+                    self.running().map(|(host, _, it)| (host.place, it.node.peers.owned().and(&nobodys).len()));
                 return Err(format!(
-                    "n{} is {state:?}: {reason} ({nobodys} slots are nobody's to it, and others say {owners:?})",
-                    host.place
+                    "n{} is {state:?}: {reason} ({} slots are nobody's to it, and others say {:?})",
+                    host.place,
+                    nobodys.len(),
+                    Vec::from_iter(owners)
                 ));
             }
         }

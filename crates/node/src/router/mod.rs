@@ -431,6 +431,7 @@ impl Router {
 
 /// The answer to a conditional operation that no owner has decided.
 fn refused(call: &Call) -> Reply {
+    #[cfg(feature = "testing")]
     assert!(call.op.is_conditional());
     Reply { outcome: Outcome::Refused(Refusal::NoOwner), state: None, degraded: true }
 }

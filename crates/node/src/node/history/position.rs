@@ -48,14 +48,18 @@ pub fn reports<'a>(node: &Node, gossip_state: &GossipState, view: &'a View) -> V
     let report = |member: &'a Member| {
         let node_id = member.info.node_id.as_str();
         let peer = peer_of(gossip_state, view, node_id);
-        let number = |name: &str| peer?.numbers.get(name).copied();
-        let [identity, resumption @ .., loaded_at, wake, runs, tombstones_ms, time] = NUMBERS.map(number);
+        let mut numbers = [None; NUMBERS.len()];
+        // One pass takes less time than a search for each name.
+        for (name, number) in peer.iter().flat_map(|peer| peer.numbers.iter()) {
+            NUMBERS.iter().position(|it| it == name).inspect(|at| numbers[*at] = Some(*number));
+        }
+        let [identity, resumption @ .., loaded_at, wake, runs, tombstones_ms, time] = numbers;
         Report {
             node_id,
             phase: member.phase,
             wake: WakeState::of(wake.unwrap_or(0)),
             is_running: member.phase == Phase::Ready && runs != Some(0),
-            is_in_minority: number(MINORITY) == Some(1),
+            is_in_minority: peer.is_some_and(|peer| peer.numbers.get(MINORITY) == Some(&1)),
             is_voter: view.voters.counts(node_id),
             is_reachable: node.peers.is_reachable(node_id),
             sends_batches: node.replicator.hears(&member.info),

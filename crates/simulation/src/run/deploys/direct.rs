@@ -68,7 +68,7 @@ fn with_unreplicated_lock(scene: impl Fn(Deploy, [HostIndex; 3], Thread)) {
             played += 1;
         }
     }
-    assert!(played >= 3, "only {played} seeds");
+    assert!(played >= crate::size(2, 3), "only {played} seeds");
 }
 
 /// Needs a witness that stores the state.
