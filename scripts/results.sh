@@ -20,11 +20,12 @@ add_counts() {
 
 # add_log NAME STATUS LOG: adds the summary lines in a log, both nextest's and "N passed, N failed".
 add_log() {
-    local good bad
-    read -r good bad < <(sed -E 's/\x1b\[[0-9;]*m//g' "$3" | awk '
+    local good bad left_out
+    read -r good bad left_out < <(sed -E 's/\x1b\[[0-9;]*m//g' "$3" | awk '
         / Summary \[/ { for (i = 2; i <= NF; i++) { if ($i ~ /^passed/) good += $(i - 1); if ($i ~ /^(failed|timed)/) bad += $(i - 1) } }
-        /^[0-9]+ passed, [0-9]+ failed/ { good += $1; bad += $3 }
-        END { print good + 0, bad + 0 }')
+        /^[0-9]+ passed, [0-9]+ failed/ { good += $1; bad += $3; left_out += $5 }
+        END { print good + 0, bad + 0, left_out + 0 }')
+    skipped=$((skipped + left_out))
     add_counts "$1" "$2" "$good" "$bad"
 }
 

@@ -18,6 +18,9 @@ export STATE_DIRECTORY=$work/state
 
 wrapper=(--config "build.rustc-workspace-wrapper='$PWD/scripts/rustc-for-tests.sh'")
 packages=(--locked --workspace --exclude kv_benches --features testing)
+long_series=(--cargo-profile simulation --locked --package kv_simulation)
+# Sets of slots are faster with the vector and bit instructions of newer processors.
+! grep -qw avx2 /proc/cpuinfo || long_series+=(--config "target.'cfg(unix)'.rustflags=['-Ctarget-cpu=x86-64-v3']")
 
 nextest() { # runs the installed nextest, or else conda-forge's
     if cargo nextest --version >/dev/null 2>&1; then
@@ -108,6 +111,7 @@ finish() {
     wait "${running[$1]}"
     local status=$?
     if ((status == 75)); then
+        tail -n 5 "$logs/$1.log"
         skip "$1: this PHP is unavailable"
         return
     fi
@@ -219,12 +223,12 @@ module)
     ;;
 simulation)
     export EPHPM_KV_TEST_FULL=1
-    list_tests --cargo-profile simulation --locked --package kv_simulation ${EPHPM_KV_SIM_FEW_SLOTS:+--features few-slots}
+    list_tests "${long_series[@]}" --lib ${EPHPM_KV_SIM_FEW_SLOTS:+--features few-slots}
     rust "test(~${EPHPM_KV_SIM_TEST:-whatever_breaks_the_sums_are_exact})" --profile endless --no-capture --run-ignored all
     ;;
 election)
     export EPHPM_KV_TEST_FULL=1
-    list_tests --cargo-profile simulation --locked --package kv_simulation --test model
+    list_tests "${long_series[@]}" --test model
     rust 'all()' --profile endless --no-capture --run-ignored all
     ;;
 chaos)
