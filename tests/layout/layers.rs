@@ -8,7 +8,7 @@ const LAYERS: [(&str, &[&[&str]]); 4] = [
     (
         "crates/node/src",
         &[
-            &["slots"],
+            &["slots", "task"],
             &["gap", "health", "lease", "peer_wait", "turn"],
             &["busy", "caller", "inspect", "lifecycle", "peers"],
             &["direct", "drain"],

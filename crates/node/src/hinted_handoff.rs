@@ -19,6 +19,7 @@ use crate::busy::until_free;
 use crate::peers::Peers;
 use crate::replicator::{BATCH_BYTES_MAX, weight};
 use crate::slots::SlotSet;
+use crate::task;
 
 /// Most shares in one request.
 const SHARES_MAX: usize = 512;
@@ -87,7 +88,7 @@ impl HintedHandoff {
             for chunk in chunks(copies) {
                 self.inner.lock().sent += chunk.len() as u64;
                 let (handoff, owner) = (self.clone(), owner.clone());
-                tokio::spawn(async move { handoff.send(&owner, chunk).await });
+                task::spawn(async move { handoff.send(&owner, chunk).await });
             }
         }
         self.publish();
@@ -100,7 +101,7 @@ impl HintedHandoff {
         }
         let handoff = self.clone();
         self.inner.lock().walks += 1;
-        tokio::spawn(async move {
+        task::spawn(async move {
             let is_lost = |key: Key<'_>| slots.contains(placement::slot(key.name)).then_some(0);
             let (mut cursor, mut undelivered) = (Some(0), Vec::new());
             while let Some(from) = cursor {
@@ -231,7 +232,7 @@ impl HintedHandoff {
         ready.for_each(|key| self.list(key, PAUSE));
         for (owner, keys) in gone {
             let handoff = self.clone();
-            tokio::spawn(async move { handoff.fetch_from_owner(&owner, keys).await });
+            task::spawn(async move { handoff.fetch_from_owner(&owner, keys).await });
         }
         self.publish();
     }

@@ -22,6 +22,7 @@ mod replicator;
 mod router;
 pub mod session;
 mod slots;
+mod task;
 #[cfg(test)]
 mod tests;
 pub mod turn;

@@ -26,6 +26,7 @@ use tokio::time::Instant;
 use crate::health::Health;
 use crate::lease::{LEASE_MS, Lease};
 use crate::slots::{Owners, SlotSet};
+use crate::task;
 
 /// Consecutive timeouts that open a member's circuit breaker.
 const TIMEOUTS_TO_OPEN: u32 = 3;
@@ -372,7 +373,7 @@ impl Peers {
         let link =
             MemberLink { generation, link: self.dialer.dial(target, link_events), has_reached: has_reached.clone() };
         let (node_id, events) = (member.info.node_id.clone(), self.events.clone());
-        tokio::spawn(async move {
+        task::spawn(async move {
             let mut refused: Option<(String, Instant)> = None;
             while let Some(news) = link_news.recv().await {
                 let is_up = matches!(&news, LinkEvent::Up { peer } if peer.generation == generation);

@@ -13,6 +13,7 @@ use tokio::time::Instant;
 
 use super::{IDLE_SCAN_EVERY, Ownership};
 use crate::slots::SlotSet;
+use crate::task;
 
 /// Timeout of an announcement.
 pub(super) const ANNOUNCE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -33,7 +34,7 @@ impl Ownership {
     pub(super) fn announce(self: &Arc<Self>, node_id: &str, slots: &SlotSet, term: Term) {
         let request = self.announcement(slots, term);
         let (ownership, node_id) = (self.clone(), node_id.to_string());
-        tokio::spawn(async move {
+        task::spawn(async move {
             let told = ownership.peers.ask(&node_id, request, ANNOUNCE_TIMEOUT).await;
             match told {
                 Ok(Response::Announced { contested }) => ownership.contest(&SlotSet::of(&contested)),

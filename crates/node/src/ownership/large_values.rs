@@ -13,6 +13,7 @@ use tokio::time::Instant;
 
 use super::Ownership;
 use crate::slots::SlotSet;
+use crate::task;
 
 /// Time between two rounds of fetches: at first, and after [`GIVE_UP_AFTER`].
 const ASK_EVERY: Duration = Duration::from_millis(100);
@@ -127,7 +128,7 @@ impl Ownership {
     pub fn fetch_missing_values(self: &Arc<Self>) {
         if !self.fetching.swap(true, Ordering::AcqRel) {
             let ownership = self.clone();
-            tokio::spawn(async move {
+            task::spawn(async move {
                 ownership.fetch_until_done().await;
                 ownership.fetching.store(false, Ordering::Release);
             });

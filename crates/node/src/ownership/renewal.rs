@@ -9,6 +9,7 @@ use super::Ownership;
 use super::announce::ANNOUNCE_TIMEOUT;
 use crate::lease::{LEASE_MS, Step};
 use crate::slots::SlotSet;
+use crate::task;
 
 impl Ownership {
     /// Takes, renews or revokes the lease. `able`: this node has joined and a quorum vouches for it. Returns whether it
@@ -23,7 +24,7 @@ impl Ownership {
             Step::Ask(round) => {
                 table.revoke_lease();
                 let ownership = self.clone();
-                tokio::spawn(async move {
+                task::spawn(async move {
                     let all_agreed = ownership.ask_for_confirmation().await;
                     ownership.peers.lease().confirm(round, all_agreed);
                 });

@@ -36,6 +36,7 @@ use tokio::time::Instant;
 use super::scope::Wanted;
 use super::{BATCH_BYTES_MAX, PAGE_TIMEOUT, Replicator};
 use crate::slots::SlotSet;
+use crate::task;
 
 /// Time between two comparisons.
 const COMPARE_EVERY_MS: u64 = 10_000;
@@ -172,7 +173,7 @@ impl Replicator {
         for node_id in receivers {
             let request = Request::Digest { small_max: digests.small_max(), slots: slots.clone() };
             let replicator = self.clone();
-            tokio::spawn(async move { drop(replicator.peers.ask(&node_id, request, DIGEST_TIMEOUT).await) });
+            task::spawn(async move { drop(replicator.peers.ask(&node_id, request, DIGEST_TIMEOUT).await) });
         }
     }
 

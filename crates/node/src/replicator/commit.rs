@@ -17,6 +17,7 @@ use tokio::time::Instant;
 use super::Replicator;
 use super::receivers::Receiver;
 use crate::peer_wait::PeerWait;
+use crate::task;
 
 /// A commit sends its key again after this time if a peer has missed it. The time doubles with each attempt.
 const RESEND_AFTER: Duration = Duration::from_millis(20);
@@ -90,7 +91,7 @@ impl Replicator {
         if !self.commits.is_soon.swap(true, Ordering::Relaxed) {
             let replicator = self.clone();
             let delay_ms = self.peers.view().members.len().div_ceil(NODES_PER_MS);
-            tokio::spawn(async move {
+            task::spawn(async move {
                 tokio::time::sleep(Duration::from_millis(delay_ms as u64)).await;
                 replicator.commits.is_soon.store(false, Ordering::Relaxed);
                 replicator.store.segment().hear_locks_again();

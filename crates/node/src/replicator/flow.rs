@@ -16,6 +16,7 @@ use super::backlog::{Backlog, Change};
 use super::receivers::{Receiver, is_large};
 use super::scope::Scope;
 use super::{Replicator, ReplicatorState, weight};
+use crate::task;
 
 /// Interval at which a receiver that gets no batches is sent this host's position.
 const POSITION_EVERY: Duration = Duration::from_millis(500);
@@ -238,7 +239,7 @@ impl Replicator {
         receiver.unacked.push_back(sent);
         let replicator = self.clone();
         let node_id = node_id.to_string();
-        tokio::spawn(async move {
+        task::spawn(async move {
             let answer = in_flight.answer().await.ok();
             if let Some(Response::Acked { full, vouches, shortage, .. }) = &answer {
                 if *vouches {

@@ -50,6 +50,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::peers::Peers;
+use crate::task;
 
 /// Most entries taken from the store at a time.
 const DRAIN_MAX: usize = 1_024;
@@ -493,7 +494,7 @@ impl Replicator {
     fn keep_pulling(self: &Arc<Self>, node_id: &str, sender: &mut Sender) {
         if !std::mem::replace(&mut sender.pulling, true) {
             let (replicator, node_id, generation) = (self.clone(), node_id.to_string(), sender.generation);
-            tokio::spawn(async move { replicator.pull_until_synced(node_id, generation).await });
+            task::spawn(async move { replicator.pull_until_synced(node_id, generation).await });
         }
     }
 

@@ -15,6 +15,7 @@ use tokio::time::Instant;
 use super::scope::Scope;
 use super::{PAGE_TIMEOUT, PULL_RETRY, Replicator};
 use crate::busy::until_free;
+use crate::task;
 
 /// So many values go through the steps together. Their keys fit in one request.
 const PORTION: usize = 200;
@@ -46,7 +47,7 @@ impl Replicator {
             after: after.clone(),
             begun: Instant::now(),
         });
-        tokio::spawn(supply.start());
+        task::spawn(supply.start());
     }
 }
 
@@ -58,7 +59,7 @@ impl Supply {
             let (values, next) = until_free(|| self.replicator.store.values(from, self.after.small_value_max())).await;
             for node_id in values.iter().flat_map(|held| self.new_replicas(slot_of(&held.key))) {
                 if started.insert(node_id) {
-                    tokio::spawn(self.clone().run(node_id.to_owned(), from));
+                    task::spawn(self.clone().run(node_id.to_owned(), from));
                 }
             }
             cursor = next;

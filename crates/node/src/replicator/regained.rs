@@ -12,6 +12,7 @@ use kv_store::segment::table::Owner;
 use super::scope::Wanted;
 use super::{NO_ROOM_RETRY, PULL_RETRY, Pulled, Replicator};
 use crate::slots::SlotSet;
+use crate::task;
 
 /// The slots that this host has not wanted at some time, and has not pulled by name since.
 #[derive(Default)]
@@ -36,7 +37,7 @@ impl Replicator {
             return true;
         }
         if !std::mem::replace(&mut regained.is_pulling, true) {
-            tokio::spawn(self.clone().pull_regained(regained.lacking.clone(), regained.changes));
+            task::spawn(self.clone().pull_regained(regained.lacking.clone(), regained.changes));
         }
         false
     }

@@ -17,6 +17,7 @@ use tokio::sync::Notify;
 
 use super::Replicator;
 use crate::slots::{Owners, SlotSet};
+use crate::task;
 
 /// How long a finished survey is used. The older it is, the more entries have changed since.
 const KEPT_FOR: Duration = Duration::from_secs(3);
@@ -111,7 +112,7 @@ impl Replicator {
             ended: Notify::new(),
         });
         surveys.push(begun.clone());
-        tokio::spawn(self.clone().run_survey(begun.clone()));
+        task::spawn(self.clone().run_survey(begun.clone()));
         begun
     }
 

@@ -14,6 +14,7 @@ use kv_store::store::Held;
 use tokio::time::Instant;
 
 use super::Replicator;
+use crate::task;
 
 /// The wait before the first question about a value. It doubles, because a replica may lack memory for long.
 const WAIT_MIN: Duration = Duration::from_secs(2);
@@ -95,7 +96,7 @@ impl Replicator {
             return;
         }
         let replicator = self.clone();
-        tokio::spawn(async move {
+        task::spawn(async move {
             for values in due.chunks(ASKED_MAX) {
                 replicator.drop_confirmed(values).await;
             }

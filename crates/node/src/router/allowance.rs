@@ -21,6 +21,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::Router;
+use crate::task;
 
 /// Time between two requests for allowances, and the timeout of each.
 const ASK_EVERY: Duration = Duration::from_millis(200);
@@ -269,7 +270,7 @@ impl Router {
             let Some(index) = self.peers.index_of(&node_id).filter(|index| self.grant(*index).get().is_none()) else {
                 continue;
             };
-            tokio::spawn(async move {
+            task::spawn(async move {
                 // The first request may cause a recall, which outdates its answer.
                 for _ in 0..2 {
                     let version = router.grant(index).version();

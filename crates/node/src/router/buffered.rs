@@ -24,6 +24,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::{OWNER_POLL, Pending, Router, Target};
 use crate::inspect::redact;
+use crate::task;
 
 /// Time between two checks of whether the node that an earlier node has called is in the table.
 const MEMBER_POLL: Duration = Duration::from_millis(100);
@@ -196,7 +197,7 @@ impl Router {
             place,
             Delivery { taken_at, amount: buffered.amount.unsigned_abs(), is_hits: buffered.rule.is_some(), owner },
         );
-        tokio::spawn(async move {
+        task::spawn(async move {
             let mut next = Some(waits);
             while let Some(waits) = next {
                 next = router.advance(&buffered, waits, taken_at).await;

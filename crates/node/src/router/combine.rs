@@ -12,6 +12,7 @@ use tokio::time::Instant;
 use super::deadline::Deadline;
 use super::{Done, Router};
 use crate::caller::{Group, part_of};
+use crate::task;
 
 /// Most deltas in one frame.
 const DELTAS_MAX: usize = 512;
@@ -43,7 +44,7 @@ impl Router {
         }
         let router = self.clone();
         self.open.fetch_add(1, Ordering::Relaxed);
-        tokio::spawn(async move {
+        task::spawn(async move {
             let mut batch = vec![waiter];
             while !batch.is_empty() {
                 router.decide_together(&group, batch).await;

@@ -18,6 +18,7 @@ use tokio::time::Instant;
 use super::Router;
 use crate::busy::RETRY_EVERY;
 use crate::caller::{amount, estimate};
+use crate::task;
 
 /// Most calls that wait for their turn at a busy shard. Each has a task.
 const WAITING_MAX: usize = 10_000;
@@ -102,7 +103,7 @@ impl Router {
         }
         let peers = self.peers.clone();
         peers.table().unresolved.fetch_add(amount, Ordering::Relaxed);
-        tokio::spawn(async move {
+        task::spawn(async move {
             task.await;
             // `give_up` may have reset the sum meanwhile.
             let open = &peers.table().unresolved;

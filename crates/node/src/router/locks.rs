@@ -19,6 +19,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::{Router, Target};
+use crate::task;
 
 /// Most locks tracked for one process; the oldest are forgotten. Each thread has one session open at a time.
 const LOCKS_MAX: usize = 4_096;
@@ -237,7 +238,7 @@ impl Router {
         let Some(holder) = Holder::parse(&value) else { return };
         let (router, lock) = (self.clone(), WatchedLock { key: key.clone(), value, process: holder.process });
         if self.locks.wanted.lock().insert(lock.clone()) {
-            tokio::spawn(async move {
+            task::spawn(async move {
                 if router.holder_is_gone(holder, &lock).await {
                     router.clone().delete_lock(lock.clone()).await;
                 }
@@ -331,7 +332,7 @@ impl Router {
         let due: Vec<WatchedLock> = orphans.iter().filter(has_owner).take(DELETES_MAX).cloned().collect();
         for lock in due {
             orphans.remove(&lock);
-            tokio::spawn(self.clone().delete_lock(lock));
+            task::spawn(self.clone().delete_lock(lock));
         }
     }
 
@@ -349,7 +350,7 @@ impl Router {
             !taken.locks.is_empty()
         });
         // The deletes go on if the caller stops waiting.
-        let deletes: Vec<_> = ended.into_iter().map(|lock| tokio::spawn(self.clone().delete_lock(lock))).collect();
+        let deletes: Vec<_> = ended.into_iter().map(|lock| task::spawn(self.clone().delete_lock(lock))).collect();
         for delete in deletes {
             let _ = delete.await;
         }

@@ -42,6 +42,7 @@ use crate::caller::{Group, apply_degraded, can_be_abandoned, may_have_late_write
 use crate::peers::Peers;
 use crate::replicator::Replicator;
 use crate::slots::SlotSet;
+use crate::task;
 
 /// Redirections that one call follows before it degrades.
 const REDIRECTS_MAX: u32 = 3;
@@ -154,7 +155,7 @@ impl Router {
             None => {
                 let router = self.clone();
                 self.open.fetch_add(1, Ordering::Relaxed);
-                tokio::spawn(async move {
+                task::spawn(async move {
                     done(router.decide_for(ticket, call, deadline).await);
                     router.open.fetch_sub(1, Ordering::Relaxed);
                 });
@@ -168,7 +169,7 @@ impl Router {
             let call = Call { key: charge.key, op: Op::Limit { rule: charge.rule, hit: charge.hit } };
             let deadline = Instant::now() + self.timeout_of(&call);
             let router = self.clone();
-            tokio::spawn(async move {
+            task::spawn(async move {
                 if let Outcome::Refused(_) = router.decide(call, deadline).await.outcome {
                     router.store.segment().annex().count(CallOutcome::TimeUncharged);
                 }
@@ -431,8 +432,7 @@ impl Router {
 
 /// The answer to a conditional operation that no owner has decided.
 fn refused(call: &Call) -> Reply {
-    #[cfg(feature = "testing")]
-    assert!(call.op.is_conditional());
+    assert!(call.op.is_conditional() || !cfg!(feature = "testing"));
     Reply { outcome: Outcome::Refused(Refusal::NoOwner), state: None, degraded: true }
 }
 

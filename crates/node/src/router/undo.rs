@@ -25,6 +25,7 @@ use tokio::time::Instant;
 use super::Router;
 use super::recent::Recent;
 use crate::caller::{as_owner, role_of_write};
+use crate::task;
 
 /// How long a host looks for the write of a refused call: the write or its receipt may still be on the way.
 const WATCH_FOR: Duration = Duration::from_secs(10);
@@ -156,7 +157,7 @@ impl Router {
             };
             let store = self.store.clone();
             let (peers, undo) = (self.peers.clone(), Request::Undo(request, call.clone()));
-            tokio::spawn(async move {
+            task::spawn(async move {
                 let until = Instant::now() + Duration::from_millis(remember_ms());
                 let ask = || {
                     // No member has the receipt of a call that a thread of this host has applied.

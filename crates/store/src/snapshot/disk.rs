@@ -4,6 +4,7 @@
 //! mutex, or be the master. So each call runs on a thread of its own, which the caller can leave behind. Such a call may
 //! take effect at any later time. It must do no harm then, and must not touch the segment.
 
+use std::any::Any;
 use std::cell::Cell;
 use std::io;
 use std::sync::atomic::Ordering::Relaxed;
@@ -23,6 +24,9 @@ const PATIENCE: Duration = Duration::from_secs(10);
 const PATIENCE_IN_A_HURRY: Duration = Duration::from_secs(1);
 /// Time between two checks of whether the patience has ended.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
+
+type Answer = io::Result<Box<dyn Any + Send>>;
+type Call = Box<dyn FnOnce() -> Answer + Send>;
 
 /// The way to one disk. Clones share their state.
 #[derive(Clone, Debug)]
@@ -116,18 +120,23 @@ impl Disk {
 
     /// Runs `call`. Errors: its own, or a [hang](is_hang). While an earlier call hangs it fails at once, so that neither
     /// waits nor threads add up.
-    pub(super) fn ask<T, F>(&self, call: F) -> io::Result<T>
-    where
-        T: Send + 'static,
-        F: FnOnce() -> io::Result<T> + Send + 'static,
-    {
+    pub(super) fn ask<T: Send + 'static>(
+        &self,
+        call: impl FnOnce() -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let answer = self.ask_boxed(Box::new(|| Ok(Box::new(call()?))))?;
+        Ok(*answer.downcast().expect("the type that the call returns"))
+    }
+
+    /// A thread and two channels for each type of call would be a third of this crate's code.
+    fn ask_boxed(&self, call: Call) -> Answer {
         if IS_LOADING.get() {
             return call();
         }
         if self.hangs() {
             return Err(hang());
         }
-        let (give, given) = mpsc::sync_channel::<F>(1);
+        let (give, given) = mpsc::sync_channel::<Call>(1);
         // Without a buffer, the thread always learns whether its answer was taken.
         let (answer, answered) = mpsc::sync_channel(0);
         let state = self.0.clone();
@@ -146,7 +155,7 @@ impl Disk {
         result
     }
 
-    fn wait_for<T>(&self, answered: &Receiver<T>) -> io::Result<T> {
+    fn wait_for(&self, answered: &Receiver<Answer>) -> io::Result<Answer> {
         // By the clock, a process that was paused would take its disk for a hanging one.
         let mut waited = Duration::ZERO;
         while waited < self.patience() {

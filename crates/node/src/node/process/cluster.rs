@@ -36,6 +36,7 @@ use crate::node::tasks::deliver::{deliver, find_owners};
 use crate::node::tasks::diagnosis::probe_seeds;
 use crate::node::tasks::leave::{Order, leave};
 use crate::node::tasks::timers;
+use crate::task;
 
 /// Time between two attempts to bind a port that is in use.
 const BIND_RETRY: Duration = Duration::from_millis(100);
@@ -152,16 +153,16 @@ pub async fn live(start: Start, saves: Option<Requests>) {
     let peer_handler = crate::node::fault_injection::FaultyHandler::new(peer_handler, node.store.clone());
     let peer_handler = Arc::new(peer_handler);
     let serving =
-        tokio::spawn(server::serve(ports.tcp, hello.clone(), seals.clone(), limits, peer_handler, stopped.clone()));
+        task::spawn(server::serve(ports.tcp, hello.clone(), seals.clone(), limits, peer_handler, stopped.clone()));
     if let Some(listener) = calls_listener(&segment).await {
-        tokio::spawn(server::serve_unix(listener, hello, limits, Arc::new(HostHandler(node.clone())), stopped));
+        task::spawn(server::serve_unix(listener, hello, limits, Arc::new(HostHandler(node.clone())), stopped));
     }
     let mut tasks = timers::start(&node, news, gossip.clone());
-    tasks.push(tokio::spawn(sync_with_segment(gossip.clone(), seals, segment.clone(), secrets)));
-    tasks.push(tokio::spawn(scheduler::watch(segment.clone())));
-    tasks.push(tokio::spawn(probe_seeds(node.clone(), dialer)));
+    tasks.push(task::spawn(sync_with_segment(gossip.clone(), seals, segment.clone(), secrets)));
+    tasks.push(task::spawn(scheduler::watch(segment.clone())));
+    tasks.push(task::spawn(probe_seeds(node.clone(), dialer)));
     if let Ok(bell) = after_predecessor(&segment, || Bell::bind(&segment)).await {
-        tasks.push(tokio::spawn(rest::listen(node.clone(), bell)));
+        tasks.push(task::spawn(rest::listen(node.clone(), bell)));
     }
     node.config.notices.iter().for_each(|notice| tracing::info!(target: NOTICE, "{notice}"));
     if !others && !address.ip().is_loopback() {
@@ -231,7 +232,7 @@ fn take_job(node: &Arc<Node>, job: Job) {
         }
         Job::Flush { namespace, deadline, done } if !is_closing => {
             let node = node.clone();
-            tokio::spawn(async move { done(node.flush_everywhere(namespace, deadline.into()).await) });
+            task::spawn(async move { done(node.flush_everywhere(namespace, deadline.into()).await) });
         }
         Job::Flush { .. } | Job::Stop { .. } => {}
     }

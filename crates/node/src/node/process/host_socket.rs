@@ -18,6 +18,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::arguments::{RunsAs, Start};
+use crate::task;
 
 /// How long a node of this segment that was killed may still hold its sockets: its claim is free a moment before.
 const PREDECESSOR_TIMEOUT: Duration = Duration::from_millis(100);
@@ -96,7 +97,7 @@ impl HostSockets {
                 .inspect(|_| attached.notify_one());
             Some(answer)
         });
-        self.serving.push((tokio::spawn(serving), address.clone()));
+        self.serving.push((task::spawn(serving), address.clone()));
         Ok(())
     }
 

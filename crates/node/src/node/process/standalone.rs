@@ -15,6 +15,7 @@ use super::host_socket::HostSockets;
 use super::idle::Idle;
 use super::shutdown::Shutdown;
 use super::snapshots::Requests;
+use crate::task;
 
 /// Time between two checks of a script's node whether a server waits for the snapshot file.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
@@ -31,7 +32,7 @@ pub async fn live(start: Start, saves: Option<Requests>) {
     let options = StoreOptions { clustered: false, value_max: config.value_max };
     if let Ok(store) = Store::try_open(segment.clone(), Clock::System, options) {
         store.empty_buffer();
-        tokio::spawn(charge_killed(store));
+        task::spawn(charge_killed(store));
     }
     for address in &sockets {
         match host_sockets.listen(address).await {

@@ -17,6 +17,7 @@ use crate::gap::Meanwhile;
 use crate::node::history::isolation::was_connected;
 use crate::node::history::missed_deletes;
 use crate::node::parts::Node;
+use crate::task;
 
 /// How much earlier the node answers than its caller gives up, so that the answer is there in time.
 const MARGIN: Duration = Duration::from_millis(5);
@@ -194,7 +195,7 @@ async fn grant_allowance(node: Arc<Node>, peer: Peer) -> Response {
 /// An answer that is worked out in a task of its own: a connection that is lost must not leave slots frozen, or an
 /// operation half decided.
 fn to_the_end(answer: impl Future<Output = Response> + Send + 'static) -> Answer {
-    let answered = tokio::spawn(answer);
+    let answered = task::spawn(answer);
     Answer::Later(Box::pin(async move {
         answered.await.unwrap_or_else(|_| Response::Error("the node is shutting down".to_string()))
     }))

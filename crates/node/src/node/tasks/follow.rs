@@ -23,6 +23,7 @@ use crate::node::parts::members::{in_sync_as_of, members, ready_others, sources}
 use crate::node::parts::rest::{TICK_MS, every};
 use crate::node::parts::{Node, kept_vote};
 use crate::ownership::term::{self, Occasion};
+use crate::task;
 
 /// Timeout of the ping that confirms or refutes a death.
 pub const PING_TIMEOUT: Duration = Duration::from_millis(250);
@@ -276,7 +277,7 @@ impl Follower {
                 continue;
             }
             let (node, asking) = (self.node.clone(), self.asking.clone());
-            tokio::spawn(async move {
+            task::spawn(async move {
                 let alive = node.peers.ping(&suspect.node_id, node.peers.patient(PING_TIMEOUT)).await;
                 asking.lock().remove(&suspect.node_id);
                 node.membership.lock().ping(&suspect.node_id, alive, node.now_ms());
@@ -289,7 +290,7 @@ impl Follower {
         let lost = self.node.membership.lock().lost();
         for suspect in lost {
             let node = self.node.clone();
-            tokio::spawn(async move {
+            task::spawn(async move {
                 if node.peers.probe(&suspect, node.peers.patient(PING_TIMEOUT)).await {
                     node.membership.lock().ping(&suspect.node_id, true, node.now_ms());
                 }

@@ -17,6 +17,7 @@ use crate::node::parts::Node;
 use crate::node::parts::fault::Fault;
 use crate::node::parts::members::{awaited, ready_others};
 use crate::replicator::Synced;
+use crate::task;
 
 /// After a fault, sessions that were written without their owner reach it within this time, in milliseconds.
 const REPLAYED_WITHIN_MS: u64 = 3_000;
@@ -184,7 +185,7 @@ fn owners_answer(node: &Arc<Node>, view: &View) -> bool {
         all = false;
         let Some(key) = key_of(node, &owner.0) else { continue };
         let node = node.clone();
-        tokio::spawn(async move {
+        task::spawn(async move {
             let read = Request::Call(Call { key, op: Op::Get { bytes: false } });
             let answer = node.peers.ask(&owner.0, read, node.call_timeout()).await;
             if matches!(answer, Ok(Response::Reply(reply)) if !reply.degraded) {

@@ -21,6 +21,7 @@ use crate::node::parts::Node;
 use crate::node::parts::members::members;
 use crate::node::parts::rest::{TICK_MS, every};
 use crate::peers::PeerEvent;
+use crate::task;
 
 /// A member that has answered nothing for this long is pinged.
 const SILENCE_TO_PING: Duration = Duration::from_millis(250);
@@ -48,17 +49,17 @@ pub fn start(
 ) -> Vec<JoinHandle<()>> {
     node.router.open_buffer();
     vec![
-        tokio::spawn(follow_links(node.clone(), news)),
-        tokio::spawn(follow_membership(node.clone(), gossip)),
-        tokio::spawn(replicate(node.clone())),
-        tokio::spawn(maintain_slots(node.clone())),
-        tokio::spawn(serve_processes(node.clone())),
-        tokio::spawn(measure_lateness(node.clone())),
-        tokio::spawn(housekeep(node.clone())),
-        tokio::spawn(super::fold::fold_counters(node.clone())),
-        tokio::spawn(ping_members(node.clone())),
-        tokio::spawn(node.replicator.clone().run_anti_entropy(node.config.small_value_max)),
-        tokio::spawn(node.replicator.clone().check_unfollowed()),
+        task::spawn(follow_links(node.clone(), news)),
+        task::spawn(follow_membership(node.clone(), gossip)),
+        task::spawn(replicate(node.clone())),
+        task::spawn(maintain_slots(node.clone())),
+        task::spawn(serve_processes(node.clone())),
+        task::spawn(measure_lateness(node.clone())),
+        task::spawn(housekeep(node.clone())),
+        task::spawn(super::fold::fold_counters(node.clone())),
+        task::spawn(ping_members(node.clone())),
+        task::spawn(node.replicator.clone().run_anti_entropy(node.config.small_value_max)),
+        task::spawn(node.replicator.clone().check_unfollowed()),
     ]
 }
 
@@ -66,7 +67,7 @@ pub fn start(
 async fn follow_links(node: Arc<Node>, mut news: mpsc::UnboundedReceiver<(String, PeerEvent)>) {
     while let Some((node_id, event)) = news.recv().await {
         let node = node.clone();
-        tokio::spawn(async move { node.link_news(node_id, event).await });
+        task::spawn(async move { node.link_news(node_id, event).await });
     }
 }
 
@@ -261,14 +262,14 @@ async fn ping_members(node: Arc<Node>) {
             let Some(open) = breaker else { continue };
             if watched.contains(&node_id) {
                 let (node, node_id) = (node.clone(), node_id.clone());
-                tokio::spawn(async move {
+                task::spawn(async move {
                     node.peers.ask(&node_id, Request::Ping, PING_TIMEOUT + node.call_timeout()).await
                 });
             }
             let silent = || node.peers.answered_ago(node_id).is_none_or(|ago| ago >= silence);
             if (open || !member.info.client && silent()) && asking.lock().insert(node_id.clone()) {
                 let (node, asking, node_id) = (node.clone(), asking.clone(), node_id.clone());
-                tokio::spawn(async move {
+                task::spawn(async move {
                     if open {
                         node.peers.ping(&node_id, node.call_timeout()).await;
                     } else if let Err(Unknown(Cause::TimedOut)) =
