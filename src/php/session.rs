@@ -290,6 +290,8 @@ unsafe extern "C" fn write(data: Data, id: *mut zend_string, value: *mut zend_st
     handle(|host| {
         // PHP closes the session next. A handler that wraps this one may do more under the lock.
         let is_last = !is_wrapped() && !opened.is_paired;
+        #[cfg(feature = "testing")]
+        let is_last = is_last && !kv_node::fault_injection::may_keep_lock();
         let session = opened.of(host, id)?;
         NEW_ID.set(None);
         if host.renew_session_user(in_namespace(id), lifetime(ttl)) {

@@ -64,17 +64,24 @@ fn copy_dir(from: &std::path::Path, to: &std::path::Path) {
     }
 }
 
-/// A run with an injected fault, which must break one of these rules.
+/// An injected fault needs its occasion, such as a call that meets a frozen slot. One of so many runs must give it one.
+const RUNS_TO_FIND: u64 = 5;
+
+/// Runs with an injected fault, which must break one of these rules.
 fn caught(injection: &str, menu: Menu, rules: &[&str]) {
-    let seed = number("EPHPM_KV_SEED", now_ns() % 1_000_000);
-    let mut plan = Plan::draw(seed, 3, 12, menu);
-    if menu == Menu::Rolling {
-        // A slot is frozen for some milliseconds only: calls must be on their way.
-        (plan.processes, plan.pause_us) = (4, 800);
-    }
-    let verdict = judged(&plan, Some(injection), &format!("{seed}-{}", injection.replace(':', "-")));
-    assert!(verdict.broke(rules), "seed {seed}: {injection} was not found");
-    println!("seed {seed}: {injection} was found");
+    let first = number("EPHPM_KV_SEED", now_ns() % 1_000_000);
+    let is_found = |seed: &u64| {
+        let mut plan = Plan::draw(*seed, 3, 12, menu);
+        if menu == Menu::Rolling {
+            // A slot is frozen for some milliseconds only: calls must be on their way.
+            (plan.processes, plan.pause_us) = (4, 800);
+        }
+        judged(&plan, Some(injection), &format!("{seed}-{}", injection.replace(':', "-"))).broke(rules)
+    };
+    let Some(seed) = (first..first + RUNS_TO_FIND).find(is_found) else {
+        panic!("{injection} was not found in {RUNS_TO_FIND} runs from seed {first} on");
+    };
+    println!("seed {seed}: {injection} was found in run {}", seed - first + 1);
 }
 
 #[test]
@@ -110,7 +117,7 @@ fn an_injected_increment_that_slips_past_a_freeze_is_found() {
 #[test]
 #[ignore = "planted faults; make chaos"]
 fn an_injected_session_lock_that_stays_is_found() {
-    caught("lock-kept:100", Menu::Nothing, &["session waits"]);
+    caught("lock-kept:30", Menu::Nothing, &["session waits"]);
 }
 
 #[test]

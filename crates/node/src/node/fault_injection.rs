@@ -32,6 +32,11 @@ fn is_due(fault: &str) -> bool {
     period(fault).is_some_and(|every| OPPORTUNITIES.fetch_add(1, Ordering::Relaxed).is_multiple_of(every))
 }
 
+/// `lock-kept`: a session's last write must leave the lock to the close, which can then keep it.
+pub fn may_keep_lock() -> bool {
+    period("lock-kept").is_some()
+}
+
 /// `lock-kept`: whether this request closes its session and keeps the lock.
 pub fn keeps_lock() -> bool {
     is_due("lock-kept")
@@ -120,6 +125,7 @@ impl<H: Handler> Handler for FaultyHandler<H> {
                 Some(reply) => return Answer::Now(Response::Reply(reply)),
                 None => deleted = self.to_resurrect(call),
             },
+            Request::Direct(direct) => deleted = direct.calls.iter().find_map(|call| self.to_resurrect(call)),
             Request::Handoff(copies) => {
                 copies.iter_mut().filter(|it| it.state.diverged.is_none()).for_each(|copy| self.corrupt_shares(copy))
             }
