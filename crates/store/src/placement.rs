@@ -61,6 +61,11 @@ fn weight(slot_mix: u64, node_hash: u64) -> u64 {
     mix(node_hash ^ slot_mix)
 }
 
+/// The sort key of a node id with its hash.
+fn rank(slot_mix: u64, (node_id, hash): &(String, u64)) -> (Reverse<u64>, &str) {
+    (Reverse(weight(slot_mix, *hash)), node_id)
+}
+
 fn slot_mix(slot: u16) -> u64 {
     mix(u64::from(slot) + 1)
 }
@@ -131,8 +136,7 @@ impl Order {
             return self.first_across_zones(mix, n);
         }
         let mut first: Vec<(Reverse<u64>, &str)> = Vec::with_capacity(n + 1);
-        for (id, hash) in &self.members {
-            let place = (Reverse(weight(mix, *hash)), id.as_str());
+        for place in self.members.iter().map(|member| rank(mix, member)) {
             if first.len() < n || first.last().is_some_and(|last| place < *last) {
                 first.insert(first.partition_point(|other| *other < place), place);
                 first.truncate(n);
@@ -143,18 +147,16 @@ impl Order {
 
     /// Returns a test for whether `node_id` is among the [first](Self::first) `n` of a slot. Use it for many slots.
     pub fn is_among_first(&self, node_id: &str, n: usize) -> impl Fn(u16) -> bool {
-        let own_hash = self.members.iter().find(|(id, _)| id == node_id).map(|(_, hash)| *hash);
+        let own = self.members.iter().find(|(id, _)| id == node_id);
         move |slot| {
-            let Some(own_hash) = own_hash else { return false };
+            let Some(own) = own else { return false };
             let mix = slot_mix(slot);
             if !self.zones.is_empty() {
                 return self.first_across_zones(mix, n).contains(&node_id);
             }
-            let own_weight = weight(mix, own_hash);
-            let is_ahead = |(id, hash): &&(String, u64)| {
-                weight(mix, *hash) > own_weight || *hash == own_hash && id.as_str() < node_id
-            };
-            self.members.iter().filter(is_ahead).count() < n
+            let own_rank = rank(mix, own);
+            // A comparison with its own rank would always read the node id.
+            self.members.iter().filter(|other| !std::ptr::eq(*other, own) && rank(mix, other) < own_rank).count() < n
         }
     }
 
@@ -162,9 +164,8 @@ impl Order {
         let mut chosen: Vec<usize> = Vec::with_capacity(n);
         for _ in 0..n {
             let rank = |at: &usize| {
-                let (node_id, hash) = &self.members[*at];
                 let in_its_zone = chosen.iter().filter(|other| self.zones[**other] == self.zones[*at]).count();
-                (in_its_zone, Reverse(weight(slot_mix, *hash)), node_id)
+                (in_its_zone, rank(slot_mix, &self.members[*at]))
             };
             let next = (0..self.len()).filter(|at| !chosen.contains(at)).min_by_key(rank);
             chosen.extend(next);
@@ -256,14 +257,9 @@ impl Placement {
     /// The up to `n` members after the owner of `slot`, in order. About 20 ns a member.
     pub fn replicas(&self, slot: u16, n: usize) -> Vec<u16> {
         let mix = slot_mix(slot);
-        let mut order: Vec<_> = self
-            .members
-            .iter()
-            .enumerate()
-            .map(|(index, (id, hash))| (Reverse(weight(mix, *hash)), id.as_str(), index as u16))
-            .collect();
+        let mut order: Vec<_> = self.members.iter().map(|member| rank(mix, member)).zip(0..=u16::MAX).collect();
         order.sort_unstable();
-        order.into_iter().skip(1).take(n).map(|(_, _, index)| index).collect()
+        order.into_iter().skip(1).take(n).map(|(_, index)| index).collect()
     }
 }
 
@@ -281,7 +277,6 @@ mod tests {
         }
     }
 
-    /// A change here moves every key of every running cluster: it needs a new protocol version.
     #[test]
     fn a_tag_is_found_at_any_place() {
         for (before, after) in (0..60).flat_map(|before| (0..20).map(move |after| (before, after))) {
@@ -316,6 +311,7 @@ mod tests {
         assert!((0..100).all(|slot| fixed_witnesses(slot, members(7)) == fixed_witnesses(slot, members(0))));
     }
 
+    /// A change here moves every key of every running cluster: it needs a new protocol version.
     #[test]
     fn golden_slots() {
         let golden: [(&[u8], u16); 12] = [
@@ -392,6 +388,9 @@ mod tests {
             let all: Vec<&str> = order(slot, &members).into_iter().map(|index| members[index]).collect();
             for n in [0, 1, 3, 20, 25] {
                 assert_eq!(lazily.first(slot, n), all[..n.min(20)]);
+                for (place, node_id) in all.iter().enumerate() {
+                    assert_eq!(lazily.is_among_first(node_id, n)(slot), place < n);
+                }
             }
         }
     }
