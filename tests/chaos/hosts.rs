@@ -27,6 +27,9 @@ const FIRST_CALL_LIMIT: Duration = Duration::from_secs(3);
 /// TTL of the counters made with one, ms.
 pub const TTL_MS: u64 = 700;
 
+/// A host creates this file in the run's folder when it injects its fault.
+pub const INJECTED: &str = "injected";
+
 /// The hosts, by number. A slow action holds the lock of its host.
 pub struct Fleet {
     /// Their networks.
@@ -336,6 +339,7 @@ impl Slot {
         let mut env = BTreeMap::new();
         if let Some(injection) = injection {
             env.insert("EPHPM_KV_INJECT".to_owned(), injection.to_owned());
+            env.insert("EPHPM_KV_INJECTED".to_owned(), dir.join(INJECTED).display().to_string());
         }
         if number == plan.clock_host {
             assert!(Path::new(FAKETIME).exists(), "{FAKETIME} is missing: install the package libfaketime");

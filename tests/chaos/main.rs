@@ -36,7 +36,12 @@ fn target() -> PathBuf {
 }
 
 /// Runs a plan and judges it. Fails if the hosts cannot start.
-fn judged(plan: &Plan, injection: Option<&str>, name: &str) -> Verdict {
+fn judged(plan: &Plan, name: &str) -> Verdict {
+    judged_with(plan, None, name).0
+}
+
+/// Also returns whether a host has injected the fault.
+fn judged_with(plan: &Plan, injection: Option<&str>, name: &str) -> (Verdict, bool) {
     let dir = tempfile::TempDir::new().expect("a directory");
     let planned = report::plan(plan);
     print!("{planned}");
@@ -54,7 +59,7 @@ fn judged(plan: &Plan, injection: Option<&str>, name: &str) -> Verdict {
         println!("logs and calls: {}", kept.display());
     }
     println!("report and picture: {}.txt, .svg", base.display());
-    verdict
+    (verdict, dir.path().join(hosts::INJECTED).exists())
 }
 
 fn copy_dir(from: &std::path::Path, to: &std::path::Path) {
@@ -65,23 +70,23 @@ fn copy_dir(from: &std::path::Path, to: &std::path::Path) {
 }
 
 /// An injected fault needs its occasion, such as a call that meets a frozen slot. One of so many runs must give it one.
-const RUNS_TO_FIND: u64 = 5;
+const RUNS_TO_INJECT: u64 = 5;
 
-/// Runs with an injected fault, which must break one of these rules.
+/// The first run in which the fault is injected must break one of these rules.
 fn caught(injection: &str, menu: Menu, rules: &[&str]) {
     let first = number("EPHPM_KV_SEED", now_ns() % 1_000_000);
-    let is_found = |seed: &u64| {
-        let mut plan = Plan::draw(*seed, 3, 12, menu);
+    for seed in first..first + RUNS_TO_INJECT {
+        let mut plan = Plan::draw(seed, 3, 12, menu);
         if menu == Menu::Rolling {
             // A slot is frozen for some milliseconds only: calls must be on their way.
             (plan.processes, plan.pause_us) = (4, 800);
         }
-        judged(&plan, Some(injection), &format!("{seed}-{}", injection.replace(':', "-"))).broke(rules)
-    };
-    let Some(seed) = (first..first + RUNS_TO_FIND).find(is_found) else {
-        panic!("{injection} was not found in {RUNS_TO_FIND} runs from seed {first} on");
-    };
-    println!("seed {seed}: {injection} was found in run {}", seed - first + 1);
+        let name = format!("{seed}-{}", injection.replace(':', "-"));
+        if let (verdict, true) = judged_with(&plan, Some(injection), &name) {
+            return assert!(verdict.broke(rules), "seed {seed}: {injection} was injected, and not found");
+        }
+    }
+    panic!("{injection} had no occasion in {RUNS_TO_INJECT} runs from seed {first} on");
 }
 
 #[test]
@@ -125,7 +130,7 @@ fn an_injected_session_lock_that_stays_is_found() {
 fn the_runs_without_an_injection_keep_all_promises() {
     let seed = number("EPHPM_KV_SEED", now_ns() % 1_000_000);
     for menu in [Menu::CutOff, Menu::Nothing, Menu::Rolling] {
-        let verdict = judged(&Plan::draw(seed, 3, 12, menu), None, &format!("{seed}-{menu:?}"));
+        let verdict = judged(&Plan::draw(seed, 3, 12, menu), &format!("{seed}-{menu:?}"));
         assert!(verdict.is_right(), "seed {seed}, {menu:?}");
     }
 }
@@ -155,7 +160,7 @@ fn a_short_run_keeps_all_promises_in_namespaces() {
     let mut plan = Plan::draw(seed, 3, 10, menu(seed));
     plan.pause_us *= size(3, 1);
     plan.is_machine_busy = !checks_times();
-    assert!(judged(&plan, None, &format!("{seed}-short")).is_right(), "seed {seed}: see above");
+    assert!(judged(&plan, &format!("{seed}-short")).is_right(), "seed {seed}: see above");
 }
 
 #[test]
@@ -167,7 +172,7 @@ fn rounds_of_seeds_keep_all_promises() {
     let mut broken = Vec::new();
     for seed in first..first + rounds {
         let plan = Plan::draw(seed, hosts(seed), seconds, menu(seed));
-        let verdict = judged(&plan, None, &seed.to_string());
+        let verdict = judged(&plan, &seed.to_string());
         if !verdict.is_right() {
             broken.push(seed);
         }

@@ -1,6 +1,7 @@
 //! Injected faults, in test builds only. They prove that the checkers of the tests can fail.
 //!
 //! `EPHPM_KV_INJECT=NAME:N` injects the named fault at every N-th opportunity.
+//! Each injection writes the file `EPHPM_KV_INJECTED`, if that is set.
 
 use std::collections::HashMap;
 use std::sync::LazyLock;
@@ -29,7 +30,11 @@ fn period(fault: &str) -> Option<u64> {
 /// Counts an opportunity for `fault`. Returns whether to inject it now.
 fn is_due(fault: &str) -> bool {
     static OPPORTUNITIES: AtomicU64 = AtomicU64::new(1);
-    period(fault).is_some_and(|every| OPPORTUNITIES.fetch_add(1, Ordering::Relaxed).is_multiple_of(every))
+    let is_due = period(fault).is_some_and(|every| OPPORTUNITIES.fetch_add(1, Ordering::Relaxed).is_multiple_of(every));
+    if is_due && let Some(file) = std::env::var_os("EPHPM_KV_INJECTED") {
+        std::fs::write(file, fault).expect("the test's folder is writable");
+    }
+    is_due
 }
 
 /// `lock-kept`: a session's last write must leave the lock to the close, which can then keep it.
@@ -83,23 +88,24 @@ impl<H: Handler> FaultyHandler<H> {
     /// `resurrect`: the state that comes back after this delete.
     fn to_resurrect(&self, call: &Call) -> Option<KeyState> {
         let key = call.key.as_key();
-        let due =
-            call.op == Op::Del && self.store.segment().table().owns(placement::slot(key.name)) && is_due("resurrect");
-        let state = due.then(|| self.store.state(key))?.ok()?.filter(|state| !state.is_tombstone())?;
-        Some(KeyState { key: call.key.clone(), state })
+        period("resurrect")
+            .filter(|_| call.op == Op::Del && self.store.segment().table().owns(placement::slot(key.name)))?;
+        let state = self.store.state(key).ok()?.filter(|state| !state.is_tombstone())?;
+        is_due("resurrect").then(|| KeyState { key: call.key.clone(), state })
     }
 
     /// `share-dropped` and `share-twice`: the shares of other hosts count nothing, or twice.
     fn corrupt_shares(&self, copy: &mut KeyState) {
         let Body::Counter(shares) = &mut copy.state.body else { return };
-        let factor = if is_due("share-dropped") {
-            0
-        } else if is_due("share-twice") {
-            2
-        } else {
-            return;
-        };
-        for share in shares.iter_mut().filter(|share| ![0, self.store.segment().origin()].contains(&share.origin)) {
+        let is_foreign = |origin: u64| ![0, self.store.segment().origin()].contains(&origin);
+        for share in shares.iter_mut().filter(|share| share.amount != 0 && is_foreign(share.origin)) {
+            let factor = if is_due("share-dropped") {
+                0
+            } else if is_due("share-twice") {
+                2
+            } else {
+                continue;
+            };
             // Without a later sequence, another delivery of the same share would win.
             (share.amount, share.sequence) = (share.amount.wrapping_mul(factor), share.sequence + 1);
         }
