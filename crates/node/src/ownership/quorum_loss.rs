@@ -46,3 +46,26 @@ fn is_forgotten(voters: &Voters, view: &View) -> bool {
         |node_id: &str| view.voters.counts(node_id) && view.member(node_id).is_some_and(|it| !it.phase.leaves());
     view.quorum && !voters.is_quorum(stays)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::{gossip, view};
+
+    /// Whether a quorum of `abc` is lost with a view in which the nodes `restarted` have come back empty.
+    fn is_lost(restarted: &str, next_voters: &str) -> bool {
+        let mut loss = QuorumLoss::default();
+        assert!(!loss.happens_with(&view("abc", &gossip("bc"))));
+        let mut next = gossip("bcde");
+        next.peers.iter_mut().filter(|it| restarted.contains(&it.info.node_id)).for_each(|it| it.info.voter_id += 1);
+        loss.happens_with(&view(next_voters, &next))
+    }
+
+    #[test]
+    fn a_quorum_is_lost_whether_or_not_the_next_set_comes_in_the_same_view() {
+        for next_voters in ["abc", "ade"] {
+            assert!(is_lost("bc", next_voters), "{next_voters}");
+            assert!(!is_lost("b", next_voters), "{next_voters}");
+        }
+    }
+}
