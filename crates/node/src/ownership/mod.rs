@@ -235,10 +235,7 @@ impl Ownership {
     /// Whether this node holds a slot without having pulled the copies of a quorum.
     pub fn holds_provisional(&self) -> bool {
         let provisional = self.provisional();
-        self.peers
-            .owners()
-            .iter()
-            .any(|(owner, _, slots)| self.peers.table().is_held(owner) && slots.overlaps(&provisional))
+        !provisional.is_empty() && provisional.overlaps(&self.peers.held())
     }
 
     /// Freezes this node's remaining slots for good, because later writes would be lost with the segment.

@@ -47,7 +47,7 @@ pub fn own_report<'a>(node: &Node, view: &'a View) -> Report<'a> {
 pub fn reports<'a>(node: &Node, gossip_state: &GossipState, view: &'a View) -> Vec<Report<'a>> {
     let report = |member: &'a Member| {
         let node_id = member.info.node_id.as_str();
-        let peer = peer_of(gossip_state, view, node_id);
+        let peer = peer_of(gossip_state, member);
         let mut numbers = [None; NUMBERS.len()];
         // One pass takes less time than a search for each name.
         for (name, number) in peer.iter().flat_map(|peer| peer.numbers.iter()) {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 
-use kv_net::cluster::{BOUNDS_COPIES, GossipHandle, GossipPeer, GossipState, NodeInfo, View, Vote};
+use kv_net::cluster::{BOUNDS_COPIES, GossipHandle, GossipPeer, GossipState, Member, NodeInfo, View, Vote};
 use kv_store::config::COPY_ALL_AUTO;
 use kv_store::record::Term;
 
@@ -68,27 +68,26 @@ impl Named {
     }
 }
 
-/// The number that the view's generation of `node_id` publishes under `name`.
-pub fn number_of(gossip_state: &GossipState, view: &View, node_id: &str, name: &str) -> Option<u64> {
-    peer_of(gossip_state, view, node_id)?.numbers.get(name).copied()
+/// The number that `member` publishes under `name`.
+pub fn number_of(gossip_state: &GossipState, member: &Member, name: &str) -> Option<u64> {
+    peer_of(gossip_state, member)?.numbers.get(name).copied()
 }
 
-/// What the view's generation of `node_id` publishes.
-pub fn peer_of<'a>(gossip_state: &'a GossipState, view: &View, node_id: &str) -> Option<&'a GossipPeer> {
-    let member = view.member(node_id)?;
-    let first = gossip_state.peers.partition_point(|peer| peer.info.node_id.as_str() < node_id);
-    let mut named = gossip_state.peers[first..].iter().take_while(|peer| peer.info.node_id == node_id);
-    named.find(|peer| peer.info.generation == member.info.generation)
+/// What this generation of `member` publishes.
+pub fn peer_of<'a>(gossip_state: &'a GossipState, Member { info, .. }: &Member) -> Option<&'a GossipPeer> {
+    let first = gossip_state.peers.partition_point(|peer| peer.info.node_id < info.node_id);
+    let mut named = gossip_state.peers[first..].iter().take_while(|peer| peer.info.node_id == info.node_id);
+    named.find(|peer| peer.info.generation == info.generation)
 }
 
-/// Whether gossip reports the view's generation of `node_id` as live.
-pub fn is_live(gossip_state: &GossipState, view: &View, node_id: &str) -> bool {
-    peer_of(gossip_state, view, node_id).is_some_and(|peer| peer.live)
+/// Whether gossip reports this generation of `member` as live.
+pub fn is_live(gossip_state: &GossipState, member: &Member) -> bool {
+    peer_of(gossip_state, member).is_some_and(|peer| peer.live)
 }
 
-/// The number of keys that a member reports.
-pub fn keys_of(gossip_state: &GossipState, view: &View, node_id: &str) -> u64 {
-    number_of(gossip_state, view, node_id, KEYS).unwrap_or(0)
+/// The number of keys that `member` reports.
+pub fn keys_of(gossip_state: &GossipState, member: &Member) -> u64 {
+    number_of(gossip_state, member, KEYS).unwrap_or(0)
 }
 
 /// The numbers that this node has published. One that it has not published counts as 0.
@@ -163,7 +162,7 @@ impl PublishedNumbers {
 pub fn read_numbers(node: &Node, view: &View, gossip_state: &GossipState) {
     let (mut misses, mut released, mut suspects) = (false, BTreeMap::new(), Vec::new());
     for member in view.members.iter().filter(|member| !member.is_me) {
-        let peer = peer_of(gossip_state, view, &member.info.node_id);
+        let peer = peer_of(gossip_state, member);
         let number = |name: &str| peer?.numbers.get(name).copied();
         if let Some(position) = number(POSITION) {
             node.replicator.heard_position(&member.info.node_id, member.info.generation, position);
@@ -183,5 +182,5 @@ pub fn read_numbers(node: &Node, view: &View, gossip_state: &GossipState) {
 
 /// Returns a test for whether a member reports that it is isolated.
 pub fn is_isolated<'a>(gossip_state: &'a GossipState, view: &'a View) -> impl Fn(&str) -> bool + 'a {
-    move |node_id| number_of(gossip_state, view, node_id, ISOLATED) == Some(1)
+    move |node_id| view.member(node_id).and_then(|member| number_of(gossip_state, member, ISOLATED)) == Some(1)
 }

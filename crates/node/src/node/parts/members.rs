@@ -49,9 +49,9 @@ pub fn in_sync_as_of(node: &Node, gossip_state: &GossipState, now: u64) -> Optio
         return None;
     }
     // An owner's replies come on another connection than its batches, which may be held up.
-    let lacks_batches_of = |Member { info, .. }: &Member| {
-        node.replicator.synced_to(&info.node_id, info.generation, &[])
-            < number_of(gossip_state, &view, &info.node_id, PROMISED_AT)
+    let lacks_batches_of = |member: &Member| {
+        node.replicator.synced_to(&member.info.node_id, member.info.generation, &[])
+            < number_of(gossip_state, member, PROMISED_AT)
     };
     if owners.iter().copied().any(lacks_batches_of) {
         return None;

@@ -22,7 +22,7 @@ const CLAIMS_MS: u64 = 10_000;
 /// The members that this node suspects, and those that it complains of.
 pub fn judge_members(node: &Node, view: &View, gossip_state: &GossipState) -> (Named, Named) {
     // A member that is silent in gossip too is on its way out of the view.
-    let is_live = |member: &Member| is_live(gossip_state, view, &member.info.node_id) && !member.phase.leaves();
+    let is_live = |member: &Member| is_live(gossip_state, member) && !member.phase.leaves();
     let others = || members(view).filter(|member| !member.is_me);
     let are_cut: Vec<bool> = others().map(|it| is_live(it) && !node.peers.is_reachable(&it.info.node_id)).collect();
     // Members are busy while keys move, and an ejection would move more.
@@ -51,7 +51,7 @@ pub fn judge_members(node: &Node, view: &View, gossip_state: &GossipState) -> (N
 pub fn accusers(view: &View, gossip_state: &GossipState, own: Named) -> Vec<String> {
     let complaints = |member: &Member| match member.is_me {
         true => own,
-        false => Named(number_of(gossip_state, view, &member.info.node_id, COMPLAINS_OF).unwrap_or(0)),
+        false => Named(number_of(gossip_state, member, COMPLAINS_OF).unwrap_or(0)),
     };
     let ready = view.members.iter().filter(|member| member.phase == Phase::Ready && !member.info.client);
     let ready: Vec<(&NodeInfo, Named)> = ready.map(|member| (&member.info, complaints(member))).collect();

@@ -380,7 +380,7 @@ impl Follower {
     /// Lets the node join, or be ejected. Returns whether its state has changed.
     async fn join(&mut self, view: &View, round: &Round<'_>) -> bool {
         let before = self.node.state();
-        let keys = sources(view).map(|it| keys_of(&self.gossip_state, view, &it.info.node_id));
+        let keys = sources(view).map(|it| keys_of(&self.gossip_state, it));
         if before.phase() == Phase::Joining
             && let Some(keys) = keys.max()
         {

@@ -178,7 +178,7 @@ impl Leaver<'_> {
         let answers = |node_id: &str| node.peers.has_answered_lately(node_id);
         let stays =
             |node_id: &str| view.member(node_id).is_some_and(|it| !it.phase.leaves() && (it.is_me || answers(node_id)));
-        let has_announced = |it: &Member| number_of(&gossip_state, &view, &it.info.node_id, STOPS).is_some();
+        let has_announced = |it: &Member| number_of(&gossip_state, it, STOPS).is_some();
         // Hinted handoff has not seen the shares in a busy shard. Only a closing node waits for them, because its
         // deadline no longer moves.
         let has_stuck_changes = node.is_closing() && node.store.has_stuck_changes();
