@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use kv_net::cluster::View;
-use kv_store::record::{KeyBuf, Share, State};
+use kv_store::record::{Share, State};
 use kv_store::segment::position::WakeState;
 use kv_store::segment::table::NodeState;
 use kv_store::store::Revision;
@@ -60,8 +60,6 @@ pub struct OnlyCopy {
 pub struct Copies {
     /// By host. `None`: the machine is off.
     mirrors: Vec<Option<Mirror>>,
-    /// The keys at the last step. A scene may replace one.
-    keys: Vec<KeyBuf>,
     folds: Folds,
     pub only_copies: Vec<OnlyCopy>,
 }
@@ -111,13 +109,6 @@ impl Mirror {
 impl Copies {
     pub fn refresh(&mut self, run: &Run) -> Vec<Change> {
         self.mirrors.resize(run.hosts.len(), None);
-        let keys = run.workload.keys.iter().map(|it| &it.key);
-        if keys.clone().ne(&self.keys) {
-            self.keys = keys.cloned().collect();
-            for mirror in self.mirrors.iter_mut().flatten() {
-                mirror.revisions = vec![None; mirror.entries.len().min(self.keys.len())];
-            }
-        }
         let mut changes = Vec::new();
         for host in &run.hosts {
             let origin = run.origin(host.place);

@@ -48,13 +48,13 @@ pub struct Slots {
     last: Vec<Option<(Authority, bool)>>,
     /// By host: the end of its lease, on its own clock.
     leases: Vec<u64>,
-    /// By key: its slot, and the first two authorities. They are read again when a lease or a table has changed.
-    authorities: Vec<(u16, [Option<Authority>; 2])>,
+    /// By key: the first two authorities of its slot. They are read again when a lease or a table has changed.
+    authorities: Vec<[Option<Authority>; 2]>,
     read_from: Vec<TableVersion>,
 }
 
 /// The state of a table whose host holds the lease.
-#[derive(PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 struct TableVersion {
     origin: u64,
     self_index: Option<u16>,
@@ -73,7 +73,7 @@ impl Slots {
         self.read_authorities(run);
         let mut moved = Vec::new();
         for (key, slot) in run.workload.keys.iter().map(|key| key.slot).enumerate() {
-            let (_, [first, second]) = self.authorities[key];
+            let [first, second] = self.authorities[key];
             let before = std::mem::replace(&mut self.now[key], first);
             if let Some((last, has_lease)) = &mut self.last[key] {
                 *has_lease &= self.read_from.iter().any(|table| table.origin == last.origin);
@@ -120,19 +120,17 @@ impl Slots {
             self_index: segment.table().self_index(),
             owners: segment.table().owners_version(),
         });
-        let versions: Vec<_> = versions.collect();
-        let slots = run.workload.keys.iter().map(|key| key.slot);
-        if versions == self.read_from && slots.clone().eq(self.authorities.iter().map(|(slot, _)| *slot)) {
+        if versions.clone().eq(self.read_from.iter().copied()) && self.authorities.len() == run.workload.keys.len() {
             return;
         }
-        self.read_from = versions;
+        self.read_from = versions.collect();
         let authorities_of = |slot| {
             let mut owners = holders.clone().filter_map(|(place, segment)| {
                 Some(Authority { place, origin: segment.origin(), term: segment.table().own_term(slot)? })
             });
             [owners.next(), owners.next()]
         };
-        self.authorities = slots.map(|slot| (slot, authorities_of(slot))).collect();
+        self.authorities = run.workload.keys.iter().map(|key| authorities_of(key.slot)).collect();
     }
 
     /// The origins of the authorities of `key` between two times. A call runs a step after the check that saw its owner.

@@ -66,6 +66,7 @@ impl Stage {
 
     /// Takes a key whose placement order begins with `first`. Call it before a host starts.
     pub fn place_key(&mut self, first: &[HostIndex]) {
+        assert!(self.run.hosts.iter().all(|host| host.machine.is_none()), "the invariants follow the old key");
         let mut keys = (0..10_000).map(|number| key_of(number, Use::Text));
         self.run.workload.keys[0] = keys.find(|key| is_placed(key.slot, first)).expect("a slot with this order");
     }
