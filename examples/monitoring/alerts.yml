@@ -166,7 +166,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: '{{ $labels.instance }} keeps rejecting {{ $labels.plane }} traffic'
-          description: A peer has another secret or other settings, or it is no node. The log names it.
+          description: A peer has another secret, other settings or a release too far apart, or it is no node. The log names it.
 
       - alert: EphpmKvSnapshotFailed
         expr: increase(ephpm_kv_snapshot_failures_total[10m]) > 0

@@ -83,7 +83,7 @@ const FAULTS = [
         Trouble::PAST,
         '%s to the cluster\'s port rejected',
         'connection',
-        'The peer had another secret or other settings, or it was no node.',
+        'The peer had another secret, other settings or a release too far apart, or it was no node.',
         'The log names the peer.',
     ],
 ];
