@@ -30,7 +30,16 @@ fn period(fault: &str) -> Option<u64> {
 /// Counts an opportunity for `fault`. Returns whether to inject it now.
 fn is_due(fault: &str) -> bool {
     static OPPORTUNITIES: AtomicU64 = AtomicU64::new(1);
-    let is_due = period(fault).is_some_and(|every| OPPORTUNITIES.fetch_add(1, Ordering::Relaxed).is_multiple_of(every));
+    is_due_at(fault, || OPPORTUNITIES.fetch_add(1, Ordering::Relaxed))
+}
+
+/// For a fault that the key's next copy would mend: it hits every copy in every N-th slot.
+fn is_due_for(fault: &str, key: &KeyBuf) -> bool {
+    is_due_at(fault, || placement::slot(key.as_key().name).into())
+}
+
+fn is_due_at(fault: &str, number: impl FnOnce() -> u64) -> bool {
+    let is_due = period(fault).is_some_and(|every| number().is_multiple_of(every));
     if is_due && let Some(file) = std::env::var_os("EPHPM_KV_INJECTED") {
         std::fs::write(file, fault).expect("the test's folder is writable");
     }
@@ -99,9 +108,9 @@ impl<H: Handler> FaultyHandler<H> {
         let Body::Counter(shares) = &mut copy.state.body else { return };
         let is_foreign = |origin: u64| ![0, self.store.segment().origin()].contains(&origin);
         for share in shares.iter_mut().filter(|share| share.amount != 0 && is_foreign(share.origin)) {
-            let factor = if is_due("share-dropped") {
+            let factor = if is_due_for("share-dropped", &copy.key) {
                 0
-            } else if is_due("share-twice") {
+            } else if is_due_for("share-twice", &copy.key) {
                 2
             } else {
                 continue;
@@ -116,7 +125,7 @@ impl<H: Handler> FaultyHandler<H> {
         if let (Some(_), Body::Bytes(bytes)) = (period("stale"), &mut copy.state.body)
             && let Some(previous) = self.previous.lock().insert(copy.key.clone(), bytes.clone())
             && previous != *bytes
-            && is_due("stale")
+            && is_due_for("stale", &copy.key)
         {
             *bytes = previous;
         }
