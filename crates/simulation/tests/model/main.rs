@@ -3,6 +3,7 @@
 //! `make test` runs the small clusters, and `make election` the large ones too.
 
 mod cluster;
+mod counter;
 mod designs;
 mod election;
 mod host;
