@@ -24,6 +24,8 @@ mod injection;
 mod invariants;
 mod keepers;
 mod network;
+#[path = "../../../tests/support/one_host.rs"]
+mod one_host;
 mod pages;
 mod php;
 mod planted;
@@ -58,9 +60,8 @@ fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok()?.parse().ok()
 }
 
-/// Plays one run, and tells what happened in it.
-fn tell(run: Run) {
-    let (run, verdict) = run.go();
+/// Tells what happened in a run.
+fn tell((run, verdict): (Run, check::Verdict)) {
     println!("{}\n{verdict:?}", run.story());
     assert!(verdict.violations.is_empty(), "{:#?}", verdict.violations);
 }
@@ -80,13 +81,17 @@ fn all_hold(plan: fn(&mut random::Random) -> Plan) {
 }
 
 fn all_runs_hold(seeds: u64, run_of: impl Fn(u64, bool) -> Run + Sync) -> Sums {
+    all_seeds_hold(seeds, |seed, traced| run_of(seed, traced).go())
+}
+
+fn all_seeds_hold(seeds: u64, play: impl Fn(u64, bool) -> (Run, check::Verdict) + Sync) -> Sums {
     if let Some(seed) = number("EPHPM_KV_SEED") {
-        tell(run_of(seed, true));
+        tell(play(seed, true));
         return Sums::default();
     }
     let first = number("EPHPM_KV_SIM_FIRST").unwrap_or(1);
     let seeds = number("EPHPM_KV_SIM_SEEDS").unwrap_or(seeds);
-    let (failed, sums) = run_all(first, seeds, |seed| run_of(seed, false).go().1, |it| !it.violations.is_empty());
+    let (failed, sums) = run_all(first, seeds, |seed| play(seed, false).1, |it| !it.violations.is_empty());
     println!("{sums:#?}");
     assert!(failed.is_empty(), "{} of {seeds} seeds failed, the first is EPHPM_KV_SEED={}", failed.len(), failed[0].0);
     sums.assert_is_rare(exceptions::Exception::LateAgreement, 200);

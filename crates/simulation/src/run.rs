@@ -40,6 +40,7 @@ mod quiet;
 mod restarts;
 mod scale;
 mod scenes;
+mod scripts;
 mod unfollowed;
 
 /// Time moves in steps of this many milliseconds: what a coarse clock shows.

@@ -8,7 +8,7 @@ use crate::exceptions::Exception;
 const LATE_MS: u64 = 3_000;
 
 /// Every call and every leave ends within this after the heal. Kubernetes kills a pod after 30 s.
-const END_WITHIN_MS: u64 = 30_000;
+pub(super) const END_WITHIN_MS: u64 = 30_000;
 
 /// Founders wait 10 s for a dead one, from the moment at which they notice its death.
 const FOUNDER_AWAITED_MS: u64 = 11_500;
@@ -84,7 +84,7 @@ impl Run {
     }
 
     /// Returns after how many milliseconds the copies agreed. The time begins again when an operator acts.
-    fn await_agreement(&mut self) -> Result<u64, String> {
+    pub(super) fn await_agreement(&mut self) -> Result<u64, String> {
         let whole_at = self.now;
         let mut agreed_since = None;
         loop {

@@ -1,0 +1,139 @@
+//! The faults that scripts meet. Each *episode* ends with a whole cluster.
+
+use super::*;
+
+const MINUTE_MS: u64 = 60_000;
+
+/// Paces of the scripts, see [`Scripts::work`].
+const USUAL_PERCENT: u64 = 6;
+const BUSY_PERCENT: u64 = 50;
+
+/// Each with its percentage. Nodes forget an absent one after 10 minutes, and stop waiting for a side that has failed over after 80.
+const ABSENCES_MS: [(u64, u64); 4] = [(30, 15_000), (60, 12 * MINUTE_MS), (8, 90 * MINUTE_MS), (2, 180 * MINUTE_MS)];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Episode {
+    Nothing,
+    /// A node or a whole host does not run for up to a second.
+    Stall,
+    ShortCut,
+    /// Some hosts are cut off for up to hours. Meanwhile the link flaps, hosts stop, and a side may go on alone.
+    Absence,
+}
+
+impl Scripts {
+    /// Founds the cluster, and plays one to three episodes of these kinds.
+    pub(super) fn play(&mut self, kinds: &[Episode]) -> Result<(), String> {
+        let (config, random) = (&mut self.run.world.config, &mut self.run.random);
+        config.two_host_failover = self.run.hosts.len() == 2 && random.chance(50);
+        config.failover_after_s = *random.pick(&[0, 0, 0, 5]);
+        config.timeout_max_ms = *random.pick(&[config.timeout_ms, Config::default().timeout_max_ms]);
+        self.run.pass(self.run.plan.begin);
+        self.settle()?;
+        self.work_between(200, 600);
+        for _ in 0..self.run.random.between(1, if kinds == [Episode::Absence] { 1 } else { 3 }) {
+            match *self.run.random.pick(kinds) {
+                Episode::Nothing => self.work_between(500, 2_500),
+                Episode::Stall => self.stall(),
+                Episode::ShortCut => {
+                    let side = [self.run.random.below(self.run.hosts.len())];
+                    self.cut(&side);
+                    self.work_between(100, 3_500);
+                    self.mend(&side);
+                }
+                Episode::Absence => self.absence()?,
+            }
+            if self.run.random.chance(50) {
+                self.work_between(50, 600);
+            }
+            self.settle()?;
+        }
+        Ok(())
+    }
+
+    fn work_between(&mut self, least_ms: u64, most_ms: u64) {
+        let ms = self.run.random.between(least_ms, most_ms);
+        self.work(ms, USUAL_PERCENT);
+    }
+
+    fn stall(&mut self) {
+        let (place, ms) = (self.run.random.below(self.run.hosts.len()), self.run.random.between(100, 1_000));
+        let until = self.run.now + ms;
+        let fault = if self.run.random.chance(50) {
+            Fault::StopHost { place, until }
+        } else {
+            Fault::StopNode { place, until }
+        };
+        self.run.play(fault);
+        // The first calls wait for their timeouts. Only those after them meet an open circuit breaker.
+        self.work(ms, BUSY_PERCENT);
+    }
+
+    fn lines(&self, side: &[HostIndex]) -> Vec<(HostIndex, HostIndex)> {
+        let others = || (0..self.run.hosts.len()).filter(|place| !side.contains(place));
+        side.iter().flat_map(|one| others().flat_map(move |other| [(*one, other), (other, *one)])).collect()
+    }
+
+    fn cut(&mut self, side: &[HostIndex]) {
+        self.run.play(Fault::Cut { lines: self.lines(side), data: true, gossip: true });
+    }
+
+    fn mend(&mut self, side: &[HostIndex]) {
+        self.run.play(Fault::Mend { lines: self.lines(side) });
+    }
+
+    fn absence(&mut self) -> Result<(), String> {
+        let hosts = self.run.hosts.len();
+        let first = self.run.random.below(hosts);
+        let side: Vec<HostIndex> = (0..=self.run.random.below(hosts / 2)).map(|by| (first + by) % hosts).collect();
+        self.cut(&side);
+        self.work_between(2_500, 4_000);
+        for _ in 0..self.run.random.between(0, 3) {
+            let place = self.run.random.below(hosts);
+            match self.run.random.below(3) {
+                0 => self.flap(&side),
+                1 => self.forget(place),
+                _ => self.stop(place, &side)?,
+            }
+            self.work_between(300, 3_000);
+        }
+        let mut percent = self.run.random.between(0, 99);
+        let is_drawn = |(share, _): &(u64, u64)| percent.checked_sub(*share).inspect(|rest| percent = *rest).is_none();
+        let (_, ms) = ABSENCES_MS.into_iter().find(is_drawn).expect("100 percent in all");
+        self.run.pass_quietly(ms);
+        self.work_between(0, 500);
+        self.mend(&side);
+        (0..hosts).for_each(|place| self.run.play(Fault::Start(place)));
+        Ok(())
+    }
+
+    /// The link returns, and fails again before the sides have settled.
+    fn flap(&mut self, side: &[HostIndex]) {
+        self.mend(side);
+        self.work_between(10, 1_500);
+        self.cut(side);
+    }
+
+    /// An operator tells one host to go on without the voters that it misses.
+    fn forget(&mut self, place: HostIndex) {
+        let Some(process) = &self.run.hosts[place].process else { return };
+        let missing = process.node.membership.lock().missing();
+        let result = process.node.forget(&missing);
+        self.run.tell(|| format!("n{place} forgets {missing:?}: {result:?}"));
+    }
+
+    /// An orderly stop, if another host of its side runs and can take its counts. It may start again at once.
+    fn stop(&mut self, place: HostIndex, side: &[HostIndex]) -> Result<(), String> {
+        let is_neighbour = |host: &Host| host.place != place && side.contains(&host.place) == side.contains(&place);
+        if !self.run.running().any(|(host, ..)| is_neighbour(host)) {
+            return Ok(());
+        }
+        self.in_use[place] = 0;
+        self.run.play(Fault::Leave(place));
+        self.work_until("a leave does not end", USUAL_PERCENT, |run| run.hosts[place].process.is_none())?;
+        if self.run.random.chance(70) {
+            self.run.play(Fault::Start(place));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,168 @@
+//! What calls do to a counter on a single host. It shares no code with the store.
+//!
+//! Times are milliseconds on one clock.
+
+use std::collections::BTreeSet;
+
+/// A counter may end so much earlier or later than on one host: copies of its TTL take time on their way.
+const SLACK_MS: u64 = 250;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Function {
+    /// The TTL applies if the call creates the counter.
+    Incr {
+        by: i64,
+        ttl_ms: Option<u64>,
+    },
+    /// Without a TTL it removes the expiry.
+    Expire {
+        ttl_ms: Option<u64>,
+    },
+    Del,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Answer {
+    /// The new value.
+    Value(i64),
+    /// Whether the key was there.
+    Found(bool),
+    /// The call must take effect, and may have answered anything.
+    Degraded,
+    /// The call must not take effect.
+    Refused,
+    /// The caller has ended meanwhile, so the call may or may not take effect.
+    Unknown,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Call {
+    pub function: Function,
+    pub from: u64,
+    pub until: u64,
+    pub answer: Answer,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Counter {
+    pub value: i64,
+    /// The earliest and the latest moment of its expiry.
+    pub expiry: Option<(u64, u64)>,
+}
+
+impl Call {
+    /// The state after the call, and the right answer.
+    fn apply(&self, before: Option<Counter>) -> (Option<Counter>, Answer) {
+        let expiry = |ttl_ms: Option<u64>| {
+            ttl_ms.map(|ttl_ms| ((self.from + ttl_ms).saturating_sub(SLACK_MS), self.until + ttl_ms + SLACK_MS))
+        };
+        match self.function {
+            Function::Incr { by, ttl_ms } => {
+                let counter = before.unwrap_or(Counter { value: 0, expiry: expiry(ttl_ms) });
+                (Some(Counter { value: counter.value + by, ..counter }), Answer::Value(counter.value + by))
+            }
+            Function::Expire { ttl_ms } => {
+                (before.map(|counter| Counter { expiry: expiry(ttl_ms), ..counter }), Answer::Found(before.is_some()))
+            }
+            Function::Del => (None, Answer::Found(before.is_some())),
+        }
+    }
+}
+
+/// Every state that a key can have. There are several only around an expiry, or after a call without an answer.
+#[derive(Clone, Debug)]
+pub struct Key(BTreeSet<Option<Counter>>);
+
+impl Default for Key {
+    fn default() -> Self {
+        Self([None].into())
+    }
+}
+
+impl Key {
+    /// Its states at some moment between two times.
+    fn between(&self, from: u64, until: u64) -> BTreeSet<Option<Counter>> {
+        let expiries = || self.0.iter().flatten().filter_map(|counter| counter.expiry);
+        let has_ended = |state: &Option<Counter>| state.and_then(|it| it.expiry).is_some_and(|(_, last)| last < from);
+        let living = self.0.iter().copied().filter(|state| !has_ended(state));
+        living.chain(expiries().any(|(first, _)| first <= until).then_some(None)).collect()
+    }
+
+    /// Plays the next call. Errors: no state gives its answer.
+    pub fn play(&mut self, call: &Call) -> Result<(), String> {
+        let before = self.between(call.from, call.until);
+        let applied = before.iter().map(|state| call.apply(*state));
+        let after: BTreeSet<Option<Counter>> = match call.answer {
+            Answer::Refused => before.clone(),
+            Answer::Degraded => applied.map(|(state, _)| state).collect(),
+            Answer::Unknown => applied.map(|(state, _)| state).chain(before.iter().copied()).collect(),
+            answer => applied.filter(|(_, right)| *right == answer).map(|(state, _)| state).collect(),
+        };
+        if after.is_empty() {
+            return Err(format!("{call:?}, but one host has {before:?}"));
+        }
+        self.0 = after;
+        Ok(())
+    }
+
+    /// Compares the value and the remaining TTL that were read `at` the end. Errors: no state has them.
+    pub fn ends_as(&self, found: Option<(i64, Option<u64>)>, at: u64) -> Result<(), String> {
+        let is_it = |state: &Option<Counter>| match (state, found) {
+            (Some(Counter { value, expiry: Some((first, last)) }), Some((found, Some(ttl_ms)))) => {
+                *value == found && (*first..=*last).contains(&(at + ttl_ms))
+            }
+            (Some(Counter { value, expiry: None }), Some((found, None))) => *value == found,
+            (state, found) => state.is_none() && found.is_none(),
+        };
+        let states = self.between(at, at);
+        if states.iter().any(is_it) {
+            Ok(())
+        } else {
+            Err(format!("it is {found:?} at {at}, but one host has {states:?}"))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const INCR: Function = Function::Incr { by: 1, ttl_ms: None };
+    const EXPIRE: Function = Function::Expire { ttl_ms: Some(1_000) };
+
+    fn after(calls: &[(u64, Function, Answer)]) -> Result<Key, String> {
+        let mut key = Key::default();
+        for (at, function, answer) in calls.iter().copied() {
+            key.play(&Call { function, from: at, until: at, answer })?;
+        }
+        Ok(key)
+    }
+
+    #[test]
+    fn degraded_calls_must_take_effect_in_their_order() {
+        let key = after(&[(0, INCR, Answer::Degraded), (1, EXPIRE, Answer::Degraded)]).unwrap();
+        assert!(key.ends_as(Some((1, Some(900))), 100).is_ok());
+        for wrong in [None, Some((1, None)), Some((2, Some(900))), Some((1, Some(5_000)))] {
+            assert!(key.ends_as(wrong, 100).is_err(), "{wrong:?}");
+        }
+    }
+
+    #[test]
+    fn only_around_its_expiry_may_a_counter_go_on_or_begin_again() {
+        for (at, right) in [(500, &[2][..]), (1_000, &[1, 2]), (1_500, &[1])] {
+            for value in 1..=3 {
+                let calls =
+                    [(0, INCR, Answer::Value(1)), (0, EXPIRE, Answer::Found(true)), (at, INCR, Answer::Value(value))];
+                assert_eq!(after(&calls).is_ok(), right.contains(&value), "{value} at {at}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_refused_call_changes_nothing_and_an_unanswered_one_may() {
+        let key =
+            after(&[(0, INCR, Answer::Value(1)), (1, Function::Del, Answer::Refused), (2, INCR, Answer::Unknown)]);
+        let is_right = |value| key.as_ref().unwrap().ends_as(Some((value, None)), 3).is_ok();
+        assert_eq!([0, 1, 2, 3].map(is_right), [false, true, true, false]);
+    }
+}
