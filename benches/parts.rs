@@ -49,7 +49,7 @@ fn store(bencher: &mut Criterion) {
 
 fn wire(bencher: &mut Criterion) {
     let key = KeyBuf::from_parts(Bytes::from_static(NAME), 0).expect("a key");
-    let request = Request::Call(Call { key, op: Op::Incr { deltas: vec![1], ttl_ms: None, kind: None } });
+    let request = Request::Call(Call::new(key, Op::Incr { deltas: vec![1], ttl_ms: None, kind: None }));
     let encoded = || {
         let mut out = BytesMut::with_capacity(128);
         encode_request(1, &request, &mut out);

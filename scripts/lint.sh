@@ -5,7 +5,7 @@ cd "$(dirname "$0")/.."
 cargo fmt --all --check
 cargo fmt --manifest-path tests/fuzz/Cargo.toml --check
 cargo fmt --manifest-path tests/orders/Cargo.toml --all --check
-cargo clippy --profile test --locked --workspace --all-targets --features testing -- -D warnings
+cargo clippy --profile test --locked --workspace --all-targets --features testing,porcupine -- -D warnings
 while IFS= read -r -d '' file; do
     php -n -l "$file" >/dev/null || exit 1
 done < <(find benches tests examples php php-tests \( -name '*.php' -o -name ephpm-kv \) -print0 2>/dev/null)

@@ -233,6 +233,7 @@ election)
     ;;
 chaos)
     export EPHPM_KV_TEST_FULL=1
+    packages+=(--features porcupine)
     build
     export EPHPM_KV_CHAOS_ROUNDS=${EPHPM_KV_CHAOS_ROUNDS:-3}
     rust 'binary(chaos)' --no-capture --run-ignored only

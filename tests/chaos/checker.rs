@@ -10,7 +10,7 @@ use std::time::Duration;
 use crate::plan::Fault;
 use crate::record::{Event, Record};
 use crate::run::{Run, Span};
-use crate::{order, sessions, totals, values};
+use crate::{order, scripts, sessions, totals, values};
 
 /// After a fault is healed all promises must hold within this time.
 pub const SETTLE: Duration = Duration::from_secs(5);
@@ -21,8 +21,8 @@ pub const STARVED: Duration = Duration::from_millis(400);
 /// Examples of one violation that are told.
 const TOLD_MAX: usize = 8;
 /// These rules need a time without trouble. A short run on a busy machine may give them nothing to check.
-const NEED_CALM: [&str; 6] =
-    ["one order", "windows in turn", "deleted windows", "own values", "one winner", "session writes"];
+const NEED_CALM: [&str; 7] =
+    ["as on one host", "one order", "windows in turn", "deleted windows", "own values", "one winner", "session writes"];
 
 /// What one rule came to.
 #[derive(Debug)]
@@ -150,6 +150,9 @@ pub fn judge(run: &Run) -> Verdict {
         bounded(run),
         whole(run),
         order::deleted_incarnations(run, &troubles),
+        scripts::as_on_one_host(run, &troubles),
+        #[cfg(feature = "porcupine")]
+        crate::linearizable::conditional_calls(run),
     ];
     findings.extend(values::values(run, &troubles));
     findings.push(order::remaining_time(run));

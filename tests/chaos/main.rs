@@ -7,12 +7,15 @@
 mod checker;
 mod held;
 mod hosts;
+#[cfg(feature = "porcupine")]
+mod linearizable;
 mod net;
 mod order;
 mod plan;
 mod record;
 mod report;
 mod run;
+mod scripts;
 mod sessions;
 mod timeline;
 mod totals;
@@ -26,7 +29,7 @@ use plan::{Menu, Plan};
 use support::{checks_times, now_ns, number, size};
 
 /// Kinds of calls and their weights.
-const KINDS: &str = "count:40,ttl:13,reset:11,own:26,lock:4,version:3,list:3,once:2";
+const KINDS: &str = "count:30,ttl:13,reset:11,own:20,script:16,lock:4,version:3,list:3,once:2";
 
 /// Where reports and pictures go.
 fn target() -> PathBuf {

@@ -65,6 +65,8 @@ pub struct Open {
     pub op: String,
     /// What was to be added, stored or appended.
     pub argument: Out,
+    /// What a `cas` expected; otherwise null.
+    pub expected: Out,
 }
 
 /// Everything that was recorded.
@@ -197,6 +199,7 @@ fn parse_open(start: &str, pid: &str, key: &str, op: &str, argument: &str) -> Op
         key: unescape(key),
         op: op.to_owned(),
         argument: argument.split('>').next_back().and_then(Out::read).unwrap_or(Out::Null),
+        expected: argument.split_once('>').and_then(|(old, _)| Out::read(old)).unwrap_or(Out::Null),
     })
 }
 

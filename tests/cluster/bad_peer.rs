@@ -200,7 +200,7 @@ fn a_peer_that_stops_reading_is_disconnected_and_degrades_no_call() {
     let mut out = BytesMut::new();
     for id in 1..=200 {
         let key = KeyBuf::new(Key { namespace: b"", name: key.as_bytes() });
-        encode_request(id, &Request::Call(Call { key, op: Op::Get { bytes: true } }), &mut out);
+        encode_request(id, &Request::Call(Call::new(key, Op::Get { bytes: true })), &mut out);
     }
     // Request 200 MiB and read none of it.
     let _ = peer.stream.write_all(&out);

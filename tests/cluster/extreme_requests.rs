@@ -5,8 +5,8 @@ use kv_net::wire::message::{AppliedIds, Batch, Call, Confirmation, DirectCalls, 
 use kv_store::kind::Kind;
 use kv_store::ratelimit::{Hit, LIMIT_MAX, Policy, Rule, WINDOW_MS_MAX};
 use kv_store::record::{
-    Body, Diverged, Incarnation, Key, KeyBuf, KeyState, LIMIT_PREFIX, Limited, RequestId, Share, Stamp, State, Term,
-    WriteId,
+    Body, Diverged, Incarnation, Key, KeyBuf, KeyState, LIMIT_PREFIX, Limited, RequestId, Series, Share, Stamp, State,
+    Term, WriteId,
 };
 use kv_store::store::Op;
 
@@ -101,6 +101,11 @@ impl Extremes {
                 at: Stamp::from_bits(it.number()),
                 amount: it.amount(),
                 sets: it.flag(),
+                series: Series {
+                    first: Stamp::from_bits(it.number()),
+                    later: it.number() as u32,
+                    follows_gap: it.flag(),
+                },
             }),
             body,
         };
@@ -137,7 +142,7 @@ impl Extremes {
             8 => Op::Expire { ttl_ms },
             _ => Op::Get { bytes: self.flag() },
         };
-        Call { key, op }
+        Call { key, op, stamp: Stamp::from_bits(self.number()), made_at: Stamp::from_bits(self.number()) }
     }
 
     fn request_id(&mut self) -> RequestId {

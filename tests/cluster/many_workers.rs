@@ -56,7 +56,7 @@ fn start(dir: &TempDir, count: usize, runtime: &str, (rlim_cur, rlim_max): (u64,
 
 /// Sends one call on all connections, and only then reads the answers.
 fn call_on_all(workers: &mut [Blocking], name: &str, op: Op) {
-    let request = Request::Call(Call { key: KeyBuf::new(Key { namespace: b"", name: name.as_bytes() }), op });
+    let request = Request::Call(Call::new(KeyBuf::new(Key { namespace: b"", name: name.as_bytes() }), op));
     workers.iter_mut().for_each(|worker| worker.post(&request, Instant::now() + PATIENCE).unwrap());
     for worker in workers {
         let response = worker.response(Instant::now() + PATIENCE).unwrap();

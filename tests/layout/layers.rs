@@ -24,6 +24,7 @@ const LAYERS: [(&str, &[&[&str]]); 4] = [
         &[
             &["zone"],
             &["clock", "error", "kind", "outcomes", "placement", "ratelimit", "reason", "signals", "stamp", "term"],
+            &["series"],
             &["log_throttle", "metrics", "record"],
             &["config"],
             &["segment"],

@@ -5,6 +5,7 @@
 //   t:N            counters made with a TTL
 //   d:N            counters that any process deletes or gives an expiry
 //   b:HOST.PID:N   values of one process, which goes on to new ones all the time
+//   m:HOST.PID:N   counters of one process, which mixes all functions on them
 //   s:N            locks: setnx with a TTL, released by the holder with cas
 //   x:N            versions: read, then cas to the next
 //   a:N            lists: each process appends words of its own
@@ -70,6 +71,15 @@ function drawn(string $kind, array $option, string $host, int $pid, int $number,
                 $chance < 75 => ['get', $key, 0, 0.0],
                 $chance < 88 => ['del', $key, 0, 0.0],
                 default => ['expire', $key, 0, mt_rand(0, 20)],
+            };
+        case 'script':
+            $key = "m:$host.$pid:" . (int)($age / OWN_KEYS_FOR * 4) * OWN_KEYS + mt_rand(0, OWN_KEYS - 1);
+            return match (true) {
+                $chance < 35 => ['incr', $key, mt_rand(-3, 9), 0.0],
+                $chance < 55 => ['incr_ttl', $key, mt_rand(-3, 9), 3600.0 * mt_rand(1, 9)],
+                $chance < 75 => ['expire', $key, 0, 3600.0 * mt_rand(0, 9)],
+                $chance < 87 => ['del', $key, 0, 0.0],
+                default => ['get_fresh', $key, 0, 0.0],
             };
         case 'lock':
             return ['setnx', $any('s', 4), "$host.$pid.$number", 2.0];
@@ -147,6 +157,9 @@ function mixed(array $option, string $host, int $first): void
             case 'get':
                 $call($op, $key, 0, 0.0, static fn() => ephpm_kv_get($key));
                 break;
+            case 'get_fresh':
+                $call($op, $key, 0, 0.0, static fn() => ephpm_kv_get_fresh($key));
+                break;
             case 'set':
                 $call($op, $key, $argument, (float)$ttl, static fn() => ephpm_kv_set($key, $argument, $ttl, $kind));
                 break;
@@ -172,7 +185,7 @@ function mixed(array $option, string $host, int $first): void
                 if ($call($op, $key, [$old, $new], 0.0, static fn() => ephpm_kv_cas($key, $old, $new, 0, $kind))) {
                     $seen[$key] = $new;
                 } else {
-                    $seen[$key] = $call('get', $key, 0, 0.0, static fn() => ephpm_kv_get($key));
+                    $seen[$key] = $call('get_fresh', $key, 0, 0.0, static fn() => ephpm_kv_get_fresh($key));
                 }
                 break;
             case 'append':

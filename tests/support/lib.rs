@@ -8,6 +8,8 @@ pub mod cut;
 pub mod fpm;
 pub mod host;
 pub mod load;
+#[expect(missing_docs, reason = "its names are those of the PHP functions and their arguments")]
+pub mod one_host;
 pub mod ports;
 pub mod relay;
 mod script;

@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 
 /// A counter may end so much earlier or later than on one host: copies of its TTL take time on their way.
-const SLACK_MS: u64 = 250;
+pub const SLACK_MS: u64 = 250;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Function {
@@ -19,6 +19,12 @@ pub enum Function {
         ttl_ms: Option<u64>,
     },
     Del,
+    Set {
+        value: i64,
+        ttl_ms: Option<u64>,
+    },
+    /// A fresh read.
+    Get,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,6 +35,10 @@ pub enum Answer {
     Found(bool),
     /// The call must take effect, and may have answered anything.
     Degraded,
+    /// The same for an increment that had no result when it returned. Later answers may lack its amount.
+    Estimate,
+    /// The same for one that waits on its host until this time. If its counter expires before, it may count in the next.
+    Waits(u64),
     /// The call must not take effect.
     Refused,
     /// The caller has ended meanwhile, so the call may or may not take effect.
@@ -48,70 +58,107 @@ pub struct Counter {
     pub value: i64,
     /// The earliest and the latest moment of its expiry.
     pub expiry: Option<(u64, u64)>,
+    /// The sums of the negative and of the positive amounts that have got estimates.
+    estimated: (i64, i64),
+    /// See [`Answer::Waits`].
+    waits_until: u64,
 }
 
 impl Call {
     /// The state after the call, and the right answer.
-    fn apply(&self, before: Option<Counter>) -> (Option<Counter>, Answer) {
+    fn apply(&self, before: Option<Counter>, slack_ms: u64) -> (Option<Counter>, Answer) {
+        let until = if let Answer::Waits(until) = self.answer { until } else { self.until };
         let expiry = |ttl_ms: Option<u64>| {
-            ttl_ms.map(|ttl_ms| ((self.from + ttl_ms).saturating_sub(SLACK_MS), self.until + ttl_ms + SLACK_MS))
+            ttl_ms.map(|ttl_ms| ((self.from + ttl_ms).saturating_sub(slack_ms), until + ttl_ms + slack_ms))
         };
+        let new = |value, ttl_ms| Counter { value, expiry: expiry(ttl_ms), estimated: (0, 0), waits_until: 0 };
         match self.function {
             Function::Incr { by, ttl_ms } => {
-                let counter = before.unwrap_or(Counter { value: 0, expiry: expiry(ttl_ms) });
-                (Some(Counter { value: counter.value + by, ..counter }), Answer::Value(counter.value + by))
+                let mut counter = before.unwrap_or(new(0, ttl_ms));
+                counter.value += by;
+                if let Answer::Waits(until) = self.answer {
+                    counter.waits_until = until;
+                }
+                if matches!(self.answer, Answer::Estimate | Answer::Waits(_)) {
+                    counter.estimated = (counter.estimated.0 + by.min(0), counter.estimated.1 + by.max(0));
+                }
+                (Some(counter), Answer::Value(counter.value))
             }
             Function::Expire { ttl_ms } => {
                 (before.map(|counter| Counter { expiry: expiry(ttl_ms), ..counter }), Answer::Found(before.is_some()))
             }
             Function::Del => (None, Answer::Found(before.is_some())),
+            Function::Set { value, ttl_ms } => (Some(new(value, ttl_ms)), Answer::Found(true)),
+            Function::Get => (before, before.map_or(Answer::Found(false), |counter| Answer::Value(counter.value))),
+        }
+    }
+
+    fn has_answered(&self, after: Option<Counter>, right: Answer) -> bool {
+        match (self.answer, right, after) {
+            (Answer::Value(value), Answer::Value(right), Some(Counter { estimated: (least, most), .. })) => {
+                (least..=most).contains(&(right - value))
+            }
+            _ => self.answer == right,
         }
     }
 }
 
 /// Every state that a key can have. There are several only around an expiry, or after a call without an answer.
 #[derive(Clone, Debug)]
-pub struct Key(BTreeSet<Option<Counter>>);
+pub struct Key {
+    states: BTreeSet<Option<Counter>>,
+    slack_ms: u64,
+}
 
 impl Default for Key {
     fn default() -> Self {
-        Self([None].into())
+        Self::with_slack(SLACK_MS)
     }
 }
 
 impl Key {
+    /// A missing key, whose counters may end so much earlier or later than on one host.
+    pub fn with_slack(slack_ms: u64) -> Self {
+        Self { states: [None].into(), slack_ms }
+    }
+
     /// Its states at some moment between two times.
     fn between(&self, from: u64, until: u64) -> BTreeSet<Option<Counter>> {
-        let expiries = || self.0.iter().flatten().filter_map(|counter| counter.expiry);
+        let expiries = || self.states.iter().flatten().filter_map(|counter| counter.expiry);
         let has_ended = |state: &Option<Counter>| state.and_then(|it| it.expiry).is_some_and(|(_, last)| last < from);
-        let living = self.0.iter().copied().filter(|state| !has_ended(state));
+        let living = self.states.iter().copied().filter(|state| !has_ended(state));
         living.chain(expiries().any(|(first, _)| first <= until).then_some(None)).collect()
+    }
+
+    /// Whether an increment may have missed its counter by `now`. No later call can be judged then.
+    pub fn may_have_slipped(&self, now: u64) -> bool {
+        self.states.iter().flatten().any(|it| it.expiry.is_some_and(|(first, _)| first < it.waits_until.min(now)))
     }
 
     /// Plays the next call. Errors: no state gives its answer.
     pub fn play(&mut self, call: &Call) -> Result<(), String> {
         let before = self.between(call.from, call.until);
-        let applied = before.iter().map(|state| call.apply(*state));
+        let applied = before.iter().map(|state| call.apply(*state, self.slack_ms));
         let after: BTreeSet<Option<Counter>> = match call.answer {
             Answer::Refused => before.clone(),
-            Answer::Degraded => applied.map(|(state, _)| state).collect(),
+            Answer::Degraded | Answer::Estimate | Answer::Waits(_) => applied.map(|(state, _)| state).collect(),
             Answer::Unknown => applied.map(|(state, _)| state).chain(before.iter().copied()).collect(),
-            answer => applied.filter(|(_, right)| *right == answer).map(|(state, _)| state).collect(),
+            _ => applied.filter(|(state, right)| call.has_answered(*state, *right)).map(|(state, _)| state).collect(),
         };
         if after.is_empty() {
             return Err(format!("{call:?}, but one host has {before:?}"));
         }
-        self.0 = after;
+        self.states = after;
         Ok(())
     }
 
     /// Compares the value and the remaining TTL that were read `at` the end. Errors: no state has them.
     pub fn ends_as(&self, found: Option<(i64, Option<u64>)>, at: u64) -> Result<(), String> {
         let is_it = |state: &Option<Counter>| match (state, found) {
-            (Some(Counter { value, expiry: Some((first, last)) }), Some((found, Some(ttl_ms)))) => {
+            (Some(Counter { value, expiry: Some((first, last)), .. }), Some((found, Some(ttl_ms)))) => {
                 *value == found && (*first..=*last).contains(&(at + ttl_ms))
             }
-            (Some(Counter { value, expiry: None }), Some((found, None))) => *value == found,
+            (Some(Counter { value, expiry: None, .. }), Some((found, None))) => *value == found,
             (state, found) => state.is_none() && found.is_none(),
         };
         let states = self.between(at, at);
@@ -144,6 +191,17 @@ mod tests {
         assert!(key.ends_as(Some((1, Some(900))), 100).is_ok());
         for wrong in [None, Some((1, None)), Some((2, Some(900))), Some((1, Some(5_000)))] {
             assert!(key.ends_as(wrong, 100).is_err(), "{wrong:?}");
+        }
+    }
+
+    #[test]
+    fn an_answer_may_lack_an_estimated_amount_but_the_end_may_not() {
+        for (first, right) in [(Answer::Degraded, &[2][..]), (Answer::Estimate, &[1, 2])] {
+            for value in 0..=3 {
+                let key = after(&[(0, INCR, first), (1, INCR, Answer::Value(value))]);
+                assert_eq!(key.is_ok(), right.contains(&value), "{value} after {first:?}");
+                assert!(key.iter().all(|key| key.ends_as(Some((1, None)), 2).is_err()));
+            }
         }
     }
 

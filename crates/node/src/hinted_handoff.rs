@@ -8,6 +8,7 @@ use std::time::Duration;
 use kv_net::cluster::Phase;
 use kv_net::dataplane::age::CHANGE_AGE_MAX;
 use kv_net::wire::message::{HandoffResult, Request, Response};
+use kv_store::error::Cause;
 use kv_store::error::NoReply::Unknown;
 use kv_store::placement;
 use kv_store::record::{Body, Key, KeyBuf, KeyState, Share, State};
@@ -16,7 +17,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::busy::until_free;
-use crate::peers::Peers;
+use crate::peers::{Peers, reply_by};
 use crate::replicator::{BATCH_BYTES_MAX, weight};
 use crate::slots::SlotSet;
 use crate::task;
@@ -86,12 +87,19 @@ impl HintedHandoff {
                 self.hold_back(&owner, &mut copies);
             }
             for chunk in chunks(copies) {
-                self.inner.lock().sent += chunk.len() as u64;
-                let (handoff, owner) = (self.clone(), owner.clone());
-                task::spawn(async move { handoff.send(&owner, chunk).await });
+                self.send(owner.clone(), chunk);
             }
         }
         self.publish();
+    }
+
+    /// Sends the entry of `key` to the member at `index` if it is pending. A request that follows arrives after it.
+    pub fn send_ahead(self: &Arc<Self>, index: u16, key: &KeyBuf) {
+        if self.store.is_pending(key.as_key())
+            && let Ok(Some(state)) = self.store.state(key.as_key())
+        {
+            self.send(self.peers.table().member(index).node_id.get(), vec![KeyState { key: key.clone(), state }]);
+        }
     }
 
     /// Delivers the shares in `slots`, which this host has lost without a handover.
@@ -163,17 +171,23 @@ impl HintedHandoff {
         keys.is_empty()
     }
 
-    /// The owner's answer for each copy.
-    async fn ask(&self, owner: &str, copies: &[KeyState]) -> Vec<HandoffResult> {
+    /// Sends `copies` at once. The future has the owner's answer for each.
+    fn ask(&self, owner: &str, copies: &[KeyState]) -> impl Future<Output = Vec<HandoffResult>> + use<> {
         // A host that returns after a fold has no lease before it has pulled. No owner takes its shares until then.
-        let is_current = self.holds_lease();
-        match self.peers.ask(owner, Request::Handoff(copies.to_vec()), CHANGE_AGE_MAX).await {
-            Ok(Response::Shares(results)) if results.len() == copies.len() => return results,
-            // If the store refuses, the floor moves with the next attempt.
-            Err(Unknown(_)) if is_current => copies.iter().for_each(|copy| _ = self.store.presume_delivered(copy)),
-            _ => {}
+        let (is_current, store, copies) = (self.holds_lease(), self.store.clone(), copies.to_vec());
+        let sent = self.peers.send(owner, Request::Handoff(copies.clone()));
+        async move {
+            let answer = async {
+                reply_by(Instant::now() + CHANGE_AGE_MAX, sent?.answer()).await.ok_or(Unknown(Cause::TimedOut))?
+            };
+            match answer.await {
+                Ok(Response::Shares(results)) if results.len() == copies.len() => return results,
+                // If the store refuses, the floor moves with the next attempt.
+                Err(Unknown(_)) if is_current => copies.iter().for_each(|copy| _ = store.presume_delivered(copy)),
+                _ => {}
+            }
+            vec![HandoffResult::NotOwner; copies.len()]
         }
-        vec![HandoffResult::NotOwner; copies.len()]
     }
 
     /// Parks all diverged writes but one for an owner that refuses them. It needs a free link to regain its lease.
@@ -304,9 +318,14 @@ impl HintedHandoff {
         self.peers.table().owns(placement::slot(key.as_key().name)) || self.reachable_owner(key).is_some()
     }
 
-    async fn send(self: Arc<Self>, owner: &str, copies: Vec<KeyState>) {
+    fn send(self: &Arc<Self>, owner: String, copies: Vec<KeyState>) {
+        self.inner.lock().sent += copies.len() as u64;
+        let (handoff, results) = (self.clone(), self.ask(&owner, &copies));
+        task::spawn(async move { handoff.settle_all(&owner, copies, results.await) });
+    }
+
+    fn settle_all(&self, owner: &str, copies: Vec<KeyState>, results: Vec<HandoffResult>) {
         let count = copies.len() as u64;
-        let results = self.ask(owner, &copies).await;
         if copies.iter().any(|copy| copy.state.diverged.is_some()) {
             let mut inner = self.inner.lock();
             if results.iter().all(|result| *result == HandoffResult::NotOwner) {
@@ -402,7 +421,12 @@ impl HintedHandoff {
                 Replayed::Yielded(state) => HandoffResult::Ended(state),
                 Replayed::Full => HandoffResult::Full,
             },
-            _ => HandoffResult::NotOwner,
+            // Without the lease this host's own writes are diverged too. The sender's next call builds on this one.
+            Some(_) => {
+                self.store.apply_copy(copy, false);
+                HandoffResult::NotOwner
+            }
+            None => HandoffResult::NotOwner,
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Judges a run: copies that agree, sums that are exact, deletes that stay.
 
+mod answers;
 pub mod excuses;
 mod flags;
 mod totals;
@@ -39,6 +40,9 @@ pub enum Check {
     /// A counter has its exact sum: no loss is excused.
     ExactSum,
     Gapless,
+    FreshRead,
+    DegradedAnswer,
+    WindowEnds,
     Retired,
     LastWrite,
     OneWinner,
@@ -78,6 +82,10 @@ pub struct Verdict {
     pub injected: u64,
     /// The checks that had something to compare and no excuse.
     pub judged: BTreeSet<Check>,
+    /// The counters that got calls.
+    pub counters: u64,
+    /// Those that had to end exactly as on one host.
+    pub counters_exact: u64,
     /// Requests of visitors.
     pub visits: u64,
     /// Those that had to see what the one before had written.
@@ -246,7 +254,7 @@ pub fn sums(run: &Run) -> Verdict {
     verdict.degraded = records.iter().filter(|record| record.degraded).count() as u64;
     let by_key = calls_by_key(run);
     let counted = counted_by_key(run);
-    let mut unexplained = Vec::new();
+    let mut to_report = 0;
     for (key, usage) in run.workload.keys.iter().enumerate() {
         let name = name_of(run, key);
         let Some((_, (value, _))) = whole(run, key) else { return Verdict::failed(format!("no host keeps {name}")) };
@@ -255,14 +263,17 @@ pub fn sums(run: &Run) -> Verdict {
         let ending = Ending { run, key, name: &name, calls, value };
         match usage.usage {
             Use::Count | Use::Long => {
-                unexplained.extend(ending.exact_sum(counted, &mut verdict));
+                to_report += ending.exact_sum(counted, &mut verdict);
                 gapless(run, &name, calls, &mut verdict);
+                ending.reads_are_fresh(&mut verdict);
+                ending.degraded_answers_go_on(&mut verdict);
             }
             Use::Retired => ending.retired(&mut verdict),
             Use::Value | Use::Token { .. } => ending.last_write(&mut verdict),
             Use::Once => ending.one_winner(&mut verdict),
             Use::Text => ending.every_word_once(&mut verdict),
-            Use::Timed(_) | Use::Mixed => {}
+            Use::Timed(ttl_ms) => ending.windows_end(ttl_ms, &mut verdict),
+            Use::Mixed => {}
         }
         if matches!(usage.usage, Use::Once | Use::Text) {
             ending.no_means_no(&mut verdict);
@@ -274,7 +285,7 @@ pub fn sums(run: &Run) -> Verdict {
             verdict.judged.insert(Check::AboveCopyAllMax);
         }
     }
-    totals::losses_are_reported(run, &unexplained, &mut verdict);
+    totals::losses_are_reported(run, to_report, &mut verdict);
     flags::none_is_false(run, &mut verdict);
     verdict.injected = run.log().lock().injected;
     verdict
@@ -366,7 +377,8 @@ fn gapless(run: &Run, name: &str, calls: &[&Record], verdict: &mut Verdict) {
         return;
     }
     let value = |record: &Record| if let Ret::Value(value) = record.ret { i128::from(value) } else { 0 };
-    let (degraded, mut owners): (Vec<&Record>, Vec<&Record>) = calls.iter().partition(|record| record.degraded);
+    let (degraded, mut owners): (Vec<&Record>, Vec<&Record>) =
+        calls.iter().filter(|record| record.delta() != 0).partition(|record| record.degraded);
     owners.sort_by_key(|record| value(record));
     // A share makes a gap when it reaches the owner. Hosts count in shares while they start, join and leave.
     let is_settled = |pair: &&[&Record]| {

@@ -127,7 +127,7 @@ impl PeerLink for SimulatedLink {
         inner.id_last += 1;
         let (stream, id) = (inner.stream, inner.id_last);
         let mut bytes = super::network::frame_buffer();
-        if let Request::Direct(_) = request {
+        if let Request::Direct(_) | Request::CallWithin(..) = request {
             inner.clock_sender = ClockSender::default();
         }
         inner.clock_sender.stamp(self.me.time.clock_ms(), &mut bytes);

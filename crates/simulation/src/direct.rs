@@ -10,7 +10,7 @@ use std::time::Duration;
 use kv_net::dataplane::link::{Dialer, LinkTarget, PeerLink};
 
 use kv_net::wire::message::{Call, DirectCalls, Reply, Request, Response};
-use kv_node::caller::{direct_owner, estimate, keep_answer};
+use kv_node::caller::{direct_owner, estimate, is_overtaken, keep_answer};
 use kv_node::direct::{self, Callee, Detour, Exchanged, Links, PART_FOR_WITNESS, Target};
 use kv_node::internals::Node;
 use kv_node::internals::deadline_of;
@@ -59,7 +59,10 @@ impl Lines {
     /// or to find out about.
     pub fn ask(&self, node: &Arc<Node>, number: u64, call: Call, answers: &Answers) {
         let table = node.segment.table();
-        let Some(index) = direct_owner(table, placement::slot(call.key.as_key().name)) else {
+        let owner = direct_owner(table, placement::slot(call.key.as_key().name));
+        // A real thread makes this call itself, and so never after its timeout.
+        let is_direct = direct::is_possible(&node.store, &call) && !is_overtaken(&node.store, &call);
+        let Some(index) = owner.filter(|_| is_direct) else {
             return submit(node, number, call, answers);
         };
         let member = table.member(index);
@@ -67,7 +70,8 @@ impl Lines {
         let name = self.line(&node_id, number, member);
         let mut lines = self.lines.lock();
         let line = lines.get_mut(&name).expect("just found, or made");
-        let Ok(in_flight) = line.link.call(&Request::Call(call.clone())) else {
+        let timeout = deadline_of(kv_node::caller::timeout_ms(&node.config, &node.store));
+        let Ok(in_flight) = line.link.call(&direct::within(timeout.as_millis() as u64, call.clone())) else {
             // It may stand by the next call.
             drop(lines);
             return submit(node, number, call, answers);
@@ -78,7 +82,7 @@ impl Lines {
         let owner = callee(table, index);
         let (node, answers, lines) = (node.clone(), answers.clone(), self.lines.clone());
         let sent_ms = node.store.clock().since_boot_ms();
-        let deadline = Instant::now() + deadline_of(kv_node::caller::timeout_ms(&node.config, &node.store));
+        let deadline = Instant::now() + timeout;
         tokio::spawn(async move {
             let (stream, id) = (in_flight.stream, in_flight.id);
             let answer = node.router.while_open(timeout_at(deadline, in_flight.answer())).await;

@@ -209,6 +209,11 @@ impl Plan {
         self.troubles.iter().any(|(it, from, until)| *it == place && *from <= end && begin <= *until + TROUBLE_OVER_MS)
     }
 
+    /// When the host at `place` starts for the first time.
+    pub fn first_start(&self, place: HostIndex) -> Option<u64> {
+        self.faults.iter().find(|(_, fault)| *fault == Fault::Start(place)).map(|(at, _)| *at)
+    }
+
     /// Whether a machine or a node is killed: only then may anything be lost.
     pub fn kills(&self) -> bool {
         self.faults.iter().any(|(_, fault)| matches!(fault, Fault::KillNode(_) | Fault::KillHost(_)))

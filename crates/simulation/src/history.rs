@@ -9,7 +9,7 @@ use super::network::HostIndex;
 /// What a key is used for: decides the calls made on it, and what must hold at the end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Use {
-    /// Increments, nothing else.
+    /// Increments and fresh reads.
     Count,
     /// Increments that create with a TTL longer than any run.
     Long,
@@ -44,6 +44,8 @@ pub enum How {
     Open,
     /// In the thread itself.
     Inline,
+    /// By the thread, which has put the amount into the buffer.
+    Buffered,
     /// By the node.
     Asked,
     /// By the thread for the node, which had not taken it.
@@ -71,6 +73,8 @@ pub struct Record {
     pub origin: u64,
     pub key: usize,
     pub op: Op,
+    /// Those of its [`Call`](kv_net::wire::message::Call).
+    pub stamps: [kv_store::record::Stamp; 2],
     pub at: u64,
     pub done: u64,
     pub how: How,
@@ -88,6 +92,11 @@ impl Record {
             Op::Incr { deltas, .. } => deltas.iter().map(|delta| i128::from(*delta)).sum(),
             _ => 0,
         }
+    }
+
+    /// Whether it is an increment that has gone into the buffer. Its caller gets no value.
+    pub fn is_buffered(&self) -> bool {
+        self.how == How::Buffered
     }
 
     /// Whether it may have been counted although nobody saw an answer.

@@ -205,6 +205,7 @@ impl Host {
         };
         let handle = gossips.begin(self.place, life, peer, now);
         let hello = Peer {
+            protocol: PROTOCOL,
             node_id: self.node_id.clone(),
             generation,
             origin,
@@ -423,6 +424,7 @@ fn receive(
                     address: Some(me.info.address),
                     client: me.info.client,
                     local: false,
+                    protocol: me.info.protocol,
                 }
             });
             world.network.lock().send(conn, Way::Back, Packet::Answer(answer), time.now_ms());

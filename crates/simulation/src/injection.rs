@@ -64,6 +64,16 @@ pub enum Injection {
     IgnoreRecall,
     /// A host says that it has stored a refund, and waits for the next batch.
     IgnoreRefund,
+    /// After a kill, a host drops the increments that reach no owner, and reports them as lost.
+    DropAndReport,
+    /// Every degraded increment answers 1.
+    AnswerOne,
+    /// A fresh read lacks the last increment.
+    ReadStale,
+    /// The TTL of a short window starts again when its slot gets a new owner.
+    RestartWindow,
+    /// A degraded read of a session finds nothing.
+    LogOut,
 }
 
 /// The real handler behind the notes and the fault.

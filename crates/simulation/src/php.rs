@@ -8,15 +8,16 @@ use std::task::{Context, Poll, Waker};
 use bytes::Bytes;
 use kv_net::wire::message::{Call, DirectCalls, Reply};
 use kv_node::caller::{
-    Route, abandon, amount, apply_degraded, estimate, has_moved, is_unwitnessed, role_of_write, route_call,
-    still_holds_lease, timeout_ms_of,
+    Route, abandon, amount, answer_of_node, apply_degraded, direct_owner, estimate, follow_buffered, has_moved,
+    is_unwitnessed, new_call, role_of_write, route_call, still_holds_lease, timeout_ms_of,
 };
 use kv_node::direct::Detour;
 use kv_store::config::Config;
 use kv_store::error::Refusal;
 use kv_store::metrics::{Lost, OpKind, Path};
+use kv_store::placement::slot;
 use kv_store::record::{KeyBuf, Term};
-use kv_store::store::{Op, Outcome, Store, StoreOptions, WriteRole};
+use kv_store::store::{Op, Outcome, Store, StoreOptions, WriteRole, counter_value};
 use parking_lot::Mutex;
 
 use super::direct;
@@ -56,6 +57,8 @@ pub struct Thread {
     pub place: HostIndex,
     /// Its next write goes straight to the owner, if it can.
     pub is_direct: bool,
+    /// Its next increment goes into the buffer, if it can.
+    pub is_async: bool,
     doing: Doing,
     next_at: u64,
     pace_ms: u64,
@@ -68,6 +71,8 @@ pub struct Workload {
     pub records: Vec<Record>,
     pub log: Arc<Mutex<OwnerLog>>,
     pub injection: Injection,
+    /// A machine has been killed.
+    pub has_death: bool,
     /// Retired keys, and when each was deleted for good.
     pub retired: Vec<Option<u64>>,
     /// From when on keys are used.
@@ -88,7 +93,7 @@ pub struct Workload {
 impl Thread {
     pub fn new(place: HostIndex, pace_ms: u64, mut random: Random) -> Self {
         let next_at = random.between(0, 2 * pace_ms);
-        Self { place, is_direct: false, doing: Doing::Nothing, next_at, pace_ms, random }
+        Self { place, is_direct: false, is_async: false, doing: Doing::Nothing, next_at, pace_ms, random }
     }
 
     /// Whether a call of it is under way.
@@ -114,7 +119,10 @@ impl Thread {
             }
             Doing::Waiting { record, number, deadline } => {
                 match host.process.as_ref().and_then(|process| process.take_answer(number)) {
-                    Some(Some(reply)) => self.answered(now, record, How::Asked, &reply, machine, workload),
+                    Some(Some(reply)) => {
+                        let reply = answer_of_node(&machine.store, &workload.call(record), reply);
+                        self.answered(now, record, How::Asked, &reply, machine, workload)
+                    }
                     Some(None) => self.not_taken(now, record, machine, workload),
                     None if now >= deadline => {
                         abandon(&machine.store, &Config::default(), ticket(number), &workload.call(record));
@@ -158,7 +166,9 @@ impl Thread {
         let Some(machine) = &host.machine else { return };
         let (how, ret, incarnation) = (How::Open, Ret::Nothing, None);
         let origin = machine.segment.origin();
+        let Call { op, stamp, made_at, .. } = new_call(&machine.store, workload.keys[key].key.clone(), op);
         let record = Record {
+            stamps: [stamp, made_at],
             place: self.place,
             origin,
             key,
@@ -186,9 +196,8 @@ impl Thread {
                 }
             }
             Route::Node if self.buffer(record, machine, workload) => {
-                // The caller gets no value, so the checks of values must skip it.
                 let reply = Reply { outcome: Outcome::Values(vec![Ok(0)]), state: None, degraded: true };
-                self.finish(now, record, How::Inline, &reply, workload);
+                self.finish(now, record, How::Buffered, &reply, workload);
             }
             Route::Node => self.ask_directly(now, record, host, workload),
         }
@@ -226,12 +235,16 @@ impl Thread {
         let Record { key, op: Op::Incr { deltas, ttl_ms, .. }, .. } = &workload.records[record] else { return false };
         let KeyUse { key, usage, .. } = &workload.keys[*key];
         let is_async = workload.buffers && matches!(usage, Use::Count | Use::Long) && self.random.chance(50);
-        is_async && machine.store.buffer(key.as_key(), deltas[0], *ttl_ms)
+        (is_async || self.is_async) && machine.store.buffer(key.as_key(), deltas[0], *ttl_ms)
     }
 
     fn ask(&mut self, now: u64, record: usize, host: &mut Host, workload: &mut Workload) {
         workload.numbers += 1;
         let (number, call) = (workload.numbers, workload.call(record));
+        if let Some(machine) = host.machine.as_ref().filter(|it| workload.drops_unanswered(&call, it)) {
+            machine.segment.metrics().lose(Lost::Unresolved, amount(&call));
+            return self.answered(now, record, How::Asked, &estimate(&machine.store, &call), machine, workload);
+        }
         match &mut host.process {
             Some(process) => {
                 let direct = matches!(call.op, Op::Incr { .. }) && self.random.chance(50);
@@ -309,6 +322,7 @@ impl Thread {
         call: &Call,
         workload: &mut Workload,
     ) {
+        follow_buffered(store, call.key.as_key(), call.op.kind());
         let outcome = store.execute(call.key.as_key(), &call.op, role);
         let state = store.state(call.key.as_key()).ok().flatten();
         let reply = Reply { outcome, state, degraded: !holds_lease };
@@ -341,7 +355,9 @@ impl Thread {
         let record = &mut workload.records[record];
         (record.done, record.how, record.degraded) = (now, how, reply.degraded);
         record.incarnation = reply.state.as_ref().map(|state| state.incarnation);
+        let read = reply.state.as_ref().filter(|_| matches!(record.op, Op::Get { .. })).and_then(counter_value);
         record.ret = match &reply.outcome {
+            Outcome::Done(true) if read.is_some() => read.map_or(Ret::Nothing, Ret::Value),
             Outcome::Values(values) => match values.first() {
                 Some(Ok(value)) => Ret::Value(*value),
                 Some(Err(refusal)) => Ret::Refused(*refusal),
@@ -352,6 +368,11 @@ impl Thread {
             Outcome::DecidedAll(decisions) => Ret::Done(decisions.iter().all(|decision| decision.allowed)),
             Outcome::Refused(refusal) => Ret::Refused(*refusal),
         };
+        record.ret = match (workload.injection, &record.op, record.ret) {
+            (Injection::AnswerOne, Op::Incr { .. }, Ret::Value(_)) if record.degraded => Ret::Value(1),
+            (Injection::ReadStale, Op::Get { .. }, Ret::Value(value)) => Ret::Value(value - 1),
+            (_, _, ret) => ret,
+        };
     }
 }
 
@@ -359,7 +380,21 @@ impl Workload {
     /// The call of a record.
     pub fn call(&self, record: usize) -> Call {
         let record = &self.records[record];
-        Call { key: self.keys[record.key].key.clone(), op: record.op.clone() }
+        Call {
+            key: self.keys[record.key].key.clone(),
+            op: record.op.clone(),
+            stamp: record.stamps[0],
+            made_at: record.stamps[1],
+        }
+    }
+
+    /// See [`Injection::DropAndReport`].
+    fn drops_unanswered(&self, call: &Call, machine: &Machine) -> bool {
+        let is_silent = || direct_owner(machine.segment.table(), slot(call.key.as_key().name)).is_none();
+        self.injection == Injection::DropAndReport
+            && matches!(call.op, Op::Incr { .. })
+            && self.has_death
+            && is_silent()
     }
 
     fn note_flag(&mut self, record: usize, reply: &Reply, machine: &Machine) {
@@ -395,6 +430,7 @@ impl Workload {
             return None;
         }
         let op = match self.keys[key].usage {
+            Use::Count if random.chance(10) => Op::Get { bytes: true },
             Use::Count => incr(random, None),
             Use::Long => incr(random, Some(600_000)),
             Use::Timed(ttl_ms) => incr(random, Some(ttl_ms)),
@@ -459,7 +495,7 @@ impl Workload {
 pub fn key_of(number: usize, usage: Use) -> KeyUse {
     let name = format!("key{number}");
     let key = KeyBuf::new(kv_store::record::Key { namespace: b"", name: name.as_bytes() });
-    KeyUse { slot: kv_store::placement::slot(name.as_bytes()), key, usage }
+    KeyUse { slot: slot(name.as_bytes()), key, usage }
 }
 
 /// Sum of the increments whose result is still unknown.

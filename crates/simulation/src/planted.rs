@@ -40,17 +40,17 @@ fn a_share_counted_twice_is_found() {
 
 #[test]
 fn a_stale_copy_that_is_accepted_is_found() {
-    is_found(&with_events(&[Event::Join]), Injection::StaleCopy, "");
+    is_found(&with_events(&[Event::Join]), Injection::StaleCopy, "(Value) is Bytes");
 }
 
 #[test]
 fn a_delete_that_is_undone_is_found() {
-    is_found(&with_events(&[Event::Join]), Injection::Resurrect, "");
+    is_found(&with_events(&[Event::Join]), Injection::Resurrect, "(Retired) is Int");
 }
 
 #[test]
 fn an_increment_that_slips_past_a_freeze_is_found() {
-    is_found(&with_events(&[Event::Join, Event::Leave]), Injection::SlipPastFreeze, "");
+    is_found(&with_events(&[Event::Join, Event::Leave]), Injection::SlipPastFreeze, "are missing");
 }
 
 #[test]
@@ -77,4 +77,29 @@ fn an_append_that_is_lost_after_a_death_is_found() {
 fn a_key_that_returns_after_its_tombstone_is_found() {
     let features = Features { ends_tombstones: true, ..with_events(&[Event::Break]) };
     is_found(&features, Injection::OutliveTombstone, "is back after its delete");
+}
+
+#[test]
+fn increments_that_are_dropped_and_reported_are_found() {
+    is_found(&with_events(&[Event::KillHost]), Injection::DropAndReport, "were in doubt");
+}
+
+#[test]
+fn a_degraded_increment_that_answers_one_is_found() {
+    is_found(&with_events(&[Event::Cut]), Injection::AnswerOne, "has forgotten");
+}
+
+#[test]
+fn a_fresh_read_that_is_stale_is_found() {
+    is_found(&with_events(&[Event::Cut]), Injection::ReadStale, "a stale read");
+}
+
+#[test]
+fn a_window_that_starts_again_under_a_new_owner_is_found() {
+    is_found(&with_events(&[Event::Join, Event::KillHost]), Injection::RestartWindow, "is still in the window");
+}
+
+#[test]
+fn visitors_that_a_partition_logs_out_are_found() {
+    is_found(&with_events(&[Event::Cut]), Injection::LogOut, "Ok(None)");
 }

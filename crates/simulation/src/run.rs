@@ -170,6 +170,7 @@ impl Run {
             records: Vec::new(),
             log: log.clone(),
             injection,
+            has_death: false,
             retire_at,
             numbers: 0,
             stopped_permille: if injection == Injection::SlipPastFreeze { 200 } else { 10 },
@@ -290,6 +291,9 @@ impl Run {
         self.fail();
         if self.is_mixed {
             self.set_pace();
+        }
+        if self.world.injection == Injection::RestartWindow {
+            self.restart_windows();
         }
         self.hold_shards(true);
         for at in 0..self.threads.len() {

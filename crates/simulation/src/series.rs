@@ -60,6 +60,8 @@ pub struct Sums {
     lost: u64,
     forks: u64,
     forked_runs: u64,
+    pub counters: u64,
+    pub counters_exact: u64,
     visits: u64,
     visits_judged: u64,
     /// The runs in which each check applied.
@@ -71,6 +73,8 @@ pub struct Sums {
 impl Sums {
     fn add(&mut self, verdict: &Verdict) {
         self.runs += 1;
+        self.counters += verdict.counters;
+        self.counters_exact += verdict.counters_exact;
         self.visits += verdict.visits;
         self.visits_judged += verdict.visits_judged;
         self.calls += verdict.calls;
@@ -98,17 +102,19 @@ impl Sums {
             (OneWinner, 4),
             (EveryWord, 4),
             (NoMeansNo, 4),
+            (Check::FreshRead, 4),
+            (Check::DegradedAnswer, 4),
+            (Check::WindowEnds, 4),
             (Gapless, 40),
             (Retired, 40),
             (Check::AboveCopyAllMax, 40),
             (Check::EndedTombstone, 50),
             (Check::FullMemory, 50),
             (Check::NoFalseFlag, 50),
-            (Check::RepeatIsFlagged, 5_000),
         ];
         for (check, one_in) in floors {
             let runs = self.judged.get(&check).copied().unwrap_or(0);
-            assert!(runs >= self.runs / one_in, "{check:?} applied in only {runs} of {} runs", self.runs);
+            assert!(runs >= self.runs.div_ceil(one_in), "{check:?} applied in only {runs} of {} runs", self.runs);
         }
         for exception in [Exception::OperatorNeeded, Exception::AllDied, Exception::SecondCluster] {
             self.assert_is_rare(exception, 5);

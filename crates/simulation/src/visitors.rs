@@ -77,6 +77,7 @@ struct Thread {
     /// Set if it asks owners itself.
     outbox: Option<Outbox>,
     config: Config,
+    injection: Injection,
     now: Cell<u64>,
     degraded: Cell<bool>,
     visit: RefCell<Visit>,
@@ -120,6 +121,7 @@ impl Visitor {
             store: machine.store.clone(),
             outbox: (self.visits.len() % 4 != 2).then(|| machine.outbox.clone()),
             config: config.clone(),
+            injection,
             now: Cell::new(now),
             degraded: Cell::default(),
             visit: RefCell::new(visit),
@@ -177,7 +179,8 @@ impl Thread {
         let opened = session
             .open(&*self, Opening { ttl_ms: TTL_MS, read_only: false, is_new: request == 0, strict: true })
             .await;
-        let read = opened.map(|()| parse(session.data()));
+        let is_logged_out = self.injection == Injection::LogOut && self.degraded.get();
+        let read = opened.map(|()| parse(session.data()).filter(|_| !is_logged_out));
         self.visit.borrow_mut().opened = Some((self.now.get(), read));
         if let Ok(read) = read {
             self.sleep(work_ms).await;
@@ -219,7 +222,7 @@ impl Thread {
     }
 
     async fn change(&self, key: Key<'_>, op: Op) -> Result<bool, Refusal> {
-        let call = Call { key: KeyBuf::new(key), op };
+        let call = Call::new(KeyBuf::new(key), op);
         let outcome = match caller::route(self.store.segment().table(), placement::slot(key.name), self.now_ms()) {
             caller::Route::Here(role, holds_lease) if !(holds_lease && call.op.is_conditional()) => {
                 self.degraded.set(!holds_lease);
@@ -285,7 +288,7 @@ impl SessionHost for Thread {
                 self.store.state(key)?
             }
             _ => {
-                let reply = self.ask_node(&Call { key: KeyBuf::new(key), op: Op::Get { bytes: true } }).await;
+                let reply = self.ask_node(&Call::new(KeyBuf::new(key), Op::Get { bytes: true })).await;
                 if reply.state.is_none() && reply.degraded { self.store.state(key)? } else { reply.state }
             }
         })

@@ -38,6 +38,7 @@ fn sequence(run: &Run, visitor: &Visitor, verdict: &mut Verdict) {
         let had_trouble = || visitor.visits.iter().any(|earlier| earlier.at < visit.at && is_isolated(run, earlier));
         let exception = match read {
             Ok(Some(read)) if read == wrote => continue,
+            Ok(None) if has_copy(run, visitor, visit) => None,
             _ if is_apart => Some(Exception::SessionApart),
             Ok(Some(read)) if read.writes >= wrote.writes || has_two_lives(visitor) => {
                 had_trouble().then_some(Exception::SessionApart)
@@ -52,6 +53,15 @@ fn sequence(run: &Run, visitor: &Visitor, verdict: &mut Verdict) {
         let exception = exception.or(is_lost(run, visitor, before).filter(|_| has_any_ended(run, before, visit)));
         verdict.fail_unless(exception, format!("session {}: {visit:?} follows {before:?}", visitor.id));
     }
+}
+
+/// Whether the host of the request has had a copy of the session since the cluster was settled.
+fn has_copy(run: &Run, visitor: &Visitor, visit: &Visit) -> bool {
+    let first_write = visitor.visits.iter().find_map(|it| it.wrote.and(it.done));
+    let started_at = run.chronicle.ends.iter().rfind(|end| end.place == visit.place && end.at <= visit.at);
+    let since = first_write.max(started_at.map(|end| end.at)).max(run.plan.first_start(visit.place));
+    let keeps_all = run.plan.client != Some(visit.place) && run.hosts.len() <= run.config().copy_all_max as usize;
+    keeps_all && first_write.is_some() && since.is_some_and(|since| run.chronicle.has_settled(since, visit.at))
 }
 
 fn has_any_ended(run: &Run, before: &Visit, visit: &Visit) -> bool {
@@ -118,7 +128,7 @@ fn is_isolated(run: &Run, visit: &Visit) -> bool {
 
 /// The other members that had started before the request.
 fn other_members(run: &Run, visit: &Visit) -> impl Iterator<Item = usize> {
-    let has_started = |place| run.plan.faults.iter().any(|(at, fault)| *at < visit.at && *fault == Fault::Start(place));
+    let has_started = |place| run.plan.first_start(place).is_some_and(|at| at < visit.at);
     (0..run.plan.places)
         .filter(move |place| *place != visit.place && Some(*place) != run.plan.client && has_started(*place))
 }

@@ -14,6 +14,7 @@ pub mod ratelimit;
 pub mod reason;
 pub mod record;
 pub mod segment;
+mod series;
 pub mod signals;
 pub mod snapshot;
 mod stamp;

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::kind::Kind;
 use crate::ratelimit::{Hit, Rule};
+pub use crate::series::Series;
 pub use crate::stamp::{Stamp, StampCell};
 pub use crate::term::Term;
 
@@ -290,8 +291,8 @@ impl State {
 
 /// A diverged write: a set, delete or new expiry made without an owner that holds the lease.
 ///
-/// The state keeps the (term, stamp) of the state that it overwrote, its *base*. If the key still has that stamp, the
-/// owner applies the write on replay. Otherwise the write is discarded.
+/// The state keeps the (term, stamp) of the state that it overwrote, its *base*. If the key still has that stamp, or one
+/// of its [`Series`], the owner applies the write on replay. Otherwise the write is discarded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Diverged {
     /// Hybrid logical clock of the write, which orders writes with the same base. 0: there was no memory to store it.
@@ -300,6 +301,21 @@ pub struct Diverged {
     pub amount: i64,
     /// The value was set, not only the expiry.
     pub sets: bool,
+    /// The earlier writes that it builds on. Snapshots and protocol 3 lack them.
+    #[serde(skip)]
+    pub series: Series,
+}
+
+impl Diverged {
+    /// A write that builds only on its base.
+    pub fn new(at: Stamp, amount: i64, sets: bool) -> Self {
+        Self { at, amount, sets, series: Series::default() }
+    }
+
+    /// The same write as a set. `amount` is the integer that it stores, or 0.
+    pub(crate) fn setting(self, amount: i64) -> Self {
+        Self { amount, sets: true, ..self }
+    }
 }
 
 /// A key with its state: one item of replication, of a sync, or of hinted handoff.

@@ -1,6 +1,8 @@
 //! The term of a slot, which orders its owners.
 
+use std::cmp::Ordering;
 use std::fmt;
+use std::hash::{Hash, Hasher};
 
 use serde::{Deserialize, Serialize};
 
@@ -9,10 +11,52 @@ const CLAIMANT_BITS: u32 = 32;
 
 /// One ownership of a slot. The upper 32 bits count the slot's changes of owner. The lower 32 are those of the
 /// claimant's origin, which break ties after a partition.
-#[derive(Clone, Copy, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
-#[repr(transparent)]
-#[serde(transparent)]
+///
+/// The term of a state may be [raised](Self::raised). No comparison sees that.
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+#[serde(from = "u64", into = "u64")]
 pub struct Term(u64);
+
+/// The bit of a raised term.
+const RAISED: u64 = 1 << 63;
+
+impl PartialEq for Term {
+    fn eq(&self, other: &Self) -> bool {
+        self.to_bits() == other.to_bits()
+    }
+}
+
+impl Eq for Term {}
+
+impl PartialOrd for Term {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl Ord for Term {
+    fn cmp(&self, other: &Self) -> Ordering {
+        self.to_bits().cmp(&other.to_bits())
+    }
+}
+
+impl Hash for Term {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.to_bits().hash(state);
+    }
+}
+
+impl From<u64> for Term {
+    fn from(bits: u64) -> Self {
+        Self(bits)
+    }
+}
+
+impl From<Term> for u64 {
+    fn from(term: Term) -> Self {
+        term.to_bits()
+    }
+}
 
 impl Term {
     /// The slot has had no owner, or there is no cluster.
@@ -30,7 +74,25 @@ impl Term {
     /// The term as it is stored and sent.
     #[inline]
     pub const fn to_bits(self) -> u64 {
+        self.0 & !RAISED
+    }
+
+    /// Like [`Self::to_bits`], but it keeps whether the term is raised.
+    #[inline]
+    pub const fn to_word(self) -> u64 {
         self.0
+    }
+
+    /// This term for a state that an earlier owner has written.
+    #[inline]
+    pub const fn raised(self) -> Self {
+        Self(self.0 | RAISED)
+    }
+
+    /// Whether its state was written in an earlier term. Snapshots and protocol 3 do not tell.
+    #[inline]
+    pub const fn is_raised(self) -> bool {
+        self.0 & RAISED != 0
     }
 
     /// The lowest term with this [count](Self::count).
@@ -42,13 +104,13 @@ impl Term {
     /// The changes of owner up to this term, the skipped ones included.
     #[inline]
     pub const fn count(self) -> u64 {
-        self.0 >> CLAIMANT_BITS
+        self.to_bits() >> CLAIMANT_BITS
     }
 
     /// The same claimant's term, `count` changes of owner later. It may exceed [`Self::MAX`].
     #[inline]
     pub const fn skip(self, count: u64) -> Self {
-        Self(self.0 + Self::with_count(count).0)
+        Self(self.to_bits() + Self::with_count(count).0)
     }
 
     /// The term in which the segment `origin` follows this one. The count stops at that of [`Self::MAX`].
@@ -67,7 +129,7 @@ impl Term {
 
 impl fmt::Debug for Term {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
+        self.to_bits().fmt(f)
     }
 }
 

@@ -161,7 +161,7 @@ impl Host {
         } else if let Some(access) = self.current().ok().filter(|it| it.clustered && Holder::parse(token).is_some()) {
             held_locks::release(place.as_key());
             let op = Op::Cas { expected: Some(Bytes::copy_from_slice(token)), new: None, ttl_ms: None, kind: None };
-            leave_for_node(&access.segment, &Request::Call(Call { key: place, op }), Dropped::LockWatch);
+            leave_for_node(&access.segment, &Request::Call(Call::new(place, op)), Dropped::LockWatch);
         }
         released.inspect_err(|refusal| self.flag_undecided(*refusal))
     }
@@ -171,7 +171,7 @@ impl Host {
     pub(super) fn unlock_async(&self, key: Key<'_>, token: &Bytes) -> Result<(), Refusal> {
         let (access, place) = (self.access()?, key_of(key, token));
         let op = Op::Cas { expected: Some(token.clone()), new: None, ttl_ms: None, kind: None };
-        let (call, list) = (Call { key: place.clone(), op }, access.store.listed_locks());
+        let (call, list) = (Call::new(place.clone(), op), access.store.listed_locks());
         let tag = Holder::parse(token).map(|_| ListedLocks::tag(&place, token));
         // The node must see the release of a lock that is no longer listed.
         let may_leave = access.clustered && tag.is_none_or(|tag| list.tags().any(|listed| listed == tag));

@@ -9,8 +9,9 @@ use kv_net::dataplane::Patience;
 use kv_net::wire::message::{Call, Reply, Request, Response};
 use kv_node::Job;
 use kv_node::caller::{
-    ReadRoute, Route, Why, abandon, amount, apply_degraded, as_owner, estimate, flush_timeout, has_moved,
-    is_unwitnessed, may_have_been_lost, role_of_write, route, route_call, route_read, still_holds_lease,
+    ReadRoute, Route, Why, abandon, amount, answer_of_node, apply_degraded, as_owner, estimate, flush_timeout,
+    follow_buffered, has_moved, is_unwitnessed, may_have_been_lost, new_call, role_of_write, route, route_call,
+    route_read, still_holds_lease,
 };
 use kv_store::error::NoReply::{NotApplied, Unknown};
 use kv_store::error::{Cause, Refusal};
@@ -374,6 +375,7 @@ impl SegmentAccess {
     #[cold]
     #[inline(never)]
     fn incr_locked(&self, key: Key<'_>, by: i64, ttl_ms: Option<u64>, role: WriteRole) -> Result<(i64, bool), Refusal> {
+        follow_buffered(&self.store, key, OpKind::Incr);
         self.counted(self.store.incr_locked(key, by, ttl_ms, role))
     }
 
@@ -397,6 +399,7 @@ impl SegmentAccess {
             }
             return reply.outcome.into_int();
         };
+        follow_buffered(&self.store, key, OpKind::Incr);
         let done = self.store.incr_as(kind, key, by, ttl_ms, role);
         self.record(Some(key), OpKind::Incr, holds_lease && self.still_holds_lease(key, role));
         let (value, is_limit) = self.counted(done)?;
@@ -591,7 +594,7 @@ impl SegmentAccess {
                 self.record(Some(key), op.kind(), holds_lease);
                 return (self.store.execute(key, &op, role), false);
             }
-            Route::Here(_, false) => Call { key: KeyBuf::new(key), op },
+            Route::Here(_, false) => Call::new(KeyBuf::new(key), op),
             Route::Here(_, true) | Route::Node => return ask(op),
         };
         if route_call(self.segment.table(), &call, self.store.clock().now_ms()) == Route::Node {
@@ -622,7 +625,7 @@ impl SegmentAccess {
     ) -> Result<T, Refusal> {
         let Route::Here(role, holds_lease) = self.route(key) else { return asked(self.ask(key, op()), None) };
         self.sweep();
-        let dropped = if matches!(kind, OpKind::Set | OpKind::Del) { self.store.end_buffered(key) } else { 0 };
+        let dropped = follow_buffered(&self.store, key, kind);
         let role = role_of_write(role, holds_lease);
         let done = inline(&self.store, role);
         if done.is_err() && dropped != 0 {
@@ -668,7 +671,7 @@ impl SegmentAccess {
 
     /// Asks the owner, or the node.
     pub(crate) fn ask(&self, key: Key<'_>, op: Op) -> Reply {
-        let call = Call { key: KeyBuf::new(key), op };
+        let call = new_call(&self.store, KeyBuf::new(key), op);
         let deadline = self.deadline_of(&call);
         let ask = |call: &Call| self.ask_owner(call, deadline).unwrap_or_else(|| self.ask_node(call, deadline));
         let reply = match self.follower.as_ref().filter(|_| self.is_orphan()) {
@@ -734,7 +737,7 @@ impl SegmentAccess {
             },
         };
         match asked {
-            Ok(reply) => reply,
+            Ok(reply) => answer_of_node(&self.store, call, reply),
             Err(NotApplied(_)) => {
                 self.ensure_node(self.store.clock().now_ms());
                 apply_degraded(&self.store, call)

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use kv_net::wire::message::{Call, Reply, Request, Response};
-use kv_node::caller::{Route, abandon, estimate, is_unwitnessed};
+use kv_node::caller::{Route, abandon, estimate, is_unwitnessed, new_call};
 use kv_store::error::Refusal;
 use kv_store::record::{Key, KeyBuf, State};
 use kv_store::store::{Op, text_of};
@@ -121,7 +121,7 @@ impl SegmentAccess {
             }
             _ => return None,
         };
-        Some(Call { key: key.clone(), op })
+        Some(new_call(&self.store, key.clone(), op))
     }
 
     fn copy_suffices(&self, key: Key<'_>, fresh: bool) -> bool {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use kv_net::wire::message::{Call, Confirmation, DirectCalls, Reply};
-use kv_node::caller::direct_owner;
+use kv_node::caller::{direct_owner, new_call};
 use kv_node::direct;
 use kv_store::error::Refusal;
 use kv_store::kind::Kind;
@@ -81,11 +81,12 @@ impl Host {
         values: impl Iterator<Item = (KeyBuf, &'v [u8])>,
         ttl_ms: Option<u64>,
     ) -> Result<(), (usize, Refusal)> {
-        let set =
-            |(key, value)| Call { key, op: Op::Set { value: Bytes::copy_from_slice(value), ttl_ms, kind, over: None } };
+        let access = self.access().map_err(|refusal| (0, refusal))?;
+        let set = |(key, value)| {
+            new_call(&access.store, key, Op::Set { value: Bytes::copy_from_slice(value), ttl_ms, kind, over: None })
+        };
         let calls: Vec<(usize, Call)> = values.map(set).enumerate().collect();
-        let (mut replies, mut any_degraded) =
-            (self.access().map_err(|refusal| (0, refusal))?.ask_owners(&calls), false);
+        let (mut replies, mut any_degraded) = (access.ask_owners(&calls), false);
         for (at, call) in calls {
             let (outcome, degraded) = match replies.remove(&at) {
                 Some(reply) => (reply.outcome, reply.degraded),
@@ -107,7 +108,7 @@ impl SegmentAccess {
         keys: impl Iterator<Item = (usize, KeyBuf)>,
         read: Read,
     ) -> Result<Vec<Numbered>, Refusal> {
-        let calls: Vec<_> = keys.map(|(at, key)| (at, Call { key, op: Op::Get { bytes: read.bytes } })).collect();
+        let calls: Vec<_> = keys.map(|(at, key)| (at, Call::new(key, Op::Get { bytes: read.bytes }))).collect();
         let (mut replies, mut states) = (self.ask_owners_up_to(&mut room, &calls), Vec::new());
         for (at, call) in calls {
             match replies.remove(&at) {

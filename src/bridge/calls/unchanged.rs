@@ -17,7 +17,7 @@ impl SegmentAccess {
         let is_held = call.op == Op::Get { bytes: true }
             && !key.is_session()
             && self.store.held(key).ok()?.is_some_and(|held| held.whole && held.len > ALWAYS_SENT_MAX);
-        is_held.then(|| Call { key: call.key.clone(), op: Op::Get { bytes: false } })
+        is_held.then(|| Call::new(call.key.clone(), Op::Get { bytes: false }))
     }
 
     /// Completes the reply to [`Self::without_bytes`]. `None`: the copy is of another write, so `call` must be sent.

@@ -9,6 +9,7 @@ use kv_net::dataplane::Patience;
 use kv_net::wire::message::{Call, Reply, Request, Response};
 use kv_net::wire::{decode_frame, decode_request, decode_response, encode_request, encode_response};
 use kv_node::caller::{Group, keep_answer, note_reply, part_of};
+use kv_node::direct::within;
 use kv_store::error::NoReply::{NotApplied, Unknown};
 use kv_store::error::{CallResult, Cause};
 use kv_store::record::RequestId;
@@ -80,7 +81,7 @@ impl Spinner {
 
 /// A request, and the calls that are in it: one for each delta of an increment.
 struct CombinedRequest {
-    request: Request,
+    call: Call,
     group: Option<Group>,
     waiting: Vec<Ticket>,
 }
@@ -150,7 +151,8 @@ impl SegmentAccess {
     ) -> CallResult<Reply> {
         let blocking = &mut connection.blocking;
         let request = RequestId { stream: blocking.stream(), id: blocking.id_last() + 1 };
-        match blocking.call(&Request::Call(call.clone()), until) {
+        blocking.stamp_next();
+        match blocking.call(&within(until.left().as_millis() as u64, call.clone()), until) {
             Ok(Response::Reply(reply)) => {
                 if !reply.degraded {
                     note_reply(&self.store, std::slice::from_ref(call), blocking.latency());
@@ -176,7 +178,7 @@ impl SegmentAccess {
     fn combine(&self, connection: &mut OwnerConnection, caller: &CellGuard<'_>, until: Deadline<'_>) {
         let (calls, started) = (self.segment.calls(), Instant::now());
         let mut frames = Vec::new();
-        caller.take(connection.owner.origin, self.store.clock().now_ms(), |ticket, request| {
+        let left_ms = caller.take(connection.owner.origin, self.store.clock().now_ms(), |ticket, request| {
             join(&mut frames, ticket, request)
         });
         let (stream, mut id) = (connection.blocking.stream(), connection.blocking.id_last());
@@ -189,8 +191,9 @@ impl SegmentAccess {
             return;
         }
         let mut all_wait = true;
-        let requests = frames.iter().map(|frame| &frame.request);
-        let asked = connection.blocking.call_all(requests, true, until, |place, response| {
+        let requests: Vec<Request> = frames.iter().map(|frame| within(left_ms, frame.call.clone())).collect();
+        connection.blocking.stamp_next();
+        let asked = connection.blocking.call_all(&requests, true, until, |place, response| {
             all_wait &= self.hand_out(&frames[place], &response, started);
         });
         let tickets = || frames.iter().flat_map(|frame| frame.waiting.iter().copied());
@@ -209,7 +212,7 @@ impl SegmentAccess {
     fn hand_out(&self, frame: &CombinedRequest, response: &Response, started: Instant) -> bool {
         let calls = self.segment.calls();
         // Not the owner any more, or asked too late: the node knows better, or will.
-        let (Response::Reply(reply), Request::Call(call)) = (response, &frame.request) else {
+        let (Response::Reply(reply), call) = (response, &frame.call) else {
             return frame.waiting.iter().fold(true, |all, ticket| all & calls.answer(*ticket, &[]));
         };
         if !reply.degraded {
@@ -262,17 +265,16 @@ fn processors() -> usize {
 /// Adds a call to a request of its group, or starts a new request.
 fn join(frames: &mut Vec<CombinedRequest>, ticket: Ticket, request: &[u8]) {
     let frame = decode_frame(&mut BytesMut::from(request), REQUEST_MAX);
-    let Some(Ok((_, request))) = frame.ok().flatten().map(decode_request) else { return };
-    let Request::Call(call) = &request else { return };
-    let group = Group::of(call);
+    let Some(Ok((_, Request::Call(call)))) = frame.ok().flatten().map(decode_request) else { return };
+    let group = Group::of(&call);
     if let Op::Incr { deltas: more, .. } = &call.op
         && let Some(frame) = frames.iter_mut().find(|frame| group.is_some() && frame.group == group)
-        && let Request::Call(Call { op: Op::Incr { deltas, .. }, .. }) = &mut frame.request
+        && let Op::Incr { deltas, .. } = &mut frame.call.op
     {
         deltas.extend(more);
         return frame.waiting.push(ticket);
     }
-    frames.push(CombinedRequest { request, group, waiting: vec![ticket] });
+    frames.push(CombinedRequest { call, group, waiting: vec![ticket] });
 }
 
 impl CombinedRequest {
@@ -282,7 +284,7 @@ impl CombinedRequest {
         if wait.contains(&false) {
             let mut stays = wait.iter();
             self.waiting.retain(|_| stays.next() == Some(&true));
-            if let Request::Call(Call { op: Op::Incr { deltas, .. }, .. }) = &mut self.request {
+            if let Op::Incr { deltas, .. } = &mut self.call.op {
                 let mut stays = wait.iter();
                 deltas.retain(|_| stays.next() == Some(&true));
             }

@@ -170,7 +170,7 @@ mod tests {
 
     #[test]
     fn a_call_may_be_as_late_as_its_sender_waits() {
-        let call = Call { key: KeyBuf::new(Key { namespace: b"", name: b"k" }), op: Op::Del };
+        let call = Call::new(KeyBuf::new(Key { namespace: b"", name: b"k" }), Op::Del);
         let after = |late_ms| aged(Request::CallWithin(600, call.clone()), late_ms, Duration::from_millis(200));
         assert_eq!(after(600), Some(Request::Call(call.clone())));
         assert_eq!(after(601), None);

@@ -28,7 +28,9 @@ use super::{Patience, UnixAddr, descriptors, stream_of_process};
 use crate::buffer::free_empty;
 use crate::seal::DecryptError;
 use crate::seal::channel::{ANSWER_LEN, Algorithm, Cipher, Handshake};
-use crate::wire::hello::{HELLO_LEN_MAX, Hello, HelloRefused, LocalHello, RefusalCode, decode_answer, encode_hello};
+use crate::wire::hello::{
+    HELLO_LEN_MAX, Hello, HelloRefused, LocalHello, PROTOCOL, RefusalCode, decode_answer, encode_hello,
+};
 use crate::wire::message::{Request, Response};
 use crate::wire::{Frame, WireError, decode_frame, decode_response, encode_request};
 
@@ -89,6 +91,8 @@ pub struct Blocking {
     stream: u64,
     id_last: u64,
     frame_max: usize,
+    /// The newest protocol that the peer speaks.
+    protocol: u16,
     lost: bool,
     /// Start of the last call. `probed` is the time of the last check for a closed connection.
     used: Instant,
@@ -172,6 +176,7 @@ impl Blocking {
             return Err(HelloRefused { code: RefusalCode::OtherNode, reason }.into());
         }
         hello.judge(&answer)?;
+        blocking.protocol = answer.version;
         Ok((blocking, answer))
     }
 
@@ -182,6 +187,7 @@ impl Blocking {
             stream: stream_of_process(),
             id_last: 0,
             frame_max,
+            protocol: PROTOCOL,
             lost: false,
             used: Instant::now(),
             probed: Instant::now(),
@@ -325,7 +331,7 @@ impl Blocking {
         let mut next = first;
         for request in requests {
             let start = self.write.len();
-            encode_request(next, request, &mut self.write);
+            encode_request(next, &request.in_protocol(self.protocol), &mut self.write);
             if self.write.len() - start - 4 > self.frame_max {
                 return Err(NotApplied(Cause::TooLarge));
             }

@@ -119,7 +119,7 @@ impl<S: Stream> Connection<S> {
             // Must follow `answer_frames`: a set that was empty when it was last polled would not wake this task.
             while let Poll::Ready(Some(ended)) = self.later.poll_join_next(cx) {
                 match ended {
-                    Ok((id, response)) => self.respond(id, &response),
+                    Ok((id, response)) => self.respond(peer, id, &response),
                     Err(_) => return Poll::Ready(End::Panicked),
                 }
             }
@@ -161,16 +161,16 @@ impl<S: Stream> Connection<S> {
             let (id, late_ms) = (frame.id, self.ages.late_ms(now_ms));
             match decode_request(frame) {
                 Ok((id, request)) => match self.handle(peer, id, request, late_ms, handler) {
-                    Answer::Now(response) => self.respond(id, &response),
+                    Answer::Now(response) => self.respond(peer, id, &response),
                     Answer::Later(response) => {
                         self.later.spawn(async move { (id, response.await) });
                     }
                     Answer::Nothing => {}
                 },
                 // A request of a later release. The frame itself was valid, so the next one can be read.
-                Err(error @ WireError::UnknownType(_)) => self.respond(id, &Response::Error(error.to_string())),
+                Err(error @ WireError::UnknownType(_)) => self.respond(peer, id, &Response::Error(error.to_string())),
                 Err(error) => {
-                    self.respond(id, &Response::Error(error.to_string()));
+                    self.respond(peer, id, &Response::Error(error.to_string()));
                     return Err(error);
                 }
             }
@@ -185,12 +185,12 @@ impl<S: Stream> Connection<S> {
         }
     }
 
-    fn respond(&mut self, id: u64, response: &Response) {
+    fn respond(&mut self, peer: &Peer, id: u64, response: &Response) {
         if self.sends_clock {
             self.clock_sender.stamp(Clock::System.since_boot_ms(), &mut self.write);
         }
         let start = self.write.len();
-        encode_response(id, response, &mut self.write);
+        encode_response(id, &response.in_protocol(peer.protocol), &mut self.write);
         let len = self.write.len() - start - 4;
         if len > self.limits.frame_max {
             self.write.truncate(start);

@@ -211,7 +211,7 @@ impl Link {
     pub fn call(&self, request: &Request) -> CallResult<InFlight> {
         let limits = &self.shared.limits;
         let mut state = self.shared.state.lock();
-        let Some(stream) = state.peer.as_ref().map(|peer| peer.stream) else {
+        let Some((stream, protocol)) = state.peer.as_ref().map(|peer| (peer.stream, peer.protocol)) else {
             return Err(NotApplied(Cause::Disconnected));
         };
         if state.pending.len() >= limits.pending_max || state.out.len() >= limits.write_buffer_max {
@@ -221,7 +221,7 @@ impl Link {
         let LinkState { out, clock_sender, .. } = &mut *state;
         clock_sender.stamp(Clock::System.since_boot_ms(), out);
         let start = out.len();
-        encode_request(id, request, out);
+        encode_request(id, &request.in_protocol(protocol), out);
         if out.len() - start - 4 > limits.frame_max {
             state.out.truncate(start);
             return Err(NotApplied(Cause::TooLarge));

@@ -128,6 +128,8 @@ pub struct Peer {
     pub client: bool,
     /// It called on the Unix socket: a process of this host segment.
     pub local: bool,
+    /// The newest protocol that it speaks.
+    pub protocol: u16,
 }
 
 impl Peer {
@@ -145,6 +147,7 @@ impl Peer {
             address: hello.address,
             client: hello.client,
             local,
+            protocol: hello.version,
         }
     }
 }

@@ -59,7 +59,7 @@ fn local(node_id: &str) -> LocalHello {
 }
 
 fn call(name: &str, op: Op) -> Request {
-    Request::Call(Call { key: KeyBuf::from_parts(Bytes::copy_from_slice(name.as_bytes()), 0).unwrap(), op })
+    Request::Call(Call::new(KeyBuf::from_parts(Bytes::copy_from_slice(name.as_bytes()), 0).unwrap(), op))
 }
 
 fn get(name: &str) -> Request {
@@ -128,8 +128,10 @@ impl Handler for Counter {
                 Answer::Now(value(*total))
             }
             Request::Call(Call { op: Op::Set { value: bytes, .. }, .. }) => Answer::Now(value(bytes.len() as i64)),
-            Request::Call(Call { key, op: Op::Get { bytes: true } }) if key.as_bytes() == b"nothing" => Answer::Nothing,
-            Request::Call(Call { key, op: Op::Get { bytes: true } }) => {
+            Request::Call(Call { key, op: Op::Get { bytes: true }, .. }) if key.as_bytes() == b"nothing" => {
+                Answer::Nothing
+            }
+            Request::Call(Call { key, op: Op::Get { bytes: true }, .. }) => {
                 let (gate, opened) = oneshot::channel();
                 self.gates.lock().insert(String::from_utf8(key.as_bytes().to_vec()).unwrap(), gate);
                 let dropped = Dropped(self.dropped.clone());

@@ -3,7 +3,7 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use kv_store::error::Refusal;
 use kv_store::kind::Kind;
-use kv_store::record::{Body, Diverged, Incarnation, KeyBuf, KeyState, Share, Stamp, State, Term};
+use kv_store::record::{Body, Diverged, Incarnation, KeyBuf, KeyState, Series, Share, Stamp, State, Term};
 
 use super::WireError;
 use super::frame::Frame;
@@ -75,6 +75,10 @@ impl Reader {
 
     pub(super) fn term(&mut self) -> Result<Term, WireError> {
         self.below(NUMBER_END, "term").map(Term::from_bits)
+    }
+
+    fn term_of_state(&mut self) -> Result<Term, WireError> {
+        Some(Term::from_bits(self.u64()?)).filter(|term| *term <= Term::MAX).ok_or_else(|| self.invalid("term"))
     }
 
     /// Reads the position of a batch.
@@ -185,16 +189,29 @@ impl Reader {
         Ok(Share { origin: self.u64()?, incarnation: self.incarnation()?, sequence: self.u64()?, amount: self.i64()? })
     }
 
+    /// One byte says whether it sets the value (bit 0), and whether a series follows (bit 1).
+    fn diverged(&mut self) -> Result<Diverged, WireError> {
+        let (at, amount, flags) = (self.stamp()?, self.i64()?, self.u8()?);
+        let series = match flags >> 1 {
+            0 => Series::default(),
+            1 => Some(Series { first: self.stamp()?, later: self.u32()?, follows_gap: self.flag()? })
+                .filter(|series| *series != Series::default())
+                .ok_or_else(|| self.invalid("series"))?,
+            _ => return Err(self.invalid("flag")),
+        };
+        Ok(Diverged { at, amount, sets: flags & 1 != 0, series })
+    }
+
     pub(super) fn state(&mut self) -> Result<State, WireError> {
         let (term, stamp, incarnation, (ttl_ms, kind)) =
-            (self.term()?, self.stamp()?, self.incarnation()?, self.ttl_and_kind()?);
+            (self.term_of_state()?, self.stamp()?, self.incarnation()?, self.ttl_and_kind()?);
         Ok(State {
             term,
             stamp,
             incarnation,
             ttl_ms,
             kind,
-            diverged: self.option(|r| Ok(Diverged { at: r.stamp()?, amount: r.i64()?, sets: r.flag()? }))?,
+            diverged: self.option(Self::diverged)?,
             body: match self.u8()? {
                 COUNTER => Body::Counter(self.list(SHARE_LEN, Self::share)?),
                 BYTES => Body::Bytes(self.blob()?),
@@ -281,14 +298,20 @@ pub(super) fn put_ttl_and_kind(out: &mut BytesMut, ttl_ms: Option<u64>, kind: Op
 }
 
 pub(super) fn put_state(out: &mut BytesMut, state: &State) {
-    out.put_u64_le(state.term.to_bits());
+    out.put_u64_le(state.term.to_word());
     out.put_u64_le(state.stamp.to_bits());
     put_incarnation(out, &state.incarnation);
     put_ttl_and_kind(out, state.ttl_ms, state.kind);
     put_option(out, state.diverged, |out, diverged| {
         out.put_u64_le(diverged.at.to_bits());
         out.put_i64_le(diverged.amount);
-        out.put_u8(diverged.sets.into());
+        let has_series = diverged.series != Series::default();
+        out.put_u8(u8::from(diverged.sets) | u8::from(has_series) << 1);
+        if has_series {
+            out.put_u64_le(diverged.series.first.to_bits());
+            out.put_u32_le(diverged.series.later);
+            out.put_u8(diverged.series.follows_gap.into());
+        }
     });
     match &state.body {
         Body::Counter(shares) => {

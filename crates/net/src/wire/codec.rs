@@ -11,7 +11,7 @@ use kv_store::kind::Kind;
 use kv_store::ratelimit::{Decision, Hit, LIMIT_MAX, Policy, RULES_MAX, Rule, WINDOW_MS_MAX};
 use kv_store::record::{KeyBuf, Limited, RequestId, Stamp, WriteId};
 use kv_store::segment::table::SLOTS;
-use kv_store::store::{Op, Outcome, Shortage, Urgency};
+use kv_store::store::{Expected, Op, Outcome, Shortage, Urgency};
 
 use super::WireError;
 use super::body::{
@@ -232,12 +232,13 @@ pub fn encode_request(id: u64, request: &Request, out: &mut BytesMut) {
 
 /// Appends a PHP process's mailbox message for its node: a frame that names the called node, then the call's frame.
 pub fn encode_unanswered(unanswered: &Unanswered, out: &mut BytesMut) {
-    let Unanswered { call, of: (node_id, origin), stream, id, sent_ms, told } = unanswered;
+    let Unanswered { call, of: (node_id, origin), stream, id, sent_ms, expected } = unanswered;
     encode_frame(kind::UNANSWERED, 0, out, |out| {
         put_text(out, node_id);
-        for number in [origin, stream, sent_ms, &told.to_bits()] {
+        for number in [origin, stream, sent_ms] {
             out.put_u64_le(*number);
         }
+        put_option(out, expected.0.as_ref(), put_incarnation);
     });
     encode_call(*id, call, out);
 }
@@ -248,14 +249,29 @@ pub fn decode_unanswered(mut bytes: BytesMut) -> Option<Unanswered> {
     let (asked, sent) = (decode_frame(&mut bytes, cap).ok()??, decode_frame(&mut bytes, cap).ok()??);
     let mut r = Reader::new(asked);
     let of = (r.text().ok()?, r.u64().ok()?);
-    let (stream, sent_ms, told) = (r.u64().ok()?, r.u64().ok()?, r.u64().ok()?);
+    let (stream, sent_ms) = (r.u64().ok()?, r.u64().ok()?);
+    let expected = Expected(r.option(Reader::incarnation).ok()?);
     match decode_request(sent).ok()? {
-        (id, Request::Call(call)) => Some(Unanswered { call, of, stream, id, sent_ms, told: Stamp::from_bits(told) }),
+        (id, Request::Call(call)) => Some(Unanswered { call, of, stream, id, sent_ms, expected }),
         _ => None,
     }
 }
 
-fn encode_call(id: u64, Call { key, op }: &Call, out: &mut BytesMut) {
+/// The stamp follows the other fields, and then the time of the call if that differs.
+fn encode_call(id: u64, call: &Call, out: &mut BytesMut) {
+    let start = out.len();
+    encode_op(id, call, out);
+    if call.stamp != Stamp::NONE {
+        out.put_u64_le(call.stamp.to_bits());
+        if call.made_at != call.stamp {
+            out.put_u64_le(call.made_at.to_bits());
+        }
+        let len = (out.len() - start - size_of::<u32>()) as u32;
+        out[start..][..size_of::<u32>()].copy_from_slice(&len.to_le_bytes());
+    }
+}
+
+fn encode_op(id: u64, Call { key, op, .. }: &Call, out: &mut BytesMut) {
     match op {
         Op::Incr { deltas, ttl_ms, kind } => encode_frame(kind::INCR, id, out, |out| {
             put_key(out, key);
@@ -321,7 +337,7 @@ pub fn decode_request(frame: Frame) -> Result<(u64, Request), WireError> {
     let (kind, id) = (frame.kind, frame.id);
     let mut reader = Reader::new(frame);
     let r = &mut reader;
-    let request = match kind {
+    let mut request = match kind {
         kind::PING => Request::Ping,
         kind::INCR => call(r.key()?, {
             let (ttl_ms, kind) = r.ttl_and_kind()?;
@@ -421,6 +437,16 @@ pub fn decode_request(frame: Frame) -> Result<(u64, Request), WireError> {
         kind::FORGET => Request::Forget(r.list(2, Reader::text)?),
         kind => return Err(WireError::UnknownType(kind)),
     };
+    if let Request::Call(call) = &mut request
+        && r.left() >= size_of::<Stamp>()
+    {
+        call.stamp = r.stamp()?;
+        let made_at = (r.left() != 0).then(|| r.stamp()).transpose()?;
+        if call.stamp == Stamp::NONE || made_at == Some(call.stamp) {
+            return Err(r.invalid("stamp"));
+        }
+        call.made_at = made_at.unwrap_or(call.stamp);
+    }
     reader.end()?;
     Ok((id, request))
 }
@@ -538,7 +564,7 @@ pub fn decode_response(frame: Frame) -> Result<(u64, Response), WireError> {
 }
 
 fn call(key: KeyBuf, op: Op) -> Request {
-    Request::Call(Call { key, op })
+    Request::Call(Call::new(key, op))
 }
 
 fn put_reply(out: &mut BytesMut, reply: &Reply) {

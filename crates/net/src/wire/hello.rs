@@ -13,7 +13,7 @@ use super::body::{Reader, put_option, put_text};
 use super::frame::{Frame, encode_frame};
 
 /// The protocol this release speaks.
-pub const PROTOCOL: u16 = 3;
+pub const PROTOCOL: u16 = 4;
 
 /// The oldest protocol that this release speaks, so that a cluster stays whole during a rolling upgrade.
 pub const PROTOCOL_OLDEST: u16 = 3;
@@ -395,7 +395,7 @@ mod tests {
                 "40",
                 "0000000000000000",
                 "45504b56", // EPKV
-                "0300",     // version
+                "0400",     // version
                 "0300",     // oldest
                 "040073686f70",
                 "010061",
@@ -435,14 +435,14 @@ mod tests {
         assert_eq!(decode_hello(sent), Ok(newer.clone()));
         assert_eq!(local("b").judge(&newer), Ok(()));
         let older = Hello { version: 2, version_oldest: 1, ..newer.clone() };
-        let reason = "protocol versions 3 to 3 here, 1 to 2 at a: upgrade all hosts to 0.4.0 first".to_owned();
+        let reason = "protocol versions 3 to 4 here, 1 to 2 at a: upgrade all hosts to 0.4.0 first".to_owned();
         assert_eq!(local("b").judge(&older), Err(HelloRefused { code: RefusalCode::Version, reason }));
         let far = Hello { version: PROTOCOL + 2, version_oldest: PROTOCOL + 1, ..newer };
         let refused = local("b").judge(&far).unwrap_err();
         assert_eq!(refused.code, RefusalCode::Version);
         assert_eq!(
             refused.reason,
-            "protocol versions 3 to 3 here, 4 to 5 at a: upgrade all hosts by one protocol at a time"
+            "protocol versions 3 to 4 here, 5 to 6 at a: upgrade all hosts by one protocol at a time"
         );
         let mut sent = frame(|out| encode_hello(&local("a").hello(1, false), out));
         sent.body = [&sent.body[..], b"more"].concat().into();

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use kv_store::error::{CallResult, Refusal};
 use kv_store::kind::Kind;
 use kv_store::record::{Incarnation, KeyBuf, KeyState, RequestId, Stamp, State, Term, WriteId};
-use kv_store::store::{Mark, Op, Outcome, Shortage};
+use kv_store::store::{Expected, Mark, Op, Outcome, Shortage};
 
 /// One operation on one key, ordered by the key's owner.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -15,9 +15,29 @@ pub struct Call {
     pub key: KeyBuf,
     /// The operation.
     pub op: Op,
+    /// The stamp that the key gets if the call writes it or begins a counter. Protocol 3 has none.
+    pub stamp: Stamp,
+    /// When its thread made it. That is later than the stamp if it continues a series of diverged writes.
+    pub made_at: Stamp,
 }
 
 impl Call {
+    /// The same call with another operation.
+    pub fn with(&self, op: Op) -> Self {
+        Self { key: self.key.clone(), op, ..*self }
+    }
+
+    /// The keys that it may change.
+    pub fn keys(&self) -> impl Iterator<Item = &KeyBuf> {
+        let others = if let Op::LimitAll(calls) = &self.op { &calls[..] } else { &[] };
+        [&self.key].into_iter().chain(others.iter().map(|call| &call.key).filter(|key| **key != self.key))
+    }
+
+    /// A call without a stamp.
+    pub fn new(key: KeyBuf, op: Op) -> Self {
+        Self { key, op, stamp: Stamp::NONE, made_at: Stamp::NONE }
+    }
+
     /// Whether it replaces the data of a session.
     pub fn writes_session(&self) -> bool {
         matches!(self.op, Op::Set { .. }) && self.key.as_key().is_session()
@@ -155,8 +175,8 @@ pub struct Unanswered {
     pub id: u64,
     /// When it was sent, in milliseconds since the host booted.
     pub sent_ms: u64,
-    /// Stamp of the moment when the caller got an estimate. A later delete also cancels the call's increments.
-    pub told: Stamp,
+    /// The counter in which an increment counts if the owner has not applied it.
+    pub expected: Expected,
 }
 
 /// Identifies the write of a `setnx`, `cas` or `append`, so that any host can undo exactly that write.

@@ -1,28 +1,66 @@
 //! Degraded replies: this host applies a call that no owner will apply, and estimates one whose result is unknown.
 
+use std::sync::atomic::Ordering;
+
 use kv_net::wire::message::{Call, Reply};
 use kv_store::error::Refusal;
+use kv_store::metrics::OpKind;
+use kv_store::placement;
 use kv_store::ratelimit::Hit;
-use kv_store::record::{Limited, State};
-use kv_store::store::{Op, Outcome, Store, Value, WriteRole};
+use kv_store::record::{Key, Limited, Stamp, State};
+use kv_store::segment::table::Owner;
+use kv_store::store::{Expected, Op, Outcome, Store, Value, WriteRole};
 
-/// The degraded answer to an unresolved call: for increments, this host's copy plus the deltas, uncounted.
+/// The degraded answer to a call that an owner may have applied. Afterwards this host's entry shows the call, so that later
+/// ones build on it. Only an amount waits until the call is resolved.
 pub fn estimate(store: &Store, call: &Call) -> Reply {
+    let key = call.key.as_key();
     let outcome = match &call.op {
-        Op::Incr { deltas, .. } => Outcome::Values(estimated_values(store, call, deltas)),
+        Op::Incr { deltas, .. } => {
+            expect_counter(store, call);
+            Outcome::Values(estimated_values(store, call, deltas))
+        }
         // Only the owner may count the hit. Losing one hit is better than counting it twice.
-        Op::Limit { rule, hit } => store
-            .limit(call.key.as_key(), rule, Hit { counts: false, ..*hit }, WriteRole::Degraded)
-            .map_or_else(Outcome::Refused, Outcome::Decided),
+        Op::Limit { rule, hit } if rule.policy.adds_up() => {
+            let decision = store.limit(key, rule, Hit { counts: false, ..*hit }, WriteRole::Degraded);
+            expect_counter(store, call);
+            decision.map_or_else(Outcome::Refused, Outcome::Decided)
+        }
         Op::LimitAll(calls) => {
             let asked = calls.iter().cloned().map(|call| Limited { hit: Hit { counts: false, ..call.hit }, ..call });
             let asked: Vec<Limited> = asked.collect();
             store.limit_all(&asked, |_| WriteRole::Degraded).map_or_else(Outcome::Refused, Outcome::DecidedAll)
         }
-        // These operations are safe to repeat, and the owner's state replaces their local result.
-        _ => store.execute(call.key.as_key(), &call.op, WriteRole::Degraded),
+        // Their result replaces that of the owner, so they are safe to repeat.
+        Op::Set { .. } | Op::Del | Op::Expire { .. } | Op::Limit { .. } => {
+            follow_buffered(store, key, call.op.kind());
+            store.execute_unanswered(key, &call.op, call.stamp)
+        }
+        _ => store.execute(key, &call.op, WriteRole::Degraded),
     };
     Reply { outcome, state: incarnation_state(store, call), degraded: true }
+}
+
+/// The same answer to an increment, without a change of the store.
+pub fn estimate_uncounted(store: &Store, call: &Call) -> Reply {
+    let deltas = if let Op::Incr { deltas, .. } = &call.op { &deltas[..] } else { &[] };
+    Reply { outcome: Outcome::Values(estimated_values(store, call, deltas)), state: None, degraded: true }
+}
+
+/// Begins the counter that `call` may create at its owner. If the store refuses, the amount does that when it is resolved.
+pub fn expect_counter(store: &Store, call: &Call) -> Expected {
+    let (key, table) = (call.key.as_key(), store.segment().table());
+    let creation = match &call.op {
+        Op::Incr { ttl_ms, kind, .. } => (*ttl_ms, *kind),
+        Op::Limit { rule, hit } if rule.policy.adds_up() && hit.counts && hit.cost > 0 => (Some(rule.window_ms), None),
+        _ => return Expected::ANY,
+    };
+    let owner = match table.owner(placement::slot(key.name)) {
+        Owner::Member(index) => Some(table.member(index).origin.load(Ordering::Acquire)).filter(|origin| *origin != 0),
+        Owner::Nobody | Owner::Frozen => None,
+    };
+    store.expect_buffered(key, call.made_at);
+    store.expect_counter(key, creation, (call.stamp, call.made_at), owner)
 }
 
 fn estimated_values(store: &Store, call: &Call, deltas: &[i64]) -> Vec<Result<i64, Refusal>> {
@@ -46,8 +84,23 @@ fn estimated_values(store: &Store, call: &Call, deltas: &[i64]) -> Vec<Result<i6
         .collect()
 }
 
+/// The answer to a call that the node has answered with `reply`. It leaves an overtaken call to its thread.
+pub fn answer_of_node(store: &Store, call: &Call, reply: Reply) -> Reply {
+    let is_left = reply.outcome == Outcome::Refused(Refusal::NoOwner) && super::is_overtaken(store, call);
+    if is_left { estimate(store, call) } else { reply }
+}
+
+/// Lets an operation on this host follow the amounts that wait in the buffer. Returns the sum that a set or a delete drops.
+pub fn follow_buffered(store: &Store, key: Key<'_>, kind: OpKind) -> u64 {
+    if kind != OpKind::Get {
+        store.expect_buffered(key, Stamp::NONE);
+    }
+    if matches!(kind, OpKind::Set | OpKind::Del) { store.end_buffered(key) } else { 0 }
+}
+
 /// Applies a call on this host without an owner, and returns the degraded reply.
 pub fn apply_degraded(store: &Store, call: &Call) -> Reply {
+    follow_buffered(store, call.key.as_key(), call.op.kind());
     let outcome = store.execute(call.key.as_key(), &call.op, WriteRole::Degraded);
     Reply { outcome, state: incarnation_state(store, call), degraded: true }
 }
@@ -92,7 +145,7 @@ mod tests {
             kind: None,
         };
         store.apply_copy(&KeyState { key: KeyBuf::new(key), state }, true);
-        let call = Call { key: KeyBuf::new(key), op: Op::Incr { deltas: vec![3, 4], ttl_ms: None, kind: None } };
+        let call = Call::new(KeyBuf::new(key), Op::Incr { deltas: vec![3, 4], ttl_ms: None, kind: None });
         let estimated = |store: &Store| estimate(store, &call).outcome;
         assert_eq!(estimated(&store), Outcome::Values(vec![Ok(8), Ok(12)]));
         let _held = store.hold(key);

@@ -25,11 +25,6 @@ impl Group {
             _ => None,
         }
     }
-
-    /// One call for these deltas of the group.
-    pub fn call(&self, deltas: Vec<i64>) -> Call {
-        Call { key: self.key.clone(), op: Op::Incr { deltas, ttl_ms: self.ttl_ms, kind: self.kind } }
-    }
 }
 
 /// The reply to the increment at `index` of a combined call. It omits the key's state, which is stored once per call.

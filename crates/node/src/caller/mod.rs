@@ -27,7 +27,10 @@ mod timeout;
 mod unwitnessed;
 mod why;
 
-pub use degraded::{amount, apply_degraded, estimate, incarnation_state};
+pub use degraded::{
+    amount, answer_of_node, apply_degraded, estimate, estimate_uncounted, expect_counter, follow_buffered,
+    incarnation_state,
+};
 pub use group::{Group, part_of};
 use std::sync::atomic::Ordering;
 
@@ -37,7 +40,7 @@ use kv_store::config::Config;
 use kv_store::metrics::Dropped;
 use kv_store::placement;
 use kv_store::ratelimit::{Decision, Hit, Rule};
-use kv_store::record::{Key, KeyState, RequestId};
+use kv_store::record::{Key, KeyBuf, KeyState, RequestId, Stamp};
 use kv_store::segment::Segment;
 use kv_store::store::Op;
 use kv_store::store::Store;
@@ -64,18 +67,33 @@ pub fn keep_answer(store: &Store, call: &Call, reply: &Reply) {
     }
 }
 
+/// A call of this host that begins now. The node undoes a conditional one, so that needs no stamp.
+pub fn new_call(store: &Store, key: KeyBuf, op: Op) -> Call {
+    if op.is_conditional() || matches!(op, Op::Get { .. }) {
+        return Call::new(key, op);
+    }
+    let made_at = store.segment().hlc(store.clock());
+    Call { stamp: store.next_in_series(key.as_key()).unwrap_or(made_at), key, op, made_at }
+}
+
 /// Whether a PHP thread tells its node when it stops waiting for this call. For a conditional call, the thread has
 /// returned `false`. For a session write, it has written the local copy, and a late write would replace newer ones.
 pub fn can_be_abandoned(call: &Call) -> bool {
     call.op.is_conditional() || call.writes_session()
 }
 
-/// Tells the node, if necessary, that a PHP thread has stopped waiting for the call with this ticket.
+/// Tells the node that a PHP thread has stopped waiting for the call with this ticket.
 pub fn abandon(store: &Store, config: &Config, ticket: RequestId, call: &Call) {
     note_late_write(store, config, call);
+    store.segment().annex().abandoned.raise(call.made_at);
     if can_be_abandoned(call) {
         leave_for_node(store.segment(), &Request::Abandon(ticket), Dropped::Undo);
     }
+}
+
+/// Whether the thread of `call` may have stopped waiting for the node, and may have made further calls.
+pub fn is_overtaken(store: &Store, call: &Call) -> bool {
+    call.made_at != Stamp::NONE && call.made_at <= store.segment().annex().abandoned.get()
 }
 
 /// Whether the node may still apply a write for which a PHP thread has stopped waiting.

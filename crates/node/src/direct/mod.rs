@@ -13,7 +13,7 @@ use kv_store::error::CallResult;
 use kv_store::error::NoReply::Unknown;
 use kv_store::metrics::{Dropped, Lost};
 use kv_store::placement;
-use kv_store::record::{Body, KeyState, RequestId, State, Term};
+use kv_store::record::{Body, KeyState, RequestId, Stamp, State, Term};
 use kv_store::segment::holder::Holder;
 use kv_store::segment::listed_locks::ListedLocks;
 use kv_store::segment::long_mail::{LONG_MESSAGE_MAX, Reservation};
@@ -24,7 +24,7 @@ use kv_store::store::{Applied, Held, Op, Outcome, Store};
 
 pub use own::{PART_FOR_WITNESS, decide};
 
-use crate::caller::{amount, direct_owner, estimate, leave_for_node, may_have_late_writes};
+use crate::caller::{amount, direct_owner, estimate, expect_counter, leave_for_node, may_have_late_writes};
 
 /// One part in this many of a read's time is reserved for asking members other than the owner.
 pub const PART_FOR_OTHERS: u32 = 4;
@@ -90,12 +90,10 @@ pub fn target(store: &Store, direct: &DirectCalls) -> Option<Target> {
 
 /// Whether `call` may go straight to its owner, as far as this host's state says.
 pub fn is_possible(store: &Store, call: &Call) -> bool {
-    let key = call.key.as_key();
     let fits = mailed_len(call) <= MAILED_MAX;
     let is_mailable = match &call.op {
-        Op::Limit { .. } if call.op.has_allowance() => return fits && !store.is_buffered(key),
-        Op::Incr { .. } | Op::Limit { .. } => return fits,
-        Op::LimitAll(_) => return !store.is_buffered(key),
+        Op::Incr { .. } | Op::Limit { .. } => return fits && !is_behind(store, call),
+        Op::LimitAll(_) => return !is_behind(store, call),
         Op::IncrWithin { .. } | Op::SetNx { .. } | Op::Cas { .. } | Op::Append { .. } => {
             mailed_len(call) <= LONG_MAILED_MAX
         }
@@ -104,17 +102,29 @@ pub fn is_possible(store: &Store, call: &Call) -> bool {
     is_mailable && keeps_order(store, call)
 }
 
+/// The request for an increment or a hit whose caller waits for `left_ms`. The owner refuses it after that, because the
+/// caller's next call may have arrived. The age of a request is a difference of rounded times.
+pub fn within(left_ms: u64, call: Call) -> Request {
+    Request::CallWithin(u32::try_from(left_ms.saturating_sub(2)).unwrap_or(u32::MAX), call)
+}
+
 /// Whether a direct `call` cannot overtake an earlier write of this host.
 pub fn keeps_order(store: &Store, call: &Call) -> bool {
-    // The node sends buffered increments before a later call.
     store.segment().table().holds_lease(store.clock().now_ms())
         && !may_have_late_writes(store)
-        && !store.is_buffered(call.key.as_key())
+        && !is_behind(store, call)
+}
+
+/// Whether the node must send something ahead of `call`.
+fn is_behind(store: &Store, call: &Call) -> bool {
+    call.keys().any(|key| store.is_buffered(key.as_key()) || store.is_pending(key.as_key()))
 }
 
 /// The bytes of the key and the values that the node needs if `call` gets no answer.
 fn mailed_len(call: &Call) -> usize {
     let values = match &call.op {
+        // Its letter also names the counter that it expects.
+        Op::Incr { .. } => 4,
         Op::IncrWithin { .. } => 2 * size_of::<i64>(),
         Op::SetNx { value, .. } | Op::Append { value, .. } => value.len(),
         Op::Cas { expected, new, .. } => expected.iter().chain(new).map(Bytes::len).sum(),
@@ -204,10 +214,16 @@ async fn ask_independent(
         }
         (request, Err(Unknown(_))) => {
             // The node must only count the timeout.
-            let read = Call { key: calls[0].key.clone(), op: Op::Get { bytes: false } };
+            let read = Call::new(calls[0].key.clone(), Op::Get { bytes: false });
             leave_unanswered(store, owner, &read, request, sent_ms, None);
             let are_reads = calls.iter().all(|call| matches!(call.op, Op::Get { .. }));
-            if are_reads { Err(Detour::Replicas) } else { Ok(vec![estimate(store, &calls[0])]) }
+            // The owner may have applied any of the writes.
+            let writes = calls.iter().take_while(|call| call.stamp != Stamp::NONE).count().max(1);
+            if are_reads {
+                Err(Detour::Replicas)
+            } else {
+                Ok(calls[..writes].iter().map(|it| estimate(store, it)).collect())
+            }
         }
         _ => Err(Detour::Node),
     }
@@ -311,10 +327,9 @@ pub fn leave_unanswered(
 ) {
     let (segment, mut message) = (store.segment(), BytesMut::new());
     let needs_node = call.op.is_conditional() || matches!(call.op, Op::Incr { .. });
-    let mailed =
-        Call { key: call.key.clone(), op: if needs_node { call.op.clone() } else { Op::Get { bytes: false } } };
-    let (of, told) = ((owner.node_id.clone(), owner.origin), segment.hlc(store.clock()));
-    encode_unanswered(&Unanswered { call: mailed, of, stream, id, sent_ms, told }, &mut message);
+    let mailed = Call::new(call.key.clone(), if needs_node { call.op.clone() } else { Op::Get { bytes: false } });
+    let (of, expected) = ((owner.node_id.clone(), owner.origin), expect_counter(store, call));
+    encode_unanswered(&Unanswered { call: mailed, of, stream, id, sent_ms, expected }, &mut message);
     let is_left = letter.map_or_else(|| segment.mailbox().leave(&message), |letter| letter.leave(&message));
     segment.ring();
     if !is_left {

@@ -15,7 +15,9 @@ use kv_store::segment::table::Owner;
 use kv_store::store::{Op, Outcome, WriteRole};
 
 use super::{NEIGHBOURS_MAX, Router};
-use crate::caller::{incarnation_state, is_unwitnessed, least_timeout_ms_of, role_of_hit, role_of_write};
+use crate::caller::{
+    follow_buffered, incarnation_state, is_unwitnessed, least_timeout_ms_of, role_of_hit, role_of_write,
+};
 use crate::peer_wait::PeerWait;
 
 /// Where a call comes from.
@@ -71,11 +73,18 @@ impl Router {
             }
         };
         let role = role_of(&call.op, term, holds_lease);
+        if caller == Caller::Own {
+            follow_buffered(&self.store, key, call.op.kind());
+        }
         let (outcome, state) = match caller {
             Caller::Own => (self.store.execute(key, &call.op, role), incarnation_state(&self.store, call)),
             // Callers never resolve hits on limits.
-            Caller::Node if !matches!(call.op, Op::Limit { .. }) => self.store.call(key, &call.op, role, request)?,
-            Caller::Node | Caller::Direct(_) | Caller::Independent(_) => self.store.call(key, &call.op, role, None)?,
+            Caller::Node if !matches!(call.op, Op::Limit { .. }) => {
+                self.store.call_at(call.stamp, key, &call.op, role, request)?
+            }
+            Caller::Node | Caller::Direct(_) | Caller::Independent(_) => {
+                self.store.call_at(call.stamp, key, &call.op, role, None)?
+            }
         };
         self.spread(caller, call, &outcome);
         let change = position.filter(|_| outcome.has_changed()).map(|position| {

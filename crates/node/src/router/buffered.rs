@@ -14,15 +14,16 @@ use kv_store::error::Refusal;
 use kv_store::log_throttle::LogThrottle;
 use kv_store::metrics::Lost;
 use kv_store::placement;
-use kv_store::record::{Key, RequestId};
+use kv_store::record::{Key, RequestId, Stamp};
 use kv_store::segment::table::Owner;
-use kv_store::store::{Buffered, Op, SentAs, WriteRole};
+use kv_store::store::{Buffered, Expected, Op, SentAs, WriteRole};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{OWNER_POLL, Pending, Router, Target};
+use crate::caller::{expect_counter, new_call};
 use crate::inspect::redact;
 use crate::task;
 
@@ -37,7 +38,7 @@ enum Waits {
     /// An owner, or a shard that a paused process holds.
     Retry,
     /// The result of a request.
-    Result(Pending),
+    Result(Pending, Stamp),
     /// The same, for a request of an earlier node.
     Inherited(SentAs),
 }
@@ -161,7 +162,7 @@ impl Router {
             Target::Here(term) => WriteRole::Owner { term },
             Target::NoOwnerYet if may_wait => return Some(Waits::Retry),
             Target::Peer(index) if may_wait => match self.send(index, buffered) {
-                Some(pending) => return Some(Waits::Result(pending)),
+                Some(waits) => return Some(waits),
                 None => WriteRole::Degraded,
             },
             Target::Peer(_) | Target::NoOwnerYet | Target::Unreachable => WriteRole::Degraded,
@@ -170,13 +171,13 @@ impl Router {
     }
 
     /// The link's task writes the request, on this thread. So the id is in the segment before the request leaves.
-    fn send(&self, index: u16, buffered: &Buffered) -> Option<Pending> {
-        let call = Call { key: buffered.key.clone(), op: buffered.op() };
+    fn send(&self, index: u16, buffered: &Buffered) -> Option<Waits> {
+        let call = new_call(&self.store, buffered.key.clone(), buffered.op());
         let pending = self.send_call(index, &call, Instant::now() + self.call_timeout()).ok()?;
         let request = RequestId { stream: pending.stream, id: pending.id };
         let sent = SentAs { request, origin: pending.origin, node: xxh3_64(pending.node_id.as_bytes()) };
         self.store.note_sent(buffered, Some(sent));
-        Some(pending)
+        Some(Waits::Result(pending, call.stamp))
     }
 
     /// Logs a refusal, because no caller sees it. `None`: the amount needs no retry.
@@ -199,8 +200,9 @@ impl Router {
         );
         task::spawn(async move {
             let mut next = Some(waits);
+            let mut expected = Expected::ANY;
             while let Some(waits) = next {
-                next = router.advance(&buffered, waits, taken_at).await;
+                next = router.advance(&buffered, waits, taken_at, &mut expected).await;
             }
             router.deliveries.open.lock().remove(&place);
             router.deliveries.ended.notify_waiters();
@@ -208,22 +210,44 @@ impl Router {
     }
 
     /// Waits, and takes the next step. After [`Router::give_up`] the cell is no longer this task's.
-    async fn advance(&self, buffered: &Buffered, waits: Waits, taken_at: Instant) -> Option<Waits> {
+    async fn advance(
+        &self,
+        buffered: &Buffered,
+        waits: Waits,
+        taken_at: Instant,
+        expected: &mut Expected,
+    ) -> Option<Waits> {
         let is_ours = || (!self.gave_up.load(Ordering::Relaxed)).then_some(());
         match waits {
             Waits::Retry => {
                 tokio::time::sleep(OWNER_POLL).await;
                 is_ours()?;
-                let has_expired = buffered.ttl_ms.is_some_and(|ttl| taken_at.elapsed() >= Duration::from_millis(ttl));
+                let has_expired = match *expected {
+                    Expected::ANY => {
+                        buffered.ttl_ms.is_some_and(|ttl| taken_at.elapsed() >= Duration::from_millis(ttl))
+                    }
+                    expected => self.store.lacks_expected(buffered.key.as_key(), expected),
+                };
                 if self.store.has_ended(buffered) || has_expired && !self.store.is_covered(buffered.key.as_key()) {
                     self.store.lose_buffered(buffered, Lost::IncarnationEnded);
                     return None;
                 }
                 self.dispatch(buffered, taken_at.elapsed() < self.call_timeout())
             }
-            Waits::Result(pending) => {
-                let call = Call { key: buffered.key.clone(), op: buffered.op() };
-                let result = self.find_result(&call, pending, taken_at).await;
+            Waits::Result(pending, stamp) => {
+                let call = Call { key: buffered.key.clone(), op: buffered.op(), stamp, made_at: stamp };
+                let mut result = std::pin::pin!(self.find_result(&call, pending, taken_at));
+                let result = match tokio::time::timeout(self.call_timeout() / 2, &mut result).await {
+                    Ok(result) => result,
+                    Err(_overdue) => {
+                        let is_wanted =
+                            *expected == Expected::ANY && buffered.rule.is_none() && !self.store.has_ended(buffered);
+                        if is_wanted && is_ours().is_some() {
+                            *expected = expect_counter(&self.store, &call);
+                        }
+                        result.await
+                    }
+                };
                 is_ours()?;
                 match result {
                     Ok(Some(reply)) => {
@@ -247,7 +271,9 @@ impl Router {
                 let is_awaited = self.awaits_missing_hosts.load(Ordering::Relaxed)
                     && taken_at.elapsed() < Duration::from_millis(remember_ms());
                 match node_ids.find(|node_id| xxh3_64(node_id.as_bytes()) == sent.node) {
-                    Some(node_id) => Some(Waits::Result(Pending { node_id, origin, stream, id, reply: None })),
+                    Some(node_id) => {
+                        Some(Waits::Result(Pending { node_id, origin, stream, id, reply: None }, Stamp::NONE))
+                    }
                     None if is_awaited => Some(Waits::Inherited(sent)),
                     None => {
                         self.store.lose_buffered(buffered, Lost::Unresolved);

@@ -11,14 +11,14 @@ use tokio::time::Instant;
 
 use super::deadline::Deadline;
 use super::{Done, Router};
-use crate::caller::{Group, part_of};
+use crate::caller::{Group, is_overtaken, part_of};
 use crate::task;
 
 /// Most deltas in one frame.
 const DELTAS_MAX: usize = 512;
 
 struct Waiter {
-    delta: i64,
+    call: Call,
     deadline: Deadline,
     done: Done,
 }
@@ -33,8 +33,7 @@ impl Router {
     /// Sends a group's first increment at once. Increments that arrive before its reply are sent together afterwards.
     pub(super) fn submit_combined(self: &Arc<Self>, group: Group, call: Call, deadline: Instant, done: Done) {
         let deadline = self.deadline(&call, deadline);
-        let Op::Incr { deltas, .. } = call.op else { return };
-        let waiter = Waiter { delta: deltas[0], deadline, done };
+        let waiter = Waiter { call, deadline, done };
         {
             let mut waiting = self.combine.waiting.lock();
             if let Some(queue) = waiting.get_mut(&group) {
@@ -47,7 +46,7 @@ impl Router {
         task::spawn(async move {
             let mut batch = vec![waiter];
             while !batch.is_empty() {
-                router.decide_together(&group, batch).await;
+                router.decide_together(batch).await;
                 batch = router.next_batch(&group);
             }
             router.open.fetch_sub(1, Ordering::Relaxed);
@@ -66,12 +65,21 @@ impl Router {
         queue.drain(..take).collect()
     }
 
-    async fn decide_together(self: &Arc<Self>, group: &Group, batch: Vec<Waiter>) {
-        let deltas: Vec<i64> = batch.iter().map(|waiter| waiter.delta).collect();
+    async fn decide_together(self: &Arc<Self>, mut batch: Vec<Waiter>) {
+        // Each of these counts only if no later call of its thread has ended the counter.
+        for waiter in batch.extract_if(.., |waiter| is_overtaken(&self.store, &waiter.call)) {
+            (waiter.done)(self.answer_overtaken(&waiter.call));
+        }
+        let Some(mut call) = batch.first().map(|waiter| waiter.call.clone()) else { return };
+        for waiter in &batch[1..] {
+            if let (Op::Incr { deltas, .. }, Op::Incr { deltas: more, .. }) = (&mut call.op, &waiter.call.op) {
+                deltas.extend(more);
+            }
+        }
         // Use the latest deadline. A caller with an earlier one times out by itself and does not count the call again.
         let deadline = batch.iter().map(|waiter| self.end_of(waiter.deadline)).max().unwrap_or_else(Instant::now);
 
-        let reply = self.decide(group.call(deltas), deadline).await;
+        let reply = self.decide(call, deadline).await;
         for (index, waiter) in batch.into_iter().enumerate() {
             (waiter.done)(part_of(&reply, index));
         }

@@ -120,7 +120,7 @@ impl Router {
     /// Has a quorum of nodes confirm `key`, because no witness has.
     pub async fn confirm_again(self: Arc<Self>, key: KeyBuf, term: Term) -> Response {
         let (slot, begun) = (placement::slot(key.as_key().name), self.replicator.position());
-        let look = Call { key: key.clone(), op: Op::Cas { expected: None, new: None, ttl_ms: None, kind: None } };
+        let look = Call::new(key.clone(), Op::Cas { expected: None, new: None, ttl_ms: None, kind: None });
         let is_confirmed = self.owns(slot, term)
             && self.replicator.resend(&key).is_some()
             && self.replicator.commit(&key, begun, self.commit_timeout(&look), None).await

@@ -10,14 +10,13 @@ use kv_net::wire::message::{Call, Reply};
 use kv_store::error::Refusal;
 use kv_store::log_throttle::LogThrottle;
 use kv_store::metrics::Lost;
-use kv_store::record::Stamp;
-use kv_store::store::{Op, Outcome};
+use kv_store::store::{Expected, Op, Outcome};
 use tokio::sync::{Mutex, MutexGuard, Semaphore};
 use tokio::time::Instant;
 
 use super::Router;
 use crate::busy::RETRY_EVERY;
-use crate::caller::{amount, estimate};
+use crate::caller::{amount, estimate_uncounted, expect_counter, is_overtaken};
 use crate::task;
 
 /// Most calls that wait for their turn at a busy shard. Each has a task.
@@ -53,8 +52,7 @@ impl BusyQueue {
 #[derive(Clone, Copy)]
 pub(super) struct Since {
     pub asked_at: Instant,
-    /// Stamp of the moment when the caller got an estimate.
-    pub told: Stamp,
+    pub expected: Expected,
 }
 
 impl Since {
@@ -64,8 +62,30 @@ impl Since {
 }
 
 impl Router {
-    pub(super) fn since_now(&self) -> Since {
-        Since { asked_at: Instant::now(), told: self.store.segment().hlc(self.store.clock()) }
+    /// Begins the counter of `call`, unless its thread has gone on and has ended that.
+    pub(super) fn since(&self, call: &Call) -> Since {
+        let has_ended = is_overtaken(&self.store, call) && self.store.was_ended_since(call.key.as_key(), call.made_at);
+        let expected = if has_ended { Expected::ENDED } else { expect_counter(&self.store, call) };
+        Since { asked_at: Instant::now(), expected }
+    }
+
+    /// Answers a call whose thread may have gone on. No owner gets it, because it could arrive after a later one.
+    ///
+    /// A thread that has stopped waiting has applied its write itself, and any other does so after this refusal.
+    pub(super) fn answer_overtaken(self: &Arc<Self>, call: &Call) -> Reply {
+        let since = self.since(call);
+        let outcome = match &call.op {
+            Op::Incr { .. } => {
+                let (router, late) = (self.clone(), call.clone());
+                self.spawn_unresolved(amount(call), async move { router.count_late(&late, since).await });
+                return estimate_uncounted(&self.store, call);
+            }
+            Op::Limit { rule, .. } if rule.policy.adds_up() => {
+                self.store.count_late(call.key.as_key(), &call.op, since.expected)
+            }
+            _ => None,
+        };
+        Reply { outcome: outcome.unwrap_or(Outcome::Refused(Refusal::NoOwner)), state: None, degraded: true }
     }
 
     /// Replaces the refusals of a busy shard in the reply to an increment with estimates, and counts
@@ -80,9 +100,9 @@ impl Router {
         }
         let call_of = |deltas| {
             let op = Op::Incr { deltas, ttl_ms: *ttl_ms, kind: *kind };
-            Call { key: call.key.clone(), op }
+            call.with(op)
         };
-        let estimated = estimate(&self.store, &call_of(deltas.clone()));
+        let estimated = estimate_uncounted(&self.store, &call_of(deltas.clone()));
         let Outcome::Values(estimates) = estimated.outcome else { return reply };
         let mut promised = Vec::new();
         for ((value, delta), estimate) in values.into_iter().zip(deltas).zip(estimates) {
@@ -90,7 +110,7 @@ impl Router {
             promised.extend(estimate.is_ok().then_some(delta));
         }
         let call = call_of(promised);
-        let since = self.since_now();
+        let since = self.since(&call);
         let router = self.clone();
         self.spawn_unresolved(amount(&call), async move { router.count_late(&call, since).await });
         Reply { degraded: true, ..reply }
@@ -111,7 +131,7 @@ impl Router {
         });
     }
 
-    /// Counts an increment that no owner has applied in this host's share, unless its TTL has passed.
+    /// Counts an increment that no owner has applied in this host's share, unless its counter has ended.
     pub(super) async fn count_late(&self, call: &Call, since: Since) {
         let Op::Incr { deltas, ttl_ms, kind } = &call.op else { return };
         let mut turn = None;
@@ -120,13 +140,17 @@ impl Router {
                 if self.gave_up.load(Ordering::Relaxed) {
                     return;
                 }
-                if ttl_ms.is_some_and(|ttl_ms| since.has_lasted(ttl_ms)) {
+                if since.expected == Expected::ANY && ttl_ms.is_some_and(|ttl_ms| since.has_lasted(ttl_ms)) {
                     break Some(Lost::IncarnationEnded);
                 }
                 if turn.is_some() && since.has_lasted(remember_ms()) {
                     break Some(Lost::Unresolved);
                 }
-                match self.store.incr_late(*kind, call.key.as_key(), *delta, *ttl_ms, since.told) {
+                let op = Op::Incr { deltas: vec![*delta], ttl_ms: *ttl_ms, kind: *kind };
+                let Some(outcome) = self.store.count_late(call.key.as_key(), &op, since.expected) else {
+                    break Some(Lost::IncarnationEnded);
+                };
+                match outcome.into_int() {
                     Err(Refusal::Busy) if turn.is_none() => {
                         turn = self.busy_queue.await_turn().await;
                         if turn.is_none() {

@@ -359,7 +359,7 @@ impl Router {
     /// Deletes a lock, unless it has another holder by now. Lock values are never reused, so a retry is safe.
     async fn delete_lock(self: Arc<Self>, lock: WatchedLock) {
         let op = Op::Cas { expected: Some(lock.value.clone()), new: None, ttl_ms: None, kind: None };
-        let call = Call { key: lock.key.clone(), op };
+        let call = Call::new(lock.key.clone(), op);
         let deadline = Instant::now() + self.timeout_of(&call);
         if self.decide(call, deadline).await.degraded {
             self.locks.orphan(lock);

@@ -11,7 +11,6 @@ mod deadline;
 mod direct;
 mod late;
 mod locks;
-mod overwrites;
 mod read;
 mod recent;
 mod reconcile;
@@ -38,7 +37,8 @@ use tokio::time::Instant;
 
 use self::apply::Caller;
 use self::deadline::Deadline;
-use crate::caller::{Group, apply_degraded, can_be_abandoned, may_have_late_writes, note_reply, still_holds_lease};
+use crate::caller::{Group, apply_degraded, can_be_abandoned, is_overtaken, note_reply, still_holds_lease};
+use crate::hinted_handoff::HintedHandoff;
 use crate::peers::Peers;
 use crate::replicator::Replicator;
 use crate::slots::SlotSet;
@@ -58,11 +58,11 @@ pub struct Router {
     store: Store,
     peers: Arc<Peers>,
     replicator: Arc<Replicator>,
+    handoff: Arc<HintedHandoff>,
     allowances: allowance::Allowances,
     combine: combine::Combiner,
     locks: locks::Locks,
     undos: undo::Undos,
-    overwrites: overwrites::Overwrites,
     /// Counts the calls that this node decides for its own host.
     own_calls: AtomicU64,
     config: Config,
@@ -100,16 +100,22 @@ struct Pending {
 
 impl Router {
     /// Creates a router. `config` says how long callers wait.
-    pub fn new(store: Store, peers: Arc<Peers>, replicator: Arc<Replicator>, config: Config) -> Self {
+    pub fn new(
+        store: Store,
+        peers: Arc<Peers>,
+        replicator: Arc<Replicator>,
+        handoff: Arc<HintedHandoff>,
+        config: Config,
+    ) -> Self {
         Self {
             locks: locks::Locks::new(store.clone()),
             store,
             peers,
             replicator,
+            handoff,
             combine: combine::Combiner::default(),
             allowances: allowance::Allowances::default(),
             undos: undo::Undos::default(),
-            overwrites: overwrites::Overwrites::default(),
             own_calls: AtomicU64::new(1),
             config,
             open: AtomicU64::new(0),
@@ -149,7 +155,9 @@ impl Router {
     /// Decides `call` by `deadline` and hands the reply to `done`, exactly once. Must run on the node's runtime.
     /// `ticket` is the caller's id for the call, see [`Router::abandon`].
     pub fn submit(self: &Arc<Self>, ticket: RequestId, call: Call, deadline: Instant, done: Done) {
-        self.send_buffered_before(&call);
+        if !is_overtaken(&self.store, &call) {
+            self.send_buffered_before(&call);
+        }
         match Group::of(&call) {
             Some(group) => self.submit_combined(group, call, deadline, done),
             None => {
@@ -166,7 +174,7 @@ impl Router {
     /// Charges the time of the requests whose workers were killed.
     pub fn charge_killed(self: &Arc<Self>) {
         for charge in self.store.segment().appendix().running.take_killed(None, self.store.clock().now_ms()) {
-            let call = Call { key: charge.key, op: Op::Limit { rule: charge.rule, hit: charge.hit } };
+            let call = Call::new(charge.key, Op::Limit { rule: charge.rule, hit: charge.hit });
             let deadline = Instant::now() + self.timeout_of(&call);
             let router = self.clone();
             task::spawn(async move {
@@ -218,12 +226,11 @@ impl Router {
         }
         let slot = placement::slot(call.key.as_key().name);
         let moving = self.deadline(&call, deadline);
-        let begun = Instant::now();
-        if may_have_late_writes(&self.store) {
-            self.overwrites.note(&call, begun);
-        }
         let mut redirects = 0;
         loop {
+            if is_overtaken(&self.store, &call) {
+                return self.answer_overtaken(&call);
+            }
             let deadline = self.end_of(moving);
             match self.target(slot, call.waits_for_slow_owner()) {
                 Target::Here(_) if self.lacks_bytes(&call) && Instant::now() < deadline => {
@@ -258,10 +265,6 @@ impl Router {
                             tracing::debug!(slot, %why, "degraded");
                             return self.leave_unresolved(call, pending);
                         }
-                        Err(NotApplied(Cause::TimedOut)) if self.overwrites.cover(&call, begun) => {
-                            return Reply { outcome: Outcome::Done(true), state: None, degraded: true };
-                        }
-                        // No pause, in which a later write could pass this one.
                         Err(NotApplied(Cause::TimedOut)) if Instant::now() + OWNER_POLL < self.end_of(moving) => {}
                         Err(NotApplied(Cause::Redirected)) if redirects < REDIRECTS_MAX => redirects += 1,
                         Err(NotApplied(Cause::SlotMoving)) if self.wait_for_owner(moving).await => {}
@@ -314,8 +317,9 @@ impl Router {
         }
     }
 
-    /// Sends `call` to the member at `index`, once.
+    /// Sends `call` to the member at `index`, once. What this host has done to its keys without an owner goes first.
     fn send_call(&self, index: u16, call: &Call, deadline: Instant) -> CallResult<Pending> {
+        call.keys().for_each(|key| self.handoff.send_ahead(index, key));
         let call = call.clone();
         // The owner would take the call for a late one at the age that follows from its own settings.
         let request = if self.call_timeout() > Duration::from_millis(self.config.timeout_ms) {
@@ -424,8 +428,11 @@ impl Router {
     }
 
     /// Applies the call on this host without an owner, and logs the cause.
-    fn degrade(self: &Arc<Self>, call: &Call, why: impl std::fmt::Display) -> Reply {
+    pub fn degrade(self: &Arc<Self>, call: &Call, why: impl std::fmt::Display) -> Reply {
         tracing::debug!(slot = placement::slot(call.key.as_key().name), %why, "degraded");
+        if is_overtaken(&self.store, call) {
+            return self.answer_overtaken(call);
+        }
         self.defer_if_busy(call, apply_degraded(&self.store, call))
     }
 }

@@ -30,8 +30,10 @@ impl Router {
 
         let request = RequestId { stream: peer.stream, id };
         let degraded = !table.holds_lease(self.store.clock().now_ms());
-        if self.lacks_bytes(call) {
-            // This host is still fetching the bytes. The caller retries.
+        // Once it sees a quorum, a provisional owner is about to get the copies that the caller may have.
+        let is_behind = degraded && self.store.segment().annex().provisional.contains(slot) && self.peers.view().quorum;
+        if is_behind || self.lacks_bytes(call) {
+            // The caller retries.
             return (Response::NotOwner { owner: None, term }, None);
         }
         if let Op::LimitAll(calls) = &call.op {

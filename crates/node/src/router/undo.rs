@@ -262,7 +262,7 @@ impl Router {
 fn detached(call: &Call) -> Call {
     let mut op = call.op.clone();
     values(&mut op).for_each(|value| *value = Bytes::copy_from_slice(value));
-    Call { key: kv_store::record::KeyBuf::new(call.key.as_key()), op }
+    Call::new(kv_store::record::KeyBuf::new(call.key.as_key()), op)
 }
 
 fn weight(call: &Call) -> usize {

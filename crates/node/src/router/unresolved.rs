@@ -4,8 +4,7 @@
 //! quorum of the others, and every member that is not a voter yet, has acknowledged all its ids. The resolving node
 //! asks a quorum, so after a graceful leave it finds every applied id.
 //!
-//! An increment that was not applied is dropped if its key was deleted after the caller's reply and is still deleted.
-//! It is counted if the key has been written again, or if the clock of the deleting owner was behind.
+//! An increment that was not applied is dropped if its counter has ended since the caller's reply.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -14,16 +13,16 @@ use std::time::Duration;
 use kv_net::cluster::membership::remember_ms;
 use kv_net::wire::message::{Call, Reply, Request, Response, Unanswered};
 use kv_store::error::NoReply::{NotApplied, Unknown};
-use kv_store::error::{CallResult, Cause};
+use kv_store::error::{CallResult, Cause, Refusal};
 use kv_store::metrics::Lost;
 use kv_store::placement;
 use kv_store::record::RequestId;
-use kv_store::store::Op;
+use kv_store::store::{Op, Outcome};
 use tokio::time::Instant;
 
 use super::late::Since;
 use super::{Pending, Router};
-use crate::caller::{amount, estimate, note_late_write};
+use crate::caller::{amount, estimate, estimate_uncounted, is_overtaken, note_late_write};
 
 /// How long to wait for a late reply before sending `Resolve`. In a partition the reply may never come.
 const REPLY_FOR: Duration = Duration::from_secs(2);
@@ -39,15 +38,20 @@ const ASK_TIMEOUT: Duration = Duration::from_millis(500);
 impl Router {
     /// Returns an estimate now and resolves the call in the background.
     pub(super) fn leave_unresolved(self: &Arc<Self>, call: Call, pending: Pending) -> Reply {
-        let reply = estimate(&self.store, &call);
+        let reply = match call.op {
+            _ if !is_overtaken(&self.store, &call) => estimate(&self.store, &call),
+            Op::Incr { .. } => estimate_uncounted(&self.store, &call),
+            _ => Reply { outcome: Outcome::Refused(Refusal::NoOwner), state: None, degraded: true },
+        };
         note_late_write(&self.store, &self.config, &call);
-        self.start_resolving(call, pending, self.since_now());
+        let since = self.since(&call);
+        self.start_resolving(call, pending, since);
         reply
     }
 
     /// Resolves a call that timed out on a PHP process's direct connection to the owner.
     pub fn resolve_unanswered(self: &Arc<Self>, unanswered: Unanswered) {
-        let Unanswered { call, of: (node_id, origin), stream, id, sent_ms, told } = unanswered;
+        let Unanswered { call, of: (node_id, origin), stream, id, sent_ms, expected } = unanswered;
         let ago = Duration::from_millis(self.store.clock().since_boot_ms().saturating_sub(sent_ms));
         let now = Instant::now();
         let asked_at = now.checked_sub(ago).unwrap_or(now);
@@ -58,7 +62,7 @@ impl Router {
             self.peers.timed_out(index);
         }
 
-        self.start_resolving(call, Pending { node_id, origin, stream, id, reply: None }, Since { asked_at, told });
+        self.start_resolving(call, Pending { node_id, origin, stream, id, reply: None }, Since { asked_at, expected });
     }
 
     fn start_resolving(self: &Arc<Self>, call: Call, pending: Pending, since: Since) {

@@ -29,7 +29,7 @@ impl Session {
             return None;
         }
         let held = host.store().state(self.key.as_key()).ok()?.filter(|state| matches!(state.body, Body::Bytes(_)));
-        let renew = Call { key: self.key.clone(), op: Op::Expire { ttl_ms: Some(ttl_ms) } };
+        let renew = Call::new(self.key.clone(), Op::Expire { ttl_ms: Some(ttl_ms) });
         let reads_unless = Some(held.as_ref().map(|state| state.incarnation).unwrap_or_default());
         let reply = self.lock.take_before(host, DirectCalls { reads_unless, ..DirectCalls::new(vec![renew]) }).await?;
         if reply.degraded

@@ -157,7 +157,7 @@ impl Lock {
         }
         let (value, since_ms) = (Bytes::from(host.lock_token()), host.now_ms());
         let op = Op::Cas { expected: None, new: Some(value.clone()), ttl_ms: Some(ttl_ms(host)), kind: None };
-        direct.calls.insert(0, Call { key: self.key.clone(), op });
+        direct.calls.insert(0, Call::new(self.key.clone(), op));
         let mut replies = host.ask_directly(direct).await?.into_iter();
         match replies.next()?.outcome {
             Outcome::Done(true) => self.state = LockState::Held { value, since_ms },
@@ -297,7 +297,7 @@ impl Lock {
     }
 
     fn unlock(&self, value: Bytes) -> Call {
-        Call { key: self.key.clone(), op: Op::Cas { expected: Some(value), new: None, ttl_ms: None, kind: None } }
+        Call::new(self.key.clone(), Op::Cas { expected: Some(value), new: None, ttl_ms: None, kind: None })
     }
 }
 

@@ -356,7 +356,7 @@ impl Session {
     ) -> Result<bool, Refusal> {
         let over = self.version.filter(|_| self.lock.is_held());
         let write =
-            Call { key: self.key.clone(), op: Op::Set { value: data.clone(), ttl_ms: Some(ttl_ms), kind: None, over } };
+            Call::new(self.key.clone(), Op::Set { value: data.clone(), ttl_ms: Some(ttl_ms), kind: None, over });
         if releases && let Some(outcome) = self.lock.write_and_release(host, write).await {
             return outcome.into_bool();
         }

@@ -7,26 +7,24 @@ use super::{Check, Ending, Seen, Verdict};
 use crate::exceptions::Exception;
 use crate::history::{Counted, How, Record, Ret};
 use crate::run::chronicle::Size;
-use crate::run::{Kill, Run, is_lossless};
+use crate::run::{Kill, Run};
 
-/// An amount that a counter lacks, and no death explains.
-pub struct Missing {
-    amount: i128,
-    what: String,
-}
+/// Hosts may still call an owner for so long after its lease has ended.
+const CALLED_WITHOUT_LEASE_MS: u64 = 3_000;
 
 impl Ending<'_> {
     fn sum(&self, pick: impl Fn(&Record) -> bool) -> i128 {
         self.calls.iter().filter(|record| pick(record)).map(|record| record.delta()).sum()
     }
 
-    pub(super) fn exact_sum(&self, counted: &[Counted], verdict: &mut Verdict) -> Option<Missing> {
+    /// Returns the missing amount that the nodes must report as lost.
+    pub(super) fn exact_sum(&self, counted: &[Counted], verdict: &mut Verdict) -> i128 {
         let value = match self.value {
             Seen::Absent => 0,
             Seen::Int(value) => value,
             Seen::Bytes(_) | Seen::Placeholder(_) => {
                 verdict.violations.push(format!("{} holds bytes that no call has set", self.name));
-                return None;
+                return 0;
             }
         };
         let expected = self.sum(|record| matches!(record.ret, Ret::Value(_)));
@@ -36,15 +34,21 @@ impl Ending<'_> {
         }
         let mut allowed = self.allowed_losses(counted);
         allowed.retain(|(_, most)| *most > 0);
-        if expected != 0 && allowed.is_empty() {
-            verdict.judged.insert(Check::ExactSum);
-        }
+        let in_doubt = self.sum(|record| may_be_dropped(self.run, record));
+        let is_exact = allowed.is_empty() && in_doubt == 0;
+        verdict.counters += u64::from(expected != 0);
+        verdict.counters_exact += u64::from(expected != 0 && is_exact);
+        verdict.judged.extend((expected != 0 && is_exact).then_some(Check::ExactSum));
         let mut amount = expected - value;
         for (exception, most) in &allowed {
             verdict.excused.extend((amount > 0).then_some(*exception));
             amount -= most;
         }
-        (amount > 0).then(|| Missing { amount, what: format!("{what} (excused: {allowed:?})") })
+        if amount > 0 {
+            let what = format!("{what}: {amount} are missing, {in_doubt} were in doubt (excused: {allowed:?})");
+            verdict.fail_unless((amount <= in_doubt).then_some(Exception::ReportedLoss), what);
+        }
+        amount.max(0)
     }
 
     /// The most that each exception may have taken. A death takes only what no other member had, and only what the
@@ -89,8 +93,7 @@ fn was_unanswered(record: &Record, kill: &Kill) -> bool {
 
 /// Whether this amount may still have waited for its owner on the killed machine: in the buffer, or in its node.
 fn was_waiting(run: &Run, record: &Record, kill: &Kill) -> bool {
-    // Only a buffered increment returns no value.
-    let is_deferred = record.ret == Ret::Value(0) || record.how == How::Asked && record.degraded;
+    let is_deferred = record.is_buffered() || record.how == How::Asked && record.degraded;
     let is_its_own = kill.machine_too && record.origin == kill.origin;
     is_deferred && is_its_own && !run.chronicle.has_settled(record.at, kill.at)
 }
@@ -108,17 +111,29 @@ fn was_unsent(record: &Record, kill: &Kill, counted: &[Counted]) -> bool {
     record.done >= since && there.any(|it| it.at + 100 >= record.at && it.at <= record.done + 2_000)
 }
 
-/// All counters together lack no more than the nodes report as lost, and they report nothing unless a node has ended.
-pub fn losses_are_reported(run: &Run, missing: &[Missing], verdict: &mut Verdict) {
+/// Whether a node may have given up this increment: it had no result when the node of its caller or of an owner ended.
+fn may_be_dropped(run: &Run, record: &Record) -> bool {
+    let is_deferred = record.is_buffered() || record.degraded && record.how != How::Inline;
+    let has_timed_out = record.is_buffered() || record.done - record.at >= run.config().timeout_ms / 2;
+    let mut ends = run.chronicle.ends.iter().filter(|end| !end.is_orderly && is_deferred);
+    ends.any(|end| {
+        let is_together = !run.chronicle.has_settled(record.done.min(end.at), record.at.max(end.at));
+        let was_under_way = (record.at..=record.done + LAG_MS).contains(&end.at) || record.at.abs_diff(end.at) < LAG_MS;
+        let since = record.at.min(end.at).saturating_sub(CALLED_WITHOUT_LEASE_MS);
+        let mut parties = run.watcher.slots.owners(record.key, since, record.done).chain([record.origin]);
+        is_together && (has_timed_out || was_under_way) && parties.any(|origin| origin == end.origin)
+    })
+}
+
+/// The nodes report all that the counters lack, and no more than they may have given up.
+pub fn losses_are_reported(run: &Run, missing: i128, verdict: &mut Verdict) {
     let open: u64 = run.running().map(|(_, machine, _)| crate::php::unresolved(machine)).sum();
-    let lost = run.lost(Lost::Unresolved) + run.lost(Lost::MemoryFull) + open;
-    verdict.lost = lost;
-    if lost != 0 && is_lossless(&run.plan) && run.kills.is_empty() {
-        verdict.violations.push(format!("nothing was killed, but {lost} are said to be lost"));
-    }
-    let in_all: i128 = missing.iter().map(|it| it.amount).sum();
-    let exception = (in_all <= i128::from(lost)).then_some(Exception::ReportedLoss);
-    for Missing { what, .. } in missing {
-        verdict.fail_unless(exception, format!("{what}: {in_all} are missing in all, {lost} are reported"));
+    verdict.lost = run.lost(Lost::Unresolved) + run.lost(Lost::MemoryFull) + open;
+    let in_doubt = run.workload.records.iter().filter(|record| may_be_dropped(run, record)).map(Record::delta).sum();
+    if !(missing..=in_doubt).contains(&i128::from(verdict.lost)) {
+        let lost = verdict.lost;
+        verdict
+            .violations
+            .push(format!("{lost} are reported as lost: {missing} are missing, {in_doubt} were in doubt"));
     }
 }

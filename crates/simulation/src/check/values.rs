@@ -8,7 +8,7 @@ use super::{Check, Ending, HANDOFF_MS, Seen, Verdict, excuses, keepers};
 use crate::history::{How, Record, Ret, Use};
 
 /// Whether an owner with the lease has answered the call.
-fn is_the_owners(record: &Record) -> bool {
+pub(super) fn is_the_owners(record: &Record) -> bool {
     !record.degraded && matches!(record.how, How::Inline | How::Asked)
 }
 

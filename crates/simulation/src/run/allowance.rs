@@ -111,11 +111,7 @@ impl Hits {
             return self.check(run.now, asked, allowed, degraded);
         }
         run.workload.numbers += 1;
-        process.inbox.push((
-            run.workload.numbers,
-            Call { key: key.clone(), op: Op::Limit { rule: *rule, hit } },
-            false,
-        ));
+        process.inbox.push((run.workload.numbers, Call::new(key.clone(), Op::Limit { rule: *rule, hit }), false));
         self.waiting.push((place, run.workload.numbers, asked));
     }
 

@@ -8,7 +8,8 @@ use crate::injection::Injection;
 
 impl Run {
     /// Runs when a machine has been killed.
-    pub(super) fn tamper_after_death(&self) {
+    pub(super) fn tamper_after_death(&mut self) {
+        self.workload.has_death = true;
         for (_, machine, process) in self.running() {
             if self.world.injection == Injection::DropBytesAtDeath {
                 let (values, _) = process.node.store.values(0, self.config().small_value_max).unwrap();
@@ -16,6 +17,24 @@ impl Run {
             }
             if self.world.injection == Injection::DropKeysAtDeath {
                 self.workload.keys.iter().for_each(|key| _ = machine.store.drop_copy(key.key.as_key()));
+            }
+        }
+    }
+
+    /// Gives its whole TTL again to each short window that has got a new owner.
+    pub(super) fn restart_windows(&self) {
+        for key in &self.workload.keys {
+            let Use::Timed(ttl_ms) = key.usage else { continue };
+            for (_, machine, _) in self.running() {
+                let is_taken_over =
+                    machine.store.state(key.key.as_key()).unwrap().is_some_and(|it| it.term.is_raised());
+                if let Some(term) = machine.segment.table().own_term(key.slot).filter(|_| is_taken_over) {
+                    machine.store.execute(
+                        key.key.as_key(),
+                        &Op::Expire { ttl_ms: Some(ttl_ms) },
+                        WriteRole::Owner { term },
+                    );
+                }
             }
         }
     }

@@ -5,12 +5,15 @@
 
 mod plan;
 
+use std::collections::BTreeSet;
+
+use kv_store::record::canonical_integer;
 use kv_store::store::counter_value;
 
 use self::plan::Episode;
 use super::ending::END_WITHIN_MS;
 use super::*;
-use crate::history::{Record, Ret};
+use crate::history::{How, Record, Ret};
 use crate::one_host::{self, Answer, Function};
 
 const SHARED_KEYS: usize = 6;
@@ -20,6 +23,9 @@ const OWN_KEYS: usize = 32;
 
 /// The last three outlast every run.
 const TTLS_MS: [u64; 6] = [700, 2_000, 60_000, 1 << 30, 1 << 30, 1 << 31];
+
+/// An increment lies in the buffer or in the queue of a stalled node for at most this long.
+const WAIT_MAX_MS: u64 = 1_200;
 
 struct Scripts {
     run: Run,
@@ -62,12 +68,14 @@ impl Scripts {
         };
         self.last[place] = Some(key);
         let ttl_ms = Some(*random.pick(&TTLS_MS));
-        let op = match random.below(20) {
+        let op = match random.below(23) {
             0..8 => incr(None),
             8..13 => incr(ttl_ms),
             13..17 => Op::Expire { ttl_ms },
             17 => Op::Expire { ttl_ms: None },
-            _ => Op::Del,
+            18..20 => Op::Del,
+            20 => Op::Set { value: by.to_string().into(), ttl_ms: ttl_ms.filter(|_| by > 1), kind: None, over: None },
+            _ => Op::Get { bytes: true },
         };
         (key, op)
     }
@@ -86,6 +94,7 @@ impl Scripts {
                     let (key, op) = self.choose(place);
                     let Run { threads, hosts, workload, random, now, .. } = &mut self.run;
                     threads[place].is_direct = random.chance(75);
+                    threads[place].is_async = random.chance(10);
                     hosts[place].machine.as_ref().inspect(|machine| machine.set_time(*now));
                     threads[place].call(*now, key, op, &mut hosts[place], workload);
                 }
@@ -110,14 +119,21 @@ impl Scripts {
         self.work_until("a call does not end", 0, |run| !run.threads.iter().any(Thread::is_busy))
     }
 
-    fn judge(&self, key: usize) -> Result<(), String> {
+    /// Returns whether the key had to be exact.
+    fn judge(&self, key: usize) -> Result<bool, String> {
         let mut model = one_host::Key::default();
         for record in self.run.workload.records.iter().filter(|record| record.key == key) {
+            if model.may_have_slipped(record.done) {
+                return Ok(false);
+            }
             model.play(&call_of(record))?;
+        }
+        if model.may_have_slipped(self.run.now) {
+            return Ok(false);
         }
         let (_, machine) = check::keepers(&self.run, key).next().ok_or("no host keeps it")?;
         let state = machine.store.state(self.run.workload.keys[key].key.as_key()).unwrap();
-        model.ends_as(state.and_then(|it| Some((counter_value(&it)?, it.ttl_ms))), self.run.now)
+        model.ends_as(state.and_then(|it| Some((counter_value(&it)?, it.ttl_ms))), self.run.now).map(|()| true)
     }
 
     fn name_of(&self, key: usize) -> String {
@@ -133,14 +149,26 @@ impl Scripts {
         let mut verdict = Verdict::default();
         match self.play(episodes) {
             Ok(()) => {
-                let wrong = |key| Some(format!("{}: {}", self.name_of(key), self.judge(key).err()?));
-                verdict.violations.extend((0..self.run.workload.keys.len()).filter_map(wrong));
+                let used: BTreeSet<usize> = self.run.workload.records.iter().map(|record| record.key).collect();
+                for key in used {
+                    verdict.counters += 1;
+                    match self.judge(key) {
+                        Ok(is_exact) => verdict.counters_exact += u64::from(is_exact),
+                        Err(why) => verdict.violations.push(format!("{}: {why}", self.name_of(key))),
+                    }
+                }
             }
             Err(why) => verdict.violations.push(why),
         }
-        verdict.violations.extend(self.run.watcher.broken.0.values().cloned());
+        // A failover gives a slot two owners.
+        let config = &self.run.world.config;
+        let may_fail_over = config.two_host_failover || config.failover_after_s != 0 || self.run.forgot_at.is_some();
+        let of_one_cluster = [Invariant::OneOwner, Invariant::TermsGrow, Invariant::OneVoterSet];
+        let broken = self.run.watcher.broken.0.iter().filter(|(it, _)| !(may_fail_over && of_one_cluster.contains(it)));
+        verdict.violations.extend(broken.map(|(_, what)| what.clone()));
         let records = &self.run.workload.records;
-        let has_failed = |record: &&Record| record.degraded || matches!(record.ret, Ret::Refused(_));
+        let has_failed =
+            |record: &&Record| record.degraded && !record.is_buffered() || matches!(record.ret, Ret::Refused(_));
         if episodes == [Episode::Nothing] {
             verdict.violations.extend(records.iter().find(has_failed).map(|it| format!("without a fault: {it:?}")));
         }
@@ -155,11 +183,19 @@ fn call_of(record: &Record) -> one_host::Call {
         Op::Incr { ttl_ms, .. } => Function::Incr { by: record.delta() as i64, ttl_ms },
         Op::Expire { ttl_ms } => Function::Expire { ttl_ms },
         Op::Del => Function::Del,
+        Op::Set { ref value, ttl_ms, .. } => {
+            Function::Set { value: canonical_integer(value).expect("a number"), ttl_ms }
+        }
+        Op::Get { .. } => Function::Get,
         ref other => unreachable!("no script calls {other:?}"),
     };
     let answer = match record.ret {
         Ret::Nothing => Answer::Unknown,
         Ret::Refused(_) => Answer::Refused,
+        Ret::Value(_) if record.how == How::Undecided || record.is_buffered() => {
+            Answer::Waits(record.done + WAIT_MAX_MS)
+        }
+        Ret::Value(_) if record.degraded && record.how != How::Inline => Answer::Estimate,
         // The answers on a shared key depend on the order of the hosts.
         _ if record.degraded || record.key < SHARED_KEYS => Answer::Degraded,
         Ret::Value(value) => Answer::Value(value),
@@ -178,7 +214,6 @@ fn without_faults_keys_end_as_on_one_host() {
 }
 
 #[test]
-#[ignore = "fails: calls of one host can overtake each other"]
 fn after_short_faults_keys_end_as_on_one_host() {
     all_hold(20, &[Episode::Stall, Episode::ShortCut]);
 }

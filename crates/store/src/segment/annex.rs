@@ -21,6 +21,7 @@ use super::widths::Widths;
 use crate::metrics::Dropped;
 use crate::outcomes::CallOutcome;
 use crate::reason::ReasonCell;
+use crate::record::StampCell;
 
 type Zones = [AtomicU16; MEMBERS_MAX];
 
@@ -140,6 +141,8 @@ pub struct Annex {
     pub missed_folds: AtomicU64,
     /// The `ephpm_kv.copy_all_max` that is in force; 0 before the first node.
     pub copy_all_max: AtomicU32,
+    /// The stamp of the latest call for which a thread has stopped waiting for its node.
+    pub abandoned: StampCell,
 }
 
 // A reload reads `lineage` in a segment of layout 8.

@@ -278,7 +278,9 @@ impl CellGuard<'_> {
     }
 
     /// Takes all requests for `owner` that wait, this thread's among them unless another combiner has it.
-    pub fn take(&self, owner: u64, now_ms: u64, mut take: impl FnMut(Ticket, &[u8])) {
+    /// Returns the milliseconds for which all their callers wait.
+    pub fn take(&self, owner: u64, now_ms: u64, mut take: impl FnMut(Ticket, &[u8])) -> u64 {
+        let mut least_ms = u64::MAX;
         // Its own hint may have been taken for that of a call before it.
         let mut waiting = self.calls.waiting.load(Ordering::Relaxed) | 1 << self.cell;
         while waiting != 0 {
@@ -290,7 +292,8 @@ impl CellGuard<'_> {
                 continue;
             }
             // The caller was killed or paused, and a later call may have changed its key.
-            let late = cell.until_ms.load(Ordering::Acquire) < now_ms;
+            let until_ms = cell.until_ms.load(Ordering::Acquire);
+            let late = until_ms < now_ms;
             let next = state ^ WAITING ^ if late { FREE } else { TAKEN };
             if cell.state.compare_exchange(state, next, Ordering::AcqRel, Ordering::Relaxed).is_err() {
                 continue;
@@ -298,9 +301,11 @@ impl CellGuard<'_> {
             self.calls.waiting.fetch_and(!(1 << index), Ordering::Relaxed);
             let number = state & !(PHASE | SLEEPS);
             if !late && let Some(request) = cell.request.get(number) {
+                least_ms = least_ms.min(until_ms - now_ms);
                 take(Ticket { cell: index, number }, &request);
             }
         }
+        least_ms
     }
 
     /// How far the call is.

@@ -58,13 +58,14 @@ pub const MAGIC: u64 = u64::from_le_bytes(*b"EPHPMKV\x01");
 
 /// Number of the layout; a process shares only a segment of its own layout. Raised with every change of a field's
 /// position or meaning.
-pub const LAYOUT: u32 = 9;
+pub const LAYOUT: u32 = 10;
 
 /// The layout of releases 0.1.0 and 0.2.0. It has today's header and annex, so a reload can move its entries.
 const LAYOUT_7: u64 = 7 | (size_of::<Header>() as u64) << 32;
 
-/// The layout of release 0.3.0. Its entries lie where they do today, so a store can export them.
+/// The layouts of releases 0.3.0 and 0.4.0. Their entries lie where they do today, so a store can export them.
 const LAYOUT_8: u64 = layout_word(8);
+const LAYOUT_9: u64 = layout_word(9);
 
 /// A bit of the header's layout word. The mutexes of musl and glibc have one size, but different contents.
 const MUSL: u64 = 1 << 63;
@@ -170,11 +171,16 @@ impl Segment {
 
     /// Like [`Self::join`], but also maps a segment of an earlier release. No store can be opened on layout 7.
     pub fn inherit(descriptors: Descriptors) -> Result<Arc<Self>, SetupError> {
-        Self::join_any(descriptors, &[layout(), LAYOUT_8, LAYOUT_7])
+        Self::join_any(descriptors, &[layout(), LAYOUT_9, LAYOUT_8, LAYOUT_7])
     }
 
     /// Whether it has an earlier layout, so that its entries must move to a new segment.
     pub fn is_outdated(&self) -> bool {
+        self.header().layout == LAYOUT_9 || self.predates_layout_9()
+    }
+
+    /// Whether a release before 0.4.0 has made this segment. It has no appendix.
+    pub(crate) fn predates_layout_9(&self) -> bool {
         [LAYOUT_7, LAYOUT_8].contains(&self.header().layout)
     }
 
@@ -190,7 +196,7 @@ impl Segment {
             return Err(refuse(format!("{size} bytes is not a valid segment size")));
         }
         let mut segment = Self::map(descriptors, size as usize)?;
-        if !segment.is_outdated() {
+        if !segment.predates_layout_9() {
             segment.size -= appendix::LEN;
         }
         let header = segment.header();
@@ -280,7 +286,7 @@ impl Segment {
         unsafe { self.base.add(size_of::<Header>()).cast::<Annex>().as_ref() }
     }
 
-    /// The words behind the store's area. Panics in a segment that [is outdated](Self::is_outdated).
+    /// The words behind the store's area. Panics in a segment of a release before 0.4.0.
     #[inline]
     pub fn appendix(&self) -> &Appendix {
         assert!(self.mapped == self.size + appendix::LEN, "a segment of an earlier release has no appendix");

@@ -102,7 +102,7 @@ fn header_of(segment: &Segment, clock: &Clock, clustered: bool, config: &Config,
     let is_awake = position.wake() == WakeState::Awake;
     let cluster_time = position.cluster_time.load(Relaxed);
     let tombstones_ms = position.tombstones_ms.load(Relaxed);
-    let folded_at = if segment.is_outdated() { 0 } else { segment.annex().folded_at.load(Relaxed) };
+    let folded_at = if segment.predates_layout_9() { 0 } else { segment.annex().folded_at.load(Relaxed) };
     Header {
         cluster_id: config.cluster_id.clone(),
         node_id: config.host_id(),

@@ -40,6 +40,7 @@ pub use ops::denied::Ask;
 #[cfg(feature = "testing")]
 pub use ops::lock_free::Revision;
 pub use ops::op::{KEEP_TTL, Op, Outcome};
+pub use ops::order::Expected;
 pub use ops::version::Versioned;
 pub use ops::walk::{Walk, Walked};
 use parking_lot::Mutex;

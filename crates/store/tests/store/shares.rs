@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::sync::atomic::Ordering;
 
-use kv_store::record::{Body, Incarnation, Key, KeyBuf, KeyState, Share, State, Term};
+use kv_store::record::{Body, Incarnation, Key, KeyBuf, KeyState, Share, Stamp, State, Term};
 use kv_store::store::{Applied, Joined, Op, Replayed, Ttl, Value, WriteRole, counter_value};
 
 use crate::one_key::{Dice, Host, KEY};
@@ -495,7 +495,11 @@ fn the_tombstone_in_a_reply_does_not_outrank_the_owners_later_write() {
         authority.hand.fetch_add(20, Ordering::Relaxed);
         let state = if is_diverged {
             provisional.store.expire(KEY, Some(10), WriteRole::Degraded).unwrap();
-            let Replayed::Yielded(Some(tombstone)) = replay(&provisional, &authority, 1) else { panic!() };
+            let mut copy = provisional.copy().unwrap();
+            copy.state.diverged.as_mut().unwrap().series.follows_gap = true;
+            let Replayed::Yielded(Some(tombstone)) = authority.store.replay(&copy, Term::with_count(1)) else {
+                panic!()
+            };
             tombstone
         } else {
             let Joined::Ended(Some(tombstone)) = hand_off(&provisional, &authority, 1) else { panic!() };
@@ -809,24 +813,23 @@ fn expect_none_wrong(seeds: u64, with_ends: bool) {
 #[test]
 fn what_is_counted_late_ends_with_a_delete_that_came_after_its_call() {
     let (a, b) = (Host::new(1_000), Host::new(9_000));
-    let now = |host: &Host| host.store.segment().hlc(host.store.clock());
+    let expect = || b.store.expect_counter(KEY, (None, None), (Stamp::NONE, Stamp::NONE), None);
+    let count = |by, expected| {
+        b.store.count_late(KEY, &Op::Incr { deltas: vec![by], ttl_ms: None, kind: None }, expected).is_some()
+    };
     a.store.incr(KEY, 10, None, owner(1)).unwrap();
     replicate(&a, &b);
-    let before = now(&b);
-    b.store.incr_late(None, KEY, 1, None, before).unwrap();
-    assert_eq!(b.value(), Some(11));
+    let first = expect();
+    assert_eq!((count(1, first), b.value()), (true, Some(11)));
     hand_off(&b, &a, 1);
     a.store.del(KEY, owner(1)).unwrap();
     replicate(&a, &b);
-    b.store.incr_late(None, KEY, 3, None, before).unwrap();
-    assert_eq!((b.value(), b.lost()), (None, 3));
-    // What was asked for after the delete begins anew, and a delete without an owner ends as well.
-    b.store.incr_late(None, KEY, 2, None, now(&b)).unwrap();
-    assert_eq!(b.value(), Some(2));
-    let before = now(&b);
-    b.store.del(KEY, WriteRole::Degraded).unwrap();
-    b.store.incr_late(None, KEY, 1, None, before).unwrap();
-    assert_eq!(b.value(), None);
+    assert_eq!((count(3, first), b.value()), (false, None));
+    // What was asked for after the delete begins anew, and a set without an owner ends it as well.
+    let second = expect();
+    assert_eq!((count(3, first), count(2, second), b.value()), (false, true, Some(2)));
+    b.store.set(KEY, b"7", None, WriteRole::Degraded).unwrap();
+    assert_eq!((count(1, second), b.value()), (false, Some(7)));
 }
 
 #[test]

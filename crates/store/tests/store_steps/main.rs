@@ -141,7 +141,7 @@ fn foreign(world: &World, amount: i64) -> KeyState {
 fn made_elsewhere(world: &World) -> KeyState {
     let base = world.store.state(KEY).unwrap().unwrap();
     let incarnation = Incarnation { stamp: base.stamp.next(), origin: 77 };
-    let diverged = Some(Diverged { at: base.stamp.next(), amount: 9, sets: true });
+    let diverged = Some(Diverged::new(base.stamp.next(), 9, true));
     KeyState { key: KeyBuf::new(KEY), state: State { incarnation, diverged, body: Body::Counter(Vec::new()), ..base } }
 }
 

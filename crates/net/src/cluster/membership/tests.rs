@@ -516,9 +516,9 @@ fn the_set_of_a_dead_cluster_does_not_replace_that_of_a_running_one() {
 
 #[test]
 fn a_node_of_another_protocol_is_in_no_view() {
-    let far_ahead = "d is live and speaks protocol 5, 3 here: upgrade all hosts by one protocol at a time";
-    let too_old = "d is live and speaks protocol 2, 3 here: upgrade all hosts to 0.4.0 first";
-    for (protocol, phase, text) in [(5, Phase::Joining, far_ahead), (2, Phase::Ready, too_old)] {
+    let far_ahead = "d is live and speaks protocol 6, 4 here: upgrade all hosts by one protocol at a time";
+    let too_old = "d is live and speaks protocol 2, 4 here: upgrade all hosts to 0.4.0 first";
+    for (protocol, phase, text) in [(6, Phase::Joining, far_ahead), (2, Phase::Ready, too_old)] {
         let mut other = GossipPeer { phase, ..node("d", 4) };
         other.info.protocol = protocol;
         let mut membership = three();

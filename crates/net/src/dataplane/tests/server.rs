@@ -188,7 +188,7 @@ async fn refusals_say_why() {
     assert_eq!(refused.code, RefusalCode::Version);
     assert_eq!(
         refused.reason,
-        "protocol versions 3 to 3 here, 8 to 9 at raw: upgrade all hosts by one protocol at a time"
+        "protocol versions 3 to 4 here, 8 to 9 at raw: upgrade all hosts by one protocol at a time"
     );
     let refused = refusal(|hello| hello.settings.copy_all_max = 3).await;
     assert_eq!(refused.code, RefusalCode::Settings);

@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use kv_store::error::NoReply::{NotApplied, Unknown};
 use kv_store::error::{Cause, Refusal};
-use kv_store::record::{Body, Diverged, Incarnation, KeyState, Share, Stamp, State, Term};
-use kv_store::store::{CELLS_PER_SLOT, Mark};
+use kv_store::record::{Body, Diverged, Incarnation, KeyState, Series, Share, Stamp, State, Term};
+use kv_store::store::{CELLS_PER_SLOT, Expected, Mark};
 use proptest::collection::vec;
 use proptest::option;
 use proptest::prelude::*;
@@ -73,11 +73,15 @@ fn arb_state() -> impl Strategy<Value = State> {
         arb_shares().prop_map(Body::Tombstone),
         any::<u32>().prop_map(|len| Body::Placeholder { len }),
     ];
-    let diverged = option::of(any::<(u64, i64, bool)>().prop_map(|(at, amount, sets)| Diverged {
-        at: Stamp::from_bits(at),
-        amount,
-        sets,
-    }));
+    let series = (arb_stamp(), any::<(u32, bool)>()).prop_map(|(first, (later, follows_gap))| Series {
+        first,
+        later,
+        follows_gap,
+    });
+    let diverged =
+        option::of((arb_stamp(), any::<(i64, bool)>(), option::of(series)).prop_map(|(at, (amount, sets), series)| {
+            Diverged { at, amount, sets, series: series.unwrap_or_default() }
+        }));
     (arb_term(), arb_stamp(), arb_incarnation(), arb_ttl_and_kind(), diverged, body).prop_map(
         |(term, stamp, incarnation, (ttl_ms, kind), diverged, body)| State {
             term,
@@ -159,7 +163,7 @@ fn arb_direct_calls() -> impl Strategy<Value = DirectCalls> {
             let fill = Op::SetNx { value: "x".into(), ttl_ms: None, kind: Some(Kind::Cache) };
             let has_fills = confirmation == Independent && op.is_conditional();
             let ops = if has_fills { [fill.clone(), fill] } else { [op, Op::Expire { ttl_ms: None }] };
-            let calls = ops.map(|op| Call { key: key.clone(), op })[..count].to_vec();
+            let calls = ops.map(|op| Call::new(key.clone(), op))[..count].to_vec();
             DirectCalls { calls, within_ms, reads_unless, confirmation }
         },
     )
@@ -244,12 +248,20 @@ fn arb_request() -> impl Strategy<Value = Request> {
             Request::Receipt(Receipt { request, before: write(&n[2..]), after: write(&n[5..]), ttl_ms, kind })
         }),
         (any::<(u64, u64)>(), arb_key(), any::<Vec<u8>>()).prop_map(|((stream, id), key, value)| {
-            Request::Undo(RequestId { stream, id }, Call { key, op: Op::Append { value: value.into(), kind: None } })
+            Request::Undo(RequestId { stream, id }, Call::new(key, Op::Append { value: value.into(), kind: None }))
         }),
         (arb_key(), any::<Vec<u8>>()).prop_map(|(key, value)| Request::LockWanted(key, value.into())),
         any::<(u64, u64)>().prop_map(|(stream, id)| Request::Abandon(RequestId { stream, id })),
         arb_key().prop_map(Request::Reconcile),
-        (any::<u32>(), arb_key()).prop_map(|(ms, key)| Request::CallWithin(ms, Call { key, op: Op::Del })),
+        (any::<u32>(), arb_key(), arb_stamp()).prop_map(|(ms, key, stamp)| Request::CallWithin(
+            ms,
+            Call {
+                key,
+                op: Op::Del,
+                stamp,
+                made_at: if stamp == Stamp::NONE { stamp } else { stamp.plus_ms(u64::from(ms % 2)) }
+            }
+        )),
         vec("[a-z:0-9]{1,20}", 0..4).prop_map(Request::Forget),
         (any::<u64>(), arb_bytes(40)).prop_map(|(origin, query)| Request::Inspect(origin, query)),
         arb_direct_calls().prop_map(Request::Direct),
@@ -350,8 +362,8 @@ proptest! {
     fn unanswered_calls_round_trip(
         key in arb_key(), op in arb_op(), node_id in ".{0,20}", origin: u64, stream: u64, id: u64
     ) {
-        let call = Call { key, op };
-        let unanswered = Unanswered { call, of: (node_id, origin), stream, id, sent_ms: origin ^ id, told: Stamp::from_bits(!id) };
+        let call = Call::new(key, op);
+        let unanswered = Unanswered { call, of: (node_id, origin), stream, id, sent_ms: origin ^ id, expected: if id % 2 == 0 { Expected::ANY } else { Expected::ENDED } };
         let mut out = BytesMut::new();
         encode_unanswered(&unanswered, &mut out);
         for len in 0..out.len() {
@@ -460,7 +472,7 @@ fn golden_bytes() {
         stamp: Stamp::from_bits(2),
         incarnation: Incarnation { stamp: Stamp::from_bits(3), origin: 4 },
         ttl_ms: None,
-        diverged: Some(Diverged { at: Stamp::from_bits(7), amount: -1, sets: true }),
+        diverged: Some(Diverged::new(Stamp::from_bits(7), -1, true)),
         body: Body::Counter(vec![Share {
             origin: 5,
             incarnation: Incarnation { stamp: Stamp::from_bits(3), origin: 4 },

@@ -29,7 +29,7 @@ use tokio::time::Instant;
 
 use self::fault::Fault;
 use self::rest::Rest;
-use crate::caller::{apply_degraded, can_be_abandoned, timeout_ms};
+use crate::caller::{can_be_abandoned, timeout_ms};
 use crate::health::Health;
 use crate::hinted_handoff::HintedHandoff;
 use crate::lifecycle::State;
@@ -101,7 +101,13 @@ impl Node {
         let handoff = Arc::new(HintedHandoff::new(store.clone(), peers.clone()));
         let ownership = Arc::new(Ownership::new(store.clone(), peers.clone(), replicator.clone(), handoff.clone()));
         let node = Self {
-            router: Arc::new(Router::new(store.clone(), peers.clone(), replicator.clone(), config.clone())),
+            router: Arc::new(Router::new(
+                store.clone(),
+                peers.clone(),
+                replicator.clone(),
+                handoff.clone(),
+                config.clone(),
+            )),
             segment,
             store,
             peers,
@@ -148,7 +154,7 @@ impl Node {
     /// Answers a call that arrives while the node is closing. `None`: its caller must decide it. An increment goes into
     /// this host's share, because its caller may have timed out and then relies on the node.
     pub fn answer_closing(&self, call: &Call) -> Option<Reply> {
-        let count = || self.router.defer_if_busy(call, apply_degraded(&self.store, call));
+        let count = || self.router.degrade(call, "the node is closing");
         matches!(call.op, Op::Incr { .. }).then(count)
     }
 

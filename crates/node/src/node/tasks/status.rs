@@ -186,7 +186,7 @@ fn owners_answer(node: &Arc<Node>, view: &View) -> bool {
         let Some(key) = key_of(node, &owner.0) else { continue };
         let node = node.clone();
         task::spawn(async move {
-            let read = Request::Call(Call { key, op: Op::Get { bytes: false } });
+            let read = Request::Call(Call::new(key, Op::Get { bytes: false }));
             let answer = node.peers.ask(&owner.0, read, node.call_timeout()).await;
             if matches!(answer, Ok(Response::Reply(reply)) if !reply.degraded) {
                 node.answering.lock().insert(owner);

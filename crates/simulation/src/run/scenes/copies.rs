@@ -190,10 +190,10 @@ fn a_value_ends_with_the_degraded_write_that_has_replaced_it() {
     scene.assert_is_gone(0..5);
 }
 
-/// The exception to invariant 8 ends with the lease.
+/// In the last second of the lease the delete is the owner's, and afterwards it is diverged.
 #[test]
-fn a_takeover_undoes_a_delete_only_from_the_last_second_of_a_lease() {
-    for (after_ms, is_undone) in [(0, true), (1_100, false)] {
+fn a_takeover_undoes_no_delete_of_an_owner_that_returns() {
+    for after_ms in [0, 1_100] {
         let mut scene = Scene::new(1);
         scene.set(0, b"deleted");
         scene.cut(|from, to| from == 0 || to == 0);
@@ -202,11 +202,7 @@ fn a_takeover_undoes_a_delete_only_from_the_last_second_of_a_lease() {
         scene.run.pass(4_000);
         scene.run.heal();
         scene.run.pass(AGREE_WITHIN_MS);
-        if is_undone {
-            (0..5).for_each(|rank| scene.assert_has(rank, b"deleted"));
-        } else {
-            scene.assert_is_gone(0..5);
-        }
+        scene.assert_is_gone(0..5);
     }
 }
 

@@ -84,7 +84,7 @@ fn increments_that_find_no_place_to_wait_are_reported() {
     let mut stage = Stage::of(3);
     stage.hold_shard(1);
     let op = Op::Incr { deltas: vec![1, 2], ttl_ms: None, kind: None };
-    let call = Call { key: KeyBuf::new(stage.key()), op };
+    let call = Call::new(KeyBuf::new(stage.key()), op);
     stage.run.hosts[1].process.as_ref().expect("a node").enter(|node| {
         // One call has the turn, 10,000 wait, and five are too many.
         for _ in 0..10_006 {

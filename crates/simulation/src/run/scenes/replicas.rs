@@ -33,7 +33,16 @@ fn a_replica_that_has_not_asked_for_the_slot_confirms_no_lock() {
 fn the_late_pull_of_a_dead_host_takes_no_slot_from_its_successor() {
     let mut stage = Stage::of(3);
     let NodeInfo { node_id, generation, origin, address, .. } = stage.view(2).me().info.clone();
-    let old = Peer { node_id, generation, origin, stream: 1, address: Some(address), client: false, local: false };
+    let old = Peer {
+        node_id,
+        generation,
+        origin,
+        stream: 1,
+        address: Some(address),
+        client: false,
+        local: false,
+        protocol: 3,
+    };
     stage.play(Fault::KillHost, &[2]);
     stage.bring_up(&[2]);
     stage.run.pass(SPREAD_MS);

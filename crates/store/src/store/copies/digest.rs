@@ -148,6 +148,9 @@ impl Store {
     /// busy.
     pub fn is_pending(&self, key: Key<'_>) -> bool {
         let hash = self.inner.area.hash(key);
+        if let Some(is_pending) = self.inner.peek_pending(key, hash) {
+            return is_pending;
+        }
         let Ok(locked) = self.inner.lock(shard_of(hash)) else { return true };
         let Some(reference) = locked.find(key, hash) else { return false };
         let item = locked.load(reference);

@@ -64,7 +64,7 @@ impl Locked<'_> {
             return Ok(());
         }
         if item.form != Form::Counter {
-            return self.write_over((key, hash, Some(reference)), item, (Term::NONE, Stamp::NONE));
+            return self.save_over((key, hash, Some(reference)), item, (Term::NONE, Stamp::NONE));
         }
         (item.stamp, item.flags) = (Stamp::NONE, Meta::OWN | Meta::PENDING | Meta::DIRTY);
         self.save(key, hash, Some(reference), &item, Content::Shares, None).map(drop)
@@ -118,10 +118,10 @@ impl Locked<'_> {
                 if is_version(item.incarnation) {
                     item.incarnation = deleted(item.incarnation);
                 }
-                self.write_over(place, item, base)?;
+                self.save_over(place, item, base)?;
             }
             Some(item) if is_newer && matches!(item.form, Form::Counter | Form::Bytes(_)) => {
-                self.write_over(place, item.clone(), base)?;
+                self.save_over(place, item.clone(), base)?;
             }
             _ => return Ok(false),
         }
@@ -129,9 +129,9 @@ impl Locked<'_> {
     }
 
     /// Saves `item` as a diverged write over the state with the term and stamp `base`.
-    fn write_over(&mut self, (key, hash, at): Place<'_>, mut item: Item, base: (Term, Stamp)) -> Result<(), Fail> {
+    fn save_over(&mut self, (key, hash, at): Place<'_>, mut item: Item, base: (Term, Stamp)) -> Result<(), Fail> {
         let bytes = at.filter(|_| matches!(item.form, Form::Bytes(_))).map(|at| self.load_bytes(at, &item));
-        item.diverge(Diverged { at: item.stamp.max(base.1.next()), amount: 0, sets: item.form != Form::Tombstone });
+        item.diverge(Diverged::new(item.stamp.max(base.1.next()), 0, item.form != Form::Tombstone));
         (item.term, item.stamp) = base;
         self.save(key, hash, at, &item, bytes.as_deref().map_or(Content::Shares, Content::Bytes), None).map(drop)
     }
@@ -186,7 +186,7 @@ impl Locked<'_> {
             }
             if is_newer && state.stamp < fork.resumed_at {
                 item.expires_at = saved.expires_at;
-                item.diverge(Diverged { at: saved.stamp, amount: 0, sets: false });
+                item.diverge(Diverged::new(saved.stamp, 0, false));
             }
         }
         let correction = total.map(|total| clamped(total - early(&item) - item.compaction_net(me)));

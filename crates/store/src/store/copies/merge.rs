@@ -33,7 +33,7 @@ use crate::store::{Applied, Fail, Joined, Store};
 pub(super) const TRANSIT_TOLERANCE_MS: u64 = 100;
 
 /// Joins one share and returns whether more than its sequence changed.
-fn join(shares: &mut Vec<Share>, share: Share) -> bool {
+pub(crate) fn join(shares: &mut Vec<Share>, share: Share) -> bool {
     match shares.iter_mut().find(|have| have.origin == share.origin && have.incarnation == share.incarnation) {
         Some(have) if have.sequence < share.sequence => {
             let changed = have.amount != share.amount || is_end_marker(&share) != is_end_marker(have);
@@ -63,7 +63,7 @@ fn under_end_marker(list: &[Share], incarnation: Incarnation) -> bool {
 }
 
 /// Whether `incarnation` has ended, as far as `item` knows.
-pub(super) fn ended(item: &Item, incarnation: Incarnation) -> bool {
+pub(crate) fn ended(item: &Item, incarnation: Incarnation) -> bool {
     follows(item.incarnation, incarnation)
         || under_end_marker(&item.shares, incarnation)
         || item.form == Form::Tombstone && (incarnation == item.incarnation || listed(&item.shares, incarnation))
@@ -256,8 +256,18 @@ impl Locked<'_> {
         };
         let same = local.incarnation == state.incarnation;
         let at = |diverged: Option<Diverged>| diverged.map_or(Stamp::NONE, |diverged| diverged.at);
-        if local.diverged.is_some() && state.diverged.is_none() && state.stamp == local.stamp {
-            return self.merge_with_base(local, state, theirs);
+        let received = read(state);
+        if let Some(write) = local.missed_by(&received).filter(|_| !expired && !key.is_session()) {
+            return self.merge_with_base(local, Item { diverged: Some(write), ..local.clone() }, state);
+        }
+        if local.builds_on(&received) {
+            return self.merge_with_base(local, local.clone(), state);
+        }
+        if received.builds_on(local) && (received.stamp != local.stamp || local.diverged.is_some()) && !key.is_session()
+        {
+            let mut item = fresh();
+            item.rebase(local, self.inner.hlc());
+            return self.merge_newer(local, item, content, now_ms);
         }
         // A new owner pulls the diverged writes of all hosts. It could not replay or adopt one without its bytes.
         let lacks_bytes = matches!(state.body, Body::Placeholder { .. }) && !is_version(state.incarnation);
@@ -282,8 +292,10 @@ impl Locked<'_> {
             return self.merge_newer(local, fresh(), content, now_ms);
         }
         // The state is not newer. It can only contribute shares, and only to a counter.
-        let is_counter = matches!(state.body, Body::Counter(_));
-        if !is_counter || local.form != Form::Counter || !same && ends_state(local, state) {
+        let are_counters = matches!(state.body, Body::Counter(_)) && local.form == Form::Counter;
+        // A replay keeps its stamp, which may be below that of a state that has expired since.
+        let is_replayed = expired && !same && sender_owns && clean && !state.is_tombstone() && state.term == local.term;
+        if !(is_replayed || are_counters && (same || !ends_state(local, state))) {
             return Verdict::Stale;
         }
         if expired && !same {
@@ -312,18 +324,35 @@ impl Locked<'_> {
         Verdict::Write(item, Content::Shares, 0)
     }
 
-    /// Merges a diverged write with its own base. The write stays and takes the higher term.
-    fn merge_with_base<'a>(&self, local: &Item, state: &'a State, theirs: &'a [Share]) -> Verdict<'a> {
-        let mut item = local.clone();
-        item.term = item.term.max(state.term);
-        let counters = matches!(state.body, Body::Counter(_)) && local.form == Form::Counter;
-        let joined = counters && local.incarnation == state.incarnation && self.join_into(&mut item, theirs);
-        if item.term == local.term && !joined {
+    /// Merges `local` with `state`, on which its diverged write `item` builds. The write stays.
+    fn merge_with_base<'a>(&self, local: &Item, mut item: Item, state: &'a State) -> Verdict<'a> {
+        let base = read(state);
+        item.term = item.term.max(base.term);
+        item.rebase(&base, self.inner.hlc());
+        let is_same = item.form == Form::Counter && base.form == Form::Counter && item.incarnation == base.incarnation;
+        let joined = is_same && self.join_into(&mut item, shares_and_content(state).0);
+        if (item.term, item.stamp) == (local.term, local.stamp) && !joined {
             return without_news(local, item);
         }
         // The owner may have changed, so send the write again at once.
         item.flags |= Meta::PENDING | Meta::DIRTY;
-        Verdict::Write(item, if counters { Content::Shares } else { Content::Keep }, 0)
+        let content = if is_same || (item.diverged, &item.shares) != (local.diverged, &local.shares) {
+            Content::Shares
+        } else {
+            Content::Keep
+        };
+        Verdict::Write(item, content, 0)
+    }
+
+    /// Makes the owner's `copy` the base of the diverged write in the pinned entry.
+    pub fn rebase(&mut self, copy: &KeyState, hash: u64, reference: u32, local: &Item) -> Result<(), Fail> {
+        if let Verdict::Write(item, ..) = self.merge_with_base(local, local.clone(), &copy.state) {
+            let mut bytes = Vec::new();
+            let content = self.content_of(reference, &item, &mut bytes);
+            self.save(copy.key.as_key(), hash, Some(reference), &item, content, None)?;
+        }
+        self.unpin();
+        Ok(())
     }
 
     /// Joins another host's shares and compaction records, but not its end markers. Returns whether any was new.
@@ -516,7 +545,12 @@ impl Locked<'_> {
                 if let Some(local) = local.as_ref().filter(|local| local.is_live(now_ms)) {
                     rank(&mut item, local, state);
                 }
-                let content = if bare && item.form == Form::Tombstone { Content::Drop } else { content };
+                let mut bytes = Vec::new();
+                let content = match (content, found) {
+                    _ if bare && item.form == Form::Tombstone => Content::Drop,
+                    (Content::Shares, Some(reference)) => self.content_of(reference, &item, &mut bytes),
+                    _ => content,
+                };
                 self.save_received(key, hash, found.zip(local.as_ref()), &item, content)?;
                 self.inner.lose(lost);
                 Ok(Applied::Stored)
@@ -564,6 +598,12 @@ impl Locked<'_> {
     /// Joins another host's shares into the key's entry, as its owner in `term`.
     fn merge_handoff(&mut self, copy: &KeyState, hash: u64, term: Term) -> Result<Joined, Fail> {
         let (key, state) = (copy.key.as_key(), &copy.state);
+        // The copies of a provisional owner may be old, and the sender would ignore a counter that ranks below its own.
+        let is_provisional = self.inner.is_provisional(key);
+        let is_older = |item: Item| (item.term, item.stamp) < (state.term, state.stamp);
+        if is_provisional && self.find(key, hash).is_some_and(|reference| is_older(self.load(reference))) {
+            self.apply(copy, hash, false, false)?;
+        }
         let found = self.find(key, hash);
         let local = found.map(|reference| {
             self.pin(reference);
@@ -581,7 +621,6 @@ impl Locked<'_> {
         let is_swept = local.is_none() && state.incarnation.origin == self.inner.origin();
         let has_ended = over || bytes || state.ttl_ms == Some(0);
         // A provisional owner has no term for a tombstone. The sender asks again.
-        let is_provisional = self.inner.is_provisional(key);
         if is_provisional && (is_swept || has_ended && expired) {
             self.unpin();
             return Ok(Joined::Ended(None));
@@ -621,14 +660,11 @@ impl Locked<'_> {
         let item = match live {
             Some(mut item) => {
                 self.join_into(&mut item, theirs);
-                if is_provisional && item.diverged.is_none() {
-                    // The sender would ignore a counter that ranks below its own.
-                    (item.term, item.stamp) = (item.term, item.stamp).max((state.term, state.stamp));
-                }
                 item
             }
             None => {
-                let now = self.inner.hlc();
+                // The sender's next write builds on this stamp.
+                let now = self.stamp_for(key, state.stamp.max(state.incarnation.stamp), before.as_ref());
                 let known = before.as_ref().map_or((Term::NONE, Stamp::NONE), |item| (item.term, item.stamp));
                 let (term, stamp) = if is_provisional { known.max((state.term, state.stamp)) } else { (term, now) };
                 let mut item = Item {
@@ -712,6 +748,7 @@ impl Store {
         let (segment, clock) = (self.segment(), self.clock());
         segment.hlc_observe(state.stamp, clock);
         segment.hlc_observe(state.incarnation.stamp, clock);
+        state.diverged.inspect(|write| segment.hlc_observe(write.at, clock));
         if let Body::Counter(shares) | Body::Tombstone(shares) = &state.body {
             for share in shares.iter().filter(|share| !is_end_marker(share) && !share.is_compaction()) {
                 segment.hlc_observe(share.read_at(), clock);
@@ -764,7 +801,7 @@ impl Store {
     /// Makes the local entry the owner's state, now that this segment owns the slot in `term`. Returns whether the key has an entry.
     ///
     /// With `raise` (the node holds the lease), the entry takes `term` and so outranks every copy. A diverged write
-    /// becomes the owner's write, with a new stamp. Other entries keep their stamp: a takeover is not a write. The own
+    /// becomes the owner's write, with its own stamp. Other entries keep their stamp: a takeover is not a write. The own
     /// share needs no more hinted handoff.
     ///
     /// Without `raise` (a takeover by a minority), term and diverged write stay as they are. The majority's writes must
@@ -778,11 +815,12 @@ impl Store {
             let mut item = locked.load(reference);
             item.flags |= Meta::DIRTY;
             let converges = raise && item.diverged.is_some();
-            if raise {
-                item.term = item.term.max(term);
+            let wanted = item.diverged.map_or(Stamp::NONE, |write| write.series.last());
+            if raise && (item.term < term || item.term == term && converges) {
+                item.term = if converges || item.term == Term::NONE { term } else { term.raised() };
             }
             if converges {
-                item.stamp = locked.inner.hlc();
+                item.stamp = locked.stamp_for(key, wanted, Some(&item));
                 item.converge();
             }
             if raise {

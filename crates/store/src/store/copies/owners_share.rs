@@ -9,7 +9,7 @@ use crate::segment::position::WakeState;
 use crate::store::Applied;
 use crate::store::fold::records::{Epoch, counts_in};
 use crate::store::memory::inline::{pack, unpack};
-use crate::store::memory::layout::{Meta, STAMP, Shape};
+use crate::store::memory::layout::{Meta, Shape};
 use crate::store::memory::shard::Locked;
 
 impl Locked<'_> {
@@ -31,8 +31,7 @@ impl Locked<'_> {
             && shape.has(Shape::FIRST_SHARE)
             && entry.chain() == 0;
         let is_same_write = entry.incarnation() == state.incarnation
-            && [STAMP, STAMP + 1].map(|at| entry.words[at].load(Relaxed))
-                == [state.stamp.to_bits(), state.term.to_bits()]
+            && (entry.term(), entry.stamp()) == (state.term, state.stamp)
             && state.diverged.is_none()
             && state.kind.unwrap_or(Kind::Counter) == kind;
         let keeps_expiry = state.ttl_ms.map_or(shape.expires_at() == 0, |ttl_ms| {

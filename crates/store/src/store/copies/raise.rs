@@ -35,7 +35,7 @@ impl Store {
             if is_pending || item.term == Term::NONE || item.term > term {
                 return Ok(None);
             }
-            item.term = term;
+            item.term = if item.term < term { term.raised() } else { item.term };
             let now_ms = self.clock().now_ms();
             let Some(state) = locked.state_with(reference, &item, now_ms, false) else { return Ok(None) };
             let fingerprint = fingerprint(&state);

@@ -1,68 +1,97 @@
 //! Replays diverged writes at the owner. The owner applies one only if the key was not written since the write's base.
 
-use super::merge::follows;
+use super::merge::{ended, follows, join, read};
 use crate::kind::Kind;
-use crate::record::{Body, Diverged, KeyBuf, KeyState, Share, Stamp, State, Term};
-use crate::store::memory::item::{Content, Form, Item, is_end_marker};
+use crate::record::{Body, Diverged, Key, KeyState, Share, Stamp, State, Term};
+use crate::store::memory::item::{Content, Form, Item, end_marker, is_end_marker};
 use crate::store::memory::layout::Meta;
 use crate::store::memory::room::Room;
 use crate::store::memory::shard::Locked;
 use crate::store::ops::change::Change;
+use crate::store::ops::session::is_version;
 use crate::store::{Fail, Replayed, Store, WriteRole};
 
 impl Locked<'_> {
-    /// Whether the owner's entry differs from the base of the diverged write.
-    fn was_written(found: Option<&Item>, live: bool, state: &State, at: Stamp) -> bool {
+    /// Whether another write lies between the owner's entry and the diverged write.
+    fn was_written(found: Option<&Item>, live: bool, write: &Item, made: Diverged) -> bool {
         let Some(item) = found else { return false };
-        // The writer had no entry for the key. That base matches a dead entry that was last written before `at`.
-        let over_nothing = state.stamp == Stamp::NONE && !live && item.stamp < at;
-        item.diverged.is_some() || item.stamp != state.stamp && !over_nothing
+        // The writer had no entry for the key. That base matches a dead entry that is older than its first write.
+        let at = if made.series.is_empty() { made.at } else { made.series.first };
+        let over_nothing = write.stamp == Stamp::NONE && !live && item.stamp < at && item.diverged.is_none();
+        !write.builds_on(item) && !over_nothing
+    }
+
+    /// Whether a new expiry brings its key along to an owner that has no live entry. It does if the key has begun without
+    /// an owner, or has lived on behind a short partition.
+    fn outlives(&self, key: Key<'_>, write: &Item, made: Diverged) -> bool {
+        let has_begun = write.form == Form::Counter && write.incarnation.stamp > write.stamp;
+        has_begun
+            || !made.series.is_empty() && !made.series.follows_gap && !key.is_session() && !self.inner.is_covered(key)
     }
 
     fn replay(&mut self, change: &Change<'_>, state: &State, made: Diverged) -> Result<Replayed, Fail> {
         let (found, now_ms) = self.open(change);
-        let item = found.as_ref().map(|(_, item)| item);
+        let (item, write) = (found.as_ref().map(|(_, item)| item), read(state));
         let live = item.is_some_and(|item| item.is_live(now_ms));
-        let ended = matches!(state.body, Body::Tombstone(_)) || !made.sets;
-        if Self::was_written(item, live, state, made.at) || state.ttl_ms == Some(0) || ended && !live {
+        let has_begun = live && write.form == Form::Counter && item.is_some_and(|item| item.is_same_counter(&write));
+        // A write that has expired on its way ends its base too.
+        let is_delete = state.is_tombstone() || state.ttl_ms == Some(0);
+        let is_expiry = !is_delete && (!made.sets || has_begun);
+        let is_void = is_expiry && !live && !self.outlives(change.key, &write, made);
+        // A set cannot be replayed without its bytes. Another host may still have them.
+        let lacks_bytes = matches!(state.body, Body::Placeholder { .. }) && !(is_delete || is_expiry && live);
+        // The base of a delete may live on elsewhere, and a diverged write that has expired does not end it.
+        let rival = item.filter(|it| !(is_delete && it.diverged.is_some() && it.has_expired(now_ms)));
+        if Self::was_written(rival, live, &write, made) || is_void || lacks_bytes {
             self.unpin();
-            let lacks_base = item.is_none_or(|item| item.diverged.is_some() && item.has_expired(now_ms));
-            let reply = self.owner_state(change, found, state, now_ms);
-            if lacks_base
-                && state.is_tombstone()
-                && let Some(state) = reply.clone()
-            {
-                // The base of the delete may live on elsewhere. Without memory, anti-entropy ends it later.
-                let _ = self.apply(&KeyState { key: KeyBuf::new(change.key), state }, change.hash, false, false);
-            }
-            return Ok(Replayed::Yielded(reply));
+            return Ok(Replayed::Yielded(self.owner_state(change, found, state, now_ms)));
         }
         let reference = match &state.body {
-            Body::Tombstone(_) => {
-                self.unpin();
-                self.remove(change)?.1
+            _ if is_delete => Some(self.replay_delete(change, write)?),
+            Body::Counter(theirs) if !(is_expiry && live) => Some(self.adopt(change, found, state, theirs, now_ms)?),
+            Body::Bytes(bytes) if !(is_expiry && live) => {
+                let expires_at = self.inner.expiry_after(now_ms, state.ttl_ms);
+                // The write keeps its incarnation: it holds a session's version, and an undo finds the write by it.
+                Some(self.replace_in(change, found, bytes, expires_at, Some(state.incarnation))?)
             }
-            Body::Placeholder { .. } | Body::Bytes(_) | Body::Counter(_) if !made.sets => {
-                if let (Body::Counter(theirs), Some((reference, item))) = (&state.body, &found) {
+            body => {
+                if let (Body::Counter(theirs), Some((reference, item))) = (body, &found) {
                     self.join_before(change, *reference, item, theirs)?;
                 }
                 self.unpin();
                 self.set_expiry(change, state.ttl_ms)?.1
             }
-            Body::Bytes(bytes) => {
-                let expires_at = self.inner.expiry_after(now_ms, state.ttl_ms);
-                // The write keeps its incarnation: it holds a session's version, and an undo finds the write by it.
-                Some(self.replace_in(change, found, bytes, expires_at, Some(state.incarnation))?)
-            }
-            // A set cannot be replayed without its bytes. Another host may still have them.
-            Body::Placeholder { .. } => {
-                self.unpin();
-                return Ok(Replayed::Yielded(self.owner_state(change, found, state, now_ms)));
-            }
-            Body::Counter(theirs) => Some(self.adopt(change, found, state, theirs, now_ms)?),
         };
         let applied = reference.and_then(|reference| self.answer_state(reference, self.inner.clock.now_ms()));
         Ok(applied.map_or(Replayed::Yielded(None), Replayed::Applied))
+    }
+
+    /// Leaves a tombstone that also ends all that the sender has deleted. That may live on elsewhere.
+    fn replay_delete(&mut self, change: &Change<'_>, write: Item) -> Result<u32, Fail> {
+        self.unpin();
+        let (_, removed) = self.remove(change)?;
+        let (found, now_ms) = self.open(change);
+        let (at, mut item) = found.map_or_else(|| (None, write.clone()), |(at, item)| (Some(at), item));
+        let before = item.shares.clone();
+        if removed.is_none() {
+            item.end(self.inner.tombstone_expiry(now_ms));
+            (item.flags, item.diverged) = (item.flags & Meta::OWN, None);
+            if let WriteRole::Owner { term } = change.role {
+                item.term = item.term.min(term);
+            }
+            self.restamp(change, &mut item);
+        }
+        let is_own = |it: &Share| it.origin == self.inner.origin() && it.incarnation == item.incarnation;
+        let is_new = !is_version(write.incarnation) && !ended(&item, write.incarnation);
+        let marker = is_new.then(|| end_marker(write.incarnation, item.stamp));
+        let unknown: Vec<Share> = write.shares.into_iter().chain(marker).filter(|it| !is_own(it)).collect();
+        unknown.into_iter().for_each(|share| _ = join(&mut item.shares, share));
+        if let Some(reference) = removed.filter(|_| item.shares == before) {
+            self.unpin();
+            return Ok(reference);
+        }
+        // The delete itself needs no memory.
+        self.put_item(change, at, &item, Content::Shares).or_else(|fail| removed.ok_or(fail))
     }
 
     /// Joins the shares that arrive with a replayed expiry.
@@ -75,7 +104,7 @@ impl Locked<'_> {
         Ok(())
     }
 
-    /// Replays a set to an integer. The owner adopts its incarnation and the shares that were counted on top of it.
+    /// Replays a counter that the owner lacks, or has seen expire. The owner adopts its incarnation and its shares.
     fn adopt(
         &mut self,
         change: &Change<'_>,
@@ -85,26 +114,24 @@ impl Locked<'_> {
         now_ms: u64,
     ) -> Result<u32, Fail> {
         let WriteRole::Owner { term } = change.role else { return Err(Fail::Handled) };
-        let stamp = self.inner.hlc();
-        let mut shares =
-            found.as_ref().map_or(Vec::new(), |(_, old)| old.end_markers_for(state.incarnation.origin, stamp));
-        // Keep the shares of this incarnation that reached the owner before the set did.
-        let is_early = |share: &&Share| share.incarnation == state.incarnation && !is_end_marker(share);
-        shares.extend(found.iter().flat_map(|(_, old)| &old.shares).filter(is_early));
-        let mut item = Item {
-            form: Form::Counter,
-            kind: state.kind.unwrap_or(Kind::Counter),
-            uses: 0,
-            own: state.diverged.map_or(0, |diverged| diverged.amount),
-            flags: Meta::OWN | Meta::DIRTY,
-            diverged: None,
-            expires_at: self.inner.expiry_after(now_ms, state.ttl_ms),
-            incarnation: state.incarnation,
-            stamp,
-            term,
-            shares,
-            compactions: Vec::new(),
+        let old = found.as_ref().map(|(_, old)| old);
+        let stamp = self.stamp_for(change.key, change.stamp, old);
+        let amount = state.diverged.map_or(0, |diverged| diverged.amount);
+        let mut item = match old.filter(|old| old.incarnation == state.incarnation) {
+            Some(old) => old.clone(),
+            None => {
+                let mut shares = old.map_or(Vec::new(), |old| old.end_markers_for(state.incarnation.origin, stamp));
+                // Keep the shares of this incarnation that reached the owner before the set did.
+                let is_early = |share: &&Share| share.incarnation == state.incarnation && !is_end_marker(share);
+                shares.extend(old.iter().flat_map(|old| &old.shares).filter(is_early));
+                let flags = if amount == 0 { 0 } else { Meta::OWN };
+                Item { own: amount, flags, diverged: None, shares, compactions: Vec::new(), ..read(state) }
+            }
         };
+        item.converge();
+        (item.form, item.kind) = (Form::Counter, state.kind.unwrap_or(Kind::Counter));
+        (item.term, item.stamp, item.flags) = (term, stamp, item.flags & Meta::OWN | Meta::DIRTY);
+        item.expires_at = self.inner.expiry_after(now_ms, state.ttl_ms);
         self.join_into(&mut item, theirs);
         self.put_item(change, found.map(|(reference, _)| reference), &item, Content::Shares)
     }
@@ -128,7 +155,7 @@ impl Locked<'_> {
         let (key, state) = (copy.key.as_key(), &copy.state);
         let Some(reference) = self.find(key, hash) else { return Ok(()) };
         self.pin(reference);
-        let mut item = self.load(reference);
+        let item = self.load(reference);
         let Some(diverged) = item.diverged else {
             self.unpin();
             return Ok(());
@@ -139,11 +166,8 @@ impl Locked<'_> {
             self.unpin();
             return Ok(());
         }
-        if is_written_again && applied {
-            // The owner's new state becomes the base of the later write.
-            (item.term, item.stamp) = (state.term, state.stamp);
-            self.save(key, hash, Some(reference), &item, Content::Keep, None)?;
-            return Ok(());
+        if is_written_again && (applied || item.builds_on(&read(state))) {
+            return self.rebase(copy, hash, reference, &item);
         }
         let kept =
             self.rescue(key, reference, &item, state, true).map(|state| KeyState { key: copy.key.clone(), state });
@@ -155,8 +179,9 @@ impl Store {
     /// As the owner in `term`, applies a diverged write if the key was not written since its base.
     pub fn replay(&self, copy: &KeyState, term: Term) -> Replayed {
         self.observe(&copy.state);
-        let change = Change { kind: copy.state.kind, ..self.change(copy.key.as_key(), WriteRole::Owner { term }) };
         let Some(made) = copy.state.diverged else { return Replayed::Yielded(None) };
+        let change = self.change(copy.key.as_key(), WriteRole::Owner { term });
+        let change = Change { kind: copy.state.kind, stamp: made.series.last(), ..change };
         self.attempt_for(change.hash, Room::Copy, |locked| {
             let aligned = locked.align(copy, change.hash, locked.find(change.key, change.hash))?;
             locked.replay(&change, &aligned.as_ref().unwrap_or(copy).state, made)

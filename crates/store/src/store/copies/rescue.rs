@@ -36,12 +36,7 @@ impl Locked<'_> {
         let kept = if replaces { self.state_of(at, item, now_ms)? } else { theirs.clone() };
         let at = changed_at(winner).max(changed_at(loser)).next();
         Some(if is_newer {
-            State {
-                term: winner.term,
-                stamp: winner.stamp,
-                diverged: Some(Diverged { at, amount: 0, sets: true }),
-                ..kept
-            }
+            State { term: winner.term, stamp: winner.stamp, diverged: Some(Diverged::new(at, 0, true)), ..kept }
         } else {
             State {
                 body: kept.body,

@@ -1,7 +1,7 @@
 //! Drops the copies of a host that was isolated or stopped, because their keys may have been deleted since.
 
 use crate::error::Refusal;
-use crate::record::{Key, KeyBuf, Stamp, Term};
+use crate::record::{Diverged, Key, KeyBuf, Series, Stamp, Term};
 use crate::store::fold::records::is_absorbed;
 use crate::store::memory::item::{Content, Form, Item, is_end_marker};
 use crate::store::memory::layout::{Meta, shard_of};
@@ -44,7 +44,14 @@ impl Locked<'_> {
         let Some(reference) = self.find(key, hash) else { return Ok(()) };
         self.pin(reference);
         let mut item = self.load(reference);
-        if item.diverged.take().is_some_and(|write| !inherited.expired || write.at > inherited.loaded_at) {
+        if let Some(write) = item.diverged.take().filter(|it| !inherited.expired || it.at > inherited.loaded_at) {
+            // A key that the owner lacks may have been deleted, so a new expiry must not bring it back.
+            if !write.sets && item.form != Form::Tombstone {
+                item.diverged = Some(Diverged { series: Series { follows_gap: true, ..write.series }, ..write });
+                let mut bytes = Vec::new();
+                let content = self.content_of(reference, &item, &mut bytes);
+                self.save(key, hash, Some(reference), &item, content, None)?;
+            }
             self.unpin();
             return Ok(());
         }

@@ -6,13 +6,14 @@ use super::bitfields::join;
 use super::buckets::Buckets;
 use super::chain::{Part, header_of_block};
 use super::inline::{Inline, ROOM_FLAGS};
-use super::item::{Content, Form, Item, SHARE_LEN, SHARES_MAX, decode_records, is_end_marker, sort_records};
+use super::item::{Content, Form, Item, SHARE_LEN, SHARES_MAX, decode_records, sort_records};
 use super::layout::{ENTRY_HEAD, EntryRef, GRANULE, KEY, LINKS, Meta, PIECE_HEAD, Shape, shard_of, unpair};
 use super::room::{Need, Room};
 use super::shard::Locked;
 use crate::error::Refusal;
 use crate::kind::Kind;
 use crate::record::{Body, Incarnation, Key, KeyBuf, KeyState, Share, Stamp, State};
+use crate::store::fold::records::counts_in;
 use crate::store::{Fail, RequestId};
 
 /// An expiry that moves earlier by at most this much is not shortened: it is the same one, reported by another host.
@@ -247,7 +248,7 @@ impl Locked<'_> {
             .with(Shape::SHORTENED, self.shortens(at, item));
         let next = old.map_or_else(|| area.first_of(bucket), |old| old.next());
         let Incarnation { stamp: began, origin } = item.incarnation;
-        let words = [join(next, chain), began.to_bits(), origin, item.stamp.to_bits(), item.term.to_bits(), shape.0];
+        let words = [join(next, chain), began.to_bits(), origin, item.stamp.to_bits(), item.term.to_word(), shape.0];
         for (cell, word) in area.checked_entry(reference).words[LINKS..].iter().zip(words) {
             if at.is_none() {
                 // The entry is not linked yet, so its words need no journal.
@@ -459,7 +460,7 @@ impl Locked<'_> {
                 let base = item.diverged.is_some_and(|diverged| diverged.amount != 0);
                 let others = base
                     || item.compaction_net(self.inner.origin()) != 0
-                    || item.shares.iter().any(|share| !is_end_marker(share));
+                    || item.shares.iter().any(|share| counts_in(share, item.incarnation) || share.amount != 0);
                 flags | Meta::LIVE | Meta::COUNTER | if others { Meta::SHARES } else { 0 }
             }
         }

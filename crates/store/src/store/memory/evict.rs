@@ -270,7 +270,16 @@ impl Locked<'_> {
             Eviction::DropBytes => self.make_placeholder(reference, key, hash).ok()?,
             Eviction::Free => self.free_entry(reference),
             Eviction::DeleteDiverged => {
-                _ = self.remove(&Change { key, hash, role: WriteRole::Degraded, request: None, kind: None }).ok()?;
+                _ = self
+                    .remove(&Change {
+                        key,
+                        hash,
+                        role: WriteRole::Degraded,
+                        request: None,
+                        stamp: Stamp::NONE,
+                        kind: None,
+                    })
+                    .ok()?;
             }
             Eviction::DropCopy => {
                 self.area.segment().table().dropped_copy();

@@ -6,7 +6,7 @@ use super::layout::{Meta, Shape};
 use crate::kind::Kind;
 use crate::metrics::Lost;
 use crate::placement;
-use crate::record::{Diverged, Incarnation, Key, Share, Stamp, Term};
+use crate::record::{Diverged, Incarnation, Key, Series, Share, Stamp, Term};
 use crate::store::fold::records::is_floor;
 use crate::store::{StoreCore, TOMBSTONE_GRACE_MS};
 
@@ -98,10 +98,10 @@ pub(crate) fn clamped(sum: i128) -> i64 {
 /// Moves the record of a diverged write and the compaction records out of the `records` of a chain.
 pub(crate) fn sort_records(records: &mut Vec<Share>) -> (Diverged, Vec<Share>) {
     let write = records.iter().position(|share| share.origin == DIVERGED_ORIGIN).map(|at| records.remove(at));
-    let diverged = write.map_or(Diverged { at: Stamp::NONE, amount: 0, sets: false }, |record| Diverged {
-        at: Stamp::from_bits(record.sequence),
-        amount: record.amount,
-        sets: record.incarnation.stamp.to_bits() != 0,
+    let diverged = write.map_or(Diverged::new(Stamp::NONE, 0, false), |record| {
+        let (word, first) = (record.incarnation.stamp.to_bits(), Stamp::from_bits(record.incarnation.origin));
+        let series = Series { first, later: (word >> 32) as u32, follows_gap: word & 2 != 0 };
+        Diverged { at: record.read_at(), amount: record.amount, sets: word & 1 != 0, series }
     });
     (diverged, records.extract_if(.., |share| share.is_compaction()).collect())
 }
@@ -193,8 +193,9 @@ impl Item {
         if self.has_spent_floor() {
             records.retain(|record| !is_floor(record));
         }
-        if let Some(Diverged { at, amount, sets }) = self.diverged.filter(|diverged| diverged.at != Stamp::NONE) {
-            let incarnation = Incarnation { stamp: Stamp::from_bits(sets.into()), origin: 0 };
+        if let Some(Diverged { at, amount, sets, series }) = self.diverged.filter(|it| it.at != Stamp::NONE) {
+            let word = u64::from(series.later) << 32 | u64::from(series.follows_gap) << 1 | u64::from(sets);
+            let incarnation = Incarnation { stamp: Stamp::from_bits(word), origin: series.first.to_bits() };
             records.push(Share { origin: DIVERGED_ORIGIN, incarnation, sequence: at.to_bits(), amount });
         }
         records

@@ -342,7 +342,7 @@ impl Area {
         let edges = sets + SETS * set_words * 8;
         // At most half of the request ids that an owner remembers, so that it still knows every request in flight.
         let buffer_cells = (memory >> 15).min(IDS_KEPT as usize / 2);
-        let more_lock_ends = if segment.is_outdated() { 0 } else { (memory >> 22) * LOCK_ENDS_MIN };
+        let more_lock_ends = if segment.predates_layout_9() { 0 } else { (memory >> 22) * LOCK_ENDS_MIN };
         let lock_end_count = LOCK_ENDS_MIN + more_lock_ends;
         // A lock-free reader with a stale reference may read the longest entry past the end of the arena.
         let left = len - edges - buffer_cells * BUFFER_CELL - 2 * (ENTRY_HEAD + KEY_MAX) - 4 * more_lock_ends;

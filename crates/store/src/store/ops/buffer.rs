@@ -11,7 +11,7 @@ use crate::error::NoReply::{NotApplied, Unknown};
 use crate::error::Refusal;
 use crate::metrics::Lost;
 use crate::ratelimit::{Hit, LIMIT_MAX, Policy, Rule, WINDOW_MS_MAX};
-use crate::record::{Key, KeyBuf, PROCESS_STREAM};
+use crate::record::{Key, KeyBuf, PROCESS_STREAM, Stamp};
 use crate::segment::annex::BufferStatus;
 use crate::store::memory::layout::{BUFFER_CELL, ENTRY_HEAD, EntryRef, Meta, SHAPE, Shape, pair};
 use crate::store::{Op, Outcome, RequestId, Store, WriteRole};
@@ -191,6 +191,20 @@ impl Store {
     /// Whether an amount for `key` waits or is on its way.
     pub fn is_buffered(&self, key: Key<'_>) -> bool {
         self.buffer_status().activity.load(Acquire) != 0 && self.cells_of(key).next().is_some()
+    }
+
+    /// Begins the counter of an amount that waits for `key`, before a call that must find it. That is `made_at`
+    /// this time, or now if it has none.
+    pub fn expect_buffered(&self, key: Key<'_>, made_at: Stamp) {
+        // The node does that for the amounts that it has taken.
+        let is_open = |cell: &EntryRef<'_>| cell.meta().0 & PHASE == OPEN;
+        if self.is_buffered(key)
+            && !key.is_limit()
+            && let Some(cell) = self.cells_of(key).find(is_open)
+        {
+            let ttl_ms = Some(cell.words[TTL].load(Relaxed)).filter(|ttl_ms| *ttl_ms != 0);
+            self.expect_counter(key, (ttl_ms, None), (Stamp::NONE, made_at), None);
+        }
     }
 
     /// The hits on `key` that its owner has not confirmed. `None`: some are of another rule.

@@ -34,6 +34,8 @@ pub(crate) struct Change<'a> {
     pub hash: u64,
     pub role: WriteRole,
     pub request: Option<RequestId>,
+    /// The stamp that the caller has given it, if any.
+    pub stamp: Stamp,
     /// The kind of what it writes; `None`: as [`Kind::of_write`] says.
     pub kind: Option<Kind>,
 }
@@ -59,28 +61,28 @@ impl Locked<'_> {
     }
 
     /// An entry that begins a new incarnation after `old`, and the unacknowledged amount that is lost with `old`.
-    fn new_incarnation(&self, change: &Change<'_>, old: Option<&Item>, form: Form, expires_at: u64) -> (Item, u64) {
-        let (stamp, origin) = (self.inner.hlc(), self.inner.origin());
+    pub fn new_incarnation(&self, change: &Change<'_>, old: Option<&Item>, form: Form, expires_at: u64) -> (Item, u64) {
+        let (stamp, origin) = (self.stamp_for(change.key, change.stamp, old), self.inner.origin());
         let (term, own_stamp, diverged) = match change.role {
             WriteRole::Owner { term } if old.is_none_or(|old| old.term <= term) => (term, stamp, None),
             // The write is degraded, or this owner was replaced after it read the table.
             WriteRole::Owner { .. } | WriteRole::Degraded => {
-                let at = |old: &Item| old.diverged.map(|_| Diverged { at: stamp, amount: 0, sets: true });
+                let at = |old: &Item| old.diverged.map(|_| self.write_over(change, Some(old), stamp).setting(0));
                 old.map_or((Term::NONE, Stamp::NONE, None), |old| (old.term, old.stamp, at(old)))
             }
         };
-        let pending = old.is_some_and(|old| old.has(Meta::PENDING));
-        let lost = match (change.role, old) {
-            // No other host expects the counts of a provisional owner's expired counter.
-            (_, Some(old)) if old.has_expired(self.inner.clock.now_ms()) && self.inner.is_provisional(change.key) => 0,
-            (WriteRole::Degraded, Some(old)) if pending => old.own_amount(origin),
-            _ => 0,
-        };
+        // No other host expects the counts of a provisional owner.
+        let is_owed = change.role == WriteRole::Degraded && !self.inner.is_provisional(change.key);
+        let expired = old.filter(|old| is_owed && old.has(Meta::PENDING) && old.has_expired(self.inner.clock.now_ms()));
+        let lost = expired.map_or(0, |old| old.own_amount(origin));
         let shares = match old {
             Some(old) if self.inner.options.clustered => old.end_markers_for(origin, stamp),
             _ => Vec::new(),
         };
-        let incarnation = Incarnation { stamp, origin };
+        // The incarnations of one origin have rising stamps.
+        let may_follow = |old: &Item| old.incarnation.origin != origin || old.incarnation.stamp < stamp;
+        let is_later = change.stamp == Stamp::NONE || change.role != WriteRole::Degraded && old.is_none_or(may_follow);
+        let incarnation = Incarnation { stamp: if is_later { stamp } else { self.inner.hlc() }, origin };
         let flags = Meta::DIRTY | if diverged.is_some() { Meta::PENDING } else { 0 };
         let item = Item {
             form,
@@ -99,18 +101,16 @@ impl Locked<'_> {
         (item, lost)
     }
 
-    fn restamp(&self, change: &Change<'_>, item: &mut Item) {
+    pub fn restamp(&self, change: &Change<'_>, item: &mut Item) {
+        let stamp = self.stamp_for(change.key, change.stamp, Some(item));
         match change.role {
             WriteRole::Owner { term } if item.term <= term => {
-                (item.term, item.stamp) = (term, self.inner.hlc());
+                (item.term, item.stamp) = (term, stamp);
                 item.converge();
                 item.flags |= Meta::DIRTY;
             }
             // The write is degraded, or this owner was replaced after it read the table.
-            WriteRole::Owner { .. } | WriteRole::Degraded => {
-                let before = item.diverged.unwrap_or(Diverged { at: Stamp::NONE, amount: 0, sets: false });
-                item.diverge(Diverged { at: self.inner.hlc(), ..before });
-            }
+            WriteRole::Owner { .. } | WriteRole::Degraded => item.diverge(self.write_over(change, Some(item), stamp)),
         }
     }
 
@@ -305,7 +305,12 @@ impl Locked<'_> {
                 }
             }
             (_, integer) => {
-                item.diverge(Diverged { at: item.incarnation.stamp, amount: integer.unwrap_or(0), sets: true });
+                let old = found.as_ref().map(|(_, old)| old);
+                let at = match change.stamp {
+                    Stamp::NONE => item.incarnation.stamp,
+                    named => self.stamp_for(change.key, named, old),
+                };
+                item.diverge(self.write_over(change, old, at).setting(integer.unwrap_or(0)));
             }
         }
         if let Some(incarnation) = incarnation {
@@ -328,14 +333,16 @@ impl Locked<'_> {
         let Some((reference, mut item)) = found else { return Ok((false, self.end_evicted(change, now_ms)?)) };
         if !item.is_live(now_ms) {
             let owns = matches!(change.role, WriteRole::Owner { term } if item.term <= term);
-            if item.form != Form::Tombstone || !owns || item.diverged.is_some() || !self.inner.options.clustered {
+            let is_write = if owns { item.diverged.is_none() } else { change.stamp != Stamp::NONE };
+            if item.form != Form::Tombstone || !is_write || !self.inner.options.clustered {
                 self.unpin();
                 return Ok((false, None));
             }
             // The key is already deleted. A new stamp makes earlier diverged writes that are still in transit lose.
             (item.kind, item.expires_at) = (Kind::Tombstone, self.inner.tombstone_expiry(now_ms));
             self.restamp(change, &mut item);
-            return Ok((false, Some(self.put_item(change, Some(reference), &item, Content::Keep)?)));
+            let content = if owns { Content::Keep } else { Content::Shares };
+            return Ok((false, Some(self.put_item(change, Some(reference), &item, content)?)));
         }
         if !self.inner.options.clustered {
             self.free_entry(reference);
@@ -363,7 +370,7 @@ impl Locked<'_> {
                     // Lock-free increments may have run since the failed attempt.
                     item.own = value;
                 }
-                item.diverge(Diverged { at: Stamp::NONE, amount: 0, sets: false });
+                item.diverge(Diverged::new(Stamp::NONE, 0, false));
                 Ok((true, Some(self.put_item(change, Some(reference), &item, content)?)))
             }
             put => put.map(|reference| (true, Some(reference))),
@@ -509,7 +516,7 @@ impl Store {
     #[inline(always)]
     pub(crate) fn change<'a>(&self, key: Key<'a>, role: WriteRole) -> Change<'a> {
         let role = if self.inner.is_provisional(key) { WriteRole::Degraded } else { role };
-        Change { key, hash: self.inner.area.hash(key), role, request: None, kind: None }
+        Change { key, hash: self.inner.area.hash(key), role, request: None, stamp: Stamp::NONE, kind: None }
     }
 
     /// Adds `by`. A missing or expired key becomes a counter of `by` with the TTL (milliseconds, above 0); a live one
@@ -546,31 +553,6 @@ impl Store {
         }
         let change = Change { kind, ..self.change(key, role) };
         self.run(change.hash, |locked| locked.increment_by(&change, by, ttl_ms))
-    }
-
-    /// Adds an unresolved increment to this host's share, like a degraded [`incr`](Self::incr). `answered_at` is this
-    /// host's stamp of the moment when the caller got its degraded answer.
-    ///
-    /// If the key was deleted after that (with or without an owner) and is still deleted, the increment counts as lost:
-    /// its incarnation has ended.
-    pub fn incr_late(
-        &self,
-        kind: Option<Kind>,
-        key: Key<'_>,
-        by: i64,
-        ttl_ms: Option<u64>,
-        answered_at: Stamp,
-    ) -> Result<(), Refusal> {
-        let change = Change { kind, ..self.change(key, WriteRole::Degraded) };
-        self.run(change.hash, |locked| {
-            let (found, _) = locked.open(&change);
-            if found.is_some_and(|(_, item)| item.deleted_at().is_some_and(|at| at > answered_at)) {
-                locked.inner.lose(by.unsigned_abs());
-                return Ok(());
-            }
-            locked.unpin();
-            locked.increment_by(&change, by, ttl_ms).map(|_| ())
-        })
     }
 
     /// Replaces the value; a canonical integer becomes a counter. Always begins a new incarnation. Errors (nothing

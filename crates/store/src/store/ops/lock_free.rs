@@ -209,6 +209,16 @@ impl StoreCore {
         }
     }
 
+    /// [`Store::is_pending`](crate::store::Store::is_pending) without the lock. `None`: take it.
+    #[inline]
+    pub(crate) fn peek_pending(&self, key: Key<'_>, hash: u64) -> Option<bool> {
+        match self.look(key, hash) {
+            Quick::Found(Seen { meta, shape, .. }) => Some(meta.has(Meta::PENDING) || shape.has(Shape::DIVERGED)),
+            Quick::Absent => Some(false),
+            Quick::Unsure => None,
+        }
+    }
+
     /// Reads an expiry without the lock.
     #[inline]
     pub(crate) fn peek_ttl(&self, key: Key<'_>, hash: u64) -> Quick<Ttl> {

@@ -10,7 +10,7 @@ use crate::error::{CallResult, Cause, Refusal};
 use crate::kind::Kind;
 use crate::metrics::OpKind;
 use crate::ratelimit::{Decision, Hit, Policy, Rule};
-use crate::record::{Incarnation, Key, Limited, RequestId, State};
+use crate::record::{Incarnation, Key, Limited, RequestId, Stamp, State};
 use crate::store::memory::layout::shard_of;
 use crate::store::memory::shard::Locked;
 use crate::store::{Fail, Store, WriteRole};
@@ -234,8 +234,8 @@ impl Outcome {
 }
 
 /// The result of an operation under the lock of its shard.
-struct Executed {
-    outcome: Outcome,
+pub(super) struct Executed {
+    pub outcome: Outcome,
     /// The key's entry afterwards.
     reference: Option<u32>,
     /// When an increment ran, in coarse monotonic milliseconds. Its reply shows the counter even if that has expired
@@ -244,7 +244,7 @@ struct Executed {
 }
 
 impl Locked<'_> {
-    fn execute(&mut self, change: &Change<'_>, op: &Op) -> Result<Executed, Fail> {
+    pub(super) fn execute(&mut self, change: &Change<'_>, op: &Op) -> Result<Executed, Fail> {
         let done = |(done, reference)| (Outcome::Done(done), reference);
         let (change, mut at_ms) = (&Change { kind: op.key_kind(), ..*change }, None);
         let (outcome, reference) = match op {
@@ -316,6 +316,18 @@ impl Store {
         role: WriteRole,
         request: impl Into<Option<RequestId>>,
     ) -> CallResult<(Outcome, Option<State>)> {
+        self.call_at(Stamp::NONE, key, op, role, request)
+    }
+
+    /// Like [`Self::call`]. A write gets the caller's `stamp` if it can.
+    pub fn call_at(
+        &self,
+        stamp: Stamp,
+        key: Key<'_>,
+        op: &Op,
+        role: WriteRole,
+        request: impl Into<Option<RequestId>>,
+    ) -> CallResult<(Outcome, Option<State>)> {
         if matches!(op, Op::Get { .. } | Op::LimitAll(_)) {
             return Ok((self.execute(key, op, role), None));
         }
@@ -329,7 +341,7 @@ impl Store {
                 (decision.allowed && hit.counts && (is_near || hit.cost < 0)).then(|| self.state(key).ok().flatten());
             return Ok((Outcome::Decided(decision), state.flatten()));
         }
-        let change = Change { request, ..self.change(key, role) };
+        let change = Change { request, stamp, ..self.change(key, role) };
         let applied = self.attempt(change.hash, |locked| {
             let Executed { outcome, reference, at_ms } = locked.execute(&change, op)?;
             let at_ms = at_ms.unwrap_or_else(|| self.inner.clock.now_ms());

@@ -1,0 +1,84 @@
+//! Adjusts a message to its way: subtracts its time in transit from its TTLs, or leaves out what its receiver lacks.
+
+use std::borrow::Cow;
+
+use kv_store::record::{Series, Stamp, State, Term};
+
+use super::message::{HandoffResult, Request, Response};
+
+/// The first protocol with the stamps of calls, the series of diverged writes, and raised terms.
+const WITH_SERIES: u16 = 4;
+
+fn shorten(state: &mut State, ms: u64) {
+    state.ttl_ms = state.ttl_ms.map(|ttl_ms| ttl_ms.saturating_sub(ms));
+}
+
+fn for_protocol_3(state: &mut State) {
+    state.term = Term::from_bits(state.term.to_bits());
+    state.diverged.iter_mut().for_each(|write| write.series = Series::default());
+}
+
+impl Request {
+    fn for_each_state(&mut self, change: impl FnMut(&mut State)) {
+        let copies = match self {
+            Self::Replicate(batch) => &mut batch.copies,
+            Self::Handoff(copies) | Self::Offer(copies) | Self::Witness(copies, _) => copies,
+            Self::Fold { copies, .. } | Self::Check { copies, .. } => copies,
+            _ => return,
+        };
+        copies.iter_mut().map(|copy| &mut copy.state).for_each(change);
+    }
+
+    /// Subtracts `ms` from the TTL of each copy in the request.
+    pub fn shorten_ttls(&mut self, ms: u64) {
+        self.for_each_state(|state| shorten(state, ms));
+    }
+
+    /// The request as a peer of this protocol understands it.
+    pub fn in_protocol(&self, protocol: u16) -> Cow<'_, Self> {
+        if protocol >= WITH_SERIES {
+            return Cow::Borrowed(self);
+        }
+        let mut request = self.clone();
+        request.for_each_state(for_protocol_3);
+        match &mut request {
+            Self::Call(call) | Self::CallWithin(_, call) | Self::Undo(_, call) => call.stamp = Stamp::NONE,
+            Self::Direct(direct) => direct.calls.iter_mut().for_each(|call| call.stamp = Stamp::NONE),
+            _ => {}
+        }
+        Cow::Owned(request)
+    }
+}
+
+impl Response {
+    fn for_each_state(&mut self, mut change: impl FnMut(&mut State)) {
+        match self {
+            Self::Page { copies, .. } => copies.iter_mut().map(|copy| &mut copy.state).for_each(change),
+            Self::Reply(reply) => reply.state.iter_mut().for_each(change),
+            Self::Direct(direct) => direct.replies.iter_mut().flat_map(|(reply, _)| &mut reply.state).for_each(change),
+            Self::Shares(results) => {
+                for result in results {
+                    if let HandoffResult::Merged(state) | HandoffResult::Ended(Some(state)) = result {
+                        change(state);
+                    }
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Subtracts `ms` from the TTL of each state in the response.
+    pub fn shorten_ttls(&mut self, ms: u64) {
+        self.for_each_state(|state| shorten(state, ms));
+    }
+
+    /// The response as a peer of this protocol understands it.
+    pub fn in_protocol(&self, protocol: u16) -> Cow<'_, Self> {
+        if protocol >= WITH_SERIES {
+            return Cow::Borrowed(self);
+        }
+        let mut response = self.clone();
+        response.for_each_state(for_protocol_3);
+        Cow::Owned(response)
+    }
+}

@@ -1,0 +1,199 @@
+//! Keeps the calls of one host on a key in their order. See "Order" in `docs/design/calls.md`.
+//!
+//! The host's entry shows all its calls, also those without an answer. While the owner may lack any of them, the entry is
+//! pending, and travels ahead of the next call.
+
+use super::change::Change;
+use super::op::{Op, Outcome};
+use super::session::is_version;
+use crate::kind::Kind;
+use crate::record::{Diverged, Incarnation, Key, Series, Share, Stamp};
+use crate::segment::delays::PATIENCE_MAX_MS;
+use crate::store::copies::merge::{ended, join};
+use crate::store::memory::item::{Content, Form, Item, end_marker};
+use crate::store::memory::layout::Meta;
+use crate::store::memory::shard::Locked;
+use crate::store::{Fail, Store, WriteRole};
+
+/// A key without an entry may have had a tombstone until now, which other hosts still keep. That is older than this.
+const TOMBSTONE_AGE_MIN_MS: u64 = 30_000;
+
+/// The counter in which an unresolved increment counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Expected(pub Option<Incarnation>);
+
+impl Expected {
+    /// Whichever the key has then, or a new one: the store was busy or full when the caller got its estimate.
+    pub const ANY: Self = Self(None);
+    /// None, because its counter has ended.
+    pub const ENDED: Self = Self(Some(Incarnation { stamp: Stamp::NONE, origin: 0 }));
+}
+
+impl Item {
+    /// Whether this is a diverged write, and no other host has written the key between it and `earlier`.
+    pub fn builds_on(&self, earlier: &Self) -> bool {
+        let Some(write) = self.diverged else { return false };
+        match earlier.diverged {
+            Some(theirs) => {
+                write.series.is_same(theirs.series) && (theirs.series.later, theirs.at) < (write.series.later, write.at)
+            }
+            None => earlier.stamp == self.stamp || write.series.builds_on(earlier.stamp),
+        }
+    }
+
+    /// Makes `base` the base of this diverged write. If that has begun its counter, only the expiry is left to replay.
+    pub fn rebase(&mut self, base: &Self, now: Stamp) {
+        let has_begun = self.form == Form::Counter && base.is_same_counter(self);
+        let is_known = has_begun || self.incarnation == base.incarnation || ended(self, base.incarnation);
+        let Some(write) = self.diverged.as_mut().filter(|_| self.stamp != base.stamp) else { return };
+        (self.term, self.stamp) = (self.term.max(base.term), base.stamp);
+        if has_begun && base.diverged.is_none() {
+            (write.sets, write.amount) = (false, 0);
+        }
+        if (write.sets || self.form == Form::Tombstone) && base.form == Form::Counter && !is_known {
+            _ = join(&mut self.shares, end_marker(base.incarnation, now));
+        }
+        if write.series.last() <= base.stamp {
+            write.series = Series::at(now);
+        }
+    }
+
+    /// Whether this is a counter that adds up with `other`.
+    pub fn is_same_counter(&self, other: &Self) -> bool {
+        self.form == Form::Counter && other.incarnations().any(|it| it == self.incarnation)
+    }
+
+    /// The write that `newer` lacks, although it has a higher term: an owner made it just before it was cut off.
+    ///
+    /// A later owner may have written `newer` before a second takeover, with a clock that is behind. So locks and markers stay.
+    pub fn missed_by(&self, newer: &Self) -> Option<Diverged> {
+        let is_plain = |it: &Self| !matches!(it.kind.shown(), Kind::Lock | Kind::Marker) && !is_version(it.incarnation);
+        let is_same = self.incarnation == newer.incarnation;
+        let is_missed = self.term < newer.term
+            && self.stamp > newer.stamp
+            && newer.term.is_raised()
+            && newer.diverged.is_none()
+            && (is_same || ended(self, newer.incarnation))
+            && is_plain(self)
+            && is_plain(newer)
+            && self.kind != Kind::Evicted
+            && !matches!(self.form, Form::Placeholder(_));
+        let write = Diverged { series: Series::at(self.stamp), ..Diverged::new(self.stamp, 0, false) };
+        let write = self.diverged.unwrap_or(write);
+        is_missed.then_some(Diverged { sets: write.sets || !is_same && self.form != Form::Tombstone, ..write })
+    }
+}
+
+impl Locked<'_> {
+    /// The stamp of a write over `old`: the `wanted` one, if that is above every state that the key has had.
+    pub fn stamp_for(&self, key: Key<'_>, wanted: Stamp, old: Option<&Item>) -> Stamp {
+        if wanted == Stamp::NONE || key.is_session() {
+            return self.inner.hlc();
+        }
+        self.area.segment().hlc_observe(wanted, &self.inner.clock);
+        let now = self.inner.hlc();
+        let floor = old.map_or(now.minus_ms(TOMBSTONE_AGE_MIN_MS), |old| old.stamp);
+        if floor < wanted && wanted < now { wanted } else { now }
+    }
+
+    /// A diverged write over `old`, which is made `at` that time and changes only the expiry.
+    pub fn write_over(&self, change: &Change<'_>, old: Option<&Item>, at: Stamp) -> Diverged {
+        let before = old.and_then(|old| old.diverged).unwrap_or(Diverged::new(Stamp::NONE, 0, false));
+        // An owner that hears of a counter which has begun without it gives it the stamp of its incarnation.
+        let has_begun =
+            |old: &&Item| old.diverged.is_none() && old.has(Meta::PENDING) && old.incarnation.stamp > old.stamp;
+        let series = old.filter(has_begun).map_or(before.series, |old| Series::at(old.incarnation.stamp));
+        let series = series.next(at).including(change.stamp, PATIENCE_MAX_MS);
+        Diverged { at: if change.stamp == Stamp::NONE { at } else { self.inner.hlc() }, series, ..before }
+    }
+
+    fn expect_counter(
+        &mut self,
+        change: &Change<'_>,
+        ttl_ms: Option<u64>,
+        made_at: Stamp,
+        owner: Option<u64>,
+    ) -> Result<Incarnation, Fail> {
+        let (found, now_ms) = self.open(change);
+        let old = found.as_ref().map(|(_, item)| item);
+        if let Some(old) = old.filter(|old| old.is_live(now_ms)) {
+            self.unpin();
+            return Ok(old.incarnation);
+        }
+        let (mut item, lost) =
+            self.new_incarnation(change, old, Form::Counter, self.inner.expiry_after(now_ms, ttl_ms));
+        if made_at != Stamp::NONE && old.is_none_or(|old| old.stamp.max(old.incarnation.stamp) < made_at) {
+            item.incarnation.stamp = made_at;
+        }
+        item.flags |= Meta::OWN | Meta::PENDING;
+        // The owner may have begun a counter for the call. A delete must end that one too, even if it is cut off.
+        item.shares.extend(owner.map(|origin| Share {
+            origin,
+            incarnation: Incarnation { stamp: change.stamp, origin },
+            sequence: 1,
+            amount: 0,
+        }));
+        self.put_item(change, found.map(|(reference, _)| reference), &item, Content::Shares)?;
+        self.inner.lose(lost);
+        Ok(item.incarnation)
+    }
+
+    /// Whether the key's entry has the `expected` counter.
+    fn has_expected(&mut self, change: &Change<'_>, expected: Expected) -> bool {
+        let (found, now_ms) = self.open(change);
+        self.unpin();
+        let live = found.map(|(_, item)| item).filter(|item| item.is_live(now_ms));
+        expected.0.is_none_or(|expected| live.is_some_and(|item| item.incarnations().any(|it| it == expected)))
+    }
+}
+
+impl Store {
+    /// The stamp of the next write of `key`, if that continues a series of diverged writes.
+    pub fn next_in_series(&self, key: Key<'_>) -> Option<Stamp> {
+        let write = self.is_pending(key).then(|| self.state_up_to(key, 0))?.ok()??.diverged?;
+        (!write.series.is_empty()).then(|| write.series.last().next())
+    }
+
+    /// Whether this host has deleted or set `key` since `made_at`.
+    pub fn was_ended_since(&self, key: Key<'_>, made_at: Stamp) -> bool {
+        self.state_up_to(key, 0).ok().flatten().is_some_and(|state| match state.diverged {
+            _ if state.is_tombstone() => state.diverged.map_or(state.stamp, |write| write.at) > made_at,
+            write => write.is_some_and(|write| write.sets) && state.incarnation.stamp > made_at,
+        })
+    }
+
+    /// Applies an operation that is safe to repeat without an owner, although one may have applied it with `stamp`.
+    pub fn execute_unanswered(&self, key: Key<'_>, op: &Op, stamp: Stamp) -> Outcome {
+        let change = Change { stamp, ..self.change(key, WriteRole::Degraded) };
+        self.run(change.hash, |locked| locked.execute(&change, op)).map_or_else(Outcome::Refused, |it| it.outcome)
+    }
+
+    /// Begins an empty counter unless the key exists, so that later calls find it. The increment with this stamp, which was
+    /// made at `made_at`, is on its way to the segment `owner`.
+    pub fn expect_counter(
+        &self,
+        key: Key<'_>,
+        (ttl_ms, kind): (Option<u64>, Option<Kind>),
+        (stamp, made_at): (Stamp, Stamp),
+        owner: Option<u64>,
+    ) -> Expected {
+        let change = Change { stamp, kind, ..self.change(key, WriteRole::Degraded) };
+        let owner = owner.filter(|origin| stamp != Stamp::NONE && *origin != self.inner.origin());
+        Expected(self.run(change.hash, |locked| locked.expect_counter(&change, ttl_ms, made_at, owner)).ok())
+    }
+
+    /// Whether the `expected` counter has ended on this host. In a busy shard it has not.
+    pub fn lacks_expected(&self, key: Key<'_>, expected: Expected) -> bool {
+        let change = self.change(key, WriteRole::Degraded);
+        self.run(change.hash, |locked| Ok(locked.has_expected(&change, expected))) == Ok(false)
+    }
+
+    /// Runs `op` without an owner. `None`: the `expected` counter has ended, and nothing has changed.
+    pub fn count_late(&self, key: Key<'_>, op: &Op, expected: Expected) -> Option<Outcome> {
+        let change = self.change(key, WriteRole::Degraded);
+        let counted = self.run(change.hash, |locked| {
+            locked.has_expected(&change, expected).then(|| locked.execute(&change, op)).transpose()
+        });
+        counted.map_or_else(|refusal| Some(Outcome::Refused(refusal)), |it| it.map(|executed| executed.outcome))
+    }
+}
