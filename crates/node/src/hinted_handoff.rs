@@ -1,6 +1,6 @@
 //! Hinted handoff: sends this host's shares and diverged writes to the owners of their keys, until an owner answers.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use kv_net::wire::message::{HandoffResult, Request, Response};
 use kv_store::error::Cause;
 use kv_store::error::NoReply::Unknown;
 use kv_store::placement;
-use kv_store::record::{Body, Key, KeyBuf, KeyState, Share, State};
+use kv_store::record::{Body, Key, KeyBuf, KeyState, Share, Stamp, State};
 use kv_store::store::{Joined, Replayed, Store};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -60,6 +60,8 @@ struct HandoffState {
     overflowed: bool,
     /// The owners that took none of the diverged writes that they were last sent, and when each may get another.
     refusing: BTreeMap<String, Instant>,
+    /// The long diverged writes that are in flight ahead of a call, each with its time.
+    ahead: BTreeSet<(KeyBuf, Stamp)>,
     /// Number of keys in flight.
     sent: u64,
     /// The walks of [`HintedHandoff::take_slots`] that have not ended.
@@ -95,10 +97,19 @@ impl HintedHandoff {
 
     /// Sends the entry of `key` to the member at `index` if it is pending. A request that follows arrives after it.
     pub fn send_ahead(self: &Arc<Self>, index: u16, key: &KeyBuf) {
-        if self.store.is_pending(key.as_key())
-            && let Ok(Some(state)) = self.store.state(key.as_key())
-        {
-            self.send(self.peers.table().member(index).node_id.get(), vec![KeyState { key: key.clone(), state }]);
+        let pending = self.store.is_pending(key.as_key()).then(|| self.store.state_up_to(key.as_key(), 0));
+        let Some(Ok(Some(head))) = pending else { return };
+        let owner = self.peers.table().member(index).node_id.get();
+        // A long value goes once, and not to an owner that needs a free link.
+        if let Some(write) = head.diverged.filter(|_| head.byte_len().is_some_and(|len| len as usize > LIGHT_MAX)) {
+            let mut inner = self.inner.lock();
+            if inner.refusing.contains_key(&owner) || !inner.ahead.insert((key.clone(), write.at)) {
+                return;
+            }
+        }
+        match self.store.state(key.as_key()) {
+            Ok(Some(state)) => self.send(owner, vec![KeyState { key: key.clone(), state }]),
+            _ => self.inner.lock().ahead.retain(|(sent, _)| sent != key),
         }
     }
 
@@ -175,7 +186,11 @@ impl HintedHandoff {
     fn ask(&self, owner: &str, copies: &[KeyState]) -> impl Future<Output = Vec<HandoffResult>> + use<> {
         // A host that returns after a fold has no lease before it has pulled. No owner takes its shares until then.
         let (is_current, store, copies) = (self.holds_lease(), self.store.clone(), copies.to_vec());
-        let sent = self.peers.send(owner, Request::Handoff(copies.clone()));
+        let mut outgoing = copies.clone();
+        if self.peers.table().is_isolated() {
+            outgoing.iter_mut().flat_map(|copy| &mut copy.state.diverged).for_each(|it| it.series.follows_gap = true);
+        }
+        let sent = self.peers.send(owner, Request::Handoff(outgoing));
         async move {
             let answer = async {
                 reply_by(Instant::now() + CHANGE_AGE_MAX, sent?.answer()).await.ok_or(Unknown(Cause::TimedOut))?
@@ -328,6 +343,7 @@ impl HintedHandoff {
         let count = copies.len() as u64;
         if copies.iter().any(|copy| copy.state.diverged.is_some()) {
             let mut inner = self.inner.lock();
+            inner.ahead.retain(|(key, _)| copies.iter().all(|copy| copy.key != *key));
             if results.iter().all(|result| *result == HandoffResult::NotOwner) {
                 inner.refusing.entry(owner.to_owned()).or_insert_with(Instant::now);
             } else if inner.refusing.remove(owner).is_some() {

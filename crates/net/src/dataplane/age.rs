@@ -123,7 +123,7 @@ pub fn aged(mut request: Request, late_ms: u64, call_max: Duration) -> Option<Re
 
 #[cfg(test)]
 mod tests {
-    use kv_store::record::{Key, KeyBuf};
+    use kv_store::record::{Key, KeyBuf, Stamp};
     use kv_store::store::Op;
 
     use super::*;
@@ -174,6 +174,16 @@ mod tests {
         let after = |late_ms| aged(Request::CallWithin(600, call.clone()), late_ms, Duration::from_millis(200));
         assert_eq!(after(600), Some(Request::Call(call.clone())));
         assert_eq!(after(601), None);
+    }
+
+    #[test]
+    fn a_late_expiry_counts_from_its_call() {
+        let expire = |ttl_ms| {
+            let call = Call::new(KeyBuf::new(Key { namespace: b"", name: b"k" }), Op::Expire { ttl_ms: Some(ttl_ms) });
+            Request::Call(Call { stamp: Stamp::at_ms(1), ..call })
+        };
+        let after_150_ms = |ttl_ms| aged(expire(ttl_ms), 150, Duration::from_millis(200));
+        assert_eq!([1_000, 100].map(after_150_ms), [850, 1].map(|ttl_ms| Some(expire(ttl_ms))));
     }
 
     #[test]

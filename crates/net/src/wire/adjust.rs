@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 
 use kv_store::record::{Series, Stamp, State, Term};
+use kv_store::store::Op;
 
 use super::message::{HandoffResult, Request, Response};
 
@@ -29,9 +30,15 @@ impl Request {
         copies.iter_mut().map(|copy| &mut copy.state).for_each(change);
     }
 
-    /// Subtracts `ms` from the TTL of each copy in the request.
+    /// Subtracts `ms` from the TTL of each copy in the request, and of a write whose caller may have applied it already.
     pub fn shorten_ttls(&mut self, ms: u64) {
         self.for_each_state(|state| shorten(state, ms));
+        if let Self::Call(call) | Self::CallWithin(_, call) = self
+            && call.stamp != Stamp::NONE
+            && let Op::Incr { ttl_ms, .. } | Op::Set { ttl_ms, .. } | Op::Expire { ttl_ms } = &mut call.op
+        {
+            *ttl_ms = ttl_ms.map(|ttl_ms| ttl_ms.saturating_sub(ms).max(1));
+        }
     }
 
     /// The request as a peer of this protocol understands it.

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 
 use kv_net::wire::message::{Call, Reply};
 use kv_store::error::Refusal;
-use kv_store::metrics::OpKind;
+use kv_store::metrics::{Lost, OpKind};
 use kv_store::placement;
 use kv_store::ratelimit::Hit;
 use kv_store::record::{Key, Limited, Stamp, State};
@@ -33,8 +33,7 @@ pub fn estimate(store: &Store, call: &Call) -> Reply {
         }
         // Their result replaces that of the owner, so they are safe to repeat.
         Op::Set { .. } | Op::Del | Op::Expire { .. } | Op::Limit { .. } => {
-            follow_buffered(store, key, call.op.kind());
-            store.execute_unanswered(key, &call.op, call.stamp)
+            after_buffered(store, call, || store.execute_unanswered(key, &call.op, call.stamp))
         }
         _ => store.execute(key, &call.op, WriteRole::Degraded),
     };
@@ -98,10 +97,19 @@ pub fn follow_buffered(store: &Store, key: Key<'_>, kind: OpKind) -> u64 {
     if matches!(kind, OpKind::Set | OpKind::Del) { store.end_buffered(key) } else { 0 }
 }
 
+/// Has `execute` apply `call` after [`follow_buffered`]. If it refuses, the dropped amounts count as lost.
+pub fn after_buffered(store: &Store, call: &Call, execute: impl FnOnce() -> Outcome) -> Outcome {
+    let dropped = follow_buffered(store, call.key.as_key(), call.op.kind());
+    let outcome = execute();
+    if dropped != 0 && matches!(outcome, Outcome::Refused(_)) {
+        store.segment().metrics().lose(Lost::IncarnationEnded, dropped);
+    }
+    outcome
+}
+
 /// Applies a call on this host without an owner, and returns the degraded reply.
 pub fn apply_degraded(store: &Store, call: &Call) -> Reply {
-    follow_buffered(store, call.key.as_key(), call.op.kind());
-    let outcome = store.execute(call.key.as_key(), &call.op, WriteRole::Degraded);
+    let outcome = after_buffered(store, call, || store.execute(call.key.as_key(), &call.op, WriteRole::Degraded));
     Reply { outcome, state: incarnation_state(store, call), degraded: true }
 }
 

@@ -28,8 +28,8 @@ mod unwitnessed;
 mod why;
 
 pub use degraded::{
-    amount, answer_of_node, apply_degraded, estimate, estimate_uncounted, expect_counter, follow_buffered,
-    incarnation_state,
+    after_buffered, amount, answer_of_node, apply_degraded, estimate, estimate_uncounted, expect_counter,
+    follow_buffered, incarnation_state,
 };
 pub use group::{Group, part_of};
 use std::sync::atomic::Ordering;

@@ -217,13 +217,15 @@ async fn ask_independent(
             let read = Call::new(calls[0].key.clone(), Op::Get { bytes: false });
             leave_unanswered(store, owner, &read, request, sent_ms, None);
             let are_reads = calls.iter().all(|call| matches!(call.op, Op::Get { .. }));
-            // The owner may have applied any of the writes.
-            let writes = calls.iter().take_while(|call| call.stamp != Stamp::NONE).count().max(1);
             if are_reads {
-                Err(Detour::Replicas)
-            } else {
-                Ok(calls[..writes].iter().map(|it| estimate(store, it)).collect())
+                return Err(Detour::Replicas);
             }
+            // The owner may have applied any of the writes. The caller repeats those that follow another call.
+            let is_write = |call: &&Call| call.stamp != Stamp::NONE;
+            let (first, rest) = calls.split_at(calls.iter().take_while(is_write).count().max(1));
+            let replies = first.iter().map(|call| estimate(store, call)).collect();
+            rest.iter().filter(is_write).for_each(|call| _ = estimate(store, call));
+            Ok(replies)
         }
         _ => Err(Detour::Node),
     }

@@ -16,7 +16,7 @@ use kv_store::store::{Op, Outcome, WriteRole};
 
 use super::{NEIGHBOURS_MAX, Router};
 use crate::caller::{
-    follow_buffered, incarnation_state, is_unwitnessed, least_timeout_ms_of, role_of_hit, role_of_write,
+    after_buffered, incarnation_state, is_unwitnessed, least_timeout_ms_of, role_of_hit, role_of_write,
 };
 use crate::peer_wait::PeerWait;
 
@@ -73,11 +73,11 @@ impl Router {
             }
         };
         let role = role_of(&call.op, term, holds_lease);
-        if caller == Caller::Own {
-            follow_buffered(&self.store, key, call.op.kind());
-        }
         let (outcome, state) = match caller {
-            Caller::Own => (self.store.execute(key, &call.op, role), incarnation_state(&self.store, call)),
+            Caller::Own => {
+                let outcome = after_buffered(&self.store, call, || self.store.execute(key, &call.op, role));
+                (outcome, incarnation_state(&self.store, call))
+            }
             // Callers never resolve hits on limits.
             Caller::Node if !matches!(call.op, Op::Limit { .. }) => {
                 self.store.call_at(call.stamp, key, &call.op, role, request)?

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 use super::Router;
 use crate::busy::RETRY_EVERY;
-use crate::caller::{amount, estimate_uncounted, expect_counter, is_overtaken};
+use crate::caller::{amount, apply_degraded, estimate_uncounted, expect_counter, is_overtaken};
 use crate::task;
 
 /// Most calls that wait for their turn at a busy shard. Each has a task.
@@ -83,6 +83,7 @@ impl Router {
             Op::Limit { rule, .. } if rule.policy.adds_up() => {
                 self.store.count_late(call.key.as_key(), &call.op, since.expected)
             }
+            Op::LimitAll(_) => return apply_degraded(&self.store, call),
             _ => None,
         };
         Reply { outcome: outcome.unwrap_or(Outcome::Refused(Refusal::NoOwner)), state: None, degraded: true }

@@ -25,8 +25,8 @@ impl Locked<'_> {
     /// an owner, or has lived on behind a short partition.
     fn outlives(&self, key: Key<'_>, write: &Item, made: Diverged) -> bool {
         let has_begun = write.form == Form::Counter && write.incarnation.stamp > write.stamp;
-        has_begun
-            || !made.series.is_empty() && !made.series.follows_gap && !key.is_session() && !self.inner.is_covered(key)
+        let may_be_deleted = made.series.follows_gap || self.area.global().forgotten_delete.get() > write.stamp;
+        has_begun || !made.series.is_empty() && !may_be_deleted && !key.is_session() && !self.inner.is_covered(key)
     }
 
     fn replay(&mut self, change: &Change<'_>, state: &State, made: Diverged) -> Result<Replayed, Fail> {
