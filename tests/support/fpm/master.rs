@@ -333,7 +333,7 @@ impl Fpm {
     pub fn segment(&self) -> Arc<Segment> {
         // Use a separate lifeline, so that the test does not keep the node alive.
         let lifeline = Descriptors::create(1 << 16).expect("a pipe");
-        Segment::join(Descriptors { memory: self.memory().into(), ..lifeline }).expect("a segment")
+        Segment::inherit(Descriptors { memory: self.memory().into(), ..lifeline }).expect("a segment")
     }
 
     /// Sends a signal to the master.
