@@ -104,7 +104,7 @@ impl SegmentAccess {
         if !(is_crowd && until.may_spin() && calls.may_spin(self.store.clock().now_ms())) {
             return self.ask_alone(connection, call, sent, until);
         }
-        let mut request = BytesMut::new();
+        let mut request = BytesMut::with_capacity(REQUEST_MAX);
         encode_request(0, &Request::Call(call.clone()), &mut request);
         if request.len() > REQUEST_MAX {
             return self.ask_alone(connection, call, sent, until);
@@ -237,7 +237,7 @@ impl SegmentAccess {
 
     /// Encodes a response with the current time, because its caller may be paused before it reads it.
     fn written(&self, response: &Response) -> BytesMut {
-        let mut bytes = BytesMut::new();
+        let mut bytes = BytesMut::with_capacity(RESPONSE_MAX);
         bytes.put_u64_le(self.store.clock().now_ms());
         encode_response(0, response, &mut bytes);
         bytes
