@@ -878,23 +878,3 @@ fn a_host_hands_off_its_share_if_the_owner_has_another_amount_for_it() {
     hand_off(&b, &a, 1);
     assert_eq!((a.value(), b.store.is_pending(KEY)), (b.value(), false));
 }
-
-#[test]
-fn a_write_follows_whichever_unanswered_increment_has_begun_the_counter() {
-    for (first_at_owner, first_to_give_up) in [(0, 0), (0, 1), (1, 0)] {
-        for op in [Op::Del, Op::Expire { ttl_ms: Some(5_000) }] {
-            let [caller, authority] = [1_000; 2].map(Host::new);
-            let stamps = [(); 2].map(|()| caller.store.segment().hlc(caller.store.clock()));
-            let incr = Op::Incr { deltas: vec![1], ttl_ms: None, kind: None };
-            authority.store.call_at(stamps[first_at_owner], KEY, &incr, owner(1), None).unwrap();
-            for stamp in [first_to_give_up, 1 - first_to_give_up].map(|at| stamps[at]) {
-                caller.store.expect_counter(KEY, (None, None), (stamp, stamp), Some(authority.origin()));
-            }
-            caller.store.execute(KEY, &op, WriteRole::Degraded);
-            assert!(matches!(replay(&caller, &authority, 1), Replayed::Applied(_)), "{op:?} after {first_at_owner}");
-            let expected = (op != Op::Del).then_some(1);
-            assert_eq!((authority.value(), caller.value()), (expected, expected));
-            assert!(op == Op::Del || authority.copy().unwrap().state.ttl_ms == Some(5_000));
-        }
-    }
-}

@@ -37,21 +37,8 @@ impl Item {
             Some(theirs) => {
                 write.series.is_same(theirs.series) && (theirs.series.later, theirs.at) < (write.series.later, write.at)
             }
-            None => {
-                earlier.stamp == self.stamp || write.series.builds_on(earlier.stamp) || self.expects(earlier, write)
-            }
+            None => earlier.stamp == self.stamp || write.series.builds_on(earlier.stamp),
         }
-    }
-
-    /// Whether an owner has begun the counter `earlier` for a call that was under way together with the one that this
-    /// host expects it for. Of several threads, any can be the first at the owner, and any the first to stop waiting.
-    fn expects(&self, earlier: &Self, write: Diverged) -> bool {
-        let is_unwritten = earlier.form == Form::Counter && earlier.stamp == earlier.incarnation.stamp;
-        let names_it = |share: &Share| {
-            let expected = share.incarnation;
-            expected.origin == earlier.incarnation.origin && expected.stamp.ms_apart(earlier.stamp) <= PATIENCE_MAX_MS
-        };
-        self.stamp == Stamp::NONE && is_unwritten && earlier.stamp < write.at && self.shares.iter().any(names_it)
     }
 
     /// Makes `base` the base of this diverged write. If that has begun its counter, only the expiry is left to replay.
