@@ -51,20 +51,26 @@ fn an_attached_process_counts_at_memory_speed() {
     let mut second = another(&cluster.hosts[0], "second");
     second.wait_ready(2);
     let calls = size(20_000, 100_000);
-    // Measures CPU time per increment in ns, as the best of ten runs.
+    // Measures CPU time per increment in ns, as the best of three runs.
     let code = format!(
         "$best = PHP_INT_MAX;
          $cpu = function () {{ $r = getrusage(); return ($r['ru_utime.tv_sec'] + $r['ru_stime.tv_sec']) * 1e9
              + ($r['ru_utime.tv_usec'] + $r['ru_stime.tv_usec']) * 1e3; }};
-         for ($n = 0; $n < 10; $n++) {{
+         for ($n = 0; $n < 3; $n++) {{
              $start = $cpu();
              for ($i = 0; $i < {calls}; $i++) {{ ephpm_kv_incr('{own}'); }}
              $best = min($best, ($cpu() - $start) / {calls});
          }}
          echo (int)$best;"
     );
-    let [alone, attached] =
-        [&mut cluster.hosts[0], &mut second].map(|host| host.run(&code).parse::<f64>().expect("a number"));
+    // Either process can be four times slower for a second, so they take turns, and each has its best time.
+    let mut best = [f64::MAX; 2];
+    for _ in 0..5 {
+        for (best, host) in best.iter_mut().zip([&mut cluster.hosts[0], &mut second]) {
+            *best = best.min(host.run(&code).parse().expect("a number"));
+        }
+    }
+    let [alone, attached] = best;
     println!("{alone} ns in the node's process, {attached} ns in another");
     assert!(attached < 3.0 * alone, "{attached} ns, {alone} ns");
     assert!(second.quit().success());
