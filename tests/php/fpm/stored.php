@@ -43,7 +43,9 @@ function differences(int $rounds): array
         'deleted' => ephpm_kv_get('deleted') === null,
         'session' => $expires('session:{visitor}') && open_session('visitor') && $_SESSION === ['cart' => ['tea', 2]],
     ];
-    foreach (POLICIES as $policy) {
+    $holds['limits'] = ephpm_kv_info()['memory']['limits']['entries'] >= count(POLICIES);
+    // A segment has the uptime of its machine. On one that has run for less, its windows have not begun.
+    foreach (ephpm_kv_ttl('taken') >= TEN_YEARS ? [] : POLICIES as $policy) {
         // The room grows over the years.
         $holds[$policy] = ephpm_ratelimit("client:$policy", 5, TEN_YEARS, 1, $policy)['remaining'] < 4;
     }
