@@ -5,8 +5,8 @@ use kv_net::wire::message::{AppliedIds, Batch, Call, Confirmation, DirectCalls, 
 use kv_store::kind::Kind;
 use kv_store::ratelimit::{Hit, LIMIT_MAX, Policy, Rule, WINDOW_MS_MAX};
 use kv_store::record::{
-    Body, Diverged, Incarnation, Key, KeyBuf, KeyState, LIMIT_PREFIX, Limited, RequestId, Series, Share, Stamp, State,
-    Term, WriteId,
+    Body, Diverged, Epoch, Incarnation, Key, KeyBuf, KeyState, LIMIT_PREFIX, Limited, Name, RequestId, Series, Share,
+    Stamp, State, Term, WriteId,
 };
 use kv_store::store::Op;
 
@@ -81,13 +81,19 @@ impl Extremes {
     }
 
     fn share(&mut self) -> Share {
-        Share { origin: self.number(), incarnation: self.incarnation(), sequence: self.number(), amount: self.amount() }
+        let share = Share::new(
+            self.incarnation(),
+            Name::from_word(self.number()),
+            Stamp::from_bits(self.number()),
+            self.amount(),
+        );
+        Share { epoch: Epoch::from_bits(self.number()), ..share }
     }
 
     fn copy(&mut self) -> KeyState {
         let body = match self.pick(&[0, 0, 1, 2, 3]) {
-            0 => Body::Counter(self.list(Self::share)),
-            1 => Body::Tombstone(self.list(Self::share)),
+            0 => Body::Counter(self.list(Self::share).into_iter().collect()),
+            1 => Body::Tombstone(self.list(Self::share).into_iter().collect()),
             2 => Body::Bytes(self.bytes()),
             _ => Body::Placeholder { len: self.number() as u32 },
         };

@@ -7,7 +7,9 @@ use kv_store::clock::Clock;
 use kv_store::error::Refusal;
 use kv_store::kind::Kind;
 use kv_store::ratelimit::{Hit, Policy, Rule};
-use kv_store::record::{Body, Incarnation, Key, KeyBuf, KeyState, LIMIT_PREFIX, Share, Stamp, State, Term};
+use kv_store::record::{
+    Body, Incarnation, Key, KeyBuf, KeyState, LIMIT_PREFIX, Name, Restraint, Share, Stamp, State, Term,
+};
 use kv_store::segment::damage::guard;
 use kv_store::segment::{MEMORY_MIN, Segment};
 use kv_store::store::{Drained, Inherited, Op, RequestId, Shortage, Store, StoreOptions, Value, WriteRole};
@@ -125,7 +127,7 @@ fn work(store: &Store, round: u64) -> Seen {
         &|| {
             let share = |origin: u64| {
                 let incarnation = Incarnation { stamp: Stamp::at_ms(5), origin: 3 };
-                Share { origin, incarnation, sequence: 6 << 16, amount: origin as i64 }
+                Share::new(incarnation, Name::from_word(origin), Stamp::from_bits(6 << 16), origin as i64)
             };
             let state = State {
                 term: Term::from_bits(5),
@@ -155,7 +157,9 @@ fn work(store: &Store, round: u64) -> Seen {
             store.rescan_dirty();
         },
         &|| {
-            store.begin_fold(key(b"shared"), Term::from_bits(7)).and_then(|begun| store.end_fold(&begun));
+            store
+                .begin_fold(KeyBuf::new(key(b"shared")), Restraint::NONE)
+                .inspect(|begun| _ = store.end_fold(begun, &[]));
         },
         &|| {
             if round == 2 {

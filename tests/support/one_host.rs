@@ -25,6 +25,20 @@ pub enum Function {
     },
     /// A fresh read.
     Get,
+    /// It sets `new` without an expiry if the key has `expected`.
+    Swap {
+        expected: i64,
+        new: i64,
+    },
+    /// It appends a digit. The answer is the new length.
+    Append {
+        digit: i64,
+    },
+    /// It counts 1 in a fixed window if that has room. The answer says whether it had; a degraded one says that it had.
+    Hit {
+        limit: i64,
+        window_ms: u64,
+    },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,6 +100,24 @@ impl Call {
             }
             Function::Expire { ttl_ms } => {
                 (before.map(|counter| Counter { expiry: expiry(ttl_ms), ..counter }), Answer::Found(before.is_some()))
+            }
+            Function::Hit { limit, .. }
+                if before.is_some_and(|it| it.value >= limit) && matches!(self.answer, Answer::Found(_)) =>
+            {
+                (before, Answer::Found(false))
+            }
+            Function::Hit { window_ms, .. } => {
+                let function = Function::Incr { by: 1, ttl_ms: Some(window_ms) };
+                (Self { function, ..*self }.apply(before, slack_ms).0, Answer::Found(true))
+            }
+            Function::Swap { expected, new: value } if before.is_some_and(|it| it.value == expected) => {
+                (Some(new(value, None)), Answer::Found(true))
+            }
+            Function::Swap { .. } => (before, Answer::Found(false)),
+            Function::Append { digit } => {
+                let text = format!("{}{digit}", before.map_or(String::new(), |it| it.value.to_string()));
+                let value = text.parse().expect("a number");
+                (Some(Counter { value, ..before.unwrap_or(new(0, None)) }), Answer::Value(text.len() as i64))
             }
             Function::Del => (None, Answer::Found(before.is_some())),
             Function::Set { value, ttl_ms } => (Some(new(value, ttl_ms)), Answer::Found(true)),
@@ -150,6 +182,19 @@ impl Key {
         }
         self.states = after;
         Ok(())
+    }
+
+    /// Lets the amount `by` of the last call be lost, although its counter has begun.
+    pub fn excuse(&mut self, by: i64) {
+        let without: Vec<_> =
+            self.states.iter().flatten().map(|it| Some(Counter { value: it.value - by, ..*it })).collect();
+        self.states.extend(without);
+    }
+
+    /// The value, if the key can have only one at any moment between two times, and no amount of it waits.
+    pub fn sure_value(&self, from: u64, until: u64) -> Option<i64> {
+        let states = self.between(from, until);
+        (*states.first()?).filter(|it| states.len() == 1 && it.estimated == (0, 0)).map(|it| it.value)
     }
 
     /// Compares the value and the remaining TTL that were read `at` the end. Errors: no state has them.

@@ -236,14 +236,14 @@ fn live_amounts(state: &State) -> Option<Vec<Amount>> {
 
 #[cfg(test)]
 mod tests {
-    use kv_store::record::{Incarnation, Share, Term};
+    use kv_store::record::{Incarnation, Name, Share, Term};
 
     use super::*;
 
     /// A counter with an amount in each of some incarnations. The first is its current one.
     fn counter(amounts: &[(u64, i64)]) -> State {
         let of = |origin| Incarnation { stamp: Stamp::from_bits(1), origin };
-        let share = |&(origin, amount)| Share { origin, incarnation: of(origin), sequence: 1, amount };
+        let share = |&(origin, amount)| Share::new(of(origin), Name::from_word(origin), Stamp::from_bits(1), amount);
         let (incarnation, body) = (of(amounts[0].0), Body::Counter(amounts.iter().map(share).collect()));
         State {
             term: Term::from_bits(1),

@@ -78,7 +78,7 @@ impl HintedHandoff {
     /// owner.
     pub fn take(self: &Arc<Self>, copies: Vec<KeyState>) {
         let mut by_owner: BTreeMap<(String, bool), Vec<KeyState>> = BTreeMap::new();
-        for copy in copies.into_iter().filter(|copy| copy.state.diverged.is_some() || self.own_share(copy).is_some()) {
+        for copy in copies.into_iter().filter(|copy| copy.state.diverged.is_some() || self.owes_shares(copy)) {
             match self.reachable_owner(&copy.key) {
                 Some(owner) => by_owner.entry((owner, copy.state.diverged.is_some())).or_default().push(copy),
                 None => self.park(copy.key, Duration::ZERO),
@@ -127,7 +127,7 @@ impl HintedHandoff {
                 let (copies, next) = until_free(|| handoff.store.scan_up_to(from, WALK_BYTES, &is_lost)).await;
                 let mut of_others = Vec::new();
                 for copy in copies {
-                    if handoff.own_share(&copy).is_some() {
+                    if handoff.owes_shares(&copy) {
                         until_free(|| handoff.store.mark_pending(copy.key.as_key())).await;
                     } else if handoff.has_departed_share(&copy) {
                         of_others.push(copy.key);
@@ -149,8 +149,9 @@ impl HintedHandoff {
     /// Whether `copy` has the share of a host that is leaving or gone. This host may have the only copy of it.
     fn has_departed_share(&self, copy: &KeyState) -> bool {
         let view = self.peers.view();
-        let stays = |origin| view.members.iter().any(|it| it.info.origin == origin && !it.phase.leaves());
-        matches!(&copy.state.body, Body::Counter(shares) if shares.iter().any(|it| it.amount != 0 && !stays(it.origin)))
+        let stays =
+            |share: &Share| view.members.iter().any(|it| share.name.is_of(it.info.origin) && !it.phase.leaves());
+        matches!(&copy.state.body, Body::Counter(shares) if shares.iter().any(|it| it.amount != 0 && !stays(it)))
     }
 
     /// Sends these counters to their owners, and keeps the keys that no owner has answered for. Returns whether none
@@ -184,9 +185,7 @@ impl HintedHandoff {
 
     /// Sends `copies` at once. The future has the owner's answer for each.
     fn ask(&self, owner: &str, copies: &[KeyState]) -> impl Future<Output = Vec<HandoffResult>> + use<> {
-        // A host that returns after a fold has no lease before it has pulled. No owner takes its shares until then.
-        let (is_current, store, copies) = (self.holds_lease(), self.store.clone(), copies.to_vec());
-        let mut outgoing = copies.clone();
+        let (count, mut outgoing) = (copies.len(), copies.to_vec());
         if self.peers.table().is_isolated() {
             outgoing.iter_mut().flat_map(|copy| &mut copy.state.diverged).for_each(|it| it.series.follows_gap = true);
         }
@@ -196,12 +195,9 @@ impl HintedHandoff {
                 reply_by(Instant::now() + CHANGE_AGE_MAX, sent?.answer()).await.ok_or(Unknown(Cause::TimedOut))?
             };
             match answer.await {
-                Ok(Response::Shares(results)) if results.len() == copies.len() => return results,
-                // If the store refuses, the floor moves with the next attempt.
-                Err(Unknown(_)) if is_current => copies.iter().for_each(|copy| _ = store.presume_delivered(copy)),
-                _ => {}
+                Ok(Response::Shares(results)) if results.len() == count => results,
+                _ => vec![HandoffResult::NotOwner; count],
             }
-            vec![HandoffResult::NotOwner; copies.len()]
         }
     }
 
@@ -313,14 +309,10 @@ impl HintedHandoff {
         self.peers.table().shares_pending.store(pending, Ordering::Relaxed);
     }
 
-    fn own_share(&self, copy: &KeyState) -> Option<Share> {
+    /// Whether `copy` is a counter with a share of this host, or one that it has taken on.
+    fn owes_shares(&self, copy: &KeyState) -> bool {
         let origin = self.store.segment().origin();
-        match &copy.state.body {
-            Body::Counter(shares) => {
-                shares.iter().find(|share| share.origin == origin && !share.is_compaction()).copied()
-            }
-            Body::Bytes(_) | Body::Placeholder { .. } | Body::Tombstone(_) => None,
-        }
+        copy.state.counted().is_some_and(|shares| shares.has_writer(origin) || self.store.is_pending(copy.key.as_key()))
     }
 
     fn reachable_owner(&self, key: &KeyBuf) -> Option<String> {
@@ -369,16 +361,13 @@ impl HintedHandoff {
 
     /// Applies the state with which the owner has answered.
     fn settle_with(&self, sent: KeyState, state: State, applied: bool) {
-        let share = self.own_share(&sent);
         let answer = KeyState { key: sent.key, state };
         if let Some(diverged) = sent.state.diverged {
             self.store.settle_replay(&answer, diverged, applied);
         }
-        match share {
-            // If this host is cut off, so is the owner. After an isolation it drops the shares of other hosts.
-            Some(share) if applied && !self.is_cut_off() => {
-                self.store.acknowledge_share(answer.key.as_key(), &share, &answer.state)
-            }
+        match sent.state.counted() {
+            // If this host is cut off, so is the owner.
+            Some(shares) if applied && !self.is_cut_off() => self.store.acknowledge_shares(shares, &answer),
             _ => _ = self.store.apply_copy(&answer, true),
         }
         if sent.state.diverged.is_some() && !applied {
@@ -405,31 +394,26 @@ impl HintedHandoff {
         self.peers.table().holds_lease(self.store.clock().now_ms())
     }
 
-    /// As the owner, replays the diverged writes of the segment with the origin `sender`, and merges its shares.
-    pub fn receive(&self, sender: u64, copies: &[KeyState]) -> Response {
-        Response::Shares(copies.iter().map(|copy| self.receive_one(sender, copy)).collect())
+    /// As the owner, replays the diverged writes of another host, and merges its shares.
+    pub fn receive(&self, copies: &[KeyState]) -> Response {
+        Response::Shares(copies.iter().map(|copy| self.receive_one(copy)).collect())
     }
 
-    /// The answer to a counter whose shares were all read before the key's delete.
-    fn answer_early(&self, sender: u64, copy: &KeyState) -> HandoffResult {
-        let is_read_again = |share: &Share| share.origin == sender && share.incarnation == copy.state.incarnation;
-        if matches!(&copy.state.body, Body::Counter(shares) if shares.iter().any(is_read_again)) {
-            // The sender keeps the share and retries.
-            return HandoffResult::NotOwner;
-        }
-        // Each retry would be as early, and no batch brings the tombstone to a host that does not follow the slot.
+    /// The answer to a counter whose shares were all read before the key's delete. If it outlives the tombstone on its
+    /// host, it comes again with a later reading.
+    fn answer_early(&self, copy: &KeyState) -> HandoffResult {
         match self.store.state_up_to(copy.key.as_key(), 0) {
             Ok(Some(state)) if state.is_tombstone() && state.diverged.is_none() => HandoffResult::Ended(Some(state)),
             _ => HandoffResult::NotOwner,
         }
     }
 
-    fn receive_one(&self, sender: u64, copy: &KeyState) -> HandoffResult {
+    fn receive_one(&self, copy: &KeyState) -> HandoffResult {
         match self.peers.table().own_term(placement::slot(copy.key.as_key().name)) {
             Some(term) if copy.state.diverged.is_none() => match self.store.merge_handoff(copy, term) {
                 Joined::Merged(state) => HandoffResult::Merged(state),
                 Joined::Ended(state) => HandoffResult::Ended(state),
-                Joined::Early => self.answer_early(sender, copy),
+                Joined::Early => self.answer_early(copy),
                 Joined::Full => HandoffResult::Full,
             },
             Some(term) if self.holds_lease() => match self.store.replay(copy, term) {

@@ -4,6 +4,7 @@
 //! `hinted_handoff` delivers what was counted without an owner. PHP threads run [`caller`], [`direct`],
 //! [`session`] and [`inspect`].
 
+mod absences;
 mod busy;
 pub mod caller;
 pub mod direct;

@@ -30,6 +30,11 @@ use super::random::Random;
 /// Words that are appended to one key: it stays a small value.
 const WORDS_MAX: usize = 70;
 
+/// Whether the call goes to its owner as an increment does.
+fn adds_up(call: &Call) -> bool {
+    matches!(call.op, Op::Incr { .. }) || matches!(call.op, Op::Limit { rule, .. } if rule.policy.adds_up())
+}
+
 enum Doing {
     Nothing,
     /// It knows where its call runs, and was stopped before it ran.
@@ -205,8 +210,7 @@ impl Thread {
 
     fn ask_directly(&mut self, now: u64, record: usize, host: &mut Host, workload: &mut Workload) {
         let call = workload.call(record);
-        let Some(machine) = host.machine.as_ref().filter(|_| self.is_direct && !matches!(call.op, Op::Incr { .. }))
-        else {
+        let Some(machine) = host.machine.as_ref().filter(|_| self.is_direct && !adds_up(&call)) else {
             return self.ask(now, record, host, workload);
         };
         let timeout_ms = match &host.process {
@@ -247,7 +251,7 @@ impl Thread {
         }
         match &mut host.process {
             Some(process) => {
-                let direct = matches!(call.op, Op::Incr { .. }) && self.random.chance(50);
+                let direct = adds_up(&call) && self.random.chance(50);
                 let deadline = now + timeout_ms_of(&process.node.config, &process.node.store, &call);
                 process.inbox.push((number, call, direct));
                 self.doing = Doing::Waiting { record, number, deadline };

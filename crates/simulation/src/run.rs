@@ -83,7 +83,7 @@ pub struct Run {
     pub visitors: Vec<Visitor>,
     pub kills: Vec<Kill>,
     /// What was lost and itemised on machines that are gone, by reason.
-    pub lost_before: [u64; 3],
+    pub lost_before: [u64; 6],
     pub chronicle: chronicle::Chronicle,
     /// It plays the mixed plan.
     pub is_mixed: bool,
@@ -188,7 +188,7 @@ impl Run {
             hosts,
             workload,
             kills: Vec::new(),
-            lost_before: [0; 3],
+            lost_before: [0; 6],
             chronicle: Default::default(),
             is_mixed: false,
             restarting: Default::default(),
@@ -372,15 +372,20 @@ impl Run {
         let Some(key) = &self.watched else { return };
         for (place, host) in self.hosts.iter().enumerate() {
             let Some(machine) = &host.machine else { continue };
-            let slot = kv_store::placement::slot(key.as_bytes());
+            let slot = kv_store::placement::slot(key.as_key().name);
             let (owner, term) = machine.segment.table().ownership(slot);
             let state = machine.store.state(key.as_key()).unwrap();
             let owner = match owner {
                 Owner::Member(index) => format!("of {}", machine.segment.table().member(index).node_id.get()),
                 other => format!("of {other:?}"),
             };
-            let shown =
-                format!("{owner} term {}.{:x}: {}", term.count(), term.to_bits() & 0xffff, brief(state, self.now));
+            let pending = if machine.store.is_pending(key.as_key()) { ", pending" } else { "" };
+            let shown = format!(
+                "{owner} term {}.{:x}: {}{pending}",
+                term.count(),
+                term.to_bits() & 0xffff,
+                brief(state, self.now)
+            );
             if self.shown[place] != shown {
                 if let Some(trace) = &self.trace {
                     trace.tell(self.now, &format!("    n{place} holds {shown}"));
@@ -430,7 +435,7 @@ impl Run {
         if machine_too {
             threads.for_each(Thread::die);
             if let Some(machine) = &self.hosts[place].machine {
-                for reason in [Lost::IncarnationEnded, Lost::Unresolved, Lost::MemoryFull] {
+                for reason in [Lost::Unresolved, Lost::MemoryFull, Lost::Deleted, Lost::Absent] {
                     self.lost_before[reason as usize] += machine.segment.metrics().lost(reason);
                 }
                 self.lost_before[Lost::Unresolved as usize] += super::php::unresolved(machine);
@@ -673,21 +678,16 @@ fn brief(state: Option<State>, now: u64) -> String {
     let body = match &state.body {
         Body::Counter(shares) => {
             let of = |share: &Share| {
-                if share.is_compaction() {
-                    return format!("({:x}#{:x}={})", share.origin & 0xfff, share.sequence & 0xf_ffff, share.amount);
-                }
-                format!(
-                    "{:x}/{:x}={}",
-                    share.origin & 0xfff,
-                    share.incarnation.stamp.to_bits() & 0xff_ffff,
-                    share.amount
-                )
+                let (word, began) = (share.name.to_word(), share.incarnation.stamp.to_bits() & 0xff_ffff);
+                let kind = ["owner", "", "detached", "", "base", "", "", ""][word as usize % 8];
+                let round = if kind.is_empty() { String::new() } else { format!("@{}:", word >> 32 & 0xffff) };
+                format!("{kind}{round}{:x}/{began:x}={}", word & 0xff8, share.amount)
             };
             shares.iter().map(of).collect::<Vec<_>>().join(" ")
         }
         Body::Bytes(bytes) => String::from_utf8_lossy(&bytes[..bytes.len().min(12)]).into_owned(),
         Body::Placeholder { len } => format!("{len} bytes elsewhere"),
-        Body::Tombstone(shares) => format!("deleted, {} shares", shares.len()),
+        Body::Tombstone(shares) => format!("deleted, {} shares", shares.list.len()),
     };
     let until = state.ttl_ms.map_or(String::new(), |ttl_ms| format!(", until {}", (now + ttl_ms) / 5 * 5));
     let (incarnation, stamp) = (state.incarnation.stamp.to_bits() & 0xff_ffff, state.stamp.to_bits() & 0xff_ffff);

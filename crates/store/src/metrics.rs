@@ -3,6 +3,7 @@
 use std::fmt::Write;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use crate::error::Refusal;
 use crate::kind::Kind;
 use crate::outcomes::CallOutcome;
 use crate::ratelimit::Policy;
@@ -61,15 +62,27 @@ const PATHS: [&str; 3] = ["local", "remote", "degraded"];
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(usize)]
 pub enum Lost {
-    /// A share whose incarnation was deleted or had expired at the owner.
-    IncarnationEnded,
+    /// Its counter had expired before an owner had it.
+    WindowEnded,
     /// A call whose result no host knew.
     Unresolved,
     /// A share, copy or reply that did not fit in memory.
     MemoryFull,
+    /// Its counter was deleted or set before an owner had it.
+    Deleted,
+    /// The key could not count it, and no caller has heard that.
+    Refused,
+    /// The cluster has folded its counter while this host was away.
+    Absent,
 }
 
-const LOST: [&str; 3] = ["window_ended", "unresolved", "memory_full"];
+impl From<Refusal> for Lost {
+    fn from(refusal: Refusal) -> Self {
+        if refusal == Refusal::MemoryFull { Self::MemoryFull } else { Self::Refused }
+    }
+}
+
+const LOST: [&str; 6] = ["window_ended", "unresolved", "memory_full", "deleted", "refused", "absent"];
 
 /// The kind of refused traffic, as `ephpm_kv_refused_total` names it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

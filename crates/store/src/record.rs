@@ -2,9 +2,16 @@
 //!
 //! These are plain values. Nothing here reads a clock, allocates shared memory or does I/O.
 
+mod row;
+mod share;
+mod shares;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+pub use self::row::Row;
+pub use self::share::{EndMarker, Epoch, Incarnation, Lane, Name, Opening, Round, Share, Watermarks, round_of};
+pub use self::shares::{Restraint, Shares};
 use crate::kind::Kind;
 use crate::ratelimit::{Hit, Rule};
 pub use crate::series::Series;
@@ -136,48 +143,6 @@ impl KeyBuf {
     }
 }
 
-/// One life of a key, from creation to delete or expiry: the creation stamp and the segment that created it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Incarnation {
-    /// When it was created. For a session these bits are its version, see `store::session`.
-    pub stamp: Stamp,
-    /// The segment that created it.
-    pub origin: u64,
-}
-
-/// The cumulative amount that one segment has counted in one incarnation. Of two shares with the same (origin,
-/// incarnation), a merge keeps the one with the larger sequence.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Share {
-    /// The segment that counted, not 0.
-    pub origin: u64,
-    /// The incarnation it was counted in, which after a fault may differ from the owner's.
-    pub incarnation: Incarnation,
-    /// Hybrid logical clock when the amount was read. One sequence always stands for the same amount.
-    ///
-    /// If the top bit is set, the share is an owner's *end marker*, with amount 0: `incarnation` and all earlier
-    /// incarnations of its origin have ended.
-    pub sequence: u64,
-    /// The cumulative amount.
-    pub amount: i64,
-}
-
-/// The sequence bit that makes a share a record of a fold. Only `store::fold` interprets the fields of such a record.
-pub const COMPACTED: u64 = 1 << 62;
-
-impl Share {
-    /// When the amount was read. For an end marker or a compaction record this is later than every real stamp.
-    #[inline]
-    pub fn read_at(&self) -> Stamp {
-        Stamp::from_bits(self.sequence)
-    }
-
-    /// Whether this is a record of a fold instead of a real share.
-    pub fn is_compaction(&self) -> bool {
-        self.sequence & (COMPACTED | 1 << 63) == COMPACTED
-    }
-}
-
 /// Set in the id of a stream whose caller is a PHP process instead of a node.
 pub const PROCESS_STREAM: u64 = 1 << 63;
 
@@ -185,7 +150,7 @@ pub const PROCESS_STREAM: u64 = 1 << 63;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Body {
     /// A counter: its value is the sum of the shares.
-    Counter(Vec<Share>),
+    Counter(Shares),
     /// Bytes.
     Bytes(Bytes),
     /// A value whose bytes other hosts keep. The rest of the state is complete.
@@ -194,14 +159,20 @@ pub enum Body {
         len: u32,
     },
     /// A delete. It lists the shares that it ended, so that a late copy of one cannot bring the key back.
-    Tombstone(Vec<Share>),
+    Tombstone(Shares),
 }
 
 impl Body {
+    /// The shares of a counter or a tombstone. A value has none.
+    pub fn shares(&self) -> &Shares {
+        static NONE: Shares = Shares { list: Vec::new(), ends: Vec::new() };
+        if let Self::Counter(shares) | Self::Tombstone(shares) = self { shares } else { &NONE }
+    }
+
     /// About so many bytes does it take in a message.
     pub fn size(&self) -> usize {
         match self {
-            Self::Counter(shares) | Self::Tombstone(shares) => shares.len() * 40,
+            Self::Counter(shares) | Self::Tombstone(shares) => (shares.list.len() + shares.ends.len()) * Row::LEN,
             Self::Bytes(bytes) => bytes.len(),
             Self::Placeholder { .. } => 0,
         }
@@ -239,6 +210,11 @@ pub struct State {
 }
 
 impl State {
+    /// The shares, if this is a counter.
+    pub fn counted(&self) -> Option<&Shares> {
+        if let Body::Counter(shares) = &self.body { Some(shares) } else { None }
+    }
+
     /// Whether it is a value that was set without an authority. Its bytes travel with it: a new owner may adopt any copy,
     /// and the writer may have replaced them by then.
     pub fn is_diverged_set(&self) -> bool {
@@ -310,6 +286,11 @@ impl Diverged {
     /// A write that builds only on its base.
     pub fn new(at: Stamp, amount: i64, sets: bool) -> Self {
         Self { at, amount, sets, series: Series::default() }
+    }
+
+    /// An owner's write with this stamp, which the next owner may lack.
+    pub(crate) fn repeating(stamp: Stamp) -> Self {
+        Self { series: Series::at(stamp), ..Self::new(stamp, 0, false) }
     }
 
     /// The same write as a set. `amount` is the integer that it stores, or 0.

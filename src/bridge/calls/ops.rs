@@ -629,7 +629,7 @@ impl SegmentAccess {
         let role = role_of_write(role, holds_lease);
         let done = inline(&self.store, role);
         if done.is_err() && dropped != 0 {
-            self.segment.metrics().lose(Lost::IncarnationEnded, dropped);
+            self.segment.metrics().lose(Lost::Refused, dropped);
         }
         if done.is_ok() && self.has_moved(key, role) {
             return asked(self.ask(key, op()), Some(done?));

@@ -365,9 +365,9 @@ impl Membership {
         dead.map(|known| known.peer.info.clone()).collect()
     }
 
-    /// The nodes that have died or left and are still remembered, each with the time at which it was last heard.
-    pub fn out_of_view(&self) -> impl Iterator<Item = (&GossipPeer, u64)> {
-        self.known.values().filter(|known| !known.in_view()).map(|known| (&known.peer, known.last_heard_ms))
+    /// The remembered nodes that are out of the view.
+    pub fn out_of_view(&self) -> impl Iterator<Item = &GossipPeer> {
+        self.known.values().filter(|known| !known.in_view()).map(|known| &known.peer)
     }
 
     /// The phase in which another node was last seen, also if it has left the view.

@@ -108,7 +108,7 @@ pub fn aged(mut request: Request, late_ms: u64, call_max: Duration) -> Option<Re
         Request::Direct(direct) => Duration::from_millis(direct.within_ms.saturating_sub(2).into()),
         // It may be a delete.
         Request::Inspect(..) => CHANGE_AGE_MAX,
-        Request::Replicate(_) | Request::Handoff(_) | Request::Offer(_) | Request::Fold { .. } => CHANGE_AGE_MAX,
+        Request::Replicate(_) | Request::Handoff(_) | Request::Offer(_) | Request::Seal(..) => CHANGE_AGE_MAX,
         // The sender may have asked for other slots since, on a new connection. It would get no batches of those,
         // and see no gap.
         Request::Sync { wants: Some(_), .. } => CHANGE_AGE_MAX,

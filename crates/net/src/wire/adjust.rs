@@ -7,7 +7,7 @@ use kv_store::store::Op;
 
 use super::message::{HandoffResult, Request, Response};
 
-/// The first protocol with the stamps of calls, the series of diverged writes, and raised terms.
+/// The first protocol with the stamps of calls, the series of diverged writes, raised terms, and the reach of results.
 const WITH_SERIES: u16 = 4;
 
 fn shorten(state: &mut State, ms: u64) {
@@ -24,7 +24,8 @@ impl Request {
         let copies = match self {
             Self::Replicate(batch) => &mut batch.copies,
             Self::Handoff(copies) | Self::Offer(copies) | Self::Witness(copies, _) => copies,
-            Self::Fold { copies, .. } | Self::Check { copies, .. } => copies,
+            Self::Check { copies, .. } => copies,
+            Self::Seal(_, folds) => return folds.iter_mut().map(|fold| &mut fold.copy.state).for_each(change),
             _ => return,
         };
         copies.iter_mut().map(|copy| &mut copy.state).for_each(change);
@@ -86,6 +87,9 @@ impl Response {
         }
         let mut response = self.clone();
         response.for_each_state(for_protocol_3);
+        if let Self::Results { kept_from, .. } = &mut response {
+            *kept_from = Stamp::NONE;
+        }
         Cow::Owned(response)
     }
 }

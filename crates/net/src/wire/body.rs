@@ -3,7 +3,7 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use kv_store::error::Refusal;
 use kv_store::kind::Kind;
-use kv_store::record::{Body, Diverged, Incarnation, KeyBuf, KeyState, Series, Share, Stamp, State, Term};
+use kv_store::record::{Body, Diverged, Incarnation, KeyBuf, KeyState, Row, Series, Shares, Stamp, State, Term};
 
 use super::WireError;
 use super::frame::Frame;
@@ -14,13 +14,15 @@ const CAPACITY_FIRST: usize = 1_024;
 /// No real term, position or TTL is as large. Below it, their sums cannot overflow.
 pub(super) const NUMBER_END: u64 = 1 << 62;
 
+/// No entry has so many rows.
+const ROWS_MAX: usize = 1_024;
+
 const COUNTER: u8 = 0;
 const BYTES: u8 = 1;
 const TOMBSTONE: u8 = 2;
 const PLACEHOLDER: u8 = 3;
 
 /// Minimum encoded sizes in bytes, for checking a list's count.
-pub(super) const SHARE_LEN: usize = 8 + INCARNATION_LEN + 8 + 8;
 const INCARNATION_LEN: usize = 16;
 const STATE_LEN_MIN: usize = 8 + 8 + INCARNATION_LEN + 1 + 1 + 1 + 4;
 pub(super) const KEY_LEN_MIN: usize = 1 + 2 + 1;
@@ -185,8 +187,9 @@ impl Reader {
         Ok(Incarnation { stamp: self.stamp()?, origin: self.u64()? })
     }
 
-    fn share(&mut self) -> Result<Share, WireError> {
-        Ok(Share { origin: self.u64()?, incarnation: self.incarnation()?, sequence: self.u64()?, amount: self.i64()? })
+    fn shares(&mut self, current: Incarnation) -> Result<Shares, WireError> {
+        let row = |r: &mut Self| Ok(Row::from_words([r.u64()?, r.u64()?, r.u64()?, r.u64()?, r.u64()?]));
+        Ok(Shares::from_rows(&self.list_up_to(ROWS_MAX, Row::LEN, row)?, current))
     }
 
     /// One byte says whether it sets the value (bit 0), and whether a series follows (bit 1).
@@ -213,9 +216,9 @@ impl Reader {
             kind,
             diverged: self.option(Self::diverged)?,
             body: match self.u8()? {
-                COUNTER => Body::Counter(self.list(SHARE_LEN, Self::share)?),
+                COUNTER => Body::Counter(self.shares(incarnation)?),
                 BYTES => Body::Bytes(self.blob()?),
-                TOMBSTONE => Body::Tombstone(self.list(SHARE_LEN, Self::share)?),
+                TOMBSTONE => Body::Tombstone(self.shares(incarnation)?),
                 PLACEHOLDER => Body::Placeholder { len: self.u32()? },
                 _ => return Err(self.invalid("body")),
             },
@@ -280,11 +283,8 @@ pub(super) fn put_incarnation(out: &mut BytesMut, incarnation: &Incarnation) {
     out.put_u64_le(incarnation.origin);
 }
 
-fn put_share(out: &mut BytesMut, share: &Share) {
-    out.put_u64_le(share.origin);
-    put_incarnation(out, &share.incarnation);
-    out.put_u64_le(share.sequence);
-    out.put_i64_le(share.amount);
+fn put_shares(out: &mut BytesMut, shares: &Shares) {
+    put_list(out, &shares.to_rows(), |out, row| row.to_words().into_iter().for_each(|word| out.put_u64_le(word)));
 }
 
 pub(super) fn put_ttl(out: &mut BytesMut, ttl_ms: Option<u64>) {
@@ -316,7 +316,7 @@ pub(super) fn put_state(out: &mut BytesMut, state: &State) {
     match &state.body {
         Body::Counter(shares) => {
             out.put_u8(COUNTER);
-            put_list(out, shares, put_share);
+            put_shares(out, shares);
         }
         Body::Bytes(bytes) => {
             out.put_u8(BYTES);
@@ -324,7 +324,7 @@ pub(super) fn put_state(out: &mut BytesMut, state: &State) {
         }
         Body::Tombstone(shares) => {
             out.put_u8(TOMBSTONE);
-            put_list(out, shares, put_share);
+            put_shares(out, shares);
         }
         Body::Placeholder { len } => {
             out.put_u8(PLACEHOLDER);

@@ -9,9 +9,9 @@ use kv_store::error::Cause;
 use kv_store::error::NoReply::{NotApplied, Unknown};
 use kv_store::kind::Kind;
 use kv_store::ratelimit::{Decision, Hit, LIMIT_MAX, Policy, RULES_MAX, Rule, WINDOW_MS_MAX};
-use kv_store::record::{KeyBuf, Limited, RequestId, Stamp, WriteId};
+use kv_store::record::{KeyBuf, Limited, RequestId, Stamp, Watermarks, WriteId};
 use kv_store::segment::table::SLOTS;
-use kv_store::store::{Expected, Op, Outcome, Shortage, Urgency};
+use kv_store::store::{Expected, Fold, Op, Outcome, Shortage};
 
 use super::WireError;
 use super::body::{
@@ -62,7 +62,8 @@ mod kind {
     pub const WAS_CONNECTED: u8 = 0x20;
     pub const DIGEST: u8 = 0x21;
     pub const OFFER: u8 = 0x22;
-    pub const FOLD: u8 = 0x48;
+    // 0x48 is the fold of release 0.4.0. That release takes the answer to an unknown number for a refusal.
+    pub const SEAL: u8 = 0x58;
     pub const RECEIPT: u8 = 0x23;
     pub const UNDO: u8 = 0x24;
     pub const LOCK_WANTED: u8 = 0x25;
@@ -178,9 +179,13 @@ pub fn encode_request(id: u64, request: &Request, out: &mut BytesMut) {
             });
         }),
         Request::Offer(copies) => encode_frame(kind::OFFER, id, out, |out| put_list(out, copies, put_copy)),
-        Request::Fold { copies, urgency } => encode_frame(kind::FOLD, id, out, |out| {
-            out.put_u8(u8::from(*urgency == Urgency::Crowded));
-            put_list(out, copies, put_copy);
+        Request::Seal(at, folds) => encode_frame(kind::SEAL, id, out, |out| {
+            out.put_u64_le(at.to_bits());
+            put_list(out, folds, |out, Fold { copy, marks }| {
+                put_copy(out, copy);
+                out.put_u32_le(marks.owner);
+                out.put_u32_le(marks.detached);
+            });
         }),
         Request::Flush { namespace } => encode_frame(kind::FLUSH, id, out, |out| put_blob(out, namespace)),
         Request::Receipt(receipt) => encode_frame(kind::RECEIPT, id, out, |out| put_receipt(out, receipt)),
@@ -414,9 +419,11 @@ pub fn decode_request(frame: Frame) -> Result<(u64, Request), WireError> {
         kind::WAS_CONNECTED => Request::WasConnected,
         kind::DIGEST => Request::Digest { small_max: r.u32()?, slots: r.list_up_to(SLOTS, 10, slot_digest)? },
         kind::OFFER => Request::Offer(r.list(COPY_LEN_MIN, Reader::copy)?),
-        kind::FOLD => {
-            let urgency = if r.flag()? { Urgency::Crowded } else { Urgency::Normal };
-            Request::Fold { urgency, copies: r.list(COPY_LEN_MIN, Reader::copy)? }
+        kind::SEAL => {
+            let fold = |r: &mut Reader| {
+                Ok(Fold { copy: r.copy()?, marks: Watermarks { owner: r.u32()?, detached: r.u32()? } })
+            };
+            Request::Seal(r.stamp()?, r.list(COPY_LEN_MIN, fold)?)
         }
         kind::FLUSH => Request::Flush { namespace: r.blob()? },
         kind::RECEIPT => Request::Receipt(receipt(r)?),
@@ -498,8 +505,11 @@ pub fn encode_response(id: u64, response: &Response, out: &mut BytesMut) {
         Response::Shares(shares) => {
             encode_frame(kind::SHARES, id, out, |out| put_list(out, shares, put_handoff_result));
         }
-        Response::Results { results, left } => encode_frame(kind::RESULTS, id, out, |out| {
-            out.put_u8((*left).into());
+        Response::Results { results, left, kept_from } => encode_frame(kind::RESULTS, id, out, |out| {
+            out.put_u8(u8::from(*left) | u8::from(*kept_from != Stamp::NONE) << 1);
+            if *kept_from != Stamp::NONE {
+                out.put_u64_le(kept_from.to_bits());
+            }
             put_list(out, results, |out, result| {
                 out.put_u8(match result {
                     Ok(()) => 0,
@@ -545,14 +555,15 @@ pub fn decode_response(frame: Frame) -> Result<(u64, Response), WireError> {
         kind::DONE => Response::Done,
         kind::SHARES => Response::Shares(r.list_up_to(SHARES_MAX, 1, handoff_result)?),
         kind::RESULTS => {
-            let left = r.flag()?;
+            let flags = Some(r.u8()?).filter(|flags| *flags < 4).ok_or_else(|| r.invalid("flag"))?;
+            let (left, kept_from) = (flags & 1 != 0, if flags & 2 != 0 { r.stamp()? } else { Stamp::NONE });
             let results = r.list(1, |r| match r.u8()? {
                 0 => Ok(Ok(())),
                 1 => Ok(Err(NotApplied(Cause::Rejected))),
                 2 => Ok(Err(Unknown(Cause::Forgotten))),
                 _ => Err(r.invalid("call result")),
             })?;
-            Response::Results { results, left }
+            Response::Results { results, left, kept_from }
         }
         kind::WAS_CONNECTED_REPLY => was_connected(r)?,
         kind::INSPECTED => Response::Inspected(r.blob()?),

@@ -394,14 +394,8 @@ pub enum Request {
     },
     /// States that the receiver, as their owner, lacks; or copies of sessions.
     Offer(Vec<KeyState>),
-    /// The owner folds these counters. The answer is a page of the receiver's states that have other records, or an
-    /// error if it allows no fold now.
-    Fold {
-        /// The owner's states.
-        copies: Vec<KeyState>,
-        /// How much they need it.
-        urgency: kv_store::store::Urgency,
-    },
+    /// An owner has begun these folds by this stamp. The answer is a page of the states that have more than the owner.
+    Seal(Stamp, Vec<kv_store::store::Fold>),
     /// The sender has applied a conditional call.
     Receipt(Receipt),
     /// The caller of this conditional call got `false`: the receiver undoes the call in its copy.
@@ -536,6 +530,8 @@ pub enum Response {
         results: Vec<CallResult>,
         /// The receiver knows that the called node has left gracefully.
         left: bool,
+        /// "Not applied" says nothing about a call with an earlier stamp.
+        kept_from: Stamp,
     },
     /// To WasConnected.
     WasConnected {

@@ -102,7 +102,7 @@ pub fn after_buffered(store: &Store, call: &Call, execute: impl FnOnce() -> Outc
     let dropped = follow_buffered(store, call.key.as_key(), call.op.kind());
     let outcome = execute();
     if dropped != 0 && matches!(outcome, Outcome::Refused(_)) {
-        store.segment().metrics().lose(Lost::IncarnationEnded, dropped);
+        store.segment().metrics().lose(Lost::Refused, dropped);
     }
     outcome
 }
@@ -129,7 +129,7 @@ pub fn amount(call: &Call) -> u64 {
 #[cfg(test)]
 mod tests {
     use kv_store::clock::Clock;
-    use kv_store::record::{Body, Incarnation, Key, KeyBuf, KeyState, Share, Stamp, State, Term};
+    use kv_store::record::{Body, Incarnation, Key, KeyBuf, KeyState, Name, Share, Stamp, State, Term};
     use kv_store::segment::Segment;
     use kv_store::store::StoreOptions;
 
@@ -142,7 +142,8 @@ mod tests {
         let key = Key { namespace: b"", name: b"key" };
         // Another host's share makes the read take the shard's lock.
         let incarnation = Incarnation { stamp: Stamp::from_bits(1), origin: 7 };
-        let body = Body::Counter(vec![Share { origin: 7, incarnation, sequence: 1, amount: 5 }]);
+        let body =
+            Body::Counter([Share::new(incarnation, Name::from_word(7), Stamp::from_bits(1), 5)].into_iter().collect());
         let state = State {
             term: Term::from_bits(1),
             stamp: Stamp::from_bits(1),

@@ -329,7 +329,7 @@ pub fn leave_unanswered(
 ) {
     let (segment, mut message) = (store.segment(), BytesMut::new());
     let needs_node = call.op.is_conditional() || matches!(call.op, Op::Incr { .. });
-    let mailed = Call::new(call.key.clone(), if needs_node { call.op.clone() } else { Op::Get { bytes: false } });
+    let mailed = call.with(if needs_node { call.op.clone() } else { Op::Get { bytes: false } });
     let (of, expected) = ((owner.node_id.clone(), owner.origin), expect_counter(store, call));
     encode_unanswered(&Unanswered { call: mailed, of, stream, id, sent_ms, expected }, &mut message);
     let is_left = letter.map_or_else(|| segment.mailbox().leave(&message), |letter| letter.leave(&message));

@@ -106,8 +106,9 @@ impl<H: Handler> FaultyHandler<H> {
     /// `share-dropped` and `share-twice`: the shares of other hosts count nothing, or twice.
     fn corrupt_shares(&self, copy: &mut KeyState) {
         let Body::Counter(shares) = &mut copy.state.body else { return };
-        let is_foreign = |origin: u64| ![0, self.store.segment().origin()].contains(&origin);
-        for share in shares.iter_mut().filter(|share| share.amount != 0 && is_foreign(share.origin)) {
+        for share in
+            shares.list.iter_mut().filter(|share| share.amount != 0 && !share.name.is_of(self.store.segment().origin()))
+        {
             let factor = if is_due_for("share-dropped", &copy.key) {
                 0
             } else if is_due_for("share-twice", &copy.key) {
@@ -115,8 +116,8 @@ impl<H: Handler> FaultyHandler<H> {
             } else {
                 continue;
             };
-            // Without a later sequence, another delivery of the same share would win.
-            (share.amount, share.sequence) = (share.amount.wrapping_mul(factor), share.sequence + 1);
+            // Without a later time, another delivery of the same share would win.
+            (share.amount, share.read_at) = (share.amount.wrapping_mul(factor), share.read_at.next());
         }
     }
 

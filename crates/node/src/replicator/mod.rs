@@ -24,6 +24,7 @@ mod regained;
 mod schedule;
 pub mod scope;
 mod survey;
+mod unconfirmed;
 mod unfollowed;
 mod unneeded;
 mod witness;
@@ -136,6 +137,7 @@ struct ReplicatorState {
     senders: BTreeMap<String, Sender>,
     /// Large values of which this host is no longer a replica.
     unneeded: unneeded::Unneeded,
+    unconfirmed: unconfirmed::Unconfirmed,
     /// What this host has yet to evict for peers whose memory is full.
     owed: Option<Shortage>,
     full_log: LogThrottle,
@@ -223,6 +225,7 @@ impl Replicator {
             senders: BTreeMap::new(),
             unneeded: unneeded::Unneeded::default(),
             owed: None,
+            unconfirmed: unconfirmed::Unconfirmed::default(),
             full_log: LogThrottle::default(),
             no_room_log: LogThrottle::default(),
             no_room_at: None,
@@ -320,6 +323,7 @@ impl Replicator {
         if !copies.is_empty() || !applied.is_empty() {
             self.found.store(true, Ordering::Relaxed);
             let mut own = Vec::with_capacity(copies.len());
+            let drained_ms = self.peers.since_boot_ms();
             for item in copies {
                 let slot = placement::slot(item.copy.key.as_key().name);
                 if !self.peers.table().holds(slot) {
@@ -333,6 +337,9 @@ impl Replicator {
                 {
                     // The entry changed while this owner had no lease. Make it a regular write of the owner.
                     step.settled |= self.store.adopt_as_owner(item.copy.key.as_key(), term, true);
+                }
+                if let Some(share) = item.unconfirmed.filter(|_| !item.pending) {
+                    self.inner.lock().unconfirmed.readings.push_back((drained_ms, item.copy.key.clone(), share));
                 }
                 own.push(item.copy);
             }

@@ -222,14 +222,13 @@ impl Router {
             Waits::Retry => {
                 tokio::time::sleep(OWNER_POLL).await;
                 is_ours()?;
+                let is_over = buffered.ttl_ms.is_some_and(|ttl| taken_at.elapsed() >= Duration::from_millis(ttl));
                 let has_expired = match *expected {
-                    Expected::ANY => {
-                        buffered.ttl_ms.is_some_and(|ttl| taken_at.elapsed() >= Duration::from_millis(ttl))
-                    }
+                    Expected::ANY => is_over,
                     expected => self.store.lacks_expected(buffered.key.as_key(), expected),
                 };
                 if self.store.has_ended(buffered) || has_expired && !self.store.is_covered(buffered.key.as_key()) {
-                    self.store.lose_buffered(buffered, Lost::IncarnationEnded);
+                    self.store.lose_buffered(buffered, self.store.cause_of_end(buffered.key.as_key(), is_over));
                     return None;
                 }
                 self.dispatch(buffered, taken_at.elapsed() < self.call_timeout())

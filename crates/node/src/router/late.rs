@@ -141,15 +141,16 @@ impl Router {
                 if self.gave_up.load(Ordering::Relaxed) {
                     return;
                 }
-                if since.expected == Expected::ANY && ttl_ms.is_some_and(|ttl_ms| since.has_lasted(ttl_ms)) {
-                    break Some(Lost::IncarnationEnded);
+                let is_over = ttl_ms.is_some_and(|ttl_ms| since.has_lasted(ttl_ms));
+                if since.expected == Expected::ANY && is_over {
+                    break Some(Lost::WindowEnded);
                 }
                 if turn.is_some() && since.has_lasted(remember_ms()) {
                     break Some(Lost::Unresolved);
                 }
                 let op = Op::Incr { deltas: vec![*delta], ttl_ms: *ttl_ms, kind: *kind };
                 let Some(outcome) = self.store.count_late(call.key.as_key(), &op, since.expected) else {
-                    break Some(Lost::IncarnationEnded);
+                    break Some(self.store.cause_of_end(call.key.as_key(), is_over));
                 };
                 match outcome.into_int() {
                     Err(Refusal::Busy) if turn.is_none() => {
@@ -159,7 +160,7 @@ impl Router {
                         }
                     }
                     Err(Refusal::Busy) => tokio::time::sleep(RETRY_EVERY).await,
-                    result => break result.err().map(loss_of),
+                    result => break result.err().map(Lost::from),
                 }
             };
             if let Some(reason) = loss {
@@ -172,11 +173,11 @@ impl Router {
     pub(super) fn lose_refused(&self, call: &Call, outcome: &Outcome) {
         let Op::Incr { deltas, .. } = &call.op else { return };
         match outcome {
-            Outcome::Refused(refusal) => self.lose(loss_of(*refusal), amount(call)),
+            Outcome::Refused(refusal) => self.lose(Lost::from(*refusal), amount(call)),
             Outcome::Values(values) => {
                 for (value, delta) in values.iter().zip(deltas) {
                     if let Err(refusal) = value {
-                        self.lose(loss_of(*refusal), delta.unsigned_abs());
+                        self.lose(Lost::from(*refusal), delta.unsigned_abs());
                     }
                 }
             }
@@ -190,9 +191,4 @@ impl Router {
             self.store.segment().metrics().lose(reason, amount);
         }
     }
-}
-
-/// The same reasons as for a buffered increment. Other refusals mean that the key can count no further.
-fn loss_of(refusal: Refusal) -> Lost {
-    if refusal == Refusal::MemoryFull { Lost::MemoryFull } else { Lost::IncarnationEnded }
 }

@@ -133,12 +133,12 @@ impl Router {
         let same_segment = cell.origin.load(Ordering::Acquire) == pending.origin;
         let present = cell.presence.load(Ordering::Acquire) == 1;
         if same_segment && present {
-            let known = self.result_at(&pending.node_id, pending).await?;
+            let known = self.result_at(&pending.node_id, call, pending).await?;
             // A new segment of that host knows no request of the old one.
             return self.peers.has_reached(&pending.node_id, pending.origin).then_some(known.result);
         }
         let owner = self.peers.owner_of(placement::slot(call.key.as_key().name))?;
-        let known = self.result_at(&owner, pending).await?;
+        let known = self.result_at(&owner, call, pending).await?;
         let killed = present && !same_segment;
         let view = self.peers.view();
         if known.result.is_ok() || !(known.left || killed) || !view.quorum {
@@ -146,7 +146,7 @@ impl Router {
         }
         let (mut left, mut unknown) = (known.left, matches!(known.result, Err(Unknown(_))));
         for member in view.members.iter().filter(|member| !member.info.client && member.info.node_id != owner) {
-            let known = self.result_at(&member.info.node_id, pending).await?;
+            let known = self.result_at(&member.info.node_id, call, pending).await?;
             if known.result.is_ok() {
                 return Some(Ok(()));
             }
@@ -156,15 +156,23 @@ impl Router {
     }
 
     /// Asks one member for the result of the call, and whether the called node has left gracefully.
-    async fn result_at(&self, node_id: &str, pending: &Pending) -> Option<Resolution> {
-        let left = self.peers.has_left(&pending.node_id, pending.origin);
-        if self.peers.view().is_me(node_id) {
-            return Some(Resolution { result: self.store.resolve(pending.stream, pending.id).ok()?, left });
-        }
-        let of = (pending.node_id.clone(), pending.origin);
-        let request = Request::Resolve { stream: pending.stream, ids: vec![pending.id], of };
-        let known = known(self.peers.ask(node_id, request, ASK_TIMEOUT).await.ok()?)?;
-        Some(Resolution { left: left || known.left, ..known })
+    async fn result_at(&self, node_id: &str, call: &Call, pending: &Pending) -> Option<Resolution> {
+        let (result, left, kept_from) = if self.peers.view().is_me(node_id) {
+            (
+                self.store.resolve(pending.stream, pending.id).ok()?,
+                false,
+                self.store.segment().annex().ids_kept_from.get(),
+            )
+        } else {
+            let of = (pending.node_id.clone(), pending.origin);
+            let request = Request::Resolve { stream: pending.stream, ids: vec![pending.id], of };
+            let answer = self.peers.ask(node_id, request, ASK_TIMEOUT).await;
+            let Ok(Response::Results { results, left, kept_from }) = answer else { return None };
+            (*results.first()?, left, kept_from)
+        };
+        // This host may have been paused for longer than that member keeps an id.
+        let result = result.map_err(|error| if call.stamp < kept_from { Unknown(Cause::Forgotten) } else { error });
+        Some(Resolution { result, left: left || self.peers.has_left(&pending.node_id, pending.origin) })
     }
 }
 
@@ -173,11 +181,4 @@ struct Resolution {
     result: CallResult,
     /// The called node has left gracefully.
     left: bool,
-}
-
-fn known(response: Response) -> Option<Resolution> {
-    match response {
-        Response::Results { results, left } => Some(Resolution { result: *results.first()?, left }),
-        _ => None,
-    }
 }

@@ -19,7 +19,7 @@ use crate::keepers::Members;
 #[derive(Clone, Debug, Default)]
 pub struct Entry {
     pub state: Option<State>,
-    /// What each segment has counted, according to the state.
+    /// What was counted in each share, according to the state.
     pub shares: Vec<Share>,
     pub pending: bool,
     /// The host was joining, with a snapshot or after an isolation. Its copies count for nothing then.
@@ -84,7 +84,7 @@ impl Mirror {
         }
     }
 
-    fn read(&mut self, run: &Run, place: HostIndex, machine: &Machine, folds: &mut Folds, changes: &mut Vec<Change>) {
+    fn read(&mut self, run: &Run, place: HostIndex, machine: &Machine, changes: &mut Vec<Change>) {
         let table = machine.segment.table();
         self.is_isolated = table.is_isolated();
         let is_returning = machine.segment.annex().position.wake() != WakeState::Awake
@@ -98,7 +98,7 @@ impl Mirror {
             let revision = Some(machine.store.revision(name));
             if std::mem::replace(known, revision) != revision || is_returning != was_returning {
                 let (entry, state) = (&mut self.entries[key], machine.store.state(name).unwrap());
-                let shares = folds.undo(state.as_ref());
+                let shares = entry.shares.clone();
                 let now = Entry { state, shares, pending: machine.store.is_pending(name), is_returning, ..*entry };
                 changes.push(Change { place, key, before: std::mem::replace(entry, now) });
             }
@@ -128,7 +128,14 @@ impl Copies {
                 Mirror { origin, entries, revisions, is_returning: false, view: None, is_isolated: false }
             });
             mirror.follow_view(run, host);
-            mirror.read(run, host.place, machine, &mut self.folds, &mut changes);
+            mirror.read(run, host.place, machine, &mut changes);
+        }
+        for Change { place, key, .. } in &changes {
+            let entries = self.mirrors.iter().flatten().map(|mirror| &mirror.entries[*key]);
+            let known = entries.filter(|entry| !entry.is_returning).flat_map(|entry| &entry.shares);
+            let state = self.mirrors[*place].as_ref().and_then(|mirror| mirror.entries[*key].state.as_ref());
+            let shares = self.folds.undo(state, known);
+            self.mirrors[*place].as_mut().expect("a running machine").entries[*key].shares = shares;
         }
         changes
     }
@@ -139,14 +146,14 @@ impl Copies {
         let others: Vec<&Mirror> = members.filter_map(|host| self.mirrors[host.place].as_ref()).collect();
         for (key, entry) in mirror.entries.iter().enumerate() {
             for share in &entry.shares {
-                let awaits_handoff = entry.pending && share.origin == mirror.origin;
+                let awaits_handoff = entry.pending && share.name.is_of(mirror.origin);
                 if awaits_handoff && exception == Exception::CutOffWithOnlyCopy {
                     continue;
                 }
                 let copies = others.iter().filter(|other| !other.is_isolated).map(|other| &other.entries[key]);
                 let copies = copies.filter(|copy| !copy.is_returning && !copy.has_gap);
                 let same = copies.flat_map(|copy| &copy.shares);
-                let same = same.filter(|it| it.origin == share.origin && it.incarnation == share.incarnation);
+                let same = same.filter(|it| it.name == share.name && it.incarnation == share.incarnation);
                 let amount = i128::from(share.amount) - i128::from(same.map(|it| it.amount).max().unwrap_or(0));
                 self.only_copies.extend((amount > 0).then_some(OnlyCopy { key, amount, exception }));
             }

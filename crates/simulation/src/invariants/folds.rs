@@ -1,49 +1,40 @@
-//! Works out what each segment has counted, although folds move amounts from one share into another.
+//! Works out what was counted in each share, although folds move amounts into a base.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use kv_store::record::{Body, Incarnation, Share, State};
-use kv_store::store::{Epoch, compactions_of, is_end_marker, latest_share};
+use kv_store::record::{Incarnation, Name, Share, State};
 
-/// By origin: what folds have taken out of its share, less what they have put in.
-type Moved = BTreeMap<u64, i64>;
-
-/// What was moved before each epoch. The checks see the records of a fold before the fold ends.
+/// The shares that each base has taken in.
 #[derive(Default)]
-pub struct Folds(BTreeMap<(Incarnation, Epoch), Moved>);
+pub struct Folds(BTreeMap<(Incarnation, Name), BTreeMap<Name, Share>>);
 
 impl Folds {
-    /// The shares that `state` would have without any fold. They add up to its total.
-    pub fn undo(&mut self, state: Option<&State>) -> Vec<Share> {
-        let Some(State { body: Body::Counter(records), .. }) = state else { return Vec::new() };
-        let shares = records.iter().filter(|share| !share.is_compaction() && !is_end_marker(share));
-        let incarnations: BTreeSet<Incarnation> = shares.map(|share| share.incarnation).collect();
-        incarnations.into_iter().flat_map(|incarnation| self.undo_in(records, incarnation)).collect()
+    /// The shares that `state` would have without any fold. They add up to its total. A new base has the highest of the
+    /// `known` readings that it covers, so what it has beyond them shows as counted in the base.
+    pub fn undo<'a>(&mut self, state: Option<&State>, known: impl Iterator<Item = &'a Share> + Clone) -> Vec<Share> {
+        let mut shares = Vec::new();
+        for share in state.and_then(State::counted).into_iter().flat_map(|it| it.iter()) {
+            let Some(marks) = share.watermarks() else {
+                shares.push(*share);
+                continue;
+            };
+            let taken = self.0.entry((share.incarnation, share.name)).or_insert_with(|| {
+                let is_covered = |it: &&Share| it.incarnation == share.incarnation && marks.cover(it.name);
+                let mut covered: Vec<&Share> = known.clone().filter(is_covered).collect();
+                covered.sort_by_key(|it| it.amount);
+                covered.into_iter().map(|it| (it.name, *it)).collect()
+            });
+            shares.push(Share { amount: share.amount - taken.values().map(|it| it.amount).sum::<i64>(), ..*share });
+            shares.extend(taken.values());
+        }
+        // What an owner has counted in the step of its fold shows in the base, although a reply may have it in the old share.
+        for ((incarnation, base), taken) in &self.0 {
+            for share in shares.iter_mut().filter(|it| it.incarnation == *incarnation) {
+                let is_folders = |it: &&Share| base.is_of(it.name.to_word());
+                share.amount =
+                    taken.get(&share.name).filter(is_folders).map_or(share.amount, |it| it.amount.min(share.amount));
+            }
+        }
+        shares
     }
-
-    fn undo_in(&mut self, records: &[Share], incarnation: Incarnation) -> Vec<Share> {
-        let mut counted = match Epoch::of(records, incarnation) {
-            Epoch::FIRST => Moved::new(),
-            epoch => self.0.get(&(incarnation, epoch)).expect("an epoch follows from records").clone(),
-        };
-        for record in compactions_of(records, incarnation) {
-            *counted.entry(record.incarnation.origin).or_default() -= record.amount;
-        }
-        if let Some(next) = Epoch::after(records, incarnation) {
-            let mut moved = counted.clone();
-            compactions_of(records, incarnation).for_each(|it| *moved.entry(it.origin).or_default() += it.amount);
-            self.0.insert((incarnation, next), moved);
-        }
-        let origins: BTreeSet<u64> = records.iter().map(|share| share.origin).collect();
-        for share in origins.into_iter().filter_map(|origin| latest_share(records, origin, incarnation)) {
-            *counted.entry(share.origin).or_default() += share.amount;
-        }
-        counted.into_iter().map(|(origin, amount)| Share { origin, incarnation, sequence: 0, amount }).collect()
-    }
-}
-
-/// `None`: it is no counter.
-pub fn epoch_of(state: Option<&State>) -> Option<Epoch> {
-    let Some(State { body: Body::Counter(records), incarnation, .. }) = state else { return None };
-    Some(Epoch::of(records, *incarnation))
 }

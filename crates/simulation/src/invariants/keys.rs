@@ -3,13 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use kv_store::record::{Body, Incarnation, Share, Stamp, State};
+use kv_store::record::{Body, Incarnation, Name, Share, Stamp, State};
 use kv_store::store::{Op, counter_value};
 
 use super::super::history::{Ret, Use};
 use super::super::run::Run;
 use super::copies::{Change, Copies};
-use super::folds::epoch_of;
 use super::slots::{Moved, Slots};
 use super::{Broken, Invariant};
 use crate::check::excuses;
@@ -25,8 +24,8 @@ struct KeyHistory {
     called: i128,
     /// The value on its latest authority.
     authoritative: i64,
-    /// By origin and incarnation: the largest amount of a share on any host, and on any host but its own.
-    counted: BTreeMap<(u64, Incarnation), (i64, i64)>,
+    /// By name and incarnation: the largest amount of a share on any host, and on any host but its own.
+    counted: BTreeMap<(Name, Incarnation), (i64, i64)>,
     /// Its conditional writes that succeeded.
     decided: Vec<Decided>,
     /// By incarnation: the origins of the segments that have had its bytes, and when these expire there.
@@ -119,7 +118,8 @@ impl Keys {
         let records = &run.workload.records;
         for (at, record) in records.iter().enumerate().skip(std::mem::replace(&mut self.calls, records.len())) {
             self.histories[record.key].called += record.delta();
-            self.open.extend(record.op.is_conditional().then_some(at));
+            let is_decision = record.op.is_conditional() && run.workload.keys[record.key].usage != Use::Mixed;
+            self.open.extend(is_decision.then_some(at));
             // The run ends with a delete of every key.
             if record.op == Op::Del {
                 self.histories[record.key].decided.clear();
@@ -255,9 +255,9 @@ impl Check<'_> {
     fn counted_once(&mut self) {
         for (origin, shares) in self.copies.shares(self.key) {
             for share in shares {
-                let (most, elsewhere) = self.history.counted.entry((share.origin, share.incarnation)).or_default();
+                let (most, elsewhere) = self.history.counted.entry((share.name, share.incarnation)).or_default();
                 *most = share.amount.max(*most);
-                *elsewhere = (*elsewhere).max(if share.origin == origin { 0 } else { share.amount });
+                *elsewhere = (*elsewhere).max(if share.name.is_of(origin) { 0 } else { share.amount });
             }
         }
         let counted: i128 = self.history.counted.values().map(|(most, _)| i128::from(*most)).sum();
@@ -281,7 +281,7 @@ impl Check<'_> {
     fn living_sum(&self) -> i128 {
         let mut amounts = BTreeMap::new();
         for share in self.copies.shares(self.key).flat_map(|(_, shares)| shares) {
-            let most = amounts.entry((share.origin, share.incarnation)).or_insert(share.amount);
+            let most = amounts.entry((share.name, share.incarnation)).or_insert(share.amount);
             *most = share.amount.max(*most);
         }
         amounts.into_values().map(i128::from).sum()
@@ -295,25 +295,9 @@ impl Check<'_> {
         }
         let state = entry.state.as_ref();
         let (before, now) = (change.before.state.as_ref().and_then(counter_value), state.and_then(counter_value));
-        if now < before && !state.is_some_and(State::is_tombstone) && !self.is_delivered_again(change) {
+        if now < before && !state.is_some_and(State::is_tombstone) {
             self.fail(Invariant::CountsGrow, format!("n{} had {before:?}, and has {now:?}", change.place));
         }
-    }
-
-    /// A copy that has missed a fold drops the shares of other hosts. Those hosts must still have them as pending.
-    fn is_delivered_again(&self, change: &Change) -> bool {
-        let entry = self.copies.entry(change.place, self.key);
-        let covers = |shares: &[Share], share: &Share| {
-            let is_it = |it: &&Share| (it.origin, it.incarnation) == (share.origin, share.incarnation);
-            shares.iter().find(is_it).map_or(0, |it| it.amount) >= share.amount
-        };
-        let is_pending = |share: &Share| {
-            let place = (0..self.run.hosts.len()).find(|place| self.run.origin(*place) == share.origin);
-            let theirs = place.map(|place| self.copies.entry(place, self.key));
-            theirs.is_some_and(|theirs| theirs.pending && covers(&theirs.shares, share))
-        };
-        epoch_of(change.before.state.as_ref()) < epoch_of(entry.state.as_ref())
-            && change.before.shares.iter().all(|share| covers(&entry.shares, share) || is_pending(share))
     }
 
     fn pending_until_delivered(&mut self, change: &Change) {
@@ -326,8 +310,8 @@ impl Check<'_> {
         }
         let origin = segment.origin();
         let is_undelivered = |share: &&Share| {
-            let counted = self.history.counted.get(&(origin, share.incarnation));
-            share.origin == origin && counted.map_or(0, |(_, elsewhere)| *elsewhere) < share.amount
+            let counted = self.history.counted.get(&(share.name, share.incarnation));
+            share.name.is_of(origin) && counted.map_or(0, |(_, elsewhere)| *elsewhere) < share.amount
         };
         let shares = if entry.state.is_some() { &entry.shares } else { &change.before.shares };
         if let Some(share) = shares.iter().find(is_undelivered) {

@@ -1,20 +1,17 @@
-//! Scripts mix `incr`, `incr_ttl`, `expire` and `del`, and a model of one host judges each key. No host is killed, so
-//! nothing is excused.
+//! Scripts mix the four functions with sets, swaps, appends, fresh reads and limits. A model of one host judges each key.
 //!
 //! Each host has one script with keys of its own. All scripts also add to some shared keys, in which no order matters.
 
+mod judge;
 mod plan;
 
-use std::collections::BTreeSet;
+use kv_store::ratelimit::{Hit, Policy, Rule};
+use kv_store::record::LIMIT_PREFIX;
 
-use kv_store::record::canonical_integer;
-use kv_store::store::counter_value;
-
-use self::plan::Episode;
+use self::plan::{Absence, Episode};
 use super::ending::END_WITHIN_MS;
 use super::*;
-use crate::history::{How, Record, Ret};
-use crate::one_host::{self, Answer, Function};
+use crate::history::{Record, Ret};
 
 const SHARED_KEYS: usize = 6;
 
@@ -24,8 +21,8 @@ const OWN_KEYS: usize = 32;
 /// The last three outlast every run.
 const TTLS_MS: [u64; 6] = [700, 2_000, 60_000, 1 << 30, 1 << 30, 1 << 31];
 
-/// An increment lies in the buffer or in the queue of a stalled node for at most this long.
-const WAIT_MAX_MS: u64 = 1_200;
+/// Every so many own keys are limits.
+const LIMIT_EVERY: usize = 8;
 
 struct Scripts {
     run: Run,
@@ -33,6 +30,7 @@ struct Scripts {
     in_use: Vec<usize>,
     /// By host: the own key of its script's last call.
     last: Vec<Option<usize>>,
+    absence: Absence,
 }
 
 impl Scripts {
@@ -42,11 +40,18 @@ impl Scripts {
         let hosts = run.hosts.len();
         let first = run.random.below(1_000_000);
         run.workload.keys = (first..first + SHARED_KEYS + hosts * OWN_KEYS).map(|it| key_of(it, Use::Mixed)).collect();
+        for it in run.workload.keys.iter_mut().skip(SHARED_KEYS + 2).step_by(LIMIT_EVERY) {
+            let limit = KeyBuf::new(Key { namespace: &[LIMIT_PREFIX], ..it.key.as_key() });
+            if run.watched.as_ref() == Some(&it.key) {
+                run.watched = Some(limit.clone());
+            }
+            it.key = limit;
+        }
         (run.visitors, run.workload.until, run.workload.stopped_permille) = (Vec::new(), 0, 0);
         run.threads = (0..hosts).map(|place| Thread::new(place, 1, run.random.fork())).collect();
         run.gossips.seeds = (0..hosts).collect();
         run.world.log.lock().keys.clear();
-        Self { run, in_use: vec![1; hosts], last: vec![None; hosts] }
+        Self { run, in_use: vec![1; hosts], last: vec![None; hosts], absence: Absence::default() }
     }
 
     fn choose(&mut self, place: HostIndex) -> (usize, Op) {
@@ -68,7 +73,23 @@ impl Scripts {
         };
         self.last[place] = Some(key);
         let ttl_ms = Some(*random.pick(&TTLS_MS));
-        let op = match random.below(23) {
+        let draw = random.below(25);
+        // A refused swap can show until it is undone, and stays if a later write builds on it.
+        if self.calls_on(key).any(|it| it.op.is_conditional() && matches!(it.ret, Ret::Refused(_))) {
+            return (SHARED_KEYS - 1, incr(None));
+        }
+        let sure = (draw >= 23).then(|| self.sure_value(key)).flatten().filter(|it| (1..1_000_000).contains(it));
+        let text = |value: i64| Some(value.to_string().into());
+        let op = match draw {
+            _ if self.run.workload.keys[key].key.as_key().is_limit() => {
+                let rule =
+                    Rule { limit: 6, window_ms: TTLS_MS[key / LIMIT_EVERY % TTLS_MS.len()], policy: Policy::Fixed };
+                Op::Limit { rule, hit: Hit { cost: 1, counts: true } }
+            }
+            23 if sure.is_some() => {
+                Op::Cas { expected: sure.and_then(|it| text(it + by - 1)), new: text(by), ttl_ms: None, kind: None }
+            }
+            24 if sure.is_some() => Op::Append { value: "7".into(), kind: None },
             0..8 => incr(None),
             8..13 => incr(ttl_ms),
             13..17 => Op::Expire { ttl_ms },
@@ -100,7 +121,14 @@ impl Scripts {
                 }
             }
             self.run.step();
+            self.note_failover();
         }
+    }
+
+    fn note_failover(&mut self) {
+        let goes_on_alone =
+            |machine: &Machine| machine.segment.annex().has_failed_over.load(std::sync::atomic::Ordering::Relaxed) != 0;
+        self.absence.has_failed_over |= self.run.running().any(|(_, machine, _)| goes_on_alone(machine));
     }
 
     fn work_until(&mut self, otherwise: &str, percent: u64, is_done: impl Fn(&Run) -> bool) -> Result<(), String> {
@@ -119,50 +147,18 @@ impl Scripts {
         self.work_until("a call does not end", 0, |run| !run.threads.iter().any(Thread::is_busy))
     }
 
-    /// Returns whether the key had to be exact.
-    fn judge(&self, key: usize) -> Result<bool, String> {
-        let mut model = one_host::Key::default();
-        for record in self.run.workload.records.iter().filter(|record| record.key == key) {
-            if model.may_have_slipped(record.done) {
-                return Ok(false);
-            }
-            model.play(&call_of(record))?;
-        }
-        if model.may_have_slipped(self.run.now) {
-            return Ok(false);
-        }
-        let (_, machine) = check::keepers(&self.run, key).next().ok_or("no host keeps it")?;
-        let state = machine.store.state(self.run.workload.keys[key].key.as_key()).unwrap();
-        model.ends_as(state.and_then(|it| Some((counter_value(&it)?, it.ttl_ms))), self.run.now).map(|()| true)
-    }
-
-    fn name_of(&self, key: usize) -> String {
-        let name = String::from_utf8_lossy(self.run.workload.keys[key].key.as_bytes());
-        match key.checked_sub(SHARED_KEYS) {
-            Some(own) => format!("{name} (of n{})", own / OWN_KEYS),
-            None if key < SHARED_KEYS / 2 => format!("{name} (shared, only grows)"),
-            None => format!("{name} (shared)"),
-        }
+    fn calls_on(&self, key: usize) -> impl Iterator<Item = &Record> {
+        self.run.workload.records.iter().filter(move |record| record.key == key)
     }
 
     fn go(mut self, episodes: &[Episode]) -> (Run, Verdict) {
         let mut verdict = Verdict::default();
         match self.play(episodes) {
-            Ok(()) => {
-                let used: BTreeSet<usize> = self.run.workload.records.iter().map(|record| record.key).collect();
-                for key in used {
-                    verdict.counters += 1;
-                    match self.judge(key) {
-                        Ok(is_exact) => verdict.counters_exact += u64::from(is_exact),
-                        Err(why) => verdict.violations.push(format!("{}: {why}", self.name_of(key))),
-                    }
-                }
-            }
+            Ok(()) => self.judge(&mut verdict),
             Err(why) => verdict.violations.push(why),
         }
         // A failover gives a slot two owners.
-        let config = &self.run.world.config;
-        let may_fail_over = config.two_host_failover || config.failover_after_s != 0 || self.run.forgot_at.is_some();
+        let may_fail_over = self.absence.has_failed_over || self.run.forgot_at.is_some();
         let of_one_cluster = [Invariant::OneOwner, Invariant::TermsGrow, Invariant::OneVoterSet];
         let broken = self.run.watcher.broken.0.iter().filter(|(it, _)| !(may_fail_over && of_one_cluster.contains(it)));
         verdict.violations.extend(broken.map(|(_, what)| what.clone()));
@@ -176,32 +172,6 @@ impl Scripts {
         verdict.degraded = records.iter().filter(|record| record.degraded).count() as u64;
         (self.run, verdict)
     }
-}
-
-fn call_of(record: &Record) -> one_host::Call {
-    let function = match record.op {
-        Op::Incr { ttl_ms, .. } => Function::Incr { by: record.delta() as i64, ttl_ms },
-        Op::Expire { ttl_ms } => Function::Expire { ttl_ms },
-        Op::Del => Function::Del,
-        Op::Set { ref value, ttl_ms, .. } => {
-            Function::Set { value: canonical_integer(value).expect("a number"), ttl_ms }
-        }
-        Op::Get { .. } => Function::Get,
-        ref other => unreachable!("no script calls {other:?}"),
-    };
-    let answer = match record.ret {
-        Ret::Nothing => Answer::Unknown,
-        Ret::Refused(_) => Answer::Refused,
-        Ret::Value(_) if record.how == How::Undecided || record.is_buffered() => {
-            Answer::Waits(record.done + WAIT_MAX_MS)
-        }
-        Ret::Value(_) if record.degraded && record.how != How::Inline => Answer::Estimate,
-        // The answers on a shared key depend on the order of the hosts.
-        _ if record.degraded || record.key < SHARED_KEYS => Answer::Degraded,
-        Ret::Value(value) => Answer::Value(value),
-        Ret::Done(found) => Answer::Found(found),
-    };
-    one_host::Call { function, from: record.at, until: record.done, answer }
 }
 
 fn all_hold(seeds: u64, episodes: &[Episode]) {
@@ -219,7 +189,6 @@ fn after_short_faults_keys_end_as_on_one_host() {
 }
 
 #[test]
-#[ignore = "fails: a fold can lose or repeat the increments of an absent host"]
 fn after_absences_keys_end_as_on_one_host() {
-    all_hold(20, &[Episode::Absence]);
+    all_hold(crate::size(8, 40), &[Episode::Absence]);
 }

@@ -313,10 +313,8 @@ fn a_host_keeps_a_counter_that_it_has_begun_after_its_share_is_folded() {
     scene.run.pass(CHECKED_MS / 2);
     scene.call(0, count());
     scene.run.pass(2 * CHECKED_MS);
-    let state = scene.state(4).expect("the copy");
-    assert_eq!(counter_value(&state), Some(2));
-    let origin = scene.store(4).segment().origin();
-    assert!(matches!(state.body, Body::Counter(shares) if shares.iter().all(|share| share.origin != origin)));
+    assert!(!scene.state(0).expect("the counter").body.shares().has_writer(scene.store(4).segment().origin()));
+    assert_eq!(counter_value(&scene.state(4).expect("the copy")), Some(2));
 }
 
 /// Needs the copy that a host keeps of a counter with its share.
@@ -332,7 +330,7 @@ fn a_host_that_counts_without_the_owner_again_and_again_has_one_share() {
     assert_eq!(counter_value(&state), Some(4));
     let Body::Counter(shares) = state.body else { panic!("no counter") };
     let origin = scene.store(4).segment().origin();
-    let is_foreign = |share: &&Share| share.origin == origin && share.incarnation != state.incarnation;
+    let is_foreign = |share: &&Share| share.name.is_of(origin) && share.incarnation != state.incarnation;
     assert_eq!(shares.iter().filter(is_foreign).count(), 1, "{shares:?}");
 }
 

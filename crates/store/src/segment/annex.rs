@@ -131,18 +131,24 @@ pub struct Annex {
     pub copies_checked_ms: AtomicU64,
     /// 1 from the start of a graceful leave until a later node is a member and hears a quorum.
     pub has_left: AtomicU32,
-    /// A bit for each [`crate::store::Urgency`] of the counters that were written since the node last looked.
+    /// 1 if a counter has got another share since the node last looked.
     pub(crate) unfolded: AtomicU32,
     /// The cluster time at which this host last took part in a fold; 0: never.
     pub folded_at: AtomicU64,
-    /// Until when this host waits for a node that must not miss a fold, in wall-clock milliseconds; 0: it does not.
-    pub folds_wait_until_ms: AtomicU64,
-    /// The counters whose own share a missed fold has replaced, since the node last logged that.
-    pub missed_folds: AtomicU64,
+    /// 1 while this host goes on without voters that may be counting too.
+    pub has_failed_over: AtomicU64,
+    /// The part of [`crate::metrics::Lost::Absent`] that is in the log.
+    pub logged_loss: AtomicU64,
     /// The `ephpm_kv.copy_all_max` that is in force; 0 before the first node.
     pub copy_all_max: AtomicU32,
     /// The stamp of the latest call for which a thread has stopped waiting for its node.
     pub abandoned: StampCell,
+    /// A quorum has what this host has written as an owner up to this stamp.
+    pub heard_at: StampCell,
+    /// The store may have forgotten the ids of the calls with earlier stamps.
+    pub ids_kept_from: StampCell,
+    /// The absent hosts that folds spare, for the next node.
+    pub absent: [AtomicU64; 4],
 }
 
 // A reload reads `lineage` in a segment of layout 8.

@@ -58,6 +58,12 @@ pub struct Resumption {
 }
 
 impl Resumption {
+    /// The earliest stamp that names a new share. The cluster may yet meet a fold from before, by a clock that was ahead.
+    pub(crate) fn first_opening(self) -> Stamp {
+        const LEAD_MS: u64 = 3_600_000;
+        self.open_until.min(self.run.plus_ms(LEAD_MS))
+    }
+
     /// Its fields, in their order.
     pub fn words(self) -> [u64; 5] {
         [self.from, self.leased_at.to_bits(), self.at.to_bits(), self.open_until.to_bits(), self.run.to_bits()]
@@ -138,17 +144,6 @@ impl LineageCell {
         self.identity.store(lineage.identity.0, Relaxed);
         store(&self.resumption, lineage.resumption.words());
         store(&self.flags, [lineage.is_alone.into(), lineage.is_complete.into()]);
-    }
-
-    /// Records that this host's copies are newer than the resumption at this stamp. `Stamp::NONE`: it has dropped them.
-    pub fn set_resumed_behind(&self, resumed_at: Stamp) {
-        self.set_fork(Fork { resumed_at, ..self.fork() });
-    }
-
-    /// When the cluster has resumed from older data than this host's. `None`: it has not, or may have folded since.
-    pub fn resumed_behind(&self, now: Stamp) -> Option<Stamp> {
-        let Resumption { at, open_until, .. } = self.get().resumption;
-        (now < open_until && at == self.fork().resumed_at).then_some(at)
     }
 
     /// Valid while the host is [merging](super::position::WakeState::Merging).

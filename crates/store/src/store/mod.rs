@@ -4,12 +4,11 @@
 //! Most reads take none either (`lock_free`). Everything else runs under the lock of the key's shard as a redo
 //! transaction (`shard`), so a process may be killed at any instruction.
 //!
-//! A counter is the sum of its *shares*, one per (origin, incarnation). The *own share*, this segment's share of the
-//! current incarnation, lies in the entry. The others lie in a chain of pieces (`chain`). An entry is *pending* while it
-//! has an own share or a diverged write that no owner has acknowledged. `merge` merges two states of a key.
+//! A counter is the sum of its *shares*. This segment counts in the *open share*, which lies in the entry. The others lie
+//! in a chain of pieces (`chain`). An entry is *pending* while it has a share or a diverged write that no owner has
+//! acknowledged. `merge` merges two states of a key.
 
 mod copies;
-mod fold;
 mod ledger;
 mod memory;
 mod ops;
@@ -19,6 +18,8 @@ use std::sync::atomic::AtomicU32;
 
 pub use copies::compare::{Worth, worth_of};
 pub use copies::digest::Digests;
+pub use copies::fold::Fold;
+pub use copies::fork::ABSORPTION_KEPT_MS;
 pub(crate) use copies::layout_7::export_layout_7;
 pub use copies::merge::{counter_value, text_of};
 pub use copies::placeholders::Held;
@@ -26,11 +27,8 @@ pub use copies::raise::Raised;
 pub use copies::reset::Inherited;
 pub use copies::saved::{SavedEntry, Source};
 pub use copies::survey::{CELLS_PER_SLOT, KeyAt, Mark, Survey};
-pub use fold::records::{COMPACTION_KEPT_S, Epoch, compactions_of, latest_share};
-pub use fold::steps::Urgency;
 pub use ledger::account::{Account, Amount, Ledger, amounts_of};
 pub use ledger::covers::COVER_MS;
-pub use memory::item::is_end_marker;
 use memory::layout::Area;
 pub(crate) use memory::layout::SHARDS;
 pub use memory::room::Shortage;
@@ -48,7 +46,7 @@ use parking_lot::Mutex;
 use crate::clock::Clock;
 use crate::error::{Refusal, SetupError};
 pub use crate::record::RequestId;
-use crate::record::{Incarnation, KeyState, State, Term};
+use crate::record::{Incarnation, KeyState, Share, State, Term};
 use crate::segment::Segment;
 use crate::segment::listed_locks::ListedLocks;
 use crate::segment::long_mail::LongMail;
@@ -163,6 +161,8 @@ pub struct Drain {
     pub copy: KeyState,
     /// It has an own share or a diverged write that no owner has acknowledged.
     pub pending: bool,
+    /// The reading to pass to [`Store::confirm_share`] once a quorum has `copy`.
+    pub unconfirmed: Option<Share>,
 }
 
 /// The output of [`Store::drain`].
@@ -215,6 +215,12 @@ pub(crate) enum Fail {
     Refused(Refusal),
     /// The request id was used before.
     Handled,
+}
+
+impl Fail {
+    fn into_refusal(self) -> Refusal {
+        if let Self::Refused(refusal) = self { refusal } else { Refusal::MemoryFull }
+    }
 }
 
 pub(crate) struct StoreCore {

@@ -4,14 +4,18 @@ use std::io::Cursor;
 use std::sync::atomic::Ordering;
 
 use kv_store::config::Config;
-use kv_store::record::{Body, Key, KeyBuf, KeyState, Share, Stamp, Term};
+use kv_store::metrics::Lost;
+use kv_store::record::{Body, Key, KeyBuf, KeyState, Name, Restraint, Share, Stamp, Term};
 use kv_store::segment::lineage::Fork;
 use kv_store::segment::position::WakeState;
 use kv_store::segment::table::Owner;
-use kv_store::store::{Inherited, Joined, Urgency, Worth, WriteRole, worth_of};
+use kv_store::store::{Inherited, Joined, Worth, WriteRole, worth_of};
 use kv_store::{placement, snapshot};
 
 use crate::one_key::{Dice, Host, KEY};
+
+/// While a host is absent.
+const SPARING: Restraint = Restraint { shares_min: 2, spared: 100 };
 
 impl Host {
     fn take(&self, copy: &KeyState) {
@@ -21,12 +25,8 @@ impl Host {
     /// The steps of a hinted handoff.
     fn hand_off(&self, to: &Host, term: u64) {
         let Some(copy) = self.copy() else { return };
-        let sent = self.own_share(&copy.state);
         match to.store.merge_handoff(&copy, Term::with_count(term)) {
-            Joined::Merged(state) => match sent {
-                Some(sent) => self.store.acknowledge_share(KEY, &sent, &state),
-                None => self.take(&KeyState { key: copy.key, state }),
-            },
+            Joined::Merged(state) => self.acknowledge(&copy, &state),
             Joined::Ended(Some(state)) => self.take(&KeyState { key: copy.key, state }),
             Joined::Ended(None) | Joined::Early | Joined::Full => {}
         }
@@ -41,17 +41,17 @@ impl Host {
         self.store.adopt_as_owner(KEY, Term::with_count(term), true);
     }
 
-    /// The steps of a fold, without the batch after it. Returns whether it has ended.
-    fn fold<'a>(&self, term: u64, others: impl IntoIterator<Item = &'a Host>) -> bool {
-        let Some(begun) = self.store.begin_fold(KEY, Term::with_count(term)) else { return false };
-        let mut is_agreed = true;
+    /// The steps of a fold a moment later, without the batch after it. Returns whether it has ended.
+    fn fold<'a>(&self, restraint: Restraint, others: impl IntoIterator<Item = &'a Host>) -> bool {
+        let now = self.store.segment().hlc(self.store.clock()).plus_ms(2_000);
+        self.hand.store(now.wall_ms(), Ordering::Relaxed);
+        let Some(begun) = self.store.begin_fold(KeyBuf::new(KEY), restraint) else { return false };
+        let mut sealed = Vec::new();
         for other in others.into_iter().filter(|other| other.origin() != self.origin()) {
-            if let Some(state) = other.store.take_fold(&begun).unwrap() {
-                self.store.merge_handoff(&KeyState { key: begun.key.clone(), state }, Term::with_count(term));
-                is_agreed = false;
-            }
+            other.store.segment().hlc_observe(now, other.store.clock());
+            sealed.extend(other.store.seal(&begun).unwrap().iter().flat_map(|state| state.body.shares().iter()));
         }
-        is_agreed && self.store.end_fold(&begun).is_some()
+        self.store.end_fold(&begun, &sealed)
     }
 
     fn size(&self) -> u64 {
@@ -118,9 +118,9 @@ fn a_counter_has_its_first_size_and_needs_no_lock_after_each_of_300_owners() {
     for term in 2..=300 {
         let next = Host::new(1_000_000);
         next.take_over(&last, term);
-        assert!(!next.fold(term, [&last, &replica]), "an idle counter is left alone");
+        assert!(!next.fold(Restraint::NONE, [&last, &replica]), "an idle counter is left alone");
         next.count(5, owner(term));
-        assert!(next.fold(term, [&last, &replica]));
+        assert!(next.fold(Restraint::NONE, [&last, &replica]));
         assert!(next.store.try_incr(KEY, -4, owner(term)).is_some());
         for host in [&last, &replica, &next] {
             host.take(&next.copy().unwrap());
@@ -141,7 +141,7 @@ fn a_host_that_has_missed_a_fold_delivers_only_its_new_increments() {
             a.hand_off(&c, 3);
             a.count(3, WriteRole::Degraded);
             a.count(1, WriteRole::Degraded);
-            assert!(c.fold(3, [&b]));
+            assert!(c.fold(SPARING, [&b]));
             let a = returns(a);
             if drops_copies {
                 a.forget_copies();
@@ -159,8 +159,7 @@ fn a_delivery_without_an_answer_counts_once_after_a_missed_fold() {
     let sent = a.copy().unwrap();
     c.store.merge_handoff(&sent, Term::with_count(3));
     a.count(4, WriteRole::Degraded);
-    a.store.presume_delivered(&sent).unwrap();
-    assert!(c.fold(3, [&b]));
+    assert!(c.fold(SPARING, [&b]));
     (0..3).for_each(|_| a.hand_off(&c, 3));
     assert_eq!((a.value(), c.value()), (Some(120), Some(120)));
 }
@@ -168,10 +167,8 @@ fn a_delivery_without_an_answer_counts_once_after_a_missed_fold() {
 #[test]
 fn a_copy_has_not_ended_because_its_share_is_folded() {
     let (a, _, c) = heir();
-    let begun = c.store.begin_fold(KEY, Term::with_count(3)).unwrap();
-    for current in [&begun, &c.store.end_fold(&begun).unwrap()] {
-        assert_eq!(worth_of(&a.copy().unwrap(), &current.state, c.origin()), Worth::Contained);
-    }
+    assert!(c.fold(Restraint::NONE, []));
+    assert_eq!(worth_of(&a.copy().unwrap(), &c.copy().unwrap().state, c.origin()), Worth::Contained);
 }
 
 #[test]
@@ -180,18 +177,19 @@ fn a_snapshot_from_before_a_delivery_and_a_fold_adds_nothing() {
     a.count(4, WriteRole::Degraded);
     let crashed = a.restart(false);
     a.hand_off(&c, 3);
-    assert!(c.fold(3, [&a, &b]));
+    assert!(c.fold(Restraint::NONE, [&a, &b]));
     (0..3).for_each(|_| crashed.hand_off(&c, 3));
     assert_eq!((crashed.value(), c.value()), (Some(20), Some(20)));
 }
 
 #[test]
-fn a_later_epoch_does_not_undo_what_a_later_term_has_counted() {
+fn a_fold_does_not_undo_what_a_restored_host_has_counted_since() {
     let (a, b, c) = heir();
     b.take(&c.copy().unwrap());
     let restored = b.restart(false);
-    assert!(c.fold(3, [&a, &b]));
+    assert!(c.fold(Restraint::NONE, [&a, &b]));
     restored.store.adopt_as_owner(KEY, Term::with_count(4), true);
+    restored.hand.fetch_add(2_000, Ordering::Relaxed);
     restored.count(100, owner(4));
     c.count(1, WriteRole::Degraded);
     (0..3).for_each(|_| c.hand_off(&restored, 4));
@@ -205,7 +203,7 @@ fn an_older_snapshot_with_a_pending_share_adds_nothing_to_a_folded_total() {
     b.count(4, WriteRole::Degraded);
     let older = b.restart(false);
     b.hand_off(&c, 3);
-    assert!(c.fold(3, [&a, &b]));
+    assert!(c.fold(Restraint::NONE, [&a, &b]));
     c.restart(false).merge_into(&resumed, 200);
     assert_eq!(resumed.value(), Some(20));
     older.merge_into(&resumed, 100);
@@ -215,7 +213,7 @@ fn an_older_snapshot_with_a_pending_share_adds_nothing_to_a_folded_total() {
 #[test]
 fn an_older_snapshot_does_not_lower_a_folded_counter_that_a_newer_one_has_brought() {
     let (a, b, c) = heir();
-    assert!(c.fold(3, [&a, &b]));
+    assert!(c.fold(Restraint::NONE, [&a, &b]));
     let older = c.restart(false);
     c.count(100, owner(3));
     let resumed = Host::new(1_000_000);
@@ -228,7 +226,7 @@ fn an_older_snapshot_does_not_lower_a_folded_counter_that_a_newer_one_has_brough
 fn a_pending_share_of_a_folded_counter_that_has_ended_is_reported() {
     let (a, b, c) = heir();
     a.take_over(&c, 4);
-    assert!(a.fold(4, [&b, &c]));
+    assert!(a.fold(Restraint::NONE, [&b, &c]));
     b.take(&a.copy().unwrap());
     b.count(20, WriteRole::Degraded);
     assert!(a.store.drop_copy(KEY));
@@ -237,21 +235,57 @@ fn a_pending_share_of_a_folded_counter_that_has_ended_is_reported() {
 }
 
 #[test]
-fn only_a_former_owner_that_has_missed_a_fold_reports_it() {
+fn a_host_that_a_fold_has_given_up_reports_what_the_cluster_lacks() {
+    for returns in [|host: Host| host, |host: Host| host.restart(true)] {
+        for drops_copies in [false, true] {
+            let (a, b, c) = heir();
+            a.store.confirm_share(KEY, a.shares()[0]).unwrap();
+            a.count(7, owner(1));
+            a.count(100, WriteRole::Degraded);
+            assert!(c.fold(SPARING, [&b]));
+            let a = returns(a);
+            if drops_copies {
+                a.forget_copies();
+            }
+            [&a, &a, &b].iter().for_each(|host| host.hand_off(&c, 3));
+            assert_eq!((c.value(), a.store.segment().metrics().lost(Lost::Absent), b.lost()), (Some(116), 7, 0));
+        }
+    }
+}
+
+#[test]
+fn a_counter_goes_on_folding_after_a_fold_by_a_clock_that_is_years_ahead() {
     let (a, b, c) = heir();
-    assert!(c.fold(3, [&b]));
-    let reported = [a, b].map(|host| {
-        host.take(&c.copy().unwrap());
-        host.store.segment().annex().missed_folds.load(Ordering::Relaxed)
-    });
-    assert_eq!(reported, [1, 0]);
+    c.hand.fetch_add(200 * 365 * 86_400_000, Ordering::Relaxed);
+    assert!(c.fold(Restraint::NONE, []));
+    a.take_over(&c, 4);
+    for turn in 1..=3 {
+        b.take(&a.copy().unwrap());
+        b.count(10, WriteRole::Degraded);
+        b.hand_off(&a, 4);
+        a.count(1, owner(4));
+        assert!(a.fold(Restraint::NONE, [&b]));
+        assert_eq!((a.value(), a.shares().len()), (Some(16 + 11 * turn), 1));
+    }
+}
+
+#[test]
+fn a_counter_with_several_shares_needs_no_lock() {
+    let (_, _, c) = heir();
+    assert_eq!(c.store.try_incr(KEY, 1, owner(3)).map(|it| it.value), Some(17));
+    assert_eq!(c.store.try_incr(KEY, 1, WriteRole::Degraded), None, "it must open a detached share");
+    c.count(1, WriteRole::Degraded);
+    assert_eq!(c.store.try_incr(KEY, 2, WriteRole::Degraded).map(|it| it.value), Some(20));
+    let mut amounts: Vec<i64> = c.shares().iter().map(|share| share.amount).collect();
+    amounts.sort_unstable();
+    assert_eq!(amounts, [2, 3, 5, 10]);
 }
 
 #[test]
 fn a_delete_that_yields_brings_no_folded_share_back() {
     let (a, b, c) = heir();
     a.store.del(KEY, WriteRole::Degraded).unwrap();
-    assert!(c.fold(3, [&b]));
+    assert!(c.fold(SPARING, [&b]));
     c.store.expire(KEY, Some(60_000), owner(3)).unwrap();
     a.take(&c.copy().unwrap());
     a.hand_off(&c, 3);
@@ -262,7 +296,7 @@ fn a_delete_that_yields_brings_no_folded_share_back() {
 fn a_folded_counter_counts_without_any_free_memory() {
     for role in [owner(4), WriteRole::Degraded] {
         let (a, b, c) = heir();
-        assert!(c.fold(3, [&a, &b]));
+        assert!(c.fold(Restraint::NONE, [&a, &b]));
         a.take_over(&c, 4);
         // Whole entries take the blocks, and further shares the scraps between them.
         let one = b.copy().unwrap().state;
@@ -282,20 +316,22 @@ fn a_folded_counter_counts_without_any_free_memory() {
 }
 
 #[test]
-fn a_counter_with_the_most_shares_is_urgent_and_shrinks() {
+fn a_counter_with_the_most_shares_is_found_and_shrinks() {
     let (a, _, c) = heir();
     let table = c.store.segment().table();
     table.set_self_index(Some(0));
     table.set_owner(placement::slot(KEY.name), Owner::Member(0), Term::with_count(3));
-    assert_eq!(c.store.unfolded(0, Urgency::Crowded), Ok((vec![], None)));
+    assert_eq!(c.store.unfolded(0, Restraint { shares_min: 300, spared: 9 }), Ok((vec![], None)));
     let mut copy = a.copy().unwrap();
     let share = a.shares()[0];
-    copy.state.body = Body::Counter((0..998).map(|it| Share { origin: 2 * it + 1, amount: 1, ..share }).collect());
+    copy.state.body = Body::Counter(
+        (0..997).map(|it| Share { name: Name::Plain(2 * it + 1), amount: 1, confirmed: 1, ..share }).collect(),
+    );
     c.take(&copy);
-    assert_eq!(c.store.take_urgency(), Some(Urgency::Crowded));
-    assert_eq!(c.store.unfolded(0, Urgency::Crowded), Ok((vec![copy.key], None)));
-    assert!(c.fold(3, []));
-    assert_eq!((c.value(), c.size()), (Some(1_014), a.size()));
+    assert!(c.store.take_unfolded());
+    assert_eq!(c.store.unfolded(0, Restraint { shares_min: 300, spared: 9 }), Ok((vec![copy.key], None)));
+    assert!(c.fold(Restraint::NONE, []));
+    assert_eq!((c.value(), c.size()), (Some(1_013), a.size()));
 }
 
 /// Hosts that count, own, fold and leave in any order. Copies and replies come late, again or never.
@@ -346,7 +382,12 @@ impl History {
                 host.store.adopt_as_owner(KEY, Term::with_count(self.terms[at]), true);
             }
             2 if term < self.authority().1 => self.terms[at] = 0,
-            3 if term != 0 => self.late.extend(host.store.begin_fold(KEY, Term::with_count(term))),
+            3 => self.late.extend(
+                host.store
+                    .begin_fold(KeyBuf::new(KEY), Restraint::NONE)
+                    .filter(|it| other.store.seal(it).is_ok())
+                    .map(|it| it.copy),
+            ),
             4..7 => self.fold(),
             7 => self.late.extend(host.copy()),
             8..11 if !self.late.is_empty() => _ = host.store.apply_copy(&self.late[pick % self.late.len()], by > 0),
@@ -370,7 +411,8 @@ impl History {
     fn fold(&mut self) {
         let (authority, term) = self.authority();
         authority.store.adopt_as_owner(KEY, Term::with_count(term), true);
-        self.folds += u32::from(authority.fold(term, &self.hosts));
+        let restraint = if self.forgotten.is_empty() { Restraint::NONE } else { SPARING };
+        self.folds += u32::from(authority.fold(restraint, &self.hosts));
     }
 
     /// A host delivers all that it has, and a new one takes its place.
@@ -394,8 +436,8 @@ impl History {
             host.take(&self.authority().0.copy().unwrap());
             host.store.verify().unwrap();
             let found = (host.value(), host.lost(), host.store.rescan_dirty());
-            assert_eq!(found, (Some(self.due), 0, 0), "seed {seed}: {:#?}", host.shares());
-            assert!(host.shares().len() <= 2, "seed {seed}: more than a share and an epoch: {:#?}", host.shares());
+            assert_eq!(found, (Some(self.due), 0, 0), "seed {seed}: {:?}", host.shares());
+            assert!(host.shares().len() == 1, "seed {seed}: {:?}", host.shares());
         }
     }
 }
@@ -420,7 +462,7 @@ fn adopted_counter() -> (Host, Host) {
     web1.take_over(&web2, 1);
     web2.hand_off(&web1, 1);
     web1.count(10, owner(1));
-    assert!(web1.fold(1, [&web2]));
+    assert!(web1.fold(Restraint::NONE, [&web2]));
     web2.take(&web1.copy().unwrap());
     (web1, web2)
 }
@@ -443,25 +485,4 @@ fn a_repair_finds_the_folded_share_of_a_counter_that_has_ended_without_a_trace()
     web1.count(1, owner(1));
     web2.take(&web1.copy().unwrap());
     assert!(web2.store.contradicts(&web1.copy().unwrap(), web1.origin()));
-}
-
-#[test]
-fn no_counter_of_many_takes_the_fold_of_a_rival_owner_for_its_own() {
-    let (first, rival, heir) = (Host::new(1_000_000), Host::new(1_000_000), Host::new(1_000_000));
-    let wrong = (0..30_000).filter(|_| {
-        first.count(500, owner(1));
-        let [late, begun] = [(&rival, 2), (&heir, 3)].map(|(host, term)| {
-            host.take_over(&first, term);
-            host.count(0, owner(term));
-            host.store.begin_fold(KEY, Term::with_count(term)).unwrap()
-        });
-        heir.store.end_fold(&begun).unwrap();
-        heir.store.merge_handoff(&late, Term::with_count(3));
-        let total = heir.value();
-        for host in [&first, &rival, &heir] {
-            assert!(host.store.drop_copy(KEY));
-        }
-        total != Some(500)
-    });
-    assert_eq!(wrong.count(), 0);
 }

@@ -44,19 +44,21 @@ impl Host {
 
     pub fn shares(&self) -> Vec<Share> {
         match self.store.state(KEY).unwrap().map(|state| state.body) {
-            Some(Body::Counter(shares)) => shares,
+            Some(Body::Counter(shares)) => shares.list,
             _ => Vec::new(),
         }
     }
 
     pub fn lost(&self) -> u64 {
-        self.store.segment().metrics().lost(Lost::IncarnationEnded)
+        [Lost::WindowEnded, Lost::Deleted, Lost::Refused, Lost::Absent]
+            .map(|it| self.store.segment().metrics().lost(it))
+            .iter()
+            .sum()
     }
 
-    /// The own share that a state has, the latest incarnation's.
-    pub fn own_share(&self, state: &State) -> Option<Share> {
-        let Body::Counter(shares) = &state.body else { return None };
-        shares.iter().rfind(|share| share.origin == self.origin() && !share.is_compaction()).copied()
+    pub fn acknowledge(&self, sent: &KeyState, answer: &State) {
+        self.store
+            .acknowledge_shares(sent.state.body.shares(), &KeyState { key: sent.key.clone(), state: answer.clone() });
     }
 }
 

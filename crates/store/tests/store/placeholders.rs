@@ -8,7 +8,7 @@ use kv_store::clock::Clock;
 use kv_store::kind::Kind;
 use kv_store::placement;
 use kv_store::ratelimit::{Hit, Policy, Rule};
-use kv_store::record::{Body, Incarnation, Key, KeyBuf, KeyState, Share, Stamp, State, Term};
+use kv_store::record::{Body, Incarnation, Key, KeyBuf, KeyState, Name, Share, Stamp, State, Term};
 use kv_store::segment::table::Owner;
 use kv_store::store::{Applied, Drained, Held, Store, StoreOptions, Ttl, Value, WriteRole};
 use proptest::prelude::*;
@@ -572,14 +572,14 @@ fn a_late_share_does_a_placeholder_no_harm() {
     a.store.set(KEY, &long(b'a'), None, OWNER).unwrap();
     b.take(&a.placeholder());
     let incarnation = Incarnation { stamp: Stamp::from_bits(5), origin: 77 };
-    let share = Share { origin: 77, incarnation, sequence: 9, amount: 3 };
+    let share = Share::new(incarnation, Name::from_word(77), Stamp::from_bits(9), 3);
     let late = State {
         term: Term::NONE,
         stamp: Stamp::NONE,
         incarnation,
         ttl_ms: None,
         diverged: None,
-        body: Body::Counter(vec![share]),
+        body: Body::Counter([share].into_iter().collect()),
         kind: None,
     };
     assert_eq!(b.take(&KeyState { key: KeyBuf::new(KEY), state: late }), Applied::Stale);

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use kv_store::clock::Clock;
 use kv_store::metrics::Lost;
-use kv_store::record::{Body, Incarnation, Key, KeyBuf, KeyState, Share, Stamp, Term};
+use kv_store::record::{Body, Incarnation, Key, KeyBuf, KeyState, Name, Share, Stamp, Term};
 use kv_store::store::{Inherited, Joined, Store, StoreOptions, Value, WriteRole};
 
 const OWNER: WriteRole = WriteRole::Owner { term: Term::with_count(1) };
@@ -53,7 +53,7 @@ fn end_unconfirmed(store: &Store) {
 
 fn shares(store: &Store, name: &[u8]) -> Vec<Share> {
     match store.state(key(name)).unwrap().map(|state| state.body) {
-        Some(Body::Counter(shares)) => shares,
+        Some(Body::Counter(shares)) => shares.list,
         _ => Vec::new(),
     }
 }
@@ -86,7 +86,7 @@ fn copies_and_tombstones_go_and_unacknowledged_shares_stay() {
         assert!(matches!(hand_off(&away, &owner, name), Joined::Merged(_)));
     }
     assert_eq!((value(&owner, b"both"), value(&owner, b"only")), (Some(13), Some(4)));
-    assert_eq!(away.segment().metrics().lost(Lost::IncarnationEnded), 0);
+    assert_eq!(away.segment().metrics().lost(Lost::Deleted), 0);
 }
 
 #[test]
@@ -99,7 +99,7 @@ fn a_share_of_an_incarnation_that_no_owner_shows_any_more_has_ended() {
     forget(&away);
     end_unconfirmed(&away);
     assert_eq!((value(&away, b"k"), away.stats().pending), (None, 0));
-    assert_eq!(away.segment().metrics().lost(Lost::IncarnationEnded), 3);
+    assert_eq!(away.segment().metrics().lost(Lost::Deleted), 3);
 }
 
 #[test]
@@ -107,6 +107,7 @@ fn what_an_owner_counts_apart_is_not_home() {
     let (apart, hand) = host();
     for name in [b"before", b"beside"] {
         apart.incr(key(name), 10, None, OWNER).unwrap();
+        apart.confirm_share(key(name), apart.state(key(name)).unwrap().unwrap().body.shares().list[0]).unwrap();
     }
     apart.segment().table().set_isolated(true);
     for _ in 0..2 {
@@ -118,7 +119,7 @@ fn what_an_owner_counts_apart_is_not_home() {
     hand.fetch_add(500, Ordering::Relaxed);
     while !apart.sweep(1_000).round_ended {}
     while !apart.sweep(1_000).round_ended {}
-    assert_eq!(apart.segment().metrics().lost(Lost::IncarnationEnded), 0);
+    assert_eq!(apart.segment().metrics().lost(Lost::WindowEnded), 0);
     forget(&apart);
     assert_eq!((value(&apart, b"before"), value(&apart, b"beside"), value(&apart, b"anew")), (None, Some(12), None));
 }
@@ -136,15 +137,15 @@ fn a_copy_that_is_wrong_is_told_from_one_that_is_newer() {
     let mut wrong = KeyState { key: KeyBuf::new(key(b"k")), state: owner.state(key(b"k")).unwrap().unwrap() };
     assert!(!copy.contradicts(&wrong, owner.segment().origin()));
     if let Body::Counter(shares) = &mut wrong.state.body {
-        shares[0].amount += 1;
+        shares.list[0].amount += 1;
     }
     assert!(copy.contradicts(&wrong, owner.segment().origin()));
     // The same share, sent once more since, is no newer.
     if let Body::Counter(shares) = &mut wrong.state.body {
-        shares[0].sequence -= 1;
+        shares.list[0].read_at = Stamp::from_bits(shares.list[0].read_at.to_bits() - 1);
         let incarnation = Incarnation { origin: 77, stamp: Stamp::from_bits(1) };
-        shares.push(Share { origin: 77, incarnation, sequence: 1, amount: 1 });
-        shares[0].amount -= 1;
+        shares.list.push(Share::new(incarnation, Name::from_word(77), Stamp::from_bits(1), 1));
+        shares.list[0].amount -= 1;
     }
     assert!(copy.contradicts(&wrong, owner.segment().origin()));
     assert!(copy.drop_copy(key(b"k")) && value(&copy, b"k").is_none());
@@ -170,7 +171,7 @@ fn a_late_share_of_an_incarnation_that_its_owner_has_ended_is_wrong() {
     // A hinted handoff has brought an older copy. The owner's version of its own share is then right.
     let mut older = early;
     if let Body::Counter(shares) = &mut older.state.body {
-        (shares[0].sequence, shares[0].amount) = (shares[0].sequence - 1, 7);
+        (shares.list[0].read_at, shares.list[0].amount) = (Stamp::from_bits(shares.list[0].read_at.to_bits() - 1), 7);
     }
     assert!(matches!(owner.merge_handoff(&older, Term::with_count(1)), Joined::Merged(_)));
     let now = KeyState { key: KeyBuf::new(key(b"k")), state: owner.state(key(b"k")).unwrap().unwrap() };

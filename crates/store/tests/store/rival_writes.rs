@@ -97,8 +97,8 @@ fn a_share_of_a_former_incarnation_is_pending_again_if_the_next_owner_lacks_it()
     let sent = whole(&cut_off, KEY);
     let Body::Counter(shares) = &sent.state.body else { panic!("no counter") };
     let Joined::Merged(reply) = owner.merge_handoff(&sent, TERM) else { panic!("not merged") };
-    assert_ne!(reply.incarnation, shares[0].incarnation);
-    cut_off.acknowledge_share(KEY, &shares[0], &reply);
+    assert_ne!(reply.incarnation, shares.list[0].incarnation);
+    cut_off.acknowledge_shares(shares, &KeyState { key: KeyBuf::new(KEY), state: reply });
     assert_eq!(cut_off.stats().pending, 0);
 
     successor.adopt_as_owner(KEY, TERM.skip(1), true);

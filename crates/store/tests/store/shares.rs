@@ -3,19 +3,10 @@
 use std::collections::HashMap;
 use std::sync::atomic::Ordering;
 
-use kv_store::record::{Body, Incarnation, Key, KeyBuf, KeyState, Share, Stamp, State, Term};
+use kv_store::record::{Incarnation, Key, KeyBuf, KeyState, Name, Share, Stamp, Term};
 use kv_store::store::{Applied, Joined, Op, Replayed, Ttl, Value, WriteRole, counter_value};
 
 use crate::one_key::{Dice, Host, KEY};
-
-impl Host {
-    fn own(&self, state: &State) -> Share {
-        match &state.body {
-            Body::Counter(shares) => *shares.iter().rfind(|share| share.origin == self.origin()).unwrap(),
-            other => panic!("{other:?}"),
-        }
-    }
-}
 
 const fn owner(term: u64) -> WriteRole {
     WriteRole::Owner { term: Term::with_count(term) }
@@ -26,7 +17,7 @@ fn hand_off(from: &Host, to: &Host, term: u64) -> Joined {
     let copy = from.copy().unwrap();
     let joined = to.store.merge_handoff(&copy, Term::with_count(term));
     match &joined {
-        Joined::Merged(state) => from.store.acknowledge_share(KEY, &from.own(&copy.state), state),
+        Joined::Merged(state) => from.acknowledge(&copy, state),
         Joined::Ended(Some(state)) => {
             from.store.apply_copy(&KeyState { key: KeyBuf::new(KEY), state: state.clone() }, true);
         }
@@ -91,7 +82,7 @@ fn counting_on_keeps_the_share_pending() {
     let copy = b.copy().unwrap();
     let Joined::Merged(state) = a.store.merge_handoff(&copy, Term::with_count(1)) else { panic!() };
     b.store.incr(KEY, 1, None, WriteRole::Degraded).unwrap();
-    b.store.acknowledge_share(KEY, &b.own(&copy.state), &state);
+    b.acknowledge(&copy, &state);
     assert_eq!(b.store.rescan_dirty(), 1);
     hand_off(&b, &a, 1);
     assert_eq!((b.store.rescan_dirty(), a.value(), b.value()), (0, Some(6), Some(6)));
@@ -384,8 +375,8 @@ fn replay(from: &Host, to: &Host, term: u64) -> Replayed {
         let answer = KeyState { key: KeyBuf::new(KEY), state: state.clone() };
         let applied = matches!(replayed, Replayed::Applied(_));
         from.store.settle_replay(&answer, copy.state.diverged.unwrap(), applied);
-        match from.own_share(&copy.state) {
-            Some(sent) if applied => from.store.acknowledge_share(KEY, &sent, state),
+        match copy.state.counted() {
+            Some(_) if applied => from.acknowledge(&copy, state),
             _ => assert_ne!(from.store.apply_copy(&answer, true), Applied::Full),
         }
     }
@@ -621,7 +612,7 @@ fn a_counter_in_which_a_host_has_nothing_is_not_pending() {
 // -- shared histories: one key, forks of ownership, lost hosts, repeated and reordered delivery
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
-struct Id(u64, Incarnation);
+struct Id(Name, Incarnation);
 
 /// One random history, with or without deletes and sets; what went wrong.
 fn history(seed: u64, with_ends: bool) -> Result<(), String> {
@@ -632,14 +623,14 @@ fn history(seed: u64, with_ends: bool) -> Result<(), String> {
     let mut terms = vec![1; n];
     let (mut side, mut view) = (vec![0; n], vec![0; n]);
     // The true amount of each share, and the latest that another host has seen.
-    let mut truth: HashMap<Id, i64> = HashMap::new();
-    let id = |share: &Share| Id(share.origin, share.incarnation);
+    let mut truth: HashMap<(u64, Incarnation), i64> = HashMap::new();
+    let id = |share: &Share| Id(share.name, share.incarnation);
     let held = |hosts: &[Host]| {
         let mut held: HashMap<Id, (u64, i64)> = HashMap::new();
         for share in hosts.iter().flat_map(Host::shares) {
-            let best = held.entry(id(&share)).or_insert((share.sequence, share.amount));
-            if best.0 < share.sequence {
-                *best = (share.sequence, share.amount);
+            let best = held.entry(id(&share)).or_insert((share.read_at.to_bits(), share.amount));
+            if best.0 < share.read_at.to_bits() {
+                *best = (share.read_at.to_bits(), share.amount);
             }
         }
         held
@@ -651,20 +642,13 @@ fn history(seed: u64, with_ends: bool) -> Result<(), String> {
             to.store.apply_copy(&copy, true);
         }
         Some(copy) if copy.state.diverged.is_some() => drop(replay(from, to, term)),
-        Some(copy) => {
-            let sent = from.own_share(&copy.state);
-            match to.store.merge_handoff(&copy, Term::with_count(term)) {
-                Joined::Merged(state) => {
-                    if let Some(sent) = sent {
-                        from.store.acknowledge_share(KEY, &sent, &state);
-                    }
-                }
-                Joined::Ended(Some(state)) => {
-                    from.store.apply_copy(&KeyState { key: copy.key, state }, true);
-                }
-                Joined::Ended(None) | Joined::Early | Joined::Full => {}
+        Some(copy) => match to.store.merge_handoff(&copy, Term::with_count(term)) {
+            Joined::Merged(state) => from.acknowledge(&copy, &state),
+            Joined::Ended(Some(state)) => {
+                from.store.apply_copy(&KeyState { key: copy.key, state }, true);
             }
-        }
+            Joined::Ended(None) | Joined::Early | Joined::Full => {}
+        },
     };
     for _ in 0..20 + dice.below(200) {
         let (chance, i) = (dice.chance(), dice.below(n));
@@ -683,7 +667,7 @@ fn history(seed: u64, with_ends: bool) -> Result<(), String> {
             // The host that was just lost may have had the only copy of an earlier lost host's share.
             killed.clear();
             for (id, (sequence, _)) in held {
-                if hosts.iter().all(|host| host.origin() != id.0) {
+                if hosts.iter().all(|host| !id.0.is_of(host.origin())) {
                     killed.insert(id, sequence);
                 }
             }
@@ -720,7 +704,7 @@ fn history(seed: u64, with_ends: bool) -> Result<(), String> {
                 continue;
             }
             let counted = hosts[at].store.incr(KEY, by, None, role).map_err(|error| error.to_string())?;
-            *truth.entry(Id(hosts[at].origin(), counted.incarnation)).or_default() += by;
+            *truth.entry((hosts[at].origin(), counted.incarnation)).or_default() += by;
         } else {
             let j = dice.below(n);
             if i != j && side[i] == side[j] {
@@ -754,15 +738,16 @@ fn history(seed: u64, with_ends: bool) -> Result<(), String> {
         return Ok(());
     }
     let last: HashMap<Id, (u64, i64)> =
-        hosts[0].shares().iter().map(|share| (id(share), (share.sequence, share.amount))).collect();
+        hosts[0].shares().iter().map(|share| (id(share), (share.read_at.to_bits(), share.amount))).collect();
     for (id, amount) in &truth {
-        if *amount != 0 && last.get(id).map(|share| share.1) != Some(*amount) {
-            return Err(format!("share of {:x}: {:?}, due {amount}", id.0, last.get(id)));
+        let found: i64 = last.iter().filter(|(it, _)| it.0.is_of(id.0) && it.1 == id.1).map(|(_, share)| share.1).sum();
+        if found != *amount {
+            return Err(format!("shares of {:x}: {found}, due {amount}", id.0));
         }
     }
     for (id, sequence) in &killed {
         if last.get(id).is_none_or(|share| share.0 < *sequence) {
-            return Err(format!("share of the lost {:x} was held and is gone", id.0));
+            return Err(format!("share of the lost {:x?} was held and is gone", id.0));
         }
     }
     let total: i64 = last.values().map(|share| share.1).sum();
@@ -861,7 +846,7 @@ fn a_late_increment_as_the_owner_leaves_the_share_pending() {
 }
 
 #[test]
-fn a_host_hands_off_its_share_if_the_owner_has_another_amount_for_it() {
+fn a_host_does_not_go_on_from_an_older_reading_of_its_share() {
     let (a, b) = (Host::new(1_000), Host::new(1_000));
     a.store.incr(KEY, 10, None, owner(1)).unwrap();
     replicate(&a, &b);
@@ -873,8 +858,9 @@ fn a_host_hands_off_its_share_if_the_owner_has_another_amount_for_it() {
     // The host loses its share, and gets an older amount back.
     assert!(b.store.drop_copy(KEY));
     b.store.apply_copy(&older, true);
+    b.store.incr(KEY, 100, None, WriteRole::Degraded).unwrap();
     replicate(&a, &b);
     assert!(b.store.is_pending(KEY));
     hand_off(&b, &a, 1);
-    assert_eq!((a.value(), b.store.is_pending(KEY)), (b.value(), false));
+    assert_eq!((a.value(), b.value(), b.store.is_pending(KEY)), (Some(112), Some(112), false));
 }

@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use kv_store::clock::Clock;
 use kv_store::error::Cause;
 use kv_store::error::NoReply::NotApplied;
-use kv_store::record::{Body, Diverged, Incarnation, Key, KeyBuf, KeyState, Share, Stamp, State, Term};
+use kv_store::record::{Body, Diverged, Incarnation, Key, KeyBuf, KeyState, Name, Share, Stamp, State, Term};
 use kv_store::segment::Segment;
 use kv_store::segment::table::{Owner, SLOTS};
 use kv_store::store::{Op, RequestId, Store, StoreOptions, Value, WriteRole};
@@ -124,14 +124,14 @@ fn foreign(world: &World, amount: i64) -> KeyState {
         .state(KEY)
         .unwrap()
         .map_or(Incarnation { stamp: Stamp::from_bits(7), origin: 77 }, |state| state.incarnation);
-    let share = Share { origin: 77, incarnation, sequence: world.round, amount };
+    let share = Share::new(incarnation, Name::from_word(77), Stamp::from_bits(world.round), amount);
     let state = State {
         term: Term::NONE,
         stamp: Stamp::NONE,
         incarnation,
         ttl_ms: None,
         diverged: None,
-        body: Body::Counter(vec![share]),
+        body: Body::Counter([share].into_iter().collect()),
         kind: None,
     };
     KeyState { key: KeyBuf::new(KEY), state }
@@ -142,7 +142,10 @@ fn made_elsewhere(world: &World) -> KeyState {
     let base = world.store.state(KEY).unwrap().unwrap();
     let incarnation = Incarnation { stamp: base.stamp.next(), origin: 77 };
     let diverged = Some(Diverged::new(base.stamp.next(), 9, true));
-    KeyState { key: KeyBuf::new(KEY), state: State { incarnation, diverged, body: Body::Counter(Vec::new()), ..base } }
+    KeyState {
+        key: KeyBuf::new(KEY),
+        state: State { incarnation, diverged, body: Body::Counter(Default::default()), ..base },
+    }
 }
 
 /// Lets the key expire, and has the next sweep begin with it.
@@ -396,7 +399,7 @@ fn cases() -> Vec<Case> {
             act: |world| {
                 let mut copy = foreign(world, 6);
                 if let Body::Counter(shares) = &mut copy.state.body {
-                    shares[0].sequence += 1;
+                    shares.list[0].read_at = Stamp::from_bits(shares.list[0].read_at.to_bits() + 1);
                 }
                 world.store.apply_copy(&copy, true);
             },

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use kv_store::error::NoReply::{NotApplied, Unknown};
 use kv_store::error::{Cause, Refusal};
-use kv_store::record::{Body, Diverged, Incarnation, KeyState, Series, Share, Stamp, State, Term};
+use kv_store::record::{Body, Diverged, Incarnation, KeyState, Name, Row, Series, Share, Shares, Stamp, State, Term};
 use kv_store::store::{CELLS_PER_SLOT, Expected, Mark};
 use proptest::collection::vec;
 use proptest::option;
@@ -20,7 +20,7 @@ const RESPONSES: std::ops::RangeInclusive<u8> = 0x81..=0x8b;
 const OF_TAKEOVER: std::ops::RangeInclusive<u8> = kind::SURVEY..=kind::UNWITNESSED;
 
 fn is_request(kind: u8) -> bool {
-    let ranges = [kind::REQUESTS, FURTHER, OF_TAKEOVER, kind::FOLD..=kind::FOLD];
+    let ranges = [kind::REQUESTS, FURTHER, OF_TAKEOVER, kind::SEAL..=kind::SEAL];
     ranges.iter().any(|range| range.contains(&kind))
 }
 
@@ -39,10 +39,9 @@ fn arb_incarnation() -> impl Strategy<Value = Incarnation> {
     any::<(u64, u64)>().prop_map(|(stamp, origin)| Incarnation { stamp: Stamp::from_bits(stamp), origin })
 }
 
-fn arb_shares() -> impl Strategy<Value = Vec<Share>> {
-    let share = (any::<u64>(), arb_incarnation(), any::<u64>(), any::<i64>())
-        .prop_map(|(origin, incarnation, sequence, amount)| Share { origin, incarnation, sequence, amount });
-    vec(share, 0..4)
+fn arb_shares() -> impl Strategy<Value = Shares> {
+    (vec(any::<[u64; 5]>().prop_map(Row::from_words), 0..8), arb_incarnation())
+        .prop_map(|(rows, current)| Shares::from_rows(&rows, current))
 }
 
 fn arb_term() -> impl Strategy<Value = Term> {
@@ -236,8 +235,10 @@ fn arb_request() -> impl Strategy<Value = Request> {
         (any::<u32>(), vec((0_u16..16_384, any::<u64>()), 0..5))
             .prop_map(|(small_max, slots)| Request::Digest { small_max, slots }),
         arb_copies().prop_map(Request::Offer),
-        (arb_copies(), prop_oneof![Just(Urgency::Normal), Just(Urgency::Crowded)])
-            .prop_map(|(copies, urgency)| Request::Fold { copies, urgency }),
+        (arb_copies(), any::<(u64, u32, u32)>()).prop_map(|(copies, (at, owner, detached))| {
+            let fold = |copy| Fold { copy, marks: Watermarks { owner, detached } };
+            Request::Seal(Stamp::from_bits(at), copies.into_iter().map(fold).collect())
+        }),
         (arb_copies(), arb_term()).prop_map(|(copies, term)| Request::Witness(copies, term)),
         (any::<[u64; 8]>(), arb_ttl_and_kind()).prop_map(|(n, (ttl_ms, kind))| {
             let write = |n: &[u64]| WriteId {
@@ -318,7 +319,11 @@ fn arb_response() -> impl Strategy<Value = Response> {
         Just(Response::Done),
         arb_slots().prop_map(|contested| Response::Announced { contested }),
         vec(handoff_result, 0..4).prop_map(Response::Shares),
-        (vec(result, 0..6), any::<bool>()).prop_map(|(results, left)| Response::Results { results, left }),
+        (vec(result, 0..6), any::<(bool, Option<u64>)>()).prop_map(|(results, (left, from))| Response::Results {
+            results,
+            left,
+            kept_from: Stamp::from_bits(from.unwrap_or(0))
+        }),
         any::<(bool, Option<u64>)>().prop_map(|(connected, stamp)| Response::WasConnected {
             connected,
             forgotten_delete: Stamp::from_bits(stamp.unwrap_or(0))
@@ -473,12 +478,16 @@ fn golden_bytes() {
         incarnation: Incarnation { stamp: Stamp::from_bits(3), origin: 4 },
         ttl_ms: None,
         diverged: Some(Diverged::new(Stamp::from_bits(7), -1, true)),
-        body: Body::Counter(vec![Share {
-            origin: 5,
-            incarnation: Incarnation { stamp: Stamp::from_bits(3), origin: 4 },
-            sequence: 6,
-            amount: -1,
-        }]),
+        body: Body::Counter(
+            [Share::new(
+                Incarnation { stamp: Stamp::from_bits(3), origin: 4 },
+                Name::Plain(5),
+                Stamp::from_bits(6),
+                -1,
+            )]
+            .into_iter()
+            .collect(),
+        ),
         kind: None,
     };
     out.clear();
@@ -549,7 +558,10 @@ fn byte_counts_are_pinned() {
         response_len(Response::Acked { position: 1, full: vec![3], vouches: true, shortage: None }),
         8 + 4 + 4 + 1
     );
-    assert_eq!(response_len(Response::Results { results: vec![Ok(()); 3], left: true }), 1 + 4 + 3);
+    assert_eq!(
+        response_len(Response::Results { results: vec![Ok(()); 3], left: true, kept_from: Stamp::NONE }),
+        1 + 4 + 3
+    );
     assert_eq!(response_len(Response::Shares(vec![HandoffResult::Full])), 4 + 1);
 }
 

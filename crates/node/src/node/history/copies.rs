@@ -7,7 +7,7 @@ use kv_store::segment::lineage::Lineage;
 use kv_store::segment::position::{NEVER_JOINED, WakeState};
 use kv_store::segment::table::{Owner, SLOTS};
 use kv_store::snapshot::{Keep, WRITE_TIMEOUT};
-use kv_store::store::{Applied, COMPACTION_KEPT_S, Inherited};
+use kv_store::store::{ABSORPTION_KEPT_MS, Applied, Inherited};
 
 use super::isolation::away_max_ms;
 use crate::busy::each_page;
@@ -48,14 +48,13 @@ pub async fn drop_all(node: &Node, round: &Round<'_>, loss: Loss) {
     if matches!(keep, Keep::Rejected) {
         node.segment.annex().snapshot.wanted.store(1, Relaxed);
     }
-    let mut inherited = Inherited::default();
+    let mut inherited = Inherited { heard_at: node.segment.annex().heard_at.get(), ..Inherited::default() };
     if loss != Loss::Isolation {
         inherited = of_snapshot(node, round, absence);
         change_terms(node, |_| Term::NONE);
     }
     // From here on, a snapshot of this host is no source of data.
     node.lineage().set(Lineage::default());
-    node.lineage().set_resumed_behind(Stamp::NONE);
     position.cluster_time.store(NEVER_JOINED, Relaxed);
     // After an isolation from a running cluster, the voter set says for whom this host must wait.
     let has_restart = loss != Loss::Isolation || round.others.iter().any(|other| other.wake.has_snapshot());
@@ -111,17 +110,17 @@ fn report(loss: Loss, round: &Round<'_>, absence: Absence) -> Keep {
 /// Which writes of the snapshot this host may still deliver.
 ///
 /// After a crash the owners may already have them, and only tombstones would show that they were deleted since. After an
-/// orderly stop the owners have only an older amount, which release 0.3.0 recognises until its compaction record ends.
+/// orderly stop the owners have only an older amount, which release 0.3.0 recognises for an hour.
 fn of_snapshot(node: &Node, round: &Round<'_>, absence: Absence) -> Inherited {
     let leased_at = round.saved.leased_at;
     let has_tombstones = absence.cluster_ms < away_max_ms(false);
-    let has_records = leased_at == Stamp::NONE || absence.wall_ms < COMPACTION_KEPT_S * 1_000 + away_max_ms(false);
+    let has_records = leased_at == Stamp::NONE || absence.wall_ms < ABSORPTION_KEPT_MS + away_max_ms(false);
     let may_deliver = has_tombstones || round.saved.is_orderly && has_records;
     Inherited {
         origins: node.position().predecessors(),
         expired: !may_deliver,
         loaded_at: node.position().loaded_at.get(),
-        leased_at,
+        heard_at: leased_at,
     }
 }
 

@@ -9,7 +9,7 @@ use kv_store::record::Stamp;
 use kv_store::segment::lineage::{Identity, Lineage, Resumption};
 use kv_store::segment::position::{NEVER_JOINED, WakeState};
 
-use crate::lifecycle::{Copies, Report, resumption_of};
+use crate::lifecycle::{Report, resumption_of};
 use crate::node::parts::Node;
 use crate::node::parts::members::awaited;
 
@@ -106,9 +106,6 @@ fn next_identity(node: &Node, view: &View, own: Identity, others: &[Report<'_>])
 fn follow_resumption(node: &Node, lineage: &mut Lineage, others: &[Report<'_>]) {
     if let Some(theirs) = resumption_of(others).filter(|theirs| theirs.rank() > lineage.resumption.rank()) {
         node.segment.hlc_observe(theirs.run, node.store.clock());
-        if has_run_on(node, lineage, theirs) {
-            node.lineage().set_resumed_behind(theirs.at);
-        }
         lineage.resumption = theirs;
     }
     if others.iter().any(|other| other.is_ready()) {
@@ -117,16 +114,6 @@ fn follow_resumption(node: &Node, lineage: &mut Lineage, others: &[Report<'_>]) 
     } else if lineage.resumption.run == Stamp::NONE && node.position().cluster_time.load(Relaxed) <= NEVER_JOINED {
         lineage.is_alone = true;
     }
-}
-
-/// Whether this host has its copies from an earlier run than `theirs`, and has followed that run for longer.
-fn has_run_on(node: &Node, lineage: &Lineage, theirs: Resumption) -> bool {
-    // A client has no cluster time, but drops its copies after a short isolation.
-    let is_client = node.peers.view().me().info.client;
-    let time = if is_client { u64::MAX } else { node.position().cluster_time.load(Relaxed) };
-    let run = lineage.resumption.run;
-    // A host that restarts alone keeps the stamp of an earlier resumption.
-    node.state().copies == Copies::Followed && theirs.at > run && theirs.lacks(run, time)
 }
 
 /// Carries out [`Action::Resume`](crate::lifecycle::Action::Resume).

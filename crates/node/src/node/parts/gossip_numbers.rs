@@ -40,11 +40,11 @@ const RELEASED: &str = "released";
 /// Gossip key: 1 from the moment at which the host stops. The node may be ready for a little longer.
 pub const STOPS: &str = "stops";
 
-/// Gossip key: 1 if the node leaves for another node of its host, as at a reload.
+/// Gossip key: 1 if the node leaves for another node of its host, as at a reload, or with undelivered shares.
 pub const RETURNS: &str = "returns";
 
-/// Gossip key: until when the node lets no counter be folded, in wall-clock milliseconds.
-pub const FOLDS_WAIT_UNTIL: &str = "folds.wait";
+/// Gossip keys: the words of [`crate::absences::Absences`].
+pub const ABSENT: [&str; 4] = ["absent.0", "absent.1", "absent.2", "absent.3"];
 
 /// Up to four members, as one number for gossip. Each is a hash of 16 bits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -115,11 +115,17 @@ impl PublishedNumbers {
             self.set(gossip, name, is_so.into()).await;
         }
         self.set(gossip, BOUNDS_COPIES, (node.config.copy_all_max != COPY_ALL_AUTO).into()).await;
-        self.set(gossip, FOLDS_WAIT_UNTIL, node.segment.annex().folds_wait_until_ms.load(Relaxed)).await;
         let now = node.now_ms();
         if now >= self.at_ms + POSITION_EVERY_MS && self.set(gossip, POSITION, node.replicator.position()).await {
             self.at_ms = now;
             self.set(gossip, KEYS, node.store.stats().entries).await;
+        }
+    }
+
+    /// Publishes the absent hosts. Call it before [`Self::publish_vote`], which may announce a failover.
+    pub async fn publish_absences(&mut self, node: &Node, gossip: &dyn GossipHandle) {
+        for (name, word) in ABSENT.into_iter().zip(&node.segment.annex().absent) {
+            self.set(gossip, name, word.load(Relaxed)).await;
         }
     }
 

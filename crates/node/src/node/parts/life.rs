@@ -48,7 +48,12 @@ impl Node {
             }
             Stage::Waiting(WaitsFor::Voters(missing)) => self.forget_saved(node_ids, &missing),
             _ => self.membership.lock().forget(node_ids),
+        }?;
+        if !self.peers.view().quorum {
+            let now_s = self.store.clock().wall_ms() / 1_000;
+            node_ids.iter().for_each(|node_id| self.absences.lock().note_rival(node_id, now_s));
         }
+        Ok(())
     }
 
     /// The same for the voters of the host's snapshot.

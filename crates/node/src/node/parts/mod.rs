@@ -29,6 +29,7 @@ use tokio::time::Instant;
 
 use self::fault::Fault;
 use self::rest::Rest;
+use crate::absences::Absences;
 use crate::caller::{can_be_abandoned, timeout_ms};
 use crate::health::Health;
 use crate::hinted_handoff::HintedHandoff;
@@ -65,6 +66,7 @@ pub struct Node {
     rest: Rest,
     /// What is wrong with each seed, while the node has not joined.
     pub(super) seed_faults: Mutex<Vec<Fault>>,
+    pub(crate) absences: Mutex<Absences>,
     /// Unset: the host writes none.
     pub(super) snapshots: OnceLock<Snapshots>,
 }
@@ -119,6 +121,7 @@ impl Node {
             state: Mutex::new(state),
             rest: Rest::default(),
             seed_faults: Mutex::default(),
+            absences: Mutex::default(),
             snapshots: OnceLock::new(),
             config,
         };

@@ -122,11 +122,15 @@ impl PeerHandler {
             Request::Announce { slots, term, provisional } => {
                 Answer::Now(node.ownership.take_announcement(peer, &slots, term, provisional))
             }
-            Request::Handoff(copies) => Answer::Now(node.handoff.receive(peer.origin, &copies)),
-            Request::Fold { copies, urgency } => Answer::Now(fold::answer(node, peer, copies, urgency)),
+            Request::Handoff(copies) => Answer::Now(node.handoff.receive(&copies)),
+            Request::Seal(at, folds) => Answer::Now(fold::answer(node, peer, at, folds)),
             Request::Resolve { stream, ids, of: (node_id, origin) } => {
                 Answer::Now(match ids.iter().map(|id| node.store.resolve(stream, *id)).collect() {
-                    Ok(results) => Response::Results { results, left: node.peers.has_left(&node_id, origin) },
+                    Ok(results) => Response::Results {
+                        results,
+                        left: node.peers.has_left(&node_id, origin),
+                        kept_from: node.segment.annex().ids_kept_from.get(),
+                    },
                     Err(refusal) => refusal.into(),
                 })
             }

@@ -1,19 +1,24 @@
 //! Folds the counters that this host owns, so that each has one share again. See `docs/design/folding.md`.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use kv_net::cluster::{Phase, View};
+use kv_net::cluster::{GossipPeer, GossipState, Phase, View};
 use kv_net::dataplane::age::CHANGE_AGE_MAX;
 use kv_net::wire::message::{Request, Response};
+use kv_store::kind::Kind;
+use kv_store::metrics::Lost;
 use kv_store::placement;
-use kv_store::record::{Body, KeyBuf, KeyState, Term};
-use kv_store::store::Urgency;
+use kv_store::record::{KeyBuf, Restraint, Share};
+use kv_store::store::Fold;
 use tokio::time::{Instant, sleep};
 
+use crate::absences::Facts;
 use crate::node::parts::Node;
+use crate::node::parts::gossip_numbers::{ABSENT, RETURNS};
+use crate::node::parts::members::members;
 use crate::node::parts::rest::every;
 use crate::node::requests::fold::{consent, note_fold};
 use crate::replicator::weight;
@@ -22,12 +27,12 @@ use crate::replicator::weight;
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 /// About so many bytes of states are folded at a time. Calls share the links with them.
-const ROUND_BYTES: usize = 128 * 1024;
+const MESSAGE_BYTES: usize = 128 * 1024;
 
 /// A search collects so many keys before it folds them.
 const KEYS_MIN: usize = 512;
 
-/// The shortest pause within a round. Above it, the pause is as long as the round's first half.
+/// The shortest pause after a message. Above it, the pause is as long as its folds took.
 const PAUSE_MIN: Duration = Duration::from_millis(4);
 
 /// The next pass waits so many times as long as the last search took, so searches use about 5% of a processor.
@@ -36,20 +41,27 @@ const SEARCH_PAUSE_FACTOR: u32 = 20;
 /// What the task remembers between two passes.
 struct Folder {
     node: Arc<Node>,
-    /// The highest urgency of the counters that may be left.
-    due: Option<Urgency>,
+    /// Counters may be left to fold.
+    is_due: bool,
+    restraint: Restraint,
     /// The sum of the terms of this host's slots. New slots may have counters to fold.
     terms: u64,
 }
 
 /// Runs for as long as the node does.
 pub async fn fold_counters(node: Arc<Node>) {
-    let mut folder = Folder { node, due: None, terms: 0 };
+    let mut folder = Folder { node, is_due: false, restraint: Restraint::NONE, terms: 0 };
     let mut tick = every(LOOK_EVERY);
     let mut last_obstacle = None;
     loop {
+        let (stamp, since) = (folder.node.stamp(), Instant::now());
         tick.tick().await;
-        report_missed_folds(&folder.node);
+        if folder.is_due {
+            // A fold takes only past rounds, and this clock stands still after a stamp of one that is ahead.
+            let passed = stamp.plus_ms((since.elapsed().min(LOOK_EVERY) / 2).as_millis() as u64);
+            folder.node.segment.hlc_observe(passed, folder.node.store.clock());
+        }
+        log_losses(&folder.node);
         folder.look();
         let obstacle = folder.fold_due().await.err();
         if let Some(why) = obstacle.as_ref().filter(|_| obstacle != last_obstacle) {
@@ -59,15 +71,49 @@ pub async fn fold_counters(node: Arc<Node>) {
     }
 }
 
-/// No host knows the amount, so `ephpm_kv_lost_total` cannot show it.
-fn report_missed_folds(node: &Node) {
-    let counters = node.segment.annex().missed_folds.swap(0, Relaxed);
-    if counters != 0 {
-        tracing::warn!(
-            counters,
-            "the cluster had given this host up: increments that it made as an owner and could not send are lost"
-        );
+fn log_losses(node: &Node) {
+    let lost = node.segment.metrics().lost(Lost::Absent);
+    let amount = lost.saturating_sub(node.segment.annex().logged_loss.swap(lost, Relaxed));
+    if amount != 0 {
+        tracing::warn!(amount, "the cluster had given this host up: increments that it could not send are lost");
     }
+}
+
+/// Notes the hosts that this node, its predecessor or its peers miss, and writes the result into the segment.
+pub fn follow_absences(node: &Node, view: &View, gossip_state: &GossipState) {
+    let (annex, now_s) = (node.segment.annex(), node.store.clock().wall_ms() / 1_000);
+    let (membership, mut absences) = (node.membership.lock(), node.absences.lock());
+    annex.absent.iter().for_each(|word| absences.note_word(word.load(Relaxed)));
+    let has_stopped = |peer: &&GossipPeer| peer.phase == Phase::Gone && !peer.numbers.contains_key(RETURNS);
+    for peer in membership.out_of_view().filter(|peer| !has_stopped(peer)) {
+        match peer.info.client {
+            true => absences.note_client(&peer.info.node_id, now_s),
+            false => absences.note_member(&peer.info.node_id, now_s),
+        }
+    }
+    for peer in gossip_state.peers.iter().filter(|peer| peer.live) {
+        ABSENT.iter().map_while(|name| peer.numbers.get(*name)).for_each(|word| absences.note_word(*word));
+    }
+    // A voter may have gone just before this node started.
+    let left = &membership.vote().left;
+    let missing = membership.missing().into_iter().filter(|node_id| left.iter().all(|it| it.node_id != *node_id));
+    missing.for_each(|node_id| absences.note_member(&node_id, now_s));
+
+    let stopped = membership.out_of_view().filter(has_stopped).map(|peer| &peer.info);
+    absences.end(view.members.iter().map(|it| &it.info).chain(stopped).map(|it| it.node_id.as_str()), now_s);
+    annex.absent.iter().zip(absences.to_words::<{ ABSENT.len() }>()).for_each(|(cell, word)| cell.store(word, Relaxed));
+    let is_alone = node.config.two_host_failover && members(view).count() == 1;
+    annex.has_failed_over.store(u64::from(is_alone || absences.has_rival()), Relaxed);
+}
+
+fn restraint_of(node: &Node) -> Restraint {
+    let facts = Facts {
+        now_s: node.store.clock().wall_ms() / 1_000,
+        nodes: node.peers.view().members.len(),
+        has_failed_over: node.segment.annex().has_failed_over.load(Relaxed) != 0,
+        is_memory_short: 3 * node.store.usage_of(Kind::Counter).bytes > node.config.memory,
+    };
+    node.absences.lock().restraint(facts)
 }
 
 impl Folder {
@@ -77,20 +123,23 @@ impl Folder {
         let sums = by_term.iter().map(|(term, slots)| term.to_bits().wrapping_mul(slots.len() as u64));
         let terms = sums.fold(0, u64::wrapping_add);
         let has_other_slots = std::mem::replace(&mut self.terms, terms) != terms;
-        self.due = self.due.max(node.store.take_urgency()).max(has_other_slots.then_some(Urgency::Normal));
+        let has_other_restraint = std::mem::replace(&mut self.restraint, restraint_of(node)) != self.restraint;
+        self.is_due |= node.store.take_unfolded() || has_other_slots || has_other_restraint;
     }
 
     async fn fold_due(&mut self) -> Result<(), String> {
-        let Some(urgency) = self.due else { return Ok(()) };
-        let mut pass = Pass { node: &self.node, urgency, found: 0, folded: 0, searched: Duration::ZERO };
+        if !self.is_due {
+            return Ok(());
+        }
+        let mut pass =
+            Pass { node: &self.node, restraint: self.restraint, found: 0, folded: 0, searched: Duration::ZERO };
         let result = pass.run().await;
         if pass.folded != 0 {
             tracing::debug!(keys = pass.folded, "folded the shares of counters");
         }
         sleep(pass.searched * SEARCH_PAUSE_FACTOR).await;
         result?;
-        let is_any_left = pass.folded < pass.found || urgency == Urgency::Crowded;
-        self.due = is_any_left.then_some(Urgency::Normal);
+        self.is_due = pass.folded < pass.found;
         Ok(())
     }
 }
@@ -98,7 +147,7 @@ impl Folder {
 /// One walk over the store. An error says why it has stopped.
 struct Pass<'a> {
     node: &'a Arc<Node>,
-    urgency: Urgency,
+    restraint: Restraint,
     found: usize,
     folded: usize,
     searched: Duration,
@@ -111,17 +160,17 @@ impl Pass<'_> {
         let mut cursor = Some(0);
         while let Some(from) = cursor {
             let begun = Instant::now();
-            let (found, next) = self.node.store.unfolded(from, self.urgency).map_err(|why| why.to_string())?;
+            let (found, next) = self.node.store.unfolded(from, self.restraint).map_err(|why| why.to_string())?;
             self.searched += begun.elapsed();
             if self.found == 0 && !found.is_empty() {
-                // Records take more memory than shares, so none is written while a node refuses.
+                // Each seal can leave a further share, so none is sent while a node refuses.
                 self.ask_all(&[]).await?;
             }
             self.found += found.len();
             keys.extend(found);
             cursor = next;
             while keys.len() >= KEYS_MIN || cursor.is_none() && !keys.is_empty() {
-                self.round(&mut keys).await?;
+                self.fold_some(&mut keys).await?;
             }
             tokio::task::yield_now().await;
         }
@@ -138,75 +187,60 @@ impl Pass<'_> {
         if view.members.iter().any(|member| member.phase == Phase::Leaving) || self.node.ownership.is_claiming() {
             return Err("slots are moving".to_owned());
         }
-        consent(self.node, self.urgency).map(|()| view)
+        consent(self.node).map(|()| view)
     }
 
-    fn own_term(&self, key: &KeyBuf) -> Option<Term> {
-        self.node.segment.table().own_term(placement::slot(key.as_key().name))
+    fn owns(&self, key: &KeyBuf) -> bool {
+        self.node.segment.table().owns(placement::slot(key.as_key().name))
     }
 
     /// Folds some of `keys`, and removes them.
-    async fn round(&mut self, keys: &mut Vec<KeyBuf>) -> Result<(), String> {
+    async fn fold_some(&mut self, keys: &mut Vec<KeyBuf>) -> Result<(), String> {
         let store = &self.node.store;
         let view = self.view()?;
+        let restraint = restraint_of(self.node);
         let begun = Instant::now();
-        let mut copies = Vec::new();
+        let mut folds = Vec::new();
         let mut bytes = 0;
-        while bytes < ROUND_BYTES
+        while bytes < MESSAGE_BYTES
             && let Some(key) = keys.pop()
         {
-            let copy = self.own_term(&key).and_then(|term| store.begin_fold(key.as_key(), term));
-            bytes += copy.as_ref().map_or(0, weight);
-            copies.extend(copy);
+            let fold = self.owns(&key).then(|| store.begin_fold(key, restraint)).flatten();
+            bytes += fold.as_ref().map_or(0, |fold| weight(&fold.copy));
+            folds.extend(fold);
         }
-        let objections = self.ask_all(&copies).await?;
-        sleep(begun.elapsed().max(PAUSE_MIN)).await;
+        let sealed = self.ask_all(&folds).await?;
         if self.view()?.epoch != view.epoch {
             return Err("the members have changed".to_owned());
         }
-        copies.retain(|copy| !objections.contains(&copy.key) && self.own_term(&copy.key) == Some(copy.state.term));
-        let folded: Vec<KeyState> = copies.iter().filter_map(|copy| store.end_fold(copy)).collect();
-        self.folded += folded.len();
+        let end = |fold: &&Fold| store.end_fold(fold, sealed.get(&fold.copy.key).map_or(&[], Vec::as_slice));
+        self.folded += folds.iter().filter(|fold| self.owns(&fold.copy.key)).filter(end).count();
         note_fold(self.node);
-        if !self.node.segment.table().copies_all() {
-            // No batch reaches a host that keeps a counter only for its own share.
-            self.ask_all(&folded).await?;
-        }
+        sleep(begun.elapsed().max(PAUSE_MIN)).await;
         Ok(())
     }
 
-    /// Has every other node store `copies`. Returns the keys to which any has objected.
-    async fn ask_all(&self, copies: &[KeyState]) -> Result<BTreeSet<KeyBuf>, String> {
+    /// Has every other node seal `folds`. Returns the shares of the counters in which any has more than this host.
+    async fn ask_all(&self, folds: &[Fold]) -> Result<BTreeMap<KeyBuf, Vec<Share>>, String> {
         let mut asked = tokio::task::JoinSet::new();
         for member in self.view()?.members.iter().filter(|member| !member.is_me) {
             let peers = self.node.peers.clone();
             let node_id = member.info.node_id.clone();
-            let request = Request::Fold { copies: copies.to_vec(), urgency: self.urgency };
+            let request = Request::Seal(self.node.stamp(), folds.to_vec());
             asked.spawn(async move {
                 match peers.ask(&node_id, request, CHANGE_AGE_MAX).await {
                     Ok(Response::Page { copies, .. }) => Ok(copies),
-                    Ok(Response::Error(why)) => Err(why),
+                    Ok(Response::Error(why)) => Err(format!("{node_id}: {why}")),
                     _ => Err(format!("{node_id} does not answer")),
                 }
             });
         }
-        let mut keys = BTreeSet::new();
+        let mut sealed: BTreeMap<KeyBuf, Vec<Share>> = BTreeMap::new();
         while let Some(answer) = asked.join_next().await {
-            for objection in answer.map_err(|error| error.to_string())?? {
-                self.take_records(&objection, copies);
-                keys.insert(objection.key);
+            for copy in answer.map_err(|error| error.to_string())?? {
+                sealed.entry(copy.key).or_default().extend(copy.state.body.shares().iter());
             }
         }
-        Ok(keys)
-    }
-
-    /// Merges the state of a node that may have records which this host lacks. The next pass then finds them equal.
-    fn take_records(&self, objection: &KeyState, sent: &[KeyState]) {
-        let KeyState { key, state } = objection;
-        let is_same = sent.iter().any(|copy| copy.state.incarnation == state.incarnation && copy.key == *key);
-        let is_clean_counter = matches!(state.body, Body::Counter(_)) && state.diverged.is_none();
-        if let Some(term) = self.own_term(key).filter(|term| is_same && is_clean_counter && state.term <= *term) {
-            self.node.store.merge_handoff(objection, term);
-        }
+        Ok(sealed)
     }
 }

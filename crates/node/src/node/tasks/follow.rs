@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 
 use super::diagnosis::Diagnosis;
 use super::ejection::{Change, Ejection, accusers, judge_members};
-use super::fold_wait::FoldWait;
+use super::fold::follow_absences;
 use super::{round, status};
 use crate::gap::Meanwhile;
 use crate::lifecycle::{Action, Copies, Facts, Round, SILENT_SEED_ROUNDS, Stage, StopStep, WaitsFor};
@@ -54,7 +54,6 @@ struct Follower {
     ejection: Ejection,
     isolation: Isolation,
     published: PublishedNumbers,
-    fold_wait: FoldWait,
     recorder: Recorder,
 }
 
@@ -96,7 +95,6 @@ impl Follower {
             ejection: Ejection::default(),
             isolation: Isolation::new(is_client, grace_short_ms(&node.config), now, since_boot_ms),
             published: PublishedNumbers::default(),
-            fold_wait: FoldWait::new(&node),
             recorder: Recorder::new(&node),
             node,
             gossip,
@@ -112,6 +110,8 @@ impl Follower {
         let (seen, vote) = self.elect();
         let view = self.judge_copies(seen).await;
         self.confirm_deaths(&view);
+        follow_absences(&self.node, &view, &self.gossip_state);
+        self.published.publish_absences(&self.node, self.gossip.as_ref()).await;
         self.apply(&view).await;
         self.published.publish_promised_position(&self.node, self.gossip.as_ref(), &vote).await;
         // No vote may follow the last one.
@@ -124,7 +124,6 @@ impl Follower {
             self.node.ownership.keep_lease();
             return false;
         }
-        self.fold_wait.follow(&self.node, &view, &self.gossip_state);
         self.fail_over(&view);
         self.follow_complaints(&view).await;
         let round = self.gather(&view);

@@ -140,6 +140,9 @@ impl Leaver<'_> {
                 }
                 self.finish_calls().await;
                 node.router.give_up();
+                if self.order.has_snapshots && !node.handoff.all_delivered() {
+                    self.gossip.set_number(RETURNS, 1).await;
+                }
                 node.ownership.close();
                 flush(node, self.deadline).await;
             }

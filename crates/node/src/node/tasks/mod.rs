@@ -4,7 +4,6 @@ pub mod deliver;
 pub mod diagnosis;
 pub mod ejection;
 pub mod fold;
-mod fold_wait;
 pub mod follow;
 pub mod leave;
 pub mod round;

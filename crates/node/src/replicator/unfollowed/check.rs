@@ -9,8 +9,8 @@ use kv_net::cluster::View;
 use kv_net::dataplane::age::CHANGE_AGE_MAX;
 use kv_net::wire::message::{Finding, Request, Response};
 use kv_store::placement;
-use kv_store::record::{Body, Key, KeyState, Share};
-use kv_store::store::{counter_value, is_end_marker};
+use kv_store::record::{Key, KeyState, Share};
+use kv_store::store::counter_value;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
@@ -126,11 +126,8 @@ impl<'a> Check<'a> {
     fn need(&self, copy: &KeyState, slot: u16, ties: &Ties<'_>) -> Need {
         let origin = self.replicator.store.segment().origin();
         // After a fold, only the incarnation shows that this host has begun the counter.
-        let is_own = |share: &Share| share.origin == origin || share.incarnation.origin == origin;
-        let has_own_share = match &copy.state.body {
-            Body::Counter(shares) => shares.iter().any(|share| is_own(share) && !is_end_marker(share)),
-            _ => false,
-        };
+        let is_own = |share: &Share| share.name.is_of(origin) || share.incarnation.origin == origin;
+        let has_own_share = copy.state.counted().is_some_and(|shares| shares.iter().any(is_own));
         if has_own_share || ties.of(slot) != Tie::Unwanted { Need::Needed } else { Need::Unneeded }
     }
 

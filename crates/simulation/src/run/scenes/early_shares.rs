@@ -1,5 +1,7 @@
 //! A host hands off a counter from before a delete, and the tombstone does not list that counter.
 
+use kv_store::record::{Name, Stamp};
+
 use super::stage::{GOES_ON_MS, Stage};
 use super::*;
 
@@ -19,11 +21,13 @@ fn a_host_that_does_not_follow_the_slot_hears_of_the_delete() {
     // The share of n2 joins the counter of a former owner.
     stage.count_degraded(2, 10);
     state.incarnation.origin = 77;
-    state.body = Body::Counter(vec![Share { origin: 77, incarnation: state.incarnation, sequence: 1, amount: 1 }]);
+    state.body = Body::Counter(
+        [Share::new(state.incarnation, Name::from_word(77), Stamp::from_bits(1), 1)].into_iter().collect(),
+    );
     stage.store(2).apply_copy(&KeyState { key: KeyBuf::new(stage.key()), state }, true);
     assert!(stage.has(2, b"11"));
 
-    stage.until("n2 has reported its share", |it| it.run.lost(Lost::IncarnationEnded) == 10);
+    stage.until("n2 has reported its share", |it| it.run.lost(Lost::Deleted) == 10);
     stage.until("n2 has nothing to send", |it| it.node(2).handoff.all_delivered());
     assert!(stage.state(0).is_some_and(|state| state.is_tombstone()));
 }

@@ -1,14 +1,11 @@
 //! A counter goes back to one share, and no host that returns makes it count twice.
 
-use kv_store::store::compactions_of;
-
 use super::stage::{GOES_ON_MS, SPREAD_MS, Stage, Traffic};
 use super::*;
 
-/// The shares and compaction records of the key on this host.
+/// The number of shares of the key on this host.
 fn parts(stage: &Stage, place: HostIndex) -> usize {
-    let Some(State { body: Body::Counter(records), incarnation, .. }) = stage.state(place) else { return 0 };
-    records.iter().filter(|share| !share.is_compaction()).count() + compactions_of(&records, incarnation).count()
+    stage.state(place).map_or(0, |state| state.body.shares().list.len())
 }
 
 #[track_caller]
@@ -47,7 +44,7 @@ fn handovers_and_degraded_counts_leave_one_share() {
     stage.heal();
 }
 
-/// n0's last increment under its lease has no floor. Only its share in n1's entry tells that it is new.
+/// n0's last increment under its lease is in a share that a fold would cover.
 #[test]
 fn no_counter_is_folded_while_its_former_owner_may_return() {
     let mut stage = Stage::of(3);
@@ -64,7 +61,7 @@ fn no_counter_is_folded_while_its_former_owner_may_return() {
 }
 
 #[test]
-fn young_nodes_fold_the_share_of_a_lost_host_and_it_returns_with_its_degraded_counts() {
+fn hosts_that_have_never_seen_an_absent_one_spare_its_counts() {
     let mut stage = Stage::of(3);
     stage.count(0, 100);
     stage.until_all_have("100");
@@ -73,7 +70,7 @@ fn young_nodes_fold_the_share_of_a_lost_host_and_it_returns_with_its_degraded_co
     stage.count_degraded(0, 2);
     stage.count(1, 10);
     replace_survivors(&mut stage);
-    until_folded(&mut stage, &[3, 4], "110");
+    stage.never_for(GOES_ON_MS, "a new host has folded", |it| parts(it, 3) == 1);
     stage.heal();
     until_folded(&mut stage, &[0, 3, 4], "112");
 }

@@ -76,7 +76,7 @@ fn an_increment_that_its_owner_refuses_late_is_reported() {
     let role = WriteRole::Owner { term: stage.table(0).term(stage.slot()) };
     stage.store(0).set(stage.key(), b"no number", None, role).expect("a write");
     stage.count_during_pause_of(0);
-    stage.until("the amount is reported", |it| it.run.lost(Lost::IncarnationEnded) == 7);
+    stage.until("the amount is reported", |it| it.run.lost(Lost::Refused) == 7);
 }
 
 #[test]

@@ -1,15 +1,28 @@
 //! The faults that scripts meet. Each *episode* ends with a whole cluster.
 
+use kv_net::cluster::membership::remember_ms;
+use kv_store::config::TESTING_NUMBERS;
+
 use super::*;
 
-const MINUTE_MS: u64 = 60_000;
+/// Most runs with an absence shorten ten minutes to this, and with them every wait for an absent host.
+const SHORT_TIMES: &[(&str, u64)] = &[("EPHPM_KV_TEST_REMEMBER_MS", 20_000)];
 
 /// Paces of the scripts, see [`Scripts::work`].
 const USUAL_PERCENT: u64 = 6;
 const BUSY_PERCENT: u64 = 50;
 
-/// Each with its percentage. Nodes forget an absent one after 10 minutes, and stop waiting for a side that has failed over after 80.
-const ABSENCES_MS: [(u64, u64); 4] = [(30, 15_000), (60, 12 * MINUTE_MS), (8, 90 * MINUTE_MS), (2, 180 * MINUTE_MS)];
+/// What the judge must know of the faults.
+#[derive(Default)]
+pub(super) struct Absence {
+    /// When the link has failed.
+    pub cuts: Vec<u64>,
+    /// How long it was down, from the first of them on.
+    pub lasted_ms: u64,
+    pub has_stop: bool,
+    /// A side has gone on without a quorum.
+    pub has_failed_over: bool,
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Episode {
@@ -28,6 +41,10 @@ impl Scripts {
         config.two_host_failover = self.run.hosts.len() == 2 && random.chance(50);
         config.failover_after_s = *random.pick(&[0, 0, 0, 5]);
         config.timeout_max_ms = *random.pick(&[config.timeout_ms, Config::default().timeout_max_ms]);
+        if kinds == [Episode::Absence] {
+            self.run.snapshot_every_ms = random.chance(30).then_some(u64::MAX);
+            TESTING_NUMBERS.set(if random.chance(98) { SHORT_TIMES } else { &[] });
+        }
         self.run.pass(self.run.plan.begin);
         self.settle()?;
         self.work_between(200, 600);
@@ -75,6 +92,7 @@ impl Scripts {
     }
 
     fn cut(&mut self, side: &[HostIndex]) {
+        self.absence.cuts.push(self.run.now);
         self.run.play(Fault::Cut { lines: self.lines(side), data: true, gossip: true });
     }
 
@@ -97,10 +115,16 @@ impl Scripts {
             }
             self.work_between(300, 3_000);
         }
-        let mut percent = self.run.random.between(0, 99);
-        let is_drawn = |(share, _): &(u64, u64)| percent.checked_sub(*share).inspect(|rest| percent = *rest).is_none();
-        let (_, ms) = ABSENCES_MS.into_iter().find(is_drawn).expect("100 percent in all");
-        self.run.pass_quietly(ms);
+        // Nodes forget an absent one after 10 minutes, and fold its last second after 6 hours.
+        let minutes = match self.run.random.below(100) {
+            0..25 => 0,
+            25..92 => 12,
+            92..98 => 90,
+            _ => 380,
+        };
+        self.run.pass_quietly(minutes * remember_ms() / 10);
+        self.note_failover();
+        self.absence.lasted_ms = self.run.now - self.absence.cuts[0];
         self.work_between(0, 500);
         self.mend(&side);
         (0..hosts).for_each(|place| self.run.play(Fault::Start(place)));
@@ -128,6 +152,7 @@ impl Scripts {
         if !self.run.running().any(|(host, ..)| is_neighbour(host)) {
             return Ok(());
         }
+        self.absence.has_stop = true;
         self.in_use[place] = 0;
         self.run.play(Fault::Leave(place));
         self.work_until("a leave does not end", USUAL_PERCENT, |run| run.hosts[place].process.is_none())?;

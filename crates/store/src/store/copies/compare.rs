@@ -2,9 +2,7 @@
 
 use super::merge::{ended, ends_state, read};
 use crate::record::{Body, KeyState, Share, State};
-use crate::store::fold::align::align;
-use crate::store::fold::records::latest_share;
-use crate::store::memory::item::{Item, is_end_marker};
+use crate::store::memory::item::Item;
 use crate::store::ops::session;
 
 /// What a copy is worth beside the current state of its key.
@@ -33,16 +31,12 @@ pub fn worth_of(copy: &KeyState, current: &State, holder: u64) -> Worth {
     }
 }
 
-fn worth_of_counter(copy: &State, mut current: Item, holder: u64) -> Worth {
+fn worth_of_counter(copy: &State, current: Item, holder: u64) -> Worth {
     if copy.incarnation != current.incarnation && ends_state(&current, copy) {
         return Worth::Ended;
     }
-    let mut copy = read(copy);
-    align(&mut copy, &mut current);
-    let mut shares = copy.shares;
-    shares.retain(|share| !is_end_marker(share));
     let mut worth = Worth::Contained;
-    for share in shares.iter().filter(|share| !has_share(&current, share)) {
+    for share in copy.body.shares().iter().filter(|share| current.shares.lacks(share)) {
         if !has_ended(&current, share, holder) {
             return Worth::Ahead;
         }
@@ -51,17 +45,11 @@ fn worth_of_counter(copy: &State, mut current: Item, holder: u64) -> Worth {
     worth
 }
 
-/// A host gives its own share a new sequence whenever it sends it, so an equal amount is enough.
-fn has_share(current: &Item, share: &Share) -> bool {
-    latest_share(&current.sent_records(), share.origin, share.incarnation)
-        .is_some_and(|known| known.amount == share.amount || known.sequence >= share.sequence)
-}
-
 /// Whether `current` lacks the share because it has ended.
 fn has_ended(current: &Item, share: &Share, holder: u64) -> bool {
     if share.incarnation == current.incarnation {
         return false;
     }
     // A host gives up its own share of a former incarnation only when that has ended.
-    share.origin == holder || ended(current, share.incarnation)
+    share.name.is_of(holder) || ended(current, share.incarnation)
 }

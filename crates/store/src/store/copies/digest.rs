@@ -15,9 +15,8 @@ use crate::placement;
 use crate::record::{Body, Key, KeyState, Share, State, Term};
 use crate::segment::table::SLOTS;
 use crate::store::Store;
-use crate::store::fold::records::{Epoch, is_absorbed};
 use crate::store::memory::buckets::{Found, Stuck};
-use crate::store::memory::item::{Form, is_end_marker};
+use crate::store::memory::item::Form;
 use crate::store::memory::layout::{Meta, shard_of};
 use crate::store::memory::shard::Locked;
 
@@ -62,7 +61,7 @@ impl Locked<'_> {
         let namespace_len = self.area.read_key(reference, key);
         let slot = placement::slot(&key[namespace_len..]);
         let value = match item.form {
-            Form::Counter => item.total(self.inner.origin()) as u64,
+            Form::Counter => item.total() as u64,
             Form::Bytes(len) if len <= small_max => xxh3_64(&self.load_bytes(reference, &item)),
             Form::Bytes(len) | Form::Placeholder(len) => u64::from(len),
             Form::Tombstone => return None,
@@ -119,21 +118,13 @@ impl Store {
     /// departed host that reached only this one. Or it is the share of the segment `owner`, which has dropped it in a
     /// diverged write that did not stand. This host's own shares go by hinted handoff.
     pub fn beyond(&self, copy: &KeyState, owner: u64) -> Option<State> {
-        let (Body::Counter(theirs), mine) = (&copy.state.body, self.state(copy.key.as_key()).ok()??) else {
-            return None;
+        let (theirs, mine) = (copy.state.counted()?, self.state(copy.key.as_key()).ok()??);
+        let later = |share: &Share| match share.name.is_of(owner) {
+            true => theirs.find(share).is_none() && share.incarnation == mine.incarnation,
+            false => !share.name.is_of(self.segment().origin()),
         };
-        let Body::Counter(shares) = &mine.body else { return None };
-        let later = |share: &Share| {
-            let same = |their: &&Share| their.origin == share.origin && their.incarnation == share.incarnation;
-            let older = |their: &Share| their.sequence < share.sequence && their.amount != share.amount;
-            let known = theirs.iter().find(same);
-            if share.origin == owner {
-                return known.is_none() && share.incarnation == mine.incarnation;
-            }
-            share.origin != self.segment().origin() && known.is_none_or(older)
-        };
-        let counts = |share: &&Share| !is_end_marker(share) && !share.is_compaction();
-        (mine.incarnation == copy.state.incarnation && shares.iter().filter(counts).any(later)).then_some(mine)
+        let is_beyond = mine.counted()?.iter().any(|share| theirs.lacks(share) && later(share));
+        (is_beyond && mine.incarnation == copy.state.incarnation).then_some(mine)
     }
 
     /// The local state of a key, if an earlier owner wrote it and it comes after `copy`, the state of the owner of
@@ -188,21 +179,12 @@ fn differ(mine: &State, theirs: &State, me: u64, owner: u64) -> bool {
         (Body::Counter(mine), Body::Counter(theirs)) => {
             // A share that arrived after `theirs` was read is newer, not wrong. The own share is always the latest.
             let newer = |share: &Share| {
-                let same = |their: &&Share| their.origin == share.origin && their.incarnation == share.incarnation;
                 // The owner never counts in a former incarnation. So its own share there is final, and if the owner
                 // lacks that share, it has ended.
-                let former = share.origin == owner && share.incarnation != incarnation;
-                // A sender gives its own share a fresh sequence even if the amount is unchanged.
-                let older = |their: &Share| their.sequence < share.sequence && their.amount != share.amount;
-                let is_others = share.origin != me && !share.is_compaction();
-                is_others && !former && theirs.iter().find(same).is_none_or(older)
+                let former = share.name.is_of(owner) && share.incarnation != incarnation;
+                !share.name.is_of(me) && !former && theirs.lacks(share)
             };
-            let is_folding = mine.iter().chain(theirs).any(is_absorbed);
-            if is_folding || Epoch::of(mine, incarnation) != Epoch::of(theirs, incarnation) || mine.iter().any(newer) {
-                return false;
-            }
-            let sum = |shares: &[Share]| shares.iter().map(|share| i128::from(share.amount)).sum::<i128>();
-            sum(mine) != sum(theirs)
+            mine.sum() != theirs.sum() && !mine.iter().any(newer)
         }
         (Body::Tombstone(_), Body::Tombstone(_)) => false,
         (Body::Placeholder { .. }, Body::Bytes(_)) | (Body::Bytes(_), Body::Placeholder { .. }) => false,

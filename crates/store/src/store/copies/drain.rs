@@ -9,7 +9,6 @@ use crate::error::Refusal;
 use crate::metrics::Dropped;
 use crate::record::{Body, Key, KeyBuf, KeyState, State};
 use crate::store::memory::buckets::{Buckets, Found, Stuck, cursor_at, resume};
-use crate::store::memory::item::{Form, is_end_marker};
 use crate::store::memory::layout::{Meta, shard_of};
 use crate::store::{Drain, Drained, Store, StoreCore};
 
@@ -75,16 +74,12 @@ impl StoreCore {
             if locked.is_due_for_tombstone(reference) {
                 let _ = locked.leave_tombstone(reference);
             }
-            let (value, meta, _) =
-                locked.change_pair(reference, |value, meta| Some((value, Meta(meta.0 & !Meta::DIRTY))));
-            let mut item = locked.load(reference);
-            if item.form == Form::Counter {
-                // Use the value from the swap that cleared the flag.
-                item.own = value;
-            }
+            let (_, meta, _) = locked.change_pair(reference, |value, meta| Some((value, Meta(meta.0 & !Meta::DIRTY))));
+            let item = locked.load(reference);
             if let Some(copy) = locked.copy_of(reference, &item, now_ms).or_else(|| locked.owed_copy(reference, &item))
             {
-                out.push(Drain { copy, pending: meta.has(Meta::PENDING) });
+                let unconfirmed = item.tracked_share(copy.key.as_key(), now_ms).filter(|it| it.unconfirmed() != 0);
+                out.push(Drain { copy, pending: meta.has(Meta::PENDING), unconfirmed });
             }
         }
         Some(is_complete)
@@ -178,10 +173,9 @@ impl Store {
         if flags != 0 {
             // Only a counter has shares; other entries become pending only by a diverged write. No owner would
             // acknowledge a counter to which this segment has contributed nothing.
-            let (item, origin) = (locked.load(reference), self.inner.origin());
-            let explicit = item.shares.iter().any(|share| share.origin == origin && !is_end_marker(share));
+            let item = locked.load(reference);
+            let own = item.shares.has_writer(self.inner.origin()) || item.diverged.is_some();
             let after = |meta: Meta| {
-                let own = meta.has(Meta::OWN) || explicit || item.diverged.is_some();
                 let pends = meta.has(Meta::LIVE | Meta::COUNTER) && own;
                 Meta(meta.0 | if pends { flags } else { flags & !Meta::PENDING })
             };

@@ -7,31 +7,20 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use crate::kind::Kind;
-use crate::record::{Body, Diverged, Key, Share, Stamp, State, Term};
+use crate::record::{Body, Diverged, Epoch, Key, Name, Share, Stamp, State, Term};
 use crate::segment::lineage::Fork;
 use crate::segment::position::WakeState;
-use crate::store::fold::records::Epoch;
-use crate::store::memory::item::{Content, Form, Item, clamped, is_end_marker};
+use crate::store::Fail;
+use crate::store::memory::item::{Content, Form, Item, clamped};
 use crate::store::memory::layout::Meta;
 use crate::store::memory::shard::Locked;
 use crate::store::ops::session::{deleted, is_version};
-use crate::store::{COMPACTION_KEPT_S, Fail};
 
 /// A key, its hash, and the reference of its entry.
 pub(super) type Place<'a> = (Key<'a>, u64, Option<u32>);
 
-/// The sequence of a correction is the cluster time of its snapshot, with this bit once a snapshot had a further fold.
-/// It lies before every stamp.
-const FOLDED: u64 = 1 << 44;
-
-/// The origin of the share that corrects a total. It is even, so no segment has it.
-pub(crate) fn corrector(resumed_at: Stamp) -> u64 {
-    (resumed_at.to_bits() | 2) & !1
-}
-
-fn is_amount(share: &&Share) -> bool {
-    !is_end_marker(share) && !share.is_compaction()
-}
+/// How long release 0.3.0 keeps the row of an absorbed share, in milliseconds.
+pub const ABSORPTION_KEPT_MS: u64 = 3_600_000;
 
 fn is_unmerged(item: &Item) -> bool {
     item.term == Term::NONE && item.diverged.is_none()
@@ -60,21 +49,14 @@ impl Locked<'_> {
         let written_at = if item.form == Form::Counter { item.stamp.max(item.incarnation.stamp) } else { item.stamp };
         if written_at <= fork.adds_after || matches!(item.form, Form::Placeholder(_)) {
             self.free_entry(reference);
-            self.inner.lose(item.own_amount(self.inner.origin()));
+            self.inner.report_losses(&item, None);
             return Ok(());
         }
         if item.form != Form::Counter {
             return self.save_over((key, hash, Some(reference)), item, (Term::NONE, Stamp::NONE));
         }
-        (item.stamp, item.flags) = (Stamp::NONE, Meta::OWN | Meta::PENDING | Meta::DIRTY);
+        (item.stamp, item.flags) = (Stamp::NONE, Meta::PENDING | Meta::DIRTY);
         self.save(key, hash, Some(reference), &item, Content::Shares, None).map(drop)
-    }
-
-    /// Whether the entry is of the snapshot, and `state` is the cluster's.
-    pub(super) fn is_due_for_fork(&self, reference: u32, state: &State) -> bool {
-        self.area.segment().annex().position.wake() == WakeState::Merging
-            && state.term != Term::NONE
-            && is_unmerged(&self.load(reference))
     }
 
     /// Merges the cluster's `state` with `local`, the pinned entry, if that is of the snapshot. `false`: the usual merge
@@ -105,7 +87,7 @@ impl Locked<'_> {
         let has_ended = is_newer && saved.is_none_or(|item| item.form == Form::Tombstone);
         if let Body::Counter(shares) = &state.body {
             let is_counted = local.is_some_and(|item| item.form == Form::Counter)
-                || shares.iter().filter(is_amount).any(|share| share.read_at() >= fork.resumed_at && share.amount != 0);
+                || shares.iter().any(|share| share.read_at >= fork.resumed_at && share.amount != 0);
             if is_counted {
                 let item = self.merge_counts(&fork, (local, saved), state, is_newer, has_ended);
                 return self.save(place.0, place.1, place.2, &item, Content::Shares, None).map(|_| true);
@@ -146,65 +128,41 @@ impl Locked<'_> {
         is_newer: bool,
         has_ended: bool,
     ) -> Item {
-        let (me, origin) = (self.inner.origin(), corrector(fork.resumed_at));
-        let is_early = |share: &&Share| is_amount(share) && share.read_at() < fork.resumed_at && share.origin != origin;
+        let name = Name::from_word((fork.resumed_at.to_bits() | 2) & !1);
+        let is_early = |share: &&Share| !share.is_open && share.read_at < fork.resumed_at && share.name != name;
         let early = |item: &Item| item.shares.iter().filter(is_early).map(|it| i128::from(it.amount)).sum::<i128>();
         let theirs = self.item_of(state, self.inner.clock.now_ms(), true);
         let mut item = theirs.clone();
         // The total before the resumption, if the joined shares do not tell it.
         let mut total = has_ended.then_some(0);
-        let progress = |item: &Item| (item.epoch(), Epoch::after(&item.compactions, item.incarnation));
-        let has_folded =
-            saved.is_some_and(|it| it.incarnation == state.incarnation && progress(it) > progress(&theirs));
-        let cluster_time = self.area.segment().annex().position.cluster_time.load(Relaxed) % FOLDED;
-        let corrected = theirs.shares.iter().find(|share| share.origin == origin).map_or(0, |share| share.sequence);
-        let is_folded = corrected >= FOLDED;
-        let is_last = cluster_time >= corrected % FOLDED;
-        let sequence = cluster_time | if has_folded && is_last || is_folded { FOLDED } else { 0 };
         if let Some(saved) = saved.filter(|saved| saved.form == Form::Counter) {
             let is_set = saved.kind == Kind::Integer || theirs.kind == Kind::Integer;
             let both_began = state.incarnation.stamp >= fork.resumed_at && saved.incarnation.stamp > fork.adds_after;
             let is_degraded = saved.incarnation.stamp > fork.until.max(saved.stamp);
             let adds_up = saved.incarnation == state.incarnation || is_degraded || both_began && !is_set;
-            let is_same = saved.incarnation == state.incarnation;
-            if is_same && saved.epoch() != theirs.epoch() {
-                // A fold lies between the two, so only their totals compare.
-                total = (saved.epoch() > theirs.epoch()).then(|| early(saved) + saved.compaction_net(me));
-            } else if is_same && is_folded && !is_last {
-                // A later snapshot has brought these shares, perhaps folded into another.
-            } else if adds_up || is_newer {
-                self.join_into(&mut item, &saved.shares.iter().filter(is_amount).copied().collect::<Vec<_>>());
-                // The cluster may have shares that this side has compacted. Only for a while do records tell which.
-                let has_records = fork.until.ms_since(fork.since) < COMPACTION_KEPT_S * 1_000;
-                let mut known = saved.clone();
-                if adds_up && has_records {
-                    let unknown = |share: &&Share| is_early(share) && !saved.is_compacted(share);
-                    known.shares = item.shares.iter().filter(unknown).copied().collect();
-                    item.compactions.iter().for_each(|record| _ = known.join_compaction(*record));
-                }
-                total = Some(early(&known) + known.compaction_net(me));
+            if adds_up || is_newer {
+                self.join_into(&mut item, saved.shares.iter());
+                // Release 0.3.0 has absorbed shares without a trace, so those that only the cluster has may be in another.
+                let is_unfolded = item.shares.iter().all(|it| it.epoch == Epoch::FIRST);
+                let may_overlap = is_unfolded && fork.until.ms_since(fork.since) >= ABSORPTION_KEPT_MS;
+                total = (!adds_up || may_overlap).then(|| early(saved));
             }
             if is_newer && state.stamp < fork.resumed_at {
                 item.expires_at = saved.expires_at;
                 item.diverge(Diverged::new(saved.stamp, 0, false));
             }
         }
-        let correction = total.map(|total| clamped(total - early(&item) - item.compaction_net(me)));
-        // Even a correction of 0 outranks that of an older snapshot.
-        if let Some(amount) = correction.filter(|amount| *amount != 0 || item.shares != theirs.shares) {
-            let share = Share { origin, incarnation: item.incarnation, sequence, amount };
-            self.join_into(&mut item, &[share]);
+        // The correction of the latest snapshot wins, even if it is 0.
+        let read_at = Stamp::from_bits(self.area.segment().annex().position.cluster_time.load(Relaxed));
+        let amount = total.map_or(0, |total| clamped(total - early(&item)));
+        if amount != 0 || item.shares != theirs.shares {
+            let epoch = item.shares.of(item.incarnation).next().map_or(Epoch::FIRST, |share| share.epoch);
+            item.shares.join([&Share { epoch, ..Share::new(item.incarnation, name, read_at, amount) }]);
         }
-        let own = local.filter(|local| local.form == Form::Counter && local.has(Meta::OWN)).map(|local| Share {
-            origin: me,
-            incarnation: local.incarnation,
-            sequence: self.inner.hlc().to_bits(),
-            amount: local.own,
-        });
-        self.join_into(&mut item, own.as_slice());
+        let counted = local.filter(|local| local.form == Form::Counter).into_iter().flat_map(|it| it.shares.iter());
+        self.join_into(&mut item, counted.filter(|share| share.name.is_of(self.inner.origin())));
         if item != theirs {
-            // Hinted handoff sends a counter only if it has an own share.
-            item.flags |= Meta::OWN | Meta::PENDING | Meta::DIRTY;
+            item.flags |= Meta::PENDING | Meta::DIRTY;
         }
         item
     }

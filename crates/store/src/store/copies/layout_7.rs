@@ -9,11 +9,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use super::saved::SavedEntry;
 use crate::error::Refusal;
 use crate::kind::Kind;
-use crate::record::{Incarnation, KEY_LEN_MAX, Key, NAMESPACE_LEN_MAX, Stamp, Term};
+use crate::record::{Incarnation, KEY_LEN_MAX, Key, NAMESPACE_LEN_MAX, Row, Stamp, Term};
 use crate::segment::Segment;
 use crate::segment::mutex::RobustMutex;
 use crate::store::memory::bitfields::split;
-use crate::store::memory::item::{Form, Item, SHARE_LEN, SHARES_MAX, decode_records, sort_records};
+use crate::store::memory::item::{Form, Item, SHARES_MAX, decode_rows, read_rows};
 use crate::store::memory::layout::{Meta, SHARDS};
 use crate::store::ops::kinds::Write;
 
@@ -50,6 +50,7 @@ struct Shard {
 
 /// The memory of the store, as it is when one shard's committed transaction is applied.
 struct Reader<'a> {
+    origin: u64,
     words: &'a [AtomicU64],
     /// The words of that transaction, by their index.
     journal: BTreeMap<usize, u64>,
@@ -92,14 +93,15 @@ impl Reader<'_> {
             flags if flags & PLACEHOLDER != 0 => (Form::Placeholder(len), records as usize),
             _ => (Form::Bytes(len), records as usize),
         };
-        let bytes = if form == Form::Bytes(len) { content.get(records * SHARE_LEN..) } else { Some(&[][..]) };
+        let bytes = if form == Form::Bytes(len) { content.get(records * Row::LEN..) } else { Some(&[][..]) };
         let bytes = bytes.filter(|bytes| form != Form::Bytes(len) || bytes.len() == len as usize);
         let parts = key.split_at_checked(usize::from((shape >> 48) as u8));
         let fits =
             |(namespace, name): &(&[u8], &[u8])| namespace.len() <= NAMESPACE_LEN_MAX && name.len() <= KEY_LEN_MAX;
         let (bytes, (namespace, name)) = bytes.zip(parts.filter(fits)).ok_or(Refusal::Damaged)?;
-        let mut shares = decode_records(&content, records).collect();
-        let (diverged, compactions) = sort_records(&mut shares);
+        let incarnation = Incarnation { stamp: Stamp::from_bits(began), origin };
+        let own = (meta & OWN != 0 && form.len().is_none()).then_some(value as i64);
+        let (diverged, shares) = read_rows(decode_rows(&content, records).collect(), incarnation, self.origin, own);
         let item = Item {
             form,
             kind: match form {
@@ -109,15 +111,13 @@ impl Reader<'_> {
                 _ => Kind::of_write(Write::Set, None, bytes),
             },
             uses: 0,
-            own: if form.len().is_some() { 0 } else { value as i64 },
-            flags: if meta & OWN != 0 { Meta::OWN } else { 0 } | if meta & PENDING != 0 { Meta::PENDING } else { 0 },
+            flags: if meta & PENDING != 0 { Meta::PENDING } else { 0 },
             diverged: (shape & DIVERGED != 0).then_some(diverged),
             expires_at: meta & (LIVE - 1),
-            incarnation: Incarnation { stamp: Stamp::from_bits(began), origin },
+            incarnation,
             stamp: Stamp::from_bits(stamp),
             term: Term::from_bits(term),
             shares,
-            compactions,
         };
         each(Key { namespace, name }, item, bytes, shape & SHORTENED != 0);
         Ok(link as u32)
@@ -147,7 +147,7 @@ pub(crate) fn export_layout_7(
     if journal.is_empty() && shard.used.load(Ordering::Relaxed) == 0 {
         return Ok(());
     }
-    let mut reader = Reader { words, journal, left: words.len() };
+    let mut reader = Reader { origin: segment.origin(), words, journal, left: words.len() };
     let mut save = |key: Key<'_>, item, bytes: &[u8], shortened: bool| {
         let shortened = shortened && segment.table().has_had_node();
         SavedEntry::of(segment.origin(), key, item, bytes, shortened, (since_ms, sequence))

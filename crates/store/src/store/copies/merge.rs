@@ -1,6 +1,6 @@
 //! Merges two states of a key. `docs/design/store.md` has the decision table.
 //!
-//! Shares *join*: per (origin, incarnation) the larger sequence wins. For everything else the larger (term, stamp)
+//! Shares *join*: of each one the later reading wins. For everything else the larger (term, stamp)
 //! wins. A diverged write keeps the stamp of its base until `replay` applies it at the owner. A clean (not diverged)
 //! state with that stamp does not replace it, in any term. A state that was written later does.
 //!
@@ -19,54 +19,24 @@ use std::sync::atomic::Ordering;
 
 use crate::error::Refusal;
 use crate::kind::Kind;
-use crate::record::{Body, Diverged, Incarnation, Key, KeyState, Share, Stamp, State, Term};
-use crate::store::fold::records::{Epoch, is_floor, latest_share};
-use crate::store::memory::item::{Content, Form, Item, is_end_marker};
+use crate::record::{Body, Diverged, Incarnation, Key, KeyState, Name, Share, Shares, Stamp, State, Term};
+use crate::store::memory::item::{Content, Form, Item, clamped};
 use crate::store::memory::layout::{Meta, shard_of};
 use crate::store::memory::room::Room;
 use crate::store::memory::shard::Locked;
 use crate::store::ops::kinds::Write;
 use crate::store::ops::session::{is_version, kind_after_use};
-use crate::store::{Applied, Fail, Joined, Store};
+use crate::store::{Applied, Fail, Joined, Store, WriteRole};
 
 /// Normal transit time can make two expiries of one state differ by this much.
 pub(super) const TRANSIT_TOLERANCE_MS: u64 = 100;
 
-/// Joins one share and returns whether more than its sequence changed.
-pub(crate) fn join(shares: &mut Vec<Share>, share: Share) -> bool {
-    match shares.iter_mut().find(|have| have.origin == share.origin && have.incarnation == share.incarnation) {
-        Some(have) if have.sequence < share.sequence => {
-            let changed = have.amount != share.amount || is_end_marker(&share) != is_end_marker(have);
-            *have = share;
-            changed
-        }
-        Some(_) => false,
-        None => {
-            shares.push(share);
-            true
-        }
-    }
-}
-
-pub(super) fn follows(later: Incarnation, incarnation: Incarnation) -> bool {
-    incarnation.origin == later.origin && incarnation.stamp < later.stamp
-}
-
-fn listed(list: &[Share], incarnation: Incarnation) -> bool {
-    list.iter().any(|share| incarnation == share.incarnation || follows(share.incarnation, incarnation))
-}
-
-fn under_end_marker(list: &[Share], incarnation: Incarnation) -> bool {
-    list.iter()
-        .filter(|share| is_end_marker(share))
-        .any(|marker| incarnation == marker.incarnation || follows(marker.incarnation, incarnation))
-}
-
 /// Whether `incarnation` has ended, as far as `item` knows.
 pub(crate) fn ended(item: &Item, incarnation: Incarnation) -> bool {
-    follows(item.incarnation, incarnation)
-        || under_end_marker(&item.shares, incarnation)
-        || item.form == Form::Tombstone && (incarnation == item.incarnation || listed(&item.shares, incarnation))
+    let ends = |deleted: Incarnation| deleted == incarnation || deleted.follows(incarnation);
+    item.incarnation.follows(incarnation)
+        || item.shares.mark_end_of(incarnation)
+        || item.form == Form::Tombstone && (ends(item.incarnation) || item.shares.iter().any(|it| ends(it.incarnation)))
 }
 
 /// Whether an owner began the incarnation of `earlier` and has ended it, because it wrote `later` in the same term. No
@@ -84,35 +54,6 @@ pub(super) fn ends_state(item: &Item, state: &State) -> bool {
     ended(item, state.incarnation) || is_superseded(&read(state), item)
 }
 
-/// Drops the shares of ended incarnations. Shares of the current incarnation stay.
-fn drop_ended(item: &mut Item) {
-    let end_markers: Vec<Share> = item.shares.iter().copied().filter(is_end_marker).collect();
-    let incarnation = item.incarnation;
-    item.shares.retain(|share| {
-        is_end_marker(share)
-            || share.incarnation == incarnation
-            || !(follows(incarnation, share.incarnation) || under_end_marker(&end_markers, share.incarnation))
-    });
-}
-
-/// Moves this segment's share of the current incarnation from `shares` to `own`. If `own` is set, it is newer and
-/// stays.
-pub(crate) fn adopt_own(item: &mut Item, origin: u64) {
-    let mine = |share: &Share| share.origin == origin && share.incarnation == item.incarnation && !is_end_marker(share);
-    if let Some(at) = item.shares.iter().position(mine) {
-        let share = item.shares.remove(at);
-        if !item.has(Meta::OWN) {
-            item.own = share.amount;
-            item.flags |= Meta::OWN;
-        }
-    }
-    // An owner has absorbed this segment's share. Counting continues from that amount.
-    if let Some(amount) = item.compacted_amount(origin).filter(|_| !item.has(Meta::OWN) && item.form == Form::Counter) {
-        item.own = amount;
-        item.flags |= Meta::OWN;
-    }
-}
-
 /// Whether both states stand for the same bytes. Either may be a placeholder.
 fn same_bytes(local: &Item, state: &State) -> bool {
     local.incarnation == state.incarnation && state.byte_len().is_some_and(|len| local.form.len() == Some(len))
@@ -120,9 +61,8 @@ fn same_bytes(local: &Item, state: &State) -> bool {
 
 enum Verdict<'a> {
     Stale,
-    /// The item to write, its content, and the amount that counts as lost.
-    Write(Item, Content<'a>, u64),
-    /// Only sequences have risen. They are stored, or a late copy with an amount from in between would win.
+    Write(Item, Content<'a>),
+    /// Only the times of readings have risen. They are stored, or a late copy with an amount from in between would win.
     Confirm(Item),
 }
 
@@ -140,16 +80,12 @@ fn merge_same_bytes<'a>(local: &Item, theirs: Item, newer: bool, content: Conten
     let (form, flags) = (if brings { theirs.form } else { local.form }, theirs.flags | local.flags);
     let head = if newer { &theirs } else { local };
     let item = Item { form, flags, shares: local.shares.clone(), ..head.clone() };
-    Verdict::Write(item, if brings { content } else { Content::Keep }, 0)
+    Verdict::Write(item, if brings { content } else { Content::Keep })
 }
 
-/// A state's shares, and the content to save for it.
-fn shares_and_content(state: &State) -> (&[Share], Content<'_>) {
-    match &state.body {
-        Body::Counter(shares) | Body::Tombstone(shares) => (shares, Content::Shares),
-        Body::Bytes(bytes) => (&[], Content::Bytes(bytes)),
-        Body::Placeholder { .. } => (&[], Content::Shares),
-    }
+/// The content to save for a state.
+fn content_of(state: &State) -> Content<'_> {
+    if let Body::Bytes(bytes) = &state.body { Content::Bytes(bytes) } else { Content::Shares }
 }
 
 /// Converts a state to an item. The caller sets the expiry.
@@ -162,15 +98,13 @@ pub(crate) fn read(state: &State) -> Item {
     };
     // Every host that holds a diverged write replays it, because the host that made it may be gone.
     let flags = if state.diverged.is_some() { Meta::PENDING | Meta::DIRTY } else { 0 };
-    let (shares, _) = shares_and_content(state);
-    let (compactions, shares): (Vec<Share>, Vec<Share>) =
-        shares.iter().copied().filter(|share| share.origin != 0 && !is_floor(share)).partition(Share::is_compaction);
+    let shares = state.body.shares().clone();
     let State { term, stamp, incarnation, diverged, .. } = *state;
     let kind = match &state.body {
         Body::Bytes(bytes) if state.kind.is_none() => Kind::of_write(Write::Set, None, bytes),
         body => state.kind.unwrap_or(body.usual_kind()),
     };
-    Item { form, kind, uses: 0, own: 0, flags, diverged, expires_at: 0, incarnation, stamp, term, shares, compactions }
+    Item { form, kind, uses: 0, flags, diverged, expires_at: 0, incarnation, stamp, term, shares }
 }
 
 /// Completes the kind and the uses of `item`, the merge of `state` and the live entry `local`.
@@ -202,8 +136,7 @@ pub fn text_of(state: &State) -> Option<bytes::Bytes> {
 
 /// The total of a counter's state; `None` for any other state.
 pub fn counter_value(state: &State) -> Option<i64> {
-    // No segment has origin 0, so no share is treated as the own one.
-    matches!(state.body, Body::Counter(_)).then(|| read(state).total(0))
+    Some(clamped(state.counted()?.sum() + state.diverged.map_or(0, |write| i128::from(write.amount))))
 }
 
 impl Locked<'_> {
@@ -243,16 +176,12 @@ impl Locked<'_> {
         if over && !local.map_or_else(is_owed, ends) {
             return Verdict::Stale;
         }
-        let origin = self.inner.origin();
-        let (theirs, content) = shares_and_content(state);
+        let (theirs, content) = (state.body.shares(), content_of(state));
         let fresh = || self.item_of(state, now_ms, sender_owns);
         // An expired diverged write without a base is treated as already swept.
         let expired = local.is_some_and(|local| local.has_expired(now_ms));
         let Some(local) = local.filter(|local| !(expired && local.diverged.is_some())) else {
-            let lost = local.filter(|local| local.has(Meta::PENDING)).map_or(0, |local| local.own_amount(origin));
-            let mut item = fresh();
-            adopt_own(&mut item, origin);
-            return Verdict::Write(item, content, lost);
+            return Verdict::Write(fresh(), content);
         };
         let same = local.incarnation == state.incarnation;
         let at = |diverged: Option<Diverged>| diverged.map_or(Stamp::NONE, |diverged| diverged.at);
@@ -267,7 +196,7 @@ impl Locked<'_> {
         {
             let mut item = fresh();
             item.rebase(local, self.inner.hlc());
-            return self.merge_newer(local, item, content, now_ms);
+            return Verdict::Write(self.merge_newer(key, local, item, now_ms), content);
         }
         // A new owner pulls the diverged writes of all hosts. It could not replay or adopt one without its bytes.
         let lacks_bytes = matches!(state.body, Body::Placeholder { .. }) && !is_version(state.incarnation);
@@ -289,7 +218,7 @@ impl Locked<'_> {
             return merge_same_bytes(local, fresh(), newer || earlier.is_some(), content, now_ms);
         }
         if newer {
-            return self.merge_newer(local, fresh(), content, now_ms);
+            return Verdict::Write(self.merge_newer(key, local, fresh(), now_ms), content);
         }
         // The state is not newer. It can only contribute shares, and only to a counter.
         let are_counters = matches!(state.body, Body::Counter(_)) && local.form == Form::Counter;
@@ -304,24 +233,23 @@ impl Locked<'_> {
                 return Verdict::Stale;
             }
             let mut item = fresh();
-            item.shares.retain(|share| !is_end_marker(share));
-            adopt_own(&mut item, origin);
-            let lost = if local.has(Meta::PENDING) { local.own_amount(origin) } else { 0 };
-            return Verdict::Write(item, content, lost);
+            item.shares.ends.clear();
+            return Verdict::Write(item, content);
         }
         let mut item = Item { expires_at: earlier.unwrap_or(local.expires_at), ..local.clone() };
-        // A diverged write drops the own share. If that write yields, this host may go on from an older amount.
-        let differs = || latest_share(theirs, origin, local.incarnation).is_some_and(|it| it.amount != local.own);
-        if sender_owns && local.flags & (Meta::OWN | Meta::PENDING) == Meta::OWN && differs() {
+        // A diverged write drops the open share. If that write yields, a plain one may go on from an older amount.
+        let differs =
+            |own: &Share| matches!(own.name, Name::Plain(_)) && theirs.find(own).is_some() && theirs.lacks(own);
+        if sender_owns && !local.has(Meta::PENDING) && local.shares.open_share().is_some_and(differs) {
             item.flags |= Meta::PENDING | Meta::DIRTY;
         }
-        if !self.join_into(&mut item, theirs) && earlier.is_none() && item.flags == local.flags {
+        if !self.join_into(&mut item, theirs.iter()) && earlier.is_none() && item.flags == local.flags {
             return without_news(local, item);
         }
         if !sender_owns {
             item.flags |= Meta::DIRTY;
         }
-        Verdict::Write(item, Content::Shares, 0)
+        Verdict::Write(item, Content::Shares)
     }
 
     /// Merges `local` with `state`, on which its diverged write `item` builds. The write stays.
@@ -330,7 +258,7 @@ impl Locked<'_> {
         item.term = item.term.max(base.term);
         item.rebase(&base, self.inner.hlc());
         let is_same = item.form == Form::Counter && base.form == Form::Counter && item.incarnation == base.incarnation;
-        let joined = is_same && self.join_into(&mut item, shares_and_content(state).0);
+        let joined = is_same && self.join_into(&mut item, state.body.shares().iter());
         if (item.term, item.stamp) == (local.term, local.stamp) && !joined {
             return without_news(local, item);
         }
@@ -341,7 +269,7 @@ impl Locked<'_> {
         } else {
             Content::Keep
         };
-        Verdict::Write(item, content, 0)
+        Verdict::Write(item, content)
     }
 
     /// Makes the owner's `copy` the base of the diverged write in the pinned entry.
@@ -349,153 +277,103 @@ impl Locked<'_> {
         if let Verdict::Write(item, ..) = self.merge_with_base(local, local.clone(), &copy.state) {
             let mut bytes = Vec::new();
             let content = self.content_of(reference, &item, &mut bytes);
-            self.save(copy.key.as_key(), hash, Some(reference), &item, content, None)?;
+            self.save_merged(copy, hash, Some((reference, local)), &item, content)?;
         }
         self.unpin();
         Ok(())
     }
 
-    /// Joins another host's shares and compaction records, but not its end markers. Returns whether any was new.
-    pub fn join_into(&self, item: &mut Item, theirs: &[Share]) -> bool {
-        let origin = self.inner.origin();
-        let mut changed = false;
-        for compaction in theirs.iter().filter(|share| share.is_compaction() && !is_floor(share)) {
-            changed |= item.join_compaction(*compaction);
+    /// Joins the shares whose incarnation has not ended. Returns whether any had a new amount.
+    pub fn join_into<'a>(&self, item: &mut Item, shares: impl Iterator<Item = &'a Share>) -> bool {
+        let mut live: Shares =
+            shares.copied().filter(|it| it.incarnation == item.incarnation || !ended(item, it.incarnation)).collect();
+        if live.open_share().is_some_and(|own| own.incarnation != item.incarnation) {
+            live.close(|| self.inner.hlc());
         }
-        for share in theirs.iter().filter(|share| share.origin != 0 && !is_end_marker(share) && !share.is_compaction())
-        {
-            if item.is_compacted(share) {
-                continue;
-            }
-            let incarnation_is_live = share.incarnation == item.incarnation;
-            let mine = share.origin == origin && incarnation_is_live;
-            if (incarnation_is_live || !ended(item, share.incarnation)) && !(mine && item.has(Meta::OWN)) {
-                changed |= join(&mut item.shares, *share);
-            }
-        }
-        adopt_own(item, origin);
-        item.tidy_compactions();
-        changed
+        let has_news = live.iter().any(|share| item.shares.lacks(share));
+        item.shares.join(live.iter());
+        has_news
     }
 
-    /// Replaces `local` with the newer `item`. This host's unacknowledged shares stay, unless their incarnation has
-    /// ended or `item` is a byte value.
-    fn merge_newer<'a>(&self, local: &Item, mut item: Item, content: Content<'a>, now_ms: u64) -> Verdict<'a> {
-        let origin = self.inner.origin();
-        let same = local.incarnation == item.incarnation;
-        let pending = local.has(Meta::PENDING);
-        let lost = if pending { local.own_amount(origin) } else { 0 };
-        let dirty = local.flags & Meta::DIRTY;
+    /// Replaces `local` with the newer `item`. The local shares stay, unless their incarnation has ended or `item` is a
+    /// byte value.
+    fn merge_newer(&self, key: Key<'_>, local: &Item, mut item: Item, now_ms: u64) -> Item {
+        let is_own = |share: &Share| share.name.is_of(self.inner.origin());
+        let (same, pending) = (local.incarnation == item.incarnation, local.has(Meta::PENDING));
+        // The counter of a remnant has ended, unless `item` has it. Only amounts that no owner has seen go on.
+        let has_ended = |share: &Share| local.is_remnant() && share.confirmed != 0;
         if item.form.len().is_some() {
-            // A byte value cannot take shares.
-            return Verdict::Write(item, content, lost);
+            return item;
         }
-        let inline =
-            Share { origin, incarnation: local.incarnation, sequence: self.inner.hlc().to_bits(), amount: local.own };
         if item.form == Form::Tombstone {
-            let ends = |incarnation: Incarnation| {
-                incarnation == item.incarnation
-                    || follows(item.incarnation, incarnation)
-                    || listed(&item.shares, incarnation)
+            let is_owed = |it: &&Share| is_own(it) || pending && (it.name.is_detached() || it.unconfirmed() != 0);
+            let owed = local.shares.iter().filter(is_owed).filter(|it| !ended(&item, it.incarnation) && !has_ended(it));
+            let (shares, Item { term, stamp, diverged, .. }) = (owed.copied().collect(), &item);
+            let mut kept = Item {
+                term: *term,
+                stamp: *stamp,
+                diverged: *diverged,
+                flags: Meta::PENDING | Meta::DIRTY,
+                shares,
+                ..*local
             };
-            if local.has(Meta::OWN) && local.is_live(now_ms) && !ends(local.incarnation) {
-                // The tombstone does not cover this incarnation, so the own share still needs hinted handoff.
-                let mut kept = local.clone();
-                kept.shares.retain(|share| share.origin == origin && !is_end_marker(share) && !ends(share.incarnation));
-                (kept.term, kept.stamp, kept.diverged) = (item.term, item.stamp, item.diverged);
-                kept.flags |= Meta::PENDING | Meta::DIRTY;
-                return Verdict::Write(kept, Content::Shares, 0);
+            if local.is_live(now_ms) && kept.shares.of(local.incarnation).next().is_some() {
+                // The delete has not seen this incarnation. The owner takes it with a reading from after the delete.
+                self.inner.own_share(key, &mut kept, WriteRole::Degraded);
+                return kept;
             }
-            // The tombstone lists the part of the own share that the owner knew. That part was deleted, not lost.
-            let known = item.shares.iter().filter(|share| share.origin == origin && !is_end_marker(share));
-            let known: u64 = known.map(|share| share.amount.unsigned_abs()).sum();
             if same {
-                (item.own, item.flags) = (local.own, item.flags | local.flags & Meta::OWN);
-                local.shares.iter().for_each(|share| {
-                    join(&mut item.shares, *share);
-                });
-                local.compactions.iter().for_each(|compaction| _ = item.join_compaction(*compaction));
+                item.shares.join(local.shares.iter());
+                local.shares.ends.iter().for_each(|end| item.shares.add_end(*end));
             }
-            adopt_own(&mut item, origin);
-            return Verdict::Write(item, content, if pending { lost.saturating_sub(known) } else { 0 });
+            return item;
         }
-        if same {
-            // PENDING may stem from a diverged write that is now replaced. Keep it only if there is an own share.
-            let counted = local.has(Meta::OWN)
-                || local.shares.iter().any(|share| share.origin == origin && !is_end_marker(share));
-            let kept = Meta::OWN | if counted { Meta::PENDING } else { 0 };
-            (item.own, item.flags) = (local.own, item.flags | local.flags & kept | dirty);
-            let known = || latest_share(&item.sent_records(), origin, local.incarnation).map(|share| share.amount);
-            if local.has(Meta::OWN) && known() != Some(local.own) {
-                item.flags |= Meta::PENDING | Meta::DIRTY;
-            }
-            // An owner may have acknowledged the own share of a former incarnation, and died before another host had it.
-            let is_unknown = |share: &&Share| {
-                let is_it = |their: &Share| their.origin == origin && their.incarnation == share.incarnation;
-                item.term > local.term
-                    && share.origin == origin
-                    && !is_end_marker(share)
-                    && !item.shares.iter().any(is_it)
-            };
-            let unknown: Vec<Share> = local.shares.iter().filter(is_unknown).copied().collect();
-            // The owner decides which incarnations have ended. Drop local end markers that its state lacks.
-            local.shares.iter().filter(|share| !is_end_marker(share)).for_each(|share| {
-                join(&mut item.shares, *share);
-            });
-            local.compactions.iter().for_each(|compaction| _ = item.join_compaction(*compaction));
-            adopt_own(&mut item, origin);
-            drop_ended(&mut item);
-            item.tidy_compactions();
-            if unknown.iter().any(|share| item.shares.contains(share)) {
-                item.flags |= Meta::PENDING | Meta::DIRTY;
-            }
-            return Verdict::Write(item, content, 0);
-        }
-        let mut dropped = lost;
-        let counts = local.is_live(now_ms) && local.form == Form::Counter;
-        let counted = local.has(Meta::OWN).then_some(inline);
-        let is_same_epoch = Epoch::of(&local.compactions, item.incarnation) == item.epoch();
-        let superseded = is_superseded(local, &item);
-        for share in local.shares.iter().copied().chain(counted) {
+        let theirs = item.clone();
+        let counts = same || local.is_live(now_ms) && local.form == Form::Counter;
+        let superseded = is_superseded(local, &theirs);
+        let stays = |share: &&Share| {
             // The owner has ended only what it knew of.
-            let is_unsent = pending && share.origin == origin && share.incarnation != local.incarnation;
-            let over = follows(item.incarnation, share.incarnation)
-                || under_end_marker(&item.shares, share.incarnation)
-                || superseded && !is_unsent;
-            // If the incarnation ended on this host but lives on at the owner, the own share in it still counts.
-            let revived = share.origin == origin && share.incarnation == item.incarnation && is_same_epoch;
-            if is_end_marker(&share) || over || !(counts || revived) {
-                continue;
-            }
-            if share.origin == origin {
-                dropped = dropped.saturating_sub(share.amount.unsigned_abs());
-                // If this host counted the share as the owner, it becomes pending only now, after the takeover.
-                let known = item.shares.iter().any(|their| {
-                    their.origin == origin && their.incarnation == share.incarnation && their.amount == share.amount
-                });
-                item.flags |= if known { 0 } else { Meta::PENDING | Meta::DIRTY };
-            }
-            join(&mut item.shares, share);
+            let is_unsent = pending && is_own(share) && share.incarnation != local.incarnation;
+            // An incarnation that has ended on this host may live on at the owner.
+            theirs.has_incarnation(share.incarnation) || counts && !has_ended(share) && (!superseded || is_unsent)
+        };
+        self.join_into(&mut item, local.shares.iter().filter(stays));
+        // This host may have counted as the owner, or have the only copy of what an earlier owner has acknowledged.
+        let is_owed =
+            |it: &Share| pending || is_own(it) || it.incarnation == item.incarnation && item.term > local.term;
+        let is_unacknowledged = same && pending && item.shares.iter().any(is_own);
+        if item.shares.iter().any(|share| theirs.shares.lacks(share) && is_owed(share)) {
+            item.flags |= Meta::PENDING | Meta::DIRTY;
         }
-        if counts {
-            local.compactions.iter().for_each(|compaction| _ = item.join_compaction(*compaction));
+        item.flags |=
+            if is_unacknowledged { Meta::PENDING } else { 0 } | if same { local.flags & Meta::DIRTY } else { 0 };
+        item
+    }
+
+    /// Saves `item`, the merge of `copy` and the entry `local`, and reports what that has lost.
+    fn save_merged(
+        &mut self,
+        copy: &KeyState,
+        hash: u64,
+        local: Option<(u32, &Item)>,
+        item: &Item,
+        content: Content<'_>,
+    ) -> Result<(), Fail> {
+        self.save_received(copy.key.as_key(), hash, local, item, content)?;
+        if let Some((_, local)) = local.filter(|(_, local)| local.shares.iter().any(|it| it.unconfirmed() != 0)) {
+            // A tombstone lists what the owner had. That part was deleted, not lost.
+            let mut before = local.clone();
+            before.shares.confirm(&copy.state.body.shares().list);
+            self.inner.report_losses(&before, Some(item));
         }
-        adopt_own(&mut item, origin);
-        drop_ended(&mut item);
-        item.tidy_compactions();
-        Verdict::Write(item, content, if pending { dropped } else { 0 })
+        Ok(())
     }
 
     /// Replaces a diverged write with the owner's state, regardless of their order.
     pub fn overrule(&mut self, copy: &KeyState, hash: u64, reference: u32, local: &Item) -> Result<(), Fail> {
         let now_ms = self.inner.clock.now_ms();
-        let (_, content) = shares_and_content(&copy.state);
-        let item = self.item_of(&copy.state, now_ms, true);
-        if let Verdict::Write(item, content, lost) = self.merge_newer(local, item, content, now_ms) {
-            self.save_received(copy.key.as_key(), hash, Some((reference, local)), &item, content)?;
-            self.inner.lose(lost);
-        }
-        Ok(())
+        let item = self.merge_newer(copy.key.as_key(), local, self.item_of(&copy.state, now_ms, true), now_ms);
+        self.save_merged(copy, hash, Some((reference, local)), &item, content_of(&copy.state))
     }
 
     /// With `bare`, a tombstone does not list the shares that it ended. Then it needs no memory beyond its entry.
@@ -517,11 +395,7 @@ impl Locked<'_> {
         sender_owns: bool,
         bare: bool,
     ) -> Result<Applied, Fail> {
-        // The merge of a snapshot compares totals, and a bare tombstone has no shares.
-        let joins_shares = !bare && !found.is_some_and(|reference| self.is_due_for_fork(reference, &copy.state));
-        let aligned = if joins_shares { self.align(copy, hash, found)? } else { None };
-        let key = copy.key.as_key();
-        let state = &aligned.as_ref().unwrap_or(copy).state;
+        let (key, state) = (copy.key.as_key(), &copy.state);
         if let Some(reference) = found.filter(|reference| self.is_due_for_tombstone(*reference)) {
             self.leave_tombstone(reference)?;
         }
@@ -541,7 +415,7 @@ impl Locked<'_> {
                 Ok(Applied::Stale)
             }
             Verdict::Confirm(item) => self.save(key, hash, found, &item, Content::Shares, None).map(|_| Applied::Stale),
-            Verdict::Write(mut item, content, lost) => {
+            Verdict::Write(mut item, content) => {
                 if let Some(local) = local.as_ref().filter(|local| local.is_live(now_ms)) {
                     rank(&mut item, local, state);
                 }
@@ -551,8 +425,7 @@ impl Locked<'_> {
                     (Content::Shares, Some(reference)) => self.content_of(reference, &item, &mut bytes),
                     _ => content,
                 };
-                self.save_received(key, hash, found.zip(local.as_ref()), &item, content)?;
-                self.inner.lose(lost);
+                self.save_merged(copy, hash, found.zip(local.as_ref()), &item, content)?;
                 Ok(Applied::Stored)
             }
         }
@@ -560,7 +433,7 @@ impl Locked<'_> {
 
     /// Replies with a tombstone to a share of a counter that this owner has swept.
     fn end_swept(&mut self, copy: &KeyState, hash: u64, term: Term) -> Result<Joined, Fail> {
-        let (stamp, body) = (self.inner.hlc(), Body::Tombstone(Vec::new()));
+        let (stamp, body) = (self.inner.hlc(), Body::Tombstone(Shares::default()));
         let state = State { term, stamp, ttl_ms: None, diverged: None, kind: None, body, ..copy.state.clone() };
         // Store the tombstone, too. Otherwise this host would accept an older copy from another host as new.
         let tombstone = KeyState { key: copy.key.clone(), state };
@@ -636,10 +509,7 @@ impl Locked<'_> {
             Some(item) if item.form == Form::Counter && !expired => (Some(item), None),
             other => (None, other),
         };
-        let sent = theirs
-            .iter()
-            .filter(|share| share.incarnation == state.incarnation && !is_end_marker(share) && !share.is_compaction());
-        let sent_at = sent.map(|share| share.read_at()).max().unwrap_or(Stamp::NONE);
+        let sent_at = theirs.of(state.incarnation).map(|share| share.read_at).max().unwrap_or(Stamp::NONE);
         if before.as_ref().is_some_and(|item| item.form == Form::Tombstone && sent_at < item.stamp) {
             // The share was sent before the delete, and its host may have ended the incarnation since. If not, that
             // host sends the share again, and knows of the delete by then.
@@ -657,89 +527,36 @@ impl Locked<'_> {
             self.unpin();
             return Ok(Joined::Ended(None));
         }
-        let item = match live {
-            Some(mut item) => {
-                self.join_into(&mut item, theirs);
-                item
-            }
+        let mut item = match &live {
+            Some(item) => item.clone(),
             None => {
                 // The sender's next write builds on this stamp.
                 let now = self.stamp_for(key, state.stamp.max(state.incarnation.stamp), before.as_ref());
                 let known = before.as_ref().map_or((Term::NONE, Stamp::NONE), |item| (item.term, item.stamp));
                 let (term, stamp) = if is_provisional { known.max((state.term, state.stamp)) } else { (term, now) };
-                let mut item = Item {
+                Item {
                     form: Form::Counter,
                     kind: state.kind.unwrap_or(Kind::Counter),
                     uses: 0,
-                    own: 0,
                     flags: 0,
                     diverged: None,
                     expires_at: self.inner.expiry_after(now_ms, state.ttl_ms),
                     incarnation: state.incarnation,
                     stamp,
                     term,
-                    shares: before.map_or(Vec::new(), |item| item.end_markers_for(state.incarnation.origin, now)),
-                    compactions: Vec::new(),
-                };
-                self.join_into(&mut item, theirs);
-                item
+                    shares: before
+                        .map_or_else(Shares::default, |item| item.end_markers_for(state.incarnation.origin, now)),
+                }
             }
         };
+        self.join_into(&mut item, theirs.iter());
         let kind = self.kind_after_count(found, item.kind);
         let item = Item { kind, flags: item.flags | Meta::DIRTY, ..item };
         let reference = self.save(key, hash, found, &item, Content::Shares, None)?;
+        live.inspect(|before| self.inner.report_losses(before, Some(&item)));
         self.area.segment().metrics().shares_merged.fetch_add(1, Ordering::Relaxed);
         let merged = self.load(reference);
         Ok(self.state_of(reference, &merged, now_ms).map_or(Joined::Ended(None), Joined::Merged))
-    }
-
-    /// Clears PENDING if `owner_shares` has every own share. Drops the sent share if it is of a former incarnation and
-    /// the owner lacks it.
-    fn acknowledge(&mut self, key: Key<'_>, hash: u64, sent: &Share, owner_shares: &[Share]) -> Result<(), Fail> {
-        let Some(reference) = self.find(key, hash) else { return Ok(()) };
-        self.pin(reference);
-        let mut item = self.load(reference);
-        if item.form != Form::Counter || !item.has(Meta::PENDING) || !item.is_aligned_with(owner_shares) {
-            self.unpin();
-            return Ok(());
-        }
-        let origin = self.inner.origin();
-        let known = |incarnation: Incarnation| {
-            owner_shares.iter().find(|share| share.origin == origin && share.incarnation == incarnation)
-        };
-        let mut lost = 0;
-        let before = item.shares.len();
-        let incarnation = item.incarnation;
-        item.shares.retain(|share| {
-            let gone = share.origin == origin
-                && !is_end_marker(share)
-                && share.incarnation == sent.incarnation
-                && share.incarnation != incarnation
-                && known(share.incarnation).is_none()
-                && !Item::has_compacted(owner_shares, origin, share.incarnation, share.amount);
-            lost += if gone { share.amount.unsigned_abs() } else { 0 };
-            !gone
-        });
-        let inline = item.has(Meta::OWN).then_some((item.incarnation, item.own));
-        let explicit = item.shares.iter().filter(|share| share.origin == origin && !is_end_marker(share));
-        let acknowledged =
-            explicit.map(|share| (share.incarnation, share.amount)).chain(inline).all(|(incarnation, amount)| {
-                let said = known(incarnation).is_some_and(|share| {
-                    share.amount == amount && (incarnation != sent.incarnation || share.sequence >= sent.sequence)
-                });
-                said || known(incarnation).is_none() && Item::has_compacted(owner_shares, origin, incarnation, amount)
-            });
-        let has_new_floor = item.move_floors(sent.incarnation, owner_shares);
-        if acknowledged && item.diverged.is_none() {
-            item.flags &= !Meta::PENDING;
-        } else if lost == 0 && !has_new_floor {
-            self.unpin();
-            return Ok(());
-        }
-        let content = if item.shares.len() == before && !has_new_floor { Content::Keep } else { Content::Shares };
-        self.save(key, hash, Some(reference), &item, content, None)?;
-        self.inner.lose(lost);
-        Ok(())
     }
 }
 
@@ -749,11 +566,7 @@ impl Store {
         segment.hlc_observe(state.stamp, clock);
         segment.hlc_observe(state.incarnation.stamp, clock);
         state.diverged.inspect(|write| segment.hlc_observe(write.at, clock));
-        if let Body::Counter(shares) | Body::Tombstone(shares) = &state.body {
-            for share in shares.iter().filter(|share| !is_end_marker(share) && !share.is_compaction()) {
-                segment.hlc_observe(share.read_at(), clock);
-            }
-        }
+        state.body.shares().iter().for_each(|share| segment.hlc_observe(share.read_at, clock));
     }
 
     /// Merges a copy into the store, by the table in `docs/design/store.md`. `sender_owns` is false for a copy from a
@@ -776,26 +589,31 @@ impl Store {
     pub fn merge_handoff(&self, copy: &KeyState, term: Term) -> Joined {
         self.observe(&copy.state);
         let hash = self.inner.area.hash(copy.key.as_key());
-        self.attempt_for(hash, Room::Copy, |locked| {
-            let aligned = locked.align(copy, hash, locked.find(copy.key.as_key(), hash))?;
-            locked.merge_handoff(aligned.as_ref().unwrap_or(copy), hash, term)
-        })
-        .unwrap_or(Joined::Full)
+        self.attempt_for(hash, Room::Copy, |locked| locked.merge_handoff(copy, hash, term)).unwrap_or(Joined::Full)
     }
 
-    /// Merges the owner's reply to `sent`, the latest own share that was sent for this key. The share stops being
-    /// pending, unless this host has counted more since. If the owner's state lacks a share of a former incarnation,
-    /// that share is dropped and counted as lost.
-    pub fn acknowledge_share(&self, key: Key<'_>, sent: &Share, owner_state: &State) {
-        let copy = KeyState { key: crate::record::KeyBuf::new(key), state: owner_state.clone() };
-        self.apply_copy(&copy, true);
-        let owner_shares = match &owner_state.body {
-            Body::Counter(shares) => shares.as_slice(),
-            _ => return,
-        };
-        let hash = self.inner.area.hash(key);
-        // On failure the share stays pending, and is sent and acknowledged again.
-        let _ = self.attempt_for(hash, Room::Copy, |locked| locked.acknowledge(key, hash, sent, owner_shares));
+    /// Merges the `answer` of an owner that has joined the shares `sent`. The entry stops being pending, unless this host
+    /// has counted more since. The owner has ended the other incarnations that its answer lacks.
+    pub fn acknowledge_shares(&self, sent: &Shares, answer: &KeyState) {
+        self.apply_copy(answer, true);
+        let Some(theirs) = answer.state.counted() else { return };
+        let mut change = None;
+        // On failure the entry stays pending, and is sent and acknowledged again.
+        let saved = self.edit_shares(answer.key.as_key(), |item| {
+            if item.form != Form::Counter {
+                return;
+            }
+            let before = item.clone();
+            let has_ended = |it: Incarnation| sent.of(it).next().is_some() && theirs.of(it).next().is_none();
+            item.shares.list.retain(|it| it.incarnation == before.incarnation || !has_ended(it.incarnation));
+            item.shares.confirm(&theirs.list);
+            let is_owed = |it: &&Share| it.name.is_of(self.inner.origin()) || sent.find(it) == Some(it);
+            if item.diverged.is_none() && !item.shares.iter().filter(is_owed).any(|share| theirs.lacks(share)) {
+                item.flags &= !Meta::PENDING;
+            }
+            change = Some((before, item.clone()));
+        });
+        saved.ok().and(change).inspect(|(before, after)| self.inner.report_losses(before, Some(after)));
     }
 
     /// Makes the local entry the owner's state, now that this segment owns the slot in `term`. Returns whether the key has an entry.

@@ -3,6 +3,7 @@
 pub(super) mod compare;
 pub(super) mod digest;
 pub(super) mod drain;
+pub(super) mod fold;
 pub(super) mod fork;
 pub(super) mod layout_7;
 pub(super) mod merge;

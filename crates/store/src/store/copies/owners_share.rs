@@ -4,28 +4,20 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use super::merge::TRANSIT_TOLERANCE_MS;
 use crate::kind::Kind;
-use crate::record::{Body, KeyState};
+use crate::record::KeyState;
 use crate::segment::position::WakeState;
 use crate::store::Applied;
-use crate::store::fold::records::{Epoch, counts_in};
-use crate::store::memory::inline::{pack, unpack};
+use crate::store::memory::inline::Inline;
 use crate::store::memory::layout::{Meta, Shape};
 use crate::store::memory::shard::Locked;
 
 impl Locked<'_> {
-    /// Stores the owner's `copy` in the entry at `reference`, if both differ only in the sequence and the amount of their
+    /// Stores the owner's `copy` in the entry at `reference`, if both differ only in the time and the amount of their
     /// only share. The result is that of the full merge. `None`: that one is needed.
     pub(super) fn follow_owners_share(&mut self, copy: &KeyState, hash: u64, reference: u32) -> Option<Applied> {
         let (state, entry) = (&copy.state, self.area.checked_entry(reference));
-        let Body::Counter(shares) = &state.body else { return None };
-        let epoch = Epoch::of(shares, state.incarnation);
-        let share = match &shares[..] {
-            [share] => share,
-            [_, share] if epoch != Epoch::FIRST => share,
-            _ => return None,
-        };
+        let [share] = state.counted().filter(|shares| shares.ends.is_empty())?.list[..] else { return None };
         let shape = entry.shape();
-        let is_plain_share = counts_in(share, state.incarnation) && share.origin != self.inner.origin();
         let (flags, kind) = (Meta::LIVE | Meta::COUNTER | Meta::SHARES, entry.meta().kind());
         let is_plain_entry = entry.meta().0 & (flags | Meta::OWN | Meta::PENDING | Meta::DIRTY) == flags
             && shape.has(Shape::FIRST_SHARE)
@@ -38,38 +30,23 @@ impl Locked<'_> {
             let left_ms = shape.expires_at().saturating_sub(self.inner.clock.now_ms());
             ttl_ms != 0 && (1..=ttl_ms.saturating_add(TRANSIT_TOLERANCE_MS)).contains(&left_ms)
         });
-        if !(is_plain_share && is_plain_entry && is_same_write && keeps_expiry)
+        if !(is_plain_entry && is_same_write && keeps_expiry)
             || self.area.segment().annex().position.wake() == WakeState::Merging
         {
             return None;
         }
-        let room = entry.room(shape);
-        let before = room.map(|word| word.load(Relaxed));
-        let is_packed = shape.has_packed_share();
-        let stored = if is_packed { (before[0], unpack(before).1) } else { (state.incarnation.origin, Epoch::FIRST) };
-        let sequence = if is_packed { entry.halves().0 as u64 } else { before[0] };
-        if stored != (share.origin, epoch) || sequence >= share.sequence {
-            return None;
-        }
-        let amount = if is_packed { pack(share, epoch)? } else { share.amount as u64 };
-        if amount == before[1] {
-            // One word needs no journal, and no script can see it.
-            if is_packed {
-                self.change_pair(reference, |_, meta| Some((share.sequence as i64, meta)));
-            } else {
-                room[0].store(share.sequence, Relaxed);
-            }
+        let stored = entry.inline_share(self.inner.origin(), &[])?;
+        let is_later = stored.is_same(&share) && stored.epoch == share.epoch && stored.read_at < share.read_at;
+        let (inline, room) = (Inline::of(&share, &[]).filter(|_| is_later)?, entry.room(shape));
+        if stored.amount == share.amount {
+            // Only one word changes, which needs no journal. No script can see it.
+            self.change_pair(reference, |_, meta| Some((inline.value, meta)));
+            room[0].store(inline.words[0], Relaxed);
             return Some(Applied::Stale);
         }
-        let (mut value, meta) = self.pin(reference);
-        let uses = meta.uses().max(u8::from(kind == Kind::Limit));
-        if is_packed {
-            value = share.sequence as i64;
-        } else {
-            self.put(room[0], share.sequence);
-        }
-        self.put(room[1], amount);
-        self.put_pair(reference, value, Meta::new(flags, kind, uses, hash, self.next_revision()));
+        let uses = self.pin(reference).1.uses().max(u8::from(kind == Kind::Limit));
+        room.into_iter().zip(inline.words).for_each(|(cell, word)| self.put(cell, word));
+        self.put_pair(reference, inline.value, Meta::new(flags, kind, uses, hash, self.next_revision()));
         self.finish();
         self.wake_later(copy.key.as_key(), hash);
         Some(Applied::Stored)
@@ -80,7 +57,7 @@ impl Locked<'_> {
 mod tests {
     use super::*;
     use crate::clock::Clock;
-    use crate::record::{Key, KeyBuf, Term};
+    use crate::record::{Key, KeyBuf, Restraint, Term};
     use crate::segment::Segment;
     use crate::segment::table::Owner;
     use crate::store::{Op, Store, StoreOptions, WriteRole};
@@ -111,7 +88,9 @@ mod tests {
                 let state = guest.state(key).unwrap().unwrap();
                 owner.merge_handoff(&KeyState { key: KeyBuf::new(key), state }, term);
                 owner.adopt_as_owner(key, term, true);
-                folds += owner.begin_fold(key, term).and_then(|begun| owner.end_fold(&begun)).iter().count();
+                hand.fetch_add(1_000, Relaxed);
+                let fold = owner.begin_fold(KeyBuf::new(key), Restraint::NONE);
+                folds += u32::from(fold.is_some_and(|it| guest.seal(&it).is_ok() && owner.end_fold(&it, &[])));
             }
             sent.extend(owner.state(key).unwrap().map(|state| KeyState { key: KeyBuf::new(key), state }));
             hand.fetch_add(u64::from(wait % 90), Relaxed);

@@ -48,7 +48,6 @@ impl Locked<'_> {
         let mut item = self.load(reference);
         if let Form::Bytes(len) = item.form {
             item.form = Form::Placeholder(len);
-            item.shares.clear();
             self.save(key, hash, Some(reference), &item, Content::Drop, None)?;
         }
         Ok(())

@@ -1,9 +1,9 @@
 //! Replays diverged writes at the owner. The owner applies one only if the key was not written since the write's base.
 
-use super::merge::{ended, follows, join, read};
+use super::merge::{ended, read};
 use crate::kind::Kind;
-use crate::record::{Body, Diverged, Key, KeyState, Share, Stamp, State, Term};
-use crate::store::memory::item::{Content, Form, Item, end_marker, is_end_marker};
+use crate::record::{Body, Diverged, EndMarker, Key, KeyState, Shares, Stamp, State, Term};
+use crate::store::memory::item::{Content, Form, Item};
 use crate::store::memory::layout::Meta;
 use crate::store::memory::room::Room;
 use crate::store::memory::shard::Locked;
@@ -43,7 +43,12 @@ impl Locked<'_> {
         // The base of a delete may live on elsewhere, and a diverged write that has expired does not end it.
         let rival = item.filter(|it| !(is_delete && it.diverged.is_some() && it.has_expired(now_ms)));
         if Self::was_written(rival, live, &write, made) || is_void || lacks_bytes {
+            // The write may be a repetition, and the sender's next call must find what it has counted on top.
+            if let Some((reference, item)) = found.as_ref().filter(|_| has_begun) {
+                self.join_before(change, *reference, item, &write.shares)?;
+            }
             self.unpin();
+            let found = found.map(|(reference, _)| (reference, self.load(reference)));
             return Ok(Replayed::Yielded(self.owner_state(change, found, state, now_ms)));
         }
         let reference = match &state.body {
@@ -75,17 +80,17 @@ impl Locked<'_> {
         let before = item.shares.clone();
         if removed.is_none() {
             item.end(self.inner.tombstone_expiry(now_ms));
-            (item.flags, item.diverged) = (item.flags & Meta::OWN, None);
+            (item.flags, item.diverged) = (0, None);
             if let WriteRole::Owner { term } = change.role {
                 item.term = item.term.min(term);
             }
             self.restamp(change, &mut item);
         }
-        let is_own = |it: &Share| it.origin == self.inner.origin() && it.incarnation == item.incarnation;
-        let is_new = !is_version(write.incarnation) && !ended(&item, write.incarnation);
-        let marker = is_new.then(|| end_marker(write.incarnation, item.stamp));
-        let unknown: Vec<Share> = write.shares.into_iter().chain(marker).filter(|it| !is_own(it)).collect();
-        unknown.into_iter().for_each(|share| _ = join(&mut item.shares, share));
+        if !is_version(write.incarnation) && !ended(&item, write.incarnation) {
+            item.shares.add_end(EndMarker { incarnation: write.incarnation, at: item.stamp });
+        }
+        item.shares.join(write.shares.iter());
+        write.shares.ends.iter().for_each(|end| item.shares.add_end(*end));
         if let Some(reference) = removed.filter(|_| item.shares == before) {
             self.unpin();
             return Ok(reference);
@@ -95,9 +100,9 @@ impl Locked<'_> {
     }
 
     /// Joins the shares that arrive with a replayed expiry.
-    fn join_before(&mut self, change: &Change<'_>, reference: u32, item: &Item, theirs: &[Share]) -> Result<(), Fail> {
+    fn join_before(&mut self, change: &Change<'_>, reference: u32, item: &Item, theirs: &Shares) -> Result<(), Fail> {
         let mut joined = item.clone();
-        if joined.form == Form::Counter && self.join_into(&mut joined, theirs) {
+        if joined.form == Form::Counter && self.join_into(&mut joined, theirs.iter()) {
             joined.flags |= Meta::DIRTY;
             self.put_item(change, Some(reference), &joined, Content::Shares)?;
         }
@@ -110,29 +115,27 @@ impl Locked<'_> {
         change: &Change<'_>,
         found: Option<(u32, Item)>,
         state: &State,
-        theirs: &[Share],
+        theirs: &Shares,
         now_ms: u64,
     ) -> Result<u32, Fail> {
         let WriteRole::Owner { term } = change.role else { return Err(Fail::Handled) };
         let old = found.as_ref().map(|(_, old)| old);
         let stamp = self.stamp_for(change.key, change.stamp, old);
-        let amount = state.diverged.map_or(0, |diverged| diverged.amount);
         let mut item = match old.filter(|old| old.incarnation == state.incarnation) {
             Some(old) => old.clone(),
             None => {
-                let mut shares = old.map_or(Vec::new(), |old| old.end_markers_for(state.incarnation.origin, stamp));
+                let mut shares =
+                    old.map_or_else(Shares::default, |old| old.end_markers_for(state.incarnation.origin, stamp));
                 // Keep the shares of this incarnation that reached the owner before the set did.
-                let is_early = |share: &&Share| share.incarnation == state.incarnation && !is_end_marker(share);
-                shares.extend(old.iter().flat_map(|old| &old.shares).filter(is_early));
-                let flags = if amount == 0 { 0 } else { Meta::OWN };
-                Item { own: amount, flags, diverged: None, shares, compactions: Vec::new(), ..read(state) }
+                shares.join(old.iter().flat_map(|old| old.shares.of(state.incarnation)));
+                Item { shares, ..read(state) }
             }
         };
         item.converge();
         (item.form, item.kind) = (Form::Counter, state.kind.unwrap_or(Kind::Counter));
-        (item.term, item.stamp, item.flags) = (term, stamp, item.flags & Meta::OWN | Meta::DIRTY);
+        (item.term, item.stamp, item.flags) = (term, stamp, Meta::DIRTY);
         item.expires_at = self.inner.expiry_after(now_ms, state.ttl_ms);
-        self.join_into(&mut item, theirs);
+        self.join_into(&mut item, theirs.iter());
         self.put_item(change, found.map(|(reference, _)| reference), &item, Content::Shares)
     }
 
@@ -143,10 +146,10 @@ impl Locked<'_> {
         }
         // The sender may have a later counter by now. The tombstone must end it too, or that one would take its stamp.
         let expired = found.filter(|(_, item)| item.form == Form::Counter).map(|(_, item)| item.incarnation);
-        let incarnation = expired.filter(|later| follows(*later, sent.incarnation)).unwrap_or(sent.incarnation);
+        let incarnation = expired.filter(|later| later.follows(sent.incarnation)).unwrap_or(sent.incarnation);
         let WriteRole::Owner { term } = change.role else { return None };
         // In a higher term the tombstone would outrank this owner's later writes.
-        let (term, body) = (term.min(sent.term), Body::Tombstone(Vec::new()));
+        let (term, body) = (term.min(sent.term), Body::Tombstone(Shares::default()));
         Some(State { term, stamp: self.inner.hlc(), incarnation, ttl_ms: None, diverged: None, kind: None, body })
     }
 
@@ -182,11 +185,8 @@ impl Store {
         let Some(made) = copy.state.diverged else { return Replayed::Yielded(None) };
         let change = self.change(copy.key.as_key(), WriteRole::Owner { term });
         let change = Change { kind: copy.state.kind, stamp: made.series.last(), ..change };
-        self.attempt_for(change.hash, Room::Copy, |locked| {
-            let aligned = locked.align(copy, change.hash, locked.find(change.key, change.hash))?;
-            locked.replay(&change, &aligned.as_ref().unwrap_or(copy).state, made)
-        })
-        .unwrap_or(Replayed::Full)
+        self.attempt_for(change.hash, Room::Copy, |locked| locked.replay(&change, &copy.state, made))
+            .unwrap_or(Replayed::Full)
     }
 
     /// Replaces the diverged write `sent` with the state in the owner's reply. If the owner `applied` it and this host
@@ -195,9 +195,6 @@ impl Store {
         self.observe(&answer.state);
         let hash = self.change(answer.key.as_key(), WriteRole::Degraded).hash;
         // On failure the diverged write stays and is replayed again.
-        let _ = self.attempt_for(hash, Room::Copy, |locked| {
-            let aligned = locked.align(answer, hash, locked.find(answer.key.as_key(), hash))?;
-            locked.settle_replay(aligned.as_ref().unwrap_or(answer), hash, sent, applied)
-        });
+        let _ = self.attempt_for(hash, Room::Copy, |locked| locked.settle_replay(answer, hash, sent, applied));
     }
 }

@@ -1,9 +1,9 @@
 //! Drops the copies of a host that was isolated or stopped, because their keys may have been deleted since.
 
 use crate::error::Refusal;
-use crate::record::{Diverged, Key, KeyBuf, Series, Stamp, Term};
-use crate::store::fold::records::is_absorbed;
-use crate::store::memory::item::{Content, Form, Item, is_end_marker};
+use crate::metrics::Lost;
+use crate::record::{Diverged, Key, KeyBuf, Share, Stamp, Term};
+use crate::store::memory::item::{Content, Form, Item};
 use crate::store::memory::layout::{Meta, shard_of};
 use crate::store::memory::shard::Locked;
 use crate::store::{Fail, Store};
@@ -14,6 +14,13 @@ const ENTRIES_PER_CALL: usize = 2_048;
 /// The stamp, in term 0, of a kept share whose incarnation an owner knew. That owner may have ended it since.
 const UNCONFIRMED: Stamp = Stamp::from_bits(1);
 
+impl Item {
+    /// Whether this is what a host has kept of a counter that an owner knew, and no owner has sent since.
+    pub(super) fn is_remnant(&self) -> bool {
+        (self.term, self.stamp) == (Term::NONE, UNCONFIRMED) && self.diverged.is_none()
+    }
+}
+
 /// The undelivered shares and diverged writes that a segment has from a snapshot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Inherited {
@@ -23,8 +30,8 @@ pub struct Inherited {
     pub expired: bool,
     /// Diverged writes before this stamp come from the snapshot.
     pub loaded_at: Stamp,
-    /// After this stamp the host had no lease. So no owner knew the incarnations that it began later.
-    pub leased_at: Stamp,
+    /// After this stamp no quorum has heard the host. So the cluster lacks the incarnations that have begun later.
+    pub heard_at: Stamp,
 }
 
 /// The action of a walk on each entry.
@@ -44,10 +51,21 @@ impl Locked<'_> {
         let Some(reference) = self.find(key, hash) else { return Ok(()) };
         self.pin(reference);
         let mut item = self.load(reference);
-        if let Some(write) = item.diverged.take().filter(|it| !inherited.expired || it.at > inherited.loaded_at) {
+        let is_unheard = |stamp: Stamp| inherited.heard_at != Stamp::NONE && stamp > inherited.heard_at;
+        let has_begun_alone = item.form == Form::Counter
+            && (item.term == Term::NONE
+                || item.incarnation.stamp > item.stamp
+                || is_unheard(item.incarnation.stamp)
+                || item.shares.of(item.incarnation).all(|share| share.name.is_detached() && share.confirmed == 0));
+        // An owner has written it just before it lost its quorum.
+        let is_last_write =
+            is_unheard(item.stamp) && item.term.is_claimed_by(self.inner.origin()) && !item.shares.list.is_empty();
+        let write = item.diverged.or_else(|| is_last_write.then(|| Diverged::repeating(item.stamp)));
+        if let Some(mut write) = write.filter(|it| !inherited.expired || it.at > inherited.loaded_at) {
             // A key that the owner lacks may have been deleted, so a new expiry must not bring it back.
-            if !write.sets && item.form != Form::Tombstone {
-                item.diverged = Some(Diverged { series: Series { follows_gap: true, ..write.series }, ..write });
+            write.series.follows_gap |= !write.sets && item.form != Form::Tombstone && !has_begun_alone;
+            if item.diverged != Some(write) {
+                item.diverge(write);
                 let mut bytes = Vec::new();
                 let content = self.content_of(reference, &item, &mut bytes);
                 self.save(key, hash, Some(reference), &item, content, None)?;
@@ -55,50 +73,47 @@ impl Locked<'_> {
             self.unpin();
             return Ok(());
         }
-        if item.form != Form::Counter || !item.has(Meta::PENDING) {
-            self.free_entry(reference);
-            return Ok(());
-        }
-        let origin = self.inner.origin();
-        // The other hosts send their shares and end markers again.
-        let is_inherited = |origin: u64| inherited.origins.contains(&origin);
-        // During a fold the shares stay: a record without the share that has absorbed it would lose its amount.
-        let is_folding = item.compactions.iter().any(is_absorbed);
-        item.shares.retain(|share| !is_end_marker(share));
-        item.shares.retain(|share| is_folding || share.origin == origin || is_inherited(share.origin));
-        if inherited.expired {
-            let dropped = item.shares.extract_if(.., |share| share.origin != origin);
-            dropped.filter(|it| is_inherited(it.origin)).for_each(|it| self.inner.lose(it.amount.unsigned_abs()));
-            item.compactions.retain(|record| !is_absorbed(record));
-            if item.own_amount(origin) == 0 {
-                self.free_entry(reference);
-                return Ok(());
-            }
-        }
-        let known = item.term != Term::NONE
-            && !(is_inherited(item.incarnation.origin) && item.incarnation.stamp > inherited.leased_at);
         // A walk that is repeated meets its own result.
-        let known = known || (item.term, item.stamp) == (Term::NONE, UNCONFIRMED);
-        (item.term, item.stamp) = (Term::NONE, if known { UNCONFIRMED } else { Stamp::NONE });
-        self.save(key, hash, Some(reference), &item, Content::Shares, None)?;
+        let is_known = !has_begun_alone || item.is_remnant();
+        let has_unsent = item.tracked_share(key, self.inner.clock.now_ms()).is_some_and(|it| it.unconfirmed() != 0);
+        let is_owed = has_unsent || item.has(Meta::PENDING);
+        // The other hosts send their shares again. But the writer of a detached one may have left it with this host.
+        let stays = |share: &&Share| match share.name {
+            name if name.is_of(self.inner.origin()) => is_owed || name.is_detached(),
+            name if name.is_detached() => !inherited.expired || is_known && share.incarnation == item.incarnation,
+            name => is_owed && !inherited.expired && inherited.origins.iter().any(|origin| name.is_of(*origin)),
+        };
+        let kept = Item {
+            shares: item.shares.iter().filter(stays).copied().collect(),
+            term: Term::NONE,
+            stamp: if is_known { UNCONFIRMED } else { Stamp::NONE },
+            flags: Meta::PENDING | Meta::DIRTY,
+            diverged: None,
+            ..item
+        };
+        if item.form != Form::Counter || kept.shares.list.is_empty() {
+            self.free_entry(reference);
+        } else {
+            self.save(key, hash, Some(reference), &kept, Content::Shares, None)?;
+        }
+        let dropped = item.shares.iter().filter(|it| is_owed && item.form == Form::Counter && !stays(it));
+        dropped.for_each(|share| self.area.segment().metrics().lose(Lost::Absent, share.unconfirmed()));
         Ok(())
     }
 
     fn confirm(&mut self, key: Key<'_>, hash: u64) {
-        let unconfirmed = |item: &Item| (item.term, item.stamp) == (Term::NONE, UNCONFIRMED) && item.diverged.is_none();
-        let Some(reference) = self.find(key, hash) else { return };
-        if unconfirmed(&self.load(reference)) {
+        if let Some(reference) = self.find(key, hash).filter(|at| self.load(*at).is_remnant()) {
             self.pin(reference);
             let item = self.load(reference);
             self.free_entry(reference);
-            self.inner.lose(item.own_amount(self.inner.origin()));
+            self.inner.report_losses(&item, None);
         }
     }
 }
 
 impl Store {
-    /// Drops entries, starting at the cursor `from` (first 0). Diverged writes stay. A counter with an unacknowledged own
-    /// share keeps only that share. The work per call is bounded. Returns the next cursor; `None`: done. Errors (the
+    /// Drops entries, starting at the cursor `from` (first 0). Diverged writes stay. A counter keeps only the shares
+    /// that the cluster may lack. The work per call is bounded. Returns the next cursor; `None`: done. Errors (the
     /// call can be repeated): Busy, Damaged.
     pub fn forget_copies(&self, from: usize, inherited: &Inherited) -> Result<Option<usize>, Refusal> {
         self.walk(from, Walk::Forget(inherited))

@@ -7,13 +7,14 @@ use serde::{Deserialize, Serialize, Serializer};
 use crate::error::Refusal;
 use crate::kind::Kind;
 use crate::placement;
-use crate::record::{Diverged, Incarnation, KEY_LEN_MAX, Key, NAMESPACE_LEN_MAX, Share, Stamp, Term};
+use crate::record::{
+    Diverged, Epoch, Incarnation, KEY_LEN_MAX, Key, NAMESPACE_LEN_MAX, Name, Row, Share, Shares, Stamp, Term,
+};
 use crate::segment::damage::guard;
 use crate::segment::holder::Holder;
 use crate::segment::table::Owner;
-use crate::store::fold::records::{Epoch, is_floor};
 use crate::store::memory::buckets::GROUP;
-use crate::store::memory::item::{Content, Form, Item, SHARES_MAX, is_end_marker};
+use crate::store::memory::item::{Content, Form, Item, SHARES_MAX};
 use crate::store::memory::layout::{Meta, SHAPE, SHARDS, Shape};
 use crate::store::memory::room::Room;
 use crate::store::memory::shard::Locked;
@@ -38,10 +39,9 @@ pub struct SavedEntry<'a> {
     term: Term,
     stamp: Stamp,
     incarnation: Incarnation,
-    /// The amount and the sequence of the own share.
+    /// The amount and the time of the open share, if that is plain.
     own: Option<(i64, u64)>,
-    /// The other shares, end markers and compaction records.
-    shares: Vec<Share>,
+    shares: Vec<Row>,
     diverged: Option<Diverged>,
     pending: bool,
     shortened: bool,
@@ -50,7 +50,7 @@ pub struct SavedEntry<'a> {
     /// The kind plus one (low 4 bits) and the uses; 0: unknown. A file has these bytes in [`SavedEntry::ranks`].
     #[serde(skip)]
     pub(crate) rank: u8,
-    /// The incarnation's epoch, encoded for [`first_origin`]. A file has it in [`SavedEntry::epochs`], where it takes a
+    /// The incarnation's epoch, encoded for [`first_name`]. A file has it in [`SavedEntry::epochs`], where it takes a
     /// seventh of a record.
     #[serde(skip)]
     pub(crate) epoch: u64,
@@ -87,9 +87,9 @@ pub struct Source {
     pub at_ms: i64,
 }
 
-/// The origin of the first share of an entry with these other `shares`, in the segment `me`.
-fn first_origin(shares: &[Share], me: u64) -> u64 {
-    shares.iter().find(|share| !share.is_compaction() && !is_end_marker(share)).map_or(me, |share| share.origin)
+/// The name of the first share of an entry with these `rows`, in the segment `me`.
+fn first_name(rows: &[Row], me: u64) -> Name {
+    rows.iter().find_map(|row| row.to_share()).map_or(Name::Plain(me), |share| share.name)
 }
 
 impl<'a> SavedEntry<'a> {
@@ -106,10 +106,15 @@ impl<'a> SavedEntry<'a> {
         if item.has_expired(since_ms) && !shortened {
             return None;
         }
-        let epoch = item.epoch();
-        let epoch_record = epoch.record(item.incarnation);
-        item.compactions.retain(|record| Some(*record) != epoch_record);
-        item.shares.append(&mut item.compactions);
+        let epoch = item.shares.of(item.incarnation).next().map_or(Epoch::FIRST, |share| share.epoch);
+        let read_at = Stamp::from_bits(sequence);
+        let plain = item.shares.open_share().filter(|it| it.name == Name::Plain(me));
+        let own = plain.map(|it| Share::new(it.incarnation, it.name, read_at, it.amount));
+        item.shares.close(|| read_at);
+        let mut rows =
+            if item.has(Meta::PENDING) { item.shares.to_rows() } else { item.shares.to_send(|| read_at).to_rows() };
+        let elsewhere = [own.as_ref().map(Row::of_share), Row::of_epoch(item.incarnation, epoch)];
+        rows.retain(|row| !elsewhere.contains(&Some(*row)));
         Some(Self {
             namespace: key.namespace,
             name: key.name,
@@ -124,14 +129,14 @@ impl<'a> SavedEntry<'a> {
             term: item.term,
             stamp: item.stamp,
             incarnation: item.incarnation,
-            own: item.has(Meta::OWN).then_some((item.own, sequence)),
+            own: own.map(|share| (share.amount, sequence)),
             diverged: item.diverged,
             pending: item.has(Meta::PENDING),
             shortened,
             used: item.kind == Kind::Session && key.is_session(),
             rank: (item.kind as u8 + 1) | item.uses << 4,
-            epoch: epoch.encode(first_origin(&item.shares, me)),
-            shares: item.shares,
+            epoch: epoch.encode(first_name(&rows, me)),
+            shares: rows,
         })
     }
 
@@ -174,17 +179,25 @@ impl<'a> SavedEntry<'a> {
 
     /// When it was written, or one of its shares was last read.
     pub(crate) fn latest_stamp(&self) -> Stamp {
-        let shares = self.shares.iter().filter(|share| !share.is_compaction() && !is_end_marker(share));
+        let shares = self.shares.iter().filter_map(|row| row.to_share());
         let own = self.own.map(|(_, sequence)| Stamp::from_bits(sequence));
-        shares.map(|share| share.read_at()).chain(own).fold(self.stamp, Stamp::max)
+        shares.map(|share| share.read_at).chain(own).fold(self.stamp, Stamp::max)
     }
 
-    /// The records of folds, and the shares.
-    fn records(&self, source: &Source) -> (Vec<Share>, Vec<Share>) {
-        // A host that went on may have delivered what lies above a floor.
-        let valid = self.shares.iter().copied().filter(|record| source.is_final || !is_floor(record));
-        let epoch = Epoch::decode(self.epoch, first_origin(&self.shares, source.origin));
-        valid.chain(epoch.record(self.incarnation)).partition(Share::is_compaction)
+    /// Its shares. The plain open share of `source` becomes that of the origin `heir`.
+    fn shares(&self, source: &Source, heir: u64) -> Shares {
+        let own = |(amount, at)| Share::new(self.incarnation, Name::Plain(heir), Stamp::from_bits(at), amount);
+        let epoch = Epoch::decode(self.epoch, first_name(&self.shares, source.origin));
+        let further =
+            self.own.map(|it| Row::of_share(&own(it))).into_iter().chain(Row::of_epoch(self.incarnation, epoch));
+        let mut shares =
+            Shares::from_rows(&self.shares.iter().copied().chain(further).collect::<Vec<_>>(), self.incarnation);
+        // Releases before 0.4.0 do not say how much of a pending share an owner has.
+        if self.pending && shares.iter().all(|it| it.unconfirmed() == 0 && !it.name.is_detached()) {
+            shares.list.iter_mut().filter(|it| it.name == Name::Plain(heir)).for_each(|it| it.confirmed = 0);
+        }
+        // A host that went on may have delivered what was unconfirmed.
+        if source.is_final { shares } else { shares.to_send(|| source.stamp) }
     }
 
     fn kind(&self) -> Kind {
@@ -204,7 +217,7 @@ impl<'a> SavedEntry<'a> {
             && self.namespace.len() <= NAMESPACE_LEN_MAX
             && self.term <= Term::MAX
             && self.shares.len() <= SHARES_MAX
-            && self.shares.iter().all(|share| share.origin != 0)
+            && self.shares.iter().all(|row| row.to_write().is_none())
             && (self.own.is_none() || matches!(self.body, SavedBody::Counter | SavedBody::Tombstone))
     }
 
@@ -331,7 +344,12 @@ impl Store {
             SavedBody::Placeholder(len) => (Form::Placeholder(len), Content::Shares),
             SavedBody::Tombstone => (Form::Tombstone, Content::Shares),
         };
-        let (compactions, shares) = entry.records(source);
+        // Other hosts may have the own share, also with a later amount. It then keeps its name, so that they join.
+        let is_alone = !clustered && !source.clustered;
+        let mut shares = entry.shares(source, if is_alone { self.inner.origin() } else { source.origin });
+        if is_alone && entry.own.is_some() {
+            shares.open(entry.incarnation, self.inner.origin(), None, || source.stamp).confirmed = 0;
+        }
         let expires_at =
             if form == Form::Tombstone { self.inner.tombstone_expiry(now_ms) } else { ends_ms.unwrap_or(0) };
         let SavedEntry { term, stamp, incarnation, diverged, .. } = *entry;
@@ -339,7 +357,6 @@ impl Store {
             form,
             kind: entry.kind(),
             uses: entry.rank >> 4,
-            own: 0,
             flags: 0,
             diverged,
             expires_at,
@@ -347,19 +364,9 @@ impl Store {
             stamp,
             term,
             shares,
-            compactions,
         };
-        match entry.own {
-            // Other hosts may have this share, also with a later amount. It keeps its origin, so that they merge.
-            Some((amount, sequence)) if clustered || source.clustered => {
-                item.shares.push(Share { origin: source.origin, incarnation, sequence, amount });
-            }
-            Some((amount, _)) => (item.own, item.flags) = (amount, Meta::OWN),
-            None => {}
-        }
         if clustered && (entry.pending && !expired || diverged.is_some()) {
-            // Hinted handoff sends a counter only if it has an own share. One of 0 takes the earlier share along.
-            item.flags |= Meta::PENDING | Meta::DIRTY | if form == Form::Counter { Meta::OWN } else { 0 };
+            item.flags |= Meta::PENDING | Meta::DIRTY;
         }
         Some((item, content))
     }

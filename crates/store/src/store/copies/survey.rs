@@ -9,10 +9,10 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::error::Refusal;
 use crate::placement::{self, SLOTS};
-use crate::record::{Body, Key, KeyBuf, Share, State, Term};
+use crate::record::{Body, Key, KeyBuf, Shares, State, Term};
 use crate::store::Store;
 use crate::store::memory::buckets::{Found, cursor_at, resume};
-use crate::store::memory::item::{Form, is_end_marker};
+use crate::store::memory::item::Form;
 use crate::store::memory::layout::{Meta, SHARDS};
 use crate::store::memory::shard::Locked;
 
@@ -79,18 +79,12 @@ fn hash_key(key: Key<'_>) -> u64 {
     xxh3_64_with_seed(key.name, xxh3_64_with_seed(key.namespace, 0))
 }
 
-fn hash_share(share: &Share) -> u64 {
-    // A host gives its own share a new sequence whenever it sends it.
-    let is_record = is_end_marker(share) || share.is_compaction();
-    let sequence = if is_record { share.sequence } else { 0 };
-    let began = share.incarnation;
-    hash_words([share.origin, began.stamp.to_bits(), began.origin, sequence, share.amount as u64])
-}
-
 /// A hash of a state without its term and remaining time. A value and its placeholder have the same one,
 /// because an incarnation stands for its bytes. Hosts compare these, so the input belongs to the protocol.
 pub(super) fn fingerprint(state: &State) -> u64 {
-    let sum = |shares: &[Share]| shares.iter().map(hash_share).fold(0, u64::wrapping_add);
+    let sum = |shares: &Shares| {
+        shares.to_rows().iter().map(|row| hash_words(row.timeless().to_words())).fold(0, u64::wrapping_add)
+    };
     let (form, content) = match &state.body {
         Body::Counter(shares) => (0, sum(shares)),
         Body::Tombstone(shares) => (1, sum(shares)),

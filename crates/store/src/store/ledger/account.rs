@@ -2,8 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::record::{Incarnation, Key, KeyBuf, Share, Stamp};
-use crate::store::is_end_marker;
+use crate::record::{Incarnation, Key, KeyBuf, Shares, Stamp};
 
 /// The first byte of the namespaces of ledgers. No setting can name such a namespace.
 pub(crate) const LEDGER_PREFIX: u8 = 2;
@@ -32,11 +31,11 @@ impl Key<'_> {
 }
 
 /// Divides the `total` of a counter among its incarnations. The `current` one comes first.
-pub fn amounts_of(current: Incarnation, total: i64, shares: &[Share]) -> Vec<Amount> {
+pub fn amounts_of(current: Incarnation, total: i64, shares: &Shares) -> Vec<Amount> {
     let id = |it: Incarnation| (it.stamp, it.origin);
-    // The current incarnation has all that is in no other, so also what compaction has moved.
+    // The current incarnation has all that is in no other.
     let mut amounts = vec![(id(current), total)];
-    for share in shares.iter().filter(|share| !is_end_marker(share) && !share.is_compaction()) {
+    for share in shares.iter() {
         amounts[0].1 = amounts[0].1.wrapping_sub(share.amount);
         match amounts.iter_mut().find(|(of, _)| *of == id(share.incarnation)) {
             Some((_, amount)) => *amount = amount.wrapping_add(share.amount),

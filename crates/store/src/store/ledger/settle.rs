@@ -98,7 +98,7 @@ impl Locked<'_> {
     }
 
     fn with_counter(&self, Ledger(mut accounts): Ledger, key: Key<'_>, counter: &Item, term: Option<Term>) -> Ledger {
-        let amounts = amounts_of(counter.incarnation, counter.total(self.inner.origin()), &counter.shares);
+        let amounts = amounts_of(counter.incarnation, counter.total(), &counter.shares);
         let is_copy = term != Some(counter.term);
         for (prefix_len, call) in self.inner.drains_of(key, counter.expires_at) {
             let at = accounts.iter().position(|it| it.prefix_len == prefix_len).unwrap_or(accounts.len());

@@ -17,7 +17,7 @@ impl Meta {
     pub const COUNTER: u64 = 1 << 1;
     /// The holder of the shard's lock is changing this counter. Other writers must take the lock.
     pub const PINNED: u64 = 1 << 2;
-    /// The counter has further shares, so the value alone is not its total.
+    /// The value is not the counter's total, so increments and reads must take the lock.
     pub const SHARES: u64 = 1 << 3;
     /// With LIVE, without COUNTER: a placeholder, whose bytes are kept by other hosts. Test for one with
     /// [`Self::is_placeholder`].
@@ -26,7 +26,7 @@ impl Meta {
     pub const DIRTY: u64 = 1 << 4;
     /// The entry has an own share or a diverged write that no owner has acknowledged.
     pub const PENDING: u64 = 1 << 5;
-    /// The value is this segment's share of the incarnation, even if it is 0.
+    /// The entry has an open share. Unless the value is the total, it is the amount of that share.
     pub const OWN: u64 = 1 << 6;
     /// An increment [changes the kind](Kind::is_uncounted), so it must take the lock.
     pub const UNCOUNTED: u64 = 1 << 7;
@@ -132,7 +132,7 @@ impl Shape {
     pub const SHARE_ROOM: u64 = 1 << 61;
     /// That room holds the share.
     pub const FIRST_SHARE: u64 = 1 << 62;
-    /// That room holds records of a fold, see [`super::inline`].
+    /// That room holds the name of a share, see [`super::inline`].
     pub const PACKED: u64 = 1 << 63;
 
     /// A shape without expiry and flags.

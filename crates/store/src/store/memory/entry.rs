@@ -6,14 +6,14 @@ use super::bitfields::join;
 use super::buckets::Buckets;
 use super::chain::{Part, header_of_block};
 use super::inline::{Inline, ROOM_FLAGS};
-use super::item::{Content, Form, Item, SHARE_LEN, SHARES_MAX, decode_records, sort_records};
+use super::item::{Content, Form, Item, SHARES_MAX, decode_rows, read_rows};
 use super::layout::{ENTRY_HEAD, EntryRef, GRANULE, KEY, LINKS, Meta, PIECE_HEAD, Shape, shard_of, unpair};
 use super::room::{Need, Room};
 use super::shard::Locked;
 use crate::error::Refusal;
 use crate::kind::Kind;
-use crate::record::{Body, Incarnation, Key, KeyBuf, KeyState, Share, Stamp, State};
-use crate::store::fold::records::counts_in;
+use crate::placement;
+use crate::record::{Body, Incarnation, Key, KeyBuf, KeyState, Row, Stamp, State};
 use crate::store::{Fail, RequestId};
 
 /// An expiry that moves earlier by at most this much is not shortened: it is the same one, reported by another host.
@@ -29,17 +29,16 @@ struct Parts {
     chain: u32,
     /// The number of records at the start of the chain.
     records: usize,
-    /// The value of a counter or tombstone: the own share, or the sequence of a packed one.
+    /// The value of a counter or tombstone without an open share.
     value: i64,
 }
 
 impl Parts {
-    /// The parts of `entry` as they are, for `item`.
-    fn kept(reference: u32, entry: EntryRef<'_>, item: &Item) -> Self {
+    /// The parts of `entry` as they are.
+    fn kept(reference: u32, entry: EntryRef<'_>) -> Self {
         let shape = Shape(entry.shape().fixed().0 | entry.shape().0 & ROOM_FLAGS);
-        let (before, _) = entry.halves();
-        let value = if shape.has_packed_share() && !item.has(Meta::OWN) { before } else { item.own };
-        Self { reference, shape, chain: entry.chain(), records: shares_before(before), value }
+        let (value, _) = entry.halves();
+        Self { reference, shape, chain: entry.chain(), records: shares_before(value), value }
     }
 }
 
@@ -49,14 +48,9 @@ pub(crate) fn entry_granules(shape: Shape) -> usize {
     (ENTRY_HEAD + key_len).div_ceil(GRANULE) + usize::from(shape.has(Shape::SHARE_ROOM))
 }
 
-/// The words of a share in a chain.
-fn words_of(share: &Share) -> [u64; SHARE_LEN / 8] {
-    [share.origin, share.incarnation.stamp.to_bits(), share.incarnation.origin, share.sequence, share.amount as u64]
-}
-
-fn encode(records: &[Share]) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(records.len() * SHARE_LEN);
-    records.iter().flat_map(words_of).for_each(|word| bytes.extend_from_slice(&word.to_le_bytes()));
+fn encode(records: &[Row]) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(records.len() * Row::LEN);
+    records.iter().flat_map(|row| row.to_words()).for_each(|word| bytes.extend_from_slice(&word.to_le_bytes()));
     bytes
 }
 
@@ -65,7 +59,19 @@ fn shares_before(value: i64) -> usize {
     (value as u64 >> 32) as usize
 }
 
+/// Whether the sum of two such amounts cannot overflow.
+#[inline(always)]
+pub(crate) fn is_moderate(amount: i128) -> bool {
+    amount.unsigned_abs() < 1 << 62
+}
+
 impl<'a> EntryRef<'a> {
+    /// Whether it is a counter with more than the share that fits into it.
+    pub fn may_have_several_shares(self) -> bool {
+        let has_two = self.meta().has(Meta::OWN) && self.shape().has(Shape::FIRST_SHARE);
+        self.meta().has(Meta::LIVE | Meta::COUNTER) && (self.chain() != 0 || has_two)
+    }
+
     /// The last two words of an entry with [`Shape::SHARE_ROOM`].
     #[inline]
     pub fn room(self, shape: Shape) -> [&'a AtomicU64; 2] {
@@ -136,28 +142,34 @@ impl Locked<'_> {
         };
         self.area.expect(records <= SHARES_MAX, "an entry with too many shares");
         let incarnation = entry.incarnation();
-        let mut shares = entry.inline_records(self.inner.origin());
-        let is_sequence = shape.has_packed_share() && !meta.has(Meta::OWN);
+        let mut rows = Vec::new();
         if entry.chain() != 0 && records != 0 {
             let mut bytes = Vec::new();
-            self.area.read_chain(entry.chain(), records * SHARE_LEN, &mut bytes);
-            shares.extend(decode_records(&bytes, records));
+            self.area.read_chain(entry.chain(), records * Row::LEN, &mut bytes);
+            rows.extend(decode_rows(&bytes, records));
         }
-        let (diverged, compactions) = sort_records(&mut shares);
-        Item {
+        if let Some(share) = entry.inline_share(self.inner.origin(), &rows) {
+            rows.splice(..0, [Row::of_share(&share)].into_iter().chain(Row::of_epoch(incarnation, share.epoch)));
+        }
+        let (diverged, shares) =
+            read_rows(rows, incarnation, self.inner.origin(), meta.has(Meta::OWN).then_some(value));
+        let mut item = Item {
             form,
             kind: meta.kind(),
             uses: meta.uses(),
-            own: if form.len().is_some() || is_sequence { 0 } else { value },
-            flags: meta.0 & (Meta::DIRTY | Meta::PENDING | Meta::OWN),
+            flags: meta.0 & (Meta::DIRTY | Meta::PENDING),
             diverged: shape.has(Shape::DIVERGED).then_some(diverged),
             expires_at: shape.expires_at(),
             incarnation,
             stamp: entry.stamp(),
             term: entry.term(),
             shares,
-            compactions,
+        };
+        if form == Form::Counter && !meta.has(Meta::SHARES) {
+            let others = (item.sum() - i128::from(value)) as i64;
+            item.shares.list.iter_mut().filter(|it| it.is_open).for_each(|it| it.amount = value.wrapping_sub(others));
         }
+        item
     }
 
     /// The chain of an entry's key; 0: the entry holds its key.
@@ -177,7 +189,7 @@ impl Locked<'_> {
     pub fn load_bytes(&self, reference: u32, item: &Item) -> Vec<u8> {
         let Form::Bytes(len) = item.form else { return Vec::new() };
         let (value, _) = unpair(self.area.pair(reference).load(Ordering::Acquire));
-        let skip = shares_before(value) * SHARE_LEN;
+        let skip = shares_before(value) * Row::LEN;
         let all = skip + len as usize;
         self.area.expect(all as u64 <= self.area.capacity(), "a value longer than the store");
         let mut bytes = Vec::with_capacity(all);
@@ -257,8 +269,9 @@ impl Locked<'_> {
                 self.put(cell, word);
             }
         }
-        let meta = Meta::new(self.meta_flags(item), kind, item.uses, hash, self.next_revision());
-        let value = item.form.len().map_or(value, |len| join(len, records as u32) as i64);
+        let (flags, own) = self.flags_and_value(item, content);
+        let meta = Meta::new(flags, kind, item.uses, hash, self.next_revision());
+        let value = item.form.len().map_or(own.unwrap_or(value), |len| join(len, records as u32) as i64);
         self.put_pair(reference, value, meta);
         if at.is_none() {
             self.put_first_entry(bucket, reference);
@@ -283,7 +296,10 @@ impl Locked<'_> {
             area.buckets(Buckets::Placeholders).insert(bucket);
         }
         self.inner.hint(bucket, meta);
-        self.inner.note_unfolded(key, item);
+        let has_new_share = chain != old_chain || old_meta.is_some_and(|old| !old.has(Meta::OWN));
+        if has_new_share && item.shares.list.len() > 1 && area.segment().table().holds(placement::slot(key.name)) {
+            area.segment().annex().unfolded.store(1, Ordering::Relaxed);
+        }
         self.finish_with_usage(bucket, sizes.unwrap_or_default());
         self.wake_later(key, hash);
         self.inner.follow_batch(key, kind, item.form.len().is_some(), item.stamp);
@@ -308,19 +324,17 @@ impl Locked<'_> {
         content: Content<'_>,
     ) -> Result<Parts, Fail> {
         let old = at.map(|reference| self.area.checked_entry(reference));
-        if let (Content::Keep, Some(reference), Some(old)) = (content, at, old)
-            && !item.has_spent_floor()
-        {
-            return Ok(Parts::kept(reference, old, item));
+        if let (Content::Keep, Some(reference), Some(old)) = (content, at, old) {
+            return Ok(Parts::kept(reference, old));
         }
-        let mut records = if matches!(content, Content::Drop) { Vec::new() } else { item.records() };
+        let mut records =
+            if matches!(content, Content::Drop) { Vec::new() } else { item.rows(key, self.inner.origin()) };
         if records.len() > SHARES_MAX {
             return Err(Fail::Refused(Refusal::MemoryFull));
         }
-        let is_first = |share: &Share| share.origin == item.incarnation.origin && share.incarnation == item.incarnation;
-        let has_first = item.form.len().is_none() && records.iter().any(is_first);
         // A counter in a cluster has that room from the start. Its own share moves there when the host restarts.
-        let has_room = has_first || item.form == Form::Counter && self.inner.options.clustered;
+        let has_closed = item.shares.of(item.incarnation).any(|share| !share.is_open) && !records.is_empty();
+        let has_room = has_closed || item.form == Form::Counter && self.inner.options.clustered;
         // A limit keeps its window there.
         let has_room = has_room || kind == Kind::Limit && key.is_limit();
         let key_shape = Shape::of_key(key.namespace.len() + key.name.len(), key.namespace.len());
@@ -357,12 +371,12 @@ impl Locked<'_> {
             None => self.build_head(key, shape).ok_or_else(|| need(size))?,
         };
         let uses_room = shape.has(Shape::SHARE_ROOM) && item.form.len().is_none();
-        let inline = if uses_room { Inline::take(&mut records, key, item, inner.origin()) } else { None };
+        let inline = if uses_room { Inline::take(&mut records, key, item) } else { None };
         let chain = match old.map(|old| old.chain()) {
             Some(chain) if matches!(content, Content::Shares) && self.put_records(chain, &records) => chain,
             _ => self.build(Part::Content, &encode(&records), bytes).map_err(need)?,
         };
-        let parts = Parts { reference, shape, chain, records: records.len(), value: item.own };
+        let parts = Parts { reference, shape, chain, records: records.len(), value: 0 };
         Ok(match inline {
             Some(inline) => self.put_inline(parts, inline),
             None => parts,
@@ -372,7 +386,7 @@ impl Locked<'_> {
     fn put_inline(&mut self, parts: Parts, inline: Inline) -> Parts {
         let room = self.area.checked_entry(parts.reference).room(parts.shape);
         room.into_iter().zip(inline.words).for_each(|(cell, word)| self.put(cell, word));
-        Parts { shape: Shape(parts.shape.0 | inline.flags), value: inline.value.unwrap_or(parts.value), ..parts }
+        Parts { shape: Shape(parts.shape.0 | inline.flags), value: inline.value, ..parts }
     }
 
     /// Allocates an unlinked entry with its key. If only scraps are free, the entry gets the smallest shape.
@@ -419,13 +433,13 @@ impl Locked<'_> {
 
     /// Adds the writes that turn `chain` into `records`, if it is one short piece of their length. That saves two
     /// transactions when only amounts change, as in most copies of a counter.
-    fn put_records(&mut self, chain: u32, records: &[Share]) -> bool {
-        let (area, head) = (self.area, ((records.len() * SHARE_LEN) as u64) << 32);
+    fn put_records(&mut self, chain: u32, records: &[Row]) -> bool {
+        let (area, head) = (self.area, ((records.len() * Row::LEN) as u64) << 32);
         let fits = chain != 0
             && (1..=IN_PLACE_MAX).contains(&records.len())
             && area.word(chain, 0).load(Ordering::Relaxed) == head;
         if fits {
-            for (index, word) in records.iter().flat_map(words_of).enumerate() {
+            for (index, word) in records.iter().flat_map(|row| row.to_words()).enumerate() {
                 let cell = area.word(chain, PIECE_HEAD / 8 + index);
                 if cell.load(Ordering::Relaxed) != word {
                     self.put(cell, word);
@@ -447,22 +461,24 @@ impl Locked<'_> {
         item.form != Form::Tombstone && (diverged || old.is_some_and(|old| old.has(Shape::SHORTENED) || outlives(old)))
     }
 
-    fn meta_flags(&self, item: &Item) -> u64 {
-        let flags = self.inner.flags(item.flags);
+    /// The flags of the meta, and the value if the entry has an open share. That is a counter's total, so that increments
+    /// need no lock, unless the share could then overflow unnoticed.
+    fn flags_and_value(&self, item: &Item, content: Content<'_>) -> (u64, Option<i64>) {
+        let own = item.shares.open_share().map(|it| it.amount).filter(|_| !matches!(content, Content::Drop));
+        let flags = self.inner.flags(item.flags) | if own.is_some() { Meta::OWN } else { 0 };
         match item.form {
-            Form::Tombstone => flags,
+            Form::Tombstone => (flags, own),
             Form::Bytes(_) | Form::Placeholder(_) => {
                 let pending = if item.diverged.is_some() { 0 } else { Meta::PENDING };
                 let placeholder = if matches!(item.form, Form::Placeholder(_)) { Meta::PLACEHOLDER } else { 0 };
-                flags & !(Meta::OWN | pending) | Meta::LIVE | placeholder
+                (flags & !(Meta::OWN | pending) | Meta::LIVE | placeholder, None)
             }
-            Form::Counter => {
-                let base = item.diverged.is_some_and(|diverged| diverged.amount != 0);
-                let others = base
-                    || item.compaction_net(self.inner.origin()) != 0
-                    || item.shares.iter().any(|share| counts_in(share, item.incarnation) || share.amount != 0);
-                flags | Meta::LIVE | Meta::COUNTER | if others { Meta::SHARES } else { 0 }
+            Form::Counter
+                if own.is_some_and(|own| is_moderate(own.into()) && is_moderate(item.sum() - i128::from(own))) =>
+            {
+                (flags | Meta::LIVE | Meta::COUNTER, Some(item.total()))
             }
+            Form::Counter => (flags | Meta::LIVE | Meta::COUNTER | Meta::SHARES, own),
         }
     }
 
@@ -493,7 +509,7 @@ impl Locked<'_> {
         self.free_unlinked();
     }
 
-    /// The entry's state for another host. The own share gets a fresh sequence. `None`: expired.
+    /// The entry's state for another host. The open share is read now. `None`: expired.
     pub fn state_of(&self, reference: u32, item: &Item, now_ms: u64) -> Option<State> {
         self.state_with(reference, item, now_ms, true)
     }
@@ -505,14 +521,7 @@ impl Locked<'_> {
             _ if item.expires_at == 0 => None,
             _ => Some(item.expires_at.checked_sub(now_ms).filter(|left| *left > 0)?),
         };
-        let shares = || {
-            let mut shares = item.sent_records();
-            if item.has(Meta::OWN) {
-                let (origin, sequence) = (self.inner.origin(), self.inner.hlc().to_bits());
-                shares.push(Share { origin, incarnation: item.incarnation, sequence, amount: item.own });
-            }
-            shares
-        };
+        let shares = || item.shares.to_send(|| self.inner.hlc());
         let body = match item.form {
             Form::Counter => Body::Counter(shares()),
             Form::Tombstone => Body::Tombstone(shares()),

@@ -166,7 +166,7 @@ impl Locked<'_> {
         match meta.kind() {
             // Another host has counted it. The first use of a copy only says that it has arrived twice.
             Kind::Limit if meta.has(Meta::COUNTER) && !meta.has(Meta::OWN) && meta.uses() <= 1 => {
-                of_count(self.load(reference).total(self.inner.origin()))
+                of_count(self.load(reference).total())
             }
             Kind::Limit if meta.has(Meta::COUNTER | Meta::OWN) && meta.uses() != 0 => meta.uses().max(of_count(value)),
             kind if kind.is_cached() || kind == Kind::Limit => meta.uses(),
@@ -304,7 +304,7 @@ impl Locked<'_> {
         let mut item = self.load(reference);
         let content = item.end(self.inner.tombstone_expiry(self.inner.clock.now_ms()));
         (item.kind, item.term, item.stamp) = (Kind::Evicted, term, self.inner.hlc());
-        item.flags = item.flags & Meta::OWN | Meta::DIRTY;
+        item.flags = Meta::DIRTY;
         self.save(key, hash, Some(reference), &item, content, None).map(drop)
     }
 }

@@ -1,113 +1,107 @@
-//! The records that lie in the two words of an entry's [room](Shape::SHARE_ROOM), and so need no chain.
+//! The share that lies in the two words of an entry's [room](Shape::SHARE_ROOM), and so needs no chain.
 //!
 //! | flags | the room has |
 //! |---|---|
-//! | `FIRST_SHARE` | the sequence and the amount of the share of the incarnation's origin |
-//! | `PACKED` and `FIRST_SHARE` | the origin of a share, and its amount above the epoch. Its sequence is the entry's value |
-//! | `PACKED` | the floor of the own share, and the epoch with [`HAS_FLOOR`] |
+//! | `FIRST_SHARE` | the time and the amount of the plain share of the incarnation's origin |
+//! | `PACKED` and `FIRST_SHARE` | the name of a share, and its amount above the epoch. Its time is the entry's value |
+//! | `PACKED` | the name of the open share, and [`HAS_NAME`] above its confirmed amount and the epoch |
+//! | `PACKED`, in layout 9 | the confirmed amount of the open share, and the epoch |
+//!
+//! An open share that neither the room nor the chain names is plain.
 
 use std::sync::atomic::Ordering::{Acquire, Relaxed};
 
 use super::item::Item;
 use super::layout::{EntryRef, Meta, Shape};
-use crate::record::{Key, Share};
-use crate::store::fold::records::{Epoch, counts_in, floor_at, floor_record};
+use crate::record::{Epoch, Key, Name, Row, Share, Stamp};
 
 /// The bits of an [encoded](Epoch::encode) epoch that shares its word with an amount.
 const EPOCH_BITS: u32 = 28;
-const HAS_FLOOR: u64 = 1 << 63;
+const HAS_NAME: u64 = 1 << 62;
 /// The flags that say what the room has.
 pub(super) const ROOM_FLAGS: u64 = Shape::PACKED | Shape::FIRST_SHARE;
 
-/// The sequence of a packed share after the own share has taken its word, for lack of memory. Any other copy of that
-/// share replaces it.
-const FORGOTTEN_SEQUENCE: u64 = 1;
+/// The time of a packed share after the open share has taken its word, for lack of memory. Any other reading replaces it.
+const FORGOTTEN: i64 = 1;
 
 /// The content of a room.
 #[derive(Clone, Copy)]
-pub(super) struct Inline {
+pub(crate) struct Inline {
     pub flags: u64,
     pub words: [u64; 2],
-    /// The sequence of a packed share.
-    pub value: Option<i64>,
+    /// The entry's value, if it has no open share.
+    pub value: i64,
 }
 
-/// The second word of a packed share. `None`: the two do not fit.
-pub(crate) fn pack(share: &Share, epoch: Epoch) -> Option<u64> {
-    let word = (share.amount << EPOCH_BITS) as u64 | epoch.encode(share.origin);
-    (unpack([share.origin, word]) == (share.amount, epoch)).then_some(word)
-}
-
-pub(crate) fn unpack([origin, word]: [u64; 2]) -> (i64, Epoch) {
-    (word as i64 >> EPOCH_BITS, Epoch::decode(word % (1 << EPOCH_BITS), origin))
-}
-
-impl Shape {
-    /// Whether the entry's value is the sequence of a share, for as long as it has no own share.
-    #[inline]
-    pub fn has_packed_share(self) -> bool {
-        self.0 & ROOM_FLAGS == ROOM_FLAGS
-    }
+/// The name for which the room encodes the epoch of the share `name`: most likely that of the last fold's result.
+fn folded_name(name: Name, chain: &[Row]) -> Name {
+    let others = || chain.iter().filter_map(|row| row.to_share()).map(|it| it.name).filter(|other| *other != name);
+    let base = [name].into_iter().chain(others()).find(|it| matches!(it, Name::Base(_)));
+    base.or_else(|| others().next().filter(|_| matches!(name, Name::Opened(..)))).unwrap_or(name)
 }
 
 impl Inline {
-    /// Takes what fits into a room out of `records`, those of `item` in the segment `me`.
-    pub fn take(records: &mut Vec<Share>, key: Key<'_>, item: &Item, me: u64) -> Option<Self> {
-        let incarnation = item.incarnation;
-        let epoch = Epoch::of(records, incarnation);
-        let is_first = |share: &Share| share.origin == incarnation.origin && share.incarnation == incarnation;
-        if let Some(at) = records.iter().position(is_first).filter(|_| epoch == Epoch::FIRST) {
-            let Share { sequence, amount, .. } = records.remove(at);
-            return Some(Self { flags: Shape::FIRST_SHARE, words: [sequence, amount as u64], value: None });
-        }
-        // A limit that this host counts keeps its window in the room.
-        if records.is_empty() || key.is_limit() && item.has(Meta::OWN) {
-            return None;
-        }
-        let epoch_record = epoch.record(incarnation);
-        records.retain(|record| Some(*record) != epoch_record);
-        let mut shares = records.iter().enumerate().filter(|(_, share)| counts_in(share, incarnation));
-        if !item.has(Meta::OWN)
-            && let Some((at, word)) = shares.find_map(|(at, share)| Some((at, pack(share, epoch)?)))
-        {
-            let Share { origin, sequence, .. } = records.remove(at);
-            return Some(Self { flags: ROOM_FLAGS, words: [origin, word], value: Some(sequence as i64) });
-        }
-        let words = match floor_at(records, me, incarnation) {
-            Some(at) => [records.remove(at).amount as u64, epoch.0 | HAS_FLOOR],
-            None if epoch == Epoch::FIRST => return None,
-            None => [0, epoch.0],
+    /// `None`: the share does not fit.
+    pub fn of(share: &Share, chain: &[Row]) -> Option<Self> {
+        let (name, read_at) = (share.name.to_word(), share.read_at.to_bits());
+        let epoch =
+            Some(share.epoch.encode(folded_name(share.name, chain))).filter(|epoch| epoch >> EPOCH_BITS == 0)?;
+        let pack = |amount: i64, spare_bits: u32| {
+            let shift = EPOCH_BITS + spare_bits;
+            (amount << shift >> shift == amount).then_some((amount << shift) as u64 >> spare_bits | epoch)
         };
-        Some(Self { flags: Shape::PACKED, words, value: None })
+        Some(match share.name {
+            Name::Absorbed { .. } => return None,
+            _ if share.is_open => {
+                Self { flags: Shape::PACKED, words: [name, pack(share.confirmed, 2)? | HAS_NAME], value: 0 }
+            }
+            _ if name == share.incarnation.origin && epoch == 0 => {
+                Self { flags: Shape::FIRST_SHARE, words: [read_at, share.amount as u64], value: 0 }
+            }
+            _ => Self { flags: ROOM_FLAGS, words: [name, pack(share.amount, 0)?], value: read_at as i64 },
+        })
+    }
+
+    /// Takes what fits into a room out of `rows`, those of `item`.
+    pub(super) fn take(rows: &mut Vec<Row>, key: Key<'_>, item: &Item) -> Option<Self> {
+        let open = item.shares.open_share();
+        // A limit that this host counts keeps its window in the room.
+        let candidates =
+            open.into_iter().chain(item.shares.of(item.incarnation)).filter(|it| !it.is_open || !key.is_limit());
+        let fits = |share| Inline::of(share, rows).filter(|it| open.is_none() || it.flags != ROOM_FLAGS);
+        let mut listed = candidates.filter(|it| rows.contains(&Row::of_share(it)));
+        let (share, inline) = listed.find_map(|share| Some((share, fits(share)?)))?;
+        let taken = [Some(Row::of_share(share)), Row::of_epoch(share.incarnation, share.epoch)];
+        rows.retain(|row| !taken.contains(&Some(*row)));
+        Some(inline)
     }
 }
 
 impl EntryRef<'_> {
-    /// The records in its room, in the segment `me`. The caller holds the lock.
-    pub fn inline_records(self, me: u64) -> Vec<Share> {
-        let shape = self.shape();
-        if shape.0 & ROOM_FLAGS == 0 {
-            return Vec::new();
-        }
-        let incarnation = self.incarnation();
+    /// The share in its room, in the segment `me`. The caller holds the lock.
+    pub fn inline_share(self, me: u64, chain: &[Row]) -> Option<Share> {
+        let (shape, (value, meta)) = (Some(self.shape()).filter(|it| it.has(ROOM_FLAGS))?, self.halves());
         let [first, second] = self.room(shape).map(|word| word.load(Relaxed));
-        if !shape.has(Shape::PACKED) {
-            return vec![Share { origin: incarnation.origin, incarnation, sequence: first, amount: second as i64 }];
-        }
-        if !shape.has_packed_share() {
-            let floor = (second & HAS_FLOOR != 0).then(|| floor_record(me, incarnation, first as i64));
-            return floor.into_iter().chain(Epoch(second & !HAS_FLOOR).record(incarnation)).collect();
-        }
-        let (value, meta) = self.halves();
-        let sequence = if meta.has(Meta::OWN) { FORGOTTEN_SEQUENCE } else { value as u64 };
-        let (amount, epoch) = unpack([first, second]);
-        let share = Share { origin: first, incarnation, sequence, amount };
-        [share].into_iter().chain(epoch.record(incarnation)).collect()
+        let share = |word, read_at: i64, amount| {
+            Share::new(self.incarnation(), Name::from_word(word), Stamp::from_bits(read_at as u64), amount)
+        };
+        let epoch = || Epoch::decode(second % (1 << EPOCH_BITS), folded_name(Name::from_word(first), chain));
+        Some(match shape.0 & ROOM_FLAGS {
+            Shape::FIRST_SHARE => share(self.incarnation().origin, first as i64, second as i64),
+            ROOM_FLAGS => {
+                let read_at = if meta.has(Meta::OWN) { FORGOTTEN } else { value };
+                Share { epoch: epoch(), ..share(first, read_at, second as i64 >> EPOCH_BITS) }
+            }
+            _ if second & HAS_NAME == 0 => {
+                Share { epoch: Epoch::from_bits(second), is_open: true, ..share(me, 0, first as i64) }
+            }
+            _ => Share { epoch: epoch(), is_open: true, ..share(first, 0, (second << 2) as i64 >> (EPOCH_BITS + 2)) },
+        })
     }
 
-    /// Whether its room has the floor of the own share.
+    /// Whether its room says that the open share is detached.
     #[inline(never)]
-    pub fn has_inline_floor(self, shape: Shape) -> bool {
-        shape.0 & ROOM_FLAGS == Shape::PACKED && self.room(shape)[1].load(Acquire) & HAS_FLOOR != 0
+    pub fn counts_detached(self, shape: Shape) -> bool {
+        shape.0 & ROOM_FLAGS == Shape::PACKED && Name::from_word(self.room(shape)[0].load(Acquire)).is_detached()
     }
 }

@@ -6,17 +6,23 @@ use super::layout::{Meta, Shape};
 use crate::kind::Kind;
 use crate::metrics::Lost;
 use crate::placement;
-use crate::record::{Diverged, Incarnation, Key, Series, Share, Stamp, Term};
-use crate::store::fold::records::is_floor;
-use crate::store::{StoreCore, TOMBSTONE_GRACE_MS};
+use crate::record::{Diverged, EndMarker, Incarnation, Key, Lane, Name, Row, Share, Shares, Stamp, Term};
+use crate::store::{StoreCore, TOMBSTONE_GRACE_MS, WriteRole};
 
-/// The sequence bit that makes a share an end marker. It exceeds any stamp, so the marker wins every merge. The other
-/// bits are the marker's stamp.
-pub(crate) const ENDED: u64 = 1 << 63;
-/// Most shares per entry. A write with more is refused with MemoryFull, so at half of them a fold no longer waits.
+/// Most rows per entry. A write with more is refused with MemoryFull.
 pub(crate) const SHARES_MAX: usize = 1_000;
-/// Bytes of a share in a chain.
-pub(crate) const SHARE_LEN: usize = 40;
+
+/// A rate limit that ends within so many milliseconds is not worth a fold.
+const SHORT_LIMIT_MS: u64 = 3_600_000;
+
+/// A counter may expire so many milliseconds earlier on another host.
+const EXPIRIES_APART_MS: u64 = 1_000;
+
+/// Whether the counter `key`, with this time to live, is ever folded.
+#[inline]
+pub(crate) fn is_lasting(key: Key<'_>, ttl_ms: Option<u64>) -> bool {
+    !key.is_limit() || ttl_ms.is_none_or(|ttl_ms| ttl_ms > SHORT_LIMIT_MS)
+}
 
 /// What an entry holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,9 +53,7 @@ pub(crate) struct Item {
     pub kind: Kind,
     /// How often it was used lately, up to [`Meta::USES_MAX`].
     pub uses: u8,
-    /// This segment's share of `incarnation`. A tombstone keeps the last amount.
-    pub own: i64,
-    /// Any of DIRTY, PENDING and OWN.
+    /// Any of DIRTY and PENDING.
     pub flags: u64,
     /// Set for a diverged write; `term` and `stamp` are then its base.
     pub diverged: Option<Diverged>,
@@ -58,19 +62,14 @@ pub(crate) struct Item {
     pub incarnation: Incarnation,
     pub stamp: Stamp,
     pub term: Term,
-    /// The other shares, and end markers. For a tombstone: the shares that it ended.
-    pub shares: Vec<Share>,
-    /// Compaction records, epochs and floors, see `fold::records`.
-    pub compactions: Vec<Share>,
+    /// Only a share of `incarnation` can be open.
+    pub shares: Shares,
 }
-
-/// The origin of the pseudo-share that stores a [`Diverged`]. It follows the shares in the chain.
-const DIVERGED_ORIGIN: u64 = 0;
 
 /// How a save treats the entry's chain.
 #[derive(Clone, Copy)]
 pub(crate) enum Content<'a> {
-    /// Keep the stored shares and bytes.
+    /// Keep the stored shares and bytes. Only the amount of the open share may have changed.
     Keep,
     /// Write `Item::shares`.
     Shares,
@@ -80,39 +79,33 @@ pub(crate) enum Content<'a> {
     Drop,
 }
 
-/// An end marker: `incarnation` and all earlier incarnations of its origin have ended. It has no amount.
-pub(crate) fn end_marker(incarnation: Incarnation, at: Stamp) -> Share {
-    Share { origin: incarnation.origin, incarnation, sequence: ENDED | at.to_bits(), amount: 0 }
-}
-
-/// Whether it only records the end of an incarnation, and counts nothing.
-pub fn is_end_marker(share: &Share) -> bool {
-    share.sequence & ENDED != 0
-}
-
 /// A total as scripts see it. Shares that were counted on different hosts may add up to more than an `i64` holds.
 pub(crate) fn clamped(sum: i128) -> i64 {
     sum.clamp(i64::MIN.into(), i64::MAX.into()) as i64
 }
 
-/// Moves the record of a diverged write and the compaction records out of the `records` of a chain.
-pub(crate) fn sort_records(records: &mut Vec<Share>) -> (Diverged, Vec<Share>) {
-    let write = records.iter().position(|share| share.origin == DIVERGED_ORIGIN).map(|at| records.remove(at));
-    let diverged = write.map_or(Diverged::new(Stamp::NONE, 0, false), |record| {
-        let (word, first) = (record.incarnation.stamp.to_bits(), Stamp::from_bits(record.incarnation.origin));
-        let series = Series { first, later: (word >> 32) as u32, follows_gap: word & 2 != 0 };
-        Diverged { at: record.read_at(), amount: record.amount, sets: word & 1 != 0, series }
-    });
-    (diverged, records.extract_if(.., |share| share.is_compaction()).collect())
+/// The rows at the start of a chain's bytes, at most `count`.
+pub(crate) fn decode_rows(bytes: &[u8], count: usize) -> impl Iterator<Item = Row> {
+    let rows = bytes.as_chunks::<{ Row::LEN }>().0.iter().take(count);
+    rows.map(|row| Row::from_words(std::array::from_fn(|at| u64::from_le_bytes(row.as_chunks::<8>().0[at]))))
 }
 
-/// The records at the start of a chain's bytes, at most `count`.
-pub(crate) fn decode_records(bytes: &[u8], count: usize) -> impl Iterator<Item = Share> {
-    bytes.as_chunks::<SHARE_LEN>().0.iter().take(count).map(|record| {
-        let word = |index: usize| u64::from_le_bytes(record.as_chunks::<8>().0[index]);
-        let incarnation = Incarnation { stamp: Stamp::from_bits(word(1)), origin: word(2) };
-        Share { origin: word(0), incarnation, sequence: word(3), amount: word(4) as i64 }
-    })
+/// The row of an open share that an entry need not store.
+fn plain_row(incarnation: Incarnation, me: u64) -> Row {
+    Row::of_share(&Share { is_open: true, ..Share::new(incarnation, Name::Plain(me), Stamp::NONE, 0) })
+}
+
+/// The diverged write and the shares of an entry with these `rows`, in the segment `me`. `own`: the open share's amount.
+pub(crate) fn read_rows(mut rows: Vec<Row>, incarnation: Incarnation, me: u64, own: Option<i64>) -> (Diverged, Shares) {
+    let is_open = |row: &Row| row.to_share().is_some_and(|share| share.is_open);
+    if own.is_some() && !rows.iter().any(is_open) {
+        // An increment without free memory has gone on from this reading.
+        rows.retain(|row| row.to_share().is_none_or(|it| (it.incarnation, it.name) != (incarnation, Name::Plain(me))));
+        rows.push(plain_row(incarnation, me));
+    }
+    let mut shares = Shares::from_own_rows(&rows, incarnation);
+    shares.list.retain_mut(|share| !share.is_open || own.inspect(|own| share.amount = *own).is_some());
+    (rows.iter().find_map(|row| row.to_write()).unwrap_or(Diverged::new(Stamp::NONE, 0, false)), shares)
 }
 
 impl Item {
@@ -138,21 +131,36 @@ impl Item {
     pub fn end(&mut self, expires_at: u64) -> Content<'static> {
         let content = if self.form.len().is_some() { Content::Drop } else { Content::Keep };
         if matches!(content, Content::Drop) {
-            self.shares.clear();
+            self.shares = Shares::default();
         }
         (self.form, self.kind, self.expires_at) = (Form::Tombstone, Kind::Tombstone, expires_at);
         content
     }
 
-    /// The sum of all but the own share.
-    pub fn foreign(&self, me: u64) -> i128 {
-        let base = self.diverged.map_or(0, |diverged| i128::from(diverged.amount));
-        self.shares.iter().map(|share| i128::from(share.amount)).sum::<i128>() + base + self.compaction_net(me)
+    /// The remaining milliseconds; `None`: no expiry.
+    pub fn ttl_ms(&self, now_ms: u64) -> Option<u64> {
+        (self.expires_at != 0).then(|| self.expires_at.saturating_sub(now_ms))
     }
 
-    /// The value of a counter in the segment `me`.
-    pub fn total(&self, me: u64) -> i64 {
-        clamped(self.foreign(me) + i128::from(self.own))
+    /// The sum of the shares, and of an integer that was set without an owner.
+    pub fn sum(&self) -> i128 {
+        self.shares.sum() + self.diverged.map_or(0, |write| i128::from(write.amount))
+    }
+
+    /// The value of a counter.
+    pub fn total(&self) -> i64 {
+        clamped(self.sum())
+    }
+
+    /// Whether `incarnation` is the current one, or that of a share.
+    pub fn has_incarnation(&self, incarnation: Incarnation) -> bool {
+        self.incarnation == incarnation || self.shares.of(incarnation).next().is_some()
+    }
+
+    /// The open share, if the node tracks how much of it a quorum has. Other counters end before a fold gives up a host.
+    pub fn tracked_share(&self, key: Key<'_>, now_ms: u64) -> Option<Share> {
+        let is_tracked = !key.is_limit() && self.ttl_ms(now_ms).is_none_or(|ttl_ms| ttl_ms > TOMBSTONE_GRACE_MS);
+        self.shares.open_share().copied().filter(|_| is_tracked && self.form == Form::Counter)
     }
 
     /// Marks this as a diverged write. The current (term, stamp) is its base.
@@ -161,75 +169,33 @@ impl Item {
         self.flags |= Meta::PENDING | Meta::DIRTY;
     }
 
-    /// Turns a diverged write into the owner's write. An integer that it set is added to the own share.
+    /// Turns a diverged write into the owner's write. An integer that it set becomes a share, the same on any owner.
     pub fn converge(&mut self) {
-        if let Some(Diverged { amount, .. }) = self.diverged.take()
-            && amount != 0
-        {
-            self.own = self.own.saturating_add(amount);
-            self.flags |= Meta::OWN;
+        if let Some(Diverged { amount, at, .. }) = self.diverged.take().filter(|write| write.amount != 0) {
+            self.shares.join([&Share::new(self.incarnation, Name::Initial, at, amount)]);
         }
     }
 
-    /// The shares and records for another host, without the own share.
-    pub fn sent_records(&self) -> Vec<Share> {
-        let mut records = Vec::with_capacity(self.shares.len() + self.compactions.len() + 1);
-        records.extend_from_slice(&self.shares);
-        records.extend(self.compactions.iter().filter(|record| !is_floor(record)));
-        records
-    }
-
-    /// Whether it has a floor, although its shares are delivered. That floor would be too low for the next ones.
-    pub fn has_spent_floor(&self) -> bool {
-        self.form == Form::Counter && !self.has(Meta::PENDING) && self.compactions.iter().any(is_floor)
-    }
-
-    /// The records of the chain: shares, compaction records and the diverged write.
-    pub fn records(&self) -> Vec<Share> {
-        let mut records = self.shares.clone();
-        if self.form.len().is_none() {
-            records.extend_from_slice(&self.compactions);
+    /// The rows that the segment `me` stores.
+    pub fn rows(&self, key: Key<'_>, me: u64) -> Vec<Row> {
+        let is_implied = |it: &Share| it.is_open && it.name == Name::Plain(me) && (key.is_limit() || it.confirmed == 0);
+        let mut rows = self.shares.to_rows();
+        if let Some(implied) = self.shares.iter().find(|it| is_implied(it)).map(Row::of_share) {
+            rows.retain(|row| *row != implied);
         }
-        if self.has_spent_floor() {
-            records.retain(|record| !is_floor(record));
-        }
-        if let Some(Diverged { at, amount, sets, series }) = self.diverged.filter(|it| it.at != Stamp::NONE) {
-            let word = u64::from(series.later) << 32 | u64::from(series.follows_gap) << 1 | u64::from(sets);
-            let incarnation = Incarnation { stamp: Stamp::from_bits(word), origin: series.first.to_bits() };
-            records.push(Share { origin: DIVERGED_ORIGIN, incarnation, sequence: at.to_bits(), amount });
-        }
-        records
-    }
-
-    /// The sum of the absolute amounts of this segment's shares. It counts as lost if the entry ends while pending.
-    pub fn own_amount(&self, origin: u64) -> u64 {
-        let explicit = self.shares.iter().filter(|share| share.origin == origin && !is_end_marker(share));
-        explicit.map(|share| share.amount.unsigned_abs()).sum::<u64>() + self.own.unsigned_abs()
+        rows.extend(self.diverged.filter(|it| it.at != Stamp::NONE).map(Row::of_write));
+        rows
     }
 
     /// The end markers for a new incarnation of `origin`: one for each other origin with an incarnation in this entry.
     /// Existing markers stay for [`TOMBSTONE_GRACE_MS`].
-    pub fn end_markers_for(&self, origin: u64, now: Stamp) -> Vec<Share> {
-        let mut end_markers: Vec<Share> = Vec::new();
-        let mut add = |marker: Share| match end_markers.iter_mut().find(|have| have.origin == marker.origin) {
-            Some(have) if have.incarnation.stamp < marker.incarnation.stamp => *have = marker,
-            Some(_) => {}
-            None => end_markers.push(marker),
-        };
-        for share in &self.shares {
-            if is_end_marker(share) {
-                let age_ms = now.wall_ms().saturating_sub(Stamp::from_bits(share.sequence & !ENDED).wall_ms());
-                if share.origin != origin && age_ms < TOMBSTONE_GRACE_MS {
-                    add(*share);
-                }
-            } else if share.incarnation.origin != origin {
-                add(end_marker(share.incarnation, now));
-            }
-        }
-        if self.incarnation.origin != origin {
-            add(end_marker(self.incarnation, now));
-        }
-        end_markers
+    pub fn end_markers_for(&self, origin: u64, now: Stamp) -> Shares {
+        let recent = self.shares.ends.iter().copied().filter(|end| now.ms_since(end.at) < TOMBSTONE_GRACE_MS);
+        let incarnations = self.shares.iter().map(|share| share.incarnation).chain([self.incarnation]);
+        let ends = recent.chain(incarnations.map(|incarnation| EndMarker { incarnation, at: now }));
+        let mut shares = Shares::default();
+        ends.filter(|end| end.incarnation.origin != origin).for_each(|end| shares.add_end(end));
+        shares
     }
 }
 
@@ -273,13 +239,39 @@ impl StoreCore {
 
     /// Whether an increment in `role` makes the own share pending.
     #[inline]
-    pub(crate) fn makes_pending(&self, role: crate::store::WriteRole) -> bool {
-        role == crate::store::WriteRole::Degraded || self.options.clustered && self.is_lease_status_lost()
+    pub(crate) fn makes_pending(&self, role: WriteRole) -> bool {
+        role == WriteRole::Degraded || self.options.clustered && self.is_lease_status_lost()
     }
 
-    pub(crate) fn lose(&self, amount: u64) {
-        if amount != 0 {
-            self.area.segment().metrics().lose(Lost::IncarnationEnded, amount);
+    /// The lane of an increment in `role`.
+    #[inline]
+    pub(crate) fn lane(&self, role: WriteRole) -> Lane {
+        let has_failed_over = || self.area.segment().annex().has_failed_over.load(Ordering::Relaxed) != 0;
+        let is_detached = self.options.clustered && (self.makes_pending(role) || has_failed_over());
+        if is_detached { Lane::Detached } else { Lane::Owner }
+    }
+
+    /// The share of the counter `item` in which an increment in `role` counts.
+    pub(crate) fn own_share<'a>(&self, key: Key<'_>, item: &'a mut Item, role: WriteRole) -> &'a mut Share {
+        let lane = self.lane(role);
+        let is_first = lane == Lane::Owner && item.incarnation.origin == self.origin() && item.shares.list.is_empty();
+        let is_named = self.options.clustered && !is_first && is_lasting(key, item.ttl_ms(self.clock.now_ms()));
+        let earliest = || self.area.segment().annex().lineage.get().resumption.first_opening();
+        item.shares.open(item.incarnation, self.origin(), is_named.then(|| (lane, earliest())), || self.hlc())
+    }
+
+    /// Counts the unconfirmed amounts of `before` as lost that the entry `after` it lacks.
+    pub(crate) fn report_losses(&self, before: &Item, after: Option<&Item>) {
+        let after = after.filter(|it| it.form == Form::Counter).map(|it| &it.shares);
+        let is_gone = |share: &&Share| share.unconfirmed() != 0 && after.is_none_or(|it| it.find(share).is_none());
+        for share in before.shares.iter().filter(is_gone) {
+            let reason = match () {
+                () if after.is_some_and(|it| !it.lacks(share)) => Lost::Absent,
+                () if before.form != Form::Counter || !before.has(Meta::PENDING) => continue,
+                () if before.has_expired(self.clock.now_ms() + EXPIRIES_APART_MS) => Lost::WindowEnded,
+                () => Lost::Deleted,
+            };
+            self.area.segment().metrics().lose(reason, share.unconfirmed());
         }
     }
 

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use super::buckets::{Buckets, Found, GROUP, Stuck};
-use super::item::{Content, Item, is_end_marker};
+use super::item::{Content, Item};
 use super::layout::{Meta, Shape};
 use super::shard::Locked;
 use crate::error::Refusal;
@@ -53,7 +53,7 @@ impl Locked<'_> {
         let entry = self.area.checked_entry(reference);
         let lately = !entry.shape().expired(|| now_ms.saturating_sub(END_MARKERS_OUTLIVE_MS));
         let may = lately && entry.meta().has(Meta::COUNTER) && !entry.shape().has(Shape::DIVERGED);
-        may && entry.chain() != 0 && self.load(reference).shares.iter().any(is_end_marker)
+        may && entry.chain() != 0 && !self.load(reference).shares.ends.is_empty()
     }
 
     /// Removes an expired entry or an old tombstone. `false`: the entry has become a tombstone.
@@ -73,17 +73,13 @@ impl Locked<'_> {
         let (_, pinned) = self.pin(reference);
         let lost = self.undelivered(reference, pinned.has(Meta::PENDING));
         self.free_entry(reference);
-        self.inner.lose(lost);
+        lost.inspect(|item| self.inner.report_losses(item, None));
     }
 
-    /// The amount that is lost with a `pending` entry. It is 0 on a host that has lost the lease: there even an owner's
+    /// A `pending` entry, if its end loses amounts. It does not on a host that has lost the lease: there even an owner's
     /// increments are pending, and no other host expects them.
-    fn undelivered(&self, reference: u32, pending: bool) -> u64 {
-        if pending && !self.inner.is_lease_status_lost() {
-            self.load(reference).own_amount(self.inner.origin())
-        } else {
-            0
-        }
+    fn undelivered(&self, reference: u32, pending: bool) -> Option<Item> {
+        (pending && !self.inner.is_lease_status_lost()).then(|| self.load(reference))
     }
 
     /// Whether this entry must leave a tombstone on expiry, because older copies may live on elsewhere. A diverged
@@ -146,9 +142,9 @@ impl Locked<'_> {
     ) -> Result<u32, Fail> {
         let lost = self.undelivered(reference, pending);
         let content = item.end(self.inner.tombstone_expiry(self.inner.clock.now_ms()));
-        item.flags = item.flags & Meta::OWN | dirty;
+        item.flags = dirty;
         let reference = self.save(key, hash, Some(reference), &item, content, None)?;
-        self.inner.lose(lost);
+        lost.inspect(|item| self.inner.report_losses(item, None));
         Ok(reference)
     }
 }

@@ -9,10 +9,11 @@ use super::buckets::{Buckets, GROUP};
 use super::chain::piece_granules;
 use super::entry::entry_granules;
 use super::heap::class_of;
-use super::item::{Form, SHARE_LEN};
+use super::item::Form;
 use super::layout::{HEAPS, IDS_LOCK, KINDS, Meta, SHARDS};
 use super::shard::Locked;
 use crate::kind::Kind;
+use crate::record::{Epoch, Row};
 use crate::store::Store;
 
 macro_rules! ensure {
@@ -123,11 +124,14 @@ impl Locked<'_> {
         blocks.push((reference, entry_granules(entry.shape()), false));
         let pieces = self.area.pieces(self.key_chain(reference)).chain(self.area.pieces(entry.chain()));
         blocks.extend(pieces.map(|(piece, len)| (piece, piece_granules(len), false)));
-        let records = item.records().len() - entry.inline_records(self.inner.origin()).len();
-        let expected = records * SHARE_LEN + if let Form::Bytes(len) = item.form { len as usize } else { 0 };
+        let inline =
+            entry.inline_share(self.inner.origin(), &[]).map_or(0, |it| 1 + usize::from(it.epoch != Epoch::FIRST));
+        let rows =
+            item.rows(self.key_of(reference, &mut Vec::new()).0, self.inner.origin()).len().saturating_sub(inline);
+        let expected = rows * Row::LEN + if let Form::Bytes(len) = item.form { len as usize } else { 0 };
         let len: usize = self.area.pieces(entry.chain()).map(|(_, len)| len).sum();
         // A delete or a takeover keeps the chain. So it may still have the record of a write that is no longer diverged.
-        let left_over = if item.diverged.is_none() { SHARE_LEN } else { 0 };
+        let left_over = if item.diverged.is_none() { Row::LEN } else { 0 };
         ensure!(len == expected || len == expected + left_over, "{reference}: chain of {len} bytes, not {expected}");
         Ok(())
     }

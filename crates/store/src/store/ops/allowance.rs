@@ -68,7 +68,7 @@ impl Store {
             if !fits || item.as_ref().is_some_and(|item| item.form != Form::Counter || item.has(Meta::PENDING)) {
                 return None;
             }
-            let count = item.map_or(0, |item| item.total(self.inner.origin()));
+            let count = item.map_or(0, |item| item.total());
             let Some(hosts) = allowances.grants[usize::from(owner)].get() else {
                 allowances.is_wanted.store(1, Relaxed);
                 return None;

@@ -4,6 +4,9 @@
 //! have thousands of streams, so these keep only as many ids as a process sends at once. That is enough: once a request
 //! needs resolving, its stream sends no more.
 //!
+//! A record notes its last use by the hybrid logical clock, which is past the stamps of its calls. So the store can say
+//! from which stamp on it has every id.
+//!
 //! The tables belong to no shard and are written under their shared lock. The write is part of the change's own
 //! transaction ([`Locked::mark_applied`]) or of a transaction of the side shard.
 
@@ -11,7 +14,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::error::NoReply::{NotApplied, Unknown};
 use crate::error::{CallResult, Cause, Refusal};
-use crate::record::PROCESS_STREAM;
+use crate::record::{PROCESS_STREAM, Stamp};
 use crate::store::memory::layout::{IDS_KEPT, PROCESS_STREAM_WAYS, ProcessStreamIds, SIDE_SHARD, StreamIds};
 use crate::store::memory::shard::Locked;
 use crate::store::{RequestId, Store};
@@ -73,12 +76,19 @@ impl Locked<'_> {
         ((id / 64) as usize % WORDS, 1 << (id % 64))
     }
 
+    /// Notes that a record is replaced without a trace.
+    fn forget_ids(&self, used_ms: u64) {
+        if used_ms != 0 {
+            self.area.segment().annex().ids_kept_from.raise(Stamp::at_ms(used_ms).plus_ms(1));
+        }
+    }
+
     /// The index of a node's stream. With `create`, an unknown stream replaces the least recently used one. The caller
     /// holds their shared lock.
     fn stream(&mut self, stream: u64, create: bool) -> Option<usize> {
         let area = self.area;
         let streams = 0..area.stream_count;
-        let now = self.inner.clock.now_ms();
+        let now = self.inner.hlc().wall_ms();
         let seen = &self.inner.streams_seen[stream as usize % self.inner.streams_seen.len()];
         let is_it = |i: &usize| area.stream(*i).id.load(Ordering::Relaxed) == stream;
         let guess = seen.load(Ordering::Relaxed) as usize;
@@ -97,6 +107,7 @@ impl Locked<'_> {
         let cell = area.stream(index);
         // If even the oldest record is in use, this stream may have lost its record in the same way.
         let is_crowded = age(&cell.id) != 0 && now.saturating_sub(age(&cell.used)) <= STREAM_KEPT_MS;
+        self.forget_ids(if is_crowded { 0 } else { age(&cell.used) });
         cell.used.store(now, Ordering::Relaxed);
         self.put_shared(&cell.id, stream);
         self.put_shared(&cell.first, if is_crowded { u64::MAX } else { 0 });
@@ -146,7 +157,7 @@ impl Locked<'_> {
     /// replaces the least recently used one. Ids before `from` are then unknown, because their record may have been
     /// replaced, too.
     fn process_stream(&mut self, stream: u64, from: Option<u64>) -> Option<usize> {
-        let (area, now) = (self.area, self.inner.clock.now_ms());
+        let (area, now) = (self.area, self.inner.hlc().wall_ms());
         let first = stream as usize % (area.process_stream_count / PROCESS_STREAM_WAYS) * PROCESS_STREAM_WAYS;
         let places = first..first + PROCESS_STREAM_WAYS;
         let used = |index: &usize| area.process_stream(*index).used.load(Ordering::Relaxed);
@@ -157,6 +168,7 @@ impl Locked<'_> {
                 let reusable = places.clone().find(|index| area.process_stream(*index).is_reusable(now));
                 let index = reusable.or_else(|| places.min_by_key(used).filter(|_| from.is_some()))?;
                 let record = area.process_stream(index);
+                self.forget_ids(reusable.as_ref().map_or(0, used));
                 self.put_shared(&record.id, stream);
                 self.put_shared(&record.last, 0);
                 self.put_shared(&record.bits, 0);
@@ -186,7 +198,7 @@ impl Locked<'_> {
     pub fn mark_applied(&mut self, request: RequestId) -> bool {
         if request.stream & PROCESS_STREAM != 0 {
             let Some(record) = self.process_stream(request.stream, Some(request.id)) else { return false };
-            let used_ms = self.inner.clock.now_ms() + OWN_STREAM_LEAD_MS;
+            let used_ms = self.inner.hlc().wall_ms() + OWN_STREAM_LEAD_MS;
             self.area.process_stream(record).used.store(used_ms, Ordering::Relaxed);
             let new = request.id > self.get(&self.area.process_stream(record).last) && request.id <= ID_MAX;
             if new {

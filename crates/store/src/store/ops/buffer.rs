@@ -351,8 +351,7 @@ impl Store {
         match result {
             Ok(()) => self.free_buffered(buffered),
             Err(Refusal::Busy) => self.note_sent(buffered, None),
-            Err(Refusal::MemoryFull) => self.lose_buffered(buffered, Lost::MemoryFull),
-            Err(_) => self.lose_buffered(buffered, Lost::IncarnationEnded),
+            Err(refusal) => self.lose_buffered(buffered, refusal.into()),
         }
         result
     }

@@ -9,10 +9,9 @@ use super::lock_free::{Quick, count_use};
 use super::session;
 use crate::error::Refusal;
 use crate::kind::Kind;
-use crate::record::{Diverged, Incarnation, Key, Stamp, State, Term, canonical_integer};
+use crate::record::{Diverged, Incarnation, Key, Shares, Stamp, State, Term, canonical_integer};
 use crate::segment::damage::guard;
-use crate::store::fold::steps::is_lasting;
-use crate::store::memory::item::{Content, Form, Item, clamped};
+use crate::store::memory::item::{Content, Form, Item};
 use crate::store::memory::layout::{ENTRY_HEAD, Meta, shard_of};
 use crate::store::memory::room::Room;
 use crate::store::memory::shard::Locked;
@@ -60,8 +59,8 @@ impl Locked<'_> {
         self.save(change.key, change.hash, at, item, content, change.request)
     }
 
-    /// An entry that begins a new incarnation after `old`, and the unacknowledged amount that is lost with `old`.
-    pub fn new_incarnation(&self, change: &Change<'_>, old: Option<&Item>, form: Form, expires_at: u64) -> (Item, u64) {
+    /// An entry that begins a new incarnation after `old`.
+    pub fn new_incarnation(&self, change: &Change<'_>, old: Option<&Item>, form: Form, expires_at: u64) -> Item {
         let (stamp, origin) = (self.stamp_for(change.key, change.stamp, old), self.inner.origin());
         let (term, own_stamp, diverged) = match change.role {
             WriteRole::Owner { term } if old.is_none_or(|old| old.term <= term) => (term, stamp, None),
@@ -71,24 +70,19 @@ impl Locked<'_> {
                 old.map_or((Term::NONE, Stamp::NONE, None), |old| (old.term, old.stamp, at(old)))
             }
         };
-        // No other host expects the counts of a provisional owner.
-        let is_owed = change.role == WriteRole::Degraded && !self.inner.is_provisional(change.key);
-        let expired = old.filter(|old| is_owed && old.has(Meta::PENDING) && old.has_expired(self.inner.clock.now_ms()));
-        let lost = expired.map_or(0, |old| old.own_amount(origin));
         let shares = match old {
             Some(old) if self.inner.options.clustered => old.end_markers_for(origin, stamp),
-            _ => Vec::new(),
+            _ => Shares::default(),
         };
         // The incarnations of one origin have rising stamps.
         let may_follow = |old: &Item| old.incarnation.origin != origin || old.incarnation.stamp < stamp;
         let is_later = change.stamp == Stamp::NONE || change.role != WriteRole::Degraded && old.is_none_or(may_follow);
         let incarnation = Incarnation { stamp: if is_later { stamp } else { self.inner.hlc() }, origin };
         let flags = Meta::DIRTY | if diverged.is_some() { Meta::PENDING } else { 0 };
-        let item = Item {
+        Item {
             form,
             kind: change.kind.unwrap_or(Kind::Counter),
             uses: 0,
-            own: 0,
             flags,
             diverged,
             expires_at,
@@ -96,9 +90,15 @@ impl Locked<'_> {
             stamp: own_stamp,
             term,
             shares,
-            compactions: Vec::new(),
-        };
-        (item, lost)
+        }
+    }
+
+    /// Reports what a degraded host could not deliver of the counter `old`, which has expired and begun again.
+    pub fn report_expired(&self, change: &Change<'_>, old: Option<&Item>) {
+        // No other host expects the counts of a provisional owner.
+        let is_owed = change.role == WriteRole::Degraded && !self.inner.is_provisional(change.key);
+        old.filter(|old| is_owed && old.has_expired(self.inner.clock.now_ms()))
+            .inspect(|old| self.inner.report_losses(old, None));
     }
 
     pub fn restamp(&self, change: &Change<'_>, item: &mut Item) {
@@ -126,12 +126,12 @@ impl Locked<'_> {
         let (found, now_ms) = self.open(change);
         let live = found.as_ref().is_some_and(|(_, item)| item.is_live(now_ms));
         let at = found.as_ref().map(|(reference, _)| *reference);
-        let (mut item, lost) = match found {
-            Some((_, item)) if live => (item, 0),
-            found => {
-                let expires_at = self.inner.expiry_after(now_ms, ttl_ms);
-                self.new_incarnation(change, found.as_ref().map(|(_, item)| item), Form::Counter, expires_at)
-            }
+        let (mut item, old) = match found.map(|(_, item)| item) {
+            Some(item) if live => (item, None),
+            old => (
+                self.new_incarnation(change, old.as_ref(), Form::Counter, self.inner.expiry_after(now_ms, ttl_ms)),
+                old,
+            ),
         };
         if item.form != Form::Counter {
             return Err(Fail::Refused(Refusal::NotAnInteger));
@@ -140,68 +140,62 @@ impl Locked<'_> {
         if self.may_count_as_limit && self.counts_as_limit {
             item.kind = Kind::Limit;
         }
-        let is_pending = self.inner.makes_pending(change.role);
-        let has_new_floor = is_pending && self.note_floor(change.key, &mut item, now_ms);
-        let foreign = item.foreign(self.inner.origin());
+        let (before, open) = (item.sum(), item.shares.open_share().map(|share| share.name));
+        let own = self.inner.own_share(change.key, &mut item, change.role);
+        let (foreign, is_opened) = (before - i128::from(own.amount), open != Some(own.name));
         let mut any = false;
         for by in deltas {
-            let sum = item.own.checked_add(*by);
+            let sum = own.amount.checked_add(*by);
             let total = sum.and_then(|own| i64::try_from(foreign + i128::from(own)).ok());
-            if let (Some(own), Some(_)) = (sum, total) {
-                item.own = own;
+            if let (Some(sum), Some(_)) = (sum, total) {
+                own.amount = sum;
                 any = true;
             }
             each(total.ok_or(Refusal::Overflow));
         }
-        let value = clamped(foreign + i128::from(item.own));
-        let ttl_ms = (item.expires_at != 0).then(|| item.expires_at - now_ms);
+        let (value, ttl_ms) = (item.total(), item.ttl_ms(now_ms));
         let is_limit = item.kind == Kind::Limit;
         let counted = Counted { value, incarnation: item.incarnation, created: !live, is_limit, ttl_ms };
         if !any {
             self.unpin();
             return Ok((counted, at.filter(|_| live)));
         }
-        item.flags |= Meta::OWN | Meta::DIRTY;
+        item.flags |= Meta::DIRTY;
         item.uses |= u8::from(live);
         item.kind = self.kind_after_count(at.filter(|_| live), item.kind);
         // A pending share stays pending, because the slot may have moved since this thread chose its role.
-        if is_pending {
+        if self.inner.makes_pending(change.role) {
             item.flags |= Meta::PENDING;
         }
         let reference = match at.filter(|_| live) {
             None => self.put_item(change, at, &item, Content::Shares)?,
-            Some(at) if has_new_floor || self.lends_value(at) => self.put_first_count(change, at, &item)?,
+            Some(at) if is_opened => self.put_first_count(change, at, item, before)?,
             Some(_) => self.put_item(change, at, &item, Content::Keep)?,
         };
-        self.inner.lose(lost);
+        self.report_expired(change, old.as_ref());
         Ok((counted, Some(reference)))
     }
 
-    /// Gives a counter its floor before a pending increment, if it may be folded. Returns whether that is new.
-    fn note_floor(&self, key: Key<'_>, item: &mut Item, now_ms: u64) -> bool {
-        let ttl_ms = (item.expires_at != 0).then(|| item.expires_at.saturating_sub(now_ms));
-        self.inner.options.clustered && is_lasting(key, ttl_ms) && item.note_floor(self.inner.origin())
-    }
-
-    /// Whether another host's share uses the word that the own share needs.
-    fn lends_value(&self, reference: u32) -> bool {
-        let entry = self.area.checked_entry(reference);
-        entry.shape().has_packed_share() && !entry.meta().has(Meta::OWN)
-    }
-
-    /// Saves an increment that adds a record. Without memory it leaves the record out: a live counter always counts.
-    fn put_first_count(&mut self, change: &Change<'_>, reference: u32, item: &Item) -> Result<u32, Fail> {
-        let (before, _) = self.area.checked_entry(reference).halves();
-        let put = self.put_item(change, Some(reference), item, Content::Shares);
+    /// Saves an increment that has opened a share in a counter with the sum `before`. A live counter always counts: without
+    /// memory, the amount goes into the share that is open, or into a plain one.
+    fn put_first_count(&mut self, change: &Change<'_>, reference: u32, item: Item, before: i128) -> Result<u32, Fail> {
+        let put = self.put_item(change, Some(reference), &item, Content::Shares);
         let is_full = match put {
             Err(Fail::Need(_)) => self.takes_scraps,
             _ => put == Err(Fail::Refused(Refusal::MemoryFull)),
         };
-        // Lock-free increments may have run since the failed attempt.
-        if is_full && self.pin(reference).0 == before {
-            return self.put_item(change, Some(reference), item, Content::Keep);
+        if !is_full {
+            return put;
         }
-        put
+        self.pin(reference);
+        let mut stored = self.load(reference);
+        // Lock-free increments may have run since the failed attempt.
+        if stored.sum() != before {
+            return put;
+        }
+        let own = stored.shares.open(item.incarnation, self.inner.origin(), None, || self.inner.hlc());
+        own.amount = (i128::from(own.amount) + item.sum() - before).try_into().map_err(|_| Refusal::Overflow)?;
+        self.put_item(change, Some(reference), &Item { shares: stored.shares, ..item }, Content::Keep)
     }
 
     /// Adds `by` if the result is within `bounds`. Returns that result, and the entry. It is a write of the owner, so no
@@ -216,12 +210,12 @@ impl Locked<'_> {
         let (found, now_ms) = self.open(change);
         let live = found.as_ref().filter(|(_, item)| item.is_live(now_ms));
         let old = found.as_ref().map(|(_, item)| item);
-        let begin = || self.new_incarnation(change, old, Form::Counter, self.inner.expiry_after(now_ms, ttl_ms)).0;
+        let begin = || self.new_incarnation(change, old, Form::Counter, self.inner.expiry_after(now_ms, ttl_ms));
         let mut item = live.map_or_else(begin, |(_, item)| item.clone());
         if item.form != Form::Counter {
             return Err(Refusal::NotAnInteger.into());
         }
-        let Some(value) = item.total(self.inner.origin()).checked_add(by).filter(|sum| bounds.contains(sum)) else {
+        let Some(value) = item.total().checked_add(by).filter(|sum| bounds.contains(sum)) else {
             self.unpin();
             return Ok((None, live.map(|(reference, _)| *reference)));
         };
@@ -229,11 +223,9 @@ impl Locked<'_> {
         if change.role != WriteRole::Degraded {
             self.restamp(change, &mut item);
         }
-        if self.inner.makes_pending(change.role) {
-            self.note_floor(change.key, &mut item, now_ms);
-        }
-        item.own = item.own.checked_add(by).ok_or(Refusal::Overflow)?;
-        item.flags |= Meta::OWN | Meta::DIRTY | if self.inner.makes_pending(change.role) { Meta::PENDING } else { 0 };
+        let own = self.inner.own_share(change.key, &mut item, change.role);
+        own.amount = own.amount.checked_add(by).ok_or(Refusal::Overflow)?;
+        item.flags |= Meta::DIRTY | if self.inner.makes_pending(change.role) { Meta::PENDING } else { 0 };
         item.kind = self.kind_after_count(live.map(|(reference, _)| *reference), item.kind);
         Ok((Some(value), Some(self.put_item(change, found.map(|(reference, _)| reference), &item, Content::Shares)?)))
     }
@@ -284,46 +276,42 @@ impl Locked<'_> {
         }
         let integer = canonical_integer(value);
         let form = integer.map_or(Form::Bytes(value.len() as u32), |_| Form::Counter);
-        let (mut item, lost) = self.new_incarnation(change, found.as_ref().map(|(_, item)| item), form, expires_at);
+        let mut item = self.new_incarnation(change, found.as_ref().map(|(_, item)| item), form, expires_at);
         let old = found.as_ref().map(|(_, old)| old).filter(|old| old.is_live(self.inner.clock.now_ms()));
         item.kind = match old {
             Some(old) if old.kind == Kind::Session => Kind::Session,
             _ => change.kind.unwrap_or_else(|| Kind::of_write(Write::Update, old.map(|old| old.kind), value)),
         };
         item.uses = old.map_or(0, |old| old.uses.max((old.uses + 1).min(WRITTEN_USES_MAX)));
-        match (change.role, integer) {
-            (WriteRole::Owner { term }, integer) if item.term == term => {
-                // See `State::is_first_marker`.
-                if item.kind.shown() == Kind::Marker
-                    && (found.is_some() || self.inner.may_have_ended_lately(change.hash))
-                {
-                    item.stamp = self.inner.hlc();
-                }
-                if let Some(integer) = integer {
-                    item.own = integer;
-                    item.flags |= Meta::OWN;
-                }
+        let is_owners = change.role == WriteRole::Owner { term: item.term };
+        if is_owners {
+            // See `State::is_first_marker`.
+            if item.kind.shown() == Kind::Marker && (found.is_some() || self.inner.may_have_ended_lately(change.hash)) {
+                item.stamp = self.inner.hlc();
             }
-            (_, integer) => {
-                let old = found.as_ref().map(|(_, old)| old);
-                let at = match change.stamp {
-                    Stamp::NONE => item.incarnation.stamp,
-                    named => self.stamp_for(change.key, named, old),
-                };
-                item.diverge(self.write_over(change, old, at).setting(integer.unwrap_or(0)));
-            }
+        } else {
+            let old = found.as_ref().map(|(_, old)| old);
+            let at = match change.stamp {
+                Stamp::NONE => item.incarnation.stamp,
+                named => self.stamp_for(change.key, named, old),
+            };
+            item.diverge(self.write_over(change, old, at).setting(integer.unwrap_or(0)));
         }
         if let Some(incarnation) = incarnation {
             if session::is_version(incarnation) {
-                item.shares.clear();
+                item.shares = Shares::default();
             } else if let Some((_, old)) = found.as_ref().filter(|_| incarnation.origin != item.incarnation.origin) {
                 item.shares = old.end_markers_for(incarnation.origin, item.incarnation.stamp);
             }
             item.incarnation = incarnation;
         }
+        if let Some(integer) = integer.filter(|_| is_owners) {
+            self.inner.own_share(change.key, &mut item, change.role).amount = integer;
+        }
         let content = if integer.is_some() { Content::Shares } else { Content::Bytes(value) };
-        let reference = self.put_item(change, found.map(|(reference, _)| reference), &item, content)?;
-        self.inner.lose(lost);
+        let (at, old) = found.unzip();
+        let reference = self.put_item(change, at, &item, content)?;
+        self.report_expired(change, old.as_ref());
         Ok(reference)
     }
 
@@ -365,10 +353,10 @@ impl Locked<'_> {
         match self.put_item(change, Some(reference), &item, Content::Shares) {
             // There is no memory for the time of the delete, so it ranks as the oldest write over its base.
             Err(Fail::Need(_)) => {
-                let (value, _) = self.pin(reference);
+                self.pin(reference);
                 if was_counter {
                     // Lock-free increments may have run since the failed attempt.
-                    item.own = value;
+                    item.shares = self.load(reference).shares;
                 }
                 item.diverge(Diverged::new(Stamp::NONE, 0, false));
                 Ok((true, Some(self.put_item(change, Some(reference), &item, content)?)))
@@ -384,7 +372,7 @@ impl Locked<'_> {
         {
             return Ok(None);
         }
-        let (item, _) = self.new_incarnation(change, None, Form::Tombstone, self.inner.tombstone_expiry(now_ms));
+        let item = self.new_incarnation(change, None, Form::Tombstone, self.inner.tombstone_expiry(now_ms));
         self.put_item(change, None, &item, Content::Shares).map(Some)
     }
 
@@ -422,7 +410,7 @@ impl Locked<'_> {
         let entry = self.area.checked_entry(reference);
         count_use(entry, entry.halves().0, entry.meta());
         if item.form == Form::Counter {
-            return Some(Value::Int(item.total(self.inner.origin())));
+            return Some(Value::Int(item.total()));
         }
         if let Form::Placeholder(len) = item.form {
             return Some(Value::Placeholder(len));
@@ -506,10 +494,7 @@ impl Store {
         hash: u64,
         attempt: impl FnMut(&mut Locked<'_>) -> Result<R, Fail>,
     ) -> Result<R, Refusal> {
-        self.attempt(hash, attempt).map_err(|fail| match fail {
-            Fail::Refused(refusal) => refusal,
-            Fail::Need(_) | Fail::Handled => Refusal::MemoryFull,
-        })
+        self.attempt(hash, attempt).map_err(Fail::into_refusal)
     }
 
     /// A provisional owner writes as a host without an owner. Its term could outrank the authority's writes.
@@ -622,7 +607,7 @@ impl Store {
         })?
     }
 
-    /// The complete state of a key, which may be a tombstone. The own share gets a fresh sequence. `None`: the key is
+    /// The complete state of a key, which may be a tombstone. The open share is read now. `None`: the key is
     /// unknown, or has expired and leaves no tombstone. Errors: Busy, Damaged.
     pub fn state(&self, key: Key<'_>) -> Result<Option<State>, Refusal> {
         self.state_up_to(key, u32::MAX)

@@ -13,7 +13,7 @@ impl Locked<'_> {
     /// The value of a live entry as a script reads it. Errors: Busy if the owner has only a placeholder so far.
     fn text_of(&self, reference: u32, item: &Item) -> Result<Vec<u8>, Fail> {
         match item.form {
-            Form::Counter => Ok(item.total(self.inner.origin()).to_string().into_bytes()),
+            Form::Counter => Ok(item.total().to_string().into_bytes()),
             Form::Bytes(_) => Ok(self.load_bytes(reference, item)),
             Form::Placeholder(_) => Err(Fail::Refused(Refusal::Busy)),
             Form::Tombstone => Ok(Vec::new()),

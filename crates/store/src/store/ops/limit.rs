@@ -47,7 +47,7 @@ impl Locked<'_> {
             // This host had no memory for the limit's state. The limit must not look unused.
             Some((_, Item { form: Form::Placeholder(_), .. })) => return Err(Fail::Refused(Refusal::Busy)),
             Some((reference, item @ Item { form: Form::Counter, .. })) => {
-                let (count, left_ms) = (item.total(self.inner.origin()), item.expires_at - now_ms);
+                let (count, left_ms) = (item.total(), item.expires_at - now_ms);
                 // Only the host that has counted knows the window. Elsewhere it is this rule's, if it can be.
                 let guess = if rule.policy == Policy::Fixed { left_ms.max(rule.window_ms) } else { left_ms };
                 let window_ms = self.area.checked_entry(*reference).window_ms().unwrap_or(guess);

@@ -1,4 +1,4 @@
-//! The lock-free path: increments and reads of a live counter with only the own share, and reads of short values.
+//! The lock-free path: increments and reads of a live counter with an open share, and reads of short values.
 //!
 //! A reader may follow a reference into memory that has another use by then. So what it has found is valid only if the
 //! shard's sequence lock is unchanged. From then on the revision in the meta guards the entry: the swap of an increment
@@ -8,8 +8,9 @@ use std::mem::MaybeUninit;
 use std::sync::atomic::{Ordering, fence};
 
 use crate::kind::Kind;
-use crate::record::Key;
-use crate::store::fold::steps::is_lasting;
+use crate::record::{Key, Lane};
+use crate::store::memory::entry::is_moderate;
+use crate::store::memory::item::is_lasting;
 use crate::store::memory::layout::{EntryRef, Meta, PIECE_HEAD, Shape, pair, shard_of, unpair};
 use crate::store::{Counted, StoreCore, Ttl, Value, WriteRole};
 
@@ -103,10 +104,10 @@ impl StoreCore {
                 // The clock is read after the pair, so an increment never counts past the expiry that it saw.
                 ttl_ms = Some(shape.expires_at().checked_sub(self.clock.now_ms()).filter(|left| *left > 0)?);
             }
-            if set & Meta::PENDING != 0 && is_lasting(key, ttl_ms) && !entry.has_inline_floor(shape) {
+            if self.lane(role) == Lane::Detached && is_lasting(key, ttl_ms) && !entry.counts_detached(shape) {
                 return None;
             }
-            let (after, uses) = next(entry, value, ttl_ms)?;
+            let (after, uses) = next(entry, value, ttl_ms).filter(|(after, _)| is_moderate((*after).into()))?;
             let changed = Meta(meta.0 | uses | if after == value { 0 } else { set });
             if after == value {
                 // The pair vouches for the incarnation only if it is read later. A swap has that order by itself.

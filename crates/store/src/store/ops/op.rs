@@ -341,6 +341,7 @@ impl Store {
                 (decision.allowed && hit.counts && (is_near || hit.cost < 0)).then(|| self.state(key).ok().flatten());
             return Ok((Outcome::Decided(decision), state.flatten()));
         }
+        self.segment().hlc_observe(stamp, self.clock());
         let change = Change { request, stamp, ..self.change(key, role) };
         let applied = self.attempt(change.hash, |locked| {
             let Executed { outcome, reference, at_ms } = locked.execute(&change, op)?;

@@ -7,10 +7,11 @@ use super::change::Change;
 use super::op::{Op, Outcome};
 use super::session::is_version;
 use crate::kind::Kind;
-use crate::record::{Diverged, Incarnation, Key, Series, Share, Stamp};
+use crate::metrics::Lost;
+use crate::record::{Diverged, EndMarker, Incarnation, Key, Name, Series, Share, Stamp};
 use crate::segment::delays::PATIENCE_MAX_MS;
-use crate::store::copies::merge::{ended, join};
-use crate::store::memory::item::{Content, Form, Item, end_marker};
+use crate::store::copies::merge::ended;
+use crate::store::memory::item::{Content, Form, Item};
 use crate::store::memory::layout::Meta;
 use crate::store::memory::shard::Locked;
 use crate::store::{Fail, Store, WriteRole};
@@ -51,7 +52,7 @@ impl Item {
             (write.sets, write.amount) = (false, 0);
         }
         if (write.sets || self.form == Form::Tombstone) && base.form == Form::Counter && !is_known {
-            _ = join(&mut self.shares, end_marker(base.incarnation, now));
+            self.shares.add_end(EndMarker { incarnation: base.incarnation, at: now });
         }
         if write.series.last() <= base.stamp {
             write.series = Series::at(now);
@@ -60,7 +61,7 @@ impl Item {
 
     /// Whether this is a counter that adds up with `other`.
     pub fn is_same_counter(&self, other: &Self) -> bool {
-        self.form == Form::Counter && other.incarnations().any(|it| it == self.incarnation)
+        self.form == Form::Counter && other.has_incarnation(self.incarnation)
     }
 
     /// The write that `newer` lacks, although it has a higher term: an owner made it just before it was cut off.
@@ -78,8 +79,7 @@ impl Item {
             && is_plain(newer)
             && self.kind != Kind::Evicted
             && !matches!(self.form, Form::Placeholder(_));
-        let write = Diverged { series: Series::at(self.stamp), ..Diverged::new(self.stamp, 0, false) };
-        let write = self.diverged.unwrap_or(write);
+        let write = self.diverged.unwrap_or(Diverged::repeating(self.stamp));
         is_missed.then_some(Diverged { sets: write.sets || !is_same && self.form != Form::Tombstone, ..write })
     }
 }
@@ -120,21 +120,19 @@ impl Locked<'_> {
             self.unpin();
             return Ok(old.incarnation);
         }
-        let (mut item, lost) =
-            self.new_incarnation(change, old, Form::Counter, self.inner.expiry_after(now_ms, ttl_ms));
+        let mut item = self.new_incarnation(change, old, Form::Counter, self.inner.expiry_after(now_ms, ttl_ms));
         if made_at != Stamp::NONE && old.is_none_or(|old| old.stamp.max(old.incarnation.stamp) < made_at) {
             item.incarnation.stamp = made_at;
         }
-        item.flags |= Meta::OWN | Meta::PENDING;
+        item.flags |= Meta::PENDING;
+        self.inner.own_share(change.key, &mut item, change.role);
         // The owner may have begun a counter for the call. A delete must end that one too, even if it is cut off.
-        item.shares.extend(owner.map(|origin| Share {
-            origin,
-            incarnation: Incarnation { stamp: change.stamp, origin },
-            sequence: 1,
-            amount: 0,
-        }));
-        self.put_item(change, found.map(|(reference, _)| reference), &item, Content::Shares)?;
-        self.inner.lose(lost);
+        let begun_by = |origin| {
+            Share::new(Incarnation { stamp: change.stamp, origin }, Name::Plain(origin), Stamp::from_bits(1), 0)
+        };
+        item.shares.list.extend(owner.map(begun_by));
+        self.put_item(change, found.as_ref().map(|(reference, _)| *reference), &item, Content::Shares)?;
+        self.report_expired(change, old);
         Ok(item.incarnation)
     }
 
@@ -143,7 +141,7 @@ impl Locked<'_> {
         let (found, now_ms) = self.open(change);
         self.unpin();
         let live = found.map(|(_, item)| item).filter(|item| item.is_live(now_ms));
-        expected.0.is_none_or(|expected| live.is_some_and(|item| item.incarnations().any(|it| it == expected)))
+        expected.0.is_none_or(|expected| live.is_some_and(|item| item.has_incarnation(expected)))
     }
 }
 
@@ -186,6 +184,11 @@ impl Store {
     pub fn lacks_expected(&self, key: Key<'_>, expected: Expected) -> bool {
         let change = self.change(key, WriteRole::Degraded);
         self.run(change.hash, |locked| Ok(locked.has_expected(&change, expected))) == Ok(false)
+    }
+
+    /// Why an amount has lost its counter. `is_over`: the TTL of its call has passed.
+    pub fn cause_of_end(&self, key: Key<'_>, is_over: bool) -> Lost {
+        if is_over || self.state_up_to(key, 0) == Ok(None) { Lost::WindowEnded } else { Lost::Deleted }
     }
 
     /// Runs `op` without an owner. `None`: the `expected` counter has ended, and nothing has changed.

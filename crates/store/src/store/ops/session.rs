@@ -267,7 +267,7 @@ mod tests {
             assert_eq!(after_a_partition(true, |store| write(store, role, &["x"])), Body::Bytes("owner's".into()));
             assert_eq!(
                 after_a_partition(true, |store| assert_eq!(store.del(KEY, role), Ok(true))),
-                Body::Tombstone(Vec::new())
+                Body::Tombstone(Default::default())
             );
         }
     }

@@ -1,0 +1,164 @@
+//! The hosts that may return with increments which no other host has, and what folds leave alone for them. See
+//! `docs/design/folding.md`.
+//!
+//! A mistake here can lose an absent host's amounts. It cannot count any twice.
+
+use std::collections::BTreeMap;
+
+use kv_net::cluster::membership::remember_ms;
+use kv_store::record::Restraint;
+use xxhash_rust::xxh3::xxh3_64;
+
+/// The ages at which an absence gets less regard, as multiples of the ten minutes for which a node is remembered.
+const TEN_MINUTES: u64 = 1;
+const SIX_HOURS: u64 = 36;
+const ONE_WEEK: u64 = 1_008;
+
+/// So many shares are folded whoever is absent, because an entry has a bound.
+const CROWD: usize = 300;
+
+/// So many detached shares are spared, beside one for each node of the view.
+const SPARED: usize = 32;
+
+/// So many shares are folded after a failover.
+const MANY: usize = 64;
+
+/// A takeover and a deploy leave fewer shares.
+const SEVERAL: usize = 8;
+
+fn seconds(age: u64) -> u64 {
+    (age * remember_ms()).div_ceil(1_000)
+}
+
+/// The greater one needs more regard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Absence {
+    /// This side has gone on without it, although it may have a quorum.
+    is_rival: bool,
+    since_s: u64,
+}
+
+/// The absent hosts, by 31 bits of a hash of the node id. Times are seconds since 1970, because other hosts read them.
+#[derive(Debug, Default)]
+pub struct Absences(BTreeMap<u64, Absence>);
+
+fn id_of(node_id: &str) -> u64 {
+    xxh3_64(node_id.as_bytes()) >> 33
+}
+
+impl Absences {
+    fn note(&mut self, id: u64, absence: Absence) {
+        self.0.entry(id).or_insert(absence).is_rival |= absence.is_rival;
+    }
+
+    /// Notes a member that is missing.
+    pub fn note_member(&mut self, node_id: &str, now_s: u64) {
+        self.note(id_of(node_id), Absence { is_rival: false, since_s: now_s });
+    }
+
+    /// Notes a client that is missing. It has only detached shares, so it gets the least regard at once.
+    pub fn note_client(&mut self, node_id: &str, now_s: u64) {
+        self.note_member(node_id, now_s.saturating_sub(seconds(SIX_HOURS)));
+    }
+
+    /// Notes a voter that this side has removed without a quorum.
+    pub fn note_rival(&mut self, node_id: &str, now_s: u64) {
+        self.note(id_of(node_id), Absence { is_rival: true, since_s: now_s });
+    }
+
+    /// Notes one of another node's [words](Self::to_words).
+    pub fn note_word(&mut self, word: u64) {
+        if word != 0 {
+            self.note(word >> 33, Absence { is_rival: word >> 32 & 1 != 0, since_s: word & 0xffff_ffff });
+        }
+    }
+
+    /// The absences that need most regard, for gossip and for the segment; 0: none.
+    pub fn to_words<const N: usize>(&self) -> [u64; N] {
+        let mut all: Vec<_> = self.0.iter().map(|(id, absence)| (*absence, *id)).collect();
+        all.sort_unstable();
+        let word = |(it, id): (Absence, u64)| id << 33 | u64::from(it.is_rival) << 32 | it.since_s & 0xffff_ffff;
+        std::array::from_fn(|_| all.pop().map_or(0, word))
+    }
+
+    /// Ends the absences of these nodes, and those that are too old.
+    pub fn end<'a>(&mut self, node_ids: impl Iterator<Item = &'a str>, now_s: u64) {
+        if !self.0.is_empty() {
+            node_ids.for_each(|node_id| _ = self.0.remove(&id_of(node_id)));
+            self.0.values_mut().for_each(|absence| absence.since_s = absence.since_s.min(now_s));
+            self.0.retain(|_, absence| now_s - absence.since_s < seconds(ONE_WEEK));
+        }
+    }
+
+    /// Whether an absent host may be counting as an owner too.
+    pub fn has_rival(&self) -> bool {
+        self.0.values().any(|absence| absence.is_rival)
+    }
+
+    /// What folds must leave alone now.
+    pub fn restraint(&self, facts: Facts) -> Restraint {
+        let age_s = self.0.values().map(|absence| facts.now_s.saturating_sub(absence.since_s)).min();
+        let spared = SPARED + facts.nodes;
+        let (shares_min, spared) = match age_s {
+            Some(age_s) if age_s < seconds(TEN_MINUTES) => (CROWD, spared),
+            _ if facts.has_failed_over && facts.is_memory_short => (SEVERAL / 2, 0),
+            _ if facts.has_failed_over => (MANY, 0),
+            Some(age_s) if age_s < seconds(SIX_HOURS) && !facts.is_memory_short => (SEVERAL, spared),
+            Some(_) => (Restraint::NONE.shares_min, spared),
+            None => return Restraint::NONE,
+        };
+        Restraint { shares_min, spared }
+    }
+}
+
+/// What a restraint depends on, beside the absences.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Facts {
+    pub now_s: u64,
+    /// The nodes of the view.
+    pub nodes: usize,
+    /// Another side may fold the same counters. Only one of two such folds counts.
+    pub has_failed_over: bool,
+    /// Counters take over a third of the memory.
+    pub is_memory_short: bool,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOW_S: u64 = 1_800_000_000;
+
+    fn restraint(absences: &mut Absences, age_s: u64, is_memory_short: bool) -> (usize, usize) {
+        absences.end(["web1"].into_iter(), NOW_S + age_s);
+        let facts = Facts { now_s: NOW_S + age_s, nodes: 2, has_failed_over: absences.has_rival(), is_memory_short };
+        let Restraint { shares_min, spared } = absences.restraint(facts);
+        (shares_min, spared)
+    }
+
+    #[test]
+    fn an_absence_gets_less_regard_with_age_also_from_a_node_that_has_only_heard_of_it() {
+        type Note = fn(&mut Absences, &str, u64);
+        let rows: [(Note, _, _); 5] = [
+            (Absences::note_member, false, [(300, 34), (8, 34), (2, 34), (2, 0)]),
+            (Absences::note_member, true, [(300, 34), (2, 34), (2, 34), (2, 0)]),
+            (Absences::note_client, false, [(2, 34), (2, 34), (2, 34), (2, 0)]),
+            (Absences::note_rival, false, [(300, 34), (64, 0), (64, 0), (2, 0)]),
+            (Absences::note_rival, true, [(300, 34), (4, 0), (4, 0), (2, 0)]),
+        ];
+        for (note, is_memory_short, expected) in rows {
+            let (mut witness, mut heir) = (Absences::default(), Absences::default());
+            note(&mut witness, "web3", NOW_S);
+            witness.to_words::<4>().into_iter().for_each(|word| heir.note_word(word));
+            assert_eq!([599, 600, 21_600, 604_800].map(|age_s| restraint(&mut heir, age_s, is_memory_short)), expected);
+        }
+    }
+
+    #[test]
+    fn a_return_ends_an_absence_and_a_clock_that_is_ahead_does_not_prolong_one() {
+        let mut absences = Absences::default();
+        absences.note_rival("web1", NOW_S);
+        absences.note_member("web2", 2 * NOW_S);
+        assert_eq!([0, 600].map(|age_s| restraint(&mut absences, age_s, false)), [(300, 34), (8, 34)]);
+    }
+}

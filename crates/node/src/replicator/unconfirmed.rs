@@ -1,0 +1,52 @@
+//! Tells the store how much of an owner's share a quorum has. So a host that the cluster has given up knows its loss.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::Ordering::Relaxed;
+
+use kv_store::record::{KeyBuf, Share, Stamp};
+
+use super::Replicator;
+use crate::lease::LEASE_MS;
+
+/// A change has left for every peer after so many milliseconds.
+const SENT_AFTER_MS: u64 = 50;
+
+/// The keys that are confirmed before other tasks run.
+const STEP: usize = 256;
+
+/// What no quorum has yet, oldest first. Each item begins with its milliseconds since boot.
+#[derive(Default)]
+pub(super) struct Unconfirmed {
+    pub readings: VecDeque<(u64, KeyBuf, Share)>,
+    stamps: VecDeque<(u64, Stamp)>,
+}
+
+impl Replicator {
+    /// Confirms the readings that had left before the requests for which a quorum has last vouched.
+    pub async fn confirm_shares(&self) {
+        let confirmed: BTreeMap<KeyBuf, Share> = {
+            let (now_ms, left_ms) = (self.peers.since_boot_ms(), self.peers.lease_left_ms());
+            let until_ms = (now_ms + left_ms).saturating_sub(LEASE_MS + SENT_AFTER_MS);
+            let (segment, unconfirmed) = (self.store.segment(), &mut self.inner.lock().unconfirmed);
+            if left_ms == 0 || segment.annex().has_failed_over.load(Relaxed) != 0 {
+                *unconfirmed = Unconfirmed::default();
+                return;
+            }
+            let Unconfirmed { readings, stamps } = unconfirmed;
+            stamps.push_back((now_ms, segment.hlc(self.store.clock())));
+            let count = stamps.partition_point(|(at_ms, _)| *at_ms <= until_ms);
+            stamps.drain(..count).for_each(|(_, stamp)| segment.annex().heard_at.set(stamp));
+            let count = readings.partition_point(|(at_ms, ..)| *at_ms <= until_ms);
+            readings.drain(..count).map(|(_, key, share)| (key, share)).collect()
+        };
+        for (done, (key, share)) in (1..).zip(confirmed) {
+            // Each further attempt on a busy shard would block the node again.
+            if self.store.confirm_share(key.as_key(), share).is_err() {
+                return;
+            }
+            if done % STEP == 0 {
+                tokio::task::yield_now().await;
+            }
+        }
+    }
+}

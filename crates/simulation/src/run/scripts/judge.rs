@@ -1,0 +1,155 @@
+//! Compares the keys of the scripts with the model of one host. An excuse covers the amount of one call, and follows from
+//! that call's record and the plan. The nodes' reports of losses are then compared with the excuses.
+
+use std::collections::BTreeSet;
+
+use kv_net::cluster::membership::remember_ms;
+use kv_store::record::canonical_integer;
+use kv_store::store::counter_value;
+
+use super::*;
+use crate::history::How;
+use crate::one_host::{self, Answer, Function};
+
+/// An increment lies in the buffer or in the queue of a stalled node for at most this long.
+const WAIT_MAX_MS: u64 = 1_200;
+
+/// After a cut, a host sends amounts to the other side for at most this long.
+const NOTICED_MS: u64 = 3_000;
+
+/// An owner's lease outlasts a cut by this much, and its last news of a quorum may be this old.
+const LAST_SECOND_MS: u64 = 1_200;
+
+impl Scripts {
+    /// Whether the amount of this call may be lost.
+    fn is_excused(&self, record: &Record) -> bool {
+        let Absence { cuts, lasted_ms, has_stop, .. } = &self.absence;
+        let is_near =
+            |before_ms, after_ms| cuts.iter().any(|at| record.done + before_ms >= *at && record.at <= at + after_ms);
+        let has_timed_out = record.degraded && record.done > record.at + STEP_MS;
+        // An owner keeps no id of a hit, so none is resolved.
+        if has_timed_out && matches!(record.op, Op::Limit { .. }) {
+            return true;
+        }
+        // Only the other side knows whether it has counted, and its caller stops asking.
+        let is_unresolved = (has_timed_out || record.is_buffered()) && is_near(100, NOTICED_MS);
+        is_unresolved && (*has_stop || lasted_ms + NOTICED_MS >= remember_ms())
+            || *lasted_ms >= 36 * remember_ms() && is_near(LAST_SECOND_MS, LAST_SECOND_MS)
+    }
+
+    /// Whether the key was written or has expired while two sides may have had owners. The higher term then wins.
+    fn may_lose_a_write(&self, key: usize) -> bool {
+        let is_apart = |at: u64| self.absence.cuts.first().is_some_and(|cut| at + LAST_SECOND_MS >= *cut);
+        let writes = |record: &Record| match call_of(record).function {
+            Function::Incr { .. } | Function::Hit { .. } | Function::Get => false,
+            _ => is_apart(record.done),
+        };
+        self.absence.has_failed_over && self.calls_on(key).any(writes)
+    }
+
+    /// The model after the calls on `key`. `None`: an increment may have missed its counter.
+    fn model_of(&self, key: usize, excuses: impl Fn(&Record) -> bool) -> Result<Option<one_host::Key>, String> {
+        let mut model = one_host::Key::default();
+        for record in self.calls_on(key) {
+            if model.may_have_slipped(record.done) {
+                return Ok(None);
+            }
+            model.play(&call_of(record))?;
+            if excuses(record) {
+                model.excuse(amount_of(record));
+            }
+        }
+        Ok(Some(model).filter(|model| !model.may_have_slipped(self.run.now)))
+    }
+
+    /// The value that a conditional call must find now, if the model knows it.
+    pub(super) fn sure_value(&self, key: usize) -> Option<i64> {
+        self.model_of(key, |_| false).ok()??.sure_value(self.run.now, self.run.now + WAIT_MAX_MS)
+    }
+
+    fn end_of(&self, key: usize) -> Option<(i64, Option<u64>)> {
+        let (_, machine) = check::keepers(&self.run, key).next()?;
+        let state = machine.store.state(self.run.workload.keys[key].key.as_key()).unwrap()?;
+        Some((counter_value(&state)?, state.ttl_ms))
+    }
+
+    /// Returns whether the key had to be exact.
+    fn judge_key(&self, key: usize) -> Result<bool, String> {
+        if self.may_lose_a_write(key) {
+            return Ok(false);
+        }
+        let Some(model) = self.model_of(key, |record| self.is_excused(record))? else { return Ok(false) };
+        model.ends_as(self.end_of(key), self.run.now)?;
+        Ok(!self.calls_on(key).any(|record| self.is_excused(record) && amount_of(record) != 0))
+    }
+
+    pub(super) fn judge(&self, verdict: &mut Verdict) {
+        let records = &self.run.workload.records;
+        for key in records.iter().map(|record| record.key).collect::<BTreeSet<usize>>() {
+            verdict.counters += 1;
+            match self.judge_key(key) {
+                Ok(is_exact) => verdict.counters_exact += u64::from(is_exact),
+                Err(why) => verdict.violations.push(format!("{}: {why}", self.name_of(key))),
+            }
+        }
+        let lack_of =
+            |key| self.calls_on(key).map(amount_of).sum::<i64>().abs_diff(self.end_of(key).map_or(0, |it| it.0));
+        let missing: u64 = (0..SHARED_KEYS).map(lack_of).sum();
+        let excused: u64 = records.iter().filter(|it| self.is_excused(it)).map(|it| amount_of(it).unsigned_abs()).sum();
+        let open: u64 = self.run.running().map(|(_, machine, _)| crate::php::unresolved(machine)).sum();
+        let lost = self.run.lost(Lost::Unresolved) + self.run.lost(Lost::Absent) + open;
+        if !(missing..=excused).contains(&lost) {
+            verdict
+                .violations
+                .push(format!("{lost} are reported as lost: {missing} are missing, {excused} are excused"));
+        }
+        verdict.lost = lost;
+    }
+
+    fn name_of(&self, key: usize) -> String {
+        let name = String::from_utf8_lossy(self.run.workload.keys[key].key.as_key().name);
+        match key.checked_sub(SHARED_KEYS) {
+            Some(own) => format!("{name} (of n{})", own / OWN_KEYS),
+            None if key < SHARED_KEYS / 2 => format!("{name} (shared, only grows)"),
+            None => format!("{name} (shared)"),
+        }
+    }
+}
+
+fn amount_of(record: &Record) -> i64 {
+    if matches!(record.op, Op::Limit { .. }) { 1 } else { record.delta() as i64 }
+}
+
+fn call_of(record: &Record) -> one_host::Call {
+    let number = |text: &[u8]| canonical_integer(text).expect("a number");
+    let function = match record.op {
+        Op::Incr { ttl_ms, .. } => Function::Incr { by: record.delta() as i64, ttl_ms },
+        Op::Expire { ttl_ms } => Function::Expire { ttl_ms },
+        Op::Del => Function::Del,
+        Op::Set { ref value, ttl_ms, .. } => Function::Set { value: number(value), ttl_ms },
+        Op::Get { .. } => Function::Get,
+        Op::Cas { expected: Some(ref expected), new: Some(ref new), .. } => {
+            Function::Swap { expected: number(expected), new: number(new) }
+        }
+        Op::Append { ref value, .. } => Function::Append { digit: number(value) },
+        Op::Limit { rule, .. } => Function::Hit { limit: rule.limit as i64, window_ms: rule.window_ms },
+        ref other => unreachable!("no script calls {other:?}"),
+    };
+    let has_amount = matches!(function, Function::Incr { .. } | Function::Hit { .. });
+    let answer = match record.ret {
+        Ret::Nothing => Answer::Unknown,
+        Ret::Refused(_) => Answer::Refused,
+        // Also a degraded hit is refused only in a full window.
+        Ret::Done(false) if has_amount => Answer::Found(false),
+        _ if has_amount && (record.how == How::Undecided || record.is_buffered()) => {
+            Answer::Waits(record.done + WAIT_MAX_MS)
+        }
+        // The answers on a shared key depend on the order of the hosts.
+        _ if record.key < SHARED_KEYS => Answer::Degraded,
+        _ if has_amount && record.degraded && record.how != How::Inline => Answer::Estimate,
+        _ if record.degraded => Answer::Degraded,
+        Ret::Value(value) => Answer::Value(value),
+        Ret::Done(found) => Answer::Found(found),
+    };
+    one_host::Call { function, from: record.at, until: record.done, answer }
+}

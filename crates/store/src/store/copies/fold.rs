@@ -1,0 +1,136 @@
+//! The steps of a fold. None changes a total, and a fold may stop after any of them. See `docs/design/folding.md`.
+//!
+//! 1. The owner chooses the watermarks: [`Store::begin_fold`].
+//! 2. Every other host closes the share that they cover, and sends what the owner lacks: [`Store::seal`].
+//! 3. The owner replaces the covered shares with a base: [`Store::end_fold`].
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use crate::error::Refusal;
+use crate::placement;
+use crate::record::{Key, KeyBuf, KeyState, Restraint, Round, Share, State, Watermarks};
+use crate::store::memory::item::{Content, Form, Item, is_lasting};
+use crate::store::memory::layout::Meta;
+use crate::store::memory::room::Room;
+use crate::store::{Fail, Store};
+
+/// About so many entries does one step of a search look at.
+const ENTRIES_PER_STEP: usize = 2_048;
+
+/// A fold that has begun.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Fold {
+    /// The owner's state before it.
+    pub copy: KeyState,
+    /// What it covers.
+    pub marks: Watermarks,
+}
+
+impl Store {
+    /// Whether a counter of this host's slots has got another share since the last call.
+    pub fn take_unfolded(&self) -> bool {
+        self.segment().annex().unfolded.swap(0, Relaxed) != 0
+    }
+
+    /// Some counters of this host's slots that can be folded now or soon, and the next cursor; the first is 0. Errors:
+    /// Busy, Damaged.
+    pub fn unfolded(&self, cursor: usize, restraint: Restraint) -> Result<(Vec<KeyBuf>, Option<usize>), Refusal> {
+        let (mut keys, mut bytes) = (Vec::new(), Vec::new());
+        let mut seen = 0;
+        let now_ms = self.clock().now_ms();
+        for group in self.inner.area.groups_from(cursor) {
+            if seen >= ENTRIES_PER_STEP {
+                return Ok((keys, Some(group)));
+            }
+            let locked = self.inner.lock_group(group)?;
+            for found in locked.group(group) {
+                seen += 1;
+                let entry = self.inner.area.checked_entry(found.reference);
+                if !entry.may_have_several_shares() {
+                    continue;
+                }
+                let (key, _) = locked.key_of(found.reference, &mut bytes);
+                let is_due = |item: Item| {
+                    item.is_live(now_ms)
+                        && is_lasting(key, item.ttl_ms(now_ms))
+                        && item.shares.plan_fold(item.incarnation, Round::MAX, restraint).is_some()
+                };
+                if self.segment().table().holds(placement::slot(key.name)) && is_due(locked.load(found.reference)) {
+                    keys.push(KeyBuf::new(key));
+                }
+            }
+        }
+        Ok((keys, None))
+    }
+
+    /// Step 1. It changes nothing. `None`: the key cannot be folded now.
+    pub fn begin_fold(&self, key: KeyBuf, restraint: Restraint) -> Option<Fold> {
+        let state = self.state_up_to(key.as_key(), 0).ok()?.filter(|_| !self.is_pending(key.as_key()))?;
+        let round = state.counted()?.round_at(state.incarnation, self.inner.hlc());
+        let marks = state.counted()?.plan_fold(state.incarnation, round, restraint)?;
+        Some(Fold { copy: KeyState { key, state }, marks })
+    }
+
+    /// Step 2. Afterwards this host counts in no share that the fold covers. Returns its state if that has a covered
+    /// amount which the owner lacks. Errors: Busy, also if this host's clock is too far behind; Damaged; MemoryFull.
+    pub fn seal(&self, Fold { copy, marks }: &Fold) -> Result<Option<State>, Refusal> {
+        let (key, incarnation) = (copy.key.as_key(), copy.state.incarnation);
+        let Some(theirs) = copy.state.counted() else { return Ok(None) };
+        if self.state_up_to(key, 0)?.is_some() {
+            self.apply_copy(copy, true);
+        }
+        if theirs.round_at(incarnation, self.inner.hlc()) <= marks.owner {
+            return Err(Refusal::Busy);
+        }
+        let is_covered = |share: &Share| share.incarnation == incarnation && marks.cover(share.name);
+        self.edit_shares(key, |item| {
+            let covered: Vec<Share> = item.shares.iter().copied().filter(is_covered).collect();
+            item.shares.confirm(&covered);
+            if covered.iter().any(|share| share.is_open) {
+                item.shares.close(|| self.inner.hlc());
+            }
+        })?;
+        let is_ahead = |share: &Share| is_covered(share) && theirs.lacks(share);
+        Ok(self.state_up_to(key, 0)?.filter(|state| state.body.shares().iter().any(is_ahead)))
+    }
+
+    /// Step 3, with the `sealed` shares of the other hosts. Returns whether the counter was folded.
+    pub fn end_fold(&self, Fold { copy, marks }: &Fold, sealed: &[Share]) -> bool {
+        let incarnation = copy.state.incarnation;
+        let mut is_folded = false;
+        let saved = self.edit_shares(copy.key.as_key(), |item| {
+            is_folded = item.form == Form::Counter && item.incarnation == incarnation && !item.has(Meta::PENDING);
+            if is_folded {
+                item.shares.join(sealed.iter().filter(|share| share.incarnation == incarnation));
+                item.flags |= Meta::DIRTY;
+                is_folded = item.shares.fold(incarnation, *marks, self.inner.origin(), self.inner.hlc()).is_some();
+            }
+        });
+        is_folded && saved.is_ok()
+    }
+
+    /// Notes that a quorum has this reading. Errors (the report of a loss may then be too high): Busy, Damaged, MemoryFull.
+    pub fn confirm_share(&self, key: Key<'_>, share: Share) -> Result<(), Refusal> {
+        self.edit_shares(key, |item| item.shares.confirm(&[share]))
+    }
+
+    /// Has `edit` change the counter or the tombstone of `key`, if it has one. Errors (nothing changed): Busy, Damaged,
+    /// MemoryFull.
+    pub(super) fn edit_shares(&self, key: Key<'_>, mut edit: impl FnMut(&mut Item)) -> Result<(), Refusal> {
+        let hash = self.inner.area.hash(key);
+        let edited = self.attempt_for(hash, Room::Copy, |locked| {
+            let Some(reference) = locked.find(key, hash) else { return Ok(()) };
+            locked.pin(reference);
+            let before = locked.load(reference);
+            let mut item = before.clone();
+            if item.form.len().is_none() {
+                edit(&mut item);
+            }
+            if item != before {
+                locked.save(key, hash, Some(reference), &item, Content::Shares, None)?;
+            }
+            Ok(())
+        });
+        edited.map_err(Fail::into_refusal)
+    }
+}
