@@ -632,6 +632,13 @@ const FAULTS = [
         'Counts are too low by that much.',
         'Raise ephpm_kv.memory.',
     ],
+    'lost_total{reason="absent"}' => [
+        Trouble::PAST,
+        '%s lost while this host was cut off',
+        'increment',
+        'Counts are too low by up to that much.',
+        'Repair a broken link within hours.',
+    ],
     'lost_total{reason="last_copy"}' => [
         Trouble::PAST,
         '%s lost with the old hosts',
@@ -1229,6 +1236,9 @@ const CAUSES = [
     'allowance' => 'a silent or dead host had an allowance',
     'memory_full' => 'memory was full',
     'unresolved' => 'a host was killed',
+    'absent' => 'this host was cut off for too long',
+    'deleted' => 'the key was deleted or set meanwhile',
+    'not_countable' => 'the key was no integer, or would overflow',
     'window_ended' => 'the key had expired (harmless for limits)',
 ];
 

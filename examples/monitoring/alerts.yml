@@ -84,7 +84,7 @@ groups:
           description: If cached values are evicted, raise ephpm_kv.memory. Otherwise check TTLs and flushes.
 
       - alert: EphpmKvLost
-        expr: increase(ephpm_kv_lost_total{reason!="window_ended"}[10m]) > 0
+        expr: increase(ephpm_kv_lost_total{reason!~"window_ended|deleted"}[10m]) > 0
         labels: {severity: warning}
         annotations:
           summary: '{{ $labels.instance }} has lost increments or keys ({{ $labels.reason }})'

@@ -103,7 +103,11 @@ pub fn sums(run: &Run) -> Finding {
 
 /// Sum of increments that the metrics call lost, but for ended incarnations: the counters here never end.
 fn dropped(run: &Run) -> i128 {
-    run.lost.iter().filter(|(reason, _)| *reason != "window_ended").map(|(_, amount)| i128::from(*amount)).sum()
+    run.lost
+        .iter()
+        .filter(|(reason, _)| !["window_ended", "deleted"].contains(&&reason[..]))
+        .map(|(_, amount)| i128::from(*amount))
+        .sum()
 }
 
 /// Whether an increment may have been in a killed segment only, or with a killed node.

@@ -25,7 +25,8 @@ fn kill_node(node: i32) {
 
 fn lost(host: &mut Host) -> i64 {
     let of = |reason| host.metric(&format!("ephpm_kv_lost_total{{reason=\"{reason}\"}}"));
-    ["window_ended", "unresolved", "memory_full"].into_iter().map(of).sum::<f64>() as i64
+    ["window_ended", "deleted", "not_countable", "absent", "unresolved", "memory_full"].into_iter().map(of).sum::<f64>()
+        as i64
 }
 
 #[test]

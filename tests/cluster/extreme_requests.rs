@@ -6,9 +6,9 @@ use kv_store::kind::Kind;
 use kv_store::ratelimit::{Hit, LIMIT_MAX, Policy, Rule, WINDOW_MS_MAX};
 use kv_store::record::{
     Body, Diverged, Epoch, Incarnation, Key, KeyBuf, KeyState, LIMIT_PREFIX, Limited, Name, RequestId, Series, Share,
-    Stamp, State, Term, WriteId,
+    Stamp, State, Term, Watermarks, WriteId,
 };
-use kv_store::store::Op;
+use kv_store::store::{Fold, Op};
 
 /// The largest term, position and TTL that the decoder accepts.
 const LARGEST: u64 = (1 << 62) - 1;
@@ -19,7 +19,7 @@ pub struct Extremes {
 }
 
 impl Extremes {
-    pub const KINDS: usize = 33;
+    pub const KINDS: usize = 34;
 
     pub fn new(seed: u64, names: Vec<String>) -> Self {
         Self { random: seed | 1, names }
@@ -227,6 +227,10 @@ impl Extremes {
             29 => Request::Recall(self.option(|it| (it.key(), it.bounded()))),
             30 => Request::Witness(self.list(Self::copy), Term::from_bits(self.bounded())),
             31 => Request::Claim { slots: self.slots(), synced_to: self.bounded() },
+            32 => {
+                let marks = Watermarks { owner: self.number() as u32, detached: self.number() as u32 };
+                Request::Seal(Stamp::from_bits(self.bounded()), self.list(|it| Fold { copy: it.copy(), marks }))
+            }
             _ => Request::Announce {
                 slots: self.slots(),
                 term: Term::from_bits(self.bounded()),

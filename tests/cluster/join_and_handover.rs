@@ -70,7 +70,10 @@ fn moved(before: &[String], after: &[String]) -> f64 {
 
 fn lost(host: &mut Host) -> f64 {
     let of = |reason: &str| format!("ephpm_kv_lost_total{{reason=\"{reason}\"}}");
-    ["window_ended", "memory_full", "unresolved"].iter().map(|reason| host.metric(&of(reason))).sum()
+    ["window_ended", "deleted", "not_countable", "absent", "memory_full", "unresolved"]
+        .iter()
+        .map(|reason| host.metric(&of(reason)))
+        .sum()
 }
 
 /// Runs one join and one graceful leave under load.

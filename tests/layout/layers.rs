@@ -10,7 +10,7 @@ const LAYERS: [(&str, &[&[&str]]); 4] = [
         &[
             &["slots", "task"],
             &["gap", "health", "lease", "peer_wait", "turn"],
-            &["busy", "caller", "inspect", "lifecycle", "peers"],
+            &["absences", "busy", "caller", "inspect", "lifecycle", "peers"],
             &["direct", "drain"],
             &["replicator", "session"],
             &["hinted_handoff"],

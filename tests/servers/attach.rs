@@ -128,7 +128,7 @@ fn the_server_ends(end: impl Fn(Host)) -> f64 {
 }
 
 fn lost(host: &mut Host) -> f64 {
-    ["unresolved", "window_ended", "memory_full"]
+    ["unresolved", "window_ended", "deleted", "not_countable", "absent", "memory_full"]
         .iter()
         .map(|reason| host.metric(&format!("ephpm_kv_lost_total{{reason=\"{reason}\"}}")))
         .sum()

@@ -101,8 +101,12 @@ impl Call {
             Function::Expire { ttl_ms } => {
                 (before.map(|counter| Counter { expiry: expiry(ttl_ms), ..counter }), Answer::Found(before.is_some()))
             }
+            // A hit may be allowed while earlier ones wait for their results.
             Function::Hit { limit, .. }
-                if before.is_some_and(|it| it.value >= limit) && matches!(self.answer, Answer::Found(_)) =>
+                if before.is_some_and(|it| match self.answer {
+                    Answer::Found(true) => it.value - it.estimated.1 >= limit,
+                    answer => answer == Answer::Found(false) && it.value >= limit,
+                }) =>
             {
                 (before, Answer::Found(false))
             }

@@ -12,7 +12,8 @@ use kv_store::error::Cause;
 use kv_store::error::NoReply::Unknown;
 use kv_store::placement;
 use kv_store::record::{Body, Key, KeyBuf, KeyState, Share, Stamp, State};
-use kv_store::store::{Joined, Replayed, Store};
+use kv_store::segment::position::WakeState;
+use kv_store::store::{Joined, Replayed, Store, is_remnant};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -79,7 +80,7 @@ impl HintedHandoff {
     pub fn take(self: &Arc<Self>, copies: Vec<KeyState>) {
         let mut by_owner: BTreeMap<(String, bool), Vec<KeyState>> = BTreeMap::new();
         for copy in copies.into_iter().filter(|copy| copy.state.diverged.is_some() || self.owes_shares(copy)) {
-            match self.reachable_owner(&copy.key) {
+            match self.reachable_owner(&copy.key).filter(|_| !self.is_in_doubt(&copy.state)) {
                 Some(owner) => by_owner.entry((owner, copy.state.diverged.is_some())).or_default().push(copy),
                 None => self.park(copy.key, Duration::ZERO),
             }
@@ -98,7 +99,7 @@ impl HintedHandoff {
     /// Sends the entry of `key` to the member at `index` if it is pending. A request that follows arrives after it.
     pub fn send_ahead(self: &Arc<Self>, index: u16, key: &KeyBuf) {
         let pending = self.store.is_pending(key.as_key()).then(|| self.store.state_up_to(key.as_key(), 0));
-        let Some(Ok(Some(head))) = pending else { return };
+        let Some(head) = pending.and_then(Result::ok).flatten().filter(|it| !self.is_in_doubt(it)) else { return };
         let owner = self.peers.table().member(index).node_id.get();
         // A long value goes once, and not to an owner that needs a free link.
         if let Some(write) = head.diverged.filter(|_| head.byte_len().is_some_and(|len| len as usize > LIGHT_MAX)) {
@@ -315,6 +316,11 @@ impl HintedHandoff {
         copy.state.counted().is_some_and(|shares| shares.has_writer(origin) || self.store.is_pending(copy.key.as_key()))
     }
 
+    /// Whether this host has yet to find out if the counter has ended. Its shares would begin it again.
+    fn is_in_doubt(&self, state: &State) -> bool {
+        is_remnant(state.term, state.stamp) && self.store.segment().annex().position.wake() == WakeState::Dropped
+    }
+
     fn reachable_owner(&self, key: &KeyBuf) -> Option<String> {
         let owner = self.peers.owner_of(placement::slot(key.as_key().name))?;
         self.peers.is_up(&owner).then_some(owner)
@@ -362,6 +368,12 @@ impl HintedHandoff {
     /// Applies the state with which the owner has answered.
     fn settle_with(&self, sent: KeyState, state: State, applied: bool) {
         let answer = KeyState { key: sent.key, state };
+        let is_later = |it: State| it.diverged.is_some() || it.stamp != sent.state.stamp;
+        let is_written = || self.store.state_up_to(answer.key.as_key(), 0).ok().flatten().is_some_and(is_later);
+        if !applied && sent.state.diverged.is_none() && is_written() {
+            // The owner makes up a tombstone for an expired counter. Only the replay can judge a later write.
+            return self.park(answer.key, Duration::ZERO);
+        }
         if let Some(diverged) = sent.state.diverged {
             self.store.settle_replay(&answer, diverged, applied);
         }

@@ -223,7 +223,9 @@ impl Run {
         loop {
             let (lost, gone) = oneshot::channel::<()>();
             let conn = self.begin(lost);
-            match timeout(CONNECT_MAX, self.outcome()).await {
+            // A PHP process connects within its call.
+            let patience = if self.hello.is_process() { Duration::from_millis(50) } else { CONNECT_MAX };
+            match timeout(patience, self.outcome()).await {
                 Ok(Some(peer)) => {
                     let _ = self.events.send(LinkEvent::Up { peer });
                     let since = Instant::now();

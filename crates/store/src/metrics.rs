@@ -82,7 +82,7 @@ impl From<Refusal> for Lost {
     }
 }
 
-const LOST: [&str; 6] = ["window_ended", "unresolved", "memory_full", "deleted", "refused", "absent"];
+const LOST: [&str; 6] = ["window_ended", "unresolved", "memory_full", "deleted", "not_countable", "absent"];
 
 /// The kind of refused traffic, as `ephpm_kv_refused_total` names it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -20,6 +20,9 @@ const CAUSES = [
     'allowance' => 'a silent or dead host had an allowance',
     'memory_full' => 'memory was full',
     'unresolved' => 'a host was killed',
+    'absent' => 'this host was cut off for too long',
+    'deleted' => 'the key was deleted or set meanwhile',
+    'not_countable' => 'the key was no integer, or would overflow',
     'window_ended' => 'the key had expired (harmless for limits)',
 ];
 

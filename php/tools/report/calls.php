@@ -36,6 +36,13 @@ const FAULTS = [
         'Counts are too low by that much.',
         'Raise ephpm_kv.memory.',
     ],
+    'lost_total{reason="absent"}' => [
+        Trouble::PAST,
+        '%s lost while this host was cut off',
+        'increment',
+        'Counts are too low by up to that much.',
+        'Repair a broken link within hours.',
+    ],
     'lost_total{reason="last_copy"}' => [
         Trouble::PAST,
         '%s lost with the old hosts',

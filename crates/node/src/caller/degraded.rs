@@ -1,14 +1,10 @@
 //! Degraded replies: this host applies a call that no owner will apply, and estimates one whose result is unknown.
 
-use std::sync::atomic::Ordering;
-
 use kv_net::wire::message::{Call, Reply};
 use kv_store::error::Refusal;
 use kv_store::metrics::{Lost, OpKind};
-use kv_store::placement;
 use kv_store::ratelimit::Hit;
 use kv_store::record::{Key, Limited, Stamp, State};
-use kv_store::segment::table::Owner;
 use kv_store::store::{Expected, Op, Outcome, Store, Value, WriteRole};
 
 /// The degraded answer to a call that an owner may have applied. Afterwards this host's entry shows the call, so that later
@@ -48,18 +44,14 @@ pub fn estimate_uncounted(store: &Store, call: &Call) -> Reply {
 
 /// Begins the counter that `call` may create at its owner. If the store refuses, the amount does that when it is resolved.
 pub fn expect_counter(store: &Store, call: &Call) -> Expected {
-    let (key, table) = (call.key.as_key(), store.segment().table());
+    let key = call.key.as_key();
     let creation = match &call.op {
         Op::Incr { ttl_ms, kind, .. } => (*ttl_ms, *kind),
         Op::Limit { rule, hit } if rule.policy.adds_up() && hit.counts && hit.cost > 0 => (Some(rule.window_ms), None),
         _ => return Expected::ANY,
     };
-    let owner = match table.owner(placement::slot(key.name)) {
-        Owner::Member(index) => Some(table.member(index).origin.load(Ordering::Acquire)).filter(|origin| *origin != 0),
-        Owner::Nobody | Owner::Frozen => None,
-    };
     store.expect_buffered(key, call.made_at);
-    store.expect_counter(key, creation, (call.stamp, call.made_at), owner)
+    store.expect_counter(key, creation, (call.stamp, call.made_at))
 }
 
 fn estimated_values(store: &Store, call: &Call, deltas: &[i64]) -> Vec<Result<i64, Refusal>> {

@@ -23,7 +23,7 @@ use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{OWNER_POLL, Pending, Router, Target};
-use crate::caller::{expect_counter, new_call};
+use crate::caller::new_call;
 use crate::inspect::redact;
 use crate::task;
 
@@ -54,11 +54,16 @@ pub(super) struct Deliveries {
 
 struct Delivery {
     taken_at: Instant,
-    amount: u64,
-    /// It is hits of an allowance.
-    is_hits: bool,
     /// The key's owner at that time.
     owner: Owner,
+    buffered: Arc<Buffered>,
+    /// That of its last request.
+    stamp: Stamp,
+    expected: Expected,
+}
+
+fn place_of(buffered: &Buffered) -> (u64, u32) {
+    (xxh3_64(buffered.key.as_key().name), buffered.reference)
 }
 
 /// The places in [`Deliveries::open`] that `key` may have; `None`: any key.
@@ -82,7 +87,7 @@ impl Router {
         self.store.take_buffered(|key| self.is_due(key)).into_iter().for_each(|buffered| self.deliver(buffered));
         let open = self.deliveries.open.lock();
         let overdue = open.values().filter(|delivery| delivery.taken_at.elapsed() > self.call_timeout());
-        let sum = overdue.map(|delivery| delivery.amount).fold(0, u64::saturating_add);
+        let sum = overdue.map(|delivery| delivery.buffered.amount.unsigned_abs()).fold(0, u64::saturating_add);
         self.store.segment().annex().buffer.unresolved.store(sum, Ordering::Relaxed);
         !open.is_empty()
     }
@@ -109,7 +114,17 @@ impl Router {
             let taken_at = |(_, delivery): (_, &Delivery)| Some(delivery.taken_at).filter(|at| *at <= begun);
             let Some(last) = self.deliveries.open.lock().range(places(key)).filter_map(taken_at).max() else { return };
             if tokio::time::timeout_at(last + self.call_timeout() / 2, ended).await.is_err() {
-                return;
+                return self.expect_counters(places(key));
+            }
+        }
+    }
+
+    /// Begins the counters of overdue amounts, so that later calls find them.
+    fn expect_counters(&self, places: RangeInclusive<(u64, u32)>) {
+        let is_ours = !self.gave_up.load(Ordering::Relaxed);
+        for (_, Delivery { buffered, stamp, expected, .. }) in self.deliveries.open.lock().range_mut(places) {
+            if is_ours && *expected == Expected::ANY && buffered.rule.is_none() && !self.store.has_ended(buffered) {
+                *expected = self.store.expect_counter(buffered.key.as_key(), (buffered.ttl_ms, None), (*stamp, *stamp));
             }
         }
     }
@@ -122,7 +137,8 @@ impl Router {
             key.map_or_else(|| self.store.take_buffered(|key| key.is_limit()), |key| self.store.take_buffered_of(key));
         waiting.into_iter().for_each(|buffered| self.deliver(buffered));
         let begun = Instant::now();
-        let is_awaited = |it: &Delivery| it.is_hits && it.taken_at <= begun && begun - it.taken_at < OVERDUE;
+        let is_awaited =
+            |it: &Delivery| it.buffered.rule.is_some() && it.taken_at <= begun && begun - it.taken_at < OVERDUE;
         loop {
             let ended = self.deliveries.ended.notified();
             if !self.deliveries.open.lock().range(places(key)).any(|(_, it)| is_awaited(it)) {
@@ -192,17 +208,16 @@ impl Router {
     }
 
     fn follow(self: &Arc<Self>, buffered: Buffered, waits: Waits) {
-        let (router, taken_at, name) = (self.clone(), Instant::now(), buffered.key.as_key().name);
-        let (place, owner) = ((xxh3_64(name), buffered.reference), self.peers.table().owner(placement::slot(name)));
-        self.deliveries.open.lock().insert(
-            place,
-            Delivery { taken_at, amount: buffered.amount.unsigned_abs(), is_hits: buffered.rule.is_some(), owner },
-        );
+        let (router, taken_at, place) = (self.clone(), Instant::now(), place_of(&buffered));
+        let owner = self.peers.table().owner(placement::slot(buffered.key.as_key().name));
+        let buffered = Arc::new(buffered);
+        let delivery =
+            Delivery { taken_at, owner, buffered: buffered.clone(), stamp: Stamp::NONE, expected: Expected::ANY };
+        self.deliveries.open.lock().insert(place, delivery);
         task::spawn(async move {
             let mut next = Some(waits);
-            let mut expected = Expected::ANY;
             while let Some(waits) = next {
-                next = router.advance(&buffered, waits, taken_at, &mut expected).await;
+                next = router.advance(&buffered, waits, taken_at).await;
             }
             router.deliveries.open.lock().remove(&place);
             router.deliveries.ended.notify_waiters();
@@ -210,24 +225,24 @@ impl Router {
     }
 
     /// Waits, and takes the next step. After [`Router::give_up`] the cell is no longer this task's.
-    async fn advance(
-        &self,
-        buffered: &Buffered,
-        waits: Waits,
-        taken_at: Instant,
-        expected: &mut Expected,
-    ) -> Option<Waits> {
+    async fn advance(&self, buffered: &Buffered, waits: Waits, taken_at: Instant) -> Option<Waits> {
         let is_ours = || (!self.gave_up.load(Ordering::Relaxed)).then_some(());
+        let place = place_of(buffered);
         match waits {
             Waits::Retry => {
                 tokio::time::sleep(OWNER_POLL).await;
                 is_ours()?;
                 let is_over = buffered.ttl_ms.is_some_and(|ttl| taken_at.elapsed() >= Duration::from_millis(ttl));
-                let has_expired = match *expected {
+                let expected = self.deliveries.open.lock().get(&place).map_or(Expected::ANY, |it| it.expected);
+                let has_expired = match expected {
                     Expected::ANY => is_over,
                     expected => self.store.lacks_expected(buffered.key.as_key(), expected),
                 };
-                if self.store.has_ended(buffered) || has_expired && !self.store.is_covered(buffered.key.as_key()) {
+                if self.store.has_ended(buffered) {
+                    self.store.free_buffered(buffered);
+                    return None;
+                }
+                if has_expired && !self.store.is_covered(buffered.key.as_key()) {
                     self.store.lose_buffered(buffered, self.store.cause_of_end(buffered.key.as_key(), is_over));
                     return None;
                 }
@@ -235,15 +250,12 @@ impl Router {
             }
             Waits::Result(pending, stamp) => {
                 let call = Call { key: buffered.key.clone(), op: buffered.op(), stamp, made_at: stamp };
+                self.deliveries.open.lock().entry(place).and_modify(|it| it.stamp = stamp);
                 let mut result = std::pin::pin!(self.find_result(&call, pending, taken_at));
                 let result = match tokio::time::timeout(self.call_timeout() / 2, &mut result).await {
                     Ok(result) => result,
                     Err(_overdue) => {
-                        let is_wanted =
-                            *expected == Expected::ANY && buffered.rule.is_none() && !self.store.has_ended(buffered);
-                        if is_wanted && is_ours().is_some() {
-                            *expected = expect_counter(&self.store, &call);
-                        }
+                        self.expect_counters(place..=place);
                         result.await
                     }
                 };

@@ -16,7 +16,7 @@ use kv_net::wire::message::{Call, Receipt, Request};
 use kv_store::error::Refusal;
 use kv_store::metrics::Dropped;
 use kv_store::placement;
-use kv_store::record::{Key, RequestId, Stamp, WriteId, canonical_integer};
+use kv_store::record::{Key, RequestId, Stamp, WriteId};
 use kv_store::store::{Op, WriteRole, text_of};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
@@ -234,14 +234,16 @@ impl Router {
             _ => return None,
         };
         let role = self.role_of_undo(key);
-        // A counter or a session cannot return to an earlier incarnation.
-        let is_plain = |value: &&[u8]| canonical_integer(value).is_none() && !key.is_session();
-        if let (Some(_), Some(to)) = (from.as_deref().filter(is_plain), to.as_deref().filter(is_plain)) {
-            self.store
-                .restore(receipt.kind, key, [receipt.before.incarnation, held.incarnation], to, ttl_ms, role)
-                .ok()?;
-        } else if self.store.cas_as(receipt.kind, key, from.as_deref(), to.as_deref(), ttl_ms, role) == Ok(true) {
-            lists.restored.insert(receipt.before, self.write_id(key).ok()?, 0);
+        let is_undone = match (&from, &to) {
+            // A session cannot return to an earlier version.
+            (Some(from), Some(to)) if !key.is_session() => {
+                let incarnations = [receipt.before.incarnation, held.incarnation];
+                self.store.restore(receipt.kind, key, incarnations, [to, from], ttl_ms, role).ok()?
+            }
+            _ => self.store.cas_as(receipt.kind, key, from.as_deref(), to.as_deref(), ttl_ms, role) == Ok(true),
+        };
+        if let Some(write) = self.write_id(key).ok().filter(|write| is_undone && *write != receipt.before) {
+            lists.restored.insert(receipt.before, write, 0);
         }
         Some(())
     }

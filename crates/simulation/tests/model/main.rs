@@ -7,6 +7,9 @@ mod counter;
 mod designs;
 mod election;
 mod host;
+#[path = "../../src/random.rs"]
+#[allow(dead_code)]
+mod random;
 #[path = "../../../../tests/support/size.rs"]
 mod size;
 mod story;

@@ -61,7 +61,10 @@ fn a_value_that_an_undo_has_restored_is_kept_under_a_placeholder() {
     owner.append(KEY, b", refused", OWNER).unwrap();
     replica.apply_copy(&whole(&owner, KEY), true);
     let writes = [confirmed.incarnation, whole(&owner, KEY).state.incarnation];
-    assert_eq!(replica.restore(None, KEY, writes, b"confirmed", None, WriteRole::Degraded), Ok(true));
+    assert_eq!(
+        replica.restore(None, KEY, writes, [b"confirmed", b"confirmed, refused"], None, WriteRole::Degraded),
+        Ok(true)
+    );
 
     owner.append(KEY, b", lost", OWNER).unwrap();
     replica.apply_copy(&placeholder(&owner), true);

@@ -798,7 +798,7 @@ fn expect_none_wrong(seeds: u64, with_ends: bool) {
 #[test]
 fn what_is_counted_late_ends_with_a_delete_that_came_after_its_call() {
     let (a, b) = (Host::new(1_000), Host::new(9_000));
-    let expect = || b.store.expect_counter(KEY, (None, None), (Stamp::NONE, Stamp::NONE), None);
+    let expect = || b.store.expect_counter(KEY, (None, None), (Stamp::NONE, Stamp::NONE));
     let count = |by, expected| {
         b.store.count_late(KEY, &Op::Incr { deltas: vec![by], ttl_ms: None, kind: None }, expected).is_some()
     };

@@ -37,14 +37,18 @@ impl Scripts {
             || *lasted_ms >= 36 * remember_ms() && is_near(LAST_SECOND_MS, LAST_SECOND_MS)
     }
 
-    /// Whether the key was written or has expired while two sides may have had owners. The higher term then wins.
+    /// Whether a set, a delete or a new expiry of this key may be undone. After a failover the higher term wins. A host
+    /// without a quorum cannot bring such a write of a known key through an isolation, or leave it with a neighbour.
     fn may_lose_a_write(&self, key: usize) -> bool {
-        let is_apart = |at: u64| self.absence.cuts.first().is_some_and(|cut| at + LAST_SECOND_MS >= *cut);
-        let writes = |record: &Record| match call_of(record).function {
-            Function::Incr { .. } | Function::Hit { .. } | Function::Get => false,
-            _ => is_apart(record.done),
-        };
-        self.absence.has_failed_over && self.calls_on(key).any(writes)
+        let Absence { cuts, lasted_ms, has_stop, stranded, has_failed_over, .. } = &self.absence;
+        let Some((first, last)) = cuts.first().zip(cuts.last()) else { return false };
+        let is_known = self.calls_on(key).any(|record| record.at <= last + LAST_SECOND_MS);
+        let drops_copies = *has_stop || lasted_ms + NOTICED_MS >= remember_ms() * 9 / 10;
+        self.calls_on(key).any(|record| {
+            !matches!(record.op, Op::Incr { .. } | Op::Limit { .. } | Op::Get { .. })
+                && record.done + LAST_SECOND_MS >= *first
+                && (*has_failed_over || is_known && drops_copies && stranded.contains(&record.place))
+        })
     }
 
     /// The model after the calls on `key`. `None`: an increment may have missed its counter.
@@ -56,7 +60,9 @@ impl Scripts {
             }
             model.play(&call_of(record))?;
             if excuses(record) {
-                model.excuse(amount_of(record));
+                // The owner may have counted a hit whose estimate was a refusal.
+                let is_refused_hit = matches!((&record.op, &record.ret), (Op::Limit { .. }, Ret::Done(false)));
+                model.excuse(if is_refused_hit { -1 } else { amount_of(record) });
             }
         }
         Ok(Some(model).filter(|model| !model.may_have_slipped(self.run.now)))

@@ -1,5 +1,7 @@
 //! The faults that scripts meet. Each *episode* ends with a whole cluster.
 
+use std::collections::BTreeSet;
+
 use kv_net::cluster::membership::remember_ms;
 use kv_store::config::TESTING_NUMBERS;
 
@@ -20,6 +22,9 @@ pub(super) struct Absence {
     /// How long it was down, from the first of them on.
     pub lasted_ms: u64,
     pub has_stop: bool,
+    pub has_forgotten: bool,
+    /// The hosts that have had no quorum.
+    pub stranded: BTreeSet<HostIndex>,
     /// A side has gone on without a quorum.
     pub has_failed_over: bool,
 }
@@ -123,7 +128,7 @@ impl Scripts {
             _ => 380,
         };
         self.run.pass_quietly(minutes * remember_ms() / 10);
-        self.note_failover();
+        self.note_sides();
         self.absence.lasted_ms = self.run.now - self.absence.cuts[0];
         self.work_between(0, 500);
         self.mend(&side);
@@ -143,6 +148,7 @@ impl Scripts {
         let Some(process) = &self.run.hosts[place].process else { return };
         let missing = process.node.membership.lock().missing();
         let result = process.node.forget(&missing);
+        self.absence.has_forgotten |= result.is_ok();
         self.run.tell(|| format!("n{place} forgets {missing:?}: {result:?}"));
     }
 

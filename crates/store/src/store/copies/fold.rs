@@ -116,7 +116,7 @@ impl Store {
 
     /// Has `edit` change the counter or the tombstone of `key`, if it has one. Errors (nothing changed): Busy, Damaged,
     /// MemoryFull.
-    pub(super) fn edit_shares(&self, key: Key<'_>, mut edit: impl FnMut(&mut Item)) -> Result<(), Refusal> {
+    pub(crate) fn edit_shares(&self, key: Key<'_>, mut edit: impl FnMut(&mut Item)) -> Result<(), Refusal> {
         let hash = self.inner.area.hash(key);
         let edited = self.attempt_for(hash, Room::Copy, |locked| {
             let Some(reference) = locked.find(key, hash) else { return Ok(()) };

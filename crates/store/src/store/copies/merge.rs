@@ -19,14 +19,14 @@ use std::sync::atomic::Ordering;
 
 use crate::error::Refusal;
 use crate::kind::Kind;
-use crate::record::{Body, Diverged, Incarnation, Key, KeyState, Name, Share, Shares, Stamp, State, Term};
+use crate::record::{Body, Diverged, Incarnation, Key, KeyState, Share, Shares, Stamp, State, Term};
 use crate::store::memory::item::{Content, Form, Item, clamped};
 use crate::store::memory::layout::{Meta, shard_of};
 use crate::store::memory::room::Room;
 use crate::store::memory::shard::Locked;
 use crate::store::ops::kinds::Write;
 use crate::store::ops::session::{is_version, kind_after_use};
-use crate::store::{Applied, Fail, Joined, Store, WriteRole};
+use crate::store::{Applied, Fail, Joined, Store, WriteRole, is_remnant};
 
 /// Normal transit time can make two expiries of one state differ by this much.
 pub(super) const TRANSIT_TOLERANCE_MS: u64 = 100;
@@ -176,6 +176,11 @@ impl Locked<'_> {
         if over && !local.map_or_else(is_owed, ends) {
             return Verdict::Stale;
         }
+        // The counter of a remnant may have been deleted. Its host delivers it once it knows better.
+        let is_known = local.is_some_and(|local| local.has_incarnation(state.incarnation));
+        if is_remnant(state.term, state.stamp) && state.diverged.is_none() && !is_known && !sender_owns {
+            return Verdict::Stale;
+        }
         let (theirs, content) = (state.body.shares(), content_of(state));
         let fresh = || self.item_of(state, now_ms, sender_owns);
         // An expired diverged write without a base is treated as already swept.
@@ -237,10 +242,10 @@ impl Locked<'_> {
             return Verdict::Write(item, content);
         }
         let mut item = Item { expires_at: earlier.unwrap_or(local.expires_at), ..local.clone() };
-        // A diverged write drops the open share. If that write yields, a plain one may go on from an older amount.
+        // The owner may have acknowledged an earlier reading with today's amount, and then have got one from in between.
         let differs =
-            |own: &Share| matches!(own.name, Name::Plain(_)) && theirs.find(own).is_some() && theirs.lacks(own);
-        if sender_owns && !local.has(Meta::PENDING) && local.shares.open_share().is_some_and(differs) {
+            |own: &Share| own.name.is_of(self.inner.origin()) && theirs.find(own).is_some() && theirs.lacks(own);
+        if sender_owns && !local.has(Meta::PENDING) && local.shares.iter().any(differs) {
             item.flags |= Meta::PENDING | Meta::DIRTY;
         }
         if !self.join_into(&mut item, theirs.iter()) && earlier.is_none() && item.flags == local.flags {
@@ -257,7 +262,7 @@ impl Locked<'_> {
         let base = read(state);
         item.term = item.term.max(base.term);
         item.rebase(&base, self.inner.hlc());
-        let is_same = item.form == Form::Counter && base.form == Form::Counter && item.incarnation == base.incarnation;
+        let is_same = item.form == Form::Counter && base.is_same_counter(&item);
         let joined = is_same && self.join_into(&mut item, state.body.shares().iter());
         if (item.term, item.stamp) == (local.term, local.stamp) && !joined {
             return without_news(local, item);
@@ -433,12 +438,13 @@ impl Locked<'_> {
 
     /// Replies with a tombstone to a share of a counter that this owner has swept.
     fn end_swept(&mut self, copy: &KeyState, hash: u64, term: Term) -> Result<Joined, Fail> {
-        let (stamp, body) = (self.inner.hlc(), Body::Tombstone(Shares::default()));
-        let state = State { term, stamp, ttl_ms: None, diverged: None, kind: None, body, ..copy.state.clone() };
-        // Store the tombstone, too. Otherwise this host would accept an older copy from another host as new.
+        let body = Body::Tombstone(Shares::default());
+        let state = State { term, ttl_ms: None, diverged: None, kind: None, body, ..copy.state.clone() };
+        // Store the tombstone, too. Otherwise this host would accept an older copy from another host as new. It
+        // is no write, so it keeps the stamp on which the sender's next write builds.
         let tombstone = KeyState { key: copy.key.clone(), state };
         self.apply(&tombstone, hash, false, false)?;
-        Ok(Joined::Ended(Some(tombstone.state)))
+        Ok(Joined::Ended(Some(State { stamp: self.inner.hlc(), ..tombstone.state })))
     }
 
     /// The state that tells the sender of a share that `item`, the pinned entry, has ended its incarnation.
@@ -491,7 +497,7 @@ impl Locked<'_> {
         });
         let bytes = local.as_ref().is_some_and(|item| item.form.len().is_some() && !expired);
         // If this segment began the incarnation and has no entry, it has expired, or was deleted or evicted.
-        let is_swept = local.is_none() && state.incarnation.origin == self.inner.origin();
+        let is_swept = local.is_none() && state.diverged.is_none() && state.incarnation.origin == self.inner.origin();
         let has_ended = over || bytes || state.ttl_ms == Some(0);
         // A provisional owner has no term for a tombstone. The sender asks again.
         if is_provisional && (is_swept || has_ended && expired) {

@@ -15,9 +15,13 @@ impl Locked<'_> {
     /// Whether another write lies between the owner's entry and the diverged write.
     fn was_written(found: Option<&Item>, live: bool, write: &Item, made: Diverged) -> bool {
         let Some(item) = found else { return false };
-        // The writer had no entry for the key. That base matches a dead entry that is older than its first write.
-        let at = if made.series.is_empty() { made.at } else { made.series.first };
-        let over_nothing = write.stamp == Stamp::NONE && !live && item.stamp < at && item.diverged.is_none();
+        // A dead entry is no rival if it is older than the base, or without a base than the first write.
+        let first = if made.series.is_empty() { made.at } else { made.series.first };
+        let is_older = match write.stamp {
+            Stamp::NONE => item.stamp < first,
+            base => item.stamp < base && item.term <= write.term,
+        };
+        let over_nothing = !live && is_older && item.diverged.is_none();
         !write.builds_on(item) && !over_nothing
     }
 
@@ -122,6 +126,10 @@ impl Locked<'_> {
         let old = found.as_ref().map(|(_, old)| old);
         let stamp = self.stamp_for(change.key, change.stamp, old);
         let mut item = match old.filter(|old| old.incarnation == state.incarnation) {
+            // An earlier delivery may have expired on its way, and left a tombstone without the integer.
+            Some(old) if old.shares.iter().all(|it| it.name.is_detached()) => {
+                Item { diverged: state.diverged, ..old.clone() }
+            }
             Some(old) => old.clone(),
             None => {
                 let mut shares =

@@ -2,7 +2,7 @@
 
 use crate::error::Refusal;
 use crate::metrics::Lost;
-use crate::record::{Diverged, Key, KeyBuf, Share, Stamp, Term};
+use crate::record::{Diverged, Key, KeyBuf, Name, Share, Shares, Stamp, Term};
 use crate::store::memory::item::{Content, Form, Item};
 use crate::store::memory::layout::{Meta, shard_of};
 use crate::store::memory::shard::Locked;
@@ -14,10 +14,14 @@ const ENTRIES_PER_CALL: usize = 2_048;
 /// The stamp, in term 0, of a kept share whose incarnation an owner knew. That owner may have ended it since.
 const UNCONFIRMED: Stamp = Stamp::from_bits(1);
 
+/// Whether a state is a *remnant*: what a host has kept of a counter that an owner knew, and no owner has sent since.
+pub fn is_remnant(term: Term, stamp: Stamp) -> bool {
+    (term, stamp) == (Term::NONE, UNCONFIRMED)
+}
+
 impl Item {
-    /// Whether this is what a host has kept of a counter that an owner knew, and no owner has sent since.
     pub(super) fn is_remnant(&self) -> bool {
-        (self.term, self.stamp) == (Term::NONE, UNCONFIRMED) && self.diverged.is_none()
+        is_remnant(self.term, self.stamp) && self.diverged.is_none()
     }
 }
 
@@ -77,14 +81,21 @@ impl Locked<'_> {
         let is_known = !has_begun_alone || item.is_remnant();
         let has_unsent = item.tracked_share(key, self.inner.clock.now_ms()).is_some_and(|it| it.unconfirmed() != 0);
         let is_owed = has_unsent || item.has(Meta::PENDING);
-        // The other hosts send their shares again. But the writer of a detached one may have left it with this host.
+        // An absorbed share and the share that has absorbed it stay or go together.
+        let is_absorbing = item.shares.iter().any(|share| matches!(share.name, Name::Absorbed { .. }));
+        // The other hosts send their shares again. But one that was cut off too may have left its own with this host.
         let stays = |share: &&Share| match share.name {
-            name if name.is_of(self.inner.origin()) => is_owed || name.is_detached(),
-            name if name.is_detached() => !inherited.expired || is_known && share.incarnation == item.incarnation,
-            name => is_owed && !inherited.expired && inherited.origins.iter().any(|origin| name.is_of(*origin)),
+            name if name.is_of(self.inner.origin()) => is_owed || name.is_detached() || key.is_limit(),
+            // Only a counter that the cluster still has can tell whether it has a share.
+            _ if inherited.expired && !(is_known && share.incarnation == item.incarnation) => false,
+            name if name.is_detached() => true,
+            _ if is_absorbing => is_owed,
+            _ if is_unheard(share.read_at) && (is_known || item.term == Term::NONE) => true,
+            name => (is_owed || key.is_limit()) && inherited.origins.iter().any(|origin| name.is_of(*origin)),
         };
+        let shares: Shares = item.shares.iter().filter(stays).copied().collect();
         let kept = Item {
-            shares: item.shares.iter().filter(stays).copied().collect(),
+            shares: if is_owed { shares } else { shares.to_send(|| self.inner.hlc()) },
             term: Term::NONE,
             stamp: if is_known { UNCONFIRMED } else { Stamp::NONE },
             flags: Meta::PENDING | Meta::DIRTY,

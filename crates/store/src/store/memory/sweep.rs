@@ -28,8 +28,8 @@ impl Locked<'_> {
             } else if meta.has(Meta::LIVE) {
                 shape.expired(|| now_ms) && !self.has_needed_end_markers(reference, now_ms)
             } else {
-                let is_settled = !meta.has(Meta::PENDING) && !shape.has(Shape::DIVERGED);
-                let is_due = shape.expired(|| now_ms + if is_settled { early_ms } else { 0 });
+                // A diverged delete waits for its replay, however long its host is away.
+                let is_due = !shape.has(Shape::DIVERGED) && shape.expired(|| now_ms + early_ms);
                 is_due && shape.expires_at() > frozen_until_ms
             };
             if is_over {

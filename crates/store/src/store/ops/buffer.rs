@@ -196,14 +196,14 @@ impl Store {
     /// Begins the counter of an amount that waits for `key`, before a call that must find it. That is `made_at`
     /// this time, or now if it has none.
     pub fn expect_buffered(&self, key: Key<'_>, made_at: Stamp) {
-        // The node does that for the amounts that it has taken.
-        let is_open = |cell: &EntryRef<'_>| cell.meta().0 & PHASE == OPEN;
+        // The node does that for the amounts that it has sent.
+        let is_unsent = |cell: &EntryRef<'_>| cell.meta().0 & ENDED == 0 && cell.words[ID].load(Relaxed) == 0;
         if self.is_buffered(key)
             && !key.is_limit()
-            && let Some(cell) = self.cells_of(key).find(is_open)
+            && let Some(cell) = self.cells_of(key).filter(is_unsent).max_by_key(|cell| cell.meta().0 & PHASE)
         {
             let ttl_ms = Some(cell.words[TTL].load(Relaxed)).filter(|ttl_ms| *ttl_ms != 0);
-            self.expect_counter(key, (ttl_ms, None), (Stamp::NONE, made_at), None);
+            self.expect_counter(key, (ttl_ms, None), (Stamp::NONE, made_at));
         }
     }
 
@@ -217,6 +217,10 @@ impl Store {
     /// Fills the cell that this thread has claimed in the state `free`.
     #[cold]
     fn open_cell(&self, (reference, free): (u32, u64), key: Key<'_>, hash: u64, by: i64, ttl_ms: u64) {
+        // Cells have no order, and the first call gives a new counter its TTL.
+        if self.cells_of(key).any(|cell| cell.words[TTL].load(Relaxed) != ttl_ms) {
+            self.expect_buffered(key, Stamp::NONE);
+        }
         let area = &self.inner.area;
         let shape = Shape::of_key(key.namespace.len() + key.name.len(), key.namespace.len());
         area.word(reference, TTL).store(ttl_ms, Relaxed);

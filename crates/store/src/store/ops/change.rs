@@ -9,7 +9,7 @@ use super::lock_free::{Quick, count_use};
 use super::session;
 use crate::error::Refusal;
 use crate::kind::Kind;
-use crate::record::{Diverged, Incarnation, Key, Shares, Stamp, State, Term, canonical_integer};
+use crate::record::{Diverged, Incarnation, Key, Name, Share, Shares, Stamp, State, Term, canonical_integer};
 use crate::segment::damage::guard;
 use crate::store::memory::item::{Content, Form, Item};
 use crate::store::memory::layout::{ENTRY_HEAD, Meta, shard_of};
@@ -62,8 +62,11 @@ impl Locked<'_> {
     /// An entry that begins a new incarnation after `old`.
     pub fn new_incarnation(&self, change: &Change<'_>, old: Option<&Item>, form: Form, expires_at: u64) -> Item {
         let (stamp, origin) = (self.stamp_for(change.key, change.stamp, old), self.inner.origin());
+        let is_replaceable = |old: &Item| old.diverged.is_none() || !self.inner.is_lease_status_lost();
         let (term, own_stamp, diverged) = match change.role {
-            WriteRole::Owner { term } if old.is_none_or(|old| old.term <= term) => (term, stamp, None),
+            WriteRole::Owner { term } if old.is_none_or(|old| old.term <= term && is_replaceable(old)) => {
+                (term, stamp, None)
+            }
             // The write is degraded, or this owner was replaced after it read the table.
             WriteRole::Owner { .. } | WriteRole::Degraded => {
                 let at = |old: &Item| old.diverged.map(|_| self.write_over(change, Some(old), stamp).setting(0));
@@ -283,7 +286,7 @@ impl Locked<'_> {
             _ => change.kind.unwrap_or_else(|| Kind::of_write(Write::Update, old.map(|old| old.kind), value)),
         };
         item.uses = old.map_or(0, |old| old.uses.max((old.uses + 1).min(WRITTEN_USES_MAX)));
-        let is_owners = change.role == WriteRole::Owner { term: item.term };
+        let is_owners = change.role == WriteRole::Owner { term: item.term } && item.diverged.is_none();
         if is_owners {
             // See `State::is_first_marker`.
             if item.kind.shown() == Kind::Marker && (found.is_some() || self.inner.may_have_ended_lately(change.hash)) {
@@ -305,8 +308,11 @@ impl Locked<'_> {
             }
             item.incarnation = incarnation;
         }
-        if let Some(integer) = integer.filter(|_| is_owners) {
-            self.inner.own_share(change.key, &mut item, change.role).amount = integer;
+        match (integer.filter(|_| is_owners), incarnation.filter(|it| !session::is_version(*it))) {
+            // Other hosts make the same write.
+            (Some(integer), Some(it)) => item.shares.join([&Share::new(it, Name::Initial, item.stamp, integer)]),
+            (Some(integer), None) => self.inner.own_share(change.key, &mut item, change.role).amount = integer,
+            (None, _) => {}
         }
         let content = if integer.is_some() { Content::Shares } else { Content::Bytes(value) };
         let (at, old) = found.unzip();

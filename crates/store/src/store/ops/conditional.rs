@@ -4,7 +4,7 @@ use super::change::Change;
 use super::kinds::Write;
 use crate::error::Refusal;
 use crate::kind::Kind;
-use crate::record::{Incarnation, Key};
+use crate::record::{Incarnation, Key, canonical_integer};
 use crate::store::memory::item::{Form, Item};
 use crate::store::memory::shard::Locked;
 use crate::store::{Fail, KEEP_TTL, Store, WriteRole};
@@ -84,21 +84,27 @@ impl Locked<'_> {
 }
 
 impl Store {
-    /// If the key is still in incarnation `now`, restores its bytes of incarnation `before` and returns `true`. The
+    /// If the key still has the bytes `held` of incarnation `now`, restores the `bytes` of `before` and returns `true`. The
     /// write has the same id on every host that makes it, and gets `kind`. Errors (nothing changed): MemoryFull, Busy.
     pub fn restore(
         &self,
         kind: Option<Kind>,
         key: Key<'_>,
         [before, now]: [Incarnation; 2],
-        bytes: &[u8],
+        [bytes, held]: [&[u8]; 2],
         ttl_ms: Option<u64>,
         role: WriteRole,
     ) -> Result<bool, Refusal> {
         let change = Change { kind, ..self.change(key, role) };
+        // A counter cannot return to an earlier incarnation. Two different new ones would add up.
+        let has_counter = canonical_integer(bytes).or(canonical_integer(held)).is_some();
+        let before = if has_counter { Incarnation { origin: now.origin.wrapping_add(1), ..now } } else { before };
         self.run(change.hash, |locked| {
             let (found, now_ms) = locked.open(&change);
-            if found.as_ref().is_none_or(|(_, item)| item.incarnation != now || !item.is_live(now_ms)) {
+            let same = found.as_ref().filter(|(_, item)| item.incarnation == now && item.is_live(now_ms));
+            if same.is_none_or(|(at, item)| {
+                item.form == Form::Counter && !locked.text_of(*at, item).is_ok_and(|it| it == held)
+            }) {
                 locked.unpin();
                 return Ok(false);
             }

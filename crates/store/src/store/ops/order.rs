@@ -3,13 +3,17 @@
 //! The host's entry shows all its calls, also those without an answer. While the owner may lack any of them, the entry is
 //! pending, and travels ahead of the next call.
 
+use std::sync::atomic::Ordering;
+
 use super::change::Change;
 use super::op::{Op, Outcome};
 use super::session::is_version;
 use crate::kind::Kind;
 use crate::metrics::Lost;
+use crate::placement;
 use crate::record::{Diverged, EndMarker, Incarnation, Key, Name, Series, Share, Stamp};
 use crate::segment::delays::PATIENCE_MAX_MS;
+use crate::segment::table::Owner;
 use crate::store::copies::merge::ended;
 use crate::store::memory::item::{Content, Form, Item};
 use crate::store::memory::layout::Meta;
@@ -28,6 +32,12 @@ impl Expected {
     pub const ANY: Self = Self(None);
     /// None, because its counter has ended.
     pub const ENDED: Self = Self(Some(Incarnation { stamp: Stamp::NONE, origin: 0 }));
+}
+
+/// An empty share of the counter that the segment `origin` may have begun for the call with this stamp. Later writes
+/// then end that counter too, or change only its expiry.
+fn owners_counter(origin: u64, stamp: Stamp) -> Share {
+    Share::new(Incarnation { stamp, origin }, Name::Plain(origin), Stamp::from_bits(1), 0)
 }
 
 impl Item {
@@ -126,11 +136,7 @@ impl Locked<'_> {
         }
         item.flags |= Meta::PENDING;
         self.inner.own_share(change.key, &mut item, change.role);
-        // The owner may have begun a counter for the call. A delete must end that one too, even if it is cut off.
-        let begun_by = |origin| {
-            Share::new(Incarnation { stamp: change.stamp, origin }, Name::Plain(origin), Stamp::from_bits(1), 0)
-        };
-        item.shares.list.extend(owner.map(begun_by));
+        item.shares.list.extend(owner.map(|origin| owners_counter(origin, change.stamp)));
         self.put_item(change, found.as_ref().map(|(reference, _)| *reference), &item, Content::Shares)?;
         self.report_expired(change, old);
         Ok(item.incarnation)
@@ -163,20 +169,35 @@ impl Store {
     /// Applies an operation that is safe to repeat without an owner, although one may have applied it with `stamp`.
     pub fn execute_unanswered(&self, key: Key<'_>, op: &Op, stamp: Stamp) -> Outcome {
         let change = Change { stamp, ..self.change(key, WriteRole::Degraded) };
-        self.run(change.hash, |locked| locked.execute(&change, op)).map_or_else(Outcome::Refused, |it| it.outcome)
+        let executed = self.run(change.hash, |locked| locked.execute(&change, op));
+        if let (Op::Set { .. }, Ok(_), Some(origin)) = (op, &executed, self.callee_of(key, stamp)) {
+            // These shares tie the two counters together. Without them, later increments may miss both.
+            let _ = self.edit_shares(key, |item| {
+                item.shares.join([&owners_counter(origin, stamp)]);
+                self.inner.own_share(key, item, WriteRole::Degraded);
+            });
+        }
+        executed.map_or_else(Outcome::Refused, |it| it.outcome)
+    }
+
+    /// The origin of the other segment that has got the call with this stamp, if any.
+    fn callee_of(&self, key: Key<'_>, stamp: Stamp) -> Option<u64> {
+        let table = self.segment().table();
+        let Owner::Member(index) = table.owner(placement::slot(key.name)) else { return None };
+        let origin = table.member(index).origin.load(Ordering::Acquire);
+        (stamp != Stamp::NONE && ![0, self.inner.origin()].contains(&origin)).then_some(origin)
     }
 
     /// Begins an empty counter unless the key exists, so that later calls find it. The increment with this stamp, which was
-    /// made at `made_at`, is on its way to the segment `owner`.
+    /// made at `made_at`, is on its way to the owner.
     pub fn expect_counter(
         &self,
         key: Key<'_>,
         (ttl_ms, kind): (Option<u64>, Option<Kind>),
         (stamp, made_at): (Stamp, Stamp),
-        owner: Option<u64>,
     ) -> Expected {
         let change = Change { stamp, kind, ..self.change(key, WriteRole::Degraded) };
-        let owner = owner.filter(|origin| stamp != Stamp::NONE && *origin != self.inner.origin());
+        let owner = self.callee_of(key, stamp);
         Expected(self.run(change.hash, |locked| locked.expect_counter(&change, ttl_ms, made_at, owner)).ok())
     }
 
