@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use kv_net::cluster::membership::remember_ms;
+use kv_store::config::testing_number;
 use kv_store::record::Restraint;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -27,7 +28,7 @@ const MANY: usize = 64;
 const SEVERAL: usize = 8;
 
 fn seconds(age: u64) -> u64 {
-    (age * remember_ms()).div_ceil(1_000)
+    (age * testing_number("EPHPM_KV_TEST_ABSENCE_MS").unwrap_or_else(remember_ms)).div_ceil(1_000)
 }
 
 /// The greater one needs more regard.

@@ -181,6 +181,8 @@ fn start(mut plan: Plan) -> Fpm {
     }
     // The snapshots of 300 pods would take gigabytes, so each goes with its pod.
     plan.env.push(("STATE_DIRECTORY", dir.path().join("state").display().to_string()));
+    // A killed pod never returns, and folds spare its shares for a week. In this year, a week takes ten seconds.
+    plan.env.push(("EPHPM_KV_TEST_ABSENCE_MS", "10".into()));
     let plan = plan.set("memory", size("4M", "16M")).set("secret", "3f9c1e7ab2d84605c7e19b3a5d20f846").php(&[
         "session.save_handler=ephpm_kv",
         "session.use_strict_mode=1",

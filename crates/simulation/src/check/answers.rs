@@ -6,6 +6,7 @@ use kv_store::store::Op;
 
 use super::values::is_the_owners;
 use super::{Check, Ending, Verdict, excuses};
+use crate::faults::Fault;
 use crate::history::{Record, Ret};
 use crate::one_host::SLACK_MS;
 
@@ -51,6 +52,14 @@ impl Ending<'_> {
         for call in self.calls.iter().filter(is_judged) {
             let told = earlier.iter().rfind(|(it, _)| it.origin == call.origin && it.done < call.at);
             let (Some((told, value)), Some(found)) = (told, found(call)) else { continue };
+            // While a paused process holds its shard, a host can neither store nor read a copy.
+            let is_paused = |(at, fault): &(u64, Fault)| {
+                matches!(fault, Fault::PauseInShards { place, keys } if *place == call.place && !keys.is_empty())
+                    && *at <= call.done
+            };
+            if run.plan.faults.iter().any(is_paused) && run.plan.is_host_troubled(call.place, told.at, call.done) {
+                continue;
+            }
             verdict.judged.insert(Check::DegradedAnswer);
             if found < *value {
                 return verdict.violations.push(format!("{name}: {call:?} has forgotten {told:?}"));

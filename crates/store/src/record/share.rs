@@ -117,7 +117,7 @@ impl Name {
         matches!(self, Self::Opened(Lane::Detached, _))
     }
 
-    pub(super) fn opening(self) -> Option<Opening> {
+    pub(crate) fn opening(self) -> Option<Opening> {
         if let Self::Opened(_, opening) | Self::Base(opening) = self { Some(opening) } else { None }
     }
 }

@@ -214,13 +214,21 @@ impl Shares {
 
     /// The watermarks of a fold of the rounds before `round`. `None`: it would take too few shares.
     pub fn plan_fold(&self, incarnation: Incarnation, round: Round, restraint: Restraint) -> Option<Watermarks> {
-        let last = last_fold(|| self.of(incarnation)).watermarks();
+        let fold = last_fold(|| self.of(incarnation));
+        let last = fold.watermarks();
         let owner = round.checked_sub(1).filter(|owner| *owner > last.owner)?;
         let detached = self.of(incarnation).filter(|it| it.name.is_detached());
         let mut rounds: Vec<Round> = detached.filter_map(|it| Some(it.name.opening()?.round)).collect();
         rounds.sort_unstable();
         let end = rounds.get(rounds.len().saturating_sub(restraint.spared)).map_or(round, |spared| round.min(*spared));
         let mut detached = rounds.into_iter().rfind(|round| *round < end).unwrap_or(last.detached);
+        if let LastFold::Released(epoch, round) = fold
+            && epoch != Epoch::FIRST
+        {
+            // That fold may have taken detached shares, and the base must cover all that it contains.
+            let has_no_reading = self.open_share().is_some_and(|it| it.name.opening().is_none());
+            detached = detached.max(if has_no_reading { owner } else { round.min(owner) });
+        }
         if detached != 0 && restraint.spared == 0 {
             detached = detached.max(owner.saturating_sub(SMALL_LAG_MAX));
         }

@@ -27,9 +27,10 @@ fn take_one(host: &Host) -> Buffered {
 fn calls_with_one_key_and_ttl_are_one_amount() {
     let host = open();
     assert!((0..25).all(|_| host.store.buffer(KEY, 2, Some(60_000))));
+    assert_eq!(host.value(), None);
     assert!(host.store.buffer(KEY, -1, None));
     assert!(host.store.buffer(Key { namespace: b"hi", name: b"ts" }, 9, None));
-    assert_eq!(host.value(), None);
+    assert_eq!(host.copy().unwrap().state.ttl_ms, Some(60_000), "the first call gives the TTL");
     let taken = host.store.take_buffered_of(KEY);
     let mut amounts: Vec<_> = taken.iter().map(|it| (it.amount, it.ttl_ms)).collect();
     amounts.sort_unstable();

@@ -143,7 +143,7 @@ fn a_share_counts_once_however_often_its_snapshot_is_loaded() {
 
 #[test]
 fn undelivered_writes_outlast_the_copies_unless_they_are_too_old() {
-    for (expired, expected, lost) in [(false, [Some("2"), Some("12"), None], 0), (true, [None; 3], 2)] {
+    for (expired, expected) in [(false, [Some("2"), Some("12"), None]), (true, [Some("2"), None, None])] {
         let store = restored(FORMAT_1, 2_000, true);
         let origins = store.segment().annex().position.predecessors();
         let (inherited, mut page) =
@@ -155,7 +155,12 @@ fn undelivered_writes_outlast_the_copies_unless_they_are_too_old() {
             ["shared", "diverged", "timed"].map(|name| text(&store, name)),
             expected.map(|it| it.map(String::from))
         );
-        assert_eq!(store.segment().metrics().lost(Lost::Absent), lost);
+        // The cluster lacks the counter.
+        let mut page = Some(0);
+        while let Some(from) = page {
+            page = store.end_unconfirmed(from).unwrap();
+        }
+        assert_eq!((text(&store, "shared"), store.segment().metrics().lost(Lost::Deleted)), (None, 2));
     }
 }
 

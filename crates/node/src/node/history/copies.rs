@@ -11,6 +11,7 @@ use kv_store::store::{ABSORPTION_KEPT_MS, Applied, Inherited};
 
 use super::isolation::away_max_ms;
 use crate::busy::each_page;
+use crate::lease::LEASE_MS;
 use crate::lifecycle::fork::CLOCKS_APART_MS;
 use crate::lifecycle::{Loss, Report, Round};
 use crate::node::parts::Node;
@@ -52,7 +53,11 @@ pub async fn drop_all(node: &Node, round: &Round<'_>, loss: Loss) {
     if loss != Loss::Isolation {
         inherited = of_snapshot(node, round, absence);
         change_terms(node, |_| Term::NONE);
+    } else if absence.wall_ms >= away_max_ms(false) {
+        // That stamp stands still after a failover, but this host has lost its own side.
+        inherited.heard_at = inherited.heard_at.max(round.saved.leased_at.minus_ms(2 * LEASE_MS));
     }
+    node.segment.annex().heard_at.set(inherited.heard_at);
     // From here on, a snapshot of this host is no source of data.
     node.lineage().set(Lineage::default());
     position.cluster_time.store(NEVER_JOINED, Relaxed);

@@ -34,20 +34,41 @@ impl Scripts {
         // Only the other side knows whether it has counted, and its caller stops asking.
         let is_unresolved = (has_timed_out || record.is_buffered()) && is_near(100, NOTICED_MS);
         is_unresolved && (*has_stop || lasted_ms + NOTICED_MS >= remember_ms())
-            || *lasted_ms >= 36 * remember_ms() && is_near(LAST_SECOND_MS, LAST_SECOND_MS)
+            || (*lasted_ms >= 36 * remember_ms() || self.may_begin_unheard(record.key))
+                && self.is_in_last_second(record)
+    }
+
+    fn is_in_last_second(&self, record: &Record) -> bool {
+        self.absence.cuts.iter().any(|at| record.done + LAST_SECOND_MS >= *at && record.at <= at + LAST_SECOND_MS)
+    }
+
+    /// Whether a side may drop its copies when it returns.
+    fn drops_copies(&self) -> bool {
+        let Absence { lasted_ms, has_stop, has_failed_over, .. } = self.absence;
+        has_stop || has_failed_over || lasted_ms + NOTICED_MS >= remember_ms() * 9 / 10
+    }
+
+    /// Whether an owner may have begun this counter in its last second. On its return that looks like a deleted one.
+    fn may_begin_unheard(&self, key: usize) -> bool {
+        let may_begin = |(at, record): (usize, &Record)| {
+            let is_first = at == 0 || record.ret == Ret::Value(amount_of(record));
+            let is_unknown = key >= SHARED_KEYS && (record.is_buffered() || matches!(record.op, Op::Limit { .. }));
+            let is_away = self.absence.has_failed_over || self.absence.stranded.contains(&record.place);
+            (is_first || is_unknown) && is_away && self.is_in_last_second(record)
+        };
+        self.drops_copies() && self.calls_on(key).enumerate().any(may_begin)
     }
 
     /// Whether a set, a delete or a new expiry of this key may be undone. After a failover the higher term wins. A host
     /// without a quorum cannot bring such a write of a known key through an isolation, or leave it with a neighbour.
     fn may_lose_a_write(&self, key: usize) -> bool {
-        let Absence { cuts, lasted_ms, has_stop, stranded, has_failed_over, .. } = &self.absence;
+        let Absence { cuts, stranded, has_failed_over, .. } = &self.absence;
         let Some((first, last)) = cuts.first().zip(cuts.last()) else { return false };
         let is_known = self.calls_on(key).any(|record| record.at <= last + LAST_SECOND_MS);
-        let drops_copies = *has_stop || lasted_ms + NOTICED_MS >= remember_ms() * 9 / 10;
         self.calls_on(key).any(|record| {
             !matches!(record.op, Op::Incr { .. } | Op::Limit { .. } | Op::Get { .. })
                 && record.done + LAST_SECOND_MS >= *first
-                && (*has_failed_over || is_known && drops_copies && stranded.contains(&record.place))
+                && (*has_failed_over || is_known && self.drops_copies() && stranded.contains(&record.place))
         })
     }
 
@@ -81,7 +102,7 @@ impl Scripts {
 
     /// Returns whether the key had to be exact.
     fn judge_key(&self, key: usize) -> Result<bool, String> {
-        if self.may_lose_a_write(key) {
+        if self.may_lose_a_write(key) || key >= SHARED_KEYS && self.may_begin_unheard(key) {
             return Ok(false);
         }
         let Some(model) = self.model_of(key, |record| self.is_excused(record))? else { return Ok(false) };

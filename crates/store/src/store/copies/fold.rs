@@ -72,7 +72,7 @@ impl Store {
     }
 
     /// Step 2. Afterwards this host counts in no share that the fold covers. Returns its state if that has a covered
-    /// amount which the owner lacks. Errors: Busy, also if this host's clock is too far behind; Damaged; MemoryFull.
+    /// reading which the owner lacks. Errors: Busy, also if this host's clock is too far behind; Damaged; MemoryFull.
     pub fn seal(&self, Fold { copy, marks }: &Fold) -> Result<Option<State>, Refusal> {
         let (key, incarnation) = (copy.key.as_key(), copy.state.incarnation);
         let Some(theirs) = copy.state.counted() else { return Ok(None) };
@@ -90,7 +90,9 @@ impl Store {
                 item.shares.close(|| self.inner.hlc());
             }
         })?;
-        let is_ahead = |share: &Share| is_covered(share) && theirs.lacks(share);
+        // Even with the owner's amount: a third host may have a reading from in between.
+        let is_later = |share: &Share| theirs.find(share).is_some_and(|it| it.read_at < share.read_at);
+        let is_ahead = |share: &Share| is_covered(share) && (theirs.lacks(share) || is_later(share));
         Ok(self.state_up_to(key, 0)?.filter(|state| state.body.shares().iter().any(is_ahead)))
     }
 

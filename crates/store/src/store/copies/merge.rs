@@ -19,7 +19,7 @@ use std::sync::atomic::Ordering;
 
 use crate::error::Refusal;
 use crate::kind::Kind;
-use crate::record::{Body, Diverged, Incarnation, Key, KeyState, Share, Shares, Stamp, State, Term};
+use crate::record::{Body, Diverged, Incarnation, Key, KeyState, Name, Share, Shares, Stamp, State, Term};
 use crate::store::memory::item::{Content, Form, Item, clamped};
 use crate::store::memory::layout::{Meta, shard_of};
 use crate::store::memory::room::Room;
@@ -177,8 +177,7 @@ impl Locked<'_> {
             return Verdict::Stale;
         }
         // The counter of a remnant may have been deleted. Its host delivers it once it knows better.
-        let is_known = local.is_some_and(|local| local.has_incarnation(state.incarnation));
-        if is_remnant(state.term, state.stamp) && state.diverged.is_none() && !is_known && !sender_owns {
+        if is_remnant(state.term, state.stamp) && state.diverged.is_none() && !sender_owns {
             return Verdict::Stale;
         }
         let (theirs, content) = (state.body.shares(), content_of(state));
@@ -306,7 +305,8 @@ impl Locked<'_> {
         let is_own = |share: &Share| share.name.is_of(self.inner.origin());
         let (same, pending) = (local.incarnation == item.incarnation, local.has(Meta::PENDING));
         // The counter of a remnant has ended, unless `item` has it. Only amounts that no owner has seen go on.
-        let has_ended = |share: &Share| local.is_remnant() && share.confirmed != 0;
+        let is_first = |share: &Share| share.name == Name::Plain(share.incarnation.origin);
+        let has_ended = |share: &Share| local.is_remnant() && (share.confirmed != 0 || is_first(share));
         if item.form.len().is_some() {
             return item;
         }
@@ -342,7 +342,12 @@ impl Locked<'_> {
             // An incarnation that has ended on this host may live on at the owner.
             theirs.has_incarnation(share.incarnation) || counts && !has_ended(share) && (!superseded || is_unsent)
         };
-        self.join_into(&mut item, local.shares.iter().filter(stays));
+        // A remnant may lack the result of a fold by release 0.4.0, so it must not decide the epoch.
+        let is_of_other_epoch = |share: &Share| {
+            share.name.opening().is_none() && theirs.shares.of(share.incarnation).any(|it| it.epoch != share.epoch)
+        };
+        let kept = local.shares.iter().filter(stays).filter(|it| !(local.is_remnant() && is_of_other_epoch(it)));
+        self.join_into(&mut item, kept);
         // This host may have counted as the owner, or have the only copy of what an earlier owner has acknowledged.
         let is_owed =
             |it: &Share| pending || is_own(it) || it.incarnation == item.incarnation && item.term > local.term;

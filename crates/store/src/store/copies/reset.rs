@@ -2,7 +2,7 @@
 
 use crate::error::Refusal;
 use crate::metrics::Lost;
-use crate::record::{Diverged, Key, KeyBuf, Name, Share, Shares, Stamp, Term};
+use crate::record::{Key, KeyBuf, Name, Share, Shares, Stamp, Term};
 use crate::store::memory::item::{Content, Form, Item};
 use crate::store::memory::layout::{Meta, shard_of};
 use crate::store::memory::shard::Locked;
@@ -34,7 +34,7 @@ pub struct Inherited {
     pub expired: bool,
     /// Diverged writes before this stamp come from the snapshot.
     pub loaded_at: Stamp,
-    /// After this stamp no quorum has heard the host. So the cluster lacks the incarnations that have begun later.
+    /// After this stamp no quorum is known to have heard the host.
     pub heard_at: Stamp,
 }
 
@@ -59,13 +59,9 @@ impl Locked<'_> {
         let has_begun_alone = item.form == Form::Counter
             && (item.term == Term::NONE
                 || item.incarnation.stamp > item.stamp
-                || is_unheard(item.incarnation.stamp)
-                || item.shares.of(item.incarnation).all(|share| share.name.is_detached() && share.confirmed == 0));
-        // An owner has written it just before it lost its quorum.
-        let is_last_write =
-            is_unheard(item.stamp) && item.term.is_claimed_by(self.inner.origin()) && !item.shares.list.is_empty();
-        let write = item.diverged.or_else(|| is_last_write.then(|| Diverged::repeating(item.stamp)));
-        if let Some(mut write) = write.filter(|it| !inherited.expired || it.at > inherited.loaded_at) {
+                || item.incarnation.stamp > inherited.heard_at
+                    && item.shares.of(item.incarnation).all(|it| it.name.is_detached()));
+        if let Some(mut write) = item.diverged.filter(|it| !inherited.expired || it.at > inherited.loaded_at) {
             // A key that the owner lacks may have been deleted, so a new expiry must not bring it back.
             write.series.follows_gap |= !write.sets && item.form != Form::Tombstone && !has_begun_alone;
             if item.diverged != Some(write) {
@@ -79,7 +75,7 @@ impl Locked<'_> {
         }
         // A walk that is repeated meets its own result.
         let is_known = !has_begun_alone || item.is_remnant();
-        let has_unsent = item.tracked_share(key, self.inner.clock.now_ms()).is_some_and(|it| it.unconfirmed() != 0);
+        let has_unsent = !key.is_limit() && item.shares.open_share().is_some_and(|it| it.unconfirmed() != 0);
         let is_owed = has_unsent || item.has(Meta::PENDING);
         // An absorbed share and the share that has absorbed it stay or go together.
         let is_absorbing = item.shares.iter().any(|share| matches!(share.name, Name::Absorbed { .. }));
@@ -112,13 +108,26 @@ impl Locked<'_> {
         Ok(())
     }
 
-    fn confirm(&mut self, key: Key<'_>, hash: u64) {
-        if let Some(reference) = self.find(key, hash).filter(|at| self.load(*at).is_remnant()) {
-            self.pin(reference);
-            let item = self.load(reference);
+    fn confirm(&mut self, key: Key<'_>, hash: u64) -> Result<(), Fail> {
+        let Some(reference) = self.find(key, hash).filter(|at| self.load(*at).is_remnant()) else { return Ok(()) };
+        self.pin(reference);
+        let item = self.load(reference);
+        let heard_at = self.area.segment().annex().heard_at.get();
+        if heard_at == Stamp::NONE || item.incarnation.stamp <= heard_at {
             self.free_entry(reference);
             self.inner.report_losses(&item, None);
+            return Ok(());
         }
+        // The cluster has never had this counter, or has deleted it. It cannot have had the detached shares.
+        let (kept, lost): (Vec<Share>, Vec<Share>) = item.shares.iter().partition(|it| it.name.is_detached());
+        if kept.is_empty() {
+            self.free_entry(reference);
+        } else {
+            let item = Item { shares: kept.into_iter().collect(), stamp: Stamp::NONE, ..item };
+            self.save(key, hash, Some(reference), &item, Content::Shares, None)?;
+        }
+        lost.iter().for_each(|share| self.area.segment().metrics().lose(Lost::Absent, share.unconfirmed()));
+        Ok(())
     }
 }
 
@@ -176,7 +185,7 @@ impl Store {
                 debug_assert_eq!(shard_of(hash), locked.index);
                 match walk {
                     Walk::Forget(inherited) => locked.forget_copy(key, hash, inherited)?,
-                    Walk::Confirm => locked.confirm(key, hash),
+                    Walk::Confirm => locked.confirm(key, hash)?,
                     Walk::BeginMerge => locked.begin_merge(key, hash)?,
                     Walk::EndMerge => locked.end_merge(key, hash)?,
                 }

@@ -111,8 +111,8 @@ impl<'a> SavedEntry<'a> {
         let plain = item.shares.open_share().filter(|it| it.name == Name::Plain(me));
         let own = plain.map(|it| Share::new(it.incarnation, it.name, read_at, it.amount));
         item.shares.close(|| read_at);
-        let mut rows =
-            if item.has(Meta::PENDING) { item.shares.to_rows() } else { item.shares.to_send(|| read_at).to_rows() };
+        let with_confirmed = item.has(Meta::PENDING).then(|| item.shares.to_rows()).filter(|it| it.len() <= SHARES_MAX);
+        let mut rows = with_confirmed.unwrap_or_else(|| item.shares.to_send(|| read_at).to_rows());
         let elsewhere = [own.as_ref().map(Row::of_share), Row::of_epoch(item.incarnation, epoch)];
         rows.retain(|row| !elsewhere.contains(&Some(*row)));
         Some(Self {
