@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use kv_store::config::Config;
 use kv_store::metrics::Lost;
-use kv_store::record::{Body, Key, KeyBuf, KeyState, Name, Restraint, Share, Stamp, Term};
+use kv_store::record::{Body, Epoch, Key, KeyBuf, KeyState, Name, Restraint, Share, Stamp, Term};
 use kv_store::segment::lineage::Fork;
 use kv_store::segment::position::WakeState;
 use kv_store::segment::table::Owner;
@@ -251,6 +251,54 @@ fn a_host_that_a_fold_has_given_up_reports_what_the_cluster_lacks() {
             assert_eq!((c.value(), a.store.segment().metrics().lost(Lost::Absent), b.lost()), (Some(116), 7, 0));
         }
     }
+}
+
+#[test]
+fn a_late_acknowledgement_of_the_same_amount_does_not_end_a_handoff() {
+    let (a, _, c) = heir();
+    a.take(&c.copy().unwrap());
+    let send = |by| {
+        a.count(by, WriteRole::Degraded);
+        let copy = a.copy().unwrap();
+        let Joined::Merged(state) = c.store.merge_handoff(&copy, Term::with_count(3)) else { panic!("not merged") };
+        (copy, state)
+    };
+    let answers = [send(5), send(-1)];
+    a.count(1, WriteRole::Degraded);
+    answers.iter().for_each(|(copy, state)| a.acknowledge(copy, state));
+    assert!(a.store.is_pending(KEY));
+}
+
+#[test]
+fn a_base_covers_a_detached_share_that_release_0_4_has_folded() {
+    let (a, _, c) = heir();
+    a.count(20, WriteRole::Degraded);
+    a.hand_off(&c, 3);
+    let mut folded = c.copy().unwrap();
+    let share = Share::new(folded.state.incarnation, Name::Plain(7), c.store.segment().hlc(c.store.clock()), 36);
+    folded.state.body = Body::Counter([Share { epoch: Epoch::from_bits(1 << 32), ..share }].into_iter().collect());
+    let upgraded = Host::new(1_000_000);
+    upgraded.take(&folded);
+    upgraded.count(1, owner(4));
+    assert!(upgraded.fold(SPARING, []));
+    a.hand_off(&upgraded, 4);
+    assert_eq!(upgraded.value(), Some(37));
+}
+
+#[test]
+fn an_integer_that_both_sides_of_a_partition_restore_counts_once() {
+    let (a, b, c) = heir();
+    let before = c.copy().unwrap().state.incarnation;
+    c.store.append(KEY, b"7", owner(3)).unwrap();
+    let refused = c.copy().unwrap();
+    for (host, role) in [(&a, WriteRole::Degraded), (&b, owner(4)), (&c, owner(3))] {
+        host.take(&refused);
+        let restored = host.store.restore(None, KEY, [before, refused.state.incarnation], [b"16", b"167"], None, role);
+        assert_eq!(restored, Ok(true));
+    }
+    a.store.adopt_as_owner(KEY, Term::with_count(5), true);
+    [&b, &c].iter().for_each(|host| host.hand_off(&a, 5));
+    assert_eq!(a.value(), Some(16));
 }
 
 #[test]

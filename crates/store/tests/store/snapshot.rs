@@ -147,7 +147,7 @@ fn undelivered_writes_outlast_the_copies_unless_they_are_too_old() {
         let store = restored(FORMAT_1, 2_000, true);
         let origins = store.segment().annex().position.predecessors();
         let (inherited, mut page) =
-            (Inherited { origins, expired, loaded_at: Stamp::at_ms(2_000), heard_at: Stamp::NONE }, Some(0));
+            (Inherited { origins, expired, loaded_at: Stamp::at_ms(2_000), ..Inherited::default() }, Some(0));
         while let Some(from) = page {
             page = store.forget_copies(from, &inherited).unwrap();
         }

@@ -17,6 +17,9 @@ use crate::lifecycle::{Loss, Report, Round};
 use crate::node::parts::Node;
 use crate::slots::SlotSet;
 
+/// A lease ends at most so long after a quorum has last heard its host.
+const DOUBT_MS: u64 = 2 * LEASE_MS;
+
 /// Makes this node own no slot and refuse pulls.
 pub fn withdraw(node: &Node) {
     let table = node.segment.table();
@@ -49,13 +52,10 @@ pub async fn drop_all(node: &Node, round: &Round<'_>, loss: Loss) {
     if matches!(keep, Keep::Rejected) {
         node.segment.annex().snapshot.wanted.store(1, Relaxed);
     }
-    let mut inherited = Inherited { heard_at: node.segment.annex().heard_at.get(), ..Inherited::default() };
+    let mut inherited = of_isolation(node, round, absence);
     if loss != Loss::Isolation {
         inherited = of_snapshot(node, round, absence);
         change_terms(node, |_| Term::NONE);
-    } else if absence.wall_ms >= away_max_ms(false) {
-        // That stamp stands still after a failover, but this host has lost its own side.
-        inherited.heard_at = inherited.heard_at.max(round.saved.leased_at.minus_ms(2 * LEASE_MS));
     }
     node.segment.annex().heard_at.set(inherited.heard_at);
     // From here on, a snapshot of this host is no source of data.
@@ -112,6 +112,16 @@ fn report(loss: Loss, round: &Round<'_>, absence: Absence) -> Keep {
     Keep::Rejected
 }
 
+/// Since when the cluster has not heard a host that has kept running.
+fn of_isolation(node: &Node, round: &Round<'_>, absence: Absence) -> Inherited {
+    let (mut heard_at, leased_at) = (node.segment.annex().heard_at.get(), round.saved.leased_at);
+    // The first stamp stands still after a failover. That only matters to a host that meets the other side.
+    if absence.wall_ms >= away_max_ms(false) {
+        heard_at = heard_at.max(leased_at.minus_ms(DOUBT_MS));
+    }
+    Inherited { heard_at, leased_at: leased_at.min(heard_at.plus_ms(DOUBT_MS)), ..Inherited::default() }
+}
+
 /// Which writes of the snapshot this host may still deliver.
 ///
 /// After a crash the owners may already have them, and only tombstones would show that they were deleted since. After an
@@ -125,7 +135,8 @@ fn of_snapshot(node: &Node, round: &Round<'_>, absence: Absence) -> Inherited {
         origins: node.position().predecessors(),
         expired: !may_deliver,
         loaded_at: node.position().loaded_at.get(),
-        heard_at: leased_at,
+        heard_at: leased_at.minus_ms(DOUBT_MS),
+        leased_at,
     }
 }
 

@@ -65,7 +65,8 @@ impl Scripts {
                 }
                 Episode::Absence => self.absence()?,
             }
-            if self.run.random.chance(50) {
+            // Until the two sides of a failover are one again, each answers for itself.
+            if self.run.random.chance(50) && !self.absence.has_failed_over {
                 self.work_between(50, 600);
             }
             self.settle()?;

@@ -305,8 +305,12 @@ impl Locked<'_> {
         let is_own = |share: &Share| share.name.is_of(self.inner.origin());
         let (same, pending) = (local.incarnation == item.incarnation, local.has(Meta::PENDING));
         // The counter of a remnant has ended, unless `item` has it. Only amounts that no owner has seen go on.
-        let is_first = |share: &Share| share.name == Name::Plain(share.incarnation.origin);
-        let has_ended = |share: &Share| local.is_remnant() && (share.confirmed != 0 || is_first(share));
+        let has_ended = |share: &Share| match self.inner.is_in_doubt(local) {
+            true => !share.name.is_detached(),
+            false => {
+                local.is_remnant() && (share.confirmed != 0 || share.name == Name::Plain(share.incarnation.origin))
+            }
+        };
         if item.form.len().is_some() {
             return item;
         }

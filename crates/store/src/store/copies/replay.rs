@@ -28,7 +28,8 @@ impl Locked<'_> {
     /// Whether a new expiry brings its key along to an owner that has no live entry. It does if the key has begun without
     /// an owner, or has lived on behind a short partition.
     fn outlives(&self, key: Key<'_>, write: &Item, made: Diverged) -> bool {
-        let has_begun = write.form == Form::Counter && write.incarnation.stamp > write.stamp;
+        let is_detached = !made.series.follows_gap && write.shares.iter().all(|it| it.name.is_detached());
+        let has_begun = write.form == Form::Counter && (write.incarnation.stamp > write.stamp || is_detached);
         let may_be_deleted = made.series.follows_gap || self.area.global().forgotten_delete.get() > write.stamp;
         has_begun || !made.series.is_empty() && !may_be_deleted && !key.is_session() && !self.inner.is_covered(key)
     }
@@ -139,11 +140,11 @@ impl Locked<'_> {
                 Item { shares, ..read(state) }
             }
         };
-        item.converge();
         (item.form, item.kind) = (Form::Counter, state.kind.unwrap_or(Kind::Counter));
         (item.term, item.stamp, item.flags) = (term, stamp, Meta::DIRTY);
         item.expires_at = self.inner.expiry_after(now_ms, state.ttl_ms);
         self.join_into(&mut item, theirs.iter());
+        item.converge();
         self.put_item(change, found.map(|(reference, _)| reference), &item, Content::Shares)
     }
 

@@ -6,7 +6,7 @@ use crate::record::{Key, KeyBuf, Name, Share, Shares, Stamp, Term};
 use crate::store::memory::item::{Content, Form, Item};
 use crate::store::memory::layout::{Meta, shard_of};
 use crate::store::memory::shard::Locked;
-use crate::store::{Fail, Store};
+use crate::store::{Fail, Store, StoreCore};
 
 /// About so many entries does one call look at.
 const ENTRIES_PER_CALL: usize = 2_048;
@@ -25,6 +25,14 @@ impl Item {
     }
 }
 
+impl StoreCore {
+    /// Whether this is a remnant that the cluster may never have had. Its detached shares then count anyway.
+    pub(crate) fn is_in_doubt(&self, item: &Item) -> bool {
+        let heard_at = self.area.segment().annex().heard_at.get();
+        item.is_remnant() && heard_at != Stamp::NONE && item.incarnation.stamp > heard_at
+    }
+}
+
 /// The undelivered shares and diverged writes that a segment has from a snapshot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Inherited {
@@ -36,6 +44,8 @@ pub struct Inherited {
     pub loaded_at: Stamp,
     /// After this stamp no quorum is known to have heard the host.
     pub heard_at: Stamp,
+    /// After this stamp the host had no lease of the cluster.
+    pub leased_at: Stamp,
 }
 
 /// The action of a walk on each entry.
@@ -56,11 +66,13 @@ impl Locked<'_> {
         self.pin(reference);
         let mut item = self.load(reference);
         let is_unheard = |stamp: Stamp| inherited.heard_at != Stamp::NONE && stamp > inherited.heard_at;
+        let begun = item.incarnation.stamp;
+        let had_no_owner = item.term == Term::NONE || begun > item.stamp;
+        let is_detached = item.shares.of(item.incarnation).all(|it| it.name.is_detached());
         let has_begun_alone = item.form == Form::Counter
-            && (item.term == Term::NONE
-                || item.incarnation.stamp > item.stamp
-                || item.incarnation.stamp > inherited.heard_at
-                    && item.shares.of(item.incarnation).all(|it| it.name.is_detached()));
+            && (had_no_owner && item.has(Meta::PENDING)
+                || (had_no_owner || is_detached) && begun > inherited.heard_at
+                || is_unheard(begun) && begun > inherited.leased_at);
         if let Some(mut write) = item.diverged.filter(|it| !inherited.expired || it.at > inherited.loaded_at) {
             // A key that the owner lacks may have been deleted, so a new expiry must not bring it back.
             write.series.follows_gap |= !write.sets && item.form != Form::Tombstone && !has_begun_alone;
@@ -84,7 +96,7 @@ impl Locked<'_> {
             name if name.is_of(self.inner.origin()) => is_owed || name.is_detached() || key.is_limit(),
             // Only a counter that the cluster still has can tell whether it has a share.
             _ if inherited.expired && !(is_known && share.incarnation == item.incarnation) => false,
-            name if name.is_detached() => true,
+            name if name.is_detached() => is_owed || share.incarnation == item.incarnation,
             _ if is_absorbing => is_owed,
             _ if is_unheard(share.read_at) && (is_known || item.term == Term::NONE) => true,
             name => (is_owed || key.is_limit()) && inherited.origins.iter().any(|origin| name.is_of(*origin)),
@@ -112,21 +124,14 @@ impl Locked<'_> {
         let Some(reference) = self.find(key, hash).filter(|at| self.load(*at).is_remnant()) else { return Ok(()) };
         self.pin(reference);
         let item = self.load(reference);
-        let heard_at = self.area.segment().annex().heard_at.get();
-        if heard_at == Stamp::NONE || item.incarnation.stamp <= heard_at {
-            self.free_entry(reference);
-            self.inner.report_losses(&item, None);
-            return Ok(());
-        }
-        // The cluster has never had this counter, or has deleted it. It cannot have had the detached shares.
-        let (kept, lost): (Vec<Share>, Vec<Share>) = item.shares.iter().partition(|it| it.name.is_detached());
-        if kept.is_empty() {
+        let outlives = |it: &Share| it.name.is_detached() && self.inner.is_in_doubt(&item);
+        let kept = Item { shares: item.shares.iter().copied().filter(outlives).collect(), stamp: Stamp::NONE, ..item };
+        if kept.shares.list.is_empty() {
             self.free_entry(reference);
         } else {
-            let item = Item { shares: kept.into_iter().collect(), stamp: Stamp::NONE, ..item };
-            self.save(key, hash, Some(reference), &item, Content::Shares, None)?;
+            self.save(key, hash, Some(reference), &kept, Content::Shares, None)?;
         }
-        lost.iter().for_each(|share| self.area.segment().metrics().lose(Lost::Absent, share.unconfirmed()));
+        self.inner.report_losses(&item, Some(&kept));
         Ok(())
     }
 }

@@ -7,6 +7,7 @@ use crate::kind::Kind;
 use crate::metrics::Lost;
 use crate::placement;
 use crate::record::{Diverged, EndMarker, Incarnation, Key, Lane, Name, Row, Share, Shares, Stamp, Term};
+use crate::store::ops::order::UNREAD;
 use crate::store::{StoreCore, TOMBSTONE_GRACE_MS, WriteRole};
 
 /// Most rows per entry. A write with more is refused with MemoryFull.
@@ -173,6 +174,11 @@ impl Item {
     pub fn converge(&mut self) {
         if let Some(Diverged { amount, at, .. }) = self.diverged.take().filter(|write| write.amount != 0) {
             self.shares.join([&Share::new(self.incarnation, Name::Initial, at, amount)]);
+            // An owner that has not answered may have set the same integer.
+            if let Some(index) = self.shares.iter().position(|it| it.read_at == UNREAD) {
+                let incarnation = self.shares.list.remove(index).incarnation;
+                self.shares.add_end(EndMarker { incarnation, at });
+            }
         }
     }
 
@@ -266,7 +272,7 @@ impl StoreCore {
         let is_gone = |share: &&Share| share.unconfirmed() != 0 && after.is_none_or(|it| it.find(share).is_none());
         for share in before.shares.iter().filter(is_gone) {
             let reason = match () {
-                () if after.is_some_and(|it| !it.lacks(share)) => Lost::Absent,
+                () if after.is_some_and(|it| !it.lacks(share)) || self.is_in_doubt(before) => Lost::Absent,
                 () if before.form != Form::Counter || !before.has(Meta::PENDING) => continue,
                 () if before.has_expired(self.clock.now_ms() + EXPIRIES_APART_MS) => Lost::WindowEnded,
                 () => Lost::Deleted,

@@ -23,6 +23,9 @@ use crate::store::{Fail, Store, WriteRole};
 /// A key without an entry may have had a tombstone until now, which other hosts still keep. That is older than this.
 const TOMBSTONE_AGE_MIN_MS: u64 = 30_000;
 
+/// Before every reading of a share.
+pub(crate) const UNREAD: Stamp = Stamp::from_bits(1);
+
 /// The counter in which an unresolved increment counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Expected(pub Option<Incarnation>);
@@ -37,7 +40,7 @@ impl Expected {
 /// An empty share of the counter that the segment `origin` may have begun for the call with this stamp. Later writes
 /// then end that counter too, or change only its expiry.
 fn owners_counter(origin: u64, stamp: Stamp) -> Share {
-    Share::new(Incarnation { stamp, origin }, Name::Plain(origin), Stamp::from_bits(1), 0)
+    Share::new(Incarnation { stamp, origin }, Name::Plain(origin), UNREAD, 0)
 }
 
 impl Item {
