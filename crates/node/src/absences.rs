@@ -37,6 +37,8 @@ struct Absence {
     /// This side has gone on without it, although it may have a quorum.
     is_rival: bool,
     since_s: u64,
+    /// This node itself has missed the host since the last call of [`Absences::end`].
+    is_missed: bool,
 }
 
 /// The absent hosts, by 31 bits of a hash of the node id. Times are seconds since 1970, because other hosts read them.
@@ -49,12 +51,14 @@ fn id_of(node_id: &str) -> u64 {
 
 impl Absences {
     fn note(&mut self, id: u64, absence: Absence) {
-        self.0.entry(id).or_insert(absence).is_rival |= absence.is_rival;
+        let known = self.0.entry(id).or_insert(absence);
+        known.is_rival |= absence.is_rival;
+        known.is_missed |= absence.is_missed;
     }
 
     /// Notes a member that is missing.
     pub fn note_member(&mut self, node_id: &str, now_s: u64) {
-        self.note(id_of(node_id), Absence { is_rival: false, since_s: now_s });
+        self.note(id_of(node_id), Absence { is_rival: false, since_s: now_s, is_missed: true });
     }
 
     /// Notes a client that is missing. It has only detached shares, so it gets the least regard at once.
@@ -64,13 +68,16 @@ impl Absences {
 
     /// Notes a voter that this side has removed without a quorum.
     pub fn note_rival(&mut self, node_id: &str, now_s: u64) {
-        self.note(id_of(node_id), Absence { is_rival: true, since_s: now_s });
+        self.note(id_of(node_id), Absence { is_rival: true, since_s: now_s, is_missed: true });
     }
 
     /// Notes one of another node's [words](Self::to_words).
     pub fn note_word(&mut self, word: u64) {
         if word != 0 {
-            self.note(word >> 33, Absence { is_rival: word >> 32 & 1 != 0, since_s: word & 0xffff_ffff });
+            self.note(
+                word >> 33,
+                Absence { is_rival: word >> 32 & 1 != 0, since_s: word & 0xffff_ffff, is_missed: false },
+            );
         }
     }
 
@@ -86,8 +93,13 @@ impl Absences {
     pub fn end<'a>(&mut self, node_ids: impl Iterator<Item = &'a str>, now_s: u64) {
         if !self.0.is_empty() {
             node_ids.for_each(|node_id| _ = self.0.remove(&id_of(node_id)));
-            self.0.values_mut().for_each(|absence| absence.since_s = absence.since_s.min(now_s));
-            self.0.retain(|_, absence| now_s - absence.since_s < seconds(ONE_WEEK));
+            self.0.retain(|_, absence| {
+                absence.since_s = absence.since_s.min(now_s);
+                let is_recent = now_s - absence.since_s < seconds(ONE_WEEK);
+                absence.is_rival &= is_recent;
+                // The absence of a host that is still missed would begin again.
+                std::mem::take(&mut absence.is_missed) || is_recent
+            });
         }
     }
 
@@ -105,8 +117,8 @@ impl Absences {
             _ if facts.has_failed_over && facts.is_memory_short => (SEVERAL / 2, 0),
             _ if facts.has_failed_over => (MANY, 0),
             Some(age_s) if age_s < seconds(SIX_HOURS) && !facts.is_memory_short => (SEVERAL, spared),
-            Some(_) => (Restraint::NONE.shares_min, spared),
-            None => return Restraint::NONE,
+            Some(age_s) if age_s < seconds(ONE_WEEK) => (Restraint::NONE.shares_min, spared),
+            _ => return Restraint::NONE,
         };
         Restraint { shares_min, spared }
     }
@@ -153,6 +165,16 @@ mod tests {
             witness.to_words::<4>().into_iter().for_each(|word| heir.note_word(word));
             assert_eq!([599, 600, 21_600, 604_800].map(|age_s| restraint(&mut heir, age_s, is_memory_short)), expected);
         }
+    }
+
+    #[test]
+    fn a_host_that_is_missed_for_over_a_week_holds_up_no_fold_again() {
+        let mut absences = Absences::default();
+        let restraints = [0, 604_800, 604_801].map(|age_s| {
+            absences.note_member("web3", NOW_S + age_s);
+            restraint(&mut absences, age_s, false)
+        });
+        assert_eq!(restraints, [(300, 34), (2, 0), (2, 0)]);
     }
 
     #[test]

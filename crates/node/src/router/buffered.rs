@@ -124,7 +124,7 @@ impl Router {
         let is_ours = !self.gave_up.load(Ordering::Relaxed);
         for (_, Delivery { buffered, stamp, expected, .. }) in self.deliveries.open.lock().range_mut(places) {
             if is_ours && *expected == Expected::ANY && buffered.rule.is_none() && !self.store.has_ended(buffered) {
-                *expected = self.store.expect_counter(buffered.key.as_key(), (buffered.ttl_ms, None), (*stamp, *stamp));
+                *expected = self.store.expect_taken(buffered, *stamp);
             }
         }
     }

@@ -73,15 +73,17 @@ impl Router {
     ///
     /// A thread that has stopped waiting has applied its write itself, and any other does so after this refusal.
     pub(super) fn answer_overtaken(self: &Arc<Self>, call: &Call) -> Reply {
-        let since = self.since(call);
+        let has_window =
+            || self.store.state_up_to(call.key.as_key(), 0).is_ok_and(|it| it.is_some_and(|it| !it.is_tombstone()));
         let outcome = match &call.op {
             Op::Incr { .. } => {
-                let (router, late) = (self.clone(), call.clone());
+                let (router, late, since) = (self.clone(), call.clone(), self.since(call));
                 self.spawn_unresolved(amount(call), async move { router.count_late(&late, since).await });
                 return estimate_uncounted(&self.store, call);
             }
-            Op::Limit { rule, .. } if rule.policy.adds_up() => {
-                self.store.count_late(call.key.as_key(), &call.op, since.expected)
+            // Its thread has begun the window. A hit must not count in the next one.
+            Op::Limit { rule, .. } if rule.policy.adds_up() && has_window() => {
+                self.store.count_late(call.key.as_key(), &call.op, self.since(call).expected)
             }
             Op::LimitAll(_) => return apply_degraded(&self.store, call),
             _ => None,

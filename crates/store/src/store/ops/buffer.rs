@@ -14,7 +14,7 @@ use crate::ratelimit::{Hit, LIMIT_MAX, Policy, Rule, WINDOW_MS_MAX};
 use crate::record::{Key, KeyBuf, PROCESS_STREAM, Stamp};
 use crate::segment::annex::BufferStatus;
 use crate::store::memory::layout::{BUFFER_CELL, ENTRY_HEAD, EntryRef, Meta, SHAPE, Shape, pair};
-use crate::store::{Op, Outcome, RequestId, Store, WriteRole};
+use crate::store::{Expected, Op, Outcome, RequestId, Store, WriteRole};
 
 /// Longest key of a cell in bytes, with its namespace.
 const KEY_MAX: usize = BUFFER_CELL - ENTRY_HEAD;
@@ -40,6 +40,9 @@ const ID: usize = 3;
 const STREAM: usize = 4;
 const ORIGIN: usize = 5;
 const NODE: usize = 6;
+
+/// In a cell's shape, where an entry has its expiry: the node has begun the counter, which must not begin again.
+const EXPECTED: u64 = 1;
 
 /// In the cell of a limit, the TTL is the window, and has only so many bits. The others hold the limit, as far as it fits.
 const WINDOW_BITS: u32 = WINDOW_MS_MAX.ilog2() + 1;
@@ -196,15 +199,21 @@ impl Store {
     /// Begins the counter of an amount that waits for `key`, before a call that must find it. That is `made_at`
     /// this time, or now if it has none.
     pub fn expect_buffered(&self, key: Key<'_>, made_at: Stamp) {
-        // The node does that for the amounts that it has sent.
-        let is_unsent = |cell: &EntryRef<'_>| cell.meta().0 & ENDED == 0 && cell.words[ID].load(Relaxed) == 0;
+        let is_new = |cell: &EntryRef<'_>| cell.meta().0 & ENDED == 0 && !cell.shape().has(EXPECTED);
         if self.is_buffered(key)
             && !key.is_limit()
-            && let Some(cell) = self.cells_of(key).filter(is_unsent).max_by_key(|cell| cell.meta().0 & PHASE)
+            && let Some(cell) = self.cells_of(key).filter(is_new).max_by_key(|cell| cell.meta().0 & PHASE)
         {
             let ttl_ms = Some(cell.words[TTL].load(Relaxed)).filter(|ttl_ms| *ttl_ms != 0);
             self.expect_counter(key, (ttl_ms, None), (Stamp::NONE, made_at));
         }
+    }
+
+    /// Begins the counter of an overdue amount, which was last sent with `stamp`.
+    pub fn expect_taken(&self, buffered: &Buffered, stamp: Stamp) -> Expected {
+        let expected = self.expect_counter(buffered.key.as_key(), (buffered.ttl_ms, None), (stamp, stamp));
+        self.inner.area.word(buffered.reference, SHAPE).fetch_or(EXPECTED, Release);
+        expected
     }
 
     /// The hits on `key` that its owner has not confirmed. `None`: some are of another rule.

@@ -51,8 +51,20 @@ impl Item {
             Some(theirs) => {
                 write.series.is_same(theirs.series) && (theirs.series.later, theirs.at) < (write.series.later, write.at)
             }
-            None => earlier.stamp == self.stamp || write.series.builds_on(earlier.stamp),
+            None => {
+                earlier.stamp == self.stamp
+                    || write.series.builds_on(earlier.stamp)
+                    || self.has_seen_begin(write, earlier)
+            }
         }
+    }
+
+    /// Whether `counter` has only begun, and this `write` knew it before an owner gave it the stamp of its incarnation.
+    fn has_seen_begin(&self, write: Diverged, counter: &Self) -> bool {
+        counter.form == Form::Counter
+            && counter.stamp == counter.incarnation.stamp
+            && (self.stamp..write.series.first).contains(&counter.stamp)
+            && (self.has_incarnation(counter.incarnation) || ended(self, counter.incarnation))
     }
 
     /// Makes `base` the base of this diverged write. If that has begun its counter, only the expiry is left to replay.
