@@ -57,9 +57,11 @@ struct Delivery {
     /// The key's owner at that time.
     owner: Owner,
     buffered: Arc<Buffered>,
-    /// That of its last request.
-    stamp: Stamp,
     expected: Expected,
+}
+
+fn hash_of(node_id: &str) -> u32 {
+    xxh3_64(node_id.as_bytes()) as u32
 }
 
 fn place_of(buffered: &Buffered) -> (u64, u32) {
@@ -122,9 +124,9 @@ impl Router {
     /// Begins the counters of overdue amounts, so that later calls find them.
     fn expect_counters(&self, places: RangeInclusive<(u64, u32)>) {
         let is_ours = !self.gave_up.load(Ordering::Relaxed);
-        for (_, Delivery { buffered, stamp, expected, .. }) in self.deliveries.open.lock().range_mut(places) {
+        for (_, Delivery { buffered, expected, .. }) in self.deliveries.open.lock().range_mut(places) {
             if is_ours && *expected == Expected::ANY && buffered.rule.is_none() && !self.store.has_ended(buffered) {
-                *expected = self.store.expect_taken(buffered, *stamp);
+                *expected = self.store.expect_taken(buffered);
             }
         }
     }
@@ -191,7 +193,7 @@ impl Router {
         let call = new_call(&self.store, buffered.key.clone(), buffered.op());
         let pending = self.send_call(index, &call, Instant::now() + self.call_timeout()).ok()?;
         let request = RequestId { stream: pending.stream, id: pending.id };
-        let sent = SentAs { request, origin: pending.origin, node: xxh3_64(pending.node_id.as_bytes()) };
+        let sent = SentAs { request, origin: pending.origin, node: hash_of(&pending.node_id), stamp: call.stamp };
         self.store.note_sent(buffered, Some(sent));
         Some(Waits::Result(pending, call.stamp))
     }
@@ -211,8 +213,7 @@ impl Router {
         let (router, taken_at, place) = (self.clone(), Instant::now(), place_of(&buffered));
         let owner = self.peers.table().owner(placement::slot(buffered.key.as_key().name));
         let buffered = Arc::new(buffered);
-        let delivery =
-            Delivery { taken_at, owner, buffered: buffered.clone(), stamp: Stamp::NONE, expected: Expected::ANY };
+        let delivery = Delivery { taken_at, owner, buffered: buffered.clone(), expected: Expected::ANY };
         self.deliveries.open.lock().insert(place, delivery);
         task::spawn(async move {
             let mut next = Some(waits);
@@ -250,7 +251,6 @@ impl Router {
             }
             Waits::Result(pending, stamp) => {
                 let call = Call { key: buffered.key.clone(), op: buffered.op(), stamp, made_at: stamp };
-                self.deliveries.open.lock().entry(place).and_modify(|it| it.stamp = stamp);
                 let mut result = std::pin::pin!(self.find_result(&call, pending, taken_at));
                 let result = match tokio::time::timeout(self.call_timeout() / 2, &mut result).await {
                     Ok(result) => result,
@@ -281,9 +281,9 @@ impl Router {
                 let (RequestId { stream, id }, origin) = (sent.request, sent.origin);
                 let is_awaited = self.awaits_missing_hosts.load(Ordering::Relaxed)
                     && taken_at.elapsed() < Duration::from_millis(remember_ms());
-                match node_ids.find(|node_id| xxh3_64(node_id.as_bytes()) == sent.node) {
+                match node_ids.find(|node_id| hash_of(node_id) == sent.node) {
                     Some(node_id) => {
-                        Some(Waits::Result(Pending { node_id, origin, stream, id, reply: None }, Stamp::NONE))
+                        Some(Waits::Result(Pending { node_id, origin, stream, id, reply: None }, sent.stamp))
                     }
                     None if is_awaited => Some(Waits::Inherited(sent)),
                     None => {

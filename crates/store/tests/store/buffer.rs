@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use kv_store::error::Refusal;
 use kv_store::metrics::Lost;
-use kv_store::record::{Key, RequestId, Term};
+use kv_store::record::{Key, RequestId, Stamp, Term};
 use kv_store::store::{Buffered, SentAs, WriteRole};
 
 use crate::one_key::{Host, KEY};
@@ -78,14 +78,14 @@ fn the_next_node_finds_how_far_an_amount_has_come() {
     assert_left(&[(5, None)]);
 
     let request = RequestId { stream: 3, id: 4 };
-    host.store.note_sent(&buffered, Some(SentAs { request, origin: 9, node: 1 }));
+    host.store.note_sent(&buffered, Some(SentAs { request, origin: 9, node: 1, stamp: Stamp::NONE }));
     assert_left(&[(5, Some(request))]);
 
     // The node is killed before it adds the amount on its own host, and then after.
-    host.store.note_sent(&buffered, Some(SentAs { request, origin: host.origin(), node: 0 }));
+    host.store.note_sent(&buffered, Some(SentAs { request, origin: host.origin(), node: 0, stamp: Stamp::NONE }));
     assert_left(&[(5, None)]);
     let request = RequestId { stream: 3, id: 5 };
-    host.store.note_sent(&buffered, Some(SentAs { request, origin: host.origin(), node: 0 }));
+    host.store.note_sent(&buffered, Some(SentAs { request, origin: host.origin(), node: 0, stamp: Stamp::NONE }));
     host.store.call(KEY, &buffered.op(), OWNER, request).unwrap();
     assert_left(&[]);
     assert_eq!(host.value(), Some(5));
@@ -113,8 +113,10 @@ fn a_refused_amount_and_one_without_a_known_result_count_as_lost() {
     host.store.buffer(KEY, -5, None);
     assert_eq!(host.store.apply_buffered(&take_one(&host), OWNER), Err(Refusal::NotAnInteger));
     host.store.buffer(KEY, 6, None);
-    host.store
-        .note_sent(&take_one(&host), Some(SentAs { request: RequestId { stream: 3, id: 4 }, origin: 9, node: 1 }));
+    host.store.note_sent(
+        &take_one(&host),
+        Some(SentAs { request: RequestId { stream: 3, id: 4 }, origin: 9, node: 1, stamp: Stamp::NONE }),
+    );
     host.store.empty_buffer();
     assert_eq!((host.lost(), host.store.segment().metrics().lost(Lost::Unresolved)), (5, 6));
     assert!(host.store.recover_buffered().is_empty());

@@ -39,10 +39,12 @@ const TTL: usize = 2;
 const ID: usize = 3;
 const STREAM: usize = 4;
 const ORIGIN: usize = 5;
-const NODE: usize = 6;
+const STAMP: usize = 6;
 
-/// In a cell's shape, where an entry has its expiry: the node has begun the counter, which must not begin again.
-const EXPECTED: u64 = 1;
+/// In a cell's shape, where an entry has its expiry: [`SentAs::node`].
+const NODE: u64 = u32::MAX as u64;
+/// Also there: the node has begun the counter, which must not begin again.
+const EXPECTED: u64 = NODE + 1;
 
 /// In the cell of a limit, the TTL is the window, and has only so many bits. The others hold the limit, as far as it fits.
 const WINDOW_BITS: u32 = WINDOW_MS_MAX.ilog2() + 1;
@@ -87,7 +89,9 @@ pub struct SentAs {
     /// The origin of the called segment.
     pub origin: u64,
     /// A hash of the called node's id.
-    pub node: u64,
+    pub node: u32,
+    /// The call's stamp, which a new counter gets from that node.
+    pub stamp: Stamp,
 }
 
 fn word_of(rule: &Rule) -> u64 {
@@ -205,12 +209,14 @@ impl Store {
             && let Some(cell) = self.cells_of(key).filter(is_new).max_by_key(|cell| cell.meta().0 & PHASE)
         {
             let ttl_ms = Some(cell.words[TTL].load(Relaxed)).filter(|ttl_ms| *ttl_ms != 0);
-            self.expect_counter(key, (ttl_ms, None), (Stamp::NONE, made_at));
+            let stamp = Stamp::from_bits(cell.words[STAMP].load(Acquire));
+            self.expect_counter(key, (ttl_ms, None), (stamp, if stamp == Stamp::NONE { made_at } else { stamp }));
         }
     }
 
-    /// Begins the counter of an overdue amount, which was last sent with `stamp`.
-    pub fn expect_taken(&self, buffered: &Buffered, stamp: Stamp) -> Expected {
+    /// Begins the counter of an overdue amount.
+    pub fn expect_taken(&self, buffered: &Buffered) -> Expected {
+        let stamp = Stamp::from_bits(self.inner.area.word(buffered.reference, STAMP).load(Acquire));
         let expected = self.expect_counter(buffered.key.as_key(), (buffered.ttl_ms, None), (stamp, stamp));
         self.inner.area.word(buffered.reference, SHAPE).fetch_or(EXPECTED, Release);
         expected
@@ -234,6 +240,7 @@ impl Store {
         let shape = Shape::of_key(key.namespace.len() + key.name.len(), key.namespace.len());
         area.word(reference, TTL).store(ttl_ms, Relaxed);
         area.word(reference, ID).store(0, Relaxed);
+        area.word(reference, STAMP).store(0, Relaxed);
         area.word(reference, SHAPE).store(shape.0, Relaxed);
         area.write_key(reference, key);
         let state = u64::from(tag_of(hash)) << 32 | (free + REVISION) & REVISIONS | OPEN;
@@ -318,10 +325,12 @@ impl Store {
             if state & PHASE != TAKEN {
                 continue;
             }
-            let [id, stream, origin, node] = [ID, STREAM, ORIGIN, NODE].map(|word| cell.words[word].load(Acquire));
+            let [id, stream, origin, stamp] = [ID, STREAM, ORIGIN, STAMP].map(|word| cell.words[word].load(Acquire));
             let buffered = self.read_cell(reference, amount, state);
             if id == 0 || origin != self.segment().origin() {
-                found.push((buffered, (id != 0).then_some(SentAs { request: RequestId { stream, id }, origin, node })));
+                let node = (cell.shape().0 & NODE) as u32;
+                let sent = SentAs { request: RequestId { stream, id }, origin, node, stamp: Stamp::from_bits(stamp) };
+                found.push((buffered, (id != 0).then_some(sent)));
                 continue;
             }
             match self.resolve(stream, id) {
@@ -340,8 +349,11 @@ impl Store {
     pub fn note_sent(&self, buffered: &Buffered, sent: Option<SentAs>) {
         let word = |index| self.inner.area.word(buffered.reference, index);
         word(ID).store(0, Release);
-        if let Some(SentAs { request, origin, node }) = sent {
-            for (index, value) in [(STREAM, request.stream), (ORIGIN, origin), (NODE, node), (ID, request.id)] {
+        if let Some(SentAs { request, origin, node, stamp }) = sent {
+            word(SHAPE).store(word(SHAPE).load(Relaxed) & !NODE | u64::from(node), Release);
+            for (index, value) in
+                [(STREAM, request.stream), (ORIGIN, origin), (STAMP, stamp.to_bits()), (ID, request.id)]
+            {
                 word(index).store(value, Release);
             }
         }
@@ -353,7 +365,7 @@ impl Store {
         let origin = self.segment().origin();
         let id = self.buffer_status().last_id.fetch_add(1, Relaxed) + 1;
         let request = RequestId { stream: origin & !PROCESS_STREAM, id };
-        self.note_sent(buffered, Some(SentAs { request, origin, node: 0 }));
+        self.note_sent(buffered, Some(SentAs { request, origin, node: 0, stamp: Stamp::NONE }));
         let called = self.call(buffered.key.as_key(), &buffered.op(), role, request);
         self.finish_buffered(buffered, called.map_or(Outcome::Refused(Refusal::Busy), |(outcome, _)| outcome))
     }
