@@ -188,7 +188,8 @@ impl HintedHandoff {
     fn ask(&self, owner: &str, copies: &[KeyState]) -> impl Future<Output = Vec<HandoffResult>> + use<> {
         let (count, mut outgoing) = (copies.len(), copies.to_vec());
         if self.peers.table().is_isolated() {
-            outgoing.iter_mut().flat_map(|copy| &mut copy.state.diverged).for_each(|it| it.series.follows_gap = true);
+            let known = outgoing.iter_mut().map(|copy| &mut copy.state).filter(|state| !self.has_begun_alone(state));
+            known.flat_map(|state| &mut state.diverged).for_each(|it| it.series.follows_gap = true);
         }
         let sent = self.peers.send(owner, Request::Handoff(outgoing));
         async move {
@@ -200,6 +201,13 @@ impl HintedHandoff {
                 _ => vec![HandoffResult::NotOwner; count],
             }
         }
+    }
+
+    /// Whether this counter has begun since this host's last lease, so that no quorum can have deleted it.
+    fn has_begun_alone(&self, state: &State) -> bool {
+        let leased_at = self.store.segment().annex().position.leased_at.get();
+        let is_detached = state.counted().is_some_and(|shares| shares.iter().all(|it| it.name.is_detached()));
+        is_detached && leased_at != Stamp::NONE && leased_at < state.incarnation.stamp
     }
 
     /// Parks all diverged writes but one for an owner that refuses them. It needs a free link to regain its lease.

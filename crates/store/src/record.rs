@@ -277,7 +277,7 @@ pub struct Diverged {
     pub amount: i64,
     /// The value was set, not only the expiry.
     pub sets: bool,
-    /// The earlier writes that it builds on. Snapshots and protocol 3 lack them.
+    /// The earlier writes that it builds on. Protocol 3 lacks them, and a snapshot has them in a column.
     #[serde(skip)]
     pub series: Series,
 }

@@ -3,11 +3,13 @@
 //! web2 sets a new expiry, gets no answer, and then deletes the key without an owner. If the owner has applied the expiry,
 //! the key no longer has the base of the delete. So a write brings its stamp along, and later ones know that stamp.
 
+use serde::{Deserialize, Serialize};
+
 use crate::stamp::Stamp;
 
 /// The diverged writes that were made one on top of the other. They have consecutive stamps, which each keeps when an
 /// owner applies it. The default has no writes.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Series {
     /// The stamp of its first write.
     pub first: Stamp,

@@ -189,5 +189,5 @@ fn start(mut plan: Plan) -> Fpm {
         "session.use_cookies=0",
         "session.gc_maxlifetime=86400",
     ]);
-    Fpm::start_in(&plan.pools([Pool::new("www", WORKERS, "www-data")]), dir)
+    Fpm::start_in(&plan.pools([Pool::new("www", WORKERS, "www-data").line("clear_env = no")]), dir)
 }

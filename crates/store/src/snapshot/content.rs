@@ -3,7 +3,7 @@
 use std::io::{self, Read, Seek, Write};
 use std::sync::atomic::Ordering::Relaxed;
 
-use super::format::{Decoder, Encoder, Header, LoadError, append};
+use super::format::{Decoder, EPOCHS, Encoder, Header, LoadError, RANKS, SERIES, append};
 use crate::clock::Clock;
 use crate::config::{Config, host_id};
 use crate::error::Refusal;
@@ -69,12 +69,13 @@ fn write_entries(
     append(&mut block, &header.tombstones_ms);
     encoder.block(&block)?;
     let (mut cursor, mut attempts) = (Some(0), 0);
-    let mut epochs = Vec::new();
+    let (mut epochs, mut series) = (Vec::new(), Vec::new());
     while let Some(at) = cursor {
         let mut add = |entry: &SavedEntry<'_>| {
             append(&mut entries, entry);
             ranks.push(entry.rank);
             append(&mut epochs, &entry.epoch);
+            entry.diverged.inspect(|write| append(&mut series, &write.series));
         };
         match export(at, &mut add) {
             Ok(next) => (cursor, attempts) = (next, 0),
@@ -83,13 +84,13 @@ fn write_entries(
         }
         if entries.len() >= BLOCK_BYTES || cursor.is_none() && !entries.is_empty() {
             block.clear();
-            if epochs.iter().any(|byte| *byte != 0) {
-                append(&mut block, &SavedEntry::epochs(&epochs));
+            for (name, fields) in [(SERIES, &mut series), (EPOCHS, &mut epochs), (RANKS, &mut ranks)] {
+                if fields.iter().any(|byte| *byte != 0) {
+                    append(&mut block, &SavedEntry::column(name, fields));
+                }
+                fields.clear();
             }
-            epochs.clear();
-            append(&mut block, &SavedEntry::ranks(&ranks));
             block.append(&mut entries);
-            ranks.clear();
             encoder.block(&block)?;
             pause()?;
         }

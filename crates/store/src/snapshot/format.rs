@@ -3,9 +3,8 @@
 //! A file has the magic, the format (32 bits) and blocks. A block has its length (32 bits), a checksum (64 bits) and
 //! that many bytes; integers are little endian. The checksum is XXH3, seeded with that of the block before. The first
 //! block is the [`Header`], the last is empty, and the others hold entries. Header and entries use the postcard format.
-//! A block of entries may begin with their ranks for eviction, in an entry that release 0.2.0 skips. That release
-//! also ignores the [`Lineage`], which follows the header in its block. Release 0.3.0 likewise skips the epochs of
-//! folded counters, and the number after the lineage.
+//! A block of entries may begin with *columns*: fields that were added later, in entries that older releases skip.
+//! Release 0.2.0 also ignores the [`Lineage`], which follows the header in its block, and 0.3.0 the number after that.
 
 use std::collections::BTreeSet;
 use std::io::{self, Read, Write};
@@ -20,6 +19,11 @@ use crate::store::SavedEntry;
 const MAGIC: [u8; 8] = *b"EPKVSNAP";
 /// The format that this release writes.
 pub const FORMAT: u32 = 1;
+
+/// The columns in their order. A newer one goes first, or an older release would give it the fields of the first entry.
+pub(super) const SERIES: &[u8] = b"series";
+pub(super) const EPOCHS: &[u8] = b"epochs";
+pub(super) const RANKS: &[u8] = b"ranks";
 
 /// The facts of a snapshot besides its entries. Those about the cluster are explained in `segment::position`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -131,19 +135,23 @@ impl<R: Read> Decoder<R> {
                 return if self.fill(1).is_ok() { Err(LoadError::Damaged(self.position)) } else { Ok(()) };
             }
             let (mut left, mut ranks) = (&self.bytes[..], [].iter());
-            let mut epochs: &[u8] = &[];
+            let (mut epochs, mut series): (&[u8], &[u8]) = (&[], &[]);
             while !left.is_empty() {
                 let decoded =
                     postcard::take_from_bytes::<SavedEntry<'_>>(left).ok().filter(|(entry, _)| entry.is_valid());
                 let Some((mut entry, rest)) = decoded else { return Err(LoadError::Damaged(self.position)) };
-                if let Some(next) = entry.as_ranks() {
-                    ranks = next.iter();
-                } else if let Some(next) = entry.as_epochs() {
-                    epochs = next;
-                } else {
-                    (entry.epoch, epochs) = postcard::take_from_bytes(epochs).unwrap_or_default();
-                    entry.rank = ranks.next().copied().unwrap_or(0);
-                    each(&entry);
+                match entry.as_column() {
+                    Some((SERIES, fields)) => series = fields,
+                    Some((EPOCHS, fields)) => epochs = fields,
+                    Some((RANKS, fields)) => ranks = fields.iter(),
+                    _ => {
+                        if let Some(write) = &mut entry.diverged {
+                            (write.series, series) = postcard::take_from_bytes(series).unwrap_or_default();
+                        }
+                        (entry.epoch, epochs) = postcard::take_from_bytes(epochs).unwrap_or_default();
+                        entry.rank = ranks.next().copied().unwrap_or(0);
+                        each(&entry);
+                    }
                 }
                 left = rest;
             }

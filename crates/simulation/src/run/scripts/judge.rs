@@ -23,19 +23,21 @@ const LAST_SECOND_MS: u64 = 1_200;
 impl Scripts {
     /// Whether the amount of this call may be lost.
     fn is_excused(&self, record: &Record) -> bool {
-        let Absence { cuts, lasted_ms, has_stop, .. } = &self.absence;
-        let is_near =
-            |before_ms, after_ms| cuts.iter().any(|at| record.done + before_ms >= *at && record.at <= at + after_ms);
         let has_timed_out = record.degraded && record.done > record.at + STEP_MS;
         // An owner keeps no id of a hit, so none is resolved.
         if has_timed_out && matches!(record.op, Op::Limit { .. }) {
             return true;
         }
-        // Only the other side knows whether it has counted, and its caller stops asking.
-        let is_unresolved = (has_timed_out || record.is_buffered()) && is_near(100, NOTICED_MS);
-        is_unresolved && (*has_stop || lasted_ms + NOTICED_MS >= remember_ms())
-            || (*lasted_ms >= 36 * remember_ms() || self.may_begin_unheard(record.key))
+        (has_timed_out || record.is_buffered()) && self.may_stay_unresolved(record)
+            || (self.absence.lasted_ms >= 36 * remember_ms() || self.may_begin_unheard(record.key))
                 && self.is_in_last_second(record)
+    }
+
+    /// Whether only the other side may know the result of this call, and its caller stops asking.
+    fn may_stay_unresolved(&self, record: &Record) -> bool {
+        let Absence { cuts, lasted_ms, has_stop, .. } = &self.absence;
+        let is_near = cuts.iter().any(|at| record.done + 100 >= *at && record.at <= at + NOTICED_MS);
+        is_near && (*has_stop || lasted_ms + NOTICED_MS >= remember_ms())
     }
 
     fn is_in_last_second(&self, record: &Record) -> bool {
@@ -79,7 +81,11 @@ impl Scripts {
             if model.may_have_slipped(record.done) {
                 return Ok(None);
             }
-            model.play(&call_of(record))?;
+            let mut call = call_of(record);
+            if record.op.is_conditional() && call.answer == Answer::Refused && self.may_stay_unresolved(record) {
+                call.answer = Answer::Unknown;
+            }
+            model.play(&call)?;
             if excuses(record) {
                 // The owner may have counted a hit whose estimate was a refusal.
                 let is_refused_hit = matches!((&record.op, &record.ret), (Op::Limit { .. }, Ret::Done(false)));

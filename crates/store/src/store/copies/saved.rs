@@ -42,23 +42,21 @@ pub struct SavedEntry<'a> {
     /// The amount and the time of the open share, if that is plain.
     own: Option<(i64, u64)>,
     shares: Vec<Row>,
-    diverged: Option<Diverged>,
+    pub(crate) diverged: Option<Diverged>,
     pending: bool,
     shortened: bool,
     /// A session in use.
     used: bool,
-    /// The kind plus one (low 4 bits) and the uses; 0: unknown. A file has these bytes in [`SavedEntry::ranks`].
+    /// The kind plus one (low 4 bits) and the uses; 0: unknown. A file has it in a column.
     #[serde(skip)]
     pub(crate) rank: u8,
-    /// The incarnation's epoch, encoded for [`first_name`]. A file has it in [`SavedEntry::epochs`], where it takes a
-    /// seventh of a record.
+    /// The incarnation's epoch, encoded for [`first_name`]. A file has it in a column.
     #[serde(skip)]
     pub(crate) epoch: u64,
 }
 
-/// The key of the entry that [`SavedEntry::ranks`] makes. No setting can name this namespace.
-const RANKS: Key<'static> = Key { namespace: &[1], name: b"ranks" };
-const EPOCHS: Key<'static> = Key { name: b"epochs", ..RANKS };
+/// The namespace of [`SavedEntry::column`]. No setting can name it.
+const COLUMNS: &[u8] = &[1];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 enum SavedBody<'a> {
@@ -140,13 +138,13 @@ impl<'a> SavedEntry<'a> {
         })
     }
 
-    /// An entry whose value has the ranks of the entries that follow it. It has expired, so release 0.2.0 skips it and
-    /// still loads the file.
-    pub(crate) fn ranks(ranks: &'a [u8]) -> Self {
+    /// An entry whose value has one more field of the entries that follow it. It has expired, so a release that does not
+    /// know its name skips it.
+    pub(crate) fn column(name: &'a [u8], fields: &'a [u8]) -> Self {
         Self {
-            namespace: RANKS.namespace,
-            name: RANKS.name,
-            body: SavedBody::Bytes(ranks),
+            namespace: COLUMNS,
+            name,
+            body: SavedBody::Bytes(fields),
             ttl_ms: Some(0),
             term: Term::NONE,
             stamp: Stamp::NONE,
@@ -162,19 +160,10 @@ impl<'a> SavedEntry<'a> {
         }
     }
 
-    /// The ranks, if [`Self::ranks`] has made this entry.
-    pub(crate) fn as_ranks(&self) -> Option<&'a [u8]> {
-        if let SavedBody::Bytes(ranks) = self.body { Some(ranks).filter(|_| self.key() == RANKS) } else { None }
-    }
-
-    /// The same for their encoded epochs. It must precede the ranks, or release 0.3.0 would give it the first rank.
-    pub(crate) fn epochs(epochs: &'a [u8]) -> Self {
-        Self { name: EPOCHS.name, ..Self::ranks(epochs) }
-    }
-
-    /// The encoded epochs, if [`Self::epochs`] has made this entry.
-    pub(crate) fn as_epochs(&self) -> Option<&'a [u8]> {
-        if let SavedBody::Bytes(epochs) = self.body { Some(epochs).filter(|_| self.key() == EPOCHS) } else { None }
+    /// The name and the fields, if [`Self::column`] has made this entry.
+    pub(crate) fn as_column(&self) -> Option<(&'a [u8], &'a [u8])> {
+        let SavedBody::Bytes(fields) = self.body else { return None };
+        (self.namespace == COLUMNS).then_some((self.name, fields))
     }
 
     /// When it was written, or one of its shares was last read.
