@@ -44,6 +44,16 @@ impl Scripts {
         self.absence.cuts.iter().any(|at| record.done + LAST_SECOND_MS >= *at && record.at <= at + LAST_SECOND_MS)
     }
 
+    fn has_counted_at_a_cut_off_owner(&self, record: &Record) -> bool {
+        let Absence { cuts, stranded, .. } = &self.absence;
+        matches!((&record.op, &record.ret), (Op::Incr { .. }, Ret::Value(_)) | (Op::Limit { .. }, Ret::Done(true)))
+            && record.key >= SHARED_KEYS
+            && !record.degraded
+            && record.how == How::Asked
+            && stranded.contains(&record.place)
+            && cuts.iter().any(|at| (*at..at + LAST_SECOND_MS).contains(&record.done))
+    }
+
     /// Whether a side may drop its copies when it returns.
     fn drops_copies(&self) -> bool {
         let Absence { lasted_ms, has_stop, has_failed_over, .. } = self.absence;
@@ -84,6 +94,10 @@ impl Scripts {
             let mut call = call_of(record);
             if record.op.is_conditional() && call.answer == Answer::Refused && self.may_stay_unresolved(record) {
                 call.answer = Answer::Unknown;
+            }
+            // The next owner answers without this amount until the caller's neighbour has returned.
+            if self.has_counted_at_a_cut_off_owner(record) {
+                call.answer = Answer::Estimate;
             }
             model.play(&call)?;
             if excuses(record) {
