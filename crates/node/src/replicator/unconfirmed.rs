@@ -22,13 +22,14 @@ pub(super) struct Unconfirmed {
 }
 
 impl Replicator {
-    /// Confirms the readings that had left before the requests for which a quorum has last vouched.
-    pub async fn confirm_shares(&self) {
+    /// Confirms the readings that had left before the requests for which a quorum has last vouched. Unless the node
+    /// `has_rejoined`, a quorum's replies say nothing about its counters.
+    pub async fn confirm_shares(&self, has_rejoined: bool) {
         let confirmed: BTreeMap<KeyBuf, Share> = {
             let (now_ms, left_ms) = (self.peers.since_boot_ms(), self.peers.lease_left_ms());
             let until_ms = (now_ms + left_ms).saturating_sub(LEASE_MS + SENT_AFTER_MS);
             let (segment, unconfirmed) = (self.store.segment(), &mut self.inner.lock().unconfirmed);
-            if left_ms == 0 || segment.annex().has_failed_over.load(Relaxed) != 0 {
+            if left_ms == 0 || !has_rejoined || segment.annex().has_failed_over.load(Relaxed) != 0 {
                 *unconfirmed = Unconfirmed::default();
                 return;
             }

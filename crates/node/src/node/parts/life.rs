@@ -3,7 +3,7 @@
 use kv_net::cluster::GossipHandle;
 
 use super::Node;
-use crate::lifecycle::{self, Action, Facts, Stage, State, StopStep, WaitsFor};
+use crate::lifecycle::{self, Action, Copies, Facts, Stage, State, StopStep, WaitsFor};
 
 impl Node {
     /// Where the node stands.
@@ -40,6 +40,11 @@ impl Node {
         gossip.set_phase(phase).await;
     }
 
+    /// Whether this node's copies count, and await no verdict.
+    pub(crate) fn has_rejoined(&self) -> bool {
+        self.state().copies == Copies::Followed && !self.segment.table().is_isolated()
+    }
+
     /// Stops waiting for these voters, which are dead. An error means no change.
     pub fn forget(&self, node_ids: &[String]) -> Result<(), String> {
         match self.state().stage {
@@ -52,6 +57,7 @@ impl Node {
         if !self.peers.view().quorum {
             let now_s = self.store.clock().wall_ms() / 1_000;
             node_ids.iter().for_each(|node_id| self.absences.lock().note_rival(node_id, now_s));
+            self.segment.annex().has_failed_over.store(1, std::sync::atomic::Ordering::Relaxed);
         }
         Ok(())
     }

@@ -7,12 +7,11 @@ use kv_net::wire::message::Response;
 use kv_store::record::{KeyState, Stamp};
 use kv_store::store::Fold;
 
-use crate::lifecycle::Copies;
 use crate::node::parts::Node;
 
 /// Whether this node lets counters be folded now. The error says why not.
 pub fn consent(node: &Node) -> Result<(), String> {
-    if node.state().copies != Copies::Followed || node.segment.table().is_isolated() {
+    if !node.has_rejoined() {
         return Err(format!("{} has not rejoined", node.peers.view().me().info.node_id));
     }
     // A base would cover what a newer snapshot has.

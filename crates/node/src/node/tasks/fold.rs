@@ -75,10 +75,7 @@ fn log_losses(node: &Node) {
     let lost = node.segment.metrics().lost(Lost::Absent);
     let amount = lost.saturating_sub(node.segment.annex().logged_loss.swap(lost, Relaxed));
     if amount != 0 {
-        tracing::warn!(
-            amount,
-            "the cluster had given this host up: increments that it made as an owner and could not send are lost"
-        );
+        tracing::warn!(amount, "increments that this host made while it was cut off are lost");
     }
 }
 

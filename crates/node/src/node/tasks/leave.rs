@@ -34,6 +34,13 @@ pub struct Order {
     pub has_snapshots: bool,
 }
 
+impl Order {
+    /// Whether the host's next node gets its keys.
+    fn keeps_keys(self) -> bool {
+        self.has_snapshots || self.exit == Exit::Replacement
+    }
+}
+
 /// A leave that is under way.
 struct Leaver<'a> {
     node: &'a Arc<Node>,
@@ -65,6 +72,10 @@ pub async fn leave(node: &Arc<Node>, gossip: &dyn GossipHandle, order: Order) {
     let amount = node.segment.metrics().lost(Lost::Unresolved).saturating_sub(lost_before);
     if amount != 0 {
         tracing::warn!(amount, "leaving with unresolved increments");
+    }
+    let keys = node.store.stats().pending;
+    if keys != 0 && !order.keeps_keys() && members(&node.peers.view()).all(|member| member.is_me) {
+        tracing::warn!(keys, "leaving with degraded writes that no other host has");
     }
     if node.store.has_stuck_changes() {
         tracing::warn!("leaving with unsent changes: the store is busy");
@@ -133,9 +144,8 @@ impl Leaver<'_> {
             Action::EndCalls => {
                 node.segment.table().lease_until_ms.store(0, Ordering::Release);
                 // When all hosts stop, the last ones have no successor, and bring their keys back themselves.
-                let brings_keys_back = self.order.has_snapshots || self.order.exit == Exit::Replacement;
                 let is_last = !self.gather().successors.is_any_ready;
-                if node.ownership.would_abandon_slots() && !(is_last && brings_keys_back) {
+                if node.ownership.would_abandon_slots() && !(is_last && self.order.keeps_keys()) {
                     self.gossip.set_number(ABANDONS_SLOTS, 1).await;
                 }
                 self.finish_calls().await;

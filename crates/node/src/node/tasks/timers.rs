@@ -187,7 +187,7 @@ async fn housekeep(node: Arc<Node>) {
         }
         inspect::sample_if_due(&node.store);
         node.router.charge_killed();
-        node.replicator.confirm_shares().await;
+        node.replicator.confirm_shares(node.has_rejoined()).await;
         if sweep(&node, sweep_begun).await {
             sweep_begun = Instant::now();
         }

@@ -89,3 +89,30 @@ fn a_restarted_host_keeps_its_increments_if_it_must_go_on_alone() {
     stage.until("n0 owns the key", |it| it.is_authority(0));
     assert!(stage.has(0, b"11"));
 }
+
+/// Needs a host that takes no reply for a confirmation until it has rejoined, and a snapshot with the unconfirmed amount.
+#[test]
+fn a_counter_that_began_in_the_last_second_loses_only_that_second_in_a_slow_return() {
+    let mut stage = Stage::of(3);
+    stage.run.snapshot_every_ms = Some(u64::MAX);
+    stage.run.pass(SPREAD_MS);
+    for degraded in [0, 10] {
+        stage.cut(&[0], &[1, 2], Traffic::All);
+        stage.count(0, 1);
+        stage.run.pass(GOES_ON_MS);
+        if degraded != 0 {
+            stage.count(0, degraded);
+        }
+        stage.play(Fault::Leave, &[0]);
+        stage.until("n0 has left", |it| !it.runs(0));
+        stage.run.heal();
+        stage.cut(&[2], &[0], Traffic::Tcp);
+        stage.play(Fault::Start, &[0]);
+        stage.until("n0 has dropped its copies", |it| it.wake(0) == WakeState::Dropped);
+        stage.run.pass(1_500);
+        stage.heal();
+        assert_eq!(stage.store(0).segment().metrics().lost(Lost::Absent), 1);
+        stage.run.pass(GOES_ON_MS);
+    }
+    stage.until_all_have("10");
+}

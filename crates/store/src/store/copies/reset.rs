@@ -28,8 +28,13 @@ impl Item {
 impl StoreCore {
     /// Whether this is a remnant that the cluster may never have had. Its detached shares then count anyway.
     pub(crate) fn is_in_doubt(&self, item: &Item) -> bool {
+        item.is_remnant() && self.has_begun_unheard(item)
+    }
+
+    /// Whether the incarnation has begun since a quorum last heard this host.
+    pub(super) fn has_begun_unheard(&self, item: &Item) -> bool {
         let heard_at = self.area.segment().annex().heard_at.get();
-        item.is_remnant() && heard_at != Stamp::NONE && item.incarnation.stamp > heard_at
+        heard_at != Stamp::NONE && item.incarnation.stamp > heard_at
     }
 }
 

@@ -236,6 +236,14 @@ impl Locked<'_> {
         if is_owed {
             item.expires_at = u64::MAX;
         }
+        // No other host may know this counter, and only a pending entry keeps its unconfirmed amount.
+        let is_unsent = |share: &Share| share.unconfirmed() != 0 && !share.name.is_detached();
+        if item.kind == Kind::Counter
+            && self.inner.has_begun_unheard(&item)
+            && item.shares.open_share().is_some_and(is_unsent)
+        {
+            item.flags |= Meta::PENDING;
+        }
         let shortened = self.area.checked_entry(at).shape().has(Shape::SHORTENED) && self.inner.options.clustered;
         let ((namespace, name), bytes) = (key.split_at(namespace_len), self.load_bytes(at, &item));
         if let Some(entry) =
