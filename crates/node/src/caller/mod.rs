@@ -63,7 +63,7 @@ pub fn spend_allowance(store: &Store, config: &Config, key: Key<'_>, rule: &Rule
 /// call returns.
 pub fn keep_answer(store: &Store, call: &Call, reply: &Reply) {
     if let Some(state) = reply.state.as_ref().filter(|_| store.segment().table().copies_all()) {
-        store.apply_copy(&KeyState { key: call.key.clone(), state: state.clone() }, true);
+        store.keep_answer(&KeyState { key: call.key.clone(), state: state.clone() }, reply.degraded);
     }
 }
 

@@ -414,7 +414,7 @@ impl Router {
             }
             _ => {}
         }
-        self.store.apply_copy(&KeyState { key: call.key.clone(), state }, true);
+        self.store.keep_answer(&KeyState { key: call.key.clone(), state }, reply.degraded);
     }
 
     /// Applies a call that is not conditional to a key that this host now owns, like an inline operation.

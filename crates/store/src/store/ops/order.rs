@@ -11,7 +11,7 @@ use super::session::is_version;
 use crate::kind::Kind;
 use crate::metrics::Lost;
 use crate::placement;
-use crate::record::{Diverged, EndMarker, Incarnation, Key, Name, Series, Share, Stamp};
+use crate::record::{Diverged, EndMarker, Incarnation, Key, KeyState, Name, Series, Share, Stamp};
 use crate::segment::delays::PATIENCE_MAX_MS;
 use crate::segment::table::Owner;
 use crate::store::copies::merge::ended;
@@ -167,6 +167,19 @@ impl Store {
     pub fn next_in_series(&self, key: Key<'_>) -> Option<Stamp> {
         let write = self.is_pending(key).then(|| self.state_up_to(key, 0))?.ok()??.diverged?;
         (!write.series.is_empty()).then(|| write.series.last().next())
+    }
+
+    /// Merges the state with which an owner has answered a call. If that owner `is_cut_off`, the next one may lack it.
+    pub fn keep_answer(&self, copy: &KeyState, is_cut_off: bool) {
+        self.apply_copy(copy, true);
+        if is_cut_off && copy.state.counted().is_some() {
+            // In a busy shard, only the owner delivers the counter.
+            let _ = self.edit_shares(copy.key.as_key(), |item| {
+                if item.form == Form::Counter && !item.has(Meta::PENDING) {
+                    item.flags |= Meta::PENDING | Meta::DIRTY;
+                }
+            });
+        }
     }
 
     /// Whether this host has deleted or set `key` since `made_at`.
