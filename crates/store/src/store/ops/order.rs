@@ -20,6 +20,9 @@ use crate::store::memory::layout::Meta;
 use crate::store::memory::shard::Locked;
 use crate::store::{Fail, Store, WriteRole};
 
+/// A key without an entry may have had a tombstone until now, which other hosts still keep. That is older than this.
+const TOMBSTONE_AGE_MIN_MS: u64 = 30_000;
+
 /// Before every reading of a share.
 pub(crate) const UNREAD: Stamp = Stamp::from_bits(1);
 
@@ -107,14 +110,15 @@ impl Item {
 }
 
 impl Locked<'_> {
-    /// The stamp of a write over `old`: the `wanted` one, if that is later.
+    /// The stamp of a write over `old`: the `wanted` one, if that is above every state that the key has had.
     pub fn stamp_for(&self, key: Key<'_>, wanted: Stamp, old: Option<&Item>) -> Stamp {
         if wanted == Stamp::NONE || key.is_session() {
             return self.inner.hlc();
         }
         self.area.segment().hlc_observe(wanted, &self.inner.clock);
         let now = self.inner.hlc();
-        if old.is_none_or(|old| old.stamp < wanted) && wanted < now { wanted } else { now }
+        let floor = old.map_or(now.minus_ms(TOMBSTONE_AGE_MIN_MS), |old| old.stamp);
+        if floor < wanted && wanted < now { wanted } else { now }
     }
 
     /// A diverged write over `old`, which is made `at` that time and changes only the expiry.
