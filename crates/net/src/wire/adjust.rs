@@ -31,9 +31,13 @@ impl Request {
         copies.iter_mut().map(|copy| &mut copy.state).for_each(change);
     }
 
-    /// Subtracts `ms` from the TTL of each copy in the request, and of a write whose caller may have applied it already.
+    /// Subtracts `ms` from the TTL of each copy and receipt, and of a write whose caller may have applied it already.
+    #[inline]
     pub fn shorten_ttls(&mut self, ms: u64) {
         self.for_each_state(|state| shorten(state, ms));
+        if let Self::Receipt(receipt) = self {
+            *receipt = receipt.aged(ms);
+        }
         if let Self::Call(call) | Self::CallWithin(_, call) = self
             && call.stamp != Stamp::NONE
             && let Op::Incr { ttl_ms, .. } | Op::Set { ttl_ms, .. } | Op::Expire { ttl_ms } = &mut call.op
@@ -43,6 +47,7 @@ impl Request {
     }
 
     /// The request as a peer of this protocol understands it.
+    #[inline]
     pub fn in_protocol(&self, protocol: u16) -> Cow<'_, Self> {
         if protocol >= WITH_SERIES {
             return Cow::Borrowed(self);
@@ -76,11 +81,13 @@ impl Response {
     }
 
     /// Subtracts `ms` from the TTL of each state in the response.
+    #[inline]
     pub fn shorten_ttls(&mut self, ms: u64) {
         self.for_each_state(|state| shorten(state, ms));
     }
 
     /// The response as a peer of this protocol understands it.
+    #[inline]
     pub fn in_protocol(&self, protocol: u16) -> Cow<'_, Self> {
         if protocol >= WITH_SERIES {
             return Cow::Borrowed(self);

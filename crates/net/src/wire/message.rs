@@ -202,6 +202,11 @@ impl Receipt {
         let (before, ttl_ms) = before.map(|state| (state.write_id(), state.ttl_ms)).unwrap_or_default();
         Self { request, before, after: WriteId::default(), ttl_ms, kind }
     }
+
+    /// The receipt with the TTL that is left after `ms` milliseconds.
+    pub fn aged(self, ms: u64) -> Self {
+        Self { ttl_ms: self.ttl_ms.map(|ttl_ms| ttl_ms.saturating_sub(ms)), ..self }
+    }
 }
 
 /// One batch of replication from an owner.

@@ -160,6 +160,7 @@ pub async fn ask(
             let (receipt, second_witness) = (answer.to_witness, answer.second_witness);
             let (mut replies, is_kept) = keep_states(store, &calls, answer);
             if let Some(receipt) = receipt {
+                let answered_ms = store.clock().since_boot_ms();
                 let term =
                     replies.get(at).and_then(|reply| reply.state.as_ref()).map_or(Term::NONE, |state| state.term);
                 let mut is_witnessed = is_kept && vouches(store, owner, &calls[at], term);
@@ -175,6 +176,7 @@ pub async fn ask(
                     && links.ask(owner.index, Request::Confirm(calls[at].key.clone(), term)).await.1
                         != Ok(Response::Done)
                 {
+                    let receipt = receipt.aged(store.clock().since_boot_ms().saturating_sub(answered_ms));
                     replies.truncate(at);
                     replies.push(withdraw(store, owner, &calls[at], receipt, sent_ms, letter));
                 }

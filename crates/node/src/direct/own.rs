@@ -84,8 +84,9 @@ async fn apply_and_confirm(
     {
         let request = RequestId { stream: segment.origin(), id: segment.hlc(store.clock()).to_bits() };
         let after = replies[at].state.as_ref().map(State::write_id).unwrap_or_default();
+        let receipt = Receipt::of(request, before).aged(store.clock().since_boot_ms().saturating_sub(begun_ms));
         replies.truncate(at);
-        replies.push(withdraw(store, witness, call, Receipt { after, ..Receipt::of(request, before) }, begun_ms, None));
+        replies.push(withdraw(store, witness, call, Receipt { after, ..receipt }, begun_ms, None));
     } else if call.is_urgent() {
         segment.ring_for(Ring::Lock);
     }

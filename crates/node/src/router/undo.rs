@@ -58,8 +58,7 @@ struct KeptReceipt {
 impl KeptReceipt {
     /// The receipt with the TTL that is left now.
     fn current(self) -> Receipt {
-        let ttl_ms = self.receipt.ttl_ms.map(|ttl_ms| ttl_ms.saturating_sub(self.since.elapsed().as_millis() as u64));
-        Receipt { ttl_ms, ..self.receipt }
+        self.receipt.aged(self.since.elapsed().as_millis() as u64)
     }
 }
 

@@ -56,3 +56,25 @@ fn a_refused_append_is_undone_after_a_lost_value_has_fallen_back_to_it() {
     stage.heal();
     stage.until("the append is undone", |it| it.has(1, LARGE));
 }
+
+#[test]
+fn an_undone_swap_restores_the_expiry_however_long_its_caller_has_waited() {
+    for caller in [0, 1] {
+        let mut stage = Stage::of(5);
+        let ends_at = stage.run.now + 60_000;
+        stage.call(0, Op::Set { value: "old".into(), ttl_ms: Some(60_000), kind: None, over: None });
+        stage.until_all_have("old");
+        stage.cut(&[0, 1], &[2, 3, 4], Traffic::Tcp);
+        let swap = Op::Cas { expected: Some("old".into()), new: Some("new".into()), ttl_ms: None, kind: None };
+        let (mut thread, Run { now, hosts, workload, .. }) = (Thread::new(caller, 1, Random::new(0)), &mut stage.run);
+        thread.is_direct = true;
+        thread.call(*now, 0, swap, &mut hosts[caller], workload);
+        stage.run.threads.push(thread);
+        assert!(matches!(stage.result(), Ret::Refused(_)));
+        stage.heal();
+        stage.run.pass(500);
+        stage.until_all_have("old");
+        let ttl_ms = stage.state(0).and_then(|state| state.ttl_ms).expect("an expiry");
+        assert!((stage.run.now + ttl_ms).abs_diff(ends_at) < 100, "n{caller}: {ttl_ms} ms at {}", stage.run.now);
+    }
+}
