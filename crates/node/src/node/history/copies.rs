@@ -115,8 +115,9 @@ fn report(loss: Loss, round: &Round<'_>, absence: Absence) -> Keep {
 /// Since when the cluster has not heard a host that has kept running.
 fn of_isolation(node: &Node, round: &Round<'_>, absence: Absence) -> Inherited {
     let (mut heard_at, leased_at) = (node.segment.annex().heard_at.get(), round.saved.leased_at);
-    // The first stamp stands still after a failover. That only matters to a host that meets the other side.
-    if absence.wall_ms >= away_max_ms(false) {
+    // The first stamp stands still after a failover. That only matters to a host that has met the other side.
+    let misses_other_side = node.segment.annex().has_failed_over.load(std::sync::atomic::Ordering::Relaxed) != 0;
+    if absence.wall_ms >= away_max_ms(false) && (misses_other_side || heard_at == Stamp::NONE) {
         heard_at = heard_at.max(leased_at.minus_ms(DOUBT_MS));
     }
     Inherited { heard_at, leased_at: leased_at.min(heard_at.plus_ms(DOUBT_MS)), ..Inherited::default() }

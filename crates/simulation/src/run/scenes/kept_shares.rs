@@ -116,3 +116,25 @@ fn a_counter_that_began_in_the_last_second_loses_only_that_second_in_a_slow_retu
     }
     stage.until_all_have("10");
 }
+
+/// Needs a host that does not take the lease of its failover for news of the cluster.
+#[test]
+fn a_counter_of_a_failover_survives_a_short_meeting_and_a_long_cut() {
+    let mut stage = Stage::of(3);
+    stage.run.pass(SPREAD_MS);
+    stage.cut(&[2], &[0, 1], Traffic::All);
+    stage.run.pass(GOES_ON_MS);
+    stage.count(2, 7);
+    for place in [0, 2] {
+        let missing = stage.node(place).membership.lock().missing();
+        stage.node(place).forget(&missing).expect("missing voters");
+    }
+    stage.until("n2 goes on alone", |it| it.is_authority(2));
+    stage.run.pass(GOES_ON_MS);
+    stage.mend_gossip(&[2], &[0, 1]);
+    stage.until("n2 has the others as voters", |it| it.view(2).voters.any(|voter| voter == "n0"));
+    stage.cut(&[2], &[0, 1], Traffic::All);
+    stage.run.pass_quietly(720_000);
+    stage.heal();
+    stage.until_all_have("7");
+}
