@@ -212,7 +212,7 @@ fn a_small_store_loads_counters_before_values_and_evicts_nothing() {
 
 #[test]
 fn a_write_that_a_snapshot_delivers_does_not_overrule_the_next_one_of_its_host() {
-    let (writer, neighbour, owner) = (host(1_000, true), host(1_000, true), host(2_000, true));
+    let (writer, neighbour, owner) = (host(1_000, true), host(1_000, true), host(900_000, true));
     writer.set(key("k"), b"first", None, WriteRole::Degraded).unwrap();
     neighbour.apply_copy(&copy(&writer, "k"), false);
     writer.set(key("k"), b"second", None, WriteRole::Degraded).unwrap();

@@ -135,6 +135,8 @@ impl Locked<'_> {
             None => {
                 let mut shares =
                     old.map_or_else(Shares::default, |old| old.end_markers_for(state.incarnation.origin, stamp));
+                // A neighbour of the writer may still deliver what the write has replaced.
+                theirs.ends.iter().for_each(|end| shares.add_end(*end));
                 // Keep the shares of this incarnation that reached the owner before the set did.
                 shares.join(old.iter().flat_map(|old| old.shares.of(state.incarnation)));
                 Item { shares, ..read(state) }

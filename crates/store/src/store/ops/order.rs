@@ -67,6 +67,16 @@ impl Item {
             && (self.has_incarnation(counter.incarnation) || ended(self, counter.incarnation))
     }
 
+    /// The first and the last stamp that an owner may give this counter, if it has begun without one: that of its
+    /// incarnation, or of any worker's unanswered increment.
+    fn possible_stamps(&self) -> Option<[Stamp; 2]> {
+        let begun = self.incarnation.stamp;
+        let unanswered = self.shares.iter().filter(|it| it.read_at == UNREAD).map(|it| it.incarnation.stamp);
+        let concurrent = unanswered.filter(|it| *it > self.stamp && begun.ms_since(*it) <= PATIENCE_MAX_MS);
+        (self.diverged.is_none() && self.has(Meta::PENDING) && begun > self.stamp)
+            .then(|| concurrent.fold([begun; 2], |[first, last], stamp| [first.min(stamp), last.max(stamp)]))
+    }
+
     /// Makes `base` the base of this diverged write. If that has begun its counter, only the expiry is left to replay.
     pub fn rebase(&mut self, base: &Self, now: Stamp) {
         let has_begun = self.form == Form::Counter && base.is_same_counter(self);
@@ -117,17 +127,19 @@ impl Locked<'_> {
         }
         self.area.segment().hlc_observe(wanted, &self.inner.clock);
         let now = self.inner.hlc();
-        let floor = old.map_or(now.minus_ms(TOMBSTONE_AGE_MIN_MS), |old| old.stamp);
-        if floor < wanted && wanted < now { wanted } else { now }
+        let age_ms = now.ms_since(wanted);
+        let is_outranked = match old {
+            Some(old) => old.stamp >= wanted,
+            None => age_ms >= TOMBSTONE_AGE_MIN_MS && self.inner.may_have_ended_within(self.area.hash(key), age_ms + 1),
+        };
+        if is_outranked { now } else { wanted.min(now) }
     }
 
     /// A diverged write over `old`, which is made `at` that time and changes only the expiry.
     pub fn write_over(&self, change: &Change<'_>, old: Option<&Item>, at: Stamp) -> Diverged {
         let before = old.and_then(|old| old.diverged).unwrap_or(Diverged::new(Stamp::NONE, 0, false));
-        // An owner that hears of a counter which has begun without it gives it the stamp of its incarnation.
-        let has_begun =
-            |old: &&Item| old.diverged.is_none() && old.has(Meta::PENDING) && old.incarnation.stamp > old.stamp;
-        let series = old.filter(has_begun).map_or(before.series, |old| Series::at(old.incarnation.stamp));
+        let begun = |[first, last]: [Stamp; 2]| Series::at(first).including(last, 2 * PATIENCE_MAX_MS);
+        let series = old.and_then(Item::possible_stamps).map_or(before.series, begun);
         let series = series.next(at).including(change.stamp, PATIENCE_MAX_MS);
         Diverged { at: if change.stamp == Stamp::NONE { at } else { self.inner.hlc() }, series, ..before }
     }
@@ -141,7 +153,16 @@ impl Locked<'_> {
     ) -> Result<Incarnation, Fail> {
         let (found, now_ms) = self.open(change);
         let old = found.as_ref().map(|(_, item)| item);
-        if let Some(old) = old.filter(|old| old.is_live(now_ms)) {
+        if let Some((reference, old)) = found.as_ref().filter(|(_, old)| old.is_live(now_ms)) {
+            // A call that began after this entry has sent it ahead, so only a concurrent one can begin another counter.
+            let is_concurrent = |_: &u64| change.stamp.ms_since(old.incarnation.stamp) <= PATIENCE_MAX_MS;
+            let mut item = old.clone();
+            item.shares.join(&owner.filter(is_concurrent).map(|origin| owners_counter(origin, change.stamp)));
+            if let Some([first, last]) = item.possible_stamps().filter(|it| Some(*it) != old.possible_stamps()) {
+                let needed = [first, old.incarnation.stamp, last];
+                item.shares.list.retain(|it| it.read_at != UNREAD || needed.contains(&it.incarnation.stamp));
+                self.put_item(change, Some(*reference), &item, Content::Shares)?;
+            }
             self.unpin();
             return Ok(old.incarnation);
         }

@@ -7,8 +7,8 @@ use crate::record::State;
 use crate::store::memory::layout::EntryRef;
 use crate::store::{StoreCore, TOMBSTONE_GRACE_MS};
 
-/// A write has reached all hosts after so many seconds. A host that lags more gets degraded answers.
-const ARRIVED_AFTER_S: u64 = 15;
+/// A write has reached all hosts after so many milliseconds. A host that lags more gets degraded answers.
+const ARRIVED_AFTER_MS: u64 = 15_000;
 
 impl StoreCore {
     /// Keeps the end of what may have been a lock, because its entry is about to be freed.
@@ -26,8 +26,13 @@ impl StoreCore {
 
     /// Whether a key without an entry may have had a holder whose writes are still under way.
     pub(crate) fn may_have_ended_lately(&self, hash: u64) -> bool {
+        self.may_have_ended_within(hash, ARRIVED_AFTER_MS)
+    }
+
+    /// Whether a key without an entry may have been deleted in the last `ms` milliseconds.
+    pub(crate) fn may_have_ended_within(&self, hash: u64, ms: u64) -> bool {
         let ended_s = u64::from(self.area.lock_end(hash).load(Relaxed));
-        ended_s != 0 && self.clock.now_ms() / 1_000 < ended_s + ARRIVED_AFTER_S
+        ended_s != 0 && self.clock.now_ms() < ended_s * 1_000 + ms
     }
 }
 
