@@ -9,7 +9,7 @@ mod shares;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-pub use self::row::Row;
+pub use self::row::{Row, Rows};
 pub use self::share::{EndMarker, Epoch, Incarnation, Lane, Name, Opening, Round, Share, Watermarks, round_of};
 pub use self::shares::{Restraint, Shares};
 use crate::kind::Kind;
@@ -165,7 +165,7 @@ pub enum Body {
 impl Body {
     /// The shares of a counter or a tombstone. A value has none.
     pub fn shares(&self) -> &Shares {
-        static NONE: Shares = Shares { list: Vec::new(), ends: Vec::new() };
+        static NONE: Shares = Shares { list: smallvec::SmallVec::new_const(), ends: Vec::new() };
         if let Self::Counter(shares) | Self::Tombstone(shares) = self { shares } else { &NONE }
     }
 

@@ -153,6 +153,7 @@ impl Peer {
 }
 
 /// A [`Handler`]'s answer to a request.
+#[expect(clippy::large_enum_variant, reason = "a box would cost each call an allocation")]
 pub enum Answer {
     /// An immediate response. It is written together with the other responses to the same read.
     Now(Response),

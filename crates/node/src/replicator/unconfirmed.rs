@@ -1,6 +1,6 @@
 //! Tells the store how much of an owner's share a quorum has. So a host that the cluster has given up knows its loss.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{HashSet, VecDeque};
 use std::sync::atomic::Ordering::Relaxed;
 
 use kv_store::record::{KeyBuf, Share, Stamp};
@@ -25,7 +25,7 @@ impl Replicator {
     /// Confirms the readings that had left before the requests for which a quorum has last vouched. Unless the node
     /// `has_rejoined`, a quorum's replies say nothing about its counters.
     pub async fn confirm_shares(&self, has_rejoined: bool) {
-        let confirmed: BTreeMap<KeyBuf, Share> = {
+        let confirmed: Vec<_> = {
             let (now_ms, left_ms) = (self.peers.since_boot_ms(), self.peers.lease_left_ms());
             let until_ms = (now_ms + left_ms).saturating_sub(LEASE_MS + SENT_AFTER_MS);
             let (segment, unconfirmed) = (self.store.segment(), &mut self.inner.lock().unconfirmed);
@@ -38,11 +38,13 @@ impl Replicator {
             let count = stamps.partition_point(|(at_ms, _)| *at_ms <= until_ms);
             stamps.drain(..count).for_each(|(_, stamp)| segment.annex().heard_at.set(stamp));
             let count = readings.partition_point(|(at_ms, ..)| *at_ms <= until_ms);
-            readings.drain(..count).map(|(_, key, share)| (key, share)).collect()
+            readings.drain(..count).collect()
         };
-        for (done, (key, share)) in (1..).zip(confirmed) {
+        let mut keys = HashSet::with_capacity(confirmed.len());
+        let latest: Vec<_> = confirmed.iter().rev().filter(|(_, key, _)| keys.insert(key)).collect();
+        for (done, (_, key, share)) in (1..).zip(latest) {
             // Each further attempt on a busy shard would block the node again.
-            if self.store.confirm_share(key.as_key(), share).is_err() {
+            if self.store.confirm_share(key.as_key(), *share).is_err() {
                 return;
             }
             if done % STEP == 0 {

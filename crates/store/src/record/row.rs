@@ -14,6 +14,7 @@
 //! The last two occur only in the segment, and the one before in no message.
 
 use serde::{Deserialize, Serialize};
+use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::share::{EndMarker, Epoch, Incarnation, Name, Share};
@@ -35,6 +36,9 @@ pub struct Row {
     sequence: u64,
     amount: i64,
 }
+
+/// The rows of a key. One share and its epoch need no allocation.
+pub type Rows = SmallVec<[Row; 2]>;
 
 fn hash(incarnation: Incarnation) -> u32 {
     (xxh3_64([incarnation.stamp.to_bits(), incarnation.origin].map(u64::to_le_bytes).as_flattened()) >> 32) as u32
@@ -113,12 +117,17 @@ impl Row {
 
 impl Shares {
     /// The rows that stand for it.
-    pub fn to_rows(&self) -> Vec<Row> {
+    pub fn to_rows(&self) -> Rows {
+        if let ([share], []) = (&self.list[..], &self.ends[..])
+            && (share.epoch, share.unconfirmed()) == (Epoch::FIRST, 0)
+        {
+            return Rows::from_slice(&[Row::of_share(share)]);
+        }
         // The row of an absorbed share stands for that reading too.
         let absorbed: Vec<&Share> = self.iter().filter(|it| matches!(it.name, Name::Absorbed { .. })).collect();
         let listed = self.iter().filter(|share| absorbed.iter().all(|it| before_absorption(it) != **share));
         let epochs = self.epochs().into_iter().filter_map(|(incarnation, epoch)| Row::of_epoch(incarnation, epoch));
-        let mut rows: Vec<Row> = epochs.chain(listed.map(Row::of_share)).collect();
+        let mut rows: Rows = epochs.chain(listed.map(Row::of_share)).collect();
         for EndMarker { incarnation, at } in &self.ends {
             rows.push(Row { word: incarnation.origin, label: *incarnation, sequence: ENDED | at.to_bits(), amount: 0 });
         }
@@ -131,6 +140,11 @@ impl Shares {
 
     /// Reads the rows of a message or a snapshot. `current` is the incarnation of their key.
     pub fn from_rows(rows: &[Row], current: Incarnation) -> Self {
+        if let [row] = rows
+            && let Some(share) = row.to_share().filter(|share| !share.is_open)
+        {
+            return Self::only(share);
+        }
         let mut shares = Self::from_own_rows(rows, current);
         shares.list.retain(|share| !share.is_open);
         shares.drop_covered();

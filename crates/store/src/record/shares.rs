@@ -3,6 +3,8 @@
 //! A base contains only shares that it covers, and a covered share never stays beside it. That holds for each set by
 //! itself, whichever readings it was joined from. So no increment counts twice.
 
+use smallvec::SmallVec;
+
 use super::share::{
     EndMarker, Epoch, Incarnation, Lane, Name, Opening, Round, SMALL_LAG_MAX, Share, Watermarks, round_of,
 };
@@ -11,8 +13,8 @@ use crate::stamp::Stamp;
 /// The content of a counter. A tombstone has the shares that it ended, and a value only end markers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Shares {
-    /// At most one is open.
-    pub list: Vec<Share>,
+    /// At most one is open. Most counters have one, which needs no allocation.
+    pub list: SmallVec<[Share; 1]>,
     /// At most one for each origin.
     pub ends: Vec<EndMarker>,
 }
@@ -70,6 +72,12 @@ impl FromIterator<Share> for Shares {
 }
 
 impl Shares {
+    /// The set of one share.
+    #[inline]
+    pub fn only(share: Share) -> Self {
+        Self { list: [share].into(), ends: Vec::new() }
+    }
+
     /// The shares of all incarnations.
     pub fn iter(&self) -> std::slice::Iter<'_, Share> {
         self.list.iter()
@@ -172,7 +180,7 @@ impl Shares {
 
     /// The set as another host gets it.
     pub fn to_send(&self, now: impl FnOnce() -> Stamp) -> Self {
-        let mut shares = self.clone();
+        let mut shares = Self { list: SmallVec::from_slice(&self.list), ends: self.ends.clone() };
         shares.close(now);
         shares.list.iter_mut().for_each(|share| share.confirmed = share.amount);
         shares

@@ -425,7 +425,8 @@ impl Segment {
 
     /// Raises the clock to at least a received stamp. A stamp more than a day ahead of the wall clock is ignored.
     pub fn hlc_observe(&self, stamp: Stamp, clock: &Clock) {
-        if stamp.wall_ms() <= clock.wall_ms().saturating_add(STAMP_AHEAD_MAX_MS) {
+        let is_later = stamp.to_bits() > self.header().hlc.load(Ordering::Acquire);
+        if is_later && stamp.wall_ms() <= clock.wall_ms().saturating_add(STAMP_AHEAD_MAX_MS) {
             self.header().hlc.fetch_max(stamp.to_bits(), Ordering::AcqRel);
         }
     }

@@ -44,7 +44,7 @@ impl Host {
 
     pub fn shares(&self) -> Vec<Share> {
         match self.store.state(KEY).unwrap().map(|state| state.body) {
-            Some(Body::Counter(shares)) => shares.list,
+            Some(Body::Counter(shares)) => shares.list.into_vec(),
             _ => Vec::new(),
         }
     }

@@ -351,6 +351,22 @@ fn a_node_whose_record_was_replaced_is_not_told_that_its_request_was_not_applied
     assert_eq!(store.resolve(2, 3).unwrap(), Err(NotApplied(Cause::Rejected)));
 }
 
+/// A paused caller that took a forgotten id for "not applied" would count its increment again.
+#[test]
+fn a_store_knows_from_when_on_it_has_all_ids() {
+    for kind in [0, PROCESS_STREAM] {
+        let (store, hand) = store(4 << 20, true);
+        let (now, kept_from) = (|| store.segment().hlc(store.clock()), || store.segment().annex().ids_kept_from.get());
+        let first = now();
+        incr_by(&store, b"k", &[1], kind | 1, 1).unwrap();
+        assert!(kept_from() <= first);
+        hand.fetch_add(3_600_000, Ordering::Relaxed);
+        let later = now();
+        (2..20_000).for_each(|stream| _ = incr_by(&store, b"k", &[1], kind | stream, 1).unwrap());
+        assert!(first < kept_from() && kept_from() <= later);
+    }
+}
+
 #[test]
 fn the_workers_of_other_owners_do_not_replace_the_records_of_this_ones() {
     let (store, hand) = store(64 << 20, true);

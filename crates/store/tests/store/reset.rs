@@ -53,7 +53,7 @@ fn end_unconfirmed(store: &Store) {
 
 fn shares(store: &Store, name: &[u8]) -> Vec<Share> {
     match store.state(key(name)).unwrap().map(|state| state.body) {
-        Some(Body::Counter(shares)) => shares.list,
+        Some(Body::Counter(shares)) => shares.list.into_vec(),
         _ => Vec::new(),
     }
 }

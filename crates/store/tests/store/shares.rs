@@ -3,7 +3,9 @@
 use std::collections::HashMap;
 use std::sync::atomic::Ordering;
 
+use kv_store::placement;
 use kv_store::record::{Incarnation, Key, KeyBuf, KeyState, Name, Share, Stamp, Term};
+use kv_store::segment::table::Owner;
 use kv_store::store::{Applied, Joined, Op, Replayed, Ttl, Value, WriteRole, counter_value};
 
 use crate::one_key::{Dice, Host, KEY};
@@ -73,6 +75,34 @@ fn degraded_increments_start_from_the_copy_and_merge_once() {
     assert_eq!((a.value(), b.value()), (Some(18), Some(18)));
     a.store.verify().unwrap();
     b.store.verify().unwrap();
+}
+
+#[test]
+fn a_write_follows_the_unanswered_increments_of_all_workers() {
+    let ttl_ms = Some(9_000);
+    let set = |value: &'static str| Op::Set { value: value.into(), ttl_ms, kind: None, over: None };
+    for op in [Op::Expire { ttl_ms }, Op::Del, set("5"), set("text")] {
+        // The third stamp is that of a later call from another host.
+        for (applied, gives_up_first) in [(0, 0), (0, 1), (1, 0), (1, 1), (2, 0)] {
+            let [owns, calls] = [1_000; 2].map(Host::new);
+            let table = calls.store.segment().table();
+            table.member(1).origin.store(owns.origin(), Ordering::Relaxed);
+            table.set_owner(placement::slot(KEY.name), Owner::Member(1), Term::with_count(1));
+            let stamps = [0; 3].map(|_| {
+                calls.hand.fetch_add(5, Ordering::Relaxed);
+                calls.store.segment().hlc(calls.store.clock())
+            });
+            let incr = Op::Incr { deltas: vec![1], ttl_ms: None, kind: None };
+            owns.store.call_at(stamps[applied], KEY, &incr, owner(1), None).unwrap();
+            for stamp in [stamps[gives_up_first], stamps[1 - gives_up_first]] {
+                calls.store.expect_counter(KEY, (None, None), (stamp, stamp));
+            }
+            calls.store.execute(KEY, &op, WriteRole::Degraded);
+            owns.store.replay(&calls.copy().unwrap(), Term::with_count(1));
+            let written = if op == Op::Del { Ttl::NoKey } else { Ttl::Ms(9_000) };
+            assert_eq!(owns.store.ttl(KEY) == Ok(written), applied < 2, "{op:?}, {applied}, {gives_up_first}");
+        }
+    }
 }
 
 #[test]
@@ -279,6 +309,56 @@ fn a_tombstone_travels_and_an_older_copy_does_not_bring_the_key_back() {
     assert_eq!(c.value(), Some(3));
     assert!(matches!(hand_off(&c, &a, 1), Joined::Merged(_)));
     assert_eq!((a.value(), c.value(), c.lost()), (Some(3), Some(3), 0));
+}
+
+#[test]
+fn a_host_that_never_had_the_longer_expiry_has_the_tombstone_too() {
+    // A counter shows that it has a past. For a value, the owner sends its tombstone.
+    for value in [&b"10"[..], b"text"] {
+        let [owns, joins] = [1_000; 2].map(Host::new);
+        owns.store.set(KEY, value, None, owner(1)).unwrap();
+        let old = owns.copy().unwrap();
+        owns.store.expire(KEY, Some(700), owner(1)).unwrap();
+        replicate(&owns, &joins);
+        for host in [&owns, &joins] {
+            host.hand.fetch_add(1_000, Ordering::Relaxed);
+        }
+        while !owns.store.sweep(1_000).round_ended {}
+        if value == b"text" {
+            replicate(&owns, &joins);
+        }
+        while !joins.store.sweep(1_000).round_ended {}
+        joins.store.apply_copy(&old, false);
+        assert_eq!(joins.store.ttl(KEY), Ok(Ttl::NoKey));
+    }
+}
+
+#[test]
+fn a_replayed_counter_ends_the_one_that_its_host_has_deleted() {
+    let [owns, deletes, neighbour] = [1_000; 3].map(Host::new);
+    neighbour.store.incr(KEY, 5, None, WriteRole::Degraded).unwrap();
+    replicate(&neighbour, &deletes);
+    deletes.store.del(KEY, WriteRole::Degraded).unwrap();
+    deletes.store.incr(KEY, 1, None, WriteRole::Degraded).unwrap();
+    owns.store.replay(&deletes.copy().unwrap(), Term::with_count(1));
+    hand_off(&neighbour, &owns, 1);
+    assert_eq!(owns.value(), Some(1));
+}
+
+#[test]
+fn only_increments_are_unconfirmed_and_only_until_a_quorum_has_them() {
+    let host = Host::new(1_000);
+    let reading_after = |by| {
+        host.store.incr(KEY, by, None, owner(1)).unwrap();
+        let mut drained = kv_store::store::Drained::default();
+        host.store.drain(10, &mut drained);
+        drained.copies[0].unconfirmed.unwrap()
+    };
+    host.store.set(KEY, b"1000", None, owner(1)).unwrap();
+    let first = reading_after(1);
+    assert_eq!(reading_after(2).unconfirmed(), 3);
+    host.store.confirm_share(KEY, first).unwrap();
+    assert_eq!((reading_after(4).unconfirmed(), host.value()), (6, Some(1_007)));
 }
 
 #[test]

@@ -113,7 +113,11 @@ impl Store {
 
     /// Notes that a quorum has this reading. Errors (the report of a loss may then be too high): Busy, Damaged, MemoryFull.
     pub fn confirm_share(&self, key: Key<'_>, share: Share) -> Result<(), Refusal> {
-        self.edit_shares(key, |item| item.shares.confirm(&[share]))
+        let (area, hash) = (&self.inner.area, self.inner.area.hash(key));
+        let confirm = |at| area.checked_entry(at).confirm_inline(self.inner.origin(), &share);
+        let inline =
+            self.attempt(hash, |locked| Ok(locked.find(key, hash).and_then(confirm))).map_err(Fail::into_refusal)?;
+        inline.map_or_else(|| self.edit_shares(key, |item| item.shares.confirm(&[share])), Ok)
     }
 
     /// Has `edit` change the counter or the tombstone of `key`, if it has one. Errors (nothing changed): Busy, Damaged,

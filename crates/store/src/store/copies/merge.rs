@@ -214,7 +214,9 @@ impl Locked<'_> {
             return Verdict::Stale;
         }
         let order = (state.term, state.stamp, at(state.diverged)).cmp(&(local.term, local.stamp, at(local.diverged)));
-        let newer = order.is_gt() || order.is_eq() && sender_owns && !same;
+        // The tombstone of an expiry has the order of its state. A host that has joined since leaves none by itself.
+        let is_its_end = state.is_tombstone() && local.form != Form::Tombstone;
+        let newer = order.is_gt() || order.is_eq() && sender_owns && (!same || is_its_end);
         let clean = local.diverged.is_none() && state.diverged.is_none();
         let earlier =
             self.earlier_expiry(local, state, now_ms).filter(|_| sender_owns && order.is_eq() && same && clean);

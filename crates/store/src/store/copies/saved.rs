@@ -134,7 +134,7 @@ impl<'a> SavedEntry<'a> {
             used: item.kind == Kind::Session && key.is_session(),
             rank: (item.kind as u8 + 1) | item.uses << 4,
             epoch: epoch.encode(first_name(&rows, me)),
-            shares: rows,
+            shares: rows.into_vec(),
         })
     }
 

@@ -13,7 +13,7 @@ use super::shard::Locked;
 use crate::error::Refusal;
 use crate::kind::Kind;
 use crate::placement;
-use crate::record::{Body, Incarnation, Key, KeyBuf, KeyState, Row, Stamp, State};
+use crate::record::{Body, Diverged, Incarnation, Key, KeyBuf, KeyState, Row, Rows, Shares, Stamp, State};
 use crate::store::{Fail, RequestId};
 
 /// An expiry that moves earlier by at most this much is not shortened: it is the same one, reported by another host.
@@ -142,17 +142,11 @@ impl Locked<'_> {
         };
         self.area.expect(records <= SHARES_MAX, "an entry with too many shares");
         let incarnation = entry.incarnation();
-        let mut rows = Vec::new();
-        if entry.chain() != 0 && records != 0 {
-            let mut bytes = Vec::new();
-            self.area.read_chain(entry.chain(), records * Row::LEN, &mut bytes);
-            rows.extend(decode_rows(&bytes, records));
-        }
-        if let Some(share) = entry.inline_share(self.inner.origin(), &rows) {
-            rows.splice(..0, [Row::of_share(&share)].into_iter().chain(Row::of_epoch(incarnation, share.epoch)));
-        }
-        let (diverged, shares) =
-            read_rows(rows, incarnation, self.inner.origin(), meta.has(Meta::OWN).then_some(value));
+        let (me, own) = (self.inner.origin(), meta.has(Meta::OWN).then_some(value));
+        let (diverged, shares) = match entry.only_share(me, own) {
+            Some(share) => (Diverged::new(Stamp::NONE, 0, false), Shares::only(share)),
+            None => read_rows(self.load_rows(entry, records), incarnation, me, own),
+        };
         let mut item = Item {
             form,
             kind: meta.kind(),
@@ -170,6 +164,21 @@ impl Locked<'_> {
             item.shares.list.iter_mut().filter(|it| it.is_open).for_each(|it| it.amount = value.wrapping_sub(others));
         }
         item
+    }
+
+    /// The rows of an entry's room, and at most `count` of its chain.
+    fn load_rows(&self, entry: EntryRef<'_>, count: usize) -> Rows {
+        let mut rows = Rows::new();
+        if entry.chain() != 0 && count != 0 {
+            let mut bytes = Vec::new();
+            self.area.read_chain(entry.chain(), count * Row::LEN, &mut bytes);
+            rows.extend(decode_rows(&bytes, count));
+        }
+        if let Some(share) = entry.inline_share(self.inner.origin(), &rows) {
+            rows.insert(0, Row::of_share(&share));
+            rows.extend(Row::of_epoch(share.incarnation, share.epoch));
+        }
+        rows
     }
 
     /// The chain of an entry's key; 0: the entry holds its key.
@@ -328,7 +337,7 @@ impl Locked<'_> {
             return Ok(Parts::kept(reference, old));
         }
         let mut records =
-            if matches!(content, Content::Drop) { Vec::new() } else { item.rows(key, self.inner.origin()) };
+            if matches!(content, Content::Drop) { Rows::new() } else { item.rows(key, self.inner.origin()) };
         if records.len() > SHARES_MAX {
             return Err(Fail::Refused(Refusal::MemoryFull));
         }
@@ -458,7 +467,11 @@ impl Locked<'_> {
         let old = at.map(|at| self.area.checked_entry(at).shape());
         // The owner has the base of a diverged write, and this host may not know its expiry.
         let diverged = item.diverged.is_some();
-        item.form != Form::Tombstone && (diverged || old.is_some_and(|old| old.has(Shape::SHORTENED) || outlives(old)))
+        // A host that has joined since has not seen the earlier states of a counter.
+        let has_past =
+            item.form == Form::Counter && (item.stamp > item.incarnation.stamp || !item.shares.ends.is_empty());
+        let is_shortened = old.map_or(has_past, |old| old.has(Shape::SHORTENED) || outlives(old));
+        item.form != Form::Tombstone && (diverged || is_shortened)
     }
 
     /// The flags of the meta, and the value if the entry has an open share. That is a counter's total, so that increments

@@ -13,7 +13,7 @@ use std::sync::atomic::Ordering::{Acquire, Relaxed};
 
 use super::item::Item;
 use super::layout::{EntryRef, Meta, Shape};
-use crate::record::{Epoch, Key, Name, Row, Share, Stamp};
+use crate::record::{Epoch, Key, Name, Row, Rows, Share, Stamp};
 
 /// The bits of an [encoded](Epoch::encode) epoch that shares its word with an amount.
 const EPOCH_BITS: u32 = 28;
@@ -34,7 +34,11 @@ pub(crate) struct Inline {
 }
 
 /// The name for which the room encodes the epoch of the share `name`: most likely that of the last fold's result.
+#[inline]
 fn folded_name(name: Name, chain: &[Row]) -> Name {
+    if chain.is_empty() {
+        return name;
+    }
     let others = || chain.iter().filter_map(|row| row.to_share()).map(|it| it.name).filter(|other| *other != name);
     let base = [name].into_iter().chain(others()).find(|it| matches!(it, Name::Base(_)));
     base.or_else(|| others().next().filter(|_| matches!(name, Name::Opened(..)))).unwrap_or(name)
@@ -63,7 +67,7 @@ impl Inline {
     }
 
     /// Takes what fits into a room out of `rows`, those of `item`.
-    pub(super) fn take(rows: &mut Vec<Row>, key: Key<'_>, item: &Item) -> Option<Self> {
+    pub(super) fn take(rows: &mut Rows, key: Key<'_>, item: &Item) -> Option<Self> {
         let open = item.shares.open_share();
         // A limit that this host counts keeps its window in the room.
         let candidates =
@@ -97,6 +101,24 @@ impl EntryRef<'_> {
             }
             _ => Share { epoch: epoch(), is_open: true, ..share(first, 0, (second << 2) as i64 >> (EPOCH_BITS + 2)) },
         })
+    }
+
+    /// The open share with the amount `own`, if the entry has nothing else. Most counters of an owner are such.
+    pub fn only_share(self, me: u64, own: Option<i64>) -> Option<Share> {
+        let amount = own.filter(|_| self.chain() == 0)?;
+        let plain = || Share { is_open: true, ..Share::new(self.incarnation(), Name::Plain(me), Stamp::NONE, 0) };
+        Some(Share { amount, ..self.inline_share(me, &[]).unwrap_or_else(plain) }).filter(|share| share.is_open)
+    }
+
+    /// [Confirms](crate::record::Shares::confirm) a `reading` of its only share, if that is open and lies in the room.
+    /// The caller holds the lock. One word changes, so lock-free increments go on. `None`: nothing has changed.
+    pub fn confirm_inline(self, me: u64, reading: &Share) -> Option<()> {
+        let ((amount, meta), room) = (self.halves(), self.room(self.shape()));
+        let is_named = self.shape().has(Shape::PACKED) && room[1].load(Relaxed) & HAS_NAME != 0;
+        let stored =
+            self.only_share(me, meta.has(Meta::OWN).then_some(amount)).filter(|it| is_named && it.is_same(reading))?;
+        let inline = Inline::of(&Share { confirmed: reading.amount, ..stored }, &[])?;
+        (stored.unconfirmed() != 0).then(|| room[1].store(inline.words[1], Relaxed))
     }
 
     /// Whether its room says that the open share is detached.

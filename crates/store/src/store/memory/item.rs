@@ -6,7 +6,7 @@ use super::layout::{Meta, Shape};
 use crate::kind::Kind;
 use crate::metrics::Lost;
 use crate::placement;
-use crate::record::{Diverged, EndMarker, Incarnation, Key, Lane, Name, Row, Share, Shares, Stamp, Term};
+use crate::record::{Diverged, EndMarker, Incarnation, Key, Lane, Name, Row, Rows, Share, Shares, Stamp, Term};
 use crate::store::ops::order::UNREAD;
 use crate::store::{StoreCore, TOMBSTONE_GRACE_MS, WriteRole};
 
@@ -97,7 +97,7 @@ fn plain_row(incarnation: Incarnation, me: u64) -> Row {
 }
 
 /// The diverged write and the shares of an entry with these `rows`, in the segment `me`. `own`: the open share's amount.
-pub(crate) fn read_rows(mut rows: Vec<Row>, incarnation: Incarnation, me: u64, own: Option<i64>) -> (Diverged, Shares) {
+pub(crate) fn read_rows(mut rows: Rows, incarnation: Incarnation, me: u64, own: Option<i64>) -> (Diverged, Shares) {
     let is_open = |row: &Row| row.to_share().is_some_and(|share| share.is_open);
     if own.is_some() && !rows.iter().any(is_open) {
         // An increment without free memory has gone on from this reading.
@@ -183,7 +183,7 @@ impl Item {
     }
 
     /// The rows that the segment `me` stores.
-    pub fn rows(&self, key: Key<'_>, me: u64) -> Vec<Row> {
+    pub fn rows(&self, key: Key<'_>, me: u64) -> Rows {
         let is_implied = |it: &Share| it.is_open && it.name == Name::Plain(me) && (key.is_limit() || it.confirmed == 0);
         let mut rows = self.shares.to_rows();
         if let Some(implied) = self.shares.iter().find(|it| is_implied(it)).map(Row::of_share) {
@@ -260,6 +260,9 @@ impl StoreCore {
     /// The share of the counter `item` in which an increment in `role` counts.
     pub(crate) fn own_share<'a>(&self, key: Key<'_>, item: &'a mut Item, role: WriteRole) -> &'a mut Share {
         let lane = self.lane(role);
+        if lane == Lane::Owner && item.shares.list.first().is_some_and(|share| share.is_open) {
+            return &mut item.shares.list[0];
+        }
         let is_first = lane == Lane::Owner && item.incarnation.origin == self.origin() && item.shares.list.is_empty();
         let is_named = self.options.clustered && !is_first && is_lasting(key, item.ttl_ms(self.clock.now_ms()));
         let earliest = || self.area.segment().annex().lineage.get().resumption.first_opening();

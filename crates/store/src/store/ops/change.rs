@@ -311,7 +311,13 @@ impl Locked<'_> {
         match (integer.filter(|_| is_owners), incarnation.filter(|it| !session::is_version(*it))) {
             // Other hosts make the same write.
             (Some(integer), Some(it)) => item.shares.join([&Share::new(it, Name::Initial, item.stamp, integer)]),
-            (Some(integer), None) => self.inner.own_share(change.key, &mut item, change.role).amount = integer,
+            (Some(integer), None) => {
+                self.inner.own_share(change.key, &mut item, change.role).amount = integer;
+                // A report of lost increments must not have the integer on which they were counted.
+                let tracked =
+                    self.inner.options.clustered.then(|| item.tracked_share(change.key, self.inner.clock.now_ms()));
+                item.shares.confirm(tracked.flatten().as_slice());
+            }
             (None, _) => {}
         }
         let content = if integer.is_some() { Content::Shares } else { Content::Bytes(value) };
