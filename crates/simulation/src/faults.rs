@@ -107,6 +107,14 @@ impl Plan {
         plan
     }
 
+    /// Two of five hosts die together.
+    pub fn of_two_deaths(random: &mut Random) -> Self {
+        let (begin, first) = (FOUNDED_MS + 700, 2 + random.below(2));
+        let mut plan = Self::between(5, begin, begin + 6_000, random);
+        plan.faults.extend([first, first + 1].map(|place| (begin + 2_000, Fault::KillHost(place))));
+        plan
+    }
+
     /// Splits follow each other, each long enough for its larger side to remove voters, while new hosts join at any moment.
     pub fn of_changing_voters(random: &mut Random) -> Self {
         let (hosts, begin) = (random.between(2, 5) as usize, FOUNDED_MS + 700);

@@ -93,6 +93,12 @@ impl Sums {
         assert!(runs <= self.runs / one_in, "{exception:?} excused {runs} of {} runs", self.runs);
     }
 
+    /// Fails unless `check` has applied in one run in `one_in`.
+    pub fn assert_has_applied(&self, check: Check, one_in: u64) {
+        let runs = self.judged.get(&check).copied().unwrap_or(0);
+        assert!(runs >= self.runs.div_ceil(one_in), "{check:?} applied in only {runs} of {} runs", self.runs);
+    }
+
     /// Fails if the faults were too tame, or excused a check in too many runs. Each floor is at most half of the usual share.
     pub fn assert_every_check_applied(&self) {
         use Check::{EveryWord, ExactSum, Gapless, LastWrite, NoMeansNo, OneWinner, Retired};
@@ -113,8 +119,7 @@ impl Sums {
             (Check::NoFalseFlag, 50),
         ];
         for (check, one_in) in floors {
-            let runs = self.judged.get(&check).copied().unwrap_or(0);
-            assert!(runs >= self.runs.div_ceil(one_in), "{check:?} applied in only {runs} of {} runs", self.runs);
+            self.assert_has_applied(check, one_in);
         }
         for exception in [Exception::OperatorNeeded, Exception::AllDied, Exception::SecondCluster] {
             self.assert_is_rare(exception, 5);

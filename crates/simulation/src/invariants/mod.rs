@@ -7,6 +7,7 @@ mod slots;
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
 
 use super::exceptions::Exception;
 use super::run::Run;
@@ -33,14 +34,14 @@ pub enum Invariant {
 pub struct Broken(pub BTreeMap<Invariant, String>, pub BTreeSet<Exception>);
 
 impl Broken {
-    fn note_unless(&mut self, exception: Option<Exception>, run: &Run, invariant: Invariant, what: String) {
+    fn note_unless(&mut self, exception: Option<Exception>, run: &Run, invariant: Invariant, what: impl Display) {
         match exception {
             Some(exception) => _ = self.1.insert(exception),
             None => self.note(run, invariant, what),
         }
     }
 
-    fn note(&mut self, run: &Run, invariant: Invariant, what: String) {
+    fn note(&mut self, run: &Run, invariant: Invariant, what: impl Display) {
         self.0.entry(invariant).or_insert_with(|| format!("{invariant:?} at {}: {what}", run.now()));
     }
 }

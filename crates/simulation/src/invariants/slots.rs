@@ -89,7 +89,7 @@ impl Slots {
                     second_cluster(run),
                     run,
                     Invariant::OneOwner,
-                    format!("slot {slot} has {owner:x?} and {other:x?}"),
+                    format_args!("slot {slot} has {owner:x?} and {other:x?}"),
                 );
                 continue;
             }
@@ -190,7 +190,7 @@ impl Slots {
             if let Some(other) = twin
                 && other.vote().voters != vote.voters
             {
-                let what = format!("set {} is {:?} and {:?}", vote.number, vote.voters, other.vote().voters);
+                let what = format_args!("set {} is {:?} and {:?}", vote.number, vote.voters, other.vote().voters);
                 broken.note_unless(second_cluster(run), run, Invariant::OneVoterSet, what);
             }
         }

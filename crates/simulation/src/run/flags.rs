@@ -44,3 +44,15 @@ impl Flags {
             .then_some(Exception::Unwitnessed)
     }
 }
+
+#[test]
+fn callers_get_a_flag_when_all_keepers_of_their_key_have_died() {
+    let sums = crate::all_runs_hold(crate::size(4, crate::SEEDS), |seed, traced| {
+        let mut run = super::Run::with(seed, super::Plan::of_two_deaths, super::Injection::Nothing, traced);
+        (run.is_mixed, run.world.config.copy_all_max, run.world.config.replicas) = (true, 4, 1);
+        // Only one key in ten has these two keepers.
+        run.workload.keys.iter_mut().for_each(|key| key.usage = crate::history::Use::Once);
+        run
+    });
+    sums.assert_has_applied(crate::check::Check::RepeatIsFlagged, 4);
+}

@@ -1,6 +1,7 @@
 //! Scripts mix the four functions with sets, swaps, appends, fresh reads and limits. A model of one host judges each key.
 //!
 //! Each host has one script with keys of its own. All scripts also add to some shared keys, in which no order matters.
+//! A second worker of the host sometimes makes the same increment while the script waits for its answer.
 
 mod judge;
 mod plan;
@@ -30,6 +31,8 @@ struct Scripts {
     in_use: Vec<usize>,
     /// By host: the own key of its script's last call.
     last: Vec<Option<usize>>,
+    /// By host: the call that its second worker may make too.
+    repeatable: Vec<Option<(usize, Op)>>,
     absence: Absence,
 }
 
@@ -48,10 +51,16 @@ impl Scripts {
             it.key = limit;
         }
         (run.visitors, run.workload.until, run.workload.stopped_permille) = (Vec::new(), 0, 0);
-        run.threads = (0..hosts).map(|place| Thread::new(place, 1, run.random.fork())).collect();
+        run.threads = (0..2 * hosts).map(|at| Thread::new(at % hosts, 1, run.random.fork())).collect();
         run.gossips.seeds = (0..hosts).collect();
         run.world.log.lock().keys.clear();
-        Self { run, in_use: vec![1; hosts], last: vec![None; hosts], absence: Absence::default() }
+        Self {
+            run,
+            in_use: vec![1; hosts],
+            last: vec![None; hosts],
+            repeatable: vec![None; hosts],
+            absence: Absence::default(),
+        }
     }
 
     fn choose(&mut self, place: HostIndex) -> (usize, Op) {
@@ -101,6 +110,21 @@ impl Scripts {
         (key, op)
     }
 
+    /// The thread of this host that calls in this step, if any, and its call.
+    fn next_call(&mut self, place: HostIndex, percent: u64) -> Option<(usize, (usize, Op))> {
+        let second = place + self.run.hosts.len();
+        if self.run.threads[second].is_busy() || !self.run.random.chance(percent) {
+            return None;
+        }
+        if self.run.threads[place].is_busy() {
+            return Some((second, self.repeatable[place].take()?));
+        }
+        let (key, op) = self.choose(place);
+        let repeats = matches!(op, Op::Incr { .. }) && self.run.random.chance(50);
+        self.repeatable[place] = repeats.then(|| (key, op.clone()));
+        Some((place, (key, op)))
+    }
+
     /// Lets the scripts run for so many milliseconds. In each step, an idle one calls with a chance of `percent`.
     fn work(&mut self, ms: u64, percent: u64) {
         let end = self.run.now + ms;
@@ -109,15 +133,13 @@ impl Scripts {
                 let runs = self.run.hosts[place].process.is_some() && self.run.now >= self.run.stopped_hosts[place];
                 if runs
                     && !self.run.is_leaving(place)
-                    && !self.run.threads[place].is_busy()
-                    && self.run.random.chance(percent)
+                    && let Some((thread, (key, op))) = self.next_call(place, percent)
                 {
-                    let (key, op) = self.choose(place);
                     let Run { threads, hosts, workload, random, now, .. } = &mut self.run;
-                    threads[place].is_direct = random.chance(75);
-                    threads[place].is_async = random.chance(10);
+                    threads[thread].is_direct = random.chance(75);
+                    threads[thread].is_async = random.chance(10);
                     hosts[place].machine.as_ref().inspect(|machine| machine.set_time(*now));
-                    threads[place].call(*now, key, op, &mut hosts[place], workload);
+                    threads[thread].call(*now, key, op, &mut hosts[place], workload);
                 }
             }
             self.run.step();

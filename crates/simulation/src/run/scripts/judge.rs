@@ -44,16 +44,6 @@ impl Scripts {
         self.absence.cuts.iter().any(|at| record.done + LAST_SECOND_MS >= *at && record.at <= at + LAST_SECOND_MS)
     }
 
-    fn has_counted_at_a_cut_off_owner(&self, record: &Record) -> bool {
-        let Absence { cuts, stranded, .. } = &self.absence;
-        matches!((&record.op, &record.ret), (Op::Incr { .. }, Ret::Value(_)) | (Op::Limit { .. }, Ret::Done(true)))
-            && record.key >= SHARED_KEYS
-            && !record.degraded
-            && record.how == How::Asked
-            && stranded.contains(&record.place)
-            && cuts.iter().any(|at| (*at..at + LAST_SECOND_MS).contains(&record.done))
-    }
-
     /// Whether a side may drop its copies when it returns.
     fn drops_copies(&self) -> bool {
         let Absence { lasted_ms, has_stop, has_failed_over, .. } = self.absence;
@@ -62,8 +52,11 @@ impl Scripts {
 
     /// Whether an owner may have begun this counter in its last second. On its return that looks like a deleted one.
     fn may_begin_unheard(&self, key: usize) -> bool {
+        // After a cut, the calls of the other side do not reach that owner.
+        let reaches = |it: &&Record| self.absence.stranded.contains(&it.place) || !it.degraded;
+        let first_at = self.calls_on(key).find(reaches).map(|it| it.at);
         let may_begin = |(at, record): (usize, &Record)| {
-            let is_first = at == 0 || record.ret == Ret::Value(amount_of(record));
+            let is_first = at == 0 || Some(record.at) == first_at || record.ret == Ret::Value(amount_of(record));
             let is_unknown = key >= SHARED_KEYS && (record.is_buffered() || matches!(record.op, Op::Limit { .. }));
             let is_away = self.absence.has_failed_over || self.absence.stranded.contains(&record.place);
             (is_first || is_unknown) && is_away && self.is_in_last_second(record)
@@ -87,7 +80,8 @@ impl Scripts {
     /// The model after the calls on `key`. `None`: an increment may have missed its counter.
     fn model_of(&self, key: usize, excuses: impl Fn(&Record) -> bool) -> Result<Option<one_host::Key>, String> {
         let mut model = one_host::Key::default();
-        for record in self.calls_on(key) {
+        let calls: Vec<&Record> = self.calls_on(key).collect();
+        for &record in &calls {
             if model.may_have_slipped(record.done) {
                 return Ok(None);
             }
@@ -95,9 +89,10 @@ impl Scripts {
             if record.op.is_conditional() && call.answer == Answer::Refused && self.may_stay_unresolved(record) {
                 call.answer = Answer::Unknown;
             }
-            // The next owner answers without this amount until the caller's neighbour has returned.
-            if self.has_counted_at_a_cut_off_owner(record) {
-                call.answer = Answer::Estimate;
+            let overlaps = |it: &&Record| it.at <= record.done && record.at <= it.done && it.op == record.op;
+            // Two workers get their answers in either order.
+            if matches!(call.answer, Answer::Value(_)) && calls.iter().copied().filter(overlaps).count() > 1 {
+                call.answer = Answer::Degraded;
             }
             model.play(&call)?;
             if excuses(record) {
