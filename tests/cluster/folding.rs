@@ -54,3 +54,18 @@ fn folds_keep_counts_after_many_owner_restarts() {
     }
     cluster.quit();
 }
+
+#[test]
+fn a_lone_host_without_a_snapshot_logs_the_counters_that_its_stop_loses() {
+    let mut cluster = Cluster::with(3, |spec| _ = spec.ini.insert("snapshot".into(), "off".into()));
+    let mut lone = cluster.hosts.remove(2);
+    cluster.hosts.drain(..).for_each(|host| _ = host.kill());
+    let spec = lone.spec.clone();
+    poll("the host is alone", PATIENCE, || {
+        let owners = [lone.owner("one"), lone.owner("other")];
+        if owners.iter().all(|owner| *owner == spec.ini["node_id"]) { Ok(()) } else { Err(format!("{owners:?}")) }
+    });
+    assert_eq!([lone.incr("one", 1), lone.incr("other", 1)], [(1, true); 2]);
+    assert!(lone.quit().success());
+    assert!(spec.stderr().contains("leaving with degraded writes that no other host has keys=2"), "{}", spec.stderr());
+}

@@ -101,6 +101,30 @@ fn a_reload_from_the_released_module_needs_no_snapshot() {
 }
 
 #[test]
+fn counters_that_fill_the_memory_of_the_released_module_go_on() {
+    let fill = "(function () { for ($n = 0; @ephpm_kv_incr(\"full:$n\"); $n++); return $n; })()";
+    for (plan, restarts) in [false, true].into_iter().flat_map(|it| [(standalone(), it), (plans(1).remove(0), it)]) {
+        let mut host = Fpm::start(&Plan { module: released_module("0.4.0"), ..plan.set("memory", "4M") });
+        let count: u64 = host.client(0).eval(fill).parse().expect("a number");
+        assert!(count > 10_000, "{count}");
+        host.plan.module = module();
+        if !restarts {
+            host.reload();
+        }
+        for value in 2..=3 {
+            if restarts || value == 3 {
+                host = host.terminate().start();
+            }
+            let values = format!("array_map(fn ($n) => (int) ephpm_kv_incr(\"full:$n\"), range(0, {count} - 1))");
+            assert_eq!(
+                host.client(0).eval(&format!("array_count_values({values})")),
+                format!("{{\"{value}\":{count}}}")
+            );
+        }
+    }
+}
+
+#[test]
 fn a_reload_back_to_the_released_module_keeps_everything() {
     for (release, layout) in [("0.2.0", 7), ("0.3.0", 8), ("0.4.0", 9)] {
         let (mut host, has_all) = filled(standalone(), 1_000);

@@ -48,7 +48,7 @@ fn with_sessions(plan: Plan) -> Plan {
     plan.php(&["session.save_handler=ephpm_kv", "session.use_strict_mode=1", "session.use_cookies=0"])
 }
 
-/// Each host is out of the load balancer for its turn, as docs/UPGRADING.md says.
+/// Goes up and back. Each host is out of the load balancer for its turn, as docs/UPGRADING.md says.
 fn assert_rolling_upgrade(upgrade: fn(Fpm) -> Fpm) {
     let released = |plan: Plan| Plan { module: released_module(LAST_RELEASE), ..with_sessions(plan) };
     let mut hosts = start_all(&plans(3).into_iter().map(released).collect::<Vec<_>>());
@@ -62,20 +62,22 @@ fn assert_rolling_upgrade(upgrade: fn(Fpm) -> Fpm) {
     let all_serve = |visitors: &mut Visitors, loads: &[Load]| {
         visitors.visit_during(&clients, || loads.iter().for_each(|load| load.wait_for(1_000)));
     };
-    for turn in 0..3 {
+    let (old, new) = (LAST_RELEASE, env!("CARGO_PKG_VERSION"));
+    let turns = [(old, new), (new, old)].into_iter().flat_map(|way| (0..3).map(move |turn| (turn, way)));
+    for (turn, (from, to)) in turns {
         all_serve(&mut visitors, &loads);
         ledger.add(loads.remove(turn).stop());
         let mut host = hosts.remove(turn);
         let version = || clients[turn].eval("phpversion('ephpm_kv')");
-        assert_eq!(version(), format!("{LAST_RELEASE:?}"));
-        host.plan.module = module();
+        assert_eq!(version(), format!("{from:?}"));
+        host.plan.module = if to == new { module() } else { released_module(to) };
         let others: Vec<Client> = hosts.iter().map(|host| host.client(0)).collect();
         let host = visitors.visit_during(&others, || {
             let host = upgrade(host);
             ready(&clients, 3);
             host
         });
-        assert_eq!(version(), format!("{:?}", env!("CARGO_PKG_VERSION")));
+        assert_eq!(version(), format!("{to:?}"));
         hosts.insert(turn, host);
         loads.insert(turn, load_on(turn));
     }
