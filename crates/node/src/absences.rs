@@ -108,6 +108,11 @@ impl Absences {
         self.0.values().any(|absence| absence.is_rival)
     }
 
+    /// Whether this side has gone on without that host.
+    pub fn is_rival(&self, node_id: &str) -> bool {
+        self.0.get(&id_of(node_id)).is_some_and(|absence| absence.is_rival)
+    }
+
     /// What folds must leave alone now.
     pub fn restraint(&self, facts: Facts) -> Restraint {
         let age_s = self.0.values().map(|absence| facts.now_s.saturating_sub(absence.since_s)).min();

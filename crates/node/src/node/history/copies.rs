@@ -116,7 +116,8 @@ fn report(loss: Loss, round: &Round<'_>, absence: Absence) -> Keep {
 fn of_isolation(node: &Node, round: &Round<'_>, absence: Absence) -> Inherited {
     let (mut heard_at, leased_at) = (node.segment.annex().heard_at.get(), round.saved.leased_at);
     // The first stamp stands still after a failover. That only matters to a host that has met the other side.
-    let misses_other_side = node.segment.annex().has_failed_over.load(std::sync::atomic::Ordering::Relaxed) != 0;
+    let absences = node.absences.lock();
+    let misses_other_side = absences.has_rival() && !round.others.iter().any(|other| absences.is_rival(other.node_id));
     if absence.wall_ms >= away_max_ms(false) && (misses_other_side || heard_at == Stamp::NONE) {
         heard_at = heard_at.max(leased_at.minus_ms(DOUBT_MS));
     }

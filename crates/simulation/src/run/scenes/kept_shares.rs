@@ -135,6 +135,7 @@ fn a_counter_of_a_failover_survives_a_short_meeting_and_a_long_cut() {
     stage.until("n2 has the others as voters", |it| it.view(2).voters.any(|voter| voter == "n0"));
     stage.cut(&[2], &[0, 1], Traffic::All);
     stage.run.pass_quietly(720_000);
-    stage.heal();
+    // A failover breaks the invariant of one owner.
+    stage.run.heal();
     stage.until_all_have("7");
 }
