@@ -11,7 +11,7 @@ use kv_net::wire::message::{HandoffResult, Request, Response};
 use kv_store::error::Cause;
 use kv_store::error::NoReply::Unknown;
 use kv_store::placement;
-use kv_store::record::{Body, Key, KeyBuf, KeyState, Share, Stamp, State};
+use kv_store::record::{Body, Key, KeyBuf, KeyState, RequestId, Share, Stamp, State};
 use kv_store::segment::position::WakeState;
 use kv_store::store::{Joined, Replayed, Store, is_remnant};
 use parking_lot::Mutex;
@@ -63,6 +63,8 @@ struct HandoffState {
     refusing: BTreeMap<String, Instant>,
     /// The long diverged writes that are in flight ahead of a call, each with its time.
     ahead: BTreeSet<(KeyBuf, Stamp)>,
+    /// By stream: the slot of the last single entry that this host has refused as no owner, and the id of the next request.
+    turned_away: BTreeMap<u64, (u16, u64)>,
     /// Number of keys in flight.
     sent: u64,
     /// The walks of [`HintedHandoff::take_slots`] that have not ended.
@@ -415,8 +417,26 @@ impl HintedHandoff {
     }
 
     /// As the owner, replays the diverged writes of another host, and merges its shares.
-    pub fn receive(&self, copies: &[KeyState]) -> Response {
+    pub fn receive(&self, request: RequestId, copies: &[KeyState]) -> Response {
+        if let [copy] = copies
+            && let slot = placement::slot(copy.key.as_key().name)
+            && !self.peers.table().owns(slot)
+        {
+            self.inner.lock().turned_away.insert(request.stream, (slot, request.id.wrapping_add(1)));
+        }
         Response::Shares(copies.iter().map(|copy| self.receive_one(copy)).collect())
+    }
+
+    /// Whether this host has got the slot of `key` between this call and the entry that was sent ahead of it.
+    pub fn lacks_entry_ahead(&self, request: RequestId, key: &KeyBuf) -> bool {
+        self.forget_stream(request.stream).is_some_and(|(slot, id)| {
+            id == request.id && slot == placement::slot(key.as_key().name) && self.peers.table().owns(slot)
+        })
+    }
+
+    /// Takes what [`Self::lacks_entry_ahead`] knows of a connection.
+    pub fn forget_stream(&self, stream: u64) -> Option<(u16, u64)> {
+        self.inner.lock().turned_away.remove(&stream)
     }
 
     /// The answer to a counter whose shares were all read before the key's delete. If it outlives the tombstone on its

@@ -39,7 +39,9 @@ impl Handler for PeerHandler {
         Ok(())
     }
 
-    fn disconnected(&self, _: &Peer) {}
+    fn disconnected(&self, peer: &Peer) {
+        self.0.handoff.forget_stream(peer.stream);
+    }
 
     fn refused(&self) {
         self.0.segment.metrics().refuse(Plane::Data, 1);
@@ -53,9 +55,13 @@ fn is_of_other_generation(node: &Node, peer: &Peer) -> bool {
 
 impl PeerHandler {
     fn answer(&self, peer: &Peer, id: u64, request: Request) -> Answer {
-        let node = &self.0;
+        let (node, request_id) = (&self.0, RequestId { stream: peer.stream, id });
         match request {
             Request::Ping => Answer::Now(Response::Pong { vouches: node.peers.vouches_for(peer) }),
+            // The caller sends both again.
+            Request::Call(call) if !peer.is_process() && node.handoff.lacks_entry_ahead(request_id, &call.key) => {
+                Answer::Now(Response::Voided)
+            }
             Request::Call(call)
                 if !call.op.is_conditional() && node.store.resets_allowances(call.key.as_key(), &call.op) =>
             {
@@ -122,7 +128,7 @@ impl PeerHandler {
             Request::Announce { slots, term, provisional } => {
                 Answer::Now(node.ownership.take_announcement(peer, &slots, term, provisional))
             }
-            Request::Handoff(copies) => Answer::Now(node.handoff.receive(&copies)),
+            Request::Handoff(copies) => Answer::Now(node.handoff.receive(request_id, &copies)),
             Request::Seal(at, folds) => Answer::Now(fold::answer(node, peer, at, folds)),
             Request::Resolve { stream, ids, of: (node_id, origin) } => {
                 Answer::Now(match ids.iter().map(|id| node.store.resolve(stream, *id)).collect() {

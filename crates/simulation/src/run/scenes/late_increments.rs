@@ -1,6 +1,9 @@
 //! A script has timed out and has got an estimate. Its increment is then refused, and no caller hears that.
 
-use kv_net::wire::message::{Call, Reply};
+use kv_net::dataplane::{Answer, Handler, Peer};
+use kv_net::wire::message::{Call, Reply, Request, Response};
+use kv_node::internals::PeerHandler;
+use kv_store::record::KeyState;
 use kv_store::store::Outcome;
 
 use super::stage::Stage;
@@ -115,4 +118,32 @@ fn a_leaving_host_delivers_a_share_whose_retry_has_met_a_busy_shard() {
     stage.play(Fault::Leave, &[1]);
     stage.until("n1 has left", |it| !it.runs(1));
     stage.until_all_have("101");
+}
+
+#[test]
+fn a_new_owner_voids_the_call_whose_entry_came_too_early() {
+    let mut stage = Stage::of(3);
+    stage.count_degraded(2, 5);
+    let copy = KeyState { key: KeyBuf::new(stage.key()), state: stage.state(2).expect("a counter") };
+    let call = Request::Call(Call::new(copy.key.clone(), Op::Del));
+    let peer = Peer {
+        node_id: "n2".into(),
+        generation: 1,
+        origin: stage.run.origin(2),
+        stream: 1,
+        address: None,
+        client: false,
+        local: false,
+        protocol: 4,
+    };
+    let ask = |stage: &Stage, id, request| {
+        let (process, mut answer) = (stage.run.hosts[1].process.as_ref().expect("a node"), Answer::Nothing);
+        process.enter(|_| answer = PeerHandler(process.node.clone()).handle(&peer, id, request));
+        answer
+    };
+    ask(&stage, 1, Request::Handoff(vec![copy]));
+    stage.play(Fault::Leave, &[0]);
+    stage.until("n1 owns the key", |it| it.is_authority(1));
+    assert!(matches!(ask(&stage, 2, call.clone()), Answer::Now(Response::Voided)));
+    assert!(matches!(ask(&stage, 3, call), Answer::Now(Response::Reply(_))));
 }
