@@ -104,7 +104,9 @@ fn a_reload_from_the_released_module_needs_no_snapshot() {
 fn counters_that_fill_the_memory_of_the_released_module_go_on() {
     let fill = "(function () { for ($n = 0; @ephpm_kv_incr(\"full:$n\"); $n++); return $n; })()";
     for (plan, restarts) in [false, true].into_iter().flat_map(|it| [(standalone(), it), (plans(1).remove(0), it)]) {
-        let mut host = Fpm::start(&Plan { module: released_module("0.4.0"), ..plan.set("memory", "4M") });
+        // The client fails on the log line about the full memory.
+        let plan = plan.set("memory", "4M").php(&["error_log=/dev/null"]);
+        let mut host = Fpm::start(&Plan { module: released_module("0.4.0"), ..plan });
         let count: u64 = host.client(0).eval(fill).parse().expect("a number");
         assert!(count > 10_000, "{count}");
         host.plan.module = module();
