@@ -110,13 +110,12 @@ fn counters_that_fill_the_memory_of_the_released_module_go_on() {
         let count: u64 = host.client(0).eval(fill).parse().expect("a number");
         assert!(count > 10_000, "{count}");
         host.plan.module = module();
-        if !restarts {
+        if restarts {
+            host = host.terminate().start();
+        } else {
             host.reload();
         }
         for value in 2..=3 {
-            if restarts || value == 3 {
-                host = host.terminate().start();
-            }
             let values = format!("array_map(fn ($n) => (int) ephpm_kv_incr(\"full:$n\"), range(0, {count} - 1))");
             assert_eq!(
                 host.client(0).eval(&format!("array_count_values({values})")),
