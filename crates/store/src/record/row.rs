@@ -4,7 +4,7 @@
 //! | row | `word` | `label.stamp`, in halves | `label.origin` | `sequence` | `amount` |
 //! |---|---|---|---|---|---|
 //! | share | its name | its incarnation | | when it was read | its amount |
-//! | end marker | the origin | the incarnation | | [`ENDED`], and its stamp | 0 |
+//! | end marker | the origin | the incarnation | | [`ENDED`], and its stamp: odd if it awaits absent hosts | 0 |
 //! | epoch | [`EPOCH`] | hash of the incarnation; all ones | [`EPOCH`] | [`NOTE`], and the epoch | 0 |
 //! | absorbed share | its name | that hash; seconds since 1970 | the absorber | [`NOTE`], and when it was read | its amount |
 //! | confirmed amount | the share's name | that hash, inverted; 0 | [`CONFIRMED`] | [`NOTE`] | that amount |
@@ -128,8 +128,9 @@ impl Shares {
         let listed = self.iter().filter(|share| absorbed.iter().all(|it| before_absorption(it) != **share));
         let epochs = self.epochs().into_iter().filter_map(|(incarnation, epoch)| Row::of_epoch(incarnation, epoch));
         let mut rows: Rows = epochs.chain(listed.map(Row::of_share)).collect();
-        for EndMarker { incarnation, at } in &self.ends {
-            rows.push(Row { word: incarnation.origin, label: *incarnation, sequence: ENDED | at.to_bits(), amount: 0 });
+        for &EndMarker { incarnation, at, waits_for_absent } in &self.ends {
+            let sequence = ENDED | at.to_bits() & !1 | u64::from(waits_for_absent);
+            rows.push(Row { word: incarnation.origin, label: incarnation, sequence, amount: 0 });
         }
         for share in self.iter().filter(|it| !it.is_open && it.unconfirmed() != 0) {
             let label = label(!hash(share.incarnation), 0, CONFIRMED);
@@ -155,7 +156,11 @@ impl Shares {
     pub(crate) fn from_own_rows(rows: &[Row], current: Incarnation) -> Self {
         let mut shares: Self = rows.iter().filter_map(|row| row.to_share()).collect();
         for row in rows.iter().filter(|row| row.word != 0 && row.sequence >= ENDED) {
-            shares.ends.push(EndMarker { incarnation: row.label, at: row.stamp() });
+            shares.ends.push(EndMarker {
+                incarnation: row.label,
+                at: row.stamp(),
+                waits_for_absent: row.sequence & 1 != 0,
+            });
         }
         let notes = || rows.iter().filter(|row| row.word != 0 && (NOTE..ENDED).contains(&row.sequence));
         for row in notes().filter(|row| ![EPOCH, CONFIRMED].contains(&row.label.origin)) {

@@ -249,4 +249,6 @@ pub struct EndMarker {
     pub incarnation: Incarnation,
     /// When the note was made.
     pub at: Stamp,
+    /// One of them was written without an owner. An absent host may bring it back, as one that the cluster never had.
+    pub waits_for_absent: bool,
 }

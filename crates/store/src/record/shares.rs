@@ -116,12 +116,13 @@ impl Shares {
         self.ends.iter().any(|end| end.incarnation == incarnation || end.incarnation.follows(incarnation))
     }
 
-    /// Adds an end marker, unless another one says as much.
+    /// Adds an end marker, or joins it with that of the same origin.
     pub fn add_end(&mut self, end: EndMarker) {
-        if !self.mark_end_of(end.incarnation) {
-            self.ends.retain(|other| other.incarnation.origin != end.incarnation.origin);
-            self.ends.push(end);
-        }
+        let Some(known) = self.ends.iter_mut().find(|it| it.incarnation.origin == end.incarnation.origin) else {
+            return self.ends.push(end);
+        };
+        let later = if end.incarnation.follows(known.incarnation) { end } else { *known };
+        *known = EndMarker { waits_for_absent: known.waits_for_absent || end.waits_for_absent, ..later };
     }
 
     /// Takes the later reading of each share, and drops the shares that a fold covers.

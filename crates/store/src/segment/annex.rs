@@ -149,6 +149,8 @@ pub struct Annex {
     pub ids_kept_from: StampCell,
     /// The absent hosts that folds spare, for the next node.
     pub absent: [AtomicU64; 4],
+    /// From this stamp on, the end markers and tombstones stay that await absent hosts. None while no host is absent.
+    pub ends_kept_from: StampCell,
 }
 
 // A reload reads `lineage` in a segment of layout 8.

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use kv_store::clock::Clock;
 use kv_store::metrics::Lost;
 use kv_store::record::{Body, Incarnation, Key, KeyBuf, KeyState, Name, Share, Stamp, Term};
-use kv_store::store::{Inherited, Joined, Store, StoreOptions, Value, WriteRole};
+use kv_store::store::{Inherited, Joined, Store, StoreOptions, Value, Worth, WriteRole, worth_of};
 
 const OWNER: WriteRole = WriteRole::Owner { term: Term::with_count(1) };
 
@@ -121,7 +121,12 @@ fn what_an_owner_counts_apart_is_not_home() {
     while !apart.sweep(1_000).round_ended {}
     assert_eq!(apart.segment().metrics().lost(Lost::WindowEnded), 0);
     forget(&apart);
-    assert_eq!((value(&apart, b"before"), value(&apart, b"beside"), value(&apart, b"anew")), (None, Some(12), None));
+    assert_eq!(
+        (value(&apart, b"before"), value(&apart, b"beside"), value(&apart, b"anew")),
+        (Some(10), Some(12), None)
+    );
+    end_unconfirmed(&apart);
+    assert_eq!((value(&apart, b"before"), apart.segment().metrics().lost(Lost::Deleted)), (None, 2));
 }
 
 #[test]
@@ -271,4 +276,31 @@ fn a_diverged_write_that_has_expired_keeps_its_base_out_but_no_later_write() {
     owner.set(key(b"k"), b"9", None, OWNER).unwrap();
     send(&owner, &apart, b"k");
     assert_eq!(value(&apart, b"k"), Some(9));
+}
+
+#[test]
+fn a_counter_that_began_over_a_tombstone_has_not_ended_with_it() {
+    let ((owner, _), (apart, _)) = (host(), host());
+    let shown =
+        |store: &Store| KeyState { key: KeyBuf::new(key(b"k")), state: store.state(key(b"k")).unwrap().unwrap() };
+    owner.incr(key(b"k"), 1, None, OWNER).unwrap();
+    let deleted = shown(&owner);
+    owner.del(key(b"k"), OWNER).unwrap();
+    send(&owner, &apart, b"k");
+    apart.incr(key(b"k"), 1, None, WriteRole::Degraded).unwrap();
+    let worth = |copy| worth_of(&copy, &shown(&owner).state, owner.segment().origin());
+    assert_eq!([deleted, shown(&apart)].map(worth), [Worth::Ended, Worth::Ahead]);
+}
+
+#[test]
+fn what_a_neighbour_has_counted_without_a_copy_stays_with_a_counter_that_lives() {
+    let ((owner, _), (away, _), (neighbour, _)) = (host(), host(), host());
+    owner.incr(key(b"k"), 10, None, OWNER).unwrap();
+    send(&owner, &away, b"k");
+    away.incr(key(b"k"), 1, None, WriteRole::Degraded).unwrap();
+    neighbour.incr(key(b"k"), 3, None, WriteRole::Degraded).unwrap();
+    hand_off(&neighbour, &away, b"k");
+    forget(&away);
+    send(&owner, &away, b"k");
+    assert_eq!(value(&away, b"k"), Some(14));
 }

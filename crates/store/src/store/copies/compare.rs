@@ -26,6 +26,12 @@ pub fn worth_of(copy: &KeyState, current: &State, holder: u64) -> Worth {
     }
     match (&state.body, &current.body) {
         (Body::Counter(_), Body::Counter(_)) => worth_of_counter(state, read(current), holder),
+        // A counter that begins without a quorum has the stamp of the tombstone before it.
+        (Body::Counter(_), Body::Tombstone(_))
+            if state.stamp == current.stamp && !ends_state(&read(current), state) =>
+        {
+            Worth::Ahead
+        }
         (Body::Counter(_), _) | (_, Body::Tombstone(_)) => Worth::Ended,
         _ => Worth::Contained,
     }

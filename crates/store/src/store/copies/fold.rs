@@ -52,7 +52,7 @@ impl Store {
                 let (key, _) = locked.key_of(found.reference, &mut bytes);
                 let is_due = |item: Item| {
                     item.is_live(now_ms)
-                        && is_lasting(key, item.ttl_ms(now_ms))
+                        && is_lasting(key.is_limit(), item.ttl_ms(now_ms))
                         && item.shares.plan_fold(item.incarnation, Round::MAX, restraint).is_some()
                 };
                 if self.segment().table().holds(placement::slot(key.name)) && is_due(locked.load(found.reference)) {

@@ -190,7 +190,9 @@ impl Locked<'_> {
         let same = local.incarnation == state.incarnation;
         let at = |diverged: Option<Diverged>| diverged.map_or(Stamp::NONE, |diverged| diverged.at);
         let received = read(state);
-        if let Some(write) = local.missed_by(&received).filter(|_| !expired && !key.is_session()) {
+        // An expired entry that is pending stands for its tombstone.
+        let is_known = !expired || local.has(Meta::PENDING);
+        if let Some(write) = local.missed_by(&received).filter(|_| is_known && !key.is_session()) {
             return self.merge_with_base(local, Item { diverged: Some(write), ..local.clone() }, state);
         }
         if local.builds_on(&received) {
@@ -307,7 +309,8 @@ impl Locked<'_> {
         let is_own = |share: &Share| share.name.is_of(self.inner.origin());
         let (same, pending) = (local.incarnation == item.incarnation, local.has(Meta::PENDING));
         // The counter of a remnant has ended, unless `item` has it. Only amounts that no owner has seen go on.
-        let has_ended = |share: &Share| match self.inner.is_in_doubt(local) {
+        let may_live = local.is_remnant() && same && item.form == Form::Counter || self.inner.is_in_doubt(local);
+        let has_ended = |share: &Share| match may_live {
             true => !share.name.is_detached(),
             false => {
                 local.is_remnant() && (share.confirmed != 0 || share.name == Name::Plain(share.incarnation.origin))
@@ -562,7 +565,7 @@ impl Locked<'_> {
                     stamp,
                     term,
                     shares: before
-                        .map_or_else(Shares::default, |item| item.end_markers_for(state.incarnation.origin, now)),
+                        .map_or_else(Shares::default, |item| self.inner.end_markers(&item, state.incarnation, now)),
                 }
             }
         };

@@ -69,10 +69,14 @@ mod tests {
             let segment = Segment::create_as(2 << 20, &[identity; 32]).unwrap();
             Store::open(segment, clock.clone(), StoreOptions { clustered: true, value_max: 1 << 20 })
         });
-        let (key, mut sent, mut shortened) = (Key { namespace: b"", name: b"n" }, Vec::new(), 0);
+        let (mut sent, mut shortened) = (Vec::<KeyState>::new(), 0);
         owner.segment().table().set_self_index(Some(0));
         let mut folds = 0;
         for step in 0..20_000_u64 {
+            // A key that begins again after a guest's count has an end marker, and so no short merge.
+            let name = (step / 40).to_string();
+            let key = Key { namespace: b"", name: name.as_bytes() };
+            sent.retain(|copy| copy.key.as_key() == key);
             let [kind, by, ttl, wait, late, ..] = xxhash_rust::xxh3::xxh3_64(&step.to_le_bytes()).to_le_bytes();
             let (term, ttl_ms) = (Term::with_count(1 + step / 500), (ttl > 80).then_some(8 * u64::from(ttl)));
             owner.segment().table().set_owner(crate::placement::slot(key.name), Owner::Member(0), term);

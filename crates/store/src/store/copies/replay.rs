@@ -2,7 +2,7 @@
 
 use super::merge::{ended, read};
 use crate::kind::Kind;
-use crate::record::{Body, Diverged, EndMarker, Key, KeyState, Shares, Stamp, State, Term};
+use crate::record::{Body, Diverged, Key, KeyState, Shares, Stamp, State, Term};
 use crate::store::memory::item::{Content, Form, Item};
 use crate::store::memory::layout::Meta;
 use crate::store::memory::room::Room;
@@ -92,7 +92,7 @@ impl Locked<'_> {
             self.restamp(change, &mut item);
         }
         if !is_version(write.incarnation) && !ended(&item, write.incarnation) {
-            item.shares.add_end(EndMarker { incarnation: write.incarnation, at: item.stamp });
+            item.shares.add_end(write.end_of(write.incarnation, item.stamp));
         }
         item.shares.join(write.shares.iter());
         write.shares.ends.iter().for_each(|end| item.shares.add_end(*end));
@@ -134,7 +134,7 @@ impl Locked<'_> {
             Some(old) => old.clone(),
             None => {
                 let mut shares =
-                    old.map_or_else(Shares::default, |old| old.end_markers_for(state.incarnation.origin, stamp));
+                    old.map_or_else(Shares::default, |old| self.inner.end_markers(old, state.incarnation, stamp));
                 // A neighbour of the writer may still deliver what the write has replaced.
                 theirs.ends.iter().for_each(|end| shares.add_end(*end));
                 // Keep the shares of this incarnation that reached the owner before the set did.

@@ -98,12 +98,12 @@ impl Locked<'_> {
         let is_absorbing = item.shares.iter().any(|share| matches!(share.name, Name::Absorbed { .. }));
         // The other hosts send their shares again. But one that was cut off too may have left its own with this host.
         let stays = |share: &&Share| match share.name {
-            name if name.is_of(self.inner.origin()) => is_owed || name.is_detached() || key.is_limit(),
+            name if name.is_of(self.inner.origin()) => is_owed || name.is_detached() || !is_absorbing,
             // Only a counter that the cluster still has can tell whether it has a share.
             _ if inherited.expired && !(is_known && share.incarnation == item.incarnation) => false,
             name if name.is_detached() => is_owed || share.incarnation == item.incarnation,
             _ if is_absorbing => is_owed,
-            _ if is_unheard(share.read_at) && (is_known || item.term == Term::NONE) => true,
+            _ if is_unheard(share.read_at) && (is_known || is_owed || item.term == Term::NONE) => true,
             name => (is_owed || key.is_limit()) && inherited.origins.iter().any(|origin| name.is_of(*origin)),
         };
         let shares: Shares = item.shares.iter().filter(stays).copied().collect();

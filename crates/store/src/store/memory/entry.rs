@@ -62,7 +62,7 @@ fn shares_before(value: i64) -> usize {
 /// Whether the sum of two such amounts cannot overflow.
 #[inline(always)]
 pub(crate) fn is_moderate(amount: i128) -> bool {
-    amount.unsigned_abs() < 1 << 62
+    i64::try_from(amount).is_ok_and(|amount| amount.checked_add(amount).is_some())
 }
 
 impl<'a> EntryRef<'a> {
@@ -471,7 +471,8 @@ impl Locked<'_> {
         let has_past =
             item.form == Form::Counter && (item.stamp > item.incarnation.stamp || !item.shares.ends.is_empty());
         let is_shortened = old.map_or(has_past, |old| old.has(Shape::SHORTENED) || outlives(old));
-        item.form != Form::Tombstone && (diverged || is_shortened)
+        item.form != Form::Tombstone
+            && (diverged || is_shortened || item.shares.ends.iter().any(|it| it.waits_for_absent))
     }
 
     /// The flags of the meta, and the value if the entry has an open share. That is a counter's total, so that increments

@@ -173,7 +173,7 @@ impl Locked<'_> {
             // Few hosts can have a copy of a key that has lived for less than a second. A session's version is no time.
             Kind::Tombstone => {
                 let lived_ms = entry.stamp().ms_apart(entry.incarnation().stamp);
-                u8::from(lived_ms >= 1_000)
+                u8::from(lived_ms >= 1_000 && !entry.shape().expired(|| self.inner.clock.now_ms()))
             }
             _ => u8::from(meta.has(Meta::DIRTY) && !meta.has(Meta::LIVE)),
         }

@@ -21,8 +21,8 @@ const EXPIRIES_APART_MS: u64 = 1_000;
 
 /// Whether the counter `key`, with this time to live, is ever folded.
 #[inline]
-pub(crate) fn is_lasting(key: Key<'_>, ttl_ms: Option<u64>) -> bool {
-    !key.is_limit() || ttl_ms.is_none_or(|ttl_ms| ttl_ms > SHORT_LIMIT_MS)
+pub(crate) fn is_lasting(is_limit: bool, ttl_ms: Option<u64>) -> bool {
+    !is_limit || ttl_ms.is_none_or(|ttl_ms| ttl_ms > SHORT_LIMIT_MS)
 }
 
 /// What an entry holds.
@@ -177,7 +177,7 @@ impl Item {
             // An owner that has not answered may have set the same integer.
             if let Some(index) = self.shares.iter().position(|it| it.read_at == UNREAD) {
                 let incarnation = self.shares.list.remove(index).incarnation;
-                self.shares.add_end(EndMarker { incarnation, at });
+                self.shares.add_end(self.end_of(incarnation, at));
             }
         }
     }
@@ -193,19 +193,43 @@ impl Item {
         rows
     }
 
-    /// The end markers for a new incarnation of `origin`: one for each other origin with an incarnation in this entry.
-    /// Existing markers stay for [`TOMBSTONE_GRACE_MS`].
-    pub fn end_markers_for(&self, origin: u64, now: Stamp) -> Shares {
-        let recent = self.shares.ends.iter().copied().filter(|end| now.ms_since(end.at) < TOMBSTONE_GRACE_MS);
+    /// The marker that ends one of this entry's incarnations.
+    pub fn end_of(&self, incarnation: Incarnation, at: Stamp) -> EndMarker {
+        let waits_for_absent = self.shares.of(incarnation).any(|it| it.name.is_detached() || it.name == Name::Initial)
+            || self.incarnation == incarnation && self.diverged.is_some_and(|write| write.amount != 0);
+        EndMarker { incarnation, at, waits_for_absent }
+    }
+
+    /// Its end markers, and those that end its incarnations `at` that stamp.
+    fn all_ends(&self, at: Stamp) -> impl Iterator<Item = EndMarker> {
         let incarnations = self.shares.iter().map(|share| share.incarnation).chain([self.incarnation]);
-        let ends = recent.chain(incarnations.map(|incarnation| EndMarker { incarnation, at: now }));
-        let mut shares = Shares::default();
-        ends.filter(|end| end.incarnation.origin != origin).for_each(|end| shares.add_end(end));
-        shares
+        self.shares.ends.iter().copied().chain(incarnations.map(move |it| self.end_of(it, at)))
     }
 }
 
 impl StoreCore {
+    /// The end markers of the incarnation `next`, which replaces `old`. It ends those of its own origin by itself.
+    pub(crate) fn end_markers(&self, old: &Item, next: Incarnation, now: Stamp) -> Shares {
+        let is_recent = |end: &EndMarker| now.ms_since(end.at) < TOMBSTONE_GRACE_MS || self.is_awaiting(end);
+        let is_needed = |end: &EndMarker| {
+            end.incarnation.origin != next.origin || end.waits_for_absent && next.follows(end.incarnation)
+        };
+        let mut shares = Shares::default();
+        old.all_ends(now).filter(is_needed).filter(is_recent).for_each(|end| shares.add_end(end));
+        shares
+    }
+
+    fn is_awaiting(&self, end: &EndMarker) -> bool {
+        let from = self.area.segment().annex().ends_kept_from.get();
+        end.waits_for_absent && from != Stamp::NONE && end.at >= from
+    }
+
+    /// Whether an absent host may bring back what this tombstone has ended.
+    pub(crate) fn waits_for_absent(&self, tombstone: impl FnOnce() -> Item) -> bool {
+        let item = (self.area.segment().annex().ends_kept_from.get() != Stamp::NONE).then(tombstone);
+        item.is_some_and(|item| item.all_ends(item.stamp).any(|end| self.is_awaiting(&end)))
+    }
+
     pub(crate) fn hlc(&self) -> Stamp {
         self.area.segment().hlc(&self.clock)
     }
@@ -264,7 +288,8 @@ impl StoreCore {
             return &mut item.shares.list[0];
         }
         let is_first = lane == Lane::Owner && item.incarnation.origin == self.origin() && item.shares.list.is_empty();
-        let is_named = self.options.clustered && !is_first && is_lasting(key, item.ttl_ms(self.clock.now_ms()));
+        let is_named =
+            self.options.clustered && !is_first && is_lasting(key.is_limit(), item.ttl_ms(self.clock.now_ms()));
         let earliest = || self.area.segment().annex().lineage.get().resumption.first_opening();
         item.shares.open(item.incarnation, self.origin(), is_named.then(|| (lane, earliest())), || self.hlc())
     }

@@ -30,7 +30,7 @@ impl Locked<'_> {
             } else {
                 // A diverged delete waits for its replay, however long its host is away.
                 let is_due = !shape.has(Shape::DIVERGED) && shape.expired(|| now_ms + early_ms);
-                is_due && shape.expires_at() > frozen_until_ms
+                is_due && shape.expires_at() > frozen_until_ms && !self.inner.waits_for_absent(|| self.load(reference))
             };
             if is_over {
                 self.expire_entry(reference);

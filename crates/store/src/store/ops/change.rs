@@ -73,14 +73,14 @@ impl Locked<'_> {
                 old.map_or((Term::NONE, Stamp::NONE, None), |old| (old.term, old.stamp, at(old)))
             }
         };
-        let shares = match old {
-            Some(old) if self.inner.options.clustered => old.end_markers_for(origin, stamp),
-            _ => Shares::default(),
-        };
         // The incarnations of one origin have rising stamps.
         let may_follow = |old: &Item| old.incarnation.origin != origin || old.incarnation.stamp < stamp;
         let is_later = change.stamp == Stamp::NONE || change.role != WriteRole::Degraded && old.is_none_or(may_follow);
         let incarnation = Incarnation { stamp: if is_later { stamp } else { self.inner.hlc() }, origin };
+        let shares = match old {
+            Some(old) if self.inner.options.clustered => self.inner.end_markers(old, incarnation, stamp),
+            _ => Shares::default(),
+        };
         let flags = Meta::DIRTY | if diverged.is_some() { Meta::PENDING } else { 0 };
         Item {
             form,
@@ -303,8 +303,8 @@ impl Locked<'_> {
         if let Some(incarnation) = incarnation {
             if session::is_version(incarnation) {
                 item.shares = Shares::default();
-            } else if let Some((_, old)) = found.as_ref().filter(|_| incarnation.origin != item.incarnation.origin) {
-                item.shares = old.end_markers_for(incarnation.origin, item.incarnation.stamp);
+            } else if let Some((_, old)) = found.as_ref().filter(|_| self.inner.options.clustered) {
+                item.shares = self.inner.end_markers(old, incarnation, item.incarnation.stamp);
             }
             item.incarnation = incarnation;
         }
@@ -312,11 +312,9 @@ impl Locked<'_> {
             // Other hosts make the same write.
             (Some(integer), Some(it)) => item.shares.join([&Share::new(it, Name::Initial, item.stamp, integer)]),
             (Some(integer), None) => {
-                self.inner.own_share(change.key, &mut item, change.role).amount = integer;
+                let own = self.inner.own_share(change.key, &mut item, change.role);
                 // A report of lost increments must not have the integer on which they were counted.
-                let tracked =
-                    self.inner.options.clustered.then(|| item.tracked_share(change.key, self.inner.clock.now_ms()));
-                item.shares.confirm(tracked.flatten().as_slice());
+                (own.amount, own.confirmed) = (integer, if self.inner.options.clustered { integer } else { 0 });
             }
             (None, _) => {}
         }

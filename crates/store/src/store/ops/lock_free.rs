@@ -91,7 +91,10 @@ impl StoreCore {
     ) -> Option<Counted> {
         let Quick::Found(Seen { entry, meta: first, shape, .. }) = self.look(key, hash) else { return None };
         let (cell, incarnation) = (entry.pair, entry.incarnation());
-        let set = self.flags(Meta::OWN | Meta::DIRTY | if self.makes_pending(role) { Meta::PENDING } else { 0 });
+        let mut set = self.flags(Meta::OWN | Meta::DIRTY);
+        if self.lane(role) == Lane::Detached {
+            set |= self.detached_flags(key.is_limit(), entry, shape, role)?;
+        }
         // A transaction pins a counter before it writes the shape, so a meta without the pin belongs to `shape`.
         let (mut value, mut meta) = (entry.halves().0, first);
         loop {
@@ -103,9 +106,6 @@ impl StoreCore {
             if shape.expires_at() != 0 {
                 // The clock is read after the pair, so an increment never counts past the expiry that it saw.
                 ttl_ms = Some(shape.expires_at().checked_sub(self.clock.now_ms()).filter(|left| *left > 0)?);
-            }
-            if self.lane(role) == Lane::Detached && is_lasting(key, ttl_ms) && !entry.counts_detached(shape) {
-                return None;
             }
             let (after, uses) = next(entry, value, ttl_ms).filter(|(after, _)| is_moderate((*after).into()))?;
             let changed = Meta(meta.0 | uses | if after == value { 0 } else { set });
@@ -147,6 +147,14 @@ impl StoreCore {
                 return None;
             }
         }
+    }
+
+    /// The further flags of a detached increment. `None`: it must open a share.
+    #[cold]
+    fn detached_flags(&self, is_limit: bool, entry: EntryRef<'_>, shape: Shape, role: WriteRole) -> Option<u64> {
+        let ttl_ms = || (shape.expires_at() != 0).then(|| shape.expires_at().saturating_sub(self.clock.now_ms()));
+        let has_share = entry.counts_detached(shape) || !is_lasting(is_limit, ttl_ms());
+        has_share.then(|| if self.makes_pending(role) { Meta::PENDING } else { 0 })
     }
 
     /// Records that an increment has set the flags of `news`.

@@ -11,7 +11,7 @@ use super::session::is_version;
 use crate::kind::Kind;
 use crate::metrics::Lost;
 use crate::placement;
-use crate::record::{Diverged, EndMarker, Incarnation, Key, KeyState, Name, Series, Share, Stamp};
+use crate::record::{Diverged, Incarnation, Key, KeyState, Name, Series, Share, Stamp};
 use crate::segment::delays::PATIENCE_MAX_MS;
 use crate::segment::table::Owner;
 use crate::store::copies::merge::ended;
@@ -53,7 +53,8 @@ impl Item {
             }
             None => {
                 earlier.stamp == self.stamp
-                    || write.series.builds_on(earlier.stamp)
+                    // An owner gives a session no stamp of a series, so an equal one is chance.
+                    || write.series.builds_on(earlier.stamp) && !is_version(self.incarnation)
                     || self.has_seen_begin(write, earlier)
             }
         }
@@ -87,7 +88,7 @@ impl Item {
             (write.sets, write.amount) = (false, 0);
         }
         if (write.sets || self.form == Form::Tombstone) && base.form == Form::Counter && !is_known {
-            self.shares.add_end(EndMarker { incarnation: base.incarnation, at: now });
+            self.shares.add_end(base.end_of(base.incarnation, now));
         }
         if write.series.last() <= base.stamp {
             write.series = Series::at(now);
