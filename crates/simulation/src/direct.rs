@@ -10,7 +10,7 @@ use std::time::Duration;
 use kv_net::dataplane::link::{Dialer, LinkTarget, PeerLink};
 
 use kv_net::wire::message::{Call, DirectCalls, Reply, Request, Response};
-use kv_node::caller::{direct_owner, estimate, is_overtaken, keep_answer};
+use kv_node::caller::{direct_owner, estimate, is_overtaken, keep_answer, with_known_amounts};
 use kv_node::direct::{self, Callee, Detour, Exchanged, Links, PART_FOR_WITNESS, Target};
 use kv_node::internals::Node;
 use kv_node::internals::deadline_of;
@@ -105,7 +105,7 @@ impl Lines {
                 return submit(&node, number, call, &answers);
             }
             keep_answer(&node.store, &call, &reply);
-            answers.lock().push((number, Some(reply)));
+            answers.lock().push((number, Some(with_known_amounts(&node.store, &call, reply))));
         });
     }
 

@@ -15,7 +15,7 @@ use kv_net::dataplane::client_blocking::{Blocking, ConnectError, RemoteNode};
 use kv_net::dataplane::descriptors::DirectPermit;
 use kv_net::wire::hello::LocalHello;
 use kv_net::wire::message::{Call, DirectCalls, Reply, Request, Response};
-use kv_node::caller::{direct_owner, estimate, keep_answer, note_reply};
+use kv_node::caller::{direct_owner, estimate, keep_answer, note_reply, with_known_amounts};
 use kv_node::direct::{self, Callee, Detour, Exchanged, Links, PART_FOR_OTHERS, PART_FOR_WITNESS, Target};
 use kv_node::{seals_of, settings_of};
 use kv_store::error::NoReply::{NotApplied, Unknown};
@@ -267,7 +267,7 @@ impl SegmentAccess {
         let reply = result.ok()?;
         self.segment.table().member(connection.owner.index).note_answer();
         keep_answer(&self.store, call, &reply);
-        Some(reply)
+        Some(with_known_amounts(&self.store, call, reply))
     }
 
     /// The thread's connection to the member at `index`; connects if that is due. `None`: the call must go through the node.

@@ -81,6 +81,23 @@ pub fn answer_of_node(store: &Store, call: &Call, reply: Reply) -> Reply {
     if is_left { estimate(store, call) } else { reply }
 }
 
+/// An owner without a quorum may lack amounts that this host knew before `call`. Its answer gets them, so that it does
+/// not fall below an earlier one.
+pub fn with_known_amounts(store: &Store, call: &Call, mut reply: Reply) -> Reply {
+    if reply.degraded
+        && let (Outcome::Values(values), Some(answered)) = (&mut reply.outcome, &reply.state)
+        && let Some(theirs) = answered.counted()
+        && let Ok(Some(own)) = store.state_up_to(call.key.as_key(), 0)
+        && let Some(known) = own.counted().filter(|_| own.incarnation == answered.incarnation)
+    {
+        let mut joined = theirs.clone();
+        joined.join(known.iter().filter(|share| share.read_at < call.stamp));
+        let lacking = i64::try_from(joined.sum() - theirs.sum()).unwrap_or(0);
+        values.iter_mut().flatten().for_each(|value| *value = value.saturating_add(lacking));
+    }
+    reply
+}
+
 /// Lets an operation on this host follow the amounts that wait in the buffer. Returns the sum that a set or a delete drops.
 pub fn follow_buffered(store: &Store, key: Key<'_>, kind: OpKind) -> u64 {
     if kind != OpKind::Get {

@@ -29,7 +29,7 @@ mod why;
 
 pub use degraded::{
     after_buffered, amount, answer_of_node, apply_degraded, estimate, estimate_uncounted, expect_counter,
-    follow_buffered, incarnation_state,
+    follow_buffered, incarnation_state, with_known_amounts,
 };
 pub use group::{Group, part_of};
 use std::sync::atomic::Ordering;

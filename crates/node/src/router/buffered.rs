@@ -23,7 +23,7 @@ use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{OWNER_POLL, Pending, Router, Target};
-use crate::caller::new_call;
+use crate::caller::{is_overtaken, new_call};
 use crate::inspect::redact;
 use crate::task;
 
@@ -157,7 +157,15 @@ impl Router {
     /// Sends the amounts that wait for the key of `call`, so that the owner gets them first.
     pub(super) fn send_buffered_before(self: &Arc<Self>, call: &Call) {
         self.store.take_buffered_of(call.key.as_key()).into_iter().for_each(|buffered| self.deliver(buffered));
-        if matches!(call.op, Op::Set { .. } | Op::Del) {
+    }
+
+    /// Lets `call` follow the amounts that were sent before it. Only the answer of a set does not depend on them.
+    pub(super) async fn follow_buffered(self: &Arc<Self>, call: &Call) {
+        if !matches!(call.op, Op::Set { .. }) {
+            self.await_buffered(Some(call.key.as_key())).await;
+        }
+        if matches!(call.op, Op::Set { .. } | Op::Del) && !is_overtaken(&self.store, call) {
+            self.send_buffered_before(call);
             self.store.end_buffered(call.key.as_key());
         }
     }

@@ -37,7 +37,9 @@ use tokio::time::Instant;
 
 use self::apply::Caller;
 use self::deadline::Deadline;
-use crate::caller::{Group, apply_degraded, can_be_abandoned, is_overtaken, note_reply, still_holds_lease};
+use crate::caller::{
+    Group, apply_degraded, can_be_abandoned, is_overtaken, note_reply, still_holds_lease, with_known_amounts,
+};
 use crate::hinted_handoff::HintedHandoff;
 use crate::peers::Peers;
 use crate::replicator::Replicator;
@@ -187,9 +189,7 @@ impl Router {
 
     /// Decides a PHP thread's call. Records its lock and its success, in case the thread ends or stops waiting.
     async fn decide_for(self: &Arc<Self>, ticket: RequestId, call: Call, deadline: Instant) -> Reply {
-        if !matches!(call.op, Op::Set { .. } | Op::Del) {
-            self.await_buffered(Some(call.key.as_key())).await;
-        }
+        self.follow_buffered(&call).await;
         if can_be_abandoned(&call) && self.is_abandoned(ticket) {
             self.release_session_lock(&call);
             return Reply { outcome: Outcome::Refused(Refusal::NoOwner), state: None, degraded: true };
@@ -377,7 +377,7 @@ impl Router {
             }
             Response::Reply(reply) => {
                 self.keep_copy(call, &reply);
-                Ok(reply)
+                Ok(with_known_amounts(&self.store, call, reply))
             }
             Response::NotOwner { owner, term } => {
                 // Only its own claim makes this node an owner.

@@ -147,3 +147,15 @@ fn a_new_owner_voids_the_call_whose_entry_came_too_early() {
     assert!(matches!(ask(&stage, 2, call.clone()), Answer::Now(Response::Voided)));
     assert!(matches!(ask(&stage, 3, call), Answer::Now(Response::Reply(_))));
 }
+
+#[test]
+fn a_delete_finds_the_counter_of_a_buffered_amount_while_the_slot_moves() {
+    let mut stage = Stage::of(3);
+    let (owner, term) = stage.table(0).ownership(stage.slot());
+    stage.table(0).set_owner(stage.slot(), Owner::Frozen, term);
+    assert!(stage.store(1).buffer(stage.key(), 7, None));
+    stage.run.call(1, 0, Op::Del);
+    stage.run.pass(10);
+    stage.table(0).set_owner(stage.slot(), owner, term);
+    assert_eq!(stage.result(), Ret::Done(true));
+}
