@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use kv_net::cluster::membership::remember_ms;
 use kv_store::config::testing_number;
-use kv_store::record::Restraint;
+use kv_store::record::{Restraint, Stamp};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The ages at which an absence gets less regard, as multiples of the ten minutes for which a node is remembered.
@@ -111,6 +111,17 @@ impl Absences {
     /// Whether this side has gone on without that host.
     pub fn is_rival(&self, node_id: &str) -> bool {
         self.0.get(&id_of(node_id)).is_some_and(|absence| absence.is_rival)
+    }
+
+    /// The next value of [`kv_store::segment::annex::Annex::ends_kept_from`]. The `last` one stays for ten minutes after
+    /// an absence, so that the host can pull the ends.
+    pub fn ends_kept_from(&self, last: Stamp, now_s: u64) -> Stamp {
+        let week_ago = Stamp::NONE.plus_ms(1_000 * now_s.saturating_sub(seconds(ONE_WEEK)).max(1));
+        match self.0.is_empty() {
+            false => week_ago,
+            true if week_ago.ms_since(last) < 1_000 * seconds(TEN_MINUTES) => last,
+            true => Stamp::NONE,
+        }
     }
 
     /// What folds must leave alone now.

@@ -22,6 +22,8 @@ pub struct Report<'a> {
     pub is_running: bool,
     /// It is ready and has no quorum.
     pub is_in_minority: bool,
+    /// See [`Round::is_isolated`].
+    pub is_isolated: bool,
     /// It counts in this node's voter set.
     pub is_voter: bool,
     /// This node's calls reach it.
@@ -74,6 +76,8 @@ pub struct Round<'a> {
     pub has_set: bool,
     /// It has had no quorum for nearly as long as tombstones last.
     pub is_isolated: bool,
+    /// If it has never had a quorum: the cluster time of the members whose keys it has pulled.
+    pub source_time: u64,
     /// It is isolated, and has met members that were not on its side: what these did meanwhile.
     pub strangers: Option<Meanwhile>,
     /// A quorum complains of it, or did so a moment ago.

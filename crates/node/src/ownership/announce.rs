@@ -124,7 +124,7 @@ impl Ownership {
     /// - If this node owns the slot, it announces that. The intended owner may believe that it is the only owner.
     /// - If the slot stays outranked or with another owner, this node asks the intended owner for an announcement. That
     ///   member may never have heard of the other owner, which may have died or forgotten its term.
-    pub(super) fn remind(self: &Arc<Self>) {
+    pub fn remind(self: &Arc<Self>) {
         let mut by_node: BTreeMap<(String, Term), SlotSet> = BTreeMap::new();
         let mut silent: BTreeSet<String> = BTreeSet::new();
         {

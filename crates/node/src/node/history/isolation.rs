@@ -15,14 +15,14 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use kv_net::cluster::membership::remember_ms;
-use kv_net::cluster::{Member, Phase, View};
+use kv_net::cluster::{Member, Phase, View, Vote};
 use kv_net::wire::message::{Request, Response};
 use kv_store::config::{Config, SnapshotPath};
 use kv_store::segment::table::Table;
 use kv_store::store::TOMBSTONE_GRACE_MS;
 
 use crate::gap::{Meanwhile, grace_margin_ms};
-use crate::lifecycle::Copies;
+use crate::lifecycle::{Copies, Report, Round};
 use crate::node::parts::Node;
 
 /// How long a member may take to say whether it was away.
@@ -38,6 +38,14 @@ pub struct Isolation {
     member_away_ms: u64,
     /// When [`Isolation::check`] last ran (milliseconds since boot).
     checked_ms: u64,
+    /// When a host that has never had a quorum is isolated (milliseconds since boot). `None`: it has had no source.
+    sourced_until_ms: Option<u64>,
+    /// See [`Round::source_time`].
+    pub source_time: u64,
+    /// Since when this host is isolated, although its side is the only cluster (milliseconds since boot).
+    sole_since_ms: Option<u64>,
+    /// See [`Isolation::follow_voters`].
+    is_outvoted: bool,
     companions: BTreeSet<String>,
     /// The eligible owners when this host last had a quorum, and the epoch of that view.
     last_members: BTreeSet<String>,
@@ -54,6 +62,10 @@ impl Isolation {
             away_max_ms: away_max_ms(client),
             member_away_ms: now_ms,
             checked_ms: since_boot_ms,
+            sourced_until_ms: None,
+            source_time: 0,
+            sole_since_ms: None,
+            is_outvoted: false,
             companions: BTreeSet::new(),
             last_members: BTreeSet::new(),
             epoch: 0,
@@ -75,7 +87,11 @@ impl Isolation {
         let was_paused = since_boot_ms.saturating_sub(self.checked_ms) >= self.away_max_ms / 2;
         self.checked_ms = since_boot_ms;
         let others = || view.members.iter().filter(|member| !member.is_me && !member.info.client);
-        if is_away(table, self.away_max_ms, since_boot_ms) && table.set_isolated(true) && !was_paused {
+        if self.is_outvoted {
+            table.connected_ms.store(since_boot_ms, Ordering::Release);
+        }
+        let is_stale = self.sourced_until_ms.is_some_and(|until_ms| until_ms <= since_boot_ms);
+        if (is_stale || is_away(table, self.away_max_ms, since_boot_ms)) && table.set_isolated(true) && !was_paused {
             self.companions = others().map(|member| member.info.node_id.clone()).collect();
         }
         if !table.is_isolated() {
@@ -127,10 +143,30 @@ impl Isolation {
         meanwhile
     }
 
+    /// When the sides of a failover meet, a whole quorum may lose its votes to the other side. Until this host is a voter
+    /// again, that side lacks its writes. So a new cut must not isolate it.
+    pub fn follow_voters(&mut self, node: &Node, vote: &Vote) {
+        let before = node.peers.view();
+        let is_out = |node_id: &str| vote.voters.iter().all(|voter| voter.node_id != node_id);
+        let me = &before.me().info;
+        let had_quorum = node.segment.table().holds_lease(node.now_ms()) && !me.client && !node.is_leaving();
+        self.is_outvoted = is_out(&me.node_id) && (self.is_outvoted || had_quorum && before.voters.is_quorum(is_out));
+    }
+
+    /// Ends an isolation for which no stranger will come, as when dead hosts were forgotten and replaced. `is_sole`: this
+    /// host has a quorum, and knows of no other side.
+    pub fn end_without_strangers(&mut self, table: &Table, is_sole: bool, since_boot_ms: u64) {
+        self.sole_since_ms = (is_sole && table.is_isolated()).then(|| self.sole_since_ms.unwrap_or(since_boot_ms));
+        if self.sole_since_ms.is_some_and(|since_ms| since_boot_ms >= since_ms + self.away_max_ms) {
+            table.set_isolated(false);
+        }
+    }
+
     /// Records that this host hears a quorum, unless it is isolated.
     pub fn note_connected(&mut self, table: &Table, view: &View, since_boot_ms: u64) {
         if !table.is_isolated() {
             table.connected_ms.store(since_boot_ms, Ordering::Release);
+            self.sourced_until_ms = None;
             if self.epoch != view.epoch {
                 self.epoch = view.epoch;
                 self.last_members = view.owners_eligible().iter().map(|member| member.info.node_id.clone()).collect();
@@ -138,13 +174,26 @@ impl Isolation {
         }
     }
 
-    /// Marks a new host as isolated if all ready members that it joins are isolated.
-    pub fn joined(&mut self, table: &Table, view: &View, is_isolated: impl Fn(&str) -> bool) {
-        let ready = || view.members.iter().filter(|m| !m.is_me && !m.info.client && m.phase == Phase::Ready);
-        let fresh = table.connected_ms.load(Ordering::Acquire) == 0;
-        if fresh && ready().next().is_some() && ready().all(|member| is_isolated(&member.info.node_id)) {
-            table.set_isolated(true);
-            self.companions = ready().map(|member| member.info.node_id.clone()).collect();
+    /// The copies of a host that has never had a quorum are as old as those of its best source.
+    pub fn note_sources(&mut self, table: &Table, round: &Round<'_>, since_boot_ms: u64) {
+        if table.connected_ms.load(Ordering::Acquire) != 0 || round.me.wake.has_snapshot() {
+            self.sourced_until_ms = None;
+            return;
+        }
+        let until_ms = |source: &Report<'_>| match source {
+            Report { is_isolated: true, .. } => since_boot_ms,
+            Report { is_in_minority: false, .. } => since_boot_ms + self.away_max_ms,
+            // It may be about to be isolated. Tombstones last a ninth longer than that.
+            _ if source.has_data() => since_boot_ms + self.away_max_ms / 18,
+            // Two new hosts must not vouch for each other.
+            _ => self.sourced_until_ms.unwrap_or(since_boot_ms + self.away_max_ms),
+        };
+        let sources = || round.others.iter().filter(|other| other.phase != Phase::Joining);
+        self.sourced_until_ms = sources().map(until_ms).max().or(self.sourced_until_ms);
+        self.source_time = sources().map(|it| it.cluster_time).min().unwrap_or(self.source_time);
+        // A source that has had its verdict can give this host one.
+        for source in sources().filter(|it| it.is_running && !it.is_isolated && !round.me.is_ready()) {
+            self.companions.remove(source.node_id);
         }
     }
 }

@@ -15,7 +15,7 @@ use super::lineage::Follower;
 use crate::gap::grace_margin_ms;
 use crate::lifecycle::{Copies, Report};
 use crate::node::parts::Node;
-use crate::node::parts::gossip_numbers::{MINORITY, peer_of};
+use crate::node::parts::gossip_numbers::{ISOLATED, MINORITY, peer_of};
 use crate::node::parts::members::{awaited, members};
 
 /// Gossip keys of a [`Report`]. Gossip keeps their order, so the last one shows that all have arrived.
@@ -60,6 +60,7 @@ pub fn reports<'a>(node: &Node, gossip_state: &GossipState, view: &'a View) -> V
             wake: WakeState::of(wake.unwrap_or(0)),
             is_running: member.phase == Phase::Ready && runs != Some(0),
             is_in_minority: peer.is_some_and(|peer| peer.numbers.get(MINORITY) == Some(&1)),
+            is_isolated: peer.is_some_and(|peer| peer.numbers.get(ISOLATED) == Some(&1)),
             is_voter: view.voters.counts(node_id),
             is_reachable: node.peers.is_reachable(node_id),
             sends_batches: node.replicator.hears(&member.info),
@@ -179,7 +180,10 @@ impl Recorder {
         // A full memory may have evicted later tombstones than the sweep would.
         let unbroken_ms = now.ms_since(node.store.forgotten_delete());
         position.tombstones_ms.store(self.tombstones_max_ms().min(unbroken_ms), Relaxed);
-        position.leased_at.set(now);
+        // A leaving node may have been cut off since. No quorum has what it has written then.
+        if !node.is_leaving() || node.peers.lease_left_ms() != 0 {
+            position.leased_at.set(now);
+        }
         time - before > self.precision_ms
     }
 

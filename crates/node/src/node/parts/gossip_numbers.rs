@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use kv_net::cluster::{BOUNDS_COPIES, GossipHandle, GossipPeer, GossipState, Member, NodeInfo, View, Vote};
 use kv_store::config::COPY_ALL_AUTO;
-use kv_store::record::Term;
+use kv_store::record::{Stamp, Term};
 
 use super::Node;
 
@@ -19,10 +19,13 @@ const POSITION: &str = "position";
 pub const PROMISED_AT: &str = "promised.at";
 
 /// Gossip key: 1 while the host is isolated.
-const ISOLATED: &str = "apart";
+pub const ISOLATED: &str = "apart";
 
 /// Gossip key: 1 while a ready member has no quorum. A joining node that sees only such members waits.
 pub const MINORITY: &str = "minority";
+
+/// Gossip key: meanwhile, its [`kv_store::segment::annex::Annex::heard_at`].
+const HEARD_AT: &str = "heard";
 
 /// Gossip key: 1 while the node misses a member. A new host has no other way to learn that one is away.
 const MISSES: &str = "misses";
@@ -34,8 +37,8 @@ const KEYS: &str = "keys";
 const SUSPECTS: &str = "health.suspects";
 pub const COMPLAINS_OF: &str = "health.complains";
 
-/// Gossip key: an ejected member has given up all slots whose term is below this number.
-const RELEASED: &str = "released";
+/// Gossip key: an ejected or ending member has given up all slots whose term is below this number.
+pub const RELEASED: &str = "released";
 
 /// Gossip key: 1 from the moment at which the host stops. The node may be ready for a little longer.
 pub const STOPS: &str = "stops";
@@ -110,6 +113,7 @@ impl PublishedNumbers {
 
     /// Publishes the changed numbers, the position at most once a second. `minority`: this member has no quorum.
     pub async fn publish(&mut self, node: &Node, gossip: &dyn GossipHandle, view: &View, minority: bool) {
+        self.set(gossip, HEARD_AT, if minority { node.segment.annex().heard_at.get().to_bits() } else { 0 }).await;
         let isolated = node.segment.table().is_isolated();
         for (name, is_so) in [(MINORITY, minority), (MISSES, view.misses_anyone()), (ISOLATED, isolated)] {
             self.set(gossip, name, is_so.into()).await;
@@ -173,6 +177,10 @@ pub fn read_numbers(node: &Node, view: &View, gossip_state: &GossipState) {
         if let Some(position) = number(POSITION) {
             node.replicator.heard_position(&member.info.node_id, member.info.generation, position);
         }
+        // A host that starts behind a partition must deliver what the cluster may lack of the copies that it pulls.
+        if let Some(heard_at) = number(HEARD_AT).filter(|_| node.segment.annex().heard_at.get() == Stamp::NONE) {
+            node.segment.annex().heard_at.set(Stamp::from_bits(heard_at));
+        }
         misses |= number(MISSES) == Some(1);
         released.extend(
             number(RELEASED).and_then(|it| Some((member.info.node_id.clone(), Term::from_bits(it.checked_sub(1)?)))),
@@ -184,9 +192,4 @@ pub fn read_numbers(node: &Node, view: &View, gossip_state: &GossipState) {
     node.peers.set_released(released);
     let suspects = view.members.iter().filter(|member| suspects.iter().any(|named| named.contains(&member.info)));
     node.peers.others_suspect(suspects.map(|member| member.info.node_id.clone()).collect());
-}
-
-/// Returns a test for whether a member reports that it is isolated.
-pub fn is_isolated<'a>(gossip_state: &'a GossipState, view: &'a View) -> impl Fn(&str) -> bool + 'a {
-    move |node_id| view.member(node_id).and_then(|member| number_of(gossip_state, member, ISOLATED)) == Some(1)
 }

@@ -45,8 +45,16 @@ impl Node {
         self.state().copies == Copies::Followed && !self.segment.table().is_isolated()
     }
 
+    /// Whether this node is back from an isolation, and does not know yet whether its copies count.
+    pub(crate) fn is_returning(&self) -> bool {
+        let state = self.state.lock();
+        state.copies == Copies::Isolated && !state.is_leaving()
+    }
+
     /// Stops waiting for these voters, which are dead. An error means no change.
     pub fn forget(&self, node_ids: &[String]) -> Result<(), String> {
+        // The view of the peers follows only in the next round.
+        let had_quorum = self.membership.lock().view(self.now_ms()).quorum;
         match self.state().stage {
             Stage::Waiting(WaitsFor::Newest(node_id)) => {
                 Err(format!("{node_id:?} has the newest snapshot: call it there"))
@@ -54,7 +62,7 @@ impl Node {
             Stage::Waiting(WaitsFor::Voters(missing)) => self.forget_saved(node_ids, &missing),
             _ => self.membership.lock().forget(node_ids),
         }?;
-        if !self.peers.view().quorum {
+        if !had_quorum {
             let now_s = self.store.clock().wall_ms() / 1_000;
             node_ids.iter().for_each(|node_id| self.absences.lock().note_rival(node_id, now_s));
             self.segment.annex().has_failed_over.store(1, std::sync::atomic::Ordering::Relaxed);

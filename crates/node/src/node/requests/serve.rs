@@ -58,6 +58,10 @@ impl PeerHandler {
         let (node, request_id) = (&self.0, RequestId { stream: peer.stream, id });
         match request {
             Request::Ping => Answer::Now(Response::Pong { vouches: node.peers.vouches_for(peer) }),
+            // Copies that await their verdict must meet no newer state, and no owner. The sender repeats both.
+            Request::Replicate(_) | Request::Announce { .. } if node.is_returning() => {
+                Answer::Now(Response::Error("this node was isolated, and judges its copies: retry later".to_string()))
+            }
             // The caller sends both again.
             Request::Call(call) if !peer.is_process() && node.handoff.lacks_entry_ahead(request_id, &call.key) => {
                 Answer::Now(Response::Voided)

@@ -11,7 +11,7 @@ use kv_net::wire::message::{Request, Response};
 use kv_store::kind::Kind;
 use kv_store::metrics::Lost;
 use kv_store::placement;
-use kv_store::record::{KeyBuf, Restraint, Share};
+use kv_store::record::{KeyBuf, Restraint, Share, Stamp};
 use kv_store::store::Fold;
 use tokio::time::{Instant, sleep};
 
@@ -103,7 +103,11 @@ pub fn follow_absences(node: &Node, view: &View, gossip_state: &GossipState) {
     absences.end(view.members.iter().map(|it| &it.info).chain(stopped).map(|it| it.node_id.as_str()), now_s);
     annex.absent.iter().zip(absences.to_words::<{ ABSENT.len() }>()).for_each(|(cell, word)| cell.store(word, Relaxed));
     let is_alone = node.config.two_host_failover && members(view).count() == 1;
-    annex.has_failed_over.store(u64::from(is_alone || absences.has_rival()), Relaxed);
+    let has_failed_over = is_alone || absences.has_rival();
+    annex.has_failed_over.store(has_failed_over.into(), Relaxed);
+    // After a failover every counter is detached, and its tombstones would fill the memory.
+    let kept_from = absences.ends_kept_from(annex.ends_kept_from.get(), now_s);
+    annex.ends_kept_from.set(if has_failed_over { Stamp::NONE } else { kept_from });
 }
 
 fn restraint_of(node: &Node) -> Restraint {

@@ -18,7 +18,7 @@ use crate::node::history::isolation::{Isolation, grace_short_ms};
 use crate::node::history::position::{Recorder, rename_voters};
 use crate::node::history::{copies, lineage, merge, missed_deletes};
 use crate::node::parts::fault::Fault;
-use crate::node::parts::gossip_numbers::{PublishedNumbers, is_isolated, keys_of, read_numbers};
+use crate::node::parts::gossip_numbers::{PublishedNumbers, keys_of, read_numbers};
 use crate::node::parts::members::{in_sync_as_of, members, ready_others, sources};
 use crate::node::parts::rest::{TICK_MS, every};
 use crate::node::parts::{Node, kept_vote};
@@ -108,6 +108,7 @@ impl Follower {
         }
         self.now = self.node.now_ms();
         let (seen, vote) = self.elect();
+        self.isolation.follow_voters(&self.node, &vote);
         let view = self.judge_copies(seen).await;
         self.confirm_deaths(&view);
         follow_absences(&self.node, &view, &self.gossip_state);
@@ -238,8 +239,9 @@ impl Follower {
     async fn judge_copies(&mut self, seen: Arc<View>) -> Arc<View> {
         let strangers = self.meet_strangers(&seen).await;
         rename_voters(&self.node, &seen);
-        let round = Round { strangers, ..self.gather(&seen) };
+        let round = Round { strangers, source_time: self.isolation.source_time, ..self.gather(&seen) };
         let before = self.node.state().copies;
+        self.isolation.note_sources(self.node.segment.table(), &round, self.node.peers.since_boot_ms());
         self.step(Facts::Seen(&round), &round).await;
         let mut view = seen.clone();
         let was_away = round.is_isolated || round.saved.has_left_long_ago;
@@ -392,7 +394,6 @@ impl Follower {
             if let Some(keys) = self.expected_keys.take() {
                 report_lost_keys(&self.node, keys);
             }
-            self.isolation.joined(self.node.segment.table(), view, is_isolated(&self.gossip_state, view));
             self.ready_since = self.now;
         }
         state != before
@@ -416,7 +417,10 @@ impl Follower {
             return;
         }
         let since_boot_ms = node.peers.since_boot_ms();
-        if status::publish(node, &mut self.diagnosis, view, self.now - self.ready_since) {
+        let is_connected = status::publish(node, &mut self.diagnosis, view, self.now - self.ready_since);
+        let has_rival = node.absences.lock().has_rival();
+        self.isolation.end_without_strangers(table, is_connected && !has_rival, since_boot_ms);
+        if is_connected {
             self.isolation.note_connected(table, view, since_boot_ms);
             node.segment.annex().has_left.store(0, Ordering::Relaxed);
         }

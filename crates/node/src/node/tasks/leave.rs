@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use super::deliver::{self, POLL, find_owners, flush, has_open_calls, send_changes, send_pending};
 use crate::lifecycle::{Action, Exit, Facts, LAST_ACKS_MS, Leave, Report, Stage, Stop, StopStep, Successors};
 use crate::node::history::position::reports;
-use crate::node::parts::gossip_numbers::{RETURNS, STOPS, number_of};
+use crate::node::parts::gossip_numbers::{RELEASED, RETURNS, STOPS, number_of};
 use crate::node::parts::members::{members, ready_others};
 use crate::node::parts::{Node, kept_vote};
 
@@ -64,6 +64,11 @@ pub async fn leave(node: &Arc<Node>, gossip: &dyn GossipHandle, order: Order) {
         leaver.step().await;
     }
     node.segment.annex().is_handing_over.store(0, Ordering::Release);
+    if node.state().phase() != Phase::Gone && node.ownership.holds_any() {
+        // The others would call this node until it ends, and nobody could resolve their last calls.
+        gossip.set_number(RELEASED, node.peers.owners().highest_term().to_bits() + 1).await;
+        gossip.tell_all();
+    }
     let goodbye = Duration::from_millis(ROUNDS_TO_SAY_GOODBYE * node.config.gossip_interval_ms);
     while leaver.step_begun.elapsed() < goodbye {
         leaver.step().await;

@@ -37,6 +37,7 @@ pub fn gather<'a>(node: &Node, gossip_state: &GossipState, view: &'a View, stead
         },
         has_set,
         is_isolated: node.segment.table().is_isolated(),
+        source_time: 0,
         strangers: None,
         is_accused: false,
         is_refused: view.refused.is_some() || view.incompatible.as_ref().is_some_and(|it| it.may_own),

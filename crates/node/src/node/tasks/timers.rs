@@ -132,6 +132,9 @@ async fn maintain_slots(node: Arc<Node>) {
         }
         if !node.is_leaving() && node.peers.view().me().phase == Phase::Ready {
             node.ownership.tick().await;
+        } else if node.is_leaving() && !node.is_closing() {
+            // Its shares need owners that it can reach.
+            node.ownership.remind();
         }
         node.ownership.retry_announcements();
         node.handoff.retry();
