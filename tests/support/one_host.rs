@@ -188,6 +188,14 @@ impl Key {
         Ok(())
     }
 
+    /// The key after either of two orders of the same calls. Errors: neither gives their answers.
+    pub fn either(one: Result<Self, String>, other: Result<Self, String>) -> Result<Self, String> {
+        match (one, other) {
+            (Ok(one), Ok(other)) => Ok(Self { states: &one.states | &other.states, ..one }),
+            (one, other) => other.or(one),
+        }
+    }
+
     /// Lets the amount `by` of the last call be lost, although its counter has begun.
     pub fn excuse(&mut self, by: i64) {
         let without: Vec<_> =

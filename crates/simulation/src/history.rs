@@ -83,6 +83,8 @@ pub struct Record {
     /// The caller's host flags the answer, because a takeover may have lost the key.
     pub is_unwitnessed: bool,
     pub incarnation: Option<Incarnation>,
+    /// A second worker has made it, while its host's last call had no answer yet.
+    pub is_concurrent: bool,
 }
 
 impl Record {

@@ -184,6 +184,7 @@ impl Thread {
             ret,
             degraded: true,
             is_unwitnessed: false,
+            is_concurrent: false,
             incarnation,
         };
         workload.records.push(record);

@@ -3,6 +3,8 @@
 //! The nodes' timers tick every 10 ms, and find nothing to do. So when all messages have arrived, time jumps. Each node
 //! then runs its timers once, as it does under a CPU limit.
 
+use kv_store::config::TESTING_NUMBERS;
+
 use super::{LOOK_MS, Run, STEP_MS};
 use crate::php::Thread;
 use crate::visitors::Visitor;
@@ -14,6 +16,12 @@ const JUMP_MS: u64 = 4 * LOOK_MS;
 const EXACT_MS: u64 = 5_000;
 
 impl Run {
+    /// Shortens ten minutes to 20 s, and with them every wait for an absent host and the life of a tombstone.
+    pub(super) fn shorten_absences(&mut self) {
+        TESTING_NUMBERS.set(&[("EPHPM_KV_TEST_REMEMBER_MS", 20_000), ("EPHPM_KV_TEST_GRACE_MS", 4_000)]);
+        self.world.config.snapshot_interval_s = 2;
+    }
+
     /// Like [`Self::pass`], and far cheaper from the end of the workload on.
     pub(super) fn pass_quietly(&mut self, ms: u64) {
         let end = self.now + ms;

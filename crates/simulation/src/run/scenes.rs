@@ -25,6 +25,7 @@ mod left_segment;
 mod quiet_time;
 mod replaced_voters;
 mod replicas;
+mod returns;
 mod session_locks;
 mod sparse_sessions;
 mod stage;

@@ -140,6 +140,7 @@ impl Scripts {
                     threads[thread].is_async = random.chance(10);
                     hosts[place].machine.as_ref().inspect(|machine| machine.set_time(*now));
                     threads[thread].call(*now, key, op, &mut hosts[place], workload);
+                    workload.records.last_mut().expect("this call").is_concurrent = thread != place;
                 }
             }
             self.run.step();

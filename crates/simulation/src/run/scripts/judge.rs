@@ -79,20 +79,10 @@ impl Scripts {
 
     /// The model after the calls on `key`. `None`: an increment may have missed its counter.
     fn model_of(&self, key: usize, excuses: impl Fn(&Record) -> bool) -> Result<Option<one_host::Key>, String> {
-        let mut model = one_host::Key::default();
-        let calls: Vec<&Record> = self.calls_on(key).collect();
-        for &record in &calls {
-            if model.may_have_slipped(record.done) {
-                return Ok(None);
-            }
+        let play = |mut model: one_host::Key, record: &&Record| {
             let mut call = call_of(record);
             if record.op.is_conditional() && call.answer == Answer::Refused && self.may_stay_unresolved(record) {
                 call.answer = Answer::Unknown;
-            }
-            let overlaps = |it: &&Record| it.at <= record.done && record.at <= it.done && it.op == record.op;
-            // Two workers get their answers in either order.
-            if matches!(call.answer, Answer::Value(_)) && calls.iter().copied().filter(overlaps).count() > 1 {
-                call.answer = Answer::Degraded;
             }
             model.play(&call)?;
             if excuses(record) {
@@ -100,6 +90,16 @@ impl Scripts {
                 let is_refused_hit = matches!((&record.op, &record.ret), (Op::Limit { .. }, Ret::Done(false)));
                 model.excuse(if is_refused_hit { -1 } else { amount_of(record) });
             }
+            Ok(model)
+        };
+        let mut model = one_host::Key::default();
+        let calls: Vec<&Record> = self.calls_on(key).collect();
+        for calls in calls.chunk_by(|_, next| next.is_concurrent && key >= SHARED_KEYS) {
+            if calls.iter().any(|record| model.may_have_slipped(record.done)) {
+                return Ok(None);
+            }
+            let reversed = (calls.len() > 1).then(|| calls.iter().rev().try_fold(model.clone(), play));
+            model = reversed.into_iter().fold(calls.iter().try_fold(model, play), one_host::Key::either)?;
         }
         Ok(Some(model).filter(|model| !model.may_have_slipped(self.run.now)))
     }

@@ -3,12 +3,8 @@
 use std::collections::BTreeSet;
 
 use kv_net::cluster::membership::remember_ms;
-use kv_store::config::TESTING_NUMBERS;
 
 use super::*;
-
-/// Most runs with an absence shorten ten minutes to this, and with them every wait for an absent host.
-const SHORT_TIMES: &[(&str, u64)] = &[("EPHPM_KV_TEST_REMEMBER_MS", 20_000)];
 
 /// Paces of the scripts, see [`Scripts::work`].
 const USUAL_PERCENT: u64 = 6;
@@ -48,7 +44,9 @@ impl Scripts {
         config.timeout_max_ms = *random.pick(&[config.timeout_ms, Config::default().timeout_max_ms]);
         if kinds == [Episode::Absence] {
             self.run.snapshot_every_ms = random.chance(30).then_some(u64::MAX);
-            TESTING_NUMBERS.set(if random.chance(98) { SHORT_TIMES } else { &[] });
+            if random.chance(98) {
+                self.run.shorten_absences();
+            }
         }
         self.run.pass(self.run.plan.begin);
         self.settle()?;

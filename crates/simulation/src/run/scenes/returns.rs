@@ -1,0 +1,200 @@
+//! Hosts return after a cut that has outlasted the tombstones. They bring back their counts, and no deleted counter.
+
+use super::stage::{GOES_ON_MS, SPREAD_MS, Stage, Traffic};
+use super::*;
+
+/// With the times of [`cluster`], a host is isolated and a tombstone is freed after so many milliseconds.
+const LONG_MS: u64 = 30_000;
+
+fn cluster(hosts: usize) -> Stage {
+    let mut stage = Stage::empty(hosts);
+    stage.run.shorten_absences();
+    stage.bring_up(&Vec::from_iter(0..hosts));
+    stage.run.pass(SPREAD_MS);
+    stage
+}
+
+#[track_caller]
+fn assert_stays_deleted(stage: &mut Stage) {
+    stage.heal();
+    let is_live = |it: &Stage, place| it.state(place).is_some_and(|state| !state.is_tombstone());
+    stage.never_for(GOES_ON_MS, "the key is back", |it| it.run.running().any(|(host, ..)| is_live(it, host.place)));
+}
+
+#[test]
+fn a_host_that_starts_behind_the_cut_drops_what_it_has_pulled_there() {
+    for source_dies in [false, true] {
+        let mut stage = cluster(3);
+        stage.count(0, 1);
+        stage.until_all_have("1");
+        stage.cut(&[0, 3], &[1, 2], Traffic::All);
+        stage.until("n1 has taken the slot over", |it| it.is_authority(1));
+        stage.play(Fault::Start, &[3]);
+        stage.until("n3 has a copy", |it| it.has(3, b"1"));
+        stage.call(1, Op::Del);
+        stage.run.pass(SPREAD_MS);
+        stage.play(Fault::KillHost, if source_dies { &[0] } else { &[] });
+        stage.run.pass_quietly(LONG_MS);
+        assert_eq!(stage.state(1), None);
+        assert_stays_deleted(&mut stage);
+    }
+}
+
+#[test]
+fn a_host_that_starts_behind_the_cut_delivers_the_last_second_of_its_source() {
+    let mut stage = cluster(3);
+    stage.count(0, 1);
+    stage.until_all_have("1");
+    stage.cut(&[0, 3], &[1, 2], Traffic::All);
+    stage.count(0, 10);
+    stage.run.pass(GOES_ON_MS);
+    stage.play(Fault::Start, &[3]);
+    stage.until("n3 has a copy", |it| it.has(3, b"11"));
+    stage.play(Fault::Leave, &[0]);
+    stage.run.pass_quietly(LONG_MS);
+    stage.heal();
+    stage.until_all_have("11");
+}
+
+/// n2 cannot know that its counter has arrived.
+#[test]
+fn the_cluster_remembers_the_end_of_a_counter_that_an_absent_host_has_begun() {
+    for later_ttls_ms in [&[][..], &[100, 100], &[605_000]] {
+        let mut stage = cluster(3);
+        stage.hold_back(0, 2);
+        stage.count_degraded(2, 5);
+        stage.until("n1 has the counter", |it| it.has(1, b"5"));
+        stage.cut(&[2], &[0, 1], Traffic::All);
+        stage.call(0, Op::Del);
+        for ttl_ms in later_ttls_ms {
+            stage.call(0, Op::Incr { deltas: vec![1], ttl_ms: Some(*ttl_ms), kind: None });
+            stage.run.pass_quietly(610_000);
+        }
+        stage.run.pass_quietly(LONG_MS);
+        assert_stays_deleted(&mut stage);
+        stage.within(2 * LONG_MS, "the tombstone is freed", |it| (0..3).all(|place| it.state(place).is_none()));
+    }
+}
+
+#[test]
+fn an_old_counter_does_not_outlive_the_delete_of_a_later_one() {
+    let mut stage = cluster(3);
+    stage.count(0, 12);
+    stage.until_all_have("12");
+    stage.run.pass(GOES_ON_MS);
+    stage.cut(&[0], &[1, 2], Traffic::All);
+    stage.until("n1 has taken the slot over", |it| it.is_authority(1));
+    stage.call(1, Op::Del);
+    stage.run.pass_quietly(LONG_MS);
+    stage.count(1, 1);
+    stage.call(1, Op::Del);
+    assert_stays_deleted(&mut stage);
+}
+
+#[test]
+fn a_share_that_is_back_at_its_confirmed_amount_is_delivered() {
+    let mut stage = cluster(3);
+    stage.count(0, 71);
+    stage.run.pass(GOES_ON_MS);
+    stage.count(0, 1);
+    stage.until_all_have("72");
+    stage.cut(&[0], &[1, 2], Traffic::All);
+    stage.count(0, -1);
+    stage.run.pass_quietly(LONG_MS);
+    stage.heal();
+    stage.until_all_have("71");
+}
+
+/// n3 cannot take the slot, because it waits with its snapshot.
+#[test]
+fn no_increment_is_lost_when_the_last_owner_behind_the_cut_stops() {
+    let mut stage = cluster(5);
+    stage.run.snapshot_every_ms = Some(u64::MAX);
+    stage.count(0, 1);
+    stage.until_all_have("1");
+    stage.cut(&[0, 3], &[1, 2, 4], Traffic::All);
+    stage.run.pass(GOES_ON_MS);
+    stage.play(Fault::Leave, &[3]);
+    stage.until("n3 has left", |it| !it.runs(3));
+    stage.play(Fault::Start, &[3]);
+    stage.until("n3 knows the owner", |it| it.table(3).owner(it.slot()) != Owner::Nobody);
+    stage.play(Fault::Leave, &[0]);
+    stage.within(LONG_MS, "n0 has closed", |it| it.table(0).owner(it.slot()) == Owner::Frozen);
+    stage.run.pass(350);
+    // A call that is on its way when n0 ends gets no answer.
+    stage.hold_back(3, 0);
+    stage.count(3, 10);
+    stage.run.pass_quietly(LONG_MS);
+    stage.heal();
+    stage.until_all_have("11");
+}
+
+#[test]
+fn an_isolation_ends_when_the_dead_majority_is_replaced() {
+    let mut stage = cluster(3);
+    stage.count(0, 1);
+    stage.play(Fault::KillHost, &[1, 2]);
+    stage.within(LONG_MS, "n0 is isolated", |it| it.table(0).is_isolated());
+    stage.run.forget_a_lost_quorum();
+    stage.bring_up(&[1, 2]);
+    stage.count_degraded(1, 10);
+    stage.within(LONG_MS, "no host is isolated", |it| (0..3).all(|place| !it.table(place).is_isolated()));
+    stage.until("the counter is folded", |it| it.state(0).is_some_and(|it| it.body.shares().list.len() == 1));
+    stage.until_all_have("11");
+}
+
+#[test]
+fn a_forget_right_after_the_loss_of_the_quorum_is_a_failover() {
+    let mut stage = cluster(3);
+    stage.cut(&[0], &[1, 2], Traffic::All);
+    stage.until("n0 misses both", |it| it.node(0).membership.lock().missing().len() == 2);
+    stage.node(0).forget(&["n1".to_owned(), "n2".to_owned()]).expect("missing voters");
+    assert_eq!(stage.store(0).segment().annex().has_failed_over.load(std::sync::atomic::Ordering::Relaxed), 1);
+}
+
+#[test]
+fn a_majority_keeps_its_counters_if_a_short_meeting_makes_it_follow_a_failover() {
+    let mut stage = cluster(3);
+    stage.cut(&[2], &[0, 1], Traffic::All);
+    stage.run.pass(GOES_ON_MS);
+    stage.count(0, 7);
+    stage.node(2).forget(&["n0".to_owned(), "n1".to_owned()]).expect("missing voters");
+    stage.run.pass(GOES_ON_MS);
+    stage.mend_gossip(&[2], &[0, 1]);
+    stage.until("n0 follows n2", |it| !it.view(0).voters.any(|voter| voter == "n1"));
+    stage.cut(&[2], &[0, 1], Traffic::All);
+    stage.run.pass_quietly(LONG_MS);
+    assert!(!stage.has_lease(0));
+    // A failover breaks the invariant of one owner.
+    stage.run.heal();
+    stage.until_all_have("7");
+}
+
+#[test]
+fn a_delete_of_the_last_second_stays_although_the_next_counter_has_just_expired() {
+    let mut stage = cluster(3);
+    stage.count(0, 2);
+    stage.until_all_have("2");
+    stage.cut(&[0], &[1, 2], Traffic::All);
+    stage.call(0, Op::Del);
+    stage.run.pass(GOES_ON_MS);
+    stage.call(0, Op::Incr { deltas: vec![1], ttl_ms: Some(2), kind: None });
+    stage.heal();
+    stage.run.pass(SPREAD_MS);
+    assert_stays_deleted(&mut stage);
+}
+
+#[test]
+fn a_leaving_host_finds_the_owner_that_a_short_meeting_has_hidden() {
+    let mut stage = cluster(4);
+    stage.count(0, 1);
+    let owner = stage.table(1).owner(stage.slot());
+    stage.cut(&[3], &[0, 1, 2], Traffic::All);
+    stage.run.pass(GOES_ON_MS);
+    stage.mend(&[3], &[1]);
+    stage.until("n1 takes n3 for the owner", |it| it.table(1).owner(it.slot()) != owner);
+    stage.cut(&[3], &[1], Traffic::All);
+    stage.count_degraded(1, 10);
+    stage.play(Fault::Leave, &[1]);
+    stage.until("n0 has the count", |it| it.has(0, b"11"));
+}
