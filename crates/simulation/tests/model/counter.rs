@@ -191,6 +191,29 @@ fn no_order_of_a_few_steps_counts_twice() {
 }
 
 #[test]
+fn a_host_that_has_dropped_a_base_passes_no_covered_share_on_to_the_released_module() {
+    let story = Story { hosts: 3, steps: 0, seconds: 0, planted: None };
+    let receive = |from| Action::Receive { from, has_higher_term: false };
+    for lane in [Some(Lane::Detached), None] {
+        let actions = [
+            (1, Action::Count(Some(Lane::Detached), 1)),
+            (1, Action::KeepOwnAndDetached),
+            (0, receive(1)),
+            (0, Action::Fold(2, 0)),
+            (2, receive(0)),
+            (2, Action::Count(lane, 3)),
+            (2, Action::KeepOwnAndDetached),
+            (2, receive(1)),
+            (0, Action::ChangeRelease),
+            (0, receive(2)),
+        ];
+        let world =
+            actions.into_iter().try_fold(story.init_states().remove(0), |world, it| story.next_state(&world, it));
+        assert!((story.property(NEVER_TWICE).condition)(&story, &world.expect("possible actions")), "{lane:?}");
+    }
+}
+
+#[test]
 fn no_long_story_counts_twice() {
     let story = Story { hosts: 4, steps: 150, seconds: 3, planted: None };
     let never_twice = story.property(NEVER_TWICE).condition;

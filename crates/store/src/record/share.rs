@@ -174,6 +174,11 @@ impl Epoch {
         self.0 as u32 ^ Self::mask(name)
     }
 
+    /// Whether release 0.4.0 has begun this epoch with a fold into `share` alone.
+    pub(super) fn is_fold_into(self, share: &Share) -> bool {
+        share.epoch == self && self.detail(share.name) >> SMALL_DETAIL_BITS == 0
+    }
+
     pub(super) fn count(self) -> u64 {
         self.0 >> 32
     }
@@ -227,6 +232,11 @@ impl Share {
     pub fn is_same(&self, other: &Self) -> bool {
         (self.name, self.incarnation) == (other.name, other.incarnation)
             && (self.epoch == other.epoch || matches!(self.name, Name::Opened(..)))
+    }
+
+    /// Whether an owner has begun the incarnation with it.
+    pub fn is_first(&self) -> bool {
+        self.name == Name::Plain(self.incarnation.origin)
     }
 
     /// The amount that may be lost with this reading.
