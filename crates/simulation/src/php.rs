@@ -9,7 +9,7 @@ use bytes::Bytes;
 use kv_net::wire::message::{Call, DirectCalls, Reply};
 use kv_node::caller::{
     Route, abandon, amount, answer_of_node, apply_degraded, direct_owner, estimate, follow_buffered, has_moved,
-    is_unwitnessed, new_call, role_of_write, route_call, still_holds_lease, timeout_ms_of,
+    is_unwitnessed, needs_node, new_call, role_of_write, route_call, still_holds_lease, timeout_ms_of,
 };
 use kv_node::direct::Detour;
 use kv_store::config::Config;
@@ -189,7 +189,11 @@ impl Thread {
         };
         workload.records.push(record);
         let record = workload.records.len() - 1;
-        match route_call(machine.segment.table(), &workload.call(record), machine.now_ms()) {
+        let call = workload.call(record);
+        match route_call(machine.segment.table(), &call, machine.now_ms()) {
+            route if matches!(call.op, Op::Get { .. }) && needs_node(&machine.store, call.key.as_key(), route) => {
+                self.ask_directly(now, record, host, workload)
+            }
             Route::Here(_, true) if workload.records[record].op.is_conditional() => {
                 self.ask_directly(now, record, host, workload)
             }

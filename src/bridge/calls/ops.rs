@@ -10,8 +10,8 @@ use kv_net::wire::message::{Call, Reply, Request, Response};
 use kv_node::Job;
 use kv_node::caller::{
     ReadRoute, Route, Why, abandon, amount, answer_of_node, apply_degraded, as_owner, estimate, flush_timeout,
-    follow_buffered, has_moved, is_unwitnessed, may_have_been_lost, new_call, role_of_write, route, route_call,
-    route_read, still_holds_lease,
+    follow_buffered, has_moved, is_unwitnessed, may_have_been_lost, needs_node, new_call, role_of_write, route,
+    route_call, route_read, still_holds_lease,
 };
 use kv_store::error::NoReply::{NotApplied, Unknown};
 use kv_store::error::{Cause, Refusal};
@@ -544,7 +544,7 @@ impl SegmentAccess {
         let now_ms = || self.store.clock().now_ms();
         self.clustered
             && (fresh || held_locks::distrusts_copies(now_ms))
-            && self.route(key) == Route::Node
+            && needs_node(&self.store, key, self.route(key))
             && (fresh || !held_locks::has_caught_up(now_ms(), || self.catch_up()))
     }
 

@@ -45,8 +45,8 @@ use kv_store::segment::Segment;
 use kv_store::store::Op;
 use kv_store::store::Store;
 pub use route::{
-    ReadRoute, Route, as_owner, direct_owner, has_moved, role_of_hit, role_of_write, route, route_call, route_read,
-    still_holds_lease,
+    ReadRoute, Route, as_owner, direct_owner, has_moved, needs_node, role_of_hit, role_of_write, route, route_call,
+    route_read, still_holds_lease,
 };
 pub use timeout::{extra_time, flush_timeout, least_timeout_ms_of, note_late, note_reply, timeout_ms, timeout_ms_of};
 pub use unwitnessed::{is_unwitnessed, may_have_been_lost};

@@ -3,8 +3,9 @@
 use kv_net::wire::message::Call;
 use kv_store::placement;
 use kv_store::ratelimit::Rule;
+use kv_store::record::Key;
 use kv_store::segment::table::{NodeState, Owner, Table};
-use kv_store::store::WriteRole;
+use kv_store::store::{Store, WriteRole};
 
 /// Where an operation runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,6 +48,16 @@ pub fn route_call(table: &Table, call: &Call, now_ms: u64) -> Route {
             Route::Node
         }
         route => route,
+    }
+}
+
+/// Whether a fresh read of `key` on this `route` goes through the node. A host that has just become the owner may still
+/// have an amount in its buffer.
+#[inline]
+pub fn needs_node(store: &Store, key: Key<'_>, route: Route) -> bool {
+    match route {
+        Route::Here(_, holds_lease) => holds_lease && store.is_buffered(key),
+        Route::Node => true,
     }
 }
 

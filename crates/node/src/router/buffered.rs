@@ -160,7 +160,7 @@ impl Router {
     }
 
     /// Lets `call` follow the amounts that were sent before it. Only the answer of a set does not depend on them.
-    pub(super) async fn follow_buffered(self: &Arc<Self>, call: &Call) {
+    pub(super) async fn order_after_buffered(self: &Arc<Self>, call: &Call) {
         if !matches!(call.op, Op::Set { .. }) {
             self.await_buffered(Some(call.key.as_key())).await;
         }

@@ -66,6 +66,10 @@ impl Router {
     }
 
     async fn decide_together(self: &Arc<Self>, mut batch: Vec<Waiter>) {
+        let key = batch[0].call.key.as_key();
+        if self.store.is_buffered(key) {
+            self.await_buffered(Some(key)).await;
+        }
         // Each of these counts only if no later call of its thread has ended the counter.
         for waiter in batch.extract_if(.., |waiter| is_overtaken(&self.store, &waiter.call)) {
             (waiter.done)(self.answer_overtaken(&waiter.call));

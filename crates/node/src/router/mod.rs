@@ -189,7 +189,7 @@ impl Router {
 
     /// Decides a PHP thread's call. Records its lock and its success, in case the thread ends or stops waiting.
     async fn decide_for(self: &Arc<Self>, ticket: RequestId, call: Call, deadline: Instant) -> Reply {
-        self.follow_buffered(&call).await;
+        self.order_after_buffered(&call).await;
         if can_be_abandoned(&call) && self.is_abandoned(ticket) {
             self.release_session_lock(&call);
             return Reply { outcome: Outcome::Refused(Refusal::NoOwner), state: None, degraded: true };
