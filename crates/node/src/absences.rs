@@ -116,7 +116,7 @@ impl Absences {
     /// The next value of [`kv_store::segment::annex::Annex::ends_kept_from`]. The `last` one stays for ten minutes after
     /// an absence, so that the host can pull the ends.
     pub fn ends_kept_from(&self, last: Stamp, now_s: u64) -> Stamp {
-        let week_ago = Stamp::NONE.plus_ms(1_000 * now_s.saturating_sub(seconds(ONE_WEEK)).max(1));
+        let week_ago = Stamp::at_ms(1_000 * now_s.saturating_sub(seconds(ONE_WEEK)).max(1));
         match self.0.is_empty() {
             false => week_ago,
             true if week_ago.ms_since(last) < 1_000 * seconds(TEN_MINUTES) => last,

@@ -235,6 +235,8 @@ impl Run {
     /// Begins a call in a new thread.
     fn call(&mut self, place: HostIndex, key: usize, op: Op) {
         let mut thread = Thread::new(place, 1, Random::new(0));
+        // A stopped node does not move its machine's clock.
+        self.hosts[place].machine.as_ref().inspect(|machine| machine.set_time(self.now));
         thread.call(self.now, key, op, &mut self.hosts[place], &mut self.workload);
         self.threads.push(thread);
     }

@@ -22,7 +22,7 @@ pub struct Report<'a> {
     pub is_running: bool,
     /// It is ready and has no quorum.
     pub is_in_minority: bool,
-    /// See [`Round::is_isolated`].
+    /// It has had no quorum for nearly as long as tombstones last.
     pub is_isolated: bool,
     /// It counts in this node's voter set.
     pub is_voter: bool,
@@ -74,8 +74,6 @@ pub struct Round<'a> {
     pub saved: Saved,
     /// It knows an agreed voter set.
     pub has_set: bool,
-    /// It has had no quorum for nearly as long as tombstones last.
-    pub is_isolated: bool,
     /// If it has never had a quorum: the cluster time of the members whose keys it has pulled.
     pub source_time: u64,
     /// It is isolated, and has met members that were not on its side: what these did meanwhile.

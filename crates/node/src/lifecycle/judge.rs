@@ -85,7 +85,7 @@ fn is_any_rival_ahead(round: &Round<'_>) -> bool {
 /// Whether the others went on while this host was isolated, and have restarted since. Only their snapshots show that.
 fn has_missed_a_stop(round: &Round<'_>) -> bool {
     let mut restarted = round.others.iter().filter(|other| other.wake.has_snapshot());
-    round.is_isolated && restarted.any(|other| other.is_ahead_of(round.me.cluster_time.max(round.source_time)))
+    round.me.is_isolated && restarted.any(|other| other.is_ahead_of(round.me.cluster_time.max(round.source_time)))
 }
 
 /// web3's node leaves, and its segment gets the next one after five minutes. That is too soon for an isolation. But web1

@@ -21,7 +21,8 @@ fn calm() -> Round<'static> {
 }
 
 fn meet(state: &State, meanwhile: Meanwhile) -> (State, Vec<Action>) {
-    step(state, Facts::Seen(&Round { is_isolated: true, strangers: Some(meanwhile), ..calm() }))
+    let me = Report { is_isolated: true, ..calm().me };
+    step(state, Facts::Seen(&Round { me, strangers: Some(meanwhile), ..calm() }))
 }
 
 /// Takes steps until the state stays, and returns all actions.

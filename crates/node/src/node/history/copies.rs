@@ -11,6 +11,7 @@ use kv_store::store::{ABSORPTION_KEPT_MS, Applied, Inherited};
 
 use super::isolation::away_max_ms;
 use crate::busy::each_page;
+use crate::gap::Meanwhile;
 use crate::lease::LEASE_MS;
 use crate::lifecycle::fork::CLOCKS_APART_MS;
 use crate::lifecycle::{Loss, Report, Round};
@@ -57,6 +58,7 @@ pub async fn drop_all(node: &Node, round: &Round<'_>, loss: Loss) {
         inherited = of_snapshot(node, round, absence);
         change_terms(node, |_| Term::NONE);
     }
+    inherited.running = node.peers.view().members.iter().map(|member| member.info.origin).collect();
     node.segment.annex().heard_at.set(inherited.heard_at);
     // From here on, a snapshot of this host is no source of data.
     node.lineage().set(Lineage::default());
@@ -69,9 +71,9 @@ pub async fn drop_all(node: &Node, round: &Round<'_>, loss: Loss) {
     node.replicator.start_over();
 
     let table = node.segment.table();
-    if table.connected_ms.load(Acquire) != 0 {
-        table.connected_ms.store(node.peers.since_boot_ms(), Release);
-    }
+    // Other isolated hosts drop their copies for one that says it is connected. It may only pass that answer on.
+    let is_connected = round.strangers == Some(Meanwhile::WentOn) && table.connected_ms.load(Acquire) != 0;
+    table.connected_ms.store(if is_connected { node.peers.since_boot_ms() } else { 0 }, Release);
     table.set_isolated(false);
 }
 
@@ -141,6 +143,7 @@ fn of_snapshot(node: &Node, round: &Round<'_>, absence: Absence) -> Inherited {
         loaded_at: node.position().loaded_at.get(),
         heard_at: leased_at.minus_ms(DOUBT_MS),
         leased_at,
+        ..Inherited::default()
     }
 }
 

@@ -34,6 +34,7 @@ pub fn own_report<'a>(node: &Node, view: &'a View) -> Report<'a> {
         node_id: &view.me().info.node_id,
         phase: view.me().phase,
         wake: position.wake(),
+        is_isolated: node.segment.table().is_isolated(),
         is_voter: view.voters.any(|voter| view.is_me(voter)),
         tombstones_ms: position.tombstones_ms.load(Relaxed),
         cluster_time: position.cluster_time.load(Relaxed),

@@ -244,7 +244,7 @@ impl Follower {
         self.isolation.note_sources(self.node.segment.table(), &round, self.node.peers.since_boot_ms());
         self.step(Facts::Seen(&round), &round).await;
         let mut view = seen.clone();
-        let was_away = round.is_isolated || round.saved.has_left_long_ago;
+        let was_away = round.me.is_isolated || round.saved.has_left_long_ago;
         if was_away && self.node.state().copies != before {
             self.settled_since = self.now;
             view = self.node.membership.lock().view(self.now);

@@ -36,7 +36,6 @@ pub fn gather<'a>(node: &Node, gossip_state: &GossipState, view: &'a View, stead
             has_left_long_ago: has_left_long_ago(node),
         },
         has_set,
-        is_isolated: node.segment.table().is_isolated(),
         source_time: 0,
         strangers: None,
         is_accused: false,

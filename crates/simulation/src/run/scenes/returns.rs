@@ -198,3 +198,46 @@ fn a_leaving_host_finds_the_owner_that_a_short_meeting_has_hidden() {
     stage.play(Fault::Leave, &[1]);
     stage.until("n0 has the count", |it| it.has(0, b"11"));
 }
+
+/// The node notes its lease only once in a round, so the counter is newer than that note.
+#[test]
+fn a_counter_from_the_last_moment_before_a_pause_stays_deleted() {
+    for ms in [0, 20] {
+        let mut stage = cluster(3);
+        stage.run.pass(GOES_ON_MS + ms);
+        stage.count(0, 10);
+        stage.until_all_have("10");
+        stage.run.play(Fault::StopHost { place: 0, until: stage.run.now + 2 * LONG_MS });
+        stage.until("n1 has taken the slot over", |it| it.is_authority(1));
+        stage.call(1, Op::Del);
+        stage.run.pass_quietly(LONG_MS);
+        assert_stays_deleted(&mut stage);
+    }
+}
+
+#[test]
+fn a_counter_that_begins_beside_a_stuck_node_is_delivered() {
+    let mut stage = cluster(3);
+    stage.run.pass(GOES_ON_MS);
+    stage.run.play(Fault::StopNode { place: 0, until: stage.run.now + 2 * LONG_MS });
+    stage.until("n1 has taken the slot over", |it| it.is_authority(1));
+    stage.count(0, 10);
+    stage.run.pass_quietly(LONG_MS);
+    stage.heal();
+    stage.until_all_have("10");
+}
+
+#[test]
+fn a_neighbour_reports_the_new_counter_of_an_owner_that_has_left_behind_the_cut() {
+    let mut stage = cluster(5);
+    stage.run.pass(GOES_ON_MS);
+    stage.cut(&[0, 3], &[1, 2, 4], Traffic::All);
+    stage.count(3, 16);
+    stage.run.pass(GOES_ON_MS);
+    stage.count(0, 1);
+    stage.play(Fault::Leave, &[0]);
+    stage.run.pass_quietly(LONG_MS);
+    stage.heal();
+    stage.until_all_have("1");
+    assert_eq!(stage.run.lost(Lost::Absent), 16);
+}

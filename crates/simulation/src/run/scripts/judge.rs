@@ -121,7 +121,9 @@ impl Scripts {
             return Ok(false);
         }
         let Some(model) = self.model_of(key, |record| self.is_excused(record))? else { return Ok(false) };
-        model.ends_as(self.end_of(key), self.run.now)?;
+        // A new counter that has lost all its amounts leaves no key.
+        let is_all_excused = self.may_begin_unheard(key) && self.calls_on(key).all(|record| self.is_excused(record));
+        model.ends_as(self.end_of(key).or(is_all_excused.then_some((0, None))), self.run.now)?;
         Ok(!self.calls_on(key).any(|record| self.is_excused(record) && amount_of(record) != 0))
     }
 

@@ -19,7 +19,7 @@ use std::sync::atomic::Ordering;
 
 use crate::error::Refusal;
 use crate::kind::Kind;
-use crate::record::{Body, Diverged, Incarnation, Key, KeyState, Name, Share, Shares, Stamp, State, Term};
+use crate::record::{Body, Diverged, Incarnation, Key, KeyState, Share, Shares, Stamp, State, Term};
 use crate::store::memory::item::{Content, Form, Item, clamped};
 use crate::store::memory::layout::{Meta, shard_of};
 use crate::store::memory::room::Room;
@@ -312,9 +312,7 @@ impl Locked<'_> {
         let may_live = local.is_remnant() && same && item.form == Form::Counter || self.inner.is_in_doubt(local);
         let has_ended = |share: &Share| match may_live {
             true => !share.name.is_detached(),
-            false => {
-                local.is_remnant() && (share.confirmed != 0 || share.name == Name::Plain(share.incarnation.origin))
-            }
+            false => local.is_remnant() && (share.confirmed != 0 || share.is_first()),
         };
         if item.form.len().is_some() {
             return item;
@@ -655,7 +653,9 @@ impl Store {
             let converges = raise && item.diverged.is_some();
             let wanted = item.diverged.map_or(Stamp::NONE, |write| write.series.last());
             if raise && (item.term < term || item.term == term && converges) {
-                item.term = if converges || item.term == Term::NONE { term } else { term.raised() };
+                // The former owner may have replayed the write of a counter with the same stamp, and written again since.
+                let is_older = item.term < term && (!converges || item.form == Form::Counter);
+                item.term = if is_older && item.term != Term::NONE { term.raised() } else { term };
             }
             if converges {
                 item.stamp = locked.stamp_for(key, wanted, Some(&item));

@@ -1,9 +1,10 @@
 //! Drops the copies of a host that was isolated or stopped, because their keys may have been deleted since.
 
 use crate::error::Refusal;
+use crate::kind::Kind;
 use crate::metrics::Lost;
-use crate::record::{Key, KeyBuf, Name, Share, Shares, Stamp, Term};
-use crate::store::memory::item::{Content, Form, Item};
+use crate::record::{Incarnation, Key, KeyBuf, Name, Share, Shares, Stamp, Term};
+use crate::store::memory::item::{Content, Form, Item, is_lasting};
 use crate::store::memory::layout::{Meta, shard_of};
 use crate::store::memory::shard::Locked;
 use crate::store::{Fail, Store, StoreCore};
@@ -51,6 +52,8 @@ pub struct Inherited {
     pub heard_at: Stamp,
     /// After this stamp the host had no lease of the cluster.
     pub leased_at: Stamp,
+    /// The origins of the hosts in its view.
+    pub running: Vec<u64>,
 }
 
 /// The action of a walk on each entry.
@@ -65,19 +68,44 @@ enum Walk<'a> {
     EndMerge,
 }
 
+impl Inherited {
+    fn is_unheard(&self, stamp: Stamp) -> bool {
+        self.heard_at != Stamp::NONE && stamp > self.heard_at
+    }
+
+    /// Whether a neighbour has begun a counter with `share` in its last second, and has stopped since. Only the hosts with
+    /// a copy can report its loss.
+    fn is_left_behind(&self, item: &Item, share: &Share) -> bool {
+        let Incarnation { stamp, origin } = share.incarnation;
+        let was_cut_off = |it: &Share| it.name.is_of(origin) && (it.name.is_detached() || it.read_at > self.leased_at);
+        share.is_first()
+            && self.is_unheard(stamp)
+            && !self.running.contains(&origin)
+            && item.shares.iter().any(was_cut_off)
+    }
+}
+
 impl Locked<'_> {
+    /// Whether this is a counter that no owner with the cluster's lease has begun.
+    fn has_begun_alone(&self, key: Key<'_>, item: &Item, inherited: &Inherited) -> bool {
+        let Incarnation { stamp: begun, origin } = item.incarnation;
+        let had_no_owner = item.term == Term::NONE || begun > item.stamp;
+        let is_detached = item.shares.of(item.incarnation).all(|it| it.name.is_detached());
+        // Short limits, and the snapshots of earlier releases, have plain shares without a lease too.
+        let has_lanes =
+            is_lasting(key.is_limit(), item.ttl_ms(self.inner.clock.now_ms())) && !inherited.origins.contains(&origin);
+        let had_lease = has_lanes && item.shares.of(item.incarnation).any(Share::is_first);
+        item.form == Form::Counter
+            && (had_no_owner && item.has(Meta::PENDING)
+                || (had_no_owner || is_detached) && begun > inherited.heard_at
+                || !had_lease && inherited.is_unheard(begun) && begun > inherited.leased_at)
+    }
+
     fn forget_copy(&mut self, key: Key<'_>, hash: u64, inherited: &Inherited) -> Result<(), Fail> {
         let Some(reference) = self.find(key, hash) else { return Ok(()) };
         self.pin(reference);
         let mut item = self.load(reference);
-        let is_unheard = |stamp: Stamp| inherited.heard_at != Stamp::NONE && stamp > inherited.heard_at;
-        let begun = item.incarnation.stamp;
-        let had_no_owner = item.term == Term::NONE || begun > item.stamp;
-        let is_detached = item.shares.of(item.incarnation).all(|it| it.name.is_detached());
-        let has_begun_alone = item.form == Form::Counter
-            && (had_no_owner && item.has(Meta::PENDING)
-                || (had_no_owner || is_detached) && begun > inherited.heard_at
-                || is_unheard(begun) && begun > inherited.leased_at);
+        let has_begun_alone = self.has_begun_alone(key, &item, inherited);
         if let Some(mut write) = item.diverged.filter(|it| !inherited.expired || it.at > inherited.loaded_at) {
             // A key that the owner lacks may have been deleted, so a new expiry must not bring it back.
             write.series.follows_gap |= !write.sets && item.form != Form::Tombstone && !has_begun_alone;
@@ -103,12 +131,16 @@ impl Locked<'_> {
             _ if inherited.expired && !(is_known && share.incarnation == item.incarnation) => false,
             name if name.is_detached() => is_owed || share.incarnation == item.incarnation,
             _ if is_absorbing => is_owed,
-            _ if is_unheard(share.read_at) && (is_known || is_owed || item.term == Term::NONE) => true,
+            _ if inherited.is_unheard(share.read_at) && (is_known || is_owed || item.term == Term::NONE) => true,
             name => (is_owed || key.is_limit()) && inherited.origins.iter().any(|origin| name.is_of(*origin)),
         };
         let shares: Shares = item.shares.iter().filter(stays).copied().collect();
+        let mut shares = if is_owed { shares } else { shares.to_send(|| self.inner.hlc()) };
+        if item.kind == Kind::Counter {
+            shares.list.iter_mut().filter(|it| inherited.is_left_behind(&item, it)).for_each(|it| it.confirmed = 0);
+        }
         let kept = Item {
-            shares: if is_owed { shares } else { shares.to_send(|| self.inner.hlc()) },
+            shares,
             term: Term::NONE,
             stamp: if is_known { UNCONFIRMED } else { Stamp::NONE },
             flags: Meta::PENDING | Meta::DIRTY,
