@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use kv_net::wire::message::Call;
-use kv_store::store::Op;
+use kv_store::store::{Op, Ttl};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -67,7 +67,8 @@ impl Router {
 
     async fn decide_together(self: &Arc<Self>, mut batch: Vec<Waiter>) {
         let key = batch[0].call.key.as_key();
-        if self.store.is_buffered(key) {
+        // The first increment gives a counter its TTL. Later ones add up in any order.
+        if self.store.is_buffered(key) && self.store.ttl(key) == Ok(Ttl::NoKey) {
             self.await_buffered(Some(key)).await;
         }
         // Each of these counts only if no later call of its thread has ended the counter.

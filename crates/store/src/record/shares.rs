@@ -39,14 +39,14 @@ enum LastFold {
     Base(Share),
     /// Release 0.4.0 has begun this epoch before that round ended, or there was no fold.
     Released(Epoch, Round),
-    /// The set lacks the sum of this fold, as on a host that has dropped its copies. That sum may contain any share
-    /// of another epoch, and a host of release 0.4.0 would add the two.
-    Unknown(Epoch),
+    /// The same, or the set lacks the sum of this fold, because its host has dropped its copies. That sum may contain any
+    /// share of another epoch, and a host of release 0.4.0 would add the two.
+    Unknown(Epoch, Round),
 }
 
 impl LastFold {
     fn epoch(self) -> Epoch {
-        let (Self::Base(Share { epoch, .. }) | Self::Released(epoch, _) | Self::Unknown(epoch)) = self;
+        let (Self::Base(Share { epoch, .. }) | Self::Released(epoch, _) | Self::Unknown(epoch, _)) = self;
         epoch
     }
 
@@ -234,12 +234,12 @@ impl Shares {
         rounds.sort_unstable();
         let end = rounds.get(rounds.len().saturating_sub(restraint.spared)).map_or(round, |spared| round.min(*spared));
         let mut detached = rounds.into_iter().rfind(|round| *round < end).unwrap_or(last.detached);
-        // Another fold may have taken detached shares, and the base must cover all that it contains.
-        let has_no_reading = self.open_share().is_some_and(|it| it.name.opening().is_none());
-        match fold {
-            LastFold::Base(_) | LastFold::Released(Epoch::FIRST, _) => {}
-            LastFold::Released(_, round) if !has_no_reading => detached = detached.max(round.min(owner)),
-            LastFold::Released(..) | LastFold::Unknown(_) => detached = owner,
+        if let LastFold::Released(epoch, round) | LastFold::Unknown(epoch, round) = fold
+            && epoch != Epoch::FIRST
+        {
+            // That fold may have taken detached shares, and the base must cover all that it contains.
+            let has_no_reading = self.open_share().is_some_and(|it| it.name.opening().is_none());
+            detached = detached.max(if has_no_reading { owner } else { round.min(owner) });
         }
         if detached != 0 && restraint.spared == 0 {
             detached = detached.max(owner.saturating_sub(SMALL_LAG_MAX));
@@ -283,7 +283,7 @@ fn last_fold<'a, I: Iterator<Item = &'a Share>>(shares: impl Fn() -> I) -> LastF
         (_, Some((epoch, read_at))) if epoch == Epoch::FIRST || shares().any(|it| epoch.is_fold_into(it)) => {
             LastFold::Released(epoch, round_of(read_at))
         }
-        (_, Some((epoch, _))) => LastFold::Unknown(epoch),
+        (_, Some((epoch, read_at))) => LastFold::Unknown(epoch, round_of(read_at)),
         // No share is a sum, so the first epoch is right for all.
         (_, None) => {
             let common = shares().map(|it| it.epoch).reduce(|one, other| if one == other { one } else { Epoch::FIRST });

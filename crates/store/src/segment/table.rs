@@ -439,6 +439,11 @@ impl Table {
         self.set_lease_status_held(false);
     }
 
+    /// Whether the lease has ended at `now_ms`, and the node has not taken it back yet.
+    pub fn has_lease_lapsed(&self, now_ms: u64) -> bool {
+        self.lease_until_ms.load(Ordering::Acquire) != 0 && !self.holds_lease(now_ms)
+    }
+
     /// Whether the node has stopped renewing its lease without taking it back: it is stuck, or dead.
     #[inline]
     pub fn node_is_silent(&self, now_ms: u64) -> bool {

@@ -71,9 +71,10 @@ pub async fn drop_all(node: &Node, round: &Round<'_>, loss: Loss) {
     node.replicator.start_over();
 
     let table = node.segment.table();
-    // Other isolated hosts drop their copies for one that says it is connected. It may only pass that answer on.
-    let is_connected = round.strangers == Some(Meanwhile::WentOn) && table.connected_ms.load(Acquire) != 0;
-    table.connected_ms.store(if is_connected { node.peers.since_boot_ms() } else { 0 }, Release);
+    node.has_dropped_by_time.store(round.strangers != Some(Meanwhile::WentOn), Relaxed);
+    if table.connected_ms.load(Acquire) != 0 {
+        table.connected_ms.store(node.peers.since_boot_ms(), Release);
+    }
     table.set_isolated(false);
 }
 

@@ -18,6 +18,7 @@ use kv_net::cluster::membership::remember_ms;
 use kv_net::cluster::{Member, Phase, View, Vote};
 use kv_net::wire::message::{Request, Response};
 use kv_store::config::{Config, SnapshotPath};
+use kv_store::segment::position::NEVER_JOINED;
 use kv_store::segment::table::Table;
 use kv_store::store::TOMBSTONE_GRACE_MS;
 
@@ -228,7 +229,10 @@ pub fn grace_short_ms(config: &Config) -> u64 {
 pub fn was_connected(node: &Node) -> bool {
     let (table, since_boot_ms) = (node.segment.table(), node.store.clock().since_boot_ms());
     let client = node.peers.view().me().info.client;
-    !table.is_isolated()
+    // Until it has joined again, a host without copies may only pass on another's answer. The asking host drops its own.
+    let has_joined = node.position().cluster_time.load(Ordering::Relaxed) > NEVER_JOINED;
+    (has_joined || !node.has_dropped_by_time.load(Ordering::Relaxed))
+        && !table.is_isolated()
         && table.connected_ms.load(Ordering::Acquire) != 0
         && !is_away(table, away_max_ms(client), since_boot_ms)
 }

@@ -8,6 +8,7 @@ pub mod members;
 pub mod rest;
 
 use std::collections::BTreeSet;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -62,6 +63,8 @@ pub struct Node {
     pub membership: Mutex<Membership>,
     /// Owners, with their generation, that have answered a call under their lease while this node joined.
     pub(super) answering: Mutex<BTreeSet<(String, u64)>>,
+    /// It has last dropped its copies for a later cluster time, and not for a member that had stayed connected.
+    pub(crate) has_dropped_by_time: AtomicBool,
     state: Mutex<State>,
     rest: Rest,
     /// What is wrong with each seed, while the node has not joined.
@@ -118,6 +121,7 @@ impl Node {
             ownership,
             membership: Mutex::new(membership),
             answering: Mutex::default(),
+            has_dropped_by_time: AtomicBool::default(),
             state: Mutex::new(state),
             rest: Rest::default(),
             seed_faults: Mutex::default(),

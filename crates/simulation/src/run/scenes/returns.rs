@@ -1,5 +1,7 @@
 //! Hosts return after a cut that has outlasted the tombstones. They bring back their counts, and no deleted counter.
 
+use kv_store::segment::position::WakeState;
+
 use super::stage::{GOES_ON_MS, SPREAD_MS, Stage, Traffic};
 use super::*;
 
@@ -240,4 +242,26 @@ fn a_neighbour_reports_the_new_counter_of_an_owner_that_has_left_behind_the_cut(
     stage.heal();
     stage.until_all_have("1");
     assert_eq!(stage.run.lost(Lost::Absent), 16);
+}
+
+/// After a short meeting n1 waits for the vote of n0, so both are isolated. n0 drops its copies for the snapshot of n2.
+#[test]
+fn a_host_keeps_its_copies_if_the_other_side_has_only_dropped_its_own() {
+    let mut stage = cluster(3);
+    stage.run.snapshot_every_ms = Some(u64::MAX);
+    stage.cut(&[0], &[1, 2], Traffic::All);
+    stage.run.pass(2 * GOES_ON_MS);
+    stage.play(Fault::Leave, &[2]);
+    stage.until("n2 has left", |it| !it.runs(2));
+    stage.count(1, 3);
+    stage.mend(&[0], &[1, 2]);
+    stage.until("n1 needs the vote of n0", |it| it.view(1).voters.any(|voter| voter == "n0"));
+    stage.cut(&[0], &[1, 2], Traffic::All);
+    stage.within(LONG_MS, "n1 is isolated", |it| it.table(1).is_isolated());
+    stage.mend(&[0], &[2]);
+    stage.cut(&[1], &[2], Traffic::All);
+    stage.play(Fault::Start, &[2]);
+    stage.until("n0 has dropped its copies", |it| it.wake(0) == WakeState::Dropped);
+    stage.heal();
+    stage.until_all_have("3");
 }

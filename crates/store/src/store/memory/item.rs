@@ -284,8 +284,8 @@ impl StoreCore {
     /// The share of the counter `item` in which an increment in `role` counts.
     pub(crate) fn own_share<'a>(&self, key: Key<'_>, item: &'a mut Item, role: WriteRole) -> &'a mut Share {
         // A stuck node cannot say that its lease is lost. The first share must tell whether the counter began under one.
-        let is_stuck = || self.area.segment().table().node_is_silent(self.clock.now_ms());
-        let lane = if item.shares.list.is_empty() && is_stuck() { Lane::Detached } else { self.lane(role) };
+        let has_lapsed = || self.options.clustered && self.area.segment().table().has_lease_lapsed(self.clock.now_ms());
+        let lane = if item.shares.list.is_empty() && has_lapsed() { Lane::Detached } else { self.lane(role) };
         if lane == Lane::Owner && item.shares.list.first().is_some_and(|share| share.is_open) {
             return &mut item.shares.list[0];
         }
