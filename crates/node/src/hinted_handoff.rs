@@ -88,7 +88,8 @@ impl HintedHandoff {
             }
         }
         for ((owner, is_diverged), mut copies) in by_owner {
-            if is_diverged {
+            // An owner without a lease keeps a write that it refuses, and a leaving host has no other place for it.
+            if is_diverged && !self.peers.view().me().phase.leaves() {
                 self.hold_back(&owner, &mut copies);
             }
             for chunk in chunks(copies) {

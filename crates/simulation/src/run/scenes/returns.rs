@@ -265,3 +265,20 @@ fn a_host_keeps_its_copies_if_the_other_side_has_only_dropped_its_own() {
     stage.heal();
     stage.until_all_have("3");
 }
+
+#[test]
+fn a_host_that_stops_behind_the_cut_leaves_all_its_degraded_writes_with_its_neighbour() {
+    let mut stage = cluster(5);
+    stage.cut(&[0, 3], &[1, 2, 4], Traffic::All);
+    stage.run.pass(GOES_ON_MS);
+    let keys = (1_000..).map(|it| key_of(it, Use::Text)).filter(|it| stage.table(0).owns(it.slot));
+    let keys: Vec<KeyBuf> = keys.map(|it| it.key).take(20).collect();
+    for key in &keys {
+        stage.store(3).set(key.as_key(), b"1", None, WriteRole::Degraded).expect("a set");
+        stage.run.pass(50);
+    }
+    stage.play(Fault::Leave, &[3]);
+    stage.until("n3 has left", |it| !it.runs(3));
+    stage.heal();
+    stage.until("n1 has all keys", |it| keys.iter().all(|key| it.store(1).state(key.as_key()).unwrap().is_some()));
+}
