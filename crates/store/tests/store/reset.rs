@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use kv_store::clock::Clock;
 use kv_store::metrics::Lost;
-use kv_store::record::{Body, Incarnation, Key, KeyBuf, KeyState, Name, Share, Stamp, Term};
+use kv_store::record::{Body, Incarnation, Key, KeyBuf, KeyState, LIMIT_PREFIX, Name, Share, Stamp, Term};
 use kv_store::store::{Inherited, Joined, Store, StoreOptions, Value, Worth, WriteRole, worth_of};
 
 const OWNER: WriteRole = WriteRole::Owner { term: Term::with_count(1) };
@@ -303,4 +303,19 @@ fn what_a_neighbour_has_counted_without_a_copy_stays_with_a_counter_that_lives()
     forget(&away);
     send(&owner, &away, b"k");
     assert_eq!(value(&away, b"k"), Some(14));
+}
+
+#[test]
+fn the_copy_of_a_limit_stays_only_if_it_has_begun_behind_the_cut() {
+    for (lease_ms, stays) in [(0, true), (60_000, false)] {
+        let ((neighbour, _), (away, _)) = (host(), host());
+        let limit = Key { namespace: &[LIMIT_PREFIX], name: b"k" };
+        let at = neighbour.segment().hlc(neighbour.clock()).plus_ms(lease_ms);
+        neighbour.incr(limit, 1, Some(60_000), OWNER).unwrap();
+        away.apply_copy(&KeyState { key: KeyBuf::new(limit), state: neighbour.state(limit).unwrap().unwrap() }, true);
+        let inherited = Inherited { heard_at: at, leased_at: at, ..Inherited::default() };
+        assert_eq!(away.forget_copies(0, &inherited), Ok(None));
+        end_unconfirmed(&away);
+        assert_eq!(away.is_pending(limit), stays);
+    }
 }

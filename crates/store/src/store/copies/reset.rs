@@ -122,6 +122,8 @@ impl Locked<'_> {
         let is_known = !has_begun_alone || item.is_remnant();
         let has_unsent = !key.is_limit() && item.shares.open_share().is_some_and(|it| it.unconfirmed() != 0);
         let is_owed = has_unsent || item.has(Meta::PENDING);
+        // A short limit has no detached lane, so any of its shares may be undelivered.
+        let may_be_owed = is_owed || key.is_limit();
         // An absorbed share and the share that has absorbed it stay or go together.
         let is_absorbing = item.shares.iter().any(|share| matches!(share.name, Name::Absorbed { .. }));
         // The other hosts send their shares again. But one that was cut off too may have left its own with this host.
@@ -131,8 +133,8 @@ impl Locked<'_> {
             _ if inherited.expired && !(is_known && share.incarnation == item.incarnation) => false,
             name if name.is_detached() => is_owed || share.incarnation == item.incarnation,
             _ if is_absorbing => is_owed,
-            _ if inherited.is_unheard(share.read_at) && (is_known || is_owed || item.term == Term::NONE) => true,
-            name => (is_owed || key.is_limit()) && inherited.origins.iter().any(|origin| name.is_of(*origin)),
+            _ if inherited.is_unheard(share.read_at) && (is_known || may_be_owed || item.term == Term::NONE) => true,
+            name => may_be_owed && inherited.origins.iter().any(|origin| name.is_of(*origin)),
         };
         let shares: Shares = item.shares.iter().filter(stays).copied().collect();
         let mut shares = if is_owed { shares } else { shares.to_send(|| self.inner.hlc()) };
