@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use kv_store::clock::Clock;
 use kv_store::metrics::Lost;
 use kv_store::record::{Body, Incarnation, Key, KeyBuf, KeyState, LIMIT_PREFIX, Name, Share, Stamp, Term};
-use kv_store::store::{Inherited, Joined, Store, StoreOptions, Value, Worth, WriteRole, worth_of};
+use kv_store::store::{Inherited, Joined, Store, StoreOptions, Ttl, Value, Worth, WriteRole, worth_of};
 
 const OWNER: WriteRole = WriteRole::Owner { term: Term::with_count(1) };
 
@@ -317,5 +317,18 @@ fn the_copy_of_a_limit_stays_only_if_it_has_begun_behind_the_cut() {
         assert_eq!(away.forget_copies(0, &inherited), Ok(None));
         end_unconfirmed(&away);
         assert_eq!(away.is_pending(limit), stays);
+    }
+}
+
+#[test]
+fn the_new_counter_of_an_owner_without_a_lease_does_not_shorten_an_older_one() {
+    let ((majority, _), (rival, _)) = (host(), host());
+    majority.incr(key(b"k"), 8, None, OWNER).unwrap();
+    rival.segment().table().revoke_lease();
+    rival.incr(key(b"k"), 3, Some(700), WriteRole::Owner { term: Term::with_count(2) }).unwrap();
+    send(&rival, &majority, b"k");
+    hand_off(&majority, &rival, b"k");
+    for store in [majority, rival] {
+        assert_eq!((value(&store, b"k"), store.ttl(key(b"k"))), (Some(11), Ok(Ttl::NoExpiry)));
     }
 }

@@ -489,10 +489,10 @@ impl Locked<'_> {
     /// Joins another host's shares into the key's entry, as its owner in `term`.
     fn merge_handoff(&mut self, copy: &KeyState, hash: u64, term: Term) -> Result<Joined, Fail> {
         let (key, state) = (copy.key.as_key(), &copy.state);
-        // The copies of a provisional owner may be old, and the sender would ignore a counter that ranks below its own.
         let is_provisional = self.inner.is_provisional(key);
+        // Without a lease the copies may be old, and the sender would ignore a counter that ranks below its own.
         let is_older = |item: Item| (item.term, item.stamp) < (state.term, state.stamp);
-        if is_provisional && self.find(key, hash).is_some_and(|reference| is_older(self.load(reference))) {
+        if self.inner.is_lease_status_lost() && self.find(key, hash).is_some_and(|at| is_older(self.load(at))) {
             self.apply(copy, hash, false, false)?;
         }
         let found = self.find(key, hash);

@@ -169,6 +169,8 @@ impl Locked<'_> {
         // A pending share stays pending, because the slot may have moved since this thread chose its role.
         if self.inner.makes_pending(change.role) {
             item.flags |= Meta::PENDING;
+            // An owner without a lease may lack an older counter, whose expiry must win. The term comes with the lease.
+            item.term = if at.is_some() { item.term } else { Term::NONE };
         }
         let reference = match at.filter(|_| live) {
             None => self.put_item(change, at, &item, Content::Shares)?,
