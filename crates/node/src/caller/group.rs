@@ -9,7 +9,7 @@ use kv_store::store::{Op, Outcome};
 /// The key, TTL, kind and sign that increments must share to be combined.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Group {
-    key: KeyBuf,
+    pub(crate) key: KeyBuf,
     ttl_ms: Option<u64>,
     kind: Option<Kind>,
     negative: bool,

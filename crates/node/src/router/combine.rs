@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use kv_net::wire::message::Call;
+use kv_store::record::Stamp;
 use kv_store::store::{Op, Ttl};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -23,10 +24,32 @@ struct Waiter {
     done: Done,
 }
 
-/// For each group with a frame in flight: the increments that wait for the next frame.
+#[derive(Default)]
+struct Queue {
+    /// The increments that wait for the next frame.
+    waiters: Vec<Waiter>,
+    /// When this host has last set or deleted the key. The owner's answer does not show who has written it.
+    ended_at: Stamp,
+}
+
+/// The groups with a frame in flight.
 #[derive(Default)]
 pub(super) struct Combiner {
-    waiting: Mutex<BTreeMap<Group, Vec<Waiter>>>,
+    waiting: Mutex<BTreeMap<Group, Queue>>,
+}
+
+impl Combiner {
+    /// Notes that `call` ends the counter of the increments that were made before it.
+    pub fn note_end(&self, call: &Call) {
+        for (_, queue) in self.waiting.lock().iter_mut().filter(|(group, _)| group.key == call.key) {
+            queue.ended_at = queue.ended_at.max(call.made_at);
+        }
+    }
+
+    /// Whether a later call has ended the counter of this increment.
+    pub fn has_ended(&self, call: &Call) -> bool {
+        self.waiting.lock().iter().any(|(group, queue)| queue.ended_at > call.made_at && group.key == call.key)
+    }
 }
 
 impl Router {
@@ -37,9 +60,9 @@ impl Router {
         {
             let mut waiting = self.combine.waiting.lock();
             if let Some(queue) = waiting.get_mut(&group) {
-                return queue.push(waiter);
+                return queue.waiters.push(waiter);
             }
-            waiting.insert(group.clone(), Vec::new());
+            waiting.insert(group.clone(), Queue::default());
         }
         let router = self.clone();
         self.open.fetch_add(1, Ordering::Relaxed);
@@ -56,7 +79,7 @@ impl Router {
     /// Takes as many waiters as fit in a frame. If there are none, removes the group.
     fn next_batch(&self, group: &Group) -> Vec<Waiter> {
         let mut waiting = self.combine.waiting.lock();
-        let Some(queue) = waiting.get_mut(group) else { return Vec::new() };
+        let Some(Queue { waiters: queue, .. }) = waiting.get_mut(group) else { return Vec::new() };
         if queue.is_empty() {
             waiting.remove(group);
             return Vec::new();

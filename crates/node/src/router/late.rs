@@ -64,7 +64,8 @@ impl Since {
 impl Router {
     /// Begins the counter of `call`, unless its thread has gone on and has ended that.
     pub(super) fn since(&self, call: &Call) -> Since {
-        let has_ended = is_overtaken(&self.store, call) && self.store.was_ended_since(call.key.as_key(), call.made_at);
+        let has_ended = is_overtaken(&self.store, call)
+            && (self.combine.has_ended(call) || self.store.was_ended_since(call.key.as_key(), call.made_at));
         let expected = if has_ended { Expected::ENDED } else { expect_counter(&self.store, call) };
         Since { asked_at: Instant::now(), expected }
     }

@@ -38,7 +38,8 @@ use tokio::time::Instant;
 use self::apply::Caller;
 use self::deadline::Deadline;
 use crate::caller::{
-    Group, apply_degraded, can_be_abandoned, is_overtaken, note_reply, still_holds_lease, with_known_amounts,
+    Group, apply_degraded, can_be_abandoned, is_overtaken, may_have_late_writes, note_reply, still_holds_lease,
+    with_known_amounts,
 };
 use crate::hinted_handoff::HintedHandoff;
 use crate::peers::Peers;
@@ -159,6 +160,9 @@ impl Router {
     pub fn submit(self: &Arc<Self>, ticket: RequestId, call: Call, deadline: Instant, done: Done) {
         if !is_overtaken(&self.store, &call) {
             self.send_buffered_before(&call);
+        }
+        if matches!(call.op, Op::Set { .. } | Op::Del) && may_have_late_writes(&self.store) {
+            self.combine.note_end(&call);
         }
         match Group::of(&call) {
             Some(group) => self.submit_combined(group, call, deadline, done),

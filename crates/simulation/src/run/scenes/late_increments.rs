@@ -2,8 +2,9 @@
 
 use kv_net::dataplane::{Answer, Handler, Peer};
 use kv_net::wire::message::{Call, Reply, Request, Response};
+use kv_node::caller::{abandon, estimate, new_call};
 use kv_node::internals::PeerHandler;
-use kv_store::record::KeyState;
+use kv_store::record::{KeyState, RequestId};
 use kv_store::store::Outcome;
 
 use super::stage::Stage;
@@ -158,4 +159,28 @@ fn a_delete_finds_the_counter_of_a_buffered_amount_while_the_slot_moves() {
     stage.run.pass(10);
     stage.table(0).set_owner(stage.slot(), owner, term);
     assert_eq!(stage.result(), Ret::Done(true));
+}
+
+/// The timeout has grown, so the node waits longer than the script. The second increment waits for the first one's answer.
+#[test]
+fn an_increment_does_not_count_after_the_set_that_has_followed_it() {
+    let mut stage = Stage::of(3);
+    stage.hold_back(0, 1);
+    let key = KeyBuf::new(stage.key());
+    let incr = Op::Incr { deltas: vec![7], ttl_ms: None, kind: None };
+    let set = Op::Set { value: "6".into(), ttl_ms: None, kind: None, over: None };
+    for op in [incr.clone(), incr] {
+        stage.run.call(1, 0, op);
+        stage.run.hosts[1].process.as_mut().expect("a node").inbox[0].2 = false;
+        stage.run.pass(4);
+    }
+    let last = new_call(stage.store(1), key, stage.run.workload.records[1].op.clone());
+    abandon(stage.store(1), &stage.run.world.config, RequestId { stream: 1, id: 1 }, &last);
+    estimate(stage.store(1), &last);
+    stage.run.call(1, 0, set);
+    stage.until("the owner has the set", |it| it.has(0, b"6"));
+    let state = stage.state(0).expect("a counter");
+    stage.store(1).apply_copy(&KeyState { key: last.key, state }, true);
+    stage.heal();
+    stage.never_for(20 * PAUSE_MS, "an increment has followed the set", |it| !it.has(0, b"6"));
 }
