@@ -332,3 +332,16 @@ fn the_new_counter_of_an_owner_without_a_lease_does_not_shorten_an_older_one() {
         assert_eq!((value(&store, b"k"), store.ttl(key(b"k"))), (Some(11), Ok(Ttl::NoExpiry)));
     }
 }
+
+#[test]
+fn a_neighbours_new_expiry_applies_to_a_counter_that_has_begun_behind_the_cut() {
+    let ((away, _), (neighbour, _)) = (host(), host());
+    away.segment().table().revoke_lease();
+    away.incr(key(b"k"), 1, None, OWNER).unwrap();
+    send(&away, &neighbour, b"k");
+    neighbour.expire(key(b"k"), Some(60_000), WriteRole::Degraded).unwrap();
+    forget(&away);
+    away.adopt_as_owner(key(b"k"), Term::with_count(2), true);
+    send(&away, &neighbour, b"k");
+    assert_eq!(neighbour.ttl(key(b"k")), Ok(Ttl::Ms(60_000)));
+}

@@ -144,7 +144,8 @@ impl Locked<'_> {
         let kept = Item {
             shares,
             term: Term::NONE,
-            stamp: if is_known { UNCONFIRMED } else { Stamp::NONE },
+            // A neighbour's diverged write may build on the stamp.
+            stamp: if is_known { UNCONFIRMED } else { item.stamp },
             flags: Meta::PENDING | Meta::DIRTY,
             diverged: None,
             ..item
