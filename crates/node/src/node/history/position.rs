@@ -132,12 +132,12 @@ impl Recorder {
         }
         let now = node.now_ms();
         let elapsed_ms = now - std::mem::replace(&mut self.ticked_ms, now);
-        let (was_current, leaving) = (self.is_current, node.is_leaving());
+        let leaving = node.is_leaving();
         if !leaving {
             self.is_current = node.segment.table().holds_lease(now);
         }
         self.is_current &= node.state().copies == Copies::Followed;
-        self.freeze_tombstones(node.position(), was_current, elapsed_ms);
+        self.freeze_tombstones(node.position(), elapsed_ms);
         if self.is_current {
             let has_jumped = self.advance(node, view, others, elapsed_ms.min(self.precision_ms));
             if self.record_voters(node, view, leaving) && !leaving || has_jumped {
@@ -148,7 +148,7 @@ impl Recorder {
     }
 
     /// Tombstones must last for a span of cluster time. So they get back the time in which that stood still.
-    fn freeze_tombstones(&mut self, position: &ClusterPosition, was_current: bool, elapsed_ms: u64) {
+    fn freeze_tombstones(&mut self, position: &ClusterPosition, elapsed_ms: u64) {
         if self.is_current {
             self.frozen_for_ms = self.frozen_for_ms.saturating_sub(elapsed_ms);
             if self.frozen_for_ms == 0 {
@@ -156,9 +156,8 @@ impl Recorder {
             }
             return;
         }
-        if was_current || self.frozen_for_ms == 0 || position.wake() != WakeState::Awake {
-            position.frozen_until_ms.store(self.ticked_ms + TOMBSTONE_GRACE_MS, Relaxed);
-        }
+        // A new tombstone may stand for an older one that it has replaced.
+        position.frozen_until_ms.store(self.ticked_ms + TOMBSTONE_GRACE_MS, Relaxed);
         self.frozen_for_ms = (self.frozen_for_ms + elapsed_ms).min(self.grace_ms);
     }
 
