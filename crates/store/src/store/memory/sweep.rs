@@ -7,12 +7,13 @@ use super::item::{Content, Item};
 use super::layout::{Meta, Shape};
 use super::shard::Locked;
 use crate::error::Refusal;
+use crate::kind::Kind;
 use crate::record::{Key, Stamp, Term};
 use crate::segment::damage::guard;
 use crate::store::{Fail, Store, StoreCore, Swept, TOMBSTONE_GRACE_MS, WriteRole};
 
-/// How long the sweep keeps an expired counter that has end markers: a little longer than a share can be in transit.
-const END_MARKERS_OUTLIVE_MS: u64 = 1_500;
+/// How long the sweep keeps an expired counter that may be needed: longer than a lease, and than a share can be in transit.
+const NEEDED_FOR_MS: u64 = 1_500;
 
 impl Locked<'_> {
     /// Frees what has expired in a group. Returns the numbers of its entries, and of those that were freed.
@@ -26,7 +27,7 @@ impl Locked<'_> {
             let is_over = if self.is_owed(reference) {
                 self.sweep_owed(reference, now_ms)
             } else if meta.has(Meta::LIVE) {
-                shape.expired(|| now_ms) && !self.has_needed_end_markers(reference, now_ms)
+                shape.expired(|| now_ms) && !self.may_be_needed(reference, now_ms)
             } else {
                 // A diverged delete waits for its replay, however long its host is away.
                 let is_due = !shape.has(Shape::DIVERGED) && shape.expired(|| now_ms + early_ms);
@@ -47,13 +48,18 @@ impl Locked<'_> {
         (entries.len(), freed)
     }
 
-    /// Whether this counter has end markers and expired so recently that shares of ended incarnations may still arrive.
-    /// The markers keep those shares from recreating the key.
-    fn has_needed_end_markers(&self, reference: u32, now_ms: u64) -> bool {
+    /// Whether this expired entry is a counter that stays for now. Its end markers keep late shares from recreating the
+    /// key. And if its owner is cut off, the others may extend the counter, and lack the last increments under the lease.
+    fn may_be_needed(&self, reference: u32, now_ms: u64) -> bool {
         let entry = self.area.checked_entry(reference);
-        let lately = !entry.shape().expired(|| now_ms.saturating_sub(END_MARKERS_OUTLIVE_MS));
-        let may = lately && entry.meta().has(Meta::COUNTER) && !entry.shape().has(Shape::DIVERGED);
-        may && entry.chain() != 0 && !self.load(reference).shares.ends.is_empty()
+        let (meta, shape) = (entry.meta(), entry.shape());
+        let is_recent = !shape.expired(|| now_ms.saturating_sub(NEEDED_FOR_MS));
+        let is_owners = meta.has(Meta::OWN) && !meta.has(Meta::PENDING) && meta.kind() != Kind::Limit;
+        let has_end_markers = || entry.chain() != 0 && !self.load(reference).shares.ends.is_empty();
+        self.inner.options.clustered
+            && meta.has(Meta::COUNTER)
+            && !shape.has(Shape::DIVERGED)
+            && if is_recent { is_owners || has_end_markers() } else { is_owners && self.inner.is_lease_status_lost() }
     }
 
     /// Removes an expired entry or an old tombstone. `false`: the entry has become a tombstone.
