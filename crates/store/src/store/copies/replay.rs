@@ -38,6 +38,8 @@ impl Locked<'_> {
         let (found, now_ms) = self.open(change);
         let (item, write) = (found.as_ref().map(|(_, item)| item), read(state));
         let live = item.is_some_and(|item| item.is_live(now_ms));
+        let missed = item.and_then(|item| write.missed_by(item)).filter(|_| !change.key.is_session());
+        let made = missed.unwrap_or(made);
         let has_begun = live && write.form == Form::Counter && item.is_some_and(|item| item.is_same_counter(&write));
         // A write that has expired on its way ends its base too.
         let is_delete = state.is_tombstone() || state.ttl_ms == Some(0);
@@ -47,7 +49,7 @@ impl Locked<'_> {
         let lacks_bytes = matches!(state.body, Body::Placeholder { .. }) && !(is_delete || is_expiry && live);
         // The base of a delete may live on elsewhere, and a diverged write that has expired does not end it.
         let rival = item.filter(|it| !(is_delete && it.diverged.is_some() && it.has_expired(now_ms)));
-        if Self::was_written(rival, live, &write, made) || is_void || lacks_bytes {
+        if missed.is_none() && Self::was_written(rival, live, &write, made) || is_void || lacks_bytes {
             // The write may be a repetition, and the sender's next call must find what it has counted on top.
             if let Some((reference, item)) = found.as_ref().filter(|_| has_begun) {
                 self.join_before(change, *reference, item, &write.shares)?;
