@@ -99,9 +99,9 @@ impl HintedHandoff {
         self.publish();
     }
 
-    /// Sends the entry of `key` to the member at `index` if it is pending. A request that follows arrives after it.
+    /// Sends the entry of `key` to the member at `index` if that may lack it. A request that follows arrives after it.
     pub fn send_ahead(self: &Arc<Self>, index: u16, key: &KeyBuf) {
-        let pending = self.store.is_pending(key.as_key()).then(|| self.store.state_up_to(key.as_key(), 0));
+        let pending = self.store.goes_ahead(key.as_key()).then(|| self.store.state_up_to(key.as_key(), 0));
         let Some(head) = pending.and_then(Result::ok).flatten().filter(|it| !self.is_in_doubt(it)) else { return };
         let owner = self.peers.table().member(index).node_id.get();
         // A long value goes once, and not to an owner that needs a free link.
@@ -193,6 +193,10 @@ impl HintedHandoff {
         if self.peers.table().is_isolated() {
             let known = outgoing.iter_mut().map(|copy| &mut copy.state).filter(|state| !self.has_begun_alone(state));
             known.flat_map(|state| &mut state.diverged).for_each(|it| it.series.follows_gap = true);
+        }
+        // The owner's answer will count as a confirmation, although that owner is cut off too.
+        if self.peers.view().me().phase.leaves() && !self.peers.view().quorum {
+            outgoing.iter_mut().for_each(|copy| self.store.add_confirmed(copy));
         }
         let sent = self.peers.send(owner, Request::Handoff(outgoing));
         async move {

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use kv_store::record::{Series, Stamp, State, Term};
+use kv_store::record::{Body, Series, Stamp, State, Term};
 use kv_store::store::Op;
 
 use super::message::{HandoffResult, Request, Response};
@@ -17,6 +17,9 @@ fn shorten(state: &mut State, ms: u64) {
 fn for_protocol_3(state: &mut State) {
     state.term = Term::from_bits(state.term.to_bits());
     state.diverged.iter_mut().for_each(|write| write.series = Series::default());
+    if let Body::Counter(shares) = &mut state.body {
+        shares.confirm_all();
+    }
 }
 
 impl Request {

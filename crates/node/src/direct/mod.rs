@@ -117,7 +117,7 @@ pub fn keeps_order(store: &Store, call: &Call) -> bool {
 
 /// Whether the node must send something ahead of `call`.
 fn is_behind(store: &Store, call: &Call) -> bool {
-    call.keys().any(|key| store.is_buffered(key.as_key()) || store.is_pending(key.as_key()))
+    call.keys().any(|key| store.is_buffered(key.as_key()) || store.goes_ahead(key.as_key()))
 }
 
 /// The bytes of the key and the values that the node needs if `call` gets no answer.

@@ -23,7 +23,7 @@ use std::time::Duration;
 use kv_net::cluster::{Phase, View};
 use kv_net::dataplane::Peer;
 use kv_net::wire::message::{Request, Response, SlotRange};
-use kv_store::placement::Placement;
+use kv_store::placement::{self, Placement};
 use kv_store::record::{Term, WriteId};
 use kv_store::segment::position::WakeState;
 use kv_store::segment::table::{Owner, SLOTS};
@@ -661,6 +661,7 @@ impl Ownership {
         self.peers.changed.notify_waiters();
         if successor.is_some() {
             tracing::info!(peer = %peer.node_id, slots = given.len(), "handed slots over");
+            self.store.resend_pending(&|key| given.contains(placement::slot(key.name)));
             Response::Claimed { term, released: released.ranges(), owners }
         } else {
             Response::NotOwner { owner: Some(me), term }

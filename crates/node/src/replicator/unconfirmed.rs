@@ -23,28 +23,36 @@ pub(super) struct Unconfirmed {
 
 impl Replicator {
     /// Confirms the readings that had left before the requests for which a quorum has last vouched. Unless the node
-    /// `has_rejoined`, a quorum's replies say nothing about its counters.
+    /// `has_rejoined`, a quorum's replies say nothing about its counters. When the lease ends, the rest become pending.
     pub async fn confirm_shares(&self, has_rejoined: bool) {
-        let confirmed: Vec<_> = {
-            let (now_ms, left_ms) = (self.peers.since_boot_ms(), self.peers.lease_left_ms());
+        let (now_ms, left_ms, segment) = (self.peers.since_boot_ms(), self.peers.lease_left_ms(), self.store.segment());
+        let readings: Vec<_> = {
             let until_ms = (now_ms + left_ms).saturating_sub(LEASE_MS + SENT_AFTER_MS);
-            let (segment, unconfirmed) = (self.store.segment(), &mut self.inner.lock().unconfirmed);
-            if left_ms == 0 || !has_rejoined || segment.annex().has_failed_over.load(Relaxed) != 0 {
+            let unconfirmed = &mut self.inner.lock().unconfirmed;
+            if !has_rejoined || segment.annex().has_failed_over.load(Relaxed) != 0 {
                 *unconfirmed = Unconfirmed::default();
                 return;
             }
-            let Unconfirmed { readings, stamps } = unconfirmed;
-            stamps.push_back((now_ms, segment.hlc(self.store.clock())));
-            let count = stamps.partition_point(|(at_ms, _)| *at_ms <= until_ms);
-            stamps.drain(..count).for_each(|(_, stamp)| segment.annex().heard_at.set(stamp));
-            let count = readings.partition_point(|(at_ms, ..)| *at_ms <= until_ms);
-            readings.drain(..count).collect()
+            if left_ms == 0 {
+                std::mem::take(unconfirmed).readings.into()
+            } else {
+                let Unconfirmed { readings, stamps } = unconfirmed;
+                stamps.push_back((now_ms, segment.hlc(self.store.clock())));
+                let count = stamps.partition_point(|(at_ms, _)| *at_ms <= until_ms);
+                stamps.drain(..count).for_each(|(_, stamp)| segment.annex().heard_at.set(stamp));
+                let count = readings.partition_point(|(at_ms, ..)| *at_ms <= until_ms);
+                readings.drain(..count).collect()
+            }
         };
-        let mut keys = HashSet::with_capacity(confirmed.len());
-        let latest: Vec<_> = confirmed.iter().rev().filter(|(_, key, _)| keys.insert(key)).collect();
+        let mut keys = HashSet::with_capacity(readings.len());
+        let latest: Vec<_> = readings.iter().rev().filter(|(_, key, _)| keys.insert(key)).collect();
         for (done, (_, key, share)) in (1..).zip(latest) {
+            let noted = match left_ms {
+                0 => self.store.mark_pending(key.as_key()).map(drop),
+                _ => self.store.confirm_share(key.as_key(), *share),
+            };
             // Each further attempt on a busy shard would block the node again.
-            if self.store.confirm_share(key.as_key(), *share).is_err() {
+            if noted.is_err() {
                 return;
             }
             if done % STEP == 0 {

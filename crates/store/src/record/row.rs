@@ -11,7 +11,7 @@
 //! | open share | its name | its incarnation | | [`OPEN`] | the confirmed amount |
 //! | diverged write | 0 | its series and flags | | when it was made | the integer that it sets |
 //!
-//! The last two occur only in the segment, and the one before in no message.
+//! The last two occur only in the segment, and the one before in no message of protocol 3.
 
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;

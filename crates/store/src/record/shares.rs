@@ -170,6 +170,11 @@ impl Shares {
         }
     }
 
+    /// Leaves the report of a loss to another host.
+    pub fn confirm_all(&mut self) {
+        self.list.iter_mut().for_each(|share| share.confirmed = share.amount);
+    }
+
     /// The share in which this segment counts.
     pub fn open_share(&self) -> Option<&Share> {
         self.iter().find(|share| share.is_open)
@@ -186,7 +191,7 @@ impl Shares {
     pub fn to_send(&self, now: impl FnOnce() -> Stamp) -> Self {
         let mut shares = Self { list: SmallVec::from_slice(&self.list), ends: self.ends.clone() };
         shares.close(now);
-        shares.list.iter_mut().for_each(|share| share.confirmed = share.amount);
+        shares.confirm_all();
         shares
     }
 

@@ -58,7 +58,6 @@ pub async fn drop_all(node: &Node, round: &Round<'_>, loss: Loss) {
         inherited = of_snapshot(node, round, absence);
         change_terms(node, |_| Term::NONE);
     }
-    inherited.running = node.peers.view().members.iter().map(|member| member.info.origin).collect();
     node.segment.annex().heard_at.set(inherited.heard_at);
     // From here on, a snapshot of this host is no source of data.
     node.lineage().set(Lineage::default());
@@ -144,7 +143,6 @@ fn of_snapshot(node: &Node, round: &Round<'_>, absence: Absence) -> Inherited {
         loaded_at: node.position().loaded_at.get(),
         heard_at: leased_at.minus_ms(DOUBT_MS),
         leased_at,
-        ..Inherited::default()
     }
 }
 

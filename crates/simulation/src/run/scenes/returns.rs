@@ -229,19 +229,55 @@ fn a_counter_that_begins_beside_a_stuck_node_is_delivered() {
     stage.until_all_have("10");
 }
 
+/// n0 counts 16 in its last second, on top of a set integer, and then `later` without a lease.
 #[test]
-fn a_neighbour_reports_the_new_counter_of_an_owner_that_has_left_behind_the_cut() {
+fn a_neighbour_reports_the_last_second_of_an_owner_that_has_left_behind_the_cut() {
+    for later in [0, 1] {
+        let mut stage = cluster(5);
+        stage.run.pass(GOES_ON_MS);
+        stage.cut(&[0, 3], &[1, 2, 4], Traffic::All);
+        stage.set(3, b"100");
+        stage.count(3, 16);
+        stage.run.pass(GOES_ON_MS);
+        (0..later).for_each(|_| stage.count(0, 1));
+        stage.play(Fault::Leave, &[0]);
+        stage.run.pass_quietly(LONG_MS);
+        stage.heal();
+        stage.run.pass(GOES_ON_MS);
+        assert_eq!(stage.run.lost(Lost::Absent), 16);
+    }
+}
+
+#[test]
+fn a_counter_that_expires_only_on_its_cut_off_owner_keeps_its_last_increment() {
+    for ttl_ms in [600, 2_000] {
+        let mut stage = cluster(3);
+        stage.call(1, Op::Incr { deltas: vec![1], ttl_ms: Some(ttl_ms), kind: None });
+        stage.cut(&[0], &[1, 2], Traffic::All);
+        stage.count(0, 10);
+        stage.call(1, Op::Expire { ttl_ms: None });
+        stage.run.pass(ttl_ms);
+        stage.store(0).sweep(usize::MAX);
+        stage.run.pass(GOES_ON_MS);
+        stage.heal();
+        stage.until_all_have("11");
+    }
+}
+
+#[test]
+fn a_neighbour_replays_a_write_over_the_last_delete_of_the_former_owner() {
     let mut stage = cluster(5);
-    stage.run.pass(GOES_ON_MS);
+    stage.count(3, 5);
+    stage.until_all_have("5");
     stage.cut(&[0, 3], &[1, 2, 4], Traffic::All);
-    stage.count(3, 16);
+    stage.call(3, Op::Del);
     stage.run.pass(GOES_ON_MS);
-    stage.count(0, 1);
-    stage.play(Fault::Leave, &[0]);
-    stage.run.pass_quietly(LONG_MS);
+    stage.set(3, b"1");
+    let copy = KeyState { key: KeyBuf::new(stage.key()), state: stage.state(3).expect("the write") };
+    stage.store(1).replay(&copy, stage.table(1).own_term(stage.slot()).expect("a takeover"));
+    stage.count(1, 10);
     stage.heal();
-    stage.until_all_have("1");
-    assert_eq!(stage.run.lost(Lost::Absent), 16);
+    stage.until_all_have("11");
 }
 
 /// After a short meeting n1 waits for the vote of n0, so both are isolated. n0 drops its copies for the snapshot of n2.
@@ -282,4 +318,31 @@ fn a_host_that_stops_behind_the_cut_leaves_all_its_degraded_writes_with_its_neig
     stage.until("n3 has left", |it| !it.runs(3));
     stage.heal();
     stage.until("n1 has all keys", |it| keys.iter().all(|key| it.store(1).state(key.as_key()).unwrap().is_some()));
+}
+
+#[test]
+fn the_first_call_after_a_cut_finds_the_counter_of_its_first_second() {
+    let mut stage = cluster(5);
+    stage.run.pass(GOES_ON_MS);
+    stage.cut(&[0, 3], &[1, 2, 4], Traffic::All);
+    stage.count(3, 5);
+    stage.run.pass(GOES_ON_MS);
+    let former = stage.table(3).owner(stage.slot());
+    stage.mend(&[3], &[1]);
+    stage.until("n3 knows the new owner", |it| it.table(3).owner(it.slot()) != former);
+    assert_eq!(stage.call(3, Op::Expire { ttl_ms: Some(60_000) }), crate::history::Ret::Done(true));
+}
+
+#[test]
+fn a_delete_stays_if_the_next_counter_expires_while_no_side_has_a_quorum() {
+    let mut stage = cluster(3);
+    stage.count(0, 2);
+    stage.until_all_have("2");
+    stage.cut(&[2], &[0, 1], Traffic::All);
+    stage.call(0, Op::Del);
+    stage.call(0, Op::Incr { deltas: vec![1], ttl_ms: Some(3_000), kind: None });
+    stage.until("n1 has the counter", |it| it.has(1, b"1"));
+    stage.cut(&[0], &[1], Traffic::All);
+    stage.run.pass_quietly(2 * LONG_MS);
+    assert_stays_deleted(&mut stage);
 }

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use crate::error::Refusal;
 use crate::placement;
-use crate::record::{Key, KeyBuf, KeyState, Restraint, Round, Share, State, Watermarks};
+use crate::record::{Body, Key, KeyBuf, KeyState, Restraint, Round, Share, State, Watermarks};
 use crate::store::memory::item::{Content, Form, Item, is_lasting};
 use crate::store::memory::layout::Meta;
 use crate::store::memory::room::Room;
@@ -118,6 +118,17 @@ impl Store {
         let inline =
             self.attempt(hash, |locked| Ok(locked.find(key, hash).and_then(confirm))).map_err(Fail::into_refusal)?;
         inline.map_or_else(|| self.edit_shares(key, |item| item.shares.confirm(&[share])), Ok)
+    }
+
+    /// Gives `copy` the confirmed amounts of this host, so that its receiver can report a loss. In a busy shard it stays.
+    pub fn add_confirmed(&self, copy: &mut KeyState) {
+        let Body::Counter(shares) = &mut copy.state.body else { return };
+        let _ = self.edit_shares(copy.key.as_key(), |item| {
+            for share in &mut shares.list {
+                let own = item.shares.find(share).filter(|it| it.unconfirmed() != 0);
+                share.confirmed = own.map_or(share.amount, |it| it.confirmed);
+            }
+        });
     }
 
     /// Has `edit` change the counter or the tombstone of `key`, if it has one. Errors (nothing changed): Busy, Damaged,

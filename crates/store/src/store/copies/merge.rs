@@ -569,7 +569,8 @@ impl Locked<'_> {
         };
         self.join_into(&mut item, theirs.iter());
         let kind = self.kind_after_count(found, item.kind);
-        let item = Item { kind, flags: item.flags | Meta::DIRTY, ..item };
+        let pending = if theirs.iter().any(|it| it.unconfirmed() != 0) { Meta::PENDING } else { 0 };
+        let item = Item { kind, flags: item.flags | Meta::DIRTY | pending, ..item };
         let reference = self.save(key, hash, found, &item, Content::Shares, None)?;
         live.inspect(|before| self.inner.report_losses(before, Some(&item)));
         self.area.segment().metrics().shares_merged.fetch_add(1, Ordering::Relaxed);

@@ -1,7 +1,6 @@
 //! Drops the copies of a host that was isolated or stopped, because their keys may have been deleted since.
 
 use crate::error::Refusal;
-use crate::kind::Kind;
 use crate::metrics::Lost;
 use crate::record::{Incarnation, Key, KeyBuf, Name, Share, Shares, Stamp, Term};
 use crate::store::memory::item::{Content, Form, Item, is_lasting};
@@ -52,8 +51,6 @@ pub struct Inherited {
     pub heard_at: Stamp,
     /// After this stamp the host had no lease of the cluster.
     pub leased_at: Stamp,
-    /// The origins of the hosts in its view.
-    pub running: Vec<u64>,
 }
 
 /// The action of a walk on each entry.
@@ -71,17 +68,6 @@ enum Walk<'a> {
 impl Inherited {
     fn is_unheard(&self, stamp: Stamp) -> bool {
         self.heard_at != Stamp::NONE && stamp > self.heard_at
-    }
-
-    /// Whether a neighbour has begun a counter with `share` in its last second, and has stopped since. Only the hosts with
-    /// a copy can report its loss.
-    fn is_left_behind(&self, item: &Item, share: &Share) -> bool {
-        let Incarnation { stamp, origin } = share.incarnation;
-        let was_cut_off = |it: &Share| it.name.is_of(origin) && (it.name.is_detached() || it.read_at > self.leased_at);
-        share.is_first()
-            && self.is_unheard(stamp)
-            && !self.running.contains(&origin)
-            && item.shares.iter().any(was_cut_off)
     }
 }
 
@@ -137,10 +123,7 @@ impl Locked<'_> {
             name => may_be_owed && inherited.origins.iter().any(|origin| name.is_of(*origin)),
         };
         let shares: Shares = item.shares.iter().filter(stays).copied().collect();
-        let mut shares = if is_owed { shares } else { shares.to_send(|| self.inner.hlc()) };
-        if item.kind == Kind::Counter {
-            shares.list.iter_mut().filter(|it| inherited.is_left_behind(&item, it)).for_each(|it| it.confirmed = 0);
-        }
+        let shares = if is_owed { shares } else { shares.to_send(|| self.inner.hlc()) };
         let kept = Item {
             shares,
             term: Term::NONE,

@@ -189,6 +189,22 @@ impl Locked<'_> {
 }
 
 impl Store {
+    /// Whether the entry of `key` must reach the owner before this host's next call.
+    #[inline]
+    pub fn goes_ahead(&self, key: Key<'_>) -> bool {
+        self.is_pending(key) || self.inner.is_lease_status_lost() && self.has_unheard_count(key)
+    }
+
+    /// Whether a former owner has counted `key` since a quorum last heard this host. Both may have been cut off.
+    fn has_unheard_count(&self, key: Key<'_>) -> bool {
+        let (table, heard_at) = (self.segment().table(), self.segment().annex().heard_at.get());
+        let Ok(Some(state)) = self.state_up_to(key, 0) else { return false };
+        heard_at != Stamp::NONE
+            && !table.is_isolated()
+            && state.term < table.term(placement::slot(key.name))
+            && state.counted().is_some_and(|shares| shares.iter().any(|it| it.read_at > heard_at))
+    }
+
     /// The stamp of the next write of `key`, if that continues a series of diverged writes.
     pub fn next_in_series(&self, key: Key<'_>) -> Option<Stamp> {
         let write = self.is_pending(key).then(|| self.state_up_to(key, 0))?.ok()??.diverged?;
