@@ -46,13 +46,17 @@ impl Replicator {
         };
         let mut keys = HashSet::with_capacity(readings.len());
         let latest: Vec<_> = readings.iter().rev().filter(|(_, key, _)| keys.insert(key)).collect();
-        for (done, (_, key, share)) in (1..).zip(latest) {
+        for (done, (_, key, share)) in (1..).zip(&latest) {
             let noted = match left_ms {
                 0 => self.store.mark_pending(key.as_key()).map(drop),
                 _ => self.store.confirm_share(key.as_key(), *share),
             };
             // Each further attempt on a busy shard would block the node again.
             if noted.is_err() {
+                if left_ms == 0 {
+                    self.inner.lock().unconfirmed.readings =
+                        latest[done - 1..].iter().rev().copied().cloned().collect();
+                }
                 return;
             }
             if done % STEP == 0 {

@@ -124,7 +124,8 @@ impl Store {
     pub fn add_confirmed(&self, copy: &mut KeyState) {
         let Body::Counter(shares) = &mut copy.state.body else { return };
         let _ = self.edit_shares(copy.key.as_key(), |item| {
-            for share in &mut shares.list {
+            let is_tracked = item.is_tracked(copy.key.as_key(), self.clock().now_ms());
+            for share in shares.list.iter_mut().filter(|it| is_tracked || it.name.is_detached()) {
                 let own = item.shares.find(share).filter(|it| it.unconfirmed() != 0);
                 share.confirmed = own.map_or(share.amount, |it| it.confirmed);
             }

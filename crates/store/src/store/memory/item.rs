@@ -158,10 +158,14 @@ impl Item {
         self.incarnation == incarnation || self.shares.of(incarnation).next().is_some()
     }
 
-    /// The open share, if the node tracks how much of it a quorum has. Other counters end before a fold gives up a host.
+    /// Whether the node tracks how much of this counter a quorum has. Others end before a fold gives up a host.
+    pub fn is_tracked(&self, key: Key<'_>, now_ms: u64) -> bool {
+        self.form == Form::Counter && !key.is_limit() && self.ttl_ms(now_ms).is_none_or(|ms| ms > TOMBSTONE_GRACE_MS)
+    }
+
+    /// The open share of a tracked counter.
     pub fn tracked_share(&self, key: Key<'_>, now_ms: u64) -> Option<Share> {
-        let is_tracked = !key.is_limit() && self.ttl_ms(now_ms).is_none_or(|ttl_ms| ttl_ms > TOMBSTONE_GRACE_MS);
-        self.shares.open_share().copied().filter(|_| is_tracked && self.form == Form::Counter)
+        self.shares.open_share().copied().filter(|_| self.is_tracked(key, now_ms))
     }
 
     /// Marks this as a diverged write. The current (term, stamp) is its base.
