@@ -108,7 +108,9 @@ fn what_was_to_expire_by_then_leaves_nothing() {
     let anew: Op = |store| store.set(KEY, b"others", Some(1_500), OWNER).unwrap();
     for end in [again, longer, anew] {
         for swept in [false, true] {
-            let (store, _, _, told) = expired(soon, end, swept);
+            let (store, hand, _, told) = expired(soon, end, swept);
+            // An owner keeps its counter until it knows that it was not cut off.
+            hand.fetch_add(1_000, Ordering::Relaxed);
             sweep(&store);
             assert_eq!((told, store.state(KEY).unwrap()), (vec![], None));
             assert_eq!((store.stats().entries, store.stats().tombstones, store.stats().bytes_used), (0, 0, 0));

@@ -163,7 +163,7 @@ fn a_late_share_of_an_incarnation_that_its_owner_has_ended_is_wrong() {
     let ((owner, hand), (other, _), (copy, _)) = (host(), host(), host());
     owner.incr(key(b"k"), 10, Some(500), OWNER).unwrap();
     let early = KeyState { key: KeyBuf::new(key(b"k")), state: owner.state(key(b"k")).unwrap().unwrap() };
-    hand.fetch_add(500, Ordering::Relaxed);
+    hand.fetch_add(2_000, Ordering::Relaxed);
     while !owner.sweep(1_000).round_ended {}
     other.incr(key(b"k"), 1, None, WriteRole::Degraded).unwrap();
     assert!(matches!(hand_off(&other, &owner, b"k"), Joined::Merged(_)));
