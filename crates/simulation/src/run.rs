@@ -91,6 +91,8 @@ pub struct Run {
     restarting: std::collections::BTreeSet<HostIndex>,
     /// When an operator last called `forget`.
     forgot_at: Option<u64>,
+    /// A host has gone on by `ephpm_kv.failover_after`, if only for a moment.
+    has_failed_over: bool,
     /// When the last machine was killed that had been in the cluster. No host can know what was before.
     pub wiped_at: Option<u64>,
     threads: Vec<Thread>,
@@ -193,6 +195,7 @@ impl Run {
             is_mixed: false,
             restarting: Default::default(),
             forgot_at: None,
+            has_failed_over: false,
             wiped_at: None,
             memory: MEMORY,
             threads,

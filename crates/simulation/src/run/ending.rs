@@ -88,7 +88,10 @@ impl Run {
         let whole_at = self.now;
         let mut agreed_since = None;
         loop {
-            self.pass(LOOK_MS);
+            for _ in 0..LOOK_MS / STEP_MS {
+                self.step();
+                self.has_failed_over |= self.world.config.failover_after_s != 0 && self.goes_on_alone();
+            }
             let begun = self.forgot_at.unwrap_or(0).max(whole_at);
             let Err(why) = check::agreement(self) else {
                 let since = *agreed_since.get_or_insert(self.now);
@@ -105,6 +108,13 @@ impl Run {
                 self.forget_a_lost_quorum();
             }
         }
+    }
+
+    /// Whether a host is on the side of a failover.
+    pub(super) fn goes_on_alone(&self) -> bool {
+        self.running().any(|(_, machine, _)| {
+            machine.segment.annex().has_failed_over.load(std::sync::atomic::Ordering::Relaxed) != 0
+        })
     }
 
     /// Every visitor makes a request to the healed cluster.

@@ -149,9 +149,7 @@ impl Scripts {
     }
 
     fn note_sides(&mut self) {
-        let goes_on_alone =
-            |machine: &Machine| machine.segment.annex().has_failed_over.load(std::sync::atomic::Ordering::Relaxed) != 0;
-        self.absence.has_failed_over |= self.run.running().any(|(_, machine, _)| goes_on_alone(machine));
+        self.absence.has_failed_over |= self.run.goes_on_alone();
         let stranded = self.run.running().filter(|(.., process)| !process.node.peers.view().quorum);
         self.absence.stranded.extend(stranded.map(|(host, ..)| host.place));
     }
@@ -183,7 +181,10 @@ impl Scripts {
             Err(why) => verdict.violations.push(why),
         }
         // A failover gives a slot two owners.
-        let may_fail_over = self.absence.has_failed_over || self.absence.has_forgotten || self.run.forgot_at.is_some();
+        let may_fail_over = self.absence.has_failed_over
+            || self.absence.has_forgotten
+            || self.run.has_failed_over
+            || self.run.forgot_at.is_some();
         let of_one_cluster =
             [Invariant::OneOwner, Invariant::TermsGrow, Invariant::OneVoterSet, Invariant::DeleteStays];
         let broken = self.run.watcher.broken.0.iter().filter(|(it, _)| !(may_fail_over && of_one_cluster.contains(it)));

@@ -53,8 +53,10 @@ impl Node {
 
     /// Stops waiting for these voters, which are dead. An error means no change.
     pub fn forget(&self, node_ids: &[String]) -> Result<(), String> {
+        // The hosts behind one cut leave the view one by one, so only their replies show a quorum.
+        let is_heard = self.state().stage != Stage::Serving || self.peers.lease_left_ms() != 0;
         // The view of the peers follows only in the next round.
-        let had_quorum = self.membership.lock().view(self.now_ms()).quorum;
+        let had_quorum = is_heard && self.membership.lock().view(self.now_ms()).quorum;
         match self.state().stage {
             Stage::Waiting(WaitsFor::Newest(node_id)) => {
                 Err(format!("{node_id:?} has the newest snapshot: call it there"))

@@ -147,11 +147,16 @@ fn an_isolation_ends_when_the_dead_majority_is_replaced() {
 
 #[test]
 fn a_forget_right_after_the_loss_of_the_quorum_is_a_failover() {
-    let mut stage = cluster(3);
-    stage.cut(&[0], &[1, 2], Traffic::All);
-    stage.until("n0 misses both", |it| it.node(0).membership.lock().missing().len() == 2);
-    stage.node(0).forget(&["n1".to_owned(), "n2".to_owned()]).expect("missing voters");
-    assert_eq!(stage.store(0).segment().annex().has_failed_over.load(std::sync::atomic::Ordering::Relaxed), 1);
+    for count in [1, 2] {
+        let mut stage = cluster(3);
+        stage.cut(&[0], &[2], Traffic::All);
+        stage.cut(&[0], &[1], if count == 1 { Traffic::Tcp } else { Traffic::All });
+        stage.cut(&[1], &[2], Traffic::All);
+        stage.until("n0 misses them", |it| !it.has_lease(0) && it.node(0).membership.lock().missing().len() == count);
+        let missing = stage.node(0).membership.lock().missing();
+        stage.node(0).forget(&missing).expect("missing voters");
+        assert!(stage.run.goes_on_alone());
+    }
 }
 
 #[test]
