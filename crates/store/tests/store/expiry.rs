@@ -310,3 +310,19 @@ fn the_reply_to_a_late_replay_ends_the_counter_that_has_expired_since() {
     to.settle_replay(&KeyState { key: late.key, state }, late.state.diverged.unwrap(), false);
     assert!(copy(&to).state.is_tombstone());
 }
+
+#[test]
+fn a_degraded_delete_follows_its_counter_that_an_owner_has_taken_with_a_new_stamp() {
+    let ((store, hand), (other, _)) = (owner(), host());
+    other.incr(KEY, 2, None, WriteRole::Degraded).unwrap();
+    let early = copy(&other);
+    assert!(other.del(KEY, WriteRole::Degraded).unwrap());
+    hand.fetch_add(2_000, Ordering::Relaxed);
+    SET(&store);
+    assert!(store.del(KEY, OWNER).unwrap());
+    hand.fetch_add(TOMBSTONE_GRACE_MS, Ordering::Relaxed);
+    sweep(&store);
+    store.merge_handoff(&early, TERM);
+    assert!(copy(&store).state.stamp > early.state.incarnation.stamp);
+    assert!(matches!(store.replay(&copy(&other), TERM), Replayed::Applied(state) if state.is_tombstone()));
+}

@@ -568,6 +568,9 @@ impl Locked<'_> {
             }
         };
         self.join_into(&mut item, theirs.iter());
+        if found.is_none() && (state.stamp..item.stamp).contains(&state.incarnation.stamp) {
+            item.mark_unwritten(self.inner.origin());
+        }
         let kind = self.kind_after_count(found, item.kind);
         let pending = if theirs.iter().any(|it| it.unconfirmed() != 0) { Meta::PENDING } else { 0 };
         let item = Item { kind, flags: item.flags | Meta::DIRTY | pending, ..item };

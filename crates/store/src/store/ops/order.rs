@@ -44,6 +44,17 @@ fn owners_counter(origin: u64, stamp: Stamp) -> Share {
 }
 
 impl Item {
+    /// Notes in an empty share that the owner `origin` has given this counter its stamp without a write.
+    pub fn mark_unwritten(&mut self, origin: u64) {
+        self.shares.join([&Share::new(self.incarnation, Name::Plain(origin), self.stamp, 0)]);
+    }
+
+    /// The stamp of its last write, or else of its begin.
+    fn written_at(&self) -> Stamp {
+        let is_mark = |it: &Share| matches!(it.name, Name::Plain(_)) && (it.read_at, it.amount) == (self.stamp, 0);
+        if self.shares.of(self.incarnation).any(is_mark) { self.incarnation.stamp } else { self.stamp }
+    }
+
     /// Whether this is a diverged write, and no other host has written the key between it and `earlier`.
     pub fn builds_on(&self, earlier: &Self) -> bool {
         let Some(write) = self.diverged else { return false };
@@ -52,9 +63,9 @@ impl Item {
                 write.series.is_same(theirs.series) && (theirs.series.later, theirs.at) < (write.series.later, write.at)
             }
             None => {
-                earlier.stamp == self.stamp
+                [earlier.stamp, earlier.written_at()].contains(&self.stamp)
                     // An owner gives a session no stamp of a series, so an equal one is chance.
-                    || write.series.builds_on(earlier.stamp) && !is_version(self.incarnation)
+                    || write.series.builds_on(earlier.written_at()) && !is_version(self.incarnation)
                     || self.has_seen_begin(write, earlier)
             }
         }
@@ -63,8 +74,8 @@ impl Item {
     /// Whether `counter` has only begun, and this `write` knew it before an owner gave it the stamp of its incarnation.
     fn has_seen_begin(&self, write: Diverged, counter: &Self) -> bool {
         counter.form == Form::Counter
-            && counter.stamp == counter.incarnation.stamp
-            && (self.stamp..write.series.first).contains(&counter.stamp)
+            && counter.written_at() == counter.incarnation.stamp
+            && (self.stamp..write.series.first).contains(&counter.incarnation.stamp)
             && (self.has_incarnation(counter.incarnation) || ended(self, counter.incarnation))
     }
 
