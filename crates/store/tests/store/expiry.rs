@@ -326,3 +326,17 @@ fn a_degraded_delete_follows_its_counter_that_an_owner_has_taken_with_a_new_stam
     assert!(copy(&store).state.stamp > early.state.incarnation.stamp);
     assert!(matches!(store.replay(&copy(&other), TERM), Replayed::Applied(state) if state.is_tombstone()));
 }
+
+#[test]
+fn a_takeover_does_not_repeat_a_delete_over_the_former_owners_next_counter() {
+    let ((former, _), (next, _)) = (owner(), host());
+    COUNT(&former);
+    next.apply_copy(&copy(&former), true);
+    assert!(next.del(KEY, WriteRole::Degraded).unwrap());
+    assert!(matches!(former.replay(&copy(&next), TERM), Replayed::Applied(_)));
+    COUNT(&former);
+    former.expire(KEY, Some(60_000), WriteRole::Degraded).unwrap();
+    next.adopt_as_owner(KEY, Term::with_count(2), true);
+    assert!(matches!(next.replay(&copy(&former), Term::with_count(2)), Replayed::Applied(_)));
+    assert_eq!(kv_store::store::counter_value(&copy(&next).state), Some(5));
+}

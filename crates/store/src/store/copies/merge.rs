@@ -657,9 +657,8 @@ impl Store {
             let converges = raise && item.diverged.is_some();
             let wanted = item.diverged.map_or(Stamp::NONE, |write| write.series.last());
             if raise && (item.term < term || item.term == term && converges) {
-                // The former owner may have replayed the write of a counter with the same stamp, and written again since.
-                let is_older = item.term < term && (!converges || item.form == Form::Counter);
-                item.term = if is_older && item.term != Term::NONE { term.raised() } else { term };
+                // Also a diverged write: the former owner may have replayed it with the same stamp, and written again since.
+                item.term = if item.term < term && item.term != Term::NONE { term.raised() } else { term };
             }
             if converges {
                 item.stamp = locked.stamp_for(key, wanted, Some(&item));
