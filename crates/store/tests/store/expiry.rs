@@ -340,3 +340,17 @@ fn a_takeover_does_not_repeat_a_delete_over_the_former_owners_next_counter() {
     assert!(matches!(next.replay(&copy(&former), Term::with_count(2)), Replayed::Applied(_)));
     assert_eq!(kv_store::store::counter_value(&copy(&next).state), Some(5));
 }
+
+#[test]
+fn a_late_copy_of_an_earlier_expiry_does_not_move_the_base_back() {
+    let ((store, _), (other, _)) = (owner(), host());
+    COUNT(&store);
+    other.apply_copy(&copy(&store), true);
+    other.expire(KEY, Some(60_000), WriteRole::Degraded).unwrap();
+    let early = copy(&other);
+    other.expire(KEY, None, WriteRole::Degraded).unwrap();
+    assert!(matches!(store.replay(&early, TERM), Replayed::Applied(_)));
+    other.apply_copy(&copy(&store), true);
+    other.apply_copy(&early, false);
+    assert_eq!(copy(&other).state.stamp, copy(&store).state.stamp);
+}

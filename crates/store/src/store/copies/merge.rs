@@ -263,8 +263,8 @@ impl Locked<'_> {
     /// Merges `local` with `state`, on which its diverged write `item` builds. The write stays.
     fn merge_with_base<'a>(&self, local: &Item, mut item: Item, state: &'a State) -> Verdict<'a> {
         let base = read(state);
-        item.term = item.term.max(base.term);
         item.rebase(&base, self.inner.hlc());
+        item.term = item.term.max(base.term);
         let is_same = item.form == Form::Counter && base.is_same_counter(&item);
         let joined = is_same && self.join_into(&mut item, state.body.shares().iter());
         if (item.term, item.stamp) == (local.term, local.stamp) && !joined {

@@ -94,7 +94,9 @@ impl Item {
         let has_begun = self.form == Form::Counter && base.is_same_counter(self);
         let is_known = has_begun || self.incarnation == base.incarnation || ended(self, base.incarnation);
         let Some(write) = self.diverged.as_mut().filter(|_| self.stamp != base.stamp) else { return };
-        (self.term, self.stamp) = (self.term.max(base.term), base.stamp);
+        // An earlier write of the series may arrive late. Only a takeover moves the base back.
+        self.stamp = if base.term > self.term { base.stamp } else { self.stamp.max(base.stamp) };
+        self.term = self.term.max(base.term);
         if has_begun && base.diverged.is_none() {
             (write.sets, write.amount) = (false, 0);
         }
