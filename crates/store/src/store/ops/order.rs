@@ -46,7 +46,11 @@ fn owners_counter(origin: u64, stamp: Stamp) -> Share {
 impl Item {
     /// Notes in an empty share that the owner `origin` has given this counter its stamp without a write.
     pub fn mark_unwritten(&mut self, origin: u64) {
-        self.shares.join([&Share::new(self.incarnation, Name::Plain(origin), self.stamp, 0)]);
+        let mark = Share::new(self.incarnation, Name::Plain(origin), self.stamp, 0);
+        // It must not replace an amount.
+        if self.shares.find(&mark).is_none() {
+            self.shares.join([&mark]);
+        }
     }
 
     /// The stamp of its last write, or else of its begin.
