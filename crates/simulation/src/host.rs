@@ -428,6 +428,11 @@ fn receive(
                 }
             });
             world.network.lock().send(conn, Way::Back, Packet::Answer(answer), time.now_ms());
+            if !peer.is_process() {
+                let mut clock = super::network::frame_buffer();
+                ClockSender::default().stamp(time.clock_ms(), &mut clock);
+                world.network.lock().send(conn, Way::Back, Packet::Bytes(clock), time.now_ms());
+            }
             served.insert(
                 conn,
                 Served { peer, later: Vec::new(), ages: DelayEstimator::default(), clock_sender: Arc::default() },

@@ -99,6 +99,10 @@ impl<S: Stream> Connection<S> {
     /// Serves until the connection ends. May be dropped at any point and [`Connection::close`]d then.
     pub(super) async fn serve(&mut self, peer: &Peer, handler: &dyn Handler, keeps_buffers: bool) -> End {
         self.sends_clock = !peer.local;
+        if self.sends_clock && !peer.is_process() {
+            // Gives the node a clock baseline, so that it detects a delay of the first responses too.
+            ClockSender::default().stamp(Clock::System.since_boot_ms(), &mut self.write);
+        }
         poll_fn(|cx| {
             let polled = self.poll(peer, handler, cx);
             if !keeps_buffers {

@@ -390,6 +390,10 @@ fn poll<S: Stream>(
     cx: &mut Context<'_>,
 ) -> Poll<Broken> {
     loop {
+        // The clock baseline may have been read with the hello.
+        if let Err(broken) = deliver(read, ages, shared) {
+            return Poll::Ready(broken);
+        }
         loop {
             if write.is_empty() {
                 let mut state = shared.state.lock();
@@ -406,11 +410,7 @@ fn poll<S: Stream>(
             }
         }
         match poll_read(stream, read, cx) {
-            Poll::Ready(Ok(_)) => {
-                if let Err(broken) = deliver(read, ages, shared) {
-                    return Poll::Ready(broken);
-                }
-            }
+            Poll::Ready(Ok(_)) => {}
             Poll::Ready(Err(broken)) => return Poll::Ready(broken),
             Poll::Pending => return Poll::Pending,
         }

@@ -141,14 +141,14 @@ impl Handler for Counter {
                     response
                 }))
             }
-            // A page with as many bytes as the cursor says.
+            // A page with as many bytes as the cursor says. A single byte expires.
             Request::Sync { cursor, .. } => {
                 let body = Body::Bytes(vec![7; cursor as usize].into());
                 let state = State {
                     term: Term::NONE,
                     stamp: Stamp::NONE,
                     incarnation: Incarnation::default(),
-                    ttl_ms: None,
+                    ttl_ms: (cursor == 1).then_some(60_000),
                     diverged: None,
                     body,
                     kind: None,

@@ -59,14 +59,17 @@ async fn a_peer_restart_fails_pending_calls_and_starts_a_new_stream() {
     assert_eq!(node.handler.peers.lock()[0].stream, second.stream);
 }
 
-#[tokio::test]
-async fn a_delayed_first_request_is_refused() {
+/// Delays the first request of a link, or else its response, by more than a call may take.
+async fn delay_first(request: Request, delays_request: bool) -> (Node, Link, Response) {
     let limits = limits().with_timeout(50);
     let (node, between) = (Node::start("node", limits).await, TcpListener::bind("127.0.0.1:0").await.unwrap());
     let (target, address) = (between.local_addr().unwrap(), node.address);
     let (hold, mut held) = watch::channel(false);
     tokio::spawn(async move {
         let (mut caller, mut served) = (between.accept().await.unwrap().0, TcpStream::connect(address).await.unwrap());
+        if !delays_request {
+            std::mem::swap(&mut caller, &mut served);
+        }
         let ((mut asked, mut answers), (mut answered, mut asks)) = (caller.split(), served.split());
         let there = async {
             let mut bytes = BytesMut::new();
@@ -84,10 +87,26 @@ async fn a_delayed_first_request_is_refused() {
     // The node takes the delay of the handshake for the usual one.
     let usual = begun.elapsed();
     hold.send(true).unwrap();
-    let call = link.call(&incr(1)).unwrap();
+    let call = link.call(&request).unwrap();
     tokio::time::sleep(usual + limits.late_max + Duration::from_millis(50)).await;
     hold.send(false).unwrap();
-    assert_eq!(in_time(call.answer()).await, Ok(Response::Voided));
+    (node, link, in_time(call.answer()).await.unwrap())
+}
+
+#[tokio::test]
+async fn a_delayed_first_response_has_shorter_ttls() {
+    let (.., Response::Page { copies, .. }) =
+        delay_first(Request::Sync { cursor: 1, slots: vec![], owned: true, wants: None }, false).await
+    else {
+        panic!("no page")
+    };
+    assert!(copies[0].state.ttl_ms.unwrap() < 60_000);
+}
+
+#[tokio::test]
+async fn a_delayed_first_request_is_refused() {
+    let (node, link, response) = delay_first(incr(1), true).await;
+    assert_eq!(response, Response::Voided);
     assert_eq!(*node.handler.total.lock(), 0);
     // A stall can void further calls.
     in_time(async { while ask(&link, incr(1)).await == Response::Voided {} }).await;

@@ -299,8 +299,11 @@ fn a_host_keeps_its_copies_if_the_other_side_has_only_dropped_its_own() {
     stage.until("n1 needs the vote of n0", |it| it.view(1).voters.any(|voter| voter == "n0"));
     stage.cut(&[0], &[1, 2], Traffic::All);
     stage.within(LONG_MS, "n1 is isolated", |it| it.table(1).is_isolated());
-    stage.mend_gossip(&[0], &[1]);
+    // Only the host that first hears of the other asks it.
+    stage.run.play(Fault::Mend { lines: vec![(0, 1)] });
+    stage.hold_back(0, 1);
     stage.until("n1 asks n0", |it| it.sees(1, 1) == Some(Phase::Joining));
+    stage.mend_gossip(&[0], &[1]);
     stage.mend(&[0], &[2]);
     stage.play(Fault::Start, &[2]);
     stage.until("n0 has dropped its copies", |it| it.wake(0) == WakeState::Dropped);
