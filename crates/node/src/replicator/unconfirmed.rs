@@ -19,13 +19,18 @@ const STEP: usize = 256;
 pub(super) struct Unconfirmed {
     pub readings: VecDeque<(u64, KeyBuf, Share)>,
     stamps: VecDeque<(u64, Stamp)>,
+    /// When the node last had no lease. No later one confirms the readings up to then.
+    lapsed_ms: u64,
 }
 
 impl Replicator {
     /// Confirms the readings that had left before the requests for which a quorum has last vouched. Unless the node
-    /// `has_rejoined`, a quorum's replies say nothing about its counters. When the lease ends, the rest become pending.
+    /// `has_rejoined`, a quorum's replies say nothing about its counters.
+    ///
+    /// On a node that leaves without a lease, the rest become pending. Any other must first ask whether it has missed deletes.
     pub async fn confirm_shares(&self, has_rejoined: bool) {
         let (now_ms, left_ms, segment) = (self.peers.since_boot_ms(), self.peers.lease_left_ms(), self.store.segment());
+        let is_leaving = self.peers.view().me().phase.leaves();
         let readings: Vec<_> = {
             let until_ms = (now_ms + left_ms).saturating_sub(LEASE_MS + SENT_AFTER_MS);
             let unconfirmed = &mut self.inner.lock().unconfirmed;
@@ -33,15 +38,17 @@ impl Replicator {
                 *unconfirmed = Unconfirmed::default();
                 return;
             }
+            let Unconfirmed { readings, stamps, lapsed_ms } = unconfirmed;
             if left_ms == 0 {
-                std::mem::take(unconfirmed).readings.into()
+                *lapsed_ms = now_ms;
+                stamps.clear();
+                if is_leaving { std::mem::take(readings).into() } else { Vec::new() }
             } else {
-                let Unconfirmed { readings, stamps } = unconfirmed;
                 stamps.push_back((now_ms, segment.hlc(self.store.clock())));
                 let count = stamps.partition_point(|(at_ms, _)| *at_ms <= until_ms);
                 stamps.drain(..count).for_each(|(_, stamp)| segment.annex().heard_at.set(stamp));
                 let count = readings.partition_point(|(at_ms, ..)| *at_ms <= until_ms);
-                readings.drain(..count).collect()
+                readings.drain(..count).filter(|(at_ms, ..)| at_ms > lapsed_ms).collect()
             }
         };
         let mut keys = HashSet::with_capacity(readings.len());

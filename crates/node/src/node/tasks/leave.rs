@@ -100,6 +100,9 @@ impl Leaver<'_> {
         let phase = node.state().phase();
         let step = self.stop().map(|stop| stop.step);
         node.end_rest();
+        if !node.peers.view().quorum {
+            node.replicator.confirm_shares(node.has_rejoined()).await;
+        }
         match step {
             Some(StopStep::HandingOver) => send_pending(node),
             Some(StopStep::Closing) => send_changes(node),
