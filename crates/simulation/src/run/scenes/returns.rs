@@ -152,10 +152,12 @@ fn a_forget_right_after_the_loss_of_the_quorum_is_a_failover() {
         stage.cut(&[0], &[2], Traffic::All);
         stage.cut(&[0], &[1], if count == 1 { Traffic::Tcp } else { Traffic::All });
         stage.cut(&[1], &[2], Traffic::All);
-        stage.until("n0 misses them", |it| !it.has_lease(0) && it.node(0).membership.lock().missing().len() == count);
+        // While n1 is in the view, only the lease shows the loss.
+        stage.until("n0 has no lease", |it| count == 2 || !it.has_lease(0));
+        stage.until("n0 misses them", |it| it.node(0).membership.lock().missing().len() == count);
         let missing = stage.node(0).membership.lock().missing();
         stage.node(0).forget(&missing).expect("missing voters");
-        assert!(stage.run.goes_on_alone());
+        assert_eq!(stage.store(0).segment().annex().has_failed_over.load(std::sync::atomic::Ordering::Relaxed), 1);
     }
 }
 
@@ -250,6 +252,7 @@ fn a_neighbour_reports_the_last_second_of_an_owner_that_has_left_behind_the_cut(
         stage.heal();
         stage.run.pass(GOES_ON_MS);
         assert_eq!(stage.run.lost(Lost::Absent), 16);
+        if later == 0 { assert_stays_deleted(&mut stage) } else { stage.until_all_have("1") }
     }
 }
 
