@@ -26,11 +26,8 @@ pub(super) struct Unconfirmed {
 impl Replicator {
     /// Confirms the readings that had left before the requests for which a quorum has last vouched. Unless the node
     /// `has_rejoined`, a quorum's replies say nothing about its counters.
-    ///
-    /// On a node that leaves without a lease, the rest become pending. Any other must first ask whether it has missed deletes.
     pub async fn confirm_shares(&self, has_rejoined: bool) {
         let (now_ms, left_ms, segment) = (self.peers.since_boot_ms(), self.peers.lease_left_ms(), self.store.segment());
-        let is_leaving = self.peers.view().me().phase.leaves();
         let readings: Vec<_> = {
             let until_ms = (now_ms + left_ms).saturating_sub(LEASE_MS + SENT_AFTER_MS);
             let unconfirmed = &mut self.inner.lock().unconfirmed;
@@ -42,31 +39,39 @@ impl Replicator {
             if left_ms == 0 {
                 *lapsed_ms = now_ms;
                 stamps.clear();
-                if is_leaving { std::mem::take(readings).into() } else { Vec::new() }
-            } else {
-                stamps.push_back((now_ms, segment.hlc(self.store.clock())));
-                let count = stamps.partition_point(|(at_ms, _)| *at_ms <= until_ms);
-                stamps.drain(..count).for_each(|(_, stamp)| segment.annex().heard_at.set(stamp));
-                let count = readings.partition_point(|(at_ms, ..)| *at_ms <= until_ms);
-                readings.drain(..count).filter(|(at_ms, ..)| at_ms > lapsed_ms).collect()
+                return;
             }
+            stamps.push_back((now_ms, segment.hlc(self.store.clock())));
+            let count = stamps.partition_point(|(at_ms, _)| *at_ms <= until_ms);
+            stamps.drain(..count).for_each(|(_, stamp)| segment.annex().heard_at.set(stamp));
+            let count = readings.partition_point(|(at_ms, ..)| *at_ms <= until_ms);
+            readings.drain(..count).filter(|(at_ms, ..)| at_ms > lapsed_ms).collect()
         };
         let mut keys = HashSet::with_capacity(readings.len());
-        let latest: Vec<_> = readings.iter().rev().filter(|(_, key, _)| keys.insert(key)).collect();
-        for (done, (_, key, share)) in (1..).zip(&latest) {
-            let noted = match left_ms {
-                0 => self.store.mark_pending(key.as_key()).map(drop),
-                _ => self.store.confirm_share(key.as_key(), *share),
-            };
+        for (done, (_, key, share)) in (1..).zip(readings.iter().rev().filter(|(_, key, _)| keys.insert(key))) {
             // Each further attempt on a busy shard would block the node again.
-            if noted.is_err() {
-                if left_ms == 0 {
-                    self.inner.lock().unconfirmed.readings =
-                        latest[done - 1..].iter().rev().copied().cloned().collect();
-                }
+            if self.store.confirm_share(key.as_key(), *share).is_err() {
                 return;
             }
             if done % STEP == 0 {
+                tokio::task::yield_now().await;
+            }
+        }
+    }
+
+    /// Makes the counters with unconfirmed readings pending. Only a node that leaves may do that: any other must first
+    /// ask whether it has missed deletes.
+    pub async fn resend_unconfirmed(&self) {
+        let mut keys = HashSet::new();
+        let oldest = || self.inner.lock().unconfirmed.readings.pop_front();
+        while let Some(reading) = oldest() {
+            if !keys.insert(reading.1.clone()) {
+                continue;
+            }
+            if self.store.mark_pending(reading.1.as_key()).is_err() {
+                return self.inner.lock().unconfirmed.readings.push_front(reading);
+            }
+            if keys.len() % STEP == 0 {
                 tokio::task::yield_now().await;
             }
         }

@@ -100,8 +100,9 @@ impl Leaver<'_> {
         let phase = node.state().phase();
         let step = self.stop().map(|stop| stop.step);
         node.end_rest();
-        if !node.peers.view().quorum {
+        if phase.leaves() && node.peers.lease_left_ms() == 0 {
             node.replicator.confirm_shares(node.has_rejoined()).await;
+            node.replicator.resend_unconfirmed().await;
         }
         match step {
             Some(StopStep::HandingOver) => send_pending(node),
