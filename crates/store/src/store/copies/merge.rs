@@ -192,7 +192,7 @@ impl Locked<'_> {
         let received = read(state);
         // An expired entry that is pending stands for its tombstone.
         let is_known = !expired || local.has(Meta::PENDING);
-        if let Some(write) = local.missed_by(&received).filter(|_| is_known && !key.is_session()) {
+        if let Some(write) = local.missed_by(key, &received).filter(|_| is_known) {
             return self.merge_with_base(local, Item { diverged: Some(write), ..local.clone() }, state);
         }
         if local.builds_on(&received) {

@@ -38,7 +38,7 @@ impl Locked<'_> {
         let (found, now_ms) = self.open(change);
         let (item, write) = (found.as_ref().map(|(_, item)| item), read(state));
         let live = item.is_some_and(|item| item.is_live(now_ms));
-        let missed = item.and_then(|item| write.missed_by(item)).filter(|_| !change.key.is_session());
+        let missed = item.and_then(|item| write.missed_by(change.key, item));
         let made = missed.unwrap_or(made);
         let has_begun = live && write.form == Form::Counter && item.is_some_and(|item| item.is_same_counter(&write));
         // A write that has expired on its way ends its base too.

@@ -19,6 +19,11 @@ pub fn is_remnant(term: Term, stamp: Stamp) -> bool {
     (term, stamp) == (Term::NONE, UNCONFIRMED)
 }
 
+/// Whether `stamp` is after `heard_at`, when a quorum last heard this host. Before the first quorum it is not.
+pub(crate) fn is_unheard(stamp: Stamp, heard_at: Stamp) -> bool {
+    heard_at != Stamp::NONE && stamp > heard_at
+}
+
 impl Item {
     pub(super) fn is_remnant(&self) -> bool {
         is_remnant(self.term, self.stamp) && self.diverged.is_none()
@@ -33,8 +38,7 @@ impl StoreCore {
 
     /// Whether the incarnation has begun since a quorum last heard this host.
     pub(super) fn has_begun_unheard(&self, item: &Item) -> bool {
-        let heard_at = self.area.segment().annex().heard_at.get();
-        heard_at != Stamp::NONE && item.incarnation.stamp > heard_at
+        is_unheard(item.incarnation.stamp, self.area.segment().annex().heard_at.get())
     }
 }
 
@@ -65,12 +69,6 @@ enum Walk<'a> {
     EndMerge,
 }
 
-impl Inherited {
-    fn is_unheard(&self, stamp: Stamp) -> bool {
-        self.heard_at != Stamp::NONE && stamp > self.heard_at
-    }
-}
-
 impl Locked<'_> {
     /// Whether this is a counter that no owner with the cluster's lease has begun.
     fn has_begun_alone(&self, key: Key<'_>, item: &Item, inherited: &Inherited) -> bool {
@@ -84,7 +82,7 @@ impl Locked<'_> {
         item.form == Form::Counter
             && (had_no_owner && item.has(Meta::PENDING)
                 || (had_no_owner || is_detached) && begun > inherited.heard_at
-                || !had_lease && inherited.is_unheard(begun) && begun > inherited.leased_at)
+                || !had_lease && is_unheard(begun, inherited.heard_at) && begun > inherited.leased_at)
     }
 
     fn forget_copy(&mut self, key: Key<'_>, hash: u64, inherited: &Inherited) -> Result<(), Fail> {
@@ -119,7 +117,11 @@ impl Locked<'_> {
             _ if inherited.expired && !(is_known && share.incarnation == item.incarnation) => false,
             name if name.is_detached() => is_owed || share.incarnation == item.incarnation,
             _ if is_absorbing => is_owed,
-            _ if inherited.is_unheard(share.read_at) && (is_known || may_be_owed || item.term == Term::NONE) => true,
+            _ if is_unheard(share.read_at, inherited.heard_at)
+                && (is_known || may_be_owed || item.term == Term::NONE) =>
+            {
+                true
+            }
             name => may_be_owed && inherited.origins.iter().any(|origin| name.is_of(*origin)),
         };
         let shares: Shares = item.shares.iter().filter(stays).copied().collect();

@@ -15,6 +15,7 @@ use crate::record::{Diverged, Incarnation, Key, KeyState, Name, Series, Share, S
 use crate::segment::delays::PATIENCE_MAX_MS;
 use crate::segment::table::Owner;
 use crate::store::copies::merge::ended;
+use crate::store::copies::reset::is_unheard;
 use crate::store::memory::item::{Content, Form, Item};
 use crate::store::memory::layout::Meta;
 use crate::store::memory::shard::Locked;
@@ -67,18 +68,18 @@ impl Item {
                 write.series.is_same(theirs.series) && (theirs.series.later, theirs.at) < (write.series.later, write.at)
             }
             None => {
-                [earlier.stamp, earlier.written_at()].contains(&self.stamp)
+                let written_at = earlier.written_at();
+                [earlier.stamp, written_at].contains(&self.stamp)
                     // An owner gives a session no stamp of a series, so an equal one is chance.
-                    || write.series.builds_on(earlier.written_at()) && !is_version(self.incarnation)
-                    || self.has_seen_begin(write, earlier)
+                    || write.series.builds_on(written_at) && !is_version(self.incarnation)
+                    || written_at == earlier.incarnation.stamp && self.has_seen_begin(write, earlier)
             }
         }
     }
 
-    /// Whether `counter` has only begun, and this `write` knew it before an owner gave it the stamp of its incarnation.
+    /// Whether this `write` knew `counter` before an owner gave it the stamp of its incarnation.
     fn has_seen_begin(&self, write: Diverged, counter: &Self) -> bool {
         counter.form == Form::Counter
-            && counter.written_at() == counter.incarnation.stamp
             && (self.stamp..write.series.first).contains(&counter.incarnation.stamp)
             && (self.has_incarnation(counter.incarnation) || ended(self, counter.incarnation))
     }
@@ -120,7 +121,7 @@ impl Item {
     /// The write that `newer` lacks, although it has a higher term: an owner made it just before it was cut off.
     ///
     /// A later owner may have written `newer` before a second takeover, with a clock that is behind. So locks and markers stay.
-    pub fn missed_by(&self, newer: &Self) -> Option<Diverged> {
+    pub fn missed_by(&self, key: Key<'_>, newer: &Self) -> Option<Diverged> {
         let is_plain = |it: &Self| !matches!(it.kind.shown(), Kind::Lock | Kind::Marker) && !is_version(it.incarnation);
         let is_same = self.incarnation == newer.incarnation;
         let is_missed = self.term < newer.term
@@ -128,6 +129,7 @@ impl Item {
             && newer.term.is_raised()
             && newer.diverged.is_none()
             && (is_same || ended(self, newer.incarnation))
+            && !key.is_session()
             && is_plain(self)
             && is_plain(newer)
             && self.kind != Kind::Evicted
@@ -215,11 +217,11 @@ impl Store {
     /// Whether a former owner has counted `key` since a quorum last heard this host. Both may have been cut off.
     fn has_unheard_count(&self, key: Key<'_>) -> bool {
         let (table, heard_at) = (self.segment().table(), self.segment().annex().heard_at.get());
-        let Ok(Some(state)) = self.state_up_to(key, 0) else { return false };
-        heard_at != Stamp::NONE
-            && !table.is_isolated()
-            && state.term < table.term(placement::slot(key.name))
-            && state.counted().is_some_and(|shares| shares.iter().any(|it| it.read_at > heard_at))
+        !table.is_isolated()
+            && self.state_up_to(key, 0).ok().flatten().is_some_and(|state| {
+                state.term < table.term(placement::slot(key.name))
+                    && state.counted().is_some_and(|shares| shares.iter().any(|it| is_unheard(it.read_at, heard_at)))
+            })
     }
 
     /// The stamp of the next write of `key`, if that continues a series of diverged writes.
