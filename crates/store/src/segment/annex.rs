@@ -138,7 +138,9 @@ pub struct Annex {
     /// 1 while this host goes on without voters that may be counting too.
     pub has_failed_over: AtomicU64,
     /// The part of [`crate::metrics::Lost::Absent`] that is in the log.
-    pub logged_loss: AtomicU64,
+    pub logged_absent: AtomicU64,
+    /// The same for [`crate::metrics::Lost::Unresolved`].
+    pub logged_unresolved: AtomicU64,
     /// The `ephpm_kv.copy_all_max` that is in force; 0 before the first node.
     pub copy_all_max: AtomicU32,
     /// The stamp of the latest call for which a thread has stopped waiting for its node.

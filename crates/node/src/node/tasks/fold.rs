@@ -9,12 +9,12 @@ use kv_net::cluster::{GossipPeer, GossipState, Phase, View};
 use kv_net::dataplane::age::CHANGE_AGE_MAX;
 use kv_net::wire::message::{Request, Response};
 use kv_store::kind::Kind;
-use kv_store::metrics::Lost;
 use kv_store::placement;
 use kv_store::record::{KeyBuf, Restraint, Share, Stamp};
 use kv_store::store::Fold;
 use tokio::time::{Instant, sleep};
 
+use super::losses::log_losses;
 use crate::absences::Facts;
 use crate::node::parts::Node;
 use crate::node::parts::gossip_numbers::{ABSENT, RETURNS};
@@ -68,14 +68,6 @@ pub async fn fold_counters(node: Arc<Node>) {
             tracing::debug!(%why, "counters cannot be folded yet");
         }
         last_obstacle = obstacle;
-    }
-}
-
-fn log_losses(node: &Node) {
-    let lost = node.segment.metrics().lost(Lost::Absent);
-    let amount = lost.saturating_sub(node.segment.annex().logged_loss.swap(lost, Relaxed));
-    if amount != 0 {
-        tracing::warn!(amount, "increments that this host made while it was cut off are lost");
     }
 }
 

@@ -5,13 +5,13 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use kv_net::cluster::{ABANDONS_SLOTS, GossipHandle, GossipPeer, GossipState, Member, Phase, View, Vote, has_name};
-use kv_store::metrics::Lost;
 use kv_store::segment::position::WakeState;
 use kv_store::segment::table::Owner;
 use kv_store::zone::Zone;
 use tokio::time::Instant;
 
 use super::deliver::{self, POLL, find_owners, flush, has_open_calls, send_changes, send_pending};
+use super::losses::log_losses;
 use crate::lifecycle::{Action, Exit, Facts, LAST_ACKS_MS, Leave, Report, Stage, Stop, StopStep, Successors};
 use crate::node::history::position::reports;
 use crate::node::parts::gossip_numbers::{RELEASED, RETURNS, STOPS, number_of};
@@ -54,7 +54,6 @@ struct Leaver<'a> {
 /// Hands over slots and shares, stays while the other members need this node's vote, and lets them hear its last one.
 pub async fn leave(node: &Arc<Node>, gossip: &dyn GossipHandle, order: Order) {
     let deadline = Instant::now() + order.timeout;
-    let lost_before = node.segment.metrics().lost(Lost::Unresolved);
     if node.state().stage.is_outside() {
         find_owners(node, order.started + order.timeout).await;
     }
@@ -74,10 +73,7 @@ pub async fn leave(node: &Arc<Node>, gossip: &dyn GossipHandle, order: Order) {
         leaver.step().await;
     }
     // The metric may end with the host before anybody reads it.
-    let amount = node.segment.metrics().lost(Lost::Unresolved).saturating_sub(lost_before);
-    if amount != 0 {
-        tracing::warn!(amount, "leaving with unresolved increments");
-    }
+    log_losses(node);
     let keys = node.store.stats().pending;
     if keys != 0 && !order.keeps_keys() && members(&node.peers.view()).all(|member| member.is_me) {
         tracing::warn!(keys, "leaving with degraded writes that no other host has");

@@ -6,6 +6,7 @@ pub mod ejection;
 pub mod fold;
 pub mod follow;
 pub mod leave;
+pub mod losses;
 pub mod round;
 pub mod status;
 pub mod timers;

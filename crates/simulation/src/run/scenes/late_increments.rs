@@ -7,10 +7,11 @@ use kv_node::internals::PeerHandler;
 use kv_store::record::{KeyState, RequestId};
 use kv_store::store::Outcome;
 
-use super::stage::Stage;
+use super::stage::{Stage, Traffic};
 use super::*;
 use crate::history::Ret;
 use crate::php::unresolved;
+use crate::trace::Trace;
 
 /// A paused node misses a call's timeout in so many milliseconds, and keeps its lease.
 const PAUSE_MS: u64 = 100;
@@ -81,6 +82,21 @@ fn an_increment_that_its_owner_refuses_late_is_reported() {
     stage.store(0).set(stage.key(), b"no number", None, role).expect("a write");
     stage.count_during_pause_of(0);
     stage.until("the amount is reported", |it| it.run.lost(Lost::Refused) == 7);
+}
+
+#[test]
+fn an_increment_that_no_host_can_resolve_is_logged_once() {
+    let mut stage = Stage::of(3);
+    let trace = Trace::begin();
+    stage.cut(&[0], &[1, 2], Traffic::All);
+    stage.count(1, -7);
+    stage.play(Fault::Leave, &[0]);
+    stage.until("n0 has left", |it| !it.runs(0));
+    stage.mend(&[0], &[1, 2]);
+    stage.bring_up(&[0]);
+    let lines = || trace.lines().iter().filter(|it| it.1.ends_with("giving up unresolved increments amount=7")).count();
+    stage.until("the amount is logged", |_| lines() == 1);
+    stage.never_for(3_000, "it is logged again", |_| lines() != 1);
 }
 
 #[test]
