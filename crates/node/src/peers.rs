@@ -91,6 +91,8 @@ struct PeersState {
     released: BTreeSet<String>,
     /// The members that others suspect of being slow.
     others_suspect: BTreeSet<String>,
+    /// See [`Peers::is_stale`].
+    stale: BTreeSet<String>,
     /// By slot: the highest term of a received copy, while that exceeds the term in the table.
     copy_terms: BTreeMap<u16, Term>,
     /// By table index.
@@ -131,6 +133,7 @@ impl Peers {
                 left: BTreeSet::new(),
                 released: BTreeSet::new(),
                 others_suspect: BTreeSet::new(),
+                stale: BTreeSet::new(),
                 copy_terms: BTreeMap::new(),
                 links: BTreeMap::new(),
             }),
@@ -233,6 +236,16 @@ impl Peers {
         if verdict(&health) != before {
             self.health_worsened.notify_one();
         }
+    }
+
+    /// Whether `node_id` is still in the isolation for which this host has dropped its copies. Its copies are as old.
+    pub fn is_stale(&self, node_id: &str) -> bool {
+        self.inner.lock().stale.contains(node_id)
+    }
+
+    /// Records the members that are [stale](Self::is_stale).
+    pub fn set_stale(&self, node_ids: BTreeSet<String>) {
+        self.inner.lock().stale = node_ids;
     }
 
     /// Records the members that others suspect of being slow.
@@ -494,7 +507,7 @@ impl Peers {
         let answer = self.ask(node_id, Request::Fetch { keys: asked, older }, FETCH_TIMEOUT).await;
         let Ok(Response::Page { copies, next }) = answer else { return None };
         keys.drain(..next.map_or(count, |next| (next as usize).clamp(1, count)));
-        Some(copies)
+        Some(if self.is_stale(node_id) { Vec::new() } else { copies })
     }
 
     /// Records that `node_id` vouched for this node in its reply to a request sent at `sent_ms` since boot.

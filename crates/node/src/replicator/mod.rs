@@ -603,6 +603,9 @@ impl Replicator {
             else {
                 return Pulled::Interrupted;
             };
+            if self.peers.is_stale(node_id) {
+                return Pulled::Interrupted;
+            }
             asked = next.filter(|_| !(room && is_in_vain())).and_then(|next| ask(next, None));
             if asked.is_some() {
                 // The link's task sends the request.

@@ -46,6 +46,9 @@ pub async fn drop_all(node: &Node, round: &Round<'_>, loss: Loss) {
     let position = node.position();
     let absence = Absence::of(node, round);
     node.replicator.close();
+    let has_gone_on = round.strangers == Some(Meanwhile::WentOn);
+    let stale = round.others.iter().filter(|other| has_gone_on && other.is_isolated);
+    node.peers.set_stale(stale.map(|other| other.node_id.to_owned()).collect());
     let keep = report(loss, round, absence);
     if round.me.has_data() || loss == Loss::Isolation {
         keep_in_file(node, keep).await;
@@ -70,7 +73,7 @@ pub async fn drop_all(node: &Node, round: &Round<'_>, loss: Loss) {
     node.replicator.start_over();
 
     let table = node.segment.table();
-    node.has_dropped_by_time.store(round.strangers != Some(Meanwhile::WentOn), Relaxed);
+    node.has_dropped_by_time.store(!has_gone_on, Relaxed);
     if table.connected_ms.load(Acquire) != 0 {
         table.connected_ms.store(node.peers.since_boot_ms(), Release);
     }

@@ -1,6 +1,6 @@
 //! The small numbers that nodes publish in gossip.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering::Relaxed;
 
 use kv_net::cluster::{BOUNDS_COPIES, GossipHandle, GossipPeer, GossipState, Member, NodeInfo, View, Vote};
@@ -171,6 +171,7 @@ impl PublishedNumbers {
 /// Passes the peers' numbers to the node's parts.
 pub fn read_numbers(node: &Node, view: &View, gossip_state: &GossipState) {
     let (mut misses, mut released, mut suspects) = (false, BTreeMap::new(), Vec::new());
+    let mut stale = BTreeSet::new();
     for member in view.members.iter().filter(|member| !member.is_me) {
         let peer = peer_of(gossip_state, member);
         let number = |name: &str| peer?.numbers.get(name).copied();
@@ -181,6 +182,12 @@ pub fn read_numbers(node: &Node, view: &View, gossip_state: &GossipState) {
         if let Some(heard_at) = number(HEARD_AT).filter(|_| node.segment.annex().heard_at.get() == Stamp::NONE) {
             node.segment.annex().heard_at.set(Stamp::from_bits(heard_at));
         }
+        if number(ISOLATED) == Some(1)
+            && node.peers.is_stale(&member.info.node_id)
+            && !node.segment.table().is_isolated()
+        {
+            stale.insert(member.info.node_id.clone());
+        }
         misses |= number(MISSES) == Some(1);
         released.extend(
             number(RELEASED).and_then(|it| Some((member.info.node_id.clone(), Term::from_bits(it.checked_sub(1)?)))),
@@ -189,6 +196,7 @@ pub fn read_numbers(node: &Node, view: &View, gossip_state: &GossipState) {
     }
     suspects.dedup();
     node.peers.others_miss(misses);
+    node.peers.set_stale(stale);
     node.peers.set_released(released);
     let suspects = view.members.iter().filter(|member| suspects.iter().any(|named| named.contains(&member.info)));
     node.peers.others_suspect(suspects.map(|member| member.info.node_id.clone()).collect());

@@ -62,6 +62,11 @@ impl PeerHandler {
             Request::Replicate(_) | Request::Announce { .. } if node.is_returning() => {
                 Answer::Now(Response::Error("this node was isolated, and judges its copies: retry later".to_string()))
             }
+            Request::Replicate(_) | Request::Announce { .. } | Request::Offer(_)
+                if node.peers.is_stale(&peer.node_id) =>
+            {
+                Answer::Now(Response::Error("the sender has missed deletes, and must drop its copies".to_string()))
+            }
             // The caller sends both again.
             Request::Call(call) if !peer.is_process() && node.handoff.lacks_entry_ahead(request_id, &call.key) => {
                 Answer::Now(Response::Voided)

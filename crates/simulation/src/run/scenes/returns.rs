@@ -58,6 +58,24 @@ fn a_host_that_starts_behind_the_cut_delivers_the_last_second_of_its_source() {
     stage.until_all_have("11");
 }
 
+#[test]
+fn the_first_of_two_returning_hosts_takes_no_copy_of_the_second() {
+    let mut stage = cluster(5);
+    stage.count(0, 1);
+    stage.until_all_have("1");
+    stage.cut(&[0, 3], &[1, 2, 4], Traffic::All);
+    stage.until("n1 has taken the slot over", |it| it.is_authority(1));
+    stage.call(1, Op::Del);
+    stage.run.pass_quietly(LONG_MS);
+    assert_eq!(stage.state(1), None);
+    // No gossip tells n0 of the others.
+    stage.run.play(Fault::Cut { lines: vec![(3, 0)], data: false, gossip: true });
+    stage.mend(&[3], &[1, 2, 4]);
+    stage.until("n3 has had its verdict", |it| !it.table(3).is_isolated());
+    stage.never_for(SPREAD_MS, "n3 has the deleted key", |it| it.has(3, b"1"));
+    assert_stays_deleted(&mut stage);
+}
+
 /// n2 cannot know that its counter has arrived.
 #[test]
 fn the_cluster_remembers_the_end_of_a_counter_that_an_absent_host_has_begun() {
