@@ -6,10 +6,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use kv_store::clock::Clock;
 use kv_store::error::NoReply::{NotApplied, Unknown};
 use kv_store::error::{CallResult, Cause, Refusal};
+use kv_store::ratelimit::{Hit, Policy, Rule};
 use kv_store::record::{Body, Key, PROCESS_STREAM, State, Term};
 use kv_store::store::{
     Drained, Op, Outcome, RequestId, Store, StoreOptions, TOMBSTONE_GRACE_MS, TOMBSTONE_GRACE_SHORT_MS, Ttl, Value,
-    WriteRole,
+    WriteRole, counter_value,
 };
 
 const OWNER: WriteRole = WriteRole::Owner { term: Term::with_count(1) };
@@ -507,4 +508,15 @@ fn values_that_were_set_without_an_owner_give_way_once_there_is_one_however_full
         store.drain(usize::MAX / 2, &mut Drained::default());
     }
     store.verify().unwrap();
+}
+
+#[test]
+fn the_caller_of_each_counted_hit_gets_a_copy() {
+    let (store, _) = store(4 << 20, true);
+    let rule = Rule { limit: 6, window_ms: 60_000, policy: Policy::Fixed };
+    let hit = Op::Limit { rule, hit: Hit { cost: 1, counts: true } };
+    for count in 1..=6 {
+        let (_, state) = store.call(key(b"k"), &hit, OWNER, None).unwrap();
+        assert_eq!(state.as_ref().and_then(counter_value), Some(count));
+    }
 }

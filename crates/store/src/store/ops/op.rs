@@ -307,8 +307,8 @@ impl Store {
     /// Applies another host's request at most once: one transaction makes the change and records the request id. It
     /// records no id for a request that changes nothing, or for [`Op::LimitAll`].
     ///
-    /// Returns the outcome and the key's state afterwards. A hit without an id may return no state, unless it counts in
-    /// the second half of its limit. Error: the id was used before, or [`Store::resolve`] has voided it.
+    /// Returns the outcome and the key's state afterwards. A hit without an id may return no state, unless it counts.
+    /// Error: the id was used before, or [`Store::resolve`] has voided it.
     pub fn call(
         &self,
         key: Key<'_>,
@@ -335,10 +335,8 @@ impl Store {
         if let (Op::Limit { rule, hit }, None) = (op, request)
             && let Some(decision) = self.try_limit(key, rule, *hit, role)
         {
-            // Far from the limit the caller's copy can wait for the next batch, as it does for the owner's own hits.
-            let is_near = decision.remaining <= rule.limit / 2;
-            let state =
-                (decision.allowed && hit.counts && (is_near || hit.cost < 0)).then(|| self.state(key).ok().flatten());
+            // The next owner gets the caller's copy, if this one fails before its next batch.
+            let state = (decision.allowed && hit.counts).then(|| self.state(key).ok().flatten());
             return Ok((Outcome::Decided(decision), state.flatten()));
         }
         self.segment().hlc_observe(stamp, self.clock());
