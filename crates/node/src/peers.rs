@@ -243,9 +243,10 @@ impl Peers {
         self.inner.lock().stale.contains(node_id)
     }
 
-    /// Records the members that are [stale](Self::is_stale).
-    pub fn set_stale(&self, node_ids: BTreeSet<String>) {
-        self.inner.lock().stale = node_ids;
+    /// Records whether `node_id` is [stale](Self::is_stale).
+    pub fn set_stale(&self, node_id: &str, is_stale: bool) {
+        let stale = &mut self.inner.lock().stale;
+        _ = if is_stale { stale.insert(node_id.to_owned()) } else { stale.remove(node_id) };
     }
 
     /// Records the members that others suspect of being slow.
@@ -457,8 +458,13 @@ impl Peers {
         is_up.then(|| self.table().member(index).breaker_open.load(Ordering::Relaxed) != 0)
     }
 
-    /// Sends `request` to `node_id` without waiting.
+    /// Sends `request` to `node_id` without waiting. A stale member is not asked for copies.
     pub fn send(&self, node_id: &str, request: Request) -> CallResult<InFlight> {
+        if matches!(request, Request::Sync { .. } | Request::Differences(_) | Request::Fetch { .. })
+            && self.is_stale(node_id)
+        {
+            return Err(NotApplied(Cause::Disconnected));
+        }
         let link = self.inner.lock().link(node_id).cloned();
         link.map_or(Err(NotApplied(Cause::Disconnected)), |link| link.call(&request))
     }
@@ -507,7 +513,7 @@ impl Peers {
         let answer = self.ask(node_id, Request::Fetch { keys: asked, older }, FETCH_TIMEOUT).await;
         let Ok(Response::Page { copies, next }) = answer else { return None };
         keys.drain(..next.map_or(count, |next| (next as usize).clamp(1, count)));
-        Some(if self.is_stale(node_id) { Vec::new() } else { copies })
+        Some(copies)
     }
 
     /// Records that `node_id` vouched for this node in its reply to a request sent at `sent_ms` since boot.

@@ -603,6 +603,7 @@ impl Replicator {
             else {
                 return Pulled::Interrupted;
             };
+            // The request may be from before this host's verdict.
             if self.peers.is_stale(node_id) {
                 return Pulled::Interrupted;
             }

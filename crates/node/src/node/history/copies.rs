@@ -47,8 +47,9 @@ pub async fn drop_all(node: &Node, round: &Round<'_>, loss: Loss) {
     let absence = Absence::of(node, round);
     node.replicator.close();
     let has_gone_on = round.strangers == Some(Meanwhile::WentOn);
-    let stale = round.others.iter().filter(|other| has_gone_on && other.is_isolated);
-    node.peers.set_stale(stale.map(|other| other.node_id.to_owned()).collect());
+    let meets_quorum =
+        has_gone_on && round.others.iter().any(|it| it.is_ready() && !it.is_in_minority && !it.is_isolated);
+    round.others.iter().for_each(|other| node.peers.set_stale(other.node_id, meets_quorum && other.is_isolated));
     let keep = report(loss, round, absence);
     if round.me.has_data() || loss == Loss::Isolation {
         keep_in_file(node, keep).await;
@@ -152,7 +153,8 @@ fn of_snapshot(node: &Node, round: &Round<'_>, absence: Absence) -> Inherited {
 /// Ends the shares that [`drop_all`] has kept if no member has their counter. `None`: try again.
 pub async fn end_drop(node: &Node, others: &[Report<'_>]) -> Option<()> {
     if node.store.stats().pending != 0 {
-        fetch_unconfirmed(node, others).await?;
+        let others: Vec<_> = others.iter().copied().filter(|other| !node.peers.is_stale(other.node_id)).collect();
+        fetch_unconfirmed(node, &others).await?;
         // If all hosts with the keys are gone, a missing counter is no sign of a delete.
         if others.iter().any(|other| other.is_ready() || other.has_data()) {
             each_page(|from| node.store.end_unconfirmed(from)).await;

@@ -1,9 +1,9 @@
 //! The small numbers that nodes publish in gossip.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 
-use kv_net::cluster::{BOUNDS_COPIES, GossipHandle, GossipPeer, GossipState, Member, NodeInfo, View, Vote};
+use kv_net::cluster::{BOUNDS_COPIES, GossipHandle, GossipPeer, GossipState, Member, NodeInfo, Phase, View, Vote};
 use kv_store::config::COPY_ALL_AUTO;
 use kv_store::record::{Stamp, Term};
 
@@ -171,7 +171,6 @@ impl PublishedNumbers {
 /// Passes the peers' numbers to the node's parts.
 pub fn read_numbers(node: &Node, view: &View, gossip_state: &GossipState) {
     let (mut misses, mut released, mut suspects) = (false, BTreeMap::new(), Vec::new());
-    let mut stale = BTreeSet::new();
     for member in view.members.iter().filter(|member| !member.is_me) {
         let peer = peer_of(gossip_state, member);
         let number = |name: &str| peer?.numbers.get(name).copied();
@@ -182,11 +181,10 @@ pub fn read_numbers(node: &Node, view: &View, gossip_state: &GossipState) {
         if let Some(heard_at) = number(HEARD_AT).filter(|_| node.segment.annex().heard_at.get() == Stamp::NONE) {
             node.segment.annex().heard_at.set(Stamp::from_bits(heard_at));
         }
-        if number(ISOLATED) == Some(1)
-            && node.peers.is_stale(&member.info.node_id)
-            && !node.segment.table().is_isolated()
-        {
-            stale.insert(member.info.node_id.clone());
+        // A member that has a quorum may meet no stranger any more, and then gets no verdict.
+        let has_quorum = member.phase == Phase::Ready && number(MINORITY) != Some(1);
+        if number(ISOLATED) != Some(1) || has_quorum || node.segment.table().is_isolated() {
+            node.peers.set_stale(&member.info.node_id, false);
         }
         misses |= number(MISSES) == Some(1);
         released.extend(
@@ -196,7 +194,6 @@ pub fn read_numbers(node: &Node, view: &View, gossip_state: &GossipState) {
     }
     suspects.dedup();
     node.peers.others_miss(misses);
-    node.peers.set_stale(stale);
     node.peers.set_released(released);
     let suspects = view.members.iter().filter(|member| suspects.iter().any(|named| named.contains(&member.info)));
     node.peers.others_suspect(suspects.map(|member| member.info.node_id.clone()).collect());

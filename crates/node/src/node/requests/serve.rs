@@ -53,6 +53,14 @@ fn is_of_other_generation(node: &Node, peer: &Peer) -> bool {
     node.peers.view().member(&peer.node_id).is_some_and(|member| member.info.generation != peer.generation)
 }
 
+/// Whether `request` has its sender's copies, or makes it an owner that answers with them.
+fn brings_copies(request: &Request) -> bool {
+    match request {
+        Request::Announce { slots, .. } => !slots.is_empty(),
+        _ => matches!(request, Request::Replicate(_) | Request::Offer(_)),
+    }
+}
+
 impl PeerHandler {
     fn answer(&self, peer: &Peer, id: u64, request: Request) -> Answer {
         let (node, request_id) = (&self.0, RequestId { stream: peer.stream, id });
@@ -62,9 +70,7 @@ impl PeerHandler {
             Request::Replicate(_) | Request::Announce { .. } if node.is_returning() => {
                 Answer::Now(Response::Error("this node was isolated, and judges its copies: retry later".to_string()))
             }
-            Request::Replicate(_) | Request::Announce { .. } | Request::Offer(_)
-                if node.peers.is_stale(&peer.node_id) =>
-            {
+            _ if brings_copies(&request) && node.peers.is_stale(&peer.node_id) => {
                 Answer::Now(Response::Error("the sender has missed deletes, and must drop its copies".to_string()))
             }
             // The caller sends both again.

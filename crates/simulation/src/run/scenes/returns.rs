@@ -58,22 +58,41 @@ fn a_host_that_starts_behind_the_cut_delivers_the_last_second_of_its_source() {
     stage.until_all_have("11");
 }
 
-#[test]
-fn the_first_of_two_returning_hosts_takes_no_copy_of_the_second() {
+/// n0 and n1 are isolated, and only n1 returns: no gossip tells n0 of the others.
+fn with_first_of_two_back(meanwhile: impl Fn(&mut Stage)) -> Stage {
     let mut stage = cluster(5);
     stage.count(0, 1);
     stage.until_all_have("1");
-    stage.cut(&[0, 3], &[1, 2, 4], Traffic::All);
-    stage.until("n1 has taken the slot over", |it| it.is_authority(1));
-    stage.call(1, Op::Del);
+    stage.cut(&[0, 1], &[2, 3, 4], Traffic::All);
+    stage.until("the others have the slot", |it| (2..5).any(|place| it.is_authority(place)));
+    meanwhile(&mut stage);
     stage.run.pass_quietly(LONG_MS);
-    assert_eq!(stage.state(1), None);
-    // No gossip tells n0 of the others.
-    stage.run.play(Fault::Cut { lines: vec![(3, 0)], data: false, gossip: true });
-    stage.mend(&[3], &[1, 2, 4]);
-    stage.until("n3 has had its verdict", |it| !it.table(3).is_isolated());
-    stage.never_for(SPREAD_MS, "n3 has the deleted key", |it| it.has(3, b"1"));
+    stage.run.play(Fault::Cut { lines: vec![(1, 0)], data: false, gossip: true });
+    stage.mend(&[1], &[2, 3, 4]);
+    stage.until("n1 has had its verdict", |it| !it.table(1).is_isolated());
+    stage
+}
+
+#[test]
+fn the_first_of_two_returning_hosts_takes_no_copy_of_the_second() {
+    let mut stage = with_first_of_two_back(|it| _ = it.call(2, Op::Del));
+    assert_eq!(stage.state(2), None);
+    stage.never_for(GOES_ON_MS, "n1 has the deleted key", |it| it.has(1, b"1"));
     assert_stays_deleted(&mut stage);
+}
+
+#[test]
+fn the_second_of_two_returning_hosts_delivers_its_counts() {
+    for leaving in [&[][..], &[0]] {
+        let mut stage = with_first_of_two_back(|it| it.count(0, 10));
+        stage.count(0, 100);
+        stage.play(Fault::Leave, leaving);
+        stage.run.pass(SPREAD_MS);
+        stage.mend(&[0], &[1, 2, 3, 4]);
+        stage.within(LONG_MS, "the leave has ended", |it| it.runs(0) == leaving.is_empty());
+        stage.heal();
+        stage.until_all_have("111");
+    }
 }
 
 /// n2 cannot know that its counter has arrived.
