@@ -348,11 +348,11 @@ impl HintedHandoff {
 
     fn send(self: &Arc<Self>, owner: String, copies: Vec<KeyState>) {
         self.inner.lock().sent += copies.len() as u64;
-        let (handoff, results) = (self.clone(), self.ask(&owner, &copies));
-        task::spawn(async move { handoff.settle_all(&owner, copies, results.await) });
+        let (handoff, results, was_cut_off) = (self.clone(), self.ask(&owner, &copies), self.is_cut_off());
+        task::spawn(async move { handoff.settle_all(&owner, copies, results.await, was_cut_off) });
     }
 
-    fn settle_all(&self, owner: &str, copies: Vec<KeyState>, results: Vec<HandoffResult>) {
+    fn settle_all(&self, owner: &str, copies: Vec<KeyState>, results: Vec<HandoffResult>, was_cut_off: bool) {
         let count = copies.len() as u64;
         if copies.iter().any(|copy| copy.state.diverged.is_some()) {
             let mut inner = self.inner.lock();
@@ -363,15 +363,17 @@ impl HintedHandoff {
                 inner.parked.values_mut().for_each(|at| *at = Instant::now());
             }
         }
-        copies.into_iter().zip(results).for_each(|(copy, result)| self.settle(copy, result));
+        copies.into_iter().zip(results).for_each(|(copy, result)| self.settle(copy, result, was_cut_off));
         self.inner.lock().sent -= count;
         self.publish();
     }
 
-    fn settle(&self, sent: KeyState, result: HandoffResult) {
+    fn settle(&self, sent: KeyState, result: HandoffResult, was_cut_off: bool) {
         let applied = matches!(result, HandoffResult::Merged(_));
         match result {
-            HandoffResult::Merged(state) | HandoffResult::Ended(Some(state)) => self.settle_with(sent, state, applied),
+            HandoffResult::Merged(state) | HandoffResult::Ended(Some(state)) => {
+                self.settle_with(sent, state, applied, was_cut_off)
+            }
             HandoffResult::NotOwner => {
                 let pause = self.pause_after(&sent);
                 self.park(sent.key, pause);
@@ -380,8 +382,8 @@ impl HintedHandoff {
         }
     }
 
-    /// Applies the state with which the owner has answered.
-    fn settle_with(&self, sent: KeyState, state: State, applied: bool) {
+    /// Applies the state with which the owner has answered. If this host `was_cut_off` when it asked, so was that owner.
+    fn settle_with(&self, sent: KeyState, state: State, applied: bool, was_cut_off: bool) {
         let answer = KeyState { key: sent.key, state };
         let is_later = |it: State| it.diverged.is_some() || it.stamp != sent.state.stamp;
         let is_written = || self.store.state_up_to(answer.key.as_key(), 0).ok().flatten().is_some_and(is_later);
@@ -392,17 +394,18 @@ impl HintedHandoff {
         if let Some(diverged) = sent.state.diverged {
             self.store.settle_replay(&answer, diverged, applied);
         }
+        let needs_pause = !applied || self.is_cut_off();
+        let is_delivered = !needs_pause && !was_cut_off;
         match sent.state.counted() {
-            // If this host is cut off, so is the owner.
-            Some(shares) if applied && !self.is_cut_off() => self.store.acknowledge_shares(shares, &answer),
+            Some(shares) if is_delivered => self.store.acknowledge_shares(shares, &answer),
             _ => _ = self.store.apply_copy(&answer, true),
         }
         if sent.state.diverged.is_some() && !applied {
             // The owner rejected the write. Increments on top of it are now sent as a plain share.
             self.store.mark_dirty(answer.key.as_key());
-        } else if (!applied || self.is_cut_off()) && self.store.is_pending(answer.key.as_key()) {
+        } else if !is_delivered && self.store.is_pending(answer.key.as_key()) {
             // An owner's state may rank below this host's. It then ends nothing.
-            self.park(answer.key, LONG_PAUSE);
+            self.park(answer.key, if needs_pause { LONG_PAUSE } else { Duration::ZERO });
         }
     }
 

@@ -95,6 +95,22 @@ fn the_second_of_two_returning_hosts_delivers_its_counts() {
     }
 }
 
+#[test]
+fn the_late_answer_of_a_cut_off_owner_confirms_no_share() {
+    let mut stage = cluster(5);
+    stage.cut(&[0, 1], &[2, 3, 4], Traffic::All);
+    stage.run.pass_quietly(LONG_MS);
+    stage.hold_back(0, 1);
+    stage.count_degraded(1, 5);
+    stage.until("n0 has the share", |it| it.has(0, b"5"));
+    stage.mend_gossip(&[1], &[2, 3, 4]);
+    stage.until("n1 sees a quorum", |it| it.view(1).quorum);
+    stage.mend(&[0], &[1]);
+    stage.never_for(SPREAD_MS, "the share counts as delivered", |it| !it.store(1).is_pending(it.key()));
+    stage.heal();
+    stage.until_all_have("5");
+}
+
 /// n2 cannot know that its counter has arrived.
 #[test]
 fn the_cluster_remembers_the_end_of_a_counter_that_an_absent_host_has_begun() {
