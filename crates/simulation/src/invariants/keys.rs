@@ -36,6 +36,8 @@ struct KeyHistory {
     lost_bytes: Option<(u64, Exception)>,
     /// By origin: the tombstones that this segment has had.
     deletes: BTreeMap<u64, Vec<State>>,
+    /// By incarnation: the stamps with which owners have written it.
+    stamps: BTreeMap<Incarnation, BTreeSet<Stamp>>,
 }
 
 #[derive(Clone, Debug)]
@@ -229,7 +231,11 @@ impl Check<'_> {
             Some(_) => {}
             None if state.is_tombstone() => deletes.push(state.clone()),
             None => {
-                if let Some(delete) = deletes.iter().find(ends) {
+                let stamps = self.history.stamps.entry(state.incarnation).or_default();
+                stamps.insert(state.stamp);
+                // The tombstone of an expiry has the stamp of its state. A cut-off owner may have extended that in time.
+                let is_extended = |end: &&State| stamps.contains(&end.stamp) && stamps.last() > Some(&end.stamp);
+                if let Some(delete) = deletes.iter().find(|it| ends(it) && !is_extended(it)) {
                     let what = format!("n{} has {state:?} after {delete:?}", change.place);
                     self.fail(Invariant::DeleteStays, what);
                 }
