@@ -238,7 +238,7 @@ impl Peers {
         }
     }
 
-    /// Whether `node_id` is still in the isolation for which this host has dropped its copies. Its copies are as old.
+    /// Whether `node_id` is isolated from the cluster that this host joins, and so may have deleted keys.
     pub fn is_stale(&self, node_id: &str) -> bool {
         self.inner.lock().stale.contains(node_id)
     }

@@ -603,7 +603,7 @@ impl Replicator {
             else {
                 return Pulled::Interrupted;
             };
-            // The request may be from before this host's verdict.
+            // The request may be from before this host saw the cluster.
             if self.peers.is_stale(node_id) {
                 return Pulled::Interrupted;
             }

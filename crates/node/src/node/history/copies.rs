@@ -46,10 +46,6 @@ pub async fn drop_all(node: &Node, round: &Round<'_>, loss: Loss) {
     let position = node.position();
     let absence = Absence::of(node, round);
     node.replicator.close();
-    let has_gone_on = round.strangers == Some(Meanwhile::WentOn);
-    let meets_quorum =
-        has_gone_on && round.others.iter().any(|it| it.is_ready() && !it.is_in_minority && !it.is_isolated);
-    round.others.iter().for_each(|other| node.peers.set_stale(other.node_id, meets_quorum && other.is_isolated));
     let keep = report(loss, round, absence);
     if round.me.has_data() || loss == Loss::Isolation {
         keep_in_file(node, keep).await;
@@ -74,7 +70,7 @@ pub async fn drop_all(node: &Node, round: &Round<'_>, loss: Loss) {
     node.replicator.start_over();
 
     let table = node.segment.table();
-    node.has_dropped_by_time.store(!has_gone_on, Relaxed);
+    node.has_dropped_by_time.store(round.strangers != Some(Meanwhile::WentOn), Relaxed);
     if table.connected_ms.load(Acquire) != 0 {
         table.connected_ms.store(node.peers.since_boot_ms(), Release);
     }

@@ -199,6 +199,19 @@ impl Isolation {
     }
 }
 
+/// A joining host that sees both sides takes no copy from the isolated members, until they have had their verdict.
+pub fn note_stale(node: &Node, round: &Round<'_>) {
+    let has_quorum = |it: &Report<'_>| it.is_ready() && !it.is_in_minority;
+    let joins_cluster =
+        round.me.phase == Phase::Joining && round.others.iter().any(|it| has_quorum(it) && !it.is_isolated);
+    for other in &round.others {
+        // A member that has a quorum may meet no stranger any more.
+        let awaits_verdict = other.is_isolated && !has_quorum(other);
+        let stays_stale = || !round.me.is_isolated && node.peers.is_stale(other.node_id);
+        node.peers.set_stale(other.node_id, awaits_verdict && (joins_cluster || stays_stale()));
+    }
+}
+
 /// Whether this host once had a quorum, and has had none for `away_max_ms`.
 pub fn is_away(table: &Table, away_max_ms: u64, since_boot_ms: u64) -> bool {
     let connected_ms = table.connected_ms.load(Ordering::Acquire);

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 
-use kv_net::cluster::{BOUNDS_COPIES, GossipHandle, GossipPeer, GossipState, Member, NodeInfo, Phase, View, Vote};
+use kv_net::cluster::{BOUNDS_COPIES, GossipHandle, GossipPeer, GossipState, Member, NodeInfo, View, Vote};
 use kv_store::config::COPY_ALL_AUTO;
 use kv_store::record::{Stamp, Term};
 
@@ -180,11 +180,6 @@ pub fn read_numbers(node: &Node, view: &View, gossip_state: &GossipState) {
         // A host that starts behind a partition must deliver what the cluster may lack of the copies that it pulls.
         if let Some(heard_at) = number(HEARD_AT).filter(|_| node.segment.annex().heard_at.get() == Stamp::NONE) {
             node.segment.annex().heard_at.set(Stamp::from_bits(heard_at));
-        }
-        // A member that has a quorum may meet no stranger any more, and then gets no verdict.
-        let has_quorum = member.phase == Phase::Ready && number(MINORITY) != Some(1);
-        if number(ISOLATED) != Some(1) || has_quorum || node.segment.table().is_isolated() {
-            node.peers.set_stale(&member.info.node_id, false);
         }
         misses |= number(MISSES) == Some(1);
         released.extend(

@@ -14,7 +14,7 @@ use super::fold::follow_absences;
 use super::{round, status};
 use crate::gap::Meanwhile;
 use crate::lifecycle::{Action, Copies, Facts, Round, SILENT_SEED_ROUNDS, Stage, StopStep, WaitsFor};
-use crate::node::history::isolation::{Isolation, grace_short_ms};
+use crate::node::history::isolation::{Isolation, grace_short_ms, note_stale};
 use crate::node::history::position::{Recorder, rename_voters};
 use crate::node::history::{copies, lineage, merge, missed_deletes};
 use crate::node::parts::fault::Fault;
@@ -178,7 +178,9 @@ impl Follower {
             Action::Withdraw => copies::withdraw(node),
             Action::KeepCopies => {
                 tracing::info!("all members were isolated for a long time: keeping the copies");
-                self.isolation.keep_copies(node.segment.table(), &node.peers.view(), node.peers.since_boot_ms());
+                // The view of the peers may still have strangers that have not answered.
+                let view = node.membership.lock().view(self.now);
+                self.isolation.keep_copies(node.segment.table(), &view, node.peers.since_boot_ms());
             }
             Action::Resume { adopted, from, is_awaited } => {
                 lineage::resume(node, &round.others, adopted, from, is_awaited)
@@ -242,6 +244,7 @@ impl Follower {
         let round = Round { strangers, source_time: self.isolation.source_time, ..self.gather(&seen) };
         let before = self.node.state().copies;
         self.isolation.note_sources(self.node.segment.table(), &round, self.node.peers.since_boot_ms());
+        note_stale(&self.node, &round);
         self.step(Facts::Seen(&round), &round).await;
         let mut view = seen.clone();
         let was_away = round.me.is_isolated || round.saved.has_left_long_ago;

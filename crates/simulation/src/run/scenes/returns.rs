@@ -58,6 +58,22 @@ fn a_host_that_starts_behind_the_cut_delivers_the_last_second_of_its_source() {
     stage.until_all_have("11");
 }
 
+#[test]
+fn an_isolation_goes_on_if_the_other_side_is_gone_before_it_has_answered() {
+    let mut stage = cluster(3);
+    stage.count(0, 1);
+    stage.until_all_have("1");
+    stage.cut(&[0], &[1, 2], Traffic::All);
+    stage.until("n1 has taken the slot over", |it| it.is_authority(1));
+    stage.call(1, Op::Del);
+    stage.run.pass_quietly(LONG_MS);
+    stage.play(Fault::Start, &[3]);
+    stage.until("n3 has told n0 of the others", |it| it.sees(0, 1).and(it.sees(0, 2)).is_some());
+    stage.run.play(Fault::Cut { lines: vec![(3, 0)], data: false, gossip: true });
+    stage.never_for(GOES_ON_MS, "the isolation has ended", |it| !it.table(0).is_isolated());
+    assert_stays_deleted(&mut stage);
+}
+
 /// n0 and n1 are isolated, and only n1 returns: no gossip tells n0 of the others.
 fn with_first_of_two_back(meanwhile: impl Fn(&mut Stage)) -> Stage {
     let mut stage = cluster(5);
