@@ -18,7 +18,7 @@ use super::body::{
     COPY_LEN_MIN, KEY_LEN_MIN, Reader, put_blob, put_copy, put_incarnation, put_key, put_list, put_option, put_state,
     put_text, put_ttl, put_ttl_and_kind,
 };
-use super::frame::{Frame, decode_frame, encode_frame};
+use super::frame::{Frame, HEADER_LEN, decode_frame, encode_frame};
 use super::message::{
     AppliedIds, Batch, Call, Finding, HandoffResult, Receipt, Reply, Request, Response, SlotRange, Unanswered, Wants,
 };
@@ -617,29 +617,31 @@ fn write_id(r: &mut Reader) -> Result<WriteId, WireError> {
 }
 
 fn put_inner_call(out: &mut BytesMut, id: u64, call: &Call) {
-    let mut frame = BytesMut::new();
-    encode_call(id, call, &mut frame);
-    put_blob(out, &frame);
+    out.put_u32_le(0);
+    let start = out.len();
+    encode_call(id, call, out);
+    let len = (out.len() - start) as u32;
+    out[start - size_of::<u32>()..start].copy_from_slice(&len.to_le_bytes());
 }
 
-/// Reads the frame of a call that is a part of another request. `None`: the bytes are anything else.
-fn inner_call(bytes: &[u8]) -> Option<(u64, Call)> {
-    let mut rest = BytesMut::from(bytes);
-    let frame = decode_frame(&mut rest, bytes.len()).ok()??;
+/// Reads the frame of a call that is a part of another request. Error: the bytes are anything else.
+fn inner_call(r: &mut Reader) -> Result<(u64, Call), WireError> {
+    let len = r.u32()? as usize;
+    let frame = r.frame()?;
     // Requests that hold further frames would recurse without a limit.
-    if [kind::UNDO, kind::CALL_WITHIN, kind::DIRECT].contains(&frame.kind) {
-        return None;
+    if len != HEADER_LEN + frame.body.len() || [kind::UNDO, kind::CALL_WITHIN, kind::DIRECT].contains(&frame.kind) {
+        return Err(r.invalid("call"));
     }
     match decode_request(frame) {
-        Ok((id, Request::Call(call))) if rest.is_empty() => Some((id, call)),
-        _ => None,
+        Ok((id, Request::Call(call))) => Ok((id, call)),
+        _ => Err(r.invalid("call")),
     }
 }
 
 fn call_within(r: &mut Reader) -> Result<Request, WireError> {
     let ms = r.u32()?;
-    match inner_call(&r.blob()?) {
-        Some((0, call)) => Ok(Request::CallWithin(ms, call)),
+    match inner_call(r)? {
+        (0, call) => Ok(Request::CallWithin(ms, call)),
         _ => Err(r.invalid("call")),
     }
 }
@@ -647,8 +649,8 @@ fn call_within(r: &mut Reader) -> Result<Request, WireError> {
 /// Reads an undo request: a stream, then the frame of the original call.
 fn undo(r: &mut Reader) -> Result<Request, WireError> {
     let stream = r.u64()?;
-    match inner_call(&r.blob()?) {
-        Some((id, call)) if call.op.is_conditional() => Ok(Request::Undo(RequestId { stream, id }, call)),
+    match inner_call(r)? {
+        (id, call) if call.op.is_conditional() => Ok(Request::Undo(RequestId { stream, id }, call)),
         _ => Err(r.invalid("call to undo")),
     }
 }
