@@ -59,6 +59,12 @@ pub fn spend_allowance(store: &Store, config: &Config, key: Key<'_>, rule: &Rule
     store.spend_allowance(owner, key, rule, hit, 2 * config.replicate_ms + 10)
 }
 
+/// Whether the caller's host stores the state of `reply`. A read leaves only a counter, for a degraded increment to go on from.
+pub(crate) fn updates_copy(call: &Call, reply: &Reply) -> bool {
+    let is_counter = reply.state.as_ref().is_some_and(|state| state.counted().is_some());
+    !matches!(call.op, Op::Get { .. }) || is_counter && !reply.degraded
+}
+
 /// Read your writes for a direct call to the owner. If every host has every key, updates this host's copy before the
 /// call returns.
 pub fn keep_answer(store: &Store, call: &Call, reply: &Reply) {

@@ -39,7 +39,7 @@ use self::apply::Caller;
 use self::deadline::Deadline;
 use crate::caller::{
     Group, apply_degraded, can_be_abandoned, is_overtaken, may_have_late_writes, note_reply, still_holds_lease,
-    with_known_amounts,
+    updates_copy, with_known_amounts,
 };
 use crate::hinted_handoff::HintedHandoff;
 use crate::peers::Peers;
@@ -398,7 +398,7 @@ impl Router {
 
     /// Read your writes: the caller's own copy is up to date before its call returns.
     fn keep_copy(&self, call: &Call, reply: &Reply) {
-        let Some(state) = reply.state.as_ref().filter(|_| !matches!(call.op, Op::Get { .. })) else { return };
+        let Some(state) = reply.state.as_ref().filter(|_| updates_copy(call, reply)) else { return };
         let mut state = state.clone();
         let len = state.byte_len().map(|len| len as usize);
         match (self.replicator.keeps(call.key.as_key(), len), len) {

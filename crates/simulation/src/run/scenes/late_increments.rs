@@ -200,3 +200,20 @@ fn an_increment_does_not_count_after_the_set_that_has_followed_it() {
     stage.heal();
     stage.never_for(20 * PAUSE_MS, "an increment has followed the set", |it| !it.has(0, b"6"));
 }
+
+#[test]
+fn a_degraded_increment_goes_on_from_a_fresh_read() {
+    for is_direct in [false, true] {
+        let mut stage = Stage::of(3);
+        stage.count(0, 18);
+        stage.until_all_have("18");
+        stage.run.pass(PAUSE_MS);
+        // As if the batch were still on its way.
+        assert!(stage.store(1).drop_copy(stage.key()));
+        stage.run.call(1, 0, Op::Get { bytes: true });
+        stage.run.hosts[1].process.as_mut().expect("a node").inbox[0].2 = is_direct;
+        assert_eq!(stage.result(), Ret::Value(18));
+        stage.hold_back(0, 1);
+        assert_eq!(stage.call(1, Op::Incr { deltas: vec![4], ttl_ms: None, kind: None }), Ret::Value(22));
+    }
+}
