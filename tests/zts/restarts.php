@@ -12,6 +12,10 @@ if ($thread === -1) {
 }
 $cycle > 0 || ready(2) or exit("not ready\n");
 for ($n = 1; $n <= 10; $n++) {
+    $owner = ephpm_kv_owner("hits$n");
     ephpm_kv_incr("hits$n");
-    ephpm_kv_degraded() && exit("cycle $cycle: " . ephpm_kv_degraded_reason() . "\n");
+    $reason = ephpm_kv_degraded_reason();
+    // The founder hands over half of its slots. A thread that counts meanwhile cannot know what the new owner has answered.
+    $movedMidCall = fn() => $owner === ini_get('ephpm_kv.node_id') && str_starts_with($reason, 'moving:');
+    ephpm_kv_degraded() && !$movedMidCall() && exit("cycle $cycle: $reason\n");
 }
