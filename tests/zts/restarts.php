@@ -16,6 +16,8 @@ for ($n = 1; $n <= 10; $n++) {
     ephpm_kv_incr("hits$n");
     $reason = ephpm_kv_degraded_reason();
     // The founder hands over half of its slots. A thread that counts meanwhile cannot know what the new owner has answered.
-    $movedMidCall = fn() => $owner === ini_get('ephpm_kv.node_id') && str_starts_with($reason, 'moving:');
+    $movedMidCall = fn() => $owner === ini_get('ephpm_kv.node_id')
+        && str_starts_with($reason, 'moving:')
+        && until(fn() => !in_array(ephpm_kv_owner("hits$n"), [$owner, ''], true));
     ephpm_kv_degraded() && !$movedMidCall() && exit("cycle $cycle: $reason\n");
 }
