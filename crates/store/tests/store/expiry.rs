@@ -296,7 +296,7 @@ fn a_copy_follows_the_amounts_of_its_owner_and_never_goes_back() {
 }
 
 #[test]
-fn the_reply_to_a_late_replay_ends_the_counter_that_has_expired_since() {
+fn the_reply_to_a_late_replay_leaves_a_later_write_to_its_own_replay() {
     let ((from, hand), (to, _)) = (owner(), host());
     let [late, _] = [(); 2].map(|()| {
         from.incr(KEY, 1, Some(300), OWNER).unwrap();
@@ -308,7 +308,10 @@ fn the_reply_to_a_late_replay_ends_the_counter_that_has_expired_since() {
     to.incr(KEY, 1, None, WriteRole::Degraded).unwrap();
     let Replayed::Yielded(Some(state)) = from.replay(&late, TERM) else { panic!("it has expired") };
     to.settle_replay(&KeyState { key: late.key, state }, late.state.diverged.unwrap(), false);
-    assert!(copy(&to).state.is_tombstone());
+    let later = copy(&to);
+    let Replayed::Applied(state) = from.replay(&later, TERM) else { panic!("its new expiry came in time") };
+    to.settle_replay(&KeyState { key: later.key, state }, later.state.diverged.unwrap(), true);
+    assert_eq!([&from, &to].map(|host| kv_store::store::counter_value(&copy(host).state)), [Some(2); 2]);
 }
 
 #[test]

@@ -583,6 +583,36 @@ fn the_tombstone_in_a_reply_does_not_outrank_the_owners_later_write() {
 }
 
 #[test]
+fn the_tombstone_in_a_reply_does_not_outrank_a_counter_that_arrives_later() {
+    for is_diverged in [false, true] {
+        let [owns, early, late] = [1_000; 3].map(Host::new);
+        let pass = |ms| [&owns, &early, &late].map(|host| host.hand.fetch_add(ms, Ordering::Relaxed));
+        owns.store.incr(KEY, 1, Some(10), owner(1)).unwrap();
+        replicate(&owns, &early);
+        early.store.incr(KEY, 1, None, WriteRole::Degraded).unwrap();
+        if is_diverged {
+            early.store.expire(KEY, Some(10), WriteRole::Degraded).unwrap();
+        }
+        let mut sent = early.copy().unwrap();
+        pass(20);
+        late.store.incr(KEY, 5, None, WriteRole::Degraded).unwrap();
+        pass(20);
+        let state = if let Some(write) = &mut sent.state.diverged {
+            write.series.follows_gap = true;
+            let Replayed::Yielded(Some(state)) = owns.store.replay(&sent, Term::with_count(1)) else { panic!() };
+            state
+        } else {
+            let Joined::Ended(Some(state)) = owns.store.merge_handoff(&sent, Term::with_count(1)) else { panic!() };
+            state
+        };
+        early.store.apply_copy(&KeyState { key: sent.key, state }, true);
+        hand_off(&late, &owns, 1);
+        replicate(&owns, &early);
+        assert_eq!(early.text().as_deref(), Some("5"), "diverged: {is_diverged}");
+    }
+}
+
+#[test]
 fn increments_on_a_replayed_set_count_although_the_owner_had_ended_them() {
     let [setter, rival, counter, new_owner] = [1_000; 4].map(Host::new);
     setter.store.set(KEY, b"700", None, WriteRole::Degraded).unwrap();

@@ -54,6 +54,14 @@ pub(super) fn ends_state(item: &Item, state: &State) -> bool {
     ended(item, state.incarnation) || is_superseded(&read(state), item)
 }
 
+/// The stamp of the tombstone with which an owner answers `sent`, if its own entry has `expired` or is gone.
+///
+/// The owner does not store that tombstone, and its next write may keep an old stamp. The present would outrank it.
+pub(super) fn stamp_of_end(expired: Option<&Item>, sent: &State) -> Stamp {
+    // Release 0.4.0 ignores a tombstone with the stamp of its copy, and that copy may have no expiry.
+    expired.map_or(sent.stamp.next(), |item| item.stamp.max(sent.stamp))
+}
+
 /// Whether both states stand for the same bytes. Either may be a placeholder.
 fn same_bytes(local: &Item, state: &State) -> bool {
     local.incarnation == state.incarnation && state.byte_len().is_some_and(|len| local.form.len() == Some(len))
@@ -456,13 +464,13 @@ impl Locked<'_> {
         // is no write, so it keeps the stamp on which the sender's next write builds.
         let tombstone = KeyState { key: copy.key.clone(), state };
         self.apply(&tombstone, hash, false, false)?;
-        Ok(Joined::Ended(Some(State { stamp: self.inner.hlc(), ..tombstone.state })))
+        Ok(Joined::Ended(Some(State { stamp: stamp_of_end(None, &copy.state), ..tombstone.state })))
     }
 
     /// The state that tells the sender of a share that `item`, the pinned entry, has ended its incarnation.
     fn ending_state(
         &mut self,
-        key: Key<'_>,
+        sent: &KeyState,
         hash: u64,
         reference: u32,
         mut item: Item,
@@ -476,13 +484,14 @@ impl Locked<'_> {
         // The reply reports an expired key as a tombstone. In a higher term it would outrank this owner's later writes.
         if item.diverged.take().is_none() {
             self.unpin();
-            (item.form, item.expires_at, item.term, item.stamp) = (Form::Tombstone, 0, term, self.inner.hlc());
+            item.stamp = stamp_of_end(Some(&item), &sent.state);
+            (item.form, item.expires_at, item.term) = (Form::Tombstone, 0, term);
             return Ok(self.state_of(reference, &item, now_ms));
         }
         // For an expired diverged write this host also stores the tombstone, because the base may live on elsewhere.
         (item.term, item.stamp) = (item.term.max(term), self.inner.hlc());
         let pending = item.has(Meta::PENDING);
-        let reference = self.end_entry(key, hash, reference, item, pending, Meta::DIRTY)?;
+        let reference = self.end_entry(sent.key.as_key(), hash, reference, item, pending, Meta::DIRTY)?;
         Ok(self.state_of(reference, &self.load(reference), now_ms))
     }
 
@@ -521,7 +530,7 @@ impl Locked<'_> {
         }
         if has_ended {
             let Some((reference, item)) = found.zip(local) else { return Ok(Joined::Ended(None)) };
-            return self.ending_state(key, hash, reference, item, term, now_ms).map(Joined::Ended);
+            return self.ending_state(copy, hash, reference, item, term, now_ms).map(Joined::Ended);
         }
         let (live, before) = match local {
             Some(item) if item.form == Form::Counter && !expired => (Some(item), None),

@@ -1,6 +1,6 @@
 //! Replays diverged writes at the owner. The owner applies one only if the key was not written since the write's base.
 
-use super::merge::{ended, read};
+use super::merge::{ended, read, stamp_of_end};
 use crate::kind::Kind;
 use crate::record::{Body, Diverged, Key, KeyState, Shares, Stamp, State, Term};
 use crate::store::memory::item::{Content, Form, Item};
@@ -152,18 +152,19 @@ impl Locked<'_> {
         self.put_item(change, found.map(|(reference, _)| reference), &item, Content::Shares)
     }
 
-    /// The owner's state for the reply to a discarded write. A missing or expired key is reported as a fresh tombstone.
+    /// The owner's state for the reply to a discarded write. A missing or expired key is reported as a tombstone.
     fn owner_state(&self, change: &Change<'_>, found: Option<(u32, Item)>, sent: &State, now_ms: u64) -> Option<State> {
         if let Some((reference, item)) = found.as_ref().filter(|(_, item)| !item.has_expired(now_ms)) {
             return self.state_of(*reference, item, now_ms);
         }
+        let stamp = stamp_of_end(found.as_ref().map(|(_, item)| item), sent);
         // The sender may have a later counter by now. The tombstone must end it too, or that one would take its stamp.
         let expired = found.filter(|(_, item)| item.form == Form::Counter).map(|(_, item)| item.incarnation);
         let incarnation = expired.filter(|later| later.follows(sent.incarnation)).unwrap_or(sent.incarnation);
         let WriteRole::Owner { term } = change.role else { return None };
         // In a higher term the tombstone would outrank this owner's later writes.
         let (term, body) = (term.min(sent.term), Body::Tombstone(Shares::default()));
-        Some(State { term, stamp: self.inner.hlc(), incarnation, ttl_ms: None, diverged: None, kind: None, body })
+        Some(State { term, stamp, incarnation, ttl_ms: None, diverged: None, kind: None, body })
     }
 
     /// Merges the owner's reply to the diverged write `sent`.
