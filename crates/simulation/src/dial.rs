@@ -12,12 +12,14 @@ use kv_net::wire::message::{Request, Response};
 use kv_net::wire::{decode_frame, decode_response, encode_request, frame_cap};
 use kv_store::error::NoReply::{NotApplied, Unknown};
 use kv_store::error::{CallResult, Cause};
-use kv_store::record::PROCESS_STREAM;
+use kv_store::record::{KeyBuf, PROCESS_STREAM};
+use kv_store::store::Op;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::history::Unanswered;
 use super::network::{ConnId, HostIndex, Life, Network, Packet, Way};
 
 /// As the real link's.
@@ -83,6 +85,8 @@ pub struct State(Mutex<Inner>);
 #[derive(Default)]
 struct Inner {
     conn: Option<ConnId>,
+    /// The segment that was reached.
+    callee: u64,
     stream: u64,
     id_last: u64,
     clock_sender: ClockSender,
@@ -95,6 +99,7 @@ struct Inner {
 }
 
 struct SimulatedLink {
+    origin: u64,
     me: Arc<Shared>,
     task: AbortHandle,
 }
@@ -116,8 +121,17 @@ impl Dialer for SimulatedDialer {
             dialled: self.dialled.clone(),
             events,
         };
-        Arc::new(SimulatedLink { me: shared, task: tokio::spawn(run.run()).abort_handle() })
+        Arc::new(SimulatedLink { origin: self.hello.origin, me: shared, task: tokio::spawn(run.run()).abort_handle() })
     }
+}
+
+fn incremented_keys(request: &Request) -> Vec<KeyBuf> {
+    let calls = match request {
+        Request::Call(call) | Request::CallWithin(_, call) => std::slice::from_ref(call),
+        Request::Direct(direct) => &direct.calls,
+        _ => &[],
+    };
+    calls.iter().filter(|call| matches!(call.op, Op::Incr { .. })).map(|call| call.key.clone()).collect()
 }
 
 impl PeerLink for SimulatedLink {
@@ -134,7 +148,11 @@ impl PeerLink for SimulatedLink {
         encode_request(id, request, &mut bytes);
         let (sender, reply) = oneshot::channel();
         inner.pending.insert(id, sender);
-        self.me.network.lock().send(conn, Way::There, Packet::Bytes(bytes), self.me.time.now_ms());
+        let (mut network, at, keys) = (self.me.network.lock(), self.me.time.now_ms(), incremented_keys(request));
+        if !keys.is_empty() {
+            network.unanswered.insert((conn, id), Unanswered { at, origins: [self.origin, inner.callee], keys });
+        }
+        network.send(conn, Way::There, Packet::Bytes(bytes), at);
         Ok(InFlight { stream, id, reply })
     }
 
@@ -170,13 +188,14 @@ impl State {
     }
 
     /// What arrived on a connection that this link began.
-    pub fn take(&self, conn: ConnId, packet: Packet, clock_ms: u64) {
+    pub fn take(&self, conn: ConnId, packet: Packet, clock_ms: u64, network: &Mutex<Network>) {
         match packet {
             Packet::Answer(peer) => {
                 let mut inner = self.0.lock();
                 let Some(answered) = inner.answered.take() else { return };
                 if let Some(peer) = &peer {
                     (inner.conn, inner.stream, inner.id_last) = (Some(conn), peer.stream, 0);
+                    inner.callee = peer.origin;
                     (inner.clock_sender, inner.ages) = Default::default();
                 }
                 let _ = answered.send(peer);
@@ -188,8 +207,8 @@ impl State {
                     }
                     let (id, mut response) = decode_response(frame).expect("a response that was encoded");
                     response.shorten_ttls(self.0.lock().ages.late_ms(clock_ms));
-                    if let Some(reply) = self.0.lock().pending.remove(&id) {
-                        let _ = reply.send(Ok(response));
+                    if self.0.lock().pending.remove(&id).is_some_and(|reply| reply.send(Ok(response)).is_ok()) {
+                        network.lock().unanswered.remove(&(conn, id));
                     }
                 }
             }

@@ -120,6 +120,15 @@ pub struct Counted {
     pub value: i64,
 }
 
+/// A request with increments whose reply no caller has received.
+pub struct Unanswered {
+    /// When it was sent.
+    pub at: u64,
+    /// The segments of the caller and of the called host.
+    pub origins: [u64; 2],
+    pub keys: Vec<KeyBuf>,
+}
+
 /// What owners did, in the order in which they did it.
 #[derive(Default)]
 pub struct OwnerLog {

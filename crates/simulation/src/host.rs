@@ -405,7 +405,7 @@ fn receive(
     if way == Way::Back {
         let state = dialled.lock().get(&conn).cloned();
         match state {
-            Some(state) => state.take(conn, packet, time.clock_ms()),
+            Some(state) => state.take(conn, packet, time.clock_ms(), &world.network),
             None => world.network.lock().close(conn, Way::There, time.now_ms()),
         }
         return;

@@ -7,6 +7,7 @@ use kv_net::dataplane::Peer;
 use kv_net::wire::message::{Batch, Request, Response};
 use kv_net::wire::{decode_frame, decode_request, decode_response, frame_cap};
 
+use super::history::Unanswered;
 use super::random::Random;
 
 /// What a line that was cut holds comes this late after it is mended, at most: the kernel sends again by its own timer.
@@ -136,6 +137,8 @@ pub struct Network {
     pub sent: u64,
     /// The states in all batches, pages and offers since a scene has set this.
     pub states: Option<usize>,
+    /// By connection and request id.
+    pub unanswered: BTreeMap<(ConnId, u64), Unanswered>,
 }
 
 fn states_in(mut frames: BytesMut) -> usize {
@@ -165,6 +168,7 @@ impl Network {
             random,
             sent: 0,
             states: None,
+            unanswered: BTreeMap::new(),
         }
     }
 

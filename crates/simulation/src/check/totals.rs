@@ -9,9 +9,6 @@ use crate::history::{Counted, How, Record, Ret};
 use crate::run::chronicle::Size;
 use crate::run::{Kill, Run};
 
-/// Hosts may still call an owner for so long after its lease has ended.
-const CALLED_WITHOUT_LEASE_MS: u64 = 3_000;
-
 impl Ending<'_> {
     fn sum(&self, pick: impl Fn(&Record) -> bool) -> i128 {
         self.calls.iter().filter(|record| pick(record)).map(|record| record.delta()).sum()
@@ -119,9 +116,8 @@ fn may_be_dropped(run: &Run, record: &Record) -> bool {
     ends.any(|end| {
         let is_together = !run.chronicle.has_settled(record.done.min(end.at), record.at.max(end.at));
         let was_under_way = (record.at..=record.done + LAG_MS).contains(&end.at) || record.at.abs_diff(end.at) < LAG_MS;
-        let since = record.at.min(end.at).saturating_sub(CALLED_WITHOUT_LEASE_MS);
-        let mut parties = run.watcher.slots.owners(record.key, since, record.done).chain([record.origin]);
-        is_together && (has_timed_out || was_under_way) && parties.any(|origin| origin == end.origin)
+        let may_wait_there = end.origin == record.origin && (has_timed_out || was_under_way);
+        is_together && (may_wait_there || run.is_unanswered(record, end.origin))
     })
 }
 
@@ -129,7 +125,9 @@ fn may_be_dropped(run: &Run, record: &Record) -> bool {
 pub fn losses_are_reported(run: &Run, missing: i128, verdict: &mut Verdict) {
     let open: u64 = run.running().map(|(_, machine, _)| crate::php::unresolved(machine)).sum();
     verdict.lost = run.lost(Lost::Unresolved) + run.lost(Lost::MemoryFull) + open;
-    let in_doubt = run.workload.records.iter().filter(|record| may_be_dropped(run, record)).map(Record::delta).sum();
+    // A node may have timed out on a call whose thread was killed before it could return.
+    let is_in_doubt = |record: &&Record| record.is_open() || may_be_dropped(run, record);
+    let in_doubt = run.workload.records.iter().filter(is_in_doubt).map(Record::delta).sum();
     if !(missing..=in_doubt).contains(&i128::from(verdict.lost)) {
         let lost = verdict.lost;
         verdict

@@ -11,6 +11,7 @@ use kv_store::segment::table::NodeState;
 use super::Run;
 use super::flags::Flags;
 use crate::exceptions::Exception;
+use crate::history::{How, Record};
 use crate::keepers::Members;
 use crate::network::HostIndex;
 
@@ -231,6 +232,15 @@ impl Run {
         if stretch.is_disturbed {
             chronicle.losses.push(Loss { at: self.now, stretch, is_quorum, is_all });
         }
+    }
+
+    /// Whether this increment may be in an unanswered request from or to the segment `party`.
+    pub fn is_unanswered(&self, call: &Record, party: u64) -> bool {
+        let is_left_to_node = matches!(call.how, How::Buffered | How::Undecided | How::Lost);
+        let sent = call.at..=if is_left_to_node { self.now } else { call.done };
+        let network = self.world.network.lock();
+        let mut own = network.unanswered.values().filter(|it| it.origins[0] == call.origin && sent.contains(&it.at));
+        own.any(|it| it.origins.contains(&party) && it.keys.contains(&self.workload.keys[call.key].key))
     }
 
     /// Since when the writes of `place` may have reached no host that is still there.
