@@ -534,3 +534,17 @@ fn a_repair_finds_the_folded_share_of_a_counter_that_has_ended_without_a_trace()
     web2.take(&web1.copy().unwrap());
     assert!(web2.store.contradicts(&web1.copy().unwrap(), web1.origin()));
 }
+
+#[test]
+fn a_fold_that_a_snapshot_lacks_covers_no_count_after_the_restart() {
+    let [owns, behind] = [1_000_000, 700_000].map(Host::new);
+    owns.count(10, owner(1));
+    behind.take(&owns.copy().unwrap());
+    behind.count(2, WriteRole::Degraded);
+    behind.hand_off(&owns, 1);
+    let restarted = behind.restart(false);
+    assert!(owns.fold(Restraint::NONE, [&behind]));
+    restarted.count(5, WriteRole::Degraded);
+    restarted.hand_off(&owns, 1);
+    assert_eq!(owns.value(), Some(17));
+}
