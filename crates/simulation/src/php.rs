@@ -22,7 +22,7 @@ use parking_lot::Mutex;
 
 use super::direct;
 use super::history::{Counted, How, KeyUse, OwnerLog, Record, Ret, Use};
-use super::host::{Host, Machine, ticket};
+use super::host::{Host, Machine, Process, ticket};
 use super::injection::Injection;
 use super::network::HostIndex;
 use super::random::Random;
@@ -112,7 +112,7 @@ impl Thread {
         machine.set_time(now);
         match self.doing {
             Doing::Nothing => {
-                let leaves = host.process.as_ref().is_some_and(super::host::Process::is_leaving);
+                let leaves = host.process.as_ref().is_some_and(Process::is_leaving);
                 if now >= self.next_at && now < workload.until && !leaves {
                     self.next_at = now + self.random.between(1, 2 * self.pace_ms) * workload.slowdown;
                     self.begin(now, host, workload);
@@ -142,13 +142,17 @@ impl Thread {
         }
     }
 
-    /// The node that it may be waiting for was killed; `unread`: calls that the node had not taken.
-    pub fn node_died(&mut self, now: u64, unread: &[u64], machine: &Machine, workload: &mut Workload) {
+    /// The node that it may be waiting for is killed. A reply that the node has written still arrives.
+    pub fn node_died(&mut self, now: u64, process: &Process, machine: &Machine, workload: &mut Workload) {
         let Doing::Waiting { record, number, .. } = self.doing else { return };
-        if unread.contains(&number) {
+        if process.inbox.iter().any(|(unread, ..)| *unread == number) {
             return self.not_taken(now, record, machine, workload);
         }
         let call = workload.call(record);
+        if let Some(reply) = process.take_answer(number).flatten() {
+            let reply = answer_of_node(&machine.store, &call, reply);
+            return self.answered(now, record, How::Asked, &reply, machine, workload);
+        }
         machine.segment.metrics().lose(Lost::Unresolved, amount(&call));
         let reply = estimate(&machine.store, &call);
         self.answered(now, record, How::Lost, &reply, machine, workload);

@@ -432,10 +432,6 @@ impl Run {
             self.note_lost_machine(place);
             self.paused_in[place] = 0..0;
         }
-        let unread: Vec<u64> = match &self.hosts[place].process {
-            Some(process) => process.inbox.iter().map(|(number, ..)| *number).collect(),
-            None => Vec::new(),
-        };
         let threads = self.threads.iter_mut().filter(|thread| thread.place == place);
         if machine_too {
             threads.for_each(Thread::die);
@@ -445,9 +441,9 @@ impl Run {
                 }
                 self.lost_before[Lost::Unresolved as usize] += super::php::unresolved(machine);
             }
-        } else if let Some(machine) = &self.hosts[place].machine {
+        } else if let Host { machine: Some(machine), process: Some(process), .. } = &self.hosts[place] {
             machine.set_time(self.now);
-            threads.for_each(|thread| thread.node_died(self.now, &unread, machine, &mut self.workload));
+            threads.for_each(|thread| thread.node_died(self.now, process, machine, &mut self.workload));
         }
         self.hosts[place].kill(machine_too, &self.world, &mut self.gossips, self.now);
     }
