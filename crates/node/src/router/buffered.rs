@@ -22,6 +22,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::late::Since;
 use super::{OWNER_POLL, Pending, Router, Target};
 use crate::caller::{is_overtaken, new_call};
 use crate::inspect::redact;
@@ -240,9 +241,10 @@ impl Router {
         match waits {
             Waits::Retry => {
                 tokio::time::sleep(OWNER_POLL).await;
+                let expected = self.deliveries.open.lock().get(&place).map_or(Expected::ANY, |it| it.expected);
+                let is_known = self.restore_expected(&buffered.key, Since { asked_at: taken_at, expected }).await;
                 is_ours()?;
                 let is_over = buffered.ttl_ms.is_some_and(|ttl| taken_at.elapsed() >= Duration::from_millis(ttl));
-                let expected = self.deliveries.open.lock().get(&place).map_or(Expected::ANY, |it| it.expected);
                 let has_expired = match expected {
                     Expected::ANY => is_over,
                     expected => self.store.lacks_expected(buffered.key.as_key(), expected),
@@ -252,7 +254,8 @@ impl Router {
                     return None;
                 }
                 if has_expired && !self.store.is_covered(buffered.key.as_key()) {
-                    self.store.lose_buffered(buffered, self.store.cause_of_end(buffered.key.as_key(), is_over));
+                    let cause = self.store.cause_of_end(buffered.key.as_key(), is_over);
+                    self.store.lose_buffered(buffered, if is_known { cause } else { Lost::Unresolved });
                     return None;
                 }
                 self.dispatch(buffered, taken_at.elapsed() < self.call_timeout())

@@ -10,11 +10,14 @@ use kv_net::wire::message::{Call, Reply};
 use kv_store::error::Refusal;
 use kv_store::log_throttle::LogThrottle;
 use kv_store::metrics::Lost;
-use kv_store::store::{Expected, Op, Outcome};
+use kv_store::placement;
+use kv_store::record::{KeyBuf, KeyState};
+use kv_store::store::{Applied, Expected, Op, Outcome};
 use tokio::sync::{Mutex, MutexGuard, Semaphore};
 use tokio::time::Instant;
 
 use super::Router;
+use super::unresolved::ASK_EVERY;
 use crate::busy::RETRY_EVERY;
 use crate::caller::{amount, apply_degraded, estimate_uncounted, expect_counter, is_overtaken};
 use crate::task;
@@ -141,6 +144,7 @@ impl Router {
         let mut turn = None;
         for (at, delta) in deltas.iter().enumerate() {
             let loss = loop {
+                let is_known = self.restore_expected(&call.key, since).await;
                 if self.gave_up.load(Ordering::Relaxed) {
                     return;
                 }
@@ -148,7 +152,7 @@ impl Router {
                 if since.expected == Expected::ANY && is_over {
                     break Some(Lost::WindowEnded);
                 }
-                if turn.is_some() && since.has_lasted(remember_ms()) {
+                if !is_known || turn.is_some() && since.has_lasted(remember_ms()) {
                     break Some(Lost::Unresolved);
                 }
                 let op = Op::Incr { deltas: vec![*delta], ttl_ms: *ttl_ms, kind: *kind };
@@ -170,6 +174,27 @@ impl Router {
                 self.lose(reason, delta.unsigned_abs());
             }
         }
+    }
+
+    /// Fetches the expected counter if this host may have dropped its copy. Only then does a missing one show its end.
+    /// Returns `false` if no owner has answered for as long as a call stays unresolved.
+    pub(super) async fn restore_expected(&self, key: &KeyBuf, since: Since) -> bool {
+        let (table, slot) = (self.peers.table(), placement::slot(key.as_key().name));
+        let may_be_dropped = || since.expected != Expected::ENDED && !table.is_complete() && !table.holds(slot);
+        while may_be_dropped() && self.store.lacks_expected(key.as_key(), since.expected) {
+            let store = |copy: &KeyState| matches!(self.store.apply_copy(copy, true), Applied::Stored | Applied::Stale);
+            if let Some(owner) = self.peers.owner_of(slot)
+                && let Some(copies) = self.peers.fetch(&owner, &mut vec![key.clone()], false).await
+                && copies.iter().filter(|copy| copy.state.byte_len().is_none()).all(store)
+            {
+                break;
+            }
+            if since.has_lasted(remember_ms()) || !self.awaits_missing_hosts.load(Ordering::Relaxed) {
+                return false;
+            }
+            tokio::time::sleep(ASK_EVERY).await;
+        }
+        true
     }
 
     /// Reports the amounts that the owner has refused in a late reply.

@@ -28,7 +28,7 @@ use crate::caller::{amount, estimate, estimate_uncounted, is_overtaken, note_lat
 const REPLY_FOR: Duration = Duration::from_secs(2);
 
 /// Time between two `Resolve` requests: during the first [`ASK_OFTEN_FOR`], and afterwards.
-const ASK_EVERY: Duration = Duration::from_millis(100);
+pub(super) const ASK_EVERY: Duration = Duration::from_millis(100);
 const ASK_LATER_EVERY: Duration = Duration::from_secs(1);
 const ASK_OFTEN_FOR: Duration = Duration::from_secs(20);
 

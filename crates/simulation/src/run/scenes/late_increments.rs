@@ -61,6 +61,25 @@ fn an_increment_is_counted_although_its_owner_answers_busy() {
 }
 
 #[test]
+fn an_increment_is_counted_although_its_host_has_dropped_the_copy() {
+    let mut stage = Stage::empty(3);
+    (stage.run.world.config.copy_all_max, stage.run.world.config.replicas) = (2, 1);
+    stage.bring_up(&[0, 1, 2]);
+    stage.count(0, 10);
+    let copy = KeyState { key: stage.run.workload.keys[0].key.clone(), state: stage.state(0).unwrap() };
+    stage.store(2).apply_copy(&copy, true);
+    stage.hold_shard(0);
+    stage.run.play(Fault::StopNode { place: 0, until: stage.run.now + 3 * PAUSE_MS });
+    stage.count(2, 7);
+    stage.until("the amount is unresolved", |it| it.unresolved() == 7);
+    assert_eq!(stage.store(2).forget_copies(0, &Default::default()), Ok(None));
+    assert_eq!(stage.state(2), None);
+    stage.run.pass(5 * PAUSE_MS);
+    stage.free_shard(0);
+    stage.until("the owner has both", |it| it.has(0, b"17"));
+}
+
+#[test]
 fn an_increment_waits_for_a_busy_shard_of_its_own_host() {
     for paused in [0, 1] {
         let mut stage = Stage::of(3);
