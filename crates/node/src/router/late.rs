@@ -11,13 +11,13 @@ use kv_store::error::Refusal;
 use kv_store::log_throttle::LogThrottle;
 use kv_store::metrics::Lost;
 use kv_store::placement;
-use kv_store::record::{KeyBuf, KeyState};
-use kv_store::store::{Applied, Expected, Op, Outcome};
+use kv_store::record::{Key, KeyBuf};
+use kv_store::store::{Expected, Op, Outcome};
 use tokio::sync::{Mutex, MutexGuard, Semaphore};
 use tokio::time::Instant;
 
 use super::Router;
-use super::unresolved::ASK_EVERY;
+use super::unresolved::pause_asking;
 use crate::busy::RETRY_EVERY;
 use crate::caller::{amount, apply_degraded, estimate_uncounted, expect_counter, is_overtaken};
 use crate::task;
@@ -141,10 +141,12 @@ impl Router {
     /// Counts an increment that no owner has applied in this host's share, unless its counter has ended.
     pub(super) async fn count_late(&self, call: &Call, since: Since) {
         let Op::Incr { deltas, ttl_ms, kind } = &call.op else { return };
+        if !self.restore_expected(&call.key, since).await {
+            return self.lose(Lost::Unresolved, amount(call));
+        }
         let mut turn = None;
         for (at, delta) in deltas.iter().enumerate() {
             let loss = loop {
-                let is_known = self.restore_expected(&call.key, since).await;
                 if self.gave_up.load(Ordering::Relaxed) {
                     return;
                 }
@@ -152,7 +154,7 @@ impl Router {
                 if since.expected == Expected::ANY && is_over {
                     break Some(Lost::WindowEnded);
                 }
-                if !is_known || turn.is_some() && since.has_lasted(remember_ms()) {
+                if turn.is_some() && since.has_lasted(remember_ms()) {
                     break Some(Lost::Unresolved);
                 }
                 let op = Op::Incr { deltas: vec![*delta], ttl_ms: *ttl_ms, kind: *kind };
@@ -176,25 +178,26 @@ impl Router {
         }
     }
 
-    /// Fetches the expected counter if this host may have dropped its copy. Only then does a missing one show its end.
-    /// Returns `false` if no owner has answered for as long as a call stays unresolved.
+    /// Gets the expected counter from its owner, if this host may only have dropped its copy. Returns `false` if no owner
+    /// has answered for as long as a call stays unresolved.
     pub(super) async fn restore_expected(&self, key: &KeyBuf, since: Since) -> bool {
-        let (table, slot) = (self.peers.table(), placement::slot(key.as_key().name));
-        let may_be_dropped = || since.expected != Expected::ENDED && !table.is_complete() && !table.holds(slot);
-        while may_be_dropped() && self.store.lacks_expected(key.as_key(), since.expected) {
-            let store = |copy: &KeyState| matches!(self.store.apply_copy(copy, true), Applied::Stored | Applied::Stale);
-            if let Some(owner) = self.peers.owner_of(slot)
-                && let Some(copies) = self.peers.fetch(&owner, &mut vec![key.clone()], false).await
-                && copies.iter().filter(|copy| copy.state.byte_len().is_none()).all(store)
-            {
-                break;
-            }
+        while self.may_have_dropped(key.as_key(), since.expected) && !self.copy_from_owner(key).await {
             if since.has_lasted(remember_ms()) || !self.awaits_missing_hosts.load(Ordering::Relaxed) {
                 return false;
             }
-            tokio::time::sleep(ASK_EVERY).await;
+            pause_asking(since.asked_at).await;
         }
         true
+    }
+
+    fn may_have_dropped(&self, key: Key<'_>, expected: Expected) -> bool {
+        let table = self.peers.table();
+        let is_replaced = || matches!(self.store.state_up_to(key, 0), Ok(Some(state)) if state.counted().is_none());
+        expected != Expected::ENDED
+            && !table.is_complete()
+            && !table.owns(placement::slot(key.name))
+            && self.store.lacks_expected(key, expected)
+            && !is_replaced()
     }
 
     /// Reports the amounts that the owner has refused in a late reply.

@@ -8,7 +8,7 @@ use kv_store::error::NoReply::NotApplied;
 use kv_store::error::{CallResult, Cause, Refusal};
 use kv_store::placement;
 use kv_store::record::{Body, KeyBuf, KeyState, State};
-use kv_store::store::Outcome;
+use kv_store::store::{Applied, Op, Outcome};
 use tokio::time::Instant;
 
 use super::deadline::Deadline;
@@ -64,6 +64,18 @@ impl Router {
         Response::Reply(
             self.read_without_owner(call, placement::slot(call.key.as_key().name), Instant::now() + time).await,
         )
+    }
+
+    /// Stores the owner's counter of `key`, if it has one. Returns `false` if no owner with a lease has answered, or if
+    /// the store is busy or full.
+    pub(super) async fn copy_from_owner(&self, key: &KeyBuf) -> bool {
+        let (call, slot) = (Call::new(key.clone(), Op::Get { bytes: false }), placement::slot(key.as_key().name));
+        let Target::Peer(index) = self.target(slot, false) else { return false };
+        let deadline = self.deadline(&call, Instant::now() + self.call_timeout());
+        let Ok(Reply { state, degraded, .. }) = self.read_at(index, slot, &call, deadline).await else { return false };
+        let counter = state.filter(|state| state.counted().is_some()).map(|state| KeyState { key: call.key, state });
+        counter.is_none_or(|it| matches!(self.store.apply_copy(&it, true), Applied::Stored | Applied::Stale))
+            && !degraded
     }
 
     async fn read_at(&self, index: u16, slot: u16, call: &Call, deadline: Deadline) -> CallResult<Reply> {

@@ -28,12 +28,17 @@ use crate::caller::{amount, estimate, estimate_uncounted, is_overtaken, note_lat
 const REPLY_FOR: Duration = Duration::from_secs(2);
 
 /// Time between two `Resolve` requests: during the first [`ASK_OFTEN_FOR`], and afterwards.
-pub(super) const ASK_EVERY: Duration = Duration::from_millis(100);
+const ASK_EVERY: Duration = Duration::from_millis(100);
 const ASK_LATER_EVERY: Duration = Duration::from_secs(1);
 const ASK_OFTEN_FOR: Duration = Duration::from_secs(20);
 
 /// Timeout of one `Resolve` request.
 const ASK_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// The pause between two questions about a call that has been unresolved since `asked_at`.
+pub(super) async fn pause_asking(asked_at: Instant) {
+    tokio::time::sleep(if asked_at.elapsed() < ASK_OFTEN_FOR { ASK_EVERY } else { ASK_LATER_EVERY }).await;
+}
 
 impl Router {
     /// Returns an estimate now and resolves the call in the background.
@@ -103,8 +108,7 @@ impl Router {
             match self.ask_result(call, &pending).await {
                 Some(result) => return result.map(|()| None),
                 None if !self.awaits_missing_hosts.load(Ordering::Relaxed) && self.is_missing(&pending) => break,
-                None if asked_at.elapsed() < ASK_OFTEN_FOR => tokio::time::sleep(ASK_EVERY).await,
-                None => tokio::time::sleep(ASK_LATER_EVERY).await,
+                None => pause_asking(asked_at).await,
             }
         }
         Err(Unknown(Cause::Forgotten))
