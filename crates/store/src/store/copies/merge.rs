@@ -17,6 +17,7 @@
 
 use std::sync::atomic::Ordering;
 
+use super::reset::UNCONFIRMED;
 use crate::error::Refusal;
 use crate::kind::Kind;
 use crate::record::{Body, Diverged, Incarnation, Key, KeyState, Share, Shares, Stamp, State, Term};
@@ -59,7 +60,7 @@ pub(super) fn ends_state(item: &Item, state: &State) -> bool {
 /// The owner does not store that tombstone, and its next write may keep an old stamp. The present would outrank it.
 pub(super) fn stamp_of_end(expired: Option<&Item>, sent: &State) -> Stamp {
     // Release 0.4.0 ignores a tombstone with the stamp of its copy, and that copy may have no expiry.
-    expired.map_or(sent.stamp.next(), |item| item.stamp.max(sent.stamp))
+    expired.map_or(sent.stamp.max(UNCONFIRMED).next(), |item| item.stamp.max(sent.stamp))
 }
 
 /// Whether both states stand for the same bytes. Either may be a placeholder.

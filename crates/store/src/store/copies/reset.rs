@@ -12,7 +12,7 @@ use crate::store::{Fail, Store, StoreCore};
 const ENTRIES_PER_CALL: usize = 2_048;
 
 /// The stamp, in term 0, of a kept share whose incarnation an owner knew. That owner may have ended it since.
-const UNCONFIRMED: Stamp = Stamp::from_bits(1);
+pub(super) const UNCONFIRMED: Stamp = Stamp::from_bits(1);
 
 /// Whether a state is a *remnant*: what a host has kept of a counter that an owner knew, and no owner has sent since.
 pub fn is_remnant(term: Term, stamp: Stamp) -> bool {
