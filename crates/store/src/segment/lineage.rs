@@ -58,6 +58,12 @@ pub struct Resumption {
 }
 
 impl Resumption {
+    /// The earliest stamp that names a new share. The cluster may yet meet a fold from before, by a clock that was ahead.
+    pub(crate) fn first_opening(self) -> Stamp {
+        const LEAD_MS: u64 = 3_600_000;
+        self.open_until.min(self.run.plus_ms(LEAD_MS))
+    }
+
     /// Its fields, in their order.
     pub fn words(self) -> [u64; 5] {
         [self.from, self.leased_at.to_bits(), self.at.to_bits(), self.open_until.to_bits(), self.run.to_bits()]

@@ -16,6 +16,8 @@ use crate::store::{SHARDS, SavedEntry, Source, Store, export_layout_7};
 const BLOCK_BYTES: usize = 64 * 1024;
 /// How often a write asks for a shard that a paused process holds. Each attempt waits 20 ms.
 const BUSY_ATTEMPTS: u32 = 100;
+/// Stamps go on from a snapshot's by its age, up to this. A wall clock that was corrected meanwhile overstates the age.
+const ADVANCE_MAX_MS: u64 = 600_000;
 
 /// The result of a load.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -148,7 +150,10 @@ pub fn load(store: &Store, config: &Config, mut input: impl Read + Seek) -> Resu
     }
     segment.hlc_observe(header.stamp, clock);
     segment.hlc_observe(latest, clock);
-    let at_ms = clock.now_ms() as i64 - clock.wall_ms().saturating_sub(header.wall_ms) as i64;
+    let age_ms = clock.wall_ms().saturating_sub(header.wall_ms);
+    // A clock that is behind would stand still at the snapshot, and open shares that a later fold has covered.
+    segment.hlc_observe(header.stamp.plus_ms(age_ms.min(ADVANCE_MAX_MS)), clock);
+    let at_ms = clock.now_ms() as i64 - age_ms as i64;
     let source = Source {
         origin: header.origin,
         clustered: header.clustered,

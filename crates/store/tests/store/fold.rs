@@ -66,9 +66,13 @@ impl Host {
 
     /// The host that starts from this one's snapshot.
     fn restart(&self, is_orderly: bool) -> Host {
+        self.restart_after(0, is_orderly)
+    }
+
+    fn restart_after(&self, ms: u64, is_orderly: bool) -> Host {
         let mut file = Vec::new();
         snapshot::write(&self.store, &Config::default(), is_orderly, &mut file, &mut || Ok(())).unwrap();
-        let next = Host::new(self.hand.load(Ordering::Relaxed));
+        let next = Host::new(self.hand.load(Ordering::Relaxed) + ms);
         snapshot::load(&next.store, &Config::default(), Cursor::new(file)).unwrap();
         next
     }
@@ -542,7 +546,7 @@ fn a_fold_that_a_snapshot_lacks_covers_no_count_after_the_restart() {
     behind.take(&owns.copy().unwrap());
     behind.count(2, WriteRole::Degraded);
     behind.hand_off(&owns, 1);
-    let restarted = behind.restart(false);
+    let restarted = behind.restart_after(3_000, false);
     assert!(owns.fold(Restraint::NONE, [&behind]));
     restarted.count(5, WriteRole::Degraded);
     restarted.hand_off(&owns, 1);

@@ -7,7 +7,6 @@ use crate::kind::Kind;
 use crate::metrics::Lost;
 use crate::placement;
 use crate::record::{Diverged, EndMarker, Incarnation, Key, Lane, Name, Row, Rows, Share, Shares, Stamp, Term};
-use crate::segment::position::WakeState;
 use crate::store::ops::order::UNREAD;
 use crate::store::{StoreCore, TOMBSTONE_GRACE_MS, WriteRole};
 
@@ -297,19 +296,8 @@ impl StoreCore {
         let is_first = lane == Lane::Owner && item.incarnation.origin == self.origin() && item.shares.list.is_empty();
         let is_named =
             self.options.clustered && !is_first && is_lasting(key.is_limit(), item.ttl_ms(self.clock.now_ms()));
-        let lane = is_named.then(|| (lane, self.first_opening(lane)));
-        item.shares.open(item.incarnation, self.origin(), lane, || self.hlc())
-    }
-
-    /// The earliest stamp that names a new share. The snapshots of the cluster, or that of this host, may lack a fold by
-    /// a clock that was ahead.
-    fn first_opening(&self, lane: Lane) -> Stamp {
-        const LEAD_MS: u64 = 3_600_000;
-        let annex = self.area.segment().annex();
-        let resumption = annex.lineage.get().resumption;
-        let of_cluster = resumption.open_until.min(resumption.run.plus_ms(LEAD_MS));
-        let may_lack_fold = lane == Lane::Detached && annex.position.wake() != WakeState::Awake;
-        if may_lack_fold { of_cluster.max(annex.position.loaded_at.get().plus_ms(LEAD_MS)) } else { of_cluster }
+        let earliest = || self.area.segment().annex().lineage.get().resumption.first_opening();
+        item.shares.open(item.incarnation, self.origin(), is_named.then(|| (lane, earliest())), || self.hlc())
     }
 
     /// Counts the unconfirmed amounts of `before` as lost that the entry `after` it lacks.
