@@ -10,8 +10,8 @@ use super::state::{Stage, State, Stop, StopStep};
 pub const LAST_ACKS_MS: u64 = 200;
 /// How long a node stays for a member that is taking its keys. Kubernetes kills a pod after 30 s.
 const HANDOVER_MAX_MS: u64 = 25_000;
-/// How long the last member waits for a pod that may have just started, if its keys would be lost otherwise.
-const NEW_POD_MS: u64 = 1_000;
+/// How long the last member waits for news of a host that needs its keys.
+const SUCCESSOR_NEWS_MS: u64 = 1_000;
 /// Hosts whose stops begin within this time stop together.
 const JOINT_STOP_MS: u64 = 500;
 
@@ -87,8 +87,9 @@ fn has_handed_over(stop: Stop, leave: &Leave) -> bool {
 }
 
 fn is_last(stop: Stop, leave: &Leave) -> bool {
-    let may_be_replaced = has_only_copy(leave) && leave.has_name;
-    if may_be_replaced && leave.in_step_ms < NEW_POD_MS {
+    // A pod may have just started, or a waiting host may have just dropped its snapshot for this host's keys.
+    let may_be_replaced = has_only_copy(leave) && leave.has_name || leave.is_awaited;
+    if may_be_replaced && leave.in_step_ms < SUCCESSOR_NEWS_MS {
         return false;
     }
     leave.is_seen_leaving && !leave.successors.are_expected(stop.has_lost_quorum)

@@ -84,3 +84,25 @@ fn a_large_value_gets_a_second_copy_while_all_members_leave() {
     stage.within(100, "n1 has the value", |it| it.has(1, LARGE));
     stage.never_for(1_000, "n1 has dropped it", |it| it.runs(1) && !it.has(1, LARGE));
 }
+
+/// The slots of the killed n1 have no owner, so its pull does not bring their keys.
+#[test]
+fn the_last_member_stays_for_a_host_that_has_just_dropped_its_snapshot() {
+    let mut stage = Stage::empty(2);
+    stage.place_key(&[1, 0]);
+    stage.bring_up(&[0, 1]);
+    stage.count(1, 5);
+    stage.save(&[1]);
+    stage.play(Fault::KillHost, &[1]);
+    stage.play(Fault::Start, &[1]);
+    stage.until("n0 sees n1 wait", |it| it.sees(0, 1) == Some(Phase::Joining));
+    stage.run.play(Fault::Cut { lines: vec![(1, 0)], data: false, gossip: true });
+    stage.until("n1 has dropped its copies", |it| it.wake(1) == WakeState::Dropped);
+    stage.run.snapshot_every_ms = Some(u64::MAX);
+    stage.play(Fault::Leave, &[0]);
+    stage.until("n0 leaves", |it| it.sees(0, 0) == Some(Phase::Leaving));
+    stage.run.pass(50);
+    stage.mend(&[0], &[1]);
+    stage.until("n1 has taken over", |it| it.is_authority(1));
+    assert!(stage.has(1, b"5"));
+}
