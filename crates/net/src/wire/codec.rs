@@ -18,7 +18,7 @@ use super::body::{
     COPY_LEN_MIN, KEY_LEN_MIN, Reader, put_blob, put_copy, put_incarnation, put_key, put_list, put_option, put_state,
     put_text, put_ttl, put_ttl_and_kind,
 };
-use super::frame::{Frame, HEADER_LEN, decode_frame, encode_frame};
+use super::frame::{Frame, HEADER_LEN, decode_frame, encode_frame, fill_in_length};
 use super::message::{
     AppliedIds, Batch, Call, Finding, HandoffResult, Receipt, Reply, Request, Response, SlotRange, Unanswered, Wants,
 };
@@ -271,8 +271,7 @@ fn encode_call(id: u64, call: &Call, out: &mut BytesMut) {
         if call.made_at != call.stamp {
             out.put_u64_le(call.made_at.to_bits());
         }
-        let len = (out.len() - start - size_of::<u32>()) as u32;
-        out[start..][..size_of::<u32>()].copy_from_slice(&len.to_le_bytes());
+        fill_in_length(out, start);
     }
 }
 
@@ -617,11 +616,10 @@ fn write_id(r: &mut Reader) -> Result<WriteId, WireError> {
 }
 
 fn put_inner_call(out: &mut BytesMut, id: u64, call: &Call) {
-    out.put_u32_le(0);
     let start = out.len();
+    out.put_u32_le(0);
     encode_call(id, call, out);
-    let len = (out.len() - start) as u32;
-    out[start - size_of::<u32>()..start].copy_from_slice(&len.to_le_bytes());
+    fill_in_length(out, start);
 }
 
 /// Reads the frame of a call that is a part of another request. Error: the bytes are anything else.

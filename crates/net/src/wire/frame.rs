@@ -75,6 +75,12 @@ pub fn encode_frame(kind: u8, id: u64, out: &mut BytesMut, write: impl FnOnce(&m
     out.put_u8(kind);
     out.put_u64_le(id);
     write(out);
+    fill_in_length(out, start);
+}
+
+/// Writes the number of the bytes that follow into the four bytes at `start`.
+#[inline]
+pub(super) fn fill_in_length(out: &mut BytesMut, start: usize) {
     // A length above 4 GiB does not fit. Write `u32::MAX`, which every receiver refuses.
     let len = u32::try_from(out.len() - start - 4).unwrap_or(u32::MAX);
     out[start..start + 4].copy_from_slice(&len.to_le_bytes());
