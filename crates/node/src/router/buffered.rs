@@ -55,7 +55,7 @@ pub(super) struct Deliveries {
 
 struct Delivery {
     taken_at: Instant,
-    /// The key's owner at that time.
+    /// The key's owner at that time. Later amounts for it wait. It is none while this one waits for a dropped copy.
     owner: Owner,
     buffered: Arc<Buffered>,
     expected: Expected,
@@ -242,6 +242,9 @@ impl Router {
             Waits::Retry => {
                 tokio::time::sleep(OWNER_POLL).await;
                 let expected = self.deliveries.open.lock().get(&place).map_or(Expected::ANY, |it| it.expected);
+                if self.may_have_dropped(buffered.key.as_key(), expected) {
+                    self.deliveries.open.lock().entry(place).and_modify(|it| it.owner = Owner::Nobody);
+                }
                 let is_known = self.restore_expected(&buffered.key, Since { asked_at: taken_at, expected }).await;
                 is_ours()?;
                 let is_over = buffered.ttl_ms.is_some_and(|ttl| taken_at.elapsed() >= Duration::from_millis(ttl));

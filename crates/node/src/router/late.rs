@@ -141,11 +141,10 @@ impl Router {
     /// Counts an increment that no owner has applied in this host's share, unless its counter has ended.
     pub(super) async fn count_late(&self, call: &Call, since: Since) {
         let Op::Incr { deltas, ttl_ms, kind } = &call.op else { return };
-        if !self.restore_expected(&call.key, since).await {
-            return self.lose(Lost::Unresolved, amount(call));
-        }
         let mut turn = None;
+        let mut has_asked = false;
         for (at, delta) in deltas.iter().enumerate() {
+            let lose_rest = || deltas[at..].iter().for_each(|it| self.lose(Lost::Unresolved, it.unsigned_abs()));
             let loss = loop {
                 if self.gave_up.load(Ordering::Relaxed) {
                     return;
@@ -159,13 +158,21 @@ impl Router {
                 }
                 let op = Op::Incr { deltas: vec![*delta], ttl_ms: *ttl_ms, kind: *kind };
                 let Some(outcome) = self.store.count_late(call.key.as_key(), &op, since.expected) else {
-                    break Some(self.store.cause_of_end(call.key.as_key(), is_over));
+                    if std::mem::replace(&mut has_asked, true) {
+                        break Some(self.store.cause_of_end(call.key.as_key(), is_over));
+                    }
+                    // Other increments must not wait for this owner.
+                    turn = None;
+                    if !self.restore_expected(&call.key, since).await {
+                        return lose_rest();
+                    }
+                    continue;
                 };
                 match outcome.into_int() {
                     Err(Refusal::Busy) if turn.is_none() => {
                         turn = self.busy_queue.await_turn().await;
                         if turn.is_none() {
-                            return deltas[at..].iter().for_each(|it| self.lose(Lost::Unresolved, it.unsigned_abs()));
+                            return lose_rest();
                         }
                     }
                     Err(Refusal::Busy) => tokio::time::sleep(RETRY_EVERY).await,
@@ -190,7 +197,8 @@ impl Router {
         true
     }
 
-    fn may_have_dropped(&self, key: Key<'_>, expected: Expected) -> bool {
+    /// Whether only the owner can tell that the `expected` counter has ended.
+    pub(super) fn may_have_dropped(&self, key: Key<'_>, expected: Expected) -> bool {
         let table = self.peers.table();
         let is_replaced = || matches!(self.store.state_up_to(key, 0), Ok(Some(state)) if state.counted().is_none());
         expected != Expected::ENDED

@@ -35,6 +35,34 @@ impl Stage {
         assert!(!self.run.is_awake(place), "the call has not timed out");
     }
 
+    fn count_async(&mut self, place: HostIndex, by: i64) {
+        let Run { threads, hosts, workload, now, .. } = &mut self.run;
+        let mut thread = Thread::new(place, 1, Random::new(0));
+        thread.is_async = true;
+        thread.call(*now, 0, Op::Incr { deltas: vec![by], ttl_ms: None, kind: None }, &mut hosts[place], workload);
+        assert!(workload.records.last().expect("this call").is_buffered());
+        threads.push(thread);
+    }
+
+    /// n0 has counted 10, and a paused process holds its shard. n2 does not follow the slot, and drops its copy while its
+    /// own 7 are unresolved.
+    fn with_dropped_copy(count: fn(&mut Self, HostIndex, i64)) -> Self {
+        let mut stage = Self::empty(3);
+        (stage.run.world.config.copy_all_max, stage.run.world.config.replicas) = (2, 1);
+        stage.bring_up(&[0, 1, 2]);
+        stage.count(0, 10);
+        let copy = KeyState { key: stage.run.workload.keys[0].key.clone(), state: stage.state(0).unwrap() };
+        stage.store(2).apply_copy(&copy, true);
+        stage.hold_shard(0);
+        stage.run.play(Fault::StopNode { place: 0, until: stage.run.now + 3 * PAUSE_MS });
+        count(&mut stage, 2, 7);
+        stage.run.pass(PAUSE_MS);
+        assert_eq!(stage.unresolved(), 7);
+        assert_eq!(stage.store(2).forget_copies(0, &Default::default()), Ok(None));
+        assert_eq!(stage.state(2), None);
+        stage
+    }
+
     fn unresolved(&self) -> u64 {
         self.run.running().map(|(_, machine, _)| unresolved(machine)).sum()
     }
@@ -62,21 +90,26 @@ fn an_increment_is_counted_although_its_owner_answers_busy() {
 
 #[test]
 fn an_increment_is_counted_although_its_host_has_dropped_the_copy() {
-    let mut stage = Stage::empty(3);
-    (stage.run.world.config.copy_all_max, stage.run.world.config.replicas) = (2, 1);
-    stage.bring_up(&[0, 1, 2]);
-    stage.count(0, 10);
-    let copy = KeyState { key: stage.run.workload.keys[0].key.clone(), state: stage.state(0).unwrap() };
-    stage.store(2).apply_copy(&copy, true);
-    stage.hold_shard(0);
-    stage.run.play(Fault::StopNode { place: 0, until: stage.run.now + 3 * PAUSE_MS });
-    stage.count(2, 7);
-    stage.until("the amount is unresolved", |it| it.unresolved() == 7);
-    assert_eq!(stage.store(2).forget_copies(0, &Default::default()), Ok(None));
-    assert_eq!(stage.state(2), None);
+    for is_busy in [false, true] {
+        let mut stage = Stage::with_dropped_copy(Stage::count);
+        if is_busy {
+            stage.hold_shard(2);
+        }
+        stage.run.pass(5 * PAUSE_MS);
+        stage.free_shard(2);
+        stage.free_shard(0);
+        stage.until("the owner has both", |it| it.has(0, b"17"));
+    }
+}
+
+#[test]
+fn an_amount_that_waits_for_a_dropped_copy_holds_up_no_later_one() {
+    let mut stage = Stage::with_dropped_copy(Stage::count_async);
     stage.run.pass(5 * PAUSE_MS);
+    stage.count_async(2, 5);
+    stage.until("n2 has counted the later amount in its share", |it| it.has(2, b"5"));
     stage.free_shard(0);
-    stage.until("the owner has both", |it| it.has(0, b"17"));
+    stage.until("the owner has all three", |it| it.has(0, b"22"));
 }
 
 #[test]
