@@ -363,15 +363,6 @@ impl Run {
         }
     }
 
-    /// Whether a thread that pauses in the shards of `keys` on this host holds that of `key`.
-    pub fn blocks(&self, place: HostIndex, keys: std::ops::Range<usize>, key: usize) -> bool {
-        let Some(machine) = &self.hosts[place].machine else { return false };
-        machine.store.pause_in(keys.filter_map(|at| self.workload.keys.get(at)).map(|it| it.key.as_key()));
-        let is_busy = machine.store.state(self.workload.keys[key].key.as_key()).is_err();
-        self.hold_shards(false);
-        is_busy
-    }
-
     /// Tells how the key that is watched changes on each host.
     fn watch(&mut self) {
         let Some(key) = &self.watched else { return };
@@ -430,7 +421,7 @@ impl Run {
         self.note_end(place);
         if machine_too {
             self.note_lost_machine(place);
-            self.paused_in[place] = 0..0;
+            self.pause_in(place, 0..0);
         }
         let threads = self.threads.iter_mut().filter(|thread| thread.place == place);
         if machine_too {
@@ -516,7 +507,7 @@ impl Run {
             Fault::StopHost { place, until } => {
                 self.stopped_hosts[place] = until;
             }
-            Fault::PauseInShards { place, keys } => self.paused_in[place] = keys,
+            Fault::PauseInShards { place, keys } => self.pause_in(place, keys),
             Fault::KillNode(place) => self.kill(place, false),
             Fault::KillHost(place) => self.kill(place, true),
             Fault::Start(place) if self.is_mixed && self.is_leaving(place) => _ = self.restarting.insert(place),
@@ -572,6 +563,7 @@ impl Run {
                     .expect("a snapshot");
             }
             self.hosts[place].machine = Some(machine);
+            self.pause_in(place, self.paused_in[place].clone());
         }
         self.lives += 1;
         self.stopped_hosts[place] = 0;

@@ -4,7 +4,6 @@ use kv_node::internals::LEASE_MS;
 use kv_store::store::Op;
 
 use crate::exceptions::Exception;
-use crate::faults::Fault;
 use crate::history::Record;
 use crate::run::chronicle::Size;
 use crate::run::{Kill, Run};
@@ -42,18 +41,9 @@ pub fn lost_decision(run: &Run, write: &Record) -> Option<Exception> {
 /// or on the only other host that keeps the key.
 fn sendable_at(run: &Run, write: &Record, is_owner: impl Fn(u64) -> bool) -> u64 {
     let has_one_copy = run.config().replicas == 1 && run.hosts.len() > run.config().copy_all_max as usize;
-    let mut paused = None;
-    for (at, fault) in &run.plan.faults {
-        let Fault::PauseInShards { place, keys } = fault else { continue };
-        if paused.take_if(|paused| paused == place).is_some() && *at > write.done {
-            return *at;
-        }
-        let is_needed = has_one_copy || is_owner(run.origin(*place));
-        if *at <= write.done + LAG_MS && is_needed && run.blocks(*place, keys.clone(), write.key) {
-            paused = Some(*place);
-        }
-    }
-    write.done
+    let needed = run.chronicle.pauses.iter().filter(|it| has_one_copy || is_owner(it.origin));
+    let blocking = needed.filter(|it| it.from <= write.done + LAG_MS && it.keys.contains(&write.key));
+    blocking.map(|it| it.until.min(run.now())).find(|until| *until > write.done).unwrap_or(write.done)
 }
 
 /// For a set or a delete that an authority has made.

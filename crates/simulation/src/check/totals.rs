@@ -5,9 +5,8 @@ use kv_store::metrics::Lost;
 use super::excuses::{LAG_MS, is_orderly};
 use super::{Check, Ending, Seen, Verdict};
 use crate::exceptions::Exception;
-use crate::faults::Fault;
 use crate::history::{Counted, How, Record, Ret};
-use crate::run::chronicle::Size;
+use crate::run::chronicle::{End, Size};
 use crate::run::{Kill, Run};
 
 impl Ending<'_> {
@@ -118,18 +117,16 @@ fn may_be_dropped(run: &Run, record: &Record) -> bool {
         let is_together = !run.chronicle.has_settled(record.done.min(end.at), record.at.max(end.at));
         let was_under_way = (record.at..=record.done + LAG_MS).contains(&end.at) || record.at.abs_diff(end.at) < LAG_MS;
         let may_wait_there =
-            end.origin == record.origin && (has_timed_out || was_under_way || was_blocked(run, record));
+            end.origin == record.origin && (has_timed_out || was_under_way || was_blocked(run, record, end));
         is_together && (may_wait_there || run.is_unanswered(record, end.origin))
     })
 }
 
-/// Whether a paused thread held the key's shard on the caller's host, so that its node had to keep the amount.
-fn was_blocked(run: &Run, record: &Record) -> bool {
-    let held = run.plan.faults.iter().rev().find_map(|(at, fault)| match fault {
-        Fault::PauseInShards { place, keys } if *place == record.place && *at <= record.done => Some(keys.clone()),
-        _ => None,
-    });
-    held.is_some_and(|keys| run.blocks(record.place, keys, record.key))
+/// Whether a paused thread held the key's shard on the caller's host until this end, so that its node had to keep the amount.
+fn was_blocked(run: &Run, record: &Record, end: &End) -> bool {
+    let mut pauses =
+        run.chronicle.pauses.iter().filter(|it| it.origin == record.origin && it.keys.contains(&record.key));
+    record.at <= end.at && pauses.any(|it| it.from <= record.done && end.at.saturating_sub(LAG_MS) <= it.until)
 }
 
 /// The nodes report all that the counters lack, and no more than they may have given up.

@@ -4,6 +4,7 @@
 //! not settled between their ends.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use kv_net::cluster::{Phase, Voter, Voters};
 use kv_store::segment::table::NodeState;
@@ -47,6 +48,17 @@ pub struct End {
     pub is_orderly: bool,
 }
 
+/// A time in which a paused thread held shards of one segment.
+#[derive(Debug)]
+pub struct Pause {
+    pub origin: u64,
+    /// All keys in these shards. Each segment hashes them differently.
+    pub keys: Vec<usize>,
+    pub from: u64,
+    /// `u64::MAX` while it lasts.
+    pub until: u64,
+}
+
 /// What has happened since the cluster was last settled.
 #[derive(Clone, Debug, Default)]
 struct Stretch {
@@ -72,6 +84,7 @@ struct Loss {
 #[derive(Default)]
 pub struct Chronicle {
     pub ends: Vec<End>,
+    pub pauses: Vec<Pause>,
     /// When hosts founded a cluster although there had been one.
     pub second_cluster_at: Option<u64>,
     /// A leaving node has closed before it could know of any member that stays.
@@ -232,6 +245,21 @@ impl Run {
         if stretch.is_disturbed {
             chronicle.losses.push(Loss { at: self.now, stretch, is_quorum, is_all });
         }
+    }
+
+    /// From now on, a paused thread of this host holds the shards of `keys`, and no others.
+    pub(super) fn pause_in(&mut self, place: HostIndex, keys: Range<usize>) {
+        let (origin, now) = (self.origin(place), self.now);
+        self.chronicle.pauses.iter_mut().filter(|it| it.origin == origin).for_each(|it| it.until = it.until.min(now));
+        self.paused_in[place] = keys;
+        let Some(machine) = self.hosts[place].machine.as_ref().filter(|_| !self.paused_in[place].is_empty()) else {
+            return;
+        };
+        self.hold_shards(true);
+        let is_held = |key: &usize| machine.store.held(self.workload.keys[*key].key.as_key()).is_err();
+        let keys = (0..self.workload.keys.len()).filter(is_held).collect();
+        self.hold_shards(false);
+        self.chronicle.pauses.push(Pause { origin, keys, from: now, until: u64::MAX });
     }
 
     /// Whether this increment may be in an unanswered request from or to the segment `party`.
