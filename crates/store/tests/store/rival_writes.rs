@@ -108,3 +108,21 @@ fn a_share_of_a_former_incarnation_is_pending_again_if_the_next_owner_lacks_it()
     cut_off.apply_copy(&whole(&successor, KEY), true);
     assert_eq!(cut_off.stats().pending, 1);
 }
+
+/// The new owner has no lease yet, and the writer's next call follows the delete.
+#[test]
+fn a_diverged_write_replaces_its_base_although_a_takeover_has_raised_that() {
+    for value in ["5", "text"] {
+        let successor = host();
+        let writer = host();
+        writer.set(KEY, value.as_bytes(), None, OWNER).unwrap();
+        successor.apply_copy(&whole(&writer, KEY), true);
+        successor.adopt_as_owner(KEY, TERM.skip(1), true);
+        writer.del(KEY, WriteRole::Degraded).unwrap();
+
+        successor.apply_copy(&whole(&writer, KEY), false);
+        let merged = whole(&successor, KEY).state;
+        assert!(merged.is_tombstone() && merged.diverged.is_some(), "{merged:?}");
+        assert_eq!(merged.term, TERM.skip(1));
+    }
+}

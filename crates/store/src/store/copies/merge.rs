@@ -63,6 +63,12 @@ pub(super) fn stamp_of_end(expired: Option<&Item>, sent: &State) -> Stamp {
     expired.map_or(sent.stamp.max(UNCONFIRMED).next(), |item| item.stamp.max(sent.stamp))
 }
 
+/// The diverged `write` in the term of `local`, if that is its base and a takeover has raised it since.
+fn in_term_of_base(write: &State, local: &Item) -> Option<State> {
+    let is_base = write.diverged.is_some() && local.diverged.is_none() && local.stamp == write.stamp;
+    (is_base && local.term > write.term).then(|| State { term: local.term, ..write.clone() })
+}
+
 /// Whether both states stand for the same bytes. Either may be a placeholder.
 fn same_bytes(local: &Item, state: &State) -> bool {
     local.incarnation == state.incarnation && state.byte_len().is_some_and(|len| local.form.len() == Some(len))
@@ -433,6 +439,8 @@ impl Locked<'_> {
             return Ok(Applied::Stored);
         }
         let now_ms = self.inner.clock.now_ms();
+        let raised = local.as_ref().and_then(|local| in_term_of_base(state, local));
+        let state = raised.as_ref().unwrap_or(state);
         let kept = found.zip(local.as_ref()).and_then(|(at, item)| self.rescue(key, at, item, state, false));
         let state = kept.as_ref().unwrap_or(state);
         match self.verdict(key, found.zip(local.as_ref()), state, now_ms, sender_owns) {
