@@ -20,6 +20,8 @@ pub struct Report<'a> {
     pub wake: WakeState,
     /// It is ready and owns slots under the lease.
     pub is_running: bool,
+    /// It owns slots in this node's table.
+    pub has_slots: bool,
     /// It is ready and has no quorum.
     pub is_in_minority: bool,
     /// It has had no quorum for nearly as long as tombstones last.

@@ -105,13 +105,13 @@ fn may_claim(copies: Copies, round: &Round<'_>) -> bool {
 }
 
 /// A new member does not join the smaller side of a partition. Nor does it go on from a part of the keys while the
-/// voters that have them all are missing.
+/// voters that have them all are missing. But it succeeds the last owner of that side, whose counts would be lost.
 fn is_let_in(copies: Copies, round: &Round<'_>) -> bool {
     if round.is_client {
         return true;
     }
     if !round.is_any_ready() {
-        return !round.has_set || round.is_any_voter_here();
+        return !round.has_set || round.is_any_voter_here() || round.others.iter().any(|other| other.has_slots);
     }
     // The others may be waiting for a former member to claim its slots again.
     let was_member = copies.wake() == WakeState::Awake && round.saved.leased_at != Stamp::NONE;

@@ -8,6 +8,7 @@ use kv_store::config::host_id;
 use kv_store::record::Stamp;
 use kv_store::segment::lineage::{Identity, Resumption};
 use kv_store::segment::position::{ClusterPosition, NEVER_JOINED, WakeState};
+use kv_store::segment::table::Owner;
 use kv_store::store::TOMBSTONE_GRACE_MS;
 
 use super::isolation::grace_short_ms;
@@ -46,6 +47,7 @@ pub fn own_report<'a>(node: &Node, view: &'a View) -> Report<'a> {
 
 /// The reports of the other members of the view.
 pub fn reports<'a>(node: &Node, gossip_state: &GossipState, view: &'a View) -> Vec<Report<'a>> {
+    let owners = node.peers.owners();
     let report = |member: &'a Member| {
         let node_id = member.info.node_id.as_str();
         let peer = peer_of(gossip_state, member);
@@ -60,6 +62,7 @@ pub fn reports<'a>(node: &Node, gossip_state: &GossipState, view: &'a View) -> V
             phase: member.phase,
             wake: WakeState::of(wake.unwrap_or(0)),
             is_running: member.phase == Phase::Ready && runs != Some(0),
+            has_slots: node.peers.index_of(node_id).is_some_and(|index| owners.any(|it| it == Owner::Member(index))),
             is_in_minority: peer.is_some_and(|peer| peer.numbers.get(MINORITY) == Some(&1)),
             is_isolated: peer.is_some_and(|peer| peer.numbers.get(ISOLATED) == Some(&1)),
             is_voter: view.voters.counts(node_id),

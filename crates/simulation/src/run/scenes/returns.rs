@@ -58,6 +58,26 @@ fn a_host_that_starts_behind_the_cut_delivers_the_last_second_of_its_source() {
     stage.until_all_have("11");
 }
 
+/// After the first two restarts, neither host is a voter.
+#[test]
+fn two_hosts_behind_the_cut_pass_their_counts_on_through_any_number_of_restarts() {
+    let mut stage = cluster(5);
+    stage.count(0, 1);
+    stage.until_all_have("1");
+    stage.cut(&[3, 4], &[0, 1, 2], Traffic::All);
+    stage.run.pass(GOES_ON_MS);
+    stage.count(3, 10);
+    for place in [3, 4, 3, 4, 3] {
+        stage.play(Fault::Leave, &[place]);
+        stage.until("the host has left", |it| !it.runs(place));
+        stage.play(Fault::Start, &[place]);
+        stage.until("it has the counts of its neighbour", |it| it.has(place, b"11"));
+        stage.run.pass(SPREAD_MS);
+    }
+    stage.heal();
+    stage.until_all_have("11");
+}
+
 #[test]
 fn an_isolation_goes_on_if_the_other_side_is_gone_before_it_has_answered() {
     let mut stage = cluster(3);
