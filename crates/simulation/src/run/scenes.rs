@@ -16,6 +16,7 @@ mod catching_up;
 mod copies;
 mod dead_quorum;
 mod early_shares;
+mod failovers;
 mod folds;
 mod former_replicas;
 mod kept_shares;

@@ -3,11 +3,13 @@
 use std::io::{self, Read, Seek, Write};
 use std::sync::atomic::Ordering::Relaxed;
 
-use super::format::{Decoder, EPOCHS, Encoder, Header, LoadError, RANKS, SERIES, append};
+use super::format::{Decoder, EPOCHS, Encoder, Header, LoadError, RANKS, SERIES, Separation, append};
 use crate::clock::Clock;
 use crate::config::{Config, host_id};
 use crate::error::Refusal;
+use crate::record::Stamp;
 use crate::segment::Segment;
+use crate::segment::annex::Annex;
 use crate::segment::lineage::Lineage;
 use crate::segment::position::{NEVER_JOINED, WakeState};
 use crate::store::{SHARDS, SavedEntry, Source, Store, export_layout_7};
@@ -69,6 +71,7 @@ fn write_entries(
     append(&mut block, header);
     append(&mut block, &header.lineage);
     append(&mut block, &header.tombstones_ms);
+    append(&mut block, &header.separation);
     encoder.block(&block)?;
     let (mut cursor, mut attempts) = (Some(0), 0);
     let (mut epochs, mut series) = (Vec::new(), Vec::new());
@@ -123,7 +126,20 @@ fn header_of(segment: &Segment, clock: &Clock, clustered: bool, config: &Config,
         predecessors: if is_awake { Vec::new() } else { position.predecessors() },
         voters: segment.annex().voters(),
         lineage: if segment.has_layout_7() { Lineage::default() } else { segment.annex().lineage.get() },
+        separation: if segment.is_outdated() { Separation::default() } else { separation_of(segment.annex()) },
     }
+}
+
+fn separation_of(annex: &Annex) -> Separation {
+    let heard_at = match (annex.position.wake(), annex.heard_at.get()) {
+        (WakeState::Waiting | WakeState::Kept, loaded) => loaded,
+        (WakeState::Dropped | WakeState::Merging, _) => Stamp::NONE,
+        (WakeState::Awake, _) if annex.has_failed_over.load(Relaxed) == 0 => Stamp::NONE,
+        // The host has failed over before any quorum has heard this segment.
+        (WakeState::Awake, Stamp::NONE) => annex.position.loaded_at.get(),
+        (WakeState::Awake, heard_at) => heard_at,
+    };
+    Separation { absent: annex.absent.each_ref().map(|word| word.load(Relaxed)), heard_at }
 }
 
 /// Loads a snapshot into a store that no other thread uses. It checks the whole file first, so only a disk that fails
@@ -179,7 +195,8 @@ pub fn load(store: &Store, config: &Config, mut input: impl Read + Seek) -> Resu
 }
 
 fn restore_position(store: &Store, config: &Config, header: &Header, has_all: bool) {
-    let position = &store.segment().annex().position;
+    let annex = store.segment().annex();
+    let position = &annex.position;
     position.set_predecessors([header.origin].into_iter().chain(header.predecessors.iter().copied()));
     if !header.clustered && header.cluster_time == 0 {
         return;
@@ -191,9 +208,11 @@ fn restore_position(store: &Store, config: &Config, header: &Header, has_all: bo
     position.loaded_at.set(store.segment().hlc(store.clock()));
     // Hosts whose names change at each start would wait for ever for the old ones.
     if host_id::was(&config.host_id(), &header.node_id) {
-        store.segment().annex().set_voters(&header.voters);
+        annex.set_voters(&header.voters);
     }
     let is_complete = header.lineage.is_complete && has_all;
-    store.segment().annex().lineage.set(Lineage { is_complete, ..header.lineage });
+    annex.lineage.set(Lineage { is_complete, ..header.lineage });
+    annex.absent.iter().zip(header.separation.absent).for_each(|(cell, word)| cell.store(word, Relaxed));
+    annex.heard_at.set(header.separation.heard_at);
     position.set_wake(WakeState::Waiting);
 }

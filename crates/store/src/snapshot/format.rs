@@ -4,7 +4,8 @@
 //! that many bytes; integers are little endian. The checksum is XXH3, seeded with that of the block before. The first
 //! block is the [`Header`], the last is empty, and the others hold entries. Header and entries use the postcard format.
 //! A block of entries may begin with *columns*: fields that were added later, in entries that older releases skip.
-//! Release 0.2.0 also ignores the [`Lineage`], which follows the header in its block, and 0.3.0 the number after that.
+//! Release 0.2.0 also ignores the [`Lineage`], which follows the header in its block, 0.3.0 the number after that, and
+//! 0.4.0 the [`Separation`].
 
 use std::collections::BTreeSet;
 use std::io::{self, Read, Write};
@@ -49,6 +50,16 @@ pub(super) struct Header {
     pub lineage: Lineage,
     #[serde(skip)]
     pub tombstones_ms: u64,
+    #[serde(skip)]
+    pub separation: Separation,
+}
+
+/// What a host knows of the hosts that may be counting without it. [`crate::segment::annex::Annex`] explains the fields.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Separation {
+    pub absent: [u64; 4],
+    /// None unless the host's side has failed over.
+    pub heard_at: Stamp,
 }
 
 /// Why a file is not loaded. No message has a key or a value.
@@ -120,8 +131,9 @@ impl<R: Read> Decoder<R> {
         match postcard::take_from_bytes::<Header>(&decoder.bytes) {
             Ok((header, rest)) if header.origin != 0 => {
                 let (lineage, rest) = postcard::take_from_bytes(rest).unwrap_or_default();
-                let tombstones_ms = postcard::from_bytes(rest).unwrap_or(header.unfolded_ms);
-                Ok((decoder, Header { lineage, tombstones_ms, ..header }))
+                let (tombstones_ms, rest) = postcard::take_from_bytes(rest).unwrap_or((header.unfolded_ms, &[]));
+                let separation = postcard::from_bytes(rest).unwrap_or_default();
+                Ok((decoder, Header { lineage, tombstones_ms, separation, ..header }))
             }
             _ => Err(LoadError::Damaged(decoder.position)),
         }

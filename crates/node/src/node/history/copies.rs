@@ -137,13 +137,23 @@ fn of_snapshot(node: &Node, round: &Round<'_>, absence: Absence) -> Inherited {
     let has_tombstones = absence.cluster_ms < away_max_ms(false);
     let has_records = leased_at == Stamp::NONE || absence.wall_ms < ABSORPTION_KEPT_MS + away_max_ms(false);
     let may_deliver = has_tombstones || round.saved.is_orderly && has_records;
+    let (heard_at, parted_at) = (leased_at.minus_ms(DOUBT_MS), parted_at(node, round));
     Inherited {
         origins: node.position().predecessors(),
         expired: !may_deliver,
         loaded_at: node.position().loaded_at.get(),
-        heard_at: leased_at.minus_ms(DOUBT_MS),
+        heard_at: parted_at.map_or(heard_at, |parted_at| parted_at.min(heard_at)),
         leased_at,
+        parted_at,
     }
+}
+
+/// See [`Inherited::parted_at`]. The side that has failed over knows that stamp.
+fn parted_at(node: &Node, round: &Round<'_>) -> Option<Stamp> {
+    let ready = || round.others.iter().filter(|other| other.is_ready());
+    let meets_own_side = ready().any(|other| round.saved.voters.contains(other.node_id));
+    let own = Some(node.segment.annex().heard_at.get()).filter(|stamp| *stamp != Stamp::NONE && !meets_own_side);
+    ready().filter_map(|other| other.parted_at).chain(own).min()
 }
 
 /// Ends the shares that [`drop_all`] has kept if no member has their counter. `None`: try again.

@@ -16,7 +16,7 @@ use super::lineage::Follower;
 use crate::gap::grace_margin_ms;
 use crate::lifecycle::{Copies, Report};
 use crate::node::parts::Node;
-use crate::node::parts::gossip_numbers::{ISOLATED, MINORITY, peer_of};
+use crate::node::parts::gossip_numbers::{ISOLATED, MINORITY, parted_from, peer_of};
 use crate::node::parts::members::{awaited, members};
 
 /// Gossip keys of a [`Report`]. Gossip keeps their order, so the last one shows that all have arrived.
@@ -73,6 +73,7 @@ pub fn reports<'a>(node: &Node, gossip_state: &GossipState, view: &'a View) -> V
             identity: Identity(identity.unwrap_or(0)),
             resumption: Resumption::of(resumption.map(|word| word.unwrap_or(0))),
             loaded_at: Stamp::from_bits(loaded_at.unwrap_or(0)),
+            parted_at: peer.and_then(|peer| parted_from(peer, &view.me().info.node_id)),
         }
     };
     members(view).filter(|member| !member.is_me).map(report).collect()

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use kv_net::cluster::{GossipPeer, GossipState, Phase, View};
+use kv_net::cluster::{GossipPeer, GossipState, Member, Phase, View};
 use kv_net::dataplane::age::CHANGE_AGE_MAX;
 use kv_net::wire::message::{Request, Response};
 use kv_store::kind::Kind;
@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep};
 use super::losses::log_losses;
 use crate::absences::Facts;
 use crate::node::parts::Node;
-use crate::node::parts::gossip_numbers::{ABSENT, RETURNS};
+use crate::node::parts::gossip_numbers::{ABSENT, RETURNS, absent_words};
 use crate::node::parts::members::members;
 use crate::node::parts::rest::every;
 use crate::node::requests::fold::{consent, note_fold};
@@ -84,7 +84,7 @@ pub fn follow_absences(node: &Node, view: &View, gossip_state: &GossipState) {
         }
     }
     for peer in gossip_state.peers.iter().filter(|peer| peer.live) {
-        ABSENT.iter().map_while(|name| peer.numbers.get(*name)).for_each(|word| absences.note_word(*word));
+        absent_words(peer).for_each(|word| absences.note_word(word));
     }
     // A voter may have gone just before this node started.
     let left = &membership.vote().left;
@@ -92,7 +92,10 @@ pub fn follow_absences(node: &Node, view: &View, gossip_state: &GossipState) {
     missing.for_each(|node_id| absences.note_member(&node_id, now_s));
 
     let stopped = membership.out_of_view().filter(has_stopped).map(|peer| &peer.info);
-    absences.end(view.members.iter().map(|it| &it.info).chain(stopped).map(|it| it.node_id.as_str()), now_s);
+    // A host that returns with a snapshot must learn that this side has gone on without it.
+    let is_back = |it: &&Member| it.is_me || it.phase != Phase::Joining || !absences.is_rival(&it.info.node_id);
+    let ended: Vec<_> = view.members.iter().filter(is_back).map(|it| &it.info).chain(stopped).collect();
+    absences.end(ended.iter().map(|it| it.node_id.as_str()), now_s);
     annex.absent.iter().zip(absences.to_words::<{ ABSENT.len() }>()).for_each(|(cell, word)| cell.store(word, Relaxed));
     let is_alone = node.config.two_host_failover && members(view).count() == 1;
     let has_failed_over = is_alone || absences.has_rival();

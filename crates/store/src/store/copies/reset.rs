@@ -55,6 +55,15 @@ pub struct Inherited {
     pub heard_at: Stamp,
     /// After this stamp the host had no lease of the cluster.
     pub leased_at: Stamp,
+    /// Since then the host's side and the cluster have both gone on, after a failover.
+    pub parted_at: Option<Stamp>,
+}
+
+impl Inherited {
+    /// Whether this is a counter that only the host's side of a failover has had.
+    fn has_begun_apart(&self, item: &Item) -> bool {
+        item.form == Form::Counter && self.parted_at.is_some_and(|parted_at| item.incarnation.stamp > parted_at)
+    }
 }
 
 /// The action of a walk on each entry.
@@ -89,7 +98,7 @@ impl Locked<'_> {
         let Some(reference) = self.find(key, hash) else { return Ok(()) };
         self.pin(reference);
         let mut item = self.load(reference);
-        let has_begun_alone = self.has_begun_alone(key, &item, inherited);
+        let has_begun_alone = inherited.has_begun_apart(&item) || self.has_begun_alone(key, &item, inherited);
         if let Some(mut write) = item.diverged.filter(|it| !inherited.expired || it.at > inherited.loaded_at) {
             // A key that the owner lacks may have been deleted, so a new expiry must not bring it back.
             write.series.follows_gap |= !write.sets && item.form != Form::Tombstone && !has_begun_alone;
@@ -112,6 +121,7 @@ impl Locked<'_> {
         let is_absorbing = item.shares.iter().any(|share| matches!(share.name, Name::Absorbed { .. }));
         // The other hosts send their shares again. But one that was cut off too may have left its own with this host.
         let stays = |share: &&Share| match share.name {
+            _ if inherited.has_begun_apart(&item) => true,
             name if name.is_of(self.inner.origin()) => is_owed || name.is_detached() || !is_absorbing,
             // Only a counter that the cluster still has can tell whether it has a share.
             _ if inherited.expired && !(is_known && share.incarnation == item.incarnation) => false,
