@@ -14,7 +14,8 @@ use super::ending::END_WITHIN_MS;
 use super::*;
 use crate::history::{Record, Ret};
 
-const SHARED_KEYS: usize = 6;
+/// The first half only grows. There a total that is too high has counted something twice.
+const SHARED_KEYS: usize = 10;
 
 /// The keys of one script. It takes them into use one by one, so that faults meet both new and old keys.
 const OWN_KEYS: usize = 32;
@@ -29,6 +30,8 @@ struct Scripts {
     run: Run,
     /// By host: how many of its own keys its script uses. A script that has stopped with its host uses none.
     in_use: Vec<usize>,
+    /// How many keys of each half of the shared ones the scripts use. The others begin during an absence.
+    shared_in_use: usize,
     /// By host: the own key of its script's last call.
     last: Vec<Option<usize>>,
     /// By host: the call that its second worker may make too.
@@ -57,6 +60,7 @@ impl Scripts {
         Self {
             run,
             in_use: vec![1; hosts],
+            shared_in_use: 3,
             last: vec![None; hosts],
             repeatable: vec![None; hosts],
             absence: Absence::default(),
@@ -68,8 +72,8 @@ impl Scripts {
         let by = if random.chance(60) { 1 } else { random.between(0, 12) as i64 - 3 };
         let incr = |ttl_ms| Op::Incr { deltas: vec![by], ttl_ms, kind: None };
         if in_use == 0 || random.chance(40) {
-            // Half of these keys only grow. There a total that is too high has counted something twice.
-            let key = if by < 0 { SHARED_KEYS / 2 + random.below(SHARED_KEYS / 2) } else { random.below(SHARED_KEYS) };
+            let half = if by < 0 { 1 } else { random.below(2) };
+            let key = half * SHARED_KEYS / 2 + random.below(self.shared_in_use);
             return (key, incr(None));
         }
         let first = SHARED_KEYS + place * OWN_KEYS;
@@ -85,7 +89,7 @@ impl Scripts {
         let draw = random.below(25);
         // A refused swap can show until it is undone, and stays if a later write builds on it.
         if self.calls_on(key).any(|it| it.op.is_conditional() && matches!(it.ret, Ret::Refused(_))) {
-            return (SHARED_KEYS - 1, incr(None));
+            return (SHARED_KEYS / 2, incr(None));
         }
         let sure = (draw >= 23).then(|| self.sure_value(key)).flatten().filter(|it| (1..1_000_000).contains(it));
         let text = |value: i64| Some(value.to_string().into());
@@ -187,7 +191,12 @@ impl Scripts {
             || self.run.forgot_at.is_some();
         let of_one_cluster =
             [Invariant::OneOwner, Invariant::TermsGrow, Invariant::OneVoterSet, Invariant::DeleteStays];
-        let broken = self.run.watcher.broken.0.iter().filter(|(it, _)| !(may_fail_over && of_one_cluster.contains(it)));
+        // A quorum that resumes from its snapshots numbers its voter sets from 1 again.
+        let has_resumed = self.absence.has_lone_stop && self.run.chronicle.second_cluster_at.is_some();
+        let is_excused = |it: &Invariant| {
+            may_fail_over && of_one_cluster.contains(it) || has_resumed && *it == Invariant::OneVoterSet
+        };
+        let broken = self.run.watcher.broken.0.iter().filter(|(it, _)| !is_excused(it));
         verdict.violations.extend(broken.map(|(_, what)| what.clone()));
         let records = &self.run.workload.records;
         let has_failed =

@@ -10,6 +10,9 @@ use super::*;
 const USUAL_PERCENT: u64 = 6;
 const BUSY_PERCENT: u64 = 50;
 
+/// A host delivers the new counters of its snapshot for so many milliseconds. No run shortens that.
+const SNAPSHOT_DELIVERS_MS: u64 = 3_000_000;
+
 /// What the judge must know of the faults.
 #[derive(Default)]
 pub(super) struct Absence {
@@ -18,6 +21,8 @@ pub(super) struct Absence {
     /// How long it was down, from the first of them on.
     pub lasted_ms: u64,
     pub has_stop: bool,
+    /// A host has stopped as the last of its side.
+    pub has_lone_stop: bool,
     pub has_forgotten: bool,
     /// The hosts that have had no quorum.
     pub stranded: BTreeSet<HostIndex>,
@@ -110,7 +115,9 @@ impl Scripts {
         let side: Vec<HostIndex> = (0..=self.run.random.below(hosts / 2)).map(|by| (first + by) % hosts).collect();
         self.cut(&side);
         self.work_between(2_500, 4_000);
-        for _ in 0..self.run.random.between(0, 3) {
+        self.shared_in_use += 1;
+        self.work_between(0, 1_000);
+        for event in 0..self.run.random.between(0, 3) {
             let place = self.run.random.below(hosts);
             match self.run.random.below(3) {
                 0 => self.flap(&side),
@@ -118,6 +125,7 @@ impl Scripts {
                 _ => self.stop(place, &side)?,
             }
             self.work_between(300, 3_000);
+            self.shared_in_use += usize::from(event == 0);
         }
         // Nodes forget an absent one after 10 minutes, and fold its last second after 6 hours.
         let minutes = match self.run.random.below(100) {
@@ -126,7 +134,8 @@ impl Scripts {
             92..98 => 90,
             _ => 380,
         };
-        self.run.pass_quietly(minutes * remember_ms() / 10);
+        let ms = minutes * remember_ms() / 10;
+        self.run.pass_quietly(if self.absence.has_lone_stop { ms.min(SNAPSHOT_DELIVERS_MS) } else { ms });
         self.note_sides();
         self.absence.lasted_ms = self.run.now - self.absence.cuts[0];
         self.work_between(0, 500);
@@ -151,12 +160,14 @@ impl Scripts {
         self.run.tell(|| format!("n{place} forgets {missing:?}: {result:?}"));
     }
 
-    /// An orderly stop, if another host of its side runs and can take its counts. It may start again at once.
+    /// An orderly stop, if a snapshot or another host of its side can take its counts. It may start again at once.
     fn stop(&mut self, place: HostIndex, side: &[HostIndex]) -> Result<(), String> {
         let is_neighbour = |host: &Host| host.place != place && side.contains(&host.place) == side.contains(&place);
-        if !self.run.running().any(|(host, ..)| is_neighbour(host)) {
+        let is_last = !self.run.running().any(|(host, ..)| is_neighbour(host));
+        if is_last && self.run.snapshot_every_ms.is_none() {
             return Ok(());
         }
+        self.absence.has_lone_stop |= is_last;
         self.absence.has_stop = true;
         self.in_use[place] = 0;
         self.run.play(Fault::Leave(place));
