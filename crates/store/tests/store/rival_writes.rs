@@ -2,7 +2,7 @@
 
 use kv_store::clock::Clock;
 use kv_store::record::{Body, Key, KeyBuf, KeyState, Term};
-use kv_store::store::{Joined, Store, StoreOptions, WriteRole};
+use kv_store::store::{Joined, Store, StoreOptions, WriteRole, counter_value};
 
 const KEY: Key<'static> = Key { namespace: b"", name: b"report" };
 const SESSION: Key<'static> = Key { namespace: b"", name: b"session:{anne}" };
@@ -125,4 +125,19 @@ fn a_diverged_write_replaces_its_base_although_a_takeover_has_raised_that() {
         assert!(merged.is_tombstone() && merged.diverged.is_some(), "{merged:?}");
         assert_eq!(merged.term, TERM.skip(1));
     }
+}
+
+/// The owner has freed its tombstone, and has lost its lease.
+#[test]
+fn a_caller_keeps_the_new_counter_of_a_cut_off_owner_in_place_of_an_earlier_tombstone() {
+    let owner = host();
+    let caller = host();
+    caller.set(KEY, b"text", None, OWNER).unwrap();
+    caller.del(KEY, OWNER).unwrap();
+    owner.segment().hlc_observe(whole(&caller, KEY).state.stamp, owner.clock());
+    owner.incr(KEY, 3, None, WriteRole::Degraded).unwrap();
+
+    caller.keep_answer(&whole(&owner, KEY), true);
+    assert_eq!(counter_value(&whole(&caller, KEY).state), Some(3));
+    assert!(caller.is_pending(KEY));
 }

@@ -11,10 +11,10 @@ use super::session::is_version;
 use crate::kind::Kind;
 use crate::metrics::Lost;
 use crate::placement;
-use crate::record::{Diverged, Incarnation, Key, KeyState, Name, Series, Share, Stamp};
+use crate::record::{Diverged, Incarnation, Key, KeyState, Name, Series, Share, Stamp, State, Term};
 use crate::segment::delays::PATIENCE_MAX_MS;
 use crate::segment::table::Owner;
-use crate::store::copies::merge::ended;
+use crate::store::copies::merge::{ended, read};
 use crate::store::copies::reset::is_unheard;
 use crate::store::memory::item::{Content, Form, Item};
 use crate::store::memory::layout::Meta;
@@ -232,7 +232,7 @@ impl Store {
 
     /// Merges the state with which an owner has answered a call. If that owner `is_cut_off`, the next one may lack it.
     pub fn keep_answer(&self, copy: &KeyState, is_cut_off: bool) {
-        self.apply_copy(copy, true);
+        self.apply_copy(self.over_own_tombstone(copy).as_ref().unwrap_or(copy), true);
         if is_cut_off && copy.state.counted().is_some() {
             // In a busy shard, only the owner delivers the counter.
             let _ = self.edit_shares(copy.key.as_key(), |item| {
@@ -241,6 +241,16 @@ impl Store {
                 }
             });
         }
+    }
+
+    /// An owner without a lease gives a new counter no term, so any tombstone would outrank it. This gives it the order of
+    /// an earlier tombstone, as if this host had begun it.
+    fn over_own_tombstone(&self, copy: &KeyState) -> Option<KeyState> {
+        copy.state.counted().filter(|_| copy.state.term == Term::NONE)?;
+        let own = self.state_up_to(copy.key.as_key(), 0).ok()??;
+        let is_earlier = own.is_tombstone() && own.diverged.is_none() && own.stamp < copy.state.incarnation.stamp;
+        let state = State { term: own.term, stamp: own.stamp, ..copy.state.clone() };
+        (is_earlier && !ended(&read(&own), state.incarnation)).then(|| KeyState { key: copy.key.clone(), state })
     }
 
     /// Whether this host has deleted or set `key` since `made_at`.
