@@ -50,6 +50,13 @@ fn id_of(node_id: &str) -> u64 {
 }
 
 impl Absences {
+    /// The absences that these [words](Self::to_words) stand for.
+    pub fn of_words(words: impl Iterator<Item = u64>) -> Self {
+        let mut absences = Self::default();
+        words.for_each(|word| absences.note_word(word));
+        absences
+    }
+
     fn note(&mut self, id: u64, absence: Absence) {
         let known = self.0.entry(id).or_insert(absence);
         known.is_rival |= absence.is_rival;
@@ -111,6 +118,11 @@ impl Absences {
     /// Whether this side has gone on without that host.
     pub fn is_rival(&self, node_id: &str) -> bool {
         self.0.get(&id_of(node_id)).is_some_and(|absence| absence.is_rival)
+    }
+
+    /// Since when that host is absent. `None`: it is not.
+    pub fn since(&self, node_id: &str) -> Option<Stamp> {
+        self.0.get(&id_of(node_id)).map(|absence| Stamp::at_ms(1_000 * absence.since_s))
     }
 
     /// The next value of [`kv_store::segment::annex::Annex::ends_kept_from`]. The `last` one stays for ten minutes after

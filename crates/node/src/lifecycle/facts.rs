@@ -42,8 +42,8 @@ pub struct Report<'a> {
     pub resumption: Resumption,
     /// A later stamp than any in the snapshot that it has loaded.
     pub loaded_at: Stamp,
-    /// If its side has failed over without this host: when a quorum last heard that side.
-    pub parted_at: Option<Stamp>,
+    /// Its side has failed over without this host.
+    pub has_forgotten_me: bool,
 }
 
 impl Report<'_> {

@@ -153,6 +153,10 @@ pub struct Annex {
     pub absent: [AtomicU64; 4],
     /// From this stamp on, the end markers and tombstones stay that await absent hosts. None while no host is absent.
     pub ends_kept_from: StampCell,
+    /// The [`Self::absent`] of the loaded snapshot.
+    pub saved_absent: [AtomicU64; 4],
+    /// Its [`Self::heard_at`].
+    pub saved_heard_at: StampCell,
 }
 
 // A reload reads `lineage` in a segment of layout 8.

@@ -7,7 +7,6 @@ use super::format::{Decoder, EPOCHS, Encoder, Header, LoadError, RANKS, SERIES, 
 use crate::clock::Clock;
 use crate::config::{Config, host_id};
 use crate::error::Refusal;
-use crate::record::Stamp;
 use crate::segment::Segment;
 use crate::segment::annex::Annex;
 use crate::segment::lineage::Lineage;
@@ -131,15 +130,11 @@ fn header_of(segment: &Segment, clock: &Clock, clustered: bool, config: &Config,
 }
 
 fn separation_of(annex: &Annex) -> Separation {
-    let heard_at = match (annex.position.wake(), annex.heard_at.get()) {
-        (WakeState::Waiting | WakeState::Kept, loaded) => loaded,
-        (WakeState::Dropped | WakeState::Merging, _) => Stamp::NONE,
-        (WakeState::Awake, _) if annex.has_failed_over.load(Relaxed) == 0 => Stamp::NONE,
-        // The host has failed over before any quorum has heard this segment.
-        (WakeState::Awake, Stamp::NONE) => annex.position.loaded_at.get(),
-        (WakeState::Awake, heard_at) => heard_at,
+    let (absent, heard_at) = match annex.position.wake() {
+        WakeState::Waiting => (&annex.saved_absent, &annex.saved_heard_at),
+        _ => (&annex.absent, &annex.heard_at),
     };
-    Separation { absent: annex.absent.each_ref().map(|word| word.load(Relaxed)), heard_at }
+    Separation { absent: absent.each_ref().map(|word| word.load(Relaxed)), heard_at: heard_at.get() }
 }
 
 /// Loads a snapshot into a store that no other thread uses. It checks the whole file first, so only a disk that fails
@@ -212,7 +207,7 @@ fn restore_position(store: &Store, config: &Config, header: &Header, has_all: bo
     }
     let is_complete = header.lineage.is_complete && has_all;
     annex.lineage.set(Lineage { is_complete, ..header.lineage });
-    annex.absent.iter().zip(header.separation.absent).for_each(|(cell, word)| cell.store(word, Relaxed));
-    annex.heard_at.set(header.separation.heard_at);
+    annex.saved_absent.iter().zip(header.separation.absent).for_each(|(cell, word)| cell.store(word, Relaxed));
+    annex.saved_heard_at.set(header.separation.heard_at);
     position.set_wake(WakeState::Waiting);
 }

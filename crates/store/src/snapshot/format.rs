@@ -58,7 +58,6 @@ pub(super) struct Header {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Separation {
     pub absent: [u64; 4],
-    /// None unless the host's side has failed over.
     pub heard_at: Stamp,
 }
 

@@ -10,6 +10,7 @@ use kv_store::snapshot::{Keep, WRITE_TIMEOUT};
 use kv_store::store::{ABSORPTION_KEPT_MS, Applied, Inherited};
 
 use super::isolation::away_max_ms;
+use super::separation;
 use crate::busy::each_page;
 use crate::gap::Meanwhile;
 use crate::lease::LEASE_MS;
@@ -19,7 +20,7 @@ use crate::node::parts::Node;
 use crate::slots::SlotSet;
 
 /// A lease ends at most so long after a quorum has last heard its host.
-const DOUBT_MS: u64 = 2 * LEASE_MS;
+pub(super) const DOUBT_MS: u64 = 2 * LEASE_MS;
 
 /// Makes this node own no slot and refuse pulls.
 pub fn withdraw(node: &Node) {
@@ -137,23 +138,15 @@ fn of_snapshot(node: &Node, round: &Round<'_>, absence: Absence) -> Inherited {
     let has_tombstones = absence.cluster_ms < away_max_ms(false);
     let has_records = leased_at == Stamp::NONE || absence.wall_ms < ABSORPTION_KEPT_MS + away_max_ms(false);
     let may_deliver = has_tombstones || round.saved.is_orderly && has_records;
-    let (heard_at, parted_at) = (leased_at.minus_ms(DOUBT_MS), parted_at(node, round));
-    Inherited {
+    let inherited = Inherited {
         origins: node.position().predecessors(),
         expired: !may_deliver,
         loaded_at: node.position().loaded_at.get(),
-        heard_at: parted_at.map_or(heard_at, |parted_at| parted_at.min(heard_at)),
+        heard_at: leased_at.minus_ms(DOUBT_MS),
         leased_at,
-        parted_at,
-    }
-}
-
-/// See [`Inherited::parted_at`]. The side that has failed over knows that stamp.
-fn parted_at(node: &Node, round: &Round<'_>) -> Option<Stamp> {
-    let ready = || round.others.iter().filter(|other| other.is_ready());
-    let meets_own_side = ready().any(|other| round.saved.voters.contains(other.node_id));
-    let own = Some(node.segment.annex().heard_at.get()).filter(|stamp| *stamp != Stamp::NONE && !meets_own_side);
-    ready().filter_map(|other| other.parted_at).chain(own).min()
+        parted_at: None,
+    };
+    separation::extend(inherited, node, round)
 }
 
 /// Ends the shares that [`drop_all`] has kept if no member has their counter. `None`: try again.

@@ -6,3 +6,4 @@ pub mod lineage;
 pub mod merge;
 pub mod missed_deletes;
 pub mod position;
+pub mod separation;

@@ -13,10 +13,11 @@ use kv_store::store::TOMBSTONE_GRACE_MS;
 
 use super::isolation::grace_short_ms;
 use super::lineage::Follower;
+use crate::absences::Absences;
 use crate::gap::grace_margin_ms;
 use crate::lifecycle::{Copies, Report};
 use crate::node::parts::Node;
-use crate::node::parts::gossip_numbers::{ISOLATED, MINORITY, parted_from, peer_of};
+use crate::node::parts::gossip_numbers::{ISOLATED, MINORITY, absent_words, peer_of};
 use crate::node::parts::members::{awaited, members};
 
 /// Gossip keys of a [`Report`]. Gossip keeps their order, so the last one shows that all have arrived.
@@ -47,7 +48,7 @@ pub fn own_report<'a>(node: &Node, view: &'a View) -> Report<'a> {
 
 /// The reports of the other members of the view.
 pub fn reports<'a>(node: &Node, gossip_state: &GossipState, view: &'a View) -> Vec<Report<'a>> {
-    let owners = node.peers.owners();
+    let (me, owners) = (&view.me().info.node_id, node.peers.owners());
     let report = |member: &'a Member| {
         let node_id = member.info.node_id.as_str();
         let peer = peer_of(gossip_state, member);
@@ -73,7 +74,7 @@ pub fn reports<'a>(node: &Node, gossip_state: &GossipState, view: &'a View) -> V
             identity: Identity(identity.unwrap_or(0)),
             resumption: Resumption::of(resumption.map(|word| word.unwrap_or(0))),
             loaded_at: Stamp::from_bits(loaded_at.unwrap_or(0)),
-            parted_at: peer.and_then(|peer| parted_from(peer, &view.me().info.node_id)),
+            has_forgotten_me: peer.is_some_and(|peer| Absences::of_words(absent_words(peer)).is_rival(me)),
         }
     };
     members(view).filter(|member| !member.is_me).map(report).collect()

@@ -8,7 +8,6 @@ use kv_store::config::COPY_ALL_AUTO;
 use kv_store::record::{Stamp, Term};
 
 use super::Node;
-use crate::absences::Absences;
 
 /// Minimum time between two publications of the position, in milliseconds.
 const POSITION_EVERY_MS: u64 = 1_000;
@@ -25,7 +24,7 @@ pub const ISOLATED: &str = "apart";
 /// Gossip key: 1 while a ready member has no quorum. A joining node that sees only such members waits.
 pub const MINORITY: &str = "minority";
 
-/// Gossip key: meanwhile, and after a failover, its [`kv_store::segment::annex::Annex::heard_at`].
+/// Gossip key: meanwhile, its [`kv_store::segment::annex::Annex::heard_at`].
 const HEARD_AT: &str = "heard";
 
 /// Gossip key: 1 while the node misses a member. A new host has no other way to learn that one is away.
@@ -47,7 +46,7 @@ pub const STOPS: &str = "stops";
 /// Gossip key: 1 if the node leaves for another node of its host, as at a reload, or with undelivered shares.
 pub const RETURNS: &str = "returns";
 
-/// Gossip keys: the words of [`Absences`].
+/// Gossip keys: the words of [`crate::absences::Absences`].
 pub const ABSENT: [&str; 4] = ["absent.0", "absent.1", "absent.2", "absent.3"];
 
 /// Up to four members, as one number for gossip. Each is a hash of 16 bits.
@@ -94,15 +93,7 @@ pub fn keys_of(gossip_state: &GossipState, member: &Member) -> u64 {
     number_of(gossip_state, member, KEYS).unwrap_or(0)
 }
 
-/// See [`crate::lifecycle::Report::parted_at`].
-pub fn parted_from(peer: &GossipPeer, node_id: &str) -> Option<Stamp> {
-    let heard_at = peer.numbers.get(HEARD_AT).filter(|bits| **bits != 0)?;
-    let mut theirs = Absences::default();
-    absent_words(peer).for_each(|word| theirs.note_word(word));
-    theirs.is_rival(node_id).then_some(Stamp::from_bits(*heard_at))
-}
-
-/// The [words](Absences::to_words) that `peer` publishes.
+/// The [words](crate::absences::Absences::to_words) that `peer` publishes.
 pub fn absent_words(peer: &GossipPeer) -> impl Iterator<Item = u64> {
     ABSENT.iter().map_while(|name| peer.numbers.get(*name).copied())
 }
@@ -127,9 +118,7 @@ impl PublishedNumbers {
 
     /// Publishes the changed numbers, the position at most once a second. `minority`: this member has no quorum.
     pub async fn publish(&mut self, node: &Node, gossip: &dyn GossipHandle, view: &View, minority: bool) {
-        let annex = node.segment.annex();
-        let is_unheard = minority || annex.has_failed_over.load(Relaxed) != 0;
-        self.set(gossip, HEARD_AT, if is_unheard { annex.heard_at.get().to_bits() } else { 0 }).await;
+        self.set(gossip, HEARD_AT, if minority { node.segment.annex().heard_at.get().to_bits() } else { 0 }).await;
         let isolated = node.segment.table().is_isolated();
         for (name, is_so) in [(MINORITY, minority), (MISSES, view.misses_anyone()), (ISOLATED, isolated)] {
             self.set(gossip, name, is_so.into()).await;
@@ -184,15 +173,6 @@ impl PublishedNumbers {
     }
 }
 
-/// A host that starts behind a partition must deliver what the cluster may lack of the copies that it pulls. After a
-/// failover, that includes a host which has dropped a snapshot with a later stamp.
-fn inherit_heard_at(node: &Node, theirs: Stamp) {
-    let (annex, own) = (node.segment.annex(), node.segment.annex().heard_at.get());
-    if own == Stamp::NONE || theirs < own && annex.has_failed_over.load(Relaxed) != 0 && node.has_rejoined() {
-        annex.heard_at.set(theirs);
-    }
-}
-
 /// Passes the peers' numbers to the node's parts.
 pub fn read_numbers(node: &Node, view: &View, gossip_state: &GossipState) {
     let (mut misses, mut released, mut suspects) = (false, BTreeMap::new(), Vec::new());
@@ -202,8 +182,9 @@ pub fn read_numbers(node: &Node, view: &View, gossip_state: &GossipState) {
         if let Some(position) = number(POSITION) {
             node.replicator.heard_position(&member.info.node_id, member.info.generation, position);
         }
-        if let Some(heard_at) = number(HEARD_AT).filter(|bits| *bits != 0) {
-            inherit_heard_at(node, Stamp::from_bits(heard_at));
+        // A host that starts behind a partition must deliver what the cluster may lack of the copies that it pulls.
+        if let Some(heard_at) = number(HEARD_AT).filter(|_| node.segment.annex().heard_at.get() == Stamp::NONE) {
+            node.segment.annex().heard_at.set(Stamp::from_bits(heard_at));
         }
         misses |= number(MISSES) == Some(1);
         released.extend(

@@ -16,7 +16,7 @@ use crate::gap::Meanwhile;
 use crate::lifecycle::{Action, Copies, Facts, Round, SILENT_SEED_ROUNDS, Stage, StopStep, WaitsFor};
 use crate::node::history::isolation::{Isolation, grace_short_ms, note_stale};
 use crate::node::history::position::{Recorder, rename_voters};
-use crate::node::history::{copies, lineage, merge, missed_deletes};
+use crate::node::history::{copies, lineage, merge, missed_deletes, separation};
 use crate::node::parts::fault::Fault;
 use crate::node::parts::gossip_numbers::{PublishedNumbers, keys_of, read_numbers};
 use crate::node::parts::members::{in_sync_as_of, members, ready_others, sources};
@@ -183,7 +183,8 @@ impl Follower {
                 self.isolation.keep_copies(node.segment.table(), &view, node.peers.since_boot_ms());
             }
             Action::Resume { adopted, from, is_awaited } => {
-                lineage::resume(node, &round.others, adopted, from, is_awaited)
+                lineage::resume(node, &round.others, adopted, from, is_awaited);
+                separation::resume(node);
             }
             Action::DropCopies(loss) => copies::drop_all(node, round, loss).await,
             Action::MergeInto(resumer) => merge::begin(node, &round.me, &round.others[resumer]).await,

@@ -53,6 +53,23 @@ fn a_side_that_has_stopped_brings_the_counters_that_it_has_begun() {
 }
 
 #[test]
+fn each_of_two_hosts_brings_the_counters_that_it_has_begun_alone() {
+    for stopped in [0, 1] {
+        let mut stage = Stage::empty(2);
+        stage.run.world.config.two_host_failover = true;
+        stage.run.snapshot_every_ms = Some(u64::MAX);
+        stage.bring_up(&[0, 1]);
+        stage.run.pass(GOES_ON_MS);
+        stage.cut(&[0], &[1], Traffic::All);
+        stage.until("both own the key", |it| it.is_authority(0) && it.is_authority(1));
+        stage.count(0, 1);
+        stage.count(1, 10);
+        stage.run.pass(GOES_ON_MS);
+        assert_sum_after_stop_of(&mut stage, &[stopped], "11");
+    }
+}
+
+#[test]
 fn a_side_remembers_its_failover_over_restarts() {
     for (small, large) in [(&[2][..], &[0, 1][..]), (&[3, 4], &[0, 1, 2])] {
         let mut stage = apart(small, large);
@@ -65,12 +82,23 @@ fn a_side_remembers_its_failover_over_restarts() {
 
 #[test]
 fn a_host_that_returns_to_its_own_side_brings_no_deleted_counter() {
-    let mut stage = apart(&[3, 4], &[0, 1, 2]);
-    stop(&mut stage, &[3]);
-    stage.call(4, Op::Del);
-    stage.run.pass_quietly(700_000);
-    assert_eq!(stage.state(4), None);
-    stage.play(Fault::Start, &[3]);
-    stage.until("n3 has joined", |it| it.has_lease(3));
-    stage.never_for(GOES_ON_MS, "the counter is back", |it| it.has(4, b"1"));
+    for (is_cut_off, all_restart) in [(false, false), (true, false), (false, true)] {
+        let mut stage = apart(&[3, 4], &[0, 1, 2]);
+        stage.play(Fault::KillHost, &[0, 1, 2]);
+        if is_cut_off {
+            stage.cut(&[3], &[4], Traffic::All);
+            stage.run.pass(GOES_ON_MS);
+        }
+        stop(&mut stage, &[4]);
+        stage.until("n3 owns the key", |it| it.is_authority(3));
+        stage.call(3, Op::Del);
+        stage.run.pass_quietly(700_000);
+        assert_eq!(stage.state(3), None);
+        if all_restart {
+            stop(&mut stage, &[3]);
+        }
+        stage.mend(&[3], &[4]);
+        stage.bring_up(&[3, 4]);
+        stage.never_for(GOES_ON_MS, "the counter is back", |it| it.has(3, b"1"));
+    }
 }

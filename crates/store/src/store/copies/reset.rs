@@ -60,9 +60,10 @@ pub struct Inherited {
 }
 
 impl Inherited {
-    /// Whether this is a counter that only the host's side of a failover has had.
+    /// Whether only the host's side of a failover has had this counter. A batch may have joined the other side's to it.
     fn has_begun_apart(&self, item: &Item) -> bool {
-        item.form == Form::Counter && self.parted_at.is_some_and(|parted_at| item.incarnation.stamp > parted_at)
+        let is_later = |share: &Share| self.parted_at.is_some_and(|parted_at| share.incarnation.stamp > parted_at);
+        item.form == Form::Counter && item.shares.iter().any(is_later)
     }
 }
 
@@ -98,7 +99,8 @@ impl Locked<'_> {
         let Some(reference) = self.find(key, hash) else { return Ok(()) };
         self.pin(reference);
         let mut item = self.load(reference);
-        let has_begun_alone = inherited.has_begun_apart(&item) || self.has_begun_alone(key, &item, inherited);
+        let has_begun_apart = inherited.has_begun_apart(&item);
+        let has_begun_alone = has_begun_apart || self.has_begun_alone(key, &item, inherited);
         if let Some(mut write) = item.diverged.filter(|it| !inherited.expired || it.at > inherited.loaded_at) {
             // A key that the owner lacks may have been deleted, so a new expiry must not bring it back.
             write.series.follows_gap |= !write.sets && item.form != Form::Tombstone && !has_begun_alone;
@@ -121,7 +123,7 @@ impl Locked<'_> {
         let is_absorbing = item.shares.iter().any(|share| matches!(share.name, Name::Absorbed { .. }));
         // The other hosts send their shares again. But one that was cut off too may have left its own with this host.
         let stays = |share: &&Share| match share.name {
-            _ if inherited.has_begun_apart(&item) => true,
+            _ if has_begun_apart => true,
             name if name.is_of(self.inner.origin()) => is_owed || name.is_detached() || !is_absorbing,
             // Only a counter that the cluster still has can tell whether it has a share.
             _ if inherited.expired && !(is_known && share.incarnation == item.incarnation) => false,
