@@ -124,9 +124,8 @@ fn of_isolation(node: &Node, round: &Round<'_>, absence: Absence) -> Inherited {
     if absence.wall_ms >= away_max_ms(false) && (misses_other_side || heard_at == Stamp::NONE) {
         heard_at = heard_at.max(leased_at.minus_ms(DOUBT_MS));
     }
-    let latest = heard_at.plus_ms(DOUBT_MS);
-    let leased_at = if leased_at == Stamp::NONE { latest } else { leased_at.min(latest) };
-    Inherited { heard_at, leased_at, ..Inherited::default() }
+    // A later lease may be that of a failover.
+    Inherited { heard_at, leased_at: heard_at, ..Inherited::default() }
 }
 
 /// Which writes of the snapshot this host may still deliver.

@@ -2,6 +2,11 @@
 //!
 //! A failover breaks the invariant of one owner, so these scenes check only totals.
 
+use std::sync::atomic::Ordering;
+
+use kv_store::record::LIMIT_PREFIX;
+use kv_store::segment::position::WakeState;
+
 use super::stage::{GOES_ON_MS, SPREAD_MS, Stage, Traffic};
 use super::*;
 
@@ -13,13 +18,17 @@ fn apart(small: &[HostIndex], large: &[HostIndex]) -> Stage {
     stage.run.pass(GOES_ON_MS);
     stage.cut(small, large, Traffic::All);
     stage.run.pass(GOES_ON_MS);
-    let missing = stage.node(small[0]).membership.lock().missing();
-    stage.node(small[0]).forget(&missing).expect("missing voters");
-    stage.until("the small side goes on alone", |it| small.iter().any(|place| it.is_authority(*place)));
+    fail_over(&mut stage, small);
     stage.count(small[0], 1);
     stage.count(large[0], 10);
     stage.run.pass(GOES_ON_MS);
     stage
+}
+
+fn fail_over(stage: &mut Stage, side: &[HostIndex]) {
+    let missing = stage.node(side[0]).membership.lock().missing();
+    stage.node(side[0]).forget(&missing).expect("missing voters");
+    stage.until("that side goes on alone", |it| side.iter().any(|place| it.is_authority(*place)));
 }
 
 fn stop(stage: &mut Stage, places: &[HostIndex]) {
@@ -101,4 +110,26 @@ fn a_host_that_returns_to_its_own_side_brings_no_deleted_counter() {
         stage.bring_up(&[3, 4]);
         stage.never_for(GOES_ON_MS, "the counter is back", |it| it.has(3, b"1"));
     }
+}
+
+/// A short limit has plain shares, so only its stamp shows that it began without a lease.
+#[test]
+fn a_limit_from_just_after_the_lease_survives_a_failover_and_an_isolation() {
+    let mut stage = Stage::empty(3);
+    stage.run.shorten_absences();
+    stage.place_key(&[2]);
+    stage.run.workload.keys[0].key = KeyBuf::new(Key { namespace: &[LIMIT_PREFIX], ..stage.key() });
+    stage.bring_up(&[0, 1, 2]);
+    stage.run.pass(GOES_ON_MS);
+    stage.cut(&[2], &[0, 1], Traffic::All);
+    stage.until("n2 has no lease", |it| !it.has_lease(2));
+    stage.call(2, Op::Incr { deltas: vec![1], ttl_ms: Some(600_000), kind: None });
+    stage.run.pass(GOES_ON_MS);
+    stage.table(2).connected_ms.store(1, Ordering::Release);
+    stage.until("n2 is isolated", |it| it.table(2).is_isolated());
+    fail_over(&mut stage, &[2]);
+    stage.run.pass(GOES_ON_MS);
+    stage.run.heal();
+    stage.until("n2 has dropped its copies", |it| it.wake(2) == WakeState::Dropped);
+    stage.until_all_have("1");
 }
