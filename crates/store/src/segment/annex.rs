@@ -153,6 +153,8 @@ pub struct Annex {
     pub absent: [AtomicU64; 4],
     /// From this stamp on, the end markers and tombstones stay that await absent hosts. None while no host is absent.
     pub ends_kept_from: StampCell,
+    /// The stamp at which a member last dropped out of the view.
+    pub missed_at: StampCell,
     /// The [`Self::absent`] of the loaded snapshot.
     pub saved_absent: [AtomicU64; 4],
     /// Its [`Self::heard_at`].

@@ -318,7 +318,10 @@ impl Follower {
         }
         if members(view).map(|it| (run(it), it.phase)).ne(members(&before).map(|it| (run(it), it.phase))) {
             let is_lost = |old: &&Member| old.phase == Phase::Ready && members(view).all(|it| run(it) != run(old));
-            members(&before).filter(is_lost).for_each(|_| node.segment.annex().allowances.note_loss(self.now));
+            for _ in members(&before).filter(is_lost) {
+                node.segment.annex().allowances.note_loss(self.now);
+                node.segment.annex().missed_at.set(node.stamp());
+            }
             node.segment.annex().allowances.clear();
         }
         if let Some(why) = view.incompatible.as_ref().filter(|_| before.incompatible.is_none()) {

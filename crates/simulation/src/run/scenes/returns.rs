@@ -362,6 +362,26 @@ fn a_counter_that_expires_only_on_its_cut_off_owner_keeps_its_last_increment() {
 }
 
 #[test]
+fn a_counter_that_only_a_cut_off_caller_extends_keeps_its_unanswered_increment() {
+    for earlier in [0, 1] {
+        let mut stage = cluster(3);
+        let incr = |by| Op::Incr { deltas: vec![by], ttl_ms: Some(600), kind: None };
+        if earlier != 0 {
+            stage.call(1, incr(earlier));
+        }
+        stage.hold_back(0, 1);
+        stage.call(1, incr(10));
+        stage.cut(&[1], &[0, 2], Traffic::All);
+        stage.call(1, Op::Expire { ttl_ms: None });
+        stage.run.pass(GOES_ON_MS);
+        stage.store(0).sweep(usize::MAX);
+        stage.heal();
+        stage.until_all_have(&(earlier + 10).to_string());
+        stage.never_for(GOES_ON_MS, "the total has changed", |it| !it.has(0, (earlier + 10).to_string().as_bytes()));
+    }
+}
+
+#[test]
 fn a_neighbour_replays_a_write_over_the_last_delete_of_the_former_owner() {
     let mut stage = cluster(5);
     stage.count(3, 5);

@@ -128,7 +128,9 @@ impl Locked<'_> {
         let WriteRole::Owner { term } = change.role else { return Err(Fail::Handled) };
         let old = found.as_ref().map(|(_, old)| old);
         let stamp = self.stamp_for(change.key, change.stamp, old);
-        let mut item = match old.filter(|old| old.incarnation == state.incarnation) {
+        // The owner may have begun its counter for an unanswered increment of the sender.
+        let is_extended = |old: &Item| !state.is_diverged_set() && old.is_same_counter(&read(state));
+        let mut item = match old.filter(|old| old.incarnation == state.incarnation || is_extended(old)) {
             // An earlier delivery may have expired on its way, and left a tombstone without the integer.
             Some(old) if old.shares.iter().all(|it| it.name.is_detached()) => {
                 Item { diverged: state.diverged, ..old.clone() }

@@ -49,17 +49,23 @@ impl Locked<'_> {
     }
 
     /// Whether this expired entry is a counter that stays for now. Its end markers keep late shares from recreating the
-    /// key. And if its owner is cut off, the others may extend the counter, and lack the last increments under the lease.
+    /// key. And the other side of a cut may extend the counter, and lack its last increments.
     fn may_be_needed(&self, reference: u32, now_ms: u64) -> bool {
         let entry = self.area.checked_entry(reference);
         let (meta, shape) = (entry.meta(), entry.shape());
-        let is_recent = !shape.expired(|| now_ms.saturating_sub(NEEDED_FOR_MS));
+        let has_lived_within = |ms: u64| !shape.expired(|| now_ms.saturating_sub(ms));
         let is_owners = meta.has(Meta::OWN) && !meta.has(Meta::PENDING) && meta.kind() != Kind::Limit;
         let has_end_markers = || entry.chain() != 0 && !self.load(reference).shares.ends.is_empty();
+        let has_begun_before_a_loss = || entry.incarnation().stamp < self.area.segment().annex().missed_at.get();
+        let may_be_extended = || {
+            has_lived_within(NEEDED_FOR_MS)
+                || self.inner.is_lease_status_lost()
+                || has_lived_within(TOMBSTONE_GRACE_MS) && has_begun_before_a_loss()
+        };
         self.inner.options.clustered
             && meta.has(Meta::COUNTER)
             && !shape.has(Shape::DIVERGED)
-            && if is_recent { is_owners || has_end_markers() } else { is_owners && self.inner.is_lease_status_lost() }
+            && (is_owners && may_be_extended() || has_lived_within(NEEDED_FOR_MS) && has_end_markers())
     }
 
     /// Removes an expired entry or an old tombstone. `false`: the entry has become a tombstone.
