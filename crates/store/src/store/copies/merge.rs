@@ -439,7 +439,7 @@ impl Locked<'_> {
             return Ok(Applied::Stored);
         }
         let now_ms = self.inner.clock.now_ms();
-        let raised = local.as_ref().and_then(|local| in_term_of_base(state, local));
+        let raised = local.as_ref().filter(|_| !sender_owns).and_then(|local| in_term_of_base(state, local));
         let state = raised.as_ref().unwrap_or(state);
         let kept = found.zip(local.as_ref()).and_then(|(at, item)| self.rescue(key, at, item, state, false));
         let state = kept.as_ref().unwrap_or(state);
