@@ -10,7 +10,7 @@ use kv_store::snapshot::{Keep, WRITE_TIMEOUT};
 use kv_store::store::{ABSORPTION_KEPT_MS, Applied, Inherited};
 
 use super::isolation::away_max_ms;
-use super::separation;
+use super::separation::Separation;
 use crate::busy::each_page;
 use crate::gap::Meanwhile;
 use crate::lease::LEASE_MS;
@@ -137,15 +137,15 @@ fn of_snapshot(node: &Node, round: &Round<'_>, absence: Absence) -> Inherited {
     let has_tombstones = absence.cluster_ms < away_max_ms(false);
     let has_records = leased_at == Stamp::NONE || absence.wall_ms < ABSORPTION_KEPT_MS + away_max_ms(false);
     let may_deliver = has_tombstones || round.saved.is_orderly && has_records;
-    let inherited = Inherited {
+    let Separation { heard_at, parted_at } = Separation::of(node, round);
+    Inherited {
         origins: node.position().predecessors(),
         expired: !may_deliver,
         loaded_at: node.position().loaded_at.get(),
-        heard_at: leased_at.minus_ms(DOUBT_MS),
+        heard_at: heard_at.into_iter().chain(parted_at).fold(leased_at.minus_ms(DOUBT_MS), Stamp::min),
         leased_at,
-        parted_at: None,
-    };
-    separation::extend(inherited, node, round)
+        parted_at,
+    }
 }
 
 /// Ends the shares that [`drop_all`] has kept if no member has their counter. `None`: try again.

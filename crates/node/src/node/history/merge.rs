@@ -8,14 +8,16 @@ use kv_store::segment::lineage::{Fork, Lineage};
 use kv_store::snapshot::Keep;
 
 use super::copies::{change_terms, fetch_unconfirmed, keep_in_file};
+use super::separation::Separation;
 use crate::busy::each_page;
 use crate::lifecycle::fork::{TOGETHER_MS, is_far_ahead};
-use crate::lifecycle::{Report, resumption_of};
+use crate::lifecycle::{Report, Round, resumption_of};
 use crate::node::parts::Node;
 use crate::replicator::Pulled;
 
 /// Begins the merge. From here on, each copy that arrives decides its key.
-pub async fn begin(node: &Node, me: &Report<'_>, resumer: &Report<'_>) {
+pub async fn begin(node: &Node, round: &Round<'_>, resumer: &Report<'_>) {
+    let me = &round.me;
     let (position, theirs, is_far) = (node.position(), resumer.resumption, is_far_ahead(me, resumer));
     let (until, ahead_ms) = (position.leased_at.get(), me.cluster_time - theirs.from);
     if is_far {
@@ -31,12 +33,15 @@ pub async fn begin(node: &Node, me: &Report<'_>, resumer: &Report<'_>) {
     let has_tombstones = !resumer.is_ahead_of(theirs.from) || node.stamp().ms_since(theirs.at) < resumer.tombstones_ms;
     let adds = is_restored || has_tombstones;
     let deletes = is_far && node.lineage().get().is_complete && me.identity.is_same(resumer.identity);
+    // After a failover, the older snapshots have writes of their own.
+    let parted_at = Separation::of(node, round).parted_at;
+    let before_parting = |stamp: Stamp| parted_at.map_or(stamp, |parted_at| parted_at.min(stamp));
     node.lineage().set_fork(Fork {
-        since: theirs.leased_at,
+        since: before_parting(theirs.leased_at),
         until,
         resumed_at: theirs.at,
-        adds_after: if adds { theirs.leased_at } else { until },
-        deletes_before: if deletes { until.minus_ms(TOGETHER_MS).min(theirs.at) } else { Stamp::NONE },
+        adds_after: before_parting(if adds { theirs.leased_at } else { until }),
+        deletes_before: before_parting(if deletes { until.minus_ms(TOGETHER_MS).min(theirs.at) } else { Stamp::NONE }),
     });
     // This host's own writes must be later than the resumption, and the writes of its snapshot earlier.
     node.segment.hlc_observe(theirs.run, node.store.clock());

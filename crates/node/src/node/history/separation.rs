@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use kv_store::record::Stamp;
-use kv_store::store::Inherited;
+use kv_store::segment::position::WakeState;
 
 use super::copies::DOUBT_MS;
 use crate::absences::Absences;
@@ -23,26 +23,34 @@ pub fn resume(node: &Node) {
     }
 }
 
-/// What a host may deliver of the snapshot that it drops. That is more if it meets the other side of a cut, because that
-/// side cannot have deleted a counter which began behind the cut.
-pub(super) fn extend(mut inherited: Inherited, node: &Node, round: &Round<'_>) -> Inherited {
-    let mut missed = Absences::of_words(saved_words(node));
-    missed.end(std::iter::empty(), node.store.clock().wall_ms() / 1_000);
-    let ready = || round.others.iter().filter(|other| other.is_ready());
-    let was_on_own_side =
-        |it: &Report<'_>| round.saved.voters.contains(it.node_id) && missed.since(it.node_id).is_none();
-    let cut_at = ready().filter_map(|other| missed.since(other.node_id)).max();
-    let Some(cut_at) = cut_at.filter(|_| !ready().any(was_on_own_side)) else { return inherited };
+/// What the cluster that a host meets cannot have of its snapshot, because it was on the other side of a cut.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Separation {
+    /// After this stamp no quorum of that cluster has heard the host.
+    pub heard_at: Option<Stamp>,
+    /// See [`kv_store::store::Inherited::parted_at`].
+    pub parted_at: Option<Stamp>,
+}
 
-    let meets_rival = ready().any(|other| missed.is_rival(other.node_id));
-    if meets_rival || round.has_failover || ready().any(|other| other.has_forgotten_me) {
-        inherited.parted_at = Some(cut_at.minus_ms(NOTICED_MS));
+impl Separation {
+    /// The default if the host meets its own side.
+    pub fn of(node: &Node, round: &Round<'_>) -> Self {
+        let mut missed = Absences::of_words(saved_words(node));
+        missed.end(std::iter::empty(), node.store.clock().wall_ms() / 1_000);
+        let cluster = || round.others.iter().filter(|other| other.is_ready() || other.wake == WakeState::Kept);
+        let was_near = |it: &Report<'_>| round.saved.voters.contains(it.node_id) && missed.since(it.node_id).is_none();
+        let cut_at = cluster().filter_map(|other| missed.since(other.node_id)).max();
+        let Some(cut_at) = cut_at.filter(|_| !cluster().any(was_near)) else { return Self::default() };
+
+        let meets_rival = cluster().any(|other| missed.is_rival(other.node_id));
+        let is_failover = meets_rival || round.has_failover || cluster().any(|other| other.has_forgotten_me);
+        // That stamp has stood still since a failover, which only matters beside its other side.
+        let heard_at = node.segment.annex().saved_heard_at.get();
+        Self {
+            heard_at: (heard_at != Stamp::NONE && (meets_rival || !missed.has_rival())).then_some(heard_at),
+            parted_at: is_failover.then(|| cut_at.minus_ms(NOTICED_MS)),
+        }
     }
-    // That stamp has stood still since the failover, which only matters beside its other side.
-    let heard_at = node.segment.annex().saved_heard_at.get();
-    let heard_at = (heard_at != Stamp::NONE && (meets_rival || !missed.has_rival())).then_some(heard_at);
-    inherited.heard_at = heard_at.into_iter().chain(inherited.parted_at).fold(inherited.heard_at, Stamp::min);
-    inherited
 }
 
 fn saved_words(node: &Node) -> impl Iterator<Item = u64> {

@@ -78,6 +78,28 @@ fn each_of_two_hosts_brings_the_counters_that_it_has_begun_alone() {
     }
 }
 
+/// The side that stops last has the newest snapshots. If the other has resumed by then, these are merged.
+#[test]
+fn both_sides_bring_their_counters_after_a_stop_of_all_hosts() {
+    let sides = [&[2][..], &[0, 1]];
+    for (first, last) in [(sides[0], sides[1]), (sides[1], sides[0])] {
+        for resumes_alone in [false, true] {
+            let mut stage = apart(sides[0], sides[1]);
+            stop(&mut stage, first);
+            stage.run.pass_quietly(200_000);
+            stop(&mut stage, last);
+            if resumes_alone {
+                stage.play(Fault::Start, first);
+                stage.until("that side has resumed", |it| first.iter().any(|place| it.is_authority(*place)));
+            }
+            stage.run.heal();
+            stage.bring_up(&[0, 1, 2]);
+            stage.until_all_have("11");
+            stage.never_for(GOES_ON_MS, "the total has changed", |it| !it.has(0, b"11"));
+        }
+    }
+}
+
 #[test]
 fn a_side_remembers_its_failover_over_restarts() {
     for (small, large) in [(&[2][..], &[0, 1][..]), (&[3, 4], &[0, 1, 2])] {

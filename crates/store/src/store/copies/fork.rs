@@ -137,13 +137,14 @@ impl Locked<'_> {
         let mut total = has_ended.then_some(0);
         if let Some(saved) = saved.filter(|saved| saved.form == Form::Counter) {
             let is_set = saved.kind == Kind::Integer || theirs.kind == Kind::Integer;
-            let both_began = state.incarnation.stamp >= fork.resumed_at && saved.incarnation.stamp > fork.adds_after;
+            let both_began = state.incarnation.stamp > fork.since && saved.incarnation.stamp > fork.adds_after;
             let is_degraded = saved.incarnation.stamp > fork.until.max(saved.stamp);
             let adds_up = saved.incarnation == state.incarnation || is_degraded || both_began && !is_set;
             if adds_up || is_newer {
                 self.join_into(&mut item, saved.shares.iter());
                 // Release 0.3.0 has absorbed shares without a trace, so those that only the cluster has may be in another.
-                let is_unfolded = item.shares.iter().all(|it| it.epoch == Epoch::FIRST);
+                let is_of_earlier_release = self.area.segment().annex().saved_heard_at.get() == Stamp::NONE;
+                let is_unfolded = is_of_earlier_release && item.shares.iter().all(|it| it.epoch == Epoch::FIRST);
                 let may_overlap = is_unfolded && fork.until.ms_since(fork.since) >= ABSORPTION_KEPT_MS;
                 total = (!adds_up || may_overlap).then(|| early(saved));
             }
