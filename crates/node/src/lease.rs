@@ -96,6 +96,12 @@ impl Lease {
         since_ms.map_or(0, |since_ms| (since_ms.min(now_ms) + LEASE_MS).saturating_sub(now_ms))
     }
 
+    /// The milliseconds that [`Self::left_ms`] would give if any one other voter had to vouch.
+    pub fn heard_left_ms(&self, view: &View, now_ms: u64) -> u64 {
+        let vouched = self.vouched.iter().filter(|(node_id, _)| view.voters.counts(node_id));
+        vouched.map(|(_, sent_ms)| (sent_ms + LEASE_MS).saturating_sub(now_ms)).max().unwrap_or(0)
+    }
+
     /// Decides on this node's lease. `able`: it has joined and a quorum vouches. `held`: the lease has not run out.
     /// After a gap, the members must first confirm its slots, because another node may have taken them over.
     pub fn step(&mut self, able: bool, held: bool, has_slots: impl FnOnce() -> bool) -> Step {

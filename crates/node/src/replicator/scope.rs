@@ -21,6 +21,8 @@ pub struct Rules {
     pub is_bounded: bool,
     /// Longest value that is not large, in bytes.
     pub small_value_max: u32,
+    /// `ephpm_kv.two_host_failover`
+    pub has_failover: bool,
 }
 
 impl Rules {
@@ -31,6 +33,7 @@ impl Rules {
             copy_all_max: config.agreed_copy_all_max() as usize,
             is_bounded: config.copy_all_max != COPY_ALL_AUTO,
             small_value_max: config.small_value_max,
+            has_failover: config.two_host_failover,
         }
     }
 }
@@ -197,7 +200,7 @@ mod tests {
     use super::*;
 
     fn scope(members: &[&str], me: &str, replicas: usize, copy_all_max: usize) -> Scope {
-        let rules = Rules { replicas, copy_all_max, is_bounded: true, small_value_max: 512 };
+        let rules = Rules { replicas, copy_all_max, is_bounded: true, small_value_max: 512, has_failover: false };
         Scope { rules, order: Order::new(members), member: Some(me.to_owned()) }
     }
 

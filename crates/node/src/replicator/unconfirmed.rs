@@ -27,11 +27,16 @@ impl Replicator {
     /// Confirms the readings that had left before the requests for which a quorum has last vouched. Unless the node
     /// `has_rejoined`, a quorum's replies say nothing about its counters.
     pub async fn confirm_shares(&self, has_rejoined: bool) {
-        let (now_ms, left_ms, segment) = (self.peers.since_boot_ms(), self.peers.lease_left_ms(), self.store.segment());
+        let (now_ms, view, segment) = (self.peers.since_boot_ms(), self.peers.view(), self.store.segment());
+        let leased_ms = self.peers.lease_left_ms();
+        // Each of two hosts can have a lease by itself, so only the other one's reply confirms anything.
+        let heard_ms = self.rules.has_failover.then(|| self.peers.lease().heard_left_ms(&view, now_ms));
+        let left_ms = leased_ms.min(heard_ms.unwrap_or(u64::MAX));
+        let is_alone = leased_ms != 0 && left_ms == 0;
         let readings: Vec<_> = {
             let until_ms = (now_ms + left_ms).saturating_sub(LEASE_MS + SENT_AFTER_MS);
             let unconfirmed = &mut self.inner.lock().unconfirmed;
-            if !has_rejoined || segment.annex().has_failed_over.load(Relaxed) != 0 {
+            if !has_rejoined || is_alone || segment.annex().has_failed_over.load(Relaxed) != 0 {
                 *unconfirmed = Unconfirmed::default();
                 return;
             }

@@ -155,3 +155,27 @@ fn a_limit_from_just_after_the_lease_survives_a_failover_and_an_isolation() {
     stage.until("n2 has dropped its copies", |it| it.wake(2) == WakeState::Dropped);
     stage.until_all_have("1");
 }
+
+/// The first host has the lease by itself. After a flap it may be the one that drops its copies.
+#[test]
+fn a_counter_that_one_of_two_hosts_begins_in_a_cut_is_unheard() {
+    let mut stage = Stage::empty(2);
+    stage.run.world.config.two_host_failover = true;
+    stage.run.snapshot_every_ms = Some(u64::MAX);
+    stage.place_key(&[0]);
+    stage.bring_up(&[0, 1]);
+    stage.run.pass(GOES_ON_MS);
+    stage.cut(&[0], &[1], Traffic::All);
+    stage.count(0, 1);
+    stage.until("both own the key", |it| it.is_authority(0) && it.is_authority(1));
+    let begun = stage.state(0).expect("the counter").incarnation.stamp;
+    assert!(stage.store(0).segment().annex().heard_at.get() < begun);
+
+    // This closes the first share. Only a pending entry of a snapshot keeps its unconfirmed amount.
+    stage.run.pass(GOES_ON_MS);
+    stage.count(0, 10);
+    stop(&mut stage, &[0]);
+    stage.play(Fault::Start, &[0]);
+    stage.until("the snapshot is loaded", |it| it.has(0, b"11"));
+    assert!(stage.store(0).is_pending(stage.key()));
+}

@@ -238,10 +238,7 @@ impl Locked<'_> {
         }
         // No other host may know this counter, and only a pending entry keeps its unconfirmed amount.
         let is_unsent = |share: &Share| share.unconfirmed() != 0 && !share.name.is_detached();
-        if item.kind == Kind::Counter
-            && self.inner.has_begun_unheard(&item)
-            && item.shares.open_share().is_some_and(is_unsent)
-        {
+        if item.kind == Kind::Counter && self.inner.has_begun_unheard(&item) && item.shares.iter().any(is_unsent) {
             item.flags |= Meta::PENDING;
         }
         let shortened = self.area.checked_entry(at).shape().has(Shape::SHORTENED) && self.inner.options.clustered;
