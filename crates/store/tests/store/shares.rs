@@ -974,3 +974,29 @@ fn a_host_does_not_go_on_from_an_older_reading_of_its_share() {
     hand_off(&b, &a, 1);
     assert_eq!((a.value(), b.value(), b.store.is_pending(KEY)), (Some(112), Some(112), false));
 }
+
+#[test]
+fn an_owner_takes_the_extension_of_a_counter_that_has_expired_on_it() {
+    let (a, b) = (Host::new(1_000), Host::new(1_000));
+    a.store.incr(KEY, 10, Some(500), owner(1)).unwrap();
+    replicate(&a, &b);
+    _ = b.store.execute(KEY, &Op::Expire { ttl_ms: None }, owner(2));
+    a.hand.store(2_000, Ordering::Relaxed);
+
+    assert!(matches!(hand_off(&b, &a, 3), Joined::Merged(_)));
+    assert_eq!((a.value(), b.value()), (Some(10), Some(10)));
+}
+
+/// The writer has freed its tombstone, and the owner has not.
+#[test]
+fn a_write_without_a_base_outlives_an_earlier_tombstone_on_either_host() {
+    let (a, b) = (Host::new(1_000), Host::new(9_000));
+    a.store.incr(KEY, 10, None, owner(1)).unwrap();
+    a.store.del(KEY, owner(1)).unwrap();
+    b.store.set(KEY, b"1", None, WriteRole::Degraded).unwrap();
+
+    let (tombstone, write) = (a.copy().unwrap(), b.copy().unwrap());
+    a.store.apply_copy(&write, false);
+    b.store.apply_copy(&tombstone, true);
+    assert_eq!((a.value(), b.value()), (Some(1), Some(1)));
+}

@@ -508,9 +508,13 @@ impl Locked<'_> {
     fn merge_handoff(&mut self, copy: &KeyState, hash: u64, term: Term) -> Result<Joined, Fail> {
         let (key, state) = (copy.key.as_key(), &copy.state);
         let is_provisional = self.inner.is_provisional(key);
-        // Without a lease the copies may be old, and the sender would ignore a counter that ranks below its own.
-        let is_older = |item: Item| (item.term, item.stamp) < (state.term, state.stamp);
-        if self.inner.is_lease_status_lost() && self.find(key, hash).is_some_and(|at| is_older(self.load(at))) {
+        // An owner without a lease, or after a failover, may have missed a write. The sender would ignore its answer.
+        let has_missed = |item: Item| {
+            let is_extended = item.form == Form::Counter && item.incarnation == state.incarnation;
+            (item.term, item.stamp) < (state.term, state.stamp)
+                && (self.inner.is_lease_status_lost() || is_extended && state.diverged.is_none())
+        };
+        if self.find(key, hash).is_some_and(|at| has_missed(self.load(at))) {
             self.apply(copy, hash, false, false)?;
         }
         let found = self.find(key, hash);

@@ -2,7 +2,7 @@
 
 use super::merge::{ended, read, stamp_of_end};
 use crate::kind::Kind;
-use crate::record::{Body, Diverged, Key, KeyState, Shares, Stamp, State, Term};
+use crate::record::{Body, Diverged, Key, KeyState, Shares, State, Term};
 use crate::store::memory::item::{Content, Form, Item};
 use crate::store::memory::layout::Meta;
 use crate::store::memory::room::Room;
@@ -13,14 +13,10 @@ use crate::store::{Fail, Replayed, Store, WriteRole};
 
 impl Locked<'_> {
     /// Whether another write lies between the owner's entry and the diverged write.
-    fn was_written(found: Option<&Item>, live: bool, write: &Item, made: Diverged) -> bool {
+    fn was_written(found: Option<&Item>, live: bool, write: &Item) -> bool {
         let Some(item) = found else { return false };
         // A dead entry is no rival if it is older than the base, or without a base than the first write.
-        let first = if made.series.is_empty() { made.at } else { made.series.first };
-        let is_older = match write.stamp {
-            Stamp::NONE => item.stamp < first,
-            base => item.stamp < base && item.term <= write.term,
-        };
+        let is_older = write.begins_after(item) || item.stamp < write.stamp && item.term <= write.term;
         let over_nothing = !live && is_older && item.diverged.is_none();
         !write.builds_on(item) && !over_nothing
     }
@@ -49,7 +45,7 @@ impl Locked<'_> {
         let lacks_bytes = matches!(state.body, Body::Placeholder { .. }) && !(is_delete || is_expiry && live);
         // The base of a delete may live on elsewhere, and a diverged write that has expired does not end it.
         let rival = item.filter(|it| !(is_delete && it.diverged.is_some() && it.has_expired(now_ms)));
-        if missed.is_none() && Self::was_written(rival, live, &write, made) || is_void || lacks_bytes {
+        if missed.is_none() && Self::was_written(rival, live, &write) || is_void || lacks_bytes {
             // The write may be a repetition, and the sender's next call must find what it has counted on top.
             if let Some((reference, item)) = found.as_ref().filter(|_| has_begun) {
                 self.join_before(change, *reference, item, &write.shares)?;

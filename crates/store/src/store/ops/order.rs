@@ -73,8 +73,15 @@ impl Item {
                     // An owner gives a session no stamp of a series, so an equal one is chance.
                     || write.series.builds_on(written_at) && !is_version(self.incarnation)
                     || written_at == earlier.incarnation.stamp && self.has_seen_begin(write, earlier)
+                    || earlier.form == Form::Tombstone && !is_version(self.incarnation) && self.begins_after(earlier)
             }
         }
+    }
+
+    /// Whether this is a diverged write without a base, and the first of its series is later than `other`.
+    pub fn begins_after(&self, other: &Self) -> bool {
+        let first = |write: Diverged| if write.series.is_empty() { write.at } else { write.series.first };
+        self.stamp == Stamp::NONE && self.diverged.is_some_and(|write| other.stamp < first(write))
     }
 
     /// Whether this `write` knew `counter` before an owner gave it the stamp of its incarnation.
