@@ -11,7 +11,7 @@ use kv_net::wire::message::{HandoffResult, Request, Response};
 use kv_store::error::Cause;
 use kv_store::error::NoReply::Unknown;
 use kv_store::placement;
-use kv_store::record::{Body, Key, KeyBuf, KeyState, RequestId, Share, Stamp, State};
+use kv_store::record::{Body, Key, KeyBuf, KeyState, RequestId, Stamp, State};
 use kv_store::segment::position::WakeState;
 use kv_store::store::{Joined, Replayed, Store, is_remnant};
 use parking_lot::Mutex;
@@ -117,7 +117,7 @@ impl HintedHandoff {
         }
     }
 
-    /// Delivers the shares in `slots`, which this host has lost without a handover.
+    /// Delivers the counters in `slots`, which this host has lost without a handover. Their next owner may have no copy.
     pub fn take_slots(self: &Arc<Self>, slots: SlotSet) {
         if slots.is_empty() {
             return;
@@ -133,7 +133,7 @@ impl HintedHandoff {
                 for copy in copies {
                     if handoff.owes_shares(&copy) {
                         until_free(|| handoff.store.mark_pending(copy.key.as_key())).await;
-                    } else if handoff.has_departed_share(&copy) {
+                    } else if matches!(copy.state.body, Body::Counter(_)) {
                         of_others.push(copy.key);
                     }
                 }
@@ -148,14 +148,6 @@ impl HintedHandoff {
             }
             handoff.inner.lock().walks -= 1;
         });
-    }
-
-    /// Whether `copy` has the share of a host that is leaving or gone. This host may have the only copy of it.
-    fn has_departed_share(&self, copy: &KeyState) -> bool {
-        let view = self.peers.view();
-        let stays =
-            |share: &Share| view.members.iter().any(|it| share.name.is_of(it.info.origin) && !it.phase.leaves());
-        matches!(&copy.state.body, Body::Counter(shares) if shares.iter().any(|it| it.amount != 0 && !stays(it)))
     }
 
     /// Sends these counters to their owners, and keeps the keys that no owner has answered for. Returns whether none
