@@ -157,7 +157,7 @@ pub struct Annex {
     pub missed_at: StampCell,
     /// The [`Self::absent`] of the loaded snapshot.
     pub saved_absent: [AtomicU64; 4],
-    /// Its [`Self::heard_at`]. Releases up to 0.4.0 save none.
+    /// Its [`Self::heard_at`].
     pub saved_heard_at: StampCell,
 }
 

@@ -112,6 +112,8 @@ pub struct Fork {
     pub adds_after: Stamp,
     /// If this host lacks a key that was written earlier than this, the key was deleted.
     pub deletes_before: Stamp,
+    /// Between `since` and `resumed_at` the other side has written too, after a failover.
+    pub has_parted: bool,
 }
 
 /// A [`Lineage`] and a [`Fork`] in the segment. Only the holder of the node mutex writes them.
@@ -121,6 +123,7 @@ pub struct LineageCell {
     resumption: [AtomicU64; 5],
     flags: [AtomicU64; 2],
     fork: [AtomicU64; 5],
+    has_parted: AtomicU64,
 }
 
 fn load<const N: usize>(cells: &[AtomicU64; N]) -> [u64; N] {
@@ -149,11 +152,12 @@ impl LineageCell {
     /// Valid while the host is [merging](super::position::WakeState::Merging).
     pub fn fork(&self) -> Fork {
         let [since, until, resumed_at, adds_after, deletes_before] = load(&self.fork).map(Stamp::from_bits);
-        Fork { since, until, resumed_at, adds_after, deletes_before }
+        Fork { since, until, resumed_at, adds_after, deletes_before, has_parted: self.has_parted.load(Relaxed) != 0 }
     }
 
     /// Replaces it.
-    pub fn set_fork(&self, Fork { since, until, resumed_at, adds_after, deletes_before }: Fork) {
+    pub fn set_fork(&self, Fork { since, until, resumed_at, adds_after, deletes_before, has_parted }: Fork) {
+        self.has_parted.store(has_parted.into(), Relaxed);
         store(&self.fork, [since, until, resumed_at, adds_after, deletes_before].map(Stamp::to_bits));
     }
 }

@@ -83,7 +83,14 @@ impl Host {
         let resumed_at = Stamp::from_bits((self.store.clock().wall_ms() + 1_000) << 16);
         self.hand.fetch_add(2_000, Ordering::Relaxed);
         let since = Stamp::from_bits(resumed_at.to_bits() - (60_000 << 16));
-        annex.lineage.set_fork(Fork { since, until: resumed_at, resumed_at, adds_after: since, deletes_before: since });
+        annex.lineage.set_fork(Fork {
+            since,
+            until: resumed_at,
+            resumed_at,
+            adds_after: since,
+            deletes_before: since,
+            has_parted: false,
+        });
         annex.position.cluster_time.store(cluster_time, Ordering::Relaxed);
         annex.position.set_wake(WakeState::Merging);
         assert_eq!(self.store.begin_merge(0), Ok(None));
@@ -212,6 +219,18 @@ fn an_older_snapshot_with_a_pending_share_adds_nothing_to_a_folded_total() {
     assert_eq!(resumed.value(), Some(20));
     older.merge_into(&resumed, 100);
     assert_eq!(resumed.value(), Some(20));
+}
+
+/// A counter that has begun without an owner keeps the stamp 0 when its host adopts it.
+#[test]
+fn a_snapshot_that_lacks_a_later_counter_does_not_delete_it() {
+    let resumed = Host::new(1_000_000);
+    resumed.count(1, WriteRole::Degraded);
+    resumed.store.adopt_as_owner(KEY, Term::with_count(2), true);
+    let resumed = resumed.restart(true);
+    let other = Host::new(1_030_000);
+    other.merge_into(&resumed, 200);
+    assert_eq!((other.value(), resumed.value()), (Some(1), Some(1)));
 }
 
 #[test]

@@ -124,8 +124,14 @@ fn of_isolation(node: &Node, round: &Round<'_>, absence: Absence) -> Inherited {
     if absence.wall_ms >= away_max_ms(false) && (misses_other_side || heard_at == Stamp::NONE) {
         heard_at = heard_at.max(leased_at.minus_ms(DOUBT_MS));
     }
-    // A later lease may be that of a failover.
-    Inherited { heard_at, leased_at: heard_at, ..Inherited::default() }
+    let latest = heard_at.plus_ms(DOUBT_MS);
+    let leased_at = match leased_at {
+        Stamp::NONE => latest,
+        // That lease was one of a failover.
+        _ if leased_at > latest || absences.has_rival() => heard_at,
+        _ => leased_at,
+    };
+    Inherited { heard_at, leased_at, ..Inherited::default() }
 }
 
 /// Which writes of the snapshot this host may still deliver.
@@ -137,7 +143,8 @@ fn of_snapshot(node: &Node, round: &Round<'_>, absence: Absence) -> Inherited {
     let has_tombstones = absence.cluster_ms < away_max_ms(false);
     let has_records = leased_at == Stamp::NONE || absence.wall_ms < ABSORPTION_KEPT_MS + away_max_ms(false);
     let may_deliver = has_tombstones || round.saved.is_orderly && has_records;
-    let Separation { heard_at, parted_at } = Separation::of(node, round);
+    let separation = Some(Separation::of(node, round)).filter(|it| !it.meets_own_side);
+    let Separation { heard_at, parted_at, .. } = separation.unwrap_or_default();
     Inherited {
         origins: node.position().predecessors(),
         expired: !may_deliver,

@@ -34,14 +34,17 @@ pub async fn begin(node: &Node, round: &Round<'_>, resumer: &Report<'_>) {
     let adds = is_restored || has_tombstones;
     let deletes = is_far && node.lineage().get().is_complete && me.identity.is_same(resumer.identity);
     // After a failover, the older snapshots have writes of their own.
-    let parted_at = Separation::of(node, round).parted_at;
+    let Separation { parted_at, meets_own_side, .. } = Separation::of(node, round);
     let before_parting = |stamp: Stamp| parted_at.map_or(stamp, |parted_at| parted_at.min(stamp));
+    let adds_after = if adds { theirs.leased_at } else { until };
     node.lineage().set_fork(Fork {
         since: before_parting(theirs.leased_at),
         until,
         resumed_at: theirs.at,
-        adds_after: before_parting(if adds { theirs.leased_at } else { until }),
+        // A host of this side has brought its keys already, and they may have been deleted since.
+        adds_after: if meets_own_side { adds_after } else { before_parting(adds_after) },
         deletes_before: before_parting(if deletes { until.minus_ms(TOGETHER_MS).min(theirs.at) } else { Stamp::NONE }),
+        has_parted: parted_at.is_some(),
     });
     // This host's own writes must be later than the resumption, and the writes of its snapshot earlier.
     node.segment.hlc_observe(theirs.run, node.store.clock());

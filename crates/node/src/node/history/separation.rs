@@ -30,17 +30,19 @@ pub(super) struct Separation {
     pub heard_at: Option<Stamp>,
     /// See [`kv_store::store::Inherited::parted_at`].
     pub parted_at: Option<Stamp>,
+    /// The cluster also has a voter that was on the host's side.
+    pub meets_own_side: bool,
 }
 
 impl Separation {
-    /// The default if the host meets its own side.
+    /// The default if the host meets none that it has missed.
     pub fn of(node: &Node, round: &Round<'_>) -> Self {
         let mut missed = Absences::of_words(saved_words(node));
         missed.end(std::iter::empty(), node.store.clock().wall_ms() / 1_000);
         let cluster = || round.others.iter().filter(|other| other.is_ready() || other.wake == WakeState::Kept);
         let was_near = |it: &Report<'_>| round.saved.voters.contains(it.node_id) && missed.since(it.node_id).is_none();
         let cut_at = cluster().filter_map(|other| missed.since(other.node_id)).max();
-        let Some(cut_at) = cut_at.filter(|_| !cluster().any(was_near)) else { return Self::default() };
+        let Some(cut_at) = cut_at else { return Self::default() };
 
         let meets_rival = cluster().any(|other| missed.is_rival(other.node_id));
         let is_failover = meets_rival || round.has_failover || cluster().any(|other| other.has_forgotten_me);
@@ -49,6 +51,7 @@ impl Separation {
         Self {
             heard_at: (heard_at != Stamp::NONE && (meets_rival || !missed.has_rival())).then_some(heard_at),
             parted_at: is_failover.then(|| cut_at.minus_ms(NOTICED_MS)),
+            meets_own_side: cluster().any(was_near),
         }
     }
 }

@@ -100,6 +100,61 @@ fn both_sides_bring_their_counters_after_a_stop_of_all_hosts() {
     }
 }
 
+/// The small side begins the counter before or after its failover, and resumes the cluster from its older snapshot.
+#[test]
+fn no_merge_of_a_newer_snapshot_deletes_a_counter_that_only_the_other_side_has() {
+    for has_lease in [false, true] {
+        let mut stage = Stage::empty(3);
+        stage.run.snapshot_every_ms = Some(u64::MAX);
+        stage.place_key(&[2]);
+        stage.bring_up(&[0, 1, 2]);
+        stage.run.pass(GOES_ON_MS);
+        stage.cut(&[2], &[0, 1], Traffic::All);
+        stage.until("n2 has no lease", |it| !it.has_lease(2));
+        stage.run.pass(SPREAD_MS);
+        if !has_lease {
+            stage.count(2, 1);
+        }
+        stage.run.pass(GOES_ON_MS);
+        fail_over(&mut stage, &[2]);
+        if has_lease {
+            stage.count(2, 1);
+        }
+        stage.run.pass(GOES_ON_MS);
+        stop(&mut stage, &[2]);
+        stage.run.pass_quietly(200_000);
+        stop(&mut stage, &[0, 1]);
+        stage.run.heal();
+        for place in [2, 0, 1] {
+            stage.play(Fault::Start, &[place]);
+            stage.until("the host serves", |it| it.has_lease(place) && it.table(place).state() == NodeState::Ready);
+            stage.run.pass(GOES_ON_MS);
+            assert!(stage.has(2, b"1"), "after the start of n{place}; with a lease: {has_lease}");
+        }
+    }
+}
+
+/// n0 has got the counter from n1, so no host with a share in it loses a slot when the sides meet.
+#[test]
+fn a_replaced_owner_passes_on_a_counter_that_another_member_has_counted() {
+    let mut stage = Stage::empty(3);
+    stage.place_key(&[2, 0, 1]);
+    stage.bring_up(&[0, 1, 2]);
+    stage.cut(&[2], &[0, 1], Traffic::All);
+    stage.run.pass(GOES_ON_MS);
+    stage.forget_missing(0);
+    stage.run.pass(GOES_ON_MS);
+    stop(&mut stage, &[0]);
+    stage.until("n1 owns the key", |it| it.is_authority(1));
+    stage.count(1, 1);
+    stage.play(Fault::Start, &[0]);
+    stage.until("n0 owns the key", |it| it.is_authority(0));
+    fail_over(&mut stage, &[2]);
+    stage.run.heal();
+    stage.until("n0 is replaced", |it| !it.holds(0));
+    stage.within(SPREAD_MS, "n2 has the counter", |it| it.has(2, b"1"));
+}
+
 #[test]
 fn a_side_remembers_its_failover_over_restarts() {
     for (small, large) in [(&[2][..], &[0, 1][..]), (&[3, 4], &[0, 1, 2])] {

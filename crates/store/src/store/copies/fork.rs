@@ -76,7 +76,7 @@ impl Locked<'_> {
         // This host may have begun a counter while it waited.
         let saved = local.filter(|item| item.form != Form::Counter || item.incarnation.origin != self.inner.origin());
         let is_old = written_at(state) < fork.resumed_at;
-        let is_newer = saved.map_or(state.stamp < fork.deletes_before, |item| {
+        let is_newer = saved.map_or(state.stamp.max(written_at(state)) < fork.deletes_before, |item| {
             let is_delete = item.form == Form::Tombstone;
             let differs = is_delete || item.incarnation != state.incarnation || item.stamp > state.stamp;
             // A visitor that has logged out stays logged out, also if the other side has seen the session since.
@@ -137,14 +137,16 @@ impl Locked<'_> {
         let mut total = has_ended.then_some(0);
         if let Some(saved) = saved.filter(|saved| saved.form == Form::Counter) {
             let is_set = saved.kind == Kind::Integer || theirs.kind == Kind::Integer;
-            let both_began = state.incarnation.stamp > fork.since && saved.incarnation.stamp > fork.adds_after;
+            let both_began = match state.incarnation.stamp < fork.resumed_at {
+                true => fork.has_parted && state.incarnation.stamp.min(saved.incarnation.stamp) > fork.since,
+                false => saved.incarnation.stamp > fork.adds_after,
+            };
             let is_degraded = saved.incarnation.stamp > fork.until.max(saved.stamp);
             let adds_up = saved.incarnation == state.incarnation || is_degraded || both_began && !is_set;
             if adds_up || is_newer {
                 self.join_into(&mut item, saved.shares.iter());
                 // Release 0.3.0 has absorbed shares without a trace, so those that only the cluster has may be in another.
-                let is_of_earlier_release = self.area.segment().annex().saved_heard_at.get() == Stamp::NONE;
-                let is_unfolded = is_of_earlier_release && item.shares.iter().all(|it| it.epoch == Epoch::FIRST);
+                let is_unfolded = !fork.has_parted && item.shares.iter().all(|it| it.epoch == Epoch::FIRST);
                 let may_overlap = is_unfolded && fork.until.ms_since(fork.since) >= ABSORPTION_KEPT_MS;
                 total = (!adds_up || may_overlap).then(|| early(saved));
             }
