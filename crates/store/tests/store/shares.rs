@@ -975,16 +975,25 @@ fn a_host_does_not_go_on_from_an_older_reading_of_its_share() {
     assert_eq!((a.value(), b.value(), b.store.is_pending(KEY)), (Some(112), Some(112), false));
 }
 
+/// The owner may have raised its entry above the other side's term before it expired.
 #[test]
 fn an_owner_takes_the_extension_of_a_counter_that_has_expired_on_it() {
-    let (a, b) = (Host::new(1_000), Host::new(1_000));
-    a.store.incr(KEY, 10, Some(500), owner(1)).unwrap();
-    replicate(&a, &b);
-    _ = b.store.execute(KEY, &Op::Expire { ttl_ms: None }, owner(2));
-    a.hand.store(2_000, Ordering::Relaxed);
+    for (is_raised, is_offer) in [(false, false), (false, true), (true, false), (true, true)] {
+        let (a, b) = (Host::new(1_000), Host::new(1_000));
+        a.store.incr(KEY, 10, Some(500), owner(1)).unwrap();
+        replicate(&a, &b);
+        _ = b.store.execute(KEY, &Op::Expire { ttl_ms: None }, owner(2));
+        if is_raised {
+            a.store.adopt_as_owner(KEY, Term::with_count(3), true);
+        }
+        a.hand.store(2_000, Ordering::Relaxed);
 
-    assert!(matches!(hand_off(&b, &a, 3), Joined::Merged(_)));
-    assert_eq!((a.value(), b.value()), (Some(10), Some(10)));
+        match is_offer {
+            true => _ = a.store.apply_copy(&b.copy().unwrap(), false),
+            false => _ = hand_off(&b, &a, 3),
+        }
+        assert_eq!((a.value(), b.value()), (Some(10), Some(10)), "raised: {is_raised}, offered: {is_offer}");
+    }
 }
 
 /// The writer has freed its tombstone, and the owner has not.

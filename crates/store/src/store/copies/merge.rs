@@ -63,9 +63,14 @@ pub(super) fn stamp_of_end(expired: Option<&Item>, sent: &State) -> Stamp {
     expired.map_or(sent.stamp.max(UNCONFIRMED).next(), |item| item.stamp.max(sent.stamp))
 }
 
-/// The diverged `write` in the term of `local`, if that is its base and a takeover has raised it since.
-fn in_term_of_base(write: &State, local: &Item) -> Option<State> {
-    let is_base = write.diverged.is_some() && local.diverged.is_none() && local.stamp == write.stamp;
+/// `write` in the term of `local`, if that is its base and a takeover has raised it since.
+///
+/// The host of a clean write replays it when it gets the raised state. But no host gets one that has expired.
+fn in_term_of_base(key: Key<'_>, write: &State, local: &Item, now_ms: u64) -> Option<State> {
+    let is_base = match write.diverged {
+        Some(_) => local.diverged.is_none() && local.stamp == write.stamp,
+        None => local.has_expired(now_ms) && read(write).missed_by(key, local).is_some(),
+    };
     (is_base && local.term > write.term).then(|| State { term: local.term, ..write.clone() })
 }
 
@@ -439,7 +444,8 @@ impl Locked<'_> {
             return Ok(Applied::Stored);
         }
         let now_ms = self.inner.clock.now_ms();
-        let raised = local.as_ref().filter(|_| !sender_owns).and_then(|local| in_term_of_base(state, local));
+        let raised =
+            local.as_ref().filter(|_| !sender_owns).and_then(|local| in_term_of_base(key, state, local, now_ms));
         let state = raised.as_ref().unwrap_or(state);
         let kept = found.zip(local.as_ref()).and_then(|(at, item)| self.rescue(key, at, item, state, false));
         let state = kept.as_ref().unwrap_or(state);
@@ -510,9 +516,9 @@ impl Locked<'_> {
         let is_provisional = self.inner.is_provisional(key);
         // An owner without a lease, or after a failover, may have missed a write. The sender would ignore its answer.
         let has_missed = |item: Item| {
-            let is_extended = item.form == Form::Counter && item.incarnation == state.incarnation;
-            (item.term, item.stamp) < (state.term, state.stamp)
-                && (self.inner.is_lease_status_lost() || is_extended && state.diverged.is_none())
+            let is_same = item.form == Form::Counter && item.incarnation == state.incarnation;
+            is_same && state.diverged.is_none() && item.stamp < state.stamp
+                || self.inner.is_lease_status_lost() && (item.term, item.stamp) < (state.term, state.stamp)
         };
         if self.find(key, hash).is_some_and(|at| has_missed(self.load(at))) {
             self.apply(copy, hash, false, false)?;
