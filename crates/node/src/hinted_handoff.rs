@@ -168,8 +168,10 @@ impl HintedHandoff {
                 (Err(_), _) | (_, None) => keys.push(key),
             }
         }
-        for (owner, copies) in by_owner {
-            let results = self.ask(&owner, &copies).await;
+        // All go out before the first wait, which would extend their TTLs.
+        let asked: Vec<_> = by_owner.into_iter().map(|(owner, copies)| (self.ask(&owner, &copies), copies)).collect();
+        for (results, copies) in asked {
+            let results = results.await;
             let refused = copies
                 .into_iter()
                 .zip(results)

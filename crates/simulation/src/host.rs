@@ -307,7 +307,7 @@ impl Host {
         let kept_nothing = process.runtime.block_on(leaving).unwrap_or(false);
         // A thread that was stopped in the middle may have counted while the node said goodbye, or after its last tick.
         let _context = process.runtime.enter();
-        process.node.handoff.take(process.node.replicator.tick().0);
+        process.node.replicator.tick();
         Some(kept_nothing && process.node.handoff.all_delivered())
     }
 }

@@ -78,7 +78,7 @@ impl Ownership {
             adoption.unsent_bytes += STATE_BYTES + key.as_bytes().len() + state.byte_len().unwrap_or(0) as usize;
             if adoption.unsent_bytes >= BATCH_BYTES_MAX / 2 {
                 adoption.unsent_bytes = 0;
-                self.handoff.take(self.replicator.send_paced().await);
+                self.replicator.send_paced().await;
                 tokio::task::yield_now().await;
             }
         }

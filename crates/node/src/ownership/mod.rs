@@ -638,8 +638,7 @@ impl Ownership {
         // An owner sends no placeholder of its own, so the flush leaves these slots incomplete.
         let incomplete = self.lacking_bytes(&mine).await;
         let deadline = Instant::now() + FLUSH_TIMEOUT;
-        let (flushed, foreign) = self.replicator.flush_to(&peer.node_id, synced_to, FLUSH_TIMEOUT).await;
-        self.handoff.take(foreign);
+        let flushed = self.replicator.flush_to(&peer.node_id, synced_to, FLUSH_TIMEOUT).await;
         self.replicator.await_frozen_commits(deadline).await;
         let successor = if flushed { self.peers.index_of(&peer.node_id) } else { None };
         let next = match successor.or_else(|| table.self_index()) {

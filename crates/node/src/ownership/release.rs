@@ -43,7 +43,7 @@ impl Ownership {
     async fn deliver_last_changes(&self) -> bool {
         let since = *self.inner.lock().releasing_since.get_or_insert_with(Instant::now);
         self.freeze_all();
-        self.handoff.take(self.replicator.send_all().await.0);
+        self.replicator.send_all().await;
         let has_them = |node_id: &String| self.replicator.has_received_all(node_id);
         let owners = self.inner.lock().eligible.clone();
         let is_delivered =

@@ -111,16 +111,15 @@ impl Replicator {
         self.commits.wanted.notified().await;
     }
 
-    /// If a pass is requested, sends all changes to the peers that it is for. Returns the same entries as
-    /// [`Replicator::tick`].
-    pub async fn send_requested(self: &Arc<Self>) -> Vec<KeyState> {
+    /// If a pass is requested, sends all changes to the peers that it is for.
+    pub async fn send_requested(self: &Arc<Self>) {
         let asked = self.commits.asked.load(Ordering::Acquire);
         if asked == self.commits.made.load(Ordering::Acquire) {
-            return Vec::new();
+            return;
         }
         let (targets, is_for_all) =
             (std::mem::take(&mut *self.commits.targets.lock()), self.commits.is_for_all.swap(false, Ordering::Relaxed));
-        let (foreign, all) = self.drain_all().await;
+        let all = self.drain_all().await;
         let is_awaited = !self.commits.open.borrow().is_empty();
         self.post_waiting_of(|node_id, receiver| {
             (is_for_all || targets.contains(node_id)) && (is_awaited || receiver.unacked.len() < BUSY_UNACKED)
@@ -129,14 +128,12 @@ impl Replicator {
             self.commits.made.fetch_max(asked, Ordering::AcqRel);
             self.acked.notify_waiters();
         }
-        foreign
     }
 
-    /// Sends all changes to all peers now. Returns the same entries as [`Replicator::tick`], and whether that were all.
-    pub async fn send_all(self: &Arc<Self>) -> (Vec<KeyState>, bool) {
-        let drained = self.drain_all().await;
+    /// Sends all changes to all peers now.
+    pub async fn send_all(self: &Arc<Self>) {
+        self.drain_all().await;
         self.post_waiting_of(|_, _| true);
-        drained
     }
 
     fn post_waiting_of(self: &Arc<Self>, is_wanted: impl Fn(&str, &Receiver) -> bool) {

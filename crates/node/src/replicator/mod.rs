@@ -101,6 +101,9 @@ pub struct Replicator {
     store: Store,
     peers: Arc<Peers>,
     rules: Rules,
+    /// Takes the changed entries that this host does not own, in the step that has read them. A state has its remaining
+    /// TTL, so each wait before it is sent would extend the key's life.
+    hand_off: Box<dyn Fn(Vec<KeyState>) + Send + Sync>,
     inner: Mutex<ReplicatorState>,
     acked: Notify,
     commits: commit::Commits,
@@ -185,8 +188,6 @@ impl Sender {
 
 /// The result of draining the store once.
 struct Step {
-    /// Changed entries that this host does not own.
-    foreign: Vec<KeyState>,
     /// See [`Drained`].
     ended: bool,
     resumed: bool,
@@ -210,7 +211,12 @@ enum Stored {
 
 impl Replicator {
     /// Creates a replicator for this host's store and peers.
-    pub fn new(store: Store, peers: Arc<Peers>, rules: Rules) -> Self {
+    pub fn new(
+        store: Store,
+        peers: Arc<Peers>,
+        rules: Rules,
+        hand_off: impl Fn(Vec<KeyState>) + Send + Sync + 'static,
+    ) -> Self {
         let scope = Arc::new(Scope::of(&peers.view(), rules));
         peers.table().set_copies_all(scope.copies_all());
         let inner = ReplicatorState {
@@ -235,6 +241,7 @@ impl Replicator {
             store,
             peers,
             rules,
+            hand_off: Box::new(hand_off),
             inner: Mutex::new(inner),
             acked: Notify::new(),
             commits: commit::Commits::default(),
@@ -292,15 +299,14 @@ impl Replicator {
         }
     }
 
-    /// Sends some of the changes. Returns the changed entries that this host does not own (for hinted handoff), and
-    /// whether more changes remain.
-    pub fn tick(self: &Arc<Self>) -> (Vec<KeyState>, bool) {
+    /// Sends some of the changes. Returns whether more remain.
+    pub fn tick(self: &Arc<Self>) -> bool {
         self.evict_for_peers();
         let step = self.step();
         self.send_scheduled();
         self.publish_lag();
         self.drop_unneeded();
-        (step.foreign, !step.ended || step.resumed || step.settled)
+        !step.ended || step.resumed || step.settled
     }
 
     fn evict_for_peers(&self) {
@@ -319,7 +325,8 @@ impl Replicator {
         let mut drained = Drained::default();
         self.store.drain_up_to(DRAIN_MAX, DRAIN_BYTES, &mut drained);
         let Drained { copies, applied, ended, resumed, missed } = drained;
-        let mut step = Step { foreign: Vec::new(), ended, resumed, missed, settled: false };
+        let mut step = Step { ended, resumed, missed, settled: false };
+        let mut foreign = Vec::new();
         if !copies.is_empty() || !applied.is_empty() {
             self.found.store(true, Ordering::Relaxed);
             let mut own = Vec::with_capacity(copies.len());
@@ -327,7 +334,7 @@ impl Replicator {
             for item in copies {
                 let slot = placement::slot(item.copy.key.as_key().name);
                 if !self.peers.table().holds(slot) {
-                    step.foreign.push(item.copy);
+                    foreign.push(item.copy);
                     continue;
                 }
                 // In a frozen slot an entry waits for the next owner, and with a higher term for the next claim.
@@ -352,29 +359,29 @@ impl Replicator {
         }
         self.send_positions();
         self.send_backlogs();
+        (self.hand_off)(foreign);
         step
     }
 
     /// Queues all earlier changes. The number of steps is bounded, so concurrent writers cannot keep it running. Returns
-    /// the same entries as [`Replicator::tick`], and whether all changes were drained.
-    async fn drain_all(self: &Arc<Self>) -> (Vec<KeyState>, bool) {
-        let (mut foreign, mut begun) = (Vec::new(), false);
+    /// whether all changes were drained.
+    async fn drain_all(self: &Arc<Self>) -> bool {
+        let mut begun = false;
         // Counting the entries visits every shard, and most passes take one step.
         let for_entries = std::cell::LazyCell::new(|| {
             let stats = self.store.stats();
             2 * (stats.entries as usize / DRAIN_MAX + stats.bytes_used as usize / DRAIN_BYTES)
         });
         for _ in (0..).take_while(move |step| *step < 6 || *step < 6 + *for_entries) {
-            let mut step = self.step();
-            foreign.append(&mut step.foreign);
+            let step = self.step();
             // A resumed pass misses changes in the part that it has already scanned.
             begun |= !step.resumed;
             if begun && step.ended && !step.settled {
-                return (foreign, !step.missed);
+                return !step.missed;
             }
             tokio::task::yield_now().await;
         }
-        (foreign, false)
+        false
     }
 
     fn holds_lease(&self) -> bool {

@@ -151,11 +151,10 @@ impl Replicator {
     }
 
     /// Sends some of a long series of changes, and waits until the peers have room for more. Otherwise the series would
-    /// fill their backlogs. Returns the same entries as [`Replicator::tick`].
-    pub async fn send_paced(self: &Arc<Self>) -> Vec<KeyState> {
-        let (foreign, _) = self.tick();
+    /// fill their backlogs.
+    pub async fn send_paced(self: &Arc<Self>) {
+        self.tick();
         self.wait_while(|_, receiver| !receiver.has_room(Load::Bulk)).await;
-        foreign
     }
 
     /// Waits while a peer `is_busy` and still acknowledges batches, at most for [`WAIT_MAX`].

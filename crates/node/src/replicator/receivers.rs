@@ -285,9 +285,9 @@ impl Replicator {
 
     /// Sends all changes and waits until `node_id` has acknowledged them. The peer reports having everything up to
     /// `synced_to`. Returns `false` on timeout, if some changes could not be sent, or if the peer lacks batches after
-    /// `synced_to`. Also returns the same entries as [`Replicator::tick`].
-    pub async fn flush_to(self: &Arc<Self>, node_id: &str, synced_to: u64, timeout: Duration) -> (bool, Vec<KeyState>) {
-        let (foreign, all) = self.drain_all().await;
+    /// `synced_to`.
+    pub async fn flush_to(self: &Arc<Self>, node_id: &str, synced_to: u64, timeout: Duration) -> bool {
+        let all = self.drain_all().await;
         {
             let mut inner = self.inner.lock();
             let scope = inner.scope.clone();
@@ -314,7 +314,7 @@ impl Replicator {
                 }
             }
         };
-        (tokio::time::timeout_at(deadline, done).await.unwrap_or(false) && all, foreign)
+        tokio::time::timeout_at(deadline, done).await.unwrap_or(false) && all
     }
 }
 

@@ -98,12 +98,14 @@ impl Node {
             peers.resume_vouching();
         }
         peers.set_view(view);
-        let replicator = Arc::new(Replicator::new(store.clone(), peers.clone(), Rules::of(&config)));
+        let handoff = Arc::new(HintedHandoff::new(store.clone(), peers.clone()));
+        let taker = handoff.clone();
+        let hand_off = move |copies| taker.take(copies);
+        let replicator = Arc::new(Replicator::new(store.clone(), peers.clone(), Rules::of(&config), hand_off));
         let state = State::new(segment.annex().position.wake());
         if state.copies.are_in_doubt() {
             replicator.close();
         }
-        let handoff = Arc::new(HintedHandoff::new(store.clone(), peers.clone()));
         let ownership = Arc::new(Ownership::new(store.clone(), peers.clone(), replicator.clone(), handoff.clone()));
         let node = Self {
             router: Arc::new(Router::new(

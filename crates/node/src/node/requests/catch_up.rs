@@ -29,8 +29,7 @@ pub async fn ask(node: Arc<Node>, deadline: Instant) -> Response {
 /// Sends all changes to `node_id`.
 pub async fn answer(node: Arc<Node>, node_id: String) -> Response {
     let was_resending = node.ownership.is_resending();
-    let (is_flushed, foreign) = node.replicator.flush_to(&node_id, u64::MAX, node.call_timeout()).await;
-    node.handoff.take(foreign);
+    let is_flushed = node.replicator.flush_to(&node_id, u64::MAX, node.call_timeout()).await;
     // A new owner has yet to send the writes that it has found on other hosts.
     let is_new_owner = was_resending || node.ownership.is_resending() || node.ownership.is_claiming();
     let is_current = node.segment.table().holds_lease(node.now_ms()) && !is_new_owner;

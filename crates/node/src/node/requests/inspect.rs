@@ -43,7 +43,7 @@ pub async fn answer(node: Arc<Node>, origin: u64, query: Bytes) -> Response {
     };
     if has_written {
         for node_id in node.peers.up().iter().filter(|node_id| node.peers.is_reachable(node_id)) {
-            node.handoff.take(node.replicator.flush_to(node_id, u64::MAX, node.call_timeout()).await.1);
+            node.replicator.flush_to(node_id, u64::MAX, node.call_timeout()).await;
         }
     }
     Response::Inspected(inspect::encode(&answer))

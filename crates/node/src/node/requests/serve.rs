@@ -192,11 +192,7 @@ impl PeerHandler {
                 Answer::Later(Box::pin(async move {
                     if node.router.flush_owned(&namespace).await {
                         // The caller's copies are gone before its call returns.
-                        let (_, foreign) = node
-                            .replicator
-                            .flush_to(&caller, u64::MAX, flush_timeout(&node.config, &node.store) / 2)
-                            .await;
-                        node.handoff.take(foreign);
+                        node.replicator.flush_to(&caller, u64::MAX, flush_timeout(&node.config, &node.store) / 2).await;
                         Response::Done
                     } else {
                         Response::Error("slots are changing their owner, or the store is busy".to_string())
@@ -210,8 +206,7 @@ impl PeerHandler {
 /// Grants `peer` an allowance, once its copies show which limits are nearly reached.
 async fn grant_allowance(node: Arc<Node>, peer: Peer) -> Response {
     let Some((hosts, version)) = node.router.reserve_for(&peer).await else { return Response::Voided };
-    let (is_flushed, foreign) = node.replicator.flush_to(&peer.node_id, u64::MAX, node.call_timeout()).await;
-    node.handoff.take(foreign);
+    let is_flushed = node.replicator.flush_to(&peer.node_id, u64::MAX, node.call_timeout()).await;
     let is_current = node.segment.annex().allowances.reserve.version() == version && !node.ownership.is_claiming();
     let lost_ago_ms = node.segment.annex().allowances.last_loss_ms().map(|at_ms| node.now_ms().saturating_sub(at_ms));
     if is_flushed && is_current { Response::Granted { hosts, lost_ago_ms } } else { Response::Voided }

@@ -18,7 +18,7 @@ pub const POLL: Duration = Duration::from_millis(5);
 /// node has found the cluster.
 pub async fn find_owners(node: &Arc<Node>, until: Instant) {
     while Instant::now() < until {
-        send_changes(node);
+        node.replicator.tick();
         let is_pointless = node.peers.view().joined && !expects_owners(node);
         if is_pointless || node.handoff.all_delivered() {
             break;
@@ -63,13 +63,7 @@ pub fn send_pending(node: &Arc<Node>) {
     // If an owner reports that it did not apply an unanswered call, this host must still count it.
     node.read_mail();
     node.router.send_buffered();
-    send_changes(node);
-}
-
-/// Sends changed keys to the peers, and shares to their owners.
-pub fn send_changes(node: &Arc<Node>) {
-    let (foreign, _) = node.replicator.tick();
-    node.handoff.take(foreign);
+    node.replicator.tick();
 }
 
 /// Whether a buffered increment waits, or the fate of a call is unknown.
@@ -81,7 +75,6 @@ pub fn has_open_calls(node: &Node) -> bool {
 pub async fn flush(node: &Arc<Node>, deadline: Instant) {
     for node_id in node.peers.up() {
         let left = deadline.saturating_duration_since(Instant::now());
-        let (_, foreign) = node.replicator.flush_to(&node_id, u64::MAX, left.min(Duration::from_millis(100))).await;
-        node.handoff.take(foreign);
+        node.replicator.flush_to(&node_id, u64::MAX, left.min(Duration::from_millis(100))).await;
     }
 }

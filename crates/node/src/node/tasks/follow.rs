@@ -334,7 +334,7 @@ impl Follower {
         node.peers.changed.notify_waiters();
         if view.voters != before.voters && node.ownership.holds_any() {
             // Only a quorum of the old voters may have a confirmed write. The others need it before they hear of the vote.
-            node.handoff.take(node.replicator.send_all().await.0);
+            node.replicator.send_all().await;
         }
     }
 

@@ -10,7 +10,7 @@ use kv_store::segment::table::Owner;
 use kv_store::zone::Zone;
 use tokio::time::Instant;
 
-use super::deliver::{self, POLL, find_owners, flush, has_open_calls, send_changes, send_pending};
+use super::deliver::{self, POLL, find_owners, flush, has_open_calls, send_pending};
 use super::losses::log_losses;
 use crate::lifecycle::{Action, Exit, Facts, LAST_ACKS_MS, Leave, Report, Stage, Stop, StopStep, Successors};
 use crate::node::history::position::reports;
@@ -102,7 +102,7 @@ impl Leaver<'_> {
         }
         match step {
             Some(StopStep::HandingOver) => send_pending(node),
-            Some(StopStep::Closing) => send_changes(node),
+            Some(StopStep::Closing) => _ = node.replicator.tick(),
             _ => {}
         }
         for action in node.step(Facts::Leave(&self.gather())) {

@@ -80,7 +80,7 @@ async fn replicate(node: Arc<Node>) {
             () = node.next_tick(&mut tick) => {}
             () = node.replicator.pass_requested() => {
                 if !is_joining(&node) {
-                    node.handoff.take(node.replicator.send_requested().await);
+                    node.replicator.send_requested().await;
                 }
                 continue;
             }
@@ -104,13 +104,8 @@ async fn replicate(node: Arc<Node>) {
         if is_joining(&node) {
             continue;
         }
-        node.handoff.take(node.replicator.send_requested().await);
-        loop {
-            let (foreign, more) = node.replicator.tick();
-            node.handoff.take(foreign);
-            if !more {
-                break;
-            }
+        node.replicator.send_requested().await;
+        while node.replicator.tick() {
             tokio::task::yield_now().await;
         }
     }

@@ -1,6 +1,7 @@
 //! Hosts return after a cut that has outlasted the tombstones. They bring back their counts, and no deleted counter.
 
 use kv_store::segment::position::WakeState;
+use kv_store::store::WriteRole;
 
 use super::stage::{GOES_ON_MS, SPREAD_MS, Stage, Traffic};
 use super::*;
@@ -465,4 +466,25 @@ fn a_delete_stays_if_the_next_counter_expires_while_no_side_has_a_quorum() {
     stage.cut(&[0], &[1], Traffic::All);
     stage.run.pass_quietly(2 * LONG_MS);
     assert_stays_deleted(&mut stage);
+}
+
+/// A state has its remaining TTL. If the flush kept it until its timeout, the owner's copy would live that much longer.
+#[test]
+fn a_flush_that_waits_for_a_silent_host_does_not_hold_back_a_share() {
+    let mut stage = Stage::empty(3);
+    stage.place_key(&[0]);
+    stage.bring_up(&[0, 1, 2]);
+    stage.run.pass(SPREAD_MS);
+    stage.cut(&[1], &[2], Traffic::All);
+    stage.count_degraded(1, 1);
+    let sender = stage.run.hosts[1].process.as_ref().expect("a running node");
+    let replicator = sender.node.replicator.clone();
+    // A flush waits only if the peer lacks a batch.
+    let own = (0..).map(|n| format!("own{n}")).find(|it| stage.table(1).owns(kv_store::placement::slot(it.as_bytes())));
+    let own = own.expect("a key of n1");
+    stage.store(1).incr(Key { namespace: b"", name: own.as_bytes() }, 1, None, WriteRole::Degraded).expect("room");
+    sender.enter(|_| {
+        tokio::spawn(async move { replicator.flush_to("n2", u64::MAX, std::time::Duration::from_secs(1)).await });
+    });
+    stage.within(SPREAD_MS, "the owner has the share", |it| it.has(0, b"1"));
 }
