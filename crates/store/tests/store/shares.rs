@@ -1009,3 +1009,18 @@ fn a_write_without_a_base_outlives_an_earlier_tombstone_on_either_host() {
     b.store.apply_copy(&tombstone, true);
     assert_eq!((a.value(), b.value()), (Some(1), Some(1)));
 }
+
+/// An owner without a lease has replicated the counter, so it has no term.
+#[test]
+fn a_diverged_expiry_leaves_a_tombstone_for_the_copies_of_its_counter() {
+    let [owner, caller, other] = [1_000; 3].map(Host::new);
+    owner.store.incr(KEY, 1, None, WriteRole::Degraded).unwrap();
+    replicate(&owner, &caller);
+    replicate(&owner, &other);
+    _ = caller.store.execute(KEY, &Op::Expire { ttl_ms: Some(500) }, WriteRole::Degraded);
+    caller.hand.store(9_000, Ordering::Relaxed);
+    caller.store.sweep(usize::MAX);
+
+    other.store.replay(&caller.copy().expect("a tombstone"), Term::with_count(1));
+    assert_eq!(other.value(), None);
+}

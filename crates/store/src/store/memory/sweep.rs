@@ -100,8 +100,10 @@ impl Locked<'_> {
         let entry = self.area.checked_entry(reference);
         let shortened = entry.meta().has(Meta::LIVE) && entry.shape().has(Shape::SHORTENED);
         // A counter that began without an owner has no stamp either, but it gets a term.
+        // Other hosts may have it even before that, so only a set can lack a base.
         // An owner may have applied an earlier write of its series.
-        let is_alone = |item: Item| item.term == Term::NONE && item.diverged.is_some_and(|it| it.series.later == 0);
+        let is_alone =
+            |item: Item| item.term == Term::NONE && item.diverged.is_some_and(|it| it.sets && it.series.later == 0);
         let lacks_base =
             entry.shape().has(Shape::DIVERGED) && entry.stamp() == Stamp::NONE && is_alone(self.load(reference));
         shortened && self.inner.options.clustered && !lacks_base
