@@ -1024,3 +1024,16 @@ fn a_diverged_expiry_leaves_a_tombstone_for_the_copies_of_its_counter() {
     other.store.replay(&caller.copy().expect("a tombstone"), Term::with_count(1));
     assert_eq!(other.value(), None);
 }
+
+#[test]
+fn an_owner_without_an_entry_takes_the_end_markers_of_a_handoff() {
+    let [first, second, third] = [1_000; 3].map(Host::new);
+    first.store.incr(KEY, 10, None, owner(1)).unwrap();
+    replicate(&first, &second);
+    second.store.del(KEY, owner(2)).unwrap();
+    second.store.incr(KEY, 2, None, owner(2)).unwrap();
+
+    hand_off(&second, &third, 3);
+    replicate(&third, &first);
+    assert_eq!(first.value(), Some(2));
+}

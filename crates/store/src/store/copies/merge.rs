@@ -595,6 +595,10 @@ impl Locked<'_> {
                 }
             }
         };
+        if live.is_none() {
+            // Another host may still have the counter that the sender has ended.
+            theirs.ends.iter().for_each(|end| item.shares.add_end(*end));
+        }
         self.join_into(&mut item, theirs.iter());
         if found.is_none() && (state.stamp..item.stamp).contains(&state.incarnation.stamp) {
             item.mark_unwritten(self.inner.origin());
