@@ -1,6 +1,6 @@
 //! Hinted handoff: sends this host's shares and diverged writes to the owners of their keys, until an owner answers.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -126,7 +126,7 @@ impl HintedHandoff {
         self.inner.lock().walks += 1;
         task::spawn(async move {
             let is_lost = |key: Key<'_>| slots.contains(placement::slot(key.name)).then_some(0);
-            let (mut cursor, mut undelivered) = (Some(0), Vec::new());
+            let (mut cursor, mut undelivered) = (Some(0), VecDeque::new());
             while let Some(from) = cursor {
                 let (copies, next) = until_free(|| handoff.store.scan_up_to(from, WALK_BYTES, &is_lost)).await;
                 let mut of_others = Vec::new();
@@ -137,12 +137,13 @@ impl HintedHandoff {
                         of_others.push(copy.key);
                     }
                 }
-                undelivered.push(of_others);
+                undelivered.push_back(of_others);
                 cursor = next;
                 tokio::time::sleep(WALK_PAUSE).await;
             }
-            for mut keys in undelivered {
-                while !handoff.pass_on(&mut keys).await {
+            while let Some(mut keys) = undelivered.pop_front() {
+                if !handoff.pass_on(&mut keys).await {
+                    undelivered.push_back(keys);
                     tokio::time::sleep(PAUSE).await;
                 }
             }
@@ -161,6 +162,8 @@ impl HintedHandoff {
             // An isolated host may have to drop its copies.
             let owner = self.reachable_owner(&key).filter(|_| !self.peers.table().is_isolated());
             match (self.store.state_up_to(key.as_key(), 0), owner) {
+                // It is pending, so `take` delivers it once this host knows better.
+                (Ok(Some(state)), _) if self.is_in_doubt(&state) => {}
                 (Ok(Some(state @ State { body: Body::Counter(_), diverged: None, .. })), Some(owner)) => {
                     by_owner.entry(owner).or_default().push(KeyState { key, state });
                 }
