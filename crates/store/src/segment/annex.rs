@@ -167,6 +167,10 @@ const _: () = assert!(
         == size_of::<KeptText<28_000>>().next_multiple_of(8)
 );
 
+// It reads these two in a segment of layout 9.
+const _: () = assert!(std::mem::offset_of!(Annex, covers) - std::mem::offset_of!(Annex, lineage) == 4_000);
+const _: () = assert!(std::mem::offset_of!(Annex, folded_at) - std::mem::offset_of!(Annex, lineage) == 8_896);
+
 /// The kind of PHP process that has made a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Maker {
