@@ -1,5 +1,6 @@
 //! Hosts return after a cut that has outlasted the tombstones. They bring back their counts, and no deleted counter.
 
+use kv_store::record::LIMIT_PREFIX;
 use kv_store::segment::position::WakeState;
 use kv_store::store::WriteRole;
 
@@ -312,6 +313,24 @@ fn a_counter_from_the_last_moment_before_a_pause_stays_deleted() {
         stage.run.pass_quietly(LONG_MS);
         assert_stays_deleted(&mut stage);
     }
+}
+
+/// A short limit has no lanes, so only the time of the last lease shows that the cluster may have had it.
+#[test]
+fn a_limit_from_the_last_second_before_a_cut_stays_reset() {
+    let mut stage = Stage::empty(3);
+    stage.run.shorten_absences();
+    stage.run.workload.keys[0].key = KeyBuf::new(Key { namespace: &[LIMIT_PREFIX], ..stage.key() });
+    stage.bring_up(&[0, 1, 2]);
+    stage.run.pass(GOES_ON_MS);
+    stage.call(0, Op::Incr { deltas: vec![1], ttl_ms: Some(600_000), kind: None });
+    stage.until_all_have("1");
+    stage.cut(&[0], &[1, 2], Traffic::All);
+    stage.until("n1 has taken the slot over", |it| it.is_authority(1));
+    stage.call(1, Op::Del);
+    stage.run.pass_quietly(LONG_MS);
+    assert_eq!(stage.state(1), None);
+    assert_stays_deleted(&mut stage);
 }
 
 #[test]
