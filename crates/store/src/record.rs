@@ -293,6 +293,14 @@ impl Diverged {
         Self { series: Series::at(stamp), ..Self::new(stamp, 0, false) }
     }
 
+    /// Whether no other host has a state that this write replaces. Its base has this `term` and `stamp`.
+    ///
+    /// A counter that began without an owner has neither, but other hosts may have it, so only a set can lack a base.
+    /// An owner may have applied an earlier write of its series.
+    pub(crate) fn lacks_base(self, term: Term, stamp: Stamp) -> bool {
+        (term, stamp) == (Term::NONE, Stamp::NONE) && self.sets && self.series.later == 0
+    }
+
     /// The same write as a set. `amount` is the integer that it stores, or 0.
     pub(crate) fn setting(self, amount: i64) -> Self {
         Self { amount, sets: true, ..self }

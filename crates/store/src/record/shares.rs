@@ -128,6 +128,11 @@ impl Shares {
         *known = EndMarker { waits_for_absent: known.waits_for_absent || end.waits_for_absent, ..later };
     }
 
+    /// Adds the end markers of `other`.
+    pub fn join_ends(&mut self, other: &Self) {
+        other.ends.iter().for_each(|end| self.add_end(*end));
+    }
+
     /// Takes the later reading of each share, and drops the shares that a fold covers.
     pub fn join<'a>(&mut self, others: impl IntoIterator<Item = &'a Share>) {
         for other in others {

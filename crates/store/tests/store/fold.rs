@@ -5,11 +5,11 @@ use std::sync::atomic::Ordering;
 
 use kv_store::config::Config;
 use kv_store::metrics::Lost;
-use kv_store::record::{Body, Epoch, Key, KeyBuf, KeyState, Name, Restraint, Share, Stamp, Term};
+use kv_store::record::{Body, Epoch, Key, KeyBuf, KeyState, Name, Restraint, Share, Shares, Stamp, Term};
 use kv_store::segment::lineage::Fork;
 use kv_store::segment::position::WakeState;
 use kv_store::segment::table::Owner;
-use kv_store::store::{Inherited, Joined, Worth, WriteRole, worth_of};
+use kv_store::store::{ABSORPTION_KEPT_MS, Inherited, Joined, Op, Worth, WriteRole, worth_of};
 use kv_store::{placement, snapshot};
 
 use crate::one_key::{Dice, Host, KEY};
@@ -79,10 +79,15 @@ impl Host {
 
     /// Merges this host's snapshot, of this cluster time, into a cluster that has resumed from an older one.
     fn merge_into(&self, resumed: &Host, cluster_time: u64) {
+        self.merge_after(60_000, resumed, cluster_time);
+    }
+
+    /// The same, if the host of the older snapshot had its last lease so many milliseconds before the resumption.
+    fn merge_after(&self, ms: u64, resumed: &Host, cluster_time: u64) {
         let annex = self.store.segment().annex();
         let resumed_at = Stamp::from_bits((self.store.clock().wall_ms() + 1_000) << 16);
         self.hand.fetch_add(2_000, Ordering::Relaxed);
-        let since = Stamp::from_bits(resumed_at.to_bits() - (60_000 << 16));
+        let since = resumed_at.minus_ms(ms);
         annex.lineage.set_fork(Fork {
             since,
             until: resumed_at,
@@ -221,16 +226,56 @@ fn an_older_snapshot_with_a_pending_share_adds_nothing_to_a_folded_total() {
     assert_eq!(resumed.value(), Some(20));
 }
 
-/// A counter that has begun without an owner keeps the stamp 0 when its host adopts it.
+/// A counter that has begun without an owner keeps the stamp 0 when release 0.4.0 adopts it.
 #[test]
 fn a_snapshot_that_lacks_a_later_counter_does_not_delete_it() {
     let resumed = Host::new(1_000_000);
     resumed.count(1, WriteRole::Degraded);
-    resumed.store.adopt_as_owner(KEY, Term::with_count(2), true);
+    let mut adopted = resumed.copy().unwrap();
+    adopted.state.term = Term::with_count(2);
+    resumed.take(&adopted);
     let resumed = resumed.restart(true);
     let other = Host::new(1_030_000);
     other.merge_into(&resumed, 200);
     assert_eq!((other.value(), resumed.value()), (Some(1), Some(1)));
+}
+
+/// That release has added the backup's share to that of the next owner, and has forgotten it after an hour.
+#[test]
+fn a_share_that_release_0_3_0_has_absorbed_since_a_backup_counts_once() {
+    let (first, next) = (Host::new(1_000_000), Host::new(1_000_000 + 2 * ABSORPTION_KEPT_MS));
+    first.count(10, owner(1));
+    let mut copy = first.copy().unwrap();
+    let now = next.store.segment().hlc(next.store.clock());
+    copy.state.body = Body::Counter(Shares::only(Share::new(copy.state.incarnation, Name::Plain(3), now, 10 + 5)));
+    next.take(&copy);
+    let (resumed, newer) = (first.restart(true), next.restart(true));
+    newer.store.segment().annex().saved_heard_at.set(now);
+    newer.merge_after(2 * ABSORPTION_KEPT_MS, &resumed, 200);
+    assert_eq!(resumed.value(), Some(15));
+}
+
+/// The backup's host has begun the counter after the last lease that it had noted.
+#[test]
+fn a_backup_brings_no_amount_of_a_counter_that_was_deleted_and_begun_again() {
+    let host = Host::new(1_000_000);
+    host.count(10, owner(1));
+    let resumed = host.restart(true);
+    let next = Host::new(1_020_000);
+    next.count(1, owner(2));
+    next.restart(true).merge_into(&resumed, 200);
+    assert_eq!(resumed.value(), Some(1));
+}
+
+#[test]
+fn a_diverged_expiry_that_passes_during_a_stop_ends_the_other_copies() {
+    let (first, caller) = (Host::new(1_000_000), Host::new(1_000_000));
+    first.count(1, WriteRole::Degraded);
+    caller.take(&first.copy().unwrap());
+    _ = caller.store.execute(KEY, &Op::Expire { ttl_ms: Some(500) }, WriteRole::Degraded);
+    let caller = caller.restart_after(9_000, true);
+    first.store.replay(&caller.copy().expect("a tombstone"), Term::with_count(1));
+    assert_eq!(first.value(), None);
 }
 
 #[test]

@@ -1037,3 +1037,49 @@ fn an_owner_without_an_entry_takes_the_end_markers_of_a_handoff() {
     replicate(&third, &first);
     assert_eq!(first.value(), Some(2));
 }
+
+/// A counter that has begun without an owner, its first owner, and a host that is cut off with a copy.
+fn adopted(is_copy_older: bool) -> (Host, Host) {
+    let (a, b) = (Host::new(1_000), Host::new(1_000));
+    a.store.incr(KEY, 1_000, None, WriteRole::Degraded).unwrap();
+    replicate(&a, &b);
+    a.store.adopt_as_owner(KEY, Term::with_count(1), true);
+    if !is_copy_older {
+        replicate(&a, &b);
+    }
+    b.hand.store(9_000, Ordering::Relaxed);
+    (a, b)
+}
+
+fn expire_degraded(host: &Host, ttl_ms: u64) {
+    _ = host.store.execute(KEY, &Op::Expire { ttl_ms: Some(ttl_ms) }, WriteRole::Degraded);
+}
+
+#[test]
+fn a_diverged_expiry_of_an_adopted_counter_counts_unless_that_was_deleted() {
+    for (is_copy_older, is_deleted) in [(false, false), (false, true), (true, false), (true, true)] {
+        let (a, b) = adopted(is_copy_older);
+        if is_deleted {
+            a.store.del(KEY, owner(1)).unwrap();
+        }
+        expire_degraded(&b, 60_000);
+
+        let is_applied = matches!(a.store.replay(&b.copy().unwrap(), Term::with_count(1)), Replayed::Applied(_));
+        let expected = (!is_deleted, (!is_deleted).then_some(1_000));
+        assert_eq!((is_applied, a.value()), expected, "older: {is_copy_older}, deleted: {is_deleted}");
+    }
+}
+
+#[test]
+fn the_expiry_of_one_adopted_counter_does_not_end_another() {
+    let (_, b) = adopted(true);
+    expire_degraded(&b, 500);
+    b.hand.store(20_000, Ordering::Relaxed);
+    b.store.sweep(usize::MAX);
+    let later = Host::new(30_000);
+    later.store.incr(KEY, 1, None, WriteRole::Degraded).unwrap();
+    later.store.adopt_as_owner(KEY, Term::with_count(2), true);
+
+    later.store.replay(&b.copy().expect("a tombstone"), Term::with_count(2));
+    assert_eq!(later.value(), Some(1));
+}

@@ -356,7 +356,7 @@ impl Locked<'_> {
             }
             if same {
                 item.shares.join(local.shares.iter());
-                local.shares.ends.iter().for_each(|end| item.shares.add_end(*end));
+                item.shares.join_ends(&local.shares);
             }
             return item;
         }
@@ -597,7 +597,7 @@ impl Locked<'_> {
         };
         if live.is_none() {
             // Another host may still have the counter that the sender has ended.
-            theirs.ends.iter().for_each(|end| item.shares.add_end(*end));
+            item.shares.join_ends(theirs);
         }
         self.join_into(&mut item, theirs.iter());
         if found.is_none() && (state.stamp..item.stamp).contains(&state.incarnation.stamp) {
@@ -673,8 +673,8 @@ impl Store {
     /// Makes the local entry the owner's state, now that this segment owns the slot in `term`. Returns whether the key has an entry.
     ///
     /// With `raise` (the node holds the lease), the entry takes `term` and so outranks every copy. A diverged write
-    /// becomes the owner's write, with its own stamp. Other entries keep their stamp: a takeover is not a write. The own
-    /// share needs no more hinted handoff.
+    /// becomes the owner's write, with its own stamp. So does the begin of a counter, as in a handoff. Other entries keep
+    /// their stamp: a takeover is not a write. The own share needs no more hinted handoff.
     ///
     /// Without `raise` (a takeover by a minority), term and diverged write stay as they are. The majority's writes must
     /// not lose to this entry. A pending share stays pending, so that it is kept if this host drops its copies.
@@ -687,13 +687,16 @@ impl Store {
             let mut item = locked.load(reference);
             item.flags |= Meta::DIRTY;
             let converges = raise && item.diverged.is_some();
-            let wanted = item.diverged.map_or(Stamp::NONE, |write| write.series.last());
+            let has_begun_without_owner = item.form == Form::Counter && item.stamp < item.incarnation.stamp;
+            let wanted = item.diverged.map_or(item.incarnation.stamp, |write| write.series.last());
             if raise && (item.term < term || item.term == term && converges) {
                 // Also a diverged write: the former owner may have replayed it with the same stamp, and written again since.
                 item.term = if item.term < term && item.term != Term::NONE { term.raised() } else { term };
             }
-            if converges {
+            if converges || raise && has_begun_without_owner {
                 item.stamp = locked.stamp_for(key, wanted, Some(&item));
+            }
+            if converges {
                 item.converge();
             }
             if raise {

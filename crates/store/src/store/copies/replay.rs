@@ -93,7 +93,7 @@ impl Locked<'_> {
             item.shares.add_end(write.end_of(write.incarnation, item.stamp));
         }
         item.shares.join(write.shares.iter());
-        write.shares.ends.iter().for_each(|end| item.shares.add_end(*end));
+        item.shares.join_ends(&write.shares);
         if let Some(reference) = removed.filter(|_| item.shares == before) {
             self.unpin();
             return Ok(reference);
@@ -136,7 +136,7 @@ impl Locked<'_> {
                 let mut shares =
                     old.map_or_else(Shares::default, |old| self.inner.end_markers(old, state.incarnation, stamp));
                 // A neighbour of the writer may still deliver what the write has replaced.
-                theirs.ends.iter().for_each(|end| shares.add_end(*end));
+                shares.join_ends(theirs);
                 // Keep the shares of this incarnation that reached the owner before the set did.
                 shares.join(old.iter().flat_map(|old| old.shares.of(state.incarnation)));
                 Item { shares, ..read(state) }

@@ -326,9 +326,8 @@ impl Store {
             && entry.diverged.is_none()
             && self.inner.is_covered(entry.key());
         let (ends_ms, expired) = if is_owed { (Some(now_ms), false) } else { (ends_ms, expired) };
-        if expired && (!shortened || entry.diverged.is_some() && entry.stamp == Stamp::NONE)
-            || entry.is_dead_lock(source)
-        {
+        let lacks_base = entry.diverged.is_some_and(|write| write.lacks_base(entry.term, entry.stamp));
+        if expired && (!shortened || lacks_base) || entry.is_dead_lock(source) {
             return None;
         }
         let (form, content) = match if expired { SavedBody::Tombstone } else { entry.body } {

@@ -8,7 +8,7 @@ use super::layout::{Meta, Shape};
 use super::shard::Locked;
 use crate::error::Refusal;
 use crate::kind::Kind;
-use crate::record::{Key, Stamp, Term};
+use crate::record::Key;
 use crate::segment::damage::guard;
 use crate::store::{Fail, Store, StoreCore, Swept, TOMBSTONE_GRACE_MS, WriteRole};
 
@@ -99,14 +99,10 @@ impl Locked<'_> {
     pub(crate) fn needs_tombstone(&self, reference: u32) -> bool {
         let entry = self.area.checked_entry(reference);
         let shortened = entry.meta().has(Meta::LIVE) && entry.shape().has(Shape::SHORTENED);
-        // A counter that began without an owner has no stamp either, but it gets a term.
-        // Other hosts may have it even before that, so only a set can lack a base.
-        // An owner may have applied an earlier write of its series.
-        let is_alone =
-            |item: Item| item.term == Term::NONE && item.diverged.is_some_and(|it| it.sets && it.series.later == 0);
-        let lacks_base =
-            entry.shape().has(Shape::DIVERGED) && entry.stamp() == Stamp::NONE && is_alone(self.load(reference));
-        shortened && self.inner.options.clustered && !lacks_base
+        let lacks_base = |item: Item| item.diverged.is_some_and(|write| write.lacks_base(item.term, item.stamp));
+        shortened
+            && self.inner.options.clustered
+            && !(entry.shape().has(Shape::DIVERGED) && lacks_base(self.load(reference)))
     }
 
     /// Whether the entry has expired and must leave a tombstone. A pending share is left to hinted handoff, and an

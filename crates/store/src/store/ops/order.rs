@@ -78,10 +78,12 @@ impl Item {
         }
     }
 
-    /// Whether this is a diverged write without a base, and the first of its series is later than `other`.
+    /// Whether this is a diverged write without a base, and nothing in it is as old as `other`. A new expiry is as old as
+    /// its counter.
     pub fn begins_after(&self, other: &Self) -> bool {
-        let first = |write: Diverged| if write.series.is_empty() { write.at } else { write.series.first };
-        self.stamp == Stamp::NONE && self.diverged.is_some_and(|write| other.stamp < first(write))
+        let Some(write) = self.diverged.filter(|_| self.stamp == Stamp::NONE) else { return false };
+        let first = if write.series.is_empty() { write.at } else { write.series.first };
+        other.stamp < if self.form == Form::Counter { first.min(self.incarnation.stamp) } else { first }
     }
 
     /// Whether this `write` knew `counter` before an owner gave it the stamp of its incarnation.
