@@ -177,7 +177,8 @@ impl Key {
         let applied = before.iter().map(|state| call.apply(*state, self.slack_ms));
         let after: BTreeSet<Option<Counter>> = match call.answer {
             Answer::Refused => before.clone(),
-            Answer::Degraded | Answer::Estimate | Answer::Waits(_) => applied.map(|(state, _)| state).collect(),
+            Answer::Degraded | Answer::Waits(_) => applied.map(|(state, _)| state).collect(),
+            Answer::Estimate => applied.map(|(state, _)| state).chain(self.left_empty(call, &before)).collect(),
             Answer::Unknown => applied.map(|(state, _)| state).chain(before.iter().copied()).collect(),
             _ => applied.filter(|(state, right)| call.has_answered(*state, *right)).map(|(state, _)| state).collect(),
         };
@@ -186,6 +187,15 @@ impl Key {
         }
         self.states = after;
         Ok(())
+    }
+
+    /// The state after an increment without an answer, if the owner has counted it and the counter has expired during the
+    /// call. The caller cannot tell that from a call that has not arrived, so it has begun the next counter.
+    fn left_empty(&self, call: &Call, before: &BTreeSet<Option<Counter>>) -> Option<Option<Counter>> {
+        let Function::Incr { ttl_ms, .. } = call.function else { return None };
+        let may_expire = |it: &Counter| it.expiry.is_some_and(|(first, _)| first <= call.until);
+        let empty = Call { function: Function::Incr { by: 0, ttl_ms }, ..*call };
+        before.iter().flatten().any(may_expire).then(|| empty.apply(None, self.slack_ms).0)
     }
 
     /// The key after either of two orders of the same calls. Errors: neither gives their answers.
@@ -270,6 +280,19 @@ mod tests {
                     [(0, INCR, Answer::Value(1)), (0, EXPIRE, Answer::Found(true)), (at, INCR, Answer::Value(value))];
                 assert_eq!(after(&calls).is_ok(), right.contains(&value), "{value} at {at}");
             }
+        }
+    }
+
+    #[test]
+    fn only_an_estimate_around_the_expiry_may_leave_an_empty_counter() {
+        for (at, answer, is_right) in [
+            (500, Answer::Estimate, false),
+            (1_000, Answer::Estimate, true),
+            (1_000, Answer::Degraded, false),
+            (1_500, Answer::Estimate, false),
+        ] {
+            let key = after(&[(0, INCR, Answer::Value(1)), (0, EXPIRE, Answer::Found(true)), (at, INCR, answer)]);
+            assert_eq!(key.unwrap().ends_as(Some((0, None)), 9_000).is_ok(), is_right, "{answer:?} at {at}");
         }
     }
 
