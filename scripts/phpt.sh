@@ -52,8 +52,10 @@ END
 fi
 
 TEST_TIMEOUT=${TEST_TIMEOUT:-300} NO_INTERACTION=1 TEST_PHP_EXECUTABLE=$tested "$php" -n "$runner" -n -q -j"${PHPT_JOBS:-2}" \
-    -d "extension_dir=$modules" "$@" >"$report" 2>&1
+    --no-color -d "extension_dir=$modules" "$@" >"$work/output" 2>&1
 code=$?
+# Each result follows a line of progress that ends with a carriage return.
+tr '\r' '\n' <"$work/output" >"$report"
 reported=$(grep -rl . valgrind | wc -l)
 grep -rh . valgrind
 grep -E '^(FAIL|BORK|SKIP|WARN|LEAK|XFAIL|XLEAK) ' "$report"
@@ -67,7 +69,7 @@ total() {
     sed -n "s/^Tests $1 *: *\([0-9][0-9]*\).*/\1/p" "$report" | head -n 1
 }
 passed=$(total passed); failed=$(total failed); skipped=$(total skipped); warned=$(total warned)
-borked=$(grep -c '^BORK' "$report")
+borked=$(grep -c '^BORK ' "$report")
 failed=$((${failed:-0} + borked + reported + ${warned:-0}))
 echo "${passed:-0} passed, $failed failed, ${skipped:-0} skipped"
 
