@@ -15,7 +15,7 @@ pub struct Series {
     pub first: Stamp,
     /// The number of later writes.
     pub later: u32,
-    /// Its host has missed deletes since, as far as it can tell.
+    /// Its host may have missed deletes since, and no other copy has confirmed the key.
     pub follows_gap: bool,
 }
 

@@ -345,3 +345,58 @@ fn a_neighbours_new_expiry_applies_to_a_counter_that_has_begun_behind_the_cut() 
     send(&away, &neighbour, b"k");
     assert_eq!(neighbour.ttl(key(b"k")), Ok(Ttl::Ms(60_000)));
 }
+
+/// The counter `hits` at its former owner, and a host that has given it a new expiry and has then dropped its copies.
+fn with_expiry_after_gap() -> (Store, Store) {
+    let ((former, _), (away, _)) = (host(), host());
+    former.incr(key(b"hits"), 10, None, OWNER).unwrap();
+    send(&former, &away, b"hits");
+    away.expire(key(b"hits"), Some(9_000), WriteRole::Degraded).unwrap();
+    forget(&away);
+    (former, away)
+}
+
+fn pull(from: &Store, to: &Store) {
+    let state = from.state(key(b"hits")).unwrap().unwrap();
+    to.apply_copy(&KeyState { key: KeyBuf::new(key(b"hits")), state }, false);
+}
+
+#[test]
+fn a_takeover_does_not_bring_back_a_deleted_counter_with_a_new_expiry() {
+    for (has_base, has_counted, right) in [(false, false, None), (false, true, Some(1)), (true, false, Some(10))] {
+        let ((former, away), (next, _)) = (with_expiry_after_gap(), host());
+        if has_base {
+            send(&former, &next, b"hits");
+        }
+        if has_counted {
+            next.incr(key(b"hits"), 1, None, WriteRole::Degraded).unwrap();
+        }
+        pull(&away, &next);
+        end_unconfirmed(&next);
+        next.adopt_as_owner(key(b"hits"), Term::with_count(2), true);
+        assert_eq!(value(&next, b"hits"), right);
+        assert_eq!(matches!(next.ttl(key(b"hits")), Ok(Ttl::Ms(_))), has_base);
+    }
+}
+
+#[test]
+fn a_host_keeps_a_new_expiry_after_a_gap_only_if_a_member_has_its_counter() {
+    for is_deleted in [false, true] {
+        let (former, away) = with_expiry_after_gap();
+        assert_eq!(away.unconfirmed_keys(0, false).unwrap().0, [KeyBuf::new(key(b"hits"))]);
+        if !is_deleted {
+            pull(&former, &away);
+        }
+        end_unconfirmed(&away);
+        assert_eq!(away.ttl(key(b"hits")), Ok(if is_deleted { Ttl::NoKey } else { Ttl::Ms(9_000) }));
+    }
+}
+
+#[test]
+fn a_new_expiry_after_a_gap_does_not_add_a_deleted_total_to_the_next_counter() {
+    let ((_, away), (next, hand)) = (with_expiry_after_gap(), host());
+    hand.fetch_add(100, Ordering::Relaxed);
+    next.incr(key(b"hits"), 1, None, WriteRole::Owner { term: Term::with_count(2) }).unwrap();
+    send(&next, &away, b"hits");
+    assert_eq!(value(&away, b"hits"), Some(1));
+}

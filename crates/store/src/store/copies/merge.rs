@@ -27,7 +27,7 @@ use crate::store::memory::room::Room;
 use crate::store::memory::shard::Locked;
 use crate::store::ops::kinds::Write;
 use crate::store::ops::session::{is_version, kind_after_use};
-use crate::store::{Applied, Fail, Joined, Store, WriteRole, is_remnant};
+use crate::store::{Applied, Fail, Joined, Store, WriteRole};
 
 /// Normal transit time can make two expiries of one state differ by this much.
 pub(super) const TRANSIT_TOLERANCE_MS: u64 = 100;
@@ -196,8 +196,12 @@ impl Locked<'_> {
         if over && !local.map_or_else(is_owed, ends) {
             return Verdict::Stale;
         }
-        // The counter of a remnant may have been deleted. Its host delivers it once it knows better.
-        if is_remnant(state.term, state.stamp) && state.diverged.is_none() && !sender_owns {
+        // The host of a key that may have been deleted delivers it once it knows better. An isolated one finds out too.
+        let received = read(state);
+        let can_tell = || {
+            local.is_some_and(|it| it.has_incarnation(state.incarnation)) || self.area.segment().table().is_isolated()
+        };
+        if received.may_be_deleted() && !sender_owns && (received.is_remnant() || !can_tell()) {
             return Verdict::Stale;
         }
         let (theirs, content) = (state.body.shares(), content_of(state));
@@ -209,7 +213,6 @@ impl Locked<'_> {
         };
         let same = local.incarnation == state.incarnation;
         let at = |diverged: Option<Diverged>| diverged.map_or(Stamp::NONE, |diverged| diverged.at);
-        let received = read(state);
         // An expired entry that is pending stands for its tombstone.
         let is_known = !expired || local.has(Meta::PENDING);
         if let Some(write) = local.missed_by(key, &received).filter(|_| is_known) {
@@ -328,11 +331,11 @@ impl Locked<'_> {
     fn merge_newer(&self, key: Key<'_>, local: &Item, mut item: Item, now_ms: u64) -> Item {
         let is_own = |share: &Share| share.name.is_of(self.inner.origin());
         let (same, pending) = (local.incarnation == item.incarnation, local.has(Meta::PENDING));
-        // The counter of a remnant has ended, unless `item` has it. Only amounts that no owner has seen go on.
+        // A counter that may be deleted has ended, unless `item` has it. Only amounts that no owner has seen go on.
         let may_live = local.is_remnant() && same && item.form == Form::Counter || self.inner.is_in_doubt(local);
         let has_ended = |share: &Share| match may_live {
             true => !share.name.is_detached(),
-            false => local.is_remnant() && (share.confirmed != 0 || share.is_first()),
+            false => local.may_be_deleted() && (share.confirmed != 0 || share.is_first()),
         };
         if item.form.len().is_some() {
             return item;
@@ -443,6 +446,11 @@ impl Locked<'_> {
         if self.merge_fork((key, hash, found), local.as_ref(), state)? {
             return Ok(Applied::Stored);
         }
+        let is_confirmed = |(_, it): &(u32, &Item)| it.may_be_deleted() && read(state).closes_gap_of(it);
+        if let Some((at, local)) = found.zip(local.as_ref()).filter(is_confirmed) {
+            let at = self.save_gap((key, hash, at), local.clone(), false)?;
+            return self.merge_fully(copy, hash, Some(at), sender_owns, bare);
+        }
         let now_ms = self.inner.clock.now_ms();
         let raised =
             local.as_ref().filter(|_| !sender_owns).and_then(|local| in_term_of_base(key, state, local, now_ms));
@@ -458,6 +466,8 @@ impl Locked<'_> {
             Verdict::Write(mut item, content) => {
                 if let Some(local) = local.as_ref().filter(|local| local.is_live(now_ms)) {
                     rank(&mut item, local, state);
+                    let is_closed = local.closes_gap_of(&item);
+                    item.diverged.iter_mut().for_each(|write| write.series.follows_gap &= !is_closed);
                 }
                 let mut bytes = Vec::new();
                 let content = match (content, found) {
@@ -687,13 +697,12 @@ impl Store {
             let mut item = locked.load(reference);
             item.flags |= Meta::DIRTY;
             let converges = raise && item.diverged.is_some();
-            let has_begun_without_owner = item.form == Form::Counter && item.stamp < item.incarnation.stamp;
             let wanted = item.diverged.map_or(item.incarnation.stamp, |write| write.series.last());
             if raise && (item.term < term || item.term == term && converges) {
                 // Also a diverged write: the former owner may have replayed it with the same stamp, and written again since.
                 item.term = if item.term < term && item.term != Term::NONE { term.raised() } else { term };
             }
-            if converges || raise && has_begun_without_owner {
+            if converges || raise && item.has_begun_without_owner() {
                 item.stamp = locked.stamp_for(key, wanted, Some(&item));
             }
             if converges {

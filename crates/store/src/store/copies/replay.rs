@@ -25,7 +25,7 @@ impl Locked<'_> {
     /// an owner, or has lived on behind a short partition.
     fn outlives(&self, key: Key<'_>, write: &Item, made: Diverged) -> bool {
         let is_detached = !made.series.follows_gap && write.shares.iter().all(|it| it.name.is_detached());
-        let has_begun = write.form == Form::Counter && (write.incarnation.stamp > write.stamp || is_detached);
+        let has_begun = write.has_begun_without_owner() || write.form == Form::Counter && is_detached;
         let may_be_deleted = made.series.follows_gap || self.area.global().forgotten_delete.get() > write.stamp;
         has_begun || !made.series.is_empty() && !may_be_deleted && !key.is_session() && !self.inner.is_covered(key)
     }

@@ -1,5 +1,6 @@
 //! Drops the copies of a host that was isolated or stopped, because their keys may have been deleted since.
 
+use super::merge::read;
 use crate::error::Refusal;
 use crate::metrics::Lost;
 use crate::record::{Incarnation, Key, KeyBuf, Name, Share, Shares, Stamp, Term};
@@ -27,6 +28,20 @@ pub(crate) fn is_unheard(stamp: Stamp, heard_at: Stamp) -> bool {
 impl Item {
     pub(super) fn is_remnant(&self) -> bool {
         is_remnant(self.term, self.stamp) && self.diverged.is_none()
+    }
+
+    /// Whether the cluster may have deleted this key while its host was away: it is a remnant, or a new expiry after a gap.
+    pub(super) fn may_be_deleted(&self) -> bool {
+        let follows_gap = self.diverged.is_some_and(|write| write.series.follows_gap && !write.sets);
+        self.is_remnant() || follows_gap && self.form != Form::Tombstone && !self.has_begun_without_owner()
+    }
+
+    /// Whether this shows that the incarnation of the diverged `write` has outlived the gap before it.
+    pub(super) fn closes_gap_of(&self, write: &Self) -> bool {
+        write.diverged.is_some_and(|it| it.series.follows_gap)
+            && self.form != Form::Tombstone
+            && !self.may_be_deleted()
+            && self.has_incarnation(write.incarnation)
     }
 }
 
@@ -72,7 +87,7 @@ impl Inherited {
 enum Walk<'a> {
     /// Keeps only diverged writes and unacknowledged own shares.
     Forget(&'a Inherited),
-    /// Drops the kept shares that no owner's state has confirmed since.
+    /// Drops the kept shares and new expiries that no other copy has confirmed since.
     Confirm,
     /// See [`super::fork`].
     BeginMerge,
@@ -95,20 +110,30 @@ impl Locked<'_> {
                 || !had_lease && is_unheard(begun, inherited.heard_at) && begun > inherited.leased_at)
     }
 
+    /// Saves the pinned diverged write with this value of `Series::follows_gap`.
+    pub(super) fn save_gap(
+        &mut self,
+        (key, hash, reference): (Key<'_>, u64, u32),
+        mut item: Item,
+        follows_gap: bool,
+    ) -> Result<u32, Fail> {
+        item.diverged.iter_mut().for_each(|write| write.series.follows_gap = follows_gap);
+        item.flags |= Meta::PENDING | Meta::DIRTY;
+        let mut bytes = Vec::new();
+        let content = self.content_of(reference, &item, &mut bytes);
+        self.save(key, hash, Some(reference), &item, content, None)
+    }
+
     fn forget_copy(&mut self, key: Key<'_>, hash: u64, inherited: &Inherited) -> Result<(), Fail> {
         let Some(reference) = self.find(key, hash) else { return Ok(()) };
         self.pin(reference);
-        let mut item = self.load(reference);
+        let item = self.load(reference);
         let has_begun_apart = inherited.has_begun_apart(&item);
         let has_begun_alone = has_begun_apart || self.has_begun_alone(key, &item, inherited);
-        if let Some(mut write) = item.diverged.filter(|it| !inherited.expired || it.at > inherited.loaded_at) {
+        if let Some(write) = item.diverged.filter(|it| !inherited.expired || it.at > inherited.loaded_at) {
             // A key that the owner lacks may have been deleted, so a new expiry must not bring it back.
-            write.series.follows_gap |= !write.sets && item.form != Form::Tombstone && !has_begun_alone;
-            if item.diverged != Some(write) {
-                item.diverge(write);
-                let mut bytes = Vec::new();
-                let content = self.content_of(reference, &item, &mut bytes);
-                self.save(key, hash, Some(reference), &item, content, None)?;
+            if !(write.series.follows_gap || write.sets || item.form == Form::Tombstone || has_begun_alone) {
+                self.save_gap((key, hash, reference), item, true)?;
             }
             self.unpin();
             return Ok(());
@@ -158,7 +183,7 @@ impl Locked<'_> {
     }
 
     fn confirm(&mut self, key: Key<'_>, hash: u64) -> Result<(), Fail> {
-        let Some(reference) = self.find(key, hash).filter(|at| self.load(*at).is_remnant()) else { return Ok(()) };
+        let Some(reference) = self.find(key, hash).filter(|at| self.load(*at).may_be_deleted()) else { return Ok(()) };
         self.pin(reference);
         let item = self.load(reference);
         let outlives = |it: &Share| it.name.is_detached() && self.inner.is_in_doubt(&item);
@@ -187,11 +212,11 @@ impl Store {
         let (copies, next) = self.scan_up_to(cursor, 256 * 1024, &|_| Some(0))?;
         let unconfirmed = copies
             .into_iter()
-            .filter(|copy| copy.state.term == Term::NONE && (is_merging || copy.state.stamp == UNCONFIRMED));
+            .filter(|copy| is_merging && copy.state.term == Term::NONE || read(&copy.state).may_be_deleted());
         Ok((unconfirmed.map(|copy| copy.key).collect(), next))
     }
 
-    /// Drops own shares of incarnations that an owner knew but no owner has sent since, and counts them as lost. Call
+    /// Drops the incarnations that an owner knew but no member has sent since, and counts their shares as lost. Call
     /// it after a pull from every owner. Cursors and errors are those of [`Store::forget_copies`].
     pub fn end_unconfirmed(&self, from: usize) -> Result<Option<usize>, Refusal> {
         self.walk(from, Walk::Confirm)

@@ -158,6 +158,11 @@ impl Item {
         self.incarnation == incarnation || self.shares.of(incarnation).next().is_some()
     }
 
+    /// Whether this is a counter that has no stamp of an owner yet.
+    pub fn has_begun_without_owner(&self) -> bool {
+        self.form == Form::Counter && self.stamp < self.incarnation.stamp
+    }
+
     /// Whether the node tracks how much of this counter a quorum has. Others end before a fold gives up a host.
     pub fn is_tracked(&self, key: Key<'_>, now_ms: u64) -> bool {
         self.form == Form::Counter && !key.is_limit() && self.ttl_ms(now_ms).is_none_or(|ms| ms > TOMBSTONE_GRACE_MS)
