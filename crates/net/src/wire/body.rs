@@ -189,6 +189,11 @@ impl Reader {
 
     fn shares(&mut self, current: Incarnation) -> Result<Shares, WireError> {
         let row = |r: &mut Self| Ok(Row::from_words([r.u64()?, r.u64()?, r.u64()?, r.u64()?, r.u64()?]));
+        // Most counters have one row, which needs no list.
+        if self.left.starts_with(&1_u32.to_le_bytes()) {
+            self.u32()?;
+            return Ok(Shares::from_rows(&[row(self)?], current));
+        }
         Ok(Shares::from_rows(&self.list_up_to(ROWS_MAX, Row::LEN, row)?, current))
     }
 

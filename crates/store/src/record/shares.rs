@@ -11,7 +11,7 @@ use super::share::{
 use crate::stamp::Stamp;
 
 /// The content of a counter. A tombstone has the shares that it ended, and a value only end markers.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+#[derive(Debug, Default, PartialEq, Eq, Hash)]
 pub struct Shares {
     /// At most one is open. Most counters have one, which needs no allocation.
     pub list: SmallVec<[Share; 1]>,
@@ -65,6 +65,13 @@ impl LastFold {
             }
             _ => share.epoch != self.epoch(),
         }
+    }
+}
+
+// A derived clone would copy the list share by share.
+impl Clone for Shares {
+    fn clone(&self) -> Self {
+        Self { list: SmallVec::from_slice(&self.list), ends: self.ends.clone() }
     }
 }
 
@@ -194,7 +201,7 @@ impl Shares {
 
     /// The set as another host gets it.
     pub fn to_send(&self, now: impl FnOnce() -> Stamp) -> Self {
-        let mut shares = Self { list: SmallVec::from_slice(&self.list), ends: self.ends.clone() };
+        let mut shares = self.clone();
         shares.close(now);
         shares.confirm_all();
         shares

@@ -74,6 +74,13 @@ impl Meta {
         self.0 & (Self::LIVE | Self::COUNTER | Self::PLACEHOLDER) == Self::LIVE
     }
 
+    /// Whether this is a live counter whose increment changes only its value, and no transaction has pinned it.
+    #[inline(always)]
+    pub fn has_total(self) -> bool {
+        let state = Self::LIVE | Self::COUNTER | Self::PINNED | Self::SHARES | Self::UNCOUNTED;
+        self.0 & state == Self::LIVE | Self::COUNTER
+    }
+
     /// Whether this is a live value without its bytes.
     pub fn is_placeholder(self) -> bool {
         self.has(Self::LIVE) && !self.has(Self::COUNTER) && !self.has_bytes()

@@ -258,12 +258,7 @@ impl Locked<'_> {
         let (old_meta, old_chain) = (old.map(|old| old.meta()), old.map_or(0, |old| old.chain()));
         let old_kind = old_meta.map(Meta::kind);
         let Parts { reference, shape, chain, records, value } = self.put_parts(key, at, item, kind, content)?;
-        if let Some(request) = request {
-            self.take_ids_lock()?;
-            if !self.mark_applied(request) {
-                return Err(Fail::Handled);
-            }
-        }
+        request.map_or(Ok(()), |request| self.put_request(request))?;
         let shape = Shape(shape.0 | item.expires_at.min(Shape::EXPIRES_AT_MAX))
             .with(Shape::DIVERGED, item.diverged.is_some())
             .with(Shape::SHORTENED, self.shortens(at, item));
@@ -321,6 +316,31 @@ impl Locked<'_> {
         }
         self.free_unlinked();
         Ok(reference)
+    }
+
+    /// Adds the id of `request` to the transaction. Errors: Busy; Handled if the id was used before.
+    fn put_request(&mut self, request: RequestId) -> Result<(), Fail> {
+        self.take_ids_lock()?;
+        self.mark_applied(request).then_some(()).ok_or(Fail::Handled)
+    }
+
+    /// Saves a new `total` of the pinned counter, whose `meta` [has one](Meta::has_total), and the id of the
+    /// `request` that has counted it. On an error nothing changes.
+    pub fn save_total(
+        &mut self,
+        (key, hash, reference): (Key<'_>, u64, u32),
+        (total, meta): (i64, Meta),
+        request: RequestId,
+    ) -> Result<(), Fail> {
+        self.put_request(request).inspect_err(|_| self.abort())?;
+        let flags = Meta::LIVE | Meta::COUNTER | self.inner.flags(Meta::OWN | Meta::DIRTY | meta.0 & Meta::PENDING);
+        let meta = Meta::new(flags, meta.kind(), meta.uses() | 1, hash, self.next_revision());
+        self.put_pair(reference, total, meta);
+        self.inner.hint(self.area.bucket_of(hash), meta);
+        self.finish();
+        self.wake_later(key, hash);
+        self.inner.applied[self.index].lock().push((request.stream, request.id));
+        Ok(())
     }
 
     /// Allocates what the entry `at` or a new entry lacks for `item`, and adds the writes of records that stay in place.

@@ -98,8 +98,7 @@ impl StoreCore {
         // A transaction pins a counter before it writes the shape, so a meta without the pin belongs to `shape`.
         let (mut value, mut meta) = (entry.halves().0, first);
         loop {
-            let state = Meta::LIVE | Meta::COUNTER | Meta::PINNED | Meta::SHARES | Meta::UNCOUNTED;
-            if meta.0 & state != Meta::LIVE | Meta::COUNTER {
+            if !meta.has_total() {
                 return None;
             }
             let mut ttl_ms = None;

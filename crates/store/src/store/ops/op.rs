@@ -10,7 +10,8 @@ use crate::error::{CallResult, Cause, Refusal};
 use crate::kind::Kind;
 use crate::metrics::OpKind;
 use crate::ratelimit::{Decision, Hit, Policy, Rule};
-use crate::record::{Incarnation, Key, Limited, RequestId, Stamp, State};
+use crate::record::{Incarnation, Key, Lane, Limited, RequestId, Stamp, State};
+use crate::store::memory::entry::is_moderate;
 use crate::store::memory::layout::shard_of;
 use crate::store::memory::shard::Locked;
 use crate::store::{Fail, Store, WriteRole};
@@ -244,7 +245,33 @@ pub(super) struct Executed {
 }
 
 impl Locked<'_> {
+    /// The short way of another host's increment: it changes what a lock-free one would, and records its id.
+    /// `None`: the full way is needed, and nothing has changed.
+    fn add_to_total(&mut self, change: &Change<'_>, by: i64) -> Result<Option<Executed>, Fail> {
+        let Some(request) = change.request.filter(|_| self.inner.lane(change.role) == Lane::Owner) else {
+            return Ok(None);
+        };
+        let Some(reference) = self.find(change.key, change.hash) else { return Ok(None) };
+        let ((value, meta), now_ms) = (self.pin(reference), self.inner.clock.now_ms());
+        let has_total = meta.has_total() && !self.area.checked_entry(reference).shape().expired(|| now_ms);
+        let Some(total) = value.checked_add(by).filter(|total| has_total && is_moderate((*total).into())) else {
+            return Ok(None);
+        };
+        self.save_total((change.key, change.hash, reference), (total, meta), request)?;
+        Ok(Some(Executed {
+            outcome: Outcome::Values(vec![Ok(total)]),
+            reference: Some(reference),
+            at_ms: Some(now_ms),
+        }))
+    }
+
     pub(super) fn execute(&mut self, change: &Change<'_>, op: &Op) -> Result<Executed, Fail> {
+        if let Op::Incr { deltas, .. } = op
+            && let [by] = deltas[..]
+            && let Some(executed) = self.add_to_total(change, by)?
+        {
+            return Ok(executed);
+        }
         let done = |(done, reference)| (Outcome::Done(done), reference);
         let (change, mut at_ms) = (&Change { kind: op.key_kind(), ..*change }, None);
         let (outcome, reference) = match op {
