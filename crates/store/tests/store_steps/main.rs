@@ -61,6 +61,17 @@ fn either(world: &World, before: Option<&[u8]>, after: Option<&[u8]>) -> Result<
     }
 }
 
+fn count_for_another_host(world: &World, deltas: Vec<i64>) {
+    let op = &Op::Incr { deltas, ttl_ms: None, kind: None };
+    assert_ne!(world.store.call(KEY, op, OWNER, world.request()), Err(NotApplied(Cause::Rejected)));
+}
+
+fn has_counted_three_with_its_id(world: &World) -> Result<bool, String> {
+    let happened = either(world, Some(b"5"), Some(b"8"))?;
+    let result = world.store.resolve(5, world.request().id).unwrap();
+    if happened == result.is_ok() { Ok(happened) } else { Err(format!("{happened}, but {result:?}")) }
+}
+
 const BIG: [u8; 600] = [b'b'; 600];
 const OTHER: [u8; 400] = [b'o'; 400];
 /// Takes the same room as `BIG`, so that room for that is made by evicting one of these.
@@ -370,15 +381,18 @@ fn cases() -> Vec<Case> {
             name: "another host's request",
             clustered: true,
             prepare: |world| world.store.set(KEY, b"5", None, OWNER).unwrap(),
-            act: |world| {
-                let op = &Op::Incr { deltas: vec![1, 2], ttl_ms: None, kind: None };
-                assert_ne!(world.store.call(KEY, op, OWNER, world.request()), Err(NotApplied(Cause::Rejected)));
+            act: |world| count_for_another_host(world, vec![1, 2]),
+            happened: has_counted_three_with_its_id,
+        },
+        Case {
+            name: "another host's single increment",
+            clustered: true,
+            prepare: |world| {
+                world.store.del(KEY, OWNER).unwrap();
+                world.store.incr(KEY, 5, None, OWNER).unwrap();
             },
-            happened: |world| {
-                let happened = either(world, Some(b"5"), Some(b"8"))?;
-                let result = world.store.resolve(5, world.request().id).unwrap();
-                if happened == result.is_ok() { Ok(happened) } else { Err(format!("{happened}, but {result:?}")) }
-            },
+            act: |world| count_for_another_host(world, vec![3]),
+            happened: has_counted_three_with_its_id,
         },
         Case {
             name: "share coming home",
@@ -526,6 +540,7 @@ each_killed! {
     killed_storing_a_counters_copy: "copy of a counter";
     killed_letting_bytes_go: "let bytes go";
     killed_in_another_hosts_request: "another host's request";
+    killed_in_another_hosts_single_increment: "another host's single increment";
     killed_in_a_share_coming_home: "share coming home";
     killed_in_a_share_that_grows: "share that grows";
 }
