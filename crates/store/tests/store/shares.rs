@@ -1083,3 +1083,20 @@ fn the_expiry_of_one_adopted_counter_does_not_end_another() {
     later.store.replay(&b.copy().expect("a tombstone"), Term::with_count(2));
     assert_eq!(later.value(), Some(1));
 }
+
+/// After a failover, each side has adopted a counter that began without a lease. The side with the higher term has let it expire.
+#[test]
+fn a_new_expiry_outlives_the_adoption_of_its_counter_by_the_other_side() {
+    let [began, extends] = [1_000; 2].map(Host::new);
+    began.store.segment().table().set_lease_status_held(false);
+    began.store.incr(KEY, 1, Some(100), owner(1)).unwrap();
+    began.store.segment().table().set_lease_status_held(true);
+    replicate(&began, &extends);
+    extends.hand.fetch_add(10, Ordering::Relaxed);
+    extends.store.expire(KEY, None, WriteRole::Degraded).unwrap();
+    extends.store.adopt_as_owner(KEY, Term::with_count(2), true);
+    began.store.adopt_as_owner(KEY, Term::with_count(3), true);
+    began.hand.fetch_add(200, Ordering::Relaxed);
+    hand_off(&extends, &began, 3);
+    assert_eq!((began.value(), extends.value()), (Some(1), Some(1)));
+}

@@ -700,7 +700,7 @@ impl Store {
             let wanted = item.diverged.map_or(item.incarnation.stamp, |write| write.series.last());
             if raise && (item.term < term || item.term == term && converges) {
                 // Also a diverged write: the former owner may have replayed it with the same stamp, and written again since.
-                item.term = if item.term < term && item.term != Term::NONE { term.raised() } else { term };
+                item.term = if item.term < term { term.raised() } else { term };
             }
             if converges || raise && item.has_begun_without_owner() {
                 item.stamp = locked.stamp_for(key, wanted, Some(&item));
