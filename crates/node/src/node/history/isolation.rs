@@ -18,6 +18,7 @@ use kv_net::cluster::membership::remember_ms;
 use kv_net::cluster::{Member, Phase, View, Vote};
 use kv_net::wire::message::{Request, Response};
 use kv_store::config::{Config, SnapshotPath};
+use kv_store::record::Stamp;
 use kv_store::segment::position::NEVER_JOINED;
 use kv_store::segment::table::Table;
 use kv_store::store::TOMBSTONE_GRACE_MS;
@@ -51,6 +52,15 @@ pub struct Isolation {
     /// The eligible owners when this host last had a quorum, and the epoch of that view.
     last_members: BTreeSet<String>,
     epoch: u64,
+}
+
+/// The members beside which a host has kept its copies. It may have a quorum again before they ask it in turn.
+#[derive(Default)]
+pub struct KeptBeside {
+    members: BTreeSet<String>,
+    /// Up to then it has every tombstone since (milliseconds since boot), unless it evicts one.
+    until_ms: u64,
+    forgotten_delete: Stamp,
 }
 
 impl Isolation {
@@ -118,6 +128,15 @@ impl Isolation {
         if here * 2 > self.last_members.len() {
             table.connected_ms.store(since_boot_ms, Ordering::Release);
             table.set_isolated(false);
+        }
+    }
+
+    /// What this host must remember if it keeps its copies now.
+    pub fn kept_beside(&self, node: &Node) -> KeptBeside {
+        KeptBeside {
+            members: self.companions.clone(),
+            until_ms: node.store.clock().since_boot_ms() + grace_margin_ms(),
+            forgotten_delete: node.store.forgotten_delete(),
         }
     }
 
@@ -238,9 +257,13 @@ pub fn grace_short_ms(config: &Config) -> u64 {
     (2 * grace_margin_ms() + interval_s * 1_000).min(TOMBSTONE_GRACE_MS)
 }
 
-/// Serves [`Request::WasConnected`]: whether this host has stayed connected to its cluster.
-pub fn was_connected(node: &Node) -> bool {
+/// Serves [`Request::WasConnected`]: whether this host has stayed connected to its cluster while `asker` was away.
+pub fn was_connected(node: &Node, asker: &str) -> bool {
     let (table, since_boot_ms) = (node.segment.table(), node.store.clock().since_boot_ms());
+    let KeptBeside { members, until_ms, forgotten_delete } = &*node.kept_beside.lock();
+    if members.contains(asker) && since_boot_ms < *until_ms && *forgotten_delete == node.store.forgotten_delete() {
+        return false;
+    }
     let client = node.peers.view().me().info.client;
     // Until it has joined again, a host without copies may only pass on another's answer. The asking host drops its own.
     let has_joined = node.position().cluster_time.load(Ordering::Relaxed) > NEVER_JOINED;

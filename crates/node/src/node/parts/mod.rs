@@ -35,6 +35,7 @@ use crate::caller::{can_be_abandoned, timeout_ms};
 use crate::health::Health;
 use crate::hinted_handoff::HintedHandoff;
 use crate::lifecycle::State;
+use crate::node::history::isolation::KeptBeside;
 use crate::ownership::Ownership;
 use crate::peers::{PeerEvent, Peers};
 use crate::replicator::Replicator;
@@ -65,6 +66,7 @@ pub struct Node {
     pub(super) answering: Mutex<BTreeSet<(String, u64)>>,
     /// It has last dropped its copies for a later cluster time, and not for a member that had stayed connected.
     pub(crate) has_dropped_by_time: AtomicBool,
+    pub(crate) kept_beside: Mutex<KeptBeside>,
     state: Mutex<State>,
     rest: Rest,
     /// What is wrong with each seed, while the node has not joined.
@@ -124,6 +126,7 @@ impl Node {
             membership: Mutex::new(membership),
             answering: Mutex::default(),
             has_dropped_by_time: AtomicBool::default(),
+            kept_beside: Mutex::default(),
             state: Mutex::new(state),
             rest: Rest::default(),
             seed_faults: Mutex::default(),

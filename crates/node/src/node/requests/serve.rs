@@ -184,7 +184,7 @@ impl PeerHandler {
             }
             Request::Inspect(origin, query) => Answer::Later(Box::pin(inspect::answer(node.clone(), origin, query))),
             Request::WasConnected => Answer::Now(Response::WasConnected {
-                connected: was_connected(node),
+                connected: was_connected(node, &peer.node_id),
                 forgotten_delete: node.store.forgotten_delete(),
             }),
             Request::Flush { namespace } => {

@@ -417,11 +417,8 @@ fn a_neighbour_replays_a_write_over_the_last_delete_of_the_former_owner() {
     stage.until_all_have("11");
 }
 
-/// After a short meeting n1 waits for the vote of n0, so both are isolated. n0 drops its copies for the snapshot of n2.
-#[test]
-fn a_host_keeps_its_copies_if_the_other_side_has_only_dropped_its_own() {
-    let mut stage = cluster(3);
-    stage.run.snapshot_every_ms = Some(u64::MAX);
+/// n2 leaves, and only n1 has the counter. After a short meeting n1 waits for the vote of n0, so both are isolated.
+fn isolate_both_sides(stage: &mut Stage) {
     stage.cut(&[0], &[1, 2], Traffic::All);
     stage.run.pass(2 * GOES_ON_MS);
     stage.play(Fault::Leave, &[2]);
@@ -431,6 +428,14 @@ fn a_host_keeps_its_copies_if_the_other_side_has_only_dropped_its_own() {
     stage.until("n1 needs the vote of n0", |it| it.view(1).voters.any(|voter| voter == "n0"));
     stage.cut(&[0], &[1, 2], Traffic::All);
     stage.within(LONG_MS, "n1 is isolated", |it| it.table(1).is_isolated());
+}
+
+/// n0 drops its copies for the snapshot of n2.
+#[test]
+fn a_host_keeps_its_copies_if_the_other_side_has_only_dropped_its_own() {
+    let mut stage = cluster(3);
+    stage.run.snapshot_every_ms = Some(u64::MAX);
+    isolate_both_sides(&mut stage);
     // Only the host that first hears of the other asks it.
     stage.run.play(Fault::Mend { lines: vec![(0, 1)] });
     stage.hold_back(0, 1);
@@ -439,6 +444,21 @@ fn a_host_keeps_its_copies_if_the_other_side_has_only_dropped_its_own() {
     stage.mend(&[0], &[2]);
     stage.play(Fault::Start, &[2]);
     stage.until("n0 has dropped its copies", |it| it.wake(0) == WakeState::Dropped);
+    stage.heal();
+    stage.until_all_have("3");
+}
+
+/// n0 asks first, and resumes with a new host.
+#[test]
+fn a_host_keeps_its_copies_if_the_other_side_has_resumed_on_its_answer() {
+    let mut stage = cluster(3);
+    isolate_both_sides(&mut stage);
+    stage.run.play(Fault::Mend { lines: vec![(0, 1), (1, 0)] });
+    stage.run.play(Fault::Cut { lines: vec![(0, 1), (2, 1), (1, 2)], data: false, gossip: true });
+    stage.mend(&[0], &[2]);
+    stage.play(Fault::Start, &[2]);
+    stage.until("n0 has resumed", |it| !it.table(0).is_isolated());
+    assert!(stage.table(1).is_isolated());
     stage.heal();
     stage.until_all_have("3");
 }
