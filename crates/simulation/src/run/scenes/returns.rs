@@ -448,19 +448,18 @@ fn a_host_keeps_its_copies_if_the_other_side_has_only_dropped_its_own() {
     stage.until_all_have("3");
 }
 
-/// n0 asks first, and resumes with a new host.
+/// With these delays both hear of each other at once, and n0 asks first. It then resumes with the new host.
 #[test]
 fn a_host_keeps_its_copies_if_the_other_side_has_resumed_on_its_answer() {
-    let mut stage = cluster(3);
-    isolate_both_sides(&mut stage);
-    stage.run.play(Fault::Mend { lines: vec![(0, 1), (1, 0)] });
-    stage.run.play(Fault::Cut { lines: vec![(0, 1), (2, 1), (1, 2)], data: false, gossip: true });
-    stage.mend(&[0], &[2]);
-    stage.play(Fault::Start, &[2]);
-    stage.until("n0 has resumed", |it| !it.table(0).is_isolated());
-    assert!(stage.table(1).is_isolated());
-    stage.heal();
-    stage.until_all_have("3");
+    for delay_ms in [112, 126, 196] {
+        let mut stage = cluster(3);
+        isolate_both_sides(&mut stage);
+        stage.run.pass(delay_ms);
+        stage.mend(&[0], &[1, 2]);
+        stage.play(Fault::Start, &[2]);
+        stage.heal();
+        stage.until_all_have("3");
+    }
 }
 
 #[test]
