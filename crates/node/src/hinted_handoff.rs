@@ -100,21 +100,26 @@ impl HintedHandoff {
     }
 
     /// Sends the entry of `key` to the member at `index` if that may lack it. A request that follows arrives after it.
-    pub fn send_ahead(self: &Arc<Self>, index: u16, key: &KeyBuf) {
+    /// `false`: it is a remnant, which must wait for the pull.
+    pub fn send_ahead(self: &Arc<Self>, index: u16, key: &KeyBuf) -> bool {
         let pending = self.store.goes_ahead(key.as_key()).then(|| self.store.state_up_to(key.as_key(), 0));
-        let Some(head) = pending.and_then(Result::ok).flatten().filter(|it| !self.is_in_doubt(it)) else { return };
+        let Some(head) = pending.and_then(Result::ok).flatten() else { return true };
+        if self.is_in_doubt(&head) {
+            return false;
+        }
         let owner = self.peers.table().member(index).node_id.get();
         // A long value goes once, and not to an owner that needs a free link.
         if let Some(write) = head.diverged.filter(|_| head.byte_len().is_some_and(|len| len as usize > LIGHT_MAX)) {
             let mut inner = self.inner.lock();
             if inner.refusing.contains_key(&owner) || !inner.ahead.insert((key.clone(), write.at)) {
-                return;
+                return true;
             }
         }
         match self.store.state(key.as_key()) {
             Ok(Some(state)) => self.send(owner, vec![KeyState { key: key.clone(), state }]),
             _ => self.inner.lock().ahead.retain(|(sent, _)| sent != key),
         }
+        true
     }
 
     /// Delivers the counters in `slots`, which this host has lost without a handover. Their next owner may have no copy.

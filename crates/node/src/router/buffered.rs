@@ -296,9 +296,10 @@ impl Router {
                 let is_awaited = self.awaits_missing_hosts.load(Ordering::Relaxed)
                     && taken_at.elapsed() < Duration::from_millis(remember_ms());
                 match node_ids.find(|node_id| hash_of(node_id) == sent.node) {
-                    Some(node_id) => {
-                        Some(Waits::Result(Pending { node_id, origin, stream, id, reply: None }, sent.stamp))
-                    }
+                    Some(node_id) => Some(Waits::Result(
+                        Pending { node_id, origin, stream, id, is_early: false, reply: None },
+                        sent.stamp,
+                    )),
                     None if is_awaited => Some(Waits::Inherited(sent)),
                     None => {
                         self.store.lose_buffered(buffered, Lost::Unresolved);

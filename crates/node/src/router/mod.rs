@@ -97,6 +97,8 @@ struct Pending {
     origin: u64,
     stream: u64,
     id: u64,
+    /// The call has overtaken earlier ones of this host, so its answer is degraded.
+    is_early: bool,
     /// Set while the connection is open and a late reply may arrive.
     reply: Option<oneshot::Receiver<CallResult<Response>>>,
 }
@@ -323,7 +325,10 @@ impl Router {
 
     /// Sends `call` to the member at `index`, once. What this host has done to its keys without an owner goes first.
     fn send_call(&self, index: u16, call: &Call, deadline: Instant) -> CallResult<Pending> {
-        call.keys().for_each(|key| self.handoff.send_ahead(index, key));
+        let is_early = call.keys().filter(|key| !self.handoff.send_ahead(index, key)).count() != 0;
+        if is_early && call.op.is_conditional() {
+            return Err(NotApplied(Cause::Rejected));
+        }
         let call = call.clone();
         // The owner would take the call for a late one at the age that follows from its own settings.
         let request = if self.call_timeout() > Duration::from_millis(self.config.timeout_ms) {
@@ -335,7 +340,14 @@ impl Router {
         // Later, the cell may belong to another node or generation.
         let cell = self.peers.table().member(index);
         let (node_id, origin) = (cell.node_id.get(), cell.origin.load(Ordering::Acquire));
-        Ok(Pending { node_id, origin, stream: in_flight.stream, id: in_flight.id, reply: Some(in_flight.reply) })
+        Ok(Pending {
+            node_id,
+            origin,
+            stream: in_flight.stream,
+            id: in_flight.id,
+            is_early,
+            reply: Some(in_flight.reply),
+        })
     }
 
     /// Waits for the reply to a call that was just sent. After a timeout, `pending` can still get that reply.
@@ -349,8 +361,11 @@ impl Router {
     ) -> CallResult<Reply> {
         let (started, mut reply) = (Instant::now(), pending.reply.take().ok_or(Unknown(Cause::Disconnected))?);
         match self.in_time(deadline, &mut reply).await {
-            Some(Ok(Ok(response))) => {
+            Some(Ok(Ok(mut response))) => {
                 self.peers.answered(index);
+                if let Response::Reply(reply) = &mut response {
+                    reply.degraded |= pending.is_early;
+                }
                 let attempt = self.handle_response(response, slot, call);
                 if let Ok(reply) = &attempt
                     && !reply.degraded

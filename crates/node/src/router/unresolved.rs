@@ -67,7 +67,11 @@ impl Router {
             self.peers.timed_out(index);
         }
 
-        self.start_resolving(call, Pending { node_id, origin, stream, id, reply: None }, Since { asked_at, expected });
+        self.start_resolving(
+            call,
+            Pending { node_id, origin, stream, id, is_early: false, reply: None },
+            Since { asked_at, expected },
+        );
     }
 
     fn start_resolving(self: &Arc<Self>, call: Call, pending: Pending, since: Since) {

@@ -2,6 +2,7 @@
 
 use kv_store::record::LIMIT_PREFIX;
 use kv_store::segment::position::WakeState;
+use kv_store::segment::table::Owner;
 use kv_store::store::WriteRole;
 
 use super::stage::{GOES_ON_MS, SPREAD_MS, Stage, Traffic};
@@ -490,6 +491,25 @@ fn the_first_call_after_a_cut_finds_the_counter_of_its_first_second() {
     stage.mend(&[3], &[1]);
     stage.until("n3 knows the new owner", |it| it.table(3).owner(it.slot()) != former);
     assert_eq!(stage.call(3, Op::Expire { ttl_ms: Some(60_000) }), crate::history::Ret::Done(true));
+}
+
+#[test]
+fn an_answer_that_lacks_the_remnant_of_its_host_is_degraded() {
+    let mut stage = cluster(3);
+    stage.count(0, 1);
+    stage.until_all_have("1");
+    stage.cut(&[0], &[1, 2], Traffic::All);
+    stage.run.pass(GOES_ON_MS);
+    stage.count(0, 10);
+    stage.run.pass_quietly(LONG_MS);
+    stage.mend(&[0], &[1, 2]);
+    stage.until("n0 has dropped its copies", |it| it.wake(0) == WakeState::Dropped);
+    stage.until("n0 knows the owner", |it| matches!(it.table(0).owner(it.slot()), Owner::Member(_)));
+    stage.count(0, 100);
+    let call = stage.run.workload.records.last().expect("the call");
+    assert!(call.degraded || call.ret == crate::history::Ret::Value(111), "{call:?}");
+    stage.heal();
+    stage.until_all_have("111");
 }
 
 #[test]
