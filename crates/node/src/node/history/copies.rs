@@ -71,6 +71,7 @@ pub async fn drop_all(node: &Node, round: &Round<'_>, loss: Loss) {
     node.replicator.start_over();
 
     let table = node.segment.table();
+    *node.kept_beside.lock() = Default::default();
     node.has_dropped_by_time.store(round.strangers != Some(Meanwhile::WentOn), Relaxed);
     if table.connected_ms.load(Acquire) != 0 {
         table.connected_ms.store(node.peers.since_boot_ms(), Release);

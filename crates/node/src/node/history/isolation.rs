@@ -131,10 +131,12 @@ impl Isolation {
         }
     }
 
-    /// What this host must remember if it keeps its copies now.
-    pub fn kept_beside(&self, node: &Node) -> KeptBeside {
+    /// What this host must remember if it keeps its copies now. A member that was isolated much earlier has missed deletes.
+    pub fn kept_beside(&self, node: &Node, round: &Round<'_>) -> KeptBeside {
+        let is_level =
+            |it: &&Report<'_>| self.companions.contains(it.node_id) && !round.me.is_ahead_of(it.cluster_time);
         KeptBeside {
-            members: self.companions.clone(),
+            members: round.others.iter().filter(is_level).map(|it| it.node_id.to_owned()).collect(),
             until_ms: node.store.clock().since_boot_ms() + grace_margin_ms(),
             forgotten_delete: node.store.forgotten_delete(),
         }

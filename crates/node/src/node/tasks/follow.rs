@@ -180,7 +180,7 @@ impl Follower {
                 tracing::info!("all members were isolated for a long time: keeping the copies");
                 // The view of the peers may still have strangers that have not answered.
                 let view = node.membership.lock().view(self.now);
-                *node.kept_beside.lock() = self.isolation.kept_beside(node);
+                *node.kept_beside.lock() = self.isolation.kept_beside(node, round);
                 self.isolation.keep_copies(node.segment.table(), &view, node.peers.since_boot_ms());
             }
             Action::Resume { adopted, from, is_awaited } => {
