@@ -18,14 +18,13 @@ use kv_net::cluster::membership::remember_ms;
 use kv_net::cluster::{Member, Phase, View, Vote};
 use kv_net::wire::message::{Request, Response};
 use kv_store::config::{Config, SnapshotPath};
-use kv_store::record::Stamp;
 use kv_store::segment::position::NEVER_JOINED;
 use kv_store::segment::table::Table;
 use kv_store::store::TOMBSTONE_GRACE_MS;
 
 use crate::gap::{Meanwhile, grace_margin_ms};
 use crate::lifecycle::{Copies, Report, Round};
-use crate::node::parts::Node;
+use crate::node::parts::{KeptBeside, Node};
 
 /// How long a member may take to say whether it was away.
 pub const ASK_TIMEOUT: Duration = Duration::from_millis(250);
@@ -52,15 +51,6 @@ pub struct Isolation {
     /// The eligible owners when this host last had a quorum, and the epoch of that view.
     last_members: BTreeSet<String>,
     epoch: u64,
-}
-
-/// The members beside which a host has kept its copies. It may have a quorum again before they ask it in turn.
-#[derive(Default)]
-pub struct KeptBeside {
-    members: BTreeSet<String>,
-    /// Up to then it has every tombstone since (milliseconds since boot), unless it evicts one.
-    until_ms: u64,
-    forgotten_delete: Stamp,
 }
 
 impl Isolation {
@@ -132,7 +122,7 @@ impl Isolation {
     }
 
     /// What this host must remember if it keeps its copies now. A member that was isolated much earlier has missed deletes.
-    pub fn kept_beside(&self, node: &Node, round: &Round<'_>) -> KeptBeside {
+    pub(crate) fn kept_beside(&self, node: &Node, round: &Round<'_>) -> KeptBeside {
         let is_level =
             |it: &&Report<'_>| self.companions.contains(it.node_id) && !round.me.is_ahead_of(it.cluster_time);
         KeptBeside {

@@ -35,7 +35,6 @@ use crate::caller::{can_be_abandoned, timeout_ms};
 use crate::health::Health;
 use crate::hinted_handoff::HintedHandoff;
 use crate::lifecycle::State;
-use crate::node::history::isolation::KeptBeside;
 use crate::ownership::Ownership;
 use crate::peers::{PeerEvent, Peers};
 use crate::replicator::Replicator;
@@ -74,6 +73,15 @@ pub struct Node {
     pub(crate) absences: Mutex<Absences>,
     /// Unset: the host writes none.
     pub(super) snapshots: OnceLock<Snapshots>,
+}
+
+/// The members beside which a host has kept its copies. It may have a quorum again before they ask it in turn.
+#[derive(Default)]
+pub(crate) struct KeptBeside {
+    pub members: BTreeSet<String>,
+    /// Up to then it has every tombstone since (milliseconds since boot), unless it evicts one.
+    pub until_ms: u64,
+    pub forgotten_delete: Stamp,
 }
 
 impl Node {
