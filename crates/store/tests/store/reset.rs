@@ -372,7 +372,6 @@ fn a_takeover_does_not_bring_back_a_deleted_counter_with_a_new_expiry() {
             next.incr(key(b"hits"), 1, None, WriteRole::Degraded).unwrap();
         }
         pull(&away, &next);
-        end_unconfirmed(&next);
         next.adopt_as_owner(key(b"hits"), Term::with_count(2), true);
         assert_eq!(value(&next, b"hits"), right);
         assert_eq!(matches!(next.ttl(key(b"hits")), Ok(Ttl::Ms(_))), has_base);
@@ -390,6 +389,17 @@ fn a_host_keeps_a_new_expiry_after_a_gap_only_if_a_member_has_its_counter() {
         end_unconfirmed(&away);
         assert_eq!(away.ttl(key(b"hits")), Ok(if is_deleted { Ttl::NoKey } else { Ttl::Ms(9_000) }));
     }
+}
+
+#[test]
+fn a_value_with_a_new_expiry_after_a_gap_waits_for_its_replay() {
+    let ((former, _), (away, _)) = (host(), host());
+    former.set(key(b"page"), b"text", None, OWNER).unwrap();
+    send(&former, &away, b"page");
+    away.expire(key(b"page"), Some(9_000), WriteRole::Degraded).unwrap();
+    forget(&away);
+    end_unconfirmed(&away);
+    assert_eq!(away.ttl(key(b"page")), Ok(Ttl::Ms(9_000)));
 }
 
 #[test]

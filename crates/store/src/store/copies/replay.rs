@@ -26,8 +26,8 @@ impl Locked<'_> {
     fn outlives(&self, key: Key<'_>, write: &Item, made: Diverged) -> bool {
         let is_detached = !made.series.follows_gap && write.shares.iter().all(|it| it.name.is_detached());
         let has_begun = write.has_begun_without_owner() || write.form == Form::Counter && is_detached;
-        let may_be_deleted = made.series.follows_gap || self.area.global().forgotten_delete.get() > write.stamp;
-        has_begun || !made.series.is_empty() && !may_be_deleted && !key.is_session() && !self.inner.is_covered(key)
+        let may_miss_delete = made.series.follows_gap || self.area.global().forgotten_delete.get() > write.stamp;
+        has_begun || !made.series.is_empty() && !may_miss_delete && !key.is_session() && !self.inner.is_covered(key)
     }
 
     fn replay(&mut self, change: &Change<'_>, state: &State, made: Diverged) -> Result<Replayed, Fail> {
