@@ -157,8 +157,9 @@ fn resumes(copies: Copies, round: &Round<'_>) -> bool {
 
 /// Whether the voter set comes from a host that has stopped since, and a quorum is back with its snapshots.
 fn has_outlived_voters(copies: Copies, round: &Round<'_>) -> bool {
-    // This host may have kept its copies beside members that it has lost since. They may be alive.
-    resumes(copies, round) && !round.is_any_ready() && snapshots::missing_voters(round).is_none()
+    // A ready voter needs no vote of a host that it has seen restart, so it may go on behind a cut.
+    let may_any_go_on = round.is_any_ready() || round.has_lost_ready_voter && !round.has_failover;
+    resumes(copies, round) && !may_any_go_on && snapshots::missing_voters(round).is_none()
 }
 
 /// Whether gossip may still bring a running cluster into the view.

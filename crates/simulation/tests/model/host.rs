@@ -47,6 +47,8 @@ pub struct Host {
 struct Heard {
     voter: Voter,
     leaves: bool,
+    /// Only a node with a snapshot keeps this.
+    was_ready: bool,
     last_vote: Vote,
 }
 
@@ -78,6 +80,10 @@ impl Host {
 
     pub fn has_heard_end_of(&self, other: &Self) -> bool {
         self.heard.get(&other.voter.node_id).is_some_and(|heard| heard.last_vote == other.election.vote)
+    }
+
+    fn has_met_ready(&self, voter: &Voter) -> bool {
+        self.heard.get(&voter.node_id).is_some_and(|heard| heard.was_ready && heard.voter == *voter)
     }
 
     fn is_ready(&self) -> bool {
@@ -138,10 +144,13 @@ impl Host {
                 _ if other.has_ended() => other.election.vote.clone(),
                 _ => Vote::default(),
             };
-            self.heard.insert(other.voter.node_id.clone(), Heard { voter: other.voter.clone(), leaves, last_vote });
+            let was_ready = other.is_ready() || self.has_met_ready(&other.voter);
+            let heard = Heard { voter: other.voter.clone(), leaves, was_ready, last_vote };
+            self.heard.insert(other.voter.node_id.clone(), heard);
         }
+        self.heard.values_mut().for_each(|heard| heard.was_ready &= self.state.copies.wake().has_snapshot());
         let mut others = Vec::new();
-        for Heard { voter, leaves, last_vote } in self.heard.values() {
+        for Heard { voter, leaves, last_vote, .. } in self.heard.values() {
             let phase = if *leaves { Phase::Leaving } else { Phase::Ready };
             others.push(match around.view.iter().find(|other| other.voter == *voter) {
                 Some(it) => Elector { voter, phase: it.state.phase(), present: true, vote: &it.election.vote },
@@ -194,6 +203,8 @@ impl Host {
 
     fn gather<'a>(&'a self, around: &Surroundings<'a>) -> Round<'a> {
         let voters = self.voters(&around.view);
+        let is_lost =
+            |it: &Voter| self.named(&around.view, &it.node_id).is_none() && !self.election.vote.left.contains(it);
         Round {
             me: self.report(&voters),
             others: around.view.iter().map(|other| other.report(&voters)).collect(),
@@ -209,6 +220,7 @@ impl Host {
                 ..Saved::default()
             },
             has_set: self.election.vote.number != 0,
+            has_lost_ready_voter: voters.all().filter(is_lost).any(|voter| self.has_met_ready(&voter)),
             replicas: 2,
             ..Round::default()
         }

@@ -11,7 +11,7 @@ use super::tallies::Tallies;
 use super::unwitnessed::Unwitnessed;
 use super::witness::Witness;
 
-use super::position::{ClusterPosition, MoreVoters};
+use super::position::{ClusterPosition, MoreVoters, VoterIds};
 use super::published::{KeptText, Text};
 use super::refusals::Refusals;
 use super::samples::Samples;
@@ -159,6 +159,8 @@ pub struct Annex {
     pub saved_absent: [AtomicU64; 4],
     /// Its [`Self::heard_at`].
     pub saved_heard_at: StampCell,
+    /// The ready members that this host has met before it has resumed from that snapshot.
+    pub met_ready: VoterIds,
 }
 
 // A reload reads `lineage` in a segment of layout 8.

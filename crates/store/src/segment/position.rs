@@ -94,6 +94,31 @@ impl ClusterPosition {
     }
 }
 
+/// A set of voter ids with one writer. Once it is full, it contains every id.
+#[repr(C)]
+pub struct VoterIds([AtomicU64; 16]);
+
+impl VoterIds {
+    /// Whether `id` is in the set.
+    pub fn contains(&self, id: u64) -> bool {
+        self.cell_of(id).is_some() || self.cell_of(0).is_none()
+    }
+
+    /// Adds `id`.
+    pub fn insert(&self, id: u64) {
+        self.cell_of(id).or_else(|| self.cell_of(0)).inspect(|cell| cell.store(id, Ordering::Relaxed));
+    }
+
+    /// Removes all ids.
+    pub fn clear(&self) {
+        self.0.iter().for_each(|cell| cell.store(0, Ordering::Relaxed));
+    }
+
+    fn cell_of(&self, id: u64) -> Option<&AtomicU64> {
+        self.0.iter().find(|cell| cell.load(Ordering::Relaxed) == id)
+    }
+}
+
 impl Annex {
     /// The voters of the position: the node ids of the hosts that may go on after this one stops.
     pub fn voters(&self) -> BTreeSet<String> {

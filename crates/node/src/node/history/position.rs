@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
 
-use kv_net::cluster::{GossipHandle, GossipState, Member, Phase, View};
+use kv_net::cluster::{GossipHandle, GossipState, Member, Phase, View, Voter};
 use kv_store::config::host_id;
 use kv_store::record::Stamp;
 use kv_store::segment::lineage::{Identity, Resumption};
@@ -18,7 +18,7 @@ use crate::gap::grace_margin_ms;
 use crate::lifecycle::{Copies, Report};
 use crate::node::parts::Node;
 use crate::node::parts::gossip_numbers::{ISOLATED, MINORITY, absent_words, peer_of};
-use crate::node::parts::members::{awaited, members};
+use crate::node::parts::members::{awaited, members, ready_others};
 
 /// Gossip keys of a [`Report`]. Gossip keeps their order, so the last one shows that all have arrived.
 const NUMBERS: [&str; 11] =
@@ -97,6 +97,13 @@ pub fn rename_voters(node: &Node, view: &View) {
     }
 }
 
+/// See [`crate::lifecycle::Round::has_lost_ready_voter`].
+pub fn has_lost_ready_voter(node: &Node, view: &View) -> bool {
+    let is_lost = |voter: &Voter| view.member(&voter.node_id).is_none() && !view.left.contains_key(voter);
+    node.position().wake().has_snapshot()
+        && view.voters.all().filter(is_lost).any(|voter| node.segment.annex().met_ready.contains(voter.id))
+}
+
 /// Updates the position of a member. Times are coarse monotonic milliseconds.
 pub struct Recorder {
     ticked_ms: u64,
@@ -134,6 +141,9 @@ impl Recorder {
         self.follower.tick(node, view, others);
         if view.me().info.client {
             return;
+        }
+        if node.position().wake().has_snapshot() {
+            ready_others(view).for_each(|member| node.segment.annex().met_ready.insert(member.info.voter_id));
         }
         let now = node.now_ms();
         let elapsed_ms = now - std::mem::replace(&mut self.ticked_ms, now);

@@ -81,6 +81,7 @@ impl Node {
         voters.retain(|voter| !node_ids.contains(voter));
         voters.insert(self.peers.view().me().info.node_id.clone());
         self.segment.annex().set_voters(&voters);
+        self.segment.annex().met_ready.clear();
         self.position().forced.store(1, std::sync::atomic::Ordering::Relaxed);
         Ok(())
     }

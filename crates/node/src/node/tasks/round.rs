@@ -6,7 +6,7 @@ use kv_net::cluster::{GossipPeer, GossipState, Phase, View, has_name};
 
 use crate::lifecycle::{Round, Saved, Search};
 use crate::node::history::isolation::has_left_long_ago;
-use crate::node::history::position::{own_report, reports};
+use crate::node::history::position::{has_lost_ready_voter, own_report, reports};
 use crate::node::parts::Node;
 use crate::node::parts::members::awaited;
 
@@ -38,6 +38,7 @@ pub fn gather<'a>(node: &Node, gossip_state: &GossipState, view: &'a View, stead
         has_set,
         source_time: 0,
         strangers: None,
+        has_lost_ready_voter: has_lost_ready_voter(node, view),
         is_accused: false,
         is_refused: view.refused.is_some() || view.incompatible.as_ref().is_some_and(|it| it.may_own),
         lacks_keys: awaited(node, view).next().is_some(),

@@ -43,6 +43,35 @@ fn a_host_that_wakes_beside_a_minority_and_loses_it_does_not_go_on_alone() {
     stage.assert_waits_for_the_others(4);
 }
 
+/// n0 alone is a quorum of two. But n1 has seen that the former n0 has ended, and may be the only voter by now.
+#[test]
+fn a_host_that_wakes_beside_a_ready_member_and_loses_it_needs_an_operator() {
+    for is_dead in [false, true] {
+        let mut stage = Stage::of(2);
+        stage.run.snapshot_every_ms = Some(u64::MAX);
+        stage.run.pass(GOES_ON_MS);
+        stage.cut(&[0], &[1], Traffic::All);
+        stage.run.pass(GOES_ON_MS);
+        stage.play(Fault::Leave, &[0]);
+        stage.until("n0 has left", |it| !it.runs(0));
+        stage.play(Fault::Start, &[0]);
+        stage.mend(&[0], &[1]);
+        stage.until("n0 keeps its copies", |it| it.wake(0) == WakeState::Kept);
+        stage.cut(&[0], &[1], Traffic::All);
+        stage.play(Fault::KillHost, if is_dead { &[1] } else { &[] });
+        stage.until("n0 is alone", |it| it.sees(0, 1).is_none());
+        stage.never_for(GOES_ON_MS, "n0 goes on alone", |it| it.has_lease(0));
+        stage.play(Fault::KillNode, &[0]);
+        stage.play(Fault::Start, &[0]);
+        stage.never_for(GOES_ON_MS, "its next node goes on alone", |it| it.has_lease(0));
+        if is_dead {
+            stage.forget_missing(0);
+            stage.until("n0 owns the key", |it| it.is_authority(0));
+        }
+        stage.heal();
+    }
+}
+
 /// Such a snapshot misses none of its voters, so it would always look like enough.
 #[test]
 fn a_snapshot_of_no_cluster_removes_no_voters() {
