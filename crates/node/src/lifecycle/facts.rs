@@ -82,7 +82,7 @@ pub struct Round<'a> {
     pub source_time: u64,
     /// It is isolated, and has met members that were not on its side: what these did meanwhile.
     pub strangers: Option<Meanwhile>,
-    /// It has a snapshot, has met a ready voter since, and has lost that one without a sign of its end.
+    /// It has a snapshot, has reached a ready voter since, and has lost that one without a sign of its end.
     pub has_lost_ready_voter: bool,
     /// A quorum complains of it, or did so a moment ago.
     pub is_accused: bool,

@@ -143,7 +143,9 @@ impl Recorder {
             return;
         }
         if node.position().wake().has_snapshot() {
-            ready_others(view).for_each(|member| node.segment.annex().met_ready.insert(member.info.voter_id));
+            // Gossip may still report a host that has died.
+            let reached = ready_others(view).filter(|member| node.peers.is_reachable(&member.info.node_id));
+            reached.for_each(|member| node.segment.annex().met_ready.insert(member.info.voter_id));
         }
         let now = node.now_ms();
         let elapsed_ms = now - std::mem::replace(&mut self.ticked_ms, now);
