@@ -68,6 +68,8 @@ pub enum Name {
     Initial,
     /// What the merge of a snapshot takes off. The number names the resumption.
     Correction(u64),
+    /// An empty share. The key's last write had this stamp, and an owner gave it the one of this share's reading.
+    Restamped(Stamp),
     /// It counts until the watermark of its lane reaches its round.
     Opened(Lane, Opening),
     /// The sum of a fold, and what its writer has counted since.
@@ -78,6 +80,7 @@ pub enum Name {
 }
 
 const INITIAL: u64 = 8;
+const RESTAMPED: u64 = 1 << 63 | 6;
 
 impl Name {
     /// The word that stands for it where earlier releases expect an origin. Real origins are odd.
@@ -86,6 +89,7 @@ impl Name {
         match self {
             Self::Plain(word) | Self::Correction(word) | Self::Absorbed { of: word, .. } => word,
             Self::Initial => INITIAL,
+            Self::Restamped(stamp) => stamp.to_bits() << 3 | RESTAMPED,
             Self::Opened(Lane::Owner, opening) => word(opening, 0),
             Self::Opened(Lane::Detached, opening) => word(opening, 2),
             Self::Base(opening) => word(opening, 4),
@@ -101,6 +105,7 @@ impl Name {
             (0, true) => Self::Opened(Lane::Owner, opening),
             (2, true) => Self::Opened(Lane::Detached, opening),
             (4, true) => Self::Base(opening),
+            (6, _) if word >= RESTAMPED => Self::Restamped(Stamp::from_bits((word - RESTAMPED) >> 3)),
             _ if word == INITIAL => Self::Initial,
             _ => Self::Correction(word),
         }

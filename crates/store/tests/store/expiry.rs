@@ -7,7 +7,9 @@ use kv_store::clock::Clock;
 use kv_store::placement;
 use kv_store::record::{Body, Key, KeyBuf, KeyState, Term};
 use kv_store::segment::table::Owner;
-use kv_store::store::{Applied, Drained, Replayed, Store, StoreOptions, TOMBSTONE_GRACE_MS, Ttl, WriteRole};
+use kv_store::store::{
+    Applied, Drained, Replayed, Store, StoreOptions, TOMBSTONE_GRACE_MS, Ttl, WriteRole, counter_value,
+};
 
 const TERM: Term = Term::with_count(1);
 const OWNER: WriteRole = WriteRole::Owner { term: TERM };
@@ -311,23 +313,63 @@ fn the_reply_to_a_late_replay_leaves_a_later_write_to_its_own_replay() {
     let later = copy(&to);
     let Replayed::Applied(state) = from.replay(&later, TERM) else { panic!("its new expiry came in time") };
     to.settle_replay(&KeyState { key: later.key, state }, later.state.diverged.unwrap(), true);
-    assert_eq!([&from, &to].map(|host| kv_store::store::counter_value(&copy(host).state)), [Some(2); 2]);
+    assert_eq!([&from, &to].map(|host| counter_value(&copy(host).state)), [Some(2); 2]);
 }
 
-#[test]
-fn a_degraded_delete_follows_its_counter_that_an_owner_has_taken_with_a_new_stamp() {
-    let ((store, hand), (other, _)) = (owner(), host());
-    other.incr(KEY, 2, None, WriteRole::Degraded).unwrap();
-    let early = copy(&other);
-    assert!(other.del(KEY, WriteRole::Degraded).unwrap());
+const DEGRADED_CALLS: [fn(&Store); 5] = [
+    |store| _ = store.incr(KEY, 2, None, WriteRole::Degraded).unwrap(),
+    |store| _ = store.set(KEY, b"10", None, WriteRole::Degraded).unwrap(),
+    |store| _ = store.expire(KEY, Some(1 << 30), WriteRole::Degraded).unwrap(),
+    |store| _ = store.expire(KEY, None, WriteRole::Degraded).unwrap(),
+    |store| _ = store.del(KEY, WriteRole::Degraded).unwrap(),
+];
+
+/// An owner that has freed a tombstone of the key, and so gives older writes a new stamp.
+fn owner_after_a_delete() -> Store {
+    let (store, hand) = owner();
     hand.fetch_add(2_000, Ordering::Relaxed);
     SET(&store);
     assert!(store.del(KEY, OWNER).unwrap());
     hand.fetch_add(TOMBSTONE_GRACE_MS, Ordering::Relaxed);
     sweep(&store);
-    store.merge_handoff(&early, TERM);
-    assert!(copy(&store).state.stamp > early.state.incarnation.stamp);
-    assert!(matches!(store.replay(&copy(&other), TERM), Replayed::Applied(state) if state.is_tombstone()));
+    store
+}
+
+fn deliver(copy: &KeyState, to: &Store) {
+    match copy.state.diverged {
+        Some(_) => _ = to.replay(copy, TERM),
+        None => _ = to.merge_handoff(copy, TERM),
+    }
+}
+
+/// Neighbours of the writer have stopped after each call, and may deliver their copies first.
+#[test]
+fn a_new_stamp_for_an_earlier_call_does_not_void_the_later_ones() {
+    let end_of = |store: &Store| (counter_value(&copy(store).state), copy(store).state.ttl_ms.is_some());
+    for number in 0..DEGRADED_CALLS.len().pow(3) {
+        let calls = [0, number % 5, number / 5 % 5, number / 25];
+        let (writer, _) = host();
+        let copies = calls.map(|call| {
+            DEGRADED_CALLS[call](&writer);
+            copy(&writer)
+        });
+        for order in [&[0, 3][..], &[1, 3], &[2, 3], &[0, 1, 2, 3], &[1, 3, 2]] {
+            let store = owner_after_a_delete();
+            order.iter().for_each(|at| deliver(&copies[*at], &store));
+            assert_eq!(end_of(&store), end_of(&writer), "calls {calls:?}, delivered in the order {order:?}");
+        }
+    }
+}
+
+#[test]
+fn a_write_of_another_host_after_such_a_new_stamp_wins() {
+    let ((writer, _), store) = (host(), owner_after_a_delete());
+    [0, 2].iter().for_each(|call| DEGRADED_CALLS[*call](&writer));
+    deliver(&copy(&writer), &store);
+    assert!(copy(&store).state.stamp.wall_ms() > TOMBSTONE_GRACE_MS);
+    assert!(store.expire(KEY, None, OWNER).unwrap());
+    assert!(writer.del(KEY, WriteRole::Degraded).unwrap());
+    assert!(matches!(store.replay(&copy(&writer), TERM), Replayed::Yielded(_)));
 }
 
 #[test]
@@ -341,7 +383,7 @@ fn a_takeover_does_not_repeat_a_delete_over_the_former_owners_next_counter() {
     former.expire(KEY, Some(60_000), WriteRole::Degraded).unwrap();
     next.adopt_as_owner(KEY, Term::with_count(2), true);
     assert!(matches!(next.replay(&copy(&former), Term::with_count(2)), Replayed::Applied(_)));
-    assert_eq!(kv_store::store::counter_value(&copy(&next).state), Some(5));
+    assert_eq!(counter_value(&copy(&next).state), Some(5));
 }
 
 #[test]

@@ -610,8 +610,8 @@ impl Locked<'_> {
             item.shares.join_ends(theirs);
         }
         self.join_into(&mut item, theirs.iter());
-        if found.is_none() && (state.stamp..item.stamp).contains(&state.incarnation.stamp) {
-            item.mark_unwritten(self.inner.origin());
+        if found.is_none() && state.stamp <= state.incarnation.stamp {
+            item.note_written_at(state.incarnation.stamp);
         }
         let kind = self.kind_after_count(found, item.kind);
         let pending = if theirs.iter().any(|it| it.unconfirmed() != 0) { Meta::PENDING } else { 0 };

@@ -2,7 +2,7 @@
 
 use super::merge::{ended, read, stamp_of_end};
 use crate::kind::Kind;
-use crate::record::{Body, Diverged, Key, KeyState, Shares, State, Term};
+use crate::record::{Body, Diverged, Key, KeyState, Name, Shares, State, Term};
 use crate::store::memory::item::{Content, Form, Item};
 use crate::store::memory::layout::Meta;
 use crate::store::memory::room::Room;
@@ -70,8 +70,21 @@ impl Locked<'_> {
                 self.set_expiry(change, state.ttl_ms)?.1
             }
         };
+        let reference = reference.map(|reference| self.note_replay(change, reference));
         let applied = reference.and_then(|reference| self.answer_state(reference, self.inner.clock.now_ms()));
         Ok(applied.map_or(Replayed::Yielded(None), Replayed::Applied))
+    }
+
+    /// Lets the later writes of a series recognise this one, if it has got a new stamp. Returns the key's entry.
+    fn note_replay(&mut self, change: &Change<'_>, reference: u32) -> u32 {
+        self.pin(reference);
+        let mut item = self.load(reference);
+        if change.key.is_session() || !item.note_written_at(change.stamp) {
+            self.unpin();
+            return reference;
+        }
+        // The write stays if there is no memory for the note.
+        self.put_item(change, Some(reference), &item, Content::Shares).unwrap_or(reference)
     }
 
     /// Leaves a tombstone that also ends all that the sender has deleted. That may live on elsewhere.
@@ -128,7 +141,7 @@ impl Locked<'_> {
         let is_extended = |old: &Item| !state.is_diverged_set() && old.is_same_counter(&read(state));
         let mut item = match old.filter(|old| old.incarnation == state.incarnation || is_extended(old)) {
             // An earlier delivery may have expired on its way, and left a tombstone without the integer.
-            Some(old) if old.shares.iter().all(|it| it.name.is_detached()) => {
+            Some(old) if old.shares.iter().all(|it| it.name.is_detached() || matches!(it.name, Name::Restamped(_))) => {
                 Item { diverged: state.diverged, ..old.clone() }
             }
             Some(old) => old.clone(),

@@ -45,19 +45,21 @@ fn owners_counter(origin: u64, stamp: Stamp) -> Share {
 }
 
 impl Item {
-    /// Notes in an empty share that the owner `origin` has given this counter its stamp without a write.
-    pub fn mark_unwritten(&mut self, origin: u64) {
-        let mark = Share::new(self.incarnation, Name::Plain(origin), self.stamp, 0);
-        // It must not replace an amount.
-        if self.shares.find(&mark).is_none() {
-            self.shares.join([&mark]);
+    /// Notes that the last write of this counter or tombstone was made `at` that stamp, if an owner has given it a later one.
+    /// Returns whether it has.
+    pub fn note_written_at(&mut self, at: Stamp) -> bool {
+        let is_restamped = at != Stamp::NONE && at < self.stamp && self.form.len().is_none();
+        if is_restamped {
+            self.shares.list.retain(|it| !matches!(it.name, Name::Restamped(_)));
+            self.shares.join([&Share::new(self.incarnation, Name::Restamped(at), self.stamp, 0)]);
         }
+        is_restamped
     }
 
     /// The stamp of its last write, or else of its begin.
     fn written_at(&self) -> Stamp {
-        let is_mark = |it: &Share| matches!(it.name, Name::Plain(_)) && (it.read_at, it.amount) == (self.stamp, 0);
-        if self.shares.of(self.incarnation).any(is_mark) { self.incarnation.stamp } else { self.stamp }
+        let noted = |it: &Share| if let Name::Restamped(at) = it.name { Some(at) } else { None };
+        self.shares.iter().filter(|it| it.read_at == self.stamp).find_map(noted).unwrap_or(self.stamp)
     }
 
     /// Whether this is a diverged write, and no other host has written the key between it and `earlier`.
