@@ -215,7 +215,7 @@ impl HintedHandoff {
     /// Whether this counter has begun since this host's last lease, so that no quorum can have deleted it.
     fn has_begun_alone(&self, state: &State) -> bool {
         let leased_at = self.store.segment().annex().position.leased_at.get();
-        let is_detached = state.counted().is_some_and(|shares| shares.iter().all(|it| it.name.is_detached()));
+        let is_detached = state.counted().is_some_and(|shares| shares.iter().all(|it| it.name.is_without_owner()));
         is_detached && leased_at != Stamp::NONE && leased_at < state.incarnation.stamp
     }
 

@@ -122,6 +122,11 @@ impl Name {
         matches!(self, Self::Opened(Lane::Detached, _))
     }
 
+    /// Whether it is detached, or counts nothing. A counter with only such shares was never counted by an owner.
+    pub fn is_without_owner(self) -> bool {
+        self.is_detached() || matches!(self, Self::Restamped(_))
+    }
+
     pub(crate) fn opening(self) -> Option<Opening> {
         if let Self::Opened(_, opening) | Self::Base(opening) = self { Some(opening) } else { None }
     }

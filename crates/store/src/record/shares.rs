@@ -98,6 +98,11 @@ impl Shares {
         self.iter().filter(move |share| share.incarnation == incarnation)
     }
 
+    /// The epoch that a new share of this incarnation must have.
+    pub fn epoch_of(&self, incarnation: Incarnation) -> Epoch {
+        self.of(incarnation).next().map_or(Epoch::FIRST, |it| it.epoch)
+    }
+
     /// The sum of the amounts.
     pub fn sum(&self) -> i128 {
         self.iter().map(|share| i128::from(share.amount)).sum()
@@ -224,8 +229,7 @@ impl Shares {
             let round = |earliest| round_after(own).max(self.round_at(incarnation, now().max(earliest)));
             let name =
                 lane.map_or(Name::Plain(me), |(lane, earliest)| Name::Opened(lane, Opening::new(round(earliest), me)));
-            let epoch = self.of(incarnation).next().map_or(Epoch::FIRST, |it| it.epoch);
-            let share = Share { epoch, ..Share::new(incarnation, name, Stamp::NONE, 0) };
+            let share = Share { epoch: self.epoch_of(incarnation), ..Share::new(incarnation, name, Stamp::NONE, 0) };
             self.iter().position(|it| it.is_same(&share)).unwrap_or_else(|| {
                 self.list.push(share);
                 self.list.len() - 1

@@ -361,6 +361,43 @@ fn a_new_stamp_for_an_earlier_call_does_not_void_the_later_ones() {
     }
 }
 
+/// The writer has heard of the new stamp. A second neighbour then delivers the write in between, or adopts it as the owner.
+#[test]
+fn a_series_keeps_its_order_after_a_new_stamp() {
+    for adopts in [false, true] {
+        let ((writer, _), (neighbour, _), store) = (host(), host(), owner_after_a_delete());
+        let copies = [0, 2, 3, 4].map(|call| {
+            DEGRADED_CALLS[call](&writer);
+            copy(&writer)
+        });
+        neighbour.apply_copy(&copies[2], false);
+        deliver(&copies[1], &store);
+        [&writer, &neighbour].iter().for_each(|it| _ = it.apply_copy(&copy(&store), true));
+        let next = if adopts { &neighbour } else { &store };
+        match adopts {
+            true => _ = neighbour.adopt_as_owner(KEY, TERM, true),
+            false => deliver(&copy(&neighbour), &store),
+        }
+        deliver(&copy(&writer), next);
+        assert!(copy(next).state.is_tombstone(), "adopts: {adopts}");
+    }
+}
+
+#[test]
+fn a_degraded_set_follows_its_expired_counter_that_a_takeover_has_stamped() {
+    let ((writer, hand), (next, clock)) = (host(), owner());
+    [0, 4].iter().for_each(|call| DEGRADED_CALLS[*call](&writer));
+    hand.fetch_add(10, Ordering::Relaxed);
+    writer.incr(KEY, 1, Some(500), WriteRole::Degraded).unwrap();
+    writer.adopt_as_owner(KEY, TERM, true);
+    next.apply_copy(&copy(&writer), true);
+    writer.set(KEY, b"10", None, WriteRole::Degraded).unwrap();
+    next.adopt_as_owner(KEY, Term::with_count(2), true);
+    clock.fetch_add(600, Ordering::Relaxed);
+    writer.apply_copy(&copy(&next), true);
+    assert_eq!(counter_value(&copy(&writer).state), Some(10));
+}
+
 #[test]
 fn a_write_of_another_host_after_such_a_new_stamp_wins() {
     let ((writer, _), store) = (host(), owner_after_a_delete());

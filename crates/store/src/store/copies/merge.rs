@@ -611,7 +611,7 @@ impl Locked<'_> {
         }
         self.join_into(&mut item, theirs.iter());
         if found.is_none() && state.stamp <= state.incarnation.stamp {
-            item.note_written_at(state.incarnation.stamp);
+            item.note_written_at(key, state.incarnation.stamp);
         }
         let kind = self.kind_after_count(found, item.kind);
         let pending = if theirs.iter().any(|it| it.unconfirmed() != 0) { Meta::PENDING } else { 0 };
@@ -707,6 +707,7 @@ impl Store {
             }
             if converges {
                 item.converge();
+                item.note_written_at(key, wanted);
             }
             if raise {
                 item.flags &= !Meta::PENDING;

@@ -99,7 +99,7 @@ impl Locked<'_> {
     fn has_begun_alone(&self, key: Key<'_>, item: &Item, inherited: &Inherited) -> bool {
         let Incarnation { stamp: begun, origin } = item.incarnation;
         let had_no_owner = item.term == Term::NONE || begun > item.stamp;
-        let is_detached = item.shares.of(item.incarnation).all(|it| it.name.is_detached());
+        let is_detached = item.shares.of(item.incarnation).all(|it| it.name.is_without_owner());
         // Short limits, and the snapshots of earlier releases, have plain shares without a lease too.
         let has_lanes =
             is_lasting(key.is_limit(), item.ttl_ms(self.inner.clock.now_ms())) && !inherited.origins.contains(&origin);

@@ -47,11 +47,12 @@ fn owners_counter(origin: u64, stamp: Stamp) -> Share {
 impl Item {
     /// Notes that the last write of this counter or tombstone was made `at` that stamp, if an owner has given it a later one.
     /// Returns whether it has.
-    pub fn note_written_at(&mut self, at: Stamp) -> bool {
-        let is_restamped = at != Stamp::NONE && at < self.stamp && self.form.len().is_none();
+    pub fn note_written_at(&mut self, key: Key<'_>, at: Stamp) -> bool {
+        let is_restamped = at != Stamp::NONE && at < self.stamp && self.form.len().is_none() && !key.is_session();
         if is_restamped {
             self.shares.list.retain(|it| !matches!(it.name, Name::Restamped(_)));
-            self.shares.join([&Share::new(self.incarnation, Name::Restamped(at), self.stamp, 0)]);
+            let epoch = self.shares.epoch_of(self.incarnation);
+            self.shares.join([&Share { epoch, ..Share::new(self.incarnation, Name::Restamped(at), self.stamp, 0) }]);
         }
         is_restamped
     }
@@ -88,10 +89,9 @@ impl Item {
         other.stamp < if self.form == Form::Counter { first.min(self.incarnation.stamp) } else { first }
     }
 
-    /// Whether this `write` knew `counter` before an owner gave it the stamp of its incarnation.
+    /// Whether this `write` knew `counter` before an owner gave it the stamp of its incarnation. It may have expired since.
     fn has_seen_begin(&self, write: Diverged, counter: &Self) -> bool {
-        counter.form == Form::Counter
-            && (self.stamp..write.series.first).contains(&counter.incarnation.stamp)
+        (self.stamp..write.series.first).contains(&counter.incarnation.stamp)
             && (self.has_incarnation(counter.incarnation) || ended(self, counter.incarnation))
     }
 
@@ -119,7 +119,7 @@ impl Item {
         if (write.sets || self.form == Form::Tombstone) && base.form == Form::Counter && !is_known {
             self.shares.add_end(base.end_of(base.incarnation, now));
         }
-        if write.series.last() <= base.stamp {
+        if write.series.last() <= base.written_at() {
             write.series = Series::at(now);
         }
     }
