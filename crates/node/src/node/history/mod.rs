@@ -6,4 +6,5 @@ pub mod lineage;
 pub mod merge;
 pub mod missed_deletes;
 pub mod position;
+pub mod replacements;
 pub mod separation;

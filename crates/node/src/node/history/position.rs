@@ -80,6 +80,13 @@ pub fn reports<'a>(node: &Node, gossip_state: &GossipState, view: &'a View) -> V
     members(view).filter(|member| !member.is_me).map(report).collect()
 }
 
+/// What the copies of `member` are worth. `None`: gossip has not brought its report yet.
+pub fn wake_of(gossip_state: &GossipState, member: &Member) -> Option<WakeState> {
+    let [.., wake, _, _, last] = NUMBERS;
+    let numbers = &peer_of(gossip_state, member)?.numbers;
+    numbers.get(last).and(numbers.get(wake)).map(|number| WakeState::of(*number))
+}
+
 /// An upgrade from release 0.2.0 changes the node id of a host with a long name. A snapshot may still have the old id.
 pub fn rename_voters(node: &Node, view: &View) {
     if node.position().wake() == WakeState::Awake {

@@ -16,6 +16,7 @@ use crate::gap::Meanwhile;
 use crate::lifecycle::{Action, Copies, Facts, Round, SILENT_SEED_ROUNDS, Stage, StopStep, WaitsFor};
 use crate::node::history::isolation::{Isolation, grace_short_ms, note_stale};
 use crate::node::history::position::{Recorder, rename_voters};
+use crate::node::history::replacements::Replacements;
 use crate::node::history::{copies, lineage, merge, missed_deletes, separation};
 use crate::node::parts::fault::Fault;
 use crate::node::parts::gossip_numbers::{PublishedNumbers, keys_of, read_numbers};
@@ -55,6 +56,7 @@ struct Follower {
     isolation: Isolation,
     published: PublishedNumbers,
     recorder: Recorder,
+    replacements: Replacements,
 }
 
 /// Runs until the node ends.
@@ -96,6 +98,7 @@ impl Follower {
             isolation: Isolation::new(is_client, grace_short_ms(&node.config), now, since_boot_ms),
             published: PublishedNumbers::default(),
             recorder: Recorder::new(&node),
+            replacements: Replacements::default(),
             node,
             gossip,
         }
@@ -212,6 +215,7 @@ impl Follower {
     fn elect(&mut self) -> (Arc<View>, Vote) {
         let (node, now) = (&self.node, self.now);
         let (in_sync, me) = (in_sync_as_of(node, &self.gossip_state, now), node.peers.view().me().info.clone());
+        let in_sync = in_sync.filter(|_| self.replacements.are_pulled(node, &self.gossip_state));
         let is_resending = node.ownership.is_resending();
         let mut membership = node.membership.lock();
         membership.set_in_sync(in_sync);
