@@ -146,11 +146,13 @@ fn of_snapshot(node: &Node, round: &Round<'_>, absence: Absence) -> Inherited {
     let may_deliver = has_tombstones || round.saved.is_orderly && has_records;
     let separation = Some(Separation::of(node, round)).filter(|it| !it.meets_own_side);
     let Separation { heard_at, parted_at, .. } = separation.unwrap_or_default();
+    // The saved stamp stands still after a failover, and earlier releases have none.
+    let last_heard_at = node.segment.annex().saved_heard_at.get().max(leased_at.minus_ms(DOUBT_MS));
     Inherited {
         origins: node.position().predecessors(),
         expired: !may_deliver,
         loaded_at: node.position().loaded_at.get(),
-        heard_at: heard_at.into_iter().chain(parted_at).fold(leased_at.minus_ms(DOUBT_MS), Stamp::min),
+        heard_at: heard_at.into_iter().chain(parted_at).fold(last_heard_at, Stamp::min),
         leased_at,
         parted_at,
     }

@@ -2,7 +2,7 @@
 
 use kv_store::segment::position::WakeState;
 
-use super::stage::{GOES_ON_MS, Stage, Traffic};
+use super::stage::{GOES_ON_MS, SPREAD_MS, Stage, Traffic};
 use super::*;
 
 impl Stage {
@@ -93,6 +93,28 @@ fn a_minority_goes_on_without_a_restarted_voter_only_with_its_keys() {
         stage.mend(&[0], &[1]);
         stage.until_all_have("3");
     }
+}
+
+/// The counter has begun without an owner, shortly before a host stopped. But a quorum has heard that host since.
+#[test]
+fn a_snapshot_does_not_bring_back_a_deleted_counter_that_a_quorum_had() {
+    let mut stage = Stage::empty(3);
+    stage.run.shorten_absences();
+    stage.run.snapshot_every_ms = Some(u64::MAX);
+    stage.bring_up(&[0, 1, 2]);
+    stage.run.pass(GOES_ON_MS);
+    let mut others = [1, 2];
+    others.sort_by_key(|place| stage.store(*place).clock().wall_ms());
+    let [behind, ahead] = others;
+    stage.count_degraded(ahead, 3);
+    stage.until_all_have("3");
+    stage.run.pass(SPREAD_MS);
+    stage.play(Fault::Leave, &[behind]);
+    stage.until("the host has left", |it| !it.runs(behind));
+    stage.call(0, Op::Del);
+    stage.within(60_000, "the tombstones have ended", |it| it.state(0).is_none() && it.state(ahead).is_none());
+    stage.bring_up(&[behind]);
+    stage.never_for(SPREAD_MS, "the counter is back", |it| it.has(0, b"3"));
 }
 
 /// Such a snapshot misses none of its voters, so it would always look like enough.
