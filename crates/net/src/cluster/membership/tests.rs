@@ -1,6 +1,7 @@
 //! Tests the view: joining, liveness, quorum and duplicate node ids.
 
 use super::*;
+use crate::cluster::vote::Ballot;
 use crate::cluster::{Vote, Voter};
 use crate::wire::hello::PROTOCOL;
 
@@ -494,6 +495,21 @@ fn only_their_last_votes_let_a_node_go_on_without_a_leaving_majority() {
     assert_eq!(voters_after(set(1, "abc"), true), set(3, "b").voters);
     assert_eq!(voters_after(set(1, "abc"), false), set(1, "abc").voters);
     assert_eq!(voters_after(set(3, "acd"), true), set(1, "abc").voters, "d goes on");
+}
+
+#[test]
+fn a_node_accepts_a_ballot_only_after_a_view_with_every_live_member() {
+    let newcomer = node("a", 2);
+    let ballot = Ballot { round: 1, voter: newcomer.info.voter() };
+    let mut membership = member_of("b");
+    membership.set_in_sync(Some(u64::MAX));
+    membership.view(0);
+    membership.observe(&seen([with_vote(Vote { promised: Some(ballot.clone()), ..set(1, "b") }, newcomer)]), 1);
+    membership.elect(true, &|| true, 1);
+    assert_eq!((&membership.vote().promised, &membership.vote().accepted), (&Some(ballot.clone()), &None));
+    membership.view(1);
+    membership.elect(true, &|| true, 2);
+    assert_eq!(membership.vote().accepted, Some(ballot));
 }
 
 #[test]

@@ -53,9 +53,11 @@ impl Membership {
         let must_promise = others.iter().any(|other| other.present && other.vote.accepted.is_some());
         let abstains = self.is_resending || must_pull && !must_promise;
         if let Some(voter) = me.as_ref().filter(|_| !abstains) {
-            // `slots_are_owned` reflects the last view. It is out of date if a member has died since.
-            let mut last = self.view.iter().flat_map(|view| &view.members);
-            let in_force = last.all(|member| self.is_present(&member.info.voter()));
+            // The caller's facts reflect the last view. They are out of date if a member has died or come since.
+            let in_force = self.view.as_ref().is_none_or(|last| {
+                last.members.iter().all(|member| self.is_present(&member.info.voter()))
+                    && others.iter().filter(|it| it.present).all(|it| last.member(&it.voter.node_id).is_some())
+            });
             let slots_are_owned = &|| in_force && !must_pull && slots_are_owned();
             let (phase, in_sync_ms) = (self.phase, self.in_sync_ms);
             let facts = Facts { voter, phase, in_sync_ms, has_lease, slots_are_owned, knows_the_dead, now_ms };
