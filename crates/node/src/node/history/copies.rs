@@ -146,8 +146,10 @@ fn of_snapshot(node: &Node, round: &Round<'_>, absence: Absence) -> Inherited {
     let may_deliver = has_tombstones || round.saved.is_orderly && has_records;
     let separation = Some(Separation::of(node, round)).filter(|it| !it.meets_own_side);
     let Separation { heard_at, parted_at, .. } = separation.unwrap_or_default();
-    // The saved stamp stands still after a failover, and earlier releases have none.
-    let last_heard_at = node.segment.annex().saved_heard_at.get().max(leased_at.minus_ms(DOUBT_MS));
+    // The saved stamp stands still after a failover. And one of two hosts is a quorum that may have heard only itself.
+    let has_peers = round.saved.voters.iter().filter(|voter| *voter != round.me.node_id).count() > 1;
+    let saved_heard_at = if has_peers { node.segment.annex().saved_heard_at.get() } else { Stamp::NONE };
+    let last_heard_at = saved_heard_at.max(leased_at.minus_ms(DOUBT_MS));
     Inherited {
         origins: node.position().predecessors(),
         expired: !may_deliver,
