@@ -318,7 +318,7 @@ fn the_reply_to_a_late_replay_leaves_a_later_write_to_its_own_replay() {
 
 const DEGRADED_CALLS: [fn(&Store); 5] = [
     |store| _ = store.incr(KEY, 2, None, WriteRole::Degraded).unwrap(),
-    |store| _ = store.set(KEY, b"10", None, WriteRole::Degraded).unwrap(),
+    |store| store.set(KEY, b"10", None, WriteRole::Degraded).unwrap(),
     |store| _ = store.expire(KEY, Some(1 << 30), WriteRole::Degraded).unwrap(),
     |store| _ = store.expire(KEY, None, WriteRole::Degraded).unwrap(),
     |store| _ = store.del(KEY, WriteRole::Degraded).unwrap(),
