@@ -59,22 +59,24 @@ impl Scripts {
             let is_first = at == 0 || Some(record.at) == first_at || record.ret == Ret::Value(amount_of(record));
             let is_unknown = key >= SHARED_KEYS && (record.is_buffered() || matches!(record.op, Op::Limit { .. }));
             let is_away = self.absence.has_failed_over || self.absence.stranded.contains(&record.place);
-            (is_first || is_unknown) && is_away && self.is_in_last_second(record)
+            let had_no_owner = record.degraded && record.how == How::Inline;
+            (is_first || is_unknown) && is_away && !had_no_owner && self.is_in_last_second(record)
         };
         self.drops_copies() && self.calls_on(key).enumerate().any(may_begin)
     }
 
-    /// Whether a set, a delete or a new expiry of this key may be undone. After a failover the higher term wins. A host
-    /// without a quorum cannot bring such a write of a known key through an isolation, or leave it with a neighbour.
+    /// Whether a set, a delete or a new expiry may be undone, of a key that both sides know. After a failover the higher
+    /// term wins. A host without a quorum cannot bring such a write through an isolation, or leave it with a neighbour.
     fn may_lose_a_write(&self, key: usize) -> bool {
         let Absence { cuts, stranded, has_failed_over, .. } = &self.absence;
         let Some((first, last)) = cuts.first().zip(cuts.last()) else { return false };
         let is_known = self.calls_on(key).any(|record| record.at <= last + LAST_SECOND_MS);
-        self.calls_on(key).any(|record| {
-            !matches!(record.op, Op::Incr { .. } | Op::Limit { .. } | Op::Get { .. })
-                && record.done + LAST_SECOND_MS >= *first
-                && (*has_failed_over || is_known && self.drops_copies() && stranded.contains(&record.place))
-        })
+        is_known
+            && self.calls_on(key).any(|record| {
+                !matches!(record.op, Op::Incr { .. } | Op::Limit { .. } | Op::Get { .. })
+                    && record.done + LAST_SECOND_MS >= *first
+                    && (*has_failed_over || self.drops_copies() && stranded.contains(&record.place))
+            })
     }
 
     /// The model after the calls on `key`. `None`: an increment may have missed its counter.
