@@ -1,7 +1,6 @@
 //! Tells the store how much of an owner's share a quorum has. So a host that the cluster has given up knows its loss.
 
 use std::collections::{HashSet, VecDeque};
-use std::sync::atomic::Ordering::Relaxed;
 
 use kv_store::record::{KeyBuf, Share, Stamp};
 
@@ -36,7 +35,7 @@ impl Replicator {
         let readings: Vec<_> = {
             let until_ms = (now_ms + left_ms).saturating_sub(LEASE_MS + SENT_AFTER_MS);
             let unconfirmed = &mut self.inner.lock().unconfirmed;
-            if !has_rejoined || is_alone || segment.annex().has_failed_over.load(Relaxed) != 0 {
+            if !has_rejoined || is_alone || segment.annex().has_failed_over() {
                 *unconfirmed = Unconfirmed::default();
                 return;
             }

@@ -112,9 +112,7 @@ impl Run {
 
     /// Whether a host is on the side of a failover.
     pub(super) fn goes_on_alone(&self) -> bool {
-        self.running().any(|(_, machine, _)| {
-            machine.segment.annex().has_failed_over.load(std::sync::atomic::Ordering::Relaxed) != 0
-        })
+        self.running().any(|(_, machine, _)| machine.segment.annex().has_failed_over())
     }
 
     /// Every visitor makes a request to the healed cluster.

@@ -21,7 +21,7 @@ use super::widths::Widths;
 use crate::metrics::Dropped;
 use crate::outcomes::CallOutcome;
 use crate::reason::ReasonCell;
-use crate::record::StampCell;
+use crate::record::{Stamp, StampCell};
 
 type Zones = [AtomicU16; MEMBERS_MAX];
 
@@ -135,8 +135,8 @@ pub struct Annex {
     pub(crate) unfolded: AtomicU32,
     /// The cluster time at which this host last took part in a fold; 0: never.
     pub folded_at: AtomicU64,
-    /// 1 while this host goes on without voters that may be counting too.
-    pub has_failed_over: AtomicU64,
+    /// Since this stamp the host goes on without voters that may be counting too. None while it does not.
+    pub failed_over_at: StampCell,
     /// The part of [`crate::metrics::Lost::Absent`] that is in the log.
     pub logged_absent: AtomicU64,
     /// The same for [`crate::metrics::Lost::Unresolved`].
@@ -268,6 +268,18 @@ pub struct SnapshotStatus {
 }
 
 impl Annex {
+    /// Whether this host goes on without voters that may be counting too.
+    pub fn has_failed_over(&self) -> bool {
+        self.failed_over_at.get() != Stamp::NONE
+    }
+
+    /// Notes that it does so `now`, unless that is known.
+    pub fn note_failover(&self, now: Stamp) {
+        if !self.has_failed_over() {
+            self.failed_over_at.set(now);
+        }
+    }
+
     /// Adds to `ephpm_kv_outcomes_total`.
     pub fn count(&self, outcome: CallOutcome) {
         self.outcomes[outcome as usize].fetch_add(1, Ordering::Relaxed);

@@ -67,7 +67,7 @@ impl Node {
         if !had_quorum {
             let now_s = self.store.clock().wall_ms() / 1_000;
             node_ids.iter().for_each(|node_id| self.absences.lock().note_rival(node_id, now_s));
-            self.segment.annex().has_failed_over.store(1, std::sync::atomic::Ordering::Relaxed);
+            self.segment.annex().note_failover(self.stamp());
         }
         Ok(())
     }

@@ -98,18 +98,19 @@ pub fn follow_absences(node: &Node, view: &View, gossip_state: &GossipState) {
     absences.end(ended.iter().map(|it| it.node_id.as_str()), now_s);
     annex.absent.iter().zip(absences.to_words::<{ ABSENT.len() }>()).for_each(|(cell, word)| cell.store(word, Relaxed));
     let is_alone = node.config.two_host_failover && members(view).count() == 1;
-    let has_failed_over = is_alone || absences.has_rival();
-    annex.has_failed_over.store(has_failed_over.into(), Relaxed);
-    // After a failover every counter is detached, and its tombstones would fill the memory.
-    let kept_from = absences.ends_kept_from(annex.ends_kept_from.get(), now_s);
-    annex.ends_kept_from.set(if has_failed_over { Stamp::NONE } else { kept_from });
+    if is_alone || absences.has_rival() {
+        annex.note_failover(node.stamp());
+    } else {
+        annex.failed_over_at.set(Stamp::NONE);
+    }
+    annex.ends_kept_from.set(absences.ends_kept_from(annex.ends_kept_from.get(), now_s));
 }
 
 fn restraint_of(node: &Node) -> Restraint {
     let facts = Facts {
         now_s: node.store.clock().wall_ms() / 1_000,
         nodes: node.peers.view().members.len(),
-        has_failed_over: node.segment.annex().has_failed_over.load(Relaxed) != 0,
+        has_failed_over: node.segment.annex().has_failed_over(),
         is_memory_short: 3 * node.store.usage_of(Kind::Counter).bytes > node.config.memory,
     };
     node.absences.lock().restraint(facts)

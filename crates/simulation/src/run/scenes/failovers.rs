@@ -234,3 +234,35 @@ fn a_counter_that_one_of_two_hosts_begins_in_a_cut_is_unheard() {
     stage.until("the snapshot is loaded", |it| it.has(0, b"11"));
     assert!(stage.store(0).is_pending(stage.key()));
 }
+
+/// n4 stops with the undelivered counter in its snapshot. One that begins after the failover needs no lasting tombstone.
+#[test]
+fn a_stopped_neighbour_does_not_bring_back_a_counter_that_its_side_has_deleted() {
+    for begins_before_failover in [true, false] {
+        let mut stage = Stage::empty(5);
+        stage.run.shorten_absences();
+        stage.run.snapshot_every_ms = Some(u64::MAX);
+        // Its later counters then have the same origin, and their end markers replace the first one.
+        stage.place_key(&[3]);
+        stage.bring_up(&[0, 1, 2, 3, 4]);
+        stage.run.pass(GOES_ON_MS);
+        stage.cut(&[3, 4], &[0, 1, 2], Traffic::All);
+        stage.run.pass(GOES_ON_MS);
+        if begins_before_failover {
+            stage.count(4, 3);
+            stage.run.pass(SPREAD_MS);
+        }
+        stop(&mut stage, &[4]);
+        stage.run.pass(GOES_ON_MS);
+        fail_over(&mut stage, &[3]);
+        for _ in 0..3 {
+            stage.count(3, 1);
+            stage.call(3, Op::Del);
+        }
+        stage.run.pass_quietly(60_000);
+        assert!(begins_before_failover || stage.state(3).is_none(), "the tombstone stays");
+        stage.run.heal();
+        stage.bring_up(&[4]);
+        stage.never_for(GOES_ON_MS, "the counter is back", |it| it.has(0, b"3"));
+    }
+}

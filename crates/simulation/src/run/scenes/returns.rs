@@ -249,7 +249,7 @@ fn a_forget_right_after_the_loss_of_the_quorum_is_a_failover() {
         stage.until("n0 misses them", |it| it.node(0).membership.lock().missing().len() == count);
         let missing = stage.node(0).membership.lock().missing();
         stage.node(0).forget(&missing).expect("missing voters");
-        assert_eq!(stage.store(0).segment().annex().has_failed_over.load(std::sync::atomic::Ordering::Relaxed), 1);
+        assert!(stage.store(0).segment().annex().has_failed_over());
     }
 }
 

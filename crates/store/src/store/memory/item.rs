@@ -7,6 +7,7 @@ use crate::kind::Kind;
 use crate::metrics::Lost;
 use crate::placement;
 use crate::record::{Diverged, EndMarker, Incarnation, Key, Lane, Name, Row, Rows, Share, Shares, Stamp, Term};
+use crate::store::copies::reset::is_unheard;
 use crate::store::ops::order::UNREAD;
 use crate::store::{StoreCore, TOMBSTONE_GRACE_MS, WriteRole};
 
@@ -208,15 +209,22 @@ impl Item {
             || self.incarnation == incarnation && self.diverged.is_some_and(|write| write.amount != 0);
         EndMarker { incarnation, at, waits_for_absent }
     }
-
-    /// Its end markers, and those that end its incarnations `at` that stamp.
-    fn all_ends(&self, at: Stamp) -> impl Iterator<Item = EndMarker> {
-        let incarnations = self.shares.iter().map(|share| share.incarnation).chain([self.incarnation]);
-        self.shares.ends.iter().copied().chain(incarnations.map(move |it| self.end_of(it, at)))
-    }
 }
 
 impl StoreCore {
+    /// The end markers of `item`, and those that end its incarnations `at` that stamp.
+    fn all_ends(&self, item: &Item, at: Stamp) -> impl Iterator<Item = EndMarker> {
+        let failed_over_at = self.area.segment().annex().failed_over_at.get();
+        let incarnations = item.shares.iter().map(|share| share.incarnation).chain([item.incarnation]);
+        let ends = incarnations.map(move |incarnation| {
+            let mut end = item.end_of(incarnation, at);
+            // After a failover every new counter is detached, and all their ends would fill the memory.
+            end.waits_for_absent &= failed_over_at == Stamp::NONE || incarnation.stamp <= failed_over_at;
+            end
+        });
+        item.shares.ends.iter().copied().chain(ends)
+    }
+
     /// The end markers of the incarnation `next`, which replaces `old`. It ends those of its own origin by itself.
     pub(crate) fn end_markers(&self, old: &Item, next: Incarnation, now: Stamp) -> Shares {
         let is_recent = |end: &EndMarker| now.ms_since(end.at) < TOMBSTONE_GRACE_MS || self.is_awaiting(end);
@@ -224,19 +232,22 @@ impl StoreCore {
             end.incarnation.origin != next.origin || end.waits_for_absent && next.follows(end.incarnation)
         };
         let mut shares = Shares::default();
-        old.all_ends(now).filter(is_needed).filter(is_recent).for_each(|end| shares.add_end(end));
+        self.all_ends(old, now).filter(is_needed).filter(is_recent).for_each(|end| shares.add_end(end));
         shares
     }
 
     fn is_awaiting(&self, end: &EndMarker) -> bool {
-        let from = self.area.segment().annex().ends_kept_from.get();
-        end.waits_for_absent && from != Stamp::NONE && end.at >= from
+        let annex = self.area.segment().annex();
+        let from = annex.ends_kept_from.get();
+        // The other side of a failover may still count in a counter that a quorum has had.
+        let is_this_sides = !annex.has_failed_over() || is_unheard(end.incarnation.stamp, annex.heard_at.get());
+        end.waits_for_absent && is_this_sides && from != Stamp::NONE && end.at >= from
     }
 
     /// Whether an absent host may bring back what this tombstone has ended.
     pub(crate) fn waits_for_absent(&self, tombstone: impl FnOnce() -> Item) -> bool {
         let item = (self.area.segment().annex().ends_kept_from.get() != Stamp::NONE).then(tombstone);
-        item.is_some_and(|item| item.all_ends(item.stamp).any(|end| self.is_awaiting(&end)))
+        item.is_some_and(|item| self.all_ends(&item, item.stamp).any(|end| self.is_awaiting(&end)))
     }
 
     pub(crate) fn hlc(&self) -> Stamp {
@@ -285,7 +296,7 @@ impl StoreCore {
     /// The lane of an increment in `role`.
     #[inline]
     pub(crate) fn lane(&self, role: WriteRole) -> Lane {
-        let has_failed_over = || self.area.segment().annex().has_failed_over.load(Ordering::Relaxed) != 0;
+        let has_failed_over = || self.area.segment().annex().has_failed_over();
         let is_detached = self.options.clustered && (self.makes_pending(role) || has_failed_over());
         if is_detached { Lane::Detached } else { Lane::Owner }
     }
