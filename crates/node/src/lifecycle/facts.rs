@@ -147,6 +147,8 @@ pub struct Saved {
     pub leased_at: Stamp,
     /// Its previous node has left gracefully, and it has had no quorum for half of the shortest life of a tombstone.
     pub has_left_long_ago: bool,
+    /// It meets only the other side of a failover, although a voter of its own side has gone on after it.
+    pub misses_successor: bool,
 }
 
 /// The facts of a claiming node.

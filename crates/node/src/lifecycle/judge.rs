@@ -52,6 +52,10 @@ fn gap(copies: Copies, round: &Round<'_>) -> Option<Gap> {
 }
 
 fn gap_of_snapshot(round: &Round<'_>) -> Gap {
+    // Without its successor, the host would bring back the counters that this one has deleted.
+    if round.saved.misses_successor && round.search.steady_rounds < join::SILENT_SEED_ROUNDS {
+        return Gap { meanwhile: Meanwhile::Unknown, has_source: true };
+    }
     let resumer = fork::resumer(round).map(|index| &round.others[index]);
     if let Some(resumer) = resumer.filter(|resumer| fork::can_merge(round, resumer)) {
         return Gap { meanwhile: Meanwhile::WentBack, has_source: resumer.wake != WakeState::Waiting };

@@ -7,7 +7,7 @@ use kv_store::segment::position::WakeState;
 
 use super::copies::DOUBT_MS;
 use crate::absences::Absences;
-use crate::lifecycle::{Report, Round};
+use crate::lifecycle::Round;
 use crate::node::parts::Node;
 
 /// A node notes an absence at most so many milliseconds after the cut.
@@ -32,6 +32,8 @@ pub(super) struct Separation {
     pub parted_at: Option<Stamp>,
     /// The cluster also has a voter that was on the host's side.
     pub meets_own_side: bool,
+    /// Such a voter has gone on after the host's stop.
+    pub has_successor: bool,
 }
 
 impl Separation {
@@ -40,7 +42,7 @@ impl Separation {
         let mut missed = Absences::of_words(saved_words(node));
         missed.end(std::iter::empty(), node.store.clock().wall_ms() / 1_000);
         let cluster = || round.others.iter().filter(|other| other.is_ready() || other.wake == WakeState::Kept);
-        let was_near = |it: &Report<'_>| round.saved.voters.contains(it.node_id) && missed.since(it.node_id).is_none();
+        let was_near = |node_id: &str| round.saved.voters.contains(node_id) && missed.since(node_id).is_none();
         let cut_at = cluster().filter_map(|other| missed.since(other.node_id)).max();
         let Some(cut_at) = cut_at else { return Self::default() };
 
@@ -51,9 +53,17 @@ impl Separation {
         Self {
             heard_at: (heard_at != Stamp::NONE && (meets_rival || !missed.has_rival())).then_some(heard_at),
             parted_at: is_failover.then(|| cut_at.minus_ms(NOTICED_MS)),
-            meets_own_side: cluster().any(was_near),
+            meets_own_side: cluster().any(|other| was_near(other.node_id)),
+            // Only the last host of a side names itself.
+            has_successor: !was_near(round.me.node_id) && round.saved.voters.iter().any(|voter| was_near(voter)),
         }
     }
+}
+
+/// See [`crate::lifecycle::Saved::misses_successor`].
+pub fn misses_successor(node: &Node, round: &Round<'_>) -> bool {
+    let separation = (round.me.wake == WakeState::Waiting).then(|| Separation::of(node, round));
+    separation.is_some_and(|it| it.has_successor && it.parted_at.is_some() && !it.meets_own_side)
 }
 
 fn saved_words(node: &Node) -> impl Iterator<Item = u64> {

@@ -7,6 +7,7 @@ use kv_net::cluster::{GossipPeer, GossipState, Phase, View, has_name};
 use crate::lifecycle::{Round, Saved, Search};
 use crate::node::history::isolation::has_left_long_ago;
 use crate::node::history::position::{has_lost_ready_voter, own_report, reports};
+use crate::node::history::separation::misses_successor;
 use crate::node::parts::Node;
 use crate::node::parts::members::awaited;
 
@@ -16,7 +17,7 @@ pub fn gather<'a>(node: &Node, gossip_state: &GossipState, view: &'a View, stead
     let position = node.position();
     let is_ready_member = |peer: &GossipPeer| !peer.info.client && peer.phase == Phase::Ready;
     let has_set = node.membership.lock().vote().number != 0;
-    Round {
+    let mut round = Round {
         me: own_report(node, view),
         others: reports(node, gossip_state, view),
         is_client: view.me().info.client,
@@ -34,6 +35,7 @@ pub fn gather<'a>(node: &Node, gossip_state: &GossipState, view: &'a View, stead
             is_orderly: position.orderly.load(Relaxed) != 0,
             leased_at: position.leased_at.get(),
             has_left_long_ago: has_left_long_ago(node),
+            misses_successor: false,
         },
         has_set,
         source_time: 0,
@@ -45,5 +47,7 @@ pub fn gather<'a>(node: &Node, gossip_state: &GossipState, view: &'a View, stead
         replicas: node.config.replicas as usize,
         has_failover: node.config.two_host_failover,
         now: node.stamp(),
-    }
+    };
+    round.saved.misses_successor = misses_successor(node, &round);
+    round
 }

@@ -266,3 +266,27 @@ fn a_stopped_neighbour_does_not_bring_back_a_counter_that_its_side_has_deleted()
         stage.never_for(GOES_ON_MS, "the counter is back", |it| it.has(0, b"3"));
     }
 }
+
+#[test]
+fn a_host_that_meets_the_other_side_just_before_its_own_brings_no_deleted_counter() {
+    let mut stage = Stage::empty(3);
+    stage.run.shorten_absences();
+    stage.run.snapshot_every_ms = Some(u64::MAX);
+    stage.bring_up(&[0, 1, 2]);
+    stage.run.pass(GOES_ON_MS);
+    stage.cut(&[2], &[0, 1], Traffic::All);
+    stage.run.pass(GOES_ON_MS);
+    fail_over(&mut stage, &[2]);
+    stage.count(0, 3);
+    stage.run.pass(SPREAD_MS);
+    stop(&mut stage, &[1]);
+    stage.call(0, Op::Del);
+    stage.within(60_000, "the tombstone has ended", |it| it.state(0).is_none());
+    stage.cut(&[1], &[0], Traffic::All);
+    stage.mend(&[1], &[2]);
+    stage.play(Fault::Start, &[1]);
+    stage.until("n1 sees n2", |it| it.sees(1, 2).is_some());
+    stage.run.pass(200);
+    stage.run.heal();
+    stage.never_for(GOES_ON_MS, "the counter is back", |it| it.has(2, b"3"));
+}
