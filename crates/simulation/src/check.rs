@@ -86,6 +86,9 @@ pub struct Verdict {
     pub counters: u64,
     /// Those that had to end exactly as on one host.
     pub counters_exact: u64,
+    /// The same for the values that all hosts write.
+    pub tokens: u64,
+    pub tokens_exact: u64,
     /// Requests of visitors.
     pub visits: u64,
     /// Those that had to see what the one before had written.

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::BytesMut;
@@ -39,7 +41,7 @@ fn place_of(address: std::net::SocketAddr) -> HostIndex {
 }
 
 /// The time of a node's run: tokio's, which follows the simulation's.
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 pub struct Time {
     /// When the node was started.
     pub started: Instant,
@@ -47,22 +49,24 @@ pub struct Time {
     pub started_ms: u64,
     /// What the host's clock shows at the simulation's zero.
     pub base_ms: u64,
+    /// For so long the host's clocks have stood still since the start.
+    pub paused_ms: Arc<AtomicU64>,
 }
 
 impl Time {
     /// Now, by the simulation. To be called on the node's runtime.
     pub fn now_ms(&self) -> u64 {
-        self.started_ms + self.started.elapsed().as_millis() as u64
+        self.started_ms + self.paused_ms.load(Relaxed) + self.started.elapsed().as_millis() as u64
     }
 
     /// Now, by the host's clock.
     pub fn clock_ms(&self) -> u64 {
-        self.base_ms + self.now_ms()
+        self.base_ms + self.now_ms() - self.paused_ms.load(Relaxed)
     }
 
     /// A moment of the simulation for tokio.
     pub fn at(&self, ms: u64) -> Instant {
-        self.started + Duration::from_millis(ms - self.started_ms)
+        self.started + Duration::from_millis(ms - self.started_ms - self.paused_ms.load(Relaxed))
     }
 }
 
@@ -112,7 +116,7 @@ struct Shared {
 
 impl Dialer for SimulatedDialer {
     fn dial(&self, target: LinkTarget, events: mpsc::UnboundedSender<LinkEvent>) -> Arc<dyn PeerLink> {
-        let shared = Arc::new(Shared { state: Arc::default(), network: self.network.clone(), time: self.time });
+        let shared = Arc::new(Shared { state: Arc::default(), network: self.network.clone(), time: self.time.clone() });
         let run = Run {
             shared: shared.clone(),
             target,
@@ -279,7 +283,7 @@ impl Run {
         let random = network.random().next();
         let stream = if self.hello.is_process() { random | PROCESS_STREAM } else { random & !PROCESS_STREAM | 1 };
         let hello = Peer { stream, ..self.hello.clone() };
-        let (time, mut clock) = (self.shared.time, BytesMut::new());
+        let (time, mut clock) = (&self.shared.time, BytesMut::new());
         let conn = network.dial(self.me, place_of(self.target.address), hello, time.now_ms());
         ClockSender::default().stamp(time.clock_ms(), &mut clock);
         network.send(conn, Way::There, Packet::Bytes(clock), time.now_ms());

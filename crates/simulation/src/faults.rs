@@ -20,6 +20,10 @@ pub enum Fault {
     StopNode { place: HostIndex, until: u64 },
     /// Nor does anything else of its host.
     StopHost { place: HostIndex, until: u64 },
+    /// The host has not run for the last `ms` milliseconds, and its clocks have stood still too.
+    SkipPause { place: HostIndex, ms: u64 },
+    /// The wall clock of the host is now so far ahead of its monotonic one.
+    SetWallClock { place: HostIndex, ahead_ms: i64 },
     /// A thread is paused inside the locks of the shards of these keys of the workload. None: it runs again.
     PauseInShards { place: HostIndex, keys: std::ops::Range<usize> },
     /// The node's process is killed; the segment lives on.

@@ -166,6 +166,11 @@ impl Gossips {
         self.talkers[place].take_if(|talker| talker.life == life);
     }
 
+    /// The failure detector of a node has not noticed the last `ms` milliseconds.
+    pub fn skip_pause(&mut self, place: HostIndex, ms: u64) {
+        self.talkers[place].iter_mut().flat_map(|it| it.heard.values_mut()).for_each(|it| it.advanced_at += ms);
+    }
+
     /// Cuts or mends a directed line.
     pub fn set_cut(&mut self, from: HostIndex, to: HostIndex, cut: bool) {
         self.cut[from][to] = cut;

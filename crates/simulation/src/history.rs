@@ -1,5 +1,6 @@
 //! What was called, what came back, and what owners counted.
 
+use bytes::Bytes;
 use kv_store::error::Refusal;
 use kv_store::record::{Incarnation, KeyBuf, Term};
 use kv_store::store::Op;
@@ -83,6 +84,8 @@ pub struct Record {
     /// The caller's host flags the answer, because a takeover may have lost the key.
     pub is_unwitnessed: bool,
     pub incarnation: Option<Incarnation>,
+    /// The text that a read has returned.
+    pub text: Option<Bytes>,
     /// A second worker has made it, while its host's last call had no answer yet.
     pub is_concurrent: bool,
 }

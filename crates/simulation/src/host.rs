@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
 use kv_net::cluster::{GossipPeer, NodeInfo, Phase};
@@ -12,9 +12,9 @@ use kv_net::wire::hello::PROTOCOL;
 use kv_net::wire::message::{Call, Reply, Request, Response};
 use kv_net::wire::{decode_frame, decode_request, encode_response, frame_cap};
 use kv_node::caller::{timeout_ms, timeout_ms_of};
-use kv_node::internals::Node;
 use kv_node::internals::forget_predecessor;
 use kv_node::internals::start_timers;
+use kv_node::internals::{LEASE_MS, Node};
 use kv_node::internals::{Order, leave, voter_id};
 use kv_node::internals::{PeerHandler, deadline_of};
 use kv_node::lifecycle::Exit;
@@ -48,6 +48,8 @@ pub struct Machine {
     hand: Arc<AtomicU64>,
     /// What the machine's clock shows at the simulation's zero.
     base_ms: u64,
+    /// Until then it may have a lease from before a pause of its clocks, which no host can notice.
+    outdated_until: u64,
 }
 
 /// An answered call: its number and the reply.
@@ -103,6 +105,8 @@ pub struct Host {
     pub machine: Option<Machine>,
     pub process: Option<Process>,
     pub disk: Option<Disk>,
+    /// By so many milliseconds its wall clock is ahead of its monotonic one.
+    pub wall_ahead_ms: Arc<AtomicI64>,
 }
 
 /// What a machine keeps over a stop.
@@ -114,12 +118,13 @@ pub struct Disk {
 
 impl Machine {
     /// A new one with an empty segment of `memory` bytes.
-    pub fn new(memory: u64, identity: &[u8; 32], base_ms: u64, now: u64) -> Self {
+    pub fn new(memory: u64, identity: &[u8; 32], base_ms: u64, wall_ahead_ms: Arc<AtomicI64>, now: u64) -> Self {
         let segment = Segment::create_as(memory, identity).expect("a segment");
-        let (clock, hand) = Clock::manual(base_ms + now);
+        let hand = Arc::new(AtomicU64::new(base_ms + now));
+        let clock = Clock::Manual(hand.clone(), wall_ahead_ms);
         let options = StoreOptions { clustered: true, value_max: 1 << 20 };
         let store = Store::open(segment.clone(), clock, options);
-        Self { segment, store, hand, outbox: Outbox::default(), base_ms }
+        Self { segment, store, hand, outbox: Outbox::default(), base_ms, outdated_until: 0 }
     }
 
     /// Its coarse clock.
@@ -134,7 +139,7 @@ impl Machine {
 
     /// Whether it holds the lease at the simulation's time `now`.
     pub fn holds_lease_at(&self, now: u64) -> bool {
-        self.segment.table().holds_lease(self.clock_at(now))
+        now >= self.outdated_until && self.segment.table().holds_lease(self.clock_at(now))
     }
 
     /// What its clock shows.
@@ -154,7 +159,17 @@ impl Host {
             machine: None,
             process: None,
             disk: None,
+            wall_ahead_ms: Arc::default(),
         }
+    }
+
+    /// Sets all its clocks back to where they were `ms` before `now`, when it stopped running.
+    pub fn skip_pause(&mut self, ms: u64, now: u64) {
+        if let Some(machine) = &mut self.machine {
+            machine.base_ms -= ms;
+            machine.outdated_until = now + LEASE_MS;
+        }
+        self.process.iter().for_each(|process| _ = process.time.paused_ms.fetch_add(ms, Ordering::Relaxed));
     }
 
     /// Writes a snapshot.
@@ -183,7 +198,7 @@ impl Host {
         forget_predecessor(&segment);
         let store = Store::open(segment.clone(), machine.store.clock().clone(), machine.store.options());
         store.rescan_dirty();
-        let generation = machine.now_ms() * 1_000_000 + u64::from(life);
+        let generation = store.clock().wall_ms() * 1_000_000 + u64::from(life);
         segment.table().generation.store(generation, Ordering::Release);
         let (origin, address) = (segment.origin(), address_of(self.place));
         let config = Config { zone: self.zone.clone(), ..world.config.clone() };
@@ -216,12 +231,13 @@ impl Host {
         };
         let dialled = Arc::default();
         let (node, time, lines) = runtime.block_on(async {
-            let time = Time { started: Instant::now(), started_ms: now, base_ms: machine.base_ms };
+            let time =
+                Time { started: Instant::now(), started_ms: now, base_ms: machine.base_ms, paused_ms: Arc::default() };
             let dialer = |hello| SimulatedDialer {
                 me: (self.place, life),
                 hello,
                 network: world.network.clone(),
-                time,
+                time: time.clone(),
                 dialled: Arc::clone(&dialled),
             };
             let lines = Lines::new(dialer(Peer { generation: 0, address: None, client: true, ..hello.clone() }));
@@ -316,7 +332,7 @@ impl Process {
     fn run(&mut self, now: u64, end: u64, arrivals: Vec<Arrival>, world: &World) {
         let Self { runtime, time, node, handler, dialled, served, inbox, to_reconcile, lines, outbox, answers, .. } =
             self;
-        let (time, calls) = (*time, std::mem::take(inbox));
+        let (time, calls) = (&*time, std::mem::take(inbox));
         runtime.block_on(async {
             let behind = time.at(now).saturating_duration_since(Instant::now());
             if !behind.is_zero() {
@@ -400,7 +416,7 @@ fn receive(
     served: &mut BTreeMap<ConnId, Served>,
     handler: &FaultyHandler,
     world: &World,
-    time: Time,
+    time: &Time,
 ) {
     if way == Way::Back {
         let state = dialled.lock().get(&conn).cloned();
@@ -464,9 +480,10 @@ fn serve(
     request: Request,
     handler: &FaultyHandler,
     world: &World,
-    time: Time,
+    time: &Time,
 ) {
     let (network, clock_sender) = (world.network.clone(), served.clock_sender.clone());
+    let (late_ms, time) = (served.ages.late_ms(time.clock_ms()), time.clone());
     let respond = move |response: &Response| {
         let mut bytes = super::network::frame_buffer();
         clock_sender.lock().stamp(time.clock_ms(), &mut bytes);
@@ -474,7 +491,7 @@ fn serve(
         network.lock().send(conn, Way::Back, Packet::Bytes(bytes), time.now_ms());
     };
     let late_max = Limits::new(1 << 20).with_timeout(world.config.timeout_ms).late_max;
-    let request = aged(request, served.ages.late_ms(time.clock_ms()), late_max);
+    let request = aged(request, late_ms, late_max);
     let voided = Answer::Now(Response::Voided);
     match request.map_or(voided, |request| handler.handle(&served.peer, id, request)) {
         Answer::Now(response) => respond(&response),

@@ -17,7 +17,7 @@ use kv_store::error::Refusal;
 use kv_store::metrics::{Lost, OpKind, Path};
 use kv_store::placement::slot;
 use kv_store::record::{KeyBuf, Term};
-use kv_store::store::{Op, Outcome, Store, StoreOptions, WriteRole, counter_value};
+use kv_store::store::{Op, Outcome, Store, StoreOptions, WriteRole, counter_value, text_of};
 use parking_lot::Mutex;
 
 use super::direct;
@@ -190,6 +190,7 @@ impl Thread {
             is_unwitnessed: false,
             is_concurrent: false,
             incarnation,
+            text: None,
         };
         workload.records.push(record);
         let record = workload.records.len() - 1;
@@ -368,7 +369,9 @@ impl Thread {
         let record = &mut workload.records[record];
         (record.done, record.how, record.degraded) = (now, how, reply.degraded);
         record.incarnation = reply.state.as_ref().map(|state| state.incarnation);
-        let read = reply.state.as_ref().filter(|_| matches!(record.op, Op::Get { .. })).and_then(counter_value);
+        let state = reply.state.as_ref().filter(|_| matches!(record.op, Op::Get { .. }));
+        record.text = state.and_then(text_of);
+        let read = state.and_then(counter_value);
         record.ret = match &reply.outcome {
             Outcome::Done(true) if read.is_some() => read.map_or(Ret::Nothing, Ret::Value),
             Outcome::Values(values) => match values.first() {

@@ -2,6 +2,7 @@
 
 use std::fmt::Write;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use kv_net::cluster::Phase;
 use kv_node::internals::Node;
@@ -507,6 +508,11 @@ impl Run {
             Fault::StopHost { place, until } => {
                 self.stopped_hosts[place] = until;
             }
+            Fault::SkipPause { place, ms } => {
+                self.hosts[place].skip_pause(ms, now);
+                self.gossips.skip_pause(place, ms);
+            }
+            Fault::SetWallClock { place, ahead_ms } => self.hosts[place].wall_ahead_ms.store(ahead_ms, Relaxed),
             Fault::PauseInShards { place, keys } => self.pause_in(place, keys),
             Fault::KillNode(place) => self.kill(place, false),
             Fault::KillHost(place) => self.kill(place, true),
@@ -556,8 +562,9 @@ impl Run {
             // Clocks of machines differ by minutes.
             let base = 1_000_000_000 + self.random.between(0, 600_000);
             let disk = self.hosts[place].disk.as_ref();
-            let machine =
-                Machine::new(self.memory, &self.random.identity(), disk.map_or(base, |disk| disk.base_ms), self.now);
+            let (base, wall_ahead_ms) =
+                (disk.map_or(base, |disk| disk.base_ms), self.hosts[place].wall_ahead_ms.clone());
+            let machine = Machine::new(self.memory, &self.random.identity(), base, wall_ahead_ms, self.now);
             if let Some(disk) = disk {
                 kv_store::snapshot::load(&machine.store, &self.world.config, std::io::Cursor::new(&disk.snapshot))
                     .expect("a snapshot");

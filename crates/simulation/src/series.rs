@@ -62,6 +62,8 @@ pub struct Sums {
     forked_runs: u64,
     pub counters: u64,
     pub counters_exact: u64,
+    tokens: u64,
+    tokens_exact: u64,
     visits: u64,
     visits_judged: u64,
     /// The runs in which each check applied.
@@ -75,6 +77,8 @@ impl Sums {
         self.runs += 1;
         self.counters += verdict.counters;
         self.counters_exact += verdict.counters_exact;
+        self.tokens += verdict.tokens;
+        self.tokens_exact += verdict.tokens_exact;
         self.visits += verdict.visits;
         self.visits_judged += verdict.visits_judged;
         self.calls += verdict.calls;

@@ -1,6 +1,6 @@
 //! Reads the system's clocks, or a manual clock in tests.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock};
 
 /// Host-monotonic milliseconds, comparable between all processes of this host.
@@ -9,8 +9,8 @@ pub enum Clock {
     /// The kernel's coarse monotonic clock: 6 ns to read, resolution one tick (1 to 10 ms).
     #[default]
     System,
-    /// A clock that tests move by hand.
-    Manual(Arc<AtomicU64>),
+    /// A clock that tests move by hand, and the milliseconds by which its wall clock is ahead of it.
+    Manual(Arc<AtomicU64>, Arc<AtomicI64>),
 }
 
 /// One moment on the clocks that a lease needs, in milliseconds.
@@ -26,7 +26,7 @@ impl Clock {
     /// A manual clock and the handle that moves it (milliseconds).
     pub fn manual(start_ms: u64) -> (Self, Arc<AtomicU64>) {
         let hand = Arc::new(AtomicU64::new(start_ms));
-        (Self::Manual(hand.clone()), hand)
+        (Self::Manual(hand.clone(), Arc::default()), hand)
     }
 
     /// Coarse monotonic milliseconds.
@@ -34,7 +34,7 @@ impl Clock {
     pub fn now_ms(&self) -> u64 {
         match self {
             Self::System => read_ms(libc::CLOCK_MONOTONIC_COARSE),
-            Self::Manual(hand) => hand.load(Ordering::Relaxed),
+            Self::Manual(hand, _) => hand.load(Ordering::Relaxed),
         }
     }
 
@@ -42,7 +42,7 @@ impl Clock {
     pub fn since_boot_ms(&self) -> u64 {
         match self {
             Self::System => read_ms(libc::CLOCK_BOOTTIME),
-            Self::Manual(hand) => hand.load(Ordering::Relaxed),
+            Self::Manual(hand, _) => hand.load(Ordering::Relaxed),
         }
     }
 
@@ -57,7 +57,7 @@ impl Clock {
     pub fn wall_ms(&self) -> u64 {
         match self {
             Self::System => read_ms(libc::CLOCK_REALTIME_COARSE),
-            Self::Manual(hand) => hand.load(Ordering::Relaxed),
+            Self::Manual(_, ahead_ms) => self.now_ms().saturating_add_signed(ahead_ms.load(Ordering::Relaxed)),
         }
     }
 }

@@ -276,7 +276,7 @@ fn a_share_outlives_its_host_and_the_owner_that_acknowledged_it() {
         let mut deploy = Deploy::new(seed);
         let [owner, successor, third] = deploy.order[..] else { panic!("three hosts") };
         let (key, term) = (deploy.run.workload.keys[0].key.clone(), Term::NONE);
-        let gone = Machine::new(MEMORY, &deploy.run.random.identity(), 1_000_000_000, 0);
+        let gone = Machine::new(MEMORY, &deploy.run.random.identity(), 1_000_000_000, Arc::default(), 0);
         gone.store.incr(key.as_key(), 7, None, WriteRole::Owner { term }).expect("an increment");
         let state = gone.store.state(key.as_key()).unwrap().expect("a counter");
         deploy.cut(owner, successor, false);

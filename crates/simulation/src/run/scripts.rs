@@ -1,10 +1,12 @@
 //! Scripts mix the four functions with sets, swaps, appends, fresh reads and limits. A model of one host judges each key.
 //!
 //! Each host has one script with keys of its own. All scripts also add to some shared keys, in which no order matters.
+//! A third worker of each host writes and reads the [`tokens`], which all hosts share.
 //! A second worker of the host sometimes makes the same increment while the script waits for its answer.
 
 mod judge;
 mod plan;
+mod tokens;
 
 use kv_store::ratelimit::{Hit, Policy, Rule};
 use kv_store::record::LIMIT_PREFIX;
@@ -45,8 +47,9 @@ impl Scripts {
         let mut run = Run::with(seed, plan, Injection::Nothing, traced);
         let hosts = run.hosts.len();
         let first = run.random.below(1_000_000);
-        run.workload.keys = (first..first + SHARED_KEYS + hosts * OWN_KEYS).map(|it| key_of(it, Use::Mixed)).collect();
-        for it in run.workload.keys.iter_mut().skip(SHARED_KEYS + 2).step_by(LIMIT_EVERY) {
+        run.workload.keys =
+            (first..first + SHARED_KEYS + hosts * OWN_KEYS + tokens::KEYS).map(|it| key_of(it, Use::Mixed)).collect();
+        for it in run.workload.keys[SHARED_KEYS + 2..SHARED_KEYS + hosts * OWN_KEYS].iter_mut().step_by(LIMIT_EVERY) {
             let limit = KeyBuf::new(Key { namespace: &[LIMIT_PREFIX], ..it.key.as_key() });
             if run.watched.as_ref() == Some(&it.key) {
                 run.watched = Some(limit.clone());
@@ -54,7 +57,7 @@ impl Scripts {
             it.key = limit;
         }
         (run.visitors, run.workload.until, run.workload.stopped_permille) = (Vec::new(), 0, 0);
-        run.threads = (0..2 * hosts).map(|at| Thread::new(at % hosts, 1, run.random.fork())).collect();
+        run.threads = (0..3 * hosts).map(|at| Thread::new(at % hosts, 1, run.random.fork())).collect();
         run.gossips.seeds = (0..hosts).collect();
         run.world.log.lock().keys.clear();
         Self {
@@ -116,7 +119,10 @@ impl Scripts {
 
     /// The thread of this host that calls in this step, if any, and its call.
     fn next_call(&mut self, place: HostIndex, percent: u64) -> Option<(usize, (usize, Op))> {
-        let second = place + self.run.hosts.len();
+        let (second, third) = (place + self.run.hosts.len(), place + 2 * self.run.hosts.len());
+        if !self.run.threads[third].is_busy() && self.run.random.chance(percent.min(tokens::PERCENT)) {
+            return Some((third, self.choose_token(place)?));
+        }
         if self.run.threads[second].is_busy() || !self.run.random.chance(percent) {
             return None;
         }
@@ -137,6 +143,7 @@ impl Scripts {
                 let runs = self.run.hosts[place].process.is_some() && self.run.now >= self.run.stopped_hosts[place];
                 if runs
                     && !self.run.is_leaving(place)
+                    && !self.absence.idle.contains(&place)
                     && let Some((thread, (key, op))) = self.next_call(place, percent)
                 {
                     let Run { threads, hosts, workload, random, now, .. } = &mut self.run;
@@ -144,7 +151,7 @@ impl Scripts {
                     threads[thread].is_async = random.chance(10);
                     hosts[place].machine.as_ref().inspect(|machine| machine.set_time(*now));
                     threads[thread].call(*now, key, op, &mut hosts[place], workload);
-                    workload.records.last_mut().expect("this call").is_concurrent = thread != place;
+                    workload.records.last_mut().expect("this call").is_concurrent = thread == place + hosts.len();
                 }
             }
             self.run.step();

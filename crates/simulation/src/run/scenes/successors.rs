@@ -28,7 +28,7 @@ fn a_restarted_host_whose_clock_is_behind_is_seen_at_once() {
     stage.play(Fault::Leave, &[1]);
     stage.until("n1 has left", |it| !it.runs(1));
     let run = &mut stage.run;
-    let machine = Machine::new(MEMORY, &run.random.identity(), clock_ms - 60_000, run.now);
+    let machine = Machine::new(MEMORY, &run.random.identity(), clock_ms - 60_000, Arc::default(), run.now);
     run.hosts[1].machine = Some(machine);
     stage.play(Fault::Start, &[1]);
     stage.within(SPREAD_MS, "n0 sees the new n1", |it| it.sees(0, 1) == Some(Phase::Joining));

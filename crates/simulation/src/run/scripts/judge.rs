@@ -18,7 +18,7 @@ const WAIT_MAX_MS: u64 = 1_200;
 const NOTICED_MS: u64 = 3_000;
 
 /// An owner's lease outlasts a cut by this much, and its last news of a quorum may be this old.
-const LAST_SECOND_MS: u64 = 1_200;
+pub(super) const LAST_SECOND_MS: u64 = 1_200;
 
 impl Scripts {
     /// Whether the amount of this call may be lost.
@@ -132,6 +132,14 @@ impl Scripts {
     pub(super) fn judge(&self, verdict: &mut Verdict) {
         let records = &self.run.workload.records;
         for key in records.iter().map(|record| record.key).collect::<BTreeSet<usize>>() {
+            if self.tokens().contains(&key) {
+                verdict.tokens += 1;
+                match self.judge_token(key) {
+                    Ok(is_exact) => verdict.tokens_exact += u64::from(is_exact),
+                    Err(why) => verdict.violations.push(format!("{}: {why}", self.name_of(key))),
+                }
+                continue;
+            }
             verdict.counters += 1;
             match self.judge_key(key) {
                 Ok(is_exact) => verdict.counters_exact += u64::from(is_exact),
@@ -155,6 +163,7 @@ impl Scripts {
     fn name_of(&self, key: usize) -> String {
         let name = String::from_utf8_lossy(self.run.workload.keys[key].key.as_key().name);
         match key.checked_sub(SHARED_KEYS) {
+            _ if self.tokens().contains(&key) => format!("{name} (a token)"),
             Some(own) => format!("{name} (of n{})", own / OWN_KEYS),
             None if key < SHARED_KEYS / 2 => format!("{name} (shared, only grows)"),
             None => format!("{name} (shared)"),

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use kv_net::cluster::membership::remember_ms;
+use kv_store::store::WriteRole;
 
 use super::*;
 
@@ -13,11 +14,27 @@ const BUSY_PERCENT: u64 = 50;
 /// A host delivers the new counters of its snapshot for so many milliseconds. No run shortens that.
 const SNAPSHOT_DELIVERS_MS: u64 = 3_000_000;
 
+/// The tombstones of one host's share of so many keys do not fit into its memory.
+const FLOOD_KEYS: usize = 40_000;
+
+/// A wall clock that is right is so many milliseconds ahead of the monotonic one: it shows the year 2027.
+const WALL_MS: i64 = 1_800_000_000_000;
+
+/// Wall clocks are wrong by minutes, days or years, or show 1970.
+const WRONG_BY_MS: [i64; 7] =
+    [300_000, -300_000, 172_800_000, -172_800_000, 300_000_000_000, -300_000_000_000, -WALL_MS - 999_000_000];
+
 /// What the judge must know of the faults.
 #[derive(Default)]
 pub(super) struct Absence {
-    /// When the link has failed.
+    /// The hosts behind the link.
+    pub side: Vec<HostIndex>,
+    /// When the link has failed, or a host has woken with the lease from before its pause.
     pub cuts: Vec<u64>,
+    /// From when until when the link was back in between.
+    pub flaps: Vec<(u64, u64)>,
+    /// No request reaches these hosts.
+    pub idle: Vec<HostIndex>,
     /// How long it was down, from the first of them on.
     pub lasted_ms: u64,
     pub has_stop: bool,
@@ -36,7 +53,8 @@ pub(super) enum Episode {
     /// A node or a whole host does not run for up to a second.
     Stall,
     ShortCut,
-    /// Some hosts are cut off for up to hours. Meanwhile the link flaps, hosts stop, and a side may go on alone.
+    /// Some hosts are cut off or paused for up to hours. Meanwhile the link flaps, hosts stop, wall clocks jump, tombstones
+    /// are evicted, and a side may go on alone.
     Absence,
 }
 
@@ -53,6 +71,7 @@ impl Scripts {
                 self.run.shorten_absences();
             }
         }
+        (0..self.run.hosts.len()).for_each(|place| self.set_wall_clock(place, 10));
         self.run.pass(self.run.plan.begin);
         self.settle()?;
         self.work_between(200, 600);
@@ -80,6 +99,12 @@ impl Scripts {
     fn work_between(&mut self, least_ms: u64, most_ms: u64) {
         let ms = self.run.random.between(least_ms, most_ms);
         self.work(ms, USUAL_PERCENT);
+    }
+
+    /// Sets the wall clock of a host, wrongly with a chance of `percent`.
+    fn set_wall_clock(&mut self, place: HostIndex, percent: u64) {
+        let wrong_by_ms = if self.run.random.chance(percent) { *self.run.random.pick(&WRONG_BY_MS) } else { 0 };
+        self.run.play(Fault::SetWallClock { place, ahead_ms: WALL_MS + wrong_by_ms });
     }
 
     fn stall(&mut self) {
@@ -113,15 +138,25 @@ impl Scripts {
         let hosts = self.run.hosts.len();
         let first = self.run.random.below(hosts);
         let side: Vec<HostIndex> = (0..=self.run.random.below(hosts / 2)).map(|by| (first + by) % hosts).collect();
+        self.absence.side.clone_from(&side);
+        // Most tokens are from before the last second.
+        self.work_between(0, 2_000);
+        let paused_at = if side.len() == 1 && self.run.random.chance(25) { Some(self.pause(first)?) } else { None };
         self.cut(&side);
+        if self.run.random.chance(20) {
+            self.absence.idle.clone_from(&side);
+        }
         self.work_between(2_500, 4_000);
         self.shared_in_use += 1;
         self.work_between(0, 1_000);
         for event in 0..self.run.random.between(0, 3) {
             let place = self.run.random.below(hosts);
-            match self.run.random.below(3) {
-                0 => self.flap(&side),
-                1 => self.forget(place),
+            match self.run.random.below(13) {
+                0..3 => self.set_wall_clock(place, 60),
+                _ if paused_at.is_some() && place == first => {}
+                3 => self.evict_tombstones(place),
+                4..7 if paused_at.is_none() => self.flap(&side),
+                4..10 => self.forget(place),
                 _ => self.stop(place, &side)?,
             }
             self.work_between(300, 3_000);
@@ -139,15 +174,71 @@ impl Scripts {
         self.note_sides();
         self.absence.lasted_ms = self.run.now - self.absence.cuts[0];
         self.work_between(0, 500);
+        self.absence.idle.clear();
+        paused_at.inspect(|at| self.wake(first, *at));
         self.mend(&side);
         (0..hosts).for_each(|place| self.run.play(Fault::Start(place)));
+        if side.len() > 1 && self.run.random.chance(50) {
+            self.lose_datagrams(first);
+        }
         Ok(())
+    }
+
+    /// A hypervisor pauses a machine, or it is suspended. Returns when.
+    fn pause(&mut self, place: HostIndex) -> Result<u64, String> {
+        let is_idle = |run: &Run| !run.threads.iter().any(|thread| thread.place == place && thread.is_busy());
+        self.work_until("a call does not end", 0, is_idle)?;
+        self.run.play(Fault::StopHost { place, until: u64::MAX });
+        self.absence.stranded.insert(place);
+        Ok(self.run.now)
+    }
+
+    /// Its clocks may have stood still, and its network may come later.
+    fn wake(&mut self, place: HostIndex, paused_at: u64) {
+        self.run.play(Fault::StopHost { place, until: 0 });
+        if self.run.random.chance(50) {
+            self.run.play(Fault::SkipPause { place, ms: self.run.now - paused_at });
+            self.absence.cuts.push(self.run.now);
+        }
+        if self.run.random.chance(50) {
+            self.work_between(0, 1_500);
+        }
+    }
+
+    /// One host hears later than its neighbour that the link is back.
+    fn lose_datagrams(&mut self, place: HostIndex) {
+        let lines: Vec<_> = (0..self.run.hosts.len()).map(|from| (from, place)).collect();
+        self.run.play(Fault::Cut { lines: lines.clone(), data: false, gossip: true });
+        let ms = self.run.random.between(200, 1_200);
+        self.work(ms, if self.absence.has_failed_over { 0 } else { USUAL_PERCENT });
+        self.run.play(Fault::Mend { lines });
+    }
+
+    /// Visitors log out on one host, until its earlier tombstones are gone.
+    fn evict_tombstones(&mut self, place: HostIndex) {
+        let Some(machine) = self.run.hosts[place].machine.as_ref().filter(|it| it.holds_lease_at(self.run.now)) else {
+            return;
+        };
+        let store = machine.store.clone();
+        for number in 0..FLOOD_KEYS {
+            let name = format!("{}:{number:0>200}", self.run.now);
+            let key = Key { namespace: b"", name: name.as_bytes() };
+            if let Some(term) = store.segment().table().own_term(kv_store::placement::slot(key.name)) {
+                let role = WriteRole::Owner { term };
+                store.set(key, b"anne", None, role).and_then(|()| store.del(key, role)).expect("room for a value");
+            }
+            if number % 256 == 0 {
+                self.run.step();
+            }
+        }
     }
 
     /// The link returns, and fails again before the sides have settled.
     fn flap(&mut self, side: &[HostIndex]) {
+        let from = self.run.now;
         self.mend(side);
         self.work_between(10, 1_500);
+        self.absence.flaps.push((from, self.run.now));
         self.cut(side);
     }
 
@@ -172,6 +263,7 @@ impl Scripts {
         self.in_use[place] = 0;
         self.run.play(Fault::Leave(place));
         self.work_until("a leave does not end", USUAL_PERCENT, |run| run.hosts[place].process.is_none())?;
+        self.set_wall_clock(place, 25);
         if self.run.random.chance(70) {
             self.run.play(Fault::Start(place));
         }

@@ -1,0 +1,161 @@
+//! *Tokens* are texts and locks that every host sets, deletes, shortens and reads. Each is judged by its own calls.
+//!
+//! A write is *sure* if it is not degraded, and was not made in the last second of a lease. It replaces every state that it
+//! could know. Any other write only adds a possible state.
+
+use std::ops::{Range, RangeInclusive};
+
+use bytes::Bytes;
+use kv_store::kind::Kind;
+use kv_store::store::text_of;
+
+use super::judge::LAST_SECOND_MS;
+use super::*;
+use crate::history::How;
+
+pub(super) const KEYS: usize = 30;
+
+/// The chance of a call in each step, on each host.
+pub(super) const PERCENT: u64 = 1;
+
+/// Every so many tokens are locks.
+const LOCK_EVERY: usize = 5;
+
+const TTLS_MS: [Option<u64>; 6] = [None, None, None, Some(4_000), Some(20_000), Some(1 << 30)];
+
+/// A copy expires later than its owner's entry by the time that it has travelled.
+const EXPIRY_SLACK_MS: u64 = 1_000;
+
+/// An owner has sent a write to the other hosts after so many milliseconds.
+const UNSENT_MS: u64 = 60;
+
+/// Which later writes replace a state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Known {
+    ToAll,
+    /// A sure write has made it on one side of a failover. That is the side behind the link, or the other.
+    ToSide(bool),
+    /// The hosts may deliver it after any later write.
+    ToNone,
+}
+
+/// A state that a token may have.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Possible {
+    text: Option<Bytes>,
+    expires: RangeInclusive<u64>,
+    known: Known,
+}
+
+const NEVER: RangeInclusive<u64> = u64::MAX..=u64::MAX;
+
+impl Possible {
+    /// Whether a read at some time of `span` may return `text`.
+    fn explains(&self, text: Option<&Bytes>, span: RangeInclusive<u64>) -> bool {
+        match text {
+            None => self.text.is_none() || self.expires.start() <= span.end(),
+            Some(_) => self.text.as_ref() == text && span.start() <= self.expires.end(),
+        }
+    }
+
+    /// The states that the write `record` can make of this one.
+    fn after(&self, record: &Record, known: Known) -> Vec<Self> {
+        let expiry = |ttl_ms: Option<u64>| {
+            ttl_ms.map_or(NEVER, |ms| record.at + ms - EXPIRY_SLACK_MS..=record.done + ms + EXPIRY_SLACK_MS)
+        };
+        let missing = Self { text: None, expires: NEVER, known };
+        match &record.op {
+            Op::Set { value, ttl_ms, .. } | Op::SetNx { value, ttl_ms, .. } => {
+                vec![Self { text: Some(value.clone()), expires: expiry(*ttl_ms), known }]
+            }
+            Op::Expire { ttl_ms } => {
+                let span = record.at..=record.done;
+                let extended = Self { text: self.text.clone(), expires: expiry(*ttl_ms), known };
+                let may_live = self.text.is_some() && self.explains(self.text.as_ref(), span.clone());
+                may_live.then_some(extended).into_iter().chain(self.explains(None, span).then_some(missing)).collect()
+            }
+            _ => vec![missing],
+        }
+    }
+}
+
+impl Scripts {
+    pub(super) fn tokens(&self) -> Range<usize> {
+        self.run.workload.keys.len() - KEYS..self.run.workload.keys.len()
+    }
+
+    /// A call on a token that has no open one. Each side of a cut prefers its own, so that many have only one writer.
+    pub(super) fn choose_token(&mut self, place: HostIndex) -> Option<(usize, Op)> {
+        let (first, number) = (self.tokens().start, self.run.workload.records.len());
+        let is_before = self.absence.cuts.is_empty();
+        let random = &mut self.run.random;
+        let (token, draw) = (random.below(KEYS), random.below(if is_before { 3 } else { 12 }));
+        let is_others = !is_before && token % 3 == usize::from(self.absence.side.contains(&place));
+        let (value, ttl_ms) = (Bytes::from(format!("t{number}")), *random.pick(&TTLS_MS));
+        let op = match draw {
+            _ if is_others => Op::Get { bytes: true },
+            0..3 if token.is_multiple_of(LOCK_EVERY) => Op::SetNx { value, ttl_ms, kind: Some(Kind::Lock) },
+            0..3 => Op::Set { value, ttl_ms, kind: Some(Kind::Keep), over: None },
+            3..6 => Op::Del,
+            6 => Op::Expire { ttl_ms },
+            _ => Op::Get { bytes: true },
+        };
+        self.calls_on(first + token).all(|record| record.how != How::Open).then_some((first + token, op))
+    }
+
+    /// Which later writes replace what this one has made.
+    fn known_after(&self, record: &Record) -> Known {
+        let Absence { cuts, flaps, side, has_failed_over, .. } = &self.absence;
+        let is_apart = *has_failed_over && cuts.first().is_some_and(|cut| record.done >= *cut);
+        let is_in_flap = flaps.iter().any(|(from, until)| record.done >= *from && record.at <= *until);
+        let is_unsent = cuts.iter().any(|cut| record.done + UNSENT_MS >= *cut && record.at <= cut + LAST_SECOND_MS);
+        if record.degraded || is_unsent || is_apart && is_in_flap {
+            Known::ToNone
+        } else if is_apart {
+            Known::ToSide(side.contains(&record.place))
+        } else {
+            Known::ToAll
+        }
+    }
+
+    /// Returns whether the token had one possible end.
+    pub(super) fn judge_token(&self, key: usize) -> Result<bool, String> {
+        let mut possible = vec![Possible { text: None, expires: NEVER, known: Known::ToAll }];
+        // What a side of a failover has replaced, the other one may still extend.
+        let mut replaced: Vec<(Known, Possible)> = Vec::new();
+        for record in self.calls_on(key) {
+            let known = self.known_after(record);
+            let is_read = matches!(record.op, Op::Get { .. });
+            let text = record.text.as_ref().filter(|_| record.ret == Ret::Done(true));
+            let is_free = matches!((&record.op, record.ret), (Op::SetNx { .. }, Ret::Done(true)));
+            let explains = |it: &Possible| it.explains(text, record.at..=record.done);
+            if (is_read || is_free) && known == Known::ToAll && !possible.iter().any(explains) {
+                return Err(format!("{record:?} has found none of {possible:?}"));
+            }
+            if is_read || matches!((&record.op, record.ret), (Op::SetNx { .. }, Ret::Done(false))) && !record.degraded {
+                continue;
+            }
+            let unseen = replaced.iter().filter(|(by, _)| matches!(by, Known::ToSide(_)) && *by != known);
+            let bases = possible.iter().chain(unseen.map(|(_, it)| it));
+            let next: Vec<Possible> = bases.flat_map(|it| it.after(record, known)).collect();
+            let is_void = matches!(record.op, Op::Del | Op::Expire { .. }) && record.ret != Ret::Done(true);
+            if known != Known::ToNone && !(is_void && known != Known::ToAll) {
+                let is_replaced = |it: &mut Possible| it.known == Known::ToAll || it.known == known;
+                replaced.extend(possible.extract_if(.., is_replaced).map(|it| (known, it)));
+            }
+            for state in next {
+                possible.extend((!possible.contains(&state)).then_some(state));
+            }
+        }
+        let (_, machine) = check::keepers(&self.run, key).next().ok_or("no host runs")?;
+        let state = machine.store.state(self.run.workload.keys[key].key.as_key()).unwrap();
+        let (text, now) = (state.as_ref().and_then(text_of), self.run.now);
+        let expires = state.filter(|_| text.is_some()).map(|it| it.ttl_ms.map_or(u64::MAX, |ms| now + ms));
+        let is_end =
+            |it: &Possible| it.explains(text.as_ref(), now..=now) && expires.is_none_or(|at| it.expires.contains(&at));
+        if !possible.iter().any(is_end) {
+            return Err(format!("it ends as {text:?} until {expires:?}, which is none of {possible:?}"));
+        }
+        Ok(possible.len() == 1)
+    }
+}
