@@ -28,7 +28,7 @@ pub fn worth_of(copy: &KeyState, current: &State, holder: u64) -> Worth {
         (Body::Counter(_), Body::Counter(_)) => worth_of_counter(state, read(current), holder),
         // A counter that begins without a quorum has the stamp of the tombstone before it.
         (Body::Counter(_), Body::Tombstone(_))
-            if state.stamp == current.stamp && !ends_state(&read(current), state) =>
+            if state.stamp == current.stamp && !ends_state(&read(current), &read(state)) =>
         {
             Worth::Ahead
         }
@@ -38,7 +38,7 @@ pub fn worth_of(copy: &KeyState, current: &State, holder: u64) -> Worth {
 }
 
 fn worth_of_counter(copy: &State, current: Item, holder: u64) -> Worth {
-    if copy.incarnation != current.incarnation && ends_state(&current, copy) {
+    if copy.incarnation != current.incarnation && ends_state(&current, &read(copy)) {
         return Worth::Ended;
     }
     let mut worth = Worth::Contained;

@@ -6,6 +6,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use super::merge::item_of;
 use crate::kind::Kind;
 use crate::record::{Body, Diverged, Epoch, Key, Name, Share, Stamp, State, Term};
 use crate::segment::lineage::Fork;
@@ -46,7 +47,7 @@ impl Locked<'_> {
         let Some(reference) = self.find(key, hash).filter(|at| is_unmerged(&self.load(*at))) else { return Ok(()) };
         self.pin(reference);
         let (mut item, fork) = (self.load(reference), self.area.segment().annex().lineage.fork());
-        let written_at = if item.form == Form::Counter { item.stamp.max(item.incarnation.stamp) } else { item.stamp };
+        let written_at = if item.form == Form::Counter { item.latest_stamp() } else { item.stamp };
         if written_at <= fork.adds_after || matches!(item.form, Form::Placeholder(_)) {
             self.free_entry(reference);
             self.inner.report_losses(&item, None);
@@ -95,7 +96,7 @@ impl Locked<'_> {
         }
         match saved {
             _ if has_ended && !state.is_tombstone() => {
-                let mut item = self.item_of(state, now_ms, true);
+                let mut item = item_of(state, now_ms, true);
                 item.end(self.inner.tombstone_expiry(now_ms));
                 if is_version(item.incarnation) {
                     item.incarnation = deleted(item.incarnation);
@@ -131,7 +132,7 @@ impl Locked<'_> {
         let name = Name::from_word((fork.resumed_at.to_bits() | 2) & !1);
         let is_early = |share: &&Share| !share.is_open && share.read_at < fork.resumed_at && share.name != name;
         let early = |item: &Item| item.shares.iter().filter(is_early).map(|it| i128::from(it.amount)).sum::<i128>();
-        let theirs = self.item_of(state, self.inner.clock.now_ms(), true);
+        let theirs = item_of(state, self.inner.clock.now_ms(), true);
         let mut item = theirs.clone();
         // The total before the resumption, if the joined shares do not tell it.
         let mut total = has_ended.then_some(0);

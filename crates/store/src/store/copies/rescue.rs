@@ -7,44 +7,54 @@ use crate::store::memory::shard::Locked;
 use crate::store::ops::session;
 
 impl Locked<'_> {
-    /// The state to merge instead of `theirs`, if the losing state has something that must stay. A newer session
-    /// becomes a diverged write with the winner as its base, so that it is replayed. With `overrules`, `theirs` is the
-    /// winner regardless of the order.
+    /// See [`rescue`]. `item` is the entry `at`.
     pub fn rescue(&self, key: Key<'_>, at: u32, item: &Item, theirs: &State, overrules: bool) -> Option<State> {
         // If neither state is diverged, `merge` completes the placeholder itself.
         let is_diverged = item.diverged.or(theirs.diverged).is_some();
         if item.form == Form::Counter || !(is_diverged || key.is_session()) {
             return None;
         }
-        let now_ms = self.inner.clock.now_ms();
-        let ours = self.state_with(at, item, now_ms, false)?;
-        let order = |state: &State| (state.term, state.stamp, changed_at(state));
-        // A diverged write wins over its own base, in any term.
-        let is_base = item.diverged.is_some() && theirs.diverged.is_none() && theirs.stamp == item.stamp;
-        // Two hosts can give their writes the same time. In such a tie `merge` lets an owner's state replace the entry.
-        let ties = order(theirs) == order(&ours) && key.is_session() && session::is_newer(&ours, theirs);
-        let replaces = overrules || ties || !is_base && order(theirs) > order(&ours);
-        let local = (&ours, matches!(item.form, Form::Placeholder(_)));
-        let remote = (theirs, matches!(theirs.body, Body::Placeholder { .. }));
-        let ((winner, winner_is_placeholder), (loser, loser_is_placeholder)) =
-            if replaces { (remote, local) } else { (local, remote) };
-        let is_newer = key.is_session() && session::is_newer(loser, winner);
-        let completes = is_diverged && winner_is_placeholder && winner.has_same_bytes(loser);
-        if loser_is_placeholder || !(is_newer || completes) {
-            return None;
+        let ours = self.state_with(at, item, self.inner.clock.now_ms(), false)?;
+        let mut kept = rescue(key, (&ours, item.form), theirs, overrules)?;
+        if matches!(kept.body, Body::Placeholder { .. }) {
+            kept.body = Body::Bytes(self.load_bytes(at, item).into());
         }
-        let kept = if replaces { self.state_of(at, item, now_ms)? } else { theirs.clone() };
-        let at = changed_at(winner).max(changed_at(loser)).next();
-        Some(if is_newer {
-            State { term: winner.term, stamp: winner.stamp, diverged: Some(Diverged::new(at, 0, true)), ..kept }
-        } else {
-            State {
-                body: kept.body,
-                diverged: winner.diverged.map(|change| Diverged { at, ..change }),
-                ..winner.clone()
-            }
-        })
+        Some(kept)
     }
+}
+
+/// The state to merge instead of `theirs`, if the losing state has something that must stay. A newer session becomes a
+/// diverged write with the winner as its base, so that it is replayed. With `overrules`, `theirs` is the winner
+/// regardless of the order.
+///
+/// `ours` need not have the bytes of the local entry, which has this `form`. A placeholder in the result stands for them.
+pub(super) fn rescue(key: Key<'_>, (ours, form): (&State, Form), theirs: &State, overrules: bool) -> Option<State> {
+    let order = |state: &State| (state.term, state.stamp, changed_at(state));
+    // A diverged write wins over its own base, in any term.
+    let is_base = ours.diverged.is_some() && theirs.diverged.is_none() && theirs.stamp == ours.stamp;
+    // Two hosts can give their writes the same time. In such a tie `merge` lets an owner's state replace the entry.
+    let ties = order(theirs) == order(ours) && key.is_session() && session::is_newer(ours, theirs);
+    let replaces = overrules || ties || !is_base && order(theirs) > order(ours);
+    let local = (ours, matches!(form, Form::Placeholder(_)));
+    let remote = (theirs, matches!(theirs.body, Body::Placeholder { .. }));
+    let ((winner, winner_is_placeholder), (loser, loser_is_placeholder)) =
+        if replaces { (remote, local) } else { (local, remote) };
+    let is_newer = key.is_session() && session::is_newer(loser, winner);
+    let completes =
+        ours.diverged.or(theirs.diverged).is_some() && winner_is_placeholder && winner.has_same_bytes(loser);
+    if loser_is_placeholder || !(is_newer || completes) {
+        return None;
+    }
+    let at = changed_at(winner).max(changed_at(loser)).next();
+    Some(if is_newer {
+        State { term: winner.term, stamp: winner.stamp, diverged: Some(Diverged::new(at, 0, true)), ..loser.clone() }
+    } else {
+        State {
+            body: loser.body.clone(),
+            diverged: winner.diverged.map(|change| Diverged { at, ..change }),
+            ..winner.clone()
+        }
+    })
 }
 
 fn changed_at(state: &State) -> Stamp {

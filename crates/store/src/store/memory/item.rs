@@ -86,6 +86,11 @@ pub(crate) fn clamped(sum: i128) -> i64 {
     sum.clamp(i64::MIN.into(), i64::MAX.into()) as i64
 }
 
+/// Converts a TTL to an expiry in coarse monotonic milliseconds. No TTL gives 0, which means no expiry.
+pub(crate) fn expiry_after(now_ms: u64, ttl_ms: Option<u64>) -> u64 {
+    ttl_ms.map_or(0, |ttl| now_ms.saturating_add(ttl).min(Shape::EXPIRES_AT_MAX))
+}
+
 /// The rows at the start of a chain's bytes, at most `count`.
 pub(crate) fn decode_rows(bytes: &[u8], count: usize) -> impl Iterator<Item = Row> {
     let rows = bytes.as_chunks::<{ Row::LEN }>().0.iter().take(count);
@@ -159,6 +164,11 @@ impl Item {
         self.incarnation == incarnation || self.shares.of(incarnation).next().is_some()
     }
 
+    /// Its stamp, or that of its incarnation if it has begun without an owner.
+    pub fn latest_stamp(&self) -> Stamp {
+        self.stamp.max(self.incarnation.stamp)
+    }
+
     /// Whether this is a counter that has no stamp of an owner yet.
     pub fn has_begun_without_owner(&self) -> bool {
         self.form == Form::Counter && self.stamp < self.incarnation.stamp
@@ -211,10 +221,18 @@ impl Item {
     }
 }
 
-impl StoreCore {
+/// The stamps of the segment's annex that say which end markers an absent host still needs.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Absence {
+    failed_over_at: Stamp,
+    ends_kept_from: Stamp,
+    heard_at: Stamp,
+}
+
+impl Absence {
     /// The end markers of `item`, and those that end its incarnations `at` that stamp.
     fn all_ends(&self, item: &Item, at: Stamp) -> impl Iterator<Item = EndMarker> {
-        let failed_over_at = self.area.segment().annex().failed_over_at.get();
+        let failed_over_at = self.failed_over_at;
         let incarnations = item.shares.iter().map(|share| share.incarnation).chain([item.incarnation]);
         let ends = incarnations.map(move |incarnation| {
             let mut end = item.end_of(incarnation, at);
@@ -237,17 +255,25 @@ impl StoreCore {
     }
 
     fn is_awaiting(&self, end: &EndMarker) -> bool {
-        let annex = self.area.segment().annex();
-        let from = annex.ends_kept_from.get();
+        let from = self.ends_kept_from;
         // The other side of a failover may still count in a counter that a quorum has had.
-        let is_this_sides = !annex.has_failed_over() || is_unheard(end.incarnation.stamp, annex.heard_at.get());
+        let is_this_sides = self.failed_over_at == Stamp::NONE || is_unheard(end.incarnation.stamp, self.heard_at);
         end.waits_for_absent && is_this_sides && from != Stamp::NONE && end.at >= from
+    }
+}
+
+impl StoreCore {
+    pub(crate) fn absence(&self) -> Absence {
+        let annex = self.area.segment().annex();
+        let (failed_over_at, heard_at) = (annex.failed_over_at.get(), annex.heard_at.get());
+        Absence { failed_over_at, ends_kept_from: annex.ends_kept_from.get(), heard_at }
     }
 
     /// Whether an absent host may bring back what this tombstone has ended.
     pub(crate) fn waits_for_absent(&self, tombstone: impl FnOnce() -> Item) -> bool {
-        let item = (self.area.segment().annex().ends_kept_from.get() != Stamp::NONE).then(tombstone);
-        item.is_some_and(|item| self.all_ends(&item, item.stamp).any(|end| self.is_awaiting(&end)))
+        let absence = self.absence();
+        let item = (absence.ends_kept_from != Stamp::NONE).then(tombstone);
+        item.is_some_and(|item| absence.all_ends(&item, item.stamp).any(|end| absence.is_awaiting(&end)))
     }
 
     pub(crate) fn hlc(&self) -> Stamp {
@@ -268,9 +294,8 @@ impl StoreCore {
         self.expiry_after(now_ms, Some(TOMBSTONE_GRACE_MS))
     }
 
-    /// Converts a TTL to an expiry in coarse monotonic milliseconds. No TTL gives 0, which means no expiry.
     pub(crate) fn expiry_after(&self, now_ms: u64, ttl_ms: Option<u64>) -> u64 {
-        ttl_ms.map_or(0, |ttl| now_ms.saturating_add(ttl).min(Shape::EXPIRES_AT_MAX))
+        expiry_after(now_ms, ttl_ms)
     }
 
     /// Whether even an owner's increments are pending, see [`crate::segment::table::Table::is_lease_status_held`].
