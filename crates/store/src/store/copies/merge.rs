@@ -3,6 +3,8 @@
 
 mod handoff;
 mod states;
+#[cfg(test)]
+mod tests;
 mod verdict;
 
 use std::sync::atomic::Ordering;

@@ -177,6 +177,7 @@ impl Facts<'_> {
         }
         if theirs.builds_on(local) && (theirs.stamp != local.stamp || local.diverged.is_some()) && !key.is_session() {
             theirs.rebase(local, self.new_stamp()?);
+            theirs.term = theirs.term.max(local.term);
             return Ok(Verdict::Write(self.merge_newer(local, theirs)?, content));
         }
         // A new owner pulls the diverged writes of all hosts. It could not replay or adopt one without its bytes.
