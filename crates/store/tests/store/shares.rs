@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::atomic::Ordering;
 
 use kv_store::placement;
-use kv_store::record::{Incarnation, Key, KeyBuf, KeyState, Name, Share, Stamp, Term};
+use kv_store::record::{Body, Incarnation, Key, KeyBuf, KeyState, Name, Share, Stamp, Term};
 use kv_store::segment::table::Owner;
 use kv_store::store::{Applied, Joined, Op, Replayed, Ttl, Value, WriteRole, counter_value};
 
@@ -102,6 +102,23 @@ fn a_write_follows_the_unanswered_increments_of_all_workers() {
             let written = if op == Op::Del { Ttl::NoKey } else { Ttl::Ms(9_000) };
             assert_eq!(owns.store.ttl(KEY) == Ok(written), applied < 2, "{op:?}, {applied}, {gives_up_first}");
         }
+    }
+}
+
+#[test]
+fn a_late_counter_of_its_series_leaves_a_diverged_value_its_bytes() {
+    let [owns, calls] = [1_000; 2].map(Host::new);
+    let set = |value: &'static str| Op::Set { value: value.into(), ttl_ms: None, kind: None, over: None };
+    let copies = ["5", "red"].map(|value| {
+        let stamp = calls.store.next_in_series(KEY).unwrap_or_else(|| calls.store.segment().hlc(calls.store.clock()));
+        owns.store.call_at(stamp, KEY, &set(value), owner(1), None).unwrap();
+        calls.store.execute_unanswered(KEY, &set(value), stamp);
+        owns.copy().unwrap()
+    });
+    calls.store.execute(KEY, &set("blue"), WriteRole::Degraded);
+    for copy in copies.iter().rev() {
+        calls.store.apply_copy(copy, true);
+        assert_eq!(calls.copy().unwrap().state.body, Body::Bytes("blue".into()));
     }
 }
 

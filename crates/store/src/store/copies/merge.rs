@@ -142,14 +142,17 @@ impl Locked<'_> {
         let state = raised.as_ref().unwrap_or(state);
         let kept = entry.and_then(|(at, item)| self.rescue(key, at, item, state, false));
         let state = kept.as_ref().unwrap_or(state);
+        let mut bytes = Vec::new();
         match self.decide_merge(copy, entry, (now_ms, sender_owns), |facts| facts.merge(local, state)) {
             Verdict::Stale => {
                 self.unpin();
                 Ok(Applied::Stale)
             }
-            Verdict::Confirm(item) => self.save(key, hash, found, &item, Content::Shares, None).map(|_| Applied::Stale),
+            Verdict::Confirm(item) => {
+                let content = found.map_or(Content::Shares, |at| self.content_of(at, &item, &mut bytes));
+                self.save(key, hash, found, &item, content, None).map(|_| Applied::Stale)
+            }
             Verdict::Write(item, content) => {
-                let mut bytes = Vec::new();
                 let content = match (content, found) {
                     _ if bare && item.form == Form::Tombstone => Content::Drop,
                     (Content::Shares, Some(reference)) => self.content_of(reference, &item, &mut bytes),

@@ -49,7 +49,8 @@ pub(super) type Decided<T> = Result<T, NeedsStamp>;
 pub(super) enum Verdict<'a> {
     Stale,
     Write(Item, Content<'a>),
-    /// Only the times of readings have risen. They are stored, or a late copy with an amount from in between would win.
+    /// Only end markers or the times of readings have changed. Without the times, a late copy with an amount from in
+    /// between would win.
     Confirm(Item),
 }
 
