@@ -41,7 +41,7 @@ struct Absence {
     is_missed: bool,
 }
 
-/// The absent hosts, by 31 bits of a hash of the node id. Times are seconds since 1970, because other hosts read them.
+/// The absent hosts, by 31 bits of a hash of the node id. Times are the seconds of stamps, because other hosts read them.
 #[derive(Debug, Default)]
 pub struct Absences(BTreeMap<u64, Absence>);
 

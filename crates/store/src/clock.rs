@@ -52,7 +52,7 @@ impl Clock {
         Moment { now_ms: self.now_ms(), system_ms }
     }
 
-    /// Wall-clock milliseconds since 1970. They seed stamps, and measure how long a host was stopped.
+    /// Wall-clock milliseconds since 1970. They start the stamps of a cluster, and measure how long a host was stopped.
     #[inline]
     pub fn wall_ms(&self) -> u64 {
         match self {

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 /// The bits below the milliseconds.
 const COUNTER_BITS: u32 = 16;
 
-/// 48 bits of wall-clock milliseconds since 1970, and 16 bits that count within a millisecond.
+/// 48 bits of milliseconds, which are those since 1970 unless a wall clock was wrong, and 16 bits that count within a millisecond.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[repr(transparent)]
 #[serde(transparent)]

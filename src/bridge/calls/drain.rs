@@ -305,7 +305,8 @@ impl Host {
 
     /// Drops the carried marks that have outlived their counters.
     fn expire_carried(&self, prefix: Key<'_>, carried: Marks) -> Result<Marks, Refusal> {
-        let (wall_ms, mut kept) = (self.access()?.store.clock().wall_ms(), Marks::new());
+        let store = &self.access()?.store;
+        let (wall_ms, mut kept) = (store.segment().time(store.clock()).wall_ms(), Marks::new());
         for (name, mut one) in carried {
             let counter = Key { name: &name, ..prefix };
             if one.outlives(!self.needs_mark(counter)?, wall_ms) || !self.has_ended(counter)? {

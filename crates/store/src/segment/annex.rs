@@ -15,6 +15,7 @@ use super::position::{ClusterPosition, MoreVoters, VoterIds};
 use super::published::{KeptText, Text};
 use super::refusals::Refusals;
 use super::samples::Samples;
+use super::stamps::StampClock;
 use super::table::{MEMBERS_MAX, SLOTS};
 use super::waits::Waits;
 use super::widths::Widths;
@@ -161,6 +162,8 @@ pub struct Annex {
     pub saved_heard_at: StampCell,
     /// The ready members that this host has met before it has resumed from that snapshot.
     pub met_ready: VoterIds,
+    /// The hybrid logical clock.
+    pub stamps: StampClock,
 }
 
 // A reload reads `lineage` in a segment of layout 8.

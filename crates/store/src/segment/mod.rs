@@ -24,6 +24,7 @@ pub mod published;
 pub mod refusals;
 pub mod running;
 pub mod samples;
+pub mod stamps;
 pub mod stdio;
 pub mod table;
 pub(crate) mod tallies;
@@ -47,11 +48,9 @@ use published::Text;
 use rustix::mm::{Advice, MapFlags, ProtFlags};
 use table::Table;
 
-use crate::clock::Clock;
 use crate::error::SetupError;
 use crate::metrics::Metrics;
 use crate::ratelimit::Policy;
-use crate::record::Stamp;
 
 /// Says that a mapping is a host segment.
 pub const MAGIC: u64 = u64::from_le_bytes(*b"EPHPMKV\x01");
@@ -75,13 +74,6 @@ pub const MEMORY_MIN: u64 = 2 << 20;
 
 /// Largest segment in bytes: references are 32 bits of 16 bytes.
 pub const MEMORY_MAX: u64 = 64 << 30;
-
-/// How far ahead of the wall clock a received stamp may be, in milliseconds, before it is ignored: a broken peer must
-/// not burn the clock.
-const STAMP_AHEAD_MAX_MS: u64 = 86_400_000;
-
-/// No clock has got that far.
-const STAMP_MAX: u64 = 1 << 62;
 
 /// The first bytes of the segment. Zero is every field's initial value unless `create` sets it.
 #[repr(C)]
@@ -405,32 +397,6 @@ impl Segment {
         &self.header().sweep_cursor
     }
 
-    /// A new stamp of the hybrid logical clock: later than every stamp given out or observed here before.
-    #[inline]
-    pub fn hlc(&self, clock: &Clock) -> Stamp {
-        let wall = Stamp::at_ms(clock.wall_ms()).to_bits();
-        let hlc = &self.header().hlc;
-        let mut last = hlc.load(Ordering::Relaxed);
-        loop {
-            if last >= STAMP_MAX {
-                self.damaged("the clock");
-            }
-            let next = wall.max(last + 1);
-            match hlc.compare_exchange_weak(last, next, Ordering::AcqRel, Ordering::Relaxed) {
-                Ok(_) => return Stamp::from_bits(next),
-                Err(now) => last = now,
-            }
-        }
-    }
-
-    /// Raises the clock to at least a received stamp. A stamp more than a day ahead of the wall clock is ignored.
-    pub fn hlc_observe(&self, stamp: Stamp, clock: &Clock) {
-        let is_later = stamp.to_bits() > self.header().hlc.load(Ordering::Acquire);
-        if is_later && stamp.wall_ms() <= clock.wall_ms().saturating_add(STAMP_AHEAD_MAX_MS) {
-            self.header().hlc.fetch_max(stamp.to_bits(), Ordering::AcqRel);
-        }
-    }
-
     /// The memory behind the header, for the store: its start (64 KiB aligned) and length in bytes.
     pub fn area(&self) -> (NonNull<u8>, usize) {
         let start = if self.has_layout_7() { AREA_START_7 } else { AREA_START };
@@ -518,20 +484,5 @@ mod tests {
         // SAFETY: as above.
         unsafe { (*one.base.cast::<Header>().as_ptr()).layout = layout() ^ MUSL };
         assert!(Segment::join(one.descriptors().duplicate().unwrap()).err().unwrap().why.contains("musl"));
-    }
-
-    #[test]
-    fn stamps_never_repeat_and_follow_what_was_observed() {
-        let segment = Segment::create(4 << 20).unwrap();
-        let (clock, hand) = Clock::manual(1_000);
-        let first = segment.hlc(&clock);
-        assert_eq!(first.wall_ms(), 1_000);
-        assert_eq!(segment.hlc(&clock), first.next());
-        segment.hlc_observe(Stamp::at_ms(5_000), &clock);
-        assert_eq!(segment.hlc(&clock), Stamp::at_ms(5_000).next());
-        segment.hlc_observe(Stamp::at_ms(STAMP_AHEAD_MAX_MS + 1_001), &clock);
-        assert_eq!(segment.hlc(&clock), Stamp::at_ms(5_000).next().next());
-        hand.store(6_000, Ordering::Relaxed);
-        assert_eq!(segment.hlc(&clock), Stamp::at_ms(6_000));
     }
 }

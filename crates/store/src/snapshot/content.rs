@@ -7,6 +7,7 @@ use super::format::{Decoder, EPOCHS, Encoder, Header, LoadError, RANKS, SERIES, 
 use crate::clock::Clock;
 use crate::config::{Config, host_id};
 use crate::error::Refusal;
+use crate::record::Stamp;
 use crate::segment::Segment;
 use crate::segment::annex::Annex;
 use crate::segment::lineage::Lineage;
@@ -53,8 +54,9 @@ pub fn write(
 pub fn write_layout_7(segment: &Segment, config: &Config, out: impl Write) -> io::Result<()> {
     let (clock, is_shared) = (Clock::System, segment.table().has_had_node());
     let (since_ms, header) = (clock.now_ms(), header_of(segment, &clock, is_shared, config, true));
+    let read_at = if is_shared { header.stamp.to_bits() } else { 1 };
     write_entries(&header, out, &mut || Ok(()), |shard, each| {
-        export_layout_7(segment, shard, (since_ms, if is_shared { segment.hlc(&clock).to_bits() } else { 1 }), each)?;
+        export_layout_7(segment, shard, (since_ms, read_at), each)?;
         Ok(Some(shard + 1).filter(|next| *next < SHARDS))
     })
 }
@@ -112,7 +114,7 @@ fn header_of(segment: &Segment, clock: &Clock, clustered: bool, config: &Config,
         cluster_id: config.cluster_id.clone(),
         node_id: config.host_id(),
         wall_ms: clock.wall_ms(),
-        stamp: segment.hlc(clock),
+        stamp: stamp_of(segment, clock),
         origin: segment.origin(),
         hash_seed: segment.hash_seed(),
         clustered,
@@ -126,6 +128,15 @@ fn header_of(segment: &Segment, clock: &Clock, clustered: bool, config: &Config,
         voters: segment.annex().voters(),
         lineage: if segment.has_layout_7() { Lineage::default() } else { segment.annex().lineage.get() },
         separation: if segment.is_outdated() { Separation::default() } else { separation_of(segment.annex()) },
+    }
+}
+
+/// A later stamp than any in the segment. It has nothing of a wall clock that the segment's own stamps do not have.
+fn stamp_of(segment: &Segment, clock: &Clock) -> Stamp {
+    match segment.is_outdated() {
+        true => segment.last_stamp().next().max(Stamp::at_ms(clock.wall_ms())),
+        false if segment.running_time(clock).is_some() => segment.hlc(clock),
+        false => segment.last_stamp(),
     }
 }
 
@@ -159,11 +170,10 @@ pub fn load(store: &Store, config: &Config, mut input: impl Read + Seek) -> Resu
     if store.stats().bytes_used == 0 {
         segment.set_hash_seed(header.hash_seed);
     }
-    segment.hlc_observe(header.stamp, clock);
-    segment.hlc_observe(latest, clock);
+    segment.hlc_observe(latest.next(), clock);
     let age_ms = clock.wall_ms().saturating_sub(header.wall_ms);
-    // A clock that is behind would stand still at the snapshot, and open shares that a later fold has covered.
-    segment.hlc_observe(header.stamp.plus_ms(age_ms.min(ADVANCE_MAX_MS)), clock);
+    // A clock that went on from the snapshot would open shares that a later fold has covered.
+    segment.annex().stamps.earliest_start.set(header.stamp.plus_ms(age_ms.min(ADVANCE_MAX_MS)));
     let at_ms = clock.now_ms() as i64 - age_ms as i64;
     let source = Source {
         origin: header.origin,
@@ -200,7 +210,7 @@ fn restore_position(store: &Store, config: &Config, header: &Header, has_all: bo
     position.tombstones_ms.store(header.tombstones_ms, Relaxed);
     position.leased_at.set(header.leased_at);
     position.orderly.store(header.orderly.into(), Relaxed);
-    position.loaded_at.set(store.segment().hlc(store.clock()));
+    position.loaded_at.set(store.segment().last_stamp());
     // Hosts whose names change at each start would wait for ever for the old ones.
     if host_id::was(&config.host_id(), &header.node_id) {
         annex.set_voters(&header.voters);

@@ -88,7 +88,7 @@ struct Absence {
 
 impl Absence {
     fn of(node: &Node, round: &Round<'_>) -> Self {
-        let wall_ms = node.store.clock().wall_ms().saturating_sub(round.saved.leased_at.wall_ms());
+        let wall_ms = node.time().ms_since(round.saved.leased_at);
         let newest = round.others.iter().filter(|other| other.has_data()).map(|other| other.cluster_time).max();
         Self { wall_ms, cluster_ms: newest.map_or(wall_ms, |time| time.saturating_sub(round.me.cluster_time)) }
     }

@@ -109,7 +109,7 @@ fn follow_resumption(node: &Node, lineage: &mut Lineage, others: &[Report<'_>]) 
         lineage.resumption = theirs;
     }
     if others.iter().any(|other| other.is_ready()) {
-        let open_until = lineage.resumption.open_until.min(node.stamp().plus_ms(OPEN_FOR_MS));
+        let open_until = lineage.resumption.open_until.min(node.time().plus_ms(OPEN_FOR_MS));
         (lineage.is_alone, lineage.resumption.open_until) = (false, open_until);
     } else if lineage.resumption.run == Stamp::NONE && node.position().cluster_time.load(Relaxed) <= NEVER_JOINED {
         lineage.is_alone = true;

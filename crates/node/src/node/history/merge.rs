@@ -30,7 +30,7 @@ pub async fn begin(node: &Node, round: &Round<'_>, resumer: &Report<'_>) {
     // deleted since, and whose tombstones are gone.
     let is_restored = is_far && (position.orderly.load(Relaxed) != 0 || ahead_ms > me.tombstones_ms);
     // Cluster time jumps when voters are forgotten. Then only the stamps say how long the cluster has run.
-    let has_tombstones = !resumer.is_ahead_of(theirs.from) || node.stamp().ms_since(theirs.at) < resumer.tombstones_ms;
+    let has_tombstones = !resumer.is_ahead_of(theirs.from) || node.time().ms_since(theirs.at) < resumer.tombstones_ms;
     let adds = is_restored || has_tombstones;
     let deletes = is_far && node.lineage().get().is_complete && me.identity.is_same(resumer.identity);
     // After a failover, the older snapshots have writes of their own.

@@ -25,7 +25,7 @@ const NUMBERS: [&str; 11] =
     ["cluster", "from", "leased", "at", "open", "run", "loaded", "wake", "runs", "tombstones", "time"];
 /// So many of them are the lineage. They are not published until they differ from 0.
 const OF_LINEAGE: usize = 7;
-/// A new cluster starts at its wall clock, shifted by so many bits. So it is far ahead of every earlier cluster.
+/// A new cluster starts at the time of its stamps, shifted by so many bits. So it is far ahead of every earlier cluster.
 const FOUNDING_SHIFT: u32 = 20;
 
 /// What this node says while it joins.
@@ -187,7 +187,7 @@ impl Recorder {
 
     /// Advances the cluster time, and catches up with members whose keys this host has. Returns whether it jumped.
     fn advance(&self, node: &Node, view: &View, others: &[Report<'_>], elapsed_ms: u64) -> bool {
-        let (position, clock) = (node.position(), node.store.clock());
+        let (position, now) = (node.position(), node.stamp());
         let before = position.cluster_time.load(Relaxed);
         let (is_new, in_sync) = (before <= NEVER_JOINED, awaited(node, view).next().is_none());
         let theirs = others
@@ -198,9 +198,8 @@ impl Recorder {
             .unwrap_or(0);
         let founds = position.forced.swap(0, Relaxed) != 0 || is_new && theirs <= NEVER_JOINED;
         let time =
-            before.saturating_add(elapsed_ms).max(if founds { clock.wall_ms() << FOUNDING_SHIFT } else { theirs });
+            before.saturating_add(elapsed_ms).max(if founds { now.wall_ms() << FOUNDING_SHIFT } else { theirs });
         position.cluster_time.store(time, Relaxed);
-        let now = node.segment.hlc(clock);
         // A full memory may have evicted later tombstones than the sweep would.
         let unbroken_ms = now.ms_since(node.store.forgotten_delete());
         position.tombstones_ms.store(self.tombstones_max_ms().min(unbroken_ms), Relaxed);

@@ -40,7 +40,7 @@ impl Separation {
     /// The default if the host meets none that it has missed.
     pub fn of(node: &Node, round: &Round<'_>) -> Self {
         let mut missed = Absences::of_words(saved_words(node));
-        missed.end(std::iter::empty(), node.store.clock().wall_ms() / 1_000);
+        missed.end(std::iter::empty(), node.time().wall_ms() / 1_000);
         let cluster = || round.others.iter().filter(|other| other.is_ready() || other.wake == WakeState::Kept);
         let was_near = |node_id: &str| round.saved.voters.contains(node_id) && missed.since(node_id).is_none();
         let cut_at = cluster().filter_map(|other| missed.since(other.node_id)).max();

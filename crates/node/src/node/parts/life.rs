@@ -65,7 +65,7 @@ impl Node {
             _ => self.membership.lock().forget(node_ids),
         }?;
         if !had_quorum {
-            let now_s = self.store.clock().wall_ms() / 1_000;
+            let now_s = self.time().wall_ms() / 1_000;
             node_ids.iter().for_each(|node_id| self.absences.lock().note_rival(node_id, now_s));
             self.segment.annex().note_failover(self.stamp());
         }

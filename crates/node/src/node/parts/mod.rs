@@ -192,6 +192,11 @@ impl Node {
         self.segment.hlc(self.store.clock())
     }
 
+    /// The present in the time of stamps. Unlike [`Self::stamp`], it does not start the clock.
+    pub(super) fn time(&self) -> Stamp {
+        self.segment.time(self.store.clock())
+    }
+
     /// Coarse monotonic milliseconds.
     pub(super) fn now_ms(&self) -> u64 {
         self.store.clock().now_ms()

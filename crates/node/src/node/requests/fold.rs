@@ -15,7 +15,7 @@ pub fn consent(node: &Node) -> Result<(), String> {
         return Err(format!("{} has not rejoined", node.peers.view().me().info.node_id));
     }
     // A base would cover what a newer snapshot has.
-    if node.stamp() < node.lineage().get().resumption.open_until {
+    if node.time() < node.lineage().get().resumption.open_until {
         return Err("the cluster has resumed from snapshots".to_owned());
     }
     Ok(())

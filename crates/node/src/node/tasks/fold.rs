@@ -54,13 +54,7 @@ pub async fn fold_counters(node: Arc<Node>) {
     let mut tick = every(LOOK_EVERY);
     let mut last_obstacle = None;
     loop {
-        let (stamp, since) = (folder.node.stamp(), Instant::now());
         tick.tick().await;
-        if folder.is_due {
-            // A fold takes only past rounds, and this clock stands still after a stamp of one that is ahead.
-            let passed = stamp.plus_ms((since.elapsed().min(LOOK_EVERY) / 2).as_millis() as u64);
-            folder.node.segment.hlc_observe(passed, folder.node.store.clock());
-        }
         log_losses(&folder.node);
         folder.look();
         let obstacle = folder.fold_due().await.err();
@@ -73,7 +67,7 @@ pub async fn fold_counters(node: Arc<Node>) {
 
 /// Notes the hosts that this node, its predecessor or its peers miss, and writes the result into the segment.
 pub fn follow_absences(node: &Node, view: &View, gossip_state: &GossipState) {
-    let (annex, now_s) = (node.segment.annex(), node.store.clock().wall_ms() / 1_000);
+    let (annex, now_s) = (node.segment.annex(), node.time().wall_ms() / 1_000);
     let (membership, mut absences) = (node.membership.lock(), node.absences.lock());
     annex.absent.iter().for_each(|word| absences.note_word(word.load(Relaxed)));
     let has_stopped = |peer: &&GossipPeer| peer.phase == Phase::Gone && !peer.numbers.contains_key(RETURNS);
@@ -99,7 +93,7 @@ pub fn follow_absences(node: &Node, view: &View, gossip_state: &GossipState) {
     annex.absent.iter().zip(absences.to_words::<{ ABSENT.len() }>()).for_each(|(cell, word)| cell.store(word, Relaxed));
     let is_alone = node.config.two_host_failover && members(view).count() == 1;
     if is_alone || absences.has_rival() {
-        annex.note_failover(node.stamp());
+        annex.note_failover(node.time());
     } else {
         annex.failed_over_at.set(Stamp::NONE);
     }
@@ -108,7 +102,7 @@ pub fn follow_absences(node: &Node, view: &View, gossip_state: &GossipState) {
 
 fn restraint_of(node: &Node) -> Restraint {
     let facts = Facts {
-        now_s: node.store.clock().wall_ms() / 1_000,
+        now_s: node.time().wall_ms() / 1_000,
         nodes: node.peers.view().members.len(),
         has_failed_over: node.segment.annex().has_failed_over(),
         is_memory_short: 3 * node.store.usage_of(Kind::Counter).bytes > node.config.memory,

@@ -325,7 +325,7 @@ impl Follower {
             let is_lost = |old: &&Member| old.phase == Phase::Ready && members(view).all(|it| run(it) != run(old));
             for _ in members(&before).filter(is_lost) {
                 node.segment.annex().allowances.note_loss(self.now);
-                node.segment.annex().missed_at.set(node.stamp());
+                node.segment.annex().missed_at.set(node.time());
             }
             node.segment.annex().allowances.clear();
         }

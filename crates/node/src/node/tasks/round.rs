@@ -46,7 +46,7 @@ pub fn gather<'a>(node: &Node, gossip_state: &GossipState, view: &'a View, stead
         lacks_keys: awaited(node, view).next().is_some(),
         replicas: node.config.replicas as usize,
         has_failover: node.config.two_host_failover,
-        now: node.stamp(),
+        now: node.time(),
     };
     round.saved.misses_successor = misses_successor(node, &round);
     round

@@ -23,7 +23,7 @@ fn last_call(cell: u128) -> Stamp {
 
 impl StoreCore {
     fn is_recent(&self, call: Stamp) -> bool {
-        call != Stamp::NONE && self.clock.wall_ms().saturating_sub(call.wall_ms()) < COVER_MS
+        call != Stamp::NONE && self.time().ms_since(call) < COVER_MS
     }
 
     /// Whether this host has ever known a drain.

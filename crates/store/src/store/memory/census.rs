@@ -71,7 +71,7 @@ impl Locked<'_> {
             0 => Lifetime::ENDLESS,
             // A copy lacks the window, but has its start and its end.
             expires_at if entry.meta().is_of(Kind::Limit) => {
-                let age_ms = clock.wall_ms().saturating_sub(entry.incarnation().stamp.wall_ms());
+                let age_ms = self.inner.time().ms_since(entry.incarnation().stamp);
                 Lifetime::of_window(age_ms + expires_at.saturating_sub(clock.now_ms()))
             }
             _ => Lifetime::ANY_TTL,

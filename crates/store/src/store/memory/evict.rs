@@ -261,9 +261,7 @@ impl Locked<'_> {
             // A replayed delete has the stamp of its call, but other hosts can have missed it until its replay.
             Kind::Tombstone => {
                 let age_ms = (now_ms + TOMBSTONE_GRACE_MS).saturating_sub(entry.shape().expires_at());
-                global
-                    .forgotten_delete
-                    .raise(stamp.max(Stamp::at_ms(self.inner.clock.wall_ms().saturating_sub(age_ms))));
+                global.forgotten_delete.raise(stamp.max(self.inner.time().minus_ms(age_ms)));
             }
             Kind::Evicted if meta.has(Meta::DIRTY) => global.unsent_eviction_ms.store(now_ms, Relaxed),
             _ => {}

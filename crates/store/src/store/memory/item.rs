@@ -280,6 +280,10 @@ impl StoreCore {
         self.area.segment().hlc(&self.clock)
     }
 
+    pub(crate) fn time(&self) -> Stamp {
+        self.area.segment().time(&self.clock)
+    }
+
     pub(crate) fn origin(&self) -> u64 {
         self.area.segment().origin()
     }

@@ -1,0 +1,168 @@
+//! The hybrid logical clock of a host. See "Stamps" in `docs/design/store.md`.
+//!
+//! It runs with the monotonic clock, and jumps forward to any later stamp that it sees. So all hosts of a cluster have one
+//! time. A wall clock only gives the first reading of a host that has met no other.
+
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed};
+
+use super::Segment;
+use crate::clock::Clock;
+use crate::record::{Stamp, StampCell};
+
+/// A later wall clock is taken for this one, of the year 2090. The rounds of shares end some years after it.
+const WALL_MAX_MS: u64 = 3_786_912_000_000;
+
+/// Only a broken peer sends a later stamp, and it must not use the clock up.
+const RECEIVED_MAX: Stamp = Stamp::at_ms(2 * WALL_MAX_MS);
+
+/// No clock has got that far.
+const STAMP_MAX: u64 = 1 << 62;
+
+/// The clock runs on from so many milliseconds before a received stamp. That is more than a tick of the coarse clock, or
+/// two hosts would push each other ahead at every tick.
+const BEHIND_MS: u64 = 12;
+
+/// Keeps the stored offset above 0.
+const OFFSET_BIAS: u64 = 1 << 62;
+
+/// What the clock has beside its last stamp.
+#[repr(C)]
+pub struct StampClock {
+    /// Its milliseconds less those of the monotonic clock, plus [`OFFSET_BIAS`]; 0: it has not started.
+    offset: AtomicU64,
+    /// If it starts by itself, it does so no earlier.
+    pub earliest_start: StampCell,
+}
+
+fn offset_of(stamp_ms: u64, clock: &Clock) -> u64 {
+    OFFSET_BIAS + stamp_ms - clock.now_ms()
+}
+
+impl Segment {
+    /// The running clock. `None`: it has not started.
+    #[inline]
+    pub fn running_time(&self, clock: &Clock) -> Option<Stamp> {
+        let offset = self.annex().stamps.offset.load(Relaxed);
+        (offset != 0).then(|| Stamp::at_ms(offset.wrapping_add(clock.now_ms()).wrapping_sub(OFFSET_BIAS)))
+    }
+
+    /// The present, for measuring ages. It does not start the clock.
+    pub fn time(&self, clock: &Clock) -> Stamp {
+        let guess = || Stamp::at_ms(clock.wall_ms().min(WALL_MAX_MS)).max(self.annex().stamps.earliest_start.get());
+        self.running_time(clock).unwrap_or_else(guess).max(self.last_stamp())
+    }
+
+    /// The latest stamp that was given out or observed here.
+    pub fn last_stamp(&self) -> Stamp {
+        Stamp::from_bits(self.header().hlc.load(Acquire))
+    }
+
+    /// Starts the clock at `now`, unless it runs.
+    #[cold]
+    fn start_clock(&self, now: Stamp, clock: &Clock) -> Stamp {
+        let offset = offset_of(now.max(self.last_stamp()).wall_ms(), clock);
+        _ = self.annex().stamps.offset.compare_exchange(0, offset, Relaxed, Relaxed);
+        self.running_time(clock).unwrap_or(now)
+    }
+
+    /// A new stamp: later than every stamp given out or observed here before.
+    #[inline]
+    pub fn hlc(&self, clock: &Clock) -> Stamp {
+        let now = self.running_time(clock).unwrap_or_else(|| self.start_clock(self.time(clock), clock));
+        let hlc = &self.header().hlc;
+        let mut last = hlc.load(Relaxed);
+        loop {
+            if last >= STAMP_MAX {
+                self.damaged("the clock");
+            }
+            let next = now.to_bits().max(last + 1);
+            match hlc.compare_exchange_weak(last, next, AcqRel, Relaxed) {
+                Ok(_) => return Stamp::from_bits(next),
+                Err(now) => last = now,
+            }
+        }
+    }
+
+    /// Raises the clock to at least a received stamp.
+    pub fn hlc_observe(&self, stamp: Stamp, clock: &Clock) {
+        if stamp <= self.last_stamp() || stamp > RECEIVED_MAX {
+            return;
+        }
+        self.header().hlc.fetch_max(stamp.to_bits(), AcqRel);
+        if self.running_time(clock).is_some_and(|now| stamp.ms_since(now) > BEHIND_MS) {
+            self.annex().stamps.offset.fetch_max(offset_of(stamp.wall_ms() - BEHIND_MS, clock), Relaxed);
+        }
+    }
+
+    /// Observes the running clock of another host. One that has not started takes that time, whatever its wall clock says.
+    pub fn hlc_follow(&self, now: Stamp, clock: &Clock) {
+        if now != Stamp::NONE && now <= RECEIVED_MAX {
+            self.start_clock(now.minus_ms(BEHIND_MS), clock);
+            self.hlc_observe(now, clock);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::sync::atomic::AtomicI64;
+
+    use super::*;
+
+    const YEAR_MS: u64 = 31_536_000_000;
+
+    struct Host {
+        segment: Arc<Segment>,
+        clock: Clock,
+        hand: Arc<AtomicU64>,
+        wall_ahead_ms: Arc<AtomicI64>,
+    }
+
+    impl Host {
+        fn at(wall_ms: u64) -> Self {
+            let (hand, wall_ahead_ms) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicI64::new(wall_ms as i64)));
+            let clock = Clock::Manual(hand.clone(), wall_ahead_ms.clone());
+            Self { segment: Segment::create(4 << 20).unwrap(), clock, hand, wall_ahead_ms }
+        }
+
+        fn stamp(&self) -> Stamp {
+            self.segment.hlc(&self.clock)
+        }
+    }
+
+    #[test]
+    fn stamps_never_repeat_and_run_on_from_any_that_was_observed() {
+        let host = Host::at(1_000);
+        assert_eq!([host.stamp(), host.stamp()], [Stamp::at_ms(1_000), Stamp::at_ms(1_000).next()]);
+        let later = Stamp::at_ms(57 * YEAR_MS);
+        host.segment.hlc_observe(later, &host.clock);
+        host.segment.hlc_observe(RECEIVED_MAX.next(), &host.clock);
+        assert_eq!(host.stamp(), later.next());
+        host.hand.store(5_000, Relaxed);
+        assert_eq!(host.stamp(), later.plus_ms(5_000 - BEHIND_MS));
+    }
+
+    #[test]
+    fn a_wall_clock_changes_no_running_clock_and_none_that_has_met_another() {
+        let (founder, joiner) = (Host::at(57 * YEAR_MS), Host::at(80 * YEAR_MS));
+        let first = founder.stamp();
+        founder.wall_ahead_ms.store(i64::MAX, Relaxed);
+        assert_eq!(joiner.segment.time(&joiner.clock), Stamp::at_ms(80 * YEAR_MS));
+        joiner.segment.hlc_follow(founder.stamp(), &joiner.clock);
+        assert_eq!(joiner.stamp(), first.next().next());
+        assert_eq!(Host::at(250 * YEAR_MS).stamp(), Stamp::at_ms(WALL_MAX_MS));
+    }
+
+    #[test]
+    fn two_hosts_whose_coarse_clocks_tick_in_turns_keep_the_pace_of_one() {
+        let hosts = [Host::at(1_000), Host::at(1_000)];
+        for tick in 0..2_000 {
+            let (one, other) = (&hosts[tick % 2], &hosts[1 - tick % 2]);
+            one.hand.fetch_add(10, Relaxed);
+            other.segment.hlc_follow(one.stamp(), &other.clock);
+        }
+        assert_eq!(hosts[0].stamp().wall_ms(), 11_000);
+    }
+}
