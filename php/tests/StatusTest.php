@@ -56,6 +56,21 @@ final class StatusTest extends TestCase
         $this->assertSays($web1, '(?!.*(gone|Trouble:))');
     }
 
+    public function testAHostAtANewAddressCanBeForgotten(): void
+    {
+        $addresses = Server::freeAddresses(3);
+        $start = static fn(int $number, string $name): Server => new Server([
+            'bind' => $addresses[$number], 'join' => "$addresses[0],$addresses[1]", 'node_id' => $name, 'join_wait_ms' => 0,
+        ]);
+        [$web1, $web2] = [$start(0, 'web1'), $start(1, 'web2')];
+        Server::awaitReady($web1, $web2);
+        $web1->kill();
+        $web1 = $start(2, 'web1');
+        $this->assertSays($web2, '.*Trouble: No quorum on web2 .*old one: web1.*nothing runs at the old address');
+        $this->assertSame(0, $web2->command('forget', 'web1')[0]);
+        Server::awaitReady($web1, $web2);
+    }
+
     public function testAZoneWithAMajorityIsNamed(): void
     {
         $addresses = Server::freeAddresses(3);

@@ -34,6 +34,7 @@ mod lock_turns;
 mod locks;
 mod many_nodes;
 mod many_workers;
+mod namesakes;
 mod node_faults;
 mod old_keys;
 mod one_count;

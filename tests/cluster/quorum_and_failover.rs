@@ -7,12 +7,12 @@ use support::host::{Host, Spec};
 use support::{PATIENCE, assert_in_time, now_ns, number, poll, ports};
 
 /// How many of 30 new locks this host gets.
-fn locks(host: &mut Host) -> String {
+pub fn locks(host: &mut Host) -> String {
     let id = now_ns();
     host.run(&format!("$n = 0; for ($i = 0; $i < 30; $i++) $n += ephpm_kv_setnx(\"{id}:$i\", 'x', 60); echo $n;"))
 }
 
-fn wait_for_quorum(hosts: &mut [Host]) {
+pub fn wait_for_quorum(hosts: &mut [Host]) {
     poll("every host gets its locks", PATIENCE, || {
         let said: Vec<_> = hosts.iter_mut().map(|host| (locks(host), host.info().reason)).collect();
         if said.iter().all(|(locks, reason)| locks == "30" && reason.is_empty()) {
@@ -23,7 +23,7 @@ fn wait_for_quorum(hosts: &mut [Host]) {
     });
 }
 
-fn forget(host: &mut Host, node_ids: &str) -> String {
+pub fn forget(host: &mut Host, node_ids: &str) -> String {
     host.run(&format!("var_export(ephpm_kv_forget([{node_ids}]));"))
 }
 

@@ -208,7 +208,7 @@ impl Host {
             address,
             client: self.client,
             origin,
-            voter_id: voter_id(&segment, &config, generation),
+            voter_id: voter_id(&segment, &config, address, generation),
             protocol: PROTOCOL,
         };
         let peer = GossipPeer {

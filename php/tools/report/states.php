@@ -20,6 +20,12 @@ const STATES = [
         'Releases do not match',
         'Upgrade one release at a time.',
     ],
+    '/back at a new address/' => [
+        Trouble::HARM,
+        'No quorum',
+        'Make sure that nothing runs at the old address, then run "ephpm-kv forget" with the missing names on one '
+            . 'survivor. If the old host runs, stop the new one, and repair the network.',
+    ],
     '/less than half/' => [
         Trouble::HARM,
         'No quorum',

@@ -218,8 +218,8 @@ impl Election {
     fn next_change(&self, me: Facts<'_>, all: &[Elector<'_>]) -> Option<Voter> {
         let voters = &self.vote.voters;
         let first = |pick: &dyn Fn(&&Elector<'_>) -> bool| all.iter().filter(pick).map(|it| it.voter).min();
-        let is_new = |voter: &Voter| !voters.contains(voter) && !voters.iter().any(|it| it.node_id == voter.node_id);
-        let joiner = first(&|it| it.present && it.phase == Phase::Ready && is_new(it.voter));
+        // A voter with the joiner's name is gone or dead, so it goes first.
+        let joiner = first(&|it| it.present && it.phase == Phase::Ready && !voters.contains(it.voter));
         let leaver = first(&|it| it.phase.leaves() && voters.contains(it.voter));
         let gone = voters.iter().find(|voter| self.is_gone(all, voter));
 
@@ -234,9 +234,9 @@ impl Election {
     }
 }
 
-/// Whether the host of a voter is back as another voter.
+/// Whether the host of a voter is back at its address as another voter.
 fn is_replaced(all: &[Elector<'_>], voter: &Voter) -> bool {
-    named(all, &voter.node_id).is_some_and(|it| it.present && it.voter != voter)
+    named(all, &voter.node_id).is_some_and(|it| it.present && voter.is_replaced_by(it.voter.id))
 }
 
 fn find<'a, 'b>(all: &'a [Elector<'b>], voter: &Voter) -> Option<&'a Elector<'b>> {

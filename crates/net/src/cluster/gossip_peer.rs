@@ -55,7 +55,7 @@ pub struct NodeInfo {
     pub client: bool,
     /// The origin of its segment.
     pub origin: u64,
-    /// The zone and the generation of the first node that has kept its vote in this segment.
+    /// The [id](super::new_voter_id) of the first node that has kept its vote in this segment.
     pub voter_id: u64,
     /// Its protocol version.
     pub protocol: u16,

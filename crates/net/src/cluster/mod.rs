@@ -14,6 +14,7 @@ mod seeds;
 mod short_vote;
 mod transport;
 mod vote;
+mod voter_id;
 mod voter_set;
 
 pub use gossip::{Gossip, GossipConfig};
@@ -25,4 +26,5 @@ pub use schema::parse_peer;
 pub use seeds::{has_name, names_others};
 pub use transport::{GossipStats, bind, is_message};
 pub use vote::{Vote, Voter};
+pub use voter_id::new_voter_id;
 pub use voter_set::VoterSet;

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use kv_net::cluster::election::{Election, Elector, Facts};
-use kv_net::cluster::{Phase, Vote, Voter, VoterSet, Voters};
+use kv_net::cluster::{Phase, Vote, Voter, VoterSet, Voters, new_voter_id};
+use kv_store::zone::Zone;
 use stateright::{Checker, HasDiscoveries, Model, Property};
 
 const ONE_SET: &str = "a number has one voter set";
@@ -17,8 +18,8 @@ const ALL_STEPS: usize = 0;
 struct Host {
     voter: Voter,
     election: Election,
-    /// What it has last heard from each other host. That may be the vote of a host that has since restarted.
-    heard: BTreeMap<usize, Arc<(Voter, Vote)>>,
+    /// What it has last heard under each other name. That may be the vote of a host that has since restarted.
+    heard: BTreeMap<String, Arc<(Voter, Vote)>>,
 }
 
 #[derive(Clone, Debug, Hash, PartialEq)]
@@ -51,6 +52,8 @@ struct Cluster {
     has_old_votes: bool,
     /// The planted fault: a host that comes back empty votes as its predecessor.
     keeps_voter_id: bool,
+    /// The last host has the name of the first, and this port. The first host's own port, 0, is a planted fault.
+    namesake_port: Option<u16>,
 }
 
 fn has(mask: u8, host: usize) -> bool {
@@ -58,15 +61,26 @@ fn has(mask: u8, host: usize) -> bool {
 }
 
 impl State {
+    fn among(&self, mask: u8) -> impl Iterator<Item = &Arc<Host>> {
+        self.hosts.iter().enumerate().filter(move |(at, _)| has(mask, *at)).map(|(_, host)| host)
+    }
+
     fn step(&mut self, me: usize, view: u8, reads: u8) {
         let mut host = Host::clone(&self.hosts[me]);
-        for (at, other) in self.hosts.iter().enumerate().filter(|(at, _)| has(reads, *at)) {
-            host.heard.insert(at, Arc::new((other.voter.clone(), other.election.vote.clone())));
+        for other in self.among(reads) {
+            host.heard
+                .insert(other.voter.node_id.clone(), Arc::new((other.voter.clone(), other.election.vote.clone())));
         }
+        let is_present = |node_id: &str| self.among(view).any(|other| other.voter.node_id == node_id);
         let others: Vec<Elector<'_>> = host
             .heard
             .iter()
-            .map(|(at, said)| Elector { voter: &said.0, phase: Phase::Ready, present: has(view, *at), vote: &said.1 })
+            .map(|(name, said)| Elector {
+                voter: &said.0,
+                phase: Phase::Ready,
+                present: is_present(name),
+                vote: &said.1,
+            })
             .collect();
         // The data never holds a ballot up, and a dead voter may always go.
         let facts = Facts {
@@ -98,9 +112,8 @@ impl State {
 
     /// Whether a host of `side` gets a quorum from the hosts of that side that vouch for it.
     fn has_quorum(&self, side: u8) -> bool {
-        let members = || self.hosts.iter().enumerate().filter(|(at, _)| has(side, *at)).map(|(_, host)| host);
-        let named = |node_id: &str| members().find(|host| host.voter.node_id == node_id);
-        members().any(|me| {
+        self.among(side).any(|me| {
+            let named = |node_id: &str| [me].into_iter().chain(self.among(side)).find(|it| it.voter.node_id == node_id);
             let vouches = |other: &Arc<Host>| other == me || !other.election.is_outdated(&me.election.vote);
             let voters = me.election.voters(|node_id| named(node_id).map(|host| host.voter.id));
             voters.is_quorum(|node_id| named(node_id).is_some_and(vouches))
@@ -113,7 +126,12 @@ impl Model for Cluster {
     type Action = Action;
 
     fn init_states(&self) -> Vec<State> {
-        let voter = |at: usize| Voter { node_id: char::from(b'a' + at as u8).into(), id: 1 };
+        let voter = |at: usize| {
+            let namesake = self.namesake_port.filter(|_| at == self.hosts - 1).map(|port| (0, port));
+            let (name, port) = namesake.unwrap_or((at as u8, at as u16));
+            let id = new_voter_id(Zone::NONE, ([10, 0, 0, 1], port).into(), at as u64);
+            Voter { node_id: char::from(b'a' + name).into(), id }
+        };
         let first = Vote::new(1, (0..self.first_voters).map(voter).collect());
         let host = |at| {
             let mut election = Election::default();
@@ -125,8 +143,10 @@ impl Model for Cluster {
     }
 
     fn actions(&self, state: &State, actions: &mut Vec<Action>) {
+        // A view has each name once.
+        let has_both = |mask: u8| self.namesake_port.is_some() && has(mask, 0) && has(mask, self.hosts - 1);
         for host in 0..self.hosts {
-            for view in (0..1 << self.hosts).filter(|view| !has(*view, host)) {
+            for view in (0..1 << self.hosts).filter(|view| !has(*view, host) && !has_both(view | 1 << host)) {
                 let reads = (0..=view).filter(|reads| *reads == view || self.has_old_votes && reads & !view == 0);
                 actions.extend(reads.map(|reads| Action::Step { host, view, reads }));
             }
@@ -183,21 +203,38 @@ impl Model for Cluster {
     }
 }
 
+const THREE: Cluster = Cluster {
+    hosts: 3,
+    first_voters: 3,
+    restarts: 1,
+    last_number: 3,
+    has_old_votes: false,
+    keeps_voter_id: false,
+    namesake_port: None,
+};
+
+fn check(cluster: Cluster, steps: usize) -> impl Checker<Cluster> {
+    cluster.checker().target_max_depth(steps).finish_when(HasDiscoveries::AnyFailures).spawn_bfs().join()
+}
+
+#[test]
+fn a_namesake_beside_a_running_voter_gives_no_second_quorum() {
+    let with_port = |port| Cluster { first_voters: 2, restarts: 0, namesake_port: Some(port), ..THREE };
+    let found = check(with_port(0), ALL_STEPS);
+    assert!(found.discovery(ONE_SET).or(found.discovery(ONE_SIDE)).is_some(), "the planted fault is found");
+    check(with_port(9), ALL_STEPS).assert_properties();
+}
+
 #[test]
 #[ignore = "make election"]
 fn any_views_give_one_set_for_each_number_and_one_quorum() {
-    let check = |cluster: Cluster, steps: usize| {
-        cluster.checker().target_max_depth(steps).finish_when(HasDiscoveries::AnyFailures).spawn_bfs().join()
-    };
-    let three =
-        Cluster { hosts: 3, first_voters: 3, restarts: 1, last_number: 3, has_old_votes: false, keeps_voter_id: false };
-    let found = check(Cluster { keeps_voter_id: true, ..three }, ALL_STEPS);
+    let found = check(Cluster { keeps_voter_id: true, ..THREE }, ALL_STEPS);
     let path = found.discovery(ONE_SET).or(found.discovery(ONE_SIDE)).expect("the planted fault is found");
     println!("the planted fault is found: {:?}", path.into_actions());
     for (cluster, steps) in [
-        (three, ALL_STEPS),
-        (Cluster { first_voters: 2, ..three }, ALL_STEPS),
-        (Cluster { last_number: 2, has_old_votes: true, ..three }, 6),
+        (THREE, ALL_STEPS),
+        (Cluster { first_voters: 2, ..THREE }, ALL_STEPS),
+        (Cluster { last_number: 2, has_old_votes: true, ..THREE }, 6),
     ] {
         let checked = check(cluster, steps);
         println!("{cluster:?}: {} states, up to {} steps", checked.unique_state_count(), checked.max_depth());

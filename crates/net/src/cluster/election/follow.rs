@@ -146,13 +146,14 @@ impl<'a> Knowledge<'a> {
         let of_this_set = last_votes().filter(|last| last.rank() == set.rank());
         let accepted = of_this_set.filter_map(|last| Some(&last.accepted.as_ref()?.voter));
         // A ballot may have added a node that goes on out of sight. One in the view would show its set.
-        let may_go_on = |voter: &Voter| !self.is_gone(voter) && !self.still_votes(voter);
-        set.voters.iter().all(|voter| self.is_gone(voter)) && !set.changes.iter().chain(accepted).any(may_go_on)
+        let may_go_on = |voter: &Voter| !self.is_succeeded(voter) && !self.still_votes(voter);
+        set.voters.iter().all(|voter| self.is_succeeded(voter)) && !set.changes.iter().chain(accepted).any(may_go_on)
     }
 
-    /// Whether a voter has left or was replaced.
-    fn is_gone(self, voter: &Voter) -> bool {
-        let is_replaced = self.now_named(voter).is_some_and(|now| now != voter);
-        is_replaced || self.left.contains(voter) || self.last_vote(voter).is_some()
+    /// Whether a voter has left, or has a namesake at any address. If that holds for all voters, every host has started
+    /// again. They then found a cluster, as they do if none of them has heard of the old set.
+    fn is_succeeded(self, voter: &Voter) -> bool {
+        let has_namesake = self.now_named(voter).is_some_and(|now| now != voter);
+        has_namesake || self.left.contains(voter) || self.last_vote(voter).is_some()
     }
 }

@@ -1,8 +1,11 @@
-//! Tests the agreement on the voter set under random delays and partitions.
+//! Tests the agreement on the voter set: under random delays and partitions, and beside namesakes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kv_store::zone::Zone;
+
 use super::*;
+use crate::cluster::new_voter_id;
 
 const NAMES: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
 
@@ -63,6 +66,46 @@ fn partitions_yield_one_set_per_number_and_no_disjoint_quorums() {
         changes += chosen.len();
     }
     assert!(changes > 5 * seeds, "only {changes} sets were chosen");
+}
+
+/// The voter that has begun at this port in this generation.
+fn voter(node_id: &str, port: u16, generation: u64) -> Voter {
+    Voter { node_id: node_id.into(), id: new_voter_id(Zone::NONE, ([10, 0, 0, 1], port).into(), generation) }
+}
+
+/// The set on which the ready `nodes` agree, when they see only each other and begin with the set `first`.
+fn set_after<const N: usize>(first: &[&Voter], nodes: [&Voter; N]) -> Vec<Voter> {
+    let vote = Vote::new(1, first.iter().copied().cloned().collect());
+    let mut elections = nodes.map(|_| Election { vote: vote.clone(), ..Election::default() });
+    for step in 0..50 * N {
+        let (me, now_ms, votes) = (step % N, step as u64 * 100, elections.clone().map(|it| it.vote));
+        let elector = |at: usize| Elector { voter: nodes[at], phase: Phase::Ready, present: true, vote: &votes[at] };
+        let others: Vec<Elector<'_>> = (0..N).filter(|at| *at != me).map(elector).collect();
+        let facts = Facts {
+            voter: nodes[me],
+            phase: Phase::Ready,
+            in_sync_ms: Some(now_ms),
+            has_lease: true,
+            slots_are_owned: &|| true,
+            knows_the_dead: false,
+            now_ms,
+        };
+        elections[me].follow(Some(nodes[me]), &others, nodes.into_iter().cloned().collect());
+        elections[me].take_part(facts, &others);
+    }
+    assert!(elections.iter().all(|it| it.vote == elections[0].vote), "{elections:?}");
+    elections[0].vote.voters.iter().cloned().collect()
+}
+
+#[test]
+fn only_a_quorum_removes_a_voter_whose_namesake_has_another_address() {
+    let (a, b, c) = (&voter("a", 1, 1), &voter("b", 2, 1), &voter("c", 3, 1));
+    let (restarted, elsewhere, new_b) = (&voter("a", 1, 2), &voter("a", 4, 2), &voter("b", 5, 2));
+    assert!(set_after(&[a, b], [elsewhere, b]).iter().eq([a, b]), "a may be a quorum behind a cut");
+    assert!(set_after(&[a, b, c], [restarted, new_b, c]).iter().eq([a, b, c]), "b may still vote");
+    assert!(set_after(&[a, b], [restarted, b]).iter().eq([restarted, b]));
+    assert!(set_after(&[a, b, c], [elsewhere, b, c]).iter().eq([elsewhere, b, c]));
+    assert!(set_after(&[a, b], [elsewhere, new_b]).iter().eq([elsewhere, new_b]), "all hosts have started again");
 }
 
 /// Whether node `at` has a quorum among the nodes of `side` (a bit mask) that vouch for it.

@@ -417,6 +417,22 @@ fn a_host_that_comes_back_empty_gives_no_quorum() {
 }
 
 #[test]
+fn a_voter_with_a_namesake_at_another_address_is_missing_until_it_is_forgotten() {
+    let id_at = |port| crate::cluster::new_voter_id(kv_store::zone::Zone::NONE, address(port), GENERATION);
+    let old = Voter { node_id: "a".into(), id: id_at(2) };
+    let mut membership = member_of("");
+    membership.resume(Vote::new(1, set(1, "bc").after(&old)));
+    let mut namesake = node("a", 4);
+    namesake.info.voter_id = id_at(4);
+    membership.observe(&seen([namesake]), 0);
+    assert_eq!(membership.missing(), ["a", "c"]);
+    membership.forget(&["c".to_owned()]).unwrap();
+    assert!(!membership.view(0).quorum, "the old a may be a quorum of a and b");
+    membership.forget(&["a".to_owned()]).unwrap();
+    assert_eq!(*membership.vote(), set(5, "b"));
+}
+
+#[test]
 fn founders_have_no_quorum_until_all_agree() {
     let mut membership = Membership::new(me("b"), true);
     membership.set_phase(Phase::Ready);

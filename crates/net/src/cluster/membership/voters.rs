@@ -106,16 +106,14 @@ impl Membership {
         if number == 0 {
             return Err("the hosts have agreed on no voter set yet".to_owned());
         }
-        for node_id in node_ids {
-            if self.id_in_view(node_id).is_some() {
-                return Err(format!("{node_id:?} is alive"));
-            }
-            if !self.missing().contains(node_id) {
-                return Err(format!("{node_id:?} is not a voter; the missing voters are {:?}", self.missing()));
-            }
+        let missing = self.missing();
+        if let Some(node_id) = node_ids.iter().find(|node_id| !missing.contains(node_id)) {
+            return Err(match self.id_in_view(node_id) {
+                Some(_) => format!("{node_id:?} is alive"),
+                None => format!("{node_id:?} is not a voter; the missing voters are {missing:?}"),
+            });
         }
-        let is_replaced = |voter: &Voter| self.id_in_view(&voter.node_id).is_some_and(|id| id != voter.id);
-        voters.retain(|voter| !node_ids.contains(&voter.node_id) && !is_replaced(voter));
+        voters.retain(|voter| !node_ids.contains(&voter.node_id) && !self.is_replaced(voter));
         voters.retain(|voter| !left.contains(voter));
         if voters.is_empty() {
             let present = self.members().filter(|known| known.in_view() && !known.peer.phase.leaves());
@@ -132,10 +130,10 @@ impl Membership {
         is_voter && (!self.election.can_shrink() || self.missing().is_empty())
     }
 
-    /// The node ids of the voters whose hosts are not in the view.
+    /// The node ids of the voters that are neither in the view nor replaced. The view may have a namesake of one.
     pub fn missing(&self) -> Vec<String> {
-        let node_ids = self.vote().candidates().map(|voter| &voter.node_id);
-        node_ids.filter(|node_id| self.id_in_view(node_id).is_none()).cloned().collect()
+        let missing = self.vote().candidates().filter(|voter| !self.is_present(voter) && !self.is_replaced(voter));
+        missing.map(|voter| voter.node_id.clone()).collect()
     }
 
     pub(super) fn voters(&self) -> Voters {
@@ -180,6 +178,10 @@ impl Membership {
 
     fn is_present(&self, voter: &Voter) -> bool {
         self.id_in_view(&voter.node_id) == Some(voter.id)
+    }
+
+    fn is_replaced(&self, voter: &Voter) -> bool {
+        self.id_in_view(&voter.node_id).is_some_and(|id| voter.is_replaced_by(id))
     }
 }
 

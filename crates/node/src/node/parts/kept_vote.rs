@@ -1,6 +1,8 @@
 //! Keeps a member's vote in its segment, so that the next node is the same voter. A node that finds none is a new one.
 
-use kv_net::cluster::Vote;
+use std::net::SocketAddr;
+
+use kv_net::cluster::{Vote, new_voter_id};
 use kv_store::config::Config;
 use kv_store::segment::Segment;
 use kv_store::zone::Zone;
@@ -12,10 +14,10 @@ pub fn load(segment: &Segment) -> Option<(u64, Vote)> {
     Some((voter_id.parse().ok()?, Vote::parse(vote)?))
 }
 
-/// The voter id of a node that starts on `segment` in this `generation`.
-pub fn voter_id(segment: &Segment, config: &Config, generation: u64) -> u64 {
+/// The voter id of a node that starts on `segment`, at this `address` and in this `generation`.
+pub fn voter_id(segment: &Segment, config: &Config, address: SocketAddr, generation: u64) -> u64 {
     let zone = Zone::named(&config.zone);
-    let voter_id = load(segment).map_or(zone.voter_id(generation), |(voter_id, _)| voter_id);
+    let voter_id = load(segment).map_or(new_voter_id(zone, address, generation), |(voter_id, _)| voter_id);
     // The voter has not left, so the quorum may need it.
     if Zone::of_voter(voter_id) != zone {
         tracing::warn!("this host keeps its earlier zone until a restart (ephpm_kv.zone)");

@@ -110,7 +110,7 @@ pub async fn live(start: Start, saves: Option<Requests>) {
     if node_role != NodeRole::Host {
         address.set_port(ports.listen.port());
     }
-    let (origin, voter_id) = (segment.origin(), kept_vote::voter_id(&segment, &config, generation));
+    let (origin, voter_id) = (segment.origin(), kept_vote::voter_id(&segment, &config, address, generation));
     let me = NodeInfo { node_id: node_id.clone(), generation, address, client, origin, voter_id, protocol: protocol() };
     let hello = Arc::new(LocalHello {
         cluster_id: config.cluster_id.clone(),

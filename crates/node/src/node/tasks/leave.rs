@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use kv_net::cluster::{ABANDONS_SLOTS, GossipHandle, GossipPeer, GossipState, Member, Phase, View, Vote, has_name};
+use kv_net::cluster::{
+    ABANDONS_SLOTS, GossipHandle, GossipPeer, GossipState, Member, Phase, View, Vote, has_name, new_voter_id,
+};
 use kv_store::segment::position::WakeState;
 use kv_store::segment::table::Owner;
 use kv_store::zone::Zone;
@@ -181,7 +183,8 @@ impl Leaver<'_> {
             kept_vote::erase(&node.segment);
         } else {
             // If only the node stops, the next one is a new voter. It must not found a cluster behind the partition.
-            let next_voter_id = Zone::named(&node.config.zone).voter_id(view.me().info.generation + 1);
+            let me = &view.me().info;
+            let next_voter_id = new_voter_id(Zone::named(&node.config.zone), me.address, me.generation + 1);
             kept_vote::store(&node.segment, next_voter_id, &Vote::new(vote.number, vote.voters.clone()));
         }
         self.gossip.set_vote(vote);

@@ -108,7 +108,7 @@ fn explain(node: &Node, view: &View, facts: &Facts) -> (NodeState, String) {
     }
     let state = facts.state.shown();
     let mut reason = match state {
-        NodeState::Ready => why_degraded(node, facts),
+        NodeState::Ready => why_degraded(node, view, facts),
         _ => why_joining(node, view, facts),
     };
     for fault in facts.faults.iter().filter(|_| facts.incompatible.is_none()) {
@@ -141,15 +141,15 @@ fn why_joining(node: &Node, view: &View, facts: &Facts) -> String {
             "no node of ephpm_kv.join has answered; counting alone (degraded)".to_string()
         }
         (Stage::Waiting(WaitsFor::Quorum), _) => {
-            format!("less than half of the members can be seen: joining when more are back{}", missing(node))
+            format!("less than half of the members can be seen: joining when more are back{}", missing(node, view))
         }
         _ => format!("catching up with the cluster{}", behind(node, view)),
     }
 }
 
-fn why_degraded(node: &Node, facts: &Facts) -> String {
+fn why_degraded(node: &Node, view: &View, facts: &Facts) -> String {
     if !facts.hears_quorum {
-        format!("less than half of the members can be seen; answers are degraded{}", missing(node))
+        format!("less than half of the members can be seen; answers are degraded{}", missing(node, view))
     } else if let Some(incompatible) = &facts.incompatible {
         incompatible.clone()
     } else if facts.state.stage == Stage::Ejected {
@@ -209,10 +209,15 @@ fn key_of(node: &Node, node_id: &str) -> Option<KeyBuf> {
 }
 
 /// Lists the missing voters, as the suffix of a reason.
-fn missing(node: &Node) -> String {
+fn missing(node: &Node, view: &View) -> String {
     let missing = node.membership.lock().missing();
     if missing.is_empty() {
         return String::new();
     }
-    format!(" (ephpm_kv_forget() removes dead hosts; missing: {})", missing.join(", "))
+    let list = format!(" (ephpm_kv_forget() removes dead hosts; missing: {})", missing.join(", "));
+    let namesakes: Vec<String> = missing.into_iter().filter(|node_id| view.member(node_id).is_some()).collect();
+    if namesakes.is_empty() {
+        return list;
+    }
+    format!("{list}; back at a new address, but may still run at the old one: {}", namesakes.join(", "))
 }
