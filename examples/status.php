@@ -244,6 +244,7 @@ function troubles(Facts $facts): array
         ...state_troubles($facts),
         ...mixed_releases($facts),
         ...zone_troubles($facts),
+        ...clock_troubles($facts),
         ...memory_troubles($facts),
         ...snapshot_troubles($facts),
         ...degraded_answers($facts),
@@ -497,6 +498,23 @@ function zone_troubles(Facts $facts): iterable
                 'Spread the members over three or more zones, so that each has less than half of them.',
             );
         }
+    }
+}
+
+// ---- php/tools/report/clocks.php
+/** @return iterable<int, Trouble> */
+function clock_troubles(Facts $facts): iterable
+{
+    $offsets = array_filter($facts->samples->byLabel('clock_offset_seconds'));
+    if ($offsets) {
+        $describe = static fn(string|int $name, float $ahead): string => "$name is " . counted(abs($ahead), 'second')
+            . ($ahead > 0 ? ' ahead' : ' behind');
+        yield new Trouble(
+            Trouble::WARNING,
+            'The clock is far from the others\' on ' . named(array_keys($offsets)),
+            named(array_map($describe, array_keys($offsets), $offsets)) . '.',
+            'Check the time there, and that NTP runs.',
+        );
     }
 }
 

@@ -217,6 +217,18 @@ tests:
         eval_time: 5m
         exp_samples: [{labels: '{alertname="EphpmKvEjected",instance="bad"}', value: 1}]
 
+  - name: EphpmKvClockOffset
+    interval: 1m
+    input_series:
+      - {series: 'ephpm_kv_clock_offset_seconds{instance="bad",node_id="bad"}', values: -300x40}
+      - {series: 'ephpm_kv_clock_offset_seconds{instance="good",node_id="bad"}', values: -300x40}
+      - {series: 'ephpm_kv_clock_offset_seconds{instance="good",node_id="good"}', values: 0x40}
+    promql_expr_test:
+      - *quiet
+      - expr: count by (alertname, node_id) (ALERTS{alertstate="firing"})
+        eval_time: 10m
+        exp_samples: [{labels: '{alertname="EphpmKvClockOffset",node_id="bad"}', value: 1}]
+
   - name: EphpmKvSlowCalls
     interval: 1m
     input_series:

@@ -144,6 +144,14 @@ groups:
           summary: '{{ $labels.instance }} was ejected by the other hosts'
           description: Give it more processor time, and open its port for TCP.
 
+      - alert: EphpmKvClockOffset
+        expr: max by (job, node_id) (abs(ephpm_kv_clock_offset_seconds)) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $labels.node_id }} has a clock that differs from the others by {{ $value | humanizeDuration }}'
+          description: Check the time there, and that NTP runs.
+
       - alert: EphpmKvSlowCalls
         expr: histogram_quantile(0.99, rate(ephpm_kv_remote_seconds_bucket[5m])) > 0.025
         for: 10m

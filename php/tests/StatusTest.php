@@ -196,6 +196,8 @@ final class StatusTest extends TestCase
             'a snapshot only at the stop' => [['snapshot_age' => 9999, 'settings' => ['ephpm_kv.snapshot_interval' => '0']]],
             'an old snapshot after a start' => [['snapshot_age' => 9999, 'hosts' => [['history' => [['age' => 80.0]]]]]],
             'the clock' => [['snapshot_age' => -3600], 'warning: The clock of this host was set back'],
+            'a clock like the others' => [$metric('clock_offset_seconds{node_id="web1"}', 0)],
+            'a far clock' => [$metric('clock_offset_seconds{node_id="web2"}', -300), "warning: The clock is far from the others' on web2"],
             'lag' => [$metric('replication_lag_seconds', 4.2), 'warning: Copies are 4 seconds behind this host'],
             'unresolved' => [$metric('unresolved', 3), 'warning: No confirmation for 3 increments'],
             'lost by a kill' => [$metric('lost_total{reason="unresolved"}', 3), 'earlier: 3 increments lost with a killed host'],

@@ -1,10 +1,10 @@
-//! Expiry follows the owner's clock, even if the hosts' wall clocks differ by minutes.
+//! Expiry follows the owner's clock, even if the hosts' wall clocks differ by minutes. Operators learn of such a clock.
 
 use std::path::Path;
 use std::time::Instant;
 
 use support::cluster::Cluster;
-use support::host::Value;
+use support::host::{Host, Spec, Value, oldest_peer_module};
 use support::load::{Load, history, wait};
 use support::{PATIENCE, poll, seed, size};
 
@@ -24,25 +24,19 @@ impl Drop for Leftovers {
     }
 }
 
-fn with_clock_skew(minutes: &str) -> Cluster {
+/// Gives host1 a wall clock that follows these variables of libfaketime.
+fn fake_clock(spec: &mut Spec, variables: &[(&str, &str)]) {
     assert!(Path::new(LIBRARY).exists(), "{LIBRARY} is missing: install the package libfaketime");
-    Cluster::with(3, |spec| {
-        if spec.name == "host1" {
-            let set = [
-                ("LD_PRELOAD", LIBRARY),
-                ("FAKETIME", minutes),
-                // Only wall clocks are skewed in practice, so leave the monotonic clock alone.
-                ("FAKETIME_DONT_FAKE_MONOTONIC", "1"),
-                ("DONT_FAKE_MONOTONIC", "1"),
-            ];
-            spec.env.extend(set.map(|(name, value)| (name.to_owned(), value.to_owned())));
-        }
-    })
+    if spec.name == "host1" {
+        // Only wall clocks are skewed in practice, so leave the monotonic clock alone.
+        let set = [("LD_PRELOAD", LIBRARY), ("FAKETIME_DONT_FAKE_MONOTONIC", "1"), ("DONT_FAKE_MONOTONIC", "1")];
+        spec.env.extend(set.iter().chain(variables).map(|&(name, value)| (name.to_owned(), value.to_owned())));
+    }
 }
 
 fn one_count_and_ttl(minutes: &str) {
     let seed = seed();
-    let mut cluster = with_clock_skew(minutes);
+    let mut cluster = Cluster::with(3, |spec| fake_clock(spec, &[("FAKETIME", minutes)]));
     let _leftovers = Leftovers(cluster.hosts[1].pid());
     let walls: Vec<i64> = cluster
         .hosts
@@ -128,4 +122,71 @@ fn a_wall_clock_five_minutes_ahead_changes_no_ttl_and_no_order() {
 #[test]
 fn a_wall_clock_five_minutes_behind_changes_no_ttl_and_no_order() {
     one_count_and_ttl("-5m");
+}
+
+const FAR: &str = "clock is far from the others'";
+const NO_LONGER_FAR: &str = "clock is no longer far from the others'";
+
+/// Makes the host compare the clocks every two seconds.
+fn check_often(spec: &mut Spec) {
+    spec.ini.insert("gossip_interval_ms".into(), "40".into());
+}
+
+/// Waits until the metric of each host names just these hosts, with these offsets in minutes.
+fn wait_for_offsets(hosts: &mut [Host], expected: &str) {
+    let offsets = r#"preg_match_all('/^ephpm_kv_clock_offset_seconds.node_id="(.*)". (-?[1-9].*)/m', ephpm_kv_metrics(), $all);
+        echo implode(' ', array_map(fn($name, $seconds) => "$name:" . round($seconds / 60), $all[1], $all[2]));"#;
+    poll(&format!("the offsets are {expected:?}"), PATIENCE, || {
+        let said: Vec<String> = hosts.iter_mut().map(|host| host.run(offsets)).collect();
+        if said.iter().all(|it| it == expected) { Ok(()) } else { Err(format!("{said:?}")) }
+    });
+}
+
+/// Waits until the host's log has each message just once, and that for host1.
+fn wait_for_lines(host: &Host, expected: &[&str]) {
+    poll("the log names host1", PATIENCE, || {
+        let log = host.spec.stderr();
+        let lines: Vec<&str> = log.lines().filter(|line| line.contains("a host's clock")).collect();
+        let is_right = |(line, message): (&&str, &&str)| line.contains(message) && line.contains("node_id=\"host1\"");
+        let are_right = lines.len() == expected.len() && lines.iter().zip(expected).all(is_right);
+        if are_right { Ok(()) } else { Err(format!("{lines:?}")) }
+    });
+}
+
+#[test]
+fn all_hosts_name_a_clock_while_it_is_far_from_the_others() {
+    let dir = tempfile::TempDir::new().expect("a directory");
+    let (file, draft) = (dir.path().join("clock"), dir.path().join("draft"));
+    let set_clock =
+        |offset| std::fs::write(&draft, offset).and_then(|()| std::fs::rename(&draft, &file)).expect("a file");
+    set_clock("+0");
+    let mut cluster = Cluster::with(3, |spec| {
+        check_often(spec);
+        fake_clock(spec, &[("FAKETIME_TIMESTAMP_FILE", &file.display().to_string()), ("FAKETIME_CACHE_DURATION", "1")]);
+    });
+    let _leftovers = Leftovers(cluster.hosts[1].pid());
+    set_clock("-5m");
+    wait_for_offsets(&mut cluster.hosts, "host1:-5");
+    cluster.wait_ready();
+    for (host, count) in cluster.hosts.iter_mut().zip(1..) {
+        assert_eq!((host.incr("hits", 1), host.info().reason), ((count, false), String::new()));
+    }
+    set_clock("+0");
+    wait_for_offsets(&mut cluster.hosts, "");
+    cluster.hosts.iter().for_each(|host| wait_for_lines(host, &[FAR, NO_LONGER_FAR]));
+    cluster.quit();
+}
+
+#[test]
+fn two_clocks_that_differ_are_both_named_and_that_of_a_released_module_is_not() {
+    let mut cluster = Cluster::with(3, |spec| {
+        check_often(spec);
+        fake_clock(spec, &[("FAKETIME", "+5m")]);
+        if spec.name == "host2" {
+            spec.load(&oldest_peer_module());
+        }
+    });
+    let _leftovers = Leftovers(cluster.hosts[1].pid());
+    wait_for_offsets(&mut cluster.hosts[..2], "host0:-5 host1:5");
+    cluster.quit();
 }

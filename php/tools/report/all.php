@@ -15,6 +15,7 @@ require __DIR__ . '/troubles.php';
 require __DIR__ . '/members.php';
 require __DIR__ . '/states.php';
 require __DIR__ . '/zones.php';
+require __DIR__ . '/clocks.php';
 require __DIR__ . '/memory.php';
 require __DIR__ . '/snapshots.php';
 require __DIR__ . '/calls.php';

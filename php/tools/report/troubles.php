@@ -14,6 +14,7 @@ function troubles(Facts $facts): array
         ...state_troubles($facts),
         ...mixed_releases($facts),
         ...zone_troubles($facts),
+        ...clock_troubles($facts),
         ...memory_troubles($facts),
         ...snapshot_troubles($facts),
         ...degraded_answers($facts),

@@ -213,6 +213,7 @@ impl Host {
             replication_lag_ms: table.replication_lag_ms.load(Ordering::Relaxed),
         }) + &access.segment.appendix().rules.render()
             + &access.segment.appendix().hits.render()
+            + &access.segment.appendix().clock_offsets.render(access.clustered)
     }
 }
 

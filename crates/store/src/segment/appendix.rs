@@ -19,6 +19,9 @@ const _: () = assert!(size_of::<Appendix>() <= LEN);
 /// Most rules with labels of their own.
 const RULES_MAX: usize = 100;
 
+/// Room for the clocks of 30 hosts with the longest names.
+const CLOCK_OFFSETS_LEN: usize = 4_000;
+
 /// Most lines about bans in a minute.
 const BAN_LINES_MAX: u64 = 60;
 
@@ -37,6 +40,35 @@ pub struct Appendix {
     pub saves_requested: AtomicU64,
     /// How many of those requests came before the last write that has ended, also with an error.
     pub saves_ended: AtomicU64,
+    /// `ephpm_kv_clock_offset_seconds`
+    pub clock_offsets: ClockOffsets,
+}
+
+/// The samples of the metric, as its text has them. Those that do not fit are left out.
+#[repr(C)]
+pub struct ClockOffsets(Bytes<CLOCK_OFFSETS_LEN>);
+
+impl ClockOffsets {
+    const NAME: &str = "ephpm_kv_clock_offset_seconds";
+
+    /// Replaces the samples with these node ids and seconds.
+    pub fn set<'a>(&self, offsets: impl IntoIterator<Item = (&'a str, i64)>) {
+        let mut text = String::new();
+        for (node_id, seconds) in offsets {
+            let line = format!("{}{{node_id=\"{}\"}} {seconds}\n", Self::NAME, label(node_id.as_bytes()));
+            if text.len() + line.len() <= CLOCK_OFFSETS_LEN {
+                text += &line;
+            }
+        }
+        self.0.set(text.as_bytes());
+    }
+
+    /// The Prometheus text. A host that has left its cluster by a reload still has the samples of its last node.
+    pub fn render(&self, is_clustered: bool) -> String {
+        let (name, samples) = (Self::NAME, if is_clustered { self.0.get() } else { Vec::new() });
+        let help = "How far a host's clock is ahead of the others', if that is over 10 s either way.";
+        format!("# HELP {name} {help}\n# TYPE {name} gauge\n{}", String::from_utf8_lossy(&samples))
+    }
 }
 
 /// One throttle for all processes of the host.

@@ -8,6 +8,7 @@ use std::time::Duration;
 use kv_net::cluster::{GossipHandle, GossipState, Member, Phase, View, Vote};
 use parking_lot::Mutex;
 
+use super::clocks::WallClocks;
 use super::diagnosis::Diagnosis;
 use super::ejection::{Change, Ejection, accusers, judge_members};
 use super::fold::follow_absences;
@@ -51,6 +52,7 @@ struct Follower {
     kept: Vote,
     /// Suspects with a ping under way.
     asking: Arc<Mutex<BTreeSet<String>>>,
+    clocks: WallClocks,
     diagnosis: Diagnosis,
     ejection: Ejection,
     isolation: Isolation,
@@ -93,6 +95,7 @@ impl Follower {
             expected_keys: None,
             kept: Vote::default(),
             asking: Arc::default(),
+            clocks: WallClocks::default(),
             diagnosis: Diagnosis::default(),
             ejection: Ejection::default(),
             isolation: Isolation::new(is_client, grace_short_ms(&node.config), now, since_boot_ms),
@@ -117,6 +120,7 @@ impl Follower {
         follow_absences(&self.node, &view, &self.gossip_state);
         self.published.publish_absences(&self.node, self.gossip.as_ref()).await;
         self.apply(&view).await;
+        self.clocks.follow(&self.node, self.gossip.as_ref(), &view, &self.gossip_state).await;
         self.published.publish_promised_position(&self.node, self.gossip.as_ref(), &vote).await;
         // No vote may follow the last one.
         if self.has_ended() {

@@ -1,5 +1,6 @@
 //! The tasks of a node in a cluster. They gather the facts of its life cycle, and carry out the actions.
 
+pub mod clocks;
 pub mod deliver;
 pub mod diagnosis;
 pub mod ejection;
