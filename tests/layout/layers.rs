@@ -9,7 +9,7 @@ const LAYERS: [(&str, &[&[&str]]); 4] = [
         "crates/node/src",
         &[
             &["slots", "task"],
-            &["gap", "health", "lease", "peer_wait", "turn"],
+            &["gap", "health", "lease", "parting", "peer_wait", "turn"],
             &["absences", "busy", "caller", "inspect", "lifecycle", "peers"],
             &["direct", "drain"],
             &["replicator", "session"],

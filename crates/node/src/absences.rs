@@ -4,6 +4,7 @@
 //! A mistake here can lose an absent host's amounts. It cannot count any twice.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 use kv_net::cluster::membership::remember_ms;
 use kv_store::config::testing_number;
@@ -39,11 +40,20 @@ struct Absence {
     since_s: u64,
     /// This node itself has missed the host since the last call of [`Absences::end`].
     is_missed: bool,
+    /// This side has all that the host has written up to this stamp. None: that is not known.
+    synced: Stamp,
 }
+
+/// One absence, as gossip, the segment and snapshots have it. Zeros are none.
+pub type Words = [u64; 2];
 
 /// The absent hosts, by 31 bits of a hash of the node id. Times are the seconds of stamps, because other hosts read them.
 #[derive(Debug, Default)]
-pub struct Absences(BTreeMap<u64, Absence>);
+pub struct Absences {
+    hosts: BTreeMap<u64, Absence>,
+    /// The seconds of stamps less those of the monotonic clock, when they were last read.
+    offset_s: Option<i64>,
+}
 
 fn id_of(node_id: &str) -> u64 {
     xxh3_64(node_id.as_bytes()) >> 33
@@ -51,21 +61,32 @@ fn id_of(node_id: &str) -> u64 {
 
 impl Absences {
     /// The absences that these [words](Self::to_words) stand for.
-    pub fn of_words(words: impl Iterator<Item = u64>) -> Self {
+    pub fn of_words(words: impl Iterator<Item = Words>) -> Self {
         let mut absences = Self::default();
         words.for_each(|word| absences.note_word(word));
         absences
     }
 
     fn note(&mut self, id: u64, absence: Absence) {
-        let known = self.0.entry(id).or_insert(absence);
+        let known = self.hosts.entry(id).or_insert(absence);
         known.is_rival |= absence.is_rival;
         known.is_missed |= absence.is_missed;
+        known.synced = if known.synced == Stamp::NONE { absence.synced } else { known.synced };
+    }
+
+    /// Keeps the ages as they are if the time of stamps has jumped. `monotonic_s` is the same moment as `now_s`.
+    pub fn follow_clock(&mut self, now_s: u64, monotonic_s: u64) {
+        let offset_s = now_s as i64 - monotonic_s as i64;
+        let jump_s = self.offset_s.replace(offset_s).map_or(0, |before| offset_s - before);
+        // The seconds of the two clocks do not begin together.
+        if jump_s.abs() > 1 {
+            self.hosts.values_mut().for_each(|absence| absence.since_s = absence.since_s.saturating_add_signed(jump_s));
+        }
     }
 
     /// Notes a member that is missing.
     pub fn note_member(&mut self, node_id: &str, now_s: u64) {
-        self.note(id_of(node_id), Absence { is_rival: false, since_s: now_s, is_missed: true });
+        self.note(id_of(node_id), Absence { is_rival: false, since_s: now_s, is_missed: true, synced: Stamp::NONE });
     }
 
     /// Notes a client that is missing. It has only detached shares, so it gets the least regard at once.
@@ -75,32 +96,45 @@ impl Absences {
 
     /// Notes a voter that this side has removed without a quorum.
     pub fn note_rival(&mut self, node_id: &str, now_s: u64) {
-        self.note(id_of(node_id), Absence { is_rival: true, since_s: now_s, is_missed: true });
+        self.note(id_of(node_id), Absence { is_rival: true, since_s: now_s, is_missed: true, synced: Stamp::NONE });
     }
 
     /// Notes one of another node's [words](Self::to_words).
-    pub fn note_word(&mut self, word: u64) {
+    pub fn note_word(&mut self, [word, synced]: Words) {
         if word != 0 {
-            self.note(
-                word >> 33,
-                Absence { is_rival: word >> 32 & 1 != 0, since_s: word & 0xffff_ffff, is_missed: false },
-            );
+            let (is_rival, since_s, synced) = (word >> 32 & 1 != 0, word & 0xffff_ffff, Stamp::from_bits(synced));
+            self.note(word >> 33, Absence { is_rival, since_s, is_missed: false, synced });
         }
     }
 
+    /// Notes that this node has all that an absent host has written up to `stamp`.
+    pub fn note_synced(&mut self, node_id: &str, stamp: Stamp) {
+        self.hosts.entry(id_of(node_id)).and_modify(|absence| absence.synced = absence.synced.max(stamp));
+    }
+
+    /// The stamp up to which this side has all writes of that host. `None`: it is not absent, or the stamp is not known.
+    pub fn synced(&self, node_id: &str) -> Option<Stamp> {
+        self.hosts.get(&id_of(node_id)).map(|absence| absence.synced).filter(|stamp| *stamp != Stamp::NONE)
+    }
+
+    /// The latest such stamp of any absent host in `range`.
+    pub fn latest_synced(&self, range: RangeInclusive<Stamp>) -> Option<Stamp> {
+        self.hosts.values().map(|absence| absence.synced).filter(|stamp| range.contains(stamp)).max()
+    }
+
     /// The absences that need most regard, for gossip and for the segment; 0: none.
-    pub fn to_words<const N: usize>(&self) -> [u64; N] {
-        let mut all: Vec<_> = self.0.iter().map(|(id, absence)| (*absence, *id)).collect();
+    pub fn to_words<const N: usize>(&self) -> [Words; N] {
+        let mut all: Vec<_> = self.hosts.iter().map(|(id, absence)| (*absence, *id)).collect();
         all.sort_unstable();
         let word = |(it, id): (Absence, u64)| id << 33 | u64::from(it.is_rival) << 32 | it.since_s & 0xffff_ffff;
-        std::array::from_fn(|_| all.pop().map_or(0, word))
+        std::array::from_fn(|_| all.pop().map_or([0; 2], |it| [word(it), it.0.synced.to_bits()]))
     }
 
     /// Ends the absences of these nodes, and those that are too old.
     pub fn end<'a>(&mut self, node_ids: impl Iterator<Item = &'a str>, now_s: u64) {
-        if !self.0.is_empty() {
-            node_ids.for_each(|node_id| _ = self.0.remove(&id_of(node_id)));
-            self.0.retain(|_, absence| {
+        if !self.hosts.is_empty() {
+            node_ids.for_each(|node_id| _ = self.hosts.remove(&id_of(node_id)));
+            self.hosts.retain(|_, absence| {
                 absence.since_s = absence.since_s.min(now_s);
                 let is_recent = now_s - absence.since_s < seconds(ONE_WEEK);
                 absence.is_rival &= is_recent;
@@ -112,24 +146,24 @@ impl Absences {
 
     /// Whether an absent host may be counting as an owner too.
     pub fn has_rival(&self) -> bool {
-        self.0.values().any(|absence| absence.is_rival)
+        self.hosts.values().any(|absence| absence.is_rival)
     }
 
     /// Whether this side has gone on without that host.
     pub fn is_rival(&self, node_id: &str) -> bool {
-        self.0.get(&id_of(node_id)).is_some_and(|absence| absence.is_rival)
+        self.hosts.get(&id_of(node_id)).is_some_and(|absence| absence.is_rival)
     }
 
     /// Since when that host is absent. `None`: it is not.
     pub fn since(&self, node_id: &str) -> Option<Stamp> {
-        self.0.get(&id_of(node_id)).map(|absence| Stamp::at_ms(1_000 * absence.since_s))
+        self.hosts.get(&id_of(node_id)).map(|absence| Stamp::at_ms(1_000 * absence.since_s))
     }
 
     /// The next value of [`kv_store::segment::annex::Annex::ends_kept_from`]. The `last` one stays for ten minutes after
     /// an absence, so that the host can pull the ends.
     pub fn ends_kept_from(&self, last: Stamp, now_s: u64) -> Stamp {
         let week_ago = Stamp::at_ms(1_000 * now_s.saturating_sub(seconds(ONE_WEEK)).max(1));
-        match self.0.is_empty() {
+        match self.hosts.is_empty() {
             false => week_ago,
             true if week_ago.ms_since(last) < 1_000 * seconds(TEN_MINUTES) => last,
             true => Stamp::NONE,
@@ -138,7 +172,7 @@ impl Absences {
 
     /// What folds must leave alone now.
     pub fn restraint(&self, facts: Facts) -> Restraint {
-        let age_s = self.0.values().map(|absence| facts.now_s.saturating_sub(absence.since_s)).min();
+        let age_s = self.hosts.values().map(|absence| facts.now_s.saturating_sub(absence.since_s)).min();
         let spared = SPARED + facts.nodes;
         let (shares_min, spared) = match age_s {
             Some(age_s) if age_s < seconds(TEN_MINUTES) => (CROWD, spared),
@@ -203,6 +237,15 @@ mod tests {
             restraint(&mut absences, age_s, false)
         });
         assert_eq!(restraints, [(300, 34), (2, 0), (2, 0)]);
+    }
+
+    #[test]
+    fn a_jump_of_the_clock_makes_no_absence_older() {
+        let mut absences = Absences::default();
+        absences.follow_clock(NOW_S - 1_000_000, 50);
+        absences.note_member("web3", NOW_S - 1_000_000);
+        absences.follow_clock(NOW_S, 50);
+        assert_eq!([599, 600].map(|age_s| restraint(&mut absences, age_s, false)), [(300, 34), (8, 34)]);
     }
 
     #[test]

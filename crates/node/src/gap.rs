@@ -8,6 +8,9 @@
 use kv_store::config::testing_number;
 use kv_store::store::TOMBSTONE_GRACE_SHORT_MS;
 
+/// Hosts that lose their quorum together lose their leases within so many milliseconds.
+pub const LEASES_APART_MS: u64 = 1_500;
+
 /// Half of the shortest time that tombstones are kept. It covers differences between the hosts' clocks and views.
 pub fn grace_margin_ms() -> u64 {
     testing_number("EPHPM_KV_TEST_GRACE_MS").unwrap_or(TOMBSTONE_GRACE_SHORT_MS) / 2

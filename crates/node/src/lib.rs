@@ -17,6 +17,7 @@ mod lease;
 pub mod lifecycle;
 mod node;
 mod ownership;
+mod parting;
 mod peer_wait;
 mod peers;
 mod replicator;

@@ -10,14 +10,15 @@ use kv_net::cluster::{Member, NodeInfo, Phase, View};
 use kv_net::dataplane::Peer;
 use kv_net::dataplane::link::{Dialer, InFlight, LinkEvent, LinkTarget, PeerLink};
 use kv_net::wire::hello::RefusalCode;
-use kv_net::wire::message::{Request, Response};
+use kv_net::wire::message::{Request, Response, Standing};
 use kv_store::clock::Clock;
 use kv_store::error::NoReply::{NotApplied, Unknown};
-use kv_store::error::{CallResult, Cause};
+use kv_store::error::{CallResult, Cause, Refusal};
 use kv_store::reason::Reason;
 use kv_store::record::{KeyBuf, KeyState, Term};
 use kv_store::segment::Segment;
 use kv_store::segment::table::{MEMBERS_MAX, MemberCell, Owner, Table};
+use kv_store::store::Store;
 use kv_store::zone::Zone;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, mpsc};
@@ -25,6 +26,7 @@ use tokio::time::Instant;
 
 use crate::health::Health;
 use crate::lease::{LEASE_MS, Lease};
+use crate::parting::Parting;
 use crate::slots::{Owners, SlotSet};
 use crate::task;
 
@@ -71,6 +73,7 @@ pub struct Peers {
     /// See [`Self::owners`].
     owners: Mutex<Arc<Owners>>,
     health: Mutex<Health>,
+    parting: Mutex<Option<Parting>>,
     /// Another member reports that a member is away. This node may never have seen that one.
     others_miss: AtomicBool,
     /// Notified when owners or the view change. Wakes the calls that wait for an owner.
@@ -91,8 +94,8 @@ struct PeersState {
     released: BTreeSet<String>,
     /// The members that others suspect of being slow.
     others_suspect: BTreeSet<String>,
-    /// See [`Peers::is_stale`].
-    stale: BTreeSet<String>,
+    /// The nodes of the view that are not [stale](Peers::is_stale).
+    met: BTreeSet<String>,
     /// By slot: the highest term of a received copy, while that exceeds the term in the table.
     copy_terms: BTreeMap<u16, Term>,
     /// By table index.
@@ -125,6 +128,7 @@ impl Peers {
             events,
             clock,
             lease: Mutex::default(),
+            parting: Mutex::default(),
             health: Mutex::new(health),
             inner: Mutex::new(PeersState {
                 view,
@@ -133,7 +137,7 @@ impl Peers {
                 left: BTreeSet::new(),
                 released: BTreeSet::new(),
                 others_suspect: BTreeSet::new(),
-                stale: BTreeSet::new(),
+                met: BTreeSet::new(),
                 copy_terms: BTreeMap::new(),
                 links: BTreeMap::new(),
             }),
@@ -238,15 +242,39 @@ impl Peers {
         }
     }
 
-    /// Whether `node_id` is isolated from the cluster that this host joins, and so may have deleted keys.
+    /// Whether `node_id` has not shown, since it came into the view, that its copies count. Protocol 3 cannot show that.
     pub fn is_stale(&self, node_id: &str) -> bool {
-        self.inner.lock().stale.contains(node_id)
+        let inner = self.inner.lock();
+        !inner.met.contains(node_id) && inner.view.member(node_id).is_none_or(|it| Standing::is_in(it.info.protocol))
     }
 
-    /// Records whether `node_id` is [stale](Self::is_stale).
-    pub fn set_stale(&self, node_id: &str, is_stale: bool) {
-        let stale = &mut self.inner.lock().stale;
-        _ = if is_stale { stale.insert(node_id.to_owned()) } else { stale.remove(node_id) };
+    /// Records whether the copies of this generation of `node_id` count, if it is in the view. Returns whether that is news.
+    pub fn set_met(&self, node_id: &str, generation: u64, counts: bool) -> bool {
+        let mut inner = self.inner.lock();
+        let is_here = inner.view.member(node_id).is_some_and(|member| member.info.generation == generation);
+        let has_changed =
+            is_here && if counts { inner.met.insert(node_id.to_owned()) } else { inner.met.remove(node_id) };
+        drop(inner);
+        if has_changed {
+            self.publish_vouching();
+        }
+        has_changed
+    }
+
+    /// Makes all nodes stale.
+    pub fn forget_meetings(&self) {
+        self.inner.lock().met.clear();
+    }
+
+    /// Set while the two sides of a failover become one. Take no other lock while you hold it.
+    pub fn parting(&self) -> MutexGuard<'_, Option<Parting>> {
+        self.parting.lock()
+    }
+
+    /// Deletes the key of a received `copy` if this side of a failover has ended it. Errors: Busy, MemoryFull, Damaged.
+    pub fn end_if_outlived(&self, store: &Store, copy: &KeyState) -> Result<(), Refusal> {
+        let is_untouched = self.parting().as_ref().is_some_and(|parting| parting.is_untouched(copy));
+        if is_untouched { store.end_if_missing(copy) } else { Ok(()) }
     }
 
     /// Records the members that others suspect of being slow.
@@ -330,6 +358,8 @@ impl Peers {
             inner.links.insert(*index, link);
         }
         inner.indices = indices;
+        let generation_in = |view: &View, node_id: &str| view.member(node_id).map(|member| member.info.generation);
+        inner.met.retain(|node_id| generation_in(&view, node_id) == generation_in(&before, node_id));
         inner.view = view;
         drop(inner);
         self.publish_vouching();
@@ -342,6 +372,7 @@ impl Peers {
         for NodeInfo { node_id, generation, .. } in view.members.iter().map(|member| &member.info) {
             if let Some(index) = self.index_of(node_id)
                 && view.me().phase == Phase::Ready
+                && !self.is_stale(node_id)
                 && self.lease().vouches_for(&view, node_id, *generation, now_ms)
             {
                 generations[usize::from(index)] = *generation;
@@ -559,7 +590,8 @@ impl Peers {
     /// Whether this node's replies may count towards the quorum of `peer`.
     pub fn vouches_for(&self, peer: &Peer) -> bool {
         let view = self.view();
-        self.lease().vouches_for(&view, &peer.node_id, peer.generation, self.since_boot_ms())
+        !self.is_stale(&peer.node_id)
+            && self.lease().vouches_for(&view, &peer.node_id, peer.generation, self.since_boot_ms())
     }
 
     /// The table's cell of `node_id`.

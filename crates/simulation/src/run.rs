@@ -368,7 +368,9 @@ impl Run {
     fn watch(&mut self) {
         let Some(key) = &self.watched else { return };
         for (place, host) in self.hosts.iter().enumerate() {
-            let Some(machine) = &host.machine else { continue };
+            let Some(machine) = host.machine.as_ref().filter(|_| self.now >= self.stopped_hosts[place]) else {
+                continue;
+            };
             let slot = kv_store::placement::slot(key.as_key().name);
             let (owner, term) = machine.segment.table().ownership(slot);
             let state = machine.store.state(key.as_key()).unwrap();

@@ -19,6 +19,9 @@ impl Stamp {
     /// Never. It is earlier than every other stamp.
     pub const NONE: Self = Self(0);
 
+    /// In the year 2210. Only a broken peer sends a later stamp, and it must not use the clock up.
+    pub const RECEIVED_MAX: Self = Self::at_ms(7_573_824_000_000);
+
     /// The stamp that is stored or sent as `bits`.
     #[inline]
     pub const fn from_bits(bits: u64) -> Self {

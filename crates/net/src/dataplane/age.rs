@@ -109,6 +109,8 @@ pub fn aged(mut request: Request, late_ms: u64, call_max: Duration) -> Option<Re
         // It may be a delete.
         Request::Inspect(..) => CHANGE_AGE_MAX,
         Request::Replicate(_) | Request::Handoff(_) | Request::Offer(_) | Request::Seal(..) => CHANGE_AGE_MAX,
+        // Its sender may have followed the cluster since.
+        Request::Meet(_) => CHANGE_AGE_MAX,
         // The sender may have asked for other slots since, on a new connection. It would get no batches of those,
         // and see no gap.
         Request::Sync { wants: Some(_), .. } => CHANGE_AGE_MAX,

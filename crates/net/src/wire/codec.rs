@@ -20,7 +20,8 @@ use super::body::{
 };
 use super::frame::{Frame, HEADER_LEN, decode_frame, encode_frame, fill_in_length};
 use super::message::{
-    AppliedIds, Batch, Call, Finding, HandoffResult, Receipt, Reply, Request, Response, SlotRange, Unanswered, Wants,
+    AppliedIds, Batch, Call, Finding, HandoffResult, Receipt, Reply, Request, Response, SlotRange, Standing,
+    Unanswered, Wants,
 };
 
 mod direct;
@@ -84,6 +85,7 @@ mod kind {
     pub const CHECK: u8 = 0x34;
     pub const CALL_WITHIN: u8 = 0x35;
     pub const BEHIND: u8 = 0x36;
+    pub const MEET: u8 = 0x37;
 
     pub const SURVEY: u8 = 0x50;
     pub const DIFFERENCES: u8 = 0x51;
@@ -108,6 +110,7 @@ mod kind {
     pub const DIRECT_REPLIES: u8 = 0xa2;
     pub const GRANTED: u8 = 0xa3;
     pub const CHECKED: u8 = 0xa4;
+    pub const MET: u8 = 0xa5;
     pub const SURVEYED: u8 = 0xb0;
     pub const RAISED: u8 = 0xb1;
 }
@@ -170,6 +173,7 @@ pub fn encode_request(id: u64, request: &Request, out: &mut BytesMut) {
             put_text(out, node_id);
             out.put_u64_le(*origin);
         }),
+        Request::Meet(standing) => encode_frame(kind::MEET, id, out, |out| put_standing(out, standing)),
         Request::WasConnected => encode_frame(kind::WAS_CONNECTED, id, out, |_| ()),
         Request::Digest { small_max, slots } => encode_frame(kind::DIGEST, id, out, |out| {
             out.put_u32_le(*small_max);
@@ -415,6 +419,7 @@ pub fn decode_request(frame: Frame) -> Result<(u64, Request), WireError> {
         kind::ANNOUNCE_PROVISIONAL => Request::Announce { slots: slots(r)?, term: r.term()?, provisional: true },
         kind::SHARE | kind::REPLAY => Request::Handoff(r.list_up_to(SHARES_MAX, COPY_LEN_MIN, Reader::copy)?),
         kind::RESOLVE => Request::Resolve { stream: r.u64()?, ids: ids(r)?, of: (r.text()?, r.u64()?) },
+        kind::MEET => Request::Meet(standing(r)?),
         kind::WAS_CONNECTED => Request::WasConnected,
         kind::DIGEST => Request::Digest { small_max: r.u32()?, slots: r.list_up_to(SLOTS, 10, slot_digest)? },
         kind::OFFER => Request::Offer(r.list(COPY_LEN_MIN, Reader::copy)?),
@@ -525,6 +530,7 @@ pub fn encode_response(id: u64, response: &Response, out: &mut BytesMut) {
                 }
             })
         }
+        Response::Met(standing) => encode_frame(kind::MET, id, out, |out| put_standing(out, standing)),
         Response::Inspected(answer) => encode_frame(kind::INSPECTED, id, out, |out| put_blob(out, answer)),
         Response::Error(text) => encode_frame(kind::ERROR, id, out, |out| put_text(out, text)),
     }
@@ -564,6 +570,7 @@ pub fn decode_response(frame: Frame) -> Result<(u64, Response), WireError> {
             })?;
             Response::Results { results, left, kept_from }
         }
+        kind::MET => Response::Met(standing(r)?),
         kind::WAS_CONNECTED_REPLY => was_connected(r)?,
         kind::INSPECTED => Response::Inspected(r.blob()?),
         kind::ERROR => Response::Error(r.text()?),
@@ -662,6 +669,31 @@ fn acked(r: &mut Reader) -> Result<Response, WireError> {
         _ => return Err(r.invalid("flag")),
     };
     Ok(Response::Acked { position, full, vouches: flags & 1 != 0, shortage })
+}
+
+fn put_standing(out: &mut BytesMut, it: &Standing) {
+    [it.now, it.followed, it.horizon, it.missed].iter().for_each(|stamp| out.put_u64_le(stamp.to_bits()));
+    out.put_u64_le(it.identity);
+    out.put_u64_le(it.monotonic_ms);
+    [it.is_following, it.is_behind, it.has_keys, it.has_failed_over, it.is_merging]
+        .iter()
+        .for_each(|flag| out.put_u8((*flag).into()));
+}
+
+fn standing(r: &mut Reader) -> Result<Standing, WireError> {
+    Ok(Standing {
+        now: r.stamp()?,
+        followed: r.stamp()?,
+        horizon: r.stamp()?,
+        missed: r.stamp()?,
+        identity: r.u64()?,
+        monotonic_ms: r.u64()?,
+        is_following: r.flag()?,
+        is_behind: r.flag()?,
+        has_keys: r.flag()?,
+        has_failed_over: r.flag()?,
+        is_merging: r.flag()?,
+    })
 }
 
 fn was_connected(r: &mut Reader) -> Result<Response, WireError> {

@@ -8,6 +8,40 @@ use kv_store::kind::Kind;
 use kv_store::record::{Incarnation, KeyBuf, KeyState, RequestId, Stamp, State, Term, WriteId};
 use kv_store::store::{Expected, Mark, Op, Outcome, Shortage};
 
+/// Where a host stands in the history of its cluster, as it tells one other host. [`Stamp::NONE`] means none.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Standing {
+    /// Its clock of stamps.
+    pub now: Stamp,
+    /// The clock by which its TTLs run.
+    pub monotonic_ms: u64,
+    /// Its copies have followed the cluster up to this stamp.
+    pub followed: Stamp,
+    /// A host that has followed only up to an earlier stamp may lack a delete whose tombstone is gone.
+    pub horizon: Stamp,
+    /// It has given the other host up, and has all that this one wrote up to this stamp.
+    pub missed: Stamp,
+    /// The identity of its cluster.
+    pub identity: u64,
+    /// It has just held the lease, or pulled from hosts that do.
+    pub is_following: bool,
+    /// It knows that it must drop its copies.
+    pub is_behind: bool,
+    /// It has had the cluster's keys as a member.
+    pub has_keys: bool,
+    /// Its side has gone on without a quorum.
+    pub has_failed_over: bool,
+    /// It has met the other side of a failover, and the two are not one yet.
+    pub is_merging: bool,
+}
+
+impl Standing {
+    /// Whether the nodes of this protocol exchange standings.
+    pub fn is_in(protocol: u16) -> bool {
+        protocol >= 4
+    }
+}
+
 /// One operation on one key, ordered by the key's owner.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Call {
@@ -388,8 +422,10 @@ pub enum Request {
         /// The namespace; empty is a namespace too.
         namespace: Bytes,
     },
-    /// Asks whether the receiver has stayed with its cluster, without an absence long enough to make it isolated.
+    /// Asks whether the receiver has stayed with its cluster. Only protocol 3 sends it.
     WasConnected,
+    /// Begins the exchange of standings, without which no copy passes.
+    Meet(Standing),
     /// Digests of the sender's slots, for anti-entropy.
     Digest {
         /// The digests cover the bytes of values up to this length.
@@ -538,6 +574,8 @@ pub enum Response {
         /// "Not applied" says nothing about a call with an earlier stamp.
         kept_from: Stamp,
     },
+    /// To Meet.
+    Met(Standing),
     /// To WasConnected.
     WasConnected {
         /// The receiver has stayed with its cluster.

@@ -7,8 +7,6 @@ use kv_store::segment::lineage::Resumption;
 pub enum Action {
     /// Give up the lease and all slots at once, because the copies are in doubt.
     Withdraw,
-    /// Record that the copies count after an isolation.
-    KeepCopies,
     /// Record that the cluster resumes from this host's snapshot, among others.
     Resume {
         /// The resumption of the hosts that have decided before.

@@ -7,8 +7,6 @@ use kv_store::record::Stamp;
 use kv_store::segment::lineage::{Identity, Resumption};
 use kv_store::segment::position::{NEVER_JOINED, WakeState};
 
-use crate::gap::Meanwhile;
-
 /// What a member says about itself, and how this node reaches it.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Report<'a> {
@@ -24,8 +22,8 @@ pub struct Report<'a> {
     pub has_slots: bool,
     /// It is ready and has no quorum.
     pub is_in_minority: bool,
-    /// It has had no quorum for nearly as long as tombstones last.
-    pub is_isolated: bool,
+    /// Its release exchanges standings.
+    pub has_standing: bool,
     /// It counts in this node's voter set.
     pub is_voter: bool,
     /// This node's calls reach it.
@@ -78,10 +76,10 @@ pub struct Round<'a> {
     pub saved: Saved,
     /// It knows an agreed voter set.
     pub has_set: bool,
-    /// If it has never had a quorum: the cluster time of the members whose keys it has pulled.
-    pub source_time: u64,
-    /// It is isolated, and has met members that were not on its side: what these did meanwhile.
-    pub strangers: Option<Meanwhile>,
+    /// A meeting has shown that its copies may bring back ended keys.
+    pub is_behind: bool,
+    /// It holds the lease.
+    pub holds_lease: bool,
     /// It has a snapshot, has reached a ready voter since, and has lost that one without a sign of its end.
     pub has_lost_ready_voter: bool,
     /// A quorum complains of it, or did so a moment ago.
@@ -145,8 +143,6 @@ pub struct Saved {
     pub is_orderly: bool,
     /// When it last held the lease.
     pub leased_at: Stamp,
-    /// Its previous node has left gracefully, and it has had no quorum for half of the shortest life of a tombstone.
-    pub has_left_long_ago: bool,
     /// It meets only the other side of a failover, although a voter of its own side has gone on after it.
     pub misses_successor: bool,
 }

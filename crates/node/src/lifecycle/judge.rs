@@ -6,17 +6,15 @@ use super::action::{Action, Loss};
 use super::facts::{Report, Round};
 use super::state::{Copies, Stage, State};
 use super::{fork, join, snapshots};
-use crate::gap::{Gap, Meanwhile, Verdict};
+use crate::gap::{Gap, LEASES_APART_MS, Meanwhile, Verdict};
 
 pub(super) fn step(state: &State, round: &Round<'_>) -> (State, Vec<Action>) {
     let Some(gap) = gap(state.copies, round) else {
         return (state.clone(), Vec::new());
     };
     let (copies, action) = match (gap.verdict(), state.copies) {
-        (Verdict::Wait, Copies::Followed | Copies::Isolated) => (Copies::Isolated, None),
         (Verdict::Wait, _) => (Copies::Loaded, None),
-        (Verdict::Keep, Copies::Loaded) => (Copies::Kept, Some(resume(round))),
-        (Verdict::Keep, _) => (Copies::Followed, Some(Action::KeepCopies)),
+        (Verdict::Keep, _) => (Copies::Kept, Some(resume(round))),
         (Verdict::Merge, Copies::Loaded) => (Copies::Merging, fork::resumer(round).map(Action::MergeInto)),
         (Verdict::Merge, _) => (Copies::Merging, None),
         // The end of the leave would cut the drop short.
@@ -41,11 +39,8 @@ fn gap(copies: Copies, round: &Round<'_>) -> Option<Gap> {
         Copies::Loaded => return Some(gap_of_snapshot(round)),
         Copies::Merging => return Some(Gap { meanwhile: Meanwhile::WentBack, has_source: round.has_source() }),
         Copies::Kept => is_any_rival_ahead(round).then_some(Meanwhile::WentOn)?,
-        Copies::Dropped => round.strangers.filter(|meanwhile| *meanwhile == Meanwhile::WentOn)?,
-        Copies::Followed | Copies::Isolated if has_missed_a_stop(round) => Meanwhile::WentOn,
-        Copies::Followed if is_behind_after_leave(round) => Meanwhile::WentOn,
-        Copies::Followed => round.strangers?,
-        Copies::Isolated => round.strangers.unwrap_or(Meanwhile::Covered),
+        Copies::Followed if is_behind_earlier_release(round) => Meanwhile::WentOn,
+        Copies::Followed | Copies::Isolated | Copies::Dropped => round.is_behind.then_some(Meanwhile::WentOn)?,
     };
     // Only a member with the keys can show that the cluster went on.
     Some(Gap { meanwhile, has_source: true })
@@ -86,22 +81,17 @@ fn is_any_rival_ahead(round: &Round<'_>) -> bool {
     snapshots::rivals(round).any(|other| other.is_ahead_of(round.me.cluster_time))
 }
 
-/// Whether the others went on while this host was isolated, and have restarted since. Only their snapshots show that.
-fn has_missed_a_stop(round: &Round<'_>) -> bool {
-    let mut restarted = round.others.iter().filter(|other| other.wake.has_snapshot());
-    round.me.is_isolated && restarted.any(|other| other.is_ahead_of(round.me.cluster_time.max(round.source_time)))
-}
-
-/// web3's node leaves, and its segment gets the next one after five minutes. That is too soon for an isolation. But web1
-/// keeps no tombstone longer for a host that has left, so web3's copies would bring deleted keys back.
-fn is_behind_after_leave(round: &Round<'_>) -> bool {
+/// A member of release 0.4.0 tells no horizon, so its cluster time stands in for one.
+fn is_behind_earlier_release(round: &Round<'_>) -> bool {
     // The time of another cluster, or of an earlier run, says nothing about deletes that this host has missed.
     let has_gone_on = |other: &Report<'_>| {
-        other.identity.is_same(round.me.identity)
+        !other.has_standing
+            && other.is_reachable
+            && other.identity.is_same(round.me.identity)
             && !fork::precedes(other, &round.me, round.now)
-            && other.is_ahead_of(round.me.cluster_time)
+            && other.is_ahead_of(round.me.cluster_time.saturating_add(LEASES_APART_MS))
     };
-    round.saved.has_left_long_ago && round.me.has_data() && round.others.iter().any(has_gone_on)
+    !round.holds_lease && round.me.has_data() && round.others.iter().any(has_gone_on)
 }
 
 fn resume(round: &Round<'_>) -> Action {

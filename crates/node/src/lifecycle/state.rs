@@ -54,7 +54,7 @@ pub enum Copies {
     Followed,
     /// They come from a snapshot, and await their verdict.
     Loaded,
-    /// They are from before an isolation, and await their verdict.
+    /// They may bring back ended keys, but the node leaves and has no time to drop them.
     Isolated,
     /// They come from a snapshot, and count.
     Kept,

@@ -4,7 +4,6 @@ use kv_net::cluster::Phase;
 use kv_store::segment::table::NodeState;
 
 use super::*;
-use crate::gap::Meanwhile;
 
 const SERVING: State = State { stage: Stage::Serving, copies: Copies::Followed };
 
@@ -20,9 +19,8 @@ fn calm() -> Round<'static> {
     }
 }
 
-fn meet(state: &State, meanwhile: Meanwhile) -> (State, Vec<Action>) {
-    let me = Report { is_isolated: true, ..calm().me };
-    step(state, Facts::Seen(&Round { me, strangers: Some(meanwhile), ..calm() }))
+fn find_behind(state: &State) -> (State, Vec<Action>) {
+    step(state, Facts::Seen(&Round { is_behind: true, ..calm() }))
 }
 
 /// Takes steps until the state stays, and returns all actions.
@@ -38,15 +36,9 @@ fn settle(state: &mut State, facts: Facts<'_>) -> Vec<Action> {
 }
 
 #[test]
-fn an_isolated_host_withdraws_and_claims_only_after_its_verdict() {
-    let (mut judging, actions) = meet(&SERVING, Meanwhile::Unknown);
-    assert_eq!(actions, [Action::Withdraw]);
-    settle(&mut judging, Facts::Connected(&calm()));
-    assert_eq!(judging, State { stage: Stage::Judging, copies: Copies::Isolated });
-    assert_eq!(meet(&judging, Meanwhile::Covered).1, [Action::KeepCopies]);
-
-    let (mut dropped, actions) = meet(&judging, Meanwhile::WentOn);
-    assert_eq!(actions, [Action::DropCopies(Loss::Isolation)]);
+fn a_host_that_is_behind_withdraws_and_claims_only_after_its_pull() {
+    let (mut dropped, actions) = find_behind(&SERVING);
+    assert_eq!(actions, [Action::Withdraw, Action::DropCopies(Loss::Isolation)]);
     assert_eq!(settle(&mut dropped, Facts::Connected(&Round { lacks_keys: true, ..calm() })), []);
     assert_eq!(settle(&mut dropped, Facts::Connected(&calm())), [Action::CheckCopies]);
     assert_eq!(step(&dropped, Facts::CopiesChecked).0.stage, Stage::Claiming);
@@ -55,7 +47,7 @@ fn an_isolated_host_withdraws_and_claims_only_after_its_verdict() {
 #[test]
 fn an_isolated_host_that_leaves_serves_no_pull() {
     let (leaving, _) = step(&SERVING, Facts::Leave(&Leave::default()));
-    let (state, actions) = meet(&leaving, Meanwhile::WentOn);
+    let (state, actions) = find_behind(&leaving);
     assert_eq!(actions, [Action::Withdraw]);
     assert!(state.copies.are_in_doubt());
     assert_eq!(state.phase(), Phase::Leaving);

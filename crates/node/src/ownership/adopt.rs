@@ -56,8 +56,10 @@ impl Ownership {
     async fn adopt_page(&self, keys: Vec<KeyBuf>, adoption: &mut Adoption) {
         let mut entries = Vec::new();
         let mut others = Vec::new();
+        // After a failover only written keys get the term.
+        let raises = adoption.is_sure && !self.store.segment().annex().has_failed_over();
         for key in keys.into_iter().filter(|key| self.holds_key(key)) {
-            match adoption.is_sure.then(|| self.store.raise(key.as_key(), adoption.term, None)).flatten() {
+            match raises.then(|| self.store.raise(key.as_key(), adoption.term, None)).flatten() {
                 // An owner sends no placeholder of its own. The key is sent when its bytes arrive.
                 Some(raised) if raised.lacks_bytes => {}
                 Some(raised) => entries.push((key, raised)),

@@ -342,6 +342,9 @@ impl Replicator {
             let key = copy.key.as_key();
             let whole = !matches!(copy.state.body, Body::Placeholder { .. });
             let slot = placement::slot(key.name);
+            if let Err(refusal) = self.peers.end_if_outlived(&self.store, &copy) {
+                return refusal.into();
+            }
             if whole && self.take_session(&copy) {
                 continue;
             }

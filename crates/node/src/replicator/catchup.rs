@@ -7,9 +7,10 @@ use std::time::Duration;
 use kv_net::cluster::NodeInfo;
 use kv_net::dataplane::Peer;
 use kv_net::wire::message::Response;
+use kv_store::record::Stamp;
 use tokio::time::Instant;
 
-use super::{Replicator, Sender};
+use super::{Replicator, Sender, Synced};
 
 /// How long a sender's gossiped position may be ahead of its received batches before this host counts as behind.
 const AHEAD_FOR: Duration = Duration::from_secs(1);
@@ -77,6 +78,14 @@ impl Replicator {
         has_sent && self.peers.is_reachable(&member.node_id)
     }
 
+    /// The stamp up to which this host has all writes of a member, except for those of its last tick. `None`: it lacks more.
+    pub fn synced_until(&self, member: &NodeInfo) -> Option<Stamp> {
+        (self.synced(&member.node_id, member.generation) == Synced::Yes).then_some(())?;
+        let now = self.store.segment().time(self.store.clock());
+        let answered_at = self.peers.answered_ago(&member.node_id).map(|ago| now.minus_ms(ago.as_millis() as u64));
+        answered_at.max(self.inner.lock().senders.get(&member.node_id).map(|sender| sender.heard_at))
+    }
+
     /// Whether a member may lack changes that were sent, or were to be sent, some time ago.
     pub fn is_any_peer_behind(&self) -> bool {
         if self.is_any_check_late() {
@@ -90,6 +99,10 @@ impl Replicator {
     /// Refuses pulls until [`Replicator::open`], because this host may have to drop its copies.
     pub fn close(&self) {
         self.closed.store(true, Ordering::Release);
+    }
+
+    pub(super) fn is_closed(&self) -> bool {
+        self.closed.load(Ordering::Acquire) || self.peers.table().is_isolated()
     }
 
     /// Serves pulls again.

@@ -39,7 +39,7 @@ use kv_net::wire::message::{Batch, Request, Response, SlotRange, Wants};
 use kv_store::error::Refusal;
 use kv_store::log_throttle::LogThrottle;
 use kv_store::placement;
-use kv_store::record::{Body, KeyState};
+use kv_store::record::{Body, KeyState, Stamp};
 use kv_store::store::{Applied, Drained, Joined, Shortage, Store};
 
 use parking_lot::Mutex;
@@ -167,6 +167,8 @@ struct Sender {
     /// The count of evicted copies when the last pull began, and the time of that pull.
     dropped: u32,
     pulled_at: Instant,
+    /// When its last batch was stored.
+    heard_at: Stamp,
 }
 
 impl Sender {
@@ -182,6 +184,7 @@ impl Sender {
             behind_at: None,
             dropped: 0,
             pulled_at: Instant::now(),
+            heard_at: Stamp::NONE,
         }
     }
 }
@@ -440,6 +443,7 @@ impl Replicator {
             self.fall_behind(sender);
             return Refusal::Busy.into();
         }
+        sender.heard_at = self.store.segment().time(self.store.clock());
         let position = if sender.have.is_some() { batch.position } else { 0 };
         Response::Acked { position, full, vouches, shortage }
     }
@@ -465,6 +469,11 @@ impl Replicator {
     fn take_copy(&self, copy: &KeyState, sender_owns: bool) -> Stored {
         let slot = placement::slot(copy.key.as_key().name);
         self.peers.note_copy_term(slot, copy.state.term);
+        match self.peers.end_if_outlived(&self.store, copy) {
+            Ok(()) => {}
+            Err(Refusal::MemoryFull) => return Stored::NoRoom,
+            Err(_) => return Stored::Busy,
+        }
         if sender_owns && self.peers.table().holds(slot) {
             let term = self.peers.table().term(slot);
             if copy.state.term <= term {

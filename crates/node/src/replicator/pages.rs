@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use kv_net::cluster::Phase;
 use kv_net::wire::message::{Keeps, Response, SlotRange, Wants};
@@ -31,8 +30,8 @@ impl Replicator {
         wants: Option<Wants>,
     ) -> Response {
         self.post_all_receipts();
-        if self.closed.load(Ordering::Acquire) {
-            return Response::Error("this node was isolated for too long and serves no copies".into());
+        if self.is_closed() {
+            return Response::Error("this node may have missed deletes, and serves no copies".into());
         }
         if !owned && self.store.segment().annex().position.wake() == WakeState::Merging {
             // Hinted handoff delivers the part of its snapshot that counts.

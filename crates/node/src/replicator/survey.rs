@@ -3,7 +3,7 @@
 //! A survey stays valid while entries change, because its mark finds those. So one walk during the wait for
 //! the dead owner's lease serves this node and every other claimant.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -140,7 +140,7 @@ impl Replicator {
     /// Whether [`Self::page`] withholds this host's copies.
     pub(super) fn withholds_copies(&self) -> bool {
         let is_merging = self.store.segment().annex().position.wake() == WakeState::Merging;
-        is_merging || self.closed.load(Ordering::Acquire)
+        is_merging || self.is_closed()
     }
 
     /// Serves [`kv_net::wire::message::Request::Survey`]. A busy or damaged store gives an error.

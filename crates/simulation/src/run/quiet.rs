@@ -22,6 +22,13 @@ impl Run {
         self.world.config.snapshot_interval_s = 2;
     }
 
+    /// Each host frees the tombstone of a delete that it has just seen. So a host that is away must drop its copies.
+    pub(super) fn free_a_tombstone(&self) {
+        for (_, machine, _) in self.running() {
+            machine.segment.annex().swept_delete.raise(machine.segment.time(machine.store.clock()));
+        }
+    }
+
     /// Like [`Self::pass`], and far cheaper from the end of the workload on.
     pub(super) fn pass_quietly(&mut self, ms: u64) {
         let end = self.now + ms;

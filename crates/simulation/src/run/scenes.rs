@@ -23,6 +23,7 @@ mod kept_shares;
 mod late_increments;
 mod leaves;
 mod left_segment;
+mod meetings;
 mod quiet_time;
 mod replaced_voters;
 mod replicas;

@@ -27,7 +27,7 @@ pub type Round = u32;
 const ROUND_MIN: Round = 1 << 26;
 
 /// No clock gives a later round, so a counter can always go on from that of a wrong clock.
-const ROUND_OF_CLOCK_MAX: Round = Round::MAX - ROUND_MIN;
+pub(super) const ROUND_OF_CLOCK_MAX: Round = Round::MAX - ROUND_MIN;
 
 /// The round of a stamp.
 pub fn round_of(stamp: Stamp) -> Round {

@@ -6,7 +6,8 @@
 use smallvec::SmallVec;
 
 use super::share::{
-    EndMarker, Epoch, Incarnation, Lane, Name, Opening, Round, SMALL_LAG_MAX, Share, Watermarks, round_of,
+    EndMarker, Epoch, Incarnation, Lane, Name, Opening, ROUND_OF_CLOCK_MAX, Round, SMALL_LAG_MAX, Share, Watermarks,
+    round_of,
 };
 use crate::stamp::Stamp;
 
@@ -239,10 +240,12 @@ impl Shares {
         &mut self.list[at]
     }
 
-    /// The least round of a share that is opened `now`. After a fold by a clock that is ahead, rounds count openings.
+    /// The least round of a share that is opened `now`. After a fold by a clock that is ahead, and when the clock's rounds
+    /// have ended, rounds count openings.
     pub fn round_at(&self, incarnation: Incarnation, now: Stamp) -> Round {
-        let is_behind = round_of(now) <= last_fold(|| self.of(incarnation)).watermarks().owner;
-        if is_behind { round_after(self.of(incarnation)) } else { round_of(now) }
+        let round = round_of(now);
+        let is_behind = round <= last_fold(|| self.of(incarnation)).watermarks().owner;
+        if is_behind || round == ROUND_OF_CLOCK_MAX { round_after(self.of(incarnation)).max(round) } else { round }
     }
 
     /// The watermarks of a fold of the rounds before `round`. `None`: it would take too few shares.

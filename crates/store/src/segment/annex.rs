@@ -130,8 +130,8 @@ pub struct Annex {
     pub delays: Delays,
     /// No copy is of a key that had ended by then, in milliseconds since boot; 0: unknown.
     pub copies_checked_ms: AtomicU64,
-    /// 1 from the start of a graceful leave until a later node is a member and hears a quorum.
-    pub has_left: AtomicU32,
+    /// Layout 9 has a flag here.
+    _unused_flag: AtomicU32,
     /// 1 if a counter has got another share since the node last looked.
     pub(crate) unfolded: AtomicU32,
     /// The cluster time at which this host last took part in a fold; 0: never.
@@ -151,19 +151,25 @@ pub struct Annex {
     /// The store may have forgotten the ids of the calls with earlier stamps.
     pub ids_kept_from: StampCell,
     /// The absent hosts that folds spare, for the next node.
-    pub absent: [AtomicU64; 4],
+    pub absent: AbsentHosts,
     /// From this stamp on, the end markers and tombstones stay that await absent hosts. None while no host is absent.
     pub ends_kept_from: StampCell,
     /// The stamp at which a member last dropped out of the view.
     pub missed_at: StampCell,
     /// The [`Self::absent`] of the loaded snapshot.
-    pub saved_absent: [AtomicU64; 4],
+    pub saved_absent: AbsentHosts,
     /// Its [`Self::heard_at`].
     pub saved_heard_at: StampCell,
     /// The ready members that this host has met before it has resumed from that snapshot.
     pub met_ready: VoterIds,
     /// The hybrid logical clock.
     pub stamps: StampClock,
+    /// The host's copies have followed the cluster up to this stamp. None while they come from a snapshot.
+    pub followed_at: StampCell,
+    /// When the latest tombstone or end marker was stored that has ended since by its age.
+    pub swept_delete: StampCell,
+    /// The latest horizon that another host or a snapshot has told.
+    pub horizon: StampCell,
 }
 
 // A reload reads `lineage` in a segment of layout 8.
@@ -187,6 +193,23 @@ pub enum Maker {
     Script,
     /// A process on the command line that has not used the store yet.
     Undecided,
+}
+
+/// Two words for each of four absent hosts. Only the node writes them.
+#[repr(C)]
+pub struct AbsentHosts([[AtomicU64; 2]; 4]);
+
+impl AbsentHosts {
+    /// The words.
+    pub fn get(&self) -> [[u64; 2]; 4] {
+        self.0.each_ref().map(|words| words.each_ref().map(|word| word.load(Ordering::Relaxed)))
+    }
+
+    /// Replaces them.
+    pub fn set(&self, words: [[u64; 2]; 4]) {
+        let cells = self.0.as_flattened().iter();
+        cells.zip(words.as_flattened()).for_each(|(cell, word)| cell.store(*word, Ordering::Relaxed));
+    }
 }
 
 /// One bit for each slot.

@@ -8,13 +8,10 @@ use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed};
 
 use super::Segment;
 use crate::clock::Clock;
-use crate::record::{Stamp, StampCell};
+use crate::record::Stamp;
 
 /// A later wall clock is taken for this one, of the year 2090. The rounds of shares end some years after it.
 const WALL_MAX_MS: u64 = 3_786_912_000_000;
-
-/// Only a broken peer sends a later stamp, and it must not use the clock up.
-const RECEIVED_MAX: Stamp = Stamp::at_ms(2 * WALL_MAX_MS);
 
 /// No clock has got that far.
 const STAMP_MAX: u64 = 1 << 62;
@@ -22,6 +19,9 @@ const STAMP_MAX: u64 = 1 << 62;
 /// The clock runs on from so many milliseconds before a received stamp. That is more than a tick of the coarse clock, or
 /// two hosts would push each other ahead at every tick.
 const BEHIND_MS: u64 = 12;
+
+/// A snapshot's age takes the time past the wall clock by at most this. A correction of that clock overstates the age.
+const ADVANCE_MAX_MS: u64 = 600_000;
 
 /// Keeps the stored offset above 0.
 const OFFSET_BIAS: u64 = 1 << 62;
@@ -31,26 +31,42 @@ const OFFSET_BIAS: u64 = 1 << 62;
 pub struct StampClock {
     /// Its milliseconds less those of the monotonic clock, plus [`OFFSET_BIAS`]; 0: it has not started.
     offset: AtomicU64,
-    /// If it starts by itself, it does so no earlier.
-    pub earliest_start: StampCell,
+    /// The same if it has to start by itself after the load of a snapshot; 0: it starts at the wall clock.
+    guess: AtomicU64,
 }
 
 fn offset_of(stamp_ms: u64, clock: &Clock) -> u64 {
     OFFSET_BIAS + stamp_ms - clock.now_ms()
 }
 
+#[inline]
+fn read(offset: &AtomicU64, clock: &Clock) -> Option<Stamp> {
+    let offset = offset.load(Relaxed);
+    (offset != 0).then(|| Stamp::at_ms(offset.wrapping_add(clock.now_ms()).wrapping_sub(OFFSET_BIAS)))
+}
+
+fn wall_time(clock: &Clock) -> Stamp {
+    Stamp::at_ms(clock.wall_ms().min(WALL_MAX_MS))
+}
+
 impl Segment {
     /// The running clock. `None`: it has not started.
     #[inline]
     pub fn running_time(&self, clock: &Clock) -> Option<Stamp> {
-        let offset = self.annex().stamps.offset.load(Relaxed);
-        (offset != 0).then(|| Stamp::at_ms(offset.wrapping_add(clock.now_ms()).wrapping_sub(OFFSET_BIAS)))
+        read(&self.annex().stamps.offset, clock)
     }
 
     /// The present, for measuring ages. It does not start the clock.
     pub fn time(&self, clock: &Clock) -> Stamp {
-        let guess = || Stamp::at_ms(clock.wall_ms().min(WALL_MAX_MS)).max(self.annex().stamps.earliest_start.get());
+        let guess = || read(&self.annex().stamps.guess, clock).unwrap_or_else(|| wall_time(clock));
         self.running_time(clock).unwrap_or_else(guess).max(self.last_stamp())
+    }
+
+    /// Lets the time go on from a snapshot's stamp by its age. A wall clock that is wrong by a fixed amount then does no harm.
+    pub(crate) fn guess_time(&self, saved: Stamp, age_ms: u64, clock: &Clock) {
+        let guess =
+            saved.plus_ms(age_ms).min(wall_time(clock).max(saved.plus_ms(ADVANCE_MAX_MS))).min(Stamp::RECEIVED_MAX);
+        self.annex().stamps.guess.store(offset_of(guess.wall_ms(), clock), Relaxed);
     }
 
     /// The latest stamp that was given out or observed here.
@@ -86,7 +102,7 @@ impl Segment {
 
     /// Raises the clock to at least a received stamp.
     pub fn hlc_observe(&self, stamp: Stamp, clock: &Clock) {
-        if stamp <= self.last_stamp() || stamp > RECEIVED_MAX {
+        if stamp <= self.last_stamp() || stamp > Stamp::RECEIVED_MAX {
             return;
         }
         self.header().hlc.fetch_max(stamp.to_bits(), AcqRel);
@@ -97,7 +113,7 @@ impl Segment {
 
     /// Observes the running clock of another host. One that has not started takes that time, whatever its wall clock says.
     pub fn hlc_follow(&self, now: Stamp, clock: &Clock) {
-        if now != Stamp::NONE && now <= RECEIVED_MAX {
+        if now != Stamp::NONE && now <= Stamp::RECEIVED_MAX {
             self.start_clock(now.minus_ms(BEHIND_MS), clock);
             self.hlc_observe(now, clock);
         }
@@ -138,7 +154,7 @@ mod tests {
         assert_eq!([host.stamp(), host.stamp()], [Stamp::at_ms(1_000), Stamp::at_ms(1_000).next()]);
         let later = Stamp::at_ms(57 * YEAR_MS);
         host.segment.hlc_observe(later, &host.clock);
-        host.segment.hlc_observe(RECEIVED_MAX.next(), &host.clock);
+        host.segment.hlc_observe(Stamp::RECEIVED_MAX.next(), &host.clock);
         assert_eq!(host.stamp(), later.next());
         host.hand.store(5_000, Relaxed);
         assert_eq!(host.stamp(), later.plus_ms(5_000 - BEHIND_MS));
@@ -153,6 +169,18 @@ mod tests {
         joiner.segment.hlc_follow(founder.stamp(), &joiner.clock);
         assert_eq!(joiner.stamp(), first.next().next());
         assert_eq!(Host::at(250 * YEAR_MS).stamp(), Stamp::at_ms(WALL_MAX_MS));
+    }
+
+    #[test]
+    fn the_time_goes_on_from_a_snapshot_by_its_age_unless_the_wall_clock_was_mended() {
+        let saved = Stamp::at_ms(57 * YEAR_MS);
+        let time = |wall_ms, age_ms| {
+            let host = Host::at(wall_ms);
+            host.segment.guess_time(saved, age_ms, &host.clock);
+            host.stamp().ms_since(saved)
+        };
+        assert_eq!([time(70 * YEAR_MS, 5_000), time(0, 5_000)], [5_000; 2]);
+        assert_eq!(time(58 * YEAR_MS, 58 * YEAR_MS), YEAR_MS);
     }
 
     #[test]

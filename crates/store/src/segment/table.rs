@@ -451,7 +451,7 @@ impl Table {
         until != 0 && now_ms >= until.saturating_add(TAKE_BACK_MS)
     }
 
-    /// Whether this host has had no quorum for so long that members may have dropped tombstones that it lacks.
+    /// Whether this host knows that its copies may bring back ended keys, and has not dropped them yet.
     pub fn is_isolated(&self) -> bool {
         self.lease_status.load(Ordering::Acquire) == ISOLATED
     }

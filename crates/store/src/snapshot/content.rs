@@ -18,8 +18,6 @@ use crate::store::{SHARDS, SavedEntry, Source, Store, export_layout_7};
 const BLOCK_BYTES: usize = 64 * 1024;
 /// How often a write asks for a shard that a paused process holds. Each attempt waits 20 ms.
 const BUSY_ATTEMPTS: u32 = 100;
-/// Stamps go on from a snapshot's by its age, up to this. A wall clock that was corrected meanwhile overstates the age.
-const ADVANCE_MAX_MS: u64 = 600_000;
 
 /// The result of a load.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -136,7 +134,8 @@ fn stamp_of(segment: &Segment, clock: &Clock) -> Stamp {
     match segment.is_outdated() {
         true => segment.last_stamp().next().max(Stamp::at_ms(clock.wall_ms())),
         false if segment.running_time(clock).is_some() => segment.hlc(clock),
-        false => segment.last_stamp(),
+        false if segment.last_stamp() == Stamp::NONE => Stamp::NONE,
+        false => segment.time(clock),
     }
 }
 
@@ -145,7 +144,7 @@ fn separation_of(annex: &Annex) -> Separation {
         WakeState::Waiting => (&annex.saved_absent, &annex.saved_heard_at),
         _ => (&annex.absent, &annex.heard_at),
     };
-    Separation { absent: absent.each_ref().map(|word| word.load(Relaxed)), heard_at: heard_at.get() }
+    Separation { absent: absent.get(), heard_at: heard_at.get() }
 }
 
 /// Loads a snapshot into a store that no other thread uses. It checks the whole file first, so only a disk that fails
@@ -172,8 +171,10 @@ pub fn load(store: &Store, config: &Config, mut input: impl Read + Seek) -> Resu
     }
     segment.hlc_observe(latest.next(), clock);
     let age_ms = clock.wall_ms().saturating_sub(header.wall_ms);
-    // A clock that went on from the snapshot would open shares that a later fold has covered.
-    segment.annex().stamps.earliest_start.set(header.stamp.plus_ms(age_ms.min(ADVANCE_MAX_MS)));
+    if header.stamp != Stamp::NONE {
+        // A clock that went on from the snapshot would open shares that a later fold has covered.
+        segment.guess_time(header.stamp, age_ms, clock);
+    }
     let at_ms = clock.now_ms() as i64 - age_ms as i64;
     let source = Source {
         origin: header.origin,
@@ -217,7 +218,7 @@ fn restore_position(store: &Store, config: &Config, header: &Header, has_all: bo
     }
     let is_complete = header.lineage.is_complete && has_all;
     annex.lineage.set(Lineage { is_complete, ..header.lineage });
-    annex.saved_absent.iter().zip(header.separation.absent).for_each(|(cell, word)| cell.store(word, Relaxed));
+    annex.saved_absent.set(header.separation.absent);
     annex.saved_heard_at.set(header.separation.heard_at);
     position.set_wake(WakeState::Waiting);
 }

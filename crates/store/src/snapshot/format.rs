@@ -57,7 +57,7 @@ pub(super) struct Header {
 /// What a host knows of the hosts that may be counting without it. [`crate::segment::annex::Annex`] explains the fields.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Separation {
-    pub absent: [u64; 4],
+    pub absent: [[u64; 2]; 4],
     pub heard_at: Stamp,
 }
 

@@ -43,8 +43,8 @@ impl Host {
 
     /// The steps of a fold a moment later, without the batch after it. Returns whether it has ended.
     fn fold<'a>(&self, restraint: Restraint, others: impl IntoIterator<Item = &'a Host>) -> bool {
-        let now = self.store.segment().hlc(self.store.clock()).plus_ms(2_000);
-        self.hand.store(now.wall_ms(), Ordering::Relaxed);
+        self.hand.fetch_add(2_000, Ordering::Relaxed);
+        let now = self.store.segment().hlc(self.store.clock());
         let Some(begun) = self.store.begin_fold(KeyBuf::new(KEY), restraint) else { return false };
         let mut sealed = Vec::new();
         for other in others.into_iter().filter(|other| other.origin() != self.origin()) {

@@ -15,7 +15,7 @@ use super::*;
 use crate::wire::message::{Confirmation, Differences, DirectCalls, DirectReplies, Keeps, RaisedKey, SurveyPage};
 
 /// The second range of request types.
-const FURTHER: std::ops::RangeInclusive<u8> = kind::WAS_CONNECTED..=kind::BEHIND;
+const FURTHER: std::ops::RangeInclusive<u8> = kind::WAS_CONNECTED..=kind::MEET;
 const RESPONSES: std::ops::RangeInclusive<u8> = 0x81..=0x8b;
 const OF_TAKEOVER: std::ops::RangeInclusive<u8> = kind::SURVEY..=kind::UNWITNESSED;
 
@@ -26,6 +26,26 @@ fn is_request(kind: u8) -> bool {
 
 fn arb_bytes(max: usize) -> impl Strategy<Value = Bytes> {
     vec(any::<u8>(), 0..max).prop_map(Bytes::from)
+}
+
+fn arb_standing() -> impl Strategy<Value = Standing> {
+    any::<([u64; 4], u64, u64, [bool; 5])>().prop_map(|(stamps, identity, monotonic_ms, flags)| {
+        let [now, followed, horizon, missed] = stamps.map(Stamp::from_bits);
+        let [is_following, is_behind, has_keys, has_failed_over, is_merging] = flags;
+        Standing {
+            now,
+            monotonic_ms,
+            followed,
+            horizon,
+            missed,
+            identity,
+            is_following,
+            is_behind,
+            has_keys,
+            has_failed_over,
+            is_merging,
+        }
+    })
 }
 
 fn arb_key() -> impl Strategy<Value = KeyBuf> {
@@ -231,7 +251,7 @@ fn arb_request() -> impl Strategy<Value = Request> {
         (any::<u64>(), vec(any::<u64>(), 0..5), (".{0,20}", any::<u64>()))
             .prop_map(|(stream, ids, of)| Request::Resolve { stream, ids, of }),
         arb_bytes(64).prop_map(|namespace| Request::Flush { namespace }),
-        Just(Request::WasConnected),
+        prop_oneof![Just(Request::WasConnected), arb_standing().prop_map(Request::Meet)],
         (any::<u32>(), vec((0_u16..16_384, any::<u64>()), 0..5))
             .prop_map(|(small_max, slots)| Request::Digest { small_max, slots }),
         arb_copies().prop_map(Request::Offer),
@@ -324,6 +344,7 @@ fn arb_response() -> impl Strategy<Value = Response> {
             left,
             kept_from: Stamp::from_bits(from.unwrap_or(0))
         }),
+        arb_standing().prop_map(Response::Met),
         any::<(bool, Option<u64>)>().prop_map(|(connected, stamp)| Response::WasConnected {
             connected,
             forgotten_delete: Stamp::from_bits(stamp.unwrap_or(0))
@@ -433,7 +454,7 @@ fn all_256_types_are_known_or_refused() {
         let known = RESPONSES.contains(&kind)
             || (kind::SURVEYED..=kind::RAISED).contains(&kind)
             || kind == kind::ERROR
-            || (kind::WAS_CONNECTED_REPLY..=kind::CHECKED).contains(&kind);
+            || (kind::WAS_CONNECTED_REPLY..=kind::MET).contains(&kind);
         assert_eq!(
             decode_response(frame) == unknown.map(|()| (0, Response::Pong { vouches: true })),
             !known,

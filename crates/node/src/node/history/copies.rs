@@ -1,6 +1,6 @@
 //! Carries out the verdicts on a host's copies, after a restart or an isolation.
 
-use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+use std::sync::atomic::Ordering::Relaxed;
 
 use kv_store::record::{Stamp, Term};
 use kv_store::segment::lineage::Lineage;
@@ -9,10 +9,10 @@ use kv_store::segment::table::{Owner, SLOTS};
 use kv_store::snapshot::{Keep, WRITE_TIMEOUT};
 use kv_store::store::{ABSORPTION_KEPT_MS, Applied, Inherited};
 
-use super::isolation::away_max_ms;
+use super::meeting;
 use super::separation::Separation;
+use super::tombstones::covered_absence_ms;
 use crate::busy::each_page;
-use crate::gap::Meanwhile;
 use crate::lease::LEASE_MS;
 use crate::lifecycle::fork::CLOCKS_APART_MS;
 use crate::lifecycle::{Loss, Report, Round};
@@ -27,10 +27,8 @@ pub fn withdraw(node: &Node) {
     let table = node.segment.table();
     let state = node.state();
     table.revoke_lease();
-    table.set_state(
-        state.shown(),
-        "reconnected after a long isolation: asking whether the other members stayed connected",
-    );
+    table.set_isolated(true);
+    table.set_state(state.shown(), "back from an absence in which it has missed deletes: dropping its copies");
     node.replicator.close();
     // Reads must go to the owners until all copies have been pulled again.
     table.dropped_copy();
@@ -68,15 +66,9 @@ pub async fn drop_all(node: &Node, round: &Round<'_>, loss: Loss) {
     let awaited = round.others.iter().filter(|_| has_restart);
     node.segment.annex().set_voters(&awaited.map(|other| other.node_id.to_owned()).collect());
     each_page(|from| node.store.forget_copies(from, &inherited)).await;
+    meeting::start_over(node);
     node.replicator.start_over();
-
-    let table = node.segment.table();
-    *node.kept_beside.lock() = Default::default();
-    node.has_dropped_by_time.store(round.strangers != Some(Meanwhile::WentOn), Relaxed);
-    if table.connected_ms.load(Acquire) != 0 {
-        table.connected_ms.store(node.peers.since_boot_ms(), Release);
-    }
-    table.set_isolated(false);
+    node.segment.table().set_isolated(false);
 }
 
 /// The time since a host last held the lease, in milliseconds.
@@ -100,7 +92,9 @@ fn report(loss: Loss, round: &Round<'_>, absence: Absence) -> Keep {
     let is_foreign = |other: &Report<'_>| other.is_ready() && other.identity.is_foreign(round.me.identity);
     match loss {
         Loss::Isolation => {
-            tracing::warn!("isolated for so long that deletes were missed: dropping all copies and pulling them again");
+            tracing::warn!(
+                "deletes or expiries were missed during an absence: dropping all copies and pulling them again"
+            );
         }
         Loss::NewerSnapshot => tracing::warn!(
             "the cluster has resumed from older snapshots than this host's, which cannot be merged any more"
@@ -122,7 +116,7 @@ fn of_isolation(node: &Node, round: &Round<'_>, absence: Absence) -> Inherited {
     // The first stamp stands still after a failover. That only matters to a host that has met the other side.
     let absences = node.absences.lock();
     let misses_other_side = absences.has_rival() && !round.others.iter().any(|other| absences.is_rival(other.node_id));
-    if absence.wall_ms >= away_max_ms(false) && (misses_other_side || heard_at == Stamp::NONE) {
+    if absence.wall_ms >= covered_absence_ms() && (misses_other_side || heard_at == Stamp::NONE) {
         heard_at = heard_at.max(leased_at.minus_ms(DOUBT_MS));
     }
     let latest = heard_at.plus_ms(DOUBT_MS);
@@ -141,8 +135,8 @@ fn of_isolation(node: &Node, round: &Round<'_>, absence: Absence) -> Inherited {
 /// orderly stop the owners have only an older amount, which release 0.3.0 recognises for an hour.
 fn of_snapshot(node: &Node, round: &Round<'_>, absence: Absence) -> Inherited {
     let leased_at = round.saved.leased_at;
-    let has_tombstones = absence.cluster_ms < away_max_ms(false);
-    let has_records = leased_at == Stamp::NONE || absence.wall_ms < ABSORPTION_KEPT_MS + away_max_ms(false);
+    let has_tombstones = absence.cluster_ms < covered_absence_ms();
+    let has_records = leased_at == Stamp::NONE || absence.wall_ms < ABSORPTION_KEPT_MS + covered_absence_ms();
     let may_deliver = has_tombstones || round.saved.is_orderly && has_records;
     let separation = Some(Separation::of(node, round)).filter(|it| !it.meets_own_side);
     let Separation { heard_at, parted_at, .. } = separation.unwrap_or_default();

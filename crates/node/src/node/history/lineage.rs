@@ -9,6 +9,7 @@ use kv_store::record::Stamp;
 use kv_store::segment::lineage::{Identity, Lineage, Resumption};
 use kv_store::segment::position::{NEVER_JOINED, WakeState};
 
+use super::tombstones::horizon_of_snapshot;
 use crate::lifecycle::{Report, resumption_of};
 use crate::node::parts::Node;
 use crate::node::parts::members::awaited;
@@ -135,5 +136,6 @@ pub fn resume(node: &Node, others: &[Report<'_>], adopted: Option<Resumption>, f
         }
     };
     node.segment.hlc_observe(resumption.run, node.store.clock());
+    node.segment.annex().horizon.raise(horizon_of_snapshot(node));
     node.lineage().set(Lineage { resumption, is_alone: true, ..before });
 }

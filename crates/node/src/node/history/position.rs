@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
 
 use kv_net::cluster::{GossipHandle, GossipState, Member, Phase, View, Voter};
+use kv_net::wire::message::Standing;
 use kv_store::config::host_id;
 use kv_store::record::Stamp;
 use kv_store::segment::lineage::{Identity, Resumption};
@@ -11,13 +12,13 @@ use kv_store::segment::position::{ClusterPosition, NEVER_JOINED, WakeState};
 use kv_store::segment::table::Owner;
 use kv_store::store::TOMBSTONE_GRACE_MS;
 
-use super::isolation::grace_short_ms;
 use super::lineage::Follower;
+use super::tombstones::grace_short_ms;
 use crate::absences::Absences;
 use crate::gap::grace_margin_ms;
 use crate::lifecycle::{Copies, Report};
 use crate::node::parts::Node;
-use crate::node::parts::gossip_numbers::{ISOLATED, MINORITY, absent_words, peer_of};
+use crate::node::parts::gossip_numbers::{MINORITY, absent_words, peer_of};
 use crate::node::parts::members::{awaited, members, ready_others};
 
 /// Gossip keys of a [`Report`]. Gossip keeps their order, so the last one shows that all have arrived.
@@ -36,7 +37,6 @@ pub fn own_report<'a>(node: &Node, view: &'a View) -> Report<'a> {
         node_id: &view.me().info.node_id,
         phase: view.me().phase,
         wake: position.wake(),
-        is_isolated: node.segment.table().is_isolated(),
         is_voter: view.voters.any(|voter| view.is_me(voter)),
         tombstones_ms: position.tombstones_ms.load(Relaxed),
         cluster_time: position.cluster_time.load(Relaxed),
@@ -65,7 +65,7 @@ pub fn reports<'a>(node: &Node, gossip_state: &GossipState, view: &'a View) -> V
             is_running: member.phase == Phase::Ready && runs != Some(0),
             has_slots: node.peers.index_of(node_id).is_some_and(|index| owners.any(|it| it == Owner::Member(index))),
             is_in_minority: peer.is_some_and(|peer| peer.numbers.get(MINORITY) == Some(&1)),
-            is_isolated: peer.is_some_and(|peer| peer.numbers.get(ISOLATED) == Some(&1)),
+            has_standing: Standing::is_in(member.info.protocol),
             is_voter: view.voters.counts(node_id),
             is_reachable: node.peers.is_reachable(node_id),
             sends_batches: node.replicator.hears(&member.info),
@@ -197,8 +197,7 @@ impl Recorder {
             .max()
             .unwrap_or(0);
         let founds = position.forced.swap(0, Relaxed) != 0 || is_new && theirs <= NEVER_JOINED;
-        let time =
-            before.saturating_add(elapsed_ms).max(if founds { now.wall_ms() << FOUNDING_SHIFT } else { theirs });
+        let time = before.saturating_add(elapsed_ms).max(if founds { now.wall_ms() << FOUNDING_SHIFT } else { theirs });
         position.cluster_time.store(time, Relaxed);
         // A full memory may have evicted later tombstones than the sweep would.
         let unbroken_ms = now.ms_since(node.store.forgotten_delete());

@@ -1,7 +1,5 @@
 //! Uses what a snapshot says about the hosts that may have counted without its host. See `docs/design/snapshots.md`.
 
-use std::sync::atomic::Ordering::Relaxed;
-
 use kv_store::record::Stamp;
 use kv_store::segment::position::WakeState;
 
@@ -17,7 +15,7 @@ const NOTICED_MS: u64 = 2 * DOUBT_MS;
 pub fn resume(node: &Node) {
     let annex = node.segment.annex();
     let mut absences = node.absences.lock();
-    for word in saved_words(node).filter(|word| *word != 0) {
+    for word in annex.saved_absent.get().into_iter().filter(|[word, _]| *word != 0) {
         absences.note_word(word);
         annex.heard_at.set(annex.saved_heard_at.get());
     }
@@ -39,7 +37,7 @@ pub(super) struct Separation {
 impl Separation {
     /// The default if the host meets none that it has missed.
     pub fn of(node: &Node, round: &Round<'_>) -> Self {
-        let mut missed = Absences::of_words(saved_words(node));
+        let mut missed = Absences::of_words(node.segment.annex().saved_absent.get().into_iter());
         missed.end(std::iter::empty(), node.time().wall_ms() / 1_000);
         let cluster = || round.others.iter().filter(|other| other.is_ready() || other.wake == WakeState::Kept);
         let was_near = |node_id: &str| round.saved.voters.contains(node_id) && missed.since(node_id).is_none();
@@ -64,8 +62,4 @@ impl Separation {
 pub fn misses_successor(node: &Node, round: &Round<'_>) -> bool {
     let separation = (round.me.wake == WakeState::Waiting).then(|| Separation::of(node, round));
     separation.is_some_and(|it| it.has_successor && it.parted_at.is_some() && !it.meets_own_side)
-}
-
-fn saved_words(node: &Node) -> impl Iterator<Item = u64> {
-    node.segment.annex().saved_absent.iter().map(|word| word.load(Relaxed))
 }

@@ -1,13 +1,13 @@
 //! The small numbers that nodes publish in gossip.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::Ordering::Relaxed;
 
 use kv_net::cluster::{BOUNDS_COPIES, GossipHandle, GossipPeer, GossipState, Member, NodeInfo, View, Vote};
 use kv_store::config::COPY_ALL_AUTO;
 use kv_store::record::{Stamp, Term};
 
 use super::Node;
+use crate::absences::Words;
 
 /// Minimum time between two publications of the position, in milliseconds.
 const POSITION_EVERY_MS: u64 = 1_000;
@@ -17,9 +17,6 @@ const POSITION: &str = "position";
 
 /// Gossip key: the node's position at its latest promise. These batches have all that the old voter set confirmed alone.
 pub const PROMISED_AT: &str = "promised.at";
-
-/// Gossip key: 1 while the host is isolated.
-pub const ISOLATED: &str = "apart";
 
 /// Gossip key: 1 while a ready member has no quorum. A joining node that sees only such members waits.
 pub const MINORITY: &str = "minority";
@@ -47,7 +44,8 @@ pub const STOPS: &str = "stops";
 pub const RETURNS: &str = "returns";
 
 /// Gossip keys: the words of [`crate::absences::Absences`].
-pub const ABSENT: [&str; 4] = ["absent.0", "absent.1", "absent.2", "absent.3"];
+pub const ABSENT: [[&str; 2]; 4] =
+    [["absent.0", "synced.0"], ["absent.1", "synced.1"], ["absent.2", "synced.2"], ["absent.3", "synced.3"]];
 
 /// Up to four members, as one number for gossip. Each is a hash of 16 bits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -94,8 +92,9 @@ pub fn keys_of(gossip_state: &GossipState, member: &Member) -> u64 {
 }
 
 /// The [words](crate::absences::Absences::to_words) that `peer` publishes.
-pub fn absent_words(peer: &GossipPeer) -> impl Iterator<Item = u64> {
-    ABSENT.iter().map_while(|name| peer.numbers.get(*name).copied())
+pub fn absent_words(peer: &GossipPeer) -> impl Iterator<Item = Words> {
+    let number = |name: &str| peer.numbers.get(name).copied();
+    ABSENT.iter().map_while(move |[word, synced]| Some([number(word)?, number(synced).unwrap_or(0)]))
 }
 
 /// The numbers that this node has published. One that it has not published counts as 0.
@@ -119,8 +118,7 @@ impl PublishedNumbers {
     /// Publishes the changed numbers, the position at most once a second. `minority`: this member has no quorum.
     pub async fn publish(&mut self, node: &Node, gossip: &dyn GossipHandle, view: &View, minority: bool) {
         self.set(gossip, HEARD_AT, if minority { node.segment.annex().heard_at.get().to_bits() } else { 0 }).await;
-        let isolated = node.segment.table().is_isolated();
-        for (name, is_so) in [(MINORITY, minority), (MISSES, view.misses_anyone()), (ISOLATED, isolated)] {
+        for (name, is_so) in [(MINORITY, minority), (MISSES, view.misses_anyone())] {
             self.set(gossip, name, is_so.into()).await;
         }
         self.set(gossip, BOUNDS_COPIES, (node.config.copy_all_max != COPY_ALL_AUTO).into()).await;
@@ -133,8 +131,8 @@ impl PublishedNumbers {
 
     /// Publishes the absent hosts. Call it before [`Self::publish_vote`], which may announce a failover.
     pub async fn publish_absences(&mut self, node: &Node, gossip: &dyn GossipHandle) {
-        for (name, word) in ABSENT.into_iter().zip(&node.segment.annex().absent) {
-            self.set(gossip, name, word.load(Relaxed)).await;
+        for (name, word) in ABSENT.into_iter().flatten().zip(node.segment.annex().absent.get().into_iter().flatten()) {
+            self.set(gossip, name, word).await;
         }
     }
 

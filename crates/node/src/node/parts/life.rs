@@ -45,10 +45,9 @@ impl Node {
         self.state().copies == Copies::Followed && !self.segment.table().is_isolated()
     }
 
-    /// Whether this node is back from an isolation, and does not know yet whether its copies count.
+    /// Whether this node is about to drop its copies.
     pub(crate) fn is_returning(&self) -> bool {
-        let state = self.state.lock();
-        state.copies == Copies::Isolated && !state.is_leaving()
+        self.segment.table().is_isolated() && !self.is_leaving()
     }
 
     /// Stops waiting for these voters, which are dead. An error means no change.

@@ -4,11 +4,11 @@ pub mod fault;
 pub mod gossip_numbers;
 pub mod kept_vote;
 mod life;
+pub mod meetings;
 pub mod members;
 pub mod rest;
 
 use std::collections::BTreeSet;
-use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -63,9 +63,7 @@ pub struct Node {
     pub membership: Mutex<Membership>,
     /// Owners, with their generation, that have answered a call under their lease while this node joined.
     pub(super) answering: Mutex<BTreeSet<(String, u64)>>,
-    /// It has last dropped its copies for a later cluster time, and not for a member that had stayed connected.
-    pub(crate) has_dropped_by_time: AtomicBool,
-    pub(crate) kept_beside: Mutex<KeptBeside>,
+    pub(super) meetings: Mutex<meetings::Meetings>,
     state: Mutex<State>,
     rest: Rest,
     /// What is wrong with each seed, while the node has not joined.
@@ -73,15 +71,6 @@ pub struct Node {
     pub(crate) absences: Mutex<Absences>,
     /// Unset: the host writes none.
     pub(super) snapshots: OnceLock<Snapshots>,
-}
-
-/// The members beside which a host has kept its copies. It may have a quorum again before they ask it in turn.
-#[derive(Default)]
-pub(crate) struct KeptBeside {
-    pub members: BTreeSet<String>,
-    /// Up to then it has every tombstone since (milliseconds since boot), unless it evicts one.
-    pub until_ms: u64,
-    pub forgotten_delete: Stamp,
 }
 
 impl Node {
@@ -133,8 +122,7 @@ impl Node {
             ownership,
             membership: Mutex::new(membership),
             answering: Mutex::default(),
-            has_dropped_by_time: AtomicBool::default(),
-            kept_beside: Mutex::default(),
+            meetings: Mutex::default(),
             state: Mutex::new(state),
             rest: Rest::default(),
             seed_faults: Mutex::default(),

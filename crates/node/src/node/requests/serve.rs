@@ -13,9 +13,7 @@ use tokio::time::Instant;
 
 use super::{catch_up, fold, inspect};
 use crate::caller::{flush_timeout, timeout_ms, timeout_ms_of};
-use crate::gap::Meanwhile;
-use crate::node::history::isolation::was_connected;
-use crate::node::history::missed_deletes;
+use crate::node::history::{meeting, tombstones};
 use crate::node::parts::Node;
 use crate::task;
 
@@ -66,12 +64,13 @@ impl PeerHandler {
         let (node, request_id) = (&self.0, RequestId { stream: peer.stream, id });
         match request {
             Request::Ping => Answer::Now(Response::Pong { vouches: node.peers.vouches_for(peer) }),
-            // Copies that await their verdict must meet no newer state, and no owner. The sender repeats both.
-            Request::Replicate(_) | Request::Announce { .. } if node.is_returning() => {
-                Answer::Now(Response::Error("this node was isolated, and judges its copies: retry later".to_string()))
-            }
+            Request::Meet(theirs) => Answer::Now(meeting::answer(node, peer, &theirs)),
+            // Copies that are about to go must meet no newer state, and no owner. The sender repeats both.
+            Request::Replicate(_) | Request::Announce { .. } if node.is_returning() => Answer::Now(Response::Error(
+                "this node has missed deletes, and drops its copies: retry later".to_string(),
+            )),
             _ if brings_copies(&request) && node.peers.is_stale(&peer.node_id) => {
-                Answer::Now(Response::Error("the sender has missed deletes, and must drop its copies".to_string()))
+                Answer::Now(Response::Error("the sender has not shown that its copies count: retry later".to_string()))
             }
             // The caller sends both again.
             Request::Call(call) if !peer.is_process() && node.handoff.lacks_entry_ahead(request_id, &call.key) => {
@@ -108,15 +107,6 @@ impl PeerHandler {
             Request::Sync { wants: Some(_), .. } if is_of_other_generation(node, peer) => {
                 Answer::Now(Response::Error("the sender is not in the view: retry later".to_string()))
             }
-            Request::Sync { cursor, slots, owned, wants } if missed_deletes::are_possible(node) => {
-                let (node, node_id) = (node.clone(), peer.node_id.clone());
-                Answer::Later(Box::pin(async move {
-                    match missed_deletes::ask(&node, &node_id).await {
-                        Meanwhile::Covered => node.replicator.page(&node_id, cursor, &slots, owned, wants),
-                        _ => Response::Error("this node was away and may have missed deletes".to_string()),
-                    }
-                }))
-            }
             Request::Sync { cursor, slots, owned, wants } => {
                 Answer::Now(node.replicator.page(&peer.node_id, cursor, &slots, owned, wants))
             }
@@ -125,10 +115,6 @@ impl PeerHandler {
             }
             Request::Claim { slots, synced_to } => {
                 to_the_end(node.ownership.clone().hand_over(peer.clone(), slots, synced_to))
-            }
-            // The full pull finds out whether these copies count.
-            Request::Survey { .. } | Request::Differences(_) if missed_deletes::are_possible(node) => {
-                Answer::Now(Response::Voided)
             }
             Request::Survey { slots, first } => to_the_end(node.replicator.clone().serve_survey(slots, first)),
             Request::Differences(asked) => {
@@ -155,7 +141,6 @@ impl PeerHandler {
                     Err(refusal) => refusal.into(),
                 })
             }
-            Request::Digest { .. } if missed_deletes::are_possible(node) => Answer::Now(Response::Done),
             Request::Digest { small_max, slots } => {
                 node.replicator.take_digest(peer, small_max, slots);
                 Answer::Now(Response::Done)
@@ -183,10 +168,7 @@ impl PeerHandler {
                 Answer::Now(Response::Error("not a request of a peer".to_string()))
             }
             Request::Inspect(origin, query) => Answer::Later(Box::pin(inspect::answer(node.clone(), origin, query))),
-            Request::WasConnected => Answer::Now(Response::WasConnected {
-                connected: was_connected(node, &peer.node_id),
-                forgotten_delete: node.store.forgotten_delete(),
-            }),
+            Request::WasConnected => Answer::Now(tombstones::answer_protocol_3(node)),
             Request::Flush { namespace } => {
                 let (node, caller) = (node.clone(), peer.node_id.clone());
                 Answer::Later(Box::pin(async move {

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use kv_net::cluster::{GossipPeer, GossipState, Member, Phase, View};
@@ -16,8 +15,9 @@ use tokio::time::{Instant, sleep};
 
 use super::losses::log_losses;
 use crate::absences::Facts;
+use crate::node::history::meeting::synced_with;
 use crate::node::parts::Node;
-use crate::node::parts::gossip_numbers::{ABSENT, RETURNS, absent_words};
+use crate::node::parts::gossip_numbers::{RETURNS, absent_words};
 use crate::node::parts::members::members;
 use crate::node::parts::rest::every;
 use crate::node::requests::fold::{consent, note_fold};
@@ -69,7 +69,8 @@ pub async fn fold_counters(node: Arc<Node>) {
 pub fn follow_absences(node: &Node, view: &View, gossip_state: &GossipState) {
     let (annex, now_s) = (node.segment.annex(), node.time().wall_ms() / 1_000);
     let (membership, mut absences) = (node.membership.lock(), node.absences.lock());
-    annex.absent.iter().for_each(|word| absences.note_word(word.load(Relaxed)));
+    absences.follow_clock(now_s, node.now_ms() / 1_000);
+    annex.absent.get().into_iter().for_each(|word| absences.note_word(word));
     let has_stopped = |peer: &&GossipPeer| peer.phase == Phase::Gone && !peer.numbers.contains_key(RETURNS);
     for peer in membership.out_of_view().filter(|peer| !has_stopped(peer)) {
         match peer.info.client {
@@ -84,14 +85,20 @@ pub fn follow_absences(node: &Node, view: &View, gossip_state: &GossipState) {
     let left = &membership.vote().left;
     let missing = membership.missing().into_iter().filter(|node_id| left.iter().all(|it| it.node_id != *node_id));
     missing.for_each(|node_id| absences.note_member(&node_id, now_s));
+    for member in members(&node.peers.view()).filter(|member| view.member(&member.info.node_id).is_none()) {
+        synced_with(node, member).inspect(|stamp| absences.note_synced(&member.info.node_id, *stamp));
+    }
 
     let stopped = membership.out_of_view().filter(has_stopped).map(|peer| &peer.info);
     // A host that returns with a snapshot must learn that this side has gone on without it.
-    let is_back = |it: &&Member| it.is_me || it.phase != Phase::Joining || !absences.is_rival(&it.info.node_id);
+    let is_told = |it: &Member| it.phase != Phase::Joining || !absences.is_rival(&it.info.node_id);
+    let is_back = |it: &&Member| it.is_me || is_told(it) && !node.peers.is_stale(&it.info.node_id);
     let ended: Vec<_> = view.members.iter().filter(is_back).map(|it| &it.info).chain(stopped).collect();
     absences.end(ended.iter().map(|it| it.node_id.as_str()), now_s);
-    annex.absent.iter().zip(absences.to_words::<{ ABSENT.len() }>()).for_each(|(cell, word)| cell.store(word, Relaxed));
-    let is_alone = node.config.two_host_failover && members(view).count() == 1;
+    annex.absent.set(absences.to_words());
+    let is_alone = node.config.two_host_failover
+        && !view.me().info.client
+        && members(view).all(|it| it.is_me || node.peers.is_stale(&it.info.node_id));
     if is_alone || absences.has_rival() {
         annex.note_failover(node.time());
     } else {

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use kv_net::cluster::{GossipHandle, GossipState, Member, Phase, View, Vote};
+use kv_store::record::Term;
 use parking_lot::Mutex;
 
 use super::clocks::WallClocks;
@@ -13,12 +14,11 @@ use super::diagnosis::Diagnosis;
 use super::ejection::{Change, Ejection, accusers, judge_members};
 use super::fold::follow_absences;
 use super::{round, status};
-use crate::gap::Meanwhile;
 use crate::lifecycle::{Action, Copies, Facts, Round, SILENT_SEED_ROUNDS, Stage, StopStep, WaitsFor};
-use crate::node::history::isolation::{Isolation, grace_short_ms, note_stale};
 use crate::node::history::position::{Recorder, rename_voters};
 use crate::node::history::replacements::Replacements;
-use crate::node::history::{copies, lineage, merge, missed_deletes, separation};
+use crate::node::history::tombstones::{Grace, grace_short_ms};
+use crate::node::history::{copies, lineage, meeting, merge, separation};
 use crate::node::parts::fault::Fault;
 use crate::node::parts::gossip_numbers::{PublishedNumbers, keys_of, read_numbers};
 use crate::node::parts::members::{in_sync_as_of, members, ready_others, sources};
@@ -55,7 +55,7 @@ struct Follower {
     clocks: WallClocks,
     diagnosis: Diagnosis,
     ejection: Ejection,
-    isolation: Isolation,
+    grace: Grace,
     published: PublishedNumbers,
     recorder: Recorder,
     replacements: Replacements,
@@ -82,8 +82,7 @@ pub async fn follow_membership(node: Arc<Node>, gossip: Arc<dyn GossipHandle>) {
 
 impl Follower {
     fn new(node: Arc<Node>, gossip: Arc<dyn GossipHandle>) -> Self {
-        let (now, since_boot_ms) = (node.now_ms(), node.store.clock().since_boot_ms());
-        let is_client = node.peers.view().me().info.client;
+        let now = node.now_ms();
         Self {
             gossip_state: Arc::default(),
             now,
@@ -98,7 +97,7 @@ impl Follower {
             clocks: WallClocks::default(),
             diagnosis: Diagnosis::default(),
             ejection: Ejection::default(),
-            isolation: Isolation::new(is_client, grace_short_ms(&node.config), now, since_boot_ms),
+            grace: Grace::new(grace_short_ms(&node.config), now),
             published: PublishedNumbers::default(),
             recorder: Recorder::new(&node),
             replacements: Replacements::default(),
@@ -114,7 +113,6 @@ impl Follower {
         }
         self.now = self.node.now_ms();
         let (seen, vote) = self.elect();
-        self.isolation.follow_voters(&self.node, &vote);
         let view = self.judge_copies(seen).await;
         self.confirm_deaths(&view);
         follow_absences(&self.node, &view, &self.gossip_state);
@@ -183,13 +181,6 @@ impl Follower {
         let node = &self.node;
         match action {
             Action::Withdraw => copies::withdraw(node),
-            Action::KeepCopies => {
-                tracing::info!("all members were isolated for a long time: keeping the copies");
-                // The view of the peers may still have strangers that have not answered.
-                let view = node.membership.lock().view(self.now);
-                *node.kept_beside.lock() = self.isolation.kept_beside(node, round);
-                self.isolation.keep_copies(node.segment.table(), &view, node.peers.since_boot_ms());
-            }
             Action::Resume { adopted, from, is_awaited } => {
                 lineage::resume(node, &round.others, adopted, from, is_awaited);
                 separation::resume(node);
@@ -209,7 +200,11 @@ impl Follower {
                 node.membership.lock().forget(&missing).ok()?;
                 tracing::info!(?missing, "enough snapshots are back: going on without the voters of before the stop");
             }
-            Action::SkipTerms => copies::change_terms(node, |known| term::choose(Occasion::Resumption, known)),
+            Action::SkipTerms => {
+                let lost_quorum = Occasion::LostQuorum { spent: Term::NONE };
+                let occasion = if node.segment.annex().has_failed_over() { lost_quorum } else { Occasion::Resumption };
+                copies::change_terms(node, |known| term::choose(occasion, known));
+            }
             other => unreachable!("{other:?} is an action of a leave"),
         }
         None
@@ -249,37 +244,20 @@ impl Follower {
 
     /// Judges the copies before the node connects to new members of `seen`. Returns the view that follows.
     async fn judge_copies(&mut self, seen: Arc<View>) -> Arc<View> {
-        let strangers = self.meet_strangers(&seen).await;
-        rename_voters(&self.node, &seen);
-        let round = Round { strangers, source_time: self.isolation.source_time, ..self.gather(&seen) };
-        let before = self.node.state().copies;
-        self.isolation.note_sources(self.node.segment.table(), &round, self.node.peers.since_boot_ms());
-        note_stale(&self.node, &round);
+        let node = self.node.clone();
+        let anyone_away = node.peers.misses_anyone() || seen.misses_anyone() || node.replicator.is_any_peer_behind();
+        node.segment.table().tombstone_grace_ms.store(self.grace.period_ms(anyone_away, self.now), Ordering::Relaxed);
+        rename_voters(&node, &seen);
+        let (round, before) = (self.gather(&seen), node.state().copies);
+        meeting::tick(&node, &round);
         self.step(Facts::Seen(&round), &round).await;
         let mut view = seen.clone();
-        let was_away = round.me.is_isolated || round.saved.has_left_long_ago;
-        if was_away && self.node.state().copies != before {
+        if before == Copies::Followed && node.state().copies != before {
             self.settled_since = self.now;
-            view = self.node.membership.lock().view(self.now);
+            view = node.membership.lock().view(self.now);
         }
-        self.recorder.tick(&self.node, self.gossip.as_ref(), &view, &round.others).await;
+        self.recorder.tick(&node, self.gossip.as_ref(), &view, &round.others).await;
         view
-    }
-
-    /// See [`Round::strangers`].
-    async fn meet_strangers(&mut self, view: &View) -> Option<Meanwhile> {
-        let node = &self.node;
-        let table = node.segment.table();
-        let anyone_away = node.peers.misses_anyone() || view.misses_anyone() || node.replicator.is_any_peer_behind();
-        table.tombstone_grace_ms.store(self.isolation.grace_ms(anyone_away, self.now), Ordering::Relaxed);
-        let copies = node.state().copies;
-        let strangers = self.isolation.check(table, view, copies, node.peers.since_boot_ms());
-        match copies {
-            _ if strangers.is_empty() => None,
-            // The host must withdraw before it waits for an answer.
-            Copies::Followed => Some(Meanwhile::Unknown),
-            _ => Some(self.isolation.ask(node, strangers).await),
-        }
     }
 
     /// Pings the members that gossip reports dead. Probes those that are out of the view, because TCP may reach them.
@@ -415,7 +393,7 @@ impl Follower {
         state != before
     }
 
-    /// Renews the lease and publishes the node's state, unless the host may have missed deletes.
+    /// Renews the lease and publishes the node's state.
     async fn publish_state(&mut self, view: &View, round: &Round<'_>) {
         let node = &self.node;
         let table = node.segment.table();
@@ -423,22 +401,12 @@ impl Follower {
         let is_steady = round.search.steady_rounds >= SILENT_SEED_ROUNDS;
         let in_minority = round.others.iter().filter(|other| is_steady && other.is_in_minority);
         self.diagnosis.in_minority = in_minority.map(|other| other.node_id.to_owned()).collect();
-        let hears_quorum = node.peers.lease_left_ms() != 0;
-        let is_back = !table.is_isolated() && hears_quorum && missed_deletes::are_possible(node);
-        if is_back && !missed_deletes::are_ruled_out(node, view).await {
+        // A leave or a meeting may have come while this round waited.
+        if node.is_leaving() || table.is_isolated() {
             return;
         }
-        // The leave may have begun while this round waited.
-        if node.is_leaving() {
-            return;
-        }
-        let since_boot_ms = node.peers.since_boot_ms();
-        let is_connected = status::publish(node, &mut self.diagnosis, view, self.now - self.ready_since);
-        let has_rival = node.absences.lock().has_rival();
-        self.isolation.end_without_strangers(table, is_connected && !has_rival, since_boot_ms);
-        if is_connected {
-            self.isolation.note_connected(table, view, since_boot_ms);
-            node.segment.annex().has_left.store(0, Ordering::Relaxed);
+        if status::publish(node, &mut self.diagnosis, view, self.now - self.ready_since) {
+            table.connected_ms.store(node.peers.since_boot_ms(), Ordering::Release);
         }
     }
 }

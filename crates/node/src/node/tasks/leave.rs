@@ -131,7 +131,6 @@ impl Leaver<'_> {
             Action::BeginLeave => {
                 let _ = tokio::time::timeout_at(self.deadline, node.router.release_last_locks()).await;
                 tracing::info!("leaving the cluster");
-                node.segment.annex().has_left.store(1, Ordering::Relaxed);
                 node.store.close_buffer();
                 if self.order.exit == Exit::Replacement {
                     self.gossip.set_number(RETURNS, 1).await;

@@ -5,13 +5,12 @@ use std::sync::atomic::Ordering::Relaxed;
 use kv_net::cluster::{GossipPeer, GossipState, Phase, View, has_name};
 
 use crate::lifecycle::{Round, Saved, Search};
-use crate::node::history::isolation::has_left_long_ago;
 use crate::node::history::position::{has_lost_ready_voter, own_report, reports};
 use crate::node::history::separation::misses_successor;
 use crate::node::parts::Node;
 use crate::node::parts::members::awaited;
 
-/// The facts of a node that has met no stranger, and is not accused. `steady_ms`: for so long the members have been the
+/// The facts of a node that is not accused. `steady_ms`: for so long the members have been the
 /// same.
 pub fn gather<'a>(node: &Node, gossip_state: &GossipState, view: &'a View, steady_ms: u64) -> Round<'a> {
     let position = node.position();
@@ -34,12 +33,11 @@ pub fn gather<'a>(node: &Node, gossip_state: &GossipState, view: &'a View, stead
             voters: node.segment.annex().voters(),
             is_orderly: position.orderly.load(Relaxed) != 0,
             leased_at: position.leased_at.get(),
-            has_left_long_ago: has_left_long_ago(node),
             misses_successor: false,
         },
         has_set,
-        source_time: 0,
-        strangers: None,
+        is_behind: node.segment.table().is_isolated(),
+        holds_lease: node.segment.table().holds_lease(node.now_ms()),
         has_lost_ready_voter: has_lost_ready_voter(node, view),
         is_accused: false,
         is_refused: view.refused.is_some() || view.incompatible.as_ref().is_some_and(|it| it.may_own),

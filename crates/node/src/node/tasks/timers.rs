@@ -17,6 +17,7 @@ use tokio::time::Instant;
 
 use super::follow::{PING_TIMEOUT, follow_membership};
 use crate::inspect;
+use crate::node::history::meeting;
 use crate::node::parts::Node;
 use crate::node::parts::members::members;
 use crate::node::parts::rest::{TICK_MS, every};
@@ -67,6 +68,9 @@ pub fn start(
 async fn follow_links(node: Arc<Node>, mut news: mpsc::UnboundedReceiver<(String, PeerEvent)>) {
     while let Some((node_id, event)) = news.recv().await {
         let node = node.clone();
+        if matches!(event, PeerEvent::Up) {
+            task::spawn(meeting::ask(node.clone(), node_id.clone()));
+        }
         task::spawn(async move { node.link_news(node_id, event).await });
     }
 }
@@ -217,11 +221,11 @@ async fn sweep(node: &Node, round_begun: Instant) -> bool {
     false
 }
 
-/// Sends the shares again that await hinted handoff. An isolated host skips its own slots: their shares stay
+/// Sends the shares again that await hinted handoff. A host without a quorum skips its own slots: their shares stay
 /// unacknowledged, and it would resend them each time.
 fn resend_pending(node: &Node) {
-    let table = node.segment.table();
-    node.store.resend_pending(&|key| !table.is_isolated() || !table.owns(placement::slot(key.name)));
+    let (table, has_quorum) = (node.segment.table(), node.peers.view().quorum);
+    node.store.resend_pending(&|key| has_quorum || !table.owns(placement::slot(key.name)));
 }
 
 /// Tells the PHP threads whether `node_id` may be merely busy.

@@ -15,7 +15,7 @@ mod ties;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::sync::atomic::Ordering::{Acquire, Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use ages::Ages;
@@ -106,8 +106,7 @@ impl Replicator {
     /// Whether this host hears a quorum, and its copies are not about to be judged as a whole.
     fn is_in_cluster(&self) -> bool {
         self.peers.lease_left_ms() != 0
-            && !self.peers.table().is_isolated()
-            && !self.closed.load(Acquire)
+            && !self.is_closed()
             && self.store.segment().annex().position.wake() == WakeState::Awake
     }
 

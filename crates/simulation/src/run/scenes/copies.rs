@@ -1,7 +1,5 @@
 //! Scenes in which copies expire, do not fit, are dropped, or wait for an owner.
 
-use std::sync::atomic::Ordering;
-
 use kv_store::kind::Kind;
 use kv_store::record::Stamp;
 use kv_store::store::Applied;
@@ -220,9 +218,7 @@ fn hosts_that_drop_their_copies_after_an_isolation_keep_what_they_have_counted()
     [(0, 10), (3, 100), (4, 1_000)].into_iter().for_each(|(rank, by)| count(&mut scene, rank, by));
     scene.run.pass(4_000);
     assert_eq!(scene.state(3).as_ref().and_then(counter_value), Some(1_101));
-    (3..5).for_each(|rank| scene.store(rank).segment().table().connected_ms.store(1, Ordering::Release));
-    scene.run.pass(500);
-    assert!((3..5).all(|rank| scene.store(rank).segment().table().is_isolated()));
+    scene.run.free_a_tombstone();
     scene.run.heal();
     scene.run.pass(8_000);
     (0..5).for_each(|rank| assert_eq!(scene.state(rank).as_ref().and_then(counter_value), Some(1_111), "rank {rank}"));

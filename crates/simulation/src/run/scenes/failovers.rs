@@ -2,10 +2,7 @@
 //!
 //! A failover breaks the invariant of one owner, so these scenes check only totals.
 
-use std::sync::atomic::Ordering;
-
 use kv_store::record::LIMIT_PREFIX;
-use kv_store::segment::position::WakeState;
 
 use super::stage::{GOES_ON_MS, SPREAD_MS, Stage, Traffic};
 use super::*;
@@ -202,12 +199,10 @@ fn a_limit_from_just_after_the_lease_survives_a_failover_and_an_isolation() {
     stage.until("n2 has no lease", |it| !it.has_lease(2));
     stage.call(2, Op::Incr { deltas: vec![1], ttl_ms: Some(600_000), kind: None });
     stage.run.pass(GOES_ON_MS);
-    stage.table(2).connected_ms.store(1, Ordering::Release);
-    stage.until("n2 is isolated", |it| it.table(2).is_isolated());
+    stage.run.free_a_tombstone();
     fail_over(&mut stage, &[2]);
     stage.run.pass(GOES_ON_MS);
     stage.run.heal();
-    stage.until("n2 has dropped its copies", |it| it.wake(2) == WakeState::Dropped);
     stage.until_all_have("1");
 }
 

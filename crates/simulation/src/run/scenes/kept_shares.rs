@@ -1,8 +1,6 @@
 //! A host drops its copies and keeps an undelivered share. No pull brings the counter, because its slot has no owner.
 //! The host must not conclude that the counter has ended.
 
-use std::sync::atomic::Ordering;
-
 use kv_store::segment::position::WakeState;
 
 use super::stage::{GOES_ON_MS, SPREAD_MS, Stage, Traffic};
@@ -38,8 +36,8 @@ fn an_isolated_host_keeps_its_increments_if_it_returns_before_a_takeover() {
     stage.until_all_have("1");
     stage.cut(&[1], &[0, 2], Traffic::All);
     stage.until("n1 has taken the slot over", |it| it.holds(1));
-    stage.table(1).connected_ms.store(1, Ordering::Release);
-    stage.until("n1 is isolated", |it| it.table(1).is_isolated());
+    stage.run.pass(SPREAD_MS);
+    stage.run.free_a_tombstone();
     stage.count_degraded(1, 10);
     stage.play(Fault::KillHost, &[0]);
     stage.run.heal();

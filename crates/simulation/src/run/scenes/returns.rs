@@ -8,8 +8,14 @@ use kv_store::store::WriteRole;
 use super::stage::{GOES_ON_MS, SPREAD_MS, Stage, Traffic};
 use super::*;
 
-/// With the times of [`cluster`], a host is isolated and a tombstone is freed after so many milliseconds.
+/// With the times of [`cluster`], a tombstone is freed after so many milliseconds.
 const LONG_MS: u64 = 30_000;
+
+/// Hosts without a quorum miss a delete.
+fn stay_apart(stage: &mut Stage) {
+    stage.run.pass_quietly(LONG_MS);
+    stage.run.free_a_tombstone();
+}
 
 fn cluster(hosts: usize) -> Stage {
     let mut stage = Stage::empty(hosts);
@@ -39,7 +45,7 @@ fn a_host_that_starts_behind_the_cut_drops_what_it_has_pulled_there() {
         stage.call(1, Op::Del);
         stage.run.pass(SPREAD_MS);
         stage.play(Fault::KillHost, if source_dies { &[0] } else { &[] });
-        stage.run.pass_quietly(LONG_MS);
+        stay_apart(&mut stage);
         assert_eq!(stage.state(1), None);
         assert_stays_deleted(&mut stage);
     }
@@ -56,7 +62,7 @@ fn a_host_that_starts_behind_the_cut_delivers_the_last_second_of_its_source() {
     stage.play(Fault::Start, &[3]);
     stage.until("n3 has a copy", |it| it.has(3, b"11"));
     stage.play(Fault::Leave, &[0]);
-    stage.run.pass_quietly(LONG_MS);
+    stay_apart(&mut stage);
     stage.heal();
     stage.until_all_have("11");
 }
@@ -82,18 +88,18 @@ fn two_hosts_behind_the_cut_pass_their_counts_on_through_any_number_of_restarts(
 }
 
 #[test]
-fn an_isolation_goes_on_if_the_other_side_is_gone_before_it_has_answered() {
+fn a_glimpse_of_the_other_side_does_not_make_old_copies_count() {
     let mut stage = cluster(3);
     stage.count(0, 1);
     stage.until_all_have("1");
     stage.cut(&[0], &[1, 2], Traffic::All);
     stage.until("n1 has taken the slot over", |it| it.is_authority(1));
     stage.call(1, Op::Del);
-    stage.run.pass_quietly(LONG_MS);
+    stay_apart(&mut stage);
     stage.play(Fault::Start, &[3]);
     stage.until("n3 has told n0 of the others", |it| it.sees(0, 1).and(it.sees(0, 2)).is_some());
     stage.run.play(Fault::Cut { lines: vec![(3, 0)], data: false, gossip: true });
-    stage.never_for(GOES_ON_MS, "the isolation has ended", |it| !it.table(0).is_isolated());
+    stage.run.pass(GOES_ON_MS);
     assert_stays_deleted(&mut stage);
 }
 
@@ -102,13 +108,14 @@ fn with_first_of_two_back(meanwhile: impl Fn(&mut Stage)) -> Stage {
     let mut stage = cluster(5);
     stage.count(0, 1);
     stage.until_all_have("1");
+    stage.run.pass(SPREAD_MS);
     stage.cut(&[0, 1], &[2, 3, 4], Traffic::All);
     stage.until("the others have the slot", |it| (2..5).any(|place| it.is_authority(place)));
     meanwhile(&mut stage);
-    stage.run.pass_quietly(LONG_MS);
+    stay_apart(&mut stage);
     stage.run.play(Fault::Cut { lines: vec![(1, 0)], data: false, gossip: true });
     stage.mend(&[1], &[2, 3, 4]);
-    stage.until("n1 has had its verdict", |it| !it.table(1).is_isolated());
+    stage.until("n1 has dropped its copies", |it| it.wake(1) == WakeState::Dropped);
     stage
 }
 
@@ -138,7 +145,7 @@ fn the_second_of_two_returning_hosts_delivers_its_counts() {
 fn the_late_answer_of_a_cut_off_owner_confirms_no_share() {
     let mut stage = cluster(5);
     stage.cut(&[0, 1], &[2, 3, 4], Traffic::All);
-    stage.run.pass_quietly(LONG_MS);
+    stay_apart(&mut stage);
     stage.hold_back(0, 1);
     stage.count_degraded(1, 5);
     stage.until("n0 has the share", |it| it.has(0, b"5"));
@@ -164,7 +171,7 @@ fn the_cluster_remembers_the_end_of_a_counter_that_an_absent_host_has_begun() {
             stage.call(0, Op::Incr { deltas: vec![1], ttl_ms: Some(*ttl_ms), kind: None });
             stage.run.pass_quietly(610_000);
         }
-        stage.run.pass_quietly(LONG_MS);
+        stay_apart(&mut stage);
         assert_stays_deleted(&mut stage);
         stage.within(2 * LONG_MS, "the tombstone is freed", |it| (0..3).all(|place| it.state(place).is_none()));
     }
@@ -179,7 +186,7 @@ fn an_old_counter_does_not_outlive_the_delete_of_a_later_one() {
     stage.cut(&[0], &[1, 2], Traffic::All);
     stage.until("n1 has taken the slot over", |it| it.is_authority(1));
     stage.call(1, Op::Del);
-    stage.run.pass_quietly(LONG_MS);
+    stay_apart(&mut stage);
     stage.count(1, 1);
     stage.call(1, Op::Del);
     assert_stays_deleted(&mut stage);
@@ -194,7 +201,7 @@ fn a_share_that_is_back_at_its_confirmed_amount_is_delivered() {
     stage.until_all_have("72");
     stage.cut(&[0], &[1, 2], Traffic::All);
     stage.count(0, -1);
-    stage.run.pass_quietly(LONG_MS);
+    stay_apart(&mut stage);
     stage.heal();
     stage.until_all_have("71");
 }
@@ -218,21 +225,20 @@ fn no_increment_is_lost_when_the_last_owner_behind_the_cut_stops() {
     // A call that is on its way when n0 ends gets no answer.
     stage.hold_back(3, 0);
     stage.count(3, 10);
-    stage.run.pass_quietly(LONG_MS);
+    stay_apart(&mut stage);
     stage.heal();
     stage.until_all_have("11");
 }
 
 #[test]
-fn an_isolation_ends_when_the_dead_majority_is_replaced() {
+fn counters_are_folded_again_when_a_majority_that_is_long_dead_is_replaced() {
     let mut stage = cluster(3);
     stage.count(0, 1);
     stage.play(Fault::KillHost, &[1, 2]);
-    stage.within(LONG_MS, "n0 is isolated", |it| it.table(0).is_isolated());
+    stay_apart(&mut stage);
     stage.run.forget_a_lost_quorum();
     stage.bring_up(&[1, 2]);
     stage.count_degraded(1, 10);
-    stage.within(LONG_MS, "no host is isolated", |it| (0..3).all(|place| !it.table(place).is_isolated()));
     stage.until("the counter is folded", |it| it.state(0).is_some_and(|it| it.body.shares().list.len() == 1));
     stage.until_all_have("11");
 }
@@ -264,7 +270,7 @@ fn a_majority_keeps_its_counters_if_a_short_meeting_makes_it_follow_a_failover()
     stage.mend_gossip(&[2], &[0, 1]);
     stage.until("n0 follows n2", |it| !it.view(0).voters.any(|voter| voter == "n1"));
     stage.cut(&[2], &[0, 1], Traffic::All);
-    stage.run.pass_quietly(LONG_MS);
+    stay_apart(&mut stage);
     assert!(!stage.has_lease(0));
     // A failover breaks the invariant of one owner.
     stage.run.heal();
@@ -311,7 +317,7 @@ fn a_counter_from_the_last_moment_before_a_pause_stays_deleted() {
         stage.run.play(Fault::StopHost { place: 0, until: stage.run.now + 2 * LONG_MS });
         stage.until("n1 has taken the slot over", |it| it.is_authority(1));
         stage.call(1, Op::Del);
-        stage.run.pass_quietly(LONG_MS);
+        stay_apart(&mut stage);
         assert_stays_deleted(&mut stage);
     }
 }
@@ -329,7 +335,7 @@ fn a_limit_from_the_last_second_before_a_cut_stays_reset() {
     stage.cut(&[0], &[1, 2], Traffic::All);
     stage.until("n1 has taken the slot over", |it| it.is_authority(1));
     stage.call(1, Op::Del);
-    stage.run.pass_quietly(LONG_MS);
+    stay_apart(&mut stage);
     assert_eq!(stage.state(1), None);
     assert_stays_deleted(&mut stage);
 }
@@ -341,7 +347,7 @@ fn a_counter_that_begins_beside_a_stuck_node_is_delivered() {
     stage.run.play(Fault::StopNode { place: 0, until: stage.run.now + 2 * LONG_MS });
     stage.until("n1 has taken the slot over", |it| it.is_authority(1));
     stage.count(0, 10);
-    stage.run.pass_quietly(LONG_MS);
+    stay_apart(&mut stage);
     stage.heal();
     stage.until_all_have("10");
 }
@@ -358,7 +364,7 @@ fn a_neighbour_reports_the_last_second_of_an_owner_that_has_left_behind_the_cut(
         stage.run.pass(GOES_ON_MS);
         (0..later).for_each(|_| stage.count(0, 1));
         stage.play(Fault::Leave, &[0]);
-        stage.run.pass_quietly(LONG_MS);
+        stay_apart(&mut stage);
         stage.heal();
         stage.run.pass(GOES_ON_MS);
         assert_eq!(stage.run.lost(Lost::Absent), 16);
@@ -428,7 +434,7 @@ fn isolate_both_sides(stage: &mut Stage) {
     stage.mend(&[0], &[1, 2]);
     stage.until("n1 needs the vote of n0", |it| it.view(1).voters.any(|voter| voter == "n0"));
     stage.cut(&[0], &[1, 2], Traffic::All);
-    stage.within(LONG_MS, "n1 is isolated", |it| it.table(1).is_isolated());
+    stay_apart(stage);
 }
 
 /// n0 drops its copies for the snapshot of n2.
@@ -437,10 +443,6 @@ fn a_host_keeps_its_copies_if_the_other_side_has_only_dropped_its_own() {
     let mut stage = cluster(3);
     stage.run.snapshot_every_ms = Some(u64::MAX);
     isolate_both_sides(&mut stage);
-    // Only the host that first hears of the other asks it.
-    stage.run.play(Fault::Mend { lines: vec![(0, 1)] });
-    stage.hold_back(0, 1);
-    stage.until("n1 asks n0", |it| it.sees(1, 1) == Some(Phase::Joining));
     stage.mend_gossip(&[0], &[1]);
     stage.mend(&[0], &[2]);
     stage.play(Fault::Start, &[2]);
@@ -501,7 +503,7 @@ fn an_answer_that_lacks_the_remnant_of_its_host_is_degraded() {
     stage.cut(&[0], &[1, 2], Traffic::All);
     stage.run.pass(GOES_ON_MS);
     stage.count(0, 10);
-    stage.run.pass_quietly(LONG_MS);
+    stay_apart(&mut stage);
     stage.mend(&[0], &[1, 2]);
     stage.until("n0 has dropped its copies", |it| it.wake(0) == WakeState::Dropped);
     stage.until("n0 knows the owner", |it| matches!(it.table(0).owner(it.slot()), Owner::Member(_)));

@@ -46,8 +46,8 @@ impl Scripts {
 
     /// Whether a side may drop its copies when it returns.
     fn drops_copies(&self) -> bool {
-        let Absence { lasted_ms, has_stop, has_failed_over, .. } = self.absence;
-        has_stop || has_failed_over || lasted_ms + NOTICED_MS >= remember_ms() * 9 / 10
+        let Absence { lasted_ms, has_stop, has_failed_over, has_lost_track, .. } = self.absence;
+        has_stop || has_lost_track || has_failed_over || lasted_ms + NOTICED_MS >= remember_ms() * 9 / 10
     }
 
     /// Whether an owner may have begun this counter in its last second. On its return that looks like a deleted one.

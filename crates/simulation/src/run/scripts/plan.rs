@@ -41,6 +41,8 @@ pub(super) struct Absence {
     /// A host has stopped as the last of its side.
     pub has_lone_stop: bool,
     pub has_forgotten: bool,
+    /// Tombstones were evicted, or the clocks of a paused host have stood still.
+    pub has_lost_track: bool,
     /// The hosts that have had no quorum.
     pub stranded: BTreeSet<HostIndex>,
     /// A side has gone on without a quorum.
@@ -152,6 +154,7 @@ impl Scripts {
         for event in 0..self.run.random.between(0, 3) {
             let place = self.run.random.below(hosts);
             match self.run.random.below(13) {
+                0..3 if self.run.hosts[place].process.is_none() => {}
                 0..3 => self.set_wall_clock(place, 60),
                 _ if paused_at.is_some() && place == first => {}
                 3 => self.evict_tombstones(place),
@@ -196,7 +199,11 @@ impl Scripts {
     /// Its clocks may have stood still, and its network may come later.
     fn wake(&mut self, place: HostIndex, paused_at: u64) {
         self.run.play(Fault::StopHost { place, until: 0 });
-        if self.run.random.chance(50) {
+        // Only a host with the lease that has known its clock can tell it that this is wrong.
+        let has_gone_on = (self.run.running())
+            .any(|(_, machine, process)| machine.holds_lease_at(self.run.now) && process.started_at() < paused_at);
+        if self.run.random.chance(50) && has_gone_on {
+            self.absence.has_lost_track = true;
             self.run.play(Fault::SkipPause { place, ms: self.run.now - paused_at });
             self.absence.cuts.push(self.run.now);
         }
@@ -220,6 +227,7 @@ impl Scripts {
             return;
         };
         let store = machine.store.clone();
+        self.absence.has_lost_track = true;
         for number in 0..FLOOD_KEYS {
             let name = format!("{}:{number:0>200}", self.run.now);
             let key = Key { namespace: b"", name: name.as_bytes() };
@@ -263,7 +271,10 @@ impl Scripts {
         self.in_use[place] = 0;
         self.run.play(Fault::Leave(place));
         self.work_until("a leave does not end", USUAL_PERCENT, |run| run.hosts[place].process.is_none())?;
-        self.set_wall_clock(place, 25);
+        // Only its own wall clock tells a lone host for how long its TTLs have run.
+        if !is_last {
+            self.set_wall_clock(place, 25);
+        }
         if self.run.random.chance(70) {
             self.run.play(Fault::Start(place));
         }

@@ -7,15 +7,16 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::merge::item_of;
+use crate::error::Refusal;
 use crate::kind::Kind;
-use crate::record::{Body, Diverged, Epoch, Key, Name, Share, Stamp, State, Term};
+use crate::record::{Body, Diverged, Epoch, Key, KeyState, Name, Share, Stamp, State, Term};
 use crate::segment::lineage::Fork;
 use crate::segment::position::WakeState;
-use crate::store::Fail;
 use crate::store::memory::item::{Content, Form, Item, clamped};
 use crate::store::memory::layout::Meta;
 use crate::store::memory::shard::Locked;
 use crate::store::ops::session::{deleted, is_version};
+use crate::store::{Fail, Store};
 
 /// A key, its hash, and the reference of its entry.
 pub(super) type Place<'a> = (Key<'a>, u64, Option<u32>);
@@ -96,12 +97,7 @@ impl Locked<'_> {
         }
         match saved {
             _ if has_ended && !state.is_tombstone() => {
-                let mut item = item_of(state, now_ms, true);
-                item.end(self.inner.tombstone_expiry(now_ms));
-                if is_version(item.incarnation) {
-                    item.incarnation = deleted(item.incarnation);
-                }
-                self.save_over(place, item, base)?;
+                self.save_delete_of(place, state)?;
             }
             Some(item) if is_newer && matches!(item.form, Form::Counter | Form::Bytes(_)) => {
                 self.save_over(place, item.clone(), base)?;
@@ -109,6 +105,16 @@ impl Locked<'_> {
             _ => return Ok(false),
         }
         Ok(true)
+    }
+
+    fn save_delete_of(&mut self, place: Place<'_>, state: &State) -> Result<(), Fail> {
+        let now_ms = self.inner.clock.now_ms();
+        let mut item = item_of(state, now_ms, true);
+        item.end(self.inner.tombstone_expiry(now_ms));
+        if is_version(item.incarnation) {
+            item.incarnation = deleted(item.incarnation);
+        }
+        self.save_over(place, item, (state.term, state.stamp))
     }
 
     /// Saves `item` as a diverged write over the state with the term and stamp `base`.
@@ -169,5 +175,16 @@ impl Locked<'_> {
             item.flags |= Meta::PENDING | Meta::DIRTY;
         }
         item
+    }
+}
+
+impl Store {
+    /// Stores a diverged delete of `copy`, unless this host has an entry of its key. Errors: Busy, MemoryFull, Damaged.
+    pub fn end_if_missing(&self, copy: &KeyState) -> Result<(), Refusal> {
+        let (key, hash) = (copy.key.as_key(), self.inner.area.hash(copy.key.as_key()));
+        self.run(hash, |locked| match locked.find(key, hash) {
+            Some(_) => Ok(()),
+            None => locked.save_delete_of((key, hash, None), &copy.state),
+        })
     }
 }

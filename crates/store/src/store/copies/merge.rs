@@ -276,12 +276,17 @@ impl Store {
             item.flags |= Meta::DIRTY;
             let converges = raise && item.diverged.is_some();
             let wanted = item.diverged.map_or(item.incarnation.stamp, |write| write.series.last());
-            if raise && (item.term < term || item.term == term && converges) {
+            // After a failover the other side may have written the key, and an untouched copy must not outrank that.
+            let is_written = converges || item.has_begun_without_owner();
+            let takes_term = raise && (is_written || !self.segment().annex().has_failed_over());
+            if takes_term && (item.term < term || item.term == term && converges) {
                 // Also a diverged write: the former owner may have replayed it with the same stamp, and written again since.
                 item.term = if item.term < term { term.raised() } else { term };
             }
             if converges || raise && item.has_begun_without_owner() {
-                item.stamp = locked.stamp_for(key, wanted, Some(&item));
+                // The entry may have come after the sweep of a later tombstone.
+                let over = Some(&item).filter(|it| it.stamp >= wanted || !converges);
+                item.stamp = locked.stamp_for(key, wanted, over);
             }
             if converges {
                 item.converge();

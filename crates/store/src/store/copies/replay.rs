@@ -146,9 +146,8 @@ impl Locked<'_> {
             }
             Some(old) => old.clone(),
             None => {
-                let mut shares = old.map_or_else(Shares::default, |old| {
-                    self.inner.absence().end_markers(old, state.incarnation, stamp)
-                });
+                let mut shares =
+                    old.map_or_else(Shares::default, |old| self.inner.end_markers(old, state.incarnation, stamp));
                 // A neighbour of the writer may still deliver what the write has replaced.
                 shares.join_ends(theirs);
                 // Keep the shares of this incarnation that reached the owner before the set did.

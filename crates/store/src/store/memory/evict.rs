@@ -14,7 +14,7 @@ use crate::placement;
 use crate::record::{Key, KeyBuf, SESSION_USER_END, SESSION_USER_NAMED, Stamp, Term};
 use crate::segment::table::Owner;
 use crate::store::ops::change::Change;
-use crate::store::{Fail, StoreCore, TOMBSTONE_GRACE_MS, WriteRole};
+use crate::store::{Fail, StoreCore, WriteRole};
 
 /// A sample ends with so many entries that were not used again.
 const UNUSED_ENOUGH: usize = 4;
@@ -260,8 +260,7 @@ impl Locked<'_> {
             Kind::Marker => self.area.tallies().marker_flood_ms.store(now_ms, Relaxed),
             // A replayed delete has the stamp of its call, but other hosts can have missed it until its replay.
             Kind::Tombstone => {
-                let age_ms = (now_ms + TOMBSTONE_GRACE_MS).saturating_sub(entry.shape().expires_at());
-                global.forgotten_delete.raise(stamp.max(self.inner.time().minus_ms(age_ms)));
+                global.forgotten_delete.raise(stamp.max(self.inner.stored_at(entry.shape().expires_at())))
             }
             Kind::Evicted if meta.has(Meta::DIRTY) => global.unsent_eviction_ms.store(now_ms, Relaxed),
             _ => {}

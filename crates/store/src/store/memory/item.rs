@@ -269,6 +269,13 @@ impl StoreCore {
         Absence { failed_over_at, ends_kept_from: annex.ends_kept_from.get(), heard_at }
     }
 
+    /// See [`Absence::end_markers`]. One that it leaves out by its age counts as a swept tombstone.
+    pub(crate) fn end_markers(&self, old: &Item, next: Incarnation, now: Stamp) -> Shares {
+        let aged = old.shares.ends.iter().filter(|end| now.ms_since(end.at) >= TOMBSTONE_GRACE_MS);
+        aged.for_each(|end| self.area.segment().annex().swept_delete.raise(end.at));
+        self.absence().end_markers(old, next, now)
+    }
+
     /// Whether an absent host may bring back what this tombstone has ended.
     pub(crate) fn waits_for_absent(&self, tombstone: impl FnOnce() -> Item) -> bool {
         let absence = self.absence();

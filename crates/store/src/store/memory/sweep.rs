@@ -8,7 +8,7 @@ use super::layout::{Meta, Shape};
 use super::shard::Locked;
 use crate::error::Refusal;
 use crate::kind::Kind;
-use crate::record::Key;
+use crate::record::{Key, Stamp};
 use crate::segment::damage::guard;
 use crate::store::{Fail, Store, StoreCore, Swept, TOMBSTONE_GRACE_MS, WriteRole};
 
@@ -33,6 +33,9 @@ impl Locked<'_> {
                 let is_due = !shape.has(Shape::DIVERGED) && shape.expired(|| now_ms + early_ms);
                 is_due && shape.expires_at() > frozen_until_ms && !self.inner.waits_for_absent(|| self.load(reference))
             };
+            if is_over && !meta.has(Meta::LIVE) {
+                self.area.segment().annex().swept_delete.raise(self.inner.stored_at(shape.expires_at()));
+            }
             if is_over {
                 self.expire_entry(reference);
                 freed += 1;
@@ -165,6 +168,11 @@ impl StoreCore {
         let annex = self.area.segment().annex();
         let is_writing = annex.snapshot.writing.load(Ordering::Relaxed) != 0;
         if is_writing { u64::MAX } else { annex.position.frozen_until_ms.load(Ordering::Relaxed) }
+    }
+
+    /// When this host has stored the tombstone with this expiry.
+    pub(super) fn stored_at(&self, expires_at: u64) -> Stamp {
+        self.time().minus_ms((self.clock.now_ms() + TOMBSTONE_GRACE_MS).saturating_sub(expires_at))
     }
 
     /// How long before its expiry a tombstone may be freed now. The expiry assumes the longest grace period.

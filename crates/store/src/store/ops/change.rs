@@ -78,7 +78,7 @@ impl Locked<'_> {
         let is_later = change.stamp == Stamp::NONE || change.role != WriteRole::Degraded && old.is_none_or(may_follow);
         let incarnation = Incarnation { stamp: if is_later { stamp } else { self.inner.hlc() }, origin };
         let shares = match old {
-            Some(old) if self.inner.options.clustered => self.inner.absence().end_markers(old, incarnation, stamp),
+            Some(old) if self.inner.options.clustered => self.inner.end_markers(old, incarnation, stamp),
             _ => Shares::default(),
         };
         let flags = Meta::DIRTY | if diverged.is_some() { Meta::PENDING } else { 0 };
@@ -306,7 +306,7 @@ impl Locked<'_> {
             if session::is_version(incarnation) {
                 item.shares = Shares::default();
             } else if let Some((_, old)) = found.as_ref().filter(|_| self.inner.options.clustered) {
-                item.shares = self.inner.absence().end_markers(old, incarnation, item.incarnation.stamp);
+                item.shares = self.inner.end_markers(old, incarnation, item.incarnation.stamp);
             }
             item.incarnation = incarnation;
         }

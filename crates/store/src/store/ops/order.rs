@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 use super::change::Change;
 use super::op::{Op, Outcome};
 use super::session::is_version;
+use crate::config::testing_number;
 use crate::kind::Kind;
 use crate::metrics::Lost;
 use crate::placement;
@@ -19,10 +20,12 @@ use crate::store::copies::reset::is_unheard;
 use crate::store::memory::item::{Content, Form, Item};
 use crate::store::memory::layout::Meta;
 use crate::store::memory::shard::Locked;
-use crate::store::{Fail, Store, WriteRole};
+use crate::store::{Fail, Store, TOMBSTONE_GRACE_SHORT_MS, WriteRole};
 
 /// A key without an entry may have had a tombstone until now, which other hosts still keep. That is older than this.
-const TOMBSTONE_AGE_MIN_MS: u64 = 30_000;
+fn tombstone_age_min_ms() -> u64 {
+    testing_number("EPHPM_KV_TEST_GRACE_MS").unwrap_or(TOMBSTONE_GRACE_SHORT_MS) / 2
+}
 
 /// Before every reading of a share.
 pub(crate) const UNREAD: Stamp = Stamp::from_bits(1);
@@ -159,9 +162,14 @@ impl Locked<'_> {
         self.area.segment().hlc_observe(wanted, &self.inner.clock);
         let now = self.inner.hlc();
         let age_ms = now.ms_since(wanted);
+        // The tombstone may have ended before this host joined.
+        let may_have_ended = || {
+            wanted < self.area.segment().annex().horizon.get()
+                || self.inner.may_have_ended_within(self.area.hash(key), age_ms + 1)
+        };
         let is_outranked = match old {
             Some(old) => old.stamp >= wanted,
-            None => age_ms >= TOMBSTONE_AGE_MIN_MS && self.inner.may_have_ended_within(self.area.hash(key), age_ms + 1),
+            None => age_ms >= tombstone_age_min_ms() && may_have_ended(),
         };
         if is_outranked { now } else { wanted.min(now) }
     }

@@ -1,0 +1,227 @@
+//! Keeps this host's [`Standing`], and exchanges it with each node before any copy passes between the two. See "Meetings" in
+//! `docs/design/membership.md`.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use kv_net::cluster::{Member, NodeInfo, Phase};
+use kv_net::dataplane::Peer;
+use kv_net::wire::message::{Request, Response, Standing};
+use kv_store::record::Stamp;
+use kv_store::segment::position::{NEVER_JOINED, WakeState};
+
+use super::copies::DOUBT_MS;
+use super::standing::{Relation, relation};
+use super::tombstones::{horizon_of_snapshot, own_horizon};
+use crate::lease::LEASE_MS;
+use crate::lifecycle::{Copies, Report, Round, SILENT_SEED_ROUNDS};
+use crate::node::parts::Node;
+use crate::node::parts::meetings::Meetings;
+use crate::node::parts::members::sources;
+use crate::parting::Parting;
+use crate::slots::SlotSet;
+use crate::task;
+
+/// How long a node may take to answer.
+const ASK_TIMEOUT: Duration = Duration::from_millis(250);
+
+/// A node that is stale, or does not vouch, is asked again after so many milliseconds.
+const STALE_EVERY_MS: u64 = 200;
+
+/// The same for any other. That keeps the clocks together, and spreads the horizon.
+const EVERY_MS: u64 = 10_000;
+
+/// A meeting can cost a quorum its lease, so many milliseconds before the standings are compared.
+const JUST_NOW_MS: u64 = 300;
+
+/// An idle member is heard every so many milliseconds. Those that were heard within that time were behind one link.
+const HEARD_EVERY_MS: u64 = 400;
+
+/// Beyond so many, a node forgets the clocks of the hosts that are not in its view.
+const CLOCKS_MAX: usize = 1_000;
+
+/// The hosts of another side come into the view one by one, within so many milliseconds of each other.
+const MERGED_AFTER_MS: u64 = 3_000;
+
+fn standing(node: &Node, node_id: &str) -> Standing {
+    let (annex, position, table) = (node.segment.annex(), node.position(), node.segment.table());
+    let (meetings, absences) = (node.meetings.lock(), node.absences.lock());
+    let parted = node.peers.parting().as_ref().map(|it| it.at);
+    let missed = absences.synced(node_id).or(absences.since(node_id).map(|since| since.minus_ms(DOUBT_MS)));
+    Standing {
+        now: node.segment.running_time(node.store.clock()).unwrap_or_default(),
+        monotonic_ms: node.now_ms(),
+        followed: annex.followed_at.get(),
+        horizon: annex.horizon.get().max(own_horizon(node)).max(horizon_of_snapshot(node)),
+        missed: missed.map_or(Stamp::NONE, |missed| parted.map_or(missed, |parted| parted.min(missed))),
+        identity: node.lineage().get().identity.0,
+        is_following: meetings.following_ms.is_some_and(|at_ms| node.now_ms() <= at_ms + JUST_NOW_MS)
+            && !table.is_isolated(),
+        is_behind: table.is_isolated(),
+        has_keys: position.cluster_time.load(Relaxed) > NEVER_JOINED && position.wake() != WakeState::Merging,
+        has_failed_over: annex.has_failed_over(),
+        is_merging: parted.is_some(),
+    }
+}
+
+/// Serves [`Request::Meet`].
+pub fn answer(node: &Node, peer: &Peer, theirs: &Standing) -> Response {
+    let own = standing(node, &peer.node_id);
+    meet(node, (&peer.node_id, peer.generation, peer.origin), &own, theirs);
+    Response::Met(own)
+}
+
+/// Exchanges standings with a node of the view, unless its release has none.
+pub async fn ask(node: Arc<Node>, node_id: String) {
+    let view = node.peers.view();
+    let Some(member) = view.member(&node_id).filter(|it| Standing::is_in(it.info.protocol)) else { return };
+    let (asked_ms, NodeInfo { generation, origin, .. }) = (node.now_ms(), &member.info);
+    node.meetings.lock().asked_ms.insert(node_id.clone(), asked_ms);
+    let request = Request::Meet(standing(&node, &node_id));
+    let answer = node.peers.ask(&node_id, request, node.peers.patient(ASK_TIMEOUT)).await;
+    let Ok(Response::Met(theirs)) = answer else { return };
+    let own = standing(&node, &node_id);
+    meet(&node, (&node_id, *generation, *origin), &own, &theirs);
+    // A slow answer does not tell when that clock was read.
+    let is_quick = own.monotonic_ms <= asked_ms + ASK_TIMEOUT.as_millis() as u64;
+    if is_quick && !node.peers.is_stale(&node_id) {
+        node.meetings.lock().clocks.insert(*origin, (own.monotonic_ms, theirs.monotonic_ms));
+    }
+}
+
+fn meet(node: &Node, (node_id, generation, origin): (&str, u64, u64), own: &Standing, theirs: &Standing) {
+    let annex = node.segment.annex();
+    if [theirs.now, theirs.followed, theirs.horizon].iter().any(|it| *it > Stamp::RECEIVED_MAX) {
+        return tracing::debug!(peer = node_id, ?theirs, "ignoring a standing that no clock can give");
+    }
+    node.segment.hlc_follow(theirs.now, node.store.clock());
+    let lag_ms = node.meetings.lock().lag_ms(origin, own.monotonic_ms, theirs.monotonic_ms);
+    let (mine, other) = (relation(own, theirs, lag_ms), relation(theirs, own, -lag_ms));
+    if (mine, other) != (Relation::Covered, Relation::Covered) {
+        tracing::debug!(peer = node_id, ?mine, ?other, lag_ms, ?own, ?theirs, "met a node");
+    }
+    match mine {
+        // A host gives up its copies only for those of another.
+        Relation::Behind if theirs.has_keys && !theirs.is_behind => {
+            annex.horizon.raise(theirs.horizon);
+            isolate(node);
+        }
+        Relation::Parted(at) if other == mine => {
+            note_parting(node, node_id, at, theirs);
+            annex.followed_at.raise(theirs.followed);
+        }
+        Relation::Foreign => annex.followed_at.raise(theirs.followed),
+        Relation::Behind | Relation::Parted(_) | Relation::Covered => {}
+    }
+    let counts = other != Relation::Behind;
+    if !counts {
+        // It has these numbers too, and says itself from now on whether it has dropped its copies.
+        node.meetings.lock().clocks.remove(&origin);
+    }
+    if counts && mine != Relation::Behind && theirs.followed != Stamp::NONE {
+        annex.horizon.raise(theirs.horizon);
+        // The copies that a new host pulls are as old as those of its source.
+        let is_new = !own.has_keys && !own.is_following && node.position().wake() != WakeState::Merging;
+        if is_new
+            && (own.followed == Stamp::NONE || theirs.followed < own.followed)
+            && !node.state().copies.are_in_doubt()
+        {
+            annex.followed_at.set(theirs.followed);
+        }
+    }
+    // The other side's writes to this host's slots are in no batch, because that side gives these slots up.
+    if node.peers.set_met(node_id, generation, counts) && counts && node.peers.parting().is_some() {
+        node.ownership.claim_again();
+    }
+}
+
+/// Stops all use of the copies at once. The next round of the life cycle drops them.
+fn isolate(node: &Node) {
+    node.segment.table().set_isolated(true);
+    node.segment.table().revoke_lease();
+    node.end_rest();
+    node.peers.health_worsened.notify_one();
+}
+
+fn note_parting(node: &Node, node_id: &str, at: Stamp, theirs: &Standing) {
+    node.meetings.lock().merging_ms = node.now_ms();
+    let absences = node.absences.lock();
+    let synced = absences.latest_synced(at..=at.plus_ms(HEARD_EVERY_MS)).or(absences.synced(node_id).map(|_| at));
+    let slots = node.peers.held().minus(&node.segment.annex().provisional.slots().collect());
+    let (origin, has_rival_failed_over) = (node.segment.origin(), theirs.has_failed_over);
+    let new = Parting { at, has_all_until: None, slots: SlotSet::new(), origin, has_rival_failed_over };
+    let mut parting = node.peers.parting();
+    let parting = parting.get_or_insert(new);
+    parting.slots.add(&slots);
+    parting.at = parting.at.min(at);
+    parting.has_all_until = parting.has_all_until.into_iter().chain(synced).min();
+}
+
+/// The stamp up to which this host has had every key, and all writes of `member`. `None`: it may lack some.
+pub fn synced_with(node: &Node, member: &Member) -> Option<Stamp> {
+    if let Some(parting) = node.peers.parting().as_ref() {
+        return parting.has_all_until;
+    }
+    let view = node.peers.view();
+    let has_keys_of = |it: &Member| node.replicator.synced_until(&it.info).is_some();
+    let has_all =
+        node.segment.table().copies_all() && view.me().phase == Phase::Ready && sources(&view).all(has_keys_of);
+    node.replicator.synced_until(&member.info).filter(|_| has_all)
+}
+
+/// Keeps the standing current, and asks the nodes that are due.
+pub fn tick(node: &Arc<Node>, round: &Round<'_>) {
+    let view = node.peers.view();
+    let (annex, table, now_ms) = (node.segment.annex(), node.segment.table(), node.now_ms());
+    let has_lease = table.holds_lease(now_ms) && node.state().copies == Copies::Followed;
+    let is_source = |it: &Report<'_>| it.is_running && it.sends_batches && node.peers.has_answered_lately(it.node_id);
+    let is_pulling = !round.me.has_data() && !round.me.wake.has_snapshot() && round.others.iter().any(is_source);
+    let reading = node.segment.running_time(node.store.clock()).map(|stamp| (now_ms, stamp));
+    let vouched_ms = (now_ms + node.peers.lease_left_ms()).saturating_sub(LEASE_MS);
+    let is_following = (has_lease || is_pulling) && !table.is_isolated();
+    let mut meetings = node.meetings.lock();
+    // Founders start their clocks by themselves.
+    if reading.is_some() && meetings.reading.is_none() {
+        meetings.asked_ms.clear();
+    }
+    // A host that wakes from a pause sees the stamps jump while its old lease runs on. It has not followed that far.
+    if annex.followed_at.get() == Stamp::NONE || meetings.reading.is_none() {
+        (meetings.reading, meetings.next_reading) = (reading, reading);
+    } else if is_following && meetings.next_reading.is_none_or(|(at_ms, _)| vouched_ms > at_ms) {
+        meetings.reading = std::mem::replace(&mut meetings.next_reading, reading);
+    }
+    if is_following {
+        meetings.following_ms = Some(now_ms);
+        meetings.reading.inspect(|(at_ms, stamp)| annex.followed_at.raise(stamp.plus_ms(now_ms - at_ms)));
+    }
+    let is_merging = !has_lease || round.lacks_keys || round.search.steady_rounds < SILENT_SEED_ROUNDS;
+    meetings.merging_ms = if is_merging { now_ms } else { meetings.merging_ms };
+    if now_ms > meetings.merging_ms + MERGED_AFTER_MS {
+        *node.peers.parting() = None;
+    }
+
+    if meetings.clocks.len() > CLOCKS_MAX {
+        meetings.clocks.retain(|origin, _| view.members.iter().any(|member| member.info.origin == *origin));
+    }
+    meetings.asked_ms.retain(|node_id, _| view.member(node_id).is_some());
+    for member in view.members.iter().filter(|member| !member.is_me) {
+        let node_id = &member.info.node_id;
+        // A member that does not vouch may have got the last standing before it had this node in its view.
+        let is_unsettled =
+            node.peers.is_stale(node_id) || !member.info.client && !node.peers.has_answered_lately(node_id);
+        let every_ms = if is_unsettled { STALE_EVERY_MS } else { EVERY_MS };
+        if meetings.asked_ms.get(node_id).is_none_or(|at_ms| now_ms >= at_ms + every_ms) && node.peers.is_up(node_id) {
+            meetings.asked_ms.insert(node_id.clone(), now_ms);
+            task::spawn(ask(node.clone(), node_id.clone()));
+        }
+    }
+}
+
+/// The host has dropped its copies. Those of its neighbours may be as old, so it meets all nodes again.
+pub fn start_over(node: &Node) {
+    node.segment.annex().followed_at.set(Stamp::NONE);
+    *node.meetings.lock() = Meetings::default();
+    *node.peers.parting() = None;
+    node.peers.forget_meetings();
+}

@@ -1,0 +1,105 @@
+//! Compares the standings of two hosts. Both get the same result. See "Meetings" in `docs/design/membership.md`.
+//!
+//! This module does no I/O and reads no clock.
+
+use kv_net::wire::message::Standing;
+use kv_store::record::Stamp;
+use kv_store::segment::lineage::Identity;
+
+/// A host whose clock has stood still for longer has TTLs that are too long. In milliseconds.
+const PAUSE_MAX_MS: i64 = 500;
+
+/// A lease from before a cut ends within so many milliseconds of [`Standing::missed`].
+const LAST_LEASE_MS: u64 = 3_000;
+
+/// What the copies of a host are worth beside those of another.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Relation {
+    /// They count: the other has the tombstone of every key that the host may take for alive.
+    Covered,
+    /// They may bring back keys that have ended.
+    Behind,
+    /// Both have gone on with a lease of their own, after a failover. They had the same keys up to this stamp.
+    Parted(Stamp),
+    /// The two are of different clusters, so neither has deleted a key of the other.
+    Foreign,
+}
+
+/// How `host` stands beside `other`. Its monotonic clock has run for `lag_ms` less since they last met.
+pub fn relation(host: &Standing, other: &Standing, lag_ms: i64) -> Relation {
+    // Each side may have made its stamps jump, so a host with a lease yields only to another one with a lease.
+    let was_replaced = other.missed != Stamp::NONE && other.is_following;
+    let has_missed_delete = host.followed < other.horizon && (was_replaced || !host.is_following);
+    let has_missed_time = was_replaced && other.has_keys && lag_ms > PAUSE_MAX_MS;
+    match parting(host, other) {
+        _ if host.is_behind => Relation::Behind,
+        _ if host.followed == Stamp::NONE => Relation::Covered,
+        _ if Identity(host.identity).is_foreign(Identity(other.identity)) => Relation::Foreign,
+        Some(stamp) => Relation::Parted(stamp),
+        None if has_missed_delete || has_missed_time => Relation::Behind,
+        None => Relation::Covered,
+    }
+}
+
+fn parting(host: &Standing, other: &Standing) -> Option<Stamp> {
+    let parted = [host.missed, other.missed].into_iter().filter(|it| *it != Stamp::NONE).min()?;
+    let has_gone_on = |it: &&Standing| it.has_keys && it.followed > parted.plus_ms(LAST_LEASE_MS);
+    let knows_failover = |it: &&Standing| it.has_failed_over || it.is_merging;
+    ([host, other].iter().all(has_gone_on) && [host, other].iter().any(knows_failover)).then_some(parted)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Relation::{Behind, Covered, Foreign, Parted};
+    use super::*;
+
+    const fn at(seconds: u64) -> Stamp {
+        Stamp::at_ms(1_000 * seconds)
+    }
+
+    /// The link has failed at 100, and it is 1,000.
+    fn sides() -> (Standing, Standing) {
+        let both = Standing { missed: at(99), identity: 3, has_keys: true, ..Standing::default() };
+        (Standing { followed: at(101), ..both }, Standing { followed: at(1_000), is_following: true, ..both })
+    }
+
+    fn both_ways(one: Standing, other: Standing) -> [Relation; 2] {
+        [relation(&one, &other, 0), relation(&other, &one, 0)]
+    }
+
+    #[test]
+    fn only_the_horizon_of_the_others_says_whether_a_delete_was_missed() {
+        let (away, stayed) = sides();
+        assert_eq!(both_ways(away, Standing { horizon: at(101), ..stayed }), [Covered, Covered]);
+        assert_eq!(both_ways(away, Standing { horizon: at(102), ..stayed }), [Behind, Covered]);
+        let empty = Standing { followed: Stamp::NONE, ..away };
+        assert_eq!(both_ways(empty, Standing { horizon: at(102), ..stayed }), [Covered, Covered]);
+    }
+
+    #[test]
+    fn a_clock_that_has_stood_still_counts_only_for_a_host_that_was_given_up() {
+        let (away, stayed) = sides();
+        let paused = Standing { is_following: true, ..away };
+        assert_eq!([500, 501].map(|lag_ms| relation(&paused, &stayed, lag_ms)), [Covered, Behind]);
+        assert_eq!(relation(&paused, &Standing { missed: Stamp::NONE, horizon: at(900), ..stayed }, 900), Covered);
+    }
+
+    #[test]
+    fn a_quorum_keeps_its_copies_beside_a_minority_whose_clock_has_jumped() {
+        let (away, stayed) = sides();
+        let jumped = Standing { followed: at(8_100), horizon: at(8_000), ..away };
+        assert_eq!(relation(&stayed, &jumped, 0), Covered);
+    }
+
+    #[test]
+    fn a_host_that_has_gone_on_after_a_failover_or_in_another_cluster_is_not_behind() {
+        let (away, stayed) = sides();
+        let stayed = Standing { horizon: at(400), ..stayed };
+        let rival = Standing { followed: at(200), has_failed_over: true, missed: at(98), ..away };
+        assert_eq!(both_ways(rival, stayed), [Parted(at(98)); 2]);
+        assert_eq!(both_ways(away, Standing { has_failed_over: true, ..stayed }), [Behind, Covered]);
+        let client = Standing { has_keys: false, ..rival };
+        assert_eq!(both_ways(client, stayed), [Behind, Covered]);
+        assert_eq!(both_ways(Standing { identity: 5, ..away }, stayed), [Foreign; 2]);
+    }
+}

@@ -1,0 +1,49 @@
+//! What a node remembers between the exchanges of its standing.
+
+use std::collections::BTreeMap;
+
+use kv_store::record::Stamp;
+
+/// Monotonic clocks drift apart by at most one part in this many.
+const DRIFT: u64 = 5_000;
+
+/// Times are coarse monotonic milliseconds.
+#[derive(Default)]
+pub struct Meetings {
+    /// When the host last held the lease, or pulled from hosts that do.
+    pub following_ms: Option<u64>,
+    /// A time, and what the clock of stamps showed then. A quorum has vouched for the host since.
+    pub reading: Option<(u64, Stamp)>,
+    /// A later one, which waits for that.
+    pub next_reading: Option<(u64, Stamp)>,
+    /// When this node last met the other side of a failover, or lacked keys.
+    pub merging_ms: u64,
+    /// By node id: when it was last asked.
+    pub asked_ms: BTreeMap<String, u64>,
+    /// By the origin of a member's segment: a time, and what its monotonic clock showed then.
+    pub clocks: BTreeMap<u64, (u64, u64)>,
+}
+
+impl Meetings {
+    /// By how many milliseconds more than this host's the clock of `origin` has run since it was noted, less their drift.
+    pub fn lag_ms(&self, origin: u64, now_ms: u64, theirs_ms: u64) -> i64 {
+        let Some((before_ms, theirs_before_ms)) = self.clocks.get(&origin) else { return 0 };
+        let (own_ms, their_ms) = (now_ms.saturating_sub(*before_ms), theirs_ms.saturating_sub(*theirs_before_ms));
+        let lag_ms = own_ms.abs_diff(their_ms).saturating_sub(own_ms / DRIFT).min(i64::MAX as u64) as i64;
+        if their_ms > own_ms { lag_ms } else { -lag_ms }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_lag_is_what_drift_cannot_explain() {
+        let meetings = Meetings { clocks: [(7, (1_000, 900_000))].into(), ..Meetings::default() };
+        let hour_ms = 3_600_000;
+        let lag_ms = |own_ms, their_ms| meetings.lag_ms(7, 1_000 + own_ms, 900_000 + their_ms);
+        assert_eq!([lag_ms(0, 9_000), lag_ms(hour_ms, hour_ms + 700), lag_ms(hour_ms, 0)], [9_000, 0, -3_599_280]);
+        assert_eq!(meetings.lag_ms(8, 0, 9_000), 0);
+    }
+}
