@@ -1,4 +1,4 @@
-//! The step that judges a host's copies after a restart or an isolation. It finds the [`Gap`], and acts on its verdict.
+//! The step that judges a host's copies after a restart or a meeting. It finds the [`Gap`], and acts on its verdict.
 
 use kv_store::segment::position::WakeState;
 
@@ -86,7 +86,6 @@ fn is_behind_earlier_release(round: &Round<'_>) -> bool {
     // The time of another cluster, or of an earlier run, says nothing about deletes that this host has missed.
     let has_gone_on = |other: &Report<'_>| {
         !other.has_standing
-            && other.is_reachable
             && other.identity.is_same(round.me.identity)
             && !fork::precedes(other, &round.me, round.now)
             && other.is_ahead_of(round.me.cluster_time.saturating_add(LEASES_APART_MS))

@@ -129,7 +129,7 @@ fn header_of(segment: &Segment, clock: &Clock, clustered: bool, config: &Config,
     }
 }
 
-/// A later stamp than any in the segment. It has nothing of a wall clock that the segment's own stamps do not have.
+/// The time of the segment's stamps. An earlier layout has no running clock, and a snapshot must not start one.
 fn stamp_of(segment: &Segment, clock: &Clock) -> Stamp {
     match segment.is_outdated() {
         true => segment.last_stamp().next().max(Stamp::at_ms(clock.wall_ms())),

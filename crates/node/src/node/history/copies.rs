@@ -1,4 +1,4 @@
-//! Carries out the verdicts on a host's copies, after a restart or an isolation.
+//! Carries out the verdicts on a host's copies, after a restart or a meeting.
 
 use std::sync::atomic::Ordering::Relaxed;
 

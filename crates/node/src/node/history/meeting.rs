@@ -122,11 +122,9 @@ fn meet(node: &Node, (node_id, generation, origin): (&str, u64, u64), own: &Stan
     if counts && mine != Relation::Behind && theirs.followed != Stamp::NONE {
         annex.horizon.raise(theirs.horizon);
         // The copies that a new host pulls are as old as those of its source.
-        let is_new = !own.has_keys && !own.is_following && node.position().wake() != WakeState::Merging;
-        if is_new
-            && (own.followed == Stamp::NONE || theirs.followed < own.followed)
-            && !node.state().copies.are_in_doubt()
-        {
+        let has_no_snapshot = matches!(node.position().wake(), WakeState::Awake | WakeState::Dropped);
+        let is_new = has_no_snapshot && !own.has_keys && !own.is_following;
+        if is_new && (own.followed == Stamp::NONE || theirs.followed < own.followed) {
             annex.followed_at.set(theirs.followed);
         }
     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kv_net::dataplane::{Answer, Handler, Peer};
-use kv_net::wire::message::{Request, Response};
+use kv_net::wire::message::{Request, Response, Standing};
 use kv_store::error::Refusal;
 use kv_store::metrics::Plane;
 use kv_store::record::RequestId;
@@ -49,6 +49,11 @@ impl Handler for PeerHandler {
 /// Whether the view has another run of the node `peer`.
 fn is_of_other_generation(node: &Node, peer: &Peer) -> bool {
     node.peers.view().member(&peer.node_id).is_some_and(|member| member.info.generation != peer.generation)
+}
+
+/// Whether this host may have missed deletes that `peer` has seen, and cannot have found out.
+fn is_unjudged(node: &Node, peer: &Peer) -> bool {
+    !Standing::is_in(peer.protocol) && !node.peers.is_member(peer) && !node.segment.table().holds_lease(node.now_ms())
 }
 
 /// Whether `request` has its sender's copies, or makes it an owner that answers with them.
@@ -105,6 +110,10 @@ impl PeerHandler {
             Request::Replicate(batch) => Answer::Now(node.replicator.take_batch(peer, batch)),
             // The late pull of a node that has ended must not replace the slots that its successor has asked for.
             Request::Sync { wants: Some(_), .. } if is_of_other_generation(node, peer) => {
+                Answer::Now(Response::Error("the sender is not in the view: retry later".to_string()))
+            }
+            // A host of protocol 3 brings no standing. This one judges its copies when that host comes into the view.
+            Request::Sync { .. } | Request::Differences(_) if is_unjudged(node, peer) => {
                 Answer::Now(Response::Error("the sender is not in the view: retry later".to_string()))
             }
             Request::Sync { cursor, slots, owned, wants } => {
