@@ -32,11 +32,11 @@ const UNSENT_MS: u64 = 60;
 /// Which later writes replace a state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Known {
-    ToAll,
+    Everywhere,
     /// A sure write has made it on one side of a failover. That is the side behind the link, or the other.
-    ToSide(bool),
+    OnSide(bool),
     /// The hosts may deliver it after any later write.
-    ToNone,
+    Nowhere,
 }
 
 /// A state that a token may have.
@@ -110,17 +110,17 @@ impl Scripts {
         let is_in_flap = flaps.iter().any(|(from, until)| record.done >= *from && record.at <= *until);
         let is_unsent = cuts.iter().any(|cut| record.done + UNSENT_MS >= *cut && record.at <= cut + LAST_SECOND_MS);
         if record.degraded || is_unsent || is_apart && is_in_flap {
-            Known::ToNone
+            Known::Nowhere
         } else if is_apart {
-            Known::ToSide(side.contains(&record.place))
+            Known::OnSide(side.contains(&record.place))
         } else {
-            Known::ToAll
+            Known::Everywhere
         }
     }
 
     /// Returns whether the token had one possible end.
     pub(super) fn judge_token(&self, key: usize) -> Result<bool, String> {
-        let mut possible = vec![Possible { text: None, expires: NEVER, known: Known::ToAll }];
+        let mut possible = vec![Possible { text: None, expires: NEVER, known: Known::Everywhere }];
         // What a side of a failover has replaced, the other one may still extend.
         let mut replaced: Vec<(Known, Possible)> = Vec::new();
         for record in self.calls_on(key) {
@@ -129,18 +129,18 @@ impl Scripts {
             let text = record.text.as_ref().filter(|_| record.ret == Ret::Done(true));
             let is_free = matches!((&record.op, record.ret), (Op::SetNx { .. }, Ret::Done(true)));
             let explains = |it: &Possible| it.explains(text, record.at..=record.done);
-            if (is_read || is_free) && known == Known::ToAll && !possible.iter().any(explains) {
+            if (is_read || is_free) && known == Known::Everywhere && !possible.iter().any(explains) {
                 return Err(format!("{record:?} has found none of {possible:?}"));
             }
             if is_read || matches!((&record.op, record.ret), (Op::SetNx { .. }, Ret::Done(false))) && !record.degraded {
                 continue;
             }
-            let unseen = replaced.iter().filter(|(by, _)| matches!(by, Known::ToSide(_)) && *by != known);
+            let unseen = replaced.iter().filter(|(by, _)| matches!(by, Known::OnSide(_)) && *by != known);
             let bases = possible.iter().chain(unseen.map(|(_, it)| it));
             let next: Vec<Possible> = bases.flat_map(|it| it.after(record, known)).collect();
             let is_void = matches!(record.op, Op::Del | Op::Expire { .. }) && record.ret != Ret::Done(true);
-            if known != Known::ToNone && !(is_void && known != Known::ToAll) {
-                let is_replaced = |it: &mut Possible| it.known == Known::ToAll || it.known == known;
+            if known != Known::Nowhere && !(is_void && known != Known::Everywhere) {
+                let is_replaced = |it: &mut Possible| it.known == Known::Everywhere || it.known == known;
                 replaced.extend(possible.extract_if(.., is_replaced).map(|it| (known, it)));
             }
             for state in next {
