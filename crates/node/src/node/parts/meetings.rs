@@ -42,7 +42,7 @@ mod tests {
     fn the_lag_is_what_drift_cannot_explain() {
         let meetings = Meetings { clocks: [(7, (1_000, 900_000))].into(), ..Meetings::default() };
         let hour_ms = 3_600_000;
-        let lag_ms = |own_ms, their_ms| meetings.lag_ms(7, 1_000 + own_ms, 900_000 + their_ms);
+        let lag_ms = |own_ms: u64, their_ms: u64| meetings.lag_ms(7, 1_000 + own_ms, 900_000 + their_ms);
         assert_eq!([lag_ms(0, 9_000), lag_ms(hour_ms, hour_ms + 700), lag_ms(hour_ms, 0)], [9_000, 0, -3_599_280]);
         assert_eq!(meetings.lag_ms(8, 0, 9_000), 0);
     }
