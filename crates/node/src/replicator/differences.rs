@@ -8,7 +8,7 @@ use std::time::Duration;
 use kv_net::wire::message::{Differences, Request, Response, SlotRange};
 use kv_store::error::Refusal;
 use kv_store::placement::SLOTS;
-use kv_store::record::{KeyState, State};
+use kv_store::record::KeyState;
 use kv_store::store::{CELLS_PER_SLOT, Mark};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -178,10 +178,7 @@ impl Replicator {
             if bytes >= BATCH_BYTES_MAX {
                 return Ok((copies, Some(cursor)));
             }
-            let mut state = self.store.state_up_to(key.as_key(), self.rules.small_value_max)?;
-            if state.as_ref().is_some_and(State::is_diverged_set) {
-                state = self.store.state(key.as_key())?;
-            }
+            let state = self.store.pulled_state(key.as_key(), self.rules.small_value_max)?;
             let copy = state.map(|state| KeyState { key, state });
             bytes += copy.as_ref().map_or(0, weight);
             copies.extend(copy);

@@ -161,3 +161,27 @@ fn an_expired_counter_that_a_read_finds_no_room_for_does_not_come_back() {
     assert_eq!(store.owes(key("v:0")), Ok(false));
     assert_eq!(store.segment().metrics().lost(Lost::MemoryFull), 1);
 }
+
+#[test]
+fn a_pull_from_an_owner_without_the_lease_ends_no_expired_counter() {
+    let (clock, hand) = Clock::manual(1_000);
+    let (first, next) = (drained(&clock, true), host(&clock, true));
+    let own = |store: &Store| {
+        store.segment().table().set_self_index(Some(0));
+        store.segment().table().set_owner(slot(b"v:0"), Owner::Member(0), Term::NONE);
+    };
+    let pull = || {
+        let (copies, _) = first.scan_up_to(0, usize::MAX, &|_| Some(u32::MAX)).unwrap();
+        copies.iter().for_each(|copy| _ = next.apply_copy(copy, true));
+    };
+    own(&first);
+    first.incr(key("v:0"), 7, None, OWNER).unwrap();
+    pull();
+    first.expire(key("v:0"), Some(10), OWNER).unwrap();
+    hand.fetch_add(10, Relaxed);
+    first.segment().table().revoke_lease();
+    pull();
+    assert_eq!(next.read(key("v:0"), |_| ()), Ok(None));
+    own(&next);
+    assert_eq!(owed(&next, "v:0"), 7);
+}

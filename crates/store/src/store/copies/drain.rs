@@ -266,16 +266,25 @@ impl Store {
                 if bytes >= max_bytes {
                     return Ok((copies, Some(cursor_at(group, reference))));
                 }
-                let state = self.state_up_to(key.as_key(), whole_max)?;
-                let is_diverged = state.as_ref().is_some_and(State::is_diverged_set);
+                let state = self.pulled_state(key.as_key(), whole_max)?;
                 let is_needed = matches!(state, Some(State { body: Body::Placeholder { len }, .. }) if needs_bytes(key.as_key(), len));
-                if let Some(state) = if is_diverged || is_needed { self.state(key.as_key())? } else { state } {
+                if let Some(state) = if is_needed { self.state(key.as_key())? } else { state } {
                     bytes += 128 + key.as_bytes().len() + state.body.size();
                     copies.push(KeyState { key, state });
                 }
             }
         }
         Ok((copies, None))
+    }
+
+    /// What a pull gets of `key`. A value of more than `whole_max` bytes becomes a placeholder, unless it is diverged.
+    /// An owed counter comes with no time left, because no ledger has its amount yet. Errors: Busy, Damaged.
+    pub fn pulled_state(&self, key: Key<'_>, whole_max: u32) -> Result<Option<State>, Refusal> {
+        match self.state_up_to(key, whole_max)? {
+            Some(state) if state.is_diverged_set() => self.state(key),
+            Some(state) => Ok(Some(state)),
+            None => self.owed_state(key),
+        }
     }
 
     /// The keys of a group with their references, from the reference `first` on, tombstones included. Errors:

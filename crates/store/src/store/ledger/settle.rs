@@ -169,11 +169,16 @@ impl Locked<'_> {
         false
     }
 
-    /// The state of an owed entry of this host's slots, with no time left. The next owner needs its last increments.
-    pub(crate) fn owed_copy(&self, reference: u32, item: &Item) -> Option<KeyState> {
+    /// The state of an owed entry, with no time left. The next owner needs its last increments.
+    fn owed(&self, reference: u32, item: &Item) -> Option<KeyState> {
         let KeyState { key, state } = self.is_owed(reference).then(|| self.copy_of(reference, item, 0))??;
-        let is_held = self.area.segment().table().holds(placement::slot(key.as_key().name));
-        is_held.then_some(KeyState { key, state: State { ttl_ms: Some(0), ..state } })
+        Some(KeyState { key, state: State { ttl_ms: Some(0), ..state } })
+    }
+
+    /// The same for a batch, which has only the keys of this host's slots.
+    pub(crate) fn owed_copy(&self, reference: u32, item: &Item) -> Option<KeyState> {
+        let table = self.area.segment().table();
+        self.owed(reference, item).filter(|copy| table.holds(placement::slot(copy.key.as_key().name)))
     }
 }
 
@@ -213,6 +218,14 @@ impl Store {
             keys.iter().for_each(|key| _ = self.settle(key.as_key(), self.inner.area.hash(key.as_key())));
         }
         groups.next()
+    }
+
+    /// The state of `key` if it is owed, with no time left. Errors: Busy, Damaged.
+    pub(crate) fn owed_state(&self, key: Key<'_>) -> Result<Option<State>, Refusal> {
+        let hash = self.inner.area.hash(key);
+        self.run(hash, |locked| {
+            Ok(locked.find(key, hash).and_then(|at| Some(locked.owed(at, &locked.load(at))?.state)))
+        })
     }
 
     /// Whether this host has an expired incarnation of `counter` for a drain. Errors: Busy, Damaged.

@@ -639,7 +639,7 @@ impl Store {
         }
         let Some(reference) = found else { return Ok(None) };
         let mut item = locked.load(reference);
-        if item.has_expired(now_ms) && locked.needs_tombstone(reference) {
+        if item.has_expired(now_ms) && locked.needs_tombstone(reference) && !locked.is_owed(reference) {
             // A takeover must learn of this end before the sweep has come by.
             item.end(0);
         }
