@@ -402,6 +402,9 @@ impl HintedHandoff {
             Some(shares) if is_delivered => self.store.acknowledge_shares(shares, &answer),
             _ => _ = self.store.apply_copy(&answer, true),
         }
+        if is_delivered && self.peers.has_protocol_3() {
+            self.store.close_delivered(answer.key.as_key());
+        }
         if sent.state.diverged.is_some() && !applied {
             // The owner rejected the write. Increments on top of it are now sent as a plain share.
             self.store.mark_dirty(answer.key.as_key());

@@ -248,6 +248,11 @@ impl Peers {
         !inner.met.contains(node_id) && inner.view.member(node_id).is_none_or(|it| Standing::is_in(it.info.protocol))
     }
 
+    /// Whether a node of release 0.4.0 is in the view.
+    pub fn has_protocol_3(&self) -> bool {
+        self.inner.lock().view.members.iter().any(|it| !Standing::is_in(it.info.protocol))
+    }
+
     /// Records whether the copies of this generation of `node_id` count, if it is in the view. Returns whether that is news.
     pub fn set_met(&self, node_id: &str, generation: u64, counts: bool) -> bool {
         let mut inner = self.inner.lock();

@@ -11,6 +11,7 @@ use kv_store::segment::position::WakeState;
 use kv_store::segment::table::Owner;
 use kv_store::store::{ABSORPTION_KEPT_MS, Inherited, Joined, Op, Worth, WriteRole, worth_of};
 use kv_store::{placement, snapshot};
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::one_key::{Dice, Host, KEY};
 
@@ -351,6 +352,39 @@ fn a_base_covers_a_detached_share_that_release_0_4_has_folded() {
     assert!(upgraded.fold(SPARING, []));
     a.hand_off(&upgraded, 4);
     assert_eq!(upgraded.value(), Some(37));
+}
+
+#[test]
+fn a_fold_by_release_0_4_spares_what_a_host_has_counted_in_its_second_cut() {
+    let (a, _, c) = heir();
+    a.count(20, WriteRole::Degraded);
+    a.hand_off(&c, 3);
+    a.store.close_delivered(KEY);
+    a.count(5, WriteRole::Degraded);
+    let mut folded = c.copy().unwrap();
+    c.hand.fetch_add(600_000, Ordering::Relaxed);
+    let mut sum = Share::new(folded.state.incarnation, Name::Plain(7), c.store.segment().hlc(c.store.clock()), 36);
+    // That release has a hash of the sum's origin in the epoch.
+    sum.epoch = Epoch::from_bits(1 << 32 | u64::from((xxh3_64(&7_u64.to_le_bytes()) as u32) << 12));
+    folded.state.body = Body::Counter(Shares::only(sum));
+    a.take(&folded);
+    assert_eq!(a.value(), Some(41));
+}
+
+#[test]
+fn closed_shares_of_a_mixed_cluster_have_a_bound() {
+    let (a, _, c) = heir();
+    let shares_after = |pause_ms| {
+        for _ in 0..150 {
+            a.hand.fetch_add(pause_ms, Ordering::Relaxed);
+            a.count(1, WriteRole::Degraded);
+            a.hand_off(&c, 3);
+            a.store.close_delivered(KEY);
+        }
+        c.copy().unwrap().state.body.shares().list.len()
+    };
+    assert!(shares_after(0) < 10, "in one second");
+    assert_eq!((shares_after(2_000), c.value()), (100, Some(316)));
 }
 
 #[test]

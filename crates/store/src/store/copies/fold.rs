@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use crate::error::Refusal;
 use crate::placement;
-use crate::record::{Body, Key, KeyBuf, KeyState, Restraint, Round, Share, State, Watermarks};
+use crate::record::{Body, Key, KeyBuf, KeyState, Restraint, Round, Share, State, Watermarks, round_of};
 use crate::store::memory::item::{Content, Form, Item, is_lasting};
 use crate::store::memory::layout::Meta;
 use crate::store::memory::room::Room;
@@ -16,6 +16,9 @@ use crate::store::{Fail, Store};
 
 /// About so many entries does one step of a search look at.
 const ENTRIES_PER_STEP: usize = 2_048;
+
+/// A mixed cluster does not fold. So from this many shares on, [`Store::close_delivered`] makes a counter no larger.
+const CLOSED_MAX: usize = 100;
 
 /// A fold that has begun.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -118,6 +121,19 @@ impl Store {
         let inline =
             self.attempt(hash, |locked| Ok(locked.find(key, hash).and_then(confirm))).map_err(Fail::into_refusal)?;
         inline.map_or_else(|| self.edit_shares(key, |item| item.shares.confirm(&[share])), Ok)
+    }
+
+    /// Closes this host's detached share if the cluster has a part of it. A fold by release 0.4.0 covers that share, so
+    /// the increments that it got during a later cut would be lost. In a busy shard or a full memory it stays open.
+    pub fn close_delivered(&self, key: Key<'_>) {
+        // The next share gets a later round. A fold by that release does not cover a round that is still to come.
+        let has_begun = |share: &Share| share.name.opening().is_some_and(|it| it.round <= round_of(self.inner.time()));
+        let is_delivered = |share: &Share| share.name.is_detached() && share.confirmed != 0 && has_begun(share);
+        let _ = self.edit_shares(key, |item| {
+            if item.shares.open_share().is_some_and(is_delivered) && item.shares.list.len() < CLOSED_MAX {
+                item.shares.close(|| self.inner.hlc());
+            }
+        });
     }
 
     /// Gives `copy` the confirmed amounts of this host, so that its receiver can report a loss. In a busy shard it stays.
