@@ -10,6 +10,10 @@ use crate::lease::LEASE_MS;
 /// A change has left for every peer after so many milliseconds.
 const SENT_AFTER_MS: u64 = 50;
 
+/// A host that is a quorum by itself confirms its own readings after so many milliseconds. If the other has gone on too,
+/// the two then merge their keys, and neither drops its copies.
+const ALONE_AFTER_MS: u64 = 4_000;
+
 /// The keys that are confirmed before other tasks run.
 const STEP: usize = 256;
 
@@ -28,19 +32,20 @@ impl Replicator {
     pub async fn confirm_shares(&self, has_rejoined: bool) {
         let (now_ms, view, segment) = (self.peers.since_boot_ms(), self.peers.view(), self.store.segment());
         let leased_ms = self.peers.lease_left_ms();
-        // Each of two hosts can have a lease by itself, so only the other one's reply confirms anything.
-        let heard_ms = self.rules.has_failover.then(|| self.peers.lease().heard_left_ms(&view, now_ms));
-        let left_ms = leased_ms.min(heard_ms.unwrap_or(u64::MAX));
-        let is_alone = leased_ms != 0 && left_ms == 0;
+        // One of two voters can have the lease by itself, while the other goes on without it.
+        let needs_reply = self.rules.has_failover || view.voters.any(|voter| !view.is_me(voter));
+        let heard_ms = if needs_reply { self.peers.lease().heard_left_ms(&view, now_ms) } else { leased_ms };
+        let is_alone = leased_ms != 0 && heard_ms == 0;
         let readings: Vec<_> = {
-            let until_ms = (now_ms + left_ms).saturating_sub(LEASE_MS + SENT_AFTER_MS);
+            let lag_ms = if is_alone { ALONE_AFTER_MS } else { LEASE_MS + SENT_AFTER_MS };
+            let until_ms = (now_ms + leased_ms.min(heard_ms)).saturating_sub(lag_ms);
             let unconfirmed = &mut self.inner.lock().unconfirmed;
-            if !has_rejoined || is_alone || segment.annex().has_failed_over() {
+            if !has_rejoined || is_alone && self.rules.has_failover || segment.annex().has_failed_over() {
                 *unconfirmed = Unconfirmed::default();
                 return;
             }
             let Unconfirmed { readings, stamps, lapsed_ms } = unconfirmed;
-            if left_ms == 0 {
+            if leased_ms == 0 {
                 *lapsed_ms = now_ms;
                 stamps.clear();
                 return;
@@ -56,6 +61,9 @@ impl Replicator {
             // Each further attempt on a busy shard would block the node again.
             if self.store.confirm_share(key.as_key(), *share).is_err() {
                 return;
+            }
+            if share.name.is_detached() && self.peers.has_protocol_3() {
+                self.store.close_delivered(key.as_key());
             }
             if done % STEP == 0 {
                 tokio::task::yield_now().await;
