@@ -14,6 +14,7 @@ use crate::error::Refusal;
 use crate::kind::Kind;
 use crate::placement;
 use crate::record::{Body, Diverged, Incarnation, Key, KeyBuf, KeyState, Row, Rows, Shares, Stamp, State};
+use crate::segment::table::NodeState;
 use crate::store::{Fail, RequestId};
 
 /// An expiry that moves earlier by at most this much is not shortened: it is the same one, reported by another host.
@@ -490,7 +491,15 @@ impl Locked<'_> {
         // A host that has joined since has not seen the earlier states of a counter.
         let has_past =
             item.form == Form::Counter && (item.stamp > item.incarnation.stamp || !item.shares.ends.is_empty());
-        let is_shortened = old.map_or(has_past, |old| old.has(Shape::SHORTENED) || outlives(old));
+        // A pulled value does not show whether it had an earlier state, which an absent host may still have.
+        let may_have_past = || {
+            let segment = self.area.segment();
+            item.expires_at != 0
+                && segment.table().state() == NodeState::Joining
+                && segment.annex().ends_kept_from.get() != Stamp::NONE
+        };
+        let is_shortened =
+            old.map_or_else(|| has_past || may_have_past(), |old| old.has(Shape::SHORTENED) || outlives(old));
         item.form != Form::Tombstone
             && (diverged || is_shortened || item.shares.ends.iter().any(|it| it.waits_for_absent))
     }
