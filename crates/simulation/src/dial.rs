@@ -95,7 +95,7 @@ struct Inner {
     id_last: u64,
     clock_sender: ClockSender,
     ages: DelayEstimator,
-    pending: BTreeMap<u64, oneshot::Sender<CallResult<Response>>>,
+    pending: BTreeMap<u64, (oneshot::Sender<CallResult<Response>>, u64)>,
     /// Told what became of the attempt under way.
     answered: Option<oneshot::Sender<Option<Peer>>>,
     /// Dropped when the connection is gone.
@@ -151,7 +151,7 @@ impl PeerLink for SimulatedLink {
         inner.clock_sender.stamp(self.me.time.clock_ms(), &mut bytes);
         encode_request(id, request, &mut bytes);
         let (sender, reply) = oneshot::channel();
-        inner.pending.insert(id, sender);
+        inner.pending.insert(id, (sender, self.me.time.clock_ms()));
         let (mut network, at, keys) = (self.me.network.lock(), self.me.time.now_ms(), incremented_keys(request));
         if !keys.is_empty() {
             network.unanswered.insert((conn, id), Unanswered { at, origins: [self.origin, inner.callee], keys });
@@ -186,7 +186,7 @@ impl State {
             inner.conn = None;
             (std::mem::take(&mut inner.pending), inner.lost.take())
         };
-        for reply in pending.into_values() {
+        for (reply, _) in pending.into_values() {
             let _ = reply.send(Err(Unknown(Cause::Disconnected)));
         }
     }
@@ -210,8 +210,9 @@ impl State {
                         continue;
                     }
                     let (id, mut response) = decode_response(frame).expect("a response that was encoded");
-                    response.shorten_ttls(self.0.lock().ages.late_ms(clock_ms));
-                    if self.0.lock().pending.remove(&id).is_some_and(|reply| reply.send(Ok(response)).is_ok()) {
+                    let Some((reply, sent_ms)) = self.0.lock().pending.remove(&id) else { continue };
+                    response.shorten_ttls(self.0.lock().ages.response_late_ms(sent_ms, clock_ms));
+                    if reply.send(Ok(response)).is_ok() {
                         network.lock().unanswered.remove(&(conn, id));
                     }
                 }

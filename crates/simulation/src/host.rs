@@ -455,24 +455,30 @@ fn receive(
             );
         }
         Packet::Bytes(mut bytes) => {
-            let Some(served) = served.get_mut(&conn) else { return };
+            let Some(open) = served.get_mut(&conn) else { return };
             while let Ok(Some(frame)) = decode_frame(&mut bytes, frame_cap(1 << 20)) {
-                if served.ages.take(&frame, time.clock_ms()) {
+                if open.ages.take(&frame, time.clock_ms()) {
                     continue;
                 }
                 let (id, request) = decode_request(frame).expect("a request that was encoded");
-                serve(conn, served, id, request, handler, world, time);
+                if !serve(conn, open, id, request, handler, world, time) {
+                    world.network.lock().close(conn, Way::Back, time.now_ms());
+                    return end_serving(served.remove(&conn), handler);
+                }
             }
         }
-        Packet::Closed | Packet::Answer(_) => {
-            if let Some(served) = served.remove(&conn) {
-                served.later.iter().for_each(AbortHandle::abort);
-                handler.disconnected(&served.peer);
-            }
-        }
+        Packet::Closed | Packet::Answer(_) => end_serving(served.remove(&conn), handler),
     }
 }
 
+fn end_serving(served: Option<Served>, handler: &FaultyHandler) {
+    if let Some(served) = served {
+        served.later.iter().for_each(AbortHandle::abort);
+        handler.disconnected(&served.peer);
+    }
+}
+
+/// Returns whether the connection stays.
 fn serve(
     conn: ConnId,
     served: &mut Served,
@@ -481,7 +487,7 @@ fn serve(
     handler: &FaultyHandler,
     world: &World,
     time: &Time,
-) {
+) -> bool {
     let (network, clock_sender) = (world.network.clone(), served.clock_sender.clone());
     let (late_ms, time) = (served.ages.late_ms(time.clock_ms()), time.clone());
     let respond = move |response: &Response| {
@@ -500,5 +506,7 @@ fn serve(
             served.later.push(tokio::spawn(async move { respond(&response.await) }).abort_handle());
         }
         Answer::Nothing => {}
+        Answer::Close => return false,
     }
+    true
 }

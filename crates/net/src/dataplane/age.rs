@@ -92,6 +92,11 @@ impl DelayEstimator {
             .as_ref()
             .map_or(0, |state| state.late_ms + now_ms.saturating_sub(state.heard_ms).saturating_sub(EVERY_MS))
     }
+
+    /// The same for the response to a request from `sent_ms`. It is no older than that, even if the peer's clock has stood still.
+    pub fn response_late_ms(&self, sent_ms: u64, now_ms: u64) -> u64 {
+        self.late_ms(now_ms).min(now_ms.saturating_sub(sent_ms))
+    }
 }
 
 /// Shortens the remaining times in `request` by its delay, `late_ms`. Returns `None` if it is too late to apply.
@@ -152,6 +157,14 @@ mod tests {
             assert_eq!(hear(&mut ages, 3_100 + offset, 2_601), 1, "and then all is as before");
             assert_eq!(ages.late_ms(2_701), 91, "as old as the time says that came before it, and no younger");
         }
+    }
+
+    #[test]
+    fn a_response_is_no_older_than_its_request() {
+        let mut ages = DelayEstimator::default();
+        hear(&mut ages, 1_000, 500);
+        assert_eq!(hear(&mut ages, 1_020, 30_520), 30_000, "the peer's clock has stood still");
+        assert_eq!([30_515, 100].map(|sent_ms| ages.response_late_ms(sent_ms, 30_520)), [5, 30_000]);
     }
 
     #[test]

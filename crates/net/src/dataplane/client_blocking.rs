@@ -125,6 +125,8 @@ struct RemoteState {
     sealed_in: BytesMut,
     clock_sender: ClockSender,
     ages: DelayEstimator,
+    /// When the last requests were sent, in milliseconds since boot.
+    sent_ms: u64,
 }
 
 enum Waited {
@@ -325,7 +327,8 @@ impl Blocking {
         }
         self.write.clear();
         if let Some(remote) = &mut self.remote {
-            remote.clock_sender.stamp(Clock::System.since_boot_ms(), &mut self.write);
+            remote.sent_ms = Clock::System.since_boot_ms();
+            remote.clock_sender.stamp(remote.sent_ms, &mut self.write);
         }
         let first = self.id_last + 1;
         let mut next = first;
@@ -398,7 +401,7 @@ impl Blocking {
             let Some(remote) = &mut self.remote else { return Ok((frame, 0)) };
             let now_ms = Clock::System.since_boot_ms();
             if !remote.ages.take(&frame, now_ms) {
-                return Ok((frame, remote.ages.late_ms(now_ms)));
+                return Ok((frame, remote.ages.response_late_ms(remote.sent_ms, now_ms)));
             }
         }
     }

@@ -118,7 +118,7 @@ impl<S: Stream> Connection<S> {
         loop {
             let more = match self.answer_frames(peer, handler) {
                 Ok(more) => more,
-                Err(error) => return Poll::Ready(error.into()),
+                Err(end) => return Poll::Ready(end),
             };
             // Must follow `answer_frames`: a set that was empty when it was last polled would not wake this task.
             while let Poll::Ready(Some(ended)) = self.later.poll_join_next(cx) {
@@ -149,7 +149,7 @@ impl<S: Stream> Connection<S> {
     }
 
     /// Answers the complete frames in the read buffer. Returns `true` if backpressure stopped it.
-    fn answer_frames(&mut self, peer: &Peer, handler: &dyn Handler) -> Result<bool, WireError> {
+    fn answer_frames(&mut self, peer: &Peer, handler: &dyn Handler) -> Result<bool, End> {
         while !self.is_backpressured() {
             let Some(frame) = decode_frame(&mut self.read, self.limits.frame_max).inspect_err(|error| {
                 encode_response(0, &Response::Error(error.to_string()), &mut self.write);
@@ -170,12 +170,13 @@ impl<S: Stream> Connection<S> {
                         self.later.spawn(async move { (id, response.await) });
                     }
                     Answer::Nothing => {}
+                    Answer::Close => return Err(End::Broken(Broken::Closed)),
                 },
                 // A request of a later release. The frame itself was valid, so the next one can be read.
                 Err(error @ WireError::UnknownType(_)) => self.respond(peer, id, &Response::Error(error.to_string())),
                 Err(error) => {
                     self.respond(peer, id, &Response::Error(error.to_string()));
-                    return Err(error);
+                    return Err(error.into());
                 }
             }
         }

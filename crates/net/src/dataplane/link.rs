@@ -160,7 +160,8 @@ struct LinkState {
     out: BytesMut,
     id_last: u64,
     clock_sender: ClockSender,
-    pending: HashMap<u64, ReplySender>,
+    /// By request id, with the milliseconds since boot at which it was sent.
+    pending: HashMap<u64, (ReplySender, u64)>,
     /// The task, while it waits for something to send.
     waker: Option<Waker>,
 }
@@ -178,7 +179,7 @@ impl LinkShared {
         state.out.clear();
         let pending = std::mem::take(&mut state.pending);
         drop(state);
-        for reply in pending.into_values() {
+        for (reply, _) in pending.into_values() {
             let _ = reply.send(Err(Unknown(Cause::Disconnected)));
         }
     }
@@ -217,9 +218,9 @@ impl Link {
         if state.pending.len() >= limits.pending_max || state.out.len() >= limits.write_buffer_max {
             return Err(NotApplied(Cause::QueueFull));
         }
-        let id = state.id_last + 1;
+        let (id, now_ms) = (state.id_last + 1, Clock::System.since_boot_ms());
         let LinkState { out, clock_sender, .. } = &mut *state;
-        clock_sender.stamp(Clock::System.since_boot_ms(), out);
+        clock_sender.stamp(now_ms, out);
         let start = out.len();
         encode_request(id, &request.in_protocol(protocol), out);
         if out.len() - start - 4 > limits.frame_max {
@@ -228,7 +229,7 @@ impl Link {
         }
         state.id_last = id;
         let (sender, reply) = oneshot::channel();
-        state.pending.insert(id, sender);
+        state.pending.insert(id, (sender, now_ms));
         let waker = state.waker.take();
         drop(state);
         if let Some(waker) = waker {
@@ -424,12 +425,14 @@ fn deliver(read: &mut BytesMut, ages: &mut DelayEstimator, shared: &LinkShared) 
         if ages.take(&frame, now_ms) {
             continue;
         }
-        let (id, mut response) = decode_response(frame)?;
-        response.shorten_ttls(ages.late_ms(now_ms));
+        let (id, response) = decode_response(frame)?;
         let reply = shared.state.lock().pending.remove(&id);
         match (reply, response) {
-            // The send fails if the caller has stopped waiting. The request still counts as answered.
-            (Some(reply), response) => drop(reply.send(Ok(response))),
+            (Some((reply, sent_ms)), mut response) => {
+                response.shorten_ttls(ages.response_late_ms(sent_ms, now_ms));
+                // The send fails if the caller has stopped waiting. The request still counts as answered.
+                drop(reply.send(Ok(response)));
+            }
             (None, Response::Error(text)) => tracing::warn!("the peer could not read what was sent to it: {text}"),
             (None, _) => tracing::debug!(id, "received a response without a request"),
         }

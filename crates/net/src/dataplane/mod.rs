@@ -162,6 +162,8 @@ pub enum Answer {
     Later(Pin<Box<dyn Future<Output = Response> + Send>>),
     /// No response. The caller waits until its deadline.
     Nothing,
+    /// No response. The connection ends, and its further requests are not read.
+    Close,
 }
 
 /// Handles the connections and requests of a listener. It runs on the runtime's thread and must not block.

@@ -131,6 +131,7 @@ impl Handler for Counter {
             Request::Call(Call { key, op: Op::Get { bytes: true }, .. }) if key.as_bytes() == b"nothing" => {
                 Answer::Nothing
             }
+            Request::Call(Call { op: Op::Del, .. }) => Answer::Close,
             Request::Call(Call { key, op: Op::Get { bytes: true }, .. }) => {
                 let (gate, opened) = oneshot::channel();
                 self.gates.lock().insert(String::from_utf8(key.as_bytes().to_vec()).unwrap(), gate);

@@ -23,6 +23,19 @@ async fn later_answers_find_their_callers_in_any_order() {
 }
 
 #[tokio::test]
+async fn a_handler_that_closes_a_connection_gets_none_of_its_later_requests() {
+    let node = Node::sealed("node", limits()).await;
+    let (link, mut events) = node.link();
+    up(&mut events).await;
+    for unanswered in [link.call(&call("k", Op::Del)).unwrap(), link.call(&incr(5)).unwrap()] {
+        assert_eq!(in_time(unanswered.answer()).await, Err(Unknown(Cause::Disconnected)));
+    }
+    let Some(LinkEvent::Down { was_up: true, .. }) = in_time(events.recv()).await else { panic!("not down") };
+    up(&mut events).await;
+    assert_eq!(ask(&link, incr(1)).await, value(1));
+}
+
+#[tokio::test]
 async fn a_peer_restart_fails_pending_calls_and_starts_a_new_stream() {
     let node = Node::sealed("node", limits()).await;
     let address = node.address;
