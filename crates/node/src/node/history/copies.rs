@@ -113,6 +113,7 @@ fn report(loss: Loss, round: &Round<'_>, absence: Absence) -> Keep {
 /// Since when the cluster has not heard a host that has kept running.
 fn of_isolation(node: &Node, round: &Round<'_>, absence: Absence) -> Inherited {
     let (mut heard_at, leased_at) = (node.segment.annex().heard_at.get(), round.saved.leased_at);
+    let has_lost_time = node.meetings.lock().has_lost_time;
     // The first stamp stands still after a failover. That only matters to a host that has met the other side.
     let absences = node.absences.lock();
     let misses_other_side = absences.has_rival() && !round.others.iter().any(|other| absences.is_rival(other.node_id));
@@ -126,7 +127,7 @@ fn of_isolation(node: &Node, round: &Round<'_>, absence: Absence) -> Inherited {
         _ if leased_at > latest || absences.has_rival() => heard_at,
         _ => leased_at,
     };
-    Inherited { heard_at, leased_at, ..Inherited::default() }
+    Inherited { heard_at, leased_at, has_lost_time, ..Inherited::default() }
 }
 
 /// Which writes of the snapshot this host may still deliver.
@@ -136,7 +137,10 @@ fn of_isolation(node: &Node, round: &Round<'_>, absence: Absence) -> Inherited {
 fn of_snapshot(node: &Node, round: &Round<'_>, absence: Absence) -> Inherited {
     let leased_at = round.saved.leased_at;
     let has_tombstones = absence.cluster_ms < covered_absence_ms();
-    let has_records = leased_at == Stamp::NONE || absence.wall_ms < ABSORPTION_KEPT_MS + covered_absence_ms();
+    // A wrong wall clock can make the stamps jump. But only they include a stop, which release 0.3.0 counts too.
+    let is_of_earlier_release = node.segment.annex().saved_heard_at.get() == Stamp::NONE;
+    let absence_ms = if is_of_earlier_release { absence.wall_ms } else { absence.wall_ms.min(absence.cluster_ms) };
+    let has_records = leased_at == Stamp::NONE || absence_ms < ABSORPTION_KEPT_MS + covered_absence_ms();
     let may_deliver = has_tombstones || round.saved.is_orderly && has_records;
     let separation = Some(Separation::of(node, round)).filter(|it| !it.meets_own_side);
     let Separation { heard_at, parted_at, .. } = separation.unwrap_or_default();
@@ -151,6 +155,7 @@ fn of_snapshot(node: &Node, round: &Round<'_>, absence: Absence) -> Inherited {
         heard_at: heard_at.into_iter().chain(parted_at).fold(last_heard_at, Stamp::min),
         leased_at,
         parted_at,
+        has_lost_time: false,
     }
 }
 

@@ -12,12 +12,12 @@ use kv_store::record::Stamp;
 use kv_store::segment::position::{NEVER_JOINED, WakeState};
 
 use super::copies::DOUBT_MS;
-use super::standing::{Relation, relation};
+use super::standing::{PAUSE_MAX_MS, Relation, relation};
 use super::tombstones::{horizon_of_snapshot, own_horizon};
 use crate::lease::LEASE_MS;
 use crate::lifecycle::{Copies, Report, Round, SILENT_SEED_ROUNDS};
 use crate::node::parts::Node;
-use crate::node::parts::meetings::Meetings;
+use crate::node::parts::meetings::{Inbound, Meetings};
 use crate::node::parts::members::sources;
 use crate::parting::Parting;
 use crate::slots::SlotSet;
@@ -46,7 +46,7 @@ const MERGED_AFTER_MS: u64 = 3_000;
 
 fn standing(node: &Node, node_id: &str) -> Standing {
     let (annex, position, table) = (node.segment.annex(), node.position(), node.segment.table());
-    let (meetings, absences) = (node.meetings.lock(), node.absences.lock());
+    let (absences, meetings) = (node.absences.lock(), node.meetings.lock());
     let parted = node.peers.parting().as_ref().map(|it| it.at);
     let missed = absences.synced(node_id).or(absences.since(node_id).map(|since| since.minus_ms(DOUBT_MS)));
     Standing {
@@ -106,12 +106,21 @@ fn meet(node: &Node, (node_id, generation, origin): (&str, u64, u64), own: &Stan
         Relation::Behind if theirs.has_keys && !theirs.is_behind => {
             annex.horizon.raise(theirs.horizon);
             isolate(node);
+            if lag_ms > PAUSE_MAX_MS {
+                note_lost_time(node);
+            }
         }
         Relation::Parted(at) if other == mine => {
             note_parting(node, node_id, at, theirs);
             annex.followed_at.raise(theirs.followed);
         }
         Relation::Foreign => annex.followed_at.raise(theirs.followed),
+        // The link may fail again at once, and the first pull lacks the slots that this host has held without a lease.
+        Relation::Covered if !own.is_following && own.missed != Stamp::NONE => {
+            let synced = node.absences.lock().synced(node_id).unwrap_or(Stamp::NONE);
+            let earliest = &mut node.meetings.lock().synced_before_cut;
+            *earliest = earliest.iter().copied().chain([synced]).min();
+        }
         Relation::Behind | Relation::Parted(_) | Relation::Covered => {}
     }
     let counts = other != Relation::Behind;
@@ -142,6 +151,14 @@ fn isolate(node: &Node) {
     node.peers.health_worsened.notify_one();
 }
 
+/// Requests that have waited during the pause look new. Those that are still to come are not read.
+fn note_lost_time(node: &Node) {
+    if !std::mem::replace(&mut node.meetings.lock().has_lost_time, true) {
+        let Inbound { current, outdated } = &mut *node.inbound.lock();
+        outdated.append(current);
+    }
+}
+
 fn note_parting(node: &Node, node_id: &str, at: Stamp, theirs: &Standing) {
     node.meetings.lock().merging_ms = node.now_ms();
     let absences = node.absences.lock();
@@ -160,6 +177,9 @@ fn note_parting(node: &Node, node_id: &str, at: Stamp, theirs: &Standing) {
 pub fn synced_with(node: &Node, member: &Member) -> Option<Stamp> {
     if let Some(parting) = node.peers.parting().as_ref() {
         return parting.has_all_until;
+    }
+    if let Some(synced) = node.meetings.lock().synced_before_cut {
+        return Some(synced).filter(|it| *it != Stamp::NONE);
     }
     let view = node.peers.view();
     let has_keys_of = |it: &Member| node.replicator.synced_until(&it.info).is_some();
@@ -197,6 +217,7 @@ pub fn tick(node: &Arc<Node>, round: &Round<'_>) {
     meetings.merging_ms = if is_merging { now_ms } else { meetings.merging_ms };
     if now_ms > meetings.merging_ms + MERGED_AFTER_MS {
         *node.peers.parting() = None;
+        meetings.synced_before_cut = None;
     }
 
     if meetings.clocks.len() > CLOCKS_MAX {

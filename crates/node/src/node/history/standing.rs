@@ -7,7 +7,7 @@ use kv_store::record::Stamp;
 use kv_store::segment::lineage::Identity;
 
 /// A host whose clock has stood still for longer has TTLs that are too long. In milliseconds.
-const PAUSE_MAX_MS: i64 = 500;
+pub const PAUSE_MAX_MS: i64 = 500;
 
 /// A lease from before a cut ends within so many milliseconds of [`Standing::missed`].
 const LAST_LEASE_MS: u64 = 3_000;

@@ -1,6 +1,6 @@
 //! What a node remembers between the exchanges of its standing.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use kv_store::record::Stamp;
 
@@ -18,10 +18,22 @@ pub struct Meetings {
     pub next_reading: Option<(u64, Stamp)>,
     /// When this node last met the other side of a failover, or lacked keys.
     pub merging_ms: u64,
+    /// Until the sides of a cut have each other's keys again: up to which stamp this host had all. [`Stamp::NONE`]: unknown.
+    pub synced_before_cut: Option<Stamp>,
+    /// The host is behind, and its clock has stood still.
+    pub has_lost_time: bool,
     /// By node id: when it was last asked.
     pub asked_ms: BTreeMap<String, u64>,
     /// By the origin of a member's segment: a time, and what its monotonic clock showed then.
     pub clocks: BTreeMap<u64, (u64, u64)>,
+}
+
+/// The connections that this node serves, by their streams.
+#[derive(Default)]
+pub struct Inbound {
+    pub current: BTreeSet<u64>,
+    /// They are from before a pause in which this host's clock stood still. So the age of their requests is unknown.
+    pub outdated: BTreeSet<u64>,
 }
 
 impl Meetings {

@@ -64,6 +64,7 @@ pub struct Node {
     /// Owners, with their generation, that have answered a call under their lease while this node joined.
     pub(super) answering: Mutex<BTreeSet<(String, u64)>>,
     pub(super) meetings: Mutex<meetings::Meetings>,
+    pub(super) inbound: Mutex<meetings::Inbound>,
     state: Mutex<State>,
     rest: Rest,
     /// What is wrong with each seed, while the node has not joined.
@@ -123,6 +124,7 @@ impl Node {
             membership: Mutex::new(membership),
             answering: Mutex::default(),
             meetings: Mutex::default(),
+            inbound: Mutex::default(),
             state: Mutex::new(state),
             rest: Rest::default(),
             seed_faults: Mutex::default(),

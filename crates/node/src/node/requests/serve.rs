@@ -25,12 +25,16 @@ pub struct PeerHandler(pub Arc<Node>);
 
 impl Handler for PeerHandler {
     fn handle(&self, peer: &Peer, id: u64, request: Request) -> Answer {
+        if self.0.inbound.lock().outdated.contains(&peer.stream) {
+            return Answer::Close;
+        }
         let answer = self.answer(peer, id, request);
         // Peers take this host for one that was killed.
         if self.0.segment.is_damaged() { Answer::Later(Box::pin(std::future::pending())) } else { answer }
     }
 
     fn connected(&self, peer: &Peer) -> Result<(), String> {
+        self.0.inbound.lock().current.insert(peer.stream);
         if !peer.is_process() {
             self.0.replicator.connected(&peer.node_id);
         }
@@ -39,6 +43,9 @@ impl Handler for PeerHandler {
 
     fn disconnected(&self, peer: &Peer) {
         self.0.handoff.forget_stream(peer.stream);
+        let mut inbound = self.0.inbound.lock();
+        inbound.current.remove(&peer.stream);
+        inbound.outdated.remove(&peer.stream);
     }
 
     fn refused(&self) {
@@ -54,6 +61,10 @@ fn is_of_other_generation(node: &Node, peer: &Peer) -> bool {
 /// Whether this host may have missed deletes that `peer` has seen, and cannot have found out.
 fn is_unjudged(node: &Node, peer: &Peer) -> bool {
     !Standing::is_in(peer.protocol) && !node.peers.is_member(peer) && !node.segment.table().holds_lease(node.now_ms())
+}
+
+fn not_in_view() -> Answer {
+    Answer::Now(Response::Error("the sender is not in the view: retry later".to_owned()))
 }
 
 /// Whether `request` has its sender's copies, or makes it an owner that answers with them.
@@ -109,13 +120,9 @@ impl PeerHandler {
             Request::Behind => Answer::Now(node.replicator.note_behind(peer)),
             Request::Replicate(batch) => Answer::Now(node.replicator.take_batch(peer, batch)),
             // The late pull of a node that has ended must not replace the slots that its successor has asked for.
-            Request::Sync { wants: Some(_), .. } if is_of_other_generation(node, peer) => {
-                Answer::Now(Response::Error("the sender is not in the view: retry later".to_string()))
-            }
+            Request::Sync { wants: Some(_), .. } if is_of_other_generation(node, peer) => not_in_view(),
             // A host of protocol 3 brings no standing. This one judges its copies when that host comes into the view.
-            Request::Sync { .. } | Request::Differences(_) if is_unjudged(node, peer) => {
-                Answer::Now(Response::Error("the sender is not in the view: retry later".to_string()))
-            }
+            Request::Sync { .. } | Request::Differences(_) if is_unjudged(node, peer) => not_in_view(),
             Request::Sync { cursor, slots, owned, wants } => {
                 Answer::Now(node.replicator.page(&peer.node_id, cursor, &slots, owned, wants))
             }

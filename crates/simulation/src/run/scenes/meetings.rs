@@ -1,6 +1,11 @@
 //! Hosts meet again after a pause, a wrong clock or a failover. What has ended stays ended, and what one side wrote stays.
 
+use kv_net::dataplane::{Answer, Handler, Peer};
+use kv_net::wire::message::Request;
+use kv_node::internals::PeerHandler;
+use kv_store::record::KeyState;
 use kv_store::segment::position::WakeState;
+use kv_store::store::WriteRole;
 
 use super::stage::{GOES_ON_MS, SPREAD_MS, Stage, Traffic};
 use super::*;
@@ -113,5 +118,119 @@ fn a_host_that_boots_with_any_clock_writes_above_what_it_replaces_and_moves_no_o
         stage.until_all_have("new");
         let stamp = stage.state(0).expect("the value").stamp;
         assert!(stamp > written_at && stamp.ms_since(written_at) < LONG_MS, "{stamp:?} after {written_at:?}");
+    }
+}
+
+#[test]
+fn a_value_that_a_new_host_has_pulled_leaves_a_tombstone_for_an_absent_one() {
+    let mut stage = Stage::empty(3);
+    stage.place_key(&[3, 0, 1]);
+    stage.bring_up(&[0, 1, 2]);
+    stage.set(0, b"old");
+    stage.until_all_have("old");
+    cut_off_n0(&mut stage);
+    stage.call(1, Op::Set { value: Bytes::from_static(b"new"), ttl_ms: Some(4_000), kind: None, over: None });
+    stage.play(Fault::Start, &[3]);
+    stage.until("n3 owns the value", |it| it.has(3, b"new") && it.is_authority(3));
+    stage.until("it has expired", |it| !it.has(3, b"new"));
+    stage.within(SPREAD_MS, "n3 has a tombstone", |it| it.state(3).is_some_and(|state| state.is_tombstone()));
+}
+
+/// n0 holds the key's slot without a lease. So its pull lacks the key, and only the next owner's batch brings it.
+#[test]
+fn a_side_ends_no_key_that_a_short_meeting_has_not_brought() {
+    for meeting_ms in (10..90).step_by(10) {
+        let mut stage = Stage::empty(3);
+        stage.place_key(&[1]);
+        stage.bring_up(&[0, 1, 2]);
+        stage.cut(&[0], &[1, 2], Traffic::All);
+        stage.until("n0 holds the slot too", |it| it.holds(0));
+        stage.set(1, b"new");
+        stage.run.pass(GOES_ON_MS);
+        stage.run.heal();
+        stage.until("n0 sees the others", |it| it.view(0).members.len() == 3);
+        stage.run.pass(meeting_ms);
+        stage.cut(&[0], &[1, 2], Traffic::All);
+        stage.run.pass(GOES_ON_MS);
+        fail_over_n0(&mut stage);
+        stage.run.heal();
+        stage.until("all hosts serve", Stage::all_serve);
+        stage.until_all_have("new");
+    }
+}
+
+/// n0 is a quorum by itself, and does not know that n1 has gone on.
+#[test]
+fn one_of_two_hosts_reports_the_counter_that_it_begins_after_a_pause_and_then_drops() {
+    let mut stage = Stage::empty(2);
+    stage.run.shorten_absences();
+    stage.bring_up(&[0, 1]);
+    stage.run.pass(GOES_ON_MS);
+    let paused_at = stage.run.now;
+    stage.run.play(Fault::StopHost { place: 0, until: u64::MAX });
+    stage.cut(&[0], &[1], Traffic::All);
+    stage.run.pass(GOES_ON_MS);
+    assert_eq!(stage.node(1).forget(&["n0".to_owned()]), Ok(()));
+    stage.run.pass(GOES_ON_MS);
+    stage.run.play(Fault::StopHost { place: 0, until: 0 });
+    stage.run.play(Fault::SkipPause { place: 0, ms: stage.run.now - paused_at });
+    stage.count(0, 9);
+    stage.run.pass(SPREAD_MS);
+    stage.run.heal();
+    stage.until("the loss is reported", |it| it.run.lost(Lost::Absent) == 9);
+}
+
+#[test]
+fn a_jump_of_the_stamps_makes_no_snapshot_too_old_to_deliver() {
+    let mut stage = Stage::empty(3);
+    stage.run.shorten_absences();
+    stage.run.snapshot_every_ms = Some(u64::MAX);
+    stage.bring_up(&[0, 1, 2]);
+    stage.run.pass(SPREAD_MS);
+    cut_off_n0(&mut stage);
+    stage.run.pass(GOES_ON_MS);
+    stage.count(0, 35);
+    stage.play(Fault::Leave, &[0]);
+    stage.until("n0 has left", |it| !it.runs(0));
+    stage.run.pass_quietly(LONG_MS);
+    let (segment, clock) = (stage.store(1).segment(), stage.store(1).clock());
+    segment.hlc_observe(segment.time(clock).plus_ms(YEAR_MS.unsigned_abs()), clock);
+    stage.run.heal();
+    stage.bring_up(&[0]);
+    stage.until_all_have("35");
+}
+
+/// The handoff arrives before or after the paused owner has learned of its pause. n1 has long counted it.
+#[test]
+fn a_handoff_that_has_waited_for_a_paused_machine_does_not_count_again() {
+    for is_after_return in [false, true] {
+        let mut stage = Stage::of(3);
+        stage.run.pass(GOES_ON_MS);
+        let (node_id, origin) = ("n2".into(), stage.run.origin(2));
+        let peer =
+            Peer { node_id, generation: 1, origin, stream: 1, address: None, client: false, local: false, protocol: 4 };
+        let handler = PeerHandler(stage.run.hosts[0].process.as_ref().expect("a node").node.clone());
+        let on_n0 =
+            |it: &Stage, work: &mut dyn FnMut()| it.run.hosts[0].process.as_ref().expect("a node").enter(|_| work());
+        on_n0(&stage, &mut || assert_eq!(handler.connected(&peer), Ok(())));
+        let paused_at = stage.run.now;
+        stage.run.play(Fault::StopHost { place: 0, until: u64::MAX });
+        stage.cut(&[0], &[1, 2], Traffic::All);
+        stage.store(2).incr(stage.key(), 3, Some(8_000), WriteRole::Degraded).expect("an increment");
+        let copy = KeyState { key: KeyBuf::new(stage.key()), state: stage.state(2).expect("a counter") };
+        stage.until("n1 has counted it", |it| it.is_authority(1) && it.has(1, b"3"));
+        stage.run.pass_quietly(15_000);
+        stage.run.play(Fault::StopHost { place: 0, until: 0 });
+        stage.run.play(Fault::SkipPause { place: 0, ms: stage.run.now - paused_at });
+        stage.run.step();
+        if is_after_return {
+            stage.run.heal();
+            stage.until("all hosts serve", |it| it.all_serve() && it.view(1).members.len() == 3 && it.is_authority(0));
+        }
+        let mut answer = Answer::Nothing;
+        on_n0(&stage, &mut || answer = handler.handle(&peer, 1, Request::Handoff(vec![copy.clone()])));
+        assert_eq!((stage.has(0, b"3"), matches!(answer, Answer::Close)), (!is_after_return, is_after_return));
+        stage.run.heal();
+        stage.never_for(GOES_ON_MS, "the window is back", |it| it.has(1, b"3"));
     }
 }

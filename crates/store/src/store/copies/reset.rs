@@ -72,6 +72,8 @@ pub struct Inherited {
     pub leased_at: Stamp,
     /// Since then the host's side and the cluster have both gone on, after a failover.
     pub parted_at: Option<Stamp>,
+    /// The host's clock has stood still in a pause.
+    pub has_lost_time: bool,
 }
 
 impl Inherited {
@@ -150,6 +152,8 @@ impl Locked<'_> {
         let stays = |share: &&Share| match share.name {
             _ if has_begun_apart => true,
             name if name.is_of(self.inner.origin()) => is_owed || name.is_detached() || !is_absorbing,
+            // Its handoff may have waited during the pause, while another owner has counted it in a window that has ended.
+            _ if inherited.has_lost_time && !is_known && item.expires_at != 0 => false,
             // Only a counter that the cluster still has can tell whether it has a share.
             _ if inherited.expired && !(is_known && share.incarnation == item.incarnation) => false,
             name if name.is_detached() => is_owed || share.incarnation == item.incarnation,
