@@ -233,5 +233,10 @@ fn after_short_faults_keys_end_as_on_one_host() {
 
 #[test]
 fn after_absences_keys_end_as_on_one_host() {
-    all_hold(crate::size(8, 40), &[Episode::Absence]);
+    all_hold(crate::size(4, 20), &[Episode::Absence]);
+}
+
+#[test]
+fn after_clock_faults_keys_end_as_on_one_host() {
+    all_hold(crate::size(8, 40), &[Episode::AbsenceWithClockFaults]);
 }

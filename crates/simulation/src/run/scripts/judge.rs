@@ -35,8 +35,10 @@ impl Scripts {
 
     /// Whether only the other side may know the result of this call, and its caller stops asking.
     fn may_stay_unresolved(&self, record: &Record) -> bool {
-        let Absence { cuts, lasted_ms, has_stop, .. } = &self.absence;
-        let is_near = cuts.iter().any(|at| record.done + 100 >= *at && record.at <= at + NOTICED_MS);
+        let Absence { cuts, woken, lasted_ms, has_stop, .. } = &self.absence;
+        // A woken host soon gets the result, unless the owner has stopped during the pause.
+        let woken_at = woken.iter().filter(|(place, _)| *place == record.place && *has_stop).map(|(_, at)| at);
+        let is_near = cuts.iter().chain(woken_at).any(|at| record.done + 100 >= *at && record.at <= at + NOTICED_MS);
         is_near && (*has_stop || lasted_ms + NOTICED_MS >= remember_ms())
     }
 

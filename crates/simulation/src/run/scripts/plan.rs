@@ -31,12 +31,16 @@ pub(super) struct Absence {
     pub side: Vec<HostIndex>,
     /// When the link has failed, or a host has woken with the lease from before its pause.
     pub cuts: Vec<u64>,
+    /// A paused host, and when it has woken. Only then does it notice the cut.
+    pub woken: Option<(HostIndex, u64)>,
     /// From when until when the link was back in between.
     pub flaps: Vec<(u64, u64)>,
     /// No request reaches these hosts.
     pub idle: Vec<HostIndex>,
     /// How long it was down, from the first of them on.
     pub lasted_ms: u64,
+    /// Clocks may differ from the start, but none jumps or stands still.
+    pub has_steady_clocks: bool,
     pub has_stop: bool,
     /// A host has stopped as the last of its side.
     pub has_lone_stop: bool,
@@ -55,9 +59,11 @@ pub(super) enum Episode {
     /// A node or a whole host does not run for up to a second.
     Stall,
     ShortCut,
-    /// Some hosts are cut off or paused for up to hours. Meanwhile the link flaps, hosts stop, wall clocks jump, tombstones
-    /// are evicted, and a side may go on alone.
+    /// Some hosts are cut off or suspended for up to hours. Meanwhile the link flaps, hosts stop, tombstones are evicted, and
+    /// a side may go on alone.
     Absence,
+    /// The same, while wall clocks jump and the clocks of a paused machine stand still.
+    AbsenceWithClockFaults,
 }
 
 impl Scripts {
@@ -67,17 +73,19 @@ impl Scripts {
         config.two_host_failover = self.run.hosts.len() == 2 && random.chance(50);
         config.failover_after_s = *random.pick(&[0, 0, 0, 5]);
         config.timeout_max_ms = *random.pick(&[config.timeout_ms, Config::default().timeout_max_ms]);
-        if kinds == [Episode::Absence] {
+        let is_absence = matches!(kinds, [Episode::Absence | Episode::AbsenceWithClockFaults]);
+        if is_absence {
             self.run.snapshot_every_ms = random.chance(30).then_some(u64::MAX);
             if random.chance(98) {
                 self.run.shorten_absences();
             }
         }
         (0..self.run.hosts.len()).for_each(|place| self.set_wall_clock(place, 10));
+        self.absence.has_steady_clocks = kinds == [Episode::Absence];
         self.run.pass(self.run.plan.begin);
         self.settle()?;
         self.work_between(200, 600);
-        for _ in 0..self.run.random.between(1, if kinds == [Episode::Absence] { 1 } else { 3 }) {
+        for _ in 0..self.run.random.between(1, if is_absence { 1 } else { 3 }) {
             match *self.run.random.pick(kinds) {
                 Episode::Nothing => self.work_between(500, 2_500),
                 Episode::Stall => self.stall(),
@@ -87,7 +95,7 @@ impl Scripts {
                     self.work_between(100, 3_500);
                     self.mend(&side);
                 }
-                Episode::Absence => self.absence()?,
+                Episode::Absence | Episode::AbsenceWithClockFaults => self.absence()?,
             }
             // Until the two sides of a failover are one again, each answers for itself.
             if self.run.random.chance(50) && !self.absence.has_failed_over {
@@ -106,7 +114,9 @@ impl Scripts {
     /// Sets the wall clock of a host, wrongly with a chance of `percent`.
     fn set_wall_clock(&mut self, place: HostIndex, percent: u64) {
         let wrong_by_ms = if self.run.random.chance(percent) { *self.run.random.pick(&WRONG_BY_MS) } else { 0 };
-        self.run.play(Fault::SetWallClock { place, ahead_ms: WALL_MS + wrong_by_ms });
+        if !self.absence.has_steady_clocks {
+            self.run.play(Fault::SetWallClock { place, ahead_ms: WALL_MS + wrong_by_ms });
+        }
     }
 
     fn stall(&mut self) {
@@ -199,10 +209,11 @@ impl Scripts {
     /// Its clocks may have stood still, and its network may come later.
     fn wake(&mut self, place: HostIndex, paused_at: u64) {
         self.run.play(Fault::StopHost { place, until: 0 });
+        self.absence.woken = Some((place, self.run.now));
         // Only a host with the lease that has known its clock can tell it that this is wrong.
         let has_gone_on = (self.run.running())
             .any(|(_, machine, process)| machine.holds_lease_at(self.run.now) && process.started_at() < paused_at);
-        if self.run.random.chance(50) && has_gone_on {
+        if self.run.random.chance(50) && has_gone_on && !self.absence.has_steady_clocks {
             self.absence.has_lost_track = true;
             self.run.play(Fault::SkipPause { place, ms: self.run.now - paused_at });
             self.absence.cuts.push(self.run.now);
