@@ -351,6 +351,19 @@ fn a_host_that_never_had_the_longer_expiry_has_the_tombstone_too() {
 }
 
 #[test]
+fn a_takeover_between_two_replays_of_a_series_loses_no_write() {
+    let [owns, writes] = [1_000; 2].map(Host::new);
+    writes.store.set(KEY, b"text", None, WriteRole::Degraded).unwrap();
+    writes.hand.fetch_add(5, Ordering::Relaxed);
+    writes.store.set(KEY, b"0", None, WriteRole::Degraded).unwrap();
+    owns.store.replay(&writes.copy().unwrap(), Term::with_count(1));
+    writes.store.expire(KEY, Some(9_000), WriteRole::Degraded).unwrap();
+    owns.store.adopt_as_owner(KEY, Term::with_count(2), true);
+    owns.store.replay(&writes.copy().unwrap(), Term::with_count(2));
+    assert_eq!(owns.store.ttl(KEY), Ok(Ttl::Ms(9_000)));
+}
+
+#[test]
 fn a_replayed_counter_ends_the_one_that_its_host_has_deleted() {
     let [owns, deletes, neighbour] = [1_000; 3].map(Host::new);
     neighbour.store.incr(KEY, 5, None, WriteRole::Degraded).unwrap();

@@ -286,7 +286,8 @@ impl Store {
             if converges || raise && item.has_begun_without_owner() {
                 // The entry may have come after the sweep of a later tombstone.
                 let over = Some(&item).filter(|it| it.stamp >= wanted || !converges);
-                item.stamp = locked.stamp_for(key, wanted, over);
+                let stamp = locked.stamp_for(key, wanted, over);
+                item.take_owners_stamp(stamp);
             }
             if converges {
                 item.converge();

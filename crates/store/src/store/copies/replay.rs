@@ -156,7 +156,8 @@ impl Locked<'_> {
             }
         };
         (item.form, item.kind) = (Form::Counter, state.kind.unwrap_or(Kind::Counter));
-        (item.term, item.stamp, item.flags) = (term, stamp, Meta::DIRTY);
+        (item.term, item.flags) = (term, Meta::DIRTY);
+        item.take_owners_stamp(stamp);
         item.expires_at = self.inner.expiry_after(now_ms, state.ttl_ms);
         self.join_into(&mut item, theirs.iter());
         item.converge();

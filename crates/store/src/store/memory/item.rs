@@ -174,6 +174,12 @@ impl Item {
         self.form == Form::Counter && self.stamp < self.incarnation.stamp
     }
 
+    /// Gives a diverged write the stamp that its owner has chosen. That of its series can be earlier than its counter, which
+    /// would then look as if it [had no stamp of an owner](Self::has_begun_without_owner).
+    pub fn take_owners_stamp(&mut self, stamp: Stamp) {
+        self.stamp = if self.form == Form::Counter { stamp.max(self.incarnation.stamp) } else { stamp };
+    }
+
     /// Whether the node tracks how much of this counter a quorum has. Others end before a fold gives up a host.
     pub fn is_tracked(&self, key: Key<'_>, now_ms: u64) -> bool {
         self.form == Form::Counter && !key.is_limit() && self.ttl_ms(now_ms).is_none_or(|ms| ms > TOMBSTONE_GRACE_MS)
