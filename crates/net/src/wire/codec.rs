@@ -672,7 +672,7 @@ fn acked(r: &mut Reader) -> Result<Response, WireError> {
 }
 
 fn put_standing(out: &mut BytesMut, it: &Standing) {
-    [it.now, it.followed, it.horizon, it.missed].iter().for_each(|stamp| out.put_u64_le(stamp.to_bits()));
+    [it.now, it.followed, it.saved, it.horizon, it.missed].iter().for_each(|stamp| out.put_u64_le(stamp.to_bits()));
     out.put_u64_le(it.identity);
     out.put_u64_le(it.monotonic_ms);
     [it.is_following, it.is_behind, it.has_keys, it.has_failed_over, it.is_merging]
@@ -684,6 +684,7 @@ fn standing(r: &mut Reader) -> Result<Standing, WireError> {
     Ok(Standing {
         now: r.stamp()?,
         followed: r.stamp()?,
+        saved: r.stamp()?,
         horizon: r.stamp()?,
         missed: r.stamp()?,
         identity: r.u64()?,

@@ -17,6 +17,8 @@ pub struct Standing {
     pub monotonic_ms: u64,
     /// Its copies have followed the cluster up to this stamp.
     pub followed: Stamp,
+    /// The same for a snapshot that it has kept, until it follows the cluster again.
+    pub saved: Stamp,
     /// A host that has followed only up to an earlier stamp may lack a delete whose tombstone is gone.
     pub horizon: Stamp,
     /// It has given the other host up, and has all that this one wrote up to this stamp.

@@ -38,7 +38,7 @@ fn gap(copies: Copies, round: &Round<'_>) -> Option<Gap> {
     let meanwhile = match copies {
         Copies::Loaded => return Some(gap_of_snapshot(round)),
         Copies::Merging => return Some(Gap { meanwhile: Meanwhile::WentBack, has_source: round.has_source() }),
-        Copies::Kept => is_any_rival_ahead(round).then_some(Meanwhile::WentOn)?,
+        Copies::Kept => (round.is_behind || is_any_rival_ahead(round)).then_some(Meanwhile::WentOn)?,
         Copies::Followed if is_behind_earlier_release(round) => Meanwhile::WentOn,
         Copies::Followed | Copies::Isolated | Copies::Dropped => round.is_behind.then_some(Meanwhile::WentOn)?,
     };

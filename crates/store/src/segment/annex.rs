@@ -166,6 +166,8 @@ pub struct Annex {
     pub stamps: StampClock,
     /// The host's copies have followed the cluster up to this stamp. None while they come from a snapshot.
     pub followed_at: StampCell,
+    /// The same for the snapshot that the host has kept. It counts until the host follows the cluster again.
+    pub kept_followed_at: StampCell,
     /// When the latest tombstone or end marker was stored that has ended since by its age.
     pub swept_delete: StampCell,
     /// The latest horizon that another host or a snapshot has told.

@@ -29,13 +29,14 @@ fn arb_bytes(max: usize) -> impl Strategy<Value = Bytes> {
 }
 
 fn arb_standing() -> impl Strategy<Value = Standing> {
-    any::<([u64; 4], u64, u64, [bool; 5])>().prop_map(|(stamps, identity, monotonic_ms, flags)| {
-        let [now, followed, horizon, missed] = stamps.map(Stamp::from_bits);
+    any::<([u64; 5], u64, u64, [bool; 5])>().prop_map(|(stamps, identity, monotonic_ms, flags)| {
+        let [now, followed, saved, horizon, missed] = stamps.map(Stamp::from_bits);
         let [is_following, is_behind, has_keys, has_failed_over, is_merging] = flags;
         Standing {
             now,
             monotonic_ms,
             followed,
+            saved,
             horizon,
             missed,
             identity,

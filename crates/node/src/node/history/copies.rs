@@ -142,16 +142,19 @@ fn of_snapshot(node: &Node, round: &Round<'_>, absence: Absence) -> Inherited {
     let absence_ms = if is_of_earlier_release { absence.wall_ms } else { absence.wall_ms.min(absence.cluster_ms) };
     let has_records = leased_at == Stamp::NONE || absence_ms < ABSORPTION_KEPT_MS + covered_absence_ms();
     let may_deliver = has_tombstones || round.saved.is_orderly && has_records;
-    let separation = Some(Separation::of(node, round)).filter(|it| !it.meets_own_side);
-    let Separation { heard_at, parted_at, .. } = separation.unwrap_or_default();
+    let separation = Separation::of(node, round);
+    let Separation { heard_at, parted_at, .. } = Some(separation).filter(|it| !it.meets_own_side).unwrap_or_default();
     // The saved stamp stands still after a failover. And one of two hosts is a quorum that may have heard only itself.
     let has_peers = round.saved.voters.iter().filter(|voter| *voter != round.me.node_id).count() > 1;
     let saved_heard_at = if has_peers { node.segment.annex().saved_heard_at.get() } else { Stamp::NONE };
-    let last_heard_at = saved_heard_at.max(leased_at.minus_ms(DOUBT_MS));
+    // After a failover all new counters are detached. A successor has them, and keeps no lasting record of their deletes.
+    let is_all_heard = separation.meets_own_side && separation.has_successor && separation.parted_at.is_some();
+    let loaded_at = node.position().loaded_at.get();
+    let last_heard_at = if is_all_heard { loaded_at } else { saved_heard_at.max(leased_at.minus_ms(DOUBT_MS)) };
     Inherited {
         origins: node.position().predecessors(),
         expired: !may_deliver,
-        loaded_at: node.position().loaded_at.get(),
+        loaded_at,
         heard_at: heard_at.into_iter().chain(parted_at).fold(last_heard_at, Stamp::min),
         leased_at,
         parted_at,

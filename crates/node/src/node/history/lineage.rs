@@ -137,5 +137,6 @@ pub fn resume(node: &Node, others: &[Report<'_>], adopted: Option<Resumption>, f
     };
     node.segment.hlc_observe(resumption.run, node.store.clock());
     node.segment.annex().horizon.raise(horizon_of_snapshot(node));
+    node.segment.annex().kept_followed_at.set(leased_at);
     node.lineage().set(Lineage { resumption, is_alone: true, ..before });
 }

@@ -53,6 +53,7 @@ fn standing(node: &Node, node_id: &str) -> Standing {
         now: node.segment.running_time(node.store.clock()).unwrap_or_default(),
         monotonic_ms: node.now_ms(),
         followed: annex.followed_at.get(),
+        saved: annex.kept_followed_at.get(),
         horizon: annex.horizon.get().max(own_horizon(node)).max(horizon_of_snapshot(node)),
         missed: missed.map_or(Stamp::NONE, |missed| parted.map_or(missed, |parted| parted.min(missed))),
         identity: node.lineage().get().identity.0,
@@ -240,6 +241,7 @@ pub fn tick(node: &Arc<Node>, round: &Round<'_>) {
 /// The host has dropped its copies. Those of its neighbours may be as old, so it meets all nodes again.
 pub fn start_over(node: &Node) {
     node.segment.annex().followed_at.set(Stamp::NONE);
+    node.segment.annex().kept_followed_at.set(Stamp::NONE);
     *node.meetings.lock() = Meetings::default();
     *node.peers.parting() = None;
     node.peers.forget_meetings();

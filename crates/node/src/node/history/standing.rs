@@ -31,10 +31,14 @@ pub fn relation(host: &Standing, other: &Standing, lag_ms: i64) -> Relation {
     let was_replaced = other.missed != Stamp::NONE && other.is_following;
     let has_missed_delete = host.followed < other.horizon && (was_replaced || !host.is_following);
     let has_missed_time = was_replaced && other.has_keys && lag_ms > PAUSE_MAX_MS;
+    let is_foreign = Identity(host.identity).is_foreign(Identity(other.identity));
+    // Hosts that all have only snapshots compare their cluster times instead.
+    let is_too_old = host.saved != Stamp::NONE && host.saved < other.horizon && other.followed != Stamp::NONE;
     match parting(host, other) {
         _ if host.is_behind => Relation::Behind,
+        _ if host.followed == Stamp::NONE && is_too_old && !is_foreign => Relation::Behind,
         _ if host.followed == Stamp::NONE => Relation::Covered,
-        _ if Identity(host.identity).is_foreign(Identity(other.identity)) => Relation::Foreign,
+        _ if is_foreign => Relation::Foreign,
         Some(stamp) => Relation::Parted(stamp),
         None if has_missed_delete || has_missed_time => Relation::Behind,
         None => Relation::Covered,
@@ -74,6 +78,15 @@ mod tests {
         assert_eq!(both_ways(away, Standing { horizon: at(102), ..stayed }), [Behind, Covered]);
         let empty = Standing { followed: Stamp::NONE, ..away };
         assert_eq!(both_ways(empty, Standing { horizon: at(102), ..stayed }), [Covered, Covered]);
+    }
+
+    #[test]
+    fn a_kept_snapshot_is_judged_by_the_horizon_of_a_host_that_has_followed_the_cluster() {
+        let (away, stayed) = sides();
+        let kept = Standing { followed: Stamp::NONE, saved: at(101), ..away };
+        assert_eq!(both_ways(kept, Standing { horizon: at(101), ..stayed }), [Covered, Covered]);
+        assert_eq!(both_ways(kept, Standing { horizon: at(102), ..stayed }), [Behind, Covered]);
+        assert_eq!(both_ways(kept, Standing { saved: at(200), horizon: at(102), ..kept }), [Covered, Covered]);
     }
 
     #[test]

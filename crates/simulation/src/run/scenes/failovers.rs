@@ -262,6 +262,29 @@ fn a_stopped_neighbour_does_not_bring_back_a_counter_that_its_side_has_deleted()
     }
 }
 
+/// n3 gets a copy of the counter just before it stops.
+#[test]
+fn a_snapshot_does_not_bring_back_a_counter_that_its_successor_has_begun_and_deleted() {
+    let mut stage = Stage::empty(4);
+    stage.run.shorten_absences();
+    stage.run.snapshot_every_ms = Some(u64::MAX);
+    stage.place_key(&[2]);
+    stage.bring_up(&[0, 1, 2, 3]);
+    stage.run.pass(GOES_ON_MS);
+    stage.cut(&[2, 3], &[0, 1], Traffic::All);
+    stage.run.pass(GOES_ON_MS);
+    fail_over(&mut stage, &[2, 3]);
+    stage.run.pass(GOES_ON_MS);
+    stage.count(2, 10);
+    stop(&mut stage, &[3]);
+    stage.call(2, Op::Del);
+    stage.run.pass_quietly(30_000);
+    stage.run.heal();
+    stage.run.pass(GOES_ON_MS);
+    stage.bring_up(&[3]);
+    stage.never_for(GOES_ON_MS, "the counter is back", |it| it.has(2, b"10"));
+}
+
 #[test]
 fn a_host_that_meets_the_other_side_just_before_its_own_brings_no_deleted_counter() {
     let mut stage = Stage::empty(3);

@@ -234,3 +234,26 @@ fn a_handoff_that_has_waited_for_a_paused_machine_does_not_count_again() {
         stage.never_for(GOES_ON_MS, "the window is back", |it| it.has(1, b"3"));
     }
 }
+
+/// No datagram reaches n4, so gossip cannot tell it that the others have gone on.
+#[test]
+fn a_snapshot_that_was_kept_beside_a_minority_brings_back_no_deleted_key() {
+    let mut stage = Stage::empty(5);
+    stage.run.shorten_absences();
+    stage.run.snapshot_every_ms = Some(u64::MAX);
+    stage.bring_up(&[0, 1, 2, 3, 4]);
+    stage.set(0, b"old");
+    stage.until_all_have("old");
+    stage.cut(&[3, 4], &[0, 1, 2], Traffic::All);
+    stage.run.pass(GOES_ON_MS);
+    stage.call(0, Op::Del);
+    stage.play(Fault::Leave, &[4]);
+    stage.until("n4 has left", |it| !it.runs(4));
+    stage.play(Fault::Start, &[4]);
+    stage.until("n4 keeps its copies", |it| it.wake(4) == WakeState::Kept);
+    stage.run.pass_quietly(LONG_MS);
+    stage.mend(&[3, 4], &[0, 1, 2]);
+    stage.run.play(Fault::Cut { lines: (0..4).map(|from| (from, 4)).collect(), data: false, gossip: true });
+    stage.until("n4 has dropped its copies", |it| it.wake(4) == WakeState::Dropped);
+    assert_ends_without_key(&mut stage);
+}
