@@ -67,6 +67,13 @@ impl Scripts {
         self.drops_copies() && self.calls_on(key).enumerate().any(may_begin)
     }
 
+    /// Whether an owner may report this amount although it has arrived. It was cut off before the acknowledgement, and finds
+    /// the counter ended on its return. Shared keys never end.
+    fn may_be_reported(&self, record: &Record) -> bool {
+        let is_unacknowledged = |at: &u64| record.at <= *at && record.done + LAST_SECOND_MS >= *at;
+        record.key >= SHARED_KEYS && self.drops_copies() && self.absence.cuts.iter().any(is_unacknowledged)
+    }
+
     /// Whether a set, a delete or a new expiry may be undone, of a key that both sides know. After a failover the higher
     /// term wins. A host without a quorum cannot bring such a write through an isolation, or leave it with a neighbour.
     fn may_lose_a_write(&self, key: usize) -> bool {
@@ -151,7 +158,8 @@ impl Scripts {
         let lack_of =
             |key| self.calls_on(key).map(amount_of).sum::<i64>().abs_diff(self.end_of(key).map_or(0, |it| it.0));
         let missing: u64 = (0..SHARED_KEYS).map(lack_of).sum();
-        let excused: u64 = records.iter().filter(|it| self.is_excused(it)).map(|it| amount_of(it).unsigned_abs()).sum();
+        let reportable = records.iter().filter(|it| self.is_excused(it) || self.may_be_reported(it));
+        let excused: u64 = reportable.map(|it| amount_of(it).unsigned_abs()).sum();
         let open: u64 = self.run.running().map(|(_, machine, _)| crate::php::unresolved(machine)).sum();
         let lost = self.run.lost(Lost::Unresolved) + self.run.lost(Lost::Absent) + open;
         if !(missing..=excused).contains(&lost) {
