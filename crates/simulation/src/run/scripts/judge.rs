@@ -23,7 +23,7 @@ pub(super) const LAST_SECOND_MS: u64 = 1_200;
 impl Scripts {
     /// Whether the amount of this call may be lost.
     fn is_excused(&self, record: &Record) -> bool {
-        let has_timed_out = record.degraded && record.done > record.at + STEP_MS;
+        let has_timed_out = has_timed_out(record);
         // An owner keeps no id of a hit, so none is resolved.
         if has_timed_out && matches!(record.op, Op::Limit { .. }) {
             return true;
@@ -95,10 +95,14 @@ impl Scripts {
             if record.op.is_conditional() && call.answer == Answer::Refused && self.may_stay_unresolved(record) {
                 call.answer = Answer::Unknown;
             }
-            model.play(&call)?;
-            if excuses(record) {
+            let is_refused_hit = matches!((&record.op, &record.ret), (Op::Limit { .. }, Ret::Done(false)));
+            if let Err(why) = model.play(&call) {
+                // A copy may have come without the answer. The hit itself has then filled the window of its estimate.
+                (is_refused_hit && has_timed_out(record)).then_some(()).ok_or(why)?;
+                model.play(&one_host::Call { answer: Answer::Found(true), ..call })?;
+                model.play(&call)?;
+            } else if excuses(record) {
                 // The owner may have counted a hit whose estimate was a refusal.
-                let is_refused_hit = matches!((&record.op, &record.ret), (Op::Limit { .. }, Ret::Done(false)));
                 model.excuse(if is_refused_hit { -1 } else { amount_of(record) });
             }
             Ok(model)
@@ -179,6 +183,10 @@ impl Scripts {
             None => format!("{name} (shared)"),
         }
     }
+}
+
+fn has_timed_out(record: &Record) -> bool {
+    record.degraded && record.done > record.at + STEP_MS
 }
 
 fn amount_of(record: &Record) -> i64 {
