@@ -67,9 +67,8 @@ pub async fn fold_counters(node: Arc<Node>) {
 
 /// Notes the hosts that this node, its predecessor or its peers miss, and writes the result into the segment.
 pub fn follow_absences(node: &Node, view: &View, gossip_state: &GossipState) {
-    let (annex, now_s) = (node.segment.annex(), node.time().wall_ms() / 1_000);
-    let (membership, mut absences) = (node.membership.lock(), node.absences.lock());
-    absences.follow_clock(now_s, node.now_ms() / 1_000);
+    let (annex, membership) = (node.segment.annex(), node.membership.lock());
+    let (mut absences, now_s) = node.absences_now();
     annex.absent.get().into_iter().for_each(|word| absences.note_word(word));
     let has_stopped = |peer: &&GossipPeer| peer.phase == Phase::Gone && !peer.numbers.contains_key(RETURNS);
     for peer in membership.out_of_view().filter(|peer| !has_stopped(peer)) {
@@ -108,13 +107,14 @@ pub fn follow_absences(node: &Node, view: &View, gossip_state: &GossipState) {
 }
 
 fn restraint_of(node: &Node) -> Restraint {
+    let (absences, now_s) = node.absences_now();
     let facts = Facts {
-        now_s: node.time().wall_ms() / 1_000,
+        now_s,
         nodes: node.peers.view().members.len(),
         has_failed_over: node.segment.annex().has_failed_over(),
         is_memory_short: 3 * node.store.usage_of(Kind::Counter).bytes > node.config.memory,
     };
-    node.absences.lock().restraint(facts)
+    absences.restraint(facts)
 }
 
 impl Folder {

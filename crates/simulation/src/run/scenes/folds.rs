@@ -199,3 +199,22 @@ fn a_second_host_that_has_run_on_does_not_count_its_folded_share_again() {
     stage.until_all_have("111");
     stage.never_for(GOES_ON_MS, "the total has changed", |it| !it.has(0, b"111"));
 }
+
+/// The owner looks for work once a second, and for absent hosts in each round.
+#[test]
+fn a_jump_of_the_stamps_makes_no_owner_fold_what_an_absent_host_counts() {
+    let mut stage = Stage::of(3);
+    stage.count(0, 100);
+    stage.until_all_have("100");
+    stage.cut(&[0], &[1, 2], Traffic::All);
+    stage.until("n1 has taken the slot over", |it| it.is_authority(1));
+    stage.count(1, 10);
+    stage.count_degraded(0, 2);
+    for _ in 0..100 {
+        let (segment, clock) = (stage.store(1).segment(), stage.store(1).clock());
+        segment.hlc_observe(segment.time(clock).plus_ms(10 * 86_400_000), clock);
+        stage.run.pass(46);
+    }
+    stage.heal();
+    stage.until_all_have("112");
+}
