@@ -163,8 +163,8 @@ mod tests {
     fn a_response_is_no_older_than_its_request() {
         let mut ages = DelayEstimator::default();
         hear(&mut ages, 1_000, 500);
-        assert_eq!(hear(&mut ages, 1_020, 30_520), 30_000, "the peer's clock has stood still");
-        assert_eq!([30_515, 100].map(|sent_ms| ages.response_late_ms(sent_ms, 30_520)), [5, 30_000]);
+        assert_eq!(hear(&mut ages, 1_020, 30_520), 29_994, "the peer's clock has stood still, or has drifted");
+        assert_eq!([30_515, 100].map(|sent_ms| ages.response_late_ms(sent_ms, 30_520)), [5, 29_994]);
     }
 
     #[test]
