@@ -262,13 +262,13 @@ fn a_stopped_neighbour_does_not_bring_back_a_counter_that_its_side_has_deleted()
     }
 }
 
-/// n3 gets a copy of the counter just before it stops.
+/// n3 gets a copy of the counter just before it stops. n0 owns it after the repair, and has never seen it.
 #[test]
 fn a_snapshot_does_not_bring_back_a_counter_that_its_successor_has_begun_and_deleted() {
     let mut stage = Stage::empty(4);
     stage.run.shorten_absences();
     stage.run.snapshot_every_ms = Some(u64::MAX);
-    stage.place_key(&[2]);
+    stage.place_key(&[0, 2]);
     stage.bring_up(&[0, 1, 2, 3]);
     stage.run.pass(GOES_ON_MS);
     stage.cut(&[2, 3], &[0, 1], Traffic::All);

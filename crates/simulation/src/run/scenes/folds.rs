@@ -210,11 +210,12 @@ fn a_jump_of_the_stamps_makes_no_owner_fold_what_an_absent_host_counts() {
     stage.until("n1 has taken the slot over", |it| it.is_authority(1));
     stage.count(1, 10);
     stage.count_degraded(0, 2);
-    for _ in 0..100 {
+    stage.count_degraded(2, 4);
+    for _ in 0..1_500 {
         let (segment, clock) = (stage.store(1).segment(), stage.store(1).clock());
         segment.hlc_observe(segment.time(clock).plus_ms(10 * 86_400_000), clock);
-        stage.run.pass(46);
+        stage.run.step();
     }
     stage.heal();
-    stage.until_all_have("112");
+    stage.until_all_have("116");
 }
