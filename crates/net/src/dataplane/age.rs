@@ -54,11 +54,20 @@ struct ClockOffset {
     base: u32,
     /// The offset without delay.
     usual: i64,
+    /// So much of the delay may be drift, during the silence before the current observation period.
+    drift_ms: u64,
     heard_ms: u64,
     late_ms: u64,
     /// Start of the current observation period. `least` is the smallest offset in that period.
     since_ms: u64,
     least: i64,
+}
+
+impl ClockOffset {
+    /// How much later than its clock frame a frame is read.
+    fn unread_ms(&self, now_ms: u64) -> u64 {
+        now_ms.saturating_sub(self.heard_ms).saturating_sub(EVERY_MS)
+    }
 }
 
 impl DelayEstimator {
@@ -69,6 +78,7 @@ impl DelayEstimator {
         let state = self.state.get_or_insert(ClockOffset {
             base: offset,
             usual: 0,
+            drift_ms: 0,
             heard_ms: now_ms,
             late_ms: 0,
             since_ms: now_ms,
@@ -77,25 +87,25 @@ impl DelayEstimator {
         let offset = i64::from(offset.wrapping_sub(state.base) as i32);
         if now_ms.saturating_sub(state.since_ms) >= ALWAYS_LATE_MS {
             state.usual = state.usual.max(state.least);
+            state.drift_ms = now_ms.saturating_sub(state.heard_ms) / DRIFT;
             (state.since_ms, state.least) = (now_ms, offset);
         }
         state.least = state.least.min(offset);
-        let drifted = (now_ms.saturating_sub(state.heard_ms) / DRIFT) as i64;
-        state.usual = offset.min(state.usual.saturating_add(drifted));
+        state.usual = state.usual.min(offset);
         (state.heard_ms, state.late_ms) = (now_ms, (offset - state.usual) as u64);
         true
     }
 
     /// The delay of a frame that is read now, in milliseconds beyond the usual latency.
     pub fn late_ms(&self, now_ms: u64) -> u64 {
-        self.state
-            .as_ref()
-            .map_or(0, |state| state.late_ms + now_ms.saturating_sub(state.heard_ms).saturating_sub(EVERY_MS))
+        self.state.as_ref().map_or(0, |state| state.late_ms.saturating_sub(state.drift_ms) + state.unread_ms(now_ms))
     }
 
-    /// The same for the response to a request from `sent_ms`. It is no older than that, even if the peer's clock has stood still.
+    /// The same for the response to a request from `sent_ms`. It is no older than that, whatever the peer's clock has done.
+    /// So no delay needs to pass for drift.
     pub fn response_late_ms(&self, sent_ms: u64, now_ms: u64) -> u64 {
-        self.late_ms(now_ms).min(now_ms.saturating_sub(sent_ms))
+        let late_ms = self.state.as_ref().map_or(0, |state| state.late_ms + state.unread_ms(now_ms));
+        late_ms.min(now_ms.saturating_sub(sent_ms))
     }
 }
 
@@ -164,7 +174,15 @@ mod tests {
         let mut ages = DelayEstimator::default();
         hear(&mut ages, 1_000, 500);
         assert_eq!(hear(&mut ages, 1_020, 30_520), 29_994, "the peer's clock has stood still, or has drifted");
-        assert_eq!([30_515, 100].map(|sent_ms| ages.response_late_ms(sent_ms, 30_520)), [5, 29_994]);
+        assert_eq!([30_515, 100].map(|sent_ms| ages.response_late_ms(sent_ms, 30_520)), [5, 30_000]);
+    }
+
+    #[test]
+    fn after_an_hour_of_silence_only_the_delay_of_a_request_passes_for_drift() {
+        let mut ages = DelayEstimator::default();
+        hear(&mut ages, 1_000, 1_000);
+        assert_eq!(hear(&mut ages, 3_601_000, 3_601_300), 0);
+        assert_eq!(ages.response_late_ms(3_600_900, 3_601_300), 300);
     }
 
     #[test]
