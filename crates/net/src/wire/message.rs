@@ -602,6 +602,13 @@ pub enum Response {
     Error(String),
 }
 
+impl Response {
+    /// The refusal of a request whose sender is not yet a member.
+    pub fn not_in_view() -> Self {
+        Self::Error("the sender is not in the view: retry later".to_owned())
+    }
+}
+
 impl From<Refusal> for Response {
     /// The answer of a host that could not read its store.
     fn from(refusal: Refusal) -> Self {

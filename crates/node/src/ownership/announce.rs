@@ -168,7 +168,7 @@ impl Ownership {
         provisional: bool,
     ) -> Response {
         let Some(index) = self.peers.index_of_generation(peer) else {
-            return Response::Error("the sender is not in the view: retry later".to_string());
+            return Response::not_in_view();
         };
         if ranges.is_empty() {
             self.announce_throttled(&peer.node_id);

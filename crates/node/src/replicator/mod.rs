@@ -394,7 +394,7 @@ impl Replicator {
     /// Applies a batch from `peer` and acknowledges it. Starts a pull if there is a gap.
     pub fn take_batch(self: &Arc<Self>, peer: &Peer, batch: Batch) -> Response {
         if !self.peers.is_member(peer) {
-            return Response::Error("the sender is not in the view: retry later".to_string());
+            return Response::not_in_view();
         }
         let merge_ids = || batch.applied.iter().try_for_each(|ids| self.store.merge_applied(ids.stream, &ids.ids));
         if self.is_overtaken(peer, &batch) {

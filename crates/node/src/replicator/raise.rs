@@ -81,7 +81,7 @@ impl Replicator {
     /// Serves [`Request::Raise`]. For an equal copy it has the effect of a batch with the owner's state.
     pub fn take_raise(&self, peer: &Peer, term: Term, keys: &[RaisedKey]) -> Response {
         if !self.peers.is_member(peer) {
-            return Response::Error("the sender is not in the view: retry later".to_string());
+            return Response::not_in_view();
         }
         let keys = self.store.preloading_by(keys, |raised| raised.key.as_key());
         let differing = (0..).zip(keys).filter(|(_, key)| !self.raise_copy(term, key));

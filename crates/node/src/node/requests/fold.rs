@@ -29,7 +29,7 @@ pub fn note_fold(node: &Node) {
 /// Serves [`kv_net::wire::message::Request::Seal`].
 pub fn answer(node: &Node, peer: &Peer, at: Stamp, folds: Vec<Fold>) -> Response {
     if !node.peers.is_member(peer) {
-        return Response::Error("the sender is not in the view: retry later".to_owned());
+        return Response::not_in_view();
     }
     if let Err(why) = consent(node) {
         return Response::Error(why);

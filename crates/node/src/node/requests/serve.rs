@@ -63,10 +63,6 @@ fn is_unjudged(node: &Node, peer: &Peer) -> bool {
     !Standing::is_in(peer.protocol) && !node.peers.is_member(peer) && !node.segment.table().holds_lease(node.now_ms())
 }
 
-fn not_in_view() -> Answer {
-    Answer::Now(Response::Error("the sender is not in the view: retry later".to_owned()))
-}
-
 /// Whether `request` has its sender's copies, or makes it an owner that answers with them.
 fn brings_copies(request: &Request) -> bool {
     match request {
@@ -120,9 +116,13 @@ impl PeerHandler {
             Request::Behind => Answer::Now(node.replicator.note_behind(peer)),
             Request::Replicate(batch) => Answer::Now(node.replicator.take_batch(peer, batch)),
             // The late pull of a node that has ended must not replace the slots that its successor has asked for.
-            Request::Sync { wants: Some(_), .. } if is_of_other_generation(node, peer) => not_in_view(),
+            Request::Sync { wants: Some(_), .. } if is_of_other_generation(node, peer) => {
+                Answer::Now(Response::not_in_view())
+            }
             // A host of protocol 3 brings no standing. This one judges its copies when that host comes into the view.
-            Request::Sync { .. } | Request::Differences(_) if is_unjudged(node, peer) => not_in_view(),
+            Request::Sync { .. } | Request::Differences(_) if is_unjudged(node, peer) => {
+                Answer::Now(Response::not_in_view())
+            }
             Request::Sync { cursor, slots, owned, wants } => {
                 Answer::Now(node.replicator.page(&peer.node_id, cursor, &slots, owned, wants))
             }
