@@ -76,6 +76,8 @@ pub struct Round<'a> {
     pub saved: Saved,
     /// It knows an agreed voter set.
     pub has_set: bool,
+    /// Its view has no quorum, and lacks a voter that has not left.
+    pub is_cut_off: bool,
     /// A meeting has shown that its copies may bring back ended keys.
     pub is_behind: bool,
     /// It holds the lease.

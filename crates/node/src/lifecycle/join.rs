@@ -111,7 +111,10 @@ fn is_let_in(copies: Copies, round: &Round<'_>) -> bool {
         return true;
     }
     if !round.is_any_ready() {
-        return !round.has_set || round.is_any_voter_here() || round.others.iter().any(|other| other.has_slots);
+        // Only the missing hosts can tell whether the counters of its remnants have ended.
+        let lacks_sources = copies == Copies::Dropped && round.is_cut_off;
+        let has_owner = round.others.iter().any(|other| other.has_slots);
+        return !round.has_set || !lacks_sources && (round.is_any_voter_here() || has_owner);
     }
     // The others may be waiting for a former member to claim its slots again.
     let was_member = copies.wake() == WakeState::Awake && round.saved.leased_at != Stamp::NONE;

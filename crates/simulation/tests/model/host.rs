@@ -220,6 +220,7 @@ impl Host {
                 ..Saved::default()
             },
             has_set: self.election.vote.number != 0,
+            is_cut_off: !self.has_quorum(&around.view) && voters.all().any(|voter| is_lost(&voter)),
             has_lost_ready_voter: voters.all().filter(is_lost).any(|voter| self.has_met_ready(&voter)),
             replicas: 2,
             ..Round::default()

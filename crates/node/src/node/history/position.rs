@@ -104,11 +104,15 @@ pub fn rename_voters(node: &Node, view: &View) {
     }
 }
 
+/// The voters that are out of the view, and have not left.
+pub fn lost_voters(view: &View) -> impl Iterator<Item = Voter> {
+    view.voters.all().filter(|voter| view.member(&voter.node_id).is_none() && !view.left.contains_key(voter))
+}
+
 /// See [`crate::lifecycle::Round::has_lost_ready_voter`].
 pub fn has_lost_ready_voter(node: &Node, view: &View) -> bool {
-    let is_lost = |voter: &Voter| view.member(&voter.node_id).is_none() && !view.left.contains_key(voter);
     node.position().wake().has_snapshot()
-        && view.voters.all().filter(is_lost).any(|voter| node.segment.annex().met_ready.contains(voter.id))
+        && lost_voters(view).any(|voter| node.segment.annex().met_ready.contains(voter.id))
 }
 
 /// Updates the position of a member. Times are coarse monotonic milliseconds.

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use kv_net::cluster::{GossipPeer, GossipState, Phase, View, has_name};
 
 use crate::lifecycle::{Round, Saved, Search};
-use crate::node::history::position::{has_lost_ready_voter, own_report, reports};
+use crate::node::history::position::{has_lost_ready_voter, lost_voters, own_report, reports};
 use crate::node::history::separation::misses_successor;
 use crate::node::parts::Node;
 use crate::node::parts::members::awaited;
@@ -36,6 +36,7 @@ pub fn gather<'a>(node: &Node, gossip_state: &GossipState, view: &'a View, stead
             misses_successor: false,
         },
         has_set,
+        is_cut_off: !view.quorum && lost_voters(view).next().is_some(),
         is_behind: node.segment.table().is_isolated(),
         holds_lease: node.segment.table().holds_lease(node.now_ms()),
         has_lost_ready_voter: has_lost_ready_voter(node, view),
