@@ -3,18 +3,23 @@
 //!
 //! A mistake here can lose an absent host's amounts. It cannot count any twice.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use kv_net::cluster::membership::remember_ms;
 use kv_store::config::testing_number;
 use kv_store::record::{Restraint, Stamp};
+use kv_store::segment::annex::AbsenceWords;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The ages at which an absence gets less regard, as multiples of the ten minutes for which a node is remembered.
 const TEN_MINUTES: u64 = 1;
 const SIX_HOURS: u64 = 36;
 const ONE_WEEK: u64 = 1_008;
+
+/// Other nodes learn an age in so many steps for each ten minutes, because each step is news in gossip.
+const AGE_STEPS: u64 = 10;
 
 /// So many shares are folded whoever is absent, because an entry has a bound.
 const CROWD: usize = 300;
@@ -37,6 +42,9 @@ fn seconds(age: u64) -> u64 {
 struct Absence {
     /// This side has gone on without it, although it may have a quorum.
     is_rival: bool,
+    /// In seconds of the monotonic clock, because stamps can jump.
+    age_s: Reverse<u64>,
+    /// The second of the stamps at which it began.
     since_s: u64,
     /// This node itself has missed the host since the last call of [`Absences::end`].
     is_missed: bool,
@@ -44,15 +52,19 @@ struct Absence {
     synced: Stamp,
 }
 
-/// One absence, as gossip, the segment and snapshots have it. Zeros are none.
-pub type Words = [u64; 2];
+impl Absence {
+    fn beginning(now: Stamp) -> Self {
+        let since_s = now.wall_ms() / 1_000;
+        Self { is_rival: false, age_s: Reverse(0), since_s, is_missed: true, synced: Stamp::NONE }
+    }
+}
 
-/// The absent hosts, by 31 bits of a hash of the node id. Times are the seconds of stamps, because other hosts read them.
+/// The absent hosts, by 31 bits of a hash of the node id.
 #[derive(Debug, Default)]
 pub struct Absences {
     hosts: BTreeMap<u64, Absence>,
-    /// The seconds of stamps less those of the monotonic clock, when they were last read.
-    offset_s: Option<i64>,
+    /// The second of the monotonic clock at which the ages hold.
+    aged_at_s: Option<u64>,
 }
 
 fn id_of(node_id: &str) -> u64 {
@@ -61,7 +73,7 @@ fn id_of(node_id: &str) -> u64 {
 
 impl Absences {
     /// The absences that these [words](Self::to_words) stand for.
-    pub fn of_words(words: impl Iterator<Item = Words>) -> Self {
+    pub fn of_words(words: impl Iterator<Item = AbsenceWords>) -> Self {
         let mut absences = Self::default();
         words.for_each(|word| absences.note_word(word));
         absences
@@ -74,36 +86,34 @@ impl Absences {
         known.synced = if known.synced == Stamp::NONE { absence.synced } else { known.synced };
     }
 
-    /// Keeps the ages as they are if the time of stamps has jumped. `monotonic_s` is the same moment as `now_s`.
-    pub fn follow_clock(&mut self, now_s: u64, monotonic_s: u64) {
-        let offset_s = now_s as i64 - monotonic_s as i64;
-        let jump_s = self.offset_s.replace(offset_s).map_or(0, |before| offset_s - before);
-        // The seconds of the two clocks do not begin together.
-        if jump_s.abs() > 1 {
-            self.hosts.values_mut().for_each(|absence| absence.since_s = absence.since_s.saturating_add_signed(jump_s));
-        }
+    /// Lets the absences age up to this millisecond of the monotonic clock. Call it before notes.
+    pub fn age(&mut self, now_ms: u64) {
+        let now_s = now_ms / 1_000;
+        let passed_s = self.aged_at_s.replace(now_s).map_or(0, |before_s| now_s - before_s);
+        self.hosts.values_mut().for_each(|absence| absence.age_s.0 = absence.age_s.0.saturating_add(passed_s));
     }
 
     /// Notes a member that is missing.
-    pub fn note_member(&mut self, node_id: &str, now_s: u64) {
-        self.note(id_of(node_id), Absence { is_rival: false, since_s: now_s, is_missed: true, synced: Stamp::NONE });
+    pub fn note_member(&mut self, node_id: &str, now: Stamp) {
+        self.note(id_of(node_id), Absence::beginning(now));
     }
 
     /// Notes a client that is missing. It has only detached shares, so it gets the least regard at once.
-    pub fn note_client(&mut self, node_id: &str, now_s: u64) {
-        self.note_member(node_id, now_s.saturating_sub(seconds(SIX_HOURS)));
+    pub fn note_client(&mut self, node_id: &str, now: Stamp) {
+        self.note(id_of(node_id), Absence { age_s: Reverse(seconds(SIX_HOURS)), ..Absence::beginning(now) });
     }
 
     /// Notes a voter that this side has removed without a quorum.
-    pub fn note_rival(&mut self, node_id: &str, now_s: u64) {
-        self.note(id_of(node_id), Absence { is_rival: true, since_s: now_s, is_missed: true, synced: Stamp::NONE });
+    pub fn note_rival(&mut self, node_id: &str, now: Stamp) {
+        self.note(id_of(node_id), Absence { is_rival: true, ..Absence::beginning(now) });
     }
 
-    /// Notes one of another node's [words](Self::to_words).
-    pub fn note_word(&mut self, [word, synced]: Words) {
-        if word != 0 {
+    /// Notes one of another node's [words](Self::to_words), unless that absence is about to end. Its age is rounded down, so
+    /// two nodes would hand it back and forth for ever.
+    pub fn note_word(&mut self, [word, synced, age_s]: AbsenceWords) {
+        if word != 0 && age_s < seconds(ONE_WEEK - TEN_MINUTES) {
             let (is_rival, since_s, synced) = (word >> 32 & 1 != 0, word & 0xffff_ffff, Stamp::from_bits(synced));
-            self.note(word >> 33, Absence { is_rival, since_s, is_missed: false, synced });
+            self.note(word >> 33, Absence { is_rival, age_s: Reverse(age_s), since_s, is_missed: false, synced });
         }
     }
 
@@ -123,25 +133,33 @@ impl Absences {
     }
 
     /// The absences that need most regard, for gossip and for the segment; 0: none.
-    pub fn to_words<const N: usize>(&self) -> [Words; N] {
+    pub fn to_words<const N: usize>(&self) -> [AbsenceWords; N] {
         let mut all: Vec<_> = self.hosts.iter().map(|(id, absence)| (*absence, *id)).collect();
         all.sort_unstable();
-        let word = |(it, id): (Absence, u64)| id << 33 | u64::from(it.is_rival) << 32 | it.since_s & 0xffff_ffff;
-        std::array::from_fn(|_| all.pop().map_or([0; 2], |it| [word(it), it.0.synced.to_bits()]))
+        let step_s = seconds(TEN_MINUTES).div_ceil(AGE_STEPS);
+        let words = |(it, id): (Absence, u64)| {
+            let word = id << 33 | u64::from(it.is_rival) << 32 | it.since_s & 0xffff_ffff;
+            [word, it.synced.to_bits(), it.age_s.0 / step_s * step_s]
+        };
+        std::array::from_fn(|_| all.pop().map(words).unwrap_or_default())
     }
 
     /// Ends the absences of these nodes, and those that are too old.
-    pub fn end<'a>(&mut self, node_ids: impl Iterator<Item = &'a str>, now_s: u64) {
+    pub fn end<'a>(&mut self, node_ids: impl Iterator<Item = &'a str>) {
         if !self.hosts.is_empty() {
             node_ids.for_each(|node_id| _ = self.hosts.remove(&id_of(node_id)));
             self.hosts.retain(|_, absence| {
-                absence.since_s = absence.since_s.min(now_s);
-                let is_recent = now_s - absence.since_s < seconds(ONE_WEEK);
+                let is_recent = absence.age_s.0 < seconds(ONE_WEEK);
                 absence.is_rival &= is_recent;
                 // The absence of a host that is still missed would begin again.
                 std::mem::take(&mut absence.is_missed) || is_recent
             });
         }
+    }
+
+    /// Ends the absences of a snapshot that are too old by their stamps. Their ages lack the host's stop.
+    pub fn end_saved(&mut self, now: Stamp) {
+        self.hosts.retain(|_, absence| now.wall_ms() / 1_000 < absence.since_s + seconds(ONE_WEEK));
     }
 
     /// Whether an absent host may be counting as an owner too.
@@ -161,8 +179,8 @@ impl Absences {
 
     /// The next value of [`kv_store::segment::annex::Annex::ends_kept_from`]. The `last` one stays for ten minutes after
     /// an absence, so that the host can pull the ends.
-    pub fn ends_kept_from(&self, last: Stamp, now_s: u64) -> Stamp {
-        let week_ago = Stamp::at_ms(1_000 * now_s.saturating_sub(seconds(ONE_WEEK)).max(1));
+    pub fn ends_kept_from(&self, last: Stamp, now: Stamp) -> Stamp {
+        let week_ago = Stamp::at_ms(1_000 * (now.wall_ms() / 1_000).saturating_sub(seconds(ONE_WEEK)).max(1));
         match self.hosts.is_empty() {
             false => week_ago,
             true if week_ago.ms_since(last) < 1_000 * seconds(TEN_MINUTES) => last,
@@ -172,7 +190,7 @@ impl Absences {
 
     /// What folds must leave alone now.
     pub fn restraint(&self, facts: Facts) -> Restraint {
-        let age_s = self.hosts.values().map(|absence| facts.now_s.saturating_sub(absence.since_s)).min();
+        let age_s = self.hosts.values().map(|absence| absence.age_s.0).min();
         let spared = SPARED + facts.nodes;
         let (shares_min, spared) = match age_s {
             Some(age_s) if age_s < seconds(TEN_MINUTES) => (CROWD, spared),
@@ -189,7 +207,6 @@ impl Absences {
 /// What a restraint depends on, beside the absences.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Facts {
-    pub now_s: u64,
     /// The nodes of the view.
     pub nodes: usize,
     /// Another side may fold the same counters. Only one of two such folds counts.
@@ -202,18 +219,19 @@ pub struct Facts {
 mod tests {
     use super::*;
 
-    const NOW_S: u64 = 1_800_000_000;
+    const NOW: Stamp = Stamp::at_ms(1_800_000_000_000);
 
     fn restraint(absences: &mut Absences, age_s: u64, is_memory_short: bool) -> (usize, usize) {
-        absences.end(["web1"].into_iter(), NOW_S + age_s);
-        let facts = Facts { now_s: NOW_S + age_s, nodes: 2, has_failed_over: absences.has_rival(), is_memory_short };
+        absences.age(1_000 * age_s);
+        absences.end(["web1"].into_iter());
+        let facts = Facts { nodes: 2, has_failed_over: absences.has_rival(), is_memory_short };
         let Restraint { shares_min, spared } = absences.restraint(facts);
         (shares_min, spared)
     }
 
     #[test]
     fn an_absence_gets_less_regard_with_age_also_from_a_node_that_has_only_heard_of_it() {
-        type Note = fn(&mut Absences, &str, u64);
+        type Note = fn(&mut Absences, &str, Stamp);
         let rows: [(Note, _, _); 5] = [
             (Absences::note_member, false, [(300, 34), (8, 34), (2, 34), (2, 0)]),
             (Absences::note_member, true, [(300, 34), (2, 34), (2, 34), (2, 0)]),
@@ -223,7 +241,8 @@ mod tests {
         ];
         for (note, is_memory_short, expected) in rows {
             let (mut witness, mut heir) = (Absences::default(), Absences::default());
-            note(&mut witness, "web3", NOW_S);
+            note(&mut witness, "web3", NOW);
+            heir.age(0);
             witness.to_words::<4>().into_iter().for_each(|word| heir.note_word(word));
             assert_eq!([599, 600, 21_600, 604_800].map(|age_s| restraint(&mut heir, age_s, is_memory_short)), expected);
         }
@@ -233,26 +252,46 @@ mod tests {
     fn a_host_that_is_missed_for_over_a_week_holds_up_no_fold_again() {
         let mut absences = Absences::default();
         let restraints = [0, 604_800, 604_801].map(|age_s| {
-            absences.note_member("web3", NOW_S + age_s);
+            absences.note_member("web3", NOW.plus_ms(1_000 * age_s));
             restraint(&mut absences, age_s, false)
         });
         assert_eq!(restraints, [(300, 34), (2, 0), (2, 0)]);
     }
 
     #[test]
-    fn a_jump_of_the_clock_makes_no_absence_older() {
-        let mut absences = Absences::default();
-        absences.follow_clock(NOW_S - 1_000_000, 50);
-        absences.note_member("web3", NOW_S - 1_000_000);
-        absences.follow_clock(NOW_S, 50);
-        assert_eq!([599, 600].map(|age_s| restraint(&mut absences, age_s, false)), [(300, 34), (8, 34)]);
+    fn an_age_goes_on_from_that_of_another_node_whatever_the_stamps_say() {
+        for since in [Stamp::at_ms(1_000), NOW.plus_ms(1 << 40)] {
+            let (mut witness, mut heir) = (Absences::default(), Absences::default());
+            witness.age(7_000);
+            witness.note_member("web3", since);
+            witness.age(307_000);
+            heir.age(0);
+            witness.to_words::<4>().into_iter().for_each(|word| heir.note_word(word));
+            assert_eq!([299, 300].map(|age_s| restraint(&mut heir, age_s, false)), [(300, 34), (8, 34)]);
+        }
     }
 
     #[test]
-    fn a_return_ends_an_absence_and_a_clock_that_is_ahead_does_not_prolong_one() {
+    fn two_nodes_that_tell_each_other_of_an_absence_end_it_after_a_week() {
+        let mut nodes = [Absences::default(), Absences::default()];
+        nodes[0].note_rival("web3", NOW);
+        nodes[0].age(0);
+        for age_s in (600_000..604_900).step_by(7) {
+            for at in 0..2 {
+                let words = nodes[1 - at].to_words::<4>();
+                nodes[at].age(1_000 * age_s);
+                words.into_iter().for_each(|word| nodes[at].note_word(word));
+                nodes[at].end(std::iter::empty());
+            }
+            assert!(age_s >= 604_800 || nodes.iter().all(Absences::has_rival));
+        }
+        assert!(!nodes.iter().any(Absences::has_rival));
+    }
+
+    #[test]
+    fn a_return_ends_an_absence() {
         let mut absences = Absences::default();
-        absences.note_rival("web1", NOW_S);
-        absences.note_member("web2", 2 * NOW_S);
-        assert_eq!([0, 600].map(|age_s| restraint(&mut absences, age_s, false)), [(300, 34), (8, 34)]);
+        absences.note_rival("web1", NOW);
+        assert_eq!(restraint(&mut absences, 0, false), (2, 0));
     }
 }

@@ -197,18 +197,21 @@ pub enum Maker {
     Undecided,
 }
 
-/// Two words for each of four absent hosts. Only the node writes them.
+/// One absence, as gossip, the segment and snapshots have it. Zeros are none.
+pub type AbsenceWords = [u64; 3];
+
+/// The words of four absent hosts. Only the node writes them.
 #[repr(C)]
-pub struct AbsentHosts([[AtomicU64; 2]; 4]);
+pub struct AbsentHosts([[AtomicU64; 3]; 4]);
 
 impl AbsentHosts {
     /// The words.
-    pub fn get(&self) -> [[u64; 2]; 4] {
+    pub fn get(&self) -> [AbsenceWords; 4] {
         self.0.each_ref().map(|words| words.each_ref().map(|word| word.load(Ordering::Relaxed)))
     }
 
     /// Replaces them.
-    pub fn set(&self, words: [[u64; 2]; 4]) {
+    pub fn set(&self, words: [AbsenceWords; 4]) {
         let cells = self.0.as_flattened().iter();
         cells.zip(words.as_flattened()).for_each(|(cell, word)| cell.store(*word, Ordering::Relaxed));
     }

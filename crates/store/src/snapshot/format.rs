@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::record::Stamp;
+use crate::segment::annex::AbsenceWords;
 use crate::segment::lineage::Lineage;
 use crate::store::SavedEntry;
 
@@ -57,7 +58,7 @@ pub(super) struct Header {
 /// What a host knows of the hosts that may be counting without it. [`crate::segment::annex::Annex`] explains the fields.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Separation {
-    pub absent: [[u64; 2]; 4],
+    pub absent: [AbsenceWords; 4],
     pub heard_at: Stamp,
 }
 

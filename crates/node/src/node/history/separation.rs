@@ -15,10 +15,11 @@ const NOTICED_MS: u64 = 2 * DOUBT_MS;
 pub fn resume(node: &Node) {
     let annex = node.segment.annex();
     let mut absences = node.absences.lock();
-    for word in annex.saved_absent.get().into_iter().filter(|[word, _]| *word != 0) {
+    for word in annex.saved_absent.get().into_iter().filter(|[word, ..]| *word != 0) {
         absences.note_word(word);
         annex.heard_at.set(annex.saved_heard_at.get());
     }
+    absences.end_saved(node.time());
 }
 
 /// What the cluster that a host meets cannot have of its snapshot, because it was on the other side of a cut.
@@ -38,7 +39,7 @@ impl Separation {
     /// The default if the host meets none that it has missed.
     pub fn of(node: &Node, round: &Round<'_>) -> Self {
         let mut missed = Absences::of_words(node.segment.annex().saved_absent.get().into_iter());
-        missed.end(std::iter::empty(), node.time().wall_ms() / 1_000);
+        missed.end_saved(node.time());
         let cluster = || round.others.iter().filter(|other| other.is_ready() || other.wake == WakeState::Kept);
         let was_near = |node_id: &str| round.saved.voters.contains(node_id) && missed.since(node_id).is_none();
         let cut_at = cluster().filter_map(|other| missed.since(other.node_id)).max();

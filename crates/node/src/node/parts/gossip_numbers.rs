@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use kv_net::cluster::{BOUNDS_COPIES, GossipHandle, GossipPeer, GossipState, Member, NodeInfo, View, Vote};
 use kv_store::config::COPY_ALL_AUTO;
 use kv_store::record::{Stamp, Term};
+use kv_store::segment::annex::AbsenceWords;
 
 use super::Node;
-use crate::absences::Words;
 
 /// Minimum time between two publications of the position, in milliseconds.
 const POSITION_EVERY_MS: u64 = 1_000;
@@ -44,8 +44,12 @@ pub const STOPS: &str = "stops";
 pub const RETURNS: &str = "returns";
 
 /// Gossip keys: the words of [`crate::absences::Absences`].
-pub const ABSENT: [[&str; 2]; 4] =
-    [["absent.0", "synced.0"], ["absent.1", "synced.1"], ["absent.2", "synced.2"], ["absent.3", "synced.3"]];
+pub const ABSENT: [[&str; 3]; 4] = [
+    ["absent.0", "synced.0", "age.0"],
+    ["absent.1", "synced.1", "age.1"],
+    ["absent.2", "synced.2", "age.2"],
+    ["absent.3", "synced.3", "age.3"],
+];
 
 /// Up to four members, as one number for gossip. Each is a hash of 16 bits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -92,9 +96,9 @@ pub fn keys_of(gossip_state: &GossipState, member: &Member) -> u64 {
 }
 
 /// The [words](crate::absences::Absences::to_words) that `peer` publishes.
-pub fn absent_words(peer: &GossipPeer) -> impl Iterator<Item = Words> {
+pub fn absent_words(peer: &GossipPeer) -> impl Iterator<Item = AbsenceWords> {
     let number = |name: &str| peer.numbers.get(name).copied();
-    ABSENT.iter().map_while(move |[word, synced]| Some([number(word)?, number(synced).unwrap_or(0)]))
+    ABSENT.iter().map_while(move |names| number(names[0]).map(|_| names.map(|name| number(name).unwrap_or(0))))
 }
 
 /// The numbers that this node has published. One that it has not published counts as 0.

@@ -64,8 +64,7 @@ impl Node {
             _ => self.membership.lock().forget(node_ids),
         }?;
         if !had_quorum {
-            let (mut absences, now_s) = self.absences_now();
-            node_ids.iter().for_each(|node_id| absences.note_rival(node_id, now_s));
+            node_ids.iter().for_each(|node_id| self.absences.lock().note_rival(node_id, self.time()));
             self.segment.annex().note_failover(self.stamp());
         }
         Ok(())

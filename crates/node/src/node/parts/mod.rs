@@ -24,7 +24,7 @@ use kv_store::segment::lineage::LineageCell;
 use kv_store::segment::position::ClusterPosition;
 use kv_store::snapshot::Snapshots;
 use kv_store::store::{Op, Store};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
@@ -75,13 +75,6 @@ pub struct Node {
 }
 
 impl Node {
-    /// The absences, and the second of the stamps by which to judge their ages. The stamps may have jumped a moment ago.
-    pub(super) fn absences_now(&self) -> (MutexGuard<'_, Absences>, u64) {
-        let (mut absences, now_s) = (self.absences.lock(), self.time().wall_ms() / 1_000);
-        absences.follow_clock(now_s, self.now_ms() / 1_000);
-        (absences, now_s)
-    }
-
     /// Puts a node together over the host's `store`, with `dialer` for its connections; nothing runs yet.
     /// `seeds_others`: the seeds name another node. The receiver gets the events of its links.
     pub fn over(

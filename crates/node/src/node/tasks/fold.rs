@@ -68,13 +68,14 @@ pub async fn fold_counters(node: Arc<Node>) {
 /// Notes the hosts that this node, its predecessor or its peers miss, and writes the result into the segment.
 pub fn follow_absences(node: &Node, view: &View, gossip_state: &GossipState) {
     let (annex, membership) = (node.segment.annex(), node.membership.lock());
-    let (mut absences, now_s) = node.absences_now();
+    let (mut absences, now) = (node.absences.lock(), node.time());
+    absences.age(node.now_ms());
     annex.absent.get().into_iter().for_each(|word| absences.note_word(word));
     let has_stopped = |peer: &&GossipPeer| peer.phase == Phase::Gone && !peer.numbers.contains_key(RETURNS);
     for peer in membership.out_of_view().filter(|peer| !has_stopped(peer)) {
         match peer.info.client {
-            true => absences.note_client(&peer.info.node_id, now_s),
-            false => absences.note_member(&peer.info.node_id, now_s),
+            true => absences.note_client(&peer.info.node_id, now),
+            false => absences.note_member(&peer.info.node_id, now),
         }
     }
     for peer in gossip_state.peers.iter().filter(|peer| peer.live) {
@@ -83,7 +84,7 @@ pub fn follow_absences(node: &Node, view: &View, gossip_state: &GossipState) {
     // A voter may have gone just before this node started.
     let left = &membership.vote().left;
     let missing = membership.missing().into_iter().filter(|node_id| left.iter().all(|it| it.node_id != *node_id));
-    missing.for_each(|node_id| absences.note_member(&node_id, now_s));
+    missing.for_each(|node_id| absences.note_member(&node_id, now));
     for member in members(&node.peers.view()).filter(|member| view.member(&member.info.node_id).is_none()) {
         synced_with(node, member).inspect(|stamp| absences.note_synced(&member.info.node_id, *stamp));
     }
@@ -93,28 +94,26 @@ pub fn follow_absences(node: &Node, view: &View, gossip_state: &GossipState) {
     let is_told = |it: &Member| it.phase != Phase::Joining || !absences.is_rival(&it.info.node_id);
     let is_back = |it: &&Member| it.is_me || is_told(it) && !node.peers.is_stale(&it.info.node_id);
     let ended: Vec<_> = view.members.iter().filter(is_back).map(|it| &it.info).chain(stopped).collect();
-    absences.end(ended.iter().map(|it| it.node_id.as_str()), now_s);
+    absences.end(ended.iter().map(|it| it.node_id.as_str()));
     annex.absent.set(absences.to_words());
     let is_alone = node.config.two_host_failover
         && !view.me().info.client
         && members(view).all(|it| it.is_me || node.peers.is_stale(&it.info.node_id));
     if is_alone || absences.has_rival() {
-        annex.note_failover(node.time());
+        annex.note_failover(now);
     } else {
         annex.failed_over_at.set(Stamp::NONE);
     }
-    annex.ends_kept_from.set(absences.ends_kept_from(annex.ends_kept_from.get(), now_s));
+    annex.ends_kept_from.set(absences.ends_kept_from(annex.ends_kept_from.get(), now));
 }
 
 fn restraint_of(node: &Node) -> Restraint {
-    let (absences, now_s) = node.absences_now();
     let facts = Facts {
-        now_s,
         nodes: node.peers.view().members.len(),
         has_failed_over: node.segment.annex().has_failed_over(),
         is_memory_short: 3 * node.store.usage_of(Kind::Counter).bytes > node.config.memory,
     };
-    absences.restraint(facts)
+    node.absences.lock().restraint(facts)
 }
 
 impl Folder {
