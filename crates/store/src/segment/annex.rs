@@ -148,6 +148,8 @@ pub struct Annex {
     pub abandoned: StampCell,
     /// A quorum has what this host has written as an owner up to this stamp.
     pub heard_at: StampCell,
+    /// From this stamp on, the host may have counts that the owners lack. None once it has had the lease and all keys for a while.
+    pub apart_since: StampCell,
     /// The store may have forgotten the ids of the calls with earlier stamps.
     pub ids_kept_from: StampCell,
     /// The absent hosts that folds spare, for the next node.

@@ -93,7 +93,7 @@ pub async fn ask(node: Arc<Node>, node_id: String) {
 
 fn meet(node: &Node, (node_id, generation, origin): (&str, u64, u64), own: &Standing, theirs: &Standing) {
     let annex = node.segment.annex();
-    if [theirs.now, theirs.followed, theirs.horizon].iter().any(|it| *it > Stamp::RECEIVED_MAX) {
+    if [theirs.now, theirs.followed, theirs.saved, theirs.horizon].iter().any(|it| *it > Stamp::RECEIVED_MAX) {
         return tracing::debug!(peer = node_id, ?theirs, "ignoring a standing that no clock can give");
     }
     node.segment.hlc_follow(theirs.now, node.store.clock());
@@ -111,6 +111,8 @@ fn meet(node: &Node, (node_id, generation, origin): (&str, u64, u64), own: &Stan
                 note_lost_time(node);
             }
         }
+        // The other now waits for this host's verdict, which only a third one can give.
+        Relation::Behind => node.meetings.lock().awaits_verdict = true,
         Relation::Parted(at) if other == mine => {
             note_parting(node, node_id, at, theirs);
             annex.followed_at.raise(theirs.followed);
@@ -122,7 +124,7 @@ fn meet(node: &Node, (node_id, generation, origin): (&str, u64, u64), own: &Stan
             let earliest = &mut node.meetings.lock().synced_before_cut;
             *earliest = earliest.iter().copied().chain([synced]).min();
         }
-        Relation::Behind | Relation::Parted(_) | Relation::Covered => {}
+        Relation::Parted(_) | Relation::Covered => {}
     }
     let counts = other != Relation::Behind;
     if !counts {
@@ -171,7 +173,14 @@ fn note_parting(node: &Node, node_id: &str, at: Stamp, theirs: &Standing) {
     let parting = parting.get_or_insert(new);
     parting.slots.add(&slots);
     parting.at = parting.at.min(at);
+    note_apart(node, at);
     parting.has_all_until = parting.has_all_until.into_iter().chain(synced).min();
+}
+
+/// See [`kv_store::segment::annex::Annex::apart_since`].
+fn note_apart(node: &Node, since: Stamp) {
+    let cell = &node.segment.annex().apart_since;
+    cell.set([cell.get(), since].into_iter().filter(|it| *it != Stamp::NONE).min().unwrap_or_default());
 }
 
 /// The stamp up to which this host has had every key, and all writes of `member`. `None`: it may lack some.
@@ -211,12 +220,15 @@ pub fn tick(node: &Arc<Node>, round: &Round<'_>) {
         meetings.reading = std::mem::replace(&mut meetings.next_reading, reading);
     }
     if is_following {
-        meetings.following_ms = Some(now_ms);
+        (meetings.following_ms, meetings.awaits_verdict) = (Some(now_ms), false);
         meetings.reading.inspect(|(at_ms, stamp)| annex.followed_at.raise(stamp.plus_ms(now_ms - at_ms)));
     }
     let is_merging = !has_lease || round.lacks_keys || round.search.steady_rounds < SILENT_SEED_ROUNDS;
     meetings.merging_ms = if is_merging { now_ms } else { meetings.merging_ms };
-    if now_ms > meetings.merging_ms + MERGED_AFTER_MS {
+    if !has_lease {
+        note_apart(node, annex.heard_at.get());
+    } else if now_ms > meetings.merging_ms + MERGED_AFTER_MS {
+        annex.apart_since.set(Stamp::NONE);
         *node.peers.parting() = None;
         meetings.synced_before_cut = None;
     }
@@ -228,8 +240,8 @@ pub fn tick(node: &Arc<Node>, round: &Round<'_>) {
     for member in view.members.iter().filter(|member| !member.is_me) {
         let node_id = &member.info.node_id;
         // A member that does not vouch may have got the last standing before it had this node in its view.
-        let is_unsettled =
-            node.peers.is_stale(node_id) || !member.info.client && !node.peers.has_answered_lately(node_id);
+        let does_not_vouch = !member.info.client && !node.peers.has_answered_lately(node_id);
+        let is_unsettled = meetings.awaits_verdict || node.peers.is_stale(node_id) || does_not_vouch;
         let every_ms = if is_unsettled { STALE_EVERY_MS } else { EVERY_MS };
         if meetings.asked_ms.get(node_id).is_none_or(|at_ms| now_ms >= at_ms + every_ms) && node.peers.is_up(node_id) {
             meetings.asked_ms.insert(node_id.clone(), now_ms);

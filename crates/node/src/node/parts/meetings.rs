@@ -20,6 +20,8 @@ pub struct Meetings {
     pub merging_ms: u64,
     /// Until the sides of a cut have each other's keys again: up to which stamp this host had all. [`Stamp::NONE`]: unknown.
     pub synced_before_cut: Option<Stamp>,
+    /// The host is behind one that has no keys, and has neither followed nor dropped its copies since.
+    pub awaits_verdict: bool,
     /// The host is behind, and its clock has stood still.
     pub has_lost_time: bool,
     /// By node id: when it was last asked.

@@ -186,6 +186,21 @@ fn a_host_that_returns_to_its_own_side_brings_no_deleted_counter() {
     }
 }
 
+#[test]
+fn the_first_call_to_an_owner_of_the_other_side_finds_the_callers_counter() {
+    let mut stage = Stage::of(3);
+    stage.run.pass(GOES_ON_MS);
+    stage.cut(&[2], &[0, 1], Traffic::All);
+    stage.run.pass(GOES_ON_MS);
+    fail_over(&mut stage, &[2]);
+    stage.count(1, 5);
+    stage.run.pass(GOES_ON_MS);
+    let former = stage.table(1).owner(stage.slot());
+    stage.mend(&[1], &[2]);
+    stage.until("n1 takes n2 for the owner", |it| it.table(1).owner(it.slot()) != former);
+    assert_eq!(stage.call(1, Op::Incr { deltas: vec![1], ttl_ms: None, kind: None }), crate::history::Ret::Value(6));
+}
+
 /// A short limit has plain shares, so only its stamp shows that it began without a lease.
 #[test]
 fn a_limit_from_just_after_the_lease_survives_a_failover_and_an_isolation() {

@@ -496,6 +496,36 @@ fn the_first_call_after_a_cut_finds_the_counter_of_its_first_second() {
 }
 
 #[test]
+fn a_host_that_has_the_lease_again_still_sends_the_last_second_of_a_former_owner_ahead() {
+    let mut stage = cluster(5);
+    stage.run.pass(GOES_ON_MS);
+    stage.cut(&[0, 3], &[1, 2, 4], Traffic::All);
+    stage.count(3, 5);
+    stage.until("n1 has taken the slot over", |it| it.is_authority(1));
+    stage.cut(&[0], &[3], Traffic::All);
+    stage.mend(&[3], &[1, 2, 4]);
+    stage.until("n3 serves", |it| it.has_lease(3) && it.table(3).state() == NodeState::Ready);
+    assert_eq!(stage.call(3, Op::Incr { deltas: vec![1], ttl_ms: None, kind: None }), crate::history::Ret::Value(6));
+}
+
+#[test]
+fn a_remnant_stays_deleted_if_the_link_fails_again_before_the_pull() {
+    let mut stage = cluster(3);
+    stage.count(0, 1);
+    stage.until_all_have("1");
+    stage.cut(&[0], &[1, 2], Traffic::All);
+    stage.count(0, 10);
+    stage.until("n1 has taken the slot over", |it| it.is_authority(1));
+    stage.call(1, Op::Del);
+    stay_apart(&mut stage);
+    stage.mend(&[0], &[1, 2]);
+    stage.until("n0 has dropped its copies", |it| it.wake(0) == WakeState::Dropped);
+    stage.cut(&[0], &[1, 2], Traffic::All);
+    stage.run.pass(2 * GOES_ON_MS);
+    assert_stays_deleted(&mut stage);
+}
+
+#[test]
 fn an_answer_that_lacks_the_remnant_of_its_host_is_degraded() {
     let mut stage = cluster(3);
     stage.count(0, 1);

@@ -16,7 +16,6 @@ use crate::record::{Diverged, Incarnation, Key, KeyState, Name, Series, Share, S
 use crate::segment::delays::PATIENCE_MAX_MS;
 use crate::segment::table::Owner;
 use crate::store::copies::merge::{ended, read};
-use crate::store::copies::reset::is_unheard;
 use crate::store::memory::item::{Content, Form, Item};
 use crate::store::memory::layout::Meta;
 use crate::store::memory::shard::Locked;
@@ -230,16 +229,17 @@ impl Store {
     /// Whether the entry of `key` must reach the owner before this host's next call.
     #[inline]
     pub fn goes_ahead(&self, key: Key<'_>) -> bool {
-        self.is_pending(key) || self.inner.is_lease_status_lost() && self.has_unheard_count(key)
+        self.is_pending(key) || self.has_unheard_count(key)
     }
 
-    /// Whether a former owner has counted `key` since a quorum last heard this host. Both may have been cut off.
+    /// Whether a former owner has counted `key` while it and this host may have been apart from the present one.
     fn has_unheard_count(&self, key: Key<'_>) -> bool {
-        let (table, heard_at) = (self.segment().table(), self.segment().annex().heard_at.get());
-        !table.is_isolated()
+        let (table, since) = (self.segment().table(), self.segment().annex().apart_since.get());
+        since != Stamp::NONE
+            && !table.is_isolated()
             && self.state_up_to(key, 0).ok().flatten().is_some_and(|state| {
                 state.term < table.term(placement::slot(key.name))
-                    && state.counted().is_some_and(|shares| shares.iter().any(|it| is_unheard(it.read_at, heard_at)))
+                    && state.counted().is_some_and(|shares| shares.iter().any(|it| it.read_at > since))
             })
     }
 
