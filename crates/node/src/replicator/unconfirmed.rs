@@ -32,9 +32,8 @@ impl Replicator {
     pub async fn confirm_shares(&self, has_rejoined: bool) {
         let (now_ms, view, segment) = (self.peers.since_boot_ms(), self.peers.view(), self.store.segment());
         let leased_ms = self.peers.lease_left_ms();
-        // One of two voters can have the lease by itself, while the other goes on without it.
-        let needs_reply = self.rules.has_failover || view.voters.any(|voter| !view.is_me(voter));
-        let heard_ms = if needs_reply { self.peers.lease().heard_left_ms(&view, now_ms) } else { leased_ms };
+        // A voter can have the lease by itself, while another host goes on without it.
+        let heard_ms = self.peers.lease().heard_left_ms(&view, now_ms);
         let is_alone = leased_ms != 0 && heard_ms == 0;
         let readings: Vec<_> = {
             let lag_ms = if is_alone { ALONE_AFTER_MS } else { LEASE_MS + SENT_AFTER_MS };

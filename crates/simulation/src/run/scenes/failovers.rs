@@ -245,6 +245,17 @@ fn a_counter_that_one_of_two_hosts_begins_in_a_cut_is_unheard() {
     assert!(stage.store(0).is_pending(stage.key()));
 }
 
+/// A host that is no voter yet can forget the only one.
+#[test]
+fn the_only_voter_does_not_take_its_last_seconds_for_heard() {
+    let mut stage = Stage::of(1);
+    stage.run.pass(2 * GOES_ON_MS);
+    stage.count(0, 1);
+    stage.run.pass(GOES_ON_MS / 2);
+    let (begun, annex) = (stage.state(0).expect("the counter").incarnation.stamp, stage.store(0).segment().annex());
+    assert!((Stamp::NONE.next()..begun).contains(&annex.heard_at.get()));
+}
+
 /// n4 stops with the undelivered counter in its snapshot. One that begins after the failover needs no lasting tombstone.
 #[test]
 fn a_stopped_neighbour_does_not_bring_back_a_counter_that_its_side_has_deleted() {
