@@ -464,6 +464,11 @@ impl HintedHandoff {
     fn receive_one(&self, copy: &KeyState) -> HandoffResult {
         match self.peers.table().own_term(placement::slot(copy.key.as_key().name)) {
             Some(_) if self.peers.end_if_outlived(&self.store, copy).is_err() => HandoffResult::Full,
+            // The delete of a former owner, ahead of a call.
+            Some(_) if copy.state.is_tombstone() && copy.state.diverged.is_none() => {
+                self.store.apply_copy(copy, false);
+                HandoffResult::Merged(copy.state.clone())
+            }
             Some(term) if copy.state.diverged.is_none() => match self.store.merge_handoff(copy, term) {
                 Joined::Merged(state) => HandoffResult::Merged(state),
                 Joined::Ended(state) => HandoffResult::Ended(state),

@@ -148,7 +148,7 @@ pub struct Annex {
     pub abandoned: StampCell,
     /// A quorum has what this host has written as an owner up to this stamp.
     pub heard_at: StampCell,
-    /// From this stamp on, the host may have counts that the owners lack. None once it has had the lease and all keys for a while.
+    /// From this stamp on, the host may have changes that an owner lacks. None once the sides of a cut have merged.
     pub apart_since: StampCell,
     /// The store may have forgotten the ids of the calls with earlier stamps.
     pub ids_kept_from: StampCell,

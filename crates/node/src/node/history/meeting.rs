@@ -97,6 +97,7 @@ fn meet(node: &Node, (node_id, generation, origin): (&str, u64, u64), own: &Stan
         return tracing::debug!(peer = node_id, ?theirs, "ignoring a standing that no clock can give");
     }
     node.segment.hlc_follow(theirs.now, node.store.clock());
+    [own.missed, theirs.missed].into_iter().for_each(|missed| note_apart(node, missed.minus_ms(DOUBT_MS)));
     let lag_ms = node.meetings.lock().lag_ms(origin, own.monotonic_ms, theirs.monotonic_ms);
     let (mine, other) = (relation(own, theirs, lag_ms), relation(theirs, own, -lag_ms));
     if (mine, other) != (Relation::Covered, Relation::Covered) {
@@ -173,7 +174,6 @@ fn note_parting(node: &Node, node_id: &str, at: Stamp, theirs: &Standing) {
     let parting = parting.get_or_insert(new);
     parting.slots.add(&slots);
     parting.at = parting.at.min(at);
-    note_apart(node, at);
     parting.has_all_until = parting.has_all_until.into_iter().chain(synced).min();
 }
 
@@ -225,12 +225,15 @@ pub fn tick(node: &Arc<Node>, round: &Round<'_>) {
     }
     let is_merging = !has_lease || round.lacks_keys || round.search.steady_rounds < SILENT_SEED_ROUNDS;
     meetings.merging_ms = if is_merging { now_ms } else { meetings.merging_ms };
-    if !has_lease {
-        note_apart(node, annex.heard_at.get());
-    } else if now_ms > meetings.merging_ms + MERGED_AFTER_MS {
-        annex.apart_since.set(Stamp::NONE);
+    let has_merged = now_ms > meetings.merging_ms + MERGED_AFTER_MS;
+    if has_merged {
         *node.peers.parting() = None;
         meetings.synced_before_cut = None;
+    }
+    if !has_lease {
+        note_apart(node, annex.heard_at.get());
+    } else if has_merged && !round.others.iter().any(|other| other.is_in_minority) {
+        annex.apart_since.set(Stamp::NONE);
     }
 
     if meetings.clocks.len() > CLOCKS_MAX {

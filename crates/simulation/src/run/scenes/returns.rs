@@ -508,6 +508,29 @@ fn a_host_that_has_the_lease_again_still_sends_the_last_second_of_a_former_owner
     assert_eq!(stage.call(3, Op::Incr { deltas: vec![1], ttl_ms: None, kind: None }), crate::history::Ret::Value(6));
 }
 
+/// n3 reaches only n1, so it keeps all slots without a lease.
+#[test]
+fn a_call_to_an_owner_without_a_lease_follows_the_callers_calls_of_the_cut() {
+    for is_deleted in [false, true] {
+        let mut stage = cluster(5);
+        stage.count(1, 100);
+        stage.until_all_have("100");
+        stage.call(1, if is_deleted { Op::Get { bytes: true } } else { Op::Del });
+        stage.run.pass(SPREAD_MS);
+        stage.cut(&[3], &[0, 1, 2, 4], Traffic::All);
+        stage.until("n3 has taken the slot over", |it| it.holds(3));
+        stage.call(1, if is_deleted { Op::Del } else { Op::Incr { deltas: vec![5], ttl_ms: None, kind: None } });
+        let former = stage.table(1).owner(stage.slot());
+        stage.mend(&[3], &[1]);
+        stage.until("n1 takes n3 for the owner", |it| it.table(1).owner(it.slot()) != former);
+        stage.count(1, 1);
+        stage.call(1, Op::Expire { ttl_ms: Some(600_000) });
+        stage.heal();
+        stage.until_all_have(if is_deleted { "1" } else { "6" });
+        assert!(stage.state(0).is_some_and(|state| state.ttl_ms.is_some()));
+    }
+}
+
 #[test]
 fn a_remnant_stays_deleted_if_the_link_fails_again_before_the_pull() {
     let mut stage = cluster(3);

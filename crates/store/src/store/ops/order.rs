@@ -229,17 +229,18 @@ impl Store {
     /// Whether the entry of `key` must reach the owner before this host's next call.
     #[inline]
     pub fn goes_ahead(&self, key: Key<'_>) -> bool {
-        self.is_pending(key) || self.has_unheard_count(key)
+        self.is_pending(key) || self.has_changed_apart(key)
     }
 
-    /// Whether a former owner has counted `key` while it and this host may have been apart from the present one.
-    fn has_unheard_count(&self, key: Key<'_>) -> bool {
+    /// Whether a former owner has counted or deleted `key` while it may have been apart from the present one.
+    fn has_changed_apart(&self, key: Key<'_>) -> bool {
         let (table, since) = (self.segment().table(), self.segment().annex().apart_since.get());
         since != Stamp::NONE
             && !table.is_isolated()
+            && !key.is_session()
             && self.state_up_to(key, 0).ok().flatten().is_some_and(|state| {
-                state.term < table.term(placement::slot(key.name))
-                    && state.counted().is_some_and(|shares| shares.iter().any(|it| it.read_at > since))
+                let changed_at = state.body.shares().iter().map(|it| it.read_at).fold(state.stamp, Stamp::max);
+                state.term < table.term(placement::slot(key.name)) && state.byte_len().is_none() && changed_at > since
             })
     }
 
