@@ -115,6 +115,10 @@ pub fn has_lost_ready_voter(node: &Node, view: &View) -> bool {
         && lost_voters(view).any(|voter| node.segment.annex().met_ready.contains(voter.id))
 }
 
+fn has_successor(view: &View) -> bool {
+    view.owners_eligible().iter().any(|member| !member.is_me)
+}
+
 /// Updates the position of a member. Times are coarse monotonic milliseconds.
 pub struct Recorder {
     ticked_ms: u64,
@@ -171,6 +175,9 @@ impl Recorder {
             if self.record_voters(node, view, leaving) && !leaving || has_jumped {
                 node.segment.annex().snapshot.wanted.store(1, Relaxed);
             }
+        } else if leaving && node.has_rejoined() && node.peers.lease_left_ms() != 0 && has_successor(view) {
+            // Its side has got a quorum during the leave, and goes on with the keys of its snapshot.
+            self.record_voters(node, view, leaving);
         }
         self.publish(node, gossip, view.epoch).await;
     }
@@ -231,7 +238,7 @@ impl Recorder {
         } else if node.is_closing() {
             // Once this node is gone, the others no longer wait for it after a stop. So it must wait for them.
             return false;
-        } else if view.owners_eligible().iter().any(|member| !member.is_me) {
+        } else if has_successor(view) {
             voters.retain(|voter| !view.is_me(voter) && !membership.last_phase(voter).is_some_and(Phase::leaves));
             voters.extend(view.owners_eligible().iter().map(|member| member.info.node_id.clone()));
         } else {

@@ -312,6 +312,29 @@ fn a_snapshot_does_not_bring_back_a_counter_that_its_successor_has_begun_and_del
 }
 
 #[test]
+fn a_host_whose_side_fails_over_during_its_leave_brings_no_deleted_counter() {
+    let mut stage = Stage::empty(4);
+    stage.run.shorten_absences();
+    stage.run.snapshot_every_ms = Some(u64::MAX);
+    stage.place_key(&[2]);
+    stage.bring_up(&[0, 1, 2, 3]);
+    stage.run.pass(GOES_ON_MS);
+    stage.cut(&[2, 3], &[0, 1], Traffic::All);
+    stage.run.pass(GOES_ON_MS);
+    stage.play(Fault::Leave, &[3]);
+    stage.run.pass(SPREAD_MS);
+    fail_over(&mut stage, &[2]);
+    stage.count(2, 10);
+    stage.until("n3 has a copy", |it| it.has(3, b"10"));
+    stage.until("n3 has left", |it| !it.runs(3));
+    stage.call(2, Op::Del);
+    stage.within(60_000, "the tombstone has ended", |it| it.state(2).is_none());
+    stage.run.heal();
+    stage.play(Fault::Start, &[3]);
+    stage.never_for(GOES_ON_MS, "the counter is back", |it| it.has(2, b"10"));
+}
+
+#[test]
 fn a_host_that_meets_the_other_side_just_before_its_own_brings_no_deleted_counter() {
     let mut stage = Stage::empty(3);
     stage.run.shorten_absences();
