@@ -8,7 +8,7 @@ use kv_store::placement;
 use kv_store::record::{Body, Key, KeyBuf, KeyState, Term};
 use kv_store::segment::table::Owner;
 use kv_store::store::{
-    Applied, Drained, Replayed, Store, StoreOptions, TOMBSTONE_GRACE_MS, Ttl, WriteRole, counter_value,
+    Applied, Drained, Op, Replayed, Store, StoreOptions, TOMBSTONE_GRACE_MS, Ttl, WriteRole, counter_value,
 };
 
 const TERM: Term = Term::with_count(1);
@@ -380,6 +380,23 @@ fn a_series_keeps_its_order_after_a_new_stamp() {
         }
         deliver(&copy(&writer), next);
         assert!(copy(next).state.is_tombstone(), "adopts: {adopts}");
+    }
+}
+
+/// The second call gets no answer, so the writer's later ones build on the stamp that it has asked for.
+#[test]
+fn a_call_after_a_new_stamp_does_not_void_the_later_ones() {
+    let set = Op::Set { value: "1".into(), ttl_ms: None, kind: None, over: None };
+    for op in [set, Op::Del, Op::Expire { ttl_ms: Some(60_000) }] {
+        let ((writer, _), store) = (host(), owner_after_a_delete());
+        writer.set(KEY, b"8", None, WriteRole::Degraded).unwrap();
+        deliver(&copy(&writer), &store);
+        let stamp = writer.next_in_series(KEY).unwrap();
+        store.call_at(stamp, KEY, &op, OWNER, None).unwrap();
+        writer.execute_unanswered(KEY, &op, stamp);
+        writer.set(KEY, b"2", None, WriteRole::Degraded).unwrap();
+        deliver(&copy(&writer), &store);
+        assert_eq!(counter_value(&copy(&store).state), Some(2), "{op:?}");
     }
 }
 

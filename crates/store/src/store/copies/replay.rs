@@ -70,21 +70,9 @@ impl Locked<'_> {
                 self.set_expiry(change, state.ttl_ms)?.1
             }
         };
-        let reference = reference.map(|reference| self.note_replay(change, reference));
+        let reference = reference.map(|reference| self.note_restamp(change, reference));
         let applied = reference.and_then(|reference| self.answer_state(reference, self.inner.clock.now_ms()));
         Ok(applied.map_or(Replayed::Yielded(None), Replayed::Applied))
-    }
-
-    /// Lets the later writes of a series recognise this one, if it has got a new stamp. Returns the key's entry.
-    fn note_replay(&mut self, change: &Change<'_>, reference: u32) -> u32 {
-        self.pin(reference);
-        let mut item = self.load(reference);
-        if !item.note_written_at(change.key, change.stamp) {
-            self.unpin();
-            return reference;
-        }
-        // The write stays if there is no memory for the note.
-        self.put_item(change, Some(reference), &item, Content::Shares).unwrap_or(reference)
     }
 
     /// Leaves a tombstone that also ends all that the sender has deleted. That may live on elsewhere.

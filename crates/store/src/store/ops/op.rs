@@ -369,7 +369,11 @@ impl Store {
         self.segment().hlc_observe(stamp, self.clock());
         let change = Change { request, stamp, ..self.change(key, role) };
         let applied = self.attempt(change.hash, |locked| {
-            let Executed { outcome, reference, at_ms } = locked.execute(&change, op)?;
+            let outranking = locked.outranking_stamp(&change);
+            let Executed { outcome, mut reference, at_ms } = locked.execute(&change, op)?;
+            if let Some((at, _)) = reference.zip(outranking).filter(|(at, before)| locked.load(*at).stamp != *before) {
+                reference = Some(locked.note_restamp(&Change { request: None, ..change }, at));
+            }
             let at_ms = at_ms.unwrap_or_else(|| self.inner.clock.now_ms());
             Ok((outcome, reference.and_then(|reference| locked.answer_state(reference, at_ms))))
         });

@@ -173,6 +173,25 @@ impl Locked<'_> {
         if is_outranked { now } else { wanted.min(now) }
     }
 
+    /// The stamp of the key's last write, if that was made before `change` and outranks it only by its new stamp.
+    pub fn outranking_stamp(&self, change: &Change<'_>) -> Option<Stamp> {
+        let reference = (change.stamp != Stamp::NONE).then(|| self.find(change.key, change.hash))??;
+        let stamp = self.area.checked_entry(reference).stamp();
+        (stamp >= change.stamp && self.load(reference).written_at() < change.stamp).then_some(stamp)
+    }
+
+    /// Lets the later writes of a series recognise this one, if it has got a new stamp. Returns the key's entry.
+    pub fn note_restamp(&mut self, change: &Change<'_>, reference: u32) -> u32 {
+        self.pin(reference);
+        let mut item = self.load(reference);
+        if !item.note_written_at(change.key, change.stamp) {
+            self.unpin();
+            return reference;
+        }
+        // The write stays if there is no memory for the note.
+        self.put_item(change, Some(reference), &item, Content::Shares).unwrap_or(reference)
+    }
+
     /// A diverged write over `old`, which is made `at` that time and changes only the expiry.
     pub fn write_over(&self, change: &Change<'_>, old: Option<&Item>, at: Stamp) -> Diverged {
         let before = old.and_then(|old| old.diverged).unwrap_or(Diverged::new(Stamp::NONE, 0, false));
