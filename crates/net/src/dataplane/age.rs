@@ -16,10 +16,7 @@ use crate::wire::message::Request;
 /// Least interval between two clock frames, in milliseconds. Frames within it share the clock frame's age.
 const EVERY_MS: u64 = 10;
 
-/// Clocks drift apart by at most one part in this many.
-const DRIFT: u64 = 5_000;
-
-/// A delay that persists for this many milliseconds becomes the usual offset: a clock has stopped, as in a suspend.
+/// A delay that persists for this many milliseconds becomes the usual offset: a clock has drifted, or has stopped.
 const ALWAYS_LATE_MS: u64 = 5_000;
 
 /// Longest accepted delay of replication and hinted handoff. After this time the sender starts again. An older change
@@ -54,20 +51,11 @@ struct ClockOffset {
     base: u32,
     /// The offset without delay.
     usual: i64,
-    /// So much of the delay may be drift, during the silence before the current observation period.
-    drift_ms: u64,
     heard_ms: u64,
     late_ms: u64,
     /// Start of the current observation period. `least` is the smallest offset in that period.
     since_ms: u64,
     least: i64,
-}
-
-impl ClockOffset {
-    /// How much later than its clock frame a frame is read.
-    fn unread_ms(&self, now_ms: u64) -> u64 {
-        now_ms.saturating_sub(self.heard_ms).saturating_sub(EVERY_MS)
-    }
 }
 
 impl DelayEstimator {
@@ -78,7 +66,6 @@ impl DelayEstimator {
         let state = self.state.get_or_insert(ClockOffset {
             base: offset,
             usual: 0,
-            drift_ms: 0,
             heard_ms: now_ms,
             late_ms: 0,
             since_ms: now_ms,
@@ -87,7 +74,6 @@ impl DelayEstimator {
         let offset = i64::from(offset.wrapping_sub(state.base) as i32);
         if now_ms.saturating_sub(state.since_ms) >= ALWAYS_LATE_MS {
             state.usual = state.usual.max(state.least);
-            state.drift_ms = now_ms.saturating_sub(state.heard_ms) / DRIFT;
             (state.since_ms, state.least) = (now_ms, offset);
         }
         state.least = state.least.min(offset);
@@ -98,14 +84,14 @@ impl DelayEstimator {
 
     /// The delay of a frame that is read now, in milliseconds beyond the usual latency.
     pub fn late_ms(&self, now_ms: u64) -> u64 {
-        self.state.as_ref().map_or(0, |state| state.late_ms.saturating_sub(state.drift_ms) + state.unread_ms(now_ms))
+        self.state
+            .as_ref()
+            .map_or(0, |state| state.late_ms + now_ms.saturating_sub(state.heard_ms).saturating_sub(EVERY_MS))
     }
 
-    /// The same for the response to a request from `sent_ms`. It is no older than that, whatever the peer's clock has done.
-    /// So no delay needs to pass for drift.
+    /// The same for the response to a request from `sent_ms`. It is no older than that, even if the peer's clock has stood still.
     pub fn response_late_ms(&self, sent_ms: u64, now_ms: u64) -> u64 {
-        let late_ms = self.state.as_ref().map_or(0, |state| state.late_ms + state.unread_ms(now_ms));
-        late_ms.min(now_ms.saturating_sub(sent_ms))
+        self.late_ms(now_ms).min(now_ms.saturating_sub(sent_ms))
     }
 }
 
@@ -173,16 +159,15 @@ mod tests {
     fn a_response_is_no_older_than_its_request() {
         let mut ages = DelayEstimator::default();
         hear(&mut ages, 1_000, 500);
-        assert_eq!(hear(&mut ages, 1_020, 30_520), 29_994, "the peer's clock has stood still, or has drifted");
+        assert_eq!(hear(&mut ages, 1_020, 30_520), 30_000, "the peer's clock has stood still");
         assert_eq!([30_515, 100].map(|sent_ms| ages.response_late_ms(sent_ms, 30_520)), [5, 30_000]);
     }
 
     #[test]
-    fn after_an_hour_of_silence_only_the_delay_of_a_request_passes_for_drift() {
+    fn no_delay_passes_for_drift_after_hours_of_silence() {
         let mut ages = DelayEstimator::default();
         hear(&mut ages, 1_000, 1_000);
-        assert_eq!(hear(&mut ages, 3_601_000, 3_601_300), 0);
-        assert_eq!(ages.response_late_ms(3_600_900, 3_601_300), 300);
+        assert_eq!(hear(&mut ages, 21_601_000, 21_602_000), 1_000);
     }
 
     #[test]
@@ -222,10 +207,9 @@ mod tests {
     #[test]
     fn clocks_may_drift() {
         let mut ages = DelayEstimator::default();
-        let day = 86_400_000;
-        for round in 0..100 {
-            // The receiver's clock gains a second in three hours.
-            let now = round * day / 4;
+        for round in 0..10_000 {
+            // The receiver's clock gains a second in three hours. No connection in use is idle for longer.
+            let now = round * 20_000;
             assert!(hear(&mut ages, now - now / 10_000, now) < 5);
         }
     }
