@@ -401,6 +401,23 @@ fn a_call_after_a_new_stamp_does_not_void_the_later_ones() {
 }
 
 #[test]
+fn an_unanswered_set_keeps_its_integer_if_its_first_delivery_has_expired() {
+    let ((writer, _), (store, _)) = (host(), owner());
+    let table = writer.segment().table();
+    table.member(1).origin.store(77, Ordering::Release);
+    table.set_owner(placement::slot(KEY.name), Owner::Member(1), TERM);
+    let set = Op::Set { value: "4".into(), ttl_ms: Some(700), kind: None, over: None };
+    writer.execute_unanswered(KEY, &set, writer.segment().hlc(writer.clock()));
+    let mut late = copy(&writer);
+    late.state.ttl_ms = Some(0);
+    writer.expire(KEY, None, WriteRole::Degraded).unwrap();
+    deliver(&late, &store);
+    writer.apply_copy(&copy(&store), true);
+    deliver(&copy(&writer), &store);
+    assert_eq!(counter_value(&copy(&store).state), Some(4));
+}
+
+#[test]
 fn a_degraded_set_follows_its_expired_counter_that_a_takeover_has_stamped() {
     let ((writer, hand), (next, clock)) = (host(), owner());
     [0, 4].iter().for_each(|call| DEGRADED_CALLS[*call](&writer));

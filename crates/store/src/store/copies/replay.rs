@@ -8,6 +8,7 @@ use crate::store::memory::layout::Meta;
 use crate::store::memory::room::Room;
 use crate::store::memory::shard::Locked;
 use crate::store::ops::change::Change;
+use crate::store::ops::order::UNREAD;
 use crate::store::ops::session::is_version;
 use crate::store::{Fail, Replayed, Store, WriteRole};
 
@@ -129,7 +130,7 @@ impl Locked<'_> {
         let is_extended = |old: &Item| !state.is_diverged_set() && old.is_same_counter(&read(state));
         let mut item = match old.filter(|old| old.incarnation == state.incarnation || is_extended(old)) {
             // An earlier delivery may have expired on its way, and left a tombstone without the integer.
-            Some(old) if old.shares.iter().all(|it| it.name.is_without_owner()) => {
+            Some(old) if old.shares.iter().all(|it| it.name.is_without_owner() || it.read_at == UNREAD) => {
                 Item { diverged: state.diverged, ..old.clone() }
             }
             Some(old) => old.clone(),
