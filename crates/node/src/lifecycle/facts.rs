@@ -145,8 +145,20 @@ pub struct Saved {
     pub is_orderly: bool,
     /// When it last held the lease.
     pub leased_at: Stamp,
-    /// It meets only the other side of a failover, although a voter of its own side has gone on after it.
-    pub misses_successor: bool,
+    /// The voter of its own side that has gone on after it, if it meets the other side of a failover.
+    pub successor: Successor,
+}
+
+/// A host that has all the keys of another one's snapshot, and their later deletes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Successor {
+    /// None is known.
+    #[default]
+    Unknown,
+    /// It is not in the view, or has not joined.
+    Missing,
+    /// It runs or resumes the cluster.
+    Present,
 }
 
 /// The facts of a claiming node.

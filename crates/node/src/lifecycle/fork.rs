@@ -4,7 +4,7 @@
 use kv_store::record::Stamp;
 use kv_store::segment::position::WakeState;
 
-use super::facts::{Report, Round};
+use super::facts::{Report, Round, Successor};
 
 /// If cluster time has grown by this much more than the wall clock, the cluster was founded anew. In milliseconds.
 pub const CLOCKS_APART_MS: u64 = 86_400_000;
@@ -28,7 +28,7 @@ pub(super) fn precedes(earlier: &Report<'_>, later: &Report<'_>, now: Stamp) -> 
 pub(super) fn resumer(round: &Round<'_>) -> Option<usize> {
     let resumers = round.others.iter().enumerate().filter(|(_, other)| has_resumed(round, other));
     let best = resumers.max_by_key(|(_, other)| (other.wake != WakeState::Waiting, other.resumption.rank()));
-    best.map(|(index, _)| index).filter(|_| !round.is_client)
+    best.map(|(index, _)| index).filter(|_| !round.is_client && round.saved.successor != Successor::Present)
 }
 
 fn has_resumed(round: &Round<'_>, other: &Report<'_>) -> bool {

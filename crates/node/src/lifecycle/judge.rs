@@ -3,7 +3,7 @@
 use kv_store::segment::position::WakeState;
 
 use super::action::{Action, Loss};
-use super::facts::{Report, Round};
+use super::facts::{Report, Round, Successor};
 use super::state::{Copies, Stage, State};
 use super::{fork, join, snapshots};
 use crate::gap::{Gap, LEASES_APART_MS, Meanwhile, Verdict};
@@ -48,7 +48,7 @@ fn gap(copies: Copies, round: &Round<'_>) -> Option<Gap> {
 
 fn gap_of_snapshot(round: &Round<'_>) -> Gap {
     // Without its successor, the host would bring back the counters that this one has deleted.
-    if round.saved.misses_successor && round.search.steady_rounds < join::SILENT_SEED_ROUNDS {
+    if round.saved.successor == Successor::Missing && round.search.steady_rounds < join::SILENT_SEED_ROUNDS {
         return Gap { meanwhile: Meanwhile::Unknown, has_source: true };
     }
     let resumer = fork::resumer(round).map(|index| &round.others[index]);

@@ -17,7 +17,7 @@ mod stop;
 mod tests;
 
 pub use action::{Action, Loss};
-pub use facts::{Claims, Exit, Leave, Report, Round, Saved, Search, Successors};
+pub use facts::{Claims, Exit, Leave, Report, Round, Saved, Search, Successor, Successors};
 pub use join::SILENT_SEED_ROUNDS;
 pub use snapshots::resumption_of;
 pub use state::{Copies, Stage, State, Stop, StopStep, WaitsFor};

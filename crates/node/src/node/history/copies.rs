@@ -15,7 +15,7 @@ use super::tombstones::covered_absence_ms;
 use crate::busy::each_page;
 use crate::lease::LEASE_MS;
 use crate::lifecycle::fork::CLOCKS_APART_MS;
-use crate::lifecycle::{Loss, Report, Round};
+use crate::lifecycle::{Loss, Report, Round, Successor};
 use crate::node::parts::Node;
 use crate::slots::SlotSet;
 
@@ -148,7 +148,7 @@ fn of_snapshot(node: &Node, round: &Round<'_>, absence: Absence) -> Inherited {
     let has_peers = round.saved.voters.iter().filter(|voter| *voter != round.me.node_id).count() > 1;
     let saved_heard_at = if has_peers { node.segment.annex().saved_heard_at.get() } else { Stamp::NONE };
     // After a failover all new counters are detached. A successor has them, and keeps no lasting record of their deletes.
-    let is_all_heard = separation.meets_own_side && separation.has_successor && separation.parted_at.is_some();
+    let is_all_heard = separation.successor == Successor::Present;
     let loaded_at = node.position().loaded_at.get();
     let last_heard_at = if is_all_heard { loaded_at } else { saved_heard_at.max(leased_at.minus_ms(DOUBT_MS)) };
     Inherited {

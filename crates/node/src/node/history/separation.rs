@@ -5,7 +5,7 @@ use kv_store::segment::position::WakeState;
 
 use super::copies::DOUBT_MS;
 use crate::absences::Absences;
-use crate::lifecycle::Round;
+use crate::lifecycle::{Round, Successor};
 use crate::node::parts::Node;
 
 /// A node notes an absence at most so many milliseconds after the cut.
@@ -24,15 +24,15 @@ pub fn resume(node: &Node) {
 
 /// What the cluster that a host meets cannot have of its snapshot, because it was on the other side of a cut.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Separation {
+pub struct Separation {
     /// After this stamp no quorum of that cluster has heard the host.
     pub heard_at: Option<Stamp>,
     /// See [`kv_store::store::Inherited::parted_at`].
     pub parted_at: Option<Stamp>,
     /// The cluster also has a voter that was on the host's side.
     pub meets_own_side: bool,
-    /// Such a voter has gone on after the host's stop.
-    pub has_successor: bool,
+    /// See [`crate::lifecycle::Saved::successor`].
+    pub successor: Successor,
 }
 
 impl Separation {
@@ -49,18 +49,18 @@ impl Separation {
         let is_failover = meets_rival || round.has_failover || cluster().any(|other| other.has_forgotten_me);
         // That stamp has stood still since a failover, which only matters beside its other side.
         let heard_at = node.segment.annex().saved_heard_at.get();
+        let meets_own_side = cluster().any(|other| was_near(other.node_id));
+        // Only the last host of a side names itself.
+        let has_successor = !was_near(round.me.node_id) && round.saved.voters.iter().any(|voter| was_near(voter));
         Self {
             heard_at: (heard_at != Stamp::NONE && (meets_rival || !missed.has_rival())).then_some(heard_at),
             parted_at: is_failover.then(|| cut_at.minus_ms(NOTICED_MS)),
-            meets_own_side: cluster().any(|other| was_near(other.node_id)),
-            // Only the last host of a side names itself.
-            has_successor: !was_near(round.me.node_id) && round.saved.voters.iter().any(|voter| was_near(voter)),
+            meets_own_side,
+            successor: match (is_failover && has_successor, meets_own_side) {
+                (false, _) => Successor::Unknown,
+                (true, false) => Successor::Missing,
+                (true, true) => Successor::Present,
+            },
         }
     }
-}
-
-/// See [`crate::lifecycle::Saved::misses_successor`].
-pub fn misses_successor(node: &Node, round: &Round<'_>) -> bool {
-    let separation = (round.me.wake == WakeState::Waiting).then(|| Separation::of(node, round));
-    separation.is_some_and(|it| it.has_successor && it.parted_at.is_some() && !it.meets_own_side)
 }

@@ -3,10 +3,11 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use kv_net::cluster::{GossipPeer, GossipState, Phase, View, has_name};
+use kv_store::segment::position::WakeState;
 
-use crate::lifecycle::{Round, Saved, Search};
+use crate::lifecycle::{Round, Saved, Search, Successor};
 use crate::node::history::position::{has_lost_ready_voter, lost_voters, own_report, reports};
-use crate::node::history::separation::misses_successor;
+use crate::node::history::separation::Separation;
 use crate::node::parts::Node;
 use crate::node::parts::members::awaited;
 
@@ -33,7 +34,7 @@ pub fn gather<'a>(node: &Node, gossip_state: &GossipState, view: &'a View, stead
             voters: node.segment.annex().voters(),
             is_orderly: position.orderly.load(Relaxed) != 0,
             leased_at: position.leased_at.get(),
-            misses_successor: false,
+            successor: Successor::Unknown,
         },
         has_set,
         is_cut_off: !view.quorum && lost_voters(view).next().is_some(),
@@ -47,6 +48,8 @@ pub fn gather<'a>(node: &Node, gossip_state: &GossipState, view: &'a View, stead
         has_failover: node.config.two_host_failover,
         now: node.time(),
     };
-    round.saved.misses_successor = misses_successor(node, &round);
+    if round.me.wake == WakeState::Waiting {
+        round.saved.successor = Separation::of(node, &round).successor;
+    }
     round
 }
