@@ -418,6 +418,18 @@ fn an_unanswered_set_keeps_its_integer_if_its_first_delivery_has_expired() {
 }
 
 #[test]
+fn an_expired_counter_ends_all_its_incarnations_before_the_sweep_too() {
+    let ((writer, _), (store, hand)) = (host(), owner());
+    writer.incr(KEY, 1, None, WriteRole::Degraded).unwrap();
+    store.incr(KEY, 1, Some(500), OWNER).unwrap();
+    deliver(&copy(&writer), &store);
+    hand.fetch_add(600, Ordering::Relaxed);
+    writer.incr(KEY, 1, None, WriteRole::Degraded).unwrap();
+    deliver(&copy(&writer), &store);
+    assert!(store.state(KEY).unwrap().is_none_or(|state| state.is_tombstone()));
+}
+
+#[test]
 fn a_degraded_set_follows_its_expired_counter_that_a_takeover_has_stamped() {
     let ((writer, hand), (next, clock)) = (host(), owner());
     [0, 4].iter().for_each(|call| DEGRADED_CALLS[*call](&writer));

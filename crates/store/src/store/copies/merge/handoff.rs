@@ -41,9 +41,12 @@ impl Facts<'_> {
     pub fn merge_handoff(&self, owner: Ownership, local: Option<&Item>, state: &State) -> Decided<Handoff> {
         let (Ownership { term, is_provisional, .. }, theirs) = (owner, read(state));
         let expired = local.is_some_and(|item| item.has_expired(self.now_ms));
-        let ends = |item: &Item| match item.incarnation == state.incarnation {
-            true => expired || item.form != Form::Counter,
-            false => ends_state(item, &theirs) || item.form.len().is_some() && !expired,
+        let ends = |item: &Item| match item.form {
+            // The sweep must not decide the answer.
+            _ if expired => ends_state(&Item { form: Form::Tombstone, ..item.clone() }, &theirs),
+            Form::Counter => item.incarnation != state.incarnation && ends_state(item, &theirs),
+            Form::Tombstone => ends_state(item, &theirs),
+            Form::Bytes(_) | Form::Placeholder(_) => true,
         };
         let has_ended = local.is_some_and(ends) || state.ttl_ms == Some(0);
         // If this segment began the incarnation and has no entry, it has expired, or was deleted or evicted.
