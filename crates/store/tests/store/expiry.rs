@@ -8,7 +8,7 @@ use kv_store::placement;
 use kv_store::record::{Body, Key, KeyBuf, KeyState, Term};
 use kv_store::segment::table::Owner;
 use kv_store::store::{
-    Applied, Drained, Op, Replayed, Store, StoreOptions, TOMBSTONE_GRACE_MS, Ttl, WriteRole, counter_value,
+    Applied, Drained, Op as Call, Replayed, Store, StoreOptions, TOMBSTONE_GRACE_MS, Ttl, WriteRole, counter_value,
 };
 
 const TERM: Term = Term::with_count(1);
@@ -386,8 +386,8 @@ fn a_series_keeps_its_order_after_a_new_stamp() {
 /// The second call gets no answer, so the writer's later ones build on the stamp that it has asked for.
 #[test]
 fn a_call_after_a_new_stamp_does_not_void_the_later_ones() {
-    let set = Op::Set { value: "1".into(), ttl_ms: None, kind: None, over: None };
-    for op in [set, Op::Del, Op::Expire { ttl_ms: Some(60_000) }] {
+    let set = Call::Set { value: "1".into(), ttl_ms: None, kind: None, over: None };
+    for op in [set, Call::Del, Call::Expire { ttl_ms: Some(60_000) }] {
         let ((writer, _), store) = (host(), owner_after_a_delete());
         writer.set(KEY, b"8", None, WriteRole::Degraded).unwrap();
         deliver(&copy(&writer), &store);
@@ -406,7 +406,7 @@ fn an_unanswered_set_keeps_its_integer_if_its_first_delivery_has_expired() {
     let table = writer.segment().table();
     table.member(1).origin.store(77, Ordering::Release);
     table.set_owner(placement::slot(KEY.name), Owner::Member(1), TERM);
-    let set = Op::Set { value: "4".into(), ttl_ms: Some(700), kind: None, over: None };
+    let set = Call::Set { value: "4".into(), ttl_ms: Some(700), kind: None, over: None };
     writer.execute_unanswered(KEY, &set, writer.segment().hlc(writer.clock()));
     let mut late = copy(&writer);
     late.state.ttl_ms = Some(0);
