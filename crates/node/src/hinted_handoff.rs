@@ -429,7 +429,7 @@ impl HintedHandoff {
         self.peers.table().holds_lease(self.store.clock().now_ms())
     }
 
-    /// As the owner, replays the diverged writes of another host, and merges its shares.
+    /// As the owner, replays the diverged writes of another host, and merges its shares and tombstones.
     pub fn receive(&self, request: RequestId, copies: &[KeyState]) -> Response {
         if let [copy] = copies
             && let slot = placement::slot(copy.key.as_key().name)
@@ -464,10 +464,10 @@ impl HintedHandoff {
     fn receive_one(&self, copy: &KeyState) -> HandoffResult {
         match self.peers.table().own_term(placement::slot(copy.key.as_key().name)) {
             Some(_) if self.peers.end_if_outlived(&self.store, copy).is_err() => HandoffResult::Full,
-            // The delete of a former owner, ahead of a call.
+            // The delete of a former owner, ahead of a call. It has no shares to acknowledge.
             Some(_) if copy.state.is_tombstone() && copy.state.diverged.is_none() => {
                 self.store.apply_copy(copy, false);
-                HandoffResult::Merged(copy.state.clone())
+                HandoffResult::Ended(None)
             }
             Some(term) if copy.state.diverged.is_none() => match self.store.merge_handoff(copy, term) {
                 Joined::Merged(state) => HandoffResult::Merged(state),

@@ -28,7 +28,7 @@ pub(super) fn precedes(earlier: &Report<'_>, later: &Report<'_>, now: Stamp) -> 
 pub(super) fn resumer(round: &Round<'_>) -> Option<usize> {
     let resumers = round.others.iter().enumerate().filter(|(_, other)| has_resumed(round, other));
     let best = resumers.max_by_key(|(_, other)| (other.wake != WakeState::Waiting, other.resumption.rank()));
-    best.map(|(index, _)| index).filter(|_| !round.is_client && round.saved.successor != Successor::Present)
+    best.map(|(index, _)| index).filter(|_| !round.is_client)
 }
 
 fn has_resumed(round: &Round<'_>, other: &Report<'_>) -> bool {
@@ -56,5 +56,6 @@ pub(super) fn can_merge(round: &Round<'_>, resumer: &Report<'_>) -> bool {
     let forbids = |other: &Report<'_>| {
         !other.is_ready() && other.resumption.run != resumer.resumption.run && other.is_ahead_of(round.me.cluster_time)
     };
-    round.now < resumer.resumption.open_until && !round.others.iter().any(forbids)
+    let is_superseded = round.saved.successor == Successor::Present;
+    round.now < resumer.resumption.open_until && !is_superseded && !round.others.iter().any(forbids)
 }

@@ -10,7 +10,7 @@ use crate::lease::LEASE_MS;
 /// A change has left for every peer after so many milliseconds.
 const SENT_AFTER_MS: u64 = 50;
 
-/// A host that is a quorum by itself confirms its own readings after so many milliseconds. If the other has gone on too,
+/// A host that is a quorum by itself confirms its own readings after so many milliseconds. If another has gone on too,
 /// the two then merge their keys, and neither drops its copies.
 const ALONE_AFTER_MS: u64 = 4_000;
 

@@ -255,6 +255,8 @@ impl Store {
     fn has_changed_apart(&self, key: Key<'_>) -> bool {
         let (table, since) = (self.segment().table(), self.segment().annex().apart_since.get());
         since != Stamp::NONE
+            // Otherwise the copy may have missed its delete.
+            && table.copies_all()
             && !table.is_isolated()
             && !key.is_session()
             && self.state_up_to(key, 0).ok().flatten().is_some_and(|state| {
