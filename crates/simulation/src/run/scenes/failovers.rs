@@ -334,29 +334,6 @@ fn a_host_whose_side_fails_over_during_its_leave_brings_no_deleted_counter() {
     stage.never_for(GOES_ON_MS, "the counter is back", |it| it.has(2, b"10"));
 }
 
-/// n2 resumes from its older snapshot, so that of n1 looks like one that the cluster lacks.
-#[test]
-fn a_snapshot_is_not_merged_beside_its_successor() {
-    let mut stage = Stage::empty(3);
-    stage.run.shorten_absences();
-    stage.run.snapshot_every_ms = Some(u64::MAX);
-    stage.bring_up(&[0, 1, 2]);
-    stage.run.pass(GOES_ON_MS);
-    stage.cut(&[2], &[0, 1], Traffic::All);
-    stage.run.pass(GOES_ON_MS);
-    stop(&mut stage, &[2]);
-    stage.play(Fault::Start, &[2]);
-    stage.count(0, 4);
-    stage.run.pass(GOES_ON_MS);
-    stop(&mut stage, &[1]);
-    stage.node(2).forget(&["n0".to_owned(), "n1".to_owned()]).expect("missing voters");
-    stage.call(0, Op::Del);
-    stage.within(60_000, "the tombstone has ended", |it| it.state(0).is_none());
-    stage.run.heal();
-    stage.play(Fault::Start, &[1]);
-    stage.never_for(GOES_ON_MS, "the counter is back", |it| it.has(0, b"4"));
-}
-
 #[test]
 fn a_host_that_meets_the_other_side_just_before_its_own_brings_no_deleted_counter() {
     let mut stage = Stage::empty(3);

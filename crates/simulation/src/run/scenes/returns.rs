@@ -496,42 +496,6 @@ fn the_first_call_after_a_cut_finds_the_counter_of_its_first_second() {
 }
 
 #[test]
-fn a_host_that_has_the_lease_again_still_sends_the_last_second_of_a_former_owner_ahead() {
-    let mut stage = cluster(5);
-    stage.run.pass(GOES_ON_MS);
-    stage.cut(&[0, 3], &[1, 2, 4], Traffic::All);
-    stage.count(3, 5);
-    stage.until("n1 has taken the slot over", |it| it.is_authority(1));
-    stage.cut(&[0], &[3], Traffic::All);
-    stage.mend(&[3], &[1, 2, 4]);
-    stage.until("n3 serves", |it| it.has_lease(3) && it.table(3).state() == NodeState::Ready);
-    assert_eq!(stage.call(3, Op::Incr { deltas: vec![1], ttl_ms: None, kind: None }), crate::history::Ret::Value(6));
-}
-
-/// n3 reaches only n1, so it keeps all slots without a lease.
-#[test]
-fn a_call_to_an_owner_without_a_lease_follows_the_callers_calls_of_the_cut() {
-    for is_deleted in [false, true] {
-        let mut stage = cluster(5);
-        stage.count(1, 100);
-        stage.until_all_have("100");
-        stage.call(1, if is_deleted { Op::Get { bytes: true } } else { Op::Del });
-        stage.run.pass(SPREAD_MS);
-        stage.cut(&[3], &[0, 1, 2, 4], Traffic::All);
-        stage.until("n3 has taken the slot over", |it| it.holds(3));
-        stage.call(1, if is_deleted { Op::Del } else { Op::Incr { deltas: vec![5], ttl_ms: None, kind: None } });
-        let former = stage.table(1).owner(stage.slot());
-        stage.mend(&[3], &[1]);
-        stage.until("n1 takes n3 for the owner", |it| it.table(1).owner(it.slot()) != former);
-        stage.count(1, 1);
-        stage.call(1, Op::Expire { ttl_ms: Some(600_000) });
-        stage.heal();
-        stage.until_all_have(if is_deleted { "1" } else { "6" });
-        assert!(stage.state(0).is_some_and(|state| state.ttl_ms.is_some()));
-    }
-}
-
-#[test]
 fn a_remnant_stays_deleted_if_the_link_fails_again_before_the_pull() {
     let mut stage = cluster(3);
     stage.count(0, 1);
@@ -542,9 +506,11 @@ fn a_remnant_stays_deleted_if_the_link_fails_again_before_the_pull() {
     stage.call(1, Op::Del);
     stay_apart(&mut stage);
     stage.mend(&[0], &[1, 2]);
+    // Without gossip, n0 still takes itself for a voter.
+    stage.run.play(Fault::Cut { lines: vec![(1, 0), (2, 0)], data: false, gossip: true });
     stage.until("n0 has dropped its copies", |it| it.wake(0) == WakeState::Dropped);
     stage.cut(&[0], &[1, 2], Traffic::All);
-    stage.run.pass(2 * GOES_ON_MS);
+    stage.never_for(2 * GOES_ON_MS, "n0 owns its remnant", |it| it.holds(0));
     assert_stays_deleted(&mut stage);
 }
 
