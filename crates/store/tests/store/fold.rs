@@ -568,6 +568,9 @@ impl History {
     /// A host delivers all that it has, and a new one takes its place.
     fn replace(&mut self, at: usize) {
         let next = Host::new(self.hosts[at].hand.load(Ordering::Relaxed));
+        // A host gets no lease before a meeting, which gives it the cluster's time.
+        let now = self.hosts[at].store.segment().hlc(self.hosts[at].store.clock());
+        next.store.segment().hlc_follow(now, next.store.clock());
         next.take(&self.hosts[at].copy().unwrap());
         let old = std::mem::replace(&mut self.hosts[at], next);
         self.hosts.iter().for_each(|host| old.hand_off(host, self.authority().1));
