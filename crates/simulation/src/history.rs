@@ -88,6 +88,8 @@ pub struct Record {
     pub text: Option<Bytes>,
     /// A second worker has made it, while its host's last call had no answer yet.
     pub is_concurrent: bool,
+    /// Its host had dropped its copies, and not yet pulled them again.
+    pub lacks_copies: bool,
 }
 
 impl Record {

@@ -17,6 +17,7 @@ use kv_store::error::Refusal;
 use kv_store::metrics::{Lost, OpKind, Path};
 use kv_store::placement::slot;
 use kv_store::record::{KeyBuf, Term};
+use kv_store::segment::position::WakeState;
 use kv_store::store::{Op, Outcome, Store, StoreOptions, WriteRole, counter_value, text_of};
 use parking_lot::Mutex;
 
@@ -189,6 +190,7 @@ impl Thread {
             degraded: true,
             is_unwitnessed: false,
             is_concurrent: false,
+            lacks_copies: machine.segment.annex().position.wake() == WakeState::Dropped,
             incarnation,
             text: None,
         };

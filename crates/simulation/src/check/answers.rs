@@ -40,7 +40,7 @@ impl Ending<'_> {
         }
     }
 
-    /// A degraded increment goes on from the last value that an owner has told its host.
+    /// A degraded increment goes on from the last value that an owner has told its host, while that has its copies.
     pub(super) fn degraded_answers_go_on(&self, verdict: &mut Verdict) {
         let Self { run, name, .. } = self;
         // Other hosts may drop their copies.
@@ -49,7 +49,7 @@ impl Ending<'_> {
         }
         let earlier = self.authoritative();
         let is_judged = |it: &&&Record| it.degraded && it.delta() != 0 && run.plan.client != Some(it.place);
-        for call in self.calls.iter().filter(is_judged) {
+        for call in self.calls.iter().filter(is_judged).filter(|it| !it.lacks_copies) {
             let told = earlier.iter().rfind(|(it, _)| it.origin == call.origin && it.done < call.at);
             let (Some((told, value)), Some(found)) = (told, found(call)) else { continue };
             // While a paused process holds its shard, a host can neither store nor read a copy.
