@@ -60,8 +60,29 @@ pub struct Plan {
     pub heal: u64,
     /// A run sorts them by their time.
     pub faults: Vec<(u64, Fault)>,
-    /// When something is wrong with what a host exchanges with others, from and until.
-    pub troubles: Vec<(HostIndex, u64, u64)>,
+    pub troubles: Vec<Trouble>,
+}
+
+/// Something is wrong with what a host exchanges with others.
+#[derive(Clone, Copy, Debug)]
+pub struct Trouble {
+    pub place: HostIndex,
+    /// The other end of the line. `None`: all lines.
+    pub with: Option<HostIndex>,
+    pub from: u64,
+    pub until: u64,
+}
+
+impl Trouble {
+    /// One for each end of the line.
+    pub fn of_line((one, other): (HostIndex, HostIndex), from: u64, until: u64) -> [Self; 2] {
+        [(one, other), (other, one)].map(|(place, with)| Self { place, with: Some(with), from, until })
+    }
+
+    /// Whether it lasted at some time between these two, or had a moment before.
+    fn overlaps(&self, begin: u64, end: u64) -> bool {
+        self.from <= end && begin <= self.until + TROUBLE_OVER_MS
+    }
 }
 
 /// What was held up has arrived this long after the end of a trouble.
@@ -147,7 +168,7 @@ impl Plan {
         let (at, until) = (begin + random.between(800, 1_500), heal - random.between(300, 1_000));
         plan.cut_between(|a, b| a == cut_off || b == cut_off, (true, false), begin, until - random.between(0, 1_000));
         plan.faults.push((at, Fault::StopHost { place: stopped, until }));
-        plan.troubles.push((stopped, at, until));
+        plan.troubles.push(Trouble { place: stopped, with: None, from: at, until });
         plan
     }
 
@@ -201,24 +222,27 @@ impl Plan {
     ) {
         let all = (0..self.places).flat_map(|a| (0..self.places).map(move |b| (a, b)));
         let lines: Vec<(HostIndex, HostIndex)> = all.filter(|(a, b)| a != b && is_cut(*a, *b)).collect();
-        self.troubles.extend(lines.iter().flat_map(|(a, b)| [(*a, from, to), (*b, from, to)]));
+        self.troubles.extend(lines.iter().flat_map(|line| Trouble::of_line(*line, from, to)));
         self.faults.push((from, Fault::Cut { lines: lines.clone(), data, gossip }));
         self.faults.push((to, Fault::Mend { lines }));
     }
 
     /// Since when the writes of `place` up to `at` may not have reached any of the `others`.
     pub fn isolated_since(&self, place: HostIndex, others: &[HostIndex], at: u64) -> u64 {
-        let troubled = |of: HostIndex, now: u64| {
-            let over = |until: u64| until + TROUBLE_OVER_MS;
-            self.troubles.iter().any(|(at, from, until)| *at == of && (*from..=over(*until)).contains(&now))
-        };
+        let troubled = |of: HostIndex, now: u64| self.is_host_troubled(of, now, now);
         let apart = |now: &u64| troubled(place, *now) || others.iter().all(|other| troubled(*other, *now));
         (0..=at).rev().take_while(apart).last().unwrap_or(at)
     }
 
     /// Whether something was wrong with this host between two times, or had been a moment before.
     pub fn is_host_troubled(&self, place: HostIndex, begin: u64, end: u64) -> bool {
-        self.troubles.iter().any(|(it, from, until)| *it == place && *from <= end && begin <= *until + TROUBLE_OVER_MS)
+        self.troubles.iter().any(|it| it.place == place && it.overlaps(begin, end))
+    }
+
+    /// The same for the line between two hosts. A host has none to itself.
+    pub fn is_line_troubled(&self, ends: [HostIndex; 2], begin: u64, end: u64) -> bool {
+        let is_of_line = |it: &Trouble| ends.contains(&it.place) && it.with.is_none_or(|with| ends.contains(&with));
+        self.troubles.iter().any(|it| is_of_line(it) && it.overlaps(begin, end))
     }
 
     /// When the host at `place` starts for the first time.

@@ -28,14 +28,15 @@ fn waits(run: &Run, visitor: &Visitor, verdict: &mut Verdict) {
     verdict.violations.extend(late.map(|visit| format!("session {}: waited too long: {visit:?}", visitor.id)));
 }
 
-/// A request sees what the one before it wrote, unless the host of one of them is in trouble, or was when it wrote a rival
+/// A request sees what the one before it wrote, unless a fault lies between the two, or an earlier one has made a rival
 /// version. What happens to the owner, or to any third host, is no excuse while every member keeps the session.
 fn sequence(run: &Run, visitor: &Visitor, verdict: &mut Verdict) {
     for (before, visit) in visitor.visits.iter().zip(visitor.visits.iter().skip(1)) {
         let (Some(wrote), Some((_, read))) = (before.wrote, visit.opened) else { continue };
-        let is_apart = is_isolated(run, before) || is_isolated(run, visit);
+        let is_apart = are_apart(run, before, visit);
         verdict.visits_judged += u64::from(!is_apart);
-        let had_trouble = || visitor.visits.iter().any(|earlier| earlier.at < visit.at && is_isolated(run, earlier));
+        let earlier = visitor.visits.windows(2).take_while(|pair| pair[1].at < visit.at);
+        let had_trouble = || earlier.clone().any(|pair| are_apart(run, &pair[0], &pair[1]));
         let exception = match read {
             Ok(Some(read)) if read == wrote => continue,
             Ok(None) if has_copy(run, visitor, visit) => None,
@@ -118,12 +119,23 @@ fn has_two_lives(visitor: &Visitor) -> bool {
     visitor.visits.iter().skip(1).any(|visit| matches!(visit.opened, Some((_, Ok(None)))))
 }
 
-/// Whether the request's own host could not reach all others, or died or left under it.
-fn is_isolated(run: &Run, visit: &Visit) -> bool {
+/// Whether the request's host died or left under it.
+fn is_interrupted(run: &Run, visit: &Visit) -> bool {
     let Some(done) = visit.done else { return true };
     let mut events = run.plan.faults.iter().rev().filter(|(at, _)| (visit.at..=done).contains(at));
-    let leaves = events.any(|(_, fault)| *fault == Fault::Leave(visit.place));
-    leaves || run.plan.is_host_troubled(visit.place, visit.at, done)
+    events.any(|(_, fault)| *fault == Fault::Leave(visit.place))
+}
+
+/// Whether the request's own host could not reach all others, or died or left under it.
+fn is_isolated(run: &Run, visit: &Visit) -> bool {
+    is_interrupted(run, visit) || run.plan.is_host_troubled(visit.place, visit.at, visit.done.unwrap_or(u64::MAX))
+}
+
+/// Whether a fault lies between the hosts of two requests.
+fn are_apart(run: &Run, writer: &Visit, reader: &Visit) -> bool {
+    is_interrupted(run, writer)
+        || is_interrupted(run, reader)
+        || run.plan.is_line_troubled([writer.place, reader.place], writer.at, reader.done.unwrap_or(u64::MAX))
 }
 
 /// The other members that had started before the request.

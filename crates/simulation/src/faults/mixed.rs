@@ -3,7 +3,7 @@
 //! A run with every kind of fault seldom has a quorum, and so tests little. So each seed draws a few kinds (swarm
 //! testing). Its events come in bursts, because most bugs need a second event while the first is under way.
 
-use super::{DELAY_MS, Fault, Plan, Weather};
+use super::{DELAY_MS, Fault, Plan, Trouble, Weather};
 use crate::network::HostIndex;
 use crate::random::Random;
 
@@ -193,7 +193,7 @@ impl Draft<'_> {
             }
         }
         let last = self.plan.faults.iter().map(|(at, _)| *at);
-        let over = self.plan.troubles.iter().map(|(.., until)| *until);
+        let over = self.plan.troubles.iter().map(|it| it.until);
         self.plan.heal = last.chain(over).fold(self.now + 400, u64::max);
     }
 
@@ -205,7 +205,7 @@ impl Draft<'_> {
                 lines.retain(|(from, to)| *from.max(to) < places);
             }
         }
-        self.plan.troubles.retain(|(place, ..)| *place < places);
+        self.plan.troubles.retain(|it| it.place < places);
         let weather = if self.plan.troubles.is_empty() { Weather::Calm } else { Weather::Rough };
         Plan { places, weather, ..self.plan }
     }
@@ -265,7 +265,7 @@ impl Draft<'_> {
                     let other = self.any_host();
                     let at = self.soon().min(until);
                     self.plan.faults.push((at, Fault::Break(place, other)));
-                    self.plan.troubles.extend([(place, at, at), (other, at, at)]);
+                    self.plan.troubles.extend(Trouble::of_line((place, other), at, at));
                 }
             }
             Event::Slow => {
@@ -342,7 +342,7 @@ impl Draft<'_> {
 
     fn trouble(&mut self, fault: Fault, place: HostIndex, until: u64) {
         self.plan.faults.push((self.now, fault));
-        self.plan.troubles.push((place, self.now, until));
+        self.plan.troubles.push(Trouble { place, with: None, from: self.now, until });
     }
 
     /// Which directed lines fail: between two or three sides, all of `place`, those of one direction, or a single link.
