@@ -124,6 +124,41 @@ fn a_wall_clock_five_minutes_behind_changes_no_ttl_and_no_order() {
     one_count_and_ttl("-5m");
 }
 
+#[test]
+fn one_clock_that_is_ahead_at_a_start_of_all_hosts_expires_no_key() {
+    let mut cluster = Cluster::with(3, |spec| {
+        spec.ini.insert("snapshot".into(), spec.dir.join(format!("{}.snapshot", spec.name)).display().to_string());
+    });
+    let keys: Vec<String> = (0..60).map(|number| format!("lock:{number}")).collect();
+    let take = |key: &String| format!("echo (int)ephpm_kv_setnx('{key}', 'mine', 3600);");
+    let take_all: String = keys.iter().map(take).collect();
+    assert_eq!(cluster.hosts[0].run(&take_all), "1".repeat(keys.len()));
+    assert_eq!(cluster.hosts[0].incr("last", 1), (1, false));
+    cluster.wait_value("last", 1);
+    let count_all: String = keys.iter().map(|key| format!("echo (int)(ephpm_kv_ttl('{key}') > 3000);")).collect();
+    let wait_for_keys = |host: &mut Host| {
+        poll("the host has all keys", PATIENCE, || {
+            let said = host.run(&count_all);
+            if said == "1".repeat(keys.len()) { Ok(()) } else { Err(said) }
+        });
+    };
+    for host in &mut cluster.hosts {
+        wait_for_keys(host);
+        assert_eq!(host.run("var_export((bool)ephpm_kv_save());"), "true");
+    }
+    for mut spec in Host::kill_all(std::mem::take(&mut cluster.hosts)) {
+        fake_clock(&mut spec, &[("FAKETIME", "+2d")]);
+        cluster.hosts.push(Host::start(&spec));
+    }
+    let _leftovers = Leftovers(cluster.hosts[1].pid());
+    cluster.wait_ready();
+    cluster.hosts.iter_mut().for_each(wait_for_keys);
+    assert_eq!(cluster.hosts[1].run(&take_all), "0".repeat(keys.len()));
+    let has_corrected = |host: &Host| host.spec.stderr().contains("corrected the TTLs of the snapshot");
+    assert_eq!(cluster.hosts.iter().map(has_corrected).collect::<Vec<_>>(), [false, true, false]);
+    cluster.quit();
+}
+
 const FAR: &str = "clock is far from the others'";
 const NO_LONGER_FAR: &str = "clock is no longer far from the others'";
 

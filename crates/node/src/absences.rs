@@ -9,7 +9,7 @@ use std::ops::RangeInclusive;
 
 use kv_net::cluster::membership::remember_ms;
 use kv_store::config::testing_number;
-use kv_store::record::{Restraint, Stamp};
+use kv_store::record::{Restraint, Stamp, Term};
 use kv_store::segment::annex::AbsenceWords;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -50,12 +50,24 @@ struct Absence {
     is_missed: bool,
     /// This side has all that the host has written up to this stamp. None: that is not known.
     synced: Stamp,
+    /// This side has forgotten the host without a quorum, and owns only in higher terms since.
+    floor: Term,
+    /// The segment that the host had when the absence began; 0: unknown.
+    origin: u64,
 }
 
 impl Absence {
     fn beginning(now: Stamp) -> Self {
         let since_s = now.wall_ms() / 1_000;
-        Self { is_rival: false, age_s: Reverse(0), since_s, is_missed: true, synced: Stamp::NONE }
+        Self {
+            is_rival: false,
+            age_s: Reverse(0),
+            since_s,
+            is_missed: true,
+            synced: Stamp::NONE,
+            floor: Term::NONE,
+            origin: 0,
+        }
     }
 }
 
@@ -84,6 +96,8 @@ impl Absences {
         known.is_rival |= absence.is_rival;
         known.is_missed |= absence.is_missed;
         known.synced = if known.synced == Stamp::NONE { absence.synced } else { known.synced };
+        known.floor = if known.floor == Term::NONE { absence.floor } else { known.floor };
+        known.origin = if known.origin == 0 { absence.origin } else { known.origin };
     }
 
     /// Lets the absences age up to this millisecond of the monotonic clock. Call it before notes.
@@ -103,23 +117,37 @@ impl Absences {
         self.note(id_of(node_id), Absence { age_s: Reverse(seconds(SIX_HOURS)), ..Absence::beginning(now) });
     }
 
-    /// Notes a voter that this side has removed without a quorum.
-    pub fn note_rival(&mut self, node_id: &str, now: Stamp) {
-        self.note(id_of(node_id), Absence { is_rival: true, ..Absence::beginning(now) });
+    /// Notes a voter that this side has removed without a quorum. It owns only in terms above `floor` from now on.
+    pub fn note_rival(&mut self, node_id: &str, now: Stamp, floor: Term) {
+        self.note(id_of(node_id), Absence { is_rival: true, floor, ..Absence::beginning(now) });
+    }
+
+    /// Notes that an absent host has had a lease of its own.
+    pub fn note_parted(&mut self, node_id: &str) {
+        self.hosts.entry(id_of(node_id)).and_modify(|absence| absence.is_rival = true);
     }
 
     /// Notes one of another node's [words](Self::to_words), unless that absence is about to end. Its age is rounded down, so
     /// two nodes would hand it back and forth for ever.
-    pub fn note_word(&mut self, [word, synced, age_s]: AbsenceWords) {
+    pub fn note_word(&mut self, [word, synced, age_s, floor, origin]: AbsenceWords) {
         if word != 0 && age_s < seconds(ONE_WEEK - TEN_MINUTES) {
             let (is_rival, since_s, synced) = (word >> 32 & 1 != 0, word & 0xffff_ffff, Stamp::from_bits(synced));
-            self.note(word >> 33, Absence { is_rival, age_s: Reverse(age_s), since_s, is_missed: false, synced });
+            let (age_s, floor) = (Reverse(age_s), Term::from_bits(floor).min(Term::MAX));
+            self.note(word >> 33, Absence { is_rival, age_s, since_s, is_missed: false, synced, floor, origin });
         }
     }
 
-    /// Notes that this node has all that an absent host has written up to `stamp`.
-    pub fn note_synced(&mut self, node_id: &str, stamp: Stamp) {
-        self.hosts.entry(id_of(node_id)).and_modify(|absence| absence.synced = absence.synced.max(stamp));
+    /// Notes that this node has all that an absent host has written up to `stamp`, in the segment `origin`.
+    pub fn note_synced(&mut self, node_id: &str, origin: u64, stamp: Stamp) {
+        if let Some(absence) = self.hosts.get_mut(&id_of(node_id)) {
+            absence.synced = absence.synced.max(stamp);
+            absence.origin = if absence.origin == 0 { origin } else { absence.origin };
+        }
+    }
+
+    /// The segments that the absent hosts had when this side lost them, as far as it knows.
+    pub fn origins(&self) -> impl Iterator<Item = u64> {
+        self.hosts.values().map(|absence| absence.origin).filter(|origin| *origin != 0)
     }
 
     /// The stamp up to which this side has all writes of that host. `None`: it is not absent, or the stamp is not known.
@@ -127,7 +155,17 @@ impl Absences {
         self.hosts.get(&id_of(node_id)).map(|absence| absence.synced).filter(|stamp| *stamp != Stamp::NONE)
     }
 
-    /// The latest such stamp of any absent host in `range`.
+    /// The term above which this side owns, if it has forgotten that host without a quorum.
+    pub fn floor(&self, node_id: &str) -> Term {
+        self.hosts.get(&id_of(node_id)).map_or(Term::NONE, |absence| absence.floor)
+    }
+
+    /// The highest of them.
+    pub fn highest_floor(&self) -> Term {
+        self.hosts.values().map(|absence| absence.floor).max().unwrap_or_default()
+    }
+
+    /// The latest [stamp](Self::synced) of any absent host in `range`.
     pub fn latest_synced(&self, range: RangeInclusive<Stamp>) -> Option<Stamp> {
         self.hosts.values().map(|absence| absence.synced).filter(|stamp| range.contains(stamp)).max()
     }
@@ -139,7 +177,7 @@ impl Absences {
         let step_s = seconds(TEN_MINUTES).div_ceil(AGE_STEPS);
         let words = |(it, id): (Absence, u64)| {
             let word = id << 33 | u64::from(it.is_rival) << 32 | it.since_s & 0xffff_ffff;
-            [word, it.synced.to_bits(), it.age_s.0 / step_s * step_s]
+            [word, it.synced.to_bits(), it.age_s.0 / step_s * step_s, it.floor.to_bits(), it.origin]
         };
         std::array::from_fn(|_| all.pop().map(words).unwrap_or_default())
     }
@@ -232,12 +270,13 @@ mod tests {
     #[test]
     fn an_absence_gets_less_regard_with_age_also_from_a_node_that_has_only_heard_of_it() {
         type Note = fn(&mut Absences, &str, Stamp);
+        let note_rival: Note = |absences, node_id, now| absences.note_rival(node_id, now, Term::NONE);
         let rows: [(Note, _, _); 5] = [
             (Absences::note_member, false, [(300, 34), (8, 34), (2, 34), (2, 0)]),
             (Absences::note_member, true, [(300, 34), (2, 34), (2, 34), (2, 0)]),
             (Absences::note_client, false, [(2, 34), (2, 34), (2, 34), (2, 0)]),
-            (Absences::note_rival, false, [(300, 34), (64, 0), (64, 0), (2, 0)]),
-            (Absences::note_rival, true, [(300, 34), (4, 0), (4, 0), (2, 0)]),
+            (note_rival, false, [(300, 34), (64, 0), (64, 0), (2, 0)]),
+            (note_rival, true, [(300, 34), (4, 0), (4, 0), (2, 0)]),
         ];
         for (note, is_memory_short, expected) in rows {
             let (mut witness, mut heir) = (Absences::default(), Absences::default());
@@ -274,7 +313,7 @@ mod tests {
     #[test]
     fn two_nodes_that_tell_each_other_of_an_absence_end_it_after_a_week() {
         let mut nodes = [Absences::default(), Absences::default()];
-        nodes[0].note_rival("web3", NOW);
+        nodes[0].note_rival("web3", NOW, Term::NONE);
         nodes[0].age(0);
         for age_s in (600_000..604_900).step_by(7) {
             for at in 0..2 {
@@ -291,7 +330,7 @@ mod tests {
     #[test]
     fn a_return_ends_an_absence() {
         let mut absences = Absences::default();
-        absences.note_rival("web1", NOW);
+        absences.note_rival("web1", NOW, Term::NONE);
         assert_eq!(restraint(&mut absences, 0, false), (2, 0));
     }
 }

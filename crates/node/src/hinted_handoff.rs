@@ -193,8 +193,7 @@ impl HintedHandoff {
     fn ask(&self, owner: &str, copies: &[KeyState]) -> impl Future<Output = Vec<HandoffResult>> + use<> {
         let (count, mut outgoing) = (copies.len(), copies.to_vec());
         if self.peers.table().is_isolated() {
-            let known = outgoing.iter_mut().map(|copy| &mut copy.state).filter(|state| !self.has_begun_alone(state));
-            known.flat_map(|state| &mut state.diverged).for_each(|it| it.series.follows_gap = true);
+            note_gap(&mut outgoing, self.store.segment().annex().position.leased_at.get());
         }
         // The owner's answer will count as a confirmation, although that owner is cut off too.
         if self.peers.view().me().phase.leaves() && !self.peers.view().quorum {
@@ -210,13 +209,6 @@ impl HintedHandoff {
                 _ => vec![HandoffResult::NotOwner; count],
             }
         }
-    }
-
-    /// Whether this counter has begun since this host's last lease, so that no quorum can have deleted it.
-    fn has_begun_alone(&self, state: &State) -> bool {
-        let leased_at = self.store.segment().annex().position.leased_at.get();
-        let is_detached = state.counted().is_some_and(|shares| shares.iter().all(|it| it.name.is_without_owner()));
-        is_detached && leased_at != Stamp::NONE && leased_at < state.incarnation.stamp
     }
 
     /// Parks all diverged writes but one for an owner that refuses them. It needs a free link to regain its lease.
@@ -487,6 +479,16 @@ impl HintedHandoff {
             }
             None => HandoffResult::NotOwner,
         }
+    }
+}
+
+/// Marks the diverged writes of a host that may have missed deletes since `followed_at`. No quorum can have deleted a
+/// counter that has begun without an owner since.
+pub fn note_gap(copies: &mut [KeyState], followed_at: Stamp) {
+    for state in copies.iter_mut().map(|copy| &mut copy.state) {
+        let is_detached = state.counted().is_some_and(|shares| shares.iter().all(|it| it.name.is_without_owner()));
+        let has_begun_alone = is_detached && followed_at != Stamp::NONE && followed_at < state.incarnation.stamp;
+        state.diverged.iter_mut().for_each(|write| write.series.follows_gap |= !has_begun_alone);
     }
 }
 

@@ -1,8 +1,10 @@
 //! Finds the keys that this side of a failover has ended, when the other side brings them back. See "After a failover" in
 //! `docs/design/membership.md`.
 
+use std::collections::BTreeMap;
+
 use kv_store::placement;
-use kv_store::record::{Incarnation, KeyState, Share, Stamp};
+use kv_store::record::{Incarnation, KeyState, Share, Stamp, State, Term};
 
 use crate::slots::SlotSet;
 
@@ -12,15 +14,28 @@ pub struct Parting {
     pub at: Stamp,
     /// This side has had every key that was written up to this stamp. `None`: it may never have had some.
     pub has_all_until: Option<Stamp>,
-    /// The slots that this host has owned when they met. It has all their keys that live on this side.
+    /// This host has all keys of these slots that live on this side.
     pub slots: SlotSet,
+    /// It has them from a snapshot, and not as their owner. So an eviction leaves no tombstone.
+    pub is_of_snapshot: bool,
     /// This host's segment.
     pub origin: u64,
     /// The other side has then counted only in detached shares.
     pub has_rival_failed_over: bool,
+    /// The other side has failed over to higher terms than this, and this side has not.
+    pub floor: Option<Term>,
+    /// By node id: the segments of the hosts that this one has met of the other side.
+    pub rivals: BTreeMap<String, u64>,
+    /// The segments that the absent hosts had when this side lost them.
+    pub absent_origins: Vec<u64>,
 }
 
 impl Parting {
+    /// Whether that host is of the other side.
+    pub fn has(&self, node_id: &str) -> bool {
+        self.rivals.contains_key(node_id)
+    }
+
     /// Whether this side has had that state, and the other has not written it since. If this host lacks the key, it has ended.
     pub fn is_untouched(&self, KeyState { key, state }: &KeyState) -> bool {
         let Some(until) = self.has_all_until else { return false };
@@ -28,13 +43,24 @@ impl Parting {
             |share: &Share| share.read_at > until && (share.name.is_detached() || !self.has_rival_failed_over);
         let has_begun_later = state.counted().is_some() && state.incarnation.stamp > until;
         let is_old = state.stamp <= until && !has_begun_later;
-        // The other side may have got this host's write in the last moment, or while the link was back for a while.
-        let is_own_set = state.incarnation == Incarnation { stamp: state.stamp, origin: self.origin };
-        let is_own = (is_own_set || state.term.is_claimed_by(self.origin)) && state.counted().is_none();
         self.slots.contains(placement::slot(key.as_key().name))
-            && (is_old || is_own)
+            && (is_old || self.is_from_this_side(state, until))
             && state.diverged.is_none()
             && !state.is_tombstone()
             && !state.body.shares().iter().any(is_later)
+    }
+
+    /// The other side may have got a later state in the last moment, or while the link was back for a while.
+    fn is_from_this_side(&self, state: &State, until: Stamp) -> bool {
+        let is_own_set = state.incarnation == Incarnation { stamp: state.stamp, origin: self.origin };
+        let is_written_by = |origin: &u64| {
+            state.term.is_claimed_by(*origin) && !state.term.is_raised()
+                || state.incarnation.origin == *origin && state.incarnation.stamp > until
+        };
+        let is_below_floor = self.floor.is_some_and(|floor| state.term <= floor);
+        state.counted().is_none()
+            && (is_own_set
+                || state.term.is_claimed_by(self.origin)
+                || is_below_floor && !self.rivals.values().chain(&self.absent_origins).any(is_written_by))
     }
 }

@@ -278,7 +278,9 @@ impl Peers {
 
     /// Deletes the key of a received `copy` if this side of a failover has ended it. Errors: Busy, MemoryFull, Damaged.
     pub fn end_if_outlived(&self, store: &Store, copy: &KeyState) -> Result<(), Refusal> {
-        let is_untouched = self.parting().as_ref().is_some_and(|parting| parting.is_untouched(copy));
+        let has_all_copies = || self.table().copies_all() && self.table().copies_dropped() == 0;
+        let can_tell = |parting: &&Parting| !parting.is_of_snapshot || has_all_copies();
+        let is_untouched = self.parting().as_ref().filter(can_tell).is_some_and(|parting| parting.is_untouched(copy));
         if is_untouched { store.end_if_missing(copy) } else { Ok(()) }
     }
 

@@ -672,10 +672,11 @@ fn acked(r: &mut Reader) -> Result<Response, WireError> {
 }
 
 fn put_standing(out: &mut BytesMut, it: &Standing) {
-    [it.now, it.followed, it.saved, it.horizon, it.missed].iter().for_each(|stamp| out.put_u64_le(stamp.to_bits()));
+    it.stamps().iter().for_each(|stamp| out.put_u64_le(stamp.to_bits()));
+    out.put_u64_le(it.floor.to_bits());
     out.put_u64_le(it.identity);
     out.put_u64_le(it.monotonic_ms);
-    [it.is_following, it.is_behind, it.has_keys, it.has_failed_over, it.is_merging]
+    [it.is_following, it.is_behind, it.has_keys, it.had_all_keys, it.has_failed_over, it.is_merging]
         .iter()
         .for_each(|flag| out.put_u8((*flag).into()));
 }
@@ -683,15 +684,19 @@ fn put_standing(out: &mut BytesMut, it: &Standing) {
 fn standing(r: &mut Reader) -> Result<Standing, WireError> {
     Ok(Standing {
         now: r.stamp()?,
+        aged_to: r.stamp()?,
         followed: r.stamp()?,
         saved: r.stamp()?,
+        stopped: r.stamp()?,
         horizon: r.stamp()?,
         missed: r.stamp()?,
+        floor: r.term()?,
         identity: r.u64()?,
         monotonic_ms: r.u64()?,
         is_following: r.flag()?,
         is_behind: r.flag()?,
         has_keys: r.flag()?,
+        had_all_keys: r.flag()?,
         has_failed_over: r.flag()?,
         is_merging: r.flag()?,
     })

@@ -15,14 +15,20 @@ pub struct Standing {
     pub now: Stamp,
     /// The clock by which its TTLs run.
     pub monotonic_ms: u64,
+    /// The present by the TTLs of the snapshot that it has loaded, if it knows the age of that.
+    pub aged_to: Stamp,
     /// Its copies have followed the cluster up to this stamp.
     pub followed: Stamp,
     /// The same for a snapshot that it has kept, until it follows the cluster again.
     pub saved: Stamp,
+    /// Its snapshot awaits a verdict, and has the last state of its side, which had a lease up to this stamp.
+    pub stopped: Stamp,
     /// A host that has followed only up to an earlier stamp may lack a delete whose tombstone is gone.
     pub horizon: Stamp,
     /// It has given the other host up, and has all that this one wrote up to this stamp.
     pub missed: Stamp,
+    /// Its side has forgotten the other host without a quorum, and has written only in higher terms since.
+    pub floor: Term,
     /// The identity of its cluster.
     pub identity: u64,
     /// It has just held the lease, or pulled from hosts that do.
@@ -31,6 +37,8 @@ pub struct Standing {
     pub is_behind: bool,
     /// It has had the cluster's keys as a member.
     pub has_keys: bool,
+    /// Its side had every key when it lost the other host.
+    pub had_all_keys: bool,
     /// Its side has gone on without a quorum.
     pub has_failed_over: bool,
     /// It has met the other side of a failover, and the two are not one yet.
@@ -41,6 +49,11 @@ impl Standing {
     /// Whether the nodes of this protocol exchange standings.
     pub fn is_in(protocol: u16) -> bool {
         protocol >= 4
+    }
+
+    /// All its stamps, in the order of the fields.
+    pub fn stamps(&self) -> [Stamp; 7] {
+        [self.now, self.aged_to, self.followed, self.saved, self.stopped, self.horizon, self.missed]
     }
 }
 

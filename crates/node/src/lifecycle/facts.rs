@@ -80,6 +80,8 @@ pub struct Round<'a> {
     pub is_cut_off: bool,
     /// A meeting has shown that its copies may bring back ended keys.
     pub is_behind: bool,
+    /// A meeting has shown that it is one side of a failover, so the two merge by key.
+    pub has_parted: bool,
     /// It holds the lease.
     pub holds_lease: bool,
     /// It has a snapshot, has reached a ready voter since, and has lost that one without a sign of its end.

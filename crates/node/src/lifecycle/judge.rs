@@ -14,7 +14,7 @@ pub(super) fn step(state: &State, round: &Round<'_>) -> (State, Vec<Action>) {
     };
     let (copies, action) = match (gap.verdict(), state.copies) {
         (Verdict::Wait, _) => (Copies::Loaded, None),
-        (Verdict::Keep, _) => (Copies::Kept, Some(resume(round))),
+        (Verdict::Keep, _) => (Copies::Kept, (!round.has_parted).then(|| resume(round))),
         (Verdict::Merge, Copies::Loaded) => (Copies::Merging, fork::resumer(round).map(Action::MergeInto)),
         (Verdict::Merge, _) => (Copies::Merging, None),
         // The end of the leave would cut the drop short.
@@ -29,6 +29,9 @@ pub(super) fn step(state: &State, round: &Round<'_>) -> (State, Vec<Action>) {
             next.stage = Stage::Judging;
         }
     }
+    if state.copies == Copies::Loaded && copies != Copies::Loaded {
+        actions.push(Action::AgreeOnAge);
+    }
     actions.extend(action);
     (next, actions)
 }
@@ -36,11 +39,12 @@ pub(super) fn step(state: &State, round: &Round<'_>) -> (State, Vec<Action>) {
 /// `None`: nothing casts a doubt on the copies.
 fn gap(copies: Copies, round: &Round<'_>) -> Option<Gap> {
     let meanwhile = match copies {
+        Copies::Loaded if round.has_parted => Meanwhile::Covered,
         Copies::Loaded => return Some(gap_of_snapshot(round)),
         Copies::Merging => return Some(Gap { meanwhile: Meanwhile::WentBack, has_source: round.has_source() }),
-        Copies::Kept => (round.is_behind || is_any_rival_ahead(round)).then_some(Meanwhile::WentOn)?,
+        Copies::Kept if !round.has_parted && is_any_rival_ahead(round) => Meanwhile::WentOn,
         Copies::Followed if is_behind_earlier_release(round) => Meanwhile::WentOn,
-        Copies::Followed | Copies::Isolated | Copies::Dropped => round.is_behind.then_some(Meanwhile::WentOn)?,
+        _ => round.is_behind.then_some(Meanwhile::WentOn)?,
     };
     // Only a member with the keys can show that the cluster went on.
     Some(Gap { meanwhile, has_source: true })

@@ -222,6 +222,13 @@ impl Ownership {
         }
     }
 
+    /// Makes this node own only in terms above `floor`.
+    pub fn spend_terms(&self, floor: Term) {
+        let mut inner = self.inner.lock();
+        inner.stale |= floor > inner.spent_term;
+        inner.spent_term = inner.spent_term.max(floor);
+    }
+
     /// Whether this node owns any slot, or is handing one over.
     pub fn holds_any(&self) -> bool {
         self.peers.holds_any()

@@ -32,6 +32,8 @@ pub enum Occasion {
         /// Its spent term so far.
         spent: Term,
     },
+    /// This side forgets a quorum. The result is the floor of its terms: half way between those of the two sides.
+    Failover,
     /// The cluster resumes from snapshots, and clients that outlived the stop may have copies of later terms. The result
     /// is the term of a slot until its first claim.
     Resumption,
@@ -46,6 +48,7 @@ pub fn choose(occasion: Occasion, known: Term) -> Term {
         Occasion::Takeover(claimant) if known == Term::NONE => claim(claimant, known),
         Occasion::Takeover(claimant) => claim(claimant, known.skip(TERMS_UNSEEN)),
         Occasion::LostQuorum { spent } => known.max(spent).skip(TERMS_OF_A_LOST_QUORUM).min(Term::MAX),
+        Occasion::Failover => known.skip(TERMS_OF_A_LOST_QUORUM / 2).min(Term::MAX),
         Occasion::Resumption => known.skip(TERMS_UNSEEN),
     }
 }

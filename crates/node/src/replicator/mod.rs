@@ -476,6 +476,10 @@ impl Replicator {
         }
         if sender_owns && self.peers.table().holds(slot) {
             let term = self.peers.table().term(slot);
+            // The other side of a failover may evict its tombstone before it has the slot again.
+            if copy.state.is_tombstone() && self.peers.parting().is_some() {
+                return self.take_copy(copy, false);
+            }
             if copy.state.term <= term {
                 // The sender does not know yet that this host owns the slot. Merge only its shares.
                 let full = matches!(copy.state.body, Body::Counter(_))

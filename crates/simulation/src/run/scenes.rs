@@ -13,6 +13,7 @@ use super::*;
 
 mod adoption;
 mod catching_up;
+mod clocks;
 mod copies;
 mod dead_quorum;
 mod early_shares;
@@ -24,6 +25,7 @@ mod late_increments;
 mod leaves;
 mod left_segment;
 mod meetings;
+mod partings;
 mod quiet_time;
 mod replaced_voters;
 mod replicas;

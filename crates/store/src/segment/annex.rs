@@ -200,11 +200,11 @@ pub enum Maker {
 }
 
 /// One absence, as gossip, the segment and snapshots have it. Zeros are none.
-pub type AbsenceWords = [u64; 3];
+pub type AbsenceWords = [u64; 5];
 
 /// The words of four absent hosts. Only the node writes them.
 #[repr(C)]
-pub struct AbsentHosts([[AtomicU64; 3]; 4]);
+pub struct AbsentHosts([[AtomicU64; 5]; 4]);
 
 impl AbsentHosts {
     /// The words.

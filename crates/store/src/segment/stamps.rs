@@ -33,6 +33,10 @@ pub struct StampClock {
     offset: AtomicU64,
     /// The same if it has to start by itself after the load of a snapshot; 0: it starts at the wall clock.
     guess: AtomicU64,
+    /// The same for the time up to which the TTLs of that snapshot have run; 0: none was loaded.
+    aged_to: AtomicU64,
+    /// 1 if the wall clock was before that of the snapshot, so that its age is unknown.
+    is_age_unknown: AtomicU64,
 }
 
 fn offset_of(stamp_ms: u64, clock: &Clock) -> u64 {
@@ -67,6 +71,23 @@ impl Segment {
         let guess =
             saved.plus_ms(age_ms).min(wall_time(clock).max(saved.plus_ms(ADVANCE_MAX_MS))).min(Stamp::RECEIVED_MAX);
         self.annex().stamps.guess.store(offset_of(guess.wall_ms(), clock), Relaxed);
+    }
+
+    /// Notes that the TTLs of a snapshot with this stamp have run for `age_ms`. `None`: the age is unknown, and they have not.
+    pub(crate) fn note_age(&self, saved: Stamp, age_ms: Option<u64>, clock: &Clock) {
+        let (stamps, aged_to) = (&self.annex().stamps, saved.plus_ms(age_ms.unwrap_or(0)).min(Stamp::RECEIVED_MAX));
+        stamps.aged_to.store(offset_of(aged_to.wall_ms(), clock), Relaxed);
+        stamps.is_age_unknown.store(age_ms.is_none().into(), Relaxed);
+    }
+
+    /// The present according to the TTLs of the loaded snapshot. `None`: none was loaded.
+    pub fn aged_to(&self, clock: &Clock) -> Option<Stamp> {
+        read(&self.annex().stamps.aged_to, clock)
+    }
+
+    /// Whether the wall clock was before that of the loaded snapshot, and no other host has told the age since.
+    pub fn is_age_unknown(&self) -> bool {
+        self.annex().stamps.is_age_unknown.load(Relaxed) != 0
     }
 
     /// The latest stamp that was given out or observed here.

@@ -174,15 +174,9 @@ pub fn load(store: &Store, config: &Config, mut input: impl Read + Seek) -> Resu
     if header.stamp != Stamp::NONE {
         // A clock that went on from the snapshot would open shares that a later fold has covered.
         segment.guess_time(header.stamp, age_ms, clock);
+        segment.note_age(header.stamp, clock.wall_ms().checked_sub(header.wall_ms), clock);
     }
-    let at_ms = clock.now_ms() as i64 - age_ms as i64;
-    let source = Source {
-        origin: header.origin,
-        clustered: header.clustered,
-        is_final: header.orderly,
-        stamp: header.stamp,
-        at_ms,
-    };
+    let source = source_of(&header, age_ms, clock);
     let mut live = 0_u64;
     // If memory is short, the entries that a full store would evict are left out first.
     let imported =
@@ -198,6 +192,26 @@ pub fn load(store: &Store, config: &Config, mut input: impl Read + Seek) -> Resu
     imported?;
     let Header { wall_ms, orderly, clustered, .. } = header;
     Ok(Loaded { wall_ms, orderly, clustered, keys, left_out: live.saturating_sub(keys) })
+}
+
+/// Corrects the TTLs of the snapshot that [`load`] has read from `input`, for a wall clock that was ahead by `ahead_ms`.
+/// Keys that were written since stay as they are. Errors (some may be corrected): the file is damaged, or is a later one.
+pub fn correct_age(store: &Store, mut input: impl Read + Seek, ahead_ms: i64) -> Result<(), LoadError> {
+    input.rewind()?;
+    let (decoder, header) = Decoder::open(&mut input)?;
+    let (segment, clock) = (store.segment(), store.clock());
+    let aged_to = segment.aged_to(clock).filter(|_| header.origin != segment.origin());
+    let aged_to = aged_to.ok_or_else(|| io::Error::other("this host has replaced it since the load"))?;
+    let age_ms = aged_to.ms_since(header.stamp).saturating_add_signed(-ahead_ms);
+    segment.guess_time(header.stamp, age_ms, clock);
+    segment.note_age(header.stamp, Some(age_ms), clock);
+    let source = source_of(&header, age_ms, clock);
+    decoder.entries(|entry| store.correct_expiry(entry, &source))
+}
+
+fn source_of(header: &Header, age_ms: u64, clock: &Clock) -> Source {
+    let at_ms = clock.now_ms() as i64 - age_ms as i64;
+    Source { origin: header.origin, clustered: header.clustered, is_final: header.orderly, stamp: header.stamp, at_ms }
 }
 
 fn restore_position(store: &Store, config: &Config, header: &Header, has_all: bool) {

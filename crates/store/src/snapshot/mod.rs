@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::time::{Duration, Instant};
 
-pub use content::{Loaded, load, write, write_layout_7};
+pub use content::{Loaded, correct_age, load, write, write_layout_7};
 pub use disk::{ask_disk, patiently};
 pub use file::{Keep, SnapshotFile};
 pub use format::{Encoder, LoadError};
@@ -36,6 +36,11 @@ pub const NOTICE: &str = "notice";
 pub const WRITE_TIMEOUT: Duration = Duration::from_secs(80);
 /// How long a stopping node may take to begin its snapshot, besides `ephpm_kv.leave_timeout_ms`.
 const STOP_TIMEOUT: Duration = Duration::from_millis(1_500);
+
+/// The content of a snapshot file.
+pub trait Input: io::Read + io::Seek + Send {}
+
+impl<T: io::Read + io::Seek + Send> Input for T {}
 
 /// The snapshots of one segment.
 #[derive(Clone)]
@@ -97,6 +102,11 @@ impl Snapshots {
     fn read(&self) -> Option<Result<Loaded, LoadError>> {
         let input = self.file.read().transpose()?.map_err(LoadError::from);
         Some(input.and_then(|input| self.file.while_busy(|| load(&self.store, &self.config, input))))
+    }
+
+    /// Opens the file for [`correct_age`]. It stays readable when a later one replaces it. `None`: it cannot be opened.
+    pub fn open(&self) -> Option<Box<dyn Input>> {
+        Some(Box::new(self.file.read().ok()??))
     }
 
     /// Loads the file into the empty store, and logs one line. A file that cannot be loaded is never replaced.

@@ -17,6 +17,7 @@ use crate::lease::LEASE_MS;
 use crate::lifecycle::fork::CLOCKS_APART_MS;
 use crate::lifecycle::{Loss, Report, Round, Successor};
 use crate::node::parts::Node;
+use crate::node::parts::meetings::Meetings;
 use crate::slots::SlotSet;
 
 /// A lease ends at most so long after a quorum has last heard its host.
@@ -113,7 +114,7 @@ fn report(loss: Loss, round: &Round<'_>, absence: Absence) -> Keep {
 /// Since when the cluster has not heard a host that has kept running.
 fn of_isolation(node: &Node, round: &Round<'_>, absence: Absence) -> Inherited {
     let (mut heard_at, leased_at) = (node.segment.annex().heard_at.get(), round.saved.leased_at);
-    let has_lost_time = node.meetings.lock().has_lost_time;
+    let Meetings { has_lost_time, alone_since, .. } = *node.meetings.lock();
     // The first stamp stands still after a failover. That only matters to a host that has met the other side.
     let absences = node.absences.lock();
     let misses_other_side = absences.has_rival() && !round.others.iter().any(|other| absences.is_rival(other.node_id));
@@ -127,7 +128,7 @@ fn of_isolation(node: &Node, round: &Round<'_>, absence: Absence) -> Inherited {
         _ if leased_at > latest || absences.has_rival() => heard_at,
         _ => leased_at,
     };
-    Inherited { heard_at, leased_at, has_lost_time, ..Inherited::default() }
+    Inherited { heard_at, leased_at, parted_at: alone_since, has_lost_time, ..Inherited::default() }
 }
 
 /// Which writes of the snapshot this host may still deliver.

@@ -1,6 +1,7 @@
 //! Keeps this host's [`Standing`], and exchanges it with each node before any copy passes between the two. See "Meetings" in
 //! `docs/design/membership.md`.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -8,10 +9,11 @@ use std::time::Duration;
 use kv_net::cluster::{Member, NodeInfo, Phase};
 use kv_net::dataplane::Peer;
 use kv_net::wire::message::{Request, Response, Standing};
-use kv_store::record::Stamp;
+use kv_store::record::{Stamp, Term};
 use kv_store::segment::position::{NEVER_JOINED, WakeState};
 
 use super::copies::DOUBT_MS;
+use super::separation;
 use super::standing::{PAUSE_MAX_MS, Relation, relation};
 use super::tombstones::{horizon_of_snapshot, own_horizon};
 use crate::lease::LEASE_MS;
@@ -46,24 +48,41 @@ const MERGED_AFTER_MS: u64 = 3_000;
 
 fn standing(node: &Node, node_id: &str) -> Standing {
     let (annex, position, table) = (node.segment.annex(), node.position(), node.segment.table());
+    let stopped_side = separation::stopped_side(node).filter(|saved| saved.since(node_id).is_some());
     let (absences, meetings) = (node.absences.lock(), node.meetings.lock());
+    let absences = stopped_side.as_ref().unwrap_or(&absences);
+    let has_stopped_alone = stopped_side.is_some() && (absences.is_rival(node_id) || node.config.two_host_failover);
     let parted = node.peers.parting().as_ref().map(|it| it.at);
     let missed = absences.synced(node_id).or(absences.since(node_id).map(|since| since.minus_ms(DOUBT_MS)));
     Standing {
         now: node.segment.running_time(node.store.clock()).unwrap_or_default(),
         monotonic_ms: node.now_ms(),
+        aged_to: node
+            .segment
+            .aged_to(node.store.clock())
+            .filter(|_| !node.segment.is_age_unknown())
+            .unwrap_or_default(),
         followed: annex.followed_at.get(),
         saved: annex.kept_followed_at.get(),
+        stopped: if stopped_side.is_some() { position.leased_at.get() } else { Stamp::NONE },
         horizon: annex.horizon.get().max(own_horizon(node)).max(horizon_of_snapshot(node)),
         missed: missed.map_or(Stamp::NONE, |missed| parted.map_or(missed, |parted| parted.min(missed))),
+        floor: absences.floor(node_id),
         identity: node.lineage().get().identity.0,
         is_following: meetings.following_ms.is_some_and(|at_ms| node.now_ms() <= at_ms + JUST_NOW_MS)
             && !table.is_isolated(),
         is_behind: table.is_isolated(),
         has_keys: position.cluster_time.load(Relaxed) > NEVER_JOINED && position.wake() != WakeState::Merging,
-        has_failed_over: annex.has_failed_over(),
+        had_all_keys: absences.synced(node_id).is_some(),
+        has_failed_over: annex.has_failed_over() || has_stopped_alone,
         is_merging: parted.is_some(),
     }
+}
+
+/// Since when `node_id` may have missed deletes. Its requests can arrive before the meeting that tells it so.
+pub fn gap_of(node: &Node, node_id: &str) -> Option<Stamp> {
+    let own = node.peers.is_stale(node_id).then(|| standing(node, node_id))?;
+    Some(own.missed).filter(|missed| *missed != Stamp::NONE && *missed < own.horizon)
 }
 
 /// Serves [`Request::Meet`].
@@ -93,21 +112,28 @@ pub async fn ask(node: Arc<Node>, node_id: String) {
 
 fn meet(node: &Node, (node_id, generation, origin): (&str, u64, u64), own: &Standing, theirs: &Standing) {
     let annex = node.segment.annex();
-    if [theirs.now, theirs.followed, theirs.saved, theirs.horizon].iter().any(|it| *it > Stamp::RECEIVED_MAX) {
+    if theirs.stamps().iter().any(|it| *it > Stamp::RECEIVED_MAX) {
         return tracing::debug!(peer = node_id, ?theirs, "ignoring a standing that no clock can give");
     }
     node.segment.hlc_follow(theirs.now, node.store.clock());
+    if let Some(aged_to) = node.segment.aged_to(node.store.clock()).filter(|_| node.position().wake().has_snapshot()) {
+        node.meetings.lock().ages.note(node_id, aged_to, theirs);
+    }
     [own.missed, theirs.missed].into_iter().for_each(|missed| note_apart(node, missed.minus_ms(DOUBT_MS)));
     let lag_ms = node.meetings.lock().lag_ms(origin, own.monotonic_ms, theirs.monotonic_ms);
     let (mine, other) = (relation(own, theirs, lag_ms), relation(theirs, own, -lag_ms));
     if (mine, other) != (Relation::Covered, Relation::Covered) {
         tracing::debug!(peer = node_id, ?mine, ?other, lag_ms, ?own, ?theirs, "met a node");
     }
+    let mut is_news = false;
     match mine {
         // A host gives up its copies only for those of another.
         Relation::Behind if theirs.has_keys && !theirs.is_behind => {
             annex.horizon.raise(theirs.horizon);
             isolate(node);
+            if own.is_following && own.missed != Stamp::NONE {
+                node.meetings.lock().alone_since = Some(annex.missed_at.get()).filter(|it| *it != Stamp::NONE);
+            }
             if lag_ms > PAUSE_MAX_MS {
                 note_lost_time(node);
             }
@@ -115,15 +141,19 @@ fn meet(node: &Node, (node_id, generation, origin): (&str, u64, u64), own: &Stan
         // The other now waits for this host's verdict, which only a third one can give.
         Relation::Behind => node.meetings.lock().awaits_verdict = true,
         Relation::Parted(at) if other == mine => {
-            note_parting(node, node_id, at, theirs);
+            if own.stopped != Stamp::NONE {
+                separation::resume(node);
+            }
+            is_news = note_parting(node, (node_id, origin), at, own, theirs);
             annex.followed_at.raise(theirs.followed);
         }
         Relation::Foreign => annex.followed_at.raise(theirs.followed),
-        // The link may fail again at once, and the first pull lacks the slots that this host has held without a lease.
-        Relation::Covered if !own.is_following && own.missed != Stamp::NONE => {
+        // The link may fail again at once.
+        Relation::Covered if own.missed != Stamp::NONE => {
             let synced = node.absences.lock().synced(node_id).unwrap_or(Stamp::NONE);
-            let earliest = &mut node.meetings.lock().synced_before_cut;
-            *earliest = earliest.iter().copied().chain([synced]).min();
+            let mut meetings = node.meetings.lock();
+            meetings.synced_before_cut = meetings.synced_before_cut.into_iter().chain([synced]).min();
+            meetings.was_without_lease |= !own.is_following;
         }
         Relation::Parted(_) | Relation::Covered => {}
     }
@@ -142,7 +172,8 @@ fn meet(node: &Node, (node_id, generation, origin): (&str, u64, u64), own: &Stan
         }
     }
     // The other side's writes to this host's slots are in no batch, because that side gives these slots up.
-    if node.peers.set_met(node_id, generation, counts) && counts && node.peers.parting().is_some() {
+    is_news |= node.peers.set_met(node_id, generation, counts);
+    if is_news && counts && node.peers.parting().is_some() {
         node.ownership.claim_again();
     }
 }
@@ -163,18 +194,49 @@ fn note_lost_time(node: &Node) {
     }
 }
 
-fn note_parting(node: &Node, node_id: &str, at: Stamp, theirs: &Standing) {
-    node.meetings.lock().merging_ms = node.now_ms();
-    let absences = node.absences.lock();
+/// Returns whether this segment of the other side is new to the merge.
+fn note_parting(node: &Node, (node_id, origin): (&str, u64), at: Stamp, own: &Standing, theirs: &Standing) -> bool {
+    let (annex, mut absences) = (node.segment.annex(), node.absences.lock());
     let synced = absences.latest_synced(at..=at.plus_ms(HEARD_EVERY_MS)).or(absences.synced(node_id).map(|_| at));
-    let slots = node.peers.held().minus(&node.segment.annex().provisional.slots().collect());
-    let (origin, has_rival_failed_over) = (node.segment.origin(), theirs.has_failed_over);
-    let new = Parting { at, has_all_until: None, slots: SlotSet::new(), origin, has_rival_failed_over };
+    let is_known = node.peers.parting().as_ref().is_some_and(|it| it.rivals.get(node_id) == Some(&origin));
+    // The two sides end their merges one after the other.
+    if (is_known || own.missed == Stamp::NONE) && !node.peers.is_stale(node_id) {
+        return false;
+    }
+    absences.note_parted(node_id);
+    annex.note_failover(own.now);
+    node.meetings.lock().merging_ms = node.now_ms();
+    let is_of_snapshot = node.position().wake().has_snapshot();
+    let slots = match is_of_snapshot {
+        true if has_whole_snapshot(node) => SlotSet::all(),
+        true => SlotSet::new(),
+        false => node.peers.held().minus(&annex.provisional.slots().collect()),
+    };
+    // A snapshot may lack the last writes of its side.
+    let floor = Some(theirs.floor).filter(|it| *it != Term::NONE && own.floor == Term::NONE && !is_of_snapshot);
     let mut parting = node.peers.parting();
-    let parting = parting.get_or_insert(new);
+    let parting = parting.get_or_insert_with(|| Parting {
+        at,
+        has_all_until: None,
+        slots: SlotSet::new(),
+        is_of_snapshot,
+        origin: node.segment.origin(),
+        has_rival_failed_over: theirs.has_failed_over,
+        floor: None,
+        rivals: BTreeMap::new(),
+        absent_origins: absences.origins().collect(),
+    });
     parting.slots.add(&slots);
     parting.at = parting.at.min(at);
     parting.has_all_until = parting.has_all_until.into_iter().chain(synced).min();
+    parting.floor = parting.floor.into_iter().chain(floor).min();
+    parting.rivals.insert(node_id.to_owned(), origin);
+    true
+}
+
+/// Whether the host has every key that lived on its side. A clock that is ahead has expired some at the load.
+fn has_whole_snapshot(node: &Node) -> bool {
+    node.lineage().get().is_complete && node.meetings.lock().ages.ahead_ms(false).is_none()
 }
 
 /// See [`kv_store::segment::annex::Annex::apart_since`].
@@ -188,14 +250,14 @@ pub fn synced_with(node: &Node, member: &Member) -> Option<Stamp> {
     if let Some(parting) = node.peers.parting().as_ref() {
         return parting.has_all_until;
     }
-    if let Some(synced) = node.meetings.lock().synced_before_cut {
-        return Some(synced).filter(|it| *it != Stamp::NONE);
-    }
     let view = node.peers.view();
     let has_keys_of = |it: &Member| node.replicator.synced_until(&it.info).is_some();
     let has_all =
         node.segment.table().copies_all() && view.me().phase == Phase::Ready && sources(&view).all(has_keys_of);
-    node.replicator.synced_until(&member.info).filter(|_| has_all)
+    let synced = node.replicator.synced_until(&member.info).filter(|_| has_all);
+    let meetings = node.meetings.lock();
+    // The first pull after a cut lacks the slots that this host has held without a lease.
+    synced.filter(|_| !meetings.was_without_lease).or(meetings.synced_before_cut).filter(|it| *it != Stamp::NONE)
 }
 
 /// Keeps the standing current, and asks the nodes that are due.
@@ -228,7 +290,7 @@ pub fn tick(node: &Arc<Node>, round: &Round<'_>) {
     let has_merged = now_ms > meetings.merging_ms + MERGED_AFTER_MS;
     if has_merged {
         *node.peers.parting() = None;
-        meetings.synced_before_cut = None;
+        (meetings.synced_before_cut, meetings.was_without_lease) = (None, false);
     }
     if !has_lease {
         note_apart(node, annex.heard_at.get());

@@ -165,9 +165,8 @@ impl Recorder {
         let now = node.now_ms();
         let elapsed_ms = now - std::mem::replace(&mut self.ticked_ms, now);
         let leaving = node.is_leaving();
-        if !leaving {
-            self.is_current = node.segment.table().holds_lease(now);
-        }
+        // The leave may have begun between the grant of the lease and this round.
+        self.is_current = node.segment.table().holds_lease(now) || leaving && self.is_current;
         self.is_current &= node.state().copies == Copies::Followed;
         self.freeze_tombstones(node.position(), elapsed_ms);
         if self.is_current {

@@ -22,6 +22,20 @@ pub fn resume(node: &Node) {
     absences.end_saved(node.time());
 }
 
+/// The hosts that the snapshot has missed, if no other host can have gone on with its keys, and this one has not yet.
+pub fn stopped_side(node: &Node) -> Option<Absences> {
+    let (annex, view) = (node.segment.annex(), node.peers.view());
+    if !annex.position.wake().has_snapshot() || annex.followed_at.get() != Stamp::NONE {
+        return None;
+    }
+    let mut missed = Absences::of_words(annex.saved_absent.get().into_iter());
+    missed.end_saved(node.time());
+    let voters = annex.voters();
+    // Even a voter that has stopped with this one may have resumed without it.
+    let near: Vec<&String> = voters.iter().filter(|voter| missed.since(voter).is_none()).collect();
+    matches!(near[..], [only] if view.is_me(only)).then_some(missed)
+}
+
 /// What the cluster that a host meets cannot have of its snapshot, because it was on the other side of a cut.
 #[derive(Clone, Copy, Default)]
 pub struct Separation {

@@ -6,6 +6,8 @@ use kv_net::wire::message::Standing;
 use kv_store::record::Stamp;
 use kv_store::segment::lineage::Identity;
 
+use crate::gap::LEASES_APART_MS;
+
 /// A host whose clock has stood still for longer has TTLs that are too long. In milliseconds.
 pub const PAUSE_MAX_MS: i64 = 500;
 
@@ -36,20 +38,25 @@ pub fn relation(host: &Standing, other: &Standing, lag_ms: i64) -> Relation {
     let is_too_old = host.saved != Stamp::NONE && host.saved < other.horizon && other.followed != Stamp::NONE;
     match parting(host, other) {
         _ if host.is_behind => Relation::Behind,
+        Some(stamp) if !is_foreign => Relation::Parted(stamp),
         _ if host.followed == Stamp::NONE && is_too_old && !is_foreign => Relation::Behind,
         _ if host.followed == Stamp::NONE => Relation::Covered,
         _ if is_foreign => Relation::Foreign,
-        Some(stamp) => Relation::Parted(stamp),
-        None if has_missed_delete || has_missed_time => Relation::Behind,
-        None => Relation::Covered,
+        _ if has_missed_delete || has_missed_time => Relation::Behind,
+        _ => Relation::Covered,
     }
 }
 
 fn parting(host: &Standing, other: &Standing) -> Option<Stamp> {
     let parted = [host.missed, other.missed].into_iter().filter(|it| *it != Stamp::NONE).min()?;
-    let has_gone_on = |it: &&Standing| it.has_keys && it.followed > parted.plus_ms(LAST_LEASE_MS);
-    let knows_failover = |it: &&Standing| it.has_failed_over || it.is_merging;
-    ([host, other].iter().all(has_gone_on) && [host, other].iter().any(knows_failover)).then_some(parted)
+    let has_gone_on = |it: &Standing| it.has_keys && it.followed > parted.plus_ms(LAST_LEASE_MS);
+    // A backup may be from a cut that has ended. And without all keys, a side cannot tell which ones it has deleted.
+    let has_stopped_apart = |it: &Standing, rival: &Standing| {
+        it.has_keys && rival.had_all_keys && it.stopped > it.missed.max(rival.missed).plus_ms(LEASES_APART_MS)
+    };
+    let is_side = |it, rival| has_gone_on(it) || has_stopped_apart(it, rival) && has_gone_on(rival);
+    let knows_failover = |it: &Standing| it.has_failed_over || it.is_merging;
+    (is_side(host, other) && is_side(other, host) && [host, other].into_iter().any(knows_failover)).then_some(parted)
 }
 
 #[cfg(test)]

@@ -44,11 +44,11 @@ pub const STOPS: &str = "stops";
 pub const RETURNS: &str = "returns";
 
 /// Gossip keys: the words of [`crate::absences::Absences`].
-pub const ABSENT: [[&str; 3]; 4] = [
-    ["absent.0", "synced.0", "age.0"],
-    ["absent.1", "synced.1", "age.1"],
-    ["absent.2", "synced.2", "age.2"],
-    ["absent.3", "synced.3", "age.3"],
+pub const ABSENT: [[&str; 5]; 4] = [
+    ["absent.0", "synced.0", "age.0", "floor.0", "origin.0"],
+    ["absent.1", "synced.1", "age.1", "floor.1", "origin.1"],
+    ["absent.2", "synced.2", "age.2", "floor.2", "origin.2"],
+    ["absent.3", "synced.3", "age.3", "floor.3", "origin.3"],
 ];
 
 /// Up to four members, as one number for gossip. Each is a hash of 16 bits.

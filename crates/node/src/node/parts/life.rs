@@ -4,6 +4,8 @@ use kv_net::cluster::GossipHandle;
 
 use super::Node;
 use crate::lifecycle::{self, Action, Copies, Facts, Stage, State, StopStep, WaitsFor};
+use crate::ownership::term::{self, Occasion};
+use crate::slots::SlotSet;
 
 impl Node {
     /// Where the node stands.
@@ -64,7 +66,8 @@ impl Node {
             _ => self.membership.lock().forget(node_ids),
         }?;
         if !had_quorum {
-            node_ids.iter().for_each(|node_id| self.absences.lock().note_rival(node_id, self.time()));
+            let floor = term::choose(Occasion::Failover, self.peers.highest_term(&SlotSet::all()));
+            node_ids.iter().for_each(|node_id| self.absences.lock().note_rival(node_id, self.time(), floor));
             self.segment.annex().note_failover(self.stamp());
         }
         Ok(())

@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kv_store::record::Stamp;
 
+use crate::node::history::age::Opinions;
+
 /// Monotonic clocks drift apart by at most one part in this many.
 const DRIFT: u64 = 5_000;
 
@@ -20,10 +22,16 @@ pub struct Meetings {
     pub merging_ms: u64,
     /// Until the sides of a cut have each other's keys again: up to which stamp this host had all. [`Stamp::NONE`]: unknown.
     pub synced_before_cut: Option<Stamp>,
+    /// It had no lease at the end of that cut.
+    pub was_without_lease: bool,
     /// The host is behind one that has no keys, and has neither followed nor dropped its copies since.
     pub awaits_verdict: bool,
     /// The host is behind, and its clock has stood still.
     pub has_lost_time: bool,
+    /// The host is behind, and has had a lease of its own since it lost the others at this stamp.
+    pub alone_since: Option<Stamp>,
+    /// What the other hosts say of the age of this one's snapshot.
+    pub ages: Opinions,
     /// By node id: when it was last asked.
     pub asked_ms: BTreeMap<String, u64>,
     /// By the origin of a member's segment: a time, and what its monotonic clock showed then.

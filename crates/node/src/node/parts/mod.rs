@@ -22,7 +22,7 @@ use kv_store::record::{RequestId, Stamp};
 use kv_store::segment::Segment;
 use kv_store::segment::lineage::LineageCell;
 use kv_store::segment::position::ClusterPosition;
-use kv_store::snapshot::Snapshots;
+use kv_store::snapshot::{Input, Snapshots};
 use kv_store::store::{Op, Store};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
@@ -72,6 +72,8 @@ pub struct Node {
     pub(crate) absences: Mutex<Absences>,
     /// Unset: the host writes none.
     pub(super) snapshots: OnceLock<Snapshots>,
+    /// The file that the host has loaded, until its copies have their verdict.
+    pub loaded_snapshot: Mutex<Option<Box<dyn Input>>>,
 }
 
 impl Node {
@@ -130,6 +132,7 @@ impl Node {
             seed_faults: Mutex::default(),
             absences: Mutex::default(),
             snapshots: OnceLock::new(),
+            loaded_snapshot: Mutex::default(),
             config,
         };
         (Arc::new(node), news)

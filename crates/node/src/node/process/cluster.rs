@@ -17,8 +17,10 @@ use kv_store::error::SetupError;
 use kv_store::metrics::Plane;
 use kv_store::reason::Reason;
 use kv_store::segment::Segment;
+use kv_store::segment::position::WakeState;
 use kv_store::segment::table::NodeState;
 use kv_store::snapshot::NOTICE;
+use kv_store::snapshot::Snapshots;
 use kv_store::store::{Store, StoreOptions};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -134,6 +136,8 @@ pub async fn live(start: Start, saves: Option<Requests>) {
         segment.annex().end_join_wait();
     }
     let (node, news) = Node::over(config, store, me, dialer.clone(), others);
+    let is_waiting = segment.annex().position.wake() == WakeState::Waiting;
+    *node.loaded_snapshot.lock() = start.snapshots.as_ref().filter(|_| is_waiting).and_then(Snapshots::open);
     start.snapshots.into_iter().for_each(|snapshots| _ = node.snapshots.set(snapshots));
     let gossip = match start_gossip(&node, hello.as_ref(), seals.clone(), ports.udp, ports.listen, address).await {
         Ok(gossip) => Arc::new(gossip),

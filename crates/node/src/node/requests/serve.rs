@@ -13,6 +13,7 @@ use tokio::time::Instant;
 
 use super::{catch_up, fold, inspect};
 use crate::caller::{flush_timeout, timeout_ms, timeout_ms_of};
+use crate::hinted_handoff::note_gap;
 use crate::node::history::{meeting, tombstones};
 use crate::node::parts::Node;
 use crate::task;
@@ -145,7 +146,10 @@ impl PeerHandler {
             Request::Announce { slots, term, provisional } => {
                 Answer::Now(node.ownership.take_announcement(peer, &slots, term, provisional))
             }
-            Request::Handoff(copies) => Answer::Now(node.handoff.receive(request_id, &copies)),
+            Request::Handoff(mut copies) => {
+                meeting::gap_of(node, &peer.node_id).inspect(|since| note_gap(&mut copies, *since));
+                Answer::Now(node.handoff.receive(request_id, &copies))
+            }
             Request::Seal(at, folds) => Answer::Now(fold::answer(node, peer, at, folds)),
             Request::Resolve { stream, ids, of: (node_id, origin) } => {
                 Answer::Now(match ids.iter().map(|id| node.store.resolve(stream, *id)).collect() {

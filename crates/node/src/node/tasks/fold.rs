@@ -4,18 +4,20 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kv_net::cluster::{GossipPeer, GossipState, Member, Phase, View};
+use kv_net::cluster::{GossipPeer, GossipState, Member, NodeInfo, Phase, View};
 use kv_net::dataplane::age::CHANGE_AGE_MAX;
 use kv_net::wire::message::{Request, Response};
 use kv_store::kind::Kind;
 use kv_store::placement;
 use kv_store::record::{KeyBuf, Restraint, Share, Stamp};
+use kv_store::segment::position::WakeState;
 use kv_store::store::Fold;
 use tokio::time::{Instant, sleep};
 
 use super::losses::log_losses;
 use crate::absences::Facts;
 use crate::node::history::meeting::synced_with;
+use crate::node::history::position::wake_of;
 use crate::node::parts::Node;
 use crate::node::parts::gossip_numbers::{RETURNS, absent_words};
 use crate::node::parts::members::members;
@@ -86,13 +88,18 @@ pub fn follow_absences(node: &Node, view: &View, gossip_state: &GossipState) {
     let missing = membership.missing().into_iter().filter(|node_id| left.iter().all(|it| it.node_id != *node_id));
     missing.for_each(|node_id| absences.note_member(&node_id, now));
     for member in members(&node.peers.view()).filter(|member| view.member(&member.info.node_id).is_none()) {
-        synced_with(node, member).inspect(|stamp| absences.note_synced(&member.info.node_id, *stamp));
+        let NodeInfo { node_id, origin, .. } = &member.info;
+        synced_with(node, member).inspect(|stamp| absences.note_synced(node_id, *origin, *stamp));
     }
 
     let stopped = membership.out_of_view().filter(has_stopped).map(|peer| &peer.info);
     // A host that returns with a snapshot must learn that this side has gone on without it.
-    let is_told = |it: &Member| it.phase != Phase::Joining || !absences.is_rival(&it.info.node_id);
-    let is_back = |it: &&Member| it.is_me || is_told(it) && !node.peers.is_stale(&it.info.node_id);
+    let may_have_snapshot = |it: &Member| wake_of(gossip_state, it).is_none_or(WakeState::has_snapshot);
+    let must_learn = |it: &Member| absences.is_rival(&it.info.node_id) || !it.info.client && may_have_snapshot(it);
+    // The link may fail again before the sides of a failover have each other's keys.
+    let is_merging = |it: &Member| node.peers.parting().as_ref().is_some_and(|parting| parting.has(&it.info.node_id));
+    let is_pending = |it: &Member| it.phase == Phase::Joining && must_learn(it) || is_merging(it);
+    let is_back = |it: &&Member| it.is_me || !is_pending(it) && !node.peers.is_stale(&it.info.node_id);
     let ended: Vec<_> = view.members.iter().filter(is_back).map(|it| &it.info).chain(stopped).collect();
     absences.end(ended.iter().map(|it| it.node_id.as_str()));
     annex.absent.set(absences.to_words());

@@ -18,7 +18,7 @@ use crate::lifecycle::{Action, Copies, Facts, Round, SILENT_SEED_ROUNDS, Stage, 
 use crate::node::history::position::{Recorder, rename_voters};
 use crate::node::history::replacements::Replacements;
 use crate::node::history::tombstones::{Grace, grace_short_ms};
-use crate::node::history::{copies, lineage, meeting, merge, separation};
+use crate::node::history::{age, copies, lineage, meeting, merge, separation};
 use crate::node::parts::fault::Fault;
 use crate::node::parts::gossip_numbers::{PublishedNumbers, keys_of, read_numbers};
 use crate::node::parts::members::{in_sync_as_of, members, ready_others, sources};
@@ -118,6 +118,8 @@ impl Follower {
         follow_absences(&self.node, &view, &self.gossip_state);
         self.published.publish_absences(&self.node, self.gossip.as_ref()).await;
         self.apply(&view).await;
+        let floor = self.node.absences.lock().highest_floor();
+        self.node.ownership.spend_terms(floor);
         self.clocks.follow(&self.node, self.gossip.as_ref(), &view, &self.gossip_state).await;
         self.published.publish_promised_position(&self.node, self.gossip.as_ref(), &vote).await;
         // No vote may follow the last one.
@@ -181,6 +183,7 @@ impl Follower {
         let node = &self.node;
         match action {
             Action::Withdraw => copies::withdraw(node),
+            Action::AgreeOnAge => age::agree(node).await,
             Action::Resume { adopted, from, is_awaited } => {
                 lineage::resume(node, &round.others, adopted, from, is_awaited);
                 separation::resume(node);

@@ -39,6 +39,7 @@ pub fn gather<'a>(node: &Node, gossip_state: &GossipState, view: &'a View, stead
         has_set,
         is_cut_off: !view.quorum && lost_voters(view).next().is_some(),
         is_behind: node.segment.table().is_isolated(),
+        has_parted: node.peers.parting().is_some(),
         holds_lease: node.segment.table().holds_lease(node.now_ms()),
         has_lost_ready_voter: has_lost_ready_voter(node, view),
         is_accused: false,

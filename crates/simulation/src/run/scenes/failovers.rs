@@ -3,6 +3,7 @@
 //! A failover breaks the invariant of one owner, so these scenes check only totals.
 
 use kv_store::record::LIMIT_PREFIX;
+use kv_store::segment::position::WakeState;
 
 use super::stage::{GOES_ON_MS, SPREAD_MS, Stage, Traffic};
 use super::*;
@@ -22,13 +23,13 @@ fn apart(small: &[HostIndex], large: &[HostIndex]) -> Stage {
     stage
 }
 
-fn fail_over(stage: &mut Stage, side: &[HostIndex]) {
+pub(super) fn fail_over(stage: &mut Stage, side: &[HostIndex]) {
     let missing = stage.node(side[0]).membership.lock().missing();
     stage.node(side[0]).forget(&missing).expect("missing voters");
     stage.until("that side goes on alone", |it| side.iter().any(|place| it.is_authority(*place)));
 }
 
-fn stop(stage: &mut Stage, places: &[HostIndex]) {
+pub(super) fn stop(stage: &mut Stage, places: &[HostIndex]) {
     stage.play(Fault::Leave, places);
     stage.until("the hosts have left", |it| !places.iter().any(|place| it.runs(*place)));
 }
@@ -243,6 +244,26 @@ fn a_counter_that_one_of_two_hosts_begins_in_a_cut_is_unheard() {
     stage.play(Fault::Start, &[0]);
     stage.until("the snapshot is loaded", |it| it.has(0, b"11"));
     assert!(stage.store(0).is_pending(stage.key()));
+}
+
+/// n0 is a quorum by itself. It wakes with clocks that have stood still, so it drops its copies.
+#[test]
+fn a_counter_that_a_woken_quorum_begins_alone_survives_the_drop_of_its_copies() {
+    let mut stage = Stage::of(2);
+    stage.run.pass(GOES_ON_MS);
+    let paused_at = stage.run.now;
+    stage.run.play(Fault::StopHost { place: 0, until: u64::MAX });
+    stage.cut(&[0], &[1], Traffic::All);
+    stage.run.pass(GOES_ON_MS);
+    fail_over(&mut stage, &[1]);
+    stage.run.play(Fault::StopHost { place: 0, until: 0 });
+    stage.run.play(Fault::SkipPause { place: 0, ms: stage.run.now - paused_at });
+    stage.until("n0 misses n1", |it| it.sees(0, 1).is_none() && it.is_authority(0));
+    stage.count(0, 5);
+    stage.run.heal();
+    stage.until("n0 has dropped its copies", |it| it.wake(0) == WakeState::Dropped);
+    stage.until("all hosts serve", Stage::all_serve);
+    stage.until_all_have("5");
 }
 
 /// A host that is no voter yet can forget the only one.

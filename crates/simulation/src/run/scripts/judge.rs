@@ -185,7 +185,7 @@ impl Scripts {
     }
 }
 
-fn has_timed_out(record: &Record) -> bool {
+pub(super) fn has_timed_out(record: &Record) -> bool {
     record.degraded && record.done > record.at + STEP_MS
 }
 

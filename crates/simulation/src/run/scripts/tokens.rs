@@ -9,7 +9,7 @@ use bytes::Bytes;
 use kv_store::kind::Kind;
 use kv_store::store::text_of;
 
-use super::judge::LAST_SECOND_MS;
+use super::judge::{LAST_SECOND_MS, has_timed_out};
 use super::*;
 use crate::history::How;
 
@@ -137,7 +137,11 @@ impl Scripts {
             }
             let unseen = replaced.iter().filter(|(by, _)| matches!(by, Known::OnSide(_)) && *by != known);
             let bases = possible.iter().chain(unseen.map(|(_, it)| it));
-            let next: Vec<Possible> = bases.flat_map(|it| it.after(record, known)).collect();
+            let mut next: Vec<Possible> = bases.flat_map(|it| it.after(record, known)).collect();
+            // The undo of a lock without an answer is a delete, which its side of a failover has written.
+            let is_undone = matches!(record.ret, Ret::Refused(_)) && has_timed_out(record);
+            let undo = Possible { text: None, expires: NEVER, known };
+            next.extend((is_undone && self.absence.has_failed_over).then_some(undo));
             let is_void = matches!(record.op, Op::Del | Op::Expire { .. }) && record.ret != Ret::Done(true);
             if known != Known::Nowhere && !(is_void && known != Known::Everywhere) {
                 let is_replaced = |it: &mut Possible| it.known == Known::Everywhere || it.known == known;

@@ -89,7 +89,9 @@ impl Locked<'_> {
             if let WriteRole::Owner { term } = change.role {
                 item.term = item.term.min(term);
             }
-            self.restamp(change, &mut item);
+            // Without an entry, the write's own base says nothing about tombstones that have ended since.
+            let stamp = if at.is_none() { self.stamp_for(change.key, change.stamp, None) } else { change.stamp };
+            self.restamp(&Change { stamp, ..*change }, &mut item);
         }
         if !is_version(write.incarnation) && !ended(&item, write.incarnation) {
             item.shares.add_end(write.end_of(write.incarnation, item.stamp));

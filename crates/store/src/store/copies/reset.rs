@@ -187,9 +187,7 @@ impl Locked<'_> {
     }
 
     fn confirm(&mut self, key: Key<'_>, hash: u64) -> Result<(), Fail> {
-        // In a full memory a value cannot note that it was confirmed, so its replay decides.
-        let is_unconfirmed = |item: Item| item.form == Form::Counter && item.may_be_deleted();
-        let Some(reference) = self.find(key, hash).filter(|at| is_unconfirmed(self.load(*at))) else { return Ok(()) };
+        let Some(reference) = self.find(key, hash).filter(|at| self.load(*at).may_be_deleted()) else { return Ok(()) };
         self.pin(reference);
         let item = self.load(reference);
         let outlives = |it: &Share| it.name.is_detached() && self.inner.is_in_doubt(&item);

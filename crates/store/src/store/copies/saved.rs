@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering;
 
 use serde::{Deserialize, Serialize, Serializer};
 
+use super::fork::Place;
 use crate::error::Refusal;
 use crate::kind::Kind;
 use crate::placement;
@@ -220,6 +221,12 @@ impl<'a> SavedEntry<'a> {
         Key { namespace: self.namespace, name: self.name }
     }
 
+    /// Whether its expiry must leave a tombstone. An older snapshot of another host may have the state before a recent
+    /// write, with a later expiry.
+    fn is_shortened(&self, source: &Source) -> bool {
+        source.clustered && (self.shortened || source.stamp.ms_since(self.stamp) < TOMBSTONE_GRACE_MS)
+    }
+
     /// Whether this is the lock of a request or process that has ended with the stop.
     fn is_dead_lock(&self, source: &Source) -> bool {
         let SavedBody::Bytes(value) = self.body else { return false };
@@ -229,6 +236,20 @@ impl<'a> SavedEntry<'a> {
 }
 
 impl Locked<'_> {
+    fn save_imported(
+        &mut self,
+        (key, hash, found): Place<'_>,
+        item: &Item,
+        content: Content<'_>,
+        is_shortened: bool,
+    ) -> Result<(), Fail> {
+        let at = self.save(key, hash, found, item, content, None)?;
+        if is_shortened && item.form != Form::Tombstone {
+            self.area.word(at, SHAPE).fetch_or(Shape::SHORTENED, Ordering::Relaxed);
+        }
+        Ok(())
+    }
+
     /// Passes the entry to `each`, unless it has expired without a trace. Returns the length of its value.
     fn export(&self, at: u32, times: (u64, u64), key: &mut Vec<u8>, each: &mut dyn FnMut(&SavedEntry<'_>)) -> usize {
         let (mut item, namespace_len) = (self.load(at), self.area.read_key(at, key));
@@ -294,10 +315,7 @@ impl Store {
     /// Stores a valid entry, unless its key has one. It evicts nothing. Returns whether the entry is a live key, also if
     /// it does not fit.
     pub fn import(&self, entry: &SavedEntry<'_>, source: &Source) -> bool {
-        // An older snapshot of another host may have the state before a recent write, with a later expiry.
-        let is_recent = source.stamp.ms_since(entry.stamp) < TOMBSTONE_GRACE_MS;
-        let shortened = source.clustered && (entry.shortened || is_recent);
-        let Some((item, content)) = self.item_of(entry, source, shortened) else { return false };
+        let Some((item, content)) = self.item_of(entry, source) else { return false };
         let (key, table) = (entry.key(), self.segment().table());
         if item.term != Term::NONE && item.term > table.term(placement::slot(key.name)) {
             table.set_owner(placement::slot(key.name), Owner::Nobody, item.term);
@@ -305,18 +323,51 @@ impl Store {
         let (hash, is_live) = (self.inner.area.hash(key), item.form != Form::Tombstone);
         let _: Result<(), Fail> = self.attempt_for(hash, Room::Free, |locked| {
             if locked.find(key, hash).is_none() {
-                let at = locked.save(key, hash, None, &item, content, None)?;
-                if shortened && is_live {
-                    locked.area.word(at, SHAPE).fetch_or(Shape::SHORTENED, Ordering::Relaxed);
-                }
+                locked.save_imported((key, hash, None), &item, content, entry.is_shortened(source))?;
             }
             Ok(())
         });
         is_live
     }
 
+    /// Gives an entry that was imported with another age the expiry that it has from `source`, unless its key was written
+    /// since. In a busy shard or a full memory it stays as it is.
+    pub(crate) fn correct_expiry(&self, entry: &SavedEntry<'_>, source: &Source) {
+        if entry.ttl_ms.is_none() {
+            return;
+        }
+        let live = self.item_of(entry, source).filter(|(item, _)| item.form != Form::Tombstone);
+        let (key, hash) = (entry.key(), self.inner.area.hash(entry.key()));
+        let is_saved = |it: &Item| {
+            (it.term, it.stamp, it.incarnation) == (entry.term, entry.stamp, entry.incarnation)
+                && it.diverged.map(|write| write.at) == entry.diverged.map(|write| write.at)
+        };
+        // The counter seemed to have expired.
+        let is_begun_again = |it: &Item| it.diverged.is_none() && it.has_begun_without_owner();
+        let _: Result<(), Fail> = self.attempt_for(hash, Room::Free, |locked| {
+            let found = locked.find(key, hash);
+            found.inspect(|at| _ = locked.pin(*at));
+            let (item, content) = match (found.map(|at| locked.load(at)), &live) {
+                (Some(local), _) if is_saved(&local) && local.form != Form::Tombstone => {
+                    let expires_at = live.as_ref().map_or(self.clock().now_ms(), |(item, _)| item.expires_at);
+                    (Item { expires_at, ..local }, Content::Keep)
+                }
+                (local, Some((item, content))) if local.as_ref().is_none_or(is_saved) => (item.clone(), *content),
+                (Some(mut local), Some((item, _))) if item.form == Form::Counter && is_begun_again(&local) => {
+                    local.shares.join(item.shares.iter());
+                    (local, Content::Shares)
+                }
+                _ => {
+                    locked.unpin();
+                    return Ok(());
+                }
+            };
+            locked.save_imported((key, hash, found), &item, content, entry.is_shortened(source))
+        });
+    }
+
     /// The entry as this segment keeps it; `None`: it does not.
-    fn item_of<'a>(&self, entry: &SavedEntry<'a>, source: &Source, shortened: bool) -> Option<(Item, Content<'a>)> {
+    fn item_of<'a>(&self, entry: &SavedEntry<'a>, source: &Source) -> Option<(Item, Content<'a>)> {
         let (clustered, now_ms) = (self.inner.options.clustered, self.clock().now_ms());
         let ends_ms = entry.ttl_ms.map(|ttl_ms| ttl_ms.saturating_add_signed(source.at_ms).min(Shape::EXPIRES_AT_MAX));
         let expired = ends_ms.is_some_and(|ends_ms| ends_ms <= now_ms);
@@ -327,7 +378,7 @@ impl Store {
             && self.inner.is_covered(entry.key());
         let (ends_ms, expired) = if is_owed { (Some(now_ms), false) } else { (ends_ms, expired) };
         let lacks_base = entry.diverged.is_some_and(|write| write.lacks_base(entry.term, entry.stamp));
-        if expired && (!shortened || lacks_base) || entry.is_dead_lock(source) {
+        if expired && (!entry.is_shortened(source) || lacks_base) || entry.is_dead_lock(source) {
             return None;
         }
         let (form, content) = match if expired { SavedBody::Tombstone } else { entry.body } {

@@ -168,6 +168,7 @@ impl Locked<'_> {
         };
         let is_outranked = match old {
             Some(old) => old.stamp >= wanted,
+            None if wanted <= self.area.global().forgotten_delete.get() => true,
             None => age_ms >= tombstone_age_min_ms() && may_have_ended(),
         };
         if is_outranked { now } else { wanted.min(now) }

@@ -1,0 +1,66 @@
+//! Hosts start from their snapshots, and the wall clock of one has become wrong during the stop.
+
+use super::failovers::stop;
+use super::stage::{GOES_ON_MS, SPREAD_MS, Stage, Traffic};
+use super::*;
+
+const STOP_MS: u64 = 20_000;
+
+/// All hosts have stopped with a value of this TTL, which n0 owns. Returns when it expires.
+fn stopped(hosts: &[HostIndex], ttl_ms: u64) -> (Stage, u64) {
+    let mut stage = Stage::empty(hosts.len());
+    stage.run.snapshot_every_ms = Some(u64::MAX);
+    stage.bring_up(hosts);
+    stage.run.pass(SPREAD_MS);
+    let expires_at = stage.run.now + ttl_ms;
+    stage.call(0, Op::Set { value: Bytes::from_static(b"held"), ttl_ms: Some(ttl_ms), kind: None, over: None });
+    stage.until_all_have("held");
+    stop(&mut stage, hosts);
+    stage.run.pass_quietly(STOP_MS);
+    (stage, expires_at)
+}
+
+#[test]
+fn one_wrong_clock_at_a_start_of_all_hosts_changes_no_ttl() {
+    let ahead = [30_000, 172_800_000];
+    let behind = -172_800_000;
+    for (hosts, errors_ms) in [(&[0, 1, 2][..], [ahead[0], ahead[1], -15_000, behind].as_slice()), (&[0, 1], &ahead)] {
+        for (place, ahead_ms) in hosts.iter().flat_map(|place| errors_ms.iter().map(move |ms| (*place, *ms))) {
+            let (mut stage, expires_at) = stopped(hosts, 100_000);
+            stage.run.play(Fault::SetWallClock { place, ahead_ms });
+            stage.bring_up(hosts);
+            stage.until_all_have("held");
+            for host in hosts {
+                let ends_at = stage.run.now + stage.state(*host).and_then(|it| it.ttl_ms).expect("a TTL");
+                assert!(ends_at.abs_diff(expires_at) < 200, "n{place} is {ahead_ms} ms ahead: {ends_at} on n{host}");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_clock_that_is_behind_brings_back_no_key_that_has_expired_during_the_stop() {
+    for hosts in [&[0, 1, 2][..], &[0, 1]] {
+        for place in hosts {
+            let (mut stage, _) = stopped(hosts, STOP_MS);
+            stage.run.play(Fault::SetWallClock { place: *place, ahead_ms: -172_800_000 });
+            stage.bring_up(hosts);
+            stage.never_for(GOES_ON_MS, "the key is back", |it| hosts.iter().any(|host| it.has(*host, b"held")));
+        }
+    }
+}
+
+#[test]
+fn a_clock_that_is_ahead_ends_no_undelivered_count_beside_a_running_cluster() {
+    let mut stage = Stage::empty(3);
+    stage.run.snapshot_every_ms = Some(u64::MAX);
+    stage.bring_up(&[0, 1, 2]);
+    stage.cut(&[2], &[0, 1], Traffic::All);
+    stage.run.pass(GOES_ON_MS);
+    stage.call(2, Op::Incr { deltas: vec![7], ttl_ms: Some(100_000), kind: None });
+    stop(&mut stage, &[2]);
+    stage.run.play(Fault::SetWallClock { place: 2, ahead_ms: 300_000 });
+    stage.mend(&[2], &[0, 1]);
+    stage.bring_up(&[2]);
+    stage.until_all_have("7");
+}

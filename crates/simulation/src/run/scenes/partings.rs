@@ -1,0 +1,169 @@
+//! Only one side of a cut writes a value. It takes that side's state, also after a stop of that side or a flap of the link.
+
+use super::failovers::{fail_over, stop};
+use super::stage::{GOES_ON_MS, SPREAD_MS, Stage, Traffic};
+use super::*;
+
+const LARGE: &[HostIndex] = &[0, 1];
+const SMALL: &[HostIndex] = &[2];
+
+/// The key's placement order begins with `first`. With `has_key`, all hosts have it as the lock `old`.
+fn cut_in_two(first: &[HostIndex], has_key: bool) -> Stage {
+    let mut stage = Stage::empty(3);
+    stage.run.shorten_absences();
+    stage.run.snapshot_every_ms = Some(u64::MAX);
+    stage.place_key(first);
+    stage.bring_up(&[0, 1, 2]);
+    assert!(!has_key || stage.lock(0, "old"));
+    stage.run.pass(GOES_ON_MS);
+    cut(&mut stage);
+    stage
+}
+
+fn cut(stage: &mut Stage) {
+    stage.cut(SMALL, LARGE, Traffic::All);
+    stage.run.pass(GOES_ON_MS);
+}
+
+fn stop_one_by_one(stage: &mut Stage, side: &[HostIndex]) {
+    for place in side.iter().rev() {
+        stop(stage, &[*place]);
+    }
+}
+
+fn free_tombstone(stage: &mut Stage, place: HostIndex) {
+    stage.run.pass_quietly(30_000);
+    assert_eq!(stage.state(place), None);
+}
+
+/// The sides meet, and the hosts that have stopped start.
+#[track_caller]
+fn assert_ends_as(stage: &mut Stage, value: Option<&str>) {
+    stage.mend(SMALL, LARGE);
+    stage.bring_up(&[0, 1, 2]);
+    let text = |it: &Stage, place| it.state(place).as_ref().and_then(kv_store::store::text_of);
+    let is_right = |it: &Stage| (0..3).all(|place| text(it, place).as_deref() == value.map(str::as_bytes));
+    stage.within(GOES_ON_MS, &format!("all hosts have {value:?}"), is_right);
+    stage.never_for(GOES_ON_MS, "the key has changed", |it| !is_right(it));
+}
+
+#[test]
+fn a_side_that_has_stopped_brings_its_sets_and_its_deletes() {
+    for side in [SMALL, LARGE] {
+        for (has_key, value) in [(false, Some("new")), (true, Some("new")), (true, None)] {
+            let mut stage = cut_in_two(&[0, 1, 2], has_key);
+            fail_over(&mut stage, SMALL);
+            if let Some(value) = value {
+                stage.set(side[0], value.as_bytes());
+            } else {
+                stage.call(side[0], Op::Del);
+                free_tombstone(&mut stage, side[0]);
+            }
+            stop_one_by_one(&mut stage, side);
+            assert_ends_as(&mut stage, value);
+        }
+    }
+}
+
+#[test]
+fn a_side_that_has_stopped_brings_back_no_key_that_the_other_has_deleted() {
+    for (side, other) in [(SMALL, LARGE), (LARGE, SMALL)] {
+        let mut stage = cut_in_two(&[0, 1, 2], true);
+        fail_over(&mut stage, SMALL);
+        stop_one_by_one(&mut stage, side);
+        stage.call(other[0], Op::Del);
+        free_tombstone(&mut stage, other[0]);
+        assert_ends_as(&mut stage, None);
+    }
+}
+
+#[test]
+fn a_backup_from_a_cut_that_has_ended_brings_no_value_back() {
+    let mut stage = cut_in_two(&[0, 1, 2], false);
+    fail_over(&mut stage, SMALL);
+    stage.set(2, b"new");
+    stop(&mut stage, SMALL);
+    let backup = stage.run.hosts[2].disk.as_ref().map(|disk| disk.snapshot.clone()).expect("a snapshot");
+    assert_ends_as(&mut stage, Some("new"));
+    stage.call(0, Op::Del);
+    free_tombstone(&mut stage, 0);
+    stage.play(Fault::KillHost, SMALL);
+    stage.run.hosts[2].disk.as_mut().expect("a disk").snapshot = backup;
+    stage.run.pass(GOES_ON_MS);
+    assert_ends_as(&mut stage, None);
+}
+
+/// The key's writer is not the host that judges it, so only its term shows that the other side has not written it.
+#[test]
+fn a_value_that_has_crossed_in_a_flap_stays_deleted() {
+    let mut stage = cut_in_two(&[0, 1, 2], false);
+    stage.set(0, b"old");
+    stage.mend(SMALL, LARGE);
+    stage.until("n2 has the key", |it| it.has(2, b"old"));
+    cut(&mut stage);
+    fail_over(&mut stage, SMALL);
+    stop(&mut stage, &[0]);
+    stage.play(Fault::Start, &[0]);
+    stage.until("n0 owns the key again", |it| it.is_authority(0));
+    stage.call(1, Op::Del);
+    free_tombstone(&mut stage, 1);
+    assert_ends_as(&mut stage, None);
+}
+
+#[test]
+fn the_floor_spares_the_last_write_of_a_host_that_has_restarted_since() {
+    let mut stage = Stage::empty(3);
+    stage.run.snapshot_every_ms = Some(u64::MAX);
+    stage.place_key(&[2, 0, 1]);
+    stage.bring_up(&[0, 1, 2]);
+    stage.run.pass(GOES_ON_MS);
+    stage.cut(SMALL, LARGE, Traffic::All);
+    stage.run.pass(SPREAD_MS);
+    stage.set(2, b"new");
+    stage.run.pass(GOES_ON_MS);
+    fail_over(&mut stage, SMALL);
+    stop(&mut stage, SMALL);
+    assert_ends_as(&mut stage, Some("new"));
+}
+
+#[test]
+fn a_takeover_after_a_flap_does_not_raise_a_lock_above_its_delete_on_the_other_side() {
+    let mut stage = cut_in_two(&[0, 1, 2], true);
+    fail_over(&mut stage, SMALL);
+    stage.call(0, Op::Del);
+    stage.mend(SMALL, LARGE);
+    stage.until("the sides have met", |it| it.sees(2, 0).is_some() && !it.node(2).peers.is_stale("n0"));
+    stage.run.pass(STEP_MS);
+    cut(&mut stage);
+    assert!(stage.has(2, b"old") && stage.store(2).segment().annex().has_failed_over());
+    assert_ends_as(&mut stage, None);
+}
+
+#[test]
+fn a_degraded_expiry_brings_no_deleted_value_back_when_its_host_takes_the_slot() {
+    let mut stage = cut_in_two(&[2, 0, 1], true);
+    stage.call(0, Op::Del);
+    stage.call(2, Op::Expire { ttl_ms: None });
+    free_tombstone(&mut stage, 0);
+    // Its handoff would end the key before that.
+    stage.mend(&[2], &[1]);
+    stage.run.pass(SPREAD_MS);
+    assert_ends_as(&mut stage, None);
+}
+
+#[test]
+fn a_degraded_expiry_brings_no_deleted_value_back_when_it_arrives_before_the_meeting() {
+    let mut stage = Stage::empty(3);
+    stage.run.shorten_absences();
+    stage.bring_up(&[0, 1, 2]);
+    stage.set(0, b"old");
+    stage.run.pass(GOES_ON_MS);
+    stage.run.play(Fault::StopHost { place: 2, until: u64::MAX });
+    cut(&mut stage);
+    stage.call(0, Op::Del);
+    free_tombstone(&mut stage, 0);
+    stage.run.play(Fault::StopHost { place: 2, until: 0 });
+    stage.call(2, Op::Expire { ttl_ms: None });
+    stage.run.pass(SPREAD_MS);
+    assert_ends_as(&mut stage, None);
+}
