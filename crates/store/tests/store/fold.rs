@@ -601,7 +601,7 @@ fn random_histories_with_folds_end_exact_and_small() {
     let seeds = crate::size::size(150, 1_000);
     for seed in 0..seeds {
         let mut history = History::new(seed);
-        (0..20 + seed % 150).for_each(|_| history.step());
+        (0..40 + seed % 150).for_each(|_| history.step());
         folds += history.folds;
         history.check(seed);
     }
