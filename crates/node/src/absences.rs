@@ -145,9 +145,10 @@ impl Absences {
         }
     }
 
-    /// The segments that the absent hosts had when this side lost them, as far as it knows.
-    pub fn origins(&self) -> impl Iterator<Item = u64> {
-        self.hosts.values().map(|absence| absence.origin).filter(|origin| *origin != 0)
+    /// The segments of the hosts that were last heard in `range`, unless a side has forgotten them.
+    pub fn origins(&self, range: RangeInclusive<Stamp>) -> Vec<u64> {
+        let lost = self.hosts.values().filter(|it| range.contains(&it.synced) && it.floor == Term::NONE);
+        lost.map(|absence| absence.origin).collect()
     }
 
     /// The stamp up to which this side has all writes of that host. `None`: it is not absent, or the stamp is not known.

@@ -24,9 +24,11 @@ pub struct Parting {
     pub has_rival_failed_over: bool,
     /// The other side has failed over to higher terms than this, and this side has not.
     pub floor: Option<Term>,
+    /// This host has the writes of its own side up to this stamp.
+    pub followed: Stamp,
     /// By node id: the segments of the hosts that this one has met of the other side.
     pub rivals: BTreeMap<String, u64>,
-    /// The segments that the absent hosts had when this side lost them.
+    /// The segments that the other side had at the cut.
     pub absent_origins: Vec<u64>,
 }
 
@@ -57,7 +59,7 @@ impl Parting {
             state.term.is_claimed_by(*origin) && !state.term.is_raised()
                 || state.incarnation.origin == *origin && state.incarnation.stamp > until
         };
-        let is_below_floor = self.floor.is_some_and(|floor| state.term <= floor);
+        let is_below_floor = self.floor.is_some_and(|floor| state.term <= floor) && state.stamp <= self.followed;
         state.counted().is_none()
             && (is_own_set
                 || state.term.is_claimed_by(self.origin)

@@ -104,6 +104,7 @@ impl Ownership {
 
     /// Claims all slots of this node again, which merges every member's copies of them.
     pub fn claim_again(&self) {
+        self.inner.lock().must_claim_again = true;
         self.contest(&SlotSet::all());
     }
 

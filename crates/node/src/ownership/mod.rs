@@ -91,6 +91,8 @@ struct OwnershipState {
     quorum_loss: quorum_loss::QuorumLoss,
     /// Slots of this node that need a new claim, because another node owns them too or a higher term exists.
     contested: SlotSet,
+    /// All slots need a new claim. One that is already under way may have missed the member that they need it for.
+    must_claim_again: bool,
     /// The slots whose keys this node is still resending. A peer may lack those, although it has every batch.
     resending: SlotSet,
     /// The slots of the claim that is under way.
@@ -165,6 +167,7 @@ impl Ownership {
             spent_term: Term::NONE,
             quorum_loss: quorum_loss::QuorumLoss::default(),
             contested: SlotSet::new(),
+            must_claim_again: false,
             resending: SlotSet::new(),
             claimed: SlotSet::new(),
             is_claim_void: false,
@@ -456,7 +459,9 @@ impl Ownership {
             (just_gone.collect(), lease.knows_all_holders(now_ms))
         };
         let mut inner = self.inner.lock();
-        inner.contested.add(&self.peers.outranked_slots());
+        let outdated =
+            if std::mem::take(&mut inner.must_claim_again) { SlotSet::all() } else { self.peers.outranked_slots() };
+        inner.contested.add(&outdated);
         inner.contested = inner.contested.and(&self.peers.held());
         let mut slots = self.peers.owners().slots(|owner, term| match owner {
             _ if table.is_self(owner) => term <= inner.spent_term,

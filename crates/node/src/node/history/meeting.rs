@@ -144,7 +144,7 @@ fn meet(node: &Node, (node_id, generation, origin): (&str, u64, u64), own: &Stan
             if own.stopped != Stamp::NONE {
                 separation::resume(node);
             }
-            is_news = note_parting(node, (node_id, origin), at, own, theirs);
+            is_news = note_parting(node, (node_id, origin), at, own, theirs) && !node.peers.is_stale(node_id);
             annex.followed_at.raise(theirs.followed);
         }
         Relation::Foreign => annex.followed_at.raise(theirs.followed),
@@ -223,8 +223,9 @@ fn note_parting(node: &Node, (node_id, origin): (&str, u64), at: Stamp, own: &St
         origin: node.segment.origin(),
         has_rival_failed_over: theirs.has_failed_over,
         floor: None,
+        followed: own.followed.minus_ms(DOUBT_MS),
         rivals: BTreeMap::new(),
-        absent_origins: absences.origins().collect(),
+        absent_origins: absences.origins(own.missed.minus_ms(HEARD_EVERY_MS)..=own.missed.plus_ms(HEARD_EVERY_MS)),
     });
     parting.slots.add(&slots);
     parting.at = parting.at.min(at);

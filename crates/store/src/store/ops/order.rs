@@ -138,7 +138,7 @@ impl Item {
         let is_plain = |it: &Self| !matches!(it.kind.shown(), Kind::Lock | Kind::Marker) && !is_version(it.incarnation);
         let is_same = self.incarnation == newer.incarnation;
         let is_missed = self.term < newer.term
-            && self.stamp > newer.stamp
+            && self.written_at() > newer.stamp
             && newer.term.is_raised()
             && newer.diverged.is_none()
             && (is_same || ended(self, newer.incarnation))
