@@ -392,14 +392,20 @@ fn a_host_keeps_a_new_expiry_after_a_gap_only_if_a_member_has_its_counter() {
 }
 
 #[test]
-fn a_value_with_a_new_expiry_after_a_gap_waits_for_its_replay() {
-    let ((former, _), (away, _)) = (host(), host());
-    former.set(key(b"page"), b"text", None, OWNER).unwrap();
-    send(&former, &away, b"page");
-    away.expire(key(b"page"), Some(9_000), WriteRole::Degraded).unwrap();
-    forget(&away);
-    end_unconfirmed(&away);
-    assert_eq!(away.ttl(key(b"page")), Ok(Ttl::Ms(9_000)));
+fn a_host_that_takes_the_slot_keeps_a_new_expiry_after_a_gap_only_if_a_member_has_its_value() {
+    for is_deleted in [false, true] {
+        let ((former, _), (away, _)) = (host(), host());
+        former.set(key(b"page"), b"text", None, OWNER).unwrap();
+        send(&former, &away, b"page");
+        away.expire(key(b"page"), Some(9_000), WriteRole::Degraded).unwrap();
+        forget(&away);
+        if !is_deleted {
+            send(&former, &away, b"page");
+        }
+        end_unconfirmed(&away);
+        away.adopt_as_owner(key(b"page"), Term::with_count(2), true);
+        assert_eq!(away.ttl(key(b"page")), Ok(if is_deleted { Ttl::NoKey } else { Ttl::Ms(9_000) }));
+    }
 }
 
 #[test]

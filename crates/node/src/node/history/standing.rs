@@ -112,6 +112,16 @@ mod tests {
     }
 
     #[test]
+    fn a_snapshot_is_a_side_only_if_the_other_has_missed_it_since_and_had_all_keys() {
+        let (away, stayed) = sides();
+        let stopped = Standing { followed: Stamp::NONE, stopped: at(200), has_failed_over: true, ..away };
+        let stayed = Standing { had_all_keys: true, ..stayed };
+        assert_eq!(both_ways(stopped, stayed), [Parted(at(99)); 2]);
+        assert_eq!(both_ways(stopped, Standing { missed: at(500), ..stayed }), [Covered; 2]);
+        assert_eq!(both_ways(stopped, Standing { had_all_keys: false, ..stayed }), [Covered; 2]);
+    }
+
+    #[test]
     fn a_host_that_has_gone_on_after_a_failover_or_in_another_cluster_is_not_behind() {
         let (away, stayed) = sides();
         let stayed = Standing { horizon: at(400), ..stayed };

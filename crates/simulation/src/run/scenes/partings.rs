@@ -140,18 +140,6 @@ fn a_takeover_after_a_flap_does_not_raise_a_lock_above_its_delete_on_the_other_s
 }
 
 #[test]
-fn a_degraded_expiry_brings_no_deleted_value_back_when_its_host_takes_the_slot() {
-    let mut stage = cut_in_two(&[2, 0, 1], true);
-    stage.call(0, Op::Del);
-    stage.call(2, Op::Expire { ttl_ms: None });
-    free_tombstone(&mut stage, 0);
-    // Its handoff would end the key before that.
-    stage.mend(&[2], &[1]);
-    stage.run.pass(SPREAD_MS);
-    assert_ends_as(&mut stage, None);
-}
-
-#[test]
 fn a_degraded_expiry_brings_no_deleted_value_back_when_it_arrives_before_the_meeting() {
     let mut stage = Stage::empty(3);
     stage.run.shorten_absences();

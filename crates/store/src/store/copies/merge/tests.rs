@@ -254,6 +254,14 @@ fn values_and_deletes_of_two_owners() {
     copies_agree(&[raised(&red), deleted(&red, SECOND, 5), expiring(&red, SECOND, 4), red], None);
 }
 
+/// The first owner has replayed a write of a series, and given it a later stamp. The next one has replayed the delete.
+#[test]
+fn a_restamped_write_and_the_delete_that_followed_it() {
+    let one = begun(WEB2, 5);
+    let written = counter(FIRST, one, &[detached(one, WEB2, 5, 2), Share::new(one, Name::Restamped(at(2)), at(5), 0)]);
+    copies_agree(&[raised(&deleted(&written, SECOND, 3)), written], None);
+}
+
 #[test]
 fn bytes_and_their_placeholders() {
     let (red, blue) = (value(FIRST, 1, "red"), value(FIRST, 2, "blue"));
