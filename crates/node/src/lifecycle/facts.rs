@@ -24,6 +24,8 @@ pub struct Report<'a> {
     pub is_in_minority: bool,
     /// Its release exchanges standings.
     pub has_standing: bool,
+    /// It has not shown yet in a meeting that its copies count.
+    pub is_stale: bool,
     /// It counts in this node's voter set.
     pub is_voter: bool,
     /// This node's calls reach it.

@@ -65,7 +65,7 @@ fn gap_of_snapshot(round: &Round<'_>) -> Gap {
         Meanwhile::Unknown
     } else if resumer.is_some() || is_any_rival_ahead(round) {
         Meanwhile::WentOn
-    } else if join::may_still_find_cluster(round) {
+    } else if join::may_still_find_cluster(round) || awaits_meeting(round) {
         Meanwhile::Unknown
     } else {
         Meanwhile::Covered
@@ -79,6 +79,11 @@ fn is_unclear(round: &Round<'_>) -> bool {
         || snapshots::waits_for(Copies::Loaded, round).is_some()
         || round.others.iter().any(|other| other.is_ready() && !other.sends_batches)
         || snapshots::newest(round).is_some_and(|newest| newest.phase.leaves())
+}
+
+/// Whether a member that has just appeared may still tell the age of the snapshot.
+fn awaits_meeting(round: &Round<'_>) -> bool {
+    round.search.steady_rounds < join::SILENT_SEED_ROUNDS && round.others.iter().any(|other| other.is_stale)
 }
 
 fn is_any_rival_ahead(round: &Round<'_>) -> bool {

@@ -2,16 +2,12 @@
 //! a snapshot" in `docs/design/snapshots.md`.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use kv_net::wire::message::Standing;
 use kv_store::record::Stamp;
 use kv_store::snapshot;
-use tokio::task::JoinSet;
 
-use super::meeting;
 use crate::node::parts::Node;
-use crate::node::parts::members::members;
 
 /// A smaller error, in milliseconds, is not worth reading the file again.
 const TOLERANCE_MS: i64 = 2_000;
@@ -47,19 +43,15 @@ impl Opinions {
 }
 
 /// Corrects the TTLs of the loaded snapshot if the other hosts give it another age.
-pub async fn agree(node: &Arc<Node>) {
+pub async fn agree(node: &Node) {
     let Some(input) = node.loaded_snapshot.lock().take() else { return };
-    let view = node.peers.view();
-    let unmet = members(&view).filter(|it| !it.is_me && node.peers.is_stale(&it.info.node_id));
-    let meetings: JoinSet<()> = unmet.map(|it| meeting::ask(node.clone(), it.info.node_id.clone())).collect();
-    meetings.join_all().await;
     let Some(ahead_ms) = node.meetings.lock().ages.ahead_ms(node.segment.is_age_unknown()) else { return };
-    let (store, ahead_s) = (node.store.clone(), ahead_ms / 1_000);
+    let (store, missing_s) = (node.store.clone(), ahead_ms / 1_000);
     match tokio::task::spawn_blocking(move || snapshot::correct_age(&store, input, ahead_ms)).await {
-        Ok(Ok(())) => tracing::warn!(ahead_s, "the clock was wrong at the start: corrected the TTLs of the snapshot"),
+        Ok(Ok(())) => tracing::warn!(missing_s, "the clock was wrong at the start: corrected the TTLs of the snapshot"),
         Ok(Err(error)) => {
             tracing::error!(
-                ahead_s,
+                missing_s,
                 "the clock was wrong at the start, and the snapshot cannot be read again: {error}"
             );
         }

@@ -6,8 +6,9 @@ use super::*;
 
 const STOP_MS: u64 = 20_000;
 
-/// All hosts have stopped with a value of this TTL, which n0 owns. Returns when it expires.
-fn stopped(hosts: &[HostIndex], ttl_ms: u64) -> (Stage, u64) {
+/// These groups of hosts have stopped in their order, with a value of this TTL. Returns when it expires.
+fn stopped(groups: &[&[HostIndex]], ttl_ms: u64) -> (Stage, u64) {
+    let hosts = &groups.concat();
     let mut stage = Stage::empty(hosts.len());
     stage.run.snapshot_every_ms = Some(u64::MAX);
     stage.bring_up(hosts);
@@ -15,7 +16,7 @@ fn stopped(hosts: &[HostIndex], ttl_ms: u64) -> (Stage, u64) {
     let expires_at = stage.run.now + ttl_ms;
     stage.call(0, Op::Set { value: Bytes::from_static(b"held"), ttl_ms: Some(ttl_ms), kind: None, over: None });
     stage.until_all_have("held");
-    stop(&mut stage, hosts);
+    groups.iter().for_each(|group| stop(&mut stage, group));
     stage.run.pass_quietly(STOP_MS);
     (stage, expires_at)
 }
@@ -26,7 +27,7 @@ fn one_wrong_clock_at_a_start_of_all_hosts_changes_no_ttl() {
     let behind = -172_800_000;
     for (hosts, errors_ms) in [(&[0, 1, 2][..], [ahead[0], ahead[1], -15_000, behind].as_slice()), (&[0, 1], &ahead)] {
         for (place, ahead_ms) in hosts.iter().flat_map(|place| errors_ms.iter().map(move |ms| (*place, *ms))) {
-            let (mut stage, expires_at) = stopped(hosts, 100_000);
+            let (mut stage, expires_at) = stopped(&[hosts], 100_000);
             stage.run.play(Fault::SetWallClock { place, ahead_ms });
             stage.bring_up(hosts);
             stage.until_all_have("held");
@@ -42,12 +43,21 @@ fn one_wrong_clock_at_a_start_of_all_hosts_changes_no_ttl() {
 fn a_clock_that_is_behind_brings_back_no_key_that_has_expired_during_the_stop() {
     for hosts in [&[0, 1, 2][..], &[0, 1]] {
         for place in hosts {
-            let (mut stage, _) = stopped(hosts, STOP_MS);
+            let (mut stage, _) = stopped(&[hosts], STOP_MS);
             stage.run.play(Fault::SetWallClock { place: *place, ahead_ms: -172_800_000 });
             stage.bring_up(hosts);
             stage.never_for(GOES_ON_MS, "the key is back", |it| hosts.iter().any(|host| it.has(*host, b"held")));
         }
     }
+}
+
+/// That host is its own quorum, so it could go on as soon as it sees the others.
+#[test]
+fn the_host_that_has_stopped_last_asks_those_that_start_with_it() {
+    let (mut stage, _) = stopped(&[&[0], &[1], &[2]], 100_000);
+    stage.run.play(Fault::SetWallClock { place: 2, ahead_ms: 172_800_000 });
+    stage.bring_up(&[0, 1, 2]);
+    stage.until_all_have("held");
 }
 
 #[test]
