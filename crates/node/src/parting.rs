@@ -16,7 +16,7 @@ pub struct Parting {
     pub has_all_until: Option<Stamp>,
     /// This host has all keys of these slots that live on this side.
     pub slots: SlotSet,
-    /// It has them from a snapshot, and not as their owner. So an eviction leaves no tombstone.
+    /// It has them from a snapshot, and not as their owner. So a key that it has evicted lives on.
     pub is_of_snapshot: bool,
     /// This host's segment.
     pub origin: u64,

@@ -94,8 +94,10 @@ struct PeersState {
     released: BTreeSet<String>,
     /// The members that others suspect of being slow.
     others_suspect: BTreeSet<String>,
-    /// The nodes of the view that are not [stale](Peers::is_stale).
-    met: BTreeSet<String>,
+    /// The nodes of the view that are not [stale](Peers::is_stale), each with the number of its meeting.
+    met: BTreeMap<String, u64>,
+    /// The last of these numbers.
+    meetings: u64,
     /// By slot: the highest term of a received copy, while that exceeds the term in the table.
     copy_terms: BTreeMap<u16, Term>,
     /// By table index.
@@ -137,7 +139,8 @@ impl Peers {
                 left: BTreeSet::new(),
                 released: BTreeSet::new(),
                 others_suspect: BTreeSet::new(),
-                met: BTreeSet::new(),
+                met: BTreeMap::new(),
+                meetings: 0,
                 copy_terms: BTreeMap::new(),
                 links: BTreeMap::new(),
             }),
@@ -244,8 +247,14 @@ impl Peers {
 
     /// Whether `node_id` has not shown, since it came into the view, that its copies count. Protocol 3 cannot show that.
     pub fn is_stale(&self, node_id: &str) -> bool {
+        self.meeting_with(node_id).is_none()
+    }
+
+    /// The number of the meeting since which the copies of `node_id` count; 0 in protocol 3. `None`: it is stale.
+    pub fn meeting_with(&self, node_id: &str) -> Option<u64> {
         let inner = self.inner.lock();
-        !inner.met.contains(node_id) && inner.view.member(node_id).is_none_or(|it| Standing::is_in(it.info.protocol))
+        let needs_none = || inner.view.member(node_id).is_some_and(|it| !Standing::is_in(it.info.protocol));
+        inner.met.get(node_id).copied().or_else(|| needs_none().then_some(0))
     }
 
     /// Whether a node of release 0.4.0 is in the view.
@@ -257,8 +266,12 @@ impl Peers {
     pub fn set_met(&self, node_id: &str, generation: u64, counts: bool) -> bool {
         let mut inner = self.inner.lock();
         let is_here = inner.view.member(node_id).is_some_and(|member| member.info.generation == generation);
-        let has_changed =
-            is_here && if counts { inner.met.insert(node_id.to_owned()) } else { inner.met.remove(node_id) };
+        let has_changed = is_here && counts != inner.met.contains_key(node_id);
+        if has_changed && inner.met.remove(node_id).is_none() {
+            inner.meetings += 1;
+            let number = inner.meetings;
+            inner.met.insert(node_id.to_owned(), number);
+        }
         drop(inner);
         if has_changed {
             self.publish_vouching();
@@ -366,7 +379,7 @@ impl Peers {
         }
         inner.indices = indices;
         let generation_in = |view: &View, node_id: &str| view.member(node_id).map(|member| member.info.generation);
-        inner.met.retain(|node_id| generation_in(&view, node_id) == generation_in(&before, node_id));
+        inner.met.retain(|node_id, _| generation_in(&view, node_id) == generation_in(&before, node_id));
         inner.view = view;
         drop(inner);
         self.publish_vouching();

@@ -616,6 +616,7 @@ impl Replicator {
         let ask = |cursor, wants| {
             self.peers.send(node_id, Request::Sync { cursor, slots: slots.to_vec(), owned: sender_owns, wants }).ok()
         };
+        let meeting = self.peers.meeting_with(node_id);
         let mut asked = ask(*cursor, wants);
         loop {
             let Some(in_flight) = asked else { return Pulled::Interrupted };
@@ -623,8 +624,8 @@ impl Replicator {
             else {
                 return Pulled::Interrupted;
             };
-            // The request may be from before this host saw the cluster.
-            if self.peers.is_stale(node_id) {
+            // The page may have copies that its sender has dropped since.
+            if meeting.is_none() || self.peers.meeting_with(node_id) != meeting {
                 return Pulled::Interrupted;
             }
             asked = next.filter(|_| !(room && is_in_vain())).and_then(|next| ask(next, None));

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed};
 
 use super::Segment;
 use crate::clock::Clock;
-use crate::record::Stamp;
+use crate::record::{Stamp, StampCell};
 
 /// A later wall clock is taken for this one, of the year 2090. The rounds of shares end some years after it.
 const WALL_MAX_MS: u64 = 3_786_912_000_000;
@@ -35,6 +35,8 @@ pub struct StampClock {
     guess: AtomicU64,
     /// The same for the time up to which the TTLs of that snapshot have run; 0: none was loaded.
     aged_to: AtomicU64,
+    /// The stamp of that snapshot.
+    aged_from: StampCell,
     /// 1 if the wall clock was before that of the snapshot, so that its age is unknown.
     is_age_unknown: AtomicU64,
 }
@@ -77,12 +79,18 @@ impl Segment {
     pub(crate) fn note_age(&self, saved: Stamp, age_ms: Option<u64>, clock: &Clock) {
         let (stamps, aged_to) = (&self.annex().stamps, saved.plus_ms(age_ms.unwrap_or(0)).min(Stamp::RECEIVED_MAX));
         stamps.aged_to.store(offset_of(aged_to.wall_ms(), clock), Relaxed);
+        stamps.aged_from.set(saved);
         stamps.is_age_unknown.store(age_ms.is_none().into(), Relaxed);
     }
 
     /// The present according to the TTLs of the loaded snapshot. `None`: none was loaded.
     pub fn aged_to(&self, clock: &Clock) -> Option<Stamp> {
         read(&self.annex().stamps.aged_to, clock)
+    }
+
+    /// Whether the loaded snapshot has this stamp.
+    pub(crate) fn has_loaded(&self, saved: Stamp) -> bool {
+        self.annex().stamps.aged_from.get() == saved
     }
 
     /// Whether the wall clock was before that of the loaded snapshot, and no other host has told the age since.

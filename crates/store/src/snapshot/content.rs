@@ -195,13 +195,13 @@ pub fn load(store: &Store, config: &Config, mut input: impl Read + Seek) -> Resu
 }
 
 /// Corrects the TTLs of the snapshot that [`load`] has read from `input`, for a wall clock that was ahead by `ahead_ms`.
-/// Keys that were written since stay as they are. Errors (some may be corrected): the file is damaged, or is a later one.
+/// Keys that were written since stay as they are. Errors (some may be corrected): the file is damaged, or is another one.
 pub fn correct_age(store: &Store, mut input: impl Read + Seek, ahead_ms: i64) -> Result<(), LoadError> {
     input.rewind()?;
     let (decoder, header) = Decoder::open(&mut input)?;
     let (segment, clock) = (store.segment(), store.clock());
-    let aged_to = segment.aged_to(clock).filter(|_| header.origin != segment.origin());
-    let aged_to = aged_to.ok_or_else(|| io::Error::other("this host has replaced it since the load"))?;
+    let aged_to = segment.aged_to(clock).filter(|_| segment.has_loaded(header.stamp));
+    let aged_to = aged_to.ok_or_else(|| io::Error::other("it is not the one that was loaded"))?;
     let age_ms = aged_to.ms_since(header.stamp).saturating_add_signed(-ahead_ms);
     segment.guess_time(header.stamp, age_ms, clock);
     segment.note_age(header.stamp, Some(age_ms), clock);

@@ -7,7 +7,7 @@ use kv_store::clock::Clock;
 use kv_store::config::Config;
 use kv_store::metrics::Lost;
 use kv_store::record::{Key, KeyBuf, KeyState, Stamp, Term};
-use kv_store::snapshot::{LoadError, Loaded, load, write};
+use kv_store::snapshot::{LoadError, Loaded, correct_age, load, write};
 use kv_store::store::{Inherited, Store, StoreOptions, Ttl, Value, WriteRole};
 
 const TERM: Term = Term::with_count(1);
@@ -219,4 +219,28 @@ fn a_write_that_a_snapshot_delivers_does_not_overrule_the_next_one_of_its_host()
     owner.replay(&copy(&restored(&save(&neighbour), 2_000, true), "k"), TERM);
     owner.replay(&copy(&writer, "k"), TERM);
     assert_eq!(text(&owner, "k").as_deref(), Some("second"));
+}
+
+#[test]
+fn a_correction_of_the_age_restores_expired_keys_and_undoes_no_later_call() {
+    let before = host(1_000, true);
+    let older = save(&before);
+    for name in ["kept", "deleted", "set"] {
+        before.set(key(name), b"old", Some(60_000), OWNER).unwrap();
+    }
+    before.incr(key("hits"), 7, Some(60_000), OWNER).unwrap();
+    let bytes = save(&before);
+    // The stop has lasted 10 s, and the clock is an hour ahead.
+    let store = restored(&bytes, 3_611_000, true);
+    assert_eq!(text(&store, "kept"), None);
+    for name in ["deleted", "set"] {
+        store.set(key(name), b"new", None, WriteRole::Degraded).unwrap();
+    }
+    assert_eq!(store.del(key("deleted"), WriteRole::Degraded), Ok(true));
+    assert!(correct_age(&store, Cursor::new(&older), 3_600_000).is_err());
+    correct_age(&store, Cursor::new(&bytes), 3_600_000).unwrap();
+    store.verify().unwrap();
+    let texts = ["kept", "deleted", "set", "hits"].map(|name| text(&store, name));
+    assert_eq!(texts.each_ref().map(Option::as_deref), [Some("old"), None, Some("new"), Some("7")]);
+    assert_eq!(store.ttl(key("kept")), Ok(Ttl::Ms(50_000)));
 }

@@ -54,14 +54,11 @@ fn standing(node: &Node, node_id: &str) -> Standing {
     let has_stopped_alone = stopped_side.is_some() && (absences.is_rival(node_id) || node.config.two_host_failover);
     let parted = node.peers.parting().as_ref().map(|it| it.at);
     let missed = absences.synced(node_id).or(absences.since(node_id).map(|since| since.minus_ms(DOUBT_MS)));
+    let aged_to = node.segment.aged_to(node.store.clock()).filter(|_| !node.segment.is_age_unknown());
     Standing {
         now: node.segment.running_time(node.store.clock()).unwrap_or_default(),
         monotonic_ms: node.now_ms(),
-        aged_to: node
-            .segment
-            .aged_to(node.store.clock())
-            .filter(|_| !node.segment.is_age_unknown())
-            .unwrap_or_default(),
+        aged_to: aged_to.unwrap_or_default(),
         followed: annex.followed_at.get(),
         saved: annex.kept_followed_at.get(),
         stopped: if stopped_side.is_some() { position.leased_at.get() } else { Stamp::NONE },

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kv_store::record::Stamp;
 
-use crate::node::history::age::Opinions;
+use super::ages::Opinions;
 
 /// Monotonic clocks drift apart by at most one part in this many.
 const DRIFT: u64 = 5_000;
