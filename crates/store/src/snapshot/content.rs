@@ -202,7 +202,7 @@ pub fn correct_age(store: &Store, mut input: impl Read + Seek, ahead_ms: i64) ->
     let (segment, clock) = (store.segment(), store.clock());
     let aged_to = segment.aged_to(clock).filter(|_| segment.has_loaded(header.stamp));
     let aged_to = aged_to.ok_or_else(|| io::Error::other("it is not the one that was loaded"))?;
-    let age_ms = aged_to.ms_since(header.stamp).saturating_add_signed(-ahead_ms);
+    let age_ms = aged_to.wall_ms().saturating_sub(header.stamp.wall_ms()).saturating_add_signed(-ahead_ms);
     segment.guess_time(header.stamp, age_ms, clock);
     segment.note_age(header.stamp, Some(age_ms), clock);
     let source = source_of(&header, age_ms, clock);
