@@ -141,3 +141,41 @@ fn a_caller_keeps_the_new_counter_of_a_cut_off_owner_in_place_of_an_earlier_tomb
     assert_eq!(counter_value(&whole(&caller, KEY).state), Some(3));
     assert!(caller.is_pending(KEY));
 }
+
+/// The owner is on the other side of a failover, and has yet to pull the base.
+#[test]
+fn a_state_that_is_older_than_its_base_does_not_stop_a_replay() {
+    let writes: [fn(&Store); 3] = [
+        |it| it.set(KEY, b"last", None, WriteRole::Degraded).unwrap(),
+        |it| assert_eq!(it.expire(KEY, Some(60_000), WriteRole::Degraded), Ok(true)),
+        |it| assert_eq!(it.del(KEY, WriteRole::Degraded), Ok(true)),
+    ];
+    for (write, expected) in writes.into_iter().zip([Some("last"), Some("base"), None]) {
+        let (owner, writer) = (host(), host());
+        owner.set(KEY, b"old", None, OWNER).unwrap();
+        writer.apply_copy(&whole(&owner, KEY), true);
+        writer.set(KEY, b"base", None, OWNER).unwrap();
+        write(&writer);
+        owner.replay(&whole(&writer, KEY), Term::with_count(1_000));
+        assert_eq!(kv_store::store::text_of(&whole(&owner, KEY).state), expected.map(Into::into));
+    }
+}
+
+/// The owner may be away for long. Its counter must still add up with this one then.
+#[test]
+fn a_caller_remembers_the_counter_of_an_unanswered_increment_beside_a_raised_tombstone() {
+    let (owner, caller) = (host(), host());
+    owner.incr(KEY, 1, None, OWNER).unwrap();
+    owner.del(KEY, OWNER).unwrap();
+    caller.apply_copy(&whole(&owner, KEY), true);
+    let table = caller.segment().table();
+    table.member(1).origin.store(owner.segment().origin(), std::sync::atomic::Ordering::Release);
+    table.set_owner(kv_store::placement::slot(KEY.name), kv_store::segment::table::Owner::Member(1), TERM);
+    let stamp = caller.segment().hlc(caller.clock());
+    caller.expect_counter(KEY, (None, None), (stamp, stamp));
+
+    owner.adopt_as_owner(KEY, Term::with_count(18), true);
+    caller.apply_copy(&whole(&owner, KEY), true);
+    let shares = whole(&caller, KEY).state.counted().unwrap().clone();
+    assert!(shares.iter().any(|it| (it.incarnation.origin, it.incarnation.stamp) == (owner.segment().origin(), stamp)));
+}

@@ -1,5 +1,7 @@
 //! Hosts start from their snapshots, and the wall clock of one has become wrong during the stop.
 
+use kv_store::record::{KeyBuf, KeyState};
+
 use super::failovers::stop;
 use super::stage::{GOES_ON_MS, SPREAD_MS, Stage, Traffic};
 use super::*;
@@ -73,4 +75,25 @@ fn a_clock_that_is_ahead_ends_no_undelivered_count_beside_a_running_cluster() {
     stage.mend(&[2], &[0, 1]);
     stage.bring_up(&[2]);
     stage.until_all_have("7");
+}
+
+/// The cluster's copy arrives before the verdict, and becomes the base of the write.
+#[test]
+fn a_last_write_in_a_snapshot_gets_the_corrected_ttl() {
+    let mut stage = Stage::empty(3);
+    stage.run.snapshot_every_ms = Some(u64::MAX);
+    stage.bring_up(&[0, 1, 2]);
+    stage.set(0, b"old");
+    stage.run.pass(GOES_ON_MS);
+    stage.cut(&[0], &[1, 2], Traffic::All);
+    stage.call(0, Op::Set { value: Bytes::from_static(b"new"), ttl_ms: Some(STOP_MS), kind: None, over: None });
+    stage.run.pass(GOES_ON_MS);
+    stop(&mut stage, &[0]);
+    stage.run.pass_quietly(STOP_MS);
+    stage.run.play(Fault::SetWallClock { place: 0, ahead_ms: -172_800_000 });
+    stage.play(Fault::Start, &[0]);
+    let copy = KeyState { key: KeyBuf::new(stage.key()), state: stage.state(1).expect("the old value") };
+    stage.store(0).apply_copy(&copy, true);
+    stage.heal();
+    stage.never_for(GOES_ON_MS, "the expired value is back", |it| it.has(1, b"new"));
 }

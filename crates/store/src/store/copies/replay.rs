@@ -12,6 +12,18 @@ use crate::store::ops::order::UNREAD;
 use crate::store::ops::session::is_version;
 use crate::store::{Fail, Replayed, Store, WriteRole};
 
+impl Item {
+    /// Whether the base of this diverged write has followed `older`, whose host has yet to get that base. Another counter
+    /// may have grown since.
+    fn is_based_above(&self, older: &Self) -> bool {
+        older.stamp < self.stamp
+            && older.term <= self.term
+            && older.diverged.is_none()
+            && (older.form != Form::Counter || older.incarnation == self.incarnation)
+            && !is_version(older.incarnation)
+    }
+}
+
 impl Locked<'_> {
     /// Whether another write lies between the owner's entry and the diverged write.
     fn was_written(found: Option<&Item>, live: bool, write: &Item) -> bool {
@@ -19,7 +31,7 @@ impl Locked<'_> {
         // A dead entry is no rival if it is older than the base, or without a base than the first write.
         let is_older = write.begins_after(item) || item.stamp < write.stamp && item.term <= write.term;
         let over_nothing = !live && is_older && item.diverged.is_none();
-        !write.builds_on(item) && !over_nothing
+        !write.builds_on(item) && !write.is_based_above(item) && !over_nothing
     }
 
     /// Whether a new expiry brings its key along to an owner that has no live entry. It does if the key has begun without
@@ -34,7 +46,8 @@ impl Locked<'_> {
     fn replay(&mut self, change: &Change<'_>, state: &State, made: Diverged) -> Result<Replayed, Fail> {
         let (found, now_ms) = self.open(change);
         let (item, write) = (found.as_ref().map(|(_, item)| item), read(state));
-        let live = item.is_some_and(|item| item.is_live(now_ms));
+        let is_replaced = |item: &Item| write.is_based_above(item) && item.incarnation != write.incarnation;
+        let live = item.is_some_and(|item| item.is_live(now_ms) && !is_replaced(item));
         let missed = item.and_then(|item| write.missed_by(change.key, item));
         let made = missed.unwrap_or(made);
         let has_begun = live && write.form == Form::Counter && item.is_some_and(|item| item.is_same_counter(&write));

@@ -342,13 +342,18 @@ impl Store {
             (it.term, it.stamp, it.incarnation) == (entry.term, entry.stamp, entry.incarnation)
                 && it.diverged.map(|write| write.at) == entry.diverged.map(|write| write.at)
         };
+        // A copy of the cluster may have raised the entry, or have become its base.
+        let has_saved_expiry = |it: &Item| {
+            let written_at = it.diverged.map_or(it.stamp, |write| write.at);
+            (it.incarnation, written_at) == (entry.incarnation, entry.diverged.map_or(entry.stamp, |write| write.at))
+        };
         // The counter seemed to have expired.
         let is_begun_again = |it: &Item| it.diverged.is_none() && it.has_begun_without_owner();
         let _: Result<(), Fail> = self.attempt_for(hash, Room::Free, |locked| {
             let found = locked.find(key, hash);
             found.inspect(|at| _ = locked.pin(*at));
             let (item, content) = match (found.map(|at| locked.load(at)), &live) {
-                (Some(local), _) if is_saved(&local) && local.form != Form::Tombstone => {
+                (Some(local), _) if has_saved_expiry(&local) && local.form != Form::Tombstone => {
                     let expires_at = live.as_ref().map_or(self.clock().now_ms(), |(item, _)| item.expires_at);
                     (Item { expires_at, ..local }, Content::Keep)
                 }

@@ -13,6 +13,7 @@ use crate::record::{Body, Key, Lane, Share, Shares, Stamp, State};
 use crate::store::TOMBSTONE_GRACE_MS;
 use crate::store::memory::item::{Content, Form, Item, expiry_after, is_lasting};
 use crate::store::memory::layout::Meta;
+use crate::store::ops::order::UNREAD;
 use crate::store::ops::session::{is_version, kind_after_use};
 
 /// Normal transit time can make two expiries of one state differ by this much.
@@ -264,7 +265,10 @@ impl Facts<'_> {
             return Ok(item);
         }
         if item.form == Form::Tombstone {
-            let is_owed = |it: &&Share| is_own(it) || pending && (it.name.is_detached() || it.unconfirmed() != 0);
+            // An unread share names the counter that an owner may have begun for an unanswered increment.
+            let is_unread = |it: &Share| it.read_at == UNREAD && it.incarnation != local.incarnation;
+            let is_undelivered = |it: &Share| it.name.is_detached() || it.unconfirmed() != 0 || is_unread(it);
+            let is_owed = |it: &&Share| is_own(it) || pending && is_undelivered(it);
             let owed = local.shares.iter().filter(is_owed).filter(|it| !ended(&item, it.incarnation) && !has_ended(it));
             let shares: Shares = owed.copied().collect();
             if local.is_live(now_ms) && shares.of(local.incarnation).next().is_some() {
