@@ -195,6 +195,11 @@ impl Peers {
         Arc::make_mut(&mut self.current_owners()).assign(self.table(), slots, owner, None);
     }
 
+    /// Leaves these slots without an owner, in `term`.
+    pub fn leave_unowned(&self, slots: &SlotSet, term: Term) {
+        Arc::make_mut(&mut self.current_owners()).assign(self.table(), slots, Owner::Nobody, Some(term));
+    }
+
     /// Leaves the slots that the member at `index` owns in a term up to `term` without an owner. Returns whether there
     /// were any.
     fn disown(&self, index: u16, term: Term) -> bool {
@@ -511,7 +516,8 @@ impl Peers {
 
     /// Sends `request` to `node_id` without waiting. A stale member is not asked for copies.
     pub fn send(&self, node_id: &str, request: Request) -> CallResult<InFlight> {
-        if matches!(request, Request::Sync { .. } | Request::Differences(_) | Request::Fetch { .. })
+        use Request::{Compare, Differences, Fetch, Sync, SyncCells};
+        if matches!(request, Sync { .. } | SyncCells { .. } | Compare(_) | Differences(_) | Fetch { .. })
             && self.is_stale(node_id)
         {
             return Err(NotApplied(Cause::Disconnected));

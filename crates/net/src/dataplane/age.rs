@@ -114,7 +114,7 @@ pub fn aged(mut request: Request, late_ms: u64, call_max: Duration) -> Option<Re
         Request::Meet(_) => CHANGE_AGE_MAX,
         // The sender may have asked for other slots since, on a new connection. It would get no batches of those,
         // and see no gap.
-        Request::Sync { wants: Some(_), .. } => CHANGE_AGE_MAX,
+        Request::Sync { wants: Some(_), .. } | Request::Compare(_) => CHANGE_AGE_MAX,
         _ => Duration::MAX,
     };
     if u128::from(late_ms) > late_max.as_millis() {

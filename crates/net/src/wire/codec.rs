@@ -92,6 +92,8 @@ mod kind {
     pub const PROLONG: u8 = 0x52;
     pub const RAISE: u8 = 0x53;
     pub const UNWITNESSED: u8 = 0x54;
+    pub const COMPARE: u8 = 0x55;
+    pub const SYNC_CELLS: u8 = 0x56;
 
     pub const PONG: u8 = 0x81;
     pub const REPLY: u8 = 0x82;
@@ -113,6 +115,7 @@ mod kind {
     pub const MET: u8 = 0xa5;
     pub const SURVEYED: u8 = 0xb0;
     pub const RAISED: u8 = 0xb1;
+    pub const COMPARED: u8 = 0xb2;
 }
 
 /// Appends `request` as a frame.
@@ -157,6 +160,11 @@ pub fn encode_request(id: u64, request: &Request, out: &mut BytesMut) {
         Request::Differences(asked) => {
             encode_frame(kind::DIFFERENCES, id, out, |out| takeover::put_differences(out, asked))
         }
+        Request::Compare(asked) => encode_frame(kind::COMPARE, id, out, |out| takeover::put_compare(out, asked)),
+        Request::SyncCells { cursor, cells } => encode_frame(kind::SYNC_CELLS, id, out, |out| {
+            out.put_u64_le(*cursor);
+            takeover::put_cells(out, cells);
+        }),
         Request::Unwitnessed { slots, left_ms } => encode_frame(kind::UNWITNESSED, id, out, |out| {
             put_slots(out, slots);
             out.put_u32_le(*left_ms);
@@ -412,6 +420,8 @@ pub fn decode_request(frame: Frame) -> Result<(u64, Request), WireError> {
         }
         kind::SURVEY => Request::Survey { slots: slots(r)?, first: takeover::cell(r)? },
         kind::DIFFERENCES => Request::Differences(takeover::differences(r)?),
+        kind::COMPARE => Request::Compare(takeover::compare(r)?),
+        kind::SYNC_CELLS => Request::SyncCells { cursor: r.u64()?, cells: takeover::cells(r)? },
         kind::UNWITNESSED => Request::Unwitnessed { slots: slots(r)?, left_ms: r.u32()? },
         kind::PROLONG => Request::Prolong,
         kind::RAISE => Request::Raise { term: r.term()?, keys: takeover::raised_keys(r)? },
@@ -498,6 +508,7 @@ pub fn encode_response(id: u64, response: &Response, out: &mut BytesMut) {
             put_slots(out, released);
             put_list(out, owners, |out, owner| put_text(out, owner));
         }),
+        Response::Compared(page) => encode_frame(kind::COMPARED, id, out, |out| takeover::put_compared(out, page)),
         Response::Surveyed(page) => encode_frame(kind::SURVEYED, id, out, |out| takeover::put_survey_page(out, page)),
         Response::Raised { differing } => encode_frame(kind::RAISED, id, out, |out| {
             put_list(out, differing, |out, index| out.put_u32_le(*index));
@@ -554,6 +565,7 @@ pub fn decode_response(frame: Frame) -> Result<(u64, Response), WireError> {
         kind::ACKED => acked(r)?,
         kind::PAGE => Response::Page { copies: r.list(COPY_LEN_MIN, Reader::copy)?, next: r.option(Reader::u64)? },
         kind::CLAIMED => Response::Claimed { term: r.term()?, released: slots(r)?, owners: r.list(2, Reader::text)? },
+        kind::COMPARED => Response::Compared(takeover::compared(r)?),
         kind::SURVEYED => Response::Surveyed(takeover::survey_page(r)?),
         kind::RAISED => Response::Raised { differing: r.list(4, Reader::u32)? },
         kind::ANNOUNCED => Response::Announced { contested: slots(r)? },

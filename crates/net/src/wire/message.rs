@@ -6,7 +6,7 @@ use bytes::Bytes;
 use kv_store::error::{CallResult, Refusal};
 use kv_store::kind::Kind;
 use kv_store::record::{Incarnation, KeyBuf, KeyState, RequestId, Stamp, State, Term, WriteId};
-use kv_store::store::{Expected, Mark, Op, Outcome, Shortage};
+use kv_store::store::{Cell, Expected, Mark, Op, Outcome, Shortage};
 
 /// Where a host stands in the history of its cluster, as it tells one other host. [`Stamp::NONE`] means none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -317,6 +317,28 @@ pub struct SurveyPage {
     pub next: Option<u32>,
 }
 
+/// Asks for a page of a new survey, so that a host that returns can keep what is equal.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Compare {
+    /// The number of the sender's entries, which begins the survey. `None`: it has begun.
+    pub entries: Option<u64>,
+    /// 0 for the first page, then `next` of the previous page.
+    pub first: u32,
+    /// As in [`Request::Sync`]. If set, the survey has only keys that the receiver owns; otherwise its copies, too.
+    pub wants: Option<Wants>,
+}
+
+/// A part of the survey for [`Compare`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ComparedPage {
+    /// The receiver's [`Standing::followed`] when the survey began.
+    pub followed: Stamp,
+    /// Their expiries are remaining times. Empty while the survey runs.
+    pub cells: Vec<Cell>,
+    /// The first cell of the next page. `None`: nothing remains.
+    pub next: Option<u32>,
+}
+
 /// Selects the copies that a claimant may lack.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Differences {
@@ -493,6 +515,15 @@ pub enum Request {
     },
     /// Asks for a page of copies. Large values come as placeholders, unless they are diverged writes.
     Differences(Differences),
+    /// After `Voided` the sender must use Sync.
+    Compare(Compare),
+    /// Asks for a page of the keys that the receiver owns in certain cells. Values come as in [`Request::Sync`].
+    SyncCells {
+        /// 0 for the first page, then `next` of the previous page.
+        cursor: u64,
+        /// As in [`Differences`].
+        cells: Vec<(u16, u16)>,
+    },
     /// The sender's takeover is still under way, so its fences must begin anew. `Voided`: they have ended.
     Prolong,
     /// Names the slots that were taken over without any witness.
@@ -548,7 +579,7 @@ pub enum Response {
         /// The receiver's memory is full, so the sender should evict as much as it has added.
         shortage: Option<Shortage>,
     },
-    /// To Sync, Differences and Fetch.
+    /// To Sync, SyncCells, Differences and Fetch.
     Page {
         /// The copies.
         copies: Vec<KeyState>,
@@ -566,6 +597,8 @@ pub enum Response {
     },
     /// To Survey.
     Surveyed(SurveyPage),
+    /// To Compare.
+    Compared(ComparedPage),
     /// To Raise.
     Raised {
         /// Indexes of the keys whose state the receiver needs.

@@ -82,6 +82,8 @@ pub struct Round<'a> {
     pub is_cut_off: bool,
     /// A meeting has shown that its copies may bring back ended keys.
     pub is_behind: bool,
+    /// It is behind, and its clock has stood still.
+    pub has_lost_time: bool,
     /// A meeting has shown that it is one side of a failover, so the two merge by key.
     pub has_parted: bool,
     /// It holds the lease.
@@ -103,6 +105,18 @@ pub struct Round<'a> {
 }
 
 impl Round<'_> {
+    /// Whether it keeps those of its copies that a member has too. A paused neighbour would have the same wrong TTLs. And
+    /// tombstones may be evicted faster than it can compare, so it keeps nothing the second time in a row.
+    pub fn may_compare(&self) -> bool {
+        !self.has_lost_time && self.me.has_data()
+    }
+
+    /// The member with which it can compare them.
+    pub fn to_compare_with(&self) -> Option<&Report<'_>> {
+        let members = self.others.iter().filter(|other| other.is_running && other.is_reachable && !other.is_stale);
+        members.max_by_key(|other| other.cluster_time).filter(|_| self.may_compare())
+    }
+
     pub(super) fn is_any_ready(&self) -> bool {
         self.others.iter().any(Report::is_ready)
     }

@@ -19,6 +19,7 @@ pub(super) fn step(state: &State, round: &Round<'_>) -> (State, Vec<Action>) {
         (Verdict::Merge, _) => (Copies::Merging, None),
         // The end of the leave would cut the drop short.
         (Verdict::Drop, Copies::Followed | Copies::Isolated) if state.is_leaving() => (Copies::Isolated, None),
+        (Verdict::Drop, before) if awaits_comparison(before, round) => (Copies::Isolated, None),
         (Verdict::Drop, before) => (Copies::Dropped, Some(Action::DropCopies(loss(before, round)))),
     };
     let mut next = State { copies, ..state.clone() };
@@ -34,6 +35,16 @@ pub(super) fn step(state: &State, round: &Round<'_>) -> (State, Vec<Action>) {
     }
     actions.extend(action);
     (next, actions)
+}
+
+/// Whether the host may soon reach a member with which it can compare its copies. It then keeps those that are equal.
+fn awaits_comparison(copies: Copies, round: &Round<'_>) -> bool {
+    let has_just_met = match copies {
+        Copies::Followed => round.is_behind,
+        Copies::Isolated => round.search.steady_rounds < join::SILENT_SEED_ROUNDS,
+        _ => false,
+    };
+    has_just_met && round.may_compare() && round.to_compare_with().is_none()
 }
 
 /// `None`: nothing casts a doubt on the copies.

@@ -33,6 +33,11 @@ impl Ownership {
     /// Announces to `node_id` that this node owns `slots` in `term`. After a failure, all slots are announced later.
     pub(super) fn announce(self: &Arc<Self>, node_id: &str, slots: &SlotSet, term: Term) {
         let request = self.announcement(slots, term);
+        // The meeting may take a provisional takeover back.
+        if matches!(request, Request::Announce { provisional: true, .. }) && self.peers.is_stale(node_id) {
+            self.inner.lock().unannounced.insert(node_id.to_string());
+            return;
+        }
         let (ownership, node_id) = (self.clone(), node_id.to_string());
         task::spawn(async move {
             let told = ownership.peers.ask(&node_id, request, ANNOUNCE_TIMEOUT).await;

@@ -93,6 +93,8 @@ struct OwnershipState {
     contested: SlotSet,
     /// All slots need a new claim. One that is already under way may have missed the member that they need it for.
     must_claim_again: bool,
+    /// The slots that this node has taken provisionally from other owners, by their terms before.
+    borrowed: BTreeMap<Term, SlotSet>,
     /// The slots whose keys this node is still resending. A peer may lack those, although it has every batch.
     resending: SlotSet,
     /// The slots of the claim that is under way.
@@ -168,6 +170,7 @@ impl Ownership {
             quorum_loss: quorum_loss::QuorumLoss::default(),
             contested: SlotSet::new(),
             must_claim_again: false,
+            borrowed: BTreeMap::new(),
             resending: SlotSet::new(),
             claimed: SlotSet::new(),
             is_claim_void: false,
@@ -426,6 +429,7 @@ impl Ownership {
     fn note_taken(&self, slots: &SlotSet, sure: bool) {
         self.store.segment().annex().allowances.reserve.clear();
         self.replicator.forget_witnesses();
+        self.note_borrowed(slots);
         let mut inner = self.inner.lock();
         inner.silent_since = None;
         inner.has_abandoned_slots = false;

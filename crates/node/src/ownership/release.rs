@@ -1,4 +1,4 @@
-//! Gives up the slots of an ejected member that no claimant has taken. See `docs/design/membership.md`.
+//! Gives up slots without a handover: those of an ejected member, and provisional ones. See `docs/design/membership.md`.
 
 use std::time::Duration;
 
@@ -8,6 +8,7 @@ use tokio::time::Instant;
 
 use super::Ownership;
 use crate::lease::LEASE_MS;
+use crate::slots::SlotSet;
 
 impl Ownership {
     /// Gives up all slots without a handover, because this member is ejected. Returns a term that none of them exceeds.
@@ -31,6 +32,30 @@ impl Ownership {
         self.handoff.take_slots(released);
         inner.releasing_since = None;
         Some(inner.spent_term)
+    }
+
+    /// Remembers the terms of the other owners of `slots`, which this node is about to take. It forgets the slots that it
+    /// already holds, unless they are provisional.
+    pub(super) fn note_borrowed(&self, slots: &SlotSet) {
+        let (held, provisional) = (self.peers.held(), self.provisional());
+        let of_others = slots.minus(&held);
+        let (terms, mut inner) = (self.peers.owners().by_term(&of_others), self.inner.lock());
+        inner.borrowed.values_mut().for_each(|borrowed| borrowed.remove(&slots.minus(&held.and(&provisional))));
+        inner.borrowed.retain(|_, borrowed| !borrowed.is_empty());
+        terms.into_iter().for_each(|(term, slots)| inner.borrowed.entry(term).or_default().add(&slots));
+    }
+
+    /// Takes provisional takeovers back, because a quorum has owned those slots meanwhile. All that this host has written
+    /// in them is pending, and nothing has their terms. Announcing them would make their owners claim them again.
+    pub fn return_borrowed(&self) {
+        let borrowed = std::mem::take(&mut self.inner.lock().borrowed);
+        let provisional = self.provisional().and(&self.peers.owned());
+        borrowed.iter().for_each(|(term, slots)| self.peers.leave_unowned(&slots.and(&provisional), *term));
+        if borrowed.values().any(|slots| slots.overlaps(&provisional)) {
+            let mut inner = self.inner.lock();
+            (inner.is_claim_void, inner.stale) = (true, true);
+            self.store.resend_pending(&|_| true);
+        }
     }
 
     /// Whether [`Self::release_all`] has frozen slots, and must be called again.

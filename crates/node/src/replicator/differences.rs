@@ -8,12 +8,12 @@ use std::time::Duration;
 use kv_net::wire::message::{Differences, Request, Response, SlotRange};
 use kv_store::error::Refusal;
 use kv_store::placement::SLOTS;
-use kv_store::record::KeyState;
+use kv_store::record::{Key, KeyState, State};
 use kv_store::store::{CELLS_PER_SLOT, Mark};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::survey::{Begun, slot_of};
+use super::survey::Begun;
 use super::{BATCH_BYTES_MAX, NO_ROOM_RETRY, PAGE_TIMEOUT, Pulled, Replicator, Stored, weight};
 use crate::slots::SlotSet;
 
@@ -23,6 +23,9 @@ const KEYS_PER_PAGE: usize = 1_024;
 
 /// The pause of other walks during that search.
 const GIVE_WAY_FOR: Duration = Duration::from_millis(10);
+
+/// Copies, and the cursor of the next page.
+type Page = (Vec<KeyState>, Option<u64>);
 
 /// The result of asking a member for its survey.
 enum Compared {
@@ -61,6 +64,8 @@ impl Replicator {
                 anywhere.iter_mut().for_each(|(slot, all)| *all |= cells[usize::from(*slot)]);
             }
         }
+        let differing: u32 = anywhere.iter().map(|(_, cells)| cells.count_ones()).sum();
+        tracing::debug!(slots = anywhere.len(), differing, "compared the cells of a claim");
         // A member without a survey may differ in any cell.
         let has_all_surveys = !comparisons.iter().any(|(compared, ..)| matches!(compared, Compared::NeedsFullPull));
         let mut pulls = JoinSet::new();
@@ -102,9 +107,11 @@ impl Replicator {
             // Later pages may come from a later survey. The earliest mark covers both.
             let mark = earliest.take().unwrap_or(page.mark);
             if !page.digests.is_empty() {
-                let Ok(own) = own.digests().await else { return Compared::Interrupted };
-                for (cell, _) in page.digests.into_iter().filter(|theirs| own.binary_search(theirs).is_err()) {
-                    cells[usize::from(slot_of(cell))] |= 1 << (cell as usize % CELLS_PER_SLOT);
+                let Ok(own) = own.cells().await else { return Compared::Interrupted };
+                let differs =
+                    |theirs: &(u32, u64)| own.binary_search_by_key(theirs, |it| (it.number, it.digest)).is_err();
+                for (cell, _) in page.digests.into_iter().filter(differs) {
+                    cells[cell as usize / CELLS_PER_SLOT] |= 1 << (cell as usize % CELLS_PER_SLOT);
                 }
             }
             let Some(next) = page.next else { return Compared::Differs { cells, mark } };
@@ -135,13 +142,20 @@ impl Replicator {
 
     /// Serves [`Request::Differences`] for `node_id`. A busy or damaged store gives an error.
     pub async fn serve_differences(self: Arc<Self>, node_id: String, asked: Differences) -> Response {
-        let page = self.differing_copies(asked).await;
+        let mut by_slot = vec![None; SLOTS];
+        asked.cells.iter().for_each(|(slot, cells)| by_slot[usize::from(*slot)] = Some(*cells));
+        let read = |key: Key<'_>| self.store.pulled_state(key, self.rules.small_value_max);
+        let page = self.differing_copies(asked.cursor, &by_slot, Some(&asked.mark), &read).await;
+        self.answer_pull(&node_id, page)
+    }
+
+    pub(super) fn answer_pull(self: &Arc<Self>, node_id: &str, page: Result<Page, Refusal>) -> Response {
         if self.withholds_copies() {
             return Response::Voided;
         }
         self.post_all_receipts();
         if let Ok((_, None)) = page {
-            self.owe_applied_ids(&node_id);
+            self.owe_applied_ids(node_id);
         }
         page.map_or_else(Response::from, |(copies, next)| Response::Page { copies, next })
     }
@@ -155,20 +169,24 @@ impl Replicator {
         }
     }
 
-    async fn differing_copies(&self, asked: Differences) -> Result<(Vec<KeyState>, Option<u64>), Refusal> {
-        let mut by_slot = vec![None; SLOTS];
-        asked.cells.iter().for_each(|(slot, cells)| by_slot[usize::from(*slot)] = Some(*cells));
+    /// A page of [`kv_store::store::Store::differing_keys`], with the states that `read` gives.
+    pub(super) async fn differing_copies(
+        &self,
+        mut cursor: u64,
+        by_slot: &[Option<u16>],
+        mark: Option<&Mark>,
+        read: &(dyn Fn(Key<'_>) -> Result<Option<State>, Refusal> + Sync),
+    ) -> Result<Page, Refusal> {
         let deadline = Instant::now() + SEARCH_MAX;
         let mut keys = Vec::new();
-        let mut cursor = asked.cursor;
         let next = loop {
-            let (found, next) = self.store.differing_keys(cursor, &|slot| by_slot[usize::from(slot)], &asked.mark)?;
+            let (found, next) = self.store.differing_keys(cursor, &|slot| by_slot[usize::from(slot)], mark)?;
             keys.extend(found);
             match next {
                 Some(next) if keys.len() < KEYS_PER_PAGE && Instant::now() < deadline => cursor = next,
                 _ => break next,
             }
-            self.surveys.is_searching.store(true, Relaxed);
+            self.surveys.is_searching.fetch_or(mark.is_some(), Relaxed);
             tokio::task::yield_now().await;
         };
         // The states are read last, or their remaining times would be too long.
@@ -178,7 +196,7 @@ impl Replicator {
             if bytes >= BATCH_BYTES_MAX {
                 return Ok((copies, Some(cursor)));
             }
-            let state = self.store.pulled_state(key.as_key(), self.rules.small_value_max)?;
+            let state = read(key.as_key())?;
             let copy = state.map(|state| KeyState { key, state });
             bytes += copy.as_ref().map_or(0, weight);
             copies.extend(copy);

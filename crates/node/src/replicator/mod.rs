@@ -1,7 +1,7 @@
 //! Replication: an owner sends the latest state of each changed key, in numbered and acknowledged batches.
 //!
 //! A batch holds states and the ids of the requests whose effect they show. Keys that a peer misses wait in
-//! its backlog. Only if the sender has lost track does the peer see a gap, and pull all keys again.
+//! its backlog. Only if the sender has lost track does the peer see a gap, and pull what differs.
 //! See `docs/design/replication.md`.
 //!
 //! A joining node may own slots once it has pulled from every ready member without a gap and can call all of them. It
@@ -13,6 +13,7 @@ mod applied_ids;
 mod backlog;
 mod catchup;
 mod commit;
+mod comparison;
 mod differences;
 mod flow;
 mod new_replicas;
@@ -83,6 +84,28 @@ pub enum Pulled {
     Interrupted,
     /// Some copies did not fit in memory.
     NoRoom,
+}
+
+/// What a pull asks a peer for.
+enum Pages {
+    /// All its entries in these slots.
+    Copies(Vec<SlotRange>),
+    /// The keys that it owns in these slots, and these copies in later batches.
+    Owned(Vec<SlotRange>, Wants),
+    /// The keys that it owns in these cells, which differ.
+    Cells(Vec<(u16, u16)>),
+}
+
+impl Pages {
+    fn request(&self, cursor: u64, is_first: bool) -> Request {
+        match self {
+            Self::Copies(slots) => Request::Sync { cursor, slots: slots.clone(), owned: false, wants: None },
+            Self::Owned(slots, wants) => {
+                Request::Sync { cursor, slots: slots.clone(), owned: true, wants: is_first.then(|| wants.clone()) }
+            }
+            Self::Cells(cells) => Request::SyncCells { cursor, cells: cells.clone() },
+        }
+    }
 }
 
 /// Whether this host has caught up with a peer's keys.
@@ -531,11 +554,12 @@ impl Replicator {
         loop {
             let Some((wanted, first, slots)) = self.plan_pull(&node_id, generation) else { return };
             let mut cursor = first;
+            let plan = self.plan_pages(&node_id, &wanted, first, slots).await;
             let pulled = loop {
+                let Some(pages) = &plan else { break Pulled::Interrupted };
                 // After a gap the pull must begin again. If gaps keep coming, the later keys need their turn too.
                 let is_in_vain = || may_give_up && has_gap();
-                let wants = Some(wanted.to_wire());
-                let pulled = self.pull_from(&node_id, &mut cursor, &slots, wants, &is_in_vain).await;
+                let pulled = self.pull_from(&node_id, &mut cursor, pages, &is_in_vain).await;
                 if pulled != Pulled::Interrupted || cursor == first || cursor == 0 || has_gap() {
                     break pulled;
                 }
@@ -595,29 +619,26 @@ impl Replicator {
         if self.inner.lock().no_room_at.is_some_and(|at| at.elapsed() < NO_ROOM_RETRY.0) {
             return Pulled::NoRoom;
         }
-        let pulled = self.pull_from(node_id, &mut 0, &slots, None, &|| false).await;
+        let pulled = self.pull_from(node_id, &mut 0, &Pages::Copies(slots), &|| false).await;
         if pulled == Pulled::NoRoom {
             self.inner.lock().no_room_at = Some(Instant::now());
         }
         pulled
     }
 
-    /// Pulls from `cursor` on, and leaves it where an interrupted pull can go on. With `wants`, pulls only the keys that
-    /// `node_id` owns. The sender makes each page while this host stores the one before.
+    /// Pulls from `cursor` on, and leaves it where an interrupted pull can go on. The sender makes each page while this
+    /// host stores the one before.
     async fn pull_from(
         &self,
         node_id: &str,
         cursor: &mut u64,
-        slots: &[SlotRange],
-        wants: Option<Wants>,
+        pages: &Pages,
         is_in_vain: &(dyn Fn() -> bool + Sync),
     ) -> Pulled {
-        let (sender_owns, mut room) = (wants.is_some(), true);
-        let ask = |cursor, wants| {
-            self.peers.send(node_id, Request::Sync { cursor, slots: slots.to_vec(), owned: sender_owns, wants }).ok()
-        };
+        let (sender_owns, mut room) = (!matches!(pages, Pages::Copies(_)), true);
+        let ask = |cursor, is_first| self.peers.send(node_id, pages.request(cursor, is_first)).ok();
         let meeting = self.peers.meeting_with(node_id);
-        let mut asked = ask(*cursor, wants);
+        let mut asked = ask(*cursor, true);
         loop {
             let Some(in_flight) = asked else { return Pulled::Interrupted };
             let Ok(Ok(Response::Page { copies, next })) = tokio::time::timeout(PAGE_TIMEOUT, in_flight.answer()).await
@@ -628,7 +649,7 @@ impl Replicator {
             if meeting.is_none() || self.peers.meeting_with(node_id) != meeting {
                 return Pulled::Interrupted;
             }
-            asked = next.filter(|_| !(room && is_in_vain())).and_then(|next| ask(next, None));
+            asked = next.filter(|_| !(room && is_in_vain())).and_then(|next| ask(next, false));
             if asked.is_some() {
                 // The link's task sends the request.
                 tokio::task::yield_now().await;

@@ -39,40 +39,21 @@ impl Replicator {
         }
         // A pull says with its first page what it wants.
         let is_repair = cursor == 0 && wants.is_none();
-        let (scope, no_room, whole) = {
-            let mut inner = self.inner.lock();
-            if let Some(wants) = wants
-                && self.peers.view().member(node_id).is_some()
-            {
-                let position = inner.position;
-                inner.receiver(node_id, position).set_wants(Wanted::from_wire(&wants), position);
-                // A commit may wait for this peer to ask for its slot.
-                self.acked.notify_waiters();
-            }
-            let whole = matches!(
-                inner.receivers.get(node_id).and_then(|receiver| receiver.wants.as_ref()),
-                Some(Wanted::Slots(_))
-            );
-            (inner.scope.clone(), inner.without_room(), whole)
-        };
+        wants.inspect(|wants| self.take_wants(node_id, wants));
+        let whole = self.wanted_by(node_id) != Wanted::All;
         // The peer would mistake the keys of a slot that has moved for keys that have ended.
         if owned && (is_repair || !whole) && !SlotSet::of(slots).is_subset(&self.peers.held()) {
             return Response::Error("slots are changing their owner".into());
         }
-        let me = self.peers.view().me().info.node_id.clone();
         let wanted = (!slots.is_empty()).then(|| SlotSet::of(slots));
-        let takes_spares =
-            self.peers.view().member(node_id).is_some_and(|it| !it.info.client) && !no_room.contains(node_id);
         // A node that collects copies fetches the missing bytes later, from one host.
-        let needs_bytes = |key: Key<'_>, len: u32| {
-            let is_replica = || scope.replicas(placement::slot(key.name), &me, &no_room).contains(&node_id);
-            owned && (whole || is_replica() || takes_spares && len <= self.spare_copy_max(key))
-        };
+        let needs_bytes = self.needs_bytes(node_id);
+        let needs_bytes = |key: Key<'_>, len: u32| owned && needs_bytes(key, len);
         let whole_max = |key: Key<'_>| {
             let slot = placement::slot(key.name);
             let asked = wanted.as_ref().is_none_or(|wanted| wanted.contains(slot))
                 && (!owned || self.peers.table().holds(slot));
-            asked.then(|| scope.small_value_max())
+            asked.then_some(self.rules.small_value_max)
         };
         // A client would walk all its copies for each member.
         let owns_none = owned && cursor == 0 && !self.peers.holds_any();
@@ -85,6 +66,34 @@ impl Replicator {
             self.owe_applied_ids(node_id);
         }
         page.map_or_else(Response::from, |(copies, next)| Response::Page { copies, next })
+    }
+
+    /// The copies that `node_id` has asked for.
+    pub(super) fn wanted_by(&self, node_id: &str) -> Wanted {
+        self.inner.lock().receivers.get(node_id).and_then(|receiver| receiver.wants.clone()).unwrap_or(Wanted::All)
+    }
+
+    /// Tells whether a pull by `node_id` gets the bytes of this owner's large value, which has so many.
+    pub(super) fn needs_bytes(&self, node_id: &str) -> impl Fn(Key<'_>, u32) -> bool + Sync {
+        let (view, scope, no_room) = (self.peers.view(), self.scope(), self.inner.lock().without_room());
+        let whole = self.wanted_by(node_id) != Wanted::All;
+        let takes_spares = view.member(node_id).is_some_and(|it| !it.info.client) && !no_room.contains(node_id);
+        move |key, len| {
+            let me = &view.me().info.node_id;
+            let is_replica = || scope.replicas(placement::slot(key.name), me, &no_room).contains(&node_id);
+            whole || is_replica() || takes_spares && len <= self.spare_copy_max(key)
+        }
+    }
+
+    /// Makes all later batches for `node_id` have these copies.
+    pub(super) fn take_wants(&self, node_id: &str, wants: &Wants) {
+        if self.peers.view().member(node_id).is_some() {
+            let mut inner = self.inner.lock();
+            let position = inner.position;
+            inner.receiver(node_id, position).set_wants(Wanted::from_wire(wants), position);
+            // A commit may wait for this peer to ask for its slot.
+            self.acked.notify_waiters();
+        }
     }
 
     /// Returns this host's whole states of `keys`, as many as fit in a page. With `older`, a placeholder is answered

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use kv_store::segment::table::Owner;
 
 use super::scope::Wanted;
-use super::{NO_ROOM_RETRY, PULL_RETRY, Pulled, Replicator};
+use super::{NO_ROOM_RETRY, PULL_RETRY, Pages, Pulled, Replicator};
 use crate::slots::SlotSet;
 use crate::task;
 
@@ -60,7 +60,9 @@ impl Replicator {
             // The owner refuses a page if one of the slots has moved.
             let pulled = match self.peers.view().is_me(&owner) {
                 true => Pulled::All,
-                false => self.pull_from(&owner, &mut 0, &ranges, Some(Wanted::All.to_wire()), &has_changed).await,
+                false => {
+                    self.pull_from(&owner, &mut 0, &Pages::Owned(ranges, Wanted::All.to_wire()), &has_changed).await
+                }
             };
             if pulled == Pulled::NoRoom {
                 pause = NO_ROOM_RETRY.1;

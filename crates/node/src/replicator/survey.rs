@@ -9,9 +9,10 @@ use std::time::Duration;
 
 use kv_net::wire::message::{Response, SlotRange, SurveyPage};
 use kv_store::error::Refusal;
+use kv_store::record::Stamp;
 use kv_store::segment::position::WakeState;
 use kv_store::segment::table::Owner;
-use kv_store::store::{CELLS_PER_SLOT, Mark, Survey};
+use kv_store::store::{Cell, Mark, Survey};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -29,11 +30,14 @@ const WAIT_MAX: Duration = Duration::from_millis(500);
 /// A claimant that keeps evicting copies would otherwise begin one with each retry.
 const SURVEYS_MAX: usize = 3;
 
+/// Most surveys for hosts that return. Further hosts pull all keys.
+const ASKED_MAX: usize = 6;
+
 /// Most digests in one reply.
 const DIGESTS_PER_PAGE: usize = 16_384;
 
-/// The cells that have entries, ascending, each with its digest.
-pub(super) type CellDigests = Arc<[(u32, u64)]>;
+/// The cells that have entries, ascending.
+pub(super) type Cells = Arc<[Cell]>;
 
 /// This host's part in takeovers.
 #[derive(Default)]
@@ -44,6 +48,9 @@ pub(super) struct Surveys {
     pub is_searching: AtomicBool,
 }
 
+/// A node id, and whether that host follows this one's batches.
+pub(super) type Asker = (String, bool);
+
 /// A survey, with what held at its start.
 pub(super) struct Begun {
     slots: SlotSet,
@@ -51,14 +58,17 @@ pub(super) struct Begun {
     owners: Arc<Owners>,
     copies_dropped: u32,
     mark: Mark,
-    result: OnceLock<Result<CellDigests, Refusal>>,
+    pub followed: Stamp,
+    /// The host that has asked for a new one.
+    asker: Option<Asker>,
+    result: OnceLock<Result<Cells, Refusal>>,
     /// It wakes the claimants in their order. A `watch` does so at random, and a seed would not repeat its run.
     ended: Notify,
 }
 
 impl Begun {
     /// Waits for the end of the walk. Errors: Busy, Damaged.
-    pub(super) async fn digests(&self) -> Result<CellDigests, Refusal> {
+    pub(super) async fn cells(&self) -> Result<Cells, Refusal> {
         loop {
             let ended = self.ended.notified();
             if let Some(result) = self.result.get() {
@@ -67,18 +77,23 @@ impl Begun {
             ended.await;
         }
     }
-}
 
-/// The slot of a cell.
-pub(super) fn slot_of(cell: u32) -> u16 {
-    (cell as usize / CELLS_PER_SLOT) as u16
+    /// The cells of `slots` from `first` on that fit in a reply, and the first of the next. Errors: Busy, Damaged.
+    pub(super) async fn page(&self, slots: &SlotSet, first: u32) -> Result<(Vec<Cell>, Option<u32>), Refusal> {
+        let Ok(cells) = tokio::time::timeout(WAIT_MAX, self.cells()).await else {
+            return Ok((Vec::new(), Some(first)));
+        };
+        let cells = cells?;
+        let mut asked = cells.iter().filter(|cell| cell.number >= first && slots.contains(cell.slot()));
+        Ok((asked.by_ref().take(DIGESTS_PER_PAGE).copied().collect(), asked.next().map(|cell| cell.number)))
+    }
 }
 
 impl Replicator {
-    /// Begins a survey of `orphans`, the slots whose owner has left the view. Forgets all earlier ones:
+    /// Begins a survey of `orphans`, the slots whose owner has left the view. Forgets those of earlier claims:
     /// with other members, this host may have dropped copies that they count.
     pub fn survey_ahead(self: &Arc<Self>, orphans: &SlotSet) {
-        self.surveys.begun.lock().clear();
+        self.surveys.begun.lock().retain(|it| it.asker.is_some());
         if !orphans.is_empty() {
             self.own_survey(orphans);
         }
@@ -90,10 +105,10 @@ impl Replicator {
     }
 
     fn find_or_begin(self: &Arc<Self>, slots: &SlotSet, suits: impl Fn(&Begun) -> bool) -> Arc<Begun> {
-        let table = self.peers.table();
         let owners = self.peers.owners();
-        let mut surveys = self.surveys.begun.lock();
-        let covering = surveys.iter().filter(|it| slots.is_subset(&it.slots.and(&owners.unchanged_since(&it.owners))));
+        let surveys = self.surveys.begun.lock();
+        let of_claims = surveys.iter().filter(|it| it.asker.is_none());
+        let covering = of_claims.filter(|it| slots.is_subset(&it.slots.and(&owners.unchanged_since(&it.owners))));
         if let Some((_, begun)) = (1..).zip(covering).find(|(count, it)| suits(it) || *count == SURVEYS_MAX) {
             return begun.clone();
         }
@@ -103,21 +118,38 @@ impl Replicator {
         if slots.overlaps(&unowned) {
             slots.add(&unowned);
         }
+        drop(surveys);
+        self.begin_survey(slots, None)
+    }
+
+    /// The last survey of `asker`, unless that needs a new one. `None`: too many hosts have begun one.
+    pub(super) fn survey_for(self: &Arc<Self>, asker: Asker, slots: &SlotSet, is_new: bool) -> Option<Arc<Begun>> {
+        let surveys = self.surveys.begun.lock();
+        let last = surveys.iter().rfind(|it| !is_new && it.asker.as_ref() == Some(&asker)).cloned();
+        let has_room = surveys.iter().filter(|it| it.asker.is_some()).count() < ASKED_MAX;
+        drop(surveys);
+        last.or_else(|| has_room.then(|| self.begin_survey(slots.clone(), Some(asker))))
+    }
+
+    fn begin_survey(self: &Arc<Self>, slots: SlotSet, asker: Option<Asker>) -> Arc<Begun> {
         let begun = Arc::new(Begun {
             slots,
-            owners,
-            copies_dropped: table.copies_dropped(),
+            owners: self.peers.owners(),
+            copies_dropped: self.peers.table().copies_dropped(),
             mark: self.store.mark_now(),
+            followed: self.store.segment().annex().followed_at.get(),
+            asker,
             result: OnceLock::new(),
             ended: Notify::new(),
         });
-        surveys.push(begun.clone());
+        self.surveys.begun.lock().push(begun.clone());
         task::spawn(self.clone().run_survey(begun.clone()));
         begun
     }
 
     async fn run_survey(self: Arc<Self>, begun: Arc<Begun>) {
-        let result = self.digest_cells(&begun.slots).await;
+        let survey = self.survey(Survey::new(self.rules.small_value_max), &begun.slots).await;
+        let result = survey.map(|survey| survey.cells().collect());
         let kept_for = if result.is_ok() { KEPT_FOR } else { crate::busy::RETRY_EVERY };
         begun.result.get_or_init(|| result);
         begun.ended.notify_waiters();
@@ -125,8 +157,8 @@ impl Replicator {
         self.surveys.begun.lock().retain(|other| !Arc::ptr_eq(other, &begun));
     }
 
-    async fn digest_cells(&self, slots: &SlotSet) -> Result<CellDigests, Refusal> {
-        let mut survey = Survey::new(self.rules.small_value_max);
+    /// Adds the entries of `slots` to an empty survey. Errors: Busy, Damaged.
+    pub(super) async fn survey(&self, mut survey: Survey, slots: &SlotSet) -> Result<Survey, Refusal> {
         let mut cursor = 0;
         while let Some(next) = self.store.survey(cursor, &|slot| slots.contains(slot), &mut survey)? {
             cursor = next;
@@ -134,7 +166,7 @@ impl Replicator {
         }
         // The claim's term must also exceed those of the copies that do not travel.
         survey.terms().for_each(|(slot, term)| self.peers.note_copy_term(slot, term));
-        Ok(survey.digests().collect())
+        Ok(survey)
     }
 
     /// Whether [`Self::page`] withholds this host's copies.
@@ -150,16 +182,9 @@ impl Replicator {
         }
         let slots = SlotSet::of(&slots);
         let begun = self.find_or_begin(&slots, |_| true);
-        let mut page = SurveyPage { mark: begun.mark.clone(), digests: Vec::new(), next: Some(first) };
-        match tokio::time::timeout(WAIT_MAX, begun.digests()).await {
-            Ok(Ok(digests)) => {
-                let mut asked = digests.iter().filter(|(cell, _)| *cell >= first && slots.contains(slot_of(*cell)));
-                page.digests.extend(asked.by_ref().take(DIGESTS_PER_PAGE));
-                page.next = asked.next().map(|(cell, _)| *cell);
-            }
-            Ok(Err(refusal)) => return refusal.into(),
-            Err(_still_running) => {}
-        }
-        Response::Surveyed(page)
+        begun.page(&slots, first).await.map_or_else(Response::from, |(cells, next)| {
+            let digests = cells.iter().map(|cell| (cell.number, cell.digest)).collect();
+            Response::Surveyed(SurveyPage { mark: begun.mark.clone(), digests, next })
+        })
     }
 }

@@ -1,7 +1,9 @@
 //! Faults in a fixed order, which random plans seldom meet. Each scene fails without one mechanism.
 
 use bytes::Bytes;
+use kv_net::dataplane::Peer;
 use kv_net::wire::message::Response;
+use kv_net::wire::message::SlotRange;
 use kv_node::caller::Why;
 use kv_store::error::Refusal;
 use kv_store::placement;
@@ -14,6 +16,7 @@ use super::*;
 mod adoption;
 mod catching_up;
 mod clocks;
+mod comparisons;
 mod copies;
 mod dead_quorum;
 mod early_shares;
@@ -511,6 +514,28 @@ fn a_provisional_owner_takes_no_lease_while_a_member_sees_the_previous_owner() {
     assert_one_side_has_the_lease(run, &majority);
 }
 
+/// Once `to` sees `from`, it hears that this host has taken the first key's slot provisionally. A host announces that only to
+/// one whose lease has lapsed at their meeting.
+fn announce_provisional(run: &mut Run, from: HostIndex, to: HostIndex) {
+    let (slot, node_id, deadline) = (run.workload.keys[0].slot, run.hosts[from].node_id.clone(), run.now + 5_000);
+    let term = run.hosts[from].machine.as_ref().expect("a machine").segment.table().term(slot);
+    let node = run.hosts[to].process.as_ref().expect("a node").node.clone();
+    let (generation, origin) = loop {
+        if let Some(member) = node.peers.view().member(&node_id) {
+            break (member.info.generation, member.info.origin);
+        }
+        assert!(run.now < deadline, "n{to} does not see n{from}");
+        run.step();
+    };
+    let peer = Peer { node_id, generation, origin, stream: 1, address: None, client: false, local: false, protocol: 4 };
+    let slots = [SlotRange { first: slot, count: 1 }];
+    run.hosts[to]
+        .process
+        .as_ref()
+        .expect("a node")
+        .enter(|_| drop(node.ownership.take_announcement(&peer, &slots, term, true)));
+}
+
 /// Needs the reminder for a slot whose owner is alive, but is not the intended one.
 #[test]
 fn a_host_does_not_stay_with_an_owner_that_has_forgotten_its_takeover() {
@@ -530,10 +555,8 @@ fn a_host_does_not_stay_with_an_owner_that_has_forgotten_its_takeover() {
             run.step();
         }
         run.play(Fault::Mend { lines: between(&[forgetful], &[witness]) });
-        while owner_for_witness(&run) != Some(forgetful) {
-            assert!(run.now < 15_000, "no announcement");
-            run.step();
-        }
+        announce_provisional(&mut run, forgetful, witness);
+        assert_eq!(owner_for_witness(&run), Some(forgetful));
         [Fault::KillHost(forgetful), Fault::Start(forgetful)].into_iter().for_each(|fault| run.play(fault));
         run.heal();
         run.pass(AGREE_WITHIN_MS);

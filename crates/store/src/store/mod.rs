@@ -26,7 +26,7 @@ pub use copies::placeholders::Held;
 pub use copies::raise::Raised;
 pub use copies::reset::{Inherited, is_remnant};
 pub use copies::saved::{SavedEntry, Source};
-pub use copies::survey::{CELLS_PER_SLOT, KeyAt, Mark, Survey};
+pub use copies::survey::{CELLS_PER_SLOT, Cell, EqualCells, KeyAt, Mark, Survey};
 pub use ledger::account::{Account, Amount, Ledger, amounts_of};
 pub use ledger::covers::COVER_MS;
 use memory::layout::Area;

@@ -26,11 +26,11 @@ fn replicate(owner: &Store, replica: &Store) {
 fn digests(store: &Store) -> Vec<(u32, u64)> {
     let mut survey = Survey::new(512);
     assert_eq!(store.survey(0, &|_| true, &mut survey), Ok(None));
-    survey.digests().collect()
+    survey.cells().map(|cell| (cell.number, cell.digest)).collect()
 }
 
 fn has_changed(store: &Store, mark: &Mark) -> bool {
-    !store.differing_keys(0, &|_| Some(0), mark).unwrap().0.is_empty()
+    !store.differing_keys(0, &|_| Some(0), Some(mark)).unwrap().0.is_empty()
 }
 
 fn writes() -> [Op; 6] {

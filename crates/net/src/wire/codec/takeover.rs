@@ -1,12 +1,13 @@
-//! Encodes and decodes the messages by which a claimant compares its copies with those of its peers.
+//! Encodes and decodes the messages by which a host compares its copies with those of its peers.
 
 use bytes::{BufMut, BytesMut};
 use kv_store::placement::SLOTS;
-use kv_store::store::{CELLS_PER_SLOT, Mark};
+use kv_store::store::{CELLS_PER_SLOT, Cell, Mark};
 
+use super::{put_wants, wants};
 use crate::wire::WireError;
-use crate::wire::body::{KEY_LEN_MIN, Reader, put_key, put_list, put_option};
-use crate::wire::message::{Differences, RaisedKey, SurveyPage};
+use crate::wire::body::{KEY_LEN_MIN, Reader, put_key, put_list, put_option, put_ttl};
+use crate::wire::message::{Compare, ComparedPage, Differences, RaisedKey, SurveyPage};
 
 pub(super) fn put_survey_page(out: &mut BytesMut, page: &SurveyPage) {
     put_mark(out, &page.mark);
@@ -24,18 +25,54 @@ pub(super) fn survey_page(r: &mut Reader) -> Result<SurveyPage, WireError> {
 pub(super) fn put_differences(out: &mut BytesMut, asked: &Differences) {
     out.put_u64_le(asked.cursor);
     put_mark(out, &asked.mark);
-    put_list(out, &asked.cells, |out, (slot, cells)| {
+    put_cells(out, &asked.cells);
+}
+
+pub(super) fn differences(r: &mut Reader) -> Result<Differences, WireError> {
+    Ok(Differences { cursor: r.u64()?, mark: mark(r)?, cells: cells(r)? })
+}
+
+pub(super) fn put_cells(out: &mut BytesMut, cells: &[(u16, u16)]) {
+    put_list(out, cells, |out, (slot, cells)| {
         out.put_u16_le(*slot);
         out.put_u16_le(*cells);
     });
 }
 
-pub(super) fn differences(r: &mut Reader) -> Result<Differences, WireError> {
+pub(super) fn cells(r: &mut Reader) -> Result<Vec<(u16, u16)>, WireError> {
     let cells_of_slot = |r: &mut Reader| match r.u16()? {
         slot if usize::from(slot) < SLOTS => Ok((slot, r.u16()?)),
         _ => Err(r.invalid("slot")),
     };
-    Ok(Differences { cursor: r.u64()?, mark: mark(r)?, cells: r.list_up_to(SLOTS, 4, cells_of_slot)? })
+    r.list_up_to(SLOTS, 4, cells_of_slot)
+}
+
+pub(super) fn put_compare(out: &mut BytesMut, asked: &Compare) {
+    put_option(out, asked.entries, |out, entries| out.put_u64_le(entries));
+    out.put_u32_le(asked.first);
+    put_wants(out, asked.wants.as_ref());
+}
+
+pub(super) fn compare(r: &mut Reader) -> Result<Compare, WireError> {
+    Ok(Compare { entries: r.option(Reader::u64)?, first: cell(r)?, wants: wants(r)? })
+}
+
+pub(super) fn put_compared(out: &mut BytesMut, page: &ComparedPage) {
+    out.put_u64_le(page.followed.to_bits());
+    put_list(out, &page.cells, |out, cell| {
+        out.put_u32_le(cell.number);
+        out.put_u64_le(cell.digest);
+        out.put_u64_le(cell.term.to_bits());
+        put_ttl(out, cell.expiry);
+    });
+    put_option(out, page.next, |out, next| out.put_u32_le(next));
+}
+
+pub(super) fn compared(r: &mut Reader) -> Result<ComparedPage, WireError> {
+    let summary = |r: &mut Reader| {
+        Ok(Cell { number: cell(r)?, digest: r.u64()?, term: r.term()?, expiry: r.option(Reader::ttl)? })
+    };
+    Ok(ComparedPage { followed: r.stamp()?, cells: r.list(21, summary)?, next: r.option(cell)? })
 }
 
 pub(super) fn put_raised_keys(out: &mut BytesMut, keys: &[RaisedKey]) {

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use kv_store::error::NoReply::{NotApplied, Unknown};
 use kv_store::error::{Cause, Refusal};
 use kv_store::record::{Body, Diverged, Incarnation, KeyState, Name, Row, Series, Share, Shares, Stamp, State, Term};
-use kv_store::store::{CELLS_PER_SLOT, Expected, Mark};
+use kv_store::store::{CELLS_PER_SLOT, Cell, Expected, Mark};
 use proptest::collection::vec;
 use proptest::option;
 use proptest::prelude::*;
@@ -12,12 +12,14 @@ use proptest::prelude::*;
 use super::super::body::NUMBER_END;
 use super::super::frame::{HEADER_LEN, decode_frame};
 use super::*;
-use crate::wire::message::{Confirmation, Differences, DirectCalls, DirectReplies, Keeps, RaisedKey, SurveyPage};
+use crate::wire::message::{
+    Compare, ComparedPage, Confirmation, Differences, DirectCalls, DirectReplies, Keeps, RaisedKey, SurveyPage,
+};
 
 /// The second range of request types.
 const FURTHER: std::ops::RangeInclusive<u8> = kind::WAS_CONNECTED..=kind::MEET;
 const RESPONSES: std::ops::RangeInclusive<u8> = 0x81..=0x8b;
-const OF_TAKEOVER: std::ops::RangeInclusive<u8> = kind::SURVEY..=kind::UNWITNESSED;
+const OF_TAKEOVER: std::ops::RangeInclusive<u8> = kind::SURVEY..=kind::SYNC_CELLS;
 
 fn is_request(kind: u8) -> bool {
     let ranges = [kind::REQUESTS, FURTHER, OF_TAKEOVER, kind::SEAL..=kind::SEAL];
@@ -226,6 +228,10 @@ fn arb_takeover_request() -> impl Strategy<Value = Request> {
         (arb_slots(), arb_cell()).prop_map(|(slots, first)| Request::Survey { slots, first }),
         (any::<u64>(), arb_mark(), vec((0..SLOTS as u16, any::<u16>()), 0..4))
             .prop_map(|(cursor, mark, cells)| Request::Differences(Differences { cursor, mark, cells })),
+        (any::<Option<u64>>(), arb_cell(), option::of(arb_slots().prop_map(Wants::Slots)))
+            .prop_map(|(entries, first, wants)| Request::Compare(Compare { entries, first, wants })),
+        (any::<u64>(), vec((0..SLOTS as u16, any::<u16>()), 0..4))
+            .prop_map(|(cursor, cells)| Request::SyncCells { cursor, cells }),
         Just(Request::Prolong),
         any::<u32>()
             .prop_map(|left_ms| Request::Unwitnessed { slots: vec![SlotRange { first: 7, count: 2 }], left_ms }),
@@ -326,6 +332,13 @@ fn arb_response() -> impl Strategy<Value = Response> {
         (option::of(".{0,20}"), arb_term()).prop_map(|(owner, term)| Response::NotOwner { owner, term }),
         (arb_mark(), vec((arb_cell(), any::<u64>()), 0..4), option::of(arb_cell()))
             .prop_map(|(mark, digests, next)| Response::Surveyed(SurveyPage { mark, digests, next })),
+        (any::<u64>(), vec((arb_cell(), any::<u64>(), arb_term(), option::of(arb_number())), 0..4), arb_cell())
+            .prop_map(|(followed, cells, next)| {
+                let cells =
+                    cells.into_iter().map(|(number, digest, term, expiry)| Cell { number, digest, term, expiry });
+                let followed = Stamp::from_bits(followed);
+                Response::Compared(ComparedPage { followed, cells: cells.collect(), next: Some(next) })
+            }),
         vec(any::<u32>(), 0..4).prop_map(|differing| Response::Raised { differing }),
         Just(Response::Voided),
         vec(proptest::sample::select(Finding::ALL.to_vec()), 0..8).prop_map(Response::Checked),
@@ -457,7 +470,7 @@ fn all_256_types_are_known_or_refused() {
         let unknown = Err(WireError::UnknownType(kind));
         assert_eq!(decode_request(frame.clone()) == unknown.clone().map(|()| (0, Request::Ping)), !is_request(kind));
         let known = RESPONSES.contains(&kind)
-            || (kind::SURVEYED..=kind::RAISED).contains(&kind)
+            || (kind::SURVEYED..=kind::COMPARED).contains(&kind)
             || kind == kind::ERROR
             || (kind::WAS_CONNECTED_REPLY..=kind::MET).contains(&kind);
         assert_eq!(

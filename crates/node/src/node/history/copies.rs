@@ -41,11 +41,15 @@ pub fn withdraw(node: &Node) {
     node.replicator.set_view();
 }
 
-/// Drops everything but undelivered shares and diverged writes, and pulls as a new host does.
+/// Drops everything but undelivered shares, diverged writes and what a member has too. Then pulls as a new host does.
 pub async fn drop_all(node: &Node, round: &Round<'_>, loss: Loss) {
     let position = node.position();
     let absence = Absence::of(node, round);
     node.replicator.close();
+    let (equal, followed) = match round.to_compare_with() {
+        Some(member) => node.replicator.equal_cells(member.node_id).await.unzip(),
+        None => (None, None),
+    };
     let keep = report(loss, round, absence);
     if round.me.has_data() || loss == Loss::Isolation {
         keep_in_file(node, keep).await;
@@ -58,6 +62,7 @@ pub async fn drop_all(node: &Node, round: &Round<'_>, loss: Loss) {
         inherited = of_snapshot(node, round, absence);
         change_terms(node, |_| Term::NONE);
     }
+    inherited.equal = equal;
     node.segment.annex().heard_at.set(inherited.heard_at);
     // From here on, a snapshot of this host is no source of data.
     node.lineage().set(Lineage::default());
@@ -67,7 +72,7 @@ pub async fn drop_all(node: &Node, round: &Round<'_>, loss: Loss) {
     let awaited = round.others.iter().filter(|_| has_restart);
     node.segment.annex().set_voters(&awaited.map(|other| other.node_id.to_owned()).collect());
     each_page(|from| node.store.forget_copies(from, &inherited)).await;
-    meeting::start_over(node);
+    meeting::start_over(node, followed.unwrap_or_default());
     node.replicator.start_over();
     node.segment.table().set_isolated(false);
 }
@@ -128,7 +133,10 @@ fn of_isolation(node: &Node, round: &Round<'_>, absence: Absence) -> Inherited {
         _ if leased_at > latest || absences.has_rival() => heard_at,
         _ => leased_at,
     };
-    Inherited { heard_at, leased_at, parted_at: alone_since, has_lost_time, ..Inherited::default() }
+    // A lease that another host has given ends by then. One of two hosts needs none, and may not know of its pause.
+    let is_own_quorum = round.saved.voters.len() <= 2 && heard_at != Stamp::NONE && !absences.has_rival();
+    let alone_after = (has_lost_time && is_own_quorum).then(|| heard_at.plus_ms(LEASE_MS));
+    Inherited { heard_at, leased_at, parted_at: alone_since, has_lost_time, alone_after, ..Inherited::default() }
 }
 
 /// Which writes of the snapshot this host may still deliver.
@@ -159,7 +167,7 @@ fn of_snapshot(node: &Node, round: &Round<'_>, absence: Absence) -> Inherited {
         heard_at: heard_at.into_iter().chain(parted_at).fold(last_heard_at, Stamp::min),
         leased_at,
         parted_at,
-        has_lost_time: false,
+        ..Inherited::default()
     }
 }
 
@@ -168,8 +176,11 @@ pub async fn end_drop(node: &Node, others: &[Report<'_>]) -> Option<()> {
     if node.store.stats().pending != 0 {
         let others: Vec<_> = others.iter().copied().filter(|other| !node.peers.is_stale(other.node_id)).collect();
         fetch_unconfirmed(node, &others).await?;
-        // If all hosts with the keys are gone, a missing counter is no sign of a delete.
-        if others.iter().any(|other| other.is_ready() || other.has_data()) {
+        // If all hosts with the keys are gone, a missing counter is no sign of a delete. A neighbour that has failed
+        // over may have dropped its copies too.
+        let judge = node.meetings.lock().judge.clone();
+        let has_failed_over = judge.is_some_and(|judge| node.absences.lock().is_rival(&judge));
+        if !has_failed_over && others.iter().any(|other| other.is_ready() || other.has_data()) {
             each_page(|from| node.store.end_unconfirmed(from)).await;
         }
     }

@@ -112,7 +112,10 @@ fn meet(node: &Node, (node_id, generation, origin): (&str, u64, u64), own: &Stan
     if theirs.stamps().iter().any(|it| *it > Stamp::RECEIVED_MAX) {
         return tracing::debug!(peer = node_id, ?theirs, "ignoring a standing that no clock can give");
     }
-    node.segment.hlc_follow(theirs.now, node.store.clock());
+    // A snapshot's wrong age would count twice for the hosts that start with it: as its own, and as that of the cluster.
+    if own.followed == Stamp::NONE || theirs.followed != Stamp::NONE || theirs.aged_to == Stamp::NONE {
+        node.segment.hlc_follow(theirs.now, node.store.clock());
+    }
     if let Some(aged_to) = node.segment.aged_to(node.store.clock()).filter(|_| node.position().wake().has_snapshot()) {
         node.meetings.lock().ages.note(node_id, aged_to, theirs);
     }
@@ -122,12 +125,17 @@ fn meet(node: &Node, (node_id, generation, origin): (&str, u64, u64), own: &Stan
     if (mine, other) != (Relation::Covered, Relation::Covered) {
         tracing::debug!(peer = node_id, ?mine, ?other, lag_ms, ?own, ?theirs, "met a node");
     }
+    let meets_quorum = theirs.is_following && theirs.has_keys && !own.is_following && node.peers.is_stale(node_id);
+    if meets_quorum && other == Relation::Covered {
+        node.ownership.return_borrowed();
+    }
     let mut is_news = false;
     match mine {
         // A host gives up its copies only for those of another.
         Relation::Behind if theirs.has_keys && !theirs.is_behind => {
             annex.horizon.raise(theirs.horizon);
             isolate(node);
+            node.meetings.lock().judge = Some(node_id.to_owned());
             if own.is_following && own.missed != Stamp::NONE {
                 node.meetings.lock().alone_since = Some(annex.missed_at.get()).filter(|it| *it != Stamp::NONE);
             }
@@ -281,6 +289,7 @@ pub fn tick(node: &Arc<Node>, round: &Round<'_>) {
     }
     if is_following {
         (meetings.following_ms, meetings.awaits_verdict) = (Some(now_ms), false);
+        meetings.judge.take_if(|_| has_lease);
         meetings.reading.inspect(|(at_ms, stamp)| annex.followed_at.raise(stamp.plus_ms(now_ms - at_ms)));
     }
     let is_merging = !has_lease || round.lacks_keys || round.search.steady_rounds < SILENT_SEED_ROUNDS;
@@ -313,11 +322,13 @@ pub fn tick(node: &Arc<Node>, round: &Round<'_>) {
     }
 }
 
-/// The host has dropped its copies. Those of its neighbours may be as old, so it meets all nodes again.
-pub fn start_over(node: &Node) {
-    node.segment.annex().followed_at.set(Stamp::NONE);
+/// The host has dropped its copies, but for those of a source that had `followed` the cluster so far. Those of its
+/// neighbours may be as old as the dropped ones, so it meets all nodes again.
+pub fn start_over(node: &Node, followed: Stamp) {
+    node.segment.annex().followed_at.set(followed);
     node.segment.annex().kept_followed_at.set(Stamp::NONE);
-    *node.meetings.lock() = Meetings::default();
+    let judge = node.meetings.lock().judge.take();
+    *node.meetings.lock() = Meetings { judge, ..Meetings::default() };
     *node.peers.parting() = None;
     node.peers.forget_meetings();
 }

@@ -30,6 +30,8 @@ pub struct Meetings {
     pub has_lost_time: bool,
     /// The host is behind, and has had a lease of its own since it lost the others at this stamp.
     pub alone_since: Option<Stamp>,
+    /// The host with the keys that has last shown this one to be behind.
+    pub judge: Option<String>,
     /// What the other hosts say of the age of this one's snapshot.
     pub ages: Opinions,
     /// By node id: when it was last asked.

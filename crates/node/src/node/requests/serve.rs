@@ -117,7 +117,7 @@ impl PeerHandler {
             Request::Behind => Answer::Now(node.replicator.note_behind(peer)),
             Request::Replicate(batch) => Answer::Now(node.replicator.take_batch(peer, batch)),
             // The late pull of a node that has ended must not replace the slots that its successor has asked for.
-            Request::Sync { wants: Some(_), .. } if is_of_other_generation(node, peer) => {
+            Request::Sync { wants: Some(_), .. } | Request::Compare(_) if is_of_other_generation(node, peer) => {
                 Answer::Now(Response::not_in_view())
             }
             // A host of protocol 3 brings no standing. This one judges its copies when that host comes into the view.
@@ -136,6 +136,10 @@ impl PeerHandler {
             Request::Survey { slots, first } => to_the_end(node.replicator.clone().serve_survey(slots, first)),
             Request::Differences(asked) => {
                 to_the_end(node.replicator.clone().serve_differences(peer.node_id.clone(), asked))
+            }
+            Request::Compare(asked) => to_the_end(node.replicator.clone().serve_compare(peer.node_id.clone(), asked)),
+            Request::SyncCells { cursor, cells } => {
+                to_the_end(node.replicator.clone().serve_cells(peer.node_id.clone(), cursor, cells))
             }
             Request::Prolong => {
                 let is_prolonged = node.peers.lease().prolong(&peer.node_id, node.peers.since_boot_ms());

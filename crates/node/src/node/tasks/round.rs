@@ -17,6 +17,7 @@ pub fn gather<'a>(node: &Node, gossip_state: &GossipState, view: &'a View, stead
     let position = node.position();
     let is_ready_member = |peer: &GossipPeer| !peer.info.client && peer.phase == Phase::Ready;
     let has_set = node.membership.lock().vote().number != 0;
+    let has_lost_time = node.meetings.lock().has_lost_time;
     let mut round = Round {
         me: own_report(node, view),
         others: reports(node, gossip_state, view),
@@ -39,6 +40,7 @@ pub fn gather<'a>(node: &Node, gossip_state: &GossipState, view: &'a View, stead
         has_set,
         is_cut_off: !view.quorum && lost_voters(view).next().is_some(),
         is_behind: node.segment.table().is_isolated(),
+        has_lost_time,
         has_parted: node.peers.parting().is_some(),
         holds_lease: node.segment.table().holds_lease(node.now_ms()),
         has_lost_ready_voter: has_lost_ready_voter(node, view),

@@ -159,12 +159,12 @@ fn a_side_ends_no_key_that_a_short_meeting_has_not_brought() {
     }
 }
 
-/// n0 is a quorum by itself, and does not know that n1 has gone on.
-#[test]
-fn one_of_two_hosts_reports_the_counter_that_it_begins_after_a_pause_and_then_drops() {
+/// n0 is a quorum by itself, and does not know that n1 has gone on. Its clocks have stood still.
+fn one_of_two_wakes(before: Option<&'static [u8]>) -> Stage {
     let mut stage = Stage::empty(2);
     stage.run.shorten_absences();
     stage.bring_up(&[0, 1]);
+    before.inspect(|value| stage.set(0, value));
     stage.run.pass(GOES_ON_MS);
     let paused_at = stage.run.now;
     stage.run.play(Fault::StopHost { place: 0, until: u64::MAX });
@@ -174,6 +174,39 @@ fn one_of_two_hosts_reports_the_counter_that_it_begins_after_a_pause_and_then_dr
     stage.run.pass(GOES_ON_MS);
     stage.run.play(Fault::StopHost { place: 0, until: 0 });
     stage.run.play(Fault::SkipPause { place: 0, ms: stage.run.now - paused_at });
+    stage
+}
+
+#[test]
+fn one_of_two_hosts_brings_back_what_it_sets_or_deletes_after_a_pause() {
+    for (before, is_delete) in [(None, false), (Some(&b"old"[..]), false), (Some(b"old"), true)] {
+        let mut stage = one_of_two_wakes(before);
+        stage.run.pass(1_200);
+        match is_delete {
+            true => drop(stage.call(0, Op::Del)),
+            false => stage.set(0, b"new"),
+        }
+        stage.run.heal();
+        stage.until("n0 has dropped its copies", |it| it.wake(0) == WakeState::Dropped);
+        stage.until("all hosts serve", Stage::all_serve);
+        stage
+            .until("both have the write", |it| (0..2).all(|at| it.has(at, b"new") != is_delete && !it.has(at, b"old")));
+    }
+}
+
+#[test]
+fn one_of_two_hosts_brings_back_the_counter_that_it_begins_a_second_after_a_pause() {
+    let mut stage = one_of_two_wakes(None);
+    stage.run.pass(1_200);
+    stage.count(0, 9);
+    stage.run.heal();
+    stage.until("n0 has dropped its copies", |it| it.wake(0) == WakeState::Dropped);
+    stage.until_all_have("9");
+}
+
+#[test]
+fn one_of_two_hosts_reports_the_counter_that_it_begins_after_a_pause_and_then_drops() {
+    let mut stage = one_of_two_wakes(None);
     stage.count(0, 9);
     stage.run.pass(SPREAD_MS);
     stage.run.heal();
@@ -256,4 +289,40 @@ fn a_snapshot_that_was_kept_beside_a_minority_brings_back_no_deleted_key() {
     stage.run.play(Fault::Cut { lines: (0..4).map(|from| (from, 4)).collect(), data: false, gossip: true });
     stage.until("n4 has dropped its copies", |it| it.wake(4) == WakeState::Dropped);
     assert_ends_without_key(&mut stage);
+}
+
+#[test]
+fn a_host_that_returns_takes_no_slot_from_the_quorum() {
+    let mut stage = Stage::of(3);
+    stage.cut(&[2], &[0, 1], Traffic::All);
+    stage.until("n2 holds the slot too", |it| it.holds(2));
+    stage.count(2, 5);
+    let owner = stage.table(1).owner(stage.slot());
+    stage.run.heal();
+    stage.never_for(GOES_ON_MS, "n1 takes n2 for the owner", |it| it.table(1).owner(it.slot()) != owner);
+    stage.until_all_have("5");
+}
+
+/// The link fails again before their pull, so neither can tell the other which counters have ended.
+#[test]
+fn two_hosts_that_drop_their_copies_and_then_fail_over_keep_their_counts() {
+    for leader in [3, 4] {
+        let (mut stage, small, large) = (Stage::of(5), [3, 4], [0, 1, 2]);
+        stage.count(0, 1);
+        stage.run.pass(GOES_ON_MS);
+        stage.until_all_have("1");
+        stage.cut(&small, &large, Traffic::All);
+        stage.run.pass(GOES_ON_MS);
+        small.into_iter().for_each(|place| stage.count_degraded(place, 3));
+        stage.run.free_a_tombstone();
+        stage.run.heal();
+        stage.until("both are behind", |it| small.iter().all(|place| it.table(*place).is_isolated()));
+        stage.cut(&small, &large, Traffic::All);
+        stage.run.pass(2 * GOES_ON_MS);
+        small.into_iter().for_each(|place| stage.count_degraded(place, 10));
+        assert_eq!(stage.node(leader).forget(&["n0", "n1", "n2"].map(String::from)), Ok(()));
+        stage.run.pass(GOES_ON_MS);
+        stage.run.heal();
+        stage.until_all_have("27");
+    }
 }

@@ -199,6 +199,7 @@ fn a_claimant_with_the_lease_waits_for_a_late_member_of_its_quorum() {
     stage.never_for(800, "n1 has the slot", |it| it.holds(1));
     // The pull begins shortly before the first claim, and takes over 3 s.
     stage.run.world.network.lock().slow(2, 1, (150, 150));
+    (0..VALUES).for_each(|number| assert!(stage.store(1).drop_copy(key(&format!("{tag}{number:0500}")))));
     stage.run.hosts[1].process.as_ref().expect("a node").enter(|node| node.replicator.start_over());
     stage.never_for(2_500, "n1 has the slot, or no lease", |it| it.holds(1) || !it.has_lease(1));
     stage.until_n1_takes_over_with_its_lease();

@@ -67,6 +67,18 @@ impl Scripts {
         self.drops_copies() && self.calls_on(key).enumerate().any(may_begin)
     }
 
+    /// Whether the last increment found a counter that had expired, because the clocks of its host had stood still. Its
+    /// amount is excused, and it begins no counter of its own.
+    fn has_counted_in_ended_window(&self, key: usize) -> bool {
+        let Some((place, woken_at)) = self.absence.woken.filter(|(_, at)| self.absence.cuts.contains(at)) else {
+            return false;
+        };
+        let last = self.calls_on(key).filter(|it| matches!(it.op, Op::Incr { .. })).last();
+        last.is_some_and(|it| {
+            it.place == place && it.at >= woken_at && it.ret != Ret::Value(amount_of(it)) && self.is_excused(it)
+        })
+    }
+
     /// Whether an owner may report this amount although it has arrived. It was cut off before the acknowledgement, and finds
     /// the counter ended on its return. Shared keys never end.
     fn may_be_reported(&self, record: &Record) -> bool {
@@ -138,7 +150,8 @@ impl Scripts {
         let Some(model) = self.model_of(key, |record| self.is_excused(record))? else { return Ok(false) };
         // A new counter that has lost all its amounts leaves no key.
         let is_all_excused = self.may_begin_unheard(key) && self.calls_on(key).all(|record| self.is_excused(record));
-        model.ends_as(self.end_of(key).or(is_all_excused.then_some((0, None))), self.run.now)?;
+        let may_be_empty = is_all_excused || self.has_counted_in_ended_window(key);
+        model.ends_as(self.end_of(key).or(may_be_empty.then_some((0, None))), self.run.now)?;
         Ok(!self.calls_on(key).any(|record| self.is_excused(record) && amount_of(record) != 0))
     }
 

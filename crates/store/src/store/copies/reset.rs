@@ -1,9 +1,10 @@
 //! Drops the copies of a host that was isolated or stopped, because their keys may have been deleted since.
 
 use super::merge::read;
+use super::survey::EqualCells;
 use crate::error::Refusal;
 use crate::metrics::Lost;
-use crate::record::{Incarnation, Key, KeyBuf, Name, Share, Shares, Stamp, Term};
+use crate::record::{Diverged, Incarnation, Key, KeyBuf, Name, Share, Shares, Stamp, Term};
 use crate::store::memory::item::{Content, Form, Item, is_lasting};
 use crate::store::memory::layout::{Meta, shard_of};
 use crate::store::memory::shard::Locked;
@@ -74,6 +75,10 @@ pub struct Inherited {
     pub parted_at: Option<Stamp>,
     /// The host's clock has stood still in a pause.
     pub has_lost_time: bool,
+    /// A write of this host after this stamp has reached no other. The host was a quorum by itself.
+    pub alone_after: Option<Stamp>,
+    /// The entries of these cells stay, because a member has just shown the same.
+    pub equal: Option<EqualCells>,
 }
 
 impl Inherited {
@@ -97,6 +102,11 @@ enum Walk<'a> {
 }
 
 impl Locked<'_> {
+    /// Whether this host has made the last write as the owner.
+    fn is_own_write(&self, item: &Item) -> bool {
+        item.term.is_claimed_by(self.inner.origin()) && !item.term.is_raised() && item.diverged.is_none()
+    }
+
     /// Whether this is a counter that no owner with the cluster's lease has begun.
     fn has_begun_alone(&self, key: Key<'_>, item: &Item, inherited: &Inherited) -> bool {
         let Incarnation { stamp: begun, origin } = item.incarnation;
@@ -109,6 +119,7 @@ impl Locked<'_> {
         item.form == Form::Counter
             && (had_no_owner && item.has(Meta::PENDING)
                 || (had_no_owner || is_detached) && begun > inherited.heard_at
+                || inherited.alone_after.is_some_and(|after| begun > after && self.is_own_write(item))
                 || !had_lease && is_unheard(begun, inherited.heard_at) && begun > inherited.leased_at)
     }
 
@@ -127,9 +138,19 @@ impl Locked<'_> {
     }
 
     fn forget_copy(&mut self, key: Key<'_>, hash: u64, inherited: &Inherited) -> Result<(), Fail> {
-        let Some(reference) = self.find(key, hash) else { return Ok(()) };
+        let is_equal = |at: &u32| inherited.equal.as_ref().is_some_and(|equal| self.is_equal(key, *at, equal));
+        let Some(reference) = self.find(key, hash).filter(|at| !is_equal(at)) else { return Ok(()) };
         self.pin(reference);
-        let item = self.load(reference);
+        let mut item = self.load(reference);
+        if self.is_own_write(&item)
+            && item.form != Form::Counter
+            && inherited.alone_after.is_some_and(|after| item.stamp > after)
+        {
+            let is_value = item.form != Form::Tombstone;
+            let sets = is_value && inherited.alone_after.is_some_and(|after| item.incarnation.stamp > after);
+            item.diverged = Some(Diverged { sets, ..Diverged::repeating(item.stamp) });
+            return self.save_gap((key, hash, reference), item, is_value && !sets).map(drop);
+        }
         let has_begun_apart = inherited.has_begun_apart(&item);
         let has_begun_alone = has_begun_apart || self.has_begun_alone(key, &item, inherited);
         if let Some(write) = item.diverged.filter(|it| !inherited.expired || it.at > inherited.loaded_at) {

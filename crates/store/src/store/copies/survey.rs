@@ -1,8 +1,9 @@
-//! Finds the entries in which two hosts may differ before a takeover. See `docs/design/takeover.md`.
+//! Finds the entries in which two hosts may differ, at a takeover or a return. See `docs/design/takeover.md`.
 //!
 //! A *survey* has a digest for each *cell*, a sixteenth of a slot. Unlike the digests of anti-entropy, these
 //! cover tombstones and each share. Its [`Mark`] tells which entries have changed since it began.
 
+use std::collections::HashMap;
 use std::sync::atomic::Ordering;
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -22,6 +23,9 @@ pub const CELLS_PER_SLOT: usize = u16::BITS as usize;
 /// About so many entries does one step of a walk look at.
 const ENTRIES_PER_STEP: usize = 2_048;
 
+/// Equal cells have mean expiries within so many milliseconds. That covers the way of a copy, and that of the summary.
+const EXPIRIES_APART_MS: u64 = 250;
+
 /// A moment in the life of one segment: for each shard, the revision of its next transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mark(pub Box<[u32; Mark::LEN]>);
@@ -31,13 +35,46 @@ impl Mark {
     pub const LEN: usize = SHARDS;
 }
 
-/// The digests of a slot's cells, and the highest term of an entry.
-type SlotSums = ([u64; CELLS_PER_SLOT], Term);
+/// The summary of a cell that has entries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Cell {
+    /// Cells are numbered slot after slot.
+    pub number: u32,
+    /// It covers all but the remaining times.
+    pub digest: u64,
+    /// The highest term of an entry.
+    pub term: Term,
+    /// The mean expiry of the entries that have one. In milliseconds, on a clock that its holder names.
+    pub expiry: Option<u64>,
+}
+
+impl Cell {
+    /// Its slot.
+    pub fn slot(&self) -> u16 {
+        (self.number as usize / CELLS_PER_SLOT) as u16
+    }
+
+    /// Its bit among those of its slot.
+    pub fn bit(&self) -> u16 {
+        1 << (self.number as usize % CELLS_PER_SLOT)
+    }
+}
+
+/// What the entries of a cell add up to.
+#[derive(Clone, Copy, Default)]
+struct Sums {
+    digest: u64,
+    term: Term,
+    expiries: u64,
+    expiring: u64,
+    /// See [`Survey::beside`].
+    their_term: Option<Term>,
+}
 
 /// What a survey has found so far.
 pub struct Survey {
     /// By slot, if it has entries.
-    slots: Vec<Option<Box<SlotSums>>>,
+    slots: Vec<Option<Box<[Sums; CELLS_PER_SLOT]>>>,
     small_max: u32,
 }
 
@@ -47,15 +84,67 @@ impl Survey {
         Self { slots: vec![None; SLOTS], small_max }
     }
 
-    /// The cells that have entries, counted slot after slot, each with its digest.
-    pub fn digests(&self) -> impl Iterator<Item = (u32, u64)> {
-        let slots = (0..).zip(&self.slots).filter_map(|(slot, found)| Some((slot, found.as_ref()?.0)));
-        slots.flat_map(|(slot, digests)| (slot * CELLS_PER_SLOT as u32..).zip(digests)).filter(|cell| cell.1 != 0)
+    /// An empty survey that takes each entry as if it had the term of its cell on another host. A cell with a
+    /// placeholder equals none of that host.
+    pub fn beside(theirs: &[Cell]) -> Self {
+        let mut survey = Self::new(u32::MAX);
+        theirs.iter().for_each(|cell| survey.sums(cell.number).their_term = Some(cell.term));
+        survey
+    }
+
+    fn sums(&mut self, number: u32) -> &mut Sums {
+        &mut self.slots[number as usize / CELLS_PER_SLOT].get_or_insert_default()[number as usize % CELLS_PER_SLOT]
+    }
+
+    /// The cell with this number, if it has entries. Its expiry is on this host's coarse monotonic clock.
+    pub fn cell(&self, number: u32) -> Option<Cell> {
+        let sums = self.slots[number as usize / CELLS_PER_SLOT].as_ref()?[number as usize % CELLS_PER_SLOT];
+        let Sums { digest, term, expiries, expiring, .. } = sums;
+        (digest != 0).then(|| Cell { number, digest, term, expiry: expiries.checked_div(expiring) })
+    }
+
+    /// All cells that have entries, ascending.
+    pub fn cells(&self) -> impl Iterator<Item = Cell> {
+        let firsts = (0..).step_by(CELLS_PER_SLOT).zip(&self.slots).filter(|(_, sums)| sums.is_some());
+        firsts.flat_map(|(first, _)| first..first + CELLS_PER_SLOT as u32).filter_map(|number| self.cell(number))
     }
 
     /// The slots that have entries, each with the highest term of one.
     pub fn terms(&self) -> impl Iterator<Item = (u16, Term)> {
-        (0..).zip(&self.slots).filter_map(|(slot, found)| Some((slot, found.as_ref()?.1)))
+        let highest = |sums: &[Sums; CELLS_PER_SLOT]| sums.iter().map(|it| it.term).max();
+        (0..).zip(&self.slots).filter_map(move |(slot, sums)| Some((slot, highest(sums.as_ref()?)?)))
+    }
+}
+
+/// The cells in which this host had the same states as another, but perhaps in another term.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct EqualCells {
+    /// By the cell's number: its term on the other host.
+    terms: HashMap<u32, Term>,
+    /// When this host's survey began.
+    mark: Mark,
+}
+
+impl EqualCells {
+    /// Compares the cells of a finished survey that began at `mark` with `theirs`, whose expiries are on the same clock.
+    pub fn of(own: &Survey, mark: Mark, theirs: &[Cell]) -> Self {
+        let is_equal = |cell: &&Cell| {
+            own.cell(cell.number).is_some_and(|own| {
+                let apart_ms = own.expiry.unwrap_or(0).abs_diff(cell.expiry.unwrap_or(0));
+                own.digest == cell.digest && apart_ms <= EXPIRIES_APART_MS
+            })
+        };
+        Self { terms: theirs.iter().filter(is_equal).map(|cell| (cell.number, cell.term)).collect(), mark }
+    }
+
+    /// Whether that cell is one of them.
+    pub fn contains(&self, cell: &Cell) -> bool {
+        self.terms.contains_key(&cell.number)
+    }
+
+    /// The number of these cells.
+    pub fn count(&self) -> usize {
+        self.terms.len()
     }
 }
 
@@ -77,6 +166,10 @@ fn hash_words<const N: usize>(words: [u64; N]) -> u64 {
 /// Unlike the hash of a bucket, this one is the same on all hosts. Its seed is not that of the slot.
 fn hash_key(key: Key<'_>) -> u64 {
     xxh3_64_with_seed(key.name, xxh3_64_with_seed(key.namespace, 0))
+}
+
+fn cell_number(slot: u16, key_hash: u64) -> u32 {
+    (usize::from(slot) * CELLS_PER_SLOT + key_hash as usize % CELLS_PER_SLOT) as u32
 }
 
 /// A hash of a state without its term and remaining time. A value and its placeholder have the same one,
@@ -104,16 +197,24 @@ pub(super) fn fingerprint(state: &State) -> u64 {
 }
 
 impl Locked<'_> {
-    /// Whether a survey that began at `mark` may have seen another state of the entry, or none.
-    fn may_have_changed(&self, reached: &Reached<'_>, mark: &Mark, now_ms: u64) -> bool {
-        let entry = self.area.checked_entry(reached.reference);
+    /// Whether a survey that began at `mark` may have seen another state of the entry, or none. It misses an owner's
+    /// increments.
+    fn may_have_changed(&self, reference: u32, mark: &Mark, now_ms: u64) -> bool {
+        let entry = self.area.checked_entry(reference);
         let meta = entry.meta();
         // Revisions wrap around, so a very old entry can pass for a new one. It is then sent needlessly.
         let is_written = meta.revision().wrapping_sub(mark.0[self.index]) as i32 >= 0;
         // An increment without the lock keeps the revision. Only an owner's leaves no flag for long.
         let is_flagged = meta.has(Meta::PENDING) || meta.has(Meta::DIRTY);
-        let is_own = self.area.segment().table().holds(reached.slot);
-        is_written || is_flagged || is_own || entry.shape().expired(|| now_ms)
+        is_written || is_flagged || entry.shape().expired(|| now_ms)
+    }
+
+    /// Whether the entry is still the one that the other host has too, and cannot outrank that. A host hands its
+    /// shares off when it loses a slot.
+    pub(super) fn is_equal(&self, key: Key<'_>, reference: u32, equal: &EqualCells) -> bool {
+        let their_term = equal.terms.get(&cell_number(placement::slot(key.name), hash_key(key)));
+        their_term.is_some_and(|term| self.load(reference).term <= *term)
+            && !self.may_have_changed(reference, &equal.mark, self.inner.clock.now_ms())
     }
 }
 
@@ -142,28 +243,56 @@ impl Store {
             let Some(state) = locked.state_with(reference, &item, now_ms, false) else { return };
             let lacks_bytes = matches!(item.form, Form::Placeholder(len) if len <= survey.small_max);
             let key_hash = hash_key(key);
-            let hash = hash_words([key_hash, fingerprint(&state), state.term.to_bits(), lacks_bytes.into()]);
-            let (digests, term) = &mut **survey.slots[usize::from(slot)].get_or_insert_default();
-            let digest = &mut digests[key_hash as usize % CELLS_PER_SLOT];
-            *digest = digest.wrapping_add(hash);
-            *term = state.term.max(*term);
+            let sums = survey.sums(cell_number(slot, key_hash));
+            sums.term = state.term.max(sums.term);
+            let term = sums.their_term.filter(|_| state.term != Term::NONE).unwrap_or(state.term);
+            let lack = u64::from(lacks_bytes) << u8::from(sums.their_term.is_some());
+            sums.digest = sums.digest.wrapping_add(hash_words([key_hash, fingerprint(&state), term.to_bits(), lack]));
+            if state.ttl_ms.is_some() {
+                sums.expiries = sums.expiries.wrapping_add(item.expires_at);
+                sums.expiring += 1;
+            }
         })
     }
 
-    /// The next keys that lie in certain cells or may have changed since `mark`, and the next cursor.
+    /// Raises the next entries of the `equal` cells to their terms on the other host. A cell in which that fails is no longer
+    /// equal. Returns the next cursor; the first is 0. Errors: Busy, Damaged.
+    pub fn raise_equal(&self, cursor: u64, equal: &mut EqualCells) -> Result<Option<u64>, Refusal> {
+        let mut lower = Vec::new();
+        let next = self.step(cursor, |locked, Reached { key, slot, reference, .. }| {
+            let number = cell_number(slot, hash_key(key));
+            let Some(term) = equal.terms.get(&number) else { return };
+            if locked.load(reference).term < *term {
+                lower.push((KeyBuf::new(key), number, *term, locked.is_equal(key, reference, equal)));
+            }
+        })?;
+        for (key, number, term, is_equal) in lower {
+            if !is_equal || self.raise(key.as_key(), term, None).is_none() {
+                equal.terms.remove(&number);
+            }
+        }
+        Ok(next)
+    }
+
+    /// The next keys that lie in certain cells, have expired or may have changed since `mark`, and the next cursor.
     /// `cells` gives those of a slot; `None` skips the slot. Errors: Busy, Damaged.
     pub fn differing_keys(
         &self,
         cursor: u64,
         cells: &dyn Fn(u16) -> Option<u16>,
-        mark: &Mark,
+        mark: Option<&Mark>,
     ) -> Result<(Vec<KeyAt>, Option<u64>), Refusal> {
         let now_ms = self.clock().now_ms();
         let mut keys = Vec::new();
         let next = self.step(cursor, |locked, reached| {
             let Some(cells) = cells(reached.slot) else { return };
             let is_asked = cells != 0 && cells >> (hash_key(reached.key) as usize % CELLS_PER_SLOT) & 1 != 0;
-            if is_asked || locked.may_have_changed(&reached, mark, now_ms) {
+            let is_in_doubt = || match mark {
+                Some(_) if self.segment().table().holds(reached.slot) => true,
+                Some(mark) => locked.may_have_changed(reached.reference, mark, now_ms),
+                None => locked.area.checked_entry(reached.reference).shape().expired(|| now_ms),
+            };
+            if is_asked || is_in_doubt() {
                 keys.push((reached.cursor, KeyBuf::new(reached.key)));
             }
         })?;
