@@ -18,6 +18,9 @@ const TEN_MINUTES: u64 = 1;
 const SIX_HOURS: u64 = 36;
 const ONE_WEEK: u64 = 1_008;
 
+/// So many absences outlast their week. The two sides of a failover still need their stamps when they meet.
+const OLD_MAX: usize = 4;
+
 /// Other nodes learn an age in so many steps for each ten minutes, because each step is news in gossip.
 const AGE_STEPS: u64 = 10;
 
@@ -42,7 +45,7 @@ fn seconds(age: u64) -> u64 {
 struct Absence {
     /// This side has gone on without it, although it may have a quorum.
     is_rival: bool,
-    /// In seconds of the monotonic clock, because stamps can jump.
+    /// In seconds of the monotonic clock, because stamps can jump. It stops at a week.
     age_s: Reverse<u64>,
     /// The second of the stamps at which it began.
     since_s: u64,
@@ -57,6 +60,10 @@ struct Absence {
 }
 
 impl Absence {
+    fn is_recent(&self) -> bool {
+        self.age_s.0 < seconds(ONE_WEEK)
+    }
+
     fn beginning(now: Stamp) -> Self {
         let since_s = now.wall_ms() / 1_000;
         Self {
@@ -104,7 +111,9 @@ impl Absences {
     pub fn age(&mut self, now_ms: u64) {
         let now_s = now_ms / 1_000;
         let passed_s = self.aged_at_s.replace(now_s).map_or(0, |before_s| now_s - before_s);
-        self.hosts.values_mut().for_each(|absence| absence.age_s.0 = absence.age_s.0.saturating_add(passed_s));
+        for absence in self.hosts.values_mut() {
+            absence.age_s.0 = absence.age_s.0.saturating_add(passed_s).min(seconds(ONE_WEEK));
+        }
     }
 
     /// Notes a member that is missing.
@@ -127,12 +136,11 @@ impl Absences {
         self.hosts.entry(id_of(node_id)).and_modify(|absence| absence.is_rival = true);
     }
 
-    /// Notes one of another node's [words](Self::to_words), unless that absence is about to end. Its age is rounded down, so
-    /// two nodes would hand it back and forth for ever.
+    /// Notes one of another node's [words](Self::to_words).
     pub fn note_word(&mut self, [word, synced, age_s, floor, origin]: AbsenceWords) {
-        if word != 0 && age_s < seconds(ONE_WEEK - TEN_MINUTES) {
+        if word != 0 {
             let (is_rival, since_s, synced) = (word >> 32 & 1 != 0, word & 0xffff_ffff, Stamp::from_bits(synced));
-            let (age_s, floor) = (Reverse(age_s), Term::from_bits(floor).min(Term::MAX));
+            let (age_s, floor) = (Reverse(age_s.min(seconds(ONE_WEEK))), Term::from_bits(floor).min(Term::MAX));
             self.note(word >> 33, Absence { is_rival, age_s, since_s, is_missed: false, synced, floor, origin });
         }
     }
@@ -178,27 +186,38 @@ impl Absences {
         let step_s = seconds(TEN_MINUTES).div_ceil(AGE_STEPS);
         let words = |(it, id): (Absence, u64)| {
             let word = id << 33 | u64::from(it.is_rival) << 32 | it.since_s & 0xffff_ffff;
-            [word, it.synced.to_bits(), it.age_s.0 / step_s * step_s, it.floor.to_bits(), it.origin]
+            let age_s = if it.is_recent() { it.age_s.0 / step_s * step_s } else { it.age_s.0 };
+            [word, it.synced.to_bits(), age_s, it.floor.to_bits(), it.origin]
         };
         std::array::from_fn(|_| all.pop().map(words).unwrap_or_default())
     }
 
-    /// Ends the absences of these nodes, and those that are too old.
+    /// Ends the absences of these nodes. Of those that have lasted for a week, the latest few stay.
     pub fn end<'a>(&mut self, node_ids: impl Iterator<Item = &'a str>) {
         if !self.hosts.is_empty() {
             node_ids.for_each(|node_id| _ = self.hosts.remove(&id_of(node_id)));
+            let mut old: Vec<u64> = self.hosts.values().filter(|it| !it.is_recent()).map(|it| it.since_s).collect();
+            old.sort_unstable();
+            let kept_from_s = old.iter().nth_back(OLD_MAX - 1).copied().unwrap_or(0);
             self.hosts.retain(|_, absence| {
-                let is_recent = absence.age_s.0 < seconds(ONE_WEEK);
-                absence.is_rival &= is_recent;
+                absence.is_rival &= absence.is_recent();
                 // The absence of a host that is still missed would begin again.
-                std::mem::take(&mut absence.is_missed) || is_recent
+                std::mem::take(&mut absence.is_missed) || absence.is_recent() || absence.since_s >= kept_from_s
             });
         }
     }
 
-    /// Ends the absences of a snapshot that are too old by their stamps. Their ages lack the host's stop.
-    pub fn end_saved(&mut self, now: Stamp) {
-        self.hosts.retain(|_, absence| now.wall_ms() / 1_000 < absence.since_s + seconds(ONE_WEEK));
+    /// Gives the absences of a snapshot the age of a week if their stamps are that old. Their ages lack the host's stop.
+    pub fn age_saved(&mut self, now: Stamp) {
+        for absence in self.hosts.values_mut().filter(|it| now.wall_ms() / 1_000 >= it.since_s + seconds(ONE_WEEK)) {
+            (absence.age_s.0, absence.is_rival) = (seconds(ONE_WEEK), false);
+        }
+    }
+
+    /// Only the absences of less than a week.
+    pub fn recent(mut self) -> Self {
+        self.hosts.retain(|_, absence| absence.is_recent());
+        self
     }
 
     /// Whether an absent host may be counting as an owner too.
@@ -220,10 +239,10 @@ impl Absences {
     /// an absence, so that the host can pull the ends.
     pub fn ends_kept_from(&self, last: Stamp, now: Stamp) -> Stamp {
         let week_ago = Stamp::at_ms(1_000 * (now.wall_ms() / 1_000).saturating_sub(seconds(ONE_WEEK)).max(1));
-        match self.hosts.is_empty() {
-            false => week_ago,
-            true if week_ago.ms_since(last) < 1_000 * seconds(TEN_MINUTES) => last,
-            true => Stamp::NONE,
+        match self.hosts.values().any(Absence::is_recent) {
+            true => week_ago,
+            false if week_ago.ms_since(last) < 1_000 * seconds(TEN_MINUTES) => last,
+            false => Stamp::NONE,
         }
     }
 
@@ -326,6 +345,26 @@ mod tests {
             assert!(age_s >= 604_800 || nodes.iter().all(Absences::has_rival));
         }
         assert!(!nodes.iter().any(Absences::has_rival));
+    }
+
+    #[test]
+    fn the_latest_absences_keep_their_stamps_after_a_week() {
+        let mut absences = Absences::default();
+        absences.age(0);
+        let names = ["web1", "web2", "web3", "web4", "web5"];
+        for (name, at) in names.into_iter().zip(1..) {
+            absences.note_member(name, NOW.plus_ms(1_000 * at));
+            absences.note_synced(name, at, NOW);
+        }
+        for age_s in [604_800, 6_048_000] {
+            absences.age(1_000 * age_s);
+            absences.end(std::iter::empty());
+        }
+        let heir = Absences::of_words(absences.to_words::<4>().into_iter());
+        for it in [absences, heir] {
+            assert_eq!(names.map(|name| it.synced(name).is_some()), [false, true, true, true, true]);
+            assert_eq!(it.ends_kept_from(Stamp::NONE, NOW), Stamp::NONE);
+        }
     }
 
     #[test]

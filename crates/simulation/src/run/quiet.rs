@@ -15,11 +15,19 @@ const JUMP_MS: u64 = 4 * LOOK_MS;
 /// Late timers make timeouts longer. So many milliseconds before a fault and before the end pass in ordinary steps.
 const EXACT_MS: u64 = 5_000;
 
+const SHORT_TIMES: [(&str, u64); 2] = [("EPHPM_KV_TEST_REMEMBER_MS", 20_000), ("EPHPM_KV_TEST_GRACE_MS", 4_000)];
+
 impl Run {
     /// Shortens ten minutes to 20 s, and with them every wait for an absent host and the life of a tombstone.
     pub(super) fn shorten_absences(&mut self) {
-        TESTING_NUMBERS.set(&[("EPHPM_KV_TEST_REMEMBER_MS", 20_000), ("EPHPM_KV_TEST_GRACE_MS", 4_000)]);
+        TESTING_NUMBERS.set(&SHORT_TIMES);
         self.world.config.snapshot_interval_s = 2;
+    }
+
+    /// The same, and a week of absence lasts 10 s.
+    pub(super) fn shorten_weeks(&mut self) {
+        self.shorten_absences();
+        TESTING_NUMBERS.set(&const { [SHORT_TIMES[0], SHORT_TIMES[1], ("EPHPM_KV_TEST_ABSENCE_MS", 10)] });
     }
 
     /// Each host frees the tombstone of a delete that it has just seen. So a host that is away must drop its copies.

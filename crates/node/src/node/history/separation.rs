@@ -19,7 +19,14 @@ pub fn resume(node: &Node) {
         absences.note_word(word);
         annex.heard_at.set(annex.saved_heard_at.get());
     }
-    absences.end_saved(node.time());
+    absences.age_saved(node.time());
+}
+
+/// The hosts that the snapshot has missed.
+fn saved_absences(node: &Node) -> Absences {
+    let mut missed = Absences::of_words(node.segment.annex().saved_absent.get().into_iter());
+    missed.age_saved(node.time());
+    missed
 }
 
 /// The hosts that the snapshot has missed, if no other host can have gone on with its keys, and this one has not yet.
@@ -28,9 +35,7 @@ pub fn stopped_side(node: &Node) -> Option<Absences> {
     if !annex.position.wake().has_snapshot() || annex.followed_at.get() != Stamp::NONE {
         return None;
     }
-    let mut missed = Absences::of_words(annex.saved_absent.get().into_iter());
-    missed.end_saved(node.time());
-    let voters = annex.voters();
+    let (missed, voters) = (saved_absences(node), annex.voters());
     // Even a voter that has stopped with this one may have resumed without it.
     let near: Vec<&String> = voters.iter().filter(|voter| missed.since(voter).is_none()).collect();
     matches!(near[..], [only] if view.is_me(only)).then_some(missed)
@@ -52,8 +57,7 @@ pub struct Separation {
 impl Separation {
     /// The default if the host meets none that it has missed.
     pub fn of(node: &Node, round: &Round<'_>) -> Self {
-        let mut missed = Absences::of_words(node.segment.annex().saved_absent.get().into_iter());
-        missed.end_saved(node.time());
+        let missed = saved_absences(node).recent();
         let cluster = || round.others.iter().filter(|other| other.is_ready() || other.wake == WakeState::Kept);
         let was_near = |node_id: &str| round.saved.voters.contains(node_id) && missed.since(node_id).is_none();
         let cut_at = cluster().filter_map(|other| missed.since(other.node_id)).max();

@@ -3,7 +3,7 @@
 //! This module does no I/O and reads no clock.
 
 use kv_net::wire::message::Standing;
-use kv_store::record::Stamp;
+use kv_store::record::{Stamp, Term};
 use kv_store::segment::lineage::Identity;
 
 use crate::gap::LEASES_APART_MS;
@@ -55,7 +55,7 @@ fn parting(host: &Standing, other: &Standing) -> Option<Stamp> {
         it.has_keys && rival.had_all_keys && it.stopped > it.missed.max(rival.missed).plus_ms(LEASES_APART_MS)
     };
     let is_side = |it, rival| has_gone_on(it) || has_stopped_apart(it, rival) && has_gone_on(rival);
-    let knows_failover = |it: &Standing| it.has_failed_over || it.is_merging;
+    let knows_failover = |it: &Standing| it.has_failed_over || it.is_merging || it.floor != Term::NONE;
     (is_side(host, other) && is_side(other, host) && [host, other].into_iter().any(knows_failover)).then_some(parted)
 }
 

@@ -77,6 +77,29 @@ fn a_side_that_has_stopped_brings_back_no_key_that_the_other_has_deleted() {
     }
 }
 
+/// After a week the takeovers of a side raise its untouched keys again, above the other side's tombstones.
+#[test]
+fn a_key_stays_deleted_when_the_sides_meet_after_weeks() {
+    for (side, other) in [(SMALL, LARGE), (LARGE, SMALL)] {
+        for keeps_tombstone in [false, true] {
+            let mut stage = cut_in_two(&[0, 1, 2], true);
+            stage.run.shorten_weeks();
+            fail_over(&mut stage, SMALL);
+            stage.run.pass_quietly(60_000);
+            assert!(!stage.store(2).segment().annex().has_failed_over());
+            stage.play(Fault::KillNode, &other[..1]);
+            stage.play(Fault::Start, &other[..1]);
+            stage.until("the node is back", |it| it.runs(other[0]) && it.is_authority(other[0]));
+            stage.run.pass(GOES_ON_MS);
+            stage.call(side[0], Op::Del);
+            if !keeps_tombstone {
+                free_tombstone(&mut stage, side[0]);
+            }
+            assert_ends_as(&mut stage, None);
+        }
+    }
+}
+
 #[test]
 fn a_backup_from_a_cut_that_has_ended_brings_no_value_back() {
     let mut stage = cut_in_two(&[0, 1, 2], false);

@@ -179,12 +179,15 @@ impl Locked<'_> {
 }
 
 impl Store {
-    /// Stores a diverged delete of `copy`, unless this host has an entry of its key. Errors: Busy, MemoryFull, Damaged.
+    /// Stores a diverged delete of `copy`, if this host has no entry of its key, or a later delete in a lower term.
+    /// Errors: Busy, MemoryFull, Damaged.
     pub fn end_if_missing(&self, copy: &KeyState) -> Result<(), Refusal> {
         let (key, hash) = (copy.key.as_key(), self.inner.area.hash(copy.key.as_key()));
+        let State { term, stamp, .. } = copy.state;
+        let is_outranked_delete = |it: Item| it.form == Form::Tombstone && it.term < term && it.stamp > stamp;
         self.run(hash, |locked| match locked.find(key, hash) {
-            Some(_) => Ok(()),
-            None => locked.save_delete_of((key, hash, None), &copy.state),
+            Some(at) if !is_outranked_delete(locked.load(at)) => Ok(()),
+            found => locked.save_delete_of((key, hash, found), &copy.state),
         })
     }
 }
