@@ -111,6 +111,7 @@ impl Extremes {
                     first: Stamp::from_bits(it.number()),
                     later: it.number() as u32,
                     follows_gap: it.flag(),
+                    is_undo: it.flag(),
                 },
             }),
             body,

@@ -482,6 +482,11 @@ impl HintedHandoff {
     }
 }
 
+/// Whether `copy` is a diverged write that an undo has made.
+pub fn is_undo(copy: &KeyState) -> bool {
+    copy.state.diverged.is_some_and(|write| write.series.is_undo)
+}
+
 /// Marks the diverged writes of a host that may have missed deletes since `followed_at`. No quorum can have deleted a
 /// counter that has begun without an owner since.
 pub fn note_gap(copies: &mut [KeyState], followed_at: Stamp) {

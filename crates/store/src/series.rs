@@ -17,6 +17,8 @@ pub struct Series {
     pub later: u32,
     /// Its host may have missed deletes since, and no other copy has confirmed the key.
     pub follows_gap: bool,
+    /// An undo has restored its value, which no call has set.
+    pub is_undo: bool,
 }
 
 impl Series {

@@ -202,9 +202,14 @@ impl Reader {
         let (at, amount, flags) = (self.stamp()?, self.i64()?, self.u8()?);
         let series = match flags >> 1 {
             0 => Series::default(),
-            1 => Some(Series { first: self.stamp()?, later: self.u32()?, follows_gap: self.flag()? })
-                .filter(|series| *series != Series::default())
-                .ok_or_else(|| self.invalid("series"))?,
+            1 => Some(Series {
+                first: self.stamp()?,
+                later: self.u32()?,
+                follows_gap: self.flag()?,
+                is_undo: self.flag()?,
+            })
+            .filter(|series| *series != Series::default())
+            .ok_or_else(|| self.invalid("series"))?,
             _ => return Err(self.invalid("flag")),
         };
         Ok(Diverged { at, amount, sets: flags & 1 != 0, series })
@@ -316,6 +321,7 @@ pub(super) fn put_state(out: &mut BytesMut, state: &State) {
             out.put_u64_le(diverged.series.first.to_bits());
             out.put_u32_le(diverged.series.later);
             out.put_u8(diverged.series.follows_gap.into());
+            out.put_u8(diverged.series.is_undo.into());
         }
     });
     match &state.body {

@@ -82,14 +82,15 @@ impl Row {
     }
 
     pub(crate) fn of_write(Diverged { at, amount, sets, series }: Diverged) -> Self {
-        let label = label(series.later, u32::from(series.follows_gap) << 1 | u32::from(sets), series.first.to_bits());
+        let flags = u32::from(series.is_undo) << 2 | u32::from(series.follows_gap) << 1 | u32::from(sets);
+        let label = label(series.later, flags, series.first.to_bits());
         Self { word: 0, label, sequence: at.to_bits(), amount }
     }
 
     pub(crate) fn to_write(self) -> Option<Diverged> {
         let flags = self.label.stamp.to_bits();
-        let series =
-            Series { first: Stamp::from_bits(self.label.origin), later: self.upper(), follows_gap: flags & 2 != 0 };
+        let (first, later) = (Stamp::from_bits(self.label.origin), self.upper());
+        let series = Series { first, later, follows_gap: flags & 2 != 0, is_undo: flags & 4 != 0 };
         (self.word == 0).then(|| Diverged { at: self.stamp(), amount: self.amount, sets: flags & 1 != 0, series })
     }
 

@@ -99,10 +99,11 @@ fn arb_state() -> impl Strategy<Value = State> {
         arb_shares().prop_map(Body::Tombstone),
         any::<u32>().prop_map(|len| Body::Placeholder { len }),
     ];
-    let series = (arb_stamp(), any::<(u32, bool)>()).prop_map(|(first, (later, follows_gap))| Series {
+    let series = (arb_stamp(), any::<(u32, bool, bool)>()).prop_map(|(first, (later, follows_gap, is_undo))| Series {
         first,
         later,
         follows_gap,
+        is_undo,
     });
     let diverged =
         option::of((arb_stamp(), any::<(i64, bool)>(), option::of(series)).prop_map(|(at, (amount, sets), series)| {

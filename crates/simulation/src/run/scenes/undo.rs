@@ -1,6 +1,6 @@
 //! The write of a refused append is hidden under another one when its undo comes.
 
-use super::stage::{Stage, Traffic};
+use super::stage::{GOES_ON_MS, SPREAD_MS, Stage, Traffic};
 use super::*;
 use crate::history::Ret;
 
@@ -76,5 +76,63 @@ fn an_undone_swap_restores_the_expiry_however_long_its_caller_has_waited() {
         stage.until_all_have("old");
         let ttl_ms = stage.state(0).and_then(|state| state.ttl_ms).expect("an expiry");
         assert!((stage.run.now + ttl_ms).abs_diff(ends_at) < 100, "n{caller}: {ttl_ms} ms at {}", stage.run.now);
+    }
+}
+
+/// n0 has the key with this value, and is cut off. It waits a second for the quorum of a conditional call.
+fn cut_off_owner(value: &'static str, ttl_ms: Option<u64>) -> Stage {
+    let mut stage = Stage::empty(3);
+    stage.run.shorten_absences();
+    stage.run.world.config.conditional_timeout_ms = 1_000;
+    stage.bring_up(&[0, 1, 2]);
+    stage.call(0, Op::Set { value: value.into(), ttl_ms, kind: None, over: None });
+    stage.run.pass(SPREAD_MS);
+    stage.cut(&[0], &[1, 2], Traffic::All);
+    stage
+}
+
+fn begin_swap(stage: &mut Stage, value: &'static str) {
+    stage.run.call(0, 0, Op::Cas { expected: Some(value.into()), new: Some("1".into()), ttl_ms: None, kind: None });
+    stage.until("n0 has swapped", |it| it.has(0, b"1"));
+}
+
+#[track_caller]
+fn assert_stays_away(stage: &mut Stage, value: &str) {
+    stage.mend(&[0], &[1, 2]);
+    stage.never_for(3 * GOES_ON_MS, "the key is back", |it| it.has(1, value.as_bytes()) || it.has(1, b"1"));
+    assert!(stage.all_serve() && !stage.has(0, value.as_bytes()));
+}
+
+#[test]
+fn the_undo_of_a_swap_brings_back_no_key_that_was_deleted_during_the_cut() {
+    // The later swap is undone without the lease.
+    for (value, after_ms) in [("5", 0), ("old", 0), ("5", SPREAD_MS), ("old", SPREAD_MS)] {
+        let mut stage = cut_off_owner(value, None);
+        stage.run.pass(after_ms);
+        begin_swap(&mut stage, value);
+        stage.until("n1 owns the key", |it| it.is_authority(1));
+        stage.run.pass(SPREAD_MS);
+        stage.run.call(1, 0, Op::Del);
+        stage.run.pass_quietly(30_000);
+        assert!(stage.has(0, value.as_bytes()) && stage.state(1).is_none());
+        assert_stays_away(&mut stage, value);
+    }
+}
+
+/// The owner wakes with clocks that have stood still, and takes the key for alive.
+#[test]
+fn the_undo_of_a_swap_brings_back_no_key_that_has_expired_while_its_owner_was_paused() {
+    for (value, is_undone_first) in [("5", false), ("5", true), ("old", false), ("old", true)] {
+        let mut stage = cut_off_owner(value, Some(3 * GOES_ON_MS));
+        let paused_at = stage.run.now;
+        stage.run.play(Fault::StopHost { place: 0, until: u64::MAX });
+        stage.run.pass(3 * GOES_ON_MS);
+        stage.run.play(Fault::StopHost { place: 0, until: 0 });
+        stage.run.play(Fault::SkipPause { place: 0, ms: stage.run.now - paused_at });
+        begin_swap(&mut stage, value);
+        if is_undone_first {
+            stage.until("n0 has undone the swap", |it| it.has(0, value.as_bytes()));
+        }
+        assert_stays_away(&mut stage, value);
     }
 }

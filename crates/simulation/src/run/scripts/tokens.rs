@@ -49,6 +49,15 @@ struct Possible {
 
 const NEVER: RangeInclusive<u64> = u64::MAX..=u64::MAX;
 
+/// The value that `op` writes, with its TTL.
+fn text_to_write(op: &Op) -> Option<(&Bytes, Option<u64>)> {
+    match op {
+        Op::Set { value, ttl_ms, .. } | Op::SetNx { value, ttl_ms, .. } => Some((value, *ttl_ms)),
+        Op::Cas { new: Some(value), ttl_ms, .. } => Some((value, *ttl_ms)),
+        _ => None,
+    }
+}
+
 impl Possible {
     /// Whether a read at some time of `span` may return `text`.
     fn explains(&self, text: Option<&Bytes>, span: RangeInclusive<u64>) -> bool {
@@ -64,10 +73,10 @@ impl Possible {
             ttl_ms.map_or(NEVER, |ms| record.at + ms - EXPIRY_SLACK_MS..=record.done + ms + EXPIRY_SLACK_MS)
         };
         let missing = Self { text: None, expires: NEVER, known };
+        if let Some((text, ttl_ms)) = text_to_write(&record.op) {
+            return vec![Self { text: Some(text.clone()), expires: expiry(ttl_ms), known }];
+        }
         match &record.op {
-            Op::Set { value, ttl_ms, .. } | Op::SetNx { value, ttl_ms, .. } => {
-                vec![Self { text: Some(value.clone()), expires: expiry(*ttl_ms), known }]
-            }
             Op::Expire { ttl_ms } => {
                 let span = record.at..=record.done;
                 let extended = Self { text: self.text.clone(), expires: expiry(*ttl_ms), known };
@@ -89,7 +98,7 @@ impl Scripts {
         let (first, number) = (self.tokens().start, self.run.workload.records.len());
         let is_before = self.absence.cuts.is_empty();
         let random = &mut self.run.random;
-        let (token, draw) = (random.below(KEYS), random.below(if is_before { 3 } else { 12 }));
+        let (token, draw) = (random.below(KEYS), random.below(if is_before { 3 } else { 14 }));
         let is_others = !is_before && token % 3 == usize::from(self.absence.side.contains(&place));
         let (value, ttl_ms) = (Bytes::from(format!("t{number}")), *random.pick(&TTLS_MS));
         let op = match draw {
@@ -98,9 +107,15 @@ impl Scripts {
             0..3 => Op::Set { value, ttl_ms, kind: Some(Kind::Keep), over: None },
             3..6 => Op::Del,
             6 => Op::Expire { ttl_ms },
+            7..9 => Op::Cas { expected: self.last_text(first + token), new: Some(value), ttl_ms, kind: None },
             _ => Op::Get { bytes: true },
         };
         self.calls_on(first + token).all(|record| record.how != How::Open).then_some((first + token, op))
+    }
+
+    /// The value of the last call that has tried to write one.
+    fn last_text(&self, key: usize) -> Option<Bytes> {
+        self.calls_on(key).filter_map(|record| text_to_write(&record.op)).last().map(|(text, _)| text.clone())
     }
 
     /// Which later writes replace what this one has made.
@@ -126,22 +141,28 @@ impl Scripts {
         for record in self.calls_on(key) {
             let known = self.known_after(record);
             let is_read = matches!(record.op, Op::Get { .. });
-            let text = record.text.as_ref().filter(|_| record.ret == Ret::Done(true));
-            let is_free = matches!((&record.op, record.ret), (Op::SetNx { .. }, Ret::Done(true)));
+            let expected = if let Op::Cas { expected, .. } = &record.op { expected } else { &None };
+            let text = if is_read { &record.text } else { expected };
+            let text = text.as_ref().filter(|_| record.ret == Ret::Done(true));
+            let has_won = record.op.is_conditional() && record.ret == Ret::Done(true);
             let explains = |it: &Possible| it.explains(text, record.at..=record.done);
-            if (is_read || is_free) && known == Known::Everywhere && !possible.iter().any(explains) {
+            if (is_read || has_won) && known == Known::Everywhere && !possible.iter().any(explains) {
                 return Err(format!("{record:?} has found none of {possible:?}"));
             }
-            if is_read || matches!((&record.op, record.ret), (Op::SetNx { .. }, Ret::Done(false))) && !record.degraded {
+            if is_read || record.op.is_conditional() && record.ret == Ret::Done(false) && !record.degraded {
                 continue;
             }
             let unseen = replaced.iter().filter(|(by, _)| matches!(by, Known::OnSide(_)) && *by != known);
             let bases = possible.iter().chain(unseen.map(|(_, it)| it));
             let mut next: Vec<Possible> = bases.flat_map(|it| it.after(record, known)).collect();
-            // The undo of a lock without an answer is a delete, which its side of a failover has written.
+            // A call without an answer and its undo are two writes of their side of a failover.
             let is_undone = matches!(record.ret, Ret::Refused(_)) && has_timed_out(record);
-            let undo = Possible { text: None, expires: NEVER, known };
-            next.extend((is_undone && self.absence.has_failed_over).then_some(undo));
+            if is_undone && self.absence.has_failed_over {
+                let restored =
+                    possible.iter().chain(replaced.iter().map(|(_, it)| it)).filter(|it| it.text == *expected);
+                next.extend(restored.map(|it| Possible { known, ..it.clone() }));
+                next.extend(expected.is_none().then_some(Possible { text: None, expires: NEVER, known }));
+            }
             let is_void = matches!(record.op, Op::Del | Op::Expire { .. }) && record.ret != Ret::Done(true);
             if known != Known::Nowhere && !(is_void && known != Known::Everywhere) {
                 let is_replaced = |it: &mut Possible| it.known == Known::Everywhere || it.known == known;

@@ -8,7 +8,7 @@ use crate::error::Refusal;
 use crate::kind::Kind;
 use crate::metrics::Lost;
 use crate::placement;
-use crate::record::{Key, KeyBuf, KeyState, Stamp, State, Term};
+use crate::record::{Key, KeyBuf, KeyState, State, Term};
 use crate::store::memory::buckets::Stuck;
 use crate::store::memory::item::Item;
 use crate::store::memory::layout::{Meta, Shape};
@@ -64,14 +64,7 @@ impl Locked<'_> {
     fn enter(&mut self, key: Key<'_>, hash: u64, reference: u32, has_room: bool) -> Result<(), Fail> {
         let (term, ledger_key) = (self.deciding_term(key), key.ledger());
         let role = term.map_or(WriteRole::Degraded, |term| WriteRole::Owner { term });
-        let change = Change {
-            key: ledger_key.as_key(),
-            hash,
-            role,
-            request: None,
-            stamp: Stamp::NONE,
-            kind: Some(Kind::Counter),
-        };
+        let change = Change { kind: Some(Kind::Counter), ..Change::new(ledger_key.as_key(), hash, role) };
         // The write of the ledger ends the pin. An increment that has read the clock before the expiry may land then.
         loop {
             let (found, now_ms) = self.open(&change);

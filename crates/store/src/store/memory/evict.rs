@@ -272,18 +272,7 @@ impl Locked<'_> {
             Eviction::Delete(term) => self.delete_evicted(reference, key, hash, term).ok()?,
             Eviction::DropBytes => self.make_placeholder(reference, key, hash).ok()?,
             Eviction::Free => self.free_entry(reference),
-            Eviction::DeleteDiverged => {
-                _ = self
-                    .remove(&Change {
-                        key,
-                        hash,
-                        role: WriteRole::Degraded,
-                        request: None,
-                        stamp: Stamp::NONE,
-                        kind: None,
-                    })
-                    .ok()?;
-            }
+            Eviction::DeleteDiverged => _ = self.remove(&Change::new(key, hash, WriteRole::Degraded)).ok()?,
             Eviction::DropCopy => {
                 self.area.segment().table().dropped_copy();
                 self.drop_entry(reference);

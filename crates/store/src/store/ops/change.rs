@@ -37,6 +37,15 @@ pub(crate) struct Change<'a> {
     pub stamp: Stamp,
     /// The kind of what it writes; `None`: as [`Kind::of_write`] says.
     pub kind: Option<Kind>,
+    /// It restores the value from before a refused call.
+    pub is_undo: bool,
+}
+
+impl<'a> Change<'a> {
+    /// A change without a request, a stamp or a kind.
+    pub fn new(key: Key<'a>, hash: u64, role: WriteRole) -> Self {
+        Self { key, hash, role, request: None, stamp: Stamp::NONE, kind: None, is_undo: false }
+    }
 }
 
 impl Locked<'_> {
@@ -300,7 +309,9 @@ impl Locked<'_> {
                 Stamp::NONE => item.incarnation.stamp,
                 named => self.stamp_for(change.key, named, old),
             };
-            item.diverge(self.write_over(change, old, at).setting(integer.unwrap_or(0)));
+            let mut write = self.write_over(change, old, at).setting(integer.unwrap_or(0));
+            write.series.is_undo = change.is_undo;
+            item.diverge(write);
         }
         if let Some(incarnation) = incarnation {
             if session::is_version(incarnation) {
@@ -513,7 +524,7 @@ impl Store {
     #[inline(always)]
     pub(crate) fn change<'a>(&self, key: Key<'a>, role: WriteRole) -> Change<'a> {
         let role = if self.inner.is_provisional(key) { WriteRole::Degraded } else { role };
-        Change { key, hash: self.inner.area.hash(key), role, request: None, stamp: Stamp::NONE, kind: None }
+        Change::new(key, self.inner.area.hash(key), role)
     }
 
     /// Adds `by`. A missing or expired key becomes a counter of `by` with the TTL (milliseconds, above 0); a live one

@@ -95,13 +95,15 @@ impl Store {
         ttl_ms: Option<u64>,
         role: WriteRole,
     ) -> Result<bool, Refusal> {
-        let change = Change { kind, ..self.change(key, role) };
+        let change = Change { kind, is_undo: true, ..self.change(key, role) };
         // A counter cannot return to an earlier incarnation. Two different new ones would add up.
         let has_counter = canonical_integer(bytes).or(canonical_integer(held)).is_some();
         let before = if has_counter { Incarnation { origin: now.origin.wrapping_add(1), ..now } } else { before };
         self.run(change.hash, |locked| {
             let (found, now_ms) = locked.open(&change);
-            let same = found.as_ref().filter(|(_, item)| item.incarnation == now && item.is_live(now_ms));
+            let same = found
+                .as_ref()
+                .filter(|(_, item)| item.incarnation == now && item.is_live(now_ms) && !item.is_remnant());
             if same.is_none_or(|(at, item)| {
                 item.form == Form::Counter && !locked.text_of(*at, item).is_ok_and(|it| it == held)
             }) {
