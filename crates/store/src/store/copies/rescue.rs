@@ -1,6 +1,7 @@
 //! Preserves two things that a merge by (term, stamp) would lose: the newer version of a session, and bytes that lose
 //! to their own placeholder when either state is diverged. `docs/design/store.md` has the decision table.
 
+use super::merge::read;
 use crate::record::{Body, Diverged, Key, Stamp, State};
 use crate::store::memory::item::{Form, Item};
 use crate::store::memory::shard::Locked;
@@ -29,12 +30,12 @@ impl Locked<'_> {
 ///
 /// `ours` need not have the bytes of the local entry, which has this `form`. A placeholder in the result stands for them.
 pub(super) fn rescue(key: Key<'_>, (ours, form): (&State, Form), theirs: &State, overrules: bool) -> Option<State> {
-    let order = |state: &State| (state.term, state.stamp, changed_at(state));
+    let order = read(theirs).order().cmp(&read(ours).order());
     // A diverged write wins over its own base, in any term.
     let is_base = ours.diverged.is_some() && theirs.diverged.is_none() && theirs.stamp == ours.stamp;
     // Two hosts can give their writes the same time. In such a tie `merge` lets an owner's state replace the entry.
-    let ties = order(theirs) == order(ours) && key.is_session() && session::is_newer(ours, theirs);
-    let replaces = overrules || ties || !is_base && order(theirs) > order(ours);
+    let ties = order.is_eq() && key.is_session() && session::is_newer(ours, theirs);
+    let replaces = overrules || ties || !is_base && order.is_gt();
     let local = (ours, matches!(form, Form::Placeholder(_)));
     let remote = (theirs, matches!(theirs.body, Body::Placeholder { .. }));
     let ((winner, winner_is_placeholder), (loser, loser_is_placeholder)) =

@@ -9,11 +9,20 @@
 //! - The owner that began it has written another incarnation since, in the same term.
 
 use crate::kind::Kind;
-use crate::record::{Body, Incarnation, Stamp, State};
+use crate::record::{Body, Incarnation, Stamp, State, Term};
 use crate::store::copies::reset::UNCONFIRMED;
 use crate::store::memory::item::{Form, Item, clamped};
 use crate::store::memory::layout::Meta;
 use crate::store::ops::kinds::Write;
+
+impl Item {
+    /// The higher of two states wins. Of the diverged writes over one base, that is the latest set or delete: as on one
+    /// host, no new expiry undoes it.
+    pub(crate) fn order(&self) -> (Term, Stamp, Option<(bool, Stamp)>) {
+        let has_ended_base = self.form == Form::Tombstone || self.incarnation.stamp > self.stamp;
+        (self.term, self.stamp, self.diverged.map(|write| (write.sets || has_ended_base, write.at)))
+    }
+}
 
 /// Whether `incarnation` has ended, as far as `item` knows.
 pub(crate) fn ended(item: &Item, incarnation: Incarnation) -> bool {

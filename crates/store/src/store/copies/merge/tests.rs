@@ -331,6 +331,15 @@ fn rival_diverged_writes() {
 }
 
 #[test]
+fn a_diverged_expiry_undoes_no_earlier_set_or_delete_of_its_base() {
+    let red = value(FIRST, 1, "red");
+    let extended = diverged(expiring(&red, FIRST, 4), &red, 4);
+    let (blue, gone) = (diverged_set(&red, WEB2, 2, "blue"), diverged(deleted(&red, FIRST, 3), &red, 3));
+    agree(Host::empty(WEB4), &[red.clone(), blue, extended.clone()].map(FromPeer), Some("blue"));
+    agree(Host::empty(WEB4), &[red, gone, extended].map(FromPeer), None);
+}
+
+#[test]
 fn a_diverged_expiry_and_its_bytes() {
     let red = value(FIRST, 1, "red");
     let extended = placeholder(&diverged(expiring(&red, FIRST, 2), &red, 2));

@@ -190,8 +190,7 @@ impl Facts<'_> {
         if lacks_bytes && is_rival && is_whole_set && !sender_owns {
             return Ok(Verdict::Stale);
         }
-        let order_of = |it: &Item| (it.term, it.stamp, it.diverged.map_or(Stamp::NONE, |write| write.at));
-        let order = order_of(&theirs).cmp(&order_of(local));
+        let order = theirs.order().cmp(&local.order());
         // The tombstone of an expiry has the order of its state. A host that has joined since leaves none by itself.
         let is_its_end = theirs.form == Form::Tombstone && local.form != Form::Tombstone;
         let newer = order.is_gt() || order.is_eq() && sender_owns && (!same || is_its_end);
