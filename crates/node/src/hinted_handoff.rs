@@ -422,14 +422,19 @@ impl HintedHandoff {
     }
 
     /// As the owner, replays the diverged writes of another host, and merges its shares and tombstones.
-    pub fn receive(&self, request: RequestId, copies: &[KeyState]) -> Response {
+    pub fn receive(&self, sender: &str, request: RequestId, copies: &[KeyState]) -> Response {
         if let [copy] = copies
             && let slot = placement::slot(copy.key.as_key().name)
             && !self.peers.table().owns(slot)
         {
             self.inner.lock().turned_away.insert(request.stream, (slot, request.id.wrapping_add(1)));
         }
-        Response::Shares(copies.iter().map(|copy| self.receive_one(copy)).collect())
+        let result = |copy: &KeyState| match copy.state.diverged {
+            // The meeting may show that the sender must drop it.
+            Some(write) if write.series.is_undo && self.peers.is_stale(sender) => HandoffResult::NotOwner,
+            _ => self.receive_one(copy),
+        };
+        Response::Shares(copies.iter().map(result).collect())
     }
 
     /// Whether this host has got the slot of `key` between this call and the entry that was sent ahead of it.
@@ -480,11 +485,6 @@ impl HintedHandoff {
             None => HandoffResult::NotOwner,
         }
     }
-}
-
-/// Whether `copy` is a diverged write that an undo has made.
-pub fn is_undo(copy: &KeyState) -> bool {
-    copy.state.diverged.is_some_and(|write| write.series.is_undo)
 }
 
 /// Marks the diverged writes of a host that may have missed deletes since `followed_at`. No quorum can have deleted a

@@ -294,12 +294,12 @@ impl Peers {
         self.parting.lock()
     }
 
-    /// Deletes the key of a received `copy` if this side of a failover has ended it. Errors: Busy, MemoryFull, Damaged.
+    /// Keeps a received `copy` out if this side of a failover has ended or replaced it. Errors: Busy, MemoryFull, Damaged.
     pub fn end_if_outlived(&self, store: &Store, copy: &KeyState) -> Result<(), Refusal> {
         let has_all_copies = || self.table().copies_all() && self.table().copies_dropped() == 0;
         let can_tell = |parting: &&Parting| !parting.is_of_snapshot || has_all_copies();
         let is_untouched = self.parting().as_ref().filter(can_tell).is_some_and(|parting| parting.is_untouched(copy));
-        if is_untouched { store.end_if_missing(copy) } else { Ok(()) }
+        if is_untouched { store.outrank_untouched(copy) } else { Ok(()) }
     }
 
     /// Records the members that others suspect of being slow.

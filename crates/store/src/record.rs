@@ -303,7 +303,7 @@ impl Diverged {
 
     /// The same write as a set. `amount` is the integer that it stores, or 0.
     pub(crate) fn setting(self, amount: i64) -> Self {
-        Self { amount, sets: true, ..self }
+        Self { amount, sets: true, series: Series { is_undo: false, ..self.series }, ..self }
     }
 }
 

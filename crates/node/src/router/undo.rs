@@ -239,7 +239,7 @@ impl Router {
                 let incarnations = [receipt.before.incarnation, held.incarnation];
                 self.store.restore(receipt.kind, key, incarnations, [to, from], ttl_ms, role).ok()?
             }
-            _ => self.store.cas_as(receipt.kind, key, from.as_deref(), to.as_deref(), ttl_ms, role) == Ok(true),
+            _ => self.store.swap_back(receipt.kind, key, [from.as_deref(), to.as_deref()], ttl_ms, role) == Ok(true),
         };
         if let Some(write) = self.write_id(key).ok().filter(|write| is_undone && *write != receipt.before) {
             lists.restored.insert(receipt.before, write, 0);

@@ -282,7 +282,11 @@ fn a_share_outlives_its_host_and_the_owner_that_acknowledged_it() {
         deploy.cut(owner, successor, false);
         deploy.cut(owner, third, false);
         let node = deploy.run.hosts[owner].process.as_ref().expect("a node").node.clone();
-        node.handoff.receive(kv_store::record::RequestId { stream: 1, id: 1 }, &[KeyState { key: key.clone(), state }]);
+        node.handoff.receive(
+            "n0",
+            kv_store::record::RequestId { stream: 1, id: 1 },
+            &[KeyState { key: key.clone(), state }],
+        );
         deploy.pass_until_it_holds(successor, deploy.run.workload.keys[0].slot);
         deploy.run.heal();
         deploy.run.pass(300);

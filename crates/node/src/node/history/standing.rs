@@ -55,8 +55,13 @@ fn parting(host: &Standing, other: &Standing) -> Option<Stamp> {
         it.has_keys && rival.had_all_keys && it.stopped > it.missed.max(rival.missed).plus_ms(LEASES_APART_MS)
     };
     let is_side = |it, rival| has_gone_on(it) || has_stopped_apart(it, rival) && has_gone_on(rival);
-    let knows_failover = |it: &Standing| it.has_failed_over || it.is_merging || it.floor != Term::NONE;
-    (is_side(host, other) && is_side(other, host) && [host, other].into_iter().any(knows_failover)).then_some(parted)
+    let knows_failover = |it: &Standing| it.has_failed_over || it.is_merging;
+    // After a week only the floor is left, and the name that it is noted for may be another host's.
+    let last_missed = host.missed.max(other.missed).plus_ms(LAST_LEASE_MS);
+    let has_old_failover = [host, other].iter().any(|it| it.floor != Term::NONE)
+        && [host, other].iter().all(|it| it.missed != Stamp::NONE && it.followed.max(it.stopped) > last_missed);
+    let is_failover = has_old_failover || [host, other].into_iter().any(knows_failover);
+    (is_side(host, other) && is_side(other, host) && is_failover).then_some(parted)
 }
 
 #[cfg(test)]
@@ -119,6 +124,15 @@ mod tests {
         assert_eq!(both_ways(stopped, stayed), [Parted(at(99)); 2]);
         assert_eq!(both_ways(stopped, Standing { missed: at(500), ..stayed }), [Covered; 2]);
         assert_eq!(both_ways(stopped, Standing { had_all_keys: false, ..stayed }), [Covered; 2]);
+    }
+
+    #[test]
+    fn an_old_floor_shows_a_failover_only_if_both_have_gone_on_since_they_were_missed() {
+        let (away, stayed) = sides();
+        let stayed = Standing { horizon: at(900), ..stayed };
+        let rival = Standing { followed: at(800), floor: Term::with_count(512), ..away };
+        assert_eq!(both_ways(rival, stayed), [Parted(at(99)); 2]);
+        assert_eq!(both_ways(rival, Standing { missed: at(799), ..stayed }), [Behind, Covered]);
     }
 
     #[test]

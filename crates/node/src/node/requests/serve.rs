@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use super::{catch_up, fold, inspect};
 use crate::caller::{flush_timeout, timeout_ms, timeout_ms_of};
-use crate::hinted_handoff::{is_undo, note_gap};
+use crate::hinted_handoff::note_gap;
 use crate::node::history::{meeting, tombstones};
 use crate::node::parts::Node;
 use crate::task;
@@ -150,13 +150,9 @@ impl PeerHandler {
             Request::Announce { slots, term, provisional } => {
                 Answer::Now(node.ownership.take_announcement(peer, &slots, term, provisional))
             }
-            // The meeting may show that its sender must drop that write.
-            Request::Handoff(copies) if copies.iter().any(is_undo) && node.peers.is_stale(&peer.node_id) => {
-                Answer::Now(Refusal::Busy.into())
-            }
             Request::Handoff(mut copies) => {
                 meeting::gap_of(node, &peer.node_id).inspect(|since| note_gap(&mut copies, *since));
-                Answer::Now(node.handoff.receive(request_id, &copies))
+                Answer::Now(node.handoff.receive(&peer.node_id, request_id, &copies))
             }
             Request::Seal(at, folds) => Answer::Now(fold::answer(node, peer, at, folds)),
             Request::Resolve { stream, ids, of: (node_id, origin) } => {

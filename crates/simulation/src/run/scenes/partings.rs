@@ -77,11 +77,11 @@ fn a_side_that_has_stopped_brings_back_no_key_that_the_other_has_deleted() {
     }
 }
 
-/// After a week the takeovers of a side raise its untouched keys again, above the other side's tombstones.
+/// After a week the takeovers of a side raise its untouched keys again, above the other side's writes.
 #[test]
-fn a_key_stays_deleted_when_the_sides_meet_after_weeks() {
+fn a_key_takes_the_state_of_its_only_writer_when_the_sides_meet_after_weeks() {
     for (side, other) in [(SMALL, LARGE), (LARGE, SMALL)] {
-        for keeps_tombstone in [false, true] {
+        for (keeps_tombstone, value) in [(true, None), (false, None), (false, Some("new")), (false, Some("7"))] {
             let mut stage = cut_in_two(&[0, 1, 2], true);
             stage.run.shorten_weeks();
             fail_over(&mut stage, SMALL);
@@ -95,7 +95,8 @@ fn a_key_stays_deleted_when_the_sides_meet_after_weeks() {
             if !keeps_tombstone {
                 free_tombstone(&mut stage, side[0]);
             }
-            assert_ends_as(&mut stage, None);
+            value.inspect(|value| stage.set(side[0], value.as_bytes()));
+            assert_ends_as(&mut stage, value);
         }
     }
 }

@@ -1,5 +1,7 @@
 //! The write of a refused append is hidden under another one when its undo comes.
 
+use kv_store::segment::position::WakeState;
+
 use super::stage::{GOES_ON_MS, SPREAD_MS, Stage, Traffic};
 use super::*;
 use crate::history::Ret;
@@ -91,9 +93,11 @@ fn cut_off_owner(value: &'static str, ttl_ms: Option<u64>) -> Stage {
     stage
 }
 
+/// The value `gone` is swapped for nothing.
 fn begin_swap(stage: &mut Stage, value: &'static str) {
-    stage.run.call(0, 0, Op::Cas { expected: Some(value.into()), new: Some("1".into()), ttl_ms: None, kind: None });
-    stage.until("n0 has swapped", |it| it.has(0, b"1"));
+    let new = (value != "gone").then(|| "1".into());
+    stage.run.call(0, 0, Op::Cas { expected: Some(value.into()), new, ttl_ms: None, kind: None });
+    stage.until("n0 has swapped", |it| !it.has(0, value.as_bytes()));
 }
 
 #[track_caller]
@@ -106,7 +110,7 @@ fn assert_stays_away(stage: &mut Stage, value: &str) {
 #[test]
 fn the_undo_of_a_swap_brings_back_no_key_that_was_deleted_during_the_cut() {
     // The later swap is undone without the lease.
-    for (value, after_ms) in [("5", 0), ("old", 0), ("5", SPREAD_MS), ("old", SPREAD_MS)] {
+    for (value, after_ms) in [("5", 0), ("old", 0), ("5", SPREAD_MS), ("old", SPREAD_MS), ("gone", SPREAD_MS)] {
         let mut stage = cut_off_owner(value, None);
         stage.run.pass(after_ms);
         begin_swap(&mut stage, value);
@@ -117,6 +121,22 @@ fn the_undo_of_a_swap_brings_back_no_key_that_was_deleted_during_the_cut() {
         assert!(stage.has(0, value.as_bytes()) && stage.state(1).is_none());
         assert_stays_away(&mut stage, value);
     }
+}
+
+#[test]
+fn a_delete_and_a_count_after_an_undo_outlast_the_drop_of_the_copies() {
+    let mut stage = cut_off_owner("5", None);
+    stage.run.pass(SPREAD_MS);
+    begin_swap(&mut stage, "5");
+    stage.until("n0 has undone the swap", |it| it.has(0, b"5"));
+    stage.call(0, Op::Del);
+    stage.count(0, 1);
+    stage.run.pass(GOES_ON_MS);
+    stage.run.free_a_tombstone();
+    stage.run.pass(GOES_ON_MS);
+    stage.mend(&[0], &[1, 2]);
+    stage.until("n0 has dropped its copies", |it| it.wake(0) == WakeState::Dropped);
+    stage.until_all_have("1");
 }
 
 /// The owner wakes with clocks that have stood still, and takes the key for alive.

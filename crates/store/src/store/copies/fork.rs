@@ -179,15 +179,21 @@ impl Locked<'_> {
 }
 
 impl Store {
-    /// Stores a diverged delete of `copy`, if this host has no entry of its key, or a later delete in a lower term.
-    /// Errors: Busy, MemoryFull, Damaged.
-    pub fn end_if_missing(&self, copy: &KeyState) -> Result<(), Refusal> {
+    /// Lets this host's state win over `copy`, which the other side of a failover has not written. A missing key becomes
+    /// a diverged delete. Errors: Busy, MemoryFull, Damaged.
+    pub fn outrank_untouched(&self, copy: &KeyState) -> Result<(), Refusal> {
         let (key, hash) = (copy.key.as_key(), self.inner.area.hash(copy.key.as_key()));
         let State { term, stamp, .. } = copy.state;
-        let is_outranked_delete = |it: Item| it.form == Form::Tombstone && it.term < term && it.stamp > stamp;
-        self.run(hash, |locked| match locked.find(key, hash) {
-            Some(at) if !is_outranked_delete(locked.load(at)) => Ok(()),
-            found => locked.save_delete_of((key, hash, found), &copy.state),
+        self.run(hash, |locked| {
+            let Some(at) = locked.find(key, hash) else { return locked.save_delete_of((key, hash, None), &copy.state) };
+            let item = locked.load(at);
+            // Only a takeover has given the copy its higher term.
+            let is_outranked = item.term < term && item.stamp > stamp && item.diverged.is_none();
+            if !is_outranked || matches!(item.form, Form::Placeholder(_)) {
+                return Ok(());
+            }
+            locked.pin(at);
+            locked.save_over((key, hash, Some(at)), locked.load(at), (term, stamp))
         })
     }
 }

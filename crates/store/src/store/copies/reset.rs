@@ -154,10 +154,8 @@ impl Locked<'_> {
         let has_begun_apart = inherited.has_begun_apart(&item);
         let has_begun_alone = has_begun_apart || self.has_begun_alone(key, &item, inherited);
         // The other hosts undo a call by themselves, or have never had it. They may have ended the restored value.
-        let is_of_call = |write: &Diverged| !write.series.is_undo || item.form == Form::Tombstone;
-        if let Some(write) =
-            item.diverged.filter(is_of_call).filter(|it| !inherited.expired || it.at > inherited.loaded_at)
-        {
+        let of_call = item.diverged.filter(|write| !write.series.is_undo);
+        if let Some(write) = of_call.filter(|it| !inherited.expired || it.at > inherited.loaded_at) {
             // A key that the owner lacks may have been deleted, so a new expiry must not bring it back.
             if !(write.series.follows_gap || write.sets || item.form == Form::Tombstone || has_begun_alone) {
                 self.save_gap((key, hash, reference), item, true)?;

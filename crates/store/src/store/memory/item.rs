@@ -140,6 +140,7 @@ impl Item {
         if matches!(content, Content::Drop) {
             self.shares = Shares::default();
         }
+        self.diverged.iter_mut().for_each(|write| write.series.is_undo = false);
         (self.form, self.kind, self.expires_at) = (Form::Tombstone, Kind::Tombstone, expires_at);
         content
     }

@@ -116,6 +116,19 @@ impl Store {
         })
     }
 
+    /// Like [`Self::cas_as`], for an undo that cannot [restore](Self::restore) an incarnation.
+    pub fn swap_back(
+        &self,
+        kind: Option<Kind>,
+        key: Key<'_>,
+        [held, before]: [Option<&[u8]>; 2],
+        ttl_ms: Option<u64>,
+        role: WriteRole,
+    ) -> Result<bool, Refusal> {
+        let change = Change { kind, is_undo: true, ..self.change(key, role) };
+        self.run(change.hash, |locked| locked.cas(&change, held, before, ttl_ms).map(|(done, _)| done))
+    }
+
     /// Sets the value unless the key exists, and returns whether it did. Errors (nothing changed): ValueTooLarge,
     /// MemoryFull, Busy.
     pub fn set_nx(&self, key: Key<'_>, value: &[u8], ttl_ms: Option<u64>, role: WriteRole) -> Result<bool, Refusal> {
