@@ -436,6 +436,14 @@ impl Peers {
         }
     }
 
+    /// Replaces the connections to all members.
+    pub fn redial(&self) {
+        let inner = &mut *self.inner.lock();
+        for member in inner.view.members.iter().filter(|member| !member.is_me) {
+            inner.links.extend(inner.indices.get(&member.info.node_id).map(|index| (*index, self.dial(member))));
+        }
+    }
+
     fn dial(&self, member: &Member) -> MemberLink {
         let (link_events, mut link_news) = mpsc::unbounded_channel();
         let target = LinkTarget { address: member.info.address, expected_node_id: Some(member.info.node_id.clone()) };

@@ -192,8 +192,10 @@ fn isolate(node: &Node) {
 }
 
 /// Requests that have waited during the pause look new. Those that are still to come are not read.
+/// On the old connections this node's own requests would look late for seconds.
 fn note_lost_time(node: &Node) {
     if !std::mem::replace(&mut node.meetings.lock().has_lost_time, true) {
+        node.peers.redial();
         let Inbound { current, outdated } = &mut *node.inbound.lock();
         outdated.append(current);
     }

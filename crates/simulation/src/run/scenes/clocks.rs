@@ -53,6 +53,18 @@ fn a_clock_that_is_behind_brings_back_no_key_that_has_expired_during_the_stop() 
     }
 }
 
+#[test]
+fn a_machine_whose_clocks_have_stood_still_serves_again_within_two_seconds() {
+    let mut stage = Stage::of(3);
+    stage.run.pass(GOES_ON_MS);
+    stage.run.play(Fault::StopHost { place: 0, until: u64::MAX });
+    stage.run.pass(2 * GOES_ON_MS);
+    stage.run.play(Fault::StopHost { place: 0, until: 0 });
+    stage.run.play(Fault::SkipPause { place: 0, ms: 2 * GOES_ON_MS });
+    stage.until("n0 has dropped its copies", |it| it.table(0).state() != NodeState::Ready);
+    stage.within(2_000, "all hosts serve", Stage::all_serve);
+}
+
 /// That host is its own quorum, so it could go on as soon as it sees the others.
 #[test]
 fn the_host_that_has_stopped_last_asks_those_that_start_with_it() {
