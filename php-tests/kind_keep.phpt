@@ -56,6 +56,12 @@ ephpm_kv_flush_all();
 ephpm_kv_setnx('k', ephpm_kv_lock_token(), 60);
 ephpm_kv_set('k', $long);
 echo $kinds(), "\n";
+foreach ([['rendering', 60], ['rendering', 0], [$long, 60]] as [$claim, $ttl]) {
+    ephpm_kv_flush_all();
+    ephpm_kv_setnx('k', $claim, $ttl, 'lock');
+    ephpm_kv_set('k', $long);
+    echo $kinds(), "\n";
+}
 ?>
 --EXPECT--
 keep ephpm_kv_incr(): Argument #3 ($kind)
@@ -80,3 +86,6 @@ cache
 cache
 counters
 markers
+markers
+locks
+locks

@@ -87,7 +87,7 @@ final class Store
     public function set(string $key, string $value, int|float|null $ttl, ?string $named): bool
     {
         $value = self::parse($value);
-        $this->put($key, $value, self::expiry($ttl), Kind::of($key, $named, Kind::ofSet($value, $this->kindToKeep($key))));
+        $this->put($key, $value, self::expiry($ttl), Kind::of($key, $named, Kind::ofSet($value, $this->kindToKeep($key, $value))));
         return true;
     }
 
@@ -127,12 +127,12 @@ final class Store
 
     public function append(string $key, string $more, ?string $named): int
     {
-        [$value, $expiry, , , $kind] = $this->find($key) ?? ['', null, 4 => null];
+        [$value, $expiry] = $this->find($key) ?? ['', null];
         $value .= $more;
         if (strlen($value) > $this->valueMax) {
             throw new Refusal('the value is longer than ephpm_kv.value_max');
         }
-        $kind = Kind::ofChange(self::parse($value), $kind, false);
+        $kind = Kind::ofChange(self::parse($value), $this->kindToKeep($key), false);
         $this->put($key, self::parse($value), $expiry, Kind::of($key, $named, $kind));
         return strlen($value);
     }
@@ -273,11 +273,12 @@ final class Store
         $this->used += $size;
     }
 
-    /** The kind that a key keeps with a new value. A lock that loses its token is a marker. */
-    private function kindToKeep(string $key): ?Kind
+    /** The kind that a key keeps with a new value. A lock whose claim gives way to a result is a marker. */
+    private function kindToKeep(string $key, int|string $ofSet = ''): ?Kind
     {
-        [$value, , , , $kind] = $this->find($key) ?? ['', 4 => null];
-        return $kind === Kind::Locks && Kind::hasToken($value) ? Kind::Markers : $kind;
+        [$value, $expiry, , , $kind] = $this->find($key) ?? ['', null, 4 => null];
+        $isClaim = Kind::hasToken($value) || $expiry !== null && strlen("$value") <= 256 && strlen("$ofSet") > 256;
+        return $kind === Kind::Locks && $isClaim ? Kind::Markers : $kind;
     }
 
     /** `$kept` is an incarnation that goes on, although it may have expired just now. */

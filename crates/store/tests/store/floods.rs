@@ -41,6 +41,18 @@ fn a_flood_of_markers_evicts_its_own_oldest() {
 }
 
 #[test]
+fn a_few_markers_are_refused_and_not_evicted_when_another_kind_has_filled_the_memory() {
+    for flood in [Kind::Counter, Kind::Keep, Kind::Lock].into_iter().take(size(1, 3)) {
+        for host in hosts() {
+            let early = fill(&host, Kind::Marker, 5);
+            host.flood(flood);
+            assert_ne!(host.flood(Kind::Marker), 0);
+            assert!((0..early).all(|number| host.has(&format!("Marker early {number}"))), "after {flood:?}");
+        }
+    }
+}
+
+#[test]
 fn a_flood_of_markers_gives_memory_back() {
     let takers = [(Kind::Session, 55), (Kind::Limit, 30), (Kind::Lock, 30), (Kind::Counter, 30)];
     for (kind, percent) in takers.into_iter().take(size(1, 4)) {

@@ -47,8 +47,18 @@ impl StoreCore {
         if kind != Kind::Marker || !self.is_flood_since(&self.area.tallies().marker_flood_ms) {
             return self.bytes_of(kind);
         }
+        self.bytes_of(kind).min(self.marker_bytes_without_flood())
+    }
+
+    fn marker_bytes_without_flood(&self) -> u64 {
         let others = [Kind::Counter, Kind::Lock, Kind::Keep].map(|other| self.bytes_of(other));
-        self.bytes_of(kind).min(others.into_iter().fold(self.reserve_of(kind), u64::max))
+        others.into_iter().fold(self.reserve_of(Kind::Marker), u64::max)
+    }
+
+    /// Whether it is the markers that have filled the memory, and not another lasting kind.
+    pub(super) fn are_markers_a_flood(&self) -> bool {
+        self.is_flood_since(&self.area.tallies().marker_flood_ms)
+            || self.bytes_of(Kind::Marker) > self.marker_bytes_without_flood()
     }
 
     /// A lasting kind gives nothing back. So beyond its weight it takes nothing from sessions in use or from limits that

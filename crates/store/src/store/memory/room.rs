@@ -109,14 +109,14 @@ impl StoreCore {
 
     /// Whether older markers give way to a write of `bytes` that would be refused otherwise.
     pub(crate) fn replaces_markers(&self, kind: Kind, bytes: usize) -> bool {
-        kind == Kind::Marker && bytes as u64 <= self.bytes_of(kind) / MARKER_PARTS
+        kind == Kind::Marker && bytes as u64 <= self.bytes_of(kind) / MARKER_PARTS && self.are_markers_a_flood()
     }
 
     /// Evicts what markers have too much after a write of `bytes`. The caller holds no lock. Copies can take markers far
     /// past their bound, so a write that had to win all of that back first would be refused.
     pub(crate) fn trim_markers(&self, bytes: usize) {
         let is_over = || !self.may_grow(Kind::Marker, 0);
-        if is_over() {
+        if is_over() && self.are_markers_a_flood() {
             self.free_expired(2 * bytes);
             self.evict_markers(2 * bytes, Reach::Own, is_over);
         }

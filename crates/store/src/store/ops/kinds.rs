@@ -34,10 +34,15 @@ impl Locked<'_> {
     /// Like [`Kind::of_write`], for a write over the `live` entry.
     pub fn kind_of_write(&self, write: Write, live: Option<&(u32, Item)>, value: &[u8]) -> Kind {
         let Some((reference, old)) = live else { return Kind::of_write(write, None, value) };
+        let is_long = |len: usize| len > MARKER_LEN_MAX;
+        let was_brief = old.expires_at != 0 && !old.form.len().is_some_and(|len| is_long(len as usize));
+        let is_result = write == Write::Set && was_brief && is_long(value.len());
         match Kind::of_write(write, Some(old.kind), value) {
             Kind::Counter => self.kind_after_count(Some(*reference), old.kind),
-            // Its token has made it a lock. Results that replace tokens must not fill the room of locks.
-            Kind::Lock if !has_token(value) && has_token(&self.load_bytes(*reference, old)) => Kind::Marker,
+            // Results that replace their claims must not fill the room of locks.
+            Kind::Lock if !has_token(value) && (is_result || has_token(&self.load_bytes(*reference, old))) => {
+                Kind::Marker
+            }
             kind => kind,
         }
     }
