@@ -551,10 +551,11 @@ function ephpm_ratelimit_clear_changes(?string $rule = null, ?string $client = n
  * @param string $location a value of EPHPM_RATELIMIT
  * @param ?string $pool the name of a pool of php-fpm; null for this process's
  * @param array<string, string> $entries what that pool sets
+ * @param list<string> $lines those entries as they are typed, such as "ephpm_ratelimit.ban = On". PHP makes "1" of that
  * @return array{settings: list<array{entry: string, value: string, default: string, meaning: string}>, rules: list<array{rule: string, setting: string, limit: int|float, mode: string, observed_limit: int|float|null}>, faults: list<string>}
  * @throws ValueError if an entry is no string
  */
-function ephpm_kv_check(string $location = "", ?string $pool = null, array $entries = []): array {}
+function ephpm_kv_check(string $location = "", ?string $pool = null, array $entries = [], array $lines = []): array {}
 
 /**
  * The keys of this namespace that match a pattern, in no order. It takes no lock, and other requests do not wait for it.

@@ -17,12 +17,13 @@ pub use calls::locks::{HOLDERS_MAX, LockRequest, SEMAPHORE_KEY_LEN_MAX, is_holde
 pub use calls::parallel::{Answer, Step};
 pub use calls::session_user::USER_LEN_MAX;
 pub use calls::several::PART_BYTES;
+pub use calls::sleep::RUN_SIGNAL_HANDLERS;
 pub use calls::thread_stats::record_hits;
 pub use calls::values::{Read, Taken};
 pub use host::Host;
 pub use lifecycle::pools::{PoolLine, pool_lines, pool_name};
 pub use lifecycle::process::FREE_HEAP;
-pub use lifecycle::role::HAS_SERVER_OBJECT;
+pub use lifecycle::role::{HAS_SERVER_OBJECT, SCRIPT_NAME};
 pub use lifecycle::sapi::Sapi;
 pub use operator::info::{Info, MemberInfo};
 pub use operator::limits::{KnownRules, ListedChange, RefusedBy};

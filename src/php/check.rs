@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use super::args::value_error;
 use super::functions::functions;
 use super::handler::run;
+use super::ini_entries::as_typed_in;
 use super::multi::each;
 use super::ttl::ArgError;
 use super::value::PhpValue::{self, List, Map};
@@ -30,18 +31,21 @@ pub struct Read {
 pub static READ: Mutex<Read> = Mutex::new(Read { values: BTreeMap::new(), faults: Vec::new() });
 
 functions! {
-    /// `ephpm_kv_check(string $location = "", ?string $pool = null, array $entries = []): array`
+    /// `ephpm_kv_check(string $location = "", ?string $pool = null, array $entries = [], array $lines = []): array`
     fn check(args, result) {
-        let given = args.by_spec(c"|SS!h")?;
+        let given = args.by_spec(c"|SS!hh")?;
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        let mut entries = Vec::new();
-        if given.int(2).is_some() {
-            each(given.table(2), |entry| {
+        let [mut entries, mut lines] = [Vec::new(), Vec::new()];
+        for (at, texts) in [(2, &mut entries), (3, &mut lines)].into_iter().filter(|(at, _)| given.int(*at).is_some()) {
+            each(given.table(at), |entry| {
                 let value = entry.value.dereference().zend_str();
-                let value = value.ok_or_else(|| value_error(3, ArgError(c"must have only strings")))?;
-                entries.push((entry.with_name(text), text(value.as_bytes())));
+                let value = value.ok_or_else(|| value_error(at as u32 + 1, ArgError(c"must have only strings")))?;
+                texts.push((entry.with_name(text), text(value.as_bytes())));
                 Ok(())
             })?;
+        }
+        for (name, value) in &mut entries {
+            *value = as_typed_in(lines.iter().map(|(_, line)| line.as_str()), name, value);
         }
         let report = report(&text(given.text(0).unwrap_or_default()), &given.text(1).map_or_else(pool_name, text), entries);
         report.return_in(result);

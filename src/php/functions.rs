@@ -78,6 +78,7 @@ const TO: Parameter = Parameter(c"to", STRING, None);
 const LOCATION: Parameter = Parameter(c"location", STRING, Some(c"\"\""));
 const POOL: Parameter = Parameter(c"pool", STRING | NULL, Some(c"null"));
 const ENTRIES: Parameter = Parameter(c"entries", ARRAY, Some(c"[]"));
+const LINES: Parameter = Parameter(c"lines", ARRAY, Some(c"[]"));
 const SECONDS: Parameter = Parameter(c"seconds", INT | FLOAT, None);
 const LIMIT: Parameter = Parameter(c"limit", INT, None);
 const WINDOW: Parameter = Parameter(c"window", INT | FLOAT, None);
@@ -138,7 +139,7 @@ pub static FUNCTIONS: &[Function] = table! {
     c"ephpm_ratelimit_change", rules::change, [RULE, TO, CLIENT_OR_NULL, TTL_NONE], BOOL;
     c"ephpm_ratelimit_changes", rules::changes, [], ARRAY;
     c"ephpm_ratelimit_clear_changes", rules::clear_changes, [RULE_OR_NULL, CLIENT_OR_NULL], INT;
-    c"ephpm_kv_check", check::check, [LOCATION, POOL, ENTRIES], ARRAY;
+    c"ephpm_kv_check", check::check, [LOCATION, POOL, ENTRIES, LINES], ARRAY;
     c"ephpm_kv_keys", inspect::keys, [PATTERN, LOCAL], ARRAY;
     c"ephpm_kv_scan", inspect::scan, [CURSOR, PATTERN_OR_NULL, PAGE_COUNT, LOCAL], ARRAY;
     c"ephpm_kv_count_prefix", inspect::count_prefix, [PREFIX, LOCAL], INT;
@@ -255,7 +256,8 @@ functions! {
     fn wait(args, result) {
         let given = args.by_spec(c"Sll")?;
         let (key, [last, timeout_ms]) = (given.key()?, [1, 2].map(|index| given.int(index).unwrap_or(0)));
-        match host().wait(in_namespace(key), last.max(0) as u64, Duration::from_millis(timeout_ms.max(0) as u64)) {
+        let timeout = Duration::from_millis(timeout_ms.max(0) as u64);
+        match super::signals::with_handlers(|| host().wait(in_namespace(key), last.max(0) as u64, timeout)) {
             Ok(Some(state)) => {
                 let value = state.value.map_or(PhpValue::Null, PhpValue::Text);
                 PhpValue::Map(vec![("value", value), ("version", PhpValue::Int(state.version))]).return_in(result);

@@ -49,7 +49,7 @@ unsafe impl Sync for Definitions {}
 pub fn register_and_read(module_number: c_int) -> (Config, Keyring) {
     static DEFINITIONS: OnceLock<Definitions> = OnceLock::new();
     let is_cli = super::sapi_name() == "cli";
-    let entries = super::ini_entries::read(is_cli);
+    let entries = super::ini_entries::read();
     REGISTERING.store(true, Ordering::Relaxed);
     IniEntryDef::register(&DEFINITIONS.get_or_init(define).0, module_number);
     REGISTERING.store(false, Ordering::Relaxed);
@@ -84,6 +84,11 @@ pub fn register_and_read(module_number: c_int) -> (Config, Keyring) {
             super::warn_at_startup(&format!("ignoring an entry of php.ini: {why}"));
         }
         faults.push(why);
+    }
+    for (name, section) in &entries.in_sections {
+        let (name, section) = (Shown(name.as_bytes()), Shown(section.as_bytes()));
+        faults.push(format!("{name} is in the section of \"{section}\", where it has no effect; move it above that"));
+        faults.last().filter(|_| !is_cli).inspect(|why| super::warn_at_startup(why));
     }
     faults.extend(config.refusal.iter().map(|why| format!("no cluster starts: {why}")));
     *READ.lock() = Read { values: shown_values(entries), faults };

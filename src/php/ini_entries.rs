@@ -1,6 +1,5 @@
 //! Reads the entries of php.ini, with those that PHP would not give the module: other spellings of a name, arrays, and dropped text.
 
-use std::cell::LazyCell;
 use std::collections::BTreeMap;
 use std::ffi::CStr;
 use std::sync::OnceLock;
@@ -29,6 +28,8 @@ pub struct Entries {
     pub addresses: Vec<String>,
     /// The warnings about values of which PHP has made something else.
     pub misread: Vec<String>,
+    /// Our names in a section `[PATH=]` or `[HOST=]`, each with the section's value.
+    pub in_sections: Vec<(String, String)>,
 }
 
 fn text_of(value: &Zval) -> String {
@@ -43,21 +44,26 @@ fn letters(name: &str) -> String {
     name.chars().filter(char::is_ascii_alphanumeric).collect::<String>().to_ascii_lowercase()
 }
 
+fn is_ours(name: &str) -> bool {
+    name.get(..5).is_some_and(|head| head.eq_ignore_ascii_case("ephpm"))
+}
+
 fn names() -> impl Iterator<Item = &'static str> {
     settings::all().map(|setting| setting.name).chain(limits::all().iter().map(|setting| setting.name))
 }
 
 /// Call it before the entries are registered. It takes arrays out of PHP's table: PHP would read one as a string.
-pub fn read(is_cli: bool) -> Entries {
+pub fn read() -> Entries {
     // SAFETY: the table exists since php.ini was read.
     let table = unsafe { ffi::php_ini_get_configuration_hash() };
     let (mut entries, mut to_remove, mut exact) = (Entries::default(), Vec::new(), Vec::new());
     let _ = each(table, |entry| {
-        let is_ours = |name: &[u8]| name.get(..5).is_some_and(|head| head.eq_ignore_ascii_case(b"ephpm"));
-        let Some(name) = entry.with_name(|name| is_ours(name).then(|| String::from_utf8_lossy(name).into_owned()))
-        else {
+        let name = entry.with_name(|name| String::from_utf8_lossy(name).into_owned());
+        if !is_ours(&name) {
+            let inner = entry.value.array().into_iter().flatten().map(|(inner, _)| inner.to_string());
+            entries.in_sections.extend(inner.filter(|it| is_ours(it)).map(|inner| (inner, name.clone())));
             return Ok(());
-        };
+        }
         let typed = letters(&name);
         match names().find(|known| letters(known) == typed) {
             Some(known) if known == name && !entry.value.is_array() => {
@@ -83,22 +89,19 @@ pub fn read(is_cli: bool) -> Entries {
         // SAFETY: PHP is starting this module on its only thread, and nothing refers to the element.
         unsafe { ffi::zend_hash_str_del(table, name.as_ptr().cast(), name.len()) };
     }
-    let text = LazyCell::new(text_of_files);
+    let text = text_of_files();
     undo_computing(&mut entries, &text);
-    // A script without a cluster should not read every file again.
-    if !is_cli || [BIND, JOIN].iter().any(|name| entries.values.contains_key(name)) {
-        for name in [BIND, JOIN] {
-            let parsed = entries.values.get(name).map(String::as_str);
-            let typed = as_typed(&text, name, parsed, are_addresses)
-                .filter(|_| name == JOIN || parsed.is_none_or(str::is_empty));
-            entries.values.extend(typed.map(|typed| (name, typed)));
-        }
-        for setting in limits::all() {
-            let parsed = entries.values.get(setting.name).map(String::as_str);
-            let is_list = limits::LISTS.contains(&setting.name);
-            let continues = |more: &str| is_list && !more.is_empty() && setting.allows(more);
-            entries.values.extend(as_typed(&text, setting.name, parsed, continues).map(|typed| (setting.name, typed)));
-        }
+    for name in [BIND, JOIN] {
+        let parsed = entries.values.get(name).map(String::as_str);
+        let typed =
+            as_typed(&text, name, parsed, are_addresses).filter(|_| name == JOIN || parsed.is_none_or(str::is_empty));
+        entries.values.extend(typed.map(|typed| (name, typed)));
+    }
+    for setting in limits::all() {
+        let parsed = entries.values.get(setting.name).map(String::as_str);
+        let is_list = limits::LISTS.contains(&setting.name);
+        let continues = |more: &str| is_list && !more.is_empty() && setting.allows(more);
+        entries.values.extend(as_typed(&text, setting.name, parsed, continues).map(|typed| (setting.name, typed)));
     }
     if super::sapi_name() == "fpm-fcgi" {
         POOL_LINES.get_or_init(|| pool_lines(&ini::loaded_file()));
@@ -108,14 +111,19 @@ pub fn read(is_cli: bool) -> Entries {
 
 /// The value of an `ephpm_ratelimit.` entry of this worker's pool. `parsed` is what PHP's parser has made of it.
 pub fn as_typed_in_pool(name: &str, parsed: &str) -> String {
-    let mut lines = POOL_LINES.get().into_iter().flatten().filter(|line| line.pool == pool_name());
-    let typed = lines.find_map(|line| before_php(&line.text, name, parsed));
+    let lines = POOL_LINES.get().into_iter().flatten().filter(|line| line.pool == pool_name());
+    as_typed_in(lines.map(|line| line.text.as_str()), name, parsed)
+}
+
+/// The same for the pool with these lines, as php.ini would have them.
+pub fn as_typed_in<'a>(mut lines: impl Iterator<Item = &'a str>, name: &str, parsed: &str) -> String {
+    let typed = lines.find_map(|line| before_php(line, name, parsed));
     typed.filter(|_| limits::needs_typed(name, parsed)).unwrap_or(parsed).to_owned()
 }
 
 /// Gives a size, a duration or a limit the text from which PHP has computed its value. Any other entry keeps PHP's value with a
 /// warning: hosts must agree on it, or keys are stored under it.
-fn undo_computing(entries: &mut Entries, text: &LazyCell<String, impl FnOnce() -> String>) {
+fn undo_computing(entries: &mut Entries, text: &str) {
     let may_be_computed = |value: &&mut String| value.bytes().all(|byte| byte.is_ascii_digit());
     for setting in settings::all() {
         let Some(parsed) = entries.values.get_mut(setting.name).filter(may_be_computed) else { continue };
@@ -150,7 +158,8 @@ fn replace_in_table(name: &str, value: &str) {
     }
 }
 
-/// The text of php.ini, of the files that PHP read after it, and of its options `-d`.
+/// The text of php.ini, of the files that PHP read after it, and of its options `-d`. Each begins at its first
+/// line with an entry of ours, because every script pays for the search.
 fn text_of_files() -> String {
     // SAFETY: PHP has set it to NULL or to a C string, before any module starts.
     let scanned = unsafe { ffi::php_ini_scanned_files.as_ref().map(|text| CStr::from_ptr(text).to_string_lossy()) };
@@ -160,9 +169,9 @@ fn text_of_files() -> String {
     let options = unsafe {
         (*ext_php_rs_sapi_module()).ini_entries.as_ref().map(|text| CStr::from_ptr(text).to_bytes().to_vec())
     };
-    files
-        .flat_map(std::fs::read)
-        .chain(options)
-        .map(|bytes| String::from_utf8_lossy(&bytes).into_owned() + "\n\n")
-        .collect()
+    let from_ours = |bytes: Vec<u8>| {
+        let text = String::from_utf8_lossy(&bytes);
+        text.split_inclusive('\n').skip_while(|line| !is_ours(line.trim_start())).chain(["\n\n"]).collect::<String>()
+    };
+    files.flat_map(std::fs::read).chain(options).map(from_ours).collect()
 }

@@ -19,7 +19,8 @@ functions! {
     fn lock(args, result) {
         let given = args.by_spec(c"Sn|nlS!")?;
         let key = given.key()?;
-        match host().lock(in_namespace(key), &request(key, &given)?) {
+        let request = request(key, &given)?;
+        match super::signals::with_handlers(|| host().lock(in_namespace(key), &request)) {
             Ok(Some(token)) => PhpValue::text(token).return_in(result),
             other => decide(result, key, other.map(|_| false)),
         }

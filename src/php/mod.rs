@@ -32,6 +32,7 @@ mod response;
 mod rules;
 mod server_object;
 mod session;
+mod signals;
 mod strings;
 mod text;
 mod transfer;
@@ -54,7 +55,7 @@ use kv_store::segment::stdio;
 use parking_lot::Mutex;
 use text::StackText;
 
-use crate::bridge::{FREE_HEAP, HAS_SERVER_OBJECT, Host, Sapi};
+use crate::bridge::{FREE_HEAP, HAS_SERVER_OBJECT, Host, RUN_SIGNAL_HANDLERS, SCRIPT_NAME, Sapi};
 
 /// The host that MINIT made; every MINIT makes a new one, since a SAPI may restart modules within one process.
 static HOST: AtomicPtr<Host> = AtomicPtr::new(ptr::null_mut());
@@ -113,6 +114,8 @@ unsafe extern "C" fn startup(_type: c_int, module_number: c_int) -> c_int {
         // SAFETY: it runs in a forked child with one thread, which uses nothing of PHP afterwards.
         FREE_HEAP.get_or_init(|| || unsafe { ffi::shutdown_memory_manager(true, true) });
         HAS_SERVER_OBJECT.get_or_init(|| server_object::exists);
+        SCRIPT_NAME.get_or_init(|| server_object::script_name);
+        RUN_SIGNAL_HANDLERS.get_or_init(|| signals::run_handlers);
         let (config, keyring) = ini::register_and_read(module_number);
         let alone = config.enabled && config.bind.is_none() && sapi_name() != "cli";
         if alone && ini::request_limits().has_limit() {

@@ -1,6 +1,10 @@
-//! Finds out whether a script runs one of the known application servers.
+//! Finds out whether a script runs one of the known application servers, and what else it runs.
 
-use ext_php_rs::ffi::{ext_php_rs_executor_globals, zend_class_entry, zend_hash_str_find_ptr_lc};
+use std::ffi::CStr;
+
+use ext_php_rs::ffi::{
+    ext_php_rs_executor_globals, ext_php_rs_sapi_globals, zend_class_entry, zend_hash_str_find_ptr_lc,
+};
 
 const SERVER_CLASSES: [&str; 6] = [
     "Swoole\\Server",
@@ -28,4 +32,15 @@ pub fn exists() -> bool {
         };
         !objects.object_buckets.is_null() && SERVER_CLASSES.into_iter().filter_map(find).any(has_instance)
     }
+}
+
+/// See [`crate::bridge::SCRIPT_NAME`]. `artisan serve` and `artisan queue:work` are two programs.
+pub fn script_name() -> Vec<u8> {
+    // SAFETY: the globals of this thread exist while a script runs. The command line has `argc` C strings in `argv`.
+    let argument = |at: usize| unsafe {
+        let request = &(*ext_php_rs_sapi_globals()).request_info;
+        (at < request.argc as usize).then(|| CStr::from_ptr(*request.argv.add(at)).to_bytes())
+    };
+    let file = argument(0).and_then(|path| path.rsplit(|byte| *byte == b'/').next());
+    [file, argument(1).filter(|it| !it.starts_with(b"-"))].map(Option::unwrap_or_default).join(&b' ')
 }

@@ -12,14 +12,20 @@ use crate::web::facts::{Facts, PRINT, printed};
 const LISTEN: &str = "$GLOBALS['port'] = stream_socket_server('tcp://127.0.0.1:0');";
 const SWOOLE: &str = "eval('namespace Swoole; class Server {}');";
 
-/// A running member, and hosts without a role whose `ephpm_kv.join` names only that one.
-fn seed_and_others(others: usize, dir: &TempDir) -> (Host, Vec<Spec>) {
+/// Hosts without a role whose `ephpm_kv.join` names only the first.
+fn specs_with_one_seed(others: usize, dir: &TempDir) -> Vec<Spec> {
     let mut specs = specs(1 + others, dir.path());
     let join = specs[0].ini["bind"].clone();
     for spec in &mut specs {
         spec.ini.extend([("join".into(), join.clone()), ("role".into(), "auto".into())]);
         spec.env.insert("STATE_DIRECTORY".into(), dir.path().join(&spec.name).display().to_string());
     }
+    specs
+}
+
+/// The same with the first one running.
+fn seed_and_others(others: usize, dir: &TempDir) -> (Host, Vec<Spec>) {
+    let mut specs = specs_with_one_seed(others, dir);
     let mut seed = listening(&specs.remove(0), "");
     seed.wait_ready(1);
     (seed, specs)
@@ -51,6 +57,23 @@ fn killed_workers_with_a_health_port_take_no_quorum() {
     Host::kill_all(workers).iter().for_each(|spec| proc::kill_nodes(&spec.name));
     web.wait_ready(1);
     assert_eq!(web.run("echo (int)ephpm_kv_setnx('job', 'x', 5, 'lock');"), "1");
+}
+
+#[test]
+fn a_script_that_runs_the_program_of_a_member_need_not_be_a_seed() {
+    let dir = TempDir::new().expect("a directory");
+    let specs = specs_with_one_seed(2, &dir);
+    let port = specs[0].ini["bind"].rsplit(':').next().expect("a port");
+    let start = |at: usize, listens: &str| {
+        let mut host = Host::start(&specs[at]);
+        host.run(&format!("$GLOBALS['port'] = stream_socket_server('tcp://{listens}'); ephpm_kv_incr('starts');"));
+        host
+    };
+    let mut twin = start(1, &format!("127.0.0.12:{port}"));
+    let mut worker = start(2, "127.0.0.13:0");
+    let mut seed = start(0, &format!("127.0.0.11:{port}"));
+    poll("a second member", PATIENCE, || is_member(&mut twin).then_some(()).ok_or("a client"));
+    assert!(is_member(&mut seed) && !is_member(&mut worker));
 }
 
 #[test]

@@ -4,11 +4,30 @@ declare(strict_types=1);
 
 namespace Ephpm\Kv\Polyfill;
 
-/** Sleeps as the extension does (src/bridge/calls/sleep.rs): a handled signal ends the sleep, except SIGCHLD. */
+/**
+ * Sleeps as the extension does (src/bridge/calls/sleep.rs): a handled signal ends the sleep. The handler of SIGCHLD runs
+ * within it.
+ */
 final class Sleep
 {
+    private const CHILD_POLL_NS = 50_000_000;
+
     /** False if a signal has ended it. */
     public static function nanoseconds(int $time): bool
+    {
+        $handlesChildren = function_exists('pcntl_signal_dispatch') && !is_int(pcntl_signal_get_handler(SIGCHLD));
+        for ($begun = (int) hrtime(true); ($left = $time - ((int) hrtime(true) - $begun)) > 0;) {
+            if (!self::withoutChildren($handlesChildren ? min($left, self::CHILD_POLL_NS) : $left)) {
+                return false;
+            }
+            if ($handlesChildren) {
+                pcntl_signal_dispatch();
+            }
+        }
+        return true;
+    }
+
+    private static function withoutChildren(int $time): bool
     {
         $before = [];
         $isBlocked = function_exists('pcntl_sigprocmask') && pcntl_sigprocmask(SIG_BLOCK, [SIGCHLD], $before);

@@ -340,7 +340,7 @@ function ephpm_ratelimit_clear_changes(?string $rule = null, ?string $client = n
     return Changes::clear($rule, $client);
 }
 
-function ephpm_kv_check(string $location = "", ?string $pool = null, array $entries = []): array
+function ephpm_kv_check(string $location = "", ?string $pool = null, array $entries = [], array $lines = []): array
 {
     new Call(__FUNCTION__, func_num_args(), get_defined_vars());
     return ['settings' => [], 'rules' => [], 'faults' => ['PHP lacks the extension ephpm_kv']];

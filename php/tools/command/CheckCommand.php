@@ -42,7 +42,9 @@ final class CheckCommand extends Commands
         ];
         $pools = [];
         foreach ($fpm->pools() as $name => $entries) {
-            $pool = $pools[$name] = ephpm_kv_check($location, (string) $name, $entries);
+            // Release 0.4.0 takes no lines.
+            $lines = version_compare((string) phpversion('ephpm_kv'), '0.4.99', '>') ? [$fpm->lines[$name] ?? []] : [];
+            $pool = $pools[$name] = ephpm_kv_check($location, (string) $name, $entries, ...$lines);
             foreach (array_diff($pool['faults'], $common['faults']) as $fault) {
                 $faults[] = "pool $name: $fault";
             }

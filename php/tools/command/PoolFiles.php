@@ -15,6 +15,8 @@ final class PoolFiles
     public array $faults = [];
     /** @var array<string, string> the values of `session.save_handler`, by file and line */
     public array $saveHandlers = [];
+    /** @var array<list<string>> by pool: our entries as they are typed */
+    public array $lines = [];
     /** @var array<array<string, array<string, string>>> our entries: by pool, then by `php` or `php_admin` */
     private array $pools = [];
     private string $section = 'global';
@@ -77,15 +79,12 @@ final class PoolFiles
             }
         } elseif (is_array($entry = current($parsed)) && is_string($name = $entry['session.save_handler'] ?? null)) {
             $this->saveHandlers[$place] = $name;
-        } elseif ($part = matched('/^\s*(php|php_admin)_(?:value|flag)\[["\']?ephpm[^=]*=([^;]*)/i', $line)) {
+        } elseif ($part = matched('/^\s*(php|php_admin)_(?:value|flag)\[["\']?ephpm[^=]*(=.*)/i', $line)) {
             /** @var array<string, string> $setting */
             $setting = current($parsed);
-            [$entry, $typed] = [(string) key($setting), trim($part[2])];
-            // PHP makes 403 of 401|403, 1 of On, and nothing of off. The extension reads them as they are typed.
-            $off = preg_match('/\.(limit|mode)$/', $entry) ? '|off|no|false|none' : '';
-            $isComputed = preg_match("/^(on|yes|true$off|\d[^\"']*[|&^][^\"']*)$/i", $typed);
-            $value = $isComputed ? $typed : str_replace('$pool', $this->section, $setting[$entry]);
-            $this->pools[$this->section][$part[1]][$entry] ??= $value;
+            $entry = (string) key($setting);
+            $this->pools[$this->section][$part[1]][$entry] ??= str_replace('$pool', $this->section, $setting[$entry]);
+            $this->lines[$this->section][] = $entry . $part[2];
             if ($this->section === 'global') {
                 $this->faults[] = "$place: this line is in no section of a pool";
             }

@@ -15,7 +15,7 @@ pub(super) mod rules;
 pub(super) mod session;
 pub(super) mod session_user;
 pub(super) mod several;
-mod sleep;
+pub(super) mod sleep;
 pub(super) mod thread_stats;
 mod unchanged;
 pub(super) mod values;

@@ -127,13 +127,13 @@ impl Host {
         let SegmentAccess { config, segment, .. } = access;
         let now_ms = access.store.clock().now_ms();
         let sibling_serves = access.source == SegmentSource::Fresh && segment.annex().maker() == Maker::CliServer;
-        if !access.sapi.may_become_server(config) || !sibling_serves && !role::is_candidate(now_ms) {
+        if !access.sapi.may_become_server(config) || !sibling_serves && !role::is_candidate(segment.annex(), now_ms) {
             return None;
         }
         let _stdio = stdio::reserve();
         let sapi = access.sapi.clone().listening();
         let _here = access.log.as_ref().map(LogSink::install);
-        if !sibling_serves && !role::is_server(config, &sapi, now_ms) {
+        if !sibling_serves && !role::is_server(config, &sapi, segment.annex(), now_ms) {
             return None;
         }
         let warn = &mut |text: &str| tracing::warn!("{text}");
@@ -148,6 +148,7 @@ impl Host {
         } else {
             (segment.clone(), access.source)
         };
+        segment.annex().program.store(role::program(), Ordering::Relaxed);
         self.go_on_with(access, Parts { sapi, file, segment, source, ..access.parts() });
         self.current().ok()
     }

@@ -4,14 +4,16 @@
 //! take the quorum from the web hosts.
 
 use std::io;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
 use kv_store::config::address::{System, is_seed};
 use kv_store::config::{Config, SnapshotPath};
+use kv_store::segment::annex::Annex;
 use kv_store::snapshot::{self, NOTICE, SnapshotFile, ask_disk};
-use xxhash_rust::xxh3::xxh3_64;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::identity::server_name;
 use super::listeners;
@@ -19,6 +21,9 @@ use super::sapi::Sapi;
 
 /// Whether the running script has made a server of Swoole or Workerman.
 pub static HAS_SERVER_OBJECT: OnceLock<fn() -> bool> = OnceLock::new();
+
+/// The file name of the running script, with its first argument unless that is an option.
+pub static SCRIPT_NAME: OnceLock<fn() -> Vec<u8>> = OnceLock::new();
 
 /// The pause after the first check, in milliseconds. DNS may get this host later, but a lookup blocks the script. So
 /// each pause is twice as long as the last.
@@ -28,20 +33,35 @@ static CHECKS: AtomicU32 = AtomicU32::new(0);
 static NEXT_CHECK_MS: AtomicU64 = AtomicU64::new(0);
 
 /// Whether this script listens, and a check is due. `now_ms`: the coarse monotonic time.
-pub(super) fn is_candidate(now_ms: u64) -> bool {
-    now_ms >= NEXT_CHECK_MS.load(Ordering::Relaxed) && listeners::first().is_some()
+pub(super) fn is_candidate(annex: &Annex, now_ms: u64) -> bool {
+    (now_ms >= NEXT_CHECK_MS.load(Ordering::Relaxed) || has_twin(annex)) && listeners::first().is_some()
+}
+
+/// A hash of the script's name and of its port; 0: it has no port.
+pub(super) fn program() -> u64 {
+    let address = listeners::first().and_then(|socket| rustix::net::getsockname(socket).ok());
+    let port = address.and_then(|it| SocketAddr::try_from(it).ok()).map(|it| it.port());
+    port.zip(SCRIPT_NAME.get()).map_or(0, |(port, name)| xxh3_64_with_seed(&name(), port.into()))
+}
+
+/// Whether a member runs the same program.
+fn has_twin(annex: &Annex) -> bool {
+    let twin = annex.program_of_member.load(Ordering::Relaxed);
+    twin != 0 && twin == program()
 }
 
 /// Whether a candidate is a server. `as_server` is what it would become.
-pub(super) fn is_server(config: &Config, as_server: &Sapi, now_ms: u64) -> bool {
+pub(super) fn is_server(config: &Config, as_server: &Sapi, annex: &Annex, now_ms: u64) -> bool {
+    annex.program.store(program(), Ordering::Relaxed);
     let why = if HAS_SERVER_OBJECT.get().is_some_and(|has_one| has_one()) {
         return true;
     } else if has_master(config) {
+        annex.program.store(0, Ordering::Relaxed);
         "this host's snapshot belongs to another server"
-    } else if has_snapshot(config, as_server) || is_seed(config, &System) {
+    } else if has_twin(annex) || has_snapshot(config, as_server) || is_seed(config, &System) {
         return true;
     } else {
-        "ephpm_kv.join does not name this host"
+        "ephpm_kv.join does not name this host, and no member runs this program"
     };
     let checks = CHECKS.fetch_add(1, Ordering::Relaxed);
     NEXT_CHECK_MS.store(now_ms + (FIRST_PAUSE_MS << checks.min(32)), Ordering::Relaxed);

@@ -174,6 +174,10 @@ pub struct Annex {
     pub swept_delete: StampCell,
     /// The latest horizon that another host or a snapshot has told.
     pub horizon: StampCell,
+    /// A hash of the script that listens on this host, and of its port; 0: none.
+    pub program: AtomicU64,
+    /// The same number while a member has it too, and otherwise 0.
+    pub program_of_member: AtomicU64,
 }
 
 // A reload reads `lineage` in a segment of layout 8.

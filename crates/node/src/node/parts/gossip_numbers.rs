@@ -1,6 +1,7 @@
 //! The small numbers that nodes publish in gossip.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering::Relaxed;
 
 use kv_net::cluster::{BOUNDS_COPIES, GossipHandle, GossipPeer, GossipState, Member, NodeInfo, View, Vote};
 use kv_store::config::COPY_ALL_AUTO;
@@ -26,6 +27,9 @@ const HEARD_AT: &str = "heard";
 
 /// Gossip key: 1 while the node misses a member. A new host has no other way to learn that one is away.
 const MISSES: &str = "misses";
+
+/// Gossip key: a member's [`kv_store::segment::annex::Annex::program`].
+const PROGRAM: &str = "program";
 
 /// Gossip key: the number of the host's keys.
 const KEYS: &str = "keys";
@@ -126,6 +130,9 @@ impl PublishedNumbers {
             self.set(gossip, name, is_so.into()).await;
         }
         self.set(gossip, BOUNDS_COPIES, (node.config.copy_all_max != COPY_ALL_AUTO).into()).await;
+        if !view.me().info.client {
+            self.set(gossip, PROGRAM, node.segment.annex().program.load(Relaxed)).await;
+        }
         let now = node.now_ms();
         if now >= self.at_ms + POSITION_EVERY_MS && self.set(gossip, POSITION, node.replicator.position()).await {
             self.at_ms = now;
@@ -194,6 +201,9 @@ pub fn read_numbers(node: &Node, view: &View, gossip_state: &GossipState) {
         );
         suspects.extend(number(SUSPECTS).filter(|named| *named != 0).map(Named));
     }
+    let (annex, program) = (node.segment.annex(), node.segment.annex().program.load(Relaxed));
+    let is_twin = |member: &Member| !member.is_me && number_of(gossip_state, member, PROGRAM) == Some(program);
+    annex.program_of_member.store(if program != 0 && view.members.iter().any(is_twin) { program } else { 0 }, Relaxed);
     suspects.dedup();
     node.peers.others_miss(misses);
     node.peers.set_released(released);
