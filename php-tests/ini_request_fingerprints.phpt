@@ -18,6 +18,8 @@ foreach (["r...", "B...", "Bearer", "request:2/3600:Bearer anne", $shown("Bearer
     $lifted = array_map($lift, ["", "request:2/3600:"]);
     show("lifted", $lifted, ephpm_ratelimit_usage($shown($key))[0]["used"], $passed("Bearer anne"));
 }
+$left = fn(string $client) => ephpm_ratelimit_peek("request:2/3600:$client", 2, 3600)["remaining"];
+show("peeked", $left("Bearer anne"), $left($shown("Bearer anne")), $left($shown("Bearer bob")));
 foreach (["secret-0123456789abcdef", $shown("Bearer anne")] as $key) {
     ephpm_ratelimit_block($key, 600);
     $isBlocked = ephpm_ratelimit_usage($shown($key))[0]["blocked_for"] > 0;
@@ -31,5 +33,6 @@ lifted: [[[1,2],[1,2]],2,0]
 lifted: [[[1,2],[1,2]],2,0]
 lifted: [[[1,2],[1,2]],2,0]
 lifted: [[[1,2],[1,2]],2,0]
+peeked: [0,0,2]
 blocked: [true,0,true,2]
 blocked: [true,0,true,2]

@@ -26,7 +26,7 @@ use super::{ffi, host, ini};
 pub unsafe extern "C" fn ratelimit(frame: *mut ExecuteData, result: *mut Zval) {
     run(frame, result, |args, result| {
         let (key, rule, cost) = args.key_rule_and_cost()?;
-        decide(result, key, &rule, Hit { cost, counts: true })
+        decide(result, key, limit_key(key), &rule, Hit { cost, counts: true })
     });
 }
 
@@ -37,7 +37,8 @@ pub unsafe extern "C" fn ratelimit(frame: *mut ExecuteData, result: *mut Zval) {
 pub unsafe extern "C" fn peek(frame: *mut ExecuteData, result: *mut Zval) {
     run(frame, result, |args, result| {
         let (key, rule) = args.key_and_rule()?;
-        decide(result, key, &rule, Hit { cost: 1, counts: false })
+        let name = host().key_behind(limit_key(key)).inspect_err(|refusal| warn(key, *refusal)).ok().flatten();
+        decide(result, key, limit_key(name.as_deref().unwrap_or(key)), &rule, Hit { cost: 1, counts: false })
     });
 }
 
@@ -146,13 +147,14 @@ fn undecided(rule: &Rule) -> Decision {
     Decision { allowed: true, remaining: rule.limit, reset_ms: 0, retry_ms: 0 }
 }
 
-fn decide(result: &mut Zval, key: &[u8], rule: &Rule, hit: Hit) -> Parsed<()> {
-    let decided = host().limit(limit_key(key), rule, hit);
+/// A warning names the key as the script has `typed` it.
+fn decide(result: &mut Zval, typed: &[u8], key: Key<'_>, rule: &Rule, hit: Hit) -> Parsed<()> {
+    let decided = host().limit(key, rule, hit);
     let open = undecided(rule);
     let degraded = decided.is_err() || host().degraded();
     result.set_hashtable(as_array(rule, decided.as_ref().unwrap_or(&open), degraded));
     if let Err(refusal) = decided {
-        warn(key, refusal);
+        warn(typed, refusal);
     }
     Ok(())
 }

@@ -175,6 +175,23 @@ fn pools_of_one_name_on_two_hosts_count_apart_and_each_keeps_its_counts() {
 }
 
 #[test]
+fn pools_of_one_name_under_two_masters_of_one_host_count_apart() {
+    let plan = &patient(1, &[EXCLUDE, "ephpm_ratelimit.rules=9/h"])[0];
+    let shop = Fpm::start(plan);
+    ready(&[shop.client(0)], 1);
+    assert_eq!(passed(&[shop.client(0)], &from(ANNE), 5), 5);
+    let mut office = Fpm::start(&plan.clone().php(&["ephpm_ratelimit.rules=3/h"]));
+    assert_eq!(used(&office.client(0), ANNE, "pool.www"), 0.0);
+    assert_eq!(
+        office.client(0).eval(&format!("ephpm_ratelimit_peek('request:9/3600:{ANNE}', 9, 3600)['remaining']")),
+        "4"
+    );
+    assert_eq!(passed(&[office.client(0)], &from(ANNE), 9), 3);
+    reload_with(&mut office, [("rules", "5/h")]);
+    assert_eq!([&office, &shop].map(|it| passed(&[it.client(0)], &from(ANNE), 9)), [2, 4]);
+}
+
+#[test]
 fn a_change_reaches_every_host_and_costs_those_with_copies_no_call() {
     for copy_all_max in ["auto", "1"] {
         let plans = patient(3, &[EXCLUDE, "ephpm_ratelimit.rules=1/h"]).into_iter();
@@ -299,6 +316,7 @@ fn check_reads_the_files_as_php_fpm_does_and_names_each_fault_before_a_reload() 
         "{said}"
     );
     assert_eq!(check("rl.rule=5/m", "").matches("WRONG").count(), 1);
+    assert!(check("rl.rules=20/5m;100/hour", "").contains("100 requests in 1h"));
     assert!(check("rl.ban=1h", "").contains("without a rule, these do nothing"));
     for (ini, of_pool, fault) in [
         ("ephpm_kv.replicas=many", "", "ephpm_kv.replicas: \"many\" is not allowed"),
@@ -306,6 +324,7 @@ fn check_reads_the_files_as_php_fpm_does_and_names_each_fault_before_a_reload() 
         ("ephpm_kv.snapshot=/usr/snapshot", "", "ephpm_kv.snapshot: the user www-data cannot write to /usr"),
         ("rl.enabled=1", "", "rl.enabled is not a setting"),
         ("rl.rules=5/m name=a", "", "syntax error"),
+        ("[PATH=/srv/shop]\nrl.rules=5/m", "", "rl.rules is in the section of \"/srv/shop\""),
         ("", "php_admin_value[rl.ban] = On", "pool api: rl.ban: \"On\""),
         ("", "php_admin_value[rl.rule] = 5/m", "pool api: \"rl.rule\" is not a setting"),
         ("", "php_admin_value[ephpm_kv.memory] = 1G", "pool api: ephpm_kv.memory: a pool cannot set it"),

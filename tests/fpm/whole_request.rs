@@ -343,7 +343,7 @@ fn the_node_charges_the_time_of_a_killed_worker() {
 }
 
 #[test]
-fn the_status_that_the_client_got_counts_unless_it_is_a_challenge() {
+fn the_status_that_the_client_got_counts() {
     let host = Fpm::start(&standalone().pools([Pool::new("www", 1, "www-data")]));
     let basic = "header('WWW-Authenticate: Basic realm=a')";
     let cases = [
@@ -353,7 +353,8 @@ fn the_status_that_the_client_got_counts_unless_it_is_a_challenge() {
         ("header('HTTP/1.1 401 No'), http_response_code(404)", "", [401, 429]),
         ("header('HTTP/1.1 404 No'), http_response_code(401), exit()", "", [404, 404]),
         ("header_register_callback(fn() => http_response_code(401))", "", [401, 429]),
-        (basic, "", [401, 401]),
+        // The query may have had a secret.
+        (basic, "", [401, 429]),
         (basic, "Basic YTpi", [401, 429]),
         (basic, "Bearer a", [401, 429]),
         ("header('WWW-Authenticate: Bearer')", "", [401, 429]),

@@ -7,7 +7,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::blocks::HELD;
 use super::calendar::Calendar;
 use super::limit::{BanKey, Counter, Limit, Measure, Mode};
-use super::lineage::{self, Hosts, Lineage};
+use super::lineage::{self, Hosts, Lineage, Source};
 use super::rate::DAY_MS;
 use super::secret::Hide;
 use super::{VALUE_MARK, identity_in};
@@ -86,11 +86,49 @@ impl Version {
         pairs
     }
 
+    /// The [pairs](Self::pairs) that an operator takes for one rule: the only one of its name, or one that is much alike.
+    fn edits_of(&self, other: &Self) -> impl Iterator<Item = (usize, usize)> {
+        let is_only = self.limits.len() == 1 && other.limits.len() == 1;
+        self.pairs(other)
+            .into_iter()
+            .filter(move |(new, old)| is_only || self.limits[*new].resembles(&other.limits[*old]))
+    }
+
+    /// For each limit, its name in lists and commands.
+    pub fn names(&self) -> Vec<String> {
+        let Self { name, limits, .. } = self;
+        let name_of = |limit: &Limit| {
+            let window = limit.rate.window.with_unit();
+            if limits.len() == 1 {
+                name.clone()
+            } else if limits.iter().filter(|it| it.rate.window == limit.rate.window).count() == 1 {
+                format!("{name}/{window}")
+            } else if limits.iter().filter(|it| it.rate == limit.rate).count() == 1 {
+                format!("{name}/{window}/{}", limit.measure.written(limit.rate.amount))
+            } else {
+                format!("{name}/{}", limit.stem(None))
+            }
+        };
+        limits.iter().map(name_of).collect()
+    }
+
+    /// For each limit, its label in the metrics. It keeps the one that it has in `earlier`, unless that names another window.
+    pub fn labels(&self, earlier: Option<&Entry>) -> Vec<String> {
+        let mut labels = self.names();
+        let Some(Entry { version, notes, .. }) = earlier else { return labels };
+        for (new, old) in self.edits_of(version) {
+            if notes.labels[old] == self.name || self.limits[new].rate.window == version.limits[old].rate.window {
+                labels[new].clone_from(&notes.labels[old]);
+            }
+        }
+        labels
+    }
+
     /// For each limit, the tag by which changes find it. It keeps the one that it has in `earlier`.
     pub fn tags(&self, earlier: Option<&Entry>) -> Vec<String> {
         let mut tags = vec![String::new(); self.limits.len()];
         if let Some(earlier) = earlier {
-            self.pairs(&earlier.version).into_iter().for_each(|(new, old)| tags[new].clone_from(&earlier.tags[old]));
+            self.edits_of(&earlier.version).for_each(|(new, old)| tags[new].clone_from(&earlier.tags[old]));
         }
         // A rule that the catalog has forgotten should get the same tag again, in any order.
         let mut new: Vec<_> = self.limits.iter().enumerate().filter(|(at, _)| tags[*at].is_empty()).collect();
@@ -120,12 +158,31 @@ pub(crate) struct Entry {
     pub lineage: Lineage,
     pub first_used_ms: u64,
     pub renewed_ms: u64,
+    #[serde(skip)]
+    pub notes: Notes,
+}
+
+/// What a page has after its entries. Release 0.4.0 ignores that, and drops it when it writes the page.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Notes {
+    /// See [`Version::labels`].
+    labels: Vec<String>,
+    pub sources: Vec<Source>,
 }
 
 impl Entry {
     pub fn new(version: &Version, earlier: Option<&Self>, lineage: Lineage, unix_ms: u64) -> Self {
         let (tags, has_secrets) = (version.tags(earlier), version.clients.is_secret);
-        Self { version: version.clone(), tags, has_secrets, lineage, first_used_ms: unix_ms, renewed_ms: unix_ms }
+        let notes = Notes { labels: version.labels(earlier), sources: Vec::new() };
+        Self {
+            version: version.clone(),
+            tags,
+            has_secrets,
+            lineage,
+            first_used_ms: unix_ms,
+            renewed_ms: unix_ms,
+            notes,
+        }
     }
 
     /// No request has used it after this time.
@@ -153,10 +210,54 @@ pub(crate) fn page_key_of(name: &str) -> Vec<u8> {
 
 /// The entries of a page. The one that was renewed last is the last.
 pub(crate) fn entries(page: &[u8]) -> Vec<Entry> {
-    let entries = page.strip_prefix(HELD).and_then(|bytes| postcard::from_bytes::<Vec<Entry>>(bytes).ok());
-    let is_valid =
-        |it: &Entry| it.tags.len() == it.version.limits.len() && it.version.limits.iter().all(Limit::is_valid);
-    entries.into_iter().flatten().filter(is_valid).collect()
+    let parsed = page.strip_prefix(HELD).and_then(|bytes| postcard::take_from_bytes::<Vec<Entry>>(bytes).ok());
+    let (entries, rest) = parsed.unwrap_or_default();
+    let mut notes = postcard::from_bytes::<Vec<Notes>>(rest).unwrap_or_default().into_iter();
+    let with_notes = |entry: Entry| {
+        let (notes, Version { limits, .. }) = (notes.next().unwrap_or_default(), &entry.version);
+        (entry.tags.len() == limits.len() && limits.iter().all(Limit::is_valid)).then_some(())?;
+        let labels = if notes.labels.len() == limits.len() { notes.labels } else { entry.version.names() };
+        Some(Entry { notes: Notes { labels, ..notes }, ..entry })
+    };
+    entries.into_iter().filter_map(with_notes).collect()
+}
+
+/// The page with these entries, and its TTL in milliseconds. `None`: it is full of versions that have counts.
+fn page_of(mut entries: Vec<Entry>, unix_ms: u64) -> Option<(Vec<u8>, u64)> {
+    [LISTED_MS, 0].into_iter().find_map(|spare_ms| {
+        let left_ms = |it: &Entry| it.counts_until_ms().saturating_add(spare_ms).saturating_sub(unix_ms);
+        entries.retain(|it| left_ms(it) != 0);
+        let notes: Vec<&Notes> = entries.iter().map(|it| &it.notes).collect();
+        let page = postcard::to_extend(&(&entries, notes), HELD.to_vec()).ok().filter(|it| it.len() <= PAGE_LEN_MAX)?;
+        Some((page, entries.iter().map(left_ms).max()?))
+    })
+}
+
+/// This cluster's `page` with what the `imported` one knows of its rules, so that imported counts and changes hold for
+/// them. Also returns its TTL in milliseconds. `None`: that does not fit, or nothing is left to list.
+pub fn with_imported(page: &[u8], imported: &[u8], unix_ms: u64) -> Option<(Vec<u8>, u64)> {
+    let (mut own, mut imported) = (entries(page), entries(imported));
+    let mut added = Vec::new();
+    for entry in own.iter_mut().rev() {
+        let named = || imported.iter().rev().filter(|it| it.version.name == entry.version.name);
+        let same = named().find(|it| it.version.has_keys_of(&entry.version));
+        let Some(theirs) = same.or_else(|| named().next().filter(|last| named().all(|it| it.line() == last.line())))
+        else {
+            continue;
+        };
+        entry.tags = entry.version.tags(Some(theirs));
+        let line = theirs.line();
+        let of_line = imported.extract_if(.., |it| it.version.name == entry.version.name && it.line() == line);
+        added.extend(of_line.map(|mut it| {
+            it.precede(entry);
+            it
+        }));
+    }
+    imported.retain(|it| own.iter().all(|own| own.version.name != it.version.name));
+    added.retain(|it| {
+        own.iter().all(|own| own.version.name != it.version.name || !own.version.has_keys_of(&it.version))
+    });
+    page_of([imported, added, own].concat(), unix_ms)
 }
 
 /// What the lists of a namespace hide. The default knows nothing, and hides all values.
@@ -201,17 +302,18 @@ impl Secrecy {
 }
 
 /// The page with `version` in use now, and its TTL in milliseconds. `None`: it is full of versions that have counts.
-pub(crate) fn renewed(page: &[u8], version: &Version, hosts: &Hosts, unix_ms: u64) -> Option<(Vec<u8>, u64)> {
+pub(crate) fn renewed(
+    page: &[u8],
+    used @ (version, _): (&Version, Option<Source>),
+    hosts: &Hosts,
+    unix_ms: u64,
+) -> Option<(Vec<u8>, u64)> {
     let mut entries = entries(page);
     let mut others = entries.extract_if(.., |it| it.version.name == version.name).collect();
-    let own = lineage::enter(&mut others, version, hosts, unix_ms);
+    let own = lineage::enter(&mut others, used, hosts, unix_ms);
     let (tags, has_secrets) = (version.tags(Some(&own)), own.has_secrets || version.clients.is_secret);
+    let notes = Notes { labels: version.labels(Some(&own)), sources: own.notes.sources.clone() };
     entries.append(&mut others);
-    entries.push(Entry { version: version.clone(), tags, has_secrets, renewed_ms: unix_ms, ..own });
-    [LISTED_MS, 0].into_iter().find_map(|spare_ms| {
-        let left_ms = |it: &Entry| it.counts_until_ms().saturating_add(spare_ms).saturating_sub(unix_ms);
-        entries.retain(|it| left_ms(it) != 0);
-        let page = postcard::to_extend(&entries, HELD.to_vec()).ok().filter(|it| it.len() <= PAGE_LEN_MAX)?;
-        Some((page, entries.iter().map(left_ms).max()?))
-    })
+    entries.push(Entry { version: version.clone(), tags, has_secrets, renewed_ms: unix_ms, notes, ..own });
+    page_of(entries, unix_ms)
 }

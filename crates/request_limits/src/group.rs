@@ -2,10 +2,11 @@
 
 use std::rc::Rc;
 
+use super::Variables;
 use super::calendar::Calendar;
 use super::catalog::{self, Clients, Entry, Version};
 use super::limit::{Counter, Limit, Measure};
-use super::lineage::{self, Hosts};
+use super::lineage::{self, Hosts, Source};
 
 /// The time between two attempts of a process to write a page of the catalog.
 const RETRY_MS: u64 = 1_000;
@@ -15,6 +16,8 @@ const RETRY_MS: u64 = 1_000;
 pub struct NamedRule {
     /// `login`, or `login/5m` if that name has several rules.
     pub name: String,
+    /// Its name in the metrics. It stays when other rules come or go.
+    pub label: String,
     /// The name of its [`Group`].
     pub group: String,
     /// What the keys of its changes call it. No edit alters that.
@@ -78,6 +81,12 @@ pub struct Group {
     pub rules: Vec<NamedRule>,
     /// The key of their page of the catalog.
     pub page_key: Rc<[u8]>,
+    /// A location has named it, and not the server's own settings.
+    pub(crate) is_of_location: bool,
+    /// That of the last request.
+    source: Option<Source>,
+    /// Its own, as the page will have it.
+    entry: Option<Entry>,
     version: Version,
     calendar: Calendar,
     /// The page that the formers come from.
@@ -92,23 +101,21 @@ pub struct Group {
 impl Group {
     pub(crate) fn new(version: Version, calendar: &Calendar) -> Self {
         let Version { name, limits, clients } = &version;
-        let rule = |(limit, tag): (&Limit, String)| {
-            let (group, id, window) = (name.clone(), format!("{name}/{tag}"), limit.rate.window.with_unit());
-            let name = if limits.len() == 1 {
-                name.clone()
-            } else if limits.iter().filter(|it| it.rate.window == limit.rate.window).count() == 1 {
-                format!("{name}/{window}")
-            } else if limits.iter().filter(|it| it.rate == limit.rate).count() == 1 {
-                format!("{name}/{window}/{}", limit.measure.written(limit.rate.amount))
-            } else {
-                format!("{name}/{}", limit.stem(None))
-            };
-            let header_name = limit.name.clone().unwrap_or_else(|| limit.numbers()).into();
-            let counter = Counter::new(limit.clone(), calendar);
-            NamedRule { name, group, id, header_name, counter, clients: *clients, formers: Vec::new() }
+        let rule = |((limit, tag), own_name): ((&Limit, String), String)| NamedRule {
+            label: own_name.clone(),
+            name: own_name,
+            group: name.clone(),
+            id: format!("{name}/{tag}"),
+            header_name: limit.name.clone().unwrap_or_else(|| limit.numbers()).into(),
+            counter: Counter::new(limit.clone(), calendar),
+            clients: *clients,
+            formers: Vec::new(),
         };
         Self {
-            rules: limits.iter().zip(version.tags(None)).map(rule).collect(),
+            rules: limits.iter().zip(version.tags(None)).zip(version.names()).map(rule).collect(),
+            is_of_location: false,
+            source: None,
+            entry: None,
             page_key: catalog::page_key_of(name).into(),
             version,
             calendar: calendar.clone(),
@@ -133,6 +140,15 @@ impl Group {
         groups
     }
 
+    /// Notes the request that uses the rules next. `server` is a hash that tells the servers of this host apart.
+    pub fn note_request(&mut self, server: u32, given: Variables) {
+        self.source =
+            if self.is_of_location { Source::of_request(server, given) } else { Some(Source::Server(server)) };
+        if self.source.zip(self.entry.as_ref()).is_some_and(|(source, entry)| !entry.covers(source)) {
+            self.read_until_ms = 0;
+        }
+    }
+
     /// Brings the rules up to date with their page and the calendar. Call it before they are used.
     /// `hosts` gives `None` if this host only looks at them.
     pub fn follow(&mut self, page: &[u8], unix_ms: u64, hosts: impl FnOnce() -> Option<Hosts>) {
@@ -152,7 +168,7 @@ impl Group {
         // The rules go by what the page will say, so they are right even if it cannot be written.
         let mut others = listed.clone();
         let own = match hosts {
-            Some(hosts) => Some(lineage::enter(&mut others, &self.version, &hosts, unix_ms)),
+            Some(hosts) => Some(lineage::enter(&mut others, (&self.version, self.source), &hosts, unix_ms)),
             None => others.extract_if(.., |it| it.version == self.version).next(),
         };
         let Some(own) = own else { return };
@@ -165,11 +181,13 @@ impl Group {
         self.page = page.into();
         others.retain(|it| it.line() == own.line());
         self.continue_line(&own, &others, unix_ms);
+        self.entry = Some(own);
     }
 
     fn continue_line(&mut self, own: &Entry, line: &[Entry], unix_ms: u64) {
-        for (rule, tag) in self.rules.iter_mut().zip(self.version.tags(Some(own))) {
-            rule.id = format!("{}/{tag}", rule.group);
+        let names = self.version.tags(Some(own)).into_iter().zip(self.version.labels(Some(own)));
+        for (rule, (tag, label)) in self.rules.iter_mut().zip(names) {
+            (rule.id, rule.label) = (format!("{}/{tag}", rule.group), label);
             rule.formers.clear();
         }
         for entry in line.iter().rev() {
@@ -196,7 +214,7 @@ impl Group {
 
     /// The page that says that this version is in use, and its TTL in milliseconds. `None`: the page is full.
     pub fn renewed(&self, page: &[u8], hosts: &Hosts, unix_ms: u64) -> Option<(Vec<u8>, u64)> {
-        catalog::renewed(page, &self.version, hosts, unix_ms)
+        catalog::renewed(page, (&self.version, self.source), hosts, unix_ms)
     }
 }
 
@@ -259,6 +277,79 @@ mod tests {
         check("for good", &turns[..5], "9");
         check("one of them is edited", &turns, "3<2");
         check("old workers", &[("9/h", 0), ("2/h", 10), ("9/h", 11), ("2/h", 20)], "2<9");
+    }
+
+    /// Lets host a serve these requests, one in each second: the number of a server, its rules or a location's, and a path.
+    /// Returns the page, and the rules of the last request.
+    fn served(page: &[u8], requests: &[(u32, &str, &str)]) -> (Vec<u8>, Vec<NamedRule>) {
+        let (mut page, mut rules, hosts) = (page.to_vec(), Vec::new(), || Hosts::new("a", []));
+        for ((server, text, path), at_ms) in requests.iter().zip((0..).step_by(1_000)) {
+            let of_location = || settings(&[]).plan("pool.www", text).groups.remove(0);
+            let of_pool = || settings(&[("rules", text)]).plan("pool.www", "").groups.remove(0);
+            let mut group = if path.is_empty() { of_pool() } else { of_location() };
+            group.note_request(*server, &crate::tests::variables(&[("REQUEST_URI", path)]));
+            page = group.renewed(&page, &hosts(), at_ms).unwrap().0;
+            group.follow(&page, at_ms, || Some(hosts()));
+            rules = group.rules;
+        }
+        (page, rules)
+    }
+
+    fn amounts(rule: &NamedRule) -> Vec<u64> {
+        rule.counters(9_000).map(|it| it.limit.rate.amount).collect()
+    }
+
+    #[test]
+    fn rules_of_two_servers_or_two_paths_on_one_host_count_apart() {
+        let (shop, office, login, signup) = ((1, "9/h", ""), (2, "2/h", ""), "9/h name=a", "2/h name=a");
+        let cases: [(&[_], &[u64]); 7] = [
+            (&[shop, office], &[2]),
+            (&[shop, office, shop, office, (1, "3/h", "")], &[3, 9]),
+            (&[(1, login, "/login"), (1, signup, "/signup")], &[2]),
+            (&[(1, login, "/login"), (1, signup, "/signup"), (1, login, "/login/2")], &[9]),
+            (&[(1, login, "/login?a"), (1, signup, "/login/b")], &[2, 9]),
+            (&[(1, login, "/a"), (1, signup, "/b"), (1, signup, "/a")], &[2, 9]),
+            (&[(1, login, ""), (1, signup, "/login")], &[2, 9]),
+        ];
+        for (requests, expected) in cases {
+            assert_eq!(amounts(&served(b"", requests).1[0]), expected, "{requests:?}");
+        }
+    }
+
+    #[test]
+    fn a_rule_keeps_its_changes_and_its_label_and_hands_them_to_no_stranger() {
+        for (old, new, expected) in [
+            ("1/s 9/h", "9/h 5/month", "/1h=/1h /month=/month"),
+            ("1/s 9/h", "2/5s 9/2h", "/1s=/5s /1h=/2h"),
+            ("1/s", "5/month", "/1s="),
+            ("1/s", "9/h 1/s", "/1h=/1h /1s="),
+            ("1/s 9/h", "9/h", "/1h=/1h"),
+        ] {
+            let (_, rules) = served(b"", &[(1, old, ""), (1, new, "")]);
+            let named: Vec<_> =
+                rules.iter().map(|it| format!("{}={}", it.id, it.label).replace("pool.www", "")).collect();
+            assert_eq!(named.join(" "), expected, "{old}, then {new}");
+        }
+    }
+
+    #[test]
+    fn a_page_of_release_0_4_0_has_no_notes_and_that_release_ignores_them() {
+        let (page, _) = served(b"", &[(1, "9/h", "")]);
+        let (_, notes) = postcard::take_from_bytes::<Vec<Entry>>(&page[crate::blocks::HELD.len()..]).unwrap();
+        let (_, rules) = served(&page[..page.len() - notes.len()], &[(2, "2/h 1/s", "")]);
+        assert_eq!((amounts(&rules[0]), &*rules[0].label), (vec![2, 9], "pool.www"));
+    }
+
+    #[test]
+    fn an_import_brings_the_former_counts_and_the_changes_of_rules_in_use() {
+        let (exported, _) = served(b"", &[(7, "9/h", ""), (7, "8/2h", "")]);
+        for (rules, expected) in [("8/2h", &[8, 9][..]), ("7/2h", &[7, 8, 9])] {
+            let (page, _) = served(b"", &[(1, rules, "")]);
+            let (page, _) = catalog::with_imported(&page, &exported, 0).unwrap();
+            let (again, _) = catalog::with_imported(&page, &exported, 0).unwrap();
+            let rule = &served(&again, &[(1, rules, "")]).1[0];
+            assert_eq!((&amounts(rule)[..], &*rule.id, again), (expected, "pool.www/1h", page));
+        }
     }
 
     #[test]

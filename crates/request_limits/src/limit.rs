@@ -119,6 +119,13 @@ impl Limit {
         (self.statuses != other.statuses, windows, ratio(self.rate.amount, other.rate.amount))
     }
 
+    /// Whether one is likely an edit of the other. A limit for a second is not replaced by one for a minute or a month.
+    pub(crate) fn resembles(&self, other: &Self) -> bool {
+        const WINDOWS_APART: u64 = 20;
+        let [one, two] = [self, other].map(|it| it.rate.window.longest_ms());
+        self.statuses.is_any() == other.statuses.is_any() && one.max(two) / one.min(two) < WINDOWS_APART
+    }
+
     /// For how many milliseconds after a request its count can matter.
     pub(crate) fn reach_ms(&self) -> u64 {
         let windows = if self.policy == Policy::Sliding { 2 } else { 1 };

@@ -1,9 +1,12 @@
 //! Tells an edit from rules of one name that run side by side. Only the versions of one *line* count together.
 //! See `docs/design/limits.md`.
 
-use serde::{Deserialize, Serialize};
-use xxhash_rust::xxh3::xxh3_64;
+use std::mem::discriminant;
 
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
+use super::Variables;
 use super::catalog::{Entry, Version};
 
 /// A rolling reload reaches its next host within this time.
@@ -17,6 +20,29 @@ const PAST_HOSTS_MAX: usize = 16;
 
 /// A hash of a node id.
 type HostId = [u8; 4];
+
+/// Most sources of a version. With that many it may have any other.
+const SOURCES_MAX: usize = 16;
+
+/// Where on its host a version is in force. One host serves two versions side by side if their sources differ.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Source {
+    /// A hash of the server whose php.ini or pool has it.
+    Server(u32),
+    /// A hash of that server, of a request's site, and of the first part of its path.
+    Location(u32),
+}
+
+impl Source {
+    /// That of a location's limit, in a request to the server with this hash. `None`: the request names no path.
+    pub(crate) fn of_request(server: u32, given: Variables) -> Option<Self> {
+        let path = given("REQUEST_URI")?;
+        let first =
+            path.split(|byte| b"/?".contains(byte)).find(|part| !part.is_empty()).filter(|_| !path.starts_with(b"/?"));
+        let site = xxh3_64_with_seed(&given("SERVER_NAME").unwrap_or_default(), server.into());
+        Some(Self::Location(xxh3_64_with_seed(first.unwrap_or_default(), site) as u32))
+    }
+}
 
 /// This host, and those in its view.
 pub struct Hosts {
@@ -51,21 +77,54 @@ impl Entry {
     pub fn line(&self) -> u32 {
         self.lineage.heir.unwrap_or(self.lineage.own_line)
     }
+
+    /// Whether it lists `source`, or has no room for it.
+    pub fn covers(&self, source: Source) -> bool {
+        self.notes.sources.len() >= SOURCES_MAX || self.notes.sources.contains(&source)
+    }
+
+    /// Whether nothing shows that it was in force only elsewhere. Release 0.4.0 lists no sources.
+    fn may_have_had(&self, source: Source) -> bool {
+        self.covers(source) || self.notes.sources.iter().all(|it| discriminant(it) != discriminant(&source))
+    }
+
+    /// Makes this version of another cluster a former one of `own`.
+    pub fn precede(&mut self, own: &Self) {
+        self.lineage = Lineage { own_line: own.line(), taken_ms: own.lineage.taken_ms, ..Lineage::default() };
+    }
 }
 
 /// Notes that this host uses `version`. `others` has the entries of its name. Takes its own out of them, or makes it.
-pub(crate) fn enter(others: &mut Vec<Entry>, version: &Version, hosts: &Hosts, unix_ms: u64) -> Entry {
+pub(crate) fn enter(
+    others: &mut Vec<Entry>,
+    (version, source): (&Version, Option<Source>),
+    hosts: &Hosts,
+    unix_ms: u64,
+) -> Entry {
     let free_line = others.iter().map(|it| it.line().max(it.lineage.own_line).wrapping_add(1)).fold(0, u32::max);
     let listed = others.extract_if(.., |it| it.version.has_keys_of(version)).next();
-    let before = used_before(others, listed.as_ref(), version, hosts.own);
+    let is_new_here = listed.as_ref().is_none_or(|it| !it.lineage.hosts.contains(&hosts.own));
+    // A version that has passed for a neighbour shows itself as an edit when it gets a source of the other.
+    let is_replaced = |it: &Entry| match source {
+        Some(source) if is_new_here => it.may_have_had(source),
+        Some(source) => it.notes.sources.contains(&source),
+        None => is_new_here,
+    };
+    let before =
+        used_before(others, listed.as_ref(), version, |it| it.lineage.hosts.contains(&hosts.own) && is_replaced(it));
     let mut own = listed.unwrap_or_else(|| {
         let before = before.map(|at| &others[at]);
         let (own_line, is_beside) = before.map_or((free_line, false), |it| (it.line(), it.lineage.is_beside));
         let lineage = Lineage { own_line, is_beside, taken_ms: unix_ms, ..Lineage::default() };
         Entry::new(version, before.or(others.last()), lineage, unix_ms)
     });
-    if !own.lineage.hosts.contains(&hosts.own) {
+    if let Some(source) = source.filter(|it| !own.covers(*it)) {
+        own.notes.sources.push(source);
+    }
+    if is_new_here {
         add_host(&mut own.lineage.hosts, hosts);
+    }
+    if is_new_here || before.is_some() {
         match before {
             Some(at) if alternates(&others[at], &own, hosts.own) => {
                 (own.lineage.own_line, own.lineage.heir) = (free_line, None);
@@ -89,12 +148,17 @@ pub(crate) fn enter(others: &mut Vec<Entry>, version: &Version, hosts: &Hosts, u
     own
 }
 
-/// The version that `host` has had in place of this one. Of several, it is the most alike.
-fn used_before(others: &[Entry], own: Option<&Entry>, version: &Version, host: HostId) -> Option<usize> {
+/// The version that this one replaces. Of several that `was_here`, it is the most alike.
+fn used_before(
+    others: &[Entry],
+    own: Option<&Entry>,
+    version: &Version,
+    was_here: impl Fn(&Entry) -> bool,
+) -> Option<usize> {
     let is_apart = |it: &Entry| own.is_some_and(|own| own.line() != it.line());
     let is_beside = |it: &Entry| is_apart(it) && it.lineage.is_beside && own.is_some_and(|own| own.lineage.is_beside);
     let distance = |it: &Entry| it.version.limits.iter().zip(&version.limits).map(|(a, b)| a.distance(b)).max();
-    let used = others.iter().enumerate().filter(|(_, it)| it.lineage.hosts.contains(&host) && !is_beside(it));
+    let used = others.iter().enumerate().filter(|(_, it)| was_here(it) && !is_beside(it));
     used.min_by_key(|(_, it)| (is_apart(it), distance(it))).map(|(at, _)| at)
 }
 

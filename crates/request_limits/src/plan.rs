@@ -61,7 +61,13 @@ impl RequestLimitSettings {
         if !planner.limits.is_empty() {
             planner.add_other(Measure::Ban, sections.iter().filter(|it| it.has_ban()));
         }
-        planner.finish()
+        let mut plan = planner.finish();
+        for group in &mut plan.groups {
+            let name = group.rules[0].group.split('/').next();
+            group.is_of_location =
+                sections.iter().any(|it| it.name.as_deref().and_then(|it| it.split('/').next()) == name);
+        }
+        plan
     }
 }
 

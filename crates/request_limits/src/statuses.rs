@@ -81,3 +81,9 @@ pub fn has_credentials(given: Variables) -> bool {
         ["HTTP_AUTHORIZATION", "REDIRECT_HTTP_AUTHORIZATION", "PHP_AUTH_USER", "PHP_AUTH_PW", "PHP_AUTH_DIGEST"];
     names.into_iter().any(|name| given(name).is_some())
 }
+
+/// Whether a request may have a secret in its body or its query.
+pub fn has_input(given: Variables) -> bool {
+    given("CONTENT_LENGTH").is_some_and(|len| len != b"0")
+        || ["HTTP_TRANSFER_ENCODING", "QUERY_STRING"].into_iter().any(|name| given(name).is_some())
+}

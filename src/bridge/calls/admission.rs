@@ -14,6 +14,7 @@ use kv_request_limits::group::NamedRule;
 use kv_request_limits::limit::{BanKey, Measure, Mode};
 use kv_request_limits::plan::Plan;
 use kv_request_limits::settings::{Degraded, RequestLimitSettings};
+use kv_request_limits::statuses::has_credentials;
 use kv_store::error::Refusal;
 use kv_store::outcomes::CallOutcome;
 use kv_store::ratelimit::{Decision, Hit, Policy, Rule};
@@ -22,7 +23,7 @@ use kv_store::segment::appendix::Ruling;
 use kv_store::segment::holder::Holder;
 
 use super::bans::{NO_RULE, NewBan, denial};
-use super::in_flight::{CountedHit, InFlight, Meter, Place, answered_key};
+use super::in_flight::{CountedHit, InFlight, Meter, Place, answered_key, challenged_key};
 use super::locks::LockRequest;
 use super::rules::{Rules, Used};
 use super::session::bytes_of;
@@ -100,6 +101,19 @@ impl Applied<'_> {
         self.rule.counter.rule(self.terms.amount)
     }
 
+    /// A request with credentials counts in place of the one that was asked for them.
+    fn refund_challenge(&self, rules: Rules<'_>) {
+        let key = rules.key(&self.key);
+        let challenged = challenged_key(key);
+        let take_one = || rules.host.incr_within(None, challenged.as_key(), -1, 0..=i64::MAX, None);
+        if rules.number(challenged.as_key().name) > 0 && matches!(take_one(), Ok(Some(_))) {
+            let (rule, refund) = (self.whole(), Hit { cost: -1, counts: true });
+            // If this fails, the challenge stays counted.
+            _ = rules.access.limit(key, &rule, refund);
+            _ = rules.access.limit(answered_key(key).as_key(), &rule.plain(), refund);
+        }
+    }
+
     fn decider(&self) -> Decider {
         Decider::Rule(RequestLimit { name: self.rule.header_name.clone(), rule: self.whole() })
     }
@@ -129,7 +143,7 @@ impl Host {
         let rules = Rules::of(self, namespace).ok()?;
         let mut verdict = Verdict::default();
         for group in &mut plan.groups {
-            if let Err(refusal) = rules.follow(group) {
+            if let Err(refusal) = rules.follow(group, given) {
                 verdict.unlisted = Some((group.rules[0].name.clone(), refusal));
             }
         }
@@ -146,6 +160,11 @@ impl Host {
         let of_mode = |mode| {
             &all[all.partition_point(|it| it.terms.mode < mode)..all.partition_point(|it| it.terms.mode <= mode)]
         };
+        let counts_401 = |it: &&Applied<'_>| {
+            let statuses = &it.rule.counter.limit.statuses;
+            !statuses.is_any() && statuses.contains(401)
+        };
+        all.iter().filter(counts_401).filter(|_| has_credentials(given)).for_each(|it| it.refund_challenge(rules));
         let mut admission =
             Admission { rules, settings, identity, taken: InFlight::default(), strictest: None, verdict };
         match admission.pass(of_mode(Mode::Enforce), &all) {
@@ -203,7 +222,7 @@ impl Admission<'_> {
     }
 
     fn count(&self, limit: &Applied<'_>, ruling: Ruling) {
-        self.rules.access.segment.appendix().rules.add(&self.rules.namespace[1..], &limit.rule.name, ruling);
+        self.rules.access.segment.appendix().rules.add(&self.rules.namespace[1..], &limit.rule.label, ruling);
     }
 
     fn check_ban(&self, ban: &Applied<'_>) -> Result<(), Decided> {

@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use kv_request_limits::Variables;
-use kv_request_limits::statuses::{Response, Statuses, has_credentials};
+use kv_request_limits::statuses::{Response, Statuses, has_credentials, has_input};
 use kv_store::outcomes::CallOutcome;
-use kv_store::ratelimit::{Decision, Hit, Rule};
+use kv_store::ratelimit::{Decision, Hit, LIMIT_MAX, Policy, Rule};
 use kv_store::record::{Key, KeyBuf, Limited};
 use kv_store::segment::running::{Listed, charge};
 
@@ -79,6 +79,7 @@ pub(super) struct InFlight {
     /// The entries by which another process charges the meters if this one is killed.
     listed: Vec<Listed>,
     has_credentials: bool,
+    has_input: bool,
 }
 
 impl InFlight {
@@ -94,7 +95,9 @@ impl InFlight {
         if self.hits.is_empty() && self.places.is_empty() && self.meters.is_empty() {
             return None;
         }
-        self.has_credentials = self.hits.iter().any(|(_, statuses)| statuses.contains(401)) && has_credentials(given);
+        if self.hits.iter().any(|(_, statuses)| statuses.contains(401)) {
+            (self.has_credentials, self.has_input) = (has_credentials(given), has_input(given));
+        }
         let running = &access.segment.appendix().running;
         for meter in &mut self.meters {
             meter.since = Instant::now();
@@ -115,15 +118,23 @@ impl Host {
             self.charge(&charge(key, window_ms, since.elapsed().as_micros().div_ceil(1_000) as u64), period_left_ms);
         }
         if !request.hits.is_empty() {
-            // A client that is asked for its password has not tried one yet.
-            let is_attempt = request.has_credentials || response.is_none_or(|it| !it.is_challenge);
+            // A client that is asked for its password has tried none yet, unless its input had one.
+            let is_asked = !request.has_credentials && response.is_some_and(|it| it.is_challenge);
+            let is_attempt = !is_asked || request.has_input;
             let counts = |statuses: &Statuses| is_attempt && response.is_none_or(|it| statuses.contains(it.status));
             let counts_any = request.hits.iter().any(|(_, statuses)| counts(statuses));
             self.count(if counts_any { CallOutcome::StatusCounted } else { CallOutcome::StatusRefunded });
             for (CountedHit { key, rule, .. }, _) in request.hits.extract_if(.., |(_, statuses)| counts(statuses)) {
-                let (key, hit) = (answered_key(key.as_key()), Hit { cost: 1, counts: true });
+                let count = |key: KeyBuf, rule| {
+                    _ = self
+                        .access()
+                        .and_then(|access| access.limit(key.as_key(), &rule, Hit { cost: 1, counts: true }));
+                };
                 // If this fails, the client is refused all the same, and is only banned later.
-                _ = self.access().and_then(|access| access.limit(key.as_key(), &rule.plain(), hit));
+                count(answered_key(key.as_key()), rule.plain());
+                if is_asked {
+                    count(challenged_key(key.as_key()), Rule { limit: LIMIT_MAX, policy: Policy::Fixed, ..rule });
+                }
             }
         }
         self.give_back(request);
@@ -188,10 +199,16 @@ impl Host {
 
 /// The key that counts the hits of `key` that have stayed, because their answers had a counted status.
 pub(crate) fn answered_key(key: Key<'_>) -> KeyBuf {
-    KeyBuf::new(Key {
-        name: &[b"request:answered ", key.name.strip_prefix(b"request:").unwrap_or(key.name)].concat(),
-        ..key
-    })
+    key_beside(key, b"request:answered ")
+}
+
+/// The key that counts those of them whose answer was a challenge, until a request with credentials replaces them.
+pub(crate) fn challenged_key(key: Key<'_>) -> KeyBuf {
+    key_beside(key, b"request:challenged ")
+}
+
+fn key_beside(key: Key<'_>, head: &[u8]) -> KeyBuf {
+    KeyBuf::new(Key { name: &[head, key.name.strip_prefix(b"request:").unwrap_or(key.name)].concat(), ..key })
 }
 
 fn take(ticket: u64) -> Option<InFlight> {

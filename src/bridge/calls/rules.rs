@@ -3,8 +3,10 @@
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::OnceLock;
 
 use bytes::Bytes;
+use kv_request_limits::Variables;
 use kv_request_limits::blocks::{Index, Target};
 use kv_request_limits::change::{self, Change, Terms};
 use kv_request_limits::group::{Group, NamedRule};
@@ -15,9 +17,11 @@ use kv_store::kind::Kind;
 use kv_store::ratelimit::{Counts, Hit, LIMIT_MAX, WINDOW_MS_MAX};
 use kv_store::record::{Body, Key, KeyBuf, State};
 use kv_store::store::{Ttl, Value, counter_value, text_of};
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::values::Read;
 use crate::bridge::host::{Host, SegmentAccess};
+use crate::bridge::lifecycle::identity::server_name;
 
 /// A thread believes an owner's answer for so long. A change needs two answers, and must hold within a second.
 const FETCHED_MS: u64 = 400;
@@ -154,7 +158,10 @@ impl<'a> Rules<'a> {
 
     /// Gives the rules of `group` their formers, and lists its version in the catalog if that is due. Errors: it is not
     /// listed, and the rules still work. ValueTooLarge says that the page is full.
-    pub fn follow(&self, group: &mut Group) -> Result<(), Refusal> {
+    pub fn follow(&self, group: &mut Group, given: Variables) -> Result<(), Refusal> {
+        static SERVER: OnceLock<u32> = OnceLock::new();
+        let server = || xxh3_64(server_name(&self.access.config, &self.access.sapi).as_bytes()) as u32;
+        group.note_request(*SERVER.get_or_init(server), given);
         let name = group.page_key.clone();
         self.read(&name, |page| group.follow(page, self.unix_ms, || Some(self.hosts())));
         if group.must_renew(self.unix_ms) { self.renew(group) } else { Ok(()) }

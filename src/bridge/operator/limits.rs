@@ -67,7 +67,7 @@ impl Host {
         // A script beside a web server has no pool, and no request meets the rules of its php.ini.
         if !rules.access.sapi.is_cli() || rules.access.segment.annex().maker() != Maker::Master {
             // A request logs a failure.
-            own.groups.iter_mut().for_each(|group| _ = rules.follow(group));
+            own.groups.iter_mut().for_each(|group| _ = rules.follow(group, &|_| None));
             known.all.retain(|(it, _)| own.rules().all(|rule| rule.group != it.group));
             known.all.extend(own.rules().map(|rule| (rule.clone(), 0)));
         }
@@ -92,6 +92,11 @@ impl Host {
             listed => listed,
         };
         Ok(found.map(|identity| [&shown[..shown.len() - client.len()], &identity].concat()))
+    }
+
+    /// The name of the request's limit that a list has shown as `key`. `None`: it is meant as it is.
+    pub fn key_behind(&self, key: Key<'_>) -> Result<Option<Vec<u8>>, Refusal> {
+        identity_in(key.name).map_or(Ok(None), |_| self.reveal(Some(key.namespace), key.name))
     }
 
     /// Resets a limit by its key. A key of a request may have fingerprints, and stands for all versions of its rule.

@@ -8,10 +8,11 @@ use kv_node::inspect::transfer::{Imported, MESSAGE_BYTES, MESSAGE_RECORDS, Mode,
 use kv_node::inspect::{self, Answer, Query};
 use kv_node::turn;
 use kv_request_limits::blocks::{self, BANNED, Target};
-use kv_request_limits::change;
+use kv_request_limits::{catalog, change};
 use kv_store::error::Refusal;
 use kv_store::kind::Kind;
 use kv_store::placement;
+use kv_store::ratelimit::WINDOW_MS_MAX;
 use kv_store::record::Key;
 use kv_store::segment::table::{Owner, SLOTS};
 
@@ -74,13 +75,36 @@ impl Host {
         let is_too_long = |record: &Record| record.value.as_ref().is_some_and(|value| value.len() > value_max);
         let too_long = Imported::Refused(Refusal::ValueTooLarge.code());
         let mut results: Vec<_> = records.iter().map(|record| is_too_long(record).then_some(too_long)).collect();
-        for record in records.iter().filter(|it| mode != Mode::Check && it.kind == Kind::Lock as u8) {
+        let of_rules = |(it, _): &(&Record, _)| mode != Mode::Check && it.kind == Kind::Lock as u8;
+        for (record, result) in records.iter().zip(&mut results).filter(of_rules) {
             self.patiently(|_| Ok(self.index(record)?))?;
+            if result.is_none() {
+                *result = self.patiently(|access| Ok(self.merge_catalog(access, record)?))?;
+            }
         }
         while results.contains(&None) {
             self.patiently(|access| access.import_some(records, mode, &mut results))?;
         }
         Ok(results.into_iter().flatten().collect())
+    }
+
+    /// Adds a page of the catalog to the one that this cluster has. `None`: the record is imported as any other.
+    fn merge_catalog(&self, access: &SegmentAccess, record: &Record) -> Result<Option<Imported>, Refusal> {
+        let key = record.key();
+        let Some(imported) = record.value.as_ref().filter(|_| key.is_limit() && key.name.starts_with(catalog::PREFIX))
+        else {
+            return Ok(None);
+        };
+        self.repeat_until_swapped(|| {
+            let Some(page) = self.get_at_owner(key)? else { return Ok(Some(None)) };
+            let merged = catalog::with_imported(&page, imported, access.store.clock().wall_ms());
+            let Some((merged, ttl_ms)) = merged.filter(|(merged, _)| *merged != page) else {
+                return Ok(Some(Some(Imported::Exists)));
+            };
+            let is_swapped =
+                self.cas_as(Some(Kind::Lock), key, Some(&page), Some(&merged), Some(ttl_ms.min(WINDOW_MS_MAX)))?;
+            Ok(is_swapped.then_some(Some(Imported::Written)))
+        })
     }
 
     /// Lets requests find a block or a change. The source's index would hide those that the target has.
