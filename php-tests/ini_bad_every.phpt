@@ -24,7 +24,7 @@ $output = run($settings, 'echo ephpm_kv_incr("k"), " ", ini_get("ephpm_kv.memory
 var_dump(count($entries), substr_count($output, "is not allowed"), substr($output, -8));
 ?>
 --EXPECT--
+int(56)
 int(55)
-int(54)
 string(8) "1 64M 1
 "

@@ -14,6 +14,6 @@ foreach ($entries as $name => $entry) {
 var_dump(ini_get("ephpm_kv.memory"), ini_get("ephpm_kv.timeout_ms"));
 ?>
 --EXPECT--
-int(55)
+int(56)
 string(3) "64M"
 string(2) "50"

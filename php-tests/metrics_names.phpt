@@ -61,4 +61,5 @@ ephpm_kv_cache_misses_total counter
 ephpm_kv_read_hits_total counter
 ephpm_kv_read_misses_total counter
 ephpm_kv_clock_offset_seconds gauge
+ephpm_kv_session_secondary_failures_total counter
 incr get set del expire setnx append cas ratelimit window_ended unresolved memory_full deleted not_countable absent last_copy unwitnessed_slot lock incr_within drain concurrency count_status worker_time ban undo lock_watch request_id refused silent not_joined no_quorum wrong_secret other_protocol settings no_node moving allowance unwitnessed data gossip fixed sliding gcra cache integers counters locks limits new_sessions sessions tombstones keep markers | local remote degraded granted taken undecided counted new repeated empty failed allowed refused refunded automatic rejected

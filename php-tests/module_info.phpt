@@ -33,7 +33,7 @@ Memory => %d of %d bytes
 Segment layout => %d
 Protocol => %d
 Directive => Local Value => Master Value
-int(55)
+int(56)
 int(0)
 bool(true)
 State => disabled

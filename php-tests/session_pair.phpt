@@ -107,6 +107,7 @@ days of the mark: 1
 bool(false)
 ended before a failed read: ["new|i:1;","new|i:1;"]
 bool(true)
+[%s] ephpm_kv: sessions with different values of session.save_path share their ids here; %s
 [%s] ephpm_kv: the two session stores may differ: files has failed: session_start(): open(%s/sess_ID, O_RDWR) failed: %s
 session_start(): another request has the session open, for longer than ephpm_kv.session_lock_wait
 session_start(): Failed to read session data: files+ephpm_kv (path: %s)

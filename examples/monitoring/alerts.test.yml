@@ -266,6 +266,17 @@ tests:
         eval_time: 10m
         exp_samples: [{labels: '{alertname="EphpmKvPeersRejected",instance="bad"}', value: 1}]
 
+  - name: EphpmKvSecondaryFailed
+    interval: 1m
+    input_series:
+      - {series: 'ephpm_kv_session_secondary_failures_total{instance="bad"}', values: 0 0 1x30}
+      - {series: 'ephpm_kv_session_secondary_failures_total{instance="good"}', values: 5 5 0x30}
+    promql_expr_test:
+      - *quiet
+      - expr: *firing
+        eval_time: 5m
+        exp_samples: [{labels: '{alertname="EphpmKvSecondaryFailed",instance="bad"}', value: 1}]
+
   - name: EphpmKvSnapshotFailed
     interval: 1m
     input_series:

@@ -176,6 +176,13 @@ groups:
           summary: '{{ $labels.instance }} keeps rejecting {{ $labels.plane }} traffic'
           description: A peer has another secret, other settings or a release too far apart, or it is no node. The log names it.
 
+      - alert: EphpmKvSecondaryFailed
+        expr: increase(ephpm_kv_session_secondary_failures_total[10m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: 'The second store of sessions fails on {{ $labels.instance }}'
+          description: PHP's error log names the cause. Swap the stores only when `ephpm-kv switch` says that it is safe.
+
       - alert: EphpmKvSnapshotFailed
         expr: increase(ephpm_kv_snapshot_failures_total[10m]) > 0
         labels: {severity: warning}

@@ -41,9 +41,10 @@ class SessionPair implements \SessionHandlerInterface
         $this->secondary = $oursIsPrimary ? $old : $ours;
     }
 
-    /** Logs the failure of a secondary, as often as {@see Extension::log} would. No other line may silence this one. */
+    /** Counts a secondary's failure, and logs as often as {@see Extension::log}. No other line may silence this one. */
     public static function report(string $store, string $why): void
     {
+        self::note($store !== 'ephpm_kv', secondaryFailed: true);
         if (time() < self::$silenceEnd) {
             return;
         }
@@ -69,6 +70,7 @@ class SessionPair implements \SessionHandlerInterface
 
     public function read(string $id): string|false
     {
+        self::note($this->primary === $this->ours, secondaryFailed: false);
         $read = static fn(\SessionHandlerInterface $store): mixed => $store->read($id);
         // Every pair takes the locks in this order, so no two requests wait for each other.
         $ours = $this->call($this->ours, $id, $read);
@@ -113,6 +115,14 @@ class SessionPair implements \SessionHandlerInterface
     public function gc(int $max_lifetime): int
     {
         return (int)$this->call($this->old, '', fn(): mixed => $this->old->gc($max_lifetime));
+    }
+
+    /** The library may be newer than the extension. */
+    private static function note(bool $oursIsPrimary, bool $secondaryFailed): void
+    {
+        if (function_exists('ephpm_kv_session_pair')) {
+            ephpm_kv_session_pair($oursIsPrimary, $secondaryFailed);
+        }
     }
 
     /** Whether an operator has ended the session. Only our store knows that. */

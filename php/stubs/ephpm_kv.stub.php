@@ -659,6 +659,15 @@ function ephpm_kv_end_sessions(string $user): int {}
 function ephpm_kv_sessions(): array {}
 
 /**
+ * Tells `ephpm-kv switch` that this request keeps its session in two stores. The extension's and the library's pairs call it.
+ *
+ * @param bool $is_primary whether ephpm_kv is the store that answers
+ * @param bool $secondary_failed adds 1 to `ephpm_kv_session_secondary_failures_total`
+ * @return void
+ */
+function ephpm_kv_session_pair(bool $is_primary, bool $secondary_failed = false): void {}
+
+/**
  * Why the last answer was degraded.
  *
  * @return string a label of `ephpm_kv_degraded_reasons_total`, a colon, and a sentence; empty if it was not degraded

@@ -64,6 +64,8 @@ const TOP_COUNT: Parameter = Parameter(c"count", INT, Some(c"20"));
 const LOCAL: Parameter = Parameter(c"local", BOOL, Some(c"false"));
 const PREFIX: Parameter = Parameter(c"prefix", STRING, None);
 const USER: Parameter = Parameter(c"user", STRING, None);
+const IS_PRIMARY: Parameter = Parameter(c"is_primary", BOOL, None);
+const SECONDARY_FAILED: Parameter = Parameter(c"secondary_failed", BOOL, Some(c"false"));
 const CLIENT: Parameter = Parameter(c"client", STRING, None);
 const ALL_NAMESPACES: Parameter = Parameter(c"all_namespaces", BOOL, Some(c"false"));
 const RULES: Parameter = Parameter(c"rules", ARRAY, None);
@@ -147,6 +149,7 @@ pub static FUNCTIONS: &[Function] = table! {
     c"ephpm_kv_session_user", inspect::session_user, [USER], BOOL;
     c"ephpm_kv_end_sessions", inspect::end_sessions, [USER], INT;
     c"ephpm_kv_sessions", inspect::sessions, [], ARRAY;
+    c"ephpm_kv_session_pair", inspect::session_pair, [IS_PRIMARY, SECONDARY_FAILED], VOID;
     c"ephpm_kv_degraded_reason", inspect::degraded_reason, [], STRING;
     c"ephpm_kv_hosts", inspect::hosts, [], ARRAY;
     c"ephpm_kv_usage", inspect::usage, [], ARRAY;

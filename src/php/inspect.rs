@@ -100,6 +100,15 @@ functions! {
         });
     }
 
+    /// `ephpm_kv_session_pair(bool $is_primary, bool $secondary_failed = false): void`
+    fn session_pair(args, _result) {
+        let given = args.by_spec(c"b|b")?;
+        session::pair::note_use(given.flag(0), None);
+        if given.flag(1) {
+            host().count_failed_secondary();
+        }
+    }
+
     /// `ephpm_kv_degraded_reason(): string`
     fn degraded_reason(args, result) {
         args.none()?;

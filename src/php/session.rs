@@ -1,6 +1,6 @@
 //! Implements `session.save_handler = ephpm_kv` on top of [`kv_node::session`].
 
-mod pair;
+pub(super) mod pair;
 
 use std::cell::{Cell, RefCell};
 use std::ffi::{CStr, c_char, c_int, c_void};
@@ -15,12 +15,14 @@ use ext_php_rs::types::ZendStr;
 use ext_php_rs::zend::ExecuteData;
 use kv_node::session::{Opening, Session};
 use kv_store::error::{Refusal, SessionRefusal};
+use kv_store::log_throttle::LogThrottle;
+use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::args::in_namespace;
 use super::ffi::bytes_of;
 use super::text::StackText;
-use super::{ffi, host, ini, ttl};
+use super::{ffi, host, ini, log_throttled, ttl};
 use crate::bridge::Host;
 
 /// Points to the handler data that PHP keeps from open to close: a `Box<OpenSession>`, or NULL. Other
@@ -181,6 +183,11 @@ fn reads_and_closes() -> bool {
     }
 }
 
+/// Whether the running read keeps the session alive.
+fn read_renews() -> bool {
+    host().read_renews_session() || !reads_and_closes()
+}
+
 /// Whether a script calls this handler, through the methods of `SessionHandler`.
 fn is_wrapped() -> bool {
     // SAFETY: the running frame, if there is one, and its function are live.
@@ -215,9 +222,15 @@ unsafe fn opened<'a>(data: Data) -> &'a mut OpenSession {
     unsafe { &mut *(*data).cast() }
 }
 
-/// `session.gc_maxlifetime` in milliseconds.
+/// `session.gc_maxlifetime` in milliseconds. Like phpredis, it replaces 0 and less with PHP's default.
 fn lifetime(seconds: ffi::Long) -> u64 {
-    seconds.clamp(1, ttl::SECONDS_MAX) as u64 * 1_000
+    const DEFAULT: u64 = 1_440;
+    static THROTTLE: Mutex<LogThrottle> = Mutex::new(LogThrottle::new());
+    if seconds > 0 {
+        return seconds.min(ttl::SECONDS_MAX) as u64 * 1_000;
+    }
+    log_throttled(&THROTTLE, format_args!("session.gc_maxlifetime is {seconds}, so sessions last {DEFAULT} s"));
+    DEFAULT * 1_000
 }
 
 unsafe extern "C" fn open(data: Data, path: *const c_char, _name: *const c_char) -> c_int {
@@ -257,7 +270,7 @@ unsafe extern "C" fn read(data: Data, id: *mut zend_string, value: *mut *mut zen
         let session = opened.of(host, id)?;
         let is_new = NEW_ID.take() == Some(xxh3_128(id));
         CONTINUES.set(is_new && HAD_DATA.get());
-        let opening = Opening { ttl_ms: lifetime(ttl), read_only, is_new, strict };
+        let opening = Opening { ttl_ms: lifetime(ttl), read_only, renews: read_renews(), is_new, strict };
         host.run_session(async |calls| session.open(calls, opening).await)?;
         let (previous, _) = CURRENT.replace((id.to_vec(), Some(opening.ttl_ms)));
         let regenerates = is_regenerating();
@@ -301,7 +314,7 @@ unsafe extern "C" fn write(data: Data, id: *mut zend_string, value: *mut zend_st
             session.write(calls, value, lifetime(ttl), is_last).await?;
             if CONTINUES.take() {
                 // A second access marks the session as in use for eviction, as it was before.
-                session.exists(calls, lifetime(ttl)).await?;
+                session.exists(calls, Some(lifetime(ttl))).await?;
             }
             Ok(true)
         })
@@ -376,7 +389,7 @@ unsafe extern "C" fn validate_sid(data: Data, id: *mut zend_string) -> c_int {
                 Some(OpenSession { session: open @ None, .. }) if reads_next => {
                     open.insert(session).check_id(calls, lifetime(ttl)).await?
                 }
-                _ => session.exists(calls, lifetime(ttl)).await?,
+                _ => session.exists(calls, read_renews().then(|| lifetime(ttl))).await?,
             })
         });
         Ok(exists != Ok(Some(false)))

@@ -47,12 +47,12 @@ function listed(string $text): array
     return $entries;
 }
 
-/** @param list<string> $patterns listed lines, in which `<n>` stands for a number, and `<x>` for one in hex */
+/** @param list<string> $patterns listed lines, in which `<n>` stands for a number, `<x>` for a hex one, `<t>` for a time */
 function asListed(string $line, array $patterns): string
 {
     foreach ($patterns as $pattern) {
         $quoted = preg_quote(preg_replace('/^<maybe>/', '', $pattern), '/');
-        $expression = strtr($quoted, ['\<n\>' => '\d+', '\<x\>' => '[0-9a-f]+']);
+        $expression = strtr($quoted, ['\<n\>' => '\d+', '\<x\>' => '[0-9a-f]+', '\<t\>' => '[\w :-]+']);
         // The width of a column follows its numbers.
         $expression = preg_replace('/ {2,}/', ' {2,}', $expression);
         if (preg_match("/^$expression$/D", $line)) {

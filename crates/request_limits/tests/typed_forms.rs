@@ -60,6 +60,7 @@ const CLUSTER: &[Row] = &[
     ("namespace", &["Blog "], &[TOO_LONG, "\0blog"]),
     ("session_lock_ttl", SECONDS, NO_SECONDS),
     ("session_lock_wait", SECONDS, NO_SECONDS),
+    ("session_read_renews", OFF, NO_SWITCH),
     ("session_lock_ttl", ZERO, NO_SECONDS),
     ("snapshot_interval", ZERO, NO_SECONDS),
     ("join_wait_ms", ZERO, NO_MILLISECONDS),

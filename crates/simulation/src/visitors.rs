@@ -177,7 +177,10 @@ impl Thread {
     async fn run(self: Rc<Self>, id: String, request: u64, padding: usize, work_ms: u64, closes: bool) {
         let mut session = Session::new(b"", id.as_bytes()).expect("a good id");
         let opened = session
-            .open(&*self, Opening { ttl_ms: TTL_MS, read_only: false, is_new: request == 0, strict: true })
+            .open(
+                &*self,
+                Opening { ttl_ms: TTL_MS, read_only: false, renews: true, is_new: request == 0, strict: true },
+            )
             .await;
         let is_logged_out = self.injection == Injection::LogOut && self.degraded.get();
         let read = opened.map(|()| parse(session.data()).filter(|_| !is_logged_out));

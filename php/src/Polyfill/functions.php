@@ -365,6 +365,12 @@ function ephpm_kv_sessions(): array
     return ['sessions' => 0, 'users' => []];
 }
 
+function ephpm_kv_session_pair(bool $is_primary, bool $secondary_failed = false): void
+{
+    new Call(__FUNCTION__, func_num_args(), get_defined_vars());
+    Host::here()->metrics->count('ephpm_kv_session_secondary_failures_total', (int)$secondary_failed);
+}
+
 function ephpm_kv_degraded_reason(): string
 {
     new Call(__FUNCTION__, func_num_args(), []);

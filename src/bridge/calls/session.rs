@@ -33,6 +33,11 @@ impl Host {
         run_blocking(steps(&calls))
     }
 
+    /// `ephpm_kv.session_read_renews`
+    pub fn read_renews_session(&self) -> bool {
+        self.current().is_ok_and(|access| access.config.session_read_renews)
+    }
+
     /// Reads at the key's owner. During a fault it asks the other members for a session, too.
     pub fn get_fresh(&self, key: Key<'_>) -> Result<Option<Bytes>, Refusal> {
         let mut owners = self.read(key, true, bytes_of)?;

@@ -214,6 +214,7 @@ impl Host {
         }) + &access.segment.appendix().rules.render()
             + &access.segment.appendix().hits.render()
             + &access.segment.appendix().clock_offsets.render(access.clustered)
+            + &access.segment.appendix().secondary_failures.render()
     }
 }
 

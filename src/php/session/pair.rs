@@ -17,13 +17,14 @@ use kv_node::session::Session;
 use kv_store::error::SessionRefusal;
 use kv_store::log_throttle::LogThrottle;
 use parking_lot::Mutex;
+use xxhash_rust::xxh3::xxh3_64;
 
-use super::{CONTINUES, Data, HAD_DATA, HANDLER, PAIRED, SaveHandler, find, handle, lifetime, opened};
+use super::{CONTINUES, Data, HAD_DATA, HANDLER, PAIRED, SaveHandler, find, handle, lifetime, opened, read_renews};
 use crate::php::args::in_namespace;
 use crate::php::caught::catch;
 use crate::php::ffi::{self, FAILURE, SUCCESS, bytes_of};
 use crate::php::text::StackText;
-use crate::php::{ini, log_throttled};
+use crate::php::{host, ini, log_throttled};
 
 /// The handlers that ours pairs with. PHP finds a handler only by a name that was registered at its start.
 const OLD: [&CStr; 4] = [c"files", c"redis", c"rediscluster", c"memcached"];
@@ -116,6 +117,7 @@ impl Store {
         }
         // SAFETY: the name of a handler is a C string.
         let name = unsafe { CStr::from_ptr(self.handler.name) }.to_str().unwrap_or_default();
+        host().count_failed_secondary();
         log_throttled(&THROTTLE, format_args!("the two session stores may differ: {name} has failed: {why}"));
         Outcome::Skipped
     }
@@ -176,6 +178,26 @@ fn has_ended(id: &[u8], ttl: ffi::Long) -> bool {
     handle(|host| Ok(is_valid() && host.renew_session_user(in_namespace(id), lifetime(ttl)))) == SUCCESS
 }
 
+/// Tells `ephpm-kv switch` that this host uses a pair. `path` is `session.save_path`, if the old store goes by it.
+pub fn note_use(ours_is_primary: bool, path: Option<&[u8]>) {
+    static THROTTLE: Mutex<LogThrottle> = Mutex::new(LogThrottle::new());
+    // The path may have a password.
+    let place = path.map(|path| format!("{:x}", xxh3_64(path))).unwrap_or_default();
+    let mut is_shared = false;
+    handle(|host| {
+        is_shared = host.note_session_pair(ini::namespace(), ours_is_primary, place.as_bytes());
+        Ok(true)
+    });
+    if is_shared {
+        log_throttled(
+            &THROTTLE,
+            format_args!(
+                "sessions with different values of session.save_path share their ids here; give each application its own ephpm_kv.namespace"
+            ),
+        );
+    }
+}
+
 /// Removes the mark of an ended session. Until the old store is empty, the mark must stay for the next request.
 fn remove_mark(id: &[u8]) -> c_int {
     handle(|host| {
@@ -197,6 +219,7 @@ unsafe extern "C" fn open<const INDEX: usize, const OURS_IS_PRIMARY: bool>(
             // PHP writes and closes only if this is not NULL.
             *data = ptr::dangling_mut();
         }
+        note_use(OURS_IS_PRIMARY, (!path.is_null()).then(|| CStr::from_ptr(path).to_bytes()));
         let Pair { ours, old } = PAIR.get();
         super::open(ours.data(), PAIRED.as_ptr(), name);
         if old.is_open() { SUCCESS } else { old.run(b"", |old, data| (old.open)(data, path, name)).status() }
@@ -241,6 +264,8 @@ unsafe extern "C" fn read(_: Data, id: *mut zend_string, value: *mut *mut zend_s
             let has_data = !bytes_of(text).is_empty();
             HAD_DATA.set(has_data);
             let outcome = match *copy {
+                // A copy or a renewal would outlive the primary's session.
+                Some(_) if has_data && !read_renews() => Outcome::Done,
                 // An empty text stands for a logout here: a destroy would release the lock of phpredis.
                 Some(copy) if bytes_of(copy) != bytes_of(text) => {
                     CONTINUES.set(has_data);

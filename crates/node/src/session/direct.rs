@@ -13,7 +13,7 @@ impl Session {
     pub async fn check_id(&mut self, host: &impl SessionHost, ttl_ms: u64) -> Result<Option<bool>, Refusal> {
         // An id that a client has made up must not cost a lock.
         self.is_read_ahead = self.held_version(host.store())?.is_some() && self.open_directly(host, ttl_ms).await;
-        if self.is_read_ahead { Ok(Some(true)) } else { self.exists(host, ttl_ms).await }
+        if self.is_read_ahead { Ok(Some(true)) } else { self.exists(host, Some(ttl_ms)).await }
     }
 
     /// Returns whether the session is locked and read. If not, it may be locked all the same.

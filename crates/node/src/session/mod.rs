@@ -96,6 +96,8 @@ pub struct Opening {
     pub ttl_ms: u64,
     /// The request will not write it (`read_and_close`).
     pub read_only: bool,
+    /// An existing session gets the new expiry too.
+    pub renews: bool,
     /// This request has made the id, so no host has the session.
     pub is_new: bool,
     /// `session.use_strict_mode`: an id that a client has made up must not become valid.
@@ -182,8 +184,9 @@ impl Session {
     /// Creates a missing session empty, so that its id is valid at once; in strict mode only for a new id. Errors: the
     /// wait timed out, the data is unreachable, or the store refused.
     pub async fn open(&mut self, host: &impl SessionHost, opening: Opening) -> Result<(), SessionRefusal> {
-        let Opening { ttl_ms, read_only, is_new, strict } = opening;
-        if std::mem::take(&mut self.is_read_ahead) || !read_only && !is_new && self.open_directly(host, ttl_ms).await {
+        let Opening { ttl_ms, read_only, renews, is_new, strict } = opening;
+        let may_be_direct = renews && !read_only && !is_new;
+        if std::mem::take(&mut self.is_read_ahead) || may_be_direct && self.open_directly(host, ttl_ms).await {
             return Ok(());
         }
         let key = self.key.as_key();
@@ -193,7 +196,7 @@ impl Session {
             self.lock.take(host).await?;
         }
         self.read_ms = Some(host.now_ms());
-        let found = if is_new { Found::Absent } else { self.find(host, ttl_ms).await? };
+        let found = if is_new { Found::Absent } else { self.find(host, renews.then_some(ttl_ms)).await? };
         self.degraded = !is_new && host.degraded();
         let creates = is_new || !strict && matches!(found, Found::Absent | Found::Local(None));
         let is_unknown = matches!(found, Found::Unknown);
@@ -210,8 +213,8 @@ impl Session {
         Ok(())
     }
 
-    /// Whether the session exists; `None`: unknown without the owner. Also sets its expiry to `ttl_ms` from now.
-    pub async fn exists(&self, host: &impl SessionHost, ttl_ms: u64) -> Result<Option<bool>, Refusal> {
+    /// Whether the session exists; `None`: unknown without the owner. A `ttl_ms` sets its expiry from now.
+    pub async fn exists(&self, host: &impl SessionHost, ttl_ms: Option<u64>) -> Result<Option<bool>, Refusal> {
         Ok(match self.find(host, ttl_ms).await? {
             Found::Local(Some(_)) | Found::Exists => Some(true),
             Found::Local(None) | Found::Absent => Some(false),
@@ -219,9 +222,9 @@ impl Session {
         })
     }
 
-    async fn find(&self, host: &impl SessionHost, ttl_ms: u64) -> Result<Found, Refusal> {
+    async fn find(&self, host: &impl SessionHost, ttl_ms: Option<u64>) -> Result<Found, Refusal> {
         // The owner's reply refreshes this host's copy. The previous request may have run on another host.
-        let mut is_there = self.renew_at_owner(host, ttl_ms).await?;
+        let mut is_there = self.ask_owner(host, ttl_ms).await?;
         let (store, mut degraded) = (host.store(), host.degraded());
         let reconciles = degraded || is_after_fault(host) || self.lock.is_missed();
         if reconciles {
@@ -230,7 +233,7 @@ impl Session {
         let awaits_replay = self.awaits_replay(store)?;
         if reconciles && !(is_there || degraded || awaits_replay) {
             // A session that was begun without its owner may have reached it only now.
-            is_there = self.renew_at_owner(host, ttl_ms).await?;
+            is_there = self.ask_owner(host, ttl_ms).await?;
             degraded = host.degraded();
         }
         let has_newest = awaits_replay || degraded || reconciles && is_there && store.segment().table().copies_all();
@@ -243,12 +246,19 @@ impl Session {
         })
     }
 
-    /// Sets the expiry, and returns whether the session exists.
-    async fn renew_at_owner(&self, host: &impl SessionHost, ttl_ms: u64) -> Result<bool, Refusal> {
-        let begun_ms = host.now_ms();
+    /// Returns whether the session exists. A `ttl_ms` sets its expiry.
+    async fn ask_owner(&self, host: &impl SessionHost, ttl_ms: Option<u64>) -> Result<bool, Refusal> {
+        let (key, begun_ms) = (self.key.as_key(), host.now_ms());
         loop {
-            let is_there = host.expire(self.key.as_key(), ttl_ms).await?;
-            if !host.degraded() || !busy_owner::wait(host, self.key.as_key(), begun_ms).await {
+            let is_there = match ttl_ms {
+                Some(ttl_ms) => host.expire(key, ttl_ms).await?,
+                // This `cas` changes nothing, but unlike a read it refreshes this host's copy.
+                None => match host.cas(key, None, None, 1).await {
+                    Ok(is_absent) => !is_absent,
+                    Err(_) => host.get_fresh(key).await?.is_some(),
+                },
+            };
+            if !host.degraded() || !busy_owner::wait(host, key, begun_ms).await {
                 return Ok(is_there);
             }
         }
@@ -304,12 +314,17 @@ impl Session {
         ttl_ms: u64,
         is_last: bool,
     ) -> Result<(), SessionRefusal> {
+        // Without the lock, another request may have logged the visitor out. Unchanged data must not undo that.
+        let is_repeat = !self.lock.is_held() && !data.is_empty() && data == self.data();
+        if is_repeat && self.exists(host, Some(ttl_ms)).await? == Some(false) {
+            return Ok(());
+        }
         if let Some(read_ms) = self.read_ms
             && (self.lock.may_be_lost(host, read_ms).await || self.data.is_none() && !self.lock.is_held())
         {
             // Takes the lock if it is free, so that no other write comes between the comparison and this write.
             self.lock.try_take(host).await;
-            let (current, version) = self.read(host, self.find(host, ttl_ms).await?).await?;
+            let (current, version) = self.read(host, self.find(host, Some(ttl_ms)).await?).await?;
             if current.as_deref().unwrap_or_default() != self.data() {
                 return Err(SessionRefusal::LockLost);
             }
@@ -367,7 +382,9 @@ impl Session {
     pub async fn renew(&mut self, host: &impl SessionHost, data: &[u8], ttl_ms: u64) -> Result<(), SessionRefusal> {
         let is_renewed =
             host.store().options().clustered && self.lock.is_young(host) && !self.degraded && !self.data().is_empty();
-        if !is_renewed && self.exists(host, ttl_ms).await? == Some(false) {
+        let is_gone = !is_renewed && self.exists(host, Some(ttl_ms)).await? == Some(false);
+        // `data` may be another encoding of what was read, so `write` would not take it for a repeat.
+        if is_gone && (self.lock.is_held() || self.data().is_empty()) {
             self.write(host, data, ttl_ms, false).await?;
         }
         self.has_changed.get_or_insert(false);

@@ -7,6 +7,7 @@ use super::*;
 
 const KEY: Key<'static> = Key { namespace: b"", name: b"session:{anne}" };
 const TTL_MS: u64 = 600_000;
+const OPENING: Opening = Opening { ttl_ms: TTL_MS, read_only: false, renews: true, is_new: false, strict: true };
 
 fn store() -> Store {
     Store::open(Segment::create(2 << 20).unwrap(), Clock::System, StoreOptions { clustered: true, value_max: 1024 })
@@ -91,7 +92,7 @@ async fn bytes_from_the_side_with_fewer_writes_do_not_get_the_version_of_the_oth
     send(&busy_side, &client.store, 0);
 
     let mut session = Session::new(b"", b"anne").unwrap();
-    session.open(&client, Opening { ttl_ms: TTL_MS, read_only: false, is_new: false, strict: true }).await.unwrap();
+    session.open(&client, OPENING).await.unwrap();
     assert_eq!(session.data(), b"login");
     let written = session.write(&client, b"login and a click", TTL_MS, false).await;
 
@@ -110,7 +111,7 @@ async fn a_session_that_reaches_its_owner_just_after_a_miss_is_found() {
     client.store.set(KEY, b"login", Some(TTL_MS), WriteRole::Degraded).unwrap();
 
     let mut session = Session::new(b"", b"anne").unwrap();
-    session.open(&client, Opening { ttl_ms: TTL_MS, read_only: false, is_new: false, strict: true }).await.unwrap();
+    session.open(&client, OPENING).await.unwrap();
     assert!(!client.store.state(KEY).unwrap().unwrap().awaits_replay());
     assert_eq!(session.data(), b"login");
 }

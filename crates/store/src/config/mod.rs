@@ -174,6 +174,8 @@ pub struct Config {
     pub session_lock_ttl_s: u64,
     /// `ephpm_kv.session_lock_wait`, in seconds.
     pub session_lock_wait_s: u64,
+    /// `ephpm_kv.session_read_renews`
+    pub session_read_renews: bool,
     /// `ephpm_kv.log`
     pub log: LogTarget,
     /// `ephpm_kv.log_level`
@@ -251,6 +253,7 @@ impl Default for Config {
             namespace: String::new(),
             session_lock_ttl_s: 30,
             session_lock_wait_s: 10,
+            session_read_renews: true,
             log: LogTarget::Stderr,
             log_level: tracing::Level::WARN,
             refusal: None,

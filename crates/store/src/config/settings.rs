@@ -162,7 +162,7 @@ fn optional(value: &str, parser: fn(&str) -> Option<HostPort>) -> Option<Option<
 }
 
 /// All settings except the log level and the two for secrets, which [`all`] adds.
-static PLAIN: [Setting; 31] = settings! { "ephpm_kv.":
+static PLAIN: [Setting; 32] = settings! { "ephpm_kv.":
     "enabled", "1", "whether the extension does anything", "1 or 0",
         |draft, value| put(&mut draft.config.enabled, parse::switch(value));
     "memory" in Bytes, "64M", "size of the host segment", "4M to 64G",
@@ -231,6 +231,8 @@ static PLAIN: [Setting; 31] = settings! { "ephpm_kv.":
         |draft, value| put(&mut draft.config.session_lock_ttl_s, Seconds.within(value, 0..=86_400));
     "session_lock_wait" in Seconds, "10", "how long a request waits for a session that another has open, in seconds", "0 to 3600",
         |draft, value| put(&mut draft.config.session_lock_wait_s, Seconds.within(value, 0..=3_600));
+    "session_read_renews", "1", "whether a request with `read_and_close` keeps its session alive", "1 or 0",
+        |draft, value| put(&mut draft.config.session_read_renews, parse::switch(value));
     "log", "stderr", "where the node logs", "stderr, syslog or an absolute path",
         |draft, value| put(&mut draft.config.log, parse::log(value));
 };

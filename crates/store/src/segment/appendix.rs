@@ -42,6 +42,20 @@ pub struct Appendix {
     pub saves_ended: AtomicU64,
     /// `ephpm_kv_clock_offset_seconds`
     pub clock_offsets: ClockOffsets,
+    /// `ephpm_kv_session_secondary_failures_total`
+    pub secondary_failures: SecondaryFailures,
+}
+
+/// The failed calls of the secondary, where sessions are kept in two stores.
+#[repr(C)]
+pub struct SecondaryFailures(pub AtomicU64);
+
+impl SecondaryFailures {
+    /// The Prometheus text.
+    pub fn render(&self) -> String {
+        let (name, count) = ("ephpm_kv_session_secondary_failures_total", self.0.load(Relaxed));
+        format!("# HELP {name} Failed calls of the second store of sessions.\n# TYPE {name} counter\n{name} {count}\n")
+    }
 }
 
 /// The samples of the metric, as its text has them. Those that do not fit are left out.
