@@ -247,6 +247,7 @@ function troubles(Facts $facts): array
         ...clock_troubles($facts),
         ...memory_troubles($facts),
         ...snapshot_troubles($facts),
+        ...session_troubles($facts->samples),
         ...degraded_answers($facts),
         ...delivery_troubles($facts->samples),
     ];
@@ -582,6 +583,21 @@ function unfreed_bytes(Facts $facts, array $usage): int
     $rest = $facts->info['memory_used'] - array_sum(array_column($usage, 'bytes'));
     // The groups are estimates, so a small rest means nothing.
     return $rest > $facts->info['memory_total'] / 10 ? $rest : 0;
+}
+
+// ---- php/tools/report/sessions.php
+/** @return iterable<int, Trouble> */
+function session_troubles(Samples $samples): iterable
+{
+    $failures = (int) $samples->of('session_secondary_failures_total');
+    if ($failures > 0) {
+        yield new Trouble(
+            Trouble::PAST,
+            'The second store of sessions has failed ' . counted($failures, 'time'),
+            'The two stores may differ. This is the total since the server started.',
+            "Mend the cause that PHP's error log names. Swap the stores only when ephpm-kv switch calls that safe.",
+        );
+    }
 }
 
 // ---- php/tools/report/snapshots.php

@@ -20,6 +20,7 @@ final class CommandLineTest extends TestCase
     /**
      * The line, a pattern for the output, and the keys that change. `null` is a deleted key, and `+ttl` marks one that expires.
      * SOCKET is the server's host socket, and REDIS a Redis. The directory of the command has the server's php.ini.
+     * TLS is that Redis too, with the files CERT and PRIVATE.
      */
     private const UNDERSTOOD = [
         ['', 'is alone'],
@@ -100,6 +101,8 @@ final class CommandLineTest extends TestCase
         ['import REDIS --replace --dry-run', '^keys to import: 2\n'],
         ["import REDIS --only app: --rename '' --kind keep -n blog", 'keep: 1$', ['blog/new' => 'n']],
         ['import REDIS --sessions app: --laravel shop_session', 'no session id after the prefix: 1$'],
+        ['import TLS --cacert CERT --cert CERT --key PRIVATE', 'exist already: 1$', ['app:new' => 'n']],
+        ['switch REDIS --back -n pair', 'safe to drop ephpm_kv$'],
     ];
 
     /** The line, the cause, and the exit status if it is not 2. LONG is a word of 1,025 bytes. */
@@ -218,6 +221,14 @@ final class CommandLineTest extends TestCase
         ['import REDIS --sessions app: --rename new:', '--sessions imports only sessions'],
         ['import REDIS/first', 'an address is redis://'],
         ['import REDIS/99', 'Redis says: ERR DB index is out of range', 1],
+        ['import TLS --cert CERT --key PRIVATE', 'certificate verify failed', 1],
+        ['import TLS --cacert CERT', 'pass --cert and --key', 1],
+        ['import TLS --cacert missing.crt', 'cannot read --cacert missing.crt', 1],
+        ['import TLS --key PRIVATE', '--key needs --cert'],
+        ['import REDIS --cacert CERT', '--cacert needs an address with rediss://'],
+        ['import php.ini --cert CERT', '--cert is only for an import from Redis'],
+        ['import REDIS --back', '--back is not an option of import'],
+        ['switch ephpm_kv', 'an address is redis://'],
     ];
 
     private static ?Server $server;
@@ -232,6 +243,7 @@ final class CommandLineTest extends TestCase
         self::$server = new Server();
         self::$redis = new RedisSourceServer();
         self::$redis->client->mset(['hits' => '9', 'app:new' => 'n']);
+        self::$server->command('-n', 'pair', 'set', 'session_pair:old:web1', '');
         $ini = self::$server->directory . '/php.ini';
         $loop = 'while ($code = fgets(STDIN)) echo json_encode(eval($code)), "\n";';
         $script = [PHP_BINARY, '-n', '-c', $ini, '-dephpm_kv.namespace=blog', '-r', $loop];
@@ -354,7 +366,12 @@ final class CommandLineTest extends TestCase
         $before = self::contents();
         $this->assertEquals(self::KEYS + ['limit of anne' => 'reached', 'session of anne' => 'open'], $before);
         $line = strtr($line, ['SOCKET' => self::$server->socket, 'LONG' => str_repeat('x', 1025)]);
-        $line = str_replace('REDIS', self::$redis->address, $line);
+        $line = strtr($line, [
+            'REDIS' => self::$redis->address,
+            'TLS' => self::$redis->tlsAddress,
+            'CERT' => self::$redis->certificate,
+            'PRIVATE' => self::$redis->key,
+        ]);
         $result = self::$server->command(...str_replace("''", '', preg_split('/ /', $line, flags: PREG_SPLIT_NO_EMPTY)));
         $after = self::contents();
         $changed = array_diff_assoc($after, $before) + array_fill_keys(array_keys(array_diff_key($before, $after)), null);

@@ -48,6 +48,20 @@ final class DamagedImportTest extends TestCase
         }
     }
 
+    public function testALongLineTakesOnlyAFewTimesItsLength(): void
+    {
+        $numbers = range(1, 200_000);
+        foreach (['[' . str_repeat('1,', 1 << 20) . '1]', '{"k' . implode('":1,"k', $numbers) . '":1}'] as $line) {
+            $file = self::sealed($line);
+            memory_reset_peak_usage();
+            $before = memory_get_usage();
+            $this->assertNull(self::decoded($file));
+            $this->assertLessThan(6 * strlen($line), memory_get_peak_usage() - $before);
+        }
+        $record = new Record('', 'cache', 'k', str_repeat('"\\', 1000), null);
+        $this->assertEquals([$record], self::decoded(self::sealed(json_encode($record->fields()))));
+    }
+
     public function testAClockThatIsBehindProlongsNoKey(): void
     {
         $created = Record::now() + 86_400_000;

@@ -4,6 +4,7 @@ declare(strict_types=1);
 
 namespace Ephpm\Kv\Tests;
 
+use Ephpm\Kv\Tools\Packing;
 use Illuminate\Cache\RedisStore;
 use Illuminate\Cache\Repository;
 use Illuminate\Container\Container;
@@ -73,6 +74,32 @@ final class RedisImportTest extends TestCase
             $this->assertSame(['user' => $user], $host->run("session_id('$id');
                 session_start(['save_handler' => 'ephpm_kv', 'use_strict_mode' => 1]); return \$_SESSION;"));
         }
+    }
+
+    /**
+     * @testWith ["SERIALIZER", "PHP", "PHP's serialize()"]
+     *           ["SERIALIZER", "IGBINARY", "igbinary"]
+     *           ["COMPRESSION", "ZSTD", "zstd"]
+     *           ["COMPRESSION", "LZ4", "lz4"]
+     *           ["COMPRESSION", "LZF", "lzf"]
+     */
+    public function testWhatPhpredisHasPackedIsNamed(string $option, string $choice, string $name): void
+    {
+        [$host, $redis] = [new Server(), new RedisSourceServer()];
+        $plain = ['5', '', "\n", "\ttext", 'i:5', 'a:1:{ is text', "\x89PNG\r\n", '{"a":1}'];
+        $this->assertSame([], array_filter($plain, Packing::of(...)));
+        $redis->client->setOption(constant("Redis::OPT_$option"), constant("Redis::{$option}_$choice"));
+        foreach ([5, 0.5, 'text', ['a' => 1], str_repeat('long ', 9000) . implode(range(1, 999))] as $value) {
+            $redis->client->set('stock', $value);
+            $this->assertSame($name, Packing::of($redis->client->rawCommand('GET', 'stock')));
+        }
+        $said = $host->command('import', $redis->address)[1];
+        $this->assertStringContainsString("note: values such as that of 'stock' are packed with $name", $said);
+
+        (new RedisSessionHandler($redis->client))->write($id = md5('a'), 'n|i:1;');
+        $status = $host->command('import', $redis->address, '--sessions', 'sf_s')[0];
+        $stored = $host->run("return ephpm_kv_get('session:{{$id}}');");
+        $this->assertSame($choice === 'PHP' ? [0, 'n|i:1;'] : [1, null], [$status, $stored]);
     }
 
     public function testVisitorsOfLaravelStayLoggedIn(): void

@@ -26,6 +26,8 @@ require __DIR__ . '/command/PoolFiles.php';
 require __DIR__ . '/command/CheckCommand.php';
 require __DIR__ . '/transfer/all.php';
 require __DIR__ . '/command/TransferCommands.php';
+require __DIR__ . '/command/SwitchCommand.php';
+require __DIR__ . '/command/sessions.php';
 require __DIR__ . '/command/main.php';
 
 exit(main(array_slice($_SERVER['argv'] ?? [], 1)));

@@ -34,6 +34,7 @@ final class CheckCommand extends Commands
             ...$common['faults'],
             ...self::folderFaults($fpm, $values),
             ...self::handlerFaults($fpm),
+            ...shared_sessions($fpm->poolsWithSessions()),
         ];
         $parts = [
             'files: ' . shown(implode(', ', [php_ini_loaded_file() ?: 'no php.ini', ...$fpm->files])),

@@ -19,6 +19,8 @@ final class PoolFiles
     public array $lines = [];
     /** @var array<array<string, array<string, string>>> our entries: by pool, then by `php` or `php_admin` */
     private array $pools = [];
+    /** @var array<array<string, array<string, string>>> the save handler and its path, as in `$pools` */
+    private array $sessions = [];
     private string $section = 'global';
     /** @var array<string> by pool */
     private array $users = [];
@@ -63,6 +65,16 @@ final class PoolFiles
         );
     }
 
+    /** @return array<array<string, string>> by pool: its entries, with its save handler and that one's path */
+    public function poolsWithSessions(): array
+    {
+        $pools = $this->pools();
+        foreach (array_intersect_key($this->sessions, $pools) as $pool => $it) {
+            $pools[$pool] += ($it['php_admin'] ?? []) + ($it['php'] ?? []);
+        }
+        return $pools;
+    }
+
     private function readLine(string $line, string $place, string $prefix): void
     {
         $parsed = @parse_ini_string($line, true);
@@ -77,8 +89,12 @@ final class PoolFiles
             foreach (glob(str_starts_with($pattern, '/') ? $pattern : "$prefix/$pattern") ?: [] as $included) {
                 $this->read($included, $prefix);
             }
-        } elseif (is_array($entry = current($parsed)) && is_string($name = $entry['session.save_handler'] ?? null)) {
-            $this->saveHandlers[$place] = $name;
+        } elseif ($part = matched('/^\s*(php|php_admin)_value\[["\']?(session\.save_(?:handler|path))\b/', $line)) {
+            /** @var array<string, string> $setting */
+            $setting = current($parsed);
+            $value = str_replace('$pool', $this->section, $setting[$part[2]] ?? '');
+            $this->sessions[$this->section][$part[1]][$part[2]] ??= $value;
+            $this->saveHandlers += $part[2] === 'session.save_handler' ? [$place => $value] : [];
         } elseif ($part = matched('/^\s*(php|php_admin)_(?:value|flag)\[["\']?ephpm[^=]*(=.*)/i', $line)) {
             /** @var array<string, string> $setting */
             $setting = current($parsed);

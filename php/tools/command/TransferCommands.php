@@ -32,9 +32,10 @@ final class TransferCommands extends Commands
         $tally = new Tally();
         if (RedisConnection::isAddress($source)) {
             $keys = new RedisKeys($this->options, self::namespace());
-            $records = (new RedisSource(RedisConnection::open($source), $keys, $tally))->records();
+            $records = (new RedisSource(RedisConnection::open($source, $this->options), $keys, $tally))->records();
         } else {
-            foreach (array_filter(RedisKeys::OPTIONS, $this->has(...)) as $option) {
+            $ofRedis = [...RedisKeys::OPTIONS, ...array_keys(RedisConnection::TLS_OPTIONS)];
+            foreach (array_filter($ofRedis, $this->has(...)) as $option) {
                 throw new UsageError("--$option is only for an import from Redis");
             }
             $records = ExportFormat::decode(Files::read($source));

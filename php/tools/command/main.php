@@ -18,6 +18,7 @@ const GROUPS = [
     ClientCommands::class,
     CheckCommand::class,
     TransferCommands::class,
+    SwitchCommand::class,
 ];
 
 /**

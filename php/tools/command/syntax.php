@@ -49,7 +49,10 @@ const HELP = <<<'END'
                                 --replace: overwrite existing keys; --dry-run: only count;
                                 --restart-drains: although drains then hand out their totals again.
                                 Of Redis, with its password in REDISCLI_AUTH: --only PREFIX; --rename NEW_PREFIX;
-                                --kind KIND; --sessions PREFIX: its sessions; --laravel COOKIE: those of Laravel
+                                --kind KIND; --sessions PREFIX: its sessions; --laravel COOKIE: those of Laravel;
+                                for rediss://: --cacert FILE; --cert FILE; --key FILE
+      switch [REDIS...]         whether the next step of a switch of sessions is safe; ends with 1 if it is not;
+                                --back: on the way back; --sessions, --laravel and the files of TLS as for import
 
       --json                    print JSON
       -n, --namespace NAME      the ephpm_kv.namespace of a pool
@@ -95,7 +98,11 @@ const COMMANDS = [
     'forget' => [1, 256],
     'save' => [0, 0],
     'export' => [1, 1],
-    'import' => [1, 1, 'replace', 'dry-run', 'restart-drains', 'only', 'rename', 'kind', 'sessions', 'laravel'],
+    'import' => [
+        1, 1, 'replace', 'dry-run', 'restart-drains', 'only', 'rename', 'kind', 'sessions', 'laravel',
+        'cacert', 'cert', 'key',
+    ],
+    'switch' => [0, PHP_INT_MAX, 'back', 'sessions', 'laravel', 'cacert', 'cert', 'key'],
 ];
 const COMMON_OPTIONS = ['json', 'help', 'version', 'namespace', 'ini', 'socket'];
 const SHORT_OPTIONS = ['-n' => '--namespace', '-c' => '--ini', '-h' => '--help'];
@@ -117,9 +124,13 @@ const VALUES = [
     'kind' => 'cache, keep or marker',
     'sessions' => 'a prefix',
     'laravel' => 'the name of the session cookie',
+    'cacert' => 'a file',
+    'cert' => 'a file',
+    'key' => 'a file',
 ];
 /** By release of the module: a function that came with it, and the commands and options that need it. */
 const NEEDS = [
     '0.3' => ['ephpm_kv_lock', ['mget', 'strlen', 'persist', 'locks', 'unlock', 'block', 'bans', '--min', '--max']],
     '0.4' => ['ephpm_kv_check', ['limit', 'usage', 'reset', 'save', 'export', 'import']],
+    '0.5' => ['ephpm_kv_session_pair', ['switch']],
 ];

@@ -17,5 +17,6 @@ require __DIR__ . '/states.php';
 require __DIR__ . '/zones.php';
 require __DIR__ . '/clocks.php';
 require __DIR__ . '/memory.php';
+require __DIR__ . '/sessions.php';
 require __DIR__ . '/snapshots.php';
 require __DIR__ . '/calls.php';

@@ -17,6 +17,7 @@ function troubles(Facts $facts): array
         ...clock_troubles($facts),
         ...memory_troubles($facts),
         ...snapshot_troubles($facts),
+        ...session_troubles($facts->samples),
         ...degraded_answers($facts),
         ...delivery_troubles($facts->samples),
     ];

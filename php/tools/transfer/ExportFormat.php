@@ -16,6 +16,8 @@ final class ExportFormat
     private const HEADER_BYTES_MAX = 4096;
     /** JSON's escapes double a text at most. */
     private const LINE_BYTES_MAX = 2 * Record::VALUE_BYTES_MAX + (1 << 20);
+    /** A record has 18. One with a few fields too many gets a more exact error. */
+    private const QUOTES_MAX = 100;
     private const CHUNK_BYTES = 64 << 10;
     private const TEXTS = ['namespace', 'key', 'value'];
     private const FIELDS = ['namespace', 'kind', 'key', 'value', 'expires'];
@@ -58,7 +60,7 @@ final class ExportFormat
         $hash = hash_init('sha256');
         hash_update($hash, "$header\n");
         for ($number = 2; ($line = self::nextLine($stream, self::LINE_BYTES_MAX)) !== null; $number++) {
-            $fields = json_decode($line, true, 2);
+            $fields = self::mayBeRecord($line) ? json_decode($line, true, 2) : null;
             if (is_array($fields) && array_keys($fields) === ['sha256']) {
                 if ($fields['sha256'] !== hash_final($hash)) {
                     throw new RuntimeException('the file is damaged: its checksum does not match');
@@ -69,11 +71,18 @@ final class ExportFormat
                 }
                 return;
             }
-            $record = is_array($fields) ? self::record($fields, $behind) : 'it is cut, or no flat JSON object';
+            $record = is_array($fields) ? self::record($fields, $behind) : 'it is cut, or no JSON object of one record';
             yield is_string($record) ? throw new RuntimeException("line $number is damaged: $record") : $record;
             hash_update($hash, "$line\n");
         }
         throw new RuntimeException("the file is cut: it ends before line $number, without a checksum");
+    }
+
+    /** A long list, or an object with many fields, would take many times its length in memory. */
+    private static function mayBeRecord(string $line): bool
+    {
+        $quotes = substr_count(str_replace(['\\\\', '\\"'], '', $line), '"');
+        return preg_match('/^\s*+\{/', $line) === 1 && $quotes <= self::QUOTES_MAX;
     }
 
     /**

@@ -22,6 +22,13 @@ final class Files
         return stream_isatty($stream) ? throw new RuntimeException('the input is a terminal') : $stream;
     }
 
+    /** For a file that another library opens. `$what` names it in an error. */
+    public static function pathToRead(string $file, string $what): string
+    {
+        $path = self::local($file);
+        return is_file($path) && is_readable($path) ? $path : throw new RuntimeException("cannot read $what $file");
+    }
+
     /**
      * Replaces `$file` once all chunks are on the disk. `-` is the standard output.
      *

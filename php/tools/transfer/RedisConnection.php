@@ -9,12 +9,16 @@ use RuntimeException;
 /** As much of a Redis client as an import needs, so that the command works without phpredis. */
 final class RedisConnection
 {
+    /** The options as redis-cli names them, and as PHP does. */
+    public const TLS_OPTIONS = ['cacert' => 'cafile', 'cert' => 'local_cert', 'key' => 'local_pk'];
     /** redis-cli reads its password there too. */
     private const PASSWORD = 'REDISCLI_AUTH';
     private const TIMEOUT_SECONDS = 10;
     private const LINE_BYTES_MAX = 4096;
     /** The reply of SCAN is a list in a list. */
     private const DEPTH_MAX = 2;
+
+    private bool $hasAnswered = false;
 
     /** @param resource $stream */
     public function __construct(private readonly mixed $stream, public readonly int $database = 0)
@@ -51,21 +55,43 @@ final class RedisConnection
         return ["$transport://$part[3]:$port", rawurldecode($part[2]), (int) ($part[5] ?? 0)];
     }
 
-    /** @throws RuntimeException if Redis is unreachable, or refuses the password or the database */
-    public static function open(string $address): self
+    /**
+     * @param array<string, string> $options of the command
+     * @return resource
+     */
+    private static function context(string $socket, array $options): mixed
+    {
+        $files = [];
+        foreach (array_intersect_key($options, self::TLS_OPTIONS) as $option => $file) {
+            $files[self::TLS_OPTIONS[$option]] = match (true) {
+                !str_starts_with($socket, 'tls:') => throw new UsageError("--$option needs an address with rediss://"),
+                $option === 'key' && !isset($options['cert']) => throw new UsageError('--key needs --cert'),
+                default => Files::pathToRead($file, "--$option"),
+            };
+        }
+        return stream_context_create(['ssl' => $files]);
+    }
+
+    /**
+     * @param array<string, string> $options of the command
+     * @throws RuntimeException if Redis is unreachable, or refuses the password or the database
+     */
+    public static function open(string $address, array $options = []): self
     {
         [$socket, $user, $database] = self::parse($address);
+        $context = self::context($socket, $options);
         // The command throws the first warning, which has the reason: for TLS, the later ones lack it.
-        $stream = stream_socket_client($socket, timeout: self::TIMEOUT_SECONDS);
+        $stream = stream_socket_client($socket, timeout: self::TIMEOUT_SECONDS, context: $context);
         $redis = new self($stream ?: throw new RuntimeException("cannot connect to $socket"), $database);
         stream_set_timeout($redis->stream, self::TIMEOUT_SECONDS);
         $password = (string) getenv(self::PASSWORD);
         if ($password !== '' || $user !== '') {
             try {
                 $redis->ask([$user === '' ? ['AUTH', $password] : ['AUTH', $user, $password]]);
-            } catch (RuntimeException) {
+            } catch (RuntimeException $error) {
                 // The reply to an unknown command repeats its arguments.
-                throw new RuntimeException('Redis has not accepted the user, or the password in ' . self::PASSWORD);
+                $text = 'Redis has not accepted the user, or the password in ' . self::PASSWORD;
+                throw $redis->hasAnswered ? new RuntimeException($text) : $error;
             }
         }
         if ($database !== 0) {
@@ -90,8 +116,15 @@ final class RedisConnection
                 $request .= '$' . strlen($word) . "\r\n$word\r\n";
             }
         }
-        Files::write($this->stream, [$request], 'to Redis');
-        return $this->replies(count($commands), 0);
+        try {
+            Files::write($this->stream, [$request], 'to Redis');
+            return $this->replies(count($commands), 0);
+        } catch (RuntimeException $error) {
+            // With TLS 1.3, a server refuses a client's certificate only after the handshake.
+            $mayBeRefused = !$this->hasAnswered && isset(stream_get_meta_data($this->stream)['crypto']);
+            $hint = 'It may need a client certificate that it trusts: pass --cert and --key';
+            throw $mayBeRefused ? new RuntimeException("{$error->getMessage()}. $hint") : $error;
+        }
     }
 
     /** @return list<mixed> */
@@ -100,6 +133,7 @@ final class RedisConnection
         $replies = [];
         while (count($replies) < $count) {
             $line = self::withoutEnd(@fgets($this->stream, self::LINE_BYTES_MAX));
+            $this->hasAnswered = true;
             [$type, $text] = [substr($line, 0, 1), substr($line, 1)];
             $number = (int) $text;
             $replies[] = match (true) {

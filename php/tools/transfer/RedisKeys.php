@@ -50,9 +50,27 @@ final class RedisKeys
         if (str_contains($value, '"_token"') && preg_match('/[a-zA-Z0-9]{40}$/D', $name)) {
             $tally->notes['laravel'] = 'some values look like sessions of Laravel, which need --sessions and --laravel';
         }
+        $packing = Packing::of($value);
+        if ($packing !== null) {
+            $tally->notes[$packing] ??= "values such as that of '$name' are packed with $packing, and stay so. "
+                . 'If phpredis did that (OPT_SERIALIZER, OPT_COMPRESSION), your code must now unpack them';
+        }
         $kind = $this->options['kind'] ?? ((string) (int) $value === $value ? 'counter' : 'cache');
         $key = ($this->options['rename'] ?? $this->prefix) . $rest;
         return new Record($this->namespace, $kind, $key, $value, $expires);
+    }
+
+    /** Whether a session of Redis can get this key. */
+    public function isSession(string $key): bool
+    {
+        $id = isset($this->options['laravel']) ? $this->laravelPrefix() . '\w{40}' : '[a-zA-Z0-9,-]{22,256}';
+        return preg_match('/^session:\{' . $id . '}$/D', $key) === 1;
+    }
+
+    /** Ephpm\Kv\Laravel\SessionHandler begins its ids so. */
+    private function laravelPrefix(): string
+    {
+        return hash('xxh3', $this->options['laravel']) . '.';
     }
 
     private function phpSession(string $id, string $value, ?int $expires, Tally $tally): ?Record
@@ -66,7 +84,14 @@ final class RedisKeys
             $tally->fail('sessions of Laravel, which need --laravel');
             return null;
         }
-        return $this->session($id, $value, $expires);
+        // A session's own serializer makes an array. A string is the work of a client that Symfony was given.
+        $isString = preg_match('/^\0\0\0\x02[\x0d\x11-\x13]/', $value) === 1;
+        $packing = Packing::of($value);
+        if ($isString || !in_array($packing, [null, Packing::PHP, Packing::IGBINARY], true)) {
+            $tally->fail("sessions that phpredis has packed with $packing");
+            return null;
+        }
+        return $this->session($id, self::unserialized($value) ?? $value, $expires);
     }
 
     /** Laravel keeps a session in its cache, which serializes it. phpredis may serialize it once more. */
@@ -82,9 +107,7 @@ final class RedisKeys
             $tally->fail("sessions that are compressed, or not in the format of PHP's serialize()");
             return null;
         }
-        // Ephpm\Kv\Laravel\SessionHandler names its sessions so.
-        $id = hash('xxh3', $this->options['laravel']) . ".$id";
-        return $this->session($id, self::unserialized($data) ?? $data, $expires);
+        return $this->session($this->laravelPrefix() . $id, self::unserialized($data) ?? $data, $expires);
     }
 
     private function session(string $id, string $data, ?int $expires): Record

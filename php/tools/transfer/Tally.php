@@ -12,7 +12,7 @@ final class Tally
     /** @var array<string, int> the keys that are left out on purpose, by reason */
     private array $skipped = [];
     /** @var array<string, int> the keys that should have arrived and have not, by reason */
-    private array $failed = [];
+    public array $failed = [];
     /** @var array<string, string> by topic */
     public array $notes = [];
 
