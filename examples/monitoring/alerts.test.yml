@@ -1,5 +1,6 @@
 # promtool test rules alerts.test.yml
 # A series has one value a minute. After a minute nothing fires. Later only the named alert does, and only for "bad".
+# An alert for a single event also fires for a "new" host, and for one that has "reused" an address. It ignores an old total.
 rule_files: [alerts.yml]
 tests:
   - name: EphpmKvDown
@@ -59,26 +60,38 @@ tests:
   - name: EphpmKvWritesRefused
     interval: 1m
     input_series:
-      - {series: 'ephpm_kv_memory_full_total{instance="bad"}', values: 0 0 1x30}
-      - {series: 'ephpm_kv_memory_full_total{instance="good"}', values: 5 5 0x30}
+      - {series: 'ephpm_kv_memory_full_total{instance="bad"}', values: 0x27 1x20}
+      - {series: 'ephpm_kv_memory_full_total{instance="new"}', values: _x28 1x20}
+      - {series: 'ephpm_kv_memory_full_total{instance="reused"}', values: 7x5 _x22 1x20}
+      - {series: 'ephpm_kv_memory_full_total{instance="good"}', values: 5x12 _x10 5x3 0x20}
+      - {series: 'ephpm_kv_memory_full_total{instance="old"}', values: 5x12 _x10 5x30}
     promql_expr_test:
-      - *quiet
       - expr: *firing
-        eval_time: 5m
-        exp_samples: [{labels: '{alertname="EphpmKvWritesRefused",instance="bad"}', value: 1}]
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{alertname="EphpmKvWritesRefused",instance="bad"}', value: 1}
+          - {labels: '{alertname="EphpmKvWritesRefused",instance="new"}', value: 1}
+          - {labels: '{alertname="EphpmKvWritesRefused",instance="reused"}', value: 1}
+      - {<<: *quiet, eval_time: 40m}
 
   - name: EphpmKvEvictions
     interval: 1m
     input_series:
-      - {series: 'ephpm_kv_kind_evictions_total{instance="bad",kind="sessions"}', values: 0 0 1x30}
-      - {series: 'ephpm_kv_kind_evictions_total{instance="good",kind="sessions"}', values: 5 5 0x30}
+      - {series: 'ephpm_kv_kind_evictions_total{instance="bad",kind="sessions"}', values: 0x27 1x20}
+      - {series: 'ephpm_kv_kind_evictions_total{instance="new",kind="sessions"}', values: _x28 1x20}
+      - {series: 'ephpm_kv_kind_evictions_total{instance="reused",kind="sessions"}', values: 7x5 _x22 1x20}
+      - {series: 'ephpm_kv_kind_evictions_total{instance="good",kind="sessions"}', values: 5x12 _x10 5x3 0x20}
+      - {series: 'ephpm_kv_kind_evictions_total{instance="old",kind="sessions"}', values: 5x12 _x10 5x30}
       - {series: 'ephpm_kv_kind_evictions_total{instance="good",kind="cache"}', values: 0+60x40}
       - {series: 'ephpm_kv_kind_evictions_total{instance="good",kind="new_sessions"}', values: 0+60x40}
     promql_expr_test:
-      - *quiet
       - expr: *firing
-        eval_time: 5m
-        exp_samples: [{labels: '{alertname="EphpmKvEvictions",instance="bad"}', value: 1}]
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{alertname="EphpmKvEvictions",instance="bad"}', value: 1}
+          - {labels: '{alertname="EphpmKvEvictions",instance="new"}', value: 1}
+          - {labels: '{alertname="EphpmKvEvictions",instance="reused"}', value: 1}
+      - {<<: *quiet, eval_time: 40m}
 
   - name: EphpmKvLastingKeys
     interval: 1m
@@ -127,36 +140,54 @@ tests:
   - name: EphpmKvLost
     interval: 1m
     input_series:
-      - {series: 'ephpm_kv_lost_total{instance="bad",reason="unresolved"}', values: 0 0 1x30}
-      - {series: 'ephpm_kv_lost_total{instance="good",reason="unresolved"}', values: 5 5 0x30}
+      - {series: 'ephpm_kv_lost_total{instance="bad",reason="unresolved"}', values: 0x27 1x20}
+      - {series: 'ephpm_kv_lost_total{instance="new",reason="unresolved"}', values: _x28 1x20}
+      - {series: 'ephpm_kv_lost_total{instance="reused",reason="unresolved"}', values: 7x5 _x22 1x20}
+      - {series: 'ephpm_kv_lost_total{instance="good",reason="unresolved"}', values: 5x12 _x10 5x3 0x20}
+      - {series: 'ephpm_kv_lost_total{instance="old",reason="unresolved"}', values: 5x12 _x10 5x30}
       - {series: 'ephpm_kv_lost_total{instance="good",reason="window_ended"}', values: 0+60x40}
     promql_expr_test:
-      - *quiet
       - expr: *firing
-        eval_time: 5m
-        exp_samples: [{labels: '{alertname="EphpmKvLost",instance="bad"}', value: 1}]
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{alertname="EphpmKvLost",instance="bad"}', value: 1}
+          - {labels: '{alertname="EphpmKvLost",instance="new"}', value: 1}
+          - {labels: '{alertname="EphpmKvLost",instance="reused"}', value: 1}
+      - {<<: *quiet, eval_time: 40m}
 
   - name: EphpmKvValuesLost
     interval: 1m
     input_series:
-      - {series: 'ephpm_kv_values_lost_total{instance="bad"}', values: 0 0 1x30}
-      - {series: 'ephpm_kv_values_lost_total{instance="good"}', values: 5 5 0x30}
+      - {series: 'ephpm_kv_values_lost_total{instance="bad"}', values: 0x27 1x20}
+      - {series: 'ephpm_kv_values_lost_total{instance="new"}', values: _x28 1x20}
+      - {series: 'ephpm_kv_values_lost_total{instance="reused"}', values: 7x5 _x22 1x20}
+      - {series: 'ephpm_kv_values_lost_total{instance="good"}', values: 5x12 _x10 5x3 0x20}
+      - {series: 'ephpm_kv_values_lost_total{instance="old"}', values: 5x12 _x10 5x30}
     promql_expr_test:
-      - *quiet
       - expr: *firing
-        eval_time: 5m
-        exp_samples: [{labels: '{alertname="EphpmKvValuesLost",instance="bad"}', value: 1}]
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{alertname="EphpmKvValuesLost",instance="bad"}', value: 1}
+          - {labels: '{alertname="EphpmKvValuesLost",instance="new"}', value: 1}
+          - {labels: '{alertname="EphpmKvValuesLost",instance="reused"}', value: 1}
+      - {<<: *quiet, eval_time: 40m}
 
   - name: EphpmKvWorkDropped
     interval: 1m
     input_series:
-      - {series: 'ephpm_kv_dropped_total{instance="bad",what="undo"}', values: 0 0 1x30}
-      - {series: 'ephpm_kv_dropped_total{instance="good",what="undo"}', values: 5 5 0x30}
+      - {series: 'ephpm_kv_dropped_total{instance="bad",what="undo"}', values: 0x27 1x20}
+      - {series: 'ephpm_kv_dropped_total{instance="new",what="undo"}', values: _x28 1x20}
+      - {series: 'ephpm_kv_dropped_total{instance="reused",what="undo"}', values: 7x5 _x22 1x20}
+      - {series: 'ephpm_kv_dropped_total{instance="good",what="undo"}', values: 5x12 _x10 5x3 0x20}
+      - {series: 'ephpm_kv_dropped_total{instance="old",what="undo"}', values: 5x12 _x10 5x30}
     promql_expr_test:
-      - *quiet
       - expr: *firing
-        eval_time: 5m
-        exp_samples: [{labels: '{alertname="EphpmKvWorkDropped",instance="bad"}', value: 1}]
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{alertname="EphpmKvWorkDropped",instance="bad"}', value: 1}
+          - {labels: '{alertname="EphpmKvWorkDropped",instance="new"}', value: 1}
+          - {labels: '{alertname="EphpmKvWorkDropped",instance="reused"}', value: 1}
+      - {<<: *quiet, eval_time: 40m}
 
   - name: EphpmKvUndelivered
     interval: 1m
@@ -209,13 +240,19 @@ tests:
   - name: EphpmKvEjected
     interval: 1m
     input_series:
-      - {series: 'ephpm_kv_ejections_total{instance="bad"}', values: 0 0 1x30}
-      - {series: 'ephpm_kv_ejections_total{instance="good"}', values: 5 5 0x30}
+      - {series: 'ephpm_kv_ejections_total{instance="bad"}', values: 0x27 1x20}
+      - {series: 'ephpm_kv_ejections_total{instance="new"}', values: _x28 1x20}
+      - {series: 'ephpm_kv_ejections_total{instance="reused"}', values: 7x5 _x22 1x20}
+      - {series: 'ephpm_kv_ejections_total{instance="good"}', values: 5x12 _x10 5x3 0x20}
+      - {series: 'ephpm_kv_ejections_total{instance="old"}', values: 5x12 _x10 5x30}
     promql_expr_test:
-      - *quiet
       - expr: *firing
-        eval_time: 5m
-        exp_samples: [{labels: '{alertname="EphpmKvEjected",instance="bad"}', value: 1}]
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{alertname="EphpmKvEjected",instance="bad"}', value: 1}
+          - {labels: '{alertname="EphpmKvEjected",instance="new"}', value: 1}
+          - {labels: '{alertname="EphpmKvEjected",instance="reused"}', value: 1}
+      - {<<: *quiet, eval_time: 40m}
 
   - name: EphpmKvClockOffset
     interval: 1m
@@ -280,13 +317,19 @@ tests:
   - name: EphpmKvSnapshotFailed
     interval: 1m
     input_series:
-      - {series: 'ephpm_kv_snapshot_failures_total{instance="bad"}', values: 0 0 1x30}
-      - {series: 'ephpm_kv_snapshot_failures_total{instance="good"}', values: 5 5 0x30}
+      - {series: 'ephpm_kv_snapshot_failures_total{instance="bad"}', values: 0x27 1x20}
+      - {series: 'ephpm_kv_snapshot_failures_total{instance="new"}', values: _x28 1x20}
+      - {series: 'ephpm_kv_snapshot_failures_total{instance="reused"}', values: 7x5 _x22 1x20}
+      - {series: 'ephpm_kv_snapshot_failures_total{instance="good"}', values: 5x12 _x10 5x3 0x20}
+      - {series: 'ephpm_kv_snapshot_failures_total{instance="old"}', values: 5x12 _x10 5x30}
     promql_expr_test:
-      - *quiet
       - expr: *firing
-        eval_time: 5m
-        exp_samples: [{labels: '{alertname="EphpmKvSnapshotFailed",instance="bad"}', value: 1}]
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{alertname="EphpmKvSnapshotFailed",instance="bad"}', value: 1}
+          - {labels: '{alertname="EphpmKvSnapshotFailed",instance="new"}', value: 1}
+          - {labels: '{alertname="EphpmKvSnapshotFailed",instance="reused"}', value: 1}
+      - {<<: *quiet, eval_time: 40m}
 
   - name: EphpmKvSnapshotOverdue
     interval: 1m

@@ -1,5 +1,7 @@
 # Alerts for Prometheus: see docs/METRICS.md.
 # They expect one job for each cluster, whose name begins with ephpm_kv, and a scrape at least once a minute.
+# increase() misses what a host counts before its first scrape. So an alert for a single event also fires for ten
+# minutes on a total that is new, or differs from the last one before a gap.
 groups:
   - name: ephpm_kv
     rules:
@@ -42,14 +44,20 @@ groups:
           description: They need an owner and free memory. Run "ephpm-kv status" there.
 
       - alert: EphpmKvWritesRefused
-        expr: increase(ephpm_kv_memory_full_total[10m]) > 0
+        expr: |
+          increase(ephpm_kv_memory_full_total[10m]) > 0
+            or (ephpm_kv_memory_full_total > 0
+              unless ephpm_kv_memory_full_total == last_over_time(ephpm_kv_memory_full_total[1d] offset 10m))
         labels: {severity: critical}
         annotations:
           summary: '{{ $labels.instance }} has refused writes for lack of memory'
           description: Raise ephpm_kv.memory. "ephpm-kv memory" shows what fills it.
 
       - alert: EphpmKvEvictions
-        expr: increase(ephpm_kv_kind_evictions_total{kind=~"sessions|limits|markers|integers"}[10m]) > 0
+        expr: |
+          increase(ephpm_kv_kind_evictions_total{kind=~"sessions|limits|markers|integers"}[10m]) > 0
+            or (ephpm_kv_kind_evictions_total{kind=~"sessions|limits|markers|integers"} > 0
+              unless ephpm_kv_kind_evictions_total == last_over_time(ephpm_kv_kind_evictions_total[1d] offset 10m))
         labels: {severity: critical}
         annotations:
           summary: '{{ $labels.instance }} has evicted {{ $labels.kind }}'
@@ -84,21 +92,30 @@ groups:
           description: If cached values are evicted, raise ephpm_kv.memory. Otherwise check TTLs and flushes.
 
       - alert: EphpmKvLost
-        expr: increase(ephpm_kv_lost_total{reason!~"window_ended|deleted"}[10m]) > 0
+        expr: |
+          increase(ephpm_kv_lost_total{reason!~"window_ended|deleted"}[10m]) > 0
+            or (ephpm_kv_lost_total{reason!~"window_ended|deleted"} > 0
+              unless ephpm_kv_lost_total == last_over_time(ephpm_kv_lost_total[1d] offset 10m))
         labels: {severity: warning}
         annotations:
           summary: '{{ $labels.instance }} has lost increments or keys ({{ $labels.reason }})'
           description: Run "ephpm-kv status" there.
 
       - alert: EphpmKvValuesLost
-        expr: increase(ephpm_kv_values_lost_total[10m]) > 0
+        expr: |
+          increase(ephpm_kv_values_lost_total[10m]) > 0
+            or (ephpm_kv_values_lost_total > 0
+              unless ephpm_kv_values_lost_total == last_over_time(ephpm_kv_values_lost_total[1d] offset 10m))
         labels: {severity: warning}
         annotations:
           summary: '{{ $labels.instance }} has lost large values'
           description: All hosts with a copy were gone. Raise ephpm_kv.replicas.
 
       - alert: EphpmKvWorkDropped
-        expr: increase(ephpm_kv_dropped_total[10m]) > 0
+        expr: |
+          increase(ephpm_kv_dropped_total[10m]) > 0
+            or (ephpm_kv_dropped_total > 0
+              unless ephpm_kv_dropped_total == last_over_time(ephpm_kv_dropped_total[1d] offset 10m))
         labels: {severity: warning}
         annotations:
           summary: '{{ $labels.instance }} has dropped work ({{ $labels.what }})'
@@ -138,7 +155,10 @@ groups:
           description: If the network has no fault, please report this.
 
       - alert: EphpmKvEjected
-        expr: increase(ephpm_kv_ejections_total[10m]) > 0
+        expr: |
+          increase(ephpm_kv_ejections_total[10m]) > 0
+            or (ephpm_kv_ejections_total > 0
+              unless ephpm_kv_ejections_total == last_over_time(ephpm_kv_ejections_total[1d] offset 10m))
         labels: {severity: warning}
         annotations:
           summary: '{{ $labels.instance }} was ejected by the other hosts'
@@ -184,7 +204,10 @@ groups:
           description: PHP's error log names the cause. Swap the stores only when `ephpm-kv switch` says that it is safe.
 
       - alert: EphpmKvSnapshotFailed
-        expr: increase(ephpm_kv_snapshot_failures_total[10m]) > 0
+        expr: |
+          increase(ephpm_kv_snapshot_failures_total[10m]) > 0
+            or (ephpm_kv_snapshot_failures_total > 0
+              unless ephpm_kv_snapshot_failures_total == last_over_time(ephpm_kv_snapshot_failures_total[1d] offset 10m))
         labels: {severity: warning}
         annotations:
           summary: '{{ $labels.instance }} cannot load or write its snapshot'

@@ -51,6 +51,32 @@ final class MonitoringTest extends TestCase
         $this->assertSame(0, $status, implode("\n", $output));
     }
 
+    /** Grafana's window is four times a query's `interval`, which is 15 s unless it is set. */
+    public function testEveryRateHasAValueWithOneScrapeAMinute(): void
+    {
+        $dashboard = json_decode(file_get_contents(self::DASHBOARD), true, flags: JSON_THROW_ON_ERROR);
+        $checks = [];
+        foreach (array_merge(...array_column($dashboard['panels'], 'targets')) as $target) {
+            $window = preg_replace_callback('/\d+/', fn($it) => 4 * $it[0], $target['interval'] ?? '15s');
+            preg_match_all('/\[(.+?)]/', str_replace('$__rate_interval', $window, $target['expr']), $ranges);
+            foreach ($ranges[1] as $range) {
+                $checks[$range] = [
+                    'expr' => "count(rate(calls[$range]))",
+                    'eval_time' => '10m30s',
+                    'exp_samples' => [['labels' => '{}', 'value' => 1]],
+                ];
+            }
+        }
+        $this->assertNotEmpty($checks);
+        file_put_contents("$this->folder/rates.yml", json_encode(['tests' => [[
+            'interval' => '1m',
+            'input_series' => [['series' => 'calls', 'values' => '0+60x20']],
+            'promql_expr_test' => array_values($checks),
+        ]]]));
+        exec('promtool test rules ' . escapeshellarg("$this->folder/rates.yml") . ' 2>&1', $output, $status);
+        $this->assertSame(0, $status, implode("\n", $output));
+    }
+
     public function testEveryQueryFindsTheMetricsOfRealHosts(): void
     {
         $hosts = Server::threeHosts([
