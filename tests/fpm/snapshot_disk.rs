@@ -6,7 +6,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use support::fpm::master::{Fpm, Plan};
-use support::fpm::{becomes, next_snapshot, plans, proc, ready, snapshot_path, standalone};
+use support::fpm::{becomes, need_root, next_snapshot, plans, proc, ready, snapshot_path, standalone};
 use support::sources::root;
 use support::{PATIENCE, poll};
 use tempfile::TempDir;
@@ -156,6 +156,20 @@ fn a_running_host_reports_a_frozen_disk_and_writes_again_after_it() {
     logs(&host, "snapshots are written again");
     next_snapshot(&host.client(0));
     assert_eq!(count(&host.crash().start()), 3);
+}
+
+/// A network disk is asked at each close. With such a descriptor, no worker could end while that disk hangs.
+#[test]
+fn no_php_process_keeps_the_loaded_file_open_as_root() {
+    need_root();
+    let disk = Disk::new();
+    let host = disk.host(standalone(), HANG).terminate().start();
+    assert_eq!(count(&host), 2);
+    let file = snapshot_path(&host).display().to_string();
+    for process in host.workers().into_iter().chain([host.master()]) {
+        let descriptors = proc::descriptors(process);
+        assert!(!descriptors.iter().any(|(_, link)| link.starts_with(&file)), "{descriptors:?}");
+    }
 }
 
 #[test]

@@ -17,6 +17,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::directory::Directory;
 use super::disk::{Disk, unless_hang};
+use super::parked::Parked;
 use super::stream::{STEP_BYTES, Stream};
 
 /// The suffix of an empty file that exists during a write. Servers of all releases wait while they see it.
@@ -52,7 +53,7 @@ pub struct SnapshotFile {
     path: PathBuf,
     directory: Directory,
     /// The file as root found it. Its owner may be the user of another pool than the one that loads it.
-    opened_by_root: Option<File>,
+    opened_by_root: Option<Parked>,
 }
 
 impl SnapshotFile {
@@ -64,7 +65,8 @@ impl SnapshotFile {
         let mut file = Self { path, directory, opened_by_root: None };
         if will_load && geteuid().is_root() {
             // A worker could link a file here that only root may read.
-            file.opened_by_root = file.open_to_read().ok().filter(|found| file.links_of(found).ok() == Some(1));
+            let found = file.open_to_read().ok().filter(|found| file.links_of(found).ok() == Some(1));
+            file.opened_by_root = found.and_then(|found| Parked::new(&found).ok());
         }
         Ok(file)
     }
@@ -128,9 +130,25 @@ impl SnapshotFile {
 
     /// Opens the snapshot; `None`: there is none.
     pub(super) fn read(&self) -> io::Result<Option<BufReader<Stream>>> {
-        let file = match (self.open_to_read(), &self.opened_by_root) {
+        self.read_or(None)
+    }
+
+    /// The same with root's rights, until [`Self::end_load`]. Only for PHP's processes: a node has closed that descriptor.
+    pub(super) fn read_to_load(&self) -> io::Result<Option<BufReader<Stream>>> {
+        self.read_or(self.opened_by_root.as_ref().and_then(Parked::get))
+    }
+
+    /// Closes the file that root has opened. It would keep its space on the disk after the next snapshot.
+    pub(super) fn end_load(&self) {
+        if let Some(parked) = &self.opened_by_root {
+            parked.release();
+        }
+    }
+
+    fn read_or(&self, opened_by_root: Option<File>) -> io::Result<Option<BufReader<Stream>>> {
+        let file = match (self.open_to_read(), opened_by_root) {
             (Ok(file), _) => file,
-            (Err(_), Some(file)) if self.links_of(file)? != 0 => file.try_clone()?,
+            (Err(_), Some(file)) if self.links_of(&file)? != 0 => file,
             (Err(_), _) if !self.exists()? => return Ok(None),
             (Err(error), _) => return Err(error),
         };

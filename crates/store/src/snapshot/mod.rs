@@ -9,6 +9,7 @@ mod disk;
 mod file;
 mod format;
 pub mod link;
+mod parked;
 mod place;
 mod stream;
 
@@ -100,7 +101,7 @@ impl Snapshots {
 
     /// Reads the file into the store; `None`: there is no file.
     fn read(&self) -> Option<Result<Loaded, LoadError>> {
-        let input = self.file.read().transpose()?.map_err(LoadError::from);
+        let input = self.file.read_to_load().transpose()?.map_err(LoadError::from);
         Some(input.and_then(|input| self.file.while_busy(|| load(&self.store, &self.config, input))))
     }
 
@@ -112,6 +113,7 @@ impl Snapshots {
     /// Loads the file into the empty store, and logs one line. A file that cannot be loaded is never replaced.
     pub fn load(&self) {
         patiently(|| self.load_or_set_aside());
+        self.file.end_load();
     }
 
     fn load_or_set_aside(&self) {
