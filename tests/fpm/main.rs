@@ -19,6 +19,7 @@ mod floods;
 mod frameworks;
 mod graceful_shutdown;
 mod kill_storm;
+mod killed_node;
 mod late_increments;
 mod locks;
 mod one_count;

@@ -66,8 +66,12 @@ pub fn run(start: Start) {
     }
     segment.annex().script_node.store((start.node_role == NodeRole::Script).into(), Ordering::Release);
     segment.annex().zone.set(&start.config.zone);
-    table.node_pid.store(std::process::id(), Ordering::Release);
+    // Every node that ends by itself clears this number, also after a panic.
+    let killed = table.node_pid.swap(std::process::id(), Ordering::AcqRel);
     let guard = start.log.install();
+    if killed != 0 {
+        tracing::warn!(pid = killed, "the previous node was killed or has crashed: starting another");
+    }
     let writer = start.snapshots.clone().map(|snapshots| Writer::start(snapshots, start.log.clone()));
     // The writer of snapshots keeps the priority of the workers.
     if in_cluster {
