@@ -7,6 +7,7 @@
 
 mod bad_surroundings;
 mod busy_day;
+mod changed_settings;
 mod closed_settings;
 mod cron;
 mod daemons;

@@ -206,9 +206,7 @@ impl SegmentAccess {
             Failure::ForNow(match why {
                 NoAnswer::EarlierRelease => format!("{host} is stopping, or runs a release before 0.4"),
                 NoAnswer::Unreachable => {
-                    format!(
-                        "{host} does not answer, has no quorum, or has another ephpm_kv.value_max than this process"
-                    )
+                    format!("{host} does not answer, has no quorum, or runs 0.4.0 with a lower ephpm_kv.value_max")
                 }
             })
         })

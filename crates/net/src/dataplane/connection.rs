@@ -216,7 +216,9 @@ impl<S: Stream> Connection<S> {
                 Ok(())
             }
             Poll::Ready(Err(broken)) => Err(broken.into()),
-            Poll::Pending if self.write.len() > self.limits.write_buffer_max => Err(End::SlowReader),
+            Poll::Pending if self.write.len() > self.limits.write_buffer_max + self.limits.frame_max => {
+                Err(End::SlowReader)
+            }
             Poll::Pending => {
                 if self.write.len() < before {
                     self.stalled = None;

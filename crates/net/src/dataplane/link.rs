@@ -433,6 +433,10 @@ fn deliver(read: &mut BytesMut, ages: &mut DelayEstimator, shared: &LinkShared) 
                 // The send fails if the caller has stopped waiting. The request still counts as answered.
                 drop(reply.send(Ok(response)));
             }
+            // The words of `WireError::TooLong`. In 0.4.0, the bound on frames follows the host's own setting.
+            (None, Response::Error(text)) if text.contains("was announced, at most") => {
+                tracing::warn!("a host of 0.4.0 has too low an ephpm_kv.value_max for this host's values: {text}");
+            }
             (None, Response::Error(text)) => tracing::warn!("the peer could not read what was sent to it: {text}"),
             (None, _) => tracing::debug!(id, "received a response without a request"),
         }

@@ -28,6 +28,7 @@ use std::path::PathBuf;
 use std::pin::Pin;
 use std::time::Duration;
 
+use kv_store::config::settings::LARGEST_VALUE;
 use kv_store::placement;
 use kv_store::record::PROCESS_STREAM;
 use kv_store::segment::table;
@@ -51,7 +52,7 @@ pub struct Limits {
     pub half_open_max: usize,
     /// Most unanswered requests of one connection.
     pub pending_max: usize,
-    /// Most bytes that wait to be written to one connection.
+    /// Most bytes that wait to be written to one connection, besides one frame.
     pub write_buffer_max: usize,
     /// How long a handshake may take.
     pub handshake_max: Duration,
@@ -67,15 +68,15 @@ impl Limits {
         Self { late_max: Duration::from_millis(2 * timeout_ms + 100), ..self }
     }
 
-    /// The limits of a cluster whose values have at most `value_max` bytes.
+    /// The limits of a host that writes values of at most `value_max` bytes.
     pub fn new(value_max: u32) -> Self {
-        let frame_max = frame_cap(value_max);
         Self {
-            frame_max,
+            // A copy may be from a host or a time with a higher setting. To refuse it would end the connection each time.
+            frame_max: frame_cap(LARGEST_VALUE),
             connections_max: 1_024,
             half_open_max: 256,
             pending_max: 4_000,
-            write_buffer_max: (8 << 20) + 2 * frame_max,
+            write_buffer_max: (8 << 20) + 2 * frame_cap(value_max),
             handshake_max: Duration::from_secs(2),
             stall_max: Duration::from_secs(5),
             late_max: Duration::from_millis(500),

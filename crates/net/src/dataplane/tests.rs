@@ -42,7 +42,7 @@ async fn until(mut true_now: impl FnMut() -> bool) {
 
 /// No stall of the machine exceeds these limits.
 fn limits() -> Limits {
-    Limits { handshake_max: TIMEOUT, stall_max: TIMEOUT, late_max: TIMEOUT, ..Limits::new(1 << 20) }
+    Limits { frame_max: 3 << 20, handshake_max: TIMEOUT, stall_max: TIMEOUT, late_max: TIMEOUT, ..Limits::new(1 << 20) }
 }
 
 fn local(node_id: &str) -> LocalHello {

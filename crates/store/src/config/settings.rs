@@ -13,6 +13,8 @@ use super::{Config, HostPort, parse, secret_file};
 pub const BIND: &str = "ephpm_kv.bind";
 /// The name of the entry with the seeds.
 pub const JOIN: &str = "ephpm_kv.join";
+/// The highest `ephpm_kv.value_max`.
+pub const LARGEST_VALUE: u32 = 16 << 20;
 /// The port of a `bind` without one.
 const DEFAULT_PORT: u16 = 7400;
 /// Most characters of a value that a warning shows.
@@ -214,7 +216,7 @@ static PLAIN: [Setting; 32] = settings! { "ephpm_kv.":
     "small_value_max" in Bytes, "512", "longest value that counts as small, in bytes", "32 to 64K",
         |draft, value| put(&mut draft.config.small_value_max, Bytes.within(value, 32..=65_536).map(|n| n as u32));
     "value_max" in Bytes, "1M", "longest value, in bytes", "1K to 16M",
-        |draft, value| put(&mut draft.config.value_max, Bytes.within(value, 1 << 10..=16 << 20).map(|n| n as u32));
+        |draft, value| put(&mut draft.config.value_max, Bytes.within(value, 1 << 10..=LARGEST_VALUE.into()).map(|n| n as u32));
     "sweep_interval" in Seconds, "10", "time in which all expired entries are found, in seconds", "1 to 3600",
         |draft, value| put(&mut draft.config.sweep_interval_s, Seconds.within(value, 1..=3600));
     "socket", "auto", "where the processes of this host meet", "auto, off, @name or an absolute path of at most 107 bytes",
