@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Checks the prerequisites, then installs the Debian packages that a target needs and this machine lacks.
-# Usage: setup.sh build|demo|conda|test|lint|bench|sites|zts|arm64|musl|deb|release|packages
+# Usage: setup.sh build|demo|conda|test|lint|bench|sites|zts|arm64|musl|deb|release|packages|containers
 # Does nothing, and needs no root, when everything is there.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -181,7 +181,18 @@ packages)
     # A FastCGI client for php-fpm.
     want libfcgi-bin has cgi-fcgi
     ;;
-*) refuse "usage: $0 build|demo|conda|test|lint|bench|sites|zts|arm64|musl|deb|release|packages" ;;
+containers)
+    want iproute2 has ip
+    want debootstrap has debootstrap
+    want libfcgi-bin has cgi-fcgi
+    want podman has podman
+    want runc has runc
+    want netavark has_file /usr/lib/podman/netavark
+    want aardvark-dns has_file /usr/lib/podman/aardvark-dns
+    want iptables has iptables
+    want php-symfony-yaml has_file /usr/share/php/Symfony/Component/Yaml/autoload.php
+    ;;
+*) refuse "usage: $0 build|demo|conda|test|lint|bench|sites|zts|arm64|musl|deb|release|packages|containers" ;;
 esac
 
 if ((${#need[@]})); then

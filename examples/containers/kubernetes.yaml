@@ -85,12 +85,14 @@ spec:
     spec:
       # preStop, process_control_timeout, up to 25 s for handing the keys over, and time for the snapshot.
       terminationGracePeriodSeconds: 45
+      # With that of the container, it meets the Pod Security Standard "restricted".
       securityContext:
         # www-data in the Debian images. The group may read the secret.
         runAsNonRoot: true
         runAsUser: 33
         runAsGroup: 33
         fsGroup: 33
+        seccompProfile: { type: RuntimeDefault }
       # The death of one machine must not take a majority. To try this file on fewer than three, remove minDomains.
       topologySpreadConstraints:
         - maxSkew: 1
@@ -108,6 +110,9 @@ spec:
         - name: php
           # Your application's image, built from php-ephpm_kv.
           image: php-ephpm_kv
+          securityContext:
+            allowPrivilegeEscalation: false
+            capabilities: { drop: [ALL] }
           env:
             - name: POD_IP
               valueFrom:
