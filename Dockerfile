@@ -1,5 +1,5 @@
 # PHP's official php-fpm image with ephpm_kv.
-ARG PHP=8.2
+ARG PHP=8.5
 ARG OS=trixie
 
 FROM rust:1-${OS} AS rust

@@ -15,8 +15,8 @@ BINDIR ?= /usr/local/bin
 # For test-php, PHP names a version. The scripts, ext-php-rs and PHP's own Makefile read PHP as the path of a program, so
 # the version must reach neither the environment nor a nested make.
 ifneq ($(filter test-php,$(MAKECMDGOALS)),)
-ifeq ($(filter 8.4 8.5 zts,$(PHP)),)
-$(error usage: make test-php PHP=8.4|8.5|zts)
+ifeq ($(filter 8.4 8.5 8.6 zts,$(PHP)),)
+$(error usage: make test-php PHP=8.4|8.5|8.6|zts)
 endif
 unexport PHP
 MAKEOVERRIDES := $(filter-out PHP=%,$(MAKEOVERRIDES))
@@ -28,7 +28,7 @@ DEMO_MODULE := target/demo/ephpm_kv.so
 
 .NOTPARALLEL:
 .PHONY: all setup setup-demo setup-test setup-bench demo test test-all check test-module install phpt library compat test-php php84 php85 zts chaos simulation \
-	test-arm64 test-musl test-gvisor orders election \
+	test-arm64 test-musl test-gvisor test-containers orders election \
 	fuzz sanitize bench bench-page bench-sites bench-growth bench-cluster bench-snapshot bench-keys bench-export bench-allowance bench-wait bench-times lint soak dist deb release packages clean
 
 all: $(MODULE)
@@ -92,7 +92,8 @@ compat: setup-test $(if $(EPHPM_KV_SO),,$(MODULE))
 	@scripts/compat.sh $(RELEASE)
 
 # Runs php-tests/ with another PHP: PHP=8.4 (needs root), PHP=8.5, or PHP=zts (a thread-safe debug build, also tested in
-# a threaded server). The first run downloads or builds that PHP.
+# a threaded server). PHP=8.6 (needs root) also runs php-fpm, and the library with the newest Laravel and Symfony.
+# The first run downloads or builds that PHP.
 test-php: setup-test $(DEMO_MODULE)
 	@scripts/other-php.sh $(subst .,,$(PHP))
 
@@ -104,6 +105,10 @@ php84 php85 zts: setup-test $(DEMO_MODULE)
 # The first run downloads that platform into target/.
 test-arm64 test-musl test-gvisor: $(MODULE)
 	@scripts/platform.sh $(@:test-%=%)
+
+# Runs the Compose and Kubernetes examples in Podman's containers (needs root). ONLY=compose or ONLY=kubernetes picks one.
+test-containers: $(if $(EPHPM_KV_SO),,$(MODULE))
+	@tests/containers/podman/run.sh $(ONLY)
 
 # Checks the store's lock-free code with Loom, for processors that reorder more than x86 does.
 orders:

@@ -2,7 +2,7 @@
 # The machine's apt configuration stays unchanged.
 
 # The release of Debian that has each PHP.
-declare -A archive_releases=([8.2]=bookworm [8.4]=trixie)
+declare -A archive_releases=([8.2]=bookworm [8.4]=trixie [8.6]=experimental)
 
 archive() { # prints where this machine gets Debian's packages from, and its release
     local targets
@@ -17,10 +17,18 @@ archive_apt() { # archive_apt FOLDER TYPE RELEASE [APT OPTION...]: sets the arra
     local folder=$1 type=$2 release=$3 address
     read -r address _ < <(archive)
     mkdir -p "$folder/lists/partial"
-    echo "$type [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $address $release main" \
-        >"$folder/sources.list"
+    local source="$type [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $address"
+    echo "$source $release main" >"$folder/sources.list"
+    : >"$folder/preferences"
+    if [[ $release == experimental ]]; then
+        # This release only adds to unstable, and not all of its packages fit together.
+        echo "$source unstable main" >>"$folder/sources.list"
+        printf '%s\n' 'Package: php-symfony* php-laravel*' 'Pin: release a=experimental' 'Pin-Priority: 500' \
+            >"$folder/preferences"
+    fi
     apt=(-qq -o "Dir::Etc::SourceList=$folder/sources.list" -o Dir::Etc::SourceParts=/dev/null
-        -o "Dir::State::Lists=$folder/lists" -o Dir::Cache::pkgcache= -o Dir::Cache::srcpkgcache=
+        -o "Dir::Etc::Preferences=$folder/preferences" -o "Dir::State::Lists=$folder/lists"
+        -o Dir::Cache::pkgcache= -o Dir::Cache::srcpkgcache=
         -o APT::Sandbox::User=root -o Acquire::Languages=none -o Acquire::Retries=3 "${@:4}")
     apt-get "${apt[@]}" update >&2
 }

@@ -51,8 +51,9 @@ END
     export TEST_TIMEOUT="${TEST_TIMEOUT:-1200}" USE_ZEND_ALLOC=0 ZEND_DONT_UNLOAD_MODULES=1
 fi
 
+# Tests choose their sessions' ids, which PHP 8.6 rejects by default.
 TEST_TIMEOUT=${TEST_TIMEOUT:-300} NO_INTERACTION=1 TEST_PHP_EXECUTABLE=$tested "$php" -n "$runner" -n -q -j"${PHPT_JOBS:-2}" \
-    --no-color -d "extension_dir=$modules" "$@" >"$work/output" 2>&1
+    --no-color -d session.use_strict_mode=0 -d "extension_dir=$modules" "$@" >"$work/output" 2>&1
 code=$?
 # Each result follows a line of progress that ends with a carriage return.
 tr '\r' '\n' <"$work/output" >"$report"

@@ -131,13 +131,13 @@ quickly_with_phpt() { # quickly_with_phpt FILTER
     finish phpt
 }
 
-others=(84 85 zts)
+others=(84 85 86 zts)
 build_for_other_phps() { # a failure shows again in the suite of that PHP
     local name
     # The modules of the other PHPs reuse this build.
     make --no-print-directory target/demo/ephpm_kv.so
     for name in "${others[@]}"; do
-        scripts/php-"$name".sh
+        scripts/other-php.sh "$name" --build-only
     done
     true
 }

@@ -12,6 +12,8 @@ namespace Ephpm\Kv;
  */
 class SessionPair implements \SessionHandlerInterface
 {
+    use SessionIds;
+
     /** The extension's value for the user of a session that an operator has ended. */
     private const ENDED = 'ended';
     /** With this save path, the extension's read leaves that mark. */

@@ -106,14 +106,15 @@ final class LaravelThrottleTest extends TestCase
         $this->assertSame(['served', 'closed'], [
             $this->request('192.0.2.1', 'free')->getContent(), $this->request('192.0.2.1', 'closed')->getContent(),
         ]);
-        $this->expectException(\InvalidArgumentException::class);
+        $laravels = MissingRateLimiterException::class;
+        $this->expectException(class_exists($laravels) ? $laravels : \InvalidArgumentException::class);
         $this->request('192.0.2.1', 'unheard of');
     }
 
     /** @depends testALimiterMayAllowEverythingOrAnswerItself */
     public function testAMissingLimiterIsLaravelsExceptionWhereItHasOne(): void
     {
-        require __DIR__ . '/missing_limiter.php';
+        class_exists(MissingRateLimiterException::class) || require __DIR__ . '/missing_limiter.php';
         $this->expectExceptionObject(MissingRateLimiterException::forLimiter('unheard of'));
         $this->request('192.0.2.1', 'unheard of');
     }

@@ -33,7 +33,7 @@ final class SessionPairTest extends TestCase
             END,
     ];
     private const OLD_STORE = <<<'END'
-        $old = new class (10) extends Illuminate\Session\ArraySessionHandler {
+        $old = @new class (10) extends Illuminate\Session\ArraySessionHandler {
             public array $beforeWrite = [];
             public function write($id, $data): bool
             {
@@ -74,6 +74,19 @@ final class SessionPairTest extends TestCase
             $session->migrate(true);
             $session->save();
             $id = $session->getId();');
+    }
+
+    public function testPhpCanMakeAndCheckIdsThroughLaravelsHandler(): void
+    {
+        $said = self::script('session_set_save_handler(new Ephpm\Kv\Laravel\SessionHandler("shop", 60, fn() => null));
+            session_id($id = "planted");
+            foreach ([1, 2] as $visit) {
+                session_start(["use_strict_mode" => 1]);
+                echo session_id() === $id ? "kept " : "new ", $_SESSION["n"] = ($_SESSION["n"] ?? 0) + 1, " ";
+                $id = session_id();
+                session_write_close();
+            }');
+        $this->assertSame('new 1 kept 2 ', $said);
     }
 
     public function testTheBundleRefusesToPairAWrappedSaveHandler(): void

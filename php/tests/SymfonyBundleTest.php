@@ -41,6 +41,11 @@ final class SymfonyBundleTest extends TestCase
             ['framework' => ['lock' => '%env(DSN)%'] + $files, 'env' => ['DSN' => 'flock'], 'encrypts' => true],
             ['cache' => 'encrypted', 'session' => 'encrypted'],
         ];
+        yield 'a default lock of several stores' => [['framework' => ['lock' => ['flock', 'in-memory']]], []];
+        yield 'a named lock beside the default one stays' => [
+            ['framework' => ['lock' => ['default' => 'flock', 'a' => 'flock']], 'lock' => 'lock.a.factory'],
+            ['lock' => null],
+        ];
         yield 'named stores stay' => [
             [
                 'framework' => ['cache' => ['app' => 'cache.adapter.array'], 'lock' => ['a' => 'flock']] + $database,

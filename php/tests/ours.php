@@ -10,3 +10,4 @@ spl_autoload_register(static function (string $class): void {
     }
 });
 require __DIR__ . '/../src/polyfill.php';
+PHP_VERSION_ID < 80600 || require_once __DIR__ . '/newest.php';

@@ -12,7 +12,7 @@ cd -P "$(dirname "$0")/../.."
 number=${name%%-*}
 base=$PWD/target/ready/$name
 module=$base/ephpm_kv.so
-run=()
+config=
 export PHP PHP_CONFIG CARGO_TARGET_DIR=$PWD/target/ready/native/cargo
 
 case $name in
@@ -20,10 +20,13 @@ case $name in
     # The Debian package has the same module.
     exec scripts/release/pack.sh modules/ephpm_kv.so "$out" php8.2
     ;;
-8.4)
-    scripts/php-84.sh --without-module
-    PHP=$PWD/target/php-8.4/php
-    run=(target/php-8.4/enter php8.4)
+8.3)
+    PHP=$(command -v php8.3)
+    config=$(command -v php-config8.3)
+    ;;
+8.4 | 8.6)
+    scripts/php-debian.sh "$name" --without-module
+    PHP=$PWD/target/php-$name/php
     ;;
 8.5)
     scripts/php-85.sh --without-module
@@ -41,6 +44,6 @@ case $name in
     "cross_${name#*-}" "$base" "$number"
     ;;
 esac
-PHP_CONFIG=$PHP-config
+PHP_CONFIG=${config:-$PHP-config}
 scripts/build.sh "$module"
-scripts/release/pack.sh "$module" "$out" "${run[@]:-$PHP}"
+scripts/release/pack.sh "$module" "$out" "$PHP"

@@ -1,4 +1,4 @@
-//! Declares the parts of the Zend API that ext-php-rs does not bind, as they are in PHP 8.2 to 8.4.
+//! Declares the parts of the Zend API that ext-php-rs does not bind, as they are in PHP 8.2 to 8.6.
 
 use std::ffi::{c_char, c_int, c_void};
 
@@ -96,6 +96,11 @@ unsafe extern "C" {
 
 /// `zend_long` of the platform, so that varargs get the size that PHP expects.
 pub type Long = zend_long;
+
+/// Reads a flag that is a `bool` since PHP 8.6, and a byte before.
+pub fn is_set(flag: impl Into<u8>) -> bool {
+    flag.into() != 0
+}
 
 /// The bytes of a string.
 ///

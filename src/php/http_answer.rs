@@ -65,7 +65,7 @@ impl HttpAnswer {
         };
         // A warning about the request itself may have sent the headers already.
         // SAFETY: PHP's globals of this thread exist while PHP calls us.
-        if unsafe { (*ext_php_rs_sapi_globals()).headers_sent } == 0 {
+        if !super::ffi::is_set(unsafe { (*ext_php_rs_sapi_globals()).headers_sent }) {
             self.set_headers(header);
         }
         if self.refused.is_some() {

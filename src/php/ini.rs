@@ -337,7 +337,7 @@ unsafe extern "C" fn display_hidden(entry: *mut zend_ini_entry, kind: c_int) {
     // SAFETY: PHP passes a live entry, whose values are NULL or live strings.
     let shown = unsafe {
         let value = match kind {
-            ffi::INI_DISPLAY_ORIG if (*entry).modified != 0 => (*entry).orig_value,
+            ffi::INI_DISPLAY_ORIG if ffi::is_set((*entry).modified) => (*entry).orig_value,
             _ => (*entry).value,
         };
         let is_secret = bytes_of((*entry).name) == SECRET.to_bytes();

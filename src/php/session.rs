@@ -29,19 +29,25 @@ use crate::bridge::Host;
 /// handlers have their own types.
 type Data = *mut *mut c_void;
 
+/// The save path or the session's name, as `open` gets them. Read it with [`bytes_of_setting`].
+type Setting = *const c_void;
+
+type Write = unsafe extern "C" fn(Data, *mut zend_string, *mut zend_string, ffi::Long) -> c_int;
+
 /// `ps_module` of ext/session/php_session.h.
 #[repr(C)]
 struct SaveHandler {
     name: *const c_char,
-    open: unsafe extern "C" fn(Data, *const c_char, *const c_char) -> c_int,
+    open: unsafe extern "C" fn(Data, Setting, Setting) -> c_int,
     close: unsafe extern "C" fn(Data) -> c_int,
     read: unsafe extern "C" fn(Data, *mut zend_string, *mut *mut zend_string, ffi::Long) -> c_int,
-    write: unsafe extern "C" fn(Data, *mut zend_string, *mut zend_string, ffi::Long) -> c_int,
+    write: Write,
     destroy: unsafe extern "C" fn(Data, *mut zend_string) -> c_int,
     gc: unsafe extern "C" fn(Data, ffi::Long, *mut ffi::Long) -> ffi::Long,
     create_sid: unsafe extern "C" fn(Data) -> *mut zend_string,
     validate_sid: unsafe extern "C" fn(Data, *mut zend_string) -> c_int,
-    update_timestamp: unsafe extern "C" fn(Data, *mut zend_string, *mut zend_string, ffi::Long) -> c_int,
+    /// A handler without it has PHP's dummy, and NULL since PHP 8.6.
+    update_timestamp: Option<Write>,
 }
 
 const HANDLER: SaveHandler = SaveHandler {
@@ -54,10 +60,10 @@ const HANDLER: SaveHandler = SaveHandler {
     gc,
     create_sid,
     validate_sid,
-    update_timestamp,
+    update_timestamp: Some(update_timestamp),
 };
 
-/// The save path with which a pair opens this handler, also from `php/src/SessionPair.php`.
+/// The save path with which `php/src/SessionPair.php` opens this handler.
 const PAIRED: &CStr = c"ephpm_kv:paired";
 
 /// `php_session_create_id`
@@ -233,12 +239,33 @@ fn lifetime(seconds: ffi::Long) -> u64 {
     DEFAULT * 1_000
 }
 
-unsafe extern "C" fn open(data: Data, path: *const c_char, _name: *const c_char) -> c_int {
-    // SAFETY: `data` points to NULL or to this handler's pointer. The latter happens in session_reset(), which opens
-    // without closing and keeps its lock. `path` is NULL or a C string.
+/// # Safety
+/// PHP has passed `setting` to the running `open`.
+unsafe fn bytes_of_setting<'a>(setting: Setting) -> &'a [u8] {
+    // SAFETY: it is NULL or a live string: a `zend_string` since PHP 8.6, and a C string before.
+    unsafe {
+        if setting.is_null() {
+            b""
+        } else if ext_php_rs::PHP_86 {
+            bytes_of(setting.cast())
+        } else {
+            CStr::from_ptr(setting.cast()).to_bytes()
+        }
+    }
+}
+
+unsafe extern "C" fn open(data: Data, path: Setting, _name: Setting) -> c_int {
+    // SAFETY: the arguments come from PHP.
+    unsafe { open_as(data, bytes_of_setting(path) == PAIRED.to_bytes()) }
+}
+
+/// # Safety
+/// `data` points to NULL or to this handler's pointer. The latter happens in session_reset(), which opens without
+/// closing and keeps its lock.
+unsafe fn open_as(data: Data, is_paired: bool) -> c_int {
+    // SAFETY: as above.
     unsafe {
         if (*data).is_null() {
-            let is_paired = !path.is_null() && CStr::from_ptr(path) == PAIRED;
             *data = Box::into_raw(Box::new(OpenSession { is_paired, ..OpenSession::default() })).cast();
         }
     }

@@ -1,6 +1,7 @@
 <?php
 // Tests hosts of another platform beside hosts of the PHP that runs this script. Ends with "N passed, N failed".
 // Usage: run.php OWN-MODULE OTHER-PHP OTHER-MODULE [WORD]    WORD selects tests by their name
+//   OTHER_FPM   the php-fpm of the other PHP, which then serves its hosts
 
 declare(strict_types=1);
 
@@ -21,11 +22,11 @@ final class Hosts
     }
 
     /** @param array<string, string|int> $settings */
-    public function start(Build $build, array $settings): Server
+    public function start(Build $build, array $settings, string $pool = ''): Server
     {
         // An emulated host is slow.
         $usual = ['memory' => '8M', 'log' => "$this->folder/log", 'timeout_ms' => 10_000, 'gossip_interval_ms' => 500, 'log_level' => 'info'];
-        return $this->servers[] = new Server($build, $settings + $usual);
+        return $this->servers[] = new Server($build, $settings + $usual, $pool);
     }
 
     public function remove(): void
@@ -136,7 +137,41 @@ function scripts_are_killed(Hosts $hosts, Build $build): void
     });
 }
 
-[$own, $other] = [new Build(PHP_BINARY, $argv[1]), new Build($argv[2], $argv[3])];
+/** One visitor goes back and forth between two hosts that are in a switch of their sessions. */
+function sessions_are_shared(Hosts $hosts, Build $own, Build $other): void
+{
+    $sessions = ['session.save_handler' => 'ephpm_kv+files', 'session.save_path' => $hosts->folder];
+    $first = $hosts->start($own, member() + $sessions);
+    $first->ready(1);
+    $servers = [$first, $hosts->start($other, member() + $sessions + ['join' => $first->settings['bind']])];
+    array_map(fn (Server $server) => $server->ready(2), array_reverse($servers));
+    $visit = '[session_id("%s"), session_start(), [session_id(), $_SESSION["n"] = ($_SESSION["n"] ?? 0) + 1], session_commit()][2]';
+    for ($id = '', $turn = 1; $turn <= 10; $turn++) {
+        [$id, $visits] = $servers[$turn % 2]->value(sprintf($visit, $id));
+        same($turn, $visits, 'the visits');
+    }
+    same('n|i:10;', file_get_contents("$hosts->folder/sess_$id"), 'the old store');
+}
+
+function limits_outlast_a_reload(Hosts $hosts, Build $build): void
+{
+    $pool = '';
+    foreach (['limit' => 3, 'window' => 3600, 'count_status' => 401, 'exclude' => '127.0.0.1'] as $name => $value) {
+        $pool .= "php_admin_value[ephpm_ratelimit.$name] = $value\n";
+    }
+    $server = $hosts->start($build, member(), $pool);
+    $server->ready(1);
+    $status = fn (int $code): int
+        => preg_match('/^Status: (\d+)/m', $server->response("http_response_code($code)", '192.0.2.1'), $found) ? (int) $found[1] : 200;
+    same([404, 404, 401, 401], array_map($status, [404, 404, 401, 401]), 'the first answers');
+    same(5, $server->value('ephpm_kv_incr("count", 5)'), 'the count');
+    $server->reload();
+    $server->ready(1);
+    same([401, 429], array_map($status, [401, 401]), 'the answers after the reload');
+    same(6, $server->value('ephpm_kv_incr("count")'), 'the count after the reload');
+}
+
+[$own, $other] = [new Build(PHP_BINARY, $argv[1]), new Build($argv[2], $argv[3], getenv('OTHER_FPM') ?: null)];
 $tests = [
     'two hosts form one cluster' => fn (Hosts $hosts) => one_cluster($hosts, $own, $other),
     'a snapshot moves there' => fn (Hosts $hosts) => snapshot($hosts, $own, $other),
@@ -145,6 +180,10 @@ $tests = [
     'a killed node is replaced' => fn (Hosts $hosts) => node_is_replaced($hosts, $other, SIGKILL),
     'scripts attach, and the lock of a killed one is recovered' => fn (Hosts $hosts) => scripts_are_killed($hosts, $other),
 ];
+if ($other->fpm !== null) {
+    $tests['two hosts share their sessions'] = fn (Hosts $hosts) => sessions_are_shared($hosts, $own, $other);
+    $tests["a pool's limit and the keys outlast a reload"] = fn (Hosts $hosts) => limits_outlast_a_reload($hosts, $other);
+}
 $tests = array_filter($tests, fn (string $name) => str_contains($name, $argv[4] ?? ''), ARRAY_FILTER_USE_KEY);
 $failed = 0;
 foreach ($tests as $name => $test) {

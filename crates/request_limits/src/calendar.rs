@@ -2,7 +2,7 @@
 
 use jiff::Timestamp;
 use jiff::civil::Date;
-use jiff::tz::TimeZone;
+use jiff::tz::{TimeZone, TimeZoneDatabase};
 use kv_store::config::parse;
 
 use super::rate::Window;
@@ -24,11 +24,14 @@ pub(crate) struct Period {
 impl Calendar {
     pub(crate) const UTC: Self = Self(TimeZone::UTC);
 
-    /// Reads a zone of the system's database.
+    /// Prefers the system's tzdata, which gets updates. A system may lack it, or only old names such as `US/Eastern`.
     pub(crate) fn parse(text: &str) -> Typed<Self> {
         match parse::word(text).as_str() {
             "" | "utc" => Ok(Self::UTC),
-            name => TimeZone::get(name).map(Self).map_err(|_| "this system's tzdata has no such zone".into()),
+            name => TimeZone::get(name)
+                .or_else(|_| TimeZoneDatabase::bundled().get(name))
+                .map(Self)
+                .map_err(|_| "tzdata has no such zone".into()),
         }
     }
 

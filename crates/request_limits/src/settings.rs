@@ -292,7 +292,7 @@ pub fn all() -> &'static [Setting<RequestLimitSettings>] {
         "rules", "", "further limits that hold at the same time",
             "up to 8 rules, such as 10/s or 5000/day, with their options; or off",
             |settings, value| rules(value, &mut settings.rules).ok();
-        "timezone", "UTC", "where days and months end at midnight", "a zone of the system's tzdata, such as Europe/Berlin",
+        "timezone", "UTC", "where days and months end at midnight", "a zone of tzdata, such as Europe/Berlin",
             |settings, value| put(&mut settings.calendar, Calendar::parse(value).ok());
         "count_status", "", "the answers that `limit` and `rules` count; empty for all",
             "a list of up to 8 statuses, such as 401, 4xx or 500-504, or empty",

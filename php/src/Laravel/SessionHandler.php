@@ -5,11 +5,14 @@ declare(strict_types=1);
 namespace Ephpm\Kv\Laravel;
 
 use Ephpm\Kv\Extension;
+use Ephpm\Kv\SessionIds;
 use Ephpm\Kv\Task;
 
 /** Laravel's sessions. They have the keys of PHP's own, so the extension protects them alike and `cache:clear` leaves them. */
 final class SessionHandler implements \SessionHandlerInterface
 {
+    use SessionIds;
+
     /** The extension's value for the user of a session that an operator has ended. */
     private const ENDED = 'ended';
     /** The user's key lasts so many seconds longer than its session, so that most requests need not extend it. */

@@ -19,7 +19,10 @@ use kv_store::log_throttle::LogThrottle;
 use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{CONTINUES, Data, HAD_DATA, HANDLER, PAIRED, SaveHandler, find, handle, lifetime, opened, read_renews};
+use super::{
+    CONTINUES, Data, HAD_DATA, HANDLER, SaveHandler, Setting, Write, bytes_of_setting, find, handle, lifetime, opened,
+    read_renews,
+};
 use crate::php::args::in_namespace;
 use crate::php::caught::catch;
 use crate::php::ffi::{self, FAILURE, SUCCESS, bytes_of};
@@ -40,6 +43,7 @@ fn pairs_of<const INDEX: usize>() -> Option<[SaveHandler; 2]> {
     registered(OLD[INDEX])?;
     let pair = |first: &CStr, second: &CStr, open| {
         let name = CString::new([first.to_bytes(), second.to_bytes()].join(&b'+')).ok()?.into_raw();
+        let update_timestamp = Some(update_timestamp as Write);
         Some(SaveHandler { name, open, close, read, write, destroy, gc, validate_sid, update_timestamp, ..HANDLER })
     };
     Some([pair(OLD[INDEX], c"ephpm_kv", open::<INDEX, false>)?, pair(c"ephpm_kv", OLD[INDEX], open::<INDEX, true>)?])
@@ -164,12 +168,10 @@ impl Pair {
     }
 }
 
-type Write = unsafe extern "C" fn(Data, *mut zend_string, *mut zend_string, ffi::Long) -> c_int;
-
-/// The callback that renews a session's expiry. A handler without one has PHP's dummy, and needs a write.
+/// The callback that renews a session's expiry. A handler without one needs a write.
 fn renewal(handler: &SaveHandler) -> Write {
     static DUMMY: LazyLock<usize> = LazyLock::new(|| find(c"php_session_update_timestamp").addr());
-    if handler.update_timestamp as usize == *DUMMY { handler.write } else { handler.update_timestamp }
+    handler.update_timestamp.filter(|renew| *renew as usize != *DUMMY).unwrap_or(handler.write)
 }
 
 /// Whether `ephpm_kv_end_sessions()` has ended the session.
@@ -208,8 +210,8 @@ fn remove_mark(id: &[u8]) -> c_int {
 
 unsafe extern "C" fn open<const INDEX: usize, const OURS_IS_PRIMARY: bool>(
     data: Data,
-    path: *const c_char,
-    name: *const c_char,
+    path: Setting,
+    name: Setting,
 ) -> c_int {
     let Some(old) = registered(OLD[INDEX]) else { return FAILURE };
     // SAFETY: see the module. `data` points to NULL, except in session_reset(), which keeps its locks.
@@ -219,9 +221,9 @@ unsafe extern "C" fn open<const INDEX: usize, const OURS_IS_PRIMARY: bool>(
             // PHP writes and closes only if this is not NULL.
             *data = ptr::dangling_mut();
         }
-        note_use(OURS_IS_PRIMARY, (!path.is_null()).then(|| CStr::from_ptr(path).to_bytes()));
+        note_use(OURS_IS_PRIMARY, Some(bytes_of_setting(path)));
         let Pair { ours, old } = PAIR.get();
-        super::open(ours.data(), PAIRED.as_ptr(), name);
+        super::open_as(ours.data(), true);
         if old.is_open() { SUCCESS } else { old.run(b"", |old, data| (old.open)(data, path, name)).status() }
     }
 }

@@ -11,6 +11,8 @@ use Symfony\Component\DependencyInjection\Compiler\CompilerPassInterface;
 use Symfony\Component\DependencyInjection\ContainerBuilder;
 use Symfony\Component\DependencyInjection\Exception\LogicException;
 use Symfony\Component\DependencyInjection\Reference;
+use Symfony\Component\Lock\Store\FlockStore;
+use Symfony\Component\Lock\Store\SemaphoreStore;
 use Symfony\Component\Lock\Store\StoreFactory as LockStoreFactory;
 use Symfony\Component\RateLimiter\Storage\CacheStorage;
 use Symfony\Component\Semaphore\Store\StoreFactory as SemaphoreStoreFactory;
@@ -22,10 +24,14 @@ use Symfony\Component\Semaphore\Store\StoreFactory as SemaphoreStoreFactory;
  */
 final class StoresPass implements CompilerPassInterface
 {
+    /** These stores lock only on one host. */
+    private const LOCAL_LOCKS = [FlockStore::class, SemaphoreStore::class];
+
     /** @throws LogicException if a limiter needs the lock component */
     public function process(ContainerBuilder $container): void
     {
         self::wireStores($container, 'lock', LockStoreFactory::class);
+        self::wireDefaultLock($container);
         self::wireStores($container, 'semaphore', SemaphoreStoreFactory::class);
         self::wireLimiters($container);
         self::wireSessions($container);
@@ -49,6 +55,31 @@ final class StoresPass implements CompilerPassInterface
             if (!$container->has($id)) {
                 $container->setAlias($id, "$ours.factory");
             }
+        }
+    }
+
+    /** Newer Symfonys make `flock` and `semaphore` without their factory, and share them between the resources. */
+    private static function wireDefaultLock(ContainerBuilder $container): void
+    {
+        if (!$container->has('lock.default.factory')) {
+            return;
+        }
+        $choose = static fn(Reference $store): Reference
+            => in_array($container->findDefinition((string)$store)->getClass(), self::LOCAL_LOCKS, true)
+                ? new Reference('ephpm.kv.lock.store')
+                : $store;
+        $factory = $container->findDefinition('lock.default.factory');
+        /** @var mixed $reference */
+        $reference = $factory->getArguments()['index_0'] ?? null;
+        if (!$reference instanceof Reference) {
+            return;
+        }
+        $factory->replaceArgument(0, $choose($reference));
+        $store = $container->findDefinition((string)$reference);
+        if ($store instanceof ChildDefinition && $store->getParent() === 'lock.store.combined.abstract') {
+            /** @var list<Reference> $parts */
+            $parts = $store->getArgument(0);
+            $store->replaceArgument(0, array_map($choose, $parts));
         }
     }
 
