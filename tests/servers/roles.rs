@@ -72,7 +72,7 @@ fn a_script_that_runs_the_program_of_a_member_need_not_be_a_seed() {
     let mut twin = start(1, &format!("127.0.0.12:{port}"));
     let mut worker = start(2, "127.0.0.13:0");
     let mut seed = start(0, &format!("127.0.0.11:{port}"));
-    poll("a second member", PATIENCE, || is_member(&mut twin).then_some(()).ok_or("a client"));
+    poll("a second member", PATIENCE, || is_member(&mut twin).then_some(()).ok_or("a client".into()));
     assert!(is_member(&mut seed) && !is_member(&mut worker));
 }
 
