@@ -19,7 +19,7 @@ use super::tombstones::{horizon_of_snapshot, own_horizon};
 use crate::lease::LEASE_MS;
 use crate::lifecycle::{Copies, Report, Round, SILENT_SEED_ROUNDS};
 use crate::node::parts::Node;
-use crate::node::parts::meetings::{Inbound, Meetings};
+use crate::node::parts::meetings::Meetings;
 use crate::node::parts::members::sources;
 use crate::parting::Parting;
 use crate::slots::SlotSet;
@@ -45,6 +45,13 @@ const CLOCKS_MAX: usize = 1_000;
 
 /// The hosts of another side come into the view one by one, within so many milliseconds of each other.
 const MERGED_AFTER_MS: u64 = 3_000;
+
+/// The node whose connection has carried the standings.
+#[derive(Clone, Copy, PartialEq)]
+enum Asker {
+    ThisNode,
+    Peer,
+}
 
 fn standing(node: &Node, node_id: &str) -> Standing {
     let (annex, position, table) = (node.segment.annex(), node.position(), node.segment.table());
@@ -84,8 +91,11 @@ pub fn gap_of(node: &Node, node_id: &str) -> Option<Stamp> {
 
 /// Serves [`Request::Meet`].
 pub fn answer(node: &Node, peer: &Peer, theirs: &Standing) -> Response {
-    let own = standing(node, &peer.node_id);
-    meet(node, (&peer.node_id, peer.generation, peer.origin), &own, theirs);
+    let (own, had_gap) = (standing(node, &peer.node_id), gap_of(node, &peer.node_id).is_some());
+    meet(node, (&peer.node_id, peer.generation, peer.origin), &own, theirs, Asker::Peer);
+    if had_gap && !node.peers.is_stale(&peer.node_id) {
+        node.inbound.lock().outdate(|stream, node_id| stream != peer.stream && node_id == peer.node_id);
+    }
     Response::Met(own)
 }
 
@@ -99,7 +109,7 @@ pub async fn ask(node: Arc<Node>, node_id: String) {
     let answer = node.peers.ask(&node_id, request, node.peers.patient(ASK_TIMEOUT)).await;
     let Ok(Response::Met(theirs)) = answer else { return };
     let own = standing(&node, &node_id);
-    meet(&node, (&node_id, *generation, *origin), &own, &theirs);
+    meet(&node, (&node_id, *generation, *origin), &own, &theirs, Asker::ThisNode);
     // A slow answer does not tell when that clock was read.
     let is_quick = own.monotonic_ms <= asked_ms + ASK_TIMEOUT.as_millis() as u64;
     if is_quick && !node.peers.is_stale(&node_id) {
@@ -107,7 +117,7 @@ pub async fn ask(node: Arc<Node>, node_id: String) {
     }
 }
 
-fn meet(node: &Node, (node_id, generation, origin): (&str, u64, u64), own: &Standing, theirs: &Standing) {
+fn meet(node: &Node, (node_id, generation, origin): (&str, u64, u64), own: &Standing, theirs: &Standing, asker: Asker) {
     let annex = node.segment.annex();
     if theirs.stamps().iter().any(|it| *it > Stamp::RECEIVED_MAX) {
         return tracing::debug!(peer = node_id, ?theirs, "ignoring a standing that no clock can give");
@@ -176,6 +186,9 @@ fn meet(node: &Node, (node_id, generation, origin): (&str, u64, u64), own: &Stan
             annex.followed_at.set(theirs.followed);
         }
     }
+    // Requests from before the peer's drop may still be on their way. Only its own request is known to follow them.
+    let may_have_dropped = node.segment.table().holds_lease(node.now_ms()) && gap_of(node, node_id).is_some();
+    let counts = counts && (asker == Asker::Peer || !may_have_dropped);
     // The other side's writes to this host's slots are in no batch, because that side gives these slots up.
     is_news |= node.peers.set_met(node_id, generation, counts);
     if is_news && counts && node.peers.parting().is_some() {
@@ -196,8 +209,7 @@ fn isolate(node: &Node) {
 fn note_lost_time(node: &Node) {
     if !std::mem::replace(&mut node.meetings.lock().has_lost_time, true) {
         node.peers.redial();
-        let Inbound { current, outdated } = &mut *node.inbound.lock();
-        outdated.append(current);
+        node.inbound.lock().outdate(|_, _| true);
     }
 }
 

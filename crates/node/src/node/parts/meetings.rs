@@ -43,9 +43,18 @@ pub struct Meetings {
 /// The connections that this node serves, by their streams.
 #[derive(Default)]
 pub struct Inbound {
-    pub current: BTreeSet<u64>,
-    /// They are from before a pause in which this host's clock stood still. So the age of their requests is unknown.
+    /// Each with the node id of its peer.
+    pub current: BTreeMap<u64, String>,
+    /// Their requests may be from before a pause of this host, or from before the peer has dropped its copies.
     pub outdated: BTreeSet<u64>,
+}
+
+impl Inbound {
+    /// These connections are closed at their next request.
+    pub fn outdate(&mut self, is_old: impl Fn(u64, &str) -> bool) {
+        let old = self.current.iter().filter(|(stream, node_id)| is_old(**stream, node_id));
+        self.outdated.extend(old.map(|(stream, _)| *stream));
+    }
 }
 
 impl Meetings {

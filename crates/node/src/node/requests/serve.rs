@@ -35,7 +35,7 @@ impl Handler for PeerHandler {
     }
 
     fn connected(&self, peer: &Peer) -> Result<(), String> {
-        self.0.inbound.lock().current.insert(peer.stream);
+        self.0.inbound.lock().current.insert(peer.stream, peer.node_id.clone());
         if !peer.is_process() {
             self.0.replicator.connected(&peer.node_id);
         }

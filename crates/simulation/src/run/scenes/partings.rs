@@ -164,18 +164,24 @@ fn a_takeover_after_a_flap_does_not_raise_a_lock_above_its_delete_on_the_other_s
 }
 
 #[test]
-fn a_degraded_expiry_brings_no_deleted_value_back_when_it_arrives_before_the_meeting() {
-    let mut stage = Stage::empty(3);
-    stage.run.shorten_absences();
-    stage.bring_up(&[0, 1, 2]);
-    stage.set(0, b"old");
-    stage.run.pass(GOES_ON_MS);
-    stage.run.play(Fault::StopHost { place: 2, until: u64::MAX });
-    cut(&mut stage);
-    stage.call(0, Op::Del);
-    free_tombstone(&mut stage, 0);
-    stage.run.play(Fault::StopHost { place: 2, until: 0 });
-    stage.call(2, Op::Expire { ttl_ms: None });
-    stage.run.pass(SPREAD_MS);
-    assert_ends_as(&mut stage, None);
+fn a_degraded_expiry_brings_no_deleted_value_back_before_the_meeting_or_after_the_drop() {
+    for held_ms in [0, 300, 500, 700, 900] {
+        let mut stage = Stage::empty(3);
+        stage.run.shorten_absences();
+        stage.bring_up(&[0, 1, 2]);
+        stage.set(0, b"old");
+        stage.run.pass(GOES_ON_MS);
+        stage.run.play(Fault::StopHost { place: 2, until: u64::MAX });
+        cut(&mut stage);
+        stage.call(0, Op::Del);
+        free_tombstone(&mut stage, 0);
+        stage.run.play(Fault::StopHost { place: 2, until: 0 });
+        stage.call(2, Op::Expire { ttl_ms: None });
+        stage.until("n2 has given n0 up", |it| it.sees(2, 0).is_none());
+        stage.mend(SMALL, LARGE);
+        // The connection from before the pause delivers it late.
+        stage.run.world.network.lock().stall(2, 0, stage.run.now + held_ms);
+        stage.run.pass(held_ms);
+        assert_ends_as(&mut stage, None);
+    }
 }
