@@ -89,6 +89,9 @@ pub struct Verdict {
     /// The same for the values that all hosts write.
     pub tokens: u64,
     pub tokens_exact: u64,
+    /// The same for sessions.
+    pub sessions: u64,
+    pub sessions_exact: u64,
     /// Requests of visitors.
     pub visits: u64,
     /// Those that had to see what the one before had written.

@@ -64,6 +64,8 @@ pub struct Sums {
     pub counters_exact: u64,
     tokens: u64,
     tokens_exact: u64,
+    sessions: u64,
+    sessions_exact: u64,
     visits: u64,
     visits_judged: u64,
     /// The runs in which each check applied.
@@ -79,6 +81,8 @@ impl Sums {
         self.counters_exact += verdict.counters_exact;
         self.tokens += verdict.tokens;
         self.tokens_exact += verdict.tokens_exact;
+        self.sessions += verdict.sessions;
+        self.sessions_exact += verdict.sessions_exact;
         self.visits += verdict.visits;
         self.visits_judged += verdict.visits_judged;
         self.calls += verdict.calls;

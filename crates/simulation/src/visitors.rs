@@ -14,19 +14,18 @@ use kv_node::session::{Opening, Session, SessionHost};
 use kv_store::config::Config;
 use kv_store::error::{Refusal, SessionRefusal};
 use kv_store::placement;
-use kv_store::record::{Body, Incarnation, Key, KeyBuf, State};
+use kv_store::record::{Body, Incarnation, Key, KeyBuf, SESSION_PREFIX, State};
 use kv_store::segment::holder::Holder;
 use kv_store::segment::table::NodeState;
 use kv_store::store::{Op, Outcome, Store};
 
 use super::direct::{self, Outbox};
+use super::history::{KeyUse, Use};
 use super::host::{Host, ticket};
 use super::injection::Injection;
 use super::network::{HostIndex, Life};
 use super::php::Workload;
 use super::random::Random;
-
-const TTL_MS: u64 = 600_000;
 
 thread_local! {
     /// Each run begins at 0. Otherwise the order of its locks would depend on the runs before and beside it.
@@ -40,9 +39,28 @@ pub struct Data {
     pub request: u64,
 }
 
+impl Data {
+    pub fn text(self, padding: usize) -> Bytes {
+        format!("{} {} {}", self.writes, self.request, "x".repeat(padding)).into()
+    }
+}
+
+/// What a request does with its session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Errand {
+    /// It also writes a session that it has found empty.
+    LogIn,
+    Change,
+    Renew,
+    LogOut,
+}
+
 /// One request.
 #[derive(Clone, Debug)]
 pub struct Visit {
+    pub errand: Errand,
+    /// One of its calls was degraded or refused.
+    pub is_degraded: bool,
     pub place: HostIndex,
     pub origin: u64,
     pub at: u64,
@@ -59,6 +77,9 @@ pub struct Visitor {
     pub visits: Vec<Visit>,
     /// Bytes that make its session a large value, or none.
     pub padding: usize,
+    /// That of its next request.
+    pub errand: Errand,
+    pub ttl_ms: u64,
     running: Option<Running>,
     next_at: u64,
     random: Random,
@@ -78,6 +99,7 @@ struct Thread {
     outbox: Option<Outbox>,
     config: Config,
     injection: Injection,
+    ttl_ms: u64,
     now: Cell<u64>,
     degraded: Cell<bool>,
     visit: RefCell<Visit>,
@@ -90,7 +112,13 @@ struct Thread {
 impl Visitor {
     pub fn new(mut random: Random) -> Self {
         let (id, padding) = (format!("v{}", random.between(0, 1 << 40)), *random.pick(&[0, 0, 600]));
-        Self { id, visits: Vec::new(), padding, running: None, next_at: 0, random }
+        let (errand, ttl_ms) = (Errand::LogIn, 600_000);
+        Self { id, visits: Vec::new(), padding, errand, ttl_ms, running: None, next_at: 0, random }
+    }
+
+    pub fn session(&self, usage: Use) -> KeyUse {
+        let name = [SESSION_PREFIX, self.id.as_bytes(), b"}"].concat();
+        KeyUse { key: KeyBuf::new(Key { namespace: b"", name: &name }), slot: placement::slot(&name), usage }
     }
 
     pub fn is_busy(&self) -> bool {
@@ -110,6 +138,8 @@ impl Visitor {
             return;
         }
         let visit = Visit {
+            errand: self.errand,
+            is_degraded: false,
             place: host.place,
             origin: machine.segment.origin(),
             at: now,
@@ -122,6 +152,7 @@ impl Visitor {
             outbox: (self.visits.len() % 4 != 2).then(|| machine.outbox.clone()),
             config: config.clone(),
             injection,
+            ttl_ms: self.ttl_ms,
             now: Cell::new(now),
             degraded: Cell::default(),
             visit: RefCell::new(visit),
@@ -176,28 +207,37 @@ impl Running {
 impl Thread {
     async fn run(self: Rc<Self>, id: String, request: u64, padding: usize, work_ms: u64, closes: bool) {
         let mut session = Session::new(b"", id.as_bytes()).expect("a good id");
-        let opened = session
-            .open(
-                &*self,
-                Opening { ttl_ms: TTL_MS, read_only: false, renews: true, is_new: request == 0, strict: true },
-            )
-            .await;
+        let (errand, ttl_ms) = (self.visit.borrow().errand, self.ttl_ms);
+        let opening = Opening { ttl_ms, read_only: false, renews: true, is_new: request == 0, strict: true };
+        let opened = session.open(&*self, opening).await;
         let is_logged_out = self.injection == Injection::LogOut && self.degraded.get();
         let read = opened.map(|()| parse(session.data()).filter(|_| !is_logged_out));
         self.visit.borrow_mut().opened = Some((self.now.get(), read));
-        if let Ok(read) = read {
+        let mut has_failed = read.is_err();
+        if let Some(read) = read.ok().filter(|read| read.is_some() || errand == Errand::LogIn) {
             self.sleep(work_ms).await;
-            let writes = read.map_or(0, |data| data.writes) + 1;
-            self.visit.borrow_mut().wrote = Some(Data { writes, request });
-            let text = format!("{writes} {request} {}", "x".repeat(padding));
-            if session.write(&*self, text.as_bytes(), TTL_MS, closes && request % 5 != 4).await.is_err() {
-                self.visit.borrow_mut().wrote = None;
-            }
+            has_failed = match errand {
+                Errand::LogIn | Errand::Change => {
+                    let data = Data { writes: read.map_or(0, |data| data.writes) + 1, request };
+                    self.visit.borrow_mut().wrote = Some(data);
+                    let written = session.write(&*self, &data.text(padding), ttl_ms, closes && request % 5 != 4).await;
+                    self.visit.borrow_mut().wrote = written.ok().map(|_| data);
+                    self.visit.borrow().wrote.is_none()
+                }
+                Errand::Renew => session.renew(&*self, &session.data().to_vec(), ttl_ms).await.is_err(),
+                Errand::LogOut => session.destroy(&*self).await.is_err(),
+            };
         }
+        self.visit.borrow_mut().is_degraded |= has_failed;
         if closes {
             session.close(&*self).await;
         }
         self.visit.borrow_mut().done = Some(self.now.get());
+    }
+
+    fn note_answer(&self, is_degraded: bool) {
+        self.degraded.set(is_degraded);
+        self.visit.borrow_mut().is_degraded |= is_degraded;
     }
 
     /// The node's answer; `None`: not in time.
@@ -220,7 +260,7 @@ impl Thread {
                 estimate(&self.store, call)
             }
         };
-        self.degraded.set(reply.degraded);
+        self.note_answer(reply.degraded);
         reply
     }
 
@@ -228,7 +268,7 @@ impl Thread {
         let call = Call::new(KeyBuf::new(key), op);
         let outcome = match caller::route(self.store.segment().table(), placement::slot(key.name), self.now_ms()) {
             caller::Route::Here(role, holds_lease) if !(holds_lease && call.op.is_conditional()) => {
-                self.degraded.set(!holds_lease);
+                self.note_answer(!holds_lease);
                 self.store.execute(call.key.as_key(), &call.op, role_of_write(role, holds_lease))
             }
             _ => match self.ask_directly(DirectCalls::new(vec![call.clone()])).await {
@@ -279,7 +319,7 @@ impl SessionHost for Thread {
             direct::ask(self.store.clone(), self.outbox.clone()?, calls, caller::timeout_ms(&self.config, &self.store))
                 .await
                 .ok()?;
-        self.degraded.set(replies.last()?.degraded);
+        self.note_answer(replies.last()?.degraded);
         Some(replies)
     }
 
@@ -287,7 +327,7 @@ impl SessionHost for Thread {
         let is_placeholder = self.store.lacks_bytes(key)?;
         Ok(match caller::route_read(self.store.segment().table(), placement::slot(key.name), self.now_ms()) {
             ReadRoute::Here { holds_lease } if !(is_placeholder && self.can_ask()) => {
-                self.degraded.set(!holds_lease || is_placeholder);
+                self.note_answer(!holds_lease || is_placeholder);
                 self.store.state(key)?
             }
             _ => {

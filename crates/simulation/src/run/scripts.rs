@@ -1,11 +1,12 @@
 //! Scripts mix the four functions with sets, swaps, appends, fresh reads and limits. A model of one host judges each key.
 //!
 //! Each host has one script with keys of its own. All scripts also add to some shared keys, in which no order matters.
-//! A third worker of each host writes and reads the [`tokens`], which all hosts share.
+//! A third worker of each host writes and reads the [`tokens`], which all hosts share. Visitors use their [`sessions`].
 //! A second worker of the host sometimes makes the same increment while the script waits for its answer.
 
 mod judge;
 mod plan;
+mod sessions;
 mod tokens;
 
 use kv_store::ratelimit::{Hit, Policy, Rule};
@@ -56,7 +57,8 @@ impl Scripts {
             }
             it.key = limit;
         }
-        (run.visitors, run.workload.until, run.workload.stopped_permille) = (Vec::new(), 0, 0);
+        (run.workload.until, run.workload.stopped_permille) = (0, 0);
+        sessions::add_visitors(&mut run);
         run.threads = (0..3 * hosts).map(|at| Thread::new(at % hosts, 1, run.random.fork())).collect();
         run.gossips.seeds = (0..hosts).collect();
         run.world.log.lock().keys.clear();
@@ -141,11 +143,13 @@ impl Scripts {
         while self.run.now < end {
             for place in 0..self.run.hosts.len() {
                 let runs = self.run.hosts[place].process.is_some() && self.run.now >= self.run.stopped_hosts[place];
-                if runs
-                    && !self.run.is_leaving(place)
-                    && !self.absence.idle.contains(&place)
-                    && let Some((thread, (key, op))) = self.next_call(place, percent)
-                {
+                if !runs || self.run.is_leaving(place) || self.absence.idle.contains(&place) {
+                    continue;
+                }
+                if self.run.random.chance(percent.min(sessions::PERCENT)) {
+                    self.begin_visit(place);
+                }
+                if let Some((thread, (key, op))) = self.next_call(place, percent) {
                     let Run { threads, hosts, workload, random, now, .. } = &mut self.run;
                     threads[thread].is_direct = random.chance(75);
                     threads[thread].is_async = random.chance(10);
@@ -177,6 +181,7 @@ impl Scripts {
     }
 
     fn settle(&mut self) -> Result<(), String> {
+        self.work_until("a request does not end", 0, |run| !run.visitors.iter().any(Visitor::is_busy))?;
         self.run.await_agreement()?;
         self.work_until("a call does not end", 0, |run| !run.threads.iter().any(Thread::is_busy))
     }
@@ -187,7 +192,9 @@ impl Scripts {
 
     fn go(mut self, episodes: &[Episode]) -> (Run, Verdict) {
         let mut verdict = Verdict::default();
-        match self.play(episodes) {
+        let played = self.play(episodes);
+        self.record_visits();
+        match played {
             Ok(()) => self.judge(&mut verdict),
             Err(why) => verdict.violations.push(why),
         }

@@ -1,17 +1,10 @@
 //! Above `copy_all_max`, a request runs on a host that has no copy of its session.
 
 use kv_store::error::SessionRefusal;
-use kv_store::record::SESSION_PREFIX;
 
 use super::stage::{Stage, Traffic, is_placed};
 use super::*;
 use crate::visitors::Data;
-
-fn session_of(visitor: &Visitor) -> KeyUse {
-    let name = [SESSION_PREFIX, visitor.id.as_bytes(), b"}"].concat();
-    let key = KeyBuf::new(Key { namespace: b"", name: &name });
-    KeyUse { key, slot: placement::slot(&name), usage: Use::Value }
-}
 
 impl Stage {
     /// Three hosts and one visitor. The key is its session, which only n0 and n1 keep.
@@ -19,8 +12,8 @@ impl Stage {
         let mut stage = Self::empty(3);
         stage.run.world.config.copy_all_max = 2;
         let mut visitors = (0..10_000).map(|seed| Visitor::new(Random::new(seed)));
-        let visitor = visitors.find(|it| is_placed(session_of(it).slot, &[0, 1, 2])).expect("a session of n0");
-        stage.run.workload.keys[0] = session_of(&visitor);
+        let visitor = visitors.find(|it| is_placed(it.session(Use::Value).slot, &[0, 1, 2])).expect("a session of n0");
+        stage.run.workload.keys[0] = visitor.session(Use::Value);
         stage.run.visitors.push(visitor);
         stage.bring_up(&[0, 1, 2]);
         assert_eq!(stage.visit(0), Ok(None));

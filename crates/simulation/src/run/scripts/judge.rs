@@ -151,7 +151,10 @@ impl Scripts {
         // A new counter that has lost all its amounts leaves no key.
         let is_all_excused = self.may_begin_unheard(key) && self.calls_on(key).all(|record| self.is_excused(record));
         let may_be_empty = is_all_excused || self.has_counted_in_ended_window(key);
-        model.ends_as(self.end_of(key).or(may_be_empty.then_some((0, None))), self.run.now)?;
+        let end = self.end_of(key);
+        if !(end.is_none() && may_be_empty && model.ends_as(Some((0, None)), self.run.now).is_ok()) {
+            model.ends_as(end, self.run.now)?;
+        }
         Ok(!self.calls_on(key).any(|record| self.is_excused(record) && amount_of(record) != 0))
     }
 
@@ -159,9 +162,12 @@ impl Scripts {
         let records = &self.run.workload.records;
         for key in records.iter().map(|record| record.key).collect::<BTreeSet<usize>>() {
             if self.tokens().contains(&key) {
-                verdict.tokens += 1;
+                let is_session = self.run.workload.keys[key].key.as_key().is_session();
+                let Verdict { tokens, tokens_exact, sessions, sessions_exact, .. } = verdict;
+                let (all, exact) = if is_session { (sessions, sessions_exact) } else { (tokens, tokens_exact) };
+                *all += 1;
                 match self.judge_token(key) {
-                    Ok(is_exact) => verdict.tokens_exact += u64::from(is_exact),
+                    Ok(is_exact) => *exact += u64::from(is_exact),
                     Err(why) => verdict.violations.push(format!("{}: {why}", self.name_of(key))),
                 }
                 continue;

@@ -53,6 +53,13 @@ pub(super) struct Absence {
     pub has_failed_over: bool,
 }
 
+impl Absence {
+    /// Each side of a cut leaves a third of the tokens and sessions alone, so that many have only one writer.
+    pub fn leaves_to_other_side(&self, number: usize, place: HostIndex) -> bool {
+        !self.cuts.is_empty() && number % 3 == usize::from(self.side.contains(&place))
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Episode {
     Nothing,

@@ -89,17 +89,18 @@ impl Possible {
 }
 
 impl Scripts {
+    /// The tokens, and then the sessions, which are judged alike.
     pub(super) fn tokens(&self) -> Range<usize> {
-        self.run.workload.keys.len() - KEYS..self.run.workload.keys.len()
+        self.run.workload.keys.len() - KEYS - self.run.visitors.len()..self.run.workload.keys.len()
     }
 
-    /// A call on a token that has no open one. Each side of a cut prefers its own, so that many have only one writer.
+    /// A call on a token that has no open one.
     pub(super) fn choose_token(&mut self, place: HostIndex) -> Option<(usize, Op)> {
         let (first, number) = (self.tokens().start, self.run.workload.records.len());
         let is_before = self.absence.cuts.is_empty();
         let random = &mut self.run.random;
         let (token, draw) = (random.below(KEYS), random.below(if is_before { 3 } else { 14 }));
-        let is_others = !is_before && token % 3 == usize::from(self.absence.side.contains(&place));
+        let is_others = self.absence.leaves_to_other_side(token, place);
         let (value, ttl_ms) = (Bytes::from(format!("t{number}")), *random.pick(&TTLS_MS));
         let op = match draw {
             _ if is_others => Op::Get { bytes: true },
@@ -172,10 +173,13 @@ impl Scripts {
                 possible.extend((!possible.contains(&state)).then_some(state));
             }
         }
-        let (_, machine) = check::keepers(&self.run, key).next().ok_or("no host runs")?;
-        let state = machine.store.state(self.run.workload.keys[key].key.as_key()).unwrap();
-        let (text, now) = (state.as_ref().and_then(text_of), self.run.now);
-        let expires = state.filter(|_| text.is_some()).map(|it| it.ttl_ms.map_or(u64::MAX, |ms| now + ms));
+        let (keepers, key) = (check::keepers(&self.run, key), self.run.workload.keys[key].key.as_key());
+        let with_bytes = keepers.map(|(_, machine)| &machine.store).find(|store| store.lacks_bytes(key) == Ok(false));
+        let state = with_bytes.ok_or("no host has its bytes")?.state(key).unwrap();
+        // A session is empty until its first write, and outlasts the run.
+        let (text, now) = (state.as_ref().and_then(text_of).filter(|it| !it.is_empty()), self.run.now);
+        let expires =
+            state.filter(|_| text.is_some() && !key.is_session()).map(|it| it.ttl_ms.map_or(u64::MAX, |ms| now + ms));
         let is_end =
             |it: &Possible| it.explains(text.as_ref(), now..=now) && expires.is_none_or(|at| it.expires.contains(&at));
         if !possible.iter().any(is_end) {
