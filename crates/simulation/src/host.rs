@@ -242,7 +242,7 @@ impl Host {
             };
             let lines = Lines::new(dialer(Peer { generation: 0, address: None, client: true, ..hello.clone() }));
             let (node, news) = Node::over(config, store, me, Arc::new(dialer(hello)), true);
-            *node.loaded_snapshot.lock() =
+            *node.loaded_snapshot.try_lock().expect("a new node") =
                 self.disk.as_ref().map(|disk| Box::new(std::io::Cursor::new(disk.snapshot.clone())) as _);
             segment.table().set_state(NodeState::Joining, "looking for the cluster");
             segment.table().node_pid.store(life, Ordering::Release);

@@ -94,7 +94,9 @@ pub fn answer(node: &Node, peer: &Peer, theirs: &Standing) -> Response {
     let (own, had_gap) = (standing(node, &peer.node_id), gap_of(node, &peer.node_id).is_some());
     meet(node, (&peer.node_id, peer.generation, peer.origin), &own, theirs, Asker::Peer);
     if had_gap && !node.peers.is_stale(&peer.node_id) {
-        node.inbound.lock().outdate(|stream, node_id| stream != peer.stream && node_id == peer.node_id);
+        node.inbound.lock().outdate(|stream, node_id| stream != peer.stream && node_id == Some(&peer.node_id));
+        // Only an answer lets this node note the peer's clock.
+        node.meetings.lock().asked_ms.remove(&peer.node_id);
     }
     Response::Met(own)
 }
@@ -187,7 +189,8 @@ fn meet(node: &Node, (node_id, generation, origin): (&str, u64, u64), own: &Stan
         }
     }
     // Requests from before the peer's drop may still be on their way. Only its own request is known to follow them.
-    let may_have_dropped = node.segment.table().holds_lease(node.now_ms()) && gap_of(node, node_id).is_some();
+    let can_own = node.segment.table().holds_lease(node.now_ms()) && !node.peers.view().me().info.client;
+    let may_have_dropped = can_own && gap_of(node, node_id).is_some();
     let counts = counts && (asker == Asker::Peer || !may_have_dropped);
     // The other side's writes to this host's slots are in no batch, because that side gives these slots up.
     is_news |= node.peers.set_met(node_id, generation, counts);

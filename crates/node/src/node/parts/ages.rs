@@ -8,6 +8,9 @@ use kv_store::record::Stamp;
 /// A smaller error, in milliseconds, is not worth reading the file again.
 const TOLERANCE_MS: i64 = 2_000;
 
+/// A host that does not know the age has left all of its stop out. Only the delay of a meeting is no error then.
+const DELAY_MS: i64 = 250;
+
 /// By how many milliseconds the TTLs of this host's snapshot are ahead of the time of other hosts.
 #[derive(Default)]
 pub struct Opinions {
@@ -34,7 +37,8 @@ impl Opinions {
         let own = (!is_age_unknown).then_some(0);
         let mut all: Vec<i64> = self.of_snapshots.values().copied().chain(self.of_cluster).chain(own).collect();
         all.sort_unstable();
-        all.get(all.len() / 2).copied().filter(|ahead_ms| ahead_ms.abs() > TOLERANCE_MS)
+        let tolerance_ms = if is_age_unknown { DELAY_MS } else { TOLERANCE_MS };
+        all.get(all.len() / 2).copied().filter(|ahead_ms| ahead_ms.abs() > tolerance_ms)
     }
 }
 
@@ -65,5 +69,6 @@ mod tests {
     fn a_running_cluster_has_one_opinion_and_a_clock_before_the_snapshot_has_none() {
         assert_eq!([ahead_s(&[], &[300; 3], false), ahead_s(&[], &[-300; 3], false)], [Some(300), None]);
         assert_eq!([ahead_s(&[-300], &[], true), ahead_s(&[], &[], true)], [Some(-300), None]);
+        assert_eq!(ahead_s(&[], &[-1], true), Some(-1));
     }
 }

@@ -43,16 +43,16 @@ pub struct Meetings {
 /// The connections that this node serves, by their streams.
 #[derive(Default)]
 pub struct Inbound {
-    /// Each with the node id of its peer.
-    pub current: BTreeMap<u64, String>,
+    /// Each with the id of the node that has dialled it. `None`: a PHP process has.
+    pub current: BTreeMap<u64, Option<String>>,
     /// Their requests may be from before a pause of this host, or from before the peer has dropped its copies.
     pub outdated: BTreeSet<u64>,
 }
 
 impl Inbound {
     /// These connections are closed at their next request.
-    pub fn outdate(&mut self, is_old: impl Fn(u64, &str) -> bool) {
-        let old = self.current.iter().filter(|(stream, node_id)| is_old(**stream, node_id));
+    pub fn outdate(&mut self, is_old: impl Fn(u64, Option<&str>) -> bool) {
+        let old = self.current.iter().filter(|(stream, node_id)| is_old(**stream, node_id.as_deref()));
         self.outdated.extend(old.map(|(stream, _)| *stream));
     }
 }

@@ -74,7 +74,7 @@ pub struct Node {
     /// Unset: the host writes none.
     pub(super) snapshots: OnceLock<Snapshots>,
     /// The file that the host has loaded, until its copies have their verdict.
-    pub loaded_snapshot: Mutex<Option<Box<dyn Input>>>,
+    pub loaded_snapshot: tokio::sync::Mutex<Option<Box<dyn Input>>>,
 }
 
 impl Node {
@@ -133,7 +133,7 @@ impl Node {
             seed_faults: Mutex::default(),
             absences: Mutex::default(),
             snapshots: OnceLock::new(),
-            loaded_snapshot: Mutex::default(),
+            loaded_snapshot: tokio::sync::Mutex::default(),
             config,
         };
         (Arc::new(node), news)

@@ -136,7 +136,7 @@ pub async fn live(start: Start, saves: Option<Requests>) {
     }
     let (node, news) = Node::over(config, store, me, dialer.clone(), others);
     let is_waiting = segment.annex().position.wake() == WakeState::Waiting;
-    *node.loaded_snapshot.lock() = start.snapshots.as_ref().filter(|_| is_waiting).and_then(Snapshots::open);
+    *node.loaded_snapshot.lock().await = start.snapshots.as_ref().filter(|_| is_waiting).and_then(Snapshots::open);
     start.snapshots.into_iter().for_each(|snapshots| _ = node.snapshots.set(snapshots));
     let gossip = match start_gossip(&node, hello.as_ref(), seals.clone(), ports.udp, ports.listen, address).await {
         Ok(gossip) => Arc::new(gossip),

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use super::{catch_up, fold, inspect};
 use crate::caller::{flush_timeout, timeout_ms, timeout_ms_of};
 use crate::hinted_handoff::note_gap;
-use crate::node::history::{meeting, tombstones};
+use crate::node::history::{age, meeting, tombstones};
 use crate::node::parts::Node;
 use crate::task;
 
@@ -35,7 +35,7 @@ impl Handler for PeerHandler {
     }
 
     fn connected(&self, peer: &Peer) -> Result<(), String> {
-        self.0.inbound.lock().current.insert(peer.stream, peer.node_id.clone());
+        self.0.inbound.lock().current.insert(peer.stream, (!peer.is_process()).then(|| peer.node_id.clone()));
         if !peer.is_process() {
             self.0.replicator.connected(&peer.node_id);
         }
@@ -82,6 +82,9 @@ impl PeerHandler {
             Request::Replicate(_) | Request::Announce { .. } if node.is_returning() => Answer::Now(Response::Error(
                 "this node has missed deletes, and drops its copies: retry later".to_string(),
             )),
+            Request::Replicate(_) if age::is_being_corrected(node) => {
+                Answer::Now(Response::Error("this node corrects the TTLs of its snapshot: retry later".to_string()))
+            }
             _ if brings_copies(&request) && node.peers.is_stale(&peer.node_id) => {
                 Answer::Now(Response::Error("the sender has not shown that its copies count: retry later".to_string()))
             }

@@ -326,3 +326,22 @@ fn two_hosts_that_drop_their_copies_and_then_fail_over_keep_their_counts() {
         stage.until_all_have("27");
     }
 }
+
+/// The two voters that it hears of have gone on without it.
+#[test]
+fn one_of_three_hosts_does_not_take_itself_for_a_quorum_after_a_pause() {
+    let mut stage = with_old_value(None);
+    let paused_at = stage.run.now;
+    stage.run.play(Fault::StopHost { place: 0, until: u64::MAX });
+    cut_off_n0(&mut stage);
+    stage.set(1, b"4");
+    stage.run.pass_quietly(LONG_MS);
+    stage.run.play(Fault::StopHost { place: 0, until: 0 });
+    stage.run.play(Fault::SkipPause { place: 0, ms: stage.run.now - paused_at });
+    // A request that has waited brings a later stamp.
+    stage.store(0).segment().hlc_follow(stage.store(1).segment().last_stamp(), stage.store(0).clock());
+    stage.set(0, b"47");
+    stage.heal();
+    stage.run.pass(GOES_ON_MS);
+    stage.until_all_have("4");
+}
