@@ -53,6 +53,22 @@ fn a_few_markers_are_refused_and_not_evicted_when_another_kind_has_filled_the_me
 }
 
 #[test]
+fn a_few_markers_are_no_flood_although_one_has_just_ended() {
+    let host = Host::owner();
+    host.flood(Kind::Marker);
+    for number in 0..host.total() / 40 {
+        host.store.del(key(&format!("Marker flood {number}")), OWNER).unwrap();
+        if number.is_multiple_of(50) {
+            host.drain();
+        }
+    }
+    let early = fill(&host, Kind::Marker, 5);
+    host.flood(Kind::Counter);
+    assert_ne!(host.flood(Kind::Marker), 0);
+    assert!((0..early).all(|number| host.has(&format!("Marker early {number}"))));
+}
+
+#[test]
 fn a_flood_of_markers_gives_memory_back() {
     let takers = [(Kind::Session, 55), (Kind::Limit, 30), (Kind::Lock, 30), (Kind::Counter, 30)];
     for (kind, percent) in takers.into_iter().take(size(1, 4)) {

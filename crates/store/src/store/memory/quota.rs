@@ -57,8 +57,9 @@ impl StoreCore {
 
     /// Whether it is the markers that have filled the memory, and not another lasting kind.
     pub(super) fn are_markers_a_flood(&self) -> bool {
-        self.is_flood_since(&self.area.tallies().marker_flood_ms)
-            || self.bytes_of(Kind::Marker) > self.marker_bytes_without_flood()
+        // Other kinds push a flood back to their own size, and it must then still replace its markers.
+        let parts = if self.is_flood_since(&self.area.tallies().marker_flood_ms) { 2 } else { 1 };
+        self.bytes_of(Kind::Marker) > self.marker_bytes_without_flood() / parts
     }
 
     /// A lasting kind gives nothing back. So beyond its weight it takes nothing from sessions in use or from limits that
