@@ -29,6 +29,16 @@ show("right password", ...$times(4, fn() => $login("192.0.2.2", 200)));
 show("wrong password", ...$times(4, fn() => $login("192.0.2.3", 401)));
 $times(3, fn() => answered("192.0.2.4", $inputs));
 show("three at once", ...$times(3, fn() => answered("192.0.2.4", $inputs + $password, 200)));
+$others = [
+    "another page" => [["REQUEST_URI" => "/other"], 200],
+    "another method" => [["REQUEST_METHOD" => "DELETE"], 405],
+    "malformed" => [[], 400],
+];
+foreach (array_keys($others) as $at => $name) {
+    [$more, $status] = $others[$name];
+    $guess = fn() => [answered("192.0.4.$at", $inputs), answered("192.0.4.$at", $more + $password, $status)][0];
+    show($name, ...$times(4, $guess));
+}
 ?>
 --EXPECT--
 no input: [401,401,401,401]
@@ -38,3 +48,6 @@ HTTP_TRANSFER_ENCODING: [401,401,401,429]
 right password: [[401,200],[401,200],[401,200],[401,200]]
 wrong password: [[401,401],[401,401],[401,401],[429,429]]
 three at once: [200,200,200]
+another page: [401,401,401,429]
+another method: [401,401,401,429]
+malformed: [401,401,401,429]

@@ -103,7 +103,8 @@ fn no_edit_of_a_setting_forgets_a_count_or_a_ban() {
                     assert_eq!(client.eval(&format!("array_column({rules}, 'used')")), "[5,5]", "{edits:?}");
                     assert_eq!(used(client, ANNE, "pool.www/worker_time"), worker_time, "{edits:?}");
                     let without_ban = from(capped).param("EPHPM_RATELIMIT", "ban=off");
-                    assert!(send(client, &without_ban).body.starts_with("Too many requests."), "{edits:?}");
+                    let body = send(client, &without_ban).body;
+                    assert!(body.starts_with("Too many requests."), "{edits:?}: {body}");
                     let is_enforced = client.eval("ini_get('ephpm_ratelimit.mode')") == "\"enforce\"";
                     assert_eq!(is_banned(client, BOB), is_enforced, "{edits:?}");
                 }

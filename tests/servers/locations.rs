@@ -157,7 +157,7 @@ fn the_commands_of_the_manual_end_an_attack_without_a_reload() {
     assert_eq!([passed(bot, 3), passed(customer, 3), passed(visitor, 15)], [0, 0, 14]);
     next_command_says("changed");
     assert_eq!([passed(bot, 3), passed(customer, 30)], [0, 30]);
-    next_command_says("changes cleared: 2");
+    (0..2).for_each(|_| next_command_says("changes cleared: 1"));
     assert_eq!([passed(attacker, 3), passed(bot, 273), passed(visitor, 3)], [0, 270, 3]);
     assert!(commands.next().is_none());
     let sample =

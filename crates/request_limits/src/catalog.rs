@@ -245,7 +245,10 @@ pub fn with_imported(page: &[u8], imported: &[u8], unix_ms: u64) -> Option<(Vec<
         else {
             continue;
         };
-        entry.tags = entry.version.tags(Some(theirs));
+        // After an edit here, its tags name this cluster's own changes.
+        if entry.tags == entry.version.tags(None) {
+            entry.tags = entry.version.tags(Some(theirs));
+        }
         let line = theirs.line();
         let of_line = imported.extract_if(.., |it| it.version.name == entry.version.name && it.line() == line);
         added.extend(of_line.map(|mut it| {

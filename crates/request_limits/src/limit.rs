@@ -123,7 +123,8 @@ impl Limit {
     pub(crate) fn resembles(&self, other: &Self) -> bool {
         const WINDOWS_APART: u64 = 20;
         let [one, two] = [self, other].map(|it| it.rate.window.longest_ms());
-        self.statuses.is_any() == other.statuses.is_any() && one.max(two) / one.min(two) < WINDOWS_APART
+        let counts_alike = self.rate == other.rate || self.statuses.is_any() == other.statuses.is_any();
+        counts_alike && one.max(two) / one.min(two) < WINDOWS_APART
     }
 
     /// For how many milliseconds after a request its count can matter.

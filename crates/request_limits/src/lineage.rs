@@ -29,7 +29,7 @@ const SOURCES_MAX: usize = 16;
 pub enum Source {
     /// A hash of the server whose php.ini or pool has it.
     Server(u32),
-    /// A hash of that server, of a request's site, and of the first part of its path.
+    /// A hash of that server, of a request's site, and of the start of its path.
     Location(u32),
 }
 
@@ -37,11 +37,20 @@ impl Source {
     /// That of a location's limit, in a request to the server with this hash. `None`: the request names no path.
     pub(crate) fn of_request(server: u32, given: Variables) -> Option<Self> {
         let path = given("REQUEST_URI")?;
-        let first =
-            path.split(|byte| b"/?".contains(byte)).find(|part| !part.is_empty()).filter(|_| !path.starts_with(b"/?"));
-        let site = xxh3_64_with_seed(&given("SERVER_NAME").unwrap_or_default(), server.into());
-        Some(Self::Location(xxh3_64_with_seed(first.unwrap_or_default(), site) as u32))
+        let mut hash = xxh3_64_with_seed(&given("SERVER_NAME").unwrap_or_default(), server.into());
+        for part in path.split(|byte| *byte == b'?').next()?.split(|byte| *byte == b'/') {
+            hash = xxh3_64_with_seed(part, hash);
+            if !is_common_prefix(part) {
+                break;
+            }
+        }
+        Some(Self::Location(hash as u32))
     }
+}
+
+/// Whether many locations usually begin with this part of a path: `api`, `v1` or `index.php`.
+fn is_common_prefix(part: &[u8]) -> bool {
+    matches!(part, b"" | b"api" | [b'v', b'0'..=b'9', ..]) || part.ends_with(b".php")
 }
 
 /// This host, and those in its view.

@@ -4,6 +4,7 @@ use std::fmt::{self, Display};
 
 use kv_store::config::parse;
 use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::Variables;
 use super::typed::{self, Typed, quoted};
@@ -80,6 +81,12 @@ pub fn has_credentials(given: Variables) -> bool {
     let names =
         ["HTTP_AUTHORIZATION", "REDIRECT_HTTP_AUTHORIZATION", "PHP_AUTH_USER", "PHP_AUTH_PW", "PHP_AUTH_DIGEST"];
     names.into_iter().any(|name| given(name).is_some())
+}
+
+/// A client repeats the method and the URI when it is asked for credentials.
+pub fn hash_of_request(given: Variables) -> u64 {
+    let [method, uri] = ["REQUEST_METHOD", "REQUEST_URI"].map(|name| given(name).unwrap_or_default());
+    xxh3_64_with_seed(&uri, xxh3_64(&method))
 }
 
 /// Whether a request may have a secret in its body or its query.

@@ -14,7 +14,7 @@ use kv_request_limits::group::NamedRule;
 use kv_request_limits::limit::{BanKey, Measure, Mode};
 use kv_request_limits::plan::Plan;
 use kv_request_limits::settings::{Degraded, RequestLimitSettings};
-use kv_request_limits::statuses::has_credentials;
+use kv_request_limits::statuses::{has_credentials, hash_of_request};
 use kv_store::error::Refusal;
 use kv_store::outcomes::CallOutcome;
 use kv_store::ratelimit::{Decision, Hit, Policy, Rule};
@@ -101,17 +101,22 @@ impl Applied<'_> {
         self.rule.counter.rule(self.terms.amount)
     }
 
-    /// A request with credentials counts in place of the one that was asked for them.
-    fn refund_challenge(&self, rules: Rules<'_>) {
-        let key = rules.key(&self.key);
-        let challenged = challenged_key(key);
+    /// Refunds a challenge of the same request, which now has credentials. Returns whether there was one.
+    fn refund_challenge(&self, rules: Rules<'_>, given: Variables) -> bool {
+        let challenged = challenged_key(rules.key(&self.key), hash_of_request(given));
         let take_one = || rules.host.incr_within(None, challenged.as_key(), -1, 0..=i64::MAX, None);
-        if rules.number(challenged.as_key().name) > 0 && matches!(take_one(), Ok(Some(_))) {
-            let (rule, refund) = (self.whole(), Hit { cost: -1, counts: true });
-            // If this fails, the challenge stays counted.
-            _ = rules.access.limit(key, &rule, refund);
-            _ = rules.access.limit(answered_key(key).as_key(), &rule.plain(), refund);
+        let has_one = rules.number(challenged.as_key().name) > 0 && matches!(take_one(), Ok(Some(_)));
+        if has_one {
+            self.count_failures(rules, -1);
         }
+        has_one
+    }
+
+    fn count_failures(&self, rules: Rules<'_>, cost: i64) {
+        let (key, rule, hit) = (rules.key(&self.key), self.whole(), Hit { cost, counts: true });
+        // If this fails, the count is off by one until its window ends.
+        _ = rules.access.limit(key, &rule, hit);
+        _ = rules.access.limit(answered_key(key).as_key(), &rule.plain(), hit);
     }
 
     fn decider(&self) -> Decider {
@@ -164,17 +169,22 @@ impl Host {
             let statuses = &it.rule.counter.limit.statuses;
             !statuses.is_any() && statuses.contains(401)
         };
-        all.iter().filter(counts_401).filter(|_| has_credentials(given)).for_each(|it| it.refund_challenge(rules));
+        let has_refund = |it: &&Applied<'_>| has_credentials(given) && it.refund_challenge(rules, given);
+        let refunded: Vec<_> = all.iter().filter(counts_401).filter(has_refund).collect();
         let mut admission =
             Admission { rules, settings, identity, taken: InFlight::default(), strictest: None, verdict };
         match admission.pass(of_mode(Mode::Enforce), &all) {
-            Err(refusal) => admission.verdict.decided = Some(refusal),
+            Err(refusal) => {
+                refunded.iter().for_each(|it| it.count_failures(rules, 1));
+                admission.verdict.decided = Some(refusal);
+            }
             Ok(mut taken) => {
                 admission.verdict.decided = admission.strictest.take();
                 // Observed limits count as they would if they were enforced, and their refusal goes nowhere.
                 if let observed @ [_, ..] = of_mode(Mode::Observe) {
                     taken.append(admission.pass(observed, observed).unwrap_or_default());
                 }
+                taken.replaces_challenge = !refunded.is_empty();
                 admission.verdict.ticket = taken.open(rules.access, given);
             }
         }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use kv_request_limits::Variables;
-use kv_request_limits::statuses::{Response, Statuses, has_credentials, has_input};
+use kv_request_limits::statuses::{Response, Statuses, has_credentials, has_input, hash_of_request};
 use kv_store::outcomes::CallOutcome;
 use kv_store::ratelimit::{Decision, Hit, LIMIT_MAX, Policy, Rule};
 use kv_store::record::{Key, KeyBuf, Limited};
@@ -80,6 +80,10 @@ pub(super) struct InFlight {
     listed: Vec<Listed>,
     has_credentials: bool,
     has_input: bool,
+    /// See [`hash_of_request`].
+    hash: u64,
+    /// It repeats a request that had a challenge, and counts in its place.
+    pub(super) replaces_challenge: bool,
 }
 
 impl InFlight {
@@ -97,6 +101,7 @@ impl InFlight {
         }
         if self.hits.iter().any(|(_, statuses)| statuses.contains(401)) {
             (self.has_credentials, self.has_input) = (has_credentials(given), has_input(given));
+            self.hash = hash_of_request(given);
         }
         let running = &access.segment.appendix().running;
         for meter in &mut self.meters {
@@ -121,6 +126,9 @@ impl Host {
             // A client that is asked for its password has tried none yet, unless its input had one.
             let is_asked = !request.has_credentials && response.is_some_and(|it| it.is_challenge);
             let is_attempt = !is_asked || request.has_input;
+            // An application may refuse a malformed request without a look at its credentials.
+            let is_unchecked = request.replaces_challenge && response.is_some_and(|it| matches!(it.status, 400 | 422));
+            let response = response.map(|it| if is_unchecked { Response { status: 401, ..it } } else { it });
             let counts = |statuses: &Statuses| is_attempt && response.is_none_or(|it| statuses.contains(it.status));
             let counts_any = request.hits.iter().any(|(_, statuses)| counts(statuses));
             self.count(if counts_any { CallOutcome::StatusCounted } else { CallOutcome::StatusRefunded });
@@ -133,7 +141,10 @@ impl Host {
                 // If this fails, the client is refused all the same, and is only banned later.
                 count(answered_key(key.as_key()), rule.plain());
                 if is_asked {
-                    count(challenged_key(key.as_key()), Rule { limit: LIMIT_MAX, policy: Policy::Fixed, ..rule });
+                    count(
+                        challenged_key(key.as_key(), request.hash),
+                        Rule { limit: LIMIT_MAX, policy: Policy::Fixed, ..rule },
+                    );
                 }
             }
         }
@@ -202,9 +213,9 @@ pub(crate) fn answered_key(key: Key<'_>) -> KeyBuf {
     key_beside(key, b"request:answered ")
 }
 
-/// The key that counts those of them whose answer was a challenge, until a request with credentials replaces them.
-pub(crate) fn challenged_key(key: Key<'_>) -> KeyBuf {
-    key_beside(key, b"request:challenged ")
+/// The key that counts those of them whose answer was a challenge, until the `request` comes again with credentials.
+pub(super) fn challenged_key(key: Key<'_>, request: u64) -> KeyBuf {
+    key_beside(key, format!("request:challenged {request:x} ").as_bytes())
 }
 
 fn key_beside(key: Key<'_>, head: &[u8]) -> KeyBuf {
