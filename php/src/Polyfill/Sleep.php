@@ -12,19 +12,15 @@ final class Sleep
 {
     private const CHILD_POLL_NS = 50_000_000;
 
-    /** False if a signal has ended it. */
+    /** False if a signal has ended it. It may return early, because a handler may have changed a key. */
     public static function nanoseconds(int $time): bool
     {
         $handlesChildren = function_exists('pcntl_signal_dispatch') && !is_int(pcntl_signal_get_handler(SIGCHLD));
-        for ($begun = (int) hrtime(true); ($left = $time - ((int) hrtime(true) - $begun)) > 0;) {
-            if (!self::withoutChildren($handlesChildren ? min($left, self::CHILD_POLL_NS) : $left)) {
-                return false;
-            }
-            if ($handlesChildren) {
-                pcntl_signal_dispatch();
-            }
+        $hasSlept = self::withoutChildren($handlesChildren ? min($time, self::CHILD_POLL_NS) : $time);
+        if ($hasSlept && $handlesChildren) {
+            pcntl_signal_dispatch();
         }
-        return true;
+        return $hasSlept;
     }
 
     private static function withoutChildren(int $time): bool

@@ -75,13 +75,16 @@ final class Store
     /** @return array{value: ?string, version: int}|false no other process writes here, so only an expiry ends a wait early */
     public function wait(string $key, int $last, int $milliseconds): array|false
     {
-        [$value, $expiry, , $version] = $this->find($key) ?? [null, null, 0, $this->version + 1];
-        if ($version > $last && ($version & $last & 1) === 0) {
-            return ['value' => $value === null ? null : (string)$value, 'version' => $version];
-        }
-        $sleep = min($milliseconds, $expiry === null ? PHP_INT_MAX : self::until($expiry));
-        $slept = $sleep > 0 && Sleep::nanoseconds(min($sleep, intdiv(PHP_INT_MAX, 1_000_000)) * 1_000_000);
-        return $slept ? $this->wait($key, $last, $milliseconds - $sleep) : false;
+        $begun = (int)hrtime(true);
+        do {
+            [$value, $expiry, , $version] = $this->find($key) ?? [null, null, 0, $this->version + 1];
+            if ($version > $last && ($version & $last & 1) === 0) {
+                return ['value' => $value === null ? null : (string)$value, 'version' => $version];
+            }
+            $left = $milliseconds - intdiv((int)hrtime(true) - $begun, 1_000_000);
+            $sleep = min($left, $expiry === null ? PHP_INT_MAX : self::until($expiry), intdiv(PHP_INT_MAX, 1_000_000));
+        } while ($sleep > 0 && Sleep::nanoseconds($sleep * 1_000_000));
+        return false;
     }
 
     public function set(string $key, string $value, int|float|null $ttl, ?string $named): bool
