@@ -58,6 +58,12 @@ foreach (['files+ephpm_kv', 'ephpm_kv+files', 'ephpm_kv'] as $stores) {
 }
 
 store();
+start('ephpm_kv', ['lazy_write' => 0]);
+ephpm_kv_set('session:{a}', '', 100);
+session_write_close();
+echo 'after a logout that keeps the id: ', json_encode(ephpm_kv_get('session:{a}')), "\n";
+
+store();
 start('ephpm_kv');
 ephpm_kv_del('session:{a}');
 $_SESSION['n'] = 2;
@@ -94,6 +100,7 @@ a poll reads 1, and renews [false,false]
 a page renews [false,true]
 after a logout: null
 after a logout: null
+after a logout that keeps the id: ""
 a change wins: n|i:2;
 bool(true)
 bool(true)

@@ -306,13 +306,19 @@ tests:
   - name: EphpmKvSecondaryFailed
     interval: 1m
     input_series:
-      - {series: 'ephpm_kv_session_secondary_failures_total{instance="bad"}', values: 0 0 1x30}
-      - {series: 'ephpm_kv_session_secondary_failures_total{instance="good"}', values: 5 5 0x30}
+      - {series: 'ephpm_kv_session_secondary_failures_total{instance="bad"}', values: 0x27 1x20}
+      - {series: 'ephpm_kv_session_secondary_failures_total{instance="new"}', values: _x28 1x20}
+      - {series: 'ephpm_kv_session_secondary_failures_total{instance="reused"}', values: 7x5 _x22 1x20}
+      - {series: 'ephpm_kv_session_secondary_failures_total{instance="good"}', values: 5x12 _x10 5x3 0x20}
+      - {series: 'ephpm_kv_session_secondary_failures_total{instance="old"}', values: 5x12 _x10 5x30}
     promql_expr_test:
-      - *quiet
       - expr: *firing
-        eval_time: 5m
-        exp_samples: [{labels: '{alertname="EphpmKvSecondaryFailed",instance="bad"}', value: 1}]
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{alertname="EphpmKvSecondaryFailed",instance="bad"}', value: 1}
+          - {labels: '{alertname="EphpmKvSecondaryFailed",instance="new"}', value: 1}
+          - {labels: '{alertname="EphpmKvSecondaryFailed",instance="reused"}', value: 1}
+      - {<<: *quiet, eval_time: 40m}
 
   - name: EphpmKvSnapshotFailed
     interval: 1m

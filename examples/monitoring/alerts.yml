@@ -197,7 +197,11 @@ groups:
           description: A peer has another secret, other settings or a release too far apart, or it is no node. The log names it.
 
       - alert: EphpmKvSecondaryFailed
-        expr: increase(ephpm_kv_session_secondary_failures_total[10m]) > 0
+        expr: |
+          increase(ephpm_kv_session_secondary_failures_total[10m]) > 0
+            or (ephpm_kv_session_secondary_failures_total > 0
+              unless ephpm_kv_session_secondary_failures_total
+                == last_over_time(ephpm_kv_session_secondary_failures_total[1d] offset 10m))
         labels: {severity: warning}
         annotations:
           summary: 'The second store of sessions fails on {{ $labels.instance }}'

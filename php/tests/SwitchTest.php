@@ -73,6 +73,7 @@ final class SwitchTest extends TestCase
     public function testASecondApplicationInTheNamespaceIsLoggedAndFound(): void
     {
         $this->assertSame('', $this->visit('redis+ephpm_kv', 'anne'));
+        $this->assertSame('', $this->visit('redis+ephpm_kv', 'anne', options: '?timeout=2'));
         $said = $this->visit('redis+ephpm_kv', 'ben', options: '?prefix=office:');
         $this->assertStringContainsString('give each application its own ephpm_kv.namespace', $said);
         $this->assertVerdict('NOT SAFE.*\n- 1 session only in ephpm_kv.*another application');
@@ -94,6 +95,7 @@ final class SwitchTest extends TestCase
         $options = ['--sessions', 'shop:', '--laravel', 'cookie'];
         $visit('"book"');
         $this->assertVerdict("Redis has 1 session .*\nsafe to make ephpm_kv the primary$", ...$options);
+        $this->assertVerdict('NOT SAFE.*\n- no session is compared');
         $visit('str_repeat("x", 2 << 20)');
         $this->assertSame(1, $this->failures());
         $this->assertVerdict('NOT SAFE.*\n- 1 session only in Redis', ...$options);

@@ -12,7 +12,7 @@ use crate::pages::{Block, blocks};
 const BEFORE: &str = "$ip = '192.0.2.7';\n";
 
 /// Blocks that are neither PHP nor settings of ours, by how they begin, and why they are not run.
-const NOT_RUN: [(&str, &str); 16] = [
+const NOT_RUN: [(&str, &str); 17] = [
     ("make", "builds, installs or tests everything, as root"),
     ("(umask 077; openssl rand", "writes to /etc as root"),
     ("$ ephpm-kv why", "needs a cluster whose majority has died"),
@@ -27,6 +27,7 @@ const NOT_RUN: [(&str, &str); 16] = [
     ("pie repository", "needs PIE, which Debian does not have"),
     ("\"repositories\"", "is for Composer"),
     ("{\"format\"", "is imported by php/tests/ExportTest.php"),
+    ("ephpm-kv -n shop switch", "is run by php/tests/SwitchTest.php"),
     ("docker build", "needs Docker"),
     ("COPY --from", "needs Docker"),
 ];

@@ -85,6 +85,7 @@ const ROWS: &[Row] = &[
     row("namespace", &[("shop", Works), ("", Works)]),
     row("session_lock_ttl", &[("300", Works), ("0", Works)]),
     row("session_lock_wait", &[("60", Works), ("0", Works)]),
+    row("session_read_renews", &[("0", Works), ("1", Works)]),
     row("log", &[("{dir}/{name}.log", Works), ("stderr", Works)]),
     row("log_level", &[("debug", Works), ("error", Works)]),
     Row { start: &[("secret", OLD)], ..row("secret", &[(BOTH[0], Works), (BOTH[1], Works), (NEW, Works)]) },

@@ -194,6 +194,8 @@ fn only_the_edges_touch_sockets() {
         "src/bridge",
         // The store rings the bell, so that half of it lies below the data plane.
         "crates/store/src/segment/bell.rs",
+        // A pair of sockets holds a descriptor, and reaches nothing.
+        "crates/store/src/snapshot/parked.rs",
         // The system log is a socket, too.
         "crates/node/src/node/process/log.rs",
     ];

@@ -32,9 +32,10 @@ final class SwitchCommand extends Commands
         foreach (array_filter($hosts) as $store => $names) {
             $lines[] = "{$name($store)} is the primary on " . named($names);
         }
-        $others = array_diff(array_column(ephpm_kv_hosts(), 'node_id'), $hosts['old'], $hosts['ephpm_kv']);
-        if ($others !== [] && $lines !== [] && ephpm_kv_info()['clustered']) {
-            $lines[] = 'no request has used both stores in the last minute on ' . named($others) . ': check by hand';
+        $members = ephpm_kv_info()['clustered'] ? array_column(ephpm_kv_hosts(), 'node_id') : [];
+        $unknown = array_values(array_diff($members, $hosts['old'], $hosts['ephpm_kv']));
+        if ($unknown !== [] && $lines !== []) {
+            $lines[] = 'no request has used both stores in the last minute on ' . named($unknown) . ': check by hand';
         }
         // The secondary answers no request. But only our store knows of an operator's logout.
         $harmful = $isSwap ? ['missing', 'extra', 'different'] : ($this->has('back') ? ['ended'] : []);
@@ -44,6 +45,9 @@ final class SwitchCommand extends Commands
             $comparison = new Comparison($servers, $keys, self::namespace());
             $compared = ['sessions' => $comparison->count] + $comparison->differences;
             $lines[] = 'Redis has ' . counted($comparison->count, 'session') . " with the prefix '$keys->prefix'";
+            if ($isSwap && $comparison->count === 0) {
+                $obstacles[] = 'no session is compared. Check the database, --sessions and --laravel';
+            }
             foreach (self::DIFFERENCES as $what => $words) {
                 if (in_array($what, $harmful, true) && $comparison->differences[$what] > 0) {
                     $obstacles[] = counted($comparison->differences[$what], 'session') . " $words";
@@ -54,7 +58,7 @@ final class SwitchCommand extends Commands
         $lines[] = ($safe ? 'safe' : 'NOT SAFE') . " to $step";
         $lines = [...$lines, ...array_map(static fn(string $it): string => "- $it", $obstacles)];
         $text = implode("\n", array_map(shown(...), $lines));
-        return new Answer(compact('safe', 'step', 'obstacles', 'hosts', 'compared'), $text, (int) !$safe);
+        return new Answer(compact('safe', 'step', 'obstacles', 'hosts', 'unknown', 'compared'), $text, (int) !$safe);
     }
 
     /** @return list<string> the hosts whose requests have had this primary in the last minute */

@@ -24,10 +24,10 @@ final class Packing
         };
     }
 
-    /** phpredis puts a CRC-8 of the length first, and then the length. No value has 16 MiB, so its last byte is 0. */
+    /** phpredis puts a CRC-8 of the length first, and then the length. LZ4 packs at most 255 bytes into one. */
     private static function isLz4(string $value): bool
     {
-        if (strlen($value) < 6 || $value[4] !== "\0") {
+        if (strlen($value) < 6 || current((array) unpack('V', $value, 1)) > 255 * (strlen($value) - 5)) {
             return false;
         }
         $crc = 0xff;

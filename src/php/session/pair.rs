@@ -183,8 +183,15 @@ fn has_ended(id: &[u8], ttl: ffi::Long) -> bool {
 /// Tells `ephpm-kv switch` that this host uses a pair. `path` is `session.save_path`, if the old store goes by it.
 pub fn note_use(ours_is_primary: bool, path: Option<&[u8]>) {
     static THROTTLE: Mutex<LogThrottle> = Mutex::new(LogThrottle::new());
-    // The path may have a password.
-    let place = path.map(|path| format!("{:x}", xxh3_64(path))).unwrap_or_default();
+    // The path may have a password. Options such as timeouts do not decide where a session is.
+    let decides = |part: &&[u8]| {
+        !part.contains(&b'=') || [&b"prefix="[..], b"database=", b"seed[]="].iter().any(|it| part.starts_with(it))
+    };
+    let hash = |path: &[u8]| {
+        let parts = path.split(|byte| b"?&,".contains(byte)).filter(decides);
+        parts.map(xxh3_64).fold(0, u64::wrapping_add)
+    };
+    let place = path.map(|path| format!("{:x}", hash(path))).unwrap_or_default();
     let mut is_shared = false;
     handle(|host| {
         is_shared = host.note_session_pair(ini::namespace(), ours_is_primary, place.as_bytes());

@@ -316,7 +316,7 @@ impl Session {
     ) -> Result<(), SessionRefusal> {
         // Without the lock, another request may have logged the visitor out. Unchanged data must not undo that.
         let is_repeat = !self.lock.is_held() && !data.is_empty() && data == self.data();
-        if is_repeat && self.exists(host, Some(ttl_ms)).await? == Some(false) {
+        if is_repeat && self.exists(host, Some(ttl_ms)).await?.is_some() {
             return Ok(());
         }
         if let Some(read_ms) = self.read_ms
