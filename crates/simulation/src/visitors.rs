@@ -224,7 +224,10 @@ impl Thread {
                     self.visit.borrow_mut().wrote = written.ok().map(|_| data);
                     self.visit.borrow().wrote.is_none()
                 }
-                Errand::Renew => session.renew(&*self, &session.data().to_vec(), ttl_ms).await.is_err(),
+                Errand::Renew => {
+                    let data = session.data().to_vec();
+                    session.renew(&*self, &data, ttl_ms).await.is_err()
+                }
                 Errand::LogOut => session.destroy(&*self).await.is_err(),
             };
         }

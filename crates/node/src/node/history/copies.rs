@@ -134,8 +134,8 @@ fn of_isolation(node: &Node, round: &Round<'_>, absence: Absence) -> Inherited {
         _ => leased_at,
     };
     // A lease that another host has given ends by then. One of two hosts needs none, and may not know of its pause.
-    // Two voters may also be those who have gone on without it.
-    let is_one_of_two = round.saved.voters.len() <= 2 && round.saved.voters.contains(round.me.node_id);
+    // The voter set may be that of the hosts that have gone on without it.
+    let is_one_of_two = round.saved.voters.iter().filter(|voter| *voter != round.me.node_id).count() <= 1;
     let is_own_quorum = is_one_of_two && heard_at != Stamp::NONE && !absences.has_rival();
     let alone_after = (has_lost_time && is_own_quorum).then(|| heard_at.plus_ms(LEASE_MS));
     Inherited { heard_at, leased_at, parted_at: alone_since, has_lost_time, alone_after, ..Inherited::default() }

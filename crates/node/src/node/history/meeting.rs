@@ -146,13 +146,16 @@ fn meet(node: &Node, (node_id, generation, origin): (&str, u64, u64), own: &Stan
         // A host gives up its copies only for those of another.
         Relation::Behind if theirs.has_keys && !theirs.is_behind => {
             annex.horizon.raise(theirs.horizon);
+            // A host that has started since cannot tell whether this one's clock has stood still.
+            let is_lag_unknown = !own.is_behind && !node.meetings.lock().clocks.contains_key(&origin);
             isolate(node);
             node.meetings.lock().judge = Some(node_id.to_owned());
             if own.is_following && own.missed != Stamp::NONE {
                 node.meetings.lock().alone_since = Some(annex.missed_at.get()).filter(|it| *it != Stamp::NONE);
             }
-            if lag_ms > PAUSE_MAX_MS {
-                note_lost_time(node);
+            let is_new_lag = lag_ms > PAUSE_MAX_MS && !std::mem::replace(&mut node.meetings.lock().has_lost_time, true);
+            if is_new_lag || is_lag_unknown && own.followed != Stamp::NONE {
+                replace_connections(node);
             }
         }
         // The other now waits for this host's verdict, which only a third one can give.
@@ -209,11 +212,9 @@ fn isolate(node: &Node) {
 
 /// Requests that have waited during the pause look new. Those that are still to come are not read.
 /// On the old connections this node's own requests would look late for seconds.
-fn note_lost_time(node: &Node) {
-    if !std::mem::replace(&mut node.meetings.lock().has_lost_time, true) {
-        node.peers.redial();
-        node.inbound.lock().outdate(|_, _| true);
-    }
+fn replace_connections(node: &Node) {
+    node.peers.redial();
+    node.inbound.lock().outdate(|_, _| true);
 }
 
 /// Returns whether this segment of the other side is new to the merge.
