@@ -13,7 +13,8 @@ show("a second rule", $at("/login", "6/h 99/day"));
 preg_match_all('/rule="(form.*)",decision="allowed"} (\d+)/', ephpm_kv_metrics(), $found);
 show("labels", array_combine($found[1], $found[2]));
 foreach (["/api/v1", "/index.php"] as $start) {
-    $below = fn(string $path, string $limit) => passed("$limit name=" . md5($start), more: ["REQUEST_URI" => $start . $path]);
+    $name = md5($start);
+    $below = fn(string $path, string $limit) => passed("$limit name=$name", more: ["REQUEST_URI" => $start . $path]);
     show($start, $below("/search", "9/h"), $below("/login", "3/h"), $below("/login/7", "5/h"));
 }
 ?>

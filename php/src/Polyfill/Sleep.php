@@ -5,8 +5,8 @@ declare(strict_types=1);
 namespace Ephpm\Kv\Polyfill;
 
 /**
- * Sleeps as the extension does (src/bridge/calls/sleep.rs): a handled signal ends the sleep. The handler of SIGCHLD runs
- * within it.
+ * Sleeps as the extension does (src/bridge/calls/sleep.rs): a handled signal ends the sleep.
+ * The handler of SIGCHLD runs within it.
  */
 final class Sleep
 {
@@ -15,7 +15,9 @@ final class Sleep
     /** False if a signal has ended it. It may return early, because a handler may have changed a key. */
     public static function nanoseconds(int $time): bool
     {
-        $handlesChildren = function_exists('pcntl_signal_dispatch') && !is_int(pcntl_signal_get_handler(SIGCHLD));
+        /** @var mixed $handler */
+        $handler = function_exists('pcntl_signal_dispatch') ? pcntl_signal_get_handler(SIGCHLD) : 0;
+        $handlesChildren = !is_int($handler);
         $hasSlept = self::withoutChildren($handlesChildren ? min($time, self::CHILD_POLL_NS) : $time);
         if ($hasSlept && $handlesChildren) {
             pcntl_signal_dispatch();

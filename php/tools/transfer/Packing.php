@@ -27,7 +27,7 @@ final class Packing
     /** phpredis puts a CRC-8 of the length first, and then the length. LZ4 packs at most 255 bytes into one. */
     private static function isLz4(string $value): bool
     {
-        if (strlen($value) < 6 || current((array) unpack('V', $value, 1)) > 255 * (strlen($value) - 5)) {
+        if (strlen($value) < 6 || (int) current((array) unpack('V', $value, 1)) > 255 * (strlen($value) - 5)) {
             return false;
         }
         $crc = 0xff;

@@ -121,7 +121,8 @@ final class RedisConnection
             return $this->replies(count($commands), 0);
         } catch (RuntimeException $error) {
             // With TLS 1.3, a server refuses a client's certificate only after the handshake.
-            $mayBeRefused = !$this->hasAnswered && isset(stream_get_meta_data($this->stream)['crypto']);
+            $isEncrypted = in_array('crypto', array_keys(stream_get_meta_data($this->stream)), true);
+            $mayBeRefused = $isEncrypted && !$this->hasAnswered;
             $hint = 'It may need a client certificate that it trusts: pass --cert and --key';
             throw $mayBeRefused ? new RuntimeException("{$error->getMessage()}. $hint") : $error;
         }

@@ -18,8 +18,14 @@ switch ($_SERVER['QUERY_STRING']) {
         echo session_write_close() && ephpm_kv_set('large', $large) ? 'done' : 'refused';
         break;
     case 'count':
-        $isDegraded = fn(string $key): bool => ephpm_kv_incr($key) === false ? exit('refused') : ephpm_kv_degraded();
-        echo 'counted ', count($keys), ' ', count(array_filter($keys, $isDegraded));
+        $degraded = 0;
+        foreach ($keys as $key) {
+            if (ephpm_kv_incr($key) === false) {
+                exit('refused');
+            }
+            $degraded += (int) ephpm_kv_degraded();
+        }
+        echo 'counted ', count($keys), " $degraded";
         break;
     case 'total':
         $session();
