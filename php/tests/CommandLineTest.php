@@ -318,6 +318,27 @@ final class CommandLineTest extends TestCase
         $this->assertSame([], $server->run('return ephpm_ratelimit_bans();'));
     }
 
+    /**
+     * @testWith ["ephpm_ratelimit.rules = 5/s", "refuses this line.*with -c"]
+     *           ["php_admin_values[ephpm_ratelimit.rules] = 5/s", "refuses this line"]
+     *           ["php_admin_flag[ephpm_ratelimit.rules] = 5/5m", "only on or off"]
+     *           ["php_admin_flag[ephpm_ratelimit.count_preflights] = off", "no fault found"]
+     *           ["env[EPHPM_KV_NODE_ID] = web1", "no fault found"]
+     *           ["; ephpm_ratelimit.rules = 5/s", "no fault found"]
+     */
+    public function testCheckFindsTheLinesThatStopPhpFpm(string $line, string $pattern): void
+    {
+        file_put_contents(self::$server->directory . '/pool.conf', "[www]\n$line\n");
+        $this->assertMatchesRegularExpression("/$pattern/", self::$server->shell('kv check pool.conf')[1]);
+    }
+
+    public function testClearingSaysWhichChangesAreLeft(): void
+    {
+        self::$server->shell('kv limit all off --client bob');
+        $this->assertStringContainsString('changes left: 1', self::$server->shell('kv limit all --clear')[1]);
+        $this->assertStringNotContainsString('left', self::$server->shell('kv limit --clear')[1]);
+    }
+
     public function testItShowsDrains(): void
     {
         $server = new Server();

@@ -95,15 +95,20 @@ final class PoolFiles
             $value = str_replace('$pool', $this->section, $setting[$part[2]] ?? '');
             $this->sessions[$this->section][$part[1]][$part[2]] ??= $value;
             $this->saveHandlers += $part[2] === 'session.save_handler' ? [$place => $value] : [];
-        } elseif ($part = matched('/^\s*(php|php_admin)_(?:value|flag)\[["\']?ephpm[^=]*(=.*)/i', $line)) {
+        } elseif ($part = matched('/^\s*(php|php_admin)_(value|flag)\[["\']?ephpm[^=]*(=.*)/i', $line)) {
             /** @var array<string, string> $setting */
             $setting = current($parsed);
             $entry = (string) key($setting);
             $this->pools[$this->section][$part[1]][$entry] ??= str_replace('$pool', $this->section, $setting[$entry]);
-            $this->lines[$this->section][] = $entry . $part[2];
+            $this->lines[$this->section][] = $entry . $part[3];
             if ($this->section === 'global') {
                 $this->faults[] = "$place: this line is in no section of a pool";
             }
+            if ($part[2] === 'flag' && !matched('/^([01]|on|off|yes|no|true|false|none)?$/i', $setting[$entry])) {
+                $this->faults[] = "$place: php-fpm takes only on or off for a flag; write $part[1]_value[$entry]";
+            }
+        } elseif ($part = matched('/^\s*(?:php\w*\[["\']?)?(ephpm_[\w.]*)/i', $line)) {
+            $this->faults[] = "$place: php-fpm refuses this line; write php_admin_value[$part[1]], or name a php.ini with -c";
         }
     }
 }

@@ -14,7 +14,9 @@ final class RuleCommands extends Commands
         $client = $this->has('client') ? self::client($this->options['client']) : null;
         if ($this->has('clear')) {
             $cleared = self::hintIfNone(ephpm_ratelimit_clear_changes($rule, $client));
-            return new Answer($cleared, "changes cleared: $cleared");
+            $left = count(ephpm_ratelimit_changes());
+            $note = $left > 0 ? "\nchanges left: $left. ephpm-kv limit shows their rules and clients" : '';
+            return new Answer($cleared, "changes cleared: $cleared$note");
         }
         return $rule === null ? self::allRules() : $this->changeRule($rule, implode(' ', $change), $client);
     }

@@ -54,6 +54,9 @@ final class SwitchCommand extends Commands
                 }
             }
         }
+        if ($harmful === [] && $obstacles === []) {
+            $lines[] = 'the sessions are not compared: the old store answers no request';
+        }
         $safe = $obstacles === [];
         $lines[] = ($safe ? 'safe' : 'NOT SAFE') . " to $step";
         $lines = [...$lines, ...array_map(static fn(string $it): string => "- $it", $obstacles)];
@@ -89,7 +92,7 @@ final class SwitchCommand extends Commands
             yield "no request has used both stores in the last minute, in the namespace '" . self::namespace()
                 . "'. Use both on all hosts, and open a page on each";
         } elseif ($primaries === 2) {
-            yield 'the primaries differ. Finish the swap on all hosts, and wait a minute';
+            yield 'the primaries differ, or did so in the last minute. Finish the swap on all hosts, wait, and ask again';
         }
     }
 }
