@@ -18,8 +18,8 @@ pub struct Parting {
     pub slots: SlotSet,
     /// It has them from a snapshot, and not as their owner. So a key that it has evicted lives on.
     pub is_of_snapshot: bool,
-    /// This host's segment.
-    pub origin: u64,
+    /// The segments that this host has had since.
+    pub origins: Vec<u64>,
     /// The other side has then counted only in detached shares.
     pub has_rival_failed_over: bool,
     /// The other side has failed over to higher terms than this, and this side has not.
@@ -54,15 +54,17 @@ impl Parting {
 
     /// The other side may have got a later state in the last moment, or while the link was back for a while.
     fn is_from_this_side(&self, state: &State, until: Stamp) -> bool {
-        let is_own_set = state.incarnation == Incarnation { stamp: state.stamp, origin: self.origin };
+        let is_own = |origin: &u64| {
+            state.term.is_claimed_by(*origin)
+                || state.incarnation == Incarnation { stamp: state.stamp, origin: *origin }
+        };
         let is_written_by = |origin: &u64| {
             state.term.is_claimed_by(*origin) && !state.term.is_raised()
                 || state.incarnation.origin == *origin && state.incarnation.stamp > until
         };
         let is_below_floor = self.floor.is_some_and(|floor| state.term <= floor) && state.stamp <= self.followed;
         state.counted().is_none()
-            && (is_own_set
-                || state.term.is_claimed_by(self.origin)
+            && (self.origins.iter().any(is_own)
                 || is_below_floor && !self.rivals.values().chain(&self.absent_origins).any(is_written_by))
     }
 }

@@ -688,7 +688,7 @@ fn put_standing(out: &mut BytesMut, it: &Standing) {
     out.put_u64_le(it.floor.to_bits());
     out.put_u64_le(it.identity);
     out.put_u64_le(it.monotonic_ms);
-    [it.is_following, it.is_behind, it.has_keys, it.had_all_keys, it.has_failed_over, it.is_merging]
+    [it.is_following, it.is_behind, it.has_keys, it.had_all_keys, it.has_failed_over, it.is_merging, it.is_age_sure]
         .iter()
         .for_each(|flag| out.put_u8((*flag).into()));
 }
@@ -697,6 +697,7 @@ fn standing(r: &mut Reader) -> Result<Standing, WireError> {
     Ok(Standing {
         now: r.stamp()?,
         aged_to: r.stamp()?,
+        run: r.stamp()?,
         followed: r.stamp()?,
         saved: r.stamp()?,
         stopped: r.stamp()?,
@@ -711,6 +712,7 @@ fn standing(r: &mut Reader) -> Result<Standing, WireError> {
         had_all_keys: r.flag()?,
         has_failed_over: r.flag()?,
         is_merging: r.flag()?,
+        is_age_sure: r.flag()?,
     })
 }
 

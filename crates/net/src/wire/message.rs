@@ -15,8 +15,10 @@ pub struct Standing {
     pub now: Stamp,
     /// The clock by which its TTLs run.
     pub monotonic_ms: u64,
-    /// The present by the TTLs of the snapshot that it has loaded, if it knows the age of that.
+    /// The present by its TTLs, unless it cannot tell the age of its snapshot.
     pub aged_to: Stamp,
+    /// Its cluster's latest start from snapshots. Wall clocks have moved `aged_to` only then.
+    pub run: Stamp,
     /// Its copies have followed the cluster up to this stamp.
     pub followed: Stamp,
     /// The same for a snapshot that it has kept, until it follows the cluster again.
@@ -43,6 +45,8 @@ pub struct Standing {
     pub has_failed_over: bool,
     /// It has met the other side of a failover, and the two are not one yet.
     pub is_merging: bool,
+    /// It has `aged_to` from a running cluster.
+    pub is_age_sure: bool,
 }
 
 impl Standing {
@@ -52,8 +56,8 @@ impl Standing {
     }
 
     /// All its stamps, in the order of the fields.
-    pub fn stamps(&self) -> [Stamp; 7] {
-        [self.now, self.aged_to, self.followed, self.saved, self.stopped, self.horizon, self.missed]
+    pub fn stamps(&self) -> [Stamp; 8] {
+        [self.now, self.aged_to, self.run, self.followed, self.saved, self.stopped, self.horizon, self.missed]
     }
 }
 

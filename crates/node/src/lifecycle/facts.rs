@@ -26,6 +26,8 @@ pub struct Report<'a> {
     pub has_standing: bool,
     /// It has not shown yet in a meeting that its copies count.
     pub is_stale: bool,
+    /// Its last meeting with this node has shown no lease.
+    pub lacked_lease: bool,
     /// It counts in this node's voter set.
     pub is_voter: bool,
     /// This node's calls reach it.
@@ -50,6 +52,11 @@ impl Report<'_> {
     /// Whether it may own slots.
     pub fn is_ready(&self) -> bool {
         self.phase == Phase::Ready
+    }
+
+    /// Whether only gossip says that it runs. That may be from before a pause.
+    pub fn may_have_stopped(&self) -> bool {
+        self.is_running && self.lacked_lease
     }
 
     /// Whether its copies come from a cluster with a quorum.

@@ -70,7 +70,7 @@ fn gap_of_snapshot(round: &Round<'_>) -> Gap {
     if let Some(resumer) = resumer.filter(|resumer| fork::can_merge(round, resumer)) {
         return Gap { meanwhile: Meanwhile::WentBack, has_source: resumer.wake != WakeState::Waiting };
     }
-    let meanwhile = if round.cluster_runs() {
+    let meanwhile = if round.others.iter().any(|other| other.is_running && other.sends_batches && !other.lacked_lease) {
         Meanwhile::WentOn
     } else if is_unclear(round) {
         Meanwhile::Unknown
@@ -88,7 +88,7 @@ fn gap_of_snapshot(round: &Round<'_>) -> Gap {
 fn is_unclear(round: &Round<'_>) -> bool {
     round.is_client
         || snapshots::waits_for(Copies::Loaded, round).is_some()
-        || round.others.iter().any(|other| other.is_ready() && !other.sends_batches)
+        || round.others.iter().any(|other| other.is_ready() && !other.sends_batches || other.may_have_stopped())
         || snapshots::newest(round).is_some_and(|newest| newest.phase.leaves())
 }
 

@@ -45,6 +45,15 @@ fn a_host_that_is_behind_withdraws_and_claims_only_after_its_pull() {
 }
 
 #[test]
+fn a_snapshot_is_dropped_only_for_a_member_that_has_shown_its_lease_in_a_meeting() {
+    let loaded = State { stage: Stage::Judging, copies: Copies::Loaded };
+    let mut woken = calm();
+    woken.others[0].lacked_lease = true;
+    assert_eq!(step(&loaded, Facts::Seen(&woken)).0.copies, Copies::Loaded);
+    assert_eq!(step(&loaded, Facts::Seen(&calm())).0.copies, Copies::Dropped);
+}
+
+#[test]
 fn an_isolated_host_that_leaves_serves_no_pull() {
     let (leaving, _) = step(&SERVING, Facts::Leave(&Leave::default()));
     let (state, actions) = find_behind(&leaving);

@@ -162,6 +162,8 @@ pub struct Annex {
     pub saved_absent: AbsentHosts,
     /// Its [`Self::heard_at`].
     pub saved_heard_at: StampCell,
+    /// The first of its [`super::Segment::origins_apart`]; 0: none.
+    pub(crate) saved_origins: [AtomicU64; 4],
     /// The ready members that this host has met before it has resumed from that snapshot.
     pub met_ready: VoterIds,
     /// The hybrid logical clock.

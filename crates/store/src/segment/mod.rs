@@ -309,6 +309,12 @@ impl Segment {
         self.header().origin
     }
 
+    /// This segment, and the earlier ones of its host that have stopped one after the other while hosts were absent.
+    pub fn origins_apart(&self) -> Vec<u64> {
+        let saved = self.annex().saved_origins.iter().map(|origin| origin.load(Ordering::Relaxed));
+        [self.origin()].into_iter().chain(saved.filter(|origin| *origin != 0)).collect()
+    }
+
     /// Random bytes that only processes of this segment know.
     pub fn token(&self) -> [u8; 16] {
         self.header().token

@@ -33,9 +33,9 @@ pub struct StampClock {
     offset: AtomicU64,
     /// The same if it has to start by itself after the load of a snapshot; 0: it starts at the wall clock.
     guess: AtomicU64,
-    /// The same for the time up to which the TTLs of that snapshot have run; 0: none was loaded.
+    /// The same for the time up to which its TTLs have run. That does not jump with the stamps. 0: it has not started.
     aged_to: AtomicU64,
-    /// The stamp of that snapshot.
+    /// The stamp of the loaded snapshot.
     aged_from: StampCell,
     /// 1 if the wall clock was before that of the snapshot, so that its age is unknown.
     is_age_unknown: AtomicU64,
@@ -75,15 +75,18 @@ impl Segment {
         self.annex().stamps.guess.store(offset_of(guess.wall_ms(), clock), Relaxed);
     }
 
-    /// Notes that the TTLs of a snapshot with this stamp have run for `age_ms`. `None`: the age is unknown, and they have not.
-    pub(crate) fn note_age(&self, saved: Stamp, age_ms: Option<u64>, clock: &Clock) {
-        let (stamps, aged_to) = (&self.annex().stamps, saved.plus_ms(age_ms.unwrap_or(0)).min(Stamp::RECEIVED_MAX));
-        stamps.aged_to.store(offset_of(aged_to.wall_ms(), clock), Relaxed);
-        stamps.aged_from.set(saved);
-        stamps.is_age_unknown.store(age_ms.is_none().into(), Relaxed);
+    /// Notes the stamp of the snapshot that is being loaded, and whether the wall clock can tell its age.
+    pub(crate) fn note_loaded(&self, saved: Stamp, is_age_known: bool) {
+        self.annex().stamps.aged_from.set(saved);
+        self.annex().stamps.is_age_unknown.store((!is_age_known).into(), Relaxed);
     }
 
-    /// The present according to the TTLs of the loaded snapshot. `None`: none was loaded.
+    /// Sets [`Self::aged_to`]. No TTL changes.
+    pub fn set_aged_to(&self, now: Stamp, clock: &Clock) {
+        self.annex().stamps.aged_to.store(offset_of(now.min(Stamp::RECEIVED_MAX).wall_ms(), clock), Relaxed);
+    }
+
+    /// The present according to the TTLs. `None`: the host has neither loaded a snapshot nor been in a cluster.
     pub fn aged_to(&self, clock: &Clock) -> Option<Stamp> {
         read(&self.annex().stamps.aged_to, clock)
     }

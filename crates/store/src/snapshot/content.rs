@@ -71,6 +71,7 @@ fn write_entries(
     append(&mut block, &header.lineage);
     append(&mut block, &header.tombstones_ms);
     append(&mut block, &header.separation);
+    append(&mut block, &(header.aged_to, &header.origins_apart));
     encoder.block(&block)?;
     let (mut cursor, mut attempts) = (Some(0), 0);
     let (mut epochs, mut series) = (Vec::new(), Vec::new());
@@ -108,11 +109,14 @@ fn header_of(segment: &Segment, clock: &Clock, clustered: bool, config: &Config,
     let cluster_time = position.cluster_time.load(Relaxed);
     let tombstones_ms = position.tombstones_ms.load(Relaxed);
     let folded_at = if segment.predates_layout_9() { 0 } else { segment.annex().folded_at.load(Relaxed) };
+    let (stamp, is_outdated) = (stamp_of(segment, clock), segment.is_outdated());
+    let separation = if is_outdated { Separation::default() } else { separation_of(segment.annex()) };
+    let is_apart = separation.absent.iter().any(|[word, ..]| *word != 0);
     Header {
         cluster_id: config.cluster_id.clone(),
         node_id: config.host_id(),
         wall_ms: clock.wall_ms(),
-        stamp: stamp_of(segment, clock),
+        stamp,
         origin: segment.origin(),
         hash_seed: segment.hash_seed(),
         clustered,
@@ -125,7 +129,9 @@ fn header_of(segment: &Segment, clock: &Clock, clustered: bool, config: &Config,
         predecessors: if is_awake { Vec::new() } else { position.predecessors() },
         voters: segment.annex().voters(),
         lineage: if segment.has_layout_7() { Lineage::default() } else { segment.annex().lineage.get() },
-        separation: if segment.is_outdated() { Separation::default() } else { separation_of(segment.annex()) },
+        separation,
+        aged_to: if is_outdated { stamp } else { segment.aged_to(clock).unwrap_or(stamp) },
+        origins_apart: if is_apart { segment.origins_apart() } else { Vec::new() },
     }
 }
 
@@ -174,7 +180,8 @@ pub fn load(store: &Store, config: &Config, mut input: impl Read + Seek) -> Resu
     if header.stamp != Stamp::NONE {
         // A clock that went on from the snapshot would open shares that a later fold has covered.
         segment.guess_time(header.stamp, age_ms, clock);
-        segment.note_age(header.stamp, clock.wall_ms().checked_sub(header.wall_ms), clock);
+        segment.set_aged_to(header.aged_to.plus_ms(age_ms), clock);
+        segment.note_loaded(header.stamp, clock.wall_ms() >= header.wall_ms);
     }
     let source = source_of(&header, age_ms, clock);
     let mut live = 0_u64;
@@ -202,9 +209,10 @@ pub fn correct_age(store: &Store, mut input: impl Read + Seek, ahead_ms: i64) ->
     let (segment, clock) = (store.segment(), store.clock());
     let aged_to = segment.aged_to(clock).filter(|_| segment.has_loaded(header.stamp));
     let aged_to = aged_to.ok_or_else(|| io::Error::other("it is not the one that was loaded"))?;
-    let age_ms = aged_to.wall_ms().saturating_sub(header.stamp.wall_ms()).saturating_add_signed(-ahead_ms);
+    let age_ms = aged_to.wall_ms().saturating_sub(header.aged_to.wall_ms()).saturating_add_signed(-ahead_ms);
     segment.guess_time(header.stamp, age_ms, clock);
-    segment.note_age(header.stamp, Some(age_ms), clock);
+    segment.set_aged_to(header.aged_to.plus_ms(age_ms), clock);
+    segment.note_loaded(header.stamp, true);
     let source = source_of(&header, age_ms, clock);
     decoder.entries(|entry| store.correct_expiry(entry, &source))
 }
@@ -234,5 +242,6 @@ fn restore_position(store: &Store, config: &Config, header: &Header, has_all: bo
     annex.lineage.set(Lineage { is_complete, ..header.lineage });
     annex.saved_absent.set(header.separation.absent);
     annex.saved_heard_at.set(header.separation.heard_at);
+    annex.saved_origins.iter().zip(&header.origins_apart).for_each(|(cell, origin)| cell.store(*origin, Relaxed));
     position.set_wake(WakeState::Waiting);
 }

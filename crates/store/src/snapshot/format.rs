@@ -53,6 +53,12 @@ pub(super) struct Header {
     pub tombstones_ms: u64,
     #[serde(skip)]
     pub separation: Separation,
+    /// See [`crate::segment::Segment::aged_to`]. A file without it has its stamp here.
+    #[serde(skip)]
+    pub aged_to: Stamp,
+    /// See [`crate::segment::Segment::origins_apart`].
+    #[serde(skip)]
+    pub origins_apart: Vec<u64>,
 }
 
 /// What a host knows of the hosts that may be counting without it. [`crate::segment::annex::Annex`] explains the fields.
@@ -132,8 +138,9 @@ impl<R: Read> Decoder<R> {
             Ok((header, rest)) if header.origin != 0 => {
                 let (lineage, rest) = postcard::take_from_bytes(rest).unwrap_or_default();
                 let (tombstones_ms, rest) = postcard::take_from_bytes(rest).unwrap_or((header.unfolded_ms, &[]));
-                let separation = postcard::from_bytes(rest).unwrap_or_default();
-                Ok((decoder, Header { lineage, tombstones_ms, separation, ..header }))
+                let (separation, rest) = postcard::take_from_bytes(rest).unwrap_or_default();
+                let (aged_to, origins_apart) = postcard::from_bytes(rest).unwrap_or((header.stamp, Vec::new()));
+                Ok((decoder, Header { lineage, tombstones_ms, separation, aged_to, origins_apart, ..header }))
             }
             _ => Err(LoadError::Damaged(decoder.position)),
         }

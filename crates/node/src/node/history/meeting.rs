@@ -13,9 +13,9 @@ use kv_store::record::{Stamp, Term};
 use kv_store::segment::position::{NEVER_JOINED, WakeState};
 
 use super::copies::DOUBT_MS;
-use super::separation;
 use super::standing::{PAUSE_MAX_MS, Relation, relation};
 use super::tombstones::{horizon_of_snapshot, own_horizon};
+use super::{age, separation};
 use crate::lease::LEASE_MS;
 use crate::lifecycle::{Copies, Report, Round, SILENT_SEED_ROUNDS};
 use crate::node::parts::Node;
@@ -61,11 +61,12 @@ fn standing(node: &Node, node_id: &str) -> Standing {
     let has_stopped_alone = stopped_side.is_some() && (absences.is_rival(node_id) || node.config.two_host_failover);
     let parted = node.peers.parting().as_ref().map(|it| it.at);
     let missed = absences.synced(node_id).or(absences.since(node_id).map(|since| since.minus_ms(DOUBT_MS)));
-    let aged_to = node.segment.aged_to(node.store.clock()).filter(|_| !node.segment.is_age_unknown());
+    let (aged_to, is_age_sure) = age::to_tell(node, &meetings.ages);
     Standing {
         now: node.segment.running_time(node.store.clock()).unwrap_or_default(),
         monotonic_ms: node.now_ms(),
-        aged_to: aged_to.unwrap_or_default(),
+        aged_to,
+        run: node.lineage().get().resumption.run,
         followed: annex.followed_at.get(),
         saved: annex.kept_followed_at.get(),
         stopped: if stopped_side.is_some() { position.leased_at.get() } else { Stamp::NONE },
@@ -80,6 +81,7 @@ fn standing(node: &Node, node_id: &str) -> Standing {
         had_all_keys: absences.synced(node_id).is_some(),
         has_failed_over: annex.has_failed_over() || has_stopped_alone,
         is_merging: parted.is_some(),
+        is_age_sure,
     }
 }
 
@@ -124,12 +126,15 @@ fn meet(node: &Node, (node_id, generation, origin): (&str, u64, u64), own: &Stan
     if theirs.stamps().iter().any(|it| *it > Stamp::RECEIVED_MAX) {
         return tracing::debug!(peer = node_id, ?theirs, "ignoring a standing that no clock can give");
     }
-    // A snapshot's wrong age would count twice for the hosts that start with it: as its own, and as that of the cluster.
+    // A host that awaits its verdict may still correct its clock.
     if own.followed == Stamp::NONE || theirs.followed != Stamp::NONE || theirs.aged_to == Stamp::NONE {
         node.segment.hlc_follow(theirs.now, node.store.clock());
     }
-    if let Some(aged_to) = node.segment.aged_to(node.store.clock()).filter(|_| node.position().wake().has_snapshot()) {
-        node.meetings.lock().ages.note(node_id, aged_to, theirs);
+    age::note(node, node_id, own, theirs);
+    if theirs.is_following {
+        node.meetings.lock().following.insert(node_id.to_owned());
+    } else {
+        node.meetings.lock().following.remove(node_id);
     }
     [own.missed, theirs.missed].into_iter().for_each(|missed| note_apart(node, missed.minus_ms(DOUBT_MS)));
     let lag_ms = node.meetings.lock().lag_ms(origin, own.monotonic_ms, theirs.monotonic_ms);
@@ -243,7 +248,7 @@ fn note_parting(node: &Node, (node_id, origin): (&str, u64), at: Stamp, own: &St
         has_all_until: None,
         slots: SlotSet::new(),
         is_of_snapshot,
-        origin: node.segment.origin(),
+        origins: node.segment.origins_apart(),
         has_rival_failed_over: theirs.has_failed_over,
         floor: None,
         followed: own.followed.minus_ms(DOUBT_MS),
@@ -260,7 +265,7 @@ fn note_parting(node: &Node, (node_id, origin): (&str, u64), at: Stamp, own: &St
 
 /// Whether the host has every key that lived on its side. A clock that is ahead has expired some at the load.
 fn has_whole_snapshot(node: &Node) -> bool {
-    node.lineage().get().is_complete && node.meetings.lock().ages.ahead_ms(false).is_none()
+    node.lineage().get().is_complete && !age::was_ahead(node)
 }
 
 /// See [`kv_store::segment::annex::Annex::apart_since`].
@@ -291,6 +296,9 @@ pub fn tick(node: &Arc<Node>, round: &Round<'_>) {
     let has_lease = table.holds_lease(now_ms) && node.state().copies == Copies::Followed;
     let is_source = |it: &Report<'_>| it.is_running && it.sends_batches && node.peers.has_answered_lately(it.node_id);
     let is_pulling = !round.me.has_data() && !round.me.wake.has_snapshot() && round.others.iter().any(is_source);
+    if has_lease {
+        age::begin(node);
+    }
     let reading = node.segment.running_time(node.store.clock()).map(|stamp| (now_ms, stamp));
     let vouched_ms = (now_ms + node.peers.lease_left_ms()).saturating_sub(LEASE_MS);
     let is_following = (has_lease || is_pulling) && !table.is_isolated();
@@ -327,11 +335,17 @@ pub fn tick(node: &Arc<Node>, round: &Round<'_>) {
         meetings.clocks.retain(|origin, _| view.members.iter().any(|member| member.info.origin == *origin));
     }
     meetings.asked_ms.retain(|node_id, _| view.member(node_id).is_some());
+    meetings.following.retain(|node_id| view.member(node_id).is_some());
+    let is_doubted = |node_id: &str| {
+        round.me.wake == WakeState::Waiting
+            && round.others.iter().any(|it| it.node_id == node_id && it.may_have_stopped())
+    };
     for member in view.members.iter().filter(|member| !member.is_me) {
         let node_id = &member.info.node_id;
         // A member that does not vouch may have got the last standing before it had this node in its view.
         let does_not_vouch = !member.info.client && !node.peers.has_answered_lately(node_id);
-        let is_unsettled = meetings.awaits_verdict || node.peers.is_stale(node_id) || does_not_vouch;
+        let is_unsettled =
+            meetings.awaits_verdict || node.peers.is_stale(node_id) || does_not_vouch || is_doubted(node_id);
         let every_ms = if is_unsettled { STALE_EVERY_MS } else { EVERY_MS };
         if meetings.asked_ms.get(node_id).is_none_or(|at_ms| now_ms >= at_ms + every_ms) && node.peers.is_up(node_id) {
             meetings.asked_ms.insert(node_id.clone(), now_ms);

@@ -67,6 +67,7 @@ pub fn reports<'a>(node: &Node, gossip_state: &GossipState, view: &'a View) -> V
             is_in_minority: peer.is_some_and(|peer| peer.numbers.get(MINORITY) == Some(&1)),
             has_standing: Standing::is_in(member.info.protocol),
             is_stale: Standing::is_in(member.info.protocol) && node.peers.is_stale(node_id),
+            lacked_lease: Standing::is_in(member.info.protocol) && !node.meetings.lock().following.contains(node_id),
             is_voter: view.voters.counts(node_id),
             is_reachable: node.peers.is_reachable(node_id),
             sends_batches: node.replicator.hears(&member.info),

@@ -34,6 +34,8 @@ pub struct Meetings {
     pub judge: Option<String>,
     /// What the other hosts say of the age of this one's snapshot.
     pub ages: Opinions,
+    /// The nodes that held the lease at their last meeting with this one.
+    pub following: BTreeSet<String>,
     /// By node id: when it was last asked.
     pub asked_ms: BTreeMap<String, u64>,
     /// By the origin of a member's segment: a time, and what its monotonic clock showed then.

@@ -1,6 +1,6 @@
 //! The parts of a running node, which its tasks and handlers share.
 
-mod ages;
+pub(super) mod ages;
 pub mod fault;
 pub mod gossip_numbers;
 pub mod kept_vote;

@@ -89,6 +89,30 @@ fn a_clock_that_is_ahead_ends_no_undelivered_count_beside_a_running_cluster() {
     stage.until_all_have("7");
 }
 
+/// The first host that returns makes the cluster's stamps jump, and its neighbour has the same wrong clock.
+#[test]
+fn a_cluster_that_has_run_through_the_stop_corrects_any_number_of_wrong_clocks() {
+    let (large, small) = (&[0, 1, 2], &[3, 4]);
+    for ahead_ms in [172_800_000, -15_000] {
+        let mut stage = Stage::empty(5);
+        stage.run.snapshot_every_ms = Some(u64::MAX);
+        stage.bring_up(&[0, 1, 2, 3, 4]);
+        stage.cut(small, large, Traffic::All);
+        stage.run.pass(GOES_ON_MS);
+        let expires_at = stage.run.now + 100_000;
+        stage.call(4, Op::Incr { deltas: vec![7], ttl_ms: Some(100_000), kind: None });
+        stop(&mut stage, small);
+        stage.run.pass_quietly(STOP_MS);
+        small.iter().for_each(|place| stage.run.play(Fault::SetWallClock { place: *place, ahead_ms }));
+        stage.play(Fault::Start, small);
+        stage.run.pass(GOES_ON_MS);
+        stage.mend(small, large);
+        stage.until_all_have("7");
+        let ends_at = stage.run.now + stage.state(0).and_then(|it| it.ttl_ms).expect("a TTL");
+        assert!(ends_at.abs_diff(expires_at) < 200, "{ahead_ms} ms ahead: {ends_at}, not {expires_at}");
+    }
+}
+
 /// The cluster's copy arrives before the verdict, and becomes the base of the write.
 #[test]
 fn a_last_write_in_a_snapshot_gets_the_corrected_ttl() {

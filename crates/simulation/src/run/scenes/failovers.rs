@@ -34,7 +34,7 @@ pub(super) fn stop(stage: &mut Stage, places: &[HostIndex]) {
     stage.until("the hosts have left", |it| !places.iter().any(|place| it.runs(*place)));
 }
 
-fn restart(stage: &mut Stage, place: HostIndex) {
+pub(super) fn restart(stage: &mut Stage, place: HostIndex) {
     stop(stage, &[place]);
     stage.play(Fault::Start, &[place]);
     stage.until("the host serves again", |it| it.has_lease(place) && it.table(place).state() == NodeState::Ready);

@@ -1,6 +1,6 @@
 //! Only one side of a cut writes a value. It takes that side's state, also after a stop of that side or a flap of the link.
 
-use super::failovers::{fail_over, stop};
+use super::failovers::{fail_over, restart, stop};
 use super::stage::{GOES_ON_MS, SPREAD_MS, Stage, Traffic};
 use super::*;
 
@@ -131,6 +131,24 @@ fn a_value_that_has_crossed_in_a_flap_stays_deleted() {
     stage.until("n0 owns the key again", |it| it.is_authority(0));
     stage.call(1, Op::Del);
     free_tombstone(&mut stage, 1);
+    assert_ends_as(&mut stage, None);
+}
+
+/// That side has failed over, so it has no floor to go by.
+#[test]
+fn a_value_that_has_crossed_in_a_flap_stays_deleted_after_restarts_of_its_writer() {
+    let mut stage = cut_in_two(&[2, 0, 1], false);
+    fail_over(&mut stage, SMALL);
+    stage.set(2, b"old");
+    stage.mend(SMALL, LARGE);
+    stage.until("n0 has the key", |it| it.has(0, b"old"));
+    cut(&mut stage);
+    if !stage.is_authority(2) {
+        fail_over(&mut stage, SMALL);
+    }
+    stage.call(2, Op::Del);
+    (0..2).for_each(|_| restart(&mut stage, 2));
+    free_tombstone(&mut stage, 2);
     assert_ends_as(&mut stage, None);
 }
 
