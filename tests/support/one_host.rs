@@ -206,6 +206,11 @@ impl Key {
         }
     }
 
+    /// A missing key, if this one may be missing at some moment between two times.
+    pub fn if_missing(&self, from: u64, until: u64) -> Option<Self> {
+        self.between(from, until).contains(&None).then(|| Self::with_slack(self.slack_ms))
+    }
+
     /// Lets the amount `by` of the last call be lost, although its counter has begun.
     pub fn excuse(&mut self, by: i64) {
         let without: Vec<_> =

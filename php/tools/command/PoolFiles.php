@@ -108,7 +108,8 @@ final class PoolFiles
                 $this->faults[] = "$place: php-fpm takes only on or off for a flag; write $part[1]_value[$entry]";
             }
         } elseif ($part = matched('/^\s*(?:php\w*\[["\']?)?(ephpm_[\w.]*)/i', $line)) {
-            $this->faults[] = "$place: php-fpm refuses this line; write php_admin_value[$part[1]], or name a php.ini with -c";
+            $this->faults[] = "$place: php-fpm refuses this line; write php_admin_value[$part[1]], "
+                . 'or name a php.ini with -c';
         }
     }
 }

@@ -92,7 +92,7 @@ final class SwitchCommand extends Commands
             yield "no request has used both stores in the last minute, in the namespace '" . self::namespace()
                 . "'. Use both on all hosts, and open a page on each";
         } elseif ($primaries === 2) {
-            yield 'the primaries differ, or did so in the last minute. Finish the swap on all hosts, wait, and ask again';
+            yield 'the primaries differ, or did so in the last minute. Finish the swap on all hosts, and wait';
         }
     }
 }

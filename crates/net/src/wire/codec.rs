@@ -688,7 +688,8 @@ fn put_standing(out: &mut BytesMut, it: &Standing) {
     out.put_u64_le(it.floor.to_bits());
     out.put_u64_le(it.identity);
     out.put_u64_le(it.monotonic_ms);
-    [it.is_following, it.is_behind, it.has_keys, it.had_all_keys, it.has_failed_over, it.is_merging, it.is_age_sure]
+    out.put_u32_le(it.timeline);
+    [it.is_following, it.is_behind, it.has_keys, it.had_all_keys, it.has_failed_over, it.is_merging]
         .iter()
         .for_each(|flag| out.put_u8((*flag).into()));
 }
@@ -697,7 +698,6 @@ fn standing(r: &mut Reader) -> Result<Standing, WireError> {
     Ok(Standing {
         now: r.stamp()?,
         aged_to: r.stamp()?,
-        run: r.stamp()?,
         followed: r.stamp()?,
         saved: r.stamp()?,
         stopped: r.stamp()?,
@@ -706,13 +706,13 @@ fn standing(r: &mut Reader) -> Result<Standing, WireError> {
         floor: r.term()?,
         identity: r.u64()?,
         monotonic_ms: r.u64()?,
+        timeline: r.u32()?,
         is_following: r.flag()?,
         is_behind: r.flag()?,
         has_keys: r.flag()?,
         had_all_keys: r.flag()?,
         has_failed_over: r.flag()?,
         is_merging: r.flag()?,
-        is_age_sure: r.flag()?,
     })
 }
 

@@ -17,8 +17,8 @@ pub struct Standing {
     pub monotonic_ms: u64,
     /// The present by its TTLs, unless it cannot tell the age of its snapshot.
     pub aged_to: Stamp,
-    /// Its cluster's latest start from snapshots. Wall clocks have moved `aged_to` only then.
-    pub run: Stamp,
+    /// The timeline of `aged_to`, if a running cluster has told it; otherwise 0.
+    pub timeline: u32,
     /// Its copies have followed the cluster up to this stamp.
     pub followed: Stamp,
     /// The same for a snapshot that it has kept, until it follows the cluster again.
@@ -45,8 +45,6 @@ pub struct Standing {
     pub has_failed_over: bool,
     /// It has met the other side of a failover, and the two are not one yet.
     pub is_merging: bool,
-    /// It has `aged_to` from a running cluster.
-    pub is_age_sure: bool,
 }
 
 impl Standing {
@@ -56,8 +54,8 @@ impl Standing {
     }
 
     /// All its stamps, in the order of the fields.
-    pub fn stamps(&self) -> [Stamp; 8] {
-        [self.now, self.aged_to, self.run, self.followed, self.saved, self.stopped, self.horizon, self.missed]
+    pub fn stamps(&self) -> [Stamp; 7] {
+        [self.now, self.aged_to, self.followed, self.saved, self.stopped, self.horizon, self.missed]
     }
 }
 

@@ -158,7 +158,7 @@ impl Router {
     /// Returns `reply` once the change of `call` cannot be lost. Otherwise undoes the call and returns a refusal.
     pub async fn confirm(&self, call: &Call, change: Change, reply: Reply, witness: Option<&str>) -> Reply {
         let slot = placement::slot(call.key.as_key().name);
-
+        let _unconfirmed = self.note_unconfirmed(change.receipt.request, call);
         let committed = self.replicator.commit(&call.key, change.position, self.commit_timeout(call), witness).await;
         // If the slot has moved since, the new owner may lack the change.
         if committed && self.owns(slot, change.term) {

@@ -7,6 +7,7 @@
 //!
 //! An `incr_within` is in the share of the node that has applied it. So only that node takes it back, once.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -45,6 +46,17 @@ const WAITING_BYTES_MIN: usize = 16 << 10;
 pub(super) struct Undos {
     lists: Mutex<Lists>,
     waiting: Arc<Semaphore>,
+    /// The calls that this node has applied, while they await their confirmation.
+    unconfirmed: Mutex<BTreeMap<RequestId, Call>>,
+}
+
+/// Keeps a call in [`Undos::unconfirmed`].
+pub(super) struct Unconfirmed<'a>(&'a Undos, RequestId);
+
+impl Drop for Unconfirmed<'_> {
+    fn drop(&mut self) {
+        self.0.unconfirmed.lock().remove(&self.1);
+    }
 }
 
 #[derive(Clone, Copy)]
@@ -85,7 +97,11 @@ impl Default for Undos {
             restored: Recent::new(remember, BYTES_MAX),
             tickets: Recent::new(remember, BYTES_MAX),
         };
-        Self { lists: Mutex::new(lists), waiting: Arc::new(Semaphore::new(WAITING_BYTES_MAX)) }
+        Self {
+            lists: Mutex::new(lists),
+            waiting: Arc::new(Semaphore::new(WAITING_BYTES_MAX)),
+            unconfirmed: Mutex::default(),
+        }
     }
 }
 
@@ -133,6 +149,20 @@ impl Router {
         let refused: Vec<_> = lists.refused.newest_first().map(|(request, call)| (*request, call.clone())).collect();
         for (request, call) in refused {
             self.undo(&mut lists, request, &call);
+        }
+    }
+
+    pub(super) fn note_unconfirmed(&self, request: RequestId, call: &Call) -> Unconfirmed<'_> {
+        self.undos.unconfirmed.lock().insert(request, call.clone());
+        Unconfirmed(&self.undos, request)
+    }
+
+    /// Undoes the calls that await their confirmation, before this host drops its copies. A later undo would give the
+    /// cluster a value that it may have ended.
+    pub fn undo_unconfirmed(&self) {
+        let calls = std::mem::take(&mut *self.undos.unconfirmed.lock());
+        for (request, call) in calls.iter().filter(|(_, call)| !call.unlocks_session()) {
+            self.take_undo(*request, call);
         }
     }
 

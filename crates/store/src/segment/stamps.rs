@@ -3,8 +3,8 @@
 //! It runs with the monotonic clock, and jumps forward to any later stamp that it sees. So all hosts of a cluster have one
 //! time. A wall clock only gives the first reading of a host that has met no other.
 
-use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed};
+use std::sync::atomic::{AtomicU32, AtomicU64};
 
 use super::Segment;
 use crate::clock::Clock;
@@ -33,12 +33,36 @@ pub struct StampClock {
     offset: AtomicU64,
     /// The same if it has to start by itself after the load of a snapshot; 0: it starts at the wall clock.
     guess: AtomicU64,
-    /// The same for the time up to which its TTLs have run. That does not jump with the stamps. 0: it has not started.
+    /// The same for [`Age::present`], which does not jump with the stamps; 0: it has not started.
     aged_to: AtomicU64,
     /// The stamp of the loaded snapshot.
     aged_from: StampCell,
-    /// 1 if the wall clock was before that of the snapshot, so that its age is unknown.
-    is_age_unknown: AtomicU64,
+    /// See [`Age::timeline`].
+    timeline: AtomicU32,
+    /// An [`AgeSource`].
+    age_source: AtomicU32,
+}
+
+/// The time up to which a host's TTLs have run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Age {
+    /// The present by that time.
+    pub present: Stamp,
+    /// Hosts and snapshots with the same number have one time, which no wall clock has moved. 0: none.
+    pub timeline: u32,
+    /// What has told that time.
+    pub source: AgeSource,
+}
+
+/// What has told a host its [`Age`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AgeSource {
+    /// Nothing: the wall clock was before that of its snapshot, so the TTLs have not run during the stop.
+    Unknown,
+    /// Wall clocks. The timeline is that of its snapshot.
+    WallClocks,
+    /// A running cluster.
+    Cluster,
 }
 
 fn offset_of(stamp_ms: u64, clock: &Clock) -> u64 {
@@ -75,30 +99,33 @@ impl Segment {
         self.annex().stamps.guess.store(offset_of(guess.wall_ms(), clock), Relaxed);
     }
 
-    /// Notes the stamp of the snapshot that is being loaded, and whether the wall clock can tell its age.
-    pub(crate) fn note_loaded(&self, saved: Stamp, is_age_known: bool) {
+    /// Notes the stamp of the snapshot that is being loaded.
+    pub(crate) fn note_loaded(&self, saved: Stamp) {
         self.annex().stamps.aged_from.set(saved);
-        self.annex().stamps.is_age_unknown.store((!is_age_known).into(), Relaxed);
     }
 
-    /// Sets [`Self::aged_to`]. No TTL changes.
-    pub fn set_aged_to(&self, now: Stamp, clock: &Clock) {
-        self.annex().stamps.aged_to.store(offset_of(now.min(Stamp::RECEIVED_MAX).wall_ms(), clock), Relaxed);
+    /// No TTL changes.
+    pub fn set_age(&self, age: Age, clock: &Clock) {
+        let stamps = &self.annex().stamps;
+        stamps.aged_to.store(offset_of(age.present.min(Stamp::RECEIVED_MAX).wall_ms(), clock), Relaxed);
+        stamps.timeline.store(age.timeline, Relaxed);
+        stamps.age_source.store(age.source as u32, Relaxed);
     }
 
-    /// The present according to the TTLs. `None`: the host has neither loaded a snapshot nor been in a cluster.
-    pub fn aged_to(&self, clock: &Clock) -> Option<Stamp> {
-        read(&self.annex().stamps.aged_to, clock)
+    /// `None`: the host has neither loaded a snapshot nor been in a cluster.
+    pub fn age(&self, clock: &Clock) -> Option<Age> {
+        let stamps = &self.annex().stamps;
+        let source = match stamps.age_source.load(Relaxed) {
+            0 => AgeSource::Unknown,
+            1 => AgeSource::WallClocks,
+            _ => AgeSource::Cluster,
+        };
+        Some(Age { present: read(&stamps.aged_to, clock)?, timeline: stamps.timeline.load(Relaxed), source })
     }
 
     /// Whether the loaded snapshot has this stamp.
     pub(crate) fn has_loaded(&self, saved: Stamp) -> bool {
         self.annex().stamps.aged_from.get() == saved
-    }
-
-    /// Whether the wall clock was before that of the loaded snapshot, and no other host has told the age since.
-    pub fn is_age_unknown(&self) -> bool {
-        self.annex().stamps.is_age_unknown.load(Relaxed) != 0
     }
 
     /// The latest stamp that was given out or observed here.

@@ -12,6 +12,7 @@ use crate::segment::Segment;
 use crate::segment::annex::Annex;
 use crate::segment::lineage::Lineage;
 use crate::segment::position::{NEVER_JOINED, WakeState};
+use crate::segment::stamps::{Age, AgeSource};
 use crate::store::{SHARDS, SavedEntry, Source, Store, export_layout_7};
 
 /// A block ends with the entry that reaches this size, in bytes.
@@ -71,7 +72,7 @@ fn write_entries(
     append(&mut block, &header.lineage);
     append(&mut block, &header.tombstones_ms);
     append(&mut block, &header.separation);
-    append(&mut block, &(header.aged_to, &header.origins_apart));
+    append(&mut block, &(header.aged_to, header.timeline, &header.origins_apart));
     encoder.block(&block)?;
     let (mut cursor, mut attempts) = (Some(0), 0);
     let (mut epochs, mut series) = (Vec::new(), Vec::new());
@@ -111,6 +112,7 @@ fn header_of(segment: &Segment, clock: &Clock, clustered: bool, config: &Config,
     let folded_at = if segment.predates_layout_9() { 0 } else { segment.annex().folded_at.load(Relaxed) };
     let (stamp, is_outdated) = (stamp_of(segment, clock), segment.is_outdated());
     let separation = if is_outdated { Separation::default() } else { separation_of(segment.annex()) };
+    let age = if is_outdated { None } else { segment.age(clock) };
     let is_apart = separation.absent.iter().any(|[word, ..]| *word != 0);
     Header {
         cluster_id: config.cluster_id.clone(),
@@ -130,7 +132,8 @@ fn header_of(segment: &Segment, clock: &Clock, clustered: bool, config: &Config,
         voters: segment.annex().voters(),
         lineage: if segment.has_layout_7() { Lineage::default() } else { segment.annex().lineage.get() },
         separation,
-        aged_to: if is_outdated { stamp } else { segment.aged_to(clock).unwrap_or(stamp) },
+        aged_to: age.map_or(stamp, |age| age.present),
+        timeline: age.filter(|age| age.source == AgeSource::Cluster).map_or(0, |age| age.timeline),
         origins_apart: if is_apart { segment.origins_apart() } else { Vec::new() },
     }
 }
@@ -180,8 +183,9 @@ pub fn load(store: &Store, config: &Config, mut input: impl Read + Seek) -> Resu
     if header.stamp != Stamp::NONE {
         // A clock that went on from the snapshot would open shares that a later fold has covered.
         segment.guess_time(header.stamp, age_ms, clock);
-        segment.set_aged_to(header.aged_to.plus_ms(age_ms), clock);
-        segment.note_loaded(header.stamp, clock.wall_ms() >= header.wall_ms);
+        let source = if clock.wall_ms() < header.wall_ms { AgeSource::Unknown } else { AgeSource::WallClocks };
+        segment.set_age(Age { present: header.aged_to.plus_ms(age_ms), timeline: header.timeline, source }, clock);
+        segment.note_loaded(header.stamp);
     }
     let source = source_of(&header, age_ms, clock);
     let mut live = 0_u64;
@@ -207,12 +211,11 @@ pub fn correct_age(store: &Store, mut input: impl Read + Seek, ahead_ms: i64) ->
     input.rewind()?;
     let (decoder, header) = Decoder::open(&mut input)?;
     let (segment, clock) = (store.segment(), store.clock());
-    let aged_to = segment.aged_to(clock).filter(|_| segment.has_loaded(header.stamp));
-    let aged_to = aged_to.ok_or_else(|| io::Error::other("it is not the one that was loaded"))?;
-    let age_ms = aged_to.wall_ms().saturating_sub(header.aged_to.wall_ms()).saturating_add_signed(-ahead_ms);
+    let age = segment.age(clock).filter(|_| segment.has_loaded(header.stamp));
+    let age = age.ok_or_else(|| io::Error::other("it is not the one that was loaded"))?;
+    let age_ms = age.present.ms_since(header.aged_to).saturating_add_signed(-ahead_ms);
     segment.guess_time(header.stamp, age_ms, clock);
-    segment.set_aged_to(header.aged_to.plus_ms(age_ms), clock);
-    segment.note_loaded(header.stamp, true);
+    segment.set_age(Age { present: header.aged_to.plus_ms(age_ms), source: AgeSource::WallClocks, ..age }, clock);
     let source = source_of(&header, age_ms, clock);
     decoder.entries(|entry| store.correct_expiry(entry, &source))
 }
@@ -242,6 +245,8 @@ fn restore_position(store: &Store, config: &Config, header: &Header, has_all: bo
     annex.lineage.set(Lineage { is_complete, ..header.lineage });
     annex.saved_absent.set(header.separation.absent);
     annex.saved_heard_at.set(header.separation.heard_at);
-    annex.saved_origins.iter().zip(&header.origins_apart).for_each(|(cell, origin)| cell.store(*origin, Relaxed));
+    // After a crash, the file lacks the last writes of the segment that has written it.
+    let origins = header.origins_apart.iter().skip((!header.orderly).into());
+    annex.saved_origins.iter().zip(origins).for_each(|(cell, origin)| cell.store(*origin, Relaxed));
     position.set_wake(WakeState::Waiting);
 }

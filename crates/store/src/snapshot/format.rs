@@ -53,9 +53,11 @@ pub(super) struct Header {
     pub tombstones_ms: u64,
     #[serde(skip)]
     pub separation: Separation,
-    /// See [`crate::segment::Segment::aged_to`]. A file without it has its stamp here.
+    /// See [`crate::segment::stamps::Age`]. A file without them has its stamp and 0 here.
     #[serde(skip)]
     pub aged_to: Stamp,
+    #[serde(skip)]
+    pub timeline: u32,
     /// See [`crate::segment::Segment::origins_apart`].
     #[serde(skip)]
     pub origins_apart: Vec<u64>,
@@ -139,8 +141,9 @@ impl<R: Read> Decoder<R> {
                 let (lineage, rest) = postcard::take_from_bytes(rest).unwrap_or_default();
                 let (tombstones_ms, rest) = postcard::take_from_bytes(rest).unwrap_or((header.unfolded_ms, &[]));
                 let (separation, rest) = postcard::take_from_bytes(rest).unwrap_or_default();
-                let (aged_to, origins_apart) = postcard::from_bytes(rest).unwrap_or((header.stamp, Vec::new()));
-                Ok((decoder, Header { lineage, tombstones_ms, separation, aged_to, origins_apart, ..header }))
+                let (aged_to, timeline, origins_apart) =
+                    postcard::from_bytes(rest).unwrap_or((header.stamp, 0, Vec::new()));
+                Ok((decoder, Header { lineage, tombstones_ms, separation, aged_to, timeline, origins_apart, ..header }))
             }
             _ => Err(LoadError::Damaged(decoder.position)),
         }

@@ -31,30 +31,31 @@ fn arb_bytes(max: usize) -> impl Strategy<Value = Bytes> {
 }
 
 fn arb_standing() -> impl Strategy<Value = Standing> {
-    any::<([u64; 8], u32, u64, u64, [bool; 7])>().prop_map(|(stamps, floor, identity, monotonic_ms, flags)| {
-        let [now, aged_to, run, followed, saved, stopped, horizon, missed] = stamps.map(Stamp::from_bits);
-        let [is_following, is_behind, has_keys, had_all_keys, has_failed_over, is_merging, is_age_sure] = flags;
-        Standing {
-            now,
-            monotonic_ms,
-            aged_to,
-            run,
-            followed,
-            saved,
-            stopped,
-            horizon,
-            missed,
-            floor: Term::from_bits(floor.into()),
-            identity,
-            is_following,
-            is_behind,
-            has_keys,
-            had_all_keys,
-            has_failed_over,
-            is_merging,
-            is_age_sure,
-        }
-    })
+    any::<([u64; 7], [u32; 2], u64, u64, [bool; 6])>().prop_map(
+        |(stamps, [floor, timeline], identity, monotonic_ms, flags)| {
+            let [now, aged_to, followed, saved, stopped, horizon, missed] = stamps.map(Stamp::from_bits);
+            let [is_following, is_behind, has_keys, had_all_keys, has_failed_over, is_merging] = flags;
+            Standing {
+                now,
+                monotonic_ms,
+                aged_to,
+                timeline,
+                followed,
+                saved,
+                stopped,
+                horizon,
+                missed,
+                floor: Term::from_bits(floor.into()),
+                identity,
+                is_following,
+                is_behind,
+                has_keys,
+                had_all_keys,
+                has_failed_over,
+                is_merging,
+            }
+        },
+    )
 }
 
 fn arb_key() -> impl Strategy<Value = KeyBuf> {

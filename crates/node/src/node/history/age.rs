@@ -5,27 +5,41 @@ use std::sync::Arc;
 
 use kv_net::wire::message::Standing;
 use kv_store::record::Stamp;
+use kv_store::segment::stamps::{Age, AgeSource};
 use kv_store::snapshot::{self, Input};
 
 use crate::node::parts::Node;
 use crate::node::parts::ages::{Opinions, replaces};
 use crate::task;
 
-/// Starts [`Standing::aged_to`] on a host that has founded its cluster.
+fn age(node: &Node) -> Option<Age> {
+    node.segment.age(node.store.clock())
+}
+
+fn follow(node: &Node, present: Stamp, timeline: u32) {
+    // Founders each begin one, and a snapshot should soon have the one that stays.
+    if age(node).is_none_or(|age| age.timeline != timeline) {
+        node.meetings.lock().asked_ms.clear();
+    }
+    node.segment.set_age(Age { present, timeline, source: AgeSource::Cluster }, node.store.clock());
+}
+
+/// A host with the lease begins a timeline if no running cluster has told it one.
 pub fn begin(node: &Node) {
-    if node.segment.aged_to(node.store.clock()).is_none() {
-        node.segment.set_aged_to(node.time(), node.store.clock());
+    let age = age(node);
+    if age.is_none_or(|age| age.source != AgeSource::Cluster) {
+        follow(node, age.map_or_else(|| node.time(), |age| age.present), node.segment.origin() as u32 | 1);
     }
 }
 
-/// [`Standing::aged_to`], and whether it is sure.
-pub fn to_tell(node: &Node, opinions: &Opinions) -> (Stamp, bool) {
-    let Some(own) = node.segment.aged_to(node.store.clock()) else { return (Stamp::NONE, false) };
-    match opinions.settled(node.now_ms()) {
-        Some(told) => (told, true),
-        None if node.segment.annex().followed_at.get() != Stamp::NONE => (own, true),
-        None if node.segment.is_age_unknown() => (Stamp::NONE, false),
-        None => (own, false),
+/// [`Standing::aged_to`] and [`Standing::timeline`].
+pub fn to_tell(node: &Node, opinions: &Opinions) -> (Stamp, u32) {
+    let Some(age) = age(node) else { return (Stamp::NONE, 0) };
+    match (age.source, opinions.settled(node.now_ms())) {
+        (AgeSource::Cluster, _) => (age.present, age.timeline),
+        (_, Some(present)) => (present, age.timeline),
+        (AgeSource::WallClocks, None) => (age.present, 0),
+        (AgeSource::Unknown, None) => (Stamp::NONE, 0),
     }
 }
 
@@ -33,16 +47,15 @@ pub fn to_tell(node: &Node, opinions: &Opinions) -> (Stamp, bool) {
 pub fn note(node: &Node, node_id: &str, own: &Standing, theirs: &Standing) {
     let is_corrected = node.loaded_snapshot.try_lock().is_ok_and(|input| input.is_none());
     if !is_corrected {
-        node.meetings.lock().ages.note(node_id, node.now_ms(), own, theirs);
+        let timeline = age(node).map_or(0, |age| age.timeline);
+        node.meetings.lock().ages.note(node_id, node.now_ms(), timeline, theirs);
     } else if replaces(own, theirs) {
-        node.meetings.lock().ages.settle(node.now_ms(), theirs.aged_to);
-        node.segment.set_aged_to(theirs.aged_to, node.store.clock());
+        follow(node, theirs.aged_to, theirs.timeline);
     }
 }
 
 fn ahead_ms(node: &Node) -> Option<i64> {
-    let own = node.segment.aged_to(node.store.clock())?;
-    node.meetings.lock().ages.ahead_ms(node.now_ms(), own, node.segment.is_age_unknown())
+    node.meetings.lock().ages.ahead_ms(node.now_ms(), age(node)?)
 }
 
 /// Whether the load has taken keys for expired that the other hosts take for alive.
@@ -54,7 +67,7 @@ pub fn was_ahead(node: &Node) -> bool {
 /// ended would add to the next one.
 pub fn is_being_corrected(node: &Arc<Node>) -> bool {
     let Ok(has_input) = node.loaded_snapshot.try_lock().map(|input| input.is_some()) else { return true };
-    let is_due = has_input && node.segment.is_age_unknown() && ahead_ms(node).is_some();
+    let is_due = has_input && age(node).is_some_and(|age| age.source == AgeSource::Unknown) && ahead_ms(node).is_some();
     if is_due {
         let node = node.clone();
         task::spawn(async move { agree(&node).await });
@@ -70,8 +83,9 @@ pub async fn agree(node: &Node) {
         node.meetings.lock().ages.was_ahead = ahead_ms > 0;
         correct(node, input, ahead_ms).await;
     }
-    if let Some(present) = node.meetings.lock().ages.settled(node.now_ms()) {
-        node.segment.set_aged_to(present, node.store.clock());
+    let settled = node.meetings.lock().ages.settled(node.now_ms());
+    if let Some((present, age)) = settled.zip(age(node)) {
+        follow(node, present, age.timeline);
     }
 }
 

@@ -46,6 +46,7 @@ pub async fn drop_all(node: &Node, round: &Round<'_>, loss: Loss) {
     let position = node.position();
     let absence = Absence::of(node, round);
     node.replicator.close();
+    node.router.undo_unconfirmed();
     let (equal, followed) = match round.to_compare_with() {
         Some(member) => node.replicator.equal_cells(member.node_id).await.unzip(),
         None => (None, None),

@@ -61,12 +61,12 @@ fn standing(node: &Node, node_id: &str) -> Standing {
     let has_stopped_alone = stopped_side.is_some() && (absences.is_rival(node_id) || node.config.two_host_failover);
     let parted = node.peers.parting().as_ref().map(|it| it.at);
     let missed = absences.synced(node_id).or(absences.since(node_id).map(|since| since.minus_ms(DOUBT_MS)));
-    let (aged_to, is_age_sure) = age::to_tell(node, &meetings.ages);
+    let (aged_to, timeline) = age::to_tell(node, &meetings.ages);
     Standing {
         now: node.segment.running_time(node.store.clock()).unwrap_or_default(),
         monotonic_ms: node.now_ms(),
         aged_to,
-        run: node.lineage().get().resumption.run,
+        timeline,
         followed: annex.followed_at.get(),
         saved: annex.kept_followed_at.get(),
         stopped: if stopped_side.is_some() { position.leased_at.get() } else { Stamp::NONE },
@@ -81,7 +81,6 @@ fn standing(node: &Node, node_id: &str) -> Standing {
         had_all_keys: absences.synced(node_id).is_some(),
         has_failed_over: annex.has_failed_over() || has_stopped_alone,
         is_merging: parted.is_some(),
-        is_age_sure,
     }
 }
 

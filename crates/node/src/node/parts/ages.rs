@@ -1,10 +1,11 @@
 //! What the other hosts say of the age of this host's snapshot. Times are coarse monotonic milliseconds.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use kv_net::wire::message::Standing;
 use kv_store::record::Stamp;
-use kv_store::segment::lineage::Identity;
+use kv_store::segment::stamps::{Age, AgeSource};
 
 /// A smaller error, in milliseconds, is not worth reading the file again.
 const TOLERANCE_MS: i64 = 2_000;
@@ -17,9 +18,9 @@ const DELAY_MS: i64 = 250;
 pub struct Opinions {
     /// By node id: the hosts that have loaded a snapshot too, and know its age.
     of_snapshots: BTreeMap<String, i64>,
-    /// A running cluster whose time has come from wall clocks since this host's stop.
+    /// A running cluster with another timeline than the snapshot. Wall clocks have told it its time.
     of_cluster: Option<i64>,
-    /// One that has run through the stop. It needs no wall clock.
+    /// One with the same timeline, which has run through the stop.
     settled: Option<i64>,
     /// The snapshot was corrected for a clock that was ahead.
     pub was_ahead: bool,
@@ -30,21 +31,15 @@ fn offset_of(stamp: Stamp, now_ms: u64) -> i64 {
 }
 
 impl Opinions {
-    /// Takes what a meeting tells.
-    pub fn note(&mut self, node_id: &str, now_ms: u64, own: &Standing, theirs: &Standing) {
+    /// Takes what a meeting tells. `timeline` is that of the snapshot.
+    pub fn note(&mut self, node_id: &str, now_ms: u64, timeline: u32, theirs: &Standing) {
         let offset = offset_of(theirs.aged_to, now_ms);
-        let is_same_run = Identity(own.identity).is_same(Identity(theirs.identity)) && own.run == theirs.run;
-        match (theirs.is_age_sure, is_same_run) {
+        match theirs.timeline {
             _ if theirs.aged_to == Stamp::NONE => {}
-            (true, true) => self.settled = self.settled.max(Some(offset)),
-            (true, false) => self.of_cluster = self.of_cluster.max(Some(offset)),
-            (false, _) => _ = self.of_snapshots.insert(node_id.to_owned(), offset),
+            0 => _ = self.of_snapshots.insert(node_id.to_owned(), offset),
+            same if same == timeline => self.settled = self.settled.max(Some(offset)),
+            _ => self.of_cluster = self.of_cluster.max(Some(offset)),
         }
-    }
-
-    /// Takes this present in place of all opinions.
-    pub fn settle(&mut self, now_ms: u64, present: Stamp) {
-        self.settled = Some(offset_of(present, now_ms));
     }
 
     /// The present, if a running cluster has settled it.
@@ -52,10 +47,10 @@ impl Opinions {
         self.settled.map(|offset| Stamp::at_ms(now_ms.saturating_add_signed(offset)))
     }
 
-    /// By how many milliseconds `aged_to` is ahead of the settled present, or else of the median of all opinions. Of two,
+    /// By how many milliseconds `age` is ahead of the settled present, or else of the median of all opinions. Of two,
     /// that is the one that expires fewer keys. `None`: it is within the tolerance.
-    pub fn ahead_ms(&self, now_ms: u64, aged_to: Stamp, is_age_unknown: bool) -> Option<i64> {
-        let own = offset_of(aged_to, now_ms);
+    pub fn ahead_ms(&self, now_ms: u64, age: Age) -> Option<i64> {
+        let (own, is_age_unknown) = (offset_of(age.present, now_ms), age.source == AgeSource::Unknown);
         let others = self.of_snapshots.values().copied().chain(self.of_cluster);
         let mut all: Vec<i64> = others.chain((!is_age_unknown).then_some(own)).collect();
         all.sort_unstable_by(|one, other| other.cmp(one));
@@ -65,11 +60,11 @@ impl Opinions {
     }
 }
 
-/// Whether a host that has no snapshot to correct takes the other's [`Standing::aged_to`].
+/// Whether a host that has no snapshot to correct takes the other's time and timeline. Of two timelines the lower one stays.
 pub fn replaces(own: &Standing, theirs: &Standing) -> bool {
-    let rank = |it: &Standing| (it.is_age_sure, it.is_following && it.has_keys);
+    let rank = |it: &Standing| (it.timeline != 0, it.is_following && it.has_keys, Reverse(it.timeline));
     let is_later = theirs.aged_to.ms_since(own.aged_to) > DELAY_MS as u64;
-    theirs.is_age_sure && (rank(theirs) > rank(own) || rank(theirs) == rank(own) && is_later)
+    theirs.timeline != 0 && (rank(theirs) > rank(own) || rank(theirs) == rank(own) && is_later)
 }
 
 #[cfg(test)]
@@ -80,21 +75,22 @@ mod tests {
 
     fn behind(seconds: i64) -> Standing {
         let aged_to = Stamp::at_ms(NOW.wall_ms().saturating_add_signed(-1_000 * seconds));
-        Standing { aged_to, identity: 3, ..Standing::default() }
+        Standing { aged_to, ..Standing::default() }
     }
 
     fn running(behind_s: i64) -> Standing {
-        Standing { is_age_sure: true, is_following: true, has_keys: true, ..behind(behind_s) }
+        Standing { timeline: 5, is_following: true, has_keys: true, ..behind(behind_s) }
     }
 
     fn resumed(behind_s: i64) -> Standing {
-        Standing { run: NOW, ..running(behind_s) }
+        Standing { timeline: 7, ..running(behind_s) }
     }
 
     fn ahead_s(others: &[Standing], is_age_unknown: bool) -> Option<i64> {
         let mut opinions = Opinions::default();
-        others.iter().zip(0..).for_each(|(theirs, at)| opinions.note(&format!("web{at}"), 70, &behind(0), theirs));
-        opinions.ahead_ms(70, NOW, is_age_unknown).map(|ahead_ms| ahead_ms / 1_000)
+        others.iter().zip(0..).for_each(|(theirs, at)| opinions.note(&format!("web{at}"), 70, 5, theirs));
+        let source = if is_age_unknown { AgeSource::Unknown } else { AgeSource::WallClocks };
+        opinions.ahead_ms(70, Age { present: NOW, timeline: 5, source }).map(|ahead_ms| ahead_ms / 1_000)
     }
 
     #[test]
@@ -123,5 +119,10 @@ mod tests {
         let others = [running(-9), running(9), cut_off(-9), behind(-9)];
         assert_eq!(others.map(|it| replaces(&running(0), &it)), [true, false, false, false]);
         assert_eq!(others.map(|it| replaces(&cut_off(0), &it)), [true, true, true, false]);
+    }
+
+    #[test]
+    fn no_other_cluster_moves_the_time_of_a_timeline() {
+        assert_eq!([replaces(&running(0), &resumed(-9)), replaces(&resumed(-9), &running(0))], [false, true]);
     }
 }

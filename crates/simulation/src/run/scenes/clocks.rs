@@ -97,6 +97,7 @@ fn a_cluster_that_has_run_through_the_stop_corrects_any_number_of_wrong_clocks()
         let mut stage = Stage::empty(5);
         stage.run.snapshot_every_ms = Some(u64::MAX);
         stage.bring_up(&[0, 1, 2, 3, 4]);
+        stage.run.pass(GOES_ON_MS);
         stage.cut(small, large, Traffic::All);
         stage.run.pass(GOES_ON_MS);
         let expires_at = stage.run.now + 100_000;

@@ -153,6 +153,24 @@ fn a_value_that_has_crossed_in_a_flap_stays_deleted_after_restarts_of_its_writer
 }
 
 #[test]
+fn a_value_that_has_crossed_in_a_flap_outlives_a_crash_of_its_writer() {
+    let mut stage = cut_in_two(&[2, 0, 1], false);
+    fail_over(&mut stage, SMALL);
+    stage.save(SMALL);
+    let saved = stage.run.hosts[2].disk.as_ref().map(|disk| disk.snapshot.clone()).expect("a snapshot");
+    stage.set(2, b"new");
+    stage.mend(SMALL, LARGE);
+    stage.until("n0 has the key", |it| it.has(0, b"new"));
+    cut(&mut stage);
+    stage.play(Fault::KillHost, SMALL);
+    stage.run.hosts[2].disk.as_mut().expect("a disk").snapshot = saved;
+    stage.play(Fault::Start, SMALL);
+    stage.until("n2 goes on alone", |it| it.is_authority(2));
+    stage.run.pass(GOES_ON_MS);
+    assert_ends_as(&mut stage, Some("new"));
+}
+
+#[test]
 fn the_floor_spares_the_last_write_of_a_host_that_has_restarted_since() {
     let mut stage = Stage::empty(3);
     stage.run.snapshot_every_ms = Some(u64::MAX);

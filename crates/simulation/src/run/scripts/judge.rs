@@ -67,16 +67,15 @@ impl Scripts {
         self.drops_copies() && self.calls_on(key).enumerate().any(may_begin)
     }
 
-    /// Whether the last increment found a counter that had expired, because the clocks of its host had stood still. Its
-    /// amount is excused, and it begins no counter of its own.
-    fn has_counted_in_ended_window(&self, key: usize) -> bool {
-        let Some((place, woken_at)) = self.absence.woken.filter(|(_, at)| self.absence.cuts.contains(at)) else {
-            return false;
+    /// Whether this increment has found a counter on a host that cannot know yet that its clocks have stood still. If that
+    /// counter had expired, the amount ends with it.
+    fn may_find_ended_counter(&self, record: &Record) -> bool {
+        let Absence { woken, cuts, .. } = &self.absence;
+        let has_just_woken = |(place, at): (HostIndex, u64)| {
+            place == record.place && cuts.contains(&at) && (at..at + NOTICED_MS).contains(&record.at)
         };
-        let last = self.calls_on(key).filter(|it| matches!(it.op, Op::Incr { .. })).last();
-        last.is_some_and(|it| {
-            it.place == place && it.at >= woken_at && it.ret != Ret::Value(amount_of(it)) && self.is_excused(it)
-        })
+        let is_new = record.ret == Ret::Value(amount_of(record));
+        woken.is_some_and(has_just_woken) && matches!(record.op, Op::Incr { .. }) && !is_new
     }
 
     /// Whether an owner may report this amount although it has arrived. It was cut off before the acknowledgement, and finds
@@ -108,6 +107,7 @@ impl Scripts {
                 call.answer = Answer::Unknown;
             }
             let is_refused_hit = matches!((&record.op, &record.ret), (Op::Limit { .. }, Ret::Done(false)));
+            let ended = self.may_find_ended_counter(record).then(|| model.if_missing(record.at, record.done)).flatten();
             if let Err(why) = model.play(&call) {
                 // A copy may have come without the answer. The hit itself has then filled the window of its estimate.
                 (is_refused_hit && has_timed_out(record)).then_some(()).ok_or(why)?;
@@ -117,7 +117,7 @@ impl Scripts {
                 // The owner may have counted a hit whose estimate was a refusal.
                 model.excuse(if is_refused_hit { -1 } else { amount_of(record) });
             }
-            Ok(model)
+            ended.into_iter().map(Ok).fold(Ok(model), one_host::Key::either)
         };
         let mut model = one_host::Key::default();
         let calls: Vec<&Record> = self.calls_on(key).collect();
@@ -150,9 +150,8 @@ impl Scripts {
         let Some(model) = self.model_of(key, |record| self.is_excused(record))? else { return Ok(false) };
         // A new counter that has lost all its amounts leaves no key.
         let is_all_excused = self.may_begin_unheard(key) && self.calls_on(key).all(|record| self.is_excused(record));
-        let may_be_empty = is_all_excused || self.has_counted_in_ended_window(key);
         let end = self.end_of(key);
-        if !(end.is_none() && may_be_empty && model.ends_as(Some((0, None)), self.run.now).is_ok()) {
+        if !(end.is_none() && is_all_excused && model.ends_as(Some((0, None)), self.run.now).is_ok()) {
             model.ends_as(end, self.run.now)?;
         }
         Ok(!self.calls_on(key).any(|record| self.is_excused(record) && amount_of(record) != 0))
