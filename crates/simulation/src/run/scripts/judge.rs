@@ -67,15 +67,20 @@ impl Scripts {
         self.drops_copies() && self.calls_on(key).enumerate().any(may_begin)
     }
 
-    /// Whether this increment has found a counter on a host that cannot know yet that its clocks have stood still. If that
-    /// counter had expired, the amount ends with it.
+    /// Whether this call has found a counter on a host that cannot know yet that its clocks have stood still. If that
+    /// counter had expired, the call ends with it.
     fn may_find_ended_counter(&self, record: &Record) -> bool {
         let Absence { woken, cuts, .. } = &self.absence;
+        let unaware_ms = if record.degraded { NOTICED_MS } else { LAST_SECOND_MS };
         let has_just_woken = |(place, at): (HostIndex, u64)| {
-            place == record.place && cuts.contains(&at) && (at..at + NOTICED_MS).contains(&record.at)
+            place == record.place && cuts.contains(&at) && (at..at + unaware_ms).contains(&record.at)
         };
-        let is_new = record.ret == Ret::Value(amount_of(record));
-        woken.is_some_and(has_just_woken) && matches!(record.op, Op::Incr { .. }) && !is_new
+        let has_found_counter = match record.op {
+            Op::Incr { .. } => record.ret != Ret::Value(amount_of(record)),
+            Op::Get { .. } | Op::Limit { .. } => true,
+            _ => false,
+        };
+        woken.is_some_and(has_just_woken) && has_found_counter
     }
 
     /// Whether an owner may report this amount although it has arrived. It was cut off before the acknowledgement, and finds
@@ -101,13 +106,12 @@ impl Scripts {
 
     /// The model after the calls on `key`. `None`: an increment may have missed its counter.
     fn model_of(&self, key: usize, excuses: impl Fn(&Record) -> bool) -> Result<Option<one_host::Key>, String> {
-        let play = |mut model: one_host::Key, record: &&Record| {
+        let play_as_on_one_host = |mut model: one_host::Key, record: &&Record| {
             let mut call = call_of(record);
             if record.op.is_conditional() && call.answer == Answer::Refused && self.may_stay_unresolved(record) {
                 call.answer = Answer::Unknown;
             }
             let is_refused_hit = matches!((&record.op, &record.ret), (Op::Limit { .. }, Ret::Done(false)));
-            let ended = self.may_find_ended_counter(record).then(|| model.if_missing(record.at, record.done)).flatten();
             if let Err(why) = model.play(&call) {
                 // A copy may have come without the answer. The hit itself has then filled the window of its estimate.
                 (is_refused_hit && has_timed_out(record)).then_some(()).ok_or(why)?;
@@ -117,7 +121,11 @@ impl Scripts {
                 // The owner may have counted a hit whose estimate was a refusal.
                 model.excuse(if is_refused_hit { -1 } else { amount_of(record) });
             }
-            ended.into_iter().map(Ok).fold(Ok(model), one_host::Key::either)
+            Ok(model)
+        };
+        let play = |model: one_host::Key, record: &&Record| {
+            let ended = model.if_missing(record.at, record.done).filter(|_| self.may_find_ended_counter(record));
+            ended.into_iter().map(Ok).fold(play_as_on_one_host(model, record), one_host::Key::either)
         };
         let mut model = one_host::Key::default();
         let calls: Vec<&Record> = self.calls_on(key).collect();
