@@ -30,6 +30,8 @@ $token = ephpm_kv_lock("job", 7200);
 $lock = fn() => is_string(ephpm_kv_lock("job", 7200, 3600));
 var_dump(whileChildEnds(fn() => ephpm_kv_unlock("job", $token), $lock));
 register_shutdown_function(fn() => print("the script has ended\n"));
+// PHP discards buffered output when it runs out of memory.
+@ob_end_flush();
 ini_set("memory_limit", "32M");
 whileChildEnds(fn() => str_repeat("x", 1 << 30), $lock);
 echo "not reached";

@@ -41,7 +41,7 @@ final class SwitchTest extends TestCase
         $this->visit('ephpm_kv+redis', 'anne');
         $this->assertVerdict('NOT SAFE.*\n- the primaries differ');
         $this->forgetPrimary('old');
-        $this->assertVerdict('not compared.*\nsafe to drop the old store$');
+        $this->assertVerdict('the sessions are not compared.*\nsafe to drop the old store$');
         $this->assertVerdict('safe to make the old store the primary$', '--back');
 
         $this->visit('ephpm_kv+redis', 'ben', 'ephpm_kv_session_user("ben");');

@@ -16,13 +16,15 @@ use support::fpm::{becomes, need_own_namespaces, plans, ready, settled, start_al
 use support::{PATIENCE, poll, seed, size};
 use tempfile::TempDir;
 
-use self::Effect::{Differs, Refused, Works};
+use self::Effect::{Differs, Refused, Works, WorksOnOne};
 
 /// What hosts do with a new value.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Effect {
     /// The cluster is whole after each host.
     Works,
+    /// The same, but only the first host gets the value: a cluster needs members.
+    WorksOnOne,
     /// The host names the setting. The cluster is whole again when all hosts have the value.
     Differs,
     /// The host names the setting, and takes no part while it has the value.
@@ -47,7 +49,7 @@ const BOTH: [&str; 2] = [
     "d40b8e2796a3f15c0e6b4d89273fa5c1,7c1f0e9a4b6d2358a1e7c94f0b3d6825",
 ];
 const NEW: &str = "d40b8e2796a3f15c0e6b4d89273fa5c1";
-const OPEN: &[(&str, &str)] = &[("bind", "0.0.0.0:{port}"), ("insecure", "1")];
+const OPEN: &[(&str, &str)] = &[("bind", "0.0.0.0:{port}"), ("advertise", "127.0.0.1:{port}"), ("insecure", "1")];
 
 /// The rows of `make test`.
 const QUICK: &str = "value_max,replicas";
@@ -58,7 +60,7 @@ const ROWS: &[Row] = &[
         start: &[("join", "{seeds},{moved seeds}")],
         ..row("bind", &[("127.0.0.2:{port}", Works), ("127.0.0.1:{port}", Works)])
     },
-    Row { start: OPEN, ..row("advertise", &[("127.0.0.2:{port}", Works), ("", Works)]) },
+    Row { start: OPEN, ..row("advertise", &[("127.0.0.2:{port}", Works), ("127.0.0.1:{port}", Works)]) },
     row("join", &[("{seeds},{moved seeds}", Works), ("{seeds}", Works)]),
     row("join_wait_ms", &[("10000", Works), ("0", Works)]),
     row("two_host_failover", &[("1", Works), ("0", Works)]),
@@ -67,7 +69,7 @@ const ROWS: &[Row] = &[
     row("zone", &[("of-{name}", Works), ("", Works)]),
     row("cluster_id", &[("shop", Differs), ("ephpm", Differs)]),
     Row { start: OPEN, ..row("insecure", &[("0", Refused), ("1", Works)]) },
-    row("role", &[("member", Works), ("client", Refused), ("auto", Works)]),
+    row("role", &[("member", Works), ("client", WorksOnOne), ("auto", Works)]),
     row("runtime", &[("thread", Works), ("process", Works)]),
     row("timeout_ms", &[("10000", Works), ("50", Works)]),
     row("conditional_timeout_ms", &[("10000", Works), ("100", Works)]),
@@ -152,7 +154,8 @@ impl Site {
         if name == "node_id" {
             host.plan.name = value;
         }
-        if node != 0 {
+        // A running node takes new secrets.
+        if node != 0 && name != "secret" {
             becomes(&host.client(0), &format!("ephpm_kv_info()['node_pid'] === {node}"), "false");
         }
         self.hosts.insert(at, host);
@@ -233,7 +236,7 @@ fn play(row: &Row) -> String {
     let load = Load::start(&site.clients(), &Work { keys, per_request: 2, seed: seed() });
     let mut before = Works;
     for &(value, effect) in row.steps {
-        for at in 0..3 {
+        for at in 0..if effect == WorksOnOne { 1 } else { 3 } {
             println!("{}: host {at} gets {value:?}", row.name);
             let logged = site.hosts[at].log().len();
             site.change(at, row.name, value);

@@ -62,7 +62,7 @@ impl Reason {
             Self::Silent => "is silent on TCP (paused, cut off or behind a firewall)",
             Self::NotJoined => "has not joined its cluster",
             Self::NoQuorum => "has no quorum",
-            Self::WrongSecret => "has another secret (ephpm_kv.secret or secret_file)",
+            Self::WrongSecret => "has another secret (ephpm_kv.secret or ephpm_kv.secret_file)",
             Self::OtherProtocol => "speaks another protocol",
             Self::Settings => "has unusable or different settings",
             Self::NoNode => "has no node that answers",
