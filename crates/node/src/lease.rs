@@ -29,8 +29,8 @@ pub struct Lease {
     pub agreed: agreed::AgreedClaims,
     /// By node id: the send time of the latest request whose reply vouched for this node.
     vouched: BTreeMap<String, u64>,
-    /// By owner, its generation and claimant: when this node told the claimant that the owner is gone.
-    fenced: BTreeMap<(String, u64, String), u64>,
+    /// By owner, its generation and claimant.
+    fenced: BTreeMap<(String, u64, String), Fence>,
     /// By node id: when a member left the view.
     gone: BTreeMap<String, u64>,
     /// By node id and origin: since when a segment may hold the lease for slots that the table does not name.
@@ -41,6 +41,20 @@ pub struct Lease {
     is_asking: bool,
     /// This node has cast its last vote.
     has_left: bool,
+}
+
+/// This node has told a claimant that an owner is gone.
+#[derive(Clone, Copy, Debug)]
+struct Fence {
+    at_ms: u64,
+    /// The connection of the claim.
+    stream: u64,
+}
+
+impl Fence {
+    fn lasts(self, now_ms: u64) -> bool {
+        now_ms < self.at_ms + FENCE_MS
+    }
 }
 
 /// The state of this node's own lease.
@@ -135,8 +149,8 @@ impl Lease {
     /// Whether this node's replies may count towards the quorum of a node. They do if this generation of it is in the
     /// view, knows the voters, and is not fenced.
     pub fn vouches_for(&self, view: &View, node_id: &str, generation: u64, now_ms: u64) -> bool {
-        let is_fence = |((owner, of, _), at_ms): (&(String, u64, String), &u64)| {
-            (owner.as_str(), *of) == (node_id, generation) && now_ms < at_ms + FENCE_MS
+        let is_fence = |((owner, of, _), fence): (&(String, u64, String), &Fence)| {
+            (owner.as_str(), *of) == (node_id, generation) && fence.lasts(now_ms)
         };
         view.member(node_id).is_some_and(|member| member.info.generation == generation)
             && !self.has_left
@@ -150,17 +164,22 @@ impl Lease {
     }
 
     /// Stops vouching for this generation of `owner`, because this node tells `claimant` that it is gone.
-    pub fn fence(&mut self, owner: &str, generation: u64, claimant: &str, now_ms: u64) {
-        self.fenced.insert((owner.to_owned(), generation, claimant.to_owned()), now_ms);
+    pub fn fence(&mut self, owner: &str, generation: u64, claimant: &str, stream: u64, now_ms: u64) {
+        self.fenced.insert((owner.to_owned(), generation, claimant.to_owned()), Fence { at_ms: now_ms, stream });
+    }
+
+    /// Lifts the fences of the claims on this connection. A claim on another one may be later, although it has come first.
+    pub fn unclaim(&mut self, stream: u64) {
+        self.fenced.retain(|_, fence| fence.stream != stream);
     }
 
     /// Lets the last claim of `claimant` and its fences begin anew. Returns `false` if they have run out: this
     /// node may have vouched for the owner since.
     pub fn prolong(&mut self, claimant: &str, now_ms: u64) -> bool {
         let Some(agreed_ms) = self.agreed.prolong(claimant, now_ms) else { return false };
-        for ((_, _, by), at_ms) in &mut self.fenced {
-            if by == claimant && *at_ms == agreed_ms {
-                *at_ms = now_ms;
+        for ((_, _, by), fence) in &mut self.fenced {
+            if by == claimant && fence.at_ms == agreed_ms {
+                fence.at_ms = now_ms;
             }
         }
         true
@@ -168,7 +187,7 @@ impl Lease {
 
     /// Lifts the fences that were set for `claimant`, which has announced its takeover.
     pub fn lift_fences(&mut self, claimant: &str, now_ms: u64) {
-        self.fenced.retain(|(_, _, by), at_ms| by != claimant && now_ms < *at_ms + FENCE_MS);
+        self.fenced.retain(|(_, _, by), fence| by != claimant && fence.lasts(now_ms));
     }
 
     /// The members that have left the view so lately that this node must not claim their slots.

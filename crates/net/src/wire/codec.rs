@@ -94,6 +94,7 @@ mod kind {
     pub const UNWITNESSED: u8 = 0x54;
     pub const COMPARE: u8 = 0x55;
     pub const SYNC_CELLS: u8 = 0x56;
+    pub const UNCLAIM: u8 = 0x57;
 
     pub const PONG: u8 = 0x81;
     pub const REPLY: u8 = 0x82;
@@ -169,6 +170,7 @@ pub fn encode_request(id: u64, request: &Request, out: &mut BytesMut) {
             put_slots(out, slots);
             out.put_u32_le(*left_ms);
         }),
+        Request::Unclaim => encode_frame(kind::UNCLAIM, id, out, |_| ()),
         Request::Prolong => encode_frame(kind::PROLONG, id, out, |_| ()),
         Request::Raise { term, keys } => encode_frame(kind::RAISE, id, out, |out| {
             out.put_u64_le(term.to_bits());
@@ -424,6 +426,7 @@ pub fn decode_request(frame: Frame) -> Result<(u64, Request), WireError> {
         kind::SYNC_CELLS => Request::SyncCells { cursor: r.u64()?, cells: takeover::cells(r)? },
         kind::UNWITNESSED => Request::Unwitnessed { slots: slots(r)?, left_ms: r.u32()? },
         kind::PROLONG => Request::Prolong,
+        kind::UNCLAIM => Request::Unclaim,
         kind::RAISE => Request::Raise { term: r.term()?, keys: takeover::raised_keys(r)? },
         kind::ANNOUNCE => Request::Announce { slots: slots(r)?, term: r.term()?, provisional: false },
         kind::ANNOUNCE_PROVISIONAL => Request::Announce { slots: slots(r)?, term: r.term()?, provisional: true },

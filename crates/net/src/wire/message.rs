@@ -528,6 +528,8 @@ pub enum Request {
     },
     /// The sender's takeover is still under way, so its fences must begin anew. `Voided`: they have ended.
     Prolong,
+    /// The sender has given up the claims that it has sent on this connection, so their fences end.
+    Unclaim,
     /// Names the slots that were taken over without any witness.
     Unwitnessed {
         /// All that the sender knows of.

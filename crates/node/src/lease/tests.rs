@@ -41,9 +41,19 @@ fn after_a_gap_the_lease_needs_a_confirmation_that_began_after_it() {
 fn a_fence_lasts_until_the_takeover_or_its_timeout() {
     let (mut lease, view) = (Lease::default(), view("abc", &gossip("bc")));
     assert!(lease.vouches_for(&view, "b", 1, 0) && !lease.vouches_for(&view, "b", 2, 0));
-    lease.fence("b", 1, "c", 0);
+    lease.fence("b", 1, "c", 7, 0);
     assert!(!lease.vouches_for(&view, "b", 1, FENCE_MS - 1) && lease.vouches_for(&view, "b", 1, FENCE_MS));
     lease.lift_fences("c", 1);
+    assert!(lease.vouches_for(&view, "b", 1, 1));
+}
+
+#[test]
+fn a_claimant_lifts_only_the_fences_of_the_same_connection() {
+    let (mut lease, view) = (Lease::default(), view("abc", &gossip("bc")));
+    lease.fence("b", 1, "c", 7, 0);
+    lease.unclaim(6);
+    assert!(!lease.vouches_for(&view, "b", 1, 1));
+    lease.unclaim(7);
     assert!(lease.vouches_for(&view, "b", 1, 1));
 }
 
@@ -52,7 +62,7 @@ fn a_fence_is_prolonged_only_while_it_lasts() {
     let mut lease = Lease::default();
     let view = view("abc", &gossip("bc"));
     assert!(!lease.prolong("c", 0), "there is no claim");
-    lease.fence("b", 1, "c", 0);
+    lease.fence("b", 1, "c", 7, 0);
     lease.agreed.record("c", BTreeMap::new(), 0);
     assert!(lease.prolong("c", 1_000));
     assert!(!lease.vouches_for(&view, "b", 1, FENCE_MS + 999));

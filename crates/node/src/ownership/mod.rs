@@ -22,7 +22,7 @@ use std::time::Duration;
 
 use kv_net::cluster::{Phase, View};
 use kv_net::dataplane::Peer;
-use kv_net::wire::message::{Request, Response, SlotRange};
+use kv_net::wire::message::{Request, Response, SlotRange, Standing};
 use kv_store::placement::{self, Placement};
 use kv_store::record::{Term, WriteId};
 use kv_store::segment::position::WakeState;
@@ -296,11 +296,22 @@ impl Ownership {
                 (inner.stale, inner.scanned_at) = (false, Instant::now());
             }
             let settled = self.acquire().await;
-            self.inner.lock().claimed = SlotSet::new();
+            self.unclaim();
             self.inner.lock().stale |= !settled;
             self.claiming.store(false, Ordering::Release);
         }
         self.remind();
+    }
+
+    /// Ends a claim that has taken no slot. Its fences would keep an owner that has returned from its lease.
+    fn unclaim(&self) {
+        if std::mem::replace(&mut self.inner.lock().claimed, SlotSet::new()).is_empty() {
+            return;
+        }
+        let view = self.peers.view();
+        for member in self.peers.consulted(&view).iter().filter(|member| Standing::is_in(member.info.protocol)) {
+            _ = self.peers.send(&member.info.node_id, Request::Unclaim);
+        }
     }
 
     /// Runs one round of claims. Returns `false` if another round is needed.
@@ -643,7 +654,13 @@ impl Ownership {
         let (owners, gone) = self.other_owners(&peer.node_id, &slots);
         // If one of these owners returns during the takeover, this node must not vouch for it.
         for (node_id, cell) in gone.iter().filter_map(|node_id| Some((node_id, self.peers.cell(node_id)?))) {
-            self.peers.lease().fence(node_id, cell.generation.load(Ordering::Acquire), &peer.node_id, now_ms);
+            self.peers.lease().fence(
+                node_id,
+                cell.generation.load(Ordering::Acquire),
+                &peer.node_id,
+                peer.stream,
+                now_ms,
+            );
         }
         let terms = self.peers.owners().by_term(&slots);
         self.peers.lease().agreed.record(&peer.node_id, terms, now_ms);

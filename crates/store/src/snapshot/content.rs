@@ -213,7 +213,7 @@ pub fn correct_age(store: &Store, mut input: impl Read + Seek, ahead_ms: i64) ->
     let (segment, clock) = (store.segment(), store.clock());
     let age = segment.age(clock).filter(|_| segment.has_loaded(header.stamp));
     let age = age.ok_or_else(|| io::Error::other("it is not the one that was loaded"))?;
-    let age_ms = age.present.ms_since(header.aged_to).saturating_add_signed(-ahead_ms);
+    let age_ms = age.present.wall_ms().saturating_sub(header.aged_to.wall_ms()).saturating_add_signed(-ahead_ms);
     segment.guess_time(header.stamp, age_ms, clock);
     segment.set_age(Age { present: header.aged_to.plus_ms(age_ms), source: AgeSource::WallClocks, ..age }, clock);
     let source = source_of(&header, age_ms, clock);

@@ -237,6 +237,7 @@ fn arb_takeover_request() -> impl Strategy<Value = Request> {
         (any::<u64>(), vec((0..SLOTS as u16, any::<u16>()), 0..4))
             .prop_map(|(cursor, cells)| Request::SyncCells { cursor, cells }),
         Just(Request::Prolong),
+        Just(Request::Unclaim),
         any::<u32>()
             .prop_map(|left_ms| Request::Unwitnessed { slots: vec![SlotRange { first: 7, count: 2 }], left_ms }),
         (arb_term(), vec(raised, 0..4)).prop_map(|(term, keys)| Request::Raise { term, keys }),

@@ -144,6 +144,10 @@ impl PeerHandler {
             Request::SyncCells { cursor, cells } => {
                 to_the_end(node.replicator.clone().serve_cells(peer.node_id.clone(), cursor, cells))
             }
+            Request::Unclaim => {
+                node.peers.lease().unclaim(peer.stream);
+                Answer::Now(Response::Done)
+            }
             Request::Prolong => {
                 let is_prolonged = node.peers.lease().prolong(&peer.node_id, node.peers.since_boot_ms());
                 Answer::Now(if is_prolonged { Response::Done } else { Response::Voided })

@@ -183,6 +183,21 @@ fn a_takeover_that_outlasts_the_fences_keeps_the_lease() {
     assert_eq!(stage.store(1).stats().entries, VALUES);
 }
 
+#[test]
+fn an_owner_that_returns_during_a_takeover_does_not_wait_for_the_fences() {
+    let mut stage = Stage::of(4);
+    stage.cut(&[0], &[1, 2, 3], Traffic::All);
+    for (from, to) in [(1, 2), (1, 3), (2, 1), (2, 3), (3, 1), (3, 2)] {
+        stage.run.world.network.lock().slow(from, to, (100, 100));
+    }
+    stage.until("n0 is out of the view", |it| it.sees(1, 0).is_none());
+    stage.run.pass(1_200);
+    stage.until("n1 claims", |it| it.node(1).ownership.is_claiming());
+    stage.run.pass(200);
+    stage.mend(&[0], &[1, 2, 3]);
+    stage.within(2_000, "n0 has the lease", |it| it.has_lease(0));
+}
+
 /// n1 sends n2 no claim while it pulls the keys of n2. A takeover without n2 would be provisional.
 #[test]
 fn a_claimant_with_the_lease_waits_for_a_late_member_of_its_quorum() {
