@@ -155,7 +155,7 @@ impl Site {
             host.plan.name = value;
         }
         // A running node takes new secrets.
-        if node != 0 && name != "secret" {
+        if node != 0 && !name.starts_with("secret") {
             becomes(&host.client(0), &format!("ephpm_kv_info()['node_pid'] === {node}"), "false");
         }
         self.hosts.insert(at, host);
