@@ -10,7 +10,7 @@ function whileChildEnds(callable $handler, callable $wait): mixed
 {
     pcntl_signal(SIGCHLD, $handler);
     // It repeats, in case this process was not waiting yet.
-    $child = proc_open('while kill -CHLD $PPID; do sleep 0.05; done 2>/dev/null', [], $pipes);
+    $child = proc_open('while kill -CHLD ' . getmypid() . '; do sleep 0.05; done 2>/dev/null', [], $pipes);
     try {
         return $wait();
     } catch (Exception $thrown) {
