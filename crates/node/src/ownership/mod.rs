@@ -305,7 +305,7 @@ impl Ownership {
 
     /// Ends a claim that has taken no slot. Its fences would keep an owner that has returned from its lease.
     fn unclaim(&self) {
-        if std::mem::replace(&mut self.inner.lock().claimed, SlotSet::new()).is_empty() {
+        if std::mem::take(&mut self.inner.lock().claimed).is_empty() {
             return;
         }
         let view = self.peers.view();
