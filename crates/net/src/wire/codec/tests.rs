@@ -19,7 +19,7 @@ use crate::wire::message::{
 /// The second range of request types.
 const FURTHER: std::ops::RangeInclusive<u8> = kind::WAS_CONNECTED..=kind::MEET;
 const RESPONSES: std::ops::RangeInclusive<u8> = 0x81..=0x8b;
-const OF_TAKEOVER: std::ops::RangeInclusive<u8> = kind::SURVEY..=kind::SYNC_CELLS;
+const OF_TAKEOVER: std::ops::RangeInclusive<u8> = kind::SURVEY..=kind::UNCLAIM;
 
 fn is_request(kind: u8) -> bool {
     let ranges = [kind::REQUESTS, FURTHER, OF_TAKEOVER, kind::SEAL..=kind::SEAL];
