@@ -97,7 +97,7 @@ has_total() {
 }
 compare_totals() {
     local total degraded
-    ! grep -cv '^counted ' $work/answers || { echo 'requests have failed or were refused' && return 1; }
+    ! grep -nv -m 5 '^counted ' $work/answers || { echo 'requests have failed or were refused' && return 1; }
     read -r total degraded < <(awk '{ total += $2; degraded += $3 } END { print total, degraded }' $work/answers)
     soon has_total "$total" && echo "so far $total increments, $degraded of them degraded; each host has $total" >$work/result
 }
