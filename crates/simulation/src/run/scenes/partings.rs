@@ -25,6 +25,14 @@ fn cut(stage: &mut Stage) {
     stage.run.pass(GOES_ON_MS);
 }
 
+/// `from` sets the key, and the link is back until `to` has it.
+fn cross_in_a_flap(stage: &mut Stage, from: HostIndex, to: HostIndex, value: &'static [u8]) {
+    stage.set(from, value);
+    stage.mend(SMALL, LARGE);
+    stage.until(&format!("n{to} has the key"), |it| it.has(to, value));
+    cut(stage);
+}
+
 fn stop_one_by_one(stage: &mut Stage, side: &[HostIndex]) {
     for place in side.iter().rev() {
         stop(stage, &[*place]);
@@ -121,10 +129,7 @@ fn a_backup_from_a_cut_that_has_ended_brings_no_value_back() {
 #[test]
 fn a_value_that_has_crossed_in_a_flap_stays_deleted() {
     let mut stage = cut_in_two(&[0, 1, 2], false);
-    stage.set(0, b"old");
-    stage.mend(SMALL, LARGE);
-    stage.until("n2 has the key", |it| it.has(2, b"old"));
-    cut(&mut stage);
+    cross_in_a_flap(&mut stage, 0, 2, b"old");
     fail_over(&mut stage, SMALL);
     stop(&mut stage, &[0]);
     stage.play(Fault::Start, &[0]);
@@ -139,10 +144,7 @@ fn a_value_that_has_crossed_in_a_flap_stays_deleted() {
 fn a_value_that_has_crossed_in_a_flap_stays_deleted_after_restarts_of_its_writer() {
     let mut stage = cut_in_two(&[2, 0, 1], false);
     fail_over(&mut stage, SMALL);
-    stage.set(2, b"old");
-    stage.mend(SMALL, LARGE);
-    stage.until("n0 has the key", |it| it.has(0, b"old"));
-    cut(&mut stage);
+    cross_in_a_flap(&mut stage, 2, 0, b"old");
     if !stage.is_authority(2) {
         fail_over(&mut stage, SMALL);
     }
@@ -158,10 +160,7 @@ fn a_value_that_has_crossed_in_a_flap_outlives_a_crash_of_its_writer() {
     fail_over(&mut stage, SMALL);
     stage.save(SMALL);
     let saved = stage.run.hosts[2].disk.as_ref().map(|disk| disk.snapshot.clone()).expect("a snapshot");
-    stage.set(2, b"new");
-    stage.mend(SMALL, LARGE);
-    stage.until("n0 has the key", |it| it.has(0, b"new"));
-    cut(&mut stage);
+    cross_in_a_flap(&mut stage, 2, 0, b"new");
     stage.play(Fault::KillHost, SMALL);
     stage.run.hosts[2].disk.as_mut().expect("a disk").snapshot = saved;
     stage.play(Fault::Start, SMALL);
