@@ -2,7 +2,7 @@
 
 use kv_store::clock::Clock;
 use kv_store::record::{Body, Key, KeyBuf, KeyState, Term};
-use kv_store::store::{Joined, Store, StoreOptions, WriteRole, counter_value};
+use kv_store::store::{Inherited, Joined, Store, StoreOptions, WriteRole, counter_value};
 
 const KEY: Key<'static> = Key { namespace: b"", name: b"report" };
 const SESSION: Key<'static> = Key { namespace: b"", name: b"session:{anne}" };
@@ -178,4 +178,23 @@ fn a_caller_remembers_the_counter_of_an_unanswered_increment_beside_a_raised_tom
     caller.apply_copy(&whole(&owner, KEY), true);
     let shares = whole(&caller, KEY).state.counted().unwrap().clone();
     assert!(shares.iter().any(|it| (it.incarnation.origin, it.incarnation.stamp) == (owner.segment().origin(), stamp)));
+}
+
+/// The owner replays the first two calls, and is cut off before it answers.
+#[test]
+fn a_replayed_counter_stays_below_the_next_delete_when_its_owner_drops_its_copies() {
+    let (owner, writer) = (host(), host());
+    owner.incr(KEY, 1, None, OWNER).unwrap();
+    writer.apply_copy(&whole(&owner, KEY), true);
+    writer.del(KEY, WriteRole::Degraded).unwrap();
+    writer.segment().hlc_observe(writer.segment().hlc(writer.clock()).plus_ms(1_000), writer.clock());
+    writer.incr(KEY, 1, None, WriteRole::Degraded).unwrap();
+    owner.replay(&whole(&writer, KEY), TERM);
+    writer.del(KEY, WriteRole::Degraded).unwrap();
+    writer.adopt_as_owner(KEY, TERM.skip(1), true);
+
+    assert_eq!(owner.forget_copies(0, &Inherited::default()), Ok(None));
+    owner.apply_copy(&whole(&writer, KEY), true);
+    let merged = whole(&owner, KEY).state;
+    assert!(merged.is_tombstone(), "{merged:?}");
 }

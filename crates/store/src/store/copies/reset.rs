@@ -190,7 +190,7 @@ impl Locked<'_> {
         };
         let shares: Shares = item.shares.iter().filter(stays).copied().collect();
         let shares = if is_owed { shares } else { shares.to_send(|| self.inner.hlc()) };
-        let kept = Item {
+        let mut kept = Item {
             shares,
             term: Term::NONE,
             // A neighbour's diverged write may build on the stamp.
@@ -202,6 +202,8 @@ impl Locked<'_> {
         if item.form != Form::Counter || kept.shares.list.is_empty() {
             self.free_entry(reference);
         } else {
+            // The stamp alone would look later than the writer's next calls.
+            kept.note_written_at(key, item.written_at());
             self.save(key, hash, Some(reference), &kept, Content::Shares, None)?;
         }
         let dropped = item.shares.iter().filter(|it| is_owed && item.form == Form::Counter && !stays(it));

@@ -60,7 +60,7 @@ impl Item {
     }
 
     /// The stamp of its last write, or else of its begin.
-    fn written_at(&self) -> Stamp {
+    pub fn written_at(&self) -> Stamp {
         let noted = |it: &Share| if let Name::Restamped(at) = it.name { Some(at) } else { None };
         self.shares.iter().filter(|it| it.read_at == self.stamp).find_map(noted).unwrap_or(self.stamp)
     }
