@@ -47,8 +47,8 @@ pub struct Lease {
 #[derive(Clone, Copy, Debug)]
 struct Fence {
     at_ms: u64,
-    /// The connection of the claim.
-    stream: u64,
+    /// The connection of the claim. `None`: claims have come on several, and the last to arrive may be the earlier one.
+    stream: Option<u64>,
 }
 
 impl Fence {
@@ -165,12 +165,15 @@ impl Lease {
 
     /// Stops vouching for this generation of `owner`, because this node tells `claimant` that it is gone.
     pub fn fence(&mut self, owner: &str, generation: u64, claimant: &str, stream: u64, now_ms: u64) {
-        self.fenced.insert((owner.to_owned(), generation, claimant.to_owned()), Fence { at_ms: now_ms, stream });
+        let key = (owner.to_owned(), generation, claimant.to_owned());
+        let before = self.fenced.get(&key).filter(|fence| fence.lasts(now_ms));
+        let stream = before.is_none_or(|fence| fence.stream == Some(stream)).then_some(stream);
+        self.fenced.insert(key, Fence { at_ms: now_ms, stream });
     }
 
     /// Lifts the fences of the claims on this connection. A claim on another one may be later, although it has come first.
     pub fn unclaim(&mut self, stream: u64) {
-        self.fenced.retain(|_, fence| fence.stream != stream);
+        self.fenced.retain(|_, fence| fence.stream != Some(stream));
     }
 
     /// Lets the last claim of `claimant` and its fences begin anew. Returns `false` if they have run out: this

@@ -58,6 +58,16 @@ fn a_claimant_lifts_only_the_fences_of_the_same_connection() {
 }
 
 #[test]
+fn a_late_claim_that_was_given_up_leaves_the_fence_of_the_next() {
+    let (mut lease, view) = (Lease::default(), view("abc", &gossip("bc")));
+    let (earlier, next) = (6, 7);
+    lease.fence("b", 1, "c", next, 0);
+    lease.fence("b", 1, "c", earlier, 1);
+    lease.unclaim(earlier);
+    assert!(!lease.vouches_for(&view, "b", 1, 2));
+}
+
+#[test]
 fn a_fence_is_prolonged_only_while_it_lasts() {
     let mut lease = Lease::default();
     let view = view("abc", &gossip("bc"));
