@@ -1,8 +1,11 @@
 //! What must survive when writes without an owner meet those of other hosts.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
 use kv_store::clock::Clock;
-use kv_store::record::{Body, Key, KeyBuf, KeyState, Term};
-use kv_store::store::{Inherited, Joined, Store, StoreOptions, WriteRole, counter_value};
+use kv_store::record::{Body, Key, KeyBuf, KeyState, Name, Term};
+use kv_store::store::{Inherited, Joined, Replayed, Store, StoreOptions, WriteRole, counter_value};
 
 const KEY: Key<'static> = Key { namespace: b"", name: b"report" };
 const SESSION: Key<'static> = Key { namespace: b"", name: b"session:{anne}" };
@@ -169,7 +172,7 @@ fn a_caller_remembers_the_counter_of_an_unanswered_increment_beside_a_raised_tom
     owner.del(KEY, OWNER).unwrap();
     caller.apply_copy(&whole(&owner, KEY), true);
     let table = caller.segment().table();
-    table.member(1).origin.store(owner.segment().origin(), std::sync::atomic::Ordering::Release);
+    table.member(1).origin.store(owner.segment().origin(), Ordering::Release);
     table.set_owner(kv_store::placement::slot(KEY.name), kv_store::segment::table::Owner::Member(1), TERM);
     let stamp = caller.segment().hlc(caller.clock());
     caller.expect_counter(KEY, (None, None), (stamp, stamp));
@@ -180,16 +183,23 @@ fn a_caller_remembers_the_counter_of_an_unanswered_increment_beside_a_raised_tom
     assert!(shares.iter().any(|it| (it.incarnation.origin, it.incarnation.stamp) == (owner.segment().origin(), stamp)));
 }
 
-/// The owner replays the first two calls, and is cut off before it answers.
-#[test]
-fn a_replayed_counter_stays_below_the_next_delete_when_its_owner_drops_its_copies() {
-    let (owner, writer) = (host(), host());
+/// An owner and a writer. The owner has replayed a delete and a new counter, and its answer is lost.
+fn after_a_replayed_counter(ttl_ms: Option<u64>) -> (Store, Store, Arc<AtomicU64>) {
+    let (clock, owners_time) = Clock::manual(1_000_000);
+    let owner = Store::open(crate::seeded::segment(2 << 20), clock, host().options());
+    let writer = host();
     owner.incr(KEY, 1, None, OWNER).unwrap();
     writer.apply_copy(&whole(&owner, KEY), true);
     writer.del(KEY, WriteRole::Degraded).unwrap();
     writer.segment().hlc_observe(writer.segment().hlc(writer.clock()).plus_ms(1_000), writer.clock());
-    writer.incr(KEY, 1, None, WriteRole::Degraded).unwrap();
+    writer.incr(KEY, 1, ttl_ms, WriteRole::Degraded).unwrap();
     owner.replay(&whole(&writer, KEY), TERM);
+    (owner, writer, owners_time)
+}
+
+#[test]
+fn a_replayed_counter_stays_below_the_next_delete_when_its_owner_drops_its_copies() {
+    let (owner, writer, _) = after_a_replayed_counter(None);
     writer.del(KEY, WriteRole::Degraded).unwrap();
     writer.adopt_as_owner(KEY, TERM.skip(1), true);
 
@@ -197,4 +207,57 @@ fn a_replayed_counter_stays_below_the_next_delete_when_its_owner_drops_its_copie
     owner.apply_copy(&whole(&writer, KEY), true);
     let merged = whole(&owner, KEY).state;
     assert!(merged.is_tombstone(), "{merged:?}");
+}
+
+#[test]
+fn a_replayed_counter_stays_below_the_next_delete_when_it_gets_a_new_stamp() {
+    let (owner, writer, _) = after_a_replayed_counter(None);
+    writer.del(KEY, WriteRole::Degraded).unwrap();
+    assert_eq!(owner.forget_copies(0, &Inherited::default()), Ok(None));
+
+    let successor = host();
+    let long_after = whole(&owner, KEY).state.stamp.plus_ms(3_600_000);
+    successor.segment().hlc_observe(long_after, successor.clock());
+    successor.segment().annex().horizon.set(long_after);
+    successor.merge_handoff(&whole(&owner, KEY), TERM.skip(1));
+    assert!(whole(&successor, KEY).state.stamp > long_after);
+
+    successor.replay(&whole(&writer, KEY), TERM.skip(1));
+    let merged = whole(&successor, KEY).state;
+    assert!(merged.is_tombstone(), "{merged:?}");
+}
+
+#[test]
+fn the_expiry_of_a_replayed_counter_stays_below_the_next_set() {
+    let (owner, writer, owners_time) = after_a_replayed_counter(Some(500));
+    owners_time.fetch_add(600, Ordering::Relaxed);
+    let repeated = whole(&writer, KEY);
+    writer.set(KEY, b"next", None, WriteRole::Degraded).unwrap();
+
+    let Replayed::Yielded(Some(state)) = owner.replay(&repeated, TERM) else { panic!("replayed twice") };
+    let answer = KeyState { key: KeyBuf::new(KEY), state };
+    writer.settle_replay(&answer, repeated.state.diverged.unwrap(), false);
+    writer.apply_copy(&answer, true);
+    owner.replay(&whole(&writer, KEY), TERM);
+    assert_eq!(whole(&writer, KEY).state.body, Body::Bytes("next".into()));
+    assert_eq!(whole(&owner, KEY).state.body, Body::Bytes("next".into()));
+}
+
+/// The sender may be leaving, and the quorum's owner has never had the counter.
+#[test]
+fn a_provisional_owner_owes_the_shares_that_it_has_taken() {
+    let (provisional, sender) = (host(), host());
+    provisional.segment().annex().provisional.set(kv_store::placement::slot(KEY.name), true);
+    provisional.segment().table().revoke_lease();
+    sender.incr(KEY, 6, Some(60_000), WriteRole::Degraded).unwrap();
+    let mut sent = whole(&sender, KEY);
+    let Body::Counter(shares) = &mut sent.state.body else { panic!("no counter") };
+    // As the share of a short limit.
+    shares.list[0].name = Name::Plain(sender.segment().origin());
+    provisional.merge_handoff(&sent, TERM);
+    assert!(provisional.is_pending(KEY));
+
+    let heard_at = provisional.segment().hlc(provisional.clock());
+    assert_eq!(provisional.forget_copies(0, &Inherited { heard_at, ..Inherited::default() }), Ok(None));
+    assert_eq!(counter_value(&whole(&provisional, KEY).state), Some(6));
 }

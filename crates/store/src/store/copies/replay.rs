@@ -2,7 +2,7 @@
 
 use super::merge::{ended, read, stamp_of_end};
 use crate::kind::Kind;
-use crate::record::{Body, Diverged, Key, KeyState, Shares, State, Term};
+use crate::record::{Body, Diverged, Key, KeyState, Name, Shares, State, Term};
 use crate::store::memory::item::{Content, Form, Item};
 use crate::store::memory::layout::Meta;
 use crate::store::memory::room::Room;
@@ -175,11 +175,14 @@ impl Locked<'_> {
         }
         let stamp = stamp_of_end(found.as_ref().map(|(_, item)| item), sent);
         // The sender may have a later counter by now. The tombstone must end it too, or that one would take its stamp.
-        let expired = found.filter(|(_, item)| item.form == Form::Counter).map(|(_, item)| item.incarnation);
-        let incarnation = expired.filter(|later| later.follows(sent.incarnation)).unwrap_or(sent.incarnation);
+        let expired = found.map(|(_, item)| item).filter(|item| item.form == Form::Counter);
+        let later = expired.as_ref().map(|item| item.incarnation).filter(|later| later.follows(sent.incarnation));
+        let incarnation = later.unwrap_or(sent.incarnation);
+        let shares = expired.iter().flat_map(|item| item.shares.iter());
+        let notes = shares.filter(|it| matches!(it.name, Name::Restamped(_))).copied().collect();
         let WriteRole::Owner { term } = change.role else { return None };
         // In a higher term the tombstone would outrank this owner's later writes.
-        let (term, body) = (term.min(sent.term), Body::Tombstone(Shares::default()));
+        let (term, body) = (term.min(sent.term), Body::Tombstone(notes));
         Some(State { term, stamp, incarnation, ttl_ms: None, diverged: None, kind: None, body })
     }
 

@@ -180,7 +180,8 @@ impl Locked<'_> {
             // Only a counter that the cluster still has can tell whether it has a share.
             _ if inherited.expired && !(is_known && share.incarnation == item.incarnation) => false,
             name if name.is_detached() => is_owed || share.incarnation == item.incarnation,
-            _ if is_absorbing => is_owed,
+            // No owner has had a counter without a term.
+            _ if is_absorbing || is_owed && item.term == Term::NONE => is_owed,
             _ if is_unheard(share.read_at, inherited.heard_at)
                 && (is_known || may_be_owed || item.term == Term::NONE) =>
             {

@@ -76,10 +76,12 @@ impl Facts<'_> {
         };
         join_into(&mut item, theirs.shares.iter(), self.stamp)?;
         if local.is_none() && state.stamp <= state.incarnation.stamp {
-            item.note_written_at(self.key, state.incarnation.stamp);
+            let begun_at = if theirs.has_begun_without_owner() { state.incarnation.stamp } else { theirs.written_at() };
+            item.note_written_at(self.key, begun_at);
         }
-        item.flags |=
-            Meta::DIRTY | if theirs.shares.iter().any(|it| it.unconfirmed() != 0) { Meta::PENDING } else { 0 };
+        // A sender that is leaving relies on the answer, also on that of a provisional owner.
+        let is_owed = is_provisional || theirs.shares.iter().any(|it| it.unconfirmed() != 0);
+        item.flags |= Meta::DIRTY | if is_owed { Meta::PENDING } else { 0 };
         Ok(Handoff::Join(item))
     }
 
