@@ -74,6 +74,8 @@ pub struct Peers {
     owners: Mutex<Arc<Owners>>,
     health: Mutex<Health>,
     parting: Mutex<Option<Parting>>,
+    /// By slot: the term in which this node has searched in vain for bytes, after a failover.
+    bytes_away: Mutex<BTreeMap<u16, Term>>,
     /// Another member reports that a member is away. This node may never have seen that one.
     others_miss: AtomicBool,
     /// Notified when owners or the view change. Wakes the calls that wait for an owner.
@@ -131,6 +133,7 @@ impl Peers {
             clock,
             lease: Mutex::default(),
             parting: Mutex::default(),
+            bytes_away: Mutex::default(),
             health: Mutex::new(health),
             inner: Mutex::new(PeersState {
                 view,
@@ -292,6 +295,16 @@ impl Peers {
     /// Set while the two sides of a failover become one. Take no other lock while you hold it.
     pub fn parting(&self) -> MutexGuard<'_, Option<Parting>> {
         self.parting.lock()
+    }
+
+    /// Records that no host in reach has the bytes of this slot's placeholders.
+    pub fn note_bytes_away(&self, slot: u16) {
+        self.bytes_away.lock().insert(slot, self.table().term(slot));
+    }
+
+    /// Whether only the other side of a failover can have those bytes. The claim at a meeting begins a new term, and ends that.
+    pub fn are_bytes_away(&self, slot: u16) -> bool {
+        self.segment.annex().has_failed_over() && self.bytes_away.lock().get(&slot) == Some(&self.table().term(slot))
     }
 
     /// Keeps a received `copy` out if this side of a failover has ended or replaced it. Errors: Busy, MemoryFull, Damaged.

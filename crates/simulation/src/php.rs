@@ -201,6 +201,9 @@ impl Thread {
             route if matches!(call.op, Op::Get { .. }) && needs_node(&machine.store, call.key.as_key(), route) => {
                 self.ask_directly(now, record, host, workload)
             }
+            _ if call.op == (Op::Get { bytes: true }) && machine.store.lacks_bytes(call.key.as_key()) == Ok(true) => {
+                self.ask_directly(now, record, host, workload)
+            }
             Route::Here(_, true) if workload.records[record].op.is_conditional() => {
                 self.ask_directly(now, record, host, workload)
             }

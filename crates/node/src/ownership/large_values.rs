@@ -139,7 +139,8 @@ impl Ownership {
         let mut missing = Missing::new();
         loop {
             let all_answered;
-            (missing, all_answered) = self.fetch_bytes(&|slot| self.peers.table().owns(slot), missing).await;
+            let is_wanted = |slot| self.peers.table().owns(slot) && !self.peers.are_bytes_away(slot);
+            (missing, all_answered) = self.fetch_bytes(&is_wanted, missing).await;
             let timeout = if all_answered { GIVE_UP_AFTER } else { GIVE_UP_ON_SILENCE_AFTER };
             let (gone, left): (Missing, Missing) =
                 missing.into_iter().partition(|(_, lacking)| lacking.since.elapsed() >= timeout);
@@ -160,6 +161,7 @@ impl Ownership {
     }
 
     /// Declares values lost. Does nothing without quorum and lease: the other side of a partition may have the bytes.
+    /// So may that of a failover, and a write would erase them there. The placeholder then stays, and reads as missing.
     fn give_up(&self, missing: Missing) {
         let table = self.peers.table();
         if !self.peers.view().quorum || !table.holds_lease(self.store.clock().now_ms()) {
@@ -169,7 +171,13 @@ impl Ownership {
         for (key, Lacking { held, older: copy, .. }) in missing {
             let slot = placement::slot(key.as_key().name);
             let copy = copy.filter(|copy| !copy.state.is_tombstone());
-            if self.peers.table().owns(slot) && self.store.give_up(&held, copy.as_ref(), table.term(slot)) {
+            if !table.owns(slot) {
+                continue;
+            }
+            if self.store.segment().annex().has_failed_over() {
+                self.peers.note_bytes_away(slot);
+                deleted += 1;
+            } else if self.store.give_up(&held, copy.as_ref(), table.term(slot)) {
                 *(if copy.is_some() { &mut older } else { &mut deleted }) += 1;
                 let written = self.store.state(key.as_key()).ok().flatten();
                 // A script may have written the key meanwhile.

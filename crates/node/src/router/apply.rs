@@ -62,6 +62,9 @@ impl Router {
         if is_conditional && !holds_lease {
             return Ok((super::refused(call), None));
         }
+        if holds_lease {
+            self.clear_for(call, term);
+        }
         let is_confirmed = is_conditional && !matches!(caller, Caller::Independent(_));
         let position = is_confirmed.then(|| self.replicator.position());
         // The release of a session is never undone.

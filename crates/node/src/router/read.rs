@@ -7,7 +7,7 @@ use kv_net::wire::message::{Call, DirectCalls, Keeps, Reply, Request, Response};
 use kv_store::error::NoReply::NotApplied;
 use kv_store::error::{CallResult, Cause, Refusal};
 use kv_store::placement;
-use kv_store::record::{Body, KeyBuf, KeyState, State};
+use kv_store::record::{Body, KeyBuf, KeyState, State, Term};
 use kv_store::store::{Applied, Op, Outcome};
 use tokio::time::Instant;
 
@@ -39,7 +39,7 @@ impl Router {
         loop {
             match self.target(slot, false) {
                 Target::Here(_) => {
-                    if call.op.needs_bytes() {
+                    if self.lacks_bytes(&call) {
                         self.fetch_missing_bytes(&call.key, slot, self.end_of(deadline)).await;
                     }
                     return self.read_as_owner(&call);
@@ -85,7 +85,8 @@ impl Router {
 
     /// Reads this host's copy. If it cannot be read, the reply is degraded, and the caller reads its own copy.
     pub(super) fn read_as_owner(&self, call: &Call) -> Reply {
-        match self.local_state(call) {
+        let is_there = |state: &State| !matches!(state.body, Body::Placeholder { .. }) || !self.are_bytes_away(call);
+        match self.local_state(call).map(|state| state.filter(is_there)) {
             Ok(state) if is_placeholder(&state) && call.op.needs_bytes() => read_reply(None, true),
             Ok(state) => read_reply(state, !self.peers.table().holds_lease(self.store.clock().now_ms())),
             Err(refusal) => Reply { outcome: Outcome::Refused(refusal), state: None, degraded: true },
@@ -101,7 +102,22 @@ impl Router {
 
     /// Whether this host has a placeholder of a value whose bytes the operation needs.
     pub(super) fn lacks_bytes(&self, call: &Call) -> bool {
-        call.op.needs_bytes() && self.store.lacks_bytes(call.key.as_key()) == Ok(true)
+        call.op.needs_bytes() && self.store.lacks_bytes(call.key.as_key()) == Ok(true) && !self.are_bytes_away(call)
+    }
+
+    fn are_bytes_away(&self, call: &Call) -> bool {
+        self.peers.are_bytes_away(placement::slot(call.key.as_key().name))
+    }
+
+    /// Deletes a value whose bytes are away, if `call` would write on top of it.
+    pub(super) fn clear_for(&self, call: &Call, term: Term) {
+        let builds_on_value = call.op.needs_bytes() || call.op.is_conditional() && call.op.written().is_some();
+        if builds_on_value
+            && self.are_bytes_away(call)
+            && let Ok(Some(held)) = self.store.held(call.key.as_key())
+        {
+            self.store.give_up(&held, None, term);
+        }
     }
 
     /// Reads this host's copy if that suffices, or else a replica's. The reply is degraded.

@@ -312,7 +312,12 @@ impl Annex {
         self.failed_over_at.get() != Stamp::NONE
     }
 
-    /// Notes that it does so `now`, unless that is known.
+    /// Whether the two sides of a failover may have just met, and lack each other's keys.
+    pub fn is_merging_sides(&self) -> bool {
+        self.has_failed_over() && self.apart_since.get() != Stamp::NONE
+    }
+
+    /// Notes a failover `now`, unless that is known.
     pub fn note_failover(&self, now: Stamp) {
         if !self.has_failed_over() {
             self.failed_over_at.set(now);

@@ -3,6 +3,7 @@
 use super::failovers::{fail_over, restart, stop};
 use super::stage::{GOES_ON_MS, SPREAD_MS, Stage, Traffic};
 use super::*;
+use crate::history::Ret;
 
 const LARGE: &[HostIndex] = &[0, 1];
 const SMALL: &[HostIndex] = &[2];
@@ -219,4 +220,63 @@ fn a_degraded_expiry_brings_no_deleted_value_back_before_the_meeting_or_after_th
         stage.run.pass(held_ms);
         assert_ends_as(&mut stage, None);
     }
+}
+
+const BYTES: &[u8] = &[b'x'; 2_000];
+
+/// n2 has only the placeholder, fails over, and ends its search for the bytes.
+fn without_the_bytes() -> Stage {
+    let mut stage = Stage::empty(3);
+    stage.run.shorten_absences();
+    stage.run.world.config.replicas = 1;
+    stage.place_key(&[0, 1, 2]);
+    stage.bring_up(&[0, 1, 2]);
+    stage.set(0, BYTES);
+    stage.until("n2 has a placeholder", |it| it.has_placeholder(2));
+    stage.run.pass(GOES_ON_MS);
+    cut(&mut stage);
+    fail_over(&mut stage, SMALL);
+    stage.run.pass_quietly(40_000);
+    stage
+}
+
+#[track_caller]
+fn assert_owner_has(stage: &mut Stage, value: &[u8]) {
+    stage.mend(SMALL, LARGE);
+    stage.until("all hosts serve", |it| it.all_serve() && it.is_authority(0));
+    stage.run.pass(GOES_ON_MS);
+    assert!(stage.has(0, value), "{:?}", stage.state(0));
+}
+
+#[test]
+fn a_side_that_lacks_the_bytes_of_a_value_reads_a_miss_and_erases_nothing() {
+    let mut stage = without_the_bytes();
+    assert_eq!(stage.call(2, Op::Get { bytes: true }), Ret::Done(false));
+    assert!(!stage.run.workload.records.last().expect("the read").degraded);
+    assert_owner_has(&mut stage, BYTES);
+}
+
+#[test]
+fn a_side_that_lacks_the_bytes_of_a_value_can_use_its_key_again() {
+    let append = Op::Append { value: "new".into(), kind: None };
+    for write in [append, Op::SetNx { value: "new".into(), ttl_ms: None, kind: None }] {
+        let mut stage = without_the_bytes();
+        stage.call(2, write);
+        assert_owner_has(&mut stage, b"new");
+    }
+}
+
+#[test]
+fn a_delete_counts_at_an_owner_of_the_other_side_that_has_yet_to_pull_the_key() {
+    let mut stage = cut_in_two(&[2, 0, 1], false);
+    stage.until("n0 has taken the slot", |it| it.is_authority(0));
+    stage.set(0, b"token");
+    fail_over(&mut stage, SMALL);
+    stage.run.pass(GOES_ON_MS);
+    stage.mend(SMALL, LARGE);
+    stage.until("n2 has met the others", |it| it.node(2).peers.parting().is_some());
+    assert_eq!(stage.state(2), None);
+    let term = stage.table(2).own_term(stage.slot()).expect("its slot");
+    stage.store(2).del(stage.key(), WriteRole::Owner { term }).expect("a delete");
+    assert_ends_as(&mut stage, None);
 }

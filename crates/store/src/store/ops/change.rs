@@ -338,6 +338,15 @@ impl Locked<'_> {
         Ok(reference)
     }
 
+    /// [`Self::remove`] for a script's delete. While the sides of a failover merge, the caller may have a key that its owner
+    /// has yet to pull.
+    pub fn delete(&mut self, change: &Change<'_>) -> Result<(bool, Option<u32>), Fail> {
+        if self.area.segment().annex().is_merging_sides() && self.find(change.key, change.hash).is_none() {
+            return Ok((false, self.end_missing(change)?));
+        }
+        self.remove(change)
+    }
+
     /// Deletes the key. Returns whether it existed, and the tombstone that was written, if any.
     pub fn remove(&mut self, change: &Change<'_>) -> Result<(bool, Option<u32>), Fail> {
         let (found, now_ms) = self.open(change);
@@ -391,11 +400,19 @@ impl Locked<'_> {
     /// Writes a tombstone for a key without an entry, if other hosts may have missed its eviction and still have it.
     fn end_evicted(&mut self, change: &Change<'_>, now_ms: u64) -> Result<Option<u32>, Fail> {
         let unsent_ms = self.area.global().unsent_eviction_ms.load(Ordering::Relaxed);
-        if unsent_ms == 0 || now_ms.saturating_sub(unsent_ms) > TOMBSTONE_GRACE_MS || change.role == WriteRole::Degraded
-        {
+        if unsent_ms == 0 || now_ms.saturating_sub(unsent_ms) > TOMBSTONE_GRACE_MS {
             return Ok(None);
         }
-        let item = self.new_incarnation(change, None, Form::Tombstone, self.inner.tombstone_expiry(now_ms));
+        self.end_missing(change)
+    }
+
+    /// As the owner, writes a tombstone for a key without an entry.
+    fn end_missing(&mut self, change: &Change<'_>) -> Result<Option<u32>, Fail> {
+        if change.role == WriteRole::Degraded {
+            return Ok(None);
+        }
+        let expires_at = self.inner.tombstone_expiry(self.inner.clock.now_ms());
+        let item = self.new_incarnation(change, None, Form::Tombstone, expires_at);
         self.put_item(change, None, &item, Content::Shares).map(Some)
     }
 
@@ -585,7 +602,7 @@ impl Store {
     /// Deletes the key and returns whether it existed. Errors: Busy.
     pub fn del(&self, key: Key<'_>, role: WriteRole) -> Result<bool, Refusal> {
         let change = self.change(key, role);
-        self.run(change.hash, |locked| locked.remove(&change).map(|(was_there, _)| was_there))
+        self.run(change.hash, |locked| locked.delete(&change).map(|(was_there, _)| was_there))
     }
 
     /// Sets the time to live (milliseconds, above 0), or removes it. Returns whether the key existed. Errors: Busy.

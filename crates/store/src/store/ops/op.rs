@@ -302,7 +302,7 @@ impl Locked<'_> {
                 let (decision, reference) = self.limit(change, rule, *hit)?;
                 (Outcome::Decided(decision), reference)
             }
-            Op::Del => done(self.remove(change)?),
+            Op::Del => done(self.delete(change)?),
             Op::Expire { ttl_ms } => done(self.set_expiry(change, *ttl_ms)?),
             Op::Get { .. } | Op::LimitAll(_) => unreachable!("these are no transaction on one key"),
         };
