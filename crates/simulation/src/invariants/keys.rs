@@ -207,7 +207,9 @@ impl Check<'_> {
         let key = self.run.workload.keys[self.key].key.as_key();
         let has_fallback =
             || self.run.running().any(|(_, _, process)| process.node.store.replaced(key).unwrap().is_some());
-        if has_expired || states().any(|state| is_whole(state) || is_later(state)) || has_fallback() {
+        // An absent host keeps its placeholder after the tombstone is gone.
+        let is_deleted = || self.history.deletes.values().flatten().any(is_later);
+        if has_expired || states().any(|state| is_whole(state) || is_later(state)) || has_fallback() || is_deleted() {
             return;
         }
         let exception = excuses::lost_bytes(self.run, holders.keys().copied());

@@ -208,10 +208,7 @@ impl Scripts {
         // A quorum that resumes from its snapshots numbers its voter sets from 1 again.
         let has_resumed = self.absence.has_lone_stop && self.run.chronicle.second_cluster_at.is_some();
         let is_excused = |it: &Invariant| {
-            may_fail_over && of_one_cluster.contains(it)
-                || has_resumed && *it == Invariant::OneVoterSet
-                // An absent host may have the placeholder of a deleted session. The judge demands the bytes at the end.
-                || self.absence.lasted_ms != 0 && *it == Invariant::BytesExist
+            may_fail_over && of_one_cluster.contains(it) || has_resumed && *it == Invariant::OneVoterSet
         };
         let broken = self.run.watcher.broken.0.iter().filter(|(it, _)| !is_excused(it));
         verdict.violations.extend(broken.map(|(_, what)| what.clone()));
