@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use support::cluster::Cluster;
+use support::host::Host;
 use support::{PATIENCE, poll, signal, size};
 
 /// Starts two hosts whose nodes are separate processes. Also returns the pid of host0's node.
@@ -185,17 +186,16 @@ fn a_large_value_that_a_host_reads_often_is_read_there_until_it_changes() {
 fn requests_that_contend_for_a_session_lose_no_write() {
     let mut cluster = Cluster::new(4);
     cluster.hosts[0].run("ephpm_kv_set('session:{busy}', 'n|i:0;', 600);");
-    let code = &format!(
-        "use_sessions(); session_id('busy');
-        for ($writes = $i = 0; $i < {}; $i++, usleep(mt_rand(0, 1500))) {{
+    let code = "use_sessions(); session_id('busy');
+        for ($writes = $i = 0; $i < 150; $i++, usleep(mt_rand(0, 1500))) {
             session_start(); $_SESSION['n']++; usleep(mt_rand(0, 600)); $writes += (int)session_write_close();
-        }}
-        echo $writes;",
-        size(150, 1_500)
-    );
+        }
+        echo $writes;";
+    // Each round has a deadline of its own. One for all would measure the machine.
+    let visit = |host: &mut Host| (0..size(1, 10)).map(|_| host.run(code).parse::<u64>().unwrap()).sum::<u64>();
     let writes: u64 = std::thread::scope(|scope| {
-        let threads: Vec<_> = cluster.hosts.iter_mut().map(|host| scope.spawn(|| host.run(code))).collect();
-        threads.into_iter().map(|thread| thread.join().unwrap().parse::<u64>().unwrap()).sum()
+        let threads: Vec<_> = cluster.hosts.iter_mut().map(|host| scope.spawn(move || visit(host))).collect();
+        threads.into_iter().map(|thread| thread.join().unwrap()).sum()
     });
     assert_eq!(cluster.hosts[0].run("echo ephpm_kv_get_fresh('session:{busy}');"), format!("n|i:{writes};"));
 }
