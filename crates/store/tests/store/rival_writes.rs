@@ -261,3 +261,20 @@ fn a_provisional_owner_owes_the_shares_that_it_has_taken() {
     assert_eq!(provisional.forget_copies(0, &Inherited { heard_at, ..Inherited::default() }), Ok(None));
     assert_eq!(counter_value(&whole(&provisional, KEY).state), Some(6));
 }
+
+/// The handoff has waited during the pause. Its window has ended everywhere else.
+#[test]
+fn a_woken_owner_carries_no_share_of_another_host_into_the_next_counter() {
+    let (woken, caller) = (host(), host());
+    let heard_at = woken.segment().hlc(woken.clock());
+    woken.incr(KEY, 1, Some(2_000), OWNER).unwrap();
+    caller.apply_copy(&whole(&woken, KEY), true);
+    caller.incr(KEY, 10, None, WriteRole::Degraded).unwrap();
+    woken.merge_handoff(&whole(&caller, KEY), TERM);
+
+    let inherited =
+        Inherited { heard_at, has_lost_time: true, leased_at: whole(&woken, KEY).state.stamp, ..Inherited::default() };
+    woken.segment().annex().heard_at.set(heard_at);
+    assert_eq!(woken.forget_copies(0, &inherited), Ok(None));
+    assert_eq!(counter_value(&whole(&woken, KEY).state), Some(1));
+}

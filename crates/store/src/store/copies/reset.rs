@@ -165,6 +165,7 @@ impl Locked<'_> {
         }
         // A walk that is repeated meets its own result.
         let is_known = !has_begun_alone || item.is_remnant();
+        let may_be_new = !is_known || self.inner.has_begun_unheard(&item);
         let has_unsent = !key.is_limit() && item.shares.open_share().is_some_and(|it| it.unconfirmed() != 0);
         let is_owed = has_unsent || item.has(Meta::PENDING);
         // A short limit has no detached lane, so any of its shares may be undelivered.
@@ -176,7 +177,7 @@ impl Locked<'_> {
             _ if has_begun_apart => true,
             name if name.is_of(self.inner.origin()) => is_owed || name.is_detached() || !is_absorbing,
             // Its handoff may have waited during the pause, while another owner has counted it in a window that has ended.
-            _ if inherited.has_lost_time && !is_known && item.expires_at != 0 => false,
+            _ if inherited.has_lost_time && may_be_new && item.expires_at != 0 => false,
             // Only a counter that the cluster still has can tell whether it has a share.
             _ if inherited.expired && !(is_known && share.incarnation == item.incarnation) => false,
             name if name.is_detached() => is_owed || share.incarnation == item.incarnation,
