@@ -313,8 +313,13 @@ impl SessionHost for Thread {
         Ok(state.and_then(|state| if let Body::Bytes(bytes) = state.body { Some(bytes) } else { None }))
     }
 
-    async fn get_fresh(&self, _: Key<'_>) -> Result<Option<Bytes>, Refusal> {
-        unreachable!("every visitor locks its session")
+    async fn get_fresh(&self, key: Key<'_>) -> Result<Option<Bytes>, Refusal> {
+        let route = caller::route(self.store.segment().table(), placement::slot(key.name), self.now_ms());
+        if !caller::needs_node(&self.store, key, route) {
+            return self.get(key).await;
+        }
+        let reply = self.ask_node(&Call::new(KeyBuf::new(key), Op::Get { bytes: true })).await;
+        Ok(reply.state.as_ref().and_then(kv_store::store::text_of))
     }
 
     async fn ask_directly(&self, calls: DirectCalls) -> Option<Vec<Reply>> {

@@ -268,6 +268,10 @@ impl Session {
     async fn deliver(&self, host: &impl SessionHost) {
         let begun_ms = host.now_ms();
         host.reconcile(&self.key).await;
+        if !host.degraded() && self.awaits_replay(host.store()) == Ok(true) {
+            // Members refuse the copies of a host that has just returned. The write goes ahead of any call.
+            let _ = host.get_fresh(self.key.as_key()).await;
+        }
         busy_owner::await_replay(host, self.key.as_key(), begun_ms).await;
     }
 

@@ -24,6 +24,21 @@ struct Client {
     owner: Store,
     config: Config,
     owner_has_lease: bool,
+    takes_offers: bool,
+}
+
+impl Client {
+    fn new() -> Self {
+        Self { store: store(), owner: store(), config: Config::default(), owner_has_lease: true, takes_offers: true }
+    }
+
+    fn hand_off(&self) {
+        if self.owner_has_lease {
+            let state = self.store.state(KEY).unwrap().unwrap();
+            self.owner.replay(&KeyState { key: KeyBuf::new(KEY), state }, Term::with_count(1));
+            send(&self.owner, &self.store, u32::MAX);
+        }
+    }
 }
 
 impl SessionHost for Client {
@@ -44,6 +59,7 @@ impl SessionHost for Client {
     }
 
     async fn get_fresh(&self, key: Key<'_>) -> Result<Option<Bytes>, Refusal> {
+        self.hand_off();
         self.get(key).await
     }
 
@@ -67,11 +83,9 @@ impl SessionHost for Client {
         self.owner.del(key, WriteRole::Degraded)
     }
 
-    async fn reconcile(&self, key: &KeyBuf) {
-        if self.owner_has_lease {
-            let state = self.store.state(KEY).unwrap().unwrap();
-            self.owner.replay(&KeyState { key: key.clone(), state }, Term::with_count(1));
-            send(&self.owner, &self.store, u32::MAX);
+    async fn reconcile(&self, _: &KeyBuf) {
+        if self.takes_offers {
+            self.hand_off();
         }
     }
 
@@ -81,7 +95,7 @@ impl SessionHost for Client {
 #[tokio::test]
 async fn bytes_from_the_side_with_fewer_writes_do_not_get_the_version_of_the_other_side() {
     let busy_side = store();
-    let client = Client { store: store(), owner: store(), config: Config::default(), owner_has_lease: false };
+    let client = Client { owner_has_lease: false, ..Client::new() };
     let write = |value: &str| {
         busy_side.set(KEY, value.as_bytes(), Some(TTL_MS), WriteRole::Owner { term: Term::from_bits(1) }).unwrap()
     };
@@ -107,11 +121,25 @@ async fn bytes_from_the_side_with_fewer_writes_do_not_get_the_version_of_the_oth
 /// Otherwise the request would begin the session anew, and overwrite the login.
 #[tokio::test]
 async fn a_session_that_reaches_its_owner_just_after_a_miss_is_found() {
-    let client = Client { store: store(), owner: store(), config: Config::default(), owner_has_lease: true };
+    let client = Client::new();
     client.store.set(KEY, b"login", Some(TTL_MS), WriteRole::Degraded).unwrap();
 
     let mut session = Session::new(b"", b"anne").unwrap();
     session.open(&client, OPENING).await.unwrap();
     assert!(!client.store.state(KEY).unwrap().unwrap().awaits_replay());
     assert_eq!(session.data(), b"login");
+}
+
+/// The visitor's next request may read it there at once.
+#[tokio::test]
+async fn a_write_of_a_host_whose_copies_are_refused_has_reached_the_owner_when_it_returns() {
+    let client = Client { takes_offers: false, ..Client::new() };
+    client.owner.set(KEY, b"login", Some(TTL_MS), WriteRole::Owner { term: Term::with_count(1) }).unwrap();
+    send(&client.owner, &client.store, u32::MAX);
+
+    let mut session = Session::new(b"", b"anne").unwrap();
+    session.version = client.store.held(KEY).unwrap().map(|held| held.incarnation);
+    session.degraded = true;
+    session.write(&client, b"login and a click", TTL_MS, false).await.unwrap();
+    assert_eq!(client.owner.state(KEY).unwrap().unwrap().body, Body::Bytes("login and a click".into()));
 }
