@@ -281,6 +281,24 @@ fn a_large_value_survives_takeover_and_handover() {
 }
 
 #[test]
+fn a_large_value_of_forgotten_hosts_is_missing_and_its_key_is_free() {
+    let mut cluster = cluster(3, &[("replicas", "0")]);
+    let key = &cluster.keys_owned_by("host2", "gone", 1)[0];
+    set(&mut cluster.hosts[2], key, 'v', LARGE, 600.0);
+    cluster.hosts[0].becomes(&format!("ephpm_kv_count_prefix('{key}', local: true)"), "1");
+    cluster.hosts.drain(1..).for_each(|host| _ = host.kill());
+    let host = &mut cluster.hosts[0];
+    host.becomes("@ephpm_kv_forget(['host1', 'host2'])", "true");
+    poll("the search has ended", 2 * PATIENCE, || {
+        (host.metric("ephpm_kv_values_lost_total") == 1.0).then_some(()).ok_or(host.spec.stderr())
+    });
+    assert_eq!(read(host, key), ("absent".into(), false));
+    let calls = ["exists($k)", "strlen($k)", "cas($k, 'a', 'b')", "setnx($k, 'new')", "get($k)"];
+    let calls = calls.map(|call| format!("ephpm_kv_{call}")).join(", ");
+    assert_eq!(host.run(&format!("$k = '{key}'; echo json_encode([{calls}]);")), r#"[false,0,false,true,"new"]"#);
+}
+
+#[test]
 fn above_copy_all_max_only_replicas_have_copies_and_every_host_reads_right() {
     let mut cluster = cluster(4, &[("copy_all_max", "2"), ("replicas", "1")]);
     for number in 0..40 {

@@ -257,6 +257,7 @@ impl Host {
         let access = self.access()?;
         if let ReadRoute::Here { holds_lease } = access.route_read(key)
             && !access.must_ask_owner(key, false)
+            && !access.may_be_lost(key)
         {
             access.record(Some(key), OpKind::Get, holds_lease);
             return access.store.ttl(key);
@@ -546,6 +547,11 @@ impl SegmentAccess {
             && (fresh || held_locks::distrusts_copies(now_ms))
             && needs_node(&self.store, key, self.route(key))
             && (fresh || !held_locks::has_caught_up(now_ms(), || self.catch_up()))
+    }
+
+    /// Whether the copy of `key` is a placeholder that its owner may read as missing, as after a failover.
+    pub(super) fn may_be_lost(&self, key: Key<'_>) -> bool {
+        self.segment.annex().has_failed_over() && self.store.lacks_bytes(key) == Ok(true) && self.can_ask()
     }
 
     /// Whether a node runs that can fetch a value from another host.

@@ -115,6 +115,7 @@ impl SegmentAccess {
     pub(super) fn local_state(&self, key: Key<'_>, read: Read) -> Result<Option<Option<State>>, Refusal> {
         if let ReadRoute::Here { holds_lease } = self.route_read(key)
             && !self.must_ask_owner(key, read.fresh)
+            && !self.may_be_lost(key)
         {
             let state = self.store.state_up_to(key, if read.bytes { u32::MAX } else { 0 })?;
             let suffices = !read.bytes || !matches!(state, Some(State { body: Body::Placeholder { .. }, .. }));

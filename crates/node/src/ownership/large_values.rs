@@ -174,7 +174,8 @@ impl Ownership {
             if !table.owns(slot) {
                 continue;
             }
-            if self.store.segment().annex().has_failed_over() {
+            // Every hit of a limit is a write, and its owner's scripts do not ask the node.
+            if self.store.segment().annex().has_failed_over() && !key.as_key().is_limit() {
                 self.peers.note_bytes_away(slot);
                 deleted += 1;
             } else if self.store.give_up(&held, copy.as_ref(), table.term(slot)) {

@@ -62,8 +62,8 @@ impl Router {
         if is_conditional && !holds_lease {
             return Ok((super::refused(call), None));
         }
-        if holds_lease {
-            self.clear_for(call, term);
+        if holds_lease && let Some(outcome) = self.clear_for(call, term) {
+            return Ok((Reply { outcome, state: None, degraded: false }, None));
         }
         let is_confirmed = is_conditional && !matches!(caller, Caller::Independent(_));
         let position = is_confirmed.then(|| self.replicator.position());

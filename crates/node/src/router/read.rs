@@ -109,15 +109,17 @@ impl Router {
         self.peers.are_bytes_away(placement::slot(call.key.as_key().name))
     }
 
-    /// Deletes a value whose bytes are away, if `call` would write on top of it.
-    pub(super) fn clear_for(&self, call: &Call, term: Term) {
+    /// Lets a write find its key missing if the value's bytes are away. Returns the outcome of one that fails then: it
+    /// must not delete the value.
+    pub(super) fn clear_for(&self, call: &Call, term: Term) -> Option<Outcome> {
         let builds_on_value = call.op.needs_bytes() || call.op.is_conditional() && call.op.written().is_some();
-        if builds_on_value
-            && self.are_bytes_away(call)
-            && let Ok(Some(held)) = self.store.held(call.key.as_key())
-        {
-            self.store.give_up(&held, None, term);
+        let held = (builds_on_value && self.are_bytes_away(call)).then(|| self.store.held(call.key.as_key()))?;
+        let held = held.ok().flatten().filter(|held| !held.whole)?;
+        if matches!(call.op, Op::Cas { expected: Some(_), .. }) {
+            return Some(Outcome::Done(false));
         }
+        self.store.give_up(&held, None, term);
+        None
     }
 
     /// Reads this host's copy if that suffices, or else a replica's. The reply is degraded.

@@ -253,6 +253,8 @@ fn a_side_that_lacks_the_bytes_of_a_value_reads_a_miss_and_erases_nothing() {
     let mut stage = without_the_bytes();
     assert_eq!(stage.call(2, Op::Get { bytes: true }), Ret::Done(false));
     assert!(!stage.run.workload.records.last().expect("the read").degraded);
+    let swap = Op::Cas { expected: Some("old".into()), new: Some("new".into()), ttl_ms: None, kind: None };
+    assert_eq!(stage.call(2, swap), Ret::Done(false));
     assert_owner_has(&mut stage, BYTES);
 }
 
