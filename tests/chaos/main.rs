@@ -119,7 +119,7 @@ fn an_injected_resurrected_delete_is_found() {
 #[test]
 #[ignore = "planted faults; make chaos"]
 fn an_injected_increment_that_slips_past_a_freeze_is_found() {
-    caught("slip:1", Menu::Rolling, &["sums", "one order"]);
+    caught("slip:1", Menu::Rolling, &["sums", "one order", "as on one host"]);
 }
 
 #[test]
