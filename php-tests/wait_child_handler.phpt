@@ -10,7 +10,9 @@ function whileChildEnds(callable $handler, callable $wait): mixed
 {
     pcntl_signal(SIGCHLD, $handler);
     // It repeats, in case this process was not waiting yet.
-    $child = proc_open('while kill -CHLD ' . getmypid() . '; do sleep 0.05; done 2>/dev/null', [], $pipes);
+    // It outlives a fatal error, so it must not keep the test's output open.
+    $script = 'while kill -CHLD ' . getmypid() . '; do sleep 0.05; done';
+    $child = proc_open($script, [1 => ["null"], 2 => ["null"]], $pipes);
     try {
         return $wait();
     } catch (Exception $thrown) {
