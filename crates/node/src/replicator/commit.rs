@@ -11,7 +11,7 @@ use kv_store::placement;
 use kv_store::record::{Body, Key, KeyBuf, KeyState};
 use kv_store::segment::table::Owner;
 use parking_lot::Mutex;
-use tokio::sync::{Notify, watch};
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::Replicator;
@@ -48,13 +48,15 @@ pub(super) struct Commits {
     /// The timer of [`Replicator::hurry_soon`] runs.
     is_soon: AtomicBool,
     /// The slots of the commits that wait, by the pass that each has requested.
-    open: watch::Sender<BTreeMap<u64, u16>>,
+    open: Mutex<BTreeMap<u64, u16>>,
+    /// It wakes the handovers in their order. A `watch` does so at random, and a seed would not repeat its run.
+    closed: Notify,
 }
 
 impl Commits {
     /// The slots of the commits that wait, the oldest first.
     pub(super) fn slots(&self) -> Vec<u16> {
-        self.open.borrow().values().copied().collect()
+        self.open.lock().values().copied().collect()
     }
 }
 
@@ -63,7 +65,8 @@ struct OpenCommit<'a>(&'a Commits, u64);
 
 impl Drop for OpenCommit<'_> {
     fn drop(&mut self) {
-        self.0.open.send_modify(|open| _ = open.remove(&self.1));
+        self.0.open.lock().remove(&self.1);
+        self.0.closed.notify_waiters();
     }
 }
 
@@ -120,7 +123,7 @@ impl Replicator {
         let (targets, is_for_all) =
             (std::mem::take(&mut *self.commits.targets.lock()), self.commits.is_for_all.swap(false, Ordering::Relaxed));
         let all = self.drain_all().await;
-        let is_awaited = !self.commits.open.borrow().is_empty();
+        let is_awaited = !self.commits.open.lock().is_empty();
         self.post_waiting_of(|node_id, receiver| {
             (is_for_all || targets.contains(node_id)) && (is_awaited || receiver.unacked.len() < BUSY_UNACKED)
         });
@@ -156,7 +159,7 @@ impl Replicator {
         let slot = placement::slot(key.as_key().name);
         self.choose_targets(slot, witness);
         let pass = self.request_pass();
-        self.commits.open.send_modify(|open| _ = open.insert(pass, slot));
+        self.commits.open.lock().insert(pass, slot);
         let _open = OpenCommit(&self.commits, pass);
         // The positions before and after each attempt to send the key. One that has arrived is enough.
         let mut attempts: Vec<(u64, u64)> = Vec::new();
@@ -242,8 +245,13 @@ impl Replicator {
     /// would have to refuse and undo the call.
     pub async fn await_frozen_commits(&self, deadline: Instant) {
         let is_frozen = |slot: &u16| self.peers.table().owner(*slot) == Owner::Frozen;
-        let mut open = self.commits.open.subscribe();
-        let _ = tokio::time::timeout_at(deadline, open.wait_for(|open| !open.values().any(is_frozen))).await;
+        loop {
+            let closed = self.commits.closed.notified();
+            let is_open = self.commits.open.lock().values().any(is_frozen);
+            if !is_open || tokio::time::timeout_at(deadline, closed).await.is_err() {
+                return;
+            }
+        }
     }
 
     /// One of two hosts can be a quorum alone, but the other continues from its own copy if this one dies. So a commit
