@@ -16,8 +16,7 @@ use super::SessionHost;
 pub(super) fn are_out_of_reach(host: &impl SessionHost, key: Key<'_>) -> bool {
     let table = host.store().segment().table();
     // A silent replica gets only pings, so its circuit breaker opens later than that of the owner.
-    let answers = |cell: &MemberCell| cell.takes_calls() && cell.timeouts_in_a_row.load(Relaxed) == 0;
-    !table.is_complete() && indices(host, key).is_some_and(|all| !all.iter().any(|index| answers(table.member(*index))))
+    !table.is_complete() && indices(host, key).is_some_and(|all| !all.iter().any(|it| table.member(*it).answers()))
 }
 
 /// Whether a lock on `key` needs the owner and all replicas, and one of them answers no pings.

@@ -211,6 +211,11 @@ impl MemberCell {
     pub fn takes_calls(&self) -> bool {
         self.is_present() && self.breaker_open.load(Ordering::Relaxed) == 0
     }
+
+    /// Whether it takes calls, and has had no timeout since its last answer.
+    pub fn answers(&self) -> bool {
+        self.takes_calls() && self.timeouts_in_a_row.load(Ordering::Relaxed) == 0
+    }
 }
 
 impl Table {

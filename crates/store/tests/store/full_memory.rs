@@ -474,6 +474,23 @@ fn tombstones_of_short_lived_keys_go_first() {
     assert!(["session:{anne}", "price"].iter().all(|name| host.store.state(key(name)).unwrap().is_some()));
 }
 
+/// The owner may have been cut off before it has sent the tombstone to a third host, which has the counter.
+#[test]
+fn the_tombstones_of_an_owner_that_does_not_answer_go_last() {
+    for timeouts in [0, 1] {
+        let (owner, other) = (Host::owner(), Host::with(2, SEGMENT, Some(|_| true)));
+        let table = other.store.segment().table();
+        table.set_owner(kv_store::placement::slot(b"hits"), Owner::Member(1), TERM);
+        table.member(1).presence.store(1, Ordering::Relaxed);
+        table.member(1).timeouts_in_a_row.store(timeouts, Ordering::Relaxed);
+        owner.write(Kind::Counter, "hits").unwrap();
+        assert_eq!(owner.store.del(key("hits"), OWNER), Ok(true));
+        owner.drain().iter().for_each(|copy| assert_eq!(other.store.apply_copy(copy, true), Applied::Stored));
+        other.flood(Kind::Tombstone);
+        assert_eq!(other.store.state(key("hits")).unwrap().is_some(), timeouts != 0);
+    }
+}
+
 #[test]
 fn a_delete_reaches_the_copies_of_a_key_whose_eviction_was_never_sent() {
     let (owner, other) = (Host::owner(), Host::with(2, 2 << 20, Some(|_| false)));

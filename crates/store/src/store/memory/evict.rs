@@ -158,6 +158,14 @@ impl Locked<'_> {
         (self.inner.options.clustered && table.is_self(owner) && !self.inner.is_provisional(key)).then_some(term)
     }
 
+    /// Whether the entry's slot has no owner, or one that does not answer.
+    fn may_change_owner(&self, reference: u32) -> bool {
+        let table = self.area.segment().table();
+        let slot = || placement::slot(self.key_of(reference, &mut Vec::new()).0.name);
+        let answers = |owner: Owner| table.is_self(owner) || owner.index().is_some_and(|it| table.member(it).answers());
+        self.inner.options.clustered && !answers(table.owner(slot()))
+    }
+
     /// How much an entry is worth keeping, from 0 to [`Meta::USES_MAX`].
     pub(super) fn uses_of(&self, reference: u32) -> u8 {
         let entry = self.area.checked_entry(reference);
@@ -170,6 +178,8 @@ impl Locked<'_> {
             }
             Kind::Limit if meta.has(Meta::COUNTER | Meta::OWN) && meta.uses() != 0 => meta.uses().max(of_count(value)),
             kind if kind.is_cached() || kind == Kind::Limit => meta.uses(),
+            // Its owner may not have sent it to all members, and the next one collects it from here.
+            Kind::Tombstone if self.may_change_owner(reference) => Meta::USES_MAX,
             // Few hosts can have a copy of a key that has lived for less than a second. A session's version is no time.
             Kind::Tombstone => {
                 let lived_ms = entry.stamp().ms_apart(entry.incarnation().stamp);
