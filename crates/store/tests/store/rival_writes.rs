@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use kv_store::clock::Clock;
-use kv_store::record::{Body, Key, KeyBuf, KeyState, Name, Term};
-use kv_store::store::{Inherited, Joined, Replayed, Store, StoreOptions, WriteRole, counter_value};
+use kv_store::record::{Body, Key, KeyBuf, KeyState, Name, Stamp, Term};
+use kv_store::store::{Inherited, Joined, Op, Replayed, Store, StoreOptions, WriteRole, counter_value};
 
 const KEY: Key<'static> = Key { namespace: b"", name: b"report" };
 const SESSION: Key<'static> = Key { namespace: b"", name: b"session:{anne}" };
@@ -171,10 +171,7 @@ fn a_caller_remembers_the_counter_of_an_unanswered_increment_beside_a_raised_tom
     owner.incr(KEY, 1, None, OWNER).unwrap();
     owner.del(KEY, OWNER).unwrap();
     caller.apply_copy(&whole(&owner, KEY), true);
-    let table = caller.segment().table();
-    table.member(1).origin.store(owner.segment().origin(), Ordering::Release);
-    table.set_owner(kv_store::placement::slot(KEY.name), kv_store::segment::table::Owner::Member(1), TERM);
-    let stamp = caller.segment().hlc(caller.clock());
+    let stamp = next_call(&caller, &owner);
     caller.expect_counter(KEY, (None, None), (stamp, stamp));
 
     owner.adopt_as_owner(KEY, Term::with_count(18), true);
@@ -265,16 +262,119 @@ fn a_provisional_owner_owes_the_shares_that_it_has_taken() {
 /// The handoff has waited during the pause. Its window has ended everywhere else.
 #[test]
 fn a_woken_owner_carries_no_share_of_another_host_into_the_next_counter() {
-    let (woken, caller) = (host(), host());
-    let heard_at = woken.segment().hlc(woken.clock());
-    woken.incr(KEY, 1, Some(2_000), OWNER).unwrap();
-    caller.apply_copy(&whole(&woken, KEY), true);
-    caller.incr(KEY, 10, None, WriteRole::Degraded).unwrap();
-    woken.merge_handoff(&whole(&caller, KEY), TERM);
+    for ttl_ms in [Some(2_000), None] {
+        let (woken, caller) = (host(), host());
+        let heard_at = woken.segment().hlc(woken.clock());
+        woken.incr(KEY, 1, ttl_ms, OWNER).unwrap();
+        caller.apply_copy(&whole(&woken, KEY), true);
+        caller.incr(KEY, 10, None, WriteRole::Degraded).unwrap();
+        woken.merge_handoff(&whole(&caller, KEY), TERM);
 
-    let inherited =
-        Inherited { heard_at, has_lost_time: true, leased_at: whole(&woken, KEY).state.stamp, ..Inherited::default() };
+        let leased_at = whole(&woken, KEY).state.stamp;
+        let inherited = Inherited { heard_at, has_lost_time: true, leased_at, ..Inherited::default() };
+        woken.segment().annex().heard_at.set(heard_at);
+        assert_eq!(woken.forget_copies(0, &inherited), Ok(None));
+        assert_eq!(counter_value(&whole(&woken, KEY).state), Some(1));
+    }
+}
+
+/// Makes `owner` the host that gets the calls of `caller`, and returns the stamp of the next one.
+fn next_call(caller: &Store, owner: &Store) -> Stamp {
+    let table = caller.segment().table();
+    table.member(1).origin.store(owner.segment().origin(), Ordering::Release);
+    table.set_owner(kv_store::placement::slot(KEY.name), kv_store::segment::table::Owner::Member(1), TERM);
+    caller.segment().hlc(caller.clock())
+}
+
+/// One of two hosts, whose clock has stood still: its term, and what it knows when it drops its copies.
+fn woken_quorum(woken: &Store) -> (Term, Inherited) {
+    let heard_at = woken.segment().hlc(woken.clock());
     woken.segment().annex().heard_at.set(heard_at);
+    let inherited = Inherited { heard_at, has_lost_time: true, alone_after: Some(heard_at), ..Inherited::default() };
+    (Term::NONE.next_for(woken.segment().origin()), inherited)
+}
+
+#[test]
+fn a_woken_owner_keeps_no_key_that_a_late_handoff_has_begun() {
+    for is_counter in [true, false] {
+        let (woken, caller) = (host(), host());
+        let (term, inherited) = woken_quorum(&woken);
+        caller.segment().hlc_observe(inherited.heard_at, caller.clock());
+        if is_counter {
+            let stamp = next_call(&caller, &woken);
+            caller.expect_counter(KEY, (None, None), (stamp, stamp));
+            caller.incr(KEY, 4, None, WriteRole::Degraded).unwrap();
+            woken.merge_handoff(&whole(&caller, KEY), term);
+        } else {
+            caller.set(KEY, b"token", Some(4_000), WriteRole::Degraded).unwrap();
+            woken.replay(&whole(&caller, KEY), term);
+        }
+        assert!(woken.state(KEY).unwrap().is_some());
+        assert_eq!(woken.forget_copies(0, &inherited), Ok(None));
+        assert_eq!(woken.state(KEY), Ok(None));
+    }
+}
+
+#[test]
+fn a_woken_owner_keeps_the_session_that_it_has_written() {
+    let woken = host();
+    let (term, inherited) = woken_quorum(&woken);
+    woken.set(SESSION, b"cart", None, WriteRole::Owner { term }).unwrap();
     assert_eq!(woken.forget_copies(0, &inherited), Ok(None));
-    assert_eq!(counter_value(&whole(&woken, KEY).state), Some(1));
+    assert!(whole(&woken, SESSION).state.diverged.is_some_and(|write| write.sets));
+}
+
+#[test]
+fn a_woken_owner_repeats_no_expiry_that_its_successor_has() {
+    let (clock, time) = Clock::manual(1_000_000);
+    let (woken, successor) = (host(), Store::open(crate::seeded::segment(2 << 20), clock, host().options()));
+    woken.set(KEY, b"token", None, OWNER).unwrap();
+    let (term, inherited) = woken_quorum(&woken);
+    successor.apply_copy(&whole(&woken, KEY), true);
+    successor.segment().hlc_observe(inherited.heard_at, successor.clock());
+    successor.expire(KEY, Some(20_000), WriteRole::Degraded).unwrap();
+    woken.replay(&whole(&successor, KEY), term);
+    successor.adopt_as_owner(KEY, term.skip(1), true);
+
+    time.fetch_add(15_000, Ordering::Relaxed);
+    assert_eq!(woken.forget_copies(0, &inherited), Ok(None));
+    successor.replay(&whole(&woken, KEY), term.skip(1));
+    assert_eq!(whole(&successor, KEY).state.ttl_ms, Some(5_000));
+}
+
+/// The owner has no lease, so it merges the set as a copy.
+#[test]
+fn an_unanswered_set_counts_once_beside_the_expired_counter_of_its_owner() {
+    let (clock, time) = Clock::manual(1_000_000);
+    let (caller, owner) = (host(), Store::open(crate::seeded::segment(2 << 20), clock, host().options()));
+    owner.set(KEY, b"1", None, OWNER).unwrap();
+    caller.apply_copy(&whole(&owner, KEY), true);
+    let set = Op::Set { value: "7".into(), ttl_ms: Some(2_000), kind: None, over: None };
+    let stamp = next_call(&caller, &owner);
+    owner.set(KEY, b"7", Some(2_000), OWNER).unwrap();
+    assert_eq!(whole(&owner, KEY).state.stamp, stamp);
+    caller.execute_unanswered(KEY, &set, stamp);
+    caller.expire(KEY, None, WriteRole::Degraded).unwrap();
+
+    time.fetch_add(3_000, Ordering::Relaxed);
+    owner.apply_copy(&whole(&caller, KEY), false);
+    owner.adopt_as_owner(KEY, TERM, true);
+    assert_eq!(counter_value(&whole(&owner, KEY).state), Some(7));
+}
+
+/// A host that has joined during the writer's absence has a tombstone of that value.
+#[test]
+fn an_old_set_is_replayed_above_a_value_that_has_expired_during_its_absence() {
+    let (clock, time) = Clock::manual(1_000_000);
+    let (writer, owner) = (host(), Store::open(crate::seeded::segment(2 << 20), clock, host().options()));
+    writer.set(KEY, b"old", None, WriteRole::Degraded).unwrap();
+    owner.segment().annex().ends_kept_from.set(Stamp::at_ms(1));
+    time.fetch_add(5_000, Ordering::Relaxed);
+    owner.set(KEY, b"later", Some(4_000), OWNER).unwrap();
+    let later = whole(&owner, KEY).state;
+    time.fetch_add(60_000, Ordering::Relaxed);
+    assert_eq!(owner.sweep(usize::MAX).freed, 1);
+
+    owner.replay(&whole(&writer, KEY), TERM);
+    assert!(whole(&owner, KEY).state.comes_after(&later));
 }

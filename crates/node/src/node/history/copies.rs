@@ -131,7 +131,10 @@ fn of_isolation(node: &Node, round: &Round<'_>, absence: Absence) -> Inherited {
     let leased_at = match leased_at {
         Stamp::NONE => latest,
         // That lease was one of a failover.
-        _ if leased_at > latest || absences.has_rival() => heard_at,
+        _ if absences.has_rival() => heard_at,
+        // The lease has run on after the pause, over calls that had waited for it.
+        _ if has_lost_time => latest,
+        _ if leased_at > latest => heard_at,
         _ => leased_at,
     };
     // A lease that another host has given ends by then. One of two hosts needs none, and may not know of its pause.

@@ -8,6 +8,8 @@ use crate::record::{Diverged, Incarnation, Key, KeyBuf, Name, Share, Shares, Sta
 use crate::store::memory::item::{Content, Form, Item, is_lasting};
 use crate::store::memory::layout::{Meta, shard_of};
 use crate::store::memory::shard::Locked;
+use crate::store::ops::order::UNREAD;
+use crate::store::ops::session::is_written_by;
 use crate::store::{Fail, Store, StoreCore};
 
 /// About so many entries does one call look at.
@@ -142,12 +144,12 @@ impl Locked<'_> {
         let Some(reference) = self.find(key, hash).filter(|at| !is_equal(at)) else { return Ok(()) };
         self.pin(reference);
         let mut item = self.load(reference);
-        if self.is_own_write(&item)
-            && item.form != Form::Counter
-            && inherited.alone_after.is_some_and(|after| item.stamp > after)
-        {
-            let is_value = item.form != Form::Tombstone;
-            let sets = is_value && inherited.alone_after.is_some_and(|after| item.incarnation.stamp > after);
+        let is_alone = |stamp: Stamp| inherited.alone_after.is_some_and(|after| stamp > after);
+        let is_value = item.form != Form::Tombstone;
+        let sets = is_value && is_alone(item.incarnation.stamp);
+        // The set of another host has waited during the pause, and that host has delivered it since.
+        let is_replayed = sets && !is_written_by(item.incarnation, self.inner.origin());
+        if self.is_own_write(&item) && item.form != Form::Counter && is_alone(item.stamp) && !is_replayed {
             item.diverged = Some(Diverged { sets, ..Diverged::repeating(item.stamp) });
             return self.save_gap((key, hash, reference), item, is_value && !sets).map(drop);
         }
@@ -175,9 +177,11 @@ impl Locked<'_> {
         // The other hosts send their shares again. But one that was cut off too may have left its own with this host.
         let stays = |share: &&Share| match share.name {
             _ if has_begun_apart => true,
-            name if name.is_of(self.inner.origin()) => is_owed || name.is_detached() || !is_absorbing,
-            // Its handoff may have waited during the pause, while another owner has counted it in a window that has ended.
-            _ if inherited.has_lost_time && may_be_new && item.expires_at != 0 => false,
+            name if name.is_of(self.inner.origin()) && share.read_at != UNREAD => {
+                is_owed || name.is_detached() || !is_absorbing
+            }
+            // Its handoff may have waited during the pause, while another owner has counted it and ended the counter.
+            _ if inherited.has_lost_time && may_be_new => false,
             // Only a counter that the cluster still has can tell whether it has a share.
             _ if inherited.expired && !(is_known && share.incarnation == item.incarnation) => false,
             name if name.is_detached() => is_owed || share.incarnation == item.incarnation,

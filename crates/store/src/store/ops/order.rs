@@ -19,7 +19,7 @@ use crate::store::copies::merge::{ended, read};
 use crate::store::memory::item::{Content, Form, Item};
 use crate::store::memory::layout::Meta;
 use crate::store::memory::shard::Locked;
-use crate::store::{Fail, Store, TOMBSTONE_GRACE_SHORT_MS, WriteRole};
+use crate::store::{Fail, Store, TOMBSTONE_GRACE_SHORT_MS, WriteRole, is_remnant};
 
 /// A key without an entry may have had a tombstone until now, which other hosts still keep. That is older than this.
 fn tombstone_age_min_ms() -> u64 {
@@ -69,6 +69,8 @@ impl Item {
     pub fn builds_on(&self, earlier: &Self) -> bool {
         let Some(write) = self.diverged else { return false };
         match earlier.diverged {
+            // A write that a host repeats has its own stamp as its base. The other host has it already.
+            None if write.at != Stamp::NONE && [self.stamp, earlier.stamp] == [write.at; 2] => false,
             Some(theirs) => {
                 write.series.is_same(theirs.series) && (theirs.series.later, theirs.at) < (write.series.later, write.at)
             }
@@ -275,8 +277,21 @@ impl Store {
     /// Merges the state with which an owner has answered a call. If that owner `is_cut_off`, the next one may lack it.
     pub fn keep_answer(&self, copy: &KeyState, is_cut_off: bool) {
         self.apply_copy(self.over_own_tombstone(copy).as_ref().unwrap_or(copy), true);
-        if is_cut_off && copy.state.counted().is_some() {
-            // In a busy shard, only the owner delivers the counter.
+        if is_cut_off {
+            self.take_on(copy);
+        }
+    }
+
+    /// Merges the state of a leaving host that has found no owner for it. This host delivers it.
+    pub fn inherit(&self, copy: &KeyState) {
+        self.apply_copy(copy, is_remnant(copy.state.term, copy.state.stamp));
+        self.take_on(copy);
+    }
+
+    /// Makes the entry pending if `copy` is a counter, whoever has counted in it.
+    fn take_on(&self, copy: &KeyState) {
+        if copy.state.counted().is_some() {
+            // In a busy shard, only the sender delivers the counter.
             let _ = self.edit_shares(copy.key.as_key(), |item| {
                 if item.form == Form::Counter && !item.has(Meta::PENDING) {
                     item.flags |= Meta::PENDING | Meta::DIRTY;

@@ -46,6 +46,11 @@ fn incarnation_of(version: u64, origin: u64) -> Incarnation {
     Incarnation { stamp: Stamp::from_bits(version), origin: origin & !1 }
 }
 
+/// Whether the segment `origin` has begun this incarnation, or written this version.
+pub(crate) fn is_written_by(incarnation: Incarnation, origin: u64) -> bool {
+    incarnation.origin | 1 == origin | 1
+}
+
 /// The incarnation that a delete of this one leaves.
 pub(crate) fn deleted(incarnation: Incarnation) -> Incarnation {
     incarnation_of(version(incarnation) | DELETED, incarnation.origin)

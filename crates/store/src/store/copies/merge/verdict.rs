@@ -121,8 +121,11 @@ pub(super) fn join_into<'a>(
     shares: impl Iterator<Item = &'a Share>,
     now: Option<Stamp>,
 ) -> Decided<bool> {
-    let mut live: Shares =
-        shares.copied().filter(|it| it.incarnation == item.incarnation || !ended(item, it.incarnation)).collect();
+    let counts = |it: &Share| it.incarnation == item.incarnation || !ended(item, it.incarnation);
+    // An unread share of a set stands for the same integer, as an owner without an answer may have set it.
+    let has_integer = item.diverged.is_some_and(|write| write.amount != 0);
+    let is_same_set = |it: &Share| has_integer && item.shares.find(it).is_some_and(|own| own.read_at == UNREAD);
+    let mut live: Shares = shares.copied().filter(|it| counts(it) && !is_same_set(it)).collect();
     if live.open_share().is_some_and(|own| own.incarnation != item.incarnation) {
         let now = now.ok_or_else(NeedsStamp::default)?;
         live.close(|| now);
