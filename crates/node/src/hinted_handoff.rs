@@ -82,7 +82,7 @@ impl HintedHandoff {
     pub fn take(self: &Arc<Self>, copies: Vec<KeyState>) {
         let mut by_owner: BTreeMap<(String, bool), Vec<KeyState>> = BTreeMap::new();
         for copy in copies.into_iter().filter(|copy| copy.state.diverged.is_some() || self.owes_shares(copy)) {
-            match self.reachable_owner(&copy.key).filter(|_| !self.is_in_doubt(&copy.state)) {
+            match self.reachable_owner(&copy.key).filter(|_| !self.is_in_doubt(&copy.state)).or_else(|| self.heir()) {
                 Some(owner) => by_owner.entry((owner, copy.state.diverged.is_some())).or_default().push(copy),
                 None => self.park(copy.key, Duration::ZERO),
             }
@@ -335,9 +335,19 @@ impl HintedHandoff {
         self.peers.is_up(&owner).then_some(owner)
     }
 
-    /// Whether the key's owner is this host or is reachable.
+    /// A member with which this host can leave its writes, if it leaves and no member will take a slot.
+    fn heir(&self) -> Option<String> {
+        let view = self.peers.view();
+        let members = || view.members.iter().filter(|member| !member.is_me && !member.info.client);
+        let is_last = view.me().phase.leaves() && members().all(|member| member.phase != Phase::Ready);
+        let mut joining = members().filter(|member| is_last && member.phase == Phase::Joining);
+        joining.find(|member| self.peers.is_up(&member.info.node_id)).map(|member| member.info.node_id.clone())
+    }
+
+    /// Whether the key's owner is this host or is reachable, or there is an heir.
     fn has_route(&self, key: &KeyBuf) -> bool {
-        self.peers.table().owns(placement::slot(key.as_key().name)) || self.reachable_owner(key).is_some()
+        let is_owner = self.peers.table().owns(placement::slot(key.as_key().name));
+        is_owner || self.reachable_owner(key).or_else(|| self.heir()).is_some()
     }
 
     fn send(self: &Arc<Self>, owner: String, copies: Vec<KeyState>) {
@@ -432,9 +442,22 @@ impl HintedHandoff {
         let result = |copy: &KeyState| match copy.state.diverged {
             // The meeting may show that the sender must drop it.
             Some(write) if write.series.is_undo && self.peers.is_stale(sender) => HandoffResult::NotOwner,
+            _ if self.inherits(sender, copy) => {
+                self.store.inherit(copy);
+                HandoffResult::NotOwner
+            }
             _ => self.receive_one(copy),
         };
         Response::Shares(copies.iter().map(result).collect())
+    }
+
+    /// Whether this host delivers `copy` for `sender`, as its [heir](Self::heir). A remnant needs one that will judge it.
+    fn inherits(&self, sender: &str, copy: &KeyState) -> bool {
+        let (view, wake) = (self.peers.view(), self.store.segment().annex().position.wake());
+        let is_leaving = view.member(sender).is_some_and(|member| member.phase.leaves());
+        let can_keep =
+            wake == WakeState::Dropped || wake == WakeState::Awake && !is_remnant(copy.state.term, copy.state.stamp);
+        is_leaving && can_keep && view.me().phase == Phase::Joining && !self.peers.is_stale(sender)
     }
 
     /// Whether this host has got the slot of `key` between this call and the entry that was sent ahead of it.

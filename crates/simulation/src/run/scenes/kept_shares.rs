@@ -137,3 +137,29 @@ fn a_counter_of_a_failover_survives_a_short_meeting_and_a_long_cut() {
     stage.run.heal();
     stage.until_all_have("7");
 }
+
+/// Needs an heir: both hosts have dropped their copies, and neither takes a slot without a quorum.
+#[test]
+fn a_leaving_host_gives_its_increments_to_a_neighbour_that_waits_for_a_quorum() {
+    let (large, small) = (&[0, 1, 2], &[3, 4]);
+    for is_known in [false, true] {
+        let mut stage = Stage::of(5);
+        if is_known {
+            stage.count(0, 100);
+        }
+        stage.run.pass(GOES_ON_MS);
+        stage.cut(small, large, Traffic::All);
+        stage.run.pass(GOES_ON_MS);
+        stage.count(3, 1);
+        stage.run.free_a_tombstone();
+        stage.mend(small, large);
+        stage.until("both have dropped their copies", |it| small.iter().all(|at| it.wake(*at) == WakeState::Dropped));
+        stage.cut(small, large, Traffic::All);
+        stage.run.pass(GOES_ON_MS);
+        stage.count(3, 10);
+        stage.play(Fault::Leave, &[3]);
+        stage.until("n3 has left", |it| !it.runs(3));
+        stage.heal();
+        stage.until_all_have(if is_known { "111" } else { "11" });
+    }
+}
