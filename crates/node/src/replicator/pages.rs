@@ -110,12 +110,17 @@ impl Replicator {
                 Some(State { body: Body::Placeholder { .. }, .. }) | None => None,
                 Some(state) => Some(KeyState { key: key.clone(), state }),
             };
-            if let Some(copy) = copy {
+            if let Some(copy) = copy.filter(|copy| older || self.may_give(&copy.state)) {
                 bytes += weight(&copy);
                 copies.push(copy);
             }
         }
         Ok(Response::Page { copies, next: None })
+    }
+
+    /// Whether another host may get this state. Until its verdict, a host gives only the writes that no owner has.
+    pub fn may_give(&self, state: &State) -> bool {
+        !self.is_closed() || state.awaits_replay()
     }
 
     /// The size in bytes up to which members other than the replicas get a large value whole. A partitioned member must

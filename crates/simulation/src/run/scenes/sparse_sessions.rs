@@ -7,14 +7,20 @@ use super::*;
 use crate::visitors::Data;
 
 impl Stage {
-    /// Three hosts and one visitor. The key is its session, which only n0 and n1 keep.
-    fn with_a_session_that_n2_lacks() -> Self {
+    /// No host runs yet. The key is the session of the one visitor.
+    pub fn with_a_visitor() -> Self {
         let mut stage = Self::empty(3);
-        stage.run.world.config.copy_all_max = 2;
         let mut visitors = (0..10_000).map(|seed| Visitor::new(Random::new(seed)));
         let visitor = visitors.find(|it| is_placed(it.session(Use::Value).slot, &[0, 1, 2])).expect("a session of n0");
         stage.run.workload.keys[0] = visitor.session(Use::Value);
         stage.run.visitors.push(visitor);
+        stage
+    }
+
+    /// Of three hosts, only n0 and n1 keep the session.
+    fn with_a_session_that_n2_lacks() -> Self {
+        let mut stage = Self::with_a_visitor();
+        stage.run.world.config.copy_all_max = 2;
         stage.bring_up(&[0, 1, 2]);
         assert_eq!(stage.visit(0), Ok(None));
         stage.until("n1 has the session", |it| it.state(1).is_some());
@@ -23,7 +29,7 @@ impl Stage {
     }
 
     /// What a request on this host reads.
-    fn visit(&mut self, place: HostIndex) -> Result<Option<Data>, SessionRefusal> {
+    pub fn visit(&mut self, place: HostIndex) -> Result<Option<Data>, SessionRefusal> {
         // A visitor pauses between its requests.
         self.run.pass(120);
         let Run { visitors, hosts, world, now, .. } = &mut self.run;

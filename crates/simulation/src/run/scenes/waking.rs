@@ -160,3 +160,20 @@ fn a_client_with_a_snapshot_holds_up_no_takeover() {
     stage.never_for(GOES_ON_MS, "the client stops waiting", |it| it.wake(2) != WakeState::Waiting);
     stage.bring_up(&[0, 1]);
 }
+
+#[test]
+fn a_host_that_awaits_its_verdict_gives_a_new_host_no_session() {
+    let mut stage = Stage::with_a_visitor();
+    stage.bring_up(&[0, 1, 2]);
+    assert_eq!(stage.visit(0), Ok(None));
+    stage.save(&[2]);
+    stage.play(Fault::KillHost, &[2]);
+    stage.call(0, Op::Del);
+    stage.cut(&[2, 3], &[0, 1], Traffic::All);
+    stage.play(Fault::Start, &[2, 3]);
+    stage.until("n3 has met n2", |it| !it.node(3).peers.is_stale("n2"));
+    stage.run.pass(GOES_ON_MS);
+    assert!(stage.state(2).is_some_and(|it| !it.is_tombstone()));
+    stage.store(3).segment().annex().end_join_wait();
+    assert!(!matches!(stage.visit(3), Ok(Some(_))), "the visitor has logged out");
+}
