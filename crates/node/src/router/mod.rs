@@ -29,7 +29,7 @@ use kv_store::error::{CallResult, Cause, Refusal};
 use kv_store::metrics::Lost;
 use kv_store::outcomes::CallOutcome;
 use kv_store::placement;
-use kv_store::record::{Body, KeyState, RequestId, Term};
+use kv_store::record::{Body, KeyState, RequestId, Stamp, Term};
 use kv_store::segment::table::Owner;
 use kv_store::store::{Op, Outcome, Store, WriteRole};
 use tokio::sync::{Notify, oneshot};
@@ -38,8 +38,8 @@ use tokio::time::Instant;
 use self::apply::Caller;
 use self::deadline::Deadline;
 use crate::caller::{
-    Group, apply_degraded, can_be_abandoned, is_overtaken, may_have_late_writes, note_reply, still_holds_lease,
-    updates_copy, with_known_amounts,
+    Group, apply_degraded, can_be_abandoned, expect_counter, is_overtaken, may_have_late_writes, note_reply,
+    still_holds_lease, updates_copy, with_known_amounts,
 };
 use crate::hinted_handoff::HintedHandoff;
 use crate::peers::Peers;
@@ -451,6 +451,10 @@ impl Router {
         tracing::debug!(slot = placement::slot(call.key.as_key().name), %why, "degraded");
         if is_overtaken(&self.store, call) {
             return self.answer_overtaken(call);
+        }
+        if matches!(call.op, Op::Incr { .. }) {
+            // A counter that began only now would look like a set to the increments that have waited behind this one.
+            expect_counter(&self.store, &Call { stamp: Stamp::NONE, ..call.clone() });
         }
         self.defer_if_busy(call, apply_degraded(&self.store, call))
     }

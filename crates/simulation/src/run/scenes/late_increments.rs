@@ -269,3 +269,25 @@ fn a_degraded_increment_goes_on_from_a_fresh_read() {
         assert_eq!(stage.call(1, Op::Incr { deltas: vec![4], ttl_ms: None, kind: None }), Ret::Value(22));
     }
 }
+
+/// The node applies the first increment after the second was made. That is no set, although it follows a delete.
+#[test]
+fn an_increment_counts_although_an_earlier_one_has_begun_the_counter_meanwhile() {
+    let mut stage = Stage::of(3);
+    stage.count(1, 100);
+    let (owner, term) = stage.table(0).ownership(stage.slot());
+    stage.table(0).set_owner(stage.slot(), Owner::Frozen, term);
+    assert_eq!(stage.store(1).del(stage.key(), WriteRole::Degraded), Ok(true));
+    let incr = Op::Incr { deltas: vec![7], ttl_ms: None, kind: None };
+    for _ in 0..2 {
+        stage.run.call(1, 0, incr.clone());
+        stage.run.hosts[1].process.as_mut().expect("a node").inbox[0].2 = false;
+        stage.run.pass(20);
+    }
+    stage.until("n1 has counted the first", |it| it.has(1, b"7"));
+    let last = new_call(stage.store(1), KeyBuf::new(stage.key()), incr);
+    abandon(stage.store(1), &stage.run.world.config, RequestId { stream: 1, id: 1 }, &last);
+    stage.result();
+    stage.table(0).set_owner(stage.slot(), owner, term);
+    stage.until_all_have("14");
+}
