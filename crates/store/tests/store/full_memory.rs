@@ -491,6 +491,20 @@ fn the_tombstones_of_an_owner_that_does_not_answer_go_last() {
     }
 }
 
+/// The absent host delivers its counter again, also after it has dropped its copies.
+#[test]
+fn the_tombstone_of_a_counter_with_a_detached_share_goes_last_during_an_absence() {
+    for kept_from in [Stamp::NONE, Stamp::at_ms(1)] {
+        let host = Host::owner();
+        host.store.segment().annex().ends_kept_from.set(kept_from);
+        host.store.incr(key("hits"), 1, None, WriteRole::Degraded).unwrap();
+        host.store.adopt_as_owner(key("hits"), TERM, true);
+        assert_eq!(host.store.del(key("hits"), OWNER), Ok(true));
+        host.flood(Kind::Tombstone);
+        assert_eq!(host.store.state(key("hits")).unwrap().is_some(), kept_from != Stamp::NONE);
+    }
+}
+
 #[test]
 fn a_delete_reaches_the_copies_of_a_key_whose_eviction_was_never_sent() {
     let (owner, other) = (Host::owner(), Host::with(2, 2 << 20, Some(|_| false)));

@@ -158,12 +158,14 @@ impl Locked<'_> {
         (self.inner.options.clustered && table.is_self(owner) && !self.inner.is_provisional(key)).then_some(term)
     }
 
-    /// Whether the entry's slot has no owner, or one that does not answer.
-    fn may_change_owner(&self, reference: u32) -> bool {
+    /// Whether the key could return without this tombstone, although each host that has missed it drops its copies.
+    /// A silent owner may not have sent it to all members, and an absent host delivers a detached share again.
+    fn is_irreplaceable(&self, reference: u32, key: &mut Vec<u8>) -> bool {
         let table = self.area.segment().table();
-        let slot = || placement::slot(self.key_of(reference, &mut Vec::new()).0.name);
         let answers = |owner: Owner| table.is_self(owner) || owner.index().is_some_and(|it| table.member(it).answers());
-        self.inner.options.clustered && !answers(table.owner(slot()))
+        self.inner.options.clustered
+            && (!answers(table.owner(placement::slot(self.key_of(reference, key).0.name)))
+                || self.inner.waits_for_absent(|| self.load(reference)))
     }
 
     /// How much an entry is worth keeping, from 0 to [`Meta::USES_MAX`].
@@ -178,8 +180,6 @@ impl Locked<'_> {
             }
             Kind::Limit if meta.has(Meta::COUNTER | Meta::OWN) && meta.uses() != 0 => meta.uses().max(of_count(value)),
             kind if kind.is_cached() || kind == Kind::Limit => meta.uses(),
-            // Its owner may not have sent it to all members, and the next one collects it from here.
-            Kind::Tombstone if self.may_change_owner(reference) => Meta::USES_MAX,
             // Few hosts can have a copy of a key that has lived for less than a second. A session's version is no time.
             Kind::Tombstone => {
                 let lived_ms = entry.stamp().ms_apart(entry.incarnation().stamp);
@@ -229,7 +229,9 @@ impl Locked<'_> {
             };
             // A key that was made without an owner has no stamp. Its incarnation has a time, unless it is a session.
             let stamp = Some(entry.stamp()).filter(|stamp| *stamp != Stamp::NONE);
-            let rank = (self.uses_of(reference), harm, stamp.unwrap_or(entry.incarnation().stamp));
+            let goes_last = kind == Kind::Tombstone && self.is_irreplaceable(reference, &mut key);
+            let uses = if goes_last { Meta::USES_MAX } else { self.uses_of(reference) };
+            let rank = (uses, harm, stamp.unwrap_or(entry.incarnation().stamp));
             let candidate = Candidate { rank, bucket, reference, meta };
             let is_unused = rank.0 == 0 && harm == 0;
             let is_best = sample.best.is_none_or(|best| rank < best.rank);
