@@ -84,6 +84,8 @@ pub struct Absences {
     hosts: BTreeMap<u64, Absence>,
     /// The second of the monotonic clock at which the ages hold.
     aged_at_s: Option<u64>,
+    /// The last such second with a recent absence, or else this node's first.
+    last_missed_s: Option<u64>,
 }
 
 fn id_of(node_id: &str) -> u64 {
@@ -237,13 +239,16 @@ impl Absences {
 
     /// The next value of [`kv_store::segment::annex::Annex::ends_kept_from`]. The `last` one stays for ten minutes after
     /// an absence, so that the host can pull the ends.
-    pub fn ends_kept_from(&self, last: Stamp, now: Stamp) -> Stamp {
-        let week_ago = Stamp::at_ms(1_000 * (now.wall_ms() / 1_000).saturating_sub(seconds(ONE_WEEK)).max(1));
-        match self.hosts.values().any(Absence::is_recent) {
-            true => week_ago,
-            false if week_ago.ms_since(last) < 1_000 * seconds(TEN_MINUTES) => last,
-            false => Stamp::NONE,
-        }
+    pub fn ends_kept_from(&mut self, last: Stamp, now: Stamp) -> Stamp {
+        let now_s = self.aged_at_s.unwrap_or(0);
+        let Some(since_s) = self.hosts.values().filter(|it| it.is_recent()).map(|it| it.since_s).min() else {
+            let is_over = now_s >= *self.last_missed_s.get_or_insert(now_s) + seconds(TEN_MINUTES);
+            return if is_over { Stamp::NONE } else { last };
+        };
+        self.last_missed_s = Some(now_s);
+        // The stamps may have jumped by more than a week during the absence.
+        let week_ago_s = (now.wall_ms() / 1_000).saturating_sub(seconds(ONE_WEEK));
+        Stamp::at_ms(1_000 * week_ago_s.min(since_s.saturating_sub(seconds(TEN_MINUTES))).max(1))
     }
 
     /// What folds must leave alone now.
@@ -361,10 +366,25 @@ mod tests {
             absences.end(std::iter::empty());
         }
         let heir = Absences::of_words(absences.to_words::<4>().into_iter());
-        for it in [absences, heir] {
+        for mut it in [absences, heir] {
             assert_eq!(names.map(|name| it.synced(name).is_some()), [false, true, true, true, true]);
             assert_eq!(it.ends_kept_from(Stamp::NONE, NOW), Stamp::NONE);
         }
+    }
+
+    #[test]
+    fn ends_stay_for_ten_minutes_after_an_absence_during_which_the_stamps_have_jumped() {
+        let (mut absences, years_later) = (Absences::default(), NOW.plus_ms(1 << 38));
+        absences.age(0);
+        absences.note_member("web3", NOW);
+        let from = absences.ends_kept_from(Stamp::NONE, years_later);
+        assert!(from != Stamp::NONE && from < NOW);
+        absences.end(["web3"].into_iter());
+        let later = [599_000, 600_000].map(|now_ms| {
+            absences.age(now_ms);
+            absences.ends_kept_from(from, years_later.plus_ms(1 << 38))
+        });
+        assert_eq!(later, [from, Stamp::NONE]);
     }
 
     #[test]

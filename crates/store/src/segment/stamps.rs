@@ -93,7 +93,9 @@ impl Segment {
     }
 
     /// Lets the time go on from a snapshot's stamp by its age. A wall clock that is wrong by a fixed amount then does no harm.
-    pub(crate) fn guess_time(&self, saved: Stamp, age_ms: u64, clock: &Clock) {
+    /// An unknown age counts as a long one, because a fold covers the shares of a host that is behind.
+    pub(crate) fn guess_time(&self, saved: Stamp, age_ms: Option<u64>, clock: &Clock) {
+        let age_ms = age_ms.unwrap_or(ADVANCE_MAX_MS);
         let guess =
             saved.plus_ms(age_ms).min(wall_time(clock).max(saved.plus_ms(ADVANCE_MAX_MS))).min(Stamp::RECEIVED_MAX);
         self.annex().stamps.guess.store(offset_of(guess.wall_ms(), clock), Relaxed);
@@ -235,7 +237,7 @@ mod tests {
         let saved = Stamp::at_ms(57 * YEAR_MS);
         let time = |wall_ms, age_ms| {
             let host = Host::at(wall_ms);
-            host.segment.guess_time(saved, age_ms, &host.clock);
+            host.segment.guess_time(saved, Some(age_ms), &host.clock);
             host.stamp().ms_since(saved)
         };
         assert_eq!([time(70 * YEAR_MS, 5_000), time(0, 5_000)], [5_000; 2]);

@@ -182,8 +182,8 @@ pub fn load(store: &Store, config: &Config, mut input: impl Read + Seek) -> Resu
     let age_ms = clock.wall_ms().saturating_sub(header.wall_ms);
     if header.stamp != Stamp::NONE {
         // A clock that went on from the snapshot would open shares that a later fold has covered.
-        segment.guess_time(header.stamp, age_ms, clock);
         let source = if clock.wall_ms() < header.wall_ms { AgeSource::Unknown } else { AgeSource::WallClocks };
+        segment.guess_time(header.stamp, (source != AgeSource::Unknown).then_some(age_ms), clock);
         segment.set_age(Age { present: header.aged_to.plus_ms(age_ms), timeline: header.timeline, source }, clock);
         segment.note_loaded(header.stamp);
     }
@@ -214,7 +214,7 @@ pub fn correct_age(store: &Store, mut input: impl Read + Seek, ahead_ms: i64) ->
     let age = segment.age(clock).filter(|_| segment.has_loaded(header.stamp));
     let age = age.ok_or_else(|| io::Error::other("it is not the one that was loaded"))?;
     let age_ms = age.present.wall_ms().saturating_sub(header.aged_to.wall_ms()).saturating_add_signed(-ahead_ms);
-    segment.guess_time(header.stamp, age_ms, clock);
+    segment.guess_time(header.stamp, Some(age_ms), clock);
     segment.set_age(Age { present: header.aged_to.plus_ms(age_ms), source: AgeSource::WallClocks, ..age }, clock);
     let source = source_of(&header, age_ms, clock);
     decoder.entries(|entry| store.correct_expiry(entry, &source))

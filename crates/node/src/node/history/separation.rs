@@ -19,7 +19,6 @@ pub fn resume(node: &Node) {
         absences.note_word(word);
         annex.heard_at.set(annex.saved_heard_at.get());
     }
-    absences.age_saved(node.time());
 }
 
 /// The hosts that the snapshot has missed.

@@ -2,7 +2,7 @@
 
 use kv_store::record::{KeyBuf, KeyState};
 
-use super::failovers::stop;
+use super::failovers::{fail_over, stop};
 use super::stage::{GOES_ON_MS, SPREAD_MS, Stage, Traffic};
 use super::*;
 
@@ -133,4 +133,47 @@ fn a_last_write_in_a_snapshot_gets_the_corrected_ttl() {
     stage.store(0).apply_copy(&copy, true);
     stage.heal();
     stage.never_for(GOES_ON_MS, "the expired value is back", |it| it.has(1, b"new"));
+}
+
+/// By its stamps the others have been absent for years, so it would fold its counters at once.
+#[test]
+fn a_host_that_restarts_with_its_clock_ahead_remembers_its_failover() {
+    let mut stage = Stage::empty(3);
+    stage.run.snapshot_every_ms = Some(u64::MAX);
+    stage.bring_up(&[0, 1, 2]);
+    stage.count(0, 1);
+    stage.run.pass(GOES_ON_MS);
+    stage.cut(&[2], &[0, 1], Traffic::All);
+    stage.run.pass(GOES_ON_MS);
+    fail_over(&mut stage, &[2]);
+    stage.run.pass(GOES_ON_MS);
+    stop(&mut stage, &[2]);
+    stage.run.play(Fault::SetWallClock { place: 2, ahead_ms: 300_000_000_000 });
+    stage.play(Fault::Start, &[2]);
+    stage.until("n2 goes on alone", |it| it.is_authority(2));
+    stage.count(2, 10);
+    stage.count(0, 100);
+    stage.run.pass(GOES_ON_MS);
+    assert!(stage.store(2).segment().annex().has_failed_over(), "n2 has forgotten the other side");
+    stage.mend(&[2], &[0, 1]);
+    stage.until_all_have("111");
+}
+
+#[test]
+fn a_fold_during_a_stop_covers_no_count_of_a_host_whose_clock_was_set_back() {
+    let mut stage = Stage::empty(3);
+    stage.run.snapshot_every_ms = Some(u64::MAX);
+    stage.bring_up(&[0, 1, 2]);
+    stage.count(0, 100);
+    stage.until_all_have("100");
+    stop(&mut stage, &[2]);
+    stage.run.pass(2 * GOES_ON_MS);
+    stage.count_degraded(1, 10);
+    stage.until("n0 has folded", |it| it.has(0, b"110") && it.state(0).unwrap().body.shares().list.len() == 1);
+    stage.cut(&[2], &[0, 1], Traffic::All);
+    stage.run.play(Fault::SetWallClock { place: 2, ahead_ms: -172_800_000 });
+    stage.play(Fault::Start, &[2]);
+    stage.count_degraded(2, 1);
+    stage.mend(&[2], &[0, 1]);
+    stage.until_all_have("111");
 }
