@@ -68,7 +68,8 @@ fn gap_of_snapshot(round: &Round<'_>) -> Gap {
     }
     let resumer = fork::resumer(round).map(|index| &round.others[index]);
     if let Some(resumer) = resumer.filter(|resumer| fork::can_merge(round, resumer)) {
-        return Gap { meanwhile: Meanwhile::WentBack, has_source: resumer.wake != WakeState::Waiting };
+        let has_source = resumer.wake != WakeState::Waiting && !awaits_meeting(round);
+        return Gap { meanwhile: Meanwhile::WentBack, has_source };
     }
     let meanwhile = if round.others.iter().any(|other| other.is_running && other.sends_batches && !other.lacked_lease) {
         Meanwhile::WentOn
@@ -92,7 +93,7 @@ fn is_unclear(round: &Round<'_>) -> bool {
         || snapshots::newest(round).is_some_and(|newest| newest.phase.leaves())
 }
 
-/// Whether a member that has just appeared may still tell the age of the snapshot.
+/// Whether a member that has just appeared may still tell the age of the snapshot, or that it is one side of a failover.
 fn awaits_meeting(round: &Round<'_>) -> bool {
     round.search.steady_rounds < join::SILENT_SEED_ROUNDS && round.others.iter().any(|other| other.is_stale)
 }

@@ -1,6 +1,9 @@
 //! Tests the steps that the model leaves out: isolation, ejection and the waits of a stop.
 
 use kv_net::cluster::Phase;
+use kv_store::record::Stamp;
+use kv_store::segment::lineage::Resumption;
+use kv_store::segment::position::WakeState;
 use kv_store::segment::table::NodeState;
 
 use super::*;
@@ -51,6 +54,22 @@ fn a_snapshot_is_dropped_only_for_a_member_that_has_shown_its_lease_in_a_meeting
     woken.others[0].lacked_lease = true;
     assert_eq!(step(&loaded, Facts::Seen(&woken)).0.copies, Copies::Loaded);
     assert_eq!(step(&loaded, Facts::Seen(&calm())).0.copies, Copies::Dropped);
+}
+
+/// The meeting may show that the two are the sides of a failover, which merge by key.
+#[test]
+fn a_snapshot_is_merged_into_a_resumed_cluster_only_after_the_meeting() {
+    let loaded = State { stage: Stage::Judging, copies: Copies::Loaded };
+    let mut round = calm();
+    round.me.cluster_time = 2_000;
+    round.others[0].wake = WakeState::Awake;
+    let [at, open_until] = [5_000, 9_000].map(Stamp::at_ms);
+    round.others[0].resumption = Resumption { from: 1_000, leased_at: Stamp::NONE, at, open_until, run: at };
+    let verdicts = [true, false].map(|is_stale| {
+        round.others[0].is_stale = is_stale;
+        step(&loaded, Facts::Seen(&round)).0.copies
+    });
+    assert_eq!(verdicts, [Copies::Loaded, Copies::Merging]);
 }
 
 #[test]

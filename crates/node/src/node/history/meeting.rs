@@ -186,7 +186,9 @@ fn meet(node: &Node, (node_id, generation, origin): (&str, u64, u64), own: &Stan
         // It has these numbers too, and says itself from now on whether it has dropped its copies.
         node.meetings.lock().clocks.remove(&origin);
     }
-    if counts && mine != Relation::Behind && theirs.followed != Stamp::NONE {
+    // Until its verdict a host is on no side. With the horizon of one, it would make the other drop its copies.
+    let is_waiting = node.position().wake() == WakeState::Waiting;
+    if counts && mine != Relation::Behind && theirs.followed != Stamp::NONE && !is_waiting {
         annex.horizon.raise(theirs.horizon);
         // The copies that a new host pulls are as old as those of its source.
         let has_no_snapshot = matches!(node.position().wake(), WakeState::Awake | WakeState::Dropped);

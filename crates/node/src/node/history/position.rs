@@ -232,7 +232,9 @@ impl Recorder {
         let mut voters = view.voters.names();
         if !leaving {
             voters.retain(|voter| membership.last_phase(voter) != Some(Phase::Gone));
-            if voters == self.voters {
+            // The other side of a failover has removed this host. Its set does not say who has this side's keys.
+            let me = &view.me().info.node_id;
+            if voters == self.voters || self.voters.contains(me) && !voters.contains(me) {
                 return false;
             }
             self.voters.clone_from(&voters);

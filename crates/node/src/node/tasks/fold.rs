@@ -92,6 +92,9 @@ pub fn follow_absences(node: &Node, view: &View, gossip_state: &GossipState) {
         synced_with(node, member).inspect(|stamp| absences.note_synced(node_id, *origin, *stamp));
     }
 
+    // A host that has joined or dropped its copies has no absence of its own, while the others still merge their sides.
+    let is_merge_open = absences.has_rival();
+
     let stopped = membership.out_of_view().filter(has_stopped).map(|peer| &peer.info);
     // A host that returns with a snapshot must learn that this side has gone on without it.
     let may_have_snapshot = |it: &Member| wake_of(gossip_state, it).is_none_or(WakeState::has_snapshot);
@@ -106,7 +109,7 @@ pub fn follow_absences(node: &Node, view: &View, gossip_state: &GossipState) {
     let is_alone = node.config.two_host_failover
         && !view.me().info.client
         && members(view).all(|it| it.is_me || node.peers.is_stale(&it.info.node_id));
-    if is_alone || absences.has_rival() {
+    if is_alone || is_merge_open {
         annex.note_failover(now);
     } else {
         annex.failed_over_at.set(Stamp::NONE);

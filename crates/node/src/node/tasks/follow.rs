@@ -139,10 +139,16 @@ impl Follower {
         let hears_quorum = self.node.peers.lease_left_ms() != 0;
         let minority = round.me.is_ready() && round.has_set && !hears_quorum;
         self.published.publish(&self.node, self.gossip.as_ref(), &view, minority).await;
+        let had_lease = self.holds_lease();
         if !has_changed {
             self.publish_state(&view, &round).await;
         }
-        has_changed
+        // The host's standing must show a new lease before the next meeting.
+        has_changed || !had_lease && self.holds_lease()
+    }
+
+    fn holds_lease(&self) -> bool {
+        self.node.segment.table().holds_lease(self.node.now_ms())
     }
 
     fn has_ended(&self) -> bool {

@@ -1,5 +1,7 @@
 //! Only one side of a cut writes a value. It takes that side's state, also after a stop of that side or a flap of the link.
 
+use kv_store::segment::position::WakeState;
+
 use super::failovers::{fail_over, restart, stop};
 use super::stage::{GOES_ON_MS, SPREAD_MS, Stage, Traffic};
 use super::*;
@@ -280,5 +282,52 @@ fn a_delete_counts_at_an_owner_of_the_other_side_that_has_yet_to_pull_the_key() 
     assert_eq!(stage.state(2), None);
     let term = stage.table(2).own_term(stage.slot()).expect("its slot");
     stage.store(2).del(stage.key(), WriteRole::Owner { term }).expect("a delete");
+    assert_ends_as(&mut stage, None);
+}
+
+/// A meeting could cost it the lease again. It would then drop the writes that it has replayed under that lease.
+#[test]
+fn the_standing_of_a_host_shows_its_new_lease_at_once() {
+    let mut stage = cut_in_two(&[0, 1, 2], false);
+    fail_over(&mut stage, SMALL);
+    stage.run.step();
+    let segment = stage.store(2).segment();
+    assert!(segment.time(stage.store(2).clock()).ms_since(segment.annex().followed_at.get()) < SPREAD_MS);
+}
+
+#[test]
+fn a_side_that_has_taken_the_other_voter_set_in_a_flap_still_brings_its_deletes_after_a_stop() {
+    let mut stage = cut_in_two(&[0, 1, 2], true);
+    fail_over(&mut stage, SMALL);
+    stop(&mut stage, &[1]);
+    stage.call(0, Op::Del);
+    stage.run.pass(GOES_ON_MS);
+    stage.mend(SMALL, LARGE);
+    stage.until("n0 has met n2", |it| it.node(0).peers.parting().is_some());
+    stage.mend_gossip(SMALL, LARGE);
+    stage.until("n0 is no voter", |it| !it.view(0).voters.any(|id| id == "n0"));
+    cut(&mut stage);
+    assert!(stage.has(2, b"old"));
+    stop(&mut stage, &[0]);
+    assert_ends_as(&mut stage, None);
+}
+
+#[test]
+fn a_host_that_awaits_its_verdict_tells_its_own_side_no_horizon_of_the_other() {
+    let mut stage = cut_in_two(&[0, 1, 2], true);
+    fail_over(&mut stage, SMALL);
+    stage.call(1, Op::Del);
+    stage.save(&[0]);
+    stage.play(Fault::KillHost, &[0]);
+    stage.run.pass(GOES_ON_MS);
+    stage.cut(&[0], &[1], Traffic::All);
+    stage.run.free_a_tombstone();
+    stage.mend(&[0], SMALL);
+    stage.play(Fault::Start, &[0]);
+    stage.until("n0 has met n2", |it| it.store(0).segment().running_time(it.store(0).clock()).is_some());
+    stage.cut(&[0], SMALL, Traffic::All);
+    assert_eq!(stage.wake(0), WakeState::Waiting);
+    stage.mend(&[0], &[1]);
+    stage.never_for(GOES_ON_MS, "n1 gives its copies up", |it| it.table(1).is_isolated());
     assert_ends_as(&mut stage, None);
 }
