@@ -82,7 +82,8 @@ impl HintedHandoff {
     pub fn take(self: &Arc<Self>, copies: Vec<KeyState>) {
         let mut by_owner: BTreeMap<(String, bool), Vec<KeyState>> = BTreeMap::new();
         for copy in copies.into_iter().filter(|copy| copy.state.diverged.is_some() || self.owes_shares(copy)) {
-            match self.reachable_owner(&copy.key).filter(|_| !self.is_in_doubt(&copy.state)).or_else(|| self.heir()) {
+            let if_certain = |owner| (!self.is_in_doubt(&copy.state)).then_some(owner);
+            match self.reachable_owner(&copy.key).map_or_else(|| self.heir(), if_certain) {
                 Some(owner) => by_owner.entry((owner, copy.state.diverged.is_some())).or_default().push(copy),
                 None => self.park(copy.key, Duration::ZERO),
             }

@@ -110,7 +110,7 @@ impl Replicator {
                 Some(State { body: Body::Placeholder { .. }, .. }) | None => None,
                 Some(state) => Some(KeyState { key: key.clone(), state }),
             };
-            if let Some(copy) = copy.filter(|copy| older || self.may_give(&copy.state)) {
+            if let Some(copy) = copy.filter(|copy| older || self.may_give(copy)) {
                 bytes += weight(&copy);
                 copies.push(copy);
             }
@@ -118,9 +118,9 @@ impl Replicator {
         Ok(Response::Page { copies, next: None })
     }
 
-    /// Whether another host may get this state. Until its verdict, a host gives only the writes that no owner has.
-    pub fn may_give(&self, state: &State) -> bool {
-        !self.is_closed() || state.awaits_replay()
+    /// Whether another host may fetch `copy`. It would keep a session, so that waits for the verdict, unless no owner has it.
+    pub fn may_give(&self, copy: &KeyState) -> bool {
+        !self.is_closed() || !copy.key.as_key().is_session() || copy.state.awaits_replay()
     }
 
     /// The size in bytes up to which members other than the replicas get a large value whole. A partitioned member must

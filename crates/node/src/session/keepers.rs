@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use kv_store::placement::{self, Order};
 use kv_store::record::Key;
+use kv_store::segment::position::WakeState;
 use kv_store::segment::table::MemberCell;
 use kv_store::zone::Zone;
 
@@ -15,8 +16,11 @@ use super::SessionHost;
 /// Whether only the owner and the replicas would know of `key`, and none of them answers.
 pub(super) fn are_out_of_reach(host: &impl SessionHost, key: Key<'_>) -> bool {
     let table = host.store().segment().table();
+    // After a start of all hosts, none gives a session away before the verdict on its snapshot.
+    let is_waiting = host.store().segment().annex().position.wake() == WakeState::Waiting;
     // A silent replica gets only pings, so its circuit breaker opens later than that of the owner.
-    !table.is_complete() && indices(host, key).is_some_and(|all| !all.iter().any(|it| table.member(*it).answers()))
+    let are_silent = |all: Vec<u16>| is_waiting || !all.iter().any(|it| table.member(*it).answers());
+    !table.is_complete() && indices(host, key).is_some_and(are_silent)
 }
 
 /// Whether a lock on `key` needs the owner and all replicas, and one of them answers no pings.

@@ -93,7 +93,8 @@ pub fn follow_absences(node: &Node, view: &View, gossip_state: &GossipState) {
     }
 
     // A host that has joined or dropped its copies has no absence of its own, while the others still merge their sides.
-    let is_merge_open = absences.has_rival();
+    // Any other would take the word of its rivals for a failover of its own side.
+    let is_merge_open = absences.has_rival() && (view.me().phase == Phase::Joining || annex.has_failed_over());
 
     let stopped = membership.out_of_view().filter(has_stopped).map(|peer| &peer.info);
     // A host that returns with a snapshot must learn that this side has gone on without it.
@@ -109,7 +110,7 @@ pub fn follow_absences(node: &Node, view: &View, gossip_state: &GossipState) {
     let is_alone = node.config.two_host_failover
         && !view.me().info.client
         && members(view).all(|it| it.is_me || node.peers.is_stale(&it.info.node_id));
-    if is_alone || is_merge_open {
+    if is_alone || is_merge_open || absences.has_rival() {
         annex.note_failover(now);
     } else {
         annex.failed_over_at.set(Stamp::NONE);

@@ -285,6 +285,22 @@ fn a_delete_counts_at_an_owner_of_the_other_side_that_has_yet_to_pull_the_key() 
     assert_ends_as(&mut stage, None);
 }
 
+/// An owner's increment gives the key no new stamp, so only its share shows that both sides have written.
+#[test]
+fn a_counter_that_the_quorum_has_counted_in_outlasts_a_delete_of_the_other_side() {
+    let mut stage = Stage::empty(3);
+    stage.run.shorten_absences();
+    stage.bring_up(&[0, 1, 2]);
+    stage.count(0, 1);
+    stage.run.pass(GOES_ON_MS);
+    cut(&mut stage);
+    fail_over(&mut stage, SMALL);
+    stage.call(2, Op::Del);
+    free_tombstone(&mut stage, 2);
+    stage.count(0, 500);
+    assert_ends_as(&mut stage, Some("501"));
+}
+
 /// A meeting could cost it the lease again. It would then drop the writes that it has replayed under that lease.
 #[test]
 fn the_standing_of_a_host_shows_its_new_lease_at_once() {

@@ -181,7 +181,8 @@ impl Locked<'_> {
                 is_owed || name.is_detached() || !is_absorbing
             }
             // Its handoff may have waited during the pause, while another owner has counted it and ended the counter.
-            _ if inherited.has_lost_time && may_be_new => false,
+            // A pending one may be what a neighbour has left here before.
+            _ if inherited.has_lost_time && may_be_new && (item.expires_at != 0 || !item.has(Meta::PENDING)) => false,
             // Only a counter that the cluster still has can tell whether it has a share.
             _ if inherited.expired && !(is_known && share.incarnation == item.incarnation) => false,
             name if name.is_detached() => is_owed || share.incarnation == item.incarnation,

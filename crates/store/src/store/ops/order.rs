@@ -163,9 +163,10 @@ impl Locked<'_> {
         self.area.segment().hlc_observe(wanted, &self.inner.clock);
         let now = self.inner.hlc();
         let age_ms = now.ms_since(wanted);
-        // The tombstone may have ended before this host joined.
+        // The tombstone may have ended before this host joined. One that joins during an absence makes its own.
         let may_have_ended = || {
             wanted < self.area.segment().annex().horizon.get()
+                || self.area.segment().annex().ends_kept_from.get() != Stamp::NONE
                 || self.inner.may_have_ended_within(self.area.hash(key), age_ms + 1)
         };
         let is_outranked = match old {

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use crate::kind::Kind;
-use crate::record::{Stamp, State};
+use crate::record::State;
 use crate::store::memory::layout::EntryRef;
 use crate::store::{StoreCore, TOMBSTONE_GRACE_MS};
 
@@ -11,17 +11,14 @@ use crate::store::{StoreCore, TOMBSTONE_GRACE_MS};
 const ARRIVED_AFTER_MS: u64 = 15_000;
 
 impl StoreCore {
-    /// Keeps the end of what may have been a lock, or may have a tombstone elsewhere. Its entry is about to be freed.
+    /// Keeps the end of what may have been a lock, because its entry is about to be freed.
     pub(crate) fn note_end(&self, entry: EntryRef<'_>, hash: u64) {
         let expires_at = entry.shape().expires_at();
-        let is_anyone_absent = self.area.segment().annex().ends_kept_from.get() != Stamp::NONE;
         let ended_ms = match entry.meta().kind().shown() {
             _ if !self.options.clustered || entry.meta().is_of(Kind::Evicted) => return,
             Kind::Tombstone => expires_at.saturating_sub(TOMBSTONE_GRACE_MS),
             Kind::Lock | Kind::Marker if expires_at == 0 => self.clock.now_ms(),
             Kind::Lock | Kind::Marker => expires_at.min(self.clock.now_ms()),
-            // A host that has joined during an absence leaves a tombstone for each value that it has pulled with a TTL.
-            Kind::Cache | Kind::Keep if is_anyone_absent && entry.shape().expired(|| self.clock.now_ms()) => expires_at,
             _ => return,
         };
         self.area.lock_end(hash).fetch_max(ended_ms.div_ceil(1_000) as u32, Relaxed);
