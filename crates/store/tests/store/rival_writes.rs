@@ -315,6 +315,21 @@ fn a_woken_owner_keeps_no_key_that_a_late_handoff_has_begun() {
     }
 }
 
+/// Its lease has ended before the offer arrives.
+#[test]
+fn a_woken_host_keeps_only_its_own_diverged_sets() {
+    for (value, is_own) in [(&b"token"[..], false), (b"7", false), (b"token", true), (b"7", true)] {
+        let (woken, caller) = (host(), host());
+        let (_, inherited) = woken_quorum(&woken);
+        let writer = if is_own { &woken } else { &caller };
+        writer.set(KEY, value, None, WriteRole::Degraded).unwrap();
+        woken.apply_copy(&whole(writer, KEY), false);
+        assert!(woken.is_pending(KEY));
+        assert_eq!(woken.forget_copies(0, &inherited), Ok(None));
+        assert_eq!(woken.state(KEY).unwrap().is_some(), is_own);
+    }
+}
+
 #[test]
 fn a_woken_owner_keeps_the_session_that_it_has_written() {
     let woken = host();

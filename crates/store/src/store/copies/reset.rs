@@ -148,7 +148,10 @@ impl Locked<'_> {
         let is_value = item.form != Form::Tombstone;
         let sets = is_value && is_alone(item.incarnation.stamp);
         // The set of another host has waited during the pause, and that host has delivered it since.
-        let is_replayed = sets && !is_written_by(item.incarnation, self.inner.origin());
+        let is_replayed = inherited.has_lost_time
+            && is_value
+            && item.diverged.map_or(sets, |write| write.sets)
+            && !is_written_by(item.incarnation, self.inner.origin());
         if self.is_own_write(&item) && item.form != Form::Counter && is_alone(item.stamp) && !is_replayed {
             item.diverged = Some(Diverged { sets, ..Diverged::repeating(item.stamp) });
             return self.save_gap((key, hash, reference), item, is_value && !sets).map(drop);
@@ -156,7 +159,7 @@ impl Locked<'_> {
         let has_begun_apart = inherited.has_begun_apart(&item);
         let has_begun_alone = has_begun_apart || self.has_begun_alone(key, &item, inherited);
         // The other hosts undo a call by themselves, or have never had it. They may have ended the restored value.
-        let of_call = item.diverged.filter(|write| !write.series.is_undo);
+        let of_call = item.diverged.filter(|write| !write.series.is_undo && !is_replayed);
         if let Some(write) = of_call.filter(|it| !inherited.expired || it.at > inherited.loaded_at) {
             // A key that the owner lacks may have been deleted, so a new expiry must not bring it back.
             if !(write.series.follows_gap || write.sets || item.form == Form::Tombstone || has_begun_alone) {
