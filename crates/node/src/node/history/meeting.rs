@@ -13,7 +13,7 @@ use kv_store::record::{Stamp, Term};
 use kv_store::segment::position::{NEVER_JOINED, WakeState};
 
 use super::copies::DOUBT_MS;
-use super::standing::{PAUSE_MAX_MS, Relation, relation};
+use super::standing::{PAUSE_MAX_MS, Relation, lag_by_stamps, relation};
 use super::tombstones::{horizon_of_snapshot, own_horizon};
 use super::{age, separation};
 use crate::lease::LEASE_MS;
@@ -137,6 +137,7 @@ fn meet(node: &Node, (node_id, generation, origin): (&str, u64, u64), own: &Stan
     }
     [own.missed, theirs.missed].into_iter().for_each(|missed| note_apart(node, missed.minus_ms(DOUBT_MS)));
     let lag_ms = node.meetings.lock().lag_ms(origin, own.monotonic_ms, theirs.monotonic_ms);
+    let lag_ms = lag_ms.unwrap_or_else(|| lag_by_stamps(own, theirs));
     let (mine, other) = (relation(own, theirs, lag_ms), relation(theirs, own, -lag_ms));
     if (mine, other) != (Relation::Covered, Relation::Covered) {
         tracing::debug!(peer = node_id, ?mine, ?other, lag_ms, ?own, ?theirs, "met a node");

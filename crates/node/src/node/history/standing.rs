@@ -6,7 +6,9 @@ use kv_net::wire::message::Standing;
 use kv_store::record::{Stamp, Term};
 use kv_store::segment::lineage::Identity;
 
+use super::copies::DOUBT_MS;
 use crate::gap::LEASES_APART_MS;
+use crate::lease::LEASE_MS;
 
 /// A host whose clock has stood still for longer has TTLs that are too long. In milliseconds.
 pub const PAUSE_MAX_MS: i64 = 500;
@@ -45,6 +47,21 @@ pub fn relation(host: &Standing, other: &Standing, lag_ms: i64) -> Relation {
         _ if has_missed_delete || has_missed_time => Relation::Behind,
         _ => Relation::Covered,
     }
+}
+
+/// The lag of `host` by the stamps, for two hosts that do not know each other's clocks. Only a clock that has stood still
+/// lets a host keep the lease that it had when the other side gave it up.
+pub fn lag_by_stamps(host: &Standing, other: &Standing) -> i64 {
+    let lag_of = |it: &Standing, rest: &Standing| {
+        let has_old_lease =
+            it.is_following && it.followed != Stamp::NONE && it.followed < rest.missed.plus_ms(DOUBT_MS);
+        if has_old_lease && rest.is_following {
+            rest.followed.ms_since(it.followed.plus_ms(LEASE_MS)) as i64
+        } else {
+            0
+        }
+    };
+    lag_of(host, other) - lag_of(other, host)
 }
 
 fn parting(host: &Standing, other: &Standing) -> Option<Stamp> {

@@ -61,11 +61,12 @@ impl Inbound {
 
 impl Meetings {
     /// By how many milliseconds more than this host's the clock of `origin` has run since it was noted, less their drift.
-    pub fn lag_ms(&self, origin: u64, now_ms: u64, theirs_ms: u64) -> i64 {
-        let Some((before_ms, theirs_before_ms)) = self.clocks.get(&origin) else { return 0 };
+    /// `None`: it was not noted.
+    pub fn lag_ms(&self, origin: u64, now_ms: u64, theirs_ms: u64) -> Option<i64> {
+        let (before_ms, theirs_before_ms) = self.clocks.get(&origin)?;
         let (own_ms, their_ms) = (now_ms.saturating_sub(*before_ms), theirs_ms.saturating_sub(*theirs_before_ms));
         let lag_ms = own_ms.abs_diff(their_ms).saturating_sub(own_ms / DRIFT).min(i64::MAX as u64) as i64;
-        if their_ms > own_ms { lag_ms } else { -lag_ms }
+        Some(if their_ms > own_ms { lag_ms } else { -lag_ms })
     }
 }
 
@@ -77,8 +78,8 @@ mod tests {
     fn the_lag_is_what_drift_cannot_explain() {
         let meetings = Meetings { clocks: [(7, (1_000, 900_000))].into(), ..Meetings::default() };
         let hour_ms = 3_600_000;
-        let lag_ms = |own_ms: u64, their_ms: u64| meetings.lag_ms(7, 1_000 + own_ms, 900_000 + their_ms);
+        let lag_ms = |own_ms: u64, their_ms: u64| meetings.lag_ms(7, 1_000 + own_ms, 900_000 + their_ms).unwrap();
         assert_eq!([lag_ms(0, 9_000), lag_ms(hour_ms, hour_ms + 700), lag_ms(hour_ms, 0)], [9_000, 0, -3_599_280]);
-        assert_eq!(meetings.lag_ms(8, 0, 9_000), 0);
+        assert_eq!(meetings.lag_ms(8, 0, 9_000), None);
     }
 }

@@ -1,6 +1,7 @@
 //! Hosts start from their snapshots, and the wall clock of one has become wrong during the stop.
 
 use kv_store::record::{KeyBuf, KeyState};
+use kv_store::segment::position::WakeState;
 
 use super::failovers::{fail_over, stop};
 use super::stage::{GOES_ON_MS, SPREAD_MS, Stage, Traffic};
@@ -63,6 +64,22 @@ fn a_machine_whose_clocks_have_stood_still_serves_again_within_two_seconds() {
     stage.run.play(Fault::SkipPause { place: 0, ms: 2 * GOES_ON_MS });
     stage.until("n0 has dropped its copies", |it| it.table(0).state() != NodeState::Ready);
     stage.within(2_000, "all hosts serve", Stage::all_serve);
+}
+
+#[test]
+fn a_host_that_has_started_during_the_pause_of_a_machine_sees_that_its_clocks_have_stood_still() {
+    let mut stage = Stage::of(3);
+    stage.run.pass(GOES_ON_MS);
+    stage.run.play(Fault::StopHost { place: 0, until: u64::MAX });
+    stage.cut(&[0], &[1, 2], Traffic::All);
+    stage.run.pass(GOES_ON_MS);
+    stop(&mut stage, &[2]);
+    stage.play(Fault::Start, &[2]);
+    stage.run.pass(GOES_ON_MS);
+    stage.run.play(Fault::StopHost { place: 0, until: 0 });
+    stage.run.play(Fault::SkipPause { place: 0, ms: 2 * GOES_ON_MS });
+    stage.mend(&[0], &[2]);
+    stage.until("n0 has dropped its copies", |it| it.wake(0) == WakeState::Dropped);
 }
 
 /// That host is its own quorum, so it could go on as soon as it sees the others.
