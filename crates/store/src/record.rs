@@ -293,6 +293,11 @@ impl Diverged {
         Self { series: Series::at(stamp), ..Self::new(stamp, 0, false) }
     }
 
+    /// Whether this [repeats](Self::repeating) the write with that stamp. Another host's write can have it by chance.
+    pub(crate) fn repeats(self, stamp: Stamp) -> bool {
+        stamp != Stamp::NONE && [self.at, self.series.first] == [stamp; 2]
+    }
+
     /// Whether no other host has a state that this write replaces. Its base has this `term` and `stamp`.
     ///
     /// A counter that began without an owner has neither, but other hosts may have it, so only a set can lack a base.

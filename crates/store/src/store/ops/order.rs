@@ -69,8 +69,8 @@ impl Item {
     pub fn builds_on(&self, earlier: &Self) -> bool {
         let Some(write) = self.diverged else { return false };
         match earlier.diverged {
-            // A write that a host repeats has its own stamp as its base. The other host has it already.
-            None if write.at != Stamp::NONE && [self.stamp, earlier.stamp] == [write.at; 2] => false,
+            // The other host has this write already.
+            None if write.repeats(self.stamp) && earlier.stamp == self.stamp => false,
             Some(theirs) => {
                 write.series.is_same(theirs.series) && (theirs.series.later, theirs.at) < (write.series.later, write.at)
             }
