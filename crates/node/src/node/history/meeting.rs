@@ -227,7 +227,10 @@ fn replace_connections(node: &Node) {
 /// Returns whether this segment of the other side is new to the merge.
 fn note_parting(node: &Node, (node_id, origin): (&str, u64), at: Stamp, own: &Standing, theirs: &Standing) -> bool {
     let (annex, mut absences) = (node.segment.annex(), node.absences.lock());
-    let synced = absences.latest_synced(at..=at.plus_ms(HEARD_EVERY_MS)).or(absences.synced(node_id).map(|_| at));
+    // The other side may date the parting from an earlier cut, after which only this one has caught up.
+    let lost_at = absences.synced(node_id).map(|_| absences.first_lost_since(at));
+    let from = lost_at.unwrap_or(at);
+    let synced = absences.latest_synced(from..=from.plus_ms(HEARD_EVERY_MS)).or(lost_at);
     let is_known = node.peers.parting().as_ref().is_some_and(|it| it.rivals.get(node_id) == Some(&origin));
     // The two sides end their merges one after the other.
     if (is_known || own.missed == Stamp::NONE) && !node.peers.is_stale(node_id) {

@@ -142,6 +142,22 @@ fn a_value_that_has_crossed_in_a_flap_stays_deleted() {
     assert_ends_as(&mut stage, None);
 }
 
+/// The minority dates the parting from the first cut, and the key is in its term.
+#[test]
+fn a_value_that_was_handed_over_in_a_flap_stays_deleted() {
+    let mut stage = cut_in_two(&[2, 0, 1], false);
+    stage.set(0, b"old");
+    stage.mend(SMALL, LARGE);
+    stage.until("n2 owns the key again", |it| it.is_authority(2) && it.has(2, b"old"));
+    stage.call(0, Op::Expire { ttl_ms: Some(1 << 30) });
+    stage.run.pass(1_000);
+    cut(&mut stage);
+    fail_over(&mut stage, SMALL);
+    stage.call(0, Op::Del);
+    free_tombstone(&mut stage, 0);
+    assert_ends_as(&mut stage, None);
+}
+
 /// That side has failed over, so it has no floor to go by.
 #[test]
 fn a_value_that_has_crossed_in_a_flap_stays_deleted_after_restarts_of_its_writer() {
