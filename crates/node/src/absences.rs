@@ -181,12 +181,6 @@ impl Absences {
         self.hosts.values().map(|absence| absence.synced).filter(|stamp| range.contains(stamp)).max()
     }
 
-    /// The stamp up to which this side has all writes of the hosts that it has lost since `at`. It is not before `at`.
-    pub fn first_lost_since(&self, at: Stamp) -> Stamp {
-        let lost = self.hosts.values().filter(|it| it.synced >= at || it.since_s >= at.wall_ms() / 1_000);
-        lost.map(|absence| absence.synced.max(at)).min().unwrap_or(at)
-    }
-
     /// The absences that need most regard, for gossip and for the segment; 0: none.
     pub fn to_words<const N: usize>(&self) -> [AbsenceWords; N] {
         let mut all: Vec<_> = self.hosts.iter().map(|(id, absence)| (*absence, *id)).collect();

@@ -1,6 +1,7 @@
 //! Keeps this host's [`Standing`], and exchanges it with each node before any copy passes between the two. See "Meetings" in
 //! `docs/design/membership.md`.
 
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -138,7 +139,12 @@ fn meet(node: &Node, (node_id, generation, origin): (&str, u64, u64), own: &Stan
     [own.missed, theirs.missed].into_iter().for_each(|missed| note_apart(node, missed.minus_ms(DOUBT_MS)));
     let lag_ms = node.meetings.lock().lag_ms(origin, own.monotonic_ms, theirs.monotonic_ms);
     let lag_ms = lag_ms.unwrap_or_else(|| lag_by_stamps(own, theirs));
-    let (mine, other) = (relation(own, theirs, lag_ms), relation(theirs, own, -lag_ms));
+    let has_no_snapshot = matches!(node.position().wake(), WakeState::Awake | WakeState::Dropped);
+    let is_new = has_no_snapshot && !own.has_keys;
+    let is_source = is_new && theirs.is_following && theirs.has_keys && !node.peers.view().me().info.client;
+    let order = is_source.then(|| node.meetings.lock().compare_source(own.monotonic_ms, theirs.followed));
+    let mine = if order == Some(Ordering::Greater) { Relation::Behind } else { relation(own, theirs, lag_ms) };
+    let other = if order == Some(Ordering::Less) { Relation::Behind } else { relation(theirs, own, -lag_ms) };
     if (mine, other) != (Relation::Covered, Relation::Covered) {
         tracing::debug!(peer = node_id, ?mine, ?other, lag_ms, ?own, ?theirs, "met a node");
     }
@@ -178,7 +184,7 @@ fn meet(node: &Node, (node_id, generation, origin): (&str, u64, u64), own: &Stan
             let synced = node.absences.lock().synced(node_id).unwrap_or(Stamp::NONE);
             let mut meetings = node.meetings.lock();
             meetings.synced_before_cut = meetings.synced_before_cut.into_iter().chain([synced]).min();
-            meetings.was_without_lease |= !own.is_following;
+            meetings.was_without_quorum |= !own.is_following || own.has_failed_over;
         }
         Relation::Parted(_) | Relation::Covered => {}
     }
@@ -192,9 +198,7 @@ fn meet(node: &Node, (node_id, generation, origin): (&str, u64, u64), own: &Stan
     if counts && mine != Relation::Behind && theirs.followed != Stamp::NONE && !is_waiting {
         annex.horizon.raise(theirs.horizon);
         // The copies that a new host pulls are as old as those of its source.
-        let has_no_snapshot = matches!(node.position().wake(), WakeState::Awake | WakeState::Dropped);
-        let is_new = has_no_snapshot && !own.has_keys && !own.is_following;
-        if is_new && (own.followed == Stamp::NONE || theirs.followed < own.followed) {
+        if is_new && !own.is_following && (own.followed == Stamp::NONE || theirs.followed < own.followed) {
             annex.followed_at.set(theirs.followed);
         }
     }
@@ -227,10 +231,7 @@ fn replace_connections(node: &Node) {
 /// Returns whether this segment of the other side is new to the merge.
 fn note_parting(node: &Node, (node_id, origin): (&str, u64), at: Stamp, own: &Standing, theirs: &Standing) -> bool {
     let (annex, mut absences) = (node.segment.annex(), node.absences.lock());
-    // The other side may date the parting from an earlier cut, after which only this one has caught up.
-    let lost_at = absences.synced(node_id).map(|_| absences.first_lost_since(at));
-    let from = lost_at.unwrap_or(at);
-    let synced = absences.latest_synced(from..=from.plus_ms(HEARD_EVERY_MS)).or(lost_at);
+    let synced = absences.latest_synced(at..=at.plus_ms(HEARD_EVERY_MS)).or(absences.synced(node_id).map(|_| at));
     let is_known = node.peers.parting().as_ref().is_some_and(|it| it.rivals.get(node_id) == Some(&origin));
     // The two sides end their merges one after the other.
     if (is_known || own.missed == Stamp::NONE) && !node.peers.is_stale(node_id) {
@@ -247,10 +248,12 @@ fn note_parting(node: &Node, (node_id, origin): (&str, u64), at: Stamp, own: &St
     };
     // A snapshot may lack the last writes of its side.
     let floor = Some(theirs.floor).filter(|it| *it != Term::NONE && own.floor == Term::NONE && !is_of_snapshot);
+    let has_batches_until = absences.synced(node_id).unwrap_or(Stamp::NONE);
     let mut parting = node.peers.parting();
     let parting = parting.get_or_insert_with(|| Parting {
         at,
         has_all_until: None,
+        has_batches_until,
         slots: SlotSet::new(),
         is_of_snapshot,
         origins: node.segment.origins_apart(),
@@ -263,6 +266,7 @@ fn note_parting(node: &Node, (node_id, origin): (&str, u64), at: Stamp, own: &St
     parting.slots.add(&slots);
     parting.at = parting.at.min(at);
     parting.has_all_until = parting.has_all_until.into_iter().chain(synced).min();
+    parting.has_batches_until = parting.has_batches_until.min(has_batches_until);
     parting.floor = parting.floor.into_iter().chain(floor).min();
     parting.rivals.insert(node_id.to_owned(), origin);
     true
@@ -290,8 +294,8 @@ pub fn synced_with(node: &Node, member: &Member) -> Option<Stamp> {
         node.segment.table().copies_all() && view.me().phase == Phase::Ready && sources(&view).all(has_keys_of);
     let synced = node.replicator.synced_until(&member.info).filter(|_| has_all);
     let meetings = node.meetings.lock();
-    // The first pull after a cut lacks the slots that this host has held without a lease.
-    synced.filter(|_| !meetings.was_without_lease).or(meetings.synced_before_cut).filter(|it| *it != Stamp::NONE)
+    // The first pull after a cut lacks the slots that this host has held without a quorum.
+    synced.filter(|_| !meetings.was_without_quorum).or(meetings.synced_before_cut).filter(|it| *it != Stamp::NONE)
 }
 
 /// Keeps the standing current, and asks the nodes that are due.
@@ -328,7 +332,7 @@ pub fn tick(node: &Arc<Node>, round: &Round<'_>) {
     let has_merged = now_ms > meetings.merging_ms + MERGED_AFTER_MS;
     if has_merged {
         *node.peers.parting() = None;
-        (meetings.synced_before_cut, meetings.was_without_lease) = (None, false);
+        (meetings.synced_before_cut, meetings.was_without_quorum) = (None, false);
     }
     if !has_lease {
         note_apart(node, annex.heard_at.get());

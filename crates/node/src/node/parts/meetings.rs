@@ -1,13 +1,18 @@
 //! What a node remembers between the exchanges of its standing.
 
+use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 
 use kv_store::record::Stamp;
 
 use super::ages::Opinions;
+use crate::lease::LEASE_MS;
 
 /// Monotonic clocks drift apart by at most one part in this many.
 const DRIFT: u64 = 5_000;
+
+/// Two running hosts with the lease have followed the cluster equally far, within so many milliseconds.
+const FOLLOWED_WITHIN_MS: u64 = LEASE_MS + 500;
 
 /// Times are coarse monotonic milliseconds.
 #[derive(Default)]
@@ -22,8 +27,8 @@ pub struct Meetings {
     pub merging_ms: u64,
     /// Until the sides of a cut have each other's keys again: up to which stamp this host had all. [`Stamp::NONE`]: unknown.
     pub synced_before_cut: Option<Stamp>,
-    /// It had no lease at the end of that cut.
-    pub was_without_lease: bool,
+    /// It had no lease at the end of that cut, or only that of a failover.
+    pub was_without_quorum: bool,
     /// The host is behind one that has no keys, and has neither followed nor dropped its copies since.
     pub awaits_verdict: bool,
     /// The host is behind, and its clock has stood still.
@@ -36,6 +41,8 @@ pub struct Meetings {
     pub ages: Opinions,
     /// The nodes that held the lease at their last meeting with this one.
     pub following: BTreeSet<String>,
+    /// While this host is new: a time, and up to which stamp its sources had followed the cluster then.
+    pub sources: Option<(u64, Stamp)>,
     /// By node id: when it was last asked.
     pub asked_ms: BTreeMap<String, u64>,
     /// By the origin of a member's segment: a time, and what its monotonic clock showed then.
@@ -68,6 +75,17 @@ impl Meetings {
         let lag_ms = own_ms.abs_diff(their_ms).saturating_sub(own_ms / DRIFT).min(i64::MAX as u64) as i64;
         Some(if their_ms > own_ms { lag_ms } else { -lag_ms })
     }
+
+    /// How far a source with the lease has `followed`, beside the earlier ones. The lesser has stood still with its clocks,
+    /// so its TTLs are too long. A new host knows no clocks, and has only this to tell.
+    pub fn compare_source(&mut self, now_ms: u64, followed: Stamp) -> Ordering {
+        let expected = self.sources.map_or(followed, |(at_ms, stamp)| stamp.plus_ms(now_ms.saturating_sub(at_ms)));
+        if expected.ms_since(followed) > FOLLOWED_WITHIN_MS {
+            return Ordering::Less;
+        }
+        self.sources = Some((now_ms, followed));
+        if followed.ms_since(expected) > FOLLOWED_WITHIN_MS { Ordering::Greater } else { Ordering::Equal }
+    }
 }
 
 #[cfg(test)]
@@ -81,5 +99,14 @@ mod tests {
         let lag_ms = |own_ms: u64, their_ms: u64| meetings.lag_ms(7, 1_000 + own_ms, 900_000 + their_ms).unwrap();
         assert_eq!([lag_ms(0, 9_000), lag_ms(hour_ms, hour_ms + 700), lag_ms(hour_ms, 0)], [9_000, 0, -3_599_280]);
         assert_eq!(meetings.lag_ms(8, 0, 9_000), None);
+    }
+
+    #[test]
+    fn a_source_that_has_stood_still_is_found_in_either_order() {
+        let (paused, running) = (Stamp::at_ms(2_000), Stamp::at_ms(9_000));
+        let mut meetings = Meetings::default();
+        let orders = [paused, running, paused, running].map(|followed| meetings.compare_source(100, followed));
+        assert_eq!(orders, [Ordering::Equal, Ordering::Greater, Ordering::Less, Ordering::Equal]);
+        assert_eq!(meetings.compare_source(10_100, running.plus_ms(9_000)), Ordering::Equal);
     }
 }

@@ -82,6 +82,30 @@ fn a_host_that_has_started_during_the_pause_of_a_machine_sees_that_its_clocks_ha
     stage.until("n0 has dropped its copies", |it| it.wake(0) == WakeState::Dropped);
 }
 
+#[test]
+fn a_new_host_keeps_no_copy_of_a_machine_that_has_just_woken() {
+    let mut stage = Stage::empty(3);
+    stage.place_key(&[2, 0, 1]);
+    stage.bring_up(&[0, 1, 2]);
+    stage.run.pass(GOES_ON_MS);
+    stage.call(0, Op::Set { value: Bytes::from_static(b"held"), ttl_ms: Some(GOES_ON_MS), kind: None, over: None });
+    stage.until_all_have("held");
+    let paused_at = stage.run.now;
+    stage.run.play(Fault::StopHost { place: 0, until: u64::MAX });
+    stage.cut(&[0], &[1, 2], Traffic::All);
+    stage.run.pass(2 * GOES_ON_MS);
+    stop(&mut stage, &[2]);
+    stage.cut(&[1], &[2], Traffic::All);
+    stage.run.play(Fault::StopHost { place: 0, until: 0 });
+    stage.run.play(Fault::SkipPause { place: 0, ms: stage.run.now - paused_at });
+    stage.mend(&[0], &[2]);
+    stage.play(Fault::Start, &[2]);
+    stage.until("n2 has pulled the key", |it| it.runs(2) && it.has(2, b"held"));
+    stage.mend(&[1], &[0, 2]);
+    stage.never_for(GOES_ON_MS, "the expired key is back", |it| it.has(1, b"held"));
+    assert!(stage.all_serve());
+}
+
 /// That host is its own quorum, so it could go on as soon as it sees the others.
 #[test]
 fn the_host_that_has_stopped_last_asks_those_that_start_with_it() {

@@ -158,6 +158,29 @@ fn a_value_that_was_handed_over_in_a_flap_stays_deleted() {
     assert_ends_as(&mut stage, None);
 }
 
+/// In the flap each host pulls only the slots that it does not hold itself.
+#[test]
+fn a_write_of_one_of_two_hosts_outlasts_a_flap_before_both_have_gone_on() {
+    for flap_ms in (10..500).step_by(10) {
+        let mut stage = Stage::empty(2);
+        stage.run.world.config.two_host_failover = true;
+        stage.place_key(&[0, 1]);
+        stage.bring_up(&[0, 1]);
+        stage.run.pass(GOES_ON_MS);
+        stage.cut(&[0], &[1], Traffic::All);
+        stage.run.pass(2_000);
+        stage.set(0, b"new");
+        stage.until("n1 has failed over", |it| it.is_authority(1));
+        stage.mend(&[0], &[1]);
+        stage.run.pass(flap_ms);
+        stage.cut(&[0], &[1], Traffic::All);
+        stage.run.pass(2 * GOES_ON_MS);
+        stage.mend(&[0], &[1]);
+        stage.run.pass(GOES_ON_MS);
+        stage.until_all_have("new");
+    }
+}
+
 /// That side has failed over, so it has no floor to go by.
 #[test]
 fn a_value_that_has_crossed_in_a_flap_stays_deleted_after_restarts_of_its_writer() {
