@@ -143,6 +143,8 @@ fn meet(node: &Node, (node_id, generation, origin): (&str, u64, u64), own: &Stan
     let is_new = has_no_snapshot && !own.has_keys;
     let is_source = is_new && theirs.is_following && theirs.has_keys && !node.peers.view().me().info.client;
     let order = is_source.then(|| node.meetings.lock().compare_source(own.monotonic_ms, theirs.followed));
+    // A source that already counts has only made its stamps jump.
+    let order = order.filter(|_| node.peers.is_stale(node_id));
     let mine = if order == Some(Ordering::Greater) { Relation::Behind } else { relation(own, theirs, lag_ms) };
     let other = if order == Some(Ordering::Less) { Relation::Behind } else { relation(theirs, own, -lag_ms) };
     if (mine, other) != (Relation::Covered, Relation::Covered) {
@@ -184,7 +186,7 @@ fn meet(node: &Node, (node_id, generation, origin): (&str, u64, u64), own: &Stan
             let synced = node.absences.lock().synced(node_id).unwrap_or(Stamp::NONE);
             let mut meetings = node.meetings.lock();
             meetings.synced_before_cut = meetings.synced_before_cut.into_iter().chain([synced]).min();
-            meetings.was_without_quorum |= !own.is_following || own.has_failed_over;
+            meetings.was_without_quorum |= !own.is_following || own.has_failed_over && theirs.has_keys;
         }
         Relation::Parted(_) | Relation::Covered => {}
     }

@@ -158,15 +158,39 @@ fn a_value_that_was_handed_over_in_a_flap_stays_deleted() {
     assert_ends_as(&mut stage, None);
 }
 
+fn two_hosts() -> Stage {
+    let mut stage = Stage::empty(2);
+    stage.run.world.config.two_host_failover = true;
+    stage.place_key(&[0, 1]);
+    stage.bring_up(&[0, 1]);
+    stage.run.pass(GOES_ON_MS);
+    stage
+}
+
+#[test]
+fn the_delete_of_a_host_that_is_cut_off_right_after_its_return_stays() {
+    let mut stage = two_hosts();
+    stage.run.shorten_absences();
+    stage.play(Fault::KillHost, &[1]);
+    stage.run.pass(GOES_ON_MS);
+    stage.set(0, b"old");
+    stage.bring_up(&[0, 1]);
+    stage.until_all_have("old");
+    stage.run.pass(500);
+    stage.cut(&[0], &[1], Traffic::All);
+    stage.until("n1 has failed over", |it| it.is_authority(1));
+    stage.call(1, Op::Del);
+    free_tombstone(&mut stage, 1);
+    stage.mend(&[0], &[1]);
+    stage.never_for(GOES_ON_MS, "the key is back", |it| it.has(1, b"old"));
+    assert!(stage.all_serve() && !stage.has(0, b"old"));
+}
+
 /// In the flap each host pulls only the slots that it does not hold itself.
 #[test]
 fn a_write_of_one_of_two_hosts_outlasts_a_flap_before_both_have_gone_on() {
     for flap_ms in (10..500).step_by(10) {
-        let mut stage = Stage::empty(2);
-        stage.run.world.config.two_host_failover = true;
-        stage.place_key(&[0, 1]);
-        stage.bring_up(&[0, 1]);
-        stage.run.pass(GOES_ON_MS);
+        let mut stage = two_hosts();
         stage.cut(&[0], &[1], Traffic::All);
         stage.run.pass(2_000);
         stage.set(0, b"new");
