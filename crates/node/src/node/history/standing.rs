@@ -71,7 +71,7 @@ fn parting(host: &Standing, other: &Standing) -> Option<Stamp> {
     let has_stopped_apart = |it: &Standing, rival: &Standing| {
         it.has_keys && rival.had_all_keys && it.stopped > it.missed.max(rival.missed).plus_ms(LEASES_APART_MS)
     };
-    let is_side = |it, rival| has_gone_on(it) || has_stopped_apart(it, rival) && has_gone_on(rival);
+    let is_side = |it, rival| has_gone_on(it) || has_stopped_apart(it, rival);
     let knows_failover = |it: &Standing| it.has_failed_over || it.is_merging;
     // After a week only the floor is left, and the name that it is noted for may be another host's.
     let last_missed = host.missed.max(other.missed).plus_ms(LAST_LEASE_MS);
@@ -139,6 +139,8 @@ mod tests {
         let stopped = Standing { followed: Stamp::NONE, stopped: at(200), has_failed_over: true, ..away };
         let stayed = Standing { had_all_keys: true, ..stayed };
         assert_eq!(both_ways(stopped, stayed), [Parted(at(99)); 2]);
+        let with_all = Standing { had_all_keys: true, ..stopped };
+        assert_eq!(both_ways(with_all, with_all), [Parted(at(99)); 2]);
         assert_eq!(both_ways(stopped, Standing { missed: at(500), ..stayed }), [Covered; 2]);
         assert_eq!(both_ways(stopped, Standing { had_all_keys: false, ..stayed }), [Covered; 2]);
     }

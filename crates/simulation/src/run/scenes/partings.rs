@@ -88,6 +88,25 @@ fn a_side_that_has_stopped_brings_back_no_key_that_the_other_has_deleted() {
     }
 }
 
+#[test]
+fn two_sides_that_have_stopped_both_bring_their_sets_and_their_deletes() {
+    for (first, last) in [(SMALL, LARGE), (LARGE, SMALL)] {
+        for (writer, between_ms) in [(first[0], 0), (first[0], 30_000), (last[0], 0), (last[0], 30_000)] {
+            for value in [Some("new"), None] {
+                let mut stage = cut_in_two(&[0, 1, 2], true);
+                fail_over(&mut stage, SMALL);
+                stage.call(writer, Op::Del);
+                free_tombstone(&mut stage, writer);
+                value.inspect(|value| stage.set(writer, value.as_bytes()));
+                stop_one_by_one(&mut stage, first);
+                stage.run.pass_quietly(between_ms);
+                stop_one_by_one(&mut stage, last);
+                assert_ends_as(&mut stage, value);
+            }
+        }
+    }
+}
+
 /// After a week the takeovers of a side raise its untouched keys again, above the other side's writes.
 #[test]
 fn a_key_takes_the_state_of_its_only_writer_when_the_sides_meet_after_weeks() {
