@@ -14,7 +14,7 @@ pub(super) fn step(state: &State, round: &Round<'_>) -> (State, Vec<Action>) {
     };
     let (copies, action) = match (gap.verdict(), state.copies) {
         (Verdict::Wait, _) => (Copies::Loaded, None),
-        (Verdict::Keep, _) => (Copies::Kept, (!round.has_parted).then(|| resume(round))),
+        (Verdict::Keep, _) => (Copies::Kept, (!round.has_parted || !round.is_any_ready()).then(|| resume(round))),
         (Verdict::Merge, Copies::Loaded) => (Copies::Merging, fork::resumer(round).map(Action::MergeInto)),
         (Verdict::Merge, _) => (Copies::Merging, None),
         // The end of the leave would cut the drop short.

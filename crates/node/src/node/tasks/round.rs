@@ -5,11 +5,12 @@ use std::sync::atomic::Ordering::Relaxed;
 use kv_net::cluster::{GossipPeer, GossipState, Phase, View, has_name};
 use kv_store::segment::position::WakeState;
 
-use crate::lifecycle::{Round, Saved, Search, Successor};
+use crate::lifecycle::{Report, Round, Saved, Search, Successor};
 use crate::node::history::position::{has_lost_ready_voter, lost_voters, own_report, reports};
 use crate::node::history::separation::Separation;
 use crate::node::parts::Node;
 use crate::node::parts::members::awaited;
+use crate::parting::Parting;
 
 /// The facts of a node that is not accused. `steady_ms`: for so long the members have been the
 /// same.
@@ -41,7 +42,7 @@ pub fn gather<'a>(node: &Node, gossip_state: &GossipState, view: &'a View, stead
         is_cut_off: !view.quorum && lost_voters(view).next().is_some(),
         is_behind: node.segment.table().is_isolated(),
         has_lost_time,
-        has_parted: node.peers.parting().is_some(),
+        has_parted: false,
         holds_lease: node.segment.table().holds_lease(node.now_ms()),
         has_lost_ready_voter: has_lost_ready_voter(node, view),
         is_accused: false,
@@ -51,8 +52,16 @@ pub fn gather<'a>(node: &Node, gossip_state: &GossipState, view: &'a View, stead
         has_failover: node.config.two_host_failover,
         now: node.time(),
     };
+    round.has_parted = node.peers.parting().as_ref().is_some_and(|parting| is_current(parting, &round));
     if round.me.wake == WakeState::Waiting {
         round.saved.successor = Separation::of(node, &round).successor;
     }
     round
+}
+
+/// The snapshots of two sides may be backups. They count only while no third host runs or is newer than both.
+fn is_current(parting: &Parting, round: &Round<'_>) -> bool {
+    let (rivals, rest): (Vec<&Report<'_>>, Vec<_>) = round.others.iter().partition(|it| parting.has(it.node_id));
+    let newest = rivals.iter().map(|it| it.cluster_time).fold(round.me.cluster_time, u64::max);
+    rivals.iter().any(|it| !it.wake.has_snapshot()) || !rest.iter().any(|it| it.is_running || it.is_ahead_of(newest))
 }

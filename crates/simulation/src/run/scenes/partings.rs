@@ -147,6 +147,27 @@ fn a_backup_from_a_cut_that_has_ended_brings_no_value_back() {
     assert_ends_as(&mut stage, None);
 }
 
+#[test]
+fn backups_of_both_sides_of_a_failover_yield_to_a_newer_host() {
+    for is_running in [true, false] {
+        let mut stage = cut_in_two(&[0, 1, 2], true);
+        fail_over(&mut stage, SMALL);
+        stage.run.pass(GOES_ON_MS);
+        stop_one_by_one(&mut stage, &[2, 0, 1]);
+        let backups = [0, 2].map(|place| (place, stage.run.hosts[place].disk.as_ref().unwrap().snapshot.clone()));
+        assert_ends_as(&mut stage, Some("old"));
+        stage.call(0, Op::Del);
+        free_tombstone(&mut stage, 0);
+        stop_one_by_one(&mut stage, if is_running { &[0, 2] } else { &[1, 0, 2] });
+        for (place, backup) in backups {
+            stage.run.hosts[place].disk.as_mut().unwrap().snapshot = backup;
+        }
+        stage.play(Fault::Start, &[0, 2]);
+        stage.run.pass(GOES_ON_MS);
+        assert_ends_as(&mut stage, None);
+    }
+}
+
 /// The key's writer is not the host that judges it, so only its term shows that the other side has not written it.
 #[test]
 fn a_value_that_has_crossed_in_a_flap_stays_deleted() {
