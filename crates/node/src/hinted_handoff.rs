@@ -483,6 +483,9 @@ impl HintedHandoff {
     }
 
     fn receive_one(&self, copy: &KeyState) -> HandoffResult {
+        // As shares alone it would add to the counter that its sender has ended.
+        let missed = self.holds_lease().then(|| self.store.as_missed_write(copy)).flatten();
+        let copy = missed.as_ref().unwrap_or(copy);
         match self.peers.table().own_term(placement::slot(copy.key.as_key().name)) {
             Some(_) if self.peers.end_if_outlived(&self.store, copy).is_err() => HandoffResult::Full,
             // The delete of a former owner, ahead of a call. It has no shares to acknowledge.

@@ -1,6 +1,6 @@
 //! Hosts return after a cut that has outlasted the tombstones. They bring back their counts, and no deleted counter.
 
-use kv_store::record::LIMIT_PREFIX;
+use kv_store::record::{LIMIT_PREFIX, RequestId};
 use kv_store::segment::position::WakeState;
 use kv_store::segment::table::Owner;
 use kv_store::store::WriteRole;
@@ -425,6 +425,23 @@ fn a_neighbour_replays_a_write_over_the_last_delete_of_the_former_owner() {
     stage.count(1, 10);
     stage.heal();
     stage.until_all_have("11");
+}
+
+/// The former owner has yet to learn that the takeover has missed its delete.
+#[test]
+fn a_counter_that_follows_the_last_delete_of_the_former_owner_replaces_the_deleted_one() {
+    let mut stage = cluster(5);
+    stage.count(3, 5);
+    stage.until_all_have("5");
+    stage.cut(&[0, 3], &[1, 2, 4], Traffic::All);
+    stage.call(3, Op::Del);
+    stage.run.pass(GOES_ON_MS);
+    stage.count(3, 1);
+    let copy = KeyState { key: KeyBuf::new(stage.key()), state: stage.state(3).expect("the counter") };
+    stage.node(1).handoff.receive("n3", RequestId { stream: 1, id: 1 }, &[copy]);
+    stage.call(1, Op::Expire { ttl_ms: Some(1 << 30) });
+    stage.heal();
+    stage.until_all_have("1");
 }
 
 /// n2 leaves, and only n1 has the counter. After a short meeting n1 waits for the vote of n0, so both are isolated.

@@ -222,6 +222,15 @@ impl Store {
             .unwrap_or(Replayed::Full)
     }
 
+    /// `copy` as a diverged write, if it is a counter that follows a delete or an expiry which a takeover has missed.
+    pub fn as_missed_write(&self, copy: &KeyState) -> Option<KeyState> {
+        let (key, state) = (copy.key.as_key(), &copy.state);
+        state.counted().filter(|_| state.diverged.is_none() && state.term != Term::NONE)?;
+        let local = self.state_up_to(key, 0).ok()?.filter(|it| it.incarnation != state.incarnation)?;
+        let diverged = Some(read(state).missed_by(key, &read(&local))?);
+        Some(KeyState { key: copy.key.clone(), state: State { diverged, ..state.clone() } })
+    }
+
     /// Replaces the diverged write `sent` with the state in the owner's reply. If the owner `applied` it and this host
     /// has written the key again since, the later write stays, with that state as its base.
     pub fn settle_replay(&self, answer: &KeyState, sent: Diverged, applied: bool) {
