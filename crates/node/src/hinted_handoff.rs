@@ -484,7 +484,8 @@ impl HintedHandoff {
 
     fn receive_one(&self, copy: &KeyState) -> HandoffResult {
         // As shares alone it would add to the counter that its sender has ended.
-        let missed = self.holds_lease().then(|| self.store.as_missed_write(copy)).flatten();
+        // Release 0.4.0 replays no such write, so the copy stays raised for a later one of the former owner.
+        let missed = self.store.as_missed_write(copy).filter(|_| self.holds_lease() && !self.peers.has_protocol_3());
         let copy = missed.as_ref().unwrap_or(copy);
         match self.peers.table().own_term(placement::slot(copy.key.as_key().name)) {
             Some(_) if self.peers.end_if_outlived(&self.store, copy).is_err() => HandoffResult::Full,
