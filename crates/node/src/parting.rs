@@ -2,11 +2,11 @@
 //! `docs/design/membership.md`.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 use kv_store::placement;
 use kv_store::record::{Incarnation, KeyState, Share, Stamp, State, Term};
 
-use crate::lease::LEASE_MS;
 use crate::slots::SlotSet;
 
 /// What a host knows from the meeting of two sides until they have each other's keys.
@@ -15,8 +15,8 @@ pub struct Parting {
     pub at: Stamp,
     /// This side has had every key that was written up to this stamp. `None`: it may never have had some.
     pub has_all_until: Option<Stamp>,
-    /// If the link was back for a while, it has the writes that the other side's owners made then, up to this stamp.
-    pub has_batches_until: Stamp,
+    /// If the link was back for a while, it has the writes that the other side's owners made then, with these stamps.
+    pub in_batches: RangeInclusive<Stamp>,
     /// This host has all keys of these slots that live on this side.
     pub slots: SlotSet,
     /// It has them from a snapshot, and not as their owner. So a key that it has evicted lives on.
@@ -62,7 +62,7 @@ impl Parting {
                 || state.incarnation == Incarnation { stamp: state.stamp, origin: *origin }
         };
         // Below the floor, an owner of the other side has written after its last lease only as a part of this side.
-        let was_in_a_batch = (until.plus_ms(2 * LEASE_MS)..=self.has_batches_until).contains(&state.stamp);
+        let was_in_a_batch = self.in_batches.contains(&state.stamp);
         let is_written_by = |origin: &u64| {
             state.term.is_claimed_by(*origin) && !state.term.is_raised() && !was_in_a_batch
                 || state.incarnation.origin == *origin && state.incarnation.stamp > until

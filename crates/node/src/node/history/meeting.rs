@@ -255,7 +255,7 @@ fn note_parting(node: &Node, (node_id, origin): (&str, u64), at: Stamp, own: &St
     let parting = parting.get_or_insert_with(|| Parting {
         at,
         has_all_until: None,
-        has_batches_until,
+        in_batches: at..=has_batches_until,
         slots: SlotSet::new(),
         is_of_snapshot,
         origins: node.segment.origins_apart(),
@@ -268,7 +268,8 @@ fn note_parting(node: &Node, (node_id, origin): (&str, u64), at: Stamp, own: &St
     parting.slots.add(&slots);
     parting.at = parting.at.min(at);
     parting.has_all_until = parting.has_all_until.into_iter().chain(synced).min();
-    parting.has_batches_until = parting.has_batches_until.min(has_batches_until);
+    let after_last_lease = parting.has_all_until.unwrap_or(at).plus_ms(2 * LEASE_MS);
+    parting.in_batches = after_last_lease..=has_batches_until.min(*parting.in_batches.end());
     parting.floor = parting.floor.into_iter().chain(floor).min();
     parting.rivals.insert(node_id.to_owned(), origin);
     true
