@@ -411,14 +411,20 @@ fn a_counter_that_only_a_cut_off_caller_extends_keeps_its_unanswered_increment()
     }
 }
 
-#[test]
-fn a_neighbour_replays_a_write_over_the_last_delete_of_the_former_owner() {
+/// n3 has deleted the counter at n0, in that owner's last second. n1 has taken it over with its old copy.
+fn after_a_missed_delete() -> Stage {
     let mut stage = cluster(5);
     stage.count(3, 5);
     stage.until_all_have("5");
     stage.cut(&[0, 3], &[1, 2, 4], Traffic::All);
     stage.call(3, Op::Del);
     stage.run.pass(GOES_ON_MS);
+    stage
+}
+
+#[test]
+fn a_neighbour_replays_a_write_over_the_last_delete_of_the_former_owner() {
+    let mut stage = after_a_missed_delete();
     stage.set(3, b"1");
     let copy = KeyState { key: KeyBuf::new(stage.key()), state: stage.state(3).expect("the write") };
     stage.store(1).replay(&copy, stage.table(1).own_term(stage.slot()).expect("a takeover"));
@@ -430,12 +436,7 @@ fn a_neighbour_replays_a_write_over_the_last_delete_of_the_former_owner() {
 /// The former owner has yet to learn that the takeover has missed its delete.
 #[test]
 fn a_counter_that_follows_the_last_delete_of_the_former_owner_replaces_the_deleted_one() {
-    let mut stage = cluster(5);
-    stage.count(3, 5);
-    stage.until_all_have("5");
-    stage.cut(&[0, 3], &[1, 2, 4], Traffic::All);
-    stage.call(3, Op::Del);
-    stage.run.pass(GOES_ON_MS);
+    let mut stage = after_a_missed_delete();
     stage.count(3, 1);
     let copy = KeyState { key: KeyBuf::new(stage.key()), state: stage.state(3).expect("the counter") };
     stage.node(1).handoff.receive("n3", RequestId { stream: 1, id: 1 }, &[copy]);
