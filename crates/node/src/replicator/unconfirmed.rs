@@ -24,6 +24,8 @@ pub(super) struct Unconfirmed {
     stamps: VecDeque<(u64, Stamp)>,
     /// When the node last had no lease. No later one confirms the readings up to then.
     lapsed_ms: u64,
+    /// When another voter last vouched for it.
+    heard_at_ms: Option<u64>,
 }
 
 impl Replicator {
@@ -39,11 +41,15 @@ impl Replicator {
             let lag_ms = if is_alone { ALONE_AFTER_MS } else { LEASE_MS + SENT_AFTER_MS };
             let until_ms = (now_ms + leased_ms.min(heard_ms)).saturating_sub(lag_ms);
             let unconfirmed = &mut self.inner.lock().unconfirmed;
+            let heard_at_ms = if heard_ms == 0 { unconfirmed.heard_at_ms } else { Some(now_ms) };
+            let has_just_lost = heard_at_ms.is_some_and(|at_ms| now_ms < at_ms + ALONE_AFTER_MS);
+            segment.table().set_may_be_replaced(is_alone && has_just_lost && view.voters.names().len() > 1);
+            unconfirmed.heard_at_ms = heard_at_ms;
             if !has_rejoined || is_alone && self.rules.has_failover || segment.annex().has_failed_over() {
-                *unconfirmed = Unconfirmed::default();
+                *unconfirmed = Unconfirmed { heard_at_ms, ..Unconfirmed::default() };
                 return;
             }
-            let Unconfirmed { readings, stamps, lapsed_ms } = unconfirmed;
+            let Unconfirmed { readings, stamps, lapsed_ms, .. } = unconfirmed;
             if leased_ms == 0 {
                 *lapsed_ms = now_ms;
                 stamps.clear();

@@ -175,6 +175,8 @@ pub struct Table {
     copies_all: AtomicU32,
     /// How often a copy was dropped to make room.
     copies_dropped: AtomicU32,
+    /// See [`Table::may_be_replaced`]. Earlier layouts have padding here.
+    may_be_replaced: AtomicU32,
     /// How long tombstones are kept, in milliseconds; 0: as long as they may be. See `store::TOMBSTONE_GRACE_MS`.
     pub tombstone_grace_ms: AtomicU64,
     /// Milliseconds since boot when this host was last seen to be on the side that holds the lease; 0: never.
@@ -253,6 +255,17 @@ impl Table {
     /// Publishes that.
     pub fn set_copies_all(&self, all: bool) {
         self.copies_all.store(u32::from(all), Ordering::Relaxed);
+    }
+
+    /// Whether this host has the lease by itself, and has only just lost the other voter. That one may have gone on.
+    #[inline]
+    pub fn may_be_replaced(&self) -> bool {
+        self.may_be_replaced.load(Ordering::Relaxed) != 0
+    }
+
+    /// Publishes that.
+    pub fn set_may_be_replaced(&self, may: bool) {
+        self.may_be_replaced.store(u32::from(may), Ordering::Relaxed);
     }
 
     /// Publishes whether this host has every key, given how many copies had been dropped when that was found.

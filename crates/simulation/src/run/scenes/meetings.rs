@@ -214,6 +214,19 @@ fn one_of_two_hosts_reports_the_counter_that_it_begins_after_a_pause_and_then_dr
 }
 
 #[test]
+fn one_of_two_hosts_brings_back_what_it_adds_to_that_counter_a_second_later() {
+    for after_ms in [1_200, 2_000, 2_800, 3_600] {
+        let mut stage = one_of_two_wakes(None);
+        stage.count(0, 9);
+        stage.run.pass(after_ms);
+        stage.count(0, 100);
+        stage.run.heal();
+        stage.run.pass(GOES_ON_MS);
+        stage.until_all_have(if stage.run.lost(Lost::Absent) == 9 { "100" } else { "109" });
+    }
+}
+
+#[test]
 fn a_jump_of_the_stamps_makes_no_snapshot_too_old_to_deliver() {
     let mut stage = Stage::empty(3);
     stage.run.shorten_absences();

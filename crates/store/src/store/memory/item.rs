@@ -339,8 +339,9 @@ impl StoreCore {
     /// The lane of an increment in `role`.
     #[inline]
     pub(crate) fn lane(&self, role: WriteRole) -> Lane {
-        let has_failed_over = || self.area.segment().annex().has_failed_over();
-        let is_detached = self.options.clustered && (self.makes_pending(role) || has_failed_over());
+        let segment = self.area.segment();
+        let may_have_rival = || segment.annex().has_failed_over() || segment.table().may_be_replaced();
+        let is_detached = self.options.clustered && (self.makes_pending(role) || may_have_rival());
         if is_detached { Lane::Detached } else { Lane::Owner }
     }
 
