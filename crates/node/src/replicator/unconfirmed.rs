@@ -24,7 +24,7 @@ pub(super) struct Unconfirmed {
     stamps: VecDeque<(u64, Stamp)>,
     /// When the node last had no lease. No later one confirms the readings up to then.
     lapsed_ms: u64,
-    /// When another voter last vouched for it.
+    /// When another voter last vouched for it. `None`: none has, or one of release 0.4.0.
     heard_at_ms: Option<u64>,
 }
 
@@ -37,19 +37,26 @@ impl Replicator {
         // A voter can have the lease by itself, while another host goes on without it.
         let heard_ms = self.peers.lease().heard_left_ms(&view, now_ms);
         let is_alone = leased_ms != 0 && heard_ms == 0;
+        // A fold by release 0.4.0 does not cover a detached share that is not confirmed.
+        let may_detach = !self.peers.has_protocol_3();
         let readings: Vec<_> = {
             let lag_ms = if is_alone { ALONE_AFTER_MS } else { LEASE_MS + SENT_AFTER_MS };
             let until_ms = (now_ms + leased_ms.min(heard_ms)).saturating_sub(lag_ms);
             let unconfirmed = &mut self.inner.lock().unconfirmed;
-            let heard_at_ms = if heard_ms == 0 { unconfirmed.heard_at_ms } else { Some(now_ms) };
+            let heard_at_ms = if heard_ms == 0 { unconfirmed.heard_at_ms } else { may_detach.then_some(now_ms) };
             let has_just_lost = heard_at_ms.is_some_and(|at_ms| now_ms < at_ms + ALONE_AFTER_MS);
             segment.table().set_may_be_replaced(is_alone && has_just_lost && view.voters.names().len() > 1);
             unconfirmed.heard_at_ms = heard_at_ms;
-            if !has_rejoined || is_alone && self.rules.has_failover || segment.annex().has_failed_over() {
+            // The readings wait for the other voter's reply, because a short silence ends with no merge.
+            let needs_reply = is_alone && self.rules.has_failover;
+            if !has_rejoined || needs_reply && !has_just_lost || segment.annex().has_failed_over() {
                 *unconfirmed = Unconfirmed { heard_at_ms, ..Unconfirmed::default() };
                 return;
             }
             let Unconfirmed { readings, stamps, lapsed_ms, .. } = unconfirmed;
+            if needs_reply {
+                return;
+            }
             if leased_ms == 0 {
                 *lapsed_ms = now_ms;
                 stamps.clear();

@@ -227,6 +227,31 @@ fn one_of_two_hosts_brings_back_what_it_adds_to_that_counter_a_second_later() {
 }
 
 #[test]
+fn what_one_of_two_hosts_has_counted_in_a_short_silence_stays_deleted() {
+    let mut stage = Stage::empty(2);
+    stage.run.shorten_absences();
+    stage.run.world.config.two_host_failover = true;
+    stage.bring_up(&[0, 1]);
+    stage.run.pass(GOES_ON_MS);
+    stage.cut(&[0], &[1], Traffic::Tcp);
+    stage.until("n0 is alone", |it| it.table(0).may_be_replaced());
+    stage.count(0, 100);
+    stage.run.pass(SPREAD_MS);
+    stage.run.heal();
+    stage.run.pass(GOES_ON_MS);
+    let paused_at = stage.run.now;
+    stage.run.play(Fault::StopHost { place: 0, until: u64::MAX });
+    stage.until("n1 has failed over", |it| it.is_authority(1));
+    stage.call(1, Op::Del);
+    stage.run.pass_quietly(LONG_MS);
+    stage.count(1, 1);
+    stage.run.play(Fault::StopHost { place: 0, until: 0 });
+    stage.run.play(Fault::SkipPause { place: 0, ms: stage.run.now - paused_at });
+    stage.run.pass(GOES_ON_MS);
+    stage.until_all_have("1");
+}
+
+#[test]
 fn a_jump_of_the_stamps_makes_no_snapshot_too_old_to_deliver() {
     let mut stage = Stage::empty(3);
     stage.run.shorten_absences();
