@@ -42,6 +42,7 @@ impl Parting {
     }
 
     /// Whether this side has had that state, and the other has not written it since. If this host lacks the key, it has ended.
+    /// A degraded expiry brings no key back, so it does not count as a write.
     pub fn is_untouched(&self, KeyState { key, state }: &KeyState) -> bool {
         let Some(until) = self.has_all_until else { return false };
         let is_later =
@@ -50,7 +51,7 @@ impl Parting {
         let is_old = state.stamp <= until && !has_begun_later;
         self.slots.contains(placement::slot(key.as_key().name))
             && (is_old || self.is_from_this_side(state, until))
-            && state.diverged.is_none()
+            && state.diverged.is_none_or(|write| !write.sets)
             && !state.is_tombstone()
             && !state.body.shares().iter().any(is_later)
     }

@@ -182,6 +182,23 @@ fn a_value_that_has_crossed_in_a_flap_stays_deleted() {
     assert_ends_as(&mut stage, None);
 }
 
+/// The owner pulls that write before it can replay it.
+#[test]
+fn a_degraded_expiry_after_a_failover_and_a_flap_brings_no_value_back() {
+    for first in [[0, 1, 2], [2, 0, 1]] {
+        let mut stage = cut_in_two(&first, true);
+        fail_over(&mut stage, SMALL);
+        stage.run.pass(GOES_ON_MS);
+        stage.mend(SMALL, LARGE);
+        stage.until("n2 is a voter again", |it| (0..3).all(|place| it.view(place).voters.names().len() == 3));
+        cut(&mut stage);
+        stage.call(2, Op::Expire { ttl_ms: Some(1 << 30) });
+        stage.call(0, Op::Del);
+        free_tombstone(&mut stage, 0);
+        assert_ends_as(&mut stage, None);
+    }
+}
+
 /// The minority dates the parting from the first cut, and the key is in its term.
 #[test]
 fn a_value_that_was_handed_over_in_a_flap_stays_deleted() {

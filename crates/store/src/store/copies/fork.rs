@@ -120,7 +120,8 @@ impl Locked<'_> {
     /// Saves `item` as a diverged write over the state with the term and stamp `base`.
     fn save_over(&mut self, (key, hash, at): Place<'_>, mut item: Item, base: (Term, Stamp)) -> Result<(), Fail> {
         let bytes = at.filter(|_| matches!(item.form, Form::Bytes(_))).map(|at| self.load_bytes(at, &item));
-        item.diverge(Diverged::new(item.stamp.max(base.1.next()), 0, item.form != Form::Tombstone));
+        let after = item.diverged.map_or(base.1, |write| write.at.max(base.1));
+        item.diverge(Diverged::new(item.stamp.max(after.next()), 0, item.form != Form::Tombstone));
         (item.term, item.stamp) = base;
         self.save(key, hash, at, &item, bytes.as_deref().map_or(Content::Shares, Content::Bytes), None).map(drop)
     }
@@ -183,12 +184,12 @@ impl Store {
     /// a diverged delete. Errors: Busy, MemoryFull, Damaged.
     pub fn outrank_untouched(&self, copy: &KeyState) -> Result<(), Refusal> {
         let (key, hash) = (copy.key.as_key(), self.inner.area.hash(copy.key.as_key()));
-        let State { term, stamp, .. } = copy.state;
+        let State { term, stamp, diverged, .. } = copy.state;
         self.run(hash, |locked| {
             let Some(at) = locked.find(key, hash) else { return locked.save_delete_of((key, hash, None), &copy.state) };
             let item = locked.load(at);
             // Only a takeover has given the copy its higher term.
-            let is_outranked = item.term < term && item.stamp > stamp && item.diverged.is_none();
+            let is_outranked = item.term < term && item.stamp > stamp && item.diverged.or(diverged).is_none();
             if !is_outranked || matches!(item.form, Form::Placeholder(_)) {
                 return Ok(());
             }
