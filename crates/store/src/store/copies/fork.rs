@@ -120,8 +120,7 @@ impl Locked<'_> {
     /// Saves `item` as a diverged write over the state with the term and stamp `base`.
     fn save_over(&mut self, (key, hash, at): Place<'_>, mut item: Item, base: (Term, Stamp)) -> Result<(), Fail> {
         let bytes = at.filter(|_| matches!(item.form, Form::Bytes(_))).map(|at| self.load_bytes(at, &item));
-        let after = item.diverged.map_or(base.1, |write| write.at.max(base.1));
-        item.diverge(Diverged::new(item.stamp.max(after.next()), 0, item.form != Form::Tombstone));
+        item.diverge(Diverged::new(item.stamp.max(base.1.next()), 0, item.form != Form::Tombstone));
         (item.term, item.stamp) = base;
         self.save(key, hash, at, &item, bytes.as_deref().map_or(Content::Shares, Content::Bytes), None).map(drop)
     }
