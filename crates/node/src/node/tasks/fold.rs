@@ -112,8 +112,10 @@ pub fn follow_absences(node: &Node, view: &View, gossip_state: &GossipState) {
         && members(view).all(|it| it.is_me || node.peers.is_stale(&it.info.node_id));
     if is_alone || is_merge_open || absences.has_rival() {
         annex.note_failover(now);
-    } else {
+    } else if annex.has_failed_over() {
         annex.failed_over_at.set(Stamp::NONE);
+        // No other side can have the bytes of a placeholder any more.
+        node.ownership.fetch_missing_values();
     }
     annex.ends_kept_from.set(absences.ends_kept_from(annex.ends_kept_from.get(), now));
 }

@@ -1,6 +1,7 @@
 //! Only one side of a cut writes a value. It takes that side's state, also after a stop of that side or a flap of the link.
 
 use kv_store::segment::position::WakeState;
+use kv_store::store::WriteRole;
 
 use super::failovers::{fail_over, restart, stop};
 use super::stage::{GOES_ON_MS, SPREAD_MS, Stage, Traffic};
@@ -196,6 +197,28 @@ fn a_degraded_expiry_after_a_failover_and_a_flap_brings_no_value_back() {
         stage.call(0, Op::Del);
         free_tombstone(&mut stage, 0);
         assert_ends_as(&mut stage, None);
+    }
+}
+
+/// One side has deleted the bytes, and the other has renewed its placeholder.
+#[test]
+fn a_placeholder_without_bytes_ends_soon_after_the_merge() {
+    for later_ms in (0..5_000).step_by(1_000) {
+        let mut stage = Stage::empty(3);
+        stage.run.shorten_absences();
+        stage.bring_up(&[0, 1, 2]);
+        stage.set(0, BYTES);
+        stage.run.pass(GOES_ON_MS);
+        assert!(stage.has_placeholder(2));
+        cut(&mut stage);
+        stage.store(2).expire(stage.key(), Some(1 << 30), WriteRole::Degraded).expect("a new expiry");
+        fail_over(&mut stage, SMALL);
+        stage.call(0, Op::Del);
+        free_tombstone(&mut stage, 0);
+        stage.run.pass(later_ms);
+        stage.mend(SMALL, LARGE);
+        stage.until("n0 has the placeholder", |it| it.has_placeholder(0));
+        stage.within(6_500, "it has ended", |it| (0..3).all(|place| !it.has_placeholder(place)));
     }
 }
 
