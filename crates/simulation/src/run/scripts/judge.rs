@@ -193,9 +193,9 @@ impl Scripts {
         let open: u64 = self.run.running().map(|(_, machine, _)| crate::php::unresolved(machine)).sum();
         let lost = self.run.lost(Lost::Unresolved) + self.run.lost(Lost::Absent) + open;
         if !(missing..=excused).contains(&lost) {
-            verdict
-                .violations
-                .push(format!("{lost} are reported as lost: {missing} are missing, {excused} are excused"));
+            let lacks: Vec<_> = (0..SHARED_KEYS).map(|key| (self.name_of(key), lack_of(key))).collect();
+            let counts = format!("{lost} are reported as lost: {missing} are missing, {excused} are excused");
+            verdict.violations.push(format!("{counts}; by key {lacks:?}"));
         }
         verdict.lost = lost;
     }
