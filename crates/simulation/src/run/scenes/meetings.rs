@@ -206,11 +206,15 @@ fn one_of_two_hosts_brings_back_the_counter_that_it_begins_a_second_after_a_paus
 
 #[test]
 fn one_of_two_hosts_reports_the_counter_that_it_begins_after_a_pause_and_then_drops() {
-    let mut stage = one_of_two_wakes(None);
-    stage.count(0, 9);
-    stage.run.pass(SPREAD_MS);
-    stage.run.heal();
-    stage.until("the loss is reported", |it| it.run.lost(Lost::Absent) == 9);
+    // The later amounts cancel out in a share of their own.
+    for (after_ms, later) in [(SPREAD_MS, &[][..]), (1_200, &[1, -1])] {
+        let mut stage = one_of_two_wakes(None);
+        stage.count(0, 9);
+        stage.run.pass(after_ms);
+        later.iter().for_each(|by| stage.count(0, *by));
+        stage.run.heal();
+        stage.until("the loss is reported", |it| it.run.lost(Lost::Absent) == 9);
+    }
 }
 
 #[test]

@@ -171,7 +171,9 @@ impl Locked<'_> {
         // A walk that is repeated meets its own result.
         let is_known = !has_begun_alone || item.is_remnant();
         let may_be_new = !is_known || self.inner.has_begun_unheard(&item);
-        let has_unsent = !key.is_limit() && item.shares.open_share().is_some_and(|it| it.unconfirmed() != 0);
+        let may_be_unsent =
+            |it: &&Share| it.is_open || it.name.is_of(self.inner.origin()) && self.inner.has_begun_unheard(&item);
+        let has_unsent = !key.is_limit() && item.shares.iter().filter(may_be_unsent).any(|it| it.unconfirmed() != 0);
         let is_owed = has_unsent || item.has(Meta::PENDING);
         // A short limit has no detached lane, so any of its shares may be undelivered.
         let may_be_owed = is_owed || key.is_limit();
