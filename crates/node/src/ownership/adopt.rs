@@ -30,6 +30,11 @@ impl Ownership {
     /// peer gets the states that it lacks. The keys get `term` only if this host `is_sure` that it has their
     /// newest state.
     pub(super) async fn adopt_keys(&self, slots: &SlotSet, term: Term, is_sure: bool) {
+        // This ends the diverged writes before the first lease of a failover. A drop would no longer spare them.
+        let (segment, clock) = (self.store.segment(), self.store.clock());
+        if is_sure && segment.annex().has_failed_over() && !segment.table().holds_lease(clock.now_ms()) {
+            segment.annex().followed_at.raise(segment.time(clock));
+        }
         self.inner.lock().resending.add(slots);
         let mut adoption = Adoption { term, is_sure, overdue: Overdue::default(), unsent_bytes: 0 };
         let mut keys = Vec::new();

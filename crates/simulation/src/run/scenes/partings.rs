@@ -454,6 +454,19 @@ fn the_standing_of_a_host_shows_its_new_lease_at_once() {
     assert!(segment.time(stage.store(2).clock()).ms_since(segment.annex().followed_at.get()) < SPREAD_MS);
 }
 
+/// The takeover makes the degraded set a write of the owner, a moment before that has its lease.
+#[test]
+fn a_set_outlasts_a_meeting_right_after_the_takeover_of_a_failover() {
+    let mut stage = cut_in_two(&[0, 1, 2], false);
+    stage.set(2, b"new");
+    stage.run.free_a_tombstone();
+    assert_eq!(stage.node(2).forget(&["n0", "n1"].map(String::from)), Ok(()));
+    stage.until("n2 has adopted the set", |it| it.state(2).is_some_and(|state| state.diverged.is_none()));
+    let segment = stage.store(2).segment();
+    assert!(segment.time(stage.store(2).clock()).ms_since(segment.annex().followed_at.get()) < SPREAD_MS);
+    assert_ends_as(&mut stage, Some("new"));
+}
+
 #[test]
 fn a_side_that_has_taken_the_other_voter_set_in_a_flap_still_brings_its_deletes_after_a_stop() {
     let mut stage = cut_in_two(&[0, 1, 2], true);
