@@ -58,16 +58,20 @@ impl Replicator {
                 return;
             }
             if leased_ms == 0 {
-                *lapsed_ms = now_ms;
                 stamps.clear();
-                return;
+                let since_ms = std::mem::replace(lapsed_ms, now_ms);
+                readings.iter().rev().take_while(|(at_ms, ..)| *at_ms >= since_ms).cloned().collect()
+            } else {
+                stamps.push_back((now_ms, segment.hlc(self.store.clock())));
+                let count = stamps.partition_point(|(at_ms, _)| *at_ms <= until_ms);
+                stamps.drain(..count).for_each(|(_, stamp)| segment.annex().heard_at.set(stamp));
+                let count = readings.partition_point(|(at_ms, ..)| *at_ms <= until_ms);
+                readings.drain(..count).filter(|(at_ms, ..)| at_ms > lapsed_ms).collect()
             }
-            stamps.push_back((now_ms, segment.hlc(self.store.clock())));
-            let count = stamps.partition_point(|(at_ms, _)| *at_ms <= until_ms);
-            stamps.drain(..count).for_each(|(_, stamp)| segment.annex().heard_at.set(stamp));
-            let count = readings.partition_point(|(at_ms, ..)| *at_ms <= until_ms);
-            readings.drain(..count).filter(|(at_ms, ..)| at_ms > lapsed_ms).collect()
         };
+        if leased_ms == 0 {
+            return self.doubt_shares(&readings).await;
+        }
         let mut keys = HashSet::with_capacity(readings.len());
         for (done, (_, key, share)) in (1..).zip(readings.iter().rev().filter(|(_, key, _)| keys.insert(key))) {
             // Each further attempt on a busy shard would block the node again.
@@ -80,6 +84,16 @@ impl Replicator {
             if done % STEP == 0 {
                 tokio::task::yield_now().await;
             }
+        }
+    }
+
+    /// No quorum will confirm these readings, but the cluster may have any of them.
+    async fn doubt_shares(&self, readings: &[(u64, KeyBuf, Share)]) {
+        for step in readings.chunks(STEP) {
+            if step.iter().any(|(_, key, share)| self.store.doubt_share(key.as_key(), *share).is_err()) {
+                return;
+            }
+            tokio::task::yield_now().await;
         }
     }
 

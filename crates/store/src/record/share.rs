@@ -226,7 +226,8 @@ pub struct Share {
     pub read_at: Stamp,
     /// The amount.
     pub amount: i64,
-    /// The amount that the cluster is known to have. It sizes the report of a loss. Only a leaving host sends it.
+    /// The amount that the cluster is known to have, or after a lost lease the farthest one that it may have. It sizes the
+    /// report of a loss. Only a leaving host sends it.
     pub confirmed: i64,
     /// This segment counts in it. A share that was closed, sent or saved is never open again, unless it is plain.
     pub is_open: bool,

@@ -355,6 +355,24 @@ fn a_counter_that_begins_beside_a_stuck_node_is_delivered() {
     stage.until_all_have("10");
 }
 
+/// The others get the decrement, but n0 never hears that. Its share then has its confirmed amount again.
+#[test]
+fn an_owner_reports_last_increments_that_cancel_out() {
+    let mut stage = cluster(3);
+    stage.count(0, 100);
+    stage.run.pass(GOES_ON_MS);
+    stage.count(0, -3);
+    stage.until_all_have("97");
+    stage.cut(&[0], &[1, 2], Traffic::All);
+    stage.count(0, 3);
+    stage.until("n1 has taken the slot over", |it| it.is_authority(1));
+    stage.count(1, 10);
+    stage.run.pass_quietly(40 * LONG_MS);
+    stage.heal();
+    stage.until_all_have("107");
+    stage.until("the loss is reported", |it| it.run.lost(Lost::Absent) == 3);
+}
+
 /// n0 counts 16 in its last second, on top of a set integer, and then `later` without a lease.
 #[test]
 fn a_neighbour_reports_the_last_second_of_an_owner_that_has_left_behind_the_cut() {

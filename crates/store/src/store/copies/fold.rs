@@ -123,6 +123,21 @@ impl Store {
         inline.map_or_else(|| self.edit_shares(key, |item| item.shares.confirm(&[share])), Ok)
     }
 
+    /// Notes that the cluster may have this `reading` of an owner's share. With decrements it can be farther from the
+    /// share's amount than the confirmed one, and then sizes the report of a loss. Errors: those of [`Self::confirm_share`].
+    pub fn doubt_share(&self, key: Key<'_>, reading: Share) -> Result<(), Refusal> {
+        // A confirmed amount of 0 says that no other host has had the share.
+        let is_farther = |share: &&mut Share| {
+            share.is_same(&reading)
+                && reading.amount != 0
+                && share.amount.abs_diff(reading.amount) > share.unconfirmed()
+        };
+        self.edit_shares(key, |item| {
+            let shares = item.shares.list.iter_mut().filter(|it| !it.name.is_detached());
+            shares.filter(is_farther).for_each(|share| share.confirmed = reading.amount);
+        })
+    }
+
     /// Closes this host's detached share if the cluster has a part of it. A fold by release 0.4.0 covers that share, so
     /// the increments that it got during a later cut would be lost. In a busy shard or a full memory it stays open.
     pub fn close_delivered(&self, key: Key<'_>) {
