@@ -32,7 +32,8 @@ impl Ownership {
     pub(super) async fn adopt_keys(&self, slots: &SlotSet, term: Term, is_sure: bool) {
         // This ends the diverged writes before the first lease of a failover. A drop would no longer spare them.
         let (segment, clock) = (self.store.segment(), self.store.clock());
-        if is_sure && segment.annex().has_failed_over() && !segment.table().holds_lease(clock.now_ms()) {
+        let awaits_lease = self.peers.lease_left_ms() != 0 && !segment.table().holds_lease(clock.now_ms());
+        if is_sure && awaits_lease && segment.annex().has_failed_over() {
             segment.annex().followed_at.raise(segment.time(clock));
         }
         self.inner.lock().resending.add(slots);
