@@ -103,12 +103,11 @@ impl<H: Handler> FaultyHandler<H> {
         is_due("resurrect").then(|| KeyState { key: call.key.clone(), state })
     }
 
-    /// `share-dropped` and `share-twice`: the shares of other hosts count nothing, or twice.
-    fn corrupt_shares(&self, copy: &mut KeyState) {
+    /// `share-dropped` and `share-twice`: the shares of this host, or else of the others, count nothing, or twice.
+    fn corrupt_shares(&self, copy: &mut KeyState, are_own: bool) {
         let Body::Counter(shares) = &mut copy.state.body else { return };
-        for share in
-            shares.list.iter_mut().filter(|share| share.amount != 0 && !share.name.is_of(self.store.segment().origin()))
-        {
+        let origin = self.store.segment().origin();
+        for share in shares.list.iter_mut().filter(|share| share.amount != 0 && share.name.is_of(origin) == are_own) {
             let factor = if is_due_for("share-dropped", &copy.key) {
                 0
             } else if is_due_for("share-twice", &copy.key) {
@@ -142,9 +141,10 @@ impl<H: Handler> Handler for FaultyHandler<H> {
                 None => deleted = self.to_resurrect(call),
             },
             Request::Direct(direct) => deleted = direct.calls.iter().find_map(|call| self.to_resurrect(call)),
-            Request::Handoff(copies) => {
-                copies.iter_mut().filter(|it| it.state.diverged.is_none()).for_each(|copy| self.corrupt_shares(copy))
-            }
+            Request::Handoff(copies) => copies
+                .iter_mut()
+                .filter(|it| it.state.diverged.is_none())
+                .for_each(|copy| self.corrupt_shares(copy, false)),
             Request::Replicate(batch) => {
                 // `lose`: the node acknowledges a copy and does not store it.
                 batch.copies.retain(|_| !is_due("lose"));
@@ -152,7 +152,12 @@ impl<H: Handler> Handler for FaultyHandler<H> {
             }
             _ => {}
         }
-        let answer = self.inner.handle(peer, id, request);
+        let is_seal = matches!(request, Request::Seal(..));
+        let mut answer = self.inner.handle(peer, id, request);
+        // A fold would mend the owner's shares with these readings.
+        if is_seal && let Answer::Now(Response::Page { copies, .. }) = &mut answer {
+            copies.iter_mut().for_each(|copy| self.corrupt_shares(copy, true));
+        }
         if let Some(mut copy) = deleted
             && let Ok(Some(tombstone)) = self.store.state(copy.key.as_key())
         {
