@@ -305,6 +305,25 @@ fn what_a_neighbour_has_counted_without_a_copy_stays_with_a_counter_that_lives()
     assert_eq!(value(&away, b"k"), Some(14));
 }
 
+/// The writer of the first was on the other side, and its visitor may have logged out since.
+#[test]
+fn a_session_of_another_host_stays_only_if_it_was_written_behind_the_cut() {
+    let session = key(b"session:{anne}");
+    for (is_own, is_before, stays) in [(false, true, false), (false, false, true), (true, true, true)] {
+        let ((other, _), (away, _)) = (host(), host());
+        let writer = if is_own { &away } else { &other };
+        away.segment().annex().missed_at.set(writer.segment().hlc(writer.clock()));
+        assert_eq!(writer.write_session(session, Incarnation::default(), b"logged in", 60_000), Ok(true));
+        if is_before {
+            away.segment().annex().missed_at.set(writer.segment().hlc(writer.clock()));
+        }
+        let state = writer.state(session).unwrap().unwrap();
+        away.apply_copy(&KeyState { key: KeyBuf::new(session), state }, false);
+        forget(&away);
+        assert_eq!(away.state(session).unwrap().is_some(), stays, "own: {is_own}, before: {is_before}");
+    }
+}
+
 #[test]
 fn the_copy_of_a_limit_stays_only_if_it_has_begun_behind_the_cut() {
     for (lease_ms, stays) in [(0, true), (60_000, false)] {

@@ -147,8 +147,10 @@ impl Locked<'_> {
         let is_alone = |stamp: Stamp| inherited.alone_after.is_some_and(|after| stamp > after);
         let is_value = item.form != Form::Tombstone;
         let sets = is_value && is_alone(item.incarnation.stamp);
-        // The set of another host has waited during the pause, and that host has delivered it since.
-        let is_replayed = inherited.has_lost_time
+        // The set of another host has waited during the pause, and that host has delivered it since. So has the writer of
+        // a session that this host has kept for it from before the cut.
+        let is_from_before = |write: Diverged| write.at <= self.area.segment().annex().missed_at.get();
+        let is_replayed = (inherited.has_lost_time || key.is_session() && item.diverged.is_some_and(is_from_before))
             && is_value
             && item.diverged.map_or(sets, |write| write.sets)
             && !is_written_by(item.incarnation, self.inner.origin());
