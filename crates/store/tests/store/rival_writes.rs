@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use kv_store::clock::Clock;
 use kv_store::record::{Body, Key, KeyBuf, KeyState, Name, Stamp, Term};
-use kv_store::store::{Inherited, Joined, Op, Replayed, Store, StoreOptions, WriteRole, counter_value};
+use kv_store::store::{Inherited, Joined, Op, Replayed, Store, StoreOptions, WriteRole, counter_value, text_of};
 
 const KEY: Key<'static> = Key { namespace: b"", name: b"report" };
 const SESSION: Key<'static> = Key { namespace: b"", name: b"session:{anne}" };
@@ -238,6 +238,31 @@ fn the_expiry_of_a_replayed_counter_stays_below_the_next_set() {
     owner.replay(&whole(&writer, KEY), TERM);
     assert_eq!(whole(&writer, KEY).state.body, Body::Bytes("next".into()));
     assert_eq!(whole(&owner, KEY).state.body, Body::Bytes("next".into()));
+}
+
+/// The answer to the first replay is lost.
+#[test]
+fn a_set_or_delete_follows_its_own_text_that_has_got_a_new_stamp() {
+    for next in [Some("next"), None] {
+        let (clock, time) = Clock::manual(1_000_000);
+        let options = StoreOptions { clustered: true, value_max: 1024 };
+        let [owner, writer] = [(); 2].map(|()| Store::open(crate::seeded::segment(2 << 20), clock.clone(), options));
+        owner.segment().annex().ends_kept_from.set(owner.segment().hlc(owner.clock()));
+        writer.set(KEY, b"first", None, WriteRole::Degraded).unwrap();
+        time.fetch_add(60_000, Ordering::Relaxed);
+        owner.replay(&whole(&writer, KEY), TERM);
+        let replayed = whole(&owner, KEY);
+        assert!(replayed.state.stamp > replayed.state.incarnation.stamp);
+
+        time.fetch_add(10, Ordering::Relaxed);
+        match next {
+            Some(text) => writer.set(KEY, text.as_bytes(), None, WriteRole::Degraded).unwrap(),
+            None => assert_eq!(writer.del(KEY, WriteRole::Degraded), Ok(true)),
+        }
+        writer.apply_copy(&replayed, true);
+        owner.replay(&whole(&writer, KEY), TERM);
+        assert_eq!(text_of(&whole(&owner, KEY).state), next.map(Into::into));
+    }
 }
 
 /// The sender may be leaving, and the quorum's owner has never had the counter.

@@ -79,6 +79,7 @@ impl Item {
                 [earlier.stamp, written_at].contains(&self.stamp)
                     // An owner gives a session no stamp of a series, so an equal one is chance.
                     || write.series.builds_on(written_at) && !is_version(self.incarnation)
+                    || self.has_replaced_text(write, earlier)
                     || written_at == earlier.incarnation.stamp && self.has_seen_begin(write, earlier)
                     || earlier.form == Form::Tombstone && !is_version(self.incarnation) && self.begins_after(earlier)
             }
@@ -88,9 +89,24 @@ impl Item {
     /// Whether this is a diverged write without a base, and nothing in it is as old as `other`. A new expiry is as old as
     /// its counter.
     pub fn begins_after(&self, other: &Self) -> bool {
-        let Some(write) = self.diverged.filter(|_| self.stamp == Stamp::NONE) else { return false };
+        self.first_write_without_base().is_some_and(|first| other.stamp < first)
+    }
+
+    /// When this diverged write has begun its key. `None`: it has a base.
+    pub fn first_write_without_base(&self) -> Option<Stamp> {
+        let write = self.diverged.filter(|_| self.stamp == Stamp::NONE)?;
         let first = if write.series.is_empty() { write.at } else { write.series.first };
-        other.stamp < if self.form == Form::Counter { first.min(self.incarnation.stamp) } else { first }
+        Some(if self.form == Form::Counter { first.min(self.incarnation.stamp) } else { first })
+    }
+
+    /// Whether this `write` has set or deleted `text`, which its series had set. Text has no share for a
+    /// [note](Self::note_written_at), but it keeps its incarnation under a new stamp.
+    fn has_replaced_text(&self, write: Diverged, text: &Self) -> bool {
+        // An expiry leaves such a tombstone too, and another host may have extended the text since.
+        let is_deleted = self.form == Form::Tombstone && self.incarnation == text.incarnation && write.at > text.stamp;
+        let is_ended = is_deleted || self.incarnation.follows(text.incarnation);
+        let is_of_series = write.series.later != 0 && write.series.first <= text.incarnation.stamp;
+        text.form.len().is_some() && !is_version(text.incarnation) && is_of_series && is_ended
     }
 
     /// Whether this `write` knew `counter` before an owner gave it the stamp of its incarnation. It may have expired since.
