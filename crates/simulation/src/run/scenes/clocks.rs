@@ -3,7 +3,7 @@
 use kv_store::record::{KeyBuf, KeyState};
 use kv_store::segment::position::WakeState;
 
-use super::failovers::{fail_over, stop};
+use super::failovers::{fail_over, restart, stop};
 use super::stage::{GOES_ON_MS, SPREAD_MS, Stage, Traffic};
 use super::*;
 
@@ -80,6 +80,27 @@ fn a_host_that_has_started_during_the_pause_of_a_machine_sees_that_its_clocks_ha
     stage.run.play(Fault::SkipPause { place: 0, ms: 2 * GOES_ON_MS });
     stage.mend(&[0], &[2]);
     stage.until("n0 has dropped its copies", |it| it.wake(0) == WakeState::Dropped);
+}
+
+/// The machine has missed no delete, and its old lease has ended before the meeting.
+#[test]
+fn a_paused_machine_brings_no_expired_key_to_hosts_that_have_all_restarted_since() {
+    let mut stage = Stage::of(5);
+    stage.run.pass(GOES_ON_MS);
+    stage.call(0, Op::Set { value: Bytes::from_static(b"held"), ttl_ms: Some(STOP_MS), kind: None, over: None });
+    stage.until_all_have("held");
+    let (paused_at, others) = (stage.run.now, [1, 2, 3, 4]);
+    stage.run.play(Fault::StopHost { place: 0, until: u64::MAX });
+    stage.cut(&[0], &others, Traffic::All);
+    stage.run.pass(GOES_ON_MS);
+    others.into_iter().for_each(|place| restart(&mut stage, place));
+    stage.until("the key has expired", |it| !it.has(1, b"held"));
+    stage.run.play(Fault::StopHost { place: 0, until: 0 });
+    stage.run.play(Fault::SkipPause { place: 0, ms: stage.run.now - paused_at });
+    stage.run.pass(GOES_ON_MS);
+    stage.mend(&[0], &others);
+    stage.never_for(GOES_ON_MS, "the expired key is back", |it| it.has(1, b"held"));
+    assert!(stage.all_serve() && !stage.has(0, b"held"));
 }
 
 #[test]

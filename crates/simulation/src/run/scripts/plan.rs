@@ -217,9 +217,13 @@ impl Scripts {
     fn wake(&mut self, place: HostIndex, paused_at: u64) {
         self.run.play(Fault::StopHost { place, until: 0 });
         self.absence.woken = Some((place, self.run.now));
-        // Only a host with the lease that has known its clock can tell it that this is wrong.
-        let has_gone_on = (self.run.running())
-            .any(|(_, machine, process)| machine.holds_lease_at(self.run.now) && process.started_at() < paused_at);
+        // Only a cluster that has run through the pause can tell it that this is wrong.
+        let timeline_of = |machine: &Machine| machine.segment.age(machine.store.clock()).map(|age| age.timeline);
+        let timeline = self.run.hosts[place].machine.as_ref().and_then(timeline_of);
+        let has_gone_on = self.run.running().any(|(_, machine, process)| {
+            machine.holds_lease_at(self.run.now)
+                && (process.started_at() < paused_at || timeline_of(machine) == timeline)
+        });
         if self.run.random.chance(50) && has_gone_on && !self.absence.has_steady_clocks {
             self.absence.has_lost_track = true;
             self.run.play(Fault::SkipPause { place, ms: self.run.now - paused_at });
