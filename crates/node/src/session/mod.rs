@@ -115,6 +115,8 @@ pub struct Session {
     version: Option<Incarnation>,
     /// It was read without its owner.
     degraded: bool,
+    /// This host had a copy before that read.
+    had_copy: bool,
     /// When it was read, in coarse monotonic milliseconds.
     read_ms: Option<u64>,
     /// [`Session::check_id`] has opened it already.
@@ -163,6 +165,7 @@ impl Session {
             lock: Lock::new(key(b"}:lock"), key(b"}:{next}:lock")),
             data: None,
             degraded: false,
+            had_copy: false,
             version: None,
             read_ms: None,
             is_read_ahead: false,
@@ -196,6 +199,7 @@ impl Session {
             self.lock.take(host).await?;
         }
         self.read_ms = Some(host.now_ms());
+        self.had_copy = self.held_version(host.store())?.is_some();
         let found = if is_new { Found::Absent } else { self.find(host, renews.then_some(ttl_ms)).await? };
         self.degraded = !is_new && host.degraded();
         let creates = is_new || !strict && matches!(found, Found::Absent | Found::Local(None));
@@ -324,7 +328,7 @@ impl Session {
             return Ok(());
         }
         if let Some(read_ms) = self.read_ms
-            && (self.lock.may_be_lost(host, read_ms).await || self.data.is_none() && !self.lock.is_held())
+            && (self.lock.may_be_lost(host, read_ms).await || self.is_read_in_doubt(host.store())?)
         {
             // Takes the lock if it is free, so that no other write comes between the comparison and this write.
             self.lock.try_take(host).await;
@@ -335,6 +339,15 @@ impl Session {
             (self.version, self.degraded) = (version, host.degraded());
         }
         self.put(host, data, ttl_ms, is_last).await
+    }
+
+    /// Whether the read is no base for a write: it has found nothing without the lock, or was degraded and its copy is gone.
+    /// A host drops the copy of a session whose logout it has missed.
+    fn is_read_in_doubt(&self, store: &Store) -> Result<bool, Refusal> {
+        Ok(match self.data {
+            None => !self.lock.is_held(),
+            Some(_) => self.degraded && self.had_copy && self.held_version(store)?.is_none(),
+        })
     }
 
     async fn put(

@@ -33,8 +33,7 @@ impl Client {
     }
 
     fn hand_off(&self) {
-        if self.owner_has_lease {
-            let state = self.store.state(KEY).unwrap().unwrap();
+        if let Some(state) = self.store.state(KEY).unwrap().filter(|_| self.owner_has_lease) {
             self.owner.replay(&KeyState { key: KeyBuf::new(KEY), state }, Term::with_count(1));
             send(&self.owner, &self.store, u32::MAX);
         }
@@ -142,4 +141,31 @@ async fn a_write_of_a_host_whose_copies_are_refused_has_reached_the_owner_when_i
     session.degraded = true;
     session.write(&client, b"login and a click", TTL_MS, false).await.unwrap();
     assert_eq!(client.owner.state(KEY).unwrap().unwrap().body, Body::Bytes("login and a click".into()));
+}
+
+/// The request has read it behind a cut. The link returns, and the owner has long freed the tombstone of the logout.
+#[tokio::test]
+async fn a_request_does_not_write_a_session_back_that_its_host_has_dropped_since() {
+    let mut client = Client { owner_has_lease: false, ..Client::new() };
+    client.store.set(KEY, b"login", Some(TTL_MS), WriteRole::Owner { term: Term::with_count(1) }).unwrap();
+    let mut session = Session::new(b"", b"anne").unwrap();
+    session.open(&client, OPENING).await.unwrap();
+    assert_eq!(session.data(), b"login");
+
+    assert!(client.store.drop_copy(KEY));
+    (client.owner_has_lease, client.takes_offers) = (true, false);
+    let written = session.write(&client, b"login and a click", TTL_MS, false).await;
+    assert_eq!((written, client.store.state(KEY)), (Err(SessionRefusal::LockLost), Ok(None)));
+}
+
+#[tokio::test]
+async fn a_host_that_keeps_no_copy_writes_a_degraded_session_although_its_source_is_gone() {
+    let client = Client { owner_has_lease: false, ..Client::new() };
+    client.owner.set(KEY, b"login", Some(TTL_MS), WriteRole::Owner { term: Term::with_count(1) }).unwrap();
+    let mut session = Session::new(b"", b"anne").unwrap();
+    session.open(&client, OPENING).await.unwrap();
+
+    let client = Client { owner: store(), ..client };
+    session.write(&client, b"login and a click", TTL_MS, false).await.unwrap();
+    assert_eq!(client.store.state(KEY).unwrap().unwrap().body, Body::Bytes("login and a click".into()));
 }
