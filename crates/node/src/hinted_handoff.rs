@@ -13,7 +13,7 @@ use kv_store::error::NoReply::Unknown;
 use kv_store::placement;
 use kv_store::record::{Body, Key, KeyBuf, KeyState, RequestId, Stamp, State};
 use kv_store::segment::position::WakeState;
-use kv_store::store::{Joined, Replayed, Store, is_remnant};
+use kv_store::store::{Joined, Replayed, Store, is_remnant, note_gap};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -101,11 +101,12 @@ impl HintedHandoff {
     }
 
     /// Sends the entry of `key` to the member at `index` if that may lack it. A request that follows arrives after it.
-    /// `false`: it is a remnant, which must wait for the pull.
+    /// `false`: it is a remnant, which must wait for the pull, or a session, which must wait for the verdict on the snapshot.
     pub fn send_ahead(self: &Arc<Self>, index: u16, key: &KeyBuf) -> bool {
         let pending = self.store.goes_ahead(key.as_key()).then(|| self.store.state_up_to(key.as_key(), 0));
         let Some(head) = pending.and_then(Result::ok).flatten() else { return true };
-        if self.is_in_doubt(&head) {
+        let awaits_verdict = self.store.segment().annex().position.wake() == WakeState::Waiting;
+        if self.is_in_doubt(&head) || awaits_verdict && key.as_key().is_session() {
             return false;
         }
         let owner = self.peers.table().member(index).node_id.get();
@@ -194,7 +195,8 @@ impl HintedHandoff {
     fn ask(&self, owner: &str, copies: &[KeyState]) -> impl Future<Output = Vec<HandoffResult>> + use<> {
         let (count, mut outgoing) = (copies.len(), copies.to_vec());
         if self.peers.table().is_isolated() {
-            note_gap(&mut outgoing, self.store.segment().annex().position.leased_at.get());
+            let leased_at = self.store.segment().annex().position.leased_at.get();
+            outgoing.iter_mut().for_each(|copy| note_gap(&mut copy.state, leased_at));
         }
         // The owner's answer will count as a confirmation, although that owner is cut off too.
         if self.peers.view().me().phase.leaves() && !self.peers.view().quorum {
@@ -512,16 +514,6 @@ impl HintedHandoff {
             }
             None => HandoffResult::NotOwner,
         }
-    }
-}
-
-/// Marks the diverged writes of a host that may have missed deletes since `followed_at`. No quorum can have deleted a
-/// counter that has begun without an owner since.
-pub fn note_gap(copies: &mut [KeyState], followed_at: Stamp) {
-    for state in copies.iter_mut().map(|copy| &mut copy.state) {
-        let is_detached = state.counted().is_some_and(|shares| shares.iter().all(|it| it.name.is_without_owner()));
-        let has_begun_alone = is_detached && followed_at != Stamp::NONE && followed_at < state.incarnation.stamp;
-        state.diverged.iter_mut().for_each(|write| write.series.follows_gap |= !has_begun_alone);
     }
 }
 

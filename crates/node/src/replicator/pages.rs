@@ -9,6 +9,7 @@ use kv_store::error::Refusal;
 use kv_store::placement;
 use kv_store::record::{Body, Key, KeyBuf, KeyState, State};
 use kv_store::segment::position::WakeState;
+use kv_store::store::note_gap;
 
 use super::receivers::BATCH_BYTES_MAX;
 use super::scope::Wanted;
@@ -110,7 +111,7 @@ impl Replicator {
                 Some(State { body: Body::Placeholder { .. }, .. }) | None => None,
                 Some(state) => Some(KeyState { key: key.clone(), state }),
             };
-            if let Some(copy) = copy.filter(|copy| older || self.may_give(copy)) {
+            if let Some(copy) = copy.and_then(|copy| if older { Some(copy) } else { self.to_give(copy) }) {
                 bytes += weight(&copy);
                 copies.push(copy);
             }
@@ -118,9 +119,14 @@ impl Replicator {
         Ok(Response::Page { copies, next: None })
     }
 
-    /// Whether another host may fetch `copy`. It would keep a session, so that waits for the verdict, unless no owner has it.
-    pub fn may_give(&self, copy: &KeyState) -> bool {
-        !self.is_closed() || !copy.key.as_key().is_session() || copy.state.awaits_replay()
+    /// `copy` as another host may fetch it. That host would keep a session. So before the verdict it gets only a diverged
+    /// write, which says that the visitor may have logged out since.
+    pub fn to_give(&self, mut copy: KeyState) -> Option<KeyState> {
+        if self.is_closed() && copy.key.as_key().is_session() {
+            copy.state.awaits_replay().then_some(())?;
+            note_gap(&mut copy.state, self.store.segment().annex().position.leased_at.get());
+        }
+        Some(copy)
     }
 
     /// The size in bytes up to which members other than the replicas get a large value whole. A partitioned member must

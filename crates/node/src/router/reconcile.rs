@@ -23,7 +23,7 @@ impl Router {
         let timeout = deadline.saturating_duration_since(begun_at);
         let wait = PeerWait { least: Duration::from_millis(self.config.timeout_ms), most: Duration::MAX };
         let ours = self.store.state(key.as_key()).ok().flatten().map(|state| KeyState { key: key.clone(), state });
-        let ours = ours.filter(|copy| self.replicator.may_give(copy));
+        let ours = ours.and_then(|copy| self.replicator.to_give(copy));
         let mut asked = JoinSet::new();
         let slot = placement::slot(key.as_key().name);
         for node_id in self.replicator.likely_holders(slot).into_iter().take(NEIGHBOURS_MAX) {

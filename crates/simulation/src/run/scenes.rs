@@ -27,6 +27,7 @@ mod kept_shares;
 mod late_increments;
 mod leaves;
 mod left_segment;
+mod logouts;
 mod meetings;
 mod partings;
 mod quiet_time;

@@ -24,7 +24,7 @@ pub(crate) use copies::layout_7::export_layout_7;
 pub use copies::merge::{counter_value, text_of};
 pub use copies::placeholders::Held;
 pub use copies::raise::Raised;
-pub use copies::reset::{Inherited, is_remnant};
+pub use copies::reset::{Inherited, is_remnant, note_gap};
 pub use copies::saved::{SavedEntry, Source};
 pub use copies::survey::{CELLS_PER_SLOT, Cell, EqualCells, KeyAt, Mark, Survey};
 pub use ledger::account::{Account, Amount, Ledger, amounts_of};

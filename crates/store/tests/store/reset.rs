@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use kv_store::clock::Clock;
 use kv_store::metrics::Lost;
 use kv_store::record::{Body, Incarnation, Key, KeyBuf, KeyState, LIMIT_PREFIX, Name, Share, Stamp, Term};
-use kv_store::store::{Inherited, Joined, Store, StoreOptions, Ttl, Value, Worth, WriteRole, worth_of};
+use kv_store::store::{Inherited, Joined, Store, StoreOptions, Ttl, Value, Worth, WriteRole, note_gap, worth_of};
 
 const OWNER: WriteRole = WriteRole::Owner { term: Term::with_count(1) };
 
@@ -305,22 +305,80 @@ fn what_a_neighbour_has_counted_without_a_copy_stays_with_a_counter_that_lives()
     assert_eq!(value(&away, b"k"), Some(14));
 }
 
-/// The writer of the first was on the other side, and its visitor may have logged out since.
+const SESSION: &[u8] = b"session:{anne}";
+
+/// An owner with a session, and a host that has dropped its copies but for a change of that session.
+fn with_a_changed_session(is_own: bool) -> (Store, Store) {
+    let ((owner, _), (away, _), (other, _)) = (host(), host(), host());
+    let writer = if is_own { &away } else { &other };
+    owner.set(key(SESSION), b"login", None, OWNER).unwrap();
+    send(&owner, writer, SESSION);
+    writer.set(key(SESSION), b"book", None, WriteRole::Degraded).unwrap();
+    away.apply_copy(&copy_of_session(writer), false);
+    forget(&away);
+    (owner, away)
+}
+
+fn copy_of_session(store: &Store) -> KeyState {
+    KeyState { key: KeyBuf::new(key(SESSION)), state: store.state(key(SESSION)).unwrap().unwrap() }
+}
+
 #[test]
-fn a_session_of_another_host_stays_only_if_it_was_written_behind_the_cut() {
-    let session = key(b"session:{anne}");
-    for (is_own, is_before, stays) in [(false, true, false), (false, false, true), (true, true, true)] {
-        let ((other, _), (away, _)) = (host(), host());
-        let writer = if is_own { &away } else { &other };
-        away.segment().annex().missed_at.set(writer.segment().hlc(writer.clock()));
-        assert_eq!(writer.write_session(session, Incarnation::default(), b"logged in", 60_000), Ok(true));
-        if is_before {
-            away.segment().annex().missed_at.set(writer.segment().hlc(writer.clock()));
-        }
-        let state = writer.state(session).unwrap().unwrap();
-        away.apply_copy(&KeyState { key: KeyBuf::new(session), state }, false);
-        forget(&away);
-        assert_eq!(away.state(session).unwrap().is_some(), stays, "own: {is_own}, before: {is_before}");
+fn the_change_of_a_session_stays_if_the_cluster_has_any_version_of_it() {
+    for is_own in [true, false] {
+        let (owner, away) = with_a_changed_session(is_own);
+        send(&owner, &away, SESSION);
+        end_unconfirmed(&away);
+        owner.replay(&copy_of_session(&away), Term::with_count(1));
+        assert_eq!(copy_of_session(&owner).state.body, Body::Bytes("book".into()));
+    }
+}
+
+#[test]
+fn the_change_of_a_session_brings_it_to_no_host_that_lacks_it() {
+    for is_own in [true, false] {
+        let ((_, away), (lacking, _)) = (with_a_changed_session(is_own), host());
+        lacking.replay(&copy_of_session(&away), Term::with_count(2));
+        lacking.apply_copy(&copy_of_session(&away), false);
+        end_unconfirmed(&away);
+        assert_eq!([&lacking, &away].map(|it| it.state(key(SESSION))), [Ok(None), Ok(None)]);
+    }
+}
+
+#[test]
+fn two_changes_of_a_session_do_not_confirm_each_other() {
+    let (owner, away) = with_a_changed_session(true);
+    let (neighbour, _) = host();
+    send(&owner, &neighbour, SESSION);
+    for cart in ["pen", "pen and ink"] {
+        neighbour.set(key(SESSION), cart.as_bytes(), None, WriteRole::Degraded).unwrap();
+    }
+    // The version with fewer writes is the later one.
+    away.segment().hlc_observe(neighbour.segment().hlc(neighbour.clock()), away.clock());
+    away.expire(key(SESSION), Some(60_000), WriteRole::Degraded).unwrap();
+    forget(&neighbour);
+    away.apply_copy(&copy_of_session(&neighbour), false);
+    assert_eq!(copy_of_session(&away).state.body, Body::Bytes("pen and ink".into()));
+    end_unconfirmed(&away);
+    assert_eq!(away.state(key(SESSION)), Ok(None));
+}
+
+/// The cluster may have had the earlier one, and a logout since.
+#[test]
+fn a_login_without_an_owner_stays_only_if_it_follows_the_last_lease() {
+    for is_after_lease in [true, false] {
+        let ((owner, _), (away, _)) = (host(), host());
+        let before = away.segment().hlc(away.clock());
+        away.set(key(SESSION), b"login", None, WriteRole::Degraded).unwrap();
+        let leased_at = if is_after_lease { before } else { away.segment().hlc(away.clock()) };
+        away.set(key(SESSION), b"book", None, WriteRole::Degraded).unwrap();
+
+        let mut sent = copy_of_session(&away);
+        note_gap(&mut sent.state, leased_at);
+        owner.replay(&sent, Term::with_count(1));
+        assert_eq!(away.forget_copies(0, &Inherited { leased_at, ..Inherited::default() }), Ok(None));
+        end_unconfirmed(&away);
+        assert_eq!([&owner, &away].map(|it| it.state(key(SESSION)).unwrap().is_some()), [is_after_lease; 2]);
     }
 }
 

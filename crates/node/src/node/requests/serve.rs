@@ -8,12 +8,11 @@ use kv_net::wire::message::{Request, Response, Standing};
 use kv_store::error::Refusal;
 use kv_store::metrics::Plane;
 use kv_store::record::RequestId;
-use kv_store::store::Outcome;
+use kv_store::store::{Outcome, note_gap};
 use tokio::time::Instant;
 
 use super::{catch_up, fold, inspect};
 use crate::caller::{flush_timeout, timeout_ms, timeout_ms_of};
-use crate::hinted_handoff::note_gap;
 use crate::node::history::{age, meeting, tombstones};
 use crate::node::parts::Node;
 use crate::task;
@@ -158,7 +157,9 @@ impl PeerHandler {
                 Answer::Now(node.ownership.take_announcement(peer, &slots, term, provisional))
             }
             Request::Handoff(mut copies) => {
-                meeting::gap_of(node, &peer.node_id).inspect(|since| note_gap(&mut copies, *since));
+                if let Some(since) = meeting::gap_of(node, &peer.node_id) {
+                    copies.iter_mut().for_each(|copy| note_gap(&mut copy.state, since));
+                }
                 Answer::Now(node.handoff.receive(&peer.node_id, request_id, &copies))
             }
             Request::Seal(at, folds) => Answer::Now(fold::answer(node, peer, at, folds)),

@@ -134,11 +134,21 @@ impl Scripts {
         }
     }
 
+    /// Whether this is a session whose logout wins over every change, also over a later one behind a cut. A degraded login
+    /// may be delivered again, and the other side of a failover goes on by itself.
+    fn is_logout_final(&self, key: usize) -> bool {
+        let login = self.calls_on(key).find(|record| matches!(record.op, Op::Set { .. }));
+        self.run.workload.keys[key].key.as_key().is_session()
+            && login.is_some_and(|record| !record.degraded)
+            && !self.absence.has_failed_over
+    }
+
     /// Returns whether the token had one possible end.
     pub(super) fn judge_token(&self, key: usize) -> Result<bool, String> {
         let mut possible = vec![Possible { text: None, expires: NEVER, known: Known::Everywhere }];
         // What a side of a failover has replaced, the other one may still extend.
         let mut replaced: Vec<(Known, Possible)> = Vec::new();
+        let mut is_logged_out = false;
         for record in self.calls_on(key) {
             let known = self.known_after(record);
             let is_read = matches!(record.op, Op::Get { .. });
@@ -150,8 +160,13 @@ impl Scripts {
             if (is_read || has_won) && known == Known::Everywhere && !possible.iter().any(explains) {
                 return Err(format!("{record:?} has found none of {possible:?}"));
             }
-            if is_read || record.op.is_conditional() && record.ret == Ret::Done(false) && !record.degraded {
+            let is_refused = record.op.is_conditional() && record.ret == Ret::Done(false) && !record.degraded;
+            if is_read || is_refused || is_logged_out {
                 continue;
+            }
+            is_logged_out = record.op == Op::Del && known == Known::Everywhere && self.is_logout_final(key);
+            if is_logged_out {
+                possible = vec![Possible { text: None, expires: NEVER, known }];
             }
             let unseen = replaced.iter().filter(|(by, _)| matches!(by, Known::OnSide(_)) && *by != known);
             let bases = possible.iter().chain(unseen.map(|(_, it)| it));

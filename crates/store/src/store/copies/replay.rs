@@ -54,7 +54,8 @@ impl Locked<'_> {
         // A write that has expired on its way ends its base too.
         let is_delete = state.is_tombstone() || state.ttl_ms == Some(0);
         let is_expiry = !is_delete && (!made.sets || has_begun);
-        let is_void = is_expiry && !live && !self.outlives(change.key, &write, made);
+        let is_void =
+            !live && !is_delete && (write.may_be_deleted() || is_expiry && !self.outlives(change.key, &write, made));
         // A set cannot be replayed without its bytes. Another host may still have them.
         let lacks_bytes = matches!(state.body, Body::Placeholder { .. }) && !(is_delete || is_expiry && live);
         // The base of a delete may live on elsewhere, and a diverged write that has expired does not end it.

@@ -48,7 +48,9 @@ pub(super) fn rescue(key: Key<'_>, (ours, form): (&State, Form), theirs: &State,
     }
     let at = changed_at(winner).max(changed_at(loser)).next();
     Some(if is_newer {
-        State { term: winner.term, stamp: winner.stamp, diverged: Some(Diverged::new(at, 0, true)), ..loser.clone() }
+        let mut write = Diverged::new(at, 0, true);
+        write.series.follows_gap = read(winner).may_be_deleted() && read(loser).may_be_deleted();
+        State { term: winner.term, stamp: winner.stamp, diverged: Some(write), ..loser.clone() }
     } else {
         State {
             body: loser.body.clone(),

@@ -4,12 +4,12 @@ use super::merge::read;
 use super::survey::EqualCells;
 use crate::error::Refusal;
 use crate::metrics::Lost;
-use crate::record::{Diverged, Incarnation, Key, KeyBuf, Name, Share, Shares, Stamp, Term};
+use crate::record::{Diverged, Incarnation, Key, KeyBuf, Name, Share, Shares, Stamp, State, Term};
 use crate::store::memory::item::{Content, Form, Item, is_lasting};
 use crate::store::memory::layout::{Meta, shard_of};
 use crate::store::memory::shard::Locked;
 use crate::store::ops::order::UNREAD;
-use crate::store::ops::session::is_written_by;
+use crate::store::ops::session::{is_same_lineage, is_version, is_written_by};
 use crate::store::{Fail, Store, StoreCore};
 
 /// About so many entries does one call look at.
@@ -28,23 +28,48 @@ pub(crate) fn is_unheard(stamp: Stamp, heard_at: Stamp) -> bool {
     heard_at != Stamp::NONE && stamp > heard_at
 }
 
+/// Marks the diverged write of a host that may have missed deletes since `followed_at`. No quorum can have deleted a
+/// counter or a session that has begun without an owner since.
+pub fn note_gap(state: &mut State, followed_at: Stamp) {
+    let is_detached = state.counted().is_some_and(|shares| shares.iter().all(|it| it.name.is_without_owner()));
+    let has_begun_alone =
+        is_detached && is_unheard(state.incarnation.stamp, followed_at) || read(state).is_login_after(followed_at);
+    state.diverged.iter_mut().for_each(|write| write.series.follows_gap |= !has_begun_alone);
+}
+
 impl Item {
     pub(crate) fn is_remnant(&self) -> bool {
         is_remnant(self.term, self.stamp) && self.diverged.is_none()
     }
 
-    /// Whether the cluster may have deleted this key while its host was away: it is a remnant, or a new expiry after a gap.
-    pub(super) fn may_be_deleted(&self) -> bool {
-        let follows_gap = self.diverged.is_some_and(|write| write.series.follows_gap && !write.sets);
-        self.is_remnant() || follows_gap && self.form != Form::Tombstone && !self.has_begun_without_owner()
+    /// Whether this is a diverged write that a delete of its base voids: a new expiry, or a change of a session.
+    fn continues_base(&self) -> bool {
+        self.form != Form::Tombstone && self.diverged.is_some_and(|write| !write.sets || is_version(self.incarnation))
     }
 
-    /// Whether this shows that the incarnation of the diverged `write` has outlived the gap before it.
+    /// Whether this is a session that has begun without an owner, after the last lease of its host.
+    fn is_login_after(&self, leased_at: Stamp) -> bool {
+        is_version(self.incarnation) && self.first_write_without_base().is_some_and(|first| first > leased_at)
+    }
+
+    /// Whether the cluster may have deleted this key while its host was away: it is a remnant, or continues its base after a gap.
+    pub(super) fn may_be_deleted(&self) -> bool {
+        let follows_gap = self.diverged.is_some_and(|write| write.series.follows_gap);
+        self.is_remnant() || follows_gap && self.continues_base() && !self.has_begun_without_owner()
+    }
+
+    /// Whether this has the incarnation that `write` continues, or any version of its session.
+    pub(super) fn knows(&self, write: &Self) -> bool {
+        self.has_incarnation(write.incarnation)
+            || is_version(write.incarnation) && is_same_lineage(self.incarnation, write.incarnation)
+    }
+
+    /// Whether this shows that what the diverged `write` continues has outlived the gap before it.
     pub(super) fn closes_gap_of(&self, write: &Self) -> bool {
         write.diverged.is_some_and(|it| it.series.follows_gap)
             && self.form != Form::Tombstone
             && !self.may_be_deleted()
-            && self.has_incarnation(write.incarnation)
+            && self.knows(write)
     }
 }
 
@@ -96,7 +121,7 @@ impl Inherited {
 enum Walk<'a> {
     /// Keeps only diverged writes and unacknowledged own shares.
     Forget(&'a Inherited),
-    /// Drops the kept shares and new expiries that no other copy has confirmed since.
+    /// Drops the kept shares, new expiries and changes of sessions that no other copy has confirmed since.
     Confirm,
     /// See [`super::fork`].
     BeginMerge,
@@ -147,10 +172,8 @@ impl Locked<'_> {
         let is_alone = |stamp: Stamp| inherited.alone_after.is_some_and(|after| stamp > after);
         let is_value = item.form != Form::Tombstone;
         let sets = is_value && is_alone(item.incarnation.stamp);
-        // The set of another host has waited during the pause, and that host has delivered it since. So has the writer of
-        // a session that this host has kept for it from before the cut.
-        let is_from_before = |write: Diverged| write.at <= self.area.segment().annex().missed_at.get();
-        let is_replayed = (inherited.has_lost_time || key.is_session() && item.diverged.is_some_and(is_from_before))
+        // The set of another host has waited during the pause, and that host has delivered it since.
+        let is_replayed = inherited.has_lost_time
             && is_value
             && item.diverged.map_or(sets, |write| write.sets)
             && !is_written_by(item.incarnation, self.inner.origin());
@@ -163,8 +186,9 @@ impl Locked<'_> {
         // The other hosts undo a call by themselves, or have never had it. They may have ended the restored value.
         let of_call = item.diverged.filter(|write| !write.series.is_undo && !is_replayed);
         if let Some(write) = of_call.filter(|it| !inherited.expired || it.at > inherited.loaded_at) {
-            // A key that the owner lacks may have been deleted, so a new expiry must not bring it back.
-            if !(write.series.follows_gap || write.sets || item.form == Form::Tombstone || has_begun_alone) {
+            // A key that the owner lacks may have been deleted.
+            let is_new = has_begun_alone || item.is_login_after(inherited.leased_at);
+            if item.continues_base() && !write.series.follows_gap && !is_new {
                 self.save_gap((key, hash, reference), item, true)?;
             }
             self.unpin();

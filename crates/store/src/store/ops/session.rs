@@ -61,7 +61,8 @@ fn is_after(a: Incarnation, b: Incarnation) -> bool {
     is_same_lineage(a, b) && version(a) >> 8 > version(b) >> 8
 }
 
-fn is_same_lineage(a: Incarnation, b: Incarnation) -> bool {
+/// Whether both are versions of one session.
+pub(crate) fn is_same_lineage(a: Incarnation, b: Incarnation) -> bool {
     version(a) & LINEAGE == version(b) & LINEAGE
 }
 

@@ -162,7 +162,7 @@ impl Facts<'_> {
             return Ok(Verdict::Stale);
         }
         // The host of a key that may have been deleted delivers it once it knows better. An isolated one finds out too.
-        let can_tell = || self.is_isolated || local.is_some_and(|it| it.has_incarnation(theirs.incarnation));
+        let can_tell = || self.is_isolated || local.is_some_and(|it| it.knows(&theirs));
         if theirs.may_be_deleted() && !sender_owns && (theirs.is_remnant() || !can_tell()) {
             return Ok(Verdict::Stale);
         }
