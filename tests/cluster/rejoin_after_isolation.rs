@@ -126,6 +126,40 @@ fn a_host_isolated_past_tombstone_expiry_drops_its_copies() {
     cluster.quit();
 }
 
+/// Runs `code` in each of these sessions, and returns what it has printed.
+fn in_sessions(host: &mut Host, ids: &str, code: &str) -> String {
+    host.run(&format!(
+        "use_sessions(); ini_set('session.use_strict_mode', '0'); $out = ''; foreach (str_split('{ids}') as $id) {{
+         session_id($id); session_start(); {code} session_write_close(); }} echo $out;"
+    ))
+}
+
+#[test]
+fn a_session_that_was_changed_behind_a_long_cut_ends_only_with_a_logout() {
+    let (leaving, staying, new) = ("abcdef", "ghijkl", "mnopqr");
+    let all = [leaving, staying, new].concat();
+    let mut cluster = Cluster::with(3, |spec| set_retention(spec, 4_000, 500));
+    in_sessions(&mut cluster.hosts[2], &[leaving, staying].concat(), "$_SESSION['user'] = 'anne';");
+    cluster.hosts[..2].iter().for_each(Host::stop);
+    poll("the last host is alone", PATIENCE, || match cluster.hosts[2].info().members {
+        1 => Ok(()),
+        members => Err(format!("{members} members")),
+    });
+    in_sessions(&mut cluster.hosts[2], &all, "$_SESSION['cart'] = 'book';");
+
+    cluster.hosts[2].stop();
+    cluster.hosts[..2].iter().for_each(|host| host.signal(libc::SIGCONT));
+    cluster.hosts[..2].iter_mut().for_each(|host| host.wait_ready(2));
+    in_sessions(&mut cluster.hosts[0], leaving, "session_destroy();");
+    cluster.hosts[..2].iter_mut().for_each(|host| host.wait_metric(r#"ephpm_kv_kind_bytes{kind="tombstones"}"#, 0.0));
+    resume_until_it_drops_its_copies(&mut cluster);
+    poll("only the visitors that have not logged out have a cart", PATIENCE, || {
+        let with_cart = in_sessions(&mut cluster.hosts[1], &all, "$out .= isset($_SESSION['cart']) ? $id : '';");
+        if with_cart == [staying, new].concat() { Ok(()) } else { Err(with_cart) }
+    });
+    cluster.quit();
+}
+
 #[test]
 fn pausing_the_whole_cluster_loses_nothing() {
     let mut cluster = Cluster::with(3, |spec| set_retention(spec, 3_000, 500));
