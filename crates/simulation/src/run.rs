@@ -693,7 +693,8 @@ fn brief(state: Option<State>, now: u64) -> String {
     };
     let until = state.ttl_ms.map_or(String::new(), |ttl_ms| format!(", until {}", (now + ttl_ms) / 5 * 5));
     let (incarnation, stamp) = (state.incarnation.stamp.to_bits() & 0xff_ffff, state.stamp.to_bits() & 0xff_ffff);
-    let diverged = if state.diverged.is_some() { ", diverged" } else { "" };
+    let diverged =
+        state.diverged.map_or("", |it| if it.series.follows_gap { ", diverged after a gap" } else { ", diverged" });
     format!(
         "{body}{diverged} (window {incarnation:x}, {}.{:x} {stamp:x}{until})",
         state.term.count(),

@@ -113,11 +113,8 @@ impl Replicator {
     /// Pulls from every sender again, after this host has dropped its copies.
     pub fn start_over(self: &Arc<Self>) {
         let mut inner = self.inner.lock();
-        let node_ids: Vec<String> = inner.senders.keys().cloned().collect();
-        for node_id in node_ids {
-            if let Some(sender) = inner.senders.get_mut(&node_id) {
-                self.begin_pull(&node_id, sender);
-            }
-        }
+        // The queued batches have the dropped copies. Only their names may stay.
+        inner.receivers.values_mut().for_each(|receiver| receiver.interrupt());
+        inner.senders.iter_mut().for_each(|(node_id, sender)| self.begin_pull(node_id, sender));
     }
 }

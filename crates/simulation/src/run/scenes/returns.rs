@@ -127,6 +127,35 @@ fn the_first_of_two_returning_hosts_takes_no_copy_of_the_second() {
     assert_stays_deleted(&mut stage);
 }
 
+/// A node sends no batches between its drop and its next claim, so the queue waits until the neighbour has dropped too.
+#[test]
+fn a_batch_that_was_queued_before_a_drop_brings_no_key_back() {
+    for ticks in [1, 2] {
+        let mut stage = cluster(5);
+        stage.set(0, b"old");
+        stage.until_all_have("old");
+        stage.cut(&[0, 1], &[2, 3, 4], Traffic::All);
+        stage.until("the others have the slot", |it| (2..5).any(|place| it.is_authority(place)));
+        stage.call(2, Op::Del);
+        stay_apart(&mut stage);
+        stage.mend_gossip(&[0, 1], &[2, 3, 4]);
+        stage.until("n0 sees all hosts", |it| it.view(0).members.len() == 5);
+        stage.run.hosts[0].process.as_ref().expect("a node").enter(|node| {
+            // With four peers, each tick leaves the batch for two of them in the queue.
+            for _ in 0..ticks {
+                stage.store(0).mark_dirty(stage.key());
+                node.replicator.tick();
+            }
+            // As a meeting does.
+            stage.table(0).set_isolated(true);
+            node.peers.health_worsened.notify_one();
+        });
+        stage.run.heal();
+        stage.until("n1 has dropped the key", |it| !it.has(1, b"old"));
+        stage.never_for(GOES_ON_MS, "the key is back", |it| (1..5).any(|place| it.has(place, b"old")));
+    }
+}
+
 #[test]
 fn the_second_of_two_returning_hosts_delivers_its_counts() {
     for leaving in [&[][..], &[0]] {
