@@ -14,7 +14,7 @@ use kv_store::record::{Stamp, Term};
 use kv_store::segment::position::{NEVER_JOINED, WakeState};
 
 use super::copies::DOUBT_MS;
-use super::standing::{PAUSE_MAX_MS, Relation, lag_by_stamps, relation};
+use super::standing::{PAUSE_MAX_MS, Relation, lag_without_clocks, relation};
 use super::tombstones::{horizon_of_snapshot, own_horizon};
 use super::{age, separation};
 use crate::lease::LEASE_MS;
@@ -138,7 +138,7 @@ fn meet(node: &Node, (node_id, generation, origin): (&str, u64, u64), own: &Stan
     }
     [own.missed, theirs.missed].into_iter().for_each(|missed| note_apart(node, missed.minus_ms(DOUBT_MS)));
     let lag_ms = node.meetings.lock().lag_ms(origin, own.monotonic_ms, theirs.monotonic_ms);
-    let lag_ms = lag_ms.unwrap_or_else(|| lag_by_stamps(own, theirs));
+    let lag_ms = lag_ms.unwrap_or_else(|| lag_without_clocks(own, theirs));
     let has_no_snapshot = matches!(node.position().wake(), WakeState::Awake | WakeState::Dropped);
     let is_new = has_no_snapshot && !own.has_keys;
     let is_source = is_new && theirs.is_following && theirs.has_keys && !node.peers.view().me().info.client;

@@ -2,6 +2,7 @@
 //!
 //! This module does no I/O and reads no clock.
 
+use kv_net::dataplane::age::CHANGE_AGE_MAX;
 use kv_net::wire::message::Standing;
 use kv_store::record::{Stamp, Term};
 use kv_store::segment::lineage::Identity;
@@ -9,6 +10,7 @@ use kv_store::segment::lineage::Identity;
 use super::copies::DOUBT_MS;
 use crate::gap::LEASES_APART_MS;
 use crate::lease::LEASE_MS;
+use crate::node::parts::meetings::DRIFT;
 
 /// A host whose clock has stood still for longer has TTLs that are too long. In milliseconds.
 pub const PAUSE_MAX_MS: i64 = 500;
@@ -49,19 +51,24 @@ pub fn relation(host: &Standing, other: &Standing, lag_ms: i64) -> Relation {
     }
 }
 
-/// The lag of `host` by the stamps, for two hosts that do not know each other's clocks. Only a clock that has stood still
-/// lets a host keep the lease that it had when the other side gave it up.
-pub fn lag_by_stamps(host: &Standing, other: &Standing) -> i64 {
-    let lag_of = |it: &Standing, rest: &Standing| {
-        let has_old_lease =
-            it.is_following && it.followed != Stamp::NONE && it.followed < rest.missed.plus_ms(DOUBT_MS);
-        if has_old_lease && rest.is_following {
-            rest.followed.ms_since(it.followed.plus_ms(LEASE_MS)) as i64
-        } else {
-            0
-        }
-    };
+/// The lag of `host`, for two hosts that do not know each other's clocks. Either of two facts shows it.
+pub fn lag_without_clocks(host: &Standing, other: &Standing) -> i64 {
+    let lag_of = |it, rest| lag_by_lease(it, rest).max(lag_by_age(it, rest)) as i64;
     lag_of(host, other) - lag_of(other, host)
+}
+
+/// Only a clock that has stood still lets a host keep the lease that it had when the other side gave it up.
+fn lag_by_lease(host: &Standing, other: &Standing) -> u64 {
+    let has_old_lease =
+        host.is_following && host.followed != Stamp::NONE && host.followed < other.missed.plus_ms(DOUBT_MS);
+    if has_old_lease && other.is_following { other.followed.ms_since(host.followed.plus_ms(LEASE_MS)) } else { 0 }
+}
+
+/// The TTLs of one timeline have run up to one time, but for the drift and the delay of the message that has told it.
+fn lag_by_age(host: &Standing, other: &Standing) -> u64 {
+    let has_one_time = host.timeline != 0 && host.timeline == other.timeline;
+    let error_ms = CHANGE_AGE_MAX.as_millis() as u64 + other.now.ms_since(other.missed) / DRIFT;
+    if has_one_time { other.aged_to.ms_since(host.aged_to).saturating_sub(error_ms) } else { 0 }
 }
 
 fn parting(host: &Standing, other: &Standing) -> Option<Stamp> {
@@ -124,6 +131,15 @@ mod tests {
         let paused = Standing { is_following: true, ..away };
         assert_eq!([500, 501].map(|lag_ms| relation(&paused, &stayed, lag_ms)), [Covered, Behind]);
         assert_eq!(relation(&paused, &Standing { missed: Stamp::NONE, horizon: at(900), ..stayed }, 900), Covered);
+    }
+
+    #[test]
+    fn the_ages_show_a_lag_within_one_timeline_unless_drift_explains_it() {
+        let (away, stayed) = sides();
+        let stayed = Standing { now: at(5_099), aged_to: at(5_099), timeline: 7, ..stayed };
+        let lag_ms =
+            |aged_s, timeline| lag_without_clocks(&Standing { aged_to: at(aged_s), timeline, ..away }, &stayed);
+        assert_eq!([lag_ms(5_097, 7), lag_ms(5_090, 7), lag_ms(5_090, 9)], [0, 7_000, 0]);
     }
 
     #[test]

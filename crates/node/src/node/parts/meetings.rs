@@ -9,7 +9,7 @@ use super::ages::Opinions;
 use crate::lease::LEASE_MS;
 
 /// Monotonic clocks drift apart by at most one part in this many.
-const DRIFT: u64 = 5_000;
+pub const DRIFT: u64 = 5_000;
 
 /// Two running hosts with the lease have followed the cluster equally far, within so many milliseconds.
 const FOLLOWED_WITHIN_MS: u64 = LEASE_MS + 500;

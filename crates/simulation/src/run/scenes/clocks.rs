@@ -93,8 +93,9 @@ fn a_paused_machine_brings_no_expired_key_to_hosts_that_have_all_restarted_since
     stage.run.play(Fault::StopHost { place: 0, until: u64::MAX });
     stage.cut(&[0], &others, Traffic::All);
     stage.run.pass(GOES_ON_MS);
+    stage.run.pass_quietly(STOP_MS);
     others.into_iter().for_each(|place| restart(&mut stage, place));
-    stage.until("the key has expired", |it| !it.has(1, b"held"));
+    assert_eq!(stage.state(1), None);
     stage.run.play(Fault::StopHost { place: 0, until: 0 });
     stage.run.play(Fault::SkipPause { place: 0, ms: stage.run.now - paused_at });
     stage.run.pass(GOES_ON_MS);
