@@ -691,6 +691,7 @@ fn put_standing(out: &mut BytesMut, it: &Standing) {
     out.put_u64_le(it.floor.to_bits());
     out.put_u64_le(it.identity);
     out.put_u64_le(it.monotonic_ms);
+    out.put_u64_le(it.cluster_time);
     out.put_u32_le(it.timeline);
     [it.is_following, it.is_behind, it.has_keys, it.had_all_keys, it.has_failed_over, it.is_merging]
         .iter()
@@ -709,6 +710,7 @@ fn standing(r: &mut Reader) -> Result<Standing, WireError> {
         floor: r.term()?,
         identity: r.u64()?,
         monotonic_ms: r.u64()?,
+        cluster_time: r.u64()?,
         timeline: r.u32()?,
         is_following: r.flag()?,
         is_behind: r.flag()?,

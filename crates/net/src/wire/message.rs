@@ -19,6 +19,8 @@ pub struct Standing {
     pub aged_to: Stamp,
     /// The timeline of `aged_to`, if a running cluster has told it; otherwise 0.
     pub timeline: u32,
+    /// Its cluster time, in milliseconds.
+    pub cluster_time: u64,
     /// Its copies have followed the cluster up to this stamp.
     pub followed: Stamp,
     /// The same for a snapshot that it has kept, until it follows the cluster again.

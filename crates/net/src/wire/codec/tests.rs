@@ -31,8 +31,8 @@ fn arb_bytes(max: usize) -> impl Strategy<Value = Bytes> {
 }
 
 fn arb_standing() -> impl Strategy<Value = Standing> {
-    any::<([u64; 7], [u32; 2], u64, u64, [bool; 6])>().prop_map(
-        |(stamps, [floor, timeline], identity, monotonic_ms, flags)| {
+    any::<([u64; 7], [u32; 2], [u64; 3], [bool; 6])>().prop_map(
+        |(stamps, [floor, timeline], [identity, monotonic_ms, cluster_time], flags)| {
             let [now, aged_to, followed, saved, stopped, horizon, missed] = stamps.map(Stamp::from_bits);
             let [is_following, is_behind, has_keys, had_all_keys, has_failed_over, is_merging] = flags;
             Standing {
@@ -40,6 +40,7 @@ fn arb_standing() -> impl Strategy<Value = Standing> {
                 monotonic_ms,
                 aged_to,
                 timeline,
+                cluster_time,
                 followed,
                 saved,
                 stopped,

@@ -20,7 +20,7 @@ use super::{age, separation};
 use crate::lease::LEASE_MS;
 use crate::lifecycle::{Copies, Report, Round, SILENT_SEED_ROUNDS};
 use crate::node::parts::Node;
-use crate::node::parts::meetings::Meetings;
+use crate::node::parts::meetings::{Judge, Meetings};
 use crate::node::parts::members::sources;
 use crate::parting::Parting;
 use crate::slots::SlotSet;
@@ -63,11 +63,13 @@ fn standing(node: &Node, node_id: &str) -> Standing {
     let parted = node.peers.parting().as_ref().map(|it| it.at);
     let missed = absences.synced(node_id).or(absences.since(node_id).map(|since| since.minus_ms(DOUBT_MS)));
     let (aged_to, timeline) = age::to_tell(node, &meetings.ages);
+    let cluster_time = position.cluster_time.load(Relaxed);
     Standing {
         now: node.segment.running_time(node.store.clock()).unwrap_or_default(),
         monotonic_ms: node.now_ms(),
         aged_to,
         timeline,
+        cluster_time,
         followed: annex.followed_at.get(),
         saved: annex.kept_followed_at.get(),
         stopped: if stopped_side.is_some() { position.leased_at.get() } else { Stamp::NONE },
@@ -78,7 +80,7 @@ fn standing(node: &Node, node_id: &str) -> Standing {
         is_following: meetings.following_ms.is_some_and(|at_ms| node.now_ms() <= at_ms + JUST_NOW_MS)
             && !table.is_isolated(),
         is_behind: table.is_isolated(),
-        has_keys: position.cluster_time.load(Relaxed) > NEVER_JOINED && position.wake() != WakeState::Merging,
+        has_keys: cluster_time > NEVER_JOINED && position.wake() != WakeState::Merging,
         had_all_keys: absences.synced(node_id).is_some(),
         has_failed_over: annex.has_failed_over() || has_stopped_alone,
         is_merging: parted.is_some(),
@@ -162,7 +164,7 @@ fn meet(node: &Node, (node_id, generation, origin): (&str, u64, u64), own: &Stan
             // A host that has started since cannot tell whether this one's clock has stood still.
             let is_lag_unknown = !own.is_behind && !node.meetings.lock().clocks.contains_key(&origin);
             isolate(node);
-            node.meetings.lock().judge = Some(node_id.to_owned());
+            node.meetings.lock().judge = Some(Judge { node_id: node_id.to_owned(), cluster_time: theirs.cluster_time });
             if own.is_following && own.missed != Stamp::NONE {
                 node.meetings.lock().alone_since = Some(annex.missed_at.get()).filter(|it| *it != Stamp::NONE);
             }

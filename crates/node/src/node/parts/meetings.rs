@@ -35,8 +35,8 @@ pub struct Meetings {
     pub has_lost_time: bool,
     /// The host is behind, and has had a lease of its own since it lost the others at this stamp.
     pub alone_since: Option<Stamp>,
-    /// The host with the keys that has last shown this one to be behind.
-    pub judge: Option<String>,
+    /// Until this host has the lease again.
+    pub judge: Option<Judge>,
     /// What the other hosts say of the age of this one's snapshot.
     pub ages: Opinions,
     /// The nodes that held the lease at their last meeting with this one.
@@ -47,6 +47,14 @@ pub struct Meetings {
     pub asked_ms: BTreeMap<String, u64>,
     /// By the origin of a member's segment: a time, and what its monotonic clock showed then.
     pub clocks: BTreeMap<u64, (u64, u64)>,
+}
+
+/// The host with the keys that has last shown this one to be behind. Gossip may not have reported it yet.
+#[derive(Clone)]
+pub struct Judge {
+    pub node_id: String,
+    /// At that meeting, in milliseconds.
+    pub cluster_time: u64,
 }
 
 /// The connections that this node serves, by their streams.

@@ -333,6 +333,35 @@ fn a_snapshot_that_was_kept_beside_a_minority_brings_back_no_deleted_key() {
     assert_ends_without_key(&mut stage);
 }
 
+/// n4 has no neighbour left, and gossip reports no other host to it before the drop.
+#[test]
+fn a_jump_of_the_stamps_makes_no_kept_snapshot_too_old_to_deliver() {
+    let mut stage = Stage::empty(5);
+    stage.run.shorten_absences();
+    stage.run.snapshot_every_ms = Some(u64::MAX);
+    stage.bring_up(&[0, 1, 2, 3, 4]);
+    stage.cut(&[3, 4], &[0, 1, 2], Traffic::All);
+    stage.run.pass(GOES_ON_MS);
+    stage.count(4, 35);
+    stage.play(Fault::Leave, &[4]);
+    stage.until("n4 has left", |it| !it.runs(4));
+    stage.play(Fault::Start, &[4]);
+    stage.until("n4 keeps its copies", |it| it.wake(4) == WakeState::Kept);
+    stage.play(Fault::KillHost, &[3]);
+    stage.mend_gossip(&[4], &[1]);
+    stage.until("n1 has heard of n4", |it| it.sees(1, 4).is_some());
+    stage.cut(&[4], &[1], Traffic::All);
+    stage.run.pass(GOES_ON_MS);
+    let (segment, clock) = (stage.store(1).segment(), stage.store(1).clock());
+    segment.annex().horizon.raise(segment.time(clock).minus_ms(GOES_ON_MS));
+    segment.hlc_observe(segment.time(clock).plus_ms(YEAR_MS.unsigned_abs()), clock);
+    stage.mend(&[4], &[0, 1, 2]);
+    stage.run.play(Fault::Cut { lines: (0..3).map(|from| (from, 4)).collect(), data: false, gossip: true });
+    stage.until("n4 has dropped its copies", |it| it.wake(4) == WakeState::Dropped);
+    stage.run.heal();
+    stage.until_all_have("35");
+}
+
 #[test]
 fn a_host_that_returns_takes_no_slot_from_the_quorum() {
     let mut stage = Stage::of(3);
