@@ -68,6 +68,8 @@ pub async fn drop_all(node: &Node, round: &Round<'_>, loss: Loss) {
     // From here on, a snapshot of this host is no source of data.
     node.lineage().set(Lineage::default());
     position.cluster_time.store(NEVER_JOINED, Relaxed);
+    // A host that has kept running has all its writes, whatever snapshot it has once loaded.
+    position.orderly.fetch_or((position.wake() == WakeState::Awake).into(), Relaxed);
     // After an isolation from a running cluster, the voter set says for whom this host must wait.
     let has_restart = loss != Loss::Isolation || round.others.iter().any(|other| other.wake.has_snapshot());
     let awaited = round.others.iter().filter(|_| has_restart);
@@ -156,7 +158,8 @@ fn of_snapshot(node: &Node, round: &Round<'_>, absence: Absence) -> Inherited {
     // A wrong wall clock can make the stamps jump. But only they include a stop, which release 0.3.0 counts too.
     let is_of_earlier_release = node.segment.annex().saved_heard_at.get() == Stamp::NONE;
     let absence_ms = if is_of_earlier_release { absence.wall_ms } else { absence.wall_ms.min(absence.cluster_ms) };
-    let has_records = leased_at == Stamp::NONE || absence_ms < ABSORPTION_KEPT_MS + covered_absence_ms();
+    // A host that was new, or had dropped its copies, has no cluster time to compare.
+    let has_records = !round.me.has_data() || absence_ms < ABSORPTION_KEPT_MS + covered_absence_ms();
     let may_deliver = has_tombstones || round.saved.is_orderly && has_records;
     let separation = Separation::of(node, round);
     let Separation { heard_at, parted_at, .. } = Some(separation).filter(|it| !it.meets_own_side).unwrap_or_default();

@@ -398,6 +398,31 @@ fn two_hosts_that_drop_their_copies_and_then_fail_over_keep_their_counts() {
     }
 }
 
+/// The link fails again before its pull.
+#[test]
+fn a_host_that_drops_its_copies_and_then_stops_delivers_its_counts() {
+    for jump_ms in [0, YEAR_MS.unsigned_abs()] {
+        let mut stage = Stage::empty(3);
+        stage.run.snapshot_every_ms = Some(u64::MAX);
+        stage.bring_up(&[0, 1, 2]);
+        cut_off_n0(&mut stage);
+        stage.run.pass(GOES_ON_MS);
+        stage.count(0, 35);
+        stage.run.free_a_tombstone();
+        stage.run.heal();
+        stage.until("n0 is behind", |it| it.table(0).is_isolated());
+        stage.cut(&[0], &[1, 2], Traffic::All);
+        stage.until("n0 has dropped its copies", |it| it.wake(0) == WakeState::Dropped);
+        stage.play(Fault::Leave, &[0]);
+        stage.until("n0 has left", |it| !it.runs(0));
+        let (segment, clock) = (stage.store(1).segment(), stage.store(1).clock());
+        segment.hlc_observe(segment.time(clock).plus_ms(jump_ms), clock);
+        stage.run.heal();
+        stage.bring_up(&[0]);
+        stage.until_all_have("35");
+    }
+}
+
 /// The two voters that it hears of have gone on without it.
 #[test]
 fn one_of_three_hosts_does_not_take_itself_for_a_quorum_after_a_pause() {
