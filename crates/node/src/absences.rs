@@ -209,10 +209,11 @@ impl Absences {
         }
     }
 
-    /// Gives the absences of a snapshot the age of a week if their stamps are that old. Their ages lack the host's stop.
-    pub fn age_saved(&mut self, now: Stamp) {
-        for absence in self.hosts.values_mut().filter(|it| now.wall_ms() / 1_000 >= it.since_s + seconds(ONE_WEEK)) {
-            (absence.age_s.0, absence.is_rival) = (seconds(ONE_WEEK), false);
+    /// Lets the absences of a snapshot age by the milliseconds since it was written.
+    pub fn age_saved(&mut self, passed_ms: u64) {
+        for absence in self.hosts.values_mut() {
+            absence.age_s.0 = (absence.age_s.0 + passed_ms / 1_000).min(seconds(ONE_WEEK));
+            absence.is_rival &= absence.is_recent();
         }
     }
 

@@ -37,6 +37,8 @@ pub struct StampClock {
     aged_to: AtomicU64,
     /// The stamp of the loaded snapshot.
     aged_from: StampCell,
+    /// Its [`Age::present`].
+    saved_present: StampCell,
     /// See [`Age::timeline`].
     timeline: AtomicU32,
     /// An [`AgeSource`].
@@ -101,9 +103,18 @@ impl Segment {
         self.annex().stamps.guess.store(offset_of(guess.wall_ms(), clock), Relaxed);
     }
 
-    /// Notes the stamp of the snapshot that is being loaded.
-    pub(crate) fn note_loaded(&self, saved: Stamp) {
+    /// Notes the stamp and the [`Age::present`] of the snapshot that is being loaded.
+    pub(crate) fn note_loaded(&self, saved: Stamp, present: Stamp) {
         self.annex().stamps.aged_from.set(saved);
+        self.annex().stamps.saved_present.set(present);
+    }
+
+    /// The milliseconds since the loaded snapshot was written. Stamps can jump, and a wall clock that is ahead overstates
+    /// the [`Age`] until the other hosts correct it. So the lesser of the two counts.
+    pub fn ms_since_snapshot(&self, clock: &Clock) -> u64 {
+        let stamps = &self.annex().stamps;
+        let by_age_ms = self.age(clock).map_or(u64::MAX, |age| age.present.ms_since(stamps.saved_present.get()));
+        self.time(clock).ms_since(stamps.aged_from.get()).min(by_age_ms)
     }
 
     /// No TTL changes.

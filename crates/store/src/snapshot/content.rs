@@ -185,7 +185,7 @@ pub fn load(store: &Store, config: &Config, mut input: impl Read + Seek) -> Resu
         let source = if clock.wall_ms() < header.wall_ms { AgeSource::Unknown } else { AgeSource::WallClocks };
         segment.guess_time(header.stamp, (source != AgeSource::Unknown).then_some(age_ms), clock);
         segment.set_age(Age { present: header.aged_to.plus_ms(age_ms), timeline: header.timeline, source }, clock);
-        segment.note_loaded(header.stamp);
+        segment.note_loaded(header.stamp, header.aged_to);
     }
     let source = source_of(&header, age_ms, clock);
     let mut live = 0_u64;

@@ -91,7 +91,7 @@ impl Absence {
     fn of(node: &Node, round: &Round<'_>) -> Self {
         let wall_ms = node.time().ms_since(round.saved.leased_at);
         let reported = round.others.iter().filter(|other| other.has_data()).map(|other| other.cluster_time);
-        let newest = reported.chain(node.meetings.lock().judge.as_ref().map(|judge| judge.cluster_time)).max();
+        let newest = reported.chain(node.meetings.lock().time_of_judges).max();
         Self { wall_ms, cluster_ms: newest.map_or(wall_ms, |time| time.saturating_sub(round.me.cluster_time)) }
     }
 }
@@ -189,7 +189,7 @@ pub async fn end_drop(node: &Node, others: &[Report<'_>]) -> Option<()> {
         // If all hosts with the keys are gone, a missing counter is no sign of a delete. A neighbour that has failed
         // over may have dropped its copies too.
         let judge = node.meetings.lock().judge.clone();
-        let has_failed_over = judge.is_some_and(|judge| node.absences.lock().is_rival(&judge.node_id));
+        let has_failed_over = judge.is_some_and(|judge| node.absences.lock().is_rival(&judge));
         if !has_failed_over && others.iter().any(|other| other.is_ready() || other.has_data()) {
             each_page(|from| node.store.end_unconfirmed(from)).await;
         }

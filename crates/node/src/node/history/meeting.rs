@@ -20,7 +20,7 @@ use super::{age, separation};
 use crate::lease::LEASE_MS;
 use crate::lifecycle::{Copies, Report, Round, SILENT_SEED_ROUNDS};
 use crate::node::parts::Node;
-use crate::node::parts::meetings::{Judge, Meetings};
+use crate::node::parts::meetings::Meetings;
 use crate::node::parts::members::sources;
 use crate::parting::Parting;
 use crate::slots::SlotSet;
@@ -164,7 +164,7 @@ fn meet(node: &Node, (node_id, generation, origin): (&str, u64, u64), own: &Stan
             // A host that has started since cannot tell whether this one's clock has stood still.
             let is_lag_unknown = !own.is_behind && !node.meetings.lock().clocks.contains_key(&origin);
             isolate(node);
-            node.meetings.lock().judge = Some(Judge { node_id: node_id.to_owned(), cluster_time: theirs.cluster_time });
+            node.meetings.lock().note_judge(node_id, theirs.cluster_time);
             if own.is_following && own.missed != Stamp::NONE {
                 node.meetings.lock().alone_since = Some(annex.missed_at.get()).filter(|it| *it != Stamp::NONE);
             }

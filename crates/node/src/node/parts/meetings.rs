@@ -35,8 +35,10 @@ pub struct Meetings {
     pub has_lost_time: bool,
     /// The host is behind, and has had a lease of its own since it lost the others at this stamp.
     pub alone_since: Option<Stamp>,
-    /// Until this host has the lease again.
-    pub judge: Option<Judge>,
+    /// The host with the keys that has last shown this one to be behind.
+    pub judge: Option<String>,
+    /// The highest cluster time of such hosts since the last drop. Gossip may not have reported them yet.
+    pub time_of_judges: Option<u64>,
     /// What the other hosts say of the age of this one's snapshot.
     pub ages: Opinions,
     /// The nodes that held the lease at their last meeting with this one.
@@ -47,14 +49,6 @@ pub struct Meetings {
     pub asked_ms: BTreeMap<String, u64>,
     /// By the origin of a member's segment: a time, and what its monotonic clock showed then.
     pub clocks: BTreeMap<u64, (u64, u64)>,
-}
-
-/// The host with the keys that has last shown this one to be behind. Gossip may not have reported it yet.
-#[derive(Clone)]
-pub struct Judge {
-    pub node_id: String,
-    /// At that meeting, in milliseconds.
-    pub cluster_time: u64,
 }
 
 /// The connections that this node serves, by their streams.
@@ -75,6 +69,12 @@ impl Inbound {
 }
 
 impl Meetings {
+    /// That host has shown this one to be behind.
+    pub fn note_judge(&mut self, node_id: &str, cluster_time: u64) {
+        self.judge = Some(node_id.to_owned());
+        self.time_of_judges = self.time_of_judges.max(Some(cluster_time));
+    }
+
     /// By how many milliseconds more than this host's the clock of `origin` has run since it was noted, less their drift.
     /// `None`: it was not noted.
     pub fn lag_ms(&self, origin: u64, now_ms: u64, theirs_ms: u64) -> Option<i64> {

@@ -60,6 +60,14 @@ fn a_side_that_has_stopped_brings_the_counters_that_it_has_begun() {
 }
 
 #[test]
+fn a_jump_of_the_stamps_ends_no_absence_of_a_snapshot() {
+    let mut stage = apart(&[3, 4], &[0, 1, 2]);
+    let (segment, clock) = (stage.store(0).segment(), stage.store(0).clock());
+    segment.hlc_observe(segment.time(clock).plus_ms(31_536_000_000), clock);
+    assert_sum_after_stop_of(&mut stage, &[3, 4], "11");
+}
+
+#[test]
 fn each_of_two_hosts_brings_the_counters_that_it_has_begun_alone() {
     for stopped in [0, 1] {
         let mut stage = Stage::empty(2);
