@@ -418,3 +418,28 @@ fn an_old_set_is_replayed_above_a_value_that_has_expired_during_its_absence() {
     owner.replay(&whole(&writer, KEY), TERM);
     assert!(whole(&owner, KEY).state.comes_after(&later));
 }
+
+/// The owner has got the diverged write after the sweep. Another host may still have the tombstone.
+#[test]
+fn an_old_series_goes_on_above_a_freed_tombstone_also_over_its_own_entry() {
+    let set = Op::Set { value: "new".into(), ttl_ms: None, kind: None, over: None };
+    for (op, is_replayed) in [(Op::Del, true), (set.clone(), true), (set, false)] {
+        let (writer, owner) = (host(), host());
+        writer.set(KEY, b"old", None, WriteRole::Degraded).unwrap();
+        writer.del(KEY, WriteRole::Degraded).unwrap();
+        let freed_at = writer.segment().last_stamp().plus_ms(5_000);
+        owner.segment().hlc_observe(freed_at.plus_ms(600_000), owner.clock());
+        owner.segment().annex().horizon.set(freed_at);
+        owner.apply_copy(&whole(&writer, KEY), false);
+
+        if is_replayed {
+            writer.set(KEY, b"between", None, WriteRole::Degraded).unwrap();
+            writer.execute(KEY, &op, WriteRole::Degraded);
+            owner.replay(&whole(&writer, KEY), TERM);
+        } else {
+            owner.call_at(writer.segment().hlc(writer.clock()), KEY, &op, OWNER, None).unwrap();
+        }
+        let written = whole(&owner, KEY).state;
+        assert!(written.stamp > freed_at && written.is_tombstone() == (op == Op::Del), "{written:?}");
+    }
+}

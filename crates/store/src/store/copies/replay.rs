@@ -69,20 +69,21 @@ impl Locked<'_> {
             let found = found.map(|(reference, _)| (reference, self.load(reference)));
             return Ok(Replayed::Yielded(self.owner_state(change, found, state, now_ms)));
         }
+        let stamped = &self.above_freed_tombstones(change);
         let reference = match &state.body {
-            _ if is_delete => Some(self.replay_delete(change, write)?),
-            Body::Counter(theirs) if !(is_expiry && live) => Some(self.adopt(change, found, state, theirs, now_ms)?),
+            _ if is_delete => Some(self.replay_delete(stamped, write)?),
+            Body::Counter(theirs) if !(is_expiry && live) => Some(self.adopt(stamped, found, state, theirs, now_ms)?),
             Body::Bytes(bytes) if !(is_expiry && live) => {
                 let expires_at = self.inner.expiry_after(now_ms, state.ttl_ms);
                 // The write keeps its incarnation: it holds a session's version, and an undo finds the write by it.
-                Some(self.replace_in(change, found, bytes, expires_at, Some(state.incarnation))?)
+                Some(self.replace_in(stamped, found, bytes, expires_at, Some(state.incarnation))?)
             }
             body => {
                 if let (Body::Counter(theirs), Some((reference, item))) = (body, &found) {
                     self.join_before(change, *reference, item, theirs)?;
                 }
                 self.unpin();
-                self.set_expiry(change, state.ttl_ms)?.1
+                self.set_expiry(stamped, state.ttl_ms)?.1
             }
         };
         let reference = reference.map(|reference| self.note_restamp(change, reference));

@@ -369,9 +369,13 @@ impl Store {
         self.segment().hlc_observe(stamp, self.clock());
         let change = Change { request, stamp, ..self.change(key, role) };
         let applied = self.attempt(change.hash, |locked| {
-            let outranking = locked.outranking_stamp(&change);
-            let Executed { outcome, mut reference, at_ms } = locked.execute(&change, op)?;
-            if let Some((at, _)) = reference.zip(outranking).filter(|(at, before)| locked.load(*at).stamp != *before) {
+            let (outranking, stamped) = (locked.outranking_stamp(&change), locked.above_freed_tombstones(&change));
+            let Executed { outcome, mut reference, at_ms } = locked.execute(&stamped, op)?;
+            let is_restamped = |at: &u32| match outranking {
+                Some(before) => locked.load(*at).stamp != before,
+                None => stamped.stamp != change.stamp && locked.load(*at).stamp >= stamped.stamp,
+            };
+            if let Some(at) = reference.filter(is_restamped) {
                 reference = Some(locked.note_restamp(&Change { request: None, ..change }, at));
             }
             let at_ms = at_ms.unwrap_or_else(|| self.inner.clock.now_ms());

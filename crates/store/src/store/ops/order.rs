@@ -193,6 +193,18 @@ impl Locked<'_> {
         if is_outranked { now } else { wanted.min(now) }
     }
 
+    /// `change` with a new stamp, if it needs one over a diverged entry. Such an entry has only the stamp of its base, and
+    /// may have reached this owner after the sweep of a later tombstone.
+    pub fn above_freed_tombstones<'k>(&self, change: &Change<'k>) -> Change<'k> {
+        let is_diverged =
+            |at: u32| self.area.checked_entry(at).meta().has(Meta::PENDING) && self.load(at).diverged.is_some();
+        let is_ordering = change.role != WriteRole::Degraded && !self.inner.is_lease_status_lost();
+        if change.stamp == Stamp::NONE || !is_ordering || !self.find(change.key, change.hash).is_some_and(is_diverged) {
+            return *change;
+        }
+        Change { stamp: self.stamp_for(change.key, change.stamp, None), ..*change }
+    }
+
     /// The stamp of the key's last write, if that was made before `change` and outranks it only by its new stamp.
     pub fn outranking_stamp(&self, change: &Change<'_>) -> Option<Stamp> {
         let reference = (change.stamp != Stamp::NONE).then(|| self.find(change.key, change.hash))??;
