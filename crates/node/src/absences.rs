@@ -201,20 +201,17 @@ impl Absences {
             let mut old: Vec<u64> = self.hosts.values().filter(|it| !it.is_recent()).map(|it| it.since_s).collect();
             old.sort_unstable();
             let kept_from_s = old.iter().nth_back(OLD_MAX - 1).copied().unwrap_or(0);
+            self.end_old_rivalries();
             self.hosts.retain(|_, absence| {
-                absence.is_rival &= absence.is_recent();
                 // The absence of a host that is still missed would begin again.
                 std::mem::take(&mut absence.is_missed) || absence.is_recent() || absence.since_s >= kept_from_s
             });
         }
     }
 
-    /// Lets the absences of a snapshot age by the milliseconds since it was written.
-    pub fn age_saved(&mut self, passed_ms: u64) {
-        for absence in self.hosts.values_mut() {
-            absence.age_s.0 = (absence.age_s.0 + passed_ms / 1_000).min(seconds(ONE_WEEK));
-            absence.is_rival &= absence.is_recent();
-        }
+    /// A host that has been absent for a week is no rival any more.
+    pub fn end_old_rivalries(&mut self) {
+        self.hosts.values_mut().for_each(|absence| absence.is_rival &= absence.is_recent());
     }
 
     /// Only the absences of less than a week.

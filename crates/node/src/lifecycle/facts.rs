@@ -166,7 +166,7 @@ pub struct Search {
 pub struct Saved {
     /// The node ids of the hosts that may have gone on after it.
     pub voters: BTreeSet<String>,
-    /// Its snapshot was written at an orderly stop.
+    /// It has all its own writes: it has stopped in order, or has dropped its copies while it ran.
     pub is_orderly: bool,
     /// When it last held the lease.
     pub leased_at: Stamp,

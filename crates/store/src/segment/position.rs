@@ -60,7 +60,7 @@ pub struct ClusterPosition {
     pub leased_at: StampCell,
     /// The sweep keeps tombstones with an expiry up to this one, because the cluster time stands still; 0: none.
     pub frozen_until_ms: AtomicU64,
-    /// 1 if this host lacks none of its own writes while it is not awake: it has stopped in order, or has not stopped.
+    /// 1 if this host has all its own writes: it has stopped in order, or has dropped its copies while it ran.
     pub orderly: AtomicU64,
     /// 1 if an operator has removed voters of the loaded snapshot.
     pub forced: AtomicU64,

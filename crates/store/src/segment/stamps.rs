@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed};
 use std::sync::atomic::{AtomicU32, AtomicU64};
 
 use super::Segment;
+use super::annex::AbsenceWords;
 use crate::clock::Clock;
 use crate::record::{Stamp, StampCell};
 
@@ -115,6 +116,15 @@ impl Segment {
         let stamps = &self.annex().stamps;
         let by_age_ms = self.age(clock).map_or(u64::MAX, |age| age.present.ms_since(stamps.saved_present.get()));
         self.time(clock).ms_since(stamps.aged_from.get()).min(by_age_ms)
+    }
+
+    /// The absent hosts of the loaded snapshot. Their ages include the time since it was written.
+    pub fn saved_absences(&self, clock: &Clock) -> [AbsenceWords; 4] {
+        let passed_s = self.ms_since_snapshot(clock) / 1_000;
+        self.annex().saved_absent.get().map(|[word, synced, age_s, floor, origin]| match word {
+            0 => AbsenceWords::default(),
+            _ => [word, synced, age_s.saturating_add(passed_s), floor, origin],
+        })
     }
 
     /// No TTL changes.

@@ -9,7 +9,6 @@ use crate::config::{Config, host_id};
 use crate::error::Refusal;
 use crate::record::Stamp;
 use crate::segment::Segment;
-use crate::segment::annex::Annex;
 use crate::segment::lineage::Lineage;
 use crate::segment::position::{NEVER_JOINED, WakeState};
 use crate::segment::stamps::{Age, AgeSource};
@@ -111,7 +110,7 @@ fn header_of(segment: &Segment, clock: &Clock, clustered: bool, config: &Config,
     let tombstones_ms = position.tombstones_ms.load(Relaxed);
     let folded_at = if segment.predates_layout_9() { 0 } else { segment.annex().folded_at.load(Relaxed) };
     let (stamp, is_outdated) = (stamp_of(segment, clock), segment.is_outdated());
-    let separation = if is_outdated { Separation::default() } else { separation_of(segment.annex()) };
+    let separation = if is_outdated { Separation::default() } else { separation_of(segment, clock) };
     let age = if is_outdated { None } else { segment.age(clock) };
     let is_apart = separation.absent.iter().any(|[word, ..]| *word != 0);
     Header {
@@ -148,12 +147,14 @@ fn stamp_of(segment: &Segment, clock: &Clock) -> Stamp {
     }
 }
 
-fn separation_of(annex: &Annex) -> Separation {
-    let (absent, heard_at) = match annex.position.wake() {
-        WakeState::Waiting => (&annex.saved_absent, &annex.saved_heard_at),
-        _ => (&annex.absent, &annex.heard_at),
-    };
-    Separation { absent: absent.get(), heard_at: heard_at.get() }
+fn separation_of(segment: &Segment, clock: &Clock) -> Separation {
+    let annex = segment.annex();
+    match annex.position.wake() {
+        WakeState::Waiting => {
+            Separation { absent: segment.saved_absences(clock), heard_at: annex.saved_heard_at.get() }
+        }
+        _ => Separation { absent: annex.absent.get(), heard_at: annex.heard_at.get() },
+    }
 }
 
 /// Loads a snapshot into a store that no other thread uses. It checks the whole file first, so only a disk that fails

@@ -244,3 +244,15 @@ fn a_correction_of_the_age_restores_expired_keys_and_undoes_no_later_call() {
     assert_eq!(texts.each_ref().map(Option::as_deref), [Some("old"), None, Some("new"), Some("7")]);
     assert_eq!(store.ttl(key("kept")), Ok(Ttl::Ms(50_000)));
 }
+
+#[test]
+fn an_absence_ages_during_each_stop_of_a_host_that_waits_for_its_verdict() {
+    let stopped = host(1_000, true);
+    stopped.set(key("color"), b"red", None, OWNER).unwrap();
+    stopped.segment().annex().absent.set([[7, 0, 60, 0, 0], [0; 5], [0; 5], [0; 5]]);
+    let waiting = restored(&save(&stopped), 3_601_400, true);
+    let waiting_again = restored(&save(&waiting), 3_605_800, true);
+
+    let absences = waiting_again.segment().saved_absences(waiting_again.clock());
+    assert_eq!(absences[..2], [[7, 0, 60 + 3_600 + 4, 0, 0], [0; 5]]);
+}

@@ -155,11 +155,15 @@ fn of_isolation(node: &Node, round: &Round<'_>, absence: Absence) -> Inherited {
 fn of_snapshot(node: &Node, round: &Round<'_>, absence: Absence) -> Inherited {
     let leased_at = round.saved.leased_at;
     let has_tombstones = absence.cluster_ms < covered_absence_ms();
-    // A wrong wall clock can make the stamps jump. But only they include a stop, which release 0.3.0 counts too.
     let is_of_earlier_release = node.segment.annex().saved_heard_at.get() == Stamp::NONE;
-    let absence_ms = if is_of_earlier_release { absence.wall_ms } else { absence.wall_ms.min(absence.cluster_ms) };
-    // A host that was new, or had dropped its copies, has no cluster time to compare.
-    let has_records = !round.me.has_data() || absence_ms < ABSORPTION_KEPT_MS + covered_absence_ms();
+    let absence_ms = match round.me.has_data() {
+        // A host that has dropped its copies has no cluster time.
+        false => node.segment.ms_since_snapshot(node.store.clock()),
+        // A wrong wall clock can make the stamps jump. But only they include a stop, which release 0.3.0 counts too.
+        true if is_of_earlier_release => absence.wall_ms,
+        true => absence.wall_ms.min(absence.cluster_ms),
+    };
+    let has_records = leased_at == Stamp::NONE || absence_ms < ABSORPTION_KEPT_MS + covered_absence_ms();
     let may_deliver = has_tombstones || round.saved.is_orderly && has_records;
     let separation = Separation::of(node, round);
     let Separation { heard_at, parted_at, .. } = Some(separation).filter(|it| !it.meets_own_side).unwrap_or_default();

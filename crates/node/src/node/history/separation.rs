@@ -23,8 +23,8 @@ pub fn resume(node: &Node) {
 
 /// The hosts that the snapshot has missed.
 fn saved_absences(node: &Node) -> Absences {
-    let mut missed = Absences::of_words(node.segment.annex().saved_absent.get().into_iter());
-    missed.age_saved(node.segment.ms_since_snapshot(node.store.clock()));
+    let mut missed = Absences::of_words(node.segment.saved_absences(node.store.clock()).into_iter());
+    missed.end_old_rivalries();
     missed
 }
 
