@@ -71,7 +71,7 @@ fn write_entries(
     append(&mut block, &header.lineage);
     append(&mut block, &header.tombstones_ms);
     append(&mut block, &header.separation);
-    append(&mut block, &(header.aged_to, header.timeline, &header.origins_apart));
+    append(&mut block, &(header.aged_to, header.timeline, &header.origins_apart, header.has_confirmed));
     encoder.block(&block)?;
     let (mut cursor, mut attempts) = (Some(0), 0);
     let (mut epochs, mut series) = (Vec::new(), Vec::new());
@@ -134,6 +134,7 @@ fn header_of(segment: &Segment, clock: &Clock, clustered: bool, config: &Config,
         aged_to: age.map_or(stamp, |age| age.present),
         timeline: age.filter(|age| age.source == AgeSource::Cluster).map_or(0, |age| age.timeline),
         origins_apart: if is_apart { segment.origins_apart() } else { Vec::new() },
+        has_confirmed: !is_outdated,
     }
 }
 
@@ -223,7 +224,8 @@ pub fn correct_age(store: &Store, mut input: impl Read + Seek, ahead_ms: i64) ->
 
 fn source_of(header: &Header, age_ms: u64, clock: &Clock) -> Source {
     let at_ms = clock.now_ms() as i64 - age_ms as i64;
-    Source { origin: header.origin, clustered: header.clustered, is_final: header.orderly, stamp: header.stamp, at_ms }
+    let Header { origin, clustered, has_confirmed, stamp, .. } = *header;
+    Source { origin, clustered, is_final: header.orderly, has_confirmed, stamp, at_ms }
 }
 
 fn restore_position(store: &Store, config: &Config, header: &Header, has_all: bool) {

@@ -61,6 +61,9 @@ pub(super) struct Header {
     /// See [`crate::segment::Segment::origins_apart`].
     #[serde(skip)]
     pub origins_apart: Vec<u64>,
+    /// See [`crate::store::Source::has_confirmed`].
+    #[serde(skip)]
+    pub has_confirmed: bool,
 }
 
 /// What a host knows of the hosts that may be counting without it. [`crate::segment::annex::Annex`] explains the fields.
@@ -141,9 +144,10 @@ impl<R: Read> Decoder<R> {
                 let (lineage, rest) = postcard::take_from_bytes(rest).unwrap_or_default();
                 let (tombstones_ms, rest) = postcard::take_from_bytes(rest).unwrap_or((header.unfolded_ms, &[]));
                 let (separation, rest) = postcard::take_from_bytes(rest).unwrap_or_default();
-                let (aged_to, timeline, origins_apart) =
-                    postcard::from_bytes(rest).unwrap_or((header.stamp, 0, Vec::new()));
-                Ok((decoder, Header { lineage, tombstones_ms, separation, aged_to, timeline, origins_apart, ..header }))
+                let (aged_to, timeline, origins_apart, has_confirmed) =
+                    postcard::from_bytes(rest).unwrap_or((header.stamp, 0, Vec::new(), false));
+                let header = Header { lineage, tombstones_ms, separation, ..header };
+                Ok((decoder, Header { aged_to, timeline, origins_apart, has_confirmed, ..header }))
             }
             _ => Err(LoadError::Damaged(decoder.position)),
         }

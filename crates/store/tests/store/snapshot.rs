@@ -256,3 +256,17 @@ fn an_absence_ages_during_each_stop_of_a_host_that_waits_for_its_verdict() {
     let absences = waiting_again.segment().saved_absences(waiting_again.clock());
     assert_eq!(absences[..2], [[7, 0, 60 + 3_600 + 4, 0, 0], [0; 5]]);
 }
+
+/// An owner that stops behind a cut makes its last counters pending. The integer of a set is no increment.
+#[test]
+fn a_pending_counter_keeps_its_confirmed_amount() {
+    let stopped = host(1_000, true);
+    stopped.set(key("stock"), b"127", None, OWNER).unwrap();
+    stopped.mark_pending(key("stock")).unwrap();
+    let started = restored(&save(&stopped), 2_000, true);
+
+    let mut stock = copy(&started, "stock");
+    started.add_confirmed(&mut stock);
+    let shares = stock.state.body.shares();
+    assert_eq!(Vec::from_iter(shares.iter().map(|it| (it.amount, it.confirmed))), [(127, 127)]);
+}

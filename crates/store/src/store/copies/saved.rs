@@ -80,6 +80,8 @@ pub struct Source {
     pub clustered: bool,
     /// It did not go on after the snapshot.
     pub is_final: bool,
+    /// Each pending entry says how much of its shares an owner has. Those of earlier releases may not.
+    pub has_confirmed: bool,
     /// Its stamp at the start of the snapshot.
     pub stamp: Stamp,
     /// The same moment on this host's coarse monotonic clock. It is negative if the machine has booted since.
@@ -182,8 +184,8 @@ impl<'a> SavedEntry<'a> {
             self.own.map(|it| Row::of_share(&own(it))).into_iter().chain(Row::of_epoch(self.incarnation, epoch));
         let mut shares =
             Shares::from_rows(&self.shares.iter().copied().chain(further).collect::<Vec<_>>(), self.incarnation);
-        // Releases before 0.4.0 do not say how much of a pending share an owner has.
-        if self.pending && shares.iter().all(|it| it.unconfirmed() == 0 && !it.name.is_detached()) {
+        let may_be_unconfirmed = self.pending && !source.has_confirmed;
+        if may_be_unconfirmed && shares.iter().all(|it| it.unconfirmed() == 0 && !it.name.is_detached()) {
             shares.list.iter_mut().filter(|it| it.name == Name::Plain(heir)).for_each(|it| it.confirmed = 0);
         }
         // A host that went on may have delivered what was unconfirmed.
