@@ -443,3 +443,25 @@ fn an_old_series_goes_on_above_a_freed_tombstone_also_over_its_own_entry() {
         assert!(written.stamp > freed_at && written.is_tombstone() == (op == Op::Del), "{written:?}");
     }
 }
+
+/// An absent host may still have the first counter. Only a host that knows the horizon makes it drop that copy.
+#[test]
+fn an_old_end_marker_stays_until_another_host_has_told_a_horizon_above_it() {
+    let (former, owner) = (host(), host());
+    former.incr(KEY, 1, None, OWNER).unwrap();
+    owner.apply_copy(&whole(&former, KEY), true);
+    owner.set(KEY, b"2", None, OWNER).unwrap();
+    let (ended_at, annex) = (whole(&owner, KEY).state.stamp, owner.segment().annex());
+    owner.segment().hlc_observe(ended_at.plus_ms(3_600_000), owner.clock());
+    let after_a_set = || {
+        owner.set(KEY, b"3", None, OWNER).unwrap();
+        (whole(&owner, KEY).state.body.shares().ends.len(), annex.swept_delete.get())
+    };
+
+    annex.position.frozen_until_ms.store(1, Ordering::Relaxed);
+    assert_eq!(after_a_set(), (1, Stamp::NONE), "the cluster has just resumed");
+    annex.position.frozen_until_ms.store(0, Ordering::Relaxed);
+    assert_eq!(after_a_set(), (1, ended_at));
+    annex.horizon.set(ended_at.plus_ms(30_000));
+    assert_eq!(after_a_set(), (0, ended_at));
+}

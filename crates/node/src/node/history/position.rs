@@ -126,7 +126,7 @@ pub struct Recorder {
     ticked_ms: u64,
     /// The node holds the lease, or held it when it began to leave.
     is_current: bool,
-    /// For how much longer the tombstones stay frozen.
+    /// For how much longer the tombstones stay frozen. A stop counts as a long time without the lease.
     frozen_for_ms: u64,
     /// The voters before this node began to leave.
     voters: BTreeSet<String>,
@@ -143,7 +143,7 @@ impl Recorder {
         Self {
             ticked_ms: node.now_ms(),
             is_current: false,
-            frozen_for_ms: 0,
+            frozen_for_ms: grace_short_ms(&node.config),
             voters: BTreeSet::new(),
             follower: Follower::default(),
             published: std::array::from_fn(|at| (at < OF_LINEAGE).then_some(0)),

@@ -228,12 +228,20 @@ impl Item {
     }
 }
 
+/// A host that has missed a write has followed the cluster for at most so many milliseconds after it.
+const MISSED_WITHIN_MS: u64 = 2_000;
+
+fn is_old(end: &EndMarker, now: Stamp) -> bool {
+    now.ms_since(end.at) >= TOMBSTONE_GRACE_MS
+}
+
 /// The stamps of the segment's annex that say which end markers an absent host still needs.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Absence {
     failed_over_at: Stamp,
     ends_kept_from: Stamp,
     heard_at: Stamp,
+    horizon: Stamp,
 }
 
 impl Absence {
@@ -252,13 +260,18 @@ impl Absence {
 
     /// The end markers of the incarnation `next`, which replaces `old`. It ends those of its own origin by itself.
     pub(crate) fn end_markers(&self, old: &Item, next: Incarnation, now: Stamp) -> Shares {
-        let is_recent = |end: &EndMarker| now.ms_since(end.at) < TOMBSTONE_GRACE_MS || self.is_awaiting(end);
+        let stays = |end: &EndMarker| !(is_old(end, now) && self.is_below_horizon(end)) || self.is_awaiting(end);
         let is_needed = |end: &EndMarker| {
             end.incarnation.origin != next.origin || end.waits_for_absent && next.follows(end.incarnation)
         };
         let mut shares = Shares::default();
-        self.all_ends(old, now).filter(is_needed).filter(is_recent).for_each(|end| shares.add_end(end));
+        self.all_ends(old, now).filter(is_needed).filter(stays).for_each(|end| shares.add_end(end));
         shares
+    }
+
+    /// Whether the horizon of another host or of a snapshot has passed this end. The owner's own can be lost in a stop.
+    fn is_below_horizon(&self, end: &EndMarker) -> bool {
+        self.horizon.ms_since(end.at) >= MISSED_WITHIN_MS
     }
 
     fn is_awaiting(&self, end: &EndMarker) -> bool {
@@ -273,12 +286,14 @@ impl StoreCore {
     pub(crate) fn absence(&self) -> Absence {
         let annex = self.area.segment().annex();
         let (failed_over_at, heard_at) = (annex.failed_over_at.get(), annex.heard_at.get());
-        Absence { failed_over_at, ends_kept_from: annex.ends_kept_from.get(), heard_at }
+        Absence { failed_over_at, ends_kept_from: annex.ends_kept_from.get(), heard_at, horizon: annex.horizon.get() }
     }
 
-    /// See [`Absence::end_markers`]. One that it leaves out by its age counts as a swept tombstone.
+    /// See [`Absence::end_markers`]. An old one counts as a swept tombstone, and so raises this host's horizon.
     pub(crate) fn end_markers(&self, old: &Item, next: Incarnation, now: Stamp) -> Shares {
-        let aged = old.shares.ends.iter().filter(|end| now.ms_since(end.at) >= TOMBSTONE_GRACE_MS);
+        // Stamps go on during a stop. The hosts that resume with this one have missed nothing.
+        let may_sweep = || !self.is_lease_status_lost() && self.tombstones_frozen_until_ms() == 0;
+        let aged = old.shares.ends.iter().filter(|end| is_old(end, now) && may_sweep());
         aged.for_each(|end| self.area.segment().annex().swept_delete.raise(end.at));
         self.absence().end_markers(old, next, now)
     }
