@@ -72,6 +72,14 @@ impl Ownership {
         self.fetch_bytes(&|slot| slots.contains(slot), Missing::new()).await;
     }
 
+    /// Fetches the large values of `slots` that one member has, and this host lacks. `false`: that member has not replied,
+    /// or the store is busy.
+    pub async fn fetch_bytes_from(&self, node_id: &str, slots: &SlotSet) -> bool {
+        let Ok(placeholders) = self.placeholders(&|slot| slots.contains(slot)).await else { return false };
+        let lacking = |held: Held| (held.key.clone(), Lacking { held, since: Instant::now(), older: None });
+        self.fetch_from(node_id, &mut placeholders.into_iter().map(lacking).collect()).await
+    }
+
     /// Asks the members for the bytes of the placeholders in the `wanted` slots. `known` is the previous round's
     /// result. Returns the values that are still missing, and whether all members replied and none is away.
     async fn fetch_bytes(&self, wanted: &(dyn Fn(u16) -> bool + Sync), mut known: Missing) -> (Missing, bool) {

@@ -60,7 +60,8 @@ impl Replacements {
         let (node, pulls, sources) = (node.clone(), self.0.clone(), [member.info.node_id.clone()]);
         task::spawn(async move {
             let results = node.replicator.pull_differences(&sources, &slots).await;
-            let has_all = results.into_iter().all(|(_, pulled)| pulled == Pulled::All);
+            let has_states = results.into_iter().all(|(_, pulled)| pulled == Pulled::All);
+            let has_all = has_states && node.ownership.fetch_bytes_from(&sources[0], &slots).await;
             pulls.lock().insert(voter_id, Pull::Done(if has_all { slots } else { SlotSet::new() }));
         });
         false

@@ -72,16 +72,17 @@ fn a_host_that_wakes_beside_a_ready_member_and_loses_it_needs_an_operator() {
     }
 }
 
-/// n0 alone is a quorum of two, and only its snapshot has the count. The link returns for every length of time.
+/// n0 alone is a quorum of two, and only its snapshot has the value. The link returns for every length of time.
 #[test]
 fn a_minority_goes_on_without_a_restarted_voter_only_with_its_keys() {
-    for link_ms in (0..=400).step_by(crate::size(100, 20)) {
+    let lengths = (0..=400).step_by(crate::size(100, 20));
+    for (link_ms, value) in lengths.flat_map(|link_ms| [(link_ms, &b"3"[..]), (link_ms, LARGE)]) {
         let mut stage = Stage::of(2);
         stage.run.snapshot_every_ms = Some(u64::MAX);
         stage.run.pass(GOES_ON_MS);
         stage.cut(&[0], &[1], Traffic::All);
         stage.run.pass(GOES_ON_MS);
-        stage.count(0, 3);
+        stage.set(0, value);
         stage.play(Fault::Leave, &[0]);
         stage.until("n0 has left", |it| !it.runs(0));
         stage.play(Fault::Start, &[0]);
@@ -89,9 +90,9 @@ fn a_minority_goes_on_without_a_restarted_voter_only_with_its_keys() {
         stage.until("n1 sees n0", |it| it.sees(1, 0).is_some());
         stage.run.pass(link_ms);
         stage.cut(&[0], &[1], Traffic::All);
-        stage.never_for(GOES_ON_MS, "n1 answers without the count", |it| it.is_authority(1) && !it.has(1, b"3"));
+        stage.never_for(GOES_ON_MS, "n1 answers without the value", |it| it.is_authority(1) && !it.has(1, value));
         stage.mend(&[0], &[1]);
-        stage.until_all_have("3");
+        stage.until("both have it", |it| it.all_serve() && it.has(0, value) && it.has(1, value));
     }
 }
 
