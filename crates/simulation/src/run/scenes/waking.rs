@@ -72,7 +72,7 @@ fn a_host_that_wakes_beside_a_ready_member_and_loses_it_needs_an_operator() {
     }
 }
 
-/// n0 alone is a quorum of two, and only its snapshot has the value. The link returns for every length of time.
+/// n0 alone is a quorum of two, and only its snapshot has the count or the large value. The link returns for every length of time.
 #[test]
 fn a_minority_goes_on_without_a_restarted_voter_only_with_its_keys() {
     let lengths = (0..=400).step_by(crate::size(100, 20));
@@ -82,7 +82,11 @@ fn a_minority_goes_on_without_a_restarted_voter_only_with_its_keys() {
         stage.run.pass(GOES_ON_MS);
         stage.cut(&[0], &[1], Traffic::All);
         stage.run.pass(GOES_ON_MS);
-        stage.set(0, value);
+        if value == LARGE {
+            stage.set(0, value)
+        } else {
+            stage.count(0, 3)
+        }
         stage.play(Fault::Leave, &[0]);
         stage.until("n0 has left", |it| !it.runs(0));
         stage.play(Fault::Start, &[0]);
