@@ -63,7 +63,7 @@ struct HandoffState {
     refusing: BTreeMap<String, Instant>,
     /// The long diverged writes that are in flight ahead of a call, each with its time.
     ahead: BTreeSet<(KeyBuf, Stamp)>,
-    /// By stream: the slot of the last single entry that this host has refused as no owner, and the id of the next request.
+    /// By stream: the slot of the last single entry that this host has refused, and the id of the next request.
     turned_away: BTreeMap<u64, (u16, u64)>,
     /// Number of keys in flight.
     sent: u64,
@@ -435,16 +435,19 @@ impl HintedHandoff {
     }
 
     /// As the owner, replays the diverged writes of another host, and merges its shares and tombstones.
-    pub fn receive(&self, sender: &str, request: RequestId, copies: &[KeyState]) -> Response {
+    /// A write waits if its fate depends on whether the sender has missed the end of a key since the stamp `gap`.
+    pub fn receive(&self, sender: &str, gap: Option<Stamp>, request: RequestId, copies: &[KeyState]) -> Response {
+        let awaits_meeting = |copy: &KeyState| gap.is_some_and(|since| self.store.depends_on_gap(copy, since));
         if let [copy] = copies
             && let slot = placement::slot(copy.key.as_key().name)
-            && !self.peers.table().owns(slot)
+            && (!self.peers.table().owns(slot) || awaits_meeting(copy))
         {
             self.inner.lock().turned_away.insert(request.stream, (slot, request.id.wrapping_add(1)));
         }
         let result = |copy: &KeyState| match copy.state.diverged {
             // The meeting may show that the sender must drop it.
             Some(write) if write.series.is_undo && self.peers.is_stale(sender) => HandoffResult::NotOwner,
+            _ if awaits_meeting(copy) => HandoffResult::NotOwner,
             _ if self.inherits(sender, copy) => {
                 self.store.inherit(copy);
                 HandoffResult::NotOwner
@@ -463,7 +466,7 @@ impl HintedHandoff {
         is_leaving && can_keep && view.me().phase == Phase::Joining && !self.peers.is_stale(sender)
     }
 
-    /// Whether this host has got the slot of `key` between this call and the entry that was sent ahead of it.
+    /// Whether this host owns `key`, but has refused the entry that was sent ahead of this call.
     pub fn lacks_entry_ahead(&self, request: RequestId, key: &KeyBuf) -> bool {
         self.forget_stream(request.stream).is_some_and(|(slot, id)| {
             id == request.id && slot == placement::slot(key.as_key().name) && self.peers.table().owns(slot)

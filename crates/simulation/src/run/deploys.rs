@@ -284,6 +284,7 @@ fn a_share_outlives_its_host_and_the_owner_that_acknowledged_it() {
         let node = deploy.run.hosts[owner].process.as_ref().expect("a node").node.clone();
         node.handoff.receive(
             "n0",
+            None,
             kv_store::record::RequestId { stream: 1, id: 1 },
             &[KeyState { key: key.clone(), state }],
         );

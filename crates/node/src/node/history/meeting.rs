@@ -87,10 +87,9 @@ fn standing(node: &Node, node_id: &str) -> Standing {
     }
 }
 
-/// Since when `node_id` may have missed deletes. Its requests can arrive before the meeting that tells it so.
+/// Since when `node_id` may have missed deletes or expiries. Its requests can arrive before the meeting that decides it.
 pub fn gap_of(node: &Node, node_id: &str) -> Option<Stamp> {
-    let own = node.peers.is_stale(node_id).then(|| standing(node, node_id))?;
-    Some(own.missed).filter(|missed| *missed != Stamp::NONE && *missed < own.horizon)
+    node.peers.is_stale(node_id).then(|| standing(node, node_id).missed).filter(|missed| *missed != Stamp::NONE)
 }
 
 /// Serves [`Request::Meet`].

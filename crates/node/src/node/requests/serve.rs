@@ -8,7 +8,7 @@ use kv_net::wire::message::{Request, Response, Standing};
 use kv_store::error::Refusal;
 use kv_store::metrics::Plane;
 use kv_store::record::RequestId;
-use kv_store::store::{Outcome, note_gap};
+use kv_store::store::Outcome;
 use tokio::time::Instant;
 
 use super::{catch_up, fold, inspect};
@@ -156,11 +156,9 @@ impl PeerHandler {
             Request::Announce { slots, term, provisional } => {
                 Answer::Now(node.ownership.take_announcement(peer, &slots, term, provisional))
             }
-            Request::Handoff(mut copies) => {
-                if let Some(since) = meeting::gap_of(node, &peer.node_id) {
-                    copies.iter_mut().for_each(|copy| note_gap(&mut copy.state, since));
-                }
-                Answer::Now(node.handoff.receive(&peer.node_id, request_id, &copies))
+            Request::Handoff(copies) => {
+                let gap = meeting::gap_of(node, &peer.node_id);
+                Answer::Now(node.handoff.receive(&peer.node_id, gap, request_id, &copies))
             }
             Request::Seal(at, folds) => Answer::Now(fold::answer(node, peer, at, folds)),
             Request::Resolve { stream, ids, of: (node_id, origin) } => {

@@ -310,6 +310,43 @@ fn a_handoff_that_has_waited_for_a_paused_machine_does_not_count_again() {
     }
 }
 
+/// The expiry was sent before n0 has learned of its pause. It reaches the owner before or after their meeting.
+#[test]
+fn a_new_expiry_of_a_woken_machine_brings_back_no_expired_key() {
+    for is_after_meeting in [false, true] {
+        let mut stage = Stage::empty(3);
+        stage.bring_up(&[0, 1, 2]);
+        stage.run.pass(GOES_ON_MS);
+        stage.call(0, Op::Set { value: Bytes::from_static(b"old"), ttl_ms: Some(4_000), kind: None, over: None });
+        stage.until_all_have("old");
+        let paused_at = stage.run.now;
+        stage.run.play(Fault::StopHost { place: 0, until: u64::MAX });
+        cut_off_n0(&mut stage);
+        stage.until("the value has expired", |it| !it.has(1, b"old"));
+        stage.run.play(Fault::StopHost { place: 0, until: 0 });
+        stage.run.play(Fault::SkipPause { place: 0, ms: stage.run.now - paused_at });
+        // Its lease runs out.
+        stage.run.pass(2_000);
+        stage.call(0, Op::Expire { ttl_ms: Some(60_000) });
+        let copy = KeyState { key: KeyBuf::new(stage.key()), state: stage.state(0).expect("the value") };
+        assert!(copy.state.diverged.is_some());
+        let (node_id, origin) = ("n0".into(), stage.run.origin(0));
+        let peer =
+            Peer { node_id, generation: 1, origin, stream: 1, address: None, client: false, local: false, protocol: 4 };
+        let handler = PeerHandler(stage.run.hosts[1].process.as_ref().expect("a node").node.clone());
+        let on_n1 =
+            |it: &Stage, work: &mut dyn FnMut()| it.run.hosts[1].process.as_ref().expect("a node").enter(|_| work());
+        on_n1(&stage, &mut || assert_eq!(handler.connected(&peer), Ok(())));
+        if is_after_meeting {
+            stage.run.heal();
+            stage.until("n0 has dropped its copies", |it| it.wake(0) == WakeState::Dropped);
+            stage.until("n1 has met it again", |it| !it.node(1).peers.is_stale("n0"));
+        }
+        on_n1(&stage, &mut || drop(handler.handle(&peer, 1, Request::Handoff(vec![copy.clone()]))));
+        assert_ends_without_key(&mut stage);
+    }
+}
+
 /// No datagram reaches n4, so gossip cannot tell it that the others have gone on.
 #[test]
 fn a_snapshot_that_was_kept_beside_a_minority_brings_back_no_deleted_key() {

@@ -486,7 +486,7 @@ fn a_counter_that_follows_the_last_delete_of_the_former_owner_replaces_the_delet
     let mut stage = after_a_missed_delete();
     stage.count(3, 1);
     let copy = KeyState { key: KeyBuf::new(stage.key()), state: stage.state(3).expect("the counter") };
-    stage.node(1).handoff.receive("n3", RequestId { stream: 1, id: 1 }, &[copy]);
+    stage.node(1).handoff.receive("n3", None, RequestId { stream: 1, id: 1 }, &[copy]);
     stage.call(1, Op::Expire { ttl_ms: Some(1 << 30) });
     stage.heal();
     stage.until_all_have("1");

@@ -4,7 +4,7 @@ use super::merge::read;
 use super::survey::EqualCells;
 use crate::error::Refusal;
 use crate::metrics::Lost;
-use crate::record::{Diverged, Incarnation, Key, KeyBuf, Name, Share, Shares, Stamp, State, Term};
+use crate::record::{Diverged, Incarnation, Key, KeyBuf, KeyState, Name, Share, Shares, Stamp, State, Term};
 use crate::store::memory::item::{Content, Form, Item, is_lasting};
 use crate::store::memory::layout::{Meta, shard_of};
 use crate::store::memory::shard::Locked;
@@ -266,6 +266,17 @@ impl Locked<'_> {
 }
 
 impl Store {
+    /// Whether [`note_gap`] would void this diverged write here: it continues a key that this host no longer has.
+    pub fn depends_on_gap(&self, copy: &KeyState, followed_at: Stamp) -> bool {
+        let mut marked = copy.state.clone();
+        note_gap(&mut marked, followed_at);
+        let marked = read(&marked);
+        let local = || self.state_up_to(copy.key.as_key(), 0).ok().flatten();
+        marked.may_be_deleted()
+            && !read(&copy.state).may_be_deleted()
+            && !local().is_some_and(|it| read(&it).closes_gap_of(&marked))
+    }
+
     /// Drops entries, starting at the cursor `from` (first 0). Diverged writes stay. A counter keeps only the shares
     /// that the cluster may lack. The work per call is bounded. Returns the next cursor; `None`: done. Errors (the
     /// call can be repeated): Busy, Damaged.
