@@ -10,6 +10,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 pub use self::row::{Row, Rows};
+pub(crate) use self::share::UNREAD;
 pub use self::share::{EndMarker, Epoch, Incarnation, Lane, Name, Opening, Round, Share, Watermarks, round_of};
 pub use self::shares::{Restraint, Shares};
 use crate::kind::Kind;

@@ -4,6 +4,9 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::stamp::Stamp;
 
+/// Before every reading of a share. It marks the empty share of a counter that an owner may have begun.
+pub(crate) const UNREAD: Stamp = Stamp::from_bits(1);
+
 /// One life of a key, from creation to delete or expiry: the creation stamp and the segment that created it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]
 pub struct Incarnation {
@@ -120,11 +123,6 @@ impl Name {
     #[inline]
     pub fn is_detached(self) -> bool {
         matches!(self, Self::Opened(Lane::Detached, _))
-    }
-
-    /// Whether it is detached, or counts nothing. A counter with only such shares was never counted by an owner.
-    pub fn is_without_owner(self) -> bool {
-        self.is_detached() || matches!(self, Self::Restamped(_))
     }
 
     pub(crate) fn opening(self) -> Option<Opening> {
@@ -248,6 +246,11 @@ impl Share {
     /// Whether an owner has begun the incarnation with it.
     pub fn is_first(&self) -> bool {
         self.name == Name::Plain(self.incarnation.origin)
+    }
+
+    /// Whether it is detached, or only a note. No owner is known to have counted a counter that has no other shares.
+    pub fn is_without_owner(&self) -> bool {
+        self.name.is_detached() || matches!(self.name, Name::Restamped(_)) || self.read_at == UNREAD
     }
 
     /// The amount that may be lost with this reading.

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use kv_store::placement;
 use kv_store::record::{Body, Incarnation, Key, KeyBuf, KeyState, Name, Share, Stamp, Term};
 use kv_store::segment::table::Owner;
-use kv_store::store::{Applied, Joined, Op, Replayed, Ttl, Value, WriteRole, counter_value};
+use kv_store::store::{Applied, Joined, Op, Replayed, Ttl, Value, WriteRole, counter_value, note_gap};
 
 use crate::one_key::{Dice, Host, KEY};
 
@@ -610,6 +610,22 @@ fn the_tombstone_in_a_reply_does_not_outrank_the_owners_later_write() {
         authority.store.apply_copy(&KeyState { key: KeyBuf::new(KEY), state }, false);
         assert_eq!(authority.text().as_deref(), Some("written"), "diverged: {is_diverged}");
     }
+}
+
+/// An owner without a lease has begun the counter with the stamp of a call. The caller has noted that it may have.
+#[test]
+fn a_counter_that_has_begun_in_a_minority_keeps_its_new_expiry_after_a_gap() {
+    let [minority, quorum] = [1_000; 2].map(Host::new);
+    minority.store.incr(KEY, 2, None, WriteRole::Degraded).unwrap();
+    minority.store.expire(KEY, Some(60_000), WriteRole::Degraded).unwrap();
+    let mut sent = minority.copy().unwrap();
+    let begun = sent.state.incarnation;
+    sent.state.stamp = begun.stamp;
+    let Body::Counter(shares) = &mut sent.state.body else { panic!() };
+    shares.join([&Share::new(begun, Name::Plain(begun.origin), Stamp::from_bits(1), 0)]);
+    note_gap(&mut sent.state, begun.stamp.minus_ms(1));
+    assert!(matches!(quorum.store.replay(&sent, Term::with_count(2)), Replayed::Applied(_)));
+    assert_eq!(quorum.text().as_deref(), Some("2"));
 }
 
 #[test]

@@ -2,13 +2,12 @@
 
 use super::merge::{ended, read, stamp_of_end};
 use crate::kind::Kind;
-use crate::record::{Body, Diverged, Key, KeyState, Name, Shares, State, Term};
+use crate::record::{Body, Diverged, Key, KeyState, Name, Share, Shares, State, Term};
 use crate::store::memory::item::{Content, Form, Item};
 use crate::store::memory::layout::Meta;
 use crate::store::memory::room::Room;
 use crate::store::memory::shard::Locked;
 use crate::store::ops::change::Change;
-use crate::store::ops::order::UNREAD;
 use crate::store::ops::session::is_version;
 use crate::store::{Fail, Replayed, Store, WriteRole};
 
@@ -37,7 +36,7 @@ impl Locked<'_> {
     /// Whether a new expiry brings its key along to an owner that has no live entry. It does if the key has begun without
     /// an owner, or has lived on behind a short partition.
     fn outlives(&self, key: Key<'_>, write: &Item, made: Diverged) -> bool {
-        let is_detached = !made.series.follows_gap && write.shares.iter().all(|it| it.name.is_without_owner());
+        let is_detached = !made.series.follows_gap && write.shares.iter().all(Share::is_without_owner);
         let has_begun = write.has_begun_without_owner() || write.form == Form::Counter && is_detached;
         let may_miss_delete = made.series.follows_gap || self.area.global().forgotten_delete.get() > write.stamp;
         has_begun || !made.series.is_empty() && !may_miss_delete && !key.is_session() && !self.inner.is_covered(key)
@@ -147,7 +146,7 @@ impl Locked<'_> {
         let is_extended = |old: &Item| !state.is_diverged_set() && old.is_same_counter(&read(state));
         let mut item = match old.filter(|old| old.incarnation == state.incarnation || is_extended(old)) {
             // An earlier delivery may have expired on its way, and left a tombstone without the integer.
-            Some(old) if old.shares.iter().all(|it| it.name.is_without_owner() || it.read_at == UNREAD) => {
+            Some(old) if old.shares.iter().all(Share::is_without_owner) => {
                 Item { diverged: state.diverged, ..old.clone() }
             }
             Some(old) => old.clone(),

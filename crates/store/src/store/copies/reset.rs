@@ -4,11 +4,10 @@ use super::merge::read;
 use super::survey::EqualCells;
 use crate::error::Refusal;
 use crate::metrics::Lost;
-use crate::record::{Diverged, Incarnation, Key, KeyBuf, KeyState, Name, Share, Shares, Stamp, State, Term};
+use crate::record::{Diverged, Incarnation, Key, KeyBuf, KeyState, Name, Share, Shares, Stamp, State, Term, UNREAD};
 use crate::store::memory::item::{Content, Form, Item, is_lasting};
 use crate::store::memory::layout::{Meta, shard_of};
 use crate::store::memory::shard::Locked;
-use crate::store::ops::order::UNREAD;
 use crate::store::ops::session::{is_same_lineage, is_version, is_written_by};
 use crate::store::{Fail, Store, StoreCore};
 
@@ -31,7 +30,7 @@ pub(crate) fn is_unheard(stamp: Stamp, heard_at: Stamp) -> bool {
 /// Marks the diverged write of a host that may have missed deletes since `followed_at`. No quorum can have deleted a
 /// counter or a session that has begun without an owner since.
 pub fn note_gap(state: &mut State, followed_at: Stamp) {
-    let is_detached = state.counted().is_some_and(|shares| shares.iter().all(|it| it.name.is_without_owner()));
+    let is_detached = state.counted().is_some_and(|shares| shares.iter().all(Share::is_without_owner));
     let has_begun_alone =
         is_detached && is_unheard(state.incarnation.stamp, followed_at) || read(state).is_login_after(followed_at);
     state.diverged.iter_mut().for_each(|write| write.series.follows_gap |= !has_begun_alone);
@@ -138,7 +137,7 @@ impl Locked<'_> {
     fn has_begun_alone(&self, key: Key<'_>, item: &Item, inherited: &Inherited) -> bool {
         let Incarnation { stamp: begun, origin } = item.incarnation;
         let had_no_owner = item.term == Term::NONE || begun > item.stamp;
-        let is_detached = item.shares.of(item.incarnation).all(|it| it.name.is_without_owner());
+        let is_detached = item.shares.of(item.incarnation).all(Share::is_without_owner);
         // Short limits, and the snapshots of earlier releases, have plain shares without a lease too.
         let has_lanes =
             is_lasting(key.is_limit(), item.ttl_ms(self.inner.clock.now_ms())) && !inherited.origins.contains(&origin);

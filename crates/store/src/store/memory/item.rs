@@ -6,9 +6,8 @@ use super::layout::{Meta, Shape};
 use crate::kind::Kind;
 use crate::metrics::Lost;
 use crate::placement;
-use crate::record::{Diverged, EndMarker, Incarnation, Key, Lane, Name, Row, Rows, Share, Shares, Stamp, Term};
+use crate::record::{Diverged, EndMarker, Incarnation, Key, Lane, Name, Row, Rows, Share, Shares, Stamp, Term, UNREAD};
 use crate::store::copies::reset::is_unheard;
-use crate::store::ops::order::UNREAD;
 use crate::store::{StoreCore, TOMBSTONE_GRACE_MS, WriteRole};
 
 /// Most rows per entry. A write with more is refused with MemoryFull.

@@ -12,7 +12,7 @@ use crate::config::testing_number;
 use crate::kind::Kind;
 use crate::metrics::Lost;
 use crate::placement;
-use crate::record::{Diverged, Incarnation, Key, KeyState, Name, Series, Share, Stamp, State, Term};
+use crate::record::{Diverged, Incarnation, Key, KeyState, Name, Series, Share, Stamp, State, Term, UNREAD};
 use crate::segment::delays::PATIENCE_MAX_MS;
 use crate::segment::table::Owner;
 use crate::store::copies::merge::{ended, read};
@@ -25,9 +25,6 @@ use crate::store::{Fail, Store, TOMBSTONE_GRACE_SHORT_MS, WriteRole, is_remnant}
 fn tombstone_age_min_ms() -> u64 {
     testing_number("EPHPM_KV_TEST_GRACE_MS").unwrap_or(TOMBSTONE_GRACE_SHORT_MS) / 2
 }
-
-/// Before every reading of a share.
-pub(crate) const UNREAD: Stamp = Stamp::from_bits(1);
 
 /// The counter in which an unresolved increment counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

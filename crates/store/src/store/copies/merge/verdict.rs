@@ -9,11 +9,10 @@
 
 use super::states::{ended, ends_state, is_superseded, read};
 use crate::kind::Kind;
-use crate::record::{Body, Key, Lane, Share, Shares, Stamp, State};
+use crate::record::{Body, Key, Lane, Share, Shares, Stamp, State, UNREAD};
 use crate::store::TOMBSTONE_GRACE_MS;
 use crate::store::memory::item::{Content, Form, Item, expiry_after, is_lasting};
 use crate::store::memory::layout::Meta;
-use crate::store::ops::order::UNREAD;
 use crate::store::ops::session::{is_version, kind_after_use};
 
 /// Normal transit time can make two expiries of one state differ by this much.
