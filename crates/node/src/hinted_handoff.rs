@@ -488,7 +488,7 @@ impl HintedHandoff {
     }
 
     fn receive_one(&self, copy: &KeyState) -> HandoffResult {
-        // As shares alone it would add to the counter that its sender has ended.
+        // A tombstone would lose against the raised copy, and shares would add to the counter that their sender has ended.
         // Release 0.4.0 replays no such write, so the copy stays raised for a later one of the former owner.
         let missed = self.store.as_missed_write(copy).filter(|_| self.holds_lease() && !self.peers.has_protocol_3());
         let copy = missed.as_ref().unwrap_or(copy);

@@ -492,6 +492,22 @@ fn a_counter_that_follows_the_last_delete_of_the_former_owner_replaces_the_delet
     stage.until_all_have("1");
 }
 
+/// The tombstone travels ahead of the next call, before its host has got the raised copy.
+#[test]
+fn the_last_delete_of_the_former_owner_ends_the_counter_for_the_call_that_follows() {
+    let mut stage = cluster(5);
+    stage.count(3, 5);
+    stage.until_all_have("5");
+    stage.cut(&[0, 3], &[1, 2, 4], Traffic::All);
+    stage.call(3, Op::Del);
+    stage.run.pass(GOES_ON_MS);
+    assert!(stage.is_authority(1) && stage.has(1, b"5"));
+    let copy = KeyState { key: KeyBuf::new(stage.key()), state: stage.state(3).expect("the tombstone") };
+    stage.node(1).handoff.receive("n3", None, RequestId { stream: 1, id: 1 }, &[copy]);
+    assert!(!stage.has(1, b"5"));
+    stage.heal();
+}
+
 /// n2 leaves, and only n1 has the counter. After a short meeting n1 waits for the vote of n0, so both are isolated.
 fn isolate_both_sides(stage: &mut Stage) {
     stage.cut(&[0], &[1, 2], Traffic::All);

@@ -223,11 +223,12 @@ impl Store {
             .unwrap_or(Replayed::Full)
     }
 
-    /// `copy` as a diverged write, if it is a counter that follows a delete or an expiry which a takeover has missed.
+    /// `copy` as a diverged write, if it is an end of the key that a takeover has missed, or a counter that follows one.
     pub fn as_missed_write(&self, copy: &KeyState) -> Option<KeyState> {
         let (key, state) = (copy.key.as_key(), &copy.state);
-        state.counted().filter(|_| state.diverged.is_none() && state.term != Term::NONE)?;
-        let local = self.state_up_to(key, 0).ok()?.filter(|it| it.incarnation != state.incarnation)?;
+        (state.byte_len().is_none() && state.diverged.is_none() && state.term != Term::NONE).then_some(())?;
+        let is_ended = |it: &State| state.is_tombstone() || it.incarnation != state.incarnation;
+        let local = self.state_up_to(key, 0).ok()?.filter(is_ended)?;
         let diverged = Some(read(state).missed_by(key, &read(&local))?);
         Some(KeyState { key: copy.key.clone(), state: State { diverged, ..state.clone() } })
     }
