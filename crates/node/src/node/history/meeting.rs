@@ -203,6 +203,8 @@ fn meet(node: &Node, (node_id, generation, origin): (&str, u64, u64), own: &Stan
         // The copies that a new host pulls are as old as those of its source.
         if is_new && !own.is_following && (own.followed == Stamp::NONE || theirs.followed < own.followed) {
             annex.followed_at.set(theirs.followed);
+            // Its clock may have started by itself, and has jumped only now.
+            node.meetings.lock().reading = None;
         }
     }
     // Requests from before the peer's drop may still be on their way. Only its own request is known to follow them.

@@ -347,6 +347,32 @@ fn a_new_expiry_of_a_woken_machine_brings_back_no_expired_key() {
     }
 }
 
+/// n3 has begun its stamps by its wall clock. It follows n0 before it meets n1, and is not taken for a paused machine.
+#[test]
+fn a_host_that_starts_in_a_minority_with_an_old_clock_keeps_its_copies() {
+    let mut stage = Stage::empty(5);
+    (0..5).for_each(|place| stage.run.play(Fault::SetWallClock { place, ahead_ms: 57 * YEAR_MS }));
+    stage.bring_up(&[0, 1, 2, 3, 4]);
+    stage.run.pass(GOES_ON_MS);
+    stage.cut(&[3, 4], &[0, 1, 2], Traffic::All);
+    stage.run.pass(GOES_ON_MS);
+    stage.cut(&[3], &[4], Traffic::All);
+    stage.play(Fault::KillHost, &[3]);
+    stage.run.play(Fault::SetWallClock { place: 3, ahead_ms: 47 * YEAR_MS });
+    stage.play(Fault::Start, &[3]);
+    stage.count_degraded(3, 1);
+    stage.run.pass(SPREAD_MS);
+    stage.mend(&[3], &[4]);
+    stage.run.pass(GOES_ON_MS);
+    stage.mend(&[3], &[0]);
+    let followed = |it: &Stage, place| it.store(place).segment().annex().followed_at.get();
+    stage.until("n3 sees n0", |it| it.sees(3, 0).is_some());
+    stage.within(500, "n3 has followed as far as n0", |it| followed(it, 0).ms_since(followed(it, 3)) < 1_000);
+    stage.run.heal();
+    stage.never_for(GOES_ON_MS, "n3 has dropped its copies", |it| it.wake(3) == WakeState::Dropped);
+    stage.heal();
+}
+
 /// No datagram reaches n4, so gossip cannot tell it that the others have gone on.
 #[test]
 fn a_snapshot_that_was_kept_beside_a_minority_brings_back_no_deleted_key() {
