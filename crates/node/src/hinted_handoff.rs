@@ -447,7 +447,8 @@ impl HintedHandoff {
         let result = |copy: &KeyState| match copy.state.diverged {
             // The meeting may show that the sender must drop it.
             Some(write) if write.series.is_undo && self.peers.is_stale(sender) => HandoffResult::NotOwner,
-            _ if awaits_meeting(copy) => HandoffResult::NotOwner,
+            // After `NotOwner` the sender would make its next call without a long entry ahead of it.
+            _ if awaits_meeting(copy) => HandoffResult::Full,
             _ if self.inherits(sender, copy) => {
                 self.store.inherit(copy);
                 HandoffResult::NotOwner

@@ -374,7 +374,7 @@ pub enum HandoffResult {
     Ended(Option<State>),
     /// The receiver does not own the key, or does not hold the lease; the share stays with its host.
     NotOwner,
-    /// The receiver has no room; the share stays with its host.
+    /// The owner has no room, or has yet to meet the sender; the share stays with its host.
     Full,
 }
 

@@ -347,6 +347,31 @@ fn a_new_expiry_of_a_woken_machine_brings_back_no_expired_key() {
     }
 }
 
+/// The value has expired at its owner. n0 has extended it, and deletes it while the two meet again.
+#[test]
+fn a_delete_does_not_overtake_the_new_expiry_of_a_long_value() {
+    static LONG: [u8; 2_000] = [b'x'; 2_000];
+    for after_ms in (0..16).step_by(2) {
+        let mut stage = Stage::empty(3);
+        stage.place_key(&[1]);
+        stage.bring_up(&[0, 1, 2]);
+        stage.call(1, Op::Set { value: Bytes::from_static(&LONG), ttl_ms: Some(5_000), kind: None, over: None });
+        stage.until("n0 has the value", |it| it.has(0, &LONG));
+        stage.cut(&[0], &[1, 2], Traffic::All);
+        stage.until("n0 holds the slot too", |it| it.holds(0));
+        stage.call(0, Op::Expire { ttl_ms: Some(60_000) });
+        stage.until("the value has expired", |it| !it.has(1, &LONG));
+        assert!(stage.has(0, &LONG));
+        stage.run.heal();
+        stage.until("n0 sees the owner", |it| it.sees(0, 1).is_some());
+        stage.run.pass(after_ms);
+        stage.call(0, Op::Del);
+        stage.heal();
+        stage.run.pass(GOES_ON_MS);
+        assert!((0..3).all(|place| !stage.has(place, &LONG)), "deleted after {after_ms} ms");
+    }
+}
+
 /// n3 has begun its stamps by its wall clock. It follows n0 before it meets n1, and is not taken for a paused machine.
 #[test]
 fn a_host_that_starts_in_a_minority_with_an_old_clock_keeps_its_copies() {
