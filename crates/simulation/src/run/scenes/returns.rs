@@ -495,12 +495,7 @@ fn a_counter_that_follows_the_last_delete_of_the_former_owner_replaces_the_delet
 /// The tombstone travels ahead of the next call, before its host has got the raised copy.
 #[test]
 fn the_last_delete_of_the_former_owner_ends_the_counter_for_the_call_that_follows() {
-    let mut stage = cluster(5);
-    stage.count(3, 5);
-    stage.until_all_have("5");
-    stage.cut(&[0, 3], &[1, 2, 4], Traffic::All);
-    stage.call(3, Op::Del);
-    stage.run.pass(GOES_ON_MS);
+    let mut stage = after_a_missed_delete();
     assert!(stage.is_authority(1) && stage.has(1, b"5"));
     let copy = KeyState { key: KeyBuf::new(stage.key()), state: stage.state(3).expect("the tombstone") };
     stage.node(1).handoff.receive("n3", None, RequestId { stream: 1, id: 1 }, &[copy]);
