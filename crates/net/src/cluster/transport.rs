@@ -1,5 +1,5 @@
-//! The UDP transport for chitchat. It edits [`digests`], splits long messages into [`parts`], and encrypts each
-//! datagram if the cluster has a secret.
+//! The UDP transport for chitchat. It limits the [`pace`] of requests, edits [`digests`], splits long messages into
+//! [`parts`], and encrypts each datagram if the cluster has a secret.
 //!
 //! No datagram can make this layer end the gossip. A datagram that cannot be decrypted or decoded is dropped and
 //! counted. A failed send is treated as a lost datagram.
@@ -21,9 +21,11 @@ use crate::seal::Seals;
 use crate::seal::datagram::{Exchange, Opened};
 
 mod digests;
+mod pace;
 mod parts;
 
 use digests::Digests;
+use pace::Pace;
 use parts::{Joiner, MESSAGE_MAX, PART_MAX, Part};
 
 /// Largest accepted datagram in bytes. This is the limit of UDP over IPv4.
@@ -34,6 +36,10 @@ const RECEIVE_BUFFER: usize = 4 << 20;
 
 /// Time between two changes of the token. This limits how long a withheld datagram is still accepted.
 const TOKEN_LIFE: Duration = Duration::from_secs(60);
+
+/// Other tasks get a turn after so many dropped datagrams, so that a flood does not starve calls. With one for each, a
+/// busy node could drop outdated datagrams more slowly than they come.
+const DROPS_PER_TURN: u64 = 32;
 
 /// So many receive errors in a row mean that the socket is broken.
 const ERRORS_IN_A_ROW_MAX: u32 = 100;
@@ -129,6 +135,7 @@ impl Transport for UdpTransport {
             token_since: Instant::now(),
             stats: self.stats.clone(),
             incoming: vec![0; DATAGRAM_MAX].into(),
+            pace: Pace::new(),
             digests: Digests::new(self.me.clone()),
             joiner: Joiner::default(),
             // Peers may still hold parts of an earlier run.
@@ -153,6 +160,7 @@ struct GossipSocket {
     token_since: Instant,
     stats: Arc<GossipStats>,
     incoming: Box<[u8]>,
+    pace: Pace,
     digests: Digests,
     joiner: Joiner,
     /// The number of the last message in parts.
@@ -164,6 +172,9 @@ struct GossipSocket {
 #[async_trait]
 impl Socket for GossipSocket {
     async fn send(&mut self, to: SocketAddr, mut message: ChitchatMessage) -> anyhow::Result<()> {
+        if matches!(message, ChitchatMessage::Syn { .. }) && !self.pace.allows(to) {
+            return Ok(());
+        }
         self.digests.edit_to_send(to, &mut message)?;
         let message = message.serialize_to_vec();
         if message.len() <= PART_MAX {
@@ -178,10 +189,10 @@ impl Socket for GossipSocket {
     }
 
     async fn recv(&mut self) -> anyhow::Result<(SocketAddr, ChitchatMessage)> {
-        let (mut errors, mut again) = (0, false);
+        let (mut errors, mut tries) = (0, 0_u64);
         loop {
-            if std::mem::replace(&mut again, true) {
-                // Yield after each dropped datagram, so that a flood does not starve calls.
+            tries += 1;
+            if tries.is_multiple_of(DROPS_PER_TURN) {
                 tokio::task::yield_now().await;
             }
             let (len, from) = match self.socket.recv_from(&mut self.incoming).await {

@@ -142,6 +142,38 @@ async fn published_state_reaches_the_peers() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn the_rounds_that_a_pause_has_missed_flood_no_peer() {
+    limit_latency();
+    let nodes = cluster(2).await;
+    let sent = || nodes.iter().map(|node| node.stats().sent_datagrams.load(Ordering::Relaxed)).sum::<u64>();
+    let before = sent();
+    tokio::time::advance(Duration::from_secs(20 * 60)).await;
+    // The paused clock moves on only when all missed rounds have run.
+    tokio::time::sleep(Duration::from_millis(INTERVAL_MS)).await;
+    assert!(sent() - before < 500, "{} datagrams", sent() - before);
+    nodes[1].set_number("position", 42).await;
+    let has_news = |gossip_state: &GossipState| live(gossip_state).iter().any(|peer| !peer.numbers.is_empty());
+    let (_, took) = wait(&nodes[0], "the number", has_news).await;
+    assert!(took < Duration::from_secs(1), "{took:?}");
+}
+
+#[tokio::test]
+async fn a_node_drops_a_backlog_of_datagrams_in_few_turns() {
+    let (node, sender, begin) = (start("n0", &[]).await, socket(), Instant::now());
+    for _ in 0..200 {
+        sender.send_to(b"outdated", node.advertise()).unwrap();
+    }
+    let mut counts = Vec::new();
+    while counts.last() != Some(&200) {
+        assert!(begin.elapsed() < TIMEOUT, "{counts:?}");
+        tokio::task::yield_now().await;
+        counts.push(node.stats().refused());
+        counts.dedup();
+    }
+    assert!((4..20).contains(&counts.len()), "{counts:?}");
+}
+
 #[tokio::test]
 async fn a_client_publishes_its_role() {
     let first = start("n0", &[]).await;
