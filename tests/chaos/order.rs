@@ -151,8 +151,11 @@ pub fn incarnations_in_turn(run: &Run, troubles: &Troubles) -> Finding {
             if !troubles.calm(from.saturating_sub(TTL_NS), *next_to) {
                 continue;
             }
-            finding.check(next_to + RESOLUTION_NS >= from + TTL_NS, || {
-                format!("{key}: a window was replaced after {:.0} ms", ms(next_to.saturating_sub(*from)))
+            // An increment without an answer can begin a window at 0. A later call then looks like its first.
+            let in_window = events.iter().filter(|it| it.is_increment() && it.incarnation == calls[0].incarnation);
+            let begun = in_window.fold(*from, |begun, event| begun.min(event.start));
+            finding.check(next_to + RESOLUTION_NS >= begun + TTL_NS, || {
+                format!("{key}: a window was replaced after {:.0} ms", ms(next_to.saturating_sub(begun)))
             });
             let late = calls.iter().find(|event| event.start > next_to.max(to) + RESOLUTION_NS);
             finding.check(late.is_none(), || {
