@@ -2,6 +2,7 @@
 //! one, and hands out the answers.
 
 use std::sync::OnceLock;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use bytes::{Buf, BufMut, BytesMut};
@@ -100,8 +101,11 @@ impl SegmentAccess {
         let calls = self.segment.calls();
         let Some(caller) = caller else { return self.ask_alone(connection, call, sent, until) };
         connection.cell = caller.cell();
-        let is_crowd = calls.asking() as usize > processors();
-        if !(is_crowd && until.may_spin() && calls.may_spin(self.store.clock().now_ms())) {
+        // With fewer callers, most messages would have one call, and the others would spin in vain.
+        let owners = self.segment.table().members_live.load(Ordering::Relaxed).saturating_sub(1);
+        let is_crowd = calls.asking() as usize > processors().max(2 * owners as usize);
+        let is_busy = self.segment.annex().delays.is_busy();
+        if !(is_crowd && !is_busy && calls.may_spin(self.store.clock().now_ms())) {
             return self.ask_alone(connection, call, sent, until);
         }
         let mut request = BytesMut::with_capacity(REQUEST_MAX);
@@ -254,7 +258,7 @@ impl SegmentAccess {
 }
 
 /// More threads than these that ask are many.
-fn processors() -> usize {
+pub(super) fn processors() -> usize {
     static COUNT: OnceLock<usize> = OnceLock::new();
     *COUNT.get_or_init(|| {
         let _stdio = stdio::reserve();

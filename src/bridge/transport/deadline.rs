@@ -6,6 +6,7 @@ use kv_net::dataplane::Patience;
 use kv_net::wire::message::Call;
 use kv_node::caller::{extra_time, note_late, timeout_ms, timeout_ms_of};
 
+use super::combine::processors;
 use crate::bridge::host::SegmentAccess;
 
 /// A node answers this much before its caller gives up.
@@ -81,6 +82,8 @@ impl Patience for Deadline<'_> {
     }
 
     fn may_spin(self) -> bool {
-        !self.access.segment.annex().delays.is_busy()
+        // The node needs a processor too.
+        let has_processor = self.access.segment.calls().asking() as usize <= processors().div_ceil(2);
+        has_processor && !self.access.segment.annex().delays.is_busy()
     }
 }
