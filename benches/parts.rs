@@ -48,7 +48,7 @@ fn store(bencher: &mut Criterion) {
 }
 
 fn wire(bencher: &mut Criterion) {
-    let key = KeyBuf::from_parts(Bytes::from_static(NAME), 0).expect("a key");
+    let key = KeyBuf::from_parts(NAME, 0).expect("a key");
     let request = Request::Call(Call::new(key, Op::Incr { deltas: vec![1], ttl_ms: None, kind: None }));
     let encoded = || {
         let mut out = BytesMut::with_capacity(128);

@@ -8,6 +8,7 @@ mod shares;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use smallvec::SmallVec;
 
 pub use self::row::{Row, Rows};
 pub(crate) use self::share::UNREAD;
@@ -108,28 +109,38 @@ impl Key<'_> {
 }
 
 /// An owned [`Key`].
-#[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[derive(Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct KeyBuf {
-    bytes: Bytes,
+    /// Each call and each copy has a key, and most are short enough to need no allocation.
+    bytes: SmallVec<[u8; 48]>,
     namespace_len: u8,
+}
+
+impl Clone for KeyBuf {
+    /// A derived one would copy byte by byte.
+    #[inline]
+    fn clone(&self) -> Self {
+        Self { bytes: SmallVec::from_slice(&self.bytes), namespace_len: self.namespace_len }
+    }
 }
 
 impl KeyBuf {
     /// Copies `key`. The caller must have checked its lengths.
     pub fn new(key: Key<'_>) -> Self {
-        let mut bytes = Vec::with_capacity(key.namespace.len() + key.name.len());
+        let mut bytes = SmallVec::with_capacity(key.namespace.len() + key.name.len());
         bytes.extend_from_slice(key.namespace);
         bytes.extend_from_slice(key.name);
-        Self { bytes: bytes.into(), namespace_len: key.namespace.len() as u8 }
+        Self { bytes, namespace_len: key.namespace.len() as u8 }
     }
 
-    /// Takes `bytes` (namespace, then name) without copying; `None` when the lengths break a limit.
-    pub fn from_parts(bytes: Bytes, namespace_len: usize) -> Option<Self> {
+    /// Copies `bytes` (namespace, then name); `None` when the lengths break a limit.
+    #[inline]
+    pub fn from_parts(bytes: &[u8], namespace_len: usize) -> Option<Self> {
         let name_len = bytes.len().checked_sub(namespace_len)?;
         if namespace_len > NAMESPACE_LEN_MAX || name_len == 0 || name_len > KEY_LEN_MAX {
             return None;
         }
-        Some(Self { bytes, namespace_len: namespace_len as u8 })
+        Some(Self { bytes: SmallVec::from_slice(bytes), namespace_len: namespace_len as u8 })
     }
 
     /// Borrows the key.
@@ -166,7 +177,7 @@ pub enum Body {
 impl Body {
     /// The shares of a counter or a tombstone. A value has none.
     pub fn shares(&self) -> &Shares {
-        static NONE: Shares = Shares { list: smallvec::SmallVec::new_const(), ends: Vec::new() };
+        static NONE: Shares = Shares { list: SmallVec::new_const(), ends: Vec::new() };
         if let Self::Counter(shares) | Self::Tombstone(shares) = self { shares } else { &NONE }
     }
 

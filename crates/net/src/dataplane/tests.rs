@@ -59,7 +59,7 @@ fn local(node_id: &str) -> LocalHello {
 }
 
 fn call(name: &str, op: Op) -> Request {
-    Request::Call(Call::new(KeyBuf::from_parts(Bytes::copy_from_slice(name.as_bytes()), 0).unwrap(), op))
+    Request::Call(Call::new(KeyBuf::from_parts(name.as_bytes(), 0).unwrap(), op))
 }
 
 fn get(name: &str) -> Request {
@@ -154,7 +154,7 @@ impl Handler for Counter {
                     body,
                     kind: None,
                 };
-                let key = KeyBuf::from_parts(Bytes::from_static(b"k"), 0).unwrap();
+                let key = KeyBuf::from_parts(b"k", 0).unwrap();
                 Answer::Now(Response::Page { copies: vec![KeyState { key, state }], next: None })
             }
             _ => Answer::Now(Response::Done),

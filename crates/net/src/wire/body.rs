@@ -178,9 +178,10 @@ impl Reader {
 
     pub(super) fn key(&mut self) -> Result<KeyBuf, WireError> {
         let namespace_len = self.u8()?;
-        let len = self.u16()?;
-        let bytes = self.take(len.into())?;
-        KeyBuf::from_parts(bytes, namespace_len.into()).ok_or_else(|| self.invalid("key"))
+        let len = self.u16()?.into();
+        let key = KeyBuf::from_parts(self.left.get(..len).ok_or_else(|| self.truncated())?, namespace_len.into());
+        self.left.advance(len);
+        key.ok_or_else(|| self.invalid("key"))
     }
 
     pub(super) fn incarnation(&mut self) -> Result<Incarnation, WireError> {

@@ -348,7 +348,7 @@ fn encode_op(id: u64, Call { key, op, .. }: &Call, out: &mut BytesMut) {
     }
 }
 
-/// The request in `frame`, with its id. The key and value share the frame's buffer.
+/// The request in `frame`, with its id. Byte values share the frame's buffer.
 ///
 /// Errors: every [`WireError`] but those of frames. After [`WireError::UnknownType`] the connection can go on.
 pub fn decode_request(frame: Frame) -> Result<(u64, Request), WireError> {

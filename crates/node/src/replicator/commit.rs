@@ -292,12 +292,10 @@ impl Replicator {
         view.confirms(slot, |node_id| Some(node_id) == witness || has(node_id)) && (!is_large || is_kept())
     }
 
-    /// Whether this host's acknowledgement of the batch may count towards `peer`'s quorum. It counts only while this
-    /// host would object to a takeover of the batch's slots.
-    pub(super) fn vouches_for(&self, peer: &Peer, batch: &Batch) -> bool {
-        let Some(index) = self.peers.index_of_generation(peer).filter(|_| self.peers.vouches_for(peer)) else {
-            return false;
-        };
+    /// Whether this host knows of no later owner of the batch's slots than `peer`. Otherwise it would not object to
+    /// their takeover, and its acknowledgement must not count towards a quorum.
+    pub(super) fn is_last_owner(&self, peer: &Peer, batch: &Batch) -> bool {
+        let Some(index) = self.peers.index_of_generation(peer) else { return false };
         let table = self.peers.table();
         batch.copies.iter().all(|copy| {
             let (owner, term) = table.ownership(placement::slot(copy.key.as_key().name));

@@ -428,6 +428,8 @@ impl Replicator {
         if self.follows_missed_batch(peer, &batch) {
             return Response::Voided;
         }
+        // This comes first, because it loads the terms of all slots into the processor's cache at the same time.
+        let is_last_owner = self.is_last_owner(peer, &batch);
         let (mut full, mut no_room, mut is_busy) = (Vec::new(), false, false);
         for (place, copy) in (0..).zip(self.store.preloading(&batch.copies)) {
             let taken = self.take_copy(copy, true);
@@ -444,7 +446,8 @@ impl Replicator {
         }
         is_busy |= merge_ids().is_err();
         let added = batch.copies.iter().filter(|copy| !copy.state.is_tombstone()).map(weight).sum();
-        let (vouches, shortage) = (self.vouches_for(peer, &batch), self.store.shortage_after(added));
+        let vouches = is_last_owner && self.peers.vouches_for(peer);
+        let shortage = self.store.shortage_after(added);
         let mut inner = self.inner.lock();
         let known = inner.senders.get(&peer.node_id).is_some_and(|sender| sender.generation == peer.generation);
         if !known {

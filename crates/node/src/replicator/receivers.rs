@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use kv_net::cluster::View;
-use kv_net::wire::message::{AppliedIds, Batch, Receipt};
+use kv_net::wire::message::{Batch, Receipt};
 use kv_store::placement;
 use kv_store::record::{Body, KeyBuf, KeyState};
 use kv_store::store::Shortage;
@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use super::backlog::{Backlog, Change};
 use super::flow::{Flow, Load, Sent};
-use super::schedule::Waiting;
+use super::schedule::{Changes, Part, Waiting};
 use super::scope::{Scope, Wanted};
 use super::{Replicator, ReplicatorState, weight};
 
@@ -94,25 +94,41 @@ impl Receiver {
         }
     }
 
-    /// This receiver's part of `copies`. The last argument has the keepers of each.
-    fn part_of(&self, node_id: &str, copies: &[KeyState], keepers: &[Option<Vec<&str>>]) -> Vec<KeyState> {
-        let wanted = copies.iter().zip(keepers).filter(|(copy, _)| self.gets_key(&copy.key));
-        let part = wanted.map(|(copy, keepers)| match self.gets_bytes(node_id, copy, keepers.as_deref()) {
-            true => copy.clone(),
-            false => as_placeholder(copy),
-        });
-        part.collect()
+    /// This receiver's part of `all`. `keepers` has those of each copy, if any is large. The copies for which its window
+    /// has no room go to its backlog.
+    fn part_of(
+        &mut self,
+        node_id: &str,
+        scope: &Scope,
+        all: &Arc<Changes>,
+        keepers: &[Option<Vec<&str>>],
+        position: u64,
+    ) -> Arc<Changes> {
+        if all.copies.iter().any(|copy| self.gets_key(&copy.key)) {
+            self.ids_for = PASSES_WITH_IDS;
+        }
+        let (takes_small, takes_large) = (self.has_room(Load::Small), self.has_room(Load::Bulk));
+        if takes_small && !all.has_large && self.gets_all_keys() {
+            return all.clone();
+        }
+        let mut part = Vec::new();
+        for (at, copy) in all.copies.iter().enumerate() {
+            if !self.gets_key(&copy.key) {
+                continue;
+            }
+            let gets_bytes = self.gets_bytes(node_id, copy, keepers.get(at).and_then(Option::as_deref));
+            let copy = if gets_bytes { copy.clone() } else { as_placeholder(copy) };
+            if takes_large || takes_small && !is_large(scope, &copy) {
+                part.push(copy);
+            } else {
+                self.defer(Change::of(&copy, position), Instant::now());
+            }
+        }
+        Changes::of(scope, part)
     }
 
-    /// Moves the copies for which its window has no room to its backlog.
-    fn defer_surplus(&mut self, scope: &Scope, part: &mut Vec<KeyState>, position: u64) {
-        if self.has_room(Load::Bulk) {
-            return;
-        }
-        let takes_small = self.has_room(Load::Small);
-        for copy in part.extract_if(.., |copy| !takes_small || is_large(scope, copy)) {
-            self.defer(Change::of(&copy, position), Instant::now());
-        }
+    fn gets_all_keys(&self) -> bool {
+        matches!(self.wants, None | Some(Wanted::All))
     }
 }
 
@@ -156,7 +172,7 @@ impl Replicator {
         // An owner that lacks a value's bytes sends no state of it, so that other hosts keep their bytes.
         copies.retain(|copy| !matches!(copy.state.body, Body::Placeholder { .. }));
         if copies.is_empty() && !applied.is_empty() {
-            self.send_batch(Vec::new(), by_stream(&applied));
+            self.send_batch(Vec::new(), applied[..].into());
         }
         while !copies.is_empty() {
             let mut bytes = 0;
@@ -171,7 +187,7 @@ impl Replicator {
             let rest = copies.split_off(fits);
             let batch = std::mem::replace(&mut copies, rest);
             // The ids go with the last batch: never before a state that shows their effect.
-            let ids = if copies.is_empty() { by_stream(&applied) } else { Vec::new() };
+            let ids = if copies.is_empty() { applied[..].into() } else { Arc::default() };
             self.send_batch(batch, ids);
         }
     }
@@ -193,39 +209,34 @@ impl Replicator {
         Some(with_room.map(|member| member.info.node_id.as_str()).collect())
     }
 
-    fn send_batch(self: &Arc<Self>, copies: Vec<KeyState>, applied: Vec<AppliedIds>) {
+    fn send_batch(self: &Arc<Self>, copies: Vec<KeyState>, applied: Arc<[(u64, u64)]>) {
         let mut inner = self.inner.lock();
         inner.position += 1;
         let position = inner.position;
         let audience = self.audience(&inner);
         let Audience { view, scope, .. } = &audience;
-        let keepers: Vec<_> = copies.iter().map(|copy| self.keepers(&audience, copy)).collect();
+        let all = Changes::of(scope, copies);
+        let keepers: Vec<_> =
+            all.copies.iter().take_while(|_| all.has_large).map(|it| self.keepers(&audience, it)).collect();
         for member in view.members.iter().filter(|member| !member.is_me) {
-            let receiver = inner.receiver(&member.info.node_id, position - 1);
+            let node_id = &member.info.node_id;
+            let receiver = inner.receiver(node_id, position - 1);
             if receiver.wants.is_none() && !scope.copies_all() {
                 receiver.lose_track();
             }
             if receiver.flow == Flow::Lost {
                 continue;
             }
-            let mut part = receiver.part_of(&member.info.node_id, &copies, &keepers);
-            if !part.is_empty() {
-                receiver.ids_for = PASSES_WITH_IDS;
-            }
-            let all = matches!(receiver.wants, None | Some(Wanted::All));
-            let mut ids = if all || receiver.ids_for > 0 { applied.clone() } else { Vec::new() };
+            let changes = receiver.part_of(node_id, scope, &all, &keepers, position);
+            let needs_ids = !applied.is_empty() && (receiver.gets_all_keys() || receiver.ids_for > 0);
             receiver.ids_for = receiver.ids_for.saturating_sub(u8::from(!applied.is_empty()));
-            receiver.defer_surplus(scope, &mut part, position);
-            if !ids.is_empty() && !receiver.is_current() {
-                // The states that show their effect may be in the backlog.
-                ids.clear();
-                receiver.owed_applied_ids = true;
+            // The states that show their effect may be in the backlog.
+            let gets_ids = needs_ids && receiver.is_current();
+            receiver.owed_applied_ids |= needs_ids && !gets_ids;
+            if gets_ids || !changes.copies.is_empty() {
+                let applied = if gets_ids { applied.clone() } else { Arc::default() };
+                self.schedule(scope, receiver, node_id, Part { position, changes, applied });
             }
-            if part.is_empty() && ids.is_empty() {
-                continue;
-            }
-            let batch = Batch { position, after: receiver.last, copies: part, applied: ids };
-            self.schedule(scope, receiver, &member.info.node_id, batch);
         }
     }
 
@@ -316,12 +327,4 @@ impl Replicator {
         };
         tokio::time::timeout_at(deadline, done).await.unwrap_or(false) && all
     }
-}
-
-fn by_stream(applied: &[(u64, u64)]) -> Vec<AppliedIds> {
-    let mut streams: BTreeMap<u64, Vec<u64>> = BTreeMap::new();
-    for (stream, id) in applied {
-        streams.entry(*stream).or_default().push(*id);
-    }
-    streams.into_iter().map(|(stream, ids)| AppliedIds { stream, ids }).collect()
 }

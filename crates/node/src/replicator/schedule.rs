@@ -10,8 +10,8 @@ use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
 use kv_net::cluster::View;
-use kv_net::wire::message::{Batch, Receipt, Request};
-use kv_store::record::KeyBuf;
+use kv_net::wire::message::{AppliedIds, Batch, Receipt, Request};
+use kv_store::record::KeyState;
 use tokio::time::Instant;
 
 use super::backlog::Change;
@@ -25,53 +25,88 @@ const PEERS_PER_TICK: usize = 2;
 /// Most ticks between two batches for one peer.
 const TICKS_MAX: usize = 5;
 
-/// The batches queued for one receiver, each with the time when it was queued.
+/// Changed states. The queues of all receivers that get them share them.
+#[derive(Default)]
+pub(super) struct Changes {
+    pub copies: Vec<KeyState>,
+    bytes: usize,
+    pub has_large: bool,
+}
+
+impl Changes {
+    pub fn of(scope: &Scope, copies: Vec<KeyState>) -> Arc<Self> {
+        let has_large = copies.iter().any(|copy| is_large(scope, copy));
+        Arc::new(Self { bytes: copies.iter().map(weight).sum(), has_large, copies })
+    }
+}
+
+/// What a receiver gets at one position.
+pub(super) struct Part {
+    pub position: u64,
+    pub changes: Arc<Changes>,
+    /// Streams and request ids.
+    pub applied: Arc<[(u64, u64)]>,
+}
+
+/// The parts queued for one receiver, each with the time when it was queued.
 #[derive(Default)]
 pub(super) struct Waiting {
-    batches: Vec<(Instant, Batch)>,
+    parts: Vec<(Instant, Part)>,
+    /// The position of the receiver's batch before these.
+    after: u64,
     pub bytes: usize,
     /// They have data that only replicas get, so they leave at the next tick.
     is_due: bool,
 }
 
 impl Waiting {
-    fn add(&mut self, batch: Batch, bytes: usize) {
-        self.batches.push((Instant::now(), batch));
-        self.bytes += bytes;
+    fn add(&mut self, after: u64, part: Part) {
+        if self.parts.is_empty() {
+            self.after = after;
+        }
+        self.bytes += part.changes.bytes;
+        self.parts.push((Instant::now(), part));
     }
 
-    /// When the oldest batch was queued.
+    /// When the oldest part was queued.
     pub(super) fn since(&self) -> Option<Instant> {
-        self.batches.first().map(|(since, _)| *since)
+        self.parts.first().map(|(since, _)| *since)
     }
 
-    /// Whether all queued batches come after `position`.
+    /// Whether all queued parts come after `position`.
     pub(super) fn begins_after(&self, position: u64) -> bool {
-        self.batches.first().is_none_or(|(_, batch)| batch.position > position)
+        self.parts.first().is_none_or(|(_, part)| part.position > position)
     }
 
     /// Merges the queue into one batch with the latest copy of each key. Subtracts each copy's waiting time from its
     /// TTL.
     fn into_batch(self, now: Instant) -> Option<Batch> {
-        let mut batches = self.batches.into_iter().map(|(since, mut batch)| {
-            let waited = now.saturating_duration_since(since).as_millis() as u64;
-            for ttl_ms in batch.copies.iter_mut().filter_map(|copy| copy.state.ttl_ms.as_mut()) {
-                *ttl_ms = ttl_ms.saturating_sub(waited).max(1);
-            }
-            batch
-        });
-        let mut all = batches.next()?;
-        for mut next in batches {
-            all.position = next.position;
-            all.copies.append(&mut next.copies);
-            all.applied.append(&mut next.applied);
+        let position = self.parts.last()?.1.position;
+        let mut copies = Vec::with_capacity(self.parts.iter().map(|(_, part)| part.changes.copies.len()).sum());
+        // One part has each key once.
+        let mut seen = (self.parts.len() > 1).then(|| HashSet::with_capacity(copies.capacity()));
+        let mut latest = Vec::with_capacity(copies.capacity());
+        for (since, part) in self.parts.iter().rev() {
+            let waited_ms = now.saturating_duration_since(*since).as_millis() as u64;
+            let all = part.changes.copies.iter().rev();
+            let unseen = all.filter(|copy| seen.as_mut().is_none_or(|seen| seen.insert(&copy.key)));
+            latest.extend(unseen.map(|copy| (copy, waited_ms)));
         }
-        let mut seen: HashSet<KeyBuf> = HashSet::with_capacity(all.copies.len());
-        all.copies.reverse();
-        all.copies.retain(|copy| seen.insert(copy.key.clone()));
-        all.copies.reverse();
-        Some(all)
+        for (copy, waited_ms) in latest.into_iter().rev() {
+            let mut copy = copy.clone();
+            copy.state.ttl_ms = copy.state.ttl_ms.map(|ttl_ms| ttl_ms.saturating_sub(waited_ms).max(1));
+            copies.push(copy);
+        }
+        let applied = by_stream(self.parts.iter().flat_map(|(_, part)| part.applied.iter().copied()).collect());
+        Some(Batch { position, after: self.after, copies, applied })
     }
+}
+
+/// Lists each stream once, because the receiver takes two locks for each.
+fn by_stream(mut applied: Vec<(u64, u64)>) -> Vec<AppliedIds> {
+    applied.sort_unstable();
+    let streams = applied.chunk_by(|one, next| one.0 == next.0);
+    streams.map(|ids| AppliedIds { stream: ids[0].0, ids: ids.iter().map(|(_, id)| *id).collect() }).collect()
 }
 
 /// The peers that get a batch at `tick`. Members and clients are grouped separately, so that the members, which may
@@ -91,16 +126,15 @@ fn groups(peers: usize) -> usize {
 }
 
 impl Replicator {
-    /// Queues a batch for the receiver's tick.
-    pub(super) fn schedule(self: &Arc<Self>, scope: &Scope, receiver: &mut Receiver, node_id: &str, batch: Batch) {
-        let bytes = batch.copies.iter().map(weight).sum();
-        let is_due = !scope.copies_all() || batch.copies.iter().any(|copy| is_large(scope, copy));
-        if receiver.waiting.bytes + bytes > BATCH_BYTES_MAX {
+    /// Queues a part for the receiver's tick.
+    pub(super) fn schedule(self: &Arc<Self>, scope: &Scope, receiver: &mut Receiver, node_id: &str, part: Part) {
+        let after = receiver.last;
+        if receiver.waiting.bytes + part.changes.bytes > BATCH_BYTES_MAX {
             self.post_waiting(scope, receiver, node_id);
         }
-        receiver.last = batch.position;
-        receiver.waiting.add(batch, bytes);
-        receiver.waiting.is_due |= is_due;
+        receiver.last = part.position;
+        receiver.waiting.is_due |= !scope.copies_all() || part.changes.has_large;
+        receiver.waiting.add(after, part);
     }
 
     /// Sends one receiver's queue now, regardless of the schedule.
@@ -148,8 +182,7 @@ impl Replicator {
 mod tests {
     use std::time::Duration;
 
-    use kv_net::wire::message::AppliedIds;
-    use kv_store::record::{Body, Incarnation, KeyState, Stamp, State, Term};
+    use kv_store::record::{Body, Incarnation, KeyBuf, Stamp, State, Term};
 
     use super::*;
 
@@ -164,11 +197,11 @@ mod tests {
             body: Body::Bytes(b"v"[..].into()),
             kind: None,
         };
-        KeyState { key: KeyBuf::from_parts(name.as_bytes().into(), 0).expect("a key"), state }
+        KeyState { key: KeyBuf::from_parts(name.as_bytes(), 0).expect("a key"), state }
     }
 
-    fn batch(position: u64, after: u64, copies: Vec<KeyState>) -> Batch {
-        Batch { position, after, copies, applied: vec![AppliedIds { stream: 7, ids: vec![position] }] }
+    fn part(position: u64, copies: Vec<KeyState>) -> Part {
+        Part { position, changes: Arc::new(Changes { copies, ..Changes::default() }), applied: [(7, position)].into() }
     }
 
     #[test]
@@ -180,13 +213,10 @@ mod tests {
     async fn queued_batches_merge_with_the_latest_state_of_each_key() {
         let mut waiting = Waiting::default();
         assert!(waiting.since().is_none());
-        waiting.add(
-            batch(5, 3, vec![copy("a", Stamp::from_bits(1), None), copy("b", Stamp::from_bits(1), Some(1_000))]),
-            2,
-        );
-        tokio::time::advance(Duration::from_millis(10)).await;
         waiting
-            .add(batch(6, 5, vec![copy("c", Stamp::from_bits(1), Some(15)), copy("a", Stamp::from_bits(2), None)]), 2);
+            .add(3, part(5, vec![copy("a", Stamp::from_bits(1), None), copy("b", Stamp::from_bits(1), Some(1_000))]));
+        tokio::time::advance(Duration::from_millis(10)).await;
+        waiting.add(5, part(6, vec![copy("c", Stamp::from_bits(1), Some(15)), copy("a", Stamp::from_bits(2), None)]));
         tokio::time::advance(Duration::from_millis(20)).await;
         let all = waiting.into_batch(Instant::now()).expect("a batch");
         assert_eq!((all.position, all.after), (6, 3));
@@ -198,7 +228,7 @@ mod tests {
                 copy("a", Stamp::from_bits(2), None)
             ]
         );
-        assert_eq!(all.applied.iter().flat_map(|applied| applied.ids.clone()).collect::<Vec<_>>(), [5, 6]);
+        assert_eq!(all.applied, [AppliedIds { stream: 7, ids: vec![5, 6] }]);
         assert!(Waiting::default().into_batch(Instant::now()).is_none());
     }
 }

@@ -87,7 +87,7 @@ impl ListedLocks<'_> {
         let mut bytes = Bytes::from(self.cells[self.tags.iter().position(|it| it.load(SeqCst) == tag)?].get());
         let (ttl_ms, namespace_len, len) =
             (bytes.try_get_u64_le().ok()?, bytes.try_get_u8().ok()?, bytes.try_get_u8().ok()?);
-        let key = KeyBuf::from_parts(bytes.split_to(bytes.len().min(len.into())), namespace_len.into())?;
+        let key = KeyBuf::from_parts(&bytes.split_to(bytes.len().min(len.into())), namespace_len.into())?;
         (Self::tag(&key, &bytes) == tag | HELD).then_some(ListedLock {
             key,
             value: bytes,

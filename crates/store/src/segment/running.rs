@@ -112,7 +112,7 @@ impl Running {
             let key = key.get();
             cell.process.store(0, Release);
             let (namespace_len, key) = key.split_first().filter(|_| since_ms != 0)?;
-            let key = KeyBuf::from_parts(key.to_vec().into(), (*namespace_len).into())?;
+            let key = KeyBuf::from_parts(key, (*namespace_len).into())?;
             Some(charge(key, window_ms, now_ms.saturating_sub(since_ms)))
         };
         self.cells.iter().zip(&self.keys).take(self.used.load(Relaxed) as usize).filter_map(take).collect()

@@ -62,7 +62,7 @@ fn arb_standing() -> impl Strategy<Value = Standing> {
 fn arb_key() -> impl Strategy<Value = KeyBuf> {
     (vec(any::<u8>(), 0..=64), vec(any::<u8>(), 1..60)).prop_map(|(namespace, name)| {
         let parts = [&namespace[..], &name[..]].concat();
-        KeyBuf::from_parts(parts.into(), namespace.len()).unwrap()
+        KeyBuf::from_parts(&parts, namespace.len()).unwrap()
     })
 }
 
@@ -492,7 +492,7 @@ fn hex(bytes: &[u8]) -> String {
 }
 
 fn key(name: &'static [u8]) -> KeyBuf {
-    KeyBuf::from_parts(Bytes::from_static(name), 0).unwrap()
+    KeyBuf::from_parts(name, 0).unwrap()
 }
 
 /// A change here is a new protocol version.

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use crate::error::Refusal;
 use crate::metrics::Dropped;
 use crate::record::{Body, Key, KeyBuf, KeyState, State};
-use crate::store::memory::buckets::{Buckets, Found, Stuck, cursor_at, resume};
+use crate::store::memory::buckets::{Buckets, Found, GROUP, Stuck, cursor_at, resume};
 use crate::store::memory::layout::{Meta, shard_of};
 use crate::store::{Drain, Drained, Store, StoreCore};
 
@@ -33,6 +33,9 @@ const STUCK_MS: u64 = 1_000;
 /// Most request ids that wait for a pass without a stuck shard. Above that the oldest are dropped, so no batch carries
 /// them.
 const APPLIED_MAX: usize = 100_000;
+
+/// Most buckets that a step of draining loads ahead. A tick seldom has more changes.
+const PRELOADED_MAX: usize = 256;
 
 impl StoreCore {
     /// Records that the bucket has an entry with the flags of `meta`, and wakes the node for a dirty one.
@@ -116,8 +119,13 @@ impl Store {
             }
             pass.stuck.forget_free(&self.inner);
         }
+        let dirty = self.inner.area.buckets(Buckets::Dirty);
+        let buckets = std::iter::successors(dirty.next(pass.group * GROUP), |bucket| dirty.next(bucket + 1));
+        let buckets: Vec<usize> = buckets.take(PRELOADED_MAX).collect();
+        out.copies.reserve(buckets.len());
+        self.inner.area.preload(buckets.into_iter());
         let mut complete = true;
-        while let Some(group) = self.inner.area.buckets(Buckets::Dirty).next_group(pass.group) {
+        while let Some(group) = dirty.next_group(pass.group) {
             let first = out.copies.len();
             if first >= max || bytes >= bytes_max {
                 complete = false;
@@ -291,15 +299,8 @@ impl Store {
     /// Busy, Damaged.
     pub(crate) fn keys_of(&self, group: usize, first: u32) -> Result<Vec<(u32, KeyBuf)>, Refusal> {
         let locked = self.inner.lock_group(group)?;
-        // The keys share one buffer, because most callers skip most of them.
-        let references = locked.group_from(group, first);
-        let (mut all, mut one) = (bytes::BytesMut::with_capacity(32 * references.len()), Vec::new());
-        let mut keys = Vec::with_capacity(references.len());
-        for reference in references {
-            let namespace_len = self.inner.area.read_key(reference, &mut one);
-            all.extend_from_slice(&one);
-            keys.extend(KeyBuf::from_parts(all.split().freeze(), namespace_len).map(|key| (reference, key)));
-        }
-        Ok(keys)
+        let mut bytes = Vec::new();
+        let with_key = |reference| Some((reference, self.inner.area.key_buf(reference, &mut bytes)?));
+        Ok(locked.group_from(group, first).into_iter().filter_map(with_key).collect())
     }
 }

@@ -36,9 +36,7 @@ impl Locked<'_> {
         if !is_value || value as u32 <= over || entry.shape().expired(|| now_ms) {
             return None;
         }
-        let mut bytes = Vec::new();
-        let namespace_len = self.area.read_key(reference, &mut bytes);
-        let key = KeyBuf::from_parts(bytes.into(), namespace_len).filter(|key| wanted(key.as_key()))?;
+        let key = self.area.key_buf(reference, &mut Vec::new()).filter(|key| wanted(key.as_key()))?;
         Some(Held { key, incarnation: self.area.incarnation(reference), len: value as u32, whole: meta.has_bytes() })
     }
 

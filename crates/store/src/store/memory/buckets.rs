@@ -136,6 +136,20 @@ impl Area {
         })
     }
 
+    /// Loads the first entries of `buckets` into the processor's cache, all at the same time.
+    pub fn preload(&self, buckets: impl Iterator<Item = usize>) {
+        const DEPTH: usize = 4;
+        // With other work between two loads, the processor would have fewer on their way.
+        let mut references: Vec<u32> = buckets.map(|bucket| bucket as u32).collect();
+        references.iter_mut().for_each(|it| *it = self.first_of(*it as usize));
+        for _ in 0..DEPTH {
+            references.retain(|reference| *reference != 0);
+            // Without the lock a reference can be stale, which only loads other memory.
+            references.iter_mut().for_each(|it| *it = self.entry(*it).map_or(0, |entry| entry.preload().next()));
+        }
+        std::hint::black_box(references);
+    }
+
     /// The groups that have entries, from `first` on.
     pub fn groups_from(&self, first: usize) -> impl Iterator<Item = usize> {
         let used = self.buckets(Buckets::Used);
@@ -153,18 +167,8 @@ impl Store {
     /// Like [`Self::preloading`], for any items that have a key.
     pub fn preloading_by<'c, T>(&self, items: &'c [T], key_of: fn(&T) -> Key<'_>) -> impl Iterator<Item = &'c T> {
         const AT_ONCE: usize = 32;
-        const DEPTH: usize = 4;
         let area = &self.inner.area;
-        let load = move |some: &&[T]| {
-            let buckets: Vec<usize> = some.iter().map(|item| area.bucket_of(area.hash(key_of(item)))).collect();
-            let mut references: Vec<u32> = buckets.into_iter().map(|bucket| area.first_of(bucket)).collect();
-            for _ in 0..DEPTH {
-                references.retain(|reference| *reference != 0);
-                // Without the lock a reference can be stale, which only loads other memory.
-                references.iter_mut().for_each(|it| *it = area.entry(*it).map_or(0, |entry| entry.preload().next()));
-            }
-            std::hint::black_box(references);
-        };
+        let load = move |some: &&[T]| area.preload(some.iter().map(|item| area.bucket_of(area.hash(key_of(item)))));
         items.chunks(AT_ONCE).inspect(load).flatten()
     }
 }
@@ -243,7 +247,8 @@ impl<'s> Locked<'s> {
 
     /// The entries of the buckets of `group` that `bits` has.
     pub fn entries_in(&self, group: usize, bits: u64) -> Vec<Found> {
-        let buckets = (0..GROUP).filter(|bit| bits >> bit & 1 != 0).map(|bit| group * GROUP + bit);
+        let rests = std::iter::successors(Some(bits), |rest| Some(rest & rest.wrapping_sub(1)));
+        let buckets = rests.take_while(|rest| *rest != 0).map(|rest| group * GROUP + rest.trailing_zeros() as usize);
         let firsts = buckets.map(|bucket| Found { reference: self.area.first_of(bucket), bucket });
         let mut found: Vec<Found> = firsts.filter(|first| first.reference != 0).collect();
         let (mut at, most) = (0, self.entries_max());

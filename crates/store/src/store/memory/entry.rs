@@ -13,7 +13,7 @@ use super::shard::Locked;
 use crate::error::Refusal;
 use crate::kind::Kind;
 use crate::placement;
-use crate::record::{Body, Diverged, Incarnation, Key, KeyBuf, KeyState, Row, Rows, Shares, Stamp, State};
+use crate::record::{Body, Diverged, Incarnation, Key, KeyState, Row, Rows, Shares, Stamp, State};
 use crate::segment::table::NodeState;
 use crate::store::{Fail, RequestId};
 
@@ -581,8 +581,6 @@ impl Locked<'_> {
     /// The entry's key and state for another host.
     pub fn copy_of(&self, reference: u32, item: &Item, now_ms: u64) -> Option<KeyState> {
         let state = self.state_of(reference, item, now_ms)?;
-        let mut bytes = Vec::new();
-        let namespace_len = self.area.read_key(reference, &mut bytes);
-        Some(KeyState { key: KeyBuf::from_parts(bytes.into(), namespace_len)?, state })
+        Some(KeyState { key: self.area.key_buf(reference, &mut Vec::with_capacity(64))?, state })
     }
 }

@@ -18,7 +18,7 @@ pub(crate) use super::bitfields::{Meta, Shape, pair, unpair};
 use super::buckets::{BucketSet, GROUP, SETS};
 use crate::error::SetupError;
 use crate::kind::Kind;
-use crate::record::{Incarnation, Key, Stamp, StampCell, Term};
+use crate::record::{Incarnation, Key, KeyBuf, Stamp, StampCell, Term};
 use crate::segment::Segment;
 use crate::segment::listed_locks::{ListedLocks, LockCell};
 use crate::segment::long_mail::{LongLetter, LongMail};
@@ -679,6 +679,12 @@ impl Area {
             out.truncate(len);
         }
         shape.namespace_len()
+    }
+
+    /// The key of an entry. `bytes` is scratch space. `None`: its lengths break a limit.
+    pub fn key_buf(&self, reference: u32, bytes: &mut Vec<u8>) -> Option<KeyBuf> {
+        let namespace_len = self.read_key(reference, bytes);
+        KeyBuf::from_parts(bytes, namespace_len)
     }
 
     pub fn incarnation(&self, reference: u32) -> Incarnation {
