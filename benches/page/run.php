@@ -12,11 +12,12 @@ require __DIR__ . '/measure.php';
 require __DIR__ . '/limits.php';
 require __DIR__ . '/Trace.php';
 require __DIR__ . '/Uses.php';
+require __DIR__ . '/Limit.php';
 
 [$module, $scenario, $rounds] = begin_isolated();
 
 $programs = newer_redis_programs() ?: ['Redis' => 'redis-server'];
-$programs = $scenario->comparesUses ? array_slice($programs, 0, 1) : $programs;
+$programs = $scenario->comparesUses || $scenario->isLimit ? array_slice($programs, 0, 1) : $programs;
 $network = new Network($scenario->hosts + count($programs) * ($scenario->hosts + 1), $scenario);
 $sides = [OURS => Side::ours($network, $scenario, $module)];
 foreach ($programs as $name => $program) {
@@ -29,6 +30,11 @@ if ($scenario->hosts > 1) {
 if ($scenario->comparesUses) {
     $uses = new Bench\Uses($scenario, $network, ...array_values($sides));
     echo json_encode(['server' => array_key_first($programs)] + $uses->measure($rounds), JSON_THROW_ON_ERROR);
+    exit;
+}
+if ($scenario->isLimit) {
+    $scenario->checkedRoundTrip($network->roundTrip());
+    echo json_encode((new Bench\Limit($scenario))->measure($sides, $rounds), JSON_THROW_ON_ERROR);
     exit;
 }
 if ($scenario->isFull) {

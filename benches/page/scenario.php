@@ -41,6 +41,7 @@ const REDIS_USES = [
 /** The php-fpm workers of one side, which its hosts share equally. */
 const WORKERS = 15;
 const PEAK_WORKERS = 48;
+const LIMIT_WORKERS_OF_A_HOST = 4;
 /** Larger than both and coprime with them, so that each visitor comes to every worker of every host. */
 const VISITORS = 49;
 const MEMORY_BYTES = 64 << 20;
@@ -61,16 +62,18 @@ final class Scenario
     public readonly bool $isFull;
     public readonly bool $isPeak;
     public readonly bool $comparesUses;
+    public readonly bool $isLimit;
     public readonly int $workers;
 
     public function __construct(public readonly string $name)
     {
         $this->isPeak = $name === 'peak';
         $this->comparesUses = str_ends_with($name, '-uses');
-        $form = $this->comparesUses ? '/^(1|3|5|10|24)(-delay)?-uses$/' : '/^([135])(-delay)?(-full)?$/';
+        $this->isLimit = str_ends_with($name, '-limit');
+        $form = $this->comparesUses || $this->isLimit ? '/^(1|3|5|10|24)(-delay)?-(?:uses|limit)$/' : '/^([135])(-delay)?(-full)?$/';
         if (!preg_match($form, $this->isPeak ? '3' : $name, $found, PREG_UNMATCHED_AS_NULL)) {
-            throw new InvalidArgumentException("unknown scenario \"$name\": expected peak; uses; 1, 3 or 5, then optionally -delay and -full; "
-                . 'or 1, 3, 5, 10 or 24, then optionally -delay, then -uses');
+            throw new InvalidArgumentException("unknown scenario \"$name\": expected peak; uses; limit; 1, 3 or 5, then optionally -delay and -full; "
+                . 'or 1, 3, 5, 10 or 24, then optionally -delay, then -uses or -limit');
         }
         $this->hosts = (int)$found[1];
         $this->isDelayed = isset($found[2]);
@@ -78,6 +81,7 @@ final class Scenario
         $this->workers = match (true) {
             $this->isPeak => PEAK_WORKERS,
             $this->comparesUses => $this->hosts,
+            $this->isLimit => LIMIT_WORKERS_OF_A_HOST * $this->hosts,
             default => WORKERS,
         };
     }

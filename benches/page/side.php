@@ -34,7 +34,7 @@ final class Side
             'ephpm_kv.join' => implode(',', array_column($hosts, 'address')),
             'ephpm_kv.secret' => bin2hex(random_bytes(32)),
         ];
-        if (!$scenario->isPeak) {
+        if (!$scenario->isPeak && !$scenario->isLimit) {
             // A slow call must count with its whole time, and not end as a degraded one.
             $cluster['ephpm_kv.timeout_ms'] = 1000;
         }
@@ -64,7 +64,9 @@ final class Side
         ];
         if ($scenario->comparesUses) {
             array_push($settings['extension'], ...extension_files('apcu'));
-            // The check would add a round trip to each session.
+        }
+        if ($scenario->comparesUses || $scenario->isLimit) {
+            // The check would add a round trip to each request.
             $settings['redis.pconnect.echo_check_liveness'] = 0;
         }
         $hosts = $network->take($scenario->hosts);

@@ -13,6 +13,8 @@ interface Store
 {
     public function hit(string $key, string $policy): bool;
 
+    public function countClient(string $key): bool;
+
     public function get(string $key): ?string;
 
     /**
@@ -53,6 +55,11 @@ final class OurStore implements Store
     public function hit(string $key, string $policy): bool
     {
         return ephpm_ratelimit($key, LIMIT, WINDOW_SECONDS, 1, $policy)['allowed'];
+    }
+
+    public function countClient(string $key): bool
+    {
+        return ephpm_kv_incr_ttl($key, 1, WINDOW_SECONDS) !== false;
     }
 
     public function get(string $key): ?string
@@ -132,11 +139,13 @@ final class RedisStore implements Store
     private const RELEASE = "return redis.call('get', KEYS[1]) == ARGV[1] and redis.call('del', KEYS[1]) or 0";
 
     private Redis $redis;
+    private string $hitSha;
 
     public function __construct(string $address)
     {
         $this->redis = new Redis();
         $this->redis->pconnect($address, 6379, 2.0);
+        $this->hitSha = sha1(self::HIT);
     }
 
     /** Both of the measured policies are fixed windows. */
@@ -144,6 +153,12 @@ final class RedisStore implements Store
     {
         $hits = $this->redis->eval(self::HIT, [$key, WINDOW_SECONDS], 1);
         return is_int($hits) && $hits <= LIMIT;
+    }
+
+    /** The first call stores the script. */
+    public function countClient(string $key): bool
+    {
+        return is_int($this->redis->evalSha($this->hitSha, [$key, WINDOW_SECONDS], 1)) || $this->hit($key, 'fixed');
     }
 
     public function get(string $key): ?string
