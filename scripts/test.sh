@@ -53,6 +53,8 @@ build() { # builds all Rust tests and their module
 impossible='none()'
 own=()
 ((EUID == 0)) || impossible+=' + test(/_as_root$/)'
+[ -w /sys/fs/cgroup/cpu/tasks ] || { [ -w /sys/fs/cgroup ] && grep -qsw cpu /sys/fs/cgroup/cgroup.subtree_control; } ||
+    impossible+=' + test(/_in_a_cpu_cgroup$/)'
 use_namespaces() { # gives each test its own network and PID namespaces, so that tests run in parallel
     if ((EUID == 0)) && scripts/alone.sh true 2>/dev/null; then
         export "CARGO_TARGET_$(rustc -vV | sed -n 's/^host: //p' | tr a-z- A-Z_)_RUNNER=$PWD/scripts/alone.sh"

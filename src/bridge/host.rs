@@ -24,6 +24,7 @@ use super::lifecycle::follow::{Follower, is_in_cluster};
 use super::lifecycle::fork::{CHILD_HOOK, close_pipe_in_daemon, pid};
 use super::lifecycle::identity::settings_hash;
 use super::lifecycle::launcher::NodeLauncher;
+use super::lifecycle::priority::give_way_to_node;
 use super::lifecycle::sapi::Sapi;
 use super::lifecycle::snapshot::{link_file, open_file};
 use super::lifecycle::sockets::Sockets;
@@ -235,6 +236,9 @@ impl Host {
             // Also while the lease holds: it outlives a node that is killed by a second.
             access.ensure_node(access.store.clock().now_ms());
             inspect::sample_if_due(&access.store);
+        }
+        if real && access.clustered {
+            give_way_to_node(&access.segment);
         }
         access.sweep();
     }

@@ -26,6 +26,7 @@ mod locks;
 mod one_count;
 mod operator;
 mod preload;
+mod priority;
 mod queue_workers;
 mod recycled_workers;
 mod reload;

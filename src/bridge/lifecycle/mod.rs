@@ -11,6 +11,7 @@ pub(super) mod launcher;
 pub(super) mod listeners;
 pub(super) mod pools;
 pub(super) mod presence;
+pub(super) mod priority;
 pub(super) mod process;
 pub(super) mod reaper;
 pub(super) mod restraints;

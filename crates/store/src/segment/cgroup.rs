@@ -1,4 +1,4 @@
-//! How much memory the processes of this container may have: a segment larger than that is no use.
+//! Reads the control groups of this container: how much memory it may have, and which processes share its processors.
 
 use std::path::{Path, PathBuf};
 
@@ -16,9 +16,7 @@ pub fn memory_limit() -> Option<u64> {
 /// the path may be the host's: then only the top exists here, and that is the container's own.
 fn files(groups: &str) -> Vec<PathBuf> {
     let mut files = Vec::new();
-    for line in groups.lines() {
-        let mut fields = line.splitn(3, ':');
-        let (Some(_), Some(controllers), Some(path)) = (fields.next(), fields.next(), fields.next()) else { continue };
+    for (controllers, path) in controllers_and_paths(groups) {
         let (mount, name) = match controllers {
             "" => ("/sys/fs/cgroup", "memory.max"),
             v1 if v1.split(',').any(|controller| controller == "memory") => {
@@ -30,6 +28,27 @@ fn files(groups: &str) -> Vec<PathBuf> {
         files.extend(path.ancestors().map(|part| Path::new(mount).join(part).join(name)));
     }
     files
+}
+
+fn controllers_and_paths(groups: &str) -> impl Iterator<Item = (&str, &str)> {
+    groups.lines().filter_map(|line| line.split_once(':')?.1.split_once(':'))
+}
+
+/// The processes with which this one divides a share of the processors. One of another pid namespace can be listed as 0.
+/// `None`: it competes with the whole machine, or that is unknown.
+pub fn cpu_processes() -> Option<Vec<u32>> {
+    let groups = std::fs::read_to_string("/proc/self/cgroup").ok()?;
+    let has_cpu = |controllers: &str| controllers.split(',').any(|controller| controller == "cpu");
+    let folder = match controllers_and_paths(&groups).find(|(controllers, _)| has_cpu(controllers)) {
+        Some((_, "/")) => return None,
+        Some((_, path)) => ["/sys/fs/cgroup/cpu".to_owned() + path, "/sys/fs/cgroup/cpu".to_owned()]
+            .into_iter()
+            .find(|folder| Path::new(folder).exists())?,
+        None => controllers_and_paths(&groups)
+            .map(|(_, path)| "/sys/fs/cgroup".to_owned() + path)
+            .find(|folder| Path::new(folder).join("cpu.weight").exists())?,
+    };
+    std::fs::read_to_string(folder + "/cgroup.procs").ok()?.lines().map(|pid| pid.parse().ok()).collect()
 }
 
 #[cfg(test)]

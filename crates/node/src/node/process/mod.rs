@@ -6,7 +6,7 @@ pub mod failure;
 pub mod host_socket;
 pub mod idle;
 pub mod log;
-mod scheduler;
+pub(super) mod scheduler;
 pub mod shutdown;
 pub mod snapshots;
 pub mod standalone;

@@ -49,10 +49,14 @@ pub fn run_first() {
     let thread = rustix::thread::gettid().as_raw_nonzero().get();
     let present = getpriority_process(None).unwrap_or(0);
     let allowed = 20 - getrlimit(Resource::Nice).current.unwrap_or(40).min(40) as i32;
-    let ask = || {
+    try_under_filter(|| {
         let wishes = [NICENESS, allowed.max(NICENESS), present];
         wishes.into_iter().find(|niceness| set_attributes(thread, present.min(*niceness)));
-    };
+    });
+}
+
+/// Runs `ask`, in a child if this process has a filter of system calls. It must make only system calls.
+pub fn try_under_filter(ask: impl Fn()) {
     // SAFETY: no memory is involved.
     let has_filter = unsafe { libc::prctl(libc::PR_GET_SECCOMP) } > 0;
     if has_filter { in_a_child(ask) } else { ask() }
@@ -67,7 +71,7 @@ fn set_attributes(thread: libc::pid_t, niceness: i32) -> bool {
     unsafe { libc::syscall(libc::SYS_sched_setattr, thread, &raw const attributes, 0) == 0 }
 }
 
-/// A filter such as systemd's `SystemCallFilter=~@resources` kills the process that asks. That must not be the node.
+/// A filter such as systemd's `SystemCallFilter=~@resources` kills the process that asks. That must not be this one.
 fn in_a_child(ask: impl Fn()) {
     // SAFETY: without flags this is a fork with no exit signal, so PHP does not see it. The child makes only system
     // calls, and so needs no lock that another thread may hold.
