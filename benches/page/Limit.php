@@ -35,7 +35,7 @@ final class Limit
      */
     public function measure(array $sides, int $rounds): array
     {
-        // This round makes the connections, and most of the counters.
+        // This round makes the connections, and most of the counters. Only its failures count.
         array_walk($sides, fn(Side $side, string $name) => $this->load($side, $name));
         $this->samples = [];
         for ($round = 0; $round < $rounds; $round++) {

@@ -12,6 +12,8 @@ x-host: &host
   restart: unless-stopped
   # process_control_timeout, and time for handing the keys over and for the snapshot.
   stop_grace_period: 30s
+  # If other programs share the container, this lets the node run ahead of busy workers. A rootless engine refuses it.
+  # ulimits: { nice: 30 }
   secrets:
     - ephpm_kv
   configs:

@@ -237,8 +237,8 @@ impl Host {
             access.ensure_node(access.store.clock().now_ms());
             inspect::sample_if_due(&access.store);
         }
-        if real && access.clustered {
-            give_way_to_node(&access.segment);
+        if real && access.clustered && access.sapi.forks() {
+            give_way_to_node(&access.store);
         }
         access.sweep();
     }

@@ -5,12 +5,12 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
+use kv_store::clock::Clock;
 use kv_store::segment::proc_stat::ProcStat;
 use support::fpm::master::{Fpm, Pool};
 use support::fpm::{need_root, plans, start_all};
 use support::{PATIENCE, poll, signal};
 
-const USER_TICKS: usize = 14;
 const NICENESS: usize = 19;
 
 struct Cgroup(PathBuf);
@@ -51,7 +51,9 @@ fn host_beside(others: &[u32]) -> (Fpm, Cgroup) {
 fn niceness_at_a_peak(host: &Fpm) -> u64 {
     let (node, segment) = (host.nodes()[0] as i32, host.segment());
     signal(node, libc::SIGSTOP);
-    (0..9).for_each(|_| segment.annex().delays.note_timer(Duration::from_millis(20), 0));
+    // These delays last until the request has come, however slow the machine is.
+    let later_ms = Clock::System.now_ms() + PATIENCE.as_millis() as u64;
+    (0..9).for_each(|step| segment.annex().delays.note_timer(Duration::from_millis(20), later_ms + 100 * step));
     host.client(0).eval("1");
     signal(node, libc::SIGCONT);
     field(host.workers()[0], NICENESS)
@@ -61,22 +63,24 @@ fn niceness_at_a_peak(host: &Fpm) -> u64 {
 fn workers_give_way_to_a_late_node_and_so_do_their_successors_in_a_cpu_cgroup() {
     let (host, _group) = host_beside(&[]);
     let usual = field(host.master(), NICENESS);
-    assert_eq!(niceness_at_a_peak(&host), usual.max(10));
+    let lowered = 19.min(usual + 10);
+    assert_eq!(niceness_at_a_peak(&host), lowered);
+    assert_eq!(niceness_at_a_peak(&host), lowered);
     assert_eq!(field(host.nodes()[0], NICENESS), usual);
     let first = host.workers()[0];
     signal(first as i32, libc::SIGKILL);
     let next =
         poll("a new worker", PATIENCE, || host.workers().into_iter().find(|it| *it != first).ok_or("none".into()));
     host.client(0).eval("1");
-    assert_eq!(field(next, NICENESS), usual.max(10));
+    assert_eq!(field(next, NICENESS), lowered);
+    poll("the log line", PATIENCE, || {
+        host.log().contains("the workers lower their priority").then_some(()).ok_or(host.log())
+    });
 }
 
 #[test]
-fn workers_keep_their_priority_beside_another_busy_program_in_a_cpu_cgroup() {
-    let mut job = Command::new("sh").args(["-c", "while :; do :; done"]).spawn().expect("a shell");
-    let ticks = || field(job.id(), USER_TICKS);
-    poll("a second of work", PATIENCE, || (ticks() >= 100).then_some(()).ok_or(format!("{} ticks", ticks())));
-    signal(job.id() as i32, libc::SIGSTOP);
+fn workers_keep_their_priority_beside_another_program_in_a_cpu_cgroup() {
+    let mut job = Command::new("sleep").arg("infinity").spawn().expect("a program");
     let (host, _group) = host_beside(&[job.id()]);
     let niceness = niceness_at_a_peak(&host);
     job.kill().and_then(|()| job.wait()).expect("its end");

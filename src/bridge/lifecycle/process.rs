@@ -19,7 +19,7 @@ use kv_store::signals::with_signals_blocked;
 use super::reaper;
 
 /// Name of the process, as `ps -o comm` shows it.
-pub(super) const NAME: &std::ffi::CStr = c"ephpm_kv";
+const NAME: &std::ffi::CStr = c"ephpm_kv";
 
 /// Frees PHP's heap in a child that never returns to PHP. A script may have filled it, and the node may live for weeks.
 pub static FREE_HEAP: OnceLock<fn()> = OnceLock::new();

@@ -2,7 +2,6 @@
 //! one, and hands out the answers.
 
 use std::sync::OnceLock;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use bytes::{Buf, BufMut, BytesMut};
@@ -24,6 +23,12 @@ use crate::bridge::host::SegmentAccess;
 
 /// How often a thread lets others run before it sleeps, at most.
 const YIELDS_MAX: u32 = 100;
+
+/// With up to so many callers on a host, the yields of combining cost more than the messages that it saves.
+const FEW_CALLERS: usize = 4;
+
+/// So many of the callers must have one owner.
+const CROWD_MIN: usize = 3;
 
 /// A yield that takes longer means that other processes are CPU-bound.
 const CPU_BOUND: Duration = Duration::from_millis(2);
@@ -101,9 +106,8 @@ impl SegmentAccess {
         let calls = self.segment.calls();
         let Some(caller) = caller else { return self.ask_alone(connection, call, sent, until) };
         connection.cell = caller.cell();
-        // With fewer callers, most messages would have one call, and the others would spin in vain.
-        let owners = self.segment.table().members_live.load(Ordering::Relaxed).saturating_sub(1);
-        let is_crowd = calls.asking() as usize > processors().max(2 * owners as usize);
+        let is_crowd = calls.asking() as usize > processors().max(FEW_CALLERS)
+            && caller.is_one_of(CROWD_MIN, connection.owner.origin);
         let is_busy = self.segment.annex().delays.is_busy();
         if !(is_crowd && !is_busy && calls.may_spin(self.store.clock().now_ms())) {
             return self.ask_alone(connection, call, sent, until);
@@ -144,8 +148,7 @@ impl SegmentAccess {
         }
     }
 
-    /// Like [`Self::ask_together`], when no request waits to be taken along: each asking thread has a processor, or they
-    /// do not spin. Also when all cells are in use.
+    /// Like [`Self::ask_together`], in a message of its own.
     fn ask_alone(
         &self,
         connection: &mut OwnerConnection,
@@ -257,7 +260,7 @@ impl SegmentAccess {
     }
 }
 
-/// More threads than these that ask are many.
+/// The processors that this process may use.
 pub(super) fn processors() -> usize {
     static COUNT: OnceLock<usize> = OnceLock::new();
     *COUNT.get_or_init(|| {

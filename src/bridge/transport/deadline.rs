@@ -82,7 +82,7 @@ impl Patience for Deadline<'_> {
     }
 
     fn may_spin(self) -> bool {
-        // The node needs a processor too.
+        // With more callers, a spinning one would keep the others or the node from a processor.
         let has_processor = self.access.segment.calls().asking() as usize <= processors().div_ceil(2);
         has_processor && !self.access.segment.annex().delays.is_busy()
     }

@@ -428,7 +428,7 @@ impl Replicator {
         if self.follows_missed_batch(peer, &batch) {
             return Response::Voided;
         }
-        // This comes first, because it loads the terms of all slots into the processor's cache at the same time.
+        // This comes first, because it loads the terms of the batch's slots into the cache, all at the same time.
         let is_last_owner = self.is_last_owner(peer, &batch);
         let (mut full, mut no_room, mut is_busy) = (Vec::new(), false, false);
         for (place, copy) in (0..).zip(self.store.preloading(&batch.copies)) {

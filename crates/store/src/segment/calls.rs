@@ -263,14 +263,28 @@ impl CellGuard<'_> {
         self.state().load(Ordering::Relaxed) & !(PHASE | SLEEPS)
     }
 
+    /// Whether at least so many `threads`, this one among them, ask the host of segment `owner`. It is an estimate.
+    pub fn is_one_of(&self, threads: usize, owner: u64) -> bool {
+        self.begin(owner);
+        let asking = self.calls.asking.load(Ordering::Relaxed);
+        let cells = self.calls.cells.iter().enumerate().filter(|(index, _)| asking >> index & 1 != 0);
+        cells.filter(|(_, cell)| cell.owner.load(Ordering::Relaxed) == owner).take(threads).count() == threads
+    }
+
+    /// Begins a call to the host of segment `owner`, and returns its number.
+    fn begin(&self, owner: u64) -> u32 {
+        let number = self.number().wrapping_add(NUMBER);
+        // Invalidate the cell's previous call. A combiner that sees the new owner or time must fail to take that one.
+        self.state().store(number | FREE, Ordering::Release);
+        self.calls.cells[self.cell].owner.store(owner, Ordering::Release);
+        number
+    }
+
     /// Leaves a request of at most [`REQUEST_MAX`] bytes for the host of segment `owner`. After `until_ms` (coarse
     /// monotonic milliseconds) no combiner will take it.
     pub fn ask(&self, owner: u64, until_ms: u64, request: &[u8]) {
-        let number = self.number().wrapping_add(NUMBER);
+        let number = self.begin(owner);
         let cell = &self.calls.cells[self.cell];
-        // Invalidate the cell's previous call. A combiner that sees the new owner or time must fail to take that one.
-        cell.state.store(number | FREE, Ordering::Release);
-        cell.owner.store(owner, Ordering::Release);
         cell.until_ms.store(until_ms, Ordering::Release);
         cell.request.set(number, request);
         cell.state.store(number | WAITING, Ordering::Release);
@@ -369,6 +383,14 @@ mod tests {
         let mut all = Vec::new();
         caller.take(OWNER, 0, |ticket, request| all.push((ticket, request.to_vec())));
         all
+    }
+
+    #[test]
+    fn only_the_callers_of_one_owner_are_a_crowd() {
+        let calls = calls();
+        let callers = [0, 1, 2, 3].map(|near| calls.enter(near).unwrap());
+        let crowds = callers.iter().zip([OWNER, OWNER + 1, OWNER, OWNER]).map(|(it, owner)| it.is_one_of(3, owner));
+        assert_eq!(crowds.collect::<Vec<_>>(), [false, false, false, true]);
     }
 
     #[test]

@@ -34,21 +34,24 @@ fn controllers_and_paths(groups: &str) -> impl Iterator<Item = (&str, &str)> {
     groups.lines().filter_map(|line| line.split_once(':')?.1.split_once(':'))
 }
 
-/// The processes with which this one divides a share of the processors. One of another pid namespace can be listed as 0.
+/// The processes with which this one divides a share of the processors. One of another pid namespace is 0, or missing.
 /// `None`: it competes with the whole machine, or that is unknown.
 pub fn cpu_processes() -> Option<Vec<u32>> {
-    let groups = std::fs::read_to_string("/proc/self/cgroup").ok()?;
-    let has_cpu = |controllers: &str| controllers.split(',').any(|controller| controller == "cpu");
-    let folder = match controllers_and_paths(&groups).find(|(controllers, _)| has_cpu(controllers)) {
-        Some((_, "/")) => return None,
-        Some((_, path)) => ["/sys/fs/cgroup/cpu".to_owned() + path, "/sys/fs/cgroup/cpu".to_owned()]
-            .into_iter()
-            .find(|folder| Path::new(folder).exists())?,
-        None => controllers_and_paths(&groups)
-            .map(|(_, path)| "/sys/fs/cgroup".to_owned() + path)
-            .find(|folder| Path::new(folder).join("cpu.weight").exists())?,
+    let groups_of = |pid: u32| std::fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap_or_default();
+    let groups = groups_of(std::process::id());
+    let Some(group) = cpu_group_of_version_1(&groups) else {
+        let mut folders = controllers_and_paths(&groups).map(|(_, path)| format!("/sys/fs/cgroup{path}"));
+        let folder = folders.find(|folder| Path::new(folder).join("cpu.weight").exists())?;
+        return std::fs::read_to_string(folder + "/cgroup.procs").ok()?.lines().map(|pid| pid.parse().ok()).collect();
     };
-    std::fs::read_to_string(folder + "/cgroup.procs").ok()?.lines().map(|pid| pid.parse().ok()).collect()
+    // In a container the path is the host's, so the group's folder is unknown.
+    let pids = std::fs::read_dir("/proc").ok()?.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
+    (group != "/").then(|| pids.filter(|pid| cpu_group_of_version_1(&groups_of(*pid)) == Some(group)).collect())
+}
+
+fn cpu_group_of_version_1(groups: &str) -> Option<&str> {
+    let has_cpu = |controllers: &str| controllers.split(',').any(|controller| controller == "cpu");
+    controllers_and_paths(groups).find_map(|(controllers, path)| has_cpu(controllers).then_some(path))
 }
 
 #[cfg(test)]

@@ -48,8 +48,8 @@ pub struct Delays {
     silent: [AtomicU64; MEMBERS_MAX / 64],
     /// The moving average of the lateness of the node's timer, in microseconds.
     lateness_us: AtomicU32,
-    /// 1 once a worker has lowered its priority for the node. Earlier layouts have padding here.
-    pub workers_give_way: AtomicU32,
+    /// The process whose workers lower their priority for the node; 0: none. Earlier layouts have padding here.
+    pub master_giving_way: AtomicU32,
 }
 
 impl Delays {
