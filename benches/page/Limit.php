@@ -4,6 +4,7 @@ declare(strict_types=1);
 
 namespace Bench;
 
+use Network;
 use Scenario;
 use Side;
 
@@ -25,7 +26,7 @@ final class Limit
     private array $samples = [];
     private int $failures = 0;
 
-    public function __construct(private Scenario $scenario)
+    public function __construct(private Scenario $scenario, private Network $network)
     {
     }
 
@@ -37,8 +38,10 @@ final class Limit
     {
         // This round makes the connections, and most of the counters. Only its failures count.
         array_walk($sides, fn(Side $side, string $name) => $this->load($side, $name));
-        $this->samples = [];
+        $this->samples = $roundTrips = [];
         for ($round = 0; $round < $rounds; $round++) {
+            $this->network->calibrate();
+            $roundTrips[] = $this->network->roundTrip();
             array_walk($sides, fn(Side $side, string $name) => $this->load($side, $name));
             for ($page = 0; $page < self::PAGES_IN_A_ROUND; $page++) {
                 foreach ($sides as $name => $side) {
@@ -48,6 +51,7 @@ final class Limit
                 }
             }
         }
+        $this->scenario->checkedRoundTrip(median($roundTrips));
         return ['samples' => $this->samples, 'failures' => $this->failures];
     }
 

@@ -45,6 +45,7 @@ final class Uses
         $roundTrips = [];
         while (count($roundTrips) < $rounds) {
             $this->connect();
+            $this->network->calibrate();
             $roundTrips[] = $this->network->roundTrip();
             foreach (self::all() as $use => $parts) {
                 $this->time($use, $parts);

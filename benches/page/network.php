@@ -96,6 +96,8 @@ final class Network
     private $relay;
     /** @var list<resource> */
     private array $relayPipes = [];
+    /** The microseconds that the relay adds to a round trip. */
+    private float $delay = DELAYED_ROUND_TRIP_US;
 
     public function __construct(int $hosts, Scenario $scenario)
     {
@@ -111,7 +113,7 @@ final class Network
         }
         [$this->pingClient, $this->pingServer] = $this->take(2);
         $this->pingServer->start(...$this->ping('serve'));
-        $scenario->isDelayed && $this->calibrateRelay();
+        $this->calibrate();
     }
 
     /** @return list<NetworkHost> */
@@ -154,12 +156,17 @@ final class Network
         fgets($this->relayPipes[1]) ?: throw new RuntimeException('the relay did not start');
     }
 
-    /** Shortens the relay's delay by the time that the kernel and the relay take themselves. */
-    private function calibrateRelay(): void
+    /** Shortens the relay's delay by the time that the kernel and the relay take themselves. That time changes during a run. */
+    public function calibrate(): void
     {
-        $this->delayBy(DELAYED_ROUND_TRIP_US);
-        // A busy machine only adds time. If that counted as excess, the link would have too short a delay later.
-        $excess = min(array_map(fn(): float => $this->roundTrip(), range(1, 5))) - DELAYED_ROUND_TRIP_US;
-        $this->delayBy(max(0, DELAYED_ROUND_TRIP_US - $excess));
+        if ($this->relayPipes === []) {
+            return;
+        }
+        // A processor wakes more slowly from a longer sleep, so one measurement does not tell that time.
+        for ($step = 0; $step < 6; $step++) {
+            $this->delayBy($this->delay);
+            $this->delay = max(0, $this->delay + (DELAYED_ROUND_TRIP_US - $this->roundTrip()) / 2);
+        }
+        $this->delayBy($this->delay);
     }
 }

@@ -33,8 +33,7 @@ if ($scenario->comparesUses) {
     exit;
 }
 if ($scenario->isLimit) {
-    $scenario->checkedRoundTrip($network->roundTrip());
-    echo json_encode((new Bench\Limit($scenario))->measure($sides, $rounds), JSON_THROW_ON_ERROR);
+    echo json_encode((new Bench\Limit($scenario, $network))->measure($sides, $rounds), JSON_THROW_ON_ERROR);
     exit;
 }
 if ($scenario->isFull) {
@@ -60,6 +59,7 @@ $extras = array_keys(EXTRA_PARTS);
 $measurement = new Measurement($sides, $sides[OURS]->hasAllowance() ? $extras : array_values(array_diff($extras, ['allowance'])));
 [$stolenBefore, $allBefore] = stolen_and_all_ticks();
 for ($roundTrips = []; count($roundTrips) < $rounds;) {
+    $network->calibrate();
     $roundTrips[] = $network->roundTrip();
     $measurement->round();
 }

@@ -90,7 +90,7 @@ final class Scenario
     public function checkedRoundTrip(float $measured): float
     {
         if ($this->isDelayed && $measured < 0.8 * DELAYED_ROUND_TRIP_US) {
-            throw new RuntimeException(sprintf('the delayed link has a round trip of only %.0f us: the machine was busy at the start', $measured));
+            throw new RuntimeException(sprintf('the delayed link has a round trip of only %.0f us: the machine was busy', $measured));
         }
         return $measured;
     }
