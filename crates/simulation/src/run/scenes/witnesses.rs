@@ -1,6 +1,8 @@
 //! Three of seven hosts confirm a lock. A takeover finds it on any of them, or flags the slot.
 
+use bytes::Bytes;
 use kv_node::caller::may_have_been_lost;
+use kv_store::kind::Kind;
 use kv_store::segment::unwitnessed::REMEMBERED_MS;
 
 use super::stage::{SPREAD_MS, Stage, Traffic};
@@ -103,6 +105,27 @@ fn without_the_partner_a_lock_needs_a_quorum() {
         let (mut stage, hosts) = Stage::of_seven(|_| {});
         assert_eq!(stage.locks_within(&[&hosts[..1], &hosts[2..2 + others]].concat()), is_granted);
     }
+}
+
+/// A release makes no second holder. But if the next owner lacks it, nobody gets the free lock.
+#[test]
+fn of_five_hosts_the_owner_and_the_caller_confirm_no_release_alone() {
+    let mut stage = Stage::of(5);
+    let call_directly = |stage: &mut Stage, op| {
+        stage.run.call(1, 0, op);
+        stage.run.hosts[1].process.as_mut().expect("a node").inbox[0].2 = true;
+        stage.result()
+    };
+    let swap = |expected, new| Op::Cas { expected, new, ttl_ms: None, kind: Some(Kind::Lock) };
+    let holder = || Some(Bytes::from_static(b"first"));
+    // This also opens the direct connection.
+    assert_eq!(call_directly(&mut stage, swap(None, holder())), Ret::Done(true));
+    stage.run.pass(SPREAD_MS);
+    stage.cut(&[0, 1], &[2, 3, 4], Traffic::All);
+    let is_released = call_directly(&mut stage, swap(holder(), None)) == Ret::Done(true);
+    stage.play(Fault::KillHost, &[0, 1]);
+    let owner = stage.until_owned_among(&[2, 3, 4]);
+    assert_eq!(stage.lock(owner, "second"), is_released);
 }
 
 #[test]
