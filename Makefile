@@ -156,7 +156,7 @@ bench: $(MODULE) setup-bench $(if $(EPHPM_KV_BENCH_ONLY),,bench-page)
 	@[ -n "$$EPHPM_KV_BENCH_ONLY" ] || php -n benches/join.php $(CURDIR)/$(MODULE) 250000 1000000
 
 # A whole page on php-fpm hosts, beside Redis 8 and Valkey 9. Needs root and about five minutes.
-# EPHPM_KV_BENCH_SCENARIOS=3,5-delay,peak picks scenarios, and =limit,uses prints the tables of the README; more in benches/page.php.
+# EPHPM_KV_BENCH_SCENARIOS=3,5-delay,peak picks scenarios, and =limit,uses prints the README's tables; more in benches/page.php.
 bench-page: $(MODULE) setup-bench
 	@if [ "$$(id -u)" = 0 ]; then php -n benches/page.php $(CURDIR)/$(MODULE); \
 		else echo 'The page needs root for its network namespaces: it is left out.'; fi
