@@ -4,7 +4,7 @@
 
 use std::hint::black_box;
 
-use bytes::{Bytes, BytesMut};
+use bytes::BytesMut;
 use criterion::{BatchSize, Criterion, criterion_group, criterion_main};
 use kv_net::wire::message::{Call, Request};
 use kv_net::wire::{decode_frame, decode_request, encode_request};

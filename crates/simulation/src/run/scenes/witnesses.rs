@@ -7,6 +7,7 @@ use kv_store::segment::unwitnessed::REMEMBERED_MS;
 
 use super::stage::{SPREAD_MS, Stage, Traffic};
 use super::*;
+use crate::history::Ret;
 
 const HOSTS: usize = 7;
 
