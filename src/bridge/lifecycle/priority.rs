@@ -1,8 +1,8 @@
 //! Lowers the priority of a server's workers, so that a node without privileges gets a processor. See
 //! `docs/design/load.md`.
 
-use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use kv_node::try_under_filter;
 use kv_store::segment::proc_stat::ProcStat;
@@ -20,19 +20,23 @@ const PARENT: usize = 4;
 /// In a container, this process may only reap the others.
 const INIT: u32 = 1;
 
-static HAS_LOOKED: AtomicBool = AtomicBool::new(false);
+/// Another program in the cgroup may end, so a worker looks again after so many milliseconds.
+const LOOK_EVERY_MS: u64 = 10_000;
+
+/// In coarse monotonic milliseconds.
+static NEXT_LOOK_MS: AtomicU64 = AtomicU64::new(0);
 static HAS_GIVEN_WAY: AtomicBool = AtomicBool::new(false);
 
 /// Call it in a forked worker, when a request begins. Only root could take the change back.
 pub(crate) fn give_way_to_node(store: &Store) {
     let delays = &store.segment().annex().delays;
     let master = std::os::unix::process::parent_id;
-    let is_at_peak = delays.is_busy() && delays.are_lasting(store.clock().now_ms());
-    if is_at_peak
-        && !HAS_LOOKED.swap(true, Relaxed)
-        && only_node_gains(master(), store.segment().table().node_pid.load(Relaxed))
-    {
-        delays.master_giving_way.store(master(), Relaxed);
+    let now_ms = store.clock().now_ms();
+    if delays.is_busy() && delays.are_lasting(now_ms) && now_ms >= NEXT_LOOK_MS.load(Relaxed) {
+        NEXT_LOOK_MS.store(now_ms + LOOK_EVERY_MS, Relaxed);
+        if only_node_gains(master(), store.segment().table().node_pid.load(Relaxed)) {
+            delays.master_giving_way.store(master(), Relaxed);
+        }
     }
     // All workers follow the first, so that none outweighs the others.
     let giving_way = delays.master_giving_way.load(Relaxed);

@@ -92,12 +92,13 @@ fn in_a_child(ask: impl Fn()) {
 pub async fn watch(segment: Arc<Segment>) {
     let mut cpu_wait = CpuWait::open();
     let mut tick = every(WATCH_EVERY);
-    let mut reported = 0;
+    let giving_way = || segment.annex().delays.master_giving_way.load(Ordering::Relaxed);
+    let mut reported = giving_way();
     loop {
         tick.tick().await;
         cpu_wait.publish(&segment);
         leave_session_if_busy(&segment);
-        let master = segment.annex().delays.master_giving_way.load(Ordering::Relaxed);
+        let master = giving_way();
         if std::mem::replace(&mut reported, master) != master {
             tracing::warn!(master, "the workers lower their priority, because the node waits for a processor");
         }
