@@ -37,12 +37,16 @@ final class Limit
     public function measure(array $sides, int $rounds): array
     {
         // This round makes the connections, and most of the counters. Only its failures count.
-        array_walk($sides, fn(Side $side, string $name) => $this->load($side, $name));
+        foreach ($sides as $name => $side) {
+            $this->load($side, $name);
+        }
         $this->samples = $roundTrips = [];
         for ($round = 0; $round < $rounds; $round++) {
             $this->network->calibrate();
             $roundTrips[] = $this->network->roundTrip();
-            array_walk($sides, fn(Side $side, string $name) => $this->load($side, $name));
+            foreach ($sides as $name => $side) {
+                $this->load($side, $name);
+            }
             for ($page = 0; $page < self::PAGES_IN_A_ROUND; $page++) {
                 foreach ($sides as $name => $side) {
                     $side->worker($page)->send('limit.php', ['ns' => 0]);
@@ -73,10 +77,13 @@ final class Limit
     /** All workers count without a pause. */
     private function load(Side $side, string $name): void
     {
-        $used = static fn(): float => $side->counters()['cpu'] + array_sum(array_map(processor_time(...), $side->workerProcesses())) / 1e3;
+        $ofWorkers = static fn(): int => array_sum(array_map(processor_time(...), $side->workerProcesses()));
+        $used = static fn(): float => $side->counters()['cpu'] + $ofWorkers() / 1e3;
         $before = $used();
-        $turns = range(0, $this->scenario->workers - 1);
-        array_walk($turns, static fn(int $turn) => $side->worker($turn)->send('limit.php', ['ns' => self::LOAD_NS]));
+        $turns = array_keys($side->workerProcesses());
+        foreach ($turns as $turn) {
+            $side->worker($turn)->send('limit.php', ['ns' => self::LOAD_NS]);
+        }
         $calls = array_sum(array_map(fn(int $turn): int => $this->receive($side, $turn)['calls'], $turns));
         usleep(self::SETTLE_US);
         $this->samples['rate'][$name][] = $calls / (self::LOAD_NS / 1e9);
@@ -86,6 +93,7 @@ final class Limit
     /** @return array{calls: int, failures: int, time: float} */
     private function receive(Side $side, int $turn): array
     {
+        /** @var array{calls: int, failures: int, time: float} $response */
         $response = $side->worker($turn)->receive();
         $this->failures += $response['failures'];
         return $response;

@@ -4,7 +4,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use bytes::{Bytes, BytesMut};
+use bytes::BytesMut;
 use kv_store::record::{Body, Incarnation, KeyBuf, KeyState, Stamp, State, Term};
 use kv_store::store::{Op, Outcome};
 use parking_lot::Mutex;
