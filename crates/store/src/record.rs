@@ -257,6 +257,11 @@ impl State {
         matches!(self.body, Body::Tombstone(_))
     }
 
+    /// Whether this is a value without its bytes.
+    pub fn is_placeholder(&self) -> bool {
+        matches!(self.body, Body::Placeholder { .. })
+    }
+
     /// Whether this is a diverged set or delete.
     pub fn awaits_replay(&self) -> bool {
         self.diverged.is_some_and(|diverged| diverged.sets || self.is_tombstone())

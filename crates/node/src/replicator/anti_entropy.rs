@@ -4,9 +4,9 @@
 //! the same two digests, nothing has changed in between and the copy is wrong. The host then pulls the slot again:
 //!
 //! - If the owner lacks a key whose copy has the owner's term, the owner has ended it. The host drops the copy.
-//! - If the owner lacks a key of another term, it never received the key. The host offers it, unless it is a
-//!   placeholder.
+//! - If the owner lacks a key of another term, it never received the key. The host offers it.
 //! - If a state or tombstone is newer than the owner's, the host offers it.
+//! - A placeholder is dropped, and never offered: a host that has the bytes offers those.
 //! - If a counter has a departed host's share that the owner lacks, the host offers it. The takeover may have happened
 //!   while this host was absent or paused.
 //! - The owner's own share of a former incarnation follows the owner's state. If the owner lacks it, it has ended.
@@ -245,8 +245,13 @@ impl Replicator {
                 repaired += u64::from(self.repair_copy(&copy, origin));
                 let term = self.peers.table().term(placement::slot(copy.key.as_key().name));
                 let more = self.store.outranks(&copy, term).or_else(|| self.store.beyond(&copy, origin));
-                if let Some(state) = more {
-                    offers.push(KeyState { key: copy.key.clone(), state });
+                match more {
+                    Some(state) if state.is_placeholder() => {
+                        self.store.drop_copy(copy.key.as_key());
+                        repaired += u64::from(self.store.apply_copy(&copy, true) == Applied::Stored);
+                    }
+                    Some(state) => offers.push(KeyState { key: copy.key.clone(), state }),
+                    None => {}
                 }
                 known.insert(copy.key);
             }
@@ -306,9 +311,7 @@ impl Replicator {
                 if matches!(copy.state.body, Body::Tombstone(_)) || self.store.is_pending(key) {
                     continue;
                 }
-                // A placeholder is not offered: a host with the bytes offers those.
-                let is_placeholder = matches!(copy.state.body, Body::Placeholder { .. });
-                if is_placeholder || copy.state.term == table.term(placement::slot(key.name)) {
+                if copy.state.is_placeholder() || copy.state.term == table.term(placement::slot(key.name)) {
                     dropped += u64::from(self.store.drop_copy(key));
                 } else {
                     offers.push(copy);
@@ -340,7 +343,7 @@ impl Replicator {
         let holds_lease = table.holds_lease(self.store.clock().now_ms());
         for copy in copies {
             let key = copy.key.as_key();
-            let whole = !matches!(copy.state.body, Body::Placeholder { .. });
+            let whole = !copy.state.is_placeholder();
             let slot = placement::slot(key.name);
             if let Err(refusal) = self.peers.end_if_outlived(&self.store, &copy) {
                 return refusal.into();

@@ -503,3 +503,21 @@ fn a_host_that_awaits_its_verdict_tells_its_own_side_no_horizon_of_the_other() {
     stage.never_for(GOES_ON_MS, "n1 gives its copies up", |it| it.table(1).is_isolated());
     assert_ends_as(&mut stage, None);
 }
+
+/// A takeover asks no client, and after a failover it raises no term. So only anti-entropy can end that placeholder.
+#[test]
+fn after_a_failover_a_client_gives_up_the_placeholder_of_a_write_that_has_died() {
+    let mut stage = Stage::empty(3);
+    stage.run.hosts[3].client = true;
+    stage.place_key(&[0, 1, 2]);
+    stage.bring_up(&[0, 1, 2, 3]);
+    stage.set(0, b"old");
+    stage.until_all_have("old");
+    stage.cut(SMALL, LARGE, Traffic::All);
+    stage.set(0, BYTES);
+    stage.until("the client has a placeholder", |it| it.has_placeholder(3));
+    stage.play(Fault::KillHost, LARGE);
+    stage.run.pass(GOES_ON_MS);
+    fail_over(&mut stage, SMALL);
+    stage.within(40_000, "the client has its owner's value", |it| it.has(2, b"old") && it.has(3, b"old"));
+}
