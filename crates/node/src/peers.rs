@@ -810,6 +810,7 @@ fn publish(segment: &Segment, member: &Member) -> Option<u16> {
     let cell = table.member(index);
     let same_generation = known.is_some() && cell.generation.load(Ordering::Acquire) == member.info.generation;
     segment.annex().zones[usize::from(index)].store(Zone::of_voter(member.info.voter_id).0, Ordering::Relaxed);
+    segment.annex().is_joining[usize::from(index)].store((member.phase == Phase::Joining).into(), Ordering::Relaxed);
     cell.node_id.set(&member.info.node_id);
     cell.address.set(&member.info.address.to_string());
     cell.origin.store(member.info.origin, Ordering::Release);

@@ -13,14 +13,18 @@ use kv_store::zone::Zone;
 
 use super::SessionHost;
 
-/// Whether only the owner and the replicas would know of `key`, and none of them answers.
+/// Whether only the owner and the replicas would know of `key`, one of them is silent, and none can answer for it.
 pub(super) fn are_out_of_reach(host: &impl SessionHost, key: Key<'_>) -> bool {
-    let table = host.store().segment().table();
+    let segment = host.store().segment();
+    let Some(keepers) = indices(host, key).filter(|_| !segment.table().is_complete()) else { return false };
     // After a start of all hosts, none gives a session away before the verdict on its snapshot.
-    let is_waiting = host.store().segment().annex().position.wake() == WakeState::Waiting;
+    if segment.annex().position.wake() == WakeState::Waiting {
+        return true;
+    }
     // A silent replica gets only pings, so its circuit breaker opens later than that of the owner.
-    let are_silent = |all: Vec<u16>| is_waiting || !all.iter().any(|it| table.member(*it).answers());
-    !table.is_complete() && indices(host, key).is_some_and(are_silent)
+    let answers = |index: &u16| segment.table().member(*index).answers();
+    let has_joined = |index: &u16| segment.annex().is_joining[usize::from(*index)].load(Relaxed) == 0;
+    !keepers.iter().all(answers) && !keepers.iter().filter(|it| answers(it)).any(has_joined)
 }
 
 /// Whether a lock on `key` needs the owner and all replicas, and one of them answers no pings.

@@ -122,8 +122,8 @@ pub struct Annex {
     pub outcomes: [AtomicU64; CallOutcome::LABELS.len()],
     /// 1 while the node is about to send a lock that a thread has changed.
     pub(super) has_rung_for_lock: AtomicU32,
-    /// Keeps the later fields where layout 9 has them.
-    _unused: [AtomicU16; MEMBERS_MAX],
+    /// By index of the table: 1 while that member is joining, and so may lack the keys that it is to keep.
+    pub is_joining: [AtomicU16; MEMBERS_MAX],
     /// The prefixes that drains cover.
     pub(crate) covers: Covers,
     /// The delays that timeouts follow.

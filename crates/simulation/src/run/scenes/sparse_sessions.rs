@@ -69,3 +69,15 @@ fn a_session_that_has_expired_opens_empty_while_a_replica_answers() {
     stage.play(Fault::KillHost, &[0]);
     assert_eq!(stage.visit(2), Ok(None));
 }
+
+#[test]
+fn an_owner_that_has_restarted_empty_does_not_answer_for_a_silent_replica() {
+    let mut stage = Stage::with_a_session_that_n2_lacks();
+    stage.cut(&[1], &[0, 2], Traffic::All);
+    stage.play(Fault::KillHost, &[0]);
+    stage.play(Fault::Start, &[0]);
+    let answers = |it: &Stage| it.table(2).index_of("n0").is_some_and(|index| it.table(2).member(index).answers());
+    stage.until("n2 has lost n1", |it| it.sees(2, 1).is_none());
+    stage.until("the new n0 answers", |it| it.sees(2, 0) == Some(Phase::Joining) && answers(it));
+    assert_eq!(stage.visit(2), Err(SessionRefusal::Unreachable));
+}
