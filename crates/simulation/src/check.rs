@@ -207,12 +207,13 @@ pub fn agreement(run: &Run) -> Result<(), String> {
     let ttl_apart = if run.plan.troubles.is_empty() { TTL_APART_MS } else { TTL_HELD_MS };
     for key in 0..run.workload.keys.len() {
         let Some((first_place, (first, first_ttl))) = whole(run, key) else { return Ok(()) };
+        let may_lack_bytes = awaited || reads_as_missing(run, key);
         for (place, (other, ttl)) in keepers(run, key).map(|(place, machine)| (place, read(machine, run, key))) {
             let apart = first_ttl.unwrap_or(0).abs_diff(ttl.unwrap_or(0));
             let is_placeholder =
                 matches!((&first, &other), (Seen::Bytes(all), Seen::Placeholder(len)) if all.len() == *len as usize);
             if other != first && !is_placeholder
-                || matches!(first, Seen::Placeholder(_)) && !awaited
+                || matches!(first, Seen::Placeholder(_)) && !may_lack_bytes
                 || ttl.is_some() != first_ttl.is_some()
                 || apart > ttl_apart
             {
@@ -224,6 +225,12 @@ pub fn agreement(run: &Run) -> Result<(), String> {
         }
     }
     Ok(())
+}
+
+/// Whether the owner has ended its search for the key's bytes after a failover. The placeholder then stays.
+fn reads_as_missing(run: &Run, key: usize) -> bool {
+    let slot = run.workload.keys[key].slot;
+    run.running().any(|(host, _, process)| run.holds(host.place, slot) && process.node.peers.are_bytes_away(slot))
 }
 
 /// The member of the view that owns `slot`, as this host has it.

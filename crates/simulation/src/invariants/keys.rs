@@ -176,6 +176,10 @@ impl Check<'_> {
         let decided = &self.history.decided;
         let must_stay: Vec<&Bytes> = decided.iter().filter(|it| excuse(it).is_none()).map(|it| &it.word).collect();
         let exception = decided.iter().find_map(excuse).filter(|_| has_words(state, must_stay.iter().copied()));
+        if exception.is_none() && run.awaits_end_of_stopped_cluster() {
+            // The end of each host repeats this check.
+            return;
+        }
         let what = format!("the owner n{place} has {state:?} after {must_stay:?}");
         self.fail_unless(exception, Invariant::DecidedStays, what);
     }

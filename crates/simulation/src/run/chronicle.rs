@@ -7,6 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use kv_net::cluster::{Phase, Voter, Voters};
+use kv_node::internals::Node;
+use kv_node::lifecycle::StopStep;
 use kv_store::segment::table::NodeState;
 
 use super::Run;
@@ -155,6 +157,13 @@ impl Run {
         if has_stopped && have_all_closed {
             self.note_disturbance();
         }
+    }
+
+    /// Whether all members have stopped, and one that has cast its last vote is still saying goodbye. A new cluster can
+    /// begin in that time, before the chronicle has the loss of the old one.
+    pub fn awaits_end_of_stopped_cluster(&self) -> bool {
+        let has_voted = |node: &Node| node.state().has_reached(StopStep::Ended);
+        self.chronicle.has_cluster_stopped && self.members().any(|(.., process)| has_voted(&process.node))
     }
 
     fn note_votes(&mut self) {
