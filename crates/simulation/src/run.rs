@@ -238,7 +238,18 @@ impl Run {
 
     /// Begins a call in a new thread.
     fn call(&mut self, place: HostIndex, key: usize, op: Op) {
+        self.call_with(Thread::new(place, 1, Random::new(0)), key, op);
+    }
+
+    /// Like [`Self::call`], by a thread that asks the owner itself.
+    fn call_directly(&mut self, place: HostIndex, key: usize, op: Op) {
         let mut thread = Thread::new(place, 1, Random::new(0));
+        thread.is_direct = true;
+        self.call_with(thread, key, op);
+    }
+
+    fn call_with(&mut self, mut thread: Thread, key: usize, op: Op) {
+        let place = thread.place;
         // A stopped node does not move its machine's clock.
         self.hosts[place].machine.as_ref().inspect(|machine| machine.set_time(self.now));
         thread.call(self.now, key, op, &mut self.hosts[place], &mut self.workload);

@@ -24,10 +24,7 @@ impl Deploy {
     }
 
     fn begin(&mut self, place: HostIndex, op: Op) {
-        let mut thread = Thread::new(place, 1, Random::new(0));
-        thread.is_direct = true;
-        thread.call(self.run.now, 0, op, &mut self.run.hosts[place], &mut self.run.workload);
-        self.run.threads.push(thread);
+        self.run.call_directly(place, 0, op);
     }
 
     /// Whether the call of this number succeeds.

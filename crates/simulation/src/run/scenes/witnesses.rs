@@ -113,8 +113,7 @@ fn without_the_partner_a_lock_needs_a_quorum() {
 fn of_five_hosts_the_owner_and_the_caller_confirm_no_release_alone() {
     let mut stage = Stage::of(5);
     let call_directly = |stage: &mut Stage, op| {
-        stage.run.call(1, 0, op);
-        stage.run.hosts[1].process.as_mut().expect("a node").inbox[0].2 = true;
+        stage.run.call_directly(1, 0, op);
         stage.result()
     };
     let swap = |expected, new| Op::Cas { expected, new, ttl_ms: None, kind: Some(Kind::Lock) };
