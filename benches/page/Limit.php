@@ -77,9 +77,7 @@ final class Limit
     /** All workers count without a pause. */
     private function load(Side $side, string $name): void
     {
-        $ofWorkers = static fn(): int => array_sum(array_map(processor_time(...), $side->workerProcesses()));
-        $used = static fn(): float => $side->counters()['cpu'] + $ofWorkers() / 1e3;
-        $before = $used();
+        $before = $side->processorTime();
         $turns = array_keys($side->workerProcesses());
         foreach ($turns as $turn) {
             $side->worker($turn)->send('limit.php', ['ns' => self::LOAD_NS]);
@@ -87,7 +85,7 @@ final class Limit
         $calls = array_sum(array_map(fn(int $turn): int => $this->receive($side, $turn)['calls'], $turns));
         usleep(self::SETTLE_US);
         $this->samples['rate'][$name][] = $calls / (self::LOAD_NS / 1e9);
-        $this->samples['cpu'][$name][] = ($used() - $before) / $calls;
+        $this->samples['cpu'][$name][] = ($side->processorTime() - $before) / $calls;
     }
 
     /** @return array{calls: int, failures: int, time: float} */

@@ -17,7 +17,7 @@ require __DIR__ . '/Limit.php';
 [$module, $scenario, $rounds] = begin_isolated();
 
 $programs = newer_redis_programs() ?: ['Redis' => 'redis-server'];
-$programs = $scenario->comparesUses || $scenario->isLimit ? array_slice($programs, 0, 1) : $programs;
+$programs = $scenario->isHeadline ? array_slice($programs, 0, 1) : $programs;
 $network = new Network($scenario->hosts + count($programs) * ($scenario->hosts + 1), $scenario);
 $sides = [OURS => Side::ours($network, $scenario, $module)];
 foreach ($programs as $name => $program) {

@@ -63,6 +63,8 @@ final class Scenario
     public readonly bool $isPeak;
     public readonly bool $comparesUses;
     public readonly bool $isLimit;
+    /** It is one of the README's tables, which compare with one Redis and have no parts of the page. */
+    public readonly bool $isHeadline;
     public readonly int $workers;
 
     public function __construct(public readonly string $name)
@@ -70,7 +72,8 @@ final class Scenario
         $this->isPeak = $name === 'peak';
         $this->comparesUses = str_ends_with($name, '-uses');
         $this->isLimit = str_ends_with($name, '-limit');
-        $form = $this->comparesUses || $this->isLimit ? '/^(1|3|5|10|24)(-delay)?-(?:uses|limit)$/' : '/^([135])(-delay)?(-full)?$/';
+        $this->isHeadline = $this->comparesUses || $this->isLimit;
+        $form = $this->isHeadline ? '/^(1|3|5|10|24)(-delay)?-(?:uses|limit)$/' : '/^([135])(-delay)?(-full)?$/';
         if (!preg_match($form, $this->isPeak ? '3' : $name, $found, PREG_UNMATCHED_AS_NULL)) {
             throw new InvalidArgumentException("unknown scenario \"$name\": expected peak; uses; limit; 1, 3 or 5, then optionally -delay and -full; "
                 . 'or 1, 3, 5, 10 or 24, then optionally -delay, then -uses or -limit');

@@ -65,7 +65,7 @@ final class Side
         if ($scenario->comparesUses) {
             array_push($settings['extension'], ...extension_files('apcu'));
         }
-        if ($scenario->comparesUses || $scenario->isLimit) {
+        if ($scenario->isHeadline) {
             // The check would add a round trip to each request.
             $settings['redis.pconnect.echo_check_liveness'] = 0;
         }
@@ -106,6 +106,12 @@ final class Side
     public function workerProcesses(): array
     {
         return array_column($this->workers, 'pid');
+    }
+
+    /** The microseconds that all processes of this side have used. */
+    public function processorTime(): float
+    {
+        return array_sum(array_map(processor_time(...), [...$this->servers, ...$this->workerProcesses()])) / 1e3;
     }
 
     /** Connects each of our workers to each owner, as many pages would. A connection ends after 20 idle seconds. */
@@ -154,8 +160,7 @@ final class Side
      */
     public function load(array $parts, float $seconds, ?Closure $onResponse = null): array
     {
-        $used = fn(): int => array_sum(array_map(processor_time(...), [...$this->servers, ...$this->workerProcesses()]));
-        [$usedBefore, $requestsBefore, $start] = [$used(), $this->requests, hrtime(true)];
+        [$usedBefore, $requestsBefore, $start] = [$this->processorTime(), $this->requests, hrtime(true)];
         foreach ($this->workers as $worker) {
             $this->send($worker, $parts);
         }
@@ -173,7 +178,7 @@ final class Side
             }
         }
         $count = $this->requests - $requestsBefore;
-        return ['rate' => $count / (hrtime(true) - $start) * 1e9, 'cpu' => ($used() - $usedBefore) / 1e3 / $count];
+        return ['rate' => $count / (hrtime(true) - $start) * 1e9, 'cpu' => ($this->processorTime() - $usedBefore) / $count];
     }
 
     /**

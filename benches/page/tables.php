@@ -15,7 +15,7 @@ const ROW_TITLES = PAGE_PARTS + [WHOLE_PAGE => '**the whole page**'] + EXTRA_PAR
 function introduction(int $rounds, array $scenarios): string
 {
     $machine = sprintf('Cores: %d. PHP %s. Rounds: %d.', shell_exec('nproc'), PHP_VERSION, $rounds);
-    if (array_filter($scenarios, static fn(Scenario $it): bool => !$it->comparesUses && !$it->isLimit) === []) {
+    if (array_filter($scenarios, static fn(Scenario $it): bool => !$it->isHeadline) === []) {
         return "# A whole page\n\n$machine\n";
     }
     $workers = WORKERS;
