@@ -34,7 +34,8 @@ pub(crate) fn give_way_to_node(store: &Store) {
     let now_ms = store.clock().now_ms();
     if delays.is_busy() && delays.are_lasting(now_ms) && now_ms >= NEXT_LOOK_MS.load(Relaxed) {
         NEXT_LOOK_MS.store(now_ms + LOOK_EVERY_MS, Relaxed);
-        if only_node_gains(master(), store.segment().table().node_pid.load(Relaxed)) {
+        let node = store.segment().table().node_pid.load(Relaxed);
+        if delays.master_giving_way.load(Relaxed) != master() && only_node_gains(master(), node) {
             delays.master_giving_way.store(master(), Relaxed);
         }
     }

@@ -107,7 +107,7 @@ impl SegmentAccess {
         let Some(caller) = caller else { return self.ask_alone(connection, call, sent, until) };
         connection.cell = caller.cell();
         let is_crowd = calls.asking() as usize > processors().max(FEW_CALLERS)
-            && caller.is_one_of(CROWD_MIN, connection.owner.origin);
+            && caller.join_callers_of(connection.owner.origin) >= CROWD_MIN;
         let is_busy = self.segment.annex().delays.is_busy();
         if !(is_crowd && !is_busy && calls.may_spin(self.store.clock().now_ms())) {
             return self.ask_alone(connection, call, sent, until);

@@ -216,8 +216,10 @@ impl Replicator {
         let audience = self.audience(&inner);
         let Audience { view, scope, .. } = &audience;
         let all = Changes::of(scope, copies);
-        let keepers: Vec<_> =
-            all.copies.iter().take_while(|_| all.has_large).map(|it| self.keepers(&audience, it)).collect();
+        let mut keepers = Vec::new();
+        if all.has_large {
+            keepers.extend(all.copies.iter().map(|copy| self.keepers(&audience, copy)));
+        }
         for member in view.members.iter().filter(|member| !member.is_me) {
             let node_id = &member.info.node_id;
             let receiver = inner.receiver(node_id, position - 1);

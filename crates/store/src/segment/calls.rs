@@ -263,12 +263,12 @@ impl CellGuard<'_> {
         self.state().load(Ordering::Relaxed) & !(PHASE | SLEEPS)
     }
 
-    /// Whether at least so many `threads`, this one among them, ask the host of segment `owner`. It is an estimate.
-    pub fn is_one_of(&self, threads: usize, owner: u64) -> bool {
+    /// Notes that this thread asks the host of segment `owner`. Returns how many threads do, as an estimate.
+    pub fn join_callers_of(&self, owner: u64) -> usize {
         self.begin(owner);
         let asking = self.calls.asking.load(Ordering::Relaxed);
         let cells = self.calls.cells.iter().enumerate().filter(|(index, _)| asking >> index & 1 != 0);
-        cells.filter(|(_, cell)| cell.owner.load(Ordering::Relaxed) == owner).take(threads).count() == threads
+        cells.filter(|(_, cell)| cell.owner.load(Ordering::Relaxed) == owner).count()
     }
 
     /// Begins a call to the host of segment `owner`, and returns its number.
@@ -389,7 +389,8 @@ mod tests {
     fn only_the_callers_of_one_owner_are_a_crowd() {
         let calls = calls();
         let callers = [0, 1, 2, 3].map(|near| calls.enter(near).unwrap());
-        let crowds = callers.iter().zip([OWNER, OWNER + 1, OWNER, OWNER]).map(|(it, owner)| it.is_one_of(3, owner));
+        let crowds =
+            callers.iter().zip([OWNER, OWNER + 1, OWNER, OWNER]).map(|(it, owner)| it.join_callers_of(owner) >= 3);
         assert_eq!(crowds.collect::<Vec<_>>(), [false, false, false, true]);
     }
 

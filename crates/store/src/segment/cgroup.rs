@@ -19,9 +19,7 @@ fn files(groups: &str) -> Vec<PathBuf> {
     for (controllers, path) in controllers_and_paths(groups) {
         let (mount, name) = match controllers {
             "" => ("/sys/fs/cgroup", "memory.max"),
-            v1 if v1.split(',').any(|controller| controller == "memory") => {
-                ("/sys/fs/cgroup/memory", "memory.limit_in_bytes")
-            }
+            v1 if has(v1, "memory") => ("/sys/fs/cgroup/memory", "memory.limit_in_bytes"),
             _ => continue,
         };
         let path = Path::new(path.trim_start_matches('/'));
@@ -50,8 +48,11 @@ pub fn cpu_processes() -> Option<Vec<u32>> {
 }
 
 fn cpu_group_of_version_1(groups: &str) -> Option<&str> {
-    let has_cpu = |controllers: &str| controllers.split(',').any(|controller| controller == "cpu");
-    controllers_and_paths(groups).find_map(|(controllers, path)| has_cpu(controllers).then_some(path))
+    controllers_and_paths(groups).find_map(|(controllers, path)| has(controllers, "cpu").then_some(path))
+}
+
+fn has(controllers: &str, name: &str) -> bool {
+    controllers.split(',').any(|controller| controller == name)
 }
 
 #[cfg(test)]
