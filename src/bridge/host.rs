@@ -234,7 +234,7 @@ impl Host {
         if real && (!access.sapi.is_cli() || access.sapi.is_managed()) {
             let access = self.settle(access);
             // Also while the lease holds: it outlives a node that is killed by a second.
-            access.ensure_node(access.store.clock().now_ms());
+            access.ensure_node(access.store.now_ms());
             inspect::sample_if_due(&access.store);
         }
         if real && access.clustered && access.sapi.forks() {
@@ -360,7 +360,7 @@ impl SegmentAccess {
             false => sapi.is_cli() && config.socket != SocketName::Off,
         };
         Ok(Self {
-            follower: follows.then(|| Follower::new(store.clock().now_ms())),
+            follower: follows.then(|| Follower::new(store.now_ms())),
             socket: NodeSocket::new(&config, &segment),
             opened_by: pid(),
             is_undecided: AtomicBool::new(false),
@@ -415,7 +415,7 @@ impl SegmentAccess {
             }
         }
         if self.segment.table().has_had_node() && self.launcher.as_ref().is_some_and(NodeLauncher::replaces_node) {
-            self.replacing_until_ms.store(self.store.clock().now_ms() + self.config.join_wait_ms, Ordering::Relaxed);
+            self.replacing_until_ms.store(self.store.now_ms() + self.config.join_wait_ms, Ordering::Relaxed);
         }
         if self.segment.has_node() {
             self.segment.descriptors().notify(Notice::Reloaded);

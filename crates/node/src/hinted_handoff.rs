@@ -10,7 +10,6 @@ use kv_net::dataplane::age::CHANGE_AGE_MAX;
 use kv_net::wire::message::{HandoffResult, Request, Response};
 use kv_store::error::Cause;
 use kv_store::error::NoReply::Unknown;
-use kv_store::placement;
 use kv_store::record::{Body, Key, KeyBuf, KeyState, RequestId, Stamp, State};
 use kv_store::segment::position::WakeState;
 use kv_store::store::{Joined, Replayed, Store, is_remnant, note_gap};
@@ -105,7 +104,7 @@ impl HintedHandoff {
     pub fn send_ahead(self: &Arc<Self>, index: u16, key: &KeyBuf) -> bool {
         let pending = self.store.goes_ahead(key.as_key()).then(|| self.store.state_up_to(key.as_key(), 0));
         let Some(head) = pending.and_then(Result::ok).flatten() else { return true };
-        let awaits_verdict = self.store.segment().annex().position.wake() == WakeState::Waiting;
+        let awaits_verdict = self.store.annex().position.wake() == WakeState::Waiting;
         if self.is_in_doubt(&head) || awaits_verdict && key.as_key().is_session() {
             return false;
         }
@@ -132,7 +131,7 @@ impl HintedHandoff {
         let handoff = self.clone();
         self.inner.lock().walks += 1;
         task::spawn(async move {
-            let is_lost = |key: Key<'_>| slots.contains(placement::slot(key.name)).then_some(0);
+            let is_lost = |key: Key<'_>| slots.contains(key.slot()).then_some(0);
             let (mut cursor, mut undelivered) = (Some(0), VecDeque::new());
             while let Some(from) = cursor {
                 let (copies, next) = until_free(|| handoff.store.scan_up_to(from, WALK_BYTES, &is_lost)).await;
@@ -163,7 +162,7 @@ impl HintedHandoff {
     async fn pass_on(&self, keys: &mut Vec<KeyBuf>) -> bool {
         let mut by_owner: BTreeMap<String, Vec<KeyState>> = BTreeMap::new();
         for key in std::mem::take(keys) {
-            if self.peers.table().owns(placement::slot(key.as_key().name)) {
+            if self.peers.table().owns(key.slot()) {
                 continue;
             }
             // An isolated host may have to drop its copies.
@@ -195,7 +194,7 @@ impl HintedHandoff {
     fn ask(&self, owner: &str, copies: &[KeyState]) -> impl Future<Output = Vec<HandoffResult>> + use<> {
         let (count, mut outgoing) = (copies.len(), copies.to_vec());
         if self.peers.table().is_isolated() {
-            let leased_at = self.store.segment().annex().position.leased_at.get();
+            let leased_at = self.store.annex().position.leased_at.get();
             outgoing.iter_mut().for_each(|copy| note_gap(&mut copy.state, leased_at));
         }
         // The owner's answer will count as a confirmation, although that owner is cut off too.
@@ -324,24 +323,24 @@ impl HintedHandoff {
 
     /// Whether `copy` is a counter with a share of this host, or one that it has taken on.
     fn owes_shares(&self, copy: &KeyState) -> bool {
-        let origin = self.store.segment().origin();
+        let origin = self.store.origin();
         copy.state.counted().is_some_and(|shares| shares.has_writer(origin) || self.store.is_pending(copy.key.as_key()))
     }
 
     /// Whether this host has yet to find out if the counter has ended. Its shares would begin it again.
     fn is_in_doubt(&self, state: &State) -> bool {
-        is_remnant(state.term, state.stamp) && self.store.segment().annex().position.wake() == WakeState::Dropped
+        is_remnant(state.term, state.stamp) && self.store.annex().position.wake() == WakeState::Dropped
     }
 
     fn reachable_owner(&self, key: &KeyBuf) -> Option<String> {
-        let owner = self.peers.owner_of(placement::slot(key.as_key().name))?;
+        let owner = self.peers.owner_of(key.slot())?;
         self.peers.is_up(&owner).then_some(owner)
     }
 
     /// A member with which this host can leave its writes, if it leaves and no member will take a slot.
     fn heir(&self) -> Option<String> {
         let view = self.peers.view();
-        let members = || view.members.iter().filter(|member| !member.is_me && !member.info.client);
+        let members = || view.other_members();
         let is_last = view.me().phase.leaves() && members().all(|member| member.phase != Phase::Ready);
         let mut joining = members().filter(|member| is_last && member.phase == Phase::Joining);
         joining.find(|member| self.peers.is_up(&member.info.node_id)).map(|member| member.info.node_id.clone())
@@ -349,7 +348,7 @@ impl HintedHandoff {
 
     /// Whether the key's owner is this host or is reachable, or there is an heir.
     fn has_route(&self, key: &KeyBuf) -> bool {
-        let is_owner = self.peers.table().owns(placement::slot(key.as_key().name));
+        let is_owner = self.peers.table().owns(key.slot());
         is_owner || self.reachable_owner(key).or_else(|| self.heir()).is_some()
     }
 
@@ -431,7 +430,7 @@ impl HintedHandoff {
     }
 
     fn holds_lease(&self) -> bool {
-        self.peers.table().holds_lease(self.store.clock().now_ms())
+        self.store.holds_lease()
     }
 
     /// As the owner, replays the diverged writes of another host, and merges its shares and tombstones.
@@ -439,7 +438,7 @@ impl HintedHandoff {
     pub fn receive(&self, sender: &str, gap: Option<Stamp>, request: RequestId, copies: &[KeyState]) -> Response {
         let awaits_meeting = |copy: &KeyState| gap.is_some_and(|since| self.store.depends_on_gap(copy, since));
         if let [copy] = copies
-            && let slot = placement::slot(copy.key.as_key().name)
+            && let slot = copy.key.slot()
             && (!self.peers.table().owns(slot) || awaits_meeting(copy))
         {
             self.inner.lock().turned_away.insert(request.stream, (slot, request.id.wrapping_add(1)));
@@ -460,7 +459,7 @@ impl HintedHandoff {
 
     /// Whether this host delivers `copy` for `sender`, as its [heir](Self::heir). A remnant needs one that will judge it.
     fn inherits(&self, sender: &str, copy: &KeyState) -> bool {
-        let (view, wake) = (self.peers.view(), self.store.segment().annex().position.wake());
+        let (view, wake) = (self.peers.view(), self.store.annex().position.wake());
         let is_leaving = view.member(sender).is_some_and(|member| member.phase.leaves());
         let can_keep =
             wake == WakeState::Dropped || wake == WakeState::Awake && !is_remnant(copy.state.term, copy.state.stamp);
@@ -469,9 +468,8 @@ impl HintedHandoff {
 
     /// Whether this host owns `key`, but has refused the entry that was sent ahead of this call.
     pub fn lacks_entry_ahead(&self, request: RequestId, key: &KeyBuf) -> bool {
-        self.forget_stream(request.stream).is_some_and(|(slot, id)| {
-            id == request.id && slot == placement::slot(key.as_key().name) && self.peers.table().owns(slot)
-        })
+        self.forget_stream(request.stream)
+            .is_some_and(|(slot, id)| id == request.id && slot == key.slot() && self.peers.table().owns(slot))
     }
 
     /// Takes what [`Self::lacks_entry_ahead`] knows of a connection.
@@ -493,7 +491,7 @@ impl HintedHandoff {
         // Release 0.4.0 replays no such write, so the copy stays raised for a later one of the former owner.
         let missed = self.store.as_missed_write(copy).filter(|_| self.holds_lease() && !self.peers.has_protocol_3());
         let copy = missed.as_ref().unwrap_or(copy);
-        match self.peers.table().own_term(placement::slot(copy.key.as_key().name)) {
+        match self.peers.table().own_term(copy.key.slot()) {
             Some(_) if self.peers.end_if_outlived(&self.store, copy).is_err() => HandoffResult::Full,
             // The delete of a former owner, ahead of a call. It has no shares to acknowledge.
             Some(_) if copy.state.is_tombstone() && copy.state.diverged.is_none() => {

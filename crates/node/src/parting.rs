@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-use kv_store::placement;
 use kv_store::record::{Incarnation, KeyState, Share, Stamp, State, Term};
 
 use crate::slots::SlotSet;
@@ -49,7 +48,7 @@ impl Parting {
             |share: &Share| share.read_at > until && (share.name.is_detached() || !self.has_rival_failed_over);
         let has_begun_later = state.counted().is_some() && state.incarnation.stamp > until;
         let is_old = state.stamp <= until && !has_begun_later;
-        self.slots.contains(placement::slot(key.as_key().name))
+        self.slots.contains(key.slot())
             && (is_old || self.is_from_this_side(state, until))
             && state.diverged.is_none_or(|write| !write.sets)
             && !state.is_tombstone()

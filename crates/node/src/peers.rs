@@ -352,7 +352,7 @@ impl Peers {
     pub fn consulted<'v>(&self, view: &'v View) -> Vec<&'v Member> {
         let is_needless = |node_id: &str| self.has_released(node_id);
         let has_quorum = view.voters.is_quorum(|node_id| view.member(node_id).is_some() && !is_needless(node_id));
-        let others = view.members.iter().filter(|member| !member.is_me && !member.info.client);
+        let others = view.other_members();
         others.filter(|member| !(has_quorum && is_needless(&member.info.node_id))).collect()
     }
 
@@ -389,7 +389,7 @@ impl Peers {
         table.epoch.store(view.epoch, Ordering::Release);
         let mut inner = self.inner.lock();
         let mut links = std::mem::take(&mut inner.links);
-        for member in view.members.iter().filter(|member| !member.is_me) {
+        for member in view.others() {
             let Some(index) = indices.get(&member.info.node_id) else { continue };
             let kept = links.remove(index).filter(|link| link.generation == member.info.generation);
             let link = kept.unwrap_or_else(|| self.dial(member));
@@ -452,7 +452,7 @@ impl Peers {
     /// Replaces the connections to all members.
     pub fn redial(&self) {
         let inner = &mut *self.inner.lock();
-        for member in inner.view.members.iter().filter(|member| !member.is_me) {
+        for member in inner.view.others() {
             inner.links.extend(inner.indices.get(&member.info.node_id).map(|index| (*index, self.dial(member))));
         }
     }

@@ -15,6 +15,7 @@ pub(crate) use self::share::UNREAD;
 pub use self::share::{EndMarker, Epoch, Incarnation, Lane, Name, Opening, Round, Share, Watermarks, round_of};
 pub use self::shares::{Restraint, Shares};
 use crate::kind::Kind;
+use crate::placement;
 use crate::ratelimit::{Hit, Rule};
 pub use crate::series::Series;
 pub use crate::stamp::{Stamp, StampCell};
@@ -54,6 +55,12 @@ pub struct Key<'a> {
 }
 
 impl Key<'_> {
+    /// Its slot.
+    #[inline]
+    pub fn slot(&self) -> u16 {
+        placement::slot(self.name)
+    }
+
     /// Whether this is the key of a rate limit.
     pub fn is_limit(&self) -> bool {
         self.namespace.first() == Some(&LIMIT_PREFIX)
@@ -147,6 +154,11 @@ impl KeyBuf {
     pub fn as_key(&self) -> Key<'_> {
         let (namespace, name) = self.bytes.split_at(self.namespace_len as usize);
         Key { namespace, name }
+    }
+
+    /// Its slot.
+    pub fn slot(&self) -> u16 {
+        self.as_key().slot()
     }
 
     /// Namespace and name in one slice, as they are stored and sent.

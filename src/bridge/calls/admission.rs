@@ -246,7 +246,7 @@ impl Admission<'_> {
         let mode = ban.terms.mode;
         let Ok(Some(length_ms)) = self.rules.escalate(ban.rule, mode, self.identity) else { return refusal };
         let access = self.rules.access;
-        if let Some(unlogged) = access.segment.appendix().ban_log.due(access.store.clock().now_ms()) {
+        if let Some(unlogged) = access.segment.appendix().ban_log.due(access.store.now_ms()) {
             let client = self.rules.shown(ban.rule.clients.hide(), self.identity);
             self.verdict.new_ban =
                 Some(NewBan { client, rule: limit.rule.name.clone(), mode, length_ms, unlogged }.into());

@@ -85,7 +85,7 @@ impl Backlog {
 
 impl Writes {
     fn record(&mut self, store: &Store, call: &Call, outcome: &Outcome) {
-        let now_ms = store.clock().now_ms();
+        let now_ms = store.now_ms();
         if self.expires_at.is_some_and(|at| at <= now_ms) {
             *self =
                 Self { replaced: (self.replaced.is_some() || self.has_expiry).then_some(Op::Del), ..Self::default() };

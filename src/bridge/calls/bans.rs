@@ -108,7 +108,7 @@ impl Host {
             let decode = |value: Value<'_>| if let Value::Bytes(bytes) = value { Index::decode(&bytes) } else { None };
             return access.store.read(key, decode).ok()??;
         }
-        let now_ms = access.store.clock().now_ms();
+        let now_ms = access.store.now_ms();
         if let Some((index, _)) = FETCHED.get().filter(|(_, until_ms)| now_ms < *until_ms) {
             return Some(index);
         }

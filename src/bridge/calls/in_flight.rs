@@ -106,7 +106,7 @@ impl InFlight {
         let running = &access.segment.appendix().running;
         for meter in &mut self.meters {
             meter.since = Instant::now();
-            self.listed.extend(running.add(meter.key.as_key(), meter.window_ms, access.store.clock().now_ms()));
+            self.listed.extend(running.add(meter.key.as_key(), meter.window_ms, access.store.now_ms()));
         }
         LAST_TICKET.set(LAST_TICKET.get() + 1);
         OPEN.with_borrow_mut(|open| open.insert(LAST_TICKET.get(), (pid(), self)));
@@ -189,7 +189,7 @@ impl Host {
 
     /// Charges the requests of killed workers that the node has not noticed yet, above all those of the budget `own`.
     pub(super) fn charge_killed(&self, access: &SegmentAccess, own: Key<'_>) {
-        let killed = access.segment.appendix().running.take_killed(Some(own), access.store.clock().now_ms());
+        let killed = access.segment.appendix().running.take_killed(Some(own), access.store.now_ms());
         killed.iter().for_each(|it| self.charge(it, None));
     }
 

@@ -5,7 +5,6 @@ use std::sync::atomic::Ordering;
 use kv_node::caller::{Route, role_of_hit, spend_allowance};
 use kv_store::error::Refusal;
 use kv_store::metrics::OpKind;
-use kv_store::placement;
 use kv_store::ratelimit::{Decision, Hit, Policy, Rule, all_or_none};
 use kv_store::record::{Key, Limited};
 use kv_store::store::{Ask, Op, Outcome};
@@ -50,7 +49,7 @@ impl Host {
     /// is denied.
     pub fn limit_all(&self, calls: &[Limited]) -> Result<(Vec<Decision>, bool), Refusal> {
         let access = self.access()?;
-        let slot = |call: &Limited| placement::slot(call.key.as_key().name);
+        let slot = |call: &Limited| call.key.slot();
         let (decisions, mut degraded) = match calls.first() {
             None => return Ok((Vec::new(), false)),
             Some(first) if calls.iter().all(|call| slot(call) == slot(first)) => {
@@ -133,7 +132,7 @@ impl SegmentAccess {
     /// Adds a denial to the most refused clients.
     pub(super) fn note_refusal(&self, key: Key<'_>, rule: &Rule, decision: &Decision) {
         if !decision.allowed {
-            self.segment.annex().refusals.record(key, rule, decision, self.store.clock().now_ms());
+            self.segment.annex().refusals.record(key, rule, decision, self.store.now_ms());
         }
     }
 

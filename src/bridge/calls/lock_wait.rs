@@ -9,7 +9,6 @@ use kv_store::clock::Clock;
 use kv_store::error::Refusal;
 use kv_store::kind::Kind;
 use kv_store::outcomes::CallOutcome;
-use kv_store::placement;
 use kv_store::record::{Key, KeyBuf};
 use kv_store::store::{Op, Ttl};
 
@@ -41,7 +40,7 @@ struct LastUse {
 
 fn with_last_use<T>(key: Key<'_>, f: impl FnOnce(&mut LastUse, Option<u16>) -> T) -> T {
     thread_local!(static LAST_USES: RefCell<[LastUse; 32]> = RefCell::default());
-    let slot = placement::slot(key.name);
+    let slot = key.slot();
     LAST_USES.with_borrow_mut(|all| f(&mut all[usize::from(slot) % all.len()], Some(slot)))
 }
 

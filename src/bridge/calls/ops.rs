@@ -282,7 +282,7 @@ impl Host {
                 .flush(namespace, &|_| true, WriteRole::Owner { term: Term::NONE })
                 .map(|_| !self.degraded());
         }
-        let now = access.store.clock().now_ms();
+        let now = access.store.now_ms();
         if !access.segment.table().holds_lease(now) {
             access.ensure_node(now);
         }
@@ -331,7 +331,7 @@ impl SegmentAccess {
     #[inline(always)]
     fn incr(&self, key: Key<'_>, by: i64, ttl_ms: Option<u64>, may_buffer: bool) -> Result<i64, Refusal> {
         let table = self.segment.table();
-        let slot = self.clustered.then(|| placement::slot(key.name));
+        let slot = self.clustered.then(|| key.slot());
         // Most increments are for own keys. They read the slot before, and the slot and the clock after.
         let owner = match slot {
             Some(slot) => as_owner(table, slot),
@@ -356,7 +356,7 @@ impl SegmentAccess {
         };
         let mut holds_lease = true;
         if let Some(slot) = slot {
-            let now = self.store.clock().now_ms();
+            let now = self.store.now_ms();
             holds_lease = still_holds_lease(table, slot, role, now);
             if !holds_lease {
                 self.ensure_node(now);
@@ -458,7 +458,7 @@ impl SegmentAccess {
         if !self.clustered {
             return true;
         }
-        let now = self.store.clock().now_ms();
+        let now = self.store.now_ms();
         let holds_lease = self.segment.table().holds_lease(now);
         if !holds_lease {
             self.ensure_node(now);
@@ -495,12 +495,12 @@ impl SegmentAccess {
         if !self.clustered {
             return ReadRoute::Here { holds_lease: !self.is_orphan() };
         }
-        let now = self.store.clock().now_ms();
+        let now = self.store.now_ms();
         let table = self.segment.table();
         if !table.holds_lease(now) {
             self.ensure_node(now);
         }
-        route_read(table, placement::slot(key.name), now)
+        route_read(table, key.slot(), now)
     }
 
     /// Notes a lock or a marker that this thread has taken. A session's lock guards only the session, which has its own
@@ -511,7 +511,7 @@ impl SegmentAccess {
             && !key.is_limit()
             && let Some(reads) = reads()
         {
-            held_locks::take(key, reads, ttl_ms, self.store.clock().now_ms());
+            held_locks::take(key, reads, ttl_ms, self.store.now_ms());
         }
     }
 
@@ -536,13 +536,13 @@ impl SegmentAccess {
 
     #[inline]
     fn holds_lock(&self) -> bool {
-        held_locks::any(|| self.store.clock().now_ms())
+        held_locks::any(|| self.store.now_ms())
     }
 
     /// Whether a read must go to another host although this host has a copy.
     #[inline]
     pub(super) fn must_ask_owner(&self, key: Key<'_>, fresh: bool) -> bool {
-        let now_ms = || self.store.clock().now_ms();
+        let now_ms = || self.store.now_ms();
         self.clustered
             && (fresh || held_locks::distrusts_copies(now_ms))
             && needs_node(&self.store, key, self.route(key))
@@ -557,7 +557,7 @@ impl SegmentAccess {
     /// Whether a node runs that can fetch a value from another host.
     pub(crate) fn can_ask(&self) -> bool {
         let table = self.segment.table();
-        self.clustered && table.state() != NodeState::Alone && !table.node_is_silent(self.store.clock().now_ms())
+        self.clustered && table.state() != NodeState::Alone && !table.node_is_silent(self.store.now_ms())
     }
 
     #[inline]
@@ -569,12 +569,12 @@ impl SegmentAccess {
                 Route::Here(WriteRole::Owner { term: Term::NONE }, true)
             };
         }
-        self.route_slot(placement::slot(key.name))
+        self.route_slot(key.slot())
     }
 
     #[inline(always)]
     fn route_slot(&self, slot: u16) -> Route {
-        let now = self.store.clock().now_ms();
+        let now = self.store.now_ms();
         let table = self.segment.table();
         if !table.holds_lease(now) {
             self.ensure_node(now);
@@ -585,7 +585,7 @@ impl SegmentAccess {
     /// Whether the slot moved while this thread wrote the key as its owner. Then the thread repeats the write at the
     /// new owner. An increment is not repeated: hinted handoff delivers its share.
     fn has_moved(&self, key: Key<'_>, role: WriteRole) -> bool {
-        self.clustered && has_moved(self.segment.table(), placement::slot(key.name), role)
+        self.clustered && has_moved(self.segment.table(), key.slot(), role)
     }
 
     /// In a cluster a quorum must confirm a conditional operation, even if this host owns the key. Also returns whether
@@ -603,7 +603,7 @@ impl SegmentAccess {
             Route::Here(_, false) => Call::new(KeyBuf::new(key), op),
             Route::Here(_, true) | Route::Node => return ask(op),
         };
-        if route_call(self.segment.table(), &call, self.store.clock().now_ms()) == Route::Node {
+        if route_call(self.segment.table(), &call, self.store.now_ms()) == Route::Node {
             return ask(call.op);
         }
         self.record(Some(key), call.op.kind(), false);
@@ -649,14 +649,14 @@ impl SegmentAccess {
 
     /// Whether this host has owned the key under a lease since the call was routed.
     pub(crate) fn still_holds_lease(&self, key: Key<'_>, role: WriteRole) -> bool {
-        let holds_lease = |now_ms| still_holds_lease(self.segment.table(), placement::slot(key.name), role, now_ms);
-        !self.clustered || holds_lease(self.store.clock().now_ms())
+        let holds_lease = |now_ms| still_holds_lease(self.segment.table(), key.slot(), role, now_ms);
+        !self.clustered || holds_lease(self.store.now_ms())
     }
 
     /// Records why the current call, on the key with this name, is degraded.
     #[cold]
     fn explain(&self, name: Option<&[u8]>) {
-        self.record_why(Why::of(&self.segment, name.map(placement::slot), false, self.store.clock().now_ms()));
+        self.record_why(Why::of(&self.segment, name.map(placement::slot), false, self.store.now_ms()));
     }
 
     fn record_why(&self, why: Why) {
@@ -696,7 +696,7 @@ impl SegmentAccess {
     pub(crate) fn record_reply(&self, call: &Call, reply: &Reply, deadline: Deadline<'_>) {
         if reply.degraded {
             let timed_out = deadline.for_node().left().is_zero();
-            self.record_why(Why::of_call(&self.segment, call, timed_out, self.store.clock().now_ms()));
+            self.record_why(Why::of_call(&self.segment, call, timed_out, self.store.now_ms()));
         }
         thread_stats::record(
             self.segment.metrics(),
@@ -745,7 +745,7 @@ impl SegmentAccess {
         match asked {
             Ok(reply) => answer_of_node(&self.store, call, reply),
             Err(NotApplied(_)) => {
-                self.ensure_node(self.store.clock().now_ms());
+                self.ensure_node(self.store.now_ms());
                 apply_degraded(&self.store, call)
             }
             // The node has the call, and will decide it.

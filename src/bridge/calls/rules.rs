@@ -119,14 +119,14 @@ impl<'a> Rules<'a> {
     /// Asks all owners at once for the values that are no longer believed. Without an answer the last one stays.
     #[cold]
     fn fetch(&self, mut keys: Vec<KeyBuf>) {
-        let now_ms = self.access.store.clock().now_ms();
+        let now_ms = self.access.store.now_ms();
         FETCHED.with_borrow(|all| keys.retain(|key| all.get(key).is_none_or(|(_, until_ms)| now_ms >= *until_ms)));
         if keys.is_empty() {
             return;
         }
         let mut states = self.host.read_each(&keys, Read::FRESH_VALUE).unwrap_or_default().into_iter();
         // After a timeout, a time from before the call would have each key asked for again.
-        let until_ms = self.access.store.clock().now_ms() + FETCHED_MS;
+        let until_ms = self.access.store.now_ms() + FETCHED_MS;
         FETCHED.with_borrow_mut(|all| {
             if all.len() >= FETCHED_MAX {
                 all.clear();

@@ -27,7 +27,7 @@ impl Host {
     pub fn note_session_pair(&self, namespace: &[u8], ours_is_primary: bool, place: &[u8]) -> bool {
         let Ok(access) = self.access() else { return false };
         let hash = xxh3_64_with_seed(place, xxh3_64(namespace) ^ u64::from(ours_is_primary));
-        let ((last_hash, due_ms), now_ms) = (LAST_NOTE.get(), access.store.clock().now_ms());
+        let ((last_hash, due_ms), now_ms) = (LAST_NOTE.get(), access.store.now_ms());
         if hash == last_hash && now_ms < due_ms {
             return false;
         }

@@ -8,7 +8,6 @@ use kv_node::caller::{direct_owner, new_call};
 use kv_node::direct;
 use kv_store::error::Refusal;
 use kv_store::kind::Kind;
-use kv_store::placement;
 use kv_store::record::{Body, KeyBuf, State};
 use kv_store::store::Op;
 
@@ -157,7 +156,7 @@ impl SegmentAccess {
     ) -> BTreeMap<usize, Reply> {
         let (mut by_owner, mut replies) = (BTreeMap::<u16, Vec<_>>::new(), BTreeMap::new());
         for (at, call) in calls.filter(|(_, call)| self.clustered && direct::keeps_order(&self.store, call)) {
-            let owner = direct_owner(self.segment.table(), placement::slot(call.key.as_key().name));
+            let owner = direct_owner(self.segment.table(), call.key.slot());
             owner.inspect(|owner| by_owner.entry(*owner).or_default().push((at, call)));
         }
         let mut unsent: Vec<_> = by_owner.iter().map(|(owner, calls)| (*owner, calls.as_slice())).collect();

@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 use kv_node::inspect::{Answer, Query};
 use kv_store::error::Refusal;
 use kv_store::metrics::OpKind;
-use kv_store::placement;
 use kv_store::record::Key;
 use kv_store::segment::table::Owner;
 use kv_store::store::Versioned;
@@ -61,14 +60,14 @@ impl SegmentAccess {
     /// Whether every change of `key` reaches this host's copy.
     pub(super) fn gets_changes(&self, key: Key<'_>) -> bool {
         let table = self.segment.table();
-        !self.clustered || table.is_complete() || table.owns(placement::slot(key.name))
+        !self.clustered || table.is_complete() || table.owns(key.slot())
     }
 
     /// The state with the owner's version, or else with this host's; and whether it is authoritative. A `copy` saves the
     /// call.
     fn owners_state(&self, key: Key<'_>, last: u64, copy: Option<Versioned>) -> Result<(Versioned, bool), Refusal> {
         let table = self.segment.table();
-        let has_owner = match table.owner(placement::slot(key.name)) {
+        let has_owner = match table.owner(key.slot()) {
             _ if !self.clustered => !self.is_orphan(),
             owner if table.is_self(owner) => true,
             Owner::Member(index) if table.member(index).takes_calls() => {

@@ -32,7 +32,7 @@ impl Host {
         let _stdio = stdio::reserve();
         loop {
             // Read first: if the wait is over by this time, then `settle` has seen that too, and has marked a stand-in.
-            let now_ms = access.store.clock().now_ms();
+            let now_ms = access.store.now_ms();
             access = self.settle(self.current().unwrap_or(access));
             if now_ms >= access.segment.annex().join_until_ms.load(Ordering::Acquire)
                 && !access.awaits_successor(now_ms)
@@ -61,7 +61,7 @@ impl Host {
         }
         let is_loaded = !access.is_stand_in() && !only_attaches(&access.sapi) && access.load_snapshot();
         let Some(launcher) = access.any_launcher().filter(|_| !access.is_stand_in()) else { return access };
-        let now_ms = access.store.clock().now_ms();
+        let now_ms = access.store.now_ms();
         launcher.begin_join_wait(now_ms);
         if !launcher.may_yield() {
             access.ensure_standalone_node(now_ms);
@@ -125,7 +125,7 @@ impl Host {
     /// A script in a cluster that has begun to listen may be a server, such as Swoole. Returns its access as one.
     pub(crate) fn become_server<'a>(&'a self, access: &'a SegmentAccess) -> Option<&'a SegmentAccess> {
         let SegmentAccess { config, segment, .. } = access;
-        let now_ms = access.store.clock().now_ms();
+        let now_ms = access.store.now_ms();
         let sibling_serves = access.source == SegmentSource::Fresh && segment.annex().maker() == Maker::CliServer;
         if !access.sapi.may_become_server(config) || !sibling_serves && !role::is_candidate(segment.annex(), now_ms) {
             return None;

@@ -59,7 +59,7 @@ impl SegmentAccess {
     #[inline]
     pub(crate) fn must_follow(&self) -> bool {
         self.follower.as_ref().is_some_and(|follower| {
-            self.store.clock().now_ms() >= follower.next_look_ms.load(Ordering::Relaxed)
+            self.store.now_ms() >= follower.next_look_ms.load(Ordering::Relaxed)
                 || self.segment.annex().usage() != Usage::Open && !self.clustered && !self.is_orphan()
         })
     }
@@ -73,7 +73,7 @@ impl SegmentAccess {
     /// Whether this script can go over to the server's segment `found` now. If so, a node in its process has left.
     fn may_leave_for(&self, found: &Segment) -> bool {
         let Some(launcher) = &self.launcher else { return true };
-        let now_ms = self.store.clock().now_ms();
+        let now_ms = self.store.now_ms();
         // This segment's node deletes the locks of a script that has left it.
         if found.table().state() != NodeState::Ready || held_locks::any(|| now_ms) {
             return false;
@@ -110,7 +110,7 @@ impl Host {
     #[cold]
     pub(crate) fn follow<'a>(&'a self, access: &'a SegmentAccess) -> &'a SegmentAccess {
         let Some(follower) = &access.follower else { return access };
-        let (segment, now_ms) = (&access.segment, access.store.clock().now_ms());
+        let (segment, now_ms) = (&access.segment, access.store.now_ms());
         follower.next_look_ms.store(now_ms + LOOK_EVERY_MS, Ordering::Relaxed);
         inspect::sample_if_due(&access.store);
         if access.is_undecided.load(Ordering::Relaxed) {

@@ -29,12 +29,12 @@ static HAS_GIVEN_WAY: AtomicBool = AtomicBool::new(false);
 
 /// Call it in a forked worker, when a request begins. Only root could take the change back.
 pub(crate) fn give_way_to_node(store: &Store) {
-    let delays = &store.segment().annex().delays;
+    let delays = &store.annex().delays;
     let master = std::os::unix::process::parent_id;
-    let now_ms = store.clock().now_ms();
+    let now_ms = store.now_ms();
     if delays.is_busy() && delays.are_lasting(now_ms) && now_ms >= NEXT_LOOK_MS.load(Relaxed) {
         NEXT_LOOK_MS.store(now_ms + LOOK_EVERY_MS, Relaxed);
-        let node = store.segment().table().node_pid.load(Relaxed);
+        let node = store.table().node_pid.load(Relaxed);
         if delays.master_giving_way.load(Relaxed) != master() && only_node_gains(master(), node) {
             delays.master_giving_way.store(master(), Relaxed);
         }

@@ -4,7 +4,6 @@ use std::sync::atomic::Ordering;
 
 use kv_store::kind::Kind;
 use kv_store::metrics::{Gauges, KindUsage};
-use kv_store::placement;
 use kv_store::ratelimit::Policy;
 use kv_store::record::Key;
 use kv_store::segment::hits::Counts;
@@ -96,7 +95,7 @@ impl Host {
             return self.node_id();
         }
         let table = access.segment.table();
-        match table.owner(placement::slot(key.name)) {
+        match table.owner(key.slot()) {
             Owner::Member(index) => table.member(index).node_id.get(),
             Owner::Nobody | Owner::Frozen => String::new(),
         }
@@ -155,7 +154,7 @@ impl Host {
         let has_cluster = access.clustered && (identity.is_agreed() || identity.0 != 0 && state == NodeState::Ready);
         Info {
             state: state.name(),
-            reason: table.current_reason(access.store.clock().now_ms()),
+            reason: table.current_reason(access.store.now_ms()),
             node_id: self.node_id(),
             zone: access.zone(),
             node_pid: table.node_pid.load(Ordering::Acquire),
@@ -184,8 +183,7 @@ impl Host {
         let table = access.segment.table();
         let (stats, snapshot) = (access.store.stats(), &access.segment.annex().snapshot);
         // A provisional owner queues no hinted handoff for its slots, but its shares wait all the same.
-        let unqueued =
-            if access.clustered && !table.holds_lease(access.store.clock().now_ms()) { stats.pending } else { 0 };
+        let unqueued = if access.clustered && !access.store.holds_lease() { stats.pending } else { 0 };
         access.segment.metrics().render(Gauges {
             complete: table.is_complete(),
             degraded: std::array::from_fn(|reason| access.segment.annex().degraded[reason].load(Ordering::Relaxed)),

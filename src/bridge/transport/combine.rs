@@ -109,7 +109,7 @@ impl SegmentAccess {
         let is_crowd = calls.asking() as usize > processors().max(FEW_CALLERS)
             && caller.join_callers_of(connection.owner.origin) >= CROWD_MIN;
         let is_busy = self.segment.annex().delays.is_busy();
-        if !(is_crowd && !is_busy && calls.may_spin(self.store.clock().now_ms())) {
+        if !(is_crowd && !is_busy && calls.may_spin(self.store.now_ms())) {
             return self.ask_alone(connection, call, sent, until);
         }
         let mut request = BytesMut::with_capacity(REQUEST_MAX);
@@ -117,7 +117,7 @@ impl SegmentAccess {
         if request.len() > REQUEST_MAX {
             return self.ask_alone(connection, call, sent, until);
         }
-        let (begun, now_ms) = (Instant::now(), self.store.clock().now_ms());
+        let (begun, now_ms) = (Instant::now(), self.store.now_ms());
         let mut spinner = Spinner { spinning: true, yields: 0, late: false, now: begun };
         let left_ms = until.deadline().saturating_duration_since(begun).as_millis() as u64;
         caller.ask(connection.owner.origin, now_ms + left_ms, &request);
@@ -134,7 +134,7 @@ impl SegmentAccess {
             _ => spinner.wait(caller, until),
         };
         if spinner.late {
-            calls.suspend_spinning(self.store.clock().now_ms());
+            calls.suspend_spinning(self.store.now_ms());
         }
         let response = if progress == CellState::Answered { caller.response() } else { None };
         match (progress, response) {
@@ -185,9 +185,8 @@ impl SegmentAccess {
     fn combine(&self, connection: &mut OwnerConnection, caller: &CellGuard<'_>, until: Deadline<'_>) {
         let (calls, started) = (self.segment.calls(), Instant::now());
         let mut frames = Vec::new();
-        let left_ms = caller.take(connection.owner.origin, self.store.clock().now_ms(), |ticket, request| {
-            join(&mut frames, ticket, request)
-        });
+        let left_ms = caller
+            .take(connection.owner.origin, self.store.now_ms(), |ticket, request| join(&mut frames, ticket, request));
         let (stream, mut id) = (connection.blocking.stream(), connection.blocking.id_last());
         frames.retain_mut(|frame| {
             let wanted = frame.name(calls, stream, id + 1);
@@ -245,7 +244,7 @@ impl SegmentAccess {
     /// Encodes a response with the current time, because its caller may be paused before it reads it.
     fn written(&self, response: &Response) -> BytesMut {
         let mut bytes = BytesMut::with_capacity(RESPONSE_MAX);
-        bytes.put_u64_le(self.store.clock().now_ms());
+        bytes.put_u64_le(self.store.now_ms());
         encode_response(0, response, &mut bytes);
         bytes
     }
@@ -255,7 +254,7 @@ impl SegmentAccess {
         let written_ms = response.try_get_u64_le().ok()?;
         let frame = decode_frame(&mut BytesMut::from(response), RESPONSE_MAX).ok()??;
         let (_, mut response) = decode_response(frame).ok()?;
-        response.shorten_ttls(self.store.clock().now_ms().saturating_sub(written_ms));
+        response.shorten_ttls(self.store.now_ms().saturating_sub(written_ms));
         if let Response::Reply(reply) = response { Some(reply) } else { None }
     }
 }

@@ -20,7 +20,6 @@ use kv_node::direct::{self, Callee, Detour, Exchanged, Links, PART_FOR_OTHERS, P
 use kv_node::{seals_of, settings_of};
 use kv_store::error::NoReply::{NotApplied, Unknown};
 use kv_store::error::{CallResult, Cause};
-use kv_store::placement;
 use kv_store::record::RequestId;
 use kv_store::segment::calls::CellGuard;
 use kv_store::segment::stdio;
@@ -121,7 +120,7 @@ impl SegmentAccess {
     /// node is to be asked.
     pub(crate) fn ask_owner(&self, call: &Call, deadline: Deadline<'_>) -> Option<Reply> {
         if matches!(call.op, Op::Incr { .. } | Op::Limit { .. } | Op::LimitAll(_)) {
-            let owner = direct_owner(self.segment.table(), placement::slot(call.key.as_key().name));
+            let owner = direct_owner(self.segment.table(), call.key.slot());
             return self.with_connection(
                 owner.filter(|_| direct::is_possible(&self.store, call))?,
                 false,

@@ -119,6 +119,16 @@ impl View {
         self.members.iter().filter(may_own).collect()
     }
 
+    /// The other nodes, with the clients.
+    pub fn others(&self) -> impl Iterator<Item = &Member> + Clone {
+        self.members.iter().filter(|member| !member.is_me)
+    }
+
+    /// The other nodes, without the clients.
+    pub fn other_members(&self) -> impl Iterator<Item = &Member> + Clone {
+        self.others().filter(|member| !member.info.client)
+    }
+
     /// This node.
     pub fn me(&self) -> &Member {
         &self.members[self.me_at]

@@ -111,7 +111,7 @@ pub fn after_buffered(store: &Store, call: &Call, execute: impl FnOnce() -> Outc
     let dropped = follow_buffered(store, call.key.as_key(), call.op.kind());
     let outcome = execute();
     if dropped != 0 && matches!(outcome, Outcome::Refused(_)) {
-        store.segment().metrics().lose(Lost::Refused, dropped);
+        store.metrics().lose(Lost::Refused, dropped);
     }
     outcome
 }

@@ -38,7 +38,6 @@ use crate::lease::LEASE_MS;
 use kv_net::wire::message::{Call, Reply, Request};
 use kv_store::config::Config;
 use kv_store::metrics::Dropped;
-use kv_store::placement;
 use kv_store::ratelimit::{Decision, Hit, Rule};
 use kv_store::record::{Key, KeyBuf, KeyState, RequestId, Stamp};
 use kv_store::segment::Segment;
@@ -54,7 +53,7 @@ pub use why::Why;
 
 /// Decides a hit of the policy "allowance" on another host's key without a call, if this host can.
 pub fn spend_allowance(store: &Store, config: &Config, key: Key<'_>, rule: &Rule, hit: Hit) -> Option<Decision> {
-    let owner = direct_owner(store.segment().table(), placement::slot(key.name))?;
+    let owner = direct_owner(store.table(), key.slot())?;
     // A report waits for a tick, and perhaps for the reply to the one before.
     store.spend_allowance(owner, key, rule, hit, 2 * config.replicate_ms + 10)
 }
@@ -68,7 +67,7 @@ pub(crate) fn updates_copy(call: &Call, reply: &Reply) -> bool {
 /// Read your writes for a direct call to the owner. If every host has every key, updates this host's copy before the
 /// call returns.
 pub fn keep_answer(store: &Store, call: &Call, reply: &Reply) {
-    if let Some(state) = reply.state.as_ref().filter(|_| store.segment().table().copies_all()) {
+    if let Some(state) = reply.state.as_ref().filter(|_| store.table().copies_all()) {
         store.keep_answer(&KeyState { key: call.key.clone(), state: state.clone() }, reply.degraded);
     }
 }
@@ -91,7 +90,7 @@ pub fn can_be_abandoned(call: &Call) -> bool {
 /// Tells the node that a PHP thread has stopped waiting for the call with this ticket.
 pub fn abandon(store: &Store, config: &Config, ticket: RequestId, call: &Call) {
     note_late_write(store, config, call);
-    store.segment().annex().abandoned.raise(call.made_at);
+    store.annex().abandoned.raise(call.made_at);
     if can_be_abandoned(call) {
         leave_for_node(store.segment(), &Request::Abandon(ticket), Dropped::Undo);
     }
@@ -99,20 +98,20 @@ pub fn abandon(store: &Store, config: &Config, ticket: RequestId, call: &Call) {
 
 /// Whether the thread of `call` may have stopped waiting for the node, and may have made further calls.
 pub fn is_overtaken(store: &Store, call: &Call) -> bool {
-    call.made_at != Stamp::NONE && call.made_at <= store.segment().annex().abandoned.get()
+    call.made_at != Stamp::NONE && call.made_at <= store.annex().abandoned.get()
 }
 
 /// Whether the node may still apply a write for which a PHP thread has stopped waiting.
 pub fn may_have_late_writes(store: &Store) -> bool {
-    store.clock().now_ms() < store.segment().annex().late_writes_until_ms.load(Ordering::Relaxed)
+    store.now_ms() < store.annex().late_writes_until_ms.load(Ordering::Relaxed)
 }
 
 /// Sends this host's writes through the node for as long as `call`, which has timed out there, may still be applied. A
 /// node that is paused for longer has lost its lease, which stops direct calls too.
 pub fn note_late_write(store: &Store, config: &Config, call: &Call) {
     if !matches!(call.op, Op::Get { .. }) {
-        let until_ms = store.clock().now_ms() + 2 * (LEASE_MS + timeout_ms(config, store));
-        store.segment().annex().late_writes_until_ms.fetch_max(until_ms, Ordering::Relaxed);
+        let until_ms = store.now_ms() + 2 * (LEASE_MS + timeout_ms(config, store));
+        store.annex().late_writes_until_ms.fetch_max(until_ms, Ordering::Relaxed);
     }
 }
 

@@ -1,7 +1,6 @@
 //! Decides from the host's table where a PHP thread's operation runs, without a lock or a call.
 
 use kv_net::wire::message::Call;
-use kv_store::placement;
 use kv_store::ratelimit::Rule;
 use kv_store::record::Key;
 use kv_store::segment::table::{NodeState, Owner, Table};
@@ -39,7 +38,7 @@ pub fn route(table: &Table, slot: u16, now_ms: u64) -> Route {
 /// Like [`route`], but an open circuit breaker does not stop a call that waits for a slow owner. The node refuses that
 /// call at once if it has no connection.
 pub fn route_call(table: &Table, call: &Call, now_ms: u64) -> Route {
-    let slot = placement::slot(call.key.as_key().name);
+    let slot = call.key.slot();
     let is_present = matches!(table.owner(slot), Owner::Member(index) if table.member(index).is_present());
     match route(table, slot, now_ms) {
         Route::Here(WriteRole::Degraded, _)

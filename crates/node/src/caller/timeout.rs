@@ -11,7 +11,7 @@ use super::run_queue;
 
 /// How long a plain call waits for its owner at the moment, in milliseconds.
 pub fn timeout_ms(config: &Config, store: &Store) -> u64 {
-    let patience_ms = store.segment().annex().delays.patience_ms(store.clock().now_ms());
+    let patience_ms = store.annex().delays.patience_ms(store.now_ms());
     patience_ms.min(config.timeout_max_ms).max(config.timeout_ms)
 }
 
@@ -44,13 +44,13 @@ pub fn note_late(store: &Store, late: Duration) {
 }
 
 fn note_delay(store: &Store, delay: Duration) {
-    store.segment().annex().delays.note(delay, store.clock().now_ms());
+    store.annex().delays.note(delay, store.now_ms());
 }
 
 /// Records how long an owner took to answer `calls`. The time of a conditional call says nothing about the load: it may
 /// have waited for a third host that is dead.
 pub fn note_reply(store: &Store, calls: &[Call], latency: Duration) {
-    store.segment().metrics().remote(latency.as_micros() as u64);
+    store.metrics().remote(latency.as_micros() as u64);
     if !calls.iter().any(|call| call.op.is_conditional()) {
         note_delay(store, latency);
     }

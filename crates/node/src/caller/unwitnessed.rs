@@ -1,7 +1,6 @@
 //! Finds the answers that may repeat a lost write. See `docs/design/witnesses.md`.
 
 use kv_net::wire::message::Call;
-use kv_store::placement;
 use kv_store::record::Key;
 use kv_store::segment::Segment;
 use kv_store::store::{KEEP_TTL, Op, Outcome, Store};
@@ -27,13 +26,13 @@ pub(super) fn may_be_flagged(segment: &Segment, call: &Call, now_ms: u64) -> boo
 /// Whether a takeover may have lost a script's `key` that would still live with this TTL.
 #[inline]
 pub fn may_have_been_lost(store: &Store, key: Key<'_>, ttl_ms: Option<u64>) -> bool {
-    !store.segment().annex().unwitnessed.is_unused() && may_lack(store.segment(), key, ttl_ms, store.clock().now_ms())
+    !store.annex().unwitnessed.is_unused() && may_lack(store.segment(), key, ttl_ms, store.now_ms())
 }
 
 fn may_lack(segment: &Segment, key: Key<'_>, ttl_ms: Option<u64>, now_ms: u64) -> bool {
     // To the steps of sessions and limits, a degraded answer means that the owner is unreachable.
     let is_internal = key.is_session() || key.is_session_lock() || key.is_limit();
-    !is_internal && segment.annex().unwitnessed.may_lack(placement::slot(key.name), ttl_ms, now_ms)
+    !is_internal && segment.annex().unwitnessed.may_lack(key.slot(), ttl_ms, now_ms)
 }
 
 fn can_win(op: &Op) -> bool {

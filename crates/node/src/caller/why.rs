@@ -3,7 +3,6 @@
 use std::sync::atomic::Ordering;
 
 use kv_net::wire::message::Call;
-use kv_store::placement;
 use kv_store::reason::Reason;
 use kv_store::segment::Segment;
 use kv_store::segment::allowances::Allowances;
@@ -58,7 +57,7 @@ impl Why {
     /// Like [`Self::of`], for a call that another process has answered or should have.
     #[cold]
     pub fn of_call(segment: &Segment, call: &Call, timed_out: bool, now_ms: u64) -> Self {
-        let (key, slot) = (call.key.as_key(), placement::slot(call.key.as_key().name));
+        let (key, slot) = (call.key.as_key(), call.key.slot());
         let why = Self::of(segment, Some(slot), timed_out, now_ms);
         let Owner::Member(owner) = segment.table().owner(slot) else { return why };
         let Allowances { has_holders, grants, .. } = &segment.annex().allowances;

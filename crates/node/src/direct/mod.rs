@@ -12,7 +12,6 @@ use kv_net::wire::message::{Call, DirectCalls, DirectReplies, Keeps, Receipt, Re
 use kv_store::error::CallResult;
 use kv_store::error::NoReply::Unknown;
 use kv_store::metrics::{Dropped, Lost};
-use kv_store::placement;
 use kv_store::record::{Body, KeyState, RequestId, Stamp, State, Term};
 use kv_store::segment::holder::Holder;
 use kv_store::segment::listed_locks::ListedLocks;
@@ -84,7 +83,7 @@ pub enum Target {
 
 /// Where `direct` goes. `None`: through the node.
 pub fn target(store: &Store, direct: &DirectCalls) -> Option<Target> {
-    let owner = direct_owner(store.segment().table(), placement::slot(direct.calls[0].key.as_key().name));
+    let owner = direct_owner(store.table(), direct.calls[0].key.slot());
     let target = owner.map(Target::Owner).or_else(|| own::witness_of(store, direct).map(Target::Witness));
     let may_go = if direct.are_independent() { keeps_order } else { is_possible };
     target.filter(|_| direct.calls.iter().all(|call| may_go(store, call)))
@@ -112,9 +111,7 @@ pub fn within(left_ms: u64, call: Call) -> Request {
 
 /// Whether a direct `call` cannot overtake an earlier write of this host.
 pub fn keeps_order(store: &Store, call: &Call) -> bool {
-    store.segment().table().holds_lease(store.clock().now_ms())
-        && !may_have_late_writes(store)
-        && !is_behind(store, call)
+    store.holds_lease() && !may_have_late_writes(store) && !is_behind(store, call)
 }
 
 /// Whether the node must send something ahead of `call`.
@@ -289,12 +286,12 @@ fn copies_of(calls: &[Call], replies: &[Reply]) -> Option<Vec<KeyState>> {
 
 /// Whether it is an owner's state with its bytes.
 fn is_regular(state: &State) -> bool {
-    state.diverged.is_none() && !matches!(state.body, Body::Placeholder { .. })
+    state.diverged.is_none() && !state.is_placeholder()
 }
 
 /// The index of the member with this segment, if it takes calls.
 fn index_of(store: &Store, origin: u64) -> Option<u16> {
-    let mut members = store.segment().table().members.iter();
+    let mut members = store.table().members.iter();
     members.position(|member| member.origin.load(Relaxed) == origin && member.takes_calls()).map(|index| index as u16)
 }
 
@@ -302,9 +299,8 @@ fn index_of(store: &Store, origin: u64) -> Option<u16> {
 /// vouching before it serves a takeover. So either that finds the state, or this returns `false`.
 fn vouches(store: &Store, owner: &Callee, call: &Call, term: Term) -> bool {
     std::sync::atomic::fence(SeqCst);
-    store.segment().annex().vouches_for[usize::from(owner.index)].load(SeqCst) == owner.generation
-        && store.segment().table().ownership(placement::slot(call.key.as_key().name))
-            == (Owner::Member(owner.index), term)
+    store.annex().vouches_for[usize::from(owner.index)].load(SeqCst) == owner.generation
+        && store.table().ownership(call.key.slot()) == (Owner::Member(owner.index), term)
 }
 
 /// Has the node undo a call that no quorum has confirmed, and returns its refusal.
@@ -361,7 +357,7 @@ impl LockChange {
             Op::Cas { expected, ttl_ms, .. } => (expected.as_ref(), *ttl_ms),
             _ => return Ok(Self::None),
         };
-        let is_own = |value: &&Bytes| Holder::parse(value).is_some_and(|holder| holder.is_of(store.segment().origin()));
+        let is_own = |value: &&Bytes| Holder::parse(value).is_some_and(|holder| holder.is_of(store.origin()));
         match (old.filter(is_own).map(|old| ListedLocks::tag(&call.key, old)), call.op.written().filter(is_own)) {
             (None, None) => Ok(Self::None),
             (None, Some(new)) if list.add(&call.key, new, ttl_ms) => {

@@ -5,7 +5,6 @@ use std::sync::atomic::Ordering::SeqCst;
 
 use kv_net::wire::message::{Call, Confirmation, DirectCalls, Receipt, Reply, Request, Response};
 use kv_store::error::Refusal;
-use kv_store::placement;
 use kv_store::record::{KeyState, RequestId, State, Term};
 use kv_store::segment::bell::Ring;
 use kv_store::segment::table::NodeState;
@@ -19,16 +18,16 @@ pub const PART_FOR_WITNESS: u32 = 4;
 
 /// The index of the first witness of `direct`, if this host may decide it.
 pub(super) fn witness_of(store: &Store, direct: &DirectCalls) -> Option<u16> {
-    let (table, calls) = (store.segment().table(), &direct.calls);
-    let witnesses = store.segment().annex().witness.get()?;
+    let (table, calls) = (store.table(), &direct.calls);
+    let witnesses = store.annex().witness.get()?;
     // The undo of any other conditional call depends on their order, which only the node keeps.
     let is_possible = matches!(direct.confirmation, Confirmation::OwnerAlone | Confirmation::WithCaller)
         && calls.iter().any(Call::may_be_lock)
         && !calls.iter().any(needs_long_letter)
-        && table.owns(placement::slot(calls[0].key.as_key().name))
+        && table.owns(calls[0].key.slot())
         && table.state() == NodeState::Ready
         && witnesses.indices().all(|index| table.member(index).takes_calls())
-        && !table.node_is_silent(store.clock().now_ms());
+        && !table.node_is_silent(store.now_ms());
     is_possible.then_some(witnesses.first)
 }
 
@@ -55,8 +54,8 @@ async fn apply_and_confirm(
     mut links: impl Links,
 ) -> Option<Vec<Reply>> {
     let (segment, call, begun_ms) = (store.segment(), &direct.calls[at], store.clock().since_boot_ms());
-    let slot = placement::slot(call.key.as_key().name);
-    segment.annex().witness.note_use(store.clock().now_ms());
+    let slot = call.key.slot();
+    segment.annex().witness.note_use(store.now_ms());
     let me = segment.table().self_index()?;
     let (term, before) = (segment.table().own_term(slot)?, store.state(call.key.as_key()).ok()?);
     if before.as_ref().is_some_and(|state| !is_regular(state)) {
@@ -65,7 +64,7 @@ async fn apply_and_confirm(
     let mut replies = apply(store, &direct.calls, term);
     // A handover or a vote that begins after this check sends the change first.
     std::sync::atomic::fence(SeqCst);
-    let is_owner = still_holds_lease(segment.table(), slot, WriteRole::Owner { term }, store.clock().now_ms());
+    let is_owner = still_holds_lease(segment.table(), slot, WriteRole::Owner { term }, store.now_ms());
     let witnesses = segment.annex().witness.get().filter(|_| is_owner);
     let has_changed = replies.get(at).is_some_and(|reply| reply.outcome == Outcome::Done(true));
     if !has_changed || call.unlocks_session() && (!is_owner || direct.confirmation == Confirmation::OwnerAlone) {

@@ -112,15 +112,15 @@ impl Supplement {
     /// That of this host.
     pub fn of(store: &Store) -> Self {
         let hits = &store.segment().appendix().hits;
-        let mut hit_history = hits.samples.list(store.clock().now_ms());
+        let mut hit_history = hits.samples.list(store.now_ms());
         hit_history.push((0, hits.totals()));
-        Self { zone: store.segment().annex().zone.get(), hit_history }
+        Self { zone: store.annex().zone.get(), hit_history }
     }
 }
 
 /// Answers a query, with bounded work. Errors: Damaged, Busy; NoOwner if the query is for an owner.
 pub fn answer(store: &Store, query: &Query) -> Result<Answer, Refusal> {
-    let (table, annex, now_ms) = (store.segment().table(), store.segment().annex(), store.clock().now_ms());
+    let (table, annex, now_ms) = (store.table(), store.annex(), store.now_ms());
     Ok(match query {
         Query::Page(query) => Answer::Page(page::page(store, query)?),
         Query::Refusals => Answer::Refusals(annex.refusals.list(now_ms)),
@@ -172,8 +172,8 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
 /// Samples the host's activity, if that is due. Otherwise it costs a clock read and one load.
 #[inline]
 pub fn sample_if_due(store: &Store) {
-    let now_ms = store.clock().now_ms();
-    store.segment().annex().samples.take_if_due(now_ms, || {
+    let now_ms = store.now_ms();
+    store.annex().samples.take_if_due(now_ms, || {
         let hits = &store.segment().appendix().hits;
         hits.samples.take_if_due(now_ms, || hits.totals());
         totals(store)
@@ -181,7 +181,7 @@ pub fn sample_if_due(store: &Store) {
 }
 
 fn totals(store: &Store) -> Totals {
-    let metrics = store.segment().metrics();
+    let metrics = store.metrics();
     let [local, remote, degraded] = [Path::Local, Path::Remote, Path::Degraded]
         .map(|path| OpKind::ALL.iter().map(|op| metrics.ops(*op, path)).sum::<u64>());
     [local + remote + degraded, remote, degraded, store.segment().rejected(), store.stats().bytes_used]

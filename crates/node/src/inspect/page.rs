@@ -5,7 +5,6 @@ use std::cell::Cell;
 
 use kv_store::error::Refusal;
 use kv_store::kind::Kind;
-use kv_store::placement;
 use kv_store::record::{Key, SESSION_PREFIX, SESSION_USER_END, Stamp, Term};
 use kv_store::store::{Store, Ttl, Value, Walk, WriteRole};
 use serde::{Deserialize, Serialize};
@@ -159,7 +158,7 @@ fn walk(
             // For a few bytes, these loops are several times faster than a call of memcmp.
             let is_candidate = key.name.iter().take(prefix.len()).eq(prefix)
                 && query.namespace.as_ref().is_none_or(|it| it.iter().eq(key.namespace));
-            if !is_candidate || query.owned && !store.segment().table().owns(placement::slot(key.name)) {
+            if !is_candidate || query.owned && !store.table().owns(key.slot()) {
                 return work / 8;
             }
             if let Some(name) = select(key, &mut work) {
@@ -192,8 +191,8 @@ fn delete(store: &Store, key: Key<'_>) -> Result<bool, Refusal> {
 
 /// Error: NoOwner, unless this host owns `key` under the lease.
 pub(super) fn owner_role(store: &Store, key: Key<'_>) -> Result<WriteRole, Refusal> {
-    let table = store.segment().table();
-    let own_term = || table.own_term(placement::slot(key.name)).filter(|_| table.holds_lease(store.clock().now_ms()));
+    let table = store.table();
+    let own_term = || table.own_term(key.slot()).filter(|_| store.holds_lease());
     let term = if store.options().clustered { own_term().ok_or(Refusal::NoOwner)? } else { Term::NONE };
     Ok(WriteRole::Owner { term })
 }

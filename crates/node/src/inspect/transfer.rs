@@ -2,7 +2,6 @@
 
 use kv_store::error::Refusal;
 use kv_store::kind::Kind;
-use kv_store::placement;
 use kv_store::record::{KEY_LEN_MAX, Key, NAMESPACE_LEN_MAX, State};
 use kv_store::segment::table::{SLOTS, Table};
 use kv_store::store::{Store, Ttl, Walk, text_of};
@@ -98,14 +97,14 @@ pub fn digest_of_slots(table: &Table, is_meant: impl Fn(u16) -> bool) -> u64 {
 /// The next records of this host's slots, and the next position. In a cluster only the node may call it, so that no slot
 /// moves meanwhile. Errors: Busy, Damaged; NoOwner without the lease, or if `slots` is not the digest of this host's slots.
 pub(super) fn export(store: &Store, position: u64, slots: u64) -> Result<(Vec<Record>, Option<u64>), Refusal> {
-    let (table, clustered) = (store.segment().table(), store.options().clustered);
-    let is_owner = || table.holds_lease(store.clock().now_ms()) && digest_of_slots(table, |it| table.owns(it)) == slots;
+    let (table, clustered) = (store.table(), store.options().clustered);
+    let is_owner = || store.holds_lease() && digest_of_slots(table, |it| table.owns(it)) == slots;
     if clustered && !is_owner() {
         return Err(Refusal::NoOwner);
     }
     let (mut records, mut bytes, mut failure) = (Vec::new(), 0, None);
     let next = store.walk_keys(position, BUDGET, Walk::default(), |entry| {
-        if clustered && !table.owns(placement::slot(entry.key.name)) {
+        if clustered && !table.owns(entry.key.slot()) {
             return 0;
         }
         match store.state(entry.key) {

@@ -10,7 +10,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use kv_net::dataplane::{Answer, Handler, Peer};
 use kv_net::wire::message::{Call, Reply, Request, Response};
-use kv_store::placement;
 use kv_store::record::{Body, KeyBuf, KeyState};
 use kv_store::segment::table::Owner;
 use kv_store::store::{Op, Outcome, Store, Value};
@@ -35,7 +34,7 @@ fn is_due(fault: &str) -> bool {
 
 /// For a fault that the key's next copy would mend: it hits every copy in every N-th slot.
 fn is_due_for(fault: &str, key: &KeyBuf) -> bool {
-    is_due_at(fault, || placement::slot(key.as_key().name).into())
+    is_due_at(fault, || key.slot().into())
 }
 
 fn is_due_at(fault: &str, number: impl FnOnce() -> u64) -> bool {
@@ -79,7 +78,7 @@ impl<H: Handler> FaultyHandler<H> {
     /// the current one.
     fn false_reply(&self, call: &Call) -> Option<Reply> {
         let Op::Incr { deltas, .. } = &call.op else { return None };
-        let (table, slot) = (self.store.segment().table(), placement::slot(call.key.as_key().name));
+        let (table, slot) = (self.store.table(), call.key.slot());
         let owns = table.owns(slot);
         let adds = if owns { is_due("drop") } else { table.owner(slot) == Owner::Frozen && is_due("slip") };
         if !(adds || owns && is_due("repeat")) {
@@ -97,8 +96,7 @@ impl<H: Handler> FaultyHandler<H> {
     /// `resurrect`: the state that comes back after this delete.
     fn to_resurrect(&self, call: &Call) -> Option<KeyState> {
         let key = call.key.as_key();
-        period("resurrect")
-            .filter(|_| call.op == Op::Del && self.store.segment().table().owns(placement::slot(key.name)))?;
+        period("resurrect").filter(|_| call.op == Op::Del && self.store.table().owns(key.slot()))?;
         let state = self.store.state(key).ok()?.filter(|state| !state.is_tombstone())?;
         is_due("resurrect").then(|| KeyState { key: call.key.clone(), state })
     }
@@ -106,7 +104,7 @@ impl<H: Handler> FaultyHandler<H> {
     /// `share-dropped` and `share-twice`: the shares of this host, or else of the others, count nothing, or twice.
     fn corrupt_shares(&self, copy: &mut KeyState, are_own: bool) {
         let Body::Counter(shares) = &mut copy.state.body else { return };
-        let origin = self.store.segment().origin();
+        let origin = self.store.origin();
         for share in shares.list.iter_mut().filter(|share| share.amount != 0 && share.name.is_of(origin) == are_own) {
             let factor = if is_due_for("share-dropped", &copy.key) {
                 0

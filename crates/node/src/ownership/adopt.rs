@@ -1,7 +1,6 @@
 //! Makes the entries of newly taken slots the owner's, and brings every peer's copies to the same state. See
 //! `docs/design/takeover.md`.
 
-use kv_store::placement;
 use kv_store::record::{KeyBuf, Term};
 
 use super::Ownership;
@@ -63,7 +62,7 @@ impl Ownership {
         let mut entries = Vec::new();
         let mut others = Vec::new();
         // After a failover only written keys get the term.
-        let raises = adoption.is_sure && !self.store.segment().annex().has_failed_over();
+        let raises = adoption.is_sure && !self.store.annex().has_failed_over();
         for key in keys.into_iter().filter(|key| self.holds_key(key)) {
             match raises.then(|| self.store.raise(key.as_key(), adoption.term, None)).flatten() {
                 // An owner sends no placeholder of its own. The key is sent when its bytes arrive.
@@ -94,6 +93,6 @@ impl Ownership {
 
     /// A slot may have got another owner meanwhile. Its shares and diverged writes then need that owner.
     fn holds_key(&self, key: &KeyBuf) -> bool {
-        self.peers.table().holds(placement::slot(key.as_key().name))
+        self.peers.table().holds(key.slot())
     }
 }

@@ -211,7 +211,7 @@ impl Ownership {
             self.peers.lease().hidden.settle(&accepted);
         }
         if takes_over {
-            self.store.segment().annex().allowances.grants[usize::from(index)].clear();
+            self.store.annex().allowances.grants[usize::from(index)].clear();
             self.peers.lease().lift_fences(&peer.node_id, self.peers.since_boot_ms());
         }
         if contested.overlaps(&self.peers.owned()) {

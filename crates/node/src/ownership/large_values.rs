@@ -6,7 +6,6 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use kv_store::error::Refusal;
-use kv_store::placement;
 use kv_store::record::{KeyBuf, KeyState, WriteId};
 use kv_store::store::Held;
 use tokio::time::Instant;
@@ -51,7 +50,7 @@ impl Ownership {
     async fn placeholders(&self, wanted: &(dyn Fn(u16) -> bool + Sync)) -> Result<Vec<Held>, Refusal> {
         let (mut placeholders, mut cursor) = (Vec::new(), 0);
         loop {
-            let (mut found, next) = self.store.placeholders(cursor, &|key| wanted(placement::slot(key.name)))?;
+            let (mut found, next) = self.store.placeholders(cursor, &|key| wanted(key.slot()))?;
             placeholders.append(&mut found);
             let Some(next) = next else { return Ok(placeholders) };
             cursor = next;
@@ -64,7 +63,7 @@ impl Ownership {
         let Ok(placeholders) = self.placeholders(&|slot| slots.contains(slot)).await else {
             return slots.clone();
         };
-        placeholders.iter().map(|held| placement::slot(held.key.as_key().name)).collect()
+        placeholders.iter().map(|held| held.key.slot()).collect()
     }
 
     /// Fetches the large values of slots that this node is about to claim.
@@ -94,7 +93,7 @@ impl Ownership {
         let mut missing: Missing = missing.unwrap_or_default();
         let view = self.peers.view();
         let mut all_answered = !self.peers.misses_anyone();
-        for member in view.members.iter().filter(|member| !member.is_me && !member.info.client) {
+        for member in view.other_members() {
             if missing.is_empty() {
                 break;
             }
@@ -172,18 +171,18 @@ impl Ownership {
     /// So may that of a failover, and a write would erase them there. The placeholder then stays, and reads as missing.
     fn give_up(&self, missing: Missing) {
         let table = self.peers.table();
-        if !self.peers.view().quorum || !table.holds_lease(self.store.clock().now_ms()) {
+        if !self.peers.view().quorum || !self.store.holds_lease() {
             return;
         }
         let (mut older, mut deleted) = (0, 0);
         for (key, Lacking { held, older: copy, .. }) in missing {
-            let slot = placement::slot(key.as_key().name);
+            let slot = key.slot();
             let copy = copy.filter(|copy| !copy.state.is_tombstone());
             if !table.owns(slot) {
                 continue;
             }
             // Every hit of a limit is a write, and its owner's scripts do not ask the node.
-            if self.store.segment().annex().has_failed_over() && !key.as_key().is_limit() {
+            if self.store.annex().has_failed_over() && !key.as_key().is_limit() {
                 self.peers.note_bytes_away(slot);
                 deleted += 1;
             } else if self.store.give_up(&held, copy.as_ref(), table.term(slot)) {
@@ -195,7 +194,7 @@ impl Ownership {
             }
         }
         if older + deleted > 0 {
-            self.store.segment().metrics().values_lost.fetch_add(older + deleted, Ordering::Relaxed);
+            self.store.metrics().values_lost.fetch_add(older + deleted, Ordering::Relaxed);
             tracing::error!(
                 older,
                 deleted,

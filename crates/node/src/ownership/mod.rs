@@ -23,7 +23,7 @@ use std::time::Duration;
 use kv_net::cluster::{Phase, View};
 use kv_net::dataplane::Peer;
 use kv_net::wire::message::{Request, Response, SlotRange, Standing};
-use kv_store::placement::{self, Placement};
+use kv_store::placement::Placement;
 use kv_store::record::{Term, WriteId};
 use kv_store::segment::position::WakeState;
 use kv_store::segment::table::{Owner, SLOTS};
@@ -372,7 +372,7 @@ impl Ownership {
         }
         self.replicator.publish_witness();
         tracing::info!(slots = slots.len(), term = term.count(), "took ownership of slots");
-        for member in view.members.iter().filter(|member| !member.is_me) {
+        for member in view.others() {
             self.announce(&member.info.node_id, &slots, term);
         }
         // A host may have missed keys while the slots moved, so `adopt_keys` compares every key with all hosts.
@@ -429,7 +429,7 @@ impl Ownership {
     /// The term of a claim: above `known`, and above the spent terms.
     fn next_term(&self, occasion: fn(Claimant) -> Occasion, known: Term) -> Term {
         let mut inner = self.inner.lock();
-        let claimant = Claimant { origin: self.store.segment().origin(), spent: inner.spent_term };
+        let claimant = Claimant { origin: self.store.origin(), spent: inner.spent_term };
         let term = term::choose(occasion(claimant), known);
         inner.highest_term = inner.highest_term.max(term);
         term
@@ -438,7 +438,7 @@ impl Ownership {
     /// Records that this node takes `slots`. Unless it is `sure` that it has their newest state, they are provisional
     /// and the node gives up the lease.
     fn note_taken(&self, slots: &SlotSet, sure: bool) {
-        self.store.segment().annex().allowances.reserve.clear();
+        self.store.annex().allowances.reserve.clear();
         self.replicator.forget_witnesses();
         self.note_borrowed(slots);
         let mut inner = self.inner.lock();
@@ -456,11 +456,11 @@ impl Ownership {
 
     /// Valid only for the slots that this node holds.
     fn provisional(&self) -> SlotSet {
-        SlotSet::from(&self.store.segment().annex().provisional)
+        SlotSet::from(&self.store.annex().provisional)
     }
 
     fn set_provisional(&self, slots: &SlotSet, are_provisional: bool) {
-        let (marked, bits) = (self.provisional(), &self.store.segment().annex().provisional);
+        let (marked, bits) = (self.provisional(), &self.store.annex().provisional);
         let changed = if are_provisional { slots.minus(&marked) } else { slots.and(&marked) };
         changed.iter().for_each(|slot| bits.set(slot, are_provisional));
     }
@@ -555,7 +555,7 @@ impl Ownership {
     fn granted(&self, slots: SlotSet, claims: &Claims) -> SlotSet {
         let view = self.peers.view();
         let has_quorum = view.voters.is_quorum(|node_id| view.is_me(node_id) || claims.has_agreed(node_id));
-        let risks_lease = !has_quorum && self.peers.table().holds_lease(self.store.clock().now_ms());
+        let risks_lease = !has_quorum && self.store.holds_lease();
         let timeout = if risks_lease { LATE_QUORUM_TIMEOUT } else { SILENCE_TIMEOUT };
         let (waits, contested) = {
             let mut inner = self.inner.lock();
@@ -632,7 +632,7 @@ impl Ownership {
         let is_in_doubt = |owner, _| owner == Owner::Frozen || owner == Owner::Nobody && !knows_all;
         // A client with a snapshot refuses pulls until the cluster runs, so the takeover must not wait for its copies.
         let is_waiting_client =
-            self.peers.view().me().info.client && self.store.segment().annex().position.wake() == WakeState::Waiting;
+            self.peers.view().me().info.client && self.store.annex().position.wake() == WakeState::Waiting;
         if is_waiting_client || is_untraced || slots.overlaps(&self.peers.owners().slots(is_in_doubt)) {
             return Response::NotOwner { owner: None, term };
         }
@@ -680,20 +680,20 @@ impl Ownership {
             Some(index) => Owner::Member(index),
         };
         // The claimant has reserved nothing for this host in these slots.
-        successor.inspect(|index| self.store.segment().annex().allowances.grants[usize::from(*index)].clear());
+        successor.inspect(|index| self.store.annex().allowances.grants[usize::from(*index)].clear());
         // An announcement may have given some to another owner meanwhile.
         let given = mine.and(&self.peers.owners().slots(|owner, _| owner == Owner::Frozen));
         self.peers.assign(&given, next);
         // Other members may have newer copies of a slot that was provisional, contested or without the lease. The reply
         // lists neither these nor incomplete slots as released, so the claimant pulls from all members.
-        let mut released = if table.holds_lease(self.store.clock().now_ms()) { given.clone() } else { SlotSet::new() };
+        let mut released = if self.store.holds_lease() { given.clone() } else { SlotSet::new() };
         released.remove(&incomplete);
         released.remove(&self.inner.lock().contested);
         released.remove(&self.provisional());
         self.peers.changed.notify_waiters();
         if successor.is_some() {
             tracing::info!(peer = %peer.node_id, slots = given.len(), "handed slots over");
-            self.store.resend_pending(&|key| given.contains(placement::slot(key.name)));
+            self.store.resend_pending(&|key| given.contains(key.slot()));
             Response::Claimed { term, released: released.ranges(), owners }
         } else {
             Response::NotOwner { owner: Some(me), term }

@@ -16,7 +16,7 @@ impl Ownership {
     /// holds the lease.
     pub fn renew_lease(self: &Arc<Self>, able: bool) -> bool {
         let table = self.peers.table();
-        let held = table.holds_lease(self.store.clock().now_ms());
+        let held = self.store.holds_lease();
         let step = self.peers.lease().step(able, held, || self.holds_any());
         match step {
             Step::Hold => self.extend_lease(),
@@ -39,7 +39,7 @@ impl Ownership {
 
     /// Renews the lease of a leaving node. That one takes no new lease, and revokes none that has ended.
     pub fn keep_lease(&self) {
-        if self.peers.view().quorum && self.peers.table().holds_lease(self.store.clock().now_ms()) {
+        if self.peers.view().quorum && self.store.holds_lease() {
             self.extend_lease();
         }
     }

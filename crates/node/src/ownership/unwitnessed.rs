@@ -28,13 +28,13 @@ fn are_in_one_of_several_zones(view: &View, voters: &BTreeSet<Voter>) -> bool {
 
 impl Ownership {
     fn unwitnessed(&self) -> &Unwitnessed {
-        &self.store.segment().annex().unwitnessed
+        &self.store.annex().unwitnessed
     }
 
     /// This node is about to answer for `slots` with the copies of the `heard` members. Flags the slots that may lack a
     /// confirmed write, and waits until the connected nodes know of them.
     pub(super) async fn flag_unwitnessed(&self, view: &View, heard: &BTreeSet<String>, slots: &SlotSet) {
-        let now_ms = self.store.clock().now_ms();
+        let now_ms = self.store.now_ms();
         let slots = self.find_unwitnessed(view, heard, slots);
         if slots.is_empty() {
             return;
@@ -92,7 +92,7 @@ impl Ownership {
 
     /// The request that names such slots `among` these. `None`: there are none.
     fn list_unwitnessed(&self, among: &SlotSet) -> Option<Request> {
-        let now_ms = self.store.clock().now_ms();
+        let now_ms = self.store.now_ms();
         let left_ms = Some(self.unwitnessed().left_ms(now_ms) as u32).filter(|left_ms| *left_ms != 0)?;
         let slots: SlotSet =
             among.iter().filter(|it| self.unwitnessed().may_lack(*it, Some(REMEMBERED_MS), now_ms)).collect();
@@ -108,7 +108,7 @@ impl Ownership {
 
     /// Serves [`Request::Unwitnessed`].
     pub fn take_unwitnessed(&self, slots: &[SlotRange], left_ms: u32) -> Response {
-        self.unwitnessed().add(SlotSet::of(slots).iter(), left_ms.into(), self.store.clock().now_ms());
+        self.unwitnessed().add(SlotSet::of(slots).iter(), left_ms.into(), self.store.now_ms());
         Response::Done
     }
 }

@@ -25,7 +25,6 @@ use kv_net::dataplane::age::CHANGE_AGE_MAX;
 use kv_net::wire::message::{Request, Response};
 use kv_store::config::testing_number;
 use kv_store::log_throttle::LogThrottle;
-use kv_store::placement;
 use kv_store::record::{Body, Key, KeyBuf, KeyState, State};
 use kv_store::segment::table::NodeState;
 use kv_store::store::{Applied, Digests};
@@ -153,8 +152,7 @@ impl Replicator {
 
     /// Sends the digests of this host's slots to every peer that keeps copies and is not behind.
     fn send_digests(self: &Arc<Self>, digests: &Digests) {
-        let table = self.peers.table();
-        if !table.holds_lease(self.store.clock().now_ms()) {
+        if !self.store.holds_lease() {
             return;
         }
         let slots: Vec<(u16, u64)> = self.peers.owned().iter().map(|slot| (slot, digests.of(slot))).collect();
@@ -243,7 +241,7 @@ impl Replicator {
             };
             for copy in copies {
                 repaired += u64::from(self.repair_copy(&copy, origin));
-                let term = self.peers.table().term(placement::slot(copy.key.as_key().name));
+                let term = self.peers.table().term(copy.key.slot());
                 let more = self.store.outranks(&copy, term).or_else(|| self.store.beyond(&copy, origin));
                 match more {
                     Some(state) if state.is_placeholder() => {
@@ -267,7 +265,7 @@ impl Replicator {
         if repaired == 0 {
             return;
         }
-        self.store.segment().metrics().repairs.fetch_add(repaired, Ordering::Relaxed);
+        self.store.metrics().repairs.fetch_add(repaired, Ordering::Relaxed);
         if self.comparing.lock().repaired_log.due() {
             tracing::warn!(peer = %owner, slots = slots.len(), copies = repaired, "repaired copies that differed from their owner's");
         }
@@ -294,9 +292,7 @@ impl Replicator {
         offers: &mut Vec<KeyState>,
     ) -> u64 {
         let table = self.peers.table();
-        let unknown = |key: Key<'_>| {
-            slots.binary_search(&placement::slot(key.name)).is_ok() && !known.contains(&KeyBuf::new(key))
-        };
+        let unknown = |key: Key<'_>| slots.binary_search(&key.slot()).is_ok() && !known.contains(&KeyBuf::new(key));
         let (mut dropped, mut cursor) = (0, Some(0));
         while let Some(from) = cursor {
             // The slots still differ at the next comparison.
@@ -304,14 +300,14 @@ impl Replicator {
             for copy in copies {
                 let key = copy.key.as_key();
                 // The slot may have moved meanwhile, even to this host. Then the pages say nothing about its keys.
-                if self.peers.owner_of(placement::slot(key.name)).as_deref() != Some(owner) {
+                if self.peers.owner_of(key.slot()).as_deref() != Some(owner) {
                     continue;
                 }
                 // Hinted handoff delivers this host's own shares and diverged writes.
-                if matches!(copy.state.body, Body::Tombstone(_)) || self.store.is_pending(key) {
+                if copy.state.is_tombstone() || self.store.is_pending(key) {
                     continue;
                 }
-                if copy.state.is_placeholder() || copy.state.term == table.term(placement::slot(key.name)) {
+                if copy.state.is_placeholder() || copy.state.term == table.term(key.slot()) {
                     dropped += u64::from(self.store.drop_copy(key));
                 } else {
                     offers.push(copy);
@@ -328,9 +324,9 @@ impl Replicator {
     pub fn take_session(&self, copy: &KeyState) -> bool {
         let key = copy.key.as_key();
         // A new host pulls from live owners only.
-        let owner = self.peers.owner_of(placement::slot(key.name));
+        let owner = self.peers.owner_of(key.slot());
         let has_owner = owner.is_some_and(|owner| self.peers.index_of(&owner).is_some());
-        let has_snapshot = self.store.segment().annex().position.wake().has_snapshot();
+        let has_snapshot = self.store.annex().position.wake().has_snapshot();
         let may_lack = !has_snapshot && (!has_owner || self.peers.table().state() == NodeState::Joining);
         let is_here = || matches!(self.store.held(key), Ok(Some(_)));
         let takes = key.is_session() && (copy.state.awaits_replay() || may_lack || is_here());
@@ -340,11 +336,11 @@ impl Replicator {
     /// Merges the copies that a peer offers: keys that this owner lacks, counters with more shares, and newer states.
     pub fn take_offer(&self, copies: Vec<KeyState>) -> Response {
         let table = self.peers.table();
-        let holds_lease = table.holds_lease(self.store.clock().now_ms());
+        let holds_lease = self.store.holds_lease();
         for copy in copies {
             let key = copy.key.as_key();
             let whole = !copy.state.is_placeholder();
-            let slot = placement::slot(key.name);
+            let slot = key.slot();
             if let Err(refusal) = self.peers.end_if_outlived(&self.store, &copy) {
                 return refusal.into();
             }
@@ -360,7 +356,7 @@ impl Replicator {
             };
             // These calls mark the key as changed, so that it is replicated to all peers.
             match state {
-                None if matches!(copy.state.body, Body::Tombstone(_)) => {}
+                None if copy.state.is_tombstone() => {}
                 None => _ = self.store.apply_copy(&copy, false),
                 Some(state) if copy.state.comes_after(&state) => _ = self.store.apply_copy(&copy, false),
                 Some(State { body: Body::Counter(_), .. }) => _ = self.store.merge_handoff(&copy, table.term(slot)),

@@ -5,7 +5,6 @@
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Included, Unbounded};
 
-use kv_store::placement;
 use kv_store::record::{Key, KeyBuf, KeyState, State};
 use tokio::time::Instant;
 
@@ -29,7 +28,7 @@ impl Change {
     }
 
     pub fn slot(&self) -> u16 {
-        placement::slot(self.key.as_key().name)
+        self.key.slot()
     }
 }
 

@@ -7,8 +7,7 @@ use std::time::Duration;
 
 use kv_net::dataplane::Peer;
 use kv_net::wire::message::Batch;
-use kv_store::placement;
-use kv_store::record::{Body, Key, KeyBuf, KeyState};
+use kv_store::record::{Key, KeyBuf, KeyState};
 use kv_store::segment::table::Owner;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -156,7 +155,7 @@ impl Replicator {
         if !view.voters.is_quorum(|node_id| view.is_me(node_id) || self.peers.is_up(node_id)) {
             return false;
         }
-        let slot = placement::slot(key.as_key().name);
+        let slot = key.slot();
         self.choose_targets(slot, witness);
         let pass = self.request_pass();
         self.commits.open.lock().insert(pass, slot);
@@ -231,8 +230,8 @@ impl Replicator {
     /// Sends the current state of `key`, and returns the positions before and after. `None`: there is none to send.
     pub fn resend(self: &Arc<Self>, key: &KeyBuf) -> Option<(u64, u64)> {
         let state = self.store.state(key.as_key()).ok()??;
-        let is_whole = state.diverged.is_none() && !matches!(state.body, Body::Placeholder { .. });
-        if !is_whole || !self.peers.table().holds(placement::slot(key.as_key().name)) {
+        let is_whole = state.diverged.is_none() && !state.is_placeholder();
+        if !is_whole || !self.peers.table().holds(key.slot()) {
             return None;
         }
         let begun = self.position();
@@ -270,7 +269,7 @@ impl Replicator {
     fn is_safe(&self, key: Key<'_>, begun: u64, end: u64, witness: Option<&str>) -> bool {
         let (view, Ok(value)) = (self.peers.view(), self.store.held(key)) else { return false };
         let inner = self.inner.lock();
-        let slot = placement::slot(key.name);
+        let slot = key.slot();
         let me = &view.me().info.node_id;
         // A member with another view may not have asked for the slot. It has all of its batches, but not the key.
         let has = |node_id: &str| {
@@ -298,7 +297,7 @@ impl Replicator {
         let Some(index) = self.peers.index_of_generation(peer) else { return false };
         let table = self.peers.table();
         batch.copies.iter().all(|copy| {
-            let (owner, term) = table.ownership(placement::slot(copy.key.as_key().name));
+            let (owner, term) = table.ownership(copy.key.slot());
             owner == Owner::Member(index) || term <= copy.state.term
         })
     }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kv_net::wire::message::{Compare, ComparedPage, Request, Response, SlotRange, Standing, Wants};
-use kv_store::placement::{self, SLOTS};
+use kv_store::placement::SLOTS;
 use kv_store::record::{Body, Key, Stamp, State};
 use kv_store::store::{CELLS_PER_SLOT, Cell, EqualCells, Survey};
 
@@ -104,7 +104,7 @@ impl Replicator {
                 Ok(Response::Voided) => return Err(Failure::Declined),
                 _ => return Err(Failure::Interrupted),
             };
-            let now_ms = self.store.clock().now_ms();
+            let now_ms = self.store.now_ms();
             let on_own_clock = |cell: Cell| Cell { expiry: cell.expiry.map(|left_ms| now_ms + left_ms), ..cell };
             theirs.cells.extend(page.cells.into_iter().map(on_own_clock));
             if theirs.cells.len() > SLOTS * CELLS_PER_SLOT {
@@ -138,7 +138,7 @@ impl Replicator {
         let Some(begun) = begun.flatten() else { return Response::Voided };
         match begun.page(&slots, asked.first).await {
             Ok((mut cells, next)) if may_serve() => {
-                let now_ms = self.store.clock().now_ms();
+                let now_ms = self.store.now_ms();
                 cells.iter_mut().for_each(|cell| cell.expiry = cell.expiry.map(|at_ms| at_ms.saturating_sub(now_ms)));
                 Response::Compared(ComparedPage { followed: begun.followed, cells, next })
             }
@@ -153,7 +153,7 @@ impl Replicator {
         cells.iter().for_each(|(slot, cells)| by_slot[usize::from(*slot)] = Some(*cells));
         let (needs_bytes, wanted) = (self.needs_bytes(&node_id), self.wanted_by(&node_id));
         let read = |key: Key<'_>| {
-            let slot = placement::slot(key.name);
+            let slot = key.slot();
             if !(self.peers.table().holds(slot) && wanted.contains(slot)) {
                 return Ok(None);
             }

@@ -39,7 +39,6 @@ use kv_net::dataplane::Peer;
 use kv_net::wire::message::{Batch, Request, Response, SlotRange, Wants};
 use kv_store::error::Refusal;
 use kv_store::log_throttle::LogThrottle;
-use kv_store::placement;
 use kv_store::record::{Body, KeyState, Stamp};
 use kv_store::store::{Applied, Drained, Joined, Shortage, Store};
 
@@ -288,7 +287,7 @@ impl Replicator {
         let mut inner = self.inner.lock();
         let scope = Arc::new(Scope::of(&view, self.rules));
         let before = std::mem::replace(&mut inner.scope, scope.clone());
-        self.store.segment().annex().copy_all_max.store(scope.copy_all_max() as u32, Ordering::Relaxed);
+        self.store.annex().copy_all_max.store(scope.copy_all_max() as u32, Ordering::Relaxed);
         self.has_spare_copies.store(scope.has_spare_copies(), Ordering::Relaxed);
         if !scope.same_members(&before) {
             inner.replicas_since = inner.position;
@@ -358,7 +357,7 @@ impl Replicator {
             let mut own = Vec::with_capacity(copies.len());
             let drained_ms = self.peers.since_boot_ms();
             for item in copies {
-                let slot = placement::slot(item.copy.key.as_key().name);
+                let slot = item.copy.key.slot();
                 if !self.peers.table().holds(slot) {
                     foreign.push(item.copy);
                     continue;
@@ -411,7 +410,7 @@ impl Replicator {
     }
 
     fn holds_lease(&self) -> bool {
-        self.peers.table().holds_lease(self.store.clock().now_ms())
+        self.store.holds_lease()
     }
 
     /// Applies a batch from `peer` and acknowledges it. Starts a pull if there is a gap.
@@ -493,7 +492,7 @@ impl Replicator {
 
     /// Applies one copy. If its bytes do not fit, stores a placeholder.
     fn take_copy(&self, copy: &KeyState, sender_owns: bool) -> Stored {
-        let slot = placement::slot(copy.key.as_key().name);
+        let slot = copy.key.slot();
         self.peers.note_copy_term(slot, copy.state.term);
         match self.peers.end_if_outlived(&self.store, copy) {
             Ok(()) => {}

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kv_net::wire::message::{Finding, Request, Response};
-use kv_store::placement;
 use kv_store::record::{KeyBuf, KeyState};
 use tokio::time::Instant;
 
@@ -161,5 +160,5 @@ impl Supply {
 }
 
 fn slot_of(key: &KeyBuf) -> u16 {
-    placement::slot(key.as_key().name)
+    key.slot()
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use kv_net::wire::message::{Batch, Request};
 use kv_store::error::Refusal;
-use kv_store::record::{Body, KeyBuf, KeyState};
+use kv_store::record::{KeyBuf, KeyState};
 use tokio::time::Instant;
 
 use super::backlog::{Backlog, Change};
@@ -77,7 +77,7 @@ impl Outlet<'_> {
         }
         let key = change.key.as_key();
         let copy_of = |state| KeyState { key: change.key.clone(), state };
-        let is_whole = |copy: &KeyState| !matches!(copy.state.body, Body::Placeholder { .. });
+        let is_whole = |copy: &KeyState| !copy.state.is_placeholder();
         let Some(copy) = store.state_up_to(key, self.audience.scope.small_value_max())?.map(copy_of) else {
             return Ok(change.end.as_deref().cloned().map(copy_of));
         };

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use kv_net::cluster::Phase;
 use kv_net::wire::message::{Keeps, Response, SlotRange, Wants};
 use kv_store::error::Refusal;
-use kv_store::placement;
 use kv_store::record::{Body, Key, KeyBuf, KeyState, State};
 use kv_store::segment::position::WakeState;
 use kv_store::store::note_gap;
@@ -34,7 +33,7 @@ impl Replicator {
         if self.is_closed() {
             return Response::Error("this node may have missed deletes, and serves no copies".into());
         }
-        if !owned && self.store.segment().annex().position.wake() == WakeState::Merging {
+        if !owned && self.store.annex().position.wake() == WakeState::Merging {
             // Hinted handoff delivers the part of its snapshot that counts.
             return Response::Page { copies: Vec::new(), next: None };
         }
@@ -51,7 +50,7 @@ impl Replicator {
         let needs_bytes = self.needs_bytes(node_id);
         let needs_bytes = |key: Key<'_>, len: u32| owned && needs_bytes(key, len);
         let whole_max = |key: Key<'_>| {
-            let slot = placement::slot(key.name);
+            let slot = key.slot();
             let asked = wanted.as_ref().is_none_or(|wanted| wanted.contains(slot))
                 && (!owned || self.peers.table().holds(slot));
             asked.then_some(self.rules.small_value_max)
@@ -81,7 +80,7 @@ impl Replicator {
         let takes_spares = view.member(node_id).is_some_and(|it| !it.info.client) && !no_room.contains(node_id);
         move |key, len| {
             let me = &view.me().info.node_id;
-            let is_replica = || scope.replicas(placement::slot(key.name), me, &no_room).contains(&node_id);
+            let is_replica = || scope.replicas(key.slot(), me, &no_room).contains(&node_id);
             whole || is_replica() || takes_spares && len <= self.spare_copy_max(key)
         }
     }
@@ -124,7 +123,7 @@ impl Replicator {
     pub fn to_give(&self, mut copy: KeyState) -> Option<KeyState> {
         if self.is_closed() && copy.key.as_key().is_session() {
             copy.state.awaits_replay().then_some(())?;
-            note_gap(&mut copy.state, self.store.segment().annex().position.leased_at.get());
+            note_gap(&mut copy.state, self.store.annex().position.leased_at.get());
         }
         Some(copy)
     }
@@ -138,7 +137,7 @@ impl Replicator {
 
     /// How much this host keeps of another owner's value of `len` bytes (`None`: a counter).
     pub fn keeps(&self, key: Key<'_>, len: Option<usize>) -> Keeps {
-        let slot = placement::slot(key.name);
+        let slot = key.slot();
         let inner = self.inner.lock();
         match &inner.wanted {
             Wanted::Slots(set) if set.contains(slot) => Keeps::Whole,
@@ -154,7 +153,7 @@ impl Replicator {
 
     /// How much `node_id` keeps of this owner's value of `len` bytes (`None`: a counter or a tombstone).
     pub fn kept_by(&self, node_id: &str, key: Key<'_>, len: Option<u32>) -> Keeps {
-        let (slot, view, inner) = (placement::slot(key.name), self.peers.view(), self.inner.lock());
+        let (slot, view, inner) = (key.slot(), self.peers.view(), self.inner.lock());
         match inner.receivers.get(node_id).and_then(|receiver| receiver.wants.as_ref()) {
             Some(Wanted::Slots(set)) if set.contains(slot) => Keeps::Whole,
             Some(Wanted::Slots(_)) => Keeps::Nothing,
@@ -175,7 +174,7 @@ impl Replicator {
         let replicas = scope.replicas(slot, &owner, &BTreeSet::new());
         let mut all: Vec<String> = replicas.iter().copied().map(str::to_owned).collect();
         all.retain(|node_id| !view.is_me(node_id));
-        let others = view.members.iter().filter(|member| !member.is_me && !member.info.client);
+        let others = view.other_members();
         for member in others {
             if !replicas.contains(&member.info.node_id.as_str()) {
                 all.push(member.info.node_id.clone());
@@ -191,7 +190,7 @@ impl Replicator {
         let (view, dropped) = (self.peers.view(), table.copies_dropped());
         let mut inner = self.inner.lock();
         let mut complete = view.joined && inner.wanted == Wanted::All;
-        let owners = view.members.iter().filter(|member| !member.is_me && !member.info.client);
+        let owners = view.other_members();
         for member in owners.filter(|member| member.phase != Phase::Joining) {
             let sender = inner.senders.get_mut(&member.info.node_id).filter(|s| s.generation == member.info.generation);
             let Some(sender) = sender else {

@@ -9,7 +9,6 @@ use kv_net::cluster::Member;
 use kv_net::dataplane::Peer;
 use kv_net::dataplane::link::InFlight;
 use kv_net::wire::message::{Keeps, RaisedKey, Request, Response};
-use kv_store::placement;
 use kv_store::record::{KeyBuf, KeyState, Term};
 use kv_store::store::Raised;
 use tokio::sync::oneshot::error::TryRecvError;
@@ -90,7 +89,7 @@ impl Replicator {
 
     /// Returns whether this host has all that it should have of the key.
     fn raise_copy(&self, term: Term, RaisedKey { key, fingerprint, is_whole }: &RaisedKey) -> bool {
-        let slot = placement::slot(key.as_key().name);
+        let slot = key.slot();
         if self.peers.table().holds(slot) {
             return false;
         }

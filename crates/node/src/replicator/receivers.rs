@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use kv_net::cluster::View;
 use kv_net::wire::message::{Batch, Receipt};
-use kv_store::placement;
 use kv_store::record::{Body, KeyBuf, KeyState};
 use kv_store::store::Shortage;
 use tokio::time::Instant;
@@ -89,7 +88,7 @@ impl Receiver {
     /// Whether it gets the states of `key`.
     pub fn gets_key(&self, key: &KeyBuf) -> bool {
         match &self.wants {
-            Some(Wanted::Slots(set)) => set.contains(placement::slot(key.as_key().name)),
+            Some(Wanted::Slots(set)) => set.contains(key.slot()),
             Some(Wanted::All) | None => true,
         }
     }
@@ -170,7 +169,7 @@ impl ReplicatorState {
 impl Replicator {
     pub(super) fn send(self: &Arc<Self>, mut copies: Vec<KeyState>, applied: Vec<(u64, u64)>) {
         // An owner that lacks a value's bytes sends no state of it, so that other hosts keep their bytes.
-        copies.retain(|copy| !matches!(copy.state.body, Body::Placeholder { .. }));
+        copies.retain(|copy| !copy.state.is_placeholder());
         if copies.is_empty() && !applied.is_empty() {
             self.send_batch(Vec::new(), applied[..].into());
         }
@@ -203,7 +202,7 @@ impl Replicator {
         let key = copy.key.as_key();
         // Without replicas, only this host's snapshot would have the value, and the next start need not wait for that.
         if len > self.spare_copy_max(key) && scope.does_any_stay() {
-            return Some(scope.replicas(placement::slot(key.name), &view.me().info.node_id, no_room));
+            return Some(scope.replicas(key.slot(), &view.me().info.node_id, no_room));
         }
         let with_room = view.members.iter().filter(|it| !it.info.client && !no_room.contains(&it.info.node_id));
         Some(with_room.map(|member| member.info.node_id.as_str()).collect())
@@ -220,7 +219,7 @@ impl Replicator {
         if all.has_large {
             keepers.extend(all.copies.iter().map(|copy| self.keepers(&audience, copy)));
         }
-        for member in view.members.iter().filter(|member| !member.is_me) {
+        for member in view.others() {
             let node_id = &member.info.node_id;
             let receiver = inner.receiver(node_id, position - 1);
             if receiver.wants.is_none() && !scope.copies_all() {

@@ -137,7 +137,7 @@ impl Replicator {
             owners: self.peers.owners(),
             copies_dropped: self.peers.table().copies_dropped(),
             mark: self.store.mark_now(),
-            followed: self.store.segment().annex().followed_at.get(),
+            followed: self.store.annex().followed_at.get(),
             asker,
             result: OnceLock::new(),
             ended: Notify::new(),
@@ -171,7 +171,7 @@ impl Replicator {
 
     /// Whether [`Self::page`] withholds this host's copies.
     pub(super) fn withholds_copies(&self) -> bool {
-        let is_merging = self.store.segment().annex().position.wake() == WakeState::Merging;
+        let is_merging = self.store.annex().position.wake() == WakeState::Merging;
         is_merging || self.is_closed()
     }
 

@@ -8,8 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kv_net::wire::message::Finding;
-use kv_store::placement;
-use kv_store::record::{Body, KeyBuf, KeyState};
+use kv_store::record::{KeyBuf, KeyState};
 use kv_store::store::Held;
 use tokio::time::Instant;
 
@@ -74,7 +73,7 @@ impl Replicator {
     /// state cancels that.
     pub(super) fn note_unneeded(&self, copy: &KeyState) {
         let values = &mut self.inner.lock().unneeded.values;
-        if !matches!(copy.state.body, Body::Placeholder { .. }) {
+        if !copy.state.is_placeholder() {
             values.remove(&copy.key);
         } else if values.len() < UNNEEDED_MAX
             && let Ok(Some(held @ Held { whole: true, .. })) = self.store.held(copy.key.as_key())
@@ -150,12 +149,12 @@ impl Replicator {
     fn is_needed_or_gone(&self, held: &Held) -> bool {
         let key = held.key.as_key();
         let is_gone = self.store.held(key).is_ok_and(|now| now.as_ref() != Some(held));
-        is_gone || self.peers.table().holds(placement::slot(key.name))
+        is_gone || self.peers.table().holds(key.slot())
     }
 
     /// The owner of a value and its replicas. `None`: it has no owner, or this host is a replica in its own view.
     fn keepers_of(&self, held: &Held) -> Option<Vec<String>> {
-        let slot = placement::slot(held.key.as_key().name);
+        let slot = held.key.slot();
         let owner = self.peers.owner_of(slot)?;
         let scope = self.inner.lock().scope.clone();
         if scope.keeps(slot, &owner) {

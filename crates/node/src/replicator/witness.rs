@@ -6,7 +6,6 @@ use std::sync::atomic::Ordering::Relaxed;
 use kv_net::cluster::{Member, NodeInfo, Phase, View};
 use kv_net::dataplane::Peer;
 use kv_net::wire::message::Response;
-use kv_store::placement;
 use kv_store::record::{KeyState, Term};
 use kv_store::segment::witness::{Witness, Witnesses};
 
@@ -24,7 +23,7 @@ const CANDIDATES_MAX: usize = 8;
 
 impl Replicator {
     fn witness(&self) -> &Witness {
-        &self.store.segment().annex().witness
+        &self.store.annex().witness
     }
 
     /// Whether `member` may be the witness of a call that writes `len` bytes.
@@ -35,7 +34,7 @@ impl Replicator {
             && view.voters.any(|voter| voter == member.info.node_id)
             && scope.copies_all()
             && !scope.is_large(len)
-            && self.store.clock().now_ms() >= self.no_witness_until_ms.load(Relaxed)
+            && self.store.now_ms() >= self.no_witness_until_ms.load(Relaxed)
     }
 
     /// Whether the host of `caller` is to be the witness of a call that writes `len` bytes.
@@ -43,7 +42,7 @@ impl Replicator {
         let view = self.peers.view();
         let is_chosen = host_of(&view, caller).is_some_and(|member| self.may_witness(&view, member, len));
         if is_chosen {
-            self.witness().note_use(self.store.clock().now_ms());
+            self.witness().note_use(self.store.now_ms());
         }
         is_chosen
     }
@@ -102,7 +101,7 @@ impl Replicator {
 
     /// Chooses no witness for a while. Returns whether the last one has had its time.
     pub fn pause_witnesses(&self) -> bool {
-        let now_ms = self.store.clock().now_ms();
+        let now_ms = self.store.now_ms();
         self.no_witness_until_ms.store(now_ms + PAUSE_MS, Relaxed);
         self.witness().set(None);
         now_ms >= self.witness().used_at_ms() + CHECKED_AFTER_MS
@@ -112,7 +111,7 @@ impl Replicator {
     pub fn serve_as_witness(&self, caller: &Peer, copies: &[KeyState], term: Term) -> Response {
         let (view, now_ms) = (self.peers.view(), self.peers.since_boot_ms());
         let vouches = |copy: &KeyState| {
-            let slot = placement::slot(copy.key.as_key().name);
+            let slot = copy.key.slot();
             let owner = self.peers.owner_of(slot).and_then(|node_id| view.member(&node_id));
             owner.filter(|owner| !owner.is_me && self.peers.table().term(slot) == term).is_some_and(|owner| {
                 self.peers.lease().vouches_for(&view, &owner.info.node_id, owner.info.generation, now_ms)

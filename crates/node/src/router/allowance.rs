@@ -10,7 +10,6 @@ use kv_net::cluster::Phase;
 use kv_net::dataplane::Peer;
 use kv_net::wire::message::{Call, Reply, Request, Response};
 use kv_store::error::Refusal;
-use kv_store::placement;
 use kv_store::ratelimit::{Decision, Hit, LIMIT_MAX, Policy, Rule};
 use kv_store::record::{KeyBuf, KeyState, Term};
 use kv_store::segment::allowances::HostCount;
@@ -55,11 +54,11 @@ pub(super) struct Allowances {
 
 impl Router {
     fn reserve(&self) -> &HostCount {
-        &self.store.segment().annex().allowances.reserve
+        &self.store.annex().allowances.reserve
     }
 
     fn grant(&self, index: u16) -> &HostCount {
-        &self.store.segment().annex().allowances.grants[usize::from(index)]
+        &self.store.annex().allowances.grants[usize::from(index)]
     }
 
     /// An owner waits less for a recall than its caller does for the reply.
@@ -77,7 +76,7 @@ impl Router {
                 && self.ask_holders(Request::Recall(Some((call.key.clone(), 0))), deadline).await;
         }
         loop {
-            if self.peers.table().own_term(placement::slot(call.key.as_key().name)) != Some(term) {
+            if self.peers.table().own_term(call.key.slot()) != Some(term) {
                 return None;
             }
             let reply = self.apply_here(call, term);
@@ -120,15 +119,14 @@ impl Router {
             copies.extend(state.map(|state| KeyState { key: key.clone(), state }));
         }
         copies.is_empty()
-            || self.still_holds_lease(placement::slot(call.key.as_key().name), term)
+            || self.still_holds_lease(call.key.slot(), term)
                 && self.ask_holders(Request::Witness(copies, term), deadline).await
     }
 
     /// Whether an allowed hit has taken room that a lost member may have used.
     fn needs_lost_hits(&self, call: &Call, outcome: &Outcome) -> bool {
         let needs = |rule: &Rule, hit: &Hit, decision: &Decision| {
-            let lost =
-                self.store.segment().annex().allowances.lost_hits(rule, decision.reset_ms, self.store.clock().now_ms());
+            let lost = self.store.annex().allowances.lost_hits(rule, decision.reset_ms, self.store.now_ms());
             rule.policy == Policy::Allowance && hit.cost > 0 && decision.allowed && decision.remaining < lost
         };
         match (&call.op, outcome) {
@@ -142,7 +140,7 @@ impl Router {
 
     /// Answers a peer's call that needs a recall.
     pub async fn serve_reserved(self: Arc<Self>, call: Call) -> Response {
-        let term = self.peers.table().term(placement::slot(call.key.as_key().name));
+        let term = self.peers.table().term(call.key.slot());
         match self.decide_reserved(&call, term, self.recall_deadline()).await {
             Some(reply) => {
                 Response::Reply(Reply { state: self.store.state(call.key.as_key()).ok().flatten(), ..reply })
@@ -202,7 +200,7 @@ impl Router {
         if self.reserve().get().is_some() {
             return true;
         }
-        let others = || view.members.iter().filter(|it| !it.is_me && !it.info.client);
+        let others = || view.other_members();
         let in_phase = |phase| -> Vec<String> {
             others().filter(|it| it.phase == phase).map(|it| it.info.node_id.clone()).collect()
         };
@@ -215,7 +213,7 @@ impl Router {
             let grants = self.peers.table().copies_all();
             let holders = if grants { in_phase(Phase::Ready) } else { Vec::new() };
             self.allowances.closed.lock().clear();
-            self.store.segment().annex().allowances.has_holders.store((!holders.is_empty()).into(), Ordering::SeqCst);
+            self.store.annex().allowances.has_holders.store((!holders.is_empty()).into(), Ordering::SeqCst);
             self.reserve().set(version, holders.len() as u16 + 1);
             *self.allowances.holders.lock() = holders;
         }
@@ -258,8 +256,7 @@ impl Router {
 
     /// Asks the owners for the allowances that this host lacks, if a hit has wanted one.
     pub fn ask_for_allowances(self: &Arc<Self>) {
-        let (is_wanted, mut asked_at) =
-            (&self.store.segment().annex().allowances.is_wanted, self.allowances.asked_at.lock());
+        let (is_wanted, mut asked_at) = (&self.store.annex().allowances.is_wanted, self.allowances.asked_at.lock());
         if asked_at.is_some_and(|at| at.elapsed() < ASK_EVERY) || is_wanted.swap(0, Ordering::Relaxed) == 0 {
             return;
         }
@@ -288,8 +285,7 @@ impl Router {
 
     /// An owner has lost a member so long ago. This host may be new, or may still see that member.
     fn hear_of_loss(&self, ago_ms: u64) {
-        let (allowances, at_ms) =
-            (&self.store.segment().annex().allowances, self.store.clock().now_ms().saturating_sub(ago_ms));
+        let (allowances, at_ms) = (&self.store.annex().allowances, self.store.now_ms().saturating_sub(ago_ms));
         if allowances.last_loss_ms().is_none_or(|last_ms| last_ms + SAME_LOSS_MS < at_ms) {
             allowances.note_loss(at_ms.max(1));
         }
@@ -317,7 +313,7 @@ impl Router {
     pub(super) fn close_if_reserved(&self, reported: &Buffered, outcome: &Outcome) {
         let key = reported.key.as_key();
         if let (Some(rule), Outcome::Decided(decision)) = (reported.rule, outcome)
-            && let Owner::Member(index) = self.peers.table().owner(placement::slot(key.name))
+            && let Owner::Member(index) = self.peers.table().owner(key.slot())
             && self
                 .grant(index)
                 .get()

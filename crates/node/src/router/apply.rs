@@ -9,7 +9,6 @@ use std::time::Duration;
 use kv_net::wire::message::{Call, Receipt, Reply, Request};
 use kv_store::error::{CallResult, Refusal};
 use kv_store::metrics::Dropped;
-use kv_store::placement;
 use kv_store::record::{RequestId, Term, WriteId};
 use kv_store::segment::table::Owner;
 use kv_store::store::{Op, Outcome, WriteRole};
@@ -55,7 +54,7 @@ impl Router {
     ) -> CallResult<(Reply, Option<Change>)> {
         let key = call.key.as_key();
         let is_conditional = call.op.is_conditional();
-        let holds_lease = self.peers.table().holds_lease(self.store.clock().now_ms());
+        let holds_lease = self.store.holds_lease();
         if matches!(call.op, Op::Get { .. }) {
             return Ok((self.read_as_owner(call), None));
         }
@@ -95,7 +94,7 @@ impl Router {
             Change { term, position, receipt: receipt.flatten().unwrap_or(Receipt::of(request, None)) }
         });
         // This process may have been paused meanwhile. For a change, its confirmation decides that.
-        let degraded = change.is_none() && !(holds_lease && self.still_holds_lease(placement::slot(key.name), term));
+        let degraded = change.is_none() && !(holds_lease && self.still_holds_lease(key.slot(), term));
         // The caller's host may not know that the slot is unwitnessed: this node may have no connection to it.
         let degraded = degraded || caller != Caller::Own && is_unwitnessed(&self.store, key, &call.op, &outcome);
         Ok((Reply { outcome, state, degraded }, change))
@@ -129,7 +128,7 @@ impl Router {
     fn issue_receipt(&self, call: &Call, before: Receipt, outcome: &Outcome) -> Option<Receipt> {
         let key = call.key.as_key();
         let Ok(after) = self.write_id(key) else {
-            self.store.segment().annex().count_dropped(Dropped::Undo, 1);
+            self.store.annex().count_dropped(Dropped::Undo, 1);
             return None;
         };
         let receipt = Receipt { after, ..before };
@@ -145,14 +144,14 @@ impl Router {
         if key.is_session_lock() {
             return Some(receipt);
         }
-        for node_id in self.replicator.likely_holders(placement::slot(key.name)).iter().take(NEIGHBOURS_MAX) {
+        for node_id in self.replicator.likely_holders(key.slot()).iter().take(NEIGHBOURS_MAX) {
             self.replicator.queue_receipt(node_id, receipt);
         }
         Some(receipt)
     }
 
     pub(super) fn spread_receipt(&self, call: &Call, receipt: Receipt) {
-        let slot = placement::slot(call.key.as_key().name);
+        let slot = call.key.slot();
         for node_id in self.replicator.likely_holders(slot).iter().take(NEIGHBOURS_MAX) {
             let _ = self.peers.send(node_id, Request::Receipt(receipt));
         }
@@ -160,7 +159,7 @@ impl Router {
 
     /// Returns `reply` once the change of `call` cannot be lost. Otherwise undoes the call and returns a refusal.
     pub async fn confirm(&self, call: &Call, change: Change, reply: Reply, witness: Option<&str>) -> Reply {
-        let slot = placement::slot(call.key.as_key().name);
+        let slot = call.key.slot();
         let _unconfirmed = self.note_unconfirmed(change.receipt.request, call);
         let committed = self.replicator.commit(&call.key, change.position, self.commit_timeout(call), witness).await;
         // If the slot has moved since, the new owner may lack the change.

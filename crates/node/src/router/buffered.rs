@@ -13,7 +13,6 @@ use kv_store::error::NoReply::{NotApplied, Unknown};
 use kv_store::error::Refusal;
 use kv_store::log_throttle::LogThrottle;
 use kv_store::metrics::Lost;
-use kv_store::placement;
 use kv_store::record::{Key, RequestId, Stamp};
 use kv_store::segment::table::Owner;
 use kv_store::store::{Buffered, Expected, Op, SentAs, WriteRole};
@@ -91,14 +90,14 @@ impl Router {
         let open = self.deliveries.open.lock();
         let overdue = open.values().filter(|delivery| delivery.taken_at.elapsed() > self.call_timeout());
         let sum = overdue.map(|delivery| delivery.buffered.amount.unsigned_abs()).fold(0, u64::saturating_add);
-        self.store.segment().annex().buffer.unresolved.store(sum, Ordering::Relaxed);
+        self.store.annex().buffer.unresolved.store(sum, Ordering::Relaxed);
         !open.is_empty()
     }
 
     /// An amount keeps growing while its owner has not answered the last one. Otherwise a silent owner would use up
     /// the key's cells.
     fn is_due(&self, key: Key<'_>) -> bool {
-        let Target::Peer(index) = self.target(placement::slot(key.name), false) else { return true };
+        let Target::Peer(index) = self.target(key.slot(), false) else { return true };
         !self.deliveries.open.lock().range(places(Some(key))).any(|(_, it)| it.owner == Owner::Member(index))
     }
 
@@ -145,9 +144,7 @@ impl Router {
         loop {
             let ended = self.deliveries.ended.notified();
             if !self.deliveries.open.lock().range(places(key)).any(|(_, it)| is_awaited(it)) {
-                return !key.is_some_and(|key| {
-                    self.store.is_pending(key) && !self.peers.table().owns(placement::slot(key.name))
-                });
+                return !key.is_some_and(|key| self.store.is_pending(key) && !self.peers.table().owns(key.slot()));
             }
             if tokio::time::timeout_at(deadline, ended).await.is_err() {
                 return false;
@@ -185,7 +182,7 @@ impl Router {
     /// Applies an amount here or sends it. Unless it `may_wait` for an owner, it goes into this host's share instead.
     /// `None`: it is delivered.
     fn dispatch(&self, buffered: &Buffered, may_wait: bool) -> Option<Waits> {
-        let role = match self.target(placement::slot(buffered.key.as_key().name), false) {
+        let role = match self.target(buffered.key.slot(), false) {
             Target::Here(term) => WriteRole::Owner { term },
             Target::NoOwnerYet if may_wait => return Some(Waits::Retry),
             Target::Peer(index) if may_wait => match self.send(index, buffered) {
@@ -220,7 +217,7 @@ impl Router {
 
     fn follow(self: &Arc<Self>, buffered: Buffered, waits: Waits) {
         let (router, taken_at, place) = (self.clone(), Instant::now(), place_of(&buffered));
-        let owner = self.peers.table().owner(placement::slot(buffered.key.as_key().name));
+        let owner = self.peers.table().owner(buffered.key.slot());
         let buffered = Arc::new(buffered);
         let delivery = Delivery { taken_at, owner, buffered: buffered.clone(), expected: Expected::ANY };
         self.deliveries.open.lock().insert(place, delivery);

@@ -44,8 +44,8 @@ impl Router {
     /// Until when a call waits for its slot to get an owner. Only load makes a handover slow. After a death or without
     /// the lease, a longer wait would be in vain.
     pub(super) fn end_without_owner(&self, deadline: Deadline) -> Instant {
-        let now_ms = self.store.clock().now_ms();
-        let delays = &self.store.segment().annex().delays;
+        let now_ms = self.store.now_ms();
+        let delays = &self.store.annex().delays;
         let has_load = delays.is_busy() || delays.are_lasting(now_ms);
         if has_load && self.peers.table().holds_lease(now_ms) { self.end_of(deadline) } else { deadline.when_idle }
     }

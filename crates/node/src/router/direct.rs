@@ -5,7 +5,6 @@ use std::sync::Arc;
 use kv_net::dataplane::Peer;
 use kv_net::wire::message::{Call, Confirmation, DirectCalls, DirectReplies, Reply, Response};
 
-use kv_store::placement;
 use kv_store::record::{Body, Incarnation, KeyBuf, RequestId, State, Term};
 use kv_store::store::{Op, Outcome};
 
@@ -28,7 +27,7 @@ impl Router {
         let are_independent = direct.are_independent();
         let caller = if are_independent { Caller::Independent(&peer.node_id) } else { Caller::Direct(&peer.node_id) };
         let DirectCalls { calls, reads_unless, confirmation, .. } = direct;
-        let slot_of = |call: &Call| placement::slot(call.key.as_key().name);
+        let slot_of = |call: &Call| call.key.slot();
         let term_of = |call: &Call| self.peers.table().term(slot_of(call));
         let (is_conditional, request) =
             (calls.iter().any(|call| call.op.is_conditional()), RequestId { stream: peer.stream, id });
@@ -48,8 +47,7 @@ impl Router {
             let (mut reply, change) = self.apply_for(caller, request, call, term_of(call));
             if let Some(change) = change {
                 // A witness needs the bytes, which the reply to an append may lack.
-                let is_whole =
-                    |state: &&State| call.op.written().is_some() || !matches!(state.body, Body::Placeholder { .. });
+                let is_whole = |state: &&State| call.op.written().is_some() || !state.is_placeholder();
                 let len = reply.state.as_ref().filter(is_whole).map(|state| state.byte_len().unwrap_or(0) as usize);
                 let has_witness = confirmation == Confirmation::WithCaller
                     && len.is_some_and(|len| self.replicator.choose_witness(peer, len));
@@ -97,7 +95,7 @@ impl Router {
         {
             state.body = Body::Placeholder { len };
         } else if reads_unless.is_some()
-            && matches!(state.body, Body::Placeholder { .. })
+            && state.is_placeholder()
             && let Ok(Some(whole)) = self.store.state(call.key.as_key())
         {
             *state = whole;
@@ -119,7 +117,7 @@ impl Router {
 
     /// Has a quorum of nodes confirm `key`, because no witness has.
     pub async fn confirm_again(self: Arc<Self>, key: KeyBuf, term: Term) -> Response {
-        let (slot, begun) = (placement::slot(key.as_key().name), self.replicator.position());
+        let (slot, begun) = (key.slot(), self.replicator.position());
         let look = Call::new(key.clone(), Op::Cas { expected: None, new: None, ttl_ms: None, kind: None });
         let is_confirmed = self.owns(slot, term)
             && self.replicator.resend(&key).is_some()

@@ -10,7 +10,6 @@ use kv_net::wire::message::{Call, Reply};
 use kv_store::error::Refusal;
 use kv_store::log_throttle::LogThrottle;
 use kv_store::metrics::Lost;
-use kv_store::placement;
 use kv_store::record::{Key, KeyBuf};
 use kv_store::store::{Expected, Op, Outcome};
 use tokio::sync::{Mutex, MutexGuard, Semaphore};
@@ -126,7 +125,7 @@ impl Router {
     /// Shows `amount` as unresolved while `task` runs. If the node ends first, the amount is reported as lost.
     pub(super) fn spawn_unresolved(&self, amount: u64, task: impl Future<Output = ()> + Send + 'static) {
         if self.gave_up.load(Ordering::Relaxed) {
-            return self.store.segment().metrics().lose(Lost::Unresolved, amount);
+            return self.store.metrics().lose(Lost::Unresolved, amount);
         }
         let peers = self.peers.clone();
         peers.table().unresolved.fetch_add(amount, Ordering::Relaxed);
@@ -203,7 +202,7 @@ impl Router {
         let is_replaced = || matches!(self.store.state_up_to(key, 0), Ok(Some(state)) if state.counted().is_none());
         expected != Expected::ENDED
             && !table.is_complete()
-            && !table.owns(placement::slot(key.name))
+            && !table.owns(key.slot())
             && self.store.lacks_expected(key, expected)
             && !is_replaced()
     }
@@ -227,7 +226,7 @@ impl Router {
     /// Reports an unresolved amount as lost, unless [`Router::give_up`] has done so.
     pub(super) fn lose(&self, reason: Lost, amount: u64) {
         if !self.gave_up.load(Ordering::Relaxed) {
-            self.store.segment().metrics().lose(reason, amount);
+            self.store.metrics().lose(reason, amount);
         }
     }
 }

@@ -10,7 +10,6 @@ use bytes::Bytes;
 use kv_net::cluster::Phase;
 use kv_net::wire::message::{Call, Reply, Request, Response};
 use kv_store::metrics::Dropped;
-use kv_store::placement;
 use kv_store::record::{Body, KeyBuf};
 use kv_store::segment::holder::{Holder, Process};
 use kv_store::segment::listed_locks::{ListedLock, ListedLocks};
@@ -85,7 +84,7 @@ impl Locks {
         let (now, mut all) = (Instant::now(), self.taken.lock());
         let locks = &mut all.entry(lock.process).or_insert(ProcessLocks { locks: Vec::new(), checked_at: now }).locks;
         let oldest = locks.drain(..locks.len().saturating_sub(LOCKS_MAX - 1));
-        self.store.segment().annex().count_dropped(Dropped::LockWatch, oldest.count());
+        self.store.annex().count_dropped(Dropped::LockWatch, oldest.count());
         locks.push((lock, ttl_ms.map(|ttl_ms| now + Duration::from_millis(ttl_ms))));
     }
 
@@ -112,7 +111,7 @@ impl Locks {
         if orphans.len() < ORPHANS_MAX {
             orphans.insert(lock);
         } else {
-            self.store.segment().annex().count_dropped(Dropped::LockWatch, 1);
+            self.store.annex().count_dropped(Dropped::LockWatch, 1);
         }
     }
 }
@@ -120,7 +119,7 @@ impl Locks {
 impl Router {
     /// The lock with this value, if the value names a process of this host.
     fn own_lock(&self, key: &KeyBuf, value: &[u8]) -> Option<WatchedLock> {
-        let holder = Holder::parse(value).filter(|holder| holder.is_of(self.store.segment().origin()))?;
+        let holder = Holder::parse(value).filter(|holder| holder.is_of(self.store.origin()))?;
         Some(WatchedLock {
             key: KeyBuf::new(key.as_key()),
             value: Bytes::copy_from_slice(value),
@@ -322,12 +321,11 @@ impl Router {
             }
             !locks.is_empty()
         });
-        if !self.peers.table().holds_lease(self.store.clock().now_ms()) {
+        if !self.store.holds_lease() {
             return;
         }
-        let has_owner = |lock: &&WatchedLock| {
-            matches!(self.target(placement::slot(lock.key.as_key().name), false), Target::Here(_) | Target::Peer(_))
-        };
+        let has_owner =
+            |lock: &&WatchedLock| matches!(self.target(lock.key.slot(), false), Target::Here(_) | Target::Peer(_));
         let mut orphans = self.locks.orphans.lock();
         let due: Vec<WatchedLock> = orphans.iter().filter(has_owner).take(DELETES_MAX).cloned().collect();
         for lock in due {

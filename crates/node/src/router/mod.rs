@@ -28,7 +28,6 @@ use kv_store::error::NoReply::{NotApplied, Unknown};
 use kv_store::error::{CallResult, Cause, Refusal};
 use kv_store::metrics::Lost;
 use kv_store::outcomes::CallOutcome;
-use kv_store::placement;
 use kv_store::record::{Body, KeyState, RequestId, Stamp, Term};
 use kv_store::segment::table::Owner;
 use kv_store::store::{Op, Outcome, Store, WriteRole};
@@ -153,7 +152,7 @@ impl Router {
         self.gave_up.store(true, Ordering::Relaxed);
         self.giving_up.notify_waiters();
         let amount = self.peers.table().unresolved.swap(0, Ordering::Relaxed);
-        self.store.segment().metrics().lose(Lost::Unresolved, amount);
+        self.store.metrics().lose(Lost::Unresolved, amount);
         self.store.empty_buffer();
     }
 
@@ -181,13 +180,13 @@ impl Router {
 
     /// Charges the time of the requests whose workers were killed.
     pub fn charge_killed(self: &Arc<Self>) {
-        for charge in self.store.segment().appendix().running.take_killed(None, self.store.clock().now_ms()) {
+        for charge in self.store.segment().appendix().running.take_killed(None, self.store.now_ms()) {
             let call = Call::new(charge.key, Op::Limit { rule: charge.rule, hit: charge.hit });
             let deadline = Instant::now() + self.timeout_of(&call);
             let router = self.clone();
             task::spawn(async move {
                 if let Outcome::Refused(_) = router.decide(call, deadline).await.outcome {
-                    router.store.segment().annex().count(CallOutcome::TimeUncharged);
+                    router.store.annex().count(CallOutcome::TimeUncharged);
                 }
             });
         }
@@ -230,7 +229,7 @@ impl Router {
         if matches!(call.op, Op::Get { .. }) {
             return self.read(call, deadline).await;
         }
-        let slot = placement::slot(call.key.as_key().name);
+        let slot = call.key.slot();
         let moving = self.deadline(&call, deadline);
         let mut redirects = 0;
         loop {
@@ -288,7 +287,7 @@ impl Router {
 
     /// A request id for a call that this node applies itself.
     fn own_request(&self) -> RequestId {
-        let stream = self.store.segment().origin() ^ self.peers.table().generation.load(Ordering::Relaxed);
+        let stream = self.store.origin() ^ self.peers.table().generation.load(Ordering::Relaxed);
         RequestId { stream, id: self.own_calls.fetch_add(1, Ordering::Relaxed) }
     }
 
@@ -443,12 +442,12 @@ impl Router {
 
     /// Whether this host still owns the slot in `term` and holds the lease.
     fn still_holds_lease(&self, slot: u16, term: Term) -> bool {
-        still_holds_lease(self.peers.table(), slot, WriteRole::Owner { term }, self.store.clock().now_ms())
+        still_holds_lease(self.peers.table(), slot, WriteRole::Owner { term }, self.store.now_ms())
     }
 
     /// Applies the call on this host without an owner, and logs the cause.
     pub fn degrade(self: &Arc<Self>, call: &Call, why: impl std::fmt::Display) -> Reply {
-        tracing::debug!(slot = placement::slot(call.key.as_key().name), %why, "degraded");
+        tracing::debug!(slot = call.key.slot(), %why, "degraded");
         if is_overtaken(&self.store, call) {
             return self.answer_overtaken(call);
         }

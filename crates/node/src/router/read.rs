@@ -6,7 +6,6 @@ use std::time::Duration;
 use kv_net::wire::message::{Call, DirectCalls, Keeps, Reply, Request, Response};
 use kv_store::error::NoReply::NotApplied;
 use kv_store::error::{CallResult, Cause, Refusal};
-use kv_store::placement;
 use kv_store::record::{Body, KeyBuf, KeyState, State, Term};
 use kv_store::store::{Applied, Op, Outcome};
 use tokio::time::Instant;
@@ -20,7 +19,7 @@ const ASKED_MAX: usize = 8;
 
 /// The reply to a read that found `state`.
 fn read_reply(state: Option<State>, degraded: bool) -> Reply {
-    let there = matches!(&state, Some(state) if !matches!(state.body, Body::Tombstone(_)));
+    let there = matches!(&state, Some(state) if !state.is_tombstone());
     Reply { outcome: Outcome::Done(there), state, degraded }
 }
 
@@ -31,7 +30,7 @@ fn is_placeholder(state: &Option<State>) -> bool {
 impl Router {
     /// Decides a read.
     pub(super) async fn read(self: &Arc<Self>, call: Call, deadline: Instant) -> Reply {
-        let slot = placement::slot(call.key.as_key().name);
+        let slot = call.key.slot();
         let time = deadline.saturating_duration_since(Instant::now());
         let for_owner = self.deadline(&call, deadline - time / PART_FOR_OTHERS);
         let deadline = self.deadline(&call, deadline);
@@ -61,15 +60,13 @@ impl Router {
     /// Goes on with a direct read that the owner has not answered in time.
     pub async fn read_after_timeout(self: Arc<Self>, direct: DirectCalls) -> Response {
         let (call, time) = (&direct.calls[0], Duration::from_millis(direct.within_ms.into()).min(self.call_timeout()));
-        Response::Reply(
-            self.read_without_owner(call, placement::slot(call.key.as_key().name), Instant::now() + time).await,
-        )
+        Response::Reply(self.read_without_owner(call, call.key.slot(), Instant::now() + time).await)
     }
 
     /// Stores the owner's counter of `key`, if it has one. Returns `false` if no owner with a lease has answered, or if
     /// the store is busy or full.
     pub(super) async fn copy_from_owner(&self, key: &KeyBuf) -> bool {
-        let (call, slot) = (Call::new(key.clone(), Op::Get { bytes: false }), placement::slot(key.as_key().name));
+        let (call, slot) = (Call::new(key.clone(), Op::Get { bytes: false }), key.slot());
         let Target::Peer(index) = self.target(slot, false) else { return false };
         let deadline = self.deadline(&call, Instant::now() + self.call_timeout());
         let Ok(Reply { state, degraded, .. }) = self.read_at(index, slot, &call, deadline).await else { return false };
@@ -85,10 +82,10 @@ impl Router {
 
     /// Reads this host's copy. If it cannot be read, the reply is degraded, and the caller reads its own copy.
     pub(super) fn read_as_owner(&self, call: &Call) -> Reply {
-        let is_there = |state: &State| !matches!(state.body, Body::Placeholder { .. }) || !self.are_bytes_away(call);
+        let is_there = |state: &State| !state.is_placeholder() || !self.are_bytes_away(call);
         match self.local_state(call).map(|state| state.filter(is_there)) {
             Ok(state) if is_placeholder(&state) && call.op.needs_bytes() => read_reply(None, true),
-            Ok(state) => read_reply(state, !self.peers.table().holds_lease(self.store.clock().now_ms())),
+            Ok(state) => read_reply(state, !self.store.holds_lease()),
             Err(refusal) => Reply { outcome: Outcome::Refused(refusal), state: None, degraded: true },
         }
     }
@@ -106,7 +103,7 @@ impl Router {
     }
 
     fn are_bytes_away(&self, call: &Call) -> bool {
-        self.peers.are_bytes_away(placement::slot(call.key.as_key().name))
+        self.peers.are_bytes_away(call.key.slot())
     }
 
     /// Lets a write find its key missing if the value's bytes are away. Returns the outcome of one that fails then: it

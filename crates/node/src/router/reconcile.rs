@@ -8,7 +8,6 @@ use kv_net::cluster::Phase;
 use kv_net::wire::message::{Request, Response};
 use kv_store::error::Cause;
 use kv_store::error::NoReply::Unknown;
-use kv_store::placement;
 use kv_store::record::{KeyBuf, KeyState};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -25,7 +24,7 @@ impl Router {
         let ours = self.store.state(key.as_key()).ok().flatten().map(|state| KeyState { key: key.clone(), state });
         let ours = ours.and_then(|copy| self.replicator.to_give(copy));
         let mut asked = JoinSet::new();
-        let slot = placement::slot(key.as_key().name);
+        let slot = key.slot();
         for node_id in self.replicator.likely_holders(slot).into_iter().take(NEIGHBOURS_MAX) {
             if let Some(copy) = &ours {
                 // Send to a silent member, too: a paused host reads the offer when it resumes.

@@ -2,7 +2,6 @@
 
 use kv_net::dataplane::Peer;
 use kv_net::wire::message::{Call, Reply, Response};
-use kv_store::placement;
 use kv_store::ratelimit::Rule;
 use kv_store::record::{Key, Limited};
 use kv_store::segment::table::Owner;
@@ -18,7 +17,7 @@ const SCAN_BYTES: usize = 256 * 1024;
 impl Router {
     /// Applies a peer's call, or answers `NotOwner`.
     pub fn serve(&self, peer: &Peer, id: u64, call: &Call) -> (Response, Option<Change>) {
-        let slot = placement::slot(call.key.as_key().name);
+        let slot = call.key.slot();
         let table = self.peers.table();
         let term = match table.ownership(slot) {
             (owner, term) if table.is_self(owner) => term,
@@ -29,15 +28,15 @@ impl Router {
         };
 
         let request = RequestId { stream: peer.stream, id };
-        let degraded = !table.holds_lease(self.store.clock().now_ms());
+        let degraded = !self.store.holds_lease();
         // Once it sees a quorum, a provisional owner is about to get the copies that the caller may have.
-        let is_behind = degraded && self.store.segment().annex().provisional.contains(slot) && self.peers.view().quorum;
+        let is_behind = degraded && self.store.annex().provisional.contains(slot) && self.peers.view().quorum;
         if is_behind || self.lacks_bytes(call) {
             // The caller retries.
             return (Response::NotOwner { owner: None, term }, None);
         }
         if let Op::LimitAll(calls) = &call.op {
-            if calls.iter().any(|call| placement::slot(call.key.as_key().name) != slot) {
+            if calls.iter().any(|call| call.key.slot() != slot) {
                 return (Response::Error("limits of several slots".to_string()), None);
             }
 
@@ -55,19 +54,18 @@ impl Router {
     /// provisional, or a paused process holds a part of the store.
     pub async fn flush_owned(&self, namespace: &[u8]) -> bool {
         let table = self.peers.table();
-        let provisional = &self.store.segment().annex().provisional;
+        let provisional = &self.store.annex().provisional;
         let is_final = !provisional.slots().any(|slot| table.owns(slot));
         let mut cursor = Some(0);
         while let Some(from) = cursor {
-            let in_it = |key: Key<'_>| {
-                key.without_ledger().namespace == namespace && table.own_term(placement::slot(key.name)).is_some()
-            };
+            let in_it =
+                |key: Key<'_>| key.without_ledger().namespace == namespace && table.own_term(key.slot()).is_some();
             let Ok((copies, next)) = self.store.scan_up_to(from, SCAN_BYTES, &|key| in_it(key).then_some(0)) else {
                 return false;
             };
             for copy in copies {
                 let key = copy.key.as_key();
-                if let Some(term) = table.own_term(placement::slot(key.name))
+                if let Some(term) = table.own_term(key.slot())
                     && self.store.del(key, WriteRole::Owner { term }).is_err()
                 {
                     return false;

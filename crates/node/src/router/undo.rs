@@ -16,7 +16,6 @@ use kv_net::cluster::membership::remember_ms;
 use kv_net::wire::message::{Call, Receipt, Request};
 use kv_store::error::Refusal;
 use kv_store::metrics::Dropped;
-use kv_store::placement;
 use kv_store::record::{Key, RequestId, Stamp, WriteId};
 use kv_store::store::{Op, WriteRole, text_of};
 use parking_lot::Mutex;
@@ -145,7 +144,7 @@ impl Router {
         let mut lists = self.undos.lists.lock();
         renamed.into_iter().for_each(|(old, new)| lists.restored.insert(old, new, 0));
         lists.refused.trim();
-        self.store.segment().annex().count_dropped(Dropped::Undo, lists.refused.take_dropped());
+        self.store.annex().count_dropped(Dropped::Undo, lists.refused.take_dropped());
         let refused: Vec<_> = lists.refused.newest_first().map(|(request, call)| (*request, call.clone())).collect();
         for (request, call) in refused {
             self.undo(&mut lists, request, &call);
@@ -177,11 +176,11 @@ impl Router {
         // The call may have ended because its owner has just left the view.
         let view = self.peers.view();
         let mut node_ids = self.peers.lease().possible_holders(&view, self.peers.since_boot_ms());
-        node_ids.extend(self.peers.owner_of(placement::slot(call.key.as_key().name)));
+        node_ids.extend(self.peers.owner_of(call.key.slot()));
         node_ids.retain(|node_id| view.member(node_id).is_none_or(|member| !member.is_me && !member.info.client));
         for node_id in node_ids {
             let Ok(room) = self.undos.waiting.clone().try_acquire_many_owned(bytes) else {
-                self.store.segment().annex().count_dropped(Dropped::Undo, 1);
+                self.store.annex().count_dropped(Dropped::Undo, 1);
                 continue;
             };
             let store = self.store.clone();
@@ -195,7 +194,7 @@ impl Router {
                 };
                 while ask().await.is_err() {
                     if Instant::now() >= until {
-                        return store.segment().annex().count_dropped(Dropped::Undo, 1);
+                        return store.annex().count_dropped(Dropped::Undo, 1);
                     }
                     tokio::time::sleep(RETRY_EVERY).await;
                 }
@@ -279,8 +278,8 @@ impl Router {
 
     fn role_of_undo(&self, key: Key<'_>) -> WriteRole {
         let table = self.peers.table();
-        let role = as_owner(table, placement::slot(key.name)).unwrap_or(WriteRole::Degraded);
-        role_of_write(role, table.holds_lease(self.store.clock().now_ms()))
+        let role = as_owner(table, key.slot()).unwrap_or(WriteRole::Degraded);
+        role_of_write(role, self.store.holds_lease())
     }
 
     /// The write that this host's copy of `key` comes from.

@@ -15,7 +15,6 @@ use kv_net::wire::message::{Call, Reply, Request, Response, Unanswered};
 use kv_store::error::NoReply::{NotApplied, Unknown};
 use kv_store::error::{CallResult, Cause, Refusal};
 use kv_store::metrics::Lost;
-use kv_store::placement;
 use kv_store::record::RequestId;
 use kv_store::store::{Op, Outcome};
 use tokio::time::Instant;
@@ -105,7 +104,7 @@ impl Router {
         if let Some(reply) = pending.reply.take()
             && let Ok(Ok(Ok(response))) = tokio::time::timeout(REPLY_FOR, reply).await
         {
-            return self.handle_response(response, placement::slot(call.key.as_key().name), call).map(Some);
+            return self.handle_response(response, call.key.slot(), call).map(Some);
         }
         // Keep asking while the called member is remembered: after a partition it returns and knows the result.
         while asked_at.elapsed() < Duration::from_millis(remember_ms()) {
@@ -145,7 +144,7 @@ impl Router {
             // A new segment of that host knows no request of the old one.
             return self.peers.has_reached(&pending.node_id, pending.origin).then_some(known.result);
         }
-        let owner = self.peers.owner_of(placement::slot(call.key.as_key().name))?;
+        let owner = self.peers.owner_of(call.key.slot())?;
         let known = self.result_at(&owner, call, pending).await?;
         let killed = present && !same_segment;
         let view = self.peers.view();
@@ -166,11 +165,7 @@ impl Router {
     /// Asks one member for the result of the call, and whether the called node has left gracefully.
     async fn result_at(&self, node_id: &str, call: &Call, pending: &Pending) -> Option<Resolution> {
         let (result, left, kept_from) = if self.peers.view().is_me(node_id) {
-            (
-                self.store.resolve(pending.stream, pending.id).ok()?,
-                false,
-                self.store.segment().annex().ids_kept_from.get(),
-            )
+            (self.store.resolve(pending.stream, pending.id).ok()?, false, self.store.annex().ids_kept_from.get())
         } else {
             let of = (pending.node_id.clone(), pending.origin);
             let request = Request::Resolve { stream: pending.stream, ids: vec![pending.id], of };

@@ -3,7 +3,6 @@
 //! At a peak, a write can time out and stay on this host. The visitor's next request would read the older session at the
 //! owner, and overwrite the newer one. So a request ends only when the owner has its write, and reads only there.
 
-use kv_store::placement;
 use kv_store::record::Key;
 use kv_store::segment::table::Owner;
 
@@ -35,7 +34,7 @@ fn is_busy(host: &impl SessionHost, key: Key<'_>) -> bool {
     let segment = host.store().segment();
     let table = segment.table();
     let delays = &segment.annex().delays;
-    let has_owner = match table.owner(placement::slot(key.name)) {
+    let has_owner = match table.owner(key.slot()) {
         owner if table.is_self(owner) => true,
         Owner::Member(index) => table.member(index).is_present() && !delays.is_silent(index),
         Owner::Frozen => true,

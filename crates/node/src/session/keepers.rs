@@ -5,7 +5,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use kv_store::placement::{self, Order};
+use kv_store::placement::Order;
 use kv_store::record::Key;
 use kv_store::segment::position::WakeState;
 use kv_store::segment::table::MemberCell;
@@ -29,24 +29,24 @@ pub(super) fn are_out_of_reach(host: &impl SessionHost, key: Key<'_>) -> bool {
 
 /// Whether a lock on `key` needs the owner and all replicas, and one of them answers no pings.
 pub(super) fn is_any_silent(host: &impl SessionHost, key: Key<'_>) -> bool {
-    let delays = &host.store().segment().annex().delays;
+    let delays = &host.store().annex().delays;
     indices(host, key).into_iter().flatten().any(|index| delays.is_silent(index))
 }
 
 /// The owner and the replicas of `key`, as indices of the member table. `None`: all members keep the key.
 fn indices(host: &impl SessionHost, key: Key<'_>) -> Option<Vec<u16>> {
-    let table = host.store().segment().table();
+    let table = host.store().table();
     let holds_lease = table.holds_lease(host.now_ms());
     // Without a quorum, the hosts that have dropped out of the view still keep their slots.
     let counts = |cell: &MemberCell| if holds_lease { cell.is_present() } else { cell.may_be_running() };
     let is_member = |cell: &MemberCell| counts(cell) && cell.client.load(Relaxed) == 0;
     let members: Vec<u16> = (0..table.members.len() as u16).filter(|index| is_member(table.member(*index))).collect();
-    let annex = host.store().segment().annex();
+    let annex = host.store().annex();
     if members.len() <= annex.copy_all_max.load(Relaxed).max(host.config().agreed_copy_all_max()) as usize {
         return None;
     }
     let zone_of = |index: u16| Zone(annex.zones[usize::from(index)].load(Relaxed));
     let order = Order::with_zones(members.iter().map(|index| (table.member(*index).node_id.get(), zone_of(*index))));
-    let keepers = order.first(placement::slot(key.name), 1 + host.config().replicas as usize);
+    let keepers = order.first(key.slot(), 1 + host.config().replicas as usize);
     Some(keepers.into_iter().filter_map(|node_id| table.index_of(node_id)).collect())
 }

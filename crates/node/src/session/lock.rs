@@ -279,7 +279,7 @@ impl Lock {
         // The next request may overtake the release, and must then wait. A waiter of this host needs the reply's state.
         let is_posted = host.config().session_lock_wait_s != 0
             && !self.looks_wanted(host)
-            && store.segment().table().is_complete()
+            && store.table().is_complete()
             && store.listed_locks().tags().any(|listed| listed == tag)
             && host.post_directly(direct);
         if is_posted {

@@ -65,12 +65,12 @@ pub trait SessionHost {
 
     /// The host's coarse monotonic clock.
     fn now_ms(&self) -> u64 {
-        self.store().clock().now_ms()
+        self.store().now_ms()
     }
 
     /// A value for a lock that no other attempt has.
     fn lock_token(&self) -> String {
-        Holder::token(self.store().segment().origin())
+        Holder::token(self.store().origin())
     }
 }
 
@@ -86,7 +86,7 @@ pub async fn newer_version(host: &impl SessionHost, key: Key<'_>) -> Result<Opti
         // The owner must have this version before the next write, or that write would rank below it.
         host.reconcile(&KeyBuf::new(key)).await;
     }
-    Ok((state.awaits_replay() || host.degraded() || host.store().segment().table().copies_all()).then_some(state.body))
+    Ok((state.awaits_replay() || host.degraded() || host.store().table().copies_all()).then_some(state.body))
 }
 
 /// How a request opens its session.
@@ -240,7 +240,7 @@ impl Session {
             is_there = self.ask_owner(host, ttl_ms).await?;
             degraded = host.degraded();
         }
-        let has_newest = awaits_replay || degraded || reconciles && is_there && store.segment().table().copies_all();
+        let has_newest = awaits_replay || degraded || reconciles && is_there && store.table().copies_all();
         Ok(match has_newest.then(|| store.state(self.key.as_key())).transpose()?.flatten() {
             Some(state @ State { body: Body::Bytes(_), .. }) => Found::Local(Data::of(state)),
             Some(State { body: Body::Tombstone(_), .. }) => Found::Local(None),
@@ -448,5 +448,5 @@ impl Session {
 
 /// Whether diverged writes from a recent fault may not have reached the owner yet.
 fn is_after_fault(host: &impl SessionHost) -> bool {
-    host.now_ms() < host.store().segment().annex().reconcile_until_ms.load(Ordering::Relaxed)
+    host.now_ms() < host.store().annex().reconcile_until_ms.load(Ordering::Relaxed)
 }

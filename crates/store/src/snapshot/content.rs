@@ -43,7 +43,7 @@ pub fn write(
     out: impl Write,
     pause: &mut dyn FnMut() -> io::Result<()>,
 ) -> io::Result<()> {
-    let since_ms = store.clock().now_ms();
+    let since_ms = store.now_ms();
     let header = header_of(store.segment(), store.clock(), store.is_shared(), config, orderly);
     write_entries(&header, out, pause, |at, each| store.export(at, since_ms, each))
 }
@@ -229,7 +229,7 @@ fn source_of(header: &Header, age_ms: u64, clock: &Clock) -> Source {
 }
 
 fn restore_position(store: &Store, config: &Config, header: &Header, has_all: bool) {
-    let annex = store.segment().annex();
+    let annex = store.annex();
     let position = &annex.position;
     position.set_predecessors([header.origin].into_iter().chain(header.predecessors.iter().copied()));
     if !header.clustered && header.cluster_time == 0 {

@@ -56,7 +56,7 @@ pub struct Snapshots {
 
 impl Snapshots {
     fn status(&self) -> &SnapshotStatus {
-        &self.store.segment().annex().snapshot
+        &self.store.annex().snapshot
     }
 
     fn path_hash(&self) -> u64 {
@@ -69,7 +69,7 @@ impl Snapshots {
         let leave_ms = if self.config.starts_cluster() { self.config.leave_timeout_ms } else { 0 };
         let (begun, mut patience) = (Instant::now(), STOP_TIMEOUT + Duration::from_millis(leave_ms));
         let is_reserved = loop {
-            if self.file.lock(self.store.segment().origin()) {
+            if self.file.lock(self.store.origin()) {
                 break true;
             }
             self.file.set_wanted(is_server);
@@ -118,7 +118,7 @@ impl Snapshots {
 
     fn load_or_set_aside(&self) {
         let (file, now_ms) = (self.file.path().display(), self.store.clock().wall_ms());
-        if !self.file.keep_lock(self.store.segment().origin()) {
+        if !self.file.keep_lock(self.store.origin()) {
             tracing::error!(%file, "another server uses this snapshot file (ephpm_kv.snapshot): starting empty and writing none");
             self.status().failures.fetch_add(1, Relaxed);
             return self.refuse("another server uses this file");
@@ -207,7 +207,7 @@ impl Snapshots {
         self.attempt(|| {
             let (fingerprint, wall_ms) =
                 (self.store.fingerprint().map_err(io::Error::other)?, self.store.clock().wall_ms());
-            let (begun, user) = (Instant::now(), self.store.segment().table().users().next());
+            let (begun, user) = (Instant::now(), self.store.table().users().next());
             self.file.replace(user, |file| write(&self.store, &self.config, orderly, file, pause))?;
             self.status().fingerprint.store(fingerprint, Relaxed);
             self.status().current_at_ms.store(wall_ms, Relaxed);

@@ -45,11 +45,14 @@ use parking_lot::Mutex;
 
 use crate::clock::Clock;
 use crate::error::{Refusal, SetupError};
+use crate::metrics::Metrics;
 pub use crate::record::RequestId;
 use crate::record::{Incarnation, KeyState, Share, State, Term};
 use crate::segment::Segment;
+use crate::segment::annex::Annex;
 use crate::segment::listed_locks::ListedLocks;
 use crate::segment::long_mail::LongMail;
+use crate::segment::table::Table;
 
 /// The longest time that a tombstone is kept, in milliseconds. It keeps late copies from bringing the key back. The
 /// node publishes the current grace period in the segment ([`TOMBSTONE_GRACE_SHORT_MS`] if no member is away).
@@ -311,5 +314,41 @@ impl Store {
     /// The options.
     pub fn options(&self) -> StoreOptions {
         self.inner.options
+    }
+
+    /// The table of its segment.
+    #[inline]
+    pub fn table(&self) -> &Table {
+        self.segment().table()
+    }
+
+    /// The annex of its segment.
+    #[inline]
+    pub fn annex(&self) -> &Annex {
+        self.segment().annex()
+    }
+
+    /// The metrics of its segment.
+    #[inline]
+    pub fn metrics(&self) -> &Metrics {
+        self.segment().metrics()
+    }
+
+    /// The origin of its segment.
+    #[inline]
+    pub fn origin(&self) -> u64 {
+        self.segment().origin()
+    }
+
+    /// Coarse monotonic milliseconds.
+    #[inline]
+    pub fn now_ms(&self) -> u64 {
+        self.clock().now_ms()
+    }
+
+    /// Whether this host holds the lease now.
+    #[inline]
+    pub fn holds_lease(&self) -> bool {
+        self.table().holds_lease(self.now_ms())
     }
 }

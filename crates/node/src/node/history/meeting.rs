@@ -355,7 +355,7 @@ pub fn tick(node: &Arc<Node>, round: &Round<'_>) {
         round.me.wake == WakeState::Waiting
             && round.others.iter().any(|it| it.node_id == node_id && it.may_have_stopped())
     };
-    for member in view.members.iter().filter(|member| !member.is_me) {
+    for member in view.others() {
         let node_id = &member.info.node_id;
         // A member that does not vouch may have got the last standing before it had this node in its view.
         let does_not_vouch = !member.info.client && !node.peers.has_answered_lately(node_id);

@@ -79,7 +79,7 @@ pub fn reports<'a>(node: &Node, gossip_state: &GossipState, view: &'a View) -> V
             has_forgotten_me: peer.is_some_and(|peer| Absences::of_words(absent_words(peer)).is_rival(me)),
         }
     };
-    members(view).filter(|member| !member.is_me).map(report).collect()
+    view.other_members().map(report).collect()
 }
 
 /// What the copies of `member` are worth. `None`: gossip has not brought its report yet.

@@ -185,7 +185,7 @@ impl PublishedNumbers {
 /// Passes the peers' numbers to the node's parts.
 pub fn read_numbers(node: &Node, view: &View, gossip_state: &GossipState) {
     let (mut misses, mut released, mut suspects) = (false, BTreeMap::new(), Vec::new());
-    for member in view.members.iter().filter(|member| !member.is_me) {
+    for member in view.others() {
         let peer = peer_of(gossip_state, member);
         let number = |name: &str| peer?.numbers.get(name).copied();
         if let Some(position) = number(POSITION) {

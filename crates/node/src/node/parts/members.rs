@@ -44,7 +44,7 @@ pub fn in_sync_as_of(node: &Node, gossip_state: &GossipState, now: u64) -> Optio
     let is_owner = |member: &&Member| {
         member.phase == Phase::Ready || node.peers.index_of(&member.info.node_id).is_some_and(owns_slots)
     };
-    let owners: Vec<&Member> = members(&view).filter(|member| !member.is_me).filter(is_owner).collect();
+    let owners: Vec<&Member> = view.other_members().filter(is_owner).collect();
     if awaited(node, &view).next().is_some() || owners.iter().any(|member| lacks_keys_of(node, member)) {
         return None;
     }

@@ -93,7 +93,7 @@ impl Node {
         let mut membership = Membership::new(me, seeds_others);
         let is_same_voter = kept.map(|(_, vote)| membership.resume(vote)).is_some();
         membership.set_failover(config.two_host_failover);
-        let view = membership.view(store.clock().now_ms());
+        let view = membership.view(store.now_ms());
         let (events, news) = mpsc::unbounded_channel();
         let (clock, health) = (store.clock().clone(), Health::new(config.timeout_ms));
         let peers = Arc::new(Peers::new(segment.clone(), clock, health, dialer, view.clone(), events));
@@ -193,7 +193,7 @@ impl Node {
 
     /// Coarse monotonic milliseconds.
     pub(super) fn now_ms(&self) -> u64 {
-        self.store.clock().now_ms()
+        self.store.now_ms()
     }
 
     /// Ends every incarnation of `namespace` at every owner; `false`: one was out of reach.

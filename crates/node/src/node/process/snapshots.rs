@@ -94,14 +94,14 @@ impl Writer {
 fn write_until_stopped(snapshots: &Snapshots, requested: &Receiver<oneshot::Sender<()>>) {
     let (interval, in_cluster) =
         (Duration::from_secs(snapshots.config.snapshot_interval_s), snapshots.config.starts_cluster());
-    let wanted = &snapshots.store.segment().annex().snapshot.wanted;
+    let wanted = &snapshots.store.annex().snapshot.wanted;
     let (mut due, mut takes_requests_at) = (Instant::now() + interval / 2, Instant::now());
     // The previous node has left its last snapshot to this one. In a cluster, the loop sees that.
     if !in_cluster && wanted.swap(0, Ordering::Relaxed) != 0 && !snapshots.is_current() {
         snapshots.save(false, &mut || Ok(()));
     }
     // After a crash, the host would deliver the file's increments again, and a folded counter does not recognise them.
-    let annex = snapshots.store.segment().annex();
+    let annex = snapshots.store.annex();
     let has_file = annex.snapshot.current_at_ms.load(Ordering::Relaxed) != 0;
     let mut must_replace = in_cluster && has_file && snapshots.store.stats().pending != 0;
     let appendix = snapshots.store.segment().appendix();

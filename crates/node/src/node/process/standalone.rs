@@ -64,9 +64,9 @@ pub async fn live(start: Start, saves: Option<Requests>) {
 async fn charge_killed(store: Store) {
     loop {
         tokio::time::sleep(Duration::from_secs(1)).await;
-        for Limited { key, rule, hit } in store.segment().appendix().running.take_killed(None, store.clock().now_ms()) {
+        for Limited { key, rule, hit } in store.segment().appendix().running.take_killed(None, store.now_ms()) {
             if store.limit(key.as_key(), &rule, hit, WriteRole::Owner { term: Term::NONE }).is_err() {
-                store.segment().annex().count(CallOutcome::TimeUncharged);
+                store.annex().count(CallOutcome::TimeUncharged);
             }
         }
     }

@@ -12,7 +12,7 @@ use crate::node::parts::Node;
 pub async fn ask(node: Arc<Node>, deadline: Instant) -> Response {
     let view = node.peers.view();
     let timeout = deadline.saturating_duration_since(Instant::now());
-    let others = || view.members.iter().filter(|member| !member.is_me && !member.info.client);
+    let others = || view.other_members();
     if !others().all(|member| node.peers.is_reachable(&member.info.node_id)) {
         return Response::Voided;
     }

@@ -79,7 +79,7 @@ impl WallClocks {
 
     fn read(&mut self, view: &View, gossip_state: &GossipState, now_ms: u64) {
         self.readings.retain(|node_id, _| view.member(node_id).is_some());
-        for host in view.members.iter().filter(|host| !host.is_me) {
+        for host in view.others() {
             let (node_id, peer) = (&host.info.node_id, peer_of(gossip_state, host).filter(|peer| peer.live));
             match peer.and_then(|peer| peer.numbers.get(WALL_CLOCK).copied()) {
                 Some(wall_ms) if self.readings.get(node_id).is_some_and(|last| last.wall_ms == wall_ms) => {}

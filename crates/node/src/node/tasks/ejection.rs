@@ -23,7 +23,7 @@ const CLAIMS_MS: u64 = 10_000;
 pub fn judge_members(node: &Node, view: &View, gossip_state: &GossipState) -> (Named, Named) {
     // A member that is silent in gossip too is on its way out of the view.
     let is_live = |member: &Member| is_live(gossip_state, member) && !member.phase.leaves();
-    let others = || members(view).filter(|member| !member.is_me);
+    let others = || view.other_members();
     let are_cut: Vec<bool> = others().map(|it| is_live(it) && !node.peers.is_reachable(&it.info.node_id)).collect();
     // Members are busy while keys move, and an ejection would move more.
     let is_moving = |it: &Member| it.phase != Phase::Ready && !node.peers.has_released(&it.info.node_id);

@@ -8,7 +8,6 @@ use kv_net::cluster::{GossipPeer, GossipState, Member, NodeInfo, Phase, View};
 use kv_net::dataplane::age::CHANGE_AGE_MAX;
 use kv_net::wire::message::{Request, Response};
 use kv_store::kind::Kind;
-use kv_store::placement;
 use kv_store::record::{KeyBuf, Restraint, Share, Stamp};
 use kv_store::segment::position::WakeState;
 use kv_store::store::Fold;
@@ -204,7 +203,7 @@ impl Pass<'_> {
     }
 
     fn owns(&self, key: &KeyBuf) -> bool {
-        self.node.segment.table().owns(placement::slot(key.as_key().name))
+        self.node.segment.table().owns(key.slot())
     }
 
     /// Folds some of `keys`, and removes them.

@@ -9,7 +9,6 @@ use kv_net::wire::message::Request;
 use kv_store::error::Cause;
 use kv_store::error::NoReply::Unknown;
 use kv_store::log_throttle::LogThrottle;
-use kv_store::placement;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
@@ -19,7 +18,6 @@ use super::follow::{PING_TIMEOUT, follow_membership};
 use crate::inspect;
 use crate::node::history::meeting;
 use crate::node::parts::Node;
-use crate::node::parts::members::members;
 use crate::node::parts::rest::{TICK_MS, every};
 use crate::peers::PeerEvent;
 use crate::task;
@@ -225,7 +223,7 @@ async fn sweep(node: &Node, round_begun: Instant) -> bool {
 /// unacknowledged, and it would resend them each time.
 fn resend_pending(node: &Node) {
     let (table, has_quorum) = (node.segment.table(), node.peers.view().quorum);
-    node.store.resend_pending(&|key| has_quorum || !table.owns(placement::slot(key.name)));
+    node.store.resend_pending(&|key| has_quorum || !table.owns(key.slot()));
 }
 
 /// Tells the PHP threads whether `node_id` may be merely busy.
@@ -238,7 +236,7 @@ fn publish_silence(node: &Node, node_id: &str, has_link: bool) {
 
 /// The suspected members that get a ping at every tick. All nodes prefer the same ones, so that a quorum can complain.
 fn closely_watched<'v>(node: &Node, view: &'v View) -> Vec<&'v String> {
-    let others = members(view).filter(|member| !member.is_me).map(|member| &member.info.node_id);
+    let others = view.other_members().map(|member| &member.info.node_id);
     let mut watched: Vec<&String> = others.filter(|node_id| node.peers.is_watched(node_id)).collect();
     watched.sort_by_cached_key(|node_id| node.peers.has_released(node_id));
     watched.truncate(WATCHED_MAX);
@@ -258,7 +256,7 @@ async fn ping_members(node: Arc<Node>) {
         let silence = SILENCE_TO_PING / if node.membership.lock().vote().promised.is_some() { 5 } else { 1 };
         let view = node.peers.view();
         let watched = closely_watched(&node, &view);
-        for member in view.members.iter().filter(|member| !member.is_me) {
+        for member in view.others() {
             let node_id = &member.info.node_id;
             let breaker = node.peers.is_breaker_open(node_id);
             publish_silence(&node, node_id, breaker.is_some());

@@ -4,7 +4,6 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use kv_net::wire::message::{Finding, Response};
 use kv_store::error::Refusal;
-use kv_store::placement;
 use kv_store::record::{KeyState, State};
 use kv_store::store::{Worth, worth_of};
 
@@ -36,7 +35,7 @@ impl Replicator {
 
     fn find(&self, copy: &KeyState, ties: &Ties<'_>) -> Result<Finding, Refusal> {
         let key = copy.key.as_key();
-        let slot = placement::slot(key.name);
+        let slot = key.slot();
         let is_owner = match ties.source(slot) {
             Source::Itself if self.holds_lease() => true,
             Source::Followed => false,
@@ -55,7 +54,7 @@ impl Replicator {
                 _ => Finding::Ended,
             });
         };
-        Ok(match compare(copy, &current, self.store.segment().origin()) {
+        Ok(match compare(copy, &current, self.store.origin()) {
             Finding::Has if self.store.lacks_bytes(key)? => Finding::HasPart,
             Finding::Lacks if !is_owner => Finding::AskOwner,
             finding => finding,

@@ -8,7 +8,6 @@ use std::time::Duration;
 use kv_net::cluster::View;
 use kv_net::dataplane::age::CHANGE_AGE_MAX;
 use kv_net::wire::message::{Finding, Request, Response};
-use kv_store::placement;
 use kv_store::record::{Key, KeyState, Share};
 use kv_store::store::counter_value;
 use tokio::task::JoinSet;
@@ -61,7 +60,7 @@ impl<'a> Check<'a> {
     /// Checks all copies of `slots`, and returns what it could not settle.
     pub(super) async fn run(replicator: &'a Arc<Replicator>, slots: &SlotSet) -> Left {
         let mut check = Self { replicator, left: Left::default(), dropped: 0, dropped_unseen: 0 };
-        let without_bytes = |key: Key<'_>| slots.contains(placement::slot(key.name)).then_some(0);
+        let without_bytes = |key: Key<'_>| slots.contains(key.slot()).then_some(0);
         let mut cursor = Some(0);
         while let Some(from) = cursor {
             let begun = Instant::now();
@@ -114,7 +113,7 @@ impl<'a> Check<'a> {
         };
         let others: Vec<usize> = (0..view.members.len()).filter(can_tell).collect();
         let case_of = |copy: KeyState| {
-            let slot = placement::slot(copy.key.as_key().name);
+            let slot = copy.key.slot();
             let need = self.need(&copy, slot, &ties);
             Case { copy, slot, need, hosts: self.hosts(slot, view, &scope, &others), known: Known::Nothing }
         };
@@ -124,7 +123,7 @@ impl<'a> Check<'a> {
     /// Without its share, this host would begin a new incarnation whenever it counts without the owner. Each
     /// would add a share to the counter for good, and could end the incarnation that this host has begun.
     fn need(&self, copy: &KeyState, slot: u16, ties: &Ties<'_>) -> Need {
-        let origin = self.replicator.store.segment().origin();
+        let origin = self.replicator.store.origin();
         // After a fold, only the incarnation shows that this host has begun the counter.
         let is_own = |share: &Share| share.name.is_of(origin) || share.incarnation.origin == origin;
         let has_own_share = copy.state.counted().is_some_and(|shares| shares.iter().any(is_own));
@@ -273,7 +272,7 @@ impl Replicator {
     ) -> Option<Vec<Finding>> {
         let node_id = node_id.filter(|node_id| self.peers.is_reachable(node_id))?;
         let count = copies.len();
-        let is_late = copies.iter().any(|copy| self.is_late(placement::slot(copy.key.as_key().name)));
+        let is_late = copies.iter().any(|copy| self.is_late(copy.key.slot()));
         match self.peers.ask(&node_id, Request::Check { copies, is_late }, ANSWER_TIMEOUT).await {
             Ok(Response::Checked(findings)) if findings.len() == count => Some(findings),
             _ => None,

@@ -46,7 +46,7 @@ pub(super) struct Unfollowed {
 
 impl Unfollowed {
     pub(super) fn new(store: &Store) -> Self {
-        let checked_ms = store.segment().annex().copies_checked_ms.load(Relaxed);
+        let checked_ms = store.annex().copies_checked_ms.load(Relaxed);
         let margin_ms = grace_margin_ms();
         // If the previous node has left in order, no member has kept its tombstones longer.
         let is_recent = checked_ms != 0 && store.clock().since_boot_ms().saturating_sub(checked_ms) < margin_ms;
@@ -99,15 +99,13 @@ impl Replicator {
         let ties = self.ties();
         let mut ages = self.unfollowed.ages.lock();
         let slots = ages.tick(&ties.followed(&self.peers.owners()), &ties.wanted.slots(), self.peers.since_boot_ms());
-        self.store.segment().annex().copies_checked_ms.store(ages.oldest_check_ms().unwrap_or(0), Relaxed);
+        self.store.annex().copies_checked_ms.store(ages.oldest_check_ms().unwrap_or(0), Relaxed);
         slots
     }
 
     /// Whether this host hears a quorum, and its copies are not about to be judged as a whole.
     fn is_in_cluster(&self) -> bool {
-        self.peers.lease_left_ms() != 0
-            && !self.is_closed()
-            && self.store.segment().annex().position.wake() == WakeState::Awake
+        self.peers.lease_left_ms() != 0 && !self.is_closed() && self.store.annex().position.wake() == WakeState::Awake
     }
 
     /// Lets the checks believe that `ms` more milliseconds have passed.

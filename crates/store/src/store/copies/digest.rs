@@ -111,7 +111,7 @@ impl Store {
         let Ok(Some(mine)) = self.state(copy.key.as_key()) else { return false };
         let theirs = &copy.state;
         (mine.term, mine.stamp, mine.incarnation) == (theirs.term, theirs.stamp, theirs.incarnation)
-            && differ(&mine, theirs, self.segment().origin(), owner)
+            && differ(&mine, theirs, self.origin(), owner)
     }
 
     /// The local state of a counter, if it has a later share than the owner's `copy`. Such a share comes from a
@@ -121,7 +121,7 @@ impl Store {
         let (theirs, mine) = (copy.state.counted()?, self.state(copy.key.as_key()).ok()??);
         let later = |share: &Share| match share.name.is_of(owner) {
             true => theirs.find(share).is_none() && share.incarnation == mine.incarnation,
-            false => !share.name.is_of(self.segment().origin()),
+            false => !share.name.is_of(self.origin()),
         };
         let is_beyond = mine.counted()?.iter().any(|share| theirs.lacks(share) && later(share));
         (is_beyond && mine.incarnation == copy.state.incarnation).then_some(mine)

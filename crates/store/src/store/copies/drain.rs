@@ -113,7 +113,7 @@ impl Store {
             }
             let surplus = pass.applied.len().saturating_sub(APPLIED_MAX);
             pass.applied.drain(..surplus);
-            self.segment().annex().count_dropped(Dropped::RequestId, surplus);
+            self.annex().count_dropped(Dropped::RequestId, surplus);
             if self.inner.clock.now_ms() >= pass.stuck_until_ms {
                 pass.stuck = Stuck::default();
             }

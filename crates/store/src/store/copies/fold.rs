@@ -7,7 +7,6 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use crate::error::Refusal;
-use crate::placement;
 use crate::record::{Body, Key, KeyBuf, KeyState, Restraint, Round, Share, State, Watermarks, round_of};
 use crate::store::memory::item::{Content, Form, Item, is_lasting};
 use crate::store::memory::layout::Meta;
@@ -32,7 +31,7 @@ pub struct Fold {
 impl Store {
     /// Whether a counter of this host's slots has got another share since the last call.
     pub fn take_unfolded(&self) -> bool {
-        self.segment().annex().unfolded.swap(0, Relaxed) != 0
+        self.annex().unfolded.swap(0, Relaxed) != 0
     }
 
     /// Some counters of this host's slots that can be folded now or soon, and the next cursor; the first is 0. Errors:
@@ -58,7 +57,7 @@ impl Store {
                         && is_lasting(key.is_limit(), item.ttl_ms(now_ms))
                         && item.shares.plan_fold(item.incarnation, Round::MAX, restraint).is_some()
                 };
-                if self.segment().table().holds(placement::slot(key.name)) && is_due(locked.load(found.reference)) {
+                if self.table().holds(key.slot()) && is_due(locked.load(found.reference)) {
                     keys.push(KeyBuf::new(key));
                 }
             }

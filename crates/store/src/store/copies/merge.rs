@@ -278,7 +278,7 @@ impl Store {
             let wanted = item.diverged.map_or(item.incarnation.stamp, |write| write.series.last());
             // After a failover the other side may have written the key, and an untouched copy must not outrank that.
             let is_written = converges || item.has_begun_without_owner();
-            let takes_term = raise && (is_written || !self.segment().annex().has_failed_over());
+            let takes_term = raise && (is_written || !self.annex().has_failed_over());
             if takes_term && (item.term < term || item.term == term && converges) {
                 // Also a diverged write: the former owner may have replayed it with the same stamp, and written again since.
                 item.term = if item.term < term { term.raised() } else { term };

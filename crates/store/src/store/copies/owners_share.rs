@@ -79,7 +79,7 @@ mod tests {
             sent.retain(|copy| copy.key.as_key() == key);
             let [kind, by, ttl, wait, late, ..] = xxhash_rust::xxh3::xxh3_64(&step.to_le_bytes()).to_le_bytes();
             let (term, ttl_ms) = (Term::with_count(1 + step / 500), (ttl > 80).then_some(8 * u64::from(ttl)));
-            owner.segment().table().set_owner(crate::placement::slot(key.name), Owner::Member(0), term);
+            owner.segment().table().set_owner(key.slot(), Owner::Member(0), term);
             let op = match kind {
                 0..8 => Op::Del,
                 8..16 => Op::Expire { ttl_ms },

@@ -56,7 +56,7 @@ impl Locked<'_> {
         let is_void =
             !live && !is_delete && (write.may_be_deleted() || is_expiry && !self.outlives(change.key, &write, made));
         // A set cannot be replayed without its bytes. Another host may still have them.
-        let lacks_bytes = matches!(state.body, Body::Placeholder { .. }) && !(is_delete || is_expiry && live);
+        let lacks_bytes = state.is_placeholder() && !(is_delete || is_expiry && live);
         // The base of a delete may live on elsewhere, and a diverged write that has expired does not end it.
         let rival = item.filter(|it| !(is_delete && it.diverged.is_some() && it.has_expired(now_ms)));
         if missed.is_none() && Self::was_written(rival, live, &write) || is_void || lacks_bytes {

@@ -7,7 +7,6 @@ use serde::{Deserialize, Serialize, Serializer};
 use super::fork::Place;
 use crate::error::Refusal;
 use crate::kind::Kind;
-use crate::placement;
 use crate::record::{
     Diverged, Epoch, Incarnation, KEY_LEN_MAX, Key, NAMESPACE_LEN_MAX, Name, Row, Share, Shares, Stamp, Term,
 };
@@ -306,7 +305,7 @@ impl Store {
 
     /// Whether this segment is in a cluster, or was before a reload.
     pub fn is_shared(&self) -> bool {
-        self.inner.options.clustered || self.segment().table().has_had_node()
+        self.inner.options.clustered || self.table().has_had_node()
     }
 
     /// Notes the drain whose batch this entry is, if any. Its counters can then be imported in any order.
@@ -318,9 +317,9 @@ impl Store {
     /// it does not fit.
     pub fn import(&self, entry: &SavedEntry<'_>, source: &Source) -> bool {
         let Some((item, content)) = self.item_of(entry, source) else { return false };
-        let (key, table) = (entry.key(), self.segment().table());
-        if item.term != Term::NONE && item.term > table.term(placement::slot(key.name)) {
-            table.set_owner(placement::slot(key.name), Owner::Nobody, item.term);
+        let (key, table) = (entry.key(), self.table());
+        if item.term != Term::NONE && item.term > table.term(key.slot()) {
+            table.set_owner(key.slot(), Owner::Nobody, item.term);
         }
         let (hash, is_live) = (self.inner.area.hash(key), item.form != Form::Tombstone);
         let _: Result<(), Fail> = self.attempt_for(hash, Room::Free, |locked| {

@@ -212,7 +212,7 @@ impl Locked<'_> {
     /// Whether the entry is still the one that the other host has too, and cannot outrank that. A host hands its
     /// shares off when it loses a slot.
     pub(super) fn is_equal(&self, key: Key<'_>, reference: u32, equal: &EqualCells) -> bool {
-        let their_term = equal.terms.get(&cell_number(placement::slot(key.name), hash_key(key)));
+        let their_term = equal.terms.get(&cell_number(key.slot(), hash_key(key)));
         their_term.is_some_and(|term| self.load(reference).term <= *term)
             && !self.may_have_changed(reference, &equal.mark, self.inner.clock.now_ms())
     }
@@ -288,7 +288,7 @@ impl Store {
             let Some(cells) = cells(reached.slot) else { return };
             let is_asked = cells != 0 && cells >> (hash_key(reached.key) as usize % CELLS_PER_SLOT) & 1 != 0;
             let is_in_doubt = || match mark {
-                Some(_) if self.segment().table().holds(reached.slot) => true,
+                Some(_) if self.table().holds(reached.slot) => true,
                 Some(mark) => locked.may_have_changed(reached.reference, mark, now_ms),
                 None => locked.area.checked_entry(reached.reference).shape().expired(|| now_ms),
             };

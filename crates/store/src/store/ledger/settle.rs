@@ -7,7 +7,6 @@ use super::covers::COVER_MS;
 use crate::error::Refusal;
 use crate::kind::Kind;
 use crate::metrics::Lost;
-use crate::placement;
 use crate::record::{Key, KeyBuf, KeyState, State, Term};
 use crate::store::memory::buckets::Stuck;
 use crate::store::memory::item::Item;
@@ -171,7 +170,7 @@ impl Locked<'_> {
     /// The same for a batch, which has only the keys of this host's slots.
     pub(crate) fn owed_copy(&self, reference: u32, item: &Item) -> Option<KeyState> {
         let table = self.area.segment().table();
-        self.owed(reference, item).filter(|copy| table.holds(placement::slot(copy.key.as_key().name)))
+        self.owed(reference, item).filter(|copy| table.holds(copy.key.slot()))
     }
 }
 

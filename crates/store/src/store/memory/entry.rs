@@ -12,7 +12,6 @@ use super::room::{Need, Room};
 use super::shard::Locked;
 use crate::error::Refusal;
 use crate::kind::Kind;
-use crate::placement;
 use crate::record::{Body, Diverged, Incarnation, Key, KeyState, Row, Rows, Shares, Stamp, State};
 use crate::segment::table::NodeState;
 use crate::store::{Fail, RequestId};
@@ -302,7 +301,7 @@ impl Locked<'_> {
         }
         self.inner.hint(bucket, meta);
         let has_new_share = chain != old_chain || old_meta.is_some_and(|old| !old.has(Meta::OWN));
-        if has_new_share && item.shares.list.len() > 1 && area.segment().table().holds(placement::slot(key.name)) {
+        if has_new_share && item.shares.list.len() > 1 && area.segment().table().holds(key.slot()) {
             area.segment().annex().unfolded.store(1, Ordering::Relaxed);
         }
         self.finish_with_usage(bucket, sizes.unwrap_or_default());

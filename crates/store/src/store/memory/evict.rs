@@ -154,7 +154,7 @@ impl Locked<'_> {
     /// authority's value.
     pub(crate) fn own_term(&self, key: Key<'_>) -> Option<Term> {
         let table = self.area.segment().table();
-        let (owner, term) = table.ownership(placement::slot(key.name));
+        let (owner, term) = table.ownership(key.slot());
         (self.inner.options.clustered && table.is_self(owner) && !self.inner.is_provisional(key)).then_some(term)
     }
 

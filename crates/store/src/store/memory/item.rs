@@ -5,7 +5,6 @@ use std::sync::atomic::Ordering;
 use super::layout::{Meta, Shape};
 use crate::kind::Kind;
 use crate::metrics::Lost;
-use crate::placement;
 use crate::record::{Diverged, EndMarker, Incarnation, Key, Lane, Name, Row, Rows, Share, Shares, Stamp, Term, UNREAD};
 use crate::store::copies::reset::is_unheard;
 use crate::store::{StoreCore, TOMBSTONE_GRACE_MS, WriteRole};
@@ -341,7 +340,7 @@ impl StoreCore {
     pub(crate) fn is_provisional(&self, key: Key<'_>) -> bool {
         self.is_lease_status_lost()
             && self.options.clustered
-            && self.area.segment().annex().provisional.contains(placement::slot(key.name))
+            && self.area.segment().annex().provisional.contains(key.slot())
     }
 
     /// Whether an increment in `role` makes the own share pending.

@@ -124,7 +124,7 @@ impl Store {
         }
         let now_ms = self.clock().now_ms();
         let next = |due_ms| (now_ms >= due_ms).then_some(now_ms + REPORT_EVERY_MS);
-        self.segment().annex().next_warning_ms.fetch_update(Relaxed, Relaxed, next).ok()?;
+        self.annex().next_warning_ms.fetch_update(Relaxed, Relaxed, next).ok()?;
         global.has_news.store(0, Relaxed);
         let tallies = self.inner.area.tallies();
         let kinds = Kind::ALL.map(|kind| {

@@ -7,7 +7,6 @@ use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 
 use super::change::Change;
 use crate::error::Refusal;
-use crate::placement;
 use crate::ratelimit::{Decision, Hit, Rule};
 use crate::record::Key;
 use crate::store::memory::item::Form;
@@ -54,8 +53,7 @@ impl Store {
     /// Decides a hit on a key of the member at index `owner`, if this host can: it allows the hit from its allowance, or
     /// refuses it because the copy has no room. `report_ms`: the time in which a hit reaches the owner.
     pub fn spend_allowance(&self, owner: u16, key: Key<'_>, rule: &Rule, hit: Hit, report_ms: u64) -> Option<Decision> {
-        let (hash, table, allowances) =
-            (self.inner.area.hash(key), self.segment().table(), &self.segment().annex().allowances);
+        let (hash, table, allowances) = (self.inner.area.hash(key), self.table(), &self.annex().allowances);
         let decide = |locked: &mut Locked<'_>| {
             let now_ms = self.clock().now_ms();
             if hit.cost <= 0 || !table.is_complete() || !table.holds_lease(now_ms) {
@@ -92,8 +90,8 @@ impl Store {
     pub fn resets_allowances(&self, key: Key<'_>, op: &Op) -> bool {
         *op == Op::Del
             && key.is_limit()
-            && self.segment().annex().allowances.has_holders.load(SeqCst) != 0
-            && self.segment().table().owns(placement::slot(key.name))
+            && self.annex().allowances.has_holders.load(SeqCst) != 0
+            && self.table().owns(key.slot())
     }
 
     /// Ends this host's allowance for `key`, for at least `ms` milliseconds. Errors: Busy, Damaged.

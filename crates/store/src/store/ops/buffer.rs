@@ -116,7 +116,7 @@ fn swap(cell: EntryRef<'_>, from: (i64, u64), to: (i64, u64)) -> bool {
 impl Store {
     #[inline]
     fn buffer_status(&self) -> &BufferStatus {
-        &self.segment().annex().buffer
+        &self.annex().buffer
     }
 
     #[inline]
@@ -158,7 +158,7 @@ impl Store {
     #[inline]
     pub fn buffer(&self, key: Key<'_>, by: i64, ttl_ms: Option<u64>) -> bool {
         let open_for = self.buffer_status().open_for.load(Acquire);
-        if open_for == 0 || open_for != self.segment().table().generation.load(Relaxed) {
+        if open_for == 0 || open_for != self.table().generation.load(Relaxed) {
             return false;
         }
         let (hash, ttl_ms) = (self.inner.area.hash(key), ttl_ms.unwrap_or(0));
@@ -327,7 +327,7 @@ impl Store {
             }
             let [id, stream, origin, stamp] = [ID, STREAM, ORIGIN, STAMP].map(|word| cell.words[word].load(Acquire));
             let buffered = self.read_cell(reference, amount, state);
-            if id == 0 || origin != self.segment().origin() {
+            if id == 0 || origin != self.origin() {
                 let node = (cell.shape().0 & NODE) as u32;
                 let sent = SentAs { request: RequestId { stream, id }, origin, node, stamp: Stamp::from_bits(stamp) };
                 found.push((buffered, (id != 0).then_some(sent)));
@@ -362,7 +362,7 @@ impl Store {
     /// Adds an amount on this host, and frees its cell. After a kill, the request id tells whether it was added.
     /// Errors: those of [`Self::incr`]; after Busy the amount stays in its cell, otherwise it counts as lost.
     pub fn apply_buffered(&self, buffered: &Buffered, role: WriteRole) -> Result<(), Refusal> {
-        let origin = self.segment().origin();
+        let origin = self.origin();
         let id = self.buffer_status().last_id.fetch_add(1, Relaxed) + 1;
         let request = RequestId { stream: origin & !PROCESS_STREAM, id };
         self.note_sent(buffered, Some(SentAs { request, origin, node: 0, stamp: Stamp::NONE }));
@@ -384,7 +384,7 @@ impl Store {
     /// Frees the cell of an amount, and counts the amount as lost.
     pub fn lose_buffered(&self, buffered: &Buffered, reason: Lost) {
         self.free_buffered(buffered);
-        self.segment().metrics().lose(reason, buffered.amount.unsigned_abs());
+        self.metrics().lose(reason, buffered.amount.unsigned_abs());
     }
 
     /// Frees the cell of an amount.

@@ -11,7 +11,6 @@ use super::session::is_version;
 use crate::config::testing_number;
 use crate::kind::Kind;
 use crate::metrics::Lost;
-use crate::placement;
 use crate::record::{Diverged, Incarnation, Key, KeyState, Name, Series, Share, Stamp, State, Term, UNREAD};
 use crate::segment::delays::PATIENCE_MAX_MS;
 use crate::segment::table::Owner;
@@ -282,7 +281,7 @@ impl Store {
 
     /// Whether a former owner has counted or deleted `key` while it may have been apart from the present one.
     fn has_changed_apart(&self, key: Key<'_>) -> bool {
-        let (table, since) = (self.segment().table(), self.segment().annex().apart_since.get());
+        let (table, since) = (self.table(), self.annex().apart_since.get());
         since != Stamp::NONE
             // Otherwise the copy may have missed its delete.
             && table.copies_all()
@@ -290,7 +289,7 @@ impl Store {
             && !key.is_session()
             && self.state_up_to(key, 0).ok().flatten().is_some_and(|state| {
                 let changed_at = state.body.shares().iter().map(|it| it.read_at).fold(state.stamp, Stamp::max);
-                state.term < table.term(placement::slot(key.name)) && state.byte_len().is_none() && changed_at > since
+                state.term < table.term(key.slot()) && state.byte_len().is_none() && changed_at > since
             })
     }
 
@@ -360,8 +359,8 @@ impl Store {
 
     /// The origin of the other segment that has got the call with this stamp, if any.
     fn callee_of(&self, key: Key<'_>, stamp: Stamp) -> Option<u64> {
-        let table = self.segment().table();
-        let Owner::Member(index) = table.owner(placement::slot(key.name)) else { return None };
+        let table = self.table();
+        let Owner::Member(index) = table.owner(key.slot()) else { return None };
         let origin = table.member(index).origin.load(Ordering::Acquire);
         (stamp != Stamp::NONE && ![0, self.inner.origin()].contains(&origin)).then_some(origin)
     }

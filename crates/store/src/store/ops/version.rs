@@ -50,7 +50,7 @@ impl StoreCore {
 impl Store {
     /// From this number on, this host has no place of the semaphore `key`.
     pub fn semaphore_width(&self, key: Key<'_>) -> u32 {
-        self.segment().annex().widths.get(self.inner.area.hash(key))
+        self.annex().widths.get(self.inner.area.hash(key))
     }
 
     /// The futex that each change of the key wakes.
