@@ -207,13 +207,14 @@ fn only_the_edges_touch_sockets() {
 }
 
 /// The code that computes and never waits.
-const PURE: [&str; 6] = [
+const PURE: [&str; 7] = [
     "crates/store",
     "crates/request_limits",
     "crates/net/src/wire",
     "crates/net/src/seal",
     "crates/node/src/caller",
     "crates/node/src/lifecycle",
+    "crates/node/src/ownership/decide",
 ];
 
 #[test]

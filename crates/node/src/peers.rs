@@ -22,12 +22,13 @@ use kv_store::store::Store;
 use kv_store::zone::Zone;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, mpsc};
+use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use crate::health::Health;
 use crate::lease::{LEASE_MS, Lease};
 use crate::parting::Parting;
-use crate::slots::{Owners, SlotSet};
+use crate::slots::{Owners, SlotSet, Transition, is_news};
 use crate::task;
 
 /// Consecutive timeouts that open a member's circuit breaker.
@@ -50,6 +51,34 @@ pub async fn reply_by<T>(deadline: Instant, reply: impl Future<Output = T>) -> O
     match tokio::time::timeout_at(deadline, &mut reply).await {
         Err(_) if deadline.elapsed() > TIMER_SLACK => tokio::time::timeout(Duration::from_millis(1), reply).await.ok(),
         result => result.ok(),
+    }
+}
+
+/// Requests to several nodes. A drop ends those that have no answer yet.
+pub struct Asking {
+    peers: Arc<Peers>,
+    asked: JoinSet<Answered>,
+}
+
+/// A node id, with the answer of that node.
+pub type Answered = (String, CallResult<Response>);
+
+impl Asking {
+    /// Adds one [`Peers::ask`].
+    pub fn ask(&mut self, node_id: &str, request: Request, timeout: Duration) {
+        let peers = self.peers.clone();
+        let node_id = node_id.to_owned();
+        self.asked.spawn(async move { (node_id.clone(), peers.ask(&node_id, request, timeout).await) });
+    }
+
+    /// Waits for the next answer. `None`: all have come.
+    pub async fn next(&mut self) -> Option<Answered> {
+        self.asked.join_next().await?.ok()
+    }
+
+    /// Waits for all answers.
+    pub async fn all(self) -> Vec<Answered> {
+        self.asked.join_all().await
     }
 }
 
@@ -87,7 +116,7 @@ pub struct Peers {
 struct PeersState {
     view: Arc<View>,
     /// By node id: its index in the table.
-    indices: BTreeMap<String, u16>,
+    indices: Arc<BTreeMap<String, u16>>,
     /// By node id: why a member, or a former one, cannot be called.
     faults: BTreeMap<String, Reason>,
     /// The node ids and origins of the members that have left gracefully.
@@ -137,7 +166,7 @@ impl Peers {
             health: Mutex::new(health),
             inner: Mutex::new(PeersState {
                 view,
-                indices: BTreeMap::new(),
+                indices: Arc::default(),
                 faults: BTreeMap::new(),
                 left: BTreeSet::new(),
                 released: BTreeSet::new(),
@@ -175,12 +204,12 @@ impl Peers {
 
     /// The slots that this node owns and has not frozen.
     pub fn owned(&self) -> SlotSet {
-        self.owners().slots(|owner, _| self.table().is_self(owner))
+        self.owners().owned(self.table())
     }
 
     /// The slots that this node owns or is handing over.
     pub fn held(&self) -> SlotSet {
-        self.owners().slots(|owner, _| self.table().is_held(owner))
+        self.owners().held(self.table())
     }
 
     /// Whether this node owns any slot, or is handing one over.
@@ -193,21 +222,21 @@ impl Peers {
         !self.owners().any(|owner| !self.table().is_present(owner))
     }
 
-    /// Gives `slots` to `owner`. They keep their terms.
-    pub fn assign(&self, slots: &SlotSet, owner: Owner) {
-        Arc::make_mut(&mut self.current_owners()).assign(self.table(), slots, owner, None);
-    }
-
-    /// Leaves these slots without an owner, in `term`.
-    pub fn leave_unowned(&self, slots: &SlotSet, term: Term) {
-        Arc::make_mut(&mut self.current_owners()).assign(self.table(), slots, Owner::Nobody, Some(term));
+    /// Changes the owner of `slots` in the table. A new owner may be provisional, so the lease remembers the one before.
+    pub fn change_owner(&self, slots: &SlotSet, transition: Transition) {
+        if let Transition::Take(index, _) | Transition::Learn(index, _) = transition {
+            for (before, _, slots) in self.owners().among(slots) {
+                self.lease().hidden.replace(&slots, self.table().other(before).filter(|before| *before != index));
+            }
+        }
+        Arc::make_mut(&mut self.current_owners()).change(self.table(), slots, transition);
     }
 
     /// Leaves the slots that the member at `index` owns in a term up to `term` without an owner. Returns whether there
     /// were any.
     fn disown(&self, index: u16, term: Term) -> bool {
         let slots = self.owners().slots(|owner, known| owner == Owner::Member(index) && known <= term);
-        self.assign(&slots, Owner::Nobody);
+        self.change_owner(&slots, Transition::Disown);
         !slots.is_empty()
     }
 
@@ -395,7 +424,7 @@ impl Peers {
             let link = kept.unwrap_or_else(|| self.dial(member));
             inner.links.insert(*index, link);
         }
-        inner.indices = indices;
+        inner.indices = Arc::new(indices);
         let generation_in = |view: &View, node_id: &str| view.member(node_id).map(|member| member.info.generation);
         inner.met.retain(|node_id, _| generation_in(&view, node_id) == generation_in(&before, node_id));
         inner.view = view;
@@ -583,6 +612,11 @@ impl Peers {
         Ok(response)
     }
 
+    /// Begins a set of requests that are under way at the same time.
+    pub fn asking(self: &Arc<Self>) -> Asking {
+        Asking { peers: self.clone(), asked: JoinSet::new() }
+    }
+
     /// Fetches whole copies of the first `keys` from a member, and removes the keys that it looked up. With `older`, a
     /// member that has only a placeholder sends the version that the placeholder replaced. `None`: it did not reply.
     pub async fn fetch(&self, node_id: &str, keys: &mut Vec<KeyBuf>, older: bool) -> Option<Vec<KeyState>> {
@@ -614,6 +648,11 @@ impl Peers {
     /// Whether `node_id` has no connection, or has been silent for longer than the load explains.
     pub fn is_silent(&self, node_id: &str) -> bool {
         self.index_of(node_id).is_some_and(|index| self.segment.annex().delays.is_silent(index))
+    }
+
+    /// By node id: the index in the table of each node of the view.
+    pub fn indices(&self) -> Arc<BTreeMap<String, u16>> {
+        self.inner.lock().indices.clone()
     }
 
     /// Index in the table of a member of the view.
@@ -718,21 +757,13 @@ impl Peers {
         }
     }
 
-    /// Publishes the member at `index` as the owner of `slots`, which have one owner and one term so far. `term` must be
-    /// higher than that, or equal while the slots have no owner. Returns whether it was.
-    pub fn learn_owner(&self, slots: &SlotSet, index: u16, term: Term) -> bool {
-        let Some((before, known)) = slots.iter().next().map(|slot| self.table().ownership(slot)) else { return false };
-        let is_news = term > known || term == known && before == Owner::Nobody;
+    /// Publishes the member at `index` as the owner of `slot`, if its `term` is news. Returns whether it was.
+    pub fn learn_owner(&self, slot: u16, index: u16, term: Term) -> bool {
+        let is_news = is_news(term, self.table().ownership(slot));
         if is_news {
-            self.replace_owner(slots, before, index, term);
+            self.change_owner(&SlotSet::from_iter([slot]), Transition::Learn(index, term));
         }
         is_news
-    }
-
-    /// Publishes an owner that may be provisional, and remembers the owner that the slots had `before`.
-    pub fn replace_owner(&self, slots: &SlotSet, before: Owner, index: u16, term: Term) {
-        self.lease().hidden.replace(slots, self.table().other(before).filter(|before| *before != index));
-        Arc::make_mut(&mut self.current_owners()).assign(self.table(), slots, Owner::Member(index), Some(term));
     }
 
     /// Notes the term of a received copy. Its owner may end before this node gets the announcement of that term.

@@ -113,6 +113,11 @@ impl SlotSet {
         *self.0 == [0; WORDS]
     }
 
+    /// `None` if the set is empty.
+    pub fn non_empty(self) -> Option<Self> {
+        (!self.is_empty()).then_some(self)
+    }
+
     /// The slots in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = u16> {
         bits(self.0.iter().copied())
@@ -137,6 +142,48 @@ impl FromIterator<u16> for SlotSet {
         slots.into_iter().for_each(|slot| set.insert(slot));
         set
     }
+}
+
+/// A change of a slot in the table. The indices are those of the table.
+#[derive(Clone, Copy, Debug)]
+pub enum Transition {
+    /// This node has claimed the slot, and owns it in this term.
+    Take(u16, Term),
+    /// Another member has announced the slot in this term.
+    Learn(u16, Term),
+    /// This node stops answering for a slot of its own.
+    Freeze,
+    /// A frozen slot goes to its claimant, or back to this node.
+    EndHandover(Owner),
+    /// This member is ejected. It expects this owner to take a slot that it holds, or that has no owner.
+    GiveUp(Owner),
+    /// This node undoes a provisional takeover. The slot had this term before.
+    TakeBack(Term),
+    /// The owner has given the slot up or has come back empty, or this host has dropped its copies.
+    Disown,
+}
+
+impl Transition {
+    /// The owner and the term that follow `owner` and `known`. Panics if this transition cannot begin there.
+    fn apply(self, table: &Table, owner: Owner, known: Term) -> (Owner, Term) {
+        let (is_allowed, next) = match self {
+            // Terms stop growing at their maximum.
+            Self::Take(index, term) => (term >= known, (Owner::Member(index), term)),
+            Self::Learn(index, term) => (is_news(term, (owner, known)), (Owner::Member(index), term)),
+            Self::Freeze => (table.is_self(owner), (Owner::Frozen, known)),
+            Self::EndHandover(next) => (owner == Owner::Frozen, (next, known)),
+            Self::GiveUp(next) => (table.other(owner).is_none(), (next, known)),
+            Self::TakeBack(term) => (table.is_self(owner), (Owner::Nobody, term)),
+            Self::Disown => (true, (Owner::Nobody, known)),
+        };
+        assert!(is_allowed, "{self:?} for a slot of {owner:?} in term {known:?}");
+        next
+    }
+}
+
+/// Whether an owner in `term` replaces what the table has.
+pub fn is_news(term: Term, (owner, known): (Owner, Term)) -> bool {
+    term > known || term == known && owner == Owner::Nobody
 }
 
 /// The slots of the table at one moment, grouped by their owner and term. No group is empty.
@@ -167,11 +214,12 @@ impl Owners {
         Self { version: table.owners_version(), groups }
     }
 
-    /// Gives `slots` to `owner`, here and in `table`, which must be the same so far. `None`: they keep their terms.
-    pub fn assign(&mut self, table: &Table, slots: &SlotSet, owner: Owner, term: Option<Term>) {
-        let by_term = term.map_or_else(|| self.by_term(slots), |term| [(term, slots.clone())].into());
+    /// Changes `slots` here and in `table`, which must be the same so far.
+    pub fn change(&mut self, table: &Table, slots: &SlotSet, transition: Transition) {
+        let changed = self.among(slots).map(|(owner, term, slots)| (transition.apply(table, owner, term), slots));
+        let changed: Vec<_> = changed.collect();
         self.groups.iter_mut().for_each(|(_, group)| group.remove(slots));
-        for (term, slots) in by_term {
+        for ((owner, term), slots) in changed {
             slots.iter().for_each(|slot| table.set_owner(slot, owner, term));
             match self.groups.iter_mut().find(|(ownership, _)| *ownership == (owner, term)) {
                 Some((_, group)) => group.add(&slots),
@@ -207,6 +255,21 @@ impl Owners {
         let mut picked = SlotSet::new();
         self.iter().filter(|(owner, term, _)| pick(*owner, *term)).for_each(|(.., slots)| picked.add(slots));
         picked
+    }
+
+    /// The slots of `owner`.
+    pub fn of(&self, owner: Owner) -> SlotSet {
+        self.slots(|other, _| other == owner)
+    }
+
+    /// The slots that the node of `table` owns and has not frozen.
+    pub fn owned(&self, table: &Table) -> SlotSet {
+        self.slots(|owner, _| table.is_self(owner))
+    }
+
+    /// The slots that the node of `table` owns or is handing over.
+    pub fn held(&self, table: &Table) -> SlotSet {
+        self.slots(|owner, _| table.is_held(owner))
     }
 
     /// `slots` by their term.
@@ -253,6 +316,31 @@ mod tests {
     }
 
     #[test]
+    fn a_transition_begins_only_in_its_own_states() {
+        use Owner::{Frozen, Member, Nobody};
+        let segment = Segment::create(MEMORY_MIN).unwrap();
+        let table = segment.table();
+        table.set_self_index(Some(0));
+        let [lower, known, higher] = [4, 5, 6].map(Term::with_count);
+        let all = [Nobody, Frozen, Member(0), Member(1)];
+        let cases: [(Transition, &[Owner]); 8] = [
+            (Transition::Take(0, higher), &all),
+            (Transition::Take(0, lower), &[]),
+            (Transition::Learn(2, higher), &all),
+            (Transition::Learn(2, known), &[Nobody]),
+            (Transition::Freeze, &[Member(0)]),
+            (Transition::EndHandover(Member(1)), &[Frozen]),
+            (Transition::GiveUp(Member(1)), &[Nobody, Frozen, Member(0)]),
+            (Transition::TakeBack(lower), &[Member(0)]),
+        ];
+        for (transition, expected) in cases {
+            let apply = |owner| std::panic::AssertUnwindSafe(move || transition.apply(table, owner, known));
+            let allowed: Vec<_> = all.into_iter().filter(|it| std::panic::catch_unwind(apply(*it)).is_ok()).collect();
+            assert_eq!(allowed, expected, "{transition:?}");
+        }
+    }
+
+    #[test]
     fn the_groups_follow_the_table() {
         let segment = Segment::create(MEMORY_MIN).unwrap();
         let table = segment.table();
@@ -271,10 +359,10 @@ mod tests {
         assert_eq!(owners.unchanged_since(&before), SlotSet::from_iter([0]));
 
         let mut owners = owners;
-        owners.assign(table, &SlotSet::from_iter(0..9_000), Owner::Frozen, None);
-        owners.assign(table, &SlotSet::from_iter(5_000..12_000), Owner::Member(7), Some(Term::with_count(1)));
-        assert_eq!(table.ownership(4_999), (Owner::Frozen, Term::with_count(1)));
-        assert_eq!(table.ownership(5_000), (Owner::Member(7), Term::with_count(1)));
+        owners.change(table, &SlotSet::from_iter(0..9_000), Transition::Disown);
+        owners.change(table, &SlotSet::from_iter(5_000..12_000), Transition::Learn(7, Term::with_count(3)));
+        assert_eq!(table.ownership(4_999), (Owner::Nobody, Term::with_count(1)));
+        assert_eq!(table.ownership(5_000), (Owner::Member(7), Term::with_count(3)));
         assert!(owners.is_current(table));
         assert_eq!(owners.unchanged_since(&Owners::read(table)), SlotSet::all());
         assert_eq!(owners.iter().map(|(.., slots)| slots.len()).sum::<usize>(), SLOTS);

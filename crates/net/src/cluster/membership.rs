@@ -141,6 +141,11 @@ impl View {
         self.voters.confirm(slot, |node_id| self.is_me(node_id) || has_it(node_id), is_ready)
     }
 
+    /// Whether this node and the members that match `pick` are a quorum of the voters.
+    pub fn has_quorum_with(&self, pick: impl Fn(&str) -> bool) -> bool {
+        self.voters.is_quorum(|node_id| self.is_me(node_id) || pick(node_id))
+    }
+
     /// Whether `node_id` is this node's.
     pub fn is_me(&self, node_id: &str) -> bool {
         self.me().info.node_id == node_id

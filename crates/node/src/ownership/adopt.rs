@@ -3,7 +3,7 @@
 
 use kv_store::record::{KeyBuf, Term};
 
-use super::Ownership;
+use super::{Ownership, Tenure};
 use crate::busy::until_free;
 use crate::replicator::{BATCH_BYTES_MAX, Overdue};
 use crate::slots::SlotSet;
@@ -26,16 +26,15 @@ struct Adoption {
 
 impl Ownership {
     /// Adopts the keys of newly taken slots. This host's shares in them need no handoff any more, and each
-    /// peer gets the states that it lacks. The keys get `term` only if this host `is_sure` that it has their
-    /// newest state.
-    pub(super) async fn adopt_keys(&self, slots: &SlotSet, term: Term, is_sure: bool) {
+    /// peer gets the states that it lacks. The keys get `term` only if the `tenure` is sure.
+    pub(super) async fn adopt_keys(&self, slots: &SlotSet, term: Term, tenure: Tenure) {
+        let is_sure = tenure == Tenure::Sure;
         // This ends the diverged writes before the first lease of a failover. A drop would no longer spare them.
-        let (segment, clock) = (self.store.segment(), self.store.clock());
-        let awaits_lease = self.peers.lease_left_ms() != 0 && !segment.table().holds_lease(clock.now_ms());
-        if is_sure && awaits_lease && segment.annex().has_failed_over() {
-            segment.annex().followed_at.raise(segment.time(clock));
+        let awaits_lease = self.peers.lease_left_ms() != 0 && !self.store.holds_lease();
+        if is_sure && awaits_lease && self.store.annex().has_failed_over() {
+            self.store.annex().followed_at.raise(self.store.segment().time(self.store.clock()));
         }
-        self.inner.lock().resending.add(slots);
+        self.state.lock().resending.add(slots);
         let mut adoption = Adoption { term, is_sure, overdue: Overdue::default(), unsent_bytes: 0 };
         let mut keys = Vec::new();
         let mut cursor = Some(0);
@@ -50,12 +49,12 @@ impl Ownership {
             }
             self.replicator.give_way().await;
         }
-        self.inner.lock().resending.remove(slots);
+        self.state.lock().resending.remove(slots);
     }
 
     /// Whether this node has taken slots, and a peer may still lack some of their keys.
     pub fn is_resending(&self) -> bool {
-        !self.inner.lock().resending.is_empty()
+        !self.state.lock().resending.is_empty()
     }
 
     async fn adopt_page(&self, keys: Vec<KeyBuf>, adoption: &mut Adoption) {

@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::time::Duration;
 
-use kv_net::cluster::View;
 use kv_net::wire::message::{Request, Response};
 use kv_store::record::Term;
 
-use super::{CLAIM_TIMEOUT, Claims, Ownership};
+use super::decide::Claim;
+use super::{ASK_TIMEOUT, Ownership, Tenure};
 use crate::lease::FENCE_MS;
 use crate::replicator::Pulled;
 use crate::slots::SlotSet;
@@ -18,34 +18,28 @@ use crate::slots::SlotSet;
 const PROLONG_EVERY: Duration = Duration::from_millis(250);
 
 impl Ownership {
-    /// Pulls the copies for a takeover. Returns whether this host now has those of a quorum. `None`: the
-    /// caller must retry. It advances `fenced_ms`, the time since boot from which the members' fences run.
-    pub(super) async fn collect_fenced(
-        &self,
-        view: &View,
-        claims: &Claims,
-        slots: &SlotSet,
-        fenced_ms: &mut u64,
-    ) -> Option<bool> {
-        let can_tell = claims.unsynced.iter().filter(|node_id| self.peers.is_up(node_id));
-        let members: Vec<String> = claims.answered.iter().chain(can_tell).cloned().collect();
+    /// Pulls the copies for a takeover. The tenure is sure if this host now has the copies of a quorum. `None`: the caller
+    /// must retry. It advances `fenced_ms`, the time since boot from which the members' fences run.
+    pub(super) async fn collect_fenced(&self, claim: &Claim, slots: &SlotSet, fenced_ms: &mut u64) -> Option<Tenure> {
+        let can_tell = claim.unsynced.iter().filter(|node_id| self.peers.is_up(node_id));
+        let members: Vec<String> = claim.agreed.iter().chain(can_tell).cloned().collect();
         let mut heard = tokio::select! {
             biased;
             pulled = self.collect_copies(&members, slots) => pulled?,
-            never = self.prolong_fences(view, &claims.answered, fenced_ms) => match never {},
+            never = self.prolong_fences(claim, fenced_ms) => match never {},
         };
         // A member counts only if it agreed to the claim before the pull. Otherwise it could still confirm writes of
         // an owner that this node cannot see.
-        heard.retain(|node_id| claims.has_agreed(node_id));
-        let has_quorum = view.voters.is_quorum(|node_id| view.is_me(node_id) || heard.contains(node_id));
-        let orphans = slots.minus(&claims.released);
-        let has_had_owner = claims.term.max(self.peers.highest_term(&orphans)) != Term::NONE;
+        heard.retain(|node_id| claim.has_agreed(node_id));
+        let has_quorum = claim.view.has_quorum_with(|node_id| heard.contains(node_id));
+        let orphans = slots.minus(&claim.released);
+        let has_had_owner = claim.term.max(self.peers.highest_term(&orphans)) != Term::NONE;
         if has_quorum && has_had_owner {
-            self.flag_unwitnessed(view, &heard, &orphans).await;
+            self.flag_unwitnessed(&claim.view, &heard, &orphans).await;
         }
-        // The members keep that promise only while their fences last.
+        // The members confirm no such write only while their fences last.
         let is_in_time = self.peers.since_boot_ms() - *fenced_ms < FENCE_MS / 2;
-        Some(has_quorum && is_in_time)
+        Some(if has_quorum && is_in_time { Tenure::Sure } else { Tenure::Provisional })
     }
 
     /// Pulls the slots' copies from `members`. Returns the members whose pull finished. `None`: the pull from a
@@ -64,20 +58,18 @@ impl Ownership {
     }
 
     /// Without this, a slow pull would make the takeover provisional, and degrade all keys of this host.
-    async fn prolong_fences(&self, view: &View, agreed: &[String], fenced_ms: &mut u64) -> Infallible {
-        let is_member = |node_id: &&String| view.member(node_id).is_some_and(|member| !member.info.client);
+    async fn prolong_fences(&self, claim: &Claim, fenced_ms: &mut u64) -> Infallible {
+        let is_member = |node_id: &&String| claim.view.member(node_id).is_some_and(|member| !member.info.client);
         loop {
             tokio::time::sleep(PROLONG_EVERY).await;
             let sent_ms = self.peers.since_boot_ms();
-            let mut asked = tokio::task::JoinSet::new();
-            for node_id in agreed.iter().filter(is_member) {
-                let node_id = node_id.clone();
-                let peers = self.peers.clone();
-                asked.spawn(async move { peers.ask(&node_id, Request::Prolong, peers.patient(CLAIM_TIMEOUT)).await });
+            let mut asked = self.peers.asking();
+            for node_id in claim.agreed.iter().filter(is_member) {
+                asked.ask(node_id, Request::Prolong, self.peers.patient(ASK_TIMEOUT));
             }
-            let all_have = asked.join_all().await.iter().all(|answer| matches!(answer, Ok(Response::Done)));
+            let all_have = asked.all().await.iter().all(|(_, reply)| *reply == Ok(Response::Done));
             // Other voters may have a quorum without these members.
-            if all_have && self.peers.view().voters == view.voters {
+            if all_have && self.peers.view().voters == claim.view.voters {
                 *fenced_ms = sent_ms;
             }
         }

@@ -34,6 +34,10 @@ struct Lacking {
 }
 
 impl Lacking {
+    fn new(held: Held) -> Self {
+        Self { held, since: Instant::now(), older: None }
+    }
+
     fn offer(&mut self, copy: KeyState) {
         let is_fallback = copy.state.has_owners_bytes() || copy.state.is_tombstone() && copy.state.diverged.is_none();
         if is_fallback && self.older.as_ref().is_none_or(|older| copy.state.comes_after(&older.state)) {
@@ -75,7 +79,7 @@ impl Ownership {
     /// or the store is busy.
     pub async fn fetch_bytes_from(&self, node_id: &str, slots: &SlotSet) -> bool {
         let Ok(placeholders) = self.placeholders(&|slot| slots.contains(slot)).await else { return false };
-        let lacking = |held: Held| (held.key.clone(), Lacking { held, since: Instant::now(), older: None });
+        let lacking = |held: Held| (held.key.clone(), Lacking::new(held));
         self.fetch_from(node_id, &mut placeholders.into_iter().map(lacking).collect()).await
     }
 
@@ -84,7 +88,7 @@ impl Ownership {
     async fn fetch_bytes(&self, wanted: &(dyn Fn(u16) -> bool + Sync), mut known: Missing) -> (Missing, bool) {
         let mut lacking = |held: Held| {
             let before = known.remove(&held.key).filter(|lacking| lacking.held == held);
-            let mut lacking = before.unwrap_or_else(|| Lacking { held, since: Instant::now(), older: None });
+            let mut lacking = before.unwrap_or_else(|| Lacking::new(held));
             self.store.replaced(lacking.held.key.as_key())?.into_iter().for_each(|copy| lacking.offer(copy));
             Ok((lacking.held.key.clone(), lacking))
         };
@@ -164,7 +168,7 @@ impl Ownership {
 
     /// The writes that keys have fallen back to since the last call, each with its old and its new id.
     pub fn take_fallbacks(&self) -> Vec<(WriteId, WriteId)> {
-        std::mem::take(&mut self.inner.lock().fallbacks)
+        std::mem::take(&mut self.fallbacks.lock())
     }
 
     /// Declares values lost. Does nothing without quorum and lease: the other side of a partition may have the bytes.
@@ -190,7 +194,7 @@ impl Ownership {
                 let written = self.store.state(key.as_key()).ok().flatten();
                 // A script may have written the key meanwhile.
                 let same = copy.zip(written).filter(|(old, new)| old.state.body == new.body);
-                self.inner.lock().fallbacks.extend(same.map(|(old, new)| (old.state.write_id(), new.write_id())));
+                self.fallbacks.lock().extend(same.map(|(old, new)| (old.state.write_id(), new.write_id())));
             }
         }
         if older + deleted > 0 {

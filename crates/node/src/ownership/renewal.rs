@@ -5,8 +5,7 @@ use std::sync::Arc;
 use kv_net::cluster::View;
 use kv_net::wire::message::{Request, Response};
 
-use super::Ownership;
-use super::announce::ANNOUNCE_TIMEOUT;
+use super::{ASK_TIMEOUT, Ownership, Tenure};
 use crate::lease::{LEASE_MS, Step};
 use crate::slots::SlotSet;
 use crate::task;
@@ -55,27 +54,26 @@ impl Ownership {
     /// node does not see. That one may hold the lease for a slot that this node took over without a quorum.
     async fn ask_for_confirmation(self: &Arc<Self>) -> bool {
         let view = self.peers.view();
-        let mut asked = tokio::task::JoinSet::new();
+        let mut asked = self.peers.asking();
         // A frozen slot counts too: it stays with this node if its handover fails.
         let held = self.peers.owners().by_term(&self.peers.held());
-        if held.first_key_value().is_some_and(|(term, _)| *term <= self.inner.lock().spent_term) {
+        if held.first_key_value().is_some_and(|(term, _)| *term <= self.state.lock().spent_term) {
             return false;
         }
         for member in self.peers.consulted(&view) {
             let announcements = held.iter().map(|(term, slots)| self.announcement(slots, *term));
             for request in announcements.chain([Request::Claim { slots: Vec::new(), synced_to: 0 }]) {
-                let (peers, node_id) = (self.peers.clone(), member.info.node_id.clone());
-                asked.spawn(async move { peers.ask(&node_id, request, ANNOUNCE_TIMEOUT).await });
+                asked.ask(&member.info.node_id, request, ASK_TIMEOUT);
             }
         }
         let mut confirmed = true;
-        while let Some(answer) = asked.join_next().await {
-            match answer {
-                Ok(Ok(Response::Announced { contested })) => {
+        while let Some((_, reply)) = asked.next().await {
+            match reply {
+                Ok(Response::Announced { contested }) => {
                     confirmed &= contested.is_empty();
                     self.contest(&SlotSet::of(&contested));
                 }
-                Ok(Ok(Response::Claimed { owners, .. })) => {
+                Ok(Response::Claimed { owners, .. }) => {
                     confirmed &= owners.iter().all(|node_id| view.member(node_id).is_some());
                 }
                 _ => confirmed = false,
@@ -88,7 +86,7 @@ impl Ownership {
     /// Pulls the provisional slots from every member, because another owner may have made authoritative writes before
     /// or after the takeover. The members have already accepted this node as the owner. Returns whether it succeeded.
     async fn sync_provisional(self: &Arc<Self>, view: &View) -> bool {
-        let by_term = self.peers.owners().by_term(&self.peers.held().and(&self.provisional()));
+        let by_term = self.decide(|_, facts| facts.owners.by_term(&facts.provisional()));
         if !view.quorum && !by_term.is_empty() {
             return false;
         }
@@ -98,12 +96,12 @@ impl Ownership {
             let Some(heard) = asked.filter(|asked| asked.len() == others.len()) else { return false };
             self.flag_unwitnessed(view, &heard, &slots).await;
             // In this order every key gets the term, also one that a thread begins during the walk.
-            self.set_provisional(&slots, false);
+            self.set_tenure(&slots, Tenure::Sure);
             let is_own = |owner, known| self.peers.table().is_self(owner) && known == term;
             let owned = slots.and(&self.peers.owners().slots(is_own));
             self.peers.lease().hidden.settle(&owned);
             others.iter().for_each(|node_id| self.announce(node_id, &owned, term));
-            self.adopt_keys(&slots, term, true).await;
+            self.adopt_keys(&slots, term, Tenure::Sure).await;
             self.fetch_missing_values();
         }
         true

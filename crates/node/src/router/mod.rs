@@ -43,7 +43,6 @@ use crate::caller::{
 use crate::hinted_handoff::HintedHandoff;
 use crate::peers::Peers;
 use crate::replicator::Replicator;
-use crate::slots::SlotSet;
 use crate::task;
 
 /// Redirections that one call follows before it degrades.
@@ -401,7 +400,7 @@ impl Router {
                 // Only its own claim makes this node an owner.
                 let is_other = |index: &u16| self.peers.table().self_index() != Some(*index);
                 let index = owner.and_then(|owner| self.peers.index_of(&owner)).filter(is_other);
-                let news = index.is_some_and(|index| self.peers.learn_owner(&SlotSet::from_iter([slot]), index, term));
+                let news = index.is_some_and(|index| self.peers.learn_owner(slot, index, term));
                 Err(NotApplied(if news { Cause::Redirected } else { Cause::SlotMoving }))
             }
             // An owner that was paused takes the request for a late one. A caller that still waits sends it again.

@@ -18,7 +18,7 @@ use crate::lifecycle::fork::CLOCKS_APART_MS;
 use crate::lifecycle::{Loss, Report, Round, Successor};
 use crate::node::parts::Node;
 use crate::node::parts::meetings::Meetings;
-use crate::slots::SlotSet;
+use crate::slots::{SlotSet, Transition};
 
 /// A lease ends at most so long after a quorum has last heard its host.
 pub(super) const DOUBT_MS: u64 = 2 * LEASE_MS;
@@ -36,7 +36,7 @@ pub fn withdraw(node: &Node) {
     node.membership.lock().set_phase(state.phase());
     let view = node.membership.lock().view(node.now_ms());
     node.ownership.set_view(&view);
-    node.peers.assign(&SlotSet::all(), Owner::Nobody);
+    node.peers.change_owner(&SlotSet::all(), Transition::Disown);
     node.peers.set_view(view);
     node.replicator.set_view();
 }
