@@ -71,7 +71,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: '{{ $labels.instance }} has {{ $value | humanizePercentage }} of its memory in lasting keys'
-          description: At about 90%, new counters and locks are refused. Raise ephpm_kv.memory, or shorten TTLs.
+          description: From about 81% on, new locks are refused, and from 90% on new counters. Raise ephpm_kv.memory, or shorten TTLs.
 
       - alert: EphpmKvManySessions
         expr: ephpm_kv_kind_bytes{kind="sessions"} / ignoring (kind) ephpm_kv_memory_total_bytes > 0.4

@@ -269,9 +269,9 @@ function ephpm_kv_flush_all(): bool {}
 
 /**
  * Whether the last operation of this thread was degraded: answered without the key's owner, or by a host that cannot
- * be sure to speak for the cluster.
+ * be sure to speak for the cluster. A full memory can degrade an answer too, also without a cluster.
  *
- * @return bool false before the first operation, and on a host with no cluster configured
+ * @return bool false before the first operation
  */
 function ephpm_kv_degraded(): bool {}
 
@@ -386,7 +386,7 @@ function ephpm_kv_import(array $records, string $mode = "add"): array|false {}
 /**
  * Decides whether one more hit is within a limit and counts it if it is, in one atomic step at the key's owner: all hosts
  * together allow no more, unless an answer is degraded. A hit that is not allowed is not counted. Limits are apart from the keys
- * of other functions, and ephpm_kv_flush_all() leaves them alone. Only a flood of limits evicts limits, the least used first.
+ * of other functions, and ephpm_kv_flush_all() leaves them alone. A full memory can evict limits, the least used first.
  *
  * @param string $key who or what is limited, 1 to 1,024 bytes. Each policy and window has its own count on it,
  *     but "fixed" and "allowance" share one
@@ -785,7 +785,7 @@ function ephpm_kv_type(string $key): string {}
 
 /**
  * Takes a lock for at most $ttl seconds, and sleeps up to $wait seconds for it. The lock ends with its request or process,
- * however that ends. If the whole host dies, only the TTL ends it. Waiters get it in no order. With 2 to 1,000 $holders it is a
+ * however that ends. If the whole host dies, only the TTL ends it. The longest waiter is next. With 2 to 1,000 $holders it is a
  * semaphore of so many places. A lock for a named $holder (1 to 200 bytes) outlives the request, so another process can release
  * it. The token of a single holder is then that name.
  *

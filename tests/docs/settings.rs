@@ -45,7 +45,7 @@ fn page() -> String {
         "<!-- Written by tests/docs/settings.rs. After a change in src/: EPHPM_KV_WRITE_DOCS=1 make test ONLY=settings:: -->\n\
          # Configuration\n\n\
          Read this page when you edit php.ini. PHP reads the entries at its start, so reload it after a change.\n\
-         [Operations](OPERATIONS.md) helps to choose: [memory](OPERATIONS.md#memory), [ports](OPERATIONS.md#the-network),\n\
+         [Operations](OPERATIONS.md) helps to choose: [memory](MEMORY.md#how-much-memory-you-need), [ports](OPERATIONS.md#the-network),\n\
          [the secret](OPERATIONS.md#the-secret), [pools](OPERATIONS.md#several-pools-users-masters), [the log](OPERATIONS.md#the-log),\n\
          [changes on a running cluster](OPERATIONS.md#planned-work).\n\n\
          ## Words and lists\n\n\

@@ -1,4 +1,4 @@
-//! Decides the kind of a write that names none. `docs/FUNCTIONS.md` has the rule.
+//! Decides the kind of a write that names none. `docs/MEMORY.md` has the rule.
 
 use crate::kind::{Kind, MARKER_LEN_MAX};
 use crate::record::{Key, canonical_integer};
