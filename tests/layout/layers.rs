@@ -2,8 +2,9 @@
 
 use support::sources::{PRODUCT, Source, product, root, without_tests};
 
-/// The top-level modules of each crate by layer, lowest first. A module may import what stands in a lower layer.
-const LAYERS: [(&str, &[&[&str]]); 4] = [
+/// The top-level modules of a crate, or of a folder in it, by layer, lowest first. A module may import what stands in a
+/// lower layer.
+const LAYERS: [(&str, &[&[&str]]); 8] = [
     ("src", &[&["bridge"], &["php"]]),
     (
         "crates/node/src",
@@ -20,6 +21,30 @@ const LAYERS: [(&str, &[&[&str]]); 4] = [
         ],
     ),
     ("crates/net/src", &[&["buffer"], &["wire", "seal"], &["cluster", "dataplane"]]),
+    ("crates/request_limits/src", &[&["parse", "variables"], &["rules"], &["request"]]),
+    (
+        "crates/request_limits/src/parse",
+        &[
+            &["address", "forwarded", "typed"],
+            &["mode", "rate", "status_ranges"],
+            &["calendar", "location"],
+            &["settings"],
+        ],
+    ),
+    (
+        "crates/request_limits/src/rules",
+        &[
+            &["keys", "limit", "source"],
+            &["secret"],
+            &["version"],
+            &["entry"],
+            &["lineage"],
+            &["catalog"],
+            &["group"],
+            &["change", "plan"],
+        ],
+    ),
+    ("crates/request_limits/src/request", &[&["client", "fields", "statuses"], &["blocks", "proxy_watch"]]),
     (
         "crates/store/src",
         &[
@@ -95,6 +120,21 @@ fn imports(file: &str, code: &str) -> Vec<String> {
     found
 }
 
+/// Rewrites the code of a file in `folder` as if the folder were a crate. Paths that leave the folder lose `crate::`:
+/// the layers of the real crate check those.
+fn rooted_in(folder: &str, code: &str) -> String {
+    let Some((_, module)) = folder.split_once("src/") else { return code.to_owned() };
+    let parts = code.split(&format!("crate::{module}::")).map(|part| part.replace("crate::", "")).collect::<Vec<_>>();
+    parts.join("crate::")
+}
+
+#[test]
+fn imports_within_a_folder_are_found() {
+    let code = "use super::b::B;\nuse crate::rules::c::C;\nuse crate::parse::d::D;";
+    assert_eq!(imports("a.rs", &rooted_in("crates/x/src/rules", code)), ["b", "c"]);
+    assert_eq!(rooted_in("crates/x/src", code), code);
+}
+
 #[test]
 fn imports_are_found() {
     assert_eq!(imports("a.rs", "use crate::store::Store;"), ["store"]);
@@ -128,13 +168,15 @@ fn modules_import_strictly_downward() {
         let layer = |module: &str| layers.iter().position(|modules| modules.contains(&module));
         let mut seen = 0;
         for Source { path, text } in product() {
-            let Some(file) = path.strip_prefix(&format!("{folder}/")).filter(|file| *file != "lib.rs") else {
+            let Some(file) = path.strip_prefix(&format!("{folder}/")) else { continue };
+            if ["lib.rs", "mod.rs"].contains(&file) {
                 continue;
-            };
+            }
             let module = file.split(['/', '.']).next().expect("a name");
             let own = layer(module).unwrap_or_else(|| panic!("{path} is in no layer"));
             let code: Vec<&str> = text.lines().map(without_comment).collect();
-            for import in imports(file, &code.join("\n")).into_iter().filter(|import| import != module) {
+            let code = rooted_in(folder, &code.join("\n"));
+            for import in imports(file, &code).into_iter().filter(|import| import != module) {
                 seen += 1;
                 if layer(&import).is_none_or(|theirs| theirs >= own) {
                     wrong.push(format!("{path} imports {import}"));

@@ -1,141 +1,27 @@
 //! Chooses the rate limit and key for an HTTP request. The module is pure: it reads request variables through a
 //! callback.
 //!
-//! [`settings`] has the `ephpm_ratelimit.` entries of php.ini, [`location`] parses the web server's per-location limit,
-//! [`client`] identifies the client, [`proxy_watch`] notices when that fails, and [`fields`] formats the response headers.
-//! [`plan`] lists the limits of one location. [`group`] and [`catalog`] give them an identity that outlives their numbers,
-//! and [`change`] has what operators set at run time. [`blocks`] names the bans by hand that would refuse a request.
+//! Each folder imports only from those before it:
+//!
+//! 1. `parse` reads what people and proxies write: php.ini, a location's limit, addresses.
+//! 2. `rules` makes the limits of a location from the parsed values, and follows them over edits.
+//! 3. `request` has what the decision about one request needs: its client, its blocks, its status and its headers.
 
-mod address;
-pub mod blocks;
-mod calendar;
-pub mod catalog;
-pub mod change;
-pub mod client;
-pub mod fields;
-mod forwarded;
-pub mod group;
-pub mod limit;
-pub mod lineage;
-pub mod location;
-pub mod plan;
-pub mod proxy_watch;
-pub mod rate;
-pub mod secret;
-pub mod settings;
-pub mod statuses;
-pub mod typed;
+mod parse;
+mod request;
+mod rules;
+mod variables;
 
-use client::{Client, Peer, Source};
-use ipnet::IpNet;
-use settings::{Part, RequestLimitSettings};
-use sha2::{Digest, Sha256};
-
-/// Looks up a name in a request's `$_SERVER`. An empty value is `None`.
-pub type Variables<'a> = &'a dyn Fn(&str) -> Option<Vec<u8>>;
-
-/// A longer client identity is hashed. This bounds the key size, since a client can send a new long value each time.
-pub const CLIENT_MAX: usize = 64;
-
-/// Precedes a variable's value that looks like an address, to keep it apart from the client with that address.
-/// [`escape`] cannot produce it. Other values have no mark, because users have stored counts under those keys.
-const VALUE_MARK: &[u8] = b"%=";
-
-impl RequestLimitSettings {
-    /// Whether the request is a CORS preflight that no limit counts.
-    pub fn is_free_preflight(&self, given: Variables) -> bool {
-        !self.count_preflights
-            && given("HTTP_ACCESS_CONTROL_REQUEST_METHOD").is_some()
-            && given("REQUEST_METHOD").is_some_and(|method| method == b"OPTIONS")
-            && given("CONTENT_LENGTH").is_none_or(|len| len == b"0")
-            && given("HTTP_TRANSFER_ENCODING").is_none()
-    }
-
-    /// The client as the keys of its limits name it.
-    pub fn identity(&self, client: &Client, given: Variables) -> Vec<u8> {
-        let network = || client.peer.network(self.ipv6_prefix).into_bytes();
-        let values = self.key.iter().map(|part| match part {
-            Part::Ip => network(),
-            // Falls back to the address, so that clients without the variable do not share one limit.
-            Part::Variable(name) => given(name).map_or_else(network, |value| self.value_in_key(name, &value)),
-        });
-        shortened(values.collect::<Vec<_>>().join(&b'|'))
-    }
-
-    /// Whether the client's address is a part of this request's key.
-    pub fn counts_by_address(&self, given: Variables) -> bool {
-        self.key.iter().any(|part| match part {
-            Part::Ip => true,
-            Part::Variable(name) => given(name).is_none(),
-        })
-    }
-
-    /// The fault for which no limit applies to this client.
-    pub fn fault_of_client(&self, client: &Client, given: Variables) -> Option<&String> {
-        let is_ipv6 = matches!(client.peer, Peer::Address(address) if address.is_ipv6());
-        self.faults.get("ipv6_prefix").filter(|_| is_ipv6 && self.counts_by_address(given))
-    }
-
-    /// Whether no limit and no ban applies to the client.
-    pub fn is_excluded(&self, client: &Client, given: Variables) -> bool {
-        let in_key = match (client.source, &self.key[..]) {
-            (Source::Unknown, _) => return false,
-            // A trusted proxy that sends no address header may name the client in the key's header. A client gains
-            // nothing by forging that: such a proxy would pass on a forged address header too.
-            (Source::Proxy, [Part::Variable(name)]) => given(name).and_then(|value| address_in(name, &value)),
-            _ => None,
-        };
-        [in_key.as_ref(), Some(&client.peer)].into_iter().flatten().any(|peer| peer.is_in(&self.exclude))
-    }
-
-    fn value_in_key(&self, name: &str, value: &[u8]) -> Vec<u8> {
-        let text = String::from_utf8_lossy(value);
-        let looks_like_address = || text.parse::<IpNet>().is_ok() || Peer::parse(&text).is_some();
-        match address_in(name, value) {
-            Some(peer) => [VALUE_MARK, peer.network(self.ipv6_prefix).as_bytes()].concat(),
-            None if name != "REMOTE_ADDR" && looks_like_address() => [VALUE_MARK, &escape(value)].concat(),
-            None => escape(value),
-        }
-    }
-}
-
-/// The address that is the value of the variable `name`, if that is a header.
-fn address_in(name: &str, value: &[u8]) -> Option<Peer> {
-    str::from_utf8(value).ok().filter(|_| name.starts_with("HTTP_")).and_then(address::address).map(Peer::Address)
-}
-
-/// The form that a variable's value has in a key, if it identifies the client alone and is no address.
-pub fn identity_of(value: &[u8]) -> Vec<u8> {
-    shortened(escape(value))
-}
-
-/// The client in the key of a request's limit. `None`: it is another key.
-pub fn identity_in(key: &[u8]) -> Option<&[u8]> {
-    key.strip_prefix(b"request:")?.splitn(2, |byte| *byte == b':').nth(1)
-}
-
-fn shortened(identity: Vec<u8>) -> Vec<u8> {
-    if identity.len() <= CLIENT_MAX { identity } else { sha256_hex(&identity) }
-}
-
-fn sha256_hex(bytes: &[u8]) -> Vec<u8> {
-    let digits = Sha256::digest(bytes).into_iter().flat_map(|byte| [byte >> 4, byte & 15]);
-    digits.map(|digit| b"0123456789abcdef"[usize::from(digit)]).collect()
-}
-
-/// Escapes the separator, so that a client's value cannot look like two parts.
-fn escape(value: &[u8]) -> Vec<u8> {
-    let escaped = value.iter().flat_map(|byte| match byte {
-        b'|' => b"%7C",
-        b'%' => b"%25",
-        byte => std::slice::from_ref(byte),
-    });
-    escaped.copied().collect()
-}
+pub use parse::{location, rate, settings, typed};
+pub use request::{blocks, client, fields, proxy_watch, statuses};
+pub use rules::keys::{CLIENT_MAX, identity_in, identity_of};
+pub use rules::{catalog, change, group, limit, lineage, plan, secret};
+pub use variables::Variables;
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use super::client::Client;
+    use super::settings::{self, RequestLimitSettings};
 
     pub fn settings(pairs: &[(&str, &str)]) -> RequestLimitSettings {
         let mut settings = RequestLimitSettings::default();

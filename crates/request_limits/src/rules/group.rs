@@ -2,11 +2,14 @@
 
 use std::rc::Rc;
 
-use super::Variables;
-use super::calendar::Calendar;
-use super::catalog::{self, Clients, Entry, Version};
+use super::catalog;
+use super::entry::Entry;
 use super::limit::{Counter, Limit, Measure};
-use super::lineage::{self, Hosts, Source};
+use super::lineage::{self, Hosts};
+use super::source::Source;
+use super::version::{Clients, Version};
+use crate::parse::calendar::Calendar;
+use crate::variables::Variables;
 
 /// The time between two attempts of a process to write a page of the catalog.
 const RETRY_MS: u64 = 1_000;
@@ -82,7 +85,7 @@ pub struct Group {
     /// The key of their page of the catalog.
     pub page_key: Rc<[u8]>,
     /// A location has named it, and not the server's own settings.
-    pub(crate) is_of_location: bool,
+    pub(super) is_of_location: bool,
     /// That of the last request.
     source: Option<Source>,
     /// Its own, as the page will have it.
@@ -99,7 +102,7 @@ pub struct Group {
 }
 
 impl Group {
-    pub(crate) fn new(version: Version, calendar: &Calendar) -> Self {
+    pub(super) fn new(version: Version, calendar: &Calendar) -> Self {
         let Version { name, limits, clients } = &version;
         let rule = |((limit, tag), own_name): ((&Limit, String), String)| NamedRule {
             label: own_name.clone(),

@@ -9,13 +9,11 @@ use kv_store::settings;
 
 use super::address::Networks;
 use super::calendar::Calendar;
-use super::catalog::Clients;
 use super::forwarded::X_FORWARDED_FOR;
-use super::limit::Mode;
 use super::location::{Section, Sections};
-use super::rate::{Rate, Window};
-use super::secret::is_secret_variable;
-use super::statuses::Statuses;
+use super::mode::Mode;
+use super::rate::{self, Rate, Window};
+use super::status_ranges::Statuses;
 use super::typed::{self, Typed, quoted};
 
 const PREFIX: &str = "ephpm_ratelimit.";
@@ -168,12 +166,6 @@ impl RequestLimitSettings {
     pub fn fault_of_blocks(&self) -> Option<&String> {
         self.entries_of_address().iter().chain(&["mode"]).find_map(|entry| self.faults.get(entry))
     }
-
-    /// What other processes must know of its clients.
-    pub fn clients(&self) -> Clients {
-        let is_secret = self.key.iter().any(|part| matches!(part, Part::Variable(name) if is_secret_variable(name)));
-        Clients { ipv6_prefix: self.ipv6_prefix, has_parts: self.key.len() > 1, is_secret }
-    }
 }
 
 /// Whether no limit depends on the entry with this name, so that its default stands in for an unclear value.
@@ -201,9 +193,9 @@ fn cause(entry: &str, value: &str) -> Option<String> {
         "count_status" => Statuses::parse(value).err(),
         "concurrency" => typed::places(value).err(),
         "concurrency_ttl" => typed::time(value).err(),
-        "worker_time" => typed::worker_time(value).err(),
+        "worker_time" => rate::worker_time(value).err(),
         "ban" => typed::ban(value).err(),
-        "ban_after" => typed::ban_after(value).err(),
+        "ban_after" => rate::ban_after(value).err(),
         "timezone" => Calendar::parse(value).err(),
         _ => None,
     }
@@ -281,7 +273,7 @@ pub fn all() -> &'static [Setting<RequestLimitSettings>] {
         "status", "429", "HTTP status of what is over the limit", "400 to 599",
             |settings, value| put(&mut settings.status, parse::integer(value, 400..=599).map(|n| n as u16));
         "mode", "enforce", "whether what is over the limit is refused, or only counted as such", "enforce, observe or off",
-            |settings, value| put(&mut settings.mode, typed::mode(value).ok());
+            |settings, value| put(&mut settings.mode, Mode::parse(value).ok());
         "degraded", "local", "without the key's owner: this host decides alone, allows all, or allows nothing",
             "local, open or closed",
             |settings, value| put(&mut settings.degraded, degraded(value));
@@ -303,12 +295,12 @@ pub fn all() -> &'static [Setting<RequestLimitSettings>] {
             |settings, value| put(&mut settings.concurrency_ttl_ms, typed::time(value).ok());
         "worker_time", "", "time that a client's requests may take in a window",
             "TIME/WINDOW with up to 2000000 seconds, such as 30s/minute, or off",
-            |settings, value| put(&mut settings.worker_time, typed::worker_time(value).ok());
+            |settings, value| put(&mut settings.worker_time, rate::worker_time(value).ok());
         "ban", "", "length of a client's first ban, its second and so on; empty for no automatic bans",
             "a list of up to 8 times from 1ms to 10y, such as 60 or 1h, or off",
             |settings, value| put(&mut settings.ban, typed::ban(value).ok());
         "ban_after", "10/60", "so many refusals in this time begin a ban", "REFUSALS/TIME, such as 10/minute",
-            |settings, value| put(&mut settings.ban_after, typed::ban_after(value).ok());
+            |settings, value| put(&mut settings.ban_after, rate::ban_after(value).ok());
     };
     &ALL
 }

@@ -2,12 +2,13 @@
 
 use std::net::IpAddr;
 
-use ipnet::Ipv6Net;
+use ipnet::{IpNet, Ipv6Net};
 
-use super::Variables;
-pub use super::address::{Networks, address};
-use super::forwarded::{X_FORWARDED_FOR, hops};
-use super::settings::RequestLimitSettings;
+pub use crate::parse::address::{Networks, address};
+use crate::parse::forwarded::{X_FORWARDED_FOR, hops};
+use crate::parse::settings::{Part, RequestLimitSettings};
+use crate::rules::keys::{VALUE_MARK, escape, shortened};
+use crate::variables::Variables;
 
 /// The other end of a connection.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -90,6 +91,69 @@ impl Peer {
             Self::Other(name) => name.clone(),
         }
     }
+}
+
+impl RequestLimitSettings {
+    /// Whether the request is a CORS preflight that no limit counts.
+    pub fn is_free_preflight(&self, given: Variables) -> bool {
+        !self.count_preflights
+            && given("HTTP_ACCESS_CONTROL_REQUEST_METHOD").is_some()
+            && given("REQUEST_METHOD").is_some_and(|method| method == b"OPTIONS")
+            && given("CONTENT_LENGTH").is_none_or(|len| len == b"0")
+            && given("HTTP_TRANSFER_ENCODING").is_none()
+    }
+
+    /// The client as the keys of its limits name it.
+    pub fn identity(&self, client: &Client, given: Variables) -> Vec<u8> {
+        let network = || client.peer.network(self.ipv6_prefix).into_bytes();
+        let values = self.key.iter().map(|part| match part {
+            Part::Ip => network(),
+            // Falls back to the address, so that clients without the variable do not share one limit.
+            Part::Variable(name) => given(name).map_or_else(network, |value| self.value_in_key(name, &value)),
+        });
+        shortened(values.collect::<Vec<_>>().join(&b'|'))
+    }
+
+    /// Whether the client's address is a part of this request's key.
+    pub fn counts_by_address(&self, given: Variables) -> bool {
+        self.key.iter().any(|part| match part {
+            Part::Ip => true,
+            Part::Variable(name) => given(name).is_none(),
+        })
+    }
+
+    /// The fault for which no limit applies to this client.
+    pub fn fault_of_client(&self, client: &Client, given: Variables) -> Option<&String> {
+        let is_ipv6 = matches!(client.peer, Peer::Address(address) if address.is_ipv6());
+        self.faults.get("ipv6_prefix").filter(|_| is_ipv6 && self.counts_by_address(given))
+    }
+
+    /// Whether no limit and no ban applies to the client.
+    pub fn is_excluded(&self, client: &Client, given: Variables) -> bool {
+        let in_key = match (client.source, &self.key[..]) {
+            (Source::Unknown, _) => return false,
+            // A trusted proxy that sends no address header may name the client in the key's header. A client gains
+            // nothing by forging that: such a proxy would pass on a forged address header too.
+            (Source::Proxy, [Part::Variable(name)]) => given(name).and_then(|value| address_in(name, &value)),
+            _ => None,
+        };
+        [in_key.as_ref(), Some(&client.peer)].into_iter().flatten().any(|peer| peer.is_in(&self.exclude))
+    }
+
+    fn value_in_key(&self, name: &str, value: &[u8]) -> Vec<u8> {
+        let text = String::from_utf8_lossy(value);
+        let looks_like_address = || text.parse::<IpNet>().is_ok() || Peer::parse(&text).is_some();
+        match address_in(name, value) {
+            Some(peer) => [VALUE_MARK, peer.network(self.ipv6_prefix).as_bytes()].concat(),
+            None if name != "REMOTE_ADDR" && looks_like_address() => [VALUE_MARK, &escape(value)].concat(),
+            None => escape(value),
+        }
+    }
+}
+
+/// The address that is the value of the variable `name`, if that is a header.
+pub(super) fn address_in(name: &str, value: &[u8]) -> Option<Peer> {
+    str::from_utf8(value).ok().filter(|_| name.starts_with("HTTP_")).and_then(address).map(Peer::Address)
 }
 
 #[cfg(test)]

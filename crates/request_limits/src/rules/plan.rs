@@ -3,13 +3,13 @@
 use kv_store::config::parse;
 use kv_store::ratelimit::Policy;
 
-use super::catalog::Version;
 use super::group::{Group, NamedRule};
 use super::limit::{Limit, Measure};
-use super::location::{Own, Section, Sections, VARIABLES};
-use super::rate::{Rate, Window};
-use super::settings::RequestLimitSettings;
-use super::statuses::Statuses;
+use super::version::Version;
+use crate::parse::location::{Own, Section, Sections, VARIABLES};
+use crate::parse::rate::{Rate, Window};
+use crate::parse::settings::RequestLimitSettings;
+use crate::parse::status_ranges::Statuses;
 
 /// All limits of the requests at one location.
 #[derive(Clone, Debug, Default)]

@@ -4,19 +4,18 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 
-use super::address::{address, unmapped};
-use super::client::{Client, Peer};
-use super::settings::{Part, RequestLimitSettings};
-use super::{VALUE_MARK, Variables, address_in, identity_in, identity_of, shortened};
+use super::client::{Client, Peer, address_in};
+use crate::parse::address::{address, unmapped};
+use crate::parse::settings::{Part, RequestLimitSettings};
+pub use crate::rules::keys::HELD;
+use crate::rules::keys::{VALUE_MARK, identity_in, identity_of, shortened};
+use crate::variables::Variables;
 
 /// How the keys of all bans begin. In that of a block, a colon and the client follow.
 pub const BANNED: &[u8] = b"request:banned";
 
 /// The key of the [`Index`]. It exists while any block may.
 pub const INDEX_KEY: &[u8] = b"request:blocks:";
-
-/// How the values of blocks begin. The store takes such a value for a lock, also if it arrives without its kind.
-pub const HELD: &[u8] = b"held:";
 
 /// The clients of a block or a change.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -4,9 +4,6 @@ use kv_store::config::parse;
 use kv_store::config::units::{Bare, duration_ms};
 use kv_store::ratelimit::{LIMIT_MAX, Policy, WINDOW_MS_MAX};
 
-use super::limit::Mode;
-use super::rate::{Rate, Window};
-
 /// A value, or the cause for which it is unclear.
 pub type Typed<T> = Result<T, String>;
 
@@ -38,7 +35,7 @@ pub(crate) fn items(text: &str) -> Vec<String> {
     let mut items: Vec<String> = Vec::new();
     for word in parse::items(text) {
         let word = if word.eq_ignore_ascii_case("per") { "/" } else { word };
-        let is_unit = || word.chars().all(char::is_alphabetic) && Window::parse(&format!("1{word}")).is_ok();
+        let is_unit = || word.chars().all(char::is_alphabetic) && time(&format!("1{word}")).is_ok();
         match items.last_mut() {
             Some(last) if last.ends_with(JOINTS) || word.starts_with(JOINTS) => last.push_str(word),
             Some(last) if last.ends_with(|c: char| c.is_ascii_digit()) && is_unit() => last.push_str(word),
@@ -88,15 +85,6 @@ pub(crate) fn budget(text: &str) -> Typed<u64> {
     Some(time(text)?).filter(|ms| *ms <= WORKER_TIME_MS_MAX).ok_or("a budget is at most 2000000 seconds".into())
 }
 
-/// `100/minute`, or nginx's `10r/s`.
-pub(crate) fn rule(text: &str) -> Typed<Rate> {
-    Rate::parse(text, |amount| requests(amount.strip_suffix('r').unwrap_or(amount)))
-}
-
-pub(crate) fn worker_time(text: &str) -> Typed<Option<Rate>> {
-    if is_off(text) { Ok(None) } else { Rate::parse(text, budget).map(Some) }
-}
-
 pub(crate) fn ban(text: &str) -> Typed<Vec<u64>> {
     if parse::word(text) != "1" && parse::switch(text) == Some(true) {
         return Err("it does not say how long a ban is, so write a time such as 10m".into());
@@ -104,19 +92,6 @@ pub(crate) fn ban(text: &str) -> Typed<Vec<u64>> {
     list(text, time)
 }
 
-pub(crate) fn ban_after(text: &str) -> Typed<Rate> {
-    Some(rule(text)?).filter(|it| !it.window.is_calendar()).ok_or("it follows no calendar, so write 24h or 30d".into())
-}
-
 pub(crate) fn policy(text: &str) -> Typed<Policy> {
     Policy::of(parse::word(text).as_bytes()).ok_or("the policies are fixed, sliding, gcra and allowance".into())
-}
-
-pub(crate) fn mode(text: &str) -> Typed<Mode> {
-    match parse::word(text).as_str() {
-        "enforce" => Ok(Mode::Enforce),
-        "observe" => Ok(Mode::Observe),
-        "off" => Ok(Mode::Off),
-        _ => Err("the modes are enforce, observe and off".into()),
-    }
 }

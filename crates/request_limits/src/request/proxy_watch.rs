@@ -4,10 +4,10 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
-use super::Variables;
 use super::client::{Client, Peer, Source};
-use super::forwarded::{FORWARDED, X_FORWARDED_FOR, hops};
-use super::settings::RequestLimitSettings;
+use crate::parse::forwarded::{FORWARDED, X_FORWARDED_FOR, hops};
+use crate::parse::settings::RequestLimitSettings;
+use crate::variables::Variables;
 
 /// The headers that usually name a visitor, with their names in `$_SERVER`. Those of the outermost proxy come first.
 const HEADERS: [(&str, &str); 5] = [

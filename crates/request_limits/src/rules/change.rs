@@ -2,11 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::blocks::HELD;
 use super::group::NamedRule;
+use super::keys::HELD;
 use super::limit::{Limit, Measure, Mode};
-use super::rate::{Rate, Window};
-use super::typed::{self, Typed};
+use crate::parse::rate::{Rate, Window};
+use crate::parse::typed::{self, Typed};
 
 /// The key of the [index](crate::blocks::Index) of changes.
 pub const INDEX_KEY: &[u8] = b"request:changes:";
@@ -77,7 +77,7 @@ impl Change {
             let is_second = if typed::begins_with_digit(item) {
                 change.amount.replace(amount(item, limit.ok_or("an amount needs one rule")?)?).is_some()
             } else {
-                change.mode.replace(typed::mode(item)?).is_some()
+                change.mode.replace(Mode::parse(item)?).is_some()
             };
             if is_second {
                 return Err("it takes one amount and one mode".into());

@@ -2,8 +2,8 @@
 
 use ipnet::IpNet;
 
-use super::client::address;
-use super::{VALUE_MARK, identity_in, sha256_hex};
+use super::keys::{VALUE_MARK, identity_in, sha256_hex};
+use crate::parse::address::address;
 
 /// How a fingerprint begins. A shell needs no quotes for it.
 const MARK: &[u8] = b"secret-";

@@ -3,9 +3,10 @@
 use kv_store::ratelimit::{Decision, LIMIT_MAX, Policy, Rule, WINDOW_MS_MAX};
 use serde::{Deserialize, Serialize};
 
-use super::calendar::{Calendar, Period};
-use super::rate::{DAY_MS, Rate, Window};
-use super::statuses::Statuses;
+use crate::parse::calendar::{Calendar, Period};
+pub use crate::parse::mode::Mode;
+use crate::parse::rate::{DAY_MS, Rate, Window};
+use crate::parse::status_ranges::Statuses;
 
 /// So long after the end of a ban, a client's next one is its first again.
 pub const FORGIVEN_AFTER_MS: u64 = DAY_MS;
@@ -32,24 +33,6 @@ impl Measure {
     /// An amount as users type it.
     pub fn written(self, amount: u64) -> String {
         if self == Self::WorkerTime { Window::Ms(amount).with_unit() } else { amount.to_string() }
-    }
-}
-
-/// What happens to a request over a limit.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Mode {
-    /// It is refused.
-    Enforce,
-    /// It runs, and shows in the metrics and lists.
-    Observe,
-    /// Nothing is counted.
-    Off,
-}
-
-impl Mode {
-    /// The word that users type.
-    pub fn name(self) -> &'static str {
-        ["enforce", "observe", "off"][self as usize]
     }
 }
 

@@ -84,3 +84,16 @@ impl Rate {
         }
     }
 }
+
+/// `100/minute`, or nginx's `10r/s`.
+pub(crate) fn rule(text: &str) -> Typed<Rate> {
+    Rate::parse(text, |amount| typed::requests(amount.strip_suffix('r').unwrap_or(amount)))
+}
+
+pub(crate) fn worker_time(text: &str) -> Typed<Option<Rate>> {
+    if typed::is_off(text) { Ok(None) } else { Rate::parse(text, typed::budget).map(Some) }
+}
+
+pub(crate) fn ban_after(text: &str) -> Typed<Rate> {
+    Some(rule(text)?).filter(|it| !it.window.is_calendar()).ok_or("it follows no calendar, so write 24h or 30d".into())
+}

@@ -3,11 +3,11 @@
 
 use std::mem::discriminant;
 
-use serde::{Deserialize, Serialize};
-use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+use xxhash_rust::xxh3::xxh3_64;
 
-use super::Variables;
-use super::catalog::{Entry, Version};
+use super::entry::{Entry, HostId, Lineage};
+use super::source::Source;
+use super::version::Version;
 
 /// A rolling reload reaches its next host within this time.
 const ROLLOUT_MS: u64 = 15 * 60_000;
@@ -18,40 +18,8 @@ const OVERLAP_MS: u64 = 3_000;
 /// Most hosts that a version remembers of those that have left it, and of those that have left the cluster.
 const PAST_HOSTS_MAX: usize = 16;
 
-/// A hash of a node id.
-type HostId = [u8; 4];
-
 /// Most sources of a version. With that many it may have any other.
 const SOURCES_MAX: usize = 16;
-
-/// Where on its host a version is in force. One host serves two versions side by side if their sources differ.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Source {
-    /// A hash of the server whose php.ini or pool has it.
-    Server(u32),
-    /// A hash of that server, of a request's site, and of the start of its path.
-    Location(u32),
-}
-
-impl Source {
-    /// That of a location's limit, in a request to the server with this hash. `None`: the request names no path.
-    pub(crate) fn of_request(server: u32, given: Variables) -> Option<Self> {
-        let path = given("REQUEST_URI")?;
-        let mut hash = xxh3_64_with_seed(&given("SERVER_NAME").unwrap_or_default(), server.into());
-        for part in path.split(|byte| *byte == b'?').next()?.split(|byte| *byte == b'/') {
-            hash = xxh3_64_with_seed(part, hash);
-            if !is_common_prefix(part) {
-                break;
-            }
-        }
-        Some(Self::Location(hash as u32))
-    }
-}
-
-/// Whether many locations usually begin with this part of a path: `api`, `v1` or `index.php`.
-fn is_common_prefix(part: &[u8]) -> bool {
-    matches!(part, b"" | b"api" | [b'v', b'0'..=b'9', ..]) || part.ends_with(b".php")
-}
 
 /// This host, and those in its view.
 pub struct Hosts {
@@ -65,21 +33,6 @@ impl Hosts {
         let id = |node_id: &str| (xxh3_64(node_id.as_bytes()) as u32).to_le_bytes();
         Self { own: id(own), present: others.into_iter().map(|it| id(&it)).chain([id(own)]).collect() }
     }
-}
-
-/// Who uses a version, and with which others it counts.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Lineage {
-    own_line: u32,
-    /// The line that has replaced its own.
-    heir: Option<u32>,
-    hosts: Vec<HostId>,
-    /// Hosts that have once gone from it to another version.
-    left: Vec<HostId>,
-    /// When it began, or last took a host from another version, in milliseconds since 1970.
-    taken_ms: u64,
-    /// A host has used it in turn with a version of another line.
-    is_beside: bool,
 }
 
 impl Entry {
@@ -104,7 +57,7 @@ impl Entry {
 }
 
 /// Notes that this host uses `version`. `others` has the entries of its name. Takes its own out of them, or makes it.
-pub(crate) fn enter(
+pub(super) fn enter(
     others: &mut Vec<Entry>,
     (version, source): (&Version, Option<Source>),
     hosts: &Hosts,

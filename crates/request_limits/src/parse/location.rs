@@ -3,9 +3,9 @@
 use kv_store::config::parse;
 use kv_store::ratelimit::Policy;
 
-use super::limit::Mode;
-use super::rate::Rate;
-use super::statuses::Statuses;
+use super::mode::Mode;
+use super::rate::{self, Rate};
+use super::status_ranges::Statuses;
 use super::typed::{self, ITEMS_MAX, Typed, quoted};
 
 /// The name of the web server's variable, and its name after a rewrite in Apache.
@@ -79,19 +79,19 @@ impl Section {
             _ if value.is_empty() => self.spoil("it has no value"),
             "count_status" => self.count_status.set(Statuses::parse(value)),
             "concurrency" => self.concurrency.set(typed::places(value)),
-            "worker_time" => self.worker_time.set(typed::worker_time(value)),
+            "worker_time" => self.worker_time.set(rate::worker_time(value)),
             "ban" => self.ban.set(typed::ban(value)),
-            "ban_after" => self.ban_after.set(typed::ban_after(value)),
-            "mode" => self.mode.set(typed::mode(value)),
+            "ban_after" => self.ban_after.set(rate::ban_after(value)),
+            "mode" => self.mode.set(Mode::parse(value)),
             // In `1/s 1,500/m`, the rule `500/m` is not meant.
             "" if item.contains('/') && !item.contains(',') => {
-                let rate = typed::rule(item);
+                let rate = rate::rule(item);
                 self.rules.push(rate.clone().ok());
                 rate.map(drop)
             }
             "" if typed::begins_with_digit(item) => self.spoil("a number lacks its window, as in 1500/minute"),
             "" if typed::policy(item).is_ok() && !self.rules.is_empty() => self.policy.set(typed::policy(item)),
-            "" if typed::mode(item).is_ok_and(|mode| mode != Mode::Off) => self.mode.set(typed::mode(item)),
+            "" if Mode::parse(item).is_ok_and(|mode| mode != Mode::Off) => self.mode.set(Mode::parse(item)),
             _ => self.spoil(&format!("write {WORDS}")),
         }
     }
