@@ -48,7 +48,7 @@ const LAYERS: [(&str, &[&[&str]]); 8] = [
     (
         "crates/store/src",
         &[
-            &["zone"],
+            &["named_enum", "zone"],
             &["clock", "error", "kind", "outcomes", "placement", "ratelimit", "reason", "signals", "stamp", "term"],
             &["series"],
             &["log_throttle", "metrics", "record"],

@@ -1,55 +1,45 @@
 //! The kinds of keys, and their claims on a full memory. See `docs/design/memory.md`.
 
+use crate::named_enum;
+
 /// A longer value of `setnx` is a [`Kind::LooseMarker`], in bytes.
 pub const MARKER_LEN_MAX: usize = 256;
 
-/// What a key is used for. It decides what gives way when memory is full.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[repr(u8)]
-pub enum Kind {
-    /// A value that its writer can compute again.
-    Cache,
-    /// An integer that was set, and not incremented since.
-    Integer,
-    /// A counter of a script. It is never evicted.
-    Counter,
-    /// A lock. It is never evicted.
-    Lock,
-    /// The state of a rate limit for one client.
-    Limit,
-    /// A session that only one request has opened.
-    NewSession,
-    /// A session that a second request has opened. Also the lock and the user of any session.
-    Session,
-    /// The tombstone of a delete.
-    Tombstone,
-    /// The tombstone of an eviction.
-    Evicted,
-    /// A value that its script wants to stay. It is never evicted.
-    Keep,
-    /// A value of `setnx`. It stays until markers have all the memory that they may have.
-    Marker,
-    /// A marker that is long, or a text without a TTL. Programs fill caches with these, so they give way by weight.
-    LooseMarker,
+named_enum! {
+    /// What a key is used for. It decides what gives way when memory is full. Snapshots and the protocol have its number.
+    #[repr(u8)]
+    #[derive(PartialOrd, Ord)]
+    pub enum Kind {
+        /// A value that its writer can compute again.
+        Cache = "cache",
+        /// An integer that was set, and not incremented since.
+        Integer = "integers",
+        /// A counter of a script. It is never evicted.
+        Counter = "counters",
+        /// A lock. It is never evicted.
+        Lock = "locks",
+        /// The state of a rate limit for one client.
+        Limit = "limits",
+        /// A session that only one request has opened.
+        NewSession = "new_sessions",
+        /// A session that a second request has opened. Also the lock and the user of any session.
+        Session = "sessions",
+        /// The tombstone of a delete.
+        Tombstone = "tombstones",
+        /// The tombstone of an eviction.
+        Evicted = "tombstones",
+        /// A value that its script wants to stay. It is never evicted.
+        Keep = "keep",
+        /// A value of `setnx`. It stays until markers have all the memory that they may have.
+        Marker = "markers",
+        /// A marker that is long, or a text without a TTL. Programs fill caches with these, so they give way by weight.
+        LooseMarker = "markers",
+    }
+    /// Its name in metrics and reports.
+    pub fn label;
 }
 
 impl Kind {
-    /// Every kind, in the order of its numbers. Snapshots and the protocol have these numbers.
-    pub const ALL: [Self; 12] = [
-        Self::Cache,
-        Self::Integer,
-        Self::Counter,
-        Self::Lock,
-        Self::Limit,
-        Self::NewSession,
-        Self::Session,
-        Self::Tombstone,
-        Self::Evicted,
-        Self::Keep,
-        Self::Marker,
-        Self::LooseMarker,
-    ];
-
     /// The kinds that an operator sees.
     pub const SHOWN: &[Self] = &[
         Self::Cache,
@@ -66,11 +56,6 @@ impl Kind {
 
     /// The kinds that do not give way to others.
     pub const LASTING: [Self; 4] = [Self::Counter, Self::Lock, Self::Keep, Self::Marker];
-
-    /// The kind with this number.
-    pub fn from_code(code: u8) -> Option<Self> {
-        Self::ALL.get(usize::from(code)).copied()
-    }
 
     /// The kind that a script asks for by this name.
     pub fn asked_as(name: &[u8]) -> Option<Self> {
@@ -96,22 +81,6 @@ impl Kind {
     /// Whether eviction ranks such keys by their recent reads.
     pub(crate) fn is_cached(self) -> bool {
         matches!(self, Self::Cache | Self::Integer | Self::LooseMarker)
-    }
-
-    /// Its name in metrics and reports.
-    pub fn label(self) -> &'static str {
-        match self {
-            Self::Cache => "cache",
-            Self::Integer => "integers",
-            Self::Counter => "counters",
-            Self::Lock => "locks",
-            Self::Limit => "limits",
-            Self::NewSession => "new_sessions",
-            Self::Session => "sessions",
-            Self::Tombstone | Self::Evicted => "tombstones",
-            Self::Keep => "keep",
-            Self::Marker | Self::LooseMarker => "markers",
-        }
     }
 
     /// Whether it is none of [`Self::LASTING`].

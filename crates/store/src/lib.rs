@@ -8,6 +8,7 @@ pub mod error;
 pub mod kind;
 pub mod log_throttle;
 pub mod metrics;
+mod named_enum;
 pub mod outcomes;
 pub mod placement;
 pub mod ratelimit;

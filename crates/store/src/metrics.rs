@@ -1,79 +1,76 @@
 //! Keeps the metrics of all processes of the host in the segment, and renders them for Prometheus.
 
-use std::fmt::Write;
+use std::fmt::{Display, Write};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::error::Refusal;
 use crate::kind::Kind;
+use crate::named_enum;
 use crate::outcomes::CallOutcome;
 use crate::ratelimit::Policy;
 use crate::reason::Reason;
 
-/// An operation, as `ephpm_kv_ops_total` names it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[repr(usize)]
-pub enum OpKind {
-    /// All increments and decrements.
-    Incr,
-    /// get, exists, ttl, pttl.
-    Get,
-    /// set
-    Set,
-    /// del, flush_all
-    Del,
-    /// expire
-    Expire,
-    /// setnx
-    SetNx,
-    /// append
-    Append,
-    /// cas
-    Cas,
-    /// ratelimit
-    Limit,
-}
-
-impl OpKind {
-    /// Every kind, in the order of its numbers.
-    pub const ALL: [Self; OP_KINDS] =
-        [Self::Incr, Self::Get, Self::Set, Self::Del, Self::Expire, Self::SetNx, Self::Append, Self::Cas, Self::Limit];
+named_enum! {
+    /// An operation, as `ephpm_kv_ops_total` names it.
+    pub enum OpKind {
+        /// All increments and decrements.
+        Incr = "incr",
+        /// get, exists, ttl, pttl.
+        Get = "get",
+        /// set
+        Set = "set",
+        /// del, flush_all
+        Del = "del",
+        /// expire
+        Expire = "expire",
+        /// setnx
+        SetNx = "setnx",
+        /// append
+        Append = "append",
+        /// cas
+        Cas = "cas",
+        /// ratelimit
+        Limit = "ratelimit",
+    }
+    /// Its label in the metric.
+    pub fn label;
 }
 
 /// How many kinds there are.
-pub const OP_KINDS: usize = 9;
+pub const OP_KINDS: usize = OpKind::ALL.len();
 
-const OPS: [&str; OP_KINDS] = ["incr", "get", "set", "del", "expire", "setnx", "append", "cas", "ratelimit"];
-
-/// How an operation was answered.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[repr(usize)]
-pub enum Path {
-    /// In the PHP thread, on a host that holds the lease or has no cluster.
-    Local,
-    /// By the owner, over the data plane.
-    Remote,
-    /// Without an owner that holds the lease, so the answer may differ from the cluster's.
-    Degraded,
+named_enum! {
+    /// How an operation was answered.
+    pub enum Path {
+        /// In the PHP thread, on a host that holds the lease or has no cluster.
+        Local = "local",
+        /// By the owner, over the data plane.
+        Remote = "remote",
+        /// Without an owner that holds the lease, so the answer may differ from the cluster's.
+        Degraded = "degraded",
+    }
+    /// Its label in the metric.
+    pub fn label;
 }
 
-const PATHS: [&str; 3] = ["local", "remote", "degraded"];
-
-/// Why increments were lost, as `ephpm_kv_lost_total` names it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[repr(usize)]
-pub enum Lost {
-    /// Its counter had expired before an owner had it.
-    WindowEnded,
-    /// A call whose result no host knew.
-    Unresolved,
-    /// A share, copy or reply that did not fit in memory.
-    MemoryFull,
-    /// Its counter was deleted or set before an owner had it.
-    Deleted,
-    /// The key could not count it, and no caller has heard that.
-    Refused,
-    /// The cluster has folded its counter while this host was away.
-    Absent,
+named_enum! {
+    /// Why increments were lost, as `ephpm_kv_lost_total` names it.
+    pub enum Lost {
+        /// Its counter had expired before an owner had it.
+        WindowEnded = "window_ended",
+        /// A call whose result no host knew.
+        Unresolved = "unresolved",
+        /// A share, copy or reply that did not fit in memory.
+        MemoryFull = "memory_full",
+        /// Its counter was deleted or set before an owner had it.
+        Deleted = "deleted",
+        /// The key could not count it, and no caller has heard that.
+        Refused = "not_countable",
+        /// The cluster has folded its counter while this host was away.
+        Absent = "absent",
+    }
+    /// Its label in the metric.
+    pub fn label;
 }
 
 impl From<Refusal> for Lost {
@@ -82,19 +79,17 @@ impl From<Refusal> for Lost {
     }
 }
 
-const LOST: [&str; 6] = ["window_ended", "unresolved", "memory_full", "deleted", "not_countable", "absent"];
-
-/// The kind of refused traffic, as `ephpm_kv_refused_total` names it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[repr(usize)]
-pub enum Plane {
-    /// A connection of another host.
-    Data,
-    /// A datagram.
-    Gossip,
+named_enum! {
+    /// The kind of refused traffic, as `ephpm_kv_refused_total` names it.
+    pub enum Plane {
+        /// A connection of another host.
+        Data = "data",
+        /// A datagram.
+        Gossip = "gossip",
+    }
+    /// Its label in the metric.
+    pub fn label;
 }
-
-const PLANES: [&str; 2] = ["data", "gossip"];
 
 const DECISIONS: [&str; 2] = ["allowed", "rejected"];
 
@@ -106,7 +101,7 @@ const STRIPES: usize = 16;
 
 #[repr(C, align(64))]
 struct Stripe {
-    ops: [[AtomicU64; PATHS.len()]; OPS.len()],
+    ops: [[AtomicU64; Path::ALL.len()]; OP_KINDS],
 }
 
 /// The counters. All zero is the initial state, so a fresh (zeroed) mapping is a valid block.
@@ -115,8 +110,8 @@ pub struct Metrics {
     stripes: [Stripe; STRIPES],
     remote_buckets: [AtomicU64; BUCKETS_US.len() + 1],
     remote_us_sum: AtomicU64,
-    lost: [AtomicU64; LOST.len()],
-    refused: [AtomicU64; PLANES.len()],
+    lost: [AtomicU64; Lost::ALL.len()],
+    refused: [AtomicU64; Plane::ALL.len()],
     /// `ephpm_kv_shares_merged_total`
     pub shares_merged: AtomicU64,
     /// `ephpm_kv_memory_full_total`
@@ -150,25 +145,18 @@ pub struct KindUsage {
     pub refusals: u64,
 }
 
-/// What a bound drops.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Dropped {
-    /// A request to undo a conditional call whose caller got `false`. Its write may stay.
-    Undo,
-    /// The watch over a lock. If its holder is gone, the lock stays until it expires.
-    LockWatch,
-    /// The id of an applied request, before it was sent to the peers.
-    RequestId,
-}
-
-impl Dropped {
-    /// Every variant, in the order of their numbers.
-    pub const ALL: [Self; 3] = [Self::Undo, Self::LockWatch, Self::RequestId];
-
-    /// Its label in `ephpm_kv_dropped_total`.
-    fn label(self) -> &'static str {
-        ["undo", "lock_watch", "request_id"][self as usize]
+named_enum! {
+    /// What a bound drops, as `ephpm_kv_dropped_total` names it.
+    pub enum Dropped {
+        /// A request to undo a conditional call whose caller got `false`. Its write may stay.
+        Undo = "undo",
+        /// The watch over a lock. If its holder is gone, the lock stays until it expires.
+        LockWatch = "lock_watch",
+        /// The id of an applied request, before it was sent to the peers.
+        RequestId = "request_id",
     }
+    /// Its label in the metric.
+    pub fn label;
 }
 
 /// Values that are sampled when the metrics are rendered.
@@ -230,10 +218,7 @@ impl Metrics {
 
     /// Degraded operations of every kind, so far.
     pub fn degraded(&self) -> u64 {
-        let degraded = |stripe: &Stripe| {
-            stripe.ops.iter().map(|op| op[Path::Degraded as usize].load(Ordering::Relaxed)).sum::<u64>()
-        };
-        self.stripes.iter().map(degraded).sum()
+        OpKind::ALL.into_iter().map(|op| self.ops(op, Path::Degraded)).sum()
     }
 
     /// Records how long a remote operation took.
@@ -260,190 +245,169 @@ impl Metrics {
 
     /// The Prometheus text exposition (version 0.0.4).
     pub fn render(&self, gauges: Gauges) -> String {
-        let mut out = String::with_capacity(4096);
-        let load = |cell: &AtomicU64| cell.load(Ordering::Relaxed);
-        header(&mut out, "ephpm_kv_ops_total", "counter", "Operations by how they were answered.");
-        for (op, name) in OPS.iter().enumerate() {
-            for (path, label) in PATHS.iter().enumerate() {
-                let sum: u64 = self.stripes.iter().map(|stripe| load(&stripe.ops[op][path])).sum();
-                let _ = writeln!(out, "ephpm_kv_ops_total{{op=\"{name}\",path=\"{label}\"}} {sum}");
+        let mut out = Exposition { text: String::with_capacity(4096), name: "" };
+        out.begin("ephpm_kv_ops_total", "Operations by how they were answered.");
+        for op in OpKind::ALL {
+            for path in Path::ALL {
+                out.sample(&[("op", op.label()), ("path", path.label())], self.ops(op, path));
             }
         }
-        header(&mut out, "ephpm_kv_remote_seconds", "histogram", "Time of operations answered by another host.");
-        let mut cumulative = 0;
-        for (bound, cell) in BUCKETS_US.iter().zip(&self.remote_buckets) {
-            cumulative += load(cell);
-            let seconds = *bound as f64 / 1e6;
-            let _ = writeln!(out, "ephpm_kv_remote_seconds_bucket{{le=\"{seconds}\"}} {cumulative}");
+        self.render_remote_seconds(&mut out);
+        out.begin("ephpm_kv_lost_total", "Increments that are in no count and lost keys, by reason.");
+        out.samples("reason", Lost::WORDS, self.lost.iter().map(load));
+        out.samples("reason", &["last_copy", "unwitnessed_slot"], [gauges.lost_keys, gauges.unwitnessed_slots]);
+        out.single("ephpm_kv_ejections_total", gauges.ejections, "Times that this host was ejected.");
+        out.begin("ephpm_kv_outcomes_total", "How calls have ended.");
+        for (count, (of, outcome)) in gauges.outcomes.into_iter().zip(CallOutcome::LABELS) {
+            out.sample(&[("of", of), ("outcome", outcome)], count);
         }
-        cumulative += load(&self.remote_buckets[BUCKETS_US.len()]);
-        let _ = writeln!(out, "ephpm_kv_remote_seconds_bucket{{le=\"+Inf\"}} {cumulative}");
-        let _ = writeln!(out, "ephpm_kv_remote_seconds_sum {}", load(&self.remote_us_sum) as f64 / 1e6);
-        let _ = writeln!(out, "ephpm_kv_remote_seconds_count {cumulative}");
-        header(&mut out, "ephpm_kv_lost_total", "counter", "Increments that are in no count and lost keys, by reason.");
-        for (cell, reason) in self.lost.iter().zip(LOST) {
-            let _ = writeln!(out, "ephpm_kv_lost_total{{reason=\"{reason}\"}} {}", load(cell));
+        out.begin("ephpm_kv_dropped_total", "Work that a full queue has dropped.");
+        out.samples("what", Dropped::WORDS, gauges.dropped);
+        out.begin("ephpm_kv_degraded_reasons_total", "Degraded answers, by reason.");
+        out.samples("reason", Reason::WORDS, gauges.degraded);
+        out.begin("ephpm_kv_refused_total", "Connections and datagrams that were turned away.");
+        out.samples("plane", Plane::WORDS, self.refused.iter().map(load));
+        out.begin("ephpm_ratelimit_decisions_total", "Decisions of rate limits.");
+        for (policy, decisions) in Policy::WORDS.iter().zip(gauges.decisions) {
+            for (count, decision) in decisions.into_iter().zip(DECISIONS) {
+                out.sample(&[("policy", policy), ("decision", decision)], count);
+            }
         }
-        let _ = writeln!(out, "ephpm_kv_lost_total{{reason=\"last_copy\"}} {}", gauges.lost_keys);
-        let _ = writeln!(out, "ephpm_kv_lost_total{{reason=\"unwitnessed_slot\"}} {}", gauges.unwitnessed_slots);
-        header(&mut out, "ephpm_kv_ejections_total", "counter", "Times that this host was ejected.");
-        let _ = writeln!(out, "ephpm_kv_ejections_total {}", gauges.ejections);
-        header(&mut out, "ephpm_kv_outcomes_total", "counter", "How calls have ended.");
-        for (count, (of, outcome)) in gauges.outcomes.iter().zip(CallOutcome::LABELS) {
-            let _ = writeln!(out, "ephpm_kv_outcomes_total{{of=\"{of}\",outcome=\"{outcome}\"}} {count}");
-        }
-        header(&mut out, "ephpm_kv_dropped_total", "counter", "Work that a full queue has dropped.");
-        for (count, what) in gauges.dropped.iter().zip(Dropped::ALL) {
-            let _ = writeln!(out, "ephpm_kv_dropped_total{{what=\"{}\"}} {count}", what.label());
-        }
-        header(&mut out, "ephpm_kv_degraded_reasons_total", "counter", "Degraded answers, by reason.");
-        for (count, reason) in gauges.degraded.iter().zip(Reason::ALL) {
-            let _ = writeln!(out, "ephpm_kv_degraded_reasons_total{{reason=\"{}\"}} {count}", reason.label());
-        }
+        out.single("ephpm_kv_degraded_total", self.degraded(), "Operations answered without the owner.");
+        out.single("ephpm_kv_shares_pending", gauges.shares_pending, "Shares no owner has acknowledged.");
+        out.single("ephpm_kv_unresolved", gauges.unresolved, "Sum of increments whose result is still unknown.");
+        out.single("ephpm_kv_shares_merged_total", load(&self.shares_merged), "Shares merged into a count.");
+        out.single("ephpm_kv_entries", gauges.entries, "Live entries in the host segment.");
+        out.single("ephpm_kv_memory_bytes", gauges.memory_bytes, "Bytes of the host segment in use.");
+        out.single("ephpm_kv_memory_full_total", load(&self.memory_full), "Writes refused for want of memory.");
+        out.single("ephpm_kv_evictions_total", load(&self.evictions), "Values evicted to make room.");
+        out.single("ephpm_kv_members", gauges.members, "Live members in the view, this one included.");
+        out.single(
+            "ephpm_kv_replication_lag_seconds",
+            gauges.replication_lag_ms as f64 / 1e3,
+            "Age of the oldest change a peer lacks.",
+        );
+        out.single(
+            "ephpm_kv_repairs_total",
+            load(&self.repairs),
+            "Copies that differed from their owner's and were repaired.",
+        );
+        out.single(
+            "ephpm_kv_lock_recoveries_total",
+            load(&self.lock_recoveries),
+            "Locks taken over from a dead process.",
+        );
+        out.single(
+            "ephpm_kv_values_lost_total",
+            load(&self.values_lost),
+            "Large values whose bytes no reachable member had.",
+        );
+        out.single(
+            "ephpm_kv_complete",
+            u8::from(gauges.complete),
+            "1 while this host has every key, so that reads are local.",
+        );
+        out.single(
+            "ephpm_kv_snapshot_timestamp_seconds",
+            gauges.snapshot_time,
+            "When the snapshot file was last current.",
+        );
+        out.single(
+            "ephpm_kv_snapshot_failures_total",
+            gauges.snapshot_failures,
+            "Snapshots that could not be loaded or written.",
+        );
+        out.single(
+            "ephpm_ratelimit_local_rejections_total",
+            load(&self.local_rejections),
+            "Of the rejections, those that needed no owner.",
+        );
+        out.single(
+            "ephpm_ratelimit_degraded_windows_total",
+            load(&self.degraded_windows),
+            "Windows in which a host decided without the owner.",
+        );
+        out.single(
+            "ephpm_kv_memory_total_bytes",
+            gauges.memory_total_bytes,
+            "Bytes of the host segment that keys can take.",
+        );
+        let kinds: Vec<&str> = Kind::SHOWN.iter().map(|kind| kind.label()).collect();
+        out.begin("ephpm_kv_kind_bytes", "Bytes in use, by kind of key.");
+        out.samples("kind", &kinds, gauges.kinds.map(|it| it.bytes));
+        out.begin("ephpm_kv_kind_evictions_total", "Keys evicted to make room, by kind.");
+        out.samples("kind", &kinds, gauges.kinds.map(|it| it.evictions));
+        out.begin("ephpm_kv_kind_refusals_total", "Writes refused for want of memory, by kind.");
+        out.samples("kind", &kinds, gauges.kinds.map(|it| it.refusals));
+        out.single(
+            "ephpm_kv_timeout_seconds",
+            gauges.timeout_ms as f64 / 1e3,
+            "How long a call waits for its owner at the moment.",
+        );
+        out.single(
+            "ephpm_kv_node_cpu_wait_seconds_total",
+            gauges.node_cpu_wait_ns as f64 / 1e9,
+            "Time in which the node waited for a processor.",
+        );
+        out.text
+    }
 
-        header(&mut out, "ephpm_kv_refused_total", "counter", "Connections and datagrams that were turned away.");
-        for (cell, plane) in self.refused.iter().zip(PLANES) {
-            let _ = writeln!(out, "ephpm_kv_refused_total{{plane=\"{plane}\"}} {}", load(cell));
+    fn render_remote_seconds(&self, out: &mut Exposition) {
+        out.begin_as("ephpm_kv_remote_seconds", "histogram", "Time of operations answered by another host.");
+        let mut cumulative = 0;
+        for (at, bucket) in self.remote_buckets.iter().enumerate() {
+            cumulative += load(bucket);
+            let bound = BUCKETS_US.get(at).map_or("+Inf".into(), |us| (*us as f64 / 1e6).to_string());
+            out.line(&format!("_bucket{{le=\"{bound}\"}}"), cumulative);
         }
-        header(&mut out, "ephpm_ratelimit_decisions_total", "counter", "Decisions of rate limits.");
-        for (policy, decisions) in Policy::ALL.iter().zip(gauges.decisions) {
-            for (count, decision) in decisions.iter().zip(DECISIONS) {
-                let labels = format!("policy=\"{}\",decision=\"{decision}\"", policy.name());
-                let _ = writeln!(out, "ephpm_ratelimit_decisions_total{{{labels}}} {count}");
-            }
-        }
-        let seconds = gauges.replication_lag_ms as f64 / 1e3;
-        let plain: [(&str, &str, String, &str); 18] = [
-            (
-                "ephpm_kv_degraded_total",
-                "counter",
-                self.degraded().to_string(),
-                "Operations answered without the owner.",
-            ),
-            (
-                "ephpm_kv_shares_pending",
-                "gauge",
-                gauges.shares_pending.to_string(),
-                "Shares no owner has acknowledged.",
-            ),
-            (
-                "ephpm_kv_unresolved",
-                "gauge",
-                gauges.unresolved.to_string(),
-                "Sum of increments whose result is still unknown.",
-            ),
-            (
-                "ephpm_kv_shares_merged_total",
-                "counter",
-                load(&self.shares_merged).to_string(),
-                "Shares merged into a count.",
-            ),
-            ("ephpm_kv_entries", "gauge", gauges.entries.to_string(), "Live entries in the host segment."),
-            ("ephpm_kv_memory_bytes", "gauge", gauges.memory_bytes.to_string(), "Bytes of the host segment in use."),
-            (
-                "ephpm_kv_memory_full_total",
-                "counter",
-                load(&self.memory_full).to_string(),
-                "Writes refused for want of memory.",
-            ),
-            ("ephpm_kv_evictions_total", "counter", load(&self.evictions).to_string(), "Values evicted to make room."),
-            ("ephpm_kv_members", "gauge", gauges.members.to_string(), "Live members in the view, this one included."),
-            (
-                "ephpm_kv_replication_lag_seconds",
-                "gauge",
-                seconds.to_string(),
-                "Age of the oldest change a peer lacks.",
-            ),
-            (
-                "ephpm_kv_repairs_total",
-                "counter",
-                load(&self.repairs).to_string(),
-                "Copies that differed from their owner's and were repaired.",
-            ),
-            (
-                "ephpm_kv_lock_recoveries_total",
-                "counter",
-                load(&self.lock_recoveries).to_string(),
-                "Locks taken over from a dead process.",
-            ),
-            (
-                "ephpm_kv_values_lost_total",
-                "counter",
-                load(&self.values_lost).to_string(),
-                "Large values whose bytes no reachable member had.",
-            ),
-            (
-                "ephpm_kv_complete",
-                "gauge",
-                u8::from(gauges.complete).to_string(),
-                "1 while this host has every key, so that reads are local.",
-            ),
-            (
-                "ephpm_kv_snapshot_timestamp_seconds",
-                "gauge",
-                gauges.snapshot_time.to_string(),
-                "When the snapshot file was last current.",
-            ),
-            (
-                "ephpm_kv_snapshot_failures_total",
-                "counter",
-                gauges.snapshot_failures.to_string(),
-                "Snapshots that could not be loaded or written.",
-            ),
-            (
-                "ephpm_ratelimit_local_rejections_total",
-                "counter",
-                load(&self.local_rejections).to_string(),
-                "Of the rejections, those that needed no owner.",
-            ),
-            (
-                "ephpm_ratelimit_degraded_windows_total",
-                "counter",
-                load(&self.degraded_windows).to_string(),
-                "Windows in which a host decided without the owner.",
-            ),
-        ];
-        for (name, kind, value, help) in plain {
-            header(&mut out, name, kind, help);
-            let _ = writeln!(out, "{name} {value}");
-        }
-        header(&mut out, "ephpm_kv_memory_total_bytes", "gauge", "Bytes of the host segment that keys can take.");
-        let _ = writeln!(out, "ephpm_kv_memory_total_bytes {}", gauges.memory_total_bytes);
-        let by_kind = |count: fn(KindUsage) -> u64| gauges.kinds.map(count);
-        for (name, kind, values, help) in [
-            ("ephpm_kv_kind_bytes", "gauge", by_kind(|it| it.bytes), "Bytes in use, by kind of key."),
-            (
-                "ephpm_kv_kind_evictions_total",
-                "counter",
-                by_kind(|it| it.evictions),
-                "Keys evicted to make room, by kind.",
-            ),
-            (
-                "ephpm_kv_kind_refusals_total",
-                "counter",
-                by_kind(|it| it.refusals),
-                "Writes refused for want of memory, by kind.",
-            ),
-        ] {
-            header(&mut out, name, kind, help);
-            for (kind, value) in Kind::SHOWN.iter().zip(values) {
-                let _ = writeln!(out, "{name}{{kind=\"{}\"}} {value}", kind.label());
-            }
-        }
-        render_load(&mut out, &gauges);
-        out
+        out.line("_sum", load(&self.remote_us_sum) as f64 / 1e6);
+        out.line("_count", cumulative);
     }
 }
 
-fn render_load(out: &mut String, gauges: &Gauges) {
-    header(out, "ephpm_kv_timeout_seconds", "gauge", "How long a call waits for its owner at the moment.");
-    let _ = writeln!(out, "ephpm_kv_timeout_seconds {}", gauges.timeout_ms as f64 / 1e3);
-    header(out, "ephpm_kv_node_cpu_wait_seconds_total", "counter", "Time in which the node waited for a processor.");
-    let _ = writeln!(out, "ephpm_kv_node_cpu_wait_seconds_total {}", gauges.node_cpu_wait_ns as f64 / 1e9);
+fn load(cell: &AtomicU64) -> u64 {
+    cell.load(Ordering::Relaxed)
 }
 
-fn header(out: &mut String, name: &str, kind: &str, help: &str) {
-    let _ = writeln!(out, "# HELP {name} {help}\n# TYPE {name} {kind}");
+/// Writes metrics one after the other.
+struct Exposition {
+    text: String,
+    /// The name of the metric that was begun last.
+    name: &'static str,
+}
+
+impl Exposition {
+    /// Begins a counter or a gauge. By Prometheus's convention, only the name of a counter ends in `_total`.
+    fn begin(&mut self, name: &'static str, help: &str) {
+        self.begin_as(name, if name.ends_with("_total") { "counter" } else { "gauge" }, help);
+    }
+
+    fn begin_as(&mut self, name: &'static str, kind: &str, help: &str) {
+        self.name = name;
+        let _ = writeln!(self.text, "# HELP {name} {help}\n# TYPE {name} {kind}");
+    }
+
+    /// A whole metric without labels.
+    fn single(&mut self, name: &'static str, value: impl Display, help: &str) {
+        self.begin(name, help);
+        self.line("", value);
+    }
+
+    /// One sample for each value of a label.
+    fn samples(&mut self, label: &str, words: &[&str], counts: impl IntoIterator<Item = u64>) {
+        for (word, count) in words.iter().zip(counts) {
+            self.sample(&[(label, word)], count);
+        }
+    }
+
+    fn sample(&mut self, labels: &[(&str, &str)], count: u64) {
+        let labels: Vec<String> = labels.iter().map(|(label, word)| format!("{label}=\"{word}\"")).collect();
+        self.line(&format!("{{{}}}", labels.join(",")), count);
+    }
+
+    fn line(&mut self, after_name: &str, value: impl Display) {
+        let _ = writeln!(self.text, "{}{after_name} {value}", self.name);
+    }
 }
 
 #[cfg(test)]

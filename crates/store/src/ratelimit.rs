@@ -5,45 +5,34 @@
 
 mod several;
 
+use serde::{Deserialize, Serialize};
 pub use several::Counts;
 
-/// How hits are counted against the limit.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[repr(u8)]
-pub enum Policy {
-    /// A window starts with the first hit and allows `limit` hits.
-    Fixed = 0,
-    /// Consecutive windows. The previous one is weighted by its overlap with a window that ends now
-    /// ([Cloudflare](https://blog.cloudflare.com/counting-things-a-lot-of-different-things/)).
-    Sliding = 1,
-    /// The generic cell rate algorithm (ITU-T I.371): one hit is refilled every `window / limit`, up to `limit`.
-    Gcra = 2,
-    /// A fixed window in which each host may allow a few hits without asking the owner.
-    Allowance = 3,
+use crate::named_enum;
+
+named_enum! {
+    /// How hits are counted against the limit. The wire and the catalog of rules have its number.
+    #[repr(u8)]
+    #[derive(Serialize, Deserialize)]
+    pub enum Policy {
+        /// A window starts with the first hit and allows `limit` hits.
+        Fixed = "fixed",
+        /// Consecutive windows. The previous one is weighted by its overlap with a window that ends now
+        /// ([Cloudflare](https://blog.cloudflare.com/counting-things-a-lot-of-different-things/)).
+        Sliding = "sliding",
+        /// The generic cell rate algorithm (ITU-T I.371): one hit is refilled every `window / limit`, up to `limit`.
+        Gcra = "gcra",
+        /// A fixed window in which each host may allow a few hits without asking the owner.
+        Allowance = "allowance",
+    }
+    /// The name that scripts use.
+    pub fn name;
 }
 
 impl Policy {
-    /// Every policy, in the order of its numbers.
-    pub const ALL: [Self; 4] = [Self::Fixed, Self::Sliding, Self::Gcra, Self::Allowance];
-
-    /// The name that scripts use.
-    pub fn name(self) -> &'static str {
-        ["fixed", "sliding", "gcra", "allowance"][self as usize]
-    }
-
-    /// The policy of a name.
-    pub fn of(name: &[u8]) -> Option<Self> {
-        Self::ALL.into_iter().find(|policy| policy.name().as_bytes() == name)
-    }
-
     /// Whether hits counted without the owner are summed later. The other policies keep only one host's state.
     pub fn adds_up(self) -> bool {
         matches!(self, Self::Fixed | Self::Allowance)
-    }
-
-    /// The policy of a number on the wire.
-    pub fn from_code(code: u8) -> Option<Self> {
-        Self::ALL.get(usize::from(code)).copied()
     }
 }
 

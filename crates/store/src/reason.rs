@@ -2,59 +2,30 @@
 
 use std::sync::atomic::{AtomicU8, Ordering};
 
-/// What is wrong with a host. [`Reason::words`] explains each.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "see `words`")]
-pub enum Reason {
-    Refused,
-    Silent,
-    NotJoined,
-    NoQuorum,
-    WrongSecret,
-    OtherProtocol,
-    Settings,
-    NoNode,
-    Moving,
-    MemoryFull,
-    Allowance,
-    Unwitnessed,
+use crate::named_enum;
+
+named_enum! {
+    /// What is wrong with a host. [`Reason::words`] explains each.
+    #[allow(missing_docs, reason = "see `words`")]
+    pub enum Reason {
+        Refused = "refused",
+        Silent = "silent",
+        NotJoined = "not_joined",
+        NoQuorum = "no_quorum",
+        WrongSecret = "wrong_secret",
+        OtherProtocol = "other_protocol",
+        Settings = "settings",
+        NoNode = "no_node",
+        Moving = "moving",
+        MemoryFull = "memory_full",
+        Allowance = "allowance",
+        Unwitnessed = "unwitnessed",
+    }
+    /// Its label in the metric.
+    pub fn label;
 }
 
 impl Reason {
-    /// Every reason, in the order of its numbers.
-    pub const ALL: [Self; 12] = [
-        Self::Refused,
-        Self::Silent,
-        Self::NotJoined,
-        Self::NoQuorum,
-        Self::WrongSecret,
-        Self::OtherProtocol,
-        Self::Settings,
-        Self::NoNode,
-        Self::Moving,
-        Self::MemoryFull,
-        Self::Allowance,
-        Self::Unwitnessed,
-    ];
-
-    /// Its label in the metric.
-    pub fn label(self) -> &'static str {
-        [
-            "refused",
-            "silent",
-            "not_joined",
-            "no_quorum",
-            "wrong_secret",
-            "other_protocol",
-            "settings",
-            "no_node",
-            "moving",
-            "memory_full",
-            "allowance",
-            "unwitnessed",
-        ][self as usize]
-    }
-
     /// The words that follow the name of the host.
     pub fn words(self) -> &'static str {
         match self {
@@ -83,7 +54,7 @@ pub struct ReasonCell(AtomicU8);
 impl ReasonCell {
     /// The reason, if any.
     pub fn get(&self) -> Option<Reason> {
-        Reason::ALL.get(usize::from(self.0.load(Ordering::Relaxed)).checked_sub(1)?).copied()
+        Reason::from_code(self.0.load(Ordering::Relaxed).checked_sub(1)?)
     }
 
     /// Replaces it.

@@ -90,9 +90,11 @@ impl Section {
                 rate.map(drop)
             }
             "" if typed::begins_with_digit(item) => self.spoil("a number lacks its window, as in 1500/minute"),
-            "" if typed::policy(item).is_ok() && !self.rules.is_empty() => self.policy.set(typed::policy(item)),
-            "" if Mode::parse(item).is_ok_and(|mode| mode != Mode::Off) => self.mode.set(Mode::parse(item)),
-            _ => self.spoil(&format!("write {WORDS}")),
+            _ => match (Policy::of(parse::word(item)), Mode::parse(item)) {
+                (Some(policy), _) if !self.rules.is_empty() => self.policy.set(Ok(policy)),
+                (_, Ok(mode)) if mode != Mode::Off => self.mode.set(Ok(mode)),
+                _ => self.spoil(&format!("write {WORDS}")),
+            },
         }
     }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use kv_store::config::parse;
 use kv_store::config::settings::{Setting, put};
 use kv_store::ratelimit::Policy;
-use kv_store::settings;
+use kv_store::{named_enum, settings};
 
 use super::address::Networks;
 use super::calendar::Calendar;
@@ -37,15 +37,18 @@ pub enum Part {
     Variable(String),
 }
 
-/// How to treat a request if its key's owner is unreachable.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Degraded {
-    /// The host decides alone.
-    Local,
-    /// All are allowed.
-    Open,
-    /// All are refused.
-    Closed,
+named_enum! {
+    /// How to treat a request if its key's owner is unreachable.
+    pub enum Degraded {
+        /// The host decides alone.
+        Local = "local",
+        /// All are allowed.
+        Open = "open",
+        /// All are refused.
+        Closed = "closed",
+    }
+    /// The word that users type.
+    pub fn name;
 }
 
 /// The values of the `ephpm_ratelimit.` settings.
@@ -240,15 +243,6 @@ fn parts(text: &str) -> Option<Vec<Part>> {
     parse::items(&parse::tighten_colons(text)).map(part).collect::<Option<Vec<_>>>().filter(|parts| !parts.is_empty())
 }
 
-fn degraded(text: &str) -> Option<Degraded> {
-    match parse::word(text).as_str() {
-        "local" => Some(Degraded::Local),
-        "open" => Some(Degraded::Open),
-        "closed" => Some(Degraded::Closed),
-        _ => None,
-    }
-}
-
 /// The table, in the order of the documentation.
 pub fn all() -> &'static [Setting<RequestLimitSettings>] {
     static ALL: [Setting<RequestLimitSettings>; 21] = settings! { "ephpm_ratelimit.":
@@ -257,7 +251,7 @@ pub fn all() -> &'static [Setting<RequestLimitSettings>] {
         "window", "60", "length of the window; `day` and `month` follow the calendar", "1ms to 10y, such as 60, 5m or hour; day or month",
             |settings, value| put(&mut settings.window, Window::parse(value).ok());
         "policy", "fixed", "how requests are counted", "fixed, sliding, gcra or allowance",
-            |settings, value| put(&mut settings.policy, typed::policy(value).ok());
+            |settings, value| put(&mut settings.policy, Policy::of(parse::word(value)));
         "key", "ip", "what identifies a client", "a list of ip, header:NAME and server:NAME",
             |settings, value| put(&mut settings.key, parts(value));
         "trusted_proxies", "", "proxies that may name the client",
@@ -273,10 +267,10 @@ pub fn all() -> &'static [Setting<RequestLimitSettings>] {
         "status", "429", "HTTP status of what is over the limit", "400 to 599",
             |settings, value| put(&mut settings.status, parse::integer(value, 400..=599).map(|n| n as u16));
         "mode", "enforce", "whether what is over the limit is refused, or only counted as such", "enforce, observe or off",
-            |settings, value| put(&mut settings.mode, Mode::parse(value).ok());
+            |settings, value| put(&mut settings.mode, Mode::of(parse::word(value)));
         "degraded", "local", "without the key's owner: this host decides alone, allows all, or allows nothing",
             "local, open or closed",
-            |settings, value| put(&mut settings.degraded, degraded(value));
+            |settings, value| put(&mut settings.degraded, Degraded::of(parse::word(value)));
         "headers", "1", "whether allowed requests get the RateLimit headers", "1 or 0",
             |settings, value| put(&mut settings.headers, parse::switch(value));
         "count_preflights", "0", "whether browsers' CORS preflights count and can be refused", "1 or 0",

@@ -2,7 +2,7 @@
 
 use kv_store::config::parse;
 use kv_store::config::units::{Bare, duration_ms};
-use kv_store::ratelimit::{LIMIT_MAX, Policy, WINDOW_MS_MAX};
+use kv_store::ratelimit::{LIMIT_MAX, WINDOW_MS_MAX};
 
 /// A value, or the cause for which it is unclear.
 pub type Typed<T> = Result<T, String>;
@@ -90,8 +90,4 @@ pub(crate) fn ban(text: &str) -> Typed<Vec<u64>> {
         return Err("it does not say how long a ban is, so write a time such as 10m".into());
     }
     list(text, time)
-}
-
-pub(crate) fn policy(text: &str) -> Typed<Policy> {
-    Policy::of(parse::word(text).as_bytes()).ok_or("the policies are fixed, sliding, gcra and allowance".into())
 }

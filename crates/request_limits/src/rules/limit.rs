@@ -1,5 +1,6 @@
 //! One limit as the settings have it, and its keys. Users have stored counts under these keys, so they stay.
 
+use kv_store::named_enum;
 use kv_store::ratelimit::{Decision, LIMIT_MAX, Policy, Rule, WINDOW_MS_MAX};
 use serde::{Deserialize, Serialize};
 
@@ -11,38 +12,28 @@ use crate::parse::status_ranges::Statuses;
 /// So long after the end of a ban, a client's next one is its first again.
 pub const FORGIVEN_AFTER_MS: u64 = DAY_MS;
 
-/// What a limit counts, in the order in which a request meets them.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Measure {
-    /// Refusals, which begin a ban.
-    Ban,
-    /// Milliseconds of workers.
-    WorkerTime,
-    /// Requests in flight. The window is the TTL of a place.
-    Concurrency,
-    /// Requests.
-    Requests,
+named_enum! {
+    /// What a limit counts, in the order in which a request meets them.
+    #[derive(PartialOrd, Ord, Serialize, Deserialize)]
+    pub enum Measure {
+        /// Refusals, which begin a ban.
+        Ban = "ban",
+        /// Milliseconds of workers.
+        WorkerTime = "worker_time",
+        /// Requests in flight. The window is the TTL of a place.
+        Concurrency = "concurrency",
+        /// Requests.
+        Requests = "requests",
+    }
+    /// The word that users see.
+    pub fn name;
 }
 
 impl Measure {
-    /// The word that users see.
-    pub fn name(self) -> &'static str {
-        ["ban", "worker_time", "concurrency", "requests"][self as usize]
-    }
-
     /// An amount as users type it.
     pub fn written(self, amount: u64) -> String {
         if self == Self::WorkerTime { Window::Ms(amount).with_unit() } else { amount.to_string() }
     }
-}
-
-#[derive(Serialize, Deserialize)]
-#[serde(remote = "Policy")]
-enum StoredPolicy {
-    Fixed,
-    Sliding,
-    Gcra,
-    Allowance,
 }
 
 /// A limit for each client. The catalog stores it, so its fields are a format.
@@ -52,7 +43,6 @@ pub struct Limit {
     pub measure: Measure,
     /// How much of that it allows.
     pub rate: Rate,
-    #[serde(with = "StoredPolicy")]
     pub(crate) policy: Policy,
     /// The answers that count.
     pub statuses: Statuses,

@@ -16,6 +16,8 @@ pub mod units;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use crate::named_enum;
+
 #[cfg(feature = "testing")]
 thread_local! {
     /// What [`testing_number`] returns on this thread, by name. Simulated clusters share one environment.
@@ -31,26 +33,32 @@ pub fn testing_number(name: &str) -> Option<u64> {
     if cfg!(feature = "testing") { std::env::var(name).ok()?.parse().ok() } else { None }
 }
 
-/// Whether this node owns slots.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Role {
-    /// Owns slots.
-    Member,
-    /// Owns nothing.
-    Client,
-    /// Member, but client for a node that a CLI script had to start itself.
-    Auto,
+named_enum! {
+    /// Whether this node owns slots.
+    pub enum Role {
+        /// Owns slots.
+        Member = "member",
+        /// Owns nothing.
+        Client = "client",
+        /// Member, but client for a node that a CLI script had to start itself.
+        Auto = "auto",
+    }
+    /// The word that users type.
+    pub fn name;
 }
 
-/// Where the node runs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Runtime {
-    /// Chosen by the SAPI.
-    Auto,
-    /// A background thread of the process that starts it.
-    Thread,
-    /// A process of its own.
-    Process,
+named_enum! {
+    /// Where the node runs.
+    pub enum Runtime {
+        /// Chosen by the SAPI.
+        Auto = "auto",
+        /// A background thread of the process that starts it.
+        Thread = "thread",
+        /// A process of its own.
+        Process = "process",
+    }
+    /// The word that users type.
+    pub fn name;
 }
 
 /// Where the node logs.

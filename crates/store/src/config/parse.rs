@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv6Addr};
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
-use super::{HostPort, LogTarget, Role, Runtime, SnapshotPath, SocketName};
+use super::{HostPort, LogTarget, SnapshotPath, SocketName};
 use crate::record::{LIMIT_PREFIX, NAMESPACE_LEN_MAX};
 
 /// Longest node or cluster id in bytes.
@@ -136,26 +136,6 @@ fn host_name(host: &str) -> Option<String> {
     valid.then(|| host.to_owned())
 }
 
-/// `auto`, `member` or `client`.
-pub fn role(value: &str) -> Option<Role> {
-    match word(value).as_str() {
-        "auto" => Some(Role::Auto),
-        "member" => Some(Role::Member),
-        "client" => Some(Role::Client),
-        _ => None,
-    }
-}
-
-/// `auto`, `thread` or `process`.
-pub fn runtime(value: &str) -> Option<Runtime> {
-    match word(value).as_str() {
-        "auto" => Some(Runtime::Auto),
-        "thread" => Some(Runtime::Thread),
-        "process" => Some(Runtime::Process),
-        _ => None,
-    }
-}
-
 /// `auto`, `off` (which PHP's ini parser turns into ""), `@name` or an absolute path of at most 107 bytes.
 pub fn socket(value: &str) -> Option<SocketName> {
     match word(value).as_str() {
@@ -212,6 +192,7 @@ fn absolute(value: &str) -> Option<PathBuf> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::{Role, Runtime};
 
     #[test]
     fn integers_are_digits_only() {
@@ -280,8 +261,8 @@ mod tests {
         assert_eq!(log(""), None);
         assert_eq!(log_level("warn"), Some(tracing::Level::WARN));
         assert_eq!(log_level("WARNING"), None);
-        assert_eq!(role("owner"), None);
-        assert_eq!(runtime("fiber"), None);
+        assert_eq!(Role::of("owner"), None);
+        assert_eq!(Runtime::of("fiber"), None);
         assert_eq!(id(&"n".repeat(64)).map(|id| id.len()), Some(64));
         for text in ["", "two words", "tab\t", "ü", &"n".repeat(65)] {
             assert_eq!(id(text), None, "{text:?}");

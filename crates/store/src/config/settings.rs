@@ -7,7 +7,7 @@ use zeroize::Zeroize;
 use super::address::{self, Network};
 use super::measure::Measure::{self, Bytes, Ms, Seconds};
 use super::secret::{self, Keyring, SECRETS_MAX};
-use super::{Config, HostPort, parse, secret_file};
+use super::{Config, HostPort, Role, Runtime, parse, secret_file};
 
 /// The name of the entry that starts a cluster.
 pub const BIND: &str = "ephpm_kv.bind";
@@ -195,9 +195,9 @@ static PLAIN: [Setting; 32] = settings! { "ephpm_kv.":
     "insecure", "0", "allows a cluster beyond loopback without a secret", "1 or 0",
         |draft, value| put(&mut draft.config.insecure, parse::switch(value));
     "role", "auto", "whether this node owns keys", "auto, member or client",
-        |draft, value| put(&mut draft.config.role, parse::role(value));
+        |draft, value| put(&mut draft.config.role, Role::of(parse::word(value)));
     "runtime", "auto", "where the node runs", "auto, thread or process",
-        |draft, value| put(&mut draft.config.runtime, parse::runtime(value));
+        |draft, value| put(&mut draft.config.runtime, Runtime::of(parse::word(value)));
     "timeout_ms" in Ms, "50", "deadline of one remote operation in milliseconds; unless it is set, it grows with the measured delays, up to 1000", "1 to 60000",
         |draft, value| {
             draft.config.timeout_ms = Ms.within(value, 1..=60_000)?;
