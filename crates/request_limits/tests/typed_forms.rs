@@ -115,7 +115,7 @@ fn check<D: Default + Debug + PartialEq>(entries: Vec<&Setting<D>>, rows: &[Row]
         checked += rows.len();
         let read = |value: &str| {
             let mut read = D::default();
-            ((setting.apply)(&mut read, value).is_some(), read)
+            ((setting.apply)(&mut read, value).is_ok(), read)
         };
         for (_, spellings, refused) in rows {
             let (_, meant) = read(spellings[0]);

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use kv_store::config::parse;
-use kv_store::config::settings::{Setting, put};
+use kv_store::config::settings::{Cause, Parsed, Setting};
 use kv_store::ratelimit::Policy;
 use kv_store::{named_enum, settings};
 
@@ -134,9 +134,9 @@ impl RequestLimitSettings {
     pub fn set(&mut self, setting: &Setting<Self>, value: &str) -> Result<(), String> {
         let entry = &setting.name[PREFIX.len()..];
         self.faults.remove(entry);
-        (setting.apply)(self, value).ok_or_else(|| {
+        (setting.apply)(self, value).map_err(|cause| {
             let with_cause = |cause| format!("{}: {} is not allowed ({cause})", setting.name, quoted(value));
-            let fault = cause(entry, value).map_or_else(|| setting.fault(value), with_cause);
+            let fault = cause.map_or_else(|| setting.fault(value), with_cause);
             self.faults.insert(entry, fault.clone());
             fault
         })
@@ -186,38 +186,34 @@ pub fn needs_typed(name: &str, parsed: &str) -> bool {
     }
 }
 
-/// Why a value is unclear. `None`: the list of allowed values says it.
-fn cause(entry: &str, value: &str) -> Option<String> {
-    match entry {
-        "limit" if value.contains('/') => Some("a limit with its window belongs into ephpm_ratelimit.rules".into()),
-        "limit" => typed::requests(value).err(),
-        "window" => Window::parse(value).err(),
-        "rules" => rules(value, &mut Vec::new()).err(),
-        "count_status" => Statuses::parse(value).err(),
-        "concurrency" => typed::places(value).err(),
-        "concurrency_ttl" => typed::time(value).err(),
-        "worker_time" => rate::worker_time(value).err(),
-        "ban" => typed::ban(value).err(),
-        "ban_after" => rate::ban_after(value).err(),
-        "timezone" => Calendar::parse(value).err(),
-        _ => None,
+fn limit(text: &str) -> Typed<u64> {
+    if text.contains('/') {
+        return Err("a limit with its window belongs into ephpm_ratelimit.rules".into());
     }
+    typed::requests(text)
 }
 
-/// Stores the clear rules, also if others are unclear.
-fn rules(text: &str, clear: &mut Vec<Section>) -> Typed<()> {
-    let Sections { all, faults } = if typed::is_off(text) { Sections::default() } else { Sections::parse(text) };
-    *clear = all.iter().filter(|it| !it.is_unclear && it.rules.iter().any(Option::is_some)).cloned().collect();
-    match faults.into_iter().next() {
-        Some((item, cause)) if item == quoted(text) => Err(cause),
-        Some((item, cause)) => Err(format!("{item}: {cause}")),
-        None if all.iter().any(Section::has_other_limit) => {
-            Err("concurrency, worker_time and bans have their own entries".into())
-        }
-        None if all.iter().any(|it| it.rules.is_empty() && *it != Section::default()) => {
-            Err("an option has no rule".into())
-        }
-        None => Ok(()),
+/// The text of `ephpm_ratelimit.rules`.
+struct Rules<'a>(&'a str);
+
+impl Parsed<Vec<Section>> for Rules<'_> {
+    /// Stores the clear rules, also if others are unclear.
+    fn store(self, clear: &mut Vec<Section>) -> Result<(), Cause> {
+        let Self(text) = self;
+        let Sections { all, faults } = if typed::is_off(text) { Sections::default() } else { Sections::parse(text) };
+        *clear = all.iter().filter(|it| !it.is_unclear && it.rules.iter().any(Option::is_some)).cloned().collect();
+        let cause = match faults.into_iter().next() {
+            Some((item, cause)) if item == quoted(text) => cause,
+            Some((item, cause)) => format!("{item}: {cause}"),
+            None if all.iter().any(Section::has_other_limit) => {
+                "concurrency, worker_time and bans have their own entries".into()
+            }
+            None if all.iter().any(|it| it.rules.is_empty() && *it != Section::default()) => {
+                "an option has no rule".into()
+            }
+            None => return Ok(()),
+        };
+        Err(Some(cause))
     }
 }
 
@@ -245,56 +241,56 @@ fn parts(text: &str) -> Option<Vec<Part>> {
 
 /// The table, in the order of the documentation.
 pub fn all() -> &'static [Setting<RequestLimitSettings>] {
-    static ALL: [Setting<RequestLimitSettings>; 21] = settings! { "ephpm_ratelimit.":
+    static ALL: [Setting<RequestLimitSettings>; 21] = settings! { "ephpm_ratelimit.", value:
         "limit", "0", "requests that a client may make in a window; 0 for no limit", "0 to 4294967295, or off",
-            |settings, value| put(&mut settings.limit, typed::requests(value).ok());
+            limit = limit(value);
         "window", "60", "length of the window; `day` and `month` follow the calendar", "1ms to 10y, such as 60, 5m or hour; day or month",
-            |settings, value| put(&mut settings.window, Window::parse(value).ok());
+            window = Window::parse(value);
         "policy", "fixed", "how requests are counted", "fixed, sliding, gcra or allowance",
-            |settings, value| put(&mut settings.policy, Policy::of(parse::word(value)));
+            policy = Policy::of(parse::word(value));
         "key", "ip", "what identifies a client", "a list of ip, header:NAME and server:NAME",
-            |settings, value| put(&mut settings.key, parts(value));
+            key = parts(value);
         "trusted_proxies", "", "proxies that may name the client",
             "a list of addresses, networks and unix, or empty",
-            |settings, value| put(&mut settings.trusted_proxies, Networks::parse(value, true));
+            trusted_proxies = Networks::parse(value, true);
         "address_header", "X-Forwarded-For", "header in which a trusted proxy names the client",
             "the name of one header, such as X-Real-IP, CF-Connecting-IP or Forwarded",
-            |settings, value| put(&mut settings.address_header, header(value));
+            address_header = header(value);
         "ipv6_prefix", "64", "so many bits of an IPv6 address are one client", "1 to 128",
-            |settings, value| put(&mut settings.ipv6_prefix, parse::integer(value, 1..=128).map(|n| n as u8));
+            ipv6_prefix = parse::integer(value, 1..=128);
         "exclude", "", "clients without a limit", "a list of addresses and networks, or empty",
-            |settings, value| put(&mut settings.exclude, Networks::parse(value, false));
+            exclude = Networks::parse(value, false);
         "status", "429", "HTTP status of what is over the limit", "400 to 599",
-            |settings, value| put(&mut settings.status, parse::integer(value, 400..=599).map(|n| n as u16));
+            status = parse::integer(value, 400..=599);
         "mode", "enforce", "whether what is over the limit is refused, or only counted as such", "enforce, observe or off",
-            |settings, value| put(&mut settings.mode, Mode::of(parse::word(value)));
+            mode = Mode::of(parse::word(value));
         "degraded", "local", "without the key's owner: this host decides alone, allows all, or allows nothing",
             "local, open or closed",
-            |settings, value| put(&mut settings.degraded, Degraded::of(parse::word(value)));
+            degraded = Degraded::of(parse::word(value));
         "headers", "1", "whether allowed requests get the RateLimit headers", "1 or 0",
-            |settings, value| put(&mut settings.headers, parse::switch(value));
+            headers = parse::switch(value);
         "count_preflights", "0", "whether browsers' CORS preflights count and can be refused", "1 or 0",
-            |settings, value| put(&mut settings.count_preflights, parse::switch(value));
+            count_preflights = parse::switch(value);
         "rules", "", "further limits that hold at the same time",
             "up to 8 rules, such as 10/s or 5000/day, with their options; or off",
-            |settings, value| rules(value, &mut settings.rules).ok();
+            rules = Rules(value);
         "timezone", "UTC", "where days and months end at midnight", "a zone of tzdata, such as Europe/Berlin",
-            |settings, value| put(&mut settings.calendar, Calendar::parse(value).ok());
+            calendar = Calendar::parse(value);
         "count_status", "", "the answers that `limit` and `rules` count; empty for all",
             "a list of up to 8 statuses, such as 401, 4xx or 500-504, or empty",
-            |settings, value| put(&mut settings.count_status, Statuses::parse(value).ok());
+            count_status = Statuses::parse(value);
         "concurrency", "0", "requests that a client may have in flight; 0 for no limit", "0 to 1000",
-            |settings, value| put(&mut settings.concurrency, typed::places(value).ok());
+            concurrency = typed::places(value);
         "concurrency_ttl", "300", "time after which a request no longer counts as in flight", "1ms to 10y, such as 300 or 5m",
-            |settings, value| put(&mut settings.concurrency_ttl_ms, typed::time(value).ok());
+            concurrency_ttl_ms = typed::time(value);
         "worker_time", "", "time that a client's requests may take in a window",
             "TIME/WINDOW with up to 2000000 seconds, such as 30s/minute, or off",
-            |settings, value| put(&mut settings.worker_time, rate::worker_time(value).ok());
+            worker_time = rate::worker_time(value);
         "ban", "", "length of a client's first ban, its second and so on; empty for no automatic bans",
             "a list of up to 8 times from 1ms to 10y, such as 60 or 1h, or off",
-            |settings, value| put(&mut settings.ban, typed::ban(value).ok());
+            ban = typed::ban(value);
         "ban_after", "10/60", "so many refusals in this time begin a ban", "REFUSALS/TIME, such as 10/minute",
-            |settings, value| put(&mut settings.ban_after, rate::ban_after(value).ok());
+            ban_after = rate::ban_after(value);
     };
     &ALL
 }

@@ -12,7 +12,7 @@ use super::typed::{self, Typed, quoted};
 pub struct Statuses(Vec<(u16, u16)>);
 
 fn range(item: &str) -> Option<(u16, u16)> {
-    let status = |text: &str| parse::integer(text, 100..=599).map(|status| status as u16);
+    let status = |text: &str| parse::integer(text, 100..=599);
     if let Some(class) = item.to_ascii_lowercase().strip_suffix("xx") {
         return status(&format!("{class}00")).map(|first| (first, first + 99));
     }

@@ -1,6 +1,7 @@
 //! Parses the values of limits as people type them, in php.ini, in `EPHPM_RATELIMIT` and in changes at run time.
 
 use kv_store::config::parse;
+pub use kv_store::config::settings::quoted;
 use kv_store::config::units::{Bare, duration_ms};
 use kv_store::ratelimit::{LIMIT_MAX, WINDOW_MS_MAX};
 
@@ -12,14 +13,6 @@ pub(crate) const ITEMS_MAX: usize = 8;
 
 /// Most worker time in a window. The rest of a limit's range takes what is charged over the budget.
 const WORKER_TIME_MS_MAX: u64 = 2_000_000_000;
-
-/// Most characters of a value that a message shows.
-const SHOWN_MAX: usize = 80;
-
-/// A user's text for a message.
-pub fn quoted(text: &str) -> String {
-    format!("\"{}\"", text.chars().take(SHOWN_MAX).flat_map(char::escape_default).collect::<String>())
-}
 
 pub(crate) fn is_off(text: &str) -> bool {
     parse::switch(text) == Some(false)

@@ -17,13 +17,16 @@ pub enum Measure {
 }
 
 impl Measure {
-    /// The value in this unit, if it is clear and within `range`.
-    pub(super) fn within(self, value: &str, range: RangeInclusive<u64>) -> Option<u64> {
-        self.read(value).ok().filter(|number| range.contains(number))
+    /// The value in this unit. Error: why it is unclear, or `None` if it is outside `range`.
+    pub(super) fn within<T>(self, value: &str, range: RangeInclusive<T>) -> Result<T, Option<String>>
+    where
+        T: TryFrom<u64> + PartialOrd,
+    {
+        T::try_from(self.read(value)?).ok().filter(|number| range.contains(number)).ok_or(None)
     }
 
     /// The value in this unit; `off` is 0. Error: why it is unclear.
-    pub(super) fn read(self, value: &str) -> Result<u64, String> {
+    fn read(self, value: &str) -> Result<u64, String> {
         let text = parse::unpadded(value);
         // A missing variable of the environment must not turn the locks of sessions off.
         if text.is_empty() {

@@ -5,6 +5,7 @@
 use std::net::{IpAddr, Ipv6Addr};
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
+use std::str::FromStr;
 
 use super::{HostPort, LogTarget, SnapshotPath, SocketName};
 use crate::record::{LIMIT_PREFIX, NAMESPACE_LEN_MAX};
@@ -55,11 +56,14 @@ pub fn switch(value: &str) -> Option<bool> {
 }
 
 /// A whole number within `range`.
-pub fn integer(value: &str, range: RangeInclusive<u64>) -> Option<u64> {
-    if value.is_empty() || !value.bytes().all(|byte| byte.is_ascii_digit()) {
-        return None;
-    }
-    value.parse().ok().filter(|number| range.contains(number))
+pub fn integer<T: FromStr + PartialOrd>(value: &str, range: RangeInclusive<T>) -> Option<T> {
+    let is_digits = value.bytes().all(|byte| byte.is_ascii_digit());
+    value.parse().ok().filter(|number| is_digits && range.contains(number))
+}
+
+/// A value that may be left out. `Some(None)`: it is empty.
+pub fn optional<T>(value: &str, parser: fn(&str) -> Option<T>) -> Option<Option<T>> {
+    if value.is_empty() { Some(None) } else { parser(value).map(Some) }
 }
 
 /// An id: 1 to [`ID_LEN_MAX`] printable ASCII bytes without spaces.
@@ -68,13 +72,14 @@ pub fn id(value: &str) -> Option<String> {
     (fits && value.bytes().all(|byte| byte.is_ascii_graphic())).then(|| value.to_owned())
 }
 
+/// An [`id`], or the empty text.
+pub fn id_or_empty(value: &str) -> Option<String> {
+    optional(value, id).map(Option::unwrap_or_default)
+}
+
 /// A number of members, or `auto`.
 pub fn copy_all_max(value: &str) -> Option<u32> {
-    if word(value) == "auto" {
-        Some(super::COPY_ALL_AUTO)
-    } else {
-        integer(value, 1..=256).map(|members| members as u32)
-    }
+    if word(value) == "auto" { Some(super::COPY_ALL_AUTO) } else { integer(value, 1..=256) }
 }
 
 /// A namespace of scripts: up to 64 bytes.
@@ -106,7 +111,7 @@ pub fn host_port(value: &str) -> Option<HostPort> {
         None if host == "*" => "0.0.0.0".to_owned(),
         None => host_name(host)?,
     };
-    Some(HostPort { host, port: port as u16 })
+    Some(HostPort { host, port })
 }
 
 /// A list of [`dialable`] addresses.
@@ -170,22 +175,13 @@ pub fn log(value: &str) -> Option<LogTarget> {
 
 /// `error`, `warn`, `info`, `debug` or `trace`.
 pub fn log_level(value: &str) -> Option<tracing::Level> {
-    match word(value).as_str() {
-        "error" => Some(tracing::Level::ERROR),
-        "warn" => Some(tracing::Level::WARN),
-        "info" => Some(tracing::Level::INFO),
-        "debug" => Some(tracing::Level::DEBUG),
-        "trace" => Some(tracing::Level::TRACE),
-        _ => None,
-    }
+    let word = word(value);
+    // The parser of `Level` also takes the numbers 1 to 5.
+    word.parse().ok().filter(|_| word.starts_with(char::is_alphabetic))
 }
 
-/// An empty string or an absolute path.
-pub fn secret_file(value: &str) -> Option<Option<PathBuf>> {
-    if value.is_empty() { Some(None) } else { absolute(value).map(Some) }
-}
-
-fn absolute(value: &str) -> Option<PathBuf> {
+/// An absolute path.
+pub fn absolute(value: &str) -> Option<PathBuf> {
     value.starts_with('/').then(|| PathBuf::from(value))
 }
 
@@ -260,7 +256,7 @@ mod tests {
         assert_eq!(log("syslog"), Some(LogTarget::Syslog));
         assert_eq!(log(""), None);
         assert_eq!(log_level("warn"), Some(tracing::Level::WARN));
-        assert_eq!(log_level("WARNING"), None);
+        assert_eq!(["WARNING", "2", "+2", ""].map(log_level), [None; 4]);
         assert_eq!(Role::of("owner"), None);
         assert_eq!(Runtime::of("fiber"), None);
         assert_eq!(id(&"n".repeat(64)).map(|id| id.len()), Some(64));
@@ -268,6 +264,6 @@ mod tests {
             assert_eq!(id(text), None, "{text:?}");
         }
         assert_eq!(namespace(&"n".repeat(65)), None);
-        assert_eq!(secret_file("secret.txt"), None);
+        assert_eq!(optional("secret.txt", absolute), None);
     }
 }

@@ -17,8 +17,21 @@ pub const JOIN: &str = "ephpm_kv.join";
 pub const LARGEST_VALUE: u32 = 16 << 20;
 /// The port of a `bind` without one.
 const DEFAULT_PORT: u16 = 7400;
-/// Most characters of a value that a warning shows.
+/// Most characters of a value that a message shows.
 const SHOWN_MAX: usize = 80;
+
+/// Why a value is invalid. `None`: the description of the allowed values says it.
+pub type Cause = Option<String>;
+
+/// A user's text for a message, without control characters.
+fn shown(text: &str) -> String {
+    text.chars().take(SHOWN_MAX).flat_map(char::escape_default).collect()
+}
+
+/// A user's text for a message: shortened, escaped, and in quotes.
+pub fn quoted(text: &str) -> String {
+    format!("\"{}\"", shown(text))
+}
 
 /// One entry of php.ini, whose value goes into a `D`.
 pub struct Setting<D: 'static = Draft> {
@@ -34,14 +47,14 @@ pub struct Setting<D: 'static = Draft> {
     pub measure: Option<Measure>,
     /// Never shown, neither by phpinfo nor in a warning.
     pub hidden: bool,
-    /// Parses and stores a value. `None`: it is invalid and was not stored.
-    pub apply: fn(&mut D, &str) -> Option<()>,
+    /// Parses and stores a value.
+    pub apply: fn(&mut D, &str) -> Result<(), Cause>,
 }
 
 impl<D: Default> Setting<D> {
     /// Whether `value` is allowed.
     pub fn allows(&self, value: &str) -> bool {
-        (self.apply)(&mut D::default(), value).is_some()
+        (self.apply)(&mut D::default(), value).is_ok()
     }
 
     /// Says that `value` is invalid. It names the entry, the value unless it is hidden, and the allowed values.
@@ -52,8 +65,7 @@ impl<D: Default> Setting<D> {
         }
         // In a long list, the invalid item may lie beyond the part that is shown.
         let item = parse::items(value).find(|item| !self.allows(item)).filter(|_| value.len() > SHOWN_MAX);
-        let shown: String = item.unwrap_or(value).chars().take(SHOWN_MAX).flat_map(char::escape_default).collect();
-        format!("{name}: \"{shown}\" is not allowed ({allowed})")
+        format!("{name}: {} is not allowed ({allowed})", quoted(item.unwrap_or(value)))
     }
 }
 
@@ -67,17 +79,14 @@ impl Setting {
     pub fn misreading(&self, typed: &str, parsed: &str) -> Option<String> {
         let meaning = |value| {
             let mut draft = Draft::default();
-            (self.apply)(&mut draft, value).map(|()| draft)
+            (self.apply)(&mut draft, value).ok().map(|()| draft)
         };
-        (!self.hidden && !parsed.is_empty() && meaning(typed) != meaning(parsed)).then(|| {
-            let shown: String = typed.chars().take(SHOWN_MAX).flat_map(char::escape_default).collect();
-            format!("{}: without quotes, PHP reads {shown} as {parsed}", self.name)
-        })
+        let is_misread = !self.hidden && !parsed.is_empty() && meaning(typed) != meaning(parsed);
+        is_misread.then(|| format!("{}: without quotes, PHP reads {} as {parsed}", self.name, shown(typed)))
     }
 
     /// The warning about an invalid value: its [`fault`](Self::fault), the cause, and what happens instead.
-    fn complaint(&self, value: &str) -> String {
-        let cause = self.measure.and_then(|measure| measure.read(value).err());
+    fn complaint(&self, value: &str, cause: Cause) -> String {
         let fault = self.fault(value) + &cause.map_or(String::new(), |cause| format!(": {cause}"));
         match self.default {
             _ if self.hidden => format!("{fault}; no cluster is started"),
@@ -106,6 +115,8 @@ pub struct Draft {
     config: Config,
     bind: Option<HostPort>,
     advertise: Option<HostPort>,
+    /// `None`: it is not set.
+    timeout_ms: Option<u64>,
     /// `None`: the value is invalid.
     secret: Option<Keyring>,
     /// `None`: the value is invalid. `Some(None)`: it is not set.
@@ -115,8 +126,15 @@ pub struct Draft {
 
 impl Default for Draft {
     fn default() -> Self {
-        let (secret, secret_file) = (Some(Keyring::new()), Some(None));
-        Self { config: Config::default(), bind: None, advertise: None, secret, secret_file, weak_secret: None }
+        Self {
+            config: Config::default(),
+            bind: None,
+            advertise: None,
+            timeout_ms: None,
+            secret: Some(Keyring::new()),
+            secret_file: Some(None),
+            weak_secret: None,
+        }
     }
 }
 
@@ -137,9 +155,18 @@ impl Draft {
 }
 
 /// Builds a table of settings with a common name prefix.
+///
+/// A row has name, default, meaning, allowed values and `FIELD = PARSED`. `PARSED` reads the text in the variable that
+/// follows the prefix, and its result implements the trait `Parsed`.
 #[macro_export]
 macro_rules! settings {
-    ($prefix:literal: $($name:literal $(in $measure:ident)?, $default:literal, $meaning:literal, $allowed:literal, $apply:expr;)*) => {
+    (
+        $prefix:literal, $value:ident:
+        $(
+            $name:literal $(in $measure:ident)?, $default:literal, $meaning:literal, $allowed:literal,
+            $($field:ident).+ = $parsed:expr;
+        )*
+    ) => {
         [$($crate::config::settings::Setting {
             name: concat!($prefix, $name),
             default: $default,
@@ -147,106 +174,105 @@ macro_rules! settings {
             allowed: $allowed,
             measure: [$(Some($measure),)? None][0],
             hidden: false,
-            apply: $apply,
+            apply: |draft, $value| $crate::config::settings::Parsed::store($parsed, &mut draft.$($field).+),
         }),*]
     };
 }
 
-/// Stores a parsed value, if parsing succeeded.
-pub fn put<T>(slot: &mut T, value: Option<T>) -> Option<()> {
-    *slot = value?;
-    Some(())
+/// The result of a parser, for a field of type `T`.
+pub trait Parsed<T> {
+    /// Puts the value into `field`. Error: it is invalid. An `Option` or a `Result` then leaves the field as it is.
+    fn store(self, field: &mut T) -> Result<(), Cause>;
 }
 
-/// An address that may be left out.
-fn optional(value: &str, parser: fn(&str) -> Option<HostPort>) -> Option<Option<HostPort>> {
-    if value.is_empty() { Some(None) } else { parser(value).map(Some) }
+impl<T, E: Into<Cause>> Parsed<T> for Result<T, E> {
+    fn store(self, field: &mut T) -> Result<(), Cause> {
+        *field = self.map_err(E::into)?;
+        Ok(())
+    }
 }
 
-/// All settings except the log level and the two for secrets, which [`all`] adds.
-static PLAIN: [Setting; 32] = settings! { "ephpm_kv.":
+impl<T> Parsed<T> for Option<T> {
+    fn store(self, field: &mut T) -> Result<(), Cause> {
+        self.ok_or(Cause::None).store(field)
+    }
+}
+
+fn failover_after(value: &str) -> Result<u64, Cause> {
+    let seconds = Seconds.within(value, 0..=86_400)?;
+    if (1..5).contains(&seconds) { Err(None) } else { Ok(seconds) }
+}
+
+/// All settings except the two for secrets, which [`all`] adds.
+static PLAIN: [Setting; 33] = settings! { "ephpm_kv.", value:
     "enabled", "1", "whether the extension does anything", "1 or 0",
-        |draft, value| put(&mut draft.config.enabled, parse::switch(value));
+        config.enabled = parse::switch(value);
     "memory" in Bytes, "64M", "size of the host segment", "4M to 64G",
-        |draft, value| put(&mut draft.config.memory, Bytes.within(value, 4 << 20..=64 << 30));
+        config.memory = Bytes.within(value, 4 << 20..=64 << 30);
     "bind", "", "address of the node, UDP and TCP; without a port, 7400; empty for no cluster", "host:port or empty",
-        |draft, value| put(&mut draft.bind, optional(value, parse::host_port));
+        bind = parse::optional(value, parse::host_port);
     "advertise", "", "address that peers dial; empty for the one of bind", "host:port without wildcard, or empty",
-        |draft, value| put(&mut draft.advertise, optional(value, parse::dialable));
+        advertise = parse::optional(value, parse::dialable);
     "join", "", "list of seed nodes; without a port, that of bind", "host:port,host:port... or empty",
-        |draft, value| put(&mut draft.config.join, parse::seeds(value));
+        config.join = parse::seeds(value);
     "join_wait_ms" in Ms, "2000", "how long the first calls wait for the cluster, in milliseconds from the node's start", "0 to 60000",
-        |draft, value| put(&mut draft.config.join_wait_ms, Ms.within(value, 0..=60_000));
+        config.join_wait_ms = Ms.within(value, 0..=60_000);
     "two_host_failover", "0", "whether each of two hosts takes over when the other is silent, also over a cut link", "1 or 0",
-        |draft, value| put(&mut draft.config.two_host_failover, parse::switch(value));
+        config.two_host_failover = parse::switch(value);
     "failover_after" in Seconds, "0", "seconds after which the survivors go on without a majority, also over a cut link; 0: never", "0, or 5 to 86400",
-        |draft, value| put(&mut draft.config.failover_after_s, Seconds.within(value, 0..=86_400).filter(|s| !(1..5).contains(s)));
+        config.failover_after_s = failover_after(value);
     "node_id", "", "stable identity of this host; empty for host name and port",
         "1 to 64 printable ASCII characters without spaces, or empty",
-        |draft, value| {
-            let id = if value.is_empty() { Some(String::new()) } else { parse::id(value) };
-            put(&mut draft.config.node_id, id)
-        };
+        config.node_id = parse::id_or_empty(value);
     "zone", "", "what this host fails together with: a zone, a rack or a machine",
         "1 to 64 printable ASCII characters without spaces, or empty",
-        |draft, value| put(&mut draft.config.zone, if value.is_empty() { Some(String::new()) } else { parse::id(value) });
+        config.zone = parse::id_or_empty(value);
     "cluster_id", "ephpm", "nodes of other clusters are ignored", "1 to 64 printable ASCII characters without spaces",
-        |draft, value| put(&mut draft.config.cluster_id, parse::id(value));
+        config.cluster_id = parse::id(value);
     "insecure", "0", "allows a cluster beyond loopback without a secret", "1 or 0",
-        |draft, value| put(&mut draft.config.insecure, parse::switch(value));
+        config.insecure = parse::switch(value);
     "role", "auto", "whether this node owns keys", "auto, member or client",
-        |draft, value| put(&mut draft.config.role, Role::of(parse::word(value)));
+        config.role = Role::of(parse::word(value));
     "runtime", "auto", "where the node runs", "auto, thread or process",
-        |draft, value| put(&mut draft.config.runtime, Runtime::of(parse::word(value)));
+        config.runtime = Runtime::of(parse::word(value));
     "timeout_ms" in Ms, "50", "deadline of one remote operation in milliseconds; unless it is set, it grows with the measured delays, up to 1000", "1 to 60000",
-        |draft, value| {
-            draft.config.timeout_ms = Ms.within(value, 1..=60_000)?;
-            put(&mut draft.config.timeout_max_ms, Some(draft.config.timeout_ms))
-        };
+        timeout_ms = Ms.within(value, 1..=60_000).map(Some);
     "conditional_timeout_ms" in Ms, "1000", "deadline of a lock or a conditional write in milliseconds, so that a slow owner does not refuse a free lock; never shorter than `timeout_ms`", "1 to 60000",
-        |draft, value| put(&mut draft.config.conditional_timeout_ms, Ms.within(value, 1..=60_000));
+        config.conditional_timeout_ms = Ms.within(value, 1..=60_000);
     "gossip_interval_ms" in Ms, "100", "time between two gossip rounds in milliseconds", "20 to 10000",
-        |draft, value| put(&mut draft.config.gossip_interval_ms, Ms.within(value, 20..=10_000));
+        config.gossip_interval_ms = Ms.within(value, 20..=10_000);
     "replicate_ms" in Ms, "10", "time between two batches of changes to a peer in milliseconds; `ephpm_kv_incr_async()` sends as often", "1 to 1000",
-        |draft, value| put(&mut draft.config.replicate_ms, Ms.within(value, 1..=1000));
+        config.replicate_ms = Ms.within(value, 1..=1000);
     "replicas", "2", "copies of large values", "0 to 16",
-        |draft, value| put(&mut draft.config.replicas, parse::integer(value, 0..=16).map(|n| n as u32));
+        config.replicas = parse::integer(value, 0..=16);
     "copy_all_max", "auto", "up to this many members every one holds every small entry; `auto` is any number", "auto, or 1 to 256",
-        |draft, value| put(&mut draft.config.copy_all_max, parse::copy_all_max(value));
+        config.copy_all_max = parse::copy_all_max(value);
     "small_value_max" in Bytes, "512", "longest value that counts as small, in bytes", "32 to 64K",
-        |draft, value| put(&mut draft.config.small_value_max, Bytes.within(value, 32..=65_536).map(|n| n as u32));
+        config.small_value_max = Bytes.within(value, 32..=65_536);
     "value_max" in Bytes, "1M", "longest value, in bytes", "1K to 16M",
-        |draft, value| put(&mut draft.config.value_max, Bytes.within(value, 1 << 10..=LARGEST_VALUE.into()).map(|n| n as u32));
+        config.value_max = Bytes.within(value, 1 << 10..=LARGEST_VALUE);
     "sweep_interval" in Seconds, "10", "time in which all expired entries are found, in seconds", "1 to 3600",
-        |draft, value| put(&mut draft.config.sweep_interval_s, Seconds.within(value, 1..=3600));
+        config.sweep_interval_s = Seconds.within(value, 1..=3600);
     "socket", "auto", "where the processes of this host meet", "auto, off, @name or an absolute path of at most 107 bytes",
-        |draft, value| put(&mut draft.config.socket, parse::socket(value));
+        config.socket = parse::socket(value);
     "snapshot", "auto", "file that keeps the keys over a stop", "auto, off or the absolute path of a file",
-        |draft, value| put(&mut draft.config.snapshot, parse::snapshot(value));
+        config.snapshot = parse::snapshot(value);
     "snapshot_interval" in Seconds, "60", "time between two snapshots, in seconds; 0 for one at the stop only", "0 to 86400",
-        |draft, value| put(&mut draft.config.snapshot_interval_s, Seconds.within(value, 0..=86_400));
+        config.snapshot_interval_s = Seconds.within(value, 0..=86_400);
     "leave_timeout_ms" in Ms, "2000", "how long a stop waits for an orderly leave, in milliseconds", "0 to 60000",
-        |draft, value| put(&mut draft.config.leave_timeout_ms, Ms.within(value, 0..=60_000));
+        config.leave_timeout_ms = Ms.within(value, 0..=60_000);
     "namespace", "", "prefix of all keys", "at most 64 bytes",
-        |draft, value| put(&mut draft.config.namespace, parse::namespace(value));
+        config.namespace = parse::namespace(value);
     "session_lock_ttl" in Seconds, "30", "how long a request has a session for itself at the most, in seconds; 0 for no lock", "0 to 86400",
-        |draft, value| put(&mut draft.config.session_lock_ttl_s, Seconds.within(value, 0..=86_400));
+        config.session_lock_ttl_s = Seconds.within(value, 0..=86_400);
     "session_lock_wait" in Seconds, "10", "how long a request waits for a session that another has open, in seconds", "0 to 3600",
-        |draft, value| put(&mut draft.config.session_lock_wait_s, Seconds.within(value, 0..=3_600));
+        config.session_lock_wait_s = Seconds.within(value, 0..=3_600);
     "session_read_renews", "1", "whether a request with `read_and_close` keeps its session alive", "1 or 0",
-        |draft, value| put(&mut draft.config.session_read_renews, parse::switch(value));
+        config.session_read_renews = parse::switch(value);
     "log", "stderr", "where the node logs", "stderr, syslog or an absolute path",
-        |draft, value| put(&mut draft.config.log, parse::log(value));
-};
-
-static LOG_LEVEL: Setting = Setting {
-    name: "ephpm_kv.log_level",
-    default: "warn",
-    meaning: "least severe message that is logged",
-    allowed: "error, warn, info, debug or trace",
-    measure: None,
-    hidden: false,
-    apply: |draft, value| put(&mut draft.config.log_level, parse::log_level(value)),
+        config.log = parse::log(value);
+    "log_level", "warn", "least severe message that is logged", "error, warn, info, debug or trace",
+        config.log_level = parse::log_level(value);
 };
 
 static SECRET: Setting = Setting {
@@ -259,7 +285,7 @@ static SECRET: Setting = Setting {
     apply: |draft, value| {
         draft.secret = secret::keys(value);
         draft.weak_secret = secret::weakness(value).map(|why| format!("ephpm_kv.secret: {why}"));
-        draft.secret.as_ref().map(|_| ())
+        draft.secret.as_ref().map(|_| ()).ok_or(None)
     },
 };
 
@@ -271,8 +297,8 @@ static SECRET_FILE: Setting = Setting {
     measure: None,
     hidden: true,
     apply: |draft, value| {
-        draft.secret_file = parse::secret_file(value);
-        draft.secret_file.as_ref().map(|_| ())
+        draft.secret_file = parse::optional(value, parse::absolute);
+        draft.secret_file.as_ref().map(|_| ()).ok_or(None)
     },
 };
 
@@ -280,7 +306,7 @@ const _: () = assert!(SECRETS_MAX == 4, "as the table says");
 
 /// All settings, in the order of the documentation.
 pub fn all() -> impl Iterator<Item = &'static Setting> {
-    PLAIN.iter().chain([&LOG_LEVEL, &SECRET, &SECRET_FILE])
+    PLAIN.iter().chain([&SECRET, &SECRET_FILE])
 }
 
 /// Builds the settings and the keys of the secrets. `get` returns the text of an entry by its full name, or `None` if
@@ -289,14 +315,16 @@ pub fn all() -> impl Iterator<Item = &'static Setting> {
 /// An invalid value counts as not set, but an invalid secret, `bind` or `join` stops the cluster from starting.
 /// `network` resolves addresses. If the cluster must not start, [`Config::refusal`] has the reason.
 pub fn read(get: impl Fn(&str) -> Option<String>, network: &dyn Network) -> Reading {
-    let (mut draft, mut mistake, mut complaints) = (Draft::default(), None, Vec::new());
+    let mut draft = Draft::default();
+    let mut mistake = None;
+    let mut complaints = Vec::new();
     for setting in all() {
         if let Some(mut value) = get(setting.name) {
-            // A parser that returns None has left the default in place.
+            // A parser that fails has left the default in place.
             match (setting.apply)(&mut draft, &value) {
-                Some(()) => {}
-                None if setting.defines_cluster() => _ = mistake.get_or_insert_with(|| setting.fault(&value)),
-                None => complaints.push(setting.complaint(&value)),
+                Ok(()) => {}
+                Err(_) if setting.defines_cluster() => _ = mistake.get_or_insert_with(|| setting.fault(&value)),
+                Err(cause) => complaints.push(setting.complaint(&value, cause)),
             }
             if setting.hidden {
                 value.zeroize();
@@ -304,7 +332,12 @@ pub fn read(get: impl Fn(&str) -> Option<String>, network: &dyn Network) -> Read
         }
     }
     let keyring = draft.keyring();
-    let Draft { mut config, mut bind, mut advertise, weak_secret, .. } = draft;
+    let Draft { mut config, mut bind, mut advertise, timeout_ms, weak_secret, .. } = draft;
+    // A timeout that is set does not grow.
+    if let Some(ms) = timeout_ms {
+        config.timeout_ms = ms;
+        config.timeout_max_ms = ms;
+    }
     let port = bind.as_ref().map(|bind| bind.port).filter(|port| *port != 0).unwrap_or(DEFAULT_PORT);
     bind.iter_mut()
         .chain(&mut advertise)
@@ -391,7 +424,7 @@ mod tests {
         }
         let both = [("ephpm_kv.bind", "127.0.0.1:7"), ("ephpm_kv.secret", "a"), ("ephpm_kv.secret_file", "/nowhere")];
         assert!(from(&both).refusal.unwrap().contains("both set"));
-        assert!(!SECRET.complaint("hush,,hush").contains("hush"));
+        assert!(!SECRET.complaint("hush,,hush", None).contains("hush"));
     }
 
     #[test]
