@@ -68,10 +68,6 @@ fn write_entries(
 ) -> io::Result<()> {
     let (mut encoder, mut block, mut entries, mut ranks) = (Encoder::new(out)?, Vec::new(), Vec::new(), Vec::new());
     append(&mut block, header);
-    append(&mut block, &header.lineage);
-    append(&mut block, &header.tombstones_ms);
-    append(&mut block, &header.separation);
-    append(&mut block, &(header.aged_to, header.timeline, &header.origins_apart, header.has_confirmed));
     encoder.block(&block)?;
     let (mut cursor, mut attempts) = (Some(0), 0);
     let (mut epochs, mut series) = (Vec::new(), Vec::new());
@@ -161,7 +157,6 @@ fn separation_of(segment: &Segment, clock: &Clock) -> Separation {
 /// Loads a snapshot into a store that no other thread uses. It checks the whole file first, so only a disk that fails
 /// later leaves a part in the store. If the process is killed, another one can repeat the call.
 pub fn load(store: &Store, config: &Config, mut input: impl Read + Seek) -> Result<Loaded, LoadError> {
-    input.rewind()?;
     let (decoder, header) = Decoder::open(&mut input)?;
     // A standalone host may bring its keys into any cluster.
     if header.cluster_id != config.cluster_id && (header.clustered || !store.options().clustered) {
@@ -194,7 +189,6 @@ pub fn load(store: &Store, config: &Config, mut input: impl Read + Seek) -> Resu
     // If memory is short, the entries that a full store would evict are left out first.
     let imported =
         [false, true].into_iter().filter(|evictable| passes[usize::from(*evictable)]).try_for_each(|evictable| {
-            input.rewind()?;
             let (decoder, _) = Decoder::open(&mut input)?;
             decoder
                 .entries(|entry| live += u64::from(entry.is_evictable() == evictable && store.import(entry, &source)))
@@ -209,9 +203,8 @@ pub fn load(store: &Store, config: &Config, mut input: impl Read + Seek) -> Resu
 
 /// Corrects the TTLs of the snapshot that [`load`] has read from `input`, for a wall clock that was ahead by `ahead_ms`.
 /// Keys that were written since stay as they are. Errors (some may be corrected): the file is damaged, or is another one.
-pub fn correct_age(store: &Store, mut input: impl Read + Seek, ahead_ms: i64) -> Result<(), LoadError> {
-    input.rewind()?;
-    let (decoder, header) = Decoder::open(&mut input)?;
+pub fn correct_age(store: &Store, input: impl Read + Seek, ahead_ms: i64) -> Result<(), LoadError> {
+    let (decoder, header) = Decoder::open(input)?;
     let (segment, clock) = (store.segment(), store.clock());
     let age = segment.age(clock).filter(|_| segment.has_loaded(header.stamp));
     let age = age.ok_or_else(|| io::Error::other("it is not the one that was loaded"))?;

@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use rustix::process::Pid;
 
+use crate::config::testing_number;
 use crate::signals::with_signals_blocked;
 
 /// A disk hangs if one call takes this long. A sync on a busy disk can take some seconds.
@@ -32,7 +33,7 @@ type Call = Box<dyn FnOnce() -> Answer + Send>;
 #[derive(Clone, Debug)]
 pub(super) struct Disk(Arc<State>);
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct State {
     patience: Duration,
     is_hurried: AtomicBool,
@@ -79,15 +80,8 @@ pub fn patiently<T>(load: impl FnOnce() -> T) -> T {
 
 impl Disk {
     pub(super) fn new() -> Self {
-        #[cfg(feature = "testing")]
-        if let Some(ms) = std::env::var("EPHPM_KV_TEST_DISK_MS").ok().and_then(|text| text.parse().ok()) {
-            return Self::with_patience(Duration::from_millis(ms));
-        }
-        Self::with_patience(PATIENCE)
-    }
-
-    fn with_patience(patience: Duration) -> Self {
-        Self(Arc::new(State { patience, is_hurried: AtomicBool::new(false), hangs_in: AtomicU32::new(0) }))
+        let patience = testing_number("EPHPM_KV_TEST_DISK_MS").map_or(PATIENCE, Duration::from_millis);
+        Self(Arc::new(State { patience, ..State::default() }))
     }
 
     /// Shortens the patience during `work`, also for the calls that are under way.

@@ -8,7 +8,7 @@
 //! 0.4.0 the [`Separation`].
 
 use std::collections::BTreeSet;
-use std::io::{self, Read, Write};
+use std::io::{self, Read, Seek, Write};
 
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -28,6 +28,8 @@ pub(super) const EPOCHS: &[u8] = b"epochs";
 pub(super) const RANKS: &[u8] = b"ranks";
 
 /// The facts of a snapshot besides its entries. Those about the cluster are explained in `segment::position`.
+///
+/// The fields are written in this order. Earlier releases wrote fewer, so [`Decoder::open`] reads the last ones itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Header {
     pub cluster_id: String,
@@ -47,22 +49,22 @@ pub(super) struct Header {
     pub leased_at: Stamp,
     pub predecessors: Vec<u64>,
     pub voters: BTreeSet<String>,
-    #[serde(skip)]
+    #[serde(skip_deserializing)]
     pub lineage: Lineage,
-    #[serde(skip)]
+    #[serde(skip_deserializing)]
     pub tombstones_ms: u64,
-    #[serde(skip)]
+    #[serde(skip_deserializing)]
     pub separation: Separation,
     /// See [`crate::segment::stamps::Age`]. A file without them has its stamp and 0 here.
-    #[serde(skip)]
+    #[serde(skip_deserializing)]
     pub aged_to: Stamp,
-    #[serde(skip)]
+    #[serde(skip_deserializing)]
     pub timeline: u32,
     /// See [`crate::segment::Segment::origins_apart`].
-    #[serde(skip)]
+    #[serde(skip_deserializing)]
     pub origins_apart: Vec<u64>,
     /// See [`crate::store::Source::has_confirmed`].
-    #[serde(skip)]
+    #[serde(skip_deserializing)]
     pub has_confirmed: bool,
 }
 
@@ -126,9 +128,10 @@ pub(super) struct Decoder<R> {
     bytes: Vec<u8>,
 }
 
-impl<R: Read> Decoder<R> {
-    /// Reads up to the first entry.
-    pub fn open(input: R) -> Result<(Self, Header), LoadError> {
+impl<R: Read + Seek> Decoder<R> {
+    /// Reads from the start of `input` up to the first entry.
+    pub fn open(mut input: R) -> Result<(Self, Header), LoadError> {
+        input.rewind()?;
         let mut decoder = Self { input, position: 0, checksum: 0, bytes: Vec::new() };
         let magic = decoder.fill(MAGIC.len());
         if !MAGIC.starts_with(&decoder.bytes) {

@@ -59,6 +59,10 @@ impl Snapshots {
         &self.store.annex().snapshot
     }
 
+    fn count_failure(&self) {
+        self.status().failures.fetch_add(1, Relaxed);
+    }
+
     fn path_hash(&self) -> u64 {
         xxhash_rust::xxh3::xxh3_64(self.file.path().as_os_str().as_encoded_bytes())
     }
@@ -120,7 +124,7 @@ impl Snapshots {
         let (file, now_ms) = (self.file.path().display(), self.store.clock().wall_ms());
         if !self.file.keep_lock(self.store.origin()) {
             tracing::error!(%file, "another server uses this snapshot file (ephpm_kv.snapshot): starting empty and writing none");
-            self.status().failures.fetch_add(1, Relaxed);
+            self.count_failure();
             return self.refuse("another server uses this file");
         }
         let Some(loaded) = self.read() else { return };
@@ -147,7 +151,7 @@ impl Snapshots {
 
     /// Keeps the file for inspection, and says where.
     fn set_aside(&self) -> String {
-        self.status().failures.fetch_add(1, Relaxed);
+        self.count_failure();
         self.file.set_aside(self.store.clock().wall_ms()).map(|path| path.display().to_string()).unwrap_or_else(|_| {
             self.refuse("the file could be neither loaded nor renamed");
             "in place, so no snapshot is written until a restart".to_owned()
@@ -193,7 +197,7 @@ impl Snapshots {
             self.status().wanted.store(1, Relaxed);
             tracing::info!(target: NOTICE, %file, "the reload does not wait for the disk: the next node writes the snapshot");
         } else {
-            self.status().failures.fetch_add(1, Relaxed);
+            self.count_failure();
             tracing::error!(%file, "the disk does not answer: giving up the last snapshot, and keeping the previous one");
         }
     }
@@ -233,7 +237,7 @@ impl Snapshots {
                 tracing::info!(target: NOTICE, kept = %path.display(), "kept this host's keys in a rejected file")
             }
             Err(error) => {
-                self.status().failures.fetch_add(1, Relaxed);
+                self.count_failure();
                 tracing::error!(file = %self.file.path().display(), "cannot keep this host's keys in a file: {error}");
             }
         }
@@ -271,7 +275,7 @@ impl Snapshots {
             }
             Err((_, error)) => error.to_string(),
         };
-        status.failures.fetch_add(1, Relaxed);
+        self.count_failure();
         if status.error.get() != error {
             status.error.set(&error);
             tracing::error!(file = %self.file.path().display(), "cannot write the snapshot, keeping the previous one: {error}");
