@@ -61,6 +61,11 @@ fn weight(slot_mix: u64, node_hash: u64) -> u64 {
     mix(node_hash ^ slot_mix)
 }
 
+/// Each node id with its hash.
+fn hashed<S: AsRef<str>>(node_ids: &[S]) -> Vec<(String, u64)> {
+    node_ids.iter().map(S::as_ref).map(|id| (id.to_owned(), xxh3_64(id.as_bytes()))).collect()
+}
+
 /// The sort key of a node id with its hash.
 fn rank(slot_mix: u64, (node_id, hash): &(String, u64)) -> (Reverse<u64>, &str) {
     (Reverse(weight(slot_mix, *hash)), node_id)
@@ -83,11 +88,6 @@ pub fn order(slot: u16, members: &[&str]) -> Vec<usize> {
     order.into_iter().map(|(_, _, index)| index).collect()
 }
 
-/// The up to `n` members after the owner in [`order`], as indices into `members`.
-pub fn replicas(slot: u16, members: &[&str], n: usize) -> Vec<usize> {
-    order(slot, members).into_iter().skip(1).take(n).collect()
-}
-
 /// Computes the order of a set of members for a slot on demand.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Order {
@@ -100,8 +100,7 @@ pub struct Order {
 impl Order {
     /// Hashes the node ids, which must be unique.
     pub fn new<S: AsRef<str>>(members: &[S]) -> Self {
-        let hashed = |id: &S| (id.as_ref().to_owned(), xxh3_64(id.as_ref().as_bytes()));
-        Self { members: members.iter().map(hashed).collect(), zones: Vec::new() }
+        Self { members: hashed(members), zones: Vec::new() }
     }
 
     /// Like [`Self::new`], with the zone of each member.
@@ -205,11 +204,8 @@ impl Placement {
 
     /// The same as [`Self::compute`], but an owner that stays is compared only with the new members.
     pub fn with_members<S: AsRef<str>>(&self, members: &[S]) -> Self {
-        let members: Vec<(String, u64)> = members
-            .iter()
-            .take(usize::from(u16::MAX))
-            .map(|id| (id.as_ref().to_owned(), xxh3_64(id.as_ref().as_bytes())))
-            .collect();
+        let mut members = hashed(members);
+        members.truncate(u16::MAX.into());
         // Only equal hashes give equal weights, and then the smaller node id always wins.
         let can_win = |(id, hash): &(String, u64)| !members.iter().any(|other| other.1 == *hash && other.0 < *id);
         let all: Vec<(u16, u64)> =
@@ -243,29 +239,31 @@ impl Placement {
     pub fn owner(&self, slot: u16) -> Option<u16> {
         self.owners.get(usize::from(slot)).copied()
     }
-
-    /// Node id of the member that should own `slot`; `None` when there are no members.
-    pub fn owner_id(&self, slot: u16) -> Option<&str> {
-        self.owner(slot).map(|index| self.members[usize::from(index)].0.as_str())
-    }
-
-    /// Indices of the owner of each slot; 16,384 of them, or none without members.
-    pub fn owners(&self) -> &[u16] {
-        &self.owners
-    }
-
-    /// The up to `n` members after the owner of `slot`, in order. About 20 ns a member.
-    pub fn replicas(&self, slot: u16, n: usize) -> Vec<u16> {
-        let mix = slot_mix(slot);
-        let mut order: Vec<_> = self.members.iter().map(|member| rank(mix, member)).zip(0..=u16::MAX).collect();
-        order.sort_unstable();
-        order.into_iter().skip(1).take(n).map(|(_, index)| index).collect()
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// The up to `n` members after the owner in [`order`], as indices into `members`.
+    fn replicas(slot: u16, members: &[&str], n: usize) -> Vec<usize> {
+        order(slot, members).into_iter().skip(1).take(n).collect()
+    }
+
+    impl Placement {
+        /// Node id of the member that should own `slot`; `None` when there are no members.
+        fn owner_id(&self, slot: u16) -> Option<&str> {
+            self.owner(slot).map(|index| self.members[usize::from(index)].0.as_str())
+        }
+
+        /// The up to `n` members after the owner of `slot`, in order. About 20 ns a member.
+        fn replicas(&self, slot: u16, n: usize) -> Vec<u16> {
+            let mix = slot_mix(slot);
+            let mut order: Vec<_> = self.members.iter().map(|member| rank(mix, member)).zip(0..=u16::MAX).collect();
+            order.sort_unstable();
+            order.into_iter().skip(1).take(n).map(|(_, index)| index).collect()
+        }
+    }
 
     #[test]
     fn a_changed_placement_equals_a_computed_one() {
@@ -376,7 +374,7 @@ mod tests {
             assert_eq!(after, replicas(slot, &members, 2));
             assert_eq!(after, order[1..3]);
         }
-        assert_eq!(placement.owners().len(), SLOTS);
+        assert_eq!(placement.owners.len(), SLOTS);
     }
 
     #[test]
