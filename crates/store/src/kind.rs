@@ -6,7 +6,8 @@ use crate::named_enum;
 pub const MARKER_LEN_MAX: usize = 256;
 
 named_enum! {
-    /// What a key is used for. It decides what gives way when memory is full. Snapshots and the protocol have its number.
+    /// What a key is used for. It decides what gives way when memory is full.
+    /// Snapshots and the protocol have its number.
     #[repr(u8)]
     #[derive(PartialOrd, Ord)]
     pub enum Kind {

@@ -124,6 +124,18 @@ pub fn all_or_none<E>(
 /// The state to store: its bytes, and its TTL in milliseconds.
 pub type StoredState = (Vec<u8>, u64);
 
+/// The stored state of one policy and window, and its remaining TTL in milliseconds. `None`: there is none.
+pub type Held<'a> = Option<(&'a [u8], u64)>;
+
+/// A decision, and the new state; `None`: unchanged.
+pub type Weighed = (Decision, Option<StoredState>);
+
+/// Multiplies without overflow.
+#[inline]
+fn product(one: u64, other: u64) -> u128 {
+    u128::from(one) * u128::from(other)
+}
+
 /// `(amount - by) / of`, rounded up and saturating.
 fn parts_over(amount: u128, by: u128, of: u64) -> u64 {
     u64::try_from(amount.saturating_sub(by).div_ceil(of.into())).unwrap_or(u64::MAX)
@@ -175,9 +187,8 @@ impl Rule {
         (Decision { allowed: true, remaining, reset_ms, retry_ms: 0 }, delta)
     }
 
-    /// Decides by the rule's policy. `held` is the stored state of this policy and window, and its remaining TTL. Also
-    /// returns the new state; `None`: unchanged.
-    pub fn weigh(&self, hit: Hit, held: Option<(&[u8], u64)>) -> (Decision, Option<StoredState>) {
+    /// Decides by the rule's policy.
+    pub fn weigh(&self, hit: Hit, held: Held) -> Weighed {
         match self.policy {
             Policy::Fixed | Policy::Allowance => self.decide_fixed(hit, held),
             Policy::Sliding => self.decide_sliding(hit, held),
@@ -186,21 +197,22 @@ impl Rule {
     }
 
     /// A fixed window beside other rules. Alone it is a counter.
-    fn decide_fixed(&self, hit: Hit, held: Option<(&[u8], u64)>) -> (Decision, Option<StoredState>) {
+    fn decide_fixed(&self, hit: Hit, held: Held) -> Weighed {
         let count = held.and_then(|(bytes, _)| decode(FIXED, bytes)).map_or(0, |[_, count, _]| count.min(LIMIT_MAX));
         let (decision, delta) = self.count(hit, count as i64, held.map(|(_, left_ms)| left_ms));
         let state = || encode(FIXED, [self.window_ms, count.saturating_add_signed(delta), 0]);
         (decision, (delta != 0).then(|| (state(), decision.reset_ms)))
     }
 
-    fn decide_sliding(&self, hit: Hit, held: Option<(&[u8], u64)>) -> (Decision, Option<StoredState>) {
+    fn decide_sliding(&self, hit: Hit, held: Held) -> Weighed {
         let Self { limit, window_ms: window, .. } = *self;
         let mut now = Buckets::of(held, window).unwrap_or_default();
         // In units of `1 / window_ms` hits.
         let used = now.used(window);
-        let (whole, cost) = (u128::from(limit) * u128::from(window), hit.cost.max(0) as u64);
+        let whole = product(limit, window);
+        let cost = hit.cost.max(0) as u64;
         let free = |used: u128| (whole.saturating_sub(used) / u128::from(window)) as u64;
-        if cost > 0 && used + u128::from(cost) * u128::from(window) > whole {
+        if cost > 0 && used + product(cost, window) > whole {
             let retry = || now.until(window, limit - cost);
             return (self.refuse(hit, free(used), now.gone_in(window), retry), None);
         }
@@ -208,7 +220,7 @@ impl Rule {
             let back = hit.cost.min(0).unsigned_abs();
             now.previous -= back.saturating_sub(now.current).min(now.previous);
             now.current = now.current.saturating_sub(back) + cost;
-            Some((now.encode(window), 2 * window - now.elapsed_ms))
+            Some((encode(SLIDING, [window, now.current, now.previous]), 2 * window - now.elapsed_ms))
         } else {
             None
         };
@@ -218,33 +230,34 @@ impl Rule {
 
     /// GCRA as a leaky bucket. A hit adds `window_ms` units, `limit` units drain per millisecond, and the bucket holds
     /// `limit` hits.
-    fn decide_gcra(&self, hit: Hit, held: Option<(&[u8], u64)>) -> (Decision, Option<StoredState>) {
-        let (limit, window) = (self.limit, u128::from(self.window_ms));
-        let (whole, cost) = (u128::from(limit) * window, u128::from(hit.cost.max(0) as u64) * window);
+    fn decide_gcra(&self, hit: Hit, held: Held) -> Weighed {
+        let Self { limit, window_ms: window, .. } = *self;
+        let whole = product(limit, window);
+        let cost = product(hit.cost.max(0) as u64, window);
         let (owed, same_rule) = owed(held, self);
         let mut owed = owed.min(whole);
-        let free = |owed: u128| (whole - owed) / window;
+        let free = |owed: u128| ((whole - owed) / u128::from(window)) as u64;
         if cost > 0 && owed + cost > whole {
             let retry = || parts_over(owed + cost, whole, limit);
-            let decision = self.refuse(hit, free(owed) as u64, parts_over(owed, 0, limit), retry);
+            let decision = self.refuse(hit, free(owed), parts_over(owed, 0, limit), retry);
             // If the rule has changed, rewrites the state so that it drains at the new rate.
             return (decision, (hit.counts && !same_rule).then(|| self.gcra_state(owed)));
         }
         let changes = hit.counts && (cost > 0 || hit.cost < 0 && owed > 0);
         if changes {
-            owed = (owed + cost).saturating_sub(u128::from(hit.cost.min(0).unsigned_abs()) * window);
+            owed = (owed + cost).saturating_sub(product(hit.cost.min(0).unsigned_abs(), window));
         }
         let decision =
-            Decision { allowed: true, remaining: free(owed) as u64, reset_ms: parts_over(owed, 0, limit), retry_ms: 0 };
+            Decision { allowed: true, remaining: free(owed), reset_ms: parts_over(owed, 0, limit), retry_ms: 0 };
         (decision, changes.then(|| self.gcra_state(owed)))
     }
 
     /// The state of a bucket with the level `owed`, which is cut to its size.
     fn gcra_state(&self, owed: u128) -> StoredState {
-        let owed = owed.min(u128::from(self.limit) * u128::from(self.window_ms));
+        let owed = owed.min(product(self.limit, self.window_ms));
         // A TTL must be at least 1 ms.
         let left_ms = parts_over(owed, 0, self.limit).max(1);
-        let early = u128::from(left_ms) * u128::from(self.limit) - owed;
+        let early = product(left_ms, self.limit) - owed;
         (encode(GCRA, [self.window_ms, self.limit, early as u64]), left_ms)
     }
 }
@@ -278,7 +291,7 @@ struct Buckets {
 
 impl Buckets {
     /// Decodes the state and advances it to now. Ignores a state with another window length.
-    fn of(held: Option<(&[u8], u64)>, window: u64) -> Option<Self> {
+    fn of(held: Held, window: u64) -> Option<Self> {
         let (bytes, left_ms) = held?;
         let [of, current, previous] = decode(SLIDING, bytes)?;
         let [current, previous] = [current, previous].map(|count| count.min(LIMIT_MAX));
@@ -289,12 +302,8 @@ impl Buckets {
         })
     }
 
-    fn encode(&self, window: u64) -> Vec<u8> {
-        encode(SLIDING, [window, self.current, self.previous])
-    }
-
     fn used(&self, window: u64) -> u128 {
-        u128::from(self.previous) * u128::from(window - self.elapsed_ms) + u128::from(self.current) * u128::from(window)
+        product(self.previous, window - self.elapsed_ms) + product(self.current, window)
     }
 
     fn gone_in(&self, window: u64) -> u64 {
@@ -309,7 +318,7 @@ impl Buckets {
     fn until(&self, window: u64, room: u64) -> u64 {
         // The time into the following window at which a window's `count` hits weigh at most `room`.
         let when = |count: u64, room: u64| {
-            window - (u128::from(room) * u128::from(window) / u128::from(count.max(1))).min(window.into()) as u64
+            window - (product(room, window) / u128::from(count.max(1))).min(window.into()) as u64
         };
         match room.checked_sub(self.current) {
             Some(room) => when(self.previous, room).saturating_sub(self.elapsed_ms),
@@ -320,10 +329,10 @@ impl Buckets {
 
 /// Returns the bucket's level in units of `1 / window_ms` hits, and whether this rule wrote the state. The level of
 /// another rule is converted to the same number of hits.
-fn owed(held: Option<(&[u8], u64)>, rule: &Rule) -> (u128, bool) {
+fn owed(held: Held, rule: &Rule) -> (u128, bool) {
     let parts = |(bytes, left_ms): (&[u8], u64)| {
         let [window, limit, early] = decode(GCRA, bytes)?;
-        let owed = (u128::from(left_ms) * u128::from(limit.min(LIMIT_MAX))).saturating_sub(early.into());
+        let owed = product(left_ms, limit.min(LIMIT_MAX)).saturating_sub(early.into());
         if window == rule.window_ms {
             return Some((owed, limit == rule.limit));
         }

@@ -14,7 +14,7 @@ const CLAIMANT_BITS: u32 = 32;
 ///
 /// The term of a state may be [raised](Self::raised). No comparison sees that.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
-#[serde(from = "u64", into = "u64")]
+#[serde(into = "u64")]
 pub struct Term(u64);
 
 /// The bit of a raised term.
@@ -43,12 +43,6 @@ impl Ord for Term {
 impl Hash for Term {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.to_bits().hash(state);
-    }
-}
-
-impl From<u64> for Term {
-    fn from(bits: u64) -> Self {
-        Self(bits)
     }
 }
 

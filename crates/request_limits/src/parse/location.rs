@@ -28,13 +28,9 @@ impl<T: Clone> Own<T> {
         !matches!(self, Self::Unset)
     }
 
-    /// Its value, or else `inherited`. `None`: that is unclear.
-    pub fn or(&self, inherited: Option<T>) -> Option<T> {
-        match self {
-            Self::Unset => inherited,
-            Self::Unclear => None,
-            Self::Is(value) => Some(value.clone()),
-        }
+    /// `None`: it is unset or unclear.
+    pub fn value(&self) -> Option<T> {
+        if let Self::Is(value) = self { Some(value.clone()) } else { None }
     }
 
     fn set(&mut self, value: Typed<T>) -> Typed<()> {

@@ -2,7 +2,7 @@
 
 use kv_store::config::parse;
 pub use kv_store::config::settings::quoted;
-use kv_store::config::units::{Bare, duration_ms};
+use kv_store::config::units::duration_ms;
 use kv_store::ratelimit::{LIMIT_MAX, WINDOW_MS_MAX};
 
 /// A value, or the cause for which it is unclear.
@@ -69,7 +69,7 @@ pub(crate) fn places(text: &str) -> Typed<u64> {
 /// A time in milliseconds. A bare number is seconds.
 pub(crate) fn time(text: &str) -> Typed<u64> {
     // Release 0.3.0 takes `60.`.
-    let ms = duration_ms(text.strip_suffix('.').unwrap_or(text), Bare::Seconds).map_err(|why| why.to_string())?;
+    let ms = duration_ms(text.strip_suffix('.').unwrap_or(text), "s").map_err(|why| why.to_string())?;
     if (1..=WINDOW_MS_MAX).contains(&ms) { Ok(ms) } else { Err("a time is 1 ms to 10 years".into()) }
 }
 

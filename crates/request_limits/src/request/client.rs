@@ -8,7 +8,7 @@ pub use crate::parse::address::{Networks, address};
 use crate::parse::forwarded::{X_FORWARDED_FOR, hops};
 use crate::parse::settings::{Part, RequestLimitSettings};
 use crate::rules::keys::{VALUE_MARK, escape, shortened};
-use crate::variables::Variables;
+use crate::variables::{Variables, has_body};
 
 /// The other end of a connection.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -99,8 +99,7 @@ impl RequestLimitSettings {
         !self.count_preflights
             && given("HTTP_ACCESS_CONTROL_REQUEST_METHOD").is_some()
             && given("REQUEST_METHOD").is_some_and(|method| method == b"OPTIONS")
-            && given("CONTENT_LENGTH").is_none_or(|len| len == b"0")
-            && given("HTTP_TRANSFER_ENCODING").is_none()
+            && !has_body(given)
     }
 
     /// The client as the keys of its limits name it.

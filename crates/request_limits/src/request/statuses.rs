@@ -3,7 +3,7 @@
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 pub use crate::parse::status_ranges::Statuses;
-use crate::variables::Variables;
+use crate::variables::{Variables, has_body};
 
 /// What a client got.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,6 +40,5 @@ pub fn hash_of_request(given: Variables) -> u64 {
 
 /// Whether a request may have a secret in its body or its query.
 pub fn has_input(given: Variables) -> bool {
-    given("CONTENT_LENGTH").is_some_and(|len| len != b"0")
-        || ["HTTP_TRANSFER_ENCODING", "QUERY_STRING"].into_iter().any(|name| given(name).is_some())
+    has_body(given) || given("QUERY_STRING").is_some()
 }

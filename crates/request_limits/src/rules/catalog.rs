@@ -143,10 +143,9 @@ pub(super) fn renewed(
 ) -> Option<(Vec<u8>, u64)> {
     let mut entries = entries(page);
     let mut others = entries.extract_if(.., |it| it.version.name == version.name).collect();
-    let own = lineage::enter(&mut others, used, hosts, unix_ms);
-    let (tags, has_secrets) = (version.tags(Some(&own)), own.has_secrets || version.clients.is_secret);
-    let notes = Notes { labels: version.labels(Some(&own)), sources: own.notes.sources.clone() };
+    let mut own = lineage::enter(&mut others, used, hosts, unix_ms);
+    own.renew(version, unix_ms);
     entries.append(&mut others);
-    entries.push(Entry { version: version.clone(), tags, has_secrets, renewed_ms: unix_ms, notes, ..own });
+    entries.push(own);
     page_of(entries, unix_ms)
 }

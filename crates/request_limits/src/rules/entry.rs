@@ -65,6 +65,15 @@ impl Entry {
         }
     }
 
+    /// Notes that `version` is in use now. It may differ from the entry's version in modes, order and clients.
+    pub fn renew(&mut self, version: &Version, unix_ms: u64) {
+        self.tags = version.tags(Some(self));
+        self.notes.labels = version.labels(Some(self));
+        self.has_secrets |= version.clients.is_secret;
+        self.version = version.clone();
+        self.renewed_ms = unix_ms;
+    }
+
     /// No request has used it after this time.
     pub fn used_until_ms(&self) -> u64 {
         self.renewed_ms.saturating_add(RENEW_MS)

@@ -81,7 +81,7 @@ impl Planner<'_> {
 
     /// A section's option, or else the pool's.
     fn option<T: Clone>(&mut self, own: &Own<T>, entry: &str, value: &T) -> Option<T> {
-        if own.is_set() { own.or(None) } else { self.of_pool(entry, value.clone()) }
+        if own.is_set() { own.value() } else { self.of_pool(entry, value.clone()) }
     }
 
     fn add_pools_rules(&mut self, location: &Section) {
@@ -97,7 +97,7 @@ impl Planner<'_> {
             if location.count_status.is_set() && !section.count_status.is_set() && section.name.is_none() {
                 section.count_status = location.count_status.clone();
                 section.name.clone_from(&location.name);
-                unnamed += &format!(" status={}", location.count_status.or(None).unwrap_or_default());
+                unnamed += &format!(" status={}", location.count_status.value().unwrap_or_default());
             }
             if self.inherited.mode.is_set() && !section.mode.is_set() {
                 section.mode = self.inherited.mode.clone();

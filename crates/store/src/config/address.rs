@@ -1,7 +1,7 @@
 //! Resolves the configured bind and advertise addresses, or explains why the cluster must not start.
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 
 use super::{Config, HostPort};
 
@@ -22,7 +22,19 @@ impl Network for System {
     }
 
     fn addresses(&self) -> Vec<IpAddr> {
-        interface_addresses()
+        let mut list = std::ptr::null_mut();
+        // SAFETY: `list` is a valid out pointer. freeifaddrs below frees the result.
+        if unsafe { libc::getifaddrs(&mut list) } != 0 {
+            return Vec::new();
+        }
+        // SAFETY: getifaddrs made the list. Each link is NULL or a node that lives until freeifaddrs.
+        let interfaces = unsafe { std::iter::successors(list.as_ref(), |it| it.ifa_next.as_ref()) };
+        let usable = interfaces.filter(|it| !it.ifa_addr.is_null() && it.ifa_flags & libc::IFF_UP as u32 != 0);
+        // SAFETY: each pointer is a socket address of this list.
+        let found = usable.filter_map(|it| unsafe { ip_of(it.ifa_addr) }).collect();
+        // SAFETY: `list` came from getifaddrs and nothing refers to it any more.
+        unsafe { libc::freeifaddrs(list) };
+        found
     }
 }
 
@@ -114,29 +126,6 @@ fn reachable(ip: IpAddr) -> bool {
     !ip.is_loopback() && !ip.is_unspecified() && !ip.is_multicast() && !link_local
 }
 
-fn interface_addresses() -> Vec<IpAddr> {
-    let mut list: *mut libc::ifaddrs = std::ptr::null_mut();
-    // SAFETY: `list` is a valid out pointer. freeifaddrs below frees the result.
-    if unsafe { libc::getifaddrs(&mut list) } != 0 {
-        return Vec::new();
-    }
-    let mut found = Vec::new();
-    let mut next = list;
-    while !next.is_null() {
-        // SAFETY: getifaddrs made the list, and `next` is one of its nodes, live until freeifaddrs.
-        let (address, flags) = unsafe { ((*next).ifa_addr, (*next).ifa_flags) };
-        if !address.is_null() && flags & libc::IFF_UP as u32 != 0 {
-            // SAFETY: `address` is a socket address of this list.
-            found.extend(unsafe { ip_of(address) });
-        }
-        // SAFETY: as above.
-        next = unsafe { (*next).ifa_next };
-    }
-    // SAFETY: `list` came from getifaddrs and nothing refers to it any more.
-    unsafe { libc::freeifaddrs(list) };
-    found
-}
-
 /// The IP address in a socket address; `None` for other families.
 ///
 /// # Safety
@@ -146,12 +135,12 @@ unsafe fn ip_of(address: *const libc::sockaddr) -> Option<IpAddr> {
     unsafe {
         match i32::from((*address).sa_family) {
             libc::AF_INET => {
-                let v4 = std::ptr::read_unaligned(address.cast::<libc::sockaddr_in>());
-                Some(IpAddr::V4(Ipv4Addr::from(u32::from_be(v4.sin_addr.s_addr))))
+                let v4 = address.cast::<libc::sockaddr_in>().read_unaligned();
+                Some(v4.sin_addr.s_addr.to_ne_bytes().into())
             }
             libc::AF_INET6 => {
-                let v6 = std::ptr::read_unaligned(address.cast::<libc::sockaddr_in6>());
-                Some(IpAddr::V6(Ipv6Addr::from(v6.sin6_addr.s6_addr)))
+                let v6 = address.cast::<libc::sockaddr_in6>().read_unaligned();
+                Some(v6.sin6_addr.s6_addr.into())
             }
             _ => None,
         }

@@ -2,8 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-use super::parse;
-use super::units::{self, Bare};
+use super::{parse, units};
 
 /// What an entry counts. A number without a unit has this one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,8 +41,8 @@ impl Measure {
         }
         let number = match self {
             Self::Bytes => units::bytes(text),
-            Self::Ms => units::duration_ms(text, Bare::Ms),
-            Self::Seconds => match units::duration_ms(text, Bare::Seconds) {
+            Self::Ms => units::duration_ms(text, "ms"),
+            Self::Seconds => match units::duration_ms(text, "s") {
                 Ok(ms) if !ms.is_multiple_of(1_000) => return Err("it is no whole number of seconds".into()),
                 ms => ms.map(|ms| ms / 1_000),
             },

@@ -36,15 +36,6 @@ pub enum Unclear {
     TooLong,
 }
 
-/// The unit of a duration that is only a number.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Bare {
-    /// Milliseconds.
-    Ms,
-    /// Seconds.
-    Seconds,
-}
-
 /// Splits a text into its first number, the letters after that, and the rest. Both crates below would read `1 5m` as
 /// `15m`.
 fn first_part(text: &str) -> Result<(&str, &str, &str), Unclear> {
@@ -75,10 +66,10 @@ fn duration_of(number: &str, unit: &str) -> Result<Duration, Unclear> {
 }
 
 /// A duration in milliseconds: `90`, `1.5`, `250ms`, `5m`, `1h30m`, `2 days`. A year has 365.25 days.
-pub fn duration_ms(value: &str, bare: Bare) -> Result<u64, Unclear> {
+/// A number alone has `bare_unit`, such as `s`.
+pub fn duration_ms(value: &str, bare_unit: &str) -> Result<u64, Unclear> {
     let (number, unit, mut rest) = first_part(parse::unpadded(value))?;
-    let bare = if bare == Bare::Ms { "ms" } else { "s" };
-    let mut sum = duration_of(number, if unit.is_empty() { bare } else { unit })?;
+    let mut sum = duration_of(number, if unit.is_empty() { bare_unit } else { unit })?;
     while !rest.is_empty() {
         let (number, unit, after) = first_part(rest)?;
         sum = sum.checked_add(duration_of(number, unit)?).ok_or(Unclear::TooLong)?;
@@ -119,9 +110,9 @@ mod tests {
             (&["0.0005", "10us"], Err(Unclear::TooFine)),
             (&["99999999999999999999", "18446744073709551615s 1000ms", "999999999y"], Err(Unclear::TooLong)),
         ] {
-            texts.iter().for_each(|text| assert_eq!(duration_ms(text, Bare::Seconds), ms, "{text}"));
+            texts.iter().for_each(|text| assert_eq!(duration_ms(text, "s"), ms, "{text}"));
         }
-        assert_eq!(["50", "2s"].map(|text| duration_ms(text, Bare::Ms)), [Ok(50), Ok(2_000)]);
+        assert_eq!(["50", "2s"].map(|text| duration_ms(text, "ms")), [Ok(50), Ok(2_000)]);
     }
 
     #[test]

@@ -5,7 +5,9 @@
 
 use std::cmp::Reverse;
 
-use super::{Buckets, Decision, FIXED, GCRA, Hit, Policy, Rule, SLIDING, STATE_LEN, StoredState, decode, encode, owed};
+use super::{
+    Buckets, FIXED, GCRA, Held, Hit, Policy, Rule, SLIDING, STATE_LEN, StoredState, Weighed, decode, encode, owed,
+};
 
 /// The first byte of each policy's state.
 const KINDS: [u8; 3] = [FIXED, SLIDING, GCRA];
@@ -40,7 +42,7 @@ impl Count {
         (self.policy, self.window_ms) == (rule.policy, rule.window_ms)
     }
 
-    fn held(&self) -> Option<(&[u8], u64)> {
+    fn held(&self) -> Held<'_> {
         (self.left_ms != 0).then_some((&self.state, self.left_ms))
     }
 
@@ -100,8 +102,8 @@ impl Counts {
         Self(list.as_chunks().0.iter().take(COUNTS_MAX).filter_map(count).collect())
     }
 
-    /// Decides a hit by `rule`. Also returns the key's new state; `None`: unchanged.
-    pub fn decide(mut self, rule: &Rule, hit: Hit) -> (Decision, Option<StoredState>) {
+    /// Decides a hit by `rule`. The new state is that of the whole key.
+    pub fn decide(mut self, rule: &Rule, hit: Hit) -> Weighed {
         let rule = &rule.plain();
         let own = self.0.iter().position(|count| count.is_of(rule)).map(|at| self.0.remove(at));
         let carried = if own.is_none() { self.carried_to(rule, hit) } else { None };
