@@ -2,8 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-use super::parse;
-use super::units::{self, Bare};
+use super::{parse, units};
 
 /// What an entry counts. A number without a unit has this one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,13 +16,16 @@ pub enum Measure {
 }
 
 impl Measure {
-    /// The value in this unit, if it is clear and within `range`.
-    pub(super) fn within(self, value: &str, range: RangeInclusive<u64>) -> Option<u64> {
-        self.read(value).ok().filter(|number| range.contains(number))
+    /// The value in this unit. Error: why it is unclear, or `None` if it is outside `range`.
+    pub(super) fn within<T>(self, value: &str, range: RangeInclusive<T>) -> Result<T, Option<String>>
+    where
+        T: TryFrom<u64> + PartialOrd,
+    {
+        T::try_from(self.read(value)?).ok().filter(|number| range.contains(number)).ok_or(None)
     }
 
     /// The value in this unit; `off` is 0. Error: why it is unclear.
-    pub(super) fn read(self, value: &str) -> Result<u64, String> {
+    fn read(self, value: &str) -> Result<u64, String> {
         let text = parse::unpadded(value);
         // A missing variable of the environment must not turn the locks of sessions off.
         if text.is_empty() {
@@ -39,8 +41,8 @@ impl Measure {
         }
         let number = match self {
             Self::Bytes => units::bytes(text),
-            Self::Ms => units::duration_ms(text, Bare::Ms),
-            Self::Seconds => match units::duration_ms(text, Bare::Seconds) {
+            Self::Ms => units::duration_ms(text, "ms"),
+            Self::Seconds => match units::duration_ms(text, "s") {
                 Ok(ms) if !ms.is_multiple_of(1_000) => return Err("it is no whole number of seconds".into()),
                 ms => ms.map(|ms| ms / 1_000),
             },
