@@ -577,6 +577,9 @@ pub fn decode_response(frame: Frame) -> Result<(u64, Response), WireError> {
         kind::RESULTS => {
             let flags = Some(r.u8()?).filter(|flags| *flags < 4).ok_or_else(|| r.invalid("flag"))?;
             let (left, kept_from) = (flags & 1 != 0, if flags & 2 != 0 { r.stamp()? } else { Stamp::NONE });
+            if flags & 2 != 0 && kept_from == Stamp::NONE {
+                return Err(r.invalid("stamp"));
+            }
             let results = r.list(1, |r| match r.u8()? {
                 0 => Ok(Ok(())),
                 1 => Ok(Err(NotApplied(Cause::Rejected))),

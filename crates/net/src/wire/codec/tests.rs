@@ -669,6 +669,9 @@ fn meaningless_fields_are_refused() {
     assert!(matches!(bad(kind::SYNC, no_wants), Err(WireError::Invalid { what: "wants", .. })));
     let frame = Frame { kind: kind::ERROR, id: 1, body: Bytes::from_static(b"\x01\0\xff") };
     assert!(matches!(decode_response(frame), Err(WireError::Invalid { what: "text", .. })));
+    // The flag announces a stamp, and the stamp is none.
+    let frame = Frame { kind: kind::RESULTS, id: 1, body: [&[2][..], &[0; 8 + 4]].concat().into() };
+    assert!(matches!(decode_response(frame), Err(WireError::Invalid { what: "stamp", .. })));
 }
 
 #[test]
