@@ -5,11 +5,11 @@
 
 use std::net::SocketAddr;
 
-use bytes::{BufMut, BytesMut};
+use bytes::BytesMut;
 use kv_store::config::testing_number;
 
 use super::WireError;
-use super::body::{Reader, put_option, put_text};
+use super::body::{Decoded, Field, Reader};
 use super::frame::{Frame, encode_frame};
 
 /// The protocol this release speaks.
@@ -143,6 +143,21 @@ impl LocalHello {
         Ok(())
     }
 
+    /// Checks the answer of the node that this side has dialled at `address`. `expected`: the node id that it must
+    /// have; `None`: any. The error is the refusal.
+    pub fn judge_answer(
+        &self,
+        answer: &Hello,
+        address: SocketAddr,
+        expected: Option<&str>,
+    ) -> Result<(), HelloRefused> {
+        if expected.is_some_and(|expected| expected != answer.node_id) {
+            let reason = format!("{} is at {address}", answer.node_id);
+            return Err(HelloRefused { code: RefusalCode::OtherNode, reason });
+        }
+        self.judge(answer)
+    }
+
     /// Checks the hello of a local process on the Unix socket. The process must know the segment's token.
     pub fn judge_local(&self, peer: &Hello) -> Result<(), HelloRefused> {
         check_version(peer)?;
@@ -186,7 +201,7 @@ pub struct Hello {
     pub cluster_id: String,
     /// Its node id.
     pub node_id: String,
-    /// Its boot time in nanoseconds; 0: see [`Hello::is_process`].
+    /// Its boot time in nanoseconds; 0 for a PHP process.
     pub generation: u64,
     /// The id of its segment.
     pub origin: u64,
@@ -200,13 +215,6 @@ pub struct Hello {
     pub settings: Settings,
     /// On the host's Unix socket: the segment's token.
     pub token: Option<[u8; 16]>,
-}
-
-impl Hello {
-    /// Whether the sender is a PHP process and not a node.
-    pub fn is_process(&self) -> bool {
-        self.generation == 0
-    }
 }
 
 /// Why a handshake was refused, as a number.
@@ -257,17 +265,14 @@ pub type HelloAnswer = Result<Hello, HelloRefused>;
 
 /// Appends a hello as a frame.
 pub fn encode_hello(hello: &Hello, out: &mut BytesMut) {
-    encode_frame(HELLO, 0, out, |out| put_hello(out, hello));
+    encode_frame(HELLO, 0, out, |out| write_hello(hello, out));
 }
 
 /// Appends an answer as a frame.
 pub fn encode_answer(answer: &HelloAnswer, out: &mut BytesMut) {
     match answer {
-        Ok(hello) => encode_frame(HELLO_OK, 0, out, |out| put_hello(out, hello)),
-        Err(refused) => encode_frame(HELLO_REFUSED, 0, out, |out| {
-            out.put_u8(refused.code as u8);
-            put_text(out, &refused.reason);
-        }),
+        Ok(hello) => encode_frame(HELLO_OK, 0, out, |out| write_hello(hello, out)),
+        Err(refused) => encode_frame(HELLO_REFUSED, 0, out, |out| refused.write(out)),
     }
 }
 
@@ -285,7 +290,7 @@ pub fn decode_answer(frame: Frame) -> Result<HelloAnswer, WireError> {
         HELLO_OK => read_hello(frame).map(Ok),
         HELLO_REFUSED => {
             let mut r = Reader::new(frame);
-            let refused = HelloRefused { code: RefusalCode::from_code(r.u8()?), reason: r.text()? };
+            let refused = r.read()?;
             r.end()?;
             Ok(Err(refused))
         }
@@ -293,47 +298,28 @@ pub fn decode_answer(frame: Frame) -> Result<HelloAnswer, WireError> {
     }
 }
 
-fn put_hello(out: &mut BytesMut, hello: &Hello) {
-    out.put_slice(&MAGIC);
-    out.put_u16_le(hello.version);
-    out.put_u16_le(hello.version_oldest);
-    put_text(out, &hello.cluster_id);
-    put_text(out, &hello.node_id);
-    out.put_u64_le(hello.generation);
-    out.put_u64_le(hello.origin);
-    out.put_u64_le(hello.stream);
-    put_option(out, hello.address, |out, address| put_text(out, &address.to_string()));
-    out.put_u8(hello.client.into());
-    out.put_u32_le(hello.settings.replicas);
-    out.put_u32_le(hello.settings.copy_all_max);
-    out.put_u32_le(hello.settings.slots);
-    put_option(out, hello.token, |out, token| out.put_slice(&token));
+conversions! {
+    SocketAddr as String: |address| address.to_string(), |text| text.parse().map_err(|_| "address");
+    RefusalCode as u8: |code| *code as u8, |code| Ok(RefusalCode::from_code(code));
 }
 
-fn read_hello(frame: Frame) -> Result<Hello, WireError> {
+structs! {
+    Hello { version, version_oldest, cluster_id, node_id, generation, origin, stream, address, client, settings, token }
+    Settings { replicas, copy_all_max, slots }
+    HelloRefused { code, reason }
+}
+
+fn write_hello(hello: &Hello, out: &mut BytesMut) {
+    MAGIC.write(out);
+    hello.write(out);
+}
+
+fn read_hello(frame: Frame) -> Decoded<Hello> {
     let mut r = Reader::new(frame);
-    if r.take(MAGIC.len())? != MAGIC[..] {
-        return Err(r.invalid("magic"));
-    }
-    let hello = Hello {
-        version: r.u16()?,
-        version_oldest: r.u16()?,
-        cluster_id: r.text()?,
-        node_id: r.text()?,
-        generation: r.u64()?,
-        origin: r.u64()?,
-        stream: r.u64()?,
-        address: r.option(|r| r.text()?.parse().map_err(|_| r.invalid("address")))?,
-        client: r.flag()?,
-        settings: Settings { replicas: r.u32()?, copy_all_max: r.u32()?, slots: r.u32()? },
-        token: r.option(|r| {
-            let mut token = [0; 16];
-            token.copy_from_slice(&r.take(16)?);
-            Ok(token)
-        })?,
-    };
+    r.read_if(|magic: [u8; 4]| magic == MAGIC, "magic")?;
+    let hello: Hello = r.read()?;
     // A newer release may append fields.
-    if hello.version <= protocol() || r.left() == 0 {
+    if hello.version <= protocol() {
         r.end()?;
     }
     Ok(hello)

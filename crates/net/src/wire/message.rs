@@ -395,11 +395,6 @@ pub enum Finding {
     NoOwner,
 }
 
-impl Finding {
-    /// All findings, in the order of their numbers on the wire.
-    pub const ALL: [Self; 6] = [Self::Has, Self::HasPart, Self::Ended, Self::Lacks, Self::AskOwner, Self::NoOwner];
-}
-
 /// A request to a peer, or from a PHP process to its node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Request {

@@ -3,6 +3,9 @@
 //! Nothing here does I/O or awaits: bytes go in and values come out, or the other way round. All integers are little
 //! endian.
 
+#[macro_use]
+mod tables;
+
 mod adjust;
 mod body;
 pub mod codec;

@@ -3,18 +3,62 @@
 use bytes::Bytes;
 use kv_store::error::NoReply::{NotApplied, Unknown};
 use kv_store::error::{Cause, Refusal};
-use kv_store::record::{Body, Diverged, Incarnation, KeyState, Name, Row, Series, Share, Shares, Stamp, State, Term};
-use kv_store::store::{CELLS_PER_SLOT, Cell, Expected, Mark};
+use kv_store::kind::Kind;
+use kv_store::placement::SLOTS;
+use kv_store::ratelimit::{Decision, Hit, LIMIT_MAX, Policy, Rule, WINDOW_MS_MAX};
+use kv_store::record::{
+    Body, Diverged, Incarnation, KeyState, Limited, Name, Row, Series, Share, Shares, Stamp, State, Term, Watermarks,
+    WriteId,
+};
+use kv_store::store::{CELLS_PER_SLOT, Cell, Expected, Fold, Mark, Outcome, Shortage};
 use proptest::collection::vec;
 use proptest::option;
 use proptest::prelude::*;
 
-use super::super::body::NUMBER_END;
 use super::super::frame::{HEADER_LEN, decode_frame};
+use super::parts::NUMBER_END;
 use super::*;
 use crate::wire::message::{
-    Compare, ComparedPage, Confirmation, Differences, DirectCalls, DirectReplies, Keeps, RaisedKey, SurveyPage,
+    AppliedIds, Batch, Compare, ComparedPage, Confirmation, Differences, DirectCalls, DirectReplies, Finding,
+    HandoffResult, Keeps, RaisedKey, Receipt, Reply, SlotRange, Standing, SurveyPage, Wants,
 };
+
+/// The types of the frames that the tests name.
+mod kind {
+    /// The first range of requests.
+    pub const REQUESTS: std::ops::RangeInclusive<u8> = 0x01..=0x14;
+    pub const EXPIRE: u8 = 0x05;
+    pub const GET: u8 = 0x06;
+    pub const REPLICATE: u8 = 0x07;
+    pub const SYNC: u8 = 0x08;
+    pub const CLAIM: u8 = 0x09;
+    pub const SHARE: u8 = 0x0b;
+    pub const RESOLVE: u8 = 0x0c;
+    pub const FETCH: u8 = 0x11;
+    pub const REPLAY: u8 = 0x12;
+    pub const WAS_CONNECTED: u8 = 0x20;
+    pub const MEET: u8 = 0x37;
+    pub const SURVEY: u8 = 0x50;
+    pub const UNCLAIM: u8 = 0x57;
+    pub const SEAL: u8 = 0x58;
+    pub const PAGE: u8 = 0x86;
+    pub const SHARES: u8 = 0x89;
+    pub const RESULTS: u8 = 0x8a;
+    pub const ERROR: u8 = 0x8f;
+    pub const WAS_CONNECTED_REPLY: u8 = 0xa0;
+    pub const MET: u8 = 0xa5;
+    pub const SURVEYED: u8 = 0xb0;
+    pub const COMPARED: u8 = 0xb2;
+}
+
+const COPY_LEN_MIN: usize = KeyState::LEN_MIN;
+
+const FINDINGS: [Finding; 6] =
+    [Finding::Has, Finding::HasPart, Finding::Ended, Finding::Lacks, Finding::AskOwner, Finding::NoOwner];
+
+fn call(key: KeyBuf, op: Op) -> Request {
+    Request::Call(Call::new(key, op))
+}
 
 /// The second range of request types.
 const FURTHER: std::ops::RangeInclusive<u8> = kind::WAS_CONNECTED..=kind::MEET;
@@ -347,7 +391,7 @@ fn arb_response() -> impl Strategy<Value = Response> {
             }),
         vec(any::<u32>(), 0..4).prop_map(|differing| Response::Raised { differing }),
         Just(Response::Voided),
-        vec(proptest::sample::select(Finding::ALL.to_vec()), 0..8).prop_map(Response::Checked),
+        vec(proptest::sample::select(FINDINGS.to_vec()), 0..8).prop_map(Response::Checked),
         ((arb_number(), any::<bool>()), vec(any::<u32>(), 0..4), option::of((arb_kind(), any::<u32>()))).prop_map(
             |((position, vouches), full, shortage)| {
                 let shortage = shortage.map(|(kind, bytes)| Shortage { kind, bytes });
