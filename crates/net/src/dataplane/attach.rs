@@ -11,8 +11,8 @@ use std::time::Duration;
 use kv_store::segment::descriptors::Descriptors;
 use rustix::net::sockopt::{self, Timeout};
 use rustix::net::{
-    AddressFamily, RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage,
-    SendFlags, SocketFlags, SocketType,
+    RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage, SendFlags,
+    SocketFlags,
 };
 
 use super::UnixAddr;
@@ -84,23 +84,20 @@ fn send(socket: std::os::fd::BorrowedFd<'_>, answer: &Result<Descriptors, String
 
 /// Asks the node at `address` for its segment. Takes at most twice `timeout`.
 pub fn attach(address: &UnixAddr, timeout: Duration) -> Attached {
-    match ask(address, timeout) {
-        Ok(attached) => attached,
-        Err(error) => match error.kind() {
-            // A node's socket file is open to all users, so an inaccessible file is not a node's. The node that tries
-            // to listen there reports the problem.
-            io::ErrorKind::ConnectionRefused | io::ErrorKind::NotFound | io::ErrorKind::PermissionDenied => {
-                Attached::NoListener
-            }
-            // The node has ended before it accepted the connection.
-            io::ErrorKind::ConnectionReset => Attached::NoListener,
-            _ => Attached::Refused(format!("{address}: {error}")),
-        },
-    }
+    ask(address, timeout).unwrap_or_else(|error| match error.kind() {
+        // A node's socket file is open to all users, so an inaccessible file is not a node's. The node that tries
+        // to listen there reports the problem.
+        io::ErrorKind::ConnectionRefused | io::ErrorKind::NotFound | io::ErrorKind::PermissionDenied => {
+            Attached::NoListener
+        }
+        // The node has ended before it accepted the connection.
+        io::ErrorKind::ConnectionReset => Attached::NoListener,
+        _ => Attached::Refused(format!("{address}: {error}")),
+    })
 }
 
 fn ask(address: &UnixAddr, timeout: Duration) -> io::Result<Attached> {
-    let socket = rustix::net::socket_with(AddressFamily::UNIX, SocketType::STREAM, SocketFlags::CLOEXEC, None)?;
+    let socket = super::unix_socket(SocketFlags::empty())?;
     // If the backlog is full, `connect` blocks for up to the send timeout.
     sockopt::set_socket_timeout(&socket, Timeout::Send, Some(timeout))?;
     sockopt::set_socket_timeout(&socket, Timeout::Recv, Some(timeout))?;

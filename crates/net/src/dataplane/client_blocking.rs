@@ -8,7 +8,7 @@
 
 use std::io;
 use std::net::{SocketAddr, TcpStream};
-use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::os::fd::{AsFd, OwnedFd};
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
@@ -17,20 +17,19 @@ use kv_store::config::secret::SecretKey;
 use kv_store::error::NoReply::{NotApplied, Unknown};
 use kv_store::error::{CallResult, Cause};
 use rustix::buffer::spare_capacity;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 use rustix::net::sockopt::{self, Timeout};
-use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketAddrUnix, SocketFlags, SocketType};
+use rustix::net::{RecvFlags, SendFlags, SocketAddrUnix, SocketFlags};
 
 use super::age::{ClockSender, DelayEstimator};
 use super::io::tune;
 use super::spin::{self, SpinPolicy};
-use super::{Patience, UnixAddr, descriptors, stream_of_process};
+use super::{Patience, UnixAddr, descriptors, stream_of_process, unix_socket};
 use crate::buffer::free_empty;
 use crate::seal::DecryptError;
 use crate::seal::channel::{ANSWER_LEN, Algorithm, Cipher, Handshake};
-use crate::wire::hello::{
-    HELLO_LEN_MAX, Hello, HelloRefused, LocalHello, PROTOCOL, RefusalCode, decode_answer, encode_hello,
-};
+use crate::wire::hello::{HELLO_LEN_MAX, Hello, HelloRefused, LocalHello, PROTOCOL, decode_answer, encode_hello};
 use crate::wire::message::{Request, Response};
 use crate::wire::{Frame, WireError, decode_frame, decode_response, encode_request};
 
@@ -129,12 +128,6 @@ struct RemoteState {
     sent_ms: u64,
 }
 
-enum Waited {
-    Frame(Frame),
-    TimedOut,
-    Lost(io::Error),
-}
-
 impl Blocking {
     /// Connects to the process `node_pid` and completes the handshake within `timeout`. `hello.token` must be the
     /// segment's token; it is sent only to that process. For `frame_max` see [`super::Limits`].
@@ -147,12 +140,10 @@ impl Blocking {
     ) -> Result<Self, ConnectError> {
         let deadline = Instant::now() + timeout;
         let address = address.to_rustix()?;
-        let flags = SocketFlags::CLOEXEC;
-        let socket = rustix::net::socket_with(AddressFamily::UNIX, SocketType::STREAM, flags, None);
-        let mut blocking = Self::over(socket.map_err(io::Error::from)?, frame_max)?;
+        let mut blocking = Self::over(unix_socket(SocketFlags::empty())?, frame_max)?;
         blocking.open(&address, deadline)?;
         blocking.check_process(node_pid)?;
-        blocking.shake_hands(hello, true, deadline)?;
+        blocking.shake_hands(hello, deadline)?;
         Ok(blocking)
     }
 
@@ -169,15 +160,11 @@ impl Blocking {
         let socket = descriptors::higher(&stream).unwrap_or_else(|| stream.into());
         let mut blocking = Self { remote: Some(Box::default()), ..Self::over(socket, frame_max)? };
         if let Some(key) = &remote.key {
-            let cipher = blocking.seal(key, Algorithm::fastest(), deadline)?;
+            let cipher = blocking.seal(key, deadline)?;
             blocking.remote = Some(Box::new(RemoteState { cipher: Some(cipher), ..RemoteState::default() }));
         }
-        let answer = blocking.shake_hands(hello, false, deadline)?;
-        if answer.node_id != remote.node_id {
-            let reason = format!("{} is at {}", answer.node_id, remote.address);
-            return Err(HelloRefused { code: RefusalCode::OtherNode, reason }.into());
-        }
-        hello.judge(&answer)?;
+        let answer = blocking.shake_hands(hello, deadline)?;
+        hello.judge_answer(&answer, remote.address, Some(&remote.node_id))?;
         blocking.protocol = answer.version;
         Ok((blocking, answer))
     }
@@ -204,8 +191,8 @@ impl Blocking {
         })
     }
 
-    fn seal(&mut self, key: &SecretKey, algorithm: Algorithm, deadline: Instant) -> Result<Cipher, ConnectError> {
-        let (opening, bytes) = Handshake::new(key, algorithm);
+    fn seal(&mut self, key: &SecretKey, deadline: Instant) -> Result<Cipher, ConnectError> {
+        let (opening, bytes) = Handshake::new(key, Algorithm::fastest());
         self.write.extend_from_slice(&bytes);
         self.send(deadline)?;
         while self.read.len() < ANSWER_LEN {
@@ -215,18 +202,14 @@ impl Blocking {
         Ok(opening.finish(answered[..].try_into().expect("as long"))?)
     }
 
-    fn shake_hands(&mut self, hello: &LocalHello, here: bool, deadline: Instant) -> Result<Hello, ConnectError> {
-        encode_hello(&hello.hello(self.stream, here), &mut self.write);
+    fn shake_hands(&mut self, hello: &LocalHello, deadline: Instant) -> Result<Hello, ConnectError> {
+        encode_hello(&hello.hello(self.stream, self.remote.is_none()), &mut self.write);
         if let Some(remote) = &mut self.remote {
             // Gives the peer a clock baseline, so that it detects a delay of the first call too.
             remote.clock_sender.stamp(Clock::System.since_boot_ms(), &mut self.write);
         }
         self.send(deadline)?;
-        match self.receive(HELLO_LEN_MAX, deadline)? {
-            Waited::Frame(frame) => Ok(decode_answer(frame)??),
-            Waited::TimedOut => Err(io::Error::from(io::ErrorKind::TimedOut).into()),
-            Waited::Lost(error) => Err(error.into()),
-        }
+        Ok(decode_answer(self.receive(HELLO_LEN_MAX, deadline)?)??)
     }
 
     /// The stream id, within which this connection's request ids are unique.
@@ -244,11 +227,10 @@ impl Blocking {
     pub fn call(&mut self, request: &Request, patience: impl Patience) -> CallResult<Response> {
         let may_spin = patience.may_spin() && !spin::has_spun_in_vain(Instant::now());
         let spinning = may_spin && self.spin_policy.next_spins();
-        let mut answer = None;
-        self.call_all([request], spinning, patience, |_, response| answer = Some(response))?;
-        self.latency = self.used.elapsed();
+        self.send_all([request], spinning, patience)?;
+        let response = self.response(patience)?;
         self.spin_policy.learn(spinning, self.latency);
-        answer.ok_or(Unknown(Cause::Disconnected))
+        Ok(response)
     }
 
     /// Makes the next request carry the time, so that the other host knows its exact age.
@@ -293,9 +275,10 @@ impl Blocking {
 
     /// Waits until one of `connections` has input, and returns its position. `None`: none had any by `deadline`.
     pub fn first_readable<'c>(connections: impl Iterator<Item = &'c Self>, deadline: Instant) -> Option<usize> {
-        let mut sockets: Vec<_> = connections.map(|connection| connection.poll_for(libc::POLLIN)).collect();
+        let mut sockets: Vec<_> =
+            connections.map(|connection| PollFd::new(&connection.socket, PollFlags::IN)).collect();
         wait_for_any(&mut sockets, deadline).ok()?;
-        sockets.iter().position(|socket| socket.revents != 0)
+        sockets.iter().position(|socket| !socket.revents().is_empty())
     }
 
     /// Frees the buffers until the next call.
@@ -388,15 +371,17 @@ impl Blocking {
     fn next_answer(&mut self, patience: impl Patience) -> CallResult<(Frame, u64)> {
         loop {
             let frame = match self.receive(self.frame_max, patience.deadline()) {
-                Ok(Waited::Frame(frame)) => frame,
-                Ok(Waited::TimedOut) if patience.has_ended() => return Err(Unknown(Cause::TimedOut)),
-                Ok(Waited::TimedOut) => continue,
+                Ok(frame) => frame,
+                Err(_) if !self.lost && patience.has_ended() => return Err(Unknown(Cause::TimedOut)),
+                Err(_) if !self.lost => continue,
                 // A Unix socket reports a reset if the peer closed it with unread data. This request was sent last, so
                 // the peer has not read it.
-                Ok(Waited::Lost(error)) if self.remote.is_none() && error.kind() == io::ErrorKind::ConnectionReset => {
+                Err(ConnectError::Io(error))
+                    if self.remote.is_none() && error.kind() == io::ErrorKind::ConnectionReset =>
+                {
                     return Err(NotApplied(Cause::Disconnected));
                 }
-                Ok(Waited::Lost(_)) | Err(_) => return Err(Unknown(Cause::Disconnected)),
+                Err(_) => return Err(Unknown(Cause::Disconnected)),
             };
             let Some(remote) = &mut self.remote else { return Ok((frame, 0)) };
             let now_ms = Clock::System.since_boot_ms();
@@ -423,7 +408,7 @@ impl Blocking {
             let look = rustix::net::recv(&self.socket, &mut [0_u8; 1][..], RecvFlags::PEEK | RecvFlags::DONTWAIT);
             self.lost |= !matches!(look, Ok((1.., _)) | Err(Errno::AGAIN | Errno::INTR));
             // An unread answer hides the end of the input.
-            self.lost |= look.is_ok() && self.wait(libc::POLLRDHUP, now).is_ok();
+            self.lost |= look.is_ok() && self.wait(PollFlags::RDHUP, now).is_ok();
             self.probed = now;
         }
         self.lost |= now.saturating_duration_since(self.used) > IDLE_MAX;
@@ -450,8 +435,7 @@ impl Blocking {
             return Ok(());
         }
         // gVisor before late 2025 names the asking process for every socket, even for one without a peer. It cannot be asked.
-        let unconnected =
-            rustix::net::socket_with(AddressFamily::UNIX, SocketType::STREAM, SocketFlags::CLOEXEC, None)?;
+        let unconnected = unix_socket(SocketFlags::empty())?;
         if listens > 0 && super::peer_pid(unconnected.as_fd()).is_ok_and(|nobody| nobody == listens) {
             return Ok(());
         }
@@ -461,23 +445,16 @@ impl Blocking {
 
     /// Waits until the socket can be read (or written) without blocking. Error: `deadline` has passed. It looks once
     /// even then, because this thread may have waited for a processor while its answer arrived.
-    fn wait(&self, events: libc::c_short, deadline: Instant) -> io::Result<()> {
-        wait_for_any(&mut [self.poll_for(events)], deadline)
-    }
-
-    fn poll_for(&self, events: libc::c_short) -> libc::pollfd {
-        libc::pollfd { fd: self.socket.as_raw_fd(), events, revents: 0 }
+    fn wait(&self, events: PollFlags, deadline: Instant) -> io::Result<()> {
+        wait_for_any(&mut [PollFd::new(&self.socket, events)], deadline)
     }
 
     /// Sends all of `write`. After an error the last frame is incomplete, so the peer does not apply it. A partial send
     /// ends the connection.
     fn send(&mut self, deadline: Instant) -> io::Result<()> {
         if let Some(RemoteState { cipher: Some(cipher), sealed, .. }) = self.remote.as_deref_mut() {
-            let mut sent = 0;
             sealed.clear();
-            while sent < self.write.len() {
-                sent += cipher.seal(&self.write[sent..], sealed);
-            }
+            cipher.seal_all(&self.write, sealed);
             std::mem::swap(&mut self.write, sealed);
         }
         let mut sent = 0;
@@ -490,7 +467,7 @@ impl Blocking {
                 Ok(count) => sent += count,
                 Err(Errno::INTR) => {}
                 Err(Errno::AGAIN) => {
-                    if let Err(error) = self.wait(libc::POLLOUT, deadline) {
+                    if let Err(error) = self.wait(PollFlags::OUT, deadline) {
                         break Err(error);
                     }
                 }
@@ -508,21 +485,13 @@ impl Blocking {
         result
     }
 
-    fn receive(&mut self, cap: usize, deadline: Instant) -> Result<Waited, WireError> {
+    /// Waits for the next frame. Error: none came in time, or else the connection is now lost.
+    fn receive(&mut self, cap: usize, deadline: Instant) -> Result<Frame, ConnectError> {
         loop {
-            match decode_frame(&mut self.read, cap) {
-                Ok(Some(frame)) => return Ok(Waited::Frame(frame)),
-                Ok(None) => {}
-                Err(error) => {
-                    self.lost = true;
-                    return Err(error);
-                }
+            if let Some(frame) = decode_frame(&mut self.read, cap).inspect_err(|_| self.lost = true)? {
+                return Ok(frame);
             }
-            match self.read_more(deadline) {
-                Ok(()) => {}
-                Err(error) if error.kind() == io::ErrorKind::TimedOut && !self.lost => return Ok(Waited::TimedOut),
-                Err(error) => return Ok(Waited::Lost(error)),
-            }
+            self.read_more(deadline)?;
         }
     }
 
@@ -562,34 +531,29 @@ impl Blocking {
             _ => Err(Errno::AGAIN),
         };
         if received == Err(Errno::AGAIN) {
-            if let Err(error) = self.wait(libc::POLLIN, deadline) {
-                self.lost |= error.kind() != io::ErrorKind::TimedOut;
-                return Err(error);
-            }
+            self.wait(PollFlags::IN, deadline)
+                .inspect_err(|error| self.lost |= error.kind() != io::ErrorKind::TimedOut)?;
             received = self.read_once(RecvFlags::DONTWAIT);
         }
-        let count = match received {
-            Ok(count) => count,
-            Err(Errno::INTR | Errno::AGAIN) => return Ok(()),
-            Err(error) => {
-                self.lost = true;
-                return Err(error.into());
-            }
+        let taken = match received {
+            Ok(0) => Err(io::ErrorKind::UnexpectedEof.into()),
+            Ok(count) => self.take_in(count),
+            Err(Errno::INTR | Errno::AGAIN) => Ok(()),
+            Err(error) => Err(error.into()),
         };
-        if count == 0 {
-            self.lost = true;
-            return Err(io::ErrorKind::UnexpectedEof.into());
-        }
+        self.lost |= taken.is_err();
+        taken
+    }
+
+    /// Appends the first `count` bytes of `scratch` to `read`. Error: they are sealed, and cannot be opened.
+    fn take_in(&mut self, count: usize) -> io::Result<()> {
         let received = &self.scratch[..count];
         let Some(RemoteState { cipher: Some(cipher), sealed_in, .. }) = self.remote.as_deref_mut() else {
             self.read.extend_from_slice(received);
             return Ok(());
         };
         sealed_in.extend_from_slice(received);
-        cipher.open(sealed_in, &mut self.read).map_err(|error| {
-            self.lost = true;
-            io::Error::new(io::ErrorKind::InvalidData, error)
-        })
+        cipher.open(sealed_in, &mut self.read).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
     }
 }
 
@@ -601,21 +565,15 @@ fn left(deadline: Instant) -> io::Result<Duration> {
 }
 
 /// [`Blocking::wait`] for several sockets.
-fn wait_for_any(sockets: &mut [libc::pollfd], deadline: Instant) -> io::Result<()> {
+fn wait_for_any(sockets: &mut [PollFd<'_>], deadline: Instant) -> io::Result<()> {
     loop {
-        let left = deadline.saturating_duration_since(Instant::now());
-        let time = libc::timespec {
-            tv_sec: libc::time_t::try_from(left.as_secs()).unwrap_or(libc::time_t::MAX),
-            tv_nsec: left.subsec_nanos().into(),
-        };
-        // SAFETY: the slice and the timespec live through the call; no signal mask is passed.
-        match unsafe { libc::ppoll(sockets.as_mut_ptr(), sockets.len() as libc::nfds_t, &time, std::ptr::null()) } {
-            0 => return Err(io::ErrorKind::TimedOut.into()),
-            1.. => return Ok(()),
-            _ => match io::Error::last_os_error() {
-                error if error.kind() == io::ErrorKind::Interrupted => {}
-                error => return Err(error),
-            },
+        // A time that does not fit is no limit.
+        let left = Timespec::try_from(deadline.saturating_duration_since(Instant::now())).ok();
+        match poll(sockets, left.as_ref()) {
+            Ok(0) => return Err(io::ErrorKind::TimedOut.into()),
+            Ok(_) => return Ok(()),
+            Err(Errno::INTR) => {}
+            Err(error) => return Err(error.into()),
         }
     }
 }

@@ -1,10 +1,11 @@
 //! The serving side of one connection, after its handshake.
 
+use std::convert::Infallible;
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::BytesMut;
@@ -18,7 +19,7 @@ use super::io::{Broken, Stream, poll_read, poll_write, write_all};
 use super::sealed::Channel;
 use super::{Answer, Handler, Limits, Peer};
 use crate::buffer::free_empty;
-use crate::wire::message::{Request, Response};
+use crate::wire::message::Response;
 use crate::wire::{WireError, decode_frame, decode_request, encode_response};
 
 /// Timeout of each step of closing: writing the last responses, and draining the peer's input.
@@ -49,61 +50,43 @@ impl From<WireError> for End {
 
 pub(super) struct Connection<S> {
     stream: Channel<S>,
-    read: BytesMut,
-    write: BytesMut,
+    /// The input that is not processed yet.
+    pub read: BytesMut,
+    /// The output that is not written yet.
+    pub write: BytesMut,
     later: JoinSet<(u64, Response)>,
     ages: DelayEstimator,
     clock_sender: ClockSender,
-    /// Whether to send clock frames. Processes on the Unix socket do not understand them.
-    sends_clock: bool,
     /// A timer that runs while writes make no progress.
     stalled: Option<Pin<Box<Sleep>>>,
     limits: Limits,
     /// Number of frames received.
-    frames_received: Arc<AtomicU64>,
+    pub frames_received: Arc<AtomicU64>,
 }
 
 impl<S: Stream> Connection<S> {
     /// Wraps a stream after its hello. `read` holds the bytes that followed the hello.
     pub(super) fn new(stream: Channel<S>, read: BytesMut, limits: Limits) -> Self {
-        let (ages, clock_sender) = (DelayEstimator::default(), ClockSender::default());
         Self {
             stream,
             read,
             write: BytesMut::new(),
             later: JoinSet::new(),
-            ages,
-            clock_sender,
-            sends_clock: false,
+            ages: DelayEstimator::default(),
+            clock_sender: ClockSender::default(),
             stalled: None,
             limits,
             frames_received: Arc::default(),
         }
     }
 
-    /// The shared counter of received frames.
-    pub(super) fn frames_received(&self) -> Arc<AtomicU64> {
-        self.frames_received.clone()
-    }
-
-    /// Whether the unprocessed input starts with `bytes`.
-    pub(super) fn begins_with(&self, bytes: &[u8]) -> bool {
-        self.read.starts_with(bytes)
-    }
-
-    /// Queues bytes that go out before all answers.
-    pub(super) fn queue(&mut self, encode: impl FnOnce(&mut BytesMut)) {
-        encode(&mut self.write);
-    }
-
     /// Serves until the connection ends. May be dropped at any point and [`Connection::close`]d then.
     pub(super) async fn serve(&mut self, peer: &Peer, handler: &dyn Handler, keeps_buffers: bool) -> End {
-        self.sends_clock = !peer.local;
-        if self.sends_clock && !peer.is_process() {
+        if !peer.local && !peer.is_process() {
             // Gives the node a clock baseline, so that it detects a delay of the first responses too.
             ClockSender::default().stamp(Clock::System.since_boot_ms(), &mut self.write);
         }
-        poll_fn(|cx| {
+        let Err(end) = poll_fn(|cx| {
             let polled = self.poll(peer, handler, cx);
             if !keeps_buffers {
                 free_empty([&mut self.read, &mut self.write]);
@@ -111,34 +94,24 @@ impl<S: Stream> Connection<S> {
             }
             polled
         })
-        .await
+        .await;
+        end
     }
 
-    fn poll(&mut self, peer: &Peer, handler: &dyn Handler, cx: &mut Context<'_>) -> Poll<End> {
+    fn poll(&mut self, peer: &Peer, handler: &dyn Handler, cx: &mut Context<'_>) -> Poll<Result<Infallible, End>> {
         loop {
-            let more = match self.answer_frames(peer, handler) {
-                Ok(more) => more,
-                Err(end) => return Poll::Ready(end),
-            };
+            let more = self.answer_frames(peer, handler)?;
             // Must follow `answer_frames`: a set that was empty when it was last polled would not wake this task.
             while let Poll::Ready(Some(ended)) = self.later.poll_join_next(cx) {
-                match ended {
-                    Ok((id, response)) => self.respond(peer, id, &response),
-                    Err(_) => return Poll::Ready(End::Panicked),
-                }
+                let (id, response) = ended.map_err(|_| End::Panicked)?;
+                self.respond(peer, id, &response);
             }
-            if let Err(end) = self.poll_flush(cx) {
-                return Poll::Ready(end);
+            self.poll_flush(cx)?;
+            if self.is_backpressured() {
+                return Poll::Pending;
             }
-            match (more, self.is_backpressured()) {
-                (true, false) => continue,
-                (_, true) => return Poll::Pending,
-                (false, false) => {}
-            }
-            match poll_read(&mut self.stream, &mut self.read, cx) {
-                Poll::Ready(Ok(_)) => {}
-                Poll::Ready(Err(broken)) => return Poll::Ready(broken.into()),
-                Poll::Pending => return Poll::Pending,
+            if !more {
+                ready!(poll_read(&mut self.stream, &mut self.read, cx))?;
             }
         }
     }
@@ -162,36 +135,37 @@ impl<S: Stream> Connection<S> {
             if self.ages.take(&frame, now_ms) {
                 continue;
             }
-            let (id, late_ms) = (frame.id, self.ages.late_ms(now_ms));
-            match decode_request(frame) {
-                Ok((id, request)) => match self.handle(peer, id, request, late_ms, handler) {
-                    Answer::Now(response) => self.respond(peer, id, &response),
-                    Answer::Later(response) => {
-                        self.later.spawn(async move { (id, response.await) });
-                    }
-                    Answer::Nothing => {}
-                    Answer::Close => return Err(End::Broken(Broken::Closed)),
-                },
-                // A request of a later release. The frame itself was valid, so the next one can be read.
-                Err(error @ WireError::UnknownType(_)) => self.respond(peer, id, &Response::Error(error.to_string())),
+            let id = frame.id;
+            let request = match decode_request(frame) {
+                Ok((_, request)) => aged(request, self.ages.late_ms(now_ms), self.limits.late_max),
                 Err(error) => {
                     self.respond(peer, id, &Response::Error(error.to_string()));
-                    return Err(error.into());
+                    match error {
+                        // A request of a later release. The frame itself was valid, so the next one can be read.
+                        WireError::UnknownType(_) => continue,
+                        _ => return Err(error.into()),
+                    }
                 }
+            };
+            let answer = match request {
+                Some(request) => handler.handle(peer, id, request),
+                None => Answer::Now(Response::Voided),
+            };
+            match answer {
+                Answer::Now(response) => self.respond(peer, id, &response),
+                Answer::Later(response) => {
+                    self.later.spawn(async move { (id, response.await) });
+                }
+                Answer::Nothing => {}
+                Answer::Close => return Err(End::Broken(Broken::Closed)),
             }
         }
         Ok(true)
     }
 
-    fn handle(&self, peer: &Peer, id: u64, request: Request, late_ms: u64, handler: &dyn Handler) -> Answer {
-        match aged(request, late_ms, self.limits.late_max) {
-            Some(request) => handler.handle(peer, id, request),
-            None => Answer::Now(Response::Voided),
-        }
-    }
-
     fn respond(&mut self, peer: &Peer, id: u64, response: &Response) {
-        if self.sends_clock {
+        // Processes on the Unix socket do not understand clock frames.
+        if !peer.local {
             self.clock_sender.stamp(Clock::System.since_boot_ms(), &mut self.write);
         }
         let start = self.write.len();
@@ -210,27 +184,18 @@ impl<S: Stream> Connection<S> {
         if before == 0 {
             return Ok(());
         }
-        match poll_write(&mut self.stream, &mut self.write, cx) {
-            Poll::Ready(Ok(())) => {
-                self.stalled = None;
-                Ok(())
-            }
-            Poll::Ready(Err(broken)) => Err(broken.into()),
-            Poll::Pending if self.write.len() > self.limits.write_buffer_max + self.limits.frame_max => {
-                Err(End::SlowReader)
-            }
-            Poll::Pending => {
-                if self.write.len() < before {
-                    self.stalled = None;
-                }
-                let stall_max = self.limits.stall_max;
-                let stalled = self.stalled.get_or_insert_with(|| Box::pin(sleep(stall_max)));
-                match stalled.as_mut().poll(cx) {
-                    Poll::Ready(()) => Err(End::SlowReader),
-                    Poll::Pending => Ok(()),
-                }
-            }
+        if poll_write(&mut self.stream, &mut self.write, cx)?.is_ready() {
+            self.stalled = None;
+            return Ok(());
         }
+        if self.write.len() > self.limits.write_buffer_max + self.limits.frame_max {
+            return Err(End::SlowReader);
+        }
+        if self.write.len() < before {
+            self.stalled = None;
+        }
+        let stalled = self.stalled.get_or_insert_with(|| Box::pin(sleep(self.limits.stall_max)));
+        if stalled.as_mut().poll(cx).is_ready() { Err(End::SlowReader) } else { Ok(()) }
     }
 
     /// Drops the requests whose answers are still to come.

@@ -67,12 +67,12 @@ pub(super) fn tune(stream: &impl AsFd) -> io::Result<()> {
     Ok(())
 }
 
-/// Reads once and appends to `buffer`. Returns the number of bytes, at least 1.
+/// Reads once and appends to `buffer`. The end of the input is [`Broken::Closed`].
 pub(super) fn poll_read<S: Stream>(
     stream: &mut S,
     buffer: &mut BytesMut,
     cx: &mut Context<'_>,
-) -> Poll<Result<usize, Broken>> {
+) -> Poll<Result<(), Broken>> {
     if buffer.is_empty() && buffer.capacity() > KEEP_MAX {
         *buffer = BytesMut::new();
     }
@@ -82,7 +82,7 @@ pub(super) fn poll_read<S: Stream>(
     // The future holds no state between two polls, so a new one each time loses nothing.
     match ready!(pin!(stream.read_buf(buffer)).poll(cx))? {
         0 => Poll::Ready(Err(Broken::Closed)),
-        count => Poll::Ready(Ok(count)),
+        _ => Poll::Ready(Ok(())),
     }
 }
 

@@ -1,10 +1,11 @@
 //! A node's persistent outgoing connection to one peer.
 
 use std::collections::HashMap;
+use std::convert::Infallible;
 use std::future::poll_fn;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll, Waker, ready};
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
@@ -42,7 +43,7 @@ pub struct LinkTarget {
     pub expected_node_id: Option<String>,
 }
 
-/// A state change of a [`Link`]. Events arrive in order.
+/// A state change of a [`PeerLink`]. Events arrive in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LinkEvent {
     /// Connected, on a new stream.
@@ -109,7 +110,9 @@ impl InFlight {
 
 /// The caller's interface to a persistent connection.
 pub trait PeerLink: Send + Sync {
-    /// See [`Link::call`].
+    /// Sends a request. Requests of one link reach the peer in the order of these calls, with rising ids.
+    ///
+    /// A request that gets no answer ([`super::Answer::Nothing`]) counts as unanswered until the connection ends.
     fn call(&self, request: &Request) -> CallResult<InFlight>;
 
     /// Whether there is a connection.
@@ -118,11 +121,13 @@ pub trait PeerLink: Send + Sync {
 
 /// Makes a node's connections.
 pub trait Dialer: Send + Sync {
-    /// Keeps a connection to `target`, on the current runtime, until the link is dropped. Reports to `events`.
+    /// Keeps a connection to `target`, on the current runtime, until the link is dropped. `events` gets at most a few
+    /// messages a second; its receiver may be dropped.
     fn dial(&self, target: LinkTarget, events: mpsc::UnboundedSender<LinkEvent>) -> Arc<dyn PeerLink>;
 }
 
 /// A [`Dialer`] for TCP.
+#[derive(Clone)]
 pub struct TcpDialer {
     /// This node's handshake data.
     pub hello: Arc<LocalHello>,
@@ -134,17 +139,9 @@ pub struct TcpDialer {
 
 impl Dialer for TcpDialer {
     fn dial(&self, target: LinkTarget, events: mpsc::UnboundedSender<LinkEvent>) -> Arc<dyn PeerLink> {
-        Arc::new(Link::spawn(target, self.hello.clone(), self.seals.clone(), self.limits, events))
-    }
-}
-
-impl PeerLink for Link {
-    fn call(&self, request: &Request) -> CallResult<InFlight> {
-        Link::call(self, request)
-    }
-
-    fn is_up(&self) -> bool {
-        Link::is_up(self)
+        let shared = Arc::new(LinkShared { state: Mutex::default(), dialer: self.clone() });
+        let task = tokio::spawn(run(target, shared.clone(), events)).abort_handle();
+        Arc::new(Link { shared, task })
     }
 }
 
@@ -168,7 +165,7 @@ struct LinkState {
 
 struct LinkShared {
     state: Mutex<LinkState>,
-    limits: Limits,
+    dialer: TcpDialer,
 }
 
 impl LinkShared {
@@ -186,39 +183,23 @@ impl LinkShared {
 }
 
 /// A connection to one peer that reconnects automatically. Any thread may call it. Dropping it closes it.
-pub struct Link {
+struct Link {
     shared: Arc<LinkShared>,
     task: AbortHandle,
 }
 
-impl Link {
-    /// Starts connecting on the current runtime. `events` gets at most a few messages a second; its receiver may be
-    /// dropped.
-    pub fn spawn(
-        target: LinkTarget,
-        hello: Arc<LocalHello>,
-        seals: Option<Arc<Seals>>,
-        limits: Limits,
-        events: mpsc::UnboundedSender<LinkEvent>,
-    ) -> Self {
-        let shared = Arc::new(LinkShared { state: Mutex::default(), limits });
-        let task = tokio::spawn(run(target, hello, seals, shared.clone(), events)).abort_handle();
-        Self { shared, task }
-    }
-
-    /// Sends a request. Requests of one link reach the peer in the order of these calls, with rising ids.
-    ///
-    /// A request that gets no answer ([`super::Answer::Nothing`]) counts as unanswered until the connection ends.
-    pub fn call(&self, request: &Request) -> CallResult<InFlight> {
-        let limits = &self.shared.limits;
+impl PeerLink for Link {
+    fn call(&self, request: &Request) -> CallResult<InFlight> {
+        let limits = &self.shared.dialer.limits;
         let mut state = self.shared.state.lock();
-        let Some((stream, protocol)) = state.peer.as_ref().map(|peer| (peer.stream, peer.protocol)) else {
+        let Some(Peer { stream, protocol, .. }) = state.peer else {
             return Err(NotApplied(Cause::Disconnected));
         };
         if state.pending.len() >= limits.pending_max || state.out.len() >= limits.write_buffer_max {
             return Err(NotApplied(Cause::QueueFull));
         }
-        let (id, now_ms) = (state.id_last + 1, Clock::System.since_boot_ms());
+        let id = state.id_last + 1;
+        let now_ms = Clock::System.since_boot_ms();
         let LinkState { out, clock_sender, .. } = &mut *state;
         clock_sender.stamp(now_ms, out);
         let start = out.len();
@@ -238,27 +219,17 @@ impl Link {
         Ok(InFlight { stream, id, reply })
     }
 
-    /// Whether there is a connection.
-    pub fn is_up(&self) -> bool {
+    fn is_up(&self) -> bool {
         self.shared.state.lock().peer.is_some()
-    }
-
-    /// The peer, while connected.
-    pub fn peer(&self) -> Option<Peer> {
-        self.shared.state.lock().peer.clone()
-    }
-
-    /// Closes the link permanently. Unanswered requests get an unknown result, and no event follows.
-    pub fn close(&self) {
-        self.shared.state.lock().closed = true;
-        self.shared.down();
-        self.task.abort();
     }
 }
 
+/// Closes the link permanently. Unanswered requests get an unknown result, and no event follows.
 impl Drop for Link {
     fn drop(&mut self) {
-        self.close();
+        self.shared.state.lock().closed = true;
+        self.shared.down();
+        self.task.abort();
     }
 }
 
@@ -295,17 +266,11 @@ impl<E: Into<Broken>> From<E> for Failed {
     }
 }
 
-async fn run(
-    target: LinkTarget,
-    hello: Arc<LocalHello>,
-    seals: Option<Arc<Seals>>,
-    shared: Arc<LinkShared>,
-    events: mpsc::UnboundedSender<LinkEvent>,
-) {
+async fn run(target: LinkTarget, shared: Arc<LinkShared>, events: mpsc::UnboundedSender<LinkEvent>) {
     let guard = DownOnDrop(shared.clone());
     let mut wait = BACKOFF.0;
     loop {
-        match connect(&target, &hello, seals.as_deref()).await {
+        match connect(&target, &shared.dialer).await {
             Ok((mut stream, mut read, peer)) => {
                 {
                     let mut state = shared.state.lock();
@@ -316,8 +281,10 @@ async fn run(
                     state.peer = Some(peer.clone());
                 }
                 let _ = events.send(LinkEvent::Up { peer });
-                let (mut write, mut ages, since) = (BytesMut::new(), DelayEstimator::default(), Instant::now());
-                let broken = poll_fn(|cx| poll(&mut stream, &mut read, &mut write, &mut ages, &shared, cx)).await;
+                let mut write = BytesMut::new();
+                let mut ages = DelayEstimator::default();
+                let since = Instant::now();
+                let Err(broken) = poll_fn(|cx| poll(&mut stream, &mut read, &mut write, &mut ages, &shared, cx)).await;
                 // Changes the state first, so that the event's receiver finds the link down.
                 guard.0.down();
                 let _ = events.send(LinkEvent::down(&broken, true));
@@ -339,19 +306,15 @@ async fn run(
     }
 }
 
-async fn connect(
-    target: &LinkTarget,
-    hello: &LocalHello,
-    seals: Option<&Seals>,
-) -> Result<(Channel<TcpStream>, BytesMut, Peer), Failed> {
+async fn connect(target: &LinkTarget, dialer: &TcpDialer) -> Result<(Channel<TcpStream>, BytesMut, Peer), Failed> {
     let in_time = |what: &'static str| std::io::Error::new(std::io::ErrorKind::TimedOut, what);
     let connecting = timeout(CONNECT_MAX, TcpStream::connect(target.address)).await;
     let stream = connecting.map_err(|_| in_time("connecting took too long"))??;
     tune(&stream)?;
     let mut read = BytesMut::new();
     let shaking = async {
-        let mut stream = Channel::call(stream, seals).await?;
-        let peer = shake_hands(&mut stream, &mut read, target, hello).await?;
+        let mut stream = Channel::call(stream, dialer.seals.as_deref()).await?;
+        let peer = shake_hands(&mut stream, &mut read, target, &dialer.hello).await?;
         Ok::<_, Failed>((stream, peer))
     };
     let shaken = timeout(CONNECT_MAX, shaking).await;
@@ -372,11 +335,7 @@ async fn shake_hands<S: Stream>(
     ClockSender::default().stamp(Clock::System.since_boot_ms(), &mut write);
     write_all(stream, &mut write).await?;
     let mut answer = decode_answer(read_hello(stream, read).await?)?.map_err(Failed::Refused)?;
-    if target.expected_node_id.as_ref().is_some_and(|expected| *expected != answer.node_id) {
-        let reason = format!("{} is at {}", answer.node_id, target.address);
-        return Err(Failed::Refused(HelloRefused { code: RefusalCode::OtherNode, reason }));
-    }
-    hello.judge(&answer).map_err(Failed::Refused)?;
+    hello.judge_answer(&answer, target.address, target.expected_node_id.as_deref()).map_err(Failed::Refused)?;
     // The calling side chooses the stream id, so the id in the answer is ignored.
     answer.stream = name;
     Ok(Peer::new(answer, false))
@@ -389,12 +348,10 @@ fn poll<S: Stream>(
     ages: &mut DelayEstimator,
     shared: &LinkShared,
     cx: &mut Context<'_>,
-) -> Poll<Broken> {
+) -> Poll<Result<Infallible, Broken>> {
     loop {
         // The clock baseline may have been read with the hello.
-        if let Err(broken) = deliver(read, ages, shared) {
-            return Poll::Ready(broken);
-        }
+        deliver(read, ages, shared)?;
         loop {
             if write.is_empty() {
                 let mut state = shared.state.lock();
@@ -404,23 +361,17 @@ fn poll<S: Stream>(
                 }
                 std::mem::swap(&mut state.out, write);
             }
-            match poll_write(stream, write, cx) {
-                Poll::Ready(Ok(())) => {}
-                Poll::Ready(Err(broken)) => return Poll::Ready(broken),
-                Poll::Pending => break,
+            if poll_write(stream, write, cx)?.is_pending() {
+                break;
             }
         }
-        match poll_read(stream, read, cx) {
-            Poll::Ready(Ok(_)) => {}
-            Poll::Ready(Err(broken)) => return Poll::Ready(broken),
-            Poll::Pending => return Poll::Pending,
-        }
+        ready!(poll_read(stream, read, cx))?;
     }
 }
 
 /// Hands every complete response to its caller.
 fn deliver(read: &mut BytesMut, ages: &mut DelayEstimator, shared: &LinkShared) -> Result<(), Broken> {
-    while let Some(frame) = decode_frame(read, shared.limits.frame_max)? {
+    while let Some(frame) = decode_frame(read, shared.dialer.limits.frame_max)? {
         let now_ms = Clock::System.since_boot_ms();
         if ages.take(&frame, now_ms) {
             continue;

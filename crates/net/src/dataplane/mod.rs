@@ -24,6 +24,7 @@ mod spin;
 
 use std::future::Future;
 use std::net::SocketAddr;
+use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
 use std::path::PathBuf;
 use std::pin::Pin;
 use std::time::Duration;
@@ -32,6 +33,8 @@ use kv_store::config::settings::LARGEST_VALUE;
 use kv_store::placement;
 use kv_store::record::PROCESS_STREAM;
 use kv_store::segment::table;
+use rustix::io::Errno;
+use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType};
 
 pub use self::patience::Patience;
 use crate::wire::frame_cap;
@@ -94,10 +97,10 @@ pub enum UnixAddr {
 }
 
 impl UnixAddr {
-    fn to_rustix(&self) -> std::io::Result<rustix::net::SocketAddrUnix> {
+    fn to_rustix(&self) -> std::io::Result<SocketAddrUnix> {
         Ok(match self {
-            Self::Abstract(name) => rustix::net::SocketAddrUnix::new_abstract_name(name),
-            Self::Path(path) => rustix::net::SocketAddrUnix::new(path),
+            Self::Abstract(name) => SocketAddrUnix::new_abstract_name(name),
+            Self::Path(path) => SocketAddrUnix::new(path),
         }?)
     }
 }
@@ -185,24 +188,20 @@ pub trait Handler: Send + Sync + 'static {
 
 /// Whether a process listens at `address`. Connects without blocking and sends nothing.
 pub fn is_served(address: &UnixAddr) -> bool {
-    address.to_rustix().and_then(connect_without_waiting).is_ok()
+    let Ok(address) = address.to_rustix() else { return false };
+    let Ok(socket) = unix_socket(SocketFlags::NONBLOCK) else { return false };
+    // A full backlog also proves that there is a listener.
+    matches!(rustix::net::connect(&socket, &address), Ok(()) | Err(Errno::AGAIN))
 }
 
-fn connect_without_waiting(address: rustix::net::SocketAddrUnix) -> std::io::Result<std::os::fd::OwnedFd> {
-    use rustix::net::{AddressFamily, SocketFlags, SocketType};
-    let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
-    let socket = rustix::net::socket_with(AddressFamily::UNIX, SocketType::STREAM, flags, None)?;
-    match rustix::net::connect(&socket, &address) {
-        // A full backlog also proves that there is a listener.
-        Ok(()) | Err(rustix::io::Errno::AGAIN) => Ok(socket),
-        Err(error) => Err(error.into()),
-    }
+/// An unconnected Unix stream socket that no `exec` inherits.
+fn unix_socket(flags: SocketFlags) -> std::io::Result<OwnedFd> {
+    Ok(rustix::net::socket_with(AddressFamily::UNIX, SocketType::STREAM, flags | SocketFlags::CLOEXEC, None)?)
 }
 
 /// Returns the pid at the other end of a Unix socket: the process that connected or called `listen`. It is 0 for a
 /// process outside this pid namespace; rustix's credentials type cannot hold that value.
-fn peer_pid(socket: std::os::fd::BorrowedFd<'_>) -> std::io::Result<i32> {
-    use std::os::fd::AsRawFd;
+fn peer_pid(socket: BorrowedFd<'_>) -> std::io::Result<i32> {
     let mut credentials = libc::ucred { pid: 0, uid: 0, gid: 0 };
     let mut len = size_of::<libc::ucred>() as libc::socklen_t;
     let into = (&raw mut credentials).cast();

@@ -37,9 +37,9 @@ struct Sealing {
 /// Why the encryption handshake failed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum HandshakeError {
-    /// The peer did not start an encryption handshake. Holds its first bytes.
+    /// The peer did not start an encryption handshake.
     #[error("it does not seal its traffic: ephpm_kv.secret is set here and not there")]
-    Plain([u8; MAGIC_LEN]),
+    Plain,
     /// The peer has a different secret, or none.
     #[error("{0}")]
     DecryptError(#[from] DecryptError),
@@ -95,7 +95,7 @@ impl<S: Stream> Channel<S> {
         let (magic, rest) = opening.split_at_mut(MAGIC_LEN);
         stream.read_exact(magic).await?;
         if Algorithm::of_opening(magic).is_none() {
-            return Err(HandshakeError::Plain(magic.try_into().expect("as long")));
+            return Err(HandshakeError::Plain);
         }
         stream.read_exact(rest).await?;
         let (cipher, bytes) = answer(&seals.now().channel, &opening)?;
@@ -112,7 +112,7 @@ impl<S: Stream> AsyncRead for Channel<S> {
         };
         while plain_in.is_empty() {
             match ready!(poll_read(stream, sealed_in, cx)) {
-                Ok(_) => {}
+                Ok(()) => {}
                 Err(Broken::Io(error)) => return Poll::Ready(Err(error)),
                 Err(_) => return Poll::Ready(Ok(())),
             }
@@ -132,11 +132,8 @@ impl<S: Stream> AsyncWrite for Channel<S> {
             return Pin::new(stream).poll_write(cx, bytes);
         };
         if sealed_out.is_empty() {
-            let chunk = &bytes[..bytes.len().min(WRITE_CHUNK)];
-            *accepted = 0;
-            while *accepted < chunk.len() {
-                *accepted += cipher.seal(&chunk[*accepted..], sealed_out);
-            }
+            *accepted = bytes.len().min(WRITE_CHUNK);
+            cipher.seal_all(&bytes[..*accepted], sealed_out);
         }
         while !sealed_out.is_empty() {
             match ready!(Pin::new(&mut *stream).poll_write(cx, sealed_out))? {
@@ -207,6 +204,6 @@ mod tests {
         let (mut one, other) = tokio::io::duplex(1_000);
         one.write_all(b"a plain hello").await.unwrap();
         let (_, why) = Channel::answer(other, seals("hush").as_ref()).await.err().unwrap();
-        assert!(matches!(why, HandshakeError::Plain(first) if first == *b"a pl"));
+        assert!(matches!(why, HandshakeError::Plain));
     }
 }

@@ -254,8 +254,8 @@ async fn serve_connection<S: Stream>(
     let Some((mut connection, peer)) = admitted else { return };
     let local = peer.local;
     let connected = Connected { handler: &*shared.handler, peer: &peer };
-    connection.queue(|out| encode_answer(&Ok(shared.hello.hello(peer.stream, false)), out));
-    let frames_received = connection.frames_received();
+    encode_answer(&Ok(shared.hello.hello(peer.stream, false)), &mut connection.write);
+    let frames_received = connection.frames_received.clone();
     let end = tokio::select! {
         biased;
         () = stopped(&mut stop) => None,
@@ -290,7 +290,7 @@ async fn shake_hands<S: Stream>(
         if shared.seals.is_some() {
             permit.note_secret();
         }
-        let hello = receive_hello(&mut stream, &mut read).await;
+        let hello = read_hello(&mut stream, &mut read).await.and_then(|frame| Ok(decode_hello(frame)?));
         Ok((stream, hello))
     };
     let opened = timeout(shared.limits.handshake_max, opening).await;
@@ -306,14 +306,14 @@ async fn shake_hands<S: Stream>(
         Ok(Ok(peer)) => return Some((connection, peer)),
         Ok(Err(refused)) => {
             shared.report_refusal(caller, &refused);
-            connection.queue(|out| encode_answer(&Err(refused), out));
+            encode_answer(&Err(refused), &mut connection.write);
         }
-        Err(Broken::Wire(_)) if connection.begins_with(Algorithm::ChaCha.magic()) => {
+        Err(Broken::Wire(_)) if connection.read.starts_with(Algorithm::ChaCha.magic()) => {
             shared.report_refusal(caller, &"it seals its traffic: ephpm_kv.secret is set there and not here");
         }
         Err(Broken::Wire(error)) => {
             shared.report_refusal(caller, &format_args!("no handshake: {error}"));
-            connection.queue(|out| encode_response(0, &Response::Error(error.to_string()), out));
+            encode_response(0, &Response::Error(error.to_string()), &mut connection.write);
         }
         Err(Broken::DecryptError(why)) => shared.report_refusal(caller, &why),
         // Health checks and port scans end here, so this is not a warning.
@@ -342,15 +342,11 @@ async fn refuse_handshake<S: Stream>(stream: S, caller: Caller, shared: &ServerS
     }
     shared.report_refusal(caller, &why);
     let mut connection = Connection::new(Channel::plain(stream), BytesMut::new(), shared.limits);
-    if let HandshakeError::Plain(_) = why {
+    if let HandshakeError::Plain = why {
         let reason = "this cluster seals its traffic: ephpm_kv.secret is missing".into();
-        connection.queue(|out| encode_answer(&Err(HelloRefused { code: RefusalCode::Secret, reason }), out));
+        encode_answer(&Err(HelloRefused { code: RefusalCode::Secret, reason }), &mut connection.write);
     }
     connection.close().await;
-}
-
-async fn receive_hello<S: Stream>(stream: &mut S, read: &mut BytesMut) -> Result<Hello, Broken> {
-    Ok(decode_hello(read_hello(stream, read).await?)?)
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 
-use super::link::{Link, LinkEvent, LinkTarget};
+use super::link::{Dialer, LinkEvent, LinkTarget, PeerLink, TcpDialer};
 use super::*;
 use crate::seal::Seals;
 use crate::wire::hello::{Hello, HelloAnswer, LocalHello, Settings, decode_answer, encode_hello};
@@ -23,6 +23,8 @@ use crate::wire::{decode_frame, decode_response, encode_request};
 mod blocking;
 mod link;
 mod server;
+
+type Link = Arc<dyn PeerLink>;
 
 /// Upper bound for any wait in a test.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -214,7 +216,7 @@ impl Node {
     ) -> (Link, mpsc::UnboundedReceiver<LinkEvent>) {
         let (events, received) = mpsc::unbounded_channel();
         let target = LinkTarget { address: self.address, expected_node_id: expected.map(str::to_owned) };
-        (Link::spawn(target, Arc::new(hello), self.seals.clone(), limits, events), received)
+        (TcpDialer { hello: Arc::new(hello), seals: self.seals.clone(), limits }.dial(target, events), received)
     }
 
     /// A link that is up.

@@ -145,6 +145,13 @@ impl Cipher {
         plain.len()
     }
 
+    /// Encrypts all of `plain` and appends its records to `out`.
+    pub fn seal_all(&mut self, plain: &[u8], out: &mut BytesMut) {
+        for record in plain.chunks(RECORD_MAX) {
+            self.seal(record, out);
+        }
+    }
+
     /// Removes every complete record from the front of `sealed` and appends its plaintext to `plain`.
     pub fn open(&mut self, sealed: &mut BytesMut, plain: &mut BytesMut) -> Result<(), DecryptError> {
         while let Some(len) = sealed.first_chunk().map(|len| usize::from(u16::from_le_bytes(*len))) {

@@ -42,7 +42,7 @@ async fn a_peer_restart_fails_pending_calls_and_starts_a_new_stream() {
     let (link, mut events) = node.link();
     let first = up(&mut events).await;
     assert_eq!((first.node_id.as_str(), first.generation, first.origin, first.local), ("node", 7, 8, false));
-    assert_eq!(link.peer(), Some(first.clone()));
+    assert!(link.is_up());
     assert_eq!(ask(&link, incr(1)).await, value(1));
     let unanswered = [link.call(&get("nothing")).unwrap(), link.call(&get("later")).unwrap()];
     assert_eq!((unanswered[0].stream, unanswered[0].id, unanswered[1].id), (first.stream, 2, 3));
@@ -95,7 +95,7 @@ async fn delay_first(request: Request, delays_request: bool) -> (Node, Link, Res
     let (events, mut received) = mpsc::unbounded_channel();
     let target = LinkTarget { address: target, expected_node_id: None };
     let begun = std::time::Instant::now();
-    let link = Link::spawn(target, Arc::new(local("caller")), None, limits, events);
+    let link = TcpDialer { hello: Arc::new(local("caller")), seals: None, limits }.dial(target, events);
     up(&mut received).await;
     // The node takes the delay of the handshake for the usual one.
     let usual = begun.elapsed();
@@ -150,7 +150,7 @@ async fn ids_rise_on_the_wire_whichever_threads_call() {
     const THREADS: i64 = 4;
     const CALLS: i64 = 500;
     let node = Node::sealed("node", limits()).await;
-    let link = Arc::new(node.linked().await);
+    let link = node.linked().await;
     let threads: Vec<_> = (0..THREADS)
         .map(|_| {
             let link = link.clone();
@@ -212,7 +212,7 @@ async fn a_secret_mismatch_is_refused_with_a_reason() {
     ] {
         let (events, mut received) = mpsc::unbounded_channel();
         let target = LinkTarget { address: node.address, expected_node_id: None };
-        let _link = Link::spawn(target, Arc::new(local("caller")), with, limits(), events);
+        let _link = TcpDialer { hello: Arc::new(local("caller")), seals: with, limits: limits() }.dial(target, events);
         let Some(LinkEvent::Refused { code, reason }) = in_time(received.recv()).await else { panic!("not refused") };
         assert_eq!(code, RefusalCode::Secret, "{reason}");
         assert!(reason.contains(says), "{reason}");
@@ -225,11 +225,9 @@ async fn closing_fails_pending_calls_and_disconnects() {
     let node = Node::sealed("node", limits()).await;
     let link = node.linked().await;
     let unanswered = link.call(&get("nothing")).unwrap();
-    link.close();
-    assert!(!link.is_up());
+    drop(link);
     assert_eq!(in_time(unanswered.answer()).await, Err(Unknown(Cause::Disconnected)));
     until(|| node.handler.gone.lock().len() == 1).await;
-    assert_eq!(link.call(&Request::Ping).err(), Some(NotApplied(Cause::Disconnected)));
     let dropped = node.linked().await;
     drop(dropped);
     until(|| node.handler.gone.lock().len() == 2).await;
@@ -240,7 +238,7 @@ async fn an_invalid_frame_ends_the_connection() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let (events, mut received) = mpsc::unbounded_channel();
     let target = LinkTarget { address: listener.local_addr().unwrap(), expected_node_id: None };
-    let link = Link::spawn(target, Arc::new(local("caller")), None, limits(), events);
+    let link = TcpDialer { hello: Arc::new(local("caller")), seals: None, limits: limits() }.dial(target, events);
     let (mut socket, _) = in_time(listener.accept()).await.unwrap();
     let mut out = BytesMut::new();
     crate::wire::hello::encode_answer(&Ok(local("node").hello(0, false)), &mut out);
