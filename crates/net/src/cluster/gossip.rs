@@ -10,13 +10,16 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use kv_store::config::HostPort;
 use kv_store::error::SetupError;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, MissedTickBehavior};
 
-use super::gossip_peer::{GossipState, Phase, SeedsHeard};
+use super::gossip_peer::{GossipState, NodeInfo, Phase, SeedsHeard};
+use super::handle::GossipHandle;
+use super::schema::{NUMBER, PHASE};
 use super::seeds::{Lookup, RETRY, Seeds, system_lookup};
 use super::transport::{GossipStats, bind, prepare};
 use super::vote::Vote;
@@ -126,7 +129,7 @@ impl Gossip {
         let (publish, gossip_states) = watch::channel(Arc::new(first));
         let (commands, receiver) = mpsc::unbounded_channel();
         let supervisor = Supervisor {
-            published: PublishedState { phase: Phase::Joining, numbers: BTreeMap::new(), vote: Vote::default() },
+            published: PublishedState::default(),
             task_generation: cfg.generation,
             cfg,
             socket,
@@ -140,14 +143,9 @@ impl Gossip {
             carried_until: Instant::now(),
             ticks: 0,
         };
-        let task = supervisor.begin().await.map_err(|error| SetupError::new("gossip", error))?;
+        let task = GossipTask::begin(&supervisor).await.map_err(|error| SetupError::new("gossip", error))?;
         let supervisor = tokio::spawn(supervisor.run(task));
         Ok(Self { commands, gossip_states, stats, advertise, supervisor })
-    }
-
-    /// The current gossip state, refreshed on every change and at least once per interval.
-    pub fn watch(&self) -> watch::Receiver<Arc<GossipState>> {
-        self.gossip_states.clone()
     }
 
     /// Counters of the socket and the supervisor.
@@ -160,48 +158,56 @@ impl Gossip {
         self.advertise
     }
 
-    /// Publishes a phase and starts an exchange with all live nodes. Does not wait for their replies.
-    pub async fn set_phase(&self, phase: Phase) {
-        let (done, sent) = oneshot::channel();
-        if self.commands.send(Command::Phase(phase, done)).is_ok() {
-            let _ = sent.await;
-        }
-    }
-
-    /// Publishes a number with the next round. The name must have 1 to [`NUMBER_NAME_MAX`] ASCII bytes, and there may
-    /// be [`NUMBERS_MAX`] names, because every node keeps a copy. Otherwise this logs an error and publishes nothing.
-    pub async fn set_number(&self, name: &str, value: u64) {
-        let (done, sent) = oneshot::channel();
-        if self.commands.send(Command::Number(name.to_owned(), value, done)).is_ok() {
-            let _ = sent.await;
-        }
-    }
-
-    /// Publishes a vote and [hurries](Self::hurry).
-    pub fn set_vote(&self, vote: Vote) {
-        let _ = self.commands.send(Command::Vote(vote));
-    }
-
-    /// Starts an exchange with all live nodes.
-    pub fn tell_all(&self) {
-        let _ = self.commands.send(Command::TellAll);
-    }
-
-    /// Starts an exchange with up to [`HURRIED_MAX`] live nodes.
-    pub fn hurry(&self) {
-        let _ = self.commands.send(Command::Hurry);
+    /// Queues a command. After the end of the gossip it has no effect.
+    fn send(&self, command: Command) {
+        let _ = self.commands.send(command);
     }
 
     /// Sends the last phase to all live nodes, and stops. The port is free afterwards.
     pub async fn shutdown(mut self) {
-        let _ = self.commands.send(Command::Shutdown);
+        self.send(Command::Shutdown);
         let _ = (&mut self.supervisor).await;
     }
 
     /// Ends chitchat's task as a panic in it would.
     #[cfg(any(test, feature = "testing"))]
     pub fn end_task(&self) {
-        let _ = self.commands.send(Command::EndTask);
+        self.send(Command::EndTask);
+    }
+}
+
+#[async_trait]
+impl GossipHandle for Gossip {
+    /// It is refreshed at least once per interval.
+    fn watch(&self) -> watch::Receiver<Arc<GossipState>> {
+        self.gossip_states.clone()
+    }
+
+    /// Also starts an exchange with all live nodes.
+    async fn set_phase(&self, phase: Phase) {
+        let (done, sent) = oneshot::channel();
+        self.send(Command::Phase(phase, done));
+        let _ = sent.await;
+    }
+
+    /// The number goes out with the next round. The name must have 1 to [`NUMBER_NAME_MAX`] ASCII bytes, and there may
+    /// be [`NUMBERS_MAX`] names, because every node keeps a copy. Otherwise this logs an error and publishes nothing.
+    async fn set_number(&self, name: &str, value: u64) {
+        let (done, sent) = oneshot::channel();
+        self.send(Command::Number(name.to_owned(), value, done));
+        let _ = sent.await;
+    }
+
+    fn set_vote(&self, vote: Vote) {
+        self.send(Command::Vote(vote));
+    }
+
+    fn tell_all(&self) {
+        self.send(Command::TellAll);
+    }
+
+    fn hurry(&self) {
+        self.send(Command::Hurry);
     }
 }
 
@@ -212,6 +218,7 @@ impl Drop for Gossip {
 }
 
 /// The changeable state that this node publishes. It outlives chitchat's task.
+#[derive(Default)]
 struct PublishedState {
     phase: Phase,
     numbers: BTreeMap<String, u64>,
@@ -259,7 +266,7 @@ impl Supervisor {
                 }
                 // A clock that was set back must not repeat an old generation.
                 self.task_generation = kv_store::clock::generation().max(self.task_generation + 1);
-                match self.begin().await {
+                match GossipTask::begin(&self).await {
                     Ok(task) => break task,
                     Err(error) => tracing::error!(%error, "cannot restart the gossip task yet"),
                 }
@@ -277,17 +284,6 @@ impl Supervisor {
 
     fn interval(&self) -> Duration {
         Duration::from_millis(self.cfg.interval_ms.max(1))
-    }
-
-    async fn begin(&self) -> anyhow::Result<GossipTask> {
-        GossipTask::begin(
-            &self.cfg,
-            &self.published,
-            self.task_generation,
-            self.socket.try_clone()?,
-            self.stats.clone(),
-        )
-        .await
     }
 
     /// Waits before a restart and handles commands meanwhile. Returns `true` on shutdown.
@@ -340,7 +336,7 @@ impl Supervisor {
             Command::Phase(phase, done) => {
                 self.published.phase = phase;
                 if let Some(task) = task {
-                    task.publish_phase(phase).await;
+                    task.publish(PHASE, phase.as_str()).await;
                     self.contact_all(task);
                 }
                 let _ = done.send(());
@@ -358,7 +354,7 @@ impl Supervisor {
                 let fits = (1..=NUMBER_NAME_MAX).contains(&name.len()) && name.is_ascii();
                 if fits && (self.published.numbers.len() < NUMBERS_MAX || self.published.numbers.contains_key(&name)) {
                     if let Some(task) = task {
-                        task.publish_number(&name, value).await;
+                        task.publish(&format!("{NUMBER}{name}"), &value.to_string()).await;
                     }
                     self.published.numbers.insert(name, value);
                 } else {
@@ -376,14 +372,17 @@ impl Supervisor {
         }
     }
 
+    /// The peers that were live at the last refresh.
+    fn live(&self) -> impl Iterator<Item = &NodeInfo> {
+        self.seen.iter().filter(|seen| seen.peer.live).map(|seen| &seen.peer.info)
+    }
+
     fn contact_all(&self, task: &GossipTask) {
-        for seen in self.seen.iter().filter(|seen| seen.peer.live) {
-            task.contact(seen.peer.info.address);
-        }
+        self.live().for_each(|info| task.contact(info.address));
     }
 
     fn contact_some(&self, task: &GossipTask) {
-        let mut live: Vec<_> = self.seen.iter().filter(|seen| seen.peer.live).map(|seen| &seen.peer.info).collect();
+        let mut live: Vec<_> = self.live().collect();
         let seed = self.task_generation.wrapping_add(self.ticks as u64);
         live.sort_by_cached_key(|info| xxhash_rust::xxh3::xxh3_64_with_seed(info.node_id.as_bytes(), seed));
         live.iter().take(HURRIED_MAX).for_each(|info| task.contact(info.address));
@@ -391,14 +390,14 @@ impl Supervisor {
 
     /// Whether a live node has this address.
     fn hears(&self, address: SocketAddr) -> bool {
-        self.seen.iter().any(|seen| seen.peer.live && seen.peer.info.address == address)
+        self.live().any(|info| info.address == address)
     }
 
     /// Contacts silent seeds. While no peer is live or this node is joining, it contacts up to [`SEEDS_PER_TICK`], so
     /// that hosts that start together found one cluster. Otherwise it contacts one: a restarted seed that has no seeds
     /// itself must learn of its cluster before it founds another.
     fn contact_seeds(&self, task: &GossipTask) {
-        let alone = !self.seen.iter().any(|seen| seen.peer.live);
+        let alone = self.live().next().is_none();
         let eager = alone || self.published.phase == Phase::Joining;
 
         let silent: Vec<_> = self.seeds.others().into_iter().filter(|address| !self.hears(*address)).collect();
@@ -419,10 +418,7 @@ impl Supervisor {
         self.seen = self.departed.complete(task.peers().await);
         if Instant::now() < self.carried_until {
             for old in &self.carried {
-                let is_same = |s: &&Seen| {
-                    s.peer.info.node_id == old.peer.info.node_id && s.peer.info.address == old.peer.info.address
-                };
-                if !self.seen.iter().filter(is_same).any(|seen| seen.peer.live) {
+                if !self.seen.iter().any(|seen| seen.peer.live && seen.place() == old.place()) {
                     self.seen.push(old.clone());
                 }
             }

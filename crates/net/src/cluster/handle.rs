@@ -5,7 +5,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use tokio::sync::watch;
 
-use super::{Gossip, GossipState, Phase, Vote};
+use super::{GossipState, Phase, Vote};
 
 /// Publishes this node's state and reports the state of its peers.
 #[async_trait]
@@ -27,31 +27,4 @@ pub trait GossipHandle: Send + Sync {
 
     /// The same with up to [`HURRIED_MAX`](super::gossip::HURRIED_MAX) of them, for news that all nodes have together.
     fn hurry(&self);
-}
-
-#[async_trait]
-impl GossipHandle for Gossip {
-    fn watch(&self) -> watch::Receiver<Arc<GossipState>> {
-        Gossip::watch(self)
-    }
-
-    async fn set_phase(&self, phase: Phase) {
-        Gossip::set_phase(self, phase).await;
-    }
-
-    async fn set_number(&self, name: &str, value: u64) {
-        Gossip::set_number(self, name, value).await;
-    }
-
-    fn set_vote(&self, vote: Vote) {
-        Gossip::set_vote(self, vote);
-    }
-
-    fn tell_all(&self) {
-        Gossip::tell_all(self);
-    }
-
-    fn hurry(&self) {
-        Gossip::hurry(self);
-    }
 }

@@ -51,41 +51,31 @@ pub(super) fn parse_peer_with<'a>(
     live: bool,
     values: impl Iterator<Item = (&'a str, &'a str)>,
 ) -> Option<GossipPeer> {
-    let (mut generation, mut phase, mut client, mut origin, mut protocol) = (None, None, None, None, None);
-    let (mut numbers, mut vote, mut short, mut voter_id) = (BTreeMap::new(), None, None, None);
-    for (name, value) in values {
-        match name {
-            PHASE => phase = Phase::parse(value),
-            ROLE => client = Some(value == CLIENT),
-            ORIGIN => origin = u64::from_str_radix(value, 16).ok(),
-            PROTOCOL | SPEAKS => protocol = protocol.max(value.parse().ok()),
-            VOTER_ID => voter_id = u64::from_str_radix(value, 16).ok(),
-            VOTE => vote = Some(value),
-            SHORT_VOTE => short = Some(value),
-            GENERATION => generation = value.parse().ok(),
-            _ => {
-                if let (Some(name), Ok(value)) = (name.strip_prefix(NUMBER), value.parse()) {
-                    numbers.insert(name.to_owned(), value);
-                }
-            }
-        }
-    }
+    let values: BTreeMap<&str, &str> = values.collect();
+    let text = |name: &str| values.get(name).copied();
+    let hexadecimal = |name| u64::from_str_radix(text(name)?, 16).ok();
+    let version = |name| text(name)?.parse::<u16>().ok();
+    let number = |(name, value): (&&str, &&str)| Some((name.strip_prefix(NUMBER)?.to_owned(), value.parse().ok()?));
+    let protocol = version(PROTOCOL).max(version(SPEAKS))?;
     // A key that changes moves to the end. So the phase can arrive before the vote, if a message is full.
-    let (voter_id, vote) =
-        if is_compatible(protocol?) { (voter_id?, votes.read(vote?, short?)?) } else { (0, Arc::default()) };
+    let (voter_id, vote) = if is_compatible(protocol) {
+        (hexadecimal(VOTER_ID)?, votes.read(text(VOTE)?, text(SHORT_VOTE)?)?)
+    } else {
+        (0, Arc::default())
+    };
     Some(GossipPeer {
         info: NodeInfo {
             node_id: node_id.to_owned(),
-            generation: generation?,
+            generation: text(GENERATION)?.parse().ok()?,
             address,
-            client: client?,
-            origin: origin?,
+            client: text(ROLE)? == CLIENT,
+            origin: hexadecimal(ORIGIN)?,
             voter_id,
-            protocol: protocol?,
+            protocol,
         },
-        phase: phase?,
+        phase: Phase::parse(text(PHASE)?)?,
         live,
-        numbers: numbers.into(),
+        numbers: Arc::new(values.iter().filter_map(number).collect()),
         vote,
     })
 }

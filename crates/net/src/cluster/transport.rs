@@ -47,8 +47,6 @@ const ERRORS_IN_A_ROW_MAX: u32 = 100;
 /// Counters of the gossip socket since the node started.
 #[derive(Debug, Default)]
 pub struct GossipStats {
-    /// Messages that were decoded and handed on.
-    pub received: AtomicU64,
     /// Datagrams dropped: too long, not decodable, or with bytes left over.
     pub undecodable: AtomicU64,
     /// Datagrams dropped because they were not sealed with this cluster's secret.
@@ -59,8 +57,6 @@ pub struct GossipStats {
     pub sent_datagrams: AtomicU64,
     /// Their bytes, without the headers of IP and UDP.
     pub sent_bytes: AtomicU64,
-    /// Datagrams that could not be sent.
-    pub send_errors: AtomicU64,
     /// Starts of the gossip task after the first.
     pub restarts: AtomicU64,
 }
@@ -105,24 +101,12 @@ pub(super) fn is_local(ip: IpAddr) -> bool {
 
 /// Gives chitchat duplicates of one bound UDP socket, so that the port stays bound while the gossip task restarts.
 pub(super) struct UdpTransport {
-    socket: UdpSocket,
-    me: ChitchatId,
-    cluster_id: String,
-    seals: Option<Arc<Seals>>,
-    stats: Arc<GossipStats>,
-}
-
-impl UdpTransport {
-    /// `socket` has been through [`prepare`].
-    pub fn new(
-        socket: UdpSocket,
-        me: ChitchatId,
-        cluster_id: String,
-        seals: Option<Arc<Seals>>,
-        stats: Arc<GossipStats>,
-    ) -> Self {
-        Self { socket, me, cluster_id, seals, stats }
-    }
+    /// It has been through [`prepare`].
+    pub socket: UdpSocket,
+    pub me: ChitchatId,
+    pub cluster_id: String,
+    pub seals: Option<Arc<Seals>>,
+    pub stats: Arc<GossipStats>,
 }
 
 #[async_trait]
@@ -205,19 +189,16 @@ impl Socket for GossipSocket {
                 Err(error) => return Err(error.into()),
             };
             errors = 0;
-            let opened = match &mut self.exchange {
-                Some(exchange) => exchange.open(from, &self.incoming[..len]).map(Some),
-                None => Ok(None),
-            };
+            let opened = self.exchange.as_mut().map(|exchange| exchange.open(from, &self.incoming[..len]));
             let datagram = match &opened {
-                Ok(None) => &self.incoming[..len],
-                Ok(Some(Opened::Message(datagram))) => datagram,
-                Ok(Some(Opened::Answer(to, answer))) => {
+                None => &self.incoming[..len],
+                Some(Ok(Opened::Message(datagram))) => datagram,
+                Some(Ok(Opened::Answer(to, answer))) => {
                     let _ = self.socket.try_send_to(answer, *to);
                     continue;
                 }
-                Ok(Some(Opened::Nothing)) => continue,
-                Err(why) => {
+                Some(Ok(Opened::Nothing)) => continue,
+                Some(Err(why)) => {
                     bump(&self.stats.unopened);
                     if self.unopened.due(from.ip()) {
                         tracing::warn!(%from, "dropped a gossip datagram: {why}");
@@ -236,7 +217,6 @@ impl Socket for GossipSocket {
             };
             if self.is_ours(from, &message) {
                 self.digests.edit_received(from, &mut message)?;
-                bump(&self.stats.received);
                 return Ok((from, message));
             }
             bump(&self.stats.foreign);
@@ -255,7 +235,6 @@ impl GossipSocket {
         }
         if let Err(error) = self.socket.send_to(&datagram, to).await {
             // The failure detector handles unreachable peers. chitchat would only log a returned error at each tick.
-            bump(&self.stats.send_errors);
             tracing::debug!(%to, %error, "cannot send a gossip datagram");
         } else {
             bump(&self.stats.sent_datagrams);

@@ -19,21 +19,17 @@ pub(super) struct Departed {
     forgotten: Vec<(Seen, Instant)>,
 }
 
-fn place(seen: &Seen) -> (&str, SocketAddr) {
-    (&seen.peer.info.node_id, seen.peer.info.address)
-}
-
 impl Departed {
     /// Takes the peers that chitchat knows. Adds those that it has forgotten within [`REMEMBER_MS`], as dead, unless
     /// they have left gracefully.
     pub fn complete(&mut self, known: Vec<Seen>) -> Vec<Seen> {
         let (now, before) = (Instant::now(), std::mem::replace(&mut self.known, known));
         self.forgotten.extend(before.into_iter().map(|seen| (seen, now)));
-        let places: HashSet<_> = self.known.iter().map(place).collect();
+        let places: HashSet<_> = self.known.iter().map(Seen::place).collect();
         self.forgotten.retain_mut(|(seen, since)| {
             seen.peer.live = false;
             let is_recent = now - *since < Duration::from_millis(REMEMBER_MS);
-            is_recent && seen.peer.phase != Phase::Gone && !places.contains(&place(seen))
+            is_recent && seen.peer.phase != Phase::Gone && !places.contains(&seen.place())
         });
         self.known.iter().chain(self.forgotten.iter().map(|(seen, _)| seen)).cloned().collect()
     }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::future::Future;
-use std::net::{SocketAddr, UdpSocket};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,13 +10,13 @@ use chitchat::{ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
-use super::{GossipConfig, PublishedState};
-use crate::cluster::gossip_peer::{GossipPeer, GossipState, Phase};
+use super::{GossipConfig, Supervisor};
+use crate::cluster::gossip_peer::{GossipPeer, GossipState};
 use crate::cluster::schema::{
     ANY_VOTE, CLIENT, GENERATION, MEMBER, NUMBER, ORIGIN, PHASE, PROTOCOL, ROLE, VOTER_ID, parse_peer_with,
 };
 use crate::cluster::short_vote::{VoteReader, VoteWriter};
-use crate::cluster::transport::{GossipStats, UdpTransport};
+use crate::cluster::transport::UdpTransport;
 use crate::cluster::vote::Vote;
 
 /// chitchat keeps a dead node for this many rounds, and lists it in every digest for half of them. That spreads its
@@ -49,6 +49,13 @@ pub(super) struct Seen {
     task_generation: u64,
 }
 
+impl Seen {
+    /// The node id and the address, which all generations of a host share.
+    pub fn place(&self) -> (&str, SocketAddr) {
+        (&self.peer.info.node_id, self.peer.info.address)
+    }
+}
+
 /// One run of chitchat's task. Dropping this ends the task.
 pub(super) struct GossipTask {
     handle: ChitchatHandle,
@@ -57,16 +64,11 @@ pub(super) struct GossipTask {
 }
 
 impl GossipTask {
-    pub async fn begin(
-        cfg: &GossipConfig,
-        published: &PublishedState,
-        task_generation: u64,
-        socket: UdpSocket,
-        stats: Arc<GossipStats>,
-    ) -> anyhow::Result<Self> {
-        let interval = Duration::from_millis(cfg.interval_ms.max(1));
+    pub async fn begin(supervisor: &Supervisor) -> anyhow::Result<Self> {
+        let Supervisor { cfg, published, .. } = supervisor;
+        let interval = supervisor.interval();
         let config = ChitchatConfig {
-            chitchat_id: ChitchatId::new(cfg.node_id.as_str(), task_generation, cfg.advertise),
+            chitchat_id: ChitchatId::new(cfg.node_id.as_str(), supervisor.task_generation, cfg.advertise),
             cluster_id: cfg.cluster_id.clone(),
             gossip_interval: interval,
             listen_addr: cfg.listen,
@@ -90,8 +92,13 @@ impl GossipTask {
         state.extend(published.numbers.iter().map(|(name, value)| (format!("{NUMBER}{name}"), value.to_string())));
         // Keys travel in this order. The phase is last, so a peer that has the phase has all keys.
         state.push((PHASE.to_owned(), published.phase.as_str().to_owned()));
-        let transport =
-            UdpTransport::new(socket, config.chitchat_id.clone(), cfg.cluster_id.clone(), cfg.seals.clone(), stats);
+        let transport = UdpTransport {
+            socket: supervisor.socket.try_clone()?,
+            me: config.chitchat_id.clone(),
+            cluster_id: cfg.cluster_id.clone(),
+            seals: cfg.seals.clone(),
+            stats: supervisor.stats.clone(),
+        };
         let handle = spawn_chitchat(config, state, &transport).await?;
         Ok(Self { handle, writer: Mutex::new(writer), reader: Mutex::default() })
     }
@@ -131,8 +138,8 @@ impl GossipTask {
         let _ = self.handle.gossip(address);
     }
 
-    pub async fn publish_phase(&self, phase: Phase) {
-        self.handle.with_chitchat(|chitchat| chitchat.self_node_state().set(PHASE, phase.as_str())).await;
+    pub async fn publish(&self, key: &str, value: &str) {
+        self.handle.with_chitchat(|chitchat| chitchat.self_node_state().set(key, value)).await;
     }
 
     pub async fn publish_vote(&self, vote: &Vote) {
@@ -141,11 +148,6 @@ impl GossipTask {
             values.iter().for_each(|(key, text)| chitchat.self_node_state().set(key, text));
         };
         self.handle.with_chitchat(publish).await;
-    }
-
-    pub async fn publish_number(&self, name: &str, value: u64) {
-        let key = format!("{NUMBER}{name}");
-        self.handle.with_chitchat(|chitchat| chitchat.self_node_state().set(&key, value)).await;
     }
 
     pub async fn end(self) {
@@ -197,12 +199,11 @@ impl Reader {
 
 /// Builds a gossip state from `seen`. The caller adds which seeds are heard.
 pub(super) fn gossip_state(cfg: &GossipConfig, seen: &[Seen], seeds_are_me: bool) -> GossipState {
-    let better =
-        |a: &Seen, b: &Seen| (a.peer.liveness_rank(), a.task_generation) > (b.peer.liveness_rank(), b.task_generation);
+    let rank = |seen: &Seen| (seen.peer.liveness_rank(), seen.task_generation);
     let mut best: BTreeMap<(&str, SocketAddr), &Seen> = BTreeMap::new();
     for one in seen {
-        let known = best.entry((&one.peer.info.node_id, one.peer.info.address)).or_insert(one);
-        if better(one, known) {
+        let known = best.entry(one.place()).or_insert(one);
+        if rank(one) > rank(known) {
             *known = one;
         }
     }
@@ -223,7 +224,7 @@ pub(super) fn gossip_state(cfg: &GossipConfig, seen: &[Seen], seeds_are_me: bool
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::NodeInfo;
+    use crate::cluster::{NodeInfo, Phase};
 
     fn seen(node_id: &str, task_generation: u64, port: u16, live: bool) -> Seen {
         let peer = GossipPeer {
