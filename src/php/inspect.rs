@@ -87,8 +87,9 @@ functions! {
 
     /// `ephpm_kv_end_sessions(string $user): int`
     fn end_sessions(args, result) {
+        let user = user(args)?;
         session::HAS_ENDED_SESSIONS.set(true);
-        give(result, host().end_sessions(ini::namespace(), user(args)?), Int);
+        give(result, host().end_sessions(ini::namespace(), user), Int);
     }
 
     /// `ephpm_kv_sessions(): array`
