@@ -1,6 +1,6 @@
 //! The data of `ephpm_kv_info()`, `ephpm_kv_owner()`, `ephpm_kv_metrics()` and phpinfo.
 
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use kv_store::kind::Kind;
 use kv_store::metrics::{Gauges, KindUsage};
@@ -30,6 +30,7 @@ pub struct MemberInfo {
 }
 
 /// The state of this host.
+#[derive(Default)]
 pub struct Info {
     /// `disabled`, `alone`, `joining`, `ready` or `leaving`.
     pub state: &'static str,
@@ -122,18 +123,20 @@ impl Host {
 
     /// The state of this host.
     pub fn info(&self) -> Info {
+        let of_build =
+            Info { layout: kv_store::segment::LAYOUT, protocol: kv_net::wire::hello::protocol(), ..Info::default() };
         let access = match self.current() {
             Ok(access) => access,
-            Err(reason) => return Info::disabled(reason.to_string()),
+            Err(reason) => return Info { state: "disabled", reason: reason.to_string(), ..of_build },
         };
         thread_stats::flush(&access.segment);
         let table = access.segment.table();
-        let (stats, snapshot) = (access.store.stats(), &access.segment.annex().snapshot);
-        let slots = table.slot_counts();
+        let stats = access.store.stats();
+        let snapshot = &access.segment.annex().snapshot;
         let members = table
             .members
             .iter()
-            .zip(slots)
+            .zip(table.slot_counts())
             .filter(|(cell, _)| cell.presence.load(Ordering::Acquire) != 0)
             .map(|(cell, owner_slots)| MemberInfo {
                 node_id: cell.node_id.get(),
@@ -166,13 +169,12 @@ impl Host {
             memory_total: stats.bytes_total,
             memory: access.store.usage_by_kind(),
             entries: stats.entries,
-            layout: kv_store::segment::LAYOUT,
-            protocol: kv_net::wire::hello::protocol(),
             origin: format!("{:016x}", access.segment.origin()),
             snapshot: snapshot.path.get(),
             snapshot_time: snapshot.current_at_ms.load(Ordering::Relaxed) / 1_000,
             snapshot_error: snapshot.error.get(),
             hits: access.segment.appendix().hits.totals(),
+            ..of_build
         }
     }
 
@@ -181,64 +183,36 @@ impl Host {
         let Ok(access) = self.current() else { return String::new() };
         thread_stats::flush(&access.segment);
         let table = access.segment.table();
-        let (stats, snapshot) = (access.store.stats(), &access.segment.annex().snapshot);
+        let annex = access.segment.annex();
+        let appendix = access.segment.appendix();
+        let stats = access.store.stats();
+        let read = |cell: &AtomicU64| cell.load(Ordering::Relaxed);
         // A provisional owner queues no hinted handoff for its slots, but its shares wait all the same.
         let unqueued = if access.clustered && !access.store.holds_lease() { stats.pending } else { 0 };
         access.segment.metrics().render(Gauges {
             complete: table.is_complete(),
-            degraded: std::array::from_fn(|reason| access.segment.annex().degraded[reason].load(Ordering::Relaxed)),
-            snapshot_time: snapshot.current_at_ms.load(Ordering::Relaxed) / 1_000,
-            snapshot_failures: snapshot.failures.load(Ordering::Relaxed),
+            degraded: std::array::from_fn(|reason| read(&annex.degraded[reason])),
+            snapshot_time: read(&annex.snapshot.current_at_ms) / 1_000,
+            snapshot_failures: read(&annex.snapshot.failures),
             entries: stats.entries,
             memory_bytes: stats.bytes_used,
             memory_total_bytes: stats.bytes_total,
-            dropped: access.segment.annex().dropped(),
-            lost_keys: access.segment.annex().lost_keys.load(Ordering::Relaxed),
-            unwitnessed_slots: access.segment.annex().unwitnessed.taken.load(Ordering::Relaxed),
-            decisions: Policy::ALL
-                .map(|it| access.segment.decisions(it).each_ref().map(|count| count.load(Ordering::Relaxed))),
-            outcomes: access.segment.annex().outcomes.each_ref().map(|count| count.load(Ordering::Relaxed)),
-            ejections: access.segment.annex().ejections.load(Ordering::Relaxed),
+            dropped: annex.dropped(),
+            lost_keys: read(&annex.lost_keys),
+            unwitnessed_slots: read(&annex.unwitnessed.taken),
+            decisions: Policy::ALL.map(|it| access.segment.decisions(it).each_ref().map(read)),
+            outcomes: annex.outcomes.each_ref().map(read),
+            ejections: read(&annex.ejections),
             timeout_ms: if access.clustered { access.timeout().as_millis() as u64 } else { 0 },
-            node_cpu_wait_ns: access.segment.annex().delays.node_cpu_wait_ns.load(Ordering::Relaxed),
+            node_cpu_wait_ns: read(&annex.delays.node_cpu_wait_ns),
             kinds: access.store.usage_by_kind(),
             members: u64::from(table.members_live.load(Ordering::Acquire)),
-            shares_pending: table.shares_pending.load(Ordering::Relaxed).max(unqueued),
-            unresolved: table
-                .unresolved
-                .load(Ordering::Relaxed)
-                .saturating_add(access.segment.annex().buffer.unresolved.load(Ordering::Relaxed)),
-            replication_lag_ms: table.replication_lag_ms.load(Ordering::Relaxed),
-        }) + &access.segment.appendix().rules.render()
-            + &access.segment.appendix().hits.render()
-            + &access.segment.appendix().clock_offsets.render(access.clustered)
-            + &access.segment.appendix().secondary_failures.render()
-    }
-}
-
-impl Info {
-    fn disabled(reason: String) -> Self {
-        Self {
-            state: "disabled",
-            reason,
-            node_id: String::new(),
-            zone: String::new(),
-            node_pid: 0,
-            members: Vec::new(),
-            clustered: false,
-            cluster: String::new(),
-            epoch: 0,
-            memory_used: 0,
-            memory_total: 0,
-            memory: Default::default(),
-            entries: 0,
-            layout: kv_store::segment::LAYOUT,
-            protocol: kv_net::wire::hello::protocol(),
-            origin: String::new(),
-            snapshot: String::new(),
-            snapshot_time: 0,
-            snapshot_error: String::new(),
-            hits: Counts::default(),
-        }
+            shares_pending: read(&table.shares_pending).max(unqueued),
+            unresolved: read(&table.unresolved).saturating_add(read(&annex.buffer.unresolved)),
+            replication_lag_ms: read(&table.replication_lag_ms),
+        }) + &appendix.rules.render()
+            + &appendix.hits.render()
+            + &appendix.clock_offsets.render(access.clustered)
+            + &appendix.secondary_failures.render()
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
-use kv_node::inspect::{Action, Found, Selection};
+use kv_node::inspect::{Action, Selection};
 use kv_request_limits::blocks::{BANNED, Index, Target};
 use kv_request_limits::catalog::Secrecy;
 use kv_request_limits::change::{self, Change, Layer, Terms};
@@ -104,8 +104,7 @@ impl Host {
         if identity_in(key.name).is_none() {
             return self.reset_limit(key);
         }
-        let name = self.reveal(Some(key.namespace), key.name)?.unwrap_or_else(|| key.name.into());
-        self.reset_versions(Key { name: &name, ..key })
+        self.reset_versions(Key { name: self.key_behind(key)?.as_deref().unwrap_or(key.name), ..key })
     }
 
     /// The same for a key that is meant as it is.
@@ -161,9 +160,14 @@ impl<'a> Rules<'a> {
 }
 
 impl KnownRules<'_> {
+    /// The rules of [`Self::all`], without their times.
+    pub fn rules(&self) -> impl Iterator<Item = &NamedRule> {
+        self.all.iter().map(|(rule, _)| rule)
+    }
+
     /// The rule with this name.
     pub fn named(&self, name: &[u8]) -> Option<&NamedRule> {
-        self.all.iter().map(|(rule, _)| rule).find(|rule| rule.name.as_bytes() == name)
+        self.rules().find(|rule| rule.name.as_bytes() == name)
     }
 
     /// The rule that has this key for a count, a semaphore or a ban, and the client.
@@ -175,7 +179,7 @@ impl KnownRules<'_> {
                 .flat_map(|mode| self.rules.ban_keys(rule, BanKey::Banned, mode, identity));
             rule.counters(self.rules.unix_ms).any(|it| it.key(identity) == key) || bans.any(|it| it == key)
         };
-        Some((self.all.iter().map(|(rule, _)| rule).find(has_key)?, identity))
+        Some((self.rules().find(has_key)?, identity))
     }
 
     /// The milliseconds until the last block of a client ends.
@@ -201,13 +205,14 @@ impl KnownRules<'_> {
     /// What a client has used of `rule`. A banned client has used all its refusals, until the ban ends.
     pub fn used(&self, rule: &NamedRule, terms: Terms, identity: &[u8]) -> Result<Used, Refusal> {
         let rules = &self.rules;
-        let read = |name: &[u8]| -> Result<Used, Refusal> {
-            let left_ms = rule.counter.period_left_ms(rules.unix_ms).unwrap_or(u64::MAX);
-            Ok(Used::of(rules.access.state(rules.key(name), Read::FRESH_VALUE)?, &rule.counter, terms.amount, left_ms))
+        let left_ms = rule.counter.period_left_ms(rules.unix_ms).unwrap_or(u64::MAX);
+        let read = |name: &[u8]| {
+            let state = rules.access.state(rules.key(name), Read::FRESH_VALUE);
+            state.map(|state| Used::of(state, &rule.counter, terms.amount, left_ms))
         };
-        let of_ban = |key| -> Result<Used, Refusal> {
+        let of_ban = |key| {
             let names = rules.ban_keys(rule, key, terms.mode, identity);
-            names.iter().try_fold(Used::default(), |sum, name| Ok(sum.and(read(name)?)))
+            names.iter().try_fold(Used::default(), |sum, name| read(name).map(|used| sum.and(used)))
         };
         let name = rule.counter.key(identity);
         match rule.counter.limit.measure {
@@ -249,9 +254,7 @@ impl KnownRules<'_> {
                 }
             }
         }
-        let found: Vec<Found> =
-            names.into_iter().map(|name| Found { name, namespace: Vec::new(), value: Vec::new() }).collect();
-        Ok(rules.host.for_each(&found, |found| rules.host.reset_limit(rules.key(&found.name)))? != 0)
+        Ok(rules.host.for_each(&names, |name| rules.host.reset_limit(rules.key(name)))? != 0)
     }
 
     /// Stores a change of the rule with this id for `target`, or for all clients, and ends those that would lie over it.
@@ -263,18 +266,19 @@ impl KnownRules<'_> {
         change: Change,
         ttl_ms: Option<u64>,
     ) -> Result<(), Refusal> {
-        let (host, index) = (self.rules.host, self.rules.key(change::INDEX_KEY));
+        let host = self.rules.host;
+        let add_to_index = || host.add_to_index(self.rules.key(change::INDEX_KEY), target, index_ms(ttl_ms));
         let name = |layer| change::key(rule, &target.map(Target::written).unwrap_or_default(), layer);
         let layer = change.layer(ttl_ms.is_some());
         let trial = host.get_at_owner(self.rules.key(&name(Layer::Trial)))?.as_deref().and_then(Change::decode);
-        host.add_to_index(index, target, index_ms(ttl_ms))?;
+        add_to_index()?;
         self.replace(&name(layer), |earlier| Some(change.after(earlier, trial)), ttl_ms)?;
         // Another process may have shrunk the index meanwhile.
-        host.add_to_index(index, target, index_ms(ttl_ms))?;
-        Layer::ALL
-            .into_iter()
-            .filter(|it| *it > layer)
-            .try_for_each(|it| self.replace(&name(it), |_| None, None).map(drop))
+        add_to_index()?;
+        for above in Layer::ALL.into_iter().filter(|it| *it > layer) {
+            self.replace(&name(above), |_| None, None)?;
+        }
+        Ok(())
     }
 
     /// Removes the changes of `rule` for `target`, or for all clients. Without a rule it removes all changes for
@@ -362,7 +366,7 @@ impl KnownRules<'_> {
                 && let Some((id, client)) = change::parse_key(&name)
             {
                 let client = self.rules.shown(hide, &client);
-                let rule = self.all.iter().map(|(rule, _)| rule).find(|rule| rule.id == id);
+                let rule = self.rules().find(|rule| rule.id == id);
                 let to = change.written(rule.map(|it| &it.counter.limit));
                 changes.push(ListedChange {
                     rule: rule.map_or(id, |it| &it.name).into(),

@@ -173,12 +173,9 @@ impl Host {
     }
 
     /// Runs `call` for each key of a walk, and counts its successes. The result is degraded if the walk or any call was.
-    pub(crate) fn for_each(
-        &self,
-        found: &[Found],
-        call: impl Fn(&Found) -> Result<bool, Refusal>,
-    ) -> Result<u64, Refusal> {
-        let (mut done, mut degraded) = (0, self.degraded());
+    pub(crate) fn for_each<T>(&self, found: &[T], call: impl Fn(&T) -> Result<bool, Refusal>) -> Result<u64, Refusal> {
+        let mut done = 0;
+        let mut degraded = self.degraded();
         for found in found {
             done += u64::from(call(found)?);
             degraded |= self.degraded();
