@@ -3,10 +3,14 @@
 use std::mem::{replace, zeroed};
 use std::ptr;
 
-use ext_php_rs::ffi::{ZEND_INTERNAL_FUNCTION, ext_php_rs_executor_globals, zend_execute_data, zend_function};
+use ext_php_rs::ffi::{
+    ZEND_INTERNAL_FUNCTION, ext_php_rs_executor_globals, zend_execute_data, zend_function, zend_read_property,
+};
 use ext_php_rs::types::Zval;
 
 use super::ffi;
+use super::text::lossy;
+use super::value::text_in;
 
 /// The mode of `zend_error_handling_t` in which a warning becomes an exception.
 const EH_THROW: u32 = 1;
@@ -38,10 +42,10 @@ pub fn catch<T>(call: impl FnOnce() -> T) -> Result<T, String> {
         ((*globals).error_handling, (*globals).exception_class) = (mode, class);
         let thrown = (*globals).exception;
         if !thrown.is_null() {
-            let (name, mut spare) = (c"message", Zval::new());
-            let text =
-                ffi::zend_read_property((*thrown).ce, thrown, name.as_ptr(), name.count_bytes(), true, &mut spare);
-            result = Err(String::from_utf8_lossy((*text).zend_str().map_or(b"", |text| text.as_bytes())).into_owned());
+            let name = c"message";
+            let mut spare = Zval::new();
+            let text = zend_read_property((*thrown).ce, thrown, name.as_ptr(), name.count_bytes(), true, &mut spare);
+            result = Err(lossy(text_in(&*text).unwrap_or_default()));
             ffi::zend_clear_exception();
         }
         (*globals).current_execute_data = caller;

@@ -6,15 +6,15 @@
 //! `php/src/Polyfill/EndlessScan.php` has the same rules.
 
 use std::cell::Cell;
-use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::time::{Duration, Instant};
 
 use kv_node::inspect::Found;
 use kv_store::record::Key;
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::handler::emit;
 use super::log;
-use super::text::{Shown, StackText};
+use super::text::Shown;
 
 /// A *spin* is a scan that begins without a pause, and ends with the same keys as the one before.
 const SPINS_TO_WARN: u32 = 100;
@@ -46,7 +46,8 @@ pub enum Report {
 
 /// Notes a call with an integer cursor.
 pub fn page_begins(pattern: &[u8]) {
-    let (mut series, pattern_hash) = (SERIES.get(), hash(pattern));
+    let mut series = SERIES.get();
+    let pattern_hash = xxh3_64(pattern);
     if series.pattern_hash != pattern_hash {
         series = Series { pattern_hash, ..Series::default() };
     }
@@ -62,7 +63,7 @@ pub fn scan_ends(last_page: &[Found]) -> Option<Report> {
     if series.spins == SPINS_TO_WARN {
         return None;
     }
-    let last_page_hash = last_page.iter().fold(0, |all, found| all ^ hash(&found.name));
+    let last_page_hash = last_page.iter().fold(0, |all, found| all ^ xxh3_64(&found.name));
     // A busy machine pauses a spinning script too, so a pause takes back only one spin.
     let is_spin = series.began_at_once && last_page_hash == series.last_page_hash;
     let spins = if is_spin { series.spins + 1 } else { series.spins.saturating_sub(1) };
@@ -84,18 +85,13 @@ impl Report {
     /// This may run a script's error handler.
     #[cold]
     pub fn tell(self, pattern: Key<'_>) {
-        let advice = StackText::<400>::new(format_args!(
-            "it ends with the integer 0. If the loop waits for \"0\", begin it with \"0\" (pattern \"{}\")",
+        let text = format!(
+            "a finished scan begins again and again: it ends with the integer 0. If the loop waits for \"0\", begin it with \"0\" (pattern \"{}\")",
             Shown(&super::host().redact(pattern))
-        ));
-        let advice = std::str::from_utf8(advice.as_bytes()).unwrap_or_default();
+        );
         match self {
-            Self::Warning => emit(&StackText::new(format_args!("a finished scan begins again and again: {advice}"))),
-            Self::LogLine => log(libc::LOG_WARNING, format_args!("a finished scan begins again and again: {advice}")),
+            Self::Warning => emit(text),
+            Self::LogLine => log(libc::LOG_WARNING, text),
         }
     }
-}
-
-fn hash(bytes: &[u8]) -> u64 {
-    BuildHasherDefault::<DefaultHasher>::default().hash_one(bytes)
 }

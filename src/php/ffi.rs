@@ -1,10 +1,10 @@
 //! Declares the parts of the Zend API that ext-php-rs does not bind, as they are in PHP 8.2 to 8.6.
 
-use std::ffi::{c_char, c_int, c_void};
+use std::ffi::{CStr, CString, c_char, c_int, c_void};
 
 use ext_php_rs::ffi::{
-    HashTable, dtor_func_t, zend_class_entry, zend_long, zend_module_entry, zend_object, zend_op_array, zend_string,
-    zend_ulong, zval,
+    E_WARNING, HashTable, dtor_func_t, ext_php_rs_executor_globals, php_error_docref, zend_long, zend_module_entry,
+    zend_op_array, zend_string, zend_ulong, zval,
 };
 
 /// `ZEND_INI_STAGE_STARTUP`
@@ -21,12 +21,6 @@ pub const INI_DISPLAY_ORIG: c_int = 1;
 pub const SUCCESS: c_int = 0;
 /// `FAILURE`
 pub const FAILURE: c_int = -1;
-/// `GC_IMMUTABLE`: on a string, the flag means that it is interned.
-pub const GC_IMMUTABLE: u32 = 1 << 6;
-/// `HASH_KEY_IS_STRING`
-pub const HASH_KEY_IS_STRING: c_int = 1;
-/// `HASH_KEY_IS_LONG`
-pub const HASH_KEY_IS_LONG: c_int = 2;
 
 /// Compiles a file, given its handle and the kind of include. The caller owns the result.
 pub type Compiler = unsafe extern "C" fn(*mut c_void, c_int) -> *mut zend_op_array;
@@ -42,23 +36,12 @@ unsafe extern "C" {
     pub fn php_log_err_with_severity(text: *const c_char, severity: c_int);
     /// Parses the arguments of the running function by PHP's rules; throws and returns FAILURE where they are wrong.
     pub fn zend_parse_parameters(num_args: u32, type_spec: *const c_char, ...) -> c_int;
-    /// Throws about arguments given to a function that takes none.
-    pub fn zend_wrong_parameters_none_error();
     /// Throws a `ValueError` about argument `arg_num` of the running function.
     pub fn zend_argument_value_error(arg_num: u32, format: *const c_char, ...);
     /// Throws a `TypeError` about argument `arg_num` of the running function.
     pub fn zend_argument_type_error(arg_num: u32, format: *const c_char, ...);
     /// Drops the pending exception.
     pub fn zend_clear_exception();
-    /// Reads a property as a method of `scope` would. The result may point to `spare`.
-    pub fn zend_read_property(
-        scope: *mut zend_class_entry,
-        object: *mut zend_object,
-        name: *const c_char,
-        len: usize,
-        silent: bool,
-        spare: *mut zval,
-    ) -> *mut zval;
     /// The PHP name of a value's type.
     pub fn zend_zval_type_name(value: *const zval) -> *const c_char;
     /// Converts as `(string)` does. NULL: that has thrown.
@@ -67,7 +50,7 @@ unsafe extern "C" {
     pub fn _zend_hash_init(table: *mut HashTable, size: u32, destructor: dtor_func_t, persistent: bool);
     /// Allocates the storage of a new table as a hash, not as a packed array.
     pub fn zend_hash_real_init_mixed(table: *mut HashTable);
-    /// Returns the kind of the key at `position`, and writes the key to `string` or `number`.
+    /// Writes the key at `position` to either `string` or `number`, and returns its kind.
     pub fn zend_hash_get_current_key_ex(
         table: *const HashTable,
         string: *mut *mut zend_string,
@@ -80,10 +63,6 @@ unsafe extern "C" {
     pub fn zend_ini_long(name: *const c_char, len: usize, orig: c_int) -> zend_long;
     /// The raw values from php.ini and the command line. `get_cfg_var` reads this table.
     pub fn php_ini_get_configuration_hash() -> *mut HashTable;
-    /// The value under a name; NULL: none.
-    pub fn zend_hash_str_find(table: *const HashTable, name: *const c_char, len: usize) -> *mut zval;
-    /// Removes the element with this name.
-    pub fn zend_hash_str_del(table: *mut HashTable, name: *const c_char, len: usize) -> c_int;
     /// Whether PHP is still starting. A request during that time is OPcache's preloading.
     pub fn php_during_module_startup() -> bool;
     /// Frees the heap of this thread. With `full_shutdown`, nothing can be allocated on it afterwards.
@@ -110,4 +89,35 @@ pub fn is_set(flag: impl Into<u8>) -> bool {
 pub unsafe fn bytes_of<'a>(string: *const zend_string) -> &'a [u8] {
     // SAFETY: the caller vouches for the string; its bytes follow its header.
     unsafe { std::slice::from_raw_parts((&raw const (*string).val).cast::<u8>(), (*string).len) }
+}
+
+/// The bytes of a C string; `None` for NULL.
+///
+/// # Safety
+/// `text` is NULL, or a C string that stays one for `'a`.
+pub unsafe fn c_bytes<'a>(text: *const c_char) -> Option<&'a [u8]> {
+    // SAFETY: the caller vouches for the string.
+    (!text.is_null()).then(|| unsafe { CStr::from_ptr(text) }.to_bytes())
+}
+
+/// A name or a default of a parameter or a setting. PHP keeps pointers to those for the life of the process.
+pub fn leak_c_str(text: &str) -> &'static CStr {
+    Box::leak(CString::new(text).expect("names and defaults hold no NUL").into_boxed_c_str())
+}
+
+/// [`SUCCESS`] or [`FAILURE`].
+pub fn status(has_succeeded: bool) -> c_int {
+    if has_succeeded { SUCCESS } else { FAILURE }
+}
+
+/// Raises an `E_WARNING`. This may run a script's error handler.
+pub fn raise_warning(text: &CStr) {
+    // SAFETY: PHP is calling this module; the format takes one C string.
+    unsafe { php_error_docref(std::ptr::null(), E_WARNING as c_int, c"%s".as_ptr(), text.as_ptr()) };
+}
+
+/// Whether an exception waits for the return to PHP.
+pub fn exception_pending() -> bool {
+    // SAFETY: the globals of this thread exist while PHP calls us.
+    unsafe { !(*ext_php_rs_executor_globals()).exception.is_null() }
 }

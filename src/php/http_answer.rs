@@ -11,13 +11,14 @@ use kv_request_limits::fields::{RateLimit, RateLimitPolicy, RetryAfter};
 use kv_request_limits::settings::RequestLimitSettings;
 
 use super::text::StackText;
-use super::value::PhpValue;
+use super::value::{Fields, PhpValue, fields};
 use crate::bridge::{Decider, Verdict};
 
 /// The headers of every refusal.
 const REFUSAL_FIELDS: [&[u8]; 2] = [b"Content-Type: text/plain; charset=utf-8", b"Cache-Control: no-store"];
 
 /// The status and headers for the client. They are on the stack, because PHP may `longjmp` while it sends them.
+#[derive(Default)]
 pub struct HttpAnswer {
     /// The status of a refusal.
     pub refused: Option<u16>,
@@ -40,33 +41,27 @@ fn refusal_body(decider: &Decider) -> &'static str {
 impl HttpAnswer {
     /// The answer to a verdict.
     pub fn of(settings: &RequestLimitSettings, verdict: &Verdict) -> Self {
-        let mut answer = Self { refused: None, ticket: verdict.ticket, fields: [const { None }; 3], body: "" };
+        let mut answer = Self { ticket: verdict.ticket, ..Self::default() };
         let shown = verdict.decided.as_ref().filter(|(_, it)| settings.headers || !it.allowed);
         let Some((decider, decision)) = shown else { return answer };
         if let Decider::Rule(limit) = decider {
-            answer.fields[0] = Some(StackText::new(format_args!("{}", RateLimitPolicy(limit))));
-            answer.fields[1] = Some(StackText::new(format_args!("{}", RateLimit(limit, decision))));
+            answer.fields[0] = Some(StackText::new(RateLimitPolicy(limit)));
+            answer.fields[1] = Some(StackText::new(RateLimit(limit, decision)));
         }
         if !decision.allowed {
-            answer.fields[2] = Some(StackText::new(format_args!("{}", RetryAfter(decision))));
-            (answer.refused, answer.body) = (Some(settings.status), refusal_body(decider));
+            answer.fields[2] = Some(StackText::new(RetryAfter(decision)));
+            answer.refused = Some(settings.status);
+            answer.body = refusal_body(decider);
         }
         answer
     }
 
     /// Puts it into PHP's own response.
     pub fn send(&self) {
-        let header = |line: &[u8]| {
-            // SAFETY: all-zero is a valid value. The fields after these two differ between PHP versions.
-            let mut field: sapi_header_line = unsafe { std::mem::zeroed() };
-            (field.line, field.line_len) = (line.as_ptr().cast(), line.len());
-            // SAFETY: PHP copies the line.
-            unsafe { sapi_header_op(REPLACE, (&raw mut field).cast()) };
-        };
         // A warning about the request itself may have sent the headers already.
         // SAFETY: PHP's globals of this thread exist while PHP calls us.
         if !super::ffi::is_set(unsafe { (*ext_php_rs_sapi_globals()).headers_sent }) {
-            self.set_headers(header);
+            self.set_headers();
         }
         if self.refused.is_some() {
             // SAFETY: PHP copies the text, or sends it at once.
@@ -74,7 +69,7 @@ impl HttpAnswer {
         }
     }
 
-    fn set_headers(&self, header: impl Fn(&[u8])) {
+    fn set_headers(&self) {
         if let Some(status) = self.refused {
             // SAFETY: the first takes no argument, the second a number in the place of a pointer.
             unsafe {
@@ -82,7 +77,14 @@ impl HttpAnswer {
                 sapi_header_op(SET_STATUS, ptr::without_provenance_mut(status.into()));
             }
         }
-        self.lines().for_each(header);
+        for line in self.lines() {
+            // SAFETY: all-zero is a valid value. The fields after these two differ between PHP versions.
+            let mut field: sapi_header_line = unsafe { std::mem::zeroed() };
+            field.line = line.as_ptr().cast();
+            field.line_len = line.len();
+            // SAFETY: PHP copies the line.
+            unsafe { sapi_header_op(REPLACE, (&raw mut field).cast()) };
+        }
     }
 
     /// The headers, each as `Name: value`.
@@ -92,18 +94,14 @@ impl HttpAnswer {
     }
 
     /// The result of `ephpm_ratelimit_request()`.
-    pub fn as_value(answer: Option<&Self>) -> PhpValue {
-        let refused = answer.and_then(|answer| answer.refused);
-        let headers = answer.into_iter().flat_map(Self::lines).filter_map(|line| {
+    pub fn as_fields(&self) -> Fields {
+        let headers = self.lines().filter_map(|line| {
             let (name, value) = str::from_utf8(line).ok()?.split_once(": ")?;
-            Some((name.into(), PhpValue::text(value)))
+            Some((name.into(), value.into()))
         });
-        let mut fields = vec![
-            ("status", refused.map_or(PhpValue::Null, |status| PhpValue::Int(status.into()))),
-            ("headers", PhpValue::Table(headers.collect())),
-            ("body", PhpValue::text(answer.map_or("", |answer| answer.body))),
-        ];
-        fields.extend(answer.and_then(|answer| answer.ticket).map(|ticket| ("ticket", PhpValue::Int(ticket))));
-        PhpValue::Map(fields)
+        let mut fields =
+            fields! { "status": self.refused, "headers": PhpValue::Table(headers.collect()), "body": self.body };
+        fields.extend(self.ticket.map(|ticket| ("ticket", ticket.into())));
+        fields
     }
 }

@@ -1,16 +1,17 @@
 //! Reads the entries of php.ini, with those that PHP would not give the module: other spellings of a name, arrays, and dropped text.
 
 use std::collections::BTreeMap;
-use std::ffi::CStr;
 use std::sync::OnceLock;
 
-use ext_php_rs::ffi::ext_php_rs_sapi_module;
-use ext_php_rs::types::{ZendStr, Zval};
+use ext_php_rs::ffi::{ext_php_rs_sapi_module, zend_hash_str_del};
+use ext_php_rs::types::{ZendHashTable, ZendStr, Zval};
 use kv_request_limits::settings as limits;
 use kv_store::config::ini_text::{are_addresses, as_typed, before_php};
 use kv_store::config::settings::{self, BIND, JOIN};
 
 use super::multi::each;
+use super::text::lossy;
+use super::value::text_in;
 use super::{ffi, ini};
 use crate::bridge::{PoolLine, pool_lines, pool_name};
 
@@ -32,10 +33,27 @@ pub struct Entries {
     pub in_sections: Vec<(String, String)>,
 }
 
+/// The raw values from php.ini and the command line. `get_cfg_var` reads this table.
+pub fn table() -> &'static ZendHashTable {
+    // SAFETY: the table exists since php.ini was read. This module changes it only while it holds no such reference.
+    unsafe { &*ffi::php_ini_get_configuration_hash() }
+}
+
+/// Removes an element from the [`table`]. Call it only at module startup.
+pub fn remove_from_table(name: &str) {
+    // SAFETY: PHP is starting this module on its only thread, and nothing refers to the element.
+    unsafe { zend_hash_str_del(ffi::php_ini_get_configuration_hash(), name.as_ptr().cast(), name.len()) };
+}
+
+/// The path of the loaded php.ini; empty: there is none.
+pub fn loaded_file() -> String {
+    lossy(table().get("cfg_file_path").and_then(text_in).unwrap_or_default())
+}
+
 fn text_of(value: &Zval) -> String {
     match value.array() {
         Some(items) => items.values().map(text_of).collect::<Vec<_>>().join(","),
-        None => value.zend_str().map(|text| String::from_utf8_lossy(text.as_bytes()).into_owned()).unwrap_or_default(),
+        None => lossy(text_in(value).unwrap_or_default()),
     }
 }
 
@@ -54,11 +72,11 @@ fn names() -> impl Iterator<Item = &'static str> {
 
 /// Call it before the entries are registered. It takes arrays out of PHP's table: PHP would read one as a string.
 pub fn read() -> Entries {
-    // SAFETY: the table exists since php.ini was read.
-    let table = unsafe { ffi::php_ini_get_configuration_hash() };
-    let (mut entries, mut to_remove, mut exact) = (Entries::default(), Vec::new(), Vec::new());
-    let _ = each(table, |entry| {
-        let name = entry.with_name(|name| String::from_utf8_lossy(name).into_owned());
+    let mut entries = Entries::default();
+    let mut to_remove = Vec::new();
+    let mut exact = Vec::new();
+    let _ = each(table(), |entry| {
+        let name = entry.with_name(lossy);
         if !is_ours(&name) {
             let inner = entry.value.array().into_iter().flatten().map(|(inner, _)| inner.to_string());
             entries.in_sections.extend(inner.filter(|it| is_ours(it)).map(|inner| (inner, name.clone())));
@@ -67,7 +85,7 @@ pub fn read() -> Entries {
         let typed = letters(&name);
         match names().find(|known| letters(known) == typed) {
             Some(known) if known == name && !entry.value.is_array() => {
-                exact.push((known, (known.as_bytes() != ini::SECRET.to_bytes()).then(|| text_of(entry.value))))
+                exact.push((known, (known != ini::SECRET).then(|| text_of(entry.value))))
             }
             Some(known) => {
                 entries.values.insert(known, text_of(entry.value));
@@ -86,8 +104,7 @@ pub fn read() -> Entries {
         entries.values.extend(value.map(|value| (name, value)));
     }
     for name in to_remove {
-        // SAFETY: PHP is starting this module on its only thread, and nothing refers to the element.
-        unsafe { ffi::zend_hash_str_del(table, name.as_ptr().cast(), name.len()) };
+        remove_from_table(&name);
     }
     let text = text_of_files();
     undo_computing(&mut entries, &text);
@@ -104,7 +121,7 @@ pub fn read() -> Entries {
         entries.values.extend(as_typed(&text, setting.name, parsed, continues).map(|typed| (setting.name, typed)));
     }
     if super::sapi_name() == "fpm-fcgi" {
-        POOL_LINES.get_or_init(|| pool_lines(&ini::loaded_file()));
+        POOL_LINES.get_or_init(|| pool_lines(&loaded_file()));
     }
     entries
 }
@@ -151,8 +168,8 @@ fn replace_in_table(name: &str, value: &str) {
     // SAFETY: PHP is starting this module on its only thread. The table owns persistent strings, and frees the new
     // one. The few bytes of the old one stay allocated.
     unsafe {
-        let found = ffi::zend_hash_str_find(ffi::php_ini_get_configuration_hash(), name.as_ptr().cast(), name.len());
-        if let Some(found) = found.as_mut().filter(|found| found.is_string()) {
+        let found = (*ffi::php_ini_get_configuration_hash()).get_mut(name);
+        if let Some(found) = found.filter(|found| found.is_string()) {
             found.value.str_ = ZendStr::new(value, true).into_raw();
         }
     }
@@ -162,16 +179,14 @@ fn replace_in_table(name: &str, value: &str) {
 /// line with an entry of ours, because every script pays for the search.
 fn text_of_files() -> String {
     // SAFETY: PHP has set it to NULL or to a C string, before any module starts.
-    let scanned = unsafe { ffi::php_ini_scanned_files.as_ref().map(|text| CStr::from_ptr(text).to_string_lossy()) };
-    let paths = format!("{},\n{}", ini::loaded_file(), scanned.unwrap_or_default());
+    let scanned = unsafe { ffi::c_bytes(ffi::php_ini_scanned_files) };
+    let paths = format!("{},\n{}", loaded_file(), lossy(scanned.unwrap_or_default()));
     let files = paths.split(",\n").map(|path| std::path::Path::new(path.trim())).filter(|path| path.is_file());
     // SAFETY: the SAPI has set it to NULL or to a C string, which lives until PHP ends.
-    let options = unsafe {
-        (*ext_php_rs_sapi_module()).ini_entries.as_ref().map(|text| CStr::from_ptr(text).to_bytes().to_vec())
-    };
+    let options = unsafe { ffi::c_bytes((*ext_php_rs_sapi_module()).ini_entries) };
     let from_ours = |bytes: Vec<u8>| {
         let text = String::from_utf8_lossy(&bytes);
         text.split_inclusive('\n').skip_while(|line| !is_ours(line.trim_start())).chain(["\n\n"]).collect::<String>()
     };
-    files.flat_map(std::fs::read).chain(options).map(from_ours).collect()
+    files.flat_map(std::fs::read).chain(options.map(Vec::from)).map(from_ours).collect()
 }

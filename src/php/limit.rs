@@ -1,81 +1,51 @@
 //! Handlers of the `ephpm_ratelimit` functions.
 
 use std::cmp::Reverse;
-use std::ffi::c_int;
 use std::ptr;
 use std::sync::atomic::{AtomicPtr, Ordering};
 
 use ext_php_rs::boxed::ZBox;
-use ext_php_rs::ffi::{HashTable, IS_FALSE, IS_TRUE, zend_array_dup, zend_hash_add_new};
+use ext_php_rs::ffi::{HashTable, IS_DOUBLE, IS_FALSE, IS_LONG, IS_TRUE, zend_array_dup, zend_hash_add_new};
 use ext_php_rs::types::{ZendHashTable, ZendStr, Zval};
-use ext_php_rs::zend::ExecuteData;
-use kv_store::ratelimit::{Decision, Hit, RULES_MAX, Rule};
+use kv_store::ratelimit::{Decision, Hit, LIMIT_MAX, Policy, RULES_MAX, Rule};
 use kv_store::record::{Key, KeyBuf, Limited};
 
-use super::args::{Args, Parsed, Thrown, checked_rule, key_error};
-use super::handler::{run, warn};
+use super::args::{Args, key_error};
+use super::handler::{Fallible, handlers, value_error, warn};
 use super::multi::{ArrayElement, each, new_table};
 use super::text::{Shown, StackText};
-use super::ttl::{ArgError, Number};
+use super::ttl::{self, Number};
+use super::value::{number_in, text_in};
 use super::{ffi, host, ini};
 
-/// `ephpm_ratelimit(string $key, int $limit, int|float $window, int $cost = 1, string $policy = "fixed"): array`
-///
-/// # Safety
-/// Only PHP calls it.
-pub unsafe extern "C" fn ratelimit(frame: *mut ExecuteData, result: *mut Zval) {
-    run(frame, result, |args, result| {
-        let (key, rule, cost) = args.key_rule_and_cost()?;
-        decide(result, key, limit_key(key), &rule, Hit { cost, counts: true })
-    });
-}
+/// The parameters of `ephpm_ratelimit`.
+const PARAMETERS: [&str; 5] = ["key", "limit", "window", "cost", "policy"];
 
-/// `ephpm_ratelimit_peek(string $key, int $limit, int|float $window, string $policy = "fixed"): array`
-///
-/// # Safety
-/// Only PHP calls it.
-pub unsafe extern "C" fn peek(frame: *mut ExecuteData, result: *mut Zval) {
-    run(frame, result, |args, result| {
-        let (key, rule) = args.key_and_rule()?;
+handlers! {
+    /// `ephpm_ratelimit(string $key, int $limit, int|float $window, int $cost = 1, string $policy = "fixed"): array`
+    fn ephpm_ratelimit(args, result) {
+        decide(result, args.name(0)?, &rule_in(args, 4)?, Hit { cost: args.int_or(3, 1), counts: true })?;
+    }
+
+    /// `ephpm_ratelimit_peek(string $key, int $limit, int|float $window, string $policy = "fixed"): array`
+    fn ephpm_ratelimit_peek(args, result) {
+        let key = args.name(0)?;
+        let rule = rule_in(args, 3)?;
         let name = host().key_behind(limit_key(key)).inspect_err(|refusal| warn(key, *refusal)).ok().flatten();
-        decide(result, key, limit_key(name.as_deref().unwrap_or(key)), &rule, Hit { cost: 1, counts: false })
-    });
-}
+        decide(result, name.as_deref().unwrap_or(key), &rule, Hit { cost: 1, counts: false })?;
+    }
 
-/// `ephpm_ratelimit_reset(string $key): bool`
-///
-/// # Safety
-/// Only PHP calls it.
-pub unsafe extern "C" fn reset(frame: *mut ExecuteData, result: *mut Zval) {
-    run(frame, result, |args: Args<'_>, result| {
-        let key = args.key()?;
-        match host().reset_listed(limit_key(key)) {
-            Ok(was_there) => result.set_bool(was_there),
-            Err(refusal) => {
-                result.set_bool(false);
-                warn(key, refusal);
-            }
-        }
-        Ok(())
-    });
-}
+    /// `ephpm_ratelimit_reset(string $key): bool`
+    fn ephpm_ratelimit_reset(args, result) {
+        result.set_bool(host().reset_listed(limit_key(args.name(0)?))?);
+    }
 
-/// `ephpm_ratelimit_multi(array $rules): array`
-///
-/// # Safety
-/// Only PHP calls it.
-pub unsafe extern "C" fn multi(frame: *mut ExecuteData, result: *mut Zval) {
-    run(frame, result, |args, result| {
-        let rules = args.table()?;
-        let mut calls = Vec::new();
-        each(rules, |item| {
-            calls.push(parse_rule(&item)?);
-            Ok(())
-        })?;
+    /// `ephpm_ratelimit_multi(array $rules): array`
+    fn ephpm_ratelimit_multi(args, result) {
+        let rules = args.table(0);
+        let calls = each(rules, parse_rule)?;
         if calls.is_empty() || calls.len() > RULES_MAX {
-            // SAFETY: called from within a function call; the format takes one int.
-            unsafe { ffi::zend_argument_value_error(1, c"must have 1 to %d elements".as_ptr(), RULES_MAX as c_int) };
-            return Err(Thrown);
+            return Err(value_error(1, format!("must have 1 to {RULES_MAX} elements")));
         }
         let decided = host().limit_all(&calls);
         let refusal = decided.as_ref().err().copied();
@@ -86,54 +56,58 @@ pub unsafe extern "C" fn multi(frame: *mut ExecuteData, result: *mut Zval) {
             let Decision { allowed, remaining, retry_ms, .. } = decisions[*index];
             (allowed, Reverse(retry_ms), remaining)
         });
-        let index = strictest.unwrap_or(0);
-        let mut summary = as_array(&calls[index].rule, &decisions[index], degraded);
-        let per_rule = new_table(rules);
-        let mut number = 0;
+        let array_at = |index: usize| as_array(&calls[index].rule, &decisions[index], degraded);
+        let mut summary = array_at(strictest.unwrap_or(0));
+        let mut per_rule = new_table(rules);
         each(rules, |item| {
-            let mut value = Zval::new();
-            value.set_hashtable(as_array(&calls[number].rule, &decisions[number], degraded));
-            item.store(per_rule, &mut value);
-            // The table owns the value now.
-            std::mem::forget(value);
-            number += 1;
+            item.store(&mut per_rule, |value| value.set_hashtable(array_at(item.at)));
             Ok(())
         })?;
-        // SAFETY: the table is new and has no other reference.
-        let _ = summary.insert("rules", unsafe { ZBox::from_raw(per_rule) });
+        let _ = summary.insert("rules", per_rule);
         result.set_hashtable(summary);
         if let Some(refusal) = refusal {
             warn(calls[0].key.as_key().name, refusal);
         }
-        Ok(())
-    });
+    }
+}
+
+/// The rule in the arguments `$limit`, `$window` and `$policy`.
+#[inline(always)]
+fn rule_in(args: &Args<'_>, policy_index: usize) -> Fallible<Rule> {
+    let rule = checked_rule(args.int(1), args.number(2).unwrap_or(Number::Int(0)), args.text(policy_index));
+    rule.map_err(|(index, why)| value_error(index.min(policy_index) + 1, why))
+}
+
+/// Builds a rule. Errors: the index of the invalid argument in [`PARAMETERS`], and the message.
+#[inline]
+fn checked_rule(limit: i64, window: Number, policy: Option<&[u8]>) -> Result<Rule, (usize, &'static str)> {
+    let limit = u64::try_from(limit).ok().filter(|limit| (1..=LIMIT_MAX).contains(limit));
+    let limit = limit.ok_or((1, "must be between 1 and 4294967295"))?;
+    let window_ms = ttl::milliseconds_positive(window).map_err(|why| (2, why))?;
+    let policy = policy.map_or(Some(Policy::Fixed), Policy::of);
+    let policy = policy.ok_or((4, "must be \"fixed\", \"sliding\", \"gcra\" or \"allowance\""))?;
+    Ok(Rule { limit, window_ms, policy })
 }
 
 /// Parses one element of `$rules`: the arguments of `ephpm_ratelimit`, by position or by name.
-fn parse_rule(item: &ArrayElement<'_>) -> Parsed<Limited> {
+fn parse_rule(item: ArrayElement<'_>) -> Fallible<Limited> {
     let wrong = |what: &str| {
         let text = item
             .with_name(|name| StackText::<256>::new(format_args!("must have limits only: \"{}\" {what}", Shown(name))));
-        // SAFETY: called from within a function call; the format takes one C string.
-        unsafe { ffi::zend_argument_value_error(1, c"%s".as_ptr(), text.as_ptr()) };
-        Thrown
+        value_error(1, text.as_str())
     };
-    let Some(rule) = item.value.dereference().array() else { return Err(wrong("is not an array")) };
-    let field = |index: i64, name: &str| rule.get_index(index).or_else(|| rule.get(name)).map(Zval::dereference);
-    let key = field(0, "key").and_then(Zval::zend_str).ok_or_else(|| wrong("has no string as its key"))?.as_bytes();
-    let limit = field(1, "limit").and_then(Zval::long).ok_or_else(|| wrong("has no int as its limit"))?;
-    let window = field(2, "window");
-    let window = window.and_then(Zval::long).map(Number::Int).or_else(|| window?.double().map(Number::Float));
-    let window = window.ok_or_else(|| wrong("has no number as its window"))?;
-    let cost = field(3, "cost").map_or(Some(1), Zval::long).ok_or_else(|| wrong("has no int as its cost"))?;
-    let policy = field(4, "policy").map_or(Some(&b"fixed"[..]), |policy| policy.zend_str().map(|text| text.as_bytes()));
-    let policy = policy.ok_or_else(|| wrong("has no string as its policy"))?;
-    let fault = |argument: &str, ArgError(text): ArgError| wrong(&format!("{argument} {}", text.to_string_lossy()));
-    if let Some(of_key) = key_error(key) {
-        return Err(fault("key", of_key));
-    }
-    let rule = checked_rule(limit, window, Some(policy))
-        .map_err(|(index, text)| fault(["key", "limit", "window", "cost", "policy"][index as usize - 1], text))?;
+    let rule = item.value.array().ok_or_else(|| wrong("is not an array"))?;
+    let field = |index: usize| rule.get_index(index as i64).or_else(|| rule.get(PARAMETERS[index]));
+    let key = field(0).and_then(text_in).ok_or_else(|| wrong("has no string as its key"))?;
+    let limit = field(1).and_then(Zval::long).ok_or_else(|| wrong("has no int as its limit"))?;
+    let window = field(2).and_then(number_in).ok_or_else(|| wrong("has no number as its window"))?;
+    let cost = field(3).map_or(Some(1), Zval::long).ok_or_else(|| wrong("has no int as its cost"))?;
+    let policy = field(4).map(|it| text_in(it).ok_or_else(|| wrong("has no string as its policy"))).transpose()?;
+    let rule = match key_error(key) {
+        Some(why) => Err((0, why)),
+        None => checked_rule(limit, window, policy),
+    };
+    let rule = rule.map_err(|(index, why)| wrong(&format!("{} {why}", PARAMETERS[index])))?;
     Ok(Limited { key: KeyBuf::new(limit_key(key)), rule, hit: Hit { cost, counts: true } })
 }
 
@@ -147,15 +121,12 @@ fn undecided(rule: &Rule) -> Decision {
     Decision { allowed: true, remaining: rule.limit, reset_ms: 0, retry_ms: 0 }
 }
 
-/// A warning names the key as the script has `typed` it.
-fn decide(result: &mut Zval, typed: &[u8], key: Key<'_>, rule: &Rule, hit: Hit) -> Parsed<()> {
-    let decided = host().limit(key, rule, hit);
-    let open = undecided(rule);
+/// Returns the decision on a hit, also after a refusal.
+fn decide(result: &mut Zval, name: &[u8], rule: &Rule, hit: Hit) -> Fallible {
+    let decided = host().limit(limit_key(name), rule, hit);
     let degraded = decided.is_err() || host().degraded();
-    result.set_hashtable(as_array(rule, decided.as_ref().unwrap_or(&open), degraded));
-    if let Err(refusal) = decided {
-        warn(typed, refusal);
-    }
+    result.set_hashtable(as_array(rule, &decided.unwrap_or(undecided(rule)), degraded));
+    decided?;
     Ok(())
 }
 
@@ -165,23 +136,25 @@ static RESULT_TEMPLATE: AtomicPtr<HashTable> = AtomicPtr::new(ptr::null_mut());
 
 /// Builds the result template. Call it at every module startup.
 pub fn init_result_template() {
+    const ELEMENTS: [(&str, u32); 6] = [
+        ("allowed", IS_FALSE),
+        ("limit", IS_LONG),
+        ("remaining", IS_LONG),
+        ("reset_after", IS_DOUBLE),
+        ("retry_after", IS_DOUBLE),
+        ("degraded", IS_FALSE),
+    ];
     // SAFETY: all-zero is a valid uninitialised table, and it is initialised below.
     let table: *mut HashTable = Box::into_raw(Box::new(unsafe { std::mem::zeroed() }));
     // SAFETY: the table is initialised once, as persistent. The keys are interned, so they live until the module ends.
     unsafe {
         ffi::_zend_hash_init(table, 8, None, true);
         ffi::zend_hash_real_init_mixed(table);
-        let add = |name: &str, set: fn(&mut Zval)| {
+        for (name, kind) in ELEMENTS {
             let mut value = Zval::new();
-            set(&mut value);
+            value.u1.type_info = kind;
             zend_hash_add_new(table, ZendStr::new_interned(name, true).into_raw(), &mut value);
-        };
-        add("allowed", |value| value.set_bool(false));
-        add("limit", |value| value.set_long(0));
-        add("remaining", |value| value.set_long(0));
-        add("reset_after", |value| value.set_double(0.0));
-        add("retry_after", |value| value.set_double(0.0));
-        add("degraded", |value| value.set_bool(false));
+        }
     }
     // Leaks the template of an earlier startup, because a thread may still be copying it.
     RESULT_TEMPLATE.store(table, Ordering::Release);

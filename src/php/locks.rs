@@ -2,64 +2,48 @@
 
 use std::time::Duration;
 
-use ext_php_rs::types::Zval;
-use ext_php_rs::zend::ExecuteData;
-
-use super::args::{Given, Parsed, in_namespace, value_error};
-use super::functions::{decide, functions};
-use super::handler::run;
-use super::host;
-use super::inspect::give;
-use super::ttl::ArgError;
-use super::value::PhpValue;
+use super::handler::{decided, handlers, value_error};
+use super::inspect::names;
+use super::value::give;
+use super::{host, ini, signals};
 use crate::bridge::{HOLDERS_MAX, LockRequest, SEMAPHORE_KEY_LEN_MAX, is_holder_name};
 
-functions! {
+handlers! {
     /// `ephpm_kv_lock(string $key, int|float $ttl, int|float $wait = 0, int $holders = 1, ?string $holder = null): string|false`
-    fn lock(args, result) {
-        let given = args.by_spec(c"Sn|nlS!")?;
-        let key = given.key()?;
-        let request = request(key, &given)?;
-        match super::signals::with_handlers(|| host().lock(in_namespace(key), &request)) {
-            Ok(Some(token)) => PhpValue::text(token).return_in(result),
-            other => decide(result, key, other.map(|_| false)),
+    fn ephpm_kv_lock(args, result) {
+        let key = args.key()?;
+        let ttl_ms = args.milliseconds(1)?;
+        let wait = Duration::from_millis(args.milliseconds(2)?.unwrap_or(0));
+        let holders = u32::try_from(args.int_or(3, 1)).unwrap_or(0);
+        let holder = args.text(4);
+        if !(1..=HOLDERS_MAX).contains(&holders) {
+            return Err(value_error(4, "must be between 1 and 1000"));
+        }
+        if holder.is_some_and(|holder| !is_holder_name(holder)) {
+            return Err(value_error(5, "must have 1 to 200 bytes, and must not end with \" place:\" and a number"));
+        }
+        if holders > 1 && key.name.len() > SEMAPHORE_KEY_LEN_MAX {
+            return Err(value_error(1, "must be at most 1000 bytes long for several holders"));
+        }
+        let request = LockRequest { ttl_ms, wait, holders, holder };
+        match decided(signals::with_handlers(|| host().lock(key, &request)))? {
+            Some(token) => give(result, token),
+            None => result.set_bool(false),
         }
     }
 
     /// `ephpm_kv_unlock(string $key, string $token): bool`
-    fn unlock(args, result) {
-        let (key, token) = args.key_and_value()?;
-        decide(result, key, host().unlock(in_namespace(key), token));
+    fn ephpm_kv_unlock(args, result) {
+        result.set_bool(decided(host().unlock(args.key()?, args.value(1)?))?);
     }
 
     /// `ephpm_kv_extend_lock(string $key, string $token, int|float $ttl): bool`
-    fn extend(args, result) {
-        let given = args.by_spec(c"SSn")?;
-        let key = given.key()?;
-        decide(result, key, host().extend_lock(in_namespace(key), given.value(1)?, given.milliseconds(2)?));
+    fn ephpm_kv_extend_lock(args, result) {
+        result.set_bool(decided(host().extend_lock(args.key()?, args.value(1)?, args.milliseconds(2)?))?);
     }
 
     /// `ephpm_kv_locks(): array`
-    fn list(args, result) {
-        args.none()?;
-        let found = host().locks(in_namespace(b"").namespace);
-        give(result, found, |found| PhpValue::list(found, |lock| PhpValue::Text(lock.name)));
+    fn ephpm_kv_locks(_args, result) {
+        give(result, names(host().locks(ini::namespace())?));
     }
-}
-
-fn request<'a>(key: &[u8], given: &Given<'a>) -> Parsed<LockRequest<'a>> {
-    let (ttl_ms, wait) = (given.milliseconds(1)?, Duration::from_millis(given.milliseconds(2)?.unwrap_or(0)));
-    let holders = u32::try_from(given.int(3).unwrap_or(1)).ok().filter(|holders| (1..=HOLDERS_MAX).contains(holders));
-    let holders = holders.ok_or_else(|| value_error(4, ArgError(c"must be between 1 and 1000")))?;
-    let holder = given.text(4);
-    if holder.is_some_and(|holder| !is_holder_name(holder)) {
-        return Err(value_error(
-            5,
-            ArgError(c"must have 1 to 200 bytes, and must not end with \" place:\" and a number"),
-        ));
-    }
-    if holders > 1 && key.len() > SEMAPHORE_KEY_LEN_MAX {
-        return Err(value_error(1, ArgError(c"must be at most 1000 bytes long for several holders")));
-    }
-    Ok(LockRequest { ttl_ms, wait, holders, holder })
 }

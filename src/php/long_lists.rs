@@ -6,15 +6,16 @@ use std::mem::ManuallyDrop;
 
 use ext_php_rs::boxed::ZBox;
 use ext_php_rs::ffi::zend_hash_next_index_insert;
-use ext_php_rs::types::{ZendHashTable, ZendStr, Zval};
+use ext_php_rs::types::{ZendHashTable, Zval};
 use kv_store::error::Refusal;
 use kv_store::record::{Key, KeyBuf};
 use kv_store::store::text_of;
 
 use super::args::in_namespace;
-use super::functions::{Got, count_read, parked};
+use super::functions::{Got, count_read};
 use super::host;
 use super::memory_limit::{bounded, is_exceeded};
+use super::value::{parked, set_text, text_in};
 use crate::bridge::{Scope, Walk};
 
 /// The most keys that are read together.
@@ -29,9 +30,7 @@ pub fn values(names: &ZendHashTable) -> Result<ZBox<ZendHashTable>, Refusal> {
         match host().get_here(in_namespace(name), Got::of)? {
             Some(got) => {
                 host().carry_degraded(&mut is_degraded);
-                count_read(&got);
-                // SAFETY: nothing has used the scratch buffer since.
-                got.into_iter().for_each(|got| unsafe { got.return_in(&mut value) });
+                Got::give(&mut value, got);
             }
             // `false` marks a key that is not read yet.
             None => {
@@ -49,7 +48,7 @@ pub fn values(names: &ZendHashTable) -> Result<ZBox<ZendHashTable>, Refusal> {
         return Ok(values);
     }
     let is_unread = |values: &ZendHashTable, at: usize| values.get_index(at as i64).is_some_and(Zval::is_false);
-    let key = |at: usize| Some((at, KeyBuf::new(in_namespace(names.get_index(at as i64)?.zend_str()?.as_bytes()))));
+    let key = |at: usize| Some((at, KeyBuf::new(in_namespace(text_in(names.get_index(at as i64)?)?))));
     loop {
         let unread = (first..names.len().min(first + WINDOW)).filter(|at| is_unread(&values, *at));
         let part = host().some_states(unread.filter_map(key), &mut is_degraded)?;
@@ -79,15 +78,16 @@ pub fn names(pattern: Key<'_>, scope: Scope) -> Result<ZBox<ZendHashTable>, Refu
     Ok(names)
 }
 
-fn string(bytes: &[u8]) -> Zval {
+/// A PHP string with a copy of `bytes`.
+pub fn string(bytes: &[u8]) -> Zval {
     let mut value = Zval::new();
-    value.set_zend_string(ZendStr::new(bytes, false));
+    set_text(&mut value, bytes);
     value
 }
 
 /// The bytes of a list of strings.
 pub fn texts(strings: &ZendHashTable) -> impl Iterator<Item = &[u8]> {
-    (0..strings.len()).filter_map(|at| Some(strings.get_index(at as i64)?.zend_str()?.as_bytes()))
+    (0..strings.len()).filter_map(|at| text_in(strings.get_index(at as i64)?))
 }
 
 /// Appends `value`. [`ZendHashTable::push`] would convert it, and call destructors.

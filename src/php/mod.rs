@@ -40,7 +40,8 @@ mod ttl;
 mod unlimited_server;
 mod value;
 
-use std::ffi::{CStr, CString, c_int};
+use std::ffi::{CString, c_int};
+use std::fmt::Display;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::ptr;
 use std::sync::atomic::{AtomicPtr, Ordering};
@@ -48,11 +49,9 @@ use std::sync::{Once, OnceLock};
 
 use ext_php_rs::PHP_ZTS;
 use ext_php_rs::builders::ModuleBuilder;
-use ext_php_rs::ffi::{E_WARNING, ext_php_rs_sapi_module, php_error_docref};
+use ext_php_rs::ffi::ext_php_rs_sapi_module;
 use ext_php_rs::zend::{ModuleEntry, StaticModuleEntry};
-use kv_store::log_throttle::LogThrottle;
 use kv_store::segment::stdio;
-use parking_lot::Mutex;
 use text::StackText;
 
 use crate::bridge::{FREE_HEAP, HAS_SERVER_OBJECT, Host, RUN_SIGNAL_HANDLERS, SCRIPT_NAME, Sapi};
@@ -84,7 +83,7 @@ pub extern "C" fn get_module() -> *mut ModuleEntry {
             .info_function(module_info);
         let (mut entry, _, mut owned) = builder.try_into().expect("a module without functions always builds");
         // The builder knows no union types, so the functions come from a table of our own.
-        (owned.functions, owned.arg_info) = arg_info::build(functions::FUNCTIONS.iter().chain(functions::TESTING));
+        (owned.functions, owned.arg_info) = arg_info::build(functions::FUNCTIONS);
         entry.functions = owned.functions.as_ptr();
         entry.deps = session::dependencies();
         (entry, owned)
@@ -119,13 +118,10 @@ unsafe extern "C" fn startup(_type: c_int, module_number: c_int) -> c_int {
         let (config, keyring) = ini::register_and_read(module_number);
         let alone = config.enabled && config.bind.is_none() && sapi_name() != "cli";
         if alone && ini::request_limits().has_limit() {
-            log(
-                libc::LOG_NOTICE,
-                format_args!("ephpm_ratelimit.limit applies to this host only: ephpm_kv.bind is not set"),
-            );
+            log(libc::LOG_NOTICE, "ephpm_ratelimit.limit applies to this host only: ephpm_kv.bind is not set");
         }
         let host = if config.enabled {
-            let sapi = Sapi::new(sapi_name(), PHP_ZTS, ini::loaded_file());
+            let sapi = Sapi::new(sapi_name(), PHP_ZTS, ini_entries::loaded_file());
             // PHP may print a warning to the standard output, which carries RoadRunner's protocol.
             let mut warn = if sapi.is_managed() { warn_in_log } else { warn_at_startup };
             Host::open(config, &keyring, sapi, &mut warn).unwrap_or_else(|error| {
@@ -185,34 +181,36 @@ unsafe extern "C" fn module_info(module: *mut ModuleEntry) {
 /// Raises an `E_WARNING` during module startup.
 fn warn_at_startup(text: &str) {
     let Ok(text) = CString::new(handler::without_entities(text).replace('\0', "\\0")) else { return };
-    // SAFETY: PHP is starting this module; the format takes one C string.
-    unsafe { php_error_docref(ptr::null(), E_WARNING as c_int, c"%s".as_ptr(), text.as_ptr()) };
+    ffi::raise_warning(&text);
 }
 
 fn warn_in_log(text: &str) {
-    log(libc::LOG_WARNING, format_args!("{text}"));
+    log(libc::LOG_WARNING, text);
 }
 
 /// Writes a line to PHP's error log, with a syslog severity.
-fn log(level: c_int, text: std::fmt::Arguments<'_>) {
-    let text = StackText::<512>::new(format_args!("ephpm_kv: {text}"));
-    // SAFETY: PHP copies the text.
-    unsafe { ffi::php_log_err_with_severity(text.as_ptr(), level) };
+fn log(level: c_int, text: impl Display) {
+    let line = StackText::<512>::new(format_args!("ephpm_kv: {text}"));
+    drop(text);
+    // SAFETY: PHP copies the line.
+    unsafe { ffi::php_log_err_with_severity(line.as_ptr(), level) };
 }
 
-/// Logs a warning at most once a minute. Use it for warnings that requests can trigger.
-fn log_throttled(throttle: &Mutex<LogThrottle>, text: std::fmt::Arguments<'_>) {
-    if throttle.lock().due() {
-        log(libc::LOG_WARNING, text);
-    }
+/// Logs a warning at most once a minute for each place in the code. Use it for warnings that requests can trigger.
+macro_rules! log_throttled {
+    ($text:literal) => {{
+        use kv_store::log_throttle::LogThrottle;
+        static THROTTLE: parking_lot::Mutex<LogThrottle> = parking_lot::Mutex::new(LogThrottle::new());
+        if THROTTLE.lock().due() {
+            crate::php::log(libc::LOG_WARNING, format_args!($text));
+        }
+    }};
 }
+
+use log_throttled;
 
 fn sapi_name() -> &'static str {
     // SAFETY: the SAPI's module exists as long as the process, its name is static text.
-    let name = unsafe { (*ext_php_rs_sapi_module()).name };
-    if name.is_null() {
-        return "";
-    }
-    // SAFETY: as above.
-    unsafe { CStr::from_ptr(name) }.to_str().unwrap_or("")
+    let name = unsafe { ffi::c_bytes((*ext_php_rs_sapi_module()).name) };
+    str::from_utf8(name.unwrap_or_default()).unwrap_or_default()
 }

@@ -1,92 +1,88 @@
 //! `ephpm_kv_incr_multi`: many increments in one call.
 
+use std::mem::ManuallyDrop;
 use std::ptr;
 
 use ext_php_rs::boxed::ZBox;
 use ext_php_rs::ffi::{
-    _zend_new_array, HashTable, ext_php_rs_executor_globals, zend_array_count, zend_hash_get_current_data_ex,
-    zend_hash_index_update, zend_hash_move_forward_ex, zend_hash_update, zend_string,
+    zend_hash_get_current_data_ex, zend_hash_index_update, zend_hash_move_forward_ex, zend_hash_update, zend_string,
 };
-use ext_php_rs::types::Zval;
-use ext_php_rs::zend::ExecuteData;
+use ext_php_rs::types::{ZendHashTable, Zval};
 
-use super::args::{Args, Parsed, Thrown, in_namespace, key_error};
-use super::ffi::bytes_of;
+use super::args::key_error;
+use super::functions::count;
+use super::handler::{Failure, Fallible, handlers, value_error, warn};
 use super::text::{Shown, StackText};
-use super::{ffi, handler, host, memory_limit};
+use super::{ffi, host, memory_limit};
 
-/// `ephpm_kv_incr_multi(array $deltas, int|float|null $ttl = null, ?string $kind = null): array`
-///
-/// # Safety
-/// Only PHP calls it.
-pub unsafe extern "C" fn incr_multi(frame: *mut ExecuteData, result: *mut Zval) {
-    handler::run(frame, result, |args, result| {
-        let ((deltas, ttl_ms), kind) = args.with_kind(2, Args::table_and_optional_ttl)?;
+handlers! {
+    /// `ephpm_kv_incr_multi(array $deltas, int|float|null $ttl = null, ?string $kind = null): array`
+    fn ephpm_kv_incr_multi(args, result) {
+        let deltas = args.table(0);
+        let ttl_ms = args.positive_milliseconds(1)?;
+        let kind = args.kind(2)?;
         // Validates all elements before the first increment.
-        each(deltas, |item| item.check().map(|_| ()))?;
-        let counts = new_table(deltas);
-        // SAFETY: the table is new and has no other reference. From here on the result owns it.
-        result.set_hashtable(unsafe { ZBox::from_raw(counts) });
+        each(deltas, |item| item.delta().map(drop))?;
+        let counts = return_table(result, deltas);
         let mut is_degraded = false;
         each(deltas, |item| {
             // Checked again: an element may be a reference, and a warning below may have run a script's handler.
-            let delta = item.check()?;
-            let mut value = Zval::new();
+            let delta = item.delta()?;
             let counted = item.with_name(|name| {
-                let counted = match kind {
-                    Some(kind) => host().incr_as(kind, in_namespace(name), delta, ttl_ms),
-                    None => host().incr(in_namespace(name), delta, ttl_ms),
-                };
+                let counted = count(name, delta, ttl_ms, kind);
                 host().carry_degraded(&mut is_degraded);
-                counted.map_err(|refusal| handler::warn(name, refusal))
+                counted.inspect_err(|refusal| warn(name, *refusal))
             });
-            match counted {
+            item.store(counts, |value| match counted {
                 Ok(count) => value.set_long(count),
-                Err(()) => value.set_bool(false),
-            }
-            item.store(counts, &mut value);
-            if exception_pending() { Err(Thrown) } else { Ok(()) }
-        })
-    });
+                Err(_) => value.set_bool(false),
+            });
+            stop_if_thrown()
+        })?;
+    }
 }
 
 /// One element of an array.
-pub(super) struct ArrayElement<'a> {
+pub struct ArrayElement<'a> {
+    /// The number of elements before it.
+    pub at: usize,
     /// The string key; null if the key is `number`.
     string: *mut zend_string,
     number: u64,
-    pub(super) value: &'a Zval,
+    pub value: &'a Zval,
 }
 
 impl ArrayElement<'_> {
     /// Calls `body` with the key as bytes. An integer key is formatted in decimal.
-    pub(super) fn with_name<R>(&self, body: impl FnOnce(&[u8]) -> R) -> R {
+    pub fn with_name<R>(&self, body: impl FnOnce(&[u8]) -> R) -> R {
         if self.string.is_null() {
-            return body(StackText::<24>::new(format_args!("{}", self.number as i64)).as_bytes());
+            return body(StackText::<24>::new(self.number as i64).as_bytes());
         }
         // SAFETY: a key of the array, which the call's frame keeps alive.
-        body(unsafe { bytes_of(self.string) })
+        body(unsafe { ffi::bytes_of(self.string) })
     }
 
-    /// Returns the delta. Throws if the key or the delta is invalid.
-    fn check(&self) -> Parsed<i64> {
+    /// The value as an amount to add. Fails if the key or the value is invalid.
+    fn delta(&self) -> Fallible<i64> {
         self.with_name(check_name)?;
         let delta = self.value.dereference();
         delta.long().ok_or_else(|| {
-            let key = self.with_name(|name| StackText::<512>::new(format_args!("{}", Shown(name))));
+            let key = self.with_name(|name| StackText::<512>::new(Shown(name)));
             // SAFETY: called from within a function call; the format takes two C strings.
             unsafe {
                 let kind = ffi::zend_zval_type_name(delta);
                 let format = c"must contain only values of type int, %s given for key \"%s\"";
                 ffi::zend_argument_type_error(1, format.as_ptr(), kind, key.as_ptr());
             }
-            Thrown
+            Failure::Thrown
         })
     }
 
-    /// Puts `value` under this item's key.
-    pub(super) fn store(&self, table: *mut HashTable, value: &mut Zval) {
-        // SAFETY: `table` has room, and the key is alive; the table takes its own reference to it.
+    /// Puts a value under this element's key. It is null unless `set` changes it.
+    pub fn store(&self, table: &mut ZendHashTable, set: impl FnOnce(&mut Zval)) {
+        let value = &mut *ManuallyDrop::new(Zval::new());
+        set(value);
+        // SAFETY: the key is alive, and the table takes its own reference to it. It takes the value over.
         unsafe {
             if self.string.is_null() {
                 zend_hash_index_update(table, self.number, value);
@@ -97,54 +93,48 @@ impl ArrayElement<'_> {
     }
 }
 
-/// Throws unless `name`, from the array in the first argument, is a valid key.
-pub(super) fn check_name(name: &[u8]) -> Parsed<()> {
-    let Some(fault) = key_error(name) else { return Ok(()) };
-    // SAFETY: called from within a function call; the format takes one C string.
-    unsafe { ffi::zend_argument_value_error(1, c"keys %s".as_ptr(), fault.0.as_ptr()) };
-    Err(Thrown)
+/// Fails unless `name`, from the array in the first argument, is a valid key.
+pub fn check_name(name: &[u8]) -> Fallible {
+    key_error(name).map_or(Ok(()), |why| Err(value_error(1, format!("keys {why}"))))
 }
 
-/// Calls `body` with every element until it fails or exceeds `memory_limit`.
-/// The table is an argument of the running call.
-pub(super) fn each(table: *mut HashTable, mut body: impl FnMut(ArrayElement<'_>) -> Parsed<()>) -> Parsed<()> {
-    let mut position = 0u32;
-    loop {
-        let mut string = ptr::null_mut();
-        let mut number = 0;
-        // SAFETY: the table is an argument, so the call's frame keeps it alive and it cannot change. Only Zend moves
-        // `position`.
-        let element = unsafe {
-            let kind = ffi::zend_hash_get_current_key_ex(table, &mut string, &mut number, &position);
-            if kind != ffi::HASH_KEY_IS_STRING && kind != ffi::HASH_KEY_IS_LONG {
-                return Ok(());
-            }
-            if kind == ffi::HASH_KEY_IS_LONG {
-                string = ptr::null_mut();
-            }
-            zend_hash_get_current_data_ex(table, &mut position).as_ref()
-        };
-        let Some(value) = element else { return Ok(()) };
-        body(ArrayElement { string, number, value })?;
-        if memory_limit::is_exceeded() {
-            return Err(Thrown);
-        }
+/// Calls `body` with every element until it fails or exceeds `memory_limit`, and collects its results. A list of `()`
+/// takes no memory.
+pub fn each<T>(table: &ZendHashTable, mut body: impl FnMut(ArrayElement<'_>) -> Fallible<T>) -> Fallible<Vec<T>> {
+    let table = ptr::from_ref(table).cast_mut();
+    let mut position = 0;
+    let mut results = Vec::new();
+    // SAFETY: the table is borrowed, so its elements cannot change. Only Zend moves `position`.
+    while let Some(value) = unsafe { zend_hash_get_current_data_ex(table, &raw mut position).as_ref() } {
+        let mut element = ArrayElement { at: results.len(), string: ptr::null_mut(), number: 0, value };
         // SAFETY: as above.
-        unsafe { zend_hash_move_forward_ex(table, &mut position) };
+        unsafe {
+            ffi::zend_hash_get_current_key_ex(table, &mut element.string, &mut element.number, &position);
+            zend_hash_move_forward_ex(table, &mut position);
+        }
+        results.push(body(element)?);
+        if memory_limit::is_exceeded() {
+            return Err(Failure::Thrown);
+        }
     }
+    Ok(results)
 }
 
 /// A table with room for as many elements as `model` has: no allocation can fail once counting has begun.
-pub(super) fn new_table(model: *mut HashTable) -> *mut HashTable {
-    // SAFETY: `model` is alive; the new table is initialised once, while it is empty.
-    unsafe {
-        let table = _zend_new_array(zend_array_count(model));
-        ffi::zend_hash_real_init_mixed(table);
-        table
-    }
+pub fn new_table(model: &ZendHashTable) -> ZBox<ZendHashTable> {
+    let mut table = ZendHashTable::with_capacity(model.len() as u32);
+    // SAFETY: the table is new, so it is empty and has no storage yet.
+    unsafe { ffi::zend_hash_real_init_mixed(&mut *table) };
+    table
 }
 
-pub(super) fn exception_pending() -> bool {
-    // SAFETY: the globals of this thread exist while PHP calls us.
-    unsafe { !(*ext_php_rs_executor_globals()).exception.is_null() }
+/// Makes a [`new_table`] the result of the running function, and lends it.
+pub fn return_table<'a>(result: &'a mut Zval, model: &ZendHashTable) -> &'a mut ZendHashTable {
+    result.set_hashtable(new_table(model));
+    result.array_mut().expect("it was just set")
+}
+
+/// Fails if a script's error handler has thrown.
+pub fn stop_if_thrown() -> Fallible {
+    if ffi::exception_pending() { Err(Failure::Thrown) } else { Ok(()) }
 }

@@ -2,25 +2,21 @@
 //!
 //! It works in parts, so that `memory_limit` bounds it. Between two parts, all state lies on the stack or in PHP's memory.
 
-use std::mem::ManuallyDrop;
-
 use bytes::Bytes;
-use ext_php_rs::boxed::ZBox;
-use ext_php_rs::ffi::HashTable;
-use ext_php_rs::types::{ZendHashTable, ZendStr, Zval};
-use ext_php_rs::zend::ExecuteData;
+use ext_php_rs::types::{ZendHashTable, Zval};
 use kv_store::error::Refusal;
 use kv_store::kind::Kind;
 use kv_store::record::KeyBuf;
 use kv_store::store::Op;
 
-use super::args::{Parsed, Thrown, in_namespace, value_error};
-use super::functions::{count_read, functions, parked};
-use super::handler::{run, warn};
-use super::multi::{ArrayElement, check_name, each, exception_pending, new_table};
-use super::text::{Shown, StackText};
-use super::ttl::{ArgError, Number, milliseconds_or_none};
-use super::{ffi, host, ini};
+use super::args::in_namespace;
+use super::functions::count_read;
+use super::handler::{Failure, Fallible, handlers, value_error, warn};
+use super::multi::{check_name, each, return_table, stop_if_thrown};
+use super::text::Shown;
+use super::ttl::milliseconds_or_none;
+use super::value::{number_in, parked, set_text, text_in};
+use super::{host, ini};
 use crate::bridge::{Answer, PART_BYTES, Read, Step};
 
 const CALLS_MAX: usize = 4_096;
@@ -30,98 +26,87 @@ type Fault = &'static str;
 
 const NO_CALL: Fault = "be a list of a known name and its arguments";
 
-functions! {
+handlers! {
     /// `ephpm_kv_parallel(array $calls): array`
-    fn parallel(args, result) {
-        let (calls, mut count) = (args.table()?, 0);
-        numbered(calls, |at, item| {
-            count += 1;
-            if at == CALLS_MAX {
-                return Err(value_error(1, ArgError(c"must contain at most 4096 calls")));
+    fn ephpm_kv_parallel(args, result) {
+        let calls = args.table(0);
+        each(calls, |item| {
+            if item.at == CALLS_MAX {
+                return Err(value_error(1, "must contain at most 4096 calls"));
             }
             item.with_name(check_name)?;
-            step_of(item.value, |_| Bytes::new()).map(drop).map_err(|fault| reject(&item, fault))
+            step_of(item.value, |_| Bytes::new()).map(drop).map_err(|fault| item.with_name(|name| reject(name, fault)))
         })?;
-        let results = new_table(calls);
-        // SAFETY: the table is new and has no other reference. From here on the result owns it.
-        result.set_hashtable(unsafe { ZBox::from_raw(results) });
-        let (mut ends, mut is_degraded) = ([None; CALLS_MAX], false);
-        while ends[..count].contains(&None) {
+        let results = return_table(result, calls);
+        let mut ends = [None; CALLS_MAX];
+        let mut is_degraded = false;
+        while ends[..calls.len()].contains(&None) {
             run_part(calls, results, &mut ends, &mut is_degraded)?;
         }
         // A warning may run a script, which could change a call through a reference. So the warnings come last.
-        numbered(calls, |at, item| {
-            if let Some(Err(refusal)) = ends[at].filter(|end| *end != Err(Refusal::NoOwner)) {
+        each(calls, |item| {
+            if let Some(Err(refusal)) = ends[item.at].filter(|end| *end != Err(Refusal::NoOwner)) {
                 item.with_name(|name| warn(name, refusal));
             }
-            if exception_pending() { Err(Thrown) } else { Ok(()) }
+            stop_if_thrown()
         })?;
     }
 }
 
 /// Runs some of the `calls` that have no end yet.
 fn run_part(
-    calls: *mut HashTable,
-    results: *mut HashTable,
+    calls: &ZendHashTable,
+    results: &mut ZendHashTable,
     ends: &mut [Option<Result<(), Refusal>>],
     is_degraded: &mut bool,
-) -> Parsed<()> {
-    let (mut steps, mut bytes) = (Vec::new(), 0);
-    numbered(calls, |at, item| {
-        if ends[at].is_none() && bytes < PART_BYTES {
+) -> Fallible {
+    let mut steps = Vec::new();
+    let mut bytes = 0;
+    each(calls, |item| {
+        if ends[item.at].is_none() && bytes < PART_BYTES {
             let step = step_of(item.value, |value| {
                 bytes += value.len();
                 Bytes::copy_from_slice(value)
             });
-            steps.push((at, item.with_name(|name| KeyBuf::new(in_namespace(name))), step.expect("it was checked")));
+            let key = item.with_name(|name| KeyBuf::new(in_namespace(name)));
+            steps.push((item.at, key, step.expect("it was checked")));
         }
         Ok(())
     })?;
-    let mut stored = Ok(());
     parked(host().parallel(steps, is_degraded), |answers| {
-        stored = numbered(calls, |at, item| {
-            if ends[at].is_none() {
+        each(calls, |item| {
+            if ends[item.at].is_none() {
+                let answer = answers.get(&item.at);
                 // A call of a later part gets a null, which keeps its place in the order.
-                let mut value = ManuallyDrop::new(Zval::new());
-                match answers.get(&at) {
+                item.store(results, |value| match answer {
                     Some(Ok(Answer::Value(text))) => {
                         count_read(text);
-                        text.iter().for_each(|text| value.set_zend_string(ZendStr::new(text, false)));
+                        text.iter().for_each(|text| set_text(value, text));
                     }
                     Some(Ok(Answer::Done(done))) => value.set_bool(*done),
                     _ => {}
-                }
-                item.store(results, &mut value);
-                ends[at] = answers.get(&at).map(|answer| answer.as_ref().map(drop).map_err(|refusal| *refusal));
+                });
+                ends[item.at] = answer.map(|answer| answer.as_ref().map(drop).map_err(|refusal| *refusal));
             }
             Ok(())
-        });
-    });
-    stored
-}
-
-fn numbered(calls: *mut HashTable, mut body: impl FnMut(usize, ArrayElement<'_>) -> Parsed<()>) -> Parsed<()> {
-    let mut count = 0;
-    each(calls, |item| {
-        count += 1;
-        body(count - 1, item)
-    })
+        })
+    })?;
+    Ok(())
 }
 
 /// Parses a call. `copy` takes each of its values out of PHP's memory.
 fn step_of(call: &Zval, mut copy: impl FnMut(&[u8]) -> Bytes) -> Result<Step, Fault> {
     let is_list = |list: &&ZendHashTable| (0..list.len()).all(|at| list.get_index(at as i64).is_some());
-    let list = call.dereference().array().filter(is_list).ok_or(NO_CALL)?;
+    let list = call.array().filter(is_list).ok_or(NO_CALL)?;
     let given = |at: i64| list.get_index(at).map(Zval::dereference).filter(|it| !it.is_null());
-    let text = |at| given(at).and_then(Zval::zend_str).map(ZendStr::as_bytes);
+    let text = |at| given(at).and_then(text_in);
     let mut value = |at| {
         let fitting = text(at).filter(|value| value.len() <= ini::value_max());
         fitting.map(&mut copy).ok_or("have values that are strings no longer than ephpm_kv.value_max")
     };
     let ttl_ms = |at| {
         let Some(ttl) = given(at) else { return Ok(None) };
-        let seconds = ttl.long().map(Number::Int).or_else(|| ttl.double().map(Number::Float));
-        seconds.and_then(|it| milliseconds_or_none(it).ok()).ok_or("have a TTL of 0 to 315576000 seconds")
+        number_in(ttl).and_then(|it| milliseconds_or_none(it).ok()).ok_or("have a TTL of 0 to 315576000 seconds")
     };
     let kind = |at| given(at).map(|_| text(at).and_then(Kind::asked_as).ok_or("have a known kind")).transpose();
     Ok(match (text(0).ok_or(NO_CALL)?, list.len() - 1) {
@@ -140,14 +125,7 @@ fn step_of(call: &Zval, mut copy: impl FnMut(&[u8]) -> Bytes) -> Result<Step, Fa
     })
 }
 
-fn reject(item: &ArrayElement<'_>, fault: Fault) -> Thrown {
-    let text = item.with_name(|name| {
-        StackText::<512>::new(format_args!(
-            "the call for key \"{}\" must {fault}",
-            Shown(&host().redact(in_namespace(name)))
-        ))
-    });
-    // SAFETY: called from within a function call; the format takes one C string.
-    unsafe { ffi::zend_argument_value_error(1, c"is invalid: %s".as_ptr(), text.as_ptr()) };
-    Thrown
+fn reject(name: &[u8], fault: Fault) -> Failure {
+    let key = host().redact(in_namespace(name));
+    value_error(1, format!("is invalid: the call for key \"{}\" must {fault}", Shown(&key)))
 }

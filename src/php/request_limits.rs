@@ -4,10 +4,11 @@
 //! OPcache's wrapper. It decides when PHP compiles the request's first file, which may be a prepended file or a router.
 //! A refused request gets an empty script for every file.
 //!
-//! A long-running server compiles no file for a request. Its middleware gets the same answer from [`request`].
+//! A long-running server compiles no file for a request. Its middleware gets the same answer from
+//! [`ephpm_ratelimit_request`].
 
 use std::cell::Cell;
-use std::ffi::{CStr, c_int, c_void};
+use std::ffi::{c_int, c_void};
 use std::fmt::Display;
 use std::panic::catch_unwind;
 use std::ptr;
@@ -17,8 +18,7 @@ use ext_php_rs::ffi::{
     _zend_compile_position_ZEND_COMPILE_POSITION_AFTER_OPEN_TAG as AFTER_OPEN_TAG, TRACK_VARS_SERVER,
     ext_php_rs_process_globals, ext_php_rs_sapi_module, zend_compile_string, zend_is_auto_global, zend_op_array,
 };
-use ext_php_rs::types::{ZendHashTable, ZendStr, Zval};
-use ext_php_rs::zend::ExecuteData;
+use ext_php_rs::types::{ZendHashTable, ZendStr};
 use kv_request_limits::Variables;
 use kv_request_limits::blocks::{Index, Target};
 use kv_request_limits::client::Client;
@@ -29,14 +29,13 @@ use kv_request_limits::rate::Window;
 use kv_request_limits::settings::{Part, RequestLimitSettings};
 use kv_request_limits::statuses::Response;
 use kv_store::error::Refusal;
-use kv_store::log_throttle::LogThrottle;
-use parking_lot::Mutex;
 use rustix::mm::{MapFlags, ProtFlags};
 
-use super::handler::run;
+use super::handler::handlers;
 use super::http_answer::HttpAnswer;
 use super::plans::{self, SharedPlan};
 use super::text::{Shown, StackText};
+use super::value::{give, text_in};
 use super::{ffi, host, ini, log, log_throttled, response, unlimited_server};
 use crate::bridge::{NewBan, Verdict};
 
@@ -105,44 +104,27 @@ pub fn end() {
     host().drop_unfinished_requests(true);
 }
 
-/// `ephpm_ratelimit_request(array $server): array`
-///
-/// # Safety
-/// Only PHP calls it.
-pub unsafe extern "C" fn request(frame: *mut ExecuteData, result: *mut Zval) {
-    run(frame, result, |args, result| {
-        // SAFETY: the frame keeps its argument alive.
-        let server = unsafe { args.table()?.as_ref() };
+handlers! {
+    /// `ephpm_ratelimit_request(array $server): array`
+    fn ephpm_ratelimit_request(args, result) {
         unlimited_server::note_middleware();
-        let given = |name: &str| variable(server, name);
+        let given = |name: &str| variable(Some(args.table(0)), name);
         // A request with a client of its own was decided at its start.
         let answer = (STAGE.get() == Stage::NoClient).then(|| decide(&Scope::of(&given)?, &given)).flatten();
         if host().drop_unfinished_requests(false) {
-            static THROTTLE: Mutex<LogThrottle> = Mutex::new(LogThrottle::new());
-            log_throttled(
-                &THROTTLE,
-                format_args!("too many unfinished requests: call ephpm_ratelimit_finish() for each"),
-            );
+            log_throttled!("too many unfinished requests: call ephpm_ratelimit_finish() for each");
         }
-        HttpAnswer::as_value(answer.as_ref()).return_in(result);
-        Ok(())
-    });
-}
+        give(result, answer.unwrap_or_default().as_fields());
+    }
 
-/// `ephpm_ratelimit_finish(int $ticket, int $status = 0, string $challenge = ""): bool`
-///
-/// # Safety
-/// Only PHP calls it.
-pub unsafe extern "C" fn finish(frame: *mut ExecuteData, result: *mut Zval) {
-    run(frame, result, |args, result| {
-        let given = args.by_spec(c"l|lS")?;
-        let status = given.int(1).filter(|status| (100..600).contains(status));
-        let response = status.map(|status| Response::new(status as u16, given.text(2).into_iter()));
+    /// `ephpm_ratelimit_finish(int $ticket, int $status = 0, string $challenge = ""): bool`
+    fn ephpm_ratelimit_finish(args, result) {
+        let status = args.int(1);
+        let response = (100..600).contains(&status).then(|| Response::new(status as u16, args.text(2).into_iter()));
         // A script must not end the limits of PHP's own request.
-        let ticket = given.int(0).and_then(|ticket| ticket.try_into().ok()).filter(|_| TICKET.get().is_none());
+        let ticket = args.int(0).try_into().ok().filter(|_| TICKET.get().is_none());
         result.set_bool(ticket.is_some_and(|ticket| host().finish_request(ticket, response)));
-        Ok(())
-    });
+    }
 }
 
 unsafe extern "C" fn compile_file(file: *mut c_void, kind: c_int) -> *mut zend_op_array {
@@ -276,17 +258,12 @@ fn log_ban(NewBan { client, rule, mode, length_ms, unlogged }: &NewBan) {
 
 #[cold]
 fn log_unlisted((rule, refusal): &(String, Refusal)) {
-    static THROTTLE: Mutex<LogThrottle> = Mutex::new(LogThrottle::new());
     let why: &dyn Display = if *refusal == Refusal::ValueTooLarge { &"too many rules are in use" } else { refusal };
-    log_throttled(
-        &THROTTLE,
-        format_args!("cannot list the rule \"{rule}\", so an edit would forget its counts: {why}"),
-    );
+    log_throttled!("cannot list the rule \"{rule}\", so an edit would forget its counts: {why}");
 }
 
 fn log_unlimited(why: &impl Display) {
-    static THROTTLE: Mutex<LogThrottle> = Mutex::new(LogThrottle::new());
-    log_throttled(&THROTTLE, format_args!("requests are not limited: {why}"));
+    log_throttled!("requests are not limited: {why}");
 }
 
 /// Warns once if the visitors of a proxy count as one client.
@@ -302,12 +279,12 @@ fn watch(settings: &RequestLimitSettings, client: &Client, given: Variables, is_
 
 /// Reads one request variable, if the SAPI has `getenv`.
 fn sapi_variable(name: &str) -> Option<Vec<u8>> {
-    let name = StackText::<128>::new(format_args!("{name}"));
+    let name = StackText::<128>::new(name);
     // SAFETY: the SAPI module lives as long as the process. `getenv` takes a C string and its length. It returns NULL
     // or a C string that lives as long as the request.
     unsafe {
         let value = ((*ext_php_rs_sapi_module()).getenv?)(name.as_ptr(), name.as_bytes().len());
-        (!value.is_null()).then(|| CStr::from_ptr(value).to_bytes().to_vec())
+        ffi::c_bytes(value).map(Vec::from)
     }
 }
 
@@ -326,9 +303,7 @@ fn server_variables(all: bool) -> Option<&'static ZendHashTable> {
 
 fn variable(server: Option<&ZendHashTable>, name: &str) -> Option<Vec<u8>> {
     match server {
-        Some(server) => {
-            server.get(name).and_then(|value| value.dereference().zend_str()).map(|text| text.as_bytes().to_vec())
-        }
+        Some(server) => text_in(server.get(name)?).map(Vec::from),
         None => sapi_variable(name),
     }
 }

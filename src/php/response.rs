@@ -1,7 +1,7 @@
 //! Finds the response that the client of PHP's own request got. A script can set another status after PHP has sent one.
 
 use std::cell::Cell;
-use std::ffi::{CStr, c_int};
+use std::ffi::c_int;
 use std::sync::OnceLock;
 
 use ext_php_rs::ffi::{ext_php_rs_sapi_globals, ext_php_rs_sapi_module, sapi_header_struct, sapi_headers_struct};
@@ -56,7 +56,7 @@ fn current() -> Response {
     let number = |text: &[u8]| str::from_utf8(text.trim_ascii().get(..3)?).ok()?.parse().ok();
     let code = u16::try_from(response.http_response_code).ok().filter(|code| *code != 0).unwrap_or(200);
     // SAFETY: it is NULL or a C string.
-    let line = unsafe { response.http_status_line.as_ref().map(|line| CStr::from_ptr(line).to_bytes()) };
+    let line = unsafe { super::ffi::c_bytes(response.http_status_line) };
     let of_line = line.and_then(|line| number(line.splitn(2, |byte| *byte == b' ').nth(1)?));
     // `header('HTTP/1.1 401')` and `header('Status: 401')` can win over PHP's own number.
     let named = match super::sapi_name() {

@@ -8,15 +8,11 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::ptr;
 use std::sync::atomic::{AtomicPtr, Ordering};
 
-use ext_php_rs::ffi::{
-    _zend_module_dep as Dependency, E_WARNING, ext_php_rs_executor_globals, php_error_docref, zend_string,
-};
+use ext_php_rs::ffi::{_zend_module_dep as Dependency, ext_php_rs_executor_globals, zend_string};
 use ext_php_rs::types::ZendStr;
 use ext_php_rs::zend::ExecuteData;
 use kv_node::session::{Opening, Session};
 use kv_store::error::{Refusal, SessionRefusal};
-use kv_store::log_throttle::LogThrottle;
-use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::args::in_namespace;
@@ -112,7 +108,7 @@ impl OpenSession {
 fn has_script_ended() -> bool {
     const EG_FLAGS_IN_SHUTDOWN: u8 = 1;
     // SAFETY: the globals of this thread exist while PHP calls us.
-    unsafe { (*ext_php_rs::ffi::ext_php_rs_executor_globals()).flags & EG_FLAGS_IN_SHUTDOWN != 0 }
+    unsafe { (*ext_php_rs_executor_globals()).flags & EG_FLAGS_IN_SHUTDOWN != 0 }
 }
 
 /// Has PHP start its session extension and those with other save handlers before this module, if it has them.
@@ -210,12 +206,11 @@ fn is_regenerating() -> bool {
 /// Runs the body of a callback. A refusal raises a warning with the reason; PHP then reports which step failed.
 fn handle(body: impl FnOnce(&Host) -> Result<bool, SessionRefusal>) -> c_int {
     let text = match catch_unwind(AssertUnwindSafe(|| body(host()))) {
-        Ok(Ok(done)) => return if done { ffi::SUCCESS } else { ffi::FAILURE },
-        Ok(Err(refusal)) => StackText::<256>::new(format_args!("{refusal}")),
-        Err(_) => StackText::new(format_args!("ephpm_kv: internal error")),
+        Ok(Ok(done)) => return ffi::status(done),
+        Ok(Err(refusal)) => StackText::<256>::new(refusal),
+        Err(_) => StackText::new("ephpm_kv: internal error"),
     };
-    // SAFETY: PHP is in a function or at the end of a request; the format takes one C string.
-    unsafe { php_error_docref(ptr::null(), E_WARNING as c_int, c"%s".as_ptr(), text.as_ptr()) };
+    ffi::raise_warning(text.as_c_str());
     ffi::FAILURE
 }
 
@@ -231,11 +226,10 @@ unsafe fn opened<'a>(data: Data) -> &'a mut OpenSession {
 /// `session.gc_maxlifetime` in milliseconds. Like phpredis, it replaces 0 and less with PHP's default.
 fn lifetime(seconds: ffi::Long) -> u64 {
     const DEFAULT: u64 = 1_440;
-    static THROTTLE: Mutex<LogThrottle> = Mutex::new(LogThrottle::new());
     if seconds > 0 {
         return seconds.min(ttl::SECONDS_MAX) as u64 * 1_000;
     }
-    log_throttled(&THROTTLE, format_args!("session.gc_maxlifetime is {seconds}, so sessions last {DEFAULT} s"));
+    log_throttled!("session.gc_maxlifetime is {seconds}, so sessions last {DEFAULT} s");
     DEFAULT * 1_000
 }
 
@@ -291,7 +285,8 @@ unsafe extern "C" fn close(data: Data) -> c_int {
 unsafe extern "C" fn read(data: Data, id: *mut zend_string, value: *mut *mut zend_string, ttl: ffi::Long) -> c_int {
     // SAFETY: the session is open, the id a live string.
     let (opened, id) = unsafe { (opened(data), bytes_of(id)) };
-    let (read_only, strict) = (reads_and_closes() && !opened.is_paired, ini::is_on("session.use_strict_mode"));
+    let read_only = reads_and_closes() && !opened.is_paired;
+    let strict = ini::is_on(c"session.use_strict_mode");
     let status = handle(|host| {
         opened.was_ended = false;
         let session = opened.of(host, id)?;

@@ -2,7 +2,6 @@
 
 use std::cell::Cell;
 
-use ext_php_rs::ffi::ext_php_rs_executor_globals;
 use ext_php_rs::zend::{Function, bailout, try_catch};
 
 thread_local! {
@@ -14,8 +13,7 @@ thread_local! {
 pub fn run_handlers() -> bool {
     let dispatch = || _ = Function::try_from_function("pcntl_signal_dispatch").map(|it| it.try_call(Vec::new()));
     HAS_BAILED_OUT.set(try_catch(dispatch).is_err());
-    // SAFETY: a script runs, so this thread's globals exist.
-    !HAS_BAILED_OUT.get() && unsafe { (*ext_php_rs_executor_globals()).exception.is_null() }
+    !HAS_BAILED_OUT.get() && !super::ffi::exception_pending()
 }
 
 /// Runs a `wait` in which handlers may run. After a fatal error in one it does not return.

@@ -2,66 +2,52 @@
 
 use std::ptr;
 
-use bytes::Bytes;
 use ext_php_rs::boxed::ZBox;
-use ext_php_rs::ffi::HashTable;
-use ext_php_rs::types::{ZendHashTable, ZendStr, Zval};
-use ext_php_rs::zend::ExecuteData;
+use ext_php_rs::types::{ZendHashTable, ZendStr};
 use kv_store::error::Refusal;
 use kv_store::record::KeyBuf;
 use kv_store::store::{KEEP_TTL, text_of};
 
-use super::args::{Parsed, Thrown, in_namespace, key_error, value_error};
-use super::functions::{count_read, decide, functions, refuse};
-use super::handler::{emit, run, warn, warn_without_key};
-use super::long_lists::{push, texts};
+use super::args::{in_namespace, key_error};
+use super::functions::give_read;
+use super::handler::{Failure, Fallible, decided, emit, handlers, value_error, warn};
+use super::long_lists::{push, string, texts};
 use super::multi::{check_name, each};
-use super::text::{Shown, StackText};
-use super::ttl::{ArgError, Number};
-use super::value::PhpValue;
+use super::text::Shown;
+use super::ttl::Number;
+use super::value::set_text;
 use super::{ffi, host, ini, long_lists};
 use crate::bridge::Taken;
 
-functions! {
+handlers! {
     /// `ephpm_kv_mget(array $keys): array|false`
-    fn mget(args, result) {
-        let table = args.table()?;
+    fn ephpm_kv_mget(args, result) {
         let converted;
-        // SAFETY: the table is an argument, so the call's frame keeps it alive and it cannot change.
-        let mut names = unsafe { &*table };
+        let mut names = args.table(0);
         if !is_list_of_keys(names) {
-            converted = as_strings(table)?;
+            converted = as_strings(names)?;
             names = &converted;
             texts(names).try_for_each(check_name)?;
         }
-        match long_lists::values(names) {
-            Ok(values) => result.set_hashtable(values),
-            Err(refusal) => {
-                result.set_bool(false);
-                warn_without_key(refusal);
-            }
-        }
+        result.set_hashtable(long_lists::values(names)?);
     }
 
     /// `ephpm_kv_mset(array $values, int|float $ttl = 0, ?string $kind = null): bool`
-    fn mset(args, result) {
-        let (given, kind) = args.with_kind(2, |args| args.by_spec(c"h|n"))?;
-        let (ttl_ms, values) = (given.milliseconds(1)?, as_strings(given.table(0))?);
-        each(given.table(0), |item| item.with_name(check_name))?;
+    fn ephpm_kv_mset(args, result) {
+        let kind = args.kind(2)?;
+        let ttl_ms = args.milliseconds(1)?;
+        let table = args.table(0);
+        let values = as_strings(table)?;
+        each(table, |item| item.with_name(check_name))?;
         if texts(&values).any(|value| value.len() > ini::value_max()) {
-            return Err(value_error(1, ArgError(c"must contain no value that is longer than ephpm_kv.value_max")));
+            return Err(value_error(1, "must contain no value that is longer than ephpm_kv.value_max"));
         }
-        let mut keys = Vec::new();
-        each(given.table(0), |item| {
-            keys.push(item.with_name(key_of));
-            Ok(())
-        })?;
+        let keys = each(table, |item| Ok(item.with_name(|name| KeyBuf::new(in_namespace(name)))))?;
         let stored = host().set_all(kind, keys.into_iter().zip(texts(&values)), ttl_ms);
         result.set_bool(stored.is_ok());
         if let Err((at, refusal)) = stored {
-            let mut indexes = 0..;
-            each(given.table(0), |item| {
-                if indexes.next() == Some(at) {
+            each(table, |item| {
+                if item.at == at {
                     item.with_name(|name| warn(name, refusal));
                 }
                 Ok(())
@@ -70,64 +56,54 @@ functions! {
     }
 
     /// `ephpm_kv_getdel(string $key): ?string`
-    fn getdel(args, result) {
+    fn ephpm_kv_getdel(args, result) {
         let key = args.key()?;
-        match host().get_and_delete(in_namespace(key)) {
-            Ok(Taken::Value(value)) => counted(Some(value)).return_in(result),
-            Ok(Taken::Nothing) => counted(None).return_in(result),
+        match host().get_and_delete(key) {
+            Ok(Taken::Value(value)) => give_read(result, Some(value)),
+            Ok(Taken::Nothing) => give_read(result, None),
             Err(Refusal::NoOwner) => {}
-            Ok(Taken::Changing) => emit(&StackText::new(format_args!("key \"{}\": it changes too often to be taken", Shown(key)))),
-            Err(refusal) => warn(key, refusal),
+            Ok(Taken::Changing) => emit(format_args!("key \"{}\": it changes too often to be taken", Shown(key.name))),
+            Err(refusal) => warn(key.name, refusal),
         }
     }
 
     /// `ephpm_kv_getex(string $key, int|float $ttl): ?string`
-    fn getex(args, result) {
-        let (key, ttl_ms) = args.key_and_ttl()?;
-        match host().get_and_expire(in_namespace(key), ttl_ms) {
-            Ok(state) => counted(state.as_ref().and_then(text_of)).return_in(result),
-            Err(refusal) => warn(key, refusal),
-        }
+    fn ephpm_kv_getex(args, result) {
+        let state = host().get_and_expire(args.key()?, args.milliseconds(1)?)?;
+        give_read(result, state.as_ref().and_then(text_of));
     }
 
     /// `ephpm_kv_persist(string $key): bool`
-    fn persist(args, result) {
-        let key = args.key()?;
-        match host().persist(in_namespace(key)) {
-            Ok(had_expiry) => result.set_bool(had_expiry),
-            Err(refusal) => refuse(result, key, refusal),
-        }
+    fn ephpm_kv_persist(args, result) {
+        result.set_bool(host().persist(args.key()?)?);
     }
 
     /// `ephpm_kv_strlen(string $key): int`
-    fn strlen(args, result) {
-        let key = args.key()?;
-        let len = host().len(in_namespace(key));
-        result.set_long(len.unwrap_or(0));
-        len.err().into_iter().for_each(|refusal| warn(key, refusal));
+    fn ephpm_kv_strlen(args, result) {
+        result.set_long(host().len(args.key()?)?);
     }
 
     /// `ephpm_kv_type(string $key): string`
-    fn type_of(args, result) {
-        let key = args.key()?;
-        let exists = host().exists(in_namespace(key));
-        result.set_zend_string(ZendStr::new(if exists == Ok(true) { "string" } else { "none" }, false));
-        exists.err().into_iter().for_each(|refusal| warn(key, refusal));
+    fn ephpm_kv_type(args, result) {
+        let exists = host().exists(args.key()?);
+        set_text(result, if exists == Ok(true) { "string" } else { "none" });
+        exists?;
     }
 
     /// `ephpm_kv_set_if_eq(string $key, string $expected, string $value, int|float $ttl = 0, ?string $kind = null): bool`
-    fn set_if_eq(args, result) {
-        let (given, kind) = args.with_kind(4, |args| args.by_spec(c"SSS|n"))?;
-        let (key, expected, value) = (given.key()?, given.value(1)?, given.value(2)?);
-        let keeps = matches!(given.number(3), Some(Number::Int(-1) | Number::Float(-1.0)));
-        let ttl_ms = if keeps { Some(KEEP_TTL) } else { given.milliseconds(3)? };
-        decide(result, key, host().cas_as(kind, in_namespace(key), Some(expected), Some(value), ttl_ms));
+    fn ephpm_kv_set_if_eq(args, result) {
+        let kind = args.kind(4)?;
+        let key = args.key()?;
+        let expected = args.value(1)?;
+        let value = args.value(2)?;
+        let keeps = matches!(args.number(3), Some(Number::Int(-1) | Number::Float(-1.0)));
+        let ttl_ms = if keeps { Some(KEEP_TTL) } else { args.milliseconds(3)? };
+        result.set_bool(decided(host().cas_as(kind, key, Some(expected), Some(value), ttl_ms))?);
     }
 
     /// `ephpm_kv_del_if_eq(string $key, string $expected): bool`
-    fn del_if_eq(args, result) {
-        let (key, expected) = args.key_and_value()?;
-        decide(result, key, host().cas(in_namespace(key), Some(expected), None, None));
+    fn ephpm_kv_del_if_eq(args, result) {
+        result.set_bool(decided(host().cas(args.key()?, Some(args.value(1)?), None, None))?);
     }
 }
 
@@ -139,32 +115,22 @@ fn is_list_of_keys(table: &ZendHashTable) -> bool {
     is_packed && texts(table).filter(|name| key_error(name).is_none()).count() == table.len()
 }
 
-fn key_of(name: &[u8]) -> KeyBuf {
-    KeyBuf::new(in_namespace(name))
-}
-
-/// The result of a read, which counts as a hit or a miss.
-fn counted(value: Option<Bytes>) -> PhpValue {
-    count_read(&value);
-    value.map_or(PhpValue::Null, PhpValue::text)
-}
-
 /// Converts the values of the first argument to strings. PHP's memory holds them, because `__toString()` may `longjmp`.
-fn as_strings(table: *mut HashTable) -> Parsed<ZBox<ZendHashTable>> {
+fn as_strings(table: &ZendHashTable) -> Fallible<ZBox<ZendHashTable>> {
     let mut strings = ZendHashTable::new();
     each(table, |item| {
-        // Strings are copied too, so that `memory_limit` bounds the copies that a write makes of them.
-        let mut string = Zval::new();
-        // SAFETY: called from within a function call; the format has no conversions. A converted string is the caller's.
-        unsafe {
-            if item.value.dereference().is_array() {
+        // SAFETY: called from within a function call; the format has no conversions.
+        // A converted string is the caller's.
+        let converted = unsafe {
+            if item.value.array().is_some() {
                 ffi::zend_argument_type_error(1, c"must contain no array".as_ptr());
-                return Err(Thrown);
+                return Err(Failure::Thrown);
             }
-            let converted = ptr::NonNull::new(ffi::zval_try_get_string_func(item.value)).ok_or(Thrown)?;
-            string.set_zend_string(ZendStr::new(ZBox::<ZendStr>::from_raw(converted.as_ptr()).as_bytes(), false));
-        }
-        push(&mut strings, string);
+            let converted = ptr::NonNull::new(ffi::zval_try_get_string_func(item.value)).ok_or(Failure::Thrown)?;
+            ZBox::<ZendStr>::from_raw(converted.as_ptr())
+        };
+        // Strings are copied too, so that `memory_limit` bounds the copies that a write makes of them.
+        push(&mut strings, string(converted.as_bytes()));
         Ok(())
     })?;
     Ok(strings)

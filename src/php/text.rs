@@ -1,6 +1,6 @@
 //! Formats text for PHP on the stack. A call into Zend may `longjmp`, which would leak a `String`.
 
-use std::ffi::c_char;
+use std::ffi::{CStr, c_char};
 use std::fmt::{self, Write};
 
 /// NUL-terminated text, truncated to `N - 1` bytes.
@@ -10,15 +10,20 @@ pub struct StackText<const N: usize> {
 }
 
 impl<const N: usize> StackText<N> {
-    /// The formatted text.
-    pub fn new(arguments: fmt::Arguments<'_>) -> Self {
+    /// Formats `value`, and drops it.
+    pub fn new(value: impl fmt::Display) -> Self {
         let mut text = Self { bytes: [0; N], len: 0 };
         // An error only means that the text was truncated.
-        let _ = text.write_fmt(arguments);
+        let _ = write!(text, "{value}");
         text
     }
 
-    /// The text for C.
+    /// The text for C. It ends at its first NUL.
+    pub fn as_c_str(&self) -> &CStr {
+        CStr::from_bytes_until_nul(&self.bytes).unwrap_or_default()
+    }
+
+    /// The same as a pointer.
     pub fn as_ptr(&self) -> *const c_char {
         self.bytes.as_ptr().cast()
     }
@@ -26,6 +31,11 @@ impl<const N: usize> StackText<N> {
     /// The text without its NUL.
     pub fn as_bytes(&self) -> &[u8] {
         &self.bytes[..self.len]
+    }
+
+    /// The same as a `str`.
+    pub fn as_str(&self) -> &str {
+        str::from_utf8(self.as_bytes()).unwrap_or_default()
     }
 }
 
@@ -40,6 +50,11 @@ impl<const N: usize> Write for StackText<N> {
         self.len += take;
         if take < part.len() { Err(fmt::Error) } else { Ok(()) }
     }
+}
+
+/// A copy of `bytes`, in which U+FFFD replaces what is not UTF-8.
+pub fn lossy(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).into_owned()
 }
 
 /// Longest part of a key that a message shows, in bytes of the key.

@@ -1,22 +1,19 @@
 //! Handlers of the functions behind `ephpm-kv export`, `import` and `save`.
 
 use ext_php_rs::types::Zval;
-use ext_php_rs::zend::ExecuteData;
 use kv_node::inspect::transfer::{Imported, Mode, Record};
 use kv_store::clock::Clock;
 use kv_store::error::Refusal;
 use kv_store::kind::Kind;
 use kv_store::record::LIMIT_PREFIX;
 
-use super::args::value_error;
-use super::functions::functions;
-use super::handler::{emit, run};
+use super::handler::{Failure, handlers, value_error};
 use super::host;
+use super::inspect::{cursor, cursor_value};
 use super::multi::each;
-use super::text::{Shown, StackText};
-use super::ttl::ArgError;
-use super::value::PhpValue::{self, Int, List, Map, Null, Text};
-use crate::bridge::{Cursor, Saved};
+use super::text::Shown;
+use super::value::{Fields, fields, give, list, text_in};
+use crate::bridge::Saved;
 
 /// The kinds that can be imported: the name, the store's kind, and whether the key is in a namespace of limits.
 const KINDS: [(&str, Kind, bool); 11] = [
@@ -33,79 +30,62 @@ const KINDS: [(&str, Kind, bool); 11] = [
     ("rule", Kind::Lock, true),
 ];
 
-functions! {
+handlers! {
     /// `ephpm_kv_export(string $cursor = "0"): array|false`
-    fn export(args, result) {
-        let text = args.by_spec(c"|S")?.text(0).unwrap_or(b"0");
-        let cursor = Cursor::parse(text);
-        if cursor.is_none() && text != b"0" {
-            return Err(value_error(1, ArgError(c"must be \"0\" or come from the previous page")));
-        }
-        let (page, wall_ms) = (host().export(cursor), Clock::System.wall_ms());
-        give(result, page.map(|(records, next)| {
-            let next = next.map_or("0".to_owned(), |next| next.to_string());
-            List(vec![PhpValue::text(next), PhpValue::list(records, |record| fields_of(record, wall_ms))])
-        }));
+    fn ephpm_kv_export(args, result) {
+        let (records, next) = host().export(cursor(args)?).map_err(cannot_go_on)?;
+        let wall_ms = Clock::System.wall_ms();
+        give(result, vec![cursor_value(next), list(records, |record| fields_of(record, wall_ms))]);
     }
 
     /// `ephpm_kv_import(array $records, string $mode = "add"): array|false`
-    fn import(args, result) {
-        let given = args.by_spec(c"h|S")?;
-        let mode = match given.text(1).unwrap_or(b"add") {
+    fn ephpm_kv_import(args, result) {
+        let mode = match args.text(1).unwrap_or(b"add") {
             b"add" => Mode::Add,
             b"replace" => Mode::Replace,
             b"check" => Mode::Check,
-            _ => return Err(value_error(2, ArgError(c"must be \"add\", \"replace\" or \"check\""))),
+            _ => return Err(value_error(2, "must be \"add\", \"replace\" or \"check\"")),
         };
-        let (mut records, wall_ms) = (Vec::new(), Clock::System.wall_ms());
-        each(given.table(0), |element| {
-            let wrong = || value_error(1, ArgError(c"must contain only records of ephpm_kv_export(), without locks"));
-            records.push(record_of(element.value, wall_ms).ok_or_else(wrong)?);
-            Ok(())
-        })?;
-        let imported = host().import(&records, mode);
-        give(result, imported.map(|imported| PhpValue::list(records.into_iter().zip(imported), in_words)));
+        let wall_ms = Clock::System.wall_ms();
+        let wrong = || value_error(1, "must contain only records of ephpm_kv_export(), without locks");
+        let records = each(args.table(0), |element| record_of(element.value, wall_ms).ok_or_else(wrong))?;
+        let imported = host().import(&records, mode).map_err(cannot_go_on)?;
+        give(result, list(records.into_iter().zip(imported), in_words));
     }
 
     /// `ephpm_kv_save(): array`
-    fn save(args, result) {
-        args.none()?;
-        let row = |Saved { node_id, file }| {
-            let (file, error) = (file.clone().unwrap_or_default(), file.err().unwrap_or_default());
-            let fields = [("node_id", node_id), ("file", file), ("error", error)];
-            Map(fields.map(|(name, text)| (name, PhpValue::text(text))).into())
+    fn ephpm_kv_save(_args, result) {
+        let row = |Saved { node_id, file }| fields! {
+            "node_id": node_id,
+            "file": file.as_deref().unwrap_or_default(),
+            "error": file.err().unwrap_or_default(),
         };
-        PhpValue::list(host().save(), row).return_in(result);
+        give(result, list(host().save(), row));
     }
 }
 
-fn give(result: &mut Zval, done: Result<PhpValue, String>) {
-    result.set_bool(false);
-    match done.map_err(|why| StackText::new(format_args!("cannot go on: {why}"))) {
-        Ok(value) => value.return_in(result),
-        Err(warning) => emit(&warning),
-    }
+fn cannot_go_on(why: String) -> Failure {
+    Failure::Warning(format!("cannot go on: {why}"))
 }
 
-fn fields_of(record: Record, wall_ms: u64) -> PhpValue {
+fn fields_of(record: Record, wall_ms: u64) -> Fields {
     let is_limit = record.key().is_limit();
     let named = KINDS.iter().find(|(_, kind, of_limits)| (*kind as u8, *of_limits) == (record.kind, is_limit));
-    Map(vec![
-        ("namespace", PhpValue::text(&record.namespace[usize::from(is_limit)..])),
-        ("kind", PhpValue::text(named.map_or(if is_limit { "rate_limit" } else { "lock" }, |(name, ..)| name))),
-        ("key", Text(record.name)),
-        ("value", Text(record.value.unwrap_or_default())),
-        ("expires", record.ttl_ms.map_or(Null, |ttl_ms| Int(wall_ms.saturating_add(ttl_ms)))),
-    ])
+    fields! {
+        "namespace": &record.namespace[usize::from(is_limit)..],
+        "kind": named.map_or(if is_limit { "rate_limit" } else { "lock" }, |(name, ..)| name),
+        "key": record.name,
+        "value": record.value.unwrap_or_default(),
+        "expires": record.ttl_ms.map(|ttl_ms| wall_ms.saturating_add(ttl_ms)),
+    }
 }
 
 fn record_of(element: &Zval, wall_ms: u64) -> Option<Record> {
-    let fields = element.dereference().array()?;
-    let field = |name: &str| fields.get(name).map(Zval::dereference);
-    let text = |name: &str| Some(field(name)?.zend_str()?.as_bytes());
+    let fields = element.array()?;
+    let text = |name: &str| text_in(fields.get(name)?);
     let named = text("kind")?;
     let (_, kind, is_limit) = KINDS.into_iter().find(|(name, ..)| name.as_bytes() == named)?;
-    let ttl_ms = match field("expires")? {
+    let ttl_ms = match fields.get("expires")?.dereference() {
         never if never.is_null() => None,
         time => Some(u64::try_from(time.long()?).unwrap_or(0).saturating_sub(wall_ms)),
     };
@@ -119,15 +99,15 @@ fn record_of(element: &Zval, wall_ms: u64) -> Option<Record> {
     (record.has_valid_key() && record.key().is_limit() == is_limit).then_some(record)
 }
 
-fn in_words((record, imported): (Record, Imported)) -> PhpValue {
+fn in_words((record, imported): (Record, Imported)) -> String {
     let refusal = match imported {
-        Imported::Written => return PhpValue::text("written"),
-        Imported::Exists => return PhpValue::text("exists"),
-        Imported::Missing => return PhpValue::text("missing"),
-        Imported::Expired => return PhpValue::text("expired"),
+        Imported::Written => return "written".into(),
+        Imported::Exists => return "exists".into(),
+        Imported::Missing => return "missing".into(),
+        Imported::Expired => return "expired".into(),
         Imported::Invalid => None,
         Imported::Refused(code) => Refusal::from_code(code),
     };
     let why = refusal.map_or("its owner does not accept the record".to_owned(), |refusal| refusal.to_string());
-    PhpValue::text(format!("key \"{}\": {why}", Shown(&host().redact(record.key()))))
+    format!("key \"{}\": {why}", Shown(&host().redact(record.key())))
 }

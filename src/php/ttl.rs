@@ -1,7 +1,5 @@
 //! Converts a script's TTL, in whole or fractional seconds, to milliseconds.
 
-use std::ffi::CStr;
-
 /// Longest TTL in seconds: ten years of 365.25 days.
 pub const SECONDS_MAX: i64 = 315_576_000;
 
@@ -15,27 +13,26 @@ pub enum Number {
 }
 
 /// The error message for an invalid argument.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ArgError(pub &'static CStr);
+type ArgError = &'static str;
 
 /// Converts a TTL to milliseconds, and 0 to `None`. A positive TTL is at least 1 ms.
 pub fn milliseconds_or_none(ttl: Number) -> Result<Option<u64>, ArgError> {
-    milliseconds(ttl, ArgError(c"must be greater than or equal to 0"))
+    milliseconds(ttl, "must be greater than or equal to 0")
 }
 
 /// Milliseconds of a TTL that must be positive. At least 1.
 pub fn milliseconds_positive(ttl: Number) -> Result<u64, ArgError> {
-    let wrong = ArgError(c"must be greater than 0");
+    let wrong = "must be greater than 0";
     milliseconds(ttl, wrong)?.ok_or(wrong)
 }
 
 fn milliseconds(ttl: Number, negative: ArgError) -> Result<Option<u64>, ArgError> {
-    const TOO_LONG: ArgError = ArgError(c"must be at most 315576000 seconds");
+    const TOO_LONG: ArgError = "must be at most 315576000 seconds";
     match ttl {
         Number::Int(seconds) if seconds < 0 => Err(negative),
         Number::Int(seconds) if seconds > SECONDS_MAX => Err(TOO_LONG),
         Number::Int(seconds) => Ok(Some(seconds as u64 * 1000).filter(|ms| *ms > 0)),
-        Number::Float(seconds) if !seconds.is_finite() => Err(ArgError(c"must be finite")),
+        Number::Float(seconds) if !seconds.is_finite() => Err("must be finite"),
         Number::Float(seconds) if seconds < 0.0 => Err(negative),
         Number::Float(seconds) if seconds > SECONDS_MAX as f64 => Err(TOO_LONG),
         Number::Float(0.0) => Ok(None),

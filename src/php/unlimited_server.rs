@@ -159,9 +159,7 @@ fn warn() {
     if !HAS_MIDDLEWARE.load(Ordering::Relaxed) && catch_unwind(is_due).unwrap_or(false) {
         log(
             libc::LOG_WARNING,
-            format_args!(
-                "ephpm_ratelimit.limit cannot act in a long-running server: add the middleware LimitRequests, or call ephpm_ratelimit_request()"
-            ),
+            "ephpm_ratelimit.limit cannot act in a long-running server: add the middleware LimitRequests, or call ephpm_ratelimit_request()",
         );
     }
 }

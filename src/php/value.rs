@@ -1,11 +1,13 @@
-//! Builds nested results in Rust, and hands them to PHP in one step.
+//! Reads PHP's values, and builds results in Rust to hand them to PHP in one step.
 
-use ext_php_rs::ffi::{zend_hash_index_update, zend_hash_str_update};
+use std::any::Any;
+use std::cell::Cell;
+
+use bytes::Bytes;
 use ext_php_rs::types::{ZendHashTable, ZendStr, Zval};
-use kv_store::record::canonical_integer;
 
-use super::functions::parked;
 use super::memory_limit::bounded;
+use super::ttl::Number;
 
 /// A PHP value.
 pub enum PhpValue {
@@ -16,32 +18,69 @@ pub enum PhpValue {
     Float(f64),
     Text(Vec<u8>),
     List(Vec<Self>),
-    Map(Vec<(&'static str, Self)>),
+    Map(Fields),
     /// A map whose names are any bytes.
     Table(Vec<(Vec<u8>, Self)>),
 }
 
+/// The elements of an array with fixed names.
+pub type Fields = Vec<(&'static str, PhpValue)>;
+
+/// Builds [`Fields`] from `"name": value` pairs.
+macro_rules! fields {
+    ($($name:literal: $value:expr),* $(,)?) => {
+        vec![$(($name, super::value::PhpValue::from($value))),*]
+    };
+}
+
+pub(super) use fields;
+
+macro_rules! conversions {
+    ($($source:ty => $variant:ident,)*) => {$(
+        impl From<$source> for PhpValue {
+            fn from(value: $source) -> Self {
+                Self::$variant(value.into())
+            }
+        }
+    )*};
+}
+
+conversions! {
+    bool => Bool,
+    u16 => Int,
+    u32 => Int,
+    u64 => Int,
+    &str => Text,
+    String => Text,
+    &[u8] => Text,
+    Vec<u8> => Text,
+    Bytes => Text,
+    Vec<PhpValue> => List,
+    Fields => Map,
+}
+
+impl<T: Into<PhpValue>> From<Option<T>> for PhpValue {
+    fn from(value: Option<T>) -> Self {
+        value.map_or(Self::Null, T::into)
+    }
+}
+
+/// Milliseconds as seconds.
+pub fn seconds(ms: u64) -> PhpValue {
+    PhpValue::Float(ms as f64 / 1_000.0)
+}
+
+/// A list of converted items.
+pub fn list<T, V: Into<PhpValue>>(items: impl IntoIterator<Item = T>, convert: impl FnMut(T) -> V) -> PhpValue {
+    PhpValue::List(items.into_iter().map(convert).map(V::into).collect())
+}
+
+/// Makes `value` the result of the running function.
+pub fn give(result: &mut Zval, value: impl Into<PhpValue>) {
+    parked(value.into(), |value| value.write(result));
+}
+
 impl PhpValue {
-    /// A string.
-    pub fn text(text: impl Into<Vec<u8>>) -> Self {
-        Self::Text(text.into())
-    }
-
-    /// Milliseconds as seconds.
-    pub fn seconds(ms: u64) -> Self {
-        Self::Float(ms as f64 / 1_000.0)
-    }
-
-    /// A list of converted items.
-    pub fn list<T>(items: impl IntoIterator<Item = T>, convert: impl FnMut(T) -> Self) -> Self {
-        Self::List(items.into_iter().map(convert).collect())
-    }
-
-    /// Makes this the result of the running function.
-    pub fn return_in(self, result: &mut Zval) {
-        parked(self, |value| value.write(result));
-    }
-
     fn write(&self, to: &mut Zval) {
         let zval = |value: &Self| {
             let mut zval = Zval::new();
@@ -54,7 +93,7 @@ impl PhpValue {
             Self::Signed(number) => to.set_long(*number),
             Self::Bool(flag) => to.set_bool(*flag),
             Self::Float(number) => to.set_double(*number),
-            Self::Text(text) => to.set_zend_string(ZendStr::new(text, false)),
+            Self::Text(text) => set_text(to, text),
             Self::List(items) => {
                 let mut array = ZendHashTable::with_capacity(items.len() as u32);
                 bounded(items).for_each(|item| _ = array.push(zval(item)));
@@ -67,20 +106,40 @@ impl PhpValue {
             }
             Self::Table(fields) => {
                 let mut array = ZendHashTable::with_capacity(fields.len() as u32);
-                for (name, value) in bounded(fields) {
-                    let mut value = std::mem::ManuallyDrop::new(zval(value));
-                    // SAFETY: the array is new. It copies the name, and takes the value over.
-                    unsafe {
-                        match canonical_integer(name) {
-                            Some(index) => zend_hash_index_update(&raw mut *array, index as u64, &raw mut *value),
-                            None => {
-                                zend_hash_str_update(&raw mut *array, name.as_ptr().cast(), name.len(), &raw mut *value)
-                            }
-                        }
-                    };
-                }
+                // A name such as "7" becomes an integer key, as it does in PHP.
+                bounded(fields).for_each(|(name, value)| _ = array.insert(&ZendStr::new(name, false), zval(value)));
                 to.set_hashtable(array);
             }
         }
     }
+}
+
+/// Copies `text` into PHP's memory.
+#[inline]
+pub fn set_text(to: &mut Zval, text: impl AsRef<[u8]>) {
+    to.set_zend_string(ZendStr::new(text, false));
+}
+
+/// The bytes of a string, or of a reference to one.
+#[inline]
+pub fn text_in(value: &Zval) -> Option<&[u8]> {
+    value.zend_str().map(ZendStr::as_bytes)
+}
+
+/// An int or a float, or a reference to one.
+pub fn number_in(value: &Zval) -> Option<Number> {
+    value.long().map(Number::Int).or_else(|| value.double().map(Number::Float))
+}
+
+/// Lends `value` to `body`, which may allocate in Zend but must run no script. After a `longjmp` the thread still owns
+/// the value, and frees it at the next use.
+pub fn parked<T: 'static, R>(value: T, body: impl FnOnce(&T) -> R) -> R {
+    thread_local!(static PARKED: Cell<Option<Box<dyn Any>>> = const { Cell::new(None) });
+    let boxed = Box::new(value);
+    let lent = &raw const *boxed;
+    PARKED.set(Some(boxed));
+    // SAFETY: the box stays in the slot until below: `body` runs no script, hence not this function.
+    let result = body(unsafe { &*lent });
+    PARKED.set(None);
+    result
 }

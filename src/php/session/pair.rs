@@ -15,8 +15,6 @@ use std::thread::LocalKey;
 use ext_php_rs::ffi::{ext_php_rs_zend_string_release, zend_string};
 use kv_node::session::Session;
 use kv_store::error::SessionRefusal;
-use kv_store::log_throttle::LogThrottle;
-use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
@@ -76,7 +74,7 @@ enum Outcome {
 
 impl Outcome {
     fn status(self) -> c_int {
-        if self == Self::Failed { FAILURE } else { SUCCESS }
+        ffi::status(self != Self::Failed)
     }
 }
 
@@ -107,13 +105,12 @@ impl Store {
 
     /// Logs a failure, and keeps it from the script.
     fn run_logged(&self, id: &[u8], call: impl FnOnce(&SaveHandler, Data) -> c_int) -> Outcome {
-        static THROTTLE: Mutex<LogThrottle> = Mutex::new(LogThrottle::new());
         let why = match catch(|| call(self.handler, self.data())) {
             Ok(SUCCESS) => return Outcome::Done,
             Ok(_) => for_log("it gives no reason".into(), id),
             Err(why) => for_log(why, id),
         };
-        let why = std::str::from_utf8(why.as_bytes()).unwrap_or_default();
+        let why = why.as_str();
         if why.ends_with(&SessionRefusal::Locked.to_string()) {
             // The store works. Without its lock, two requests could write the stores in different orders.
             handle(|_| Err(SessionRefusal::Locked));
@@ -122,7 +119,7 @@ impl Store {
         // SAFETY: the name of a handler is a C string.
         let name = unsafe { CStr::from_ptr(self.handler.name) }.to_str().unwrap_or_default();
         host().count_failed_secondary();
-        log_throttled(&THROTTLE, format_args!("the two session stores may differ: {name} has failed: {why}"));
+        log_throttled!("the two session stores may differ: {name} has failed: {why}");
         Outcome::Skipped
     }
 }
@@ -130,7 +127,7 @@ impl Store {
 /// One line of ASCII. The warnings of `files` name the file `sess_ID`, and the id must stay out of the log.
 fn for_log(why: String, id: &[u8]) -> StackText<256> {
     let why = if id.is_empty() { why } else { why.replace(&format!("_{}", String::from_utf8_lossy(id)), "_ID") };
-    StackText::new(format_args!("{}", why.as_bytes().escape_ascii()))
+    StackText::new(why.as_bytes().escape_ascii())
 }
 
 #[derive(Clone, Copy)]
@@ -164,7 +161,7 @@ impl Pair {
 
     /// Changes the primary, and the secondary if that has succeeded.
     fn change(&self, id: &[u8], call: impl Fn(&SaveHandler, Data) -> c_int) -> c_int {
-        if self.by_role().iter().all(|store| store.call(id, &call) != Outcome::Failed) { SUCCESS } else { FAILURE }
+        ffi::status(self.by_role().iter().all(|store| store.call(id, &call) != Outcome::Failed))
     }
 }
 
@@ -182,7 +179,6 @@ fn has_ended(id: &[u8], ttl: ffi::Long) -> bool {
 
 /// Tells `ephpm-kv switch` that this host uses a pair. `path` is `session.save_path`, if the old store goes by it.
 pub fn note_use(ours_is_primary: bool, path: Option<&[u8]>) {
-    static THROTTLE: Mutex<LogThrottle> = Mutex::new(LogThrottle::new());
     // The path may have a password. Options such as timeouts do not decide where a session is.
     let decides = |part: &&[u8]| {
         !part.contains(&b'=') || [&b"prefix="[..], b"database=", b"seed[]="].iter().any(|it| part.starts_with(it))
@@ -198,11 +194,8 @@ pub fn note_use(ours_is_primary: bool, path: Option<&[u8]>) {
         Ok(true)
     });
     if is_shared {
-        log_throttled(
-            &THROTTLE,
-            format_args!(
-                "sessions with different values of session.save_path share their ids here; give each application its own ephpm_kv.namespace"
-            ),
+        log_throttled!(
+            "sessions with different values of session.save_path share their ids here; give each application its own ephpm_kv.namespace"
         );
     }
 }
