@@ -436,23 +436,25 @@ impl HintedHandoff {
     /// As the owner, replays the diverged writes of another host, and merges its shares and tombstones.
     /// A write waits if its fate depends on whether the sender has missed the end of a key since the stamp `gap`.
     pub fn receive(&self, sender: &str, gap: Option<Stamp>, request: RequestId, copies: &[KeyState]) -> Response {
-        let awaits_meeting = |copy: &KeyState| gap.is_some_and(|since| self.store.depends_on_gap(copy, since));
-        if let [copy] = copies
-            && let slot = copy.key.slot()
-            && (!self.peers.table().owns(slot) || awaits_meeting(copy))
-        {
-            self.inner.lock().turned_away.insert(request.stream, (slot, request.id.wrapping_add(1)));
-        }
-        let result = |copy: &KeyState| match copy.state.diverged {
-            // The meeting may show that the sender must drop it.
-            Some(write) if write.series.is_undo && self.peers.is_stale(sender) => HandoffResult::NotOwner,
-            // After `NotOwner` the sender would make its next call without a long entry ahead of it.
-            _ if awaits_meeting(copy) => HandoffResult::Full,
-            _ if self.inherits(sender, copy) => {
-                self.store.inherit(copy);
-                HandoffResult::NotOwner
+        let result = |copy: &KeyState| {
+            let awaits_meeting = gap.is_some_and(|since| self.store.depends_on_gap(copy, since));
+            if copies.len() == 1
+                && let slot = copy.key.slot()
+                && (!self.peers.table().owns(slot) || awaits_meeting)
+            {
+                self.inner.lock().turned_away.insert(request.stream, (slot, request.id.wrapping_add(1)));
             }
-            _ => self.receive_one(copy),
+            match copy.state.diverged {
+                // The meeting may show that the sender must drop it.
+                Some(write) if write.series.is_undo && self.peers.is_stale(sender) => HandoffResult::NotOwner,
+                // After `NotOwner` the sender would make its next call without a long entry ahead of it.
+                _ if awaits_meeting => HandoffResult::Full,
+                _ if self.inherits(sender, copy) => {
+                    self.store.inherit(copy);
+                    HandoffResult::NotOwner
+                }
+                _ => self.receive_one(copy),
+            }
         };
         Response::Shares(copies.iter().map(result).collect())
     }
