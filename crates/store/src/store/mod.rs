@@ -61,6 +61,10 @@ pub const TOMBSTONE_GRACE_MS: u64 = 600_000;
 /// How long a tombstone is kept while every member is present and acknowledges its batches.
 pub const TOMBSTONE_GRACE_SHORT_MS: u64 = 60_000;
 
+/// A lease ends at most so many milliseconds after a quorum has last heard its host. So a host that has missed a write
+/// has followed the cluster for at most so long after the write.
+pub const DOUBT_MS: u64 = 2_000;
+
 /// How a store is used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StoreOptions {

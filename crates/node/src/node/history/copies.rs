@@ -7,7 +7,7 @@ use kv_store::segment::lineage::Lineage;
 use kv_store::segment::position::{NEVER_JOINED, WakeState};
 use kv_store::segment::table::{Owner, SLOTS};
 use kv_store::snapshot::{Keep, WRITE_TIMEOUT};
-use kv_store::store::{ABSORPTION_KEPT_MS, Applied, Inherited};
+use kv_store::store::{ABSORPTION_KEPT_MS, Applied, DOUBT_MS, Inherited};
 
 use super::meeting;
 use super::separation::Separation;
@@ -20,8 +20,8 @@ use crate::node::parts::Node;
 use crate::node::parts::meetings::Meetings;
 use crate::slots::SlotSet;
 
-/// A lease ends at most so long after a quorum has last heard its host.
-pub(super) const DOUBT_MS: u64 = 2 * LEASE_MS;
+// The store does not know the length of a lease.
+const _: () = assert!(DOUBT_MS == 2 * LEASE_MS);
 
 /// Makes this node own no slot and refuse pulls.
 pub fn withdraw(node: &Node) {

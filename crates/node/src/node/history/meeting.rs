@@ -12,8 +12,8 @@ use kv_net::dataplane::Peer;
 use kv_net::wire::message::{Request, Response, Standing};
 use kv_store::record::{Stamp, Term};
 use kv_store::segment::position::{NEVER_JOINED, WakeState};
+use kv_store::store::DOUBT_MS;
 
-use super::copies::DOUBT_MS;
 use super::standing::{PAUSE_MAX_MS, Relation, lag_without_clocks, relation};
 use super::tombstones::{horizon_of_snapshot, own_horizon};
 use super::{age, separation};

@@ -2,8 +2,8 @@
 
 use kv_store::record::Stamp;
 use kv_store::segment::position::WakeState;
+use kv_store::store::DOUBT_MS;
 
-use super::copies::DOUBT_MS;
 use crate::absences::Absences;
 use crate::lifecycle::{Round, Successor};
 use crate::node::parts::Node;

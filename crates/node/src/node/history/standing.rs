@@ -6,8 +6,8 @@ use kv_net::dataplane::age::CHANGE_AGE_MAX;
 use kv_net::wire::message::Standing;
 use kv_store::record::{Stamp, Term};
 use kv_store::segment::lineage::Identity;
+use kv_store::store::DOUBT_MS;
 
-use super::copies::DOUBT_MS;
 use crate::gap::LEASES_APART_MS;
 use crate::lease::LEASE_MS;
 use crate::node::parts::meetings::DRIFT;

@@ -7,9 +7,8 @@ use kv_net::wire::message::Response;
 use kv_store::config::{Config, SnapshotPath};
 use kv_store::record::Stamp;
 use kv_store::segment::position::NEVER_JOINED;
-use kv_store::store::TOMBSTONE_GRACE_MS;
+use kv_store::store::{DOUBT_MS, TOMBSTONE_GRACE_MS};
 
-use super::copies::DOUBT_MS;
 use crate::gap::{LEASES_APART_MS, grace_margin_ms};
 use crate::node::parts::Node;
 

@@ -7,7 +7,7 @@ use crate::kind::Kind;
 use crate::metrics::Lost;
 use crate::record::{Diverged, EndMarker, Incarnation, Key, Lane, Name, Row, Rows, Share, Shares, Stamp, Term, UNREAD};
 use crate::store::copies::reset::is_unheard;
-use crate::store::{StoreCore, TOMBSTONE_GRACE_MS, WriteRole};
+use crate::store::{DOUBT_MS, StoreCore, TOMBSTONE_GRACE_MS, WriteRole};
 
 /// Most rows per entry. A write with more is refused with MemoryFull.
 pub(crate) const SHARES_MAX: usize = 1_000;
@@ -226,9 +226,6 @@ impl Item {
     }
 }
 
-/// A host that has missed a write has followed the cluster for at most so many milliseconds after it.
-const MISSED_WITHIN_MS: u64 = 2_000;
-
 fn is_old(end: &EndMarker, now: Stamp) -> bool {
     now.ms_since(end.at) >= TOMBSTONE_GRACE_MS
 }
@@ -269,7 +266,7 @@ impl Absence {
 
     /// Whether the horizon of another host or of a snapshot has passed this end. The owner's own can be lost in a stop.
     fn is_below_horizon(&self, end: &EndMarker) -> bool {
-        self.horizon.ms_since(end.at) >= MISSED_WITHIN_MS
+        self.horizon.ms_since(end.at) >= DOUBT_MS
     }
 
     fn is_awaiting(&self, end: &EndMarker) -> bool {
