@@ -20,8 +20,8 @@ pub enum Action {
     },
     /// Drop all but the writes that no owner has, and pull again.
     DropCopies(Loss),
-    /// Begin to merge the snapshot into the cluster of the member with this index in the round.
-    MergeInto(usize),
+    /// Begin to merge the snapshot into the cluster of the round's [resumer](super::Round::resumer).
+    Merge,
     /// Ask the members about the keys that no pull has brought, and end the drop or the merge.
     CheckCopies,
     /// Stop waiting for a seed.

@@ -1,6 +1,7 @@
 //! What a node knows when it takes a step.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use kv_net::cluster::{Phase, SeedsHeard};
 use kv_store::record::Stamp;
@@ -52,6 +53,11 @@ impl Report<'_> {
     /// Whether it may own slots.
     pub fn is_ready(&self) -> bool {
         self.phase == Phase::Ready
+    }
+
+    /// Whether it runs the cluster, or is founding the cluster from its snapshot.
+    pub fn is_in_cluster(&self) -> bool {
+        self.is_ready() || self.wake == WakeState::Kept
     }
 
     /// Whether only gossip says that it runs. That may be from before a pause.
@@ -132,9 +138,19 @@ impl Round<'_> {
         self.me.is_voter || self.others.iter().any(|other| other.is_voter)
     }
 
+    /// Whether another member has a snapshot.
+    pub fn has_any_snapshot(&self) -> bool {
+        self.others.iter().any(|other| other.wake.has_snapshot())
+    }
+
+    /// The number of the saved voters other than this host.
+    pub fn saved_peers(&self) -> usize {
+        self.saved.voters.iter().filter(|voter| *voter != self.me.node_id).count()
+    }
+
     /// Whether a member has the cluster's keys, in its memory or from a snapshot.
     pub(super) fn has_source(&self) -> bool {
-        self.others.iter().any(|other| other.is_ready() || other.wake.has_snapshot())
+        self.is_any_ready() || self.has_any_snapshot()
     }
 
     pub(super) fn cluster_runs(&self) -> bool {
@@ -248,8 +264,8 @@ pub struct Leave {
     pub elapsed_ms: u64,
     /// The time since its current step began.
     pub in_step_ms: u64,
-    /// The deadline has passed.
-    pub is_overdue: bool,
+    /// The time until the deadline; zero after the deadline.
+    pub time_left: Duration,
     /// It never owns slots.
     pub is_client: bool,
     /// Its host writes snapshots.
@@ -268,6 +284,8 @@ pub struct Leave {
     pub quorum_stays: bool,
     /// The hosts that could take its keys.
     pub successors: Successors,
+    /// Its view has no other member.
+    pub is_alone: bool,
     /// A ready member has announced no stop.
     pub any_stays: bool,
     /// No member runs, and a restarted one waits for this host's next snapshot.
@@ -276,12 +294,22 @@ pub struct Leave {
     pub are_slots_moving: bool,
     /// It owns a slot, hands one over or claims one.
     pub has_slots: bool,
+    /// It owns a slot or hands one over. The other hosts send it calls.
+    pub holds_slots: bool,
+    /// The last writes of some slot would end with it.
+    pub would_abandon_slots: bool,
     /// Every slot has an owner that stays.
     pub others_own_all: bool,
     /// The owners have its shares and diverged writes.
     pub has_delivered: bool,
+    /// A busy shard has changes that hinted handoff has not seen.
+    pub has_stuck_changes: bool,
     /// A buffered increment waits, or the fate of a call is unknown.
     pub has_open_calls: bool,
+    /// Its router is working on a call or on a buffered increment.
+    pub has_running_calls: bool,
+    /// The fate of a call is unknown.
+    pub has_unresolved_calls: bool,
     /// The other members know every request that it has applied.
     pub is_acknowledged: bool,
 }

@@ -6,7 +6,6 @@ use kv_store::segment::position::WakeState;
 
 use super::action::Action;
 use super::facts::{Claims, Report, Round, Search};
-use super::snapshots;
 use super::state::{Copies, Stage, State, WaitsFor};
 
 /// Gossip rounds for which the members must have stayed the same before a node claims slots. A founder waits longer.
@@ -23,60 +22,61 @@ const MOVES_TIMEOUT_MS: u64 = 2_000;
 /// How long it waits to become a voter, in milliseconds. A dead voter is removed only after the takeover of its slots.
 const VOTE_TIMEOUT_MS: u64 = 5_000;
 
-pub(super) fn step(state: &State, round: &Round<'_>) -> (State, Vec<Action>) {
-    let stage = match &state.stage {
+pub(super) fn step(state: &mut State, round: &Round<'_>) -> Option<Action> {
+    match &state.stage {
         stage if stage.is_outside() => return approach(state, round),
-        Stage::Claiming | Stage::Serving if round.is_accused => Stage::Ejected,
-        Stage::Ejected if may_claim(state.copies, round) => Stage::Serving,
-        stage => stage.clone(),
-    };
-    (state.with_stage(stage), Vec::new())
+        Stage::Claiming | Stage::Serving if round.is_accused => state.stage = Stage::Ejected,
+        Stage::Ejected if may_claim(state.copies, round) => state.stage = Stage::Serving,
+        _ => {}
+    }
+    None
 }
 
 /// The step of a node that owns nothing yet.
-fn approach(state: &State, round: &Round<'_>) -> (State, Vec<Action>) {
-    let next = state.with_stage(stage_outside(state.copies, round));
-    if !round.search.has_joined && needs_no_seed(state.copies, round) {
-        return (next, vec![Action::StartAlone]);
+fn approach(state: &mut State, round: &Round<'_>) -> Option<Action> {
+    let copies = state.copies;
+    let before = std::mem::replace(&mut state.stage, stage_outside(copies, round));
+    if !round.search.has_joined && needs_no_seed(copies, round) {
+        return Some(Action::StartAlone);
     }
-    if next.stage == Stage::Waiting(WaitsFor::Quorum) && has_outlived_voters(state.copies, round) {
-        return (next, vec![Action::ForgetVoters]);
+    if state.stage == Stage::Waiting(WaitsFor::Quorum) && has_outlived_voters(copies, round) {
+        return Some(Action::ForgetVoters);
     }
-    if next != *state || !may_claim(state.copies, round) {
-        return (next, Vec::new());
+    if state.stage != before || !may_claim(copies, round) {
+        return None;
     }
-    match state.copies {
-        Copies::Dropped | Copies::Merging => (next, vec![Action::CheckCopies]),
-        Copies::Kept if next.stage == Stage::Founding => (CLAIMING, vec![Action::SkipTerms]),
-        _ => (CLAIMING, Vec::new()),
+    if matches!(copies, Copies::Dropped | Copies::Merging) {
+        return Some(Action::CheckCopies);
     }
+    after_check(state);
+    (copies == Copies::Kept && before == Stage::Founding).then_some(Action::SkipTerms)
 }
 
-const CLAIMING: State = State { stage: Stage::Claiming, copies: Copies::Followed };
-
-pub(super) fn after_check(state: &State) -> (State, Vec<Action>) {
+/// The copies count, so the node begins to claim.
+pub(super) fn after_check(state: &mut State) {
+    state.copies = Copies::Followed;
     // The node may have been told to stop during the check.
-    let stage = if state.stage.is_outside() { Stage::Claiming } else { state.stage.clone() };
-    (State { stage, copies: Copies::Followed }, Vec::new())
+    if state.stage.is_outside() {
+        state.stage = Stage::Claiming;
+    }
 }
 
 /// A node serves when calls get through, and the cluster survives the death of a host. A member that hangs does not
 /// hold this up for long.
-pub(super) fn after_claims(state: &State, claims: Claims) -> State {
+pub(super) fn after_claims(state: &mut State, claims: Claims) {
     let is_late = claims.elapsed_ms >= MOVES_TIMEOUT_MS;
     let has_slots = claims.are_in_place || is_late;
     let has_vote = claims.has_its_vote || claims.elapsed_ms >= VOTE_TIMEOUT_MS;
     let is_authority = claims.holds_lease && has_vote;
     let is_stranded = !claims.has_quorum && (claims.has_set || is_late);
-    match state.stage {
-        Stage::Claiming if has_slots && (is_authority || is_stranded) => state.with_stage(Stage::Serving),
-        _ => state.clone(),
+    if state.stage == Stage::Claiming && has_slots && (is_authority || is_stranded) {
+        state.stage = Stage::Serving;
     }
 }
 
 /// The first thing that stands between a node and its slots.
 fn stage_outside(copies: Copies, round: &Round<'_>) -> Stage {
-    if let Some(hosts) = snapshots::waits_for(copies, round) {
+    if let Some(hosts) = round.waits_for(copies) {
         Stage::Waiting(hosts)
     } else if !round.search.has_joined {
         Stage::Searching
@@ -130,7 +130,7 @@ fn may_found(copies: Copies, round: &Round<'_>) -> bool {
         Copies::Dropped if round.is_client => false,
         Copies::Kept => true,
         Copies::Followed if round.me.has_data() => true,
-        _ => !round.others.iter().any(|other| other.wake.has_snapshot()),
+        _ => !round.has_any_snapshot(),
     }
 }
 
@@ -162,7 +162,7 @@ fn resumes(copies: Copies, round: &Round<'_>) -> bool {
 fn has_outlived_voters(copies: Copies, round: &Round<'_>) -> bool {
     // A ready voter needs no vote of a host that it has seen restart, so it may go on behind a cut.
     let may_any_go_on = round.is_any_ready() || round.has_lost_ready_voter && !round.has_failover;
-    resumes(copies, round) && !may_any_go_on && snapshots::missing_voters(round).is_none()
+    resumes(copies, round) && !may_any_go_on && round.missing_voters().is_none()
 }
 
 /// Whether gossip may still bring a running cluster into the view.

@@ -5,36 +5,31 @@ use kv_store::segment::position::WakeState;
 use super::action::{Action, Loss};
 use super::facts::{Report, Round, Successor};
 use super::state::{Copies, Stage, State};
-use super::{fork, join, snapshots};
+use super::{fork, join, resumption_of};
 use crate::gap::{Gap, LEASES_APART_MS, Meanwhile, Verdict};
 
-pub(super) fn step(state: &State, round: &Round<'_>) -> (State, Vec<Action>) {
-    let Some(gap) = gap(state.copies, round) else {
-        return (state.clone(), Vec::new());
-    };
-    let (copies, action) = match (gap.verdict(), state.copies) {
+pub(super) fn step(state: &mut State, round: &Round<'_>) -> Vec<Action> {
+    let before = state.copies;
+    let Some(gap) = gap(before, round) else { return Vec::new() };
+    let (copies, action) = match (gap.verdict(), before) {
         (Verdict::Wait, _) => (Copies::Loaded, None),
         (Verdict::Keep, _) => (Copies::Kept, (!round.has_parted || !round.is_any_ready()).then(|| resume(round))),
-        (Verdict::Merge, Copies::Loaded) => (Copies::Merging, fork::resumer(round).map(Action::MergeInto)),
-        (Verdict::Merge, _) => (Copies::Merging, None),
+        (Verdict::Merge, _) => (Copies::Merging, (before == Copies::Loaded).then_some(Action::Merge)),
         // The end of the leave would cut the drop short.
         (Verdict::Drop, Copies::Followed | Copies::Isolated) if state.is_leaving() => (Copies::Isolated, None),
-        (Verdict::Drop, before) if awaits_comparison(before, round) => (Copies::Isolated, None),
-        (Verdict::Drop, before) => (Copies::Dropped, Some(Action::DropCopies(loss(before, round)))),
+        (Verdict::Drop, _) if awaits_comparison(before, round) => (Copies::Isolated, None),
+        (Verdict::Drop, _) => (Copies::Dropped, Some(Action::DropCopies(loss(before, round)))),
     };
-    let mut next = State { copies, ..state.clone() };
-    let mut actions = Vec::new();
-    if state.copies == Copies::Followed {
-        actions.push(Action::Withdraw);
-        if !matches!(state.stage, Stage::Stopping(_)) {
-            next.stage = Stage::Judging;
-        }
+    state.copies = copies;
+    if before == Copies::Followed && state.stop().is_none() {
+        state.stage = Stage::Judging;
     }
-    if state.copies == Copies::Loaded && copies != Copies::Loaded {
-        actions.push(Action::AgreeOnAge);
-    }
-    actions.extend(action);
-    (next, actions)
+    let preparation = match before {
+        Copies::Followed => Some(Action::Withdraw),
+        Copies::Loaded if copies != Copies::Loaded => Some(Action::AgreeOnAge),
+        _ => None,
+    };
+    preparation.into_iter().chain(action).collect()
 }
 
 /// Whether the host may soon reach a member with which it can compare its copies. It then keeps those that are equal.
@@ -66,8 +61,7 @@ fn gap_of_snapshot(round: &Round<'_>) -> Gap {
     if round.saved.successor == Successor::Missing && round.search.steady_rounds < join::SILENT_SEED_ROUNDS {
         return Gap { meanwhile: Meanwhile::Unknown, has_source: true };
     }
-    let resumer = fork::resumer(round).map(|index| &round.others[index]);
-    if let Some(resumer) = resumer.filter(|resumer| fork::can_merge(round, resumer)) {
+    if let Some(resumer) = round.to_merge_into() {
         let has_source = resumer.wake != WakeState::Waiting && !awaits_meeting(round);
         return Gap { meanwhile: Meanwhile::WentBack, has_source };
     }
@@ -75,7 +69,7 @@ fn gap_of_snapshot(round: &Round<'_>) -> Gap {
         Meanwhile::WentOn
     } else if is_unclear(round) {
         Meanwhile::Unknown
-    } else if resumer.is_some() || is_any_rival_ahead(round) {
+    } else if round.resumer().is_some() || is_any_rival_ahead(round) {
         Meanwhile::WentOn
     } else if join::may_still_find_cluster(round) || awaits_meeting(round) {
         Meanwhile::Unknown
@@ -88,9 +82,9 @@ fn gap_of_snapshot(round: &Round<'_>) -> Gap {
 /// Whether a host that may have newer data is missing, silent, or about to write its snapshot.
 fn is_unclear(round: &Round<'_>) -> bool {
     round.is_client
-        || snapshots::waits_for(Copies::Loaded, round).is_some()
+        || round.waits_for(Copies::Loaded).is_some()
         || round.others.iter().any(|other| other.is_ready() && !other.sends_batches || other.may_have_stopped())
-        || snapshots::newest(round).is_some_and(|newest| newest.phase.leaves())
+        || round.newest().is_some_and(|newest| newest.phase.leaves())
 }
 
 /// Whether a member that has just appeared may still tell the age of the snapshot, or that it is one side of a failover.
@@ -99,7 +93,7 @@ fn awaits_meeting(round: &Round<'_>) -> bool {
 }
 
 fn is_any_rival_ahead(round: &Round<'_>) -> bool {
-    snapshots::rivals(round).any(|other| other.is_ahead_of(round.me.cluster_time))
+    round.rivals().any(|other| other.is_ahead_of(round.me.cluster_time))
 }
 
 /// A member of release 0.4.0 tells no horizon, so its cluster time stands in for one.
@@ -115,18 +109,18 @@ fn is_behind_earlier_release(round: &Round<'_>) -> bool {
 }
 
 fn resume(round: &Round<'_>) -> Action {
-    let times = snapshots::rivals(round).map(|other| other.cluster_time);
+    let times = round.rivals().map(|other| other.cluster_time);
     Action::Resume {
-        adopted: snapshots::resumption_of(snapshots::rivals(round)),
+        adopted: resumption_of(round.rivals()),
         from: times.fold(round.me.cluster_time, u64::max),
-        is_awaited: snapshots::rivals(round).count() < round.others.len(),
+        is_awaited: round.rivals().count() < round.others.len(),
     }
 }
 
 fn loss(copies: Copies, round: &Round<'_>) -> Loss {
-    let is_behind = |index: usize| fork::is_far_ahead(&round.me, &round.others[index]);
+    let is_behind = |resumer| fork::is_far_ahead(&round.me, resumer);
     match copies {
-        Copies::Loaded if fork::resumer(round).is_some_and(is_behind) => Loss::NewerSnapshot,
+        Copies::Loaded if round.resumer().is_some_and(is_behind) => Loss::NewerSnapshot,
         Copies::Loaded | Copies::Kept => Loss::OlderSnapshot,
         _ => Loss::Isolation,
     }

@@ -21,7 +21,6 @@ pub use facts::{Claims, Exit, Leave, Report, Round, Saved, Search, Successor, Su
 pub use join::SILENT_SEED_ROUNDS;
 pub use snapshots::resumption_of;
 pub use state::{Copies, Stage, State, Stop, StopStep, WaitsFor};
-pub use stop::LAST_ACKS_MS;
 
 /// The input of one step.
 #[derive(Clone, Copy, Debug)]
@@ -44,13 +43,15 @@ pub enum Facts<'a> {
 ///
 /// If the diagram has no such transition.
 pub fn step(state: &State, facts: Facts<'_>) -> (State, Vec<Action>) {
-    let (next, actions) = match facts {
-        Facts::Seen(round) => judge::step(state, round),
-        Facts::Connected(round) => join::step(state, round),
-        Facts::CopiesChecked => join::after_check(state),
-        Facts::Claims(claims) => (join::after_claims(state, claims), Vec::new()),
-        Facts::Leave(leave) => stop::step(state, leave),
-    };
+    let mut next = state.clone();
+    let mut actions = Vec::new();
+    match facts {
+        Facts::Seen(round) => actions = judge::step(&mut next, round),
+        Facts::Connected(round) => actions.extend(join::step(&mut next, round)),
+        Facts::CopiesChecked => join::after_check(&mut next),
+        Facts::Claims(claims) => join::after_claims(&mut next, claims),
+        Facts::Leave(leave) => actions = stop::step(&mut next, leave),
+    }
     assert!(state.may_become(&next), "the life cycle has no way from {state:?} to {next:?}");
     (next, actions)
 }

@@ -137,11 +137,12 @@ impl State {
 
     /// Whether the node stops, and has come to `step` or beyond.
     pub fn has_reached(&self, step: StopStep) -> bool {
-        matches!(&self.stage, Stage::Stopping(stop) if stop.step >= step)
+        self.stop().is_some_and(|stop| stop.step >= step)
     }
 
-    pub(super) fn with_stage(&self, stage: Stage) -> Self {
-        Self { stage, copies: self.copies }
+    /// How far the stop has come. `None`: the node has not been told to stop.
+    pub fn stop(&self) -> Option<Stop> {
+        if let Stage::Stopping(stop) = self.stage { Some(stop) } else { None }
     }
 
     /// Whether one step may lead from this state to `next`.

@@ -1,5 +1,7 @@
 //! Tests the steps that the model leaves out: isolation, ejection and the waits of a stop.
 
+use std::time::Duration;
+
 use kv_net::cluster::Phase;
 use kv_store::record::Stamp;
 use kv_store::segment::lineage::Resumption;
@@ -97,6 +99,7 @@ fn a_stop_waits_for_the_others_and_then_for_its_successor_but_not_for_ever() {
     let mut state = SERVING;
     let mut leave = Leave {
         timeout_ms: 2_000,
+        time_left: Duration::from_secs(2),
         has_snapshots: true,
         has_quorum: true,
         has_slots: true,
@@ -109,14 +112,14 @@ fn a_stop_waits_for_the_others_and_then_for_its_successor_but_not_for_ever() {
     leave.elapsed_ms = 500;
     assert_eq!(settle(&mut state, Facts::Leave(&leave)), [Action::BeginLeave, Action::Stay]);
     leave.elapsed_ms = 25_000;
-    leave.is_overdue = true;
+    leave.time_left = Duration::ZERO;
     assert_eq!(settle(&mut state, Facts::Leave(&leave)), [Action::EndCalls]);
 }
 
 #[test]
 fn only_a_reload_without_a_quorum_casts_no_last_vote() {
     let casts = |exit, has_quorum| {
-        let leave = Leave { exit, has_quorum, is_overdue: true, is_acknowledged: true, ..Leave::default() };
+        let leave = Leave { exit, has_quorum, time_left: Duration::ZERO, is_acknowledged: true, ..Leave::default() };
         settle(&mut SERVING.clone(), Facts::Leave(&leave)).contains(&Action::CastLastVote)
     };
     assert!(casts(Exit::Stop, false));

@@ -3,6 +3,7 @@
 //! Keys and slots move at once. Short waits are always over, and the long ones of a founder last as long as a partition.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use kv_net::cluster::election::{self, Election, Elector};
 use kv_net::cluster::{Phase, SeedsHeard, Vote, Voter, Voters};
@@ -239,7 +240,7 @@ impl Host {
             timeout_ms: 2_000,
             elapsed_ms: waited_ms,
             in_step_ms: waited_ms,
-            is_overdue: deadline == Deadline::Passed,
+            time_left: Duration::from_millis(LONG - waited_ms),
             has_quorum: voters.is_quorum(|node_id| self.named(view, node_id).is_some()),
             is_voter: voters.any(|voter| voter == self.voter.node_id),
             is_seen_leaving: true,

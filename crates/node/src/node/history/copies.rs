@@ -71,7 +71,7 @@ pub async fn drop_all(node: &Node, round: &Round<'_>, loss: Loss) {
     // A host that has kept running has all its writes, whatever snapshot it has once loaded.
     position.orderly.fetch_or((position.wake() == WakeState::Awake).into(), Relaxed);
     // After an isolation from a running cluster, the voter set says for whom this host must wait.
-    let has_restart = loss != Loss::Isolation || round.others.iter().any(|other| other.wake.has_snapshot());
+    let has_restart = loss != Loss::Isolation || round.has_any_snapshot();
     let awaited = round.others.iter().filter(|_| has_restart);
     node.segment.annex().set_voters(&awaited.map(|other| other.node_id.to_owned()).collect());
     each_page(|from| node.store.forget_copies(from, &inherited)).await;
@@ -142,7 +142,7 @@ fn of_isolation(node: &Node, round: &Round<'_>, absence: Absence) -> Inherited {
     };
     // A lease that another host has given ends by then. One of two hosts needs none, and may not know of its pause.
     // The voter set may be that of the hosts that have gone on without it.
-    let is_one_of_two = round.saved.voters.iter().filter(|voter| *voter != round.me.node_id).count() <= 1;
+    let is_one_of_two = round.saved_peers() <= 1;
     let is_own_quorum = is_one_of_two && heard_at != Stamp::NONE && !absences.has_rival();
     let alone_after = (has_lost_time && is_own_quorum).then(|| heard_at.plus_ms(LEASE_MS));
     Inherited { heard_at, leased_at, parted_at: alone_since, has_lost_time, alone_after, ..Inherited::default() }
@@ -168,7 +168,7 @@ fn of_snapshot(node: &Node, round: &Round<'_>, absence: Absence) -> Inherited {
     let separation = Separation::of(node, round);
     let Separation { heard_at, parted_at, .. } = Some(separation).filter(|it| !it.meets_own_side).unwrap_or_default();
     // The saved stamp stands still after a failover. And one of two hosts is a quorum that may have heard only itself.
-    let has_peers = round.saved.voters.iter().filter(|voter| *voter != round.me.node_id).count() > 1;
+    let has_peers = round.saved_peers() > 1;
     let saved_heard_at = if has_peers { node.segment.annex().saved_heard_at.get() } else { Stamp::NONE };
     // After a failover all new counters are detached. A successor has them, and keeps no lasting record of their deletes.
     let is_all_heard = separation.successor == Successor::Present;

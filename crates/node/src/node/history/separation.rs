@@ -1,7 +1,6 @@
 //! Uses what a snapshot says about the hosts that may have counted without its host. See `docs/design/snapshots.md`.
 
 use kv_store::record::Stamp;
-use kv_store::segment::position::WakeState;
 use kv_store::store::DOUBT_MS;
 
 use crate::absences::Absences;
@@ -57,7 +56,7 @@ impl Separation {
     /// The default if the host meets none that it has missed.
     pub fn of(node: &Node, round: &Round<'_>) -> Self {
         let missed = saved_absences(node).recent();
-        let cluster = || round.others.iter().filter(|other| other.is_ready() || other.wake == WakeState::Kept);
+        let cluster = || round.others.iter().filter(|other| other.is_in_cluster());
         let was_near = |node_id: &str| round.saved.voters.contains(node_id) && missed.since(node_id).is_none();
         let cut_at = cluster().filter_map(|other| missed.since(other.node_id)).max();
         let Some(cut_at) = cut_at else { return Self::default() };

@@ -195,7 +195,7 @@ impl Follower {
                 separation::resume(node);
             }
             Action::DropCopies(loss) => copies::drop_all(node, round, loss).await,
-            Action::MergeInto(resumer) => merge::begin(node, round, &round.others[resumer]).await,
+            Action::Merge => merge::begin(node, round, round.resumer()?).await,
             Action::CheckCopies => {
                 match node.state().copies {
                     Copies::Merging => merge::end(node, &round.others).await?,

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use super::deliver::{self, POLL, find_owners, flush, has_open_calls, send_pending};
 use super::losses::log_losses;
-use crate::lifecycle::{Action, Exit, Facts, LAST_ACKS_MS, Leave, Report, Stage, Stop, StopStep, Successors};
+use crate::lifecycle::{Action, Exit, Facts, Leave, Report, StopStep, Successors};
 use crate::node::history::position::reports;
 use crate::node::parts::gossip_numbers::{RELEASED, RETURNS, STOPS, number_of};
 use crate::node::parts::members::{members, ready_others};
@@ -34,13 +34,6 @@ pub struct Order {
     pub started: Instant,
     /// The host writes a snapshot afterwards.
     pub has_snapshots: bool,
-}
-
-impl Order {
-    /// Whether the host's next node gets its keys.
-    fn keeps_keys(self) -> bool {
-        self.has_snapshots || self.exit == Exit::Replacement
-    }
 }
 
 /// A leave that is under way.
@@ -65,8 +58,7 @@ pub async fn leave(node: &Arc<Node>, gossip: &dyn GossipHandle, order: Order) {
         leaver.step().await;
     }
     node.segment.annex().is_handing_over.store(0, Ordering::Release);
-    if node.state().phase() != Phase::Gone && node.ownership.holds_any() {
-        // The others would call this node until it ends, and nobody could resolve their last calls.
+    if leaver.gather().must_release_slots(&node.state()) {
         gossip.set_number(RELEASED, node.peers.owners().highest_term().to_bits() + 1).await;
         gossip.tell_all();
     }
@@ -77,7 +69,7 @@ pub async fn leave(node: &Arc<Node>, gossip: &dyn GossipHandle, order: Order) {
     // The metric may end with the host before anybody reads it.
     log_losses(node);
     let keys = node.store.stats().pending;
-    if keys != 0 && !order.keeps_keys() && members(&node.peers.view()).all(|member| member.is_me) {
+    if keys != 0 && leaver.gather().loses_pending_writes() {
         tracing::warn!(keys, "leaving with degraded writes that no other host has");
     }
     if node.store.has_stuck_changes() {
@@ -86,17 +78,10 @@ pub async fn leave(node: &Arc<Node>, gossip: &dyn GossipHandle, order: Order) {
 }
 
 impl Leaver<'_> {
-    fn stop(&self) -> Option<Stop> {
-        match self.node.state().stage {
-            Stage::Stopping(stop) => Some(stop),
-            _ => None,
-        }
-    }
-
     async fn step(&mut self) {
         let node = self.node;
         let phase = node.state().phase();
-        let step = self.stop().map(|stop| stop.step);
+        let step = node.state().stop().map(|stop| stop.step);
         node.end_rest();
         if phase.leaves() && node.peers.lease_left_ms() == 0 {
             node.replicator.confirm_shares(node.has_rejoined()).await;
@@ -114,7 +99,7 @@ impl Leaver<'_> {
             node.segment.table().set_state(node.state().shown(), "");
             node.publish_phase(self.gossip).await;
         }
-        if self.stop().map(|stop| stop.step) == step {
+        if node.state().stop().map(|stop| stop.step) == step {
             tokio::time::sleep(POLL).await;
         } else {
             self.step_begun = Instant::now();
@@ -149,14 +134,12 @@ impl Leaver<'_> {
             }
             Action::EndCalls => {
                 node.segment.table().lease_until_ms.store(0, Ordering::Release);
-                // When all hosts stop, the last ones have no successor, and bring their keys back themselves.
-                let is_last = !self.gather().successors.is_any_ready;
-                if node.ownership.would_abandon_slots() && !(is_last && self.order.keeps_keys()) {
+                if self.gather().abandons_slots() {
                     self.gossip.set_number(ABANDONS_SLOTS, 1).await;
                 }
                 self.finish_calls().await;
                 node.router.give_up();
-                if self.order.has_snapshots && !node.handoff.all_delivered() {
+                if self.gather().returns_with_writes() {
                     self.gossip.set_number(RETURNS, 1).await;
                 }
                 node.ownership.close();
@@ -199,15 +182,12 @@ impl Leaver<'_> {
         let stays =
             |node_id: &str| view.member(node_id).is_some_and(|it| !it.phase.leaves() && (it.is_me || answers(node_id)));
         let has_announced = |it: &Member| number_of(&gossip_state, it, STOPS).is_some();
-        // Hinted handoff has not seen the shares in a busy shard. Only a closing node waits for them, because its
-        // deadline no longer moves.
-        let has_stuck_changes = node.is_closing() && node.store.has_stuck_changes();
         Leave {
             exit: self.order.exit,
             timeout_ms: self.order.timeout.as_millis() as u64,
             elapsed_ms: self.begun.elapsed().as_millis() as u64,
             in_step_ms: self.step_begun.elapsed().as_millis() as u64,
-            is_overdue: Instant::now() >= self.deadline,
+            time_left: self.deadline.saturating_duration_since(Instant::now()),
             is_client: view.me().info.client,
             has_snapshots: self.order.has_snapshots,
             has_keys: node.store.has_keys(),
@@ -217,13 +197,19 @@ impl Leaver<'_> {
             is_seen_leaving: view.me().phase.leaves(),
             quorum_stays: view.voters.is_quorum(stays),
             successors: successors(node, &gossip_state, &view, &others),
+            is_alone: view.other_members().next().is_none(),
             any_stays: !ready_others(&view).all(has_announced),
             is_awaited: self.order.has_snapshots && is_awaited(node, &others),
             are_slots_moving: !node.is_leaving() && (!node.ownership.is_settled() || node.ownership.is_resending()),
             has_slots: node.ownership.holds_any() || node.ownership.is_claiming(),
+            holds_slots: node.ownership.holds_any(),
+            would_abandon_slots: node.ownership.would_abandon_slots(),
             others_own_all: others_own_all(node),
-            has_delivered: node.handoff.all_delivered() && !has_stuck_changes,
+            has_delivered: node.handoff.all_delivered(),
+            has_stuck_changes: node.store.has_stuck_changes(),
             has_open_calls: has_open_calls(node),
+            has_running_calls: !node.router.is_idle(),
+            has_unresolved_calls: node.segment.table().unresolved.load(Ordering::Relaxed) != 0,
             is_acknowledged: applied_ids_are_replicated(node),
         }
     }
@@ -232,21 +218,16 @@ impl Leaver<'_> {
     async fn finish_calls(&self) {
         let node = self.node;
         let calls_deadline = Instant::now() + 2 * node.call_timeout();
-        // The last steps of the leave need some time too.
-        let has_time = || Instant::now() + Duration::from_millis(LAST_ACKS_MS) < self.deadline;
         let is_any_asking = || {
             node.segment.calls().forget_dead();
             node.segment.calls().asking() != 0
         };
-        while (!node.router.is_idle() || has_time() && is_any_asking()) && Instant::now() < calls_deadline {
+        while self.gather().awaits_calls(is_any_asking) && Instant::now() < calls_deadline {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         loop {
             node.read_mail();
-            let is_resolved = node.segment.table().unresolved.load(Ordering::Relaxed) == 0;
-            let leave = self.gather();
-            let has_lost_quorum = !leave.has_quorum || self.stop().is_some_and(|stop| stop.has_lost_quorum);
-            if is_resolved || !has_time() || !leave.successors.are_expected(has_lost_quorum) {
+            if !self.gather().awaits_results(&node.state()) {
                 return;
             }
             tokio::time::sleep(POLL).await;
