@@ -46,6 +46,8 @@ use crate::router::{Done, Router};
 pub struct Node {
     /// The settings.
     pub config: Config,
+    /// Its identity, as the view has it.
+    pub me: NodeInfo,
     /// The host's shared memory.
     pub segment: Arc<Segment>,
     /// The keys in the segment.
@@ -90,7 +92,7 @@ impl Node {
         let segment = store.segment().clone();
         segment.set_node_resting(false);
         let kept = kept_vote::load(&segment).filter(|(voter_id, _)| *voter_id == me.voter_id && !me.client);
-        let mut membership = Membership::new(me, seeds_others);
+        let mut membership = Membership::new(me.clone(), seeds_others);
         let is_same_voter = kept.map(|(_, vote)| membership.resume(vote)).is_some();
         membership.set_failover(config.two_host_failover);
         let view = membership.view(store.now_ms());
@@ -118,6 +120,7 @@ impl Node {
                 handoff.clone(),
                 config.clone(),
             )),
+            me,
             segment,
             store,
             peers,

@@ -7,10 +7,13 @@ use std::time::{Duration, Instant};
 
 use kv_net::dataplane::UnixAddr;
 use kv_net::wire::message::Call;
+use kv_store::clock::Clock;
 use kv_store::config::Config;
+use kv_store::error::SetupError;
 use kv_store::record::RequestId;
 use kv_store::segment::Segment;
 use kv_store::snapshot::Snapshots;
+use kv_store::store::{Store, StoreOptions};
 
 use super::log::LogSink;
 use crate::router::Done;
@@ -109,4 +112,10 @@ impl Start {
     pub fn files(&self) -> Vec<RawFd> {
         self.snapshots.iter().map(|it| it.file.descriptor()).chain([self.log.descriptor()]).collect()
     }
+}
+
+/// Opens the store for a node with these settings. Errors: as [`Store::try_open`].
+pub fn open_store(segment: &Arc<Segment>, config: &Config) -> Result<Store, SetupError> {
+    let options = StoreOptions { clustered: config.starts_cluster(), value_max: config.value_max };
+    Store::try_open(segment.clone(), Clock::System, options)
 }

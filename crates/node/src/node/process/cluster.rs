@@ -20,17 +20,16 @@ use kv_store::segment::Segment;
 use kv_store::segment::position::WakeState;
 use kv_store::segment::table::NodeState;
 use kv_store::snapshot::{NOTICE, Snapshots};
-use kv_store::store::{Store, StoreOptions};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::arguments::{Job, NodeRole, Start};
+use super::arguments::{Job, NodeRole, Start, open_store};
 use super::host_socket::{HostSockets, after_predecessor, calls_address, host_address};
-use super::idle::Idle;
 use super::scheduler;
 use super::shutdown::Shutdown;
 use super::snapshots::Requests;
 use crate::caller::extra_time;
+use crate::node::parts::members::members;
 use crate::node::parts::{Node, kept_vote, rest};
 use crate::node::requests::serve::{HostHandler, PeerHandler};
 use crate::node::tasks::deliver::{deliver, find_owners};
@@ -56,14 +55,14 @@ struct Ports {
 }
 
 /// Lives until its orders are to stop.
-pub async fn live(start: Start, saves: Option<Requests>) {
-    let mut host_sockets = HostSockets::new(&start);
-    let Start { mut config, mut node_role, mut client, mut node_id, segment, .. } = start;
+pub async fn live(start: &Start, mut shutdown: Shutdown<'_>, saves: Option<Requests>) {
+    let mut host_sockets = HostSockets::new(start);
+    let Start { mut node_role, mut client, ref segment, .. } = *start;
+    let mut node_id = &start.node_id;
+    let mut config = start.config.clone();
+    let table = segment.table();
+    let annex = segment.annex();
     let begun = Instant::now();
-    let mut shutdown = match Shutdown::new(start.runs_as, &segment, &config, start.config_hash, start.log) {
-        Ok(shutdown) => shutdown,
-        Err(error) => return tracing::error!(%error, "cannot set up shutdown notifications"),
-    };
     if let Some(address) = start.sockets.first() {
         match host_sockets.listen(address).await {
             Ok(()) => {}
@@ -72,18 +71,19 @@ pub async fn live(start: Start, saves: Option<Requests>) {
             Err(_) if node_role == NodeRole::Script => {}
             Err(error) if is_served(address) => {
                 tracing::warn!(%address, %error, "the node of another segment holds the host socket: joining as a client");
-                (node_role, client, node_id) = (NodeRole::Guest, true, start.guest_id);
+                node_role = NodeRole::Guest;
+                client = true;
+                node_id = &start.guest_id;
             }
             Err(error) => {
                 tracing::error!(%address, %error, "cannot listen on the host socket (ephpm_kv.socket): other processes cannot attach");
             }
         }
     }
-    if let Some(address) = host_address(&config) {
-        shutdown.end_without(address, node_role);
+    if node_role == NodeRole::Guest {
+        shutdown.end_without(host_address(&config));
     }
-    let options = StoreOptions { clustered: true, value_max: config.value_max };
-    let store = match Store::try_open(segment.clone(), kv_store::clock::Clock::System, options) {
+    let store = match open_store(segment, &config) {
         Ok(store) => store,
         Err(error) => return tracing::error!("{error}"),
     };
@@ -93,25 +93,25 @@ pub async fn live(start: Start, saves: Option<Requests>) {
             Ok(ports) => break ports,
             Err(error) => {
                 let reason = format!("{error}; counting alone, trying again");
-                if segment.table().reason.get() != reason {
+                if table.reason.get() != reason {
                     tracing::error!("{reason}");
                 }
-                segment.annex().host_reason.set(Some(Reason::Settings));
-                segment.table().set_state(NodeState::Alone, &reason);
-                segment.annex().end_join_wait();
-                if wait_alone(&mut shutdown, BIND_RETRY).await {
+                annex.host_reason.set(Some(Reason::Settings));
+                table.set_state(NodeState::Alone, &reason);
+                annex.end_join_wait();
+                if wait_alone(&shutdown, BIND_RETRY).await {
                     return;
                 }
             }
         }
     };
     let generation = kv_store::clock::generation();
-    segment.table().generation.store(generation, Ordering::Release);
+    table.generation.store(generation, Ordering::Release);
     let mut address = config.advertise.unwrap_or(ports.listen);
     if node_role != NodeRole::Host {
         address.set_port(ports.listen.port());
     }
-    let (origin, voter_id) = (segment.origin(), kept_vote::voter_id(&segment, &config, address, generation));
+    let (origin, voter_id) = (segment.origin(), kept_vote::voter_id(segment, &config, address, generation));
     let me = NodeInfo { node_id: node_id.clone(), generation, address, client, origin, voter_id, protocol: protocol() };
     let hello = Arc::new(LocalHello {
         cluster_id: config.cluster_id.clone(),
@@ -124,31 +124,33 @@ pub async fn live(start: Start, saves: Option<Requests>) {
         token: segment.token(),
     });
     let limits = Limits::new(config.value_max).with_timeout(config.timeout_ms);
-    let secrets = segment.table().keyring_version();
-    let seals = seals_of(&segment, config.secret);
+    let secrets = table.keyring_version();
+    let seals = seals_of(segment, config.secret);
     let dialer = Arc::new(TcpDialer { hello: hello.clone(), seals: seals.clone(), limits });
     if node_role != NodeRole::Host {
         config.join.extend(host_seed(&config));
     }
     let others = names_others(&config.join, ports.listen, address);
     if client && !others {
-        segment.annex().end_join_wait();
+        annex.end_join_wait();
     }
     let (node, news) = Node::over(config, store, me, dialer.clone(), others);
-    let is_waiting = segment.annex().position.wake() == WakeState::Waiting;
+    let is_waiting = annex.position.wake() == WakeState::Waiting;
     *node.loaded_snapshot.lock().await = start.snapshots.as_ref().filter(|_| is_waiting).and_then(Snapshots::open);
-    start.snapshots.into_iter().for_each(|snapshots| _ = node.snapshots.set(snapshots));
-    let gossip = match start_gossip(&node, hello.as_ref(), seals.clone(), ports.udp, ports.listen, address).await {
+    if let Some(snapshots) = &start.snapshots {
+        _ = node.snapshots.set(snapshots.clone());
+    }
+    let gossip = match Gossip::start(gossip_config(&node, ports.listen, seals.clone()), Some(ports.udp)).await {
         Ok(gossip) => Arc::new(gossip),
         Err(error) => {
             tracing::error!("{error}");
-            segment.table().set_state(NodeState::Alone, &error.to_string());
-            segment.annex().end_join_wait();
-            while !wait_alone(&mut shutdown, Duration::from_secs(3_600)).await {}
+            table.set_state(NodeState::Alone, &error.to_string());
+            annex.end_join_wait();
+            while !wait_alone(&shutdown, Duration::from_secs(3_600)).await {}
             return;
         }
     };
-    node.segment.table().set_state(NodeState::Joining, "looking for the cluster");
+    table.set_state(NodeState::Joining, "looking for the cluster");
     tracing::info!("rate limits apply to the whole cluster");
     let (stop_serving, stopped) = watch::channel(false);
     let peer_handler = PeerHandler(node.clone());
@@ -157,26 +159,28 @@ pub async fn live(start: Start, saves: Option<Requests>) {
     let peer_handler = Arc::new(peer_handler);
     let serving =
         task::spawn(server::serve(ports.tcp, hello.clone(), seals.clone(), limits, peer_handler, stopped.clone()));
-    if let Some(listener) = calls_listener(&segment).await {
-        task::spawn(server::serve_unix(listener, hello, limits, Arc::new(HostHandler(node.clone())), stopped));
+    match after_predecessor(segment, || server::bind_unix(&calls_address(segment))).await {
+        Ok(listener) => {
+            task::spawn(server::serve_unix(listener, hello, limits, Arc::new(HostHandler(node.clone())), stopped));
+        }
+        Err(error) => {
+            tracing::error!(%error, "cannot listen for calls of PHP processes: they count locally (degraded)")
+        }
     }
     let mut tasks = timers::start(&node, news, gossip.clone());
     tasks.push(task::spawn(sync_with_segment(gossip.clone(), seals, segment.clone(), secrets)));
     tasks.push(task::spawn(scheduler::watch(segment.clone())));
     tasks.push(task::spawn(probe_seeds(node.clone(), dialer)));
-    if let Ok(bell) = after_predecessor(&segment, || Bell::bind(&segment)).await {
+    if let Ok(bell) = after_predecessor(segment, || Bell::bind(segment)).await {
         tasks.push(task::spawn(rest::listen(node.clone(), bell)));
     }
     node.config.notices.iter().for_each(|notice| tracing::info!(target: NOTICE, "{notice}"));
     if !others && !address.ip().is_loopback() {
         tracing::info!(target: NOTICE, "ephpm_kv.join names no other host: this one is a cluster by itself until others join it");
     }
-    if host_sockets.is_listening() {
-        let node = node.clone();
-        let secure = Box::new(move || Box::pin(secure(node.clone(), begun, others, saves.clone())) as _);
-        shutdown.stay(Idle { timeout: start.idle_timeout, attached: host_sockets.attached.clone(), secure });
-    }
-    let take = &mut |job| take_job(&node, job);
+    let idle_node = node.clone();
+    shutdown.stay(&host_sockets, move || secure(idle_node.clone(), begun, others, saves.clone()));
+    let take = |job| take_job(&node, job);
     let (exit, timeout) = shutdown.take_jobs(take).await;
     // A process that starts now must not attach to a segment that leaves.
     host_sockets.close();
@@ -213,8 +217,7 @@ async fn secure(node: Arc<Node>, begun: Instant, others: bool, saves: Option<Req
     find_owners(&node, begun + timeout).await;
     deliver(&node, deadline).await;
     Requests::save(saves).await;
-    let view = node.peers.view();
-    let has_member = node.segment.table().state() == NodeState::Ready || view.members.iter().any(|it| !it.info.client);
+    let has_member = node.segment.table().state() == NodeState::Ready || members(&node.peers.view()).next().is_some();
     has_member || others && !node.handoff.all_delivered()
 }
 
@@ -242,9 +245,9 @@ fn take_job(node: &Arc<Node>, job: Job) {
 }
 
 /// Waits for `time` without a cluster; calls count in this host's share. `true`: the node must stop.
-async fn wait_alone(shutdown: &mut Shutdown, time: Duration) -> bool {
+async fn wait_alone(shutdown: &Shutdown<'_>, time: Duration) -> bool {
     // A dropped `done` tells the caller that nothing was decided: it counts for itself.
-    tokio::time::timeout(time, shutdown.take_jobs(&mut drop)).await.is_ok()
+    tokio::time::timeout(time, shutdown.take_jobs(drop)).await.is_ok()
 }
 
 /// The keys that seal traffic; `None`: there is no secret. The segment's keys win over the settings of an attached
@@ -275,29 +278,22 @@ async fn sync_with_segment(gossip: Arc<Gossip>, seals: Option<Arc<Seals>>, segme
     }
 }
 
-async fn start_gossip(
-    node: &Arc<Node>,
-    hello: &LocalHello,
-    seals: Option<Arc<Seals>>,
-    udp: std::net::UdpSocket,
-    listen: SocketAddr,
-    advertise: SocketAddr,
-) -> Result<Gossip, SetupError> {
-    let config = GossipConfig {
-        cluster_id: hello.cluster_id.clone(),
-        node_id: hello.node_id.clone(),
-        generation: hello.generation,
+fn gossip_config(node: &Node, listen: SocketAddr, seals: Option<Arc<Seals>>) -> GossipConfig {
+    let NodeInfo { node_id, generation, address, client, origin, voter_id, protocol } = node.me.clone();
+    GossipConfig {
+        cluster_id: node.config.cluster_id.clone(),
+        node_id,
+        generation,
         listen,
-        advertise,
+        advertise: address,
         seeds: node.config.join.clone(),
         interval_ms: node.config.gossip_interval_ms,
-        origin: hello.origin,
-        voter_id: node.peers.view().me().info.voter_id,
-        client: hello.client,
-        protocol: protocol(),
+        origin,
+        voter_id,
+        client,
+        protocol,
         seals,
-    };
-    Gossip::start(config, Some(udp)).await
+    }
 }
 
 async fn bind(config: &Config, node_role: NodeRole) -> Result<Ports, SetupError> {
@@ -328,15 +324,4 @@ async fn bind(config: &Config, node_role: NodeRole) -> Result<Ports, SetupError>
 pub fn settings_of(config: &Config) -> Settings {
     let slots = kv_store::segment::table::SLOTS as u32;
     Settings { replicas: config.replicas, copy_all_max: config.agreed_copy_all_max(), slots }
-}
-
-/// The socket where other processes of the segment reach this node.
-async fn calls_listener(segment: &Segment) -> Option<server::HostListener> {
-    match after_predecessor(segment, || server::bind_unix(&calls_address(segment))).await {
-        Ok(listener) => Some(listener),
-        Err(error) => {
-            tracing::error!(%error, "cannot listen for calls of PHP processes: they count locally (degraded)");
-            None
-        }
-    }
 }

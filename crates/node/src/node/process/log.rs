@@ -2,7 +2,7 @@
 //! fork at any moment do no harm.
 
 use std::fs::OpenOptions;
-use std::io::Write;
+use std::io::{self, Write};
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::os::unix::net::UnixDatagram;
 use std::sync::Arc;
@@ -14,7 +14,6 @@ use kv_store::segment::stdio;
 use kv_store::snapshot::NOTICE;
 use parking_lot::Mutex;
 use rustix::fs::{Mode, OFlags};
-use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::FormatTime;
 use tracing_subscriber::layer::{Layer, SubscriberExt};
@@ -36,19 +35,7 @@ const SYSLOG_PRIORITY: &str = "<28>";
 impl LogSink {
     /// Opens `target`; events up to `level` are written.
     pub fn open(target: &LogTarget, level: tracing::Level) -> Result<Self, SetupError> {
-        let setup = |error: &dyn std::fmt::Display| SetupError::new(format!("ephpm_kv.log ({target:?})"), error);
-        let descriptor = match target {
-            LogTarget::Stderr if !stdio::began_with_stderr() => {
-                // Writes to a directory fail, as those to the closed descriptor would.
-                rustix::fs::open(c"/", OFlags::PATH | OFlags::CLOEXEC, Mode::empty()).map_err(|e| setup(&e))?
-            }
-            // Descriptor 2 as it is now: a worker's own may be /dev/null later.
-            LogTarget::Stderr => rustix::io::fcntl_dupfd_cloexec(rustix::stdio::stderr(), 3).map_err(|e| setup(&e))?,
-            LogTarget::File(path) => {
-                OpenOptions::new().create(true).append(true).open(path).map_err(|e| setup(&e))?.into()
-            }
-            LogTarget::Syslog => connect_to_syslog().map_err(|e| setup(&e))?,
-        };
+        let descriptor = open(target).map_err(|error| SetupError::new(format!("ephpm_kv.log ({target:?})"), error))?;
         let syslog = Arc::new(AtomicBool::new(*target == LogTarget::Syslog));
         Ok(Self { descriptor: replace_last(descriptor), syslog, level })
     }
@@ -86,13 +73,15 @@ impl LogSink {
             let mut time = String::new();
             // The timer of all other lines.
             let _ = tracing_subscriber::fmt::time().format_time(&mut Writer::new(&mut time));
-            let _ = writeln!(self.make_writer(), "{time}  WARN {text}");
+            let _ = self.clone().write(format!("{time}  WARN {text}\n").as_bytes());
         }
     }
 
     /// Makes it this thread's destination until the guard is dropped.
     pub fn install(&self) -> tracing::subscriber::DefaultGuard {
-        let layer = tracing_subscriber::fmt::layer().with_writer(self.clone()).with_ansi(false).with_target(false);
+        let sink = self.clone();
+        let layer =
+            tracing_subscriber::fmt::layer().with_writer(move || sink.clone()).with_ansi(false).with_target(false);
         let level = self.level;
         // `cluster` logs chitchat's events itself, throttled.
         let wanted = move |event: &tracing::Metadata<'_>| {
@@ -107,6 +96,19 @@ impl LogSink {
             tracing_subscriber::filter::FilterFn::new(wanted).with_max_level_hint(level.max(tracing::Level::INFO));
         tracing::subscriber::set_default(tracing_subscriber::registry().with(layer.with_filter(filter)))
     }
+}
+
+fn open(target: &LogTarget) -> io::Result<OwnedFd> {
+    Ok(match target {
+        // Writes to a directory fail, as those to the closed descriptor would.
+        LogTarget::Stderr if !stdio::began_with_stderr() => {
+            rustix::fs::open(c"/", OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?
+        }
+        // Descriptor 2 as it is now: a worker's own may be /dev/null later.
+        LogTarget::Stderr => rustix::io::fcntl_dupfd_cloexec(rustix::stdio::stderr(), 3)?,
+        LogTarget::File(path) => OpenOptions::new().create(true).append(true).open(path)?.into(),
+        LogTarget::Syslog => connect_to_syslog()?,
+    })
 }
 
 /// If the module restarts in one process, points the previous descriptor at the new file. Its users then follow a
@@ -126,45 +128,26 @@ fn replace(kept: &OwnedFd, new: &OwnedFd) -> bool {
 }
 
 /// Not libc's syslog(): it keeps a descriptor for the whole process, and the node has a table of its own.
-fn connect_to_syslog() -> std::io::Result<OwnedFd> {
+fn connect_to_syslog() -> io::Result<OwnedFd> {
     let socket = UnixDatagram::unbound()?;
     socket.connect("/dev/log")?;
     Ok(socket.into())
 }
 
-impl<'a> MakeWriter<'a> for LogSink {
-    type Writer = LogLine;
-
-    fn make_writer(&'a self) -> LogLine {
+impl Write for LogSink {
+    /// Takes one whole line. `tracing` formats an event before it writes.
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let start = if self.syslog.load(Ordering::Relaxed) {
             format!("{SYSLOG_PRIORITY}ephpm_kv[{}]: ", std::process::id())
         } else {
             "ephpm_kv: ".to_string()
         };
-        LogLine { descriptor: self.descriptor.clone(), bytes: start.into_bytes() }
-    }
-}
-
-/// One line, written when it is complete.
-pub struct LogLine {
-    descriptor: Arc<OwnedFd>,
-    bytes: Vec<u8>,
-}
-
-impl Write for LogLine {
-    fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
-        self.bytes.extend_from_slice(bytes);
-        Ok(bytes.len())
-    }
-
-    fn flush(&mut self) -> std::io::Result<()> {
-        Ok(())
-    }
-}
-
-impl Drop for LogLine {
-    fn drop(&mut self) {
         // A full disk or a closed pipe loses the line, nothing else.
-        let _ = rustix::io::write(&*self.descriptor, &self.bytes);
+        let _ = rustix::io::write(&*self.descriptor, &[start.as_bytes(), line].concat());
+        Ok(line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
     }
 }

@@ -23,22 +23,8 @@ const NICENESS: i32 = -10;
 /// than the others runs first when it wakes.
 const SLICE_NS: u64 = 100_000;
 
-/// The first version of the kernel's `struct sched_attr`.
-#[derive(Default)]
-#[repr(C)]
-struct Attributes {
-    size: u32,
-    policy: u32,
-    flags: u64,
-    niceness: i32,
-    priority: u32,
-    slice_ns: u64,
-    deadline_ns: u64,
-    period_ns: u64,
-}
-
 /// Gives this thread a short slice, and the lowest niceness down to [`NICENESS`] that it may have. A refusal only leaves
-/// the node as slow as a worker, which [`CpuWait`] shows.
+/// the node as slow as a worker, which [`cpu_wait_ns`] shows.
 pub fn run_first() {
     // SAFETY: no memory is involved. musl does not wrap this call.
     let policy = unsafe { libc::syscall(libc::SYS_sched_getscheduler, 0) };
@@ -63,10 +49,17 @@ pub fn try_under_filter(ask: impl Fn()) {
 }
 
 fn set_attributes(thread: libc::pid_t, niceness: i32) -> bool {
-    let size = size_of::<Attributes>() as u32;
-    // The threads that the node starts later must not run ahead of the workers too.
-    let flags = libc::SCHED_FLAG_RESET_ON_FORK as u64;
-    let attributes = Attributes { size, flags, niceness, slice_ns: SLICE_NS, ..Attributes::default() };
+    let attributes = libc::sched_attr {
+        size: size_of::<libc::sched_attr>() as u32,
+        sched_policy: 0,
+        // The threads that the node starts later must not run ahead of the workers too.
+        sched_flags: libc::SCHED_FLAG_RESET_ON_FORK as u64,
+        sched_nice: niceness,
+        sched_priority: 0,
+        sched_runtime: SLICE_NS,
+        sched_deadline: 0,
+        sched_period: 0,
+    };
     // SAFETY: the kernel reads `size` bytes of a live value.
     unsafe { libc::syscall(libc::SYS_sched_setattr, thread, &raw const attributes, 0) == 0 }
 }
@@ -88,15 +81,20 @@ fn in_a_child(ask: impl Fn()) {
     }
 }
 
-/// Follows the load of the host until the node ends.
+/// Follows the load of the host until the node ends. It must run on the node's thread.
 pub async fn watch(segment: Arc<Segment>) {
-    let mut cpu_wait = CpuWait::open();
+    let delays = &segment.annex().delays;
+    let schedstat = File::open("/proc/thread-self/schedstat").ok();
+    let mut published_ns = 0;
     let mut tick = every(WATCH_EVERY);
-    let giving_way = || segment.annex().delays.master_giving_way.load(Ordering::Relaxed);
+    let giving_way = || delays.master_giving_way.load(Ordering::Relaxed);
     let mut reported = giving_way();
     loop {
         tick.tick().await;
-        cpu_wait.publish(&segment);
+        if let Some(total_ns) = schedstat.as_ref().and_then(cpu_wait_ns) {
+            delays.node_cpu_wait_ns.fetch_add(total_ns.saturating_sub(published_ns), Ordering::Relaxed);
+            published_ns = total_ns;
+        }
         leave_session_if_busy(&segment);
         let master = giving_way();
         if std::mem::replace(&mut reported, master) != master {
@@ -116,31 +114,10 @@ fn leave_session_if_busy(segment: &Segment) {
 }
 
 /// The kernel's count of the time in which the node's thread could run, and had no processor.
-struct CpuWait {
-    /// `None`: the kernel does not count it.
-    file: Option<File>,
-    published_ns: u64,
-}
-
-impl CpuWait {
-    /// Call it on the node's thread.
-    fn open() -> Self {
-        Self { file: File::open("/proc/thread-self/schedstat").ok(), published_ns: 0 }
-    }
-
-    /// Adds the time since the last call to the host's metric.
-    fn publish(&mut self, segment: &Segment) {
-        let Some(total_ns) = self.total_ns() else { return };
-        let new_ns = total_ns.saturating_sub(self.published_ns);
-        segment.annex().delays.node_cpu_wait_ns.fetch_add(new_ns, Ordering::Relaxed);
-        self.published_ns = total_ns;
-    }
-
-    fn total_ns(&self) -> Option<u64> {
-        let mut text = [0; 64];
-        let len = self.file.as_ref()?.read_at(&mut text, 0).ok()?;
-        std::str::from_utf8(&text[..len]).ok()?.split(' ').nth(1)?.parse().ok()
-    }
+fn cpu_wait_ns(schedstat: &File) -> Option<u64> {
+    let mut text = [0; 64];
+    let len = schedstat.read_at(&mut text, 0).ok()?;
+    str::from_utf8(&text[..len]).ok()?.split(' ').nth(1)?.parse().ok()
 }
 
 #[cfg(test)]

@@ -3,14 +3,12 @@
 use std::cell::Cell;
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::Receiver;
 use std::time::Duration;
 
 use kv_net::dataplane::{UnixAddr, is_served};
 use kv_store::clock::Clock;
-use kv_store::config::Config;
 use kv_store::segment::Segment;
 use kv_store::segment::annex::Usage;
 use kv_store::segment::descriptors::Notice;
@@ -18,9 +16,9 @@ use kv_store::segment::holder::Process;
 use tokio::io::unix::AsyncFd;
 use tokio::time::Instant;
 
-use super::arguments::{Job, NodeRole, RunsAs};
+use super::arguments::{Job, RunsAs, Start};
+use super::host_socket::HostSockets;
 use super::idle::Idle;
-use super::log::LogSink;
 use crate::lifecycle::Exit;
 
 /// After a signal to end: how long the PHP processes, which may have got it too, are waited for.
@@ -33,32 +31,17 @@ const LOOK_EVERY: Duration = Duration::from_millis(200);
 const GUEST_LOOK_EVERY: Duration = Duration::from_secs(5);
 
 /// The source of a node's orders.
-pub struct Shutdown {
-    of: ShutdownSource,
-    segment: Arc<Segment>,
-    leave_timeout: Duration,
-    /// A guest's: where the host's node serves.
-    host: Option<(UnixAddr, tokio::time::Interval)>,
-}
-
-enum ShutdownSource {
-    /// Of a node that is a thread.
-    Thread { jobs: Receiver<Job>, wake_fd: AsyncFd<OwnedFd> },
-    /// Of a node that is a process.
-    Process(Box<ProcessWatch>),
-}
-
-struct ProcessWatch {
-    segment: Arc<Segment>,
-    config_hash: u64,
-    in_cluster: bool,
-    /// SIGTERM, SIGQUIT and SIGINT.
-    signals: AsyncFd<OwnedFd>,
+pub struct Shutdown<'a> {
+    start: &'a Start,
+    segment: &'a Segment,
+    /// The eventfd of a node that is a thread, or the [signals](stop_signals) of a node that is a process.
+    events: AsyncFd<OwnedFd>,
+    /// Set when a signal has come.
     stop_at: Cell<Option<Instant>>,
     idle: Option<Idle>,
-    log: LogSink,
-    /// The process on the command line that the log belongs to.
-    log_owner: Option<u32>,
+    /// A guest's: where the host's node serves.
+    host: Option<UnixAddr>,
+    look_for_host_at: Cell<Instant>,
 }
 
 /// Registers with this runtime a descriptor that must outlive it.
@@ -70,131 +53,101 @@ fn watch(descriptor: RawFd) -> io::Result<AsyncFd<OwnedFd>> {
     Ok(unsafe { AsyncFd::register(own) }?)
 }
 
-impl Shutdown {
-    /// Of a node that runs at `runs_as`. Must run on the node's runtime.
-    pub fn new(
-        runs_as: RunsAs,
-        segment: &Arc<Segment>,
-        config: &Config,
-        config_hash: u64,
-        log: LogSink,
-    ) -> io::Result<Self> {
-        let of = match runs_as {
-            RunsAs::Thread { jobs, wake_fd } => ShutdownSource::Thread { jobs, wake_fd: watch(wake_fd)? },
-            RunsAs::Process { log_owner } => ShutdownSource::Process(Box::new(ProcessWatch {
-                segment: segment.clone(),
-                config_hash,
-                in_cluster: config.starts_cluster(),
-                signals: signals()?,
-                stop_at: Cell::new(None),
-                idle: None,
-                log,
-                log_owner,
-            })),
-        };
+impl<'a> Shutdown<'a> {
+    /// Must run on the node's runtime. Errors: the process has no descriptor left.
+    pub fn new(start: &'a Start) -> io::Result<Self> {
+        let events = match start.runs_as {
+            RunsAs::Thread { wake_fd, .. } => watch(wake_fd),
+            RunsAs::Process { .. } => signals(),
+        }?;
         Ok(Self {
-            of,
-            segment: segment.clone(),
-            leave_timeout: Duration::from_millis(config.leave_timeout_ms),
+            start,
+            segment: &start.segment,
+            events,
+            stop_at: Cell::new(None),
+            idle: None,
             host: None,
+            look_for_host_at: Cell::new(Instant::now()),
         })
     }
 
-    /// From now on a node process outlives its last PHP process, if `idle` has a timeout.
-    pub fn stay(&mut self, idle: Idle) {
-        if let ShutdownSource::Process(process) = &mut self.of {
-            process.idle = Some(idle).filter(|idle| !idle.timeout.is_zero());
+    /// From now on a node process outlives its last PHP process, if it has an idle timeout and processes can attach.
+    /// `secure`: see [`Idle::secure`].
+    pub fn stay<F: Future<Output = bool> + 'static>(
+        &mut self,
+        sockets: &HostSockets,
+        secure: impl Fn() -> F + 'static,
+    ) {
+        let timeout = self.start.idle_timeout;
+        if sockets.is_listening() && !timeout.is_zero() {
+            let attached = sockets.attached.clone();
+            self.idle = Some(Idle { timeout, attached, secure: Box::new(move || Box::pin(secure())) });
         }
     }
 
-    /// The node is a guest while another node listens at `host`.
-    pub fn end_without(&mut self, host: UnixAddr, node_role: NodeRole) {
-        if node_role == NodeRole::Guest {
-            self.host = Some((host, tokio::time::interval(GUEST_LOOK_EVERY)));
-        }
+    /// The node is a guest, and ends when no other node listens at `host`.
+    pub fn end_without(&mut self, host: Option<UnixAddr>) {
+        self.host = host;
     }
 
     /// Gives every job to `take` until the shutdown, and returns its reason and the timeout of the leave. May be
     /// dropped and called again.
-    pub async fn take_jobs(&mut self, take: &mut dyn FnMut(Job)) -> (Exit, Duration) {
-        let Self { of, segment, leave_timeout, host } = self;
+    pub async fn take_jobs(&self, take: impl Fn(Job)) -> (Exit, Duration) {
+        let leave_timeout = Duration::from_millis(self.start.config.leave_timeout_ms);
         let told = async {
-            match of {
-                ShutdownSource::Thread { jobs, wake_fd } => (Exit::Stop, work(jobs, wake_fd, take).await),
-                ShutdownSource::Process(process) => (process.wait().await, *leave_timeout),
+            match &self.start.runs_as {
+                RunsAs::Thread { jobs, .. } => (Exit::Stop, work(jobs, &self.events, take).await),
+                RunsAs::Process { log_owner } => (self.wait(*log_owner).await, leave_timeout),
             }
         };
         tokio::select! {
             told = told => told,
-            () = server_waits(segment) => (Exit::Replacement, *leave_timeout),
-            () = is_free(host) => {
+            () = server_waits(self.segment) => (Exit::Replacement, leave_timeout),
+            () = self.watch_host() => {
                 tracing::info!("the host's node has exited: exiting so that this segment's next node can replace it");
-                (Exit::Replacement, *leave_timeout)
+                (Exit::Replacement, leave_timeout)
             }
         }
     }
 
     /// Gives every job to `take` after the shutdown has begun. Never ends.
-    pub async fn take_late_jobs(&self, take: &mut dyn FnMut(Job)) {
-        let ShutdownSource::Thread { jobs, wake_fd } = &self.of else { return std::future::pending().await };
+    pub async fn take_late_jobs(&self, take: impl Fn(Job)) {
+        let RunsAs::Thread { jobs, .. } = &self.start.runs_as else { return std::future::pending().await };
         loop {
             // Jobs behind a stop get no wake of their own.
-            jobs.try_iter().for_each(&mut *take);
-            wait_for_wake(wake_fd).await;
+            jobs.try_iter().for_each(&take);
+            wait_for_wake(&self.events).await;
         }
     }
-}
 
-/// Waits until the host socket of a guest has no listener. Never ends for other nodes.
-async fn is_free(host: &mut Option<(UnixAddr, tokio::time::Interval)>) {
-    let Some((address, looks)) = host else { return std::future::pending().await };
-    loop {
-        looks.tick().await;
-        if !is_served(address) {
-            return;
-        }
-    }
-}
-
-/// Waits until a server wants to replace the node of a script. Never ends for other nodes.
-async fn server_waits(segment: &Segment) {
-    if segment.annex().script_node.load(Ordering::Acquire) == 0 {
-        return std::future::pending().await;
-    }
-    while Clock::System.now_ms() >= segment.annex().server_waits_until_ms.load(Ordering::Relaxed) {
-        tokio::time::sleep(LOOK_EVERY).await;
-    }
-}
-
-/// Takes jobs until [`Job::Stop`].
-async fn work(jobs: &Receiver<Job>, wake_fd: &AsyncFd<OwnedFd>, take: &mut dyn FnMut(Job)) -> Duration {
-    loop {
-        wait_for_wake(wake_fd).await;
-        while let Ok(job) = jobs.try_recv() {
-            match job {
-                Job::Stop { timeout } => return timeout,
-                job => take(job),
+    /// Waits until the host socket of a guest has no listener. Never ends for other nodes.
+    async fn watch_host(&self) {
+        let Some(address) = &self.host else { return std::future::pending().await };
+        loop {
+            let due = self.look_for_host_at.get();
+            tokio::time::sleep_until(due).await;
+            self.look_for_host_at.set(due + GUEST_LOOK_EVERY);
+            if !is_served(address) {
+                return;
             }
         }
     }
-}
 
-impl ProcessWatch {
-    /// Waits for a reason to exit.
-    async fn wait(&self) -> Exit {
+    /// Waits for a reason for a node process to exit.
+    async fn wait(&self, log_owner: Option<u32>) -> Exit {
         // A process may attach between a hang-up and the read that would report it.
         let _ = rustix::io::ioctl_fionbio(&self.segment.descriptors().hangup, true);
         tokio::select! {
             exit = self.watch_lifeline() => exit,
             () = self.watch_signals() => Exit::Stop,
             // A master of an earlier release sends no notice.
-            () = self.poll_settings(), if self.in_cluster => Exit::Replacement,
-            () = self.watch_log_owner() => Exit::Stop,
+            () = self.poll_settings(), if self.start.config.starts_cluster() => Exit::Replacement,
+            () = self.watch_log_owner(log_owner) => Exit::Stop,
         }
     }
 
     fn is_outdated(&self) -> bool {
-        let is_outdated = self.segment.wanted_hash() != self.config_hash;
+        let is_outdated = self.segment.wanted_hash() != self.start.config_hash;
         if is_outdated {
             tracing::info!("the settings or the module have changed: exiting so that a new node can start");
         }
@@ -222,7 +175,7 @@ impl ProcessWatch {
             }
             tracing::info!("no PHP process is left, or the server has moved to another segment");
             // In a cluster, a new server may have attached at this very moment.
-            if !self.in_cluster {
+            if !self.start.config.starts_cluster() {
                 self.segment.annex().advance_to(Usage::Closing);
             }
             return if notice == Some(Notice::Abandoned) { Exit::Replacement } else { Exit::Stop };
@@ -232,13 +185,13 @@ impl ProcessWatch {
 
     async fn next_process_comes(&self) -> bool {
         let Some(idle) = self.idle.as_ref().filter(|_| self.stop_at.get().is_none()) else { return false };
-        self.log.leave_stream();
-        idle.wait(&self.segment).await
+        self.start.log.leave_stream();
+        idle.wait(self.segment).await
     }
 
     async fn watch_signals(&self) {
         if self.stop_at.get().is_none() {
-            told(&self.signals).await;
+            told(&self.events).await;
             tracing::info!("received a termination signal");
             let is_idle = self.idle.is_some() && self.segment.descriptors().is_hung_up();
             self.stop_at.set(Some(Instant::now() + if is_idle { Duration::ZERO } else { SIGNAL_TIMEOUT }));
@@ -247,15 +200,38 @@ impl ProcessWatch {
     }
 
     /// A shell or cron waits until a script's output is closed. Never ends.
-    async fn watch_log_owner(&self) {
-        if let Some(owner) = self.log_owner.filter(|_| self.log.is_stream()) {
+    async fn watch_log_owner(&self, log_owner: Option<u32>) {
+        if let Some(owner) = log_owner.filter(|_| self.start.log.is_stream()) {
             let owner = Process::with_id(owner);
             while owner.is_some_and(|owner| !owner.is_gone()) {
                 tokio::time::sleep(LOOK_EVERY).await;
             }
-            self.log.leave_stream();
+            self.start.log.leave_stream();
         }
         std::future::pending().await
+    }
+}
+
+/// Waits until a server wants to replace the node of a script. Never ends for other nodes.
+async fn server_waits(segment: &Segment) {
+    if segment.annex().script_node.load(Ordering::Acquire) == 0 {
+        return std::future::pending().await;
+    }
+    while Clock::System.now_ms() >= segment.annex().server_waits_until_ms.load(Ordering::Relaxed) {
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+}
+
+/// Takes jobs until [`Job::Stop`].
+async fn work(jobs: &Receiver<Job>, wake_fd: &AsyncFd<OwnedFd>, take: impl Fn(Job)) -> Duration {
+    loop {
+        wait_for_wake(wake_fd).await;
+        for job in jobs.try_iter() {
+            match job {
+                Job::Stop { timeout } => return timeout,
+                job => take(job),
+            }
+        }
     }
 }
 

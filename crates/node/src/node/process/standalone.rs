@@ -3,16 +3,14 @@
 use std::io::ErrorKind;
 use std::time::Duration;
 
-use kv_store::clock::Clock;
 use kv_store::outcomes::CallOutcome;
 use kv_store::record::{Limited, Term};
 use kv_store::segment::annex::{Maker, Usage};
 use kv_store::snapshot::Snapshots;
-use kv_store::store::{Store, StoreOptions, WriteRole};
+use kv_store::store::{Store, WriteRole};
 
-use super::arguments::Start;
+use super::arguments::{Start, open_store};
 use super::host_socket::HostSockets;
-use super::idle::Idle;
 use super::shutdown::Shutdown;
 use super::snapshots::Requests;
 use crate::task;
@@ -21,23 +19,20 @@ use crate::task;
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 /// Sleeps until the host stops.
-pub async fn live(start: Start, saves: Option<Requests>) {
-    let mut host_sockets = HostSockets::new(&start);
-    let Start { config, segment, runs_as, config_hash, sockets, yields, idle_timeout, snapshots, log, .. } = start;
-    let mut shutdown = match Shutdown::new(runs_as, &segment, &config, config_hash, log) {
-        Ok(shutdown) => shutdown,
-        Err(error) => return tracing::error!(%error, "cannot set up shutdown notifications"),
-    };
+pub async fn live(start: &Start, mut shutdown: Shutdown<'_>, saves: Option<Requests>) {
+    let mut host_sockets = HostSockets::new(start);
+    let annex = start.segment.annex();
     // The host may have been in a cluster before a reload, and its node may have been killed.
-    let options = StoreOptions { clustered: false, value_max: config.value_max };
-    if let Ok(store) = Store::try_open(segment.clone(), Clock::System, options) {
+    if let Ok(store) = open_store(&start.segment, &start.config) {
         store.empty_buffer();
         task::spawn(charge_killed(store));
     }
-    for address in &sockets {
+    for address in &start.sockets {
         match host_sockets.listen(address).await {
             Ok(()) => {}
-            Err(error) if error.kind() == ErrorKind::AddrInUse && yields && !host_sockets.is_listening() => return,
+            Err(error) if error.kind() == ErrorKind::AddrInUse && start.yields && !host_sockets.is_listening() => {
+                return;
+            }
             Err(error) if error.kind() == ErrorKind::AddrInUse => {
                 tracing::info!(%address, "another server has this host socket: scripts that use it count there");
             }
@@ -47,16 +42,12 @@ pub async fn live(start: Start, saves: Option<Requests>) {
             }
         }
     }
-    segment.annex().end_join_wait();
-    if host_sockets.is_listening() {
-        let secure = Box::new(move || Box::pin(secure(saves.clone())) as _);
-        shutdown.stay(Idle { timeout: idle_timeout, attached: host_sockets.attached.clone(), secure });
-    }
-    let borrowed = snapshots.filter(|_| segment.annex().maker() == Maker::Script);
-    let no_jobs = &mut drop;
+    annex.end_join_wait();
+    shutdown.stay(&host_sockets, move || secure(saves.clone()));
+    let borrowed = start.snapshots.as_ref().filter(|_| annex.maker() == Maker::Script);
     tokio::select! {
-        _ = shutdown.take_jobs(no_jobs) => {}
-        () = server_wants(borrowed) => segment.annex().advance_to(Usage::Closing),
+        _ = shutdown.take_jobs(drop) => {}
+        () = server_wants(borrowed) => annex.advance_to(Usage::Closing),
     }
 }
 
@@ -78,7 +69,7 @@ async fn secure(saves: Option<Requests>) -> bool {
 }
 
 /// Waits until a server wants its snapshot file back from a script's node. Never ends for other nodes.
-async fn server_wants(borrowed: Option<Snapshots>) {
+async fn server_wants(borrowed: Option<&Snapshots>) {
     let Some(snapshots) = borrowed else { return std::future::pending().await };
     while !snapshots.file.is_wanted() {
         tokio::time::sleep(LOOK_EVERY).await;

@@ -1,11 +1,11 @@
 //! Starts a node on a thread or in a process, and cleans up when it has ended.
 
+use std::collections::BTreeSet;
 use std::os::fd::{AsRawFd, RawFd};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use kv_store::clock::Clock;
 use kv_store::config::Config;
 use kv_store::error::SetupError;
 use kv_store::metrics::Lost;
@@ -15,12 +15,12 @@ use kv_store::segment::annex::{Maker, Usage};
 use kv_store::segment::descriptors::Descriptors;
 use kv_store::segment::mutex::Guard;
 use kv_store::segment::stdio;
-use kv_store::segment::table::NodeState;
+use kv_store::segment::table::{NodeState, Owner, SLOTS};
 use kv_store::snapshot::WRITE_TIMEOUT;
-use kv_store::store::{Store, StoreOptions};
 use tokio::sync::oneshot;
 
-use super::arguments::{NodeRole, RunsAs, Start};
+use super::arguments::{NodeRole, RunsAs, Start, open_store};
+use super::shutdown::Shutdown;
 use super::snapshots::{Requests, Writer};
 use super::{cluster, failure, scheduler, standalone};
 use crate::inspect::report_memory;
@@ -53,19 +53,20 @@ pub fn run(start: Start) {
     }
     let _stdio = stdio::reserve();
     let table = segment.table();
+    let annex = segment.annex();
     forget_predecessor(&segment);
     let in_cluster = start.config.starts_cluster();
-    segment.annex().host_reason.set(start.config.refusal.as_ref().map(|_| Reason::Settings));
+    annex.host_reason.set(start.config.refusal.as_ref().map(|_| Reason::Settings));
     match (in_cluster, start.config.refusal.as_deref()) {
         (true, _) => table.set_state(NodeState::Joining, "starting"),
         (false, refusal) => table.set_state(NodeState::Alone, refusal.unwrap_or(NO_CLUSTER)),
     }
     // Calls that wait for this node must not find the state of its predecessor.
     if start.node_role != NodeRole::Script {
-        segment.annex().started_for_hash.store(segment.wanted_hash(), Ordering::Release);
+        annex.started_for_hash.store(segment.wanted_hash(), Ordering::Release);
     }
-    segment.annex().script_node.store((start.node_role == NodeRole::Script).into(), Ordering::Release);
-    segment.annex().zone.set(&start.config.zone);
+    annex.script_node.store((start.node_role == NodeRole::Script).into(), Ordering::Release);
+    annex.zone.set(&start.config.zone);
     // Every node that ends by itself clears this number, also after a panic.
     let killed = table.node_pid.swap(std::process::id(), Ordering::AcqRel);
     let guard = start.log.install();
@@ -95,7 +96,7 @@ pub fn run(start: Start) {
         table.set_state(NodeState::Alone, &reason);
     }
     if let Some(writer) = writer {
-        if segment.annex().usage() == Usage::Closing {
+        if annex.usage() == Usage::Closing {
             std::thread::sleep(LAST_CALLS);
         }
         writer.finish();
@@ -125,25 +126,26 @@ fn take_node_mutex<'a>(segment: &'a Segment, start: &Start) -> Option<Guard<'a>>
 /// Clears the state that a previous node left in the table.
 pub fn forget_predecessor(segment: &Segment) {
     let table = segment.table();
+    let annex = segment.annex();
     // This node must claim the previous node's slots again.
-    for slot in 0..kv_store::segment::table::SLOTS as u16 {
-        table.set_owner(slot, kv_store::segment::table::Owner::Nobody, table.term(slot));
+    for slot in 0..SLOTS as u16 {
+        table.set_owner(slot, Owner::Nobody, table.term(slot));
     }
-    segment.annex().allowances.clear();
-    segment.annex().witness.set(None);
+    annex.allowances.clear();
+    annex.witness.set(None);
     segment.batch_all_writes();
     table.revoke_lease();
     table.set_complete(false, table.copies_dropped());
-    segment.annex().snapshot.writing.store(0, Ordering::Release);
-    segment.annex().is_handing_over.store(0, Ordering::Release);
-    segment.annex().is_idle.store(0, Ordering::Release);
+    annex.snapshot.writing.store(0, Ordering::Release);
+    annex.is_handing_over.store(0, Ordering::Release);
+    annex.is_idle.store(0, Ordering::Release);
     // A node that was killed took the answers to these with it.
     let unresolved = table.unresolved.swap(0, Ordering::Relaxed);
     segment.metrics().lose(Lost::Unresolved, unresolved);
 }
 
 /// Waits until the segment is found damaged.
-pub async fn damaged(segment: &Segment) {
+async fn damaged(segment: &Segment) {
     while !segment.is_damaged() {
         tokio::time::sleep(DAMAGE_LOOK_EVERY).await;
     }
@@ -151,8 +153,7 @@ pub async fn damaged(segment: &Segment) {
 
 /// PHP logs a full memory at the end of a request. On the command line, one request may last for weeks.
 async fn log_full_memory(segment: Arc<Segment>, config: Config) {
-    let options = StoreOptions { clustered: config.starts_cluster(), value_max: config.value_max };
-    let Ok(store) = Store::try_open(segment, Clock::System, options) else { return };
+    let Ok(store) = open_store(&segment, &config) else { return };
     loop {
         tokio::time::sleep(MEMORY_LOOK_EVERY).await;
         report_memory(&store, |text| tracing::error!("{text}"));
@@ -172,24 +173,14 @@ fn run_runtime(
         .thread_keep_alive(Duration::from_secs(5))
         .build()
         .map_err(|error| SetupError::new("ephpm_kv node", error))?;
-    let segment = start.segment.clone();
-    if segment.annex().maker() != Maker::Master {
-        runtime.spawn(log_full_memory(segment.clone(), start.config.clone()));
+    if start.segment.annex().maker() != Maker::Master {
+        runtime.spawn(log_full_memory(start.segment.clone(), start.config.clone()));
     }
-    let live = async {
-        if !start.config.starts_cluster() {
-            return standalone::live(start, saves).await;
-        }
-        tokio::select! {
-            () = cluster::live(start, saves) => {}
-            () = damaged(&segment) => {}
-        }
-    };
     let reason = runtime.block_on(async {
         tokio::select! {
             biased;
             Ok(reason) = panic => reason,
-            () = live => String::new(),
+            () = live(start, saves) => String::new(),
         }
     });
     // A name that is being looked up must not hold the end of PHP up.
@@ -197,23 +188,32 @@ fn run_runtime(
     Ok(reason)
 }
 
+/// Returns when the node has stopped.
+async fn live(start: Start, saves: Option<Requests>) {
+    let shutdown = match Shutdown::new(&start) {
+        Ok(shutdown) => shutdown,
+        Err(error) => return tracing::error!(%error, "cannot set up shutdown notifications"),
+    };
+    if !start.config.starts_cluster() {
+        return standalone::live(&start, shutdown, saves).await;
+    }
+    tokio::select! {
+        () = cluster::live(&start, shutdown, saves) => {}
+        () = damaged(&start.segment) => {}
+    }
+}
+
 /// Gives this thread a descriptor table of its own that holds `keep`, and descriptor 2 for the message of a panic.
 fn isolate_descriptors(keep: &[RawFd]) {
-    let mut keep: Vec<u32> = keep.iter().filter(|fd| **fd > 2).map(|fd| *fd as u32).chain([2]).collect();
-    keep.sort_unstable();
-    keep.dedup();
+    let keep: BTreeSet<u32> = keep.iter().filter(|fd| **fd > 2).map(|fd| *fd as u32).chain([2, u32::MAX]).collect();
     let mut first = 0;
-    for fd in keep.into_iter().chain([u32::MAX]) {
-        if first < fd || fd == u32::MAX {
-            let last = if fd == u32::MAX { u32::MAX } else { fd - 1 };
-            // SAFETY: close_range reads no memory. With the unshare flag it closes only in this thread's own copy of
-            // the table, which no other thread uses.
-            let result =
-                unsafe { libc::syscall(libc::SYS_close_range, first, last, libc::CLOSE_RANGE_UNSHARE as libc::c_uint) };
-            if result != 0 {
-                // An old kernel: the node works, but PHP's children keep its descriptors open.
-                return;
-            }
+    for fd in keep {
+        // SAFETY: close_range reads no memory. With the unshare flag it closes only in this thread's own copy of the
+        // table, which no other thread uses.
+        if first < fd && unsafe { libc::syscall(libc::SYS_close_range, first, fd - 1, libc::CLOSE_RANGE_UNSHARE) } != 0
+        {
+            // An old kernel: the node works, but PHP's children keep its descriptors open.
+            return;
         }
         first = fd.saturating_add(1);
     }
