@@ -131,9 +131,11 @@ pub(super) fn page(store: &Store, query: &PageQuery) -> Result<Page, Refusal> {
         }
         page.found.retain(|found| !found.value.is_empty());
     } else if query.action == Action::Delete {
-        let deleted =
-            page.found.drain(..).map(|found| delete(store, Key { namespace, name: &found.name }).map(u64::from));
-        page.count = deleted.sum::<Result<u64, Refusal>>()?;
+        page.count = 0;
+        for found in page.found.drain(..) {
+            let key = Key { namespace, name: &found.name };
+            page.count += u64::from(store.del(key, owner_role(store, key)?)?);
+        }
     }
     Ok(page)
 }
@@ -148,13 +150,15 @@ fn walk(
     if let (Some(call), Some(namespace)) = (query.drain_call, &query.namespace) {
         store.cover(Key { namespace, name: prefix }, call);
     }
-    let (mut found, mut count) = (Vec::new(), 0);
+    let mut found = Vec::new();
+    let mut count = 0;
     let next = store.walk_keys(
         query.position,
         BUDGET,
         Walk { measures: false, whole_groups: query.whole_groups, with_owed: query.drain_call.is_some() },
         |entry| {
-            let (key, mut work) = (entry.key, entry.key.name.len() / 8);
+            let key = entry.key;
+            let mut work = key.name.len() / 8;
             // For a few bytes, these loops are several times faster than a call of memcmp.
             let is_candidate = key.name.iter().take(prefix.len()).eq(prefix)
                 && query.namespace.as_ref().is_none_or(|it| it.iter().eq(key.namespace));
@@ -183,10 +187,6 @@ fn user_of(store: &Store, key: Key<'_>) -> Result<Vec<u8>, Refusal> {
     Ok(store
         .read(key, |value| if let Value::Bytes(bytes) = value { bytes.into_owned() } else { Vec::new() })?
         .unwrap_or_default())
-}
-
-fn delete(store: &Store, key: Key<'_>) -> Result<bool, Refusal> {
-    store.del(key, owner_role(store, key)?)
 }
 
 /// Error: NoOwner, unless this host owns `key` under the lease.

@@ -24,9 +24,11 @@ pub struct Group {
 
 /// The groups of this host's live entries, largest first. Errors: Busy, Damaged.
 pub fn usage(store: &Store) -> Result<Vec<Group>, Refusal> {
-    let (mut groups, mut name) = (BTreeMap::<Vec<u8>, Group>::new(), Vec::new());
+    let mut groups = BTreeMap::<Vec<u8>, Group>::new();
+    let mut name = Vec::new();
     store.walk_keys(0, usize::MAX, Walk { measures: true, whole_groups: false, with_owed: true }, |entry| {
         let key = entry.key;
+        let bytes = entry.bytes as u64;
         let kind = match () {
             () if key.is_limit() => "limits",
             () if key.name.starts_with(SESSION_PREFIX) => "sessions",
@@ -36,26 +38,19 @@ pub fn usage(store: &Store) -> Result<Vec<Group>, Refusal> {
         let namespace = key.namespace.strip_prefix(&[LIMIT_PREFIX]).unwrap_or(key.namespace);
         for prefix in [prefix_of(key.name), b""] {
             name.clear();
-            [kind.as_bytes(), &[namespace.len() as u8], namespace, prefix]
-                .iter()
-                .for_each(|part| name.extend_from_slice(part));
-            if let Some(group) = groups.get_mut(&name) {
-                (group.entries, group.bytes) = (group.entries + 1, group.bytes + entry.bytes as u64);
-            } else if groups.len() < GROUPS_MAX || prefix.is_empty() {
-                groups.insert(
-                    name.clone(),
-                    Group {
-                        namespace: namespace.to_vec(),
-                        kind,
-                        prefix: prefix.to_vec(),
-                        entries: 1,
-                        bytes: entry.bytes as u64,
-                    },
-                );
-            } else {
-                continue;
+            for part in [kind.as_bytes(), &[namespace.len() as u8], namespace, prefix] {
+                name.extend_from_slice(part);
             }
-            break;
+            if let Some(group) = groups.get_mut(&name) {
+                group.entries += 1;
+                group.bytes += bytes;
+                break;
+            }
+            if groups.len() < GROUPS_MAX || prefix.is_empty() {
+                let group = Group { namespace: namespace.to_vec(), kind, prefix: prefix.to_vec(), entries: 1, bytes };
+                groups.insert(name.clone(), group);
+                break;
+            }
         }
         0
     })?;
