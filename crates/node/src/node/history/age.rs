@@ -19,7 +19,7 @@ fn age(node: &Node) -> Option<Age> {
 fn follow(node: &Node, present: Stamp, timeline: u32) {
     // Founders each begin one, and a snapshot should soon have the one that stays.
     if age(node).is_none_or(|age| age.timeline != timeline) {
-        node.meetings.lock().asked_ms.clear();
+        node.meetings().asked_ms.clear();
     }
     node.segment.set_age(Age { present, timeline, source: AgeSource::Cluster }, node.store.clock());
 }
@@ -48,19 +48,19 @@ pub fn note(node: &Node, node_id: &str, own: &Standing, theirs: &Standing) {
     let is_corrected = node.loaded_snapshot.try_lock().is_ok_and(|input| input.is_none());
     if !is_corrected {
         let timeline = age(node).map_or(0, |age| age.timeline);
-        node.meetings.lock().ages.note(node_id, node.now_ms(), timeline, theirs);
+        node.meetings().ages.note(node_id, node.now_ms(), timeline, theirs);
     } else if replaces(own, theirs) {
         follow(node, theirs.aged_to, theirs.timeline);
     }
 }
 
 fn ahead_ms(node: &Node) -> Option<i64> {
-    node.meetings.lock().ages.ahead_ms(node.now_ms(), age(node)?)
+    node.meetings().ages.ahead_ms(node.now_ms(), age(node)?)
 }
 
 /// Whether the load has taken keys for expired that the other hosts take for alive.
 pub fn was_ahead(node: &Node) -> bool {
-    ahead_ms(node).is_some_and(|ahead_ms| ahead_ms > 0) || node.meetings.lock().ages.was_ahead
+    ahead_ms(node).is_some_and(|ahead_ms| ahead_ms > 0) || node.meetings().ages.was_ahead
 }
 
 /// Whether a batch must wait for the correction, which this begins if the host knows no age. Otherwise a window that has
@@ -80,17 +80,18 @@ pub async fn agree(node: &Node) {
     let mut loaded = node.loaded_snapshot.lock().await;
     let Some(input) = loaded.take() else { return };
     if let Some(ahead_ms) = ahead_ms(node) {
-        node.meetings.lock().ages.was_ahead = ahead_ms > 0;
+        node.meetings().ages.was_ahead = ahead_ms > 0;
         correct(node, input, ahead_ms).await;
     }
-    let settled = node.meetings.lock().ages.settled(node.now_ms());
+    let settled = node.meetings().ages.settled(node.now_ms());
     if let Some((present, age)) = settled.zip(age(node)) {
         follow(node, present, age.timeline);
     }
 }
 
 async fn correct(node: &Node, input: Box<dyn Input>, ahead_ms: i64) {
-    let (store, missing_s) = (node.store.clone(), ahead_ms / 1_000);
+    let store = node.store.clone();
+    let missing_s = ahead_ms / 1_000;
     match tokio::task::spawn_blocking(move || snapshot::correct_age(&store, input, ahead_ms)).await {
         Ok(Ok(())) => tracing::warn!(missing_s, "the clock was wrong at the start: corrected the TTLs of the snapshot"),
         Ok(Err(error)) => {

@@ -25,7 +25,7 @@ const _: () = assert!(DOUBT_MS == 2 * LEASE_MS);
 
 /// Makes this node own no slot and refuse pulls.
 pub fn withdraw(node: &Node) {
-    let table = node.segment.table();
+    let table = node.table();
     let state = node.state();
     table.revoke_lease();
     table.set_isolated(true);
@@ -33,8 +33,8 @@ pub fn withdraw(node: &Node) {
     node.replicator.close();
     // Reads must go to the owners until all copies have been pulled again.
     table.dropped_copy();
-    node.membership.lock().set_phase(state.phase());
-    let view = node.membership.lock().view(node.now_ms());
+    node.membership().set_phase(state.phase());
+    let view = node.membership().view(node.now_ms());
     node.ownership.set_view(&view);
     node.peers.assign(&SlotSet::all(), Owner::Nobody);
     node.peers.set_view(view);
@@ -56,7 +56,7 @@ pub async fn drop_all(node: &Node, round: &Round<'_>, loss: Loss) {
         keep_in_file(node, keep).await;
     }
     if matches!(keep, Keep::Rejected) {
-        node.segment.annex().snapshot.wanted.store(1, Relaxed);
+        node.want_snapshot();
     }
     let mut inherited = of_isolation(node, round, absence);
     if loss != Loss::Isolation {
@@ -64,7 +64,7 @@ pub async fn drop_all(node: &Node, round: &Round<'_>, loss: Loss) {
         change_terms(node, |_| Term::NONE);
     }
     inherited.equal = equal;
-    node.segment.annex().heard_at.set(inherited.heard_at);
+    node.annex().heard_at.set(inherited.heard_at);
     // From here on, a snapshot of this host is no source of data.
     node.lineage().set(Lineage::default());
     position.cluster_time.store(NEVER_JOINED, Relaxed);
@@ -73,11 +73,11 @@ pub async fn drop_all(node: &Node, round: &Round<'_>, loss: Loss) {
     // After an isolation from a running cluster, the voter set says for whom this host must wait.
     let has_restart = loss != Loss::Isolation || round.has_any_snapshot();
     let awaited = round.others.iter().filter(|_| has_restart);
-    node.segment.annex().set_voters(&awaited.map(|other| other.node_id.to_owned()).collect());
+    node.annex().set_voters(&awaited.map(|other| other.node_id.to_owned()).collect());
     each_page(|from| node.store.forget_copies(from, &inherited)).await;
     meeting::start_over(node, followed.unwrap_or_default());
     node.replicator.start_over();
-    node.segment.table().set_isolated(false);
+    node.table().set_isolated(false);
 }
 
 /// The time since a host last held the lease, in milliseconds.
@@ -91,7 +91,7 @@ impl Absence {
     fn of(node: &Node, round: &Round<'_>) -> Self {
         let wall_ms = node.time().ms_since(round.saved.leased_at);
         let reported = round.others.iter().filter(|other| other.has_data()).map(|other| other.cluster_time);
-        let newest = reported.chain(node.meetings.lock().time_of_judges).max();
+        let newest = reported.chain(node.meetings().time_of_judges).max();
         Self { wall_ms, cluster_ms: newest.map_or(wall_ms, |time| time.saturating_sub(round.me.cluster_time)) }
     }
 }
@@ -122,8 +122,9 @@ fn report(loss: Loss, round: &Round<'_>, absence: Absence) -> Keep {
 
 /// Since when the cluster has not heard a host that has kept running.
 fn of_isolation(node: &Node, round: &Round<'_>, absence: Absence) -> Inherited {
-    let (mut heard_at, leased_at) = (node.segment.annex().heard_at.get(), round.saved.leased_at);
-    let Meetings { has_lost_time, alone_since, .. } = *node.meetings.lock();
+    let mut heard_at = node.annex().heard_at.get();
+    let leased_at = round.saved.leased_at;
+    let Meetings { has_lost_time, alone_since, .. } = *node.meetings();
     // The first stamp stands still after a failover. That only matters to a host that has met the other side.
     let absences = node.absences.lock();
     let misses_other_side = absences.has_rival() && !round.others.iter().any(|other| absences.is_rival(other.node_id));
@@ -155,7 +156,8 @@ fn of_isolation(node: &Node, round: &Round<'_>, absence: Absence) -> Inherited {
 fn of_snapshot(node: &Node, round: &Round<'_>, absence: Absence) -> Inherited {
     let leased_at = round.saved.leased_at;
     let has_tombstones = absence.cluster_ms < covered_absence_ms();
-    let is_of_earlier_release = node.segment.annex().saved_heard_at.get() == Stamp::NONE;
+    let saved_heard_at = node.annex().saved_heard_at.get();
+    let is_of_earlier_release = saved_heard_at == Stamp::NONE;
     let absence_ms = match round.me.has_data() {
         // A host that has dropped its copies has no cluster time.
         false => node.segment.ms_since_snapshot(node.store.clock()),
@@ -169,7 +171,7 @@ fn of_snapshot(node: &Node, round: &Round<'_>, absence: Absence) -> Inherited {
     let Separation { heard_at, parted_at, .. } = Some(separation).filter(|it| !it.meets_own_side).unwrap_or_default();
     // The saved stamp stands still after a failover. And one of two hosts is a quorum that may have heard only itself.
     let has_peers = round.saved_peers() > 1;
-    let saved_heard_at = if has_peers { node.segment.annex().saved_heard_at.get() } else { Stamp::NONE };
+    let saved_heard_at = if has_peers { saved_heard_at } else { Stamp::NONE };
     // After a failover all new counters are detached. A successor has them, and keeps no lasting record of their deletes.
     let is_all_heard = separation.successor == Successor::Present;
     let loaded_at = node.position().loaded_at.get();
@@ -192,7 +194,7 @@ pub async fn end_drop(node: &Node, others: &[Report<'_>]) -> Option<()> {
         fetch_unconfirmed(node, &others).await?;
         // If all hosts with the keys are gone, a missing counter is no sign of a delete. A neighbour that has failed
         // over may have dropped its copies too.
-        let judge = node.meetings.lock().judge.clone();
+        let judge = node.meetings().judge.clone();
         let has_failed_over = judge.is_some_and(|judge| node.absences.lock().is_rival(&judge));
         if !has_failed_over && others.iter().any(|other| other.is_ready() || other.has_data()) {
             each_page(|from| node.store.end_unconfirmed(from)).await;
@@ -204,8 +206,8 @@ pub async fn end_drop(node: &Node, others: &[Report<'_>]) -> Option<()> {
 /// Asks the members for the keys of kept shares that no pull has brought: their slots may have no owner yet. `None`: a
 /// member has not answered, or the store is busy.
 pub async fn fetch_unconfirmed(node: &Node, others: &[Report<'_>]) -> Option<()> {
-    let is_merging = node.position().wake() == WakeState::Merging;
-    let view = node.peers.view();
+    let is_merging = node.wake() == WakeState::Merging;
+    let view = node.view();
     let consulted = node.peers.consulted(&view);
     let sources: Vec<&Report<'_>> = others
         .iter()
@@ -232,7 +234,7 @@ pub async fn fetch_unconfirmed(node: &Node, others: &[Report<'_>]) -> Option<()>
 
 /// Changes the terms of the slots without an owner.
 pub fn change_terms(node: &Node, change: impl Fn(Term) -> Term) {
-    let table = node.segment.table();
+    let table = node.table();
     for slot in (0..SLOTS as u16).filter(|slot| table.owner(*slot) == Owner::Nobody) {
         table.set_owner(slot, Owner::Nobody, change(table.term(slot)));
     }
@@ -241,7 +243,7 @@ pub fn change_terms(node: &Node, change: impl Fn(Term) -> Term) {
 /// Keeps the host's keys in a file before it drops or merges them, if it writes snapshots.
 pub async fn keep_in_file(node: &Node, keep: Keep) {
     let Some(snapshots) = node.snapshots.get().cloned() else { return };
-    let is_saved = node.position().wake().has_snapshot();
+    let is_saved = node.wake().has_snapshot();
     let log = tracing::dispatcher::get_default(Clone::clone);
     let work = move || tracing::dispatcher::with_default(&log, || snapshots.keep(keep, is_saved));
     if tokio::time::timeout(WRITE_TIMEOUT, tokio::task::spawn_blocking(work)).await.is_err() {

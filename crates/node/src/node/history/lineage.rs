@@ -2,17 +2,16 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::Ordering::Relaxed;
 
 use kv_net::cluster::{Phase, View};
 use kv_store::record::Stamp;
 use kv_store::segment::lineage::{Identity, Lineage, Resumption};
-use kv_store::segment::position::{NEVER_JOINED, WakeState};
+use kv_store::segment::position::WakeState;
 
 use super::tombstones::horizon_of_snapshot;
 use crate::lifecycle::{Report, resumption_of};
 use crate::node::parts::Node;
-use crate::node::parts::members::awaited;
+use crate::node::parts::members::lacks_keys;
 
 /// For how long a newer snapshot can be merged once the cluster has two members, in milliseconds: an hour.
 const OPEN_FOR_MS: u64 = 3_600_000;
@@ -39,35 +38,36 @@ pub struct Follower {
 impl Follower {
     /// Runs once in each round of the membership.
     pub fn tick(&mut self, node: &Node, view: &View, others: &[Report<'_>]) {
-        let (before, wake) = (node.lineage().get(), node.position().wake());
+        let before = node.lineage().get();
+        let wake = node.wake();
         let mut lineage = before;
-        if lineage.identity == Identity::default() && !view.me().info.client {
+        if lineage.identity == Identity::default() && !node.me.client {
             lineage.identity = Identity(node.segment.origin()).with_agreed(false);
         }
         if !matches!(wake, WakeState::Waiting | WakeState::Merging) && !node.is_leaving() {
-            self.meet(node, view, lineage.identity, others);
+            self.meet(node, lineage.identity, others);
             if node.peers.since_boot_ms() >= self.shown_until_ms {
                 lineage.identity = next_identity(node, view, lineage.identity, others);
             }
             follow_resumption(node, &mut lineage, others);
         }
-        if view.me().phase == Phase::Ready && node.segment.table().holds_lease(node.now_ms()) {
-            lineage.is_complete = node.segment.table().is_complete() && node.segment.table().copies_dropped() == 0;
+        if view.me().phase == Phase::Ready && node.holds_lease() {
+            lineage.is_complete = node.table().is_complete() && node.table().copies_dropped() == 0;
         }
         node.lineage().set(lineage);
         if wake == WakeState::Awake && lineage.resumption.run != before.resumption.run {
-            node.segment.annex().snapshot.wanted.store(1, Relaxed);
+            node.want_snapshot();
         }
     }
 
     /// If members of another cluster have appeared, says so, and claims this node's slots again. That merges the copies
     /// of both clusters: each slot has had an owner on either side.
-    fn meet(&mut self, node: &Node, view: &View, own: Identity, others: &[Report<'_>]) {
+    fn meet(&mut self, node: &Node, own: Identity, others: &[Report<'_>]) {
         let foreign = || others.iter().filter(|other| other.is_ready() && other.identity.is_foreign(own));
         let met: BTreeSet<Identity> = foreign().map(|other| other.identity).collect();
         let now_ms = node.peers.since_boot_ms();
         self.seen_ms.retain(|_, at_ms| now_ms < *at_ms + ONE_MEETING_MS);
-        for identity in met.difference(&self.met).filter(|_| !view.me().info.client) {
+        for identity in met.difference(&self.met).filter(|_| !node.me.client) {
             if !self.seen_ms.contains_key(identity) {
                 self.shown_until_ms = now_ms + SHOWN_FOR_MS;
                 let hosts: Vec<&str> = foreign().filter(|it| it.identity == *identity).map(|it| it.node_id).collect();
@@ -84,7 +84,8 @@ impl Follower {
 
 /// An agreed identity wins over a proposal, that of a ready member over the others, and then the lowest.
 fn next_identity(node: &Node, view: &View, own: Identity, others: &[Report<'_>]) -> Identity {
-    let (is_ready, is_client) = (view.me().phase == Phase::Ready, view.me().info.client);
+    let is_ready = view.me().phase == Phase::Ready;
+    let is_client = node.me.client;
     // Hosts without data must not found a cluster under the identity of a snapshot.
     let theirs =
         others.iter().filter(|it| it.identity != Identity::default() && (it.is_ready() || !it.identity.is_agreed()));
@@ -95,24 +96,23 @@ fn next_identity(node: &Node, view: &View, own: Identity, others: &[Report<'_>])
         .map_or(own, |(identity, _)| identity);
     if own.is_agreed() && !is_client {
         // Members that have sent their keys have seen this node's identity.
-        return if is_ready && awaited(node, view).next().is_none() { best } else { own };
+        return if is_ready && !lacks_keys(node, view) { best } else { own };
     }
     let has_it =
         |voter: &str| view.is_me(voter) || others.iter().any(|it| it.node_id == voter && it.identity.is_same(best));
-    let all_have_it =
-        || node.segment.table().holds_lease(node.now_ms()) && view.voters.names().iter().all(|voter| has_it(voter));
+    let all_have_it = || node.holds_lease() && view.voters.names().iter().all(|voter| has_it(voter));
     best.with_agreed(is_ready && (best.is_agreed() || !is_client && all_have_it()))
 }
 
 fn follow_resumption(node: &Node, lineage: &mut Lineage, others: &[Report<'_>]) {
     if let Some(theirs) = resumption_of(others).filter(|theirs| theirs.rank() > lineage.resumption.rank()) {
-        node.segment.hlc_observe(theirs.run, node.store.clock());
+        node.observe(theirs.run);
         lineage.resumption = theirs;
     }
-    if others.iter().any(|other| other.is_ready()) {
-        let open_until = lineage.resumption.open_until.min(node.time().plus_ms(OPEN_FOR_MS));
-        (lineage.is_alone, lineage.resumption.open_until) = (false, open_until);
-    } else if lineage.resumption.run == Stamp::NONE && node.position().cluster_time.load(Relaxed) <= NEVER_JOINED {
+    if others.iter().any(Report::is_ready) {
+        lineage.is_alone = false;
+        lineage.resumption.open_until = lineage.resumption.open_until.min(node.time().plus_ms(OPEN_FOR_MS));
+    } else if lineage.resumption.run == Stamp::NONE && !node.has_data() {
         lineage.is_alone = true;
     }
 }
@@ -120,12 +120,13 @@ fn follow_resumption(node: &Node, lineage: &mut Lineage, others: &[Report<'_>]) 
 /// Carries out [`Action::Resume`](crate::lifecycle::Action::Resume).
 pub fn resume(node: &Node, others: &[Report<'_>], adopted: Option<Resumption>, from: u64, is_awaited: bool) {
     // Merges tell by this stamp which shares are of the snapshots, whatever the wall clocks say.
-    others.iter().for_each(|other| node.segment.hlc_observe(other.loaded_at, node.store.clock()));
-    let (position, before, now) = (node.position(), node.lineage().get(), node.stamp());
-    let (time, leased_at) = (position.cluster_time.load(Relaxed), position.leased_at.get());
+    others.iter().for_each(|other| node.observe(other.loaded_at));
+    let before = node.lineage().get();
+    let now = node.stamp();
+    let leased_at = node.position().leased_at.get();
     let resumption = match adopted {
         Some(theirs) => theirs,
-        None if time <= NEVER_JOINED => Resumption::default(),
+        None if !node.has_data() => Resumption::default(),
         // The other hosts of the cluster have not been back since the last start.
         None if (before.is_alone || is_awaited) && now < before.resumption.open_until => {
             Resumption { run: now, ..before.resumption }
@@ -135,8 +136,8 @@ pub fn resume(node: &Node, others: &[Report<'_>], adopted: Option<Resumption>, f
             Resumption { from, leased_at, at: now, open_until, run: now }
         }
     };
-    node.segment.hlc_observe(resumption.run, node.store.clock());
-    node.segment.annex().horizon.raise(horizon_of_snapshot(node));
-    node.segment.annex().kept_followed_at.set(leased_at);
+    node.observe(resumption.run);
+    node.annex().horizon.raise(horizon_of_snapshot(node));
+    node.annex().kept_followed_at.set(leased_at);
     node.lineage().set(Lineage { resumption, is_alone: true, ..before });
 }

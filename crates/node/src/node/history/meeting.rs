@@ -4,14 +4,13 @@
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use kv_net::cluster::{Member, NodeInfo, Phase};
 use kv_net::dataplane::Peer;
 use kv_net::wire::message::{Request, Response, Standing};
 use kv_store::record::{Stamp, Term};
-use kv_store::segment::position::{NEVER_JOINED, WakeState};
+use kv_store::segment::position::WakeState;
 use kv_store::store::DOUBT_MS;
 
 use super::standing::{PAUSE_MAX_MS, Relation, lag_without_clocks, relation};
@@ -55,32 +54,32 @@ enum Asker {
 }
 
 fn standing(node: &Node, node_id: &str) -> Standing {
-    let (annex, position, table) = (node.segment.annex(), node.position(), node.segment.table());
+    let annex = node.annex();
+    let is_behind = node.table().is_isolated();
     let stopped_side = separation::stopped_side(node).filter(|saved| saved.since(node_id).is_some());
-    let (absences, meetings) = (node.absences.lock(), node.meetings.lock());
+    let absences = node.absences.lock();
+    let meetings = node.meetings();
     let absences = stopped_side.as_ref().unwrap_or(&absences);
     let has_stopped_alone = stopped_side.is_some() && (absences.is_rival(node_id) || node.config.two_host_failover);
     let parted = node.peers.parting().as_ref().map(|it| it.at);
     let missed = absences.synced(node_id).or(absences.since(node_id).map(|since| since.minus_ms(DOUBT_MS)));
     let (aged_to, timeline) = age::to_tell(node, &meetings.ages);
-    let cluster_time = position.cluster_time.load(Relaxed);
     Standing {
         now: node.segment.running_time(node.store.clock()).unwrap_or_default(),
         monotonic_ms: node.now_ms(),
         aged_to,
         timeline,
-        cluster_time,
+        cluster_time: node.cluster_time(),
         followed: annex.followed_at.get(),
         saved: annex.kept_followed_at.get(),
-        stopped: if stopped_side.is_some() { position.leased_at.get() } else { Stamp::NONE },
+        stopped: if stopped_side.is_some() { node.position().leased_at.get() } else { Stamp::NONE },
         horizon: annex.horizon.get().max(own_horizon(node)).max(horizon_of_snapshot(node)),
         missed: missed.map_or(Stamp::NONE, |missed| parted.map_or(missed, |parted| parted.min(missed))),
         floor: absences.floor(node_id),
         identity: node.lineage().get().identity.0,
-        is_following: meetings.following_ms.is_some_and(|at_ms| node.now_ms() <= at_ms + JUST_NOW_MS)
-            && !table.is_isolated(),
-        is_behind: table.is_isolated(),
-        has_keys: cluster_time > NEVER_JOINED && position.wake() != WakeState::Merging,
+        is_following: meetings.following_ms.is_some_and(|at_ms| node.now_ms() <= at_ms + JUST_NOW_MS) && !is_behind,
+        is_behind,
+        has_keys: node.has_data() && node.wake() != WakeState::Merging,
         had_all_keys: absences.synced(node_id).is_some(),
         has_failed_over: annex.has_failed_over() || has_stopped_alone,
         is_merging: parted.is_some(),
@@ -94,22 +93,24 @@ pub fn gap_of(node: &Node, node_id: &str) -> Option<Stamp> {
 
 /// Serves [`Request::Meet`].
 pub fn answer(node: &Node, peer: &Peer, theirs: &Standing) -> Response {
-    let (own, had_gap) = (standing(node, &peer.node_id), gap_of(node, &peer.node_id).is_some());
+    let own = standing(node, &peer.node_id);
+    let had_gap = gap_of(node, &peer.node_id).is_some();
     meet(node, (&peer.node_id, peer.generation, peer.origin), &own, theirs, Asker::Peer);
     if had_gap && !node.peers.is_stale(&peer.node_id) {
         node.inbound.lock().outdate(|stream, node_id| stream != peer.stream && node_id == Some(&peer.node_id));
         // Only an answer lets this node note the peer's clock.
-        node.meetings.lock().asked_ms.remove(&peer.node_id);
+        node.meetings().asked_ms.remove(&peer.node_id);
     }
     Response::Met(own)
 }
 
 /// Exchanges standings with a node of the view, unless its release has none.
 pub async fn ask(node: Arc<Node>, node_id: String) {
-    let view = node.peers.view();
+    let view = node.view();
     let Some(member) = view.member(&node_id).filter(|it| Standing::is_in(it.info.protocol)) else { return };
-    let (asked_ms, NodeInfo { generation, origin, .. }) = (node.now_ms(), &member.info);
-    node.meetings.lock().asked_ms.insert(node_id.clone(), asked_ms);
+    let asked_ms = node.now_ms();
+    let NodeInfo { generation, origin, .. } = &member.info;
+    node.meetings().asked_ms.insert(node_id.clone(), asked_ms);
     let request = Request::Meet(standing(&node, &node_id));
     let answer = node.peers.ask(&node_id, request, node.peers.patient(ASK_TIMEOUT)).await;
     let Ok(Response::Met(theirs)) = answer else { return };
@@ -118,12 +119,12 @@ pub async fn ask(node: Arc<Node>, node_id: String) {
     // A slow answer does not tell when that clock was read.
     let is_quick = own.monotonic_ms <= asked_ms + ASK_TIMEOUT.as_millis() as u64;
     if is_quick && !node.peers.is_stale(&node_id) {
-        node.meetings.lock().clocks.insert(*origin, (own.monotonic_ms, theirs.monotonic_ms));
+        node.meetings().clocks.insert(*origin, (own.monotonic_ms, theirs.monotonic_ms));
     }
 }
 
 fn meet(node: &Node, (node_id, generation, origin): (&str, u64, u64), own: &Standing, theirs: &Standing, asker: Asker) {
-    let annex = node.segment.annex();
+    let annex = node.annex();
     if theirs.stamps().iter().any(|it| *it > Stamp::RECEIVED_MAX) {
         return tracing::debug!(peer = node_id, ?theirs, "ignoring a standing that no clock can give");
     }
@@ -133,17 +134,19 @@ fn meet(node: &Node, (node_id, generation, origin): (&str, u64, u64), own: &Stan
     }
     age::note(node, node_id, own, theirs);
     if theirs.is_following {
-        node.meetings.lock().following.insert(node_id.to_owned());
+        node.meetings().following.insert(node_id.to_owned());
     } else {
-        node.meetings.lock().following.remove(node_id);
+        node.meetings().following.remove(node_id);
     }
-    [own.missed, theirs.missed].into_iter().for_each(|missed| note_apart(node, missed.minus_ms(DOUBT_MS)));
-    let lag_ms = node.meetings.lock().lag_ms(origin, own.monotonic_ms, theirs.monotonic_ms);
+    for missed in [own.missed, theirs.missed] {
+        note_apart(node, missed.minus_ms(DOUBT_MS));
+    }
+    let lag_ms = node.meetings().lag_ms(origin, own.monotonic_ms, theirs.monotonic_ms);
     let lag_ms = lag_ms.unwrap_or_else(|| lag_without_clocks(own, theirs));
-    let has_no_snapshot = matches!(node.position().wake(), WakeState::Awake | WakeState::Dropped);
+    let has_no_snapshot = matches!(node.wake(), WakeState::Awake | WakeState::Dropped);
     let is_new = has_no_snapshot && !own.has_keys;
-    let is_source = is_new && theirs.is_following && theirs.has_keys && !node.peers.view().me().info.client;
-    let order = is_source.then(|| node.meetings.lock().compare_source(own.monotonic_ms, theirs.followed));
+    let is_source = is_new && theirs.is_following && theirs.has_keys && !node.me.client;
+    let order = is_source.then(|| node.meetings().compare_source(own.monotonic_ms, theirs.followed));
     // A source that already counts has only made its stamps jump.
     let order = order.filter(|_| node.peers.is_stale(node_id));
     let mine = if order == Some(Ordering::Greater) { Relation::Behind } else { relation(own, theirs, lag_ms) };
@@ -161,19 +164,19 @@ fn meet(node: &Node, (node_id, generation, origin): (&str, u64, u64), own: &Stan
         Relation::Behind if theirs.has_keys && !theirs.is_behind => {
             annex.horizon.raise(theirs.horizon);
             // A host that has started since cannot tell whether this one's clock has stood still.
-            let is_lag_unknown = !own.is_behind && !node.meetings.lock().clocks.contains_key(&origin);
+            let is_lag_unknown = !own.is_behind && !node.meetings().clocks.contains_key(&origin);
             isolate(node);
-            node.meetings.lock().note_judge(node_id, theirs.cluster_time);
+            node.meetings().note_judge(node_id, theirs.cluster_time);
             if own.is_following && own.missed != Stamp::NONE {
-                node.meetings.lock().alone_since = Some(annex.missed_at.get()).filter(|it| *it != Stamp::NONE);
+                node.meetings().alone_since = Some(annex.missed_at.get()).filter(|it| *it != Stamp::NONE);
             }
-            let is_new_lag = lag_ms > PAUSE_MAX_MS && !std::mem::replace(&mut node.meetings.lock().has_lost_time, true);
+            let is_new_lag = lag_ms > PAUSE_MAX_MS && !std::mem::replace(&mut node.meetings().has_lost_time, true);
             if is_new_lag || is_lag_unknown && own.followed != Stamp::NONE {
                 replace_connections(node);
             }
         }
         // The other now waits for this host's verdict, which only a third one can give.
-        Relation::Behind => node.meetings.lock().awaits_verdict = true,
+        Relation::Behind => node.meetings().awaits_verdict = true,
         Relation::Parted(at) if other == mine => {
             if own.stopped != Stamp::NONE {
                 separation::resume(node);
@@ -185,7 +188,7 @@ fn meet(node: &Node, (node_id, generation, origin): (&str, u64, u64), own: &Stan
         // The link may fail again at once.
         Relation::Covered if own.missed != Stamp::NONE => {
             let synced = node.absences.lock().synced(node_id).unwrap_or(Stamp::NONE);
-            let mut meetings = node.meetings.lock();
+            let mut meetings = node.meetings();
             meetings.synced_before_cut = meetings.synced_before_cut.into_iter().chain([synced]).min();
             meetings.was_without_quorum |= !own.is_following || own.has_failed_over && theirs.has_keys;
         }
@@ -194,21 +197,21 @@ fn meet(node: &Node, (node_id, generation, origin): (&str, u64, u64), own: &Stan
     let counts = other != Relation::Behind;
     if !counts {
         // It has these numbers too, and says itself from now on whether it has dropped its copies.
-        node.meetings.lock().clocks.remove(&origin);
+        node.meetings().clocks.remove(&origin);
     }
     // Until its verdict a host is on no side. With the horizon of one, it would make the other drop its copies.
-    let is_waiting = node.position().wake() == WakeState::Waiting;
+    let is_waiting = node.wake() == WakeState::Waiting;
     if counts && mine != Relation::Behind && theirs.followed != Stamp::NONE && !is_waiting {
         annex.horizon.raise(theirs.horizon);
         // The copies that a new host pulls are as old as those of its source.
         if is_new && !own.is_following && (own.followed == Stamp::NONE || theirs.followed < own.followed) {
             annex.followed_at.set(theirs.followed);
             // Its clock may have started by itself, and has jumped only now.
-            node.meetings.lock().reading = None;
+            node.meetings().reading = None;
         }
     }
     // Requests from before the peer's drop may still be on their way. Only its own request is known to follow them.
-    let can_own = node.segment.table().holds_lease(node.now_ms()) && !node.peers.view().me().info.client;
+    let can_own = node.holds_lease() && !node.me.client;
     let may_have_dropped = can_own && gap_of(node, node_id).is_some();
     let counts = counts && (asker == Asker::Peer || !may_have_dropped);
     // The other side's writes to this host's slots are in no batch, because that side gives these slots up.
@@ -220,8 +223,8 @@ fn meet(node: &Node, (node_id, generation, origin): (&str, u64, u64), own: &Stan
 
 /// Stops all use of the copies at once. The next round of the life cycle drops them.
 fn isolate(node: &Node) {
-    node.segment.table().set_isolated(true);
-    node.segment.table().revoke_lease();
+    node.table().set_isolated(true);
+    node.table().revoke_lease();
     node.end_rest();
     node.peers.health_worsened.notify_one();
 }
@@ -235,7 +238,8 @@ fn replace_connections(node: &Node) {
 
 /// Returns whether this segment of the other side is new to the merge.
 fn note_parting(node: &Node, (node_id, origin): (&str, u64), at: Stamp, own: &Standing, theirs: &Standing) -> bool {
-    let (annex, mut absences) = (node.segment.annex(), node.absences.lock());
+    let annex = node.annex();
+    let mut absences = node.absences.lock();
     let synced = absences.latest_synced(at..=at.plus_ms(HEARD_EVERY_MS)).or(absences.synced(node_id).map(|_| at));
     let is_known = node.peers.parting().as_ref().is_some_and(|it| it.rivals.get(node_id) == Some(&origin));
     // The two sides end their merges one after the other.
@@ -244,8 +248,8 @@ fn note_parting(node: &Node, (node_id, origin): (&str, u64), at: Stamp, own: &St
     }
     absences.note_parted(node_id);
     annex.note_failover(own.now);
-    node.meetings.lock().merging_ms = node.now_ms();
-    let is_of_snapshot = node.position().wake().has_snapshot();
+    node.meetings().merging_ms = node.now_ms();
+    let is_of_snapshot = node.wake().has_snapshot();
     let slots = match is_of_snapshot {
         true if has_whole_snapshot(node) => SlotSet::all(),
         true => SlotSet::new(),
@@ -285,7 +289,7 @@ fn has_whole_snapshot(node: &Node) -> bool {
 
 /// See [`kv_store::segment::annex::Annex::apart_since`].
 fn note_apart(node: &Node, since: Stamp) {
-    let cell = &node.segment.annex().apart_since;
+    let cell = &node.annex().apart_since;
     cell.set([cell.get(), since].into_iter().filter(|it| *it != Stamp::NONE).min().unwrap_or_default());
 }
 
@@ -294,20 +298,21 @@ pub fn synced_with(node: &Node, member: &Member) -> Option<Stamp> {
     if let Some(parting) = node.peers.parting().as_ref() {
         return parting.has_all_until;
     }
-    let view = node.peers.view();
+    let view = node.view();
     let has_keys_of = |it: &Member| node.replicator.synced_until(&it.info).is_some();
-    let has_all =
-        node.segment.table().copies_all() && view.me().phase == Phase::Ready && sources(&view).all(has_keys_of);
+    let has_all = node.table().copies_all() && view.me().phase == Phase::Ready && sources(&view).all(has_keys_of);
     let synced = node.replicator.synced_until(&member.info).filter(|_| has_all);
-    let meetings = node.meetings.lock();
+    let meetings = node.meetings();
     // The first pull after a cut lacks the slots that this host has held without a quorum.
     synced.filter(|_| !meetings.was_without_quorum).or(meetings.synced_before_cut).filter(|it| *it != Stamp::NONE)
 }
 
 /// Keeps the standing current, and asks the nodes that are due.
 pub fn tick(node: &Arc<Node>, round: &Round<'_>) {
-    let view = node.peers.view();
-    let (annex, table, now_ms) = (node.segment.annex(), node.segment.table(), node.now_ms());
+    let view = node.view();
+    let annex = node.annex();
+    let table = node.table();
+    let now_ms = node.now_ms();
     let has_lease = table.holds_lease(now_ms) && node.state().copies == Copies::Followed;
     let is_source = |it: &Report<'_>| it.is_running && it.sends_batches && node.peers.has_answered_lately(it.node_id);
     let is_pulling = !round.me.has_data() && !round.me.wake.has_snapshot() && round.others.iter().any(is_source);
@@ -317,28 +322,33 @@ pub fn tick(node: &Arc<Node>, round: &Round<'_>) {
     let reading = node.segment.running_time(node.store.clock()).map(|stamp| (now_ms, stamp));
     let vouched_ms = (now_ms + node.peers.lease_left_ms()).saturating_sub(LEASE_MS);
     let is_following = (has_lease || is_pulling) && !table.is_isolated();
-    let mut meetings = node.meetings.lock();
+    let mut meetings = node.meetings();
     // Founders start their clocks by themselves.
     if reading.is_some() && meetings.reading.is_none() {
         meetings.asked_ms.clear();
     }
     // A host that wakes from a pause sees the stamps jump while its old lease runs on. It has not followed that far.
     if annex.followed_at.get() == Stamp::NONE || meetings.reading.is_none() {
-        (meetings.reading, meetings.next_reading) = (reading, reading);
+        meetings.reading = reading;
+        meetings.next_reading = reading;
     } else if is_following && meetings.next_reading.is_none_or(|(at_ms, _)| vouched_ms > at_ms) {
         meetings.reading = std::mem::replace(&mut meetings.next_reading, reading);
     }
     if is_following {
-        (meetings.following_ms, meetings.awaits_verdict) = (Some(now_ms), false);
+        meetings.following_ms = Some(now_ms);
+        meetings.awaits_verdict = false;
         meetings.judge.take_if(|_| has_lease);
         meetings.reading.inspect(|(at_ms, stamp)| annex.followed_at.raise(stamp.plus_ms(now_ms - at_ms)));
     }
     let is_merging = !has_lease || round.lacks_keys || round.search.steady_rounds < SILENT_SEED_ROUNDS;
-    meetings.merging_ms = if is_merging { now_ms } else { meetings.merging_ms };
+    if is_merging {
+        meetings.merging_ms = now_ms;
+    }
     let has_merged = now_ms > meetings.merging_ms + MERGED_AFTER_MS;
     if has_merged {
         *node.peers.parting() = None;
-        (meetings.synced_before_cut, meetings.was_without_quorum) = (None, false);
+        meetings.synced_before_cut = None;
+        meetings.was_without_quorum = false;
     }
     if !has_lease {
         note_apart(node, annex.heard_at.get());
@@ -372,10 +382,10 @@ pub fn tick(node: &Arc<Node>, round: &Round<'_>) {
 /// The host has dropped its copies, but for those of a source that had `followed` the cluster so far. Those of its
 /// neighbours may be as old as the dropped ones, so it meets all nodes again.
 pub fn start_over(node: &Node, followed: Stamp) {
-    node.segment.annex().followed_at.set(followed);
-    node.segment.annex().kept_followed_at.set(Stamp::NONE);
-    let judge = node.meetings.lock().judge.take();
-    *node.meetings.lock() = Meetings { judge, ..Meetings::default() };
+    node.annex().followed_at.set(followed);
+    node.annex().kept_followed_at.set(Stamp::NONE);
+    let judge = node.meetings().judge.take();
+    *node.meetings() = Meetings { judge, ..Meetings::default() };
     *node.peers.parting() = None;
     node.peers.forget_meetings();
 }

@@ -18,8 +18,11 @@ use crate::replicator::Pulled;
 /// Begins the merge. From here on, each copy that arrives decides its key.
 pub async fn begin(node: &Node, round: &Round<'_>, resumer: &Report<'_>) {
     let me = &round.me;
-    let (position, theirs, is_far) = (node.position(), resumer.resumption, is_far_ahead(me, resumer));
-    let (until, ahead_ms) = (position.leased_at.get(), me.cluster_time - theirs.from);
+    let position = node.position();
+    let theirs = resumer.resumption;
+    let is_far = is_far_ahead(me, resumer);
+    let until = position.leased_at.get();
+    let ahead_ms = me.cluster_time - theirs.from;
     if is_far {
         tracing::warn!(peer = %resumer.node_id, ahead_s = ahead_ms / 1_000,
             "the cluster has resumed from older snapshots than this host's: merging it; until now, answers lacked its writes");
@@ -47,7 +50,7 @@ pub async fn begin(node: &Node, round: &Round<'_>, resumer: &Report<'_>) {
         has_parted: parted_at.is_some(),
     });
     // This host's own writes must be later than the resumption, and the writes of its snapshot earlier.
-    node.segment.hlc_observe(theirs.run, node.store.clock());
+    node.observe(theirs.run);
     each_page(|from| node.store.begin_merge(from)).await;
     node.replicator.start_over();
 }
@@ -56,13 +59,16 @@ pub async fn begin(node: &Node, round: &Round<'_>, resumer: &Report<'_>) {
 pub async fn end(node: &Node, others: &[Report<'_>]) -> Option<()> {
     fetch_unconfirmed(node, others).await?;
     // Slots may have no owner yet, and then no pull has brought their keys.
-    for other in others.iter().filter(|other| other.is_ready() && node.segment.table().copies_all()) {
-        (node.replicator.pull(other.node_id, Vec::new()).await != Pulled::Interrupted).then_some(())?;
+    for other in others.iter().filter(|other| other.is_ready() && node.table().copies_all()) {
+        if node.replicator.pull(other.node_id, Vec::new()).await == Pulled::Interrupted {
+            return None;
+        }
     }
     each_page(|from| node.store.end_merge(from)).await;
-    let (position, lineage, mut resumption) = (node.position(), node.lineage().get(), resumption_of(others)?);
+    let lineage = node.lineage().get();
+    let mut resumption = resumption_of(others)?;
     // Snapshots that are older than this host's tombstones must not follow.
-    let covered = position.cluster_time.load(Relaxed).saturating_sub(position.tombstones_ms.load(Relaxed));
+    let covered = node.cluster_time().saturating_sub(node.position().tombstones_ms.load(Relaxed));
     resumption.from = resumption.from.max(covered);
     node.lineage().set(Lineage { identity: lineage.identity.with_agreed(false), resumption, ..lineage });
     Some(())

@@ -9,7 +9,6 @@ use kv_store::config::host_id;
 use kv_store::record::Stamp;
 use kv_store::segment::lineage::{Identity, Resumption};
 use kv_store::segment::position::{ClusterPosition, NEVER_JOINED, WakeState};
-use kv_store::segment::table::Owner;
 use kv_store::store::TOMBSTONE_GRACE_MS;
 
 use super::lineage::Follower;
@@ -19,7 +18,7 @@ use crate::gap::grace_margin_ms;
 use crate::lifecycle::{Copies, Report};
 use crate::node::parts::Node;
 use crate::node::parts::gossip_numbers::{MINORITY, absent_words, peer_of};
-use crate::node::parts::members::{awaited, members, ready_others};
+use crate::node::parts::members::{lacks_keys, members, owns_slots, ready_others};
 
 /// Gossip keys of a [`Report`]. Gossip keeps their order, so the last one shows that all have arrived.
 const NUMBERS: [&str; 11] =
@@ -31,15 +30,14 @@ const FOUNDING_SHIFT: u32 = 20;
 
 /// What this node says while it joins.
 pub fn own_report<'a>(node: &Node, view: &'a View) -> Report<'a> {
-    let position = node.position();
     let lineage = node.lineage().get();
     Report {
         node_id: &view.me().info.node_id,
         phase: view.me().phase,
-        wake: position.wake(),
-        is_voter: view.voters.any(|voter| view.is_me(voter)),
-        tombstones_ms: position.tombstones_ms.load(Relaxed),
-        cluster_time: position.cluster_time.load(Relaxed),
+        wake: node.wake(),
+        is_voter: view.voters.counts(&node.me.node_id),
+        tombstones_ms: node.position().tombstones_ms.load(Relaxed),
+        cluster_time: node.cluster_time(),
         identity: lineage.identity,
         resumption: lineage.resumption,
         ..Report::default()
@@ -48,7 +46,6 @@ pub fn own_report<'a>(node: &Node, view: &'a View) -> Report<'a> {
 
 /// The reports of the other members of the view.
 pub fn reports<'a>(node: &Node, gossip_state: &GossipState, view: &'a View) -> Vec<Report<'a>> {
-    let (me, owners) = (&view.me().info.node_id, node.peers.owners());
     let report = |member: &'a Member| {
         let node_id = member.info.node_id.as_str();
         let peer = peer_of(gossip_state, member);
@@ -57,26 +54,30 @@ pub fn reports<'a>(node: &Node, gossip_state: &GossipState, view: &'a View) -> V
         for (name, number) in peer.iter().flat_map(|peer| peer.numbers.iter()) {
             NUMBERS.iter().position(|it| it == name).inspect(|at| numbers[*at] = Some(*number));
         }
-        let [identity, resumption @ .., loaded_at, wake, runs, tombstones_ms, time] = numbers;
+        let [.., runs, _, _] = numbers;
+        let [identity, resumption @ .., loaded_at, wake, _, tombstones_ms, cluster_time] =
+            numbers.map(Option::unwrap_or_default);
+        let has_standing = Standing::is_in(member.info.protocol);
         Report {
             node_id,
             phase: member.phase,
-            wake: WakeState::of(wake.unwrap_or(0)),
+            wake: WakeState::of(wake),
             is_running: member.phase == Phase::Ready && runs != Some(0),
-            has_slots: node.peers.index_of(node_id).is_some_and(|index| owners.any(|it| it == Owner::Member(index))),
+            has_slots: owns_slots(node, node_id),
             is_in_minority: peer.is_some_and(|peer| peer.numbers.get(MINORITY) == Some(&1)),
-            has_standing: Standing::is_in(member.info.protocol),
-            is_stale: Standing::is_in(member.info.protocol) && node.peers.is_stale(node_id),
-            lacked_lease: Standing::is_in(member.info.protocol) && !node.meetings.lock().following.contains(node_id),
+            has_standing,
+            is_stale: has_standing && node.peers.is_stale(node_id),
+            lacked_lease: has_standing && !node.meetings().following.contains(node_id),
             is_voter: view.voters.counts(node_id),
             is_reachable: node.peers.is_reachable(node_id),
             sends_batches: node.replicator.hears(&member.info),
-            tombstones_ms: tombstones_ms.unwrap_or(0),
-            cluster_time: time.unwrap_or(0),
-            identity: Identity(identity.unwrap_or(0)),
-            resumption: Resumption::of(resumption.map(|word| word.unwrap_or(0))),
-            loaded_at: Stamp::from_bits(loaded_at.unwrap_or(0)),
-            has_forgotten_me: peer.is_some_and(|peer| Absences::of_words(absent_words(peer)).is_rival(me)),
+            tombstones_ms,
+            cluster_time,
+            identity: Identity(identity),
+            resumption: Resumption::of(resumption),
+            loaded_at: Stamp::from_bits(loaded_at),
+            has_forgotten_me: peer
+                .is_some_and(|peer| Absences::of_words(absent_words(peer)).is_rival(&node.me.node_id)),
         }
     };
     view.other_members().map(report).collect()
@@ -91,10 +92,10 @@ pub fn wake_of(gossip_state: &GossipState, member: &Member) -> Option<WakeState>
 
 /// An upgrade from release 0.2.0 changes the node id of a host with a long name. A snapshot may still have the old id.
 pub fn rename_voters(node: &Node, view: &View) {
-    if node.position().wake() == WakeState::Awake {
+    if node.wake() == WakeState::Awake {
         return;
     }
-    let voters = node.segment.annex().voters();
+    let voters = node.annex().voters();
     let today = |voter: &String| {
         let mut node_ids = members(view).map(|member| &member.info.node_id);
         let renamed = node_ids.find(|node_id| view.member(voter).is_none() && host_id::was(node_id, voter));
@@ -102,7 +103,7 @@ pub fn rename_voters(node: &Node, view: &View) {
     };
     let renamed = voters.iter().map(today).collect();
     if voters != renamed {
-        node.segment.annex().set_voters(&renamed);
+        node.annex().set_voters(&renamed);
     }
 }
 
@@ -113,8 +114,7 @@ pub fn lost_voters(view: &View) -> impl Iterator<Item = Voter> {
 
 /// See [`crate::lifecycle::Round::has_lost_ready_voter`].
 pub fn has_lost_ready_voter(node: &Node, view: &View) -> bool {
-    node.position().wake().has_snapshot()
-        && lost_voters(view).any(|voter| node.segment.annex().met_ready.contains(voter.id))
+    node.wake().has_snapshot() && lost_voters(view).any(|voter| node.annex().met_ready.contains(voter.id))
 }
 
 fn has_successor(view: &View) -> bool {
@@ -156,27 +156,27 @@ impl Recorder {
     /// Runs once in each round of the membership.
     pub async fn tick(&mut self, node: &Node, gossip: &dyn GossipHandle, view: &View, others: &[Report<'_>]) {
         self.follower.tick(node, view, others);
-        if view.me().info.client {
+        if node.me.client {
             return;
         }
-        if node.position().wake().has_snapshot() {
+        if node.wake().has_snapshot() {
             // Gossip may still report a host that has died.
             let reached = ready_others(view).filter(|member| node.peers.is_reachable(&member.info.node_id));
-            reached.for_each(|member| node.segment.annex().met_ready.insert(member.info.voter_id));
+            reached.for_each(|member| node.annex().met_ready.insert(member.info.voter_id));
         }
         let now = node.now_ms();
         let elapsed_ms = now - std::mem::replace(&mut self.ticked_ms, now);
         let leaving = node.is_leaving();
         // The leave may have begun between the grant of the lease and this round.
-        self.is_current = node.segment.table().holds_lease(now) || leaving && self.is_current;
+        self.is_current = node.table().holds_lease(now) || leaving && self.is_current;
         self.is_current &= node.state().copies == Copies::Followed;
         self.freeze_tombstones(node.position(), elapsed_ms);
         if self.is_current {
             let has_jumped = self.advance(node, view, others, elapsed_ms.min(self.precision_ms));
             if self.record_voters(node, view, leaving) && !leaving || has_jumped {
-                node.segment.annex().snapshot.wanted.store(1, Relaxed);
+                node.want_snapshot();
             }
-        } else if leaving && node.has_rejoined() && node.peers.lease_left_ms() != 0 && has_successor(view) {
+        } else if leaving && node.has_rejoined() && node.hears_quorum() && has_successor(view) {
             // Its side has got a quorum during the leave, and goes on with the keys of its snapshot.
             self.record_voters(node, view, leaving);
         }
@@ -199,9 +199,11 @@ impl Recorder {
 
     /// Advances the cluster time, and catches up with members whose keys this host has. Returns whether it jumped.
     fn advance(&self, node: &Node, view: &View, others: &[Report<'_>], elapsed_ms: u64) -> bool {
-        let (position, now) = (node.position(), node.stamp());
-        let before = position.cluster_time.load(Relaxed);
-        let (is_new, in_sync) = (before <= NEVER_JOINED, awaited(node, view).next().is_none());
+        let position = node.position();
+        let now = node.stamp();
+        let before = node.cluster_time();
+        let is_new = before <= NEVER_JOINED;
+        let in_sync = !lacks_keys(node, view);
         let theirs = others
             .iter()
             .filter(|other| is_new || in_sync && other.is_ready())
@@ -215,7 +217,7 @@ impl Recorder {
         let unbroken_ms = now.ms_since(node.store.forgotten_delete());
         position.tombstones_ms.store(self.tombstones_max_ms().min(unbroken_ms), Relaxed);
         // A leaving node may have been cut off since. No quorum has what it has written then.
-        if !node.is_leaving() || node.peers.lease_left_ms() != 0 {
+        if !node.is_leaving() || node.hears_quorum() {
             position.leased_at.set(now);
         }
         time - before > self.precision_ms
@@ -228,12 +230,12 @@ impl Recorder {
 
     /// Records the hosts that may go on after this one. Returns whether they have changed.
     fn record_voters(&mut self, node: &Node, view: &View, leaving: bool) -> bool {
-        let membership = node.membership.lock();
+        let membership = node.membership();
         let mut voters = view.voters.names();
         if !leaving {
             voters.retain(|voter| membership.last_phase(voter) != Some(Phase::Gone));
             // The other side of a failover has removed this host. Its set does not say who has this side's keys.
-            let me = &view.me().info.node_id;
+            let me = &node.me.node_id;
             if voters == self.voters || self.voters.contains(me) && !voters.contains(me) {
                 return false;
             }
@@ -247,15 +249,16 @@ impl Recorder {
         } else {
             voters.clone_from(&self.voters);
         }
-        if voters != node.segment.annex().voters() {
-            node.segment.annex().set_voters(&voters);
+        if voters != node.annex().voters() {
+            node.annex().set_voters(&voters);
         }
         true
     }
 
     async fn publish(&mut self, node: &Node, gossip: &dyn GossipHandle, epoch: u64) {
-        let (position, runs) = (node.position(), self.is_current && node.ownership.holds_any());
-        let mut time = position.cluster_time.load(Relaxed);
+        let position = node.position();
+        let runs = self.is_current && node.ownership.holds_any();
+        let mut time = node.cluster_time();
         let is_news = !self.is_current || std::mem::replace(&mut self.published_epoch, epoch) != epoch;
         if let [.., Some(last)] = self.published
             && !is_news
@@ -270,8 +273,8 @@ impl Recorder {
         }
         let lineage = node.lineage().get();
         let of_lineage = [lineage.identity.0].into_iter().chain(lineage.resumption.words());
-        let of_lineage = of_lineage.chain([position.loaded_at.get().to_bits()]);
-        let values = of_lineage.chain([position.wake() as u64, runs.into(), tombstones_ms, time]);
+        let loaded_at = position.loaded_at.get().to_bits();
+        let values = of_lineage.chain([loaded_at, position.wake() as u64, runs.into(), tombstones_ms, time]);
         for ((name, value), published) in NUMBERS.into_iter().zip(values).zip(&mut self.published) {
             if published.replace(value) != Some(value) {
                 gossip.set_number(name, value).await;

@@ -13,7 +13,6 @@ use parking_lot::Mutex;
 
 use super::position::wake_of;
 use crate::node::parts::Node;
-use crate::node::parts::members::members;
 use crate::replicator::Pulled;
 use crate::slots::SlotSet;
 use crate::task;
@@ -30,26 +29,26 @@ pub struct Replacements(Arc<Mutex<BTreeMap<u64, Pull>>>);
 impl Replacements {
     /// Whether this node sees a quorum, or has what the restarted voters have of its slots. Begins the pulls for that.
     pub fn are_pulled(&self, node: &Arc<Node>, gossip_state: &GossipState) -> bool {
-        let view = node.peers.view();
+        let view = node.view();
         if view.quorum {
             self.0.lock().clear();
             return true;
         }
         let replaces_voter = |member: &&Member| {
-            !member.is_me
-                && view.voters.all().any(|it| it.node_id == member.info.node_id && it.id != member.info.voter_id)
+            view.voters.all().any(|it| it.node_id == member.info.node_id && it.id != member.info.voter_id)
         };
         let is_pulled = |member: &Member| match wake_of(gossip_state, member) {
             None | Some(WakeState::Waiting) => false,
             Some(WakeState::Kept) => self.pull(node, member),
             Some(WakeState::Awake | WakeState::Dropped | WakeState::Merging) => true,
         };
-        members(&view).filter(replaces_voter).all(is_pulled)
+        view.other_members().filter(replaces_voter).all(is_pulled)
     }
 
     /// Returns whether the pull is done.
     fn pull(&self, node: &Arc<Node>, member: &Member) -> bool {
-        let (voter_id, slots) = (member.info.voter_id, node.peers.held());
+        let voter_id = member.info.voter_id;
+        let slots = node.peers.held();
         match self.0.lock().get(&voter_id) {
             Some(Pull::Done(pulled)) if slots.is_subset(pulled) => return true,
             Some(Pull::Running) => return false,
@@ -57,7 +56,9 @@ impl Replacements {
             _ => {}
         }
         self.0.lock().insert(voter_id, Pull::Running);
-        let (node, pulls, sources) = (node.clone(), self.0.clone(), [member.info.node_id.clone()]);
+        let node = node.clone();
+        let pulls = self.0.clone();
+        let sources = [member.info.node_id.clone()];
         task::spawn(async move {
             let results = node.replicator.pull_differences(&sources, &slots).await;
             let has_states = results.into_iter().all(|(_, pulled)| pulled == Pulled::All);

@@ -12,7 +12,7 @@ const NOTICED_MS: u64 = 2 * DOUBT_MS;
 
 /// The host keeps its snapshot, so it still misses the hosts that it missed before its stop.
 pub fn resume(node: &Node) {
-    let annex = node.segment.annex();
+    let annex = node.annex();
     let mut absences = node.absences.lock();
     for word in annex.saved_absent.get().into_iter().filter(|[word, ..]| *word != 0) {
         absences.note_word(word);
@@ -29,14 +29,15 @@ fn saved_absences(node: &Node) -> Absences {
 
 /// The hosts that the snapshot has missed, if no other host can have gone on with its keys, and this one has not yet.
 pub fn stopped_side(node: &Node) -> Option<Absences> {
-    let (annex, view) = (node.segment.annex(), node.peers.view());
-    if !annex.position.wake().has_snapshot() || annex.followed_at.get() != Stamp::NONE {
+    let annex = node.annex();
+    if !node.wake().has_snapshot() || annex.followed_at.get() != Stamp::NONE {
         return None;
     }
-    let (missed, voters) = (saved_absences(node), annex.voters());
+    let missed = saved_absences(node);
+    let voters = annex.voters();
     // Even a voter that has stopped with this one may have resumed without it.
     let near: Vec<&String> = voters.iter().filter(|voter| missed.since(voter).is_none()).collect();
-    matches!(near[..], [only] if view.is_me(only)).then_some(missed)
+    matches!(near[..], [only] if *only == node.me.node_id).then_some(missed)
 }
 
 /// What the cluster that a host meets cannot have of its snapshot, because it was on the other side of a cut.
@@ -64,7 +65,7 @@ impl Separation {
         let meets_rival = cluster().any(|other| missed.is_rival(other.node_id));
         let is_failover = meets_rival || round.has_failover || cluster().any(|other| other.has_forgotten_me);
         // That stamp has stood still since a failover, which only matters beside its other side.
-        let heard_at = node.segment.annex().saved_heard_at.get();
+        let heard_at = node.annex().saved_heard_at.get();
         let meets_own_side = cluster().any(|other| was_near(other.node_id));
         // Only the last host of a side names itself.
         let has_successor = !was_near(round.me.node_id) && round.saved.voters.iter().any(|voter| was_near(voter));

@@ -6,7 +6,6 @@ use kv_net::cluster::membership::remember_ms;
 use kv_net::wire::message::Response;
 use kv_store::config::{Config, SnapshotPath};
 use kv_store::record::Stamp;
-use kv_store::segment::position::NEVER_JOINED;
 use kv_store::store::{DOUBT_MS, TOMBSTONE_GRACE_MS};
 
 use crate::gap::{LEASES_APART_MS, grace_margin_ms};
@@ -48,7 +47,7 @@ pub fn covered_absence_ms() -> u64 {
 
 /// A host that has followed the cluster up to this stamp has seen every tombstone that this one has freed.
 pub fn own_horizon(node: &Node) -> Stamp {
-    let annex = node.segment.annex();
+    let annex = node.annex();
     // A host with a lease can lack the latest batches. The sweep is late enough for a generous margin.
     let freed = [(annex.swept_delete.get(), grace_margin_ms()), (node.store.forgotten_delete(), DOUBT_MS)];
     let freed = freed.into_iter().filter(|(at, _)| *at != Stamp::NONE).map(|(at, margin_ms)| at.plus_ms(margin_ms));
@@ -65,9 +64,9 @@ pub fn horizon_of_snapshot(node: &Node) -> Stamp {
 
 /// Serves [`kv_net::wire::message::Request::WasConnected`], which a host of release 0.4.0 asks after an absence.
 pub fn answer_protocol_3(node: &Node) -> Response {
-    let table = node.segment.table();
+    let table = node.table();
     let away_ms = node.peers.since_boot_ms().saturating_sub(table.connected_ms.load(Acquire));
-    let has_keys = node.position().cluster_time.load(Relaxed) > NEVER_JOINED && node.has_rejoined();
+    let has_keys = node.has_data() && node.has_rejoined();
     let connected = has_keys && table.connected_ms.load(Acquire) != 0 && away_ms < covered_absence_ms();
     Response::WasConnected { connected, forgotten_delete: node.store.forgotten_delete() }
 }

@@ -32,7 +32,7 @@ const MISSES: &str = "misses";
 const PROGRAM: &str = "program";
 
 /// Gossip key: the number of the host's keys.
-const KEYS: &str = "keys";
+pub const KEYS: &str = "keys";
 
 /// Gossip keys: the members that have just been slow, and those that keep failing. Each is a [`Named`].
 const SUSPECTS: &str = "health.suspects";
@@ -89,16 +89,6 @@ pub fn peer_of<'a>(gossip_state: &'a GossipState, Member { info, .. }: &Member) 
     named.find(|peer| peer.info.generation == info.generation)
 }
 
-/// Whether gossip reports this generation of `member` as live.
-pub fn is_live(gossip_state: &GossipState, member: &Member) -> bool {
-    peer_of(gossip_state, member).is_some_and(|peer| peer.live)
-}
-
-/// The number of keys that `member` reports.
-pub fn keys_of(gossip_state: &GossipState, member: &Member) -> u64 {
-    number_of(gossip_state, member, KEYS).unwrap_or(0)
-}
-
 /// The [words](crate::absences::Absences::to_words) that `peer` publishes.
 pub fn absent_words(peer: &GossipPeer) -> impl Iterator<Item = AbsenceWords> {
     let number = |name: &str| peer.numbers.get(name).copied();
@@ -106,85 +96,92 @@ pub fn absent_words(peer: &GossipPeer) -> impl Iterator<Item = AbsenceWords> {
 }
 
 /// The numbers that this node has published. One that it has not published counts as 0.
-#[derive(Default)]
-pub struct PublishedNumbers {
+pub struct PublishedNumbers<'a> {
+    node: &'a Node,
+    gossip: &'a dyn GossipHandle,
     numbers: BTreeMap<&'static str, u64>,
     at_ms: u64,
     vote: Vote,
 }
 
-impl PublishedNumbers {
+impl<'a> PublishedNumbers<'a> {
+    pub fn new(node: &'a Node, gossip: &'a dyn GossipHandle) -> Self {
+        Self { node, gossip, numbers: BTreeMap::new(), at_ms: 0, vote: Vote::default() }
+    }
+
     /// Returns whether the number has changed.
-    async fn set(&mut self, gossip: &dyn GossipHandle, name: &'static str, value: u64) -> bool {
+    async fn set(&mut self, name: &'static str, value: u64) -> bool {
         let has_changed = self.numbers.insert(name, value).unwrap_or(0) != value;
         if has_changed {
-            gossip.set_number(name, value).await;
+            self.gossip.set_number(name, value).await;
         }
         has_changed
     }
 
     /// Publishes the changed numbers, the position at most once a second. `minority`: this member has no quorum.
-    pub async fn publish(&mut self, node: &Node, gossip: &dyn GossipHandle, view: &View, minority: bool) {
-        self.set(gossip, HEARD_AT, if minority { node.segment.annex().heard_at.get().to_bits() } else { 0 }).await;
-        for (name, is_so) in [(MINORITY, minority), (MISSES, view.misses_anyone())] {
-            self.set(gossip, name, is_so.into()).await;
-        }
-        self.set(gossip, BOUNDS_COPIES, (node.config.copy_all_max != COPY_ALL_AUTO).into()).await;
-        if !view.me().info.client {
-            self.set(gossip, PROGRAM, node.segment.annex().program.load(Relaxed)).await;
+    pub async fn publish(&mut self, view: &View, minority: bool) {
+        let node = self.node;
+        self.set(HEARD_AT, if minority { node.annex().heard_at.get().to_bits() } else { 0 }).await;
+        self.set(MINORITY, minority.into()).await;
+        self.set(MISSES, view.misses_anyone().into()).await;
+        self.set(BOUNDS_COPIES, (node.config.copy_all_max != COPY_ALL_AUTO).into()).await;
+        if !node.me.client {
+            self.set(PROGRAM, node.annex().program.load(Relaxed)).await;
         }
         let now = node.now_ms();
-        if now >= self.at_ms + POSITION_EVERY_MS && self.set(gossip, POSITION, node.replicator.position()).await {
+        if now >= self.at_ms + POSITION_EVERY_MS && self.set(POSITION, node.replicator.position()).await {
             self.at_ms = now;
-            self.set(gossip, KEYS, node.store.stats().entries).await;
+            self.set(KEYS, node.store.stats().entries).await;
         }
     }
 
     /// Publishes the absent hosts. Call it before [`Self::publish_vote`], which may announce a failover.
-    pub async fn publish_absences(&mut self, node: &Node, gossip: &dyn GossipHandle) {
-        for (name, word) in ABSENT.into_iter().flatten().zip(node.segment.annex().absent.get().into_iter().flatten()) {
-            self.set(gossip, name, word).await;
+    pub async fn publish_absences(&mut self) {
+        for (name, word) in ABSENT.into_iter().flatten().zip(self.node.annex().absent.get().into_iter().flatten()) {
+            self.set(name, word).await;
         }
     }
 
     /// Publishes this node's judgement of the other members.
-    pub async fn publish_complaints(&mut self, gossip: &dyn GossipHandle, suspects: Named, accused: Named) {
-        let has_changed =
-            self.set(gossip, SUSPECTS, suspects.0).await | self.set(gossip, COMPLAINS_OF, accused.0).await;
+    pub async fn publish_complaints(&mut self, suspects: Named, accused: Named) {
+        let has_changed = self.set(SUSPECTS, suspects.0).await | self.set(COMPLAINS_OF, accused.0).await;
         // With so many suspects the network is slow, and more gossip would slow it further.
         if has_changed && !suspects.is_full() {
-            gossip.hurry();
+            self.gossip.hurry();
         }
     }
 
     /// Publishes that this node has given up all slots up to a `term`, or that it may own slots again.
-    pub async fn publish_release(&mut self, gossip: &dyn GossipHandle, term: Option<Term>) {
-        self.set(gossip, RELEASED, term.map_or(0, |term| term.to_bits() + 1)).await;
+    pub async fn publish_release(&mut self, term: Option<Term>) {
+        self.set(RELEASED, term.map_or(0, |term| term.to_bits() + 1)).await;
     }
 
     /// Publishes [`PROMISED_AT`] if `vote` has a new promise. Call it before [`Self::publish_vote`].
-    pub async fn publish_promised_position(&mut self, node: &Node, gossip: &dyn GossipHandle, vote: &Vote) {
+    pub async fn publish_promised_position(&mut self, vote: &Vote) {
         if vote.promised.is_some() && (vote.number, &vote.promised) != (self.vote.number, &self.vote.promised) {
-            self.set(gossip, PROMISED_AT, node.replicator.spread_position()).await;
+            self.set(PROMISED_AT, self.node.replicator.spread_position()).await;
         }
     }
 
     /// Publishes this node's vote if it has changed. The caller must first apply the view that follows from it.
-    pub fn publish_vote(&mut self, gossip: &dyn GossipHandle, vote: Vote) {
+    pub fn publish_vote(&mut self, vote: Vote) {
         if vote == self.vote {
             return;
         }
         if vote.number != 0 && vote.rank() != self.vote.rank() {
             tracing::info!(number = vote.number, voters = ?vote.voters, "new voter set");
         }
-        gossip.set_vote(vote.clone());
+        self.gossip.set_vote(vote.clone());
         self.vote = vote;
     }
 }
 
 /// Passes the peers' numbers to the node's parts.
 pub fn read_numbers(node: &Node, view: &View, gossip_state: &GossipState) {
-    let (mut misses, mut released, mut suspects) = (false, BTreeMap::new(), Vec::new());
+    let annex = node.annex();
+    let mut misses = false;
+    let mut released = BTreeMap::new();
+    let mut suspects = Vec::new();
     for member in view.others() {
         let peer = peer_of(gossip_state, member);
         let number = |name: &str| peer?.numbers.get(name).copied();
@@ -192,18 +189,18 @@ pub fn read_numbers(node: &Node, view: &View, gossip_state: &GossipState) {
             node.replicator.heard_position(&member.info.node_id, member.info.generation, position);
         }
         // A host that starts behind a partition must deliver what the cluster may lack of the copies that it pulls.
-        if let Some(heard_at) = number(HEARD_AT).filter(|_| node.segment.annex().heard_at.get() == Stamp::NONE) {
-            node.segment.annex().heard_at.set(Stamp::from_bits(heard_at));
+        if let Some(heard_at) = number(HEARD_AT).filter(|_| annex.heard_at.get() == Stamp::NONE) {
+            annex.heard_at.set(Stamp::from_bits(heard_at));
         }
         misses |= number(MISSES) == Some(1);
-        released.extend(
-            number(RELEASED).and_then(|it| Some((member.info.node_id.clone(), Term::from_bits(it.checked_sub(1)?)))),
-        );
+        if let Some(above @ 1..) = number(RELEASED) {
+            released.insert(member.info.node_id.clone(), Term::from_bits(above - 1));
+        }
         suspects.extend(number(SUSPECTS).filter(|named| *named != 0).map(Named));
     }
-    let (annex, program) = (node.segment.annex(), node.segment.annex().program.load(Relaxed));
-    let is_twin = |member: &Member| !member.is_me && number_of(gossip_state, member, PROGRAM) == Some(program);
-    annex.program_of_member.store(if program != 0 && view.members.iter().any(is_twin) { program } else { 0 }, Relaxed);
+    let program = annex.program.load(Relaxed);
+    let is_twin = |member: &Member| number_of(gossip_state, member, PROGRAM) == Some(program);
+    annex.program_of_member.store(if program != 0 && view.others().any(is_twin) { program } else { 0 }, Relaxed);
     suspects.dedup();
     node.peers.others_miss(misses);
     node.peers.set_released(released);

@@ -38,37 +38,37 @@ impl Node {
     /// Gives the phase to the membership and to gossip.
     pub(crate) async fn publish_phase(&self, gossip: &dyn GossipHandle) {
         let phase = self.state().phase();
-        self.membership.lock().set_phase(phase);
+        self.membership().set_phase(phase);
         gossip.set_phase(phase).await;
     }
 
     /// Whether this node's copies count, and await no verdict.
     pub(crate) fn has_rejoined(&self) -> bool {
-        self.state().copies == Copies::Followed && !self.segment.table().is_isolated()
+        self.state().copies == Copies::Followed && !self.table().is_isolated()
     }
 
     /// Whether this node is about to drop its copies.
     pub(crate) fn is_returning(&self) -> bool {
-        self.segment.table().is_isolated() && !self.is_leaving()
+        self.table().is_isolated() && !self.is_leaving()
     }
 
     /// Stops waiting for these voters, which are dead. An error means no change.
     pub fn forget(&self, node_ids: &[String]) -> Result<(), String> {
         // The hosts behind one cut leave the view one by one, so only their replies show a quorum.
-        let is_heard = self.state().stage != Stage::Serving || self.peers.lease_left_ms() != 0;
+        let is_heard = self.state().stage != Stage::Serving || self.hears_quorum();
         // The view of the peers follows only in the next round.
-        let had_quorum = is_heard && self.membership.lock().view(self.now_ms()).quorum;
+        let had_quorum = is_heard && self.membership().view(self.now_ms()).quorum;
         match self.state().stage {
             Stage::Waiting(WaitsFor::Newest(node_id)) => {
                 Err(format!("{node_id:?} has the newest snapshot: call it there"))
             }
             Stage::Waiting(WaitsFor::Voters(missing)) => self.forget_saved(node_ids, &missing),
-            _ => self.membership.lock().forget(node_ids),
+            _ => self.membership().forget(node_ids),
         }?;
         if !had_quorum {
             let floor = term::choose(Occasion::Failover, self.peers.highest_term(&SlotSet::all()));
             node_ids.iter().for_each(|node_id| self.absences.lock().note_rival(node_id, self.time(), floor));
-            self.segment.annex().note_failover(self.stamp());
+            self.annex().note_failover(self.stamp());
         }
         Ok(())
     }
@@ -78,11 +78,11 @@ impl Node {
         if let Some(node_id) = node_ids.iter().find(|node_id| !missing.contains(node_id)) {
             return Err(format!("{node_id:?} is not a voter; the missing voters are {missing:?}"));
         }
-        let mut voters = self.segment.annex().voters();
+        let mut voters = self.annex().voters();
         voters.retain(|voter| !node_ids.contains(voter));
-        voters.insert(self.peers.view().me().info.node_id.clone());
-        self.segment.annex().set_voters(&voters);
-        self.segment.annex().met_ready.clear();
+        voters.insert(self.me.node_id.clone());
+        self.annex().set_voters(&voters);
+        self.annex().met_ready.clear();
         self.position().forced.store(1, std::sync::atomic::Ordering::Relaxed);
         Ok(())
     }

@@ -19,6 +19,11 @@ pub fn awaited<'v>(node: &Node, view: &'v View) -> impl Iterator<Item = &'v Memb
     sources(view).filter(|member| lacks_keys_of(node, member))
 }
 
+/// Whether any source is [`awaited`].
+pub fn lacks_keys(node: &Node, view: &View) -> bool {
+    awaited(node, view).next().is_some()
+}
+
 fn lacks_keys_of(node: &Node, member: &Member) -> bool {
     node.replicator.synced(&member.info.node_id, member.info.generation) != Synced::Yes
         || !node.peers.is_reachable(&member.info.node_id)
@@ -28,24 +33,26 @@ fn lacks_keys_of(node: &Node, member: &Member) -> bool {
 pub fn sources(view: &View) -> impl Iterator<Item = &Member> {
     let is_joining = view.me().phase == Phase::Joining;
     let phase = if is_joining && ready_others(view).next().is_none() { Phase::Leaving } else { Phase::Ready };
-    members(view).filter(move |member| !member.is_me && member.phase == phase)
+    view.other_members().filter(move |member| member.phase == phase)
 }
 
 /// The other members that may own slots and do not leave.
 pub fn ready_others(view: &View) -> impl Iterator<Item = &Member> {
-    view.members.iter().filter(|member| !member.is_me && member.phase == Phase::Ready && !member.info.client)
+    view.other_members().filter(|member| member.phase == Phase::Ready)
+}
+
+/// Whether the table has a slot of `node_id`.
+pub fn owns_slots(node: &Node, node_id: &str) -> bool {
+    node.peers.index_of(node_id).is_some_and(|index| node.peers.owners().any(|owner| owner == Owner::Member(index)))
 }
 
 /// The time up to which this node has all keys of the ready members, and of others that still own slots. `None`: it
 /// lacks some.
 pub fn in_sync_as_of(node: &Node, gossip_state: &GossipState, now: u64) -> Option<u64> {
-    let view = node.peers.view();
-    let owns_slots = |index: u16| node.peers.owners().any(|owner| owner == Owner::Member(index));
-    let is_owner = |member: &&Member| {
-        member.phase == Phase::Ready || node.peers.index_of(&member.info.node_id).is_some_and(owns_slots)
-    };
+    let view = node.view();
+    let is_owner = |member: &&Member| member.phase == Phase::Ready || owns_slots(node, &member.info.node_id);
     let owners: Vec<&Member> = view.other_members().filter(is_owner).collect();
-    if awaited(node, &view).next().is_some() || owners.iter().any(|member| lacks_keys_of(node, member)) {
+    if lacks_keys(node, &view) || owners.iter().any(|member| lacks_keys_of(node, member)) {
         return None;
     }
     // An owner's replies come on another connection than its batches, which may be held up.

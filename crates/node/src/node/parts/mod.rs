@@ -10,6 +10,7 @@ pub mod members;
 pub mod rest;
 
 use std::collections::BTreeSet;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -21,11 +22,13 @@ use kv_net::wire::{decode_frame, decode_request};
 use kv_store::config::Config;
 use kv_store::record::{RequestId, Stamp};
 use kv_store::segment::Segment;
+use kv_store::segment::annex::Annex;
 use kv_store::segment::lineage::LineageCell;
-use kv_store::segment::position::ClusterPosition;
+use kv_store::segment::position::{ClusterPosition, NEVER_JOINED, WakeState};
+use kv_store::segment::table::Table;
 use kv_store::snapshot::{Input, Snapshots};
 use kv_store::store::{Op, Store};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
@@ -66,7 +69,7 @@ pub struct Node {
     pub membership: Mutex<Membership>,
     /// Owners, with their generation, that have answered a call under their lease while this node joined.
     pub(super) answering: Mutex<BTreeSet<(String, u64)>>,
-    pub(super) meetings: Mutex<meetings::Meetings>,
+    meetings: Mutex<meetings::Meetings>,
     pub(super) inbound: Mutex<meetings::Inbound>,
     state: Mutex<State>,
     rest: Rest,
@@ -97,7 +100,8 @@ impl Node {
         membership.set_failover(config.two_host_failover);
         let view = membership.view(store.now_ms());
         let (events, news) = mpsc::unbounded_channel();
-        let (clock, health) = (store.clock().clone(), Health::new(config.timeout_ms));
+        let clock = store.clock().clone();
+        let health = Health::new(config.timeout_ms);
         let peers = Arc::new(Peers::new(segment.clone(), clock, health, dialer, view.clone(), events));
         if is_same_voter {
             peers.resume_vouching();
@@ -175,13 +179,73 @@ impl Node {
         matches!(call.op, Op::Incr { .. }).then(count)
     }
 
+    /// The table of the host's segment.
+    pub fn table(&self) -> &Table {
+        self.segment.table()
+    }
+
+    /// The annex of the host's segment.
+    pub fn annex(&self) -> &Annex {
+        self.segment.annex()
+    }
+
+    /// The view that the node's parts have.
+    pub fn view(&self) -> Arc<View> {
+        self.peers.view()
+    }
+
+    /// Locks the membership.
+    pub fn membership(&self) -> MutexGuard<'_, Membership> {
+        self.membership.lock()
+    }
+
+    /// Locks what the node remembers of its meetings.
+    pub fn meetings(&self) -> MutexGuard<'_, meetings::Meetings> {
+        self.meetings.lock()
+    }
+
+    /// Whether the host holds the lease now.
+    pub fn holds_lease(&self) -> bool {
+        self.store.holds_lease()
+    }
+
+    /// Whether the replies of a quorum allow this node the lease.
+    pub fn hears_quorum(&self) -> bool {
+        self.peers.lease_left_ms() != 0
+    }
+
+    /// What the host's copies are worth, as the segment records it.
+    pub fn wake(&self) -> WakeState {
+        self.position().wake()
+    }
+
+    /// The cluster time up to which the host has all writes, in milliseconds.
+    pub fn cluster_time(&self) -> u64 {
+        self.position().cluster_time.load(Relaxed)
+    }
+
+    /// Whether the host's copies come from a cluster with a quorum.
+    pub fn has_data(&self) -> bool {
+        self.cluster_time() > NEVER_JOINED
+    }
+
+    /// Asks for a snapshot before the interval has passed.
+    pub fn want_snapshot(&self) {
+        self.annex().snapshot.wanted.store(1, Relaxed);
+    }
+
+    /// Makes all new stamps later than `stamp`.
+    pub fn observe(&self, stamp: Stamp) {
+        self.segment.hlc_observe(stamp, self.store.clock());
+    }
+
     /// The host's position in the history of its cluster.
     pub(super) fn position(&self) -> &ClusterPosition {
-        &self.segment.annex().position
+        &self.annex().position
     }
 
     pub(super) fn lineage(&self) -> &LineageCell {
-        &self.segment.annex().lineage
+        &self.annex().lineage
     }
 
     /// A new stamp.
@@ -200,13 +264,14 @@ impl Node {
     }
 
     /// Ends every incarnation of `namespace` at every owner; `false`: one was out of reach.
-    pub(super) async fn flush_everywhere(self: &Arc<Self>, namespace: Vec<u8>, deadline: Instant) -> bool {
+    pub(super) async fn flush_everywhere(&self, namespace: Vec<u8>, deadline: Instant) -> bool {
         self.router.flush_buffered().await;
         let timeout = deadline.saturating_duration_since(Instant::now());
-        let view: Arc<View> = self.peers.view();
+        let view = self.view();
         let mut asked = tokio::task::JoinSet::new();
         for member in self.peers.consulted(&view) {
-            let (peers, node_id) = (self.peers.clone(), member.info.node_id.clone());
+            let peers = self.peers.clone();
+            let node_id = member.info.node_id.clone();
             let request = Request::Flush { namespace: namespace.clone().into() };
             asked.spawn(async move { matches!(peers.ask(&node_id, request, timeout).await, Ok(Response::Done)) });
         }
@@ -225,18 +290,18 @@ impl Node {
     }
 
     /// News of the link to `node_id`.
-    pub(super) async fn link_news(self: &Arc<Self>, node_id: String, event: PeerEvent) {
+    pub(super) async fn link_news(&self, node_id: String, event: PeerEvent) {
         self.end_rest();
         // A recall may be lost with a connection.
-        self.peers
-            .index_of(&node_id)
-            .inspect(|index| self.segment.annex().allowances.grants[usize::from(*index)].clear());
+        if let Some(index) = self.peers.index_of(&node_id) {
+            self.annex().allowances.grants[usize::from(index)].clear();
+        }
         match event {
             PeerEvent::Up => {
                 self.replicator.connected(&node_id);
                 self.ownership.link_up(&node_id);
                 if self.peers.ping(&node_id, self.call_timeout()).await {
-                    self.membership.lock().ping(&node_id, true, self.now_ms());
+                    self.membership().ping(&node_id, true, self.now_ms());
                 }
             }
             PeerEvent::Down(reason) => self.peers.no_connection(&node_id, reason),

@@ -15,8 +15,8 @@ use super::Node;
 pub const TICK_MS: u64 = 20;
 
 /// An interval that skips missed ticks. Timers that start together then stay aligned and share their wakeups.
-pub fn every(period: Duration) -> Interval {
-    let mut interval = tokio::time::interval(period);
+pub fn every(period_ms: u64) -> Interval {
+    let mut interval = tokio::time::interval(Duration::from_millis(period_ms));
     interval.set_missed_tick_behavior(MissedTickBehavior::Skip);
     interval
 }
@@ -74,13 +74,13 @@ impl Node {
     }
 
     fn is_calm(&self) -> bool {
-        let view = self.peers.view();
-        self.segment.table().holds_lease(self.now_ms())
+        let view = self.view();
+        self.holds_lease()
             && !self.is_leaving()
             && !view.misses_anyone()
-            && view.members.iter().all(|member| member.is_me || self.peers.is_reachable(&member.info.node_id))
+            && view.others().all(|member| self.peers.is_reachable(&member.info.node_id))
             && !self.peers.is_any_watched(&view)
-            && self.membership.lock().vote().promised.is_none()
+            && self.membership().vote().promised.is_none()
             && self.handoff.all_delivered()
             && !self.router.watches_locks()
     }

@@ -44,8 +44,8 @@ const BIND_RETRY: Duration = Duration::from_millis(100);
 /// Attempts to find a port that is free on both protocols.
 const PORT_TRIES: u32 = 16;
 
-/// Time between two updates of the secrets and of the count of rejected datagrams.
-const SYNC_EVERY: Duration = Duration::from_millis(200);
+/// Time between two updates of the secrets and of the count of rejected datagrams, in milliseconds.
+const SYNC_EVERY_MS: u64 = 200;
 
 /// The sockets of a node.
 struct Ports {
@@ -111,7 +111,8 @@ pub async fn live(start: &Start, mut shutdown: Shutdown<'_>, saves: Option<Reque
     if node_role != NodeRole::Host {
         address.set_port(ports.listen.port());
     }
-    let (origin, voter_id) = (segment.origin(), kept_vote::voter_id(segment, &config, address, generation));
+    let origin = segment.origin();
+    let voter_id = kept_vote::voter_id(segment, &config, address, generation);
     let me = NodeInfo { node_id: node_id.clone(), generation, address, client, origin, voter_id, protocol: protocol() };
     let hello = Arc::new(LocalHello {
         cluster_id: config.cluster_id.clone(),
@@ -217,7 +218,7 @@ async fn secure(node: Arc<Node>, begun: Instant, others: bool, saves: Option<Req
     find_owners(&node, begun + timeout).await;
     deliver(&node, deadline).await;
     Requests::save(saves).await;
-    let has_member = node.segment.table().state() == NodeState::Ready || members(&node.peers.view()).next().is_some();
+    let has_member = node.table().state() == NodeState::Ready || members(&node.view()).next().is_some();
     has_member || others && !node.handoff.all_delivered()
 }
 
@@ -263,7 +264,8 @@ pub fn seals_of(segment: &Segment, secret: bool) -> Option<Arc<Seals>> {
 /// Takes new secrets that a reload has left in the segment since `version`, and counts the datagrams that the gossip
 /// has rejected.
 async fn sync_with_segment(gossip: Arc<Gossip>, seals: Option<Arc<Seals>>, segment: Arc<Segment>, mut version: u32) {
-    let (mut refused, mut tick) = (0, rest::every(SYNC_EVERY));
+    let mut refused = 0;
+    let mut tick = rest::every(SYNC_EVERY_MS);
     loop {
         tick.tick().await;
         let so_far = gossip.stats().refused();

@@ -5,7 +5,6 @@ use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use kv_store::segment::Segment;
 use kv_store::segment::table::NodeState;
@@ -13,8 +12,8 @@ use rustix::process::{Resource, getpriority_process, getrlimit};
 
 use crate::node::parts::rest::every;
 
-/// The time between two looks at the load.
-const WATCH_EVERY: Duration = Duration::from_millis(200);
+/// The time between two looks at the load, in milliseconds.
+const WATCH_EVERY_MS: u64 = 200;
 
 /// The niceness that the node asks for. It then weighs as much as nine workers.
 const NICENESS: i32 = -10;
@@ -86,7 +85,7 @@ pub async fn watch(segment: Arc<Segment>) {
     let delays = &segment.annex().delays;
     let schedstat = File::open("/proc/thread-self/schedstat").ok();
     let mut published_ns = 0;
-    let mut tick = every(WATCH_EVERY);
+    let mut tick = every(WATCH_EVERY_MS);
     let giving_way = || delays.master_giving_way.load(Ordering::Relaxed);
     let mut reported = giving_way();
     loop {

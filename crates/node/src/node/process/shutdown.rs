@@ -54,7 +54,7 @@ fn watch(descriptor: RawFd) -> io::Result<AsyncFd<OwnedFd>> {
 }
 
 impl<'a> Shutdown<'a> {
-    /// Must run on the node's runtime. Errors: the process has no descriptor left.
+    /// Must run on the node's runtime. Errors: the kernel refuses a descriptor.
     pub fn new(start: &'a Start) -> io::Result<Self> {
         let events = match start.runs_as {
             RunsAs::Thread { wake_fd, .. } => watch(wake_fd),

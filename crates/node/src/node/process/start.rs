@@ -78,7 +78,8 @@ pub fn run(start: Start) {
     if in_cluster {
         scheduler::run_first();
     }
-    let (mut panic, saves) = (failure::next_panic(), writer.as_ref().map(Writer::requests));
+    let mut panic = failure::next_panic();
+    let saves = writer.as_ref().map(Writer::requests);
     let ended = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| run_runtime(start, saves, &mut panic)));
     let reason = match ended {
         Ok(Ok(reason)) => reason,

@@ -10,7 +10,7 @@ use crate::node::parts::Node;
 
 /// Asks all members for their changes. `Done`: this host has every write that had returned before.
 pub async fn ask(node: Arc<Node>, deadline: Instant) -> Response {
-    let view = node.peers.view();
+    let view = node.view();
     let timeout = deadline.saturating_duration_since(Instant::now());
     let others = || view.other_members();
     if !others().all(|member| node.peers.is_reachable(&member.info.node_id)) {
@@ -32,6 +32,6 @@ pub async fn answer(node: Arc<Node>, node_id: String) -> Response {
     let is_flushed = node.replicator.flush_to(&node_id, u64::MAX, node.call_timeout()).await;
     // A new owner has yet to send the writes that it has found on other hosts.
     let is_new_owner = was_resending || node.ownership.is_resending() || node.ownership.is_claiming();
-    let is_current = node.segment.table().holds_lease(node.now_ms()) && !is_new_owner;
+    let is_current = node.holds_lease() && !is_new_owner;
     if is_flushed && is_current { Response::Done } else { Response::Voided }
 }

@@ -12,7 +12,7 @@ use crate::node::parts::Node;
 /// Whether this node lets counters be folded now. The error says why not.
 pub fn consent(node: &Node) -> Result<(), String> {
     if !node.has_rejoined() {
-        return Err(format!("{} has not rejoined", node.peers.view().me().info.node_id));
+        return Err(format!("{} has not rejoined", node.me.node_id));
     }
     // A base would cover what a newer snapshot has.
     if node.time() < node.lineage().get().resumption.open_until {
@@ -23,7 +23,7 @@ pub fn consent(node: &Node) -> Result<(), String> {
 
 /// Records for the next snapshot that this host takes part in a fold.
 pub fn note_fold(node: &Node) {
-    node.segment.annex().folded_at.store(node.position().cluster_time.load(Relaxed), Relaxed);
+    node.annex().folded_at.store(node.cluster_time(), Relaxed);
 }
 
 /// Serves [`kv_net::wire::message::Request::Seal`].
@@ -34,7 +34,7 @@ pub fn answer(node: &Node, peer: &Peer, at: Stamp, folds: Vec<Fold>) -> Response
     if let Err(why) = consent(node) {
         return Response::Error(why);
     }
-    node.segment.hlc_observe(at, node.store.clock());
+    node.observe(at);
     let mut copies = Vec::new();
     for fold in folds {
         note_fold(node);

@@ -17,7 +17,7 @@ pub const INSPECT_TIMEOUT: Duration = Duration::from_secs(1);
 pub async fn pass_on(node: Arc<Node>, origin: u64, query: Bytes) -> Response {
     // The query may delete keys. This host's increments of them must arrive first.
     node.router.flush_buffered().await;
-    let view = node.peers.view();
+    let view = node.view();
     match view.members.iter().find(|member| member.info.origin == origin) {
         Some(member) if member.is_me => answer(node, origin, query).await,
         Some(member) if node.peers.is_reachable(&member.info.node_id) => node

@@ -57,12 +57,12 @@ impl Handler for PeerHandler {
 
 /// Whether the view has another run of the node `peer`.
 fn is_of_other_generation(node: &Node, peer: &Peer) -> bool {
-    node.peers.view().member(&peer.node_id).is_some_and(|member| member.info.generation != peer.generation)
+    node.view().member(&peer.node_id).is_some_and(|member| member.info.generation != peer.generation)
 }
 
 /// Whether this host may have missed deletes that `peer` has seen, and cannot have found out.
 fn is_unjudged(node: &Node, peer: &Peer) -> bool {
-    !Standing::is_in(peer.protocol) && !node.peers.is_member(peer) && !node.segment.table().holds_lease(node.now_ms())
+    !Standing::is_in(peer.protocol) && !node.peers.is_member(peer) && !node.holds_lease()
 }
 
 /// Whether `request` has its sender's copies, or makes it an owner that answers with them.
@@ -171,7 +171,7 @@ impl PeerHandler {
                     Ok(results) => Response::Results {
                         results,
                         left: peers.has_left(&node_id, origin),
-                        kept_from: node.segment.annex().ids_kept_from.get(),
+                        kept_from: node.annex().ids_kept_from.get(),
                     },
                     Err(refusal) => refusal.into(),
                 }
@@ -218,7 +218,7 @@ impl PeerHandler {
 async fn grant_allowance(node: Arc<Node>, peer: Peer) -> Response {
     let Some((hosts, version)) = node.router.reserve_for(&peer).await else { return Response::Voided };
     let is_flushed = node.replicator.flush_to(&peer.node_id, u64::MAX, node.call_timeout()).await;
-    let allowances = &node.segment.annex().allowances;
+    let allowances = &node.annex().allowances;
     let is_current = allowances.reserve.version() == version && !node.ownership.is_claiming();
     let lost_ago_ms = allowances.last_loss_ms().map(|at_ms| node.now_ms().saturating_sub(at_ms));
     if is_flushed && is_current { Response::Granted { hosts, lost_ago_ms } } else { Response::Voided }

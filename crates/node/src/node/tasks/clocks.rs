@@ -52,7 +52,8 @@ impl WallClocks {
     /// Call it in each round.
     pub async fn follow(&mut self, node: &Node, gossip: &dyn GossipHandle, view: &View, gossip_state: &GossipState) {
         let clock = node.store.clock();
-        let (wall_ms, now_ms) = (clock.wall_ms(), clock.since_boot_ms());
+        let wall_ms = clock.wall_ms();
+        let now_ms = clock.since_boot_ms();
         self.read(view, gossip_state, now_ms);
         if now_ms < self.check_at_ms {
             return;
@@ -71,7 +72,7 @@ impl WallClocks {
             }
         }
         // The own sample shows that the comparison runs.
-        let own = (view.me().info.node_id.as_str(), 0);
+        let own = (node.me.node_id.as_str(), 0);
         let offsets: BTreeMap<&str, i64> = [own].into_iter().chain(self.verdicts.far()).collect();
         node.segment.appendix().clock_offsets.set(offsets);
         gossip.set_number(WALL_CLOCK, wall_ms).await;
@@ -80,7 +81,8 @@ impl WallClocks {
     fn read(&mut self, view: &View, gossip_state: &GossipState, now_ms: u64) {
         self.readings.retain(|node_id, _| view.member(node_id).is_some());
         for host in view.others() {
-            let (node_id, peer) = (&host.info.node_id, peer_of(gossip_state, host).filter(|peer| peer.live));
+            let node_id = &host.info.node_id;
+            let peer = peer_of(gossip_state, host).filter(|peer| peer.live);
             match peer.and_then(|peer| peer.numbers.get(WALL_CLOCK).copied()) {
                 Some(wall_ms) if self.readings.get(node_id).is_some_and(|last| last.wall_ms == wall_ms) => {}
                 Some(wall_ms) => _ = self.readings.insert(node_id.clone(), Reading { wall_ms, arrived_ms: now_ms }),
@@ -122,7 +124,8 @@ struct Verdict {
 impl Verdicts {
     /// Returns the verdicts that have changed. A clock that is not among `hosts` is unknown, and so not far.
     fn check(&mut self, hosts: &[HostClock<'_>]) -> Vec<(String, Option<i64>)> {
-        let (offsets, mut changes) = (offsets_ms(hosts), Vec::new());
+        let offsets = offsets_ms(hosts);
+        let mut changes = Vec::new();
         offsets.keys().for_each(|node_id| _ = self.0.entry((*node_id).to_owned()).or_default());
         self.0.retain(|node_id, verdict| {
             let bound_ms = if verdict.offset_ms.is_some() { STILL_FAR_MS } else { FAR_MS };

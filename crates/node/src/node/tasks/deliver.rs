@@ -1,6 +1,5 @@
 //! Puts what a host has counted and written on other hosts, before its node leaves or its last process ends.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -16,10 +15,10 @@ pub const POLL: Duration = Duration::from_millis(5);
 
 /// Waits until this host's shares reach their owners, at most until `until`. A script can count and exit before its
 /// node has found the cluster.
-pub async fn find_owners(node: &Arc<Node>, until: Instant) {
+pub async fn find_owners(node: &Node, until: Instant) {
     while Instant::now() < until {
         node.replicator.tick();
-        let is_pointless = node.peers.view().joined && !expects_owners(node);
+        let is_pointless = node.view().joined && !expects_owners(node);
         if is_pointless || node.handoff.all_delivered() {
             break;
         }
@@ -28,7 +27,7 @@ pub async fn find_owners(node: &Arc<Node>, until: Instant) {
 }
 
 /// Does what a leave does for the host's writes and locks, but the node stays.
-pub async fn deliver(node: &Arc<Node>, deadline: Instant) {
+pub async fn deliver(node: &Node, deadline: Instant) {
     let _ = tokio::time::timeout_at(deadline, node.router.release_last_locks()).await;
     node.end_rest();
     loop {
@@ -54,12 +53,12 @@ pub fn successors(view: &View) -> Successors {
 }
 
 fn expects_owners(node: &Node) -> bool {
-    let view = node.peers.view();
+    let view = node.view();
     successors(&view).are_expected(!view.quorum)
 }
 
 /// Sends the buffered increments and the changes that wait.
-pub fn send_pending(node: &Arc<Node>) {
+pub fn send_pending(node: &Node) {
     // If an owner reports that it did not apply an unanswered call, this host must still count it.
     node.read_mail();
     node.router.send_buffered();
@@ -68,11 +67,16 @@ pub fn send_pending(node: &Arc<Node>) {
 
 /// Whether a buffered increment waits, or the fate of a call is unknown.
 pub fn has_open_calls(node: &Node) -> bool {
-    node.segment.table().unresolved.load(Ordering::Relaxed) != 0 || !node.router.is_buffer_delivered()
+    has_unresolved_calls(node) || !node.router.is_buffer_delivered()
+}
+
+/// Whether the fate of a call is unknown.
+pub fn has_unresolved_calls(node: &Node) -> bool {
+    node.table().unresolved.load(Ordering::Relaxed) != 0
 }
 
 /// Sends this host's changes to every peer, and waits for their acknowledgements.
-pub async fn flush(node: &Arc<Node>, deadline: Instant) {
+pub async fn flush(node: &Node, deadline: Instant) {
     for node_id in node.peers.up() {
         let left = deadline.saturating_duration_since(Instant::now());
         node.replicator.flush_to(&node_id, u64::MAX, left.min(Duration::from_millis(100))).await;

@@ -29,15 +29,15 @@ const JOINING_MS: (u64, u64) = (2_000, 5_000);
 /// Gossip cannot say why a seed does not answer. So this dials the seeds over TCP, until the node has joined.
 pub async fn probe_seeds(node: Arc<Node>, dialer: Arc<dyn Dialer>) {
     tokio::time::sleep(FIRST_PROBE).await;
-    while !node.peers.view().joined {
-        let (own, mut probes, mut faults) =
-            (node.peers.view().me().info.address, tokio::task::JoinSet::new(), Vec::new());
+    while !node.view().joined {
+        let mut probes = tokio::task::JoinSet::new();
+        let mut faults = Vec::new();
         for seed in node.config.join.iter().take(PROBES_MAX) {
             let Ok(addresses) = tokio::net::lookup_host((seed.host.as_str(), seed.port)).await else {
                 faults.push(Fault { reason: Reason::Silent, text: format!("{seed} does not resolve") });
                 continue;
             };
-            for address in addresses.filter(|address| *address != own).take(PROBES_MAX - probes.len()) {
+            for address in addresses.filter(|address| *address != node.me.address).take(PROBES_MAX - probes.len()) {
                 probes.spawn(probe(dialer.clone(), address));
             }
         }
@@ -77,7 +77,9 @@ impl Diagnosis {
         if !view.joined {
             return node.seed_faults.lock().clone();
         }
-        let (table, mut reasons, mut faults) = (node.segment.table(), [None; MEMBERS_MAX], Vec::new());
+        let table = node.table();
+        let mut reasons = [None; MEMBERS_MAX];
+        let mut faults = Vec::new();
         let mut found = node.peers.faults(|| !view.quorum || !node.peers.are_all_slots_owned());
         for node_id in self.in_minority.iter().filter(|_| table.holds_lease(now)) {
             found.entry(node_id.clone()).or_insert(Reason::NoQuorum);
@@ -94,7 +96,7 @@ impl Diagnosis {
                 text: format!("{node_id} at {} {}", table.member(index).address.get(), reason.words()),
             });
         }
-        node.segment.annex().member_reasons.iter().zip(reasons).for_each(|(cell, reason)| cell.set(reason));
+        node.annex().member_reasons.iter().zip(reasons).for_each(|(cell, reason)| cell.set(reason));
 
         let unheard =
             ready_others(view).find(|it| node.peers.is_reachable(&it.info.node_id) && !node.replicator.hears(&it.info));
@@ -102,8 +104,7 @@ impl Diagnosis {
         if let Some((member, since)) = unheard.zip(self.unheard_since)
             && now - since >= UNHEARD_MS
         {
-            let text =
-                format!("{} cannot connect to this host: open TCP {}", member.info.node_id, view.me().info.address);
+            let text = format!("{} cannot connect to this host: open TCP {}", member.info.node_id, node.me.address);
             faults.push(Fault { reason: Reason::Refused, text });
         }
         faults

@@ -4,7 +4,7 @@
 use kv_net::cluster::{GossipState, Member, NodeInfo, Phase, View};
 
 use crate::node::parts::Node;
-use crate::node::parts::gossip_numbers::{COMPLAINS_OF, Named, is_live, number_of};
+use crate::node::parts::gossip_numbers::{COMPLAINS_OF, Named, number_of, peer_of};
 use crate::node::parts::members::members;
 
 /// An ejected member returns when it has had no complaints for this long. The time doubles with each further ejection.
@@ -22,28 +22,29 @@ const CLAIMS_MS: u64 = 10_000;
 /// The members that this node suspects, and those that it complains of.
 pub fn judge_members(node: &Node, view: &View, gossip_state: &GossipState) -> (Named, Named) {
     // A member that is silent in gossip too is on its way out of the view.
-    let is_live = |member: &Member| is_live(gossip_state, member) && !member.phase.leaves();
+    let is_live =
+        |member: &Member| peer_of(gossip_state, member).is_some_and(|peer| peer.live) && !member.phase.leaves();
+    let peers = &node.peers;
     let others = || view.other_members();
-    let are_cut: Vec<bool> = others().map(|it| is_live(it) && !node.peers.is_reachable(&it.info.node_id)).collect();
+    let are_cut: Vec<bool> = others().map(|it| is_live(it) && !peers.is_reachable(&it.info.node_id)).collect();
     // Members are busy while keys move, and an ejection would move more.
-    let is_moving = |it: &Member| it.phase != Phase::Ready && !node.peers.has_released(&it.info.node_id);
+    let is_moving = |it: &Member| it.phase != Phase::Ready && !peers.has_released(&it.info.node_id);
     let is_calm = !members(view).any(|member| is_moving(member) && member.phase != Phase::Gone);
-    let now = node.store.clock().since_boot_ms();
+    let now = peers.since_boot_ms();
     if !is_calm {
-        node.peers.health().moved_ms = now;
+        peers.health().moved_ms = now;
     }
-    let has_just_moved = now < node.peers.health().moved_ms + CLAIMS_MS;
-    let is_any_suspected = others().any(|it| node.peers.health().is_suspected(&it.info.node_id, now));
+    let has_just_moved = now < peers.health().moved_ms + CLAIMS_MS;
+    let is_any_suspected = others().any(|it| peers.health().is_suspected(&it.info.node_id, now));
     let are_keys_moving = !is_calm || has_just_moved && is_any_suspected && !node.ownership.is_settled();
     let excused: Vec<&Member> =
-        others().filter(|it| are_keys_moving && !node.peers.has_released(&it.info.node_id)).collect();
-    let mut health = node.peers.health();
+        others().filter(|it| are_keys_moving && !peers.has_released(&it.info.node_id)).collect();
+    let mut health = peers.health();
     excused.iter().for_each(|member| health.excuse(&member.info.node_id));
     others().zip(are_cut).for_each(|(member, is_cut)| health.set_unreachable(&member.info.node_id, is_cut, now));
-    let live = || others().filter(|member| is_live(member));
-    let suspects = live().map(|it| &it.info).filter(|it| health.is_suspected(&it.node_id, now));
-    let is_slow = |it: &Member| health.is_slow(&it.info.node_id, now);
-    let accused = live().filter(|it| health.is_unreachable(&it.info.node_id, now) || is_slow(it)).map(|it| &it.info);
+    let live = || others().filter(|member| is_live(member)).map(|member| &member.info);
+    let suspects = live().filter(|it| health.is_suspected(&it.node_id, now));
+    let accused = live().filter(|it| health.is_unreachable(&it.node_id, now) || health.is_slow(&it.node_id, now));
     (Named::of(suspects), Named::of(accused))
 }
 
@@ -53,7 +54,7 @@ pub fn accusers(view: &View, gossip_state: &GossipState, own: Named) -> Vec<Stri
         true => own,
         false => Named(number_of(gossip_state, member, COMPLAINS_OF).unwrap_or(0)),
     };
-    let ready = view.members.iter().filter(|member| member.phase == Phase::Ready && !member.info.client);
+    let ready = members(view).filter(|member| member.phase == Phase::Ready);
     let ready: Vec<(&NodeInfo, Named)> = ready.map(|member| (&member.info, complaints(member))).collect();
     // One complaint does not show which end of the link is at fault.
     let are_enough = |nodes: &[&NodeInfo]| {
@@ -93,8 +94,8 @@ impl Ejection {
         match self.since_ms {
             None if is_accused => {
                 let last_wait_ms = if quiet_ms > self.wait_ms + LONGEST_WAIT_MS { 0 } else { self.wait_ms };
-                (self.since_ms, self.wait_ms) =
-                    (Some(now_ms), (2 * last_wait_ms).clamp(FIRST_WAIT_MS, LONGEST_WAIT_MS));
+                self.since_ms = Some(now_ms);
+                self.wait_ms = (2 * last_wait_ms).clamp(FIRST_WAIT_MS, LONGEST_WAIT_MS);
                 Some(Change::Ejected)
             }
             Some(_) if !is_accused && (is_needed || quiet_ms >= self.wait_ms) => {

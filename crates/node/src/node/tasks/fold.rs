@@ -24,8 +24,8 @@ use crate::node::parts::rest::every;
 use crate::node::requests::fold::{consent, note_fold};
 use crate::replicator::weight;
 
-/// How often the node looks for work.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// How often the node looks for work, in milliseconds.
+const LOOK_EVERY_MS: u64 = 1_000;
 
 /// About so many bytes of states are folded at a time. Calls share the links with them.
 const MESSAGE_BYTES: usize = 128 * 1024;
@@ -39,26 +39,32 @@ const PAUSE_MIN: Duration = Duration::from_millis(4);
 /// The next pass waits so many times as long as the last search took, so searches use about 5% of a processor.
 const SEARCH_PAUSE_FACTOR: u32 = 20;
 
-/// What the task remembers between two passes.
-struct Folder {
-    node: Arc<Node>,
-    /// Counters may be left to fold.
-    is_due: bool,
-    restraint: Restraint,
-    /// The sum of the terms of this host's slots. New slots may have counters to fold.
-    terms: u64,
-}
-
 /// Runs for as long as the node does.
 pub async fn fold_counters(node: Arc<Node>) {
-    let mut folder = Folder { node, is_due: false, restraint: Restraint::NONE, terms: 0 };
-    let mut tick = every(LOOK_EVERY);
+    let mut tick = every(LOOK_EVERY_MS);
+    // Counters may be left to fold.
+    let mut is_due = false;
+    let mut last_terms = 0;
+    let mut last_restraint = Restraint::NONE;
     let mut last_obstacle = None;
     loop {
         tick.tick().await;
-        log_losses(&folder.node);
-        folder.look();
-        let obstacle = folder.fold_due().await.err();
+        log_losses(&node);
+        let terms = sum_of_terms(&node);
+        let restraint = restraint_of(&node);
+        is_due |= node.store.take_unfolded() || terms != last_terms || restraint != last_restraint;
+        last_terms = terms;
+        last_restraint = restraint;
+        if !is_due {
+            continue;
+        }
+        let mut pass = Pass { node: &node, restraint, found: 0, folded: 0, searched: Duration::ZERO };
+        let obstacle = pass.run().await.err();
+        if pass.folded != 0 {
+            tracing::debug!(keys = pass.folded, "folded the shares of counters");
+        }
+        sleep(pass.searched * SEARCH_PAUSE_FACTOR).await;
+        is_due = obstacle.is_some() || pass.folded < pass.found;
         if let Some(why) = obstacle.as_ref().filter(|_| obstacle != last_obstacle) {
             tracing::debug!(%why, "counters cannot be folded yet");
         }
@@ -68,8 +74,10 @@ pub async fn fold_counters(node: Arc<Node>) {
 
 /// Notes the hosts that this node, its predecessor or its peers miss, and writes the result into the segment.
 pub fn follow_absences(node: &Node, view: &View, gossip_state: &GossipState) {
-    let (annex, membership) = (node.segment.annex(), node.membership.lock());
-    let (mut absences, now) = (node.absences.lock(), node.time());
+    let annex = node.annex();
+    let membership = node.membership();
+    let mut absences = node.absences.lock();
+    let now = node.time();
     absences.age(node.now_ms());
     annex.absent.get().into_iter().for_each(|word| absences.note_word(word));
     let has_stopped = |peer: &&GossipPeer| peer.phase == Phase::Gone && !peer.numbers.contains_key(RETURNS);
@@ -86,7 +94,7 @@ pub fn follow_absences(node: &Node, view: &View, gossip_state: &GossipState) {
     let left = &membership.vote().left;
     let missing = membership.missing().into_iter().filter(|node_id| left.iter().all(|it| it.node_id != *node_id));
     missing.for_each(|node_id| absences.note_member(&node_id, now));
-    for member in members(&node.peers.view()).filter(|member| view.member(&member.info.node_id).is_none()) {
+    for member in members(&node.view()).filter(|member| view.member(&member.info.node_id).is_none()) {
         let NodeInfo { node_id, origin, .. } = &member.info;
         synced_with(node, member).inspect(|stamp| absences.note_synced(node_id, *origin, *stamp));
     }
@@ -107,8 +115,8 @@ pub fn follow_absences(node: &Node, view: &View, gossip_state: &GossipState) {
     absences.end(ended.iter().map(|it| it.node_id.as_str()));
     annex.absent.set(absences.to_words());
     let is_alone = node.config.two_host_failover
-        && !view.me().info.client
-        && members(view).all(|it| it.is_me || node.peers.is_stale(&it.info.node_id));
+        && !node.me.client
+        && view.other_members().all(|it| node.peers.is_stale(&it.info.node_id));
     if is_alone || is_merge_open || absences.has_rival() {
         annex.note_failover(now);
     } else if annex.has_failed_over() {
@@ -121,44 +129,22 @@ pub fn follow_absences(node: &Node, view: &View, gossip_state: &GossipState) {
 
 fn restraint_of(node: &Node) -> Restraint {
     let facts = Facts {
-        nodes: node.peers.view().members.len(),
-        has_failed_over: node.segment.annex().has_failed_over(),
+        nodes: node.view().members.len(),
+        has_failed_over: node.annex().has_failed_over(),
         is_memory_short: 3 * node.store.usage_of(Kind::Counter).bytes > node.config.memory,
     };
     node.absences.lock().restraint(facts)
 }
 
-impl Folder {
-    fn look(&mut self) {
-        let node = &self.node;
-        let by_term = node.peers.owners().by_term(&node.peers.owned());
-        let sums = by_term.iter().map(|(term, slots)| term.to_bits().wrapping_mul(slots.len() as u64));
-        let terms = sums.fold(0, u64::wrapping_add);
-        let has_other_slots = std::mem::replace(&mut self.terms, terms) != terms;
-        let has_other_restraint = std::mem::replace(&mut self.restraint, restraint_of(node)) != self.restraint;
-        self.is_due |= node.store.take_unfolded() || has_other_slots || has_other_restraint;
-    }
-
-    async fn fold_due(&mut self) -> Result<(), String> {
-        if !self.is_due {
-            return Ok(());
-        }
-        let mut pass =
-            Pass { node: &self.node, restraint: self.restraint, found: 0, folded: 0, searched: Duration::ZERO };
-        let result = pass.run().await;
-        if pass.folded != 0 {
-            tracing::debug!(keys = pass.folded, "folded the shares of counters");
-        }
-        sleep(pass.searched * SEARCH_PAUSE_FACTOR).await;
-        result?;
-        self.is_due = pass.folded < pass.found;
-        Ok(())
-    }
+/// The sum changes when this host gets new slots, which may have counters to fold.
+fn sum_of_terms(node: &Node) -> u64 {
+    let by_term = node.peers.owners().by_term(&node.peers.owned());
+    by_term.iter().map(|(term, slots)| term.to_bits().wrapping_mul(slots.len() as u64)).fold(0, u64::wrapping_add)
 }
 
 /// One walk over the store. An error says why it has stopped.
 struct Pass<'a> {
-    node: &'a Arc<Node>,
+    node: &'a Node,
     restraint: Restraint,
     found: usize,
     folded: usize,
@@ -191,9 +177,8 @@ impl Pass<'_> {
 
     /// The view, if this host may fold.
     fn view(&self) -> Result<Arc<View>, String> {
-        let table = self.node.segment.table();
-        let view = self.node.peers.view();
-        if !table.holds_lease(self.node.now_ms()) || !table.is_lease_status_held() {
+        let view = self.node.view();
+        if !self.node.holds_lease() || !self.node.table().is_lease_status_held() {
             return Err("this host has no lease".to_owned());
         }
         if view.members.iter().any(|member| member.phase == Phase::Leaving) || self.node.ownership.is_claiming() {
@@ -203,7 +188,7 @@ impl Pass<'_> {
     }
 
     fn owns(&self, key: &KeyBuf) -> bool {
-        self.node.segment.table().owns(key.slot())
+        self.node.table().owns(key.slot())
     }
 
     /// Folds some of `keys`, and removes them.
@@ -235,7 +220,7 @@ impl Pass<'_> {
     /// Has every other node seal `folds`. Returns the shares of the counters in which any has more than this host.
     async fn ask_all(&self, folds: &[Fold]) -> Result<BTreeMap<KeyBuf, Vec<Share>>, String> {
         let mut asked = tokio::task::JoinSet::new();
-        for member in self.view()?.members.iter().filter(|member| !member.is_me) {
+        for member in self.view()?.others() {
             let peers = self.node.peers.clone();
             let node_id = member.info.node_id.clone();
             let request = Request::Seal(self.node.stamp(), folds.to_vec());

@@ -20,7 +20,7 @@ use crate::node::history::replacements::Replacements;
 use crate::node::history::tombstones::{Grace, grace_short_ms};
 use crate::node::history::{age, copies, lineage, meeting, merge, separation};
 use crate::node::parts::fault::Fault;
-use crate::node::parts::gossip_numbers::{PublishedNumbers, keys_of, read_numbers};
+use crate::node::parts::gossip_numbers::{KEYS, PublishedNumbers, number_of, read_numbers};
 use crate::node::parts::members::{in_sync_as_of, members, ready_others, sources};
 use crate::node::parts::rest::{TICK_MS, every};
 use crate::node::parts::{Node, kept_vote};
@@ -34,9 +34,9 @@ pub const PING_TIMEOUT: Duration = Duration::from_millis(250);
 const PROBE_LOST_MS: u64 = 1_000;
 
 /// The state of the task. Times are coarse monotonic milliseconds.
-struct Follower {
-    node: Arc<Node>,
-    gossip: Arc<dyn GossipHandle>,
+struct Follower<'a> {
+    node: &'a Arc<Node>,
+    gossip: &'a dyn GossipHandle,
     /// The inputs of this round.
     gossip_state: Arc<GossipState>,
     now: u64,
@@ -56,7 +56,7 @@ struct Follower {
     diagnosis: Diagnosis,
     ejection: Ejection,
     grace: Grace,
-    published: PublishedNumbers,
+    published: PublishedNumbers<'a>,
     recorder: Recorder,
     replacements: Replacements,
 }
@@ -65,8 +65,29 @@ struct Follower {
 pub async fn follow_membership(node: Arc<Node>, gossip: Arc<dyn GossipHandle>) {
     let mut gossip_states = gossip.watch();
     let period_ms = (node.config.gossip_interval_ms / 2).next_multiple_of(TICK_MS).clamp(10, 100);
-    let mut tick = every(Duration::from_millis(period_ms));
-    let mut follower = Follower::new(node.clone(), gossip);
+    let mut tick = every(period_ms);
+    let now = node.now_ms();
+    let mut follower = Follower {
+        node: &node,
+        gossip: gossip.as_ref(),
+        gossip_state: Arc::default(),
+        now,
+        started: now,
+        settled_since: now,
+        ready_since: now,
+        stranded_since: None,
+        probe_lost_at: 0,
+        expected_keys: None,
+        kept: Vote::default(),
+        asking: Arc::default(),
+        clocks: WallClocks::default(),
+        diagnosis: Diagnosis::default(),
+        ejection: Ejection::default(),
+        grace: Grace::new(grace_short_ms(&node.config), now),
+        published: PublishedNumbers::new(&node, gossip.as_ref()),
+        recorder: Recorder::new(&node),
+        replacements: Replacements::default(),
+    };
     loop {
         tokio::select! {
             biased;
@@ -80,75 +101,46 @@ pub async fn follow_membership(node: Arc<Node>, gossip: Arc<dyn GossipHandle>) {
     }
 }
 
-impl Follower {
-    fn new(node: Arc<Node>, gossip: Arc<dyn GossipHandle>) -> Self {
-        let now = node.now_ms();
-        Self {
-            gossip_state: Arc::default(),
-            now,
-            started: now,
-            settled_since: now,
-            ready_since: now,
-            stranded_since: None,
-            probe_lost_at: 0,
-            expected_keys: None,
-            kept: Vote::default(),
-            asking: Arc::default(),
-            clocks: WallClocks::default(),
-            diagnosis: Diagnosis::default(),
-            ejection: Ejection::default(),
-            grace: Grace::new(grace_short_ms(&node.config), now),
-            published: PublishedNumbers::default(),
-            recorder: Recorder::new(&node),
-            replacements: Replacements::default(),
-            node,
-            gossip,
-        }
-    }
-
+impl Follower<'_> {
     /// Returns whether the node's state has changed, so that another round must follow.
     async fn round(&mut self) -> bool {
         if self.has_ended() {
             return false;
         }
-        self.now = self.node.now_ms();
+        let node = self.node;
+        self.now = node.now_ms();
         let (seen, vote) = self.elect();
         let view = self.judge_copies(seen).await;
         self.confirm_deaths(&view);
-        follow_absences(&self.node, &view, &self.gossip_state);
-        self.published.publish_absences(&self.node, self.gossip.as_ref()).await;
+        follow_absences(node, &view, &self.gossip_state);
+        self.published.publish_absences().await;
         self.apply(&view).await;
-        let floor = self.node.absences.lock().highest_floor();
-        self.node.ownership.spend_terms(floor);
-        self.clocks.follow(&self.node, self.gossip.as_ref(), &view, &self.gossip_state).await;
-        self.published.publish_promised_position(&self.node, self.gossip.as_ref(), &vote).await;
+        let floor = node.absences.lock().highest_floor();
+        node.ownership.spend_terms(floor);
+        self.clocks.follow(node, self.gossip, &view, &self.gossip_state).await;
+        self.published.publish_promised_position(&vote).await;
         // No vote may follow the last one.
         if self.has_ended() {
             return false;
         }
-        self.published.publish_vote(self.gossip.as_ref(), vote);
-        read_numbers(&self.node, &view, &self.gossip_state);
-        if self.node.is_leaving() {
-            self.node.ownership.keep_lease();
+        self.published.publish_vote(vote);
+        read_numbers(node, &view, &self.gossip_state);
+        if node.is_leaving() {
+            node.ownership.keep_lease();
             return false;
         }
         self.fail_over(&view);
         self.follow_complaints(&view).await;
         let round = self.gather(&view);
         let has_changed = self.join(&view, &round).await;
-        let hears_quorum = self.node.peers.lease_left_ms() != 0;
-        let minority = round.me.is_ready() && round.has_set && !hears_quorum;
-        self.published.publish(&self.node, self.gossip.as_ref(), &view, minority).await;
-        let had_lease = self.holds_lease();
+        let minority = round.me.is_ready() && round.has_set && !node.hears_quorum();
+        self.published.publish(&view, minority).await;
+        let had_lease = node.holds_lease();
         if !has_changed {
             self.publish_state(&view, &round).await;
         }
         // The host's standing must show a new lease before the next meeting.
-        has_changed || !had_lease && self.holds_lease()
-    }
-
-    fn holds_lease(&self) -> bool {
-        self.node.segment.table().holds_lease(self.node.now_ms())
+        has_changed || !had_lease && node.holds_lease()
     }
 
     fn has_ended(&self) -> bool {
@@ -156,19 +148,15 @@ impl Follower {
     }
 
     fn gather<'a>(&self, view: &'a View) -> Round<'a> {
-        let round = round::gather(&self.node, &self.gossip_state, view, self.now - self.settled_since);
-        Round { is_accused: self.ejection.is_ejected(), ..round }
+        round::gather(self.node, &self.gossip_state, view, self.now - self.settled_since, &self.ejection)
     }
 
     /// Takes a step of the life cycle, carries out its actions, and publishes what follows from the new state.
     async fn step(&mut self, facts: Facts<'_>, round: &Round<'_>) {
-        let node = self.node.clone();
+        let node = self.node;
         let before = node.state();
-        let mut next_facts = Some(facts);
-        while let Some(facts) = next_facts.take() {
-            for action in node.step(facts) {
-                next_facts = self.act(action, round).await;
-            }
+        for action in node.step(facts) {
+            self.act(action, round).await;
         }
         let state = node.state();
         if state.copies != before.copies {
@@ -180,13 +168,13 @@ impl Follower {
             node.replicator.open();
         }
         if state.phase() != before.phase() {
-            node.publish_phase(self.gossip.as_ref()).await;
+            node.publish_phase(self.gossip).await;
         }
     }
 
-    /// Returns the facts that the action has brought.
-    async fn act(&mut self, action: Action, round: &Round<'_>) -> Option<Facts<'static>> {
-        let node = &self.node;
+    /// `None`: the action has not succeeded. A later round asks for it again.
+    async fn act(&mut self, action: Action, round: &Round<'_>) -> Option<()> {
+        let node = self.node;
         match action {
             Action::Withdraw => copies::withdraw(node),
             Action::AgreeOnAge => age::agree(node).await,
@@ -201,31 +189,32 @@ impl Follower {
                     Copies::Merging => merge::end(node, &round.others).await?,
                     _ => copies::end_drop(node, &round.others).await?,
                 }
-                return Some(Facts::CopiesChecked);
+                assert_eq!(node.step(Facts::CopiesChecked), []);
             }
-            Action::StartAlone => node.membership.lock().start_alone(),
+            Action::StartAlone => node.membership().start_alone(),
             Action::ForgetVoters => {
-                let missing = node.membership.lock().missing();
-                node.membership.lock().forget(&missing).ok()?;
+                let missing = node.membership().missing();
+                node.membership().forget(&missing).ok()?;
                 tracing::info!(?missing, "enough snapshots are back: going on without the voters of before the stop");
             }
             Action::SkipTerms => {
                 let lost_quorum = Occasion::LostQuorum { spent: Term::NONE };
-                let occasion = if node.segment.annex().has_failed_over() { lost_quorum } else { Occasion::Resumption };
+                let occasion = if node.annex().has_failed_over() { lost_quorum } else { Occasion::Resumption };
                 copies::change_terms(node, |known| term::choose(occasion, known));
             }
             other => unreachable!("{other:?} is an action of a leave"),
         }
-        None
+        Some(())
     }
 
     /// Takes the gossip state into the membership, votes, and keeps the vote before anything follows from it.
     fn elect(&mut self) -> (Arc<View>, Vote) {
-        let (node, now) = (&self.node, self.now);
-        let (in_sync, me) = (in_sync_as_of(node, &self.gossip_state, now), node.peers.view().me().info.clone());
+        let node = self.node;
+        let now = self.now;
+        let in_sync = in_sync_as_of(node, &self.gossip_state, now);
         let in_sync = in_sync.filter(|_| self.replacements.are_pulled(node, &self.gossip_state));
         let is_resending = node.ownership.is_resending();
-        let mut membership = node.membership.lock();
+        let mut membership = node.membership();
         membership.set_in_sync(in_sync);
         membership.set_resending(is_resending);
         membership.set_provisional(node.ownership.holds_provisional());
@@ -233,67 +222,65 @@ impl Follower {
         if node.config.two_host_failover
             && node.config.join.len() <= 2
             && !node.seed_faults.lock().iter().any(Fault::is_alive)
-            && !me.client
-            && now - self.started >= self.rounds_ms(SILENT_SEED_ROUNDS)
+            && !node.me.client
+            && now - self.started >= SILENT_SEED_ROUNDS * node.config.gossip_interval_ms
         {
             membership.start_alone();
         }
-        membership.elect(node.segment.table().holds_lease(now), &|| node.peers.are_all_slots_owned(), now);
+        membership.elect(node.table().holds_lease(now), &|| node.peers.are_all_slots_owned(), now);
         let vote = membership.vote().clone();
-        if vote != self.kept && !me.client {
-            kept_vote::store(&node.segment, me.voter_id, &vote);
+        if vote != self.kept && !node.me.client {
+            kept_vote::store(&node.segment, node.me.voter_id, &vote);
             self.kept = vote.clone();
         }
         (membership.view(now), vote)
     }
 
-    fn rounds_ms(&self, rounds: u64) -> u64 {
-        rounds * self.node.config.gossip_interval_ms
-    }
-
     /// Judges the copies before the node connects to new members of `seen`. Returns the view that follows.
     async fn judge_copies(&mut self, seen: Arc<View>) -> Arc<View> {
-        let node = self.node.clone();
+        let node = self.node;
         let anyone_away = node.peers.misses_anyone() || seen.misses_anyone() || node.replicator.is_any_peer_behind();
-        node.segment.table().tombstone_grace_ms.store(self.grace.period_ms(anyone_away, self.now), Ordering::Relaxed);
-        rename_voters(&node, &seen);
-        let (round, before) = (self.gather(&seen), node.state().copies);
-        meeting::tick(&node, &round);
+        node.table().tombstone_grace_ms.store(self.grace.period_ms(anyone_away, self.now), Ordering::Relaxed);
+        rename_voters(node, &seen);
+        let round = self.gather(&seen);
+        let before = node.state().copies;
+        meeting::tick(node, &round);
         self.step(Facts::Seen(&round), &round).await;
         let mut view = seen.clone();
         if before == Copies::Followed && node.state().copies != before {
             self.settled_since = self.now;
-            view = node.membership.lock().view(self.now);
+            view = node.membership().view(self.now);
         }
-        self.recorder.tick(&node, self.gossip.as_ref(), &view, &round.others).await;
+        self.recorder.tick(node, self.gossip, &view, &round.others).await;
         view
     }
 
     /// Pings the members that gossip reports dead. Probes those that are out of the view, because TCP may reach them.
     fn confirm_deaths(&mut self, view: &View) {
         // Only gossip can judge a node with this node's id, because that node would refuse the connection.
-        let suspects = self.node.membership.lock().suspects();
+        let suspects = self.node.membership().suspects();
         for suspect in suspects.into_iter().filter(|suspect| !view.is_me(&suspect.node_id)) {
             if !self.asking.lock().insert(suspect.node_id.clone()) {
                 continue;
             }
-            let (node, asking) = (self.node.clone(), self.asking.clone());
+            let node = self.node.clone();
+            let asking = self.asking.clone();
             task::spawn(async move {
                 let alive = node.peers.ping(&suspect.node_id, node.peers.patient(PING_TIMEOUT)).await;
                 asking.lock().remove(&suspect.node_id);
-                node.membership.lock().ping(&suspect.node_id, alive, node.now_ms());
+                node.membership().ping(&suspect.node_id, alive, node.now_ms());
             });
         }
         if self.now < self.probe_lost_at {
             return;
         }
         self.probe_lost_at = self.now + PROBE_LOST_MS;
-        let lost = self.node.membership.lock().lost();
+        let lost = self.node.membership().lost();
         for suspect in lost {
             let node = self.node.clone();
             task::spawn(async move {
                 if node.peers.probe(&suspect, node.peers.patient(PING_TIMEOUT)).await {
-                    node.membership.lock().ping(&suspect.node_id, true, node.now_ms());
+                    node.membership().ping(&suspect.node_id, true, node.now_ms());
                 }
             });
         }
@@ -301,7 +288,8 @@ impl Follower {
 
     /// Gives a new view to the node's parts.
     async fn apply(&mut self, view: &Arc<View>) {
-        let (node, before) = (&self.node, self.node.peers.view());
+        let node = self.node;
+        let before = node.view();
         if view.epoch == before.epoch {
             // A fence or a pause may have ended.
             node.replicator.publish_witness();
@@ -315,10 +303,10 @@ impl Follower {
         if members(view).map(|it| (run(it), it.phase)).ne(members(&before).map(|it| (run(it), it.phase))) {
             let is_lost = |old: &&Member| old.phase == Phase::Ready && members(view).all(|it| run(it) != run(old));
             for _ in members(&before).filter(is_lost) {
-                node.segment.annex().allowances.note_loss(self.now);
-                node.segment.annex().missed_at.set(node.time());
+                node.annex().allowances.note_loss(self.now);
+                node.annex().missed_at.set(node.time());
             }
-            node.segment.annex().allowances.clear();
+            node.annex().allowances.clear();
         }
         if let Some(why) = view.incompatible.as_ref().filter(|_| before.incompatible.is_none()) {
             tracing::error!(%why, "a host of another protocol is refused");
@@ -336,12 +324,13 @@ impl Follower {
 
     /// Removes the missing voters when this host has waited `ephpm_kv.failover_after` for them.
     fn fail_over(&mut self, view: &View) {
-        let (node, after_s) = (&self.node, self.node.config.failover_after_s);
+        let node = self.node;
+        let after_s = node.config.failover_after_s;
         let missing = match node.state().stage {
             _ if after_s == 0 || view.refused.is_some() => Vec::new(),
             Stage::Waiting(WaitsFor::Voters(missing)) => missing,
             Stage::Waiting(WaitsFor::Newest(_)) => Vec::new(),
-            _ if !view.quorum && leads_the_survivors(view) => node.membership.lock().missing(),
+            _ if !view.quorum && leads_the_survivors(view) => node.membership().missing(),
             _ => Vec::new(),
         };
         self.stranded_since = (!missing.is_empty()).then(|| self.stranded_since.unwrap_or(self.now));
@@ -356,35 +345,34 @@ impl Follower {
 
     /// Publishes this node's complaints, and acts on those of the others.
     async fn follow_complaints(&mut self, view: &View) {
-        let (node, gossip) = (&self.node, self.gossip.as_ref());
-        if view.me().info.client {
+        let node = self.node;
+        if node.me.client {
             return;
         }
         let (suspects, complaints) = judge_members(node, view, &self.gossip_state);
-        self.published.publish_complaints(gossip, suspects, complaints).await;
+        self.published.publish_complaints(suspects, complaints).await;
         if node.peers.is_any_watched(view) {
             // The pings must not miss the next stall.
             node.end_rest();
         }
         let by = accusers(view, &self.gossip_state, complaints);
         let must_stay_out = !by.is_empty() || node.ownership.is_releasing();
-        let change = self.ejection.step(must_stay_out, ready_others(view).next().is_none(), self.now);
-        match change {
+        match self.ejection.step(must_stay_out, ready_others(view).next().is_none(), self.now) {
             Some(Change::Ejected) => {
                 tracing::warn!(?by, "this host is ejected, because it misses deadlines or cannot be dialled");
-                node.segment.annex().ejections.fetch_add(1, Ordering::Relaxed);
+                node.annex().ejections.fetch_add(1, Ordering::Relaxed);
             }
             Some(Change::Returns) => tracing::info!("no member complains of this host any more"),
             None => {}
         }
         let released = if self.ejection.must_release(self.now) { node.ownership.release_all().await } else { None };
-        self.published.publish_release(gossip, released).await;
+        self.published.publish_release(released).await;
     }
 
     /// Lets the node join, or be ejected. Returns whether its state has changed.
     async fn join(&mut self, view: &View, round: &Round<'_>) -> bool {
         let before = self.node.state();
-        let keys = sources(view).map(|it| keys_of(&self.gossip_state, it));
+        let keys = sources(view).map(|it| number_of(&self.gossip_state, it, KEYS).unwrap_or(0));
         if before.phase() == Phase::Joining
             && let Some(keys) = keys.max()
         {
@@ -393,9 +381,9 @@ impl Follower {
         }
         self.step(Facts::Connected(round), round).await;
         let state = self.node.state();
-        if (before.phase(), state.phase()) == (Phase::Joining, Phase::Ready) {
+        if before.phase() == Phase::Joining && state.phase() == Phase::Ready {
             if let Some(keys) = self.expected_keys.take() {
-                report_lost_keys(&self.node, keys);
+                report_lost_keys(self.node, keys);
             }
             self.ready_since = self.now;
         }
@@ -404,8 +392,8 @@ impl Follower {
 
     /// Renews the lease and publishes the node's state.
     async fn publish_state(&mut self, view: &View, round: &Round<'_>) {
-        let node = &self.node;
-        let table = node.segment.table();
+        let node = self.node;
+        let table = node.table();
         // A new member reports no quorum for a moment, before it owns slots.
         let is_steady = round.search.steady_rounds >= SILENT_SEED_ROUNDS;
         let in_minority = round.others.iter().filter(|other| is_steady && other.is_in_minority);
@@ -430,7 +418,7 @@ fn leads_the_survivors(view: &View) -> bool {
 fn report_lost_keys(node: &Node, expected: u64) {
     let keys = expected.saturating_sub(node.store.stats().entries);
     if keys != 0 {
-        node.segment.annex().lost_keys.fetch_add(keys, Ordering::Relaxed);
+        node.annex().lost_keys.fetch_add(keys, Ordering::Relaxed);
         tracing::error!(keys, "the other members have gone before this host had their keys (ephpm_kv_lost_total)");
     }
 }

@@ -1,6 +1,5 @@
 //! Carries out the graceful leave. [`crate::lifecycle`] decides its steps.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -12,12 +11,12 @@ use kv_store::segment::table::Owner;
 use kv_store::zone::Zone;
 use tokio::time::Instant;
 
-use super::deliver::{self, POLL, find_owners, flush, has_open_calls, send_pending};
+use super::deliver::{self, POLL, find_owners, flush, has_open_calls, has_unresolved_calls, send_pending};
 use super::losses::log_losses;
 use crate::lifecycle::{Action, Exit, Facts, Leave, Report, StopStep, Successors};
 use crate::node::history::position::reports;
 use crate::node::parts::gossip_numbers::{RELEASED, RETURNS, STOPS, number_of};
-use crate::node::parts::members::{members, ready_others};
+use crate::node::parts::members::ready_others;
 use crate::node::parts::{Node, kept_vote};
 
 /// Gossip rounds in which the cluster hears of a departure.
@@ -38,7 +37,7 @@ pub struct Order {
 
 /// A leave that is under way.
 struct Leaver<'a> {
-    node: &'a Arc<Node>,
+    node: &'a Node,
     gossip: &'a dyn GossipHandle,
     order: Order,
     begun: Instant,
@@ -47,7 +46,7 @@ struct Leaver<'a> {
 }
 
 /// Hands over slots and shares, stays while the other members need this node's vote, and lets them hear its last one.
-pub async fn leave(node: &Arc<Node>, gossip: &dyn GossipHandle, order: Order) {
+pub async fn leave(node: &Node, gossip: &dyn GossipHandle, order: Order) {
     let deadline = Instant::now() + order.timeout;
     if node.state().stage.is_outside() {
         find_owners(node, order.started + order.timeout).await;
@@ -57,7 +56,7 @@ pub async fn leave(node: &Arc<Node>, gossip: &dyn GossipHandle, order: Order) {
     while !node.state().has_reached(StopStep::Ended) {
         leaver.step().await;
     }
-    node.segment.annex().is_handing_over.store(0, Ordering::Release);
+    node.annex().is_handing_over.store(0, Ordering::Release);
     if leaver.gather().must_release_slots(&node.state()) {
         gossip.set_number(RELEASED, node.peers.owners().highest_term().to_bits() + 1).await;
         gossip.tell_all();
@@ -83,7 +82,7 @@ impl Leaver<'_> {
         let phase = node.state().phase();
         let step = node.state().stop().map(|stop| stop.step);
         node.end_rest();
-        if phase.leaves() && node.peers.lease_left_ms() == 0 {
+        if phase.leaves() && !node.hears_quorum() {
             node.replicator.confirm_shares(node.has_rejoined()).await;
             node.replicator.resend_unconfirmed().await;
         }
@@ -96,7 +95,7 @@ impl Leaver<'_> {
             self.act(action).await;
         }
         if node.state().phase() != phase {
-            node.segment.table().set_state(node.state().shown(), "");
+            node.table().set_state(node.state().shown(), "");
             node.publish_phase(self.gossip).await;
         }
         if node.state().stop().map(|stop| stop.step) == step {
@@ -122,7 +121,7 @@ impl Leaver<'_> {
                 }
             }
             Action::Stay => {
-                node.segment.annex().is_handing_over.store(1, Ordering::Release);
+                node.annex().is_handing_over.store(1, Ordering::Release);
                 self.deadline = Instant::now() + self.order.timeout;
                 // An unresolved call makes the node stay too, and a dead host never answers.
                 if self.begun.elapsed() >= self.order.timeout && !node.ownership.holds_any() {
@@ -133,7 +132,7 @@ impl Leaver<'_> {
                 tracing::error!("leaving before a new member has this host's keys: it has not joined in time");
             }
             Action::EndCalls => {
-                node.segment.table().lease_until_ms.store(0, Ordering::Release);
+                node.table().lease_until_ms.store(0, Ordering::Release);
                 if self.gather().abandons_slots() {
                     self.gossip.set_number(ABANDONS_SLOTS, 1).await;
                 }
@@ -152,9 +151,9 @@ impl Leaver<'_> {
 
     fn cast_last_vote(&self) {
         let node = self.node;
-        let view = node.peers.view();
+        let view = node.view();
         node.peers.lease().stop_vouching();
-        let mut membership = node.membership.lock();
+        let mut membership = node.membership();
         let before = membership.vote().clone();
         membership.observe(&self.gossip.watch().borrow(), node.now_ms());
         let vote = membership.cast_last_vote();
@@ -165,8 +164,7 @@ impl Leaver<'_> {
             kept_vote::erase(&node.segment);
         } else {
             // If only the node stops, the next one is a new voter. It must not found a cluster behind the partition.
-            let me = &view.me().info;
-            let next_voter_id = new_voter_id(Zone::named(&node.config.zone), me.address, me.generation + 1);
+            let next_voter_id = new_voter_id(Zone::named(&node.config.zone), node.me.address, node.me.generation + 1);
             kept_vote::store(&node.segment, next_voter_id, &Vote::new(vote.number, vote.voters.clone()));
         }
         self.gossip.set_vote(vote);
@@ -174,7 +172,7 @@ impl Leaver<'_> {
 
     fn gather(&self) -> Leave {
         let node = self.node;
-        let view = node.peers.view();
+        let view = node.view();
         let gossip_state = self.gossip.watch().borrow().clone();
         let others = reports(node, &gossip_state, &view);
         // A dead member is in the view for a second or two more.
@@ -188,12 +186,12 @@ impl Leaver<'_> {
             elapsed_ms: self.begun.elapsed().as_millis() as u64,
             in_step_ms: self.step_begun.elapsed().as_millis() as u64,
             time_left: self.deadline.saturating_duration_since(Instant::now()),
-            is_client: view.me().info.client,
+            is_client: node.me.client,
             has_snapshots: self.order.has_snapshots,
             has_keys: node.store.has_keys(),
             has_name: has_name(&node.config.join),
             has_quorum: view.quorum,
-            is_voter: view.voters.any(|voter| view.is_me(voter)),
+            is_voter: view.voters.counts(&node.me.node_id),
             is_seen_leaving: view.me().phase.leaves(),
             quorum_stays: view.voters.is_quorum(stays),
             successors: successors(node, &gossip_state, &view, &others),
@@ -204,13 +202,13 @@ impl Leaver<'_> {
             has_slots: node.ownership.holds_any() || node.ownership.is_claiming(),
             holds_slots: node.ownership.holds_any(),
             would_abandon_slots: node.ownership.would_abandon_slots(),
-            others_own_all: others_own_all(node),
+            others_own_all: others_own_all(node, &view),
             has_delivered: node.handoff.all_delivered(),
             has_stuck_changes: node.store.has_stuck_changes(),
             has_open_calls: has_open_calls(node),
             has_running_calls: !node.router.is_idle(),
-            has_unresolved_calls: node.segment.table().unresolved.load(Ordering::Relaxed) != 0,
-            is_acknowledged: applied_ids_are_replicated(node),
+            has_unresolved_calls: has_unresolved_calls(node),
+            is_acknowledged: applied_ids_are_replicated(node, &view),
         }
     }
 
@@ -225,12 +223,10 @@ impl Leaver<'_> {
         while self.gather().awaits_calls(is_any_asking) && Instant::now() < calls_deadline {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
-        loop {
-            node.read_mail();
-            if !self.gather().awaits_results(&node.state()) {
-                return;
-            }
+        node.read_mail();
+        while self.gather().awaits_results(&node.state()) {
             tokio::time::sleep(POLL).await;
+            node.read_mail();
         }
     }
 }
@@ -243,13 +239,13 @@ fn successors(node: &Node, gossip_state: &GossipState, view: &View, others: &[Re
     };
     // Gossip needs a few rounds after a node's first message to report it live.
     let is_arriving = |peer: &GossipPeer| {
-        let is_new = || node.membership.lock().last_phase(&peer.info.node_id).is_none();
+        let is_new = || node.membership().last_phase(&peer.info.node_id).is_none();
         peer.phase == Phase::Joining
             && !peer.info.client
             && view.member(&peer.info.node_id).is_none()
             && (peer.live || is_new())
     };
-    let is_voter = view.voters.any(|voter| view.is_me(voter));
+    let is_voter = view.voters.counts(&node.me.node_id);
     let has_keys = is_voter || !node.handoff.all_delivered() || node.ownership.holds_any();
     let is_any_joining = has_keys && (others.iter().any(needs_keys) || gossip_state.peers.iter().any(is_arriving));
     let is_expected = |other: &&Report<'_>| other.is_ready() || is_any_joining && !other.phase.leaves();
@@ -264,9 +260,8 @@ fn is_awaited(node: &Node, others: &[Report<'_>]) -> bool {
 }
 
 /// Whether every slot has an owner that stays. A takeover may need this host's copies of any other.
-fn others_own_all(node: &Node) -> bool {
-    let view = node.peers.view();
-    let staying = members(&view).filter(|member| !member.is_me && !member.phase.leaves());
+fn others_own_all(node: &Node, view: &View) -> bool {
+    let staying = view.other_members().filter(|member| !member.phase.leaves());
     let staying: Vec<Owner> =
         staying.filter_map(|it| node.peers.index_of(&it.info.node_id)).map(Owner::Member).collect();
     !node.peers.owners().any(|owner| !staying.contains(&owner))
@@ -274,12 +269,11 @@ fn others_own_all(node: &Node) -> bool {
 
 /// Whether a quorum of the other voters, and every member that is no voter yet, knows the requests that this node
 /// applied. A caller that asks a quorum about such a request then finds it.
-fn applied_ids_are_replicated(node: &Node) -> bool {
-    let (view, acked) = (node.peers.view(), |node_id: &str| node.replicator.has_acked_all(node_id));
-    let others = view.voters.without(&view.me().info.node_id);
-    let counts = |node_id: &str| others.any(|voter| voter == node_id);
+fn applied_ids_are_replicated(node: &Node, view: &View) -> bool {
+    let acked = |node_id: &str| node.replicator.has_acked_all(node_id);
+    let others = view.voters.without(&node.me.node_id);
     // A host that has left stays in the view for a second. It acknowledges nothing, and never votes again.
-    let present = members(&view).filter(|member| member.phase != Phase::Gone);
-    let mut newcomers = present.filter(|member| !member.is_me && !counts(&member.info.node_id));
+    let present = view.other_members().filter(|member| member.phase != Phase::Gone);
+    let mut newcomers = present.filter(|member| !others.counts(&member.info.node_id));
     (!others.any(|_| true) || others.is_quorum(acked)) && newcomers.all(|member| acked(&member.info.node_id))
 }

@@ -9,7 +9,7 @@ use crate::node::parts::Node;
 
 /// Logs the amounts since the last call of this node or its predecessor.
 pub fn log_losses(node: &Node) {
-    let annex = node.segment.annex();
+    let annex = node.annex();
     let take = |reason, logged: &AtomicU64| {
         let lost = node.segment.metrics().lost(reason);
         lost.saturating_sub(logged.swap(lost, Relaxed))

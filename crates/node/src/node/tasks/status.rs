@@ -15,7 +15,7 @@ use super::diagnosis::Diagnosis;
 use crate::lifecycle::{self, Claims, Stage, State, WaitsFor};
 use crate::node::parts::Node;
 use crate::node::parts::fault::Fault;
-use crate::node::parts::members::{awaited, ready_others};
+use crate::node::parts::members::{awaited, lacks_keys, owns_slots, ready_others};
 use crate::replicator::Synced;
 use crate::task;
 
@@ -45,16 +45,16 @@ struct Facts {
 /// Renews the lease and publishes the state. Returns whether this node has joined, is ready and hears a quorum.
 /// `claiming_ms`: the time since it began to claim slots.
 pub fn publish(node: &Arc<Node>, diagnosis: &mut Diagnosis, view: &View, claiming_ms: u64) -> bool {
-    let table = node.segment.table();
-    let annex = node.segment.annex();
+    let table = node.table();
+    let annex = node.annex();
     let now = node.now_ms();
     // A new member takes the lease before it takes slots, so that it answers their first calls under it.
     let may_begin = node.state().stage == Stage::Claiming && !node.peers.owners().any(|owner| owner == Owner::Nobody);
-    let hears_quorum = node.peers.lease_left_ms() != 0;
+    let hears_quorum = node.hears_quorum();
     let other_owner = view.incompatible.as_ref().filter(|it| it.may_own);
     let incompatible = other_owner.map(|it| format!("{it}; answers are degraded"));
     let able = hears_quorum && (may_begin || node.state().shown() == NodeState::Ready);
-    if !table.holds_lease(now) || awaited(node, view).next().is_some() {
+    if !table.holds_lease(now) || lacks_keys(node, view) {
         annex.reconcile_until_ms.store(now + REPLAYED_WITHIN_MS, Ordering::Relaxed);
     }
     let holds_lease = node.ownership.renew_lease(able && incompatible.is_none());
@@ -90,12 +90,12 @@ pub fn publish(node: &Arc<Node>, diagnosis: &mut Diagnosis, view: &View, claimin
 fn claims(node: &Arc<Node>, view: &View, elapsed_ms: u64) -> Claims {
     let calls_get_through = !view.quorum || owners_answer(node, view);
     let are_in_place = calls_get_through && node.ownership.is_settled();
-    let membership = node.membership.lock();
+    let membership = node.membership();
     Claims {
         elapsed_ms,
         are_in_place,
-        holds_lease: node.segment.table().holds_lease(node.now_ms()),
-        has_its_vote: view.me().info.client || membership.has_its_vote(),
+        holds_lease: node.holds_lease(),
+        has_its_vote: node.me.client || membership.has_its_vote(),
         has_set: membership.vote().number != 0,
         has_quorum: view.quorum,
     }
@@ -113,7 +113,7 @@ fn explain(node: &Node, view: &View, facts: &Facts) -> (NodeState, String) {
     };
     for fault in facts.faults.iter().filter(|_| facts.incompatible.is_none()) {
         let longer = format!("{reason}; {}", fault.text);
-        if node.segment.table().reason.fitted(&longer) == longer {
+        if node.table().reason.fitted(&longer) == longer {
             reason = longer;
         }
     }
@@ -198,19 +198,18 @@ fn owners_answer(node: &Arc<Node>, view: &View) -> bool {
 
 /// Any key that `node_id` owns.
 fn key_of(node: &Node, node_id: &str) -> Option<KeyBuf> {
-    let owner = Owner::Member(node.peers.index_of(node_id)?);
-    if !node.peers.owners().any(|it| it == owner) {
+    if !owns_slots(node, node_id) {
         return None;
     }
-    let name = (0..SLOTS as u16)
-        .map(u16::to_le_bytes)
-        .find(|name| node.segment.table().owner(placement::slot(name)) == owner)?;
+    let owner = Owner::Member(node.peers.index_of(node_id)?);
+    let name =
+        (0..SLOTS as u16).map(u16::to_le_bytes).find(|name| node.table().owner(placement::slot(name)) == owner)?;
     Some(KeyBuf::new(Key { namespace: b"", name: &name }))
 }
 
 /// Lists the missing voters, as the suffix of a reason.
 fn missing(node: &Node, view: &View) -> String {
-    let missing = node.membership.lock().missing();
+    let missing = node.membership().missing();
     if missing.is_empty() {
         return String::new();
     }

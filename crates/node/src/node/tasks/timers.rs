@@ -75,7 +75,8 @@ async fn follow_links(node: Arc<Node>, mut news: mpsc::UnboundedReceiver<(String
 
 /// Sends buffered increments and replicates changes every `replicate_ms`, and in between when a call asks for it.
 async fn replicate(node: Arc<Node>) {
-    let (mut tick, mut idle_ticks) = (every(Duration::from_millis(node.config.replicate_ms)), 0);
+    let mut tick = every(node.config.replicate_ms);
+    let mut idle_ticks = 0;
     loop {
         tokio::select! {
             biased;
@@ -120,14 +121,14 @@ fn is_joining(node: &Node) -> bool {
 
 /// Drives slot claims and retries hinted handoff.
 async fn maintain_slots(node: Arc<Node>) {
-    let mut tick = every(Duration::from_millis(TICK_MS));
+    let mut tick = every(TICK_MS);
     loop {
         tokio::select! {
             biased;
             () = node.next_tick(&mut tick) => {}
             () = node.peers.changed.notified() => node.end_rest(),
         }
-        if !node.is_leaving() && node.peers.view().me().phase == Phase::Ready {
+        if !node.is_leaving() && node.view().me().phase == Phase::Ready {
             node.ownership.tick().await;
         } else if node.is_leaving() && !node.is_closing() {
             // Its shares need owners that it can reach.
@@ -140,7 +141,7 @@ async fn maintain_slots(node: Arc<Node>) {
 
 /// Reads the mail of PHP processes, and frees the locks of those that have ended. A takeover must not delay this.
 async fn serve_processes(node: Arc<Node>) {
-    let mut tick = every(Duration::from_millis(TICK_MS));
+    let mut tick = every(TICK_MS);
     while !node.is_closing() {
         node.read_mail();
         node.router.release_locks();
@@ -150,8 +151,8 @@ async fn serve_processes(node: Arc<Node>) {
 
 /// Measures how late this node's timers run. It shares its wakeups with the other timers.
 async fn measure_lateness(node: Arc<Node>) {
-    let delays = &node.segment.annex().delays;
-    let mut tick = every(Duration::from_millis(1_000 / SWEEPS_PER_SECOND));
+    let delays = &node.annex().delays;
+    let mut tick = every(1_000 / SWEEPS_PER_SECOND);
     loop {
         let first = tick.tick().await;
         // A CPU limit has a period of 100 ms too. One sample in each could always miss the throttled part.
@@ -169,9 +170,11 @@ async fn measure_lateness(node: Arc<Node>) {
 
 /// Sweeps the store, cleans up after killed processes, and fetches missing large values. It never rests.
 async fn housekeep(node: Arc<Node>) {
-    let mut tick = every(Duration::from_millis(1_000 / SWEEPS_PER_SECOND));
-    let (mut round, mut sweep_begun) = (0_u64, Instant::now());
-    let (mut dropped, mut dropped_log) = (node.segment.annex().dropped(), LogThrottle::default());
+    let mut tick = every(1_000 / SWEEPS_PER_SECOND);
+    let mut round = 0_u64;
+    let mut sweep_begun = Instant::now();
+    let mut dropped = node.annex().dropped();
+    let mut dropped_log = LogThrottle::default();
     loop {
         tick.tick().await;
         node.run_resting_timers();
@@ -179,7 +182,7 @@ async fn housekeep(node: Arc<Node>) {
         #[cfg(feature = "testing")]
         crate::node::fault_injection::panic_if_asked();
         node.router.undo_refused(node.ownership.take_fallbacks());
-        let so_far = node.segment.annex().dropped();
+        let so_far = node.annex().dropped();
         if so_far != dropped && dropped_log.due() {
             let [undo, lock_watch, request_id] = std::array::from_fn(|what| so_far[what].wrapping_sub(dropped[what]));
             tracing::warn!(undo, lock_watch, request_id, "a full queue has dropped work (ephpm_kv_dropped_total)");
@@ -203,7 +206,8 @@ async fn housekeep(node: Arc<Node>) {
 
 /// Sweeps the part of the store that is due, and lets other tasks run in between. Returns whether the round has ended.
 async fn sweep(node: &Node, round_begun: Instant) -> bool {
-    let (stats, interval_s) = (node.store.stats(), node.config.sweep_interval_s.max(1));
+    let stats = node.store.stats();
+    let interval_s = node.config.sweep_interval_s.max(1);
     let due_progress = (round_begun.elapsed().as_millis() as u64 + 1_000 / SWEEPS_PER_SECOND) / interval_s;
     // A late round catches up at twice its speed.
     let entries = 2 * (stats.entries.saturating_add(stats.tombstones) / (interval_s * SWEEPS_PER_SECOND)) as usize;
@@ -222,8 +226,8 @@ async fn sweep(node: &Node, round_begun: Instant) -> bool {
 /// Sends the shares again that await hinted handoff. A host without a quorum skips its own slots: their shares stay
 /// unacknowledged, and it would resend them each time.
 fn resend_pending(node: &Node) {
-    let (table, has_quorum) = (node.segment.table(), node.peers.view().quorum);
-    node.store.resend_pending(&|key| has_quorum || !table.owns(key.slot()));
+    let has_quorum = node.view().quorum;
+    node.store.resend_pending(&|key| has_quorum || !node.table().owns(key.slot()));
 }
 
 /// Tells the PHP threads whether `node_id` may be merely busy.
@@ -231,7 +235,7 @@ fn publish_silence(node: &Node, node_id: &str, has_link: bool) {
     let Some(index) = node.peers.index_of(node_id) else { return };
     let silence_max = node.peers.patient(SILENCE_TO_PING + PING_TIMEOUT);
     let has_answered = node.peers.answered_ago(node_id).is_some_and(|ago| ago < silence_max);
-    node.segment.annex().delays.set_silent(index, !(has_link && has_answered));
+    node.annex().delays.set_silent(index, !(has_link && has_answered));
 }
 
 /// The suspected members that get a ping at every tick. All nodes prefer the same ones, so that a quorum can complain.
@@ -246,15 +250,15 @@ fn closely_watched<'v>(node: &Node, view: &'v View) -> Vec<&'v String> {
 /// Pings members whose circuit breaker is open, because a timely reply closes it. Also pings members that have not
 /// replied for a while, because the lease needs recent replies from a quorum, and suspected ones at every tick.
 async fn ping_members(node: Arc<Node>) {
-    let mut tick = every(Duration::from_millis(TICK_MS));
+    let mut tick = every(TICK_MS);
     // Each member has at most one ping in flight.
     let asking = Arc::new(Mutex::new(BTreeSet::new()));
     loop {
         node.next_tick(&mut tick).await;
         node.peers.health().tick(TICK_MS, node.peers.since_boot_ms());
         // A change of the voters waits for an answer of every member.
-        let silence = SILENCE_TO_PING / if node.membership.lock().vote().promised.is_some() { 5 } else { 1 };
-        let view = node.peers.view();
+        let silence = SILENCE_TO_PING / if node.membership().vote().promised.is_some() { 5 } else { 1 };
+        let view = node.view();
         let watched = closely_watched(&node, &view);
         for member in view.others() {
             let node_id = &member.info.node_id;
@@ -262,14 +266,17 @@ async fn ping_members(node: Arc<Node>) {
             publish_silence(&node, node_id, breaker.is_some());
             let Some(open) = breaker else { continue };
             if watched.contains(&node_id) {
-                let (node, node_id) = (node.clone(), node_id.clone());
+                let node = node.clone();
+                let node_id = node_id.clone();
                 task::spawn(async move {
                     node.peers.ask(&node_id, Request::Ping, PING_TIMEOUT + node.call_timeout()).await
                 });
             }
             let silent = || node.peers.answered_ago(node_id).is_none_or(|ago| ago >= silence);
             if (open || !member.info.client && silent()) && asking.lock().insert(node_id.clone()) {
-                let (node, asking, node_id) = (node.clone(), asking.clone(), node_id.clone());
+                let node = node.clone();
+                let asking = asking.clone();
+                let node_id = node_id.clone();
                 task::spawn(async move {
                     if open {
                         node.peers.ping(&node_id, node.call_timeout()).await;
