@@ -1,6 +1,5 @@
 //! Carries out the graceful leave. [`crate::lifecycle`] decides its steps.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -12,12 +11,12 @@ use kv_store::segment::table::Owner;
 use kv_store::zone::Zone;
 use tokio::time::Instant;
 
-use super::deliver::{self, POLL, find_owners, flush, has_open_calls, send_pending};
+use super::deliver::{self, POLL, find_owners, flush, has_open_calls, has_unresolved_calls, send_pending};
 use super::losses::log_losses;
-use crate::lifecycle::{Action, Exit, Facts, LAST_ACKS_MS, Leave, Report, Stage, Stop, StopStep, Successors};
+use crate::lifecycle::{Action, Exit, Facts, Leave, Report, StopStep, Successors};
 use crate::node::history::position::reports;
 use crate::node::parts::gossip_numbers::{RELEASED, RETURNS, STOPS, number_of};
-use crate::node::parts::members::{members, ready_others};
+use crate::node::parts::members::ready_others;
 use crate::node::parts::{Node, kept_vote};
 
 /// Gossip rounds in which the cluster hears of a departure.
@@ -36,16 +35,9 @@ pub struct Order {
     pub has_snapshots: bool,
 }
 
-impl Order {
-    /// Whether the host's next node gets its keys.
-    fn keeps_keys(self) -> bool {
-        self.has_snapshots || self.exit == Exit::Replacement
-    }
-}
-
 /// A leave that is under way.
 struct Leaver<'a> {
-    node: &'a Arc<Node>,
+    node: &'a Node,
     gossip: &'a dyn GossipHandle,
     order: Order,
     begun: Instant,
@@ -54,7 +46,7 @@ struct Leaver<'a> {
 }
 
 /// Hands over slots and shares, stays while the other members need this node's vote, and lets them hear its last one.
-pub async fn leave(node: &Arc<Node>, gossip: &dyn GossipHandle, order: Order) {
+pub async fn leave(node: &Node, gossip: &dyn GossipHandle, order: Order) {
     let deadline = Instant::now() + order.timeout;
     if node.state().stage.is_outside() {
         find_owners(node, order.started + order.timeout).await;
@@ -64,9 +56,8 @@ pub async fn leave(node: &Arc<Node>, gossip: &dyn GossipHandle, order: Order) {
     while !node.state().has_reached(StopStep::Ended) {
         leaver.step().await;
     }
-    node.segment.annex().is_handing_over.store(0, Ordering::Release);
-    if node.state().phase() != Phase::Gone && node.ownership.holds_any() {
-        // The others would call this node until it ends, and nobody could resolve their last calls.
+    node.annex().is_handing_over.store(0, Ordering::Release);
+    if leaver.gather().must_release_slots(&node.state()) {
         gossip.set_number(RELEASED, node.peers.owners().highest_term().to_bits() + 1).await;
         gossip.tell_all();
     }
@@ -77,7 +68,7 @@ pub async fn leave(node: &Arc<Node>, gossip: &dyn GossipHandle, order: Order) {
     // The metric may end with the host before anybody reads it.
     log_losses(node);
     let keys = node.store.stats().pending;
-    if keys != 0 && !order.keeps_keys() && members(&node.peers.view()).all(|member| member.is_me) {
+    if keys != 0 && leaver.gather().loses_pending_writes() {
         tracing::warn!(keys, "leaving with degraded writes that no other host has");
     }
     if node.store.has_stuck_changes() {
@@ -86,19 +77,12 @@ pub async fn leave(node: &Arc<Node>, gossip: &dyn GossipHandle, order: Order) {
 }
 
 impl Leaver<'_> {
-    fn stop(&self) -> Option<Stop> {
-        match self.node.state().stage {
-            Stage::Stopping(stop) => Some(stop),
-            _ => None,
-        }
-    }
-
     async fn step(&mut self) {
         let node = self.node;
         let phase = node.state().phase();
-        let step = self.stop().map(|stop| stop.step);
+        let step = node.state().stop().map(|stop| stop.step);
         node.end_rest();
-        if phase.leaves() && node.peers.lease_left_ms() == 0 {
+        if phase.leaves() && !node.hears_quorum() {
             node.replicator.confirm_shares(node.has_rejoined()).await;
             node.replicator.resend_unconfirmed().await;
         }
@@ -111,10 +95,10 @@ impl Leaver<'_> {
             self.act(action).await;
         }
         if node.state().phase() != phase {
-            node.segment.table().set_state(node.state().shown(), "");
+            node.table().set_state(node.state().shown(), "");
             node.publish_phase(self.gossip).await;
         }
-        if self.stop().map(|stop| stop.step) == step {
+        if node.state().stop().map(|stop| stop.step) == step {
             tokio::time::sleep(POLL).await;
         } else {
             self.step_begun = Instant::now();
@@ -137,7 +121,7 @@ impl Leaver<'_> {
                 }
             }
             Action::Stay => {
-                node.segment.annex().is_handing_over.store(1, Ordering::Release);
+                node.annex().is_handing_over.store(1, Ordering::Release);
                 self.deadline = Instant::now() + self.order.timeout;
                 // An unresolved call makes the node stay too, and a dead host never answers.
                 if self.begun.elapsed() >= self.order.timeout && !node.ownership.holds_any() {
@@ -148,15 +132,13 @@ impl Leaver<'_> {
                 tracing::error!("leaving before a new member has this host's keys: it has not joined in time");
             }
             Action::EndCalls => {
-                node.segment.table().lease_until_ms.store(0, Ordering::Release);
-                // When all hosts stop, the last ones have no successor, and bring their keys back themselves.
-                let is_last = !self.gather().successors.is_any_ready;
-                if node.ownership.would_abandon_slots() && !(is_last && self.order.keeps_keys()) {
+                node.table().lease_until_ms.store(0, Ordering::Release);
+                if self.gather().abandons_slots() {
                     self.gossip.set_number(ABANDONS_SLOTS, 1).await;
                 }
                 self.finish_calls().await;
                 node.router.give_up();
-                if self.order.has_snapshots && !node.handoff.all_delivered() {
+                if self.gather().returns_with_writes() {
                     self.gossip.set_number(RETURNS, 1).await;
                 }
                 node.ownership.close();
@@ -169,9 +151,9 @@ impl Leaver<'_> {
 
     fn cast_last_vote(&self) {
         let node = self.node;
-        let view = node.peers.view();
+        let view = node.view();
         node.peers.lease().stop_vouching();
-        let mut membership = node.membership.lock();
+        let mut membership = node.membership();
         let before = membership.vote().clone();
         membership.observe(&self.gossip.watch().borrow(), node.now_ms());
         let vote = membership.cast_last_vote();
@@ -182,8 +164,7 @@ impl Leaver<'_> {
             kept_vote::erase(&node.segment);
         } else {
             // If only the node stops, the next one is a new voter. It must not found a cluster behind the partition.
-            let me = &view.me().info;
-            let next_voter_id = new_voter_id(Zone::named(&node.config.zone), me.address, me.generation + 1);
+            let next_voter_id = new_voter_id(Zone::named(&node.config.zone), node.me.address, node.me.generation + 1);
             kept_vote::store(&node.segment, next_voter_id, &Vote::new(vote.number, vote.voters.clone()));
         }
         self.gossip.set_vote(vote);
@@ -191,7 +172,7 @@ impl Leaver<'_> {
 
     fn gather(&self) -> Leave {
         let node = self.node;
-        let view = node.peers.view();
+        let view = node.view();
         let gossip_state = self.gossip.watch().borrow().clone();
         let others = reports(node, &gossip_state, &view);
         // A dead member is in the view for a second or two more.
@@ -199,32 +180,35 @@ impl Leaver<'_> {
         let stays =
             |node_id: &str| view.member(node_id).is_some_and(|it| !it.phase.leaves() && (it.is_me || answers(node_id)));
         let has_announced = |it: &Member| number_of(&gossip_state, it, STOPS).is_some();
-        // Hinted handoff has not seen the shares in a busy shard. Only a closing node waits for them, because its
-        // deadline no longer moves.
-        let has_stuck_changes = node.is_closing() && node.store.has_stuck_changes();
         Leave {
             exit: self.order.exit,
             timeout_ms: self.order.timeout.as_millis() as u64,
             elapsed_ms: self.begun.elapsed().as_millis() as u64,
             in_step_ms: self.step_begun.elapsed().as_millis() as u64,
-            is_overdue: Instant::now() >= self.deadline,
-            is_client: view.me().info.client,
+            time_left: self.deadline.saturating_duration_since(Instant::now()),
+            is_client: node.me.client,
             has_snapshots: self.order.has_snapshots,
             has_keys: node.store.has_keys(),
             has_name: has_name(&node.config.join),
             has_quorum: view.quorum,
-            is_voter: view.voters.any(|voter| view.is_me(voter)),
+            is_voter: view.voters.counts(&node.me.node_id),
             is_seen_leaving: view.me().phase.leaves(),
             quorum_stays: view.voters.is_quorum(stays),
             successors: successors(node, &gossip_state, &view, &others),
+            is_alone: view.other_members().next().is_none(),
             any_stays: !ready_others(&view).all(has_announced),
             is_awaited: self.order.has_snapshots && is_awaited(node, &others),
             are_slots_moving: !node.is_leaving() && (!node.ownership.is_settled() || node.ownership.is_resending()),
             has_slots: node.ownership.holds_any() || node.ownership.is_claiming(),
-            others_own_all: others_own_all(node),
-            has_delivered: node.handoff.all_delivered() && !has_stuck_changes,
+            holds_slots: node.ownership.holds_any(),
+            would_abandon_slots: node.ownership.would_abandon_slots(),
+            others_own_all: others_own_all(node, &view),
+            has_delivered: node.handoff.all_delivered(),
+            has_stuck_changes: node.store.has_stuck_changes(),
             has_open_calls: has_open_calls(node),
-            is_acknowledged: applied_ids_are_replicated(node),
+            has_running_calls: !node.router.is_idle(),
+            has_unresolved_calls: has_unresolved_calls(node),
+            is_acknowledged: applied_ids_are_replicated(node, &view),
         }
     }
 
@@ -232,24 +216,17 @@ impl Leaver<'_> {
     async fn finish_calls(&self) {
         let node = self.node;
         let calls_deadline = Instant::now() + 2 * node.call_timeout();
-        // The last steps of the leave need some time too.
-        let has_time = || Instant::now() + Duration::from_millis(LAST_ACKS_MS) < self.deadline;
         let is_any_asking = || {
             node.segment.calls().forget_dead();
             node.segment.calls().asking() != 0
         };
-        while (!node.router.is_idle() || has_time() && is_any_asking()) && Instant::now() < calls_deadline {
+        while self.gather().awaits_calls(is_any_asking) && Instant::now() < calls_deadline {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
-        loop {
-            node.read_mail();
-            let is_resolved = node.segment.table().unresolved.load(Ordering::Relaxed) == 0;
-            let leave = self.gather();
-            let has_lost_quorum = !leave.has_quorum || self.stop().is_some_and(|stop| stop.has_lost_quorum);
-            if is_resolved || !has_time() || !leave.successors.are_expected(has_lost_quorum) {
-                return;
-            }
+        node.read_mail();
+        while self.gather().awaits_results(&node.state()) {
             tokio::time::sleep(POLL).await;
+            node.read_mail();
         }
     }
 }
@@ -262,13 +239,13 @@ fn successors(node: &Node, gossip_state: &GossipState, view: &View, others: &[Re
     };
     // Gossip needs a few rounds after a node's first message to report it live.
     let is_arriving = |peer: &GossipPeer| {
-        let is_new = || node.membership.lock().last_phase(&peer.info.node_id).is_none();
+        let is_new = || node.membership().last_phase(&peer.info.node_id).is_none();
         peer.phase == Phase::Joining
             && !peer.info.client
             && view.member(&peer.info.node_id).is_none()
             && (peer.live || is_new())
     };
-    let is_voter = view.voters.any(|voter| view.is_me(voter));
+    let is_voter = view.voters.counts(&node.me.node_id);
     let has_keys = is_voter || !node.handoff.all_delivered() || node.ownership.holds_any();
     let is_any_joining = has_keys && (others.iter().any(needs_keys) || gossip_state.peers.iter().any(is_arriving));
     let is_expected = |other: &&Report<'_>| other.is_ready() || is_any_joining && !other.phase.leaves();
@@ -283,9 +260,8 @@ fn is_awaited(node: &Node, others: &[Report<'_>]) -> bool {
 }
 
 /// Whether every slot has an owner that stays. A takeover may need this host's copies of any other.
-fn others_own_all(node: &Node) -> bool {
-    let view = node.peers.view();
-    let staying = members(&view).filter(|member| !member.is_me && !member.phase.leaves());
+fn others_own_all(node: &Node, view: &View) -> bool {
+    let staying = view.other_members().filter(|member| !member.phase.leaves());
     let staying: Vec<Owner> =
         staying.filter_map(|it| node.peers.index_of(&it.info.node_id)).map(Owner::Member).collect();
     !node.peers.owners().any(|owner| !staying.contains(&owner))
@@ -293,12 +269,11 @@ fn others_own_all(node: &Node) -> bool {
 
 /// Whether a quorum of the other voters, and every member that is no voter yet, knows the requests that this node
 /// applied. A caller that asks a quorum about such a request then finds it.
-fn applied_ids_are_replicated(node: &Node) -> bool {
-    let (view, acked) = (node.peers.view(), |node_id: &str| node.replicator.has_acked_all(node_id));
-    let others = view.voters.without(&view.me().info.node_id);
-    let counts = |node_id: &str| others.any(|voter| voter == node_id);
+fn applied_ids_are_replicated(node: &Node, view: &View) -> bool {
+    let acked = |node_id: &str| node.replicator.has_acked_all(node_id);
+    let others = view.voters.without(&node.me.node_id);
     // A host that has left stays in the view for a second. It acknowledges nothing, and never votes again.
-    let present = members(&view).filter(|member| member.phase != Phase::Gone);
-    let mut newcomers = present.filter(|member| !member.is_me && !counts(&member.info.node_id));
+    let present = view.other_members().filter(|member| member.phase != Phase::Gone);
+    let mut newcomers = present.filter(|member| !others.counts(&member.info.node_id));
     (!others.any(|_| true) || others.is_quorum(acked)) && newcomers.all(|member| acked(&member.info.node_id))
 }
