@@ -331,7 +331,7 @@ impl Admission<'_> {
     fn check_budget(&mut self, budget: &Applied<'_>) -> Result<(), Decided> {
         let Rules { host, access, namespace, unix_ms } = self.rules;
         let key = Key { namespace, name: &budget.key };
-        host.charge_killed(access, key);
+        host.charge_killed_in_request(access, key);
         let peek = |rule| access.limit(key, &rule, PEEK).map(|it| (it, host.degraded()));
         let decided = self.rest(budget).map_or_else(|denied| Ok((denied, false)), peek);
         let (decision, degraded) = self.or_undecided(budget, decided);

@@ -188,7 +188,8 @@ impl Host {
     }
 
     /// Charges the requests of killed workers that the node has not noticed yet, above all those of the budget `own`.
-    pub(super) fn charge_killed(&self, access: &SegmentAccess, own: Key<'_>) {
+    /// The current request waits for the charges, so that its check sees them.
+    pub(super) fn charge_killed_in_request(&self, access: &SegmentAccess, own: Key<'_>) {
         let killed = access.segment.appendix().running.take_killed(Some(own), access.store.now_ms());
         killed.iter().for_each(|it| self.charge(it, None));
     }

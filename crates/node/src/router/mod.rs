@@ -178,8 +178,8 @@ impl Router {
         }
     }
 
-    /// Charges the time of the requests whose workers were killed.
-    pub fn charge_killed(self: &Arc<Self>) {
+    /// Charges the time of the requests whose workers were killed. Each charge is a call to the budget's owner.
+    pub fn charge_killed_at_owners(self: &Arc<Self>) {
         for charge in self.store.segment().appendix().running.take_killed(None, self.store.now_ms()) {
             let call = Call::new(charge.key, Op::Limit { rule: charge.rule, hit: charge.hit });
             let deadline = Instant::now() + self.timeout_of(&call);

@@ -32,7 +32,7 @@ pub async fn live(start: Start, saves: Option<Requests>) {
     let options = StoreOptions { clustered: false, value_max: config.value_max };
     if let Ok(store) = Store::try_open(segment.clone(), Clock::System, options) {
         store.empty_buffer();
-        task::spawn(charge_killed(store));
+        task::spawn(charge_killed_in_own_store(store));
     }
     for address in &sockets {
         match host_sockets.listen(address).await {
@@ -60,8 +60,8 @@ pub async fn live(start: Start, saves: Option<Requests>) {
     }
 }
 
-/// Charges the time of the requests whose workers were killed. The next request may come much later.
-async fn charge_killed(store: Store) {
+/// Charges the time of the requests whose workers were killed, once a second. The next request may come much later.
+async fn charge_killed_in_own_store(store: Store) {
     loop {
         tokio::time::sleep(Duration::from_secs(1)).await;
         for Limited { key, rule, hit } in store.segment().appendix().running.take_killed(None, store.now_ms()) {

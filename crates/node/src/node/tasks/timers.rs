@@ -186,7 +186,7 @@ async fn housekeep(node: Arc<Node>) {
             dropped = so_far;
         }
         inspect::sample_if_due(&node.store);
-        node.router.charge_killed();
+        node.router.charge_killed_at_owners();
         node.replicator.confirm_shares(node.has_rejoined()).await;
         if sweep(&node, sweep_begun).await {
             sweep_begun = Instant::now();
