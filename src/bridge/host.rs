@@ -21,7 +21,7 @@ use super::calls::{held_locks, thread_stats};
 use super::lifecycle::family::{Family, keep_for_parent};
 use super::lifecycle::find_segment::{SegmentSource, find};
 use super::lifecycle::follow::{Follower, is_in_cluster};
-use super::lifecycle::fork::{CHILD_HOOK, close_pipe_in_daemon, pid};
+use super::lifecycle::fork::{close_pipe_in_daemon, pid};
 use super::lifecycle::identity::settings_hash;
 use super::lifecycle::launcher::NodeLauncher;
 use super::lifecycle::priority::give_way_to_node;
@@ -93,7 +93,6 @@ impl Host {
         sapi: Sapi,
         warn: &mut dyn FnMut(&str),
     ) -> Result<Self, SetupError> {
-        CHILD_HOOK.get_or_init(|| thread_stats::discard);
         let sapi = sapi.with_settings(&config);
         check_unix_sockets(&mut config, &sapi, warn);
         let (segment, source) = find(&config, &sapi, warn)?;

@@ -34,13 +34,13 @@ struct Writes {
 
 /// The writes of this process, by key.
 #[derive(Default)]
-pub(crate) struct Backlog(Mutex<Option<OfProcess<BTreeMap<KeyBuf, Writes>>>>);
+pub(crate) struct Backlog(Mutex<OfProcess<BTreeMap<KeyBuf, Writes>>>);
 
 impl Backlog {
     /// Applies a call to the old segment, degraded, and records it. Hits on limits count only there.
     pub(crate) fn apply(&self, store: &Store, call: &Call) -> Reply {
         let mut held = self.0.lock();
-        let mut keys = held.take().and_then(OfProcess::into_inner).unwrap_or_default();
+        let keys = held.own_without_drop();
         let reply = if keys.len() < KEYS_MAX || keys.contains_key(&call.key) {
             apply_degraded(store, call)
         } else {
@@ -49,13 +49,12 @@ impl Backlog {
         if matches!(reply.outcome, Outcome::Values(_) | Outcome::Done(_)) {
             keys.entry(call.key.clone()).or_default().record(store, call, &reply.outcome);
         }
-        *held = Some(OfProcess::new(keys));
         reply
     }
 
     /// Repeats the writes in the host's current segment.
     pub(crate) fn repeat(&self, host: &Host) {
-        let keys = self.0.lock().take().and_then(OfProcess::into_inner).unwrap_or_default();
+        let keys = std::mem::take(self.0.lock().own_without_drop());
         let mut refused = None;
         for (key, Writes { replaced, added, kind, has_expiry, expires_at }) in keys {
             let ttl_ms = expires_at.map(|at| at.saturating_sub(Clock::System.now_ms()));

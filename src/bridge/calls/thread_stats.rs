@@ -73,7 +73,8 @@ pub(crate) fn flush(segment: &Segment) {
     });
 }
 
-/// Discards the counts, as a forked child must: the parent reports them.
+/// Discards the counts, as a forked child must: the parent reports them. It runs in the fork's handler, so it may touch
+/// only cells of this thread.
 pub(crate) fn discard() {
     STATS.with(|stats| stats.local.iter().chain(&stats.hits).for_each(|count| count.set(0)));
 }

@@ -8,45 +8,36 @@
 //!   reports the thread's unflushed statistics.
 
 use std::os::fd::RawFd;
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicI32, AtomicU32, Ordering};
 
-/// A value that belongs to the process that made it.
+use crate::bridge::calls::thread_stats;
+
+/// A value that each process has for itself. A forked child begins with the default.
+#[derive(Default)]
 pub(crate) struct OfProcess<T> {
     pid: u32,
     value: T,
 }
 
-impl<T> OfProcess<T> {
-    /// `value`, of this process.
-    pub(crate) fn new(value: T) -> Self {
-        Self { pid: pid(), value }
-    }
-
-    /// The value, in the process that made it.
-    pub(crate) fn get(&self) -> Option<&T> {
-        (self.pid == pid()).then_some(&self.value)
-    }
-
-    /// The same, to change.
-    pub(crate) fn get_mut(&mut self) -> Option<&mut T> {
-        (self.pid == pid()).then_some(&mut self.value)
-    }
-
-    /// Takes the value out, or forgets it in a child of the process that made it.
-    pub(crate) fn into_inner(self) -> Option<T> {
-        if self.pid == pid() {
-            return Some(self.value);
+impl<T: Default> OfProcess<T> {
+    /// This process's value. A child drops that of its parent, and so closes its own ends of the parent's connections.
+    pub(crate) fn own(&mut self) -> &mut T {
+        if self.pid != pid() {
+            *self = Self { pid: pid(), value: T::default() };
         }
-        std::mem::forget(self.value);
-        None
+        &mut self.value
+    }
+
+    /// Like [`Self::own`], but a child does not touch the value of its parent.
+    pub(crate) fn own_without_drop(&mut self) -> &mut T {
+        if self.pid != pid() {
+            std::mem::forget(std::mem::take(&mut self.value));
+        }
+        self.own()
     }
 }
 
 static PID: AtomicU32 = AtomicU32::new(0);
-
-/// Runs in the child after a fork. It may touch only atomics and cells of its own thread.
-pub(crate) static CHILD_HOOK: OnceLock<fn()> = OnceLock::new();
 
 /// This process's id, read from the kernel once per process.
 #[inline]
@@ -72,9 +63,7 @@ fn learn_pid() -> u32 {
 
 extern "C" fn in_child() {
     PID.store(0, Ordering::Relaxed);
-    if let Some(hook) = CHILD_HOOK.get() {
-        hook();
-    }
+    thread_stats::discard();
 }
 
 /// Has php-fpm close `log` if that is a pipe and php-fpm puts itself into the background. The program that started it
@@ -109,21 +98,23 @@ mod tests {
 
     #[test]
     fn a_value_is_gone_in_a_child_and_stays_in_the_parent() {
-        let value = OfProcess::new(7);
-        assert_eq!(value.get(), Some(&7));
+        let (mut dropped, mut forgotten) = <(OfProcess<u8>, OfProcess<u8>)>::default();
+        *dropped.own() = 7;
+        *forgotten.own_without_drop() = 7;
+        assert_eq!((*dropped.own(), *forgotten.own_without_drop()), (7, 7));
         // SAFETY: the child only compares and ends without running anything of the parent's.
         match unsafe { libc::fork() } {
             0 => {
-                let forgotten = value.get().is_none() && value.into_inner().is_none();
+                let are_gone = *dropped.own() == 0 && *forgotten.own_without_drop() == 0;
                 // SAFETY: ends the child at once.
-                unsafe { libc::_exit(i32::from(!forgotten)) }
+                unsafe { libc::_exit(i32::from(!are_gone)) }
             }
             child => {
                 let mut status = -1;
                 // SAFETY: `status` is valid to write to and `child` is a child of this process.
                 unsafe { libc::waitpid(child, &mut status, 0) };
                 assert_eq!(status, 0);
-                assert_eq!(value.into_inner(), Some(7));
+                assert_eq!((*dropped.own(), *forgotten.own_without_drop()), (7, 7));
             }
         }
     }

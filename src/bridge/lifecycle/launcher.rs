@@ -63,7 +63,7 @@ pub(crate) struct NodeLauncher {
     armed: AtomicBool,
     /// Another segment's node holds the host socket, so this segment's node is a guest.
     guest: AtomicBool,
-    running: Mutex<Option<OfProcess<Running>>>,
+    running: Mutex<OfProcess<Option<Running>>>,
     next_look_ms: AtomicU64,
     /// The last killed node that this process has waited for, and since when.
     killed: Mutex<(u32, u64)>,
@@ -99,7 +99,7 @@ impl NodeLauncher {
             log,
             armed: AtomicBool::new(false),
             guest: AtomicBool::new(false),
-            running: Mutex::new(None),
+            running: Mutex::default(),
             next_look_ms: AtomicU64::new(0),
             killed: Mutex::default(),
         }
@@ -170,9 +170,9 @@ impl NodeLauncher {
 
     /// The queue to the node, if it is a thread of this process.
     pub(crate) fn channel(&self) -> Option<Arc<NodeQueue>> {
-        let running = self.running.lock();
+        let mut running = self.running.lock();
         // A thread that ended (it lost the node mutex to another process, say) answers nothing: the socket does.
-        let alive = running.as_ref()?.get().filter(|running| !running.thread.is_finished())?;
+        let alive = running.own_without_drop().as_ref().filter(|running| !running.thread.is_finished())?;
         Some(alive.channel.clone())
     }
 
@@ -304,13 +304,12 @@ impl NodeLauncher {
 
     fn start_thread(&self) {
         let mut running = self.running.lock();
-        if let Some(previous) = running.take().and_then(OfProcess::into_inner) {
-            if !previous.thread.is_finished() {
-                // Started a moment ago and about to take the node mutex.
-                *running = Some(OfProcess::new(previous));
-                return;
-            }
-            let _ = previous.thread.join();
+        let running = running.own_without_drop();
+        if let Some(ended) = running.take_if(|previous| previous.thread.is_finished()) {
+            let _ = ended.thread.join();
+        } else if running.is_some() {
+            // Started a moment ago and about to take the node mutex.
+            return;
         }
         let Ok((channel, jobs)) = NodeQueue::new() else { return };
         let channel = Arc::new(channel);
@@ -319,7 +318,7 @@ impl NodeLauncher {
         // A thread inherits the mask: PHP's signals must be PHP's.
         let spawned = with_signals_blocked(|| builder.spawn(move || kv_node::run(start)));
         if let Ok(thread) = spawned {
-            *running = Some(OfProcess::new(Running { channel, thread }));
+            *running = Some(Running { channel, thread });
         }
     }
 
@@ -371,7 +370,7 @@ impl NodeLauncher {
 
     /// Stops the node gracefully, if it runs in this process.
     pub(crate) fn stop(&self) {
-        let Some(running) = self.running.lock().take().and_then(OfProcess::into_inner) else { return };
+        let Some(running) = self.running.lock().own_without_drop().take() else { return };
         let timeout = Duration::from_millis(self.config.leave_timeout_ms);
         let mut deadline =
             Instant::now() + timeout + if self.snapshots.is_some() { WRITE_TIMEOUT } else { LEAVE_SLACK };

@@ -22,9 +22,9 @@ use kv_store::error::NoReply::{NotApplied, Unknown};
 use kv_store::error::{CallResult, Cause};
 use kv_store::record::RequestId;
 use kv_store::segment::calls::CellGuard;
-use kv_store::segment::stdio;
-use kv_store::segment::table::{MemberCell, Table};
+use kv_store::segment::table::MemberCell;
 use kv_store::segment::witness::Witnesses;
+use kv_store::segment::{Segment, stdio};
 use kv_store::store::Op;
 
 use super::deadline::Deadline;
@@ -45,10 +45,11 @@ const CONNECT_PART: u32 = 4;
 const BUFFERED_MAX: u64 = 8;
 
 thread_local! {
-    static LINKS: RefCell<Option<OfProcess<DirectLinks>>> = const { RefCell::new(None) };
+    static LINKS: RefCell<OfProcess<DirectLinks>> = RefCell::default();
 }
 
 /// The links of one thread.
+#[derive(Default)]
 struct DirectLinks {
     /// The segment whose table numbers the lines.
     origin: u64,
@@ -245,8 +246,7 @@ impl SegmentAccess {
         // A script without `ephpm_kv.bind` lacks the settings that an owner checks.
         self.launcher.as_ref()?;
         // A thread that is being torn down has no connections any more.
-        let (origin, table) = (self.segment.origin(), self.segment.table());
-        LINKS.try_with(|links| DirectLinks::link(&mut links.borrow_mut(), origin, index, table)).ok()
+        LINKS.try_with(|links| links.borrow_mut().own().link(&self.segment, index)).ok()
     }
 
     /// Sends an increment or a hit, together with those of other threads.
@@ -351,26 +351,22 @@ pub(crate) fn run_blocking<T>(steps: impl Future<Output = T>) -> T {
 }
 
 impl DirectLinks {
-    /// The link to the member at `index`. Drops links of another segment or process, and links to nodes that have
-    /// ended.
-    fn link(links: &mut Option<OfProcess<Self>>, origin: u64, index: u16, table: &Table) -> Rc<DirectLink> {
-        let usable = links.as_ref().and_then(OfProcess::get).is_some_and(|links| links.origin == origin);
-        if !usable {
-            // In a child this closes the child's ends, and takes nothing from the parent.
-            *links = None;
+    /// The link to the member at `index`. Drops links of another segment, and links to nodes that have ended.
+    fn link(&mut self, segment: &Segment, index: u16) -> Rc<DirectLink> {
+        let Self { origin, links } = self;
+        if *origin != segment.origin() {
+            *origin = segment.origin();
+            links.clear();
         }
-        let links = links.get_or_insert_with(|| OfProcess::new(Self { origin, links: Vec::new() }));
-        let Some(Self { links, .. }) = links.get_mut() else { unreachable!("made by this process") };
+        let members = &segment.table().members;
         let index = usize::from(index);
         if links.len() <= index {
             links.resize_with(index + 1, Rc::default);
         }
-        if !links[index].leads_to(&table.members[index]) {
-            for (link, member) in links.iter_mut().zip(&table.members).filter(|(link, member)| !link.leads_to(member)) {
-                *link = Rc::new(DirectLink {
-                    generation: member.generation.load(Ordering::Acquire),
-                    ..DirectLink::default()
-                });
+        if !links[index].leads_to(&members[index]) {
+            for (link, member) in links.iter_mut().zip(members).filter(|(link, member)| !link.leads_to(member)) {
+                let generation = member.generation.load(Ordering::Acquire);
+                *link = Rc::new(DirectLink { generation, state: RefCell::default() });
             }
         }
         links[index].clone()

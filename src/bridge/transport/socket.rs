@@ -22,7 +22,7 @@ use kv_store::segment::Segment;
 use crate::bridge::lifecycle::fork::OfProcess;
 
 thread_local! {
-    static CONNECTION: RefCell<Option<OfProcess<NodeConnection>>> = const { RefCell::new(None) };
+    static CONNECTION: RefCell<OfProcess<Option<NodeConnection>>> = RefCell::default();
 }
 
 struct NodeConnection {
@@ -99,8 +99,19 @@ impl NodeSocket {
     }
 
     fn with_connection<T>(&self, patience: impl Patience, ask: impl FnOnce(&mut Blocking) -> T) -> Option<T> {
+        let asked = CONNECTION.try_with(|held| {
+            let mut held = held.try_borrow_mut().ok()?;
+            let connection = held.own();
+            let origin = self.hello.origin;
+            let node_pid = self.segment.table().node_pid.load(Ordering::Acquire);
+            connection.take_if(|it| it.origin != origin || it.node_pid != node_pid || it.blocking.is_lost());
+            if connection.is_none() && node_pid != 0 {
+                *connection = Some(NodeConnection { origin, node_pid, blocking: self.connect(node_pid, patience)? });
+            }
+            Some(ask(&mut connection.as_mut()?.blocking))
+        });
         // A thread that is being torn down has no connection any more: it counts for itself.
-        CONNECTION.try_with(|held| self.connected(&mut *held.try_borrow_mut().ok()?, patience).map(ask)).ok()?
+        asked.ok()?
     }
 
     /// A missing node refuses at once. A busy one gets the call's whole timeout, which may grow meanwhile.
@@ -114,25 +125,5 @@ impl NodeSocket {
             }
         }
         None
-    }
-
-    fn connected<'c>(
-        &self,
-        connection: &'c mut Option<OfProcess<NodeConnection>>,
-        patience: impl Patience,
-    ) -> Option<&'c mut Blocking> {
-        let (origin, node_pid) = (self.hello.origin, self.segment.table().node_pid.load(Ordering::Acquire));
-        let leads_there = |held: &NodeConnection| (held.origin, held.node_pid) == (origin, node_pid);
-        let usable = connection.as_ref().and_then(OfProcess::get);
-        if !usable.is_some_and(|held| leads_there(held) && !held.blocking.is_lost()) {
-            // In a child this closes the child's end of the parent's connection, and takes nothing from the parent.
-            *connection = None;
-            if node_pid == 0 {
-                return None;
-            }
-            let blocking = self.connect(node_pid, patience)?;
-            *connection = Some(OfProcess::new(NodeConnection { origin, node_pid, blocking }));
-        }
-        connection.as_mut().and_then(OfProcess::get_mut).map(|held| &mut held.blocking)
     }
 }
