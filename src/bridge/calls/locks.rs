@@ -13,7 +13,7 @@ use kv_node::inspect::{Answer, Query};
 use kv_store::clock::Clock;
 use kv_store::error::Refusal;
 use kv_store::kind::Kind;
-use kv_store::metrics::{Dropped, OpKind, Path};
+use kv_store::metrics::Dropped;
 use kv_store::placement;
 use kv_store::record::{Key, KeyBuf};
 use kv_store::segment::holder::Holder;
@@ -177,9 +177,7 @@ impl Host {
         let may_leave = access.clustered && tag.is_none_or(|tag| list.tags().any(|listed| listed == tag));
         match access.route(place.as_key()) {
             Route::Here(_, true) if may_leave && access.write_unconfirmed(place.as_key(), &call.op).is_ok() => {}
-            Route::Node if may_leave && access.post_directly(DirectCalls::new(vec![call.clone()])) => {
-                thread_stats::record(access.segment.metrics(), OpKind::Cas, Path::Remote);
-            }
+            Route::Node if may_leave && access.post_directly(DirectCalls::new(vec![call.clone()])) => {}
             _ => return self.unlock(key, token).map(drop),
         }
         held_locks::release(place.as_key());

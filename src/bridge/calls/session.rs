@@ -7,12 +7,10 @@ use kv_net::wire::message::{DirectCalls, Reply, Request};
 use kv_node::session::{Session, SessionHost, busy_owner, newer_version};
 use kv_store::config::Config;
 use kv_store::error::{Refusal, SessionRefusal};
-use kv_store::metrics::Path;
 use kv_store::record::{Body, Incarnation, Key, KeyBuf, State};
 use kv_store::segment::holder::Holder;
 use kv_store::store::{Store, Value};
 
-use super::thread_stats;
 use crate::bridge::Read;
 use crate::bridge::host::{Host, SegmentAccess};
 use crate::bridge::transport::direct::run_blocking;
@@ -139,12 +137,7 @@ impl SessionHost for BlockingCalls<'_> {
     }
 
     fn post_directly(&self, direct: DirectCalls) -> bool {
-        let kind = direct.calls[0].op.kind();
-        let is_posted = self.access.post_directly(direct);
-        if is_posted {
-            thread_stats::record(self.access.segment.metrics(), kind, Path::Remote);
-        }
-        is_posted
+        self.access.post_directly(direct)
     }
 
     async fn get_state(&self, key: Key<'_>) -> Result<Option<State>, Refusal> {

@@ -9,8 +9,9 @@ use crossbeam_channel::RecvTimeoutError;
 use kv_net::dataplane::Patience;
 use kv_node::Job;
 use kv_store::error::NoReply::{NotApplied, Unknown};
-use kv_store::error::{CallResult, Cause, SetupError};
+use kv_store::error::{CallResult, Cause};
 use kv_store::record::RequestId;
+use rustix::event::{EventfdFlags, eventfd};
 
 /// The capacity of the queue.
 const JOBS_MAX: usize = 1_024;
@@ -24,11 +25,9 @@ pub(crate) struct NodeQueue {
 }
 
 impl NodeQueue {
-    /// A queue and its node side.
-    pub(crate) fn new() -> Result<(Self, Receiver<Job>), SetupError> {
-        let wake_fd =
-            rustix::event::eventfd(0, rustix::event::EventfdFlags::CLOEXEC | rustix::event::EventfdFlags::NONBLOCK)
-                .map_err(|error| SetupError::new("eventfd", error))?;
+    /// A queue and its node side. Error: the process gets no further descriptor.
+    pub(crate) fn new() -> rustix::io::Result<(Self, Receiver<Job>)> {
+        let wake_fd = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?;
         let (jobs, receiver) = sync_channel(JOBS_MAX);
         Ok((Self { jobs, wake_fd }, receiver))
     }

@@ -11,7 +11,6 @@ use kv_net::wire::{decode_frame, decode_request, decode_response, encode_request
 use kv_node::caller::{Group, keep_answer, note_reply, part_of};
 use kv_node::direct::within;
 use kv_store::error::NoReply::{NotApplied, Unknown};
-use kv_store::error::{CallResult, Cause};
 use kv_store::record::RequestId;
 use kv_store::segment::calls::{Calls, CellGuard, CellState, REQUEST_MAX, RESPONSE_MAX, Ticket};
 use kv_store::segment::stdio;
@@ -92,32 +91,40 @@ struct CombinedRequest {
     waiting: Vec<Ticket>,
 }
 
+/// Why an increment or a hit has no reply from its owner.
+pub(super) enum Failure {
+    /// The owner has not applied the call, and never will.
+    NotApplied,
+    /// The owner may have applied the request with this id.
+    Unknown(RequestId),
+}
+
 impl SegmentAccess {
     /// Has the owner at the other end of `connection` decide `call`. Another thread may ask for this one, or this one for
-    /// others. If the result is unknown, `sent` gets the request's id.
-    pub(crate) fn ask_together(
+    /// others.
+    pub(super) fn ask_together(
         &self,
         caller: Option<&CellGuard<'_>>,
         connection: &mut OwnerConnection,
         call: &Call,
-        sent: &mut Option<RequestId>,
         until: Deadline<'_>,
-    ) -> CallResult<Reply> {
+    ) -> Result<Reply, Failure> {
         let calls = self.segment.calls();
-        let Some(caller) = caller else { return self.ask_alone(connection, call, sent, until) };
+        let Some(caller) = caller else { return self.ask_alone(connection, call, until) };
         connection.cell = caller.cell();
         let is_crowd = calls.asking() as usize > processors().max(FEW_CALLERS)
             && caller.join_callers_of(connection.owner.origin) >= CROWD_MIN;
         let is_busy = self.segment.annex().delays.is_busy();
         if !(is_crowd && !is_busy && calls.may_spin(self.store.now_ms())) {
-            return self.ask_alone(connection, call, sent, until);
+            return self.ask_alone(connection, call, until);
         }
         let mut request = BytesMut::with_capacity(REQUEST_MAX);
         encode_request(0, &Request::Call(call.clone()), &mut request);
         if request.len() > REQUEST_MAX {
-            return self.ask_alone(connection, call, sent, until);
+            return self.ask_alone(connection, call, until);
         }
-        let (begun, now_ms) = (Instant::now(), self.store.now_ms());
+        let begun = Instant::now();
+        let now_ms = self.store.now_ms();
         let mut spinner = Spinner { spinning: true, yields: 0, late: false, now: begun };
         let left_ms = until.deadline().saturating_duration_since(begun).as_millis() as u64;
         caller.ask(connection.owner.origin, now_ms + left_ms, &request);
@@ -136,26 +143,20 @@ impl SegmentAccess {
         if spinner.late {
             calls.suspend_spinning(self.store.now_ms());
         }
-        let response = if progress == CellState::Answered { caller.response() } else { None };
-        match (progress, response) {
-            (CellState::Waiting | CellState::Taken, _) => Err(NotApplied(Cause::TimedOut)),
-            (_, Some(response)) => self.read_reply(&response).ok_or(NotApplied(Cause::Rejected)),
-            (_, None) => {
-                let (stream, id) = caller.name();
-                *sent = Some(RequestId { stream, id });
-                Err(Unknown(Cause::TimedOut))
-            }
+        if matches!(progress, CellState::Waiting | CellState::Taken) {
+            Err(Failure::NotApplied)
+        } else if progress == CellState::Answered
+            && let Some(response) = caller.response()
+        {
+            self.read_reply(&response).ok_or(Failure::NotApplied)
+        } else {
+            let (stream, id) = caller.name();
+            Err(Failure::Unknown(RequestId { stream, id }))
         }
     }
 
     /// Like [`Self::ask_together`], in a message of its own.
-    fn ask_alone(
-        &self,
-        connection: &mut OwnerConnection,
-        call: &Call,
-        sent: &mut Option<RequestId>,
-        until: Deadline<'_>,
-    ) -> CallResult<Reply> {
+    fn ask_alone(&self, connection: &mut OwnerConnection, call: &Call, until: Deadline<'_>) -> Result<Reply, Failure> {
         let blocking = &mut connection.blocking;
         let request = RequestId { stream: blocking.stream(), id: blocking.id_last() + 1 };
         blocking.stamp_next();
@@ -169,14 +170,13 @@ impl SegmentAccess {
             Ok(Response::Voided) => {
                 // A busy owner refuses the call as late, and the node needs time to send it again.
                 until.note_late(blocking.latency());
-                Err(NotApplied(Cause::Rejected))
+                Err(Failure::NotApplied)
             }
-            Ok(_) => Err(NotApplied(Cause::Rejected)),
+            Ok(_) => Err(Failure::NotApplied),
             Err(no_reply) => {
-                *sent = matches!(no_reply, Unknown(_)).then_some(request);
                 // The owner remembers the result only if no more requests follow.
                 blocking.give_up();
-                Err(no_reply)
+                Err(if let Unknown(_) = no_reply { Failure::Unknown(request) } else { Failure::NotApplied })
             }
         }
     }

@@ -10,14 +10,13 @@ use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
-use kv_net::dataplane::Limits;
 use kv_net::dataplane::client_blocking::{Blocking, ConnectError, RemoteNode};
 use kv_net::dataplane::descriptors::DirectPermit;
 use kv_net::wire::hello::LocalHello;
 use kv_net::wire::message::{Call, DirectCalls, Reply, Request, Response};
 use kv_node::caller::{direct_owner, estimate, keep_answer, note_reply, with_known_amounts};
 use kv_node::direct::{self, Callee, Detour, Exchanged, Links, PART_FOR_OTHERS, PART_FOR_WITNESS, Target};
-use kv_node::{seals_of, settings_of};
+use kv_node::seals_of;
 use kv_store::error::NoReply::{NotApplied, Unknown};
 use kv_store::error::{CallResult, Cause};
 use kv_store::record::RequestId;
@@ -27,6 +26,7 @@ use kv_store::segment::witness::Witnesses;
 use kv_store::segment::{Segment, stdio};
 use kv_store::store::Op;
 
+use super::combine::Failure;
 use super::deadline::Deadline;
 use crate::bridge::host::SegmentAccess;
 use crate::bridge::lifecycle::fork::{OfProcess, pid};
@@ -75,11 +75,11 @@ struct LinkState {
 }
 
 /// To one owner.
-pub(crate) struct OwnerConnection {
-    pub(crate) blocking: Blocking,
-    pub(crate) owner: Callee,
+pub(super) struct OwnerConnection {
+    pub(super) blocking: Blocking,
+    pub(super) owner: Callee,
     /// The thread's last cell, which is probably still free.
-    pub(crate) cell: usize,
+    pub(super) cell: usize,
     permit: DirectPermit,
 }
 
@@ -90,14 +90,21 @@ struct CallLinks<'a> {
     blocking: &'a mut Blocking,
     first: &'a Callee,
     deadline: Deadline<'a>,
+    /// The message has left already. Its calls are independent, so they make no further request.
+    is_posted: bool,
 }
 
 impl Links for CallLinks<'_> {
     async fn ask(&mut self, index: u16, request: Request) -> Exchanged {
-        let response = if index == self.first.index {
-            self.access.exchange(self.blocking, self.first, &request, self.deadline.for_node())
+        let Self { access, first, deadline, .. } = *self;
+        let response = if self.is_posted {
+            let response = self.blocking.response(deadline.for_node());
+            access.note_response(self.blocking, first, &request, &response);
+            response
+        } else if index == first.index {
+            access.exchange(self.blocking, first, &request, deadline.for_node())
         } else {
-            self.access.ask_another(index, &request, self.deadline)
+            access.ask_another(index, &request, deadline)
         };
         (RequestId { stream: self.blocking.stream(), id: self.blocking.id_last() }, response)
     }
@@ -153,7 +160,7 @@ impl SegmentAccess {
         let has_several_keys = direct.calls.len() > 1 && direct.are_independent();
         let asked = self.with_connection(index, has_several_keys, deadline, |connection, _| {
             let OwnerConnection { blocking, owner, .. } = connection;
-            let links = CallLinks { access: self, blocking, first: owner, deadline };
+            let links = CallLinks { access: self, blocking, first: owner, deadline, is_posted: false };
             let within_ms = until.left().as_millis() as u32;
             let direct = DirectCalls { within_ms, ..direct };
             Some(match target {
@@ -257,16 +264,19 @@ impl SegmentAccess {
         call: &Call,
         deadline: Deadline<'_>,
     ) -> Option<Reply> {
-        let (sent_ms, mut sent) = (self.store.clock().since_boot_ms(), None);
-        let result = self.ask_together(cell, connection, call, &mut sent, deadline.for_node());
-        if let Some(request) = sent {
-            direct::leave_unanswered(&self.store, &connection.owner, call, request, sent_ms, None);
-            return Some(estimate(&self.store, call));
+        let sent_ms = self.store.clock().since_boot_ms();
+        match self.ask_together(cell, connection, call, deadline.for_node()) {
+            Ok(reply) => {
+                self.segment.table().member(connection.owner.index).note_answer();
+                keep_answer(&self.store, call, &reply);
+                Some(with_known_amounts(&self.store, call, reply))
+            }
+            Err(Failure::NotApplied) => None,
+            Err(Failure::Unknown(request)) => {
+                direct::leave_unanswered(&self.store, &connection.owner, call, request, sent_ms, None);
+                Some(estimate(&self.store, call))
+            }
         }
-        let reply = result.ok()?;
-        self.segment.table().member(connection.owner.index).note_answer();
-        keep_answer(&self.store, call, &reply);
-        Some(with_known_amounts(&self.store, call, reply))
     }
 
     /// The thread's connection to the member at `index`; connects if that is due. `None`: the call must go through the node.
@@ -324,17 +334,13 @@ impl SegmentAccess {
             key: seals.and_then(|seals| seals.now().channel.first().cloned()),
         };
         let hello = LocalHello {
-            cluster_id: self.config.cluster_id.clone(),
             node_id: table.member(table.self_index()?).node_id.get(),
-            generation: 0,
-            origin: self.segment.origin(),
-            address: None,
-            client: true,
-            settings: settings_of(&self.config),
+            // The token proves the segment to this host's node, and must not leave the host.
             token: [0; 16],
+            ..self.socket.hello.clone()
         };
         let _stdio = stdio::reserve();
-        let connected = Blocking::connect_remote(&far, &hello, Limits::new(self.config.value_max).frame_max, timeout);
+        let connected = Blocking::connect_remote(&far, &hello, self.socket.frame_max, timeout);
         Some(connected.map(|(blocking, peer)| {
             let owner = Callee { index, node_id: peer.node_id, origin: peer.origin, generation: peer.generation };
             OwnerConnection { blocking, owner, cell: pid() as usize, permit }

@@ -35,8 +35,9 @@ struct NodeConnection {
 pub(crate) struct NodeSocket {
     segment: Arc<Segment>,
     address: UnixAddr,
-    hello: LocalHello,
-    frame_max: usize,
+    pub(super) hello: LocalHello,
+    /// The longest frame of any connection of this process, in bytes.
+    pub(super) frame_max: usize,
 }
 
 impl NodeSocket {

@@ -5,11 +5,11 @@ use std::rc::Rc;
 use kv_net::dataplane::Patience;
 use kv_net::dataplane::client_blocking::Blocking;
 use kv_net::wire::message::{DirectCalls, Reply, Request};
-use kv_node::direct::{self, Callee, Exchanged, Links, Target};
-use kv_store::record::RequestId;
-use kv_store::segment::witness::Witnesses;
+use kv_node::direct::{self, Target};
+use kv_store::metrics::Path;
 
-use super::{Deadline, DirectLink, OwnerConnection, run_blocking};
+use super::{CallLinks, Deadline, DirectLink, OwnerConnection, run_blocking};
+use crate::bridge::calls::thread_stats;
 use crate::bridge::host::SegmentAccess;
 use crate::bridge::lifecycle::fork::pid;
 
@@ -24,32 +24,15 @@ struct Posted<'a> {
     connection: OwnerConnection,
 }
 
-/// The links of independent calls that have left already. Those make one request, and have no witnesses.
-struct Awaiting<'a> {
-    access: &'a SegmentAccess,
-    blocking: &'a mut Blocking,
-    owner: &'a Callee,
-    deadline: Deadline<'a>,
-}
-
-impl Links for Awaiting<'_> {
-    async fn ask(&mut self, _: u16, request: Request) -> Exchanged {
-        let response = self.blocking.response(self.deadline.for_node());
-        self.access.note_response(self.blocking, self.owner, &request, &response);
-        (RequestId { stream: self.blocking.stream(), id: self.blocking.id_last() }, response)
-    }
-
-    async fn ask_witnesses(&mut self, _: Witnesses, _: Request) -> bool {
-        false
-    }
-}
-
 impl SegmentAccess {
-    /// Sends `direct` to its owner, and does not wait. Returns whether it has left.
+    /// Sends `direct` to its owner, and does not wait. Returns whether it has left, and then counts its first call.
     pub(crate) fn post_directly(&self, direct: DirectCalls) -> bool {
         let Some(Target::Owner(index)) = direct::target(&self.store, &direct) else { return false };
+        let kind = direct.calls[0].op.kind();
         let deadline = self.deadline();
-        self.with_connection(index, false, deadline, |connection, _| connection.post(direct, deadline)).is_some()
+        self.with_connection(index, false, deadline, |connection, _| connection.post(direct, deadline))
+            .inspect(|()| thread_stats::record(self.segment.metrics(), kind, Path::Remote))
+            .is_some()
     }
 
     /// Sends `messages` of independent calls to the owners with these indices, all at once. `answered` gets the position, the
@@ -80,8 +63,8 @@ impl SegmentAccess {
             let next = Blocking::first_readable(connections, oldest.deadline.for_node().deadline()).unwrap_or(0);
             let Posted { at, direct, deadline, link, mut connection } = posted.remove(next);
             let OwnerConnection { blocking, owner, .. } = &mut connection;
-            let awaiting = Awaiting { access: self, blocking, owner, deadline };
-            let replies = run_blocking(direct::ask(&self.store, owner, direct, awaiting));
+            let links = CallLinks { access: self, blocking, first: owner, deadline, is_posted: true };
+            let replies = run_blocking(direct::ask(&self.store, owner, direct, links));
             link.take_back(connection, true);
             if let Ok(replies) = replies {
                 answered(at, replies, deadline);
