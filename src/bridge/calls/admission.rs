@@ -388,10 +388,15 @@ impl Admission<'_> {
 
     fn take_place(&self, key: Key<'_>, holders: u32) -> Result<Option<Bytes>, Refusal> {
         let host = self.rules.host;
+        let ttl_ms = Some(self.settings.concurrency_ttl_ms);
         let attempt = || {
             // With this name the place ends with the process, and the request's end releases it only once.
-            let (holder, ttl_ms) = (host.lock_token(), Some(self.settings.concurrency_ttl_ms));
-            host.try_lock(key, &LockRequest { ttl_ms, wait: Duration::ZERO, holders, holder: Some(holder.as_bytes()) })
+            let holder = host.lock_token();
+            host.try_lock(
+                0,
+                key,
+                &LockRequest { ttl_ms, wait: Duration::ZERO, holders, holder: Some(holder.as_bytes()) },
+            )
         };
         match attempt()? {
             None if (0..holders).any(|place| self.free_if_host_is_gone(key.place(place).as_key())) => attempt(),

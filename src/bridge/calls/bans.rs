@@ -83,8 +83,9 @@ impl Host {
     pub(crate) fn add_to_index(&self, key: Key<'_>, target: Option<&Target>, ttl_ms: u64) -> Result<(), Refusal> {
         let access = self.access()?;
         self.repeat_until_swapped(|| {
-            let state = access.state(key, Read::FRESH_VALUE)?.filter(|state| !state.is_tombstone());
-            let (old, left_ms) = (state.as_ref().and_then(text_of), state.and_then(|it| it.ttl_ms).unwrap_or(0));
+            let state = access.live_state(key, Read::FRESH_VALUE)?;
+            let old = state.as_ref().and_then(text_of);
+            let left_ms = state.and_then(|it| it.ttl_ms).unwrap_or(0);
             let index = old.as_deref().and_then(Index::decode).unwrap_or_default();
             let new = target.map_or(index, |target| index.with(target));
             if new == index && left_ms >= ttl_ms + INDEX_SPARE_MS / 2 {
@@ -201,9 +202,7 @@ impl SegmentAccess {
 
     /// Reads at the owner, and leaves the script's degraded flag as it is.
     fn fetch(&self, key: Key<'_>) -> Option<State> {
-        let (was_degraded, state) = (thread_stats::degraded(), self.state(key, Read::VALUE));
-        thread_stats::set_degraded(was_degraded);
-        state.ok()?.filter(|state| !state.is_tombstone())
+        thread_stats::unnoticed(|| self.live_state(key, Read::VALUE)).ok()?
     }
 
     pub(crate) fn ban_left_ms(&self, key: Key<'_>) -> Option<u64> {

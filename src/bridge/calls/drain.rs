@@ -325,7 +325,7 @@ impl Host {
     fn has_ended(&self, counter: Key<'_>) -> Result<bool, Refusal> {
         let access = self.access()?;
         for key in [counter, counter.ledger().as_key()] {
-            if access.state(key, Read::FRESH_STATE)?.is_some_and(|state| !state.is_tombstone()) || self.degraded() {
+            if access.live_state(key, Read::FRESH_STATE)?.is_some() || self.degraded() {
                 return Ok(false);
             }
         }

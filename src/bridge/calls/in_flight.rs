@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use kv_request_limits::Variables;
 use kv_request_limits::statuses::{Response, Statuses, has_credentials, has_input, hash_of_request};
+use kv_store::error::Refusal;
 use kv_store::outcomes::CallOutcome;
 use kv_store::ratelimit::{Decision, Hit, LIMIT_MAX, Policy, Rule};
 use kv_store::record::{Key, KeyBuf, Limited};
@@ -133,18 +134,11 @@ impl Host {
             let counts_any = request.hits.iter().any(|(_, statuses)| counts(statuses));
             self.count(if counts_any { CallOutcome::StatusCounted } else { CallOutcome::StatusRefunded });
             for (CountedHit { key, rule, .. }, _) in request.hits.extract_if(.., |(_, statuses)| counts(statuses)) {
-                let count = |key: KeyBuf, rule| {
-                    _ = self
-                        .access()
-                        .and_then(|access| access.limit(key.as_key(), &rule, Hit { cost: 1, counts: true }));
-                };
                 // If this fails, the client is refused all the same, and is only banned later.
-                count(answered_key(key.as_key()), rule.plain());
+                _ = self.add_hits(&answered_key(key.as_key()), &rule.plain(), 1);
                 if is_asked {
-                    count(
-                        challenged_key(key.as_key(), request.hash),
-                        Rule { limit: LIMIT_MAX, policy: Policy::Fixed, ..rule },
-                    );
+                    let unlimited = Rule { limit: LIMIT_MAX, policy: Policy::Fixed, ..rule };
+                    _ = self.add_hits(&challenged_key(key.as_key(), request.hash), &unlimited, 1);
                 }
             }
         }
@@ -180,10 +174,15 @@ impl Host {
         }
     }
 
+    /// Counts `cost` in a limit. The metrics show no decision for it.
+    fn add_hits(&self, key: &KeyBuf, rule: &Rule, cost: i64) -> Result<Decision, Refusal> {
+        self.access()?.limit(key.as_key(), rule, Hit { cost, counts: true })
+    }
+
     /// If the refund fails, the hit stays counted.
     fn refund(&self, CountedHit { key, rule, until }: &CountedHit) {
         if Instant::now() < *until {
-            _ = self.access().and_then(|access| access.limit(key.as_key(), rule, Hit { cost: -1, counts: true }));
+            _ = self.add_hits(key, rule, -1);
         }
     }
 
@@ -195,7 +194,7 @@ impl Host {
     }
 
     fn charge(&self, Limited { key, rule, hit }: &Limited, period_left_ms: Option<u64>) {
-        match self.access().and_then(|access| access.limit(key.as_key(), rule, *hit)) {
+        match self.add_hits(key, rule, hit.cost) {
             Ok(decision) => self.end_with_period(key.as_key(), period_left_ms.filter(|_| !self.degraded()), &decision),
             Err(_) => self.count(CallOutcome::TimeUncharged),
         }

@@ -6,6 +6,7 @@ use kv_node::caller::{Route, role_of_hit, spend_allowance};
 use kv_store::error::Refusal;
 use kv_store::metrics::OpKind;
 use kv_store::ratelimit::{Decision, Hit, Policy, Rule, all_or_none};
+use kv_store::reason::Reason;
 use kv_store::record::{Key, Limited};
 use kv_store::store::{Ask, Op, Outcome};
 
@@ -22,7 +23,10 @@ impl Host {
     /// Decides a hit by a rate limit and counts it, if it is allowed.
     pub fn limit(&self, key: Key<'_>, rule: &Rule, hit: Hit) -> Result<Decision, Refusal> {
         let access = self.access()?;
-        let decision = access.decide(key, rule, hit)?;
+        let decision = access.limit(key, rule, hit)?;
+        if hit.counts {
+            access.count_decision(key, rule, &decision);
+        }
         access.flag_inexact(rule, &decision);
         Ok(decision)
     }
@@ -49,27 +53,18 @@ impl Host {
     /// is denied.
     pub fn limit_all(&self, calls: &[Limited]) -> Result<(Vec<Decision>, bool), Refusal> {
         let access = self.access()?;
-        let slot = |call: &Limited| call.key.slot();
-        let (decisions, mut degraded) = match calls.first() {
-            None => return Ok((Vec::new(), false)),
-            Some(first) if calls.iter().all(|call| slot(call) == slot(first)) => {
-                let decisions = access.limit_slot(calls)?;
-                (decisions, self.degraded())
-            }
-            Some(_) => {
-                let hits: Vec<Hit> = calls.iter().map(|call| call.hit).collect();
-                let mut degraded = false;
-                let decisions = all_or_none(
-                    &hits,
-                    |index| calls[index].shares_key(calls),
-                    |index, hit| {
-                        let decision = access.limit(calls[index].key.as_key(), &calls[index].rule, hit);
-                        degraded |= self.degraded();
-                        decision
-                    },
-                )?;
-                (decisions, degraded)
-            }
+        let Some(first) = calls.first() else { return Ok((Vec::new(), false)) };
+        let mut degraded = false;
+        let decisions = if calls.iter().all(|call| call.key.slot() == first.key.slot()) {
+            access.limit_slot(calls).inspect(|_| degraded = self.degraded())?
+        } else {
+            let hits: Vec<Hit> = calls.iter().map(|call| call.hit).collect();
+            let decide = |index: usize, hit| {
+                let decision = access.limit(calls[index].key.as_key(), &calls[index].rule, hit);
+                degraded |= self.degraded();
+                decision
+            };
+            all_or_none(&hits, |index| calls[index].shares_key(calls), decide)?
         };
         for (call, decision) in calls.iter().zip(&decisions) {
             if call.hit.counts {
@@ -91,22 +86,12 @@ impl Host {
 }
 
 impl SegmentAccess {
-    /// Decides a hit, and counts the decision in the metrics.
-    #[inline]
-    fn decide(&self, key: Key<'_>, rule: &Rule, hit: Hit) -> Result<Decision, Refusal> {
-        let decision = self.limit(key, rule, hit)?;
-        if hit.counts {
-            self.count_decision(key, rule, &decision);
-        }
-        Ok(decision)
-    }
-
     /// Flags an allowed hit as degraded if an eviction may have taken earlier hits of its window. Returns whether it did.
     #[inline]
     fn flag_inexact(&self, rule: &Rule, decision: &Decision) -> bool {
         let is_inexact = self.store.has_evicted_limit_within(rule.window_ms) && decision.allowed;
         if is_inexact {
-            self.flag_memory_full();
+            self.flag(Reason::MemoryFull);
         }
         is_inexact
     }
@@ -122,9 +107,7 @@ impl SegmentAccess {
         let known = match self.route(key) {
             Route::Here(role, true) => self.store.limit(key, rule, peek, role).ok(),
             Route::Here(_, false) => None,
-            Route::Node => self.decide_for_owner(key, rule, peek).ok().filter(|it| !it.allowed).inspect(|_| {
-                self.segment.metrics().local_rejections.fetch_add(1, Ordering::Relaxed);
-            }),
+            Route::Node => self.decide_for_owner(key, rule, peek).ok(),
         };
         known.filter(|decision| !decision.allowed)
     }
@@ -146,30 +129,28 @@ impl SegmentAccess {
                 if decision == Err(Refusal::Reserved) {
                     return self.ask_limit(key, rule, hit, None);
                 }
-                self.record(Some(key), OpKind::Limit, holds_lease && self.still_holds_lease(key, role));
+                self.record_write(key, OpKind::Limit, role, holds_lease);
                 decision
             }
-            Route::Node => match self.decide_for_owner(key, rule, hit) {
-                Ok(decision) => {
-                    self.record(Some(key), OpKind::Limit, true);
-                    if !decision.allowed {
-                        self.segment.metrics().local_rejections.fetch_add(1, Ordering::Relaxed);
-                    }
-                    Ok(decision)
-                }
-                Err(ask) => self.ask_limit(key, rule, hit, ask),
-            },
+            Route::Node => self
+                .decide_for_owner(key, rule, hit)
+                .inspect(|_| self.record(Some(key), OpKind::Limit, true))
+                .or_else(|ask| self.ask_limit(key, rule, hit, ask)),
         }
     }
 
     /// Decides a hit on another host's key without a call. `Err`: the owner must be asked; with `Some`, its no may be cached.
     #[inline]
     fn decide_for_owner(&self, key: Key<'_>, rule: &Rule, hit: Hit) -> Result<Decision, Option<Ask>> {
-        match rule.policy {
+        let decision = match rule.policy {
             // A cached denial could outlast a refund.
-            Policy::Allowance => spend_allowance(&self.store, &self.config, key, rule, hit).ok_or(None),
-            _ => self.store.denied(key, rule, hit).map_err(Some),
+            Policy::Allowance => spend_allowance(&self.store, &self.config, key, rule, hit).ok_or(None)?,
+            _ => self.store.denied(key, rule, hit).map_err(Some)?,
+        };
+        if !decision.allowed {
+            self.segment.metrics().local_rejections.fetch_add(1, Ordering::Relaxed);
         }
+        Ok(decision)
     }
 
     /// Decides hits on keys of one slot.
@@ -178,7 +159,7 @@ impl SegmentAccess {
         if let Route::Here(role, holds_lease) = self.route(key) {
             let decisions = self.store.limit_all(calls, |rule| role_of_hit(rule, role, holds_lease));
             if decisions != Err(Refusal::Reserved) {
-                self.record(Some(key), OpKind::Limit, holds_lease && self.still_holds_lease(key, role));
+                self.record_write(key, OpKind::Limit, role, holds_lease);
                 return decisions;
             }
         }

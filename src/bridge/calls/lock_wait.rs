@@ -121,7 +121,7 @@ impl Wait<'_> {
                 with_last_use(self.key, |last, _| last.unwanted_at_ms = now_ms());
             }
         }
-        self.host.try_lock_leaving(self.yields().into(), self.key, self.request)
+        self.host.try_lock(self.yields().into(), self.key, self.request)
     }
 
     /// A turn that cannot be read is ignored: it orders the holders, and does not limit them.
@@ -153,11 +153,8 @@ impl Wait<'_> {
 
     /// Whether the turn was replaced; `None`: refused. It does not make the answer about the lock degraded.
     fn swap_turn(&self, expected: Option<Bytes>, new: Option<Bytes>) -> Option<bool> {
-        let was_degraded = self.host.degraded();
         let op = Op::Cas { expected, new, ttl_ms: Some(turn::TTL_MS), kind: Some(Kind::Lock) };
-        let is_swapped = self.host.call(self.turn_key.as_key(), op).into_bool().ok();
-        thread_stats::set_degraded(was_degraded);
-        is_swapped
+        thread_stats::unnoticed(|| self.host.call(self.turn_key.as_key(), op)).into_bool().ok()
     }
 
     /// The time until the first place expires in this host's copies; zero if they have room for this caller.

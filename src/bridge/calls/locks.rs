@@ -7,20 +7,19 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_net::wire::message::{Call, DirectCalls, Request};
-use kv_node::caller::{Route, leave_for_node};
+use kv_net::wire::message::DirectCalls;
+use kv_node::caller::{Route, release_of, watch_lock};
 use kv_node::inspect::{Answer, Query};
 use kv_store::clock::Clock;
 use kv_store::error::Refusal;
 use kv_store::kind::Kind;
-use kv_store::metrics::Dropped;
 use kv_store::placement;
 use kv_store::record::{Key, KeyBuf};
 use kv_store::segment::holder::Holder;
 use kv_store::segment::listed_locks::ListedLocks;
 use kv_store::segment::table::Owner;
 pub use kv_store::segment::widths::HOLDERS_MAX;
-use kv_store::store::{Op, Ttl, text_of};
+use kv_store::store::{Ttl, text_of};
 
 use super::values::Read;
 use super::{held_locks, thread_stats};
@@ -81,19 +80,15 @@ fn expiry(ttl_ms: Option<u64>) -> u64 {
 }
 
 impl Host {
-    /// Like [`Self::lock`], but it does not wait, knows no waiters, and is not counted.
-    pub(crate) fn try_lock(&self, key: Key<'_>, request: &LockRequest<'_>) -> Result<Option<Bytes>, Refusal> {
-        self.try_lock_leaving(0, key, request)
-    }
-
-    /// Like [`Self::try_lock`], and leaves `reserved` places free for waiters.
-    pub(super) fn try_lock_leaving(
+    /// Like [`Self::lock`], but it does not wait, and is not counted. It leaves `reserved` places free for waiters.
+    pub(super) fn try_lock(
         &self,
         reserved: u32,
         key: Key<'_>,
         request: &LockRequest<'_>,
     ) -> Result<Option<Bytes>, Refusal> {
-        let (access, limit) = (self.access()?, request.holders);
+        let access = self.access()?;
+        let limit = request.holders;
         if reserved >= limit {
             thread_stats::set_degraded(false);
             return Ok(None);
@@ -160,8 +155,7 @@ impl Host {
             self.note_release(key, token);
         } else if let Some(access) = self.current().ok().filter(|it| it.clustered && Holder::parse(token).is_some()) {
             held_locks::release(place.as_key());
-            let op = Op::Cas { expected: Some(Bytes::copy_from_slice(token)), new: None, ttl_ms: None, kind: None };
-            leave_for_node(&access.segment, &Request::Call(Call::new(place, op)), Dropped::LockWatch);
+            watch_lock(&access.segment, release_of(place, Bytes::copy_from_slice(token)));
         }
         released.inspect_err(|refusal| self.flag_undecided(*refusal))
     }
@@ -169,9 +163,10 @@ impl Host {
     /// Like [`Self::unlock`], but in a healthy cluster it waits for no other host. If the release is lost, the node
     /// repeats that of a process's token. A named holder's place then stays until its expiry.
     pub(super) fn unlock_async(&self, key: Key<'_>, token: &Bytes) -> Result<(), Refusal> {
-        let (access, place) = (self.access()?, key_of(key, token));
-        let op = Op::Cas { expected: Some(token.clone()), new: None, ttl_ms: None, kind: None };
-        let (call, list) = (Call::new(place.clone(), op), access.store.listed_locks());
+        let access = self.access()?;
+        let place = key_of(key, token);
+        let call = release_of(place.clone(), token.clone());
+        let list = access.store.listed_locks();
         let tag = Holder::parse(token).map(|_| ListedLocks::tag(&place, token));
         // The node must see the release of a lock that is no longer listed.
         let may_leave = access.clustered && tag.is_none_or(|tag| list.tags().any(|listed| listed == tag));
@@ -183,7 +178,7 @@ impl Host {
         held_locks::release(place.as_key());
         self.note_release(key, token);
         if tag.is_some_and(|tag| !list.mark_released(tag)) {
-            leave_for_node(&access.segment, &Request::Call(call), Dropped::LockWatch);
+            watch_lock(&access.segment, call);
         }
         access.segment.ring();
         Ok(())

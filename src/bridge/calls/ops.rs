@@ -2,6 +2,7 @@
 
 use std::cell::Cell;
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -24,24 +25,27 @@ use kv_store::record::{Body, Incarnation, Key, KeyBuf, KeyState, Stamp, State, T
 use kv_store::segment::bell::Ring;
 use kv_store::segment::holder::Holder;
 use kv_store::segment::table::NodeState;
-use kv_store::store::{Counted, Op, Outcome, Store, Ttl, Value, WriteRole, counter_value};
+use kv_store::store::{Counted, Op, Outcome, Ttl, Value, WriteRole, counter_value};
 
 use super::held_locks::Reads;
 use super::{held_locks, thread_stats};
 use crate::bridge::host::{Host, SegmentAccess};
-use crate::bridge::lifecycle::launcher::NodeLauncher;
+use crate::bridge::transport::channel::NodeQueue;
 use crate::bridge::transport::deadline::Deadline;
 
 thread_local! {
     static INCARNATION: Cell<Incarnation> = const { Cell::new(Incarnation { stamp: Stamp::NONE, origin: 0 }) };
 }
 
+/// The role of a host without a cluster.
+const SOLE_OWNER: WriteRole = WriteRole::Owner { term: Term::NONE };
+
 impl Host {
     /// Runs a write where its key's route leads. Increments, limits and reads have methods of their own.
     pub fn call(&self, key: Key<'_>, op: Op) -> Outcome {
         let outcome = self.access().and_then(|access| {
             if op.is_conditional() {
-                return Ok(access.conditional(key, op).0);
+                return Ok(access.conditional(key, &op).0);
             }
             access.write_unconfirmed(key, &op)
         });
@@ -125,7 +129,7 @@ impl Host {
         if value.len() > access.config.value_max as usize {
             return Err(Refusal::ValueTooLarge);
         }
-        let inline = |store: &Store, role| store.set_as(kind, key, value, ttl_ms, role);
+        let inline = |role| access.store.set_as(kind, key, value, ttl_ms, role);
         let op = || Op::Set { value: Bytes::copy_from_slice(value), ttl_ms, kind, over: None };
         access.write(key, OpKind::Set, inline, op, |reply, _| reply.outcome.into_bool().map(|_| ()))
     }
@@ -142,19 +146,18 @@ impl Host {
         if over.is_none() || value.len() > access.config.value_max as usize {
             return self.set(key, value, Some(ttl_ms)).map(|()| true);
         }
-        let op = || Op::Set { value: Bytes::copy_from_slice(value), ttl_ms: Some(ttl_ms), kind: None, over };
-        let inline = |store: &Store, role| store.execute(key, &op(), role).into_bool();
-        access.write(key, OpKind::Set, inline, op, |reply, _| reply.outcome.into_bool())
+        let op = Op::Set { value: Bytes::copy_from_slice(value), ttl_ms: Some(ttl_ms), kind: None, over };
+        access.write_unconfirmed(key, &op)?.into_bool()
     }
 
     /// Sets the value unless the key is there; whether it did. Without an owner: [`Refusal::NoOwner`], nothing changed.
     pub fn set_nx(&self, kind: Option<Kind>, key: Key<'_>, value: &[u8], ttl_ms: Option<u64>) -> Result<bool, Refusal> {
         let access = self.access()?;
-        let (outcome, is_first) =
-            access.conditional(key, Op::SetNx { value: Bytes::copy_from_slice(value), ttl_ms, kind });
+        let op = Op::SetNx { value: Bytes::copy_from_slice(value), ttl_ms, kind };
+        let (outcome, is_first) = access.conditional(key, &op);
         let is_set = outcome.into_bool()? || Holder::parse(value).is_some() && self.take_over(key, value, ttl_ms)?;
         if is_set {
-            access.note_hold(key, ttl_ms, || reads_after(kind, true, value, is_first));
+            access.note_hold(key, &op, is_first);
         }
         Ok(is_set)
     }
@@ -183,10 +186,10 @@ impl Host {
         let access = self.access()?;
         let copy = |bytes: Option<&[u8]>| bytes.map(Bytes::copy_from_slice);
         let op = Op::Cas { expected: copy(expected), new: copy(new), ttl_ms, kind };
-        let (outcome, is_first) = access.conditional(key, op.clone());
+        let (outcome, is_first) = access.conditional(key, &op);
         let is_swapped = outcome.into_bool()?;
         if is_swapped {
-            access.note_swap(key, &op, is_first);
+            access.note_hold(key, &op, is_first);
         }
         Ok(is_swapped)
     }
@@ -194,11 +197,12 @@ impl Host {
     /// Deletes the key; whether it was there.
     pub fn del(&self, key: Key<'_>) -> Result<bool, Refusal> {
         held_locks::release(key);
-        let inline = |store: &Store, role| store.del(key, role);
+        let access = self.access()?;
+        let inline = |role| access.store.del(key, role);
         let asked = |reply: Reply, was_there: Option<bool>| {
             reply.outcome.into_bool().map(|there| there || was_there == Some(true))
         };
-        self.access()?.write(key, OpKind::Del, inline, || Op::Del, asked)
+        access.write(key, OpKind::Del, inline, || Op::Del, asked)
     }
 
     /// Sets the deadline (`None` removes it); whether the key is there.
@@ -207,7 +211,7 @@ impl Host {
     }
 
     /// Hands the value to `f`, outside of every lock; `None`: no such key.
-    pub fn get<R>(&self, key: Key<'_>, f: impl FnOnce(Value<'_>) -> R) -> Result<Option<R>, Refusal> {
+    pub fn get<R>(&self, key: Key<'_>, f: impl Fn(Value<'_>) -> R) -> Result<Option<R>, Refusal> {
         self.read(key, false, f)
     }
 
@@ -216,26 +220,17 @@ impl Host {
     pub fn get_here<R>(
         &self,
         key: Key<'_>,
-        f: impl FnMut(Value<'_>) -> Option<R>,
+        f: impl FnOnce(Value<'_>) -> Option<R>,
     ) -> Result<Option<Option<R>>, Refusal> {
         self.access()?.read_here(key, false, f)
     }
 
     /// Like [`Self::get`]. A `fresh` read asks the owner although this host has a copy, as every read under a lock does.
     #[inline]
-    pub(crate) fn read<R>(
-        &self,
-        key: Key<'_>,
-        fresh: bool,
-        f: impl FnOnce(Value<'_>) -> R,
-    ) -> Result<Option<R>, Refusal> {
+    pub(crate) fn read<R>(&self, key: Key<'_>, fresh: bool, f: impl Fn(Value<'_>) -> R) -> Result<Option<R>, Refusal> {
         let access = self.access()?;
-        let mut f = Some(f);
-        let mut whole = |value: Value<'_>| match value {
-            Value::Placeholder(_) => None,
-            value => f.take().map(|f| f(value)),
-        };
-        if let Some(found) = access.read_here(key, fresh, &mut whole)? {
+        let whole = |value: Value<'_>| (!matches!(value, Value::Placeholder(_))).then(|| f(value));
+        if let Some(found) = access.read_here(key, fresh, whole)? {
             return Ok(found);
         }
         let reply = access.ask(key, Op::Get { bytes: true });
@@ -277,22 +272,16 @@ impl Host {
         let access = self.access()?;
         if !access.clustered && !access.is_orphan() {
             access.record(None, OpKind::Del, true);
-            return access
-                .store
-                .flush(namespace, &|_| true, WriteRole::Owner { term: Term::NONE })
-                .map(|_| !self.degraded());
+            return access.store.flush(namespace, &|_| true, SOLE_OWNER).map(|_| !self.degraded());
         }
-        let now = access.store.now_ms();
-        if !access.segment.table().holds_lease(now) {
-            access.ensure_node(now);
-        }
+        access.check_lease(access.store.now_ms());
         let deadline = Instant::now() + flush_timeout(&access.config, &access.store);
-        let flushed = match access.launcher.as_ref().map(NodeLauncher::channel) {
-            Some(Some(channel)) => {
+        let flushed = match access.channel() {
+            Some(channel) => {
                 let namespace = namespace.to_vec();
                 matches!(channel.ask(deadline, |done| Job::Flush { namespace, deadline, done }), Ok(true))
             }
-            Some(None) | None => {
+            None => {
                 let request = Request::Flush { namespace: Bytes::copy_from_slice(namespace) };
                 matches!(access.socket.ask(&request, deadline), Ok(Response::Done))
             }
@@ -335,14 +324,14 @@ impl SegmentAccess {
         // Most increments are for own keys. They read the slot before, and the slot and the clock after.
         let owner = match slot {
             Some(slot) => as_owner(table, slot),
-            None => (!self.is_orphan()).then_some(WriteRole::Owner { term: Term::NONE }),
+            None => (!self.is_orphan()).then_some(SOLE_OWNER),
         };
         let Some(role) = owner else {
             let route = slot.map_or(Route::Node, |slot| self.route_slot(slot));
             if may_buffer
                 && slot.is_some()
                 && route == Route::Node
-                && !self.holds_lock()
+                && !held_locks::any(|| self.store.now_ms())
                 && self.store.buffer(key, by, ttl_ms)
             {
                 self.record(Some(key), OpKind::Incr, true);
@@ -402,7 +391,7 @@ impl SegmentAccess {
         };
         follow_buffered(&self.store, key, OpKind::Incr);
         let done = self.store.incr_as(kind, key, by, ttl_ms, role);
-        self.record(Some(key), OpKind::Incr, holds_lease && self.still_holds_lease(key, role));
+        self.record_write(key, OpKind::Incr, role, holds_lease);
         let (value, is_limit) = self.counted(done)?;
         if is_limit {
             self.flag_counter_as_limit(kind, namespace, ttl_ms);
@@ -426,17 +415,12 @@ impl SegmentAccess {
     fn flag_counter_as_limit(&self, named: Option<Kind>, namespace: &[u8], ttl_ms: Option<u64>) {
         let wants_counter = named.is_none() && ttl_ms.is_some() && !Key { namespace, name: &[] }.is_limit();
         if wants_counter && !self.store.is_half_empty() {
-            self.flag_memory_full();
+            self.flag(Reason::MemoryFull);
         }
     }
 
-    /// Makes the last call degraded, because an eviction may have taken a part of its count.
-    pub(super) fn flag_memory_full(&self) {
-        self.flag(Reason::MemoryFull);
-    }
-
     /// Makes the last call degraded, although its owner has answered it.
-    fn flag(&self, reason: Reason) {
+    pub(super) fn flag(&self, reason: Reason) {
         if !thread_stats::set_degraded(true) {
             thread_stats::record_why(&self.segment, Why { reason, member: None });
         }
@@ -455,13 +439,15 @@ impl SegmentAccess {
 
     /// Whether this host holds the lease. Without a cluster it always does.
     pub(crate) fn holds_lease(&self) -> bool {
-        if !self.clustered {
-            return true;
-        }
-        let now = self.store.now_ms();
-        let holds_lease = self.segment.table().holds_lease(now);
+        !self.clustered || self.check_lease(self.store.now_ms())
+    }
+
+    /// Whether this host of a cluster holds the lease. If not, its node may be gone, and this starts one.
+    #[inline(always)]
+    fn check_lease(&self, now_ms: u64) -> bool {
+        let holds_lease = self.segment.table().holds_lease(now_ms);
         if !holds_lease {
-            self.ensure_node(now);
+            self.ensure_node(now_ms);
         }
         holds_lease
     }
@@ -472,7 +458,7 @@ impl SegmentAccess {
         &self,
         key: Key<'_>,
         fresh: bool,
-        f: impl FnMut(Value<'_>) -> Option<R>,
+        f: impl FnOnce(Value<'_>) -> Option<R>,
     ) -> Result<Option<Option<R>>, Refusal> {
         let ReadRoute::Here { holds_lease } = self.route_read(key) else { return Ok(None) };
         if self.must_ask_owner(key, fresh) {
@@ -496,47 +482,45 @@ impl SegmentAccess {
             return ReadRoute::Here { holds_lease: !self.is_orphan() };
         }
         let now = self.store.now_ms();
-        let table = self.segment.table();
-        if !table.holds_lease(now) {
-            self.ensure_node(now);
-        }
-        route_read(table, key.slot(), now)
+        self.check_lease(now);
+        route_read(self.segment.table(), key.slot(), now)
     }
 
-    /// Notes a lock or a marker that this thread has taken. A session's lock guards only the session, which has its own
-    /// rules. The locks of limits guard no data.
-    fn note_hold(&self, key: Key<'_>, ttl_ms: Option<u64>, reads: impl FnOnce() -> Option<Reads>) {
-        if self.clustered
-            && !key.is_session_lock()
-            && !key.is_limit()
-            && let Some(reads) = reads()
-        {
-            held_locks::take(key, reads, ttl_ms, self.store.now_ms());
+    /// Notes the lock or the marker that the successful `op` has taken or released. `is_first`: the key is now a
+    /// [first marker](State::is_first_marker).
+    pub(super) fn note_hold(&self, key: Key<'_>, op: &Op, is_first: bool) {
+        let (claims, value, ttl_ms) = match op {
+            Op::SetNx { value, ttl_ms, .. } => (true, value, ttl_ms),
+            Op::Cas { expected, new: Some(value), ttl_ms, .. } => (expected.is_none(), value, ttl_ms),
+            Op::Cas { expected, new: None, .. } => {
+                held_locks::release(key);
+                // A conditional delete has one winner too, unless it releases the lock of a process.
+                if expected.as_ref().is_some_and(|old| Holder::parse(old).is_none()) {
+                    self.flag_if_lost(key.namespace, key.name, None);
+                }
+                return;
+            }
+            _ => return,
+        };
+        // A session's lock guards only the session, which has its own rules. The locks of limits guard no data.
+        if !self.clustered || key.is_session_lock() || key.is_limit() {
+            return;
         }
-    }
-
-    /// Notes the lock or marker that a successful `cas` has taken or released.
-    pub(super) fn note_swap(&self, key: Key<'_>, cas: &Op, is_first: bool) {
-        let Op::Cas { expected, new, ttl_ms, kind } = cas else { return };
-        match new {
-            Some(new) => self.note_hold(key, *ttl_ms, || reads_after(*kind, expected.is_none(), new, is_first)),
-            None => held_locks::release(key),
-        }
-        // A conditional delete has one winner too, unless it releases the lock of a process.
-        if new.is_none() && expected.as_ref().is_some_and(|old| Holder::parse(old).is_none()) {
-            self.flag_if_lost(key.namespace, key.name, None);
-        }
+        let reads = match op.key_kind().unwrap_or_else(|| Kind::of_conditional(claims, value)) {
+            Kind::Lock => Reads::Owners,
+            // A 0 begins a count, and its buffered increments must not wait.
+            Kind::Marker if value == "0" => return,
+            Kind::Marker if is_first => Reads::Copies,
+            Kind::Marker => Reads::Behind,
+            _ => return,
+        };
+        held_locks::take(key, reads, *ttl_ms, self.store.now_ms());
     }
 
     /// Has all owners send their changes to this host; whether it now has them.
     fn catch_up(&self) -> bool {
         let deadline = self.deadline();
         matches!(self.socket.ask(&Request::CatchUp, deadline), Ok(Response::Done)) && self.segment.table().is_complete()
-    }
-
-    #[inline]
-    fn holds_lock(&self) -> bool {
-        held_locks::any(|| self.store.now_ms())
     }
 
     /// Whether a read must go to another host although this host has a copy.
@@ -563,11 +547,7 @@ impl SegmentAccess {
     #[inline]
     pub(crate) fn route(&self, key: Key<'_>) -> Route {
         if !self.clustered {
-            return if self.is_orphan() {
-                Route::Node
-            } else {
-                Route::Here(WriteRole::Owner { term: Term::NONE }, true)
-            };
+            return if self.is_orphan() { Route::Node } else { Route::Here(SOLE_OWNER, true) };
         }
         self.route_slot(key.slot())
     }
@@ -575,44 +555,36 @@ impl SegmentAccess {
     #[inline(always)]
     fn route_slot(&self, slot: u16) -> Route {
         let now = self.store.now_ms();
-        let table = self.segment.table();
-        if !table.holds_lease(now) {
-            self.ensure_node(now);
-        }
-        route(table, slot, now)
-    }
-
-    /// Whether the slot moved while this thread wrote the key as its owner. Then the thread repeats the write at the
-    /// new owner. An increment is not repeated: hinted handoff delivers its share.
-    fn has_moved(&self, key: Key<'_>, role: WriteRole) -> bool {
-        self.clustered && has_moved(self.segment.table(), key.slot(), role)
+        self.check_lease(now);
+        route(self.segment.table(), slot, now)
     }
 
     /// In a cluster a quorum must confirm a conditional operation, even if this host owns the key. Also returns whether
     /// the key is now a [first marker](State::is_first_marker).
-    fn conditional(&self, key: Key<'_>, op: Op) -> (Outcome, bool) {
-        let ask = |op| {
-            let Reply { outcome, state, .. } = self.ask(key, op);
-            (outcome, state.is_some_and(|state| state.is_first_marker()))
+    fn conditional(&self, key: Key<'_>, op: &Op) -> (Outcome, bool) {
+        let waits_for_owner = || {
+            let call = Call::new(KeyBuf::new(key), op.clone());
+            route_call(self.segment.table(), &call, self.store.now_ms()) == Route::Node
         };
-        let call = match self.route(key) {
+        match self.route(key) {
             Route::Here(role, holds_lease) if !self.clustered => {
                 self.record(Some(key), op.kind(), holds_lease);
-                return (self.store.execute(key, &op, role), false);
+                (self.store.execute(key, op, role), false)
             }
-            Route::Here(_, false) => Call::new(KeyBuf::new(key), op),
-            Route::Here(_, true) | Route::Node => return ask(op),
-        };
-        if route_call(self.segment.table(), &call, self.store.now_ms()) == Route::Node {
-            return ask(call.op);
+            Route::Here(_, false) if !waits_for_owner() => {
+                self.record(Some(key), op.kind(), false);
+                (Outcome::Refused(Refusal::NoOwner), false)
+            }
+            _ => {
+                let Reply { outcome, state, .. } = self.ask(key, op.clone());
+                (outcome, state.is_some_and(|state| state.is_first_marker()))
+            }
         }
-        self.record(Some(key), call.op.kind(), false);
-        (Outcome::Refused(Refusal::NoOwner), false)
     }
 
     /// Runs `op` as a set. If this host owns the key, not even a conditional one waits for a quorum.
     pub(super) fn write_unconfirmed(&self, key: Key<'_>, op: &Op) -> Result<Outcome, Refusal> {
-        let inline = |store: &Store, role| match store.execute(key, op, role) {
+        let inline = |role| match self.store.execute(key, op, role) {
             Outcome::Refused(refusal) => Err(refusal),
             outcome => Ok(outcome),
         };
@@ -625,7 +597,7 @@ impl SegmentAccess {
         &self,
         key: Key<'_>,
         kind: OpKind,
-        inline: impl FnOnce(&Store, WriteRole) -> Result<T, Refusal>,
+        inline: impl FnOnce(WriteRole) -> Result<T, Refusal>,
         op: impl FnOnce() -> Op,
         asked: impl FnOnce(Reply, Option<T>) -> Result<T, Refusal>,
     ) -> Result<T, Refusal> {
@@ -633,24 +605,28 @@ impl SegmentAccess {
         self.sweep();
         let dropped = follow_buffered(&self.store, key, kind);
         let role = role_of_write(role, holds_lease);
-        let done = inline(&self.store, role);
+        let done = inline(role);
         if done.is_err() && dropped != 0 {
             self.segment.metrics().lose(Lost::Refused, dropped);
         }
-        if done.is_ok() && self.has_moved(key, role) {
+        // If the slot has moved meanwhile, the new owner must get the write too. An increment needs no such step: hinted
+        // handoff delivers its share.
+        if done.is_ok() && self.clustered && has_moved(self.segment.table(), key.slot(), role) {
             return asked(self.ask(key, op()), Some(done?));
         }
         if self.clustered && holds_lease && done.is_ok() && kind.is_urgent_for(key) {
             self.segment.ring_for(Ring::Write);
         }
-        self.record(Some(key), kind, holds_lease && self.still_holds_lease(key, role));
+        self.record_write(key, kind, role, holds_lease);
         done
     }
 
-    /// Whether this host has owned the key under a lease since the call was routed.
-    pub(crate) fn still_holds_lease(&self, key: Key<'_>, role: WriteRole) -> bool {
-        let holds_lease = |now_ms| still_holds_lease(self.segment.table(), key.slot(), role, now_ms);
-        !self.clustered || holds_lease(self.store.now_ms())
+    /// Counts a write that this thread has applied in `role`. It is degraded unless this host has owned the key under a
+    /// lease since the call was routed.
+    #[inline]
+    pub(super) fn record_write(&self, key: Key<'_>, kind: OpKind, role: WriteRole, had_lease: bool) {
+        let still_holds = || still_holds_lease(self.segment.table(), key.slot(), role, self.store.now_ms());
+        self.record(Some(key), kind, had_lease && (!self.clustered || still_holds()));
     }
 
     /// Records why the current call, on the key with this name, is degraded.
@@ -714,9 +690,14 @@ impl SegmentAccess {
         }
     }
 
+    /// The queue to the node, if it is a thread of this process.
+    fn channel(&self) -> Option<Arc<NodeQueue>> {
+        self.launcher.as_ref()?.channel()
+    }
+
     /// Asks the node, and answers for it when it cannot.
     fn ask_node(&self, call: &Call, deadline: Deadline<'_>) -> Reply {
-        let asked = match self.launcher.as_ref().and_then(NodeLauncher::channel) {
+        let asked = match self.channel() {
             Some(channel) => {
                 let node_deadline = deadline.for_node().deadline();
                 let timeout_ms = deadline.timeout().as_millis() as u64;
@@ -756,17 +737,6 @@ impl SegmentAccess {
                 estimate(&self.store, call)
             }
         }
-    }
-}
-
-/// Where a thread reads after its conditional write of `value`. `None`: the write has taken no lock and no marker.
-fn reads_after(named: Option<Kind>, claims: bool, value: &[u8], is_first: bool) -> Option<Reads> {
-    match named.unwrap_or_else(|| Kind::of_conditional(claims, value)) {
-        Kind::Lock => Some(Reads::Owners),
-        // A 0 begins a count, and its buffered increments must not wait.
-        Kind::Marker if value == b"0" => None,
-        Kind::Marker => Some(if is_first { Reads::Copies } else { Reads::Behind }),
-        _ => None,
     }
 }
 

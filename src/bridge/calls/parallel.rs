@@ -56,7 +56,7 @@ impl Host {
         let calls = steps.iter().filter_map(|(at, key, step)| Some((*at, access.call_of(key, step)?)));
         let (swaps, independent): (Vec<_>, Vec<_>) = calls.partition(|(_, call)| matches!(call.op, Op::Cas { .. }));
         let (mut room, mut answers) = (PART_BYTES, Answers::new());
-        let mut replies = access.ask_owners_up_to(&mut room, &independent);
+        let mut replies = access.ask_owners(&mut room, &independent);
         for swaps in swaps.chunks(SWAPS_AT_ONCE_MAX).filter(|swaps| swaps.len() > SWAPS_IN_TURN_MAX) {
             replies.extend(access.ask_node_at_once(swaps));
         }
@@ -92,7 +92,7 @@ impl Host {
                 if op == Op::Del {
                     held_locks::release(key);
                 } else if reply.outcome.has_changed() {
-                    access.note_swap(key, &op, reply.state.is_some_and(|state| state.is_first_marker()));
+                    access.note_hold(key, &op, reply.state.is_some_and(|state| state.is_first_marker()));
                 }
                 reply.outcome.into_bool()
             }

@@ -27,18 +27,20 @@ impl Host {
     pub fn note_session_pair(&self, namespace: &[u8], ours_is_primary: bool, place: &[u8]) -> bool {
         let Ok(access) = self.access() else { return false };
         let hash = xxh3_64_with_seed(place, xxh3_64(namespace) ^ u64::from(ours_is_primary));
-        let ((last_hash, due_ms), now_ms) = (LAST_NOTE.get(), access.store.now_ms());
+        let (last_hash, due_ms) = LAST_NOTE.get();
+        let now_ms = access.store.now_ms();
         if hash == last_hash && now_ms < due_ms {
             return false;
         }
         LAST_NOTE.set((hash, now_ms + REPEAT_MS));
         let name = format!("session_pair:{}:{}", if ours_is_primary { "ephpm_kv" } else { "old" }, self.node_id());
-        let (key, was_degraded) = (Key { namespace, name: name.as_bytes() }, self.degraded());
-        let before = self.get(key, bytes_of).ok().flatten().unwrap_or_default();
-        // Without the key, the command calls no step safe. So a refusal must not fail the request.
-        _ = self.set_as(Some(Kind::Cache), key, place, Some(NOTE_TTL_MS));
-        thread_stats::set_degraded(was_degraded);
-        !before.is_empty() && !place.is_empty() && before != place
+        let key = Key { namespace, name: name.as_bytes() };
+        thread_stats::unnoticed(|| {
+            let before = self.get(key, bytes_of).ok().flatten().unwrap_or_default();
+            // Without the key, the command calls no step safe. So a refusal must not fail the request.
+            _ = self.set_as(Some(Kind::Cache), key, place, Some(NOTE_TTL_MS));
+            !before.is_empty() && !place.is_empty() && before != place
+        })
     }
 
     /// Adds to `ephpm_kv_session_secondary_failures_total`.

@@ -18,8 +18,8 @@ use crate::bridge::host::{Host, SegmentAccess};
 /// A part of a call on many keys ends with the value or the messages that bring it to so many bytes.
 pub const PART_BYTES: usize = 4 << 20;
 
-/// The number of a key, its state, and whether that is degraded.
-type Numbered = (usize, Option<State>, bool);
+/// The state of a key, and whether it was read without the owner.
+type Flagged = (Option<State>, bool);
 
 impl Host {
     /// The states of `keys`, in their order. The call is degraded if any read was. Errors: the store's refusals.
@@ -28,20 +28,21 @@ impl Host {
     }
 
     /// Like [`Self::states`], and tells for each whether it is degraded.
-    pub(super) fn read_each(&self, keys: &[KeyBuf], read: Read) -> Result<Vec<(Option<State>, bool)>, Refusal> {
-        let (access, mut states, mut remote) = (self.access()?, Vec::new(), Vec::new());
+    pub(super) fn read_each(&self, keys: &[KeyBuf], read: Read) -> Result<Vec<Flagged>, Refusal> {
+        let access = self.access()?;
+        let mut states = BTreeMap::new();
+        let mut remote = Vec::new();
         for (at, key) in keys.iter().enumerate() {
             if let Some(state) = access.local_state(key.as_key(), read)? {
-                states.push((at, state, self.degraded()));
+                states.insert(at, (state, self.degraded()));
             } else {
                 access.store.count_read(key.as_key());
                 remote.push((at, key.clone()));
             }
         }
         states.extend(access.read_at_owners(usize::MAX, remote.into_iter(), read)?);
-        thread_stats::set_degraded(states.iter().any(|(.., degraded)| *degraded));
-        states.sort_unstable_by_key(|(at, ..)| *at);
-        Ok(states.into_iter().map(|(_, state, degraded)| (state, degraded)).collect())
+        thread_stats::set_degraded(states.values().any(|(_, degraded)| *degraded));
+        Ok(states.into_values().collect())
     }
 
     /// Reads numbered `keys` that [`Self::get_here`] has left to other hosts: at least one, in any order, and no more than
@@ -51,7 +52,8 @@ impl Host {
         keys: impl Iterator<Item = (usize, KeyBuf)>,
         is_degraded: &mut bool,
     ) -> Result<Vec<(usize, Option<State>)>, Refusal> {
-        let (access, mut expected) = (self.access()?, 0);
+        let access = self.access()?;
+        let mut expected = 0;
         // All owners answer at once, so the lengths in this host's copies must bound the part beforehand.
         let has_room = |(_, key): &(usize, KeyBuf)| {
             let before = expected;
@@ -59,9 +61,9 @@ impl Host {
             before < PART_BYTES
         };
         let states = access.read_at_owners(PART_BYTES, keys.take_while(has_room), Read::VALUE)?;
-        *is_degraded |= states.iter().any(|(.., degraded)| *degraded);
+        *is_degraded |= states.values().any(|(_, degraded)| *degraded);
         thread_stats::set_degraded(*is_degraded);
-        Ok(states.into_iter().map(|(at, state, _)| (at, state)).collect())
+        Ok(states.into_iter().map(|(at, (state, _))| (at, state)).collect())
     }
 
     /// Ends one part of a call on several keys. `is_degraded` carries the flag from each part to the later ones.
@@ -85,7 +87,9 @@ impl Host {
             new_call(&access.store, key, Op::Set { value: Bytes::copy_from_slice(value), ttl_ms, kind, over: None })
         };
         let calls: Vec<(usize, Call)> = values.map(set).enumerate().collect();
-        let (mut replies, mut any_degraded) = (access.ask_owners(&calls), false);
+        let mut room = usize::MAX;
+        let mut replies = access.ask_owners(&mut room, &calls);
+        let mut any_degraded = false;
         for (at, call) in calls {
             let (outcome, degraded) = match replies.remove(&at) {
                 Some(reply) => (reply.outcome, reply.degraded),
@@ -106,31 +110,28 @@ impl SegmentAccess {
         mut room: usize,
         keys: impl Iterator<Item = (usize, KeyBuf)>,
         read: Read,
-    ) -> Result<Vec<Numbered>, Refusal> {
+    ) -> Result<BTreeMap<usize, Flagged>, Refusal> {
         let calls: Vec<_> = keys.map(|(at, key)| (at, Call::new(key, Op::Get { bytes: read.bytes }))).collect();
-        let (mut replies, mut states) = (self.ask_owners_up_to(&mut room, &calls), Vec::new());
+        let mut replies = self.ask_owners(&mut room, &calls);
+        let mut states = BTreeMap::new();
         for (at, call) in calls {
-            match replies.remove(&at) {
-                Some(reply) if !reply.degraded => states.push((at, reply.state, false)),
-                _ if room == 0 && !states.is_empty() => {}
+            let found = match replies.remove(&at) {
+                Some(reply) if !reply.degraded => (reply.state, false),
+                _ if room == 0 && !states.is_empty() => continue,
                 _ => {
                     let state = self.state(call.key.as_key(), read)?;
                     take_room(&mut room, state.as_ref());
-                    states.push((at, state, thread_stats::degraded()));
+                    (state, thread_stats::degraded())
                 }
-            }
+            };
+            states.insert(at, found);
         }
         Ok(states)
     }
 
-    /// Sends numbered independent calls straight to their owners. A call without a reply must be made by itself.
-    fn ask_owners(&self, calls: &[(usize, Call)]) -> BTreeMap<usize, Reply> {
-        let mut room = usize::MAX;
-        self.ask_owners_up_to(&mut room, calls)
-    }
-
-    /// The same, until the replies have used up `room` bytes.
-    pub(super) fn ask_owners_up_to(&self, room: &mut usize, calls: &[(usize, Call)]) -> BTreeMap<usize, Reply> {
+    /// Sends numbered independent calls straight to their owners, until the replies have used up `room` bytes. A call
+    /// without a reply must be made by itself.
+    pub(super) fn ask_owners(&self, room: &mut usize, calls: &[(usize, Call)]) -> BTreeMap<usize, Reply> {
         let short: BTreeMap<_, _> =
             calls.iter().filter_map(|(at, call)| Some((*at, self.without_bytes(call)?))).collect();
         let mut replies = self.ask_in_rounds(room, calls.iter().map(|(at, call)| (*at, short.get(at).unwrap_or(call))));

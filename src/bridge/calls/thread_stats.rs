@@ -89,6 +89,14 @@ pub(crate) fn set_degraded(degraded: bool) -> bool {
     STATS.with(|stats| stats.degraded.replace(degraded))
 }
 
+/// Runs `calls` that the script has not asked for, and leaves the result of [`degraded`] as it was.
+pub(crate) fn unnoticed<T>(calls: impl FnOnce() -> T) -> T {
+    let was_degraded = degraded();
+    let result = calls();
+    set_degraded(was_degraded);
+    result
+}
+
 /// Counts the reason for a degraded answer, and keeps it for [`why`].
 pub(crate) fn record_why(segment: &Segment, why: Why) {
     segment.annex().degraded[why.reason as usize].fetch_add(1, Ordering::Relaxed);

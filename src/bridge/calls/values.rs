@@ -6,7 +6,7 @@ use bytes::Bytes;
 use kv_node::caller::{ReadRoute, Route};
 use kv_store::error::Refusal;
 use kv_store::metrics::OpKind;
-use kv_store::record::{Body, Key, State};
+use kv_store::record::{Key, State};
 use kv_store::store::{Op, text_of};
 
 use crate::bridge::host::{Host, SegmentAccess};
@@ -49,7 +49,7 @@ impl Host {
     pub(crate) fn state_at_owner(&self, key: Key<'_>) -> Result<Option<State>, Refusal> {
         let state = self.access()?.state(key, Read::FRESH_VALUE)?;
         // A caller that took a placeholder for a missing key would repeat its `cas` without end.
-        let lacks_bytes = matches!(state, Some(State { body: Body::Placeholder { .. }, .. }));
+        let lacks_bytes = state.as_ref().is_some_and(State::is_placeholder);
         if self.degraded() || lacks_bytes { Err(Refusal::NoOwner) } else { Ok(state) }
     }
 
@@ -84,14 +84,14 @@ impl Host {
 
     /// Reads at the owner, and then sets the expiry of a key that exists.
     pub fn get_and_expire(&self, key: Key<'_>, ttl_ms: Option<u64>) -> Result<Option<State>, Refusal> {
-        let state = self.access()?.state(key, Read::FRESH_VALUE)?.filter(|state| !state.is_tombstone());
+        let state = self.access()?.live_state(key, Read::FRESH_VALUE)?;
         Ok(if state.is_some() && self.expire(key, ttl_ms)? { state } else { None })
     }
 
     /// Removes the expiry; whether there was one.
     pub fn persist(&self, key: Key<'_>) -> Result<bool, Refusal> {
-        let state = self.access()?.state(key, Read::FRESH_STATE)?;
-        Ok(state.is_some_and(|state| !state.is_tombstone() && state.ttl_ms.is_some()) && self.expire(key, None)?)
+        let state = self.access()?.live_state(key, Read::FRESH_STATE)?;
+        Ok(state.is_some_and(|state| state.ttl_ms.is_some()) && self.expire(key, None)?)
     }
 
     /// The length of the value in bytes; 0 without one.
@@ -111,14 +111,19 @@ impl SegmentAccess {
         if reply.state.is_none() && reply.degraded { self.store.state(key) } else { Ok(reply.state) }
     }
 
-    /// The same without a call. `None`: another host must be asked.
+    /// Like [`Self::state`], but a deleted key has none.
+    pub(super) fn live_state(&self, key: Key<'_>, read: Read) -> Result<Option<State>, Refusal> {
+        Ok(self.state(key, read)?.filter(|state| !state.is_tombstone()))
+    }
+
+    /// Like [`Self::state`], without a call. `None`: another host must be asked.
     pub(super) fn local_state(&self, key: Key<'_>, read: Read) -> Result<Option<Option<State>>, Refusal> {
         if let ReadRoute::Here { holds_lease } = self.route_read(key)
             && !self.must_ask_owner(key, read.fresh)
             && !self.may_be_lost(key)
         {
             let state = self.store.state_up_to(key, if read.bytes { u32::MAX } else { 0 })?;
-            let suffices = !read.bytes || !matches!(state, Some(State { body: Body::Placeholder { .. }, .. }));
+            let suffices = !read.bytes || !state.as_ref().is_some_and(State::is_placeholder);
             if suffices || !self.can_ask() {
                 // The copy of a slot that is moving, or behind a silent node, may be old.
                 let is_fresh = !read.fresh || matches!(self.route(key), Route::Here(_, true));

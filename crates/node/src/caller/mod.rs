@@ -35,6 +35,7 @@ pub use group::{Group, part_of};
 use std::sync::atomic::Ordering;
 
 use crate::lease::LEASE_MS;
+use bytes::{Bytes, BytesMut};
 use kv_net::wire::message::{Call, Reply, Request};
 use kv_store::config::Config;
 use kv_store::metrics::Dropped;
@@ -115,9 +116,19 @@ pub fn note_late_write(store: &Store, config: &Config, call: &Call) {
     }
 }
 
+/// The call that releases the lock `key`, if it has this `token`.
+pub fn release_of(key: KeyBuf, token: Bytes) -> Call {
+    Call::new(key, Op::Cas { expected: Some(token), new: None, ttl_ms: None, kind: None })
+}
+
+/// Has the node end the lock of a process that `call` takes or releases, until an owner has answered.
+pub fn watch_lock(segment: &Segment, call: Call) {
+    leave_for_node(segment, &Request::Call(call), Dropped::LockWatch);
+}
+
 /// Leaves a request for this host's node, or for the next one. A full mailbox drops it, which counts as `dropped`.
 pub fn leave_for_node(segment: &Segment, request: &Request, dropped: Dropped) {
-    let mut message = bytes::BytesMut::new();
+    let mut message = BytesMut::new();
     kv_net::wire::encode_request(0, request, &mut message);
     segment.annex().count_dropped(dropped, usize::from(!segment.leave_mail(&message)));
 }

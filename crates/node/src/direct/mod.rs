@@ -24,7 +24,7 @@ use kv_store::store::{Applied, Held, Op, Outcome, Store};
 pub use own::{PART_FOR_WITNESS, decide};
 
 use crate::caller::{
-    amount, direct_owner, estimate, expect_counter, leave_for_node, may_have_late_writes, updates_copy,
+    amount, direct_owner, estimate, expect_counter, leave_for_node, may_have_late_writes, updates_copy, watch_lock,
 };
 
 /// One part in this many of a read's time is reserved for asking members other than the owner.
@@ -384,7 +384,7 @@ impl LockChange {
             && call.key.as_key().is_session_lock()
         {
             // The undo may miss a copy. The node deletes such a lock until an owner has answered.
-            leave_for_node(store.segment(), &Request::Call(call.clone()), Dropped::LockWatch);
+            watch_lock(store.segment(), call.clone());
         }
         matches!((self, outcome), (Self::Takes(_), Some(Outcome::Done(false))))
     }

@@ -4,16 +4,15 @@
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use kv_net::wire::message::{Call, Confirmation, DirectCalls, Reply, Request};
+use kv_net::wire::message::{Call, Confirmation, DirectCalls, Reply};
 use kv_store::error::{Refusal, SessionRefusal};
-use kv_store::metrics::Dropped;
 use kv_store::record::{Key, KeyBuf};
 use kv_store::segment::holder::Holder;
 use kv_store::segment::listed_locks::ListedLocks;
 use kv_store::store::{Op, Outcome, Ttl};
 
 use super::{SessionHost, busy_owner, keepers};
-use crate::caller::leave_for_node;
+use crate::caller::{release_of, watch_lock};
 use crate::turn::{self, Turn, Waiter};
 
 /// First and longest pause between attempts, in milliseconds. The pause doubles each time.
@@ -293,11 +292,11 @@ impl Lock {
     }
 
     fn leave_to_node(&self, host: &impl SessionHost, value: Bytes) {
-        leave_for_node(host.store().segment(), &Request::Call(self.unlock(value)), Dropped::LockWatch);
+        watch_lock(host.store().segment(), self.unlock(value));
     }
 
     fn unlock(&self, value: Bytes) -> Call {
-        Call::new(self.key.clone(), Op::Cas { expected: Some(value), new: None, ttl_ms: None, kind: None })
+        release_of(self.key.clone(), value)
     }
 }
 
