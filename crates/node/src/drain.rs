@@ -97,9 +97,12 @@ fn encode(number: u64, content: &impl Serialize) -> Bytes {
     [format!("batch {number}\n").as_bytes(), &crate::inspect::encode(content)].concat().into()
 }
 
-fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<(u64, T)> {
+/// The number, the content, and the bytes after the content.
+fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<(u64, T, &[u8])> {
     let mut parts = bytes.strip_prefix(b"batch ")?.splitn(2, |byte| *byte == b'\n');
-    Some((str::from_utf8(parts.next()?).ok()?.parse().ok()?, crate::inspect::decode(parts.next()?)?))
+    let number = str::from_utf8(parts.next()?).ok()?.parse().ok()?;
+    let (content, rest) = postcard::take_from_bytes(parts.next()?).ok()?;
+    Some((number, content, rest))
 }
 
 /// The bytes that `part` takes in a record.
@@ -116,9 +119,8 @@ impl Batch {
 
     /// `None`: the value is no batch.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        let line_len = bytes.iter().position(|byte| *byte == b'\n')? + 1;
-        let ((gains, cursor, carried), rest) = postcard::take_from_bytes(&bytes[line_len..]).ok()?;
-        Some(Self { number: decode::<()>(bytes)?.0, gains, cursor, carried, since: crate::inspect::decode(rest) })
+        let (number, (gains, cursor, carried), rest) = decode(bytes)?;
+        Some(Self { number, gains, cursor, carried, since: crate::inspect::decode(rest) })
     }
 }
 
@@ -150,7 +152,7 @@ impl Mark {
 
     /// The name of a counter that is too long for the `key` of its mark. `None`: the value is no mark.
     pub fn counter_in_value(prefix: Key<'_>, key: &[u8], value: &[u8]) -> Option<Vec<u8>> {
-        let (_, (_, rest)): (_, (Self, Vec<u8>)) = decode(value)?;
+        let (_, (_, rest), _) = decode::<(Self, Vec<u8>)>(value)?;
         let name = [key.get(Self::name_prefix(prefix).len()..KEPT_LEN)?, &rest].concat();
         (name.len() <= KEY_LEN_MAX).then_some(name)
     }
@@ -163,7 +165,7 @@ impl Mark {
 
     /// The mark, with the number of its batch. `None`: the value is no mark.
     pub fn decode(bytes: &[u8]) -> Option<(u64, Self)> {
-        decode(bytes)
+        decode(bytes).map(|(number, mark, _)| (number, mark))
     }
 
     fn incarnations(&self) -> impl Iterator<Item = Amount> {

@@ -39,7 +39,7 @@ pub fn route(table: &Table, slot: u16, now_ms: u64) -> Route {
 /// call at once if it has no connection.
 pub fn route_call(table: &Table, call: &Call, now_ms: u64) -> Route {
     let slot = call.key.slot();
-    let is_present = matches!(table.owner(slot), Owner::Member(index) if table.member(index).is_present());
+    let is_present = table.is_present(table.owner(slot));
     match route(table, slot, now_ms) {
         Route::Here(WriteRole::Degraded, _)
             if call.waits_for_slow_owner() && is_present && !table.node_is_silent(now_ms) =>
@@ -62,9 +62,9 @@ pub fn needs_node(store: &Store, key: Key<'_>, route: Route) -> bool {
 
 /// Index of the owner of `slot`, if a thread may call it directly: the owner is reachable and this host is ready.
 pub fn direct_owner(table: &Table, slot: u16) -> Option<u16> {
-    let Owner::Member(index) = table.owner(slot) else { return None };
-    (table.state() == NodeState::Ready && table.self_index() != Some(index) && table.member(index).takes_calls())
-        .then_some(index)
+    table
+        .other(table.owner(slot))
+        .filter(|index| table.state() == NodeState::Ready && table.member(*index).takes_calls())
 }
 
 /// Where a read runs.

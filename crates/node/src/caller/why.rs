@@ -24,7 +24,8 @@ impl Why {
     /// Why a call was degraded just now. `slot`: that of its key, if it has one. `timed_out`: it got no reply.
     #[cold]
     pub fn of(segment: &Segment, slot: Option<u16>, timed_out: bool, now_ms: u64) -> Self {
-        let (table, annex) = (segment.table(), segment.annex());
+        let table = segment.table();
+        let annex = segment.annex();
         let here = |reason| Self { reason, member: None };
         if annex.host_reason.get() != Some(Reason::Settings)
             && (table.node_is_silent(now_ms) || table.node_pid.load(Ordering::Relaxed) == 0)
@@ -41,10 +42,8 @@ impl Why {
             });
         }
         let reason_of = |index: u16| annex.member_reasons[usize::from(index)].get();
-        let member = match slot.map(|slot| table.owner(slot)) {
-            Some(owner @ Owner::Member(index)) if !table.is_self(owner) => Some(index),
-            _ => (0..table.members.len() as u16).find(|index| reason_of(*index).is_some()),
-        };
+        let owner = slot.and_then(|slot| table.other(table.owner(slot)));
+        let member = owner.or_else(|| (0..table.members.len() as u16).find(|index| reason_of(*index).is_some()));
         let reason = match member {
             Some(index) if timed_out || !table.member(index).is_present() => reason_of(index).unwrap_or(Reason::Silent),
             Some(index) => reason_of(index).unwrap_or(Reason::Moving),

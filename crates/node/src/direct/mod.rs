@@ -91,16 +91,14 @@ pub fn target(store: &Store, direct: &DirectCalls) -> Option<Target> {
 
 /// Whether `call` may go straight to its owner, as far as this host's state says.
 pub fn is_possible(store: &Store, call: &Call) -> bool {
-    let fits = mailed_len(call) <= MAILED_MAX;
-    let is_mailable = match &call.op {
-        Op::Incr { .. } | Op::Limit { .. } => return fits && !is_behind(store, call),
-        Op::LimitAll(_) => return !is_behind(store, call),
+    match &call.op {
+        Op::Incr { .. } | Op::Limit { .. } => mailed_len(call) <= MAILED_MAX && !is_behind(store, call),
+        Op::LimitAll(_) => !is_behind(store, call),
         Op::IncrWithin { .. } | Op::SetNx { .. } | Op::Cas { .. } | Op::Append { .. } => {
-            mailed_len(call) <= LONG_MAILED_MAX
+            mailed_len(call) <= LONG_MAILED_MAX && keeps_order(store, call)
         }
-        Op::Set { .. } | Op::Del | Op::Expire { .. } | Op::Get { .. } => true,
-    };
-    is_mailable && keeps_order(store, call)
+        Op::Set { .. } | Op::Del | Op::Expire { .. } | Op::Get { .. } => keeps_order(store, call),
+    }
 }
 
 /// The request for an increment or a hit whose caller waits for `left_ms`. The owner refuses it after that, because the
