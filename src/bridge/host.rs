@@ -5,7 +5,6 @@ use std::sync::{Arc, OnceLock};
 
 use kv_node::inspect;
 use kv_node::{LogSink, NO_CLUSTER};
-use kv_store::clock::Clock;
 use kv_store::config::secret::Keyring;
 use kv_store::config::{Config, LogTarget, Runtime, SocketName};
 use kv_store::error::{Refusal, SetupError};
@@ -15,11 +14,11 @@ use kv_store::segment::annex::Maker;
 use kv_store::segment::descriptors::Notice;
 use kv_store::segment::table::NodeState;
 use kv_store::snapshot::{SnapshotFile, Snapshots};
-use kv_store::store::{Store, StoreOptions};
+use kv_store::store::Store;
 
 use super::calls::{held_locks, thread_stats};
 use super::lifecycle::family::{Family, keep_for_parent};
-use super::lifecycle::find_segment::{SegmentSource, find};
+use super::lifecycle::find_segment::{SegmentSource, find, open_store};
 use super::lifecycle::follow::{Follower, is_in_cluster};
 use super::lifecycle::fork::{close_pipe_in_daemon, pid};
 use super::lifecycle::identity::settings_hash;
@@ -42,7 +41,6 @@ struct EnabledHost {
 }
 
 /// What a [`SegmentAccess`] is made of.
-#[derive(Clone)]
 pub(crate) struct Parts {
     pub(super) config: Config,
     pub(super) sapi: Sapi,
@@ -135,8 +133,8 @@ impl Host {
         let Ok(access) = self.current() else { return };
         presence::hide();
         if let Some(launcher) = access.any_launcher().filter(|_| access.sapi.is_server() && !access.sapi.is_cli()) {
-            presence::show(launcher.sockets());
-            early_start::arrange(&access.sapi, launcher.log(), begin_request);
+            presence::show(&access.sockets.own);
+            early_start::arrange(&access.sapi, &launcher.log, begin_request);
         }
     }
 
@@ -148,11 +146,7 @@ impl Host {
     /// The segment in use; `Err`: why there is none.
     #[inline(always)]
     pub(super) fn current(&self) -> Result<&SegmentAccess, &str> {
-        let mut access = &self.inner.as_ref().map_err(String::as_str)?.access;
-        while let Some(successor) = access.successor.get() {
-            access = successor;
-        }
-        Ok(access)
+        Ok(self.inner.as_ref().map_err(String::as_str)?.access.latest())
     }
 
     /// The segment for a call. The first calls of a host wait here until its node has joined.
@@ -172,34 +166,6 @@ impl Host {
         };
         let access = if access.must_follow() { self.follow(access) } else { access };
         if access.settled.load(Ordering::Relaxed) { Ok(access) } else { Ok(self.wait_for_join(access)) }
-    }
-
-    /// Makes the host's `segment` the successor of `access`. Returns whether this thread did.
-    pub(super) fn move_to(&self, access: &SegmentAccess, segment: Arc<Segment>) -> bool {
-        let mut parts = Parts { segment, source: SegmentSource::Node, ..access.parts() };
-        if parts.config.bind.is_some() {
-            // It lacks only the secret, which the segment has.
-            parts.config.refusal = None;
-        }
-        self.go_on_with(access, parts)
-    }
-
-    /// Gives `access` a successor. Returns whether this thread did.
-    pub(super) fn go_on_with(&self, access: &SegmentAccess, parts: Parts) -> bool {
-        let Ok(next) = SegmentAccess::over(parts) else { return false };
-        let is_other = next.segment.origin() != access.segment.origin();
-        if let Some(snapshots) = access.snapshots.as_ref().filter(|_| is_other) {
-            snapshots.file.unlock();
-        }
-        if next.sapi.is_cli() {
-            presence::hide();
-        }
-        // Another process of the family may have started the node of the same segment already.
-        if is_other || !next.segment.has_node() {
-            next.publish_settings();
-        }
-        next.enter();
-        access.successor.set(Box::new(next)).is_ok()
     }
 
     /// Every access of this process, oldest first.
@@ -340,19 +306,18 @@ pub(super) fn open_log(config: &Config, sapi: &Sapi, warn: &mut dyn FnMut(&str))
 
 impl SegmentAccess {
     /// Errors: the store cannot be opened.
-    pub(super) fn over(parts: Parts) -> Result<Self, SetupError> {
+    fn over(parts: Parts) -> Result<Self, SetupError> {
         let Parts { config, sapi, segment, source, log, file } = parts;
-        let (attached, may_run_node) = (source == SegmentSource::Node, !is_visitor(&config, &sapi, &segment, source));
+        let attached = source == SegmentSource::Node;
+        let may_run_node = !is_visitor(&config, &sapi, &segment, source);
         let clustered = config.wants_cluster() || attached && is_in_cluster(&segment);
-        let options = StoreOptions { clustered, value_max: config.value_max };
-        let store = Store::try_open(segment.clone(), Clock::System, options)?;
+        let store = open_store(&segment, clustered, &config)?;
         let snapshots =
             file.filter(|_| may_run_node).map(|file| Snapshots { file, store: store.clone(), config: config.clone() });
         let sockets = Sockets::of(&config, &sapi);
-        let any = log
-            .clone()
-            .filter(|_| may_run_node)
-            .map(|log| NodeLauncher::new(config.clone(), &sapi, &sockets, segment.clone(), log, snapshots.clone()));
+        let any = log.clone().filter(|_| may_run_node).map(|log| {
+            NodeLauncher::new(config.clone(), &sapi, sockets.own.clone(), segment.clone(), log, snapshots.clone())
+        });
         let (launcher, standalone) = if config.starts_cluster() { (any, None) } else { (None, any) };
         let follows = match config.wants_cluster() {
             true => sapi.is_script() || sapi.is_cli() && attached && snapshots.is_none(),
@@ -380,6 +345,44 @@ impl SegmentAccess {
         })
     }
 
+    /// The access that this process uses now: this one, or its last successor.
+    #[inline(always)]
+    pub(super) fn latest(&self) -> &Self {
+        let mut access = self;
+        while let Some(successor) = access.successor.get() {
+            access = successor;
+        }
+        access
+    }
+
+    /// Makes the host's `segment` the successor. Returns whether this thread did.
+    pub(super) fn move_to(&self, segment: Arc<Segment>) -> bool {
+        let mut parts = Parts { segment, source: SegmentSource::Node, ..self.parts() };
+        if parts.config.bind.is_some() {
+            // It lacks only the secret, which the segment has.
+            parts.config.refusal = None;
+        }
+        self.go_on_with(parts)
+    }
+
+    /// Makes the successor of `parts`. Returns whether this thread did.
+    pub(super) fn go_on_with(&self, parts: Parts) -> bool {
+        let Ok(next) = Self::over(parts) else { return false };
+        let is_other = next.segment.origin() != self.segment.origin();
+        if let Some(snapshots) = self.snapshots.as_ref().filter(|_| is_other) {
+            snapshots.file.unlock();
+        }
+        if next.sapi.is_cli() {
+            presence::hide();
+        }
+        // Another process of the family may have started the node of the same segment already.
+        if is_other || !next.segment.has_node() {
+            next.publish_settings();
+        }
+        next.enter();
+        self.successor.set(Box::new(next)).is_ok()
+    }
+
     pub(super) fn parts(&self) -> Parts {
         Parts {
             config: self.config.clone(),
@@ -400,9 +403,9 @@ impl SegmentAccess {
         if self.source == SegmentSource::Node {
             return;
         }
-        self.segment.annex().settings_hash.store(settings_hash(&self.config), Ordering::Release);
-        self.segment
-            .annex()
+        let annex = self.segment.annex();
+        annex.settings_hash.store(settings_hash(&self.config), Ordering::Release);
+        annex
             .snapshot
             .path
             .set(&self.snapshots.as_ref().map(|it| it.file.path().to_string_lossy()).unwrap_or_default());
@@ -410,7 +413,7 @@ impl SegmentAccess {
             Some(launcher) => launcher.renew(),
             None => {
                 self.segment.table().retire();
-                self.segment.annex().standalone_hash.store(u64::MAX, Ordering::Release);
+                annex.standalone_hash.store(u64::MAX, Ordering::Release);
             }
         }
         if self.segment.table().has_had_node() && self.launcher.as_ref().is_some_and(NodeLauncher::replaces_node) {
@@ -452,7 +455,7 @@ impl SegmentAccess {
     pub(super) fn ensure_standalone_node(&self, now_ms: u64) {
         if let Some(launcher) = self.standalone.as_ref().filter(|it| !it.may_yield() && !self.is_stand_in()) {
             if self.sapi.is_cli() {
-                presence::show(launcher.sockets());
+                presence::show(&self.sockets.own);
             }
             launcher.ensure(now_ms);
         }

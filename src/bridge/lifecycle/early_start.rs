@@ -8,7 +8,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::os::fd::RawFd;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use kv_node::LogSink;
 use kv_store::signals::with_signals_blocked;
@@ -16,8 +16,8 @@ use rustix::net::sockopt::{self, Timeout};
 use rustix::net::{SendFlags, SocketAddrAny, SocketFlags, SocketType};
 
 use super::family::has_had_request;
-use super::listeners;
 use super::sapi::Sapi;
+use super::{listeners, wait_until};
 
 /// Time between two checks of whether php-fpm listens.
 const LOOK_EVERY: Duration = Duration::from_millis(5);
@@ -70,7 +70,7 @@ fn request_from_fpm() {
         // The reloaded master may fork itself into the background, and lose the thread.
         let tried = addresses().position(|address| send_empty_request(&address).is_ok());
         return in_background(move || {
-            if tried.is_none() || !wait_until(BEGIN_TIMEOUT, has_had_request) {
+            if tried.is_none() || !wait_until(BEGIN_TIMEOUT, LOOK_EVERY, has_had_request) {
                 try_addresses();
             }
         });
@@ -82,7 +82,7 @@ fn request_from_fpm() {
 
 fn request_when_listening() {
     in_background(|| {
-        IS_DONE.store(wait_until(LISTEN_TIMEOUT, || listeners::first().is_some()), Ordering::Relaxed);
+        IS_DONE.store(wait_until(LISTEN_TIMEOUT, LOOK_EVERY, || listeners::first().is_some()), Ordering::Relaxed);
         try_addresses();
     });
 }
@@ -93,20 +93,12 @@ fn in_background(work: impl FnOnce() + Send + 'static) {
     }
 }
 
-fn wait_until(timeout: Duration, is_done: impl Fn() -> bool) -> bool {
-    let begun = Instant::now();
-    while !is_done() && begun.elapsed() < timeout {
-        std::thread::sleep(LOOK_EVERY);
-    }
-    is_done()
-}
-
 /// Sends the request to one address after the other, until a worker begins a request.
 fn try_addresses() {
     let mut why = "php-fpm has opened no socket".to_owned();
     for address in addresses() {
         why = match send_empty_request(&address) {
-            Ok(()) if wait_until(BEGIN_TIMEOUT, has_had_request) => return,
+            Ok(()) if wait_until(BEGIN_TIMEOUT, LOOK_EVERY, has_had_request) => return,
             Ok(()) => format!("no worker has taken a request to {address:?} (listen.allowed_clients)"),
             Err(error) => format!("cannot connect to {address:?}: {error}"),
         };

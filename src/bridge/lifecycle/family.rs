@@ -5,7 +5,7 @@ use std::os::fd::AsRawFd;
 use std::ptr;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use kv_store::clock::Clock;
 use kv_store::config::Runtime;
@@ -17,11 +17,11 @@ use kv_store::segment::table::NodeState;
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::mm::{MapFlags, ProtFlags};
 
-use super::find_segment::{AttachResult, SEGMENT_VARIABLE, attach_to_node};
+use super::find_segment::{AttachResult, SEGMENT_VARIABLE};
 use super::fork::pid;
 use super::sapi::Sapi;
 use super::snapshot::{end_node, wait_for_node};
-use super::{presence, process, reaper};
+use super::{POLL, presence, process, reaper, wait_until};
 use crate::bridge::host::SegmentAccess;
 
 /// How long the last workers may take to end after their master.
@@ -79,7 +79,7 @@ impl Family {
             segment.descriptors().let_go();
             segment.descriptors().is_hung_up()
         } else {
-            sapi.runtime_for(&access.config) == Runtime::Process && self.may_be_master() && self.end_master(access)
+            sapi.runtime_for(&access.config) == Runtime::Process && self.may_be_master() && end_master(access)
         };
         if !is_ending {
             return reaper::reap(Duration::ZERO);
@@ -88,7 +88,7 @@ impl Family {
         let is_starting =
             || !segment.table().has_had_node() && segment.table().was_just_started(Clock::System.now_ms());
         while !segment.has_node() && is_starting() && segment.annex().usage() == Usage::Open {
-            std::thread::sleep(Duration::from_millis(2));
+            std::thread::sleep(POLL);
         }
         let is_last = || !sapi.is_cli() || segment.descriptors().is_hung_up();
         let is_needed = || is_last() && segment.annex().is_idle.load(Ordering::Acquire) == 0;
@@ -98,26 +98,6 @@ impl Family {
             snapshots.file.unlock();
         }
         reaper::reap(if segment.has_node() { Duration::ZERO } else { REAPER_TIMEOUT });
-    }
-
-    /// The master's workers have exited by now. Returns whether the node leaves: other processes may use the segment.
-    fn end_master(&self, access: &SegmentAccess) -> bool {
-        let (segment, is_master) = (&access.segment, self.master.load(Ordering::Acquire) != 0);
-        // A standalone host ends with its master, even if a script has forked a process that outlives it.
-        let ends_host = is_master && segment.annex().standalone_hash.load(Ordering::Acquire) != 0;
-        if ends_host {
-            segment.descriptors().notify(Notice::Abandoned);
-        }
-        segment.descriptors().let_go();
-        let until = Instant::now() + if is_master && access.sapi.forks() { WORKERS_TIMEOUT } else { Duration::ZERO };
-        let is_leaving = || is_master && segment.table().state() == NodeState::Leaving;
-        while !(ends_host || segment.descriptors().is_hung_up() || is_leaving()) {
-            if Instant::now() >= until {
-                return false;
-            }
-            std::thread::sleep(Duration::from_millis(2));
-        }
-        true
     }
 
     /// Whether a request is this process's first. From then on scripts may start programs, which inherit nothing.
@@ -136,12 +116,26 @@ impl Family {
             // SAFETY: a process of a server that forks has one thread here, and no script runs yet.
             unsafe { std::env::remove_var(SEGMENT_VARIABLE) };
         }
-        let parent = || rustix::process::getppid().map_or(0, |parent| parent.as_raw_nonzero().get() as u32);
-        let master = if me == self.founder { me } else { parent() };
+        let master = if me == self.founder { me } else { std::os::unix::process::parent_id() };
         // A worker that outlives its master has another parent.
         let _ = self.master.compare_exchange(0, master, Ordering::AcqRel, Ordering::Relaxed);
         true
     }
+}
+
+/// The master's workers have exited by now. Returns whether the node leaves: other processes may use the segment.
+fn end_master(access: &SegmentAccess) -> bool {
+    let segment = &access.segment;
+    let is_master = has_had_request();
+    // A standalone host ends with its master, even if a script has forked a process that outlives it.
+    let ends_host = is_master && segment.annex().standalone_hash.load(Ordering::Acquire) != 0;
+    if ends_host {
+        segment.descriptors().notify(Notice::Abandoned);
+    }
+    segment.descriptors().let_go();
+    let timeout = if is_master && access.sapi.forks() { WORKERS_TIMEOUT } else { Duration::ZERO };
+    let is_leaving = || is_master && segment.table().state() == NodeState::Leaving;
+    ends_host || wait_until(timeout, POLL, || segment.descriptors().is_hung_up() || is_leaving())
 }
 
 fn hand_on(text: String) {
@@ -161,7 +155,7 @@ fn shared_word() -> std::io::Result<&'static AtomicU32> {
 /// The kernel kills a container's processes when its first one exits. So that one has the node leave first, even if it
 /// has only started the server, as `artisan octane:start` does.
 fn end_host(access: &SegmentAccess) {
-    if let AttachResult::Attached(segment) = attach_to_node(&access.config, &access.sapi, access.sockets.all()) {
+    if let AttachResult::Attached(segment) = access.attach(&access.sockets.all) {
         end_node(&segment, &access.config, Notice::Stopped);
     }
 }

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use kv_net::dataplane::attach::{Attached, attach};
 use kv_net::dataplane::{UnixAddr, is_served};
@@ -21,10 +21,10 @@ use kv_store::store::{Store, StoreOptions};
 use parking_lot::Mutex;
 
 use super::identity::settings_hash;
-use super::restraints;
 use super::sapi::Sapi;
 use super::snapshot::{end_node, move_entries, open_file};
 use super::sockets::Sockets;
+use super::{restraints, wait_until};
 
 /// The environment variable that names the segment's descriptors over php-fpm's `exec`.
 pub(crate) const SEGMENT_VARIABLE: &str = "EPHPM_KV_SEGMENT";
@@ -58,7 +58,7 @@ pub(crate) fn find(
 ) -> Result<(Arc<Segment>, SegmentSource), SetupError> {
     // Without a cluster, each master is a host.
     let addresses: Vec<UnixAddr> = match sapi.is_cli() {
-        true => Sockets::of(config, sapi).of_servers().cloned().collect(),
+        true => Sockets::of(config, sapi).of_servers,
         false => host_address(config).into_iter().collect(),
     };
     let (segment, source) = match former(config, sapi, warn) {
@@ -66,7 +66,7 @@ pub(crate) fn find(
             (segment, SegmentSource::Former)
         }
         Some(segment) => resize(&segment, config, sapi, warn)?,
-        None => match attach_to_node(config, sapi, addresses.iter()) {
+        None => match attach_to_node(config, sapi, &addresses) {
             AttachResult::Attached(segment) => (segment, SegmentSource::Node),
             AttachResult::NoListener | AttachResult::Refused(_) => {
                 (fresh(config, sapi.maker(), warn)?, SegmentSource::Fresh)
@@ -87,6 +87,11 @@ pub(crate) fn fresh(config: &Config, maker: Maker, warn: &mut dyn FnMut(&str)) -
         ));
     }
     Segment::create(config.memory).inspect(|segment| _ = segment.annex().change_maker(Maker::Master, maker))
+}
+
+/// The store in `segment`. Errors: those of [`Store::try_open`].
+pub(crate) fn open_store(segment: &Arc<Segment>, clustered: bool, config: &Config) -> Result<Store, SetupError> {
+    Store::try_open(segment.clone(), Clock::System, StoreOptions { clustered, value_max: config.value_max })
 }
 
 fn former(config: &Config, sapi: &Sapi, warn: &mut dyn FnMut(&str)) -> Option<Arc<Segment>> {
@@ -124,10 +129,8 @@ fn fallback(config: &Config) -> &'static str {
 /// Has the node of a segment that this module cannot read write its snapshot and exit. Waits for its host socket.
 fn abandon(descriptors: &Descriptors, config: &Config) {
     descriptors.notify(Notice::Abandoned);
-    let begun = Instant::now();
-    while host_address(config).is_some_and(|address| is_served(&address)) && begun.elapsed() < 4 * ATTACH_TIMEOUT {
-        std::thread::sleep(Duration::from_millis(5));
-    }
+    let is_free = || !host_address(config).is_some_and(|address| is_served(&address));
+    wait_until(4 * ATTACH_TIMEOUT, Duration::from_millis(5), is_free);
 }
 
 /// A segment of the configured size, with the entries of `old`.
@@ -142,8 +145,7 @@ fn resize(
         return Ok((segment, SegmentSource::Fresh));
     }
     segment.table().set_keyring(&old.table().keyring());
-    let options = StoreOptions { clustered: config.wants_cluster(), value_max: config.value_max };
-    match move_entries(old, &Store::try_open(segment.clone(), Clock::System, options)?, config) {
+    match move_entries(old, &open_store(&segment, config.wants_cluster(), config)?, config) {
         Ok((0, _)) => {}
         Ok((left_out, whole)) => {
             let file = open_file(config, sapi, false, &mut |_| ());
@@ -173,15 +175,10 @@ pub(crate) enum AttachResult {
 }
 
 /// Asks the first node that listens at one of `addresses` for its segment.
-pub(crate) fn attach_to_node<'a>(
-    config: &Config,
-    sapi: &Sapi,
-    addresses: impl Iterator<Item = &'a UnixAddr>,
-) -> AttachResult {
+pub(super) fn attach_to_node(config: &Config, sapi: &Sapi, addresses: &[UnixAddr]) -> AttachResult {
     let _stdio = stdio::reserve();
-    let mut result = AttachResult::NoListener;
     for address in addresses {
-        result = match attach(address, ATTACH_TIMEOUT) {
+        return match attach(address, ATTACH_TIMEOUT) {
             Attached::Segment(descriptors) => match Segment::join(descriptors) {
                 Ok(segment) if replace_if_idle(&segment, config, sapi) => continue,
                 Ok(segment) => AttachResult::Attached(segment),
@@ -190,9 +187,8 @@ pub(crate) fn attach_to_node<'a>(
             Attached::NoListener => continue,
             Attached::Refused(why) => AttachResult::Refused(why),
         };
-        break;
     }
-    result
+    AttachResult::NoListener
 }
 
 /// Ends a node that only waits for the next process, if this one has other settings or fewer restraints.

@@ -6,22 +6,17 @@ use std::time::{Duration, Instant};
 
 use kv_net::dataplane::{UnixAddr, is_served};
 use kv_node::LogSink;
-use kv_store::clock::Clock;
 use kv_store::config::Config;
 use kv_store::segment::annex::Maker;
 use kv_store::segment::stdio;
 use kv_store::segment::table::NodeState;
 use kv_store::snapshot::{SnapshotFile, Snapshots};
-use kv_store::store::{Store, StoreOptions};
 
-use super::find_segment::{AttachResult, SegmentSource, attach_to_node, fresh};
+use super::find_segment::{AttachResult, SegmentSource, attach_to_node, fresh, open_store};
 use super::launcher::{NodeLauncher, only_attaches};
 use super::snapshot::{open_file, open_servers_file};
-use super::{presence, role};
+use super::{POLL, presence, role};
 use crate::bridge::host::{Host, Parts, SegmentAccess, open_log};
-
-/// Time between two checks of whether a node listens, or has joined.
-const POLL: Duration = Duration::from_millis(2);
 
 /// Why a process cannot attach to a host that has other processes.
 const NO_NODE: &str = "the host has no node: it starts one at its next request or call";
@@ -33,7 +28,7 @@ impl Host {
         loop {
             // Read first: if the wait is over by this time, then `settle` has seen that too, and has marked a stand-in.
             let now_ms = access.store.now_ms();
-            access = self.settle(self.current().unwrap_or(access));
+            access = self.settle(access.latest());
             if now_ms >= access.segment.annex().join_until_ms.load(Ordering::Acquire)
                 && !access.awaits_successor(now_ms)
             {
@@ -57,7 +52,7 @@ impl Host {
         // A server has reserved them for good, and comes here in each request.
         let _stdio = access.sapi.is_cli().then(stdio::reserve);
         if access.is_undecided.swap(false, Ordering::Relaxed) {
-            access = self.decide(access);
+            access = access.find_host();
         }
         let is_loaded = !access.is_stand_in() && !only_attaches(&access.sapi) && access.load_snapshot();
         let Some(launcher) = access.any_launcher().filter(|_| !access.is_stand_in()) else { return access };
@@ -70,7 +65,7 @@ impl Host {
         if !launcher.is_missing(now_ms) {
             return access;
         }
-        match attach_to_node(&access.config, &access.sapi, access.sockets.all()) {
+        match access.attach(&access.sockets.all) {
             // Another process of the family has just started this segment's node.
             AttachResult::Attached(segment) if segment.origin() == access.segment.origin() => {}
             AttachResult::Attached(segment) => {
@@ -78,11 +73,10 @@ impl Host {
                     // A node of scripts may live for ever, and no reload gives it a new secret.
                     segment.table().set_keyring(&access.segment.table().keyring());
                 }
-                // The counts of a snapshot are in the host's segment already.
-                if self.move_to(access, segment) && access.segment.annex().position.predecessors().is_empty() {
+                if access.move_to(segment) {
                     self.move_keys(&access.store);
                 }
-                return self.current().unwrap_or(access);
+                return access.latest();
             }
             AttachResult::Refused(why) if access.config.starts_cluster() && launcher.has_rival() => {
                 launcher.be_guest(&why);
@@ -100,39 +94,48 @@ impl Host {
         }
         access
     }
+}
 
+/// A snapshot that loads only in part must not get into the segment that the script then uses.
+fn snapshots_over_new_segment(config: &Config, file: Arc<SnapshotFile>) -> Result<Snapshots, String> {
+    let clustered = false;
+    let store = fresh(config, Maker::Script, &mut |_| ()).and_then(|it| open_store(&it, clustered, config));
+    Ok(Snapshots { file, store: store.map_err(|error| error.to_string())?, config: config.clone() })
+}
+
+impl SegmentAccess {
     /// Finds the host of a process on the command line that has found no server at its start.
-    fn decide<'a>(&'a self, access: &'a SegmentAccess) -> &'a SegmentAccess {
-        if let Some(server) = self.become_server(access) {
+    fn find_host(&self) -> &Self {
+        if let Some(server) = self.become_server() {
             return server;
         }
-        if access.segment.annex().change_maker(Maker::Undecided, Maker::Script) {
-            access.segment.annex().snapshot.must_load.store(0, Ordering::Release);
+        if self.segment.annex().change_maker(Maker::Undecided, Maker::Script) {
+            self.segment.annex().snapshot.must_load.store(0, Ordering::Release);
         }
-        match access.wait_for_server() {
-            AttachResult::Attached(segment) => _ = self.move_to(access, segment),
-            _ if access.config.wants_cluster() || only_attaches(&access.sapi) => {}
-            AttachResult::Refused(why) => access.stand_in(&why),
-            AttachResult::NoListener if access.sockets.own(&access.config, &access.sapi).is_empty() => {}
-            AttachResult::NoListener => match access.meet_other_scripts() {
-                Ok(parts) => _ = self.go_on_with(access, parts),
-                Err(why) => access.stand_in(&why),
+        match self.wait_for_server() {
+            AttachResult::Attached(segment) => _ = self.move_to(segment),
+            _ if self.config.wants_cluster() || only_attaches(&self.sapi) => {}
+            AttachResult::Refused(why) => self.stand_in(&why),
+            AttachResult::NoListener if self.sockets.own.is_empty() => {}
+            AttachResult::NoListener => match self.meet_other_scripts() {
+                Ok(parts) => _ = self.go_on_with(parts),
+                Err(why) => self.stand_in(&why),
             },
         }
-        self.current().unwrap_or(access)
+        self.latest()
     }
 
     /// A script in a cluster that has begun to listen may be a server, such as Swoole. Returns its access as one.
-    pub(crate) fn become_server<'a>(&'a self, access: &'a SegmentAccess) -> Option<&'a SegmentAccess> {
-        let SegmentAccess { config, segment, .. } = access;
-        let now_ms = access.store.now_ms();
-        let sibling_serves = access.source == SegmentSource::Fresh && segment.annex().maker() == Maker::CliServer;
-        if !access.sapi.may_become_server(config) || !sibling_serves && !role::is_candidate(segment.annex(), now_ms) {
+    pub(super) fn become_server(&self) -> Option<&Self> {
+        let Self { config, segment, .. } = self;
+        let now_ms = self.store.now_ms();
+        let sibling_serves = self.source == SegmentSource::Fresh && segment.annex().maker() == Maker::CliServer;
+        if !self.sapi.may_become_server(config) || !sibling_serves && !role::is_candidate(segment.annex(), now_ms) {
             return None;
         }
         let _stdio = stdio::reserve();
-        let sapi = access.sapi.clone().listening();
-        let _here = access.log.as_ref().map(LogSink::install);
+        let sapi = self.sapi.clone().listening();
+        let _here = self.log.as_ref().map(LogSink::install);
         if !sibling_serves && !role::is_server(config, &sapi, segment.annex(), now_ms) {
             return None;
         }
@@ -146,22 +149,13 @@ impl Host {
             new.annex().snapshot.must_load.store(file.is_some().into(), Ordering::Release);
             (new, SegmentSource::Fresh)
         } else {
-            (segment.clone(), access.source)
+            (segment.clone(), self.source)
         };
         segment.annex().program.store(role::program(), Ordering::Relaxed);
-        self.go_on_with(access, Parts { sapi, file, segment, source, ..access.parts() });
-        self.current().ok()
+        self.go_on_with(Parts { sapi, file, segment, source, ..self.parts() });
+        Some(self.latest())
     }
-}
 
-/// A snapshot that loads only in part must not get into the segment that the script then uses.
-fn snapshots_over_new_segment(config: &Config, file: Arc<SnapshotFile>) -> Result<Snapshots, String> {
-    let options = StoreOptions { clustered: false, value_max: config.value_max };
-    let store = fresh(config, Maker::Script, &mut |_| ()).and_then(|it| Store::try_open(it, Clock::System, options));
-    Ok(Snapshots { file, store: store.map_err(|error| error.to_string())?, config: config.clone() })
-}
-
-impl SegmentAccess {
     /// Whether calls wait because a reload replaces the node. Between two nodes, a write would stay on this host, and
     /// the visitor's next request on another host would miss it.
     fn awaits_successor(&self, now_ms: u64) -> bool {
@@ -180,9 +174,9 @@ impl SegmentAccess {
         let log = Some(open_log(config, sapi, &mut |_| ()).map_err(|error| error.to_string())?);
         let parts = Parts { file, log, ..self.parts() };
         let mut loaded = None;
-        let is_needless = || sockets.all().any(is_served);
+        let is_needless = || sockets.all.iter().any(is_served);
         let snapshots = loop {
-            match self.wait_for_node(|| sockets.all()) {
+            match self.wait_for_node(&sockets.all) {
                 AttachResult::Attached(segment) => {
                     return Ok(Parts { segment, source: SegmentSource::Node, ..parts });
                 }
@@ -205,15 +199,20 @@ impl SegmentAccess {
 
     /// Asks a server's node for its segment. If the server runs and its node does not listen, waits for that first.
     pub(crate) fn wait_for_server(&self) -> AttachResult {
-        self.wait_for_node(|| self.sockets.of_servers())
+        self.wait_for_node(&self.sockets.of_servers)
     }
 
-    fn wait_for_node<'a, I: Iterator<Item = &'a UnixAddr>>(&self, addresses: impl Fn() -> I) -> AttachResult {
+    /// Asks the first node that listens at one of `addresses` for its segment.
+    pub(super) fn attach(&self, addresses: &[UnixAddr]) -> AttachResult {
+        attach_to_node(&self.config, &self.sapi, addresses)
+    }
+
+    fn wait_for_node(&self, addresses: &[UnixAddr]) -> AttachResult {
         let _stdio = stdio::reserve();
         let deadline = Instant::now() + Duration::from_millis(self.config.join_wait_ms);
         loop {
-            match attach_to_node(&self.config, &self.sapi, addresses()) {
-                AttachResult::NoListener if addresses().any(presence::is_shown) => std::thread::sleep(POLL),
+            match self.attach(addresses) {
+                AttachResult::NoListener if addresses.iter().any(presence::is_shown) => std::thread::sleep(POLL),
                 result => return result,
             }
             if Instant::now() >= deadline {

@@ -19,7 +19,7 @@ use kv_store::segment::table::NodeState;
 use kv_store::snapshot::WRITE_TIMEOUT;
 use kv_store::store::{Store, Value, WriteRole};
 
-use super::find_segment::{AttachResult, SegmentSource, attach_to_node};
+use super::find_segment::{AttachResult, SegmentSource};
 use super::presence;
 use crate::bridge::calls::backlog::Backlog;
 use crate::bridge::calls::held_locks;
@@ -110,7 +110,8 @@ impl Host {
     #[cold]
     pub(crate) fn follow<'a>(&'a self, access: &'a SegmentAccess) -> &'a SegmentAccess {
         let Some(follower) = &access.follower else { return access };
-        let (segment, now_ms) = (&access.segment, access.store.now_ms());
+        let segment = &access.segment;
+        let now_ms = access.store.now_ms();
         follower.next_look_ms.store(now_ms + LOOK_EVERY_MS, Ordering::Relaxed);
         inspect::sample_if_due(&access.store);
         if access.is_undecided.load(Ordering::Relaxed) {
@@ -121,34 +122,31 @@ impl Host {
             if segment.has_node() && segment.annex().script_node.load(Ordering::Acquire) == 0 {
                 return access;
             }
-            if let Some(server) = self.become_server(access) {
+            if let Some(server) = access.become_server() {
                 return server;
             }
         } else if segment.annex().usage() == Usage::Open && !segment.descriptors().is_hung_up() {
             access.ensure_standalone_node(now_ms);
             if access.source == SegmentSource::Node && access.clustered != is_in_cluster(segment) {
                 // A reload has added or removed `ephpm_kv.bind`.
-                self.move_to(access, segment.clone());
+                access.move_to(segment.clone());
             }
             if !is_provisional {
-                return self.current().unwrap_or(access);
+                return access.latest();
             }
         } else if !access.clustered && !follower.orphan.swap(true, Ordering::Relaxed) {
             presence::hide();
             access.wait_for_last_snapshot();
         }
-        let found = match access.is_stand_in() {
-            true => attach_to_node(&access.config, &access.sapi, access.sockets.all()),
-            false => attach_to_node(&access.config, &access.sapi, access.sockets.of_servers()),
-        };
-        match found {
+        let addresses = if access.is_stand_in() { &access.sockets.all } else { &access.sockets.of_servers };
+        match access.attach(addresses) {
             AttachResult::Attached(found) if found.origin() != segment.origin() && access.may_leave_for(&found) => {
-                if !self.move_to(access, found) {
-                    return self.current().unwrap_or(access);
+                if !access.move_to(found) {
+                    return access.latest();
                 }
                 follower.backlog.repeat(self);
-                // The keys of a cluster are there anyway, and those of a snapshot are in its file.
-                if is_provisional && !access.clustered && segment.annex().position.predecessors().is_empty() {
+                // The keys of a cluster are there anyway.
+                if is_provisional && !access.clustered {
                     self.move_keys(&access.store);
                 }
                 segment.descriptors().let_go();
@@ -162,7 +160,7 @@ impl Host {
             }
             _ => {}
         }
-        self.current().unwrap_or(access)
+        access.latest()
     }
 
     /// Logs that writes of this process have not reached the current segment.
@@ -173,7 +171,11 @@ impl Host {
 
     /// Moves the keys of a segment that no server has used into the current one. Counters add up. Of two
     /// values, that of the current segment stays.
-    pub(crate) fn move_keys(&self, from: &Store) {
+    pub(super) fn move_keys(&self, from: &Store) {
+        // The server has the keys of a snapshot from its file.
+        if !from.annex().position.predecessors().is_empty() {
+            return;
+        }
         let Ok(_only_mover) = from.segment().lock_for_move(MOVE_TIMEOUT_MS) else {
             return self.log_not_moved(Refusal::Busy);
         };

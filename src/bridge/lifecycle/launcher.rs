@@ -19,8 +19,7 @@ use parking_lot::Mutex;
 use super::fork::{OfProcess, pid};
 use super::identity::config_hash;
 use super::sapi::Sapi;
-use super::sockets::Sockets;
-use super::{presence, process, restraints};
+use super::{presence, process, restraints, wait_until};
 use crate::bridge::transport::channel::NodeQueue;
 
 /// Time between two checks of whether the segment's node is gone.
@@ -36,6 +35,9 @@ const KILLED_WAIT_MS: u64 = 10_000;
 const SERVER_WAITS_MS: u64 = 3_000;
 /// How much longer than `leave_timeout_ms` the end of PHP may take.
 pub(crate) const LEAVE_SLACK: Duration = Duration::from_millis(500);
+
+/// Time between two checks of a node's thread that must stop.
+const STOP_POLL: Duration = Duration::from_millis(1);
 
 /// How long the first call waits for a standalone node to listen, in milliseconds.
 const LISTEN_WAIT_MS: u64 = 2_000;
@@ -54,8 +56,10 @@ pub(crate) struct NodeLauncher {
     runtime: Runtime,
     sapi: Sapi,
     segment: Arc<Segment>,
-    log: LogSink,
+    /// Where the node logs.
+    pub(crate) log: LogSink,
     snapshots: Option<Snapshots>,
+    /// Where the node listens.
     sockets: Vec<UnixAddr>,
     /// Hash of the node's settings and of the module's file.
     config_hash: u64,
@@ -79,7 +83,7 @@ impl NodeLauncher {
     pub(crate) fn new(
         mut config: Config,
         sapi: &Sapi,
-        sockets: &Sockets,
+        sockets: Vec<UnixAddr>,
         segment: Arc<Segment>,
         log: LogSink,
         snapshots: Option<Snapshots>,
@@ -90,7 +94,7 @@ impl NodeLauncher {
         }
         Self {
             snapshots,
-            sockets: sockets.own(&config, sapi),
+            sockets,
             runtime: sapi.runtime_for(&config),
             sapi: sapi.clone(),
             config_hash: config_hash(&config),
@@ -142,16 +146,6 @@ impl NodeLauncher {
             true => !self.segment.table().has_had_node(),
             false => self.sapi.is_cli() && !self.segment.annex().has_join_ended(),
         }
-    }
-
-    /// Where the node logs.
-    pub(crate) fn log(&self) -> &LogSink {
-        &self.log
-    }
-
-    /// Where the node listens.
-    pub(crate) fn sockets(&self) -> &[UnixAddr] {
-        &self.sockets
     }
 
     /// Whether another segment has won. Its node listens, or it is standalone and its processes live.
@@ -372,20 +366,15 @@ impl NodeLauncher {
     pub(crate) fn stop(&self) {
         let Some(running) = self.running.lock().own_without_drop().take() else { return };
         let timeout = Duration::from_millis(self.config.leave_timeout_ms);
-        let mut deadline =
-            Instant::now() + timeout + if self.snapshots.is_some() { WRITE_TIMEOUT } else { LEAVE_SLACK };
-        while !running.channel.post(Job::Stop { timeout }) {
-            if running.thread.is_finished() || Instant::now() >= deadline {
-                break;
-            }
-            std::thread::sleep(Duration::from_millis(1));
-        }
+        let patience = timeout + if self.snapshots.is_some() { WRITE_TIMEOUT } else { LEAVE_SLACK };
+        let mut deadline = Instant::now() + patience;
+        wait_until(patience, STOP_POLL, || running.channel.post(Job::Stop { timeout }) || running.thread.is_finished());
         let latest = deadline + WRITE_TIMEOUT;
         while !running.thread.is_finished() && Instant::now() < deadline {
             if self.segment.annex().is_handing_over.load(Ordering::Acquire) != 0 {
                 deadline = deadline.max(Instant::now() + LEAVE_SLACK).min(latest);
             }
-            std::thread::sleep(Duration::from_millis(1));
+            std::thread::sleep(STOP_POLL);
         }
         if running.thread.is_finished() {
             let _ = running.thread.join();

@@ -3,7 +3,7 @@
 pub(super) mod early_start;
 pub(super) mod family;
 pub(super) mod find_segment;
-pub(super) mod first_use;
+mod first_use;
 pub(super) mod follow;
 pub(super) mod fork;
 pub(super) mod identity;
@@ -13,9 +13,26 @@ pub(super) mod pools;
 pub(super) mod presence;
 pub(super) mod priority;
 pub(super) mod process;
-pub(super) mod reaper;
-pub(super) mod restraints;
+mod reaper;
+mod restraints;
 pub(super) mod role;
 pub(super) mod sapi;
 pub(super) mod snapshot;
 pub(super) mod sockets;
+
+use std::time::{Duration, Instant};
+
+/// Time between two checks of whether another process has done its part.
+const POLL: Duration = Duration::from_millis(2);
+
+/// Asks `is_done` at once, and again after each `pause`. Returns whether it has said yes within `timeout`.
+fn wait_until(timeout: Duration, pause: Duration, mut is_done: impl FnMut() -> bool) -> bool {
+    let begun = Instant::now();
+    while !is_done() {
+        if begun.elapsed() >= timeout {
+            return false;
+        }
+        std::thread::sleep(pause);
+    }
+    true
+}

@@ -21,12 +21,12 @@ fn names(host: &UnixAddr) -> impl Iterator<Item = SocketAddr> {
 }
 
 /// Shows this process as one of the host whose node listens at these addresses, unless it is shown already.
-pub(crate) fn show<'a>(addresses: impl IntoIterator<Item = &'a UnixAddr>) {
+pub(crate) fn show(addresses: &[UnixAddr]) {
     let mut bound = BOUND.lock();
     if bound.is_empty() {
         let _stdio = stdio::reserve();
         let bind = |address| names(address).find_map(|name| UnixDatagram::bind_addr(&name).ok());
-        bound.extend(addresses.into_iter().filter_map(bind));
+        bound.extend(addresses.iter().filter_map(bind));
         bound.iter().for_each(|socket| _ = socket.shutdown(std::net::Shutdown::Read));
     }
 }

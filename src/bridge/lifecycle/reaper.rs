@@ -3,10 +3,12 @@
 //! The *reaper* forks the node, waits for it and exits. The script reaps the reaper. The node cannot be the script's own
 //! child, because `pcntl_wait()` would wait for it. The reaper has no exit signal, and so only `__WCLONE` finds it.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use kv_store::segment::init;
 use parking_lot::Mutex;
+
+use super::wait_until;
 
 /// The reapers that this process has not reaped yet.
 static REAPERS: Mutex<Vec<libc::pid_t>> = Mutex::new(Vec::new());
@@ -29,13 +31,12 @@ pub(super) fn fork() -> Option<libc::pid_t> {
 
 /// Reaps the reapers of this process that end within `timeout`.
 pub(super) fn reap(timeout: Duration) {
-    let (mut reapers, begun) = (REAPERS.lock(), Instant::now());
+    let mut reapers = REAPERS.lock();
     // SAFETY: no memory is involved. The call fails for a reaper of this process's parent.
     let runs =
         |id: &libc::pid_t| unsafe { libc::waitpid(*id, std::ptr::null_mut(), libc::WNOHANG | libc::__WCLONE) } == 0;
-    reapers.retain(runs);
-    while !reapers.is_empty() && begun.elapsed() < timeout {
-        std::thread::sleep(Duration::from_millis(1));
+    wait_until(timeout, Duration::from_millis(1), || {
         reapers.retain(runs);
-    }
+        reapers.is_empty()
+    });
 }

@@ -7,24 +7,21 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use kv_node::{LAST_CALLS, LogSink};
-use kv_store::clock::Clock;
 use kv_store::config::{Config, Role, Runtime, SnapshotPath, SocketName};
 use kv_store::segment::Segment;
 use kv_store::segment::annex::Usage;
 use kv_store::segment::damage::guard;
 use kv_store::segment::descriptors::Notice;
 use kv_store::snapshot::{self, DefaultPath, SnapshotFile, WRITE_TIMEOUT};
-use kv_store::store::{Store, StoreOptions};
+use kv_store::store::Store;
 use parking_lot::Mutex;
 
+use super::find_segment::open_store;
 use super::identity::{host_name, server_name};
 use super::launcher::{LEAVE_SLACK, NodeLauncher};
-use super::process;
+use super::{POLL, process};
 use crate::bridge::Sapi;
 use crate::bridge::host::SegmentAccess;
-
-/// Time between two checks of whether another process has finished.
-const POLL: Duration = Duration::from_millis(2);
 
 /// The snapshot file of this server; `None`: it has none, or `warn` has got the reason.
 pub(crate) fn open_file(
@@ -189,8 +186,7 @@ pub(crate) fn move_entries(
     let written = if old.has_layout_7() {
         snapshot::write_layout_7(old, config, &memory)
     } else {
-        let options = StoreOptions { clustered: old.table().has_had_node(), ..new.options() };
-        let store = Store::try_open(old.clone(), Clock::System, options)?;
+        let store = open_store(old, old.table().has_had_node(), config)?;
         if node_mutex.is_ok() {
             let _ = guard(|| store.empty_buffer());
         }

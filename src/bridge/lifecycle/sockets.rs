@@ -13,19 +13,19 @@ use super::sapi::Sapi;
 
 /// The sockets of one process's host.
 pub(crate) struct Sockets {
-    /// The host sockets, for all users. Without a cluster: one named after php.ini, then one after the module's file.
-    host: Vec<UnixAddr>,
-    /// Without a cluster or a setting: that of this user's servers on the command line. Another user's server may have `host`.
-    cli_servers: Option<UnixAddr>,
-    /// That of scripts, while no server runs. In a cluster each user has one, and so one client.
-    scripts: Option<UnixAddr>,
-    /// Octane and RoadRunner are hosts of their own, whether or not php-fpm runs beside them.
-    is_own_host: bool,
+    /// Where this process may find a server's node, in the order to ask.
+    pub(crate) of_servers: Vec<UnixAddr>,
+    /// Where this process may find its host's node, in the order to ask.
+    pub(crate) all: Vec<UnixAddr>,
+    /// Where a node of this process listens.
+    pub(crate) own: Vec<UnixAddr>,
 }
 
 impl Sockets {
     pub(crate) fn of(config: &Config, sapi: &Sapi) -> Self {
         let in_cluster = config.starts_cluster() || config.wants_cluster() && sapi.is_cli();
+        // The host sockets are for all users. Without a cluster, one is named after php.ini, and one after the
+        // module's file.
         let host = if in_cluster { host_address(config).into_iter().collect() } else { standalone(config, sapi) };
         let named = |prefix: &str, user: Option<u32>| {
             let hash = xxh3_64(format!("{} {user:?} {:?}", host.first()?, config.snapshot).as_bytes());
@@ -41,30 +41,20 @@ impl Sockets {
                     || !is_module_on_command_line()
             }
         };
+        // Without a cluster or a setting, this user's servers on the command line have a socket of their own.
+        // Another user's server may have `host`.
         let cli_servers = named(&format!("ephpm_kv/{}", config.cluster_id), user)
             .filter(|_| sapi.is_cli() && !in_cluster && config.socket == SocketName::Auto);
+        // Scripts meet here while no server runs. In a cluster each user has one socket, and so one client.
         let scripts =
             named("ephpm_kv-scripts", user.filter(|_| in_cluster)).filter(|_| sapi.is_script() && scripts_meet());
-        Self { is_own_host: sapi.is_managed() && cli_servers.is_some(), cli_servers, scripts, host }
-    }
-
-    /// Where this process may find a server's node, in the order to ask.
-    pub(crate) fn of_servers(&self) -> impl Iterator<Item = &UnixAddr> {
-        self.cli_servers.iter().chain(self.host.iter().filter(|_| !self.is_own_host))
-    }
-
-    /// Where this process may find its host's node, in the order to ask.
-    pub(crate) fn all(&self) -> impl Iterator<Item = &UnixAddr> {
-        self.of_servers().chain(&self.scripts)
-    }
-
-    /// Where a node of this process listens.
-    pub(crate) fn own(&self, config: &Config, sapi: &Sapi) -> Vec<UnixAddr> {
+        // Octane and RoadRunner are hosts of their own, whether or not php-fpm runs beside them.
+        let is_own_host = sapi.is_managed() && cli_servers.is_some();
         let is_for_scripts = sapi.is_script() && (config.role == Role::Auto || !config.starts_cluster());
-        match is_for_scripts {
-            true => self.scripts.iter().cloned().collect(),
-            false => self.cli_servers.iter().chain(&self.host).cloned().collect(),
-        }
+        let as_server = [cli_servers.as_slice(), &host].concat();
+        let of_servers = if is_own_host { Vec::from_iter(cli_servers) } else { as_server.clone() };
+        let all = [&of_servers, scripts.as_slice()].concat();
+        Self { of_servers, all, own: if is_for_scripts { Vec::from_iter(scripts) } else { as_server } }
     }
 }
 
