@@ -15,6 +15,8 @@ use std::sync::OnceLock;
 use kv_store::segment::proc_stat::ProcStat;
 use kv_store::segment::stdio;
 use kv_store::signals::with_signals_blocked;
+use rustix::io::{Errno, retry_on_intr};
+use rustix::process::{Pid, WaitOptions, waitpid};
 
 use super::reaper;
 
@@ -27,15 +29,7 @@ pub static FREE_HEAP: OnceLock<fn()> = OnceLock::new();
 /// Runs `main` in a process of its own, which keeps the descriptors `keep` and shows `title` in `ps`. Returns once it
 /// has started. Error: a fork failed.
 pub(crate) fn detach(title: &str, keep: &[RawFd], main: impl FnOnce()) -> io::Result<()> {
-    with_signals_blocked(|| {
-        // SAFETY: the child exits, and does not return. It uses only functions that the C library makes safe
-        // after a fork. Threaded servers have no node process by default.
-        match unsafe { libc::fork() } {
-            -1 => Err(io::Error::last_os_error()),
-            0 => exit(fork_main(title, keep, main).is_none().into()),
-            child => wait(child),
-        }
-    })
+    fork_twice(|| fork_main(title, keep, main))
 }
 
 /// Like [`detach`], but gives the process a [reaper] if process 1 would leave it as a zombie.
@@ -69,17 +63,34 @@ pub(crate) fn run_aside(keep: &[RawFd], work: impl FnOnce()) -> io::Result<()> {
         work();
         let _ = report.write(&[1]);
     };
-    // SAFETY: as in `detach`.
-    let fork = || unsafe { libc::fork() };
-    with_signals_blocked(|| match fork() {
-        -1 => Err(io::Error::last_os_error()),
-        0 => match fork() {
-            0 => exit(catch_unwind(AssertUnwindSafe(main)).is_err().into()),
-            child => exit((child == -1).into()),
-        },
-        child => wait(child),
-    })?;
+    fork_twice(|| spawn(main))?;
     done.read_exact(&mut [0])
+}
+
+/// Returns the id of the child, and 0 in the child. The child must exit, and never return to PHP.
+fn fork() -> io::Result<libc::pid_t> {
+    // SAFETY: the child uses only functions that the C library makes safe after a fork. Threaded servers have no node
+    // process by default.
+    match unsafe { libc::fork() } {
+        -1 => Err(io::Error::last_os_error()),
+        child => Ok(child),
+    }
+}
+
+/// Runs `second_fork` in an intermediate child, and waits for the end of that child. Error: a fork failed.
+fn fork_twice(second_fork: impl FnOnce() -> Option<libc::pid_t>) -> io::Result<()> {
+    with_signals_blocked(|| match fork()? {
+        0 => exit(second_fork().is_none().into()),
+        child => wait(child),
+    })
+}
+
+/// Runs `main` in a child, and returns the id of that child. `None`: the fork failed.
+fn spawn(main: impl FnOnce()) -> Option<libc::pid_t> {
+    match fork().ok()? {
+        0 => exit(catch_unwind(AssertUnwindSafe(main)).is_err().into()),
+        child => Some(child),
+    }
 }
 
 /// Whether the process has begun to exit, and a thread of it has not finished. `false` without `/proc`.
@@ -96,19 +107,11 @@ pub(crate) fn is_ending(pid: u32) -> bool {
 }
 
 fn wait(child: libc::pid_t) -> io::Result<()> {
-    let mut status = 0;
-    loop {
-        // SAFETY: `status` is valid to write to, `child` is a child of this process.
-        match unsafe { libc::waitpid(child, &mut status, 0) } {
-            -1 => match io::Error::last_os_error() {
-                error if error.kind() == io::ErrorKind::Interrupted => {}
-                // Children that are ignored are reaped by the kernel.
-                error if error.raw_os_error() == Some(libc::ECHILD) => return Ok(()),
-                error => return Err(error),
-            },
-            _ if status == 0 => return Ok(()),
-            _ => return Err(io::Error::other("the second fork failed")),
-        }
+    match retry_on_intr(|| waitpid(Pid::from_raw(child), WaitOptions::empty())) {
+        Ok(Some((_, status))) if status.as_raw() != 0 => Err(io::Error::other("the second fork failed")),
+        // Children that are ignored are reaped by the kernel.
+        Ok(_) | Err(Errno::CHILD) => Ok(()),
+        Err(error) => Err(error.into()),
     }
 }
 
@@ -124,17 +127,10 @@ fn fork_main(title: &str, keep: &[RawFd], main: impl FnOnce()) -> Option<libc::p
     // node that has just started, for seconds. So the node takes its session later.
     // SAFETY: no memory is involved.
     unsafe { libc::setpgid(0, 0) };
-    // SAFETY: as in `detach`.
-    match unsafe { libc::fork() } {
-        -1 => return None,
-        0 => {}
-        child => return Some(child),
-    }
-    let ended = catch_unwind(AssertUnwindSafe(|| {
+    spawn(|| {
         leave_php(NAME, title, keep);
         main();
-    }));
-    exit(c_int::from(ended.is_err()))
+    })
 }
 
 /// Drops what this process has inherited, except the descriptors `keep`.
@@ -205,17 +201,13 @@ fn drop_signals() {
 fn drop_memory() {
     let Ok(maps) = std::fs::read_to_string("/proc/self/maps") else { return };
     for line in maps.lines() {
-        let mut fields = line.split_ascii_whitespace();
-        let (Some(range), Some(permissions), Some(path)) = (fields.next(), fields.next(), fields.nth(3)) else {
-            continue;
-        };
+        let fields: Vec<&str> = line.split_ascii_whitespace().collect();
+        let [range, permissions, _offset, _device, _inode, path, ..] = fields[..] else { continue };
         if !permissions.ends_with('s') || !(path == "/dev/zero" || path.starts_with("/anon_hugepage")) {
             continue;
         }
-        let number = |text: &str| usize::from_str_radix(text, 16).ok();
-        let Some((Some(from), Some(to))) = range.split_once('-').map(|(from, to)| (number(from), number(to))) else {
-            continue;
-        };
+        let Some((from, to)) = range.split_once('-') else { continue };
+        let [Ok(from), Ok(to)] = [from, to].map(|address| usize::from_str_radix(address, 16)) else { continue };
         // SAFETY: shared anonymous memory is PHP's, its extensions' or `family`'s, and none of them runs here again.
         unsafe { libc::munmap(from as *mut libc::c_void, to - from) };
     }
