@@ -2,10 +2,10 @@
 
 use std::cell::{Cell, OnceCell};
 use std::cmp::Reverse;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use kv_node::caller::is_holder_gone;
 use kv_request_limits::Variables;
 use kv_request_limits::change::Terms;
 use kv_request_limits::client::Client;
@@ -29,7 +29,7 @@ use super::rules::{Rules, Used};
 use super::session::bytes_of;
 use super::thread_stats;
 use super::values::Read;
-use crate::bridge::host::{Host, SegmentAccess};
+use crate::bridge::host::Host;
 
 /// The window of the count that stands in for a semaphore without an owner. A lost refund ends with it.
 const DEGRADED_WINDOW_MS: u64 = 10_000;
@@ -82,9 +82,13 @@ impl Verdict {
 
 /// A rule as it applies to one request.
 struct Applied<'p> {
+    rules: Rules<'p>,
+    /// The request's client.
+    identity: &'p [u8],
     rule: &'p NamedRule,
     terms: Terms,
-    key: Vec<u8>,
+    /// The name of the client's key.
+    name: Vec<u8>,
     /// What the client has used under former versions of the rule.
     carried: OnceCell<Used>,
     /// What the metrics get if the request passes.
@@ -92,6 +96,10 @@ struct Applied<'p> {
 }
 
 impl Applied<'_> {
+    fn key(&self) -> Key<'_> {
+        self.rules.key(&self.name)
+    }
+
     fn measure(&self) -> Measure {
         self.rule.counter.limit.measure
     }
@@ -102,21 +110,72 @@ impl Applied<'_> {
     }
 
     /// Refunds a challenge of the same request, which now has credentials. Returns whether there was one.
-    fn refund_challenge(&self, rules: Rules<'_>, given: Variables) -> bool {
-        let challenged = challenged_key(rules.key(&self.key), hash_of_request(given));
+    fn refund_challenge(&self, given: Variables) -> bool {
+        let rules = self.rules;
+        let challenged = challenged_key(self.key(), hash_of_request(given));
         let take_one = || rules.host.incr_within(None, challenged.as_key(), -1, 0..=i64::MAX, None);
         let has_one = rules.number(challenged.as_key().name) > 0 && matches!(take_one(), Ok(Some(_)));
         if has_one {
-            self.count_failures(rules, -1);
+            self.count_failures(-1);
         }
         has_one
     }
 
-    fn count_failures(&self, rules: Rules<'_>, cost: i64) {
-        let (key, rule, hit) = (rules.key(&self.key), self.whole(), Hit { cost, counts: true });
+    fn count_failures(&self, cost: i64) {
+        let hit = Hit { cost, counts: true };
         // If this fails, the count is off by one until its window ends.
-        _ = rules.access.limit(key, &rule, hit);
-        _ = rules.access.limit(answered_key(key).as_key(), &rule.plain(), hit);
+        _ = self.rules.access.limit(self.key(), &self.whole(), hit);
+        _ = self.rules.access.limit(answered_key(self.key()).as_key(), &self.whole().plain(), hit);
+    }
+
+    fn count(&self, ruling: Ruling) {
+        self.rules.access.segment.appendix().rules.add(&self.rules.namespace[1..], &self.rule.label, ruling);
+    }
+
+    /// For a ban: refuses a client that has one.
+    fn check_ban(&self) -> Result<(), Decided> {
+        let keys = self.rules.ban_keys(self.rule, BanKey::Banned, self.terms.mode, self.identity);
+        let left_ms = self.rules.host.refuse_banned(self.rules.namespace, &keys);
+        left_ms.map_or(Ok(()), |left_ms| Err((Decider::Ban, denial(left_ms))))
+    }
+
+    /// With `count_status`, requests that still run may have filled a rule. The client has only sent too many at once then.
+    fn is_full_of_running(&self) -> bool {
+        let has_room = |rule: Rule| {
+            let key = answered_key(self.key());
+            self.rules.access.limit(key.as_key(), &rule.plain(), PEEK).is_ok_and(|it| it.allowed)
+        };
+        !self.rule.counter.limit.statuses.is_any() && self.rest().is_ok_and(has_room)
+    }
+
+    /// The store's rule for what former versions have left of the amount. Error: they have left nothing.
+    fn rest(&self) -> Result<Rule, Decision> {
+        let carried = self.carried.get_or_init(|| self.rules.carried(self.rule, self.identity, self.terms.amount));
+        match self.terms.amount.saturating_sub(carried.amount) {
+            0 => Err(Decision { reset_ms: carried.reset_ms, ..denial(carried.retry_ms) }),
+            rest => Ok(self.rule.counter.rule(rest)),
+        }
+    }
+
+    /// A refused hit cuts a bucket of `gcra` to the amount that it names, and so forgets hits. A peek does not.
+    fn refuse_overfull(&self, rule: &Rule) -> Option<(Decision, bool)> {
+        let Rules { host, access, .. } = self.rules;
+        let counter = &self.rule.counter;
+        if rule.policy != Policy::Gcra || rule.limit == counter.limit.rate.amount {
+            return None;
+        }
+        let key = self.key();
+        let used = Used::of(access.state(key, Read::VALUE).ok()?, counter, rule.limit, u64::MAX);
+        let peeked = (used.amount > rule.limit).then(|| access.limit(key, rule, PEEK))?.ok()?;
+        (!peeked.allowed).then(|| (peeked, host.degraded()))
+    }
+
+    /// Notes a request that brings its client's use to `used`, if that is over the amount on trial.
+    fn try_amount(&self, rule: Rule, used: u64) {
+        if let Some(trial) = self.terms.trial.filter(|trial| used > *trial) {
+            self.ruling.set(Ruling::Observed);
+            self.rules.access.note_refusal(self.key(), &Rule { limit: trial, ..rule }, &denial(0));
+        }
     }
 
     fn decider(&self) -> Decider {
@@ -128,7 +187,6 @@ impl Applied<'_> {
 struct Admission<'a> {
     rules: Rules<'a>,
     settings: &'a RequestLimitSettings,
-    identity: &'a [u8],
     taken: InFlight,
     strictest: Option<Decided>,
     verdict: Verdict,
@@ -157,8 +215,10 @@ impl Host {
         rules.fetch_changes(plan.rules(), &changed);
         let mut all = Vec::new();
         for rule in plan.rules() {
-            let (terms, key) = (rules.terms(rule, &changed), rule.counter.key(identity));
-            all.push(Applied { rule, terms, key, carried: OnceCell::new(), ruling: Ruling::Allowed.into() });
+            let terms = rules.terms(rule, &changed);
+            let name = rule.counter.key(identity);
+            let ruling = Ruling::Allowed.into();
+            all.push(Applied { rules, identity, rule, terms, name, carried: OnceCell::new(), ruling });
         }
         // The longest window is first, because its refusal has the longest wait.
         all.sort_by_key(|it| (it.terms.mode, it.measure(), Reverse(it.whole().window_ms), it.terms.amount));
@@ -169,13 +229,12 @@ impl Host {
             let statuses = &it.rule.counter.limit.statuses;
             !statuses.is_any() && statuses.contains(401)
         };
-        let has_refund = |it: &&Applied<'_>| has_credentials(given) && it.refund_challenge(rules, given);
+        let has_refund = |it: &&Applied<'_>| has_credentials(given) && it.refund_challenge(given);
         let refunded: Vec<_> = all.iter().filter(counts_401).filter(has_refund).collect();
-        let mut admission =
-            Admission { rules, settings, identity, taken: InFlight::default(), strictest: None, verdict };
+        let mut admission = Admission { rules, settings, taken: InFlight::default(), strictest: None, verdict };
         match admission.pass(of_mode(Mode::Enforce), &all) {
             Err(refusal) => {
-                refunded.iter().for_each(|it| it.count_failures(rules, 1));
+                refunded.iter().for_each(|it| it.count_failures(1));
                 admission.verdict.decided = Some(refusal);
             }
             Ok(mut taken) => {
@@ -199,15 +258,15 @@ impl Admission<'_> {
         let refused = self.first_refusal(limits);
         let taken = std::mem::take(&mut self.taken);
         let Some((limit, refusal)) = refused else {
-            limits.iter().for_each(|limit| self.count(limit, limit.ruling.get()));
+            limits.iter().for_each(|limit| limit.count(limit.ruling.get()));
             return Ok(taken);
         };
         self.rules.host.give_back(taken);
-        self.count(limit, if limit.terms.mode == Mode::Enforce { Ruling::Refused } else { Ruling::Observed });
+        limit.count(if limit.terms.mode == Mode::Enforce { Ruling::Refused } else { Ruling::Observed });
         // A browser cannot know how many requests it may send at once, so those refusals lead to no ban.
         if !self.verdict.is_over_limit || matches!(refusal.0, Decider::Concurrency | Decider::Ban) {
             return Err(refusal);
-        } else if self.is_full_of_running(limit) {
+        } else if limit.is_full_of_running() {
             return Err((Decider::Concurrency, denial(RETRY_MS)));
         }
         let bans = bans.iter().filter(|it| it.measure() == Measure::Ban && it.terms.mode != Mode::Off);
@@ -218,7 +277,7 @@ impl Admission<'_> {
         let counting = limits.iter().filter(|it| it.measure() != Measure::Ban).count();
         // A client over one rule must not cost calls for its other limits.
         let without_call = limits.iter().find_map(|limit| match limit.measure() {
-            Measure::Ban => Some((limit, self.check_ban(limit).err()?)),
+            Measure::Ban => Some((limit, limit.check_ban().err()?)),
             Measure::Requests if counting > 1 => Some((limit, self.check_without_call(limit).err()?)),
             _ => None,
         });
@@ -231,87 +290,47 @@ impl Admission<'_> {
         without_call.or_else(|| limits.iter().enumerate().find_map(&mut take))
     }
 
-    fn count(&self, limit: &Applied<'_>, ruling: Ruling) {
-        self.rules.access.segment.appendix().rules.add(&self.rules.namespace[1..], &limit.rule.label, ruling);
-    }
-
-    fn check_ban(&self, ban: &Applied<'_>) -> Result<(), Decided> {
-        let keys = self.rules.ban_keys(ban.rule, BanKey::Banned, ban.terms.mode, self.identity);
-        let left_ms = self.rules.host.refuse_banned(self.rules.namespace, &keys);
-        left_ms.map_or(Ok(()), |left_ms| Err((Decider::Ban, denial(left_ms))))
-    }
-
     /// Counts a refusal by `limit` towards `ban`. Returns the refusal that the client gets.
     fn escalate(&mut self, ban: &Applied<'_>, limit: &Applied<'_>, refusal: Decided) -> Decided {
         let mode = ban.terms.mode;
-        let Ok(Some(length_ms)) = self.rules.escalate(ban.rule, mode, self.identity) else { return refusal };
+        let Ok(Some(length_ms)) = self.rules.escalate(ban.rule, mode, ban.identity) else { return refusal };
         let access = self.rules.access;
         if let Some(unlogged) = access.segment.appendix().ban_log.due(access.store.now_ms()) {
-            let client = self.rules.shown(ban.rule.clients.hide(), self.identity);
+            let client = self.rules.shown(ban.rule.clients.hide(), ban.identity);
             self.verdict.new_ban =
                 Some(NewBan { client, rule: limit.rule.name.clone(), mode, length_ms, unlogged }.into());
         }
         if mode == Mode::Enforce { (Decider::Ban, denial(length_ms.max(refusal.1.retry_ms))) } else { refusal }
     }
 
-    /// With `count_status`, requests that still run may have filled a rule. The client has only sent too many at once then.
-    fn is_full_of_running(&self, limit: &Applied<'_>) -> bool {
-        let has_room = |rule: Rule| {
-            let key = answered_key(self.rules.key(&limit.key));
-            self.rules.access.limit(key.as_key(), &rule.plain(), PEEK).is_ok_and(|it| it.allowed)
-        };
-        !limit.rule.counter.limit.statuses.is_any() && self.rest(limit).is_ok_and(has_room)
-    }
-
-    /// The store's rule for what former versions have left of the amount. Error: they have left nothing.
-    fn rest(&self, limit: &Applied<'_>) -> Result<Rule, Decision> {
-        let carried = limit.carried.get_or_init(|| self.rules.carried(limit.rule, self.identity, limit.terms.amount));
-        match limit.terms.amount.saturating_sub(carried.amount) {
-            0 => Err(Decision { reset_ms: carried.reset_ms, ..denial(carried.retry_ms) }),
-            rest => Ok(limit.rule.counter.rule(rest)),
-        }
-    }
-
     fn check_without_call(&mut self, limit: &Applied<'_>) -> Result<(), Decided> {
-        let known = |rule| self.rules.access.refuse_without_call(self.rules.key(&limit.key), &rule);
-        self.rest(limit).map_or_else(Some, known).map_or(Ok(()), |denied| self.judge_hit(limit, Ok((denied, false))))
+        let known = |rule| self.rules.access.refuse_without_call(limit.key(), &rule);
+        limit.rest().map_or_else(Some, known).map_or(Ok(()), |denied| self.judge_hit(limit, Ok((denied, false))))
     }
 
     fn hit(&mut self, limit: &Applied<'_>, later: &[Applied<'_>]) -> Result<(), Decided> {
-        let rule = match self.rest(limit) {
+        let rule = match limit.rest() {
             Ok(rule) => rule,
             Err(denied) => return self.judge_hit(limit, Ok((denied, false))),
         };
-        let key = self.rules.key(&limit.key);
+        let key = limit.key();
         let counter = &limit.rule.counter;
         let statuses = &counter.limit.statuses;
         let asked_at = (!later.is_empty() || !statuses.is_any()).then(Instant::now);
-        let decided = self.refuse_overfull(limit, &rule).map_or_else(|| self.rules.host.limit_request(key, &rule), Ok);
+        let decided = limit.refuse_overfull(&rule).map_or_else(|| self.rules.host.limit_request(key, &rule), Ok);
         if let Ok((decision @ Decision { allowed: true, .. }, degraded)) = &decided {
             self.taken.hits.extend(asked_at.map(|at| (CountedHit::new(key, rule, at, decision), statuses.clone())));
             let left_ms = counter.period_left_ms(self.rules.unix_ms);
             self.rules.host.end_with_period(key, left_ms.filter(|_| !degraded), decision);
-            self.try_amount(limit, limit.whole(), limit.terms.amount.saturating_sub(decision.remaining));
+            limit.try_amount(limit.whole(), limit.terms.amount.saturating_sub(decision.remaining));
         }
         self.judge_hit(limit, decided)
-    }
-
-    /// A refused hit cuts a bucket of `gcra` to the amount that it names, and so forgets hits. A peek does not.
-    fn refuse_overfull(&self, limit: &Applied<'_>, rule: &Rule) -> Option<(Decision, bool)> {
-        let (Rules { host, access, .. }, counter) = (self.rules, &limit.rule.counter);
-        if rule.policy != Policy::Gcra || rule.limit == counter.limit.rate.amount {
-            return None;
-        }
-        let key = self.rules.key(&limit.key);
-        let used = Used::of(access.state(key, Read::VALUE).ok()?, counter, rule.limit, u64::MAX);
-        let peeked = (used.amount > rule.limit).then(|| access.limit(key, rule, PEEK))?.ok()?;
-        (!peeked.allowed).then(|| (peeked, host.degraded()))
     }
 
     fn judge_hit(&mut self, limit: &Applied<'_>, decided: Result<(Decision, bool), Refusal>) -> Result<(), Decided> {
         let (decision, degraded) = self.or_undecided(limit, decided);
         if decided.is_ok() {
-            self.rules.access.count_decision(self.rules.key(&limit.key), &limit.whole(), &decision);
+            self.rules.access.count_decision(limit.key(), &limit.whole(), &decision);
         }
         let decided = self.judge(limit.decider(), decision, degraded)?;
         if self.strictest.as_ref().is_none_or(|(_, other)| decision.remaining < other.remaining) {
@@ -320,40 +339,32 @@ impl Admission<'_> {
         Ok(())
     }
 
-    /// Notes a request that brings its client's use to `used`, if that is over the amount on trial.
-    fn try_amount(&self, limit: &Applied<'_>, rule: Rule, used: u64) {
-        if let Some(trial) = limit.terms.trial.filter(|trial| used > *trial) {
-            limit.ruling.set(Ruling::Observed);
-            self.rules.access.note_refusal(self.rules.key(&limit.key), &Rule { limit: trial, ..rule }, &denial(0));
-        }
-    }
-
     fn check_budget(&mut self, budget: &Applied<'_>) -> Result<(), Decided> {
-        let Rules { host, access, namespace, unix_ms } = self.rules;
-        let key = Key { namespace, name: &budget.key };
+        let Rules { host, access, unix_ms, .. } = self.rules;
+        let key = budget.key();
         host.charge_killed_in_request(access, key);
         let peek = |rule| access.limit(key, &rule, PEEK).map(|it| (it, host.degraded()));
-        let decided = self.rest(budget).map_or_else(|denied| Ok((denied, false)), peek);
+        let decided = budget.rest().map_or_else(|denied| Ok((denied, false)), peek);
         let (decision, degraded) = self.or_undecided(budget, decided);
         host.count(if decision.allowed { CallOutcome::TimeAllowed } else { CallOutcome::TimeRefused });
         access.note_refusal(key, &budget.whole(), &decision);
         self.judge(Decider::WorkerTime, decision, degraded)?;
-        self.try_amount(budget, budget.whole(), budget.terms.amount.saturating_sub(decision.remaining) + 1);
+        budget.try_amount(budget.whole(), budget.terms.amount.saturating_sub(decision.remaining) + 1);
         self.taken.meters.push(Meter::new(key, budget.whole().window_ms, budget.rule.counter.period_left_ms(unix_ms)));
         Ok(())
     }
 
     fn enter(&mut self, limit: &Applied<'_>) -> Result<(), Decided> {
         let rules = self.rules;
-        let key = rules.key(&limit.key);
+        let key = limit.key();
         let places = limit.terms.amount;
-        let elsewhere = rules.places_from(places, limit.rule, self.identity);
+        let elsewhere = rules.places_from(places, limit.rule, limit.identity);
         match self.take_place(key, places.saturating_sub(elsewhere) as u32) {
             Ok(Some(token)) => {
                 rules.host.count(CallOutcome::ConcurrencyAllowed);
                 self.taken.places.push(Place::Locked(KeyBuf::new(key), token));
                 if limit.terms.trial.is_some() {
-                    self.try_amount(limit, NO_RULE, elsewhere + rules.taken_places(&limit.key, 0..places));
+                    limit.try_amount(NO_RULE, elsewhere + rules.taken_places(&limit.name, 0..places));
                 }
                 Ok(())
             }
@@ -364,7 +375,7 @@ impl Admission<'_> {
             }
             Err(_) => {
                 rules.host.count(CallOutcome::ConcurrencyUndecided);
-                let name = [b"request:in_flight", &limit.key["request:concurrency".len()..]].concat();
+                let name = [b"request:in_flight", &limit.name["request:concurrency".len()..]].concat();
                 match self.settings.degraded {
                     Degraded::Open => Ok(()),
                     Degraded::Closed => Err((Decider::NoOwner, denial(RETRY_MS))),
@@ -392,11 +403,8 @@ impl Admission<'_> {
         let attempt = || {
             // With this name the place ends with the process, and the request's end releases it only once.
             let holder = host.lock_token();
-            host.try_lock(
-                0,
-                key,
-                &LockRequest { ttl_ms, wait: Duration::ZERO, holders, holder: Some(holder.as_bytes()) },
-            )
+            let request = LockRequest { ttl_ms, wait: Duration::ZERO, holders, holder: Some(holder.as_bytes()) };
+            host.try_lock(0, key, &request)
         };
         match attempt()? {
             None if (0..holders).any(|place| self.free_if_host_is_gone(key.place(place).as_key())) => attempt(),
@@ -408,7 +416,8 @@ impl Admission<'_> {
     fn free_if_host_is_gone(&self, place: Key<'_>) -> bool {
         let Rules { host, access, .. } = self.rules;
         let Ok(Some(token)) = access.store.read(place, bytes_of) else { return false };
-        Holder::parse(&token).is_some_and(|it| access.is_host_gone(it))
+        let of_other_host = Holder::parse(&token).filter(|it| !it.is_of(access.segment.origin()));
+        of_other_host.is_some_and(|it| is_holder_gone(&access.segment, it))
             && host.cas(place, Some(&token), None, None) == Ok(true)
     }
 
@@ -439,19 +448,5 @@ impl Admission<'_> {
             _ => {}
         }
         if decision.allowed { Ok((decider, decision)) } else { Err((decider, decision)) }
-    }
-}
-
-impl SegmentAccess {
-    fn is_host_gone(&self, holder: Holder) -> bool {
-        let mut present = self.segment.table().members.iter().filter(|member| member.is_present());
-        !holder.is_of(self.segment.origin()) && !present.any(|it| holder.is_of(it.origin.load(Ordering::Acquire)))
-    }
-
-    /// Whether this host knows that the request with this token has ended.
-    pub(super) fn is_holder_gone(&self, token: &[u8]) -> bool {
-        let is_gone =
-            |it: Holder| if it.is_of(self.segment.origin()) { it.process.is_gone() } else { self.is_host_gone(it) };
-        Holder::parse(token).is_some_and(is_gone)
     }
 }

@@ -62,7 +62,6 @@ struct Attempt<'a> {
 }
 
 /// Why a drain has no batch. No amount is lost.
-#[derive(Clone, Copy, Debug)]
 pub enum DrainError {
     /// The caller has not committed a batch that another has.
     Outdated {

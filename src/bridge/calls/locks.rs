@@ -33,7 +33,6 @@ pub const SEMAPHORE_KEY_LEN_MAX: usize = 1_000;
 const PLACE: &[u8] = b" place:";
 
 /// What a script asks of a lock.
-#[derive(Clone, Copy, Debug)]
 pub struct LockRequest<'a> {
     /// `None`: no expiry.
     pub ttl_ms: Option<u64>,

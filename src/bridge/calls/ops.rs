@@ -118,12 +118,7 @@ impl Host {
         }
     }
 
-    /// Replaces the value.
-    pub fn set(&self, key: Key<'_>, value: &[u8], ttl_ms: Option<u64>) -> Result<(), Refusal> {
-        self.set_as(None, key, value, ttl_ms)
-    }
-
-    /// Like [`Self::set`], with the kind that the script has named.
+    /// Replaces the value. `kind` is the one that the script has named.
     pub fn set_as(&self, kind: Option<Kind>, key: Key<'_>, value: &[u8], ttl_ms: Option<u64>) -> Result<(), Refusal> {
         let access = self.access()?;
         if value.len() > access.config.value_max as usize {
@@ -134,7 +129,7 @@ impl Host {
         access.write(key, OpKind::Set, inline, op, |reply, _| reply.outcome.into_bool().map(|_| ()))
     }
 
-    /// Like [`Self::set`], for a session that was read in the version `over`. Returns whether it was written.
+    /// Like [`Self::set_as`], for a session that was read in the version `over`. Returns whether it was written.
     pub fn set_over(
         &self,
         key: Key<'_>,
@@ -144,7 +139,7 @@ impl Host {
     ) -> Result<bool, Refusal> {
         let access = self.access()?;
         if over.is_none() || value.len() > access.config.value_max as usize {
-            return self.set(key, value, Some(ttl_ms)).map(|()| true);
+            return self.set_as(None, key, value, Some(ttl_ms)).map(|()| true);
         }
         let op = Op::Set { value: Bytes::copy_from_slice(value), ttl_ms: Some(ttl_ms), kind: None, over };
         access.write_unconfirmed(key, &op)?.into_bool()

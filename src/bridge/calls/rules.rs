@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::OnceLock;
 
 use bytes::Bytes;
+use kv_node::caller::is_holder_gone;
 use kv_request_limits::Variables;
 use kv_request_limits::blocks::{Index, Target};
 use kv_request_limits::change::{self, Change, Terms};
@@ -16,6 +17,7 @@ use kv_store::error::Refusal;
 use kv_store::kind::Kind;
 use kv_store::ratelimit::{Counts, Hit, LIMIT_MAX, WINDOW_MS_MAX};
 use kv_store::record::{Body, Key, KeyBuf, State};
+use kv_store::segment::holder::Holder;
 use kv_store::store::{Ttl, Value, counter_value, text_of};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -40,7 +42,7 @@ pub(crate) fn forget_fetched() {
 }
 
 /// What a client has used of a rule.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Default)]
 pub struct Used {
     /// Requests, milliseconds, places or refusals.
     pub amount: u64,
@@ -193,7 +195,7 @@ impl<'a> Rules<'a> {
     }
 
     /// Whether this host knows that the key does not exist.
-    pub fn lacks(&self, key: Key<'_>) -> bool {
+    fn lacks(&self, key: Key<'_>) -> bool {
         self.access.trusts_copy_of(key) && self.access.store.ttl(key) == Ok(Ttl::NoKey)
     }
 
@@ -236,6 +238,7 @@ impl<'a> Rules<'a> {
             return 0;
         }
         let states = self.host.states(&places, Read::FRESH_VALUE).unwrap_or_default();
-        states.iter().flatten().filter_map(text_of).filter(|token| !self.access.is_holder_gone(token)).count() as u64
+        let is_live = |token: &Bytes| Holder::parse(token).is_none_or(|it| !is_holder_gone(&self.access.segment, it));
+        states.iter().flatten().filter_map(text_of).filter(is_live).count() as u64
     }
 }

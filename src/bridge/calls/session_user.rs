@@ -37,7 +37,7 @@ impl Host {
                 Some(value) if value == ENDED && !revives => Ok(false),
                 // A write could overtake an end that this host has not received yet.
                 Some(value) if value == named && !revives => Ok(true),
-                _ => self.set(key, &named, Some(ttl_ms + SPARE_MS)).map(|()| true),
+                _ => self.set_as(None, key, &named, Some(ttl_ms + SPARE_MS)).map(|()| true),
             }
         })
     }
@@ -62,7 +62,7 @@ impl Host {
     pub fn copy_session_user(&self, previous: Key<'_>, id: Key<'_>, ttl_ms: u64) -> Result<(), Refusal> {
         // The owner's reply refreshes this host's copy. The login may have run on another host a moment ago.
         let value = with_key(previous, |key| self.expire(key, Some(ttl_ms + SPARE_MS)).map(|_| self.user_value(key)))?;
-        value.map_or(Ok(()), |value| with_key(id, |key| self.set(key, &value, Some(ttl_ms + SPARE_MS))))
+        value.map_or(Ok(()), |value| with_key(id, |key| self.set_as(None, key, &value, Some(ttl_ms + SPARE_MS))))
     }
 
     fn user_value(&self, key: Key<'_>) -> Option<Vec<u8>> {
@@ -99,7 +99,7 @@ impl Host {
         let ended = self.for_each(&found, |found| {
             let key = Key { namespace, name: &found.name };
             let left_ms = if let Ttl::Ms(left_ms) = self.ttl(key)? { left_ms } else { 0 };
-            self.set(key, ENDED, Some(left_ms + MARK_SPARE_MS))?;
+            self.set_as(None, key, ENDED, Some(left_ms + MARK_SPARE_MS))?;
             self.del(Key { name: &[key.name.strip_suffix(SESSION_USER_END).unwrap_or_default(), b"}"].concat(), ..key })
         })?;
         // A cluster's node then writes a snapshot early. A standalone one sleeps until its interval ends.

@@ -42,6 +42,7 @@ use kv_store::metrics::Dropped;
 use kv_store::ratelimit::{Decision, Hit, Rule};
 use kv_store::record::{Key, KeyBuf, KeyState, RequestId, Stamp};
 use kv_store::segment::Segment;
+use kv_store::segment::holder::Holder;
 use kv_store::store::Op;
 use kv_store::store::Store;
 pub use route::{
@@ -114,6 +115,15 @@ pub fn note_late_write(store: &Store, config: &Config, call: &Call) {
         let until_ms = store.now_ms() + 2 * (LEASE_MS + timeout_ms(config, store));
         store.annex().late_writes_until_ms.fetch_max(until_ms, Ordering::Relaxed);
     }
+}
+
+/// Whether `holder` is a process of this host that has ended, or its host is not in the view.
+pub fn is_holder_gone(segment: &Segment, holder: Holder) -> bool {
+    if holder.is_of(segment.origin()) {
+        return holder.process.is_gone();
+    }
+    let mut present = segment.table().members.iter().filter(|member| member.is_present());
+    !present.any(|member| holder.is_of(member.origin.load(Ordering::Acquire)))
 }
 
 /// The call that releases the lock `key`, if it has this `token`.

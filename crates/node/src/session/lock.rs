@@ -12,7 +12,7 @@ use kv_store::segment::listed_locks::ListedLocks;
 use kv_store::store::{Op, Outcome, Ttl};
 
 use super::{SessionHost, busy_owner, keepers};
-use crate::caller::{release_of, watch_lock};
+use crate::caller::{is_holder_gone, release_of, watch_lock};
 use crate::turn::{self, Turn, Waiter};
 
 /// First and longest pause between attempts, in milliseconds. The pause doubles each time.
@@ -308,12 +308,8 @@ fn ttl_ms(host: &impl SessionHost) -> u64 {
 fn is_gone(host: &impl SessionHost, lock: &[u8]) -> bool {
     let Some(holder) = Holder::parse(lock) else { return false };
     let segment = host.store().segment();
-    if holder.is_of(segment.origin()) {
-        return holder.process.is_gone();
-    }
-    let mut present = segment.table().members.iter().filter(|member| member.is_present());
-    segment.table().holds_lease(host.now_ms())
-        && !present.any(|member| holder.is_of(member.origin.load(Ordering::Acquire)))
+    let can_tell = holder.is_of(segment.origin()) || segment.table().holds_lease(host.now_ms());
+    can_tell && is_holder_gone(segment, holder)
 }
 
 /// Records a failure to reach an owner. Within [`OWNER_WAIT_MS`] of the fault's start, sleeps and returns `true`:
