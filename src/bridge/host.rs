@@ -27,7 +27,7 @@ use super::lifecycle::priority::give_way_to_node;
 use super::lifecycle::sapi::Sapi;
 use super::lifecycle::snapshot::{link_file, open_file};
 use super::lifecycle::sockets::Sockets;
-use super::lifecycle::{early_start, listeners, presence, role};
+use super::lifecycle::{early_start, listeners, presence};
 use super::transport::socket::NodeSocket;
 
 /// The extension in this process.
@@ -107,11 +107,10 @@ impl Host {
         let is_visitor = is_visitor(&config, &sapi, &segment, source);
         let file = if is_visitor { None } else { open_file(&config, &sapi, will_load, warn) };
         must_load.store((will_load && (file.is_some() || may_become_server)).into(), Ordering::Release);
-        if source != SegmentSource::Node {
-            let linked = link_file(&config, &sapi, file.as_deref());
-            if let Err(error) = linked.and_then(|()| role::note_master(&config, &sapi, file.as_deref())) {
-                warn(&format!("ephpm_kv.snapshot: cannot tell scripts where the snapshot is: {error}"));
-            }
+        if source != SegmentSource::Node
+            && let Err(error) = link_file(&config, &sapi, file.as_deref())
+        {
+            warn(&format!("ephpm_kv.snapshot: cannot tell scripts where the snapshot is: {error}"));
         }
         let is_found = || sapi.is_server() && config.socket != SocketName::Off;
         let has_node = config.starts_cluster() || file.is_some() || is_found();

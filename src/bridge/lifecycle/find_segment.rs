@@ -96,10 +96,10 @@ pub(crate) fn open_store(segment: &Arc<Segment>, clustered: bool, config: &Confi
 
 fn former(config: &Config, sapi: &Sapi, warn: &mut dyn FnMut(&str)) -> Option<Arc<Segment>> {
     let kept = KEPT.lock().take();
-    let handed_on = sapi.executes_itself().then(|| std::env::var(SEGMENT_VARIABLE).ok()).flatten();
-    let segment = match (kept, handed_on) {
-        (Some(segment), _) => segment,
-        (None, Some(text)) => {
+    let segment = match kept {
+        Some(segment) => segment,
+        None => {
+            let text = std::env::var(SEGMENT_VARIABLE).ok().filter(|_| sapi.executes_itself())?;
             let inherited = Descriptors::inherit(&text).map_err(|why| SetupError::new(SEGMENT_VARIABLE, why));
             let again = inherited.as_ref().ok().and_then(|descriptors| descriptors.duplicate().ok());
             match inherited.and_then(Segment::inherit) {
@@ -111,7 +111,6 @@ fn former(config: &Config, sapi: &Sapi, warn: &mut dyn FnMut(&str)) -> Option<Ar
                 }
             }
         }
-        (None, None) => return None,
     };
     if segment.is_damaged() {
         abandon(segment.descriptors(), config);

@@ -227,14 +227,10 @@ fn show(title: &str) {
     if from == 0 || arguments_end <= from || environment < arguments_end || to < environment {
         return;
     }
-    let kept: Vec<CString> = std::env::vars_os()
-        .filter_map(|(name, value)| {
-            let (name, value) = (name.as_encoded_bytes(), value.as_encoded_bytes());
-            CString::new([name, b"=", value].concat()).ok()
-        })
-        .collect();
-    let mut pointers: Vec<*mut c_char> = kept.into_iter().map(CString::into_raw).collect();
-    pointers.push(std::ptr::null_mut());
+    let kept = std::env::vars_os().filter_map(|(name, value)| {
+        CString::new([name.as_encoded_bytes(), b"=", value.as_encoded_bytes()].concat()).ok()
+    });
+    let pointers = kept.map(CString::into_raw).chain([std::ptr::null_mut()]).collect();
     let title = &title.as_bytes()[..title.len().min(to - from - 1)];
     // SAFETY: the kernel's own words for where this process's arguments and environment lie; nothing reads them there
     // any more: this process has one thread, which runs no code of PHP's, and `environ` is replaced by a copy that is

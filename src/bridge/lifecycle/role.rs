@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use kv_store::config::address::{System, is_seed};
 use kv_store::config::{Config, SnapshotPath};
 use kv_store::segment::annex::Annex;
-use kv_store::snapshot::{self, NOTICE, SnapshotFile, ask_disk};
+use kv_store::snapshot::{self, NOTICE, ask_disk};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::identity::server_name;
@@ -72,15 +72,6 @@ pub(super) fn is_server(config: &Config, as_server: &Sapi, annex: &Annex, now_ms
     false
 }
 
-/// Tells scripts that a master, such as php-fpm, keeps this host's keys in `file`. After a reboot they may run first.
-/// Error: the disk hangs.
-pub(crate) fn note_master(config: &Config, sapi: &Sapi, file: Option<&SnapshotFile>) -> io::Result<()> {
-    if config.starts_cluster() && !sapi.is_cli() {
-        snapshot::link::set(link_name(config), file.map(SnapshotFile::path))?;
-    }
-    Ok(())
-}
-
 fn has_master(config: &Config) -> bool {
     // Only the master's user can look into its directory.
     let may_exist = |path: PathBuf| ask_disk(move || path.try_exists()).unwrap_or(true);
@@ -90,7 +81,8 @@ fn has_master(config: &Config) -> bool {
     }
 }
 
-fn link_name(config: &Config) -> u64 {
+/// Names the link to the snapshot of a master in a cluster.
+pub(super) fn link_name(config: &Config) -> u64 {
     xxh3_64(format!("{} {:?}", config.cluster_id, config.advertise).as_bytes())
 }
 

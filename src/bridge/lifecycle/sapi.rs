@@ -14,7 +14,7 @@ const WORKERS_IDLE: Duration = Duration::from_secs(5);
 const SCRIPTS_IDLE: Duration = Duration::from_secs(75);
 
 /// The server interface (SAPI) that loaded the module.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone)]
 pub struct Sapi {
     pub(crate) name: String,
     thread_safe: bool,

@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use super::find_segment::open_store;
 use super::identity::{host_name, server_name};
 use super::launcher::{LEAVE_SLACK, NodeLauncher};
-use super::{POLL, process};
+use super::{POLL, process, role};
 use crate::bridge::Sapi;
 use crate::bridge::host::SegmentAccess;
 
@@ -68,11 +68,16 @@ fn find_and_open(
     kept.clone()
 }
 
-/// Tells scripts where a standalone server has its `file`, for the time in which it is stopped. Error: the disk hangs.
+/// Tells scripts where a server has its `file`, for the time in which it is stopped. Error: the disk hangs.
 pub(crate) fn link_file(config: &Config, sapi: &Sapi, file: Option<&SnapshotFile>) -> io::Result<()> {
+    let path = file.map(SnapshotFile::path);
     if sapi.is_production_server() && config.socket != SocketName::Off {
-        let path = file.map(SnapshotFile::path).filter(|_| !config.wants_cluster());
-        snapshot::link::set(host_name(config, sapi, sapi.is_managed()), path)?;
+        // Scripts load only the file of a standalone server.
+        snapshot::link::set(host_name(config, sapi, sapi.is_managed()), path.filter(|_| !config.wants_cluster()))?;
+    }
+    if config.starts_cluster() && !sapi.is_cli() {
+        // A master, such as php-fpm, keeps this host's keys. After a reboot, scripts may run first.
+        snapshot::link::set(role::link_name(config), path)?;
     }
     Ok(())
 }
