@@ -73,7 +73,8 @@ pub(crate) fn flush(segment: &Segment) {
     });
 }
 
-/// Discards the counts, as a forked child must: the parent reports them.
+/// Discards the counts, as a forked child must: the parent reports them. It runs in the fork's handler, so it may touch
+/// only cells of this thread.
 pub(crate) fn discard() {
     STATS.with(|stats| stats.local.iter().chain(&stats.hits).for_each(|count| count.set(0)));
 }
@@ -86,6 +87,14 @@ pub(crate) fn degraded() -> bool {
 /// Sets the result of [`degraded`], and returns the previous one.
 pub(crate) fn set_degraded(degraded: bool) -> bool {
     STATS.with(|stats| stats.degraded.replace(degraded))
+}
+
+/// Runs `calls` that the script has not asked for, and leaves the result of [`degraded`] as it was.
+pub(crate) fn unnoticed<T>(calls: impl FnOnce() -> T) -> T {
+    let was_degraded = degraded();
+    let result = calls();
+    set_degraded(was_degraded);
+    result
 }
 
 /// Counts the reason for a degraded answer, and keeps it for [`why`].

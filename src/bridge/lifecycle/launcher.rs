@@ -19,8 +19,7 @@ use parking_lot::Mutex;
 use super::fork::{OfProcess, pid};
 use super::identity::config_hash;
 use super::sapi::Sapi;
-use super::sockets::Sockets;
-use super::{presence, process, restraints};
+use super::{presence, process, restraints, wait_until};
 use crate::bridge::transport::channel::NodeQueue;
 
 /// Time between two checks of whether the segment's node is gone.
@@ -36,6 +35,9 @@ const KILLED_WAIT_MS: u64 = 10_000;
 const SERVER_WAITS_MS: u64 = 3_000;
 /// How much longer than `leave_timeout_ms` the end of PHP may take.
 pub(crate) const LEAVE_SLACK: Duration = Duration::from_millis(500);
+
+/// Time between two checks of a node's thread that must stop.
+const STOP_POLL: Duration = Duration::from_millis(1);
 
 /// How long the first call waits for a standalone node to listen, in milliseconds.
 const LISTEN_WAIT_MS: u64 = 2_000;
@@ -54,8 +56,10 @@ pub(crate) struct NodeLauncher {
     runtime: Runtime,
     sapi: Sapi,
     segment: Arc<Segment>,
-    log: LogSink,
+    /// Where the node logs.
+    pub(crate) log: LogSink,
     snapshots: Option<Snapshots>,
+    /// Where the node listens.
     sockets: Vec<UnixAddr>,
     /// Hash of the node's settings and of the module's file.
     config_hash: u64,
@@ -63,7 +67,7 @@ pub(crate) struct NodeLauncher {
     armed: AtomicBool,
     /// Another segment's node holds the host socket, so this segment's node is a guest.
     guest: AtomicBool,
-    running: Mutex<Option<OfProcess<Running>>>,
+    running: Mutex<OfProcess<Option<Running>>>,
     next_look_ms: AtomicU64,
     /// The last killed node that this process has waited for, and since when.
     killed: Mutex<(u32, u64)>,
@@ -79,7 +83,7 @@ impl NodeLauncher {
     pub(crate) fn new(
         mut config: Config,
         sapi: &Sapi,
-        sockets: &Sockets,
+        sockets: Vec<UnixAddr>,
         segment: Arc<Segment>,
         log: LogSink,
         snapshots: Option<Snapshots>,
@@ -90,7 +94,7 @@ impl NodeLauncher {
         }
         Self {
             snapshots,
-            sockets: sockets.own(&config, sapi),
+            sockets,
             runtime: sapi.runtime_for(&config),
             sapi: sapi.clone(),
             config_hash: config_hash(&config),
@@ -99,7 +103,7 @@ impl NodeLauncher {
             log,
             armed: AtomicBool::new(false),
             guest: AtomicBool::new(false),
-            running: Mutex::new(None),
+            running: Mutex::default(),
             next_look_ms: AtomicU64::new(0),
             killed: Mutex::default(),
         }
@@ -144,16 +148,6 @@ impl NodeLauncher {
         }
     }
 
-    /// Where the node logs.
-    pub(crate) fn log(&self) -> &LogSink {
-        &self.log
-    }
-
-    /// Where the node listens.
-    pub(crate) fn sockets(&self) -> &[UnixAddr] {
-        &self.sockets
-    }
-
     /// Whether another segment has won. Its node listens, or it is standalone and its processes live.
     pub(crate) fn has_rival(&self) -> bool {
         let is_taken = |address| is_served(address) || !self.config.starts_cluster() && presence::is_shown(address);
@@ -170,9 +164,9 @@ impl NodeLauncher {
 
     /// The queue to the node, if it is a thread of this process.
     pub(crate) fn channel(&self) -> Option<Arc<NodeQueue>> {
-        let running = self.running.lock();
+        let mut running = self.running.lock();
         // A thread that ended (it lost the node mutex to another process, say) answers nothing: the socket does.
-        let alive = running.as_ref()?.get().filter(|running| !running.thread.is_finished())?;
+        let alive = running.own_without_drop().as_ref().filter(|running| !running.thread.is_finished())?;
         Some(alive.channel.clone())
     }
 
@@ -304,13 +298,12 @@ impl NodeLauncher {
 
     fn start_thread(&self) {
         let mut running = self.running.lock();
-        if let Some(previous) = running.take().and_then(OfProcess::into_inner) {
-            if !previous.thread.is_finished() {
-                // Started a moment ago and about to take the node mutex.
-                *running = Some(OfProcess::new(previous));
-                return;
-            }
-            let _ = previous.thread.join();
+        let running = running.own_without_drop();
+        if let Some(ended) = running.take_if(|previous| previous.thread.is_finished()) {
+            let _ = ended.thread.join();
+        } else if running.is_some() {
+            // Started a moment ago and about to take the node mutex.
+            return;
         }
         let Ok((channel, jobs)) = NodeQueue::new() else { return };
         let channel = Arc::new(channel);
@@ -319,7 +312,7 @@ impl NodeLauncher {
         // A thread inherits the mask: PHP's signals must be PHP's.
         let spawned = with_signals_blocked(|| builder.spawn(move || kv_node::run(start)));
         if let Ok(thread) = spawned {
-            *running = Some(OfProcess::new(Running { channel, thread }));
+            *running = Some(Running { channel, thread });
         }
     }
 
@@ -371,22 +364,17 @@ impl NodeLauncher {
 
     /// Stops the node gracefully, if it runs in this process.
     pub(crate) fn stop(&self) {
-        let Some(running) = self.running.lock().take().and_then(OfProcess::into_inner) else { return };
+        let Some(running) = self.running.lock().own_without_drop().take() else { return };
         let timeout = Duration::from_millis(self.config.leave_timeout_ms);
-        let mut deadline =
-            Instant::now() + timeout + if self.snapshots.is_some() { WRITE_TIMEOUT } else { LEAVE_SLACK };
-        while !running.channel.post(Job::Stop { timeout }) {
-            if running.thread.is_finished() || Instant::now() >= deadline {
-                break;
-            }
-            std::thread::sleep(Duration::from_millis(1));
-        }
+        let patience = timeout + if self.snapshots.is_some() { WRITE_TIMEOUT } else { LEAVE_SLACK };
+        let mut deadline = Instant::now() + patience;
+        wait_until(patience, STOP_POLL, || running.channel.post(Job::Stop { timeout }) || running.thread.is_finished());
         let latest = deadline + WRITE_TIMEOUT;
         while !running.thread.is_finished() && Instant::now() < deadline {
             if self.segment.annex().is_handing_over.load(Ordering::Acquire) != 0 {
                 deadline = deadline.max(Instant::now() + LEAVE_SLACK).min(latest);
             }
-            std::thread::sleep(Duration::from_millis(1));
+            std::thread::sleep(STOP_POLL);
         }
         if running.thread.is_finished() {
             let _ = running.thread.join();

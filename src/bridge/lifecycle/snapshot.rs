@@ -7,24 +7,21 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use kv_node::{LAST_CALLS, LogSink};
-use kv_store::clock::Clock;
 use kv_store::config::{Config, Role, Runtime, SnapshotPath, SocketName};
 use kv_store::segment::Segment;
 use kv_store::segment::annex::Usage;
 use kv_store::segment::damage::guard;
 use kv_store::segment::descriptors::Notice;
 use kv_store::snapshot::{self, DefaultPath, SnapshotFile, WRITE_TIMEOUT};
-use kv_store::store::{Store, StoreOptions};
+use kv_store::store::Store;
 use parking_lot::Mutex;
 
+use super::find_segment::open_store;
 use super::identity::{host_name, server_name};
 use super::launcher::{LEAVE_SLACK, NodeLauncher};
-use super::process;
+use super::{POLL, process, role};
 use crate::bridge::Sapi;
 use crate::bridge::host::SegmentAccess;
-
-/// Time between two checks of whether another process has finished.
-const POLL: Duration = Duration::from_millis(2);
 
 /// The snapshot file of this server; `None`: it has none, or `warn` has got the reason.
 pub(crate) fn open_file(
@@ -71,11 +68,16 @@ fn find_and_open(
     kept.clone()
 }
 
-/// Tells scripts where a standalone server has its `file`, for the time in which it is stopped. Error: the disk hangs.
+/// Tells scripts where a server has its `file`, for the time in which it is stopped. Error: the disk hangs.
 pub(crate) fn link_file(config: &Config, sapi: &Sapi, file: Option<&SnapshotFile>) -> io::Result<()> {
+    let path = file.map(SnapshotFile::path);
     if sapi.is_production_server() && config.socket != SocketName::Off {
-        let path = file.map(SnapshotFile::path).filter(|_| !config.wants_cluster());
-        snapshot::link::set(host_name(config, sapi, sapi.is_managed()), path)?;
+        // Scripts load only the file of a standalone server.
+        snapshot::link::set(host_name(config, sapi, sapi.is_managed()), path.filter(|_| !config.wants_cluster()))?;
+    }
+    if config.starts_cluster() && !sapi.is_cli() {
+        // A master, such as php-fpm, keeps this host's keys. After a reboot, scripts may run first.
+        snapshot::link::set(role::link_name(config), path)?;
     }
     Ok(())
 }
@@ -189,8 +191,7 @@ pub(crate) fn move_entries(
     let written = if old.has_layout_7() {
         snapshot::write_layout_7(old, config, &memory)
     } else {
-        let options = StoreOptions { clustered: old.table().has_had_node(), ..new.options() };
-        let store = Store::try_open(old.clone(), Clock::System, options)?;
+        let store = open_store(old, old.table().has_had_node(), config)?;
         if node_mutex.is_ok() {
             let _ = guard(|| store.empty_buffer());
         }

@@ -35,12 +35,14 @@ pub use group::{Group, part_of};
 use std::sync::atomic::Ordering;
 
 use crate::lease::LEASE_MS;
+use bytes::{Bytes, BytesMut};
 use kv_net::wire::message::{Call, Reply, Request};
 use kv_store::config::Config;
 use kv_store::metrics::Dropped;
 use kv_store::ratelimit::{Decision, Hit, Rule};
 use kv_store::record::{Key, KeyBuf, KeyState, RequestId, Stamp};
 use kv_store::segment::Segment;
+use kv_store::segment::holder::Holder;
 use kv_store::store::Op;
 use kv_store::store::Store;
 pub use route::{
@@ -115,9 +117,28 @@ pub fn note_late_write(store: &Store, config: &Config, call: &Call) {
     }
 }
 
+/// Whether `holder` is a process of this host that has ended, or its host is not in the view.
+pub fn is_holder_gone(segment: &Segment, holder: Holder) -> bool {
+    if holder.is_of(segment.origin()) {
+        return holder.process.is_gone();
+    }
+    let mut present = segment.table().members.iter().filter(|member| member.is_present());
+    !present.any(|member| holder.is_of(member.origin.load(Ordering::Acquire)))
+}
+
+/// The call that releases the lock `key`, if it has this `token`.
+pub fn release_of(key: KeyBuf, token: Bytes) -> Call {
+    Call::new(key, Op::Cas { expected: Some(token), new: None, ttl_ms: None, kind: None })
+}
+
+/// Has the node end the lock of a process that `call` takes or releases, until an owner has answered.
+pub fn watch_lock(segment: &Segment, call: Call) {
+    leave_for_node(segment, &Request::Call(call), Dropped::LockWatch);
+}
+
 /// Leaves a request for this host's node, or for the next one. A full mailbox drops it, which counts as `dropped`.
 pub fn leave_for_node(segment: &Segment, request: &Request, dropped: Dropped) {
-    let mut message = bytes::BytesMut::new();
+    let mut message = BytesMut::new();
     kv_net::wire::encode_request(0, request, &mut message);
     segment.annex().count_dropped(dropped, usize::from(!segment.leave_mail(&message)));
 }

@@ -24,7 +24,7 @@ use kv_store::store::{Applied, Held, Op, Outcome, Store};
 pub use own::{PART_FOR_WITNESS, decide};
 
 use crate::caller::{
-    amount, direct_owner, estimate, expect_counter, leave_for_node, may_have_late_writes, updates_copy,
+    amount, direct_owner, estimate, expect_counter, leave_for_node, may_have_late_writes, updates_copy, watch_lock,
 };
 
 /// One part in this many of a read's time is reserved for asking members other than the owner.
@@ -91,16 +91,14 @@ pub fn target(store: &Store, direct: &DirectCalls) -> Option<Target> {
 
 /// Whether `call` may go straight to its owner, as far as this host's state says.
 pub fn is_possible(store: &Store, call: &Call) -> bool {
-    let fits = mailed_len(call) <= MAILED_MAX;
-    let is_mailable = match &call.op {
-        Op::Incr { .. } | Op::Limit { .. } => return fits && !is_behind(store, call),
-        Op::LimitAll(_) => return !is_behind(store, call),
+    match &call.op {
+        Op::Incr { .. } | Op::Limit { .. } => mailed_len(call) <= MAILED_MAX && !is_behind(store, call),
+        Op::LimitAll(_) => !is_behind(store, call),
         Op::IncrWithin { .. } | Op::SetNx { .. } | Op::Cas { .. } | Op::Append { .. } => {
-            mailed_len(call) <= LONG_MAILED_MAX
+            mailed_len(call) <= LONG_MAILED_MAX && keeps_order(store, call)
         }
-        Op::Set { .. } | Op::Del | Op::Expire { .. } | Op::Get { .. } => true,
-    };
-    is_mailable && keeps_order(store, call)
+        Op::Set { .. } | Op::Del | Op::Expire { .. } | Op::Get { .. } => keeps_order(store, call),
+    }
 }
 
 /// The request for an increment or a hit whose caller waits for `left_ms`. The owner refuses it after that, because the
@@ -384,7 +382,7 @@ impl LockChange {
             && call.key.as_key().is_session_lock()
         {
             // The undo may miss a copy. The node deletes such a lock until an owner has answered.
-            leave_for_node(store.segment(), &Request::Call(call.clone()), Dropped::LockWatch);
+            watch_lock(store.segment(), call.clone());
         }
         matches!((self, outcome), (Self::Takes(_), Some(Outcome::Done(false))))
     }

@@ -25,7 +25,7 @@ pub async fn live(start: &Start, mut shutdown: Shutdown<'_>, saves: Option<Reque
     // The host may have been in a cluster before a reload, and its node may have been killed.
     if let Ok(store) = open_store(&start.segment, &start.config) {
         store.empty_buffer();
-        task::spawn(charge_killed(store));
+        task::spawn(charge_killed_in_own_store(store));
     }
     for address in &start.sockets {
         match host_sockets.listen(address).await {
@@ -51,8 +51,8 @@ pub async fn live(start: &Start, mut shutdown: Shutdown<'_>, saves: Option<Reque
     }
 }
 
-/// Charges the time of the requests whose workers were killed. The next request may come much later.
-async fn charge_killed(store: Store) {
+/// Charges the time of the requests whose workers were killed, once a second. The next request may come much later.
+async fn charge_killed_in_own_store(store: Store) {
     loop {
         tokio::time::sleep(Duration::from_secs(1)).await;
         for Limited { key, rule, hit } in store.segment().appendix().running.take_killed(None, store.now_ms()) {
