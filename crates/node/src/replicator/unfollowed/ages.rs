@@ -77,11 +77,11 @@ impl Ages {
 
     /// `u64::MAX` if it is unknown.
     pub(super) fn unchecked_for_ms(&self, slot: u16, now_ms: u64) -> u64 {
-        elapsed_ms(self.of(slot).checked_ms, now_ms).unwrap_or(u64::MAX)
+        self.of(slot).checked_ms.map_or(u64::MAX, |at_ms| now_ms.saturating_sub(at_ms))
     }
 
     pub(super) fn out_of_reach_for_ms(&self, slot: u16, now_ms: u64) -> u64 {
-        elapsed_ms(self.of(slot).out_of_reach_since_ms, now_ms).unwrap_or(0)
+        self.of(slot).out_of_reach_since_ms.map_or(0, |at_ms| now_ms.saturating_sub(at_ms))
     }
 
     #[cfg(feature = "testing")]
@@ -93,10 +93,6 @@ impl Ages {
             ..age
         });
     }
-}
-
-fn elapsed_ms(since_ms: Option<u64>, now_ms: u64) -> Option<u64> {
-    since_ms.map(|since_ms| now_ms.saturating_sub(since_ms))
 }
 
 /// The slots in which a check has left copies that may be of ended keys.

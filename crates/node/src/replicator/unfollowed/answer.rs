@@ -7,7 +7,7 @@ use kv_store::error::Refusal;
 use kv_store::record::{KeyState, State};
 use kv_store::store::{Worth, worth_of};
 
-use super::ties::{Source, Ties};
+use super::ties::Ties;
 use crate::replicator::Replicator;
 
 /// After the question of a late host, it counts as behind for so many milliseconds.
@@ -33,15 +33,14 @@ impl Replicator {
         self.peers.since_boot_ms() < self.unfollowed.peer_is_late_until_ms.load(Relaxed)
     }
 
-    fn find(&self, copy: &KeyState, ties: &Ties<'_>) -> Result<Finding, Refusal> {
+    fn find(&self, copy: &KeyState, ties: &Ties) -> Result<Finding, Refusal> {
         let key = copy.key.as_key();
         let slot = key.slot();
-        let is_owner = match ties.source(slot) {
-            Source::Itself if self.holds_lease() => true,
-            Source::Followed => false,
-            Source::Reachable => return Ok(Finding::AskOwner),
-            Source::Itself | Source::Unreachable => return Ok(Finding::NoOwner),
-        };
+        let is_owner = self.peers.table().holds(slot);
+        let lacks_lease = is_owner && !self.store.holds_lease();
+        if lacks_lease || !ties.followed.contains(slot) {
+            return Ok(if ties.reachable.contains(slot) { Finding::AskOwner } else { Finding::NoOwner });
+        }
         let Some(current) = self.store.state_up_to(key, 0)? else {
             let owner_has_had_it = copy.state.term == self.peers.table().term(slot);
             let may_have_evicted_delete = self.store.forgotten_delete() > copy.state.stamp;

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use super::ages::Left;
 use super::inquiry::{Delay, Known, Need, Role};
-use super::ties::{Tie, Ties};
+use super::ties::Ties;
 use crate::busy::until_free;
 use crate::gap::Verdict;
 use crate::replicator::scope::Scope;
@@ -106,7 +106,7 @@ impl<'a> Check<'a> {
     fn open(&self, copies: Vec<KeyState>, view: &View) -> Vec<Case> {
         let replicator = self.replicator;
         let ties = replicator.ties();
-        let scope = replicator.inner.lock().scope.clone();
+        let scope = replicator.scope();
         let can_tell = |place: &usize| {
             let info = &view.members[*place].info;
             !info.client && replicator.peers.is_reachable(&info.node_id)
@@ -122,12 +122,13 @@ impl<'a> Check<'a> {
 
     /// Without its share, this host would begin a new incarnation whenever it counts without the owner. Each
     /// would add a share to the counter for good, and could end the incarnation that this host has begun.
-    fn need(&self, copy: &KeyState, slot: u16, ties: &Ties<'_>) -> Need {
+    fn need(&self, copy: &KeyState, slot: u16, ties: &Ties) -> Need {
         let origin = self.replicator.store.origin();
         // After a fold, only the incarnation shows that this host has begun the counter.
         let is_own = |share: &Share| share.name.is_of(origin) || share.incarnation.origin == origin;
         let has_own_share = copy.state.counted().is_some_and(|shares| shares.iter().any(is_own));
-        if has_own_share || ties.of(slot) != Tie::Unwanted { Need::Needed } else { Need::Unneeded }
+        let is_wanted = ties.followed.contains(slot) || ties.wanted.contains(slot);
+        if has_own_share || is_wanted { Need::Needed } else { Need::Unneeded }
     }
 
     fn hosts(&self, slot: u16, view: &View, scope: &Scope, others: &[usize]) -> Vec<(Role, Option<usize>)> {
@@ -174,12 +175,11 @@ impl<'a> Check<'a> {
         let is_current = replicator.peers.view().epoch == view.epoch && replicator.is_in_cluster();
         let mut offers: BTreeMap<String, Vec<KeyState>> = BTreeMap::new();
         for case in cases {
-            let tie = ties.of(case.slot);
             let known = if is_current || case.known == Known::Ended { case.known } else { Known::Nothing };
             let is_settled = match known.gap(self.delay(case.slot, view)).verdict() {
-                _ if tie == Tie::Follows => false,
+                _ if ties.followed.contains(case.slot) => false,
                 Verdict::Keep | Verdict::Wait => known == Known::Alive,
-                Verdict::Drop => self.drop_copy(&case, tie),
+                Verdict::Drop => self.drop_copy(&case, &ties),
                 Verdict::Merge => {
                     if let Some(owner) = replicator.peers.owner_of(case.slot) {
                         offers.entry(owner).or_default().push(case.copy);
@@ -216,7 +216,7 @@ impl<'a> Check<'a> {
     }
 
     /// Returns whether the copy is gone. It stays if it has changed since the question.
-    fn drop_copy(&mut self, case: &Case, tie: Tie) -> bool {
+    fn drop_copy(&mut self, case: &Case, ties: &Ties) -> bool {
         let store = &self.replicator.store;
         let key = case.copy.key.as_key();
         let asked = &case.copy.state;
@@ -233,7 +233,7 @@ impl<'a> Check<'a> {
         self.dropped += 1;
         if case.known == Known::OutOfReach {
             self.dropped_unseen += 1;
-            if tie == Tie::Misses {
+            if ties.wanted.contains(case.slot) {
                 self.replicator.pull_again(case.slot);
             }
         }

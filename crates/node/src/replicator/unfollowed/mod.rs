@@ -98,7 +98,7 @@ impl Replicator {
         }
         let ties = self.ties();
         let mut ages = self.unfollowed.ages.lock();
-        let slots = ages.tick(&ties.followed(&self.peers.owners()), &ties.wanted.slots(), self.peers.since_boot_ms());
+        let slots = ages.tick(&ties.followed, &ties.wanted, self.peers.since_boot_ms());
         self.store.annex().copies_checked_ms.store(ages.oldest_check_ms().unwrap_or(0), Relaxed);
         slots
     }
