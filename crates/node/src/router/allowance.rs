@@ -10,8 +10,8 @@ use kv_net::cluster::Phase;
 use kv_net::dataplane::Peer;
 use kv_net::wire::message::{Call, Reply, Request, Response};
 use kv_store::error::Refusal;
-use kv_store::ratelimit::{Decision, Hit, LIMIT_MAX, Policy, Rule};
-use kv_store::record::{KeyBuf, KeyState, Term};
+use kv_store::ratelimit::{Hit, LIMIT_MAX, Policy};
+use kv_store::record::{KeyBuf, KeyState, Limited, Term};
 use kv_store::segment::allowances::HostCount;
 use kv_store::segment::table::Owner;
 use kv_store::store::{Buffered, Op, Outcome, WriteRole};
@@ -52,6 +52,15 @@ pub(super) struct Allowances {
     asked_at: Mutex<Option<Instant>>,
 }
 
+/// The hits of `call`, each with its key and rule.
+fn hits_of(call: &Call) -> Vec<Limited> {
+    match call.op {
+        Op::Limit { rule, hit } => vec![Limited { key: call.key.clone(), rule, hit }],
+        Op::LimitAll(ref calls) => calls.clone(),
+        _ => Vec::new(),
+    }
+}
+
 impl Router {
     fn reserve(&self) -> &HostCount {
         &self.store.annex().allowances.reserve
@@ -69,20 +78,20 @@ impl Router {
     /// Decides hits or a reset as the owner in `term`, after a recall if they need one. If a host does not answer, the
     /// reply is degraded. `None`: the slot has moved, and nothing was counted.
     pub(super) async fn decide_reserved(self: &Arc<Self>, call: &Call, term: Term, deadline: Instant) -> Option<Reply> {
-        let (deadline, mut is_exact) = (deadline.min(self.recall_deadline()), true);
+        let deadline = deadline.min(self.recall_deadline());
+        let mut is_exact = true;
         if call.op == Op::Del {
             // The hits of a host that does not answer count after the reset.
             is_exact = self.set_up_reserve(deadline).await
                 && self.ask_holders(Request::Recall(Some((call.key.clone(), 0))), deadline).await;
         }
-        loop {
+        let reply = loop {
             if self.peers.table().own_term(call.key.slot()) != Some(term) {
                 return None;
             }
             let reply = self.apply_here(call, term);
             if call.op == Op::Del {
-                is_exact &= self.spread_room(call, term, deadline).await;
-                return Some(Reply { degraded: reply.degraded || !is_exact, ..reply });
+                break reply;
             }
             if reply.outcome != Outcome::Refused(Refusal::Reserved) {
                 return Some(reply);
@@ -93,30 +102,27 @@ impl Router {
                 plain.op.drop_allowance();
                 let reply = self.apply_here(&plain, term);
                 is_exact &= !self.needs_lost_hits(call, &reply.outcome);
-                is_exact &= self.spread_room(call, term, deadline).await;
-                return Some(Reply { degraded: reply.degraded || !is_exact, ..reply });
+                break reply;
             }
             is_exact = Instant::now() < deadline
                 && match open.filter(|_| self.reserve().get().is_some()) {
                     Some((key, ms)) => self.close(key, ms, deadline).await,
                     None => self.set_up_reserve(deadline).await,
                 };
-        }
+        };
+        is_exact &= self.spread_room(call, term, deadline).await;
+        Some(Reply { degraded: reply.degraded || !is_exact, ..reply })
     }
 
     /// Has all holders store the limits that `call` has reset or refunded, so that none refuses by an old copy. Returns
     /// whether they did.
     async fn spread_room(&self, call: &Call, term: Term, deadline: Instant) -> bool {
-        let is_refund = |hit: &Hit| hit.cost < 0 && hit.counts;
-        let keys = match &call.op {
-            Op::Limit { hit, .. } if !is_refund(hit) => Vec::new(),
-            Op::LimitAll(calls) => calls.iter().filter(|it| is_refund(&it.hit)).map(|it| &it.key).collect(),
-            _ => vec![&call.key],
-        };
+        let refunds = hits_of(call).into_iter().filter(|it| it.hit.cost < 0 && it.hit.counts);
+        let keys = if call.op == Op::Del { vec![call.key.clone()] } else { refunds.map(|it| it.key).collect() };
         let mut copies = Vec::new();
         for key in keys {
             let Ok(state) = self.store.state(key.as_key()) else { return false };
-            copies.extend(state.map(|state| KeyState { key: key.clone(), state }));
+            copies.extend(state.map(|state| KeyState { key, state }));
         }
         copies.is_empty()
             || self.still_holds_lease(call.key.slot(), term)
@@ -125,17 +131,15 @@ impl Router {
 
     /// Whether an allowed hit has taken room that a lost member may have used.
     fn needs_lost_hits(&self, call: &Call, outcome: &Outcome) -> bool {
-        let needs = |rule: &Rule, hit: &Hit, decision: &Decision| {
+        let decisions = match outcome {
+            Outcome::Decided(decision) => std::slice::from_ref(decision),
+            Outcome::DecidedAll(all) => all,
+            _ => return false,
+        };
+        hits_of(call).iter().zip(decisions).any(|(Limited { rule, hit, .. }, decision)| {
             let lost = self.store.annex().allowances.lost_hits(rule, decision.reset_ms, self.store.now_ms());
             rule.policy == Policy::Allowance && hit.cost > 0 && decision.allowed && decision.remaining < lost
-        };
-        match (&call.op, outcome) {
-            (Op::Limit { rule, hit }, Outcome::Decided(decision)) => needs(rule, hit, decision),
-            (Op::LimitAll(calls), Outcome::DecidedAll(all)) => {
-                calls.iter().zip(all).any(|(it, decision)| needs(&it.rule, &it.hit, decision))
-            }
-            _ => false,
-        }
+        })
     }
 
     /// Answers a peer's call that needs a recall.
@@ -151,23 +155,18 @@ impl Router {
 
     /// A key of `call` that is not closed until the end of its window, and the milliseconds to close it for.
     fn open_key(&self, call: &Call, term: Term) -> Option<(KeyBuf, u64)> {
-        let open = |key: &KeyBuf, rule: &Rule| {
+        hits_of(call).into_iter().find_map(|Limited { key, rule, .. }| {
             let look = self.store.limit(key.as_key(), &rule.plain(), Hit::LOOK, WriteRole::Owner { term });
             let (left_ms, spare_ms) = match look.map_or(0, |decision| decision.reset_ms) {
                 // The window begins only after the recall.
                 0 => (rule.window_ms, self.call_timeout().as_millis() as u64),
                 left_ms => (left_ms, 0),
             };
-            let until = self.allowances.closed.lock().get(key).and_then(|closed| *closed.until.lock());
+            let until = self.allowances.closed.lock().get(&key).and_then(|closed| *closed.until.lock());
             let is_open =
                 rule.policy == Policy::Allowance && until < Some(Instant::now() + Duration::from_millis(left_ms));
-            is_open.then(|| (key.clone(), left_ms + spare_ms + CLOCK_STEP_MS))
-        };
-        match &call.op {
-            Op::Limit { rule, .. } => open(&call.key, rule),
-            Op::LimitAll(calls) => calls.iter().find_map(|it| open(&it.key, &it.rule)),
-            _ => None,
-        }
+            is_open.then_some((key, left_ms + spare_ms + CLOCK_STEP_MS))
+        })
     }
 
     /// Has all hosts close `key` for `ms` milliseconds and report their hits. Returns whether they did.
@@ -196,18 +195,18 @@ impl Router {
         let Ok(_reserving) = tokio::time::timeout_at(deadline, self.allowances.reserving.lock()).await else {
             return false;
         };
-        let (version, view) = (self.reserve().version(), self.peers.view());
+        let version = self.reserve().version();
+        let view = self.peers.view();
         if self.reserve().get().is_some() {
             return true;
         }
-        let others = || view.other_members();
         let in_phase = |phase| -> Vec<String> {
-            others().filter(|it| it.phase == phase).map(|it| it.info.node_id.clone()).collect()
+            view.other_members().filter(|it| it.phase == phase).map(|it| it.info.node_id.clone()).collect()
         };
         let is_recalled = self.store.await_deciding_threads().is_ok()
             && self.report_hits(None, deadline).await
             && self
-                .ask_all(&[Phase::Ready, Phase::Leaving].map(in_phase).concat(), Request::Recall(None), deadline)
+                .ask_all([Phase::Ready, Phase::Leaving].map(in_phase).concat(), Request::Recall(None), deadline)
                 .await;
         if is_recalled {
             let grants = self.peers.table().copies_all();
@@ -222,15 +221,17 @@ impl Router {
 
     async fn ask_holders(&self, request: Request, deadline: Instant) -> bool {
         let holders = self.allowances.holders.lock().clone();
-        self.ask_all(&holders, request, deadline).await
+        self.ask_all(holders, request, deadline).await
     }
 
     /// Returns whether each member has done what `request` asks.
-    async fn ask_all(&self, node_ids: &[String], request: Request, deadline: Instant) -> bool {
-        let (mut asked, timeout) = (JoinSet::new(), deadline.saturating_duration_since(Instant::now()));
+    async fn ask_all(&self, node_ids: Vec<String>, request: Request, deadline: Instant) -> bool {
+        let mut asked = JoinSet::new();
+        let timeout = deadline.saturating_duration_since(Instant::now());
         let blames = self.is_fair(timeout);
         for node_id in node_ids {
-            let (peers, node_id, request) = (self.peers.clone(), node_id.clone(), request.clone());
+            let peers = self.peers.clone();
+            let request = request.clone();
             asked.spawn(async move {
                 let Some(index) = peers.index_of(&node_id).filter(|_| peers.is_reachable(&node_id)) else {
                     return false;

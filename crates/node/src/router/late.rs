@@ -80,8 +80,7 @@ impl Router {
             || self.store.state_up_to(call.key.as_key(), 0).is_ok_and(|it| it.is_some_and(|it| !it.is_tombstone()));
         let outcome = match &call.op {
             Op::Incr { .. } => {
-                let (router, late, since) = (self.clone(), call.clone(), self.since(call));
-                self.spawn_unresolved(amount(call), async move { router.count_late(&late, since).await });
+                self.count_later(call.clone());
                 return estimate_uncounted(&self.store, call);
             }
             // Its thread has begun the window. A hit must not count in the next one.
@@ -104,10 +103,7 @@ impl Router {
         if deltas.is_empty() {
             return reply;
         }
-        let call_of = |deltas| {
-            let op = Op::Incr { deltas, ttl_ms: *ttl_ms, kind: *kind };
-            call.with(op)
-        };
+        let call_of = |deltas| call.with(Op::Incr { deltas, ttl_ms: *ttl_ms, kind: *kind });
         let estimated = estimate_uncounted(&self.store, &call_of(deltas.clone()));
         let Outcome::Values(estimates) = estimated.outcome else { return reply };
         let mut promised = Vec::new();
@@ -115,11 +111,15 @@ impl Router {
             *value = estimate;
             promised.extend(estimate.is_ok().then_some(delta));
         }
-        let call = call_of(promised);
+        self.count_later(call_of(promised));
+        Reply { degraded: true, ..reply }
+    }
+
+    /// Starts a task that counts an increment whose caller gets an estimate.
+    fn count_later(self: &Arc<Self>, call: Call) {
         let since = self.since(&call);
         let router = self.clone();
         self.spawn_unresolved(amount(&call), async move { router.count_late(&call, since).await });
-        Reply { degraded: true, ..reply }
     }
 
     /// Shows `amount` as unresolved while `task` runs. If the node ends first, the amount is reported as lost.

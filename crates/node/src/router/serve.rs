@@ -2,10 +2,9 @@
 
 use kv_net::dataplane::Peer;
 use kv_net::wire::message::{Call, Reply, Response};
-use kv_store::ratelimit::Rule;
-use kv_store::record::{Key, Limited};
+use kv_store::record::Key;
 use kv_store::segment::table::Owner;
-use kv_store::store::{Op, Outcome, RequestId, Store, WriteRole};
+use kv_store::store::{Op, Outcome, RequestId, WriteRole};
 
 use super::Router;
 use super::apply::{Caller, Change};
@@ -18,14 +17,10 @@ impl Router {
     /// Applies a peer's call, or answers `NotOwner`.
     pub fn serve(&self, peer: &Peer, id: u64, call: &Call) -> (Response, Option<Change>) {
         let slot = call.key.slot();
-        let table = self.peers.table();
-        let term = match table.ownership(slot) {
-            (owner, term) if table.is_self(owner) => term,
-            (Owner::Member(index), term) => {
-                return (Response::NotOwner { owner: Some(table.member(index).node_id.get()), term }, None);
-            }
-            (Owner::Nobody | Owner::Frozen, term) => return (Response::NotOwner { owner: None, term }, None),
-        };
+        let (owner, term) = self.peers.table().ownership(slot);
+        if !self.peers.table().is_self(owner) {
+            return (Response::NotOwner { owner: self.peers.owner_of(slot), term }, None);
+        }
 
         let request = RequestId { stream: peer.stream, id };
         let degraded = !self.store.holds_lease();
@@ -40,7 +35,8 @@ impl Router {
                 return (Response::Error("limits of several slots".to_string()), None);
             }
 
-            let outcome = limit_all(&self.store, calls, |rule| role_of_hit(rule, WriteRole::Owner { term }, !degraded));
+            let decided = self.store.limit_all(calls, |rule| role_of_hit(rule, WriteRole::Owner { term }, !degraded));
+            let outcome = decided.map_or_else(Outcome::Refused, Outcome::DecidedAll);
             let degraded = degraded || !self.still_holds_lease(slot, term);
             return (Response::Reply(Reply { outcome, state: None, degraded }), None);
         }
@@ -77,9 +73,4 @@ impl Router {
         }
         is_final && !self.peers.owners().any(|owner| owner == Owner::Frozen)
     }
-}
-
-/// Applies hits on several limits of one slot.
-fn limit_all(store: &Store, calls: &[Limited], role: impl Fn(&Rule) -> WriteRole) -> Outcome {
-    store.limit_all(calls, role).map_or_else(Outcome::Refused, Outcome::DecidedAll)
 }
