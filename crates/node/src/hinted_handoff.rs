@@ -8,8 +8,6 @@ use std::time::Duration;
 use kv_net::cluster::Phase;
 use kv_net::dataplane::age::CHANGE_AGE_MAX;
 use kv_net::wire::message::{HandoffResult, Request, Response};
-use kv_store::error::Cause;
-use kv_store::error::NoReply::Unknown;
 use kv_store::record::{Body, Key, KeyBuf, KeyState, RequestId, Stamp, State};
 use kv_store::segment::position::WakeState;
 use kv_store::store::{Joined, Replayed, Store, is_remnant, note_gap};
@@ -18,7 +16,7 @@ use tokio::time::Instant;
 
 use crate::busy::until_free;
 use crate::peers::{Peers, reply_by};
-use crate::replicator::{BATCH_BYTES_MAX, weight};
+use crate::replicator::{take_chunk, weight};
 use crate::slots::SlotSet;
 use crate::task;
 
@@ -92,8 +90,8 @@ impl HintedHandoff {
             if is_diverged && !self.peers.view().me().phase.leaves() {
                 self.hold_back(&owner, &mut copies);
             }
-            for chunk in chunks(copies) {
-                self.send(owner.clone(), chunk);
+            while !copies.is_empty() {
+                self.send(owner.clone(), take_chunk(&mut copies, SHARES_MAX));
             }
         }
         self.publish();
@@ -132,7 +130,8 @@ impl HintedHandoff {
         self.inner.lock().walks += 1;
         task::spawn(async move {
             let is_lost = |key: Key<'_>| slots.contains(key.slot()).then_some(0);
-            let (mut cursor, mut undelivered) = (Some(0), VecDeque::new());
+            let mut undelivered = VecDeque::new();
+            let mut cursor = Some(0);
             while let Some(from) = cursor {
                 let (copies, next) = until_free(|| handoff.store.scan_up_to(from, WALK_BYTES, &is_lost)).await;
                 let mut of_others = Vec::new();
@@ -147,9 +146,10 @@ impl HintedHandoff {
                 cursor = next;
                 tokio::time::sleep(WALK_PAUSE).await;
             }
-            while let Some(mut keys) = undelivered.pop_front() {
-                if !handoff.pass_on(&mut keys).await {
-                    undelivered.push_back(keys);
+            while let Some(keys) = undelivered.pop_front() {
+                let left = handoff.pass_on(keys).await;
+                if !left.is_empty() {
+                    undelivered.push_back(left);
                     tokio::time::sleep(PAUSE).await;
                 }
             }
@@ -157,11 +157,11 @@ impl HintedHandoff {
         });
     }
 
-    /// Sends these counters to their owners, and keeps the keys that no owner has answered for. Returns whether none
-    /// is left.
-    async fn pass_on(&self, keys: &mut Vec<KeyBuf>) -> bool {
+    /// Sends these counters to their owners, and returns the keys that no owner has answered for.
+    async fn pass_on(&self, keys: Vec<KeyBuf>) -> Vec<KeyBuf> {
+        let mut left = Vec::new();
         let mut by_owner: BTreeMap<String, Vec<KeyState>> = BTreeMap::new();
-        for key in std::mem::take(keys) {
+        for key in keys {
             if self.peers.table().owns(key.slot()) {
                 continue;
             }
@@ -174,7 +174,7 @@ impl HintedHandoff {
                     by_owner.entry(owner).or_default().push(KeyState { key, state });
                 }
                 (Ok(None), _) | (Ok(Some(_)), Some(_)) => {}
-                (Err(_), _) | (_, None) => keys.push(key),
+                (Err(_), _) | (_, None) => left.push(key),
             }
         }
         // All go out before the first wait, which would extend their TTLs.
@@ -185,14 +185,15 @@ impl HintedHandoff {
                 .into_iter()
                 .zip(results)
                 .filter(|(_, it)| matches!(it, HandoffResult::NotOwner | HandoffResult::Full));
-            keys.extend(refused.map(|(copy, _)| copy.key));
+            left.extend(refused.map(|(copy, _)| copy.key));
         }
-        keys.is_empty()
+        left
     }
 
     /// Sends `copies` at once. The future has the owner's answer for each.
     fn ask(&self, owner: &str, copies: &[KeyState]) -> impl Future<Output = Vec<HandoffResult>> + use<> {
-        let (count, mut outgoing) = (copies.len(), copies.to_vec());
+        let count = copies.len();
+        let mut outgoing = copies.to_vec();
         if self.peers.table().is_isolated() {
             let leased_at = self.store.annex().position.leased_at.get();
             outgoing.iter_mut().for_each(|copy| note_gap(&mut copy.state, leased_at));
@@ -203,13 +204,14 @@ impl HintedHandoff {
         }
         let sent = self.peers.send(owner, Request::Handoff(outgoing));
         async move {
-            let answer = async {
-                reply_by(Instant::now() + CHANGE_AGE_MAX, sent?.answer()).await.ok_or(Unknown(Cause::TimedOut))?
-            };
-            match answer.await {
-                Ok(Response::Shares(results)) if results.len() == count => results,
-                _ => vec![HandoffResult::NotOwner; count],
+            if let Ok(sent) = sent
+                && let Some(Ok(Response::Shares(results))) =
+                    reply_by(Instant::now() + CHANGE_AGE_MAX, sent.answer()).await
+                && results.len() == count
+            {
+                return results;
             }
+            vec![HandoffResult::NotOwner; count]
         }
     }
 
@@ -229,7 +231,7 @@ impl HintedHandoff {
     /// The pause after an owner has not answered for `copy`. If this host has no lease, that owner is unlikely to get one
     /// soon.
     fn pause_after(&self, copy: &KeyState) -> Duration {
-        if self.holds_lease() && weight(copy) <= LIGHT_MAX { PAUSE } else { LONG_PAUSE }
+        if self.store.holds_lease() && weight(copy) <= LIGHT_MAX { PAUSE } else { LONG_PAUSE }
     }
 
     /// Retries the keys whose owner is now reachable. If an entry has expired here, this host fetches the owner's state,
@@ -354,7 +356,9 @@ impl HintedHandoff {
 
     fn send(self: &Arc<Self>, owner: String, copies: Vec<KeyState>) {
         self.inner.lock().sent += copies.len() as u64;
-        let (handoff, results, was_cut_off) = (self.clone(), self.ask(&owner, &copies), self.is_cut_off());
+        let handoff = self.clone();
+        let results = self.ask(&owner, &copies);
+        let was_cut_off = self.is_cut_off();
         task::spawn(async move { handoff.settle_all(&owner, copies, results.await, was_cut_off) });
     }
 
@@ -374,22 +378,17 @@ impl HintedHandoff {
         self.publish();
     }
 
+    /// Applies the owner's answer. If this host `was_cut_off` when it asked, so was that owner.
     fn settle(&self, sent: KeyState, result: HandoffResult, was_cut_off: bool) {
         let applied = matches!(result, HandoffResult::Merged(_));
-        match result {
-            HandoffResult::Merged(state) | HandoffResult::Ended(Some(state)) => {
-                self.settle_with(sent, state, applied, was_cut_off)
-            }
+        let state = match result {
+            HandoffResult::Merged(state) | HandoffResult::Ended(Some(state)) => state,
             HandoffResult::NotOwner => {
                 let pause = self.pause_after(&sent);
-                self.park(sent.key, pause);
+                return self.park(sent.key, pause);
             }
-            HandoffResult::Ended(None) | HandoffResult::Full => self.park(sent.key, LONG_PAUSE),
-        }
-    }
-
-    /// Applies the state with which the owner has answered. If this host `was_cut_off` when it asked, so was that owner.
-    fn settle_with(&self, sent: KeyState, state: State, applied: bool, was_cut_off: bool) {
+            HandoffResult::Ended(None) | HandoffResult::Full => return self.park(sent.key, LONG_PAUSE),
+        };
         let answer = KeyState { key: sent.key, state };
         let is_later = |it: State| it.diverged.is_some() || it.stamp != sent.state.stamp;
         let is_written = || self.store.state_up_to(answer.key.as_key(), 0).ok().flatten().is_some_and(is_later);
@@ -427,10 +426,6 @@ impl HintedHandoff {
             Phase::Ready if was_connected => self.peers.lease_left_ms() == 0,
             Phase::Ready | Phase::Joining => !view.quorum && !view.me().info.client,
         }
-    }
-
-    fn holds_lease(&self) -> bool {
-        self.store.holds_lease()
     }
 
     /// As the owner, replays the diverged writes of another host, and merges its shares and tombstones.
@@ -489,7 +484,8 @@ impl HintedHandoff {
     fn receive_one(&self, copy: &KeyState) -> HandoffResult {
         // A tombstone would lose against the raised copy, and shares would add to the counter that their sender has ended.
         // Release 0.4.0 replays no such write, so the copy stays raised for a later one of the former owner.
-        let missed = self.store.as_missed_write(copy).filter(|_| self.holds_lease() && !self.peers.has_protocol_3());
+        let missed =
+            self.store.as_missed_write(copy).filter(|_| self.store.holds_lease() && !self.peers.has_protocol_3());
         let copy = missed.as_ref().unwrap_or(copy);
         match self.peers.table().own_term(copy.key.slot()) {
             Some(_) if self.peers.end_if_outlived(&self.store, copy).is_err() => HandoffResult::Full,
@@ -504,7 +500,7 @@ impl HintedHandoff {
                 Joined::Early => self.answer_early(copy),
                 Joined::Full => HandoffResult::Full,
             },
-            Some(term) if self.holds_lease() => match self.store.replay(copy, term) {
+            Some(term) if self.store.holds_lease() => match self.store.replay(copy, term) {
                 Replayed::Applied(state) => HandoffResult::Merged(state),
                 Replayed::Yielded(state) => HandoffResult::Ended(state),
                 Replayed::Full => HandoffResult::Full,
@@ -517,20 +513,4 @@ impl HintedHandoff {
             None => HandoffResult::NotOwner,
         }
     }
-}
-
-/// Splits the copies into chunks that each fit in one request.
-fn chunks(copies: Vec<KeyState>) -> Vec<Vec<KeyState>> {
-    let (mut chunks, mut bytes) = (Vec::<Vec<KeyState>>::new(), 0);
-    for copy in copies {
-        bytes += weight(&copy);
-        match chunks.last_mut() {
-            Some(chunk) if chunk.len() < SHARES_MAX && bytes <= BATCH_BYTES_MAX => chunk.push(copy),
-            _ => {
-                bytes = weight(&copy);
-                chunks.push(vec![copy]);
-            }
-        }
-    }
-    chunks
 }

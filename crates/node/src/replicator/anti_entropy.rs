@@ -151,7 +151,7 @@ impl Replicator {
     }
 
     /// Sends the digests of this host's slots to every peer that keeps copies and is not behind.
-    fn send_digests(self: &Arc<Self>, digests: &Digests) {
+    fn send_digests(&self, digests: &Digests) {
         if !self.store.holds_lease() {
             return;
         }
@@ -159,19 +159,14 @@ impl Replicator {
         if slots.is_empty() {
             return;
         }
-        let up_to_date = |receiver: &super::Receiver| {
-            let nothing = matches!(&receiver.wants, Some(Wanted::Slots(set)) if set.is_empty());
-            receiver.is_current() && !nothing
-        };
-        let receivers: Vec<String> = {
-            let inner = self.inner.lock();
-            let current = inner.receivers.iter().filter(|(_, receiver)| up_to_date(receiver));
-            current.map(|(node_id, _)| node_id.clone()).collect()
-        };
-        for node_id in receivers {
-            let request = Request::Digest { small_max: digests.small_max(), slots: slots.clone() };
-            let replicator = self.clone();
-            task::spawn(async move { drop(replicator.peers.ask(&node_id, request, DIGEST_TIMEOUT).await) });
+        for receiver in self.inner.lock().receivers.values() {
+            let wants_nothing = matches!(&receiver.wants, Wanted::Slots(set) if set.is_empty());
+            if receiver.is_current() && !wants_nothing {
+                let request = Request::Digest { small_max: digests.small_max(), slots: slots.clone() };
+                let peers = self.peers.clone();
+                let node_id = receiver.node_id.clone();
+                task::spawn(async move { drop(peers.ask(&node_id, request, DIGEST_TIMEOUT).await) });
+            }
         }
     }
 
@@ -219,9 +214,9 @@ impl Replicator {
     /// The part of `owner`'s keys that this host has pulled without a gap since. `None`: a difference may be in
     /// transit.
     pub(super) fn synced_part(&self, owner: &str) -> Option<Wanted> {
-        let generation = self.peers.view().member(owner).map(|member| member.info.generation)?;
-        let inner = self.inner.lock();
-        let sender = inner.senders.get(owner).filter(|sender| sender.generation == generation)?;
+        let generation = self.generation_of(owner)?;
+        let mut inner = self.inner.lock();
+        let sender = inner.sender(owner, generation)?;
         sender.have.clone().filter(|_| !sender.is_ahead())
     }
 

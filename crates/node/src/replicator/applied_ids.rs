@@ -22,13 +22,6 @@ impl Receiver {
 }
 
 impl Replicator {
-    /// Notes that `node_id` has finished a pull and needs the applied request ids.
-    pub(super) fn owe_applied_ids(&self, node_id: &str) {
-        if let Some(receiver) = self.inner.lock().receivers.get_mut(node_id) {
-            receiver.owed_applied_ids = true;
-        }
-    }
-
     /// The ids to send after all changes up to now. `None`: no peer needs them, or an earlier pass is still running.
     pub(super) fn owed_applied_ids(&self) -> Option<Vec<(u64, u64)>> {
         let inner = self.inner.lock();
@@ -41,15 +34,14 @@ impl Replicator {
     /// Sends the ids to the peers that have pulled. The caller must have read `applied_ids` before a pass that drained
     /// every change.
     pub(super) fn send_applied_ids(self: &Arc<Self>, applied_ids: Vec<(u64, u64)>) {
-        let mut inner = self.inner.lock();
-        let inner = &mut *inner;
-        for (node_id, receiver) in inner.receivers.iter_mut().filter(|(_, receiver)| receiver.is_due_for_ids()) {
+        let inner = &mut *self.inner.lock();
+        for receiver in inner.receivers.values_mut().filter(|receiver| receiver.is_due_for_ids()) {
             receiver.owed_applied_ids = false;
             for applied in applied_ids.chunks(IDS_PER_BATCH) {
                 inner.position += 1;
                 let part = Part { position: inner.position, changes: Arc::default(), applied: applied.into() };
-                self.schedule(&inner.scope, receiver, node_id, part);
-                self.post_waiting(&inner.scope, receiver, node_id);
+                self.schedule(receiver, part);
+                self.post_waiting(receiver);
             }
         }
     }

@@ -57,7 +57,7 @@ impl Replicator {
     /// received batches while the link is up, the batches do not get through, and this host pulls.
     pub fn heard_position(self: &Arc<Self>, node_id: &str, generation: u64, position: u64) {
         let mut inner = self.inner.lock();
-        let Some(sender) = inner.senders.get_mut(node_id).filter(|sender| sender.generation == generation) else {
+        let Some(sender) = inner.sender(node_id, generation) else {
             return;
         };
         if position < sender.next || sender.pulling || !self.peers.is_up(node_id) {
@@ -73,8 +73,7 @@ impl Replicator {
 
     /// Whether this generation of a member has sent a batch, and can still be reached.
     pub fn hears(&self, member: &NodeInfo) -> bool {
-        let has_sent =
-            self.inner.lock().senders.get(&member.node_id).is_some_and(|sender| sender.generation == member.generation);
+        let has_sent = self.inner.lock().sender(&member.node_id, member.generation).is_some();
         has_sent && self.peers.is_reachable(&member.node_id)
     }
 

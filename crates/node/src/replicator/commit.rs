@@ -82,7 +82,7 @@ impl Replicator {
         if view.members.len() > AT_ONCE_NODES_MAX {
             return self.hurry_soon();
         }
-        let others = view.members.iter().filter(|it| !it.is_me && Some(it.info.node_id.as_str()) != has_it);
+        let others = view.others().filter(|it| Some(it.info.node_id.as_str()) != has_it);
         self.commits.targets.lock().extend(others.map(|member| member.info.node_id.clone()));
         self.request_pass();
     }
@@ -119,12 +119,13 @@ impl Replicator {
         if asked == self.commits.made.load(Ordering::Acquire) {
             return;
         }
-        let (targets, is_for_all) =
-            (std::mem::take(&mut *self.commits.targets.lock()), self.commits.is_for_all.swap(false, Ordering::Relaxed));
+        let targets = std::mem::take(&mut *self.commits.targets.lock());
+        let is_for_all = self.commits.is_for_all.swap(false, Ordering::Relaxed);
         let all = self.drain_all().await;
         let is_awaited = !self.commits.open.lock().is_empty();
-        self.post_waiting_of(|node_id, receiver| {
-            (is_for_all || targets.contains(node_id)) && (is_awaited || receiver.unacked.len() < BUSY_UNACKED)
+        self.post_waiting_of(|receiver| {
+            let is_target = is_for_all || targets.contains(&receiver.node_id);
+            is_target && (is_awaited || receiver.unacked.len() < BUSY_UNACKED)
         });
         if all {
             self.commits.made.fetch_max(asked, Ordering::AcqRel);
@@ -135,15 +136,7 @@ impl Replicator {
     /// Sends all changes to all peers now.
     pub async fn send_all(self: &Arc<Self>) {
         self.drain_all().await;
-        self.post_waiting_of(|_, _| true);
-    }
-
-    fn post_waiting_of(self: &Arc<Self>, is_wanted: impl Fn(&str, &Receiver) -> bool) {
-        let mut inner = self.inner.lock();
-        let scope = inner.scope.clone();
-        for (node_id, receiver) in inner.receivers.iter_mut().filter(|(node_id, it)| is_wanted(node_id, it)) {
-            self.post_waiting(&scope, receiver, node_id);
-        }
+        self.post_waiting_of(|_| true);
     }
 
     /// Waits until no later owner can miss the changes to `key` made after [position](Replicator::position) `begun`. A
@@ -162,14 +155,13 @@ impl Replicator {
         let _open = OpenCommit(&self.commits, pass);
         // The positions before and after each attempt to send the key. One that has arrived is enough.
         let mut attempts: Vec<(u64, u64)> = Vec::new();
-        let (mut pause, mut resend_at) = (RESEND_AFTER, Instant::now() + RESEND_AFTER);
+        let mut pause = RESEND_AFTER;
+        let mut resend_at = Instant::now() + pause;
         let is_safe = |&(begun, end): &(u64, u64)| self.is_safe(key.as_key(), begun, end, witness);
         let done = async {
             loop {
+                // This comes before the checks, so that no notification is missed.
                 let acked = self.acked.notified();
-                tokio::pin!(acked);
-                // Register before checking, so that no notification is missed.
-                acked.as_mut().enable();
                 if attempts.is_empty() && self.commits.made.load(Ordering::Acquire) >= pass {
                     attempts.push((begun, self.position()));
                 }
@@ -198,16 +190,17 @@ impl Replicator {
 
     fn needs_silent_replica(&self, slot: u16) -> bool {
         let scope = self.scope();
-        let replicas = scope.replicas(slot, &self.peers.view().me().info.node_id, &BTreeSet::new());
+        let replicas = scope.replicas(slot, &scope.me, &BTreeSet::new());
         !scope.copies_all() && replicas.into_iter().any(|node_id| self.peers.is_silent(node_id))
     }
 
     /// Chooses the peers that a commit needs: fixed witnesses first, then replicas. Each further one would cost two
     /// wake-ups.
     fn choose_targets(&self, slot: u16, witness: Option<&str>) {
-        let (view, mut chosen) = (self.peers.view(), BTreeSet::new());
+        let view = self.peers.view();
+        let mut chosen = BTreeSet::new();
         let fixed = view.voters.fixed_witnesses(slot).flatten().filter(|it| !view.is_me(it)).map(str::to_owned);
-        for node_id in fixed.chain(self.likely_holders(slot)).filter(|it| Some(it.as_str()) != witness) {
+        for node_id in fixed.chain(self.likely_holders(slot, usize::MAX)).filter(|it| Some(it.as_str()) != witness) {
             if !self.peers.table().copies_all() || !self.peers.is_reachable(&node_id) {
                 break;
             }
@@ -236,7 +229,7 @@ impl Replicator {
         }
         let begun = self.position();
         self.send(vec![KeyState { key: key.clone(), state }], Vec::new());
-        self.post_waiting_of(|_, _| true);
+        self.post_waiting_of(|_| true);
         Some((begun, self.position()))
     }
 
@@ -267,26 +260,27 @@ impl Replicator {
 
     /// Whether enough members have all batches after position `begun` up to `end`.
     fn is_safe(&self, key: Key<'_>, begun: u64, end: u64, witness: Option<&str>) -> bool {
-        let (view, Ok(value)) = (self.peers.view(), self.store.held(key)) else { return false };
+        let view = self.peers.view();
+        let Ok(value) = self.store.held(key) else { return false };
         let inner = self.inner.lock();
         let slot = key.slot();
-        let me = &view.me().info.node_id;
+        let scope = &inner.scope;
         // A member with another view may not have asked for the slot. It has all of its batches, but not the key.
         let has = |node_id: &str| {
             inner.receivers.get(node_id).is_some_and(|it| it.gets_slot(slot, begun) && it.has_all(slot, begun, end))
         };
         // Members other than the replicas have only a placeholder of a large value.
-        let is_large = value.is_some_and(|value| inner.scope.is_large(value.len as usize));
+        let is_large = self.rules.is_large(value.map(|value| value.len));
         // If the replicas have changed, a new replica may have received only a placeholder.
         let same_replicas = inner.replicas_since <= begun;
-        if !inner.scope.copies_all() {
+        if !scope.copies_all() {
             // No member stands in for a replica without room: it would never ask for the slot.
-            let replicas = inner.scope.replicas(slot, me, &BTreeSet::new());
+            let replicas = scope.replicas(slot, &scope.me, &BTreeSet::new());
             return replicas.into_iter().all(has) && (!is_large || same_replicas);
         }
         // The lock of a session also confirms its data. A direct caller's host has stored that.
-        let is_large = is_large || key.is_session_lock() && !inner.scope.has_spare_copies() && witness.is_none();
-        let replicas = || inner.scope.replicas(slot, me, &inner.without_room());
+        let is_large = is_large || key.is_session_lock() && !scope.has_spare_copies() && witness.is_none();
+        let replicas = || scope.replicas(slot, &scope.me, &inner.without_room());
         let is_kept = || replicas().is_empty() || same_replicas && replicas().iter().any(|node_id| has(node_id));
         view.confirms(slot, |node_id| Some(node_id) == witness || has(node_id)) && (!is_large || is_kept())
     }

@@ -11,6 +11,7 @@ use kv_store::record::{Body, Key, Stamp, State};
 use kv_store::store::{CELLS_PER_SLOT, Cell, EqualCells, Survey};
 
 use super::scope::Wanted;
+use super::survey::NoSurvey;
 use super::{PAGE_TIMEOUT, Pages, Replicator};
 use crate::slots::SlotSet;
 
@@ -25,13 +26,6 @@ struct Theirs {
     /// Their expiries are on this host's coarse monotonic clock.
     cells: Vec<Cell>,
     followed: Stamp,
-}
-
-/// Why there is no comparison.
-enum Failure {
-    /// It would not pay, or the other host makes none.
-    Declined,
-    Interrupted,
 }
 
 impl Replicator {
@@ -59,14 +53,15 @@ impl Replicator {
             return None;
         }
         let has_gap = self.inner.lock().senders.get(node_id).is_some_and(|sender| sender.have.is_none());
-        let survey = async {
-            let wants = (has_gap && first == 0).then(|| wanted.to_wire()).ok_or(Failure::Declined)?;
-            self.their_survey(node_id, Some(wants)).await
+        let survey = if has_gap && first == 0 {
+            self.their_survey(node_id, Some(wanted.to_wire())).await
+        } else {
+            Err(NoSurvey::Declined)
         };
-        let differing = match survey.await {
+        let differing = match survey {
             Ok(theirs) => self.differing_cells(node_id, theirs.cells, wanted).await,
-            Err(Failure::Declined) => None,
-            Err(Failure::Interrupted) => return None,
+            Err(NoSurvey::Declined) => None,
+            Err(NoSurvey::Interrupted) => return None,
         };
         Some(differing.map_or_else(|| Pages::Owned(slots, wanted.to_wire()), Pages::Cells))
     }
@@ -90,25 +85,25 @@ impl Replicator {
         Some(differing.into_iter().collect())
     }
 
-    async fn their_survey(&self, node_id: &str, wants: Option<Wants>) -> Result<Theirs, Failure> {
+    async fn their_survey(&self, node_id: &str, wants: Option<Wants>) -> Result<Theirs, NoSurvey> {
         let view = self.peers.view();
         let can_compare = view.member(node_id).is_some_and(|it| Standing::is_in(it.info.protocol))
             && view.owners_eligible().len() <= OWNERS_MAX;
         let entries = Some(self.store.stats().entries).filter(|entries| can_compare && *entries != 0);
-        let mut asked = Compare { entries: Some(entries.ok_or(Failure::Declined)?), first: 0, wants };
+        let mut asked = Compare { entries: Some(entries.ok_or(NoSurvey::Declined)?), first: 0, wants };
         let meeting = self.peers.meeting_with(node_id);
         let mut theirs = Theirs { cells: Vec::new(), followed: Stamp::RECEIVED_MAX };
         loop {
             let page = match self.peers.ask(node_id, Request::Compare(asked.clone()), PAGE_TIMEOUT).await {
                 Ok(Response::Compared(page)) if self.peers.meeting_with(node_id) == meeting => page,
-                Ok(Response::Voided) => return Err(Failure::Declined),
-                _ => return Err(Failure::Interrupted),
+                Ok(Response::Voided) => return Err(NoSurvey::Declined),
+                _ => return Err(NoSurvey::Interrupted),
             };
             let now_ms = self.store.now_ms();
             let on_own_clock = |cell: Cell| Cell { expiry: cell.expiry.map(|left_ms| now_ms + left_ms), ..cell };
             theirs.cells.extend(page.cells.into_iter().map(on_own_clock));
             if theirs.cells.len() > SLOTS * CELLS_PER_SLOT {
-                return Err(Failure::Declined);
+                return Err(NoSurvey::Declined);
             }
             theirs.followed = theirs.followed.min(page.followed);
             let Some(next) = page.next else { return Ok(theirs) };
@@ -125,7 +120,7 @@ impl Replicator {
 
     /// Serves [`Request::Compare`] for `node_id`. A busy or damaged store gives an error.
     pub async fn serve_compare(self: Arc<Self>, node_id: String, asked: Compare) -> Response {
-        let may_serve = || (asked.wants.is_some() || self.holds_lease()) && !self.withholds_copies();
+        let may_serve = || (asked.wants.is_some() || self.store.holds_lease()) && !self.withholds_copies();
         let has_too_few = asked.entries.is_some_and(|entries| entries < self.store.stats().entries / 2);
         if has_too_few || !may_serve() {
             return Response::Voided;
@@ -149,9 +144,8 @@ impl Replicator {
 
     /// Serves [`Request::SyncCells`] for `node_id`. A busy or damaged store gives an error.
     pub async fn serve_cells(self: Arc<Self>, node_id: String, cursor: u64, cells: Vec<(u16, u16)>) -> Response {
-        let mut by_slot = vec![Some(0); SLOTS];
-        cells.iter().for_each(|(slot, cells)| by_slot[usize::from(*slot)] = Some(*cells));
-        let (needs_bytes, wanted) = (self.needs_bytes(&node_id), self.wanted_by(&node_id));
+        let needs_bytes = self.needs_bytes(&node_id);
+        let wanted = self.wanted_by(&node_id);
         let read = |key: Key<'_>| {
             let slot = key.slot();
             if !(self.peers.table().holds(slot) && wanted.contains(slot)) {
@@ -162,7 +156,7 @@ impl Replicator {
                 state => Ok(state),
             }
         };
-        let page = self.differing_copies(cursor, &by_slot, None, &read).await;
+        let page = self.differing_copies(cursor, &cells, None, &read).await;
         self.answer_pull(&node_id, page)
     }
 }

@@ -13,7 +13,8 @@ use kv_store::store::{CELLS_PER_SLOT, Mark};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::survey::Begun;
+use super::pages::Page;
+use super::survey::{Begun, NoSurvey};
 use super::{BATCH_BYTES_MAX, NO_ROOM_RETRY, PAGE_TIMEOUT, Pulled, Replicator, Stored, weight};
 use crate::slots::SlotSet;
 
@@ -24,21 +25,6 @@ const KEYS_PER_PAGE: usize = 1_024;
 /// The pause of other walks during that search.
 const GIVE_WAY_FOR: Duration = Duration::from_millis(10);
 
-/// Copies, and the cursor of the next page.
-type Page = (Vec<KeyState>, Option<u64>);
-
-/// The result of asking a member for its survey.
-enum Compared {
-    /// By slot, the cells in which it has entries and another digest.
-    Differs {
-        cells: Vec<u16>,
-        mark: Mark,
-    },
-    /// It makes no survey: it doubts its copies.
-    NeedsFullPull,
-    Interrupted,
-}
-
 impl Replicator {
     /// Has the effect of a [`Self::pull`] from each of `members`, and returns the result for each.
     pub async fn pull_differences(self: &Arc<Self>, members: &[String], wanted: &SlotSet) -> Vec<(String, Pulled)> {
@@ -46,11 +32,10 @@ impl Replicator {
         if lacks_room {
             return members.iter().map(|node_id| (node_id.clone(), Pulled::NoRoom)).collect();
         }
-        let slots = wanted.ranges();
         let mut comparisons = JoinSet::new();
         for node_id in members.iter().cloned() {
             let replicator = self.clone();
-            let slots = slots.to_vec();
+            let slots = wanted.ranges();
             let own = self.own_survey(wanted);
             let generation = self.generation_of(&node_id);
             comparisons.spawn(async move { (replicator.compare(&node_id, slots, &own).await, node_id, generation) });
@@ -60,26 +45,26 @@ impl Replicator {
         // Only web2 differs, and its 6 would win. So a cell that differs anywhere comes from all members.
         let mut anywhere: Vec<(u16, u16)> = wanted.iter().map(|slot| (slot, 0)).collect();
         for (compared, ..) in &comparisons {
-            if let Compared::Differs { cells, .. } = compared {
+            if let Ok((cells, _)) = compared {
                 anywhere.iter_mut().for_each(|(slot, all)| *all |= cells[usize::from(*slot)]);
             }
         }
         let differing: u32 = anywhere.iter().map(|(_, cells)| cells.count_ones()).sum();
         tracing::debug!(slots = anywhere.len(), differing, "compared the cells of a claim");
         // A member without a survey may differ in any cell.
-        let has_all_surveys = !comparisons.iter().any(|(compared, ..)| matches!(compared, Compared::NeedsFullPull));
+        let has_all_surveys = !comparisons.iter().any(|(compared, ..)| matches!(compared, Err(NoSurvey::Declined)));
         let mut pulls = JoinSet::new();
         for (compared, node_id, generation) in comparisons {
             let replicator = self.clone();
-            let slots = slots.to_vec();
+            let slots = wanted.ranges();
             let cells = anywhere.clone();
             pulls.spawn(async move {
                 let pulled = match compared {
-                    Compared::Differs { mark, .. } if has_all_surveys => {
+                    Ok((_, mark)) if has_all_surveys => {
                         replicator.pull_cells(&node_id, Differences { cursor: 0, mark, cells }, slots).await
                     }
-                    Compared::Differs { .. } | Compared::NeedsFullPull => replicator.pull(&node_id, slots).await,
-                    Compared::Interrupted => Pulled::Interrupted,
+                    Ok(_) | Err(NoSurvey::Declined) => replicator.pull(&node_id, slots).await,
+                    Err(NoSurvey::Interrupted) => Pulled::Interrupted,
                 };
                 // A mark means nothing to another segment.
                 let has_restarted = replicator.generation_of(&node_id) != generation;
@@ -89,11 +74,12 @@ impl Replicator {
         pulls.join_all().await
     }
 
-    fn generation_of(&self, node_id: &str) -> Option<u64> {
+    pub(super) fn generation_of(&self, node_id: &str) -> Option<u64> {
         self.peers.view().member(node_id).map(|member| member.info.generation)
     }
 
-    async fn compare(&self, node_id: &str, slots: Vec<SlotRange>, own: &Begun) -> Compared {
+    /// Returns by slot the cells in which `node_id` has entries and another digest, and the mark of its survey.
+    async fn compare(&self, node_id: &str, slots: Vec<SlotRange>, own: &Begun) -> Result<(Vec<u16>, Mark), NoSurvey> {
         let mut cells = vec![0; SLOTS];
         let mut first = 0;
         let mut earliest = None;
@@ -101,20 +87,20 @@ impl Replicator {
             let request = Request::Survey { slots: slots.clone(), first };
             let page = match self.peers.ask(node_id, request, PAGE_TIMEOUT).await {
                 Ok(Response::Surveyed(page)) => page,
-                Ok(Response::Voided) => return Compared::NeedsFullPull,
-                _ => return Compared::Interrupted,
+                Ok(Response::Voided) => return Err(NoSurvey::Declined),
+                _ => return Err(NoSurvey::Interrupted),
             };
             // Later pages may come from a later survey. The earliest mark covers both.
             let mark = earliest.take().unwrap_or(page.mark);
             if !page.digests.is_empty() {
-                let Ok(own) = own.cells().await else { return Compared::Interrupted };
+                let own = own.cells().await.or(Err(NoSurvey::Interrupted))?;
                 let differs =
                     |theirs: &(u32, u64)| own.binary_search_by_key(theirs, |it| (it.number, it.digest)).is_err();
                 for (cell, _) in page.digests.into_iter().filter(differs) {
                     cells[cell as usize / CELLS_PER_SLOT] |= 1 << (cell as usize % CELLS_PER_SLOT);
                 }
             }
-            let Some(next) = page.next else { return Compared::Differs { cells, mark } };
+            let Some(next) = page.next else { return Ok((cells, mark)) };
             first = next;
             earliest = Some(mark);
         }
@@ -142,22 +128,17 @@ impl Replicator {
 
     /// Serves [`Request::Differences`] for `node_id`. A busy or damaged store gives an error.
     pub async fn serve_differences(self: Arc<Self>, node_id: String, asked: Differences) -> Response {
-        let mut by_slot = vec![None; SLOTS];
-        asked.cells.iter().for_each(|(slot, cells)| by_slot[usize::from(*slot)] = Some(*cells));
         let read = |key: Key<'_>| self.store.pulled_state(key, self.rules.small_value_max);
-        let page = self.differing_copies(asked.cursor, &by_slot, Some(&asked.mark), &read).await;
+        let page = self.differing_copies(asked.cursor, &asked.cells, Some(&asked.mark), &read).await;
         self.answer_pull(&node_id, page)
     }
 
-    pub(super) fn answer_pull(self: &Arc<Self>, node_id: &str, page: Result<Page, Refusal>) -> Response {
+    pub(super) fn answer_pull(&self, node_id: &str, page: Result<Page, Refusal>) -> Response {
         if self.withholds_copies() {
             return Response::Voided;
         }
         self.post_all_receipts();
-        if let Ok((_, None)) = page {
-            self.owe_applied_ids(node_id);
-        }
-        page.map_or_else(Response::from, |(copies, next)| Response::Page { copies, next })
+        self.answer_with_page(node_id, page)
     }
 
     /// Lets other tasks run between two steps of a walk. It pauses longer while this node searches copies for a
@@ -169,14 +150,17 @@ impl Replicator {
         }
     }
 
-    /// A page of [`kv_store::store::Store::differing_keys`], with the states that `read` gives.
+    /// A page of [`kv_store::store::Store::differing_keys`], with the states that `read` gives. With a `mark`, it
+    /// searches only the slots that `cells` lists.
     pub(super) async fn differing_copies(
         &self,
         mut cursor: u64,
-        by_slot: &[Option<u16>],
+        cells: &[(u16, u16)],
         mark: Option<&Mark>,
         read: &(dyn Fn(Key<'_>) -> Result<Option<State>, Refusal> + Sync),
     ) -> Result<Page, Refusal> {
+        let mut by_slot = vec![mark.is_none().then_some(0); SLOTS];
+        cells.iter().for_each(|(slot, cells)| by_slot[usize::from(*slot)] = Some(*cells));
         let deadline = Instant::now() + SEARCH_MAX;
         let mut keys = Vec::new();
         let next = loop {

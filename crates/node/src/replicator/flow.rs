@@ -13,8 +13,7 @@ use kv_store::record::KeyBuf;
 use tokio::time::Instant;
 
 use super::backlog::{Backlog, Change};
-use super::receivers::{Receiver, is_large};
-use super::scope::Scope;
+use super::receivers::Receiver;
 use super::{Replicator, ReplicatorState, weight};
 use crate::task;
 
@@ -196,9 +195,9 @@ impl Replicator {
             }
             if !receiver.is_open() {
                 // This moves the queue to the backlog.
-                self.post_waiting(scope, receiver, node_id);
+                self.post_waiting(receiver);
                 // A pull also names the slots that the peer wants.
-                let has_not_asked = receiver.wants.is_none() && !scope.copies_all();
+                let has_not_asked = !receiver.has_asked && !scope.copies_all();
                 if receiver.flow == Flow::Lost || has_not_asked {
                     // No batch has this position, so the peer sees a gap.
                     *position += 1;
@@ -208,20 +207,13 @@ impl Replicator {
                 receiver.complete_since = *position;
             }
             let batch = Batch { position: *position, after: receiver.last, copies: Vec::new(), applied: Vec::new() };
-            self.post(scope, receiver, node_id, batch, Vec::new());
+            self.post(receiver, batch, Vec::new());
         }
     }
 
     /// Sends a batch now. If it fails, `changes` go to the backlog.
-    pub(super) fn post(
-        self: &Arc<Self>,
-        scope: &Scope,
-        receiver: &mut Receiver,
-        node_id: &str,
-        batch: Batch,
-        changes: Vec<Change>,
-    ) {
-        self.post_receipts(receiver, node_id);
+    pub(super) fn post(self: &Arc<Self>, receiver: &mut Receiver, batch: Batch, changes: Vec<Change>) {
+        self.post_receipts(receiver);
         let Batch { position, after, .. } = batch;
         let bytes = batch.copies.iter().map(weight).sum();
         let sent = Sent { at: Instant::now(), position, after, bytes, changes, has_ids: !batch.applied.is_empty() };
@@ -229,23 +221,26 @@ impl Replicator {
             return receiver.take_back(sent);
         }
         let sent_ms = self.peers.since_boot_ms();
-        let large = (0..).zip(&batch.copies).filter(|(_, copy)| is_large(scope, copy));
+        let large = (0..).zip(&batch.copies).filter(|(_, copy)| self.rules.has_large_bytes(copy));
         let large: BTreeMap<u32, KeyBuf> = large.map(|(place, copy)| (place, copy.key.clone())).collect();
-        let Ok(in_flight) = self.peers.send(node_id, Request::Replicate(batch)) else {
+        let Ok(in_flight) = self.peers.send(&receiver.node_id, Request::Replicate(batch)) else {
             return receiver.take_back(sent);
         };
         receiver.last = position;
         receiver.sent_at = Some(sent.at);
         receiver.unacked.push_back(sent);
         let replicator = self.clone();
-        let node_id = node_id.to_string();
+        let node_id = receiver.node_id.clone();
         task::spawn(async move {
             let answer = in_flight.answer().await.ok();
             if let Some(Response::Acked { full, vouches, shortage, .. }) = &answer {
                 if *vouches {
                     replicator.peers.note_vouch(&node_id, sent_ms);
                 }
-                replicator.owe(*shortage);
+                // Several peers may ask for room for the same batch, and one eviction serves them all.
+                let mut inner = replicator.inner.lock();
+                inner.owed = inner.owed.into_iter().chain(*shortage).max_by_key(|shortage| shortage.bytes);
+                drop(inner);
                 replicator.refused(&node_id, full, &large);
             }
             if let Some(receiver) = replicator.inner.lock().receivers.get_mut(&node_id) {

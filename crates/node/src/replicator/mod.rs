@@ -44,8 +44,8 @@ use kv_store::store::{Applied, Drained, Joined, Shortage, Store};
 
 use parking_lot::Mutex;
 pub use raise::Overdue;
-pub use receivers::BATCH_BYTES_MAX;
 use receivers::Receiver;
+pub use receivers::{BATCH_BYTES_MAX, take_chunk};
 use scope::{Rules, Scope, Wanted};
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -133,8 +133,6 @@ pub struct Replicator {
     no_witness_until_ms: AtomicU64,
     /// The epoch of the view in which all slots of this host were found to have the same fixed witnesses.
     same_witnesses_epoch: AtomicU64,
-    /// See [`Scope::has_spare_copies`].
-    has_spare_copies: AtomicBool,
     /// Pages are refused: this host may have to drop its copies.
     closed: AtomicBool,
     /// See [`Replicator::found_changes`].
@@ -171,9 +169,18 @@ struct ReplicatorState {
     no_room_at: Option<Instant>,
 }
 
+impl ReplicatorState {
+    /// The sender `node_id`, if this generation of it has sent a batch.
+    fn sender(&mut self, node_id: &str, generation: u64) -> Option<&mut Sender> {
+        self.senders.get_mut(node_id).filter(|sender| sender.generation == generation)
+    }
+}
+
 /// A peer that sends batches to this host.
+#[derive(Default)]
 struct Sender {
     generation: u64,
+    /// The position after that of its last batch.
     next: u64,
     /// The part of its keys that this host has pulled completely, with no gap since.
     have: Option<Wanted>,
@@ -188,37 +195,9 @@ struct Sender {
     behind_at: Option<Instant>,
     /// The count of evicted copies when the last pull began, and the time of that pull.
     dropped: u32,
-    pulled_at: Instant,
+    pulled_at: Option<Instant>,
     /// When its last batch was stored.
     heard_at: Stamp,
-}
-
-impl Sender {
-    fn new(generation: u64) -> Self {
-        Self {
-            generation,
-            next: 1,
-            have: None,
-            pulling: false,
-            no_room: false,
-            gap: false,
-            ahead_since: None,
-            behind_at: None,
-            dropped: 0,
-            pulled_at: Instant::now(),
-            heard_at: Stamp::NONE,
-        }
-    }
-}
-
-/// The result of draining the store once.
-struct Step {
-    /// See [`Drained`].
-    ended: bool,
-    resumed: bool,
-    missed: bool,
-    /// Some entries were changed by `Store::adopt_as_owner` and must be sent again.
-    settled: bool,
 }
 
 /// The result of storing a copy.
@@ -272,7 +251,6 @@ impl Replicator {
             commits: commit::Commits::default(),
             no_witness_until_ms: AtomicU64::new(0),
             same_witnesses_epoch: AtomicU64::new(0),
-            has_spare_copies: AtomicBool::new(true),
             closed: AtomicBool::new(false),
             found: AtomicBool::new(false),
             comparing: Mutex::default(),
@@ -288,7 +266,6 @@ impl Replicator {
         let scope = Arc::new(Scope::of(&view, self.rules));
         let before = std::mem::replace(&mut inner.scope, scope.clone());
         self.store.annex().copy_all_max.store(scope.copy_all_max() as u32, Ordering::Relaxed);
-        self.has_spare_copies.store(scope.has_spare_copies(), Ordering::Relaxed);
         if !scope.same_members(&before) {
             inner.replicas_since = inner.position;
             self.peers.table().set_copies_all(scope.copies_all());
@@ -316,10 +293,7 @@ impl Replicator {
     /// may be lost. If it dialled, it may have just added this node to its view and forgotten the earlier batches.
     pub fn connected(&self, node_id: &str) {
         if self.peers.view().member(node_id).is_some() {
-            let mut inner = self.inner.lock();
-            let position = inner.position;
-            inner.receiver(node_id, position).interrupt();
-            drop(inner);
+            self.inner.lock().receiver(node_id).interrupt();
             self.fast_mode.begin();
         }
     }
@@ -331,11 +305,11 @@ impl Replicator {
         self.send_scheduled();
         self.publish_lag();
         self.drop_unneeded();
-        !step.ended || step.resumed || step.settled
+        !step.ended || step.resumed
     }
 
     fn evict_for_peers(&self) {
-        let Some(owed) = self.inner.lock().owed.take().filter(|_| self.holds_lease()) else { return };
+        let Some(owed) = self.inner.lock().owed.take().filter(|_| self.store.holds_lease()) else { return };
         let bytes = self.store.relieve(owed);
         self.inner.lock().owed = (bytes != 0).then_some(Shortage { bytes, ..owed });
     }
@@ -345,12 +319,14 @@ impl Replicator {
         self.found.swap(false, Ordering::Relaxed)
     }
 
-    fn step(self: &Arc<Self>) -> Step {
+    /// Drains the store once, and queues the changes. The result has only the flags. A step that has
+    /// adopted entries does not count as the end of a pass, because they must be sent again.
+    fn step(self: &Arc<Self>) -> Drained {
         let applied_ids = self.owed_applied_ids();
         let mut drained = Drained::default();
         self.store.drain_up_to(DRAIN_MAX, DRAIN_BYTES, &mut drained);
         let Drained { copies, applied, ended, resumed, missed } = drained;
-        let mut step = Step { ended, resumed, missed, settled: false };
+        let mut has_adopted = false;
         let mut foreign = Vec::new();
         if !copies.is_empty() || !applied.is_empty() {
             self.found.store(true, Ordering::Relaxed);
@@ -365,10 +341,10 @@ impl Replicator {
                 // In a frozen slot an entry waits for the next owner, and with a higher term for the next claim.
                 if (item.pending || item.copy.state.diverged.is_some())
                     && let Some(term) = self.peers.table().own_term(slot).filter(|term| item.copy.state.term <= *term)
-                    && self.holds_lease()
+                    && self.store.holds_lease()
                 {
                     // The entry changed while this owner had no lease. Make it a regular write of the owner.
-                    step.settled |= self.store.adopt_as_owner(item.copy.key.as_key(), term, true);
+                    has_adopted |= self.store.adopt_as_owner(item.copy.key.as_key(), term, true);
                 }
                 if let Some(share) = item.unconfirmed.filter(|_| !item.pending) {
                     self.inner.lock().unconfirmed.readings.push_back((drained_ms, item.copy.key.clone(), share));
@@ -377,7 +353,7 @@ impl Replicator {
             }
             self.send(own, applied);
         }
-        let all_drained = step.ended && !step.resumed && !step.missed;
+        let all_drained = ended && !resumed && !missed;
         self.inner.lock().all_drained = all_drained;
         if let Some(applied_ids) = applied_ids.filter(|_| all_drained) {
             self.send_applied_ids(applied_ids);
@@ -385,7 +361,7 @@ impl Replicator {
         self.send_positions();
         self.send_backlogs();
         (self.hand_off)(foreign);
-        step
+        Drained { ended: ended && !has_adopted, resumed, missed, ..Drained::default() }
     }
 
     /// Queues all earlier changes. The number of steps is bounded, so concurrent writers cannot keep it running. Returns
@@ -401,16 +377,12 @@ impl Replicator {
             let step = self.step();
             // A resumed pass misses changes in the part that it has already scanned.
             begun |= !step.resumed;
-            if begun && step.ended && !step.settled {
+            if begun && step.ended {
                 return !step.missed;
             }
             tokio::task::yield_now().await;
         }
         false
-    }
-
-    fn holds_lease(&self) -> bool {
-        self.store.holds_lease()
     }
 
     /// Applies a batch from `peer` and acknowledges it. Starts a pull if there is a gap.
@@ -419,17 +391,26 @@ impl Replicator {
             return Response::not_in_view();
         }
         let merge_ids = || batch.applied.iter().try_for_each(|ids| self.store.merge_applied(ids.stream, &ids.ids));
-        if self.is_overtaken(peer, &batch) {
-            // Skip the stale states: their keys may have ended since and left no tombstone to compare with.
+        let next = self.inner.lock().sender(&peer.node_id, peer.generation).map(|sender| sender.next);
+        // A later batch may have come on another connection. An empty batch repeats the position of the last one.
+        let is_overtaken = next.is_some_and(|next| batch.position + u64::from(batch.is_empty()) < next);
+        if is_overtaken {
+            // Skip the stale states: their keys may have ended since and left no tombstone to compare with. The backlog
+            // or a pull covers them.
             let acked = Response::Acked { position: batch.position, full: Vec::new(), vouches: false, shortage: None };
             return merge_ids().map_or_else(Response::from, |()| acked);
         }
-        if self.follows_missed_batch(peer, &batch) {
+        // A sender that has lost acknowledgements goes back to an earlier position. That is no gap.
+        let has_missed = next.is_some_and(|next| batch.after >= next);
+        if has_missed && !batch.is_empty() {
+            // The sender repeats this batch and the missed one.
             return Response::Voided;
         }
         // This comes first, because it loads the terms of the batch's slots into the cache, all at the same time.
         let is_last_owner = self.is_last_owner(peer, &batch);
-        let (mut full, mut no_room, mut is_busy) = (Vec::new(), false, false);
+        let mut full = Vec::new();
+        let mut no_room = false;
+        let mut is_busy = false;
         for (place, copy) in (0..).zip(self.store.preloading(&batch.copies)) {
             let taken = self.take_copy(copy, true);
             self.note_unneeded(copy);
@@ -448,20 +429,15 @@ impl Replicator {
         let vouches = is_last_owner && self.peers.vouches_for(peer);
         let shortage = self.store.shortage_after(added);
         let mut inner = self.inner.lock();
-        let known = inner.senders.get(&peer.node_id).is_some_and(|sender| sender.generation == peer.generation);
-        if !known {
-            inner.senders.insert(peer.node_id.clone(), Sender::new(peer.generation));
+        if next.is_none() {
+            inner.senders.insert(peer.node_id.clone(), Sender { generation: peer.generation, ..Sender::default() });
         }
         let Some(sender) = inner.senders.get_mut(&peer.node_id) else {
             return Response::Error("no such sender".into());
         };
-        let last = sender.next.saturating_sub(1);
-        // A sender that has lost acknowledgements goes back to an earlier position.
-        let has_missed = batch.after > last;
-        // A new sender may hold keys that no batch has brought. A copy that did not fit counts as missed, too.
-        let gap = !known || has_missed || no_room;
         sender.next = batch.position + 1;
-        if gap {
+        // A new sender may hold keys that no batch has brought. A copy that did not fit counts as missed, too.
+        if next.is_none() || has_missed || no_room {
             self.begin_pull(&peer.node_id, sender);
         }
         if is_busy {
@@ -471,23 +447,6 @@ impl Replicator {
         sender.heard_at = self.store.segment().time(self.store.clock());
         let position = if sender.have.is_some() { batch.position } else { 0 };
         Response::Acked { position, full, vouches, shortage }
-    }
-
-    /// Whether `batch` has changes that follow a batch which this host has refused. The sender repeats both.
-    fn follows_missed_batch(&self, peer: &Peer, batch: &Batch) -> bool {
-        let inner = self.inner.lock();
-        let sender = inner.senders.get(&peer.node_id).filter(|sender| sender.generation == peer.generation);
-        !batch.is_empty() && sender.is_some_and(|sender| batch.after >= sender.next)
-    }
-
-    /// Whether a later batch of the same generation has already arrived on another connection. The backlog or a pull
-    /// covers this batch.
-    fn is_overtaken(&self, peer: &Peer, batch: &Batch) -> bool {
-        let inner = self.inner.lock();
-        let sender = inner.senders.get(&peer.node_id).filter(|sender| sender.generation == peer.generation);
-        // A batch without content repeats the position of the last one.
-        let repeats = batch.is_empty();
-        sender.is_some_and(|sender| batch.position + u64::from(repeats) < sender.next)
     }
 
     /// Applies one copy. If its bytes do not fit, stores a placeholder.
@@ -545,14 +504,14 @@ impl Replicator {
     /// Starts a task that pulls until this host has caught up with `node_id`, unless one is running.
     fn keep_pulling(self: &Arc<Self>, node_id: &str, sender: &mut Sender) {
         if !std::mem::replace(&mut sender.pulling, true) {
-            let (replicator, node_id, generation) = (self.clone(), node_id.to_string(), sender.generation);
-            task::spawn(async move { replicator.pull_until_synced(node_id, generation).await });
+            task::spawn(self.clone().pull_until_synced(node_id.to_string(), sender.generation));
         }
     }
 
     async fn pull_until_synced(self: Arc<Self>, node_id: String, generation: u64) {
-        let (mut no_room_for, mut may_give_up) = (NO_ROOM_RETRY.0, true);
-        let has_gap = || self.inner.lock().senders.get(&node_id).is_none_or(|it| it.generation != generation || it.gap);
+        let mut no_room_for = NO_ROOM_RETRY.0;
+        let mut may_give_up = true;
+        let has_gap = || self.inner.lock().sender(&node_id, generation).is_none_or(|sender| sender.gap);
         loop {
             let Some((wanted, first, slots)) = self.plan_pull(&node_id, generation) else { return };
             let mut cursor = first;
@@ -589,8 +548,10 @@ impl Replicator {
         let dropped = self.peers.table().copies_dropped();
         let mut inner = self.inner.lock();
         let wanted = inner.wanted.clone();
-        let sender = inner.senders.get_mut(node_id).filter(|sender| sender.generation == generation)?;
-        (sender.gap, sender.dropped, sender.pulled_at) = (false, dropped, Instant::now());
+        let sender = inner.sender(node_id, generation)?;
+        sender.gap = false;
+        sender.dropped = dropped;
+        sender.pulled_at = Some(Instant::now());
         let lacking = match (&sender.have, &wanted) {
             (_, Wanted::All) => return Some((wanted, 0, Vec::new())),
             (Some(Wanted::Slots(have)), Wanted::Slots(set)) => set.minus(have),
@@ -605,12 +566,13 @@ impl Replicator {
     fn pulled(&self, node_id: &str, generation: u64, wanted: Wanted, pulled: Pulled) -> Option<bool> {
         let mut inner = self.inner.lock();
         let still_wanted = inner.wanted == wanted;
-        let sender = inner.senders.get_mut(node_id).filter(|sender| sender.generation == generation)?;
+        let sender = inner.sender(node_id, generation)?;
         sender.no_room = pulled == Pulled::NoRoom;
-        if pulled == Pulled::All && !sender.gap {
+        let is_complete = pulled == Pulled::All && !sender.gap;
+        if is_complete {
             sender.have = Some(wanted);
         }
-        let synced = sender.have.is_some() && still_wanted && !sender.gap && pulled == Pulled::All;
+        let synced = is_complete && still_wanted;
         sender.pulling &= !synced;
         Some(synced)
     }
@@ -687,9 +649,9 @@ impl Replicator {
     /// The position up to which this host has every key in `slots` that this generation of `node_id` owns. `None`: some
     /// may be missing.
     pub fn synced_to(&self, node_id: &str, generation: u64, slots: &[SlotRange]) -> Option<u64> {
-        let inner = self.inner.lock();
-        let sender = inner.senders.get(node_id).filter(|sender| sender.generation == generation)?;
-        sender.have.as_ref().is_some_and(|have| have.covers(slots)).then_some(sender.next - 1)
+        let mut inner = self.inner.lock();
+        let sender = inner.sender(node_id, generation)?;
+        sender.have.as_ref()?.covers(slots).then_some(sender.next - 1)
     }
 
     /// Whether this host has caught up with this generation of `node_id`.

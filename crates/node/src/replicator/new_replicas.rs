@@ -25,7 +25,6 @@ const PULL_WAIT_MAX: Duration = Duration::from_secs(30);
 /// One change of the members.
 struct Supply {
     replicator: Arc<Replicator>,
-    me: String,
     before: Arc<Scope>,
     after: Arc<Scope>,
     begun: Instant,
@@ -38,10 +37,8 @@ impl Replicator {
         if !after.copies_all() || !self.peers.holds_any() {
             return;
         }
-        let view = self.peers.view();
         let supply = Arc::new(Supply {
             replicator: self.clone(),
-            me: view.me().info.node_id.clone(),
             before: before.clone(),
             after: after.clone(),
             begun: Instant::now(),
@@ -53,10 +50,12 @@ impl Replicator {
 impl Supply {
     /// Begins a walk for each member that is a new replica of some value. A silent one must not hold the others up.
     async fn start(self: Arc<Self>) {
-        let (mut cursor, mut started) = (Some(0), BTreeSet::from([self.me.as_str()]));
+        let mut started = BTreeSet::from([self.after.me.as_str()]);
+        let mut cursor = Some(0);
         while let Some(from) = cursor {
-            let (values, next) = until_free(|| self.replicator.store.values(from, self.after.small_value_max())).await;
-            for node_id in values.iter().flat_map(|held| self.new_replicas(slot_of(&held.key))) {
+            let (values, next) =
+                until_free(|| self.replicator.store.values(from, self.replicator.rules.small_value_max)).await;
+            for node_id in values.iter().flat_map(|held| self.new_replicas(held.key.slot())) {
                 if started.insert(node_id) {
                     task::spawn(self.clone().run(node_id.to_owned(), from));
                 }
@@ -69,9 +68,11 @@ impl Supply {
     async fn run(self: Arc<Self>, node_id: String, from: u64) {
         let mut cursor = Some(from);
         while let Some(from) = cursor {
-            let (values, next) = until_free(|| self.replicator.store.values(from, self.after.small_value_max())).await;
+            let (values, next) =
+                until_free(|| self.replicator.store.values(from, self.replicator.rules.small_value_max)).await;
             let whole = values.into_iter().filter(|held| held.whole).map(|held| held.key);
-            let keys: Vec<KeyBuf> = whole.filter(|key| self.is_new_replica(&node_id, slot_of(key))).collect();
+            let keys: Vec<KeyBuf> =
+                whole.filter(|key| self.new_replicas(key.slot()).contains(&node_id.as_str())).collect();
             for portion in keys.chunks(PORTION) {
                 let lacking = self.lacking(&node_id, portion).await;
                 self.replicator.send_keys_to(&node_id, lacking).await;
@@ -92,14 +93,10 @@ impl Supply {
         }
         let [before, mut after] = [&self.before, &self.after].map(|scope| {
             let keepers = scope.keepers(slot);
-            if keepers.first() == Some(&self.me.as_str()) { keepers } else { Vec::new() }
+            if keepers.first() == Some(&scope.me.as_str()) { keepers } else { Vec::new() }
         });
         after.retain(|node_id| !before.contains(node_id));
         after
-    }
-
-    fn is_new_replica(&self, node_id: &str, slot: u16) -> bool {
-        self.new_replicas(slot).contains(&node_id)
     }
 
     /// Those of `keys` whose bytes the peer does not report. A member that returns has most of them.
@@ -132,8 +129,7 @@ impl Supply {
         let end = self.replicator.position();
         loop {
             let acked = self.replicator.acked.notified();
-            let has_acked = self.replicator.inner.lock().receivers.get(node_id).map(|it| it.has_acked(None, end));
-            if has_acked == Some(true) {
+            if self.replicator.inner.lock().receivers.get(node_id).is_some_and(|it| it.has_acked(None, end)) {
                 return true;
             }
             if self.replicator.peers.view().member(node_id).is_none() {
@@ -147,8 +143,8 @@ impl Supply {
     async fn release_former_replicas(&self, keys: &[KeyBuf]) {
         let mut by_member: BTreeMap<&str, Vec<KeyBuf>> = BTreeMap::new();
         for key in keys {
-            let keepers = self.after.keepers(slot_of(key));
-            let replicas = self.before.replicas(slot_of(key), &self.me, &BTreeSet::new());
+            let keepers = self.after.keepers(key.slot());
+            let replicas = self.before.replicas(key.slot(), &self.before.me, &BTreeSet::new());
             for former in replicas.into_iter().filter(|it| !keepers.contains(it)) {
                 by_member.entry(former).or_default().push(key.clone());
             }
@@ -157,8 +153,4 @@ impl Supply {
             self.replicator.send_keys_to(node_id, keys).await;
         }
     }
-}
-
-fn slot_of(key: &KeyBuf) -> u16 {
-    key.slot()
 }

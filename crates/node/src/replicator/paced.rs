@@ -29,7 +29,6 @@ const WAIT_MAX: Duration = Duration::from_secs(1);
 struct Outlet<'a> {
     replicator: &'a Arc<Replicator>,
     audience: &'a Audience,
-    node_id: &'a str,
     receiver: &'a mut Receiver,
     position: &'a mut u64,
 }
@@ -48,7 +47,8 @@ impl Outlet<'_> {
 
     /// Sends one batch of the keys that `next` gives. It is small, so that the window holds several.
     fn send(&mut self, mut next: impl FnMut(&mut Backlog) -> Option<Change>) {
-        let mut part = Vec::new();
+        let mut changes = Vec::new();
+        let mut copies = Vec::new();
         let mut bytes = 0;
         for _ in 0..DRAIN_MAX {
             let due = self.receiver.backlog.begun().unwrap_or_else(Instant::now);
@@ -60,17 +60,28 @@ impl Outlet<'_> {
             };
             let Some(copy) = copy else { continue };
             bytes += weight(&copy);
-            part.push((Change::of(&copy, change.since), copy));
+            changes.push(Change::of(&copy, change.since));
+            copies.push(copy);
             if bytes > BATCH_BYTES_MAX / 2 {
                 break;
             }
         }
-        self.post(part);
+        if copies.is_empty() {
+            return;
+        }
+        self.replicator.post_waiting(self.receiver);
+        if self.receiver.backlog.begun().is_some_and(|begun| begun.elapsed() >= TELL_AFTER) {
+            // If this fails, so does the batch.
+            let _ = self.replicator.peers.send(&self.receiver.node_id, Request::Behind);
+        }
+        *self.position += 1;
+        let batch = Batch { position: *self.position, after: self.receiver.last, copies, applied: Vec::new() };
+        self.replicator.post(self.receiver, batch, changes);
     }
 
     /// The state of a key, as this peer keeps it. `None`: there is nothing to send. Errors: Busy, Damaged.
     fn latest(&self, change: &Change) -> Result<Option<KeyState>, Refusal> {
-        let Replicator { store, peers, .. } = &**self.replicator;
+        let Replicator { store, peers, rules, .. } = &**self.replicator;
         // If the slot has moved, its new owner brings all peers up to date.
         if !peers.table().holds(change.slot()) || !self.receiver.gets_key(&change.key) {
             return Ok(None);
@@ -78,7 +89,7 @@ impl Outlet<'_> {
         let key = change.key.as_key();
         let copy_of = |state| KeyState { key: change.key.clone(), state };
         let is_whole = |copy: &KeyState| !copy.state.is_placeholder();
-        let Some(copy) = store.state_up_to(key, self.audience.scope.small_value_max())?.map(copy_of) else {
+        let Some(copy) = store.state_up_to(key, rules.small_value_max)?.map(copy_of) else {
             return Ok(change.end.as_deref().cloned().map(copy_of));
         };
         if is_whole(&copy) {
@@ -86,26 +97,10 @@ impl Outlet<'_> {
         }
         // An owner that lacks a value's bytes sends no state of it, so that other hosts keep their bytes.
         let keepers = self.replicator.keepers(self.audience, &copy);
-        if self.receiver.gets_bytes(self.node_id, &copy, keepers.as_deref()) {
+        if self.receiver.gets_bytes(&copy, keepers.as_deref()) {
             return Ok(store.state(key)?.map(copy_of).filter(is_whole));
         }
         Ok((!store.lacks_bytes(key)?).then_some(copy))
-    }
-
-    fn post(&mut self, part: Vec<(Change, KeyState)>) {
-        if part.is_empty() {
-            return;
-        }
-        let scope = &self.audience.scope;
-        self.replicator.post_waiting(scope, self.receiver, self.node_id);
-        if self.receiver.backlog.begun().is_some_and(|begun| begun.elapsed() >= TELL_AFTER) {
-            // If this fails, so does the batch.
-            let _ = self.replicator.peers.send(self.node_id, Request::Behind);
-        }
-        *self.position += 1;
-        let (changes, copies) = part.into_iter().unzip();
-        let batch = Batch { position: *self.position, after: self.receiver.last, copies, applied: Vec::new() };
-        self.replicator.post(scope, self.receiver, self.node_id, batch, changes);
     }
 }
 
@@ -119,13 +114,13 @@ impl Replicator {
         let audience = &self.audience(&inner);
         let awaited = self.commits.slots();
         let ReplicatorState { receivers, position, .. } = &mut *inner;
-        for (node_id, receiver) in receivers.iter_mut() {
-            Outlet { replicator: self, audience, node_id, receiver, position }.send_backlog(&awaited);
+        for receiver in receivers.values_mut() {
+            Outlet { replicator: self, audience, receiver, position }.send_backlog(&awaited);
         }
         while receivers.values().map(|it| it.backlog.bytes()).sum::<usize>() > BACKLOGS_BYTES_MAX
-            && let Some((node_id, receiver)) = receivers.iter_mut().max_by_key(|(_, it)| it.backlog.bytes())
+            && let Some(receiver) = receivers.values_mut().max_by_key(|it| it.backlog.bytes())
         {
-            tracing::info!(peer = %node_id, "a peer is too far behind and will pull all keys");
+            tracing::info!(peer = %receiver.node_id, "a peer is too far behind and will pull all keys");
             receiver.lose_track();
         }
     }
@@ -134,7 +129,7 @@ impl Replicator {
     pub async fn send_keys_to(self: &Arc<Self>, node_id: &str, keys: Vec<KeyBuf>) {
         let mut keys = keys.into_iter();
         while keys.len() != 0 {
-            self.wait_while(|peer, receiver| peer == node_id && !receiver.has_room(Load::Background)).await;
+            self.wait_while(|receiver| receiver.node_id == node_id && !receiver.has_room(Load::Background)).await;
             let mut inner = self.inner.lock();
             let audience = &self.audience(&inner);
             let ReplicatorState { receivers, position, .. } = &mut *inner;
@@ -146,7 +141,7 @@ impl Replicator {
             if !receiver.has_room(Load::Background) || !receiver.backlog.is_empty() {
                 return changes.for_each(|change| receiver.defer(change, Instant::now()));
             }
-            Outlet { replicator: self, audience, node_id, receiver, position }.send(|_| changes.next());
+            Outlet { replicator: self, audience, receiver, position }.send(|_| changes.next());
         }
     }
 
@@ -154,18 +149,18 @@ impl Replicator {
     /// fill their backlogs.
     pub async fn send_paced(self: &Arc<Self>) {
         self.tick();
-        self.wait_while(|_, receiver| !receiver.has_room(Load::Bulk)).await;
+        self.wait_while(|receiver| !receiver.has_room(Load::Bulk)).await;
     }
 
     /// Waits while a peer `is_busy` and still acknowledges batches, at most for [`WAIT_MAX`].
-    async fn wait_while(&self, is_busy: impl Fn(&str, &Receiver) -> bool) {
+    async fn wait_while(&self, is_busy: impl Fn(&Receiver) -> bool) {
         let begun = Instant::now();
         loop {
             let acked = self.acked.notified();
             let until = {
                 let inner = self.inner.lock();
-                let busy = inner.receivers.iter().filter(|(node_id, receiver)| is_busy(node_id, receiver));
-                let oldest = busy.filter_map(|(_, it)| it.unacked.front().map(|sent| sent.at).or(it.waiting.since()));
+                let busy = inner.receivers.values().filter(|receiver| is_busy(receiver));
+                let oldest = busy.filter_map(|it| it.unacked.front().map(|sent| sent.at).or(it.waiting.since()));
                 oldest.map(|at| at.min(begun) + WAIT_MAX).max()
             };
             match until.filter(|until| Instant::now() < *until) {

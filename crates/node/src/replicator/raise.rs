@@ -28,7 +28,7 @@ impl Replicator {
     pub async fn raise_copies(self: &Arc<Self>, term: Term, entries: &[(KeyBuf, Raised)], overdue: &mut Overdue) {
         overdue.0.retain(|_, request| matches!(request.reply.try_recv(), Err(TryRecvError::Empty)));
         let mut peers = JoinSet::new();
-        for member in self.peers.view().members.iter().filter(|member| !member.is_me) {
+        for member in self.peers.view().others() {
             let node_id = member.info.node_id.clone();
             let keys: Vec<RaisedKey> = self.raised_for(member, entries).collect();
             if keys.is_empty() {
@@ -71,7 +71,7 @@ impl Replicator {
                 Keeps::Nothing => return None,
                 Keeps::Placeholder => false,
                 // A client gets no spare copy of a session.
-                Keeps::Whole => !member.info.client || len <= Some(self.rules.small_value_max),
+                Keeps::Whole => !member.info.client || !self.rules.is_large(len),
             };
             Some(RaisedKey { key: key.clone(), fingerprint: raised.fingerprint, is_whole })
         })

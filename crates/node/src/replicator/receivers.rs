@@ -8,13 +8,12 @@ use std::time::Duration;
 use kv_net::cluster::View;
 use kv_net::wire::message::{Batch, Receipt};
 use kv_store::record::{Body, KeyBuf, KeyState};
-use kv_store::store::Shortage;
 use tokio::time::Instant;
 
 use super::backlog::{Backlog, Change};
 use super::flow::{Flow, Load, Sent};
 use super::schedule::{Changes, Part, Waiting};
-use super::scope::{Scope, Wanted};
+use super::scope::{Rules, Scope, Wanted};
 use super::{Replicator, ReplicatorState, weight};
 
 /// Most bytes of keys and values in a batch or page (a single larger value travels alone).
@@ -29,6 +28,7 @@ const PASSES_WITH_IDS: u8 = 2;
 /// A peer that receives this host's batches.
 #[derive(Default)]
 pub(super) struct Receiver {
+    pub node_id: String,
     pub unacked: VecDeque<Sent>,
     /// Batches that wait for its next scheduled tick.
     pub waiting: Waiting,
@@ -48,8 +48,9 @@ pub(super) struct Receiver {
     /// Position of the last batch that was sent or queued for it, and the time of the last send.
     pub last: u64,
     pub sent_at: Option<Instant>,
-    /// The copies that it has asked for; `None`: it has not asked yet.
-    pub wants: Option<Wanted>,
+    /// The copies that it has asked for. All, until it has asked.
+    pub wants: Wanted,
+    pub has_asked: bool,
     /// Its batches after this position were built for `wants`.
     pub wants_since: u64,
     /// It gets applied request ids for this many more passes.
@@ -61,44 +62,29 @@ pub(super) struct Receiver {
 }
 
 impl Receiver {
-    fn at(position: u64) -> Self {
-        Self { complete_since: position, last: position, ..Self::default() }
-    }
-
-    /// Records which copies it wants in the batches after `position`.
-    pub fn set_wants(&mut self, wants: Wanted, position: u64) {
-        if *self.wants.as_ref().unwrap_or(&Wanted::All) != wants {
-            self.wants_since = position;
-        }
-        self.wants = Some(wants);
-    }
-
     /// Whether the keys of `slot` belong to its part of every batch after position `begun`.
     pub fn gets_slot(&self, slot: u16, begun: u64) -> bool {
-        self.wants_since <= begun && self.wants.as_ref().is_none_or(|wants| wants.contains(slot))
+        self.wants_since <= begun && self.wants.contains(slot)
     }
 
     /// Whether it gets the bytes of `copy`. See [`Replicator::keepers`].
-    pub fn gets_bytes(&self, node_id: &str, copy: &KeyState, keepers: Option<&[&str]>) -> bool {
-        matches!(self.wants, Some(Wanted::Slots(_)))
-            || keepers.is_none_or(|keepers| keepers.contains(&node_id))
+    pub fn gets_bytes(&self, copy: &KeyState, keepers: Option<&[&str]>) -> bool {
+        self.wants != Wanted::All
+            || keepers.is_none_or(|keepers| keepers.contains(&self.node_id.as_str()))
             || copy.state.is_diverged_set()
     }
 
     /// Whether it gets the states of `key`.
     pub fn gets_key(&self, key: &KeyBuf) -> bool {
-        match &self.wants {
-            Some(Wanted::Slots(set)) => set.contains(key.slot()),
-            Some(Wanted::All) | None => true,
-        }
+        // The first test saves the hash of the key.
+        self.wants == Wanted::All || self.wants.contains(key.slot())
     }
 
     /// This receiver's part of `all`. `keepers` has those of each copy, if any is large. The copies for which its window
     /// has no room go to its backlog.
     fn part_of(
         &mut self,
-        node_id: &str,
-        scope: &Scope,
+        rules: &Rules,
         all: &Arc<Changes>,
         keepers: &[Option<Vec<&str>>],
         position: u64,
@@ -106,8 +92,9 @@ impl Receiver {
         if all.copies.iter().any(|copy| self.gets_key(&copy.key)) {
             self.ids_for = PASSES_WITH_IDS;
         }
-        let (takes_small, takes_large) = (self.has_room(Load::Small), self.has_room(Load::Bulk));
-        if takes_small && !all.has_large && self.gets_all_keys() {
+        let takes_small = self.has_room(Load::Small);
+        let takes_large = self.has_room(Load::Bulk);
+        if takes_small && !all.has_large && self.wants == Wanted::All {
             return all.clone();
         }
         let mut part = Vec::new();
@@ -115,54 +102,61 @@ impl Receiver {
             if !self.gets_key(&copy.key) {
                 continue;
             }
-            let gets_bytes = self.gets_bytes(node_id, copy, keepers.get(at).and_then(Option::as_deref));
+            let gets_bytes = self.gets_bytes(copy, keepers.get(at).and_then(Option::as_deref));
             let copy = if gets_bytes { copy.clone() } else { as_placeholder(copy) };
-            if takes_large || takes_small && !is_large(scope, &copy) {
+            if takes_large || takes_small && !rules.has_large_bytes(&copy) {
                 part.push(copy);
             } else {
                 self.defer(Change::of(&copy, position), Instant::now());
             }
         }
-        Changes::of(scope, part)
-    }
-
-    fn gets_all_keys(&self) -> bool {
-        matches!(self.wants, None | Some(Wanted::All))
+        Changes::of(rules, part)
     }
 }
 
 /// The hosts among which large values are shared out, at one moment.
 pub(super) struct Audience {
-    view: Arc<View>,
+    pub view: Arc<View>,
     pub scope: Arc<Scope>,
-    no_room: BTreeSet<String>,
+    pub no_room: BTreeSet<String>,
 }
 
 /// A copy without the bytes.
 pub(super) fn as_placeholder(copy: &KeyState) -> KeyState {
-    let mut state = copy.state.clone();
-    if let Body::Bytes(bytes) = &state.body {
-        state.body = Body::Placeholder { len: bytes.len() as u32 };
+    let mut copy = copy.clone();
+    if let Some(len) = copy.state.byte_len() {
+        copy.state.body = Body::Placeholder { len };
     }
-    KeyState { key: copy.key.clone(), state }
+    copy
 }
 
-/// Whether `copy` holds the bytes of a large value.
-pub(super) fn is_large(scope: &Scope, copy: &KeyState) -> bool {
-    matches!(&copy.state.body, Body::Bytes(bytes) if scope.is_large(bytes.len()))
+/// Takes the first copies that fit in one request, and at most `count_max`. `copies` must not be empty.
+pub fn take_chunk(copies: &mut Vec<KeyState>, count_max: usize) -> Vec<KeyState> {
+    let mut bytes = 0;
+    let fitting = copies.iter().take(count_max).take_while(|copy| {
+        bytes += weight(copy);
+        bytes <= BATCH_BYTES_MAX
+    });
+    let rest = copies.split_off(fitting.count().max(1));
+    std::mem::replace(copies, rest)
 }
 
 impl ReplicatorState {
-    /// Finds or creates the receiver for `node_id`. A new one has none of the batches up to `position`.
-    pub(super) fn receiver(&mut self, node_id: &str, position: u64) -> &mut Receiver {
-        self.receivers.entry(node_id.to_string()).or_insert_with(|| Receiver::at(position))
+    /// Finds or creates the receiver for `node_id`. A new one has none of the batches so far.
+    pub(super) fn receiver(&mut self, node_id: &str) -> &mut Receiver {
+        self.receivers.entry(node_id.to_string()).or_insert_with(|| Receiver {
+            node_id: node_id.to_string(),
+            complete_since: self.position,
+            last: self.position,
+            ..Receiver::default()
+        })
     }
 
     /// Peers that are skipped as replicas for lack of memory.
     pub(super) fn without_room(&self) -> BTreeSet<String> {
         let now = Instant::now();
-        let full = |receiver: &Receiver| receiver.no_room_until.is_some_and(|until| now < until);
-        self.receivers.iter().filter(|(_, receiver)| full(receiver)).map(|(node_id, _)| node_id.clone()).collect()
+        let full = self.receivers.values().filter(|receiver| Some(now) < receiver.no_room_until);
+        full.map(|receiver| receiver.node_id.clone()).collect()
     }
 }
 
@@ -174,17 +168,7 @@ impl Replicator {
             self.send_batch(Vec::new(), applied[..].into());
         }
         while !copies.is_empty() {
-            let mut bytes = 0;
-            let fits = copies
-                .iter()
-                .take_while(|copy| {
-                    let first = bytes == 0;
-                    bytes += weight(copy);
-                    first || bytes <= BATCH_BYTES_MAX
-                })
-                .count();
-            let rest = copies.split_off(fits);
-            let batch = std::mem::replace(&mut copies, rest);
+            let batch = take_chunk(&mut copies, usize::MAX);
             // The ids go with the last batch: never before a state that shows their effect.
             let ids = if copies.is_empty() { applied[..].into() } else { Arc::default() };
             self.send_batch(batch, ids);
@@ -198,11 +182,11 @@ impl Replicator {
     /// The members that get the bytes of a large value. `None`: `copy` is small.
     pub(super) fn keepers<'a>(&self, audience: &'a Audience, copy: &KeyState) -> Option<Vec<&'a str>> {
         let Audience { view, scope, no_room } = audience;
-        let len = copy.state.byte_len().filter(|len| scope.is_large(*len as usize))?;
+        let len = copy.state.byte_len().filter(|len| self.rules.is_large(Some(*len)))?;
         let key = copy.key.as_key();
         // Without replicas, only this host's snapshot would have the value, and the next start need not wait for that.
-        if len > self.spare_copy_max(key) && scope.does_any_stay() {
-            return Some(scope.replicas(key.slot(), &view.me().info.node_id, no_room));
+        if len > self.spare_copy_max(scope, key) && scope.does_any_stay() {
+            return Some(scope.replicas(key.slot(), &scope.me, no_room));
         }
         let with_room = view.members.iter().filter(|it| !it.info.client && !no_room.contains(&it.info.node_id));
         Some(with_room.map(|member| member.info.node_id.as_str()).collect())
@@ -210,41 +194,33 @@ impl Replicator {
 
     fn send_batch(self: &Arc<Self>, copies: Vec<KeyState>, applied: Arc<[(u64, u64)]>) {
         let mut inner = self.inner.lock();
-        inner.position += 1;
-        let position = inner.position;
+        let position = inner.position + 1;
         let audience = self.audience(&inner);
-        let Audience { view, scope, .. } = &audience;
-        let all = Changes::of(scope, copies);
+        let all = Changes::of(&self.rules, copies);
         let mut keepers = Vec::new();
         if all.has_large {
             keepers.extend(all.copies.iter().map(|copy| self.keepers(&audience, copy)));
         }
-        for member in view.others() {
-            let node_id = &member.info.node_id;
-            let receiver = inner.receiver(node_id, position - 1);
-            if receiver.wants.is_none() && !scope.copies_all() {
+        for member in audience.view.others() {
+            let receiver = inner.receiver(&member.info.node_id);
+            if !receiver.has_asked && !audience.scope.copies_all() {
                 receiver.lose_track();
             }
             if receiver.flow == Flow::Lost {
                 continue;
             }
-            let changes = receiver.part_of(node_id, scope, &all, &keepers, position);
-            let needs_ids = !applied.is_empty() && (receiver.gets_all_keys() || receiver.ids_for > 0);
+            let changes = receiver.part_of(&self.rules, &all, &keepers, position);
+            let needs_ids = !applied.is_empty() && (receiver.wants == Wanted::All || receiver.ids_for > 0);
             receiver.ids_for = receiver.ids_for.saturating_sub(u8::from(!applied.is_empty()));
             // The states that show their effect may be in the backlog.
             let gets_ids = needs_ids && receiver.is_current();
             receiver.owed_applied_ids |= needs_ids && !gets_ids;
             if gets_ids || !changes.copies.is_empty() {
                 let applied = if gets_ids { applied.clone() } else { Arc::default() };
-                self.schedule(scope, receiver, node_id, Part { position, changes, applied });
+                self.schedule(receiver, Part { position, changes, applied });
             }
         }
-    }
-
-    /// Notes a peer's request to evict. Several peers may ask for the same batch, and one eviction serves them all.
-    pub(super) fn owe(&self, shortage: Option<Shortage>) {
-        let mut inner = self.inner.lock();
-        inner.owed = inner.owed.into_iter().chain(shortage).max_by_key(|shortage| shortage.bytes);
+        inner.position = position;
     }
 
     /// Handles the copies for which `node_id` had no memory. The `large` ones are sent again, to the next member.
@@ -288,10 +264,10 @@ impl Replicator {
             return false;
         }
         let mut inner = self.inner.lock();
-        let (position, scope) = (inner.position, inner.scope.clone());
+        let position = inner.position;
         let Some(receiver) = inner.receivers.get_mut(node_id).filter(|it| it.is_pulling) else { return true };
         let batch = Batch { position, after: receiver.last, copies: Vec::new(), applied: Vec::new() };
-        self.post(&scope, receiver, node_id, batch, Vec::new());
+        self.post(receiver, batch, Vec::new());
         false
     }
 
@@ -300,32 +276,21 @@ impl Replicator {
     /// `synced_to`.
     pub async fn flush_to(self: &Arc<Self>, node_id: &str, synced_to: u64, timeout: Duration) -> bool {
         let all = self.drain_all().await;
-        {
-            let mut inner = self.inner.lock();
-            let scope = inner.scope.clone();
-            if let Some(receiver) = inner.receivers.get_mut(node_id) {
-                self.post_waiting(&scope, receiver, node_id);
-            }
-        }
+        self.post_waiting_of(|receiver| receiver.node_id == node_id);
         let end = self.position();
-        let deadline = Instant::now() + timeout;
+        let can_follow = |receiver: &&Receiver| receiver.is_open() && synced_to >= receiver.complete_since;
         let done = async {
             loop {
                 let acked = self.acked.notified();
-                let state = {
-                    let inner = self.inner.lock();
-                    inner.receivers.get(node_id).map(|receiver| {
-                        (!receiver.is_open() || synced_to < receiver.complete_since, receiver.has_acked(None, end))
-                    })
-                };
-                match state {
-                    Some((false, true)) => return true,
+                match self.inner.lock().receivers.get(node_id).filter(can_follow) {
+                    Some(receiver) if receiver.has_acked(None, end) => return true,
+                    Some(_) => {}
                     // The peer has to catch up first.
-                    Some((true, _)) | None => return false,
-                    Some(_) => acked.await,
+                    None => return false,
                 }
+                acked.await;
             }
         };
-        tokio::time::timeout_at(deadline, done).await.unwrap_or(false) && all
+        tokio::time::timeout(timeout, done).await.unwrap_or(false) && all
     }
 }

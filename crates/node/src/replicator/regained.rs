@@ -45,7 +45,7 @@ impl Replicator {
     async fn pull_regained(self: Arc<Self>, lacking: SlotSet, changes: u64) {
         let mut by_owner: BTreeMap<String, SlotSet> = BTreeMap::new();
         // An owner on the smaller side of a partition may lack the keys too.
-        for (owner, _, slots) in self.peers.owners().among(&lacking).filter(|_| self.holds_lease()) {
+        for (owner, _, slots) in self.peers.owners().among(&lacking).filter(|_| self.store.holds_lease()) {
             if let Owner::Member(index) = owner {
                 by_owner.entry(self.peers.table().member(index).node_id.get()).or_default().add(&slots);
             }

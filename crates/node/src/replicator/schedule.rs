@@ -15,8 +15,8 @@ use kv_store::record::KeyState;
 use tokio::time::Instant;
 
 use super::backlog::Change;
-use super::receivers::{BATCH_BYTES_MAX, Receiver, is_large};
-use super::scope::Scope;
+use super::receivers::{BATCH_BYTES_MAX, Receiver};
+use super::scope::Rules;
 use super::{Replicator, weight};
 
 /// Peers that get a batch at each tick, unless [`TICKS_MAX`] requires more.
@@ -34,8 +34,8 @@ pub(super) struct Changes {
 }
 
 impl Changes {
-    pub fn of(scope: &Scope, copies: Vec<KeyState>) -> Arc<Self> {
-        let has_large = copies.iter().any(|copy| is_large(scope, copy));
+    pub fn of(rules: &Rules, copies: Vec<KeyState>) -> Arc<Self> {
+        let has_large = copies.iter().any(|copy| rules.has_large_bytes(copy));
         Arc::new(Self { bytes: copies.iter().map(weight).sum(), has_large, copies })
     }
 }
@@ -85,18 +85,16 @@ impl Waiting {
         let mut copies = Vec::with_capacity(self.parts.iter().map(|(_, part)| part.changes.copies.len()).sum());
         // One part has each key once.
         let mut seen = (self.parts.len() > 1).then(|| HashSet::with_capacity(copies.capacity()));
-        let mut latest = Vec::with_capacity(copies.capacity());
         for (since, part) in self.parts.iter().rev() {
             let waited_ms = now.saturating_duration_since(*since).as_millis() as u64;
             let all = part.changes.copies.iter().rev();
             let unseen = all.filter(|copy| seen.as_mut().is_none_or(|seen| seen.insert(&copy.key)));
-            latest.extend(unseen.map(|copy| (copy, waited_ms)));
+            for mut copy in unseen.cloned() {
+                copy.state.ttl_ms = copy.state.ttl_ms.map(|ttl_ms| ttl_ms.saturating_sub(waited_ms).max(1));
+                copies.push(copy);
+            }
         }
-        for (copy, waited_ms) in latest.into_iter().rev() {
-            let mut copy = copy.clone();
-            copy.state.ttl_ms = copy.state.ttl_ms.map(|ttl_ms| ttl_ms.saturating_sub(waited_ms).max(1));
-            copies.push(copy);
-        }
+        copies.reverse();
         let applied = by_stream(self.parts.iter().flat_map(|(_, part)| part.applied.iter().copied()).collect());
         Some(Batch { position, after: self.after, copies, applied })
     }
@@ -114,7 +112,7 @@ fn by_stream(mut applied: Vec<(u64, u64)>) -> Vec<AppliedIds> {
 fn due(view: &View, tick: usize) -> impl Iterator<Item = &str> {
     let peers = view.members.len().saturating_sub(1);
     let group = |client: bool| {
-        let of_kind = view.members.iter().filter(move |member| !member.is_me && member.info.client == client);
+        let of_kind = view.others().filter(move |member| member.info.client == client);
         let groups = if client { groups(peers) } else { groups(of_kind.clone().count()) };
         of_kind.enumerate().filter(move |(index, _)| index % groups == tick % groups)
     };
@@ -127,22 +125,29 @@ fn groups(peers: usize) -> usize {
 
 impl Replicator {
     /// Queues a part for the receiver's tick.
-    pub(super) fn schedule(self: &Arc<Self>, scope: &Scope, receiver: &mut Receiver, node_id: &str, part: Part) {
+    pub(super) fn schedule(self: &Arc<Self>, receiver: &mut Receiver, part: Part) {
         let after = receiver.last;
         if receiver.waiting.bytes + part.changes.bytes > BATCH_BYTES_MAX {
-            self.post_waiting(scope, receiver, node_id);
+            self.post_waiting(receiver);
         }
         receiver.last = part.position;
-        receiver.waiting.is_due |= !scope.copies_all() || part.changes.has_large;
+        receiver.waiting.is_due |= !self.peers.table().copies_all() || part.changes.has_large;
         receiver.waiting.add(after, part);
     }
 
     /// Sends one receiver's queue now, regardless of the schedule.
-    pub(super) fn post_waiting(self: &Arc<Self>, scope: &Scope, receiver: &mut Receiver, node_id: &str) {
-        self.post_receipts(receiver, node_id);
+    pub(super) fn post_waiting(self: &Arc<Self>, receiver: &mut Receiver) {
+        self.post_receipts(receiver);
         if let Some(batch) = std::mem::take(&mut receiver.waiting).into_batch(Instant::now()) {
             let changes = batch.copies.iter().map(|copy| Change::of(copy, batch.after + 1)).collect();
-            self.post(scope, receiver, node_id, batch, changes);
+            self.post(receiver, batch, changes);
+        }
+    }
+
+    /// Sends the queues of the receivers that `is_due` picks.
+    pub(super) fn post_waiting_of(self: &Arc<Self>, is_due: impl Fn(&Receiver) -> bool) {
+        for receiver in self.inner.lock().receivers.values_mut().filter(|receiver| is_due(receiver)) {
+            self.post_waiting(receiver);
         }
     }
 
@@ -151,30 +156,26 @@ impl Replicator {
         let view = self.peers.view();
         let mut inner = self.inner.lock();
         inner.tick = inner.tick.wrapping_add(1);
-        let (tick, scope) = (inner.tick, inner.scope.clone());
-        let due: BTreeSet<&str> = due(&view, tick).collect();
-        for (node_id, receiver) in &mut inner.receivers {
-            if receiver.waiting.is_due || due.contains(node_id.as_str()) {
-                self.post_waiting(&scope, receiver, node_id);
-            }
-        }
+        let due: BTreeSet<&str> = due(&view, inner.tick).collect();
+        drop(inner);
+        self.post_waiting_of(|receiver| receiver.waiting.is_due || due.contains(receiver.node_id.as_str()));
     }
 
     /// Has `receipt` reach `node_id` before the change that it names.
     pub fn queue_receipt(&self, node_id: &str, receipt: Receipt) {
-        let mut inner = self.inner.lock();
-        let position = inner.position;
-        inner.receiver(node_id, position).receipts.push(receipt);
+        self.inner.lock().receiver(node_id).receipts.push(receipt);
     }
 
-    pub(super) fn post_receipts(&self, receiver: &mut Receiver, node_id: &str) {
-        // An undo sends its receipt again.
-        receiver.receipts.drain(..).for_each(|receipt| _ = self.peers.send(node_id, Request::Receipt(receipt)));
+    pub(super) fn post_receipts(&self, receiver: &mut Receiver) {
+        for receipt in receiver.receipts.drain(..) {
+            // An undo sends its receipt again.
+            let _ = self.peers.send(&receiver.node_id, Request::Receipt(receipt));
+        }
     }
 
     /// Sends the receipts now, because changes are about to leave in another way than by a batch.
     pub(super) fn post_all_receipts(&self) {
-        self.inner.lock().receivers.iter_mut().for_each(|(node_id, receiver)| self.post_receipts(receiver, node_id));
+        self.inner.lock().receivers.values_mut().for_each(|receiver| self.post_receipts(receiver));
     }
 }
 

@@ -6,6 +6,7 @@ use kv_net::cluster::{Phase, View};
 use kv_net::wire::message::{SlotRange, Wants};
 use kv_store::config::{COPY_ALL_AUTO, Config};
 use kv_store::placement::{Order, SLOTS};
+use kv_store::record::KeyState;
 use kv_store::zone::Zone;
 
 use crate::slots::SlotSet;
@@ -36,12 +37,23 @@ impl Rules {
             has_failover: config.two_host_failover,
         }
     }
+
+    /// Whether only replicas keep a value of `len` bytes (`None`: a counter or a tombstone).
+    pub fn is_large(&self, len: Option<u32>) -> bool {
+        len > Some(self.small_value_max)
+    }
+
+    /// Whether `copy` holds the bytes of a large value.
+    pub fn has_large_bytes(&self, copy: &KeyState) -> bool {
+        self.is_large(copy.state.byte_len()) && !copy.state.is_placeholder()
+    }
 }
 
 /// The copies that a host wants from the owners.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Wanted {
     /// Every key. Large values come as placeholders, unless the host is their replica.
+    #[default]
     All,
     /// The keys in these slots, with their bytes.
     Slots(SlotSet),
@@ -82,20 +94,16 @@ impl Wanted {
 
     /// Whether all of these slots are included.
     pub fn covers(&self, ranges: &[SlotRange]) -> bool {
-        match self {
-            Self::All => true,
-            Self::Slots(set) => SlotSet::of(ranges).is_subset(set),
-        }
+        SlotSet::of(ranges).is_subset(&self.slots())
     }
 }
 
 /// Which host keeps which copies, in one view.
-#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Scope {
     rules: Rules,
     order: Order,
-    /// This node, unless it is a client.
-    member: Option<String>,
+    /// The id of this node.
+    pub me: String,
 }
 
 impl Scope {
@@ -107,9 +115,8 @@ impl Scope {
             members.push(me);
         }
         let order = Order::with_zones(members.iter().map(|it| (&it.info.node_id, Zone::of_voter(it.info.voter_id))));
-        let member = (!me.info.client).then(|| me.info.node_id.clone());
         let is_bounded = rules.is_bounded || view.bounds_copies;
-        Self { rules: Rules { is_bounded, ..rules }, order, member }
+        Self { rules: Rules { is_bounded, ..rules }, order, me: me.info.node_id.clone() }
     }
 
     /// Up to so many members, every host has every key.
@@ -137,16 +144,6 @@ impl Scope {
         self.rules.replicas
     }
 
-    /// Whether a value of so many bytes is kept by replicas only.
-    pub fn is_large(&self, len: usize) -> bool {
-        len > self.rules.small_value_max as usize
-    }
-
-    /// Longest value that is not large.
-    pub fn small_value_max(&self) -> u32 {
-        self.rules.small_value_max
-    }
-
     /// The members other than `owner` that keep the bytes of `slot`'s large values: the first in placement order,
     /// skipping those in `no_room`. If placement prefers another owner, that member is included.
     pub fn replicas(&self, slot: u16, owner: &str, no_room: &BTreeSet<String>) -> Vec<&str> {
@@ -171,7 +168,7 @@ impl Scope {
 
     /// Whether this node keeps the bytes of `slot`'s values while `owner` owns it.
     pub fn keeps(&self, slot: u16, owner: &str) -> bool {
-        self.member.as_deref().is_some_and(|me| self.is_replica(me, slot, owner))
+        self.is_replica(&self.me, slot, owner)
     }
 
     /// The intended owner of `slot` and its replicas.
@@ -184,8 +181,7 @@ impl Scope {
         if self.copies_all() {
             return Wanted::All;
         }
-        let Some(me) = &self.member else { return Wanted::Slots(SlotSet::new()) };
-        let is_keeper = self.order.is_among_first(me, self.rules.replicas + 1);
+        let is_keeper = self.order.is_among_first(&self.me, self.rules.replicas + 1);
         Wanted::Slots((0..SLOTS as u16).filter(|slot| is_keeper(*slot)).collect())
     }
 
@@ -201,7 +197,7 @@ mod tests {
 
     fn scope(members: &[&str], me: &str, replicas: usize, copy_all_max: usize) -> Scope {
         let rules = Rules { replicas, copy_all_max, is_bounded: true, small_value_max: 512, has_failover: false };
-        Scope { rules, order: Order::new(members), member: Some(me.to_owned()) }
+        Scope { rules, order: Order::new(members), me: me.to_owned() }
     }
 
     #[test]
@@ -247,7 +243,7 @@ mod tests {
         for slot in 0..SLOTS as u16 {
             assert_eq!(sets.iter().filter(|set| set.contains(slot)).count(), 2);
         }
-        let client = Scope { member: None, ..scope(&members, "a", 1, 3) };
+        let client = scope(&members, "client", 1, 3);
         assert_eq!(client.wanted(), Wanted::Slots(SlotSet::new()));
     }
 

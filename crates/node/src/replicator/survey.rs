@@ -3,8 +3,8 @@
 //! A survey stays valid while entries change, because its mark finds those. So one walk during the wait for
 //! the dead owner's lease serves this node and every other claimant.
 
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use kv_net::wire::message::{Response, SlotRange, SurveyPage};
@@ -14,7 +14,7 @@ use kv_store::segment::position::WakeState;
 use kv_store::segment::table::Owner;
 use kv_store::store::{Cell, Mark, Survey};
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::sync::SetOnce;
 
 use super::Replicator;
 use crate::slots::{Owners, SlotSet};
@@ -36,8 +36,12 @@ const ASKED_MAX: usize = 6;
 /// Most digests in one reply.
 const DIGESTS_PER_PAGE: usize = 16_384;
 
-/// The cells that have entries, ascending.
-pub(super) type Cells = Arc<[Cell]>;
+/// Why a host has not got the survey of another.
+pub(super) enum NoSurvey {
+    /// The other host makes none, or a comparison would not pay.
+    Declined,
+    Interrupted,
+}
 
 /// This host's part in takeovers.
 #[derive(Default)]
@@ -61,21 +65,14 @@ pub(super) struct Begun {
     pub followed: Stamp,
     /// The host that has asked for a new one.
     asker: Option<Asker>,
-    result: OnceLock<Result<Cells, Refusal>>,
     /// It wakes the claimants in their order. A `watch` does so at random, and a seed would not repeat its run.
-    ended: Notify,
+    result: SetOnce<Result<Vec<Cell>, Refusal>>,
 }
 
 impl Begun {
-    /// Waits for the end of the walk. Errors: Busy, Damaged.
-    pub(super) async fn cells(&self) -> Result<Cells, Refusal> {
-        loop {
-            let ended = self.ended.notified();
-            if let Some(result) = self.result.get() {
-                return result.clone();
-            }
-            ended.await;
-        }
+    /// Waits for the end of the walk, and returns the cells that have entries, ascending. Errors: Busy, Damaged.
+    pub(super) async fn cells(&self) -> Result<&[Cell], Refusal> {
+        self.result.wait().await.as_deref().map_err(|refusal| *refusal)
     }
 
     /// The cells of `slots` from `first` on that fit in a reply, and the first of the next. Errors: Busy, Damaged.
@@ -83,8 +80,7 @@ impl Begun {
         let Ok(cells) = tokio::time::timeout(WAIT_MAX, self.cells()).await else {
             return Ok((Vec::new(), Some(first)));
         };
-        let cells = cells?;
-        let mut asked = cells.iter().filter(|cell| cell.number >= first && slots.contains(cell.slot()));
+        let mut asked = cells?.iter().filter(|cell| cell.number >= first && slots.contains(cell.slot()));
         Ok((asked.by_ref().take(DIGESTS_PER_PAGE).copied().collect(), asked.next().map(|cell| cell.number)))
     }
 }
@@ -139,8 +135,7 @@ impl Replicator {
             mark: self.store.mark_now(),
             followed: self.store.annex().followed_at.get(),
             asker,
-            result: OnceLock::new(),
-            ended: Notify::new(),
+            result: SetOnce::new(),
         });
         self.surveys.begun.lock().push(begun.clone());
         task::spawn(self.clone().run_survey(begun.clone()));
@@ -151,8 +146,7 @@ impl Replicator {
         let survey = self.survey(Survey::new(self.rules.small_value_max), &begun.slots).await;
         let result = survey.map(|survey| survey.cells().collect());
         let kept_for = if result.is_ok() { KEPT_FOR } else { crate::busy::RETRY_EVERY };
-        begun.result.get_or_init(|| result);
-        begun.ended.notify_waiters();
+        let _ = begun.result.set(result);
         tokio::time::sleep(kept_for).await;
         self.surveys.begun.lock().retain(|other| !Arc::ptr_eq(other, &begun));
     }
@@ -165,7 +159,7 @@ impl Replicator {
             tokio::task::yield_now().await;
         }
         // The claim's term must also exceed those of the copies that do not travel.
-        survey.terms().for_each(|(slot, term)| self.peers.note_copy_term(slot, term));
+        survey.cells().for_each(|cell| self.peers.note_copy_term(cell.slot(), cell.term));
         Ok(survey)
     }
 

@@ -156,7 +156,7 @@ impl Replicator {
     fn keepers_of(&self, held: &Held) -> Option<Vec<String>> {
         let slot = held.key.slot();
         let owner = self.peers.owner_of(slot)?;
-        let scope = self.inner.lock().scope.clone();
+        let scope = self.scope();
         if scope.keeps(slot, &owner) {
             return None;
         }

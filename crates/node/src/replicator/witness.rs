@@ -27,18 +27,17 @@ impl Replicator {
     }
 
     /// Whether `member` may be the witness of a call that writes `len` bytes.
-    fn may_witness(&self, view: &View, member: &Member, len: usize) -> bool {
-        let scope = self.scope();
+    fn may_witness(&self, view: &View, member: &Member, len: u32) -> bool {
         member.phase == Phase::Ready
             && !member.is_me
             && view.voters.any(|voter| voter == member.info.node_id)
-            && scope.copies_all()
-            && !scope.is_large(len)
+            && self.scope().copies_all()
+            && !self.rules.is_large(Some(len))
             && self.store.now_ms() >= self.no_witness_until_ms.load(Relaxed)
     }
 
     /// Whether the host of `caller` is to be the witness of a call that writes `len` bytes.
-    pub fn choose_witness(&self, caller: &Peer, len: usize) -> bool {
+    pub fn choose_witness(&self, caller: &Peer, len: u32) -> bool {
         let view = self.peers.view();
         let is_chosen = host_of(&view, caller).is_some_and(|member| self.may_witness(&view, member, len));
         if is_chosen {
@@ -54,8 +53,8 @@ impl Replicator {
         let (before, after) =
             view.members.split_at(view.members.partition_point(|it| it.info.node_id.as_str() < node_id));
         let all = fixed.chain(after.iter().chain(before).filter(|it| !it.info.client).take(CANDIDATES_MAX));
-        let able =
-            all.filter(move |member| member.info.node_id != node_id && self.may_witness(view, member, MAILED_MAX));
+        let able = all
+            .filter(move |member| member.info.node_id != node_id && self.may_witness(view, member, MAILED_MAX as u32));
         able.map(|member| &member.info)
             .filter(|info| self.peers.is_reachable(&info.node_id) && !self.peers.is_watched(&info.node_id))
     }

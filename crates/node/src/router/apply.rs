@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use kv_net::wire::message::{Call, Receipt, Reply, Request};
+use kv_net::wire::message::{Call, Receipt, Reply};
 use kv_store::error::{CallResult, Refusal};
 use kv_store::metrics::Dropped;
 use kv_store::record::{RequestId, Term, WriteId};
@@ -139,22 +139,15 @@ impl Router {
             self.note_counted(receipt, values.first()?.ok()?);
             return Some(receipt);
         }
-        self.keep_receipt(receipt, true);
+        self.adopt_receipt(receipt);
         // The holder's node deletes a session lock that its request did not get.
         if key.is_session_lock() {
             return Some(receipt);
         }
-        for node_id in self.replicator.likely_holders(key.slot()).iter().take(NEIGHBOURS_MAX) {
-            self.replicator.queue_receipt(node_id, receipt);
+        for node_id in self.replicator.likely_holders(key.slot(), NEIGHBOURS_MAX) {
+            self.replicator.queue_receipt(&node_id, receipt);
         }
         Some(receipt)
-    }
-
-    pub(super) fn spread_receipt(&self, call: &Call, receipt: Receipt) {
-        let slot = call.key.slot();
-        for node_id in self.replicator.likely_holders(slot).iter().take(NEIGHBOURS_MAX) {
-            let _ = self.peers.send(node_id, Request::Receipt(receipt));
-        }
     }
 
     /// Returns `reply` once the change of `call` cannot be lost. Otherwise undoes the call and returns a refusal.

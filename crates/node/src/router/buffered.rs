@@ -13,7 +13,7 @@ use kv_store::error::NoReply::{NotApplied, Unknown};
 use kv_store::error::Refusal;
 use kv_store::log_throttle::LogThrottle;
 use kv_store::metrics::Lost;
-use kv_store::record::{Key, RequestId, Stamp};
+use kv_store::record::{Key, Stamp};
 use kv_store::segment::table::Owner;
 use kv_store::store::{Buffered, Expected, Op, SentAs, WriteRole};
 use parking_lot::Mutex;
@@ -86,7 +86,7 @@ impl Router {
 
     /// Sends the amounts that are due, and publishes those whose result is overdue. Returns whether any is on its way.
     pub fn send_buffered(self: &Arc<Self>) -> bool {
-        self.store.take_buffered(|key| self.is_due(key)).into_iter().for_each(|buffered| self.deliver(buffered));
+        self.deliver(self.store.take_buffered(|key| self.is_due(key)));
         let open = self.deliveries.open.lock();
         let overdue = open.values().filter(|delivery| delivery.taken_at.elapsed() > self.call_timeout());
         let sum = overdue.map(|delivery| delivery.buffered.amount.unsigned_abs()).fold(0, u64::saturating_add);
@@ -103,7 +103,7 @@ impl Router {
 
     /// Sends all amounts and waits for them, before a call that deletes many keys.
     pub async fn flush_buffered(self: &Arc<Self>) {
-        self.store.take_buffered(|_| true).into_iter().for_each(|buffered| self.deliver(buffered));
+        self.deliver(self.store.take_buffered(|_| true));
         self.await_buffered(None).await;
     }
 
@@ -137,7 +137,7 @@ impl Router {
         self.store.rescan_buffer();
         let waiting =
             key.map_or_else(|| self.store.take_buffered(|key| key.is_limit()), |key| self.store.take_buffered_of(key));
-        waiting.into_iter().for_each(|buffered| self.deliver(buffered));
+        self.deliver(waiting);
         let begun = Instant::now();
         let is_awaited =
             |it: &Delivery| it.buffered.rule.is_some() && it.taken_at <= begun && begun - it.taken_at < OVERDUE;
@@ -154,7 +154,7 @@ impl Router {
 
     /// Sends the amounts that wait for the key of `call`, so that the owner gets them first.
     pub(super) fn send_buffered_before(self: &Arc<Self>, call: &Call) {
-        self.store.take_buffered_of(call.key.as_key()).into_iter().for_each(|buffered| self.deliver(buffered));
+        self.deliver(self.store.take_buffered_of(call.key.as_key()));
     }
 
     /// Lets `call` follow the amounts that were sent before it. Only the answer of a set does not depend on them.
@@ -173,9 +173,11 @@ impl Router {
         self.deliveries.open.lock().is_empty()
     }
 
-    fn deliver(self: &Arc<Self>, buffered: Buffered) {
-        if let Some(waits) = self.dispatch(&buffered, true) {
-            self.follow(buffered, waits);
+    fn deliver(self: &Arc<Self>, amounts: Vec<Buffered>) {
+        for buffered in amounts {
+            if let Some(waits) = self.dispatch(&buffered, true) {
+                self.follow(buffered, waits);
+            }
         }
     }
 
@@ -198,8 +200,8 @@ impl Router {
     fn send(&self, index: u16, buffered: &Buffered) -> Option<Waits> {
         let call = new_call(&self.store, buffered.key.clone(), buffered.op());
         let pending = self.send_call(index, &call, Instant::now() + self.call_timeout()).ok()?;
-        let request = RequestId { stream: pending.stream, id: pending.id };
-        let sent = SentAs { request, origin: pending.origin, node: hash_of(&pending.node_id), stamp: call.stamp };
+        let Pending { request, origin, .. } = pending;
+        let sent = SentAs { request, origin, node: hash_of(&pending.node_id), stamp: call.stamp };
         self.store.note_sent(buffered, Some(sent));
         Some(Waits::Result(pending, call.stamp))
     }
@@ -216,7 +218,9 @@ impl Router {
     }
 
     fn follow(self: &Arc<Self>, buffered: Buffered, waits: Waits) {
-        let (router, taken_at, place) = (self.clone(), Instant::now(), place_of(&buffered));
+        let router = self.clone();
+        let taken_at = Instant::now();
+        let place = place_of(&buffered);
         let owner = self.peers.table().owner(buffered.key.slot());
         let buffered = Arc::new(buffered);
         let delivery = Delivery { taken_at, owner, buffered: buffered.clone(), expected: Expected::ANY };
@@ -285,19 +289,17 @@ impl Router {
                 }
                 None
             }
-            Waits::Inherited(sent) => {
+            Waits::Inherited(SentAs { request, origin, node, stamp }) => {
                 tokio::time::sleep(MEMBER_POLL).await;
                 is_ours()?;
                 let mut node_ids = self.peers.table().members.iter().map(|member| member.node_id.get());
-                let (RequestId { stream, id }, origin) = (sent.request, sent.origin);
                 let is_awaited = self.awaits_missing_hosts.load(Ordering::Relaxed)
                     && taken_at.elapsed() < Duration::from_millis(remember_ms());
-                match node_ids.find(|node_id| hash_of(node_id) == sent.node) {
-                    Some(node_id) => Some(Waits::Result(
-                        Pending { node_id, origin, stream, id, is_early: false, reply: None },
-                        sent.stamp,
-                    )),
-                    None if is_awaited => Some(Waits::Inherited(sent)),
+                match node_ids.find(|node_id| hash_of(node_id) == node) {
+                    Some(node_id) => {
+                        Some(Waits::Result(Pending { node_id, origin, request, is_early: false, reply: None }, stamp))
+                    }
+                    None if is_awaited => Some(waits),
                     None => {
                         self.store.lose_buffered(buffered, Lost::Unresolved);
                         None

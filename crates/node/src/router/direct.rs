@@ -27,38 +27,37 @@ impl Router {
         let are_independent = direct.are_independent();
         let caller = if are_independent { Caller::Independent(&peer.node_id) } else { Caller::Direct(&peer.node_id) };
         let DirectCalls { calls, reads_unless, confirmation, .. } = direct;
-        let slot_of = |call: &Call| call.key.slot();
-        let term_of = |call: &Call| self.peers.table().term(slot_of(call));
-        let (is_conditional, request) =
-            (calls.iter().any(|call| call.op.is_conditional()), RequestId { stream: peer.stream, id });
+        let term_of = |call: &Call| self.peers.table().term(call.key.slot());
+        let needs_one_slot = !are_independent && calls.iter().any(|call| call.op.is_conditional());
+        let request = RequestId { stream: peer.stream, id };
         let needs_node = |call: &Call| {
-            is_conditional && !are_independent && slot_of(call) != slot_of(&calls[0])
-                || !self.still_holds_lease(slot_of(call), term_of(call))
+            needs_one_slot && call.key.slot() != calls[0].key.slot()
+                || !self.still_holds_lease(call.key.slot(), term_of(call))
                 || self.lacks_bytes(call)
                 || self.store.resets_allowances(call.key.as_key(), &call.op)
         };
         if calls.iter().any(needs_node) {
             return (Response::NotOwner { owner: None, term: term_of(&calls[0]) }, None);
         }
-        let (mut answer, mut unconfirmed) =
-            (DirectReplies { replies: Vec::new(), to_witness: None, second_witness: None }, None);
+        let mut answer = DirectReplies { replies: Vec::new(), to_witness: None, second_witness: None };
+        let mut unconfirmed = None;
         let mut bytes = 0;
         for (at, call) in calls.iter().enumerate() {
             let (mut reply, change) = self.apply_for(caller, request, call, term_of(call));
             if let Some(change) = change {
                 // A witness needs the bytes, which the reply to an append may lack.
                 let is_whole = |state: &&State| call.op.written().is_some() || !state.is_placeholder();
-                let len = reply.state.as_ref().filter(is_whole).map(|state| state.byte_len().unwrap_or(0) as usize);
+                let len = reply.state.as_ref().filter(is_whole).map(|state| state.byte_len().unwrap_or(0));
                 let has_witness = confirmation == Confirmation::WithCaller
                     && len.is_some_and(|len| self.replicator.choose_witness(peer, len));
                 answer.to_witness = has_witness.then_some(change.receipt);
                 let view = self.peers.view();
                 let is_confirmed = confirmation == Confirmation::OwnerAlone && call.unlocks_session()
                     || has_witness && call.locks_session()
-                    || has_witness && view.confirms(slot_of(call), |voter| voter == peer.node_id);
+                    || has_witness && view.confirms(call.key.slot(), |voter| voter == peer.node_id);
                 if has_witness && !is_confirmed {
                     answer.second_witness =
-                        self.replicator.witness_beside(&view, slot_of(call), &peer.node_id).map(|it| it.origin);
+                        self.replicator.witness_beside(&view, call.key.slot(), &peer.node_id).map(|it| it.origin);
                 }
                 unconfirmed = (!is_confirmed && answer.second_witness.is_none()).then(|| Unconfirmed {
                     call: call.clone(),
@@ -117,7 +116,8 @@ impl Router {
 
     /// Has a quorum of nodes confirm `key`, because no witness has.
     pub async fn confirm_again(self: Arc<Self>, key: KeyBuf, term: Term) -> Response {
-        let (slot, begun) = (key.slot(), self.replicator.position());
+        let slot = key.slot();
+        let begun = self.replicator.position();
         let look = Call::new(key.clone(), Op::Cas { expected: None, new: None, ttl_ms: None, kind: None });
         let is_confirmed = self.owns(slot, term)
             && self.replicator.resend(&key).is_some()

@@ -13,7 +13,7 @@ use kv_store::metrics::Dropped;
 use kv_store::record::{Body, KeyBuf};
 use kv_store::segment::holder::{Holder, Process};
 use kv_store::segment::listed_locks::{ListedLock, ListedLocks};
-use kv_store::store::{Op, Outcome, Store};
+use kv_store::store::{Op, Outcome};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -55,8 +55,8 @@ struct ProcessLocks {
 }
 
 /// Locks of this host's processes.
+#[derive(Default)]
 pub(super) struct Locks {
-    store: Store,
     taken: Mutex<BTreeMap<Process, ProcessLocks>>,
     /// No process holds these, but their owners may not know it yet.
     orphans: Mutex<BTreeSet<WatchedLock>>,
@@ -68,68 +68,54 @@ pub(super) struct Locks {
     listed: Mutex<BTreeMap<u64, (Option<WatchedLock>, Instant)>>,
 }
 
-impl Locks {
-    pub(super) fn new(store: Store) -> Self {
-        Self {
-            store,
-            taken: Mutex::default(),
-            orphans: Mutex::default(),
-            wanted: Mutex::default(),
-            released: Mutex::default(),
-            listed: Mutex::default(),
-        }
-    }
-
-    fn remember(&self, lock: WatchedLock, ttl_ms: Option<u64>) {
-        let (now, mut all) = (Instant::now(), self.taken.lock());
+impl Router {
+    fn watch_lock(&self, lock: WatchedLock, ttl_ms: Option<u64>) {
+        let now = Instant::now();
+        let mut all = self.locks.taken.lock();
         let locks = &mut all.entry(lock.process).or_insert(ProcessLocks { locks: Vec::new(), checked_at: now }).locks;
         let oldest = locks.drain(..locks.len().saturating_sub(LOCKS_MAX - 1));
         self.store.annex().count_dropped(Dropped::LockWatch, oldest.count());
         locks.push((lock, ttl_ms.map(|ttl_ms| now + Duration::from_millis(ttl_ms))));
     }
 
-    fn forget(&self, lock: &WatchedLock) {
-        if let Some(taken) = self.taken.lock().get_mut(&lock.process) {
+    fn forget_lock(&self, lock: &WatchedLock) {
+        if let Some(taken) = self.locks.taken.lock().get_mut(&lock.process) {
             taken.locks.retain(|(other, _)| other != lock);
         }
     }
 
     /// Forgets a lock, whether or not its process has taken it through the node.
-    fn release(&self, lock: &WatchedLock) {
+    fn unlist_lock(&self, lock: &WatchedLock) {
         let tag = ListedLocks::tag(&lock.key, &lock.value);
         self.store.listed_locks().remove(tag);
-        self.listed.lock().remove(&tag);
-        self.forget(lock);
+        self.locks.listed.lock().remove(&tag);
+        self.forget_lock(lock);
     }
 
-    fn is_taken(&self, lock: &WatchedLock) -> bool {
-        self.taken.lock().get(&lock.process).is_some_and(|taken| taken.locks.iter().any(|(other, _)| other == lock))
+    fn is_lock_taken(&self, lock: &WatchedLock) -> bool {
+        let all = self.locks.taken.lock();
+        all.get(&lock.process).is_some_and(|taken| taken.locks.iter().any(|(other, _)| other == lock))
     }
 
-    fn orphan(&self, lock: WatchedLock) {
-        let mut orphans = self.orphans.lock();
+    fn orphan_lock(&self, lock: WatchedLock) {
+        let mut orphans = self.locks.orphans.lock();
         if orphans.len() < ORPHANS_MAX {
             orphans.insert(lock);
         } else {
             self.store.annex().count_dropped(Dropped::LockWatch, 1);
         }
     }
-}
 
-impl Router {
     /// The lock with this value, if the value names a process of this host.
     fn own_lock(&self, key: &KeyBuf, value: &[u8]) -> Option<WatchedLock> {
         let holder = Holder::parse(value).filter(|holder| holder.is_of(self.store.origin()))?;
-        Some(WatchedLock {
-            key: KeyBuf::new(key.as_key()),
-            value: Bytes::copy_from_slice(value),
-            process: holder.process,
-        })
+        Some(WatchedLock { key: key.clone(), value: Bytes::copy_from_slice(value), process: holder.process })
     }
 
     /// Follows the locks that processes take and release by direct calls.
     fn read_listed_locks(&self) {
-        let (list, mut listed) = (self.store.listed_locks(), self.locks.listed.lock());
+        let list = self.store.listed_locks();
+        let mut listed = self.locks.listed.lock();
         let (released, tags): (BTreeSet<u64>, BTreeSet<u64>) =
             list.tags().partition(|tag| ListedLocks::is_released(*tag));
         for tag in released {
@@ -145,13 +131,13 @@ impl Router {
                 // A process may try again for a lock that it holds.
                 *watched = self
                     .own_lock(&key, &value)
-                    .filter(|lock| !self.locks.is_taken(lock))
-                    .inspect(|lock| self.locks.remember(lock.clone(), ttl_ms));
+                    .filter(|lock| !self.is_lock_taken(lock))
+                    .inspect(|lock| self.watch_lock(lock.clone(), ttl_ms));
             }
         }
         listed.retain(|tag, (watched, since)| {
             if !tags.contains(tag) {
-                watched.iter().for_each(|lock| self.locks.forget(lock));
+                watched.iter().for_each(|lock| self.forget_lock(lock));
             }
             tags.contains(tag) && !(since.elapsed() >= LISTED_MAX && list.remove(*tag))
         });
@@ -168,7 +154,7 @@ impl Router {
                 Ok(_) => true,
             };
             if !(has_ended && self.peers.table().is_complete()) {
-                self.locks.orphan(lock);
+                self.orphan_lock(lock);
             }
         }
     }
@@ -194,24 +180,25 @@ impl Router {
         // The process may have tried this value directly. That entry must end now, or its end would take this one along.
         self.read_listed_locks();
         if call.key.as_key().is_session_lock() {
-            self.locks.remember(lock, ttl_ms);
+            self.watch_lock(lock, ttl_ms);
         }
     }
 
     /// Records the locks that a finished conditional call has taken and released.
     pub(super) fn note_lock(self: &Arc<Self>, call: &Call, reply: &Reply) {
+        let done = reply.outcome == Outcome::Done(true);
+        let is_session = call.key.as_key().is_session_lock();
         // In an unwitnessed slot, the winner's reply is degraded too.
-        let is_flagged_win = reply.outcome == Outcome::Done(true) && !call.key.as_key().is_session_lock();
+        let is_flagged_win = done && !is_session;
         if reply.degraded && !is_flagged_win {
             return self.release_session_lock(call);
         }
-        let (done, requested_lock) = (reply.outcome == Outcome::Done(true), self.requested_lock(call));
-        self.released_lock(call).iter().for_each(|lock| self.locks.release(lock));
-        let Some((lock, ttl_ms)) = requested_lock else { return };
-        if done || call.key.as_key().is_session_lock() {
-            self.locks.forget(&lock);
+        self.released_lock(call).inspect(|lock| self.unlist_lock(lock));
+        let Some((lock, ttl_ms)) = self.requested_lock(call) else { return };
+        if done || is_session {
+            self.forget_lock(&lock);
         }
-        if done { self.locks.remember(lock, ttl_ms) } else { self.check_holder(&call.key, reply) }
+        if done { self.watch_lock(lock, ttl_ms) } else { self.check_holder(&call.key, reply) }
     }
 
     /// Schedules the session lock of `call` for deletion. The request treats the call as failed and continues without
@@ -225,8 +212,8 @@ impl Router {
     /// Schedules the lock that `call` takes or releases for deletion.
     pub fn give_up_lock(&self, call: &Call) {
         if let Some(lock) = self.requested_lock(call).map(|(lock, _)| lock).or_else(|| self.released_lock(call)) {
-            self.locks.release(&lock);
-            self.locks.orphan(lock);
+            self.unlist_lock(&lock);
+            self.orphan_lock(lock);
         }
     }
 
@@ -235,7 +222,8 @@ impl Router {
         let state = reply.state.clone().or_else(|| self.store.state(key.as_key()).ok()?);
         let Some(Body::Bytes(value)) = state.map(|state| state.body) else { return };
         let Some(holder) = Holder::parse(&value) else { return };
-        let (router, lock) = (self.clone(), WatchedLock { key: key.clone(), value, process: holder.process });
+        let router = self.clone();
+        let lock = WatchedLock { key: key.clone(), value, process: holder.process };
         if self.locks.wanted.lock().insert(lock.clone()) {
             task::spawn(async move {
                 if router.holder_is_gone(holder, &lock).await {
@@ -249,10 +237,11 @@ impl Router {
     /// Asks the holder's node. A silent node may be alive, so silence ends only a session lock. That is safe because a
     /// request that has lost its lock does not overwrite a newer session.
     async fn holder_is_gone(&self, holder: Holder, lock: &WatchedLock) -> bool {
+        let is_session = lock.key.as_key().is_session_lock();
         let view = self.peers.view();
         let Some(member) = view.members.iter().find(|member| holder.is_of(member.info.origin)) else {
             // A waiter needs the lease to replace this lock itself, and a host that was paused may lack it for seconds.
-            return view.quorum && lock.key.as_key().is_session_lock();
+            return view.quorum && is_session;
         };
         if member.is_me {
             return self.is_orphan(&lock.key, &lock.value);
@@ -269,10 +258,10 @@ impl Router {
         };
         let answer = tokio::select! {
             biased;
-            () = ended, if lock.key.as_key().is_session_lock() => None,
+            () = ended, if is_session => None,
             answer = self.ask_holder(&member.info.node_id, lock) => answer,
         };
-        answer.map_or(lock.key.as_key().is_session_lock(), |answer| answer == Response::Voided)
+        answer.map_or(is_session, |answer| answer == Response::Voided)
     }
 
     /// Asks twice, because this node itself may have been paused. `None`: the holder's node is silent.
@@ -293,7 +282,7 @@ impl Router {
     pub fn is_orphan(&self, key: &KeyBuf, value: &[u8]) -> bool {
         self.read_listed_locks();
         let is_session = key.as_key().is_session_lock();
-        let is_free = |lock: WatchedLock| !self.locks.is_taken(&lock) && (is_session || lock.process.is_gone());
+        let is_free = |lock: WatchedLock| !self.is_lock_taken(&lock) && (is_session || lock.process.is_gone());
         self.own_lock(key, value).map_or(is_session, is_free)
     }
 
@@ -316,7 +305,7 @@ impl Router {
                 *checked_at = now;
                 locks.retain(|(_, ends)| ends.is_none_or(|ends| ends > now));
                 if !locks.is_empty() && process.is_gone() {
-                    locks.drain(..).for_each(|(lock, _)| self.locks.orphan(lock));
+                    locks.drain(..).for_each(|(lock, _)| self.orphan_lock(lock));
                 }
             }
             !locks.is_empty()
@@ -360,7 +349,7 @@ impl Router {
         let call = Call::new(lock.key.clone(), op);
         let deadline = Instant::now() + self.timeout_of(&call);
         if self.decide(call, deadline).await.degraded {
-            self.locks.orphan(lock);
+            self.orphan_lock(lock);
         }
     }
 }

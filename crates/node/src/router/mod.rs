@@ -55,6 +55,9 @@ const OWNER_POLL: Duration = Duration::from_millis(2);
 /// Most members that get a receipt or exchange a session. Replicas come first.
 const NEIGHBOURS_MAX: usize = 16;
 
+/// The answer to a call that no owner has decided, and that this host does not apply.
+const NO_OWNER: Reply = Reply { outcome: Outcome::Refused(Refusal::NoOwner), state: None, degraded: true };
+
 /// Routes the calls that PHP threads cannot run inline.
 pub struct Router {
     store: Store,
@@ -94,8 +97,7 @@ enum Target {
 struct Pending {
     node_id: String,
     origin: u64,
-    stream: u64,
-    id: u64,
+    request: RequestId,
     /// The call has overtaken earlier ones of this host, so its answer is degraded.
     is_early: bool,
     /// Set while the connection is open and a late reply may arrive.
@@ -112,13 +114,13 @@ impl Router {
         config: Config,
     ) -> Self {
         Self {
-            locks: locks::Locks::new(store.clone()),
             store,
             peers,
             replicator,
             handoff,
             combine: combine::Combiner::default(),
             allowances: allowance::Allowances::default(),
+            locks: locks::Locks::default(),
             undos: undo::Undos::default(),
             own_calls: AtomicU64::new(1),
             config,
@@ -197,7 +199,7 @@ impl Router {
         self.order_after_buffered(&call).await;
         if can_be_abandoned(&call) && self.is_abandoned(ticket) {
             self.release_session_lock(&call);
-            return Reply { outcome: Outcome::Refused(Refusal::NoOwner), state: None, degraded: true };
+            return NO_OWNER;
         }
         if !call.op.is_conditional() {
             return self.decide(call, deadline).await;
@@ -239,7 +241,7 @@ impl Router {
             let deadline = self.end_of(moving);
             match self.target(slot, call.waits_for_slow_owner()) {
                 Target::Here(_) if self.lacks_bytes(&call) && Instant::now() < deadline => {
-                    self.fetch_missing_bytes(&call.key, slot, deadline).await;
+                    self.fetch_missing_bytes(&call.key, deadline).await;
                     if self.lacks_bytes(&call) && !self.wait_for_owner(moving).await {
                         return self.degrade(&call, "no reachable member has the bytes of the value");
                     }
@@ -263,8 +265,8 @@ impl Router {
                         Ok(pending) => pending,
                         Err(why) => return self.degrade(&call, why),
                     };
-                    *request = Some(RequestId { stream: pending.stream, id: pending.id });
-                    match self.await_reply(index, slot, &call, &mut pending, moving).await {
+                    *request = Some(pending.request);
+                    match self.await_reply(index, &call, &mut pending, moving).await {
                         Ok(reply) => return reply,
                         Err(why @ Unknown(_)) => {
                             tracing::debug!(slot, %why, "degraded");
@@ -338,12 +340,10 @@ impl Router {
         let in_flight = self.peers.send_to(index, request)?;
         // Later, the cell may belong to another node or generation.
         let cell = self.peers.table().member(index);
-        let (node_id, origin) = (cell.node_id.get(), cell.origin.load(Ordering::Acquire));
         Ok(Pending {
-            node_id,
-            origin,
-            stream: in_flight.stream,
-            id: in_flight.id,
+            node_id: cell.node_id.get(),
+            origin: cell.origin.load(Ordering::Acquire),
+            request: RequestId { stream: in_flight.stream, id: in_flight.id },
             is_early,
             reply: Some(in_flight.reply),
         })
@@ -353,19 +353,19 @@ impl Router {
     async fn await_reply(
         &self,
         index: u16,
-        slot: u16,
         call: &Call,
         pending: &mut Pending,
         deadline: Deadline,
     ) -> CallResult<Reply> {
-        let (started, mut reply) = (Instant::now(), pending.reply.take().ok_or(Unknown(Cause::Disconnected))?);
+        let started = Instant::now();
+        let mut reply = pending.reply.take().ok_or(Unknown(Cause::Disconnected))?;
         match self.in_time(deadline, &mut reply).await {
             Some(Ok(Ok(mut response))) => {
                 self.peers.answered(index);
                 if let Response::Reply(reply) = &mut response {
                     reply.degraded |= pending.is_early;
                 }
-                let attempt = self.handle_response(response, slot, call);
+                let attempt = self.handle_response(response, call);
                 if let Ok(reply) = &attempt
                     && !reply.degraded
                 {
@@ -385,7 +385,7 @@ impl Router {
     }
 
     /// Turns a peer's response into the call's result. Stores the state or the new owner that it reports.
-    fn handle_response(&self, response: Response, slot: u16, call: &Call) -> CallResult<Reply> {
+    fn handle_response(&self, response: Response, call: &Call) -> CallResult<Reply> {
         match response {
             // The caller may have timed out, and then relies on this node to count.
             Response::Reply(Reply { outcome: Outcome::Refused(Refusal::Busy), .. })
@@ -401,7 +401,8 @@ impl Router {
                 // Only its own claim makes this node an owner.
                 let is_other = |index: &u16| self.peers.table().self_index() != Some(*index);
                 let index = owner.and_then(|owner| self.peers.index_of(&owner)).filter(is_other);
-                let news = index.is_some_and(|index| self.peers.learn_owner(&SlotSet::from_iter([slot]), index, term));
+                let slots = SlotSet::from_iter([call.key.slot()]);
+                let news = index.is_some_and(|index| self.peers.learn_owner(&slots, index, term));
                 Err(NotApplied(if news { Cause::Redirected } else { Cause::SlotMoving }))
             }
             // An owner that was paused takes the request for a late one. A caller that still waits sends it again.
@@ -414,21 +415,15 @@ impl Router {
     fn keep_copy(&self, call: &Call, reply: &Reply) {
         let Some(state) = reply.state.as_ref().filter(|_| updates_copy(call, reply)) else { return };
         let mut state = state.clone();
-        let len = state.byte_len().map(|len| len as usize);
-        match (self.replicator.keeps(call.key.as_key(), len), len) {
+        match (self.replicator.keeps(call.key.as_key(), state.byte_len()), state.byte_len(), &call.op) {
             // A key that is not replicated to this host would become stale here.
-            (Keeps::Nothing, _) => return,
-            (Keeps::Placeholder, Some(len)) if !state.is_diverged_set() => {
-                state.body = Body::Placeholder { len: len as u32 }
-            }
-            (_, Some(len)) => {
-                if let (Op::Set { value, .. }, Body::Placeholder { .. }) = (&call.op, &state.body)
-                    && len == value.len()
-                    && reply.outcome == Outcome::Done(true)
-                {
-                    // The owner does not echo the bytes of a `set`.
-                    state.body = Body::Bytes(value.clone());
-                }
+            (Keeps::Nothing, ..) => return,
+            (Keeps::Placeholder, Some(len), _) if !state.is_diverged_set() => state.body = Body::Placeholder { len },
+            // The owner does not echo the bytes of a `set`.
+            (_, Some(len), Op::Set { value, .. })
+                if state.is_placeholder() && len as usize == value.len() && reply.outcome == Outcome::Done(true) =>
+            {
+                state.body = Body::Bytes(value.clone());
             }
             _ => {}
         }
@@ -462,7 +457,7 @@ impl Router {
 /// The answer to a conditional operation that no owner has decided.
 fn refused(call: &Call) -> Reply {
     assert!(call.op.is_conditional() || !cfg!(feature = "testing"));
-    Reply { outcome: Outcome::Refused(Refusal::NoOwner), state: None, degraded: true }
+    NO_OWNER
 }
 
 /// Receives the reply of a submitted call.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use kv_net::wire::message::{Call, DirectCalls, Keeps, Reply, Request, Response};
 use kv_store::error::NoReply::NotApplied;
 use kv_store::error::{CallResult, Cause, Refusal};
-use kv_store::record::{Body, KeyBuf, KeyState, State, Term};
+use kv_store::record::{KeyBuf, KeyState, State, Term};
 use kv_store::store::{Applied, Op, Outcome};
 use tokio::time::Instant;
 
@@ -23,10 +23,6 @@ fn read_reply(state: Option<State>, degraded: bool) -> Reply {
     Reply { outcome: Outcome::Done(there), state, degraded }
 }
 
-fn is_placeholder(state: &Option<State>) -> bool {
-    matches!(state, Some(State { body: Body::Placeholder { .. }, .. }))
-}
-
 impl Router {
     /// Decides a read.
     pub(super) async fn read(self: &Arc<Self>, call: Call, deadline: Instant) -> Reply {
@@ -39,52 +35,51 @@ impl Router {
             match self.target(slot, false) {
                 Target::Here(_) => {
                     if self.lacks_bytes(&call) {
-                        self.fetch_missing_bytes(&call.key, slot, self.end_of(deadline)).await;
+                        self.fetch_missing_bytes(&call.key, self.end_of(deadline)).await;
                     }
                     return self.read_as_owner(&call);
                 }
-                Target::Peer(index) => match self.read_at(index, slot, &call, for_owner).await {
+                Target::Peer(index) => match self.read_at(index, &call, for_owner).await {
                     Ok(reply) => return reply,
                     Err(NotApplied(Cause::Redirected)) if redirects < REDIRECTS_MAX => redirects += 1,
                     Err(NotApplied(Cause::SlotMoving | Cause::TimedOut)) if self.wait_for_owner(for_owner).await => {}
-                    _ => return self.read_without_owner(&call, slot, self.end_of(deadline)).await,
+                    _ => break,
                 },
                 Target::NoOwnerYet if self.wait_for_owner(for_owner).await => {}
-                Target::NoOwnerYet | Target::Unreachable => {
-                    return self.read_without_owner(&call, slot, self.end_of(deadline)).await;
-                }
+                Target::NoOwnerYet | Target::Unreachable => break,
             }
         }
+        self.read_without_owner(&call, self.end_of(deadline)).await
     }
 
     /// Goes on with a direct read that the owner has not answered in time.
     pub async fn read_after_timeout(self: Arc<Self>, direct: DirectCalls) -> Response {
-        let (call, time) = (&direct.calls[0], Duration::from_millis(direct.within_ms.into()).min(self.call_timeout()));
-        Response::Reply(self.read_without_owner(call, call.key.slot(), Instant::now() + time).await)
+        let time = Duration::from_millis(direct.within_ms.into()).min(self.call_timeout());
+        Response::Reply(self.read_without_owner(&direct.calls[0], Instant::now() + time).await)
     }
 
     /// Stores the owner's counter of `key`, if it has one. Returns `false` if no owner with a lease has answered, or if
     /// the store is busy or full.
     pub(super) async fn copy_from_owner(&self, key: &KeyBuf) -> bool {
-        let (call, slot) = (Call::new(key.clone(), Op::Get { bytes: false }), key.slot());
-        let Target::Peer(index) = self.target(slot, false) else { return false };
+        let call = Call::new(key.clone(), Op::Get { bytes: false });
+        let Target::Peer(index) = self.target(key.slot(), false) else { return false };
         let deadline = self.deadline(&call, Instant::now() + self.call_timeout());
-        let Ok(Reply { state, degraded, .. }) = self.read_at(index, slot, &call, deadline).await else { return false };
+        let Ok(Reply { state, degraded, .. }) = self.read_at(index, &call, deadline).await else { return false };
         let counter = state.filter(|state| state.counted().is_some()).map(|state| KeyState { key: call.key, state });
         counter.is_none_or(|it| matches!(self.store.apply_copy(&it, true), Applied::Stored | Applied::Stale))
             && !degraded
     }
 
-    async fn read_at(&self, index: u16, slot: u16, call: &Call, deadline: Deadline) -> CallResult<Reply> {
+    async fn read_at(&self, index: u16, call: &Call, deadline: Deadline) -> CallResult<Reply> {
         let mut pending = self.send_call(index, call, self.end_of(deadline))?;
-        self.await_reply(index, slot, call, &mut pending, deadline).await
+        self.await_reply(index, call, &mut pending, deadline).await
     }
 
     /// Reads this host's copy. If it cannot be read, the reply is degraded, and the caller reads its own copy.
     pub(super) fn read_as_owner(&self, call: &Call) -> Reply {
-        let is_there = |state: &State| !state.is_placeholder() || !self.are_bytes_away(call);
+        let is_there = |state: &State| !state.is_placeholder() || !self.peers.are_bytes_away(call.key.slot());
         match self.local_state(call).map(|state| state.filter(is_there)) {
-            Ok(state) if is_placeholder(&state) && call.op.needs_bytes() => read_reply(None, true),
+            Ok(Some(state)) if state.is_placeholder() && call.op.needs_bytes() => read_reply(None, true),
             Ok(state) => read_reply(state, !self.store.holds_lease()),
             Err(refusal) => Reply { outcome: Outcome::Refused(refusal), state: None, degraded: true },
         }
@@ -99,19 +94,19 @@ impl Router {
 
     /// Whether this host has a placeholder of a value whose bytes the operation needs.
     pub(super) fn lacks_bytes(&self, call: &Call) -> bool {
-        call.op.needs_bytes() && self.store.lacks_bytes(call.key.as_key()) == Ok(true) && !self.are_bytes_away(call)
-    }
-
-    fn are_bytes_away(&self, call: &Call) -> bool {
-        self.peers.are_bytes_away(call.key.slot())
+        call.op.needs_bytes()
+            && self.store.lacks_bytes(call.key.as_key()) == Ok(true)
+            && !self.peers.are_bytes_away(call.key.slot())
     }
 
     /// Lets a write find its key missing if the value's bytes are away. Returns the outcome of one that fails then: it
     /// must not delete the value.
     pub(super) fn clear_for(&self, call: &Call, term: Term) -> Option<Outcome> {
         let builds_on_value = call.op.needs_bytes() || call.op.is_conditional() && call.op.written().is_some();
-        let held = (builds_on_value && self.are_bytes_away(call)).then(|| self.store.held(call.key.as_key()))?;
-        let held = held.ok().flatten().filter(|held| !held.whole)?;
+        if !builds_on_value || !self.peers.are_bytes_away(call.key.slot()) {
+            return None;
+        }
+        let held = self.store.held(call.key.as_key()).ok()?.filter(|held| !held.whole)?;
         if matches!(call.op, Op::Cas { expected: Some(_), .. }) {
             return Some(Outcome::Done(false));
         }
@@ -120,16 +115,17 @@ impl Router {
     }
 
     /// Reads this host's copy if that suffices, or else a replica's. The reply is degraded.
-    async fn read_without_owner(&self, call: &Call, slot: u16, deadline: Instant) -> Reply {
+    async fn read_without_owner(&self, call: &Call, deadline: Instant) -> Reply {
         let here = self.local_state(call);
-        let (is_absent, here) = (here == Ok(None), here.ok().flatten());
+        let is_absent = here == Ok(None);
+        let here = here.ok().flatten();
         let kept = self.replicator.keeps(call.key.as_key(), None) != Keeps::Nothing;
-        let enough = here.is_some() && (!is_placeholder(&here) || !call.op.needs_bytes());
+        let enough = here.as_ref().is_some_and(|state| !state.is_placeholder() || !call.op.needs_bytes());
         if kept && (enough || self.peers.table().is_complete() && is_absent) {
             return read_reply(here, true);
         }
         let (mut best, placeholder) = if enough { (here, None) } else { (None, here) };
-        for node_id in self.replicator.likely_holders(slot).into_iter().take(ASKED_MAX) {
+        for node_id in self.replicator.likely_holders(call.key.slot(), ASKED_MAX) {
             let Some(copy) = self.fetch(&node_id, &call.key, deadline).await else { continue };
             // Skip a value that is older than the placeholder.
             let wanted =
@@ -140,7 +136,7 @@ impl Router {
             if best.as_ref().is_none_or(|best| copy.state.comes_after(best)) {
                 best = Some(copy.state);
             }
-            if kept || !matches!(best.as_ref().map(|state| &state.body), Some(Body::Counter(_))) {
+            if kept || best.as_ref().and_then(State::counted).is_none() {
                 break;
             }
         }
@@ -148,13 +144,13 @@ impl Router {
     }
 
     /// As the owner, fetches the bytes of a placeholder from a member that has them.
-    pub(super) async fn fetch_missing_bytes(&self, key: &KeyBuf, slot: u16, deadline: Instant) {
+    pub(super) async fn fetch_missing_bytes(&self, key: &KeyBuf, deadline: Instant) {
         // A busy shard refuses the operation, too.
         let lacks = || self.store.lacks_bytes(key.as_key()) == Ok(true);
         if !lacks() {
             return;
         }
-        for node_id in self.replicator.likely_holders(slot).into_iter().take(ASKED_MAX) {
+        for node_id in self.replicator.likely_holders(key.slot(), ASKED_MAX) {
             let Some(copy) = self.fetch(&node_id, key, deadline).await else { continue };
             // If the key has ended meanwhile, the copy must not bring it back.
             if lacks() {

@@ -5,21 +5,23 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Keeps entries for a time, and up to a number of bytes.
+/// Most bytes in one map: about 16,000 receipts.
+const BYTES_MAX: usize = 2 << 20;
+
+/// Keeps entries for a time, and up to [`BYTES_MAX`].
 pub(super) struct Recent<K, V> {
     entries: BTreeMap<K, V>,
     /// Oldest first, with the time and the bytes of each.
     order: VecDeque<(K, Instant, usize)>,
     bytes: usize,
-    bytes_max: usize,
     age_max: Duration,
     /// Entries that were removed before their time.
     dropped: usize,
 }
 
 impl<K: Ord + Copy, V> Recent<K, V> {
-    pub fn new(age_max: Duration, bytes_max: usize) -> Self {
-        Self { entries: BTreeMap::new(), order: VecDeque::new(), bytes: 0, bytes_max, age_max, dropped: 0 }
+    pub fn new(age_max: Duration) -> Self {
+        Self { entries: BTreeMap::new(), order: VecDeque::new(), bytes: 0, age_max, dropped: 0 }
     }
 
     /// Adds an entry whose value owns `heap_bytes` on the heap. The newest entry stays, whatever its size.
@@ -48,7 +50,7 @@ impl<K: Ord + Copy, V> Recent<K, V> {
     /// Removes the oldest entries until the age and size limits hold.
     pub fn trim(&mut self) {
         while let Some(&(key, at, bytes)) = self.order.front()
-            && (self.bytes > self.bytes_max || at.elapsed() >= self.age_max)
+            && (self.bytes > BYTES_MAX || at.elapsed() >= self.age_max)
         {
             self.dropped += usize::from(at.elapsed() < self.age_max);
             self.entries.remove(&key);

@@ -24,8 +24,7 @@ impl Router {
         let ours = self.store.state(key.as_key()).ok().flatten().map(|state| KeyState { key: key.clone(), state });
         let ours = ours.and_then(|copy| self.replicator.to_give(copy));
         let mut asked = JoinSet::new();
-        let slot = key.slot();
-        for node_id in self.replicator.likely_holders(slot).into_iter().take(NEIGHBOURS_MAX) {
+        for node_id in self.replicator.likely_holders(key.slot(), NEIGHBOURS_MAX) {
             if let Some(copy) = &ours {
                 // Send to a silent member, too: a paused host reads the offer when it resumes.
                 let _ = self.peers.send(&node_id, Request::Offer(vec![copy.clone()]));
@@ -33,7 +32,8 @@ impl Router {
             // A host that has left has delivered its writes, and may be switched off at any moment.
             let has_left = self.peers.view().member(&node_id).is_some_and(|member| member.phase == Phase::Gone);
             if self.peers.is_reachable(&node_id) && !has_left {
-                let (peers, fetch) = (self.peers.clone(), Request::Fetch { keys: vec![key.clone()], older: false });
+                let peers = self.peers.clone();
+                let fetch = Request::Fetch { keys: vec![key.clone()], older: false };
                 asked.spawn(async move {
                     let answer =
                         wait.run(begun_at, peers.ask(&node_id, fetch, timeout), || peers.is_silent(&node_id)).await;
@@ -43,8 +43,7 @@ impl Router {
         }
         if let Some(copy) = ours.filter(|copy| copy.state.awaits_replay()) {
             // The next request may run on a client that reaches no member.
-            for client in self.peers.view().members.iter().filter(|it| it.info.client && !it.is_me).take(NEIGHBOURS_MAX)
-            {
+            for client in self.peers.view().others().filter(|it| it.info.client).take(NEIGHBOURS_MAX) {
                 let _ = self.peers.send(&client.info.node_id, Request::Offer(vec![copy.clone()]));
             }
         }

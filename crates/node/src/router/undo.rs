@@ -22,16 +22,13 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-use super::Router;
 use super::recent::Recent;
+use super::{NEIGHBOURS_MAX, Router};
 use crate::caller::{as_owner, role_of_write};
 use crate::task;
 
 /// How long a host looks for the write of a refused call: the write or its receipt may still be on the way.
 const WATCH_FOR: Duration = Duration::from_secs(10);
-
-/// Most bytes in each of the [`Lists`]: about 16,000 receipts.
-const BYTES_MAX: usize = 2 << 20;
 
 /// Time between two attempts to reach a member, and the timeout of each.
 const RETRY_EVERY: Duration = Duration::from_millis(200);
@@ -90,11 +87,11 @@ impl Default for Undos {
     fn default() -> Self {
         let remember = Duration::from_millis(remember_ms());
         let lists = Lists {
-            receipts: Recent::new(remember, BYTES_MAX),
-            refused: Recent::new(WATCH_FOR, BYTES_MAX),
-            counted: Recent::new(remember, BYTES_MAX),
-            restored: Recent::new(remember, BYTES_MAX),
-            tickets: Recent::new(remember, BYTES_MAX),
+            receipts: Recent::new(remember),
+            refused: Recent::new(WATCH_FOR),
+            counted: Recent::new(remember),
+            restored: Recent::new(remember),
+            tickets: Recent::new(remember),
         };
         Self {
             lists: Mutex::new(lists),
@@ -110,12 +107,13 @@ impl Router {
         self.keep_receipt(receipt, false);
     }
 
-    /// Keeps the receipt of a direct call that is to be undone. Its owner may not have sent it.
+    /// Keeps the receipt of this node's write, or of a direct call that is to be undone. An undo sends
+    /// it to the members, which may lack it.
     pub fn adopt_receipt(&self, receipt: Receipt) {
         self.keep_receipt(receipt, true);
     }
 
-    pub(super) fn keep_receipt(&self, receipt: Receipt, is_own: bool) {
+    fn keep_receipt(&self, receipt: Receipt, is_own: bool) {
         let kept = KeptReceipt { receipt, since: Instant::now(), is_own };
         self.undos.lists.lock().receipts.insert(receipt.request, kept, 0);
     }
@@ -127,14 +125,17 @@ impl Router {
 
     /// Undoes `call` on this host, now or when its write arrives.
     pub fn take_undo(&self, request: RequestId, call: &Call) {
+        let (kept, bytes) = detached(call);
         let mut lists = self.undos.lists.lock();
-        lists.refused.insert(request, detached(call), weight(call));
+        lists.refused.insert(request, kept, bytes);
         self.undo(&mut lists, request, call);
         let own = lists.receipts.get(&request).copied().filter(|kept| kept.is_own);
         drop(lists);
         // A member that has joined since the write lacks its receipt, and may be the next owner.
-        if let Some(kept) = own {
-            self.spread_receipt(call, kept.current());
+        if let Some(receipt) = own.map(KeptReceipt::current) {
+            for node_id in self.replicator.likely_holders(call.key.slot(), NEIGHBOURS_MAX) {
+                let _ = self.peers.send(&node_id, Request::Receipt(receipt));
+            }
         }
     }
 
@@ -172,19 +173,21 @@ impl Router {
         }
         self.take_undo(request, call);
         let receipt = self.undos.lists.lock().receipts.get(&request).copied().filter(|kept| kept.is_own);
-        let (call, bytes) = (detached(call), weight(call).max(WAITING_BYTES_MIN) as u32);
+        let (call, bytes) = detached(call);
         // The call may have ended because its owner has just left the view.
         let view = self.peers.view();
         let mut node_ids = self.peers.lease().possible_holders(&view, self.peers.since_boot_ms());
         node_ids.extend(self.peers.owner_of(call.key.slot()));
         node_ids.retain(|node_id| view.member(node_id).is_none_or(|member| !member.is_me && !member.info.client));
         for node_id in node_ids {
-            let Ok(room) = self.undos.waiting.clone().try_acquire_many_owned(bytes) else {
+            let Ok(room) = self.undos.waiting.clone().try_acquire_many_owned(bytes.max(WAITING_BYTES_MIN) as u32)
+            else {
                 self.store.annex().count_dropped(Dropped::Undo, 1);
                 continue;
             };
             let store = self.store.clone();
-            let (peers, undo) = (self.peers.clone(), Request::Undo(request, call.clone()));
+            let peers = self.peers.clone();
+            let undo = Request::Undo(request, call.clone());
             task::spawn(async move {
                 let until = Instant::now() + Duration::from_millis(remember_ms());
                 let ask = || {
@@ -208,7 +211,8 @@ impl Router {
         if self.is_abandoned(ticket) {
             return self.withdraw(request, call);
         }
-        self.undos.lists.lock().tickets.insert(ticket, Some((request, detached(call))), weight(call));
+        let (call, bytes) = detached(call);
+        self.undos.lists.lock().tickets.insert(ticket, Some((request, call)), bytes);
     }
 
     /// A PHP thread has stopped waiting for the call with this ticket.
@@ -288,22 +292,18 @@ impl Router {
     }
 }
 
-/// Clones `call` without keeping its connection's receive buffer alive.
-fn detached(call: &Call) -> Call {
+/// Clones `call` without keeping its connection's receive buffer alive. Also returns the bytes of its key and values.
+fn detached(call: &Call) -> (Call, usize) {
     let mut op = call.op.clone();
-    values(&mut op).for_each(|value| *value = Bytes::copy_from_slice(value));
-    Call::new(kv_store::record::KeyBuf::new(call.key.as_key()), op)
-}
-
-fn weight(call: &Call) -> usize {
-    call.key.as_bytes().len() + values(&mut call.op.clone()).map(|value| value.len()).sum::<usize>()
-}
-
-fn values(op: &mut Op) -> impl Iterator<Item = &mut Bytes> {
-    let values = match op {
+    let values = match &mut op {
         Op::SetNx { value, .. } | Op::Append { value, .. } => [Some(value), None],
         Op::Cas { expected, new, .. } => [expected.as_mut(), new.as_mut()],
         _ => [None, None],
     };
-    values.into_iter().flatten()
+    let mut bytes = call.key.as_bytes().len();
+    for value in values.into_iter().flatten() {
+        *value = Bytes::copy_from_slice(value);
+        bytes += value.len();
+    }
+    (Call::new(call.key.clone(), op), bytes)
 }

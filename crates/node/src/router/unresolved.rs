@@ -13,14 +13,14 @@ use std::time::Duration;
 use kv_net::cluster::membership::remember_ms;
 use kv_net::wire::message::{Call, Reply, Request, Response, Unanswered};
 use kv_store::error::NoReply::{NotApplied, Unknown};
-use kv_store::error::{CallResult, Cause, Refusal};
+use kv_store::error::{CallResult, Cause};
 use kv_store::metrics::Lost;
 use kv_store::record::RequestId;
-use kv_store::store::{Op, Outcome};
+use kv_store::store::Op;
 use tokio::time::Instant;
 
 use super::late::Since;
-use super::{Pending, Router};
+use super::{NO_OWNER, Pending, Router};
 use crate::caller::{amount, estimate, estimate_uncounted, is_overtaken, note_late_write};
 
 /// How long to wait for a late reply before sending `Resolve`. In a partition the reply may never come.
@@ -45,7 +45,7 @@ impl Router {
         let reply = match call.op {
             _ if !is_overtaken(&self.store, &call) => estimate(&self.store, &call),
             Op::Incr { .. } => estimate_uncounted(&self.store, &call),
-            _ => Reply { outcome: Outcome::Refused(Refusal::NoOwner), state: None, degraded: true },
+            _ => NO_OWNER,
         };
         note_late_write(&self.store, &self.config, &call);
         let since = self.since(&call);
@@ -66,32 +66,27 @@ impl Router {
             self.peers.timed_out(index);
         }
 
-        self.start_resolving(
-            call,
-            Pending { node_id, origin, stream, id, is_early: false, reply: None },
-            Since { asked_at, expected },
-        );
+        let pending = Pending { node_id, origin, request: RequestId { stream, id }, is_early: false, reply: None };
+        self.start_resolving(call, pending, Since { asked_at, expected });
     }
 
     fn start_resolving(self: &Arc<Self>, call: Call, pending: Pending, since: Since) {
         if call.op.is_conditional() {
-            return self.undo_everywhere(RequestId { stream: pending.stream, id: pending.id }, &call);
+            return self.undo_everywhere(pending.request, &call);
         }
         // Only increments need resolving. After other operations this host's copy already matches the caller's reply.
         if !matches!(call.op, Op::Incr { .. }) {
             return;
         }
         let router = self.clone();
-        self.spawn_unresolved(amount(&call), async move { router.resolve(call, pending, since).await });
-    }
-
-    async fn resolve(&self, call: Call, pending: Pending, since: Since) {
-        match self.find_result(&call, pending, since.asked_at).await {
-            Ok(Some(reply)) => self.lose_refused(&call, &reply.outcome),
-            Ok(None) => {}
-            Err(NotApplied(_)) => self.count_late(&call, since).await,
-            Err(Unknown(_)) => self.lose(Lost::Unresolved, amount(&call)),
-        }
+        self.spawn_unresolved(amount(&call), async move {
+            match router.find_result(&call, pending, since.asked_at).await {
+                Ok(Some(reply)) => router.lose_refused(&call, &reply.outcome),
+                Ok(None) => {}
+                Err(NotApplied(_)) => router.count_late(&call, since).await,
+                Err(Unknown(_)) => router.lose(Lost::Unresolved, amount(&call)),
+            }
+        });
     }
 
     /// Waits for the reply to a call, and then asks for its result. `Ok(None)`: it was applied, and the reply is lost.
@@ -104,7 +99,7 @@ impl Router {
         if let Some(reply) = pending.reply.take()
             && let Ok(Ok(Ok(response))) = tokio::time::timeout(REPLY_FOR, reply).await
         {
-            return self.handle_response(response, call.key.slot(), call).map(Some);
+            return self.handle_response(response, call).map(Some);
         }
         // Keep asking while the called member is remembered: after a partition it returns and knows the result.
         while asked_at.elapsed() < Duration::from_millis(remember_ms()) {
@@ -151,24 +146,27 @@ impl Router {
         if known.result.is_ok() || !(known.left || killed) || !view.quorum {
             return known.result.is_ok().then_some(known.result);
         }
-        let (mut left, mut unknown) = (known.left, matches!(known.result, Err(Unknown(_))));
+        let mut left = known.left;
+        let mut unknown = matches!(known.result, Err(Unknown(_)));
         for member in view.members.iter().filter(|member| !member.info.client && member.info.node_id != owner) {
             let known = self.result_at(&member.info.node_id, call, pending).await?;
             if known.result.is_ok() {
                 return Some(Ok(()));
             }
-            (left, unknown) = (left || known.left, unknown || matches!(known.result, Err(Unknown(_))));
+            left |= known.left;
+            unknown |= matches!(known.result, Err(Unknown(_)));
         }
         Some(if left && !unknown { Err(NotApplied(Cause::Rejected)) } else { Err(Unknown(Cause::Forgotten)) })
     }
 
     /// Asks one member for the result of the call, and whether the called node has left gracefully.
     async fn result_at(&self, node_id: &str, call: &Call, pending: &Pending) -> Option<Resolution> {
+        let RequestId { stream, id } = pending.request;
         let (result, left, kept_from) = if self.peers.view().is_me(node_id) {
-            (self.store.resolve(pending.stream, pending.id).ok()?, false, self.store.annex().ids_kept_from.get())
+            (self.store.resolve(stream, id).ok()?, false, self.store.annex().ids_kept_from.get())
         } else {
             let of = (pending.node_id.clone(), pending.origin);
-            let request = Request::Resolve { stream: pending.stream, ids: vec![pending.id], of };
+            let request = Request::Resolve { stream, ids: vec![id], of };
             let answer = self.peers.ask(node_id, request, ASK_TIMEOUT).await;
             let Ok(Response::Results { results, left, kept_from }) = answer else { return None };
             (*results.first()?, left, kept_from)

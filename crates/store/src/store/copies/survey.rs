@@ -108,12 +108,6 @@ impl Survey {
         let firsts = (0..).step_by(CELLS_PER_SLOT).zip(&self.slots).filter(|(_, sums)| sums.is_some());
         firsts.flat_map(|(first, _)| first..first + CELLS_PER_SLOT as u32).filter_map(|number| self.cell(number))
     }
-
-    /// The slots that have entries, each with the highest term of one.
-    pub fn terms(&self) -> impl Iterator<Item = (u16, Term)> {
-        let highest = |sums: &[Sums; CELLS_PER_SLOT]| sums.iter().map(|it| it.term).max();
-        (0..).zip(&self.slots).filter_map(move |(slot, sums)| Some((slot, highest(sums.as_ref()?)?)))
-    }
 }
 
 /// The cells in which this host had the same states as another, but perhaps in another term.
