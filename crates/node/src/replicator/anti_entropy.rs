@@ -24,10 +24,12 @@ use kv_net::dataplane::Peer;
 use kv_net::dataplane::age::CHANGE_AGE_MAX;
 use kv_net::wire::message::{Request, Response};
 use kv_store::config::testing_number;
+use kv_store::error::Refusal;
 use kv_store::log_throttle::LogThrottle;
+use kv_store::placement::SLOTS;
 use kv_store::record::{Body, Key, KeyBuf, KeyState, State};
 use kv_store::segment::table::NodeState;
-use kv_store::store::{Applied, Digests};
+use kv_store::store::Applied;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -45,9 +47,6 @@ const COMPARE_EVERY_MS: u64 = 10_000;
 const FAST_EVERY: Duration = Duration::from_secs(1);
 const FAST_FOR: Duration = Duration::from_secs(6);
 
-/// About so many entries does one step scan.
-const ENTRIES_PER_STEP: usize = 512;
-
 /// The shortest pause between two steps. Above it, a pause is the step's duration times a factor. A scan thus uses
 /// about 1% of a processor, or 10% in fast mode.
 const PAUSE_MIN: Duration = Duration::from_millis(5);
@@ -61,21 +60,13 @@ const DIGEST_TIMEOUT: Duration = Duration::from_secs(2);
 const REPAIRS_MAX: usize = 256;
 
 /// The digests of one owner's slots.
-struct OwnerDigests {
+pub(super) struct OwnerDigests {
     at: Instant,
-    small_max: u32,
     slots: Vec<(u16, u64)>,
 }
 
-/// The digests that this host has received, and the results of comparing them.
-#[derive(Default)]
-pub(super) struct Comparing {
-    /// By owner: its latest digests, if they arrived after the last scan began.
-    received: BTreeMap<String, OwnerDigests>,
-    /// By owner and slot: the two digests that differed (the owner's first), and when the scan that found this ended.
-    differed: BTreeMap<String, BTreeMap<u16, ([u64; 2], Instant)>>,
-    repaired_log: LogThrottle,
-}
+/// By owner and slot: the two digests that differed (the owner's first), and when the scan that found this ended.
+type Differed = BTreeMap<String, BTreeMap<u16, ([u64; 2], Instant)>>;
 
 /// A period of frequent comparisons.
 #[derive(Default)]
@@ -109,60 +100,60 @@ impl FastMode {
 }
 
 impl Replicator {
-    /// Stores the digests of `peer`'s slots for the next comparison.
+    /// Stores the digests of `peer`'s slots for the next comparison, if they cover the same values as this host's.
     pub fn take_digest(&self, peer: &Peer, small_max: u32, slots: Vec<(u16, u64)>) {
-        self.comparing
-            .lock()
-            .received
-            .insert(peer.node_id.clone(), OwnerDigests { at: Instant::now(), small_max, slots });
+        if small_max == self.rules.small_value_max {
+            self.digests.lock().insert(peer.node_id.clone(), OwnerDigests { at: Instant::now(), slots });
+        }
     }
 
     /// Runs the anti-entropy loop: scan, compare, send digests, repair.
     pub async fn run_anti_entropy(self: Arc<Self>, small_max: u32) {
         let every = Duration::from_millis(testing_number("EPHPM_KV_TEST_COMPARE_MS").unwrap_or(COMPARE_EVERY_MS));
+        let mut differed = Differed::new();
+        let mut repaired_log = LogThrottle::new();
         loop {
             self.fast_mode.pause(every).await;
             // Digests that arrive from now on wait for the next scan, which begins after they were sent.
-            let received = std::mem::take(&mut self.comparing.lock().received);
+            let received = std::mem::take(&mut *self.digests.lock());
             let begun = Instant::now();
-            let digests = self.scan(small_max).await;
-            if digests.missed() {
-                continue;
-            }
-            let repairs = self.slots_to_repair(received, &digests, begun.elapsed());
+            let Ok(digests) = self.scan(small_max).await else { continue };
+            let repairs = self.slots_to_repair(&mut differed, received, &digests, begun.elapsed());
             // Send before repairing: peers assume that the digests are current.
-            self.send_digests(&digests);
+            self.send_digests(small_max, &digests);
             for (owner, slots) in repairs {
-                self.repair(&owner, &slots).await;
+                let Some(repaired @ 1..) = self.repair(&owner, &slots).await else { continue };
+                self.store.metrics().repairs.fetch_add(repaired, Ordering::Relaxed);
+                if repaired_log.due() {
+                    tracing::warn!(peer = %owner, slots = slots.len(), copies = repaired, "repaired copies that differed from their owner's");
+                }
             }
         }
     }
 
-    async fn scan(&self, small_max: u32) -> Digests {
-        let mut digests = Digests::new(small_max);
+    /// Returns the digest of each slot. Errors: Busy, Damaged.
+    async fn scan(&self, small_max: u32) -> Result<Vec<u64>, Refusal> {
+        let mut digests = vec![0; SLOTS];
+        let mut cursor = 0;
         loop {
             let begun = Instant::now();
-            if self.store.digest(&mut digests, ENTRIES_PER_STEP) {
-                return digests;
-            }
+            let Some(next) = self.store.digest(cursor, small_max, &mut digests)? else { return Ok(digests) };
+            cursor = next;
             let factor = if self.fast_mode.is_active() { PAUSE_FACTOR_FAST } else { PAUSE_FACTOR };
             tokio::time::sleep((begun.elapsed() * factor).max(PAUSE_MIN)).await;
         }
     }
 
     /// Sends the digests of this host's slots to every peer that keeps copies and is not behind.
-    fn send_digests(&self, digests: &Digests) {
-        if !self.store.holds_lease() {
-            return;
-        }
-        let slots: Vec<(u16, u64)> = self.peers.owned().iter().map(|slot| (slot, digests.of(slot))).collect();
-        if slots.is_empty() {
+    fn send_digests(&self, small_max: u32, digests: &[u64]) {
+        let slots: Vec<_> = self.peers.owned().iter().map(|slot| (slot, digests[usize::from(slot)])).collect();
+        if slots.is_empty() || !self.store.holds_lease() {
             return;
         }
         for receiver in self.inner.lock().receivers.values() {
             let wants_nothing = matches!(&receiver.wants, Wanted::Slots(set) if set.is_empty());
             if receiver.is_current() && !wants_nothing {
-                let request = Request::Digest { small_max: digests.small_max(), slots: slots.clone() };
+                let request = Request::Digest { small_max, slots: slots.clone() };
                 let peers = self.peers.clone();
                 let node_id = receiver.node_id.clone();
                 task::spawn(async move { drop(peers.ask(&node_id, request, DIGEST_TIMEOUT).await) });
@@ -173,41 +164,37 @@ impl Replicator {
     /// Returns the slots that have differed twice, by owner. `took` is the duration of this host's scan.
     fn slots_to_repair(
         &self,
+        differed: &mut Differed,
         received: BTreeMap<String, OwnerDigests>,
-        digests: &Digests,
+        digests: &[u64],
         took: Duration,
-    ) -> BTreeMap<String, Vec<u16>> {
+    ) -> Vec<(String, SlotSet)> {
         // The owner's scan must have begun after the difference was seen, and takes about as long as this host's. After
         // a partition, a needless repair is better than a late one.
         let wait = if self.fast_mode.is_active() { Duration::ZERO } else { took };
-        let mut repairs: BTreeMap<String, Vec<u16>> = BTreeMap::new();
-        let mut comparing = self.comparing.lock();
-        let mut before = std::mem::take(&mut comparing.differed);
-        for (owner, OwnerDigests { at, small_max, slots }) in received {
-            let Some(have) = self.synced_part(&owner).filter(|_| small_max == digests.small_max()) else { continue };
-            let (last, mut differ, mut due) = (before.remove(&owner).unwrap_or_default(), BTreeMap::new(), Vec::new());
+        let mut repairs = Vec::new();
+        differed.retain(|owner, _| self.synced_part(owner).is_some());
+        for (owner, OwnerDigests { at, slots }) in received {
+            let Some(have) = self.synced_part(&owner) else { continue };
+            let differ = differed.entry(owner.clone()).or_default();
+            let before = std::mem::take(differ);
+            let mut due = SlotSet::new();
             for (slot, digest) in slots {
-                let not_ours = matches!(&have, Wanted::Slots(set) if !set.contains(slot));
-                let both = [digest, digests.of(slot)];
-                if not_ours || both[0] == both[1] || self.peers.owner_of(slot).as_deref() != Some(&owner) {
+                let both = [digest, digests[usize::from(slot)]];
+                if !have.contains(slot) || both[0] == both[1] || self.peers.owner_of(slot).as_deref() != Some(&owner) {
                     continue;
                 }
-                let last = last.get(&slot).filter(|(last, _)| *last == both);
+                let last = before.get(&slot).filter(|(last, _)| *last == both);
                 if last.is_some_and(|(_, since)| at >= *since + wait) && due.len() < REPAIRS_MAX {
-                    due.push(slot);
+                    due.insert(slot);
                 } else {
                     differ.insert(slot, last.copied().unwrap_or_else(|| (both, Instant::now())));
                 }
             }
             if !due.is_empty() {
-                repairs.insert(owner.clone(), due);
+                repairs.push((owner, due));
             }
-            comparing.differed.insert(owner, differ);
         }
-        // Keep the differences of owners that have sent no new digests.
-        before.retain(|owner, _| self.synced_part(owner).is_some());
-        comparing.differed.append(&mut before);
-        repairs.values_mut().for_each(|slots| slots.sort_unstable());
         repairs
     }
 
@@ -221,18 +208,17 @@ impl Replicator {
     }
 
     /// Pulls the slots from `owner`, repairs this host's copies, and offers the states that the owner lacks.
-    async fn repair(&self, owner: &str, slots: &[u16]) {
-        let (mut known, mut offers, mut repaired, mut cursor) = (BTreeSet::new(), Vec::new(), 0, 0);
-        let Some(origin) = self.peers.view().member(owner).map(|member| member.info.origin) else { return };
-        loop {
-            let request = Request::Sync {
-                cursor,
-                slots: SlotSet::from_iter(slots.iter().copied()).ranges(),
-                owned: true,
-                wants: None,
-            };
+    /// Returns the number of repairs. `None`: the owner has not answered.
+    async fn repair(&self, owner: &str, slots: &SlotSet) -> Option<u64> {
+        let origin = self.peers.view().member(owner)?.info.origin;
+        let mut known = BTreeSet::new();
+        let mut offers = Vec::new();
+        let mut repaired = 0;
+        let mut cursor = Some(0);
+        while let Some(from) = cursor {
+            let request = Request::Sync { cursor: from, slots: slots.ranges(), owned: true, wants: None };
             let Ok(Response::Page { copies, next }) = self.peers.ask(owner, request, PAGE_TIMEOUT).await else {
-                return;
+                return None;
             };
             for copy in copies {
                 repaired += u64::from(self.repair_copy(&copy, origin));
@@ -248,22 +234,13 @@ impl Replicator {
                 }
                 known.insert(copy.key);
             }
-            match next {
-                Some(next) => cursor = next,
-                None => break,
-            }
+            cursor = next;
         }
         repaired += self.drop_or_offer(owner, slots, &known, &mut offers).await + offers.len() as u64;
         for offer in offers {
             drop(self.peers.ask(owner, Request::Offer(vec![offer]), CHANGE_AGE_MAX).await);
         }
-        if repaired == 0 {
-            return;
-        }
-        self.store.metrics().repairs.fetch_add(repaired, Ordering::Relaxed);
-        if self.comparing.lock().repaired_log.due() {
-            tracing::warn!(peer = %owner, slots = slots.len(), copies = repaired, "repaired copies that differed from their owner's");
-        }
+        Some(repaired)
     }
 
     /// Applies the owner's state. Returns whether that was a repair, and not just a change that a batch is about to
@@ -282,13 +259,14 @@ impl Replicator {
     async fn drop_or_offer(
         &self,
         owner: &str,
-        slots: &[u16],
+        slots: &SlotSet,
         known: &BTreeSet<KeyBuf>,
         offers: &mut Vec<KeyState>,
     ) -> u64 {
         let table = self.peers.table();
-        let unknown = |key: Key<'_>| slots.binary_search(&key.slot()).is_ok() && !known.contains(&KeyBuf::new(key));
-        let (mut dropped, mut cursor) = (0, Some(0));
+        let unknown = |key: Key<'_>| slots.contains(key.slot()) && !known.contains(&KeyBuf::new(key));
+        let mut dropped = 0;
+        let mut cursor = Some(0);
         while let Some(from) = cursor {
             // The slots still differ at the next comparison.
             let Ok((copies, next)) = self.store.scan(from, BATCH_BYTES_MAX, &unknown) else { break };

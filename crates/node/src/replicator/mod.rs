@@ -137,7 +137,8 @@ pub struct Replicator {
     closed: AtomicBool,
     /// See [`Replicator::found_changes`].
     found: AtomicBool,
-    comparing: Mutex<anti_entropy::Comparing>,
+    /// By owner: its latest digests, if they arrived after the last scan began.
+    digests: Mutex<BTreeMap<String, anti_entropy::OwnerDigests>>,
     fast_mode: anti_entropy::FastMode,
     unfollowed: unfollowed::Unfollowed,
     surveys: survey::Surveys,
@@ -253,7 +254,7 @@ impl Replicator {
             same_witnesses_epoch: AtomicU64::new(0),
             closed: AtomicBool::new(false),
             found: AtomicBool::new(false),
-            comparing: Mutex::default(),
+            digests: Mutex::default(),
             fast_mode: anti_entropy::FastMode::default(),
             surveys: survey::Surveys::default(),
         }

@@ -17,7 +17,6 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
 
 pub use copies::compare::{Worth, worth_of};
-pub use copies::digest::Digests;
 pub use copies::fold::Fold;
 pub use copies::fork::ABSORPTION_KEPT_MS;
 pub(crate) use copies::layout_7::export_layout_7;

@@ -11,98 +11,47 @@
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::placement;
+use super::survey::Reached;
+use crate::error::Refusal;
 use crate::record::{Body, Key, KeyState, Share, State, Term};
-use crate::segment::table::SLOTS;
 use crate::store::Store;
-use crate::store::memory::buckets::{Found, Stuck};
 use crate::store::memory::item::Form;
 use crate::store::memory::layout::{Meta, shard_of};
-use crate::store::memory::shard::Locked;
 
-/// A pass over all entries, in steps.
-pub struct Digests {
-    group: usize,
-    small_max: u32,
-    sums: Vec<u64>,
-    missed: bool,
-}
-
-impl Digests {
-    /// A new pass that hashes values of up to `small_max` bytes.
-    pub fn new(small_max: u32) -> Self {
-        Self { group: 0, small_max, sums: vec![0; SLOTS], missed: false }
-    }
-
-    /// The digest of a slot, once the pass has ended.
-    pub fn of(&self, slot: u16) -> u64 {
-        self.sums.get(slot as usize).copied().unwrap_or(0)
-    }
-
-    /// Whether the pass skipped a shard that a paused process held. The digests are then invalid.
-    pub fn missed(&self) -> bool {
-        self.missed
-    }
-
-    /// The longest value whose bytes are hashed.
-    pub fn small_max(&self) -> u32 {
-        self.small_max
-    }
-}
-
-impl Locked<'_> {
-    /// The slot and the hash of an entry, unless it has ended. `key` is scratch space.
-    fn digest(&self, reference: u32, pass: &Digests, now_ms: u64, key: &mut Vec<u8>) -> Option<(u16, u64)> {
-        let item = self.load(reference);
-        if !item.is_live(now_ms) {
-            return None;
-        }
-        let small_max = pass.small_max;
-        let namespace_len = self.area.read_key(reference, key);
-        let slot = placement::slot(&key[namespace_len..]);
-        let value = match item.form {
-            Form::Counter => item.total() as u64,
-            Form::Bytes(len) if len <= small_max => xxh3_64(&self.load_bytes(reference, &item)),
-            Form::Bytes(len) | Form::Placeholder(len) => u64::from(len),
-            Form::Tombstone => return None,
-        };
-        let words = [
-            namespace_len as u64,
-            u64::from(item.form == Form::Counter),
-            value,
-            u64::from(item.expires_at != 0),
-            item.term.to_bits(),
-            item.stamp.to_bits(),
-            item.incarnation.stamp.to_bits(),
-            item.incarnation.origin,
-        ];
-        words.iter().for_each(|word| key.extend_from_slice(&word.to_le_bytes()));
-        Some((slot, xxh3_64(key)))
-    }
-}
+/// About so many entries does one step hash. That is fewer than for a survey, because digests are made
+/// all the time, and calls wait for each step.
+const ENTRIES_PER_STEP: usize = 512;
 
 impl Store {
-    /// Hashes about the next `entries` entries. `true`: the pass has ended.
-    pub fn digest(&self, pass: &mut Digests, entries: usize) -> bool {
-        let (now_ms, mut stuck, mut key, mut seen) = (self.inner.clock.now_ms(), Stuck::default(), Vec::new(), 0);
-        for group in self.inner.area.groups_from(pass.group) {
-            if seen >= entries {
-                return false;
-            }
-            pass.group = group + 1;
-            let Some(locked) = stuck.lock(&self.inner, group) else {
-                pass.missed = true;
-                continue;
+    /// Adds the hashes of the next entries to `digests`, which has one for each slot. It hashes values of
+    /// up to `small_max` bytes. Returns the next cursor; the first is 0. Errors: Busy, Damaged.
+    ///
+    /// Hosts compare these with release 0.4.0, so the input of the hash belongs to the protocol.
+    pub fn digest(&self, cursor: u64, small_max: u32, digests: &mut [u64]) -> Result<Option<u64>, Refusal> {
+        let now_ms = self.now_ms();
+        self.step(cursor, ENTRIES_PER_STEP, |locked, Reached { key, slot, reference, .. }| {
+            let item = locked.load(reference);
+            let value = match item.form {
+                _ if !item.is_live(now_ms) => return,
+                Form::Counter => item.total() as u64,
+                Form::Bytes(len) if len <= small_max => xxh3_64(&locked.load_bytes(reference, &item)),
+                Form::Bytes(len) | Form::Placeholder(len) => u64::from(len),
+                Form::Tombstone => return,
             };
-            for Found { reference, .. } in locked.group(group) {
-                seen += 1;
-                if let Some((slot, hash)) = locked.digest(reference, pass, now_ms, &mut key) {
-                    let sum = &mut pass.sums[slot as usize];
-                    *sum = sum.wrapping_add(hash);
-                }
-            }
-        }
-        true
+            let words = [
+                key.namespace.len() as u64,
+                u64::from(item.form == Form::Counter),
+                value,
+                u64::from(item.expires_at != 0),
+                item.term.to_bits(),
+                item.stamp.to_bits(),
+                item.incarnation.stamp.to_bits(),
+                item.incarnation.origin,
+            ];
+            let input = [key.namespace, key.name, words.map(u64::to_le_bytes).as_flattened()].concat();
+            let digest = &mut digests[usize::from(slot)];
+            *digest = digest.wrapping_add(xxh3_64(&input));
+        })
     }
 
     /// Whether the local copy has the term, stamp and incarnation of `copy` but other content. A merge cannot repair

@@ -146,10 +146,10 @@ impl EqualCells {
 pub type KeyAt = (u64, KeyBuf);
 
 /// An entry that a walk has reached.
-struct Reached<'a> {
-    key: Key<'a>,
-    slot: u16,
-    reference: u32,
+pub(super) struct Reached<'a> {
+    pub key: Key<'a>,
+    pub slot: u16,
+    pub reference: u32,
     cursor: u64,
 }
 
@@ -229,7 +229,7 @@ impl Store {
         survey: &mut Survey,
     ) -> Result<Option<u64>, Refusal> {
         let now_ms = self.clock().now_ms();
-        self.step(cursor, |locked, Reached { key, slot, reference, .. }| {
+        self.step(cursor, ENTRIES_PER_STEP, |locked, Reached { key, slot, reference, .. }| {
             if !wanted(slot) {
                 return;
             }
@@ -253,7 +253,7 @@ impl Store {
     /// equal. Returns the next cursor; the first is 0. Errors: Busy, Damaged.
     pub fn raise_equal(&self, cursor: u64, equal: &mut EqualCells) -> Result<Option<u64>, Refusal> {
         let mut lower = Vec::new();
-        let next = self.step(cursor, |locked, Reached { key, slot, reference, .. }| {
+        let next = self.step(cursor, ENTRIES_PER_STEP, |locked, Reached { key, slot, reference, .. }| {
             let number = cell_number(slot, hash_key(key));
             let Some(term) = equal.terms.get(&number) else { return };
             if locked.load(reference).term < *term {
@@ -278,7 +278,7 @@ impl Store {
     ) -> Result<(Vec<KeyAt>, Option<u64>), Refusal> {
         let now_ms = self.clock().now_ms();
         let mut keys = Vec::new();
-        let next = self.step(cursor, |locked, reached| {
+        let next = self.step(cursor, ENTRIES_PER_STEP, |locked, reached| {
             let Some(cells) = cells(reached.slot) else { return };
             let is_asked = cells != 0 && cells >> (hash_key(reached.key) as usize % CELLS_PER_SLOT) & 1 != 0;
             let is_in_doubt = || match mark {
@@ -297,7 +297,7 @@ impl Store {
     /// The next keys of the `wanted` slots, tombstones included, and the next cursor. Errors: Busy, Damaged.
     pub fn keys_in(&self, cursor: u64, wanted: &dyn Fn(u16) -> bool) -> Result<(Vec<KeyBuf>, Option<u64>), Refusal> {
         let mut keys = Vec::new();
-        let next = self.step(cursor, |_, reached| {
+        let next = self.step(cursor, ENTRIES_PER_STEP, |_, reached| {
             if wanted(reached.slot) {
                 keys.push(KeyBuf::new(reached.key));
             }
@@ -305,13 +305,19 @@ impl Store {
         Ok((keys, next))
     }
 
-    /// Visits the entries of the next groups, under their lock.
-    fn step(&self, cursor: u64, mut visit: impl FnMut(&Locked<'_>, Reached<'_>)) -> Result<Option<u64>, Refusal> {
+    /// Visits about the next `entries` entries, under their lock. Returns the next cursor; the first is 0.
+    /// Errors: Busy, Damaged.
+    pub(super) fn step(
+        &self,
+        cursor: u64,
+        entries: usize,
+        mut visit: impl FnMut(&Locked<'_>, Reached<'_>),
+    ) -> Result<Option<u64>, Refusal> {
         let (first, first_in) = resume(cursor);
         let mut seen = 0;
         let mut bytes = Vec::new();
         for group in self.inner.area.groups_from(first) {
-            if seen >= ENTRIES_PER_STEP {
+            if seen >= entries {
                 return Ok(Some(cursor_at(group, 0)));
             }
             let locked = self.inner.lock_group(group)?;
