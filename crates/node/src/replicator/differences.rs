@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use super::pages::Page;
 use super::survey::{Begun, NoSurvey};
-use super::{BATCH_BYTES_MAX, NO_ROOM_RETRY, PAGE_TIMEOUT, Pulled, Replicator, Stored, weight};
+use super::{BATCH_BYTES_MAX, PAGE_TIMEOUT, Pages, Pulled, Replicator, weight};
 use crate::slots::SlotSet;
 
 /// The search for a page ends after this time, or with so many keys.
@@ -28,8 +28,7 @@ const GIVE_WAY_FOR: Duration = Duration::from_millis(10);
 impl Replicator {
     /// Has the effect of a [`Self::pull`] from each of `members`, and returns the result for each.
     pub async fn pull_differences(self: &Arc<Self>, members: &[String], wanted: &SlotSet) -> Vec<(String, Pulled)> {
-        let lacks_room = self.inner.lock().no_room_at.is_some_and(|at| at.elapsed() < NO_ROOM_RETRY.0);
-        if lacks_room {
+        if self.lacks_room() {
             return members.iter().map(|node_id| (node_id.clone(), Pulled::NoRoom)).collect();
         }
         let mut comparisons = JoinSet::new();
@@ -61,7 +60,7 @@ impl Replicator {
             pulls.spawn(async move {
                 let pulled = match compared {
                     Ok((_, mark)) if has_all_surveys => {
-                        replicator.pull_cells(&node_id, Differences { cursor: 0, mark, cells }, slots).await
+                        replicator.collect(&node_id, Pages::Differences(mark, cells)).await
                     }
                     Ok(_) | Err(NoSurvey::Declined) => replicator.pull(&node_id, slots).await,
                     Err(NoSurvey::Interrupted) => Pulled::Interrupted,
@@ -103,26 +102,6 @@ impl Replicator {
             let Some(next) = page.next else { return Ok((cells, mark)) };
             first = next;
             earliest = Some(mark);
-        }
-    }
-
-    async fn pull_cells(&self, node_id: &str, mut asked: Differences, slots: Vec<SlotRange>) -> Pulled {
-        loop {
-            let answer = self.peers.ask(node_id, Request::Differences(asked.clone()), PAGE_TIMEOUT).await;
-            let Ok(Response::Page { copies, next }) = answer else { return Pulled::Interrupted };
-            let is_kept = |copy: &KeyState| match self.take_copy(copy, false) {
-                Stored::NoRoom if copy.state.kind.unwrap_or(copy.state.body.usual_kind()).is_evictable() => Ok(()),
-                Stored::Whole | Stored::AsPlaceholder => Ok(()),
-                failure => Err(failure),
-            };
-            let stored = self.store.preloading(&copies).try_for_each(is_kept);
-            match (stored, next) {
-                (Ok(()), Some(next)) => asked.cursor = next,
-                (Ok(()), None) => return Pulled::All,
-                // The full pull applies the remaining deletes, which may make room, and reports the lack.
-                (Err(Stored::NoRoom), _) => return self.pull(node_id, slots).await,
-                (Err(_), _) => return Pulled::Interrupted,
-            }
         }
     }
 

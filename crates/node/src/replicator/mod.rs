@@ -36,11 +36,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use kv_net::dataplane::Peer;
-use kv_net::wire::message::{Batch, Request, Response, SlotRange, Wants};
+use kv_net::wire::message::{Batch, Differences, Request, Response, SlotRange, Wants};
 use kv_store::error::Refusal;
 use kv_store::log_throttle::LogThrottle;
 use kv_store::record::{Body, KeyState, Stamp};
-use kv_store::store::{Applied, Drained, Joined, Shortage, Store};
+use kv_store::store::{Applied, Drained, Joined, Mark, Shortage, Store};
 
 use parking_lot::Mutex;
 pub use raise::Overdue;
@@ -93,6 +93,8 @@ enum Pages {
     Owned(Vec<SlotRange>, Wants),
     /// The keys that it owns in these cells, which differ.
     Cells(Vec<(u16, u16)>),
+    /// All its entries in these cells, and those that may have changed since its survey.
+    Differences(Mark, Vec<(u16, u16)>),
 }
 
 impl Pages {
@@ -103,6 +105,9 @@ impl Pages {
                 Request::Sync { cursor, slots: slots.clone(), owned: true, wants: is_first.then(|| wants.clone()) }
             }
             Self::Cells(cells) => Request::SyncCells { cursor, cells: cells.clone() },
+            Self::Differences(mark, cells) => {
+                Request::Differences(Differences { cursor, mark: mark.clone(), cells: cells.clone() })
+            }
         }
     }
 }
@@ -166,7 +171,7 @@ struct ReplicatorState {
     owed: Option<Shortage>,
     full_log: LogThrottle,
     no_room_log: LogThrottle,
-    /// When [`Replicator::pull`] last found no room.
+    /// When [`Replicator::collect`] last found no room.
     no_room_at: Option<Instant>,
 }
 
@@ -581,10 +586,20 @@ impl Replicator {
     /// Pulls all entries that `node_id` has in `slots`, whichever host owns them. Large values come as placeholders.
     /// A copy that does not fit counts as evicted, unless it is a counter or a lock.
     pub async fn pull(&self, node_id: &str, slots: Vec<SlotRange>) -> Pulled {
-        if self.inner.lock().no_room_at.is_some_and(|at| at.elapsed() < NO_ROOM_RETRY.0) {
+        self.collect(node_id, Pages::Copies(slots)).await
+    }
+
+    /// Whether [`Self::collect`] has just found no room.
+    fn lacks_room(&self) -> bool {
+        self.inner.lock().no_room_at.is_some_and(|at| at.elapsed() < NO_ROOM_RETRY.0)
+    }
+
+    /// Pulls copies whichever host owns them, in one attempt.
+    async fn collect(&self, node_id: &str, pages: Pages) -> Pulled {
+        if self.lacks_room() {
             return Pulled::NoRoom;
         }
-        let pulled = self.pull_from(node_id, &mut 0, &Pages::Copies(slots), &|| false).await;
+        let pulled = self.pull_from(node_id, &mut 0, &pages, &|| false).await;
         if pulled == Pulled::NoRoom {
             self.inner.lock().no_room_at = Some(Instant::now());
         }
@@ -600,7 +615,8 @@ impl Replicator {
         pages: &Pages,
         is_in_vain: &(dyn Fn() -> bool + Sync),
     ) -> Pulled {
-        let (sender_owns, mut room) = (!matches!(pages, Pages::Copies(_)), true);
+        let sender_owns = matches!(pages, Pages::Owned(..) | Pages::Cells(_));
+        let mut room = true;
         let ask = |cursor, is_first| self.peers.send(node_id, pages.request(cursor, is_first)).ok();
         let meeting = self.peers.meeting_with(node_id);
         let mut asked = ask(*cursor, true);
