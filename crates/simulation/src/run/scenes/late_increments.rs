@@ -229,11 +229,12 @@ fn a_delete_finds_the_counter_of_a_buffered_amount_while_the_slot_moves() {
     assert_eq!(stage.result(), Ret::Done(true));
 }
 
-/// The timeout has grown, so the node waits longer than the script. The second increment waits for the first one's answer.
+/// The timeout has grown, so the node waits longer than the script. The owner's refusals come after the set.
 #[test]
 fn an_increment_does_not_count_after_the_set_that_has_followed_it() {
     let mut stage = Stage::of(3);
     stage.hold_back(0, 1);
+    stage.hold_shard(0);
     let key = KeyBuf::new(stage.key());
     let incr = Op::Incr { deltas: vec![7], ttl_ms: None, kind: None };
     let set = Op::Set { value: "6".into(), ttl_ms: None, kind: None, over: None };
@@ -242,6 +243,7 @@ fn an_increment_does_not_count_after_the_set_that_has_followed_it() {
         stage.run.hosts[1].process.as_mut().expect("a node").inbox[0].2 = false;
         stage.run.pass(4);
     }
+    stage.free_shard(0);
     let last = new_call(stage.store(1), key, stage.run.workload.records[1].op.clone());
     abandon(stage.store(1), &stage.run.world.config, RequestId { stream: 1, id: 1 }, &last);
     estimate(stage.store(1), &last);
