@@ -15,7 +15,7 @@
 //! A digest is the sum of a hash of each live entry (key, value, term, stamp, incarnation). Free memory costs nothing to
 //! scan.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -27,7 +27,7 @@ use kv_store::config::testing_number;
 use kv_store::error::Refusal;
 use kv_store::log_throttle::LogThrottle;
 use kv_store::placement::SLOTS;
-use kv_store::record::{Body, Key, KeyBuf, KeyState, State};
+use kv_store::record::{Body, KeyBuf, KeyState, State, WriteId};
 use kv_store::segment::table::NodeState;
 use kv_store::store::Applied;
 use parking_lot::Mutex;
@@ -208,10 +208,11 @@ impl Replicator {
     }
 
     /// Pulls the slots from `owner`, repairs this host's copies, and offers the states that the owner lacks.
-    /// Returns the number of repairs. `None`: the owner has not answered.
+    /// Returns the number of repairs. `None`: the owner has not answered, or the store is busy.
     async fn repair(&self, owner: &str, slots: &SlotSet) -> Option<u64> {
         let origin = self.peers.view().member(owner)?.info.origin;
-        let mut known = BTreeSet::new();
+        // A key that arrives later may be newer than the page that would have it.
+        let mut unknown = self.copies_in(slots).await.ok()?;
         let mut offers = Vec::new();
         let mut repaired = 0;
         let mut cursor = Some(0);
@@ -232,11 +233,23 @@ impl Replicator {
                     Some(state) => offers.push(KeyState { key: copy.key.clone(), state }),
                     None => {}
                 }
-                known.insert(copy.key);
+                unknown.remove(&copy.key);
             }
             cursor = next;
         }
-        repaired += self.drop_or_offer(owner, slots, &known, &mut offers).await + offers.len() as u64;
+        for (key, before) in unknown {
+            // The slot may have moved meanwhile, even to this host. Then the pages say nothing about its keys.
+            let is_judged =
+                self.peers.owner_of(key.slot()).as_deref() == Some(owner) && !self.store.is_pending(key.as_key());
+            let is_unchanged = |state: &State| is_judged && state.write_id() == before;
+            let Some(state) = self.store.state(key.as_key()).ok().flatten().filter(is_unchanged) else { continue };
+            if state.is_placeholder() || state.term == self.peers.table().term(key.slot()) {
+                repaired += u64::from(self.store.drop_copy(key.as_key()));
+            } else {
+                offers.push(KeyState { key, state });
+            }
+        }
+        repaired += offers.len() as u64;
         for offer in offers {
             drop(self.peers.ask(owner, Request::Offer(vec![offer]), CHANGE_AGE_MAX).await);
         }
@@ -254,42 +267,19 @@ impl Replicator {
         self.store.apply_copy(copy, true) == Applied::Stored && (contradicted || !fresh)
     }
 
-    /// Handles the keys in `slots` that the owner lacks: drops those that it has ended, and adds the others to
-    /// `offers`. Returns how many it dropped.
-    async fn drop_or_offer(
-        &self,
-        owner: &str,
-        slots: &SlotSet,
-        known: &BTreeSet<KeyBuf>,
-        offers: &mut Vec<KeyState>,
-    ) -> u64 {
-        let table = self.peers.table();
-        let unknown = |key: Key<'_>| slots.contains(key.slot()) && !known.contains(&KeyBuf::new(key));
-        let mut dropped = 0;
+    /// The live keys in `slots`, each with its write. It leaves out the pending ones, which hinted handoff delivers.
+    /// Errors: Busy, Damaged.
+    async fn copies_in(&self, slots: &SlotSet) -> Result<BTreeMap<KeyBuf, WriteId>, Refusal> {
+        let mut writes = BTreeMap::new();
         let mut cursor = Some(0);
         while let Some(from) = cursor {
-            // The slots still differ at the next comparison.
-            let Ok((copies, next)) = self.store.scan(from, BATCH_BYTES_MAX, &unknown) else { break };
-            for copy in copies {
-                let key = copy.key.as_key();
-                // The slot may have moved meanwhile, even to this host. Then the pages say nothing about its keys.
-                if self.peers.owner_of(key.slot()).as_deref() != Some(owner) {
-                    continue;
-                }
-                // Hinted handoff delivers this host's own shares and diverged writes.
-                if copy.state.is_tombstone() || self.store.is_pending(key) {
-                    continue;
-                }
-                if copy.state.is_placeholder() || copy.state.term == table.term(key.slot()) {
-                    dropped += u64::from(self.store.drop_copy(key));
-                } else {
-                    offers.push(copy);
-                }
-            }
-            cursor = next;
+            let copies;
+            (copies, cursor) = self.store.scan(from, BATCH_BYTES_MAX, &|key| slots.contains(key.slot()))?;
+            let counts = |copy: &KeyState| !copy.state.is_tombstone() && !self.store.is_pending(copy.key.as_key());
+            writes.extend(copies.into_iter().filter(counts).map(|copy| (copy.key, copy.state.write_id())));
             tokio::task::yield_now().await;
         }
-        dropped
+        Ok(writes)
     }
 
     /// Merges another host's copy of a session, whichever host owns it, and returns whether it did. Ignores an old copy

@@ -1,8 +1,8 @@
 //! Scenes in which copies expire, do not fit, are dropped, or wait for an owner.
 
 use kv_store::kind::Kind;
-use kv_store::record::Stamp;
-use kv_store::store::Applied;
+use kv_store::record::{KeyState, Stamp};
+use kv_store::store::{Applied, WriteRole};
 
 use super::*;
 
@@ -238,4 +238,33 @@ fn a_host_that_pauses_for_a_moment_under_writes_misses_no_batch() {
         assert!(scene.store(4).segment().table().is_complete(), "at {} of {until}", scene.run.now);
     }
     scene.assert_has(4, b"token");
+}
+
+/// The owner has read its page for the repair, and a batch with a new key of the slot overtakes that page.
+#[test]
+fn a_repair_keeps_a_key_that_is_newer_than_its_page() {
+    let with_a_lost_copy = || {
+        let mut stage = stage::Stage::of(3);
+        stage.set(0, b"old");
+        stage.until_all_have("old");
+        assert!(stage.store(1).drop_copy(stage.key()));
+        stage
+    };
+    let mut rehearsal = with_a_lost_copy();
+    rehearsal.within(40_000, "n1 has repaired its copy", |it| it.has(1, b"old"));
+    let repaired_at = rehearsal.run.now;
+    drop(rehearsal);
+
+    let mut stage = with_a_lost_copy();
+    stage.run.pass(repaired_at - STEP_MS - stage.run.now);
+    assert!(!stage.has(1, b"old"));
+    let key = named(&format!("{{{}}}new", String::from_utf8_lossy(stage.key().name)));
+    let role = WriteRole::Owner { term: stage.table(0).term(stage.slot()) };
+    stage.store(0).set(key.as_key(), b"new", None, role).expect("a write");
+    // No later batch may bring the key back.
+    stage.store(0).drain(10, &mut Default::default());
+    let state = stage.store(0).state(key.as_key()).expect("a free shard").expect("the key");
+    stage.store(1).apply_copy(&KeyState { key: key.clone(), state }, true);
+    stage.never_for(1_000, "n1 lacks the new key", |it| it.store(1).state(key.as_key()) == Ok(None));
+    assert!(stage.has(1, b"old"));
 }
