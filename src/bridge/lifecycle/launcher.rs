@@ -279,16 +279,7 @@ impl NodeLauncher {
         };
         let detach = if self.sapi.is_cli() { process::detach_and_reap } else { process::detach };
         if let Err(error) = detach(&title, &keep, run) {
-            let effect = if self.config.starts_cluster() {
-                "counting alone (degraded)"
-            } else {
-                "writing a snapshot only at the stop"
-            };
-            let reason = format!("cannot start the node process, {effect}: {error}");
-            let _here = self.log.install();
-            tracing::error!("{reason}");
-            self.segment.table().reason.set(&reason);
-            self.segment.annex().end_join_wait();
+            self.report_failed_start("process", &error);
         }
         if let Some(snapshots) = self.snapshots.as_ref().filter(|_| self.sapi.is_script()) {
             // The node must be able to give the file back to its server, whatever this script does then.
@@ -305,15 +296,33 @@ impl NodeLauncher {
             // Started a moment ago and about to take the node mutex.
             return;
         }
-        let Ok((channel, jobs)) = NodeQueue::new() else { return };
-        let channel = Arc::new(channel);
+        match self.spawn_thread() {
+            Ok(spawned) => *running = Some(spawned),
+            Err(error) => self.report_failed_start("thread", &error),
+        }
+    }
+
+    fn spawn_thread(&self) -> std::io::Result<Running> {
+        let (channel, jobs) = NodeQueue::new()?;
         let start = self.plan(RunsAs::Thread { jobs, wake_fd: channel.wake_fd() });
         let builder = std::thread::Builder::new().name("ephpm_kv".to_string());
         // A thread inherits the mask: PHP's signals must be PHP's.
-        let spawned = with_signals_blocked(|| builder.spawn(move || kv_node::run(start)));
-        if let Ok(thread) = spawned {
-            *running = Some(Running { channel, thread });
-        }
+        let thread = with_signals_blocked(|| builder.spawn(move || kv_node::run(start)))?;
+        Ok(Running { channel: Arc::new(channel), thread })
+    }
+
+    /// `runtime` is "process" or "thread".
+    fn report_failed_start(&self, runtime: &str, error: &dyn std::fmt::Display) {
+        let effect = if self.config.starts_cluster() {
+            "counting alone (degraded)"
+        } else {
+            "writing a snapshot only at the stop"
+        };
+        let reason = format!("cannot start the node {runtime}, {effect}: {error}");
+        let _here = self.log.install();
+        tracing::error!("{reason}");
+        self.segment.table().reason.set(&reason);
+        self.segment.annex().end_join_wait();
     }
 
     fn plan(&self, runs_as: RunsAs) -> Start {
