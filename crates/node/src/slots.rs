@@ -167,8 +167,10 @@ impl Transition {
     /// The owner and the term that follow `owner` and `known`. Panics if this transition cannot begin there.
     fn apply(self, table: &Table, owner: Owner, known: Term) -> (Owner, Term) {
         let (is_allowed, next) = match self {
-            // Terms stop growing at their maximum.
-            Self::Take(index, term) => (term >= known, (Owner::Member(index), term)),
+            // The count of a term stops at its maximum, and a lower origin then makes a lower term.
+            Self::Take(index, term) => {
+                (term > known || term.count() == Term::MAX.count(), (Owner::Member(index), term))
+            }
             Self::Learn(index, term) => (is_news(term, (owner, known)), (Owner::Member(index), term)),
             Self::Freeze => (table.is_self(owner), (Owner::Frozen, known)),
             Self::EndHandover(next) => (owner == Owner::Frozen, (next, known)),
@@ -338,6 +340,8 @@ mod tests {
             let allowed: Vec<_> = all.into_iter().filter(|it| std::panic::catch_unwind(apply(*it)).is_ok()).collect();
             assert_eq!(allowed, expected, "{transition:?}");
         }
+        let last = Term::MAX.next_for(1);
+        assert_eq!(Transition::Take(0, last).apply(table, Member(1), Term::MAX), (Member(0), last));
     }
 
     #[test]
