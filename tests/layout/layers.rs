@@ -10,7 +10,7 @@ const LAYERS: [(&str, &[&[&str]]); 8] = [
         "crates/node/src",
         &[
             &["slots", "task"],
-            &["gap", "health", "lease", "parting", "peer_wait", "turn"],
+            &["gap", "health", "lease", "parting", "turn", "wait"],
             &["absences", "busy", "caller", "inspect", "lifecycle", "peers"],
             &["direct", "drain"],
             &["replicator", "session"],

@@ -18,7 +18,6 @@ pub mod lifecycle;
 mod node;
 mod ownership;
 mod parting;
-mod peer_wait;
 mod peers;
 mod replicator;
 mod router;
@@ -28,6 +27,7 @@ mod task;
 #[cfg(test)]
 mod tests;
 pub mod turn;
+pub mod wait;
 
 pub use node::{
     INSPECT_TIMEOUT, Job, LAST_CALLS, LogSink, NO_CLUSTER, NodeRole, RunsAs, Start, calls_address, host_address, run,

@@ -11,7 +11,7 @@ use kv_net::dataplane::Peer;
 use kv_net::dataplane::link::{Dialer, InFlight, LinkEvent, LinkTarget, PeerLink};
 use kv_net::wire::hello::RefusalCode;
 use kv_net::wire::message::{Request, Response, Standing};
-use kv_store::clock::Clock;
+use kv_store::config::Config;
 use kv_store::error::NoReply::{NotApplied, Unknown};
 use kv_store::error::{CallResult, Cause, Refusal};
 use kv_store::reason::Reason;
@@ -30,6 +30,7 @@ use crate::lease::{LEASE_MS, Lease};
 use crate::parting::Parting;
 use crate::slots::{Owners, SlotSet, Transition, is_news};
 use crate::task;
+use crate::wait::{Wait, Waits};
 
 /// Consecutive timeouts that open a member's circuit breaker.
 const TIMEOUTS_TO_OPEN: u32 = 3;
@@ -73,7 +74,8 @@ impl Asking {
 
     /// Waits for the next answer. `None`: all have come.
     pub async fn next(&mut self) -> Option<Answered> {
-        self.asked.join_next().await?.ok()
+        // A missing answer must not look like the end of all answers.
+        Some(self.asked.join_next().await?.expect("a request neither panics nor is aborted"))
     }
 
     /// Waits for all answers.
@@ -93,10 +95,10 @@ pub enum PeerEvent {
 
 /// One link per member of the view other than this node.
 pub struct Peers {
-    segment: Arc<Segment>,
+    store: Store,
+    config: Config,
     dialer: Arc<dyn Dialer>,
     events: mpsc::UnboundedSender<(String, PeerEvent)>,
-    clock: Clock,
     inner: Mutex<PeersState>,
     lease: Mutex<Lease>,
     /// See [`Self::owners`].
@@ -147,23 +149,22 @@ struct MemberLink {
 impl Peers {
     /// Starts without links. Link events go to `events`, with the peer's node id.
     pub fn new(
-        segment: Arc<Segment>,
-        clock: Clock,
-        health: Health,
+        store: Store,
+        config: Config,
         dialer: Arc<dyn Dialer>,
         view: Arc<View>,
         events: mpsc::UnboundedSender<(String, PeerEvent)>,
     ) -> Self {
         Self {
-            owners: Mutex::new(Arc::new(Owners::read(segment.table()))),
-            segment,
+            owners: Mutex::new(Arc::new(Owners::read(store.table()))),
             dialer,
             events,
-            clock,
             lease: Mutex::default(),
             parting: Mutex::default(),
             bytes_away: Mutex::default(),
-            health: Mutex::new(health),
+            health: Mutex::new(Health::new(config.timeout_ms)),
+            store,
+            config,
             inner: Mutex::new(PeersState {
                 view,
                 indices: Arc::default(),
@@ -185,7 +186,7 @@ impl Peers {
     /// The host's table.
     #[inline]
     pub fn table(&self) -> &Table {
-        self.segment.table()
+        self.store.table()
     }
 
     /// The owners and terms in the table.
@@ -247,12 +248,17 @@ impl Peers {
 
     /// The time of [`Lease`] and [`Health`].
     pub fn since_boot_ms(&self) -> u64 {
-        self.clock.since_boot_ms()
+        self.store.clock().since_boot_ms()
+    }
+
+    /// How long this host waits for others.
+    pub fn waits(&self) -> Waits<'_> {
+        Waits(&self.config, &self.store)
     }
 
     /// The `usual` timeout of a request between nodes, or a longer one if replies are slow at the moment.
     pub fn patient(&self, usual: Duration) -> Duration {
-        usual.max(Duration::from_millis(self.segment.annex().delays.patience_ms(self.clock.now_ms())))
+        self.waits().of(Wait::Node(usual))
     }
 
     /// The state of the lease. Take no other lock while you hold it.
@@ -333,7 +339,7 @@ impl Peers {
 
     /// Whether only the other side of a failover can have those bytes. The claim at a meeting begins a new term, and ends that.
     pub fn are_bytes_away(&self, slot: u16) -> bool {
-        self.segment.annex().has_failed_over() && self.bytes_away.lock().get(&slot) == Some(&self.table().term(slot))
+        self.store.annex().has_failed_over() && self.bytes_away.lock().get(&slot) == Some(&self.table().term(slot))
     }
 
     /// Keeps a received `copy` out if this side of a failover has ended or replaced it. Errors: Busy, MemoryFull, Damaged.
@@ -412,7 +418,7 @@ impl Peers {
         let indices: BTreeMap<String, u16> = view
             .members
             .iter()
-            .filter_map(|member| Some((member.info.node_id.clone(), publish(&self.segment, member)?)))
+            .filter_map(|member| Some((member.info.node_id.clone(), publish(self.store.segment(), member)?)))
             .collect();
         table.members_live.store(view.members.len() as u32, Ordering::Release);
         table.epoch.store(view.epoch, Ordering::Release);
@@ -445,7 +451,7 @@ impl Peers {
                 generations[usize::from(index)] = *generation;
             }
         }
-        for (word, generation) in self.segment.annex().vouches_for.iter().zip(generations) {
+        for (word, generation) in self.store.annex().vouches_for.iter().zip(generations) {
             if word.load(Ordering::Relaxed) != generation {
                 word.store(generation, Ordering::SeqCst);
             }
@@ -469,7 +475,7 @@ impl Peers {
 
     /// Records that this host's previous node may have vouched for the members that it has left in the table.
     pub fn resume_vouching(&self) {
-        let (own, now_ms) = (self.segment.origin(), self.since_boot_ms());
+        let (own, now_ms) = (self.store.origin(), self.since_boot_ms());
         for cell in self.table().members.iter().filter(|cell| cell.may_be_running()) {
             let origin = cell.origin.load(Ordering::Acquire);
             if origin != own && cell.client.load(Ordering::Acquire) == 0 {
@@ -600,10 +606,10 @@ impl Peers {
             self.judge(node_id, |health, node_id, now_ms| health.note_reply(node_id, now_ms - sent_ms, now_ms));
             // An ejected member gets no calls, so its delays must not lengthen them.
             if !self.has_released(node_id) {
-                self.segment
+                self.store
                     .annex()
                     .delays
-                    .note(Duration::from_millis(self.since_boot_ms() - sent_ms), self.clock.now_ms());
+                    .note(Duration::from_millis(self.since_boot_ms() - sent_ms), self.store.now_ms());
             }
             if vouches {
                 self.note_vouch(node_id, sent_ms);
@@ -647,7 +653,7 @@ impl Peers {
 
     /// Whether `node_id` has no connection, or has been silent for longer than the load explains.
     pub fn is_silent(&self, node_id: &str) -> bool {
-        self.index_of(node_id).is_some_and(|index| self.segment.annex().delays.is_silent(index))
+        self.index_of(node_id).is_some_and(|index| self.store.annex().delays.is_silent(index))
     }
 
     /// By node id: the index in the table of each node of the view.
@@ -714,7 +720,7 @@ impl Peers {
             inner
                 .indices
                 .get(&peer)
-                .inspect(|index| self.segment.annex().member_reasons[usize::from(**index)].set(Some(reason)));
+                .inspect(|index| self.store.annex().member_reasons[usize::from(**index)].set(Some(reason)));
             inner.faults.insert(peer, reason);
         }
         cell.breaker_open.store(1, Ordering::Relaxed);

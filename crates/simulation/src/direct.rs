@@ -13,7 +13,7 @@ use kv_net::wire::message::{Call, DirectCalls, Reply, Request, Response};
 use kv_node::caller::{direct_owner, estimate, is_overtaken, keep_answer, with_known_amounts};
 use kv_node::direct::{self, Callee, Detour, Exchanged, Links, PART_FOR_WITNESS, Target};
 use kv_node::internals::Node;
-use kv_node::internals::deadline_of;
+use kv_node::wait::{NODE_MARGIN, Waits};
 use kv_store::config::Config;
 use kv_store::error::NoReply::{NotApplied, Unknown};
 use kv_store::error::{CallResult, Cause, Refusal};
@@ -70,7 +70,7 @@ impl Lines {
         let name = self.line(&node_id, number, member);
         let mut lines = self.lines.lock();
         let line = lines.get_mut(&name).expect("just found, or made");
-        let timeout = deadline_of(kv_node::caller::timeout_ms(&node.config, &node.store));
+        let timeout = Waits(&node.config, &node.store).timeout() - NODE_MARGIN;
         let Ok(in_flight) = line.link.call(&direct::within(timeout.as_millis() as u64, call.clone())) else {
             // It may stand by the next call.
             drop(lines);
@@ -188,7 +188,7 @@ pub type Outbox = Arc<Mutex<Vec<Arc<Mutex<Exchange>>>>>;
 /// Runs the real steps of direct calls. Its thread polls it, so it stands still with that thread.
 pub async fn ask(store: Store, outbox: Outbox, calls: DirectCalls, timeout_ms: u64) -> Result<Vec<Reply>, Detour> {
     let (table, clock) = (store.segment().table(), store.clock());
-    let until_ms = clock.now_ms() + deadline_of(timeout_ms).as_millis() as u64;
+    let until_ms = clock.now_ms() + timeout_ms - NODE_MARGIN.as_millis() as u64;
     let links = ThreadLinks { store: &store, outbox: &outbox, until_ms };
     match direct::target(&store, &calls).ok_or(Detour::Node)? {
         Target::Owner(index) => direct::ask(&store, &callee(table, index), calls, links).await,

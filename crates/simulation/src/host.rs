@@ -11,13 +11,13 @@ use kv_net::dataplane::{Answer, Limits, Peer};
 use kv_net::wire::hello::PROTOCOL;
 use kv_net::wire::message::{Call, Reply, Request, Response};
 use kv_net::wire::{decode_frame, decode_request, encode_response, frame_cap};
-use kv_node::caller::{timeout_ms, timeout_ms_of};
+use kv_node::internals::PeerHandler;
 use kv_node::internals::forget_predecessor;
 use kv_node::internals::start_timers;
 use kv_node::internals::{LEASE_MS, Node};
 use kv_node::internals::{Order, leave, voter_id};
-use kv_node::internals::{PeerHandler, deadline_of};
 use kv_node::lifecycle::Exit;
+use kv_node::wait::{Urgency, Waits};
 use kv_store::clock::Clock;
 use kv_store::config::Config;
 use kv_store::record::{KeyBuf, RequestId, Term};
@@ -353,7 +353,7 @@ impl Process {
                 let reconciled = node
                     .router
                     .clone()
-                    .reconcile(key, Instant::now() + deadline_of(timeout_ms(&node.config, &node.store)));
+                    .reconcile(key, Waits(&node.config, &node.store).deadline(Urgency::Plain).for_node().end());
                 tokio::spawn(async move {
                     reconciled.await;
                     answers.lock().push((number, None));
@@ -407,7 +407,7 @@ pub fn submit(node: &Arc<Node>, number: u64, call: Call, answers: &Answers) {
     if node.is_closing() {
         return answers.lock().push((number, node.answer_closing(&call)));
     }
-    let deadline = Instant::now() + deadline_of(timeout_ms_of(&node.config, &node.store, &call));
+    let deadline = Waits(&node.config, &node.store).deadline(Urgency::of(&call)).for_node().end();
     let done = move |reply| answers.lock().push((number, Some(reply)));
     node.submit(ticket(number), call, deadline, Box::new(done));
 }

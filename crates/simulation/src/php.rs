@@ -9,9 +9,10 @@ use bytes::Bytes;
 use kv_net::wire::message::{Call, DirectCalls, Reply};
 use kv_node::caller::{
     Route, abandon, amount, answer_of_node, apply_degraded, direct_owner, estimate, follow_buffered, has_moved,
-    is_unwitnessed, needs_node, new_call, role_of_write, route_call, still_holds_lease, timeout_ms_of,
+    is_unwitnessed, needs_node, new_call, role_of_write, route_call, still_holds_lease,
 };
 use kv_node::direct::Detour;
+use kv_node::wait::Waits;
 use kv_store::config::Config;
 use kv_store::error::Refusal;
 use kv_store::metrics::{Lost, OpKind, Path};
@@ -229,8 +230,8 @@ impl Thread {
             return self.ask(now, record, host, workload);
         };
         let timeout_ms = match &host.process {
-            Some(process) => timeout_ms_of(&process.node.config, &machine.store, &call),
-            None => timeout_ms_of(&Config::default(), &machine.store, &call),
+            Some(process) => Waits(&process.node.config, &machine.store).timeout_of(&call).as_millis() as u64,
+            None => Waits(&Config::default(), &machine.store).timeout_of(&call).as_millis() as u64,
         };
         let steps =
             direct::ask(machine.store.clone(), machine.outbox.clone(), DirectCalls::new(vec![call]), timeout_ms);
@@ -267,7 +268,8 @@ impl Thread {
         match &mut host.process {
             Some(process) => {
                 let direct = adds_up(&call) && self.random.chance(50);
-                let deadline = now + timeout_ms_of(&process.node.config, &process.node.store, &call);
+                let deadline =
+                    now + Waits(&process.node.config, &process.node.store).timeout_of(&call).as_millis() as u64;
                 process.inbox.push((number, call, direct));
                 self.doing = Doing::Waiting { record, number, deadline };
             }

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use kv_net::wire::message::{Call, DirectCalls, Reply, Request};
 use kv_node::caller::{self, ReadRoute, apply_degraded, estimate, role_of_write};
 use kv_node::session::{Opening, Session, SessionHost};
+use kv_node::wait::Waits;
 use kv_store::config::Config;
 use kv_store::error::{Refusal, SessionRefusal};
 use kv_store::placement;
@@ -245,7 +246,7 @@ impl Thread {
 
     /// The node's answer; `None`: not in time.
     async fn ask(&self, request: Request) -> Option<Option<Reply>> {
-        let deadline = self.now.get() + caller::timeout_ms(&self.config, &self.store);
+        let deadline = self.now.get() + Waits(&self.config, &self.store).timeout().as_millis() as u64;
         self.request.set(Some(request));
         self.answer.set(None);
         poll_fn(|_| match self.answer.take() {
@@ -323,10 +324,14 @@ impl SessionHost for Thread {
     }
 
     async fn ask_directly(&self, calls: DirectCalls) -> Option<Vec<Reply>> {
-        let replies =
-            direct::ask(self.store.clone(), self.outbox.clone()?, calls, caller::timeout_ms(&self.config, &self.store))
-                .await
-                .ok()?;
+        let replies = direct::ask(
+            self.store.clone(),
+            self.outbox.clone()?,
+            calls,
+            Waits(&self.config, &self.store).timeout().as_millis() as u64,
+        )
+        .await
+        .ok()?;
         self.note_answer(replies.last()?.degraded);
         Some(replies)
     }

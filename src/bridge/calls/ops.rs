@@ -10,10 +10,11 @@ use kv_net::dataplane::Patience;
 use kv_net::wire::message::{Call, Reply, Request, Response};
 use kv_node::Job;
 use kv_node::caller::{
-    ReadRoute, Route, Why, abandon, amount, answer_of_node, apply_degraded, as_owner, estimate, flush_timeout,
-    follow_buffered, has_moved, is_unwitnessed, may_have_been_lost, needs_node, new_call, role_of_write, route,
-    route_call, route_read, still_holds_lease,
+    ReadRoute, Route, Why, abandon, amount, answer_of_node, apply_degraded, as_owner, estimate, follow_buffered,
+    has_moved, is_unwitnessed, may_have_been_lost, needs_node, new_call, role_of_write, route, route_call, route_read,
+    still_holds_lease,
 };
+use kv_node::wait::{Deadline, Urgency, Wait, Waits};
 use kv_store::error::NoReply::{NotApplied, Unknown};
 use kv_store::error::{Cause, Refusal};
 use kv_store::kind::Kind;
@@ -31,7 +32,6 @@ use super::held_locks::Reads;
 use super::{held_locks, thread_stats};
 use crate::bridge::host::{Host, SegmentAccess};
 use crate::bridge::transport::channel::NodeQueue;
-use crate::bridge::transport::deadline::Deadline;
 
 thread_local! {
     static INCARNATION: Cell<Incarnation> = const { Cell::new(Incarnation { stamp: Stamp::NONE, origin: 0 }) };
@@ -270,7 +270,7 @@ impl Host {
             return access.store.flush(namespace, &|_| true, SOLE_OWNER).map(|_| !self.degraded());
         }
         access.check_lease(access.store.now_ms());
-        let deadline = Instant::now() + flush_timeout(&access.config, &access.store);
+        let deadline = Instant::now() + access.waits().of(Wait::Flush);
         let flushed = match access.channel() {
             Some(channel) => {
                 let namespace = namespace.to_vec();
@@ -311,6 +311,20 @@ impl Host {
 }
 
 impl SegmentAccess {
+    pub(crate) fn waits(&self) -> Waits<'_> {
+        Waits(&self.config, &self.store)
+    }
+
+    /// The deadline of a plain call that begins now.
+    pub(crate) fn deadline(&self) -> Deadline<'_> {
+        self.waits().deadline(Urgency::Plain)
+    }
+
+    /// The deadline of `call`, which begins now.
+    pub(crate) fn deadline_of(&self, call: &Call) -> Deadline<'_> {
+        self.waits().deadline(Urgency::of(call))
+    }
+
     /// Runs an increment. If it `may_buffer` and does, the result is 0.
     #[inline(always)]
     fn incr(&self, key: Key<'_>, by: i64, ttl_ms: Option<u64>, may_buffer: bool) -> Result<i64, Refusal> {
@@ -695,13 +709,13 @@ impl SegmentAccess {
         let asked = match self.channel() {
             Some(channel) => {
                 let node_deadline = deadline.for_node().deadline();
-                let timeout_ms = deadline.timeout().as_millis() as u64;
+                let timeout = deadline.timeout();
                 let ticket = channel.ticket();
                 let asked = channel.ask(deadline, |done| Job::Call {
                     ticket,
                     call: call.clone(),
                     deadline: node_deadline,
-                    timeout_ms,
+                    timeout,
                     done,
                 });
                 if matches!(asked, Err(Unknown(Cause::TimedOut))) {

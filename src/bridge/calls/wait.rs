@@ -76,7 +76,7 @@ impl SegmentAccess {
                 }
                 let query = Query::Version(key.namespace.to_vec(), key.name.to_vec(), last);
                 let origin = table.member(index).origin.load(Ordering::Relaxed);
-                match self.inspect_within(origin, &query, self.timeout()) {
+                match self.inspect_within(origin, &query, self.waits().timeout()) {
                     Ok(Answer::Version(state)) => return Ok((state, true)),
                     // One late reply is no reason to number a copy that may be older. The caller asks again.
                     Err(NoAnswer::Unreachable) if last != 0 && self.holds_lease() => {

@@ -203,7 +203,7 @@ impl Host {
             decisions: Policy::ALL.map(|it| access.segment.decisions(it).each_ref().map(read)),
             outcomes: annex.outcomes.each_ref().map(read),
             ejections: read(&annex.ejections),
-            timeout_ms: if access.clustered { access.timeout().as_millis() as u64 } else { 0 },
+            timeout_ms: if access.clustered { access.waits().timeout().as_millis() as u64 } else { 0 },
             node_cpu_wait_ns: read(&annex.delays.node_cpu_wait_ns),
             kinds: access.store.usage_by_kind(),
             members: u64::from(table.members_live.load(Ordering::Acquire)),

@@ -1,22 +1,20 @@
 //! Threads that ask one owner at the same moment ask together: one of them writes all requests at once, increments of one key as
 //! one, and hands out the answers.
 
-use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 use bytes::{Buf, BufMut, BytesMut};
 use kv_net::dataplane::Patience;
 use kv_net::wire::message::{Call, Reply, Request, Response};
 use kv_net::wire::{decode_frame, decode_request, decode_response, encode_request, encode_response};
-use kv_node::caller::{Group, keep_answer, note_reply, part_of};
+use kv_node::caller::{Group, keep_answer, part_of};
 use kv_node::direct::within;
+use kv_node::wait::{Deadline, note_reply, processors};
 use kv_store::error::NoReply::{NotApplied, Unknown};
 use kv_store::record::RequestId;
 use kv_store::segment::calls::{Calls, CellGuard, CellState, REQUEST_MAX, RESPONSE_MAX, Ticket};
-use kv_store::segment::stdio;
 use kv_store::store::Op;
 
-use super::deadline::Deadline;
 use super::direct::OwnerConnection;
 use crate::bridge::host::SegmentAccess;
 
@@ -257,15 +255,6 @@ impl SegmentAccess {
         response.shorten_ttls(self.store.now_ms().saturating_sub(written_ms));
         if let Response::Reply(reply) = response { Some(reply) } else { None }
     }
-}
-
-/// The processors that this process may use.
-pub(super) fn processors() -> usize {
-    static COUNT: OnceLock<usize> = OnceLock::new();
-    *COUNT.get_or_init(|| {
-        let _stdio = stdio::reserve();
-        std::thread::available_parallelism().map_or(1, usize::from)
-    })
 }
 
 /// Adds a call to a request of its group, or starts a new request.

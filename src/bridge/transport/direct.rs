@@ -14,9 +14,10 @@ use kv_net::dataplane::client_blocking::{Blocking, ConnectError, RemoteNode};
 use kv_net::dataplane::descriptors::DirectPermit;
 use kv_net::wire::hello::LocalHello;
 use kv_net::wire::message::{Call, DirectCalls, Reply, Request, Response};
-use kv_node::caller::{direct_owner, estimate, keep_answer, note_reply, with_known_amounts};
+use kv_node::caller::{direct_owner, estimate, keep_answer, with_known_amounts};
 use kv_node::direct::{self, Callee, Detour, Exchanged, Links, PART_FOR_OTHERS, PART_FOR_WITNESS, Target};
 use kv_node::seals_of;
+use kv_node::wait::{Deadline, note_reply};
 use kv_store::error::NoReply::{NotApplied, Unknown};
 use kv_store::error::{CallResult, Cause};
 use kv_store::record::RequestId;
@@ -27,7 +28,6 @@ use kv_store::segment::{Segment, stdio};
 use kv_store::store::Op;
 
 use super::combine::Failure;
-use super::deadline::Deadline;
 use crate::bridge::host::SegmentAccess;
 use crate::bridge::lifecycle::fork::{OfProcess, pid};
 
@@ -226,7 +226,7 @@ impl SegmentAccess {
     }
 
     fn witness_timeout(&self) -> Duration {
-        self.timeout() / PART_FOR_WITNESS
+        self.waits().timeout() / PART_FOR_WITNESS
     }
 
     /// Runs `ask` with this thread's connection to the member at `index`. If one `is_due`, the thread connects at
@@ -287,7 +287,7 @@ impl SegmentAccess {
         is_due: bool,
         deadline: Deadline<'_>,
     ) -> Option<&'a mut OwnerConnection> {
-        let now = deadline.begun;
+        let now = deadline.begun.into_std();
         if link.not_before.is_some_and(|at| now < at) {
             return None;
         }

@@ -2,6 +2,5 @@
 
 pub(super) mod channel;
 pub(super) mod combine;
-pub(super) mod deadline;
 pub(super) mod direct;
 pub(super) mod socket;

@@ -22,8 +22,6 @@ mod degraded;
 
 mod group;
 mod route;
-mod run_queue;
-mod timeout;
 mod unwitnessed;
 mod why;
 
@@ -35,6 +33,7 @@ pub use group::{Group, part_of};
 use std::sync::atomic::Ordering;
 
 use crate::lease::LEASE_MS;
+use crate::wait::Waits;
 use bytes::{Bytes, BytesMut};
 use kv_net::wire::message::{Call, Reply, Request};
 use kv_store::config::Config;
@@ -49,7 +48,6 @@ pub use route::{
     ReadRoute, Route, as_owner, direct_owner, has_moved, needs_node, role_of_hit, role_of_write, route, route_call,
     route_read, still_holds_lease,
 };
-pub use timeout::{extra_time, flush_timeout, least_timeout_ms_of, note_late, note_reply, timeout_ms, timeout_ms_of};
 pub use unwitnessed::{is_unwitnessed, may_have_been_lost};
 pub use why::Why;
 
@@ -112,7 +110,7 @@ pub fn may_have_late_writes(store: &Store) -> bool {
 /// node that is paused for longer has lost its lease, which stops direct calls too.
 pub fn note_late_write(store: &Store, config: &Config, call: &Call) {
     if !matches!(call.op, Op::Get { .. }) {
-        let until_ms = store.now_ms() + 2 * (LEASE_MS + timeout_ms(config, store));
+        let until_ms = store.now_ms() + 2 * (LEASE_MS + Waits(config, store).timeout().as_millis() as u64);
         store.annex().late_writes_until_ms.fetch_max(until_ms, Ordering::Relaxed);
     }
 }

@@ -15,8 +15,8 @@ use tokio::time::Instant;
 
 use super::Replicator;
 use super::receivers::Receiver;
-use crate::peer_wait::PeerWait;
 use crate::task;
+use crate::wait::{Pings, Urgency, Wait};
 
 /// A commit sends its key again after this time if a peer has missed it. The time doubles with each attempt.
 const RESEND_AFTER: Duration = Duration::from_millis(20);
@@ -143,7 +143,7 @@ impl Replicator {
     /// quorum or the slot's witnesses must have them, and one replica must have the bytes of a large value. Above `copy_all_max`,
     /// all replicas of the slot must have them. Returns `false` if `timeout` passes first, or if no quorum is connected.
     /// A `witness` counts as having them.
-    pub async fn commit(self: &Arc<Self>, key: &KeyBuf, begun: u64, timeout: PeerWait, witness: Option<&str>) -> bool {
+    pub async fn commit(self: &Arc<Self>, key: &KeyBuf, begun: u64, urgency: Urgency, witness: Option<&str>) -> bool {
         let view = self.peers.view();
         if !view.voters.is_quorum(|node_id| view.is_me(node_id) || self.peers.is_up(node_id)) {
             return false;
@@ -180,12 +180,13 @@ impl Replicator {
         let begun_at = Instant::now();
         let mut done = Box::pin(done);
         let ask_all_after = ASK_ALL_AFTER * view.members.len().div_ceil(NODES_PER_MS) as u32;
-        if tokio::time::timeout(ask_all_after.min(timeout.most / 4), &mut done).await.is_ok() {
+        let wait = Wait::Confirmation(urgency);
+        if tokio::time::timeout(ask_all_after.min(self.peers.waits().of(wait) / 4), &mut done).await.is_ok() {
             return true;
         }
         self.hurry();
-        let is_in_vain = || self.needs_silent_replica(slot);
-        timeout.run(begun_at, done, is_in_vain).await.is_some() || attempts.iter().any(is_safe)
+        let pings = || if self.needs_silent_replica(slot) { Pings::Unanswered } else { Pings::Answered };
+        self.peers.waits().run(wait, begun_at, done, pings).await.is_some() || attempts.iter().any(is_safe)
     }
 
     fn needs_silent_replica(&self, slot: u16) -> bool {

@@ -4,8 +4,6 @@
 //! At the start of a partition, an owner may apply one and be replaced before another host has the change. So the reply
 //! waits until no later owner can miss the change. A change that is not confirmed in time is undone.
 
-use std::time::Duration;
-
 use kv_net::wire::message::{Call, Receipt, Reply};
 use kv_store::error::{CallResult, Refusal};
 use kv_store::metrics::Dropped;
@@ -14,10 +12,8 @@ use kv_store::segment::table::Owner;
 use kv_store::store::{Op, Outcome, WriteRole};
 
 use super::{NEIGHBOURS_MAX, Router};
-use crate::caller::{
-    after_buffered, incarnation_state, is_unwitnessed, least_timeout_ms_of, role_of_hit, role_of_write,
-};
-use crate::peer_wait::PeerWait;
+use crate::caller::{after_buffered, incarnation_state, is_unwitnessed, role_of_hit, role_of_write};
+use crate::wait::Urgency;
 
 /// Where a call comes from.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -154,7 +150,7 @@ impl Router {
     pub async fn confirm(&self, call: &Call, change: Change, reply: Reply, witness: Option<&str>) -> Reply {
         let slot = call.key.slot();
         let _unconfirmed = self.note_unconfirmed(change.receipt.request, call);
-        let committed = self.replicator.commit(&call.key, change.position, self.commit_timeout(call), witness).await;
+        let committed = self.replicator.commit(&call.key, change.position, Urgency::of(call), witness).await;
         // If the slot has moved since, the new owner may lack the change.
         if committed && self.owns(slot, change.term) {
             return reply;
@@ -162,12 +158,6 @@ impl Router {
         tracing::debug!(slot, "not confirmed by a quorum in time");
         self.undo_everywhere(change.receipt.request, call);
         super::refused(call)
-    }
-
-    /// Less than the caller waits, so that a refusal still reaches it.
-    pub(super) fn commit_timeout(&self, call: &Call) -> PeerWait {
-        let least = Duration::from_millis(least_timeout_ms_of(&self.config, call));
-        PeerWait { least: least * 3 / 4, most: self.timeout_of(call) * 3 / 4 }
     }
 
     pub(super) fn owns(&self, slot: u16, term: Term) -> bool {

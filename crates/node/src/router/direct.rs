@@ -10,6 +10,7 @@ use kv_store::store::{Op, Outcome};
 
 use super::Router;
 use super::apply::{Caller, Change};
+use crate::wait::Urgency;
 
 /// A conditional call that is applied, and needs the acknowledgements of nodes.
 pub struct Unconfirmed {
@@ -121,7 +122,7 @@ impl Router {
         let look = Call::new(key.clone(), Op::Cas { expected: None, new: None, ttl_ms: None, kind: None });
         let is_confirmed = self.owns(slot, term)
             && self.replicator.resend(&key).is_some()
-            && self.replicator.commit(&key, begun, self.commit_timeout(&look), None).await
+            && self.replicator.commit(&key, begun, Urgency::of(&look), None).await
             && self.owns(slot, term);
         if is_confirmed { Response::Done } else { Response::Voided }
     }

@@ -347,7 +347,7 @@ impl Router {
     async fn delete_lock(self: Arc<Self>, lock: WatchedLock) {
         let op = Op::Cas { expected: Some(lock.value.clone()), new: None, ttl_ms: None, kind: None };
         let call = Call::new(lock.key.clone(), op);
-        let deadline = Instant::now() + self.timeout_of(&call);
+        let deadline = Instant::now() + self.peers.waits().timeout_of(&call);
         if self.decide(call, deadline).await.degraded {
             self.orphan_lock(lock);
         }

@@ -6,7 +6,6 @@
 mod allowance;
 mod apply;
 mod buffered;
-mod deadline;
 mod direct;
 mod late;
 mod locks;
@@ -34,15 +33,15 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
 use self::apply::Caller;
-use self::deadline::Deadline;
 use crate::caller::{
-    apply_degraded, can_be_abandoned, expect_counter, is_overtaken, may_have_late_writes, note_reply, part_of,
-    still_holds_lease, updates_copy, with_known_amounts,
+    apply_degraded, can_be_abandoned, expect_counter, is_overtaken, may_have_late_writes, part_of, still_holds_lease,
+    updates_copy, with_known_amounts,
 };
 use crate::hinted_handoff::HintedHandoff;
-use crate::peers::Peers;
+use crate::peers::{Peers, reply_by};
 use crate::replicator::Replicator;
 use crate::task;
+use crate::wait::{Deadline, Urgency, note_late, note_reply};
 
 /// Redirections that one call follows before it degrades.
 const REDIRECTS_MAX: u32 = 3;
@@ -197,7 +196,7 @@ impl Router {
     pub fn charge_killed_at_owners(self: &Arc<Self>) {
         for charge in self.store.segment().appendix().running.take_killed(None, self.store.now_ms()) {
             let call = Call::new(charge.key, Op::Limit { rule: charge.rule, hit: charge.hit });
-            let deadline = Instant::now() + self.timeout_of(&call);
+            let deadline = Instant::now() + self.peers.waits().timeout_of(&call);
             let router = self.clone();
             task::spawn(async move {
                 if let Outcome::Refused(_) = router.decide(call, deadline).await.outcome {
@@ -251,7 +250,7 @@ impl Router {
             if is_overtaken(&self.store, &call) {
                 return self.answer_overtaken(&call);
             }
-            let deadline = self.end_of(moving);
+            let deadline = moving.end();
             match self.target(slot, call.waits_for_slow_owner()) {
                 Target::Here(_) if self.lacks_bytes(&call) && Instant::now() < deadline => {
                     self.fetch_missing_bytes(&call.key, deadline).await;
@@ -285,7 +284,7 @@ impl Router {
                             tracing::debug!(slot, %why, "degraded");
                             return self.leave_unresolved(call, pending);
                         }
-                        Err(NotApplied(Cause::TimedOut)) if Instant::now() + OWNER_POLL < self.end_of(moving) => {}
+                        Err(NotApplied(Cause::TimedOut)) if Instant::now() + OWNER_POLL < moving.end() => {}
                         Err(NotApplied(Cause::Redirected)) if redirects < REDIRECTS_MAX => redirects += 1,
                         Err(NotApplied(Cause::SlotMoving)) if self.wait_for_owner(moving).await => {}
                         Err(why) => return self.degrade(&call, why),
@@ -306,9 +305,33 @@ impl Router {
         RequestId { stream, id: self.own_calls.fetch_add(1, Ordering::Relaxed) }
     }
 
+    /// How long a plain call waits at the moment.
+    fn call_timeout(&self) -> Duration {
+        self.peers.waits().timeout()
+    }
+
+    /// The deadline of `call`, whose `end` has followed from the present timeout.
+    fn deadline(&self, call: &Call, end: Instant) -> Deadline<'_> {
+        self.peers.waits().deadline(Urgency::of(call)).until(end)
+    }
+
+    /// Waits for `reply`. `None`: the deadline has passed.
+    async fn in_time<F: Future + Unpin>(&self, deadline: Deadline<'_>, reply: &mut F) -> Option<F::Output> {
+        loop {
+            let end = deadline.end().max(Instant::now());
+            if let Some(reply) = reply_by(end, &mut *reply).await {
+                return Some(reply);
+            }
+            note_late(&self.store, end.elapsed());
+            if deadline.left().is_zero() {
+                return None;
+            }
+        }
+    }
+
     /// Waits briefly for a change of owners. Returns `false` if the deadline is too close.
-    async fn wait_for_owner(&self, deadline: Deadline) -> bool {
-        if Instant::now() + OWNER_POLL >= self.end_without_owner(deadline) {
+    async fn wait_for_owner(&self, deadline: Deadline<'_>) -> bool {
+        if Instant::now() + OWNER_POLL >= deadline.end_without_owner() {
             return false;
         }
         // A change of owners ends the wait; the timeout covers changes without a notification.
@@ -368,7 +391,7 @@ impl Router {
         index: u16,
         call: &Call,
         pending: &mut Pending,
-        deadline: Deadline,
+        deadline: Deadline<'_>,
     ) -> CallResult<Reply> {
         let started = Instant::now();
         let mut reply = pending.reply.take().ok_or(Unknown(Cause::Disconnected))?;

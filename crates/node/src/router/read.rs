@@ -10,9 +10,9 @@ use kv_store::record::{KeyBuf, KeyState, State, Term};
 use kv_store::store::{Applied, Op, Outcome};
 use tokio::time::Instant;
 
-use super::deadline::Deadline;
 use super::{REDIRECTS_MAX, Router, Target};
 use crate::direct::PART_FOR_OTHERS;
+use crate::wait::Deadline;
 
 /// Most members that are asked for a key's bytes one after the other.
 const ASKED_MAX: usize = 8;
@@ -35,7 +35,7 @@ impl Router {
             match self.target(slot, false) {
                 Target::Here(_) => {
                     if self.lacks_bytes(&call) {
-                        self.fetch_missing_bytes(&call.key, self.end_of(deadline)).await;
+                        self.fetch_missing_bytes(&call.key, deadline.end()).await;
                     }
                     return self.read_as_owner(&call);
                 }
@@ -49,7 +49,7 @@ impl Router {
                 Target::NoOwnerYet | Target::Unreachable => break,
             }
         }
-        self.read_without_owner(&call, self.end_of(deadline)).await
+        self.read_without_owner(&call, deadline.end()).await
     }
 
     /// Goes on with a direct read that the owner has not answered in time.
@@ -70,8 +70,8 @@ impl Router {
             && !degraded
     }
 
-    async fn read_at(&self, index: u16, call: &Call, deadline: Deadline) -> CallResult<Reply> {
-        let mut pending = self.send_call(index, call, self.end_of(deadline))?;
+    async fn read_at(&self, index: u16, call: &Call, deadline: Deadline<'_>) -> CallResult<Reply> {
+        let mut pending = self.send_call(index, call, deadline.end())?;
         self.await_reply(index, call, &mut pending, deadline).await
     }
 

@@ -2,7 +2,6 @@
 //! request's write, even if that ran on another host.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use kv_net::cluster::Phase;
 use kv_net::wire::message::{Request, Response};
@@ -13,14 +12,13 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::{NEIGHBOURS_MAX, Router};
-use crate::peer_wait::PeerWait;
+use crate::wait::{Pings, Wait};
 
 impl Router {
     /// Sends this host's copy of a session to the members, and merges theirs as they answer by `deadline`.
     pub async fn reconcile(self: Arc<Self>, key: KeyBuf, deadline: Instant) {
         let begun_at = Instant::now();
         let timeout = deadline.saturating_duration_since(begun_at);
-        let wait = PeerWait { least: Duration::from_millis(self.config.timeout_ms), most: Duration::MAX };
         let ours = self.store.state(key.as_key()).ok().flatten().map(|state| KeyState { key: key.clone(), state });
         let ours = ours.and_then(|copy| self.replicator.to_give(copy));
         let mut asked = JoinSet::new();
@@ -35,8 +33,11 @@ impl Router {
                 let peers = self.peers.clone();
                 let fetch = Request::Fetch { keys: vec![key.clone()], older: false };
                 asked.spawn(async move {
-                    let answer =
-                        wait.run(begun_at, peers.ask(&node_id, fetch, timeout), || peers.is_silent(&node_id)).await;
+                    let pings = || if peers.is_silent(&node_id) { Pings::Unanswered } else { Pings::Answered };
+                    let answer = peers
+                        .waits()
+                        .run(Wait::SessionCopy, begun_at, peers.ask(&node_id, fetch, timeout), pings)
+                        .await;
                     (answer.unwrap_or(Err(Unknown(Cause::TimedOut))), peers.index_of(&node_id))
                 });
             }

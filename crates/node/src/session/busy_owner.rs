@@ -5,11 +5,10 @@
 
 use kv_store::record::Key;
 use kv_store::segment::table::Owner;
+use kv_store::store::Store;
 
 use super::SessionHost;
-
-/// The longest time for one step, in milliseconds. The wait for a dead owner ends sooner.
-const STEP_MAX_MS: u64 = 3_000;
+use crate::wait::{Pings, Wait, Waits};
 
 /// The pause before the next attempt, in milliseconds.
 const PAUSE_MS: u64 = 10;
@@ -17,7 +16,8 @@ const PAUSE_MS: u64 = 10;
 /// After a step on `key` has missed the owner: pauses and returns `true` if it should be repeated. `begun_ms` is the
 /// time of its first attempt.
 pub async fn wait(host: &impl SessionHost, key: Key<'_>, begun_ms: u64) -> bool {
-    let waits = host.now_ms() < begun_ms + STEP_MAX_MS && is_busy(host, key);
+    let allowed = Waits(host.config(), host.store()).allowed(Wait::SessionStep, pings_of_owner(host.store(), key));
+    let waits = host.now_ms() < begun_ms + allowed.as_millis() as u64;
     if waits {
         host.sleep(PAUSE_MS).await;
     }
@@ -30,15 +30,13 @@ pub async fn await_replay(host: &impl SessionHost, key: Key<'_>, begun_ms: u64) 
     while awaits_replay() && wait(host, key, begun_ms).await {}
 }
 
-fn is_busy(host: &impl SessionHost, key: Key<'_>) -> bool {
-    let segment = host.store().segment();
-    let table = segment.table();
-    let delays = &segment.annex().delays;
-    let has_owner = match table.owner(key.slot()) {
-        owner if table.is_self(owner) => true,
-        Owner::Member(index) => table.member(index).is_present() && !delays.is_silent(index),
-        Owner::Frozen => true,
-        Owner::Nobody => false,
-    };
-    has_owner && table.holds_lease(host.now_ms()) && delays.are_lasting(host.now_ms())
+fn pings_of_owner(store: &Store, key: Key<'_>) -> Pings {
+    let table = store.table();
+    match table.owner(key.slot()) {
+        owner if table.is_held(owner) => Pings::Answered,
+        Owner::Member(index) if table.member(index).is_present() && !store.annex().delays.is_silent(index) => {
+            Pings::Answered
+        }
+        _ => Pings::Unanswered,
+    }
 }

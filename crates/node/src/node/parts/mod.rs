@@ -35,8 +35,7 @@ use tokio::time::Instant;
 use self::fault::Fault;
 use self::rest::Rest;
 use crate::absences::Absences;
-use crate::caller::{can_be_abandoned, timeout_ms};
-use crate::health::Health;
+use crate::caller::can_be_abandoned;
 use crate::hinted_handoff::HintedHandoff;
 use crate::lifecycle::State;
 use crate::ownership::Ownership;
@@ -100,9 +99,7 @@ impl Node {
         membership.set_failover(config.two_host_failover);
         let view = membership.view(store.now_ms());
         let (events, news) = mpsc::unbounded_channel();
-        let clock = store.clock().clone();
-        let health = Health::new(config.timeout_ms);
-        let peers = Arc::new(Peers::new(segment.clone(), clock, health, dialer, view.clone(), events));
+        let peers = Arc::new(Peers::new(store.clone(), config.clone(), dialer, view.clone(), events));
         if is_same_voter {
             peers.resume_vouching();
         }
@@ -286,7 +283,7 @@ impl Node {
 
     /// How soon a pong must come for calls to be sent: as soon as an answer must.
     pub(super) fn call_timeout(&self) -> Duration {
-        Duration::from_millis(timeout_ms(&self.config, &self.store))
+        self.peers.waits().timeout()
     }
 
     /// News of the link to `node_id`.

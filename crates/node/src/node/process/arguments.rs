@@ -29,7 +29,7 @@ pub enum Job {
         /// When the caller stops waiting.
         deadline: Instant,
         /// The timeout from which that follows. The deadline moves if the timeout has grown since.
-        timeout_ms: u64,
+        timeout: Duration,
         /// Receives the reply.
         done: Done,
     },

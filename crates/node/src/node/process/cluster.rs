@@ -28,7 +28,6 @@ use super::host_socket::{HostSockets, after_predecessor, calls_address, host_add
 use super::scheduler;
 use super::shutdown::Shutdown;
 use super::snapshots::Requests;
-use crate::caller::extra_time;
 use crate::node::parts::members::members;
 use crate::node::parts::{Node, kept_vote, rest};
 use crate::node::requests::serve::{HostHandler, PeerHandler};
@@ -233,8 +232,8 @@ fn take_job(node: &Arc<Node>, job: Job) {
     let is_closing = node.is_closing();
     match job {
         Job::Call { call, done, .. } if is_closing => _ = node.answer_closing(&call).map(done),
-        Job::Call { ticket, call, deadline, timeout_ms, done } => {
-            let deadline = deadline + extra_time(&node.config, &node.store, timeout_ms);
+        Job::Call { ticket, call, deadline, timeout, done } => {
+            let deadline = deadline + node.call_timeout().saturating_sub(timeout);
             node.submit(ticket, call, deadline.into(), done);
         }
         Job::Flush { namespace, deadline, done } if !is_closing => {

@@ -1,7 +1,6 @@
 //! Dispatches requests: from peers over TCP, and from the host's processes over its socket.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use kv_net::dataplane::{Answer, Handler, Peer};
 use kv_net::wire::message::{Request, Response, Standing};
@@ -12,13 +11,10 @@ use kv_store::store::Outcome;
 use tokio::time::Instant;
 
 use super::{catch_up, fold, inspect};
-use crate::caller::{flush_timeout, timeout_ms, timeout_ms_of};
 use crate::node::history::{age, meeting, tombstones};
 use crate::node::parts::Node;
 use crate::task;
-
-/// How much earlier the node answers than its caller gives up, so that the answer is there in time.
-const MARGIN: Duration = Duration::from_millis(5);
+use crate::wait::{NODE_MARGIN, Urgency, Wait};
 
 const SHUTTING_DOWN: &str = "the node is shutting down";
 
@@ -206,7 +202,7 @@ impl PeerHandler {
                         return error("slots are changing their owner, or the store is busy");
                     }
                     // The caller's copies are gone before its call returns.
-                    node.replicator.flush_to(&caller, u64::MAX, flush_timeout(&node.config, &node.store) / 2).await;
+                    node.replicator.flush_to(&caller, u64::MAX, node.peers.waits().of(Wait::Flush) / 2).await;
                     Response::Done
                 });
             }
@@ -246,7 +242,7 @@ pub struct HostHandler(pub Arc<Node>);
 impl Handler for HostHandler {
     fn handle(&self, peer: &Peer, id: u64, request: Request) -> Answer {
         let node = self.0.clone();
-        let deadline = Instant::now() + deadline_of(timeout_ms(&node.config, &node.store));
+        let deadline = node.peers.waits().deadline(Urgency::Plain).for_node().end();
         match request {
             Request::Ping => Answer::Now(Response::Pong { vouches: true }),
             request if node.is_closing() => {
@@ -255,13 +251,13 @@ impl Handler for HostHandler {
             }
             Request::Call(call) => {
                 let (done, reply) = tokio::sync::oneshot::channel();
-                let deadline = Instant::now() + deadline_of(timeout_ms_of(&node.config, &node.store, &call));
+                let deadline = node.peers.waits().deadline(Urgency::of(&call)).for_node().end();
                 let ticket = RequestId { stream: peer.stream, id };
                 node.submit(ticket, call, deadline, Box::new(move |reply| drop(done.send(reply))));
                 later(async move { reply.await.map_or_else(|_| error(SHUTTING_DOWN), Response::Reply) })
             }
             Request::Flush { namespace } => later(async move {
-                let deadline = Instant::now() + flush_timeout(&node.config, &node.store) - MARGIN;
+                let deadline = Instant::now() + node.peers.waits().of(Wait::Flush) - NODE_MARGIN;
                 let is_flushed = node.flush_everywhere(namespace.to_vec(), deadline).await;
                 if is_flushed { Response::Done } else { error("an owner is unreachable") }
             }),
@@ -289,10 +285,4 @@ impl Handler for HostHandler {
     }
 
     fn disconnected(&self, _: &Peer) {}
-}
-
-/// The node's share of a caller's `timeout_ms`.
-pub fn deadline_of(timeout_ms: u64) -> Duration {
-    let timeout = Duration::from_millis(timeout_ms);
-    timeout.saturating_sub(MARGIN).max(timeout / 2)
 }
