@@ -15,5 +15,6 @@ mod quota;
 pub(super) mod room;
 pub(super) mod shard;
 pub(super) mod sweep;
+#[cfg(feature = "testing")]
+mod tests;
 pub(super) mod usage;
-pub(super) mod verify;

@@ -1,5 +1,7 @@
 //! Checks the store's consistency, for tests. It takes every lock in turn and assumes that there are no concurrent
 //! writes.
+//!
+//! The tests of other crates call it too, so it needs the feature `testing` rather than `cfg(test)`.
 
 use std::collections::HashSet;
 use std::sync::atomic::Ordering::Relaxed;
