@@ -19,6 +19,7 @@ use super::stamps::StampClock;
 use super::table::{MEMBERS_MAX, SLOTS};
 use super::waits::Waits;
 use super::widths::Widths;
+use super::words::{load_all, store_all};
 use crate::metrics::Dropped;
 use crate::outcomes::CallOutcome;
 use crate::reason::ReasonCell;
@@ -215,13 +216,12 @@ pub struct AbsentHosts([[AtomicU64; 5]; 4]);
 impl AbsentHosts {
     /// The words.
     pub fn get(&self) -> [AbsenceWords; 4] {
-        self.0.each_ref().map(|words| words.each_ref().map(|word| word.load(Ordering::Relaxed)))
+        self.0.each_ref().map(load_all)
     }
 
     /// Replaces them.
     pub fn set(&self, words: [AbsenceWords; 4]) {
-        let cells = self.0.as_flattened().iter();
-        cells.zip(words.as_flattened()).for_each(|(cell, word)| cell.store(*word, Ordering::Relaxed));
+        store_all(self.0.as_flattened(), words.into_iter().flatten());
     }
 }
 
@@ -338,7 +338,7 @@ impl Annex {
 
     /// The items that were dropped since the segment was made, by [`Dropped::ALL`].
     pub fn dropped(&self) -> [u64; Dropped::ALL.len()] {
-        self.dropped.each_ref().map(|count| count.load(Ordering::Relaxed))
+        load_all(&self.dropped)
     }
 
     /// Whether a server still uses the segment.
@@ -358,8 +358,12 @@ impl Annex {
 
     /// The kind of process that has made the segment.
     pub fn maker(&self) -> Maker {
-        let all = [Maker::Master, Maker::CliServer, Maker::Script, Maker::Undecided];
-        all.get(self.maker.load(Ordering::Acquire) as usize).copied().unwrap_or(Maker::Master)
+        match self.maker.load(Ordering::Acquire) {
+            1 => Maker::CliServer,
+            2 => Maker::Script,
+            3 => Maker::Undecided,
+            _ => Maker::Master,
+        }
     }
 
     /// Changes the maker if it is `from`. Returns whether it was.

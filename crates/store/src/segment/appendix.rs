@@ -10,6 +10,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 use super::hits::Hits;
 use super::published::Bytes;
 use super::running::Running;
+use super::words::load_all;
 
 /// Its bytes in the mapping.
 pub(super) const LEN: usize = 8 << 16;
@@ -154,7 +155,7 @@ impl RuleCounts {
         const NAME: &str = "ephpm_ratelimit_rule_requests_total";
         let mut text = format!("# HELP {NAME} Requests by the rule that has decided them.\n# TYPE {NAME} counter\n");
         for (at, counts) in self.counts.iter().enumerate() {
-            let counts = counts.each_ref().map(|count| count.load(Relaxed));
+            let counts = load_all(counts);
             let labels =
                 || self.labels.get(at).map_or_else(|| b"namespace=\"\",rule=\"other rules\"".into(), Bytes::get);
             let Some(labels) = (counts != [0; 3]).then(labels).filter(|it| !it.is_empty()) else { continue };

@@ -14,6 +14,7 @@ use rustix::thread::futex;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::mutex::{Guard, RobustMutex};
+use super::words::ones_of;
 
 /// Threads that can call at once.
 pub const CELLS: usize = 64;
@@ -65,6 +66,10 @@ impl CellState {
             _ => Self::Waiting,
         }
     }
+}
+
+fn has_ended(state: u32) -> bool {
+    matches!(state & PHASE, ANSWERED | LOST)
 }
 
 /// The bytes of one numbered call. A late write for an earlier call fails validation.
@@ -136,7 +141,8 @@ pub struct Ticket {
 /// A thread's cell, while it asks.
 pub struct CellGuard<'a> {
     calls: &'a Calls,
-    cell: usize,
+    index: usize,
+    cell: &'a CallCell,
     _lock: Guard<'a>,
 }
 
@@ -146,11 +152,8 @@ impl Calls {
     /// # Safety
     /// As for [`RobustMutex::init`].
     pub unsafe fn init(&self) -> std::io::Result<()> {
-        for lock in &self.locks {
-            // SAFETY: the caller's word.
-            unsafe { lock.init() }?;
-        }
-        Ok(())
+        // SAFETY: the caller's word.
+        self.locks.iter().try_for_each(|lock| unsafe { lock.init() })
     }
 
     /// A free cell, looked for from `near` on; `None`: all are in use.
@@ -158,10 +161,10 @@ impl Calls {
         (0..CELLS).find_map(|step| self.enter_at(near.wrapping_add(step) % CELLS))
     }
 
-    fn enter_at(&self, cell: usize) -> Option<CellGuard<'_>> {
-        let (lock, _) = self.locks[cell].try_lock()?;
-        self.asking.fetch_or(1 << cell, Ordering::Relaxed);
-        Some(CellGuard { calls: self, cell, _lock: lock })
+    fn enter_at(&self, index: usize) -> Option<CellGuard<'_>> {
+        let (lock, _) = self.locks[index].try_lock()?;
+        self.asking.fetch_or(1 << index, Ordering::Relaxed);
+        Some(CellGuard { calls: self, index, cell: &self.cells[index], _lock: lock })
     }
 
     /// Threads that are asking at this moment, about.
@@ -239,12 +242,9 @@ impl Calls {
 
     /// Forgets threads that have died over a call.
     pub fn forget_dead(&self) {
-        let mut asking = self.asking.load(Ordering::Relaxed);
-        while asking != 0 {
-            let cell = asking.trailing_zeros() as usize;
-            asking &= asking - 1;
+        for index in ones_of(self.asking.load(Ordering::Relaxed)) {
             // Entering and leaving is all that is missing.
-            drop(self.enter_at(cell));
+            drop(self.enter_at(index));
         }
     }
 }
@@ -252,31 +252,26 @@ impl Calls {
 impl CellGuard<'_> {
     /// The cell, to look for one near it the next time.
     pub fn cell(&self) -> usize {
-        self.cell
-    }
-
-    fn state(&self) -> &AtomicU32 {
-        &self.calls.cells[self.cell].state
+        self.index
     }
 
     fn number(&self) -> u32 {
-        self.state().load(Ordering::Relaxed) & !(PHASE | SLEEPS)
+        self.cell.state.load(Ordering::Relaxed) & !(PHASE | SLEEPS)
     }
 
     /// Notes that this thread asks the host of segment `owner`. Returns how many threads do, as an estimate.
     pub fn join_callers_of(&self, owner: u64) -> usize {
         self.begin(owner);
         let asking = self.calls.asking.load(Ordering::Relaxed);
-        let cells = self.calls.cells.iter().enumerate().filter(|(index, _)| asking >> index & 1 != 0);
-        cells.filter(|(_, cell)| cell.owner.load(Ordering::Relaxed) == owner).count()
+        ones_of(asking).filter(|index| self.calls.cells[*index].owner.load(Ordering::Relaxed) == owner).count()
     }
 
     /// Begins a call to the host of segment `owner`, and returns its number.
     fn begin(&self, owner: u64) -> u32 {
         let number = self.number().wrapping_add(NUMBER);
         // Invalidate the cell's previous call. A combiner that sees the new owner or time must fail to take that one.
-        self.state().store(number | FREE, Ordering::Release);
-        self.calls.cells[self.cell].owner.store(owner, Ordering::Release);
+        self.cell.state.store(number | FREE, Ordering::Release);
+        self.cell.owner.store(owner, Ordering::Release);
         number
     }
 
@@ -284,11 +279,10 @@ impl CellGuard<'_> {
     /// monotonic milliseconds) no combiner will take it.
     pub fn ask(&self, owner: u64, until_ms: u64, request: &[u8]) {
         let number = self.begin(owner);
-        let cell = &self.calls.cells[self.cell];
-        cell.until_ms.store(until_ms, Ordering::Release);
-        cell.request.set(number, request);
-        cell.state.store(number | WAITING, Ordering::Release);
-        self.calls.waiting.fetch_or(1 << self.cell, Ordering::Relaxed);
+        self.cell.until_ms.store(until_ms, Ordering::Release);
+        self.cell.request.set(number, request);
+        self.cell.state.store(number | WAITING, Ordering::Release);
+        self.calls.waiting.fetch_or(1 << self.index, Ordering::Relaxed);
     }
 
     /// Takes all requests for `owner` that wait, this thread's among them unless another combiner has it.
@@ -296,10 +290,7 @@ impl CellGuard<'_> {
     pub fn take(&self, owner: u64, now_ms: u64, mut take: impl FnMut(Ticket, &[u8])) -> u64 {
         let mut least_ms = u64::MAX;
         // Its own hint may have been taken for that of a call before it.
-        let mut waiting = self.calls.waiting.load(Ordering::Relaxed) | 1 << self.cell;
-        while waiting != 0 {
-            let index = waiting.trailing_zeros() as usize;
-            waiting &= waiting - 1;
+        for index in ones_of(self.calls.waiting.load(Ordering::Relaxed) | 1 << self.index) {
             let cell = &self.calls.cells[index];
             let state = cell.state.load(Ordering::Acquire);
             if state & PHASE != WAITING || cell.owner.load(Ordering::Acquire) != owner {
@@ -324,43 +315,41 @@ impl CellGuard<'_> {
 
     /// How far the call is.
     pub fn progress(&self) -> CellState {
-        CellState::of(self.state().load(Ordering::Acquire))
+        CellState::of(self.cell.state.load(Ordering::Acquire))
     }
 
     /// Sleeps until the call has ended, or something else, or `most` is over.
     pub fn sleep(&self, most: Duration) {
-        let state = self.state().fetch_or(SLEEPS, Ordering::AcqRel) | SLEEPS;
-        if !matches!(CellState::of(state), CellState::Answered | CellState::Lost) {
-            let most = futex::Timespec { tv_sec: most.as_secs() as _, tv_nsec: most.subsec_nanos().into() };
-            let _ = futex::wait(self.state(), futex::Flags::empty(), state, Some(&most));
+        let state = self.cell.state.fetch_or(SLEEPS, Ordering::AcqRel) | SLEEPS;
+        if !has_ended(state) {
+            let _ = futex::wait(&self.cell.state, futex::Flags::empty(), state, most.try_into().ok().as_ref());
         }
     }
 
     /// Gives the call up unless it has ended, and returns its last state. An unsent request will not be sent.
     pub fn give_up(&self) -> CellState {
-        let open = |state| !matches!(CellState::of(state), CellState::Answered | CellState::Lost);
-        let update = |state| open(state).then_some(state & !PHASE);
-        self.calls.waiting.fetch_and(!(1 << self.cell), Ordering::Relaxed);
-        match self.state().fetch_update(Ordering::AcqRel, Ordering::Acquire, update) {
+        let update = |state| (!has_ended(state)).then_some(state & !PHASE);
+        self.calls.waiting.fetch_and(!(1 << self.index), Ordering::Relaxed);
+        match self.cell.state.fetch_update(Ordering::AcqRel, Ordering::Acquire, update) {
             Ok(state) | Err(state) => CellState::of(state),
         }
     }
 
     /// Stream and id of the request, once it may have been sent.
     pub fn name(&self) -> (u64, u64) {
-        let name = self.calls.cells[self.cell].name.load(Ordering::Acquire);
+        let name = self.cell.name.load(Ordering::Acquire);
         ((name >> 64) as u64, name as u64)
     }
 
     /// The response, once it is there.
     pub fn response(&self) -> Option<Vec<u8>> {
-        self.calls.cells[self.cell].response.get(self.number())
+        self.cell.response.get(self.number())
     }
 }
 
 impl Drop for CellGuard<'_> {
     fn drop(&mut self) {
-        self.calls.asking.fetch_and(!(1 << self.cell), Ordering::Relaxed);
+        self.calls.asking.fetch_and(!(1 << self.index), Ordering::Relaxed);
     }
 }
 

@@ -9,6 +9,7 @@ use rustix::io::{Errno, FdFlags};
 use rustix::pipe::PipeFlags;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
+use super::stdio::is_open;
 use crate::error::SetupError;
 
 /// Seals without which a mapping could be cut under its users.
@@ -47,8 +48,13 @@ impl Descriptors {
 
     /// Closes this process's write end of the lifeline. The descriptor's number stays open.
     pub fn let_go(&self) {
+        self.close_in_place(&self.alive);
+    }
+
+    /// Closes what `descriptor` refers to. Its number stays open, as another read end of the lifeline.
+    pub(super) fn close_in_place(&self, descriptor: &OwnedFd) {
         // SAFETY: both are open. The call replaces one of this value's own descriptors.
-        unsafe { libc::dup3(self.hangup.as_raw_fd(), self.alive.as_raw_fd(), libc::O_CLOEXEC) };
+        unsafe { libc::dup3(self.hangup.as_raw_fd(), descriptor.as_raw_fd(), libc::O_CLOEXEC) };
     }
 
     /// Whether no process holds the lifeline any more.
@@ -123,8 +129,7 @@ impl Descriptors {
     /// Says which descriptors these are, for a process that inherits them: `memory:hangup:alive:device:inode`.
     pub fn describe(&self) -> io::Result<String> {
         let stat = rustix::fs::fstat(&self.memory)?;
-        let number = AsRawFd::as_raw_fd;
-        let (memory, hangup, alive) = (number(&self.memory), number(&self.hangup), number(&self.alive));
+        let [memory, hangup, alive] = [&self.memory, &self.hangup, &self.alive].map(AsRawFd::as_raw_fd);
         Ok(format!("{memory}:{hangup}:{alive}:{}:{}", stat.st_dev, stat.st_ino))
     }
 
@@ -137,11 +142,7 @@ impl Descriptors {
         };
         let open = |number: u64| {
             let number = i32::try_from(number).ok().filter(|number| *number > 2).ok_or("not a descriptor")?;
-            // SAFETY: only asks for the flags, and fails if nothing is open there.
-            match unsafe { libc::fcntl(number, libc::F_GETFL) } {
-                -1 => Err("a descriptor is closed"),
-                _ => Ok(number),
-            }
+            is_open(number).then_some(number).ok_or("a descriptor is closed")
         };
         let [memory, hangup, alive] = [open(*memory)?, open(*hangup)?, open(*alive)?];
         if memory == hangup || hangup == alive || alive == memory {

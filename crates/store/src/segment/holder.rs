@@ -35,10 +35,9 @@ impl Process {
         thread_local!(static OWN: Cell<Option<Process>> = const { Cell::new(None) });
         let id = std::process::id();
         // A child that was forked has its parent's.
-        if let known @ Some(_) = OWN.get().filter(|own| own.id == id) {
-            return known;
+        if OWN.get().is_none_or(|own| own.id != id) {
+            OWN.set(Self::with_id(id));
         }
-        OWN.set(Self::with_id(id));
         OWN.get()
     }
 

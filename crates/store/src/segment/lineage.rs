@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use serde::{Deserialize, Serialize};
 
+use super::words::{load_all, store_all};
 use crate::record::Stamp;
 
 /// The identity of a cluster; 0: none. Its lowest bit says that it is *agreed*: all voters have had it. Until then it is
@@ -126,38 +127,31 @@ pub struct LineageCell {
     has_parted: AtomicU64,
 }
 
-fn load<const N: usize>(cells: &[AtomicU64; N]) -> [u64; N] {
-    cells.each_ref().map(|cell| cell.load(Relaxed))
-}
-
-fn store<const N: usize>(cells: &[AtomicU64; N], words: [u64; N]) {
-    cells.iter().zip(words).for_each(|(cell, word)| cell.store(word, Relaxed));
-}
-
 impl LineageCell {
     /// The host's lineage.
     pub fn get(&self) -> Lineage {
-        let [is_alone, is_complete] = load(&self.flags).map(|flag| flag != 0);
-        let (identity, resumption) = (Identity(self.identity.load(Relaxed)), Resumption::of(load(&self.resumption)));
+        let [is_alone, is_complete] = load_all(&self.flags).map(|flag| flag != 0);
+        let identity = Identity(self.identity.load(Relaxed));
+        let resumption = Resumption::of(load_all(&self.resumption));
         Lineage { identity, resumption, is_alone, is_complete }
     }
 
     /// Replaces it.
     pub fn set(&self, lineage: Lineage) {
         self.identity.store(lineage.identity.0, Relaxed);
-        store(&self.resumption, lineage.resumption.words());
-        store(&self.flags, [lineage.is_alone.into(), lineage.is_complete.into()]);
+        store_all(&self.resumption, lineage.resumption.words());
+        store_all(&self.flags, [lineage.is_alone.into(), lineage.is_complete.into()]);
     }
 
     /// Valid while the host is [merging](super::position::WakeState::Merging).
     pub fn fork(&self) -> Fork {
-        let [since, until, resumed_at, adds_after, deletes_before] = load(&self.fork).map(Stamp::from_bits);
+        let [since, until, resumed_at, adds_after, deletes_before] = load_all(&self.fork).map(Stamp::from_bits);
         Fork { since, until, resumed_at, adds_after, deletes_before, has_parted: self.has_parted.load(Relaxed) != 0 }
     }
 
     /// Replaces it.
     pub fn set_fork(&self, Fork { since, until, resumed_at, adds_after, deletes_before, has_parted }: Fork) {
         self.has_parted.store(has_parted.into(), Relaxed);
-        store(&self.fork, [since, until, resumed_at, adds_after, deletes_before].map(Stamp::to_bits));
+        store_all(&self.fork, [since, until, resumed_at, adds_after, deletes_before].map(Stamp::to_bits));
     }
 }

@@ -19,7 +19,6 @@ const WRITTEN: u64 = u64::MAX;
 
 /// Room for one message. Zero is a free letter.
 #[repr(C)]
-#[cfg_attr(test, derive(Default))]
 pub(crate) struct LongLetter {
     taken_until_ms: AtomicU64,
     message: Bytes<LONG_MESSAGE_MAX>,
@@ -86,7 +85,7 @@ mod tests {
 
     #[test]
     fn a_letter_has_one_writer_and_waits_for_the_node() {
-        let letters = [LongLetter::default()];
+        let letters = [LongLetter { taken_until_ms: 0.into(), message: Bytes::default() }];
         let mail = LongMail(&letters);
         assert!(!mail.reserve(0).unwrap().leave(&[0; LONG_MESSAGE_MAX + 1]));
         let paused = mail.reserve(0).unwrap();

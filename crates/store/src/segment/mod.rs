@@ -32,8 +32,9 @@ pub mod unwitnessed;
 pub mod waits;
 pub mod widths;
 pub mod witness;
+pub(crate) mod words;
 
-use std::os::fd::AsRawFd;
+use std::io;
 use std::ptr::NonNull;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -47,6 +48,7 @@ use mutex::RobustMutex;
 use published::Text;
 use rustix::mm::{Advice, MapFlags, ProtFlags};
 use table::Table;
+use words::load_all;
 
 use crate::error::SetupError;
 use crate::metrics::Metrics;
@@ -106,6 +108,8 @@ const _: () = assert!(size_of::<Header>() + size_of::<Annex>() <= AREA_START);
 const AREA_START_7: usize = 7 << 16;
 const AREA_START: usize = 8 << 16;
 
+const READ_WRITE: ProtFlags = ProtFlags::READ.union(ProtFlags::WRITE);
+
 /// The mapping. Forked children share it; it is left out of core dumps; its pages are touched only when used.
 pub struct Segment {
     base: NonNull<u8>,
@@ -138,7 +142,6 @@ impl Segment {
 
     /// The same with an identity that the caller chose, for runs that can be repeated.
     pub fn create_as(memory_bytes: u64, random: &[u8; 32]) -> Result<Arc<Self>, SetupError> {
-        let fail = |what: &str, error: &dyn std::fmt::Display| SetupError::new(format!("host segment: {what}"), error);
         if !(MEMORY_MIN..=MEMORY_MAX).contains(&memory_bytes) {
             return Err(SetupError::new(
                 "ephpm_kv.memory",
@@ -146,12 +149,12 @@ impl Segment {
             ));
         }
         if !portable_atomic::AtomicU128::is_lock_free() {
-            return Err(fail("atomics", &"this processor has no 16-byte compare-and-swap"));
+            return Err(SetupError::new("host segment: atomics", "this processor has no 16-byte compare-and-swap"));
         }
         let size = Self::size_of(memory_bytes);
         let mut segment = Self::map(Descriptors::create(size + appendix::LEN)?, size + appendix::LEN)?;
         segment.size = size;
-        segment.initialise(random).map_err(|error| fail("robust mutexes", &error))?;
+        segment.initialise(random).map_err(|error| SetupError::new("host segment: robust mutexes", error))?;
         Ok(Arc::new(segment))
     }
 
@@ -182,36 +185,34 @@ impl Segment {
     }
 
     fn join_any(descriptors: Descriptors, layouts: &[u64]) -> Result<Arc<Self>, SetupError> {
-        let refuse = |why: String| SetupError::new("host segment of another process", why);
-        let size = descriptors.trusted_size().map_err(refuse)?;
+        let refusal = |why: &str| SetupError::new("host segment of another process", why);
+        let size = descriptors.trusted_size().map_err(|why| refusal(&why))?;
         if !(MEMORY_MIN..=MEMORY_MAX + appendix::LEN as u64).contains(&size) || size % 0x1_0000 != 0 {
-            return Err(refuse(format!("{size} bytes is not a valid segment size")));
+            return Err(refusal(&format!("{size} bytes is not a valid segment size")));
         }
         let mut segment = Self::map(descriptors, size as usize)?;
         if !segment.predates_layout_9() {
             segment.size -= appendix::LEN;
         }
         let header = segment.header();
-        if header.magic != MAGIC {
-            return Err(refuse("not a segment".to_string()));
-        }
-        if (header.layout ^ layout()) & MUSL != 0 {
-            return Err(refuse("one PHP uses musl and the other glibc: they cannot share locks".to_string()));
-        }
-        if !layouts.contains(&header.layout) {
-            return Err(refuse(format!(
+        let why = if header.magic != MAGIC {
+            "not a segment"
+        } else if (header.layout ^ layout()) & MUSL != 0 {
+            "one PHP uses musl and the other glibc: they cannot share locks"
+        } else if !layouts.contains(&header.layout) {
+            &format!(
                 "layout {} there, {} here: it belongs to another release of the module",
                 header.layout as u32,
                 layout() as u32
-            )));
-        }
-        if header.size != segment.size as u64 || header.size < MEMORY_MIN {
-            return Err(refuse(format!("{size} bytes hold a segment of {}", header.size)));
-        }
-        if segment.is_damaged() {
-            return Err(refuse("it is damaged".to_string()));
-        }
-        Ok(Arc::new(segment))
+            )
+        } else if header.size != segment.size as u64 || header.size < MEMORY_MIN {
+            &format!("{size} bytes hold a segment of {}", header.size)
+        } else if segment.is_damaged() {
+            "it is damaged"
+        } else {
+            return Ok(Arc::new(segment));
+        };
+        Err(refusal(why))
     }
 
     /// Size in bytes of a segment made for `memory_bytes`.
@@ -220,15 +221,15 @@ impl Segment {
     }
 
     fn map(descriptors: Descriptors, size: usize) -> Result<Self, SetupError> {
-        let fail = |error: &dyn std::fmt::Display| SetupError::new("host segment: mmap", error);
-        let (protection, memory) = (ProtFlags::READ | ProtFlags::WRITE, &descriptors.memory);
+        const STEP: &str = "host segment: mmap";
+        let memory = &descriptors.memory;
         // SAFETY: a fresh shared mapping of a file of exactly `size` bytes that cannot shrink.
-        let base = unsafe { rustix::mm::mmap(std::ptr::null_mut(), size, protection, MapFlags::SHARED, memory, 0) }
-            .map_err(|error| fail(&error))?;
+        let base = unsafe { rustix::mm::mmap(std::ptr::null_mut(), size, READ_WRITE, MapFlags::SHARED, memory, 0) }
+            .map_err(|error| SetupError::new(STEP, error))?;
         // Keep the data out of core dumps. A failure of that is no reason to stop.
         // SAFETY: the range is this mapping; the advice changes no content.
         let _ = unsafe { rustix::mm::madvise(base, size, Advice::LinuxDontDump) };
-        let base = NonNull::new(base.cast::<u8>()).ok_or_else(|| fail(&"mapped at zero"))?;
+        let base = NonNull::new(base.cast()).ok_or_else(|| SetupError::new(STEP, "mapped at zero"))?;
         Ok(Self {
             base,
             size,
@@ -239,16 +240,16 @@ impl Segment {
         })
     }
 
-    fn initialise(&self, random: &[u8; 32]) -> Result<(), std::io::Error> {
-        let word = |at: usize| random[at..at + 8].iter().fold(0_u64, |word, byte| word << 8 | u64::from(*byte));
+    fn initialise(&self, random: &[u8; 32]) -> io::Result<()> {
+        let (words, _) = random.as_chunks();
         let header = self.base.cast::<Header>().as_ptr();
         // SAFETY: the mapping is larger than the header, page aligned, zeroed (valid for every field), and not shared
         // yet.
         unsafe {
             (*header).layout = layout();
             (*header).size = self.size as u64;
-            (*header).origin = word(0) | 1;
-            (*header).hash_seed = AtomicU64::new(word(8));
+            (*header).origin = u64::from_be_bytes(words[0]) | 1;
+            (*header).hash_seed = AtomicU64::new(u64::from_be_bytes(words[1]));
             (*header).token.copy_from_slice(&random[16..]);
             (*header).area_setup.init()?;
             (*header).node_mutex.init()?;
@@ -311,7 +312,7 @@ impl Segment {
 
     /// This segment, and the earlier ones of its host that have stopped one after the other while hosts were absent.
     pub fn origins_apart(&self) -> Vec<u64> {
-        let saved = self.annex().saved_origins.iter().map(|origin| origin.load(Ordering::Relaxed));
+        let saved = load_all(&self.annex().saved_origins).into_iter();
         [self.origin()].into_iter().chain(saved.filter(|origin| *origin != 0)).collect()
     }
 
@@ -333,14 +334,10 @@ impl Segment {
 
     /// Gives up this process's part in the memory, which reads as zeros afterwards.
     pub fn release(&self) {
-        let (protection, flags) =
-            (ProtFlags::READ | ProtFlags::WRITE, MapFlags::PRIVATE | MapFlags::FIXED | MapFlags::NORESERVE);
-        let Descriptors { memory, hangup, .. } = &self.descriptors;
-        // SAFETY: the range stays mapped, and zero is valid for every field. The descriptor's number stays open.
-        unsafe {
-            let _ = rustix::mm::mmap_anonymous(self.base.as_ptr().cast(), self.mapped, protection, flags);
-            libc::dup3(hangup.as_raw_fd(), memory.as_raw_fd(), libc::O_CLOEXEC);
-        }
+        let flags = MapFlags::PRIVATE | MapFlags::FIXED | MapFlags::NORESERVE;
+        // SAFETY: the range stays mapped, and zero is valid for every field.
+        let _ = unsafe { rustix::mm::mmap_anonymous(self.base.as_ptr().cast(), self.mapped, READ_WRITE, flags) };
+        self.descriptors.close_in_place(&self.descriptors.memory);
     }
 
     /// The holder of this mutex runs the node.
@@ -417,10 +414,12 @@ impl Segment {
 
     /// Runs `setup` on the area once per segment, and again if its process was killed. Errors: those of `setup`, or the
     /// lock stayed busy for a second.
-    pub fn area_once<E>(&self, setup: impl FnOnce() -> Result<(), E>, busy: impl FnOnce() -> E) -> Result<(), E> {
+    pub(crate) fn area_once(&self, setup: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
         let header = self.header();
         if header.area_ready.load(Ordering::Acquire) == 0 {
-            let Ok((_guard, _)) = header.area_setup.lock_timeout(1_000) else { return Err(busy()) };
+            let Ok(_guard) = header.area_setup.lock_timeout(1_000) else {
+                return Err(io::Error::other("another process is stopped while setting up"));
+            };
             if header.area_ready.load(Ordering::Acquire) == 0 {
                 setup()?;
                 header.area_ready.store(1, Ordering::Release);

@@ -105,7 +105,7 @@ impl RobustMutex {
         }
         // SAFETY: the mutex was initialised before it was shared.
         let code = unsafe { libc::pthread_mutex_trylock(self.inner()) };
-        self.taken(code).or_else(|| self.take_from_the_dead())
+        self.taken(code)
     }
 
     /// Where the kernel does not release the mutex of a thread that ends, the next thread that wants it does.
@@ -136,10 +136,7 @@ impl RobustMutex {
     #[cold]
     fn wait(&self, ms: u64) -> Result<(Guard<'_>, bool), Busy> {
         // musl has no clocklock; there a stepped wall clock can stretch or cut the wait.
-        #[cfg(target_env = "gnu")]
-        let clock = libc::CLOCK_MONOTONIC;
-        #[cfg(not(target_env = "gnu"))]
-        let clock = libc::CLOCK_REALTIME;
+        let clock = if cfg!(target_env = "gnu") { libc::CLOCK_MONOTONIC } else { libc::CLOCK_REALTIME };
         let mut until = libc::timespec { tv_sec: 0, tv_nsec: 0 };
         // SAFETY: `until` is a valid timespec to write to.
         unsafe { libc::clock_gettime(clock, &mut until) };
@@ -152,7 +149,7 @@ impl RobustMutex {
         #[cfg(not(target_env = "gnu"))]
         // SAFETY: as above.
         let code = unsafe { libc::pthread_mutex_timedlock(self.inner(), &until) };
-        self.taken(code).or_else(|| self.take_from_the_dead()).ok_or(Busy)
+        self.taken(code).ok_or(Busy)
     }
 
     /// Whether to keep waiting: the lock is free by now (a wait may end late, or its holder has died), or the holder is
@@ -167,21 +164,16 @@ impl RobustMutex {
             }
     }
 
+    /// The outcome of an attempt to lock that has returned `code`.
     fn taken(&self, code: libc::c_int) -> Option<(Guard<'_>, bool)> {
-        let guard = Guard { mutex: self, not_send: PhantomData };
-        match code {
-            0 => Some((guard, false)),
-            libc::EOWNERDEAD => {
-                // SAFETY: EOWNERDEAD means that this thread now holds the mutex.
-                unsafe { libc::pthread_mutex_consistent(self.inner()) };
-                Some((guard, true))
-            }
-            _ => {
-                // Not held: the guard must not unlock it.
-                std::mem::forget(guard);
-                None
-            }
+        let has_holder_died = code == libc::EOWNERDEAD;
+        if has_holder_died {
+            // SAFETY: EOWNERDEAD means that this thread now holds the mutex.
+            unsafe { libc::pthread_mutex_consistent(self.inner()) };
+        } else if code != 0 {
+            return self.take_from_the_dead();
         }
+        Some((Guard { mutex: self, not_send: PhantomData }, has_holder_died))
     }
 }
 

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use super::annex::Annex;
 use super::published::Bytes;
 use super::table::{MEMBERS_MAX, NODE_ID_LEN_MAX};
+use super::words::{load_all, store_all};
 use crate::record::StampCell;
 
 /// The cluster time of a snapshot whose host never held the lease.
@@ -85,12 +86,12 @@ impl ClusterPosition {
 
     /// The origins of this host's earlier segments, newest first. Empty: it has loaded no snapshot.
     pub fn predecessors(&self) -> Vec<u64> {
-        self.predecessors.iter().map(|origin| origin.load(Ordering::Relaxed)).filter(|origin| *origin != 0).collect()
+        load_all(&self.predecessors).into_iter().filter(|origin| *origin != 0).collect()
     }
 
     /// Stores the first eight.
     pub fn set_predecessors(&self, origins: impl Iterator<Item = u64>) {
-        self.predecessors.iter().zip(origins).for_each(|(cell, origin)| cell.store(origin, Ordering::Relaxed));
+        store_all(&self.predecessors, origins);
     }
 }
 

@@ -11,13 +11,6 @@ pub struct Bytes<const N: usize> {
     bytes: [AtomicU8; N],
 }
 
-#[cfg(test)]
-impl<const N: usize> Default for Bytes<N> {
-    fn default() -> Self {
-        Self { sequence: 0.into(), len: 0.into(), bytes: [0; N].map(AtomicU8::new) }
-    }
-}
-
 impl<const N: usize> Bytes<N> {
     /// Replaces the bytes, truncated to fit. It erases the previous ones.
     pub fn set(&self, bytes: &[u8]) {
@@ -124,6 +117,12 @@ impl<const N: usize> KeptText<N> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    impl<const N: usize> Default for Bytes<N> {
+        fn default() -> Self {
+            Self { sequence: 0.into(), len: 0.into(), bytes: [0; N].map(AtomicU8::new) }
+        }
+    }
 
     #[test]
     fn a_kept_text_survives_a_torn_or_oversized_change() {

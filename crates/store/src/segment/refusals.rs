@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::published::Bytes;
+use super::words::{load_all, store_all};
 use crate::ratelimit::{Decision, Rule};
 use crate::record::Key;
 
@@ -59,15 +60,16 @@ pub struct Refused {
 
 impl Cell {
     fn count(&self, minutes: u64, now_ms: u64) -> u64 {
-        let words = self.minutes.iter().map(|word| word.load(Relaxed));
+        let words = load_all(&self.minutes).into_iter();
         words.filter(|word| (now_ms / 60_000).wrapping_sub(word >> 32) < minutes).map(|word| word & 0xffff_ffff).sum()
     }
 
     fn read(&self, now_ms: u64) -> Option<Refused> {
-        let (bytes, refused) = (self.key.get(), self.count(MINUTES, now_ms));
+        let bytes = self.key.get();
+        let refused = self.count(MINUTES, now_ms);
         let (len, key) = bytes.split_first().filter(|_| refused != 0 && xxh3_64(&bytes) == self.check.load(Relaxed))?;
         let (namespace, name) = key.split_at_checked((*len).into())?;
-        let [limit, window_ms, policy, remaining, retry_at_ms] = self.last.each_ref().map(|word| word.load(Relaxed));
+        let [limit, window_ms, policy, remaining, retry_at_ms] = load_all(&self.last);
         Some(Refused {
             is_cut: hash(Key { namespace, name }) != self.hash.load(Relaxed),
             namespace: namespace.to_vec(),
@@ -92,7 +94,7 @@ impl Refusals {
     pub fn record(&self, key: Key<'_>, rule: &Rule, decision: &Decision, now_ms: u64) {
         let Some(cell) = self.cell_for(key, now_ms) else { return };
         let last = [rule.limit, rule.window_ms, rule.policy as u64, decision.remaining, now_ms + decision.retry_ms];
-        cell.last.iter().zip(last).for_each(|(word, value)| word.store(value, Relaxed));
+        store_all(&cell.last, last);
         let minute = now_ms / 60_000;
         let raise = |word: u64| Some(if word >> 32 == minute { word } else { minute << 32 } + 1);
         let _ = cell.minutes[(minute % MINUTES) as usize].fetch_update(Relaxed, Relaxed, raise);

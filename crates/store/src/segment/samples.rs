@@ -2,6 +2,8 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use super::words::{load_all, store_all};
+
 /// Time between two samples, in milliseconds.
 const EVERY_MS: u64 = 10_000;
 const KEPT: usize = 90;
@@ -28,7 +30,7 @@ impl<const N: usize> Samples<N> {
     pub fn take_if_due(&self, now_ms: u64, totals: impl FnOnce() -> [u64; N]) {
         let sample = &self.0[(now_ms / EVERY_MS) as usize % KEPT];
         if sample.at_ms.load(Ordering::Relaxed) / EVERY_MS != now_ms / EVERY_MS {
-            sample.totals.iter().zip(totals()).for_each(|(word, total)| word.store(total, Ordering::Relaxed));
+            store_all(&sample.totals, totals());
             sample.at_ms.store(now_ms, Ordering::Release);
         }
     }
@@ -37,8 +39,7 @@ impl<const N: usize> Samples<N> {
     pub fn list(&self, now_ms: u64) -> Vec<(u64, [u64; N])> {
         let read = |sample: &Sample<N>| {
             let age_ms = now_ms.checked_sub(sample.at_ms.load(Ordering::Acquire))?;
-            (age_ms < now_ms.min(EVERY_MS * (KEPT as u64 - 1)))
-                .then(|| (age_ms, sample.totals.each_ref().map(|word| word.load(Ordering::Relaxed))))
+            (age_ms < now_ms.min(EVERY_MS * (KEPT as u64 - 1))).then(|| (age_ms, load_all(&sample.totals)))
         };
         let mut samples: Vec<_> = self.0.iter().filter_map(read).collect();
         samples.sort_by_key(|(age_ms, _)| std::cmp::Reverse(*age_ms));

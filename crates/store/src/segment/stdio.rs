@@ -31,7 +31,7 @@ pub fn began_with_stderr() -> bool {
     *WAS_OPEN.get_or_init(|| is_open(libc::STDERR_FILENO))
 }
 
-fn is_open(number: RawFd) -> bool {
+pub(super) fn is_open(number: RawFd) -> bool {
     // SAFETY: only asks for the flags, and fails if nothing is open there.
     unsafe { libc::fcntl(number, libc::F_GETFD) != -1 }
 }

@@ -3,7 +3,7 @@
 //!
 //! Every field is an atomic and zero is its initial value, so a fresh (zeroed) mapping is a valid table.
 
-use std::sync::atomic::{AtomicU16, AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU16, AtomicU32, AtomicU64, Ordering, fence};
 
 use super::published::{Bytes, Text};
 use crate::clock::{Clock, Moment};
@@ -99,15 +99,6 @@ impl NodeState {
     /// The name that scripts see.
     pub fn name(self) -> &'static str {
         ["alone", "joining", "ready", "leaving"][self as usize]
-    }
-
-    fn decode(word: u32) -> Self {
-        match word {
-            1 => Self::Joining,
-            2 => Self::Ready,
-            3 => Self::Leaving,
-            _ => Self::Alone,
-        }
     }
 }
 
@@ -223,7 +214,12 @@ impl MemberCell {
 impl Table {
     /// The node's state.
     pub fn state(&self) -> NodeState {
-        NodeState::decode(self.state.load(Ordering::Acquire))
+        match self.state.load(Ordering::Acquire) {
+            1 => NodeState::Joining,
+            2 => NodeState::Ready,
+            3 => NodeState::Leaving,
+            _ => NodeState::Alone,
+        }
     }
 
     /// The reason for the state. A node that is paused or dead cannot publish that itself.
@@ -271,7 +267,7 @@ impl Table {
     /// Publishes whether this host has every key, given how many copies had been dropped when that was found.
     pub fn set_complete(&self, complete: bool, dropped: u32) {
         self.complete.store(u32::from(complete), Ordering::Release);
-        std::sync::atomic::fence(Ordering::SeqCst);
+        fence(Ordering::SeqCst);
         if self.copies_dropped() != dropped {
             self.complete.store(0, Ordering::Release);
         }
@@ -285,7 +281,7 @@ impl Table {
     /// A copy was dropped to make room.
     pub fn dropped_copy(&self) {
         self.copies_dropped.fetch_add(1, Ordering::AcqRel);
-        std::sync::atomic::fence(Ordering::SeqCst);
+        fence(Ordering::SeqCst);
         self.complete.store(0, Ordering::Release);
     }
 
@@ -322,9 +318,8 @@ impl Table {
     /// Whether the caller is the one to start a node now: then no other process is for `pause_ms`.
     pub fn may_start(&self, now_ms: u64, pause_ms: u64) -> bool {
         let next = self.next_start_ms.load(Ordering::Relaxed);
-        let begin =
-            |next| self.next_start_ms.compare_exchange(next, now_ms + pause_ms, Ordering::AcqRel, Ordering::Relaxed);
-        now_ms >= next && begin(next).is_ok()
+        now_ms >= next
+            && self.next_start_ms.compare_exchange(next, now_ms + pause_ms, Ordering::AcqRel, Ordering::Relaxed).is_ok()
     }
 
     /// Whether the pause after the last start of a node still lasts.
@@ -503,7 +498,7 @@ impl Table {
         loop {
             let owner = self.owner(slot);
             let term = self.term(slot);
-            std::sync::atomic::fence(Ordering::Acquire);
+            fence(Ordering::Acquire);
             if self.owner(slot) == owner {
                 return (owner, term);
             }
@@ -520,9 +515,10 @@ impl Table {
     #[inline]
     pub fn own_term(&self, slot: u16) -> Option<Term> {
         // Every increment of an own key asks twice, so the words are compared without decoding them.
-        let (word, own) = (&self.owners[slot as usize], Owner::Member(self.self_index()?).encode());
+        let word = &self.owners[slot as usize];
+        let own = Owner::Member(self.self_index()?).encode();
         let term = (word.load(Ordering::SeqCst) == own).then(|| self.term(slot))?;
-        std::sync::atomic::fence(Ordering::Acquire);
+        fence(Ordering::Acquire);
         (word.load(Ordering::SeqCst) == own).then_some(term)
     }
 
@@ -557,21 +553,13 @@ impl Table {
     /// A cell for a member that has none: one never used, else one of a node that is gone and that no slot names.
     pub fn free_cell(&self) -> Option<u16> {
         let with = |presence: u32| {
-            let cells = self.members.iter().enumerate();
-            cells
-                .filter(move |(_, cell)| cell.presence.load(Ordering::Acquire) == presence)
-                .map(|(index, _)| index as u16)
+            (0..MEMBERS_MAX as u16)
+                .filter(move |index| self.member(*index).presence.load(Ordering::Acquire) == presence)
         };
-        if let Some(index) = with(0).next() {
-            return Some(index);
-        }
-        let mut named = [false; MEMBERS_MAX];
-        for slot in 0..SLOTS as u16 {
-            if let Owner::Member(index) = self.owner(slot) {
-                named[index as usize] = true;
-            }
-        }
-        with(3).chain(with(2)).find(|index| !named[*index as usize])
+        with(0).next().or_else(|| {
+            let slot_counts = self.slot_counts();
+            with(3).chain(with(2)).find(|index| slot_counts[*index as usize] == 0)
+        })
     }
 
     /// The index of `node_id`, if the table has it.

@@ -21,8 +21,7 @@ impl Wakeup {
 
     /// Sleeps until a write after `armed`, or for `most`. `false`: a signal has ended the sleep.
     pub fn sleep(&self, armed: u32, most: Duration) -> bool {
-        let most = futex::Timespec { tv_sec: most.as_secs() as _, tv_nsec: most.subsec_nanos().into() };
-        futex::wait(&self.0, futex::Flags::empty(), armed, Some(&most)) != Err(Errno::INTR)
+        futex::wait(&self.0, futex::Flags::empty(), armed, most.try_into().ok().as_ref()) != Err(Errno::INTR)
     }
 
     /// Wakes the sleepers, after a write. Without any it is one load.

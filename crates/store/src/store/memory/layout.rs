@@ -377,20 +377,16 @@ impl Area {
             heaps,
             heap_granules,
         };
-        let fail = |error: &dyn std::fmt::Display| SetupError::new("host segment: locks", error);
-        area.segment.area_once(
-            || {
-                let locks = (0..=SIDE_SHARD).map(|index| &area.shard(index).lock);
-                for lock in locks.chain((0..=IDS_LOCK).map(|index| &area.shared_lock(index).mutex)) {
-                    // SAFETY: the memory stays mapped. This runs once, and every process that opens the area waits for
-                    // it.
-                    unsafe { lock.init() }.map_err(|error| fail(&error))?;
-                }
-                (0..HEAPS).for_each(|heap| area.init_heap(heap));
-                Ok(())
-            },
-            || fail(&"another process is stopped while setting up"),
-        )?;
+        let set_up = || {
+            let locks = (0..=SIDE_SHARD).map(|index| &area.shard(index).lock);
+            for lock in locks.chain((0..=IDS_LOCK).map(|index| &area.shared_lock(index).mutex)) {
+                // SAFETY: the memory stays mapped. This runs once, and every process that opens the area waits for it.
+                unsafe { lock.init() }?;
+            }
+            (0..HEAPS).for_each(|heap| area.init_heap(heap));
+            Ok(())
+        };
+        area.segment.area_once(set_up).map_err(|error| SetupError::new("host segment: locks", error))?;
         Ok(area)
     }
 
