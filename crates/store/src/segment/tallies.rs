@@ -7,7 +7,7 @@ use crate::kind::Kind;
 /// Times are coarse monotonic milliseconds, and 0 is never.
 #[repr(C)]
 pub(crate) struct Tallies {
-    by_kind: [Tally; Kind::ALL.len()],
+    pub by_kind: [Tally; Kind::ALL.len()],
     /// When a marker last had to give way.
     pub marker_flood_ms: AtomicU64,
     /// The new counters that were made as limits since the last report.
@@ -33,10 +33,4 @@ pub(crate) struct Tally {
     pub census_in: AtomicU64,
     /// It is also due at this time.
     pub census_due_ms: AtomicU64,
-}
-
-impl Tallies {
-    pub fn of(&self, kind: Kind) -> &Tally {
-        &self.by_kind[kind as usize]
-    }
 }

@@ -11,6 +11,7 @@ use super::shard::Locked;
 use crate::error::Refusal;
 use crate::kind::Kind;
 use crate::record::{Key, KeyState};
+use crate::segment::words::ones_of;
 use crate::store::{Store, StoreCore};
 
 /// A *group* has so many consecutive buckets, all of one shard. It is the step of a walk.
@@ -53,16 +54,11 @@ pub(crate) struct BucketSet<'a> {
 impl BucketSet<'_> {
     #[inline]
     pub fn insert(self, bucket: usize) {
-        self.insert_all(bucket / GROUP, 1 << (bucket % GROUP));
-    }
-
-    /// Inserts the buckets of `group` that `bits` has.
-    #[inline]
-    pub fn insert_all(self, group: usize, bits: u64) {
-        // The summary is checked even if the group has the bits: a process may have been killed between the two writes.
-        for (word, bits) in [(&self.groups[group], bits), (&self.summary[group / 64], 1 << (group % 64))] {
-            if word.load(SeqCst) & bits != bits {
-                word.fetch_or(bits, SeqCst);
+        let group = bucket / GROUP;
+        // The summary is checked even if the group has the bit: a process may have been killed between the two writes.
+        for (word, bit) in [(&self.groups[group], bucket % GROUP), (&self.summary[group / 64], group % 64)] {
+            if word.load(SeqCst) & 1 << bit == 0 {
+                word.fetch_or(1 << bit, SeqCst);
             }
         }
     }
@@ -174,7 +170,7 @@ impl Store {
 }
 
 /// An entry that a walk has found.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy)]
 pub(crate) struct Found {
     pub reference: u32,
     pub bucket: usize,
@@ -210,10 +206,7 @@ impl Stuck {
 
     /// Forgets the shards that are free again. It does not wait for the others.
     pub fn forget_free(&mut self, inner: &StoreCore) {
-        let mut rest = self.0;
-        while rest != 0 {
-            let shard = rest.trailing_zeros() as usize;
-            rest &= !(1 << shard);
+        for shard in ones_of(self.0) {
             if inner.lock_if(shard, false).is_ok() {
                 self.0 &= !(1 << shard);
             }
@@ -247,22 +240,22 @@ impl<'s> Locked<'s> {
 
     /// The entries of the buckets of `group` that `bits` has.
     pub fn entries_in(&self, group: usize, bits: u64) -> Vec<Found> {
-        let rests = std::iter::successors(Some(bits), |rest| Some(rest & rest.wrapping_sub(1)));
-        let buckets = rests.take_while(|rest| *rest != 0).map(|rest| group * GROUP + rest.trailing_zeros() as usize);
+        let buckets = ones_of(bits).map(|bit| group * GROUP + bit);
         let firsts = buckets.map(|bucket| Found { reference: self.area.first_of(bucket), bucket });
         let mut found: Vec<Found> = firsts.filter(|first| first.reference != 0).collect();
-        let (mut at, most) = (0, self.entries_max());
+        let mut at = 0;
+        let most = self.entries_max();
         // All buckets advance in turn, so that the processor loads their entries at the same time.
         while at < found.len() {
             let end = found.len();
             self.area.expect(end <= most, "a cycle in a chain of entries");
             // A branch on a loaded word would make the next load wait, so this loop has none.
             for entry in &found[at..] {
-                self.area.checked_entry(entry.reference).preload();
+                self.entry(entry.reference).preload();
             }
             for index in at..end {
                 let Found { reference, bucket } = found[index];
-                let next = self.area.checked_entry(reference).next();
+                let next = self.entry(reference).next();
                 if next != 0 {
                     found.push(Found { reference: next, bucket });
                 }
@@ -287,7 +280,7 @@ impl<'s> Locked<'s> {
 
     /// Takes `bucket` out of the sets that it no longer belongs to, after an entry of `kind` has left or changed.
     pub fn tidy_bucket(&self, bucket: usize, kind: Kind) {
-        let is_of_kind = |entry: u32| self.area.checked_entry(entry).meta().kind() == kind;
+        let is_of_kind = |entry: u32| self.entry(entry).meta().kind() == kind;
         if Buckets::of(kind) != Buckets::Used && !self.entries_of(bucket).any(is_of_kind) {
             self.area.buckets(Buckets::of(kind)).remove(bucket);
         }

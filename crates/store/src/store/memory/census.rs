@@ -25,8 +25,8 @@ const SPARED_CACHE_PARTS: u64 = 4;
 /// Counts of a single hit decide which rule gives way while they have more than one part in this many of the limits.
 const ONE_HIT_PARTS: usize = 8;
 
-/// The entries that eviction spares. The default is all.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+/// The entries that eviction spares.
+#[derive(Clone, Copy)]
 pub(crate) struct Spared {
     /// Only those without a TTL.
     only_endless: bool,
@@ -66,31 +66,26 @@ fn rule_giving_way(mut sample: Vec<Sampled>) -> Option<Prefix> {
 
 impl Locked<'_> {
     pub(super) fn lifetime_of(&self, reference: u32) -> Lifetime {
-        let (entry, clock) = (self.area.checked_entry(reference), &self.inner.clock);
+        let entry = self.entry(reference);
         match entry.shape().expires_at() {
             0 => Lifetime::ENDLESS,
             // A copy lacks the window, but has its start and its end.
             expires_at if entry.meta().is_of(Kind::Limit) => {
                 let age_ms = self.inner.time().ms_since(entry.incarnation().stamp);
-                Lifetime::of_window(age_ms + expires_at.saturating_sub(clock.now_ms()))
+                Lifetime::of_window(age_ms + expires_at.saturating_sub(self.now_ms()))
             }
             _ => Lifetime::ANY_TTL,
         }
     }
 
-    /// A counter shows its hits on every host. Only its writer knows those of another limit.
-    fn has_one_hit(&self, reference: u32) -> bool {
-        let entry = self.area.checked_entry(reference);
-        let is_known = entry.meta().has(Meta::COUNTER) || entry.incarnation().origin == self.inner.origin();
-        entry.meta().is_of(Kind::Limit) && is_known && self.uses_of(reference) == 0
-    }
-
     fn sampled(&self, reference: u32) -> Sampled {
-        let entry = self.area.checked_entry(reference);
+        let entry = self.entry(reference);
+        // A counter shows its hits on every host. Only its writer knows those of another limit.
+        let are_hits_known = entry.meta().has(Meta::COUNTER) || entry.incarnation().origin == self.inner.origin();
         Sampled {
             key: KeyBuf::new(self.key_of(reference, &mut Vec::new()).0),
             lifetime: self.lifetime_of(reference),
-            has_one_hit: self.has_one_hit(reference),
+            has_one_hit: entry.meta().is_of(Kind::Limit) && are_hits_known && self.uses_of(reference) == 0,
             bytes: self.size_of(reference),
             stamp: entry.incarnation().stamp,
         }
@@ -103,7 +98,7 @@ impl StoreCore {
         if !kind.is_cached() && !matches!(kind, Kind::Marker | Kind::Limit) {
             return None;
         }
-        let tally = self.area.tallies().of(kind);
+        let tally = self.area.tally(kind);
         let now_ms = self.clock.now_ms();
         let is_used_up = tally.census_in.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_err();
         if is_used_up || now_ms >= tally.census_due_ms.load(Relaxed) {
@@ -115,18 +110,18 @@ impl StoreCore {
 
     /// The flood of the last census has no entry left.
     pub(super) fn outdate_census(&self, kind: Kind) {
-        self.area.tallies().of(kind).census_in.store(0, Relaxed);
+        self.area.tally(kind).census_in.store(0, Relaxed);
     }
 
     #[cold]
     fn census(&self, kind: Kind) {
-        let [entries, _] = self.usage_of(kind);
+        let [entries, _] = self.usage_where(|other| other == kind);
         let sample = self.sample_keys(kind);
         let spared = self.spared_by(sample.clone(), kind, entries);
         let is_exposed = |it: &&Sampled| spared.is_none_or(|spared| !spared.has(it.lifetime, || it.key.as_key()));
         let exposed =
             entries.saturating_mul(sample.iter().filter(is_exposed).count() as u64) / sample.len().max(1) as u64;
-        let tally = self.area.tallies().of(kind);
+        let tally = self.area.tally(kind);
         tally.spared.store(spared.map_or(0, Spared::to_bits), Relaxed);
         tally.census_in.store(VALID_EVICTIONS.min(exposed / VALID_PARTS), Relaxed);
     }
@@ -156,7 +151,7 @@ impl StoreCore {
         let area = &self.area;
         let buckets = area.buckets(Buckets::of(kind));
         let from = |first: usize| std::iter::successors(buckets.next(first), move |bucket| buckets.next(bucket + 1));
-        let start = area.tallies().of(kind).hand.load(Relaxed) as usize % area.bucket_count();
+        let start = area.tally(kind).hand.load(Relaxed) as usize % area.bucket_count();
         let mut sample = Vec::new();
         for bucket in from(start).chain(from(0).take_while(|bucket| *bucket < start)).take(BUCKETS_MAX) {
             let Ok(locked) = self.lock_if(area.shard_of_bucket(bucket), false) else { continue };

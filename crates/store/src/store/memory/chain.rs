@@ -7,7 +7,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::{Acquire, Relaxed};
 
 use super::bitfields::{join, split};
-use super::layout::{Area, GRANULE, HEAPS, PIECE_HEAD};
+use super::layout::{Area, GRANULE, PIECE_HEAD};
 use super::shard::Locked;
 
 /// The largest piece, in granules.
@@ -129,8 +129,7 @@ impl<'s> Locked<'s> {
 
     /// Frees the blocks whose heap was held when they were unlinked. The transaction must be empty.
     pub fn free_deferred(&mut self) {
-        for heap in 0..HEAPS {
-            let list = &self.shard.deferred[heap];
+        for (heap, list) in self.shard.deferred.iter().enumerate() {
             while let Some((piece, len)) = self.area.pieces(list.load(Relaxed) as u32).next() {
                 self.area.expect(self.area.heap_of(piece, piece_granules(len)) == heap, "a block outside its heap");
                 if !self.take_heap(heap, true) {

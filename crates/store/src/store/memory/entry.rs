@@ -106,7 +106,7 @@ impl Locked<'_> {
     /// The entry of a key, tombstones included.
     pub fn find(&self, key: Key<'_>, hash: u64) -> Option<u32> {
         self.entries_of(self.area.bucket_of(hash)).find(|reference| {
-            let entry = self.area.checked_entry(*reference);
+            let entry = self.entry(*reference);
             let is_in_chain =
                 || entry.shape().has(Shape::KEY_CHAIN) && self.key_of(*reference, &mut Vec::new()).0 == key;
             entry.meta().matches(hash) && (entry.key_is(key) || is_in_chain())
@@ -115,7 +115,7 @@ impl Locked<'_> {
 
     /// Whether the key has an entry that is no tombstone.
     pub fn has_live(&self, key: Key<'_>) -> bool {
-        self.find(key, self.area.hash(key)).is_some_and(|at| self.area.checked_entry(at).meta().has(Meta::LIVE))
+        self.find(key, self.area.hash(key)).is_some_and(|at| self.entry(at).meta().has(Meta::LIVE))
     }
 
     /// Reads an entry's key into `bytes`. Returns the key and its hash.
@@ -130,8 +130,9 @@ impl Locked<'_> {
 
     /// Reads an entry. Unless the caller has pinned it, lock-free increments may still change a counter.
     pub fn load(&self, reference: u32) -> Item {
-        let entry = self.area.checked_entry(reference);
-        let ((value, meta), shape) = (unpair(entry.pair.load(Ordering::Acquire)), entry.shape());
+        let entry = self.entry(reference);
+        let (value, meta) = unpair(entry.pair.load(Ordering::Acquire));
+        let shape = entry.shape();
         let (form, records) = if !meta.has(Meta::LIVE) {
             (Form::Tombstone, SHARES_MAX)
         } else if meta.has(Meta::COUNTER) {
@@ -142,7 +143,8 @@ impl Locked<'_> {
         };
         self.area.expect(records <= SHARES_MAX, "an entry with too many shares");
         let incarnation = entry.incarnation();
-        let (me, own) = (self.inner.origin(), meta.has(Meta::OWN).then_some(value));
+        let me = self.inner.origin();
+        let own = meta.has(Meta::OWN).then_some(value);
         let (diverged, shares) = match entry.only_share(me, own) {
             Some(share) => (Diverged::new(Stamp::NONE, 0, false), Shares::only(share)),
             None => read_rows(self.load_rows(entry, records), incarnation, me, own),
@@ -181,28 +183,23 @@ impl Locked<'_> {
         rows
     }
 
-    /// The chain of an entry's key; 0: the entry holds its key.
-    pub fn key_chain(&self, reference: u32) -> u32 {
-        let entry = self.area.checked_entry(reference);
-        if entry.shape().has(Shape::KEY_CHAIN) { entry.words[KEY].load(Ordering::Relaxed) as u32 } else { 0 }
-    }
-
     /// The bytes of memory that an entry takes, with its chains.
     pub fn size_of(&self, reference: u32) -> usize {
-        let entry = self.area.checked_entry(reference);
-        let chains = [self.key_chain(reference), entry.chain()].map(|chain| self.area.chain_size(chain));
-        entry_granules(entry.shape()) * GRANULE + chains[0] + chains[1]
+        let entry = self.entry(reference);
+        let chains = self.area.chain_size(entry.key_chain()) + self.area.chain_size(entry.chain());
+        entry_granules(entry.shape()) * GRANULE + chains
     }
 
     /// The bytes of an entry that holds bytes.
     pub fn load_bytes(&self, reference: u32, item: &Item) -> Vec<u8> {
         let Form::Bytes(len) = item.form else { return Vec::new() };
-        let (value, _) = unpair(self.area.pair(reference).load(Ordering::Acquire));
+        let entry = self.entry(reference);
+        let (value, _) = entry.halves();
         let skip = shares_before(value) * Row::LEN;
         let all = skip + len as usize;
         self.area.expect(all as u64 <= self.area.capacity(), "a value longer than the store");
         let mut bytes = Vec::with_capacity(all);
-        self.area.read_chain(self.area.checked_entry(reference).chain(), all, &mut bytes);
+        self.area.read_chain(entry.chain(), all, &mut bytes);
         self.area.expect(bytes.len() == all, "a value of another length");
         bytes.drain(..skip);
         bytes
@@ -228,40 +225,29 @@ impl Locked<'_> {
         content: Content<'_>,
         request: Option<RequestId>,
     ) -> Result<u32, Fail> {
-        let saved = self.try_save(key, hash, at, item, content, request);
-        if saved.is_err() {
-            self.abort();
-        }
-        saved
-    }
-
-    fn try_save(
-        &mut self,
-        key: Key<'_>,
-        hash: u64,
-        at: Option<u32>,
-        item: &Item,
-        content: Content<'_>,
-        request: Option<RequestId>,
-    ) -> Result<u32, Fail> {
         debug_assert_eq!(shard_of(hash), self.index);
         if let Some(reference) = at.filter(|at| self.is_owed(*at)) {
-            self.before_reuse(key, hash, reference, item)?;
+            self.before_reuse(key, hash, reference, item).inspect_err(|_| self.abort())?;
         }
-        let (area, bucket) = (self.area, self.area.bucket_of(hash));
+        let area = self.area;
+        let bucket = area.bucket_of(hash);
         let kind = match item.form {
             Form::Tombstone if item.kind == Kind::Evicted => Kind::Evicted,
             Form::Tombstone => Kind::Tombstone,
             _ => item.kind.for_key(key),
         };
         let old = at.map(|reference| area.checked_entry(reference));
-        let (old_meta, old_chain) = (old.map(|old| old.meta()), old.map_or(0, |old| old.chain()));
+        let old_meta = old.map(EntryRef::meta);
+        let old_chain = old.map_or(0, EntryRef::chain);
         let old_kind = old_meta.map(Meta::kind);
-        let Parts { reference, shape, chain, records, value } = self.put_parts(key, at, item, kind, content)?;
-        request.map_or(Ok(()), |request| self.put_request(request))?;
+        let Parts { reference, shape, chain, records, value } =
+            self.put_parts(key, at, item, kind, content).inspect_err(|_| self.abort())?;
+        if let Some(request) = request {
+            self.put_request(request).inspect_err(|_| self.abort())?;
+        }
         let shape = Shape(shape.0 | item.expires_at.min(Shape::EXPIRES_AT_MAX))
             .with(Shape::DIVERGED, item.diverged.is_some())
-            .with(Shape::SHORTENED, self.shortens(at, item));
+            .with(Shape::SHORTENED, self.shortens(old.map(EntryRef::shape), item));
         let next = old.map_or_else(|| area.first_of(bucket), |old| old.next());
         let Incarnation { stamp: began, origin } = item.incarnation;
         let words = [join(next, chain), began.to_bits(), origin, item.stamp.to_bits(), item.term.to_word(), shape.0];
@@ -285,11 +271,11 @@ impl Locked<'_> {
         if chain != old_chain {
             self.put(self.unlinked(Part::Content), old_chain.into());
         }
-        let mut sizes = None;
+        let mut usage = [None; 2];
         if chain != old_chain || old_kind != Some(kind) {
             let size = self.size_of(reference);
             let new_size = if at.is_some() { size + area.chain_size(chain) - area.chain_size(old_chain) } else { size };
-            sizes = Some([old_kind.map(|kind| (kind, size)), Some((kind, new_size))]);
+            usage = [old_kind.map(|kind| (kind, size)), Some((kind, new_size))];
         }
         let was_pending = old_meta.is_some_and(|meta| meta.has(Meta::PENDING));
         let stays_pending = was_pending && area.incarnation(reference) == item.incarnation;
@@ -301,10 +287,10 @@ impl Locked<'_> {
         }
         self.inner.hint(bucket, meta);
         let has_new_share = chain != old_chain || old_meta.is_some_and(|old| !old.has(Meta::OWN));
-        if has_new_share && item.shares.list.len() > 1 && area.segment().table().holds(key.slot()) {
-            area.segment().annex().unfolded.store(1, Ordering::Relaxed);
+        if has_new_share && item.shares.list.len() > 1 && area.table().holds(key.slot()) {
+            area.annex().unfolded.store(1, Ordering::Relaxed);
         }
-        self.finish_with_usage(bucket, sizes.unwrap_or_default());
+        self.finish_with_usage(bucket, usage);
         self.wake_later(key, hash);
         self.inner.follow_batch(key, kind, item.form.len().is_some(), item.stamp);
         self.inner.count_pending(was_pending, meta.has(Meta::PENDING));
@@ -352,7 +338,7 @@ impl Locked<'_> {
         kind: Kind,
         content: Content<'_>,
     ) -> Result<Parts, Fail> {
-        let old = at.map(|reference| self.area.checked_entry(reference));
+        let old = at.map(|reference| self.entry(reference));
         if let (Content::Keep, Some(reference), Some(old)) = (content, at, old) {
             return Ok(Parts::kept(reference, old));
         }
@@ -370,7 +356,7 @@ impl Locked<'_> {
         let shape = old.map_or(key_shape.with(Shape::SHARE_ROOM, has_room), |old| old.shape().fixed());
         let bytes = if let Content::Bytes(bytes) = content { bytes } else { &[] };
         let size = entry_granules(shape) * GRANULE + bytes.len();
-        let same = at.filter(|at| self.area.checked_entry(*at).meta().kind() == kind);
+        let same = at.filter(|at| self.entry(*at).meta().kind() == kind);
         let is_record = kind == Kind::Counter && !bytes.is_empty() && key.is_drain_record();
         let is_batch = is_record && key.is_drain_batch();
         let growth = match same {
@@ -401,21 +387,18 @@ impl Locked<'_> {
         };
         let uses_room = shape.has(Shape::SHARE_ROOM) && item.form.len().is_none();
         let inline = if uses_room { Inline::take(&mut records, key, item) } else { None };
-        let chain = match old.map(|old| old.chain()) {
+        let chain = match old.map(EntryRef::chain) {
             Some(chain) if matches!(content, Content::Shares) && self.put_records(chain, &records) => chain,
             _ => self.build(Part::Content, &encode(&records), bytes).map_err(need)?,
         };
-        let parts = Parts { reference, shape, chain, records: records.len(), value: 0 };
-        Ok(match inline {
-            Some(inline) => self.put_inline(parts, inline),
-            None => parts,
-        })
-    }
-
-    fn put_inline(&mut self, parts: Parts, inline: Inline) -> Parts {
-        let room = self.area.checked_entry(parts.reference).room(parts.shape);
-        room.into_iter().zip(inline.words).for_each(|(cell, word)| self.put(cell, word));
-        Parts { shape: Shape(parts.shape.0 | inline.flags), value: inline.value, ..parts }
+        let mut parts = Parts { reference, shape, chain, records: records.len(), value: 0 };
+        if let Some(inline) = inline {
+            let room = self.entry(reference).room(shape);
+            room.into_iter().zip(inline.words).for_each(|(cell, word)| self.put(cell, word));
+            parts.shape.0 |= inline.flags;
+            parts.value = inline.value;
+        }
+        Ok(parts)
     }
 
     /// Allocates an unlinked entry with its key. If only scraps are free, the entry gets the smallest shape.
@@ -449,13 +432,14 @@ impl Locked<'_> {
             }
         }
         self.finish();
-        let [from_kind, to_kind] = [from, to].map(|usage| usage.map(|(kind, _)| kind));
         if from != to {
             for ((kind, size), sign) in changes() {
-                self.area.tallies().of(kind).bytes.fetch_add((sign * size as i64) as u64, Ordering::Relaxed);
+                self.area.tally(kind).bytes.fetch_add((sign * size as i64) as u64, Ordering::Relaxed);
             }
         }
-        if let Some(kind) = from_kind.filter(|_| from_kind != to_kind) {
+        if let Some((kind, _)) = from
+            && to.is_none_or(|(new_kind, _)| new_kind != kind)
+        {
             self.tidy_bucket(bucket, kind);
         }
     }
@@ -478,13 +462,12 @@ impl Locked<'_> {
         fits
     }
 
-    /// Whether a copy of an earlier state may outlive `item`.
-    fn shortens(&self, at: Option<u32>, item: &Item) -> bool {
+    /// Whether a copy of an earlier state may outlive `item`, which replaces an entry of the shape `old`.
+    fn shortens(&self, old: Option<Shape>, item: &Item) -> bool {
         let outlives = |old: Shape| {
             // This covers tombstones, too: copies of the deleted state may exist until the tombstone expires.
             item.expires_at != 0 && (old.expires_at() == 0 || old.expires_at() > item.expires_at + SHORTER_MS)
         };
-        let old = at.map(|at| self.area.checked_entry(at).shape());
         // The owner has the base of a diverged write, and this host may not know its expiry.
         let diverged = item.diverged.is_some();
         // A host that has joined since has not seen the earlier states of a counter.
@@ -492,10 +475,9 @@ impl Locked<'_> {
             item.form == Form::Counter && (item.stamp > item.incarnation.stamp || !item.shares.ends.is_empty());
         // A pulled value does not show whether it had an earlier state, which an absent host may still have.
         let may_have_past = || {
-            let segment = self.area.segment();
             item.expires_at != 0
-                && segment.table().state() == NodeState::Joining
-                && segment.annex().ends_kept_from.get() != Stamp::NONE
+                && self.area.table().state() == NodeState::Joining
+                && self.area.annex().ends_kept_from.get() != Stamp::NONE
         };
         let is_shortened =
             old.map_or_else(|| has_past || may_have_past(), |old| old.has(Shape::SHORTENED) || outlives(old));
@@ -526,7 +508,8 @@ impl Locked<'_> {
 
     /// Frees an entry and its chains. The current transaction must be empty.
     pub fn free_entry(&mut self, reference: u32) {
-        let (area, entry) = (self.area, self.area.checked_entry(reference));
+        let area = self.area;
+        let entry = self.entry(reference);
         let (_, meta) = self.pin(reference);
         let mut bytes = Vec::new();
         let (key, hash) = self.key_of(reference, &mut bytes);
@@ -540,7 +523,7 @@ impl Locked<'_> {
             self.put(&before.words[LINKS], join(entry.next(), before.chain()));
         }
         self.put_pair(reference, header_of_block(entry_granules(entry.shape())) as i64, Meta(0));
-        let parts = [(Part::Entry, reference), (Part::Key, self.key_chain(reference)), (Part::Content, entry.chain())];
+        let parts = [(Part::Entry, reference), (Part::Key, entry.key_chain()), (Part::Content, entry.chain())];
         parts.into_iter().for_each(|(part, chain)| self.put(self.unlinked(part), chain.into()));
         self.finish_with_usage(bucket, [Some((meta.kind(), self.size_of(reference))), None]);
         self.wake_later(key, hash);
@@ -571,7 +554,7 @@ impl Locked<'_> {
             Form::Bytes(len) if !whole => Body::Placeholder { len },
             Form::Bytes(_) => Body::Bytes(self.load_bytes(reference, item).into()),
         };
-        let (term, stamp, incarnation, diverged) = (item.term, item.stamp, item.incarnation, item.diverged);
+        let Item { term, stamp, incarnation, diverged, .. } = *item;
         let kind = Some(item.kind).filter(|kind| *kind != body.usual_kind());
         let kind = kind.filter(|kind| kind.is_tombstone() == (item.form == Form::Tombstone));
         Some(State { term, stamp, incarnation, ttl_ms, diverged, kind, body })

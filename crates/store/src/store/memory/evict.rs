@@ -10,7 +10,6 @@ use super::census::Spared;
 use super::layout::{Meta, Shape};
 use super::shard::Locked;
 use crate::kind::Kind;
-use crate::placement;
 use crate::record::{Key, KeyBuf, SESSION_USER_END, SESSION_USER_NAMED, Stamp, Term};
 use crate::segment::table::Owner;
 use crate::store::ops::change::Change;
@@ -43,7 +42,7 @@ pub(crate) enum Reach {
 }
 
 /// How an entry is evicted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy)]
 enum Eviction {
     /// As the owner in this term: the key is deleted in the whole cluster.
     Delete(Term),
@@ -101,8 +100,9 @@ impl Sample {
 impl Locked<'_> {
     /// How the entry may be evicted now; `None`: not at all. `key` is scratch space.
     fn eviction(&self, reference: u32, reach: Reach, key: &mut Vec<u8>) -> Option<Eviction> {
-        let entry = self.area.checked_entry(reference);
-        let (meta, kind) = (entry.meta(), entry.meta().kind());
+        let entry = self.entry(reference);
+        let meta = entry.meta();
+        let kind = meta.kind();
         if reach == Reach::Expired {
             return None;
         }
@@ -128,14 +128,14 @@ impl Locked<'_> {
         let namespace_len = self.area.read_key(reference, key);
         let (namespace, name) = key.split_at(namespace_len);
         let key = Key { namespace, name };
-        let table = self.area.segment().table();
-        let own_term = self.own_term(key).filter(|term| entry.term() <= *term);
-        match (own_term, table.ownership(placement::slot(name)).0) {
-            (Some(term), _) => Some(Eviction::Delete(term)),
+        if let Some(term) = self.own_term(key).filter(|term| entry.term() <= *term) {
+            return Some(Eviction::Delete(term));
+        }
+        match self.area.table().ownership(key.slot()).0 {
             // The copy of a marker may be part of the quorum of a lock.
             _ if reach == Reach::Own || kind == Kind::Marker => None,
-            (_, Owner::Frozen) => None,
-            (_, Owner::Nobody) => Some(Eviction::Free),
+            Owner::Frozen => None,
+            Owner::Nobody => Some(Eviction::Free),
             _ if meta.has_bytes() && kind != Kind::Limit => Some(Eviction::DropBytes),
             _ => Some(Eviction::DropCopy),
         }
@@ -143,7 +143,7 @@ impl Locked<'_> {
 
     /// Whether the entry is the lock or the user of a session. Without its user, a session would escape a logout.
     fn is_session_part(&self, reference: u32, key: &mut Vec<u8>) -> bool {
-        self.area.checked_entry(reference).meta().kind() == Kind::Session && !self.key_of(reference, key).0.is_session()
+        self.entry(reference).meta().kind() == Kind::Session && !self.key_of(reference, key).0.is_session()
     }
 
     fn is_spared(&self, spared: Spared, reference: u32, key: &mut Vec<u8>) -> bool {
@@ -153,7 +153,7 @@ impl Locked<'_> {
     /// The term in which this host owns the key with authority. A provisional owner's tombstone could outrank the
     /// authority's value.
     pub(crate) fn own_term(&self, key: Key<'_>) -> Option<Term> {
-        let table = self.area.segment().table();
+        let table = self.area.table();
         let (owner, term) = table.ownership(key.slot());
         (self.inner.options.clustered && table.is_self(owner) && !self.inner.is_provisional(key)).then_some(term)
     }
@@ -161,16 +161,16 @@ impl Locked<'_> {
     /// Whether the key could return without this tombstone, although each host that has missed it drops its copies.
     /// A silent owner may not have sent it to all members, and an absent host delivers a detached share again.
     fn is_irreplaceable(&self, reference: u32, key: &mut Vec<u8>) -> bool {
-        let table = self.area.segment().table();
+        let table = self.area.table();
         let answers = |owner: Owner| table.is_self(owner) || owner.index().is_some_and(|it| table.member(it).answers());
         self.inner.options.clustered
-            && (!answers(table.owner(placement::slot(self.key_of(reference, key).0.name)))
+            && (!answers(table.owner(self.key_of(reference, key).0.slot()))
                 || self.inner.waits_for_absent(|| self.load(reference)))
     }
 
     /// How much an entry is worth keeping, from 0 to [`Meta::USES_MAX`].
     pub(super) fn uses_of(&self, reference: u32) -> u8 {
-        let entry = self.area.checked_entry(reference);
+        let entry = self.entry(reference);
         let (value, meta) = entry.halves();
         let of_count = |count: i64| count.max(1).ilog2().min(COUNT_USES_MAX) as u8;
         match meta.kind() {
@@ -183,7 +183,7 @@ impl Locked<'_> {
             // Few hosts can have a copy of a key that has lived for less than a second. A session's version is no time.
             Kind::Tombstone => {
                 let lived_ms = entry.stamp().ms_apart(entry.incarnation().stamp);
-                u8::from(lived_ms >= 1_000 && !entry.shape().expired(|| self.inner.clock.now_ms()))
+                u8::from(lived_ms >= 1_000 && !entry.shape().expired(|| self.now_ms()))
             }
             _ => u8::from(meta.has(Meta::DIRTY) && !meta.has(Meta::LIVE)),
         }
@@ -198,11 +198,13 @@ impl Locked<'_> {
         ages: bool,
         sample: &mut Sample,
     ) -> Option<usize> {
-        let (now_ms, mut key, passed) = (self.inner.clock.now_ms(), Vec::new(), sample.passed);
+        let now_ms = self.now_ms();
+        let mut key = Vec::new();
+        let passed = sample.passed;
         // Other rules are no part of the sample: owners compare their shares of the one that gives way.
         let (other_rules, spared) = if kind == Kind::Limit { (sample.spared, None) } else { (None, sample.spared) };
         for reference in self.entries_of(bucket) {
-            let entry = self.area.checked_entry(reference);
+            let entry = self.entry(reference);
             let meta = entry.meta();
             if meta.has(Meta::LIVE) && entry.shape().expired(|| now_ms) && !self.stays_for_drain(reference) {
                 let before = self.size_of(reference);
@@ -263,13 +265,17 @@ impl Locked<'_> {
             self.unpin();
             return None;
         };
-        let (entry, size, global) = (self.area.checked_entry(reference), self.size_of(reference), self.area.global());
-        let (meta, stamp, now_ms) = (entry.meta(), entry.stamp(), self.inner.clock.now_ms());
+        let entry = self.entry(reference);
+        let size = self.size_of(reference);
+        let global = self.area.global();
+        let meta = entry.meta();
+        let stamp = entry.stamp();
+        let now_ms = self.now_ms();
         let (key, hash) = self.key_of(reference, &mut bytes);
         // Each is noted first, in case this process is killed.
         match meta.kind() {
             Kind::Limit => global.limit_evicted_ms.store(now_ms, Relaxed),
-            Kind::Marker => self.area.tallies().marker_flood_ms.store(now_ms, Relaxed),
+            Kind::Marker => self.area.annex().tallies.marker_flood_ms.store(now_ms, Relaxed),
             // A replayed delete has the stamp of its call, but other hosts can have missed it until its replay.
             Kind::Tombstone => {
                 global.forgotten_delete.raise(stamp.max(self.inner.stored_at(entry.shape().expires_at())))
@@ -286,7 +292,7 @@ impl Locked<'_> {
             Eviction::Free => self.free_entry(reference),
             Eviction::DeleteDiverged => _ = self.remove(&Change::new(key, hash, WriteRole::Degraded)).ok()?,
             Eviction::DropCopy => {
-                self.area.segment().table().dropped_copy();
+                self.area.table().dropped_copy();
                 self.drop_entry(reference);
             }
         }
@@ -300,7 +306,7 @@ impl Locked<'_> {
     /// The owner evicts a key by deleting it, so that no copy outlives it. The entry must be pinned.
     fn delete_evicted(&mut self, reference: u32, key: Key<'_>, hash: u64, term: Term) -> Result<(), Fail> {
         let mut item = self.load(reference);
-        let content = item.end(self.inner.tombstone_expiry(self.inner.clock.now_ms()));
+        let content = item.end(self.inner.tombstone_expiry(self.now_ms()));
         (item.kind, item.term, item.stamp) = (Kind::Evicted, term, self.inner.hlc());
         item.flags = Meta::DIRTY;
         self.save(key, hash, Some(reference), &item, content, None).map(drop)
@@ -322,13 +328,15 @@ impl StoreCore {
     }
 
     fn evict_unspared(&self, kind: Kind, reach: Reach, spared: Option<Spared>) -> Option<usize> {
-        let (area, mut sample) = (&self.area, Sample { spared, ..Sample::default() });
-        let tally = area.tallies().of(kind);
+        let area = &self.area;
+        let mut sample = Sample { spared, ..Sample::default() };
+        let tally = area.tally(kind);
         let hand = if reach == Reach::Expired { &tally.search_hand } else { &tally.hand };
-        let (buckets, count) = (area.buckets(Buckets::of(kind)), area.bucket_count() as u64);
-        let is_cache = kind.is_cached();
+        let buckets = area.buckets(Buckets::of(kind));
+        let count = area.bucket_count() as u64;
         let start = hand.load(Relaxed) & (u64::MAX >> 1);
-        let (mut at, mut held) = (start, None::<Locked<'_>>);
+        let mut at = start;
+        let mut held = None::<Locked<'_>>;
         while !sample.is_complete(kind) {
             let bucket = buckets.next((at % count) as usize).or_else(|| buckets.next(0))?;
             at += (bucket as u64).wrapping_sub(at) % count + 1;
@@ -344,7 +352,7 @@ impl StoreCore {
                 at = at.next_multiple_of(area.bucket_mask + 1);
                 continue;
             };
-            let ages = is_cache && (at / count + bucket as u64).is_multiple_of(ROUNDS_PER_USE);
+            let ages = kind.is_cached() && (at / count + bucket as u64).is_multiple_of(ROUNDS_PER_USE);
             if let freed @ Some(_) = locked.sample(bucket, (kind, reach), ages, &mut sample) {
                 hand.store(at - 1, Relaxed);
                 return freed;
@@ -357,9 +365,8 @@ impl StoreCore {
             self.outdate_census(kind);
             sample.best = sample.last_resort.filter(|_| reach == Reach::Any && kind.is_evictable());
         }
-        let owners = self.owners();
-        let best =
-            sample.best.filter(|_| reach == Reach::Any || kind.is_tombstone() || !sample.is_others_turn(owners))?;
+        let is_own_turn = reach == Reach::Any || kind.is_tombstone() || !sample.is_others_turn(self.owners());
+        let best = sample.best.filter(|_| is_own_turn)?;
         let shard = area.shard_of_bucket(best.bucket);
         let held = held.filter(|held| held.index == shard);
         let mut locked = held.or_else(|| self.lock(shard).ok())?;

@@ -177,13 +177,20 @@ impl Locked<'_> {
         }
     }
 
-    fn list(&mut self, heap: &Heap, block: u32, granules: usize) {
-        let (area, class) = (self.area, class_of(granules));
-        let next = self.get(&heap.lists[class]) as u32;
-        if next != 0 {
-            let (after, _) = split(self.get(area.word(next, 0)));
-            self.put_shared(area.word(next, 0), join(after, block));
+    /// Links the free `block` back to `previous`. Block 0 is the end of a list, and has no link.
+    fn put_previous(&mut self, block: u32, previous: u32) {
+        if block != 0 {
+            let links = self.area.word(block, 0);
+            let (next, _) = split(self.get(links));
+            self.put_shared(links, join(next, previous));
         }
+    }
+
+    fn list(&mut self, heap: &Heap, block: u32, granules: usize) {
+        let area = self.area;
+        let class = class_of(granules);
+        let next = self.get(&heap.lists[class]) as u32;
+        self.put_previous(next, block);
         self.put_shared(area.word(block, 0), join(next, 0));
         self.put_shared(area.word(block, 1), granules as u64);
         self.put_shared(area.word(block + (granules as u32 - 1), 1), granules as u64);
@@ -192,15 +199,12 @@ impl Locked<'_> {
     }
 
     fn unlist(&mut self, heap: &Heap, block: u32, granules: usize) {
-        let area = self.area;
-        let (next, previous) = split(self.get(area.word(block, 0)));
-        if next != 0 {
-            let (after, _) = split(self.get(area.word(next, 0)));
-            self.put_shared(area.word(next, 0), join(after, previous));
-        }
+        let (next, previous) = split(self.get(self.area.word(block, 0)));
+        self.put_previous(next, previous);
         if previous != 0 {
-            let (_, before) = split(self.get(area.word(previous, 0)));
-            self.put_shared(area.word(previous, 0), join(next, before));
+            let links = self.area.word(previous, 0);
+            let (_, before) = split(self.get(links));
+            self.put_shared(links, join(next, before));
         } else {
             self.put_first(heap, class_of(granules), next);
         }

@@ -11,7 +11,7 @@
 
 use std::sync::atomic::Ordering::{Acquire, Relaxed};
 
-use super::item::Item;
+use super::item::{Item, implied_share};
 use super::layout::{EntryRef, Meta, Shape};
 use crate::record::{Epoch, Key, Name, Row, Rows, Share, Stamp};
 
@@ -106,8 +106,8 @@ impl EntryRef<'_> {
     /// The open share with the amount `own`, if the entry has nothing else. Most counters of an owner are such.
     pub fn only_share(self, me: u64, own: Option<i64>) -> Option<Share> {
         let amount = own.filter(|_| self.chain() == 0)?;
-        let plain = || Share { is_open: true, ..Share::new(self.incarnation(), Name::Plain(me), Stamp::NONE, 0) };
-        Some(Share { amount, ..self.inline_share(me, &[]).unwrap_or_else(plain) }).filter(|share| share.is_open)
+        let share = self.inline_share(me, &[]).unwrap_or_else(|| implied_share(self.incarnation(), me));
+        share.is_open.then_some(Share { amount, ..share })
     }
 
     /// [Confirms](crate::record::Shares::confirm) a `reading` of its only share, if that is open and lies in the room.

@@ -95,9 +95,9 @@ pub(crate) fn decode_rows(bytes: &[u8], count: usize) -> impl Iterator<Item = Ro
     rows.map(|row| Row::from_words(std::array::from_fn(|at| u64::from_le_bytes(row.as_chunks::<8>().0[at]))))
 }
 
-/// The row of an open share that an entry need not store.
-fn plain_row(incarnation: Incarnation, me: u64) -> Row {
-    Row::of_share(&Share { is_open: true, ..Share::new(incarnation, Name::Plain(me), Stamp::NONE, 0) })
+/// The open share of the segment `me` that an entry need not store, without its amount.
+pub(super) fn implied_share(incarnation: Incarnation, me: u64) -> Share {
+    Share { is_open: true, ..Share::new(incarnation, Name::Plain(me), Stamp::NONE, 0) }
 }
 
 /// The diverged write and the shares of an entry with these `rows`, in the segment `me`. `own`: the open share's amount.
@@ -106,7 +106,7 @@ pub(crate) fn read_rows(mut rows: Rows, incarnation: Incarnation, me: u64, own: 
     if own.is_some() && !rows.iter().any(is_open) {
         // An increment without free memory has gone on from this reading.
         rows.retain(|row| row.to_share().is_none_or(|it| (it.incarnation, it.name) != (incarnation, Name::Plain(me))));
-        rows.push(plain_row(incarnation, me));
+        rows.push(Row::of_share(&implied_share(incarnation, me)));
     }
     let mut shares = Shares::from_own_rows(&rows, incarnation);
     shares.list.retain_mut(|share| !share.is_open || own.inspect(|own| share.amount = *own).is_some());
@@ -282,9 +282,13 @@ impl Absence {
 
 impl StoreCore {
     pub(crate) fn absence(&self) -> Absence {
-        let annex = self.area.segment().annex();
-        let (failed_over_at, heard_at) = (annex.failed_over_at.get(), annex.heard_at.get());
-        Absence { failed_over_at, ends_kept_from: annex.ends_kept_from.get(), heard_at, horizon: annex.horizon.get() }
+        let annex = self.area.annex();
+        Absence {
+            failed_over_at: annex.failed_over_at.get(),
+            heard_at: annex.heard_at.get(),
+            ends_kept_from: annex.ends_kept_from.get(),
+            horizon: annex.horizon.get(),
+        }
     }
 
     /// See [`Absence::end_markers`]. An old one counts as a swept tombstone, and so raises this host's horizon.
@@ -292,7 +296,7 @@ impl StoreCore {
         // Stamps go on during a stop. The hosts that resume with this one have missed nothing.
         let may_sweep = || !self.is_lease_status_lost() && self.tombstones_frozen_until_ms() == 0;
         let aged = old.shares.ends.iter().filter(|end| is_old(end, now) && may_sweep());
-        aged.for_each(|end| self.area.segment().annex().swept_delete.raise(end.at));
+        aged.for_each(|end| self.area.annex().swept_delete.raise(end.at));
         self.absence().end_markers(old, next, now)
     }
 
@@ -332,15 +336,13 @@ impl StoreCore {
     /// Whether even an owner's increments are pending, see [`crate::segment::table::Table::is_lease_status_held`].
     #[inline]
     pub(crate) fn is_lease_status_lost(&self) -> bool {
-        !self.area.segment().table().is_lease_status_held()
+        !self.area.table().is_lease_status_held()
     }
 
     /// Whether this host has no lease, and last took the key's slot without a quorum.
     #[inline]
     pub(crate) fn is_provisional(&self, key: Key<'_>) -> bool {
-        self.is_lease_status_lost()
-            && self.options.clustered
-            && self.area.segment().annex().provisional.contains(key.slot())
+        self.is_lease_status_lost() && self.options.clustered && self.area.annex().provisional.contains(key.slot())
     }
 
     /// Whether an increment in `role` makes the own share pending.
@@ -352,8 +354,7 @@ impl StoreCore {
     /// The lane of an increment in `role`.
     #[inline]
     pub(crate) fn lane(&self, role: WriteRole) -> Lane {
-        let segment = self.area.segment();
-        let may_have_rival = || segment.annex().has_failed_over() || segment.table().may_be_replaced();
+        let may_have_rival = || self.area.annex().has_failed_over() || self.area.table().may_be_replaced();
         let is_detached = self.options.clustered && (self.makes_pending(role) || may_have_rival());
         if is_detached { Lane::Detached } else { Lane::Owner }
     }
@@ -361,7 +362,7 @@ impl StoreCore {
     /// The share of the counter `item` in which an increment in `role` counts.
     pub(crate) fn own_share<'a>(&self, key: Key<'_>, item: &'a mut Item, role: WriteRole) -> &'a mut Share {
         // A stuck node cannot say that its lease is lost. The first share must tell whether the counter began under one.
-        let has_lapsed = || self.options.clustered && self.area.segment().table().has_lease_lapsed(self.clock.now_ms());
+        let has_lapsed = || self.options.clustered && self.area.table().has_lease_lapsed(self.clock.now_ms());
         let lane = if item.shares.list.is_empty() && has_lapsed() { Lane::Detached } else { self.lane(role) };
         if lane == Lane::Owner && item.shares.list.first().is_some_and(|share| share.is_open) {
             return &mut item.shares.list[0];
@@ -369,7 +370,7 @@ impl StoreCore {
         let is_first = lane == Lane::Owner && item.incarnation.origin == self.origin() && item.shares.list.is_empty();
         let is_named =
             self.options.clustered && !is_first && is_lasting(key.is_limit(), item.ttl_ms(self.clock.now_ms()));
-        let earliest = || self.area.segment().annex().lineage.get().resumption.first_opening();
+        let earliest = || self.area.annex().lineage.get().resumption.first_opening();
         item.shares.open(item.incarnation, self.origin(), is_named.then(|| (lane, earliest())), || self.hlc())
     }
 

@@ -20,10 +20,12 @@ use crate::error::SetupError;
 use crate::kind::Kind;
 use crate::record::{Incarnation, Key, KeyBuf, Stamp, StampCell, Term};
 use crate::segment::Segment;
+use crate::segment::annex::Annex;
 use crate::segment::listed_locks::{ListedLocks, LockCell};
 use crate::segment::long_mail::{LongLetter, LongMail};
 use crate::segment::mutex::RobustMutex;
-use crate::segment::tallies::Tallies;
+use crate::segment::table::Table;
+use crate::segment::tallies::Tally;
 use crate::store::ledger::account::LEDGER_PREFIX;
 use crate::store::ops::denied::DeniedCell as Denied;
 
@@ -215,6 +217,11 @@ impl EntryRef<'_> {
         (self.words[LINKS].load(Ordering::Acquire) >> 32) as u32
     }
 
+    /// The chain of its key; 0: the entry holds its key.
+    pub fn key_chain(self) -> u32 {
+        if self.shape().has(Shape::KEY_CHAIN) { self.words[KEY].load(Ordering::Relaxed) as u32 } else { 0 }
+    }
+
     /// Loads the value and the meta separately, so the result may be torn. This costs half as much as loading the pair,
     /// and is good enough as the expected value of a compare-and-swap.
     #[inline(always)]
@@ -254,14 +261,14 @@ impl EntryRef<'_> {
         if len > KEY_MAX || !shape.holds_key_like(Shape::of_key(len, key.namespace.len())) {
             return false;
         }
-        let word = |index: usize| self.words[ENTRY_HEAD / 8 + index].load(Ordering::Relaxed);
+        let word = |index: usize| self.words[KEY + index].load(Ordering::Relaxed);
         // The words that hold a part of the namespace come first. The others are whole words of the name, and its rest.
         let mixed = key.namespace.len().div_ceil(8);
         if mixed != 0 && !self.has_namespace_words(key.namespace, key.name) {
             return false;
         }
         let (whole, rest) = key.name.get(mixed * 8 - key.namespace.len()..).unwrap_or_default().as_chunks::<8>();
-        let words = self.words[ENTRY_HEAD / 8 + mixed..].iter().map(|word| word.load(Ordering::Relaxed));
+        let words = self.words[KEY + mixed..].iter().map(|word| word.load(Ordering::Relaxed));
         words.zip(whole).all(|(word, bytes)| word == u64::from_le_bytes(*bytes))
             && (rest.is_empty() || word(mixed + whole.len()) == word_of(rest))
     }
@@ -428,8 +435,18 @@ impl Area {
     }
 
     #[inline]
-    pub fn tallies(&self) -> &Tallies {
-        &self.segment.annex().tallies
+    pub fn table(&self) -> &Table {
+        self.segment.table()
+    }
+
+    #[inline]
+    pub fn annex(&self) -> &Annex {
+        self.segment.annex()
+    }
+
+    #[inline]
+    pub fn tally(&self, kind: Kind) -> &Tally {
+        &self.annex().tallies.by_kind[kind as usize]
     }
 
     #[inline]
@@ -559,21 +576,12 @@ impl Area {
     /// Word `index` of the object at `reference`. Words 0 and 1 of an entry must be written only through its pair.
     #[inline]
     pub fn word(&self, reference: u32, index: usize) -> &AtomicU64 {
-        self.expect(self.in_arena(reference), "a reference out of range");
-        self.word_of(reference, index)
-    }
-
-    /// Like [`Self::word`], for a reference that is known to be in the arena.
-    #[inline]
-    fn word_of(&self, reference: u32, index: usize) -> &AtomicU64 {
-        debug_assert!(self.in_arena(reference) && index * 8 < ENTRY_HEAD + KEY_MAX + GRANULE);
-        self.at(reference as usize * 16 + index * 8)
+        &self.checked_entry(reference).words[index]
     }
 
     #[inline]
     pub fn pair(&self, reference: u32) -> &AtomicU128 {
-        self.expect(self.in_arena(reference), "a reference out of range");
-        self.at(reference as usize * 16)
+        self.checked_entry(reference).pair
     }
 
     /// The entry at `reference`; `None`: that is not in the arena.
@@ -663,11 +671,12 @@ impl Area {
     /// The entry's key, namespace first, and the length of the namespace.
     pub fn read_key(&self, reference: u32, out: &mut Vec<u8>) -> usize {
         let entry = self.checked_entry(reference);
-        let (shape, len) = (entry.shape(), entry.shape().key_len());
+        let shape = entry.shape();
+        let len = shape.key_len();
         self.expect(len <= KEY_MAX && shape.namespace_len() <= len, "a key's length");
         out.clear();
         if shape.has(Shape::KEY_CHAIN) {
-            self.read_chain(entry.words[KEY].load(Ordering::Relaxed) as u32, len, out);
+            self.read_chain(entry.key_chain(), len, out);
             self.expect(out.len() == len, "a key's length");
         } else {
             let words = &entry.words[KEY..KEY + len.div_ceil(8)];

@@ -24,7 +24,7 @@ fn with_headroom(bytes: u64) -> u64 {
 impl StoreCore {
     pub(super) fn bytes_of(&self, kind: Kind) -> u64 {
         // A killed process may leave the sum below zero.
-        (self.area.tallies().of(kind).bytes.load(Relaxed) as i64).clamp(0, self.area.capacity() as i64) as u64
+        (self.area.tally(kind).bytes.load(Relaxed) as i64).clamp(0, self.area.capacity() as i64) as u64
     }
 
     pub(super) fn reserve_of(&self, kind: Kind) -> u64 {
@@ -36,15 +36,17 @@ impl StoreCore {
         self.bytes_of(kind).checked_div(kind.weight()).unwrap_or(u64::MAX)
     }
 
-    fn is_flood_since(&self, at_ms: &AtomicU64) -> bool {
+    /// Whether the coarse monotonic time `at_ms` lies within the last `ms` milliseconds. A time of 0 is never.
+    #[inline]
+    pub(super) fn is_within(&self, at_ms: &AtomicU64, ms: u64) -> bool {
         let at_ms = at_ms.load(Relaxed);
-        at_ms != 0 && self.clock.now_ms().saturating_sub(at_ms) < FLOOD_MS
+        at_ms != 0 && self.clock.now_ms().saturating_sub(at_ms) < ms
     }
 
     /// The bytes of a lasting kind that no other kind may evict. A flood of markers keeps only as many as the largest
     /// other one has.
     fn lasting_bytes(&self, kind: Kind) -> u64 {
-        if kind != Kind::Marker || !self.is_flood_since(&self.area.tallies().marker_flood_ms) {
+        if kind != Kind::Marker || !self.is_within(&self.area.annex().tallies.marker_flood_ms, FLOOD_MS) {
             return self.bytes_of(kind);
         }
         self.bytes_of(kind).min(self.marker_bytes_without_flood())
@@ -58,7 +60,7 @@ impl StoreCore {
     /// Whether it is the markers that have filled the memory, and not another lasting kind.
     pub(super) fn are_markers_a_flood(&self) -> bool {
         // Other kinds push a flood back to their own size, and it must then still replace its markers.
-        let parts = if self.is_flood_since(&self.area.tallies().marker_flood_ms) { 2 } else { 1 };
+        let parts = if self.is_within(&self.area.annex().tallies.marker_flood_ms, FLOOD_MS) { 2 } else { 1 };
         self.bytes_of(Kind::Marker) > self.marker_bytes_without_flood() / parts
     }
 
@@ -68,7 +70,7 @@ impl StoreCore {
     fn load_left_by(&self, writer: Kind) -> u64 {
         let is_guarded = |kind: &Kind| {
             let is_large = self.bytes_of(*kind) > self.reserve_of(*kind);
-            is_large && !(*kind == Kind::Limit && self.is_flood_since(&self.area.global().limit_evicted_ms))
+            is_large && !(*kind == Kind::Limit && self.is_within(&self.area.global().limit_evicted_ms, FLOOD_MS))
         };
         let loads = [Kind::Session, Kind::Limit].into_iter().filter(is_guarded).map(|kind| self.load_of(kind));
         // The eighth more is for the size of a victim.
@@ -85,9 +87,13 @@ impl StoreCore {
         self.fits(kind, bytes, self.area.capacity() + self.area.capacity() / CHANGE_PARTS)
     }
 
+    fn is_in_reserve(&self, kind: Kind, more_bytes: usize) -> bool {
+        self.bytes_of(kind) + more_bytes as u64 <= self.reserve_of(kind)
+    }
+
     fn fits(&self, kind: Kind, bytes: usize, capacity: u64) -> bool {
-        let is_in_reserve = self.bytes_of(kind) + bytes as u64 <= self.reserve_of(kind);
-        is_in_reserve || self.leaves_reserves(kind, bytes, capacity) && self.leaves_loads(kind, bytes, capacity)
+        self.is_in_reserve(kind, bytes)
+            || self.leaves_reserves(kind, bytes, capacity) && self.leaves_loads(kind, bytes, capacity)
     }
 
     /// Like [`Self::may_grow`], when no free block fits. The free memory is then in scraps, which hold no reserve.
@@ -140,8 +146,8 @@ impl StoreCore {
             // One large value takes no more from a kind than many small ones would.
             Some((writer, size)) => floor.max(size / writer.weight().max(1) * kind.weight()),
         };
-        let is_in_reserve = |need: Need| self.bytes_of(need.kind) + need.size as u64 <= self.reserve_of(need.kind);
-        let has_lent = kind.lends_reserve() && write.is_some_and(|it| !it.kind.lends_reserve() && is_in_reserve(it));
+        let may_borrow = |need: Need| !need.kind.lends_reserve() && self.is_in_reserve(need.kind, need.size);
+        let has_lent = kind.lends_reserve() && write.is_some_and(may_borrow);
         self.bytes_of(kind).saturating_sub(if has_lent { 0 } else { kept })
     }
 }

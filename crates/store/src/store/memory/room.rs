@@ -61,9 +61,10 @@ impl StoreCore {
         self.slack().saturating_sub(self.area.free_bytes()) as usize
     }
 
-    /// The kind that gives way to `write`, among those that `is_left` accepts.
-    fn giving_way(&self, write: Option<Need>, is_left: impl Fn(Kind) -> bool) -> Option<Kind> {
-        let able = Kind::ALL.into_iter().filter(|kind| is_left(*kind) && self.evictable_bytes(*kind, write) != 0);
+    /// The kind that gives way to `write`, among those that are not `exhausted`.
+    fn giving_way(&self, write: Option<Need>, exhausted: &[Kind]) -> Option<Kind> {
+        let able =
+            Kind::ALL.into_iter().filter(|kind| !exhausted.contains(kind) && self.evictable_bytes(*kind, write) != 0);
         able.max_by_key(|kind| (self.bytes_of(*kind) > self.reserve_of(*kind), self.load_of(*kind)))
     }
 
@@ -101,9 +102,7 @@ impl StoreCore {
             return self.free_expired(bytes);
         }
         // If it is the turn of the writer's kind, no other kind gives way in its place.
-        let next = |exhausted: &[Kind]| {
-            self.giving_way(write, |kind| !exhausted.contains(&kind)).filter(|_| !exhausted.contains(&need.kind))
-        };
+        let next = |exhausted: &[Kind]| self.giving_way(write, exhausted).filter(|_| !exhausted.contains(&need.kind));
         self.evict(bytes, Reach::Any, next).is_some()
     }
 
@@ -141,25 +140,25 @@ impl StoreCore {
     /// In a cluster: evicts own keys to win back the slack that a write of `bytes` has used. The caller holds no lock.
     pub(crate) fn restore_slack(&self, bytes: usize) {
         // The next kind does not give way instead: other owners evict their keys, or the node sends the tombstones.
-        let next = |exhausted: &[Kind]| self.giving_way(None, |_| exhausted.is_empty());
+        let next = |exhausted: &[Kind]| self.giving_way(None, exhausted).filter(|_| exhausted.is_empty());
         self.evict(self.slack_used().min(2 * bytes), Reach::Own, next);
     }
 
     /// In a cluster: counts a write of `bytes`, and has the node send the changes once they take this owner's share of
     /// the free memory. Otherwise all owners would fill the same room, and then each would evict for the whole surplus.
     pub(crate) fn note_unsent(&self, bytes: usize) {
-        let (unsent, segment) = (&self.area.global().unsent_bytes, self.area.segment());
+        let unsent = &self.area.global().unsent_bytes;
         let room = self.area.free_bytes().max(self.slack());
         let share = room / self.owners() as u64;
         if unsent.fetch_add(bytes as u64, Relaxed).saturating_add(bytes as u64) > share {
             unsent.store(0, Relaxed);
-            segment.send_ring(Ring::Write);
+            self.area.segment().send_ring(Ring::Write);
         }
     }
 
     /// How many owners fill the memory of a cluster; at least two.
     pub(super) fn owners(&self) -> usize {
-        self.area.segment().table().members_live.load(Relaxed).max(2) as usize
+        self.area.table().members_live.load(Relaxed).max(2) as usize
     }
 }
 
@@ -168,10 +167,9 @@ impl Store {
     pub fn shortage_after(&self, bytes: usize) -> Option<Shortage> {
         let inner = &self.inner;
         let wanted = inner.slack_used().min(2 * bytes);
-        let next = |exhausted: &[Kind]| inner.giving_way(None, |kind| !exhausted.contains(&kind));
-        let tombstones = |exhausted: &[Kind]| next(exhausted).filter(|kind| kind.is_tombstone());
+        let tombstones = |exhausted: &[Kind]| inner.giving_way(None, exhausted).filter(|kind| kind.is_tombstone());
         let freed = guard(|| inner.evict(wanted, Reach::Own, tombstones)).ok()?.unwrap_or(0);
-        let kind = next(&[Kind::Evicted]).filter(|kind| freed < wanted && !kind.is_tombstone())?;
+        let kind = inner.giving_way(None, &[Kind::Evicted]).filter(|kind| freed < wanted && !kind.is_tombstone())?;
         Some(Shortage { kind, bytes: u32::try_from(wanted - freed).unwrap_or(u32::MAX) })
     }
 

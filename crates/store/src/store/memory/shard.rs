@@ -12,13 +12,14 @@
 use std::sync::atomic::{AtomicU64, Ordering, compiler_fence, fence};
 
 use super::bitfields::{join, split};
-use super::layout::{Area, IDS_LOCK, JOURNAL_LEN, Meta, SHARDS, Shard, pair, unpair};
+use super::layout::{Area, EntryRef, IDS_LOCK, JOURNAL_LEN, Meta, SHARDS, Shard, pair, unpair};
 use super::room::Room;
 use crate::error::Refusal;
 use crate::record::Key;
 use crate::segment::damage::Damaged;
-use crate::segment::mutex::{Busy, Guard, RobustMutex};
+use crate::segment::mutex::{Guard, RobustMutex};
 use crate::segment::waits::Wakeup;
+use crate::segment::words::{load_all, store_all};
 use crate::store::{Fail, StoreCore};
 
 /// The timeout of one wait for a lock. A paused holder blocks other processes only this long.
@@ -81,12 +82,13 @@ impl StoreCore {
         if !waits {
             return mutex.try_lock().ok_or(Refusal::Busy);
         }
-        let patience_ms = || self.area.segment().annex().delays.patience_ms(self.clock.now_ms());
+        let patience_ms = || self.area.annex().delays.patience_ms(self.clock.now_ms());
         for _ in (0..).take_while(|waits| *waits < LOCK_WAITS_MAX || waits * LOCK_MS < patience_ms()) {
-            match mutex.lock_timeout(LOCK_MS) {
-                Ok(taken) => return Ok(taken),
-                Err(Busy) if mutex.is_worth_waiting_for() => {}
-                Err(Busy) => return Err(Refusal::Busy),
+            if let Ok(taken) = mutex.lock_timeout(LOCK_MS) {
+                return Ok(taken);
+            }
+            if !mutex.is_worth_waiting_for() {
+                break;
             }
         }
         Err(Refusal::Busy)
@@ -152,8 +154,7 @@ impl StoreCore {
 fn apply(area: &Area, shard: &Shard, writes: usize, wanted: impl Fn(u64) -> bool) {
     let mut i = 0;
     while i < writes.min(JOURNAL_LEN) {
-        let tagged = shard.journal[i][0].load(Ordering::Relaxed);
-        let word = shard.journal[i][1].load(Ordering::Relaxed);
+        let [tagged, word] = load_all(&shard.journal[i]);
         let offset = (tagged & !TAGS) as usize;
         let paired = tagged & PAIR != 0;
         if wanted(tagged & TAGS) {
@@ -169,7 +170,19 @@ fn apply(area: &Area, shard: &Shard, writes: usize, wanted: impl Fn(u64) -> bool
     }
 }
 
-impl Locked<'_> {
+impl<'s> Locked<'s> {
+    /// The entry at `reference`, which must be in the arena.
+    #[inline]
+    pub fn entry(&self, reference: u32) -> EntryRef<'s> {
+        self.area.checked_entry(reference)
+    }
+
+    /// Coarse monotonic milliseconds.
+    #[inline]
+    pub fn now_ms(&self) -> u64 {
+        self.inner.clock.now_ms()
+    }
+
     #[cold]
     fn recover(&mut self) -> Result<(), Refusal> {
         let (writes, shared) = split(self.shard.committed.load(Ordering::Acquire));
@@ -212,23 +225,23 @@ impl Locked<'_> {
 
     fn push(&mut self, tagged: u64, word: u64) {
         // A kill between these stores leaves an uncommitted write, which recovery ignores.
-        self.shard.journal[self.writes][0].store(tagged, Ordering::Relaxed);
-        self.shard.journal[self.writes][1].store(word, Ordering::Relaxed);
+        store_all(&self.shard.journal[self.writes], [tagged, word]);
         self.writes += 1;
     }
 
-    fn written(&self, offset: u64) -> Option<usize> {
-        (0..self.writes).rev().find(|i| self.shard.journal[*i][0].load(Ordering::Relaxed) & !TAGS == offset)
+    /// The transaction's write of `word`, if it has one.
+    fn written(&self, word: &AtomicU64) -> Option<&[AtomicU64; 2]> {
+        let offset = self.area.offset_of(word) as u64;
+        self.shard.journal[..self.writes].iter().rfind(|[tagged, _]| tagged.load(Ordering::Relaxed) & !TAGS == offset)
     }
 
     fn put_tagged(&mut self, word: &AtomicU64, value: u64, tags: u64) {
-        let offset = self.area.offset_of(word) as u64;
-        match self.written(offset) {
-            Some(i) => {
-                self.shard.journal[i][0].fetch_or(tags, Ordering::Relaxed);
-                self.shard.journal[i][1].store(value, Ordering::Relaxed);
+        match self.written(word) {
+            Some([tagged, written]) => {
+                tagged.fetch_or(tags, Ordering::Relaxed);
+                written.store(value, Ordering::Relaxed);
             }
-            None => self.push(offset | tags, value),
+            None => self.push(self.area.offset_of(word) as u64 | tags, value),
         }
     }
 
@@ -245,8 +258,8 @@ impl Locked<'_> {
 
     /// Reads a word, including the transaction's uncommitted writes.
     pub fn get(&self, word: &AtomicU64) -> u64 {
-        match self.written(self.area.offset_of(word) as u64) {
-            Some(i) => self.shard.journal[i][1].load(Ordering::Relaxed),
+        match self.written(word) {
+            Some([_, written]) => written.load(Ordering::Relaxed),
             None => word.load(Ordering::Acquire),
         }
     }
@@ -267,7 +280,7 @@ impl Locked<'_> {
     /// Wakes the threads that wait for `key` or its semaphore, at the latest when the lock is released.
     pub fn wake_later(&mut self, key: Key<'_>, hash: u64) {
         if let Some(semaphore) = key.semaphore().map(|semaphore| self.area.hash(semaphore)) {
-            self.area.segment().annex().widths.note(semaphore, key);
+            self.area.annex().widths.note(semaphore, key);
             self.inner.wakeup(semaphore).wake();
         }
         self.changed = Some(WakeOnDrop(self.inner.wakeup(hash)));
@@ -317,22 +330,15 @@ impl Locked<'_> {
 
     /// Stops lock-free increments of a live counter until the pin ends, and gives its pair (without the flag).
     pub fn pin(&mut self, reference: u32) -> (i64, Meta) {
-        let cell = self.area.pair(reference);
-        let mut now = cell.load(Ordering::Acquire);
-        let (value, meta) = unpair(now);
+        // Only the value of a live counter changes without the lock, so any other entry's halves fit together.
+        let (value, meta) = self.entry(reference).halves();
         if !meta.has(Meta::LIVE | Meta::COUNTER) {
             return (value, meta);
         }
         self.shard.pinned.store(u64::from(reference), Ordering::Release);
         compiler_fence(Ordering::SeqCst);
-        loop {
-            let (value, meta) = unpair(now);
-            let pinned = pair(value, Meta(meta.0 | Meta::PINNED));
-            match cell.compare_exchange(now, pinned, Ordering::AcqRel, Ordering::Acquire) {
-                Ok(_) => return (value, Meta(meta.0 & !Meta::PINNED)),
-                Err(other) => now = other,
-            }
-        }
+        let (value, meta, _) = self.change_pair(reference, |value, meta| Some((value, Meta(meta.0 | Meta::PINNED))));
+        (value, Meta(meta.0 & !Meta::PINNED))
     }
 
     /// Ends the pin, if there is one: clears the flag where it is still set.

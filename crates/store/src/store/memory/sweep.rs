@@ -18,12 +18,15 @@ const NEEDED_FOR_MS: u64 = 1_500;
 impl Locked<'_> {
     /// Frees what has expired in a group. Returns the numbers of its entries, and of those that were freed.
     fn sweep(&mut self, group: usize) -> (usize, usize) {
-        let (now_ms, early_ms) = (self.inner.clock.now_ms(), self.inner.tombstones_early_ms());
-        let (frozen_until_ms, entries) = (self.inner.tombstones_frozen_until_ms(), self.group(group));
+        let now_ms = self.now_ms();
+        let early_ms = self.inner.tombstones_early_ms();
+        let frozen_until_ms = self.inner.tombstones_frozen_until_ms();
+        let entries = self.group(group);
         let mut freed = 0;
-        for &found @ Found { reference, .. } in &entries {
-            let entry = self.area.checked_entry(reference);
-            let (meta, shape) = (entry.meta(), entry.shape());
+        for &Found { reference, bucket } in &entries {
+            let entry = self.entry(reference);
+            let meta = entry.meta();
+            let shape = entry.shape();
             let is_over = if self.is_owed(reference) {
                 self.sweep_owed(reference, now_ms)
             } else if meta.has(Meta::LIVE) {
@@ -33,14 +36,14 @@ impl Locked<'_> {
                 let is_due = !shape.has(Shape::DIVERGED) && shape.expired(|| now_ms + early_ms);
                 is_due && shape.expires_at() > frozen_until_ms && !self.inner.waits_for_absent(|| self.load(reference))
             };
-            if is_over && !meta.has(Meta::LIVE) {
-                self.area.segment().annex().swept_delete.raise(self.inner.stored_at(shape.expires_at()));
-            }
             if is_over {
+                if !meta.has(Meta::LIVE) {
+                    self.area.annex().swept_delete.raise(self.inner.stored_at(shape.expires_at()));
+                }
                 self.expire_entry(reference);
                 freed += 1;
             } else {
-                self.inner.hint(found.bucket, meta);
+                self.inner.hint(bucket, meta);
             }
         }
         if entries.is_empty() {
@@ -54,12 +57,13 @@ impl Locked<'_> {
     /// Whether this expired entry is a counter that stays for now. Its end markers keep late shares from recreating the
     /// key. And the other side of a cut may extend the counter, and lack its last increments.
     fn may_be_needed(&self, reference: u32, now_ms: u64) -> bool {
-        let entry = self.area.checked_entry(reference);
-        let (meta, shape) = (entry.meta(), entry.shape());
+        let entry = self.entry(reference);
+        let meta = entry.meta();
+        let shape = entry.shape();
         let has_lived_within = |ms: u64| !shape.expired(|| now_ms.saturating_sub(ms));
         let is_owners = meta.has(Meta::OWN) && !meta.has(Meta::PENDING) && meta.kind() != Kind::Limit;
         let has_end_markers = || entry.chain() != 0 && !self.load(reference).shares.ends.is_empty();
-        let has_begun_before_a_loss = || entry.incarnation().stamp < self.area.segment().annex().missed_at.get();
+        let has_begun_before_a_loss = || entry.incarnation().stamp < self.area.annex().missed_at.get();
         let may_be_extended = || {
             has_lived_within(NEEDED_FOR_MS)
                 || self.inner.is_lease_status_lost()
@@ -100,7 +104,7 @@ impl Locked<'_> {
     /// Whether this entry must leave a tombstone on expiry, because older copies may live on elsewhere. A diverged
     /// write without a base has replaced nothing.
     pub(crate) fn needs_tombstone(&self, reference: u32) -> bool {
-        let entry = self.area.checked_entry(reference);
+        let entry = self.entry(reference);
         let shortened = entry.meta().has(Meta::LIVE) && entry.shape().has(Shape::SHORTENED);
         let lacks_base = |item: Item| item.diverged.is_some_and(|write| write.lacks_base(item.term, item.stamp));
         shortened
@@ -111,11 +115,11 @@ impl Locked<'_> {
     /// Whether the entry has expired and must leave a tombstone. A pending share is left to hinted handoff, and an
     /// owed counter to its drain.
     pub(crate) fn is_due_for_tombstone(&self, reference: u32) -> bool {
-        let entry = self.area.checked_entry(reference);
+        let entry = self.entry(reference);
         let is_share = entry.meta().has(Meta::PENDING) && !entry.shape().has(Shape::DIVERGED);
         !is_share
             && self.needs_tombstone(reference)
-            && entry.shape().expired(|| self.inner.clock.now_ms())
+            && entry.shape().expired(|| self.now_ms())
             && !self.is_owed(reference)
     }
 
@@ -127,7 +131,7 @@ impl Locked<'_> {
         let mut bytes = Vec::new();
         let (key, hash) = self.key_of(reference, &mut bytes);
         if item.diverged.is_some() {
-            let content = item.end(self.inner.tombstone_expiry(self.inner.clock.now_ms()));
+            let content = item.end(self.inner.tombstone_expiry(self.now_ms()));
             item.flags |= Meta::PENDING | Meta::DIRTY;
             if matches!(content, Content::Drop) {
                 if self.save(key, hash, Some(reference), &item, Content::Shares, None).is_ok() {
@@ -139,7 +143,7 @@ impl Locked<'_> {
             return self.save(key, hash, Some(reference), &item, content, None).map(drop);
         }
         let dirty = if self.own_term(key).is_some() { Meta::DIRTY } else { 0 };
-        self.end_entry(key, hash, reference, item, pinned.has(Meta::PENDING), dirty).map(|_| ())
+        self.end_entry(key, hash, reference, item, pinned.has(Meta::PENDING), dirty).map(drop)
     }
 
     /// Replaces the pinned entry at `reference` with a tombstone of `item`, and returns its reference. If the entry is
@@ -154,7 +158,7 @@ impl Locked<'_> {
         dirty: u64,
     ) -> Result<u32, Fail> {
         let lost = self.undelivered(reference, pending);
-        let content = item.end(self.inner.tombstone_expiry(self.inner.clock.now_ms()));
+        let content = item.end(self.inner.tombstone_expiry(self.now_ms()));
         item.flags = dirty;
         let reference = self.save(key, hash, Some(reference), &item, content, None)?;
         lost.inspect(|item| self.inner.report_losses(item, None));
@@ -165,7 +169,7 @@ impl Locked<'_> {
 impl StoreCore {
     /// The sweep keeps tombstones up to this expiry; 0: none. A snapshot must have those that existed at its start.
     pub(crate) fn tombstones_frozen_until_ms(&self) -> u64 {
-        let annex = self.area.segment().annex();
+        let annex = self.area.annex();
         let is_writing = annex.snapshot.writing.load(Ordering::Relaxed) != 0;
         if is_writing { u64::MAX } else { annex.position.frozen_until_ms.load(Ordering::Relaxed) }
     }
@@ -177,7 +181,7 @@ impl StoreCore {
 
     /// How long before its expiry a tombstone may be freed now. The expiry assumes the longest grace period.
     fn tombstones_early_ms(&self) -> u64 {
-        match self.area.segment().table().tombstone_grace_ms.load(Ordering::Relaxed) {
+        match self.area.table().tombstone_grace_ms.load(Ordering::Relaxed) {
             0 => 0,
             grace_ms => TOMBSTONE_GRACE_MS.saturating_sub(grace_ms),
         }

@@ -124,7 +124,7 @@ impl Locked<'_> {
     fn verify_chains(&self, reference: u32, blocks: &mut Vec<Block>) -> Result<(), String> {
         let (entry, item) = (self.area.checked_entry(reference), self.load(reference));
         blocks.push((reference, entry_granules(entry.shape()), false));
-        let pieces = self.area.pieces(self.key_chain(reference)).chain(self.area.pieces(entry.chain()));
+        let pieces = self.area.pieces(entry.key_chain()).chain(self.area.pieces(entry.chain()));
         blocks.extend(pieces.map(|(piece, len)| (piece, piece_granules(len), false)));
         let inline =
             entry.inline_share(self.inner.origin(), &[]).map_or(0, |it| 1 + usize::from(it.epoch != Epoch::FIRST));

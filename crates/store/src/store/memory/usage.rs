@@ -6,6 +6,7 @@ use super::layout::SHARDS;
 use crate::kind::Kind;
 use crate::metrics::KindUsage;
 use crate::record::Stamp;
+use crate::segment::words::load_all;
 use crate::store::{Stats, Store, StoreCore};
 
 /// Time between two reports of evictions and refusals, in milliseconds.
@@ -32,7 +33,7 @@ impl MemoryReport {
 impl StoreCore {
     fn count_trouble(&self, kind: Kind, trouble: usize) {
         let global = self.area.global();
-        self.area.tallies().of(kind.shown()).troubles[trouble].fetch_add(1, Relaxed);
+        self.area.tally(kind.shown()).troubles[trouble].fetch_add(1, Relaxed);
         // Evictions from a cache are no news.
         if (kind, trouble) != (Kind::Cache, EVICTIONS) && global.has_news.load(Relaxed) == 0 {
             global.has_news.store(1, Relaxed);
@@ -55,16 +56,12 @@ impl StoreCore {
     }
 
     pub(crate) fn count_counter_as_limit(&self) {
-        self.area.tallies().counters_as_limits.fetch_add(1, Relaxed);
+        self.area.annex().tallies.counters_as_limits.fetch_add(1, Relaxed);
         self.area.global().has_news.store(1, Relaxed);
     }
 
-    /// The number of entries of `kind` and their bytes, from the shards' exact counts.
-    pub(super) fn usage_of(&self, kind: Kind) -> [u64; 2] {
-        self.usage_where(|other| other == kind)
-    }
-
-    fn usage_where(&self, counts: impl Fn(Kind) -> bool) -> [u64; 2] {
+    /// The number of entries and their bytes, of the kinds that `counts` accepts, from the shards' exact counts.
+    pub(super) fn usage_where(&self, counts: impl Fn(Kind) -> bool) -> [u64; 2] {
         let mut sums = [0_u64; 2];
         for kind in Kind::ALL.into_iter().filter(|kind| counts(*kind)) {
             for usage in (0..SHARDS).map(|index| self.area.shard(index).usage(kind)) {
@@ -77,7 +74,8 @@ impl StoreCore {
     /// Corrects the sums that a killed process has left wrong.
     pub(crate) fn recount_bytes(&self) {
         for kind in Kind::ALL {
-            self.area.tallies().of(kind).bytes.store(self.usage_of(kind)[1], Relaxed);
+            let [_, bytes] = self.usage_where(|other| other == kind);
+            self.area.tally(kind).bytes.store(bytes, Relaxed);
         }
     }
 }
@@ -85,8 +83,7 @@ impl StoreCore {
 impl Store {
     /// Whether [`Stats::entries`] is above 0.
     pub fn has_keys(&self) -> bool {
-        let kinds = || Kind::ALL.into_iter().filter(|kind| !kind.is_tombstone());
-        (0..SHARDS).any(|index| kinds().any(|kind| self.inner.area.shard(index).usage(kind)[0].load(Relaxed) != 0))
+        self.stats().entries != 0
     }
 
     /// How full the store is.
@@ -106,7 +103,7 @@ impl Store {
     /// The use of memory by one of [`Kind::SHOWN`], with all evictions and refusals since the segment was made.
     pub fn usage_of(&self, kind: Kind) -> KindUsage {
         let [entries, bytes] = self.inner.usage_where(|other| other.shown() == kind);
-        let [evictions, refusals] = self.inner.area.tallies().of(kind).troubles.each_ref().map(|it| it.load(Relaxed));
+        let [evictions, refusals] = load_all(&self.inner.area.tally(kind).troubles);
         KindUsage { bytes, entries, evictions, refusals }
     }
 
@@ -126,15 +123,14 @@ impl Store {
         let next = |due_ms| (now_ms >= due_ms).then_some(now_ms + REPORT_EVERY_MS);
         self.annex().next_warning_ms.fetch_update(Relaxed, Relaxed, next).ok()?;
         global.has_news.store(0, Relaxed);
-        let tallies = self.inner.area.tallies();
         let kinds = Kind::ALL.map(|kind| {
             let mut usage = self.usage_of(kind);
-            let reported = &tallies.of(kind).reported;
+            let reported = &self.inner.area.tally(kind).reported;
             usage.evictions = usage.evictions.saturating_sub(reported[EVICTIONS].swap(usage.evictions, Relaxed));
             usage.refusals = usage.refusals.saturating_sub(reported[REFUSALS].swap(usage.refusals, Relaxed));
             usage
         });
-        Some(MemoryReport { kinds, counters_as_limits: tallies.counters_as_limits.swap(0, Relaxed) })
+        Some(MemoryReport { kinds, counters_as_limits: self.annex().tallies.counters_as_limits.swap(0, Relaxed) })
     }
 
     /// Whether at least half of the memory is free.
@@ -145,8 +141,7 @@ impl Store {
     /// Whether this host has evicted a limit within the last `ms` milliseconds. A window that long may lack hits.
     #[inline]
     pub fn has_evicted_limit_within(&self, ms: u64) -> bool {
-        let at_ms = self.inner.area.global().limit_evicted_ms.load(Relaxed);
-        at_ms != 0 && self.clock().now_ms().saturating_sub(at_ms) < ms
+        self.inner.is_within(&self.inner.area.global().limit_evicted_ms, ms)
     }
 
     /// The stamp of the latest delete whose tombstone this host has evicted; 0: none.
