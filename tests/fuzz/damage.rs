@@ -91,7 +91,7 @@ fn work(store: &Store, round: u64) -> Seen {
             0 => store.incr(key, 3, ttl_ms, role).err(),
             1 => store.set(key, &long, ttl_ms, role).err(),
             2 => store.append(key, &long, role).err(),
-            _ => store.cas(key, None, Some(&long), ttl_ms, role).err(),
+            _ => store.cas_as(None, key, None, Some(&long), ttl_ms, role).err(),
         };
         let refusals = [
             written,

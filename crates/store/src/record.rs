@@ -298,7 +298,7 @@ impl State {
 ///
 /// The state keeps the (term, stamp) of the state that it overwrote, its *base*. If the key still has that stamp, or one
 /// of its [`Series`], the owner applies the write on replay. Otherwise the write is discarded.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Diverged {
     /// Hybrid logical clock of the write, which orders writes with the same base. 0: there was no memory to store it.
     pub at: Stamp,

@@ -10,6 +10,7 @@
 
 mod copies;
 mod ledger;
+mod locked_key;
 mod memory;
 mod ops;
 
@@ -29,6 +30,7 @@ pub use copies::saved::{SavedEntry, Source};
 pub use copies::survey::{CELLS_PER_SLOT, Cell, EqualCells, KeyAt, Mark, Survey};
 pub use ledger::account::{Account, Amount, Ledger, amounts_of};
 pub use ledger::covers::COVER_MS;
+use locked_key::{Loaded, LockedKey};
 use memory::layout::Area;
 pub(crate) use memory::layout::SHARDS;
 pub use memory::room::Shortage;

@@ -9,7 +9,8 @@ use crate::error::Refusal;
 use crate::metrics::Dropped;
 use crate::record::{Body, Key, KeyBuf, KeyState, State};
 use crate::store::memory::buckets::{Buckets, Found, GROUP, Stuck, cursor_at, resume};
-use crate::store::memory::layout::{Meta, shard_of};
+use crate::store::memory::item::Form;
+use crate::store::memory::layout::Meta;
 use crate::store::{Drain, Drained, Store, StoreCore};
 
 /// A pass over the hinted groups. It collects the applied request ids at its start and returns them at its end, when it
@@ -114,7 +115,7 @@ impl Store {
             let surplus = pass.applied.len().saturating_sub(APPLIED_MAX);
             pass.applied.drain(..surplus);
             self.annex().count_dropped(Dropped::RequestId, surplus);
-            if self.inner.clock.now_ms() >= pass.stuck_until_ms {
+            if self.now_ms() >= pass.stuck_until_ms {
                 pass.stuck = Stuck::default();
             }
             pass.stuck.forget_free(&self.inner);
@@ -135,7 +136,7 @@ impl Store {
             let drained = self.inner.drain_group(group, max, &mut out.copies, &mut stuck);
             bytes += out.copies[first..].iter().map(|it| it.copy.state.body.size()).sum::<usize>();
             if stuck != pass.stuck {
-                (pass.stuck, pass.stuck_until_ms) = (stuck, self.inner.clock.now_ms() + STUCK_MS);
+                (pass.stuck, pass.stuck_until_ms) = (stuck, self.now_ms() + STUCK_MS);
             }
             match drained {
                 Some(true) => pass.group = group + 1,
@@ -174,24 +175,21 @@ impl Store {
     }
 
     fn mark(&self, key: Key<'_>, flags: u64) -> Result<bool, Refusal> {
-        let hash = self.inner.area.hash(key);
-        let locked = self.inner.lock(shard_of(hash))?;
-        let Some(reference) = locked.find(key, hash) else { return Ok(false) };
         let flags = self.inner.flags(flags);
-        if flags != 0 {
-            // Only a counter has shares; other entries become pending only by a diverged write. No owner would
-            // acknowledge a counter to which this segment has contributed nothing.
-            let item = locked.load(reference);
-            let own = item.shares.has_writer(self.inner.origin()) || item.diverged.is_some();
-            let after = |meta: Meta| {
-                let pends = meta.has(Meta::LIVE | Meta::COUNTER) && own;
-                Meta(meta.0 | if pends { flags } else { flags & !Meta::PENDING })
-            };
-            let (_, before, _) = locked.change_pair(reference, |value, meta| Some((value, after(meta))));
-            self.inner.count_pending(before.has(Meta::PENDING), after(before).has(Meta::PENDING));
-            self.inner.hint(self.inner.area.bucket_of(hash), after(before));
-        }
-        Ok(!locked.load(reference).has_expired(self.inner.clock.now_ms()))
+        self.look_at(key, |locked| {
+            let Some((at, item)) = locked.at.zip(locked.item()) else { return false };
+            if flags != 0 {
+                // Only a counter has shares; other entries become pending only by a diverged write. No owner would
+                // acknowledge a counter to which this segment has contributed nothing.
+                let own = item.shares.has_writer(self.origin()) || item.diverged.is_some();
+                let flags = if item.form == Form::Counter && own { flags } else { flags & !Meta::PENDING };
+                let (_, before, _) = locked.shard.change_pair(at, |value, meta| Some((value, Meta(meta.0 | flags))));
+                let after = Meta(before.0 | flags);
+                self.inner.count_pending(before.has(Meta::PENDING), after.has(Meta::PENDING));
+                self.inner.hint(self.inner.area.bucket_of(locked.hash), after);
+            }
+            !item.has_expired(self.now_ms())
+        })
     }
 
     /// Visits every entry and restores the hints of dirty ones. Marks pending entries as dirty, so that they are sent

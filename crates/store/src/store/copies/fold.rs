@@ -8,10 +8,10 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use crate::error::Refusal;
 use crate::record::{Body, Key, KeyBuf, KeyState, Restraint, Round, Share, State, Watermarks, round_of};
-use crate::store::memory::item::{Content, Form, Item, is_lasting};
-use crate::store::memory::layout::Meta;
+use crate::store::Store;
+use crate::store::memory::item::{Form, Item, is_lasting};
+use crate::store::memory::layout::{EntryRef, Meta};
 use crate::store::memory::room::Room;
-use crate::store::{Fail, Store};
 
 /// About so many entries does one step of a search look at.
 const ENTRIES_PER_STEP: usize = 2_048;
@@ -39,7 +39,7 @@ impl Store {
     pub fn unfolded(&self, cursor: usize, restraint: Restraint) -> Result<(Vec<KeyBuf>, Option<usize>), Refusal> {
         let (mut keys, mut bytes) = (Vec::new(), Vec::new());
         let mut seen = 0;
-        let now_ms = self.clock().now_ms();
+        let now_ms = self.now_ms();
         for group in self.inner.area.groups_from(cursor) {
             if seen >= ENTRIES_PER_STEP {
                 return Ok((keys, Some(group)));
@@ -67,7 +67,7 @@ impl Store {
 
     /// Step 1. It changes nothing. `None`: the key cannot be folded now.
     pub fn begin_fold(&self, key: KeyBuf, restraint: Restraint) -> Option<Fold> {
-        let state = self.state_up_to(key.as_key(), 0).ok()?.filter(|_| !self.is_pending(key.as_key()))?;
+        let state = self.head_of(key.as_key()).filter(|_| !self.is_pending(key.as_key()))?;
         let round = state.counted()?.round_at(state.incarnation, self.inner.hlc());
         let marks = state.counted()?.plan_fold(state.incarnation, round, restraint)?;
         Some(Fold { copy: KeyState { key, state }, marks })
@@ -115,10 +115,8 @@ impl Store {
 
     /// Notes that a quorum has this reading. Errors (the report of a loss may then be too high): Busy, Damaged, MemoryFull.
     pub fn confirm_share(&self, key: Key<'_>, share: Share) -> Result<(), Refusal> {
-        let (area, hash) = (&self.inner.area, self.inner.area.hash(key));
-        let confirm = |at| area.checked_entry(at).confirm_inline(self.inner.origin(), &share);
-        let inline =
-            self.attempt(hash, |locked| Ok(locked.find(key, hash).and_then(confirm))).map_err(Fail::into_refusal)?;
+        let confirm = |entry: EntryRef<'_>| entry.confirm_inline(self.origin(), &share);
+        let inline = self.run_on(key, Room::Own, |locked| Ok(locked.entry().and_then(confirm)))?;
         inline.map_or_else(|| self.edit_shares(key, |item| item.shares.confirm(&[share])), Ok)
     }
 
@@ -154,7 +152,7 @@ impl Store {
     pub fn add_confirmed(&self, copy: &mut KeyState) {
         let Body::Counter(shares) = &mut copy.state.body else { return };
         let _ = self.edit_shares(copy.key.as_key(), |item| {
-            let is_tracked = item.is_tracked(copy.key.as_key(), self.clock().now_ms());
+            let is_tracked = item.is_tracked(copy.key.as_key(), self.now_ms());
             for share in shares.list.iter_mut().filter(|it| is_tracked || it.name.is_detached()) {
                 let own = item.shares.find(share).filter(|it| it.unconfirmed() != 0);
                 share.confirmed = own.map_or(share.amount, |it| it.confirmed);
@@ -165,20 +163,11 @@ impl Store {
     /// Has `edit` change the counter or the tombstone of `key`, if it has one. Errors (nothing changed): Busy, Damaged,
     /// MemoryFull.
     pub(crate) fn edit_shares(&self, key: Key<'_>, mut edit: impl FnMut(&mut Item)) -> Result<(), Refusal> {
-        let hash = self.inner.area.hash(key);
-        let edited = self.attempt_for(hash, Room::Copy, |locked| {
-            let Some(reference) = locked.find(key, hash) else { return Ok(()) };
-            locked.pin(reference);
-            let before = locked.load(reference);
+        self.run_on(key, Room::Copy, |locked| {
+            let Some(before) = locked.pinned_item().filter(|item| item.form.len().is_none()) else { return Ok(()) };
             let mut item = before.clone();
-            if item.form.len().is_none() {
-                edit(&mut item);
-            }
-            if item != before {
-                locked.save(key, hash, Some(reference), &item, Content::Shares, None)?;
-            }
-            Ok(())
-        });
-        edited.map_err(Fail::into_refusal)
+            edit(&mut item);
+            if item == before { Ok(()) } else { locked.write(&item) }
+        })
     }
 }

@@ -9,17 +9,14 @@ use std::sync::atomic::Ordering::Relaxed;
 use super::merge::item_of;
 use crate::error::Refusal;
 use crate::kind::Kind;
-use crate::record::{Body, Diverged, Epoch, Key, KeyState, Name, Share, Stamp, State, Term};
+use crate::record::{Body, Diverged, Epoch, KeyState, Name, Share, Stamp, State, Term};
 use crate::segment::lineage::Fork;
 use crate::segment::position::WakeState;
 use crate::store::memory::item::{Content, Form, Item, clamped};
 use crate::store::memory::layout::Meta;
-use crate::store::memory::shard::Locked;
+use crate::store::memory::room::Room;
 use crate::store::ops::session::{deleted, is_version};
-use crate::store::{Fail, Store};
-
-/// A key, its hash, and the reference of its entry.
-pub(super) type Place<'a> = (Key<'a>, u64, Option<u32>);
+use crate::store::{Fail, LockedKey, Store};
 
 /// How long release 0.3.0 keeps the row of an absorbed share, in milliseconds.
 pub const ABSORPTION_KEPT_MS: u64 = 3_600_000;
@@ -33,48 +30,44 @@ fn written_at(state: &State) -> Stamp {
     if state.is_tombstone() || is_version(state.incarnation) { state.stamp } else { state.incarnation.stamp }
 }
 
-impl Locked<'_> {
+impl LockedKey<'_, '_> {
     /// Gives an entry of the snapshot term 0.
-    pub(super) fn begin_merge(&mut self, key: Key<'_>, hash: u64) -> Result<(), Fail> {
-        let Some(reference) = self.find(key, hash) else { return Ok(()) };
-        self.pin(reference);
-        let item = self.load(reference);
+    pub(super) fn begin_merge(&mut self) -> Result<(), Fail> {
+        let Some(item) = self.pinned_item() else { return Ok(()) };
         let term = if item.diverged.is_some() { item.term } else { Term::NONE };
-        self.save(key, hash, Some(reference), &Item { term, ..item }, Content::Keep, None).map(drop)
+        self.write_with(&Item { term, ..item }, Content::Keep)
     }
 
     /// Decides an entry of the snapshot that the cluster lacks. If both sides once had it, the cluster has deleted it.
-    pub(super) fn end_merge(&mut self, key: Key<'_>, hash: u64) -> Result<(), Fail> {
-        let Some(reference) = self.find(key, hash).filter(|at| is_unmerged(&self.load(*at))) else { return Ok(()) };
-        self.pin(reference);
-        let (mut item, fork) = (self.load(reference), self.area.segment().annex().lineage.fork());
+    pub(super) fn end_merge(&mut self) -> Result<(), Fail> {
+        let Some(mut item) = self.pinned_item().filter(is_unmerged) else { return Ok(()) };
+        let fork = self.segment.annex().lineage.fork();
         let written_at = if item.form == Form::Counter { item.latest_stamp() } else { item.stamp };
         if written_at <= fork.adds_after || matches!(item.form, Form::Placeholder(_)) {
-            self.free_entry(reference);
+            self.free();
             self.inner.report_losses(&item, None);
             return Ok(());
         }
         if item.form != Form::Counter {
-            return self.save_over((key, hash, Some(reference)), item, (Term::NONE, Stamp::NONE));
+            return self.save_over(item, (Term::NONE, Stamp::NONE));
         }
         (item.stamp, item.flags) = (Stamp::NONE, Meta::PENDING | Meta::DIRTY);
-        self.save(key, hash, Some(reference), &item, Content::Shares, None).map(drop)
+        self.write(&item)
     }
 
     /// Merges the cluster's `state` with `local`, the pinned entry, if that is of the snapshot. `false`: the usual merge
     /// applies.
-    pub(super) fn merge_fork(&mut self, place: Place<'_>, local: Option<&Item>, state: &State) -> Result<bool, Fail> {
-        let annex = self.area.segment().annex();
+    pub(super) fn merge_fork(&mut self, local: Option<&Item>, state: &State) -> Result<bool, Fail> {
+        let annex = self.segment.annex();
         if annex.position.wake() != WakeState::Merging || state.term == Term::NONE || !local.is_none_or(is_unmerged) {
             return Ok(false);
         }
         if state.diverged.is_some() {
             // Its owner sends the result of the replay.
-            self.unpin();
             return Ok(true);
         }
-        let (fork, now_ms, base) = (annex.lineage.fork(), self.inner.clock.now_ms(), (state.term, state.stamp));
-        let local = local.filter(|item| !item.has_expired(now_ms));
+        let fork = annex.lineage.fork();
+        let local = local.filter(|item| !item.has_expired(self.now_ms()));
         // This host may have begun a counter while it waited.
         let saved = local.filter(|item| item.form != Form::Counter || item.incarnation.origin != self.inner.origin());
         let is_old = written_at(state) < fork.resumed_at;
@@ -84,7 +77,7 @@ impl Locked<'_> {
             // A visitor that has logged out stays logged out, also if the other side has seen the session since.
             differs
                 && item.stamp > fork.since
-                && (is_old && item.stamp > written_at(state) || is_delete && place.0.is_session())
+                && (is_old && item.stamp > written_at(state) || is_delete && self.key.is_session())
         });
         let has_ended = is_newer && saved.is_none_or(|item| item.form == Form::Tombstone);
         if let Body::Counter(shares) = &state.body {
@@ -92,37 +85,34 @@ impl Locked<'_> {
                 || shares.iter().any(|share| share.read_at >= fork.resumed_at && share.amount != 0);
             if is_counted {
                 let item = self.merge_counts(&fork, (local, saved), state, is_newer, has_ended);
-                return self.save(place.0, place.1, place.2, &item, Content::Shares, None).map(|_| true);
+                return self.write(&item).map(|()| true);
             }
         }
         match saved {
-            _ if has_ended && !state.is_tombstone() => {
-                self.save_delete_of(place, state)?;
-            }
+            _ if has_ended && !state.is_tombstone() => self.save_delete_of(state)?,
             Some(item) if is_newer && matches!(item.form, Form::Counter | Form::Bytes(_)) => {
-                self.save_over(place, item.clone(), base)?;
+                self.save_over(item.clone(), (state.term, state.stamp))?;
             }
             _ => return Ok(false),
         }
         Ok(true)
     }
 
-    fn save_delete_of(&mut self, place: Place<'_>, state: &State) -> Result<(), Fail> {
-        let now_ms = self.inner.clock.now_ms();
+    fn save_delete_of(&mut self, state: &State) -> Result<(), Fail> {
+        let now_ms = self.now_ms();
         let mut item = item_of(state, now_ms, true);
         item.end(self.inner.tombstone_expiry(now_ms));
         if is_version(item.incarnation) {
             item.incarnation = deleted(item.incarnation);
         }
-        self.save_over(place, item, (state.term, state.stamp))
+        self.save_over(item, (state.term, state.stamp))
     }
 
     /// Saves `item` as a diverged write over the state with the term and stamp `base`.
-    fn save_over(&mut self, (key, hash, at): Place<'_>, mut item: Item, base: (Term, Stamp)) -> Result<(), Fail> {
-        let bytes = at.filter(|_| matches!(item.form, Form::Bytes(_))).map(|at| self.load_bytes(at, &item));
+    fn save_over(&mut self, mut item: Item, base: (Term, Stamp)) -> Result<(), Fail> {
         item.diverge(Diverged::new(item.stamp.max(base.1.next()), 0, item.form != Form::Tombstone));
         (item.term, item.stamp) = base;
-        self.save(key, hash, at, &item, bytes.as_deref().map_or(Content::Shares, Content::Bytes), None).map(drop)
+        self.write(&item)
     }
 
     /// The cluster's counter with the total of the snapshot, plus what the cluster and this host have counted since.
@@ -138,7 +128,7 @@ impl Locked<'_> {
         let name = Name::from_word((fork.resumed_at.to_bits() | 2) & !1);
         let is_early = |share: &&Share| !share.is_open && share.read_at < fork.resumed_at && share.name != name;
         let early = |item: &Item| item.shares.iter().filter(is_early).map(|it| i128::from(it.amount)).sum::<i128>();
-        let theirs = item_of(state, self.inner.clock.now_ms(), true);
+        let theirs = item_of(state, self.now_ms(), true);
         let mut item = theirs.clone();
         // The total before the resumption, if the joined shares do not tell it.
         let mut total = has_ended.then_some(0);
@@ -163,7 +153,7 @@ impl Locked<'_> {
             }
         }
         // The correction of the latest snapshot wins, even if it is 0.
-        let read_at = Stamp::from_bits(self.area.segment().annex().position.cluster_time.load(Relaxed));
+        let read_at = Stamp::from_bits(self.segment.annex().position.cluster_time.load(Relaxed));
         let amount = total.map_or(0, |total| clamped(total - early(&item)));
         if amount != 0 || item.shares != theirs.shares {
             let epoch = item.shares.of(item.incarnation).next().map_or(Epoch::FIRST, |share| share.epoch);
@@ -182,18 +172,15 @@ impl Store {
     /// Lets this host's state win over `copy`, which the other side of a failover has not written. A missing key becomes
     /// a diverged delete. Errors: Busy, MemoryFull, Damaged.
     pub fn outrank_untouched(&self, copy: &KeyState) -> Result<(), Refusal> {
-        let (key, hash) = (copy.key.as_key(), self.inner.area.hash(copy.key.as_key()));
         let State { term, stamp, diverged, .. } = copy.state;
-        self.run(hash, |locked| {
-            let Some(at) = locked.find(key, hash) else { return locked.save_delete_of((key, hash, None), &copy.state) };
-            let item = locked.load(at);
+        self.run_on(copy.key.as_key(), Room::Own, |locked| {
+            let Some(item) = locked.pinned_item() else { return locked.save_delete_of(&copy.state) };
             // Only a takeover has given the copy its higher term.
             let is_outranked = item.term < term && item.stamp > stamp && item.diverged.or(diverged).is_none();
             if !is_outranked || matches!(item.form, Form::Placeholder(_)) {
                 return Ok(());
             }
-            locked.pin(at);
-            locked.save_over((key, hash, Some(at)), locked.load(at), (term, stamp))
+            locked.save_over(item, (term, stamp))
         })
     }
 }

@@ -4,18 +4,18 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use super::merge::TRANSIT_TOLERANCE_MS;
 use crate::kind::Kind;
-use crate::record::KeyState;
+use crate::record::State;
 use crate::segment::position::WakeState;
-use crate::store::Applied;
 use crate::store::memory::inline::Inline;
 use crate::store::memory::layout::{Meta, Shape};
-use crate::store::memory::shard::Locked;
+use crate::store::{Applied, LockedKey};
 
-impl Locked<'_> {
-    /// Stores the owner's `copy` in the entry at `reference`, if both differ only in the time and the amount of their
+impl LockedKey<'_, '_> {
+    /// Stores the owner's `state` in the entry, if both differ only in the time and the amount of their
     /// only share. The result is that of the full merge. `None`: that one is needed.
-    pub(super) fn follow_owners_share(&mut self, copy: &KeyState, hash: u64, reference: u32) -> Option<Applied> {
-        let (state, entry) = (&copy.state, self.area.checked_entry(reference));
+    pub(super) fn follow_owners_share(&mut self, state: &State) -> Option<Applied> {
+        let reference = self.at?;
+        let entry = self.entry()?;
         let [share] = state.counted().filter(|shares| shares.ends.is_empty())?.list[..] else { return None };
         let shape = entry.shape();
         let (flags, kind) = (Meta::LIVE | Meta::COUNTER | Meta::SHARES, entry.meta().kind());
@@ -27,11 +27,11 @@ impl Locked<'_> {
             && state.diverged.is_none()
             && state.kind.unwrap_or(Kind::Counter) == kind;
         let keeps_expiry = state.ttl_ms.map_or(shape.expires_at() == 0, |ttl_ms| {
-            let left_ms = shape.expires_at().saturating_sub(self.inner.clock.now_ms());
+            let left_ms = shape.expires_at().saturating_sub(self.now_ms());
             ttl_ms != 0 && (1..=ttl_ms.saturating_add(TRANSIT_TOLERANCE_MS)).contains(&left_ms)
         });
         if !(is_plain_entry && is_same_write && keeps_expiry)
-            || self.area.segment().annex().position.wake() == WakeState::Merging
+            || self.segment.annex().position.wake() == WakeState::Merging
         {
             return None;
         }
@@ -40,15 +40,19 @@ impl Locked<'_> {
         let (inline, room) = (Inline::of(&share, &[]).filter(|_| is_later)?, entry.room(shape));
         if stored.amount == share.amount {
             // Only one word changes, which needs no journal. No script can see it.
-            self.change_pair(reference, |_, meta| Some((inline.value, meta)));
+            self.shard.change_pair(reference, |_, meta| Some((inline.value, meta)));
             room[0].store(inline.words[0], Relaxed);
             return Some(Applied::Stale);
         }
-        let uses = self.pin(reference).1.uses().max(u8::from(kind == Kind::Limit));
-        room.into_iter().zip(inline.words).for_each(|(cell, word)| self.put(cell, word));
-        self.put_pair(reference, inline.value, Meta::new(flags, kind, uses, hash, self.next_revision()));
-        self.finish();
-        self.wake_later(copy.key.as_key(), hash);
+        let uses = self.shard.pin(reference).1.uses().max(u8::from(kind == Kind::Limit));
+        room.into_iter().zip(inline.words).for_each(|(cell, word)| self.shard.put(cell, word));
+        self.shard.put_pair(
+            reference,
+            inline.value,
+            Meta::new(flags, kind, uses, self.hash, self.shard.next_revision()),
+        );
+        self.shard.finish();
+        self.shard.wake_later(self.key, self.hash);
         Some(Applied::Stored)
     }
 }
@@ -57,9 +61,10 @@ impl Locked<'_> {
 mod tests {
     use super::*;
     use crate::clock::Clock;
-    use crate::record::{Key, KeyBuf, Restraint, Term};
+    use crate::record::{Key, KeyBuf, KeyState, Restraint, Term};
     use crate::segment::Segment;
     use crate::segment::table::Owner;
+    use crate::store::memory::room::Room;
     use crate::store::{Op, Store, StoreOptions, WriteRole};
 
     #[test]
@@ -101,13 +106,11 @@ mod tests {
             // Some copies are lost, and some come late.
             let Some(copy) = sent.iter().rev().nth(usize::from(late % 16).saturating_sub(12)) else { continue };
             for (store, may_shorten) in [(&short, true), (&full, false)] {
-                let hash = store.inner.area.hash(key);
-                let merged = store.attempt(hash, |locked| {
-                    let found = locked.find(key, hash);
-                    if may_shorten && found.is_some_and(|it| locked.follow_owners_share(copy, hash, it).is_some()) {
+                let merged = store.run_on(key, Room::Own, |locked| {
+                    if may_shorten && locked.follow_owners_share(&copy.state).is_some() {
                         return Ok(1);
                     }
-                    locked.merge_fully(copy, hash, found, true, false).map(|_| 0)
+                    locked.merge_fully(&copy.state, true, false).map(|_| 0)
                 });
                 shortened += merged.ok().unwrap();
             }

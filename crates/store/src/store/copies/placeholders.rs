@@ -1,13 +1,12 @@
 //! Lists byte values and placeholders, turns values into placeholders, and handles values whose bytes are lost.
 
 use crate::error::Refusal;
-use crate::record::{Body, Incarnation, Key, KeyBuf, KeyState, Term};
+use crate::record::{Body, Incarnation, Key, KeyBuf, KeyState, State, Term};
 use crate::store::memory::buckets::{Buckets, Found, GROUP};
 use crate::store::memory::item::{Content, Form, Item};
-use crate::store::memory::layout::{Meta, shard_of};
+use crate::store::memory::layout::Meta;
 use crate::store::memory::room::Room;
 use crate::store::memory::shard::Locked;
-use crate::store::ops::change::Change;
 use crate::store::ops::kinds::Write;
 use crate::store::{Fail, Store, WriteRole};
 
@@ -56,79 +55,62 @@ impl Store {
     /// Completes the placeholder of `copy` with its bytes, if this host reads the key often. It takes only free memory. In
     /// a memory that is more than half full, only the values that are read most get it.
     pub fn keep_if_read_often(&self, copy: &KeyState) {
-        let (key, uses_min) = (copy.key.as_key(), if self.is_half_empty() { 2 } else { Meta::USES_MAX });
-        let hash = self.inner.area.hash(key);
+        let uses_min = if self.is_half_empty() { 2 } else { Meta::USES_MAX };
         let is_wanted = |item: Item| {
             matches!(item.form, Form::Placeholder(_))
                 && item.incarnation == copy.state.incarnation
                 && item.uses >= uses_min
         };
         // Without the bytes, the next read asks again.
-        let _ = self.attempt_for(hash, Room::Free, |locked| {
-            let wanted = locked.find(key, hash).is_some_and(|reference| is_wanted(locked.load(reference)));
-            wanted.then(|| locked.apply(copy, hash, true, false)).transpose()
+        let _ = self.run_on(copy.key.as_key(), Room::Free, |locked| {
+            locked.item().is_some_and(is_wanted).then(|| locked.apply(&copy.state, true, false)).transpose()
         });
     }
 
     /// Turns the value into a placeholder, unless it has changed or diverged. Returns whether it is a placeholder now.
     pub fn drop_bytes(&self, held: &Held) -> bool {
-        let key = held.key.as_key();
-        let hash = self.inner.area.hash(key);
-        let done = self.attempt(hash, |locked| {
-            let Some(reference) = locked.find(key, hash) else { return Ok(false) };
-            let item = locked.load(reference);
-            if item.incarnation != held.incarnation || item.form.len() != Some(held.len) || item.diverged.is_some() {
-                return Ok(false);
-            }
-            locked.make_placeholder(reference, key, hash)?;
-            Ok(true)
+        let is_held = |item: Item| {
+            item.incarnation == held.incarnation && item.form.len() == Some(held.len) && item.diverged.is_none()
+        };
+        let done = self.run_on(held.key.as_key(), Room::Own, |locked| {
+            let Some(at) = locked.at.filter(|_| locked.item().is_some_and(is_held)) else { return Ok(false) };
+            locked.shard.make_placeholder(at, locked.key, locked.hash).map(|()| true)
         });
         done.unwrap_or(false)
     }
 
     /// Describes the local copy of a byte value; `None`: no such key, or a counter. Errors: Busy, Damaged.
     pub fn held(&self, key: Key<'_>) -> Result<Option<Held>, Refusal> {
-        let hash = self.inner.area.hash(key);
-        let locked = self.inner.lock(shard_of(hash))?;
-        let live = locked.find(key, hash).map(|reference| locked.load(reference));
-        Ok(live.filter(|item| item.is_live(self.inner.clock.now_ms())).and_then(|item| {
-            let whole = matches!(item.form, Form::Bytes(_));
+        self.look_at(key, |locked| {
+            let item = locked.item().filter(|item| item.is_live(self.now_ms()))?;
+            let whole = !matches!(item.form, Form::Placeholder(_));
             Some(Held { key: KeyBuf::new(key), incarnation: item.incarnation, len: item.form.len()?, whole })
-        }))
+        })
     }
 
     /// Whether the local copy is a placeholder. Errors: Busy, Damaged.
     pub fn lacks_bytes(&self, key: Key<'_>) -> Result<bool, Refusal> {
-        let hash = self.inner.area.hash(key);
-        let locked = self.inner.lock(shard_of(hash))?;
-        Ok(locked
-            .find(key, hash)
-            .map(|reference| self.inner.area.checked_entry(reference))
-            .is_some_and(|entry| entry.meta().is_placeholder() && !entry.shape().expired(|| self.inner.clock.now_ms())))
+        self.look_at(key, |locked| {
+            locked
+                .entry()
+                .is_some_and(|entry| entry.meta().is_placeholder() && !entry.shape().expired(|| self.now_ms()))
+        })
     }
 
     /// As the owner, gives up a placeholder whose bytes no member has. Restores the `older` copy with the earlier of
     /// the two expiries; without one, deletes the key. Returns `false` if the key has changed or the write failed.
     pub fn give_up(&self, held: &Held, older: Option<&KeyState>, term: Term) -> bool {
-        let key = held.key.as_key();
-        let kind = older.and_then(|older| older.state.kind);
-        let change = Change { kind, ..self.change(key, WriteRole::Owner { term }) };
-        let done = self.attempt(change.hash, |locked| {
-            let Some(reference) = locked.find(key, change.hash) else { return Ok(false) };
-            let item = locked.load(reference);
-            if item.incarnation != held.incarnation || item.form != Form::Placeholder(held.len) {
-                return Ok(false);
-            }
-            match older.map(|older| &older.state.body) {
-                Some(Body::Bytes(bytes)) => {
-                    let (found, now_ms) = locked.open(&change);
-                    let expires_at = older.map_or(0, |older| locked.inner.expiry_after(now_ms, older.state.ttl_ms));
-                    // Take the earlier expiry; 0 means none.
-                    let expires_at = [expires_at, item.expires_at].into_iter().filter(|at| *at != 0).min().unwrap_or(0);
-                    locked.replace_at(&change, Write::Update, found, bytes, expires_at).map(|_| true)
-                }
-                _ => Ok(locked.remove(&change)?.0),
-            }
+        let older = older.map(|older| &older.state);
+        let kind = older.and_then(|older| older.kind);
+        let done = self.change(held.key.as_key(), WriteRole::Owner { term }, kind, |locked| {
+            let loaded = locked.open();
+            let is_held = |it: &&Item| it.incarnation == held.incarnation && it.form == Form::Placeholder(held.len);
+            let Some(item) = loaded.item.as_ref().filter(is_held) else { return Ok(false) };
+            let Some(State { body: Body::Bytes(bytes), ttl_ms, .. }) = older else { return locked.remove() };
+            // Take the earlier expiry; 0 means none.
+            let expiries = [loaded.expiry_after(*ttl_ms), item.expires_at];
+            let expires_at = expiries.into_iter().filter(|at| *at != 0).min().unwrap_or(0);
+            locked.replace_at(Write::Update, &loaded, bytes, expires_at).map(|()| true)
         });
         done.unwrap_or(false)
     }
@@ -143,7 +125,7 @@ impl Store {
                 return Ok((values, Some(group as u64)));
             }
             let locked = self.inner.lock_group(group)?;
-            let now_ms = self.inner.clock.now_ms();
+            let now_ms = self.now_ms();
             for Found { reference, .. } in locked.group(group) {
                 seen += 1;
                 values.extend(locked.held(reference, now_ms, over, &|_| true));
@@ -165,7 +147,7 @@ impl Store {
             if seen >= ENTRIES_PER_CALL {
                 return Ok((placeholders, Some(group as u64)));
             }
-            let (locked, now_ms) = (self.inner.lock_group(group)?, self.inner.clock.now_ms());
+            let (locked, now_ms) = (self.inner.lock_group(group)?, self.now_ms());
             let mut needless = buckets.bits(group);
             for Found { reference, bucket } in locked.entries_in(group, needless) {
                 seen += 1;

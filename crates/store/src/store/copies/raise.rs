@@ -26,23 +26,19 @@ impl Store {
     /// `None`: nothing has changed, and the key needs a full adoption or merge. The entry is missing,
     /// different, expired or pending, has no term or a higher one, or its shard is busy.
     pub fn raise(&self, key: Key<'_>, term: Term, expected: Option<u64>) -> Option<Raised> {
-        let hash = self.inner.area.hash(key);
-        let raised = self.attempt_for(hash, Room::Free, |locked| {
-            let Some(reference) = locked.find(key, hash) else { return Ok(None) };
-            locked.pin(reference);
-            let mut item = locked.load(reference);
+        let raised = self.run_on(key, Room::Free, |locked| {
+            let Some((at, mut item)) = locked.at.zip(locked.pinned_item()) else { return Ok(None) };
             let is_pending = item.diverged.is_some() || item.has(Meta::PENDING);
             if is_pending || item.term == Term::NONE || item.term > term {
                 return Ok(None);
             }
             item.term = if item.term < term { term.raised() } else { item.term };
-            let now_ms = self.clock().now_ms();
-            let Some(state) = locked.state_with(reference, &item, now_ms, false) else { return Ok(None) };
+            let Some(state) = locked.shard.state_with(at, &item, self.now_ms(), false) else { return Ok(None) };
             let fingerprint = fingerprint(&state);
             if expected.is_some_and(|expected| expected != fingerprint) {
                 return Ok(None);
             }
-            locked.save(key, hash, Some(reference), &item, Content::Keep, None)?;
+            locked.write_with(&item, Content::Keep)?;
             Ok(Some(Raised { state, fingerprint, lacks_bytes: matches!(item.form, Form::Placeholder(_)) }))
         });
         raised.ok().flatten()

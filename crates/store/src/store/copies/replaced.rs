@@ -7,10 +7,9 @@ use std::collections::BTreeMap;
 
 use crate::error::Refusal;
 use crate::record::{Incarnation, Key, KeyBuf, KeyState, State};
-use crate::store::Held;
 use crate::store::memory::item::{Content, Form, Item};
-use crate::store::memory::shard::Locked;
 use crate::store::{Fail, Store, StoreCore};
+use crate::store::{Held, LockedKey};
 
 /// How long a value is kept after it was replaced or last requested. An owner looks for the bytes of a placeholder for
 /// half a minute before it falls back to an older value.
@@ -73,49 +72,35 @@ impl StoreCore {
     }
 }
 
-impl Locked<'_> {
+impl LockedKey<'_, '_> {
     /// Saves a received state over the `local` entry. If it is a placeholder, keeps the value that it replaces.
-    pub fn save_received(
-        &mut self,
-        key: Key<'_>,
-        hash: u64,
-        local: Option<(u32, &Item)>,
-        item: &Item,
-        content: Content<'_>,
-    ) -> Result<(), Fail> {
-        let replaced = local.and_then(|(at, local)| self.replaced_by(at, local, item));
-        self.save(key, hash, local.map(|(at, _)| at), item, content, None)?;
-        if let Some((_, local)) = local {
-            self.keep_replaced(key, local, item, replaced);
+    pub fn save_received(&mut self, local: Option<&Item>, item: &Item, content: Content<'_>) -> Result<(), Fail> {
+        let (Some(local), Form::Placeholder(len)) = (local, item.form) else { return self.write_with(item, content) };
+        let fallback = self.fallback_for(item, local);
+        self.write_with(item, content)?;
+        let by = (item.incarnation, len);
+        let at_ms = self.now_ms();
+        let mut kept = self.inner.replaced.lock();
+        if let Some(state) = fallback {
+            kept.put(KeyBuf::new(self.key), Older { by, at_ms, wanted_ms: at_ms, state });
+        } else if let Form::Placeholder(len) = local.form
+            && !kept.values.is_empty()
+            && let Some(older) =
+                kept.values.get_mut(&KeyBuf::new(self.key)).filter(|older| older.by == (local.incarnation, len))
+        {
+            // The value that was kept for the earlier placeholder is still the newest readable one.
+            older.by = by;
         }
         Ok(())
     }
 
-    /// The state that `placeholder` replaces, if it has bytes that an owner wrote, or is a later delete in a lower term.
-    /// Such a delete may have freed the only bytes.
-    fn replaced_by(&self, reference: u32, local: &Item, placeholder: &Item) -> Option<State> {
+    /// The state of `local`, which `placeholder` replaces, if it has bytes that an owner wrote, or is a later delete in a
+    /// lower term. That delete may have freed the only bytes.
+    fn fallback_for(&self, placeholder: &Item, local: &Item) -> Option<State> {
         let is_later_delete = local.form == Form::Tombstone && local.stamp > placeholder.stamp;
         let is_fallback = is_later_delete || matches!(local.form, Form::Bytes(_));
-        let replaces = is_fallback && matches!(placeholder.form, Form::Placeholder(_));
-        let state = replaces.then(|| self.state_of(reference, local, self.inner.clock.now_ms()))??;
+        let state = is_fallback.then(|| self.state_of(local, self.now_ms(), u32::MAX))??;
         (is_later_delete || state.has_owners_bytes()).then_some(State { diverged: None, ..state })
-    }
-
-    /// Keeps `replaced` after `placeholder` has overwritten `local`. If `local` was a placeholder, too, the value that
-    /// was kept for it stays: it is still the newest readable one.
-    fn keep_replaced(&self, key: Key<'_>, local: &Item, placeholder: &Item, replaced: Option<State>) {
-        let Form::Placeholder(len) = placeholder.form else { return };
-        let (by, at_ms) = ((placeholder.incarnation, len), self.inner.clock.now_ms());
-        let mut kept = self.inner.replaced.lock();
-        if let Some(state) = replaced {
-            kept.put(KeyBuf::new(key), Older { by, at_ms, wanted_ms: at_ms, state });
-        } else if let Form::Placeholder(len) = local.form
-            && !kept.values.is_empty()
-            && let Some(older) =
-                kept.values.get_mut(&KeyBuf::new(key)).filter(|older| older.by == (local.incarnation, len))
-        {
-            older.by = by;
-        }
     }
 }
 
@@ -129,7 +114,7 @@ impl Store {
     fn replaced_by(&self, held: Held) -> Option<KeyState> {
         let mut kept = self.inner.replaced.lock();
         let older = kept.values.get_mut(&held.key).filter(|older| older.by == (held.incarnation, held.len))?;
-        older.wanted_ms = self.inner.clock.now_ms();
+        older.wanted_ms = self.now_ms();
         let mut state = older.state.clone();
         if let Some(ttl_ms) = &mut state.ttl_ms {
             *ttl_ms = ttl_ms.checked_sub(older.wanted_ms - older.at_ms).filter(|left| *left > 0)?;

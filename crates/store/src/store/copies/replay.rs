@@ -2,14 +2,12 @@
 
 use super::merge::{ended, read, stamp_of_end};
 use crate::kind::Kind;
-use crate::record::{Body, Diverged, Key, KeyState, Name, Share, Shares, State, Term};
-use crate::store::memory::item::{Content, Form, Item};
+use crate::record::{Body, Diverged, KeyState, Name, Share, Shares, State, Term};
+use crate::store::memory::item::{Form, Item};
 use crate::store::memory::layout::Meta;
 use crate::store::memory::room::Room;
-use crate::store::memory::shard::Locked;
-use crate::store::ops::change::Change;
 use crate::store::ops::session::is_version;
-use crate::store::{Fail, Replayed, Store, WriteRole};
+use crate::store::{Fail, Loaded, LockedKey, Replayed, Store, WriteRole};
 
 impl Item {
     /// Whether the base of this diverged write has followed `older`, whose host has yet to get that base. Another counter
@@ -23,7 +21,7 @@ impl Item {
     }
 }
 
-impl Locked<'_> {
+impl LockedKey<'_, '_> {
     /// Whether another write lies between the owner's entry and the diverged write.
     fn was_written(found: Option<&Item>, live: bool, write: &Item) -> bool {
         let Some(item) = found else { return false };
@@ -35,113 +33,107 @@ impl Locked<'_> {
 
     /// Whether a new expiry brings its key along to an owner that has no live entry. It does if the key has begun without
     /// an owner, or has lived on behind a short partition.
-    fn outlives(&self, key: Key<'_>, write: &Item, made: Diverged) -> bool {
+    fn outlives(&self, write: &Item, made: Diverged) -> bool {
         let is_detached = !made.series.follows_gap && write.shares.iter().all(Share::is_without_owner);
         let has_begun = write.has_begun_without_owner() || write.form == Form::Counter && is_detached;
-        let may_miss_delete = made.series.follows_gap || self.area.global().forgotten_delete.get() > write.stamp;
-        has_begun || !made.series.is_empty() && !may_miss_delete && !key.is_session() && !self.inner.is_covered(key)
+        let may_miss_delete = made.series.follows_gap || self.inner.area.global().forgotten_delete.get() > write.stamp;
+        has_begun
+            || !made.series.is_empty() && !may_miss_delete && !self.key.is_session() && !self.inner.is_covered(self.key)
     }
 
-    fn replay(&mut self, change: &Change<'_>, state: &State, made: Diverged) -> Result<Replayed, Fail> {
-        let (found, now_ms) = self.open(change);
-        let (item, write) = (found.as_ref().map(|(_, item)| item), read(state));
+    fn replay(&mut self, state: &State, made: Diverged) -> Result<Replayed, Fail> {
+        let stamp = made.series.last();
+        let loaded = self.open();
+        let item = loaded.item.as_ref();
+        let write = read(state);
         let is_replaced = |item: &Item| write.is_based_above(item) && item.incarnation != write.incarnation;
-        let live = item.is_some_and(|item| item.is_live(now_ms) && !is_replaced(item));
-        let missed = item.and_then(|item| write.missed_by(change.key, item));
+        let live = loaded.live().is_some_and(|item| !is_replaced(item));
+        let missed = item.and_then(|item| write.missed_by(self.key, item));
         let made = missed.unwrap_or(made);
         let has_begun = live && write.form == Form::Counter && item.is_some_and(|item| item.is_same_counter(&write));
         // A write that has expired on its way ends its base too.
         let is_delete = state.is_tombstone() || state.ttl_ms == Some(0);
         let is_expiry = !is_delete && (!made.sets || has_begun);
-        let is_void =
-            !live && !is_delete && (write.may_be_deleted() || is_expiry && !self.outlives(change.key, &write, made));
+        let is_void = !live && !is_delete && (write.may_be_deleted() || is_expiry && !self.outlives(&write, made));
         // A set cannot be replayed without its bytes. Another host may still have them.
         let lacks_bytes = state.is_placeholder() && !(is_delete || is_expiry && live);
         // The base of a delete may live on elsewhere, and a diverged write that has expired does not end it.
-        let rival = item.filter(|it| !(is_delete && it.diverged.is_some() && it.has_expired(now_ms)));
+        let rival = item.filter(|it| !(is_delete && it.diverged.is_some() && it.has_expired(loaded.now_ms)));
         if missed.is_none() && Self::was_written(rival, live, &write) || is_void || lacks_bytes {
             // The write may be a repetition, and the sender's next call must find what it has counted on top.
-            if let Some((reference, item)) = found.as_ref().filter(|_| has_begun) {
-                self.join_before(change, *reference, item, &write.shares)?;
-            }
-            self.unpin();
-            let found = found.map(|(reference, _)| (reference, self.load(reference)));
-            return Ok(Replayed::Yielded(self.owner_state(change, found, state, now_ms)));
+            self.join_before(item.filter(|_| has_begun), &write.shares)?;
+            return Ok(Replayed::Yielded(self.owner_state(state, loaded.now_ms)));
         }
-        let stamped = &self.above_freed_tombstones(change);
-        let reference = match &state.body {
-            _ if is_delete => Some(self.replay_delete(stamped, write)?),
-            Body::Counter(theirs) if !(is_expiry && live) => Some(self.adopt(stamped, found, state, theirs, now_ms)?),
+        self.name_stamp(stamp);
+        match &state.body {
+            _ if is_delete => self.replay_delete(write)?,
+            Body::Counter(_) if !(is_expiry && live) => self.adopt(&loaded, state)?,
+            // The write keeps its incarnation: it holds a session's version, and an undo finds the write by it.
             Body::Bytes(bytes) if !(is_expiry && live) => {
-                let expires_at = self.inner.expiry_after(now_ms, state.ttl_ms);
-                // The write keeps its incarnation: it holds a session's version, and an undo finds the write by it.
-                Some(self.replace_in(stamped, found, bytes, expires_at, Some(state.incarnation))?)
+                self.replace_in(&loaded, bytes, loaded.expiry_after(state.ttl_ms), Some(state.incarnation))?;
             }
-            body => {
-                if let (Body::Counter(theirs), Some((reference, item))) = (body, &found) {
-                    self.join_before(change, *reference, item, theirs)?;
+            _ => {
+                self.join_before(item.filter(|_| write.form == Form::Counter), &write.shares)?;
+                if !self.set_expiry(state.ttl_ms)? {
+                    return Ok(Replayed::Yielded(None));
                 }
-                self.unpin();
-                self.set_expiry(stamped, state.ttl_ms)?.1
             }
-        };
-        let reference = reference.map(|reference| self.note_restamp(change, reference));
-        let applied = reference.and_then(|reference| self.answer_state(reference, self.inner.clock.now_ms()));
-        Ok(applied.map_or(Replayed::Yielded(None), Replayed::Applied))
+        }
+        self.note_restamp(stamp);
+        Ok(self.answer_state(self.now_ms()).map_or(Replayed::Yielded(None), Replayed::Applied))
     }
 
     /// Leaves a tombstone that also ends all that the sender has deleted. That may live on elsewhere.
-    fn replay_delete(&mut self, change: &Change<'_>, write: Item) -> Result<u32, Fail> {
-        self.unpin();
-        let (_, removed) = self.remove(change)?;
-        let (found, now_ms) = self.open(change);
-        let (at, mut item) = found.map_or_else(|| (None, write.clone()), |(at, item)| (Some(at), item));
+    fn replay_delete(&mut self, write: Item) -> Result<(), Fail> {
+        self.remove()?;
+        let has_tombstone = self.has_written;
+        let mut item = self.pinned_item().unwrap_or_else(|| write.clone());
         let before = item.shares.clone();
-        if removed.is_none() {
-            item.end(self.inner.tombstone_expiry(now_ms));
-            (item.flags, item.diverged) = (0, None);
-            if let WriteRole::Owner { term } = change.role {
+        if !has_tombstone {
+            item.end(self.inner.tombstone_expiry(self.now_ms()));
+            item.flags = 0;
+            item.diverged = None;
+            if let WriteRole::Owner { term } = self.role {
                 item.term = item.term.min(term);
             }
-            // Without an entry, the write's own base says nothing about tombstones that have ended since.
-            let stamp = if at.is_none() { self.stamp_for(change.key, change.stamp, None) } else { change.stamp };
-            self.restamp(&Change { stamp, ..*change }, &mut item);
+            if self.at.is_none() {
+                // The write's own base says nothing about tombstones that have ended since.
+                self.named_stamp = self.stamp_for(self.named_stamp, None);
+            }
+            self.restamp(&mut item);
         }
         if !is_version(write.incarnation) && !ended(&item, write.incarnation) {
             item.shares.add_end(write.end_of(write.incarnation, item.stamp));
         }
         item.shares.join(write.shares.iter());
         item.shares.join_ends(&write.shares);
-        if let Some(reference) = removed.filter(|_| item.shares == before) {
-            self.unpin();
-            return Ok(reference);
+        if !has_tombstone {
+            return self.write(&item);
         }
-        // The delete itself needs no memory.
-        self.put_item(change, at, &item, Content::Shares).or_else(|fail| removed.ok_or(fail))
+        if item.shares != before {
+            // The delete itself needs no memory, so it stands without these shares.
+            let _ = self.write(&item);
+        }
+        Ok(())
     }
 
-    /// Joins the shares that arrive with a replayed expiry.
-    fn join_before(&mut self, change: &Change<'_>, reference: u32, item: &Item, theirs: &Shares) -> Result<(), Fail> {
-        let mut joined = item.clone();
-        if joined.form == Form::Counter && self.join_into(&mut joined, theirs.iter()) {
+    /// Joins the shares that arrive with a replayed expiry into `item`, the entry, if that is a counter.
+    fn join_before(&mut self, item: Option<&Item>, theirs: &Shares) -> Result<(), Fail> {
+        if let Some(mut joined) = item.filter(|item| item.form == Form::Counter).cloned()
+            && self.join_into(&mut joined, theirs.iter())
+        {
             joined.flags |= Meta::DIRTY;
-            self.put_item(change, Some(reference), &joined, Content::Shares)?;
+            self.write(&joined)?;
         }
         Ok(())
     }
 
     /// Replays a counter that the owner lacks, or has seen expire. The owner adopts its incarnation and its shares.
-    fn adopt(
-        &mut self,
-        change: &Change<'_>,
-        found: Option<(u32, Item)>,
-        state: &State,
-        theirs: &Shares,
-        now_ms: u64,
-    ) -> Result<u32, Fail> {
-        let WriteRole::Owner { term } = change.role else { return Err(Fail::Handled) };
-        let old = found.as_ref().map(|(_, old)| old);
-        let stamp = self.stamp_for(change.key, change.stamp, old);
+    fn adopt(&mut self, loaded: &Loaded, state: &State) -> Result<(), Fail> {
+        let WriteRole::Owner { term } = self.role else { return Err(Fail::Handled) };
+        let old = loaded.item.as_ref();
+        let theirs = state.body.shares();
+        let stamp = self.stamp_for(self.named_stamp, old);
         // The owner may have begun its counter for an unanswered increment of the sender.
         let is_extended = |old: &Item| !state.is_diverged_set() && old.is_same_counter(&read(state));
         let mut item = match old.filter(|old| old.incarnation == state.incarnation || is_extended(old)) {
@@ -160,55 +152,49 @@ impl Locked<'_> {
                 Item { shares, ..read(state) }
             }
         };
-        (item.form, item.kind) = (Form::Counter, state.kind.unwrap_or(Kind::Counter));
-        (item.term, item.flags) = (term, Meta::DIRTY);
+        item.form = Form::Counter;
+        item.kind = state.kind.unwrap_or(Kind::Counter);
+        item.term = term;
+        item.flags = Meta::DIRTY;
         item.take_owners_stamp(stamp);
-        item.expires_at = self.inner.expiry_after(now_ms, state.ttl_ms);
+        item.expires_at = loaded.expiry_after(state.ttl_ms);
         self.join_into(&mut item, theirs.iter());
         item.converge();
-        self.put_item(change, found.map(|(reference, _)| reference), &item, Content::Shares)
+        self.write(&item)
     }
 
     /// The owner's state for the reply to a discarded write. A missing or expired key is reported as a tombstone.
-    fn owner_state(&self, change: &Change<'_>, found: Option<(u32, Item)>, sent: &State, now_ms: u64) -> Option<State> {
-        if let Some((reference, item)) = found.as_ref().filter(|(_, item)| !item.has_expired(now_ms)) {
-            return self.state_of(*reference, item, now_ms);
+    fn owner_state(&self, sent: &State, now_ms: u64) -> Option<State> {
+        let found = self.item();
+        if let Some(item) = found.as_ref().filter(|item| !item.has_expired(now_ms)) {
+            return self.state_of(item, now_ms, u32::MAX);
         }
-        let stamp = stamp_of_end(found.as_ref().map(|(_, item)| item), sent);
+        let stamp = stamp_of_end(found.as_ref(), sent);
         // The sender may have a later counter by now. The tombstone must end it too, or that one would take its stamp.
-        let expired = found.map(|(_, item)| item).filter(|item| item.form == Form::Counter);
+        let expired = found.filter(|item| item.form == Form::Counter);
         let later = expired.as_ref().map(|item| item.incarnation).filter(|later| later.follows(sent.incarnation));
         let incarnation = later.unwrap_or(sent.incarnation);
         let shares = expired.iter().flat_map(|item| item.shares.iter());
         let notes = shares.filter(|it| matches!(it.name, Name::Restamped(_))).copied().collect();
-        let WriteRole::Owner { term } = change.role else { return None };
+        let WriteRole::Owner { term } = self.role else { return None };
         // In a higher term the tombstone would outrank this owner's later writes.
         let (term, body) = (term.min(sent.term), Body::Tombstone(notes));
         Some(State { term, stamp, incarnation, ttl_ms: None, diverged: None, kind: None, body })
     }
 
     /// Merges the owner's reply to the diverged write `sent`.
-    fn settle_replay(&mut self, copy: &KeyState, hash: u64, sent: Diverged, applied: bool) -> Result<(), Fail> {
-        let (key, state) = (copy.key.as_key(), &copy.state);
-        let Some(reference) = self.find(key, hash) else { return Ok(()) };
-        self.pin(reference);
-        let item = self.load(reference);
-        let Some(diverged) = item.diverged else {
-            self.unpin();
-            return Ok(());
-        };
+    fn settle_replay(&mut self, state: &State, sent: Diverged, applied: bool) -> Result<(), Fail> {
+        let Some(item @ Item { diverged: Some(diverged), .. }) = self.pinned_item() else { return Ok(()) };
         let is_written_again = diverged.at > sent.at;
         if is_written_again && item.stamp >= state.stamp {
             // The reply is late: a later diverged write has this state or a newer one as its base.
-            self.unpin();
             return Ok(());
         }
         if is_written_again && (applied || item.builds_on(&read(state))) {
-            return self.rebase(copy, hash, reference, &item);
+            return self.rebase(state, &item);
         }
-        let kept =
-            self.rescue(key, reference, &item, state, true).map(|state| KeyState { key: copy.key.clone(), state });
-        self.overrule(kept.as_ref().unwrap_or(copy), hash, reference, &item)
+        let kept = self.rescue(&item, state, true);
+        self.overrule(kept.as_ref().unwrap_or(state), &item)
     }
 }
 
@@ -217,10 +203,13 @@ impl Store {
     pub fn replay(&self, copy: &KeyState, term: Term) -> Replayed {
         self.observe(&copy.state);
         let Some(made) = copy.state.diverged else { return Replayed::Yielded(None) };
-        let change = self.change(copy.key.as_key(), WriteRole::Owner { term });
-        let change = Change { kind: copy.state.kind, stamp: made.series.last(), ..change };
-        self.attempt_for(change.hash, Room::Copy, |locked| locked.replay(&change, &copy.state, made))
-            .unwrap_or(Replayed::Full)
+        let role = self.role_for(copy.key.as_key(), WriteRole::Owner { term });
+        let replayed = self.run_on(copy.key.as_key(), Room::Copy, |locked| {
+            locked.role = role;
+            locked.new_kind = copy.state.kind;
+            locked.replay(&copy.state, made)
+        });
+        replayed.unwrap_or(Replayed::Full)
     }
 
     /// `copy` as a diverged write, if it is an end of the key that a takeover has missed, or a counter that follows one.
@@ -228,7 +217,7 @@ impl Store {
         let (key, state) = (copy.key.as_key(), &copy.state);
         (state.byte_len().is_none() && state.diverged.is_none() && state.term != Term::NONE).then_some(())?;
         let is_ended = |it: &State| state.is_tombstone() || it.incarnation != state.incarnation;
-        let local = self.state_up_to(key, 0).ok()?.filter(is_ended)?;
+        let local = self.head_of(key).filter(is_ended)?;
         let diverged = Some(read(state).missed_by(key, &read(&local))?);
         Some(KeyState { key: copy.key.clone(), state: State { diverged, ..state.clone() } })
     }
@@ -237,8 +226,8 @@ impl Store {
     /// has written the key again since, the later write stays, with that state as its base.
     pub fn settle_replay(&self, answer: &KeyState, sent: Diverged, applied: bool) {
         self.observe(&answer.state);
-        let hash = self.change(answer.key.as_key(), WriteRole::Degraded).hash;
         // On failure the diverged write stays and is replayed again.
-        let _ = self.attempt_for(hash, Room::Copy, |locked| locked.settle_replay(answer, hash, sent, applied));
+        let _ =
+            self.run_on(answer.key.as_key(), Room::Copy, |locked| locked.settle_replay(&answer.state, sent, applied));
     }
 }

@@ -3,22 +3,22 @@
 
 use super::merge::read;
 use crate::record::{Body, Diverged, Key, Stamp, State};
+use crate::store::LockedKey;
 use crate::store::memory::item::{Form, Item};
-use crate::store::memory::shard::Locked;
 use crate::store::ops::session;
 
-impl Locked<'_> {
-    /// See [`rescue`]. `item` is the entry `at`.
-    pub fn rescue(&self, key: Key<'_>, at: u32, item: &Item, theirs: &State, overrules: bool) -> Option<State> {
+impl LockedKey<'_, '_> {
+    /// See [`rescue`]. `item` is the entry.
+    pub fn rescue(&self, item: &Item, theirs: &State, overrules: bool) -> Option<State> {
         // If neither state is diverged, `merge` completes the placeholder itself.
         let is_diverged = item.diverged.or(theirs.diverged).is_some();
-        if item.form == Form::Counter || !(is_diverged || key.is_session()) {
+        if item.form == Form::Counter || !(is_diverged || self.key.is_session()) {
             return None;
         }
-        let ours = self.state_with(at, item, self.inner.clock.now_ms(), false)?;
-        let mut kept = rescue(key, (&ours, item.form), theirs, overrules)?;
+        let ours = self.shard.state_with(self.at?, item, self.now_ms(), false)?;
+        let mut kept = rescue(self.key, (&ours, item.form), theirs, overrules)?;
         if matches!(kept.body, Body::Placeholder { .. }) {
-            kept.body = Body::Bytes(self.load_bytes(at, item).into());
+            kept.body = Body::Bytes(self.bytes_of(item).into());
         }
         Some(kept)
     }

@@ -4,12 +4,12 @@ use super::merge::read;
 use super::survey::EqualCells;
 use crate::error::Refusal;
 use crate::metrics::Lost;
-use crate::record::{Diverged, Incarnation, Key, KeyBuf, KeyState, Name, Share, Shares, Stamp, State, Term, UNREAD};
-use crate::store::memory::item::{Content, Form, Item, is_lasting};
-use crate::store::memory::layout::{Meta, shard_of};
-use crate::store::memory::shard::Locked;
+use crate::record::{Diverged, Incarnation, KeyBuf, KeyState, Name, Share, Shares, Stamp, State, Term, UNREAD};
+use crate::store::memory::item::{Form, Item, is_lasting};
+use crate::store::memory::layout::Meta;
+use crate::store::memory::room::Room;
 use crate::store::ops::session::{is_same_lineage, is_version, is_written_by};
-use crate::store::{Fail, Store, StoreCore};
+use crate::store::{Fail, LockedKey, Store, StoreCore};
 
 /// About so many entries does one call look at.
 const ENTRIES_PER_CALL: usize = 2_048;
@@ -115,32 +115,20 @@ impl Inherited {
     }
 }
 
-/// The action of a walk on each entry.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Walk<'a> {
-    /// Keeps only diverged writes and unacknowledged own shares.
-    Forget(&'a Inherited),
-    /// Drops the kept shares, new expiries and changes of sessions that no other copy has confirmed since.
-    Confirm,
-    /// See [`super::fork`].
-    BeginMerge,
-    EndMerge,
-}
-
-impl Locked<'_> {
+impl LockedKey<'_, '_> {
     /// Whether this host has made the last write as the owner.
     fn is_own_write(&self, item: &Item) -> bool {
         item.term.is_claimed_by(self.inner.origin()) && !item.term.is_raised() && item.diverged.is_none()
     }
 
     /// Whether this is a counter that no owner with the cluster's lease has begun.
-    fn has_begun_alone(&self, key: Key<'_>, item: &Item, inherited: &Inherited) -> bool {
+    fn has_begun_alone(&self, item: &Item, inherited: &Inherited) -> bool {
         let Incarnation { stamp: begun, origin } = item.incarnation;
         let had_no_owner = item.term == Term::NONE || begun > item.stamp;
         let is_detached = item.shares.of(item.incarnation).all(Share::is_without_owner);
         // Short limits, and the snapshots of earlier releases, have plain shares without a lease too.
         let has_lanes =
-            is_lasting(key.is_limit(), item.ttl_ms(self.inner.clock.now_ms())) && !inherited.origins.contains(&origin);
+            is_lasting(self.key.is_limit(), item.ttl_ms(self.now_ms())) && !inherited.origins.contains(&origin);
         let had_lease = has_lanes && item.shares.of(item.incarnation).any(Share::is_first);
         item.form == Form::Counter
             && (had_no_owner && item.has(Meta::PENDING)
@@ -150,24 +138,18 @@ impl Locked<'_> {
     }
 
     /// Saves the pinned diverged write with this value of `Series::follows_gap`.
-    pub(super) fn save_gap(
-        &mut self,
-        (key, hash, reference): (Key<'_>, u64, u32),
-        mut item: Item,
-        follows_gap: bool,
-    ) -> Result<u32, Fail> {
+    pub(super) fn save_gap(&mut self, mut item: Item, follows_gap: bool) -> Result<(), Fail> {
         item.diverged.iter_mut().for_each(|write| write.series.follows_gap = follows_gap);
         item.flags |= Meta::PENDING | Meta::DIRTY;
-        let mut bytes = Vec::new();
-        let content = self.content_of(reference, &item, &mut bytes);
-        self.save(key, hash, Some(reference), &item, content, None)
+        self.write(&item)
     }
 
-    fn forget_copy(&mut self, key: Key<'_>, hash: u64, inherited: &Inherited) -> Result<(), Fail> {
-        let is_equal = |at: &u32| inherited.equal.as_ref().is_some_and(|equal| self.is_equal(key, *at, equal));
-        let Some(reference) = self.find(key, hash).filter(|at| !is_equal(at)) else { return Ok(()) };
-        self.pin(reference);
-        let mut item = self.load(reference);
+    /// Keeps only diverged writes and unacknowledged own shares.
+    fn forget_copy(&mut self, inherited: &Inherited) -> Result<(), Fail> {
+        if self.at.zip(inherited.equal.as_ref()).is_some_and(|(at, equal)| self.shard.is_equal(self.key, at, equal)) {
+            return Ok(());
+        }
+        let Some(mut item) = self.pinned_item() else { return Ok(()) };
         let is_alone = |stamp: Stamp| inherited.alone_after.is_some_and(|after| stamp > after);
         let is_value = item.form != Form::Tombstone;
         let sets = is_value && is_alone(item.incarnation.stamp);
@@ -178,19 +160,18 @@ impl Locked<'_> {
             && !is_written_by(item.incarnation, self.inner.origin());
         if self.is_own_write(&item) && item.form != Form::Counter && is_alone(item.stamp) && !is_replayed {
             item.diverged = Some(Diverged { sets, ..Diverged::repeating(item.stamp) });
-            return self.save_gap((key, hash, reference), item, is_value && !sets).map(drop);
+            return self.save_gap(item, is_value && !sets);
         }
         let has_begun_apart = inherited.has_begun_apart(&item);
-        let has_begun_alone = has_begun_apart || self.has_begun_alone(key, &item, inherited);
+        let has_begun_alone = has_begun_apart || self.has_begun_alone(&item, inherited);
         // The other hosts undo a call by themselves, or have never had it. They may have ended the restored value.
         let of_call = item.diverged.filter(|write| !write.series.is_undo && !is_replayed);
         if let Some(write) = of_call.filter(|it| !inherited.expired || it.at > inherited.loaded_at) {
             // A key that the owner lacks may have been deleted.
             let is_new = has_begun_alone || item.is_login_after(inherited.leased_at);
             if item.continues_base() && !write.series.follows_gap && !is_new {
-                self.save_gap((key, hash, reference), item, true)?;
+                self.save_gap(item, true)?;
             }
-            self.unpin();
             return Ok(());
         }
         // A walk that is repeated meets its own result.
@@ -198,10 +179,11 @@ impl Locked<'_> {
         let may_be_new = !is_known || self.inner.has_begun_unheard(&item);
         let may_be_unsent =
             |it: &&Share| it.is_open || it.name.is_of(self.inner.origin()) && self.inner.has_begun_unheard(&item);
-        let has_unsent = !key.is_limit() && item.shares.iter().filter(may_be_unsent).any(|it| it.unconfirmed() != 0);
+        let has_unsent =
+            !self.key.is_limit() && item.shares.iter().filter(may_be_unsent).any(|it| it.unconfirmed() != 0);
         let is_owed = has_unsent || item.has(Meta::PENDING);
         // A short limit has no detached lane, so any of its shares may be undelivered.
-        let may_be_owed = is_owed || key.is_limit();
+        let may_be_owed = is_owed || self.key.is_limit();
         // An absorbed share and the share that has absorbed it stay or go together.
         let is_absorbing = item.shares.iter().any(|share| matches!(share.name, Name::Absorbed { .. }));
         // The other hosts send their shares again. But one that was cut off too may have left its own with this host.
@@ -237,27 +219,26 @@ impl Locked<'_> {
             ..item
         };
         if item.form != Form::Counter || kept.shares.list.is_empty() {
-            self.free_entry(reference);
+            self.free();
         } else {
             // The stamp alone would look later than the writer's next calls.
-            kept.note_written_at(key, item.written_at());
-            self.save(key, hash, Some(reference), &kept, Content::Shares, None)?;
+            kept.note_written_at(self.key, item.written_at());
+            self.write(&kept)?;
         }
         let dropped = item.shares.iter().filter(|it| is_owed && item.form == Form::Counter && !stays(it));
-        dropped.for_each(|share| self.area.segment().metrics().lose(Lost::Absent, share.unconfirmed()));
+        dropped.for_each(|share| self.segment.metrics().lose(Lost::Absent, share.unconfirmed()));
         Ok(())
     }
 
-    fn confirm(&mut self, key: Key<'_>, hash: u64) -> Result<(), Fail> {
-        let Some(reference) = self.find(key, hash).filter(|at| self.load(*at).may_be_deleted()) else { return Ok(()) };
-        self.pin(reference);
-        let item = self.load(reference);
+    /// Drops the kept shares, new expiries and changes of sessions that no other copy has confirmed since.
+    fn end_unconfirmed(&mut self) -> Result<(), Fail> {
+        let Some(item) = self.pinned_item().filter(Item::may_be_deleted) else { return Ok(()) };
         let outlives = |it: &Share| it.name.is_detached() && self.inner.is_in_doubt(&item);
         let kept = Item { shares: item.shares.iter().copied().filter(outlives).collect(), stamp: Stamp::NONE, ..item };
         if kept.shares.list.is_empty() {
-            self.free_entry(reference);
+            self.free();
         } else {
-            self.save(key, hash, Some(reference), &kept, Content::Shares, None)?;
+            self.write(&kept)?;
         }
         self.inner.report_losses(&item, Some(&kept));
         Ok(())
@@ -270,17 +251,16 @@ impl Store {
         let mut marked = copy.state.clone();
         note_gap(&mut marked, followed_at);
         let marked = read(&marked);
-        let local = || self.state_up_to(copy.key.as_key(), 0).ok().flatten();
         marked.may_be_deleted()
             && !read(&copy.state).may_be_deleted()
-            && !local().is_some_and(|it| read(&it).closes_gap_of(&marked))
+            && !self.head_of(copy.key.as_key()).is_some_and(|it| read(&it).closes_gap_of(&marked))
     }
 
     /// Drops entries, starting at the cursor `from` (first 0). Diverged writes stay. A counter keeps only the shares
     /// that the cluster may lack. The work per call is bounded. Returns the next cursor; `None`: done. Errors (the
     /// call can be repeated): Busy, Damaged.
     pub fn forget_copies(&self, from: usize, inherited: &Inherited) -> Result<Option<usize>, Refusal> {
-        self.walk(from, Walk::Forget(inherited))
+        self.walk(from, |locked| locked.forget_copy(inherited))
     }
 
     /// Some of the keys that [`Store::end_unconfirmed`] would drop, or with `is_merging` that [`Store::end_merge`] would
@@ -296,48 +276,40 @@ impl Store {
     /// Drops the incarnations that an owner knew but no member has sent since, and counts their shares as lost. Call
     /// it after a pull from every owner. Cursors and errors are those of [`Store::forget_copies`].
     pub fn end_unconfirmed(&self, from: usize) -> Result<Option<usize>, Refusal> {
-        self.walk(from, Walk::Confirm)
+        self.walk(from, |locked| locked.end_unconfirmed())
     }
 
     /// Prepares the entries of a snapshot for a [`crate::segment::lineage::Fork`]. Cursors and errors are those of
     /// [`Store::forget_copies`].
     pub fn begin_merge(&self, from: usize) -> Result<Option<usize>, Refusal> {
-        self.walk(from, Walk::BeginMerge)
+        self.walk(from, |locked| locked.begin_merge())
     }
 
     /// Decides those of them that have met no copy since. Cursors and errors are the same.
     pub fn end_merge(&self, from: usize) -> Result<Option<usize>, Refusal> {
-        self.walk(from, Walk::EndMerge)
+        self.walk(from, |locked| locked.end_merge())
     }
 
-    fn walk(&self, from: usize, walk: Walk<'_>) -> Result<Option<usize>, Refusal> {
+    /// Runs `step` on the keys of the next groups, each under a lock of its own.
+    fn walk(
+        &self,
+        from: usize,
+        step: impl Fn(&mut LockedKey<'_, '_>) -> Result<(), Fail>,
+    ) -> Result<Option<usize>, Refusal> {
         let mut seen = 0;
         for group in self.inner.area.groups_from(from) {
             if seen >= ENTRIES_PER_CALL {
                 return Ok(Some(group));
             }
-            seen += self.walk_group(group, walk)?;
+            for (_, key) in self.keys_of(group, 0)? {
+                seen += 1;
+                match self.run_on(key.as_key(), Room::Own, &step) {
+                    // In a full memory the entry stays as it is.
+                    Err(Refusal::MemoryFull) => {}
+                    walked => walked?,
+                }
+            }
         }
         Ok(None)
-    }
-
-    fn walk_group(&self, group: usize, walk: Walk<'_>) -> Result<usize, Refusal> {
-        let keys = self.keys_of(group, 0)?;
-        for (_, key) in &keys {
-            let (key, hash) = (key.as_key(), self.inner.area.hash(key.as_key()));
-            let walked = self.run(hash, |locked| {
-                debug_assert_eq!(shard_of(hash), locked.index);
-                match walk {
-                    Walk::Forget(inherited) => locked.forget_copy(key, hash, inherited)?,
-                    Walk::Confirm => locked.confirm(key, hash)?,
-                    Walk::BeginMerge => locked.begin_merge(key, hash)?,
-                    Walk::EndMerge => locked.end_merge(key, hash)?,
-                }
-                Ok(())
-            });
-            // In a full memory the entry stays as it is.
-            walked.or_else(|refusal| if refusal == Refusal::MemoryFull { Ok(()) } else { Err(refusal) })?;
-        }
-        Ok(keys.len())
     }
 }

@@ -4,7 +4,6 @@ use std::sync::atomic::Ordering;
 
 use serde::{Deserialize, Serialize, Serializer};
 
-use super::fork::Place;
 use crate::error::Refusal;
 use crate::kind::Kind;
 use crate::record::{
@@ -19,7 +18,7 @@ use crate::store::memory::layout::{Meta, SHAPE, SHARDS, Shape};
 use crate::store::memory::room::Room;
 use crate::store::memory::shard::Locked;
 use crate::store::ops::kinds::Write;
-use crate::store::{Fail, Store, TOMBSTONE_GRACE_MS};
+use crate::store::{Fail, LockedKey, Store, TOMBSTONE_GRACE_MS};
 
 /// An export releases the shard's lock after this much work. A bucket counts 1, an entry 8, and 64 bytes 1.
 const WORK_PER_LOCK: usize = 256;
@@ -236,21 +235,17 @@ impl<'a> SavedEntry<'a> {
     }
 }
 
-impl Locked<'_> {
-    fn save_imported(
-        &mut self,
-        (key, hash, found): Place<'_>,
-        item: &Item,
-        content: Content<'_>,
-        is_shortened: bool,
-    ) -> Result<(), Fail> {
-        let at = self.save(key, hash, found, item, content, None)?;
-        if is_shortened && item.form != Form::Tombstone {
-            self.area.word(at, SHAPE).fetch_or(Shape::SHORTENED, Ordering::Relaxed);
+impl LockedKey<'_, '_> {
+    fn save_imported(&mut self, item: &Item, content: Content<'_>, is_shortened: bool) -> Result<(), Fail> {
+        self.write_with(item, content)?;
+        if let Some(entry) = self.entry().filter(|_| is_shortened && item.form != Form::Tombstone) {
+            entry.words[SHAPE].fetch_or(Shape::SHORTENED, Ordering::Relaxed);
         }
         Ok(())
     }
+}
 
+impl Locked<'_> {
     /// Passes the entry to `each`, unless it has expired without a trace. Returns the length of its value.
     fn export(&self, at: u32, times: (u64, u64), key: &mut Vec<u8>, each: &mut dyn FnMut(&SavedEntry<'_>)) -> usize {
         let (mut item, namespace_len) = (self.load(at), self.area.read_key(at, key));
@@ -317,18 +312,15 @@ impl Store {
     /// it does not fit.
     pub fn import(&self, entry: &SavedEntry<'_>, source: &Source) -> bool {
         let Some((item, content)) = self.item_of(entry, source) else { return false };
-        let (key, table) = (entry.key(), self.table());
-        if item.term != Term::NONE && item.term > table.term(key.slot()) {
-            table.set_owner(key.slot(), Owner::Nobody, item.term);
+        let slot = entry.key().slot();
+        if item.term != Term::NONE && item.term > self.table().term(slot) {
+            self.table().set_owner(slot, Owner::Nobody, item.term);
         }
-        let (hash, is_live) = (self.inner.area.hash(key), item.form != Form::Tombstone);
-        let _: Result<(), Fail> = self.attempt_for(hash, Room::Free, |locked| {
-            if locked.find(key, hash).is_none() {
-                locked.save_imported((key, hash, None), &item, content, entry.is_shortened(source))?;
-            }
-            Ok(())
+        let _ = self.run_on(entry.key(), Room::Free, |locked| match locked.at {
+            Some(_) => Ok(()),
+            None => locked.save_imported(&item, content, entry.is_shortened(source)),
         });
-        is_live
+        item.form != Form::Tombstone
     }
 
     /// Gives an entry that was imported with another age the expiry that it has from `source`, unless its key was written
@@ -338,7 +330,6 @@ impl Store {
             return;
         }
         let live = self.item_of(entry, source).filter(|(item, _)| item.form != Form::Tombstone);
-        let (key, hash) = (entry.key(), self.inner.area.hash(entry.key()));
         let is_saved = |it: &Item| {
             (it.term, it.stamp, it.incarnation) == (entry.term, entry.stamp, entry.incarnation)
                 && it.diverged.map(|write| write.at) == entry.diverged.map(|write| write.at)
@@ -350,12 +341,10 @@ impl Store {
         };
         // The counter seemed to have expired.
         let is_begun_again = |it: &Item| it.diverged.is_none() && it.has_begun_without_owner();
-        let _: Result<(), Fail> = self.attempt_for(hash, Room::Free, |locked| {
-            let found = locked.find(key, hash);
-            found.inspect(|at| _ = locked.pin(*at));
-            let (item, content) = match (found.map(|at| locked.load(at)), &live) {
+        let _ = self.run_on(entry.key(), Room::Free, |locked| {
+            let (item, content) = match (locked.pinned_item(), &live) {
                 (Some(local), _) if has_saved_expiry(&local) && local.form != Form::Tombstone => {
-                    let expires_at = live.as_ref().map_or(self.clock().now_ms(), |(item, _)| item.expires_at);
+                    let expires_at = live.as_ref().map_or(self.now_ms(), |(item, _)| item.expires_at);
                     (Item { expires_at, ..local }, Content::Keep)
                 }
                 (local, Some((item, content))) if local.as_ref().is_none_or(is_saved) => (item.clone(), *content),
@@ -363,18 +352,15 @@ impl Store {
                     local.shares.join(item.shares.iter());
                     (local, Content::Shares)
                 }
-                _ => {
-                    locked.unpin();
-                    return Ok(());
-                }
+                _ => return Ok(()),
             };
-            locked.save_imported((key, hash, found), &item, content, entry.is_shortened(source))
+            locked.save_imported(&item, content, entry.is_shortened(source))
         });
     }
 
     /// The entry as this segment keeps it; `None`: it does not.
     fn item_of<'a>(&self, entry: &SavedEntry<'a>, source: &Source) -> Option<(Item, Content<'a>)> {
-        let (clustered, now_ms) = (self.inner.options.clustered, self.clock().now_ms());
+        let (clustered, now_ms) = (self.inner.options.clustered, self.now_ms());
         let ends_ms = entry.ttl_ms.map(|ttl_ms| ttl_ms.saturating_add_signed(source.at_ms).min(Shape::EXPIRES_AT_MAX));
         let expired = ends_ms.is_some_and(|ends_ms| ends_ms <= now_ms);
         // A counter that a drain covers comes back as one that has just expired.

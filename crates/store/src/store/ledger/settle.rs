@@ -13,8 +13,7 @@ use crate::store::memory::item::Item;
 use crate::store::memory::layout::{Meta, Shape};
 use crate::store::memory::room::{Need, Room};
 use crate::store::memory::shard::Locked;
-use crate::store::ops::change::Change;
-use crate::store::{Fail, Store, StoreCore, TOMBSTONE_GRACE_MS, WriteRole};
+use crate::store::{Fail, LockedKey, Store, StoreCore, TOMBSTONE_GRACE_MS, WriteRole};
 
 /// Expired counters hold on to memory only while live ones could take one part in this many more.
 const AMPLE_PARTS: usize = 4;
@@ -25,6 +24,21 @@ const GROUPS_PER_STEP: usize = 16;
 impl StoreCore {
     fn counters_have_room(&self) -> bool {
         self.may_grow(Kind::Counter, self.area.capacity() as usize / AMPLE_PARTS)
+    }
+
+    /// The ledger of `key` with the expired `counter`. This host decides about the key in `term`.
+    fn with_counter(&self, Ledger(mut accounts): Ledger, key: Key<'_>, counter: &Item, term: Option<Term>) -> Ledger {
+        let amounts = amounts_of(counter.incarnation, counter.total(), &counter.shares);
+        let is_copy = term != Some(counter.term);
+        for (prefix_len, call) in self.drains_of(key, counter.expires_at) {
+            let at = accounts.iter().position(|it| it.prefix_len == prefix_len).unwrap_or(accounts.len());
+            if at == accounts.len() {
+                let id = self.hlc();
+                accounts.push(Account { prefix_len, id, first_call: call, last_call: call, ..Account::default() });
+            }
+            accounts[at].enter(&amounts, is_copy, call);
+        }
+        Ledger(accounts)
     }
 }
 
@@ -59,50 +73,6 @@ impl Locked<'_> {
         }
     }
 
-    /// Enters the owed entry into its ledger, and leaves it pinned. A new ledger needs `has_room`.
-    fn enter(&mut self, key: Key<'_>, hash: u64, reference: u32, has_room: bool) -> Result<(), Fail> {
-        let (term, ledger_key) = (self.deciding_term(key), key.ledger());
-        let role = term.map_or(WriteRole::Degraded, |term| WriteRole::Owner { term });
-        let change = Change { kind: Some(Kind::Counter), ..Change::new(ledger_key.as_key(), hash, role) };
-        // The write of the ledger ends the pin. An increment that has read the clock before the expiry may land then.
-        loop {
-            let (found, now_ms) = self.open(&change);
-            let stored = match found.as_ref().filter(|(_, item)| item.is_live(now_ms)) {
-                Some((at, item)) => Ledger::decode(&self.load_bytes(*at, item)),
-                None => has_room.then(Ledger::default),
-            };
-            let stored = stored.ok_or(Refusal::MemoryFull)?;
-            self.pin(reference);
-            let ledger = self.with_counter(stored.clone(), key, &self.load(reference), term);
-            if ledger == stored {
-                return Ok(());
-            }
-            let expires_at = self.inner.expiry_after(now_ms, Some(COVER_MS));
-            // `has_room` stands in for the cap of counters.
-            let room = std::mem::replace(&mut self.room, Room::Copy);
-            let written = self.replace_in(&change, found, &ledger.encode(), expires_at, None);
-            self.room = room;
-            written.map_err(|fail| match fail {
-                Fail::Need(need) => Fail::Need(Need { kind: Kind::Cache, ..need }),
-                other => other,
-            })?;
-        }
-    }
-
-    fn with_counter(&self, Ledger(mut accounts): Ledger, key: Key<'_>, counter: &Item, term: Option<Term>) -> Ledger {
-        let amounts = amounts_of(counter.incarnation, counter.total(), &counter.shares);
-        let is_copy = term != Some(counter.term);
-        for (prefix_len, call) in self.inner.drains_of(key, counter.expires_at) {
-            let at = accounts.iter().position(|it| it.prefix_len == prefix_len).unwrap_or(accounts.len());
-            if at == accounts.len() {
-                let id = self.inner.hlc();
-                accounts.push(Account { prefix_len, id, first_call: call, last_call: call, ..Account::default() });
-            }
-            accounts[at].enter(&amounts, is_copy, call);
-        }
-        Ledger(accounts)
-    }
-
     /// Runs before `next` is saved over an owed entry. Errors (the entry is unchanged): memory must be freed, or Busy.
     #[cold]
     pub(crate) fn before_reuse(&mut self, key: Key<'_>, hash: u64, reference: u32, next: &Item) -> Result<(), Fail> {
@@ -112,7 +82,7 @@ impl Locked<'_> {
             return Ok(());
         }
         let has_room = self.inner.counters_have_room();
-        match self.enter(key, hash, reference, has_room) {
+        match LockedKey::new(self, key, hash).enter(has_room) {
             Ok(()) => {}
             Err(fail @ Fail::Need(_)) if has_room || !self.takes_scraps => return Err(fail),
             Err(fail @ Fail::Refused(Refusal::Busy)) => return Err(fail),
@@ -120,29 +90,6 @@ impl Locked<'_> {
             Err(_) => self.lose_owed(reference),
         }
         self.pin(reference);
-        Ok(())
-    }
-
-    /// As the owner: moves an owed entry into its ledger. Its tombstone keeps other hosts from entering their copies.
-    fn settle(&mut self, key: Key<'_>, hash: u64, reference: u32, has_room: bool) -> Result<(), Fail> {
-        let clustered = self.inner.options.clustered;
-        let may_write =
-            |term: &Term| !clustered || !self.inner.is_lease_status_lost() && self.load(reference).term <= *term;
-        if self.deciding_term(key).filter(may_write).is_none() {
-            return Ok(());
-        }
-        self.enter(key, hash, reference, has_room)?;
-        self.end_owed(key, hash, reference)
-    }
-
-    fn end_owed(&mut self, key: Key<'_>, hash: u64, reference: u32) -> Result<(), Fail> {
-        self.pin(reference);
-        if let Some(term) = self.own_term(key) {
-            let item = Item { term, stamp: self.inner.hlc(), ..self.load(reference) };
-            self.end_entry(key, hash, reference, item, false, Meta::DIRTY)?;
-        } else {
-            self.free_entry(reference);
-        }
         Ok(())
     }
 
@@ -156,7 +103,10 @@ impl Locked<'_> {
         }
         // Only other hosts need the ledger now, and the entry is smaller. After a failure it waits for the drain.
         if self.inner.options.clustered {
-            let _ = self.settle(key, hash, reference, self.inner.counters_have_room());
+            let has_room = self.inner.counters_have_room();
+            let _ = LockedKey::new(self, key, hash).settle(has_room);
+            // A failure leaves the pin, and the sweep goes on under this lock.
+            self.unpin();
         }
         false
     }
@@ -174,25 +124,77 @@ impl Locked<'_> {
     }
 }
 
+impl LockedKey<'_, '_> {
+    /// See [`Locked::is_owed`].
+    pub fn is_owed(&self) -> bool {
+        self.at.is_some_and(|at| self.shard.is_owed(at))
+    }
+
+    /// Enters the owed entry into its ledger, and leaves it pinned. A new ledger needs `has_room`.
+    fn enter(&mut self, has_room: bool) -> Result<(), Fail> {
+        let term = self.shard.deciding_term(self.key);
+        let ledger_key = self.key.ledger();
+        // The write of the ledger ends the pin. An increment that has read the clock before the expiry may land then.
+        while let Some(counter) = self.pinned_item() {
+            let mut locked = LockedKey::new(self.shard, ledger_key.as_key(), self.hash);
+            locked.role = term.map_or(WriteRole::Degraded, |term| WriteRole::Owner { term });
+            locked.new_kind = Some(Kind::Counter);
+            let loaded = locked.open();
+            let stored = match loaded.live() {
+                Some(item) => Ledger::decode(&locked.bytes_of(item)),
+                None => has_room.then(Ledger::default),
+            };
+            let stored = stored.ok_or(Refusal::MemoryFull)?;
+            let ledger = self.inner.with_counter(stored.clone(), self.key, &counter, term);
+            if ledger == stored {
+                break;
+            }
+            // `has_room` stands in for the cap of counters.
+            let room = std::mem::replace(&mut locked.shard.room, Room::Copy);
+            let written = locked.replace_in(&loaded, &ledger.encode(), loaded.expiry_after(Some(COVER_MS)), None);
+            locked.shard.room = room;
+            written.map_err(|fail| match fail {
+                Fail::Need(need) => Fail::Need(Need { kind: Kind::Cache, ..need }),
+                other => other,
+            })?;
+        }
+        Ok(())
+    }
+
+    /// As the owner: moves an owed entry into its ledger. Its tombstone keeps other hosts from entering their copies.
+    fn settle(&mut self, has_room: bool) -> Result<(), Fail> {
+        let is_authority = |term| !self.inner.is_lease_status_lost() && self.item().is_some_and(|it| it.term <= term);
+        if self.inner.options.clustered && !self.shard.own_term(self.key).is_some_and(is_authority) {
+            return Ok(());
+        }
+        self.enter(has_room)?;
+        self.end_owed()
+    }
+
+    fn end_owed(&mut self) -> Result<(), Fail> {
+        match self.pinned_item().zip(self.shard.own_term(self.key)) {
+            Some((item, term)) => self.end(Item { term, stamp: self.inner.hlc(), ..item }, false)?,
+            None => self.free(),
+        }
+        Ok(())
+    }
+}
+
 impl Store {
     /// Settles `key` if it is owed and this host owns it. Without memory it is lost. Errors: Busy, Damaged.
     #[cold]
-    pub(crate) fn settle(&self, key: Key<'_>, hash: u64) -> Result<(), Refusal> {
+    pub(crate) fn settle(&self, key: Key<'_>) -> Result<(), Refusal> {
         let has_room = self.has_spare_room();
-        let settled = self.run(hash, |locked| match locked.find(key, hash).filter(|at| locked.is_owed(*at)) {
-            Some(reference) => locked.settle(key, hash, reference, has_room),
-            None => Ok(()),
-        });
+        let settled =
+            self.run_on(key, Room::Own, |locked| if locked.is_owed() { locked.settle(has_room) } else { Ok(()) });
         if matches!(settled, Ok(()) | Err(Refusal::Busy | Refusal::Damaged)) {
             return settled;
         }
         // The drain now takes the counter for ended, and lets its mark expire. A later read would repeat its amount.
-        self.run(hash, |locked| {
-            if let Some(reference) = locked.find(key, hash).filter(|at| locked.is_owed(*at)) {
-                locked.lose_owed(reference);
-                locked.end_owed(key, hash, reference)?;
-            }
-            Ok(())
+        self.run_on(key, Room::Own, |locked| {
+            let Some(at) = locked.at.filter(|_| locked.is_owed()) else { return Ok(()) };
+            locked.shard.lose_owed(at);
+            locked.end_owed()
         })
     }
 
@@ -207,24 +209,20 @@ impl Store {
             let keys: Vec<KeyBuf> =
                 owed.map(|found| KeyBuf::new(locked.key_of(found.reference, &mut bytes).0)).collect();
             drop(locked);
-            keys.iter().for_each(|key| _ = self.settle(key.as_key(), self.inner.area.hash(key.as_key())));
+            keys.iter().for_each(|key| _ = self.settle(key.as_key()));
         }
         groups.next()
     }
 
     /// The state of `key` if it is owed, with no time left. Errors: Busy, Damaged.
     pub(crate) fn owed_state(&self, key: Key<'_>) -> Result<Option<State>, Refusal> {
-        let hash = self.inner.area.hash(key);
-        self.run(hash, |locked| {
-            Ok(locked.find(key, hash).and_then(|at| Some(locked.owed(at, &locked.load(at))?.state)))
-        })
+        let owed = |locked: &LockedKey<'_, '_>| Some(locked.shard.owed(locked.at?, &locked.item()?)?.state);
+        self.run_on(key, Room::Own, |locked| Ok(owed(locked)))
     }
 
     /// Whether this host has an expired incarnation of `counter` for a drain. Errors: Busy, Damaged.
     pub fn owes(&self, counter: Key<'_>) -> Result<bool, Refusal> {
-        let (hash, ledger) = (self.inner.area.hash(counter), counter.ledger());
-        self.run(hash, |locked| {
-            Ok(locked.has_live(ledger.as_key()) || locked.find(counter, hash).is_some_and(|at| locked.is_owed(at)))
-        })
+        let ledger = counter.ledger();
+        self.run_on(counter, Room::Own, |locked| Ok(locked.shard.has_live(ledger.as_key()) || locked.is_owed()))
     }
 }

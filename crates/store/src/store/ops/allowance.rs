@@ -5,43 +5,45 @@
 
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 
-use super::change::Change;
 use crate::error::Refusal;
 use crate::ratelimit::{Decision, Hit, Rule};
 use crate::record::Key;
 use crate::store::memory::item::Form;
 use crate::store::memory::layout::{Meta, SHARDS, shard_of};
-use crate::store::memory::shard::Locked;
-use crate::store::{Fail, Op, Store, WriteRole};
+use crate::store::memory::room::Room;
+use crate::store::{Fail, LockedKey, Op, Store, WriteRole};
 
 /// A close lasts this much longer than asked, in milliseconds, and a thousandth. Clocks are coarse, and drift.
 const CLOSE_MARGIN_MS: u64 = 20;
 
-impl Locked<'_> {
+impl LockedKey<'_, '_> {
     /// Errors: Reserved, if the answer to `hit` depends on hits that other hosts have not reported, or if they must
     /// hear of this refund.
-    pub(super) fn keep_reserve(&mut self, change: &Change<'_>, rule: &Rule, hit: Hit) -> Result<(), Fail> {
-        let segment = self.area.segment();
-        let is_authority = change.role != WriteRole::Degraded && segment.table().holds_lease(self.inner.clock.now_ms());
+    pub(super) fn keep_reserve(&mut self, rule: &Rule, hit: Hit) -> Result<(), Fail> {
+        let is_authority = self.role != WriteRole::Degraded && self.segment.table().holds_lease(self.now_ms());
         if !self.inner.options.clustered || !is_authority || hit.cost == 0 {
             return Ok(());
         }
-        let hosts = segment.annex().allowances.reserve.get().ok_or(Refusal::Reserved)?;
-        let (look, _) = self.limit(change, &rule.plain(), Hit::LOOK)?;
+        let allowances = &self.segment.annex().allowances;
+        let hosts = allowances.reserve.get().ok_or(Refusal::Reserved)?;
+        let look = self.limit(&rule.plain(), Hit::LOOK)?;
+        // The look may have aged a count. Only a write of the hit itself puts the state into the reply.
+        self.has_written = false;
         let (room, cost) = (look.remaining, hit.cost.unsigned_abs());
-        let lost = segment.annex().allowances.lost_hits(rule, look.reset_ms, self.inner.clock.now_ms());
+        let lost = allowances.lost_hits(rule, look.reset_ms, self.now_ms());
         let depends = match rule.reserve(hosts) + lost {
             0 => false,
             _ if hit.cost < 0 => cost > rule.limit - room,
             reserve => cost <= room && room - cost < reserve,
         };
-        let must_spread = hit.cost < 0 && hosts > 1 && self.was_nearly_reached(change.hash, rule, &look);
+        let must_spread = hit.cost < 0 && hosts > 1 && self.was_nearly_reached(rule, &look);
         if depends || must_spread { Err(Refusal::Reserved.into()) } else { Ok(()) }
     }
 
     /// Whether this refund or an earlier one of the window has found little room. Copies may still show that.
-    fn was_nearly_reached(&self, hash: u64, rule: &Rule, look: &Decision) -> bool {
-        let (closed_until, now_ms) = (self.area.closed_until(hash), self.inner.clock.now_ms());
+    fn was_nearly_reached(&self, rule: &Rule, look: &Decision) -> bool {
+        let closed_until = self.inner.area.closed_until(self.hash);
+        let now_ms = self.now_ms();
         if rule.is_nearly_reached(look.remaining) {
             closed_until.fetch_max(now_ms + look.reset_ms, Relaxed);
         }
@@ -53,13 +55,13 @@ impl Store {
     /// Decides a hit on a key of the member at index `owner`, if this host can: it allows the hit from its allowance, or
     /// refuses it because the copy has no room. `report_ms`: the time in which a hit reaches the owner.
     pub fn spend_allowance(&self, owner: u16, key: Key<'_>, rule: &Rule, hit: Hit, report_ms: u64) -> Option<Decision> {
-        let (hash, table, allowances) = (self.inner.area.hash(key), self.table(), &self.annex().allowances);
-        let decide = |locked: &mut Locked<'_>| {
-            let now_ms = self.clock().now_ms();
-            if hit.cost <= 0 || !table.is_complete() || !table.holds_lease(now_ms) {
+        let allowances = &self.annex().allowances;
+        let decide = |locked: &LockedKey<'_, '_>| {
+            let now_ms = self.now_ms();
+            if hit.cost <= 0 || !self.table().is_complete() || !self.table().holds_lease(now_ms) {
                 return None;
             }
-            let item = locked.find(key, hash).map(|at| locked.load(at)).filter(|item| item.is_live(now_ms));
+            let item = locked.item().filter(|item| item.is_live(now_ms));
             let left_ms = item.as_ref().map(|item| item.expires_at.saturating_sub(now_ms));
             // A hit at the end of a window would count in the next.
             let fits = (report_ms..=rule.window_ms).contains(&left_ms.unwrap_or(rule.window_ms));
@@ -76,14 +78,14 @@ impl Store {
                 return (hosts > 1 && rule.is_nearly_reached(decision.remaining)).then_some(decision);
             }
             let unreported = self.unreported_hits(key, rule)?;
-            let is_open = now_ms >= self.inner.area.closed_until(hash).load(Relaxed)
+            let is_open = now_ms >= self.inner.area.closed_until(locked.hash).load(Relaxed)
                 && count < (rule.limit - rule.reserve(hosts)) as i64
                 && allowances.lost_hits(rule, left_ms.unwrap_or(0), now_ms) == 0;
             let may_allow = is_open && unreported + hit.cost as u64 <= rule.allowance(hosts);
             let decision = Decision { remaining: decision.remaining.saturating_sub(unreported), ..decision };
             (may_allow && (!hit.counts || self.buffer_hit(key, rule, hit.cost))).then_some(decision)
         };
-        self.run(hash, |locked| Ok(decide(locked))).ok()?
+        self.run_on(key, Room::Own, |locked| Ok(decide(locked))).ok()?
     }
 
     /// Whether `op` resets a limit of this owner that other hosts may decide by themselves.
@@ -97,10 +99,7 @@ impl Store {
     /// Ends this host's allowance for `key`, for at least `ms` milliseconds. Errors: Busy, Damaged.
     pub fn close_allowance(&self, key: Key<'_>, ms: u64) -> Result<(), Refusal> {
         let hash = self.inner.area.hash(key);
-        self.inner
-            .area
-            .closed_until(hash)
-            .fetch_max(self.clock().now_ms() + ms + ms / 1_000 + CLOSE_MARGIN_MS, Relaxed);
+        self.inner.area.closed_until(hash).fetch_max(self.now_ms() + ms + ms / 1_000 + CLOSE_MARGIN_MS, Relaxed);
         self.inner.lock(shard_of(hash)).map(drop)
     }
 

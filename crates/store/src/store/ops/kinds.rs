@@ -3,8 +3,8 @@
 use crate::kind::{Kind, MARKER_LEN_MAX};
 use crate::record::{Key, canonical_integer};
 use crate::segment::holder::Holder;
+use crate::store::LockedKey;
 use crate::store::memory::item::Item;
-use crate::store::memory::shard::Locked;
 
 /// How a value is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,25 +24,23 @@ fn has_token(value: &[u8]) -> bool {
         || Holder::parse(value).is_some_and(|holder| value.starts_with(holder.to_string().as_bytes()))
 }
 
-impl Locked<'_> {
-    /// The kind of the `live` entry after an increment. It becomes a counter only while counters have room.
-    pub fn kind_after_count(&self, live: Option<u32>, kind: Kind) -> Kind {
-        let has_room = |reference| self.inner.may_grow_by_change(Kind::Counter, self.size_of(reference));
-        if kind.is_uncounted() && live.is_some_and(has_room) { Kind::Counter } else { kind }
+impl LockedKey<'_, '_> {
+    /// The kind of the entry after an increment. It becomes a counter only while counters have room.
+    pub fn kind_after_count(&self, kind: Kind) -> Kind {
+        let has_room = |reference| self.inner.may_grow_by_change(Kind::Counter, self.shard.size_of(reference));
+        if kind.is_uncounted() && self.at.is_some_and(has_room) { Kind::Counter } else { kind }
     }
 
     /// Like [`Kind::of_write`], for a write over the `live` entry.
-    pub fn kind_of_write(&self, write: Write, live: Option<&(u32, Item)>, value: &[u8]) -> Kind {
-        let Some((reference, old)) = live else { return Kind::of_write(write, None, value) };
+    pub fn kind_of_write(&self, write: Write, live: Option<&Item>, value: &[u8]) -> Kind {
+        let Some(old) = live else { return Kind::of_write(write, None, value) };
         let is_long = |len: usize| len > MARKER_LEN_MAX;
         let was_brief = old.expires_at != 0 && !old.form.len().is_some_and(|len| is_long(len as usize));
         let is_result = write == Write::Set && was_brief && is_long(value.len());
         match Kind::of_write(write, Some(old.kind), value) {
-            Kind::Counter => self.kind_after_count(Some(*reference), old.kind),
+            Kind::Counter => self.kind_after_count(old.kind),
             // Results that replace their claims must not fill the room of locks.
-            Kind::Lock if !has_token(value) && (is_result || has_token(&self.load_bytes(*reference, old))) => {
-                Kind::Marker
-            }
+            Kind::Lock if !has_token(value) && (is_result || has_token(&self.bytes_of(old))) => Kind::Marker,
             kind => kind,
         }
     }

@@ -3,89 +3,71 @@
 //! A fixed window is a counter with an expiry, so hits from all hosts add up exactly. The other policies store a byte
 //! value, which has one writer: the owner. So does a key with several rules.
 
-use super::change::Change;
 use super::kinds::Write;
 use crate::error::Refusal;
 use crate::ratelimit::{Counts, Decision, Hit, Policy, Rule, all_or_none};
 use crate::record::{Key, Limited};
 use crate::store::memory::item::{Form, Item};
 use crate::store::memory::layout::Meta;
-use crate::store::memory::shard::Locked;
-use crate::store::{Fail, Store, WriteRole};
+use crate::store::{Fail, Loaded, LockedKey, Store, WriteRole};
 
 /// The bits that a decision adds to the uses of a limit's entry. A flood evicts the clients at their limit last.
 fn uses_after(decision: &Decision) -> u64 {
     if decision.remaining == 0 || !decision.allowed { Meta::USES } else { Meta::USE }
 }
 
-impl Locked<'_> {
-    /// Returns the decision of `rule`, and the entry if the hit was counted.
-    pub fn limit(&mut self, change: &Change<'_>, rule: &Rule, hit: Hit) -> Result<(Decision, Option<u32>), Fail> {
+impl LockedKey<'_, '_> {
+    /// Decides a hit by `rule`, and counts it if it is allowed.
+    pub fn limit(&mut self, rule: &Rule, hit: Hit) -> Result<Decision, Fail> {
         if rule.policy == Policy::Allowance {
-            self.keep_reserve(change, rule, hit)?;
-            return self.limit(change, &rule.plain(), hit);
+            self.keep_reserve(rule, hit)?;
+            return self.limit(&rule.plain(), hit);
         }
-        let (found, now_ms) = self.open(change);
+        let loaded = self.open();
+        let decision = self.decide(&loaded, rule, hit)?;
         // The first hit of a client is no sign that it will come again.
-        let known = found.as_ref().filter(|(_, item)| item.is_live(now_ms)).map(|(reference, _)| *reference);
-        let (decision, written) = self.decide(change, (found, now_ms), rule, hit)?;
-        if let Some(reference) = known.filter(|_| uses_after(&decision) == Meta::USES) {
-            self.change_pair(reference, |value, meta| Some((value, meta.with_uses(Meta::USES_MAX))));
+        if let Some(at) = self.at.filter(|_| loaded.live().is_some() && uses_after(&decision) == Meta::USES) {
+            self.shard.change_pair(at, |value, meta| Some((value, meta.with_uses(Meta::USES_MAX))));
         }
-        Ok((decision, written))
+        Ok(decision)
     }
 
-    fn decide(
-        &mut self,
-        change: &Change<'_>,
-        (found, now_ms): (Option<(u32, Item)>, u64),
-        rule: &Rule,
-        hit: Hit,
-    ) -> Result<(Decision, Option<u32>), Fail> {
-        let held = found.as_ref().filter(|(_, item)| item.is_live(now_ms) && item.expires_at != 0);
+    fn decide(&mut self, loaded: &Loaded, rule: &Rule, hit: Hit) -> Result<Decision, Fail> {
+        let held = loaded.live().and_then(|item| Some((item, item.ttl_ms(loaded.now_ms)?)));
         let counts = match held {
             // This host had no memory for the limit's state. The limit must not look unused.
-            Some((_, Item { form: Form::Placeholder(_), .. })) => return Err(Fail::Refused(Refusal::Busy)),
-            Some((reference, item @ Item { form: Form::Counter, .. })) => {
-                let (count, left_ms) = (item.total(), item.expires_at - now_ms);
+            Some((Item { form: Form::Placeholder(_), .. }, _)) => return Err(Refusal::Busy.into()),
+            Some((item, left_ms)) if item.form == Form::Counter => {
+                let count = item.total();
                 // Only the host that has counted knows the window. Elsewhere it is this rule's, if it can be.
                 let guess = if rule.policy == Policy::Fixed { left_ms.max(rule.window_ms) } else { left_ms };
-                let window_ms = self.area.checked_entry(*reference).window_ms().unwrap_or(guess);
+                let window_ms = self.entry().and_then(|entry| entry.window_ms()).unwrap_or(guess);
                 if (Policy::Fixed, window_ms) == (rule.policy, rule.window_ms) {
-                    return self.count_hit(change, rule, rule.count(hit, count, Some(left_ms)));
+                    return self.count_hit(rule, rule.count(hit, count, Some(left_ms)));
                 }
                 Counts::of_counter(count, window_ms, left_ms)
             }
-            Some((reference, item)) => Counts::of_state(&self.load_bytes(*reference, item), item.expires_at - now_ms),
+            Some((item, left_ms)) => Counts::of_state(&self.bytes_of(item), left_ms),
             None if hit == Hit::ADD_RULE => Counts::default(),
-            None if rule.policy == Policy::Fixed && found.as_ref().is_none_or(|(_, item)| !item.is_live(now_ms)) => {
-                return self.count_hit(change, rule, rule.count(hit, 0, None));
+            None if rule.policy == Policy::Fixed && loaded.live().is_none() => {
+                return self.count_hit(rule, rule.count(hit, 0, None));
             }
             None => Counts::default(),
         };
         let (decision, memory) = counts.decide(rule, hit);
-        let Some((bytes, left_ms)) = memory else {
-            self.unpin();
-            return Ok((decision, None));
-        };
-        let expires_at = self.inner.expiry_after(now_ms, Some(left_ms));
-        Ok((decision, Some(self.replace_at(change, Write::Set, found, &bytes, expires_at)?)))
+        if let Some((bytes, left_ms)) = memory {
+            self.replace_at(Write::Set, loaded, &bytes, loaded.expiry_after(Some(left_ms)))?;
+        }
+        Ok(decision)
     }
 
     /// Adds the delta of a decision to the counter of a fixed window.
-    fn count_hit(
-        &mut self,
-        change: &Change<'_>,
-        rule: &Rule,
-        (decision, delta): (Decision, i64),
-    ) -> Result<(Decision, Option<u32>), Fail> {
-        if delta == 0 {
-            self.unpin();
-            return Ok((decision, None));
+    fn count_hit(&mut self, rule: &Rule, (decision, delta): (Decision, i64)) -> Result<Decision, Fail> {
+        if delta != 0 {
+            self.increment(&[delta], Some(rule.window_ms), |_| ())?;
+            self.entry().inspect(|entry| entry.set_window_ms(rule.window_ms));
         }
-        let (_, reference) = self.increment(change, &[delta], Some(rule.window_ms), |_| ())?;
-        reference.inspect(|reference| self.area.checked_entry(*reference).set_window_ms(rule.window_ms));
-        Ok((decision, reference))
+        Ok(decision)
     }
 }
 
@@ -110,11 +92,8 @@ impl Store {
     /// Busy, Reserved.
     #[inline]
     pub fn limit(&self, key: Key<'_>, rule: &Rule, hit: Hit, role: WriteRole) -> Result<Decision, Refusal> {
-        if let Some(decision) = self.try_limit(key, rule, hit, role) {
-            return Ok(decision);
-        }
-        let change = self.change(key, role);
-        self.run(change.hash, |locked| locked.limit(&change, rule, hit).map(|(decision, _)| decision))
+        let with_lock = || self.change(key, role, None, |locked| locked.limit(rule, hit));
+        self.try_limit(key, rule, hit, role).map_or_else(with_lock, Ok)
     }
 
     /// Decides a hit in an open fixed window without the lock. `None`: the caller must take the lock.

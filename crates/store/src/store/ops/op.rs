@@ -4,7 +4,6 @@ use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 
-use super::change::Change;
 use crate::error::NoReply::NotApplied;
 use crate::error::{CallResult, Cause, Refusal};
 use crate::kind::Kind;
@@ -12,9 +11,7 @@ use crate::metrics::OpKind;
 use crate::ratelimit::{Decision, Hit, Policy, Rule};
 use crate::record::{Incarnation, Key, Lane, Limited, RequestId, Stamp, State};
 use crate::store::memory::entry::is_moderate;
-use crate::store::memory::layout::shard_of;
-use crate::store::memory::shard::Locked;
-use crate::store::{Fail, Store, WriteRole};
+use crate::store::{Fail, LockedKey, Store, WriteRole};
 
 /// As the TTL of [`Op::Cas`]: the value keeps its expiry.
 pub const KEEP_TTL: u64 = 1 << 61;
@@ -234,79 +231,79 @@ impl Outcome {
     }
 }
 
-/// The result of an operation under the lock of its shard.
-pub(super) struct Executed {
-    pub outcome: Outcome,
-    /// The key's entry afterwards.
-    reference: Option<u32>,
-    /// When an increment ran, in coarse monotonic milliseconds. Its reply shows the counter even if that has expired
-    /// since.
-    at_ms: Option<u64>,
-}
-
-impl Locked<'_> {
-    /// The short way of another host's increment: it changes what a lock-free one would, and records its id.
-    /// `None`: the full way is needed, and nothing has changed.
-    fn add_to_total(&mut self, change: &Change<'_>, by: i64) -> Result<Option<Executed>, Fail> {
-        let Some(request) = change.request.filter(|_| self.inner.lane(change.role) == Lane::Owner) else {
-            return Ok(None);
-        };
-        let Some(reference) = self.find(change.key, change.hash) else { return Ok(None) };
-        let ((value, meta), now_ms) = (self.pin(reference), self.inner.clock.now_ms());
-        let has_total = meta.has_total() && !self.area.checked_entry(reference).shape().expired(|| now_ms);
-        let Some(total) = value.checked_add(by).filter(|total| has_total && is_moderate((*total).into())) else {
-            return Ok(None);
-        };
-        self.save_total((change.key, change.hash, reference), (total, meta), request)?;
-        Ok(Some(Executed {
-            outcome: Outcome::Values(vec![Ok(total)]),
-            reference: Some(reference),
-            at_ms: Some(now_ms),
-        }))
+impl LockedKey<'_, '_> {
+    /// The short way of another host's increment: it changes what a lock-free one would, and records its id. Returns the
+    /// total. `None`: the full way is needed, and nothing has changed.
+    fn add_to_total(&mut self, by: i64) -> Result<Option<i64>, Fail> {
+        let request = self.request.filter(|_| self.inner.lane(self.role) == Lane::Owner);
+        let Some((request, at)) = request.zip(self.at) else { return Ok(None) };
+        let (value, meta) = self.shard.pin(at);
+        self.opened_ms = self.now_ms();
+        let has_total = meta.has_total() && !self.inner.area.checked_entry(at).shape().expired(|| self.opened_ms);
+        let total = value.checked_add(by).filter(|total| has_total && is_moderate((*total).into()));
+        if let Some(total) = total {
+            self.shard.save_total((self.key, self.hash, at), (total, meta), request)?;
+            self.has_written = true;
+        }
+        Ok(total)
     }
 
-    pub(super) fn execute(&mut self, change: &Change<'_>, op: &Op) -> Result<Executed, Fail> {
+    pub(super) fn execute(&mut self, op: &Op) -> Result<Outcome, Fail> {
+        let one = |value| Outcome::Values(vec![Ok(value)]);
         if let Op::Incr { deltas, .. } = op
             && let [by] = deltas[..]
-            && let Some(executed) = self.add_to_total(change, by)?
+            && let Some(total) = self.add_to_total(by)?
         {
-            return Ok(executed);
+            return Ok(one(total));
         }
-        let done = |(done, reference)| (Outcome::Done(done), reference);
-        let (change, mut at_ms) = (&Change { kind: op.key_kind(), ..*change }, None);
-        let (outcome, reference) = match op {
+        self.new_kind = op.key_kind();
+        Ok(match op {
             Op::Incr { deltas, ttl_ms, .. } => {
                 let mut values = Vec::with_capacity(deltas.len());
-                let (counted, reference) = self.increment(change, deltas, *ttl_ms, |value| values.push(value))?;
-                let expires_at = |reference| self.area.checked_entry(reference).shape().expires_at();
-                at_ms = counted.ttl_ms.zip(reference).map(|(left, reference)| expires_at(reference) - left);
-                (Outcome::Values(values), reference)
+                self.increment(deltas, *ttl_ms, |value| values.push(value))?;
+                Outcome::Values(values)
             }
             Op::IncrWithin { by, bounds, ttl_ms, .. } => {
-                let (value, reference) = self.increment_within(change, *by, bounds, *ttl_ms)?;
-                (value.map_or(Outcome::Done(false), |value| Outcome::Values(vec![Ok(value)])), reference)
+                self.increment_within(*by, bounds, *ttl_ms)?.map_or(Outcome::Done(false), one)
             }
             Op::Set { value, ttl_ms, over: Some(read), .. } => {
-                done(self.replace_version(change, *read, value, *ttl_ms)?)
+                Outcome::Done(self.replace_version(*read, value, *ttl_ms)?)
             }
-            Op::Set { value, ttl_ms, .. } => (Outcome::Done(true), Some(self.replace(change, value, *ttl_ms)?)),
-            Op::SetNx { value, ttl_ms, .. } => done(self.set_nx(change, value, *ttl_ms)?),
-            Op::Append { value, .. } => {
-                let (len, reference) = self.append(change, value)?;
-                (Outcome::Values(vec![Ok(len as i64)]), Some(reference))
-            }
+            Op::Set { value, ttl_ms, .. } => self.replace(value, *ttl_ms).map(|()| Outcome::Done(true))?,
+            Op::SetNx { value, ttl_ms, .. } => Outcome::Done(self.cas(None, Some(value), *ttl_ms)?),
+            Op::Append { value, .. } => one(self.append(value)? as i64),
             Op::Cas { expected, new, ttl_ms, .. } => {
-                done(self.cas(change, expected.as_deref(), new.as_deref(), *ttl_ms)?)
+                Outcome::Done(self.cas(expected.as_deref(), new.as_deref(), *ttl_ms)?)
             }
-            Op::Limit { rule, hit } => {
-                let (decision, reference) = self.limit(change, rule, *hit)?;
-                (Outcome::Decided(decision), reference)
-            }
-            Op::Del => done(self.delete(change)?),
-            Op::Expire { ttl_ms } => done(self.set_expiry(change, *ttl_ms)?),
+            Op::Limit { rule, hit } => Outcome::Decided(self.limit(rule, *hit)?),
+            Op::Del => Outcome::Done(self.delete()?),
+            Op::Expire { ttl_ms } => Outcome::Done(self.set_expiry(*ttl_ms)?),
             Op::Get { .. } | Op::LimitAll(_) => unreachable!("these are no transaction on one key"),
+        })
+    }
+
+    /// Applies another host's `op`, to which that host has given `stamp`.
+    fn serve(&mut self, op: &Op, stamp: Stamp) -> Result<CallResult<(Outcome, Option<State>)>, Fail> {
+        let outranking = self.outranking_stamp(stamp);
+        self.name_stamp(stamp);
+        let outcome = match self.execute(op) {
+            Err(Fail::Handled) => return Ok(Err(NotApplied(Cause::Rejected))),
+            executed => executed?,
         };
-        Ok(Executed { outcome, reference, at_ms })
+        self.shard.unpin();
+        let Some(entry) = self.entry().filter(|_| self.has_written || self.explains_refusal) else {
+            return Ok(Ok((outcome, None)));
+        };
+        let is_restamped = match outranking {
+            Some(before) => entry.stamp() != before,
+            None => self.named_stamp != stamp && entry.stamp() >= self.named_stamp,
+        };
+        if is_restamped {
+            self.request = None;
+            self.note_restamp(stamp);
+        }
+        // The reply shows a counter even if that has expired since its increment.
+        Ok(Ok((outcome, self.answer_state(self.opened_ms))))
     }
 }
 
@@ -323,10 +320,7 @@ impl Store {
             Op::Limit { rule, hit } => self.limit(key, rule, *hit, role).map(Outcome::Decided),
             Op::LimitAll(calls) => self.limit_all(calls, |_| role).map(Outcome::DecidedAll),
             Op::Get { .. } => self.read(key, |_| ()).map(|held| Outcome::Done(held.is_some())),
-            _ => {
-                let change = self.change(key, role);
-                self.run(change.hash, |locked| locked.execute(&change, op)).map(|executed| executed.outcome)
-            }
+            _ => self.change(key, role, None, |locked| locked.execute(op)),
         };
         outcome.unwrap_or_else(Outcome::Refused)
     }
@@ -367,30 +361,13 @@ impl Store {
             return Ok((Outcome::Decided(decision), state.flatten()));
         }
         self.segment().hlc_observe(stamp, self.clock());
-        let change = Change { request, stamp, ..self.change(key, role) };
-        let applied = self.attempt(change.hash, |locked| {
-            let (outranking, stamped) = (locked.outranking_stamp(&change), locked.above_freed_tombstones(&change));
-            let Executed { outcome, mut reference, at_ms } = locked.execute(&stamped, op)?;
-            let is_restamped = |at: &u32| match outranking {
-                Some(before) => locked.load(*at).stamp != before,
-                None => stamped.stamp != change.stamp && locked.load(*at).stamp >= stamped.stamp,
-            };
-            if let Some(at) = reference.filter(is_restamped) {
-                reference = Some(locked.note_restamp(&Change { request: None, ..change }, at));
-            }
-            let at_ms = at_ms.unwrap_or_else(|| self.inner.clock.now_ms());
-            Ok((outcome, reference.and_then(|reference| locked.answer_state(reference, at_ms))))
+        let served = self.change(key, role, None, |locked| {
+            locked.request = request;
+            locked.serve(op, stamp)
         });
-        let refusal = match applied {
-            Ok(reply) => return Ok(reply),
-            Err(Fail::Handled) => return Err(NotApplied(Cause::Rejected)),
-            Err(Fail::Refused(refusal)) => refusal,
-            Err(Fail::Need(_)) => Refusal::MemoryFull,
-        };
-        let state = self.inner.lock(shard_of(change.hash)).ok().and_then(|locked| {
-            let reference = locked.find(key, change.hash)?;
-            locked.answer_state(reference, self.inner.clock.now_ms())
-        });
-        Ok((Outcome::Refused(refusal), state))
+        served.unwrap_or_else(|refusal| {
+            let state = self.look_at(key, |locked| locked.answer_state(self.now_ms()));
+            Ok((Outcome::Refused(refusal), state.ok().flatten()))
+        })
     }
 }

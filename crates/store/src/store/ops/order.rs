@@ -5,7 +5,6 @@
 
 use std::sync::atomic::Ordering;
 
-use super::change::Change;
 use super::op::{Op, Outcome};
 use super::session::is_version;
 use crate::config::testing_number;
@@ -15,10 +14,9 @@ use crate::record::{Diverged, Incarnation, Key, KeyState, Name, Series, Share, S
 use crate::segment::delays::PATIENCE_MAX_MS;
 use crate::segment::table::Owner;
 use crate::store::copies::merge::{ended, read};
-use crate::store::memory::item::{Content, Form, Item};
+use crate::store::memory::item::{Form, Item};
 use crate::store::memory::layout::Meta;
-use crate::store::memory::shard::Locked;
-use crate::store::{Fail, Store, TOMBSTONE_GRACE_SHORT_MS, WriteRole, is_remnant};
+use crate::store::{Fail, LockedKey, Store, TOMBSTONE_GRACE_SHORT_MS, WriteRole, is_remnant};
 
 /// A key without an entry may have had a tombstone until now, which other hosts still keep. That is older than this.
 fn tombstone_age_min_ms() -> u64 {
@@ -166,109 +164,95 @@ impl Item {
     }
 }
 
-impl Locked<'_> {
+impl LockedKey<'_, '_> {
     /// The stamp of a write over `old`: the `wanted` one, if that is above every state that the key has had.
-    pub fn stamp_for(&self, key: Key<'_>, wanted: Stamp, old: Option<&Item>) -> Stamp {
-        if wanted == Stamp::NONE || key.is_session() {
+    pub fn stamp_for(&self, wanted: Stamp, old: Option<&Item>) -> Stamp {
+        if wanted == Stamp::NONE || self.key.is_session() {
             return self.inner.hlc();
         }
-        self.area.segment().hlc_observe(wanted, &self.inner.clock);
+        self.segment.hlc_observe(wanted, &self.inner.clock);
         let now = self.inner.hlc();
         let age_ms = now.ms_since(wanted);
         // The tombstone may have ended before this host joined. One that joins during an absence makes its own.
         let may_have_ended = || {
-            wanted < self.area.segment().annex().horizon.get()
-                || self.area.segment().annex().ends_kept_from.get() != Stamp::NONE
-                || self.inner.may_have_ended_within(self.area.hash(key), age_ms + 1)
+            wanted < self.segment.annex().horizon.get()
+                || self.segment.annex().ends_kept_from.get() != Stamp::NONE
+                || self.inner.may_have_ended_within(self.hash, age_ms + 1)
         };
         let is_outranked = match old {
             Some(old) => old.stamp >= wanted,
-            None if wanted <= self.area.global().forgotten_delete.get() => true,
+            None if wanted <= self.inner.area.global().forgotten_delete.get() => true,
             None => age_ms >= tombstone_age_min_ms() && may_have_ended(),
         };
         if is_outranked { now } else { wanted.min(now) }
     }
 
-    /// `change` with a new stamp, if it needs one over a diverged entry. Such an entry has only the stamp of its base, and
-    /// may have reached this owner after the sweep of a later tombstone.
-    pub fn above_freed_tombstones<'k>(&self, change: &Change<'k>) -> Change<'k> {
-        let is_diverged =
-            |at: u32| self.area.checked_entry(at).meta().has(Meta::PENDING) && self.load(at).diverged.is_some();
-        let is_ordering = change.role != WriteRole::Degraded && !self.inner.is_lease_status_lost();
-        if change.stamp == Stamp::NONE || !is_ordering || !self.find(change.key, change.hash).is_some_and(is_diverged) {
-            return *change;
-        }
-        Change { stamp: self.stamp_for(change.key, change.stamp, None), ..*change }
+    /// Gives the change its caller's `stamp`, or a new one if it needs that over a diverged entry. A diverged entry has
+    /// only the stamp of its base, and may have reached this owner after the sweep of a later tombstone.
+    pub fn name_stamp(&mut self, stamp: Stamp) {
+        let is_ordering = self.role != WriteRole::Degraded && !self.inner.is_lease_status_lost();
+        let is_pending = self.entry().is_some_and(|entry| entry.meta().has(Meta::PENDING));
+        let is_diverged = || is_pending && self.item().is_some_and(|item| item.diverged.is_some());
+        let may_be_outranked = stamp != Stamp::NONE && is_ordering && is_diverged();
+        self.named_stamp = if may_be_outranked { self.stamp_for(stamp, None) } else { stamp };
     }
 
-    /// The stamp of the key's last write, if that was made before `change` and outranks it only by its new stamp.
-    pub fn outranking_stamp(&self, change: &Change<'_>) -> Option<Stamp> {
-        let reference = (change.stamp != Stamp::NONE).then(|| self.find(change.key, change.hash))??;
-        let stamp = self.area.checked_entry(reference).stamp();
-        (stamp >= change.stamp && self.load(reference).written_at() < change.stamp).then_some(stamp)
+    /// The stamp of the key's last write, if that was made before `named` and outranks it only by its new stamp.
+    pub fn outranking_stamp(&self, named: Stamp) -> Option<Stamp> {
+        let stamp = self.entry()?.stamp();
+        (named != Stamp::NONE && stamp >= named && self.item()?.written_at() < named).then_some(stamp)
     }
 
-    /// Lets the later writes of a series recognise this one, if it has got a new stamp. Returns the key's entry.
-    pub fn note_restamp(&mut self, change: &Change<'_>, reference: u32) -> u32 {
-        self.pin(reference);
-        let mut item = self.load(reference);
-        if !item.note_written_at(change.key, change.stamp) {
-            self.unpin();
-            return reference;
+    /// Lets the later writes of a series recognise this one, if it has got another stamp than the `named` one.
+    pub fn note_restamp(&mut self, named: Stamp) {
+        if let Some(mut item) = self.pinned_item()
+            && item.note_written_at(self.key, named)
+        {
+            // The write stays if there is no memory for the note.
+            let _ = self.write(&item);
         }
-        // The write stays if there is no memory for the note.
-        self.put_item(change, Some(reference), &item, Content::Shares).unwrap_or(reference)
     }
 
     /// A diverged write over `old`, which is made `at` that time and changes only the expiry.
-    pub fn write_over(&self, change: &Change<'_>, old: Option<&Item>, at: Stamp) -> Diverged {
-        let before = old.and_then(|old| old.diverged).unwrap_or(Diverged::new(Stamp::NONE, 0, false));
+    pub fn write_over(&self, old: Option<&Item>, at: Stamp) -> Diverged {
+        let before = old.and_then(|old| old.diverged).unwrap_or_default();
         let begun = |[first, last]: [Stamp; 2]| Series::at(first).including(last, 2 * PATIENCE_MAX_MS);
         let series = old.and_then(Item::possible_stamps).map_or(before.series, begun);
-        let series = series.next(at).including(change.stamp, PATIENCE_MAX_MS);
-        Diverged { at: if change.stamp == Stamp::NONE { at } else { self.inner.hlc() }, series, ..before }
+        let series = series.next(at).including(self.named_stamp, PATIENCE_MAX_MS);
+        Diverged { at: if self.named_stamp == Stamp::NONE { at } else { self.inner.hlc() }, series, ..before }
     }
 
-    fn expect_counter(
-        &mut self,
-        change: &Change<'_>,
-        ttl_ms: Option<u64>,
-        made_at: Stamp,
-        owner: Option<u64>,
-    ) -> Result<Incarnation, Fail> {
-        let (found, now_ms) = self.open(change);
-        let old = found.as_ref().map(|(_, item)| item);
-        if let Some((reference, old)) = found.as_ref().filter(|(_, old)| old.is_live(now_ms)) {
+    fn expect_counter(&mut self, ttl_ms: Option<u64>, made_at: Stamp, owner: Option<u64>) -> Result<Incarnation, Fail> {
+        let loaded = self.open();
+        if let Some(old) = loaded.live() {
             // A call that began after this entry has sent it ahead, so only a concurrent one can begin another counter.
-            let is_concurrent = |_: &u64| change.stamp.ms_since(old.incarnation.stamp) <= PATIENCE_MAX_MS;
+            let is_concurrent = |_: &u64| self.named_stamp.ms_since(old.incarnation.stamp) <= PATIENCE_MAX_MS;
             let mut item = old.clone();
-            item.shares.join(&owner.filter(is_concurrent).map(|origin| owners_counter(origin, change.stamp)));
+            item.shares.join(&owner.filter(is_concurrent).map(|origin| owners_counter(origin, self.named_stamp)));
             if let Some([first, last]) = item.possible_stamps().filter(|it| Some(*it) != old.possible_stamps()) {
                 let needed = [first, old.incarnation.stamp, last];
                 item.shares.list.retain(|it| it.read_at != UNREAD || needed.contains(&it.incarnation.stamp));
-                self.put_item(change, Some(*reference), &item, Content::Shares)?;
+                self.write(&item)?;
             }
-            self.unpin();
             return Ok(old.incarnation);
         }
-        let mut item = self.new_incarnation(change, old, Form::Counter, self.inner.expiry_after(now_ms, ttl_ms));
-        if made_at != Stamp::NONE && old.is_none_or(|old| old.stamp.max(old.incarnation.stamp) < made_at) {
+        let old = loaded.item.as_ref();
+        let mut item = self.new_incarnation(old, Form::Counter, loaded.expiry_after(ttl_ms));
+        if made_at != Stamp::NONE && old.is_none_or(|old| old.latest_stamp() < made_at) {
             item.incarnation.stamp = made_at;
         }
         item.flags |= Meta::PENDING;
-        self.inner.own_share(change.key, &mut item, change.role);
-        item.shares.list.extend(owner.map(|origin| owners_counter(origin, change.stamp)));
-        self.put_item(change, found.as_ref().map(|(reference, _)| *reference), &item, Content::Shares)?;
-        self.report_expired(change, old);
+        self.inner.own_share(self.key, &mut item, self.role);
+        item.shares.list.extend(owner.map(|origin| owners_counter(origin, self.named_stamp)));
+        self.write(&item)?;
+        self.report_expired(old);
         Ok(item.incarnation)
     }
 
     /// Whether the key's entry has the `expected` counter.
-    fn has_expected(&mut self, change: &Change<'_>, expected: Expected) -> bool {
-        let (found, now_ms) = self.open(change);
-        self.unpin();
-        let live = found.map(|(_, item)| item).filter(|item| item.is_live(now_ms));
-        expected.0.is_none_or(|expected| live.is_some_and(|item| item.has_incarnation(expected)))
+    fn has_expected(&mut self, expected: Expected) -> bool {
+        let loaded = self.open();
+        expected.0.is_none_or(|expected| loaded.live().is_some_and(|item| item.has_incarnation(expected)))
     }
 }
 
@@ -287,7 +271,7 @@ impl Store {
             && table.copies_all()
             && !table.is_isolated()
             && !key.is_session()
-            && self.state_up_to(key, 0).ok().flatten().is_some_and(|state| {
+            && self.head_of(key).is_some_and(|state| {
                 let changed_at = state.body.shares().iter().map(|it| it.read_at).fold(state.stamp, Stamp::max);
                 state.term < table.term(key.slot()) && state.byte_len().is_none() && changed_at > since
             })
@@ -295,7 +279,7 @@ impl Store {
 
     /// The stamp of the next write of `key`, if that continues a series of diverged writes.
     pub fn next_in_series(&self, key: Key<'_>) -> Option<Stamp> {
-        let write = self.is_pending(key).then(|| self.state_up_to(key, 0))?.ok()??.diverged?;
+        let write = self.is_pending(key).then(|| self.head_of(key))??.diverged?;
         (!write.series.is_empty()).then(|| write.series.last().next())
     }
 
@@ -329,7 +313,7 @@ impl Store {
     /// an earlier tombstone, as if this host had begun it.
     fn over_own_tombstone(&self, copy: &KeyState) -> Option<KeyState> {
         copy.state.counted().filter(|_| copy.state.term == Term::NONE)?;
-        let own = self.state_up_to(copy.key.as_key(), 0).ok()??;
+        let own = self.head_of(copy.key.as_key())?;
         let is_earlier = own.is_tombstone() && own.diverged.is_none() && own.stamp < copy.state.incarnation.stamp;
         let state = State { term: own.term, stamp: own.stamp, ..copy.state.clone() };
         (is_earlier && !ended(&read(&own), state.incarnation)).then(|| KeyState { key: copy.key.clone(), state })
@@ -337,7 +321,7 @@ impl Store {
 
     /// Whether this host has deleted or set `key` since `made_at`.
     pub fn was_ended_since(&self, key: Key<'_>, made_at: Stamp) -> bool {
-        self.state_up_to(key, 0).ok().flatten().is_some_and(|state| match state.diverged {
+        self.head_of(key).is_some_and(|state| match state.diverged {
             _ if state.is_tombstone() => state.diverged.map_or(state.stamp, |write| write.at) > made_at,
             write => write.is_some_and(|write| write.sets) && state.incarnation.stamp > made_at,
         })
@@ -345,8 +329,10 @@ impl Store {
 
     /// Applies an operation that is safe to repeat without an owner, although one may have applied it with `stamp`.
     pub fn execute_unanswered(&self, key: Key<'_>, op: &Op, stamp: Stamp) -> Outcome {
-        let change = Change { stamp, ..self.change(key, WriteRole::Degraded) };
-        let executed = self.run(change.hash, |locked| locked.execute(&change, op));
+        let executed = self.change(key, WriteRole::Degraded, None, |locked| {
+            locked.named_stamp = stamp;
+            locked.execute(op)
+        });
         if let (Op::Set { .. }, Ok(_), Some(origin)) = (op, &executed, self.callee_of(key, stamp)) {
             // These shares tie the two counters together. Without them, later increments may miss both.
             let _ = self.edit_shares(key, |item| {
@@ -354,7 +340,7 @@ impl Store {
                 self.inner.own_share(key, item, WriteRole::Degraded);
             });
         }
-        executed.map_or_else(Outcome::Refused, |it| it.outcome)
+        executed.unwrap_or_else(Outcome::Refused)
     }
 
     /// The origin of the other segment that has got the call with this stamp, if any.
@@ -373,15 +359,17 @@ impl Store {
         (ttl_ms, kind): (Option<u64>, Option<Kind>),
         (stamp, made_at): (Stamp, Stamp),
     ) -> Expected {
-        let change = Change { stamp, kind, ..self.change(key, WriteRole::Degraded) };
         let owner = self.callee_of(key, stamp);
-        Expected(self.run(change.hash, |locked| locked.expect_counter(&change, ttl_ms, made_at, owner)).ok())
+        let begun = self.change(key, WriteRole::Degraded, kind, |locked| {
+            locked.named_stamp = stamp;
+            locked.expect_counter(ttl_ms, made_at, owner)
+        });
+        Expected(begun.ok())
     }
 
     /// Whether the `expected` counter has ended on this host. In a busy shard it has not.
     pub fn lacks_expected(&self, key: Key<'_>, expected: Expected) -> bool {
-        let change = self.change(key, WriteRole::Degraded);
-        self.run(change.hash, |locked| Ok(locked.has_expected(&change, expected))) == Ok(false)
+        self.change(key, WriteRole::Degraded, None, |locked| Ok(locked.has_expected(expected))) == Ok(false)
     }
 
     /// Why an amount has lost its counter. `is_over`: the TTL of its call has passed.
@@ -391,10 +379,9 @@ impl Store {
 
     /// Runs `op` without an owner. `None`: the `expected` counter has ended, and nothing has changed.
     pub fn count_late(&self, key: Key<'_>, op: &Op, expected: Expected) -> Option<Outcome> {
-        let change = self.change(key, WriteRole::Degraded);
-        let counted = self.run(change.hash, |locked| {
-            locked.has_expected(&change, expected).then(|| locked.execute(&change, op)).transpose()
+        let counted = self.change(key, WriteRole::Degraded, None, |locked| {
+            locked.has_expected(expected).then(|| locked.execute(op)).transpose()
         });
-        counted.map_or_else(|refusal| Some(Outcome::Refused(refusal)), |it| it.map(|executed| executed.outcome))
+        counted.unwrap_or_else(|refusal| Some(Outcome::Refused(refusal)))
     }
 }

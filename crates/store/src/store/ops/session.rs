@@ -8,14 +8,12 @@
 //! deletes, 24 that count the writes since the last delete, and 8 that tell writes with equal counts apart. Within one
 //! lineage the version with the higher counts wins, regardless of terms. A delete has the highest write count.
 
-use super::change::Change;
 use super::kinds::Write;
 use crate::error::Refusal;
 use crate::kind::Kind;
 use crate::record::{Body, Incarnation, Key, Stamp, State, canonical_integer};
 use crate::store::memory::item::{Form, Item};
-use crate::store::memory::shard::Locked;
-use crate::store::{Fail, Store, StoreCore, WriteRole};
+use crate::store::{Fail, Loaded, LockedKey, Store, WriteRole};
 
 /// Set in every version. No clock gets that far, so hosts do not raise their clocks to it.
 const FLAG: u64 = 1 << 62;
@@ -85,73 +83,58 @@ pub(crate) fn kind_after_use(item: &Item) -> Kind {
     if item.kind == Kind::NewSession && item.form.len() != Some(0) { Kind::Session } else { item.kind }
 }
 
-impl Locked<'_> {
+impl LockedKey<'_, '_> {
     /// Writes a session that was `read` in this version, unless one with more writes has arrived since. Returns whether
-    /// it did, and the entry.
-    pub fn replace_version(
-        &mut self,
-        change: &Change<'_>,
-        read: Incarnation,
-        value: &[u8],
-        ttl_ms: Option<u64>,
-    ) -> Result<(bool, Option<u32>), Fail> {
-        let (found, now_ms) = self.open(change);
-        let expires_at = self.inner.expiry_after(now_ms, ttl_ms);
+    /// it did.
+    pub fn replace_version(&mut self, read: Incarnation, value: &[u8], ttl_ms: Option<u64>) -> Result<bool, Fail> {
+        let loaded = self.open();
+        let held = loaded.item.as_ref();
+        let expires_at = loaded.expiry_after(ttl_ms);
         // This host need not keep the session. A version that followed its own copy, or began a new lineage, would lose
         // against one with fewer writes.
-        let is_behind = found.as_ref().is_none_or(|(_, held)| is_after(read, held.incarnation));
-        if is_behind && self.next_version(change.key, None, value).is_some() {
-            let version = self.inner.version_after(Some(read), found.as_ref());
-            let live = found.as_ref().filter(|(_, held)| held.is_live(now_ms));
-            let change = Change { kind: live.map(|(_, held)| kind_after_use(held)).or(change.kind), ..*change };
-            return Ok((true, Some(self.replace_in(&change, found, value, expires_at, Some(version))?)));
-        }
-        let is_rival = |(_, held): &&(u32, Item)| {
+        let is_behind = held.is_none_or(|held| is_after(read, held.incarnation));
+        let is_rival = |held: &&Item| {
             is_after(held.incarnation, read)
-                && self
-                    .next_version(change.key, found.as_ref(), value)
-                    .is_some_and(|next| is_after(next, held.incarnation))
+                && self.next_version(&loaded, value).is_some_and(|next| is_after(next, held.incarnation))
         };
-        let Some((reference, rival)) = found.as_ref().filter(is_rival) else {
-            return Ok((true, Some(self.replace_at(change, Write::Set, found, value, expires_at)?)));
-        };
-        let version = self.inner.version_after(Some(read), found.as_ref());
-        if is_after(rival.incarnation, version) {
-            self.unpin();
-            return Ok((false, Some(*reference)));
+        let version;
+        if is_behind && self.next_version(&Loaded { item: None, ..loaded }, value).is_some() {
+            version = self.version_after(Some(read), &loaded);
+            self.new_kind = loaded.live().map(kind_after_use).or(self.new_kind);
+        } else if let Some(rival) = held.filter(is_rival) {
+            version = self.version_after(Some(read), &loaded);
+            if is_after(rival.incarnation, version) {
+                self.explains_refusal = true;
+                return Ok(false);
+            }
+            self.new_kind = Some(kind_after_use(rival));
+        } else {
+            return self.replace_at(Write::Set, &loaded, value, expires_at).map(|()| true);
         }
-        let change = Change { kind: Some(kind_after_use(rival)), ..*change };
-        Ok((true, Some(self.replace_in(&change, found, value, expires_at, Some(version))?)))
+        self.replace_in(&loaded, value, expires_at, Some(version)).map(|()| true)
     }
 
-    /// The version for writing `value` over `found`; `None`: not a session. Unchanged bytes keep their version, because
-    /// both the owner and the caller make a write whose reply is lost.
-    pub fn next_version(&self, key: Key<'_>, found: Option<&(u32, Item)>, value: &[u8]) -> Option<Incarnation> {
-        if !key.is_session() || canonical_integer(value).is_some() {
+    /// The version for writing `value` over the `loaded` entry; `None`: not a session. Unchanged bytes keep their
+    /// version, because both the owner and the caller make a write whose reply is lost.
+    pub fn next_version(&self, loaded: &Loaded, value: &[u8]) -> Option<Incarnation> {
+        if !self.key.is_session() || canonical_integer(value).is_some() {
             return None;
         }
-        Some(
-            match found.filter(|(_, item)| {
-                item.is_live(self.inner.clock.now_ms()) || item.incarnation == deleted(item.incarnation)
-            }) {
-                Some((at, item))
-                    if item.form == Form::Bytes(value.len() as u32) && self.load_bytes(*at, item) == value =>
-                {
-                    item.incarnation
-                }
-                other => self.inner.version_after(other.map(|(_, item)| item.incarnation), found),
-            },
-        )
+        let is_continued = |it: &&Item| it.is_live(loaded.now_ms) || it.incarnation == deleted(it.incarnation);
+        Some(match loaded.item.as_ref().filter(is_continued) {
+            Some(item) if item.form == Form::Bytes(value.len() as u32) && self.bytes_of(item) == value => {
+                item.incarnation
+            }
+            other => self.version_after(other.map(|item| item.incarnation), loaded),
+        })
     }
-}
 
-impl StoreCore {
-    /// The version that follows `over`, and replaces the entry `found`. Without `over` it begins a new lineage.
-    fn version_after(&self, over: Option<Incarnation>, found: Option<&(u32, Item)>) -> Incarnation {
-        let now = Incarnation { stamp: self.hlc(), origin: self.origin() };
+    /// The version that follows `over`, and replaces the `loaded` entry. Without `over` it begins a new lineage.
+    fn version_after(&self, over: Option<Incarnation>, loaded: &Loaded) -> Incarnation {
+        let now = Incarnation { stamp: self.inner.hlc(), origin: self.inner.origin() };
         let counts = over.map_or(version(now), |over| (version(over) | 0xff).wrapping_add(1));
         // Copies take equal versions for equal bytes, so writes over the same version must not differ only by chance.
-        let rival = found.map(|(_, held)| version(held.incarnation)).filter(|held| held & !0xff == counts);
+        let rival = loaded.item.as_ref().map(|held| version(held.incarnation)).filter(|held| held & !0xff == counts);
         let number = rival.map_or(mixed(now), |rival| (rival & 0xff) + 1);
         // Never 0xff, so that no write looks like a delete.
         incarnation_of(counts | (number % 0xff), now.origin)
@@ -162,31 +145,18 @@ impl Store {
     /// Writes a session without its owner, as the version after the one that the request has `read`. `false`: a version
     /// with more writes has arrived since, and stays. Errors (nothing changed): ValueTooLarge, MemoryFull, Busy.
     pub fn write_session(&self, key: Key<'_>, read: Incarnation, value: &[u8], ttl_ms: u64) -> Result<bool, Refusal> {
-        let change = self.change(key, WriteRole::Degraded);
-        self.run(change.hash, |locked| {
-            let (found, now_ms) = locked.open(&change);
-            let version = self.inner.version_after(Some(read), found.as_ref());
-            let wins = |held: &Item| {
-                if is_same_lineage(held.incarnation, read) {
-                    is_after(held.incarnation, version)
-                } else {
-                    held.is_live(now_ms)
-                }
+        self.change(key, WriteRole::Degraded, None, |locked| {
+            let loaded = locked.open();
+            let version = locked.version_after(Some(read), &loaded);
+            let stays = match &loaded.item {
+                Some(held) if is_same_lineage(held.incarnation, read) => is_after(held.incarnation, version),
+                _ => loaded.live().is_some(),
             };
-            if found.as_ref().is_some_and(|(_, held)| wins(held)) {
-                locked.unpin();
-                return Ok(false);
+            if !stays {
+                locked.new_kind = loaded.live().map(kind_after_use);
+                locked.replace_in(&loaded, value, loaded.expiry_after(Some(ttl_ms)), Some(version))?;
             }
-            let kind = found.as_ref().filter(|(_, held)| held.is_live(now_ms)).map(|(_, held)| kind_after_use(held));
-            locked
-                .replace_in(
-                    &Change { kind, ..change },
-                    found,
-                    value,
-                    self.inner.expiry_after(now_ms, Some(ttl_ms)),
-                    Some(version),
-                )
-                .map(|_| true)
+            Ok(!stays)
         })
     }
 }

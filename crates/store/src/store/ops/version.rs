@@ -8,9 +8,9 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::error::Refusal;
 use crate::record::{Key, Stamp};
 use crate::segment::waits::Wakeup;
-use crate::store::memory::item::Form;
-use crate::store::memory::shard::Locked;
-use crate::store::{Store, StoreCore};
+use crate::store::memory::item::{Form, Item};
+use crate::store::memory::room::Room;
+use crate::store::{LockedKey, Store, StoreCore};
 
 /// The bit of a version that says that the key is absent. The other bits are a stamp.
 const ABSENT: u64 = 1;
@@ -61,12 +61,12 @@ impl Store {
     /// The key's state, for a caller that knows the version `last`. Bytes have the stamp of their write. Other states
     /// have a version only if this host `assigns` one. Errors: Busy, Damaged.
     pub fn versioned(&self, key: Key<'_>, last: u64, assigns: bool) -> Result<Versioned, Refusal> {
-        let hash = self.inner.area.hash(key);
-        self.run(hash, |locked| {
-            let (found, now_ms) = (locked.find(key, hash).map(|at| (at, locked.load(at))), self.clock().now_ms());
-            let deleted = found.as_ref().and_then(|(_, item)| item.deleted_at()).map_or(0, Stamp::to_bits);
-            let Some((at, item)) = found.filter(|(_, item)| item.is_live(now_ms)) else {
-                let version = if assigns { locked.assign(hash, 0, ABSENT, last.max(deleted << 1)) } else { 0 };
+        self.run_on(key, Room::Own, |locked| {
+            let found = locked.item();
+            let now_ms = self.now_ms();
+            let deleted = found.as_ref().and_then(Item::deleted_at).map_or(0, Stamp::to_bits);
+            let Some(item) = found.filter(|item| item.is_live(now_ms)) else {
+                let version = if assigns { locked.assign(0, ABSENT, last.max(deleted << 1)) } else { 0 };
                 return Ok(Versioned { version, ..Versioned::default() });
             };
             let total = (item.form == Form::Counter).then(|| item.total());
@@ -74,10 +74,10 @@ impl Store {
             let fingerprint = xxh3_64(words.map(u64::to_le_bytes).as_flattened());
             // The incarnation of a session is no time.
             let written = if total.is_some() || key.is_session() { 0 } else { item.incarnation.stamp.to_bits() << 1 };
-            let version = if assigns { locked.assign(hash, fingerprint, written, last) } else { written };
+            let version = if assigns { locked.assign(fingerprint, written, last) } else { written };
             let value = match item.form {
                 _ if version <= last => None,
-                Form::Bytes(_) => Some(locked.load_bytes(at, &item)),
+                Form::Bytes(_) => Some(locked.bytes_of(&item)),
                 _ => total.map(|total| total.to_string().into_bytes()),
             };
             Ok(Versioned { version, fingerprint, value, ttl_ms: item.expires_at.checked_sub(now_ms) })
@@ -85,12 +85,13 @@ impl Store {
     }
 }
 
-impl Locked<'_> {
+impl LockedKey<'_, '_> {
     /// The version of a state: the one that it was given, or else its `own`, or else a new one. It is at least `least`,
     /// unless that lies in the future.
-    fn assign(&self, hash: u64, fingerprint: u64, own: u64, least: u64) -> u64 {
-        let (hash, fingerprint) = (hash as u32, fingerprint as u32);
-        let cells = &self.area.segment().annex().waits.versions[self.index];
+    fn assign(&self, fingerprint: u64, own: u64, least: u64) -> u64 {
+        let hash = self.hash as u32;
+        let fingerprint = fingerprint as u32;
+        let cells = &self.segment.annex().waits.versions[self.shard.index];
         let rank = |at: &usize| (cells[*at].key.load(Relaxed) != hash, cells[*at].version.load(Relaxed));
         let cell = &cells[(0..cells.len()).min_by_key(rank).unwrap_or(0)];
         let given = if cell.key.load(Relaxed) == hash { cell.version.load(Relaxed) } else { 0 };

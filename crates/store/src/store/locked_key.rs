@@ -1,0 +1,205 @@
+//! One key under the lock of its shard. Operations and merges read and write its entry through [`LockedKey`].
+//!
+//! A step that may write first *pins* the entry, so that no lock-free increment comes between its read and its write.
+//! The pin ends with the write, or else with the lock. A shard has one pin, so a caller that goes on with another entry
+//! under the same lock must end it first.
+
+use crate::error::Refusal;
+use crate::kind::Kind;
+use crate::record::{Key, Stamp, State};
+use crate::segment::Segment;
+use crate::store::memory::item::{Content, Item, expiry_after};
+use crate::store::memory::layout::{EntryRef, Meta, shard_of};
+use crate::store::memory::room::Room;
+use crate::store::memory::shard::Locked;
+use crate::store::{Fail, RequestId, Store, StoreCore, WriteRole};
+
+/// A reply has a placeholder for a longer value. The caller already has the bytes, or reads them when it needs them.
+const STATE_BYTES_MAX: u32 = 4096;
+
+/// One attempt at an operation on one key.
+pub(crate) struct LockedKey<'a, 's> {
+    pub shard: &'a mut Locked<'s>,
+    pub inner: &'s StoreCore,
+    pub segment: &'s Segment,
+    pub key: Key<'a>,
+    pub hash: u64,
+    /// The key's entry, which may be a tombstone. [`Self::write`] and [`Self::free`] keep it current.
+    pub at: Option<u32>,
+    /// The role of a change. A merge does not read it.
+    pub role: WriteRole,
+    /// A write records this id in its own transaction.
+    pub request: Option<RequestId>,
+    /// The stamp that the caller has given the change, if any.
+    pub named_stamp: Stamp,
+    /// The kind of what the change writes; `None`: as [`Kind::of_write`] says.
+    pub new_kind: Option<Kind>,
+    /// The change restores the value from before a refused call.
+    pub is_undo: bool,
+    /// The time of the last [`Self::open`], in coarse monotonic milliseconds.
+    pub opened_ms: u64,
+    pub has_written: bool,
+    /// The entry is the reason why the change has written nothing, so the reply has its state.
+    pub explains_refusal: bool,
+}
+
+/// What [`LockedKey::open`] has found.
+pub(crate) struct Loaded {
+    /// The entry, which may be a tombstone or have expired.
+    pub item: Option<Item>,
+    /// Coarse monotonic milliseconds.
+    pub now_ms: u64,
+}
+
+impl Loaded {
+    pub fn live(&self) -> Option<&Item> {
+        self.item.as_ref().filter(|item| item.is_live(self.now_ms))
+    }
+
+    /// The expiry for a TTL in milliseconds; 0: none.
+    pub fn expiry_after(&self, ttl_ms: Option<u64>) -> u64 {
+        expiry_after(self.now_ms, ttl_ms)
+    }
+}
+
+impl<'a, 's> LockedKey<'a, 's> {
+    /// Finds `key`, which has this `hash`, in its shard.
+    #[inline]
+    pub fn new(shard: &'a mut Locked<'s>, key: Key<'a>, hash: u64) -> Self {
+        debug_assert_eq!(shard_of(hash), shard.index);
+        Self {
+            inner: shard.inner,
+            segment: shard.inner.area.segment(),
+            at: shard.find(key, hash),
+            shard,
+            key,
+            hash,
+            role: WriteRole::Degraded,
+            request: None,
+            named_stamp: Stamp::NONE,
+            new_kind: None,
+            is_undo: false,
+            opened_ms: 0,
+            has_written: false,
+            explains_refusal: false,
+        }
+    }
+
+    /// Coarse monotonic milliseconds.
+    #[inline]
+    pub fn now_ms(&self) -> u64 {
+        self.inner.clock.now_ms()
+    }
+
+    #[inline]
+    pub fn entry(&self) -> Option<EntryRef<'s>> {
+        Some(self.inner.area.checked_entry(self.at?))
+    }
+
+    /// Loads the entry. Without a pin, lock-free increments may still change a counter.
+    #[inline]
+    pub fn item(&self) -> Option<Item> {
+        Some(self.shard.load(self.at?))
+    }
+
+    /// Pins and loads the entry.
+    #[inline]
+    pub fn pinned_item(&mut self) -> Option<Item> {
+        self.shard.pin(self.at?);
+        self.item()
+    }
+
+    /// Pins and loads the entry, then reads the time.
+    #[inline]
+    pub fn open(&mut self) -> Loaded {
+        let item = self.pinned_item();
+        self.opened_ms = self.now_ms();
+        Loaded { item, now_ms: self.opened_ms }
+    }
+
+    /// The bytes of the entry, which holds `item`. They are empty unless `item` is a byte value.
+    pub fn bytes_of(&self, item: &Item) -> Vec<u8> {
+        self.at.map_or_else(Vec::new, |at| self.shard.load_bytes(at, item))
+    }
+
+    /// The state of the entry, which holds `item`; `None`: expired. A value of more than `whole_max` bytes becomes a
+    /// placeholder.
+    pub fn state_of(&self, item: &Item, now_ms: u64, whole_max: u32) -> Option<State> {
+        self.shard.state_with(self.at?, item, now_ms, item.form.len().is_none_or(|len| len <= whole_max))
+    }
+
+    /// The entry's state at `now_ms` for a reply; `None`: missing or expired. A long value becomes a placeholder.
+    pub fn answer_state(&self, now_ms: u64) -> Option<State> {
+        self.state_of(&self.item()?, now_ms, STATE_BYTES_MAX)
+    }
+
+    /// Saves `item` with its shares. A byte value keeps the bytes of the entry. On an error nothing changes.
+    pub fn write(&mut self, item: &Item) -> Result<(), Fail> {
+        self.write_with(item, Content::Shares)
+    }
+
+    /// Like [`Self::write`]; `content` says what becomes of the entry's chain.
+    pub fn write_with(&mut self, item: &Item, content: Content<'_>) -> Result<(), Fail> {
+        let mut bytes = Vec::new();
+        let content = match (content, self.at) {
+            (Content::Shares, Some(at)) => self.shard.content_of(at, item, &mut bytes),
+            _ => content,
+        };
+        self.at = Some(self.shard.save(self.key, self.hash, self.at, item, content, self.request)?);
+        self.has_written = true;
+        Ok(())
+    }
+
+    /// Replaces the pinned entry with a tombstone of `item`, which the other hosts get. If the entry is `pending`, its
+    /// undelivered amount counts as lost.
+    pub fn end(&mut self, item: Item, pending: bool) -> Result<(), Fail> {
+        self.at.map_or(Ok(()), |at| self.shard.end_entry(self.key, self.hash, at, item, pending, Meta::DIRTY).map(drop))
+    }
+
+    /// Frees the entry, and leaves no tombstone.
+    pub fn free(&mut self) {
+        self.at.take().inspect(|at| self.shard.free_entry(*at));
+    }
+}
+
+impl Store {
+    /// Calls `look` under the lock of the key's shard. It must need no memory. Errors: Busy, Damaged.
+    pub(crate) fn look_at<R>(&self, key: Key<'_>, look: impl FnOnce(&LockedKey<'_, '_>) -> R) -> Result<R, Refusal> {
+        let hash = self.inner.area.hash(key);
+        Ok(look(&LockedKey::new(&mut self.inner.lock(shard_of(hash))?, key, hash)))
+    }
+
+    /// Runs `attempt` under the lock of the key's shard. If that lacks memory, it does what `room` allows, and retries.
+    /// Errors: those of `attempt`, MemoryFull, Busy, Damaged.
+    pub(crate) fn run_on<R>(
+        &self,
+        key: Key<'_>,
+        room: Room,
+        mut attempt: impl FnMut(&mut LockedKey<'_, '_>) -> Result<R, Fail>,
+    ) -> Result<R, Refusal> {
+        let hash = self.inner.area.hash(key);
+        self.attempt_for(hash, room, |shard| attempt(&mut LockedKey::new(shard, key, hash))).map_err(Fail::into_refusal)
+    }
+
+    /// Like [`Self::run_on`], for a change that a script makes. What it writes gets `kind`.
+    pub(crate) fn change<R>(
+        &self,
+        key: Key<'_>,
+        role: WriteRole,
+        kind: Option<Kind>,
+        mut attempt: impl FnMut(&mut LockedKey<'_, '_>) -> Result<R, Fail>,
+    ) -> Result<R, Refusal> {
+        let role = self.role_for(key, role);
+        self.run_on(key, Room::Own, |locked| {
+            locked.role = role;
+            locked.new_kind = kind;
+            attempt(locked)
+        })
+    }
+
+    /// A provisional owner writes as a host without an owner. Its term could outrank the authority's writes.
+    #[inline]
+    pub(crate) fn role_for(&self, key: Key<'_>, role: WriteRole) -> WriteRole {
+        if self.inner.is_provisional(key) { WriteRole::Degraded } else { role }
+    }
+}
