@@ -49,7 +49,6 @@ impl LockedKey<'_, '_> {
             let write = if live.is_some() { Write::Update } else { Write::Claim { expires: expires_at != 0 } };
             self.replace_at(write, &loaded, new, expires_at)?;
         } else {
-            self.shard.unpin();
             self.remove()?;
         }
         Ok(as_expected)
