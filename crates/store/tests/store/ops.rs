@@ -288,7 +288,7 @@ fn a_request_is_applied_once_or_voided() {
     assert_eq!(store.resolve(10, 7).unwrap(), Err(NotApplied(Cause::Rejected)));
     assert_eq!(incr_by(&store, b"k", &[1], 10, 7), Err(NotApplied(Cause::Rejected)));
     store.merge_applied(11, &[3, 1, 70]).unwrap();
-    assert_eq!(store.applied(11), Some((70, vec![1, 3, 70])));
+    assert_eq!(incr_by(&store, b"k", &[1], 11, 69), Err(NotApplied(Cause::Rejected)));
     assert!(store.applied_lately(68).unwrap().contains(&(11, vec![3, 70])));
     assert!(store.applied_lately(u64::MAX).unwrap().contains(&(11, vec![1, 3, 70])));
     assert_eq!(store.resolve(11, 2).unwrap(), Err(NotApplied(Cause::Rejected)));
@@ -307,7 +307,7 @@ fn streams_beyond_the_table_replace_the_least_recently_used() {
     }
     assert_eq!(store.resolve(1, 301).unwrap(), Ok(()));
     assert_eq!(store.resolve(300, 1).unwrap(), Ok(()));
-    assert_eq!(store.applied(2), None);
+    assert!(store.applied_lately(u64::MAX).unwrap().iter().all(|(stream, _)| *stream != 2));
     assert_eq!(get(&store, b"k").unwrap(), b"600");
 }
 
