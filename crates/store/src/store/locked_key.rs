@@ -91,26 +91,22 @@ impl<'a, 's> LockedKey<'a, 's> {
         self.inner.clock.now_ms()
     }
 
-    #[inline]
     pub fn entry(&self) -> Option<EntryRef<'s>> {
         Some(self.inner.area.checked_entry(self.at?))
     }
 
     /// Loads the entry. Without a pin, lock-free increments may still change a counter.
-    #[inline]
     pub fn item(&self) -> Option<Item> {
         Some(self.shard.load(self.at?))
     }
 
     /// Pins and loads the entry.
-    #[inline]
     pub fn pinned_item(&mut self) -> Option<Item> {
         self.shard.pin(self.at?);
         self.item()
     }
 
     /// Pins and loads the entry, then reads the time.
-    #[inline]
     pub fn open(&mut self) -> Loaded {
         let item = self.pinned_item();
         self.opened_ms = self.now_ms();

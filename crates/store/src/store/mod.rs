@@ -6,7 +6,7 @@
 //!
 //! A counter is the sum of its *shares*. This segment counts in the *open share*, which lies in the entry. The others lie
 //! in a chain of pieces (`chain`). An entry is *pending* while it has a share or a diverged write that no owner has
-//! acknowledged. `merge` merges two states of a key.
+//! acknowledged. `locked_key` gives access to the entry of one key, and `merge` merges two states of a key.
 
 mod copies;
 mod ledger;

@@ -5,8 +5,8 @@ use crate::record::{Body, KeyState, Share, State};
 use crate::store::memory::item::Item;
 use crate::store::ops::session;
 
-/// What a copy is worth beside the current state of its key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// What a copy is worth beside the current state of its key. A counter has the highest worth among its shares.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Worth {
     /// The current state has everything that the copy has.
     Contained,
@@ -41,21 +41,11 @@ fn worth_of_counter(copy: &State, current: Item, holder: u64) -> Worth {
     if copy.incarnation != current.incarnation && ends_state(&current, &read(copy)) {
         return Worth::Ended;
     }
-    let mut worth = Worth::Contained;
-    for share in copy.body.shares().iter().filter(|share| current.shares.lacks(share)) {
-        if !has_ended(&current, share, holder) {
-            return Worth::Ahead;
-        }
-        worth = Worth::Ended;
-    }
-    worth
-}
-
-/// Whether `current` lacks the share because it has ended.
-fn has_ended(current: &Item, share: &Share, holder: u64) -> bool {
-    if share.incarnation == current.incarnation {
-        return false;
-    }
-    // A host gives up its own share of a former incarnation only when that has ended.
-    share.name.is_of(holder) || ended(current, share.incarnation)
+    let worth_of_lacking = |share: &Share| {
+        // A host gives up its own share of a former incarnation only when that has ended.
+        let has_ended = share.name.is_of(holder) || ended(&current, share.incarnation);
+        if has_ended && share.incarnation != current.incarnation { Worth::Ended } else { Worth::Ahead }
+    };
+    let lacking = copy.body.shares().iter().filter(|share| current.shares.lacks(share));
+    lacking.map(worth_of_lacking).max().unwrap_or(Worth::Contained)
 }

@@ -9,7 +9,6 @@ use crate::error::Refusal;
 use crate::metrics::Dropped;
 use crate::record::{Body, Key, KeyBuf, KeyState, State};
 use crate::store::memory::buckets::{Buckets, Found, GROUP, Stuck, cursor_at, resume};
-use crate::store::memory::item::Form;
 use crate::store::memory::layout::Meta;
 use crate::store::{Drain, Drained, Store, StoreCore};
 
@@ -105,9 +104,10 @@ impl Store {
         let before = out.copies.len();
         let max = before + max;
         // A resumed pass leaves changes in groups that it has already visited to the next pass.
-        let resumed = pass.running;
+        out.resumed = pass.running;
         if !pass.running {
-            (pass.running, pass.missed, pass.group) = (true, false, 0);
+            pass.missed = false;
+            pass.group = 0;
             self.inner.area.global().unsent_bytes.store(0, Ordering::Relaxed);
             for list in &self.inner.applied {
                 pass.applied.append(&mut list.lock());
@@ -125,35 +125,29 @@ impl Store {
         let buckets: Vec<usize> = buckets.take(PRELOADED_MAX).collect();
         out.copies.reserve(buckets.len());
         self.inner.area.preload(buckets.into_iter());
-        let mut complete = true;
-        while let Some(group) = dirty.next_group(pass.group) {
+        out.ended = loop {
+            let Some(group) = dirty.next_group(pass.group) else { break true };
             let first = out.copies.len();
             if first >= max || bytes >= bytes_max {
-                complete = false;
-                break;
+                break false;
             }
-            let mut stuck = pass.stuck;
-            let drained = self.inner.drain_group(group, max, &mut out.copies, &mut stuck);
+            let stuck = pass.stuck;
+            let drained = self.inner.drain_group(group, max, &mut out.copies, &mut pass.stuck);
             bytes += out.copies[first..].iter().map(|it| it.copy.state.body.size()).sum::<usize>();
             if stuck != pass.stuck {
-                (pass.stuck, pass.stuck_until_ms) = (stuck, self.now_ms() + STUCK_MS);
+                pass.stuck_until_ms = self.now_ms() + STUCK_MS;
             }
-            match drained {
-                Some(true) => pass.group = group + 1,
-                Some(false) => {
-                    complete = false;
-                    break;
-                }
-                // A paused process must not delay the changes in other shards.
-                None => (pass.group, pass.missed) = (group + 1, true),
+            if drained == Some(false) {
+                break false;
             }
-        }
-        (out.ended, out.resumed, out.missed) = (complete, resumed, pass.missed);
-        if complete {
-            pass.running = false;
-            if !pass.missed {
-                out.applied.append(&mut pass.applied);
-            }
+            // A paused process must not delay the changes in other shards.
+            pass.missed |= drained.is_none();
+            pass.group = group + 1;
+        };
+        out.missed = pass.missed;
+        pass.running = !out.ended;
+        if out.ended && !pass.missed {
+            out.applied.append(&mut pass.applied);
         }
         out.copies.len() - before
     }
@@ -182,7 +176,7 @@ impl Store {
                 // Only a counter has shares; other entries become pending only by a diverged write. No owner would
                 // acknowledge a counter to which this segment has contributed nothing.
                 let own = item.shares.has_writer(self.origin()) || item.diverged.is_some();
-                let flags = if item.form == Form::Counter && own { flags } else { flags & !Meta::PENDING };
+                let flags = if item.is_counter() && own { flags } else { flags & !Meta::PENDING };
                 let (_, before, _) = locked.shard.change_pair(at, |value, meta| Some((value, Meta(meta.0 | flags))));
                 let after = Meta(before.0 | flags);
                 self.inner.count_pending(before.has(Meta::PENDING), after.has(Meta::PENDING));

@@ -9,7 +9,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use crate::error::Refusal;
 use crate::record::{Body, Key, KeyBuf, KeyState, Restraint, Round, Share, State, Watermarks, round_of};
 use crate::store::Store;
-use crate::store::memory::item::{Form, Item, is_lasting};
+use crate::store::memory::buckets::Buckets;
+use crate::store::memory::item::{Item, is_lasting};
 use crate::store::memory::layout::{EntryRef, Meta};
 use crate::store::memory::room::Room;
 
@@ -37,20 +38,11 @@ impl Store {
     /// Some counters of this host's slots that can be folded now or soon, and the next cursor; the first is 0. Errors:
     /// Busy, Damaged.
     pub fn unfolded(&self, cursor: usize, restraint: Restraint) -> Result<(Vec<KeyBuf>, Option<usize>), Refusal> {
-        let (mut keys, mut bytes) = (Vec::new(), Vec::new());
-        let mut seen = 0;
+        let mut keys = Vec::new();
+        let mut bytes = Vec::new();
         let now_ms = self.now_ms();
-        for group in self.inner.area.groups_from(cursor) {
-            if seen >= ENTRIES_PER_STEP {
-                return Ok((keys, Some(group)));
-            }
-            let locked = self.inner.lock_group(group)?;
-            for found in locked.group(group) {
-                seen += 1;
-                let entry = self.inner.area.checked_entry(found.reference);
-                if !entry.may_have_several_shares() {
-                    continue;
-                }
+        let next = self.walk_groups(Buckets::Used, cursor, ENTRIES_PER_STEP, |locked, _, entries| {
+            for found in entries.iter().filter(|it| locked.area.checked_entry(it.reference).may_have_several_shares()) {
                 let (key, _) = locked.key_of(found.reference, &mut bytes);
                 let is_due = |item: Item| {
                     item.is_live(now_ms)
@@ -61,8 +53,8 @@ impl Store {
                     keys.push(KeyBuf::new(key));
                 }
             }
-        }
-        Ok((keys, None))
+        })?;
+        Ok((keys, next))
     }
 
     /// Step 1. It changes nothing. `None`: the key cannot be folded now.
@@ -103,11 +95,11 @@ impl Store {
         let incarnation = copy.state.incarnation;
         let mut is_folded = false;
         let saved = self.edit_shares(copy.key.as_key(), |item| {
-            is_folded = item.form == Form::Counter && item.incarnation == incarnation && !item.has(Meta::PENDING);
+            is_folded = item.is_counter() && item.incarnation == incarnation && !item.is_pending();
             if is_folded {
                 item.shares.join(sealed.iter().filter(|share| share.incarnation == incarnation));
                 item.flags |= Meta::DIRTY;
-                is_folded = item.shares.fold(incarnation, *marks, self.inner.origin(), self.inner.hlc()).is_some();
+                is_folded = item.shares.fold(incarnation, *marks, self.origin(), self.inner.hlc()).is_some();
             }
         });
         is_folded && saved.is_ok()
@@ -164,7 +156,7 @@ impl Store {
     /// MemoryFull.
     pub(crate) fn edit_shares(&self, key: Key<'_>, mut edit: impl FnMut(&mut Item)) -> Result<(), Refusal> {
         self.run_on(key, Room::Copy, |locked| {
-            let Some(before) = locked.pinned_item().filter(|item| item.form.len().is_none()) else { return Ok(()) };
+            let Some(before) = locked.pinned_item().filter(|item| !item.is_byte_value()) else { return Ok(()) };
             let mut item = before.clone();
             edit(&mut item);
             if item == before { Ok(()) } else { locked.write(&item) }

@@ -9,11 +9,10 @@ use std::sync::atomic::Ordering::Relaxed;
 use super::merge::item_of;
 use crate::error::Refusal;
 use crate::kind::Kind;
-use crate::record::{Body, Diverged, Epoch, KeyState, Name, Share, Stamp, State, Term};
+use crate::record::{Diverged, Epoch, KeyState, Name, Share, Stamp, State, Term};
 use crate::segment::lineage::Fork;
 use crate::segment::position::WakeState;
 use crate::store::memory::item::{Content, Form, Item, clamped};
-use crate::store::memory::layout::Meta;
 use crate::store::memory::room::Room;
 use crate::store::ops::session::{deleted, is_version};
 use crate::store::{Fail, LockedKey, Store};
@@ -42,16 +41,17 @@ impl LockedKey<'_, '_> {
     pub(super) fn end_merge(&mut self) -> Result<(), Fail> {
         let Some(mut item) = self.pinned_item().filter(is_unmerged) else { return Ok(()) };
         let fork = self.segment.annex().lineage.fork();
-        let written_at = if item.form == Form::Counter { item.latest_stamp() } else { item.stamp };
-        if written_at <= fork.adds_after || matches!(item.form, Form::Placeholder(_)) {
+        let written_at = if item.is_counter() { item.latest_stamp() } else { item.stamp };
+        if written_at <= fork.adds_after || item.is_placeholder() {
             self.free();
             self.inner.report_losses(&item, None);
             return Ok(());
         }
-        if item.form != Form::Counter {
+        if !item.is_counter() {
             return self.save_over(item, (Term::NONE, Stamp::NONE));
         }
-        (item.stamp, item.flags) = (Stamp::NONE, Meta::PENDING | Meta::DIRTY);
+        item.stamp = Stamp::NONE;
+        item.mark_pending();
         self.write(&item)
     }
 
@@ -69,19 +69,19 @@ impl LockedKey<'_, '_> {
         let fork = annex.lineage.fork();
         let local = local.filter(|item| !item.has_expired(self.now_ms()));
         // This host may have begun a counter while it waited.
-        let saved = local.filter(|item| item.form != Form::Counter || item.incarnation.origin != self.inner.origin());
+        let saved = local.filter(|item| !item.is_counter() || item.incarnation.origin != self.inner.origin());
         let is_old = written_at(state) < fork.resumed_at;
         let is_newer = saved.map_or(state.stamp.max(written_at(state)) < fork.deletes_before, |item| {
-            let is_delete = item.form == Form::Tombstone;
+            let is_delete = item.is_tombstone();
             let differs = is_delete || item.incarnation != state.incarnation || item.stamp > state.stamp;
             // A visitor that has logged out stays logged out, also if the other side has seen the session since.
             differs
                 && item.stamp > fork.since
                 && (is_old && item.stamp > written_at(state) || is_delete && self.key.is_session())
         });
-        let has_ended = is_newer && saved.is_none_or(|item| item.form == Form::Tombstone);
-        if let Body::Counter(shares) = &state.body {
-            let is_counted = local.is_some_and(|item| item.form == Form::Counter)
+        let has_ended = is_newer && saved.is_none_or(Item::is_tombstone);
+        if let Some(shares) = state.counted() {
+            let is_counted = local.is_some_and(Item::is_counter)
                 || shares.iter().any(|share| share.read_at >= fork.resumed_at && share.amount != 0);
             if is_counted {
                 let item = self.merge_counts(&fork, (local, saved), state, is_newer, has_ended);
@@ -110,7 +110,7 @@ impl LockedKey<'_, '_> {
 
     /// Saves `item` as a diverged write over the state with the term and stamp `base`.
     fn save_over(&mut self, mut item: Item, base: (Term, Stamp)) -> Result<(), Fail> {
-        item.diverge(Diverged::new(item.stamp.max(base.1.next()), 0, item.form != Form::Tombstone));
+        item.diverge(Diverged::new(item.stamp.max(base.1.next()), 0, !item.is_tombstone()));
         (item.term, item.stamp) = base;
         self.write(&item)
     }
@@ -132,7 +132,7 @@ impl LockedKey<'_, '_> {
         let mut item = theirs.clone();
         // The total before the resumption, if the joined shares do not tell it.
         let mut total = has_ended.then_some(0);
-        if let Some(saved) = saved.filter(|saved| saved.form == Form::Counter) {
+        if let Some(saved) = saved.filter(|saved| saved.is_counter()) {
             let is_set = saved.kind == Kind::Integer || theirs.kind == Kind::Integer;
             let both_began = match state.incarnation.stamp < fork.resumed_at {
                 true => fork.has_parted && state.incarnation.stamp.min(saved.incarnation.stamp) > fork.since,
@@ -156,13 +156,12 @@ impl LockedKey<'_, '_> {
         let read_at = Stamp::from_bits(self.segment.annex().position.cluster_time.load(Relaxed));
         let amount = total.map_or(0, |total| clamped(total - early(&item)));
         if amount != 0 || item.shares != theirs.shares {
-            let epoch = item.shares.of(item.incarnation).next().map_or(Epoch::FIRST, |share| share.epoch);
-            item.shares.join([&Share { epoch, ..Share::new(item.incarnation, name, read_at, amount) }]);
+            item.add_share(name, read_at, amount);
         }
-        let counted = local.filter(|local| local.form == Form::Counter).into_iter().flat_map(|it| it.shares.iter());
+        let counted = local.filter(|local| local.is_counter()).into_iter().flat_map(|it| it.shares.iter());
         self.join_into(&mut item, counted.filter(|share| share.name.is_of(self.inner.origin())));
         if item != theirs {
-            item.flags |= Meta::PENDING | Meta::DIRTY;
+            item.mark_pending();
         }
         item
     }
@@ -177,7 +176,7 @@ impl Store {
             let Some(item) = locked.pinned_item() else { return locked.save_delete_of(&copy.state) };
             // Only a takeover has given the copy its higher term.
             let is_outranked = item.term < term && item.stamp > stamp && item.diverged.or(diverged).is_none();
-            if !is_outranked || matches!(item.form, Form::Placeholder(_)) {
+            if !is_outranked || item.is_placeholder() {
                 return Ok(());
             }
             locked.save_over(item, (term, stamp))

@@ -50,7 +50,9 @@ struct Shard {
 
 /// The memory of the store, as it is when one shard's committed transaction is applied.
 struct Reader<'a> {
-    origin: u64,
+    segment: &'a Segment,
+    /// See [`export_layout_7`].
+    times: (u64, u64),
     words: &'a [AtomicU64],
     /// The words of that transaction, by their index.
     journal: BTreeMap<usize, u64>,
@@ -73,7 +75,7 @@ impl Reader<'_> {
     }
 
     /// Passes the entry at `reference` to `each`, and returns the next entry of its bucket.
-    fn export(&mut self, reference: u32, each: &mut impl FnMut(Key<'_>, Item, &[u8], bool)) -> Result<u32, Refusal> {
+    fn export(&mut self, reference: u32, each: &mut dyn FnMut(&SavedEntry<'_>)) -> Result<u32, Refusal> {
         let (first, mut head) = (reference as usize * 2, [0; 8]);
         for (index, word) in head.iter_mut().enumerate() {
             *word = self.word(first + index)?;
@@ -101,7 +103,8 @@ impl Reader<'_> {
         let (bytes, (namespace, name)) = bytes.zip(parts.filter(fits)).ok_or(Refusal::Damaged)?;
         let incarnation = Incarnation { stamp: Stamp::from_bits(began), origin };
         let own = (meta & OWN != 0 && form.len().is_none()).then_some(value as i64);
-        let (diverged, shares) = read_rows(decode_rows(&content, records).collect(), incarnation, self.origin, own);
+        let me = self.segment.origin();
+        let (diverged, shares) = read_rows(decode_rows(&content, records).collect(), incarnation, me, own);
         let item = Item {
             form,
             kind: match form {
@@ -119,17 +122,18 @@ impl Reader<'_> {
             term: Term::from_bits(term),
             shares,
         };
-        each(Key { namespace, name }, item, bytes, shape & SHORTENED != 0);
+        let shortened = shape & SHORTENED != 0 && self.segment.table().has_had_node();
+        SavedEntry::of(me, Key { namespace, name }, item, bytes, shortened, self.times).inspect(each);
         Ok(link as u32)
     }
 }
 
-/// Passes the entries of one shard of `segment`, which has layout 7, to `each`. TTLs count from `since_ms`, and own
-/// shares get `sequence`. Error: Damaged.
+/// Passes the entries of one shard of `segment`, which has layout 7, to `each`. TTLs count from the first of the
+/// `times`, and own shares get the second as their sequence. Error: Damaged.
 pub(crate) fn export_layout_7(
     segment: &Segment,
     index: usize,
-    (since_ms, sequence): (u64, u64),
+    times: (u64, u64),
     each: &mut dyn FnMut(&SavedEntry<'_>),
 ) -> Result<(), Refusal> {
     assert!(index < SHARDS);
@@ -147,17 +151,12 @@ pub(crate) fn export_layout_7(
     if journal.is_empty() && shard.used.load(Ordering::Relaxed) == 0 {
         return Ok(());
     }
-    let mut reader = Reader { origin: segment.origin(), words, journal, left: words.len() };
-    let mut save = |key: Key<'_>, item, bytes: &[u8], shortened: bool| {
-        let shortened = shortened && segment.table().has_had_node();
-        SavedEntry::of(segment.origin(), key, item, bytes, shortened, (since_ms, sequence))
-            .inspect(|entry| each(entry));
-    };
+    let mut reader = Reader { segment, times, words, journal, left: words.len() };
     let per_shard = (segment.size() / 1024 / SHARDS).next_power_of_two();
     for bucket in index * per_shard..(index + 1) * per_shard {
         let mut reference = (reader.word(shard_at(SHARDS + 1) / 8 + bucket / 2)? >> (bucket % 2 * 32)) as u32;
         while reference != 0 {
-            reference = reader.export(reference, &mut save)?;
+            reference = reader.export(reference, each)?;
         }
     }
     Ok(())

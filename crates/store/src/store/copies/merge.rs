@@ -16,7 +16,7 @@ use self::verdict::{Decided, Facts, NeedsStamp, Verdict, content_of, in_term_of_
 pub(super) use self::verdict::{TRANSIT_TOLERANCE_MS, item_of};
 use crate::error::Refusal;
 use crate::record::{Incarnation, Key, KeyState, Share, Shares, State, Term};
-use crate::store::memory::item::{Content, Form, Item};
+use crate::store::memory::item::{Content, Item};
 use crate::store::memory::layout::Meta;
 use crate::store::memory::room::Room;
 use crate::store::{Applied, Fail, Joined, Loaded, LockedKey, Store};
@@ -120,7 +120,7 @@ impl LockedKey<'_, '_> {
             Verdict::Stale => {}
             Verdict::Confirm(item) => self.write(&item)?,
             Verdict::Write(item, content) => {
-                let content = if bare && item.form == Form::Tombstone { Content::Drop } else { content };
+                let content = if bare && item.is_tombstone() { Content::Drop } else { content };
                 self.save_merged(received, local, &item, content)?;
                 return Ok(Applied::Stored);
             }
@@ -150,7 +150,7 @@ impl LockedKey<'_, '_> {
             Handoff::Early => Joined::Early,
             Handoff::Ended(item) => Joined::Ended(self.state_of(&item, now_ms, u32::MAX)),
             Handoff::End(item) => {
-                let pending = item.has(Meta::PENDING);
+                let pending = item.is_pending();
                 self.end(item, pending)?;
                 Joined::Ended(self.answer_state(now_ms))
             }
@@ -204,14 +204,14 @@ impl Store {
         let mut change = None;
         // On failure the entry stays pending, and is sent and acknowledged again.
         let saved = self.edit_shares(answer.key.as_key(), |item| {
-            if item.form != Form::Counter {
+            if !item.is_counter() {
                 return;
             }
             let before = item.clone();
             let has_ended = |it: Incarnation| sent.of(it).next().is_some() && theirs.of(it).next().is_none();
             item.shares.list.retain(|it| it.incarnation == before.incarnation || !has_ended(it.incarnation));
             item.shares.confirm(&theirs.list);
-            let is_owed = |it: &&Share| it.name.is_of(self.inner.origin()) || sent.find(it) == Some(it);
+            let is_owed = |it: &&Share| it.name.is_of(self.origin()) || sent.find(it) == Some(it);
             if item.diverged.is_none() && !item.shares.iter().filter(is_owed).any(|share| theirs.lacks(share)) {
                 item.flags &= !Meta::PENDING;
             }
@@ -255,7 +255,7 @@ impl Store {
             }
             // A byte value keeps its chain, including the obsolete record of the diverged write. Rewriting the chain
             // needs memory, which a host that is full of diverged values does not have.
-            let content = if converges && item.form.len().is_none() { Content::Shares } else { Content::Keep };
+            let content = if converges && !item.is_byte_value() { Content::Shares } else { Content::Keep };
             locked.write_with(&item, content)?;
             Ok(true)
         });

@@ -46,11 +46,8 @@ impl LockedKey<'_, '_> {
         }
         let uses = self.shard.pin(reference).1.uses().max(u8::from(kind == Kind::Limit));
         room.into_iter().zip(inline.words).for_each(|(cell, word)| self.shard.put(cell, word));
-        self.shard.put_pair(
-            reference,
-            inline.value,
-            Meta::new(flags, kind, uses, self.hash, self.shard.next_revision()),
-        );
+        let meta = Meta::new(flags, kind, uses, self.hash, self.shard.next_revision());
+        self.shard.put_pair(reference, inline.value, meta);
         self.shard.finish();
         self.shard.wake_later(self.key, self.hash);
         Some(Applied::Stored)

@@ -2,7 +2,7 @@
 
 use crate::error::Refusal;
 use crate::record::{Body, Incarnation, Key, KeyBuf, KeyState, State, Term};
-use crate::store::memory::buckets::{Buckets, Found, GROUP};
+use crate::store::memory::buckets::{Buckets, GROUP};
 use crate::store::memory::item::{Content, Form, Item};
 use crate::store::memory::layout::Meta;
 use crate::store::memory::room::Room;
@@ -36,7 +36,7 @@ impl Locked<'_> {
             return None;
         }
         let key = self.area.key_buf(reference, &mut Vec::new()).filter(|key| wanted(key.as_key()))?;
-        Some(Held { key, incarnation: self.area.incarnation(reference), len: value as u32, whole: meta.has_bytes() })
+        Some(Held { key, incarnation: entry.incarnation(), len: value as u32, whole: meta.has_bytes() })
     }
 
     /// Turns a byte value into a placeholder. This needs no memory, because it drops the end markers, too. That is
@@ -56,11 +56,8 @@ impl Store {
     /// a memory that is more than half full, only the values that are read most get it.
     pub fn keep_if_read_often(&self, copy: &KeyState) {
         let uses_min = if self.is_half_empty() { 2 } else { Meta::USES_MAX };
-        let is_wanted = |item: Item| {
-            matches!(item.form, Form::Placeholder(_))
-                && item.incarnation == copy.state.incarnation
-                && item.uses >= uses_min
-        };
+        let is_wanted =
+            |item: Item| item.is_placeholder() && item.incarnation == copy.state.incarnation && item.uses >= uses_min;
         // Without the bytes, the next read asks again.
         let _ = self.run_on(copy.key.as_key(), Room::Free, |locked| {
             locked.item().is_some_and(is_wanted).then(|| locked.apply(&copy.state, true, false)).transpose()
@@ -83,7 +80,7 @@ impl Store {
     pub fn held(&self, key: Key<'_>) -> Result<Option<Held>, Refusal> {
         self.look_at(key, |locked| {
             let item = locked.item().filter(|item| item.is_live(self.now_ms()))?;
-            let whole = !matches!(item.form, Form::Placeholder(_));
+            let whole = !item.is_placeholder();
             Some(Held { key: KeyBuf::new(key), incarnation: item.incarnation, len: item.form.len()?, whole })
         })
     }
@@ -118,20 +115,12 @@ impl Store {
     /// Returns the next live values and placeholders of more than `over` bytes, and the next cursor. A scan sees every
     /// value that exists throughout. Errors: Busy, Damaged.
     pub fn values(&self, cursor: u64, over: u32) -> Result<(Vec<Held>, Option<u64>), Refusal> {
-        let area = &self.inner.area;
-        let (mut values, mut seen) = (Vec::new(), 0);
-        for group in area.groups_from(cursor as usize) {
-            if seen >= ENTRIES_PER_CALL {
-                return Ok((values, Some(group as u64)));
-            }
-            let locked = self.inner.lock_group(group)?;
+        let mut values = Vec::new();
+        let next = self.walk_groups(Buckets::Used, cursor as usize, ENTRIES_PER_CALL, |locked, _, entries| {
             let now_ms = self.now_ms();
-            for Found { reference, .. } in locked.group(group) {
-                seen += 1;
-                values.extend(locked.held(reference, now_ms, over, &|_| true));
-            }
-        }
-        Ok((values, None))
+            values.extend(entries.iter().filter_map(|it| locked.held(it.reference, now_ms, over, &|_| true)));
+        })?;
+        Ok((values, next.map(|group| group as u64)))
     }
 
     /// Like [`Self::values`], for the placeholders whose keys are `wanted`. Other entries cost it nothing. `wanted` runs
@@ -141,23 +130,19 @@ impl Store {
         cursor: u64,
         wanted: &dyn Fn(Key<'_>) -> bool,
     ) -> Result<(Vec<Held>, Option<u64>), Refusal> {
-        let (area, buckets) = (&self.inner.area, self.inner.area.buckets(Buckets::Placeholders));
-        let (mut placeholders, mut seen) = (Vec::new(), 0);
-        for group in std::iter::successors(buckets.next_group(cursor as usize), |group| buckets.next_group(group + 1)) {
-            if seen >= ENTRIES_PER_CALL {
-                return Ok((placeholders, Some(group as u64)));
-            }
-            let (locked, now_ms) = (self.inner.lock_group(group)?, self.now_ms());
-            let mut needless = buckets.bits(group);
-            for Found { reference, bucket } in locked.entries_in(group, needless) {
-                seen += 1;
-                if area.checked_entry(reference).meta().is_placeholder() {
-                    needless &= !(1 << (bucket % GROUP));
-                    placeholders.extend(locked.held(reference, now_ms, 0, wanted));
+        let area = &self.inner.area;
+        let mut placeholders = Vec::new();
+        let next =
+            self.walk_groups(Buckets::Placeholders, cursor as usize, ENTRIES_PER_CALL, |locked, group, entries| {
+                let now_ms = self.now_ms();
+                let mut needed = 0;
+                for found in entries.iter().filter(|it| area.checked_entry(it.reference).meta().is_placeholder()) {
+                    needed |= 1 << (found.bucket % GROUP);
+                    placeholders.extend(locked.held(found.reference, now_ms, 0, wanted));
                 }
-            }
-            buckets.remove_all(group, needless);
-        }
-        Ok((placeholders, None))
+                // Only the holder of the lock adds to this set.
+                area.buckets(Buckets::Placeholders).remove_all(group, !needed);
+            })?;
+        Ok((placeholders, next.map(|group| group as u64)))
     }
 }

@@ -3,8 +3,7 @@
 use super::survey::fingerprint;
 use crate::record::{Key, State, Term};
 use crate::store::Store;
-use crate::store::memory::item::{Content, Form};
-use crate::store::memory::layout::Meta;
+use crate::store::memory::item::Content;
 use crate::store::memory::room::Room;
 
 /// An entry that has the new term.
@@ -28,8 +27,8 @@ impl Store {
     pub fn raise(&self, key: Key<'_>, term: Term, expected: Option<u64>) -> Option<Raised> {
         let raised = self.run_on(key, Room::Free, |locked| {
             let Some((at, mut item)) = locked.at.zip(locked.pinned_item()) else { return Ok(None) };
-            let is_pending = item.diverged.is_some() || item.has(Meta::PENDING);
-            if is_pending || item.term == Term::NONE || item.term > term {
+            let awaits_owner = item.diverged.is_some() || item.is_pending();
+            if awaits_owner || item.term == Term::NONE || item.term > term {
                 return Ok(None);
             }
             item.term = if item.term < term { term.raised() } else { item.term };
@@ -39,7 +38,7 @@ impl Store {
                 return Ok(None);
             }
             locked.write_with(&item, Content::Keep)?;
-            Ok(Some(Raised { state, fingerprint, lacks_bytes: matches!(item.form, Form::Placeholder(_)) }))
+            Ok(Some(Raised { state, fingerprint, lacks_bytes: item.is_placeholder() }))
         });
         raised.ok().flatten()
     }

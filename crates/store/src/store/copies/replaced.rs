@@ -8,8 +8,7 @@ use std::collections::BTreeMap;
 use crate::error::Refusal;
 use crate::record::{Incarnation, Key, KeyBuf, KeyState, State};
 use crate::store::memory::item::{Content, Form, Item};
-use crate::store::{Fail, Store, StoreCore};
-use crate::store::{Held, LockedKey};
+use crate::store::{Fail, Held, LockedKey, Store, StoreCore};
 
 /// How long a value is kept after it was replaced or last requested. An owner looks for the bytes of a placeholder for
 /// half a minute before it falls back to an older value.
@@ -28,40 +27,25 @@ struct Older {
     state: State,
 }
 
-impl Older {
-    fn len(&self) -> usize {
-        self.state.byte_len().unwrap_or(0) as usize
-    }
-}
-
 /// The replaced values, by key.
 #[derive(Default)]
 pub(crate) struct Replaced {
     values: BTreeMap<KeyBuf, Older>,
-    bytes: usize,
 }
 
 impl Replaced {
     fn put(&mut self, key: KeyBuf, older: Older) {
         self.drop_old(older.at_ms);
-        self.bytes += older.len();
-        if let Some(before) = self.values.insert(key, older) {
-            self.bytes -= before.len();
-        }
-        while self.values.len() > VALUES_MAX || self.bytes > BYTES_MAX {
+        self.values.insert(key, older);
+        let len = |older: &Older| older.state.byte_len().unwrap_or(0) as usize;
+        while self.values.len() > VALUES_MAX || self.values.values().map(len).sum::<usize>() > BYTES_MAX {
             let oldest = self.values.iter().min_by_key(|(_, older)| older.at_ms).map(|(key, _)| key.clone());
-            let Some(older) = oldest.and_then(|key| self.values.remove(&key)) else { return };
-            self.bytes -= older.len();
+            oldest.and_then(|key| self.values.remove(&key));
         }
     }
 
     fn drop_old(&mut self, now_ms: u64) {
-        let bytes = &mut self.bytes;
-        self.values.retain(|_, older| {
-            let keep = now_ms < older.wanted_ms + KEPT_MS;
-            *bytes -= if keep { 0 } else { older.len() };
-            keep
-        });
+        self.values.retain(|_, older| now_ms < older.wanted_ms + KEPT_MS);
     }
 }
 
@@ -97,7 +81,7 @@ impl LockedKey<'_, '_> {
     /// The state of `local`, which `placeholder` replaces, if it has bytes that an owner wrote, or is a later delete in a
     /// lower term. That delete may have freed the only bytes.
     fn fallback_for(&self, placeholder: &Item, local: &Item) -> Option<State> {
-        let is_later_delete = local.form == Form::Tombstone && local.stamp > placeholder.stamp;
+        let is_later_delete = local.is_tombstone() && local.stamp > placeholder.stamp;
         let is_fallback = is_later_delete || matches!(local.form, Form::Bytes(_));
         let state = is_fallback.then(|| self.state_of(local, self.now_ms(), u32::MAX))??;
         (is_later_delete || state.has_owners_bytes()).then_some(State { diverged: None, ..state })

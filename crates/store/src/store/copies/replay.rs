@@ -16,7 +16,7 @@ impl Item {
         older.stamp < self.stamp
             && older.term <= self.term
             && older.diverged.is_none()
-            && (older.form != Form::Counter || older.incarnation == self.incarnation)
+            && (!older.is_counter() || older.incarnation == self.incarnation)
             && !is_version(older.incarnation)
     }
 }
@@ -35,7 +35,7 @@ impl LockedKey<'_, '_> {
     /// an owner, or has lived on behind a short partition.
     fn outlives(&self, write: &Item, made: Diverged) -> bool {
         let is_detached = !made.series.follows_gap && write.shares.iter().all(Share::is_without_owner);
-        let has_begun = write.has_begun_without_owner() || write.form == Form::Counter && is_detached;
+        let has_begun = write.has_begun_without_owner() || write.is_counter() && is_detached;
         let may_miss_delete = made.series.follows_gap || self.inner.area.global().forgotten_delete.get() > write.stamp;
         has_begun
             || !made.series.is_empty() && !may_miss_delete && !self.key.is_session() && !self.inner.is_covered(self.key)
@@ -50,7 +50,7 @@ impl LockedKey<'_, '_> {
         let live = loaded.live().is_some_and(|item| !is_replaced(item));
         let missed = item.and_then(|item| write.missed_by(self.key, item));
         let made = missed.unwrap_or(made);
-        let has_begun = live && write.form == Form::Counter && item.is_some_and(|item| item.is_same_counter(&write));
+        let has_begun = live && write.is_counter() && item.is_some_and(|item| item.is_same_counter(&write));
         // A write that has expired on its way ends its base too.
         let is_delete = state.is_tombstone() || state.ttl_ms == Some(0);
         let is_expiry = !is_delete && (!made.sets || has_begun);
@@ -73,7 +73,7 @@ impl LockedKey<'_, '_> {
                 self.replace_in(&loaded, bytes, loaded.expiry_after(state.ttl_ms), Some(state.incarnation))?;
             }
             _ => {
-                self.join_before(item.filter(|_| write.form == Form::Counter), &write.shares)?;
+                self.join_before(item.filter(|_| write.is_counter()), &write.shares)?;
                 if !self.set_expiry(state.ttl_ms)? {
                     return Ok(Replayed::Yielded(None));
                 }
@@ -119,7 +119,7 @@ impl LockedKey<'_, '_> {
 
     /// Joins the shares that arrive with a replayed expiry into `item`, the entry, if that is a counter.
     fn join_before(&mut self, item: Option<&Item>, theirs: &Shares) -> Result<(), Fail> {
-        if let Some(mut joined) = item.filter(|item| item.form == Form::Counter).cloned()
+        if let Some(mut joined) = item.filter(|item| item.is_counter()).cloned()
             && self.join_into(&mut joined, theirs.iter())
         {
             joined.flags |= Meta::DIRTY;
@@ -171,7 +171,7 @@ impl LockedKey<'_, '_> {
         }
         let stamp = stamp_of_end(found.as_ref(), sent);
         // The sender may have a later counter by now. The tombstone must end it too, or that one would take its stamp.
-        let expired = found.filter(|item| item.form == Form::Counter);
+        let expired = found.filter(|item| item.is_counter());
         let later = expired.as_ref().map(|item| item.incarnation).filter(|later| later.follows(sent.incarnation));
         let incarnation = later.unwrap_or(sent.incarnation);
         let shares = expired.iter().flat_map(|item| item.shares.iter());

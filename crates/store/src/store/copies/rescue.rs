@@ -2,7 +2,7 @@
 //! to their own placeholder when either state is diverged. `docs/design/store.md` has the decision table.
 
 use super::merge::read;
-use crate::record::{Body, Diverged, Key, Stamp, State};
+use crate::record::{Body, Diverged, Key, State};
 use crate::store::LockedKey;
 use crate::store::memory::item::{Form, Item};
 use crate::store::ops::session;
@@ -12,12 +12,12 @@ impl LockedKey<'_, '_> {
     pub fn rescue(&self, item: &Item, theirs: &State, overrules: bool) -> Option<State> {
         // If neither state is diverged, `merge` completes the placeholder itself.
         let is_diverged = item.diverged.or(theirs.diverged).is_some();
-        if item.form == Form::Counter || !(is_diverged || self.key.is_session()) {
+        if item.is_counter() || !(is_diverged || self.key.is_session()) {
             return None;
         }
         let ours = self.shard.state_with(self.at?, item, self.now_ms(), false)?;
         let mut kept = rescue(self.key, (&ours, item.form), theirs, overrules)?;
-        if matches!(kept.body, Body::Placeholder { .. }) {
+        if kept.is_placeholder() {
             kept.body = Body::Bytes(self.bytes_of(item).into());
         }
         Some(kept)
@@ -37,7 +37,7 @@ pub(super) fn rescue(key: Key<'_>, (ours, form): (&State, Form), theirs: &State,
     let ties = order.is_eq() && key.is_session() && session::is_newer(ours, theirs);
     let replaces = overrules || ties || !is_base && order.is_gt();
     let local = (ours, matches!(form, Form::Placeholder(_)));
-    let remote = (theirs, matches!(theirs.body, Body::Placeholder { .. }));
+    let remote = (theirs, theirs.is_placeholder());
     let ((winner, winner_is_placeholder), (loser, loser_is_placeholder)) =
         if replaces { (remote, local) } else { (local, remote) };
     let is_newer = key.is_session() && session::is_newer(loser, winner);
@@ -46,6 +46,7 @@ pub(super) fn rescue(key: Key<'_>, (ours, form): (&State, Form), theirs: &State,
     if loser_is_placeholder || !(is_newer || completes) {
         return None;
     }
+    let changed_at = |state: &State| state.diverged.unwrap_or_default().at;
     let at = changed_at(winner).max(changed_at(loser)).next();
     Some(if is_newer {
         let mut write = Diverged::new(at, 0, true);
@@ -58,8 +59,4 @@ pub(super) fn rescue(key: Key<'_>, (ours, form): (&State, Form), theirs: &State,
             ..winner.clone()
         }
     })
-}
-
-fn changed_at(state: &State) -> Stamp {
-    state.diverged.map_or(Stamp::NONE, |diverged| diverged.at)
 }

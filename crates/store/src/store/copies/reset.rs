@@ -5,7 +5,7 @@ use super::survey::EqualCells;
 use crate::error::Refusal;
 use crate::metrics::Lost;
 use crate::record::{Diverged, Incarnation, KeyBuf, KeyState, Name, Share, Shares, Stamp, State, Term, UNREAD};
-use crate::store::memory::item::{Form, Item, is_lasting};
+use crate::store::memory::item::{Item, is_lasting};
 use crate::store::memory::layout::Meta;
 use crate::store::memory::room::Room;
 use crate::store::ops::session::{is_same_lineage, is_version, is_written_by};
@@ -43,7 +43,7 @@ impl Item {
 
     /// Whether this is a diverged write that a delete of its base voids: a new expiry, or a change of a session.
     fn continues_base(&self) -> bool {
-        self.form != Form::Tombstone && self.diverged.is_some_and(|write| !write.sets || is_version(self.incarnation))
+        !self.is_tombstone() && self.diverged.is_some_and(|write| !write.sets || is_version(self.incarnation))
     }
 
     /// Whether this is a session that has begun without an owner, after the last lease of its host.
@@ -66,7 +66,7 @@ impl Item {
     /// Whether this shows that what the diverged `write` continues has outlived the gap before it.
     pub(super) fn closes_gap_of(&self, write: &Self) -> bool {
         write.diverged.is_some_and(|it| it.series.follows_gap)
-            && self.form != Form::Tombstone
+            && !self.is_tombstone()
             && !self.may_be_deleted()
             && self.knows(write)
     }
@@ -111,7 +111,7 @@ impl Inherited {
     /// Whether only the host's side of a failover has had this counter. A batch may have joined the other side's to it.
     fn has_begun_apart(&self, item: &Item) -> bool {
         let is_later = |share: &Share| self.parted_at.is_some_and(|parted_at| share.incarnation.stamp > parted_at);
-        item.form == Form::Counter && item.shares.iter().any(is_later)
+        item.is_counter() && item.shares.iter().any(is_later)
     }
 }
 
@@ -130,8 +130,8 @@ impl LockedKey<'_, '_> {
         let has_lanes =
             is_lasting(self.key.is_limit(), item.ttl_ms(self.now_ms())) && !inherited.origins.contains(&origin);
         let had_lease = has_lanes && item.shares.of(item.incarnation).any(Share::is_first);
-        item.form == Form::Counter
-            && (had_no_owner && item.has(Meta::PENDING)
+        item.is_counter()
+            && (had_no_owner && item.is_pending()
                 || (had_no_owner || is_detached) && begun > inherited.heard_at
                 || inherited.alone_after.is_some_and(|after| begun > after && self.is_own_write(item))
                 || !had_lease && is_unheard(begun, inherited.heard_at) && begun > inherited.leased_at)
@@ -140,7 +140,7 @@ impl LockedKey<'_, '_> {
     /// Saves the pinned diverged write with this value of `Series::follows_gap`.
     pub(super) fn save_gap(&mut self, mut item: Item, follows_gap: bool) -> Result<(), Fail> {
         item.diverged.iter_mut().for_each(|write| write.series.follows_gap = follows_gap);
-        item.flags |= Meta::PENDING | Meta::DIRTY;
+        item.mark_pending();
         self.write(&item)
     }
 
@@ -151,14 +151,14 @@ impl LockedKey<'_, '_> {
         }
         let Some(mut item) = self.pinned_item() else { return Ok(()) };
         let is_alone = |stamp: Stamp| inherited.alone_after.is_some_and(|after| stamp > after);
-        let is_value = item.form != Form::Tombstone;
+        let is_value = !item.is_tombstone();
         let sets = is_value && is_alone(item.incarnation.stamp);
         // The set of another host has waited during the pause, and that host has delivered it since.
         let is_replayed = inherited.has_lost_time
             && is_value
             && item.diverged.map_or(sets, |write| write.sets)
             && !is_written_by(item.incarnation, self.inner.origin());
-        if self.is_own_write(&item) && item.form != Form::Counter && is_alone(item.stamp) && !is_replayed {
+        if self.is_own_write(&item) && !item.is_counter() && is_alone(item.stamp) && !is_replayed {
             item.diverged = Some(Diverged { sets, ..Diverged::repeating(item.stamp) });
             return self.save_gap(item, is_value && !sets);
         }
@@ -181,7 +181,7 @@ impl LockedKey<'_, '_> {
             |it: &&Share| it.is_open || it.name.is_of(self.inner.origin()) && self.inner.has_begun_unheard(&item);
         let has_unsent =
             !self.key.is_limit() && item.shares.iter().filter(may_be_unsent).any(|it| it.unconfirmed() != 0);
-        let is_owed = has_unsent || item.has(Meta::PENDING);
+        let is_owed = has_unsent || item.is_pending();
         // A short limit has no detached lane, so any of its shares may be undelivered.
         let may_be_owed = is_owed || self.key.is_limit();
         // An absorbed share and the share that has absorbed it stay or go together.
@@ -194,7 +194,7 @@ impl LockedKey<'_, '_> {
             }
             // Its handoff may have waited during the pause, while another owner has counted it and ended the counter.
             // A pending one may be what a neighbour has left here before.
-            _ if inherited.has_lost_time && may_be_new && (item.expires_at != 0 || !item.has(Meta::PENDING)) => false,
+            _ if inherited.has_lost_time && may_be_new && (item.expires_at != 0 || !item.is_pending()) => false,
             // Only a counter that the cluster still has can tell whether it has a share.
             _ if inherited.expired && !(is_known && share.incarnation == item.incarnation) => false,
             name if name.is_detached() => is_owed || share.incarnation == item.incarnation,
@@ -218,14 +218,14 @@ impl LockedKey<'_, '_> {
             diverged: None,
             ..item
         };
-        if item.form != Form::Counter || kept.shares.list.is_empty() {
+        if !item.is_counter() || kept.shares.list.is_empty() {
             self.free();
         } else {
             // The stamp alone would look later than the writer's next calls.
             kept.note_written_at(self.key, item.written_at());
             self.write(&kept)?;
         }
-        let dropped = item.shares.iter().filter(|it| is_owed && item.form == Form::Counter && !stays(it));
+        let dropped = item.shares.iter().filter(|it| is_owed && item.is_counter() && !stays(it));
         dropped.for_each(|share| self.segment.metrics().lose(Lost::Absent, share.unconfirmed()));
         Ok(())
     }

@@ -26,7 +26,7 @@ const WORK_PER_LOCK: usize = 256;
 const CHAIN_MAX: usize = 256;
 
 /// An entry, independent of the segment's layout. Its fields and their order are part of the snapshot format.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SavedEntry<'a> {
     #[serde(serialize_with = "as_bytes")]
     namespace: &'a [u8],
@@ -57,8 +57,9 @@ pub struct SavedEntry<'a> {
 /// The namespace of [`SavedEntry::column`]. No setting can name it.
 const COLUMNS: &[u8] = &[1];
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 enum SavedBody<'a> {
+    #[default]
     Counter,
     Bytes(#[serde(serialize_with = "as_bytes")] &'a [u8]),
     Placeholder(u32),
@@ -105,12 +106,12 @@ impl<'a> SavedEntry<'a> {
         if item.has_expired(since_ms) && !shortened {
             return None;
         }
-        let epoch = item.shares.of(item.incarnation).next().map_or(Epoch::FIRST, |share| share.epoch);
+        let epoch = item.shares.epoch_of(item.incarnation);
         let read_at = Stamp::from_bits(sequence);
         let plain = item.shares.open_share().filter(|it| it.name == Name::Plain(me));
         let own = plain.map(|it| Share::new(it.incarnation, it.name, read_at, it.amount));
         item.shares.close(|| read_at);
-        let with_confirmed = item.has(Meta::PENDING).then(|| item.shares.to_rows()).filter(|it| it.len() <= SHARES_MAX);
+        let with_confirmed = item.is_pending().then(|| item.shares.to_rows()).filter(|it| it.len() <= SHARES_MAX);
         let mut rows = with_confirmed.unwrap_or_else(|| item.shares.to_send(|| read_at).to_rows());
         let elsewhere = [own.as_ref().map(Row::of_share), Row::of_epoch(item.incarnation, epoch)];
         rows.retain(|row| !elsewhere.contains(&Some(*row)));
@@ -123,14 +124,13 @@ impl<'a> SavedEntry<'a> {
                 Form::Placeholder(len) => SavedBody::Placeholder(len),
                 Form::Tombstone => SavedBody::Tombstone,
             },
-            ttl_ms: (item.expires_at != 0 && item.form != Form::Tombstone)
-                .then(|| item.expires_at.saturating_sub(since_ms)),
+            ttl_ms: item.ttl_ms(since_ms).filter(|_| !item.is_tombstone()),
             term: item.term,
             stamp: item.stamp,
             incarnation: item.incarnation,
             own: own.map(|share| (share.amount, sequence)),
             diverged: item.diverged,
-            pending: item.has(Meta::PENDING),
+            pending: item.is_pending(),
             shortened,
             used: item.kind == Kind::Session && key.is_session(),
             rank: (item.kind as u8 + 1) | item.uses << 4,
@@ -142,23 +142,7 @@ impl<'a> SavedEntry<'a> {
     /// An entry whose value has one more field of the entries that follow it. It has expired, so a release that does not
     /// know its name skips it.
     pub(crate) fn column(name: &'a [u8], fields: &'a [u8]) -> Self {
-        Self {
-            namespace: COLUMNS,
-            name,
-            body: SavedBody::Bytes(fields),
-            ttl_ms: Some(0),
-            term: Term::NONE,
-            stamp: Stamp::NONE,
-            incarnation: Incarnation::default(),
-            own: None,
-            shares: Vec::new(),
-            diverged: None,
-            pending: false,
-            shortened: false,
-            used: false,
-            rank: 0,
-            epoch: 0,
-        }
+        Self { namespace: COLUMNS, name, body: SavedBody::Bytes(fields), ttl_ms: Some(0), ..Self::default() }
     }
 
     /// The name and the fields, if [`Self::column`] has made this entry.
@@ -238,7 +222,7 @@ impl<'a> SavedEntry<'a> {
 impl LockedKey<'_, '_> {
     fn save_imported(&mut self, item: &Item, content: Content<'_>, is_shortened: bool) -> Result<(), Fail> {
         self.write_with(item, content)?;
-        if let Some(entry) = self.entry().filter(|_| is_shortened && item.form != Form::Tombstone) {
+        if let Some(entry) = self.entry().filter(|_| is_shortened && !item.is_tombstone()) {
             entry.words[SHAPE].fetch_or(Shape::SHORTENED, Ordering::Relaxed);
         }
         Ok(())
@@ -320,7 +304,7 @@ impl Store {
             Some(_) => Ok(()),
             None => locked.save_imported(&item, content, entry.is_shortened(source)),
         });
-        item.form != Form::Tombstone
+        !item.is_tombstone()
     }
 
     /// Gives an entry that was imported with another age the expiry that it has from `source`, unless its key was written
@@ -329,7 +313,7 @@ impl Store {
         if entry.ttl_ms.is_none() {
             return;
         }
-        let live = self.item_of(entry, source).filter(|(item, _)| item.form != Form::Tombstone);
+        let live = self.item_of(entry, source).filter(|(item, _)| !item.is_tombstone());
         let is_saved = |it: &Item| {
             (it.term, it.stamp, it.incarnation) == (entry.term, entry.stamp, entry.incarnation)
                 && it.diverged.map(|write| write.at) == entry.diverged.map(|write| write.at)
@@ -343,12 +327,12 @@ impl Store {
         let is_begun_again = |it: &Item| it.diverged.is_none() && it.has_begun_without_owner();
         let _ = self.run_on(entry.key(), Room::Free, |locked| {
             let (item, content) = match (locked.pinned_item(), &live) {
-                (Some(local), _) if has_saved_expiry(&local) && local.form != Form::Tombstone => {
+                (Some(local), _) if has_saved_expiry(&local) && !local.is_tombstone() => {
                     let expires_at = live.as_ref().map_or(self.now_ms(), |(item, _)| item.expires_at);
                     (Item { expires_at, ..local }, Content::Keep)
                 }
                 (local, Some((item, content))) if local.as_ref().is_none_or(is_saved) => (item.clone(), *content),
-                (Some(mut local), Some((item, _))) if item.form == Form::Counter && is_begun_again(&local) => {
+                (Some(mut local), Some((item, _))) if item.is_counter() && is_begun_again(&local) => {
                     local.shares.join(item.shares.iter());
                     (local, Content::Shares)
                 }
@@ -382,9 +366,9 @@ impl Store {
         };
         // Other hosts may have the own share, also with a later amount. It then keeps its name, so that they join.
         let is_alone = !clustered && !source.clustered;
-        let mut shares = entry.shares(source, if is_alone { self.inner.origin() } else { source.origin });
+        let mut shares = entry.shares(source, if is_alone { self.origin() } else { source.origin });
         if is_alone && entry.own.is_some() {
-            shares.open(entry.incarnation, self.inner.origin(), None, || source.stamp).confirmed = 0;
+            shares.open(entry.incarnation, self.origin(), None, || source.stamp).confirmed = 0;
         }
         let expires_at =
             if form == Form::Tombstone { self.inner.tombstone_expiry(now_ms) } else { ends_ms.unwrap_or(0) };
@@ -402,7 +386,7 @@ impl Store {
             shares,
         };
         if clustered && (entry.pending && !expired || diverged.is_some()) {
-            item.flags |= Meta::PENDING | Meta::DIRTY;
+            item.mark_pending();
         }
         Some((item, content))
     }

@@ -8,8 +8,7 @@ use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use crate::error::Refusal;
 use crate::ratelimit::{Decision, Hit, Rule};
 use crate::record::Key;
-use crate::store::memory::item::Form;
-use crate::store::memory::layout::{Meta, SHARDS, shard_of};
+use crate::store::memory::layout::{SHARDS, shard_of};
 use crate::store::memory::room::Room;
 use crate::store::{Fail, LockedKey, Op, Store, WriteRole};
 
@@ -65,7 +64,7 @@ impl Store {
             let left_ms = item.as_ref().map(|item| item.expires_at.saturating_sub(now_ms));
             // A hit at the end of a window would count in the next.
             let fits = (report_ms..=rule.window_ms).contains(&left_ms.unwrap_or(rule.window_ms));
-            if !fits || item.as_ref().is_some_and(|item| item.form != Form::Counter || item.has(Meta::PENDING)) {
+            if !fits || item.as_ref().is_some_and(|item| !item.is_counter() || item.is_pending()) {
                 return None;
             }
             let count = item.map_or(0, |item| item.total());

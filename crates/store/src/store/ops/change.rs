@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 use std::sync::atomic::Ordering;
 
 use super::kinds::Write;
-use super::lock_free::{Quick, count_use};
+use super::lock_free::count_use;
 use super::session;
 use crate::error::Refusal;
 use crate::kind::Kind;
@@ -114,7 +114,7 @@ impl LockedKey<'_, '_> {
             Some(item) if live => (item, None),
             old => (self.new_incarnation(old.as_ref(), Form::Counter, expiry_after(now_ms, ttl_ms)), old),
         };
-        if item.form != Form::Counter {
+        if !item.is_counter() {
             return Err(Refusal::NotAnInteger.into());
         }
         self.shard.may_count_as_limit = !live && ttl_ms.is_some() && self.new_kind.is_none();
@@ -197,7 +197,7 @@ impl LockedKey<'_, '_> {
         let is_live = loaded.live().is_some();
         let begin = || self.new_incarnation(loaded.item.as_ref(), Form::Counter, loaded.expiry_after(ttl_ms));
         let mut item = loaded.live().map_or_else(begin, Item::clone);
-        if item.form != Form::Counter {
+        if !item.is_counter() {
             return Err(Refusal::NotAnInteger.into());
         }
         let Some(value) = item.total().checked_add(by).filter(|sum| bounds.contains(sum)) else {
@@ -326,7 +326,7 @@ impl LockedKey<'_, '_> {
         if !item.is_live(now_ms) {
             let owns = matches!(self.role, WriteRole::Owner { term } if item.term <= term);
             let is_write = if owns { item.diverged.is_none() } else { self.named_stamp != Stamp::NONE };
-            if item.form == Form::Tombstone && is_write && self.inner.options.clustered {
+            if item.is_tombstone() && is_write && self.inner.options.clustered {
                 // The key is already deleted. A new stamp makes earlier diverged writes that are still in transit lose.
                 item.kind = Kind::Tombstone;
                 item.expires_at = self.inner.tombstone_expiry(now_ms);
@@ -339,7 +339,7 @@ impl LockedKey<'_, '_> {
             self.free();
             return Ok(true);
         }
-        let was_counter = item.form == Form::Counter;
+        let was_counter = item.is_counter();
         if self.key.is_session() && !was_counter {
             item.incarnation = session::deleted(item.incarnation);
         }
@@ -546,10 +546,8 @@ impl Store {
     pub fn read<R>(&self, key: Key<'_>, f: impl FnOnce(Value<'_>) -> R) -> Result<Option<R>, Refusal> {
         let hash = self.inner.area.hash(key);
         let mut short = [const { MaybeUninit::uninit() }; _];
-        match self.inner.peek_value(key, hash, &mut short) {
-            Quick::Found(value) => return Ok(Some(f(value))),
-            Quick::Absent => return Ok(None),
-            Quick::Unsure => {}
+        if let Ok(value) = self.inner.peek_value(key, hash, &mut short) {
+            return Ok(value.map(f));
         }
         Ok(self.read_locked(key, hash)?.map(f))
     }
@@ -561,12 +559,10 @@ impl Store {
 
     /// The local copy's time to live. Errors: Busy.
     pub fn ttl(&self, key: Key<'_>) -> Result<Ttl, Refusal> {
-        let hash = self.inner.area.hash(key);
-        if let Quick::Found(ttl) = self.inner.peek_ttl(key, hash) {
-            return Ok(ttl);
-        }
-        let expiry = self.run_on(key, Room::Own, |locked| {
-            Ok(locked.item().filter(|item| item.form != Form::Tombstone).map(|item| item.expires_at))
+        let expiry = self.inner.peek_expiry(key, self.inner.area.hash(key)).or_else(|_| {
+            self.run_on(key, Room::Own, |locked| {
+                Ok(locked.item().filter(|item| !item.is_tombstone()).map(|item| item.expires_at))
+            })
         })?;
         Ok(match expiry {
             None => Ttl::NoKey,

@@ -73,7 +73,7 @@ impl Store {
         self.change(key, role, kind, |locked| {
             locked.is_undo = true;
             let loaded = locked.open();
-            let is_held = |item: &Item| item.form != Form::Counter || locked.text_of(item).is_ok_and(|it| it == held);
+            let is_held = |item: &Item| !item.is_counter() || locked.text_of(item).is_ok_and(|it| it == held);
             let is_same = loaded.live().is_some_and(|it| it.incarnation == now && !it.is_remnant() && is_held(it));
             if is_same {
                 locked.replace_in(&loaded, bytes, loaded.expiry_after(ttl_ms), Some(before))?;

@@ -43,7 +43,7 @@ impl Store {
         if !whole || of != hash || [limit, window] != rule_words(rule, remaining) || hit.cost != cost as i64 {
             return Err(Ask(version));
         }
-        let now_ms = self.inner.clock.now_ms();
+        let now_ms = self.now_ms();
         if now_ms >= until_ms {
             return Err(Ask(version));
         }
@@ -61,7 +61,7 @@ impl Store {
             return;
         }
         fence(Ordering::Release);
-        let now_ms = self.inner.clock.now_ms();
+        let now_ms = self.now_ms();
         let [limit, window] = rule_words(rule, decision.remaining);
         let [until_ms, retry_at_ms, reset_at_ms] =
             [decision.retry_ms.min(most_ms), decision.retry_ms, decision.reset_ms].map(|ms| now_ms.saturating_add(ms));

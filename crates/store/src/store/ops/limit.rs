@@ -7,7 +7,6 @@ use super::kinds::Write;
 use crate::error::Refusal;
 use crate::ratelimit::{Counts, Decision, Hit, Policy, Rule, all_or_none};
 use crate::record::{Key, Limited};
-use crate::store::memory::item::{Form, Item};
 use crate::store::memory::layout::Meta;
 use crate::store::{Fail, Loaded, LockedKey, Store, WriteRole};
 
@@ -36,8 +35,8 @@ impl LockedKey<'_, '_> {
         let held = loaded.live().and_then(|item| Some((item, item.ttl_ms(loaded.now_ms)?)));
         let counts = match held {
             // This host had no memory for the limit's state. The limit must not look unused.
-            Some((Item { form: Form::Placeholder(_), .. }, _)) => return Err(Refusal::Busy.into()),
-            Some((item, left_ms)) if item.form == Form::Counter => {
+            Some((item, _)) if item.is_placeholder() => return Err(Refusal::Busy.into()),
+            Some((item, left_ms)) if item.is_counter() => {
                 let count = item.total();
                 // Only the host that has counted knows the window. Elsewhere it is this rule's, if it can be.
                 let guess = if rule.policy == Policy::Fixed { left_ms.max(rule.window_ms) } else { left_ms };

@@ -12,7 +12,7 @@ use crate::record::{Key, Lane};
 use crate::store::memory::entry::is_moderate;
 use crate::store::memory::item::is_lasting;
 use crate::store::memory::layout::{EntryRef, Meta, PIECE_HEAD, Shape, pair, shard_of, unpair};
-use crate::store::{Counted, StoreCore, Ttl, Value, WriteRole};
+use crate::store::{Counted, StoreCore, Value, WriteRole};
 
 /// A longer chain is walked under the lock, because concurrent changes may have sent the reader into another list.
 const STEPS: usize = 48;
@@ -33,34 +33,32 @@ struct Seen<'a> {
     seq: u64,
 }
 
-/// An answer without the lock.
-pub(crate) enum Quick<T> {
-    Found(T),
-    Absent,
-    /// Take the lock.
-    Unsure,
-}
+/// The answer needs the lock.
+pub(crate) struct Unsure;
+
+/// An answer without the lock. `Ok(None)`: the key is absent.
+type Quick<T> = Result<Option<T>, Unsure>;
 
 impl StoreCore {
     #[inline(always)]
     fn look(&self, key: Key<'_>, hash: u64) -> Quick<Seen<'_>> {
         let area = &self.area;
         if area.segment().is_damaged() {
-            return Quick::Unsure;
+            return Err(Unsure);
         }
         let seq = area.shard(shard_of(hash)).seq.load(Ordering::Acquire);
         let mut reference = area.first_of(area.bucket_of(hash));
         for _ in 0..STEPS {
             let Some(entry) = area.entry(reference) else {
                 let is_absent = reference == 0 && seq & 1 == 0 && self.is_unchanged(hash, seq);
-                return if is_absent { Quick::Absent } else { Quick::Unsure };
+                return if is_absent { Ok(None) } else { Err(Unsure) };
             };
             let meta = entry.meta();
             if meta.matches(hash) {
                 let shape = entry.shape();
                 if entry.key_is_of_shape(key, shape) {
                     let seen = Seen { entry, meta, shape, seq };
-                    return if self.is_unchanged(hash, seq) { Quick::Found(seen) } else { Quick::Unsure };
+                    return if self.is_unchanged(hash, seq) { Ok(Some(seen)) } else { Err(Unsure) };
                 }
                 if shape.has(Shape::KEY_CHAIN) {
                     break;
@@ -68,7 +66,7 @@ impl StoreCore {
             }
             reference = entry.next();
         }
-        Quick::Unsure
+        Err(Unsure)
     }
 
     /// Whether no transaction of the shard has begun or ended since its sequence lock was `seq`. An entry's memory is
@@ -89,7 +87,7 @@ impl StoreCore {
         role: WriteRole,
         mut next: impl FnMut(EntryRef<'_>, i64, Option<u64>) -> Option<(i64, u64)>,
     ) -> Option<Counted> {
-        let Quick::Found(Seen { entry, meta: first, shape, .. }) = self.look(key, hash) else { return None };
+        let Seen { entry, meta: first, shape, .. } = self.look(key, hash).ok()??;
         let (cell, incarnation) = (entry.pair, entry.incarnation());
         let mut set = self.flags(Meta::OWN | Meta::DIRTY);
         if self.lane(role) == Lane::Detached {
@@ -108,17 +106,13 @@ impl StoreCore {
             }
             let (after, uses) = next(entry, value, ttl_ms).filter(|(after, _)| is_moderate((*after).into()))?;
             let changed = Meta(meta.0 | uses | if after == value { 0 } else { set });
+            let counted =
+                Counted { value: after, incarnation, created: false, is_limit: meta.is_of(Kind::Limit), ttl_ms };
             if after == value {
                 // The pair vouches for the incarnation only if it is read later. A swap has that order by itself.
                 fence(Ordering::Acquire);
                 if cell.load(Ordering::Acquire) == pair(value, changed) {
-                    return Some(Counted {
-                        value,
-                        incarnation,
-                        created: false,
-                        is_limit: meta.is_of(Kind::Limit),
-                        ttl_ms,
-                    });
+                    return Some(counted);
                 }
             }
             let news = Meta(changed.0 & !meta.0 & (Meta::DIRTY | Meta::PENDING));
@@ -132,13 +126,7 @@ impl StoreCore {
                     if news.0 != 0 {
                         self.announce(key, hash, news);
                     }
-                    return Some(Counted {
-                        value: after,
-                        incarnation,
-                        created: false,
-                        is_limit: meta.is_of(Kind::Limit),
-                        ttl_ms,
-                    });
+                    return Some(counted);
                 }
                 Err(other) => (value, meta) = unpair(other),
             }
@@ -169,38 +157,28 @@ impl StoreCore {
     /// A live entry with its value, read without the lock.
     #[inline(always)]
     fn peek(&self, key: Key<'_>, hash: u64) -> Quick<(i64, Seen<'_>)> {
-        match self.look(key, hash) {
-            Quick::Absent => Quick::Absent,
-            Quick::Unsure => Quick::Unsure,
-            Quick::Found(seen) => {
-                let (value, meta) = unpair(seen.entry.pair.load(Ordering::Acquire));
-                let is_whole = seen.seq & 1 == 0 || seen.meta.0 & (Meta::COUNTER | Meta::PINNED) == Meta::COUNTER;
-                let is_valid = is_whole && meta.has(Meta::LIVE) && meta.has_revision_of(seen.meta);
-                if is_valid { Quick::Found((value, Seen { meta, ..seen })) } else { Quick::Unsure }
-            }
-        }
+        let Some(seen) = self.look(key, hash)? else { return Ok(None) };
+        let (value, meta) = unpair(seen.entry.pair.load(Ordering::Acquire));
+        let is_whole = seen.seq & 1 == 0 || seen.meta.0 & (Meta::COUNTER | Meta::PINNED) == Meta::COUNTER;
+        let is_valid = is_whole && meta.has(Meta::LIVE) && meta.has_revision_of(seen.meta);
+        if is_valid { Ok(Some((value, Seen { meta, ..seen }))) } else { Err(Unsure) }
     }
 
     /// Reads a counter or a short value without the lock. The bytes are copied to `short`.
     #[inline]
     pub(crate) fn peek_value<'s>(&self, key: Key<'_>, hash: u64, short: &'s mut Short) -> Quick<Value<'s>> {
-        let (value, Seen { entry, meta, shape, seq }) = match self.peek(key, hash) {
-            Quick::Found(found) => found,
-            Quick::Absent => return Quick::Absent,
-            Quick::Unsure => return Quick::Unsure,
-        };
+        let Some((value, Seen { entry, meta, shape, seq })) = self.peek(key, hash)? else { return Ok(None) };
         if shape.expired(|| self.clock.now_ms()) {
-            return Quick::Absent;
+            return Ok(None);
         }
         let read = if meta.0 & (Meta::COUNTER | Meta::SHARES) == Meta::COUNTER {
             Value::Int(value)
         } else {
             let bytes = meta.has_bytes().then(|| self.peek_bytes(entry.chain(), value as u64, short)).flatten();
-            let Some(bytes) = bytes.filter(|_| self.is_unchanged(hash, seq)) else { return Quick::Unsure };
-            Value::Bytes(bytes.into())
+            Value::Bytes(bytes.filter(|_| self.is_unchanged(hash, seq)).ok_or(Unsure)?.into())
         };
         count_use(entry, value, meta);
-        Quick::Found(read)
+        Ok(Some(read))
     }
 
     /// Copies an entry's bytes, if they are in one piece and no records precede them. `value` is then their length.
@@ -220,25 +198,14 @@ impl StoreCore {
     /// [`Store::is_pending`](crate::store::Store::is_pending) without the lock. `None`: take it.
     #[inline]
     pub(crate) fn peek_pending(&self, key: Key<'_>, hash: u64) -> Option<bool> {
-        match self.look(key, hash) {
-            Quick::Found(Seen { meta, shape, .. }) => Some(meta.has(Meta::PENDING) || shape.has(Shape::DIVERGED)),
-            Quick::Absent => Some(false),
-            Quick::Unsure => None,
-        }
+        let seen = self.look(key, hash).ok()?;
+        Some(seen.is_some_and(|it| it.meta.has(Meta::PENDING) || it.shape.has(Shape::DIVERGED)))
     }
 
-    /// Reads an expiry without the lock.
+    /// Reads an expiry without the lock. It may have passed; 0: none.
     #[inline]
-    pub(crate) fn peek_ttl(&self, key: Key<'_>, hash: u64) -> Quick<Ttl> {
-        match self.peek(key, hash) {
-            Quick::Found((_, seen)) if seen.shape.expires_at() == 0 => Quick::Found(Ttl::NoExpiry),
-            Quick::Found((_, seen)) => match seen.shape.expires_at().checked_sub(self.clock.now_ms()) {
-                Some(left) if left > 0 => Quick::Found(Ttl::Ms(left)),
-                _ => Quick::Found(Ttl::NoKey),
-            },
-            Quick::Absent => Quick::Found(Ttl::NoKey),
-            Quick::Unsure => Quick::Unsure,
-        }
+    pub(crate) fn peek_expiry(&self, key: Key<'_>, hash: u64) -> Quick<u64> {
+        Ok(self.peek(key, hash)?.map(|(_, seen)| seen.shape.expires_at()))
     }
 }
 
@@ -254,7 +221,7 @@ pub(crate) fn count_use(entry: EntryRef<'_>, value: i64, meta: Meta) {
 impl crate::store::Store {
     /// Counts a read that this host has answered for another, so that eviction spares the key.
     pub fn count_read(&self, key: Key<'_>) {
-        if let Quick::Found((value, seen)) = self.inner.peek(key, self.inner.area.hash(key)) {
+        if let Ok(Some((value, seen))) = self.inner.peek(key, self.inner.area.hash(key)) {
             count_use(seen.entry, value, seen.meta);
         }
     }
@@ -264,7 +231,7 @@ impl crate::store::Store {
     pub fn revision(&self, key: Key<'_>) -> Revision {
         let hash = self.inner.area.hash(key);
         let find = || self.inner.lock(shard_of(hash)).ok()?.find(key, hash);
-        let reference = if matches!(self.inner.look(key, hash), Quick::Absent) { None } else { find() };
+        let reference = if matches!(self.inner.look(key, hash), Ok(None)) { None } else { find() };
         reference.map_or(Revision::Absent { hash }, |reference| self.revision_at(reference))
     }
 

@@ -44,11 +44,10 @@ impl Item {
     /// Notes that the last write of this counter or tombstone was made `at` that stamp, if an owner has given it a later one.
     /// Returns whether it has.
     pub fn note_written_at(&mut self, key: Key<'_>, at: Stamp) -> bool {
-        let is_restamped = at != Stamp::NONE && at < self.stamp && self.form.len().is_none() && !key.is_session();
+        let is_restamped = at != Stamp::NONE && at < self.stamp && !self.is_byte_value() && !key.is_session();
         if is_restamped {
             self.shares.list.retain(|it| !matches!(it.name, Name::Restamped(_)));
-            let epoch = self.shares.epoch_of(self.incarnation);
-            self.shares.join([&Share { epoch, ..Share::new(self.incarnation, Name::Restamped(at), self.stamp, 0) }]);
+            self.add_share(Name::Restamped(at), self.stamp, 0);
         }
         is_restamped
     }
@@ -75,7 +74,7 @@ impl Item {
                     || write.series.builds_on(written_at) && !is_version(self.incarnation)
                     || self.has_replaced_text(write, earlier)
                     || written_at == earlier.incarnation.stamp && self.has_seen_begin(write, earlier)
-                    || earlier.form == Form::Tombstone && !is_version(self.incarnation) && self.begins_after(earlier)
+                    || earlier.is_tombstone() && !is_version(self.incarnation) && self.begins_after(earlier)
             }
         }
     }
@@ -90,17 +89,17 @@ impl Item {
     pub fn first_write_without_base(&self) -> Option<Stamp> {
         let write = self.diverged.filter(|_| self.stamp == Stamp::NONE)?;
         let first = if write.series.is_empty() { write.at } else { write.series.first };
-        Some(if self.form == Form::Counter { first.min(self.incarnation.stamp) } else { first })
+        Some(if self.is_counter() { first.min(self.incarnation.stamp) } else { first })
     }
 
     /// Whether this `write` has set or deleted `text`, which its series had set. Text has no share for a
     /// [note](Self::note_written_at), but it keeps its incarnation under a new stamp.
     fn has_replaced_text(&self, write: Diverged, text: &Self) -> bool {
         // An expiry leaves such a tombstone too, and another host may have extended the text since.
-        let is_deleted = self.form == Form::Tombstone && self.incarnation == text.incarnation && write.at > text.stamp;
+        let is_deleted = self.is_tombstone() && self.incarnation == text.incarnation && write.at > text.stamp;
         let is_ended = is_deleted || self.incarnation.follows(text.incarnation);
         let is_of_series = write.series.later != 0 && write.series.first <= text.incarnation.stamp;
-        text.form.len().is_some() && !is_version(text.incarnation) && is_of_series && is_ended
+        text.is_byte_value() && !is_version(text.incarnation) && is_of_series && is_ended
     }
 
     /// Whether this `write` knew `counter` before an owner gave it the stamp of its incarnation. It may have expired since.
@@ -115,13 +114,13 @@ impl Item {
         let begun = self.incarnation.stamp;
         let unanswered = self.shares.iter().filter(|it| it.read_at == UNREAD).map(|it| it.incarnation.stamp);
         let concurrent = unanswered.filter(|it| *it > self.stamp && begun.ms_since(*it) <= PATIENCE_MAX_MS);
-        (self.diverged.is_none() && self.has(Meta::PENDING) && begun > self.stamp)
+        (self.diverged.is_none() && self.is_pending() && begun > self.stamp)
             .then(|| concurrent.fold([begun; 2], |[first, last], stamp| [first.min(stamp), last.max(stamp)]))
     }
 
     /// Makes `base` the base of this diverged write. If that has begun its counter, only the expiry is left to replay.
     pub fn rebase(&mut self, base: &Self, now: Stamp) {
-        let has_begun = self.form == Form::Counter && base.is_same_counter(self);
+        let has_begun = self.is_counter() && base.is_same_counter(self);
         let is_known = has_begun || self.incarnation == base.incarnation || ended(self, base.incarnation);
         let Some(write) = self.diverged.as_mut().filter(|_| self.stamp != base.stamp) else { return };
         // An earlier write of the series may arrive late. Only a takeover moves the base back.
@@ -130,7 +129,7 @@ impl Item {
         if has_begun && base.diverged.is_none() {
             (write.sets, write.amount) = (false, 0);
         }
-        if (write.sets || self.form == Form::Tombstone) && base.form == Form::Counter && !is_known {
+        if (write.sets || self.form == Form::Tombstone) && base.is_counter() && !is_known {
             self.shares.add_end(base.end_of(base.incarnation, now));
         }
         if write.series.last() <= base.written_at() {
@@ -140,7 +139,7 @@ impl Item {
 
     /// Whether this is a counter that adds up with `other`.
     pub fn is_same_counter(&self, other: &Self) -> bool {
-        self.form == Form::Counter && other.has_incarnation(self.incarnation)
+        self.is_counter() && other.has_incarnation(self.incarnation)
     }
 
     /// The write that `newer` lacks, although it has a higher term: an owner made it just before it was cut off.
@@ -158,14 +157,17 @@ impl Item {
             && is_plain(self)
             && is_plain(newer)
             && self.kind != Kind::Evicted
-            && !matches!(self.form, Form::Placeholder(_));
+            && !self.is_placeholder();
         let write = self.diverged.unwrap_or(Diverged::repeating(self.stamp));
-        is_missed.then_some(Diverged { sets: write.sets || !is_same && self.form != Form::Tombstone, ..write })
+        is_missed.then_some(Diverged { sets: write.sets || !is_same && !self.is_tombstone(), ..write })
     }
 }
 
 impl LockedKey<'_, '_> {
     /// The stamp of a write over `old`: the `wanted` one, if that is above every state that the key has had.
+    ///
+    /// Without `old` it must also be above the tombstones that this host has freed. A diverged write has only the stamp
+    /// of its base, which says nothing about those, so an owner that takes one over passes no `old` either.
     pub fn stamp_for(&self, wanted: Stamp, old: Option<&Item>) -> Stamp {
         if wanted == Stamp::NONE || self.key.is_session() {
             return self.inner.hlc();
@@ -302,8 +304,8 @@ impl Store {
         if copy.state.counted().is_some() {
             // In a busy shard, only the sender delivers the counter.
             let _ = self.edit_shares(copy.key.as_key(), |item| {
-                if item.form == Form::Counter && !item.has(Meta::PENDING) {
-                    item.flags |= Meta::PENDING | Meta::DIRTY;
+                if item.is_counter() && !item.is_pending() {
+                    item.mark_pending();
                 }
             });
         }
@@ -348,7 +350,7 @@ impl Store {
         let table = self.table();
         let Owner::Member(index) = table.owner(key.slot()) else { return None };
         let origin = table.member(index).origin.load(Ordering::Acquire);
-        (stamp != Stamp::NONE && ![0, self.inner.origin()].contains(&origin)).then_some(origin)
+        (stamp != Stamp::NONE && ![0, self.origin()].contains(&origin)).then_some(origin)
     }
 
     /// Begins an empty counter unless the key exists, so that later calls find it. The increment with this stamp, which was

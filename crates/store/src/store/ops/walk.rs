@@ -1,4 +1,4 @@
-//! Walks over the live keys. A walk finds each key that exists throughout.
+//! Walks over the store. A walk finds each key that exists throughout.
 
 use std::sync::atomic::Ordering;
 
@@ -6,8 +6,9 @@ use crate::error::Refusal;
 use crate::record::Key;
 use crate::segment::damage::guard;
 use crate::store::Store;
-use crate::store::memory::buckets::{cursor_at, resume};
+use crate::store::memory::buckets::{Buckets, Found, cursor_at, resume};
 use crate::store::memory::layout::{KEY, Meta};
+use crate::store::memory::shard::Locked;
 
 /// A live entry, as a walk sees it.
 #[derive(Clone, Copy, Debug)]
@@ -41,6 +42,30 @@ pub struct Walk {
 }
 
 impl Store {
+    /// Passes each group of `buckets`, from the group `cursor` on, to `visit`, under its lock and with its entries. Ends
+    /// after about `budget` entries, and returns the next cursor. Errors: Busy, Damaged.
+    pub(crate) fn walk_groups(
+        &self,
+        buckets: Buckets,
+        mut cursor: usize,
+        budget: usize,
+        mut visit: impl FnMut(&Locked<'_>, usize, &[Found]),
+    ) -> Result<Option<usize>, Refusal> {
+        let buckets = self.inner.area.buckets(buckets);
+        let mut seen = 0;
+        while let Some(group) = buckets.next_group(cursor) {
+            if seen >= budget {
+                return Ok(Some(group));
+            }
+            let locked = self.inner.lock_group(group)?;
+            let entries = locked.entries_in(group, buckets.bits(group));
+            visit(&locked, group, &entries);
+            seen += entries.len();
+            cursor = group + 1;
+        }
+        Ok(None)
+    }
+
     /// Passes live entries to `visit`, from `cursor` on (first 0) and with no lock held, and returns the next cursor.
     /// Each entry costs 1 of `budget`, plus the number that `visit` returns. A walk that `measures` also
     /// visits the memory of each value. Errors: Busy, Damaged.
@@ -79,7 +104,7 @@ impl Store {
 
     /// The live entries of `group` from the reference `first` on. Replaces `keys` with their keys.
     fn list_group(&self, group: usize, first: u32, walk: Walk, keys: &mut Vec<u8>) -> Result<Vec<Listed>, Refusal> {
-        let (area, now_ms, mut key) = (&self.inner.area, self.clock().now_ms(), Vec::new());
+        let (area, now_ms, mut key) = (&self.inner.area, self.now_ms(), Vec::new());
         let locked = self.inner.lock_group(group)?;
         keys.clear();
         let list = |reference| {

@@ -32,7 +32,7 @@ pub(super) enum Handoff {
 /// Whether the owner must merge `state` as a copy first. Without a lease, or after a failover, it may have missed a
 /// write. The sender would ignore its answer.
 pub(super) fn has_missed(local: &Item, state: &State, is_lease_lost: bool) -> bool {
-    let is_same = local.form == Form::Counter && local.incarnation == state.incarnation;
+    let is_same = local.is_counter() && local.incarnation == state.incarnation;
     is_same && state.diverged.is_none() && local.stamp < state.stamp
         || is_lease_lost && (local.term, local.stamp) < (state.term, state.stamp)
 }
@@ -52,7 +52,7 @@ impl Facts<'_> {
         // If this segment began the incarnation and has no entry, it has expired, or was deleted or evicted.
         let is_swept = local.is_none() && state.diverged.is_none() && state.incarnation.origin == self.origin;
         // A provisional owner has no term for a tombstone. The sender asks again.
-        if theirs.form != Form::Counter || is_provisional && (is_swept || has_ended && expired) {
+        if !theirs.is_counter() || is_provisional && (is_swept || has_ended && expired) {
             return Ok(Handoff::Decline);
         }
         if is_swept {
@@ -63,10 +63,10 @@ impl Facts<'_> {
         let sent_at = theirs.shares.of(state.incarnation).map(|share| share.read_at).max().unwrap_or(Stamp::NONE);
         let mut item = match local {
             _ if has_ended => return local.map_or(Ok(Handoff::Decline), |item| self.end(item.clone(), state, term)),
-            Some(item) if item.form == Form::Counter && !expired => item.clone(),
+            Some(item) if item.is_counter() && !expired => item.clone(),
             // The sender may have ended the incarnation since. If not, it sends the share again, and knows of the
             // delete by then.
-            Some(item) if item.form == Form::Tombstone && sent_at < item.stamp => return Ok(Handoff::Early),
+            Some(item) if item.is_tombstone() && sent_at < item.stamp => return Ok(Handoff::Early),
             // Other hosts would take a counter in the rank of this delete for its base.
             Some(item) if is_provisional && !expired && item.diverged.is_some() => return Ok(Handoff::Decline),
             // The diverged write must be replayed first. Shares alone would begin its incarnation without the integer

@@ -9,17 +9,49 @@
 //! - The owner that began it has written another incarnation since, in the same term.
 
 use crate::kind::Kind;
-use crate::record::{Body, Incarnation, Stamp, State, Term};
+use crate::record::{Body, Incarnation, Name, Share, Stamp, State, Term};
 use crate::store::copies::reset::UNCONFIRMED;
 use crate::store::memory::item::{Form, Item, clamped};
 use crate::store::memory::layout::Meta;
 use crate::store::ops::kinds::Write;
 
 impl Item {
+    pub fn is_counter(&self) -> bool {
+        self.form == Form::Counter
+    }
+
+    pub fn is_tombstone(&self) -> bool {
+        self.form == Form::Tombstone
+    }
+
+    pub fn is_placeholder(&self) -> bool {
+        matches!(self.form, Form::Placeholder(_))
+    }
+
+    /// Whether it is a byte value or a placeholder.
+    pub fn is_byte_value(&self) -> bool {
+        self.form.len().is_some()
+    }
+
+    pub fn is_pending(&self) -> bool {
+        self.has(Meta::PENDING)
+    }
+
+    /// Has the node deliver it to the owner, until that acknowledges it.
+    pub fn mark_pending(&mut self) {
+        self.flags |= Meta::PENDING | Meta::DIRTY;
+    }
+
+    /// Joins a confirmed reading of a share of its incarnation.
+    pub fn add_share(&mut self, name: Name, read_at: Stamp, amount: i64) {
+        let epoch = self.shares.epoch_of(self.incarnation);
+        self.shares.join([&Share { epoch, ..Share::new(self.incarnation, name, read_at, amount) }]);
+    }
+
     /// The higher of two states wins. Of the diverged writes over one base, that is the latest set or delete: as on one
     /// host, no new expiry undoes it.
     pub(crate) fn order(&self) -> (Term, Stamp, Option<(bool, Stamp)>) {
-        let has_ended_base = self.form == Form::Tombstone || self.incarnation.stamp > self.stamp;
+        let has_ended_base = self.is_tombstone() || self.incarnation.stamp > self.stamp;
         (self.term, self.stamp, self.diverged.map(|write| (write.sets || has_ended_base, write.at)))
     }
 }
@@ -29,7 +61,7 @@ pub(crate) fn ended(item: &Item, incarnation: Incarnation) -> bool {
     let ends = |deleted: Incarnation| deleted == incarnation || deleted.follows(incarnation);
     item.incarnation.follows(incarnation)
         || item.shares.mark_end_of(incarnation)
-        || item.form == Form::Tombstone && (ends(item.incarnation) || item.shares.iter().any(|it| ends(it.incarnation)))
+        || item.is_tombstone() && (ends(item.incarnation) || item.shares.iter().any(|it| ends(it.incarnation)))
 }
 
 /// Whether an owner began the incarnation of `earlier` and has ended it, because it wrote `later` in the same term. No

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::*;
 use crate::record::{Body, Diverged, EndMarker, Lane, Name, Opening, Series, Stamp, round_of};
 use crate::store::copies::rescue::rescue;
-use crate::store::memory::item::Absence;
+use crate::store::memory::item::{Absence, Form};
 
 const KEY: Key<'static> = Key { namespace: b"", name: b"key" };
 const NOW_MS: u64 = 1_000;

@@ -11,7 +11,7 @@ use super::states::{ended, ends_state, is_superseded, read};
 use crate::kind::Kind;
 use crate::record::{Body, Key, Lane, Share, Shares, Stamp, State, UNREAD};
 use crate::store::TOMBSTONE_GRACE_MS;
-use crate::store::memory::item::{Content, Form, Item, expiry_after, is_lasting};
+use crate::store::memory::item::{Content, Item, expiry_after, is_lasting};
 use crate::store::memory::layout::Meta;
 use crate::store::ops::session::{is_version, kind_after_use};
 
@@ -61,7 +61,7 @@ fn without_news<'a>(local: &Item, joined: Item) -> Verdict<'a> {
 
 /// Merges two states of the same bytes: the newer one gives the expiry and stamp, and either gives the bytes.
 fn merge_same_bytes<'a>(local: &Item, theirs: Item, newer: bool, content: Content<'a>, now_ms: u64) -> Verdict<'a> {
-    let brings = matches!(local.form, Form::Placeholder(_)) && matches!(content, Content::Bytes(_));
+    let brings = local.is_placeholder() && matches!(content, Content::Bytes(_));
     if !(newer || brings && local.is_live(now_ms)) {
         return Verdict::Stale;
     }
@@ -93,14 +93,12 @@ fn rank(item: &mut Item, local: &Item, state: &State) {
     // A release that knows no kinds gives a session a new stamp with each request.
     let is_used_again = state.kind.is_none() && state.stamp != local.stamp;
     item.kind = match (local.kind, state.kind) {
-        _ if item.form == Form::Tombstone => return,
+        _ if item.is_tombstone() => return,
         (Kind::Session, _) | (_, Some(Kind::Session)) => Kind::Session,
         (Kind::NewSession, _) if is_used_again => kind_after_use(local),
         _ if !is_same => item.kind,
         // One of the hosts has incremented the integer.
-        (kind, None) | (Kind::Counter, Some(kind)) if kind.is_uncounted() && item.form == Form::Counter => {
-            Kind::Counter
-        }
+        (kind, None) | (Kind::Counter, Some(kind)) if kind.is_uncounted() && item.is_counter() => Kind::Counter,
         (kind, None) | (_, Some(kind)) => kind,
     };
     item.uses = local.uses.max(u8::from(item.kind == Kind::Limit));
@@ -155,8 +153,8 @@ impl Facts<'_> {
         let Self { key, now_ms, sender_owns, .. } = *self;
         // A state that expired in transit still ends older states. It leaves a pending entry of another incarnation
         // alone.
-        let ends = |local: &Item| local.incarnation == theirs.incarnation || !local.has(Meta::PENDING);
-        let is_owed = sender_owns && theirs.form == Form::Counter && self.is_owed_to_drain;
+        let ends = |local: &Item| local.incarnation == theirs.incarnation || !local.is_pending();
+        let is_owed = sender_owns && theirs.is_counter() && self.is_owed_to_drain;
         if theirs.has_expired(now_ms) && !local.map_or(is_owed, ends) {
             return Ok(Verdict::Stale);
         }
@@ -172,7 +170,7 @@ impl Facts<'_> {
         };
         let same = local.incarnation == theirs.incarnation;
         // An expired entry that is pending stands for its tombstone.
-        let is_known = !expired || local.has(Meta::PENDING);
+        let is_known = !expired || local.is_pending();
         if let Some(write) = local.missed_by(key, &theirs).filter(|_| is_known) {
             return self.merge_with_base(local, Item { diverged: Some(write), ..local.clone() }, &theirs);
         }
@@ -185,33 +183,32 @@ impl Facts<'_> {
             return Ok(Verdict::Write(self.merge_newer(local, theirs)?, content));
         }
         // A new owner pulls the diverged writes of all hosts. It could not replay or adopt one without its bytes.
-        let lacks_bytes = matches!(theirs.form, Form::Placeholder(_)) && !is_version(theirs.incarnation);
+        let lacks_bytes = theirs.is_placeholder() && !is_version(theirs.incarnation);
         let is_rival = theirs.diverged.is_some() && theirs.stamp == local.stamp && !same;
-        let is_whole_set =
-            local.diverged.is_some_and(|write| write.sets) && !matches!(local.form, Form::Placeholder(_));
+        let is_whole_set = local.diverged.is_some_and(|write| write.sets) && !local.is_placeholder();
         if lacks_bytes && is_rival && is_whole_set && !sender_owns {
             return Ok(Verdict::Stale);
         }
         let order = theirs.order().cmp(&local.order());
         // The tombstone of an expiry has the order of its state. A host that has joined since leaves none by itself.
-        let is_its_end = theirs.form == Form::Tombstone && local.form != Form::Tombstone;
+        let is_its_end = theirs.is_tombstone() && !local.is_tombstone();
         let newer = order.is_gt() || order.is_eq() && sender_owns && (!same || is_its_end);
         let clean = local.diverged.is_none() && theirs.diverged.is_none();
         // If the owner repeats a state with a clearly earlier expiry, the local copy was delayed in transit.
-        let is_repeated = sender_owns && order.is_eq() && same && clean && theirs.form != Form::Tombstone;
+        let is_repeated = sender_owns && order.is_eq() && same && clean && !theirs.is_tombstone();
         let is_earlier =
             is_repeated && theirs.expires_at != 0 && theirs.expires_at + TRANSIT_TOLERANCE_MS < local.expires_at;
-        if clean && same && local.form.len().is_some() && local.form.len() == theirs.form.len() {
+        if clean && same && local.is_byte_value() && local.form.len() == theirs.form.len() {
             return Ok(merge_same_bytes(local, theirs, newer || is_earlier, content, now_ms));
         }
         if newer {
             return Ok(Verdict::Write(self.merge_newer(local, theirs)?, content));
         }
         // The state is not newer. It can only contribute shares, and only to a counter.
-        let are_counters = theirs.form == Form::Counter && local.form == Form::Counter;
+        let are_counters = theirs.is_counter() && local.is_counter();
         // A replay keeps its stamp, which may be below that of a state that has expired since.
         let is_replayed =
-            expired && !same && sender_owns && clean && theirs.form != Form::Tombstone && theirs.term == local.term;
+            expired && !same && sender_owns && clean && !theirs.is_tombstone() && theirs.term == local.term;
         if !(is_replayed || are_counters && (same || !ends_state(local, &theirs))) {
             return Ok(Verdict::Stale);
         }
@@ -225,8 +222,8 @@ impl Facts<'_> {
         let theirs = &theirs.shares;
         // The owner may have acknowledged an earlier reading with today's amount, and then have got one from in between.
         let differs = |own: &Share| own.name.is_of(self.origin) && theirs.find(own).is_some() && theirs.lacks(own);
-        if sender_owns && !local.has(Meta::PENDING) && local.shares.iter().any(differs) {
-            item.flags |= Meta::PENDING | Meta::DIRTY;
+        if sender_owns && !local.is_pending() && local.shares.iter().any(differs) {
+            item.mark_pending();
         }
         if !join_into(&mut item, theirs.iter(), self.stamp)? && !is_earlier && item.flags == local.flags {
             return Ok(without_news(local, item));
@@ -239,13 +236,13 @@ impl Facts<'_> {
     pub fn merge_with_base(&self, local: &Item, mut item: Item, base: &Item) -> Decided<Verdict<'static>> {
         item.rebase(base, self.new_stamp()?);
         item.term = item.term.max(base.term);
-        let is_same = item.form == Form::Counter && base.is_same_counter(&item);
+        let is_same = item.is_counter() && base.is_same_counter(&item);
         let joined = is_same && join_into(&mut item, base.shares.iter(), self.stamp)?;
         if (item.term, item.stamp) == (local.term, local.stamp) && !joined {
             return Ok(without_news(local, item));
         }
         // The owner may have changed, so send the write again at once.
-        item.flags |= Meta::PENDING | Meta::DIRTY;
+        item.mark_pending();
         let has_new_rows = is_same || (item.diverged, &item.shares) != (local.diverged, &local.shares);
         Ok(Verdict::Write(item, if has_new_rows { Content::Shares } else { Content::Keep }))
     }
@@ -255,17 +252,17 @@ impl Facts<'_> {
     pub fn merge_newer(&self, local: &Item, mut item: Item) -> Decided<Item> {
         let Self { key, origin, now_ms, .. } = *self;
         let is_own = |share: &Share| share.name.is_of(origin);
-        let (same, pending) = (local.incarnation == item.incarnation, local.has(Meta::PENDING));
+        let (same, pending) = (local.incarnation == item.incarnation, local.is_pending());
         // A counter that may be deleted has ended, unless `item` has it. Only amounts that no owner has seen go on.
-        let may_live = local.is_remnant() && same && item.form == Form::Counter || self.is_in_doubt;
+        let may_live = local.is_remnant() && same && item.is_counter() || self.is_in_doubt;
         let has_ended = |share: &Share| match may_live {
             true => !share.name.is_detached(),
             false => local.may_be_deleted() && (share.confirmed != 0 || share.is_first()),
         };
-        if item.form.len().is_some() {
+        if item.is_byte_value() {
             return Ok(item);
         }
-        if item.form == Form::Tombstone {
+        if item.is_tombstone() {
             // An unread share names the counter that an owner may have begun for an unanswered increment.
             let is_unread = |it: &Share| it.read_at == UNREAD && it.incarnation != local.incarnation;
             let is_undelivered = |it: &Share| it.name.is_detached() || it.unconfirmed() != 0 || is_unread(it);
@@ -292,7 +289,7 @@ impl Facts<'_> {
             return Ok(item);
         }
         let theirs = item.clone();
-        let counts = same || local.is_live(now_ms) && local.form == Form::Counter;
+        let counts = same || local.is_live(now_ms) && local.is_counter();
         let superseded = is_superseded(local, &theirs);
         let stays = |share: &&Share| {
             // The owner has ended only what it knew of.
@@ -311,7 +308,7 @@ impl Facts<'_> {
             |it: &Share| pending || is_own(it) || it.incarnation == item.incarnation && item.term > local.term;
         let is_unacknowledged = same && pending && item.shares.iter().any(is_own);
         if item.shares.iter().any(|share| theirs.shares.lacks(share) && is_owed(share)) {
-            item.flags |= Meta::PENDING | Meta::DIRTY;
+            item.mark_pending();
         }
         item.flags |=
             if is_unacknowledged { Meta::PENDING } else { 0 } | if same { local.flags & Meta::DIRTY } else { 0 };
