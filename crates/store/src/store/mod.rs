@@ -6,10 +6,11 @@
 //!
 //! A counter is the sum of its *shares*. This segment counts in the *open share*, which lies in the entry. The others lie
 //! in a chain of pieces (`chain`). An entry is *pending* while it has a share or a diverged write that no owner has
-//! acknowledged. `merge` merges two states of a key.
+//! acknowledged. `locked_key` gives access to the entry of one key, and `merge` merges two states of a key.
 
 mod copies;
 mod ledger;
+mod locked_key;
 mod memory;
 mod ops;
 
@@ -28,6 +29,7 @@ pub use copies::saved::{SavedEntry, Source};
 pub use copies::survey::{CELLS_PER_SLOT, Cell, EqualCells, KeyAt, Mark, Survey};
 pub use ledger::account::{Account, Amount, Ledger, amounts_of};
 pub use ledger::covers::COVER_MS;
+use locked_key::{Loaded, LockedKey};
 use memory::layout::Area;
 pub(crate) use memory::layout::SHARDS;
 pub use memory::room::Shortage;

@@ -8,10 +8,11 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use crate::error::Refusal;
 use crate::record::{Body, Key, KeyBuf, KeyState, Restraint, Round, Share, State, Watermarks, round_of};
-use crate::store::memory::item::{Content, Form, Item, is_lasting};
-use crate::store::memory::layout::Meta;
+use crate::store::Store;
+use crate::store::memory::buckets::Buckets;
+use crate::store::memory::item::{Item, is_lasting};
+use crate::store::memory::layout::{EntryRef, Meta};
 use crate::store::memory::room::Room;
-use crate::store::{Fail, Store};
 
 /// About so many entries does one step of a search look at.
 const ENTRIES_PER_STEP: usize = 2_048;
@@ -37,20 +38,11 @@ impl Store {
     /// Some counters of this host's slots that can be folded now or soon, and the next cursor; the first is 0. Errors:
     /// Busy, Damaged.
     pub fn unfolded(&self, cursor: usize, restraint: Restraint) -> Result<(Vec<KeyBuf>, Option<usize>), Refusal> {
-        let (mut keys, mut bytes) = (Vec::new(), Vec::new());
-        let mut seen = 0;
-        let now_ms = self.clock().now_ms();
-        for group in self.inner.area.groups_from(cursor) {
-            if seen >= ENTRIES_PER_STEP {
-                return Ok((keys, Some(group)));
-            }
-            let locked = self.inner.lock_group(group)?;
-            for found in locked.group(group) {
-                seen += 1;
-                let entry = self.inner.area.checked_entry(found.reference);
-                if !entry.may_have_several_shares() {
-                    continue;
-                }
+        let mut keys = Vec::new();
+        let mut bytes = Vec::new();
+        let now_ms = self.now_ms();
+        let next = self.walk_groups(Buckets::Used, cursor, ENTRIES_PER_STEP, |locked, _, entries| {
+            for found in entries.iter().filter(|it| locked.area.checked_entry(it.reference).may_have_several_shares()) {
                 let (key, _) = locked.key_of(found.reference, &mut bytes);
                 let is_due = |item: Item| {
                     item.is_live(now_ms)
@@ -61,13 +53,13 @@ impl Store {
                     keys.push(KeyBuf::new(key));
                 }
             }
-        }
-        Ok((keys, None))
+        })?;
+        Ok((keys, next))
     }
 
     /// Step 1. It changes nothing. `None`: the key cannot be folded now.
     pub fn begin_fold(&self, key: KeyBuf, restraint: Restraint) -> Option<Fold> {
-        let state = self.state_up_to(key.as_key(), 0).ok()?.filter(|_| !self.is_pending(key.as_key()))?;
+        let state = self.head_of(key.as_key()).filter(|_| !self.is_pending(key.as_key()))?;
         let round = state.counted()?.round_at(state.incarnation, self.inner.hlc());
         let marks = state.counted()?.plan_fold(state.incarnation, round, restraint)?;
         Some(Fold { copy: KeyState { key, state }, marks })
@@ -103,11 +95,11 @@ impl Store {
         let incarnation = copy.state.incarnation;
         let mut is_folded = false;
         let saved = self.edit_shares(copy.key.as_key(), |item| {
-            is_folded = item.form == Form::Counter && item.incarnation == incarnation && !item.has(Meta::PENDING);
+            is_folded = item.is_counter() && item.incarnation == incarnation && !item.is_pending();
             if is_folded {
                 item.shares.join(sealed.iter().filter(|share| share.incarnation == incarnation));
                 item.flags |= Meta::DIRTY;
-                is_folded = item.shares.fold(incarnation, *marks, self.inner.origin(), self.inner.hlc()).is_some();
+                is_folded = item.shares.fold(incarnation, *marks, self.origin(), self.inner.hlc()).is_some();
             }
         });
         is_folded && saved.is_ok()
@@ -115,10 +107,8 @@ impl Store {
 
     /// Notes that a quorum has this reading. Errors (the report of a loss may then be too high): Busy, Damaged, MemoryFull.
     pub fn confirm_share(&self, key: Key<'_>, share: Share) -> Result<(), Refusal> {
-        let (area, hash) = (&self.inner.area, self.inner.area.hash(key));
-        let confirm = |at| area.checked_entry(at).confirm_inline(self.inner.origin(), &share);
-        let inline =
-            self.attempt(hash, |locked| Ok(locked.find(key, hash).and_then(confirm))).map_err(Fail::into_refusal)?;
+        let confirm = |entry: EntryRef<'_>| entry.confirm_inline(self.origin(), &share);
+        let inline = self.run_on(key, Room::Own, |locked| Ok(locked.entry().and_then(confirm)))?;
         inline.map_or_else(|| self.edit_shares(key, |item| item.shares.confirm(&[share])), Ok)
     }
 
@@ -154,7 +144,7 @@ impl Store {
     pub fn add_confirmed(&self, copy: &mut KeyState) {
         let Body::Counter(shares) = &mut copy.state.body else { return };
         let _ = self.edit_shares(copy.key.as_key(), |item| {
-            let is_tracked = item.is_tracked(copy.key.as_key(), self.clock().now_ms());
+            let is_tracked = item.is_tracked(copy.key.as_key(), self.now_ms());
             for share in shares.list.iter_mut().filter(|it| is_tracked || it.name.is_detached()) {
                 let own = item.shares.find(share).filter(|it| it.unconfirmed() != 0);
                 share.confirmed = own.map_or(share.amount, |it| it.confirmed);
@@ -165,20 +155,11 @@ impl Store {
     /// Has `edit` change the counter or the tombstone of `key`, if it has one. Errors (nothing changed): Busy, Damaged,
     /// MemoryFull.
     pub(crate) fn edit_shares(&self, key: Key<'_>, mut edit: impl FnMut(&mut Item)) -> Result<(), Refusal> {
-        let hash = self.inner.area.hash(key);
-        let edited = self.attempt_for(hash, Room::Copy, |locked| {
-            let Some(reference) = locked.find(key, hash) else { return Ok(()) };
-            locked.pin(reference);
-            let before = locked.load(reference);
+        self.run_on(key, Room::Copy, |locked| {
+            let Some(before) = locked.pinned_item().filter(|item| !item.is_byte_value()) else { return Ok(()) };
             let mut item = before.clone();
-            if item.form.len().is_none() {
-                edit(&mut item);
-            }
-            if item != before {
-                locked.save(key, hash, Some(reference), &item, Content::Shares, None)?;
-            }
-            Ok(())
-        });
-        edited.map_err(Fail::into_refusal)
+            edit(&mut item);
+            if item == before { Ok(()) } else { locked.write(&item) }
+        })
     }
 }
