@@ -108,7 +108,8 @@ impl Replicator {
     }
 
     /// Runs the anti-entropy loop: scan, compare, send digests, repair.
-    pub async fn run_anti_entropy(self: Arc<Self>, small_max: u32) {
+    pub async fn run_anti_entropy(self: Arc<Self>) {
+        let small_max = self.rules.small_value_max;
         let every = Duration::from_millis(testing_number("EPHPM_KV_TEST_COMPARE_MS").unwrap_or(COMPARE_EVERY_MS));
         let mut differed = Differed::new();
         let mut repaired_log = LogThrottle::new();

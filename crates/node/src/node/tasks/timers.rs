@@ -57,7 +57,7 @@ pub fn start(
         task::spawn(housekeep(node.clone())),
         task::spawn(super::fold::fold_counters(node.clone())),
         task::spawn(ping_members(node.clone())),
-        task::spawn(node.replicator.clone().run_anti_entropy(node.config.small_value_max)),
+        task::spawn(node.replicator.clone().run_anti_entropy()),
         task::spawn(node.replicator.clone().check_unfollowed()),
     ]
 }

@@ -16,7 +16,8 @@ use crate::error::Refusal;
 use crate::record::{Body, Key, KeyState, Share, State, Term};
 use crate::store::Store;
 use crate::store::memory::item::Form;
-use crate::store::memory::layout::{Meta, shard_of};
+use crate::store::memory::layout::shard_of;
+use crate::store::memory::room::Room;
 
 /// About so many entries does one step hash. That is fewer than for a survey, because digests are made
 /// all the time, and calls wait for each step.
@@ -40,7 +41,7 @@ impl Store {
             };
             let words = [
                 key.namespace.len() as u64,
-                u64::from(item.form == Form::Counter),
+                u64::from(item.is_counter()),
                 value,
                 u64::from(item.expires_at != 0),
                 item.term.to_bits(),
@@ -94,7 +95,7 @@ impl Store {
         let Ok(locked) = self.inner.lock(shard_of(hash)) else { return true };
         let Some(reference) = locked.find(key, hash) else { return false };
         let item = locked.load(reference);
-        item.diverged.is_some() || item.has(Meta::PENDING)
+        item.diverged.is_some() || item.is_pending()
     }
 
     /// Whether the key was created or written within the last `ms` milliseconds of the hybrid logical clock. Later
@@ -106,17 +107,12 @@ impl Store {
     /// Drops the local copy without a tombstone. If it has an unacknowledged share or a diverged write, it stays and
     /// the result is `false`.
     pub fn drop_copy(&self, key: Key<'_>) -> bool {
-        let hash = self.inner.area.hash(key);
-        let dropped = self.attempt(hash, |locked| {
-            let Some(reference) = locked.find(key, hash) else { return Ok(false) };
-            locked.pin(reference);
-            let item = locked.load(reference);
-            if item.diverged.is_some() || item.has(Meta::PENDING) {
-                locked.unpin();
-                return Ok(false);
+        let dropped = self.run_on(key, Room::Own, |locked| {
+            let is_free_to_go = locked.pinned_item().is_some_and(|item| item.diverged.is_none() && !item.is_pending());
+            if is_free_to_go {
+                locked.free();
             }
-            locked.free_entry(reference);
-            Ok(true)
+            Ok(is_free_to_go)
         });
         dropped.unwrap_or(false)
     }

@@ -349,7 +349,7 @@ impl Locked<'_> {
         }
         // A counter in a cluster has that room from the start. Its own share moves there when the host restarts.
         let has_closed = item.shares.of(item.incarnation).any(|share| !share.is_open) && !records.is_empty();
-        let has_room = has_closed || item.form == Form::Counter && self.inner.options.clustered;
+        let has_room = has_closed || item.is_counter() && self.inner.options.clustered;
         // A limit keeps its window there.
         let has_room = has_room || kind == Kind::Limit && key.is_limit();
         let key_shape = Shape::of_key(key.namespace.len() + key.name.len(), key.namespace.len());
@@ -471,8 +471,7 @@ impl Locked<'_> {
         // The owner has the base of a diverged write, and this host may not know its expiry.
         let diverged = item.diverged.is_some();
         // A host that has joined since has not seen the earlier states of a counter.
-        let has_past =
-            item.form == Form::Counter && (item.stamp > item.incarnation.stamp || !item.shares.ends.is_empty());
+        let has_past = item.is_counter() && (item.stamp > item.incarnation.stamp || !item.shares.ends.is_empty());
         // A pulled value does not show whether it had an earlier state, which an absent host may still have.
         let may_have_past = || {
             item.expires_at != 0
@@ -481,8 +480,7 @@ impl Locked<'_> {
         };
         let is_shortened =
             old.map_or_else(|| has_past || may_have_past(), |old| old.has(Shape::SHORTENED) || outlives(old));
-        item.form != Form::Tombstone
-            && (diverged || is_shortened || item.shares.ends.iter().any(|it| it.waits_for_absent))
+        !item.is_tombstone() && (diverged || is_shortened || item.shares.ends.iter().any(|it| it.waits_for_absent))
     }
 
     /// The flags of the meta, and the value if the entry has an open share. That is a counter's total, so that increments
@@ -556,7 +554,7 @@ impl Locked<'_> {
         };
         let Item { term, stamp, incarnation, diverged, .. } = *item;
         let kind = Some(item.kind).filter(|kind| *kind != body.usual_kind());
-        let kind = kind.filter(|kind| kind.is_tombstone() == (item.form == Form::Tombstone));
+        let kind = kind.filter(|kind| kind.is_tombstone() == (item.is_tombstone()));
         Some(State { term, stamp, incarnation, ttl_ms, diverged, kind, body })
     }
 

@@ -12,8 +12,8 @@ use super::shard::Locked;
 use crate::kind::Kind;
 use crate::record::{Key, KeyBuf, SESSION_USER_END, SESSION_USER_NAMED, Stamp, Term};
 use crate::segment::table::Owner;
-use crate::store::ops::change::Change;
-use crate::store::{Fail, StoreCore, WriteRole};
+use crate::store::locked_key::LockedKey;
+use crate::store::{Fail, StoreCore};
 
 /// A sample ends with so many entries that were not used again.
 const UNUSED_ENOUGH: usize = 4;
@@ -290,7 +290,7 @@ impl Locked<'_> {
             Eviction::Delete(term) => self.delete_evicted(reference, key, hash, term).ok()?,
             Eviction::DropBytes => self.make_placeholder(reference, key, hash).ok()?,
             Eviction::Free => self.free_entry(reference),
-            Eviction::DeleteDiverged => _ = self.remove(&Change::new(key, hash, WriteRole::Degraded)).ok()?,
+            Eviction::DeleteDiverged => _ = LockedKey::new(self, key, hash).remove().ok()?,
             Eviction::DropCopy => {
                 self.area.table().dropped_copy();
                 self.drop_entry(reference);

@@ -114,18 +114,44 @@ pub(crate) fn read_rows(mut rows: Rows, incarnation: Incarnation, me: u64, own: 
 }
 
 impl Item {
+    pub fn is_counter(&self) -> bool {
+        self.form == Form::Counter
+    }
+
+    pub fn is_tombstone(&self) -> bool {
+        self.form == Form::Tombstone
+    }
+
+    pub fn is_placeholder(&self) -> bool {
+        matches!(self.form, Form::Placeholder(_))
+    }
+
+    /// Whether it is a byte value or a placeholder.
+    pub fn is_byte_value(&self) -> bool {
+        self.form.len().is_some()
+    }
+
+    pub fn is_pending(&self) -> bool {
+        self.has(Meta::PENDING)
+    }
+
+    /// Has the node deliver it to the owner, until that acknowledges it.
+    pub fn mark_pending(&mut self) {
+        self.flags |= Meta::PENDING | Meta::DIRTY;
+    }
+
     pub fn is_live(&self, now_ms: u64) -> bool {
-        self.form != Form::Tombstone && (self.expires_at == 0 || now_ms < self.expires_at)
+        !self.is_tombstone() && (self.expires_at == 0 || now_ms < self.expires_at)
     }
 
     /// The stamp of the delete, if this is a tombstone.
     pub fn deleted_at(&self) -> Option<Stamp> {
-        (self.form == Form::Tombstone).then(|| self.diverged.map_or(self.stamp, |diverged| diverged.at))
+        self.is_tombstone().then(|| self.diverged.map_or(self.stamp, |diverged| diverged.at))
     }
 
     /// Whether this is a counter or value whose expiry has passed.
     pub fn has_expired(&self, now_ms: u64) -> bool {
-        self.form != Form::Tombstone && !self.is_live(now_ms)
+        !self.is_tombstone() && !self.is_live(now_ms)
     }
 
     pub fn has(&self, flag: u64) -> bool {
@@ -170,18 +196,18 @@ impl Item {
 
     /// Whether this is a counter that has no stamp of an owner yet.
     pub fn has_begun_without_owner(&self) -> bool {
-        self.form == Form::Counter && self.stamp < self.incarnation.stamp
+        self.is_counter() && self.stamp < self.incarnation.stamp
     }
 
     /// Gives a diverged write the stamp that its owner has chosen. That of its series can be earlier than its counter, which
     /// would then look as if it [had no stamp of an owner](Self::has_begun_without_owner).
     pub fn take_owners_stamp(&mut self, stamp: Stamp) {
-        self.stamp = if self.form == Form::Counter { stamp.max(self.incarnation.stamp) } else { stamp };
+        self.stamp = if self.is_counter() { stamp.max(self.incarnation.stamp) } else { stamp };
     }
 
     /// Whether the node tracks how much of this counter a quorum has. Others end before a fold gives up a host.
     pub fn is_tracked(&self, key: Key<'_>, now_ms: u64) -> bool {
-        self.form == Form::Counter && !key.is_limit() && self.ttl_ms(now_ms).is_none_or(|ms| ms > TOMBSTONE_GRACE_MS)
+        self.is_counter() && !key.is_limit() && self.ttl_ms(now_ms).is_none_or(|ms| ms > TOMBSTONE_GRACE_MS)
     }
 
     /// The open share of a tracked counter.
@@ -323,11 +349,7 @@ impl StoreCore {
 
     /// The expiry of a tombstone that is made now. The sweep may free it earlier.
     pub(crate) fn tombstone_expiry(&self, now_ms: u64) -> u64 {
-        self.expiry_after(now_ms, Some(TOMBSTONE_GRACE_MS))
-    }
-
-    pub(crate) fn expiry_after(&self, now_ms: u64, ttl_ms: Option<u64>) -> u64 {
-        expiry_after(now_ms, ttl_ms)
+        expiry_after(now_ms, Some(TOMBSTONE_GRACE_MS))
     }
 
     /// Whether even an owner's increments are pending, see [`crate::segment::table::Table::is_lease_status_held`].
@@ -373,12 +395,12 @@ impl StoreCore {
 
     /// Counts the unconfirmed amounts of `before` as lost that the entry `after` it lacks.
     pub(crate) fn report_losses(&self, before: &Item, after: Option<&Item>) {
-        let after = after.filter(|it| it.form == Form::Counter).map(|it| &it.shares);
+        let after = after.filter(|it| it.is_counter()).map(|it| &it.shares);
         let is_gone = |share: &&Share| share.unconfirmed() != 0 && after.is_none_or(|it| it.find(share).is_none());
         for share in before.shares.iter().filter(is_gone) {
             let reason = match () {
                 () if after.is_some_and(|it| !it.lacks(share)) || self.is_in_doubt(before) => Lost::Absent,
-                () if before.form != Form::Counter || !before.has(Meta::PENDING) => continue,
+                () if !before.is_counter() || !before.has(Meta::PENDING) => continue,
                 () if before.has_expired(self.clock.now_ms() + EXPIRIES_APART_MS) => Lost::WindowEnded,
                 () => Lost::Deleted,
             };

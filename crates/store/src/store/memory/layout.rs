@@ -169,7 +169,7 @@ pub(crate) struct StreamIds {
 pub(crate) struct ProcessStreamIds {
     pub id: AtomicU64,
     pub last: AtomicU64,
-    /// Which of the last 64 ids were applied. The lowest bit stands for `last`.
+    /// Which of the last 64 ids were applied. Bit `id % 64` stands for an id.
     pub bits: AtomicU64,
     /// The results of ids below this one are unknown.
     pub first: AtomicU64,

@@ -10,6 +10,8 @@ use crate::error::Refusal;
 use crate::kind::Kind;
 use crate::record::{Key, Stamp};
 use crate::segment::damage::guard;
+use crate::store::locked_key::LockedKey;
+use crate::store::memory::room::Room;
 use crate::store::{Fail, Store, StoreCore, Swept, TOMBSTONE_GRACE_MS, WriteRole};
 
 /// How long the sweep keeps an expired counter that may be needed: longer than a lease, and than a share can be in transit.
@@ -239,10 +241,10 @@ impl Store {
 
     /// Frees the entry of `key` if it has expired, so that no drain gets it. Errors: Busy, Damaged.
     fn forget_expired(&self, key: Key<'_>) -> Result<(), Refusal> {
-        let (hash, now_ms) = (self.inner.area.hash(key), self.clock().now_ms());
-        self.run(hash, |locked| {
-            let found = locked.find(key, hash).filter(|at| !locked.needs_tombstone(*at));
-            found.filter(|at| locked.load(*at).has_expired(now_ms)).inspect(|at| locked.drop_entry(*at));
+        let now_ms = self.now_ms();
+        self.run_on(key, Room::Own, |LockedKey { shard, at, .. }| {
+            let found = at.filter(|at| !shard.needs_tombstone(*at));
+            found.filter(|at| shard.load(*at).has_expired(now_ms)).inspect(|at| shard.drop_entry(*at));
             Ok(())
         })
     }

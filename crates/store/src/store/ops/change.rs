@@ -24,22 +24,6 @@ const SCRAPS_FROM_ATTEMPT: usize = 2;
 /// Writes alone raise the uses of an entry up to this. The higher ones are for reads, and for limits that are reached.
 const WRITTEN_USES_MAX: u8 = 5;
 
-/// A key, its hash, and the role in which eviction changes it.
-pub(crate) struct Change<'a>(Key<'a>, u64, WriteRole);
-
-impl<'a> Change<'a> {
-    pub fn new(key: Key<'a>, hash: u64, role: WriteRole) -> Self {
-        Self(key, hash, role)
-    }
-}
-
-impl Locked<'_> {
-    /// [`LockedKey::remove`] for a caller that has only the lock of the shard.
-    pub fn remove(&mut self, &Change(key, hash, role): &Change<'_>) -> Result<bool, Fail> {
-        LockedKey { role, ..LockedKey::new(self, key, hash) }.remove()
-    }
-}
-
 impl LockedKey<'_, '_> {
     /// An entry that begins a new incarnation after `old`.
     pub fn new_incarnation(&self, old: Option<&Item>, form: Form, expires_at: u64) -> Item {
@@ -410,16 +394,7 @@ impl LockedKey<'_, '_> {
 }
 
 impl Store {
-    /// Runs `attempt` under the lock of the key's shard. On [`Fail::Need`] it makes room and retries.
-    pub(crate) fn attempt<R>(
-        &self,
-        hash: u64,
-        attempt: impl FnMut(&mut Locked<'_>) -> Result<R, Fail>,
-    ) -> Result<R, Fail> {
-        self.attempt_for(hash, Room::Own, attempt)
-    }
-
-    /// Like [`Self::attempt`]; `room` says what it may do for memory.
+    /// Runs `attempt` under the lock of the key's shard. On [`Fail::Need`] it does what `room` allows, and retries.
     pub(crate) fn attempt_for<R>(
         &self,
         hash: u64,
@@ -472,14 +447,6 @@ impl Store {
                 takes_scraps |= !has_room || tried >= SCRAPS_FROM_ATTEMPT;
             }
         })?
-    }
-
-    pub(crate) fn run<R>(
-        &self,
-        hash: u64,
-        attempt: impl FnMut(&mut Locked<'_>) -> Result<R, Fail>,
-    ) -> Result<R, Refusal> {
-        self.attempt(hash, attempt).map_err(Fail::into_refusal)
     }
 
     /// Adds `by`. A missing or expired key becomes a counter of `by` with the TTL (milliseconds, above 0); a live one

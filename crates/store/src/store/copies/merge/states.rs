@@ -16,32 +16,6 @@ use crate::store::memory::layout::Meta;
 use crate::store::ops::kinds::Write;
 
 impl Item {
-    pub fn is_counter(&self) -> bool {
-        self.form == Form::Counter
-    }
-
-    pub fn is_tombstone(&self) -> bool {
-        self.form == Form::Tombstone
-    }
-
-    pub fn is_placeholder(&self) -> bool {
-        matches!(self.form, Form::Placeholder(_))
-    }
-
-    /// Whether it is a byte value or a placeholder.
-    pub fn is_byte_value(&self) -> bool {
-        self.form.len().is_some()
-    }
-
-    pub fn is_pending(&self) -> bool {
-        self.has(Meta::PENDING)
-    }
-
-    /// Has the node deliver it to the owner, until that acknowledges it.
-    pub fn mark_pending(&mut self) {
-        self.flags |= Meta::PENDING | Meta::DIRTY;
-    }
-
     /// Joins a confirmed reading of a share of its incarnation.
     pub fn add_share(&mut self, name: Name, read_at: Stamp, amount: i64) {
         let epoch = self.shares.epoch_of(self.incarnation);
