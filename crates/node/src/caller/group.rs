@@ -7,9 +7,9 @@ use kv_store::record::KeyBuf;
 use kv_store::store::{Op, Outcome};
 
 /// The key, TTL, kind and sign that increments must share to be combined.
-#[derive(PartialEq)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Group {
-    key: KeyBuf,
+    pub(crate) key: KeyBuf,
     ttl_ms: Option<u64>,
     kind: Option<Kind>,
     negative: bool,

@@ -1,7 +1,6 @@
 //! Counts the increments whose callers have only got an estimate. No caller hears a refusal of these, so each is
 //! counted, or reported as lost.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -11,7 +10,7 @@ use kv_net::wire::message::{Call, Reply};
 use kv_store::error::Refusal;
 use kv_store::log_throttle::LogThrottle;
 use kv_store::metrics::Lost;
-use kv_store::record::{Key, KeyBuf, Stamp};
+use kv_store::record::{Key, KeyBuf};
 use kv_store::store::{Expected, Op, Outcome};
 use tokio::sync::{Mutex, MutexGuard, Semaphore};
 use tokio::time::Instant;
@@ -51,40 +50,6 @@ impl BusyQueue {
     }
 }
 
-/// By key: the number of increments that the node is deciding, and when this host has last set or
-/// deleted the key meanwhile.
-///
-/// The node can wait longer for an owner than the script does. If the script then sets the key, its
-/// increment must not count on top of the new value. The owner's copy does not show who has written it.
-#[derive(Default)]
-pub(super) struct OpenIncrements(parking_lot::Mutex<BTreeMap<KeyBuf, (usize, Stamp)>>);
-
-impl OpenIncrements {
-    pub fn open(&self, key: &KeyBuf) {
-        self.0.lock().entry(key.clone()).or_default().0 += 1;
-    }
-
-    pub fn close(&self, key: &KeyBuf) {
-        let mut keys = self.0.lock();
-        match keys.get_mut(key) {
-            Some((count @ 2.., _)) => *count -= 1,
-            _ => _ = keys.remove(key),
-        }
-    }
-
-    /// Notes that `call` ends the counter of the increments that were made before it.
-    pub fn note_end(&self, call: &Call) {
-        if let Some((_, ended_at)) = self.0.lock().get_mut(&call.key) {
-            *ended_at = call.made_at.max(*ended_at);
-        }
-    }
-
-    /// Whether a later call has ended the counter of this increment.
-    fn has_ended(&self, call: &Call) -> bool {
-        self.0.lock().get(&call.key).is_some_and(|(_, ended_at)| *ended_at > call.made_at)
-    }
-}
-
 /// When a call became unresolved.
 #[derive(Clone, Copy)]
 pub(super) struct Since {
@@ -102,7 +67,7 @@ impl Router {
     /// Begins the counter of `call`, unless its thread has gone on and has ended that.
     pub(super) fn since(&self, call: &Call) -> Since {
         let has_ended = is_overtaken(&self.store, call)
-            && (self.increments.has_ended(call) || self.store.was_ended_since(call.key.as_key(), call.made_at));
+            && (self.combine.has_ended(call) || self.store.was_ended_since(call.key.as_key(), call.made_at));
         let expected = if has_ended { Expected::ENDED } else { expect_counter(&self.store, call) };
         Since { asked_at: Instant::now(), expected }
     }

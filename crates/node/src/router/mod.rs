@@ -6,6 +6,7 @@
 mod allowance;
 mod apply;
 mod buffered;
+mod combine;
 mod direct;
 mod late;
 mod locks;
@@ -28,13 +29,13 @@ use kv_store::metrics::Lost;
 use kv_store::outcomes::CallOutcome;
 use kv_store::record::{Body, KeyState, RequestId, Stamp, Term};
 use kv_store::segment::table::Owner;
-use kv_store::store::{Op, Outcome, Store, Ttl, WriteRole};
+use kv_store::store::{Op, Outcome, Store, WriteRole};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
 use self::apply::Caller;
 use crate::caller::{
-    apply_degraded, can_be_abandoned, expect_counter, is_overtaken, may_have_late_writes, part_of, still_holds_lease,
+    Group, apply_degraded, can_be_abandoned, expect_counter, is_overtaken, may_have_late_writes, still_holds_lease,
     updates_copy, with_known_amounts,
 };
 use crate::hinted_handoff::HintedHandoff;
@@ -62,7 +63,7 @@ pub struct Router {
     replicator: Arc<Replicator>,
     handoff: Arc<HintedHandoff>,
     allowances: allowance::Allowances,
-    increments: late::OpenIncrements,
+    combine: combine::Combiner,
     locks: locks::Locks,
     undos: undo::Undos,
     /// Counts the calls that this node decides for its own host.
@@ -115,7 +116,7 @@ impl Router {
             peers,
             replicator,
             handoff,
-            increments: late::OpenIncrements::default(),
+            combine: combine::Combiner::default(),
             allowances: allowance::Allowances::default(),
             locks: locks::Locks::default(),
             undos: undo::Undos::default(),
@@ -162,34 +163,19 @@ impl Router {
             self.send_buffered_before(&call);
         }
         if matches!(call.op, Op::Set { .. } | Op::Del) && may_have_late_writes(&self.store) {
-            self.increments.note_end(&call);
+            self.combine.note_end(&call);
         }
-        let is_increment = matches!(&call.op, Op::Incr { deltas, .. } if deltas.len() == 1);
-        if is_increment {
-            self.increments.open(&call.key);
+        match Group::of(&call) {
+            Some(group) => self.submit_combined(group, call, deadline, done),
+            None => {
+                let router = self.clone();
+                self.open.fetch_add(1, Ordering::Relaxed);
+                task::spawn(async move {
+                    done(router.decide_for(ticket, call, deadline).await);
+                    router.open.fetch_sub(1, Ordering::Relaxed);
+                });
+            }
         }
-        let router = self.clone();
-        self.open.fetch_add(1, Ordering::Relaxed);
-        task::spawn(async move {
-            done(if is_increment {
-                router.decide_increment(call, deadline).await
-            } else {
-                router.decide_for(ticket, call, deadline).await
-            });
-            router.open.fetch_sub(1, Ordering::Relaxed);
-        });
-    }
-
-    /// Decides a PHP thread's increment, and takes it off the open ones.
-    async fn decide_increment(self: &Arc<Self>, call: Call, deadline: Instant) -> Reply {
-        let key = call.key.as_key();
-        // The first increment gives a counter its TTL. Later ones add up in any order.
-        if self.store.is_buffered(key) && self.store.ttl(key) == Ok(Ttl::NoKey) {
-            self.await_buffered(Some(key)).await;
-        }
-        let reply = self.decide(call.clone(), deadline).await;
-        self.increments.close(&call.key);
-        part_of(&reply, 0)
     }
 
     /// Charges the time of the requests whose workers were killed. Each charge is a call to the budget's owner.
@@ -233,7 +219,7 @@ impl Router {
         reply
     }
 
-    /// Decides one call.
+    /// Decides one call, which may carry several deltas.
     async fn decide(self: &Arc<Self>, call: Call, deadline: Instant) -> Reply {
         self.decide_as(&mut None, call, deadline).await
     }
@@ -482,7 +468,7 @@ impl Router {
             return self.answer_overtaken(call);
         }
         if matches!(call.op, Op::Incr { .. }) {
-            // A counter that began only now would look like a set to the other open increments of its key.
+            // A counter that began only now would look like a set to the increments that have waited behind this one.
             expect_counter(&self.store, &Call { stamp: Stamp::NONE, ..call.clone() });
         }
         self.defer_if_busy(call, apply_degraded(&self.store, call))

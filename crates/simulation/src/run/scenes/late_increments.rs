@@ -229,12 +229,11 @@ fn a_delete_finds_the_counter_of_a_buffered_amount_while_the_slot_moves() {
     assert_eq!(stage.result(), Ret::Done(true));
 }
 
-/// The timeout has grown, so the node waits longer than the script. The owner's refusals come after the set.
+/// The timeout has grown, so the node waits longer than the script. The second increment waits for the first one's answer.
 #[test]
 fn an_increment_does_not_count_after_the_set_that_has_followed_it() {
     let mut stage = Stage::of(3);
     stage.hold_back(0, 1);
-    stage.hold_shard(0);
     let key = KeyBuf::new(stage.key());
     let incr = Op::Incr { deltas: vec![7], ttl_ms: None, kind: None };
     let set = Op::Set { value: "6".into(), ttl_ms: None, kind: None, over: None };
@@ -243,7 +242,6 @@ fn an_increment_does_not_count_after_the_set_that_has_followed_it() {
         stage.run.hosts[1].process.as_mut().expect("a node").inbox[0].2 = false;
         stage.run.pass(4);
     }
-    stage.free_shard(0);
     let last = new_call(stage.store(1), key, stage.run.workload.records[1].op.clone());
     abandon(stage.store(1), &stage.run.world.config, RequestId { stream: 1, id: 1 }, &last);
     estimate(stage.store(1), &last);
@@ -292,4 +290,18 @@ fn an_increment_counts_although_an_earlier_one_has_begun_the_counter_meanwhile()
     stage.result();
     stage.table(0).set_owner(stage.slot(), owner, term);
     stage.until_all_have("14");
+}
+
+#[test]
+fn one_stall_is_one_timeout_however_many_workers_increment_the_key() {
+    let mut stage = Stage::of(3);
+    stage.count(1, 1);
+    stage.run.world.network.lock().stall(0, 1, stage.run.now + 80);
+    for _ in 0..5 {
+        stage.run.call(1, 0, Op::Incr { deltas: vec![1], ttl_ms: None, kind: None });
+    }
+    // All go through the node, as the first calls of a worker do.
+    stage.run.hosts[1].process.as_mut().expect("a node").inbox.iter_mut().for_each(|call| call.2 = false);
+    stage.never_for(200, "the circuit breaker is open", |it| !it.node(1).peers.is_reachable("n0"));
+    assert!(stage.run.workload.records.last().expect("a call").degraded, "the stall has caused no timeout");
 }

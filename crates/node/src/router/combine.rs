@@ -1,0 +1,119 @@
+//! Combines waiting increments of one key into one frame.
+//!
+//! That also keeps them in order, and makes one stall of their owner one timeout. See `docs/design/calls.md`.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use kv_net::wire::message::Call;
+use kv_store::record::Stamp;
+use kv_store::store::{Op, Ttl};
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::{Done, Router};
+use crate::caller::{Group, is_overtaken, part_of};
+use crate::task;
+
+/// Most deltas in one frame.
+const DELTAS_MAX: usize = 512;
+
+struct Waiter {
+    call: Call,
+    /// It has followed from `timeout`, and moves when the timeout grows.
+    deadline: Instant,
+    timeout: Duration,
+    done: Done,
+}
+
+#[derive(Default)]
+struct Queue {
+    /// The increments that wait for the next frame.
+    waiters: Vec<Waiter>,
+    /// When this host has last set or deleted the key. The owner's answer does not show who has written it.
+    ended_at: Stamp,
+}
+
+/// The groups with a frame in flight.
+#[derive(Default)]
+pub(super) struct Combiner {
+    waiting: Mutex<BTreeMap<Group, Queue>>,
+}
+
+impl Combiner {
+    /// Notes that `call` ends the counter of the increments that were made before it.
+    pub fn note_end(&self, call: &Call) {
+        for (_, queue) in self.waiting.lock().iter_mut().filter(|(group, _)| group.key == call.key) {
+            queue.ended_at = queue.ended_at.max(call.made_at);
+        }
+    }
+
+    /// Whether a later call has ended the counter of this increment.
+    pub fn has_ended(&self, call: &Call) -> bool {
+        self.waiting.lock().iter().any(|(group, queue)| queue.ended_at > call.made_at && group.key == call.key)
+    }
+}
+
+impl Router {
+    /// Sends a group's first increment at once. Increments that arrive before its reply are sent together afterwards.
+    pub(super) fn submit_combined(self: &Arc<Self>, group: Group, call: Call, deadline: Instant, done: Done) {
+        let waiter = Waiter { call, deadline, timeout: self.call_timeout(), done };
+        {
+            let mut waiting = self.combine.waiting.lock();
+            if let Some(queue) = waiting.get_mut(&group) {
+                return queue.waiters.push(waiter);
+            }
+            waiting.insert(group.clone(), Queue::default());
+        }
+        let router = self.clone();
+        self.open.fetch_add(1, Ordering::Relaxed);
+        task::spawn(async move {
+            let mut batch = vec![waiter];
+            while !batch.is_empty() {
+                router.decide_together(batch).await;
+                batch = router.next_batch(&group);
+            }
+            router.open.fetch_sub(1, Ordering::Relaxed);
+        });
+    }
+
+    /// Takes as many waiters as fit in a frame. If there are none, removes the group.
+    fn next_batch(&self, group: &Group) -> Vec<Waiter> {
+        let mut waiting = self.combine.waiting.lock();
+        let Some(Queue { waiters: queue, .. }) = waiting.get_mut(group) else { return Vec::new() };
+        if queue.is_empty() {
+            waiting.remove(group);
+            return Vec::new();
+        }
+        let take = queue.len().min(DELTAS_MAX);
+        queue.drain(..take).collect()
+    }
+
+    async fn decide_together(self: &Arc<Self>, mut batch: Vec<Waiter>) {
+        let key = batch[0].call.key.as_key();
+        // The first increment gives a counter its TTL. Later ones add up in any order.
+        if self.store.is_buffered(key) && self.store.ttl(key) == Ok(Ttl::NoKey) {
+            self.await_buffered(Some(key)).await;
+        }
+        // Each of these counts only if no later call of its thread has ended the counter.
+        for waiter in batch.extract_if(.., |waiter| is_overtaken(&self.store, &waiter.call)) {
+            (waiter.done)(self.answer_overtaken(&waiter.call));
+        }
+        let Some(mut call) = batch.first().map(|waiter| waiter.call.clone()) else { return };
+        for waiter in &batch[1..] {
+            if let (Op::Incr { deltas, .. }, Op::Incr { deltas: more, .. }) = (&mut call.op, &waiter.call.op) {
+                deltas.extend(more);
+            }
+        }
+        // Use the latest deadline. A caller with an earlier one times out by itself and does not count the call again.
+        let end_of = |waiter: &Waiter| waiter.deadline + self.call_timeout().saturating_sub(waiter.timeout);
+        let deadline = batch.iter().map(end_of).max().unwrap_or_else(Instant::now);
+
+        let reply = self.decide(call, deadline).await;
+        for (index, waiter) in batch.into_iter().enumerate() {
+            (waiter.done)(part_of(&reply, index));
+        }
+    }
+}
