@@ -141,7 +141,7 @@ impl Replicator {
 
     /// Waits until no later owner can miss the changes to `key` made after [position](Replicator::position) `begun`. A
     /// quorum or the slot's witnesses must have them, and one replica must have the bytes of a large value. Above `copy_all_max`,
-    /// all replicas of the slot must have them. Returns `false` if `timeout` passes first, or if no quorum is connected.
+    /// all replicas of the slot must have them. Returns `false` if the time for this `urgency` passes first, or if no quorum is connected.
     /// A `witness` counts as having them.
     pub async fn commit(self: &Arc<Self>, key: &KeyBuf, begun: u64, urgency: Urgency, witness: Option<&str>) -> bool {
         let view = self.peers.view();

@@ -43,11 +43,16 @@ impl<'a> Waits<'a> {
     ) -> Option<T> {
         let mut work = std::pin::pin!(work);
         let mut waited = self.allowed(wait, Pings::Unanswered);
+        // The caller's deadline does not fall when the load does.
+        let first = self.of(wait);
         loop {
             if let Ok(result) = timeout_at(begun + waited, &mut work).await {
                 return Some(result);
             }
-            let left = self.allowed(wait, pings()).checked_sub(waited).filter(|left| !left.is_zero())?;
+            let left = self.of(wait).max(first).saturating_sub(waited);
+            if left.is_zero() || pings() == Pings::Unanswered {
+                return None;
+            }
             waited += left.min(LOOK_EVERY);
         }
     }

@@ -32,7 +32,7 @@ pub(crate) struct LockedKey<'a, 's> {
     pub request: Option<RequestId>,
     /// The stamp that the caller has given the change, if any.
     pub named_stamp: Stamp,
-    /// The kind of what the change writes; `None`: as [`Kind::of_write`] says.
+    /// The kind of what the change writes; `None`: as [`Kind::of_write`] says. A write sets it to the kind that it has chosen.
     pub new_kind: Option<Kind>,
     /// The change restores the value from before a refused call.
     pub is_undo: bool,

@@ -30,6 +30,7 @@ impl Store {
     /// Hosts compare these with release 0.4.0, so the input of the hash belongs to the protocol.
     pub fn digest(&self, cursor: u64, small_max: u32, digests: &mut [u64]) -> Result<Option<u64>, Refusal> {
         let now_ms = self.now_ms();
+        let mut input = Vec::new();
         self.step(cursor, ENTRIES_PER_STEP, |locked, Reached { key, slot, reference, .. }| {
             let item = locked.load(reference);
             let value = match item.form {
@@ -49,7 +50,10 @@ impl Store {
                 item.incarnation.stamp.to_bits(),
                 item.incarnation.origin,
             ];
-            let input = [key.namespace, key.name, words.map(u64::to_le_bytes).as_flattened()].concat();
+            input.clear();
+            for part in [key.namespace, key.name, words.map(u64::to_le_bytes).as_flattened()] {
+                input.extend_from_slice(part);
+            }
             let digest = &mut digests[usize::from(slot)];
             *digest = digest.wrapping_add(xxh3_64(&input));
         })

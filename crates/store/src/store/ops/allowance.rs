@@ -26,8 +26,6 @@ impl LockedKey<'_, '_> {
         let allowances = &self.segment.annex().allowances;
         let hosts = allowances.reserve.get().ok_or(Refusal::Reserved)?;
         let look = self.limit(&rule.plain(), Hit::LOOK)?;
-        // The look may have aged a count. Only a write of the hit itself puts the state into the reply.
-        self.has_written = false;
         let (room, cost) = (look.remaining, hit.cost.unsigned_abs());
         let lost = allowances.lost_hits(rule, look.reset_ms, self.now_ms());
         let depends = match rule.reserve(hosts) + lost {
