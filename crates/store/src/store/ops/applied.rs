@@ -245,10 +245,9 @@ impl Store {
     pub fn applied_lately(&self, count: u64) -> Option<Vec<(u64, Vec<u64>)>> {
         let _locked = self.lock_ids().ok()?;
         let area = &self.inner.area;
-        let now_ms = self.now_ms();
         let nodes = (0..area.stream_count).map(|index| Record::of_node(area, index)).filter(|it| it.stream() != 0);
         let processes = (0..area.process_stream_count).map(|index| Record::of_process(area, index));
-        let of_processes = processes.filter(|it| !it.is_reusable(now_ms)).map(|it| it.applied(u64::MAX));
+        let of_processes = processes.filter(|it| it.stream() != 0).map(|it| it.applied(u64::MAX));
         Some(nodes.map(|it| it.applied(count)).chain(of_processes).filter(|(_, ids)| !ids.is_empty()).collect())
     }
 }
