@@ -85,13 +85,13 @@ impl Report {
     /// This may run a script's error handler.
     #[cold]
     pub fn tell(self, pattern: Key<'_>) {
-        let text = format!(
+        let warning = format!(
             "a finished scan begins again and again: it ends with the integer 0. If the loop waits for \"0\", begin it with \"0\" (pattern \"{}\")",
             Shown(&super::host().redact(pattern))
         );
         match self {
-            Self::Warning => emit(text),
-            Self::LogLine => log(libc::LOG_WARNING, text),
+            Self::Warning => emit(warning),
+            Self::LogLine => log(libc::LOG_WARNING, warning),
         }
     }
 }

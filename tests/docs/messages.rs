@@ -9,10 +9,13 @@ const PAGE: &str = "docs/LOG.md";
 
 /// What begins a message for operators: the node's log, php's start-up warnings, refusals of operations.
 const SAY: &[&str] = &[
-    "|why| StackText::new(format_args!(",
+    "Failure::Warning(",
+    "Failure::Warning(format!(",
+    "LOG_NOTICE,",
+    "LOG_WARNING,",
     "LOG_NOTICE, format_args!(",
     "LOG_WARNING, format_args!(",
-    "THROTTLE, format_args!(",
+    "log_throttled!(",
     "tracing::error!(",
     "tracing::warn!(",
     "tracing::info!(",
@@ -20,8 +23,9 @@ const SAY: &[&str] = &[
     "warn(&format!(",
     "warn_at_startup(",
     "let notice = format!(",
-    "emit(&StackText::new(format_args!(",
-    "warn(",
+    "emit(format_args!(",
+    "tell(format_args!(",
+    "let warning = format!(",
     "warn(format_args!(",
     "let reason = format!(",
     "#[error(",
