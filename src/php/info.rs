@@ -2,9 +2,10 @@
 
 use ext_php_rs::ffi::{php_info_print_table_end, php_info_print_table_row, php_info_print_table_start};
 use ext_php_rs::zend::ModuleEntry;
+use kv_net::wire::hello::protocol;
 use kv_store::kind::Kind;
 use kv_store::metrics::KindUsage;
-use kv_store::segment::hits;
+use kv_store::segment::{LAYOUT, hits};
 
 use super::ffi;
 use super::text::StackText;
@@ -26,12 +27,12 @@ pub fn as_fields(info: Info) -> Fields {
         "clustered": info.clustered,
         "epoch": info.epoch,
         "members": list(info.members, member),
-        "entries": info.entries,
-        "memory_used": info.memory_used,
-        "memory_total": info.memory_total,
+        "entries": info.stats.entries,
+        "memory_used": info.stats.bytes_used,
+        "memory_total": info.stats.bytes_total,
         "memory": Fields::from_iter(memory),
-        "layout": info.layout,
-        "protocol": info.protocol,
+        "layout": LAYOUT,
+        "protocol": protocol(),
         "origin": info.origin,
         "snapshot": info.snapshot,
         "snapshot_time": info.snapshot_time,
@@ -79,10 +80,10 @@ pub fn print(info: &Info, module: *mut ModuleEntry) {
         let MemberInfo { node_id, address, owner_slots, .. } = member;
         row(c"Member", format_args!("{node_id} at {address}: {state}, {role}, owns {owner_slots} slots"));
     }
-    row(c"Entries", info.entries);
-    row(c"Memory", format_args!("{} of {} bytes", info.memory_used, info.memory_total));
-    row(c"Segment layout", info.layout);
-    row(c"Protocol", info.protocol);
+    row(c"Entries", info.stats.entries);
+    row(c"Memory", format_args!("{} of {} bytes", info.stats.bytes_used, info.stats.bytes_total));
+    row(c"Segment layout", LAYOUT);
+    row(c"Protocol", protocol());
     // SAFETY: as above; `module` is this module's entry, which PHP passed.
     unsafe {
         php_info_print_table_end();

@@ -1,14 +1,11 @@
-//! Keeps the metrics of all processes of the host in the segment, and renders them for Prometheus.
+//! Keeps the metrics of all processes of the host in the segment. `Exposition` writes Prometheus's format.
 
 use std::fmt::{Display, Write};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::error::Refusal;
-use crate::kind::Kind;
 use crate::named_enum;
-use crate::outcomes::CallOutcome;
 use crate::ratelimit::Policy;
-use crate::reason::Reason;
 
 named_enum! {
     /// An operation, as `ephpm_kv_ops_total` names it.
@@ -91,7 +88,7 @@ named_enum! {
     pub fn label;
 }
 
-const DECISIONS: [&str; 2] = ["allowed", "rejected"];
+pub(crate) const DECISIONS: [&str; 2] = ["allowed", "rejected"];
 
 /// Upper bounds in microseconds of `ephpm_kv_remote_seconds`.
 const BUCKETS_US: [u64; 14] = [10, 20, 30, 50, 75, 100, 200, 500, 1_000, 2_000, 5_000, 10_000, 25_000, 50_000];
@@ -110,8 +107,8 @@ pub struct Metrics {
     stripes: [Stripe; STRIPES],
     remote_buckets: [AtomicU64; BUCKETS_US.len() + 1],
     remote_us_sum: AtomicU64,
-    lost: [AtomicU64; Lost::ALL.len()],
-    refused: [AtomicU64; Plane::ALL.len()],
+    pub(crate) lost: [AtomicU64; Lost::ALL.len()],
+    pub(crate) refused: [AtomicU64; Plane::ALL.len()],
     /// `ephpm_kv_shares_merged_total`
     pub shares_merged: AtomicU64,
     /// `ephpm_kv_memory_full_total`
@@ -132,7 +129,7 @@ pub struct Metrics {
     pub degraded_windows: AtomicU64,
 }
 
-/// What one [`Kind`] of entry takes, and what a full memory has cost it.
+/// What one [kind](crate::kind::Kind) of entry takes, and what a full memory has cost it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct KindUsage {
     /// Bytes of its entries, with their values and shares.
@@ -159,51 +156,6 @@ named_enum! {
     pub fn label;
 }
 
-/// Values that are sampled when the metrics are rendered.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Gauges {
-    /// Live entries in the store.
-    pub entries: u64,
-    /// Bytes of the segment in use.
-    pub memory_bytes: u64,
-    /// Bytes of the segment that entries can take.
-    pub memory_total_bytes: u64,
-    /// By [`Kind::SHOWN`].
-    pub kinds: [KindUsage; Kind::SHOWN.len()],
-    /// By [`Dropped::ALL`].
-    pub dropped: [u64; Dropped::ALL.len()],
-    /// Keys whose last copy has gone before this host had it.
-    pub lost_keys: u64,
-    /// Slots that this host has taken over without any witness.
-    pub unwitnessed_slots: u64,
-    /// How often this host was ejected.
-    pub ejections: u64,
-    /// How long a plain call waits at the moment, in milliseconds.
-    pub timeout_ms: u64,
-    /// How long the nodes of this segment have waited for a processor, in nanoseconds.
-    pub node_cpu_wait_ns: u64,
-    /// By [`CallOutcome`].
-    pub outcomes: [u64; CallOutcome::LABELS.len()],
-    /// By policy: the allowed and the rejected hits.
-    pub decisions: [[u64; 2]; Policy::ALL.len()],
-    /// Live members in the view.
-    pub members: u64,
-    /// Shares that no owner has acknowledged.
-    pub shares_pending: u64,
-    /// Sum of the increments whose result the node is still resolving.
-    pub unresolved: u64,
-    /// Age of the oldest change that not every peer has acknowledged.
-    pub replication_lag_ms: u64,
-    /// Whether this host has every key of the cluster.
-    pub complete: bool,
-    /// When the snapshot file was last current, in seconds since 1970.
-    pub snapshot_time: u64,
-    /// Failed loads and writes of it.
-    pub snapshot_failures: u64,
-    /// Degraded answers, by [`Reason`].
-    pub degraded: [u64; Reason::ALL.len()],
-}
-
 impl Metrics {
     /// Counts operations. `stripe` is any number that differs between processes and threads.
     #[inline]
@@ -216,9 +168,9 @@ impl Metrics {
         self.stripes.iter().map(|stripe| stripe.ops[op as usize][path as usize].load(Ordering::Relaxed)).sum()
     }
 
-    /// Degraded operations of every kind, so far.
-    pub fn degraded(&self) -> u64 {
-        OpKind::ALL.into_iter().map(|op| self.ops(op, Path::Degraded)).sum()
+    /// Operations of every kind answered this way, so far.
+    pub fn all_ops(&self, path: Path) -> u64 {
+        OpKind::ALL.into_iter().map(|op| self.ops(op, path)).sum()
     }
 
     /// Records how long a remote operation took.
@@ -243,116 +195,7 @@ impl Metrics {
         self.refused[plane as usize].fetch_add(count, Ordering::Relaxed);
     }
 
-    /// The Prometheus text exposition (version 0.0.4).
-    pub fn render(&self, gauges: Gauges) -> String {
-        let mut out = Exposition { text: String::with_capacity(4096), name: "" };
-        out.begin("ephpm_kv_ops_total", "Operations by how they were answered.");
-        for op in OpKind::ALL {
-            for path in Path::ALL {
-                out.sample(&[("op", op.label()), ("path", path.label())], self.ops(op, path));
-            }
-        }
-        self.render_remote_seconds(&mut out);
-        out.begin("ephpm_kv_lost_total", "Increments that are in no count and lost keys, by reason.");
-        out.samples("reason", Lost::WORDS, self.lost.iter().map(load));
-        out.samples("reason", &["last_copy", "unwitnessed_slot"], [gauges.lost_keys, gauges.unwitnessed_slots]);
-        out.single("ephpm_kv_ejections_total", gauges.ejections, "Times that this host was ejected.");
-        out.begin("ephpm_kv_outcomes_total", "How calls have ended.");
-        for (count, (of, outcome)) in gauges.outcomes.into_iter().zip(CallOutcome::LABELS) {
-            out.sample(&[("of", of), ("outcome", outcome)], count);
-        }
-        out.begin("ephpm_kv_dropped_total", "Work that a full queue has dropped.");
-        out.samples("what", Dropped::WORDS, gauges.dropped);
-        out.begin("ephpm_kv_degraded_reasons_total", "Degraded answers, by reason.");
-        out.samples("reason", Reason::WORDS, gauges.degraded);
-        out.begin("ephpm_kv_refused_total", "Connections and datagrams that were turned away.");
-        out.samples("plane", Plane::WORDS, self.refused.iter().map(load));
-        out.begin("ephpm_ratelimit_decisions_total", "Decisions of rate limits.");
-        for (policy, decisions) in Policy::WORDS.iter().zip(gauges.decisions) {
-            for (count, decision) in decisions.into_iter().zip(DECISIONS) {
-                out.sample(&[("policy", policy), ("decision", decision)], count);
-            }
-        }
-        out.single("ephpm_kv_degraded_total", self.degraded(), "Operations answered without the owner.");
-        out.single("ephpm_kv_shares_pending", gauges.shares_pending, "Shares no owner has acknowledged.");
-        out.single("ephpm_kv_unresolved", gauges.unresolved, "Sum of increments whose result is still unknown.");
-        out.single("ephpm_kv_shares_merged_total", load(&self.shares_merged), "Shares merged into a count.");
-        out.single("ephpm_kv_entries", gauges.entries, "Live entries in the host segment.");
-        out.single("ephpm_kv_memory_bytes", gauges.memory_bytes, "Bytes of the host segment in use.");
-        out.single("ephpm_kv_memory_full_total", load(&self.memory_full), "Writes refused for want of memory.");
-        out.single("ephpm_kv_evictions_total", load(&self.evictions), "Values evicted to make room.");
-        out.single("ephpm_kv_members", gauges.members, "Live members in the view, this one included.");
-        out.single(
-            "ephpm_kv_replication_lag_seconds",
-            gauges.replication_lag_ms as f64 / 1e3,
-            "Age of the oldest change a peer lacks.",
-        );
-        out.single(
-            "ephpm_kv_repairs_total",
-            load(&self.repairs),
-            "Copies that differed from their owner's and were repaired.",
-        );
-        out.single(
-            "ephpm_kv_lock_recoveries_total",
-            load(&self.lock_recoveries),
-            "Locks taken over from a dead process.",
-        );
-        out.single(
-            "ephpm_kv_values_lost_total",
-            load(&self.values_lost),
-            "Large values whose bytes no reachable member had.",
-        );
-        out.single(
-            "ephpm_kv_complete",
-            u8::from(gauges.complete),
-            "1 while this host has every key, so that reads are local.",
-        );
-        out.single(
-            "ephpm_kv_snapshot_timestamp_seconds",
-            gauges.snapshot_time,
-            "When the snapshot file was last current.",
-        );
-        out.single(
-            "ephpm_kv_snapshot_failures_total",
-            gauges.snapshot_failures,
-            "Snapshots that could not be loaded or written.",
-        );
-        out.single(
-            "ephpm_ratelimit_local_rejections_total",
-            load(&self.local_rejections),
-            "Of the rejections, those that needed no owner.",
-        );
-        out.single(
-            "ephpm_ratelimit_degraded_windows_total",
-            load(&self.degraded_windows),
-            "Windows in which a host decided without the owner.",
-        );
-        out.single(
-            "ephpm_kv_memory_total_bytes",
-            gauges.memory_total_bytes,
-            "Bytes of the host segment that keys can take.",
-        );
-        let kinds: Vec<&str> = Kind::SHOWN.iter().map(|kind| kind.label()).collect();
-        out.begin("ephpm_kv_kind_bytes", "Bytes in use, by kind of key.");
-        out.samples("kind", &kinds, gauges.kinds.map(|it| it.bytes));
-        out.begin("ephpm_kv_kind_evictions_total", "Keys evicted to make room, by kind.");
-        out.samples("kind", &kinds, gauges.kinds.map(|it| it.evictions));
-        out.begin("ephpm_kv_kind_refusals_total", "Writes refused for want of memory, by kind.");
-        out.samples("kind", &kinds, gauges.kinds.map(|it| it.refusals));
-        out.single(
-            "ephpm_kv_timeout_seconds",
-            gauges.timeout_ms as f64 / 1e3,
-            "How long a call waits for its owner at the moment.",
-        );
-        out.single(
-            "ephpm_kv_node_cpu_wait_seconds_total",
-            gauges.node_cpu_wait_ns as f64 / 1e9,
-            "Time in which the node waited for a processor.",
-        );
-        out.text
-    }
-
-    fn render_remote_seconds(&self, out: &mut Exposition) {
+    pub(crate) fn render_remote_seconds(&self, out: &mut Exposition) {
         out.begin_as("ephpm_kv_remote_seconds", "histogram", "Time of operations answered by another host.");
         let mut cumulative = 0;
         for (at, bucket) in self.remote_buckets.iter().enumerate() {
@@ -365,74 +208,48 @@ impl Metrics {
     }
 }
 
-fn load(cell: &AtomicU64) -> u64 {
+pub(crate) fn load(cell: &AtomicU64) -> u64 {
     cell.load(Ordering::Relaxed)
 }
 
 /// Writes metrics one after the other.
-struct Exposition {
-    text: String,
+#[derive(Default)]
+pub(crate) struct Exposition {
+    pub text: String,
     /// The name of the metric that was begun last.
-    name: &'static str,
+    name: String,
 }
 
 impl Exposition {
     /// Begins a counter or a gauge. By Prometheus's convention, only the name of a counter ends in `_total`.
-    fn begin(&mut self, name: &'static str, help: &str) {
+    pub fn begin(&mut self, name: &str, help: &str) {
         self.begin_as(name, if name.ends_with("_total") { "counter" } else { "gauge" }, help);
     }
 
-    fn begin_as(&mut self, name: &'static str, kind: &str, help: &str) {
-        self.name = name;
+    fn begin_as(&mut self, name: &str, kind: &str, help: &str) {
+        self.name = name.to_owned();
         let _ = writeln!(self.text, "# HELP {name} {help}\n# TYPE {name} {kind}");
     }
 
     /// A whole metric without labels.
-    fn single(&mut self, name: &'static str, value: impl Display, help: &str) {
+    pub fn single(&mut self, name: &str, value: impl Display, help: &str) {
         self.begin(name, help);
         self.line("", value);
     }
 
     /// One sample for each value of a label.
-    fn samples(&mut self, label: &str, words: &[&str], counts: impl IntoIterator<Item = u64>) {
+    pub fn samples(&mut self, label: &str, words: &[&str], counts: impl IntoIterator<Item = u64>) {
         for (word, count) in words.iter().zip(counts) {
             self.sample(&[(label, word)], count);
         }
     }
 
-    fn sample(&mut self, labels: &[(&str, &str)], count: u64) {
+    pub fn sample(&mut self, labels: &[(&str, &str)], count: u64) {
         let labels: Vec<String> = labels.iter().map(|(label, word)| format!("{label}=\"{word}\"")).collect();
         self.line(&format!("{{{}}}", labels.join(",")), count);
     }
 
-    fn line(&mut self, after_name: &str, value: impl Display) {
+    pub fn line(&mut self, after_name: &str, value: impl Display) {
         let _ = writeln!(self.text, "{}{after_name} {value}", self.name);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_text_has_every_metric_once_with_its_value() {
-        // SAFETY: every field is an atomic integer, for which all-zero is valid.
-        let metrics: Box<Metrics> = unsafe { Box::new_zeroed().assume_init() };
-        metrics.count(3, OpKind::Incr, Path::Remote, 1);
-        metrics.count(19, OpKind::Incr, Path::Remote, 1);
-        metrics.remote(15);
-        metrics.remote(1_000_000);
-        metrics.lose(Lost::Unresolved, 2);
-        let text = metrics.render(Gauges { members: 3, replication_lag_ms: 12, ..Gauges::default() });
-        assert!(text.contains("ephpm_kv_ops_total{op=\"incr\",path=\"remote\"} 2\n"));
-        assert!(text.contains("ephpm_kv_remote_seconds_bucket{le=\"0.00002\"} 1\n"));
-        assert!(text.contains("ephpm_kv_remote_seconds_bucket{le=\"+Inf\"} 2\n"));
-        assert!(text.contains("ephpm_kv_lost_total{reason=\"unresolved\"} 2\n"));
-        assert!(text.contains("ephpm_kv_members 3\n"));
-        assert!(text.contains("ephpm_kv_replication_lag_seconds 0.012\n"));
-        assert!(text.contains("# TYPE ephpm_kv_members "));
-        for line in text.lines().filter(|line| line.starts_with("# TYPE")) {
-            assert_eq!(text.matches(line).count(), 1, "{line}");
-        }
     }
 }

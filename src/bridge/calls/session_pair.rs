@@ -46,7 +46,7 @@ impl Host {
     /// Adds to `ephpm_kv_session_secondary_failures_total`.
     pub fn count_failed_secondary(&self) {
         if let Ok(access) = self.current() {
-            access.segment.appendix().secondary_failures.0.fetch_add(1, Ordering::Relaxed);
+            access.segment.appendix().secondary_failures.fetch_add(1, Ordering::Relaxed);
         }
     }
 }

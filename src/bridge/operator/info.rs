@@ -1,13 +1,13 @@
 //! The data of `ephpm_kv_info()`, `ephpm_kv_owner()`, `ephpm_kv_metrics()` and phpinfo.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 
 use kv_store::kind::Kind;
-use kv_store::metrics::{Gauges, KindUsage};
-use kv_store::ratelimit::Policy;
+use kv_store::metrics::KindUsage;
 use kv_store::record::Key;
 use kv_store::segment::hits::Counts;
 use kv_store::segment::table::{NodeState, Owner};
+use kv_store::store::Stats;
 
 use crate::bridge::calls::thread_stats;
 use crate::bridge::host::Host;
@@ -50,18 +50,10 @@ pub struct Info {
     pub cluster: String,
     /// Number of the view.
     pub epoch: u64,
-    /// Bytes of the segment in use.
-    pub memory_used: u64,
-    /// Bytes of the segment.
-    pub memory_total: u64,
+    /// How full the store is.
+    pub stats: Stats,
     /// By [`Kind::SHOWN`].
     pub memory: [KindUsage; Kind::SHOWN.len()],
-    /// Live entries.
-    pub entries: u64,
-    /// Layout number of the segment.
-    pub layout: u32,
-    /// Protocol version.
-    pub protocol: u16,
     /// The segment's id, hexadecimal.
     pub origin: String,
     /// The path of the snapshot file; empty: this host writes none.
@@ -123,15 +115,12 @@ impl Host {
 
     /// The state of this host.
     pub fn info(&self) -> Info {
-        let of_build =
-            Info { layout: kv_store::segment::LAYOUT, protocol: kv_net::wire::hello::protocol(), ..Info::default() };
         let access = match self.current() {
             Ok(access) => access,
-            Err(reason) => return Info { state: "disabled", reason: reason.to_string(), ..of_build },
+            Err(reason) => return Info { state: "disabled", reason: reason.to_string(), ..Info::default() },
         };
         thread_stats::flush(&access.segment);
         let table = access.segment.table();
-        let stats = access.store.stats();
         let snapshot = &access.segment.annex().snapshot;
         let members = table
             .members
@@ -165,16 +154,13 @@ impl Host {
             clustered: access.clustered,
             cluster: if has_cluster { identity.to_string() } else { String::new() },
             epoch: table.epoch.load(Ordering::Acquire),
-            memory_used: stats.bytes_used,
-            memory_total: stats.bytes_total,
+            stats: access.store.stats(),
             memory: access.store.usage_by_kind(),
-            entries: stats.entries,
             origin: format!("{:016x}", access.segment.origin()),
             snapshot: snapshot.path.get(),
             snapshot_time: snapshot.current_at_ms.load(Ordering::Relaxed) / 1_000,
             snapshot_error: snapshot.error.get(),
             hits: access.segment.appendix().hits.totals(),
-            ..of_build
         }
     }
 
@@ -182,37 +168,7 @@ impl Host {
     pub fn metrics(&self) -> String {
         let Ok(access) = self.current() else { return String::new() };
         thread_stats::flush(&access.segment);
-        let table = access.segment.table();
-        let annex = access.segment.annex();
-        let appendix = access.segment.appendix();
-        let stats = access.store.stats();
-        let read = |cell: &AtomicU64| cell.load(Ordering::Relaxed);
-        // A provisional owner queues no hinted handoff for its slots, but its shares wait all the same.
-        let unqueued = if access.clustered && !access.store.holds_lease() { stats.pending } else { 0 };
-        access.segment.metrics().render(Gauges {
-            complete: table.is_complete(),
-            degraded: std::array::from_fn(|reason| read(&annex.degraded[reason])),
-            snapshot_time: read(&annex.snapshot.current_at_ms) / 1_000,
-            snapshot_failures: read(&annex.snapshot.failures),
-            entries: stats.entries,
-            memory_bytes: stats.bytes_used,
-            memory_total_bytes: stats.bytes_total,
-            dropped: annex.dropped(),
-            lost_keys: read(&annex.lost_keys),
-            unwitnessed_slots: read(&annex.unwitnessed.taken),
-            decisions: Policy::ALL.map(|it| access.segment.decisions(it).each_ref().map(read)),
-            outcomes: annex.outcomes.each_ref().map(read),
-            ejections: read(&annex.ejections),
-            timeout_ms: if access.clustered { access.waits().timeout().as_millis() as u64 } else { 0 },
-            node_cpu_wait_ns: read(&annex.delays.node_cpu_wait_ns),
-            kinds: access.store.usage_by_kind(),
-            members: u64::from(table.members_live.load(Ordering::Acquire)),
-            shares_pending: read(&table.shares_pending).max(unqueued),
-            unresolved: read(&table.unresolved).saturating_add(read(&annex.buffer.unresolved)),
-            replication_lag_ms: read(&table.replication_lag_ms),
-        }) + &appendix.rules.render()
-            + &appendix.hits.render()
-            + &appendix.clock_offsets.render(access.clustered)
-            + &appendix.secondary_failures.render()
+        let timeout_ms = if access.clustered { access.waits().timeout().as_millis() as u64 } else { 0 };
+        access.store.render_metrics(access.clustered, timeout_ms)
     }
 }

@@ -14,7 +14,7 @@ mod usage;
 use std::sync::atomic::Ordering::SeqCst;
 
 use kv_store::error::Refusal;
-use kv_store::metrics::{OpKind, Path};
+use kv_store::metrics::Path;
 use kv_store::placement;
 use kv_store::record::Key;
 use kv_store::segment::hits::Counts;
@@ -181,8 +181,6 @@ pub fn sample_if_due(store: &Store) {
 }
 
 fn totals(store: &Store) -> Totals {
-    let metrics = store.metrics();
-    let [local, remote, degraded] = [Path::Local, Path::Remote, Path::Degraded]
-        .map(|path| OpKind::ALL.iter().map(|op| metrics.ops(*op, path)).sum::<u64>());
+    let [local, remote, degraded] = Path::ALL.map(|path| store.metrics().all_ops(path));
     [local + remote + degraded, remote, degraded, store.segment().rejected(), store.stats().bytes_used]
 }

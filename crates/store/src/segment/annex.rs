@@ -120,7 +120,7 @@ pub struct Annex {
     /// The member that confirms locks of this host's own slots.
     pub witness: Witness,
     /// `ephpm_kv_outcomes_total`
-    pub outcomes: [AtomicU64; CallOutcome::LABELS.len()],
+    pub outcomes: [AtomicU64; CallOutcome::ALL.len()],
     /// 1 while the node is about to send a lock that a thread has changed.
     pub(super) has_rung_for_lock: AtomicU32,
     /// By index of the table: 1 while that member is joining, and so may lack the keys that it is to keep.

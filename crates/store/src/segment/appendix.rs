@@ -1,7 +1,6 @@
 //! What the header has no room for. It lies behind the bytes of `ephpm_kv.memory`, from layout 9 on.
 //! Zero is valid for every word, and a page takes memory only when it is used.
 
-use std::fmt::Write;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -11,6 +10,7 @@ use super::hits::Hits;
 use super::published::Bytes;
 use super::running::Running;
 use super::words::load_all;
+use crate::metrics::Exposition;
 
 /// Its bytes in the mapping.
 pub(super) const LEN: usize = 8 << 16;
@@ -43,20 +43,8 @@ pub struct Appendix {
     pub saves_ended: AtomicU64,
     /// `ephpm_kv_clock_offset_seconds`
     pub clock_offsets: ClockOffsets,
-    /// `ephpm_kv_session_secondary_failures_total`
-    pub secondary_failures: SecondaryFailures,
-}
-
-/// The failed calls of the secondary, where sessions are kept in two stores.
-#[repr(C)]
-pub struct SecondaryFailures(pub AtomicU64);
-
-impl SecondaryFailures {
-    /// The Prometheus text.
-    pub fn render(&self) -> String {
-        let (name, count) = ("ephpm_kv_session_secondary_failures_total", self.0.load(Relaxed));
-        format!("# HELP {name} Failed calls of the second store of sessions.\n# TYPE {name} counter\n{name} {count}\n")
-    }
+    /// The failed calls of the secondary, where sessions are kept in two stores.
+    pub secondary_failures: AtomicU64,
 }
 
 /// The samples of the metric, as its text has them. Those that do not fit are left out.
@@ -78,11 +66,12 @@ impl ClockOffsets {
         self.0.set(text.as_bytes());
     }
 
-    /// The Prometheus text. A host that has left its cluster by a reload still has the samples of its last node.
-    pub fn render(&self, is_clustered: bool) -> String {
-        let (name, samples) = (Self::NAME, if is_clustered { self.0.get() } else { Vec::new() });
-        let help = "How far a host's clock is ahead of the others', if that is over 10 s either way.";
-        format!("# HELP {name} {help}\n# TYPE {name} gauge\n{}", String::from_utf8_lossy(&samples))
+    /// Writes the metric. A host that has left its cluster by a reload still has the samples of its last node.
+    pub(crate) fn render(&self, out: &mut Exposition, is_clustered: bool) {
+        out.begin(Self::NAME, "How far a host's clock is ahead of the others', if that is over 10 s either way.");
+        if is_clustered {
+            out.text += &String::from_utf8_lossy(&self.0.get());
+        }
     }
 }
 
@@ -150,20 +139,18 @@ impl RuleCounts {
         self.counts[(0..RULES_MAX).find(is_own).unwrap_or(RULES_MAX)][ruling as usize].fetch_add(1, Relaxed);
     }
 
-    /// The Prometheus text.
-    pub fn render(&self) -> String {
-        const NAME: &str = "ephpm_ratelimit_rule_requests_total";
-        let mut text = format!("# HELP {NAME} Requests by the rule that has decided them.\n# TYPE {NAME} counter\n");
+    /// Writes the metric.
+    pub(crate) fn render(&self, out: &mut Exposition) {
+        out.begin("ephpm_ratelimit_rule_requests_total", "Requests by the rule that has decided them.");
         for (at, counts) in self.counts.iter().enumerate() {
             let counts = load_all(counts);
             let labels =
                 || self.labels.get(at).map_or_else(|| b"namespace=\"\",rule=\"other rules\"".into(), Bytes::get);
             let Some(labels) = (counts != [0; 3]).then(labels).filter(|it| !it.is_empty()) else { continue };
             for (decision, count) in ["allowed", "refused", "observed"].into_iter().zip(counts) {
-                _ = writeln!(text, "{NAME}{{{},decision=\"{decision}\"}} {count}", String::from_utf8_lossy(&labels));
+                out.line(&format!("{{{},decision=\"{decision}\"}}", String::from_utf8_lossy(&labels)), count);
             }
         }
-        text
     }
 }
 
@@ -177,7 +164,9 @@ mod tests {
         let segment = Segment::create(4 << 20).unwrap();
         let Appendix { rules, ban_log, .. } = segment.appendix();
         (0..300).for_each(|number| rules.add(b"a\"\n\\", &(number / 2).to_string(), Ruling::Refused));
-        let text = rules.render();
+        let mut out = Exposition::default();
+        rules.render(&mut out);
+        let text = out.text;
         assert_eq!(text.lines().count(), 2 + 3 * 101);
         assert!(text.contains(r#"{namespace="a\"\n\\",rule="99",decision="refused"} 2"#), "{text}");
         assert!(text.contains(r#"rule="other rules",decision="refused"} 100"#), "{text}");

@@ -1,10 +1,10 @@
 //! A host's hits and misses. See `docs/design/inspection.md`.
 
-use std::fmt::Write;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::samples::Samples;
+use crate::metrics::Exposition;
 
 /// The names of the counts, in `ephpm_kv_info()` and in the metrics.
 pub const FIELDS: [&str; 4] = ["cache_hits", "cache_misses", "read_hits", "read_misses"];
@@ -54,13 +54,10 @@ impl Hits {
         std::array::from_fn(|at| self.stripes.iter().map(|it| it.0[at].load(Relaxed)).fold(0, u64::wrapping_add))
     }
 
-    /// The Prometheus text.
-    pub fn render(&self) -> String {
-        let mut text = String::new();
+    /// Writes a metric for each of [`FIELDS`].
+    pub(crate) fn render(&self, out: &mut Exposition) {
         for ((field, help), total) in FIELDS.into_iter().zip(HELP).zip(self.totals()) {
-            let name = format!("ephpm_kv_{field}_total");
-            _ = writeln!(text, "# HELP {name} {help}\n# TYPE {name} counter\n{name} {total}");
+            out.single(&format!("ephpm_kv_{field}_total"), total, help);
         }
-        text
     }
 }

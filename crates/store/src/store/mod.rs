@@ -13,6 +13,7 @@ mod ledger;
 mod locked_key;
 mod memory;
 mod ops;
+mod prometheus;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
