@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 
 use kv_node::caller::ReadRoute;
-use kv_node::inspect::{Action, Selection};
+use kv_node::inspect::Selection;
 use kv_request_limits::blocks::{BANNED, HELD, INDEX_KEY, Index, Target};
 use kv_request_limits::group::NamedRule;
 use kv_request_limits::limit::{BanKey, FORGIVEN_AFTER_MS, Mode};
@@ -136,7 +136,7 @@ impl Host {
     /// The bans in this namespace of limits or in all, by client. `own` is what the caller's settings hide.
     pub fn bans(&self, namespace: Option<&[u8]>, own: Hide) -> Result<Vec<Banned>, Refusal> {
         let (access, with_prefix) = (self.access()?, Selection::Client([BANNED, b"..."].concat()));
-        let found = access.walk(&query(namespace, with_prefix, Action::List), Scope::Cluster)?.found;
+        let found = access.list_keys(query(namespace, with_prefix), Scope::Cluster)?;
         let mut by_namespace = BTreeMap::new();
         let bans = found.iter().filter_map(|found| {
             let key = Key { namespace: namespace.unwrap_or(&found.namespace), name: &found.name };

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use kv_node::drain::{Batch, Carried, Gain, MARK_OUTLIVES_MS, Mark, Marks, encoded_len};
-use kv_node::inspect::{Action, PageQuery, Selection};
+use kv_node::inspect::PageQuery;
 use kv_store::error::Refusal;
 use kv_store::kind::Kind;
 use kv_store::outcomes::CallOutcome;
@@ -14,7 +14,7 @@ use kv_store::store::{Account, COVER_MS, Ledger, Op, Ttl, text_of};
 use super::thread_stats;
 use super::values::Read;
 use crate::bridge::host::Host;
-use crate::bridge::operator::walk::{Cursor, Scope, query};
+use crate::bridge::operator::walk::{Cursor, Scope, keys_with};
 
 /// A batch ends with the page that brings it to so many counters, or to its limit of bytes.
 const GAINS_MAX: usize = 1_000;
@@ -334,7 +334,7 @@ impl Host {
     /// Lets the marks of ended counters expire, and keeps those of counters that are back.
     fn expire_marks(&self, prefix: Key<'_>) -> Result<(), Refusal> {
         let access = self.access()?;
-        for found in access.walk(&keys_with(Mark::key_prefix(prefix).as_key()), Scope::Cluster)?.found {
+        for found in access.list_keys(keys_with(Mark::key_prefix(prefix).as_key()), Scope::Cluster)? {
             let mark = Key { name: &found.name, ..prefix };
             let name = match Mark::counter_in_key(prefix, mark.name) {
                 Some(name) => Some(name.to_vec()),
@@ -350,8 +350,4 @@ impl Host {
         }
         Ok(())
     }
-}
-
-fn keys_with(prefix: Key<'_>) -> PageQuery {
-    query(Some(prefix.namespace), Selection::Prefix(prefix.name.to_vec()), Action::List)
 }

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
-use kv_node::inspect::{Action, Found, Selection};
+use kv_node::inspect::{Found, Selection};
 use kv_store::error::Refusal;
 use kv_store::record::{Key, SESSION_PREFIX, SESSION_USER_END, SESSION_USER_NAMED};
 use kv_store::store::{Ttl, Value};
@@ -75,7 +75,7 @@ impl Host {
     }
 
     fn session_users(&self, namespace: &[u8]) -> Result<Vec<Found>, Refusal> {
-        Ok(self.access()?.walk(&query(Some(namespace), Selection::SessionUsers, Action::List), Scope::Owners)?.found)
+        self.access()?.list_keys(query(Some(namespace), Selection::SessionUsers), Scope::Owners)
     }
 
     /// Counts the sessions of a namespace.
@@ -86,10 +86,7 @@ impl Host {
         {
             *users.entry(user.to_vec()).or_default() += 1;
         }
-        Ok((
-            self.access()?.walk(&query(Some(namespace), Selection::Sessions, Action::Count), Scope::Owners)?.count,
-            users,
-        ))
+        Ok((self.access()?.count_keys(query(Some(namespace), Selection::Sessions), Scope::Owners)?, users))
     }
 
     /// Ends all sessions of a user, and returns their number.

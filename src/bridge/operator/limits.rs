@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
-use kv_node::inspect::{Action, Selection};
+use kv_node::inspect::Selection;
 use kv_request_limits::blocks::{BANNED, Index, Target};
 use kv_request_limits::catalog::Secrecy;
 use kv_request_limits::change::{self, Change, Layer, Terms};
@@ -121,7 +121,7 @@ impl Host {
         namespace: Option<&[u8]>,
         pick: impl Fn(&[u8]) -> Option<T>,
     ) -> Result<Option<T>, Refusal> {
-        let query = query(namespace, Selection::Client(b"request:...".into()), Action::List);
+        let query = query(namespace, Selection::Client(b"request:...".into()));
         let mut walk = Walk::new(Scope::Cluster);
         while !walk.is_done() {
             let page = self.access()?.step(&query, &mut walk)?.unwrap_or_default();
@@ -352,8 +352,8 @@ impl KnownRules<'_> {
 
     fn walk_changes(&self) -> Result<Vec<Vec<u8>>, Refusal> {
         let Rules { access, namespace, .. } = self.rules;
-        let query = query(Some(namespace), Selection::Client([change::PREFIX, b"..."].concat()), Action::List);
-        Ok(access.walk(&query, Scope::Owners)?.found.into_iter().map(|found| found.name).collect())
+        let query = query(Some(namespace), Selection::Client([change::PREFIX, b"..."].concat()));
+        Ok(access.list_keys(query, Scope::Owners)?.into_iter().map(|found| found.name).collect())
     }
 
     /// The changes, by rule, client and layer. `own` is what the caller's settings hide.

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
-use kv_node::inspect::{self, Action, Answer, Found, Group, Query, Report, Selection, Supplement, redact};
+use kv_node::inspect::{self, Answer, Found, Group, Query, Report, Selection, Supplement, redact};
 use kv_request_limits::blocks::Target;
 use kv_request_limits::secret::{self, Hide};
 use kv_request_limits::{catalog, change, identity_in};
@@ -182,8 +182,7 @@ impl Host {
         is_meant: impl Fn(&[u8]) -> bool,
     ) -> Result<u64, Refusal> {
         let find = |client: &[u8]| {
-            let query = query(namespace, Selection::Client(client.to_vec()), Action::List);
-            Ok::<_, Refusal>(self.access()?.walk(&query, Scope::Owners)?.found)
+            self.access()?.list_keys(query(namespace, Selection::Client(client.to_vec())), Scope::Owners)
         };
         let mut found = find(client)?;
         // A client that former counts refuse is listed under a key that does not exist yet.

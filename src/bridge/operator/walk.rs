@@ -84,11 +84,12 @@ impl Walk {
     }
 }
 
-pub(crate) fn query(namespace: Option<&[u8]>, selection: Selection, action: Action) -> PageQuery {
+/// The query that lists the first page of `selection`.
+pub(crate) fn query(namespace: Option<&[u8]>, selection: Selection) -> PageQuery {
     PageQuery {
         namespace: namespace.map(<[u8]>::to_vec),
         selection,
-        action,
+        action: Action::List,
         owned: false,
         position: 0,
         keys_max: PAGE_KEYS,
@@ -98,7 +99,12 @@ pub(crate) fn query(namespace: Option<&[u8]>, selection: Selection, action: Acti
 }
 
 fn listing(pattern: Key<'_>) -> PageQuery {
-    query(Some(pattern.namespace), Selection::Pattern(pattern.name.to_vec()), Action::List)
+    query(Some(pattern.namespace), Selection::Pattern(pattern.name.to_vec()))
+}
+
+/// The query that lists the first page of the keys with `prefix`.
+pub(crate) fn keys_with(prefix: Key<'_>) -> PageQuery {
+    query(Some(prefix.namespace), Selection::Prefix(prefix.name.to_vec()))
 }
 
 impl Host {
@@ -140,22 +146,18 @@ impl Host {
 
     /// The keys of all locks and places in `namespace`.
     pub fn locks(&self, namespace: &[u8]) -> Result<Vec<Found>, Refusal> {
-        Ok(self.access()?.walk(&query(Some(namespace), Selection::Locks, Action::List), Scope::Cluster)?.found)
+        self.access()?.list_keys(query(Some(namespace), Selection::Locks), Scope::Cluster)
     }
 
     /// The number of keys with this prefix.
     pub fn count_prefix(&self, prefix: Key<'_>, scope: Scope) -> Result<u64, Refusal> {
-        Ok(self
-            .access()?
-            .walk(&query(Some(prefix.namespace), Selection::Prefix(prefix.name.to_vec()), Action::Count), scope)?
-            .count)
+        self.access()?.count_keys(keys_with(prefix), scope)
     }
 
     /// Deletes the keys with this prefix on all hosts, and returns their number.
     pub fn del_prefix(&self, prefix: Key<'_>) -> Result<u64, Refusal> {
         let access = self.access()?;
-        let list = query(Some(prefix.namespace), Selection::Prefix(prefix.name.to_vec()), Action::List);
-        let delete = PageQuery { action: Action::Delete, keys_max: DELETE_KEYS, ..list.clone() };
+        let delete = PageQuery { action: Action::Delete, keys_max: DELETE_KEYS, ..keys_with(prefix) };
         let (mut cursor, mut deleted) = (access.start(Scope::Owners), 0);
         while (cursor.owners != 0 || !access.clustered && !access.is_orphan())
             && let Some((page, next)) = access.page(&delete, cursor)?
@@ -168,7 +170,7 @@ impl Host {
             cursor = next;
         }
         // An owner is unreachable, or slots have moved. Single deletes cope with all that.
-        let found = access.walk(&list, Scope::Cluster)?.found;
+        let found = access.list_keys(keys_with(prefix), Scope::Cluster)?;
         Ok(deleted + self.for_each(&found, |found| self.del(Key { name: &found.name, ..prefix }))?)
     }
 
@@ -199,8 +201,18 @@ impl SegmentAccess {
         Ok(walked.map_or_else(|| (Vec::new(), Some(self.restart(cursor, scope))), |(page, next)| (page.found, next)))
     }
 
+    /// The keys of all pages.
+    pub(crate) fn list_keys(&self, query: PageQuery, scope: Scope) -> Result<Vec<Found>, Refusal> {
+        Ok(self.walk(&query, scope)?.found)
+    }
+
+    /// The number of the keys that `query` would list.
+    pub(crate) fn count_keys(&self, query: PageQuery, scope: Scope) -> Result<u64, Refusal> {
+        Ok(self.walk(&PageQuery { action: Action::Count, ..query }, scope)?.count)
+    }
+
     /// All pages as one.
-    pub(crate) fn walk(&self, query: &PageQuery, scope: Scope) -> Result<Page, Refusal> {
+    fn walk(&self, query: &PageQuery, scope: Scope) -> Result<Page, Refusal> {
         let (mut walk, mut all) = (Walk::new(scope), Page::default());
         while !walk.is_done {
             let Some(mut page) = self.step(query, &mut walk)? else {
