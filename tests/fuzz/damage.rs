@@ -144,7 +144,7 @@ fn work(store: &Store, round: u64) -> Seen {
             store.drain(1_000, &mut Drained::default());
         },
         &|| {
-            let _ = store.scan(0, 1 << 20, &|_| true);
+            let _ = store.scan_up_to(0, 1 << 20, &|_| Some(u32::MAX));
             let _ = store.values(0, 100);
         },
         &|| {

@@ -181,7 +181,7 @@ impl Host {
         };
         let mut cursor = Some(0);
         while let Some(at) = cursor {
-            let (copies, next) = match from.scan(at, 256 * 1024, &|_| true) {
+            let (copies, next) = match from.scan_up_to(at, 256 * 1024, &|_| Some(u32::MAX)) {
                 Ok(page) => page,
                 Err(refusal) => return self.log_not_moved(refusal),
             };

@@ -275,7 +275,8 @@ impl Replicator {
         let mut cursor = Some(0);
         while let Some(from) = cursor {
             let copies;
-            (copies, cursor) = self.store.scan(from, BATCH_BYTES_MAX, &|key| slots.contains(key.slot()))?;
+            (copies, cursor) =
+                self.store.scan_up_to(from, BATCH_BYTES_MAX, &|key| slots.contains(key.slot()).then_some(u32::MAX))?;
             let counts = |copy: &KeyState| !copy.state.is_tombstone() && !self.store.is_pending(copy.key.as_key());
             writes.extend(copies.into_iter().filter(counts).map(|copy| (copy.key, copy.state.write_id())));
             tokio::task::yield_now().await;

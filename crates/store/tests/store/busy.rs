@@ -19,7 +19,7 @@ fn whatever_reads_a_held_shard_says_that_it_is_busy() {
         scope.spawn(|| assert_eq!(store.state(KEY), Err(Busy)));
         scope.spawn(|| assert_eq!(store.held(KEY), Err(Busy)));
         scope.spawn(|| assert_eq!(store.replaced(KEY), Err(Busy)));
-        scope.spawn(|| assert_eq!(store.scan(0, 1 << 20, &|_| true), Err(Busy)));
+        scope.spawn(|| assert_eq!(store.scan_up_to(0, 1 << 20, &|_| Some(u32::MAX)), Err(Busy)));
         scope.spawn(|| assert_eq!(store.values(0, 0), Err(Busy)));
         scope.spawn(|| assert_eq!(store.flush(b"", &|_| true, OWNER), Err(Busy)));
         scope.spawn(|| assert_eq!(store.forget_copies(0, &Inherited::default()), Err(Busy)));
@@ -27,6 +27,6 @@ fn whatever_reads_a_held_shard_says_that_it_is_busy() {
         scope.spawn(|| assert_eq!(store.apply_copy(&copy, true), Applied::Busy));
     });
     drop(held);
-    assert_eq!(store.scan(0, 1 << 20, &|_| true), Ok((vec![copy], None)));
+    assert_eq!(store.scan_up_to(0, 1 << 20, &|_| Some(u32::MAX)), Ok((vec![copy], None)));
     assert_eq!(store.flush(b"", &|_| true, OWNER), Ok(1));
 }

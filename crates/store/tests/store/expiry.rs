@@ -163,7 +163,7 @@ fn a_pull_learns_of_an_early_end_before_the_sweep() {
     other.apply_copy(&copy(&store), true);
     SET_FOR_LESS(&store);
     hand.fetch_add(2_000, Ordering::Relaxed);
-    let (page, _) = store.scan(0, usize::MAX, &|_| true).unwrap();
+    let (page, _) = store.scan_up_to(0, usize::MAX, &|_| Some(u32::MAX)).unwrap();
     page.iter().for_each(|copy| _ = other.apply_copy(copy, false));
     assert_eq!(other.read(KEY, |_| ()).unwrap(), None);
 }

@@ -464,7 +464,7 @@ fn a_scan_sees_every_entry_that_stays() {
     let mut cursor = Some(0);
     let mut pages = 0;
     while let Some(at) = cursor {
-        let (copies, next) = store.scan(at, 10_000, &|key| key.name[0] % 2 == 0).unwrap();
+        let (copies, next) = store.scan_up_to(at, 10_000, &|key| (key.name[0] % 2 == 0).then_some(u32::MAX)).unwrap();
         seen.extend(copies.into_iter().map(|copy| copy.key));
         // What comes and goes meanwhile hides nothing.
         store.incr(key(format!("new {pages}").as_bytes()), 1, None, OWNER).unwrap();

@@ -219,22 +219,12 @@ impl Store {
         pending
     }
 
-    /// Returns about `max_bytes` of states, tombstones included, and the next cursor. `filter` selects the keys and
-    /// runs with no lock held.
+    /// Returns about `max_bytes` of states, tombstones included, and the next cursor. A value longer than
+    /// `whole_max(key)` becomes a placeholder, unless it is a diverged write. `whole_max` runs with no lock held, and
+    /// its `None` skips the key.
     ///
     /// A scan sees every entry that exists throughout. The work per call is bounded, so an empty result may still have
     /// a next cursor. Errors (the scan can go on from the same cursor): Busy, Damaged.
-    pub fn scan(
-        &self,
-        cursor: u64,
-        max_bytes: usize,
-        filter: &dyn Fn(Key<'_>) -> bool,
-    ) -> Result<(Vec<KeyState>, Option<u64>), Refusal> {
-        self.scan_up_to(cursor, max_bytes, &|key| filter(key).then_some(u32::MAX))
-    }
-
-    /// Like [`Self::scan`], but a value longer than `whole_max(key)` becomes a placeholder, unless it is a diverged
-    /// write. `None` skips the key.
     pub fn scan_up_to(
         &self,
         cursor: u64,

@@ -264,7 +264,7 @@ impl Store {
     }
 
     /// Some of the keys that [`Store::end_unconfirmed`] would drop, or with `is_merging` that [`Store::end_merge`] would
-    /// decide. Cursors and errors are those of [`Store::scan`].
+    /// decide. Cursors and errors are those of [`Store::scan_up_to`].
     pub fn unconfirmed_keys(&self, cursor: u64, is_merging: bool) -> Result<(Vec<KeyBuf>, Option<u64>), Refusal> {
         let (copies, next) = self.scan_up_to(cursor, 256 * 1024, &|_| Some(0))?;
         let unconfirmed = copies

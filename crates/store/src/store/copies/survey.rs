@@ -12,7 +12,7 @@ use crate::error::Refusal;
 use crate::placement::{self, SLOTS};
 use crate::record::{Body, Key, KeyBuf, Shares, State, Term};
 use crate::store::Store;
-use crate::store::memory::buckets::{Found, cursor_at, resume};
+use crate::store::memory::buckets::{Buckets, Found, cursor_at, resume};
 use crate::store::memory::item::Form;
 use crate::store::memory::layout::{Meta, SHARDS};
 use crate::store::memory::shard::Locked;
@@ -314,25 +314,16 @@ impl Store {
         mut visit: impl FnMut(&Locked<'_>, Reached<'_>),
     ) -> Result<Option<u64>, Refusal> {
         let (first, first_in) = resume(cursor);
-        let mut seen = 0;
         let mut bytes = Vec::new();
-        for group in self.inner.area.groups_from(first) {
-            if seen >= entries {
-                return Ok(Some(cursor_at(group, 0)));
-            }
-            let locked = self.inner.lock_group(group)?;
-            for Found { reference, .. } in locked.group(group) {
-                seen += 1;
-                if reference < first_in(group) {
-                    continue;
-                }
+        let next = self.walk_groups(Buckets::Used, first, entries, |locked, group, found| {
+            for &Found { reference, .. } in found.iter().filter(|it| it.reference >= first_in(group)) {
                 let namespace_len = self.inner.area.read_key(reference, &mut bytes);
                 let (namespace, name) = bytes.split_at(namespace_len);
                 let key = Key { namespace, name };
                 let cursor = cursor_at(group, reference);
-                visit(&locked, Reached { key, slot: placement::slot(name), reference, cursor });
+                visit(locked, Reached { key, slot: placement::slot(name), reference, cursor });
             }
-        }
-        Ok(None)
+        })?;
+        Ok(next.map(|group| cursor_at(group, 0)))
     }
 }
