@@ -103,10 +103,10 @@ impl Host {
             listeners::note_inherited(&[]);
         }
         let must_load = &segment.annex().snapshot.must_load;
-        let will_load = source == SegmentSource::Fresh || must_load.load(Ordering::Acquire) != 0;
+        let will_load = source == SegmentSource::Fresh || must_load.is_set();
         let is_visitor = is_visitor(&config, &sapi, &segment, source);
         let file = if is_visitor { None } else { open_file(&config, &sapi, will_load, warn) };
-        must_load.store((will_load && (file.is_some() || may_become_server)).into(), Ordering::Release);
+        must_load.set(will_load && (file.is_some() || may_become_server));
         if source != SegmentSource::Node
             && let Err(error) = link_file(&config, &sapi, file.as_deref())
         {
@@ -463,7 +463,7 @@ impl SegmentAccess {
     /// Sweeps a segment without a cluster. Runs at the ends of requests and when keys are created, since a request may
     /// last for days.
     pub(super) fn sweep(&self) {
-        if self.launcher.is_none() && self.segment.annex().snapshot.must_load.load(Ordering::Relaxed) == 0 {
+        if self.launcher.is_none() && !self.segment.annex().snapshot.must_load.seems_set() {
             self.store.sweep_if_due(self.config.sweep_interval_s * 1_000);
         }
     }

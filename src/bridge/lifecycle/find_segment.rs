@@ -140,7 +140,7 @@ fn resize(
     warn: &mut dyn FnMut(&str),
 ) -> Result<(Arc<Segment>, SegmentSource), SetupError> {
     let segment = fresh(config, sapi.maker(), warn)?;
-    if old.annex().snapshot.must_load.load(Ordering::Acquire) != 0 {
+    if old.annex().snapshot.must_load.is_set() {
         return Ok((segment, SegmentSource::Fresh));
     }
     segment.table().set_keyring(&old.table().keyring());

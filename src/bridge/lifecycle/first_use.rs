@@ -80,7 +80,7 @@ impl Host {
             }
             AttachResult::Refused(why) if access.config.starts_cluster() && launcher.has_rival() => {
                 launcher.be_guest(&why);
-                access.segment.annex().snapshot.must_load.store(0, Ordering::Release);
+                access.segment.annex().snapshot.must_load.set(false);
                 launcher.start(now_ms);
             }
             result if launcher.has_rival() => match result {
@@ -110,7 +110,7 @@ impl SegmentAccess {
             return server;
         }
         if self.segment.annex().change_maker(Maker::Undecided, Maker::Script) {
-            self.segment.annex().snapshot.must_load.store(0, Ordering::Release);
+            self.segment.annex().snapshot.must_load.set(false);
         }
         match self.wait_for_server() {
             AttachResult::Attached(segment) => _ = self.move_to(segment),
@@ -146,7 +146,7 @@ impl SegmentAccess {
             // A member begins with its snapshot, and not with the copies of a client.
             let new = fresh(config, Maker::CliServer, warn).inspect_err(|error| warn(&error.to_string())).ok()?;
             new.table().set_keyring(&segment.table().keyring());
-            new.annex().snapshot.must_load.store(file.is_some().into(), Ordering::Release);
+            new.annex().snapshot.must_load.set(file.is_some());
             (new, SegmentSource::Fresh)
         } else {
             (segment.clone(), self.source)

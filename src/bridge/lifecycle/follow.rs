@@ -119,7 +119,7 @@ impl Host {
         }
         let is_provisional = segment.annex().maker() == Maker::Script || access.is_stand_in();
         if access.config.wants_cluster() {
-            if segment.has_node() && segment.annex().script_node.load(Ordering::Acquire) == 0 {
+            if segment.has_node() && !segment.annex().script_node.is_set() {
                 return access;
             }
             if let Some(server) = access.become_server() {

@@ -127,7 +127,7 @@ impl NodeLauncher {
 
     /// Whether the latest node is from before a reload to this process's settings or module.
     pub(crate) fn replaces_node(&self) -> bool {
-        let is_of_script = self.is_script() && self.segment.annex().script_node.load(Ordering::Acquire) != 0;
+        let is_of_script = self.is_script() && self.segment.annex().script_node.is_set();
         self.segment.awaits_node(self.config_hash) && !is_of_script
     }
 
@@ -185,7 +185,7 @@ impl NodeLauncher {
             return false;
         }
         self.next_look_ms.store(now_ms + LOOK_EVERY_MS, Ordering::Relaxed);
-        if !self.sapi.is_script() && self.segment.annex().script_node.load(Ordering::Acquire) != 0 {
+        if !self.sapi.is_script() && self.segment.annex().script_node.is_set() {
             self.segment.annex().server_waits_until_ms.store(now_ms + SERVER_WAITS_MS, Ordering::Relaxed);
         }
         // This only probes the lock. A running node holds it all the time.
@@ -380,7 +380,7 @@ impl NodeLauncher {
         wait_until(patience, STOP_POLL, || running.channel.post(Job::Stop { timeout }) || running.thread.is_finished());
         let latest = deadline + WRITE_TIMEOUT;
         while !running.thread.is_finished() && Instant::now() < deadline {
-            if self.segment.annex().is_handing_over.load(Ordering::Acquire) != 0 {
+            if self.segment.annex().is_handing_over.is_set() {
                 deadline = deadline.max(Instant::now() + LEAVE_SLACK).min(latest);
             }
             std::thread::sleep(STOP_POLL);

@@ -3,7 +3,6 @@
 use std::fs::File;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use kv_node::{LAST_CALLS, LogSink};
@@ -109,12 +108,12 @@ impl SegmentAccess {
     /// on. `false`: another segment's node runs on this host, and has newer data than any file.
     pub(crate) fn load_snapshot(&self) -> bool {
         let must_load = &self.segment.annex().snapshot.must_load;
-        while must_load.load(Ordering::Acquire) != 0 && !self.segment.is_damaged() {
+        while must_load.is_set() && !self.segment.is_damaged() {
             let Some(_node_mutex) = self.segment.node_mutex().try_lock() else {
                 std::thread::sleep(POLL);
                 continue;
             };
-            if let Some(snapshots) = self.snapshots.as_ref().filter(|_| must_load.load(Ordering::Acquire) != 0) {
+            if let Some(snapshots) = self.snapshots.as_ref().filter(|_| must_load.is_set()) {
                 let has_rival = || self.any_launcher().is_some_and(NodeLauncher::has_rival);
                 let is_reserved = !has_rival() && snapshots.reserve(true, &has_rival);
                 if !is_reserved && has_rival() {
@@ -126,7 +125,7 @@ impl SegmentAccess {
                 let _here = self.log.as_ref().map(LogSink::install);
                 snapshots.load();
             }
-            must_load.store(0, Ordering::Release);
+            must_load.set(false);
         }
         true
     }
@@ -167,7 +166,7 @@ pub(crate) fn wait_for_node(segment: &Segment, leave_timeout: Duration, is_neede
     let (begun, mut patience) = (Instant::now(), leave_timeout + 2 * LEAVE_SLACK);
     while segment.has_node() && is_needed() && begun.elapsed() < patience {
         let annex = segment.annex();
-        if annex.snapshot.writing.load(Ordering::Acquire) != 0 || annex.is_handing_over.load(Ordering::Acquire) != 0 {
+        if annex.snapshot.writing.is_set() || annex.is_handing_over.is_set() {
             patience = patience.max(begun.elapsed() + LEAVE_SLACK).min(leave_timeout + WRITE_TIMEOUT);
         }
         std::thread::sleep(POLL);

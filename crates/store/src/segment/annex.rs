@@ -44,8 +44,8 @@ pub struct Annex {
     pub next_warning_ms: AtomicU64,
     /// The config hash that a standalone node must have; 0: the host is in a cluster.
     pub standalone_hash: AtomicU64,
-    /// 1 while the running node is that of a CLI script.
-    pub script_node: AtomicU64,
+    /// Set while the running node is that of a CLI script.
+    pub script_node: Flag,
     /// Until when a server wants to run the node in place of a script.
     pub server_waits_until_ms: AtomicU64,
     /// A [`Usage`].
@@ -92,8 +92,8 @@ pub struct Annex {
     pub successor_hash: AtomicU64,
     /// The origin of another segment that is kept open for as long as a process has this one.
     pub kept_origin: AtomicU64,
-    /// 1 while the node leaves, and stays beyond its timeout because another member is taking its slots.
-    pub is_handing_over: AtomicU64,
+    /// Set while the node leaves, and stays beyond its timeout because another member is taking its slots.
+    pub is_handing_over: Flag,
     /// `ephpm_kv_ejections_total`
     pub ejections: AtomicU64,
     /// Keys whose last copy has gone before this host had it.
@@ -193,6 +193,30 @@ const _: () = assert!(
 const _: () = assert!(std::mem::offset_of!(Annex, covers) - std::mem::offset_of!(Annex, lineage) == 4_000);
 const _: () = assert!(std::mem::offset_of!(Annex, folded_at) - std::mem::offset_of!(Annex, lineage) == 8_896);
 
+/// A word that is 0 or 1. A process that sees a change also sees what the writer did before the change.
+#[repr(transparent)]
+pub struct Flag(AtomicU64);
+
+impl Flag {
+    /// Whether it is set.
+    #[inline]
+    pub fn is_set(&self) -> bool {
+        self.0.load(Ordering::Acquire) != 0
+    }
+
+    /// Like [`Self::is_set`], but orders no other accesses.
+    #[inline]
+    pub fn seems_set(&self) -> bool {
+        self.0.load(Ordering::Relaxed) != 0
+    }
+
+    /// Sets or clears it.
+    #[inline]
+    pub fn set(&self, is_set: bool) {
+        self.0.store(is_set.into(), Ordering::Release);
+    }
+}
+
 /// The kind of PHP process that has made a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Maker {
@@ -284,12 +308,12 @@ pub enum Usage {
 /// The state of a host's snapshot file.
 #[repr(C)]
 pub struct SnapshotStatus {
-    /// 1 until a process has loaded the file, or found that it cannot.
-    pub must_load: AtomicU64,
+    /// Set until a process has loaded the file, or found that it cannot.
+    pub must_load: Flag,
     /// The hash of a path that this segment must never write.
     pub refused_path: AtomicU64,
-    /// 1 while a snapshot is being written.
-    pub writing: AtomicU64,
+    /// Set while a snapshot is being written.
+    pub writing: Flag,
     /// 1 if the next snapshot should not wait for its interval.
     pub wanted: AtomicU64,
     /// Layout 7 has a flag here.

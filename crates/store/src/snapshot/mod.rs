@@ -15,7 +15,7 @@ mod stream;
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 pub use content::{Loaded, correct_age, load, write, write_layout_7};
@@ -246,11 +246,11 @@ impl Snapshots {
     /// Runs `write` if this segment may write the file.
     fn attempt(&self, write: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
         let (segment, status) = (self.store.segment(), self.status());
-        let is_refused = status.must_load.load(Acquire) != 0 || status.refused_path.load(Relaxed) == self.path_hash();
+        let is_refused = status.must_load.is_set() || status.refused_path.load(Relaxed) == self.path_hash();
         if is_refused || segment.is_damaged() || segment.annex().usage() == Usage::Closed {
             return Ok(());
         }
-        status.writing.store(1, Release);
+        status.writing.set(true);
         let locked = || {
             if self.file.keep_lock(segment.origin()) {
                 write()
@@ -259,7 +259,7 @@ impl Snapshots {
             }
         };
         let result = guard(locked).unwrap_or(Ok(()));
-        status.writing.store(0, Release);
+        status.writing.set(false);
         result
     }
 

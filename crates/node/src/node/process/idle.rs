@@ -30,7 +30,7 @@ impl Idle {
             segment.annex().is_idle.store(segment.descriptors().is_hung_up().into(), Ordering::Release);
             tokio::time::sleep(self.timeout).await;
             // No script is left to reap this node. If it stays for the next one, zombies cannot pile up.
-            while segment.annex().script_node.load(Ordering::Acquire) != 0 && init::leaves_zombies() {
+            while segment.annex().script_node.is_set() && init::leaves_zombies() {
                 tokio::time::sleep(self.timeout).await;
             }
         };

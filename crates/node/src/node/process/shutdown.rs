@@ -214,7 +214,7 @@ impl<'a> Shutdown<'a> {
 
 /// Waits until a server wants to replace the node of a script. Never ends for other nodes.
 async fn server_waits(segment: &Segment) {
-    if segment.annex().script_node.load(Ordering::Acquire) == 0 {
+    if !segment.annex().script_node.is_set() {
         return std::future::pending().await;
     }
     while Clock::System.now_ms() >= segment.annex().server_waits_until_ms.load(Ordering::Relaxed) {

@@ -65,7 +65,7 @@ pub fn run(start: Start) {
     if start.node_role != NodeRole::Script {
         annex.started_for_hash.store(segment.wanted_hash(), Ordering::Release);
     }
-    annex.script_node.store((start.node_role == NodeRole::Script).into(), Ordering::Release);
+    annex.script_node.set(start.node_role == NodeRole::Script);
     annex.zone.set(&start.config.zone);
     // Every node that ends by itself clears this number, also after a panic.
     let killed = table.node_pid.swap(std::process::id(), Ordering::AcqRel);
@@ -137,8 +137,8 @@ pub fn forget_predecessor(segment: &Segment) {
     segment.batch_all_writes();
     table.revoke_lease();
     table.set_complete(false, table.copies_dropped());
-    annex.snapshot.writing.store(0, Ordering::Release);
-    annex.is_handing_over.store(0, Ordering::Release);
+    annex.snapshot.writing.set(false);
+    annex.is_handing_over.set(false);
     annex.is_idle.store(0, Ordering::Release);
     // A node that was killed took the answers to these with it.
     let unresolved = table.unresolved.swap(0, Ordering::Relaxed);

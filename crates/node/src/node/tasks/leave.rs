@@ -56,7 +56,7 @@ pub async fn leave(node: &Node, gossip: &dyn GossipHandle, order: Order) {
     while !node.state().has_reached(StopStep::Ended) {
         leaver.step().await;
     }
-    node.annex().is_handing_over.store(0, Ordering::Release);
+    node.annex().is_handing_over.set(false);
     if leaver.gather().must_release_slots(&node.state()) {
         gossip.set_number(RELEASED, node.peers.owners().highest_term().to_bits() + 1).await;
         gossip.tell_all();
@@ -121,7 +121,7 @@ impl Leaver<'_> {
                 }
             }
             Action::Stay => {
-                node.annex().is_handing_over.store(1, Ordering::Release);
+                node.annex().is_handing_over.set(true);
                 self.deadline = Instant::now() + self.order.timeout;
                 // An unresolved call makes the node stay too, and a dead host never answers.
                 if self.begun.elapsed() >= self.order.timeout && !node.ownership.holds_any() {

@@ -172,7 +172,7 @@ impl StoreCore {
     /// The sweep keeps tombstones up to this expiry; 0: none. A snapshot must have those that existed at its start.
     pub(crate) fn tombstones_frozen_until_ms(&self) -> u64 {
         let annex = self.area.annex();
-        let is_writing = annex.snapshot.writing.load(Ordering::Relaxed) != 0;
+        let is_writing = annex.snapshot.writing.seems_set();
         if is_writing { u64::MAX } else { annex.position.frozen_until_ms.load(Ordering::Relaxed) }
     }
 
