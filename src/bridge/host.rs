@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use kv_node::inspect;
-use kv_node::{LogSink, NO_CLUSTER};
+use kv_node::{LogSink, NO_CLUSTER, open_store};
 use kv_store::config::secret::Keyring;
 use kv_store::config::{Config, LogTarget, Runtime, SocketName};
 use kv_store::error::{Refusal, SetupError};
@@ -18,7 +18,7 @@ use kv_store::store::Store;
 
 use super::calls::{held_locks, thread_stats};
 use super::lifecycle::family::{Family, keep_for_parent};
-use super::lifecycle::find_segment::{SegmentSource, find, open_store};
+use super::lifecycle::find_segment::{SegmentSource, find};
 use super::lifecycle::follow::{Follower, is_in_cluster};
 use super::lifecycle::fork::{close_pipe_in_daemon, pid};
 use super::lifecycle::identity::settings_hash;

@@ -92,7 +92,7 @@ impl Family {
         }
         let is_last = || !sapi.is_cli() || segment.descriptors().is_hung_up();
         let is_needed = || is_last() && segment.annex().is_idle.load(Ordering::Acquire) == 0;
-        wait_for_node(segment, Duration::from_millis(access.config.leave_timeout_ms), is_needed);
+        wait_for_node(segment, &access.config, is_needed);
         access.save_without_node();
         if let Some(snapshots) = access.snapshots.as_ref().filter(|_| !segment.has_node()) {
             snapshots.file.unlock();

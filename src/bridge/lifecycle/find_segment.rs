@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use kv_net::dataplane::attach::{Attached, attach};
 use kv_net::dataplane::{UnixAddr, is_served};
-use kv_node::host_address;
+use kv_node::{host_address, open_store};
 use kv_store::clock::Clock;
 use kv_store::config::{Config, SnapshotPath};
 use kv_store::error::SetupError;
@@ -17,7 +17,6 @@ use kv_store::segment::cgroup::memory_limit;
 use kv_store::segment::descriptors::{Descriptors, Notice};
 use kv_store::segment::stdio;
 use kv_store::segment::table::NodeState;
-use kv_store::store::{Store, StoreOptions};
 use parking_lot::Mutex;
 
 use super::identity::settings_hash;
@@ -87,11 +86,6 @@ pub(crate) fn fresh(config: &Config, maker: Maker, warn: &mut dyn FnMut(&str)) -
         ));
     }
     Segment::create(config.memory).inspect(|segment| _ = segment.annex().change_maker(Maker::Master, maker))
-}
-
-/// The store in `segment`. Errors: those of [`Store::try_open`].
-pub(crate) fn open_store(segment: &Arc<Segment>, clustered: bool, config: &Config) -> Result<Store, SetupError> {
-    Store::try_open(segment.clone(), Clock::System, StoreOptions { clustered, value_max: config.value_max })
 }
 
 fn former(config: &Config, sapi: &Sapi, warn: &mut dyn FnMut(&str)) -> Option<Arc<Segment>> {

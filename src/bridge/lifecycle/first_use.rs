@@ -5,14 +5,14 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use kv_net::dataplane::{UnixAddr, is_served};
-use kv_node::LogSink;
+use kv_node::{LogSink, open_store};
 use kv_store::config::Config;
 use kv_store::segment::annex::Maker;
 use kv_store::segment::stdio;
 use kv_store::segment::table::NodeState;
 use kv_store::snapshot::{SnapshotFile, Snapshots};
 
-use super::find_segment::{AttachResult, SegmentSource, attach_to_node, fresh, open_store};
+use super::find_segment::{AttachResult, SegmentSource, attach_to_node, fresh};
 use super::launcher::{NodeLauncher, only_attaches};
 use super::snapshot::{open_file, open_servers_file};
 use super::{POLL, presence, role};

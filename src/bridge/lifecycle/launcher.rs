@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use kv_net::dataplane::{UnixAddr, is_served};
 use kv_node::{Job, LogSink, NodeRole, RunsAs, Start};
-use kv_store::config::{Config, Role, Runtime, SnapshotPath};
+use kv_store::config::{Config, Runtime, SnapshotPath};
 use kv_store::segment::Segment;
 use kv_store::segment::annex::{Maker, Usage};
 use kv_store::segment::stdio;
@@ -326,12 +326,12 @@ impl NodeLauncher {
     }
 
     fn plan(&self, runs_as: RunsAs) -> Start {
-        let (script, is_refused) = (self.is_script(), self.guest.load(Ordering::Relaxed));
+        let script = self.is_script();
+        let is_refused = self.guest.load(Ordering::Relaxed);
         let guest = script || is_refused;
         Start {
             node_id: if guest { self.guest_id() } else { self.config.host_id() },
             guest_id: self.guest_id(),
-            client: guest || self.config.role == Role::Client,
             node_role: match (script, guest) {
                 (true, _) => NodeRole::Script,
                 (false, true) => NodeRole::Guest,

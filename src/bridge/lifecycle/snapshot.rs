@@ -5,7 +5,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use kv_node::{LAST_CALLS, LogSink};
+use kv_node::{LAST_CALLS, LogSink, open_store};
 use kv_store::config::{Config, Role, Runtime, SnapshotPath, SocketName};
 use kv_store::segment::Segment;
 use kv_store::segment::annex::Usage;
@@ -15,7 +15,6 @@ use kv_store::snapshot::{self, DefaultPath, SnapshotFile, WRITE_TIMEOUT};
 use kv_store::store::Store;
 use parking_lot::Mutex;
 
-use super::find_segment::open_store;
 use super::identity::{host_name, server_name};
 use super::launcher::{LEAVE_SLACK, NodeLauncher};
 use super::{POLL, process, role};
@@ -158,12 +157,14 @@ impl SegmentAccess {
 /// Has the node process of `segment` leave, and waits for that and for its snapshot.
 pub(crate) fn end_node(segment: &Segment, config: &Config, why: Notice) {
     segment.descriptors().notify(why);
-    wait_for_node(segment, Duration::from_millis(config.leave_timeout_ms), || true);
+    wait_for_node(segment, config, || true);
 }
 
 /// Waits for a node that is leaving, and then for its snapshot, as long as that `is_needed`.
-pub(crate) fn wait_for_node(segment: &Segment, leave_timeout: Duration, is_needed: impl Fn() -> bool) {
-    let (begun, mut patience) = (Instant::now(), leave_timeout + 2 * LEAVE_SLACK);
+pub(crate) fn wait_for_node(segment: &Segment, config: &Config, is_needed: impl Fn() -> bool) {
+    let leave_timeout = Duration::from_millis(config.leave_timeout_ms);
+    let begun = Instant::now();
+    let mut patience = leave_timeout + 2 * LEAVE_SLACK;
     while segment.has_node() && is_needed() && begun.elapsed() < patience {
         let annex = segment.annex();
         if annex.snapshot.writing.is_set() || annex.is_handing_over.is_set() {

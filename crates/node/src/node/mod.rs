@@ -12,7 +12,7 @@ mod process;
 mod requests;
 mod tasks;
 
-pub use process::arguments::{Job, NodeRole, RunsAs, Start};
+pub use process::arguments::{Job, NodeRole, RunsAs, Start, open_store};
 pub use process::cluster::{seals_of, settings_of};
 pub use process::failure::watch_panics;
 pub use process::host_socket::{calls_address, host_address};

@@ -83,8 +83,6 @@ pub struct Start {
     pub config: Config,
     /// Its role on the host.
     pub node_role: NodeRole,
-    /// Owns nothing. Always so for guests and scripts.
-    pub client: bool,
     /// The identity.
     pub node_id: String,
     /// The identity if it has to be a guest after all.
@@ -114,8 +112,7 @@ impl Start {
     }
 }
 
-/// Opens the store for a node with these settings. Errors: as [`Store::try_open`].
-pub fn open_store(segment: &Arc<Segment>, config: &Config) -> Result<Store, SetupError> {
-    let options = StoreOptions { clustered: config.starts_cluster(), value_max: config.value_max };
-    Store::try_open(segment.clone(), Clock::System, options)
+/// The store in `segment`. Errors: those of [`Store::try_open`].
+pub fn open_store(segment: &Arc<Segment>, clustered: bool, config: &Config) -> Result<Store, SetupError> {
+    Store::try_open(segment.clone(), Clock::System, StoreOptions { clustered, value_max: config.value_max })
 }

@@ -12,7 +12,7 @@ use kv_net::dataplane::{Limits, is_served, server};
 use kv_net::seal::Seals;
 use kv_net::wire::hello::{LocalHello, Settings, protocol};
 use kv_store::config::secret::SecretKey;
-use kv_store::config::{Config, HostPort, SnapshotPath};
+use kv_store::config::{Config, HostPort, Role, SnapshotPath};
 use kv_store::error::SetupError;
 use kv_store::metrics::Plane;
 use kv_store::reason::Reason;
@@ -56,7 +56,7 @@ struct Ports {
 /// Lives until its orders are to stop.
 pub async fn live(start: &Start, mut shutdown: Shutdown<'_>, saves: Option<Requests>) {
     let mut host_sockets = HostSockets::new(start);
-    let Start { mut node_role, mut client, ref segment, .. } = *start;
+    let Start { mut node_role, ref segment, .. } = *start;
     let mut node_id = &start.node_id;
     let mut config = start.config.clone();
     let table = segment.table();
@@ -71,7 +71,6 @@ pub async fn live(start: &Start, mut shutdown: Shutdown<'_>, saves: Option<Reque
             Err(error) if is_served(address) => {
                 tracing::warn!(%address, %error, "the node of another segment holds the host socket: joining as a client");
                 node_role = NodeRole::Guest;
-                client = true;
                 node_id = &start.guest_id;
             }
             Err(error) => {
@@ -82,7 +81,7 @@ pub async fn live(start: &Start, mut shutdown: Shutdown<'_>, saves: Option<Reque
     if node_role == NodeRole::Guest {
         shutdown.end_without(host_address(&config));
     }
-    let store = match open_store(segment, &config) {
+    let store = match open_store(segment, config.starts_cluster(), &config) {
         Ok(store) => store,
         Err(error) => return tracing::error!("{error}"),
     };
@@ -110,6 +109,7 @@ pub async fn live(start: &Start, mut shutdown: Shutdown<'_>, saves: Option<Reque
     if node_role != NodeRole::Host {
         address.set_port(ports.listen.port());
     }
+    let client = node_role != NodeRole::Host || config.role == Role::Client;
     let origin = segment.origin();
     let voter_id = kept_vote::voter_id(segment, &config, address, generation);
     let me = NodeInfo { node_id: node_id.clone(), generation, address, client, origin, voter_id, protocol: protocol() };

@@ -23,7 +23,7 @@ pub async fn live(start: &Start, mut shutdown: Shutdown<'_>, saves: Option<Reque
     let mut host_sockets = HostSockets::new(start);
     let annex = start.segment.annex();
     // The host may have been in a cluster before a reload, and its node may have been killed.
-    if let Ok(store) = open_store(&start.segment, &start.config) {
+    if let Ok(store) = open_store(&start.segment, start.config.starts_cluster(), &start.config) {
         store.empty_buffer();
         task::spawn(charge_killed_in_own_store(store));
     }

@@ -154,7 +154,7 @@ async fn damaged(segment: &Segment) {
 
 /// PHP logs a full memory at the end of a request. On the command line, one request may last for weeks.
 async fn log_full_memory(segment: Arc<Segment>, config: Config) {
-    let Ok(store) = open_store(&segment, &config) else { return };
+    let Ok(store) = open_store(&segment, config.starts_cluster(), &config) else { return };
     loop {
         tokio::time::sleep(MEMORY_LOOK_EVERY).await;
         report_memory(&store, |text| tracing::error!("{text}"));
