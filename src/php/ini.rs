@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ffi::{CStr, c_int, c_void};
 use std::ptr;
 use std::sync::LazyLock;
-use std::sync::atomic::{AtomicBool, AtomicPtr, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use ext_php_rs::ffi::{GC_IMMUTABLE, ext_php_rs_sapi_globals, php_printf, zend_ini_entry, zend_string};
 use ext_php_rs::flags::IniEntryPermission;
@@ -22,7 +22,7 @@ use super::check::{READ, Read};
 use super::ffi::{self, bytes_of, leak_c_str};
 use super::ini_entries::{self, Entries};
 use super::text::{Shown, lossy};
-use super::{log_throttled, warn_at_startup};
+use super::{Leaked, log_throttled, warn_at_startup};
 
 /// The only `ephpm_kv.` entry that an fpm pool may set. A pool may also set every `ephpm_ratelimit.` entry.
 pub(super) const NAMESPACE: &str = "ephpm_kv.namespace";
@@ -117,7 +117,7 @@ fn read_limits(entries: &Entries) {
     for (name, value) in &entries.unknown {
         read.set_unknown(name, value, limits::all().iter().filter(|it| !entries.values.contains_key(it.name)));
     }
-    LIMITS.store(Box::leak(Box::new(read)), Ordering::Release);
+    LIMITS.set(read);
 }
 
 /// Wipes the secret from PHP's configuration table, where scripts could read it with `get_cfg_var`.
@@ -232,18 +232,17 @@ fn set_limit_of_pool(setting: &Setting<RequestLimitSettings>, value: &str) -> bo
     let result = changed.set(setting, &value);
     READ.lock().values.insert(setting.name, value);
     if changed != *request_limits() {
-        LIMITS.store(Box::leak(Box::new(changed)), Ordering::Release);
+        LIMITS.set(changed);
     }
     result.is_ok()
 }
 
-static LIMITS: AtomicPtr<RequestLimitSettings> = AtomicPtr::new(ptr::null_mut());
+static LIMITS: Leaked<RequestLimitSettings> = Leaked::new();
 
 /// The current `ephpm_ratelimit.` settings.
 pub fn request_limits() -> &'static RequestLimitSettings {
     static NONE: LazyLock<RequestLimitSettings> = LazyLock::new(RequestLimitSettings::default);
-    // SAFETY: the pointee is never freed or changed. It is replaced only a few times, when a process starts.
-    unsafe { LIMITS.load(Ordering::Acquire).as_ref() }.unwrap_or_else(|| &NONE)
+    LIMITS.get().unwrap_or_else(|| &NONE)
 }
 
 /// What this process's settings hide in lists of clients.
@@ -260,7 +259,7 @@ pub fn in_request() -> bool {
     context.addr() > 1
 }
 
-static CURRENT_NAMESPACE: AtomicPtr<Box<[u8]>> = AtomicPtr::new(ptr::null_mut());
+static CURRENT_NAMESPACE: Leaked<Box<[u8]>> = Leaked::new();
 
 /// The prefix of all keys of this process.
 #[inline]
@@ -271,19 +270,13 @@ pub fn namespace() -> &'static [u8] {
 /// The prefix of this process's rate limit keys: [`LIMIT_PREFIX`], then the namespace.
 #[inline]
 pub fn limit_namespace() -> &'static [u8] {
-    let current = CURRENT_NAMESPACE.load(Ordering::Acquire);
-    if current.is_null() {
-        return &[LIMIT_PREFIX];
-    }
-    // SAFETY: the pointee is never freed or changed.
-    unsafe { &*current }
+    CURRENT_NAMESPACE.get().map_or(&[LIMIT_PREFIX], Box::as_ref)
 }
 
 /// Leaks the text: it changes at most once after the start, and readers hold no lock.
 fn set_namespace(value: &[u8]) {
     if namespace() != value {
-        let kept: &'static mut Box<[u8]> = Box::leak(Box::new([&[LIMIT_PREFIX], value].concat().into()));
-        CURRENT_NAMESPACE.store(kept, Ordering::Release);
+        CURRENT_NAMESPACE.set([&[LIMIT_PREFIX], value].concat().into());
     }
 }
 

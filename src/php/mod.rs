@@ -56,18 +56,34 @@ use text::StackText;
 
 use crate::bridge::{FREE_HEAP, HAS_SERVER_OBJECT, Host, RUN_SIGNAL_HANDLERS, SCRIPT_NAME, Sapi};
 
+/// A value that is replaced only a few times, and that readers use without a lock. No value is ever freed, because a
+/// server thread may still use it when it is replaced.
+struct Leaked<T>(AtomicPtr<T>);
+
+impl<T: Sync> Leaked<T> {
+    const fn new() -> Self {
+        Self(AtomicPtr::new(ptr::null_mut()))
+    }
+
+    #[inline]
+    fn get(&self) -> Option<&T> {
+        // SAFETY: the pointee is never freed, and only shared references to it exist.
+        unsafe { self.0.load(Ordering::Acquire).as_ref() }
+    }
+
+    fn set(&self, value: T) {
+        self.0.store(Box::leak(Box::new(value)), Ordering::Release);
+    }
+}
+
 /// The host that MINIT made; every MINIT makes a new one, since a SAPI may restart modules within one process.
-static HOST: AtomicPtr<Host> = AtomicPtr::new(ptr::null_mut());
+static HOST: Leaked<Host> = Leaked::new();
 
 /// The host of this process. Before MINIT it is a disabled host.
 #[inline]
 fn host() -> &'static Host {
     static NONE: OnceLock<Host> = OnceLock::new();
-    // SAFETY: the pointee is never freed, because a server thread may still use it when it is replaced.
-    match unsafe { HOST.load(Ordering::Acquire).as_ref() } {
-        Some(host) => host,
-        None => NONE.get_or_init(|| Host::disabled("the module has not started".into())),
-    }
+    HOST.get().unwrap_or_else(|| NONE.get_or_init(|| Host::disabled("the module has not started".into())))
 }
 
 /// The entry point that PHP looks up when it loads the module.
@@ -131,7 +147,7 @@ unsafe extern "C" fn startup(_type: c_int, module_number: c_int) -> c_int {
         } else {
             Host::disabled("ephpm_kv.enabled is 0".into())
         };
-        HOST.store(Box::leak(Box::new(host)), Ordering::Release);
+        HOST.set(host);
         static AT_EXIT: Once = Once::new();
         // SAFETY: the handler is a function of this module, which stays mapped (`-z nodelete`).
         AT_EXIT.call_once(|| _ = unsafe { libc::atexit(at_exit) });
