@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use kv_node::inspect;
-use kv_node::{LogSink, NO_CLUSTER};
+use kv_node::{LogSink, NO_CLUSTER, open_store};
 use kv_store::config::secret::Keyring;
 use kv_store::config::{Config, LogTarget, Runtime, SocketName};
 use kv_store::error::{Refusal, SetupError};
@@ -18,7 +18,7 @@ use kv_store::store::Store;
 
 use super::calls::{held_locks, thread_stats};
 use super::lifecycle::family::{Family, keep_for_parent};
-use super::lifecycle::find_segment::{SegmentSource, find, open_store};
+use super::lifecycle::find_segment::{SegmentSource, find};
 use super::lifecycle::follow::{Follower, is_in_cluster};
 use super::lifecycle::fork::{close_pipe_in_daemon, pid};
 use super::lifecycle::identity::settings_hash;
@@ -103,10 +103,10 @@ impl Host {
             listeners::note_inherited(&[]);
         }
         let must_load = &segment.annex().snapshot.must_load;
-        let will_load = source == SegmentSource::Fresh || must_load.load(Ordering::Acquire) != 0;
+        let will_load = source == SegmentSource::Fresh || must_load.is_set();
         let is_visitor = is_visitor(&config, &sapi, &segment, source);
         let file = if is_visitor { None } else { open_file(&config, &sapi, will_load, warn) };
-        must_load.store((will_load && (file.is_some() || may_become_server)).into(), Ordering::Release);
+        must_load.set(will_load && (file.is_some() || may_become_server));
         if source != SegmentSource::Node
             && let Err(error) = link_file(&config, &sapi, file.as_deref())
         {
@@ -463,7 +463,7 @@ impl SegmentAccess {
     /// Sweeps a segment without a cluster. Runs at the ends of requests and when keys are created, since a request may
     /// last for days.
     pub(super) fn sweep(&self) {
-        if self.launcher.is_none() && self.segment.annex().snapshot.must_load.load(Ordering::Relaxed) == 0 {
+        if self.launcher.is_none() && !self.segment.annex().snapshot.must_load.seems_set() {
             self.store.sweep_if_due(self.config.sweep_interval_s * 1_000);
         }
     }

@@ -3,10 +3,9 @@
 use std::fs::File;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use kv_node::{LAST_CALLS, LogSink};
+use kv_node::{LAST_CALLS, LogSink, open_store};
 use kv_store::config::{Config, Role, Runtime, SnapshotPath, SocketName};
 use kv_store::segment::Segment;
 use kv_store::segment::annex::Usage;
@@ -16,7 +15,6 @@ use kv_store::snapshot::{self, DefaultPath, SnapshotFile, WRITE_TIMEOUT};
 use kv_store::store::Store;
 use parking_lot::Mutex;
 
-use super::find_segment::open_store;
 use super::identity::{host_name, server_name};
 use super::launcher::{LEAVE_SLACK, NodeLauncher};
 use super::{POLL, process, role};
@@ -109,12 +107,12 @@ impl SegmentAccess {
     /// on. `false`: another segment's node runs on this host, and has newer data than any file.
     pub(crate) fn load_snapshot(&self) -> bool {
         let must_load = &self.segment.annex().snapshot.must_load;
-        while must_load.load(Ordering::Acquire) != 0 && !self.segment.is_damaged() {
+        while must_load.is_set() && !self.segment.is_damaged() {
             let Some(_node_mutex) = self.segment.node_mutex().try_lock() else {
                 std::thread::sleep(POLL);
                 continue;
             };
-            if let Some(snapshots) = self.snapshots.as_ref().filter(|_| must_load.load(Ordering::Acquire) != 0) {
+            if let Some(snapshots) = self.snapshots.as_ref().filter(|_| must_load.is_set()) {
                 let has_rival = || self.any_launcher().is_some_and(NodeLauncher::has_rival);
                 let is_reserved = !has_rival() && snapshots.reserve(true, &has_rival);
                 if !is_reserved && has_rival() {
@@ -126,7 +124,7 @@ impl SegmentAccess {
                 let _here = self.log.as_ref().map(LogSink::install);
                 snapshots.load();
             }
-            must_load.store(0, Ordering::Release);
+            must_load.set(false);
         }
         true
     }
@@ -159,15 +157,17 @@ impl SegmentAccess {
 /// Has the node process of `segment` leave, and waits for that and for its snapshot.
 pub(crate) fn end_node(segment: &Segment, config: &Config, why: Notice) {
     segment.descriptors().notify(why);
-    wait_for_node(segment, Duration::from_millis(config.leave_timeout_ms), || true);
+    wait_for_node(segment, config, || true);
 }
 
 /// Waits for a node that is leaving, and then for its snapshot, as long as that `is_needed`.
-pub(crate) fn wait_for_node(segment: &Segment, leave_timeout: Duration, is_needed: impl Fn() -> bool) {
-    let (begun, mut patience) = (Instant::now(), leave_timeout + 2 * LEAVE_SLACK);
+pub(crate) fn wait_for_node(segment: &Segment, config: &Config, is_needed: impl Fn() -> bool) {
+    let leave_timeout = Duration::from_millis(config.leave_timeout_ms);
+    let begun = Instant::now();
+    let mut patience = leave_timeout + 2 * LEAVE_SLACK;
     while segment.has_node() && is_needed() && begun.elapsed() < patience {
         let annex = segment.annex();
-        if annex.snapshot.writing.load(Ordering::Acquire) != 0 || annex.is_handing_over.load(Ordering::Acquire) != 0 {
+        if annex.snapshot.writing.is_set() || annex.is_handing_over.is_set() {
             patience = patience.max(begun.elapsed() + LEAVE_SLACK).min(leave_timeout + WRITE_TIMEOUT);
         }
         std::thread::sleep(POLL);
