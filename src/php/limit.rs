@@ -32,7 +32,7 @@ handlers! {
         let key = args.name(0)?;
         let rule = rule_in(args, 3)?;
         let name = host().key_behind(limit_key(key)).inspect_err(|refusal| warn(key, *refusal)).ok().flatten();
-        decide(result, name.as_deref().unwrap_or(key), &rule, Hit { cost: 1, counts: false })?;
+        decide(result, name.as_deref().unwrap_or(key), &rule, Hit::PEEK)?;
     }
 
     /// `ephpm_ratelimit_reset(string $key): bool`

@@ -169,6 +169,6 @@ fn is_due() -> bool {
     host().touch();
     let key = format!("log:unlimited server:{}", host().info().node_id);
     // The peek keeps the other workers out of the list of refused clients.
-    let allows = |counts| host().limit(limit_key(key.as_bytes()), &ONCE_A_DAY, Hit { cost: 1, counts });
-    [false, true].into_iter().all(|counts| allows(counts).is_ok_and(|decision| decision.allowed))
+    let allows = |hit| host().limit(limit_key(key.as_bytes()), &ONCE_A_DAY, hit).is_ok_and(|it| it.allowed);
+    allows(Hit::PEEK) && allows(Hit::ONE)
 }

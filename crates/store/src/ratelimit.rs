@@ -66,6 +66,12 @@ pub struct Hit {
 }
 
 impl Hit {
+    /// Counts one hit.
+    pub const ONE: Self = Self { cost: 1, counts: true };
+
+    /// Asks whether one hit would be allowed, and counts nothing.
+    pub const PEEK: Self = Self { cost: 1, counts: false };
+
     /// Gives the rule a count on its key, and counts nothing.
     pub const ADD_RULE: Self = Self { cost: 0, counts: false };
 
@@ -85,40 +91,6 @@ pub struct Decision {
     /// Time until the same hit would be allowed; 0 if it is allowed. If the cost exceeds the limit, the hit is never
     /// allowed, and this is the window's length.
     pub retry_ms: u64,
-}
-
-/// Counts all hits or none. `limit` decides the hit at an index. A first pass only peeks, so a denial counts nothing.
-/// If the second pass is denied a hit or fails, it refunds the hits before that one. The rules for which
-/// `shares_key` holds get their counts before that pass, so that none takes over another's hit.
-pub fn all_or_none<E>(
-    hits: &[Hit],
-    shares_key: impl Fn(usize) -> bool,
-    mut limit: impl FnMut(usize, Hit) -> Result<Decision, E>,
-) -> Result<Vec<Decision>, E> {
-    let mut peeked = Vec::with_capacity(hits.len());
-    for (index, hit) in hits.iter().enumerate() {
-        peeked.push(limit(index, Hit { counts: hit.cost == 0, ..*hit })?);
-    }
-    if peeked.iter().any(|decision| !decision.allowed) {
-        return Ok(peeked);
-    }
-    for index in (0..hits.len()).filter(|index| shares_key(*index)) {
-        limit(index, Hit::ADD_RULE)?;
-    }
-    let mut counted = Vec::with_capacity(hits.len());
-    for (index, hit) in hits.iter().enumerate() {
-        let decided = limit(index, *hit);
-        if !matches!(&decided, Ok(decision) if decision.allowed) {
-            for (index, hit) in hits[..index].iter().enumerate() {
-                // If the refund fails, the hit stays counted.
-                let _ = limit(index, Hit { cost: hit.cost.saturating_neg(), ..*hit });
-            }
-            peeked[index] = decided?;
-            return Ok(peeked);
-        }
-        counted.push(decided?);
-    }
-    Ok(counted)
 }
 
 /// The state to store: its bytes, and its TTL in milliseconds.

@@ -37,8 +37,6 @@ const DEGRADED_WINDOW_MS: u64 = 10_000;
 /// The wait that a refusal names if no time is known.
 const RETRY_MS: u64 = 1_000;
 
-const PEEK: Hit = Hit { cost: 1, counts: false };
-
 /// The limit that speaks for a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Decider {
@@ -143,7 +141,7 @@ impl Applied<'_> {
     fn is_full_of_running(&self) -> bool {
         let has_room = |rule: Rule| {
             let key = answered_key(self.key());
-            self.rules.access.limit(key.as_key(), &rule.plain(), PEEK).is_ok_and(|it| it.allowed)
+            self.rules.access.limit(key.as_key(), &rule.plain(), Hit::PEEK).is_ok_and(|it| it.allowed)
         };
         !self.rule.counter.limit.statuses.is_any() && self.rest().is_ok_and(has_room)
     }
@@ -166,7 +164,7 @@ impl Applied<'_> {
         }
         let key = self.key();
         let used = Used::of(access.state(key, Read::VALUE).ok()?, counter, rule.limit, u64::MAX);
-        let peeked = (used.amount > rule.limit).then(|| access.limit(key, rule, PEEK))?.ok()?;
+        let peeked = (used.amount > rule.limit).then(|| access.limit(key, rule, Hit::PEEK))?.ok()?;
         (!peeked.allowed).then(|| (peeked, host.degraded()))
     }
 
@@ -343,7 +341,7 @@ impl Admission<'_> {
         let Rules { host, access, unix_ms, .. } = self.rules;
         let key = budget.key();
         host.charge_killed_in_request(access, key);
-        let peek = |rule| access.limit(key, &rule, PEEK).map(|it| (it, host.degraded()));
+        let peek = |rule| access.limit(key, &rule, Hit::PEEK).map(|it| (it, host.degraded()));
         let decided = budget.rest().map_or_else(|denied| Ok((denied, false)), peek);
         let (decision, degraded) = self.or_undecided(budget, decided);
         host.count(if decision.allowed { CallOutcome::TimeAllowed } else { CallOutcome::TimeRefused });
@@ -389,7 +387,7 @@ impl Admission<'_> {
     fn enter_degraded(&mut self, key: Key<'_>, limit: u64) -> Result<(), Decided> {
         let rule = Rule { limit, window_ms: DEGRADED_WINDOW_MS, policy: Policy::Fixed };
         let now = Instant::now();
-        match self.rules.access.limit(key, &rule, Hit { cost: 1, counts: true }) {
+        match self.rules.access.limit(key, &rule, Hit::ONE) {
             Ok(hit) if hit.allowed => self.taken.places.push(Place::Counted(CountedHit::new(key, rule, now, &hit))),
             Ok(_) => return self.judge(Decider::Concurrency, denial(RETRY_MS), true).map(drop),
             Err(refusal) => self.verdict.failure = Some(refusal),

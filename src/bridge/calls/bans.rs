@@ -184,7 +184,7 @@ impl Rules<'_> {
         let rule = Rule { limit: 2, window_ms: length_ms, policy: Policy::Fixed };
         let banned = limit.ban_key(BanKey::Banned, mode, identity);
         for _ in 0..rule.limit {
-            self.access.limit(self.key(&banned), &rule, Hit { cost: 1, counts: true })?;
+            self.access.limit(self.key(&banned), &rule, Hit::ONE)?;
         }
         self.host.count(CallOutcome::BanAutomatic);
         Ok(Some(length_ms))

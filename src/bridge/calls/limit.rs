@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use kv_node::caller::{Route, role_of_hit, spend_allowance};
 use kv_store::error::Refusal;
 use kv_store::metrics::OpKind;
-use kv_store::ratelimit::{Decision, Hit, Policy, Rule, all_or_none};
+use kv_store::ratelimit::{Decision, Hit, Policy, Rule};
 use kv_store::reason::Reason;
 use kv_store::record::{Key, Limited};
 use kv_store::store::{Ask, Op, Outcome};
@@ -36,13 +36,13 @@ impl Host {
     /// The caller counts the decision in the metrics.
     pub fn limit_request(&self, key: Key<'_>, rule: &Rule) -> Result<(Decision, bool), Refusal> {
         let access = self.access()?;
-        let mut decision = access.limit(key, rule, Hit { cost: 1, counts: true });
+        let mut decision = access.limit(key, rule, Hit::ONE);
         let degraded = self.degraded();
         // A flood is counted here too. But `ephpm_ratelimit.degraded` must neither open nor close the limit for it.
         decision.iter().for_each(|decision| _ = access.flag_inexact(rule, decision));
         if let (Ok(last @ Decision { allowed: true, remaining: 0, .. }), Policy::Sliding) = (&mut decision, rule.policy)
         {
-            last.retry_ms = access.limit(key, rule, Hit { cost: 1, counts: false }).map_or(0, |next| next.retry_ms);
+            last.retry_ms = access.limit(key, rule, Hit::PEEK).map_or(0, |next| next.retry_ms);
         }
         thread_stats::set_degraded(false);
         Ok((decision?, degraded))
@@ -58,13 +58,11 @@ impl Host {
         let decisions = if calls.iter().all(|call| call.key.slot() == first.key.slot()) {
             access.limit_slot(calls).inspect(|_| degraded = self.degraded())?
         } else {
-            let hits: Vec<Hit> = calls.iter().map(|call| call.hit).collect();
-            let decide = |index: usize, hit| {
-                let decision = access.limit(calls[index].key.as_key(), &calls[index].rule, hit);
+            Limited::all_or_none(calls, |call, hit| {
+                let decision = access.limit(call.key.as_key(), &call.rule, hit);
                 degraded |= self.degraded();
                 decision
-            };
-            all_or_none(&hits, |index| calls[index].shares_key(calls), decide)?
+            })?
         };
         for (call, decision) in calls.iter().zip(&decisions) {
             if call.hit.counts {
@@ -103,11 +101,10 @@ impl SegmentAccess {
 
     /// Denies a hit if this host knows that it has no room. It counts no hit.
     pub(super) fn refuse_without_call(&self, key: Key<'_>, rule: &Rule) -> Option<Decision> {
-        let peek = Hit { cost: 1, counts: false };
         let known = match self.route(key) {
-            Route::Here(role, true) => self.store.limit(key, rule, peek, role).ok(),
+            Route::Here(role, true) => self.store.limit(key, rule, Hit::PEEK, role).ok(),
             Route::Here(_, false) => None,
-            Route::Node => self.decide_for_owner(key, rule, peek).ok(),
+            Route::Node => self.decide_for_owner(key, rule, Hit::PEEK).ok(),
         };
         known.filter(|decision| !decision.allowed)
     }

@@ -60,7 +60,7 @@ impl Used {
             Body::Bytes(bytes) => {
                 let decide = |limit, hit| Counts::of_state(bytes, left_ms).decide(&counter.rule(limit), hit).0;
                 let amount = LIMIT_MAX - decide(LIMIT_MAX, Hit::LOOK).remaining;
-                (amount, decide(amount.clamp(1, allowed), Hit { cost: 1, counts: false }).retry_ms)
+                (amount, decide(amount.clamp(1, allowed), Hit::PEEK).retry_ms)
             }
             _ => (counter_value(&state).unwrap_or(0).max(0) as u64, left_ms),
         };

@@ -77,7 +77,7 @@ impl SegmentAccess {
         let is_valid = !refused.is_cut && (1..=LIMIT_MAX).contains(&limit) && (1..=WINDOW_MS_MAX).contains(&window_ms);
         let rule =
             Policy::from_code(refused.policy).filter(|_| is_valid).map(|policy| Rule { limit, window_ms, policy });
-        if let Some(Ok(now)) = rule.map(|rule| self.limit(key, &rule, Hit { cost: 1, counts: false })) {
+        if let Some(Ok(now)) = rule.map(|rule| self.limit(key, &rule, Hit::PEEK)) {
             (refused.remaining, refused.retry_ms) = (now.remaining, now.retry_ms);
         }
     }

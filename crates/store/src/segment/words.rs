@@ -4,6 +4,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
 /// Loads the words one after the other. The loads order no other accesses.
+#[inline]
 pub(crate) fn load_all<const N: usize>(cells: &[AtomicU64; N]) -> [u64; N] {
     cells.each_ref().map(|cell| cell.load(Relaxed))
 }

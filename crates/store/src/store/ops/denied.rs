@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering, fence};
 
 use crate::ratelimit::{Decision, Hit, Rule};
 use crate::record::Key;
+use crate::segment::words::{load_all, store_all};
 use crate::store::Store;
 
 /// One cached denial. All zeros is an empty cell.
@@ -35,7 +36,7 @@ impl Store {
         let hash = self.inner.area.hash(key);
         let denied_cell = self.inner.area.denied(hash);
         let version = denied_cell.version.load(Ordering::Acquire);
-        let words = denied_cell.words.each_ref().map(|word| word.load(Ordering::Relaxed));
+        let words = load_all(&denied_cell.words);
         fence(Ordering::Acquire);
         let whole = version & 1 == 0 && denied_cell.version.load(Ordering::Relaxed) == version;
         let [of, limit, window, cost, until_ms, retry_at_ms, reset_at_ms] = words;
@@ -65,8 +66,7 @@ impl Store {
         let [limit, window] = rule_words(rule, decision.remaining);
         let [until_ms, retry_at_ms, reset_at_ms] =
             [decision.retry_ms.min(most_ms), decision.retry_ms, decision.reset_ms].map(|ms| now_ms.saturating_add(ms));
-        let words = [hash, limit, window, hit.cost as u64, until_ms, retry_at_ms, reset_at_ms];
-        denied_cell.words.iter().zip(words).for_each(|(cell, word)| cell.store(word, Ordering::Relaxed));
+        store_all(&denied_cell.words, [hash, limit, window, hit.cost as u64, until_ms, retry_at_ms, reset_at_ms]);
         if denied_cell.version.compare_exchange(writing, writing + 1, Ordering::Release, Ordering::Relaxed).is_err() {
             // The cell was invalidated during the write.
             denied_cell.words[0].store(0, Ordering::Relaxed);

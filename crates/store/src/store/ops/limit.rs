@@ -5,7 +5,7 @@
 
 use super::kinds::Write;
 use crate::error::Refusal;
-use crate::ratelimit::{Counts, Decision, Hit, Policy, Rule, all_or_none};
+use crate::ratelimit::{Counts, Decision, Hit, Policy, Rule};
 use crate::record::{Key, Limited};
 use crate::store::memory::layout::Meta;
 use crate::store::{Fail, Loaded, LockedKey, Store, WriteRole};
@@ -13,6 +13,43 @@ use crate::store::{Fail, Loaded, LockedKey, Store, WriteRole};
 /// The bits that a decision adds to the uses of a limit's entry. A flood evicts the clients at their limit last.
 fn uses_after(decision: &Decision) -> u64 {
     if decision.remaining == 0 || !decision.allowed { Meta::USES } else { Meta::USE }
+}
+
+impl Limited {
+    /// Counts the hits of all `calls` or of none. `limit` decides a hit by the key and the rule of one call.
+    ///
+    /// A first pass only peeks, so a denial counts nothing. If the second pass is denied a hit or fails, it refunds the
+    /// hits before that one. Rules that share a key get their counts before that pass, so that none takes over another's
+    /// hit. Errors: those of `limit`.
+    pub fn all_or_none(
+        calls: &[Self],
+        mut limit: impl FnMut(&Self, Hit) -> Result<Decision, Refusal>,
+    ) -> Result<Vec<Decision>, Refusal> {
+        let mut peeked = Vec::with_capacity(calls.len());
+        for call in calls {
+            peeked.push(limit(call, Hit { counts: call.hit.cost == 0, ..call.hit })?);
+        }
+        if peeked.iter().any(|decision| !decision.allowed) {
+            return Ok(peeked);
+        }
+        for call in calls.iter().filter(|call| call.shares_key(calls)) {
+            limit(call, Hit::ADD_RULE)?;
+        }
+        let mut counted = Vec::with_capacity(calls.len());
+        for (index, call) in calls.iter().enumerate() {
+            let decided = limit(call, call.hit);
+            if !decided.is_ok_and(|decision| decision.allowed) {
+                for earlier in &calls[..index] {
+                    // If the refund fails, the hit stays counted.
+                    _ = limit(earlier, Hit { cost: earlier.hit.cost.saturating_neg(), ..earlier.hit });
+                }
+                peeked[index] = decided?;
+                return Ok(peeked);
+            }
+            counted.push(decided?);
+        }
+        Ok(counted)
+    }
 }
 
 impl LockedKey<'_, '_> {
@@ -74,17 +111,11 @@ impl Store {
     /// Decides several hits and counts all of them or none. `role` gives the write role for each rule. Another thread
     /// may briefly see only some of them counted. Errors (nothing is left counted): MemoryFull, Busy.
     pub fn limit_all(&self, calls: &[Limited], role: impl Fn(&Rule) -> WriteRole) -> Result<Vec<Decision>, Refusal> {
-        let hits: Vec<Hit> = calls.iter().map(|call| call.hit).collect();
-        all_or_none(
-            &hits,
-            |index| calls[index].shares_key(calls),
-            |index, hit| {
-                let Limited { key, rule, hit: asked } = &calls[index];
-                // Taking a hit back cannot wait for other hosts.
-                let rule = if hit.cost < 0 && asked.cost > 0 { rule.plain() } else { *rule };
-                self.limit(key.as_key(), &rule, hit, role(&rule))
-            },
-        )
+        Limited::all_or_none(calls, |call, hit| {
+            // Taking a hit back cannot wait for other hosts.
+            let rule = if hit.cost < 0 && call.hit.cost > 0 { call.rule.plain() } else { call.rule };
+            self.limit(call.key.as_key(), &rule, hit, role(&rule))
+        })
     }
 
     /// Decides a hit by `rule` and counts it, if it is allowed, in one step. Errors (nothing changed): MemoryFull,
