@@ -1,5 +1,6 @@
 //! What the request limits add to a response.
 
+use std::fmt::Arguments;
 use std::ptr;
 
 use ext_php_rs::ffi::{
@@ -7,7 +8,7 @@ use ext_php_rs::ffi::{
     sapi_header_op_enum_SAPI_HEADER_DELETE_ALL as DELETE_ALL, sapi_header_op_enum_SAPI_HEADER_REPLACE as REPLACE,
     sapi_header_op_enum_SAPI_HEADER_SET_STATUS as SET_STATUS,
 };
-use kv_request_limits::fields::{RateLimit, RateLimitPolicy, RetryAfter};
+use kv_request_limits::fields::retry_after;
 use kv_request_limits::settings::RequestLimitSettings;
 
 use super::text::StackText;
@@ -44,12 +45,12 @@ impl HttpAnswer {
         let mut answer = Self { ticket: verdict.ticket, ..Self::default() };
         let shown = verdict.decided.as_ref().filter(|(_, it)| settings.headers || !it.allowed);
         let Some((decider, decision)) = shown else { return answer };
+        let keep = |line: Arguments<'_>| Some(StackText::new(line));
         if let Decider::Rule(limit) = decider {
-            answer.fields[0] = Some(StackText::new(RateLimitPolicy(limit)));
-            answer.fields[1] = Some(StackText::new(RateLimit(limit, decision)));
+            [answer.fields[0], answer.fields[1]] = limit.fields(decision, keep);
         }
         if !decision.allowed {
-            answer.fields[2] = Some(StackText::new(RetryAfter(decision)));
+            answer.fields[2] = retry_after(decision, keep);
             answer.refused = Some(settings.status);
             answer.body = refusal_body(decider);
         }

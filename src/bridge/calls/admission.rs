@@ -175,10 +175,6 @@ impl Applied<'_> {
             self.rules.access.note_refusal(self.key(), &Rule { limit: trial, ..rule }, &denial(0));
         }
     }
-
-    fn decider(&self) -> Decider {
-        Decider::Rule(RequestLimit { name: self.rule.header_name.clone(), rule: self.whole() })
-    }
 }
 
 /// One request on its way through the limits of one mode. The `Err` of a step is its refusal.
@@ -330,7 +326,8 @@ impl Admission<'_> {
         if decided.is_ok() {
             self.rules.access.count_decision(limit.key(), &limit.whole(), &decision);
         }
-        let decided = self.judge(limit.decider(), decision, degraded)?;
+        let shown = RequestLimit { name: limit.rule.header_name.clone(), rule: limit.whole() };
+        let decided = self.judge(Decider::Rule(shown), decision, degraded)?;
         if self.strictest.as_ref().is_none_or(|(_, other)| decision.remaining < other.remaining) {
             self.strictest = Some(decided);
         }
@@ -340,7 +337,10 @@ impl Admission<'_> {
     fn check_budget(&mut self, budget: &Applied<'_>) -> Result<(), Decided> {
         let Rules { host, access, unix_ms, .. } = self.rules;
         let key = budget.key();
-        host.charge_killed_in_request(access, key);
+        // The node may not have noticed a killed worker yet. This request waits for the charges, so its check sees them.
+        for killed in access.segment.appendix().running.take_killed(Some(key), access.store.now_ms()) {
+            host.charge(&killed, None);
+        }
         let peek = |rule| access.limit(key, &rule, Hit::PEEK).map(|it| (it, host.degraded()));
         let decided = budget.rest().map_or_else(|denied| Ok((denied, false)), peek);
         let (decision, degraded) = self.or_undecided(budget, decided);

@@ -186,14 +186,8 @@ impl Host {
         }
     }
 
-    /// Charges the requests of killed workers that the node has not noticed yet, above all those of the budget `own`.
-    /// The current request waits for the charges, so that its check sees them.
-    pub(super) fn charge_killed_in_request(&self, access: &SegmentAccess, own: Key<'_>) {
-        let killed = access.segment.appendix().running.take_killed(Some(own), access.store.now_ms());
-        killed.iter().for_each(|it| self.charge(it, None));
-    }
-
-    fn charge(&self, Limited { key, rule, hit }: &Limited, period_left_ms: Option<u64>) {
+    /// Adds time to a budget. `period_left_ms` is the rest of its day or month, if it has one.
+    pub(super) fn charge(&self, Limited { key, rule, hit }: &Limited, period_left_ms: Option<u64>) {
         match self.add_hits(key, rule, hit.cost) {
             Ok(decision) => self.end_with_period(key.as_key(), period_left_ms.filter(|_| !self.degraded()), &decision),
             Err(_) => self.count(CallOutcome::TimeUncharged),

@@ -145,10 +145,9 @@ impl<'a> Rules<'a> {
     /// What lists hide in this namespace. `own` is what the caller's settings hide.
     pub(crate) fn secrecy(&self, own: Hide) -> Secrecy {
         let keys: Vec<KeyBuf> = catalog::page_keys().map(|name| KeyBuf::new(self.key(&name))).collect();
-        let was_degraded = self.host.degraded();
-        let states = self.host.states(&keys, Read::VALUE).ok().filter(|_| own == Hide::Tokens && !self.host.degraded());
-        thread_stats::set_degraded(was_degraded);
-        let Some(states) = states else { return Secrecy::default() };
+        let read =
+            || self.host.states(&keys, Read::VALUE).ok().filter(|_| own == Hide::Tokens && !self.host.degraded());
+        let Some(states) = thread_stats::unnoticed(read) else { return Secrecy::default() };
         let pages = states.iter().flatten().filter(|it| !it.is_tombstone()).map(|it| text_of(it).unwrap_or_default());
         Secrecy::of(&pages.collect::<Vec<_>>(), self.unix_ms)
     }
@@ -174,10 +173,10 @@ impl KnownRules<'_> {
     pub(crate) fn with_key<'k>(&self, key: &'k [u8]) -> Option<(&NamedRule, &'k [u8])> {
         let identity = identity_in(key).filter(|it| it.len() <= CLIENT_MAX)?;
         let has_key = |rule: &&NamedRule| {
-            let mut bans = [Mode::Enforce, Mode::Observe]
-                .into_iter()
-                .flat_map(|mode| self.rules.ban_keys(rule, BanKey::Banned, mode, identity));
-            rule.counters(self.rules.unix_ms).any(|it| it.key(identity) == key) || bans.any(|it| it == key)
+            rule.counters(self.rules.unix_ms).any(|counter| {
+                let bans = counter.limit.ban_key_in_each_mode(BanKey::Banned, identity);
+                counter.key(identity) == key || bans.iter().any(|it| it == key)
+            })
         };
         Some((self.rules().find(has_key)?, identity))
     }
@@ -240,9 +239,7 @@ impl KnownRules<'_> {
             match counter.limit.measure {
                 Measure::Ban => {
                     for key in [BanKey::Banned, BanKey::Refusals, BanKey::Level] {
-                        names.extend(
-                            [Mode::Enforce, Mode::Observe].map(|mode| counter.limit.ban_key(key, mode, identity)),
-                        );
+                        names.extend(counter.limit.ban_key_in_each_mode(key, identity));
                     }
                 }
                 Measure::Concurrency => {

@@ -1,6 +1,8 @@
 //! Formats the response headers of draft-ietf-httpapi-ratelimit-headers-10, and RFC 9110's `Retry-After`.
+//!
+//! The functions hand each line to `keep`, so that the caller can store it without an allocation.
 
-use std::fmt::{self, Display};
+use std::fmt::Arguments;
 use std::rc::Rc;
 
 use kv_store::ratelimit::{Decision, Policy, Rule};
@@ -19,23 +21,12 @@ fn seconds(ms: u64) -> u64 {
     ms.div_ceil(1_000)
 }
 
-/// The `RateLimit-Policy` header: `q` requests in `w` seconds.
-pub struct RateLimitPolicy<'a>(pub &'a RequestLimit);
-
-impl Display for RateLimitPolicy<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let RequestLimit { name, rule } = self.0;
-        write!(f, "RateLimit-Policy: \"{name}\";q={};w={}", rule.limit, seconds(rule.window_ms))
-    }
-}
-
-/// The `RateLimit` header: `r` requests remain, and there is room for more in `t` seconds.
-pub struct RateLimit<'a>(pub &'a RequestLimit, pub &'a Decision);
-
-impl Display for RateLimit<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (Rule { limit, window_ms, policy }, Decision { allowed, remaining, reset_ms, retry_ms }) =
-            (self.0.rule, *self.1);
+impl RequestLimit {
+    /// Two headers. `RateLimit-Policy`: `q` requests in `w` seconds. `RateLimit`: `r` requests remain, and there is room
+    /// for more in `t` seconds.
+    pub fn fields<T>(&self, decision: &Decision, keep: impl Fn(Arguments) -> T) -> [T; 2] {
+        let Rule { limit, window_ms, policy } = self.rule;
+        let Decision { allowed, remaining, reset_ms, retry_ms } = *decision;
         let used = limit.saturating_sub(remaining).max(1);
         let more_ms = match policy {
             _ if !allowed || retry_ms != 0 => retry_ms,
@@ -46,21 +37,22 @@ impl Display for RateLimit<'_> {
             // The latest time. Hits of the previous window make room sooner, but a decision does not show them.
             Policy::Sliding => reset_ms.saturating_sub(window_ms) + window_ms.div_ceil(used),
         };
-        write!(f, "RateLimit: \"{}\";r={remaining};t={}", self.0.name, seconds(more_ms).max(1))
+        [
+            keep(format_args!("RateLimit-Policy: \"{}\";q={limit};w={}", self.name, seconds(window_ms))),
+            keep(format_args!("RateLimit: \"{}\";r={remaining};t={}", self.name, seconds(more_ms).max(1))),
+        ]
     }
 }
 
 /// The `Retry-After` header: at least one second.
-pub struct RetryAfter<'a>(pub &'a Decision);
-
-impl Display for RetryAfter<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Retry-After: {}", seconds(self.0.retry_ms).max(1))
-    }
+pub fn retry_after<T>(decision: &Decision, keep: impl Fn(Arguments) -> T) -> T {
+    keep(format_args!("Retry-After: {}", seconds(decision.retry_ms).max(1)))
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fmt::format;
+
     use kv_store::ratelimit::Hit;
 
     use super::*;
@@ -74,8 +66,8 @@ mod tests {
                 let (decision, next) = limited.rule.weigh(Hit { cost: 1, counts: true }, Some((&state.0, state.1)));
                 state = next.unwrap_or(state);
                 assert_eq!(decision.allowed, request < 3, "{decision:?}");
-                assert!(RateLimit(&limited, &decision).to_string().ends_with(&format!(";t={t}")), "{decision:?}");
-                assert!(decision.allowed || RetryAfter(&decision).to_string() == format!("Retry-After: {t}"));
+                assert!(limited.fields(&decision, format)[1].ends_with(&format!(";t={t}")), "{decision:?}");
+                assert!(decision.allowed || retry_after(&decision, format) == format!("Retry-After: {t}"));
             }
         }
     }
@@ -85,9 +77,9 @@ mod tests {
         let rule = Rule { limit: 5, window_ms: 1_500, policy: Policy::Fixed };
         let limited = RequestLimit { name: "login".into(), rule };
         let decision = Decision { allowed: true, remaining: 0, reset_ms: 1_001, retry_ms: 0 };
-        assert_eq!(RateLimitPolicy(&limited).to_string(), "RateLimit-Policy: \"login\";q=5;w=2");
-        assert_eq!(RateLimit(&limited, &decision).to_string(), "RateLimit: \"login\";r=0;t=2");
-        assert_eq!(RetryAfter(&decision).to_string(), "Retry-After: 1");
-        assert_eq!(RetryAfter(&Decision { retry_ms: 59_001, ..decision }).to_string(), "Retry-After: 60");
+        assert_eq!(limited.fields(&decision, format)[0], "RateLimit-Policy: \"login\";q=5;w=2");
+        assert_eq!(limited.fields(&decision, format)[1], "RateLimit: \"login\";r=0;t=2");
+        assert_eq!(retry_after(&decision, format), "Retry-After: 1");
+        assert_eq!(retry_after(&Decision { retry_ms: 59_001, ..decision }, format), "Retry-After: 60");
     }
 }

@@ -5,10 +5,8 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::entry::{Entry, Notes};
 use super::keys::{HELD, identity_in};
-use super::limit::{BanKey, Counter, Limit, Measure, Mode};
-use super::lineage::{self, Hosts};
+use super::limit::{BanKey, Counter, Limit, Measure};
 use super::secret::Hide;
-use super::source::Source;
 pub use super::version::Clients;
 use super::version::Version;
 use crate::parse::calendar::Calendar;
@@ -53,7 +51,7 @@ pub(super) fn entries(page: &[u8]) -> Vec<Entry> {
 }
 
 /// The page with these entries, and its TTL in milliseconds. `None`: it is full of versions that have counts.
-fn page_of(mut entries: Vec<Entry>, unix_ms: u64) -> Option<(Vec<u8>, u64)> {
+pub(super) fn page_of(mut entries: Vec<Entry>, unix_ms: u64) -> Option<(Vec<u8>, u64)> {
     [LISTED_MS, 0].into_iter().find_map(|spare_ms| {
         let left_ms = |it: &Entry| it.counts_until_ms().saturating_add(spare_ms).saturating_sub(unix_ms);
         entries.retain(|it| left_ms(it) != 0);
@@ -110,7 +108,7 @@ impl Secrecy {
         let mut open = Vec::new();
         for limit in pages.into_iter().flatten().flat_map(|it| it.version.limits) {
             if limit.measure == Measure::Ban {
-                open.extend([Mode::Enforce, Mode::Observe].map(|mode| limit.ban_key(BanKey::Banned, mode, b"")));
+                open.extend(limit.ban_key_in_each_mode(BanKey::Banned, b""));
             } else {
                 let mut counter = Counter::new(limit, &Calendar::UTC);
                 counter.advance(unix_ms);
@@ -132,20 +130,4 @@ impl Secrecy {
         let is_unlisted = has_rule && !self.open.iter().flatten().any(|it| it == head);
         (if is_unlisted { Hide::Values } else { self.hide() }).in_key(key)
     }
-}
-
-/// The page with `version` in use now, and its TTL in milliseconds. `None`: it is full of versions that have counts.
-pub(super) fn renewed(
-    page: &[u8],
-    used @ (version, _): (&Version, Option<Source>),
-    hosts: &Hosts,
-    unix_ms: u64,
-) -> Option<(Vec<u8>, u64)> {
-    let mut entries = entries(page);
-    let mut others = entries.extract_if(.., |it| it.version.name == version.name).collect();
-    let mut own = lineage::enter(&mut others, used, hosts, unix_ms);
-    own.renew(version, unix_ms);
-    entries.append(&mut others);
-    entries.push(own);
-    page_of(entries, unix_ms)
 }

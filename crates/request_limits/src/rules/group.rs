@@ -171,7 +171,7 @@ impl Group {
         // The rules go by what the page will say, so they are right even if it cannot be written.
         let mut others = listed.clone();
         let own = match hosts {
-            Some(hosts) => Some(lineage::enter(&mut others, (&self.version, self.source), &hosts, unix_ms)),
+            Some(hosts) => Some(lineage::enter(&mut others, &self.version, self.source, &hosts, unix_ms)),
             None => others.extract_if(.., |it| it.version == self.version).next(),
         };
         let Some(own) = own else { return };
@@ -217,7 +217,13 @@ impl Group {
 
     /// The page that says that this version is in use, and its TTL in milliseconds. `None`: the page is full.
     pub fn renewed(&self, page: &[u8], hosts: &Hosts, unix_ms: u64) -> Option<(Vec<u8>, u64)> {
-        catalog::renewed(page, (&self.version, self.source), hosts, unix_ms)
+        let mut entries = catalog::entries(page);
+        let mut others = entries.extract_if(.., |it| it.version.name == self.version.name).collect();
+        let mut own = lineage::enter(&mut others, &self.version, self.source, hosts, unix_ms);
+        own.renew(&self.version, unix_ms);
+        entries.append(&mut others);
+        entries.push(own);
+        catalog::page_of(entries, unix_ms)
     }
 }
 

@@ -114,6 +114,11 @@ impl Limit {
         [head.as_bytes(), identity].concat()
     }
 
+    /// The [key](Self::ban_key) of the enforced ban, and that of the observed one.
+    pub fn ban_key_in_each_mode(&self, key: BanKey, identity: &[u8]) -> [Vec<u8>; 2] {
+        [Mode::Enforce, Mode::Observe].map(|mode| self.ban_key(key, mode, identity))
+    }
+
     /// What it allows, for people.
     pub fn in_words(&self) -> String {
         let amount = self.measure.written(self.rate.amount);

@@ -59,7 +59,8 @@ impl Entry {
 /// Notes that this host uses `version`. `others` has the entries of its name. Takes its own out of them, or makes it.
 pub(super) fn enter(
     others: &mut Vec<Entry>,
-    (version, source): (&Version, Option<Source>),
+    version: &Version,
+    source: Option<Source>,
     hosts: &Hosts,
     unix_ms: u64,
 ) -> Entry {
