@@ -28,12 +28,29 @@ handlers! {
 
     /// `ephpm_ratelimit_reset_rule(string $rule, string $client): bool`
     fn ephpm_ratelimit_reset_rule(args, result) {
-        result.set_bool(reset(args.name(0)?, args.name(1)?)?);
+        let name = args.name(0)?;
+        let client = args.name(1)?;
+        let known = known()?;
+        let name = &rule_named(&known, name)?.name;
+        let client = NamedClient::new(client, 2)?;
+        let mut had_counts = false;
+        for rule in known.rules().filter(|rule| rule.name == *name) {
+            had_counts |= known.reset(rule, &client.among(rule.clients)?.identity())?;
+        }
+        result.set_bool(had_counts);
     }
 
     /// `ephpm_ratelimit_change(string $rule, string $to, ?string $client = null, int|float $ttl = 0): bool`
     fn ephpm_ratelimit_change(args, result) {
-        store(args.name(0)?, args.name(1)?, args.optional(2, Args::name)?, args.milliseconds(3)?)?;
+        let name = args.name(0)?;
+        let to = args.name(1)?;
+        let client = args.optional(2, Args::name)?;
+        let ttl_ms = args.milliseconds(3)?;
+        let known = known()?;
+        let rule = (name != ALL.as_bytes()).then(|| rule_named(&known, name)).transpose()?;
+        let change = Change::parse(&String::from_utf8_lossy(to), rule.map(|rule| &rule.counter.limit));
+        let change = change.map_err(|cause| value_error(2, format!("must be an amount, a mode or both: {cause}")))?;
+        known.change(rule.map_or(ALL, |rule| &rule.id), target(&known, name, client, 3)?.as_ref(), change, ttl_ms)?;
         result.set_bool(true);
     }
 
@@ -45,7 +62,11 @@ handlers! {
 
     /// `ephpm_ratelimit_clear_changes(?string $rule = null, ?string $client = null): int`
     fn ephpm_ratelimit_clear_changes(args, result) {
-        give(result, clear(args.optional(0, Args::name)?, args.optional(1, Args::name)?)?);
+        let rule = args.optional(0, Args::name)?;
+        let client = args.optional(1, Args::name)?;
+        let known = known()?;
+        let target = target(&known, rule.unwrap_or_default(), client, 2)?;
+        give(result, known.clear(rule.map(String::from_utf8_lossy).as_deref(), target.as_ref())?);
     }
 }
 
@@ -109,29 +130,6 @@ fn target(known: &KnownRules<'_>, rule: &[u8], client: Option<&[u8]>, position: 
     let rule = known.named(rule).or(known.all.iter().min_by_key(|(_, idle_ms)| idle_ms).map(|(rule, _)| rule));
     let clients = rule.map_or_else(|| ini::request_limits().clients(), |rule| rule.clients);
     client.map(|client| NamedClient::new(client, position)?.among(clients)).transpose()
-}
-
-fn store(name: &[u8], to: &[u8], client: Option<&[u8]>, ttl_ms: Option<u64>) -> Fallible {
-    let known = known()?;
-    let rule = (name != ALL.as_bytes()).then(|| rule_named(&known, name)).transpose()?;
-    let change = Change::parse(&String::from_utf8_lossy(to), rule.map(|rule| &rule.counter.limit));
-    let change = change.map_err(|cause| value_error(2, format!("must be an amount, a mode or both: {cause}")))?;
-    known.change(rule.map_or(ALL, |rule| &rule.id), target(&known, name, client, 3)?.as_ref(), change, ttl_ms)?;
-    Ok(())
-}
-
-fn clear(rule: Option<&[u8]>, client: Option<&[u8]>) -> Fallible<u64> {
-    let known = known()?;
-    let target = target(&known, rule.unwrap_or_default(), client, 2)?;
-    Ok(known.clear(rule.map(String::from_utf8_lossy).as_deref(), target.as_ref())?)
-}
-
-fn reset(rule: &[u8], client: &[u8]) -> Fallible<bool> {
-    let known = known()?;
-    let name = &rule_named(&known, rule)?.name;
-    let client = NamedClient::new(client, 2)?;
-    let mut rules = known.rules().filter(|rule| rule.name == *name);
-    rules.try_fold(false, |had, rule| Ok(had | known.reset(rule, &client.among(rule.clients)?.identity())?))
 }
 
 fn usage_of(client: &[u8]) -> Fallible<Vec<PhpValue>> {
