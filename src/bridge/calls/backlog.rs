@@ -44,7 +44,7 @@ impl Backlog {
         let reply = if keys.len() < KEYS_MAX || keys.contains_key(&call.key) {
             apply_degraded(store, call)
         } else {
-            Reply { outcome: Outcome::Refused(Refusal::NoOwner), state: None, degraded: true }
+            Reply::NO_OWNER
         };
         if matches!(reply.outcome, Outcome::Values(_) | Outcome::Done(_)) {
             keys.entry(call.key.clone()).or_default().record(store, call, &reply.outcome);

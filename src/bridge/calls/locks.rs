@@ -168,7 +168,7 @@ impl Host {
         let list = access.store.listed_locks();
         let tag = Holder::parse(token).map(|_| ListedLocks::tag(&place, token));
         // The node must see the release of a lock that is no longer listed.
-        let may_leave = access.clustered && tag.is_none_or(|tag| list.tags().any(|listed| listed == tag));
+        let may_leave = access.clustered && tag.is_none_or(|tag| list.contains(tag));
         match access.route(place.as_key()) {
             Route::Here(_, true) if may_leave && access.write_unconfirmed(place.as_key(), &call.op).is_ok() => {}
             Route::Node if may_leave && access.post_directly(DirectCalls::new(vec![call.clone()])) => {}

@@ -262,11 +262,11 @@ fn join(frames: &mut Vec<CombinedRequest>, ticket: Ticket, request: &[u8]) {
     let frame = decode_frame(&mut BytesMut::from(request), REQUEST_MAX);
     let Some(Ok((_, Request::Call(call)))) = frame.ok().flatten().map(decode_request) else { return };
     let group = Group::of(&call);
-    if let Op::Incr { deltas: more, .. } = &call.op
-        && let Some(frame) = frames.iter_mut().find(|frame| group.is_some() && frame.group == group)
+    if group.is_some()
+        && let Some(frame) = frames.iter_mut().find(|frame| frame.group == group)
         && let Op::Incr { deltas, .. } = &mut frame.call.op
     {
-        deltas.extend(more);
+        deltas.extend(call.op.deltas());
         return frame.waiting.push(ticket);
     }
     frames.push(CombinedRequest { call, group, waiting: vec![ticket] });

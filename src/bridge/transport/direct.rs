@@ -138,8 +138,7 @@ impl SegmentAccess {
         }
         let direct = DirectCalls::new(vec![call.clone()]);
         let for_others = deadline.timeout() / PART_FOR_OTHERS;
-        let is_read = matches!(call.op, Op::Get { .. });
-        match self.ask_directly(direct.clone(), if is_read { deadline.keeping(for_others) } else { deadline }) {
+        match self.ask_directly(direct.clone(), if call.op.is_read() { deadline.keeping(for_others) } else { deadline }) {
             Ok(mut replies) => replies.pop(),
             Err(Detour::Node) => None,
             Err(Detour::Replicas) => {

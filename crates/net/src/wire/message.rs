@@ -146,6 +146,16 @@ pub struct Reply {
     pub degraded: bool,
 }
 
+impl Reply {
+    /// The answer to a call that no owner has decided, and that this host does not apply.
+    pub const NO_OWNER: Self = Self { outcome: Outcome::Refused(Refusal::NoOwner), state: None, degraded: true };
+
+    /// Whether the call has answered `true`.
+    pub fn is_true(&self) -> bool {
+        self.outcome == Outcome::Done(true)
+    }
+}
+
 /// Calls that a PHP process sends straight to the owner of their slot. None is an increment or a hit. Unless they are
 /// [independent](Confirmation::Independent), each runs only if the one before has answered `true`.
 #[derive(Clone, Debug, PartialEq, Eq)]

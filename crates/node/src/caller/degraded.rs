@@ -12,9 +12,9 @@ use kv_store::store::{Expected, Op, Outcome, Store, Value, WriteRole};
 pub fn estimate(store: &Store, call: &Call) -> Reply {
     let key = call.key.as_key();
     let outcome = match &call.op {
-        Op::Incr { deltas, .. } => {
+        Op::Incr { .. } => {
             expect_counter(store, call);
-            Outcome::Values(estimated_values(store, call, deltas))
+            Outcome::Values(estimated_values(store, call))
         }
         // Only the owner may count the hit. Losing one hit is better than counting it twice.
         Op::Limit { rule, hit } if rule.policy.adds_up() => {
@@ -38,8 +38,7 @@ pub fn estimate(store: &Store, call: &Call) -> Reply {
 
 /// The same answer to an increment, without a change of the store.
 pub fn estimate_uncounted(store: &Store, call: &Call) -> Reply {
-    let deltas = if let Op::Incr { deltas, .. } = &call.op { &deltas[..] } else { &[] };
-    Reply { outcome: Outcome::Values(estimated_values(store, call, deltas)), state: None, degraded: true }
+    Reply { outcome: Outcome::Values(estimated_values(store, call)), state: None, degraded: true }
 }
 
 /// Begins the counter that `call` may create at its owner. If the store refuses, the amount does that when it is resolved.
@@ -54,7 +53,8 @@ pub fn expect_counter(store: &Store, call: &Call) -> Expected {
     store.expect_counter(key, creation, (call.stamp, call.made_at))
 }
 
-fn estimated_values(store: &Store, call: &Call, deltas: &[i64]) -> Vec<Result<i64, Refusal>> {
+fn estimated_values(store: &Store, call: &Call) -> Vec<Result<i64, Refusal>> {
+    let deltas = call.op.deltas();
     let held = store.read(call.key.as_key(), |value| match value {
         Value::Int(value) => Ok(value),
         Value::Bytes(_) | Value::Placeholder(_) => Err(Refusal::NotAnInteger),
@@ -129,10 +129,7 @@ pub fn incarnation_state(store: &Store, call: &Call) -> Option<State> {
 
 /// The sum of a call's absolute deltas: the unit of `ephpm_kv_lost_total`.
 pub fn amount(call: &Call) -> u64 {
-    match &call.op {
-        Op::Incr { deltas, .. } => deltas.iter().map(|delta| delta.unsigned_abs()).fold(0, u64::saturating_add),
-        _ => 0,
-    }
+    call.op.deltas().iter().map(|delta| delta.unsigned_abs()).fold(0, u64::saturating_add)
 }
 
 #[cfg(test)]

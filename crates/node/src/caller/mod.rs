@@ -61,7 +61,7 @@ pub fn spend_allowance(store: &Store, config: &Config, key: Key<'_>, rule: &Rule
 /// Whether the caller's host stores the state of `reply`. A read leaves only a counter, for a degraded increment to go on from.
 pub(crate) fn updates_copy(call: &Call, reply: &Reply) -> bool {
     let is_counter = reply.state.as_ref().is_some_and(|state| state.counted().is_some());
-    !matches!(call.op, Op::Get { .. }) || is_counter && !reply.degraded
+    !call.op.is_read() || is_counter && !reply.degraded
 }
 
 /// Read your writes for a direct call to the owner. If every host has every key, updates this host's copy before the
@@ -74,7 +74,7 @@ pub fn keep_answer(store: &Store, call: &Call, reply: &Reply) {
 
 /// A call of this host that begins now. The node undoes a conditional one, so that needs no stamp.
 pub fn new_call(store: &Store, key: KeyBuf, op: Op) -> Call {
-    if op.is_conditional() || matches!(op, Op::Get { .. }) {
+    if op.is_conditional() || op.is_read() {
         return Call::new(key, op);
     }
     let made_at = store.segment().hlc(store.clock());
@@ -109,7 +109,7 @@ pub fn may_have_late_writes(store: &Store) -> bool {
 /// Sends this host's writes through the node for as long as `call`, which has timed out there, may still be applied. A
 /// node that is paused for longer has lost its lease, which stops direct calls too.
 pub fn note_late_write(store: &Store, config: &Config, call: &Call) {
-    if !matches!(call.op, Op::Get { .. }) {
+    if !call.op.is_read() {
         let until_ms = store.now_ms() + 2 * (LEASE_MS + Waits(config, store).timeout().as_millis() as u64);
         store.annex().late_writes_until_ms.fetch_max(until_ms, Ordering::Relaxed);
     }

@@ -19,7 +19,7 @@ pub fn is_unwitnessed(store: &Store, key: Key<'_>, op: &Op, outcome: &Outcome) -
 
 /// Whether [`is_unwitnessed`] holds for some outcome of `call`.
 pub(super) fn may_be_flagged(segment: &Segment, call: &Call, now_ms: u64) -> bool {
-    let has_flag = can_win(&call.op) || matches!(call.op, Op::Incr { .. });
+    let has_flag = can_win(&call.op) || call.op.is_incr();
     has_flag && may_lack(segment, call.key.as_key(), ttl_of(&call.op), now_ms)
 }
 

@@ -183,8 +183,7 @@ pub async fn ask(
         }
         Err(Unknown(_)) => {
             leave_unanswered(store, owner, &calls[at], request, sent_ms, letter);
-            let is_read = matches!(calls[0].op, Op::Get { .. });
-            if is_read {
+            if calls[0].op.is_read() {
                 Err(Detour::Replicas)
             } else {
                 Ok(calls[..=at].iter().map(|call| estimate(store, call)).collect())
@@ -215,7 +214,7 @@ async fn ask_independent(
             // The node must only count the timeout.
             let read = Call::new(calls[0].key.clone(), Op::Get { bytes: false });
             leave_unanswered(store, owner, &read, request, sent_ms, None);
-            let are_reads = calls.iter().all(|call| matches!(call.op, Op::Get { .. }));
+            let are_reads = calls.iter().all(|call| call.op.is_read());
             if are_reads {
                 return Err(Detour::Replicas);
             }
@@ -267,7 +266,7 @@ fn keep_state(store: &Store, call: &Call, reply: &Reply, keeps: Keeps) -> bool {
 fn state_after(call: &Call, reply: &Reply) -> Option<State> {
     let mut state = reply.state.clone()?;
     if let Some(value) =
-        call.op.written().filter(|_| state.byte_len().is_some() && reply.outcome == Outcome::Done(true))
+        call.op.written().filter(|_| state.byte_len().is_some() && reply.is_true())
     {
         state.body = Body::Bytes(value.clone());
     }
@@ -326,7 +325,7 @@ pub fn leave_unanswered(
     letter: Option<Reservation<'_>>,
 ) {
     let (segment, mut message) = (store.segment(), BytesMut::new());
-    let needs_node = call.op.is_conditional() || matches!(call.op, Op::Incr { .. });
+    let needs_node = call.op.is_conditional() || call.op.is_incr();
     let mailed = call.with(if needs_node { call.op.clone() } else { Op::Get { bytes: false } });
     let (of, expected) = ((owner.node_id.clone(), owner.origin), expect_counter(store, call));
     encode_unanswered(&Unanswered { call: mailed, of, stream, id, sent_ms, expected }, &mut message);
@@ -362,7 +361,7 @@ impl LockChange {
                 store.segment().ring();
                 Ok(Self::Takes(ListedLocks::tag(&call.key, new)))
             }
-            (Some(tag), None) if list.tags().any(|listed| listed == tag) => Ok(Self::Releases(tag)),
+            (Some(tag), None) if list.contains(tag) => Ok(Self::Releases(tag)),
             _ => Err(Detour::Node),
         }
     }

@@ -66,7 +66,7 @@ async fn apply_and_confirm(
     std::sync::atomic::fence(SeqCst);
     let is_owner = still_holds_lease(segment.table(), slot, WriteRole::Owner { term }, store.now_ms());
     let witnesses = segment.annex().witness.get().filter(|_| is_owner);
-    let has_changed = replies.get(at).is_some_and(|reply| reply.outcome == Outcome::Done(true));
+    let has_changed = replies.get(at).is_some_and(Reply::is_true);
     if !has_changed || call.unlocks_session() && (!is_owner || direct.confirmation == Confirmation::OwnerAlone) {
         return is_owner.then_some(replies);
     }
@@ -96,7 +96,7 @@ async fn apply_and_confirm(
 fn apply(store: &Store, calls: &[Call], term: Term) -> Vec<Reply> {
     let mut replies: Vec<Reply> = Vec::with_capacity(calls.len());
     for call in calls {
-        if replies.last().is_some_and(|reply| reply.outcome != Outcome::Done(true)) {
+        if replies.last().is_some_and(|reply| !reply.is_true()) {
             break;
         }
         let called = store.call(call.key.as_key(), &call.op, WriteRole::Owner { term }, None);

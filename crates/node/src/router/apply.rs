@@ -51,7 +51,7 @@ impl Router {
         let key = call.key.as_key();
         let is_conditional = call.op.is_conditional();
         let holds_lease = self.store.holds_lease();
-        if matches!(call.op, Op::Get { .. }) {
+        if call.op.is_read() {
             return Ok((self.read_as_owner(call), None));
         }
         if is_conditional && !holds_lease {
@@ -71,18 +71,13 @@ impl Router {
             }
         };
         let role = role_of(&call.op, term, holds_lease);
-        let (outcome, state) = match caller {
-            Caller::Own => {
-                let outcome = after_buffered(&self.store, call, || self.store.execute(key, &call.op, role));
-                (outcome, incarnation_state(&self.store, call))
-            }
+        let (outcome, state) = if caller == Caller::Own {
+            let outcome = after_buffered(&self.store, call, || self.store.execute(key, &call.op, role));
+            (outcome, incarnation_state(&self.store, call))
+        } else {
             // Callers never resolve hits on limits.
-            Caller::Node if !matches!(call.op, Op::Limit { .. }) => {
-                self.store.call_at(call.stamp, key, &call.op, role, request)?
-            }
-            Caller::Node | Caller::Direct(_) | Caller::Independent(_) => {
-                self.store.call_at(call.stamp, key, &call.op, role, None)?
-            }
+            let is_recorded = caller == Caller::Node && !matches!(call.op, Op::Limit { .. });
+            self.store.call_at(call.stamp, key, &call.op, role, is_recorded.then_some(request))?
         };
         self.spread(caller, call, &outcome);
         let change = position.filter(|_| outcome.has_changed()).map(|position| {

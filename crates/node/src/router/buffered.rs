@@ -123,7 +123,7 @@ impl Router {
 
     /// Begins the counters of overdue amounts, so that later calls find them.
     fn expect_counters(&self, places: RangeInclusive<(u64, u32)>) {
-        let is_ours = !self.gave_up.load(Ordering::Relaxed);
+        let is_ours = !self.has_given_up();
         for (_, Delivery { buffered, expected, .. }) in self.deliveries.open.lock().range_mut(places) {
             if is_ours && *expected == Expected::ANY && buffered.rule.is_none() && !self.store.has_ended(buffered) {
                 *expected = self.store.expect_taken(buffered);
@@ -237,7 +237,7 @@ impl Router {
 
     /// Waits, and takes the next step. After [`Router::give_up`] the cell is no longer this task's.
     async fn advance(&self, buffered: &Buffered, waits: Waits, taken_at: Instant) -> Option<Waits> {
-        let is_ours = || (!self.gave_up.load(Ordering::Relaxed)).then_some(());
+        let is_ours = || (!self.has_given_up()).then_some(());
         let place = place_of(buffered);
         match waits {
             Waits::Retry => {

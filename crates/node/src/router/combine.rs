@@ -102,10 +102,8 @@ impl Router {
             (waiter.done)(self.answer_overtaken(&waiter.call));
         }
         let Some(mut call) = batch.first().map(|waiter| waiter.call.clone()) else { return };
-        for waiter in &batch[1..] {
-            if let (Op::Incr { deltas, .. }, Op::Incr { deltas: more, .. }) = (&mut call.op, &waiter.call.op) {
-                deltas.extend(more);
-            }
+        if let Op::Incr { deltas, .. } = &mut call.op {
+            deltas.extend(batch[1..].iter().flat_map(|waiter| waiter.call.op.deltas()));
         }
         // Use the latest deadline. A caller with an earlier one times out by itself and does not count the call again.
         let end_of = |waiter: &Waiter| waiter.deadline + self.call_timeout().saturating_sub(waiter.timeout);

@@ -74,9 +74,8 @@ impl Router {
                 reply.state.as_ref().and_then(State::byte_len),
             );
             bytes += reply.state.as_ref().map_or(0, |state| state.body.size());
-            let is_read = matches!(call.op, Op::Get { .. });
             let goes_on =
-                (are_independent || is_read || reply.outcome == Outcome::Done(true)) && bytes < DirectCalls::BYTES_MAX;
+                (are_independent || call.op.is_read() || reply.is_true()) && bytes < DirectCalls::BYTES_MAX;
             answer.replies.push((reply, keeps));
             if !goes_on {
                 break;
@@ -90,7 +89,7 @@ impl Router {
         let Some((len, state)) = reply.state.as_mut().and_then(|state| Some((state.byte_len()?, state))) else {
             return;
         };
-        if reply.outcome == Outcome::Done(true) && call.op.written().is_some()
+        if reply.is_true() && call.op.written().is_some()
             || reads_unless == Some(state.incarnation)
         {
             state.body = Body::Placeholder { len };

@@ -124,7 +124,7 @@ impl Router {
 
     /// Shows `amount` as unresolved while `task` runs. If the node ends first, the amount is reported as lost.
     pub(super) fn spawn_unresolved(&self, amount: u64, task: impl Future<Output = ()> + Send + 'static) {
-        if self.gave_up.load(Ordering::Relaxed) {
+        if self.has_given_up() {
             return self.store.metrics().lose(Lost::Unresolved, amount);
         }
         let peers = self.peers.clone();
@@ -145,7 +145,7 @@ impl Router {
         for (at, delta) in deltas.iter().enumerate() {
             let lose_rest = || deltas[at..].iter().for_each(|it| self.lose(Lost::Unresolved, it.unsigned_abs()));
             let loss = loop {
-                if self.gave_up.load(Ordering::Relaxed) {
+                if self.has_given_up() {
                     return;
                 }
                 let is_over = ttl_ms.is_some_and(|ttl_ms| since.has_lasted(ttl_ms));
@@ -207,13 +207,12 @@ impl Router {
             && !is_replaced()
     }
 
-    /// Reports the amounts that the owner has refused in a late reply.
+    /// Reports the amounts that the owner has refused in a late reply to the increment `call`.
     pub(super) fn lose_refused(&self, call: &Call, outcome: &Outcome) {
-        let Op::Incr { deltas, .. } = &call.op else { return };
         match outcome {
             Outcome::Refused(refusal) => self.lose(Lost::from(*refusal), amount(call)),
             Outcome::Values(values) => {
-                for (value, delta) in values.iter().zip(deltas) {
+                for (value, delta) in values.iter().zip(call.op.deltas()) {
                     if let Err(refusal) = value {
                         self.lose(Lost::from(*refusal), delta.unsigned_abs());
                     }
@@ -225,7 +224,7 @@ impl Router {
 
     /// Reports an unresolved amount as lost, unless [`Router::give_up`] has done so.
     pub(super) fn lose(&self, reason: Lost, amount: u64) {
-        if !self.gave_up.load(Ordering::Relaxed) {
+        if !self.has_given_up() {
             self.store.metrics().lose(reason, amount);
         }
     }

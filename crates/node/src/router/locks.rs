@@ -18,6 +18,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::{Router, Target};
+use crate::caller::release_of;
 use crate::task;
 
 /// Most locks tracked for one process; the oldest are forgotten. Each thread has one session open at a time.
@@ -186,7 +187,7 @@ impl Router {
 
     /// Records the locks that a finished conditional call has taken and released.
     pub(super) fn note_lock(self: &Arc<Self>, call: &Call, reply: &Reply) {
-        let done = reply.outcome == Outcome::Done(true);
+        let done = reply.is_true();
         let is_session = call.key.as_key().is_session_lock();
         // In an unwitnessed slot, the winner's reply is degraded too.
         let is_flagged_win = done && !is_session;
@@ -345,8 +346,7 @@ impl Router {
 
     /// Deletes a lock, unless it has another holder by now. Lock values are never reused, so a retry is safe.
     async fn delete_lock(self: Arc<Self>, lock: WatchedLock) {
-        let op = Op::Cas { expected: Some(lock.value.clone()), new: None, ttl_ms: None, kind: None };
-        let call = Call::new(lock.key.clone(), op);
+        let call = release_of(lock.key.clone(), lock.value.clone());
         let deadline = Instant::now() + self.peers.waits().timeout_of(&call);
         if self.decide(call, deadline).await.degraded {
             self.orphan_lock(lock);

@@ -53,9 +53,6 @@ const OWNER_POLL: Duration = Duration::from_millis(2);
 /// Most members that get a receipt or exchange a session. Replicas come first.
 const NEIGHBOURS_MAX: usize = 16;
 
-/// The answer to a call that no owner has decided, and that this host does not apply.
-const NO_OWNER: Reply = Reply { outcome: Outcome::Refused(Refusal::NoOwner), state: None, degraded: true };
-
 /// Routes the calls that PHP threads cannot run inline.
 pub struct Router {
     store: Store,
@@ -156,6 +153,11 @@ impl Router {
         self.store.empty_buffer();
     }
 
+    /// Whether [`Self::give_up`] has run.
+    fn has_given_up(&self) -> bool {
+        self.gave_up.load(Ordering::Relaxed)
+    }
+
     /// Decides `call` by `deadline` and hands the reply to `done`, exactly once. Must run on the node's runtime.
     /// `ticket` is the caller's id for the call, see [`Router::abandon`].
     pub fn submit(self: &Arc<Self>, ticket: RequestId, call: Call, deadline: Instant, done: Done) {
@@ -197,7 +199,7 @@ impl Router {
         self.order_after_buffered(&call).await;
         if can_be_abandoned(&call) && self.is_abandoned(ticket) {
             self.release_session_lock(&call);
-            return NO_OWNER;
+            return Reply::NO_OWNER;
         }
         if !call.op.is_conditional() {
             return self.decide(call, deadline).await;
@@ -226,7 +228,7 @@ impl Router {
 
     /// Like [`Self::decide`], and sets `request` to the id under which the owner knows the call.
     async fn decide_as(self: &Arc<Self>, request: &mut Option<RequestId>, call: Call, deadline: Instant) -> Reply {
-        if matches!(call.op, Op::Get { .. }) {
+        if call.op.is_read() {
             return self.read(call, deadline).await;
         }
         let slot = call.key.slot();
@@ -411,7 +413,7 @@ impl Router {
         match response {
             // The caller may have timed out, and then relies on this node to count.
             Response::Reply(Reply { outcome: Outcome::Refused(Refusal::Busy), .. })
-                if matches!(call.op, Op::Incr { .. }) =>
+                if call.op.is_incr() =>
             {
                 Err(NotApplied(Cause::Rejected))
             }
@@ -442,7 +444,7 @@ impl Router {
             (Keeps::Placeholder, Some(len), _) if !state.is_diverged_set() => state.body = Body::Placeholder { len },
             // The owner does not echo the bytes of a `set`.
             (_, Some(len), Op::Set { value, .. })
-                if state.is_placeholder() && len as usize == value.len() && reply.outcome == Outcome::Done(true) =>
+                if state.is_placeholder() && len as usize == value.len() && reply.is_true() =>
             {
                 state.body = Body::Bytes(value.clone());
             }
@@ -467,7 +469,7 @@ impl Router {
         if is_overtaken(&self.store, call) {
             return self.answer_overtaken(call);
         }
-        if matches!(call.op, Op::Incr { .. }) {
+        if call.op.is_incr() {
             // A counter that began only now would look like a set to the increments that have waited behind this one.
             expect_counter(&self.store, &Call { stamp: Stamp::NONE, ..call.clone() });
         }
@@ -478,7 +480,7 @@ impl Router {
 /// The answer to a conditional operation that no owner has decided.
 fn refused(call: &Call) -> Reply {
     assert!(call.op.is_conditional() || !cfg!(feature = "testing"));
-    NO_OWNER
+    Reply::NO_OWNER
 }
 
 /// Receives the reply of a submitted call.

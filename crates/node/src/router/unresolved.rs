@@ -20,7 +20,7 @@ use kv_store::store::Op;
 use tokio::time::Instant;
 
 use super::late::Since;
-use super::{NO_OWNER, Pending, Router};
+use super::{Pending, Router};
 use crate::caller::{amount, estimate, estimate_uncounted, is_overtaken, note_late_write};
 
 /// How long to wait for a late reply before sending `Resolve`. In a partition the reply may never come.
@@ -45,7 +45,7 @@ impl Router {
         let reply = match call.op {
             _ if !is_overtaken(&self.store, &call) => estimate(&self.store, &call),
             Op::Incr { .. } => estimate_uncounted(&self.store, &call),
-            _ => NO_OWNER,
+            _ => Reply::NO_OWNER,
         };
         note_late_write(&self.store, &self.config, &call);
         let since = self.since(&call);
@@ -75,7 +75,7 @@ impl Router {
             return self.undo_everywhere(pending.request, &call);
         }
         // Only increments need resolving. After other operations this host's copy already matches the caller's reply.
-        if !matches!(call.op, Op::Incr { .. }) {
+        if !call.op.is_incr() {
             return;
         }
         let router = self.clone();

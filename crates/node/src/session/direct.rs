@@ -33,7 +33,7 @@ impl Session {
         let reads_unless = Some(held.as_ref().map(|state| state.incarnation).unwrap_or_default());
         let reply = self.lock.take_before(host, DirectCalls { reads_unless, ..DirectCalls::new(vec![renew]) }).await?;
         if reply.degraded
-            || reply.outcome != Outcome::Done(true)
+            || !reply.is_true()
             || is_after_fault(host)
             || self.awaits_replay(host.store()).ok()?
         {

@@ -170,7 +170,7 @@ impl Lock {
         let LockState::Held { value, .. } = &self.state else { return None };
         let replies = host.ask_directly(DirectCalls::new(vec![write, self.unlock(value.clone())])).await?;
         // After any other outcome, the close tries again.
-        if replies.get(1).is_some_and(|reply| reply.outcome == Outcome::Done(true)) {
+        if replies.get(1).is_some_and(Reply::is_true) {
             self.state = LockState::Unused;
         }
         Some(replies[0].outcome.clone())
@@ -279,7 +279,7 @@ impl Lock {
         let is_posted = host.config().session_lock_wait_s != 0
             && !self.looks_wanted(host)
             && store.table().is_complete()
-            && store.listed_locks().tags().any(|listed| listed == tag)
+            && store.listed_locks().contains(tag)
             && host.post_directly(direct);
         if is_posted {
             if !store.listed_locks().mark_released(tag) {

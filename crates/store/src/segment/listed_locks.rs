@@ -82,6 +82,11 @@ impl ListedLocks<'_> {
         self.tags.iter().map(|tag| tag.load(SeqCst)).filter(|tag| *tag != 0)
     }
 
+    /// Whether a lock with this tag is listed.
+    pub fn contains(&self, tag: u64) -> bool {
+        self.tags().any(|listed| listed == tag)
+    }
+
     /// The lock with this tag. `None`: it is not listed, or its process has not written all of it.
     pub fn get(&self, tag: u64) -> Option<ListedLock> {
         let mut bytes = Bytes::from(self.cells[self.tags.iter().position(|it| it.load(SeqCst) == tag)?].get());

@@ -452,7 +452,7 @@ impl Store {
     /// Adds `by`. A missing or expired key becomes a counter of `by` with the TTL (milliseconds, above 0); a live one
     /// keeps its expiry. Errors (nothing changed): NotAnInteger, Overflow, MemoryFull, Busy.
     pub fn incr(&self, key: Key<'_>, by: i64, ttl_ms: Option<u64>, role: WriteRole) -> Result<Counted, Refusal> {
-        self.try_incr(key, by, role).map_or_else(|| self.incr_locked(key, by, ttl_ms, role), Ok)
+        self.incr_as(None, key, by, ttl_ms, role)
     }
 
     /// The part of [`Self::incr`] that needs no lock. `None`: nothing changed, and [`Self::incr_locked`] must decide.

@@ -128,6 +128,21 @@ impl Op {
         }
     }
 
+    /// Whether it only reads its key.
+    pub fn is_read(&self) -> bool {
+        matches!(self, Self::Get { .. })
+    }
+
+    /// Whether it is an increment without bounds.
+    pub fn is_incr(&self) -> bool {
+        matches!(self, Self::Incr { .. })
+    }
+
+    /// The amounts of an increment without bounds. Empty for any other operation.
+    pub fn deltas(&self) -> &[i64] {
+        if let Self::Incr { deltas, .. } = self { deltas } else { &[] }
+    }
+
     /// Whether the operation reads the bytes of the stored value, so that a placeholder is not enough.
     pub fn needs_bytes(&self) -> bool {
         match self {
@@ -250,8 +265,7 @@ impl LockedKey<'_, '_> {
 
     pub(super) fn execute(&mut self, op: &Op) -> Result<Outcome, Fail> {
         let one = |value| Outcome::Values(vec![Ok(value)]);
-        if let Op::Incr { deltas, .. } = op
-            && let [by] = deltas[..]
+        if let &[by] = op.deltas()
             && let Some(total) = self.add_to_total(by)?
         {
             return Ok(one(total));
