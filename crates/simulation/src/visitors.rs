@@ -15,7 +15,7 @@ use kv_node::wait::Waits;
 use kv_store::config::Config;
 use kv_store::error::{Refusal, SessionRefusal};
 use kv_store::placement;
-use kv_store::record::{Body, Incarnation, Key, KeyBuf, SESSION_PREFIX, State};
+use kv_store::record::{Body, Key, KeyBuf, SESSION_PREFIX, State};
 use kv_store::segment::holder::Holder;
 use kv_store::segment::table::NodeState;
 use kv_store::store::{Op, Outcome, Store};
@@ -350,21 +350,8 @@ impl SessionHost for Thread {
         })
     }
 
-    async fn set(&self, key: Key<'_>, value: &[u8], ttl_ms: u64, over: Option<Incarnation>) -> Result<bool, Refusal> {
-        self.change(key, Op::Set { value: Bytes::copy_from_slice(value), ttl_ms: Some(ttl_ms), kind: None, over }).await
-    }
-
-    async fn cas(&self, key: Key<'_>, from: Option<&[u8]>, to: Option<&[u8]>, ttl_ms: u64) -> Result<bool, Refusal> {
-        let [expected, new] = [from, to].map(|value| value.map(Bytes::copy_from_slice));
-        self.change(key, Op::Cas { expected, new, ttl_ms: Some(ttl_ms), kind: None }).await
-    }
-
-    async fn expire(&self, key: Key<'_>, ttl_ms: u64) -> Result<bool, Refusal> {
-        self.change(key, Op::Expire { ttl_ms: Some(ttl_ms) }).await
-    }
-
-    async fn del(&self, key: Key<'_>) -> Result<bool, Refusal> {
-        self.change(key, Op::Del).await
+    async fn apply(&self, key: Key<'_>, op: Op) -> Result<bool, Refusal> {
+        self.change(key, op).await
     }
 
     async fn reconcile(&self, key: &KeyBuf) {

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use kv_net::wire::message::{Call, Reply};
 use kv_node::caller::apply_degraded;
 use kv_store::clock::Clock;
-use kv_store::error::Refusal;
 use kv_store::kind::Kind;
 use kv_store::record::KeyBuf;
 use kv_store::store::{Op, Outcome, Store, Ttl};

@@ -124,25 +124,9 @@ impl Host {
         if value.len() > access.config.value_max as usize {
             return Err(Refusal::ValueTooLarge);
         }
-        let inline = |role| access.store.set_as(kind, key, value, ttl_ms, role);
+        let inline = |role| access.store.set_as(kind, key, value, ttl_ms, role).map(|()| Outcome::Done(true));
         let op = || Op::Set { value: Bytes::copy_from_slice(value), ttl_ms, kind, over: None };
-        access.write(key, OpKind::Set, inline, op, |reply, _| reply.outcome.into_bool().map(|_| ()))
-    }
-
-    /// Like [`Self::set_as`], for a session that was read in the version `over`. Returns whether it was written.
-    pub fn set_over(
-        &self,
-        key: Key<'_>,
-        value: &[u8],
-        ttl_ms: u64,
-        over: Option<Incarnation>,
-    ) -> Result<bool, Refusal> {
-        let access = self.access()?;
-        if over.is_none() || value.len() > access.config.value_max as usize {
-            return self.set_as(None, key, value, Some(ttl_ms)).map(|()| true);
-        }
-        let op = Op::Set { value: Bytes::copy_from_slice(value), ttl_ms: Some(ttl_ms), kind: None, over };
-        access.write_unconfirmed(key, &op)?.into_bool()
+        access.write(key, OpKind::Set, inline, op)?.into_bool().map(drop)
     }
 
     /// Sets the value unless the key is there; whether it did. Without an owner: [`Refusal::NoOwner`], nothing changed.
@@ -178,31 +162,39 @@ impl Host {
         new: Option<&[u8]>,
         ttl_ms: Option<u64>,
     ) -> Result<bool, Refusal> {
-        let access = self.access()?;
         let copy = |bytes: Option<&[u8]>| bytes.map(Bytes::copy_from_slice);
-        let op = Op::Cas { expected: copy(expected), new: copy(new), ttl_ms, kind };
-        let (outcome, is_first) = access.conditional(key, &op);
-        let is_swapped = outcome.into_bool()?;
-        if is_swapped {
-            access.note_hold(key, &op, is_first);
+        self.apply(key, &Op::Cas { expected: copy(expected), new: copy(new), ttl_ms, kind })
+    }
+
+    /// Runs a set, a `cas`, a delete or a new expiry, and notes the locks that it takes or releases. Returns its
+    /// [answer](Outcome::Done).
+    pub(super) fn apply(&self, key: Key<'_>, op: &Op) -> Result<bool, Refusal> {
+        if *op == Op::Del {
+            held_locks::release(key);
         }
-        Ok(is_swapped)
+        let access = self.access()?;
+        match op {
+            Op::Set { value, .. } if value.len() > access.config.value_max as usize => Err(Refusal::ValueTooLarge),
+            Op::Cas { .. } => {
+                let (outcome, is_first) = access.conditional(key, op);
+                let is_swapped = outcome.into_bool()?;
+                if is_swapped {
+                    access.note_hold(key, op, is_first);
+                }
+                Ok(is_swapped)
+            }
+            _ => access.write_unconfirmed(key, op)?.into_bool(),
+        }
     }
 
     /// Deletes the key; whether it was there.
     pub fn del(&self, key: Key<'_>) -> Result<bool, Refusal> {
-        held_locks::release(key);
-        let access = self.access()?;
-        let inline = |role| access.store.del(key, role);
-        let asked = |reply: Reply, was_there: Option<bool>| {
-            reply.outcome.into_bool().map(|there| there || was_there == Some(true))
-        };
-        access.write(key, OpKind::Del, inline, || Op::Del, asked)
+        self.apply(key, &Op::Del)
     }
 
     /// Sets the deadline (`None` removes it); whether the key is there.
     pub fn expire(&self, key: Key<'_>, ttl_ms: Option<u64>) -> Result<bool, Refusal> {
-        self.call(key, Op::Expire { ttl_ms }).into_bool()
+        self.apply(key, &Op::Expire { ttl_ms })
     }
 
     /// Hands the value to `f`, outside of every lock; `None`: no such key.
@@ -597,20 +589,18 @@ impl SegmentAccess {
             Outcome::Refused(refusal) => Err(refusal),
             outcome => Ok(outcome),
         };
-        self.write(key, op.kind(), inline, || op.clone(), |reply, _| Ok(reply.outcome))
+        self.write(key, op.kind(), inline, || op.clone())
     }
 
-    /// Runs a set, a delete or a new expiry. `asked` builds the result from the node's reply and from an earlier local
-    /// attempt, if any.
-    fn write<T>(
+    /// Runs a set, a delete or a new expiry. Errors: `inline` has refused it. Any other refusal is an outcome.
+    fn write(
         &self,
         key: Key<'_>,
         kind: OpKind,
-        inline: impl FnOnce(WriteRole) -> Result<T, Refusal>,
+        inline: impl FnOnce(WriteRole) -> Result<Outcome, Refusal>,
         op: impl FnOnce() -> Op,
-        asked: impl FnOnce(Reply, Option<T>) -> Result<T, Refusal>,
-    ) -> Result<T, Refusal> {
-        let Route::Here(role, holds_lease) = self.route(key) else { return asked(self.ask(key, op()), None) };
+    ) -> Result<Outcome, Refusal> {
+        let Route::Here(role, holds_lease) = self.route(key) else { return Ok(self.ask(key, op()).outcome) };
         self.sweep();
         let dropped = follow_buffered(&self.store, key, kind);
         let role = role_of_write(role, holds_lease);
@@ -621,7 +611,9 @@ impl SegmentAccess {
         // If the slot has moved meanwhile, the new owner must get the write too. An increment needs no such step: hinted
         // handoff delivers its share.
         if done.is_ok() && self.clustered && has_moved(self.segment.table(), key.slot(), role) {
-            return asked(self.ask(key, op()), Some(done?));
+            let owners = self.ask(key, op()).outcome;
+            // The new owner may have got the first delete already.
+            return if kind == OpKind::Del && owners == Outcome::Done(false) { done } else { Ok(owners) };
         }
         if self.clustered && holds_lease && done.is_ok() && kind.is_urgent_for(key) {
             self.segment.ring_for(Ring::Write);

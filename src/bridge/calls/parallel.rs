@@ -96,10 +96,7 @@ impl Host {
                 }
                 reply.outcome.into_bool()
             }
-            (None, Op::Cas { expected, new, ttl_ms, kind }) => {
-                self.cas_as(*kind, key, expected.as_deref(), new.as_deref(), *ttl_ms)
-            }
-            (None, Op::Del) => self.del(key),
+            (None, Op::Cas { .. } | Op::Del) => self.apply(key, &op),
             (None, _) => access.write_unconfirmed(key, &op)?.into_bool(),
         };
         if !op.is_conditional() {

@@ -7,9 +7,9 @@ use kv_net::wire::message::{DirectCalls, Reply, Request};
 use kv_node::session::{Session, SessionHost, busy_owner, newer_version};
 use kv_store::config::Config;
 use kv_store::error::{Refusal, SessionRefusal};
-use kv_store::record::{Body, Incarnation, Key, KeyBuf, State};
+use kv_store::record::{Body, Key, KeyBuf, State};
 use kv_store::segment::holder::Holder;
-use kv_store::store::{Store, Value};
+use kv_store::store::{Op, Store, Value};
 
 use crate::bridge::Read;
 use crate::bridge::host::{Host, SegmentAccess};
@@ -144,20 +144,8 @@ impl SessionHost for BlockingCalls<'_> {
         self.access.state(key, Read::VALUE)
     }
 
-    async fn set(&self, key: Key<'_>, value: &[u8], ttl_ms: u64, over: Option<Incarnation>) -> Result<bool, Refusal> {
-        self.host.set_over(key, value, ttl_ms, over)
-    }
-
-    async fn cas(&self, key: Key<'_>, from: Option<&[u8]>, to: Option<&[u8]>, ttl_ms: u64) -> Result<bool, Refusal> {
-        self.host.cas(key, from, to, Some(ttl_ms))
-    }
-
-    async fn expire(&self, key: Key<'_>, ttl_ms: u64) -> Result<bool, Refusal> {
-        self.host.expire(key, Some(ttl_ms))
-    }
-
-    async fn del(&self, key: Key<'_>) -> Result<bool, Refusal> {
-        self.host.del(key)
+    async fn apply(&self, key: Key<'_>, op: Op) -> Result<bool, Refusal> {
+        self.host.apply(key, &op)
     }
 
     async fn reconcile(&self, key: &KeyBuf) {

@@ -138,7 +138,8 @@ impl SegmentAccess {
         }
         let direct = DirectCalls::new(vec![call.clone()]);
         let for_others = deadline.timeout() / PART_FOR_OTHERS;
-        match self.ask_directly(direct.clone(), if call.op.is_read() { deadline.keeping(for_others) } else { deadline }) {
+        let for_owner = if call.op.is_read() { deadline.keeping(for_others) } else { deadline };
+        match self.ask_directly(direct.clone(), for_owner) {
             Ok(mut replies) => replies.pop(),
             Err(Detour::Node) => None,
             Err(Detour::Replicas) => {

@@ -265,9 +265,7 @@ fn keep_state(store: &Store, call: &Call, reply: &Reply, keeps: Keeps) -> bool {
 /// The state in a reply, with the bytes that the owner has left out because the call has them.
 fn state_after(call: &Call, reply: &Reply) -> Option<State> {
     let mut state = reply.state.clone()?;
-    if let Some(value) =
-        call.op.written().filter(|_| state.byte_len().is_some() && reply.is_true())
-    {
+    if let Some(value) = call.op.written().filter(|_| state.byte_len().is_some() && reply.is_true()) {
         state.body = Body::Bytes(value.clone());
     }
     Some(state)

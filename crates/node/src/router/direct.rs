@@ -6,7 +6,7 @@ use kv_net::dataplane::Peer;
 use kv_net::wire::message::{Call, Confirmation, DirectCalls, DirectReplies, Reply, Response};
 
 use kv_store::record::{Body, Incarnation, KeyBuf, RequestId, State, Term};
-use kv_store::store::{Op, Outcome};
+use kv_store::store::Op;
 
 use super::Router;
 use super::apply::{Caller, Change};
@@ -74,8 +74,7 @@ impl Router {
                 reply.state.as_ref().and_then(State::byte_len),
             );
             bytes += reply.state.as_ref().map_or(0, |state| state.body.size());
-            let goes_on =
-                (are_independent || call.op.is_read() || reply.is_true()) && bytes < DirectCalls::BYTES_MAX;
+            let goes_on = (are_independent || call.op.is_read() || reply.is_true()) && bytes < DirectCalls::BYTES_MAX;
             answer.replies.push((reply, keeps));
             if !goes_on {
                 break;
@@ -86,12 +85,11 @@ impl Router {
 
     /// Leaves out the bytes that the caller has, and adds those that it reads.
     fn choose_bytes(&self, call: &Call, reply: &mut Reply, reads_unless: Option<Incarnation>) {
+        let has_written = reply.is_true() && call.op.written().is_some();
         let Some((len, state)) = reply.state.as_mut().and_then(|state| Some((state.byte_len()?, state))) else {
             return;
         };
-        if reply.is_true() && call.op.written().is_some()
-            || reads_unless == Some(state.incarnation)
-        {
+        if has_written || reads_unless == Some(state.incarnation) {
             state.body = Body::Placeholder { len };
         } else if reads_unless.is_some()
             && state.is_placeholder()

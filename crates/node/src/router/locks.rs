@@ -13,7 +13,7 @@ use kv_store::metrics::Dropped;
 use kv_store::record::{Body, KeyBuf};
 use kv_store::segment::holder::{Holder, Process};
 use kv_store::segment::listed_locks::{ListedLock, ListedLocks};
-use kv_store::store::{Op, Outcome};
+use kv_store::store::Op;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 

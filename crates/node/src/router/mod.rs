@@ -412,9 +412,7 @@ impl Router {
     fn handle_response(&self, response: Response, call: &Call) -> CallResult<Reply> {
         match response {
             // The caller may have timed out, and then relies on this node to count.
-            Response::Reply(Reply { outcome: Outcome::Refused(Refusal::Busy), .. })
-                if call.op.is_incr() =>
-            {
+            Response::Reply(Reply { outcome: Outcome::Refused(Refusal::Busy), .. }) if call.op.is_incr() => {
                 Err(NotApplied(Cause::Rejected))
             }
             Response::Reply(reply) => {

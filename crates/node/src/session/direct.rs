@@ -4,7 +4,7 @@
 use kv_net::wire::message::{Call, DirectCalls};
 use kv_store::error::Refusal;
 use kv_store::record::{Body, State};
-use kv_store::store::{Op, Outcome};
+use kv_store::store::Op;
 
 use super::{Data, Session, SessionHost, is_after_fault};
 
@@ -32,11 +32,7 @@ impl Session {
         let renew = Call::new(self.key.clone(), Op::Expire { ttl_ms: Some(ttl_ms) });
         let reads_unless = Some(held.as_ref().map(|state| state.incarnation).unwrap_or_default());
         let reply = self.lock.take_before(host, DirectCalls { reads_unless, ..DirectCalls::new(vec![renew]) }).await?;
-        if reply.degraded
-            || !reply.is_true()
-            || is_after_fault(host)
-            || self.awaits_replay(host.store()).ok()?
-        {
+        if reply.degraded || !reply.is_true() || is_after_fault(host) || self.awaits_replay(host.store()).ok()? {
             return None;
         }
         match reply.state? {

@@ -40,14 +40,8 @@ pub trait SessionHost {
     async fn get_fresh(&self, key: Key<'_>) -> Result<Option<Bytes>, Refusal>;
     /// Reads as [`Self::get`] does, and returns the whole state. It is a placeholder if no reachable host has the bytes.
     async fn get_state(&self, key: Key<'_>) -> Result<Option<State>, Refusal>;
-    /// Replaces the value, as [`Op::Set`] does. Returns whether it did.
-    async fn set(&self, key: Key<'_>, value: &[u8], ttl_ms: u64, over: Option<Incarnation>) -> Result<bool, Refusal>;
-    /// Replaces the value if it equals `from`. Returns whether it did.
-    async fn cas(&self, key: Key<'_>, from: Option<&[u8]>, to: Option<&[u8]>, ttl_ms: u64) -> Result<bool, Refusal>;
-    /// Sets the expiry. Returns whether the key exists.
-    async fn expire(&self, key: Key<'_>, ttl_ms: u64) -> Result<bool, Refusal>;
-    /// Deletes the key. Returns whether it existed.
-    async fn del(&self, key: Key<'_>) -> Result<bool, Refusal>;
+    /// Runs a set, a `cas`, a delete or a new expiry. Returns whether it was applied, or whether the key existed.
+    async fn apply(&self, key: Key<'_>, op: Op) -> Result<bool, Refusal>;
     /// Has the node exchange a session with the members that it can reach.
     async fn reconcile(&self, key: &KeyBuf);
     /// Sends calls straight to their owner, in one message. `None`: they must be made one by one.
@@ -62,6 +56,12 @@ pub trait SessionHost {
 
     /// Waits.
     async fn sleep(&self, ms: u64);
+
+    /// Replaces the value if it equals `from`. Returns whether it did.
+    async fn cas(&self, key: Key<'_>, from: Option<&[u8]>, to: Option<&[u8]>, ttl_ms: u64) -> Result<bool, Refusal> {
+        let [expected, new] = [from, to].map(|value| value.map(Bytes::copy_from_slice));
+        self.apply(key, Op::Cas { expected, new, ttl_ms: Some(ttl_ms), kind: None }).await
+    }
 
     /// The host's coarse monotonic clock.
     fn now_ms(&self) -> u64 {
@@ -255,7 +255,7 @@ impl Session {
         let (key, begun_ms) = (self.key.as_key(), host.now_ms());
         loop {
             let is_there = match ttl_ms {
-                Some(ttl_ms) => host.expire(key, ttl_ms).await?,
+                Some(_) => host.apply(key, Op::Expire { ttl_ms }).await?,
                 // This `cas` changes nothing, but unlike a read it refreshes this host's copy.
                 None => match host.cas(key, None, None, 1).await {
                     Ok(is_absent) => !is_absent,
@@ -387,12 +387,12 @@ impl Session {
         releases: bool,
     ) -> Result<bool, Refusal> {
         let over = self.version.filter(|_| self.lock.is_held());
-        let write =
-            Call::new(self.key.clone(), Op::Set { value: data.clone(), ttl_ms: Some(ttl_ms), kind: None, over });
+        let op = Op::Set { value: data.clone(), ttl_ms: Some(ttl_ms), kind: None, over };
+        let write = Call::new(self.key.clone(), op.clone());
         if releases && let Some(outcome) = self.lock.write_and_release(host, write).await {
             return outcome.into_bool();
         }
-        host.set(self.key.as_key(), data, ttl_ms, over).await
+        host.apply(self.key.as_key(), op).await
     }
 
     /// Keeps a session whose data has not changed for `ttl_ms` from now. Errors: those of [`Self::write`].
@@ -421,7 +421,7 @@ impl Session {
     pub async fn destroy(&self, host: &impl SessionHost) -> Result<(), Refusal> {
         // Deletes a diverged write locally too, because the owner may not have it yet.
         let is_ahead = self.awaits_replay(host.store())? && host.store().del(self.key.as_key(), WriteRole::Degraded)?;
-        host.del(self.key.as_key()).await?;
+        host.apply(self.key.as_key(), Op::Del).await?;
         if is_ahead || host.degraded() {
             self.deliver(host).await;
         }

@@ -66,20 +66,11 @@ impl SessionHost for Client {
         self.owner.state(key)
     }
 
-    async fn set(&self, key: Key<'_>, value: &[u8], ttl_ms: u64, _: Option<Incarnation>) -> Result<bool, Refusal> {
-        self.owner.set(key, value, Some(ttl_ms), WriteRole::Degraded).map(|()| true)
-    }
-
-    async fn cas(&self, _: Key<'_>, _: Option<&[u8]>, _: Option<&[u8]>, _: u64) -> Result<bool, Refusal> {
-        Err(Refusal::NoOwner)
-    }
-
-    async fn expire(&self, key: Key<'_>, ttl_ms: u64) -> Result<bool, Refusal> {
-        self.owner.execute(key, &kv_store::store::Op::Expire { ttl_ms: Some(ttl_ms) }, WriteRole::Degraded).into_bool()
-    }
-
-    async fn del(&self, key: Key<'_>) -> Result<bool, Refusal> {
-        self.owner.del(key, WriteRole::Degraded)
+    async fn apply(&self, key: Key<'_>, op: Op) -> Result<bool, Refusal> {
+        match op {
+            Op::Set { value, ttl_ms, .. } => self.owner.set(key, &value, ttl_ms, WriteRole::Degraded).map(|()| true),
+            _ => self.owner.execute(key, &op, WriteRole::Degraded).into_bool(),
+        }
     }
 
     async fn reconcile(&self, _: &KeyBuf) {
