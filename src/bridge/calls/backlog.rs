@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use kv_net::wire::message::{Call, Reply};
 use kv_node::caller::apply_degraded;
 use kv_store::clock::Clock;
-use kv_store::error::Refusal;
 use kv_store::kind::Kind;
 use kv_store::record::KeyBuf;
 use kv_store::store::{Op, Outcome, Store, Ttl};
@@ -44,7 +43,7 @@ impl Backlog {
         let reply = if keys.len() < KEYS_MAX || keys.contains_key(&call.key) {
             apply_degraded(store, call)
         } else {
-            Reply { outcome: Outcome::Refused(Refusal::NoOwner), state: None, degraded: true }
+            Reply::NO_OWNER
         };
         if matches!(reply.outcome, Outcome::Values(_) | Outcome::Done(_)) {
             keys.entry(call.key.clone()).or_default().record(store, call, &reply.outcome);
