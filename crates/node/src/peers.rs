@@ -17,7 +17,7 @@ use kv_store::error::{CallResult, Cause, Refusal};
 use kv_store::reason::Reason;
 use kv_store::record::{KeyBuf, KeyState, Term};
 use kv_store::segment::Segment;
-use kv_store::segment::table::{MEMBERS_MAX, MemberCell, Owner, Table};
+use kv_store::segment::table::{MEMBERS_MAX, MemberCell, Owner, Presence, Table};
 use kv_store::store::Store;
 use kv_store::zone::Zone;
 use parking_lot::{Mutex, MutexGuard};
@@ -411,8 +411,8 @@ impl Peers {
         self.health().retain(|node_id| view.member(node_id).is_some());
         for cell in &table.members {
             if cell.is_present() && view.member(&cell.node_id.get()).is_none() {
-                let has_left = self.has_left(&cell.node_id.get(), cell.origin.load(Ordering::Acquire));
-                cell.presence.store(if has_left { 3 } else { 2 }, Ordering::Release);
+                let has_left = self.has_left(&cell.node_id.get(), cell.origin());
+                cell.set_presence(if has_left { Presence::Left } else { Presence::Missing });
             }
         }
         let indices: BTreeMap<String, u16> = view
@@ -462,7 +462,7 @@ impl Peers {
     fn disown_replaced(&self, view: &View, now_ms: u64) {
         for NodeInfo { node_id, origin, .. } in view.members.iter().map(|member| &member.info) {
             let Some(index) = self.table().index_of(node_id) else { continue };
-            let before = self.table().member(index).origin.load(Ordering::Acquire);
+            let before = self.table().member(index).origin();
             if before == *origin {
                 continue;
             }
@@ -477,8 +477,8 @@ impl Peers {
     pub fn resume_vouching(&self) {
         let (own, now_ms) = (self.store.origin(), self.since_boot_ms());
         for cell in self.table().members.iter().filter(|cell| cell.may_be_running()) {
-            let origin = cell.origin.load(Ordering::Acquire);
-            if origin != own && cell.client.load(Ordering::Acquire) == 0 {
+            let origin = cell.origin();
+            if origin != own && !cell.is_client() {
                 self.lease().lose_track_of(cell.node_id.get(), origin, now_ms);
             }
         }
@@ -845,7 +845,7 @@ fn publish(segment: &Segment, member: &Member) -> Option<u16> {
         return None;
     };
     let cell = table.member(index);
-    let same_generation = known.is_some() && cell.generation.load(Ordering::Acquire) == member.info.generation;
+    let same_generation = known.is_some() && cell.generation() == member.info.generation;
     segment.annex().zones[usize::from(index)].store(Zone::of_voter(member.info.voter_id).0, Ordering::Relaxed);
     segment.annex().is_joining[usize::from(index)].store((member.phase == Phase::Joining).into(), Ordering::Relaxed);
     cell.node_id.set(&member.info.node_id);
@@ -858,7 +858,7 @@ fn publish(segment: &Segment, member: &Member) -> Option<u16> {
         cell.breaker_open.store(u32::from(!member.is_me), Ordering::Relaxed);
         cell.timeouts_in_a_row.store(0, Ordering::Relaxed);
     }
-    cell.presence.store(1, Ordering::Release);
+    cell.set_presence(Presence::InView);
     if member.is_me {
         table.set_self_index(Some(index));
     }

@@ -174,10 +174,7 @@ pub fn agreement(run: &Run) -> Result<(), String> {
             return Err(format!("n{} does not speak for the cluster", host.place));
         }
         let table = machine.segment.table();
-        let others = table
-            .members
-            .iter()
-            .filter(|cell| cell.is_present() && cell.origin.load(Ordering::Acquire) != machine.segment.origin());
+        let others = table.members.iter().filter(|cell| cell.is_present() && cell.origin() != machine.segment.origin());
         if let Some(cell) = others.into_iter().find(|cell| !cell.takes_calls()) {
             return Err(format!("n{} does not call {} (yet)", host.place, cell.node_id.get()));
         }

@@ -228,7 +228,7 @@ impl SegmentAccess {
     fn owners_width(&self, key: Key<'_>) -> Option<u32> {
         let table = self.segment.table();
         let Owner::Member(index) = table.owner(placement::slot(key.place(1).as_key().name)) else { return None };
-        let origin = table.member(index).origin.load(Ordering::Relaxed);
+        let origin = table.member(index).origin();
         let query = Query::Width(key.namespace.to_vec(), key.name.to_vec());
         match self.inspect_within(origin, &query, Duration::from_millis(self.config.conditional_timeout_ms)) {
             Ok(Answer::Width(width)) => Some(width),

@@ -75,7 +75,7 @@ impl SegmentAccess {
                     return Ok((copy, self.holds_lease()));
                 }
                 let query = Query::Version(key.namespace.to_vec(), key.name.to_vec(), last);
-                let origin = table.member(index).origin.load(Ordering::Relaxed);
+                let origin = table.member(index).origin();
                 match self.inspect_within(origin, &query, self.waits().timeout()) {
                     Ok(Answer::Version(state)) => return Ok((state, true)),
                     // One late reply is no reason to number a copy that may be older. The caller asks again.

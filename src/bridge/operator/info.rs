@@ -7,7 +7,7 @@ use kv_store::metrics::{Gauges, KindUsage};
 use kv_store::ratelimit::Policy;
 use kv_store::record::Key;
 use kv_store::segment::hits::Counts;
-use kv_store::segment::table::{NodeState, Owner};
+use kv_store::segment::table::{NodeState, Owner, Presence};
 
 use crate::bridge::calls::thread_stats;
 use crate::bridge::host::Host;
@@ -137,14 +137,14 @@ impl Host {
             .members
             .iter()
             .zip(table.slot_counts())
-            .filter(|(cell, _)| cell.presence.load(Ordering::Acquire) != 0)
+            .filter(|(cell, _)| !cell.is(Presence::Free))
             .map(|(cell, owner_slots)| MemberInfo {
                 node_id: cell.node_id.get(),
                 address: cell.address.get(),
-                live: cell.presence.load(Ordering::Acquire) == 1,
-                left: cell.presence.load(Ordering::Acquire) == 3,
+                live: cell.is_present(),
+                left: cell.is(Presence::Left),
                 owner_slots,
-                client: cell.client.load(Ordering::Acquire) != 0,
+                client: cell.is_client(),
             })
             .collect();
         // A deployment waits for `ready` after a reload. The old node may not have noticed the reload yet.

@@ -36,7 +36,7 @@ impl SegmentAccess {
     pub(super) fn ask_all(&self, query: &Query) -> Vec<(Option<usize>, Result<Answer, NoAnswer>)> {
         let mut answers = vec![(None, inspect::answer(&self.store, query).map_err(|_| NoAnswer::Unreachable))];
         for (index, member) in self.segment.table().members.iter().enumerate().filter(|_| self.clustered) {
-            let origin = member.origin.load(Ordering::Relaxed);
+            let origin = member.origin();
             if member.is_present() && origin != self.segment.origin() {
                 answers.push((Some(index), self.inspect_by_node(origin, query)));
             }
@@ -63,7 +63,7 @@ impl SegmentAccess {
 
     /// Asks the host with this index in the table.
     fn ask_supplement(&self, index: usize) -> Supplement {
-        let origin = self.segment.table().members[index].origin.load(Ordering::Relaxed);
+        let origin = self.segment.table().members[index].origin();
         match self.inspect_by_node(origin, &Query::Supplement) {
             Ok(Answer::Supplement(supplement)) => supplement,
             _ => Supplement::default(),

@@ -26,10 +26,9 @@ impl Host {
         let (table, deadline) = (access.segment.table(), Instant::now() + WRITE_TIMEOUT);
         let finish = |(index, answer): (Option<usize>, Result<Answer, NoAnswer>)| {
             let member = index.map(|index| &table.members[index]);
-            let is_client = index
-                .or(table.self_index().map(usize::from))
-                .is_some_and(|index| table.members[index].client.load(Ordering::Relaxed) != 0);
-            let origin = member.map(|member| member.origin.load(Ordering::Relaxed));
+            let is_client =
+                index.or(table.self_index().map(usize::from)).is_some_and(|index| table.members[index].is_client());
+            let origin = member.map(|member| member.origin());
             let file = match answer {
                 Ok(Answer::Save(saving)) if saving.file.is_empty() && is_client => return None,
                 answer => access.await_snapshot(origin, answer, deadline),

@@ -190,7 +190,7 @@ impl SegmentAccess {
         let table = self.segment.table();
         let origin = |slot| match table.owner(slot) {
             _ if !self.clustered => Some(self.segment.origin()),
-            Owner::Member(index) => Some(table.member(index).origin.load(Ordering::Relaxed)),
+            Owner::Member(index) => Some(table.member(index).origin()),
             Owner::Nobody | Owner::Frozen => None,
         };
         (0..SLOTS as u16).map(origin).collect::<Option<_>>().ok_or_else(no_owner)
@@ -201,7 +201,7 @@ impl SegmentAccess {
             return Ok(inspect::answer(&self.store, query)?);
         }
         self.inspect_by_node(origin, query).map_err(|why| {
-            let member = self.segment.table().members.iter().find(|it| it.origin.load(Ordering::Relaxed) == origin);
+            let member = self.segment.table().members.iter().find(|it| it.origin() == origin);
             let host = member.map_or_else(|| "a host".to_owned(), |member| member.node_id.get());
             Failure::ForNow(match why {
                 NoAnswer::EarlierRelease => format!("{host} is stopping, or runs a release before 0.4"),

@@ -123,7 +123,7 @@ impl Host {
         scope: Scope,
     ) -> Result<(Vec<Found>, u64), Refusal> {
         let (access, position) = (self.access()?, (number % (1 << GROUP_BITS)) << 32);
-        let origins = access.segment.table().members.iter().map(|member| member.origin.load(Ordering::Relaxed));
+        let origins = access.segment.table().members.iter().map(|member| member.origin());
         let origins = std::iter::once(access.segment.origin()).chain(origins);
         let with =
             |owners| origins.clone().map(|origin| Cursor { origin, position, owners }).find(|it| it.number() == number);
@@ -264,9 +264,8 @@ impl SegmentAccess {
     }
 
     fn owner_after(&self, origin: u64) -> Option<u64> {
-        let members =
-            self.segment.table().members.iter().filter(|it| it.takes_calls() && it.client.load(Ordering::Relaxed) == 0);
-        members.map(|member| member.origin.load(Ordering::Relaxed)).filter(|other| *other > origin).min()
+        let members = self.segment.table().members.iter().filter(|it| it.takes_calls() && !it.is_client());
+        members.map(|member| member.origin()).filter(|other| *other > origin).min()
     }
 
     /// The page at `cursor`, and the next cursor. `None`: the walk must start again.

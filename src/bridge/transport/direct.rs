@@ -222,7 +222,7 @@ impl SegmentAccess {
 
     /// A host that has come back with another segment is not the voter that was chosen as a witness.
     fn is_current(&self, callee: &Callee) -> bool {
-        self.segment.table().member(callee.index).origin.load(Ordering::Acquire) == callee.origin
+        self.segment.table().member(callee.index).origin() == callee.origin
     }
 
     fn witness_timeout(&self) -> Duration {
@@ -371,7 +371,7 @@ impl DirectLinks {
         }
         if !links[index].leads_to(&members[index]) {
             for (link, member) in links.iter_mut().zip(members).filter(|(link, member)| !link.leads_to(member)) {
-                let generation = member.generation.load(Ordering::Acquire);
+                let generation = member.generation();
                 *link = Rc::new(DirectLink { generation, state: RefCell::default() });
             }
         }
@@ -381,7 +381,7 @@ impl DirectLinks {
 
 impl DirectLink {
     fn leads_to(&self, member: &MemberCell) -> bool {
-        self.generation == member.generation.load(Ordering::Acquire)
+        self.generation == member.generation()
     }
 }
 

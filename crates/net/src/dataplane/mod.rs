@@ -30,9 +30,7 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use kv_store::config::settings::LARGEST_VALUE;
-use kv_store::placement;
 use kv_store::record::PROCESS_STREAM;
-use kv_store::segment::table;
 use rustix::io::Errno;
 use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType};
 
@@ -40,8 +38,6 @@ pub use self::patience::Patience;
 use crate::wire::frame_cap;
 use crate::wire::hello::Hello;
 use crate::wire::message::{Request, Response};
-
-const _: () = assert!(placement::SLOTS == table::SLOTS);
 
 /// Limits and timeouts of connections and their queues.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

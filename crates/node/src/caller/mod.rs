@@ -121,7 +121,7 @@ pub fn is_holder_gone(segment: &Segment, holder: Holder) -> bool {
         return holder.process.is_gone();
     }
     let mut present = segment.table().members.iter().filter(|member| member.is_present());
-    !present.any(|member| holder.is_of(member.origin.load(Ordering::Acquire)))
+    !present.any(|member| holder.is_of(member.origin()))
 }
 
 /// The call that releases the lock `key`, if it has this `token`.

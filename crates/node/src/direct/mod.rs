@@ -290,7 +290,7 @@ fn is_regular(state: &State) -> bool {
 /// The index of the member with this segment, if it takes calls.
 fn index_of(store: &Store, origin: u64) -> Option<u16> {
     let mut members = store.table().members.iter();
-    members.position(|member| member.origin.load(Relaxed) == origin && member.takes_calls()).map(|index| index as u16)
+    members.position(|member| member.origin() == origin && member.takes_calls()).map(|index| index as u16)
 }
 
 /// Whether this host would object to a takeover of the call's slot. The state is stored first, and the node stops

@@ -60,7 +60,7 @@ impl Ownership {
         let (owners, gone) = self.decide(|_, facts| facts.other_owners(&claimant.node_id, slots));
         // If one of these owners returns during the takeover, this node must not vouch for it.
         for (node_id, cell) in gone.iter().filter_map(|node_id| Some((node_id, self.peers.cell(node_id)?))) {
-            let generation = cell.generation.load(Ordering::Acquire);
+            let generation = cell.generation();
             self.peers.lease().fence(node_id, generation, &claimant.node_id, claimant.stream, now_ms);
         }
         let terms = self.peers.owners().by_term(slots);

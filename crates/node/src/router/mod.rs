@@ -364,7 +364,7 @@ impl Router {
         let cell = self.peers.table().member(index);
         Ok(Pending {
             node_id: cell.node_id.get(),
-            origin: cell.origin.load(Ordering::Acquire),
+            origin: cell.origin(),
             request: RequestId { stream: in_flight.stream, id: in_flight.id },
             is_early,
             reply: Some(in_flight.reply),

@@ -132,8 +132,8 @@ impl Router {
     /// - If the host was killed, the result is unknown: a pull may have brought the copy without its ids.
     async fn ask_result(&self, call: &Call, pending: &Pending) -> Option<CallResult> {
         let cell = self.peers.cell(&pending.node_id)?;
-        let same_segment = cell.origin.load(Ordering::Acquire) == pending.origin;
-        let present = cell.presence.load(Ordering::Acquire) == 1;
+        let same_segment = cell.origin() == pending.origin;
+        let present = cell.is_present();
         if same_segment && present {
             let known = self.result_at(&pending.node_id, call, pending).await?;
             // A new segment of that host knows no request of the old one.

@@ -39,7 +39,7 @@ fn indices(host: &impl SessionHost, key: Key<'_>) -> Option<Vec<u16>> {
     let holds_lease = table.holds_lease(host.now_ms());
     // Without a quorum, the hosts that have dropped out of the view still keep their slots.
     let counts = |cell: &MemberCell| if holds_lease { cell.is_present() } else { cell.may_be_running() };
-    let is_member = |cell: &MemberCell| counts(cell) && cell.client.load(Relaxed) == 0;
+    let is_member = |cell: &MemberCell| counts(cell) && !cell.is_client();
     let members: Vec<u16> = (0..table.members.len() as u16).filter(|index| is_member(table.member(*index))).collect();
     let annex = host.store().annex();
     if members.len() <= annex.copy_all_max.load(Relaxed).max(host.config().agreed_copy_all_max()) as usize {

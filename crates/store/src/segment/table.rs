@@ -9,10 +9,9 @@ use super::published::{Bytes, Text};
 use crate::clock::{Clock, Moment};
 pub use crate::config::host_id::NODE_ID_LEN_MAX;
 use crate::config::secret::{KEY_LEN, Keyring, SECRETS_MAX, SecretKey};
+use crate::named_enum;
+pub use crate::placement::SLOTS;
 use crate::record::Term;
-
-/// Number of placement slots.
-pub const SLOTS: usize = if cfg!(feature = "few-slots") { 128 } else { SLOT_CELLS };
 
 /// The layout has room for this many slots.
 const SLOT_CELLS: usize = 16_384;
@@ -81,31 +80,39 @@ impl Owner {
     }
 }
 
-/// The state of this host's node; `ephpm_kv_info()['state']`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[repr(u32)]
-pub enum NodeState {
-    /// No cluster, or none could be started (the reason says why).
-    Alone = 0,
-    /// Looking for the cluster, or catching up.
-    Joining = 1,
-    /// A member (or client) of the cluster.
-    Ready = 2,
-    /// Leaving gracefully.
-    Leaving = 3,
+named_enum! {
+    /// The state of this host's node; `ephpm_kv_info()['state']`. The table has its number.
+    pub enum NodeState {
+        /// No cluster, or none could be started (the reason says why).
+        Alone = "alone",
+        /// Looking for the cluster, or catching up.
+        Joining = "joining",
+        /// A member (or client) of the cluster.
+        Ready = "ready",
+        /// Leaving gracefully.
+        Leaving = "leaving",
+    }
+    /// The name that scripts see.
+    pub fn name;
 }
 
-impl NodeState {
-    /// The name that scripts see.
-    pub fn name(self) -> &'static str {
-        ["alone", "joining", "ready", "leaving"][self as usize]
-    }
+/// What this host knows of the node in a [`MemberCell`].
+#[derive(Clone, Copy)]
+pub enum Presence {
+    /// No node has had the cell.
+    Free = 0,
+    /// The node is in the view.
+    InView = 1,
+    /// The node is out of the view, and may still run.
+    Missing = 2,
+    /// The node has left in order.
+    Left = 3,
 }
 
 /// One member of the table. A node id keeps its index until the table needs the cell for another.
 #[repr(C)]
 pub struct MemberCell {
-    /// 0: free. 1: in the view. 2: known, not in the view. 3: it has left in order.
+    /// A [`Presence`].
     pub presence: AtomicU32,
     /// 1 while the breaker is open: calls for this member are answered degraded at once.
     pub breaker_open: AtomicU32,
@@ -183,14 +190,43 @@ pub struct Table {
 }
 
 impl MemberCell {
+    /// The id of its segment.
+    #[inline]
+    pub fn origin(&self) -> u64 {
+        self.origin.load(Ordering::Acquire)
+    }
+
+    /// Its boot time in nanoseconds.
+    #[inline]
+    pub fn generation(&self) -> u64 {
+        self.generation.load(Ordering::Acquire)
+    }
+
+    /// Whether it is a client, which owns nothing.
+    pub fn is_client(&self) -> bool {
+        self.client.load(Ordering::Acquire) != 0
+    }
+
+    /// Whether it has this `presence`.
+    #[inline]
+    pub fn is(&self, presence: Presence) -> bool {
+        self.presence.load(Ordering::Acquire) == presence as u32
+    }
+
+    /// Publishes its `presence`.
+    pub fn set_presence(&self, presence: Presence) {
+        self.presence.store(presence as u32, Ordering::Release);
+    }
+
     /// In the view.
+    #[inline]
     pub fn is_present(&self) -> bool {
-        self.presence.load(Ordering::Acquire) == 1
+        self.is(Presence::InView)
     }
 
     /// In the view, or out of it without an orderly leave.
     pub fn may_be_running(&self) -> bool {
-        matches!(self.presence.load(Ordering::Acquire), 1 | 2)
+        [Presence::InView as u32, Presence::Missing as u32].contains(&self.presence.load(Ordering::Acquire))
     }
 
     /// Ends its series of timeouts.
@@ -214,12 +250,7 @@ impl MemberCell {
 impl Table {
     /// The node's state.
     pub fn state(&self) -> NodeState {
-        match self.state.load(Ordering::Acquire) {
-            1 => NodeState::Joining,
-            2 => NodeState::Ready,
-            3 => NodeState::Leaving,
-            _ => NodeState::Alone,
-        }
+        *NodeState::ALL.get(self.state.load(Ordering::Acquire) as usize).unwrap_or(&NodeState::Alone)
     }
 
     /// The reason for the state. A node that is paused or dead cannot publish that itself.
@@ -552,13 +583,10 @@ impl Table {
 
     /// A cell for a member that has none: one never used, else one of a node that is gone and that no slot names.
     pub fn free_cell(&self) -> Option<u16> {
-        let with = |presence: u32| {
-            (0..MEMBERS_MAX as u16)
-                .filter(move |index| self.member(*index).presence.load(Ordering::Acquire) == presence)
-        };
-        with(0).next().or_else(|| {
+        let with = |presence| (0..MEMBERS_MAX as u16).filter(move |index| self.member(*index).is(presence));
+        with(Presence::Free).next().or_else(|| {
             let slot_counts = self.slot_counts();
-            with(3).chain(with(2)).find(|index| slot_counts[*index as usize] == 0)
+            with(Presence::Left).chain(with(Presence::Missing)).find(|index| slot_counts[*index as usize] == 0)
         })
     }
 
@@ -566,7 +594,7 @@ impl Table {
     pub fn index_of(&self, node_id: &str) -> Option<u16> {
         self.members
             .iter()
-            .position(|cell| cell.presence.load(Ordering::Acquire) != 0 && cell.node_id.is(node_id))
+            .position(|cell| !cell.is(Presence::Free) && cell.node_id.is(node_id))
             .map(|index| index as u16)
     }
 }

@@ -349,7 +349,7 @@ impl Store {
     fn callee_of(&self, key: Key<'_>, stamp: Stamp) -> Option<u64> {
         let table = self.table();
         let Owner::Member(index) = table.owner(key.slot()) else { return None };
-        let origin = table.member(index).origin.load(Ordering::Acquire);
+        let origin = table.member(index).origin();
         (stamp != Stamp::NONE && ![0, self.origin()].contains(&origin)).then_some(origin)
     }
 
