@@ -317,14 +317,14 @@ impl Gossips {
         }
         let mut peers: Vec<GossipPeer> = best.into_values().collect();
         peers.sort_by(|a, b| a.info.node_id.cmp(&b.info.node_id));
-        let heard_anyone = peers.iter().any(|peer| peer.live);
+
         let is_heard = |seed: HostIndex| {
             seed == place || talker.heard.iter().any(|((at, _), heard)| *at == seed && talker.hears(heard, now))
         };
         let seeds_silent = !self.seeds.iter().copied().all(is_heard);
         let seeds_heard = SeedsHeard::of(&self.seeds.iter().copied().map(is_heard).collect::<Vec<bool>>());
         let namesakes = Vec::new();
-        let gossip_state = GossipState { peers, heard_anyone, namesakes, seeds_are_me, seeds_silent, seeds_heard };
+        let gossip_state = GossipState { peers, namesakes, seeds_are_me, seeds_silent, seeds_heard };
         if gossip_state == *talker.shown {
             return false;
         }

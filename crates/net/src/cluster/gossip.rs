@@ -52,26 +52,15 @@ const SEEDS_PER_TICK: usize = 16;
 pub struct GossipConfig {
     /// Nodes of other clusters are ignored.
     pub cluster_id: String,
-    /// This node's stable identity.
-    pub node_id: String,
-    /// The node's start time in nanoseconds, see [`clock::generation`](kv_store::clock::generation).
-    pub generation: u64,
+    /// This node. If its address has port 0, peers are told the port that was bound.
+    pub me: NodeInfo,
     /// UDP address to bind, if no bound socket is handed in. With port 0 the system chooses one.
     pub listen: SocketAddr,
-    /// Address that peers use. With port 0 the port that was bound.
-    pub advertise: SocketAddr,
+
     /// Nodes to join through; this node's own address among them is ignored.
     pub seeds: Vec<HostPort>,
     /// Time between two rounds, in milliseconds. All failure detection scales with it.
     pub interval_ms: u64,
-    /// The origin of this node's segment.
-    pub origin: u64,
-    /// See [`NodeInfo::voter_id`](super::NodeInfo::voter_id).
-    pub voter_id: u64,
-    /// This node never owns slots.
-    pub client: bool,
-    /// The protocol version it speaks.
-    pub protocol: u16,
     /// The keys that encrypt datagrams. `None`: the cluster has no secret.
     pub seals: Option<Arc<Seals>>,
 }
@@ -117,10 +106,10 @@ impl Gossip {
         let unusable = |error| SetupError::new(format!("the gossip socket on UDP {}", cfg.listen), error);
         prepare(&socket).map_err(unusable)?;
         cfg.listen = socket.local_addr().map_err(unusable)?;
-        if cfg.advertise.port() == 0 {
-            cfg.advertise.set_port(cfg.listen.port());
+        if cfg.me.address.port() == 0 {
+            cfg.me.address.set_port(cfg.listen.port());
         }
-        let advertise = cfg.advertise;
+        let advertise = cfg.me.address;
         let stats = Arc::new(GossipStats::default());
         let seeds = Seeds::start(&cfg.seeds, cfg.listen, advertise, &lookup, retry);
         let seeds_are_me = seeds.are_me();
@@ -130,7 +119,7 @@ impl Gossip {
         let (commands, receiver) = mpsc::unbounded_channel();
         let supervisor = Supervisor {
             published: PublishedState::default(),
-            task_generation: cfg.generation,
+            task_generation: cfg.me.generation,
             cfg,
             socket,
             stats: stats.clone(),

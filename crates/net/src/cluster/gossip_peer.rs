@@ -4,41 +4,32 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use kv_store::named_enum;
+
 use super::vote::{Vote, Voter};
 
-/// What a node tells the others of its life cycle.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub enum Phase {
-    /// Is to own no slots for now.
-    #[default]
-    Joining,
-    /// Owns slots, if it is not a client.
-    Ready,
-    /// In a graceful leave; hands its slots over.
-    Leaving,
-    /// Has left gracefully, and the other members know which requests it applied.
-    Gone,
+named_enum! {
+    /// What a node tells the others of its life cycle.
+    #[derive(Default, Hash)]
+    pub enum Phase {
+        /// Is to own no slots for now.
+        #[default]
+        Joining = "joining",
+        /// Owns slots, if it is not a client.
+        Ready = "ready",
+        /// In a graceful leave; hands its slots over.
+        Leaving = "leaving",
+        /// Has left gracefully, and the other members know which requests it applied.
+        Gone = "gone",
+    }
+    /// The word that is published.
+    pub fn as_str;
 }
 
 impl Phase {
-    /// The word that is published.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Joining => "joining",
-            Self::Ready => "ready",
-            Self::Leaving => "leaving",
-            Self::Gone => "gone",
-        }
-    }
-
     /// Whether the node is leaving or has left.
     pub fn leaves(self) -> bool {
         matches!(self, Self::Leaving | Self::Gone)
-    }
-
-    /// The phase a published word stands for; `None` for an unknown word.
-    pub fn parse(word: &str) -> Option<Self> {
-        [Self::Joining, Self::Ready, Self::Leaving, Self::Gone].into_iter().find(|phase| phase.as_str() == word)
     }
 }
 
@@ -104,8 +95,7 @@ pub struct GossipState {
     /// The other nodes, sorted by node id and then newest generation first. A node id appears once for each address,
     /// with its newest live generation there, or its newest if none is live.
     pub peers: Vec<GossipPeer>,
-    /// Whether any other node is live.
-    pub heard_anyone: bool,
+
     /// Live nodes with this node's own id but another address or another generation.
     pub namesakes: Vec<GossipPeer>,
     /// Whether every seed is known to be this node itself (also: there is no seed).

@@ -44,8 +44,6 @@ pub struct Member {
     pub phase: Phase,
     /// It is this node.
     pub is_me: bool,
-    /// When gossip or a ping last showed it alive, on the caller's clock. A change does not raise the epoch.
-    pub last_heard_ms: u64,
 }
 
 /// What a member that has left has done with its slots.
@@ -80,7 +78,7 @@ impl std::fmt::Display for Incompatible {
     }
 }
 
-/// The nodes that this node considers alive. Two of its views with the same epoch differ at most in `last_heard_ms`.
+/// The nodes that this node considers alive. Two of its views with the same epoch are equal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct View {
     /// Raised by one with each change; local to this node and its run, starting at 1.
@@ -399,7 +397,7 @@ impl Membership {
     pub fn view(&mut self, now_ms: u64) -> Arc<View> {
         let refused = self.refused(now_ms);
         let mut members: Vec<Member> = self.known.values().filter(|known| known.in_view()).map(member).collect();
-        members.push(Member { info: self.me.clone(), phase: self.phase, is_me: true, last_heard_ms: now_ms });
+        members.push(Member { info: self.me.clone(), phase: self.phase, is_me: true });
         members.sort_by(|a, b| a.info.node_id.cmp(&b.info.node_id));
         let voters = self.voters();
         let majority = voters.is_quorum(|node_id| self.id_in_view(node_id).is_some());
@@ -410,7 +408,7 @@ impl Membership {
         let me_at = members.partition_point(|member| member.info.node_id < self.me.node_id);
         let bounds_copies = self.any_counts(|peer| peer.numbers.contains_key(BOUNDS_COPIES));
         let mut view = View {
-            epoch: 1,
+            epoch: self.view.as_ref().map_or(1, |last| last.epoch),
             members,
             me_at,
             voters,
@@ -423,8 +421,8 @@ impl Membership {
             refused,
             incompatible,
         };
-        if let Some(last) = &self.view {
-            view.epoch = last.epoch + u64::from(!same(last, &view));
+        if self.view.as_deref().is_some_and(|last| *last != view) {
+            view.epoch += 1;
         }
         self.view.insert(Arc::new(view)).clone()
     }
@@ -461,16 +459,7 @@ fn choose<'a>(known: Option<&KnownNode>, peers: &[&'a GossipPeer]) -> Option<&'a
 }
 
 fn member(known: &KnownNode) -> Member {
-    Member { info: known.peer.info.clone(), phase: known.peer.phase, is_me: false, last_heard_ms: known.last_heard_ms }
-}
-
-fn same(a: &View, b: &View) -> bool {
-    let alike = |a: &Member, b: &Member| *a == Member { last_heard_ms: a.last_heard_ms, ..b.clone() };
-    (a.joined, a.quorum, &a.refused, &a.voters) == (b.joined, b.quorum, &b.refused, &b.voters)
-        && (&a.outdated, a.anyone_away, &a.incompatible) == (&b.outdated, b.anyone_away, &b.incompatible)
-        && (&a.left, a.bounds_copies) == (&b.left, b.bounds_copies)
-        && a.members.len() == b.members.len()
-        && a.members.iter().zip(&b.members).all(|(a, b)| alike(a, b))
+    Member { info: known.peer.info.clone(), phase: known.peer.phase, is_me: false }
 }
 
 #[cfg(test)]

@@ -73,7 +73,7 @@ pub(super) fn parse_peer_with<'a>(
             voter_id,
             protocol,
         },
-        phase: Phase::parse(text(PHASE)?)?,
+        phase: Phase::of(text(PHASE)?)?,
         live,
         numbers: Arc::new(values.iter().filter_map(number).collect()),
         vote,

@@ -169,13 +169,15 @@ pub enum Answer {
 /// Handles the connections and requests of a listener. It runs on the runtime's thread and must not block.
 pub trait Handler: Send + Sync + 'static {
     /// A handshake has succeeded. An `Err` refuses the peer and tells it the reason.
-    fn connected(&self, peer: &Peer) -> Result<(), String>;
+    fn connected(&self, _peer: &Peer) -> Result<(), String> {
+        Ok(())
+    }
 
     /// A connection was refused, or was closed because the peer misbehaved.
     fn refused(&self) {}
 
     /// The connection of a peer that was not refused is gone. Called exactly once for each.
-    fn disconnected(&self, peer: &Peer);
+    fn disconnected(&self, _peer: &Peer) {}
 
     /// A request with its id, which is unique within `peer.stream` and rises from 1. Requests of one connection come
     /// in the order in which they were sent.

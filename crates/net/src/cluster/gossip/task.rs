@@ -68,7 +68,7 @@ impl GossipTask {
         let Supervisor { cfg, published, .. } = supervisor;
         let interval = supervisor.interval();
         let config = ChitchatConfig {
-            chitchat_id: ChitchatId::new(cfg.node_id.as_str(), supervisor.task_generation, cfg.advertise),
+            chitchat_id: ChitchatId::new(cfg.me.node_id.as_str(), supervisor.task_generation, cfg.me.address),
             cluster_id: cfg.cluster_id.clone(),
             gossip_interval: interval,
             listen_addr: cfg.listen,
@@ -79,13 +79,13 @@ impl GossipTask {
             catchup_callback: None,
             extra_liveness_predicate: None,
         };
-        let role = if cfg.client { CLIENT } else { MEMBER };
+        let role = if cfg.me.client { CLIENT } else { MEMBER };
         let mut state = vec![
-            (VOTER_ID.to_owned(), format!("{:x}", cfg.voter_id)),
+            (VOTER_ID.to_owned(), format!("{:x}", cfg.me.voter_id)),
             (ROLE.to_owned(), role.to_owned()),
-            (ORIGIN.to_owned(), format!("{:x}", cfg.origin)),
-            (PROTOCOL.to_owned(), cfg.protocol.to_string()),
-            (GENERATION.to_owned(), cfg.generation.to_string()),
+            (ORIGIN.to_owned(), format!("{:x}", cfg.me.origin)),
+            (PROTOCOL.to_owned(), cfg.me.protocol.to_string()),
+            (GENERATION.to_owned(), cfg.me.generation.to_string()),
         ];
         let mut writer = VoteWriter::default();
         state.extend(writer.write(&published.vote).into_iter().map(|(key, text)| (key.to_owned(), text)));
@@ -208,12 +208,11 @@ pub(super) fn gossip_state(cfg: &GossipConfig, seen: &[Seen], seeds_are_me: bool
         }
     }
     let (own, mut others): (Vec<&Seen>, Vec<&Seen>) =
-        best.into_values().partition(|seen| seen.peer.info.node_id == cfg.node_id);
+        best.into_values().partition(|seen| seen.peer.info.node_id == cfg.me.node_id);
     others
         .sort_by(|a, b| a.peer.info.node_id.cmp(&b.peer.info.node_id).then(b.task_generation.cmp(&a.task_generation)));
-    let is_me = |s: &GossipPeer| s.info.address == cfg.advertise && s.info.generation == cfg.generation;
+    let is_me = |s: &GossipPeer| s.info.address == cfg.me.address && s.info.generation == cfg.me.generation;
     GossipState {
-        heard_anyone: others.iter().any(|seen| seen.peer.live),
         peers: others.into_iter().map(|seen| seen.peer.clone()).collect(),
         namesakes: own.into_iter().map(|seen| &seen.peer).filter(|peer| peer.live && !is_me(peer)).cloned().collect(),
         seeds_are_me,
@@ -248,16 +247,18 @@ mod tests {
     fn config() -> GossipConfig {
         GossipConfig {
             cluster_id: "c".into(),
-            node_id: "me".into(),
-            generation: 5,
+            me: NodeInfo {
+                node_id: "me".into(),
+                generation: 5,
+                address: ([127, 0, 0, 1], 1).into(),
+                origin: 1,
+                voter_id: 1,
+                client: false,
+                protocol: 3,
+            },
             listen: ([127, 0, 0, 1], 1).into(),
-            advertise: ([127, 0, 0, 1], 1).into(),
             seeds: vec![],
             interval_ms: 100,
-            origin: 1,
-            voter_id: 1,
-            client: false,
-            protocol: 3,
             seals: None,
         }
     }
@@ -290,7 +291,7 @@ mod tests {
         let all = [seen("me", 5, 1, true), seen("me", 4, 2, true), seen("me", 6, 3, false)];
         let gossip_state = gossip_state(&config(), &all, true);
         assert!(gossip_state.peers.is_empty());
-        assert!(!gossip_state.heard_anyone);
+        assert!(!gossip_state.peers.iter().any(|peer| peer.live));
         assert!(gossip_state.seeds_are_me);
         assert_eq!(gossip_state.namesakes.iter().map(|s| s.info.address.port()).collect::<Vec<_>>(), [2]);
     }

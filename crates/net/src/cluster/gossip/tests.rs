@@ -32,20 +32,26 @@ fn limit_latency() {
     });
 }
 
+fn hears_anyone(gossip_state: &GossipState) -> bool {
+    gossip_state.peers.iter().any(|peer| peer.live)
+}
+
 fn config(node_id: &str, socket: &UdpSocket, seeds: &[SocketAddr]) -> GossipConfig {
     let address = socket.local_addr().unwrap();
     GossipConfig {
         cluster_id: "test".into(),
-        node_id: node_id.into(),
-        generation: generation(),
+        me: NodeInfo {
+            node_id: node_id.into(),
+            generation: generation(),
+            address,
+            origin: u64::from(address.port()),
+            voter_id: 1,
+            client: false,
+            protocol: 3,
+        },
         listen: address,
-        advertise: address,
         seeds: seeds.iter().map(|seed| HostPort { host: seed.ip().to_string(), port: seed.port() }).collect(),
         interval_ms: INTERVAL_MS,
-        origin: u64::from(address.port()),
-        voter_id: 1,
-        client: false,
-        protocol: 3,
         seals: Some(Arc::new(Seals::new(&keys("hush").unwrap()))),
     }
 }
@@ -102,7 +108,7 @@ async fn three_nodes_find_each_other_within_a_second() {
     println!("joined after {took:?}");
     assert!(took < Duration::from_secs(1), "{took:?}");
     let gossip_state = first.watch().borrow().clone();
-    assert!(gossip_state.heard_anyone && gossip_state.seeds_are_me && gossip_state.namesakes.is_empty());
+    assert!(hears_anyone(&gossip_state) && gossip_state.seeds_are_me && gossip_state.namesakes.is_empty());
     let peer = &gossip_state.peers[0];
     assert_eq!((peer.info.node_id.as_str(), peer.info.address), ("n1", second.advertise()));
     assert_eq!((peer.phase, peer.info.client, peer.info.protocol), (Phase::Joining, false, 3));
@@ -178,7 +184,8 @@ async fn a_node_drops_a_backlog_of_datagrams_in_few_turns() {
 async fn a_client_publishes_its_role() {
     let first = start("n0", &[]).await;
     let socket = socket();
-    let cfg = GossipConfig { client: true, ..config("cli", &socket, &[first.advertise()]) };
+    let mut cfg = config("cli", &socket, &[first.advertise()]);
+    cfg.me.client = true;
     let _client = Gossip::start(cfg, Some(socket)).await.unwrap();
     wait(&first, "a client", |gossip_state| live(gossip_state).iter().any(|s| s.info.client)).await;
 }
@@ -235,7 +242,7 @@ async fn a_restart_under_the_same_id_and_address_replaces_the_old_generation() {
     };
     let socket = tokio::time::timeout(TIMEOUT, rebound).await.unwrap();
     let cfg = config("n1", &socket, &[nodes[0].advertise()]);
-    let newest = cfg.generation;
+    let newest = cfg.me.generation;
     let restarted = Gossip::start(cfg, Some(socket)).await.unwrap();
     let (gossip_state, took) = wait(&nodes[0], "the new generation", |gossip_state| {
         live(gossip_state).iter().any(|peer| peer.info.generation == newest)
@@ -301,7 +308,7 @@ async fn nodes_of_another_cluster_are_ignored() {
         }
     };
     tokio::time::timeout(TIMEOUT, both).await.expect("both sides notice");
-    assert!(!stranger.watch().borrow().heard_anyone);
+    assert!(!hears_anyone(&stranger.watch().borrow()));
     assert!(nodes.iter().all(|node| !sees(&node.watch().borrow(), "x")));
     assert!(sees(&nodes[0].watch().borrow(), "n1"));
 }
@@ -327,7 +334,7 @@ async fn a_seed_name_that_does_not_resolve_yet_delays_nothing_and_works_once_it_
     let second = Gossip::start_with(cfg, Some(socket), lookup, Duration::from_millis(200)).await.unwrap();
     assert!(begin.elapsed() < Duration::from_secs(1));
     tokio::time::sleep(Duration::from_millis(500)).await;
-    assert!(!second.watch().borrow().heard_anyone);
+    assert!(!hears_anyone(&second.watch().borrow()));
     known.store(true, Ordering::Relaxed);
     let (_, took) = wait(&second, "n0", |gossip_state| sees(gossip_state, "n0")).await;
     println!("joined {took:?} after the name appeared");
@@ -453,7 +460,8 @@ async fn the_gossip_task_restarts_after_every_failure() {
 async fn without_a_socket_it_binds_and_a_port_in_use_is_an_error() {
     let probe = socket();
     let any = "127.0.0.1:0".parse().unwrap();
-    let cfg = GossipConfig { listen: any, advertise: any, ..config("n0", &probe, &[]) };
+    let mut cfg = GossipConfig { listen: any, ..config("n0", &probe, &[]) };
+    cfg.me.address = any;
     let node = Gossip::start(cfg, None).await.unwrap();
     assert_ne!(node.advertise().port(), 0);
     let cfg = GossipConfig { listen: node.advertise(), ..config("n1", &probe, &[]) };

@@ -86,7 +86,7 @@ fn dead(peer: GossipPeer) -> GossipPeer {
 
 fn seen(peers: impl Into<Vec<GossipPeer>>) -> GossipState {
     let peers = peers.into();
-    GossipState { heard_anyone: peers.iter().any(|s| s.live), peers, ..GossipState::default() }
+    GossipState { peers, ..GossipState::default() }
 }
 
 fn namesakes(peers: impl Into<Vec<GossipPeer>>) -> GossipState {

@@ -280,19 +280,12 @@ async fn sync_with_segment(gossip: Arc<Gossip>, seals: Option<Arc<Seals>>, segme
 }
 
 fn gossip_config(node: &Node, listen: SocketAddr, seals: Option<Arc<Seals>>) -> GossipConfig {
-    let NodeInfo { node_id, generation, address, client, origin, voter_id, protocol } = node.me.clone();
     GossipConfig {
         cluster_id: node.config.cluster_id.clone(),
-        node_id,
-        generation,
+        me: node.me.clone(),
         listen,
-        advertise: address,
         seeds: node.config.join.clone(),
         interval_ms: node.config.gossip_interval_ms,
-        origin,
-        voter_id,
-        client,
-        protocol,
         seals,
     }
 }

@@ -279,10 +279,4 @@ impl Handler for HostHandler {
             _ => Answer::Now(error("not a request of a host's process")),
         }
     }
-
-    fn connected(&self, _: &Peer) -> Result<(), String> {
-        Ok(())
-    }
-
-    fn disconnected(&self, _: &Peer) {}
 }

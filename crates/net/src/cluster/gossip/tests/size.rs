@@ -154,7 +154,8 @@ async fn a_peer_is_remembered_and_contacted_for_ten_minutes() {
     assert!(matches!(&first.watch().borrow().peers[..], [peer] if !peer.live));
     while kept.recv(&mut [0]).is_ok() {}
     // Neither node has a seed now.
-    let cfg = GossipConfig { seeds: Vec::new(), generation: cfg.generation + 1, ..cfg };
+    let mut cfg = GossipConfig { seeds: Vec::new(), ..cfg };
+    cfg.me.generation += 1;
     let second = Gossip::start(cfg, Some(kept)).await.unwrap();
     wait(&first, "n1 is back", |gossip_state| sees(gossip_state, "n1")).await;
     drop(second);
