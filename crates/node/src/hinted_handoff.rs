@@ -343,7 +343,7 @@ impl HintedHandoff {
     fn heir(&self) -> Option<String> {
         let view = self.peers.view();
         let members = || view.other_members();
-        let is_last = view.me().phase.leaves() && members().all(|member| member.phase != Phase::Ready);
+        let is_last = view.me().phase.leaves() && members().all(|member| !member.is_ready());
         let mut joining = members().filter(|member| is_last && member.phase == Phase::Joining);
         joining.find(|member| self.peers.is_up(&member.info.node_id)).map(|member| member.info.node_id.clone())
     }

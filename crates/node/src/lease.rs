@@ -81,14 +81,14 @@ pub enum Step {
 impl Lease {
     /// Applies a change of the view.
     pub fn set_view(&mut self, before: &View, view: &View, now_ms: u64) {
-        let members = before.members.iter().filter(|member| !member.info.client);
-        self.gone.extend(members.map(|member| (member.info.node_id.clone(), now_ms)));
-        self.gone.retain(|node_id, at_ms| view.member(node_id).is_none() && now_ms < *at_ms + LEASE_OVER_MS);
-        let is_here = |node_id: &str, origin| view.member(node_id).is_some_and(|member| member.info.origin == origin);
-        self.untraced.retain(|(node_id, origin), at_ms| !is_here(node_id, *origin) && now_ms < *at_ms + LEASE_OVER_MS);
-        let generation = |view: &View, node_id: &str| view.member(node_id).map(|member| member.info.generation);
+        self.gone.extend(before.without_clients().map(|member| (member.info.node_id.clone(), now_ms)));
+        self.gone.retain(|node_id, at_ms| !view.has(node_id) && now_ms < *at_ms + LEASE_OVER_MS);
+
+        self.untraced
+            .retain(|(node_id, origin), at_ms| !view.has_segment(node_id, *origin) && now_ms < *at_ms + LEASE_OVER_MS);
+
         self.vouched
-            .retain(|node_id, _| generation(view, node_id).is_some_and(|it| Some(it) == generation(before, node_id)));
+            .retain(|node_id, _| view.has(node_id) && view.generation_of(node_id) == before.generation_of(node_id));
     }
 
     /// Records that `node_id` vouched for this node in its reply to a request sent at `sent_ms`.
@@ -152,7 +152,7 @@ impl Lease {
         let is_fence = |((owner, of, _), fence): (&(String, u64, String), &Fence)| {
             (owner.as_str(), *of) == (node_id, generation) && fence.lasts(now_ms)
         };
-        view.member(node_id).is_some_and(|member| member.info.generation == generation)
+        view.generation_of(node_id) == Some(generation)
             && !self.has_left
             && !view.outdated.contains(node_id)
             && !self.fenced.iter().any(is_fence)

@@ -308,7 +308,7 @@ impl Peers {
     /// Records whether the copies of this generation of `node_id` count, if it is in the view. Returns whether that is news.
     pub fn set_met(&self, node_id: &str, generation: u64, counts: bool) -> bool {
         let mut inner = self.inner.lock();
-        let is_here = inner.view.member(node_id).is_some_and(|member| member.info.generation == generation);
+        let is_here = inner.view.generation_of(node_id) == Some(generation);
         let has_changed = is_here && counts != inner.met.contains_key(node_id);
         if has_changed && inner.met.remove(node_id).is_none() {
             inner.meetings += 1;
@@ -363,7 +363,7 @@ impl Peers {
 
     /// Whether any member of `view` [is watched](Self::is_watched).
     pub fn is_any_watched(&self, view: &View) -> bool {
-        view.members.iter().any(|member| !member.info.client && self.is_watched(&member.info.node_id))
+        view.without_clients().any(|member| self.is_watched(&member.info.node_id))
     }
 
     /// Records the ejected members that have given up their slots up to a term. These slots have no owner now.
@@ -386,7 +386,7 @@ impl Peers {
     /// the rest are a quorum.
     pub fn consulted<'v>(&self, view: &'v View) -> Vec<&'v Member> {
         let is_needless = |node_id: &str| self.has_released(node_id);
-        let has_quorum = view.voters.is_quorum(|node_id| view.member(node_id).is_some() && !is_needless(node_id));
+        let has_quorum = view.voters.is_quorum(|node_id| view.has(node_id) && !is_needless(node_id));
         let others = view.other_members();
         others.filter(|member| !(has_quorum && is_needless(&member.info.node_id))).collect()
     }
@@ -408,7 +408,7 @@ impl Peers {
         self.inner.lock().note_departures(&view);
         self.disown_replaced(&view, now_ms);
         self.lease().set_view(&before, &view, now_ms);
-        self.health().retain(|node_id| view.member(node_id).is_some());
+        self.health().retain(|node_id| view.has(node_id));
         for cell in &table.members {
             if cell.is_present() && view.member(&cell.node_id.get()).is_none() {
                 let has_left = self.has_left(&cell.node_id.get(), cell.origin());
@@ -427,12 +427,12 @@ impl Peers {
         for member in view.others() {
             let Some(index) = indices.get(&member.info.node_id) else { continue };
             let kept = links.remove(index).filter(|link| link.generation == member.info.generation);
-            let link = kept.unwrap_or_else(|| self.dial(member));
+            let link = kept.unwrap_or_else(|| self.dial(&member.info));
             inner.links.insert(*index, link);
         }
         inner.indices = Arc::new(indices);
-        let generation_in = |view: &View, node_id: &str| view.member(node_id).map(|member| member.info.generation);
-        inner.met.retain(|node_id, _| generation_in(&view, node_id) == generation_in(&before, node_id));
+
+        inner.met.retain(|node_id, _| view.generation_of(node_id) == before.generation_of(node_id));
         inner.view = view;
         drop(inner);
         self.publish_vouching();
@@ -444,7 +444,7 @@ impl Peers {
         let (view, now_ms, mut generations) = (self.view(), self.since_boot_ms(), [0; MEMBERS_MAX]);
         for NodeInfo { node_id, generation, .. } in view.members.iter().map(|member| &member.info) {
             if let Some(index) = self.index_of(node_id)
-                && view.me().phase == Phase::Ready
+                && view.me().is_ready()
                 && !self.is_stale(node_id)
                 && self.lease().vouches_for(&view, node_id, *generation, now_ms)
             {
@@ -488,17 +488,21 @@ impl Peers {
     pub fn redial(&self) {
         let inner = &mut *self.inner.lock();
         for member in inner.view.others() {
-            inner.links.extend(inner.indices.get(&member.info.node_id).map(|index| (*index, self.dial(member))));
+            inner.links.extend(inner.indices.get(&member.info.node_id).map(|index| (*index, self.dial(&member.info))));
         }
     }
 
-    fn dial(&self, member: &Member) -> MemberLink {
+    fn dial(&self, node: &NodeInfo) -> MemberLink {
         let (link_events, mut link_news) = mpsc::unbounded_channel();
-        let target = LinkTarget { address: member.info.address, expected_node_id: Some(member.info.node_id.clone()) };
-        let (generation, has_reached) = (member.info.generation, Arc::<AtomicBool>::default());
-        let link =
-            MemberLink { generation, link: self.dialer.dial(target, link_events), has_reached: has_reached.clone() };
-        let (node_id, events) = (member.info.node_id.clone(), self.events.clone());
+        let generation = node.generation;
+        let has_reached = Arc::<AtomicBool>::default();
+        let link = MemberLink {
+            generation,
+            link: self.dialer.dial(target_of(node), link_events),
+            has_reached: has_reached.clone(),
+        };
+        let node_id = node.node_id.clone();
+        let events = self.events.clone();
         task::spawn(async move {
             let mut refused: Option<(String, Instant)> = None;
             while let Some(news) = link_news.recv().await {
@@ -548,13 +552,12 @@ impl Peers {
 
     /// Whether the link to `node_id` is connected.
     pub fn is_up(&self, node_id: &str) -> bool {
-        let inner = self.inner.lock();
-        inner.link(node_id).is_some_and(|link| link.is_up())
+        self.inner.lock().link(node_id).is_some_and(|link| link.is_up())
     }
 
     /// Whether the link to `node_id` leads to the segment `origin`.
     pub fn has_reached(&self, node_id: &str, origin: u64) -> bool {
-        self.is_up(node_id) && self.view().member(node_id).is_some_and(|member| member.info.origin == origin)
+        self.is_up(node_id) && self.view().has_segment(node_id, origin)
     }
 
     /// Whether calls to `node_id` are sent: its link is connected and its circuit breaker is closed.
@@ -670,8 +673,10 @@ impl Peers {
     /// late: a successor may already have collected the copies and taken over its slots.
     pub fn index_of_generation(&self, peer: &Peer) -> Option<u16> {
         let inner = self.inner.lock();
-        let member = inner.view.member(&peer.node_id).filter(|member| member.info.generation == peer.generation)?;
-        inner.indices.get(&member.info.node_id).copied()
+        if inner.view.generation_of(&peer.node_id)? != peer.generation {
+            return None;
+        }
+        inner.indices.get(&peer.node_id).copied()
     }
 
     /// Whether the view has this generation of `peer`.
@@ -729,8 +734,8 @@ impl Peers {
     /// The members that cannot be called, and why. Forgets those outside the view, unless `still_matter`.
     pub fn faults(&self, still_matter: impl FnOnce() -> bool) -> BTreeMap<String, Reason> {
         let PeersState { faults, view, .. } = &mut *self.inner.lock();
-        if faults.keys().any(|node_id| view.member(node_id).is_none()) && !still_matter() {
-            faults.retain(|node_id, _| view.member(node_id).is_some());
+        if faults.keys().any(|node_id| !view.has(node_id)) && !still_matter() {
+            faults.retain(|node_id, _| view.has(node_id));
         }
         faults.clone()
     }
@@ -755,8 +760,7 @@ impl Peers {
     /// Whether `suspect` answers a new connection at its address, in the same generation as before.
     pub async fn probe(&self, suspect: &NodeInfo, timeout: Duration) -> bool {
         let (events, mut news) = mpsc::unbounded_channel();
-        let target = LinkTarget { address: suspect.address, expected_node_id: Some(suspect.node_id.clone()) };
-        let _link = self.dialer.dial(target, events);
+        let _link = self.dialer.dial(target_of(suspect), events);
         match tokio::time::timeout(timeout, news.recv()).await {
             Ok(Some(LinkEvent::Up { peer })) => peer.generation == suspect.generation,
             _ => false,
@@ -800,29 +804,24 @@ impl Peers {
 
     /// Node id of the owner of `slot`, as the table says.
     pub fn owner_of(&self, slot: u16) -> Option<String> {
-        match self.table().owner(slot) {
-            Owner::Member(index) => Some(self.table().member(index).node_id.get()),
-            Owner::Nobody | Owner::Frozen => None,
-        }
+        Some(self.table().member(self.table().owner(slot).index()?).node_id.get())
     }
 }
 
 impl PeersState {
     /// Records the members that left the view in [`Phase::Gone`].
     fn note_departures(&mut self, view: &View) {
-        let is_there =
-            |node_id: &str, origin: u64| view.member(node_id).is_some_and(|member| member.info.origin == origin);
         let gone = |member: &&Member| {
-            member.phase == Phase::Gone && !member.info.client && !is_there(&member.info.node_id, member.info.origin)
+            member.phase == Phase::Gone && !view.has_segment(&member.info.node_id, member.info.origin)
         };
         let before = self.view.clone();
-        for member in before.members.iter().filter(gone) {
+        for member in before.without_clients().filter(gone) {
             if self.left.len() >= MEMBERS_MAX {
                 self.left.clear();
             }
             self.left.insert((member.info.node_id.clone(), member.info.origin));
         }
-        self.left.retain(|(node_id, origin)| !is_there(node_id, *origin));
+        self.left.retain(|(node_id, origin)| !view.has_segment(node_id, *origin));
     }
 
     fn link_at(&self, index: u16) -> Option<&Arc<dyn PeerLink>> {
@@ -832,6 +831,10 @@ impl PeersState {
     fn link(&self, node_id: &str) -> Option<&Arc<dyn PeerLink>> {
         self.link_at(*self.indices.get(node_id)?)
     }
+}
+
+fn target_of(node: &NodeInfo) -> LinkTarget {
+    LinkTarget { address: node.address, expected_node_id: Some(node.node_id.clone()) }
 }
 
 /// Writes `member` to its cell and returns the index. A new member gets a free cell, or that of a dead node without

@@ -46,6 +46,13 @@ pub struct Member {
     pub is_me: bool,
 }
 
+impl Member {
+    /// Whether its phase is [`Phase::Ready`].
+    pub fn is_ready(&self) -> bool {
+        self.phase == Phase::Ready
+    }
+}
+
 /// What a member that has left has done with its slots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Departure {
@@ -111,10 +118,13 @@ pub struct View {
 impl View {
     /// The members that may own slots: ready, not clients. A refused node is not among them.
     pub fn owners_eligible(&self) -> Vec<&Member> {
-        let may_own = |member: &&Member| {
-            member.phase == Phase::Ready && !member.info.client && !(member.is_me && self.refused.is_some())
-        };
-        self.members.iter().filter(may_own).collect()
+        let may_own = |member: &&Member| member.is_ready() && !(member.is_me && self.refused.is_some());
+        self.without_clients().filter(may_own).collect()
+    }
+
+    /// The nodes that are not clients, which may include this one.
+    pub fn without_clients(&self) -> impl Iterator<Item = &Member> {
+        self.members.iter().filter(|member| !member.info.client)
     }
 
     /// The other nodes, with the clients.
@@ -135,7 +145,7 @@ impl View {
     /// Whether a write to `slot` is confirmed if this node and the members that match `has_it` have it.
     pub fn confirms(&self, slot: u16, has_it: impl Fn(&str) -> bool) -> bool {
         // A leaving voter would take its copy with it.
-        let is_ready = |node_id: &str| self.member(node_id).is_some_and(|member| member.phase == Phase::Ready);
+        let is_ready = |node_id: &str| self.member(node_id).is_some_and(Member::is_ready);
         self.voters.confirm(slot, |node_id| self.is_me(node_id) || has_it(node_id), is_ready)
     }
 
@@ -152,6 +162,21 @@ impl View {
     /// Whether a member that was ready is out of the view and may return.
     pub fn misses_anyone(&self) -> bool {
         self.anyone_away
+    }
+
+    /// Whether a node with this id is in the view.
+    pub fn has(&self, node_id: &str) -> bool {
+        self.member(node_id).is_some()
+    }
+
+    /// Whether `node_id` is in the view, and runs on the segment `origin`.
+    pub fn has_segment(&self, node_id: &str, origin: u64) -> bool {
+        self.member(node_id).is_some_and(|member| member.info.origin == origin)
+    }
+
+    /// The generation of `node_id`. `None`: it is not in the view.
+    pub fn generation_of(&self, node_id: &str) -> Option<u64> {
+        Some(self.member(node_id)?.info.generation)
     }
 
     /// The member with this node id.

@@ -51,8 +51,7 @@ impl Ownership {
         while !claim.view.has_quorum_with(|node_id| accepted.contains(node_id)) {
             let (node_id, reply) = asked.next().await?;
             // A node that has restarted has forgotten the claim.
-            let generation = |view: &View| view.member(&node_id).map(|member| member.info.generation);
-            let has_restarted = generation(&claim.view) != generation(&self.peers.view());
+            let has_restarted = claim.view.generation_of(&node_id) != self.peers.view().generation_of(&node_id);
             if reply == Ok(Response::Announced { contested: Vec::new() }) && !has_restarted {
                 accepted.insert(node_id);
             }

@@ -77,7 +77,7 @@ impl Ownership {
         let clients = view.others().filter(|member| claim.asks_clients && member.info.client);
         let mut awaited: Vec<(&Member, Option<u64>)> = Vec::new();
         for member in self.peers.consulted(&view).into_iter().chain(clients) {
-            let synced_to = self.replicator.synced_to(&member.info.node_id, member.info.generation, &ranges);
+            let synced_to = self.replicator.synced_to(&member.info, &ranges);
             // A joining member sends no batches, and may be waiting for this claim to give it a quorum.
             if synced_to.is_some() || member.info.client || member.phase == Phase::Joining {
                 awaited.push((member, synced_to));

@@ -202,7 +202,7 @@ impl Replicator {
     /// The part of `owner`'s keys that this host has pulled without a gap since. `None`: a difference may be in
     /// transit.
     pub(super) fn synced_part(&self, owner: &str) -> Option<Wanted> {
-        let generation = self.generation_of(owner)?;
+        let generation = self.peers.view().generation_of(owner)?;
         let mut inner = self.inner.lock();
         let sender = inner.sender(owner, generation)?;
         sender.have.clone().filter(|_| !sender.is_ahead())

@@ -79,7 +79,7 @@ impl Replicator {
 
     /// The stamp up to which this host has all writes of a member, except for those of its last tick. `None`: it lacks more.
     pub fn synced_until(&self, member: &NodeInfo) -> Option<Stamp> {
-        (self.synced(&member.node_id, member.generation) == Synced::Yes).then_some(())?;
+        (self.synced(member) == Synced::Yes).then_some(())?;
         let now = self.store.segment().time(self.store.clock());
         let answered_at = self.peers.answered_ago(&member.node_id).map(|ago| now.minus_ms(ago.as_millis() as u64));
         answered_at.max(self.inner.lock().senders.get(&member.node_id).map(|sender| sender.heard_at))

@@ -145,7 +145,7 @@ impl Replicator {
     /// A `witness` counts as having them.
     pub async fn commit(self: &Arc<Self>, key: &KeyBuf, begun: u64, urgency: Urgency, witness: Option<&str>) -> bool {
         let view = self.peers.view();
-        if !view.voters.is_quorum(|node_id| view.is_me(node_id) || self.peers.is_up(node_id)) {
+        if !view.has_quorum_with(|node_id| self.peers.is_up(node_id)) {
             return false;
         }
         let slot = key.slot();
@@ -251,7 +251,7 @@ impl Replicator {
     /// waits for that copy while the other host is reachable.
     fn has_second_copy(&self, slot: u16, begun: u64, end: u64) -> bool {
         let view = self.peers.view();
-        if !view.voters.is_quorum(|node_id| view.is_me(node_id)) {
+        if !view.has_quorum_with(|_| false) {
             return true;
         }
         let lacks =

@@ -36,7 +36,7 @@ impl Replicator {
             let replicator = self.clone();
             let slots = wanted.ranges();
             let own = self.own_survey(wanted);
-            let generation = self.generation_of(&node_id);
+            let generation = self.peers.view().generation_of(&node_id);
             comparisons.spawn(async move { (replicator.compare(&node_id, slots, &own).await, node_id, generation) });
         }
         let comparisons = comparisons.join_all().await;
@@ -66,15 +66,11 @@ impl Replicator {
                     Err(NoSurvey::Interrupted) => Pulled::Interrupted,
                 };
                 // A mark means nothing to another segment.
-                let has_restarted = replicator.generation_of(&node_id) != generation;
+                let has_restarted = replicator.peers.view().generation_of(&node_id) != generation;
                 (node_id, if has_restarted { Pulled::Interrupted } else { pulled })
             });
         }
         pulls.join_all().await
-    }
-
-    pub(super) fn generation_of(&self, node_id: &str) -> Option<u64> {
-        self.peers.view().member(node_id).map(|member| member.info.generation)
     }
 
     /// Returns by slot the cells in which `node_id` has entries and another digest, and the mark of its survey.

@@ -163,7 +163,7 @@ impl ReplicatorState {
     /// Drops the receivers that have left the view.
     pub(super) fn forget_departed_receivers(&mut self, view: &View) {
         self.receivers.retain(|node_id, receiver| {
-            let stays = view.member(node_id).is_some();
+            let stays = view.has(node_id);
             if !stays && !receiver.is_idle() {
                 // It may have the latest batch but not its backlog. It must see a gap if it returns.
                 self.position += 1;

@@ -35,6 +35,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use kv_net::cluster::NodeInfo;
 use kv_net::dataplane::Peer;
 use kv_net::wire::message::{Batch, Differences, Request, Response, SlotRange, Wants};
 use kv_store::error::Refusal;
@@ -284,7 +285,7 @@ impl Replicator {
             self.supply_new_replicas(&before, &scope);
         }
         inner.forget_departed_receivers(&view);
-        inner.senders.retain(|node_id, _| view.member(node_id).is_some());
+        inner.senders.retain(|node_id, _| view.has(node_id));
         drop(inner);
         self.acked.notify_waiters();
         self.publish_witness();
@@ -298,7 +299,7 @@ impl Replicator {
     /// Tells `node_id` the position when a connection opens in either direction. Batches on the previous connection to it
     /// may be lost. If it dialled, it may have just added this node to its view and forgotten the earlier batches.
     pub fn connected(&self, node_id: &str) {
-        if self.peers.view().member(node_id).is_some() {
+        if self.peers.view().has(node_id) {
             self.inner.lock().receiver(node_id).interrupt();
             self.fast_mode.begin();
         }
@@ -663,18 +664,18 @@ impl Replicator {
         }
     }
 
-    /// The position up to which this host has every key in `slots` that this generation of `node_id` owns. `None`: some
+    /// The position up to which this host has every key in `slots` that this generation of `member` owns. `None`: some
     /// may be missing.
-    pub fn synced_to(&self, node_id: &str, generation: u64, slots: &[SlotRange]) -> Option<u64> {
+    pub fn synced_to(&self, member: &NodeInfo, slots: &[SlotRange]) -> Option<u64> {
         let mut inner = self.inner.lock();
-        let sender = inner.sender(node_id, generation)?;
+        let sender = inner.sender(&member.node_id, member.generation)?;
         sender.have.as_ref()?.covers(slots).then_some(sender.next - 1)
     }
 
-    /// Whether this host has caught up with this generation of `node_id`.
-    pub fn synced(&self, node_id: &str, generation: u64) -> Synced {
+    /// Whether this host has caught up with this generation of `member`.
+    pub fn synced(&self, member: &NodeInfo) -> Synced {
         let inner = self.inner.lock();
-        match inner.senders.get(node_id).filter(|sender| sender.generation == generation) {
+        match inner.senders.get(&member.node_id).filter(|sender| sender.generation == member.generation) {
             Some(sender) if !sender.is_ahead() && sender.have.as_ref() == Some(&inner.wanted) => Synced::Yes,
             Some(sender) if sender.no_room => Synced::NoRoom,
             Some(_) | None => Synced::NotYet,

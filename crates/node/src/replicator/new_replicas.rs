@@ -132,7 +132,7 @@ impl Supply {
             if self.replicator.inner.lock().receivers.get(node_id).is_some_and(|it| it.has_acked(None, end)) {
                 return true;
             }
-            if self.replicator.peers.view().member(node_id).is_none() {
+            if !self.replicator.peers.view().has(node_id) {
                 return false;
             }
             acked.await;

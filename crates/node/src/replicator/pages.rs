@@ -96,7 +96,7 @@ impl Replicator {
 
     /// Makes all later batches for `node_id` have these copies.
     pub(super) fn take_wants(&self, node_id: &str, wants: &Wants) {
-        if self.peers.view().member(node_id).is_some() {
+        if self.peers.view().has(node_id) {
             let mut inner = self.inner.lock();
             let position = inner.position;
             let receiver = inner.receiver(node_id);

@@ -188,7 +188,7 @@ impl Replicator {
         if len > self.spare_copy_max(scope, key) && scope.does_any_stay() {
             return Some(scope.replicas(key.slot(), &scope.me, no_room));
         }
-        let with_room = view.members.iter().filter(|it| !it.info.client && !no_room.contains(&it.info.node_id));
+        let with_room = view.without_clients().filter(|it| !no_room.contains(&it.info.node_id));
         Some(with_room.map(|member| member.info.node_id.as_str()).collect())
     }
 

@@ -28,7 +28,7 @@ impl Replicator {
 
     /// Whether `member` may be the witness of a call that writes `len` bytes.
     fn may_witness(&self, view: &View, member: &Member, len: u32) -> bool {
-        member.phase == Phase::Ready
+        member.is_ready()
             && !member.is_me
             && view.voters.any(|voter| voter == member.info.node_id)
             && self.scope().copies_all()
@@ -117,7 +117,7 @@ impl Replicator {
             })
         };
         let is_stored = host_of(&view, caller).is_some()
-            && view.me().phase == Phase::Ready
+            && view.me().is_ready()
             && copies.iter().all(|copy| vouches(copy) && self.take_copy(copy, true) == Stored::Whole);
         if is_stored { Response::Done } else { Response::Voided }
     }

@@ -18,7 +18,7 @@ use crate::gap::grace_margin_ms;
 use crate::lifecycle::{Copies, Report};
 use crate::node::parts::Node;
 use crate::node::parts::gossip_numbers::{MINORITY, absent_words, peer_of};
-use crate::node::parts::members::{lacks_keys, members, owns_slots, ready_others};
+use crate::node::parts::members::{lacks_keys, owns_slots, ready_others};
 
 /// Gossip keys of a [`Report`]. Gossip keeps their order, so the last one shows that all have arrived.
 const NUMBERS: [&str; 11] =
@@ -97,7 +97,7 @@ pub fn rename_voters(node: &Node, view: &View) {
     }
     let voters = node.annex().voters();
     let today = |voter: &String| {
-        let mut node_ids = members(view).map(|member| &member.info.node_id);
+        let mut node_ids = view.without_clients().map(|member| &member.info.node_id);
         let renamed = node_ids.find(|node_id| view.member(voter).is_none() && host_id::was(node_id, voter));
         renamed.unwrap_or(voter).clone()
     };

@@ -9,11 +9,6 @@ use super::Node;
 use super::gossip_numbers::{PROMISED_AT, number_of};
 use crate::replicator::Synced;
 
-/// The nodes of the view that are not clients.
-pub fn members(view: &View) -> impl Iterator<Item = &Member> {
-    view.members.iter().filter(|member| !member.info.client)
-}
-
 /// The sources whose entries this node does not have yet, or that it cannot call.
 pub fn awaited<'v>(node: &Node, view: &'v View) -> impl Iterator<Item = &'v Member> {
     sources(view).filter(|member| lacks_keys_of(node, member))
@@ -25,8 +20,7 @@ pub fn lacks_keys(node: &Node, view: &View) -> bool {
 }
 
 fn lacks_keys_of(node: &Node, member: &Member) -> bool {
-    node.replicator.synced(&member.info.node_id, member.info.generation) != Synced::Yes
-        || !node.peers.is_reachable(&member.info.node_id)
+    node.replicator.synced(&member.info) != Synced::Yes || !node.peers.is_reachable(&member.info.node_id)
 }
 
 /// The members that have the cluster's keys: the ready ones, or the leaving ones if no other is ready.
@@ -38,7 +32,7 @@ pub fn sources(view: &View) -> impl Iterator<Item = &Member> {
 
 /// The other members that may own slots and do not leave.
 pub fn ready_others(view: &View) -> impl Iterator<Item = &Member> {
-    view.other_members().filter(|member| member.phase == Phase::Ready)
+    view.other_members().filter(|member| member.is_ready())
 }
 
 /// Whether the table has a slot of `node_id`.
@@ -50,16 +44,14 @@ pub fn owns_slots(node: &Node, node_id: &str) -> bool {
 /// lacks some.
 pub fn in_sync_as_of(node: &Node, gossip_state: &GossipState, now: u64) -> Option<u64> {
     let view = node.view();
-    let is_owner = |member: &&Member| member.phase == Phase::Ready || owns_slots(node, &member.info.node_id);
+    let is_owner = |member: &&Member| member.is_ready() || owns_slots(node, &member.info.node_id);
     let owners: Vec<&Member> = view.other_members().filter(is_owner).collect();
     if lacks_keys(node, &view) || owners.iter().any(|member| lacks_keys_of(node, member)) {
         return None;
     }
     // An owner's replies come on another connection than its batches, which may be held up.
-    let lacks_batches_of = |member: &Member| {
-        node.replicator.synced_to(&member.info.node_id, member.info.generation, &[])
-            < number_of(gossip_state, member, PROMISED_AT)
-    };
+    let lacks_batches_of =
+        |member: &Member| node.replicator.synced_to(&member.info, &[]) < number_of(gossip_state, member, PROMISED_AT);
     if owners.iter().copied().any(lacks_batches_of) {
         return None;
     }

@@ -28,7 +28,6 @@ use super::host_socket::{HostSockets, after_predecessor, calls_address, host_add
 use super::scheduler;
 use super::shutdown::Shutdown;
 use super::snapshots::Requests;
-use crate::node::parts::members::members;
 use crate::node::parts::{Node, kept_vote, rest};
 use crate::node::requests::serve::{HostHandler, PeerHandler};
 use crate::node::tasks::deliver::{deliver, find_owners};
@@ -217,7 +216,7 @@ async fn secure(node: Arc<Node>, begun: Instant, others: bool, saves: Option<Req
     find_owners(&node, begun + timeout).await;
     deliver(&node, deadline).await;
     Requests::save(saves).await;
-    let has_member = node.table().state() == NodeState::Ready || members(&node.view()).next().is_some();
+    let has_member = node.table().state() == NodeState::Ready || node.view().without_clients().next().is_some();
     has_member || others && !node.handoff.all_delivered()
 }
 

@@ -53,7 +53,7 @@ impl Handler for PeerHandler {
 
 /// Whether the view has another run of the node `peer`.
 fn is_of_other_generation(node: &Node, peer: &Peer) -> bool {
-    node.view().member(&peer.node_id).is_some_and(|member| member.info.generation != peer.generation)
+    node.view().generation_of(&peer.node_id).is_some_and(|generation| generation != peer.generation)
 }
 
 /// Whether this host may have missed deletes that `peer` has seen, and cannot have found out.

@@ -79,7 +79,7 @@ impl WallClocks {
     }
 
     fn read(&mut self, view: &View, gossip_state: &GossipState, now_ms: u64) {
-        self.readings.retain(|node_id, _| view.member(node_id).is_some());
+        self.readings.retain(|node_id, _| view.has(node_id));
         for host in view.others() {
             let node_id = &host.info.node_id;
             let peer = peer_of(gossip_state, host).filter(|peer| peer.live);

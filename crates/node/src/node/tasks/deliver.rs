@@ -47,7 +47,7 @@ pub async fn deliver(node: &Node, deadline: Instant) {
 pub fn successors(view: &View) -> Successors {
     Successors {
         is_any_ready: ready_others(view).next().is_some(),
-        is_any_away: view.voters.any(|voter| view.member(voter).is_none()),
+        is_any_away: view.voters.any(|voter| !view.has(voter)),
         ..Successors::default()
     }
 }

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kv_net::cluster::{Phase, View};
+use kv_net::cluster::{Member, View};
 use kv_net::dataplane::link::{Dialer, LinkEvent, LinkTarget};
 use kv_store::log_throttle::KeyedLogThrottle;
 use kv_store::reason::Reason;
@@ -85,9 +85,7 @@ impl Diagnosis {
             found.entry(node_id.clone()).or_insert(Reason::NoQuorum);
         }
         // A member that is joining owns nothing. It matters only for a quorum.
-        found.retain(|node_id, _| {
-            !table.holds_lease(now) || view.member(node_id).is_none_or(|it| it.phase == Phase::Ready)
-        });
+        found.retain(|node_id, _| !table.holds_lease(now) || view.member(node_id).is_none_or(Member::is_ready));
         for (node_id, reason) in found {
             let Some(index) = table.index_of(&node_id) else { continue };
             reasons[usize::from(index)] = Some(reason);

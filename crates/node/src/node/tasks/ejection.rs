@@ -5,7 +5,6 @@ use kv_net::cluster::{GossipState, Member, NodeInfo, Phase, View};
 
 use crate::node::parts::Node;
 use crate::node::parts::gossip_numbers::{COMPLAINS_OF, Named, number_of, peer_of};
-use crate::node::parts::members::members;
 
 /// An ejected member returns when it has had no complaints for this long. The time doubles with each further ejection.
 const FIRST_WAIT_MS: u64 = 2_000;
@@ -28,8 +27,8 @@ pub fn judge_members(node: &Node, view: &View, gossip_state: &GossipState) -> (N
     let others = || view.other_members();
     let are_cut: Vec<bool> = others().map(|it| is_live(it) && !peers.is_reachable(&it.info.node_id)).collect();
     // Members are busy while keys move, and an ejection would move more.
-    let is_moving = |it: &Member| it.phase != Phase::Ready && !peers.has_released(&it.info.node_id);
-    let is_calm = !members(view).any(|member| is_moving(member) && member.phase != Phase::Gone);
+    let is_moving = |it: &Member| !it.is_ready() && !peers.has_released(&it.info.node_id);
+    let is_calm = !view.without_clients().any(|member| is_moving(member) && member.phase != Phase::Gone);
     let now = peers.since_boot_ms();
     if !is_calm {
         peers.health().moved_ms = now;
@@ -54,7 +53,7 @@ pub fn accusers(view: &View, gossip_state: &GossipState, own: Named) -> Vec<Stri
         true => own,
         false => Named(number_of(gossip_state, member, COMPLAINS_OF).unwrap_or(0)),
     };
-    let ready = members(view).filter(|member| member.phase == Phase::Ready);
+    let ready = view.without_clients().filter(|member| member.is_ready());
     let ready: Vec<(&NodeInfo, Named)> = ready.map(|member| (&member.info, complaints(member))).collect();
     // One complaint does not show which end of the link is at fault.
     let are_enough = |nodes: &[&NodeInfo]| {

@@ -19,7 +19,6 @@ use crate::node::history::meeting::synced_with;
 use crate::node::history::position::wake_of;
 use crate::node::parts::Node;
 use crate::node::parts::gossip_numbers::{RETURNS, absent_words};
-use crate::node::parts::members::members;
 use crate::node::parts::rest::every;
 use crate::node::requests::fold::{consent, note_fold};
 use crate::replicator::weight;
@@ -94,7 +93,7 @@ pub fn follow_absences(node: &Node, view: &View, gossip_state: &GossipState) {
     let left = &membership.vote().left;
     let missing = membership.missing().into_iter().filter(|node_id| left.iter().all(|it| it.node_id != *node_id));
     missing.for_each(|node_id| absences.note_member(&node_id, now));
-    for member in members(&node.view()).filter(|member| view.member(&member.info.node_id).is_none()) {
+    for member in node.view().without_clients().filter(|member| !view.has(&member.info.node_id)) {
         let NodeInfo { node_id, origin, .. } = &member.info;
         synced_with(node, member).inspect(|stamp| absences.note_synced(node_id, *origin, *stamp));
     }

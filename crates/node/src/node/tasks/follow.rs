@@ -21,7 +21,7 @@ use crate::node::history::tombstones::{Grace, grace_short_ms};
 use crate::node::history::{age, copies, lineage, meeting, merge, separation};
 use crate::node::parts::fault::Fault;
 use crate::node::parts::gossip_numbers::{KEYS, PublishedNumbers, number_of, read_numbers};
-use crate::node::parts::members::{in_sync_as_of, members, ready_others, sources};
+use crate::node::parts::members::{in_sync_as_of, ready_others, sources};
 use crate::node::parts::rest::{TICK_MS, every};
 use crate::node::parts::{Node, kept_vote};
 use crate::ownership::term::{self, Occasion};
@@ -297,12 +297,16 @@ impl Follower<'_> {
         }
         // Clients come and go with scripts, and must not delay readiness.
         let run = |member: &Member| (member.info.node_id.clone(), member.info.generation);
-        if members(view).map(run).ne(members(&before).map(run)) {
+        if view.without_clients().map(run).ne(before.without_clients().map(run)) {
             self.settled_since = self.now;
         }
-        if members(view).map(|it| (run(it), it.phase)).ne(members(&before).map(|it| (run(it), it.phase))) {
-            let is_lost = |old: &&Member| old.phase == Phase::Ready && members(view).all(|it| run(it) != run(old));
-            for _ in members(&before).filter(is_lost) {
+        if view
+            .without_clients()
+            .map(|it| (run(it), it.phase))
+            .ne(before.without_clients().map(|it| (run(it), it.phase)))
+        {
+            let is_lost = |old: &&Member| old.is_ready() && view.without_clients().all(|it| run(it) != run(old));
+            for _ in before.without_clients().filter(is_lost) {
                 node.annex().allowances.note_loss(self.now);
                 node.annex().missed_at.set(node.time());
             }
@@ -410,8 +414,8 @@ impl Follower<'_> {
 
 /// Whether this node is the one of its side that removes the missing voters, so that all get the same new set.
 fn leads_the_survivors(view: &View) -> bool {
-    let staying = members(view).filter(|member| !member.phase.leaves());
-    staying.min_by_key(|member| member.phase != Phase::Ready).is_some_and(|member| member.is_me)
+    let staying = view.without_clients().filter(|member| !member.phase.leaves());
+    staying.min_by_key(|member| !member.is_ready()).is_some_and(|member| member.is_me)
 }
 
 /// Counts the keys that a node lacks when it goes on without the members that had `expected` keys.

@@ -240,10 +240,7 @@ fn successors(node: &Node, gossip_state: &GossipState, view: &View, others: &[Re
     // Gossip needs a few rounds after a node's first message to report it live.
     let is_arriving = |peer: &GossipPeer| {
         let is_new = || node.membership().last_phase(&peer.info.node_id).is_none();
-        peer.phase == Phase::Joining
-            && !peer.info.client
-            && view.member(&peer.info.node_id).is_none()
-            && (peer.live || is_new())
+        peer.phase == Phase::Joining && !peer.info.client && !view.has(&peer.info.node_id) && (peer.live || is_new())
     };
     let is_voter = view.voters.counts(&node.me.node_id);
     let has_keys = is_voter || !node.handoff.all_delivered() || node.ownership.holds_any();

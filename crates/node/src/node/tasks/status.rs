@@ -24,8 +24,7 @@ const REPLAYED_WITHIN_MS: u64 = 3_000;
 
 /// Names the members that a joining node waits for.
 fn behind(node: &Node, view: &View) -> String {
-    let no_room =
-        |member: &&Member| node.replicator.synced(&member.info.node_id, member.info.generation) == Synced::NoRoom;
+    let no_room = |member: &&Member| node.replicator.synced(&member.info) == Synced::NoRoom;
     if let Some(member) = awaited(node, view).find(no_room) {
         return format!(": no memory for the keys of {}, raise ephpm_kv.memory", member.info.node_id);
     }

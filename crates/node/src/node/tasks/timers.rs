@@ -128,7 +128,7 @@ async fn maintain_slots(node: Arc<Node>) {
             () = node.next_tick(&mut tick) => {}
             () = node.peers.changed.notified() => node.end_rest(),
         }
-        if !node.is_leaving() && node.view().me().phase == Phase::Ready {
+        if !node.is_leaving() && node.view().me().is_ready() {
             node.ownership.tick().await;
         } else if node.is_leaving() && !node.is_closing() {
             // Its shares need owners that it can reach.
