@@ -78,6 +78,11 @@ impl Asking {
         Some(self.asked.join_next().await?.expect("a request neither panics nor is aborted"))
     }
 
+    /// Waits for all answers, and returns whether each is [`Response::Done`].
+    pub async fn are_all_done(self) -> bool {
+        self.all().await.iter().all(|(_, answer)| *answer == Ok(Response::Done))
+    }
+
     /// Waits for all answers.
     pub async fn all(self) -> Vec<Answered> {
         self.asked.join_all().await

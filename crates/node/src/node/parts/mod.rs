@@ -17,7 +17,7 @@ use std::time::Duration;
 use kv_net::cluster::{Membership, NodeInfo, View};
 use kv_net::dataplane::link::Dialer;
 use kv_net::wire::codec::decode_unanswered;
-use kv_net::wire::message::{Call, Reply, Request, Response};
+use kv_net::wire::message::{Call, Reply, Request};
 use kv_net::wire::{decode_frame, decode_request};
 use kv_store::config::Config;
 use kv_store::record::{RequestId, Stamp};
@@ -265,20 +265,15 @@ impl Node {
         self.router.flush_buffered().await;
         let timeout = deadline.saturating_duration_since(Instant::now());
         let view = self.view();
-        let mut asked = tokio::task::JoinSet::new();
+        let mut asked = self.peers.asking();
         for member in self.peers.consulted(&view) {
-            let peers = self.peers.clone();
-            let node_id = member.info.node_id.clone();
             let request = Request::Flush { namespace: namespace.clone().into() };
-            asked.spawn(async move { matches!(peers.ask(&node_id, request, timeout).await, Ok(Response::Done)) });
+            asked.ask(&member.info.node_id, request, timeout);
         }
         // A slot whose owner has left the view cannot be flushed.
         let mut all = view.joined && view.quorum && self.peers.are_all_slots_owned();
         all &= self.router.flush_owned(&namespace).await;
-        while let Some(done) = asked.join_next().await {
-            all &= done.unwrap_or(false);
-        }
-        all
+        asked.are_all_done().await && all
     }
 
     /// How soon a pong must come for calls to be sent: as soon as an answer must.

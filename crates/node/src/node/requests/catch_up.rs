@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use kv_net::wire::message::{Request, Response};
-use tokio::task::JoinSet;
+
 use tokio::time::Instant;
 
 use crate::node::parts::Node;
@@ -16,13 +16,11 @@ pub async fn ask(node: Arc<Node>, deadline: Instant) -> Response {
     if !others().all(|member| node.peers.is_reachable(&member.info.node_id)) {
         return Response::Voided;
     }
-    let mut asked = JoinSet::new();
+    let mut asked = node.peers.asking();
     for member in others() {
-        let peers = node.peers.clone();
-        let node_id = member.info.node_id.clone();
-        asked.spawn(async move { matches!(peers.ask(&node_id, Request::CatchUp, timeout).await, Ok(Response::Done)) });
+        asked.ask(&member.info.node_id, Request::CatchUp, timeout);
     }
-    let have_all_sent = asked.join_all().await.into_iter().all(|has_sent| has_sent);
+    let have_all_sent = asked.are_all_done().await;
     if have_all_sent && !node.ownership.is_claiming() { Response::Done } else { Response::Voided }
 }
 

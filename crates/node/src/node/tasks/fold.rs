@@ -218,22 +218,18 @@ impl Pass<'_> {
 
     /// Has every other node seal `folds`. Returns the shares of the counters in which any has more than this host.
     async fn ask_all(&self, folds: &[Fold]) -> Result<BTreeMap<KeyBuf, Vec<Share>>, String> {
-        let mut asked = tokio::task::JoinSet::new();
+        let mut asked = self.node.peers.asking();
         for member in self.view()?.others() {
-            let peers = self.node.peers.clone();
-            let node_id = member.info.node_id.clone();
-            let request = Request::Seal(self.node.stamp(), folds.to_vec());
-            asked.spawn(async move {
-                match peers.ask(&node_id, request, CHANGE_AGE_MAX).await {
-                    Ok(Response::Page { copies, .. }) => Ok(copies),
-                    Ok(Response::Error(why)) => Err(format!("{node_id}: {why}")),
-                    _ => Err(format!("{node_id} does not answer")),
-                }
-            });
+            asked.ask(&member.info.node_id, Request::Seal(self.node.stamp(), folds.to_vec()), CHANGE_AGE_MAX);
         }
         let mut sealed: BTreeMap<KeyBuf, Vec<Share>> = BTreeMap::new();
-        while let Some(answer) = asked.join_next().await {
-            for copy in answer.map_err(|error| error.to_string())?? {
+        while let Some((node_id, answer)) = asked.next().await {
+            let copies = match answer {
+                Ok(Response::Page { copies, .. }) => copies,
+                Ok(Response::Error(why)) => return Err(format!("{node_id}: {why}")),
+                _ => return Err(format!("{node_id} does not answer")),
+            };
+            for copy in copies {
                 sealed.entry(copy.key).or_default().extend(copy.state.body.shares().iter());
             }
         }
