@@ -83,10 +83,8 @@ impl Lease {
     pub fn set_view(&mut self, before: &View, view: &View, now_ms: u64) {
         self.gone.extend(before.without_clients().map(|member| (member.info.node_id.clone(), now_ms)));
         self.gone.retain(|node_id, at_ms| !view.has(node_id) && now_ms < *at_ms + LEASE_OVER_MS);
-
         self.untraced
             .retain(|(node_id, origin), at_ms| !view.has_segment(node_id, *origin) && now_ms < *at_ms + LEASE_OVER_MS);
-
         self.vouched
             .retain(|node_id, _| view.has(node_id) && view.generation_of(node_id) == before.generation_of(node_id));
     }

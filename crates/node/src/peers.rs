@@ -436,7 +436,6 @@ impl Peers {
             inner.links.insert(*index, link);
         }
         inner.indices = Arc::new(indices);
-
         inner.met.retain(|node_id, _| view.generation_of(node_id) == before.generation_of(node_id));
         inner.view = view;
         drop(inner);

@@ -7,7 +7,6 @@ mod totals;
 mod values;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::Ordering;
 
 use kv_store::record::{Body, State};
 use kv_store::segment::table::Owner;

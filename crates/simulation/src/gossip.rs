@@ -317,7 +317,6 @@ impl Gossips {
         }
         let mut peers: Vec<GossipPeer> = best.into_values().collect();
         peers.sort_by(|a, b| a.info.node_id.cmp(&b.info.node_id));
-
         let is_heard = |seed: HostIndex| {
             seed == place || talker.heard.iter().any(|((at, _), heard)| *at == seed && talker.hears(heard, now))
         };

@@ -1,6 +1,5 @@
 //! Waits for a change of a key. See `docs/design/waiting.md`.
 
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use kv_node::inspect::{Answer, Query};

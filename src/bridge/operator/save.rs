@@ -1,6 +1,5 @@
 //! Has every host write its snapshot now.
 
-use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use kv_node::inspect::{self, Answer, Query, Saving};

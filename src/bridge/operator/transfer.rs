@@ -1,7 +1,6 @@
 //! Reads all keys at their owners, and writes keys there. Unlike other calls, these fail where no owner answers.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use kv_node::inspect::transfer::{Imported, MESSAGE_BYTES, MESSAGE_RECORDS, Mode, Record, digest_of_slots};

@@ -1,6 +1,5 @@
 //! Walks over the keys of a cluster, page by page: over this host's copies if it has all, otherwise owner by owner.
 
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use kv_net::wire::message::{Request, Response};

@@ -56,7 +56,6 @@ pub struct GossipConfig {
     pub me: NodeInfo,
     /// UDP address to bind, if no bound socket is handed in. With port 0 the system chooses one.
     pub listen: SocketAddr,
-
     /// Nodes to join through; this node's own address among them is ignored.
     pub seeds: Vec<HostPort>,
     /// Time between two rounds, in milliseconds. All failure detection scales with it.

@@ -4,7 +4,7 @@
 
 mod own;
 
-use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+use std::sync::atomic::Ordering::SeqCst;
 
 use bytes::{Bytes, BytesMut};
 use kv_net::wire::codec::encode_unanswered;

@@ -1,7 +1,6 @@
 //! Gives slots up: in a handover, at the end of a leave, after an ejection, and if they were provisional.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use kv_net::dataplane::Peer;

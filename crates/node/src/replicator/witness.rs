@@ -3,7 +3,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use kv_net::cluster::{Member, NodeInfo, Phase, View};
+use kv_net::cluster::{Member, NodeInfo, View};
 use kv_net::dataplane::Peer;
 use kv_net::wire::message::Response;
 use kv_store::record::{KeyState, Term};

@@ -233,7 +233,7 @@ fn the_epoch_is_new_only_when_the_view_changed() {
     membership.observe(&seen([node("a", 2), node("c", 3)]), 500);
     let after = membership.view(600);
     assert_eq!(after.epoch, before.epoch);
-    assert_eq!(after.member("a").unwrap().last_heard_ms, 500);
+    assert_eq!(membership.known["a"].last_heard_ms, 500);
     let leaving = GossipPeer { phase: Phase::Leaving, ..node("a", 2) };
     membership.observe(&seen([leaving, node("c", 3)]), 700);
     assert_eq!(membership.view(700).epoch, before.epoch + 1);

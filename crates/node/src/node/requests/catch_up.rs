@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use kv_net::wire::message::{Request, Response};
-
 use tokio::time::Instant;
 
 use crate::node::parts::Node;

@@ -300,11 +300,8 @@ impl Follower<'_> {
         if view.without_clients().map(run).ne(before.without_clients().map(run)) {
             self.settled_since = self.now;
         }
-        if view
-            .without_clients()
-            .map(|it| (run(it), it.phase))
-            .ne(before.without_clients().map(|it| (run(it), it.phase)))
-        {
+        let with_phase = |member: &Member| (run(member), member.phase);
+        if view.without_clients().map(with_phase).ne(before.without_clients().map(with_phase)) {
             let is_lost = |old: &&Member| old.is_ready() && view.without_clients().all(|it| run(it) != run(old));
             for _ in before.without_clients().filter(is_lost) {
                 node.annex().allowances.note_loss(self.now);

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kv_net::cluster::{GossipHandle, Phase, View};
+use kv_net::cluster::{GossipHandle, View};
 use kv_net::wire::message::Request;
 use kv_store::error::Cause;
 use kv_store::error::NoReply::Unknown;

@@ -3,8 +3,6 @@
 //! The host's entry shows all its calls, also those without an answer. While the owner may lack any of them, the entry is
 //! pending, and travels ahead of the next call.
 
-use std::sync::atomic::Ordering;
-
 use super::op::{Op, Outcome};
 use super::session::is_version;
 use crate::config::testing_number;
