@@ -44,8 +44,13 @@ pub struct Member {
     pub phase: Phase,
     /// It is this node.
     pub is_me: bool,
-    /// When gossip or a ping last showed it alive, on the caller's clock. A change does not raise the epoch.
-    pub last_heard_ms: u64,
+}
+
+impl Member {
+    /// Whether its phase is [`Phase::Ready`].
+    pub fn is_ready(&self) -> bool {
+        self.phase == Phase::Ready
+    }
 }
 
 /// What a member that has left has done with its slots.
@@ -80,7 +85,7 @@ impl std::fmt::Display for Incompatible {
     }
 }
 
-/// The nodes that this node considers alive. Two of its views with the same epoch differ at most in `last_heard_ms`.
+/// The nodes that this node considers alive. Two of its views with the same epoch are equal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct View {
     /// Raised by one with each change; local to this node and its run, starting at 1.
@@ -113,10 +118,13 @@ pub struct View {
 impl View {
     /// The members that may own slots: ready, not clients. A refused node is not among them.
     pub fn owners_eligible(&self) -> Vec<&Member> {
-        let may_own = |member: &&Member| {
-            member.phase == Phase::Ready && !member.info.client && !(member.is_me && self.refused.is_some())
-        };
-        self.members.iter().filter(may_own).collect()
+        let may_own = |member: &&Member| member.is_ready() && !(member.is_me && self.refused.is_some());
+        self.without_clients().filter(may_own).collect()
+    }
+
+    /// The nodes that are not clients, which may include this one.
+    pub fn without_clients(&self) -> impl Iterator<Item = &Member> {
+        self.members.iter().filter(|member| !member.info.client)
     }
 
     /// The other nodes, with the clients.
@@ -137,7 +145,7 @@ impl View {
     /// Whether a write to `slot` is confirmed if this node and the members that match `has_it` have it.
     pub fn confirms(&self, slot: u16, has_it: impl Fn(&str) -> bool) -> bool {
         // A leaving voter would take its copy with it.
-        let is_ready = |node_id: &str| self.member(node_id).is_some_and(|member| member.phase == Phase::Ready);
+        let is_ready = |node_id: &str| self.member(node_id).is_some_and(Member::is_ready);
         self.voters.confirm(slot, |node_id| self.is_me(node_id) || has_it(node_id), is_ready)
     }
 
@@ -154,6 +162,21 @@ impl View {
     /// Whether a member that was ready is out of the view and may return.
     pub fn misses_anyone(&self) -> bool {
         self.anyone_away
+    }
+
+    /// Whether a node with this id is in the view.
+    pub fn has(&self, node_id: &str) -> bool {
+        self.member(node_id).is_some()
+    }
+
+    /// Whether `node_id` is in the view, and runs on the segment `origin`.
+    pub fn has_segment(&self, node_id: &str, origin: u64) -> bool {
+        self.member(node_id).is_some_and(|member| member.info.origin == origin)
+    }
+
+    /// The generation of `node_id`. `None`: it is not in the view.
+    pub fn generation_of(&self, node_id: &str) -> Option<u64> {
+        Some(self.member(node_id)?.info.generation)
     }
 
     /// The member with this node id.
@@ -399,7 +422,7 @@ impl Membership {
     pub fn view(&mut self, now_ms: u64) -> Arc<View> {
         let refused = self.refused(now_ms);
         let mut members: Vec<Member> = self.known.values().filter(|known| known.in_view()).map(member).collect();
-        members.push(Member { info: self.me.clone(), phase: self.phase, is_me: true, last_heard_ms: now_ms });
+        members.push(Member { info: self.me.clone(), phase: self.phase, is_me: true });
         members.sort_by(|a, b| a.info.node_id.cmp(&b.info.node_id));
         let voters = self.voters();
         let majority = voters.is_quorum(|node_id| self.id_in_view(node_id).is_some());
@@ -410,7 +433,7 @@ impl Membership {
         let me_at = members.partition_point(|member| member.info.node_id < self.me.node_id);
         let bounds_copies = self.any_counts(|peer| peer.numbers.contains_key(BOUNDS_COPIES));
         let mut view = View {
-            epoch: 1,
+            epoch: self.view.as_ref().map_or(1, |last| last.epoch),
             members,
             me_at,
             voters,
@@ -423,8 +446,8 @@ impl Membership {
             refused,
             incompatible,
         };
-        if let Some(last) = &self.view {
-            view.epoch = last.epoch + u64::from(!same(last, &view));
+        if self.view.as_deref().is_some_and(|last| *last != view) {
+            view.epoch += 1;
         }
         self.view.insert(Arc::new(view)).clone()
     }
@@ -461,16 +484,7 @@ fn choose<'a>(known: Option<&KnownNode>, peers: &[&'a GossipPeer]) -> Option<&'a
 }
 
 fn member(known: &KnownNode) -> Member {
-    Member { info: known.peer.info.clone(), phase: known.peer.phase, is_me: false, last_heard_ms: known.last_heard_ms }
-}
-
-fn same(a: &View, b: &View) -> bool {
-    let alike = |a: &Member, b: &Member| *a == Member { last_heard_ms: a.last_heard_ms, ..b.clone() };
-    (a.joined, a.quorum, &a.refused, &a.voters) == (b.joined, b.quorum, &b.refused, &b.voters)
-        && (&a.outdated, a.anyone_away, &a.incompatible) == (&b.outdated, b.anyone_away, &b.incompatible)
-        && (&a.left, a.bounds_copies) == (&b.left, b.bounds_copies)
-        && a.members.len() == b.members.len()
-        && a.members.iter().zip(&b.members).all(|(a, b)| alike(a, b))
+    Member { info: known.peer.info.clone(), phase: known.peer.phase, is_me: false }
 }
 
 #[cfg(test)]

@@ -30,9 +30,7 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use kv_store::config::settings::LARGEST_VALUE;
-use kv_store::placement;
 use kv_store::record::PROCESS_STREAM;
-use kv_store::segment::table;
 use rustix::io::Errno;
 use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType};
 
@@ -40,8 +38,6 @@ pub use self::patience::Patience;
 use crate::wire::frame_cap;
 use crate::wire::hello::Hello;
 use crate::wire::message::{Request, Response};
-
-const _: () = assert!(placement::SLOTS == table::SLOTS);
 
 /// Limits and timeouts of connections and their queues.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -173,13 +169,15 @@ pub enum Answer {
 /// Handles the connections and requests of a listener. It runs on the runtime's thread and must not block.
 pub trait Handler: Send + Sync + 'static {
     /// A handshake has succeeded. An `Err` refuses the peer and tells it the reason.
-    fn connected(&self, peer: &Peer) -> Result<(), String>;
+    fn connected(&self, _peer: &Peer) -> Result<(), String> {
+        Ok(())
+    }
 
     /// A connection was refused, or was closed because the peer misbehaved.
     fn refused(&self) {}
 
     /// The connection of a peer that was not refused is gone. Called exactly once for each.
-    fn disconnected(&self, peer: &Peer);
+    fn disconnected(&self, _peer: &Peer) {}
 
     /// A request with its id, which is unique within `peer.stream` and rises from 1. Requests of one connection come
     /// in the order in which they were sent.

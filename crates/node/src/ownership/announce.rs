@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use kv_net::cluster::View;
 use kv_net::dataplane::Peer;
 use kv_net::wire::message::{Request, Response, SlotRange};
 use kv_store::record::Term;
@@ -51,8 +50,7 @@ impl Ownership {
         while !claim.view.has_quorum_with(|node_id| accepted.contains(node_id)) {
             let (node_id, reply) = asked.next().await?;
             // A node that has restarted has forgotten the claim.
-            let generation = |view: &View| view.member(&node_id).map(|member| member.info.generation);
-            let has_restarted = generation(&claim.view) != generation(&self.peers.view());
+            let has_restarted = claim.view.generation_of(&node_id) != self.peers.view().generation_of(&node_id);
             if reply == Ok(Response::Announced { contested: Vec::new() }) && !has_restarted {
                 accepted.insert(node_id);
             }

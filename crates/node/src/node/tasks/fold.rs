@@ -19,7 +19,6 @@ use crate::node::history::meeting::synced_with;
 use crate::node::history::position::wake_of;
 use crate::node::parts::Node;
 use crate::node::parts::gossip_numbers::{RETURNS, absent_words};
-use crate::node::parts::members::members;
 use crate::node::parts::rest::every;
 use crate::node::requests::fold::{consent, note_fold};
 use crate::replicator::weight;
@@ -94,7 +93,7 @@ pub fn follow_absences(node: &Node, view: &View, gossip_state: &GossipState) {
     let left = &membership.vote().left;
     let missing = membership.missing().into_iter().filter(|node_id| left.iter().all(|it| it.node_id != *node_id));
     missing.for_each(|node_id| absences.note_member(&node_id, now));
-    for member in members(&node.view()).filter(|member| view.member(&member.info.node_id).is_none()) {
+    for member in node.view().without_clients().filter(|member| !view.has(&member.info.node_id)) {
         let NodeInfo { node_id, origin, .. } = &member.info;
         synced_with(node, member).inspect(|stamp| absences.note_synced(node_id, *origin, *stamp));
     }
@@ -219,22 +218,18 @@ impl Pass<'_> {
 
     /// Has every other node seal `folds`. Returns the shares of the counters in which any has more than this host.
     async fn ask_all(&self, folds: &[Fold]) -> Result<BTreeMap<KeyBuf, Vec<Share>>, String> {
-        let mut asked = tokio::task::JoinSet::new();
+        let mut asked = self.node.peers.asking();
         for member in self.view()?.others() {
-            let peers = self.node.peers.clone();
-            let node_id = member.info.node_id.clone();
-            let request = Request::Seal(self.node.stamp(), folds.to_vec());
-            asked.spawn(async move {
-                match peers.ask(&node_id, request, CHANGE_AGE_MAX).await {
-                    Ok(Response::Page { copies, .. }) => Ok(copies),
-                    Ok(Response::Error(why)) => Err(format!("{node_id}: {why}")),
-                    _ => Err(format!("{node_id} does not answer")),
-                }
-            });
+            asked.ask(&member.info.node_id, Request::Seal(self.node.stamp(), folds.to_vec()), CHANGE_AGE_MAX);
         }
         let mut sealed: BTreeMap<KeyBuf, Vec<Share>> = BTreeMap::new();
-        while let Some(answer) = asked.join_next().await {
-            for copy in answer.map_err(|error| error.to_string())?? {
+        while let Some((node_id, answer)) = asked.next().await {
+            let copies = match answer {
+                Ok(Response::Page { copies, .. }) => copies,
+                Ok(Response::Error(why)) => return Err(format!("{node_id}: {why}")),
+                _ => return Err(format!("{node_id} does not answer")),
+            };
+            for copy in copies {
                 sealed.entry(copy.key).or_default().extend(copy.state.body.shares().iter());
             }
         }

@@ -3,8 +3,6 @@
 //! The host's entry shows all its calls, also those without an answer. While the owner may lack any of them, the entry is
 //! pending, and travels ahead of the next call.
 
-use std::sync::atomic::Ordering;
-
 use super::op::{Op, Outcome};
 use super::session::is_version;
 use crate::config::testing_number;
@@ -349,7 +347,7 @@ impl Store {
     fn callee_of(&self, key: Key<'_>, stamp: Stamp) -> Option<u64> {
         let table = self.table();
         let Owner::Member(index) = table.owner(key.slot()) else { return None };
-        let origin = table.member(index).origin.load(Ordering::Acquire);
+        let origin = table.member(index).origin();
         (stamp != Stamp::NONE && ![0, self.origin()].contains(&origin)).then_some(origin)
     }
 
