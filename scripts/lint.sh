@@ -6,6 +6,8 @@ cargo fmt --all --check
 cargo fmt --manifest-path tests/fuzz/Cargo.toml --check
 cargo fmt --manifest-path tests/orders/Cargo.toml --all --check
 cargo clippy --profile test --locked --workspace --all-targets --features testing,porcupine -- -D warnings
+# Only `make orders` runs these models, and their stand-ins for atomics must follow the store.
+CARGO_TARGET_DIR=$PWD/target/orders cargo check --locked --tests --manifest-path tests/orders/Cargo.toml
 while IFS= read -r -d '' file; do
     php -n -l "$file" >/dev/null || exit 1
 done < <(find benches tests examples php php-tests \( -name '*.php' -o -name ephpm-kv \) -print0 2>/dev/null)

@@ -15,8 +15,8 @@ pub mod sync {
 
     pub mod atomic {
         use std::cell::UnsafeCell;
-        // No segment has an `AtomicBool`, so Loom need not see it.
-        pub use std::sync::atomic::{AtomicBool, Ordering, compiler_fence};
+        // No segment has an `AtomicBool` or an `AtomicI64`, so Loom need not see them.
+        pub use std::sync::atomic::{AtomicBool, AtomicI64, Ordering, compiler_fence};
 
         pub use crate::model::fence;
         use crate::model::{Place, load, store, update};
@@ -71,7 +71,7 @@ pub mod sync {
                     }
 
                     atomics!(@changes $int, swap: |_, new| new, fetch_add: <$int>::wrapping_add, fetch_sub: <$int>::wrapping_sub,
-                        fetch_and: |old, bits| old & bits, fetch_or: |old, bits| old | bits, fetch_max: <$int>::max);
+                        fetch_and: |old, bits| old & bits, fetch_or: |old, bits| old | bits, fetch_xor: |old, bits| old ^ bits, fetch_max: <$int>::max);
                 }
             )*};
             (@changes $int:ty, $($method:ident: $change:expr),*) => {$(
