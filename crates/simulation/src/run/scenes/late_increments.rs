@@ -296,7 +296,7 @@ fn an_increment_counts_although_an_earlier_one_has_begun_the_counter_meanwhile()
 fn one_stall_is_one_timeout_however_many_workers_increment_the_key() {
     let mut stage = Stage::of(3);
     stage.count(1, 1);
-    stage.run.world.network.lock().stall(0, 1, stage.run.now + 80);
+    stage.run.world.network.lock().stall(1, 0, stage.run.now + 80);
     for _ in 0..5 {
         stage.run.call(1, 0, Op::Incr { deltas: vec![1], ttl_ms: None, kind: None });
     }
