@@ -3,7 +3,8 @@
 use std::os::unix::process::CommandExt;
 use std::time::Instant;
 
-use kv_net::dataplane::client_blocking::{Blocking, ConnectError, RemoteNode};
+use kv_net::dataplane::ConnectionError;
+use kv_net::dataplane::client_blocking::{Blocking, RemoteNode};
 use kv_net::dataplane::descriptors::raise_limit;
 use kv_net::seal::Seals;
 use kv_net::wire::hello::LocalHello;
@@ -19,7 +20,7 @@ use tempfile::TempDir;
 const REFUSAL: &str = "too many direct connections";
 
 /// Connects to the node of `spec` as a worker of another host does.
-pub fn connect(spec: &Spec) -> Result<Blocking, ConnectError> {
+pub fn connect(spec: &Spec) -> Result<Blocking, ConnectionError> {
     let key = spec.ini.get("secret").map(|text| Seals::new(&secret::keys(text).unwrap()).now().channel[0].clone());
     let node = RemoteNode { address: ([127, 0, 0, 1], spec.port).into(), node_id: spec.name.clone(), key };
     let hello = LocalHello {

@@ -9,7 +9,8 @@ use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
-use kv_net::dataplane::client_blocking::{Blocking, ConnectError, RemoteNode};
+use kv_net::dataplane::ConnectionError;
+use kv_net::dataplane::client_blocking::{Blocking, RemoteNode};
 use kv_net::dataplane::descriptors::DirectPermit;
 use kv_net::wire::hello::LocalHello;
 use kv_net::wire::message::{Call, DirectCalls, Reply, Request, Response};
@@ -306,7 +307,7 @@ impl SegmentAccess {
             match self.connect(index, permit, deadline.left() / CONNECT_PART)? {
                 Ok(connection) => link.connection = Some(connection),
                 Err(error) => {
-                    if let ConnectError::Refused(_) = error {
+                    if let ConnectionError::Refused(_) = error {
                         // It will be in a moment, too.
                         link.pause = PAUSE.1;
                     }
@@ -323,7 +324,7 @@ impl SegmentAccess {
         index: u16,
         permit: DirectPermit,
         timeout: Duration,
-    ) -> Option<Result<OwnerConnection, ConnectError>> {
+    ) -> Option<Result<OwnerConnection, ConnectionError>> {
         let table = self.segment.table();
         let member = table.member(index);
         let seals = seals_of(&self.segment, self.config.secret);

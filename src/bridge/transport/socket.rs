@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
-use kv_net::dataplane::client_blocking::{Blocking, ConnectError};
+use kv_net::dataplane::ConnectionError;
+use kv_net::dataplane::client_blocking::Blocking;
 use kv_net::dataplane::{Limits, Patience, UnixAddr};
 use kv_net::wire::hello::LocalHello;
 use kv_net::wire::message::{Request, Response};
@@ -121,7 +122,7 @@ impl NodeSocket {
         while !patience.has_ended() {
             let timeout = patience.deadline().saturating_duration_since(Instant::now());
             match Blocking::connect(&self.address, node_pid, &self.hello, self.frame_max, timeout) {
-                Err(ConnectError::Io(error)) if error.kind() == ErrorKind::TimedOut => {}
+                Err(ConnectionError::Io(error)) if error.kind() == ErrorKind::TimedOut => {}
                 result => return result.ok(),
             }
         }

@@ -115,7 +115,7 @@ impl Transport for UdpTransport {
         Ok(Box::new(GossipSocket {
             socket: tokio::net::UdpSocket::from_std(self.socket.try_clone()?)?,
             cluster_id: self.cluster_id.clone(),
-            exchange: self.seals.clone().map(|seals| Exchange::new(seals, random)),
+            exchange: self.seals.clone().map(|seals| Exchange::new(seals, crate::fill_random)),
             token_since: Instant::now(),
             stats: self.stats.clone(),
             incoming: vec![0; DATAGRAM_MAX].into(),
@@ -128,12 +128,6 @@ impl Transport for UdpTransport {
             unopened: KeyedLogThrottle::default(),
         }))
     }
-}
-
-fn random(bytes: &mut [u8]) {
-    // Every supported kernel has the call, and fills up to 256 bytes whatever happens.
-    let filled = rustix::rand::getrandom(&mut *bytes, rustix::rand::GetRandomFlags::empty());
-    assert_eq!(filled, Ok(bytes.len()), "random numbers");
 }
 
 struct GossipSocket {

@@ -22,33 +22,16 @@ use rustix::io::Errno;
 use rustix::net::sockopt::{self, Timeout};
 use rustix::net::{RecvFlags, SendFlags, SocketAddrUnix, SocketFlags};
 
+use super::ConnectionError;
 use super::age::{ClockSender, DelayEstimator};
 use super::io::tune;
 use super::spin::{self, SpinPolicy};
 use super::{Patience, UnixAddr, descriptors, stream_of_process, unix_socket};
 use crate::buffer::free_empty;
-use crate::seal::DecryptError;
 use crate::seal::channel::{ANSWER_LEN, Algorithm, Cipher, Handshake};
-use crate::wire::hello::{HELLO_LEN_MAX, Hello, HelloRefused, LocalHello, PROTOCOL, decode_answer, encode_hello};
+use crate::wire::hello::{HELLO_LEN_MAX, Hello, LocalHello, PROTOCOL, decode_answer, encode_hello};
 use crate::wire::message::{Request, Response};
-use crate::wire::{Frame, WireError, decode_frame, decode_response, encode_request};
-
-/// No connection was made; nothing was sent.
-#[derive(Debug, thiserror::Error)]
-pub enum ConnectError {
-    /// Nothing listens at the address, the attempt timed out, or the listener is not the node's process.
-    #[error("{0}")]
-    Io(#[from] io::Error),
-    /// The node refused.
-    #[error("{0}")]
-    Refused(#[from] HelloRefused),
-    /// The answer is not a valid handshake.
-    #[error("{0}")]
-    Wire(#[from] WireError),
-    /// The node has a different secret.
-    #[error("{0}")]
-    DecryptError(#[from] DecryptError),
-}
+use crate::wire::{Frame, decode_frame, decode_response, encode_request};
 
 /// Another host's node, as the calling process knows it.
 #[derive(Clone, Debug)]
@@ -137,7 +120,7 @@ impl Blocking {
         hello: &LocalHello,
         frame_max: usize,
         timeout: Duration,
-    ) -> Result<Self, ConnectError> {
+    ) -> Result<Self, ConnectionError> {
         let deadline = Instant::now() + timeout;
         let address = address.to_rustix()?;
         let mut blocking = Self::over(unix_socket(SocketFlags::empty())?, frame_max)?;
@@ -153,7 +136,7 @@ impl Blocking {
         hello: &LocalHello,
         frame_max: usize,
         timeout: Duration,
-    ) -> Result<(Self, Hello), ConnectError> {
+    ) -> Result<(Self, Hello), ConnectionError> {
         let deadline = Instant::now() + timeout;
         let stream = TcpStream::connect_timeout(&remote.address, timeout.max(Duration::from_micros(1)))?;
         tune(&stream)?;
@@ -191,7 +174,7 @@ impl Blocking {
         })
     }
 
-    fn seal(&mut self, key: &SecretKey, deadline: Instant) -> Result<Cipher, ConnectError> {
+    fn seal(&mut self, key: &SecretKey, deadline: Instant) -> Result<Cipher, ConnectionError> {
         let (opening, bytes) = Handshake::new(key, Algorithm::fastest());
         self.write.extend_from_slice(&bytes);
         self.send(deadline)?;
@@ -202,7 +185,7 @@ impl Blocking {
         Ok(opening.finish(answered[..].try_into().expect("as long"))?)
     }
 
-    fn shake_hands(&mut self, hello: &LocalHello, deadline: Instant) -> Result<Hello, ConnectError> {
+    fn shake_hands(&mut self, hello: &LocalHello, deadline: Instant) -> Result<Hello, ConnectionError> {
         encode_hello(&hello.hello(self.stream, self.remote.is_none()), &mut self.write);
         if let Some(remote) = &mut self.remote {
             // Gives the peer a clock baseline, so that it detects a delay of the first call too.
@@ -376,7 +359,7 @@ impl Blocking {
                 Err(_) if !self.lost => continue,
                 // A Unix socket reports a reset if the peer closed it with unread data. This request was sent last, so
                 // the peer has not read it.
-                Err(ConnectError::Io(error))
+                Err(ConnectionError::Io(error))
                     if self.remote.is_none() && error.kind() == io::ErrorKind::ConnectionReset =>
                 {
                     return Err(NotApplied(Cause::Disconnected));
@@ -486,7 +469,7 @@ impl Blocking {
     }
 
     /// Waits for the next frame. Error: none came in time, or else the connection is now lost.
-    fn receive(&mut self, cap: usize, deadline: Instant) -> Result<Frame, ConnectError> {
+    fn receive(&mut self, cap: usize, deadline: Instant) -> Result<Frame, ConnectionError> {
         loop {
             if let Some(frame) = decode_frame(&mut self.read, cap).inspect_err(|_| self.lost = true)? {
                 return Ok(frame);

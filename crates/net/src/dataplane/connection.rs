@@ -15,7 +15,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Sleep, sleep, timeout};
 
 use super::age::{ClockSender, DelayEstimator, aged};
-use super::io::{Broken, Stream, poll_read, poll_write, write_all};
+use super::io::{ConnectionError, Stream, poll_read, poll_write, write_all};
 use super::sealed::Channel;
 use super::{Answer, Handler, Limits, Peer};
 use crate::buffer::free_empty;
@@ -27,26 +27,6 @@ const LINGER: Duration = Duration::from_millis(200);
 
 /// Most bytes that are read and discarded while closing.
 const LINGER_BYTES_MAX: usize = 256 << 10;
-
-/// Why serving ended.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum End {
-    /// The connection was lost, or its data was invalid.
-    #[error("{0}")]
-    Broken(#[from] Broken),
-    /// The peer does not read its answers.
-    #[error("closed the connection: the peer does not read its responses")]
-    SlowReader,
-    /// The task of an [`Answer::Later`] panicked. Its request id is lost.
-    #[error("a request's task panicked")]
-    Panicked,
-}
-
-impl From<WireError> for End {
-    fn from(error: WireError) -> Self {
-        Self::Broken(error.into())
-    }
-}
 
 pub(super) struct Connection<S> {
     stream: Channel<S>,
@@ -81,7 +61,7 @@ impl<S: Stream> Connection<S> {
     }
 
     /// Serves until the connection ends. May be dropped at any point and [`Connection::close`]d then.
-    pub(super) async fn serve(&mut self, peer: &Peer, handler: &dyn Handler, keeps_buffers: bool) -> End {
+    pub(super) async fn serve(&mut self, peer: &Peer, handler: &dyn Handler, keeps_buffers: bool) -> ConnectionError {
         if !peer.local && !peer.is_process() {
             // Gives the node a clock baseline, so that it detects a delay of the first responses too.
             ClockSender::default().stamp(Clock::System.since_boot_ms(), &mut self.write);
@@ -98,12 +78,17 @@ impl<S: Stream> Connection<S> {
         end
     }
 
-    fn poll(&mut self, peer: &Peer, handler: &dyn Handler, cx: &mut Context<'_>) -> Poll<Result<Infallible, End>> {
+    fn poll(
+        &mut self,
+        peer: &Peer,
+        handler: &dyn Handler,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<Infallible, ConnectionError>> {
         loop {
             let more = self.answer_frames(peer, handler)?;
             // Must follow `answer_frames`: a set that was empty when it was last polled would not wake this task.
             while let Poll::Ready(Some(ended)) = self.later.poll_join_next(cx) {
-                let (id, response) = ended.map_err(|_| End::Panicked)?;
+                let (id, response) = ended.map_err(|_| ConnectionError::Panicked)?;
                 self.respond(peer, id, &response);
             }
             self.poll_flush(cx)?;
@@ -122,7 +107,7 @@ impl<S: Stream> Connection<S> {
     }
 
     /// Answers the complete frames in the read buffer. Returns `true` if backpressure stopped it.
-    fn answer_frames(&mut self, peer: &Peer, handler: &dyn Handler) -> Result<bool, End> {
+    fn answer_frames(&mut self, peer: &Peer, handler: &dyn Handler) -> Result<bool, ConnectionError> {
         while !self.is_backpressured() {
             let Some(frame) = decode_frame(&mut self.read, self.limits.frame_max).inspect_err(|error| {
                 encode_response(0, &Response::Error(error.to_string()), &mut self.write);
@@ -157,7 +142,7 @@ impl<S: Stream> Connection<S> {
                     self.later.spawn(async move { (id, response.await) });
                 }
                 Answer::Nothing => {}
-                Answer::Close => return Err(End::Broken(Broken::Closed)),
+                Answer::Close => return Err(ConnectionError::Closed),
             }
         }
         Ok(true)
@@ -179,7 +164,7 @@ impl<S: Stream> Connection<S> {
         }
     }
 
-    fn poll_flush(&mut self, cx: &mut Context<'_>) -> Result<(), End> {
+    fn poll_flush(&mut self, cx: &mut Context<'_>) -> Result<(), ConnectionError> {
         let before = self.write.len();
         if before == 0 {
             return Ok(());
@@ -189,13 +174,13 @@ impl<S: Stream> Connection<S> {
             return Ok(());
         }
         if self.write.len() > self.limits.write_buffer_max + self.limits.frame_max {
-            return Err(End::SlowReader);
+            return Err(ConnectionError::SlowReader);
         }
         if self.write.len() < before {
             self.stalled = None;
         }
         let stalled = self.stalled.get_or_insert_with(|| Box::pin(sleep(self.limits.stall_max)));
-        if stalled.as_mut().poll(cx).is_ready() { Err(End::SlowReader) } else { Ok(()) }
+        if stalled.as_mut().poll(cx).is_ready() { Err(ConnectionError::SlowReader) } else { Ok(()) }
     }
 
     /// Drops the requests whose answers are still to come.

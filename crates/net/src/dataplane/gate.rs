@@ -12,7 +12,7 @@ use super::descriptors::DirectPermit;
 
 /// The source of a connection, as the kernel reports it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) enum Caller {
+pub enum Caller {
     /// Over TCP, from this address.
     Remote(IpAddr),
     /// A process of this host.

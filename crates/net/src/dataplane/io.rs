@@ -14,6 +14,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use crate::buffer::consume;
 use crate::seal::DecryptError;
 use crate::wire::hello::HELLO_LEN_MAX;
+use crate::wire::hello::HelloRefused;
 use crate::wire::{Frame, WireError, decode_frame};
 
 /// Bytes reserved for one read.
@@ -27,28 +28,40 @@ const KEEP_MAX: usize = 1 << 20;
 const UNACKNOWLEDGED_MAX_MS: u32 = 3_000;
 
 /// A plain or encrypted socket.
-pub(super) trait Stream: AsyncRead + AsyncWrite + Unpin {}
+pub trait Stream: AsyncRead + AsyncWrite + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Stream for S {}
 
-/// Why a connection is over.
+/// Why a connection is over, or was not made.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Broken {
+pub enum ConnectionError {
     /// The peer closed it cleanly.
     #[error("closed by the peer")]
     Closed,
-    /// A network error.
+    /// A network error or a timeout, or the listener is not the node's process.
     #[error("{0}")]
     Io(io::Error),
-    /// Decryption failed: the data belongs to another connection, or was modified in transit.
+    /// The peer has another secret, or the data was modified in transit.
     #[error("{0}")]
-    DecryptError(DecryptError),
+    DecryptError(#[from] DecryptError),
     /// The data cannot be decoded.
     #[error("{0}")]
     Wire(#[from] WireError),
+    /// One side has refused the other's hello.
+    #[error("{0}")]
+    Refused(#[from] HelloRefused),
+    /// The peer did not start an encryption handshake.
+    #[error("it does not seal its traffic: ephpm_kv.secret is set here and not there")]
+    Plain,
+    /// The peer does not read its answers.
+    #[error("closed the connection: the peer does not read its responses")]
+    SlowReader,
+    /// The task of an [`Answer::Later`](super::Answer::Later) panicked. Its request id is lost.
+    #[error("a request's task panicked")]
+    Panicked,
 }
 
-impl From<io::Error> for Broken {
+impl From<io::Error> for ConnectionError {
     fn from(error: io::Error) -> Self {
         // An encrypted stream can report a decryption failure only inside an `io::Error`.
         let unopened = error.get_ref().and_then(|inner| inner.downcast_ref::<DecryptError>());
@@ -67,12 +80,12 @@ pub(super) fn tune(stream: &impl AsFd) -> io::Result<()> {
     Ok(())
 }
 
-/// Reads once and appends to `buffer`. The end of the input is [`Broken::Closed`].
+/// Reads once and appends to `buffer`. The end of the input is [`ConnectionError::Closed`].
 pub(super) fn poll_read<S: Stream>(
     stream: &mut S,
     buffer: &mut BytesMut,
     cx: &mut Context<'_>,
-) -> Poll<Result<(), Broken>> {
+) -> Poll<Result<(), ConnectionError>> {
     if buffer.is_empty() && buffer.capacity() > KEEP_MAX {
         *buffer = BytesMut::new();
     }
@@ -81,7 +94,7 @@ pub(super) fn poll_read<S: Stream>(
     }
     // The future holds no state between two polls, so a new one each time loses nothing.
     match ready!(pin!(stream.read_buf(buffer)).poll(cx))? {
-        0 => Poll::Ready(Err(Broken::Closed)),
+        0 => Poll::Ready(Err(ConnectionError::Closed)),
         _ => Poll::Ready(Ok(())),
     }
 }
@@ -91,10 +104,10 @@ pub(super) fn poll_write<S: Stream>(
     stream: &mut S,
     buffer: &mut BytesMut,
     cx: &mut Context<'_>,
-) -> Poll<Result<(), Broken>> {
+) -> Poll<Result<(), ConnectionError>> {
     while !buffer.is_empty() {
         match ready!(Pin::new(&mut *stream).poll_write(cx, buffer))? {
-            0 => return Poll::Ready(Err(Broken::Closed)),
+            0 => return Poll::Ready(Err(ConnectionError::Closed)),
             count => consume(buffer, count),
         }
     }
@@ -105,7 +118,7 @@ pub(super) fn poll_write<S: Stream>(
 }
 
 /// The next frame of a handshake.
-pub(super) async fn read_hello<S: Stream>(stream: &mut S, buffer: &mut BytesMut) -> Result<Frame, Broken> {
+pub(super) async fn read_hello<S: Stream>(stream: &mut S, buffer: &mut BytesMut) -> Result<Frame, ConnectionError> {
     loop {
         if let Some(frame) = decode_frame(buffer, HELLO_LEN_MAX)? {
             return Ok(frame);
@@ -115,6 +128,6 @@ pub(super) async fn read_hello<S: Stream>(stream: &mut S, buffer: &mut BytesMut)
 }
 
 /// Writes all of `buffer`.
-pub(super) async fn write_all<S: Stream>(stream: &mut S, buffer: &mut BytesMut) -> Result<(), Broken> {
+pub(super) async fn write_all<S: Stream>(stream: &mut S, buffer: &mut BytesMut) -> Result<(), ConnectionError> {
     std::future::poll_fn(|cx| poll_write(stream, buffer, cx)).await
 }

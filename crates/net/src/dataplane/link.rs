@@ -20,8 +20,8 @@ use tokio::task::AbortHandle;
 use tokio::time::{sleep, timeout};
 
 use super::age::{ClockSender, DelayEstimator};
-use super::io::{Broken, Stream, poll_read, poll_write, read_hello, tune, write_all};
-use super::sealed::{Channel, HandshakeError};
+use super::io::{ConnectionError, Stream, poll_read, poll_write, read_hello, tune, write_all};
+use super::sealed::Channel;
 use super::{Limits, Peer, random, stream_of_node};
 use crate::seal::Seals;
 use crate::wire::hello::{HelloRefused, LocalHello, RefusalCode, decode_answer, encode_hello};
@@ -83,9 +83,9 @@ impl LinkEvent {
         })
     }
 
-    fn down(broken: &Broken, was_up: bool) -> Self {
+    fn down(broken: &ConnectionError, was_up: bool) -> Self {
         use std::io::ErrorKind::{HostUnreachable, NetworkUnreachable, TimedOut};
-        let is_silent = matches!(broken, Broken::Io(error) if [TimedOut, HostUnreachable, NetworkUnreachable].contains(&error.kind()));
+        let is_silent = matches!(broken, ConnectionError::Io(error) if [TimedOut, HostUnreachable, NetworkUnreachable].contains(&error.kind()));
         Self::Down { reason: broken.to_string(), was_up, answered: !is_silent }
     }
 }
@@ -242,32 +242,8 @@ impl Drop for DownOnDrop {
     }
 }
 
-enum Failed {
-    Refused(HelloRefused),
-    Broken(Broken),
-}
-
-impl From<HandshakeError> for Failed {
-    fn from(error: HandshakeError) -> Self {
-        match error {
-            HandshakeError::Io(error) => Self::Broken(error.into()),
-            _ => {
-                let reason =
-                    "it does not seal its traffic as this node does (ephpm_kv.secret), or has too many connections";
-                Self::Refused(HelloRefused { code: RefusalCode::Secret, reason: reason.into() })
-            }
-        }
-    }
-}
-
-impl<E: Into<Broken>> From<E> for Failed {
-    fn from(error: E) -> Self {
-        Self::Broken(error.into())
-    }
-}
-
 async fn run(target: LinkTarget, shared: Arc<LinkShared>, events: mpsc::UnboundedSender<LinkEvent>) {
-    let guard = DownOnDrop(shared.clone());
+    let _guard = DownOnDrop(shared.clone());
     let mut wait = BACKOFF.0;
     loop {
         match connect(&target, &shared.dialer).await {
@@ -286,18 +262,18 @@ async fn run(target: LinkTarget, shared: Arc<LinkShared>, events: mpsc::Unbounde
                 let since = Instant::now();
                 let Err(broken) = poll_fn(|cx| poll(&mut stream, &mut read, &mut write, &mut ages, &shared, cx)).await;
                 // Changes the state first, so that the event's receiver finds the link down.
-                guard.0.down();
+                shared.down();
                 let _ = events.send(LinkEvent::down(&broken, true));
                 // A connection that ends right after its handshake does not reset the backoff.
                 if since.elapsed() >= BACKOFF.1 {
                     wait = BACKOFF.0;
                 }
             }
-            Err(Failed::Refused(HelloRefused { code, reason })) => {
+            Err(ConnectionError::Refused(HelloRefused { code, reason })) => {
                 let _ = events.send(LinkEvent::Refused { code, reason });
                 wait = BACKOFF.1;
             }
-            Err(Failed::Broken(broken)) => {
+            Err(broken) => {
                 let _ = events.send(LinkEvent::down(&broken, false));
             }
         }
@@ -306,20 +282,30 @@ async fn run(target: LinkTarget, shared: Arc<LinkShared>, events: mpsc::Unbounde
     }
 }
 
-async fn connect(target: &LinkTarget, dialer: &TcpDialer) -> Result<(Channel<TcpStream>, BytesMut, Peer), Failed> {
+async fn connect(
+    target: &LinkTarget,
+    dialer: &TcpDialer,
+) -> Result<(Channel<TcpStream>, BytesMut, Peer), ConnectionError> {
     let in_time = |what: &'static str| std::io::Error::new(std::io::ErrorKind::TimedOut, what);
     let connecting = timeout(CONNECT_MAX, TcpStream::connect(target.address)).await;
     let stream = connecting.map_err(|_| in_time("connecting took too long"))??;
     tune(&stream)?;
     let mut read = BytesMut::new();
     let shaking = async {
-        let mut stream = Channel::call(stream, dialer.seals.as_deref()).await?;
+        let mut stream = Channel::call(stream, dialer.seals.as_deref()).await.map_err(blame_secret)?;
         let peer = shake_hands(&mut stream, &mut read, target, &dialer.hello).await?;
-        Ok::<_, Failed>((stream, peer))
+        Ok::<_, ConnectionError>((stream, peer))
     };
     let shaken = timeout(CONNECT_MAX, shaking).await;
     let (stream, peer) = shaken.map_err(|_| in_time("the handshake took too long"))??;
     Ok((stream, read, peer))
+}
+
+/// A peer that cannot decrypt the opening closes the connection without a reason.
+fn blame_secret(error: ConnectionError) -> ConnectionError {
+    let ConnectionError::DecryptError(_) = error else { return error };
+    let reason = "it does not seal its traffic as this node does (ephpm_kv.secret), or has too many connections";
+    HelloRefused { code: RefusalCode::Secret, reason: reason.into() }.into()
 }
 
 async fn shake_hands<S: Stream>(
@@ -327,15 +313,15 @@ async fn shake_hands<S: Stream>(
     read: &mut BytesMut,
     target: &LinkTarget,
     hello: &LocalHello,
-) -> Result<Peer, Failed> {
+) -> Result<Peer, ConnectionError> {
     let name = stream_of_node();
     let mut write = BytesMut::new();
     encode_hello(&hello.hello(name, false), &mut write);
     // Gives the peer a clock baseline, so that it detects a delay of the first request too.
     ClockSender::default().stamp(Clock::System.since_boot_ms(), &mut write);
     write_all(stream, &mut write).await?;
-    let mut answer = decode_answer(read_hello(stream, read).await?)?.map_err(Failed::Refused)?;
-    hello.judge_answer(&answer, target.address, target.expected_node_id.as_deref()).map_err(Failed::Refused)?;
+    let mut answer = decode_answer(read_hello(stream, read).await?)??;
+    hello.judge_answer(&answer, target.address, target.expected_node_id.as_deref())?;
     // The calling side chooses the stream id, so the id in the answer is ignored.
     answer.stream = name;
     Ok(Peer::new(answer, false))
@@ -348,7 +334,7 @@ fn poll<S: Stream>(
     ages: &mut DelayEstimator,
     shared: &LinkShared,
     cx: &mut Context<'_>,
-) -> Poll<Result<Infallible, Broken>> {
+) -> Poll<Result<Infallible, ConnectionError>> {
     loop {
         // The clock baseline may have been read with the hello.
         deliver(read, ages, shared)?;
@@ -370,7 +356,7 @@ fn poll<S: Stream>(
 }
 
 /// Hands every complete response to its caller.
-fn deliver(read: &mut BytesMut, ages: &mut DelayEstimator, shared: &LinkShared) -> Result<(), Broken> {
+fn deliver(read: &mut BytesMut, ages: &mut DelayEstimator, shared: &LinkShared) -> Result<(), ConnectionError> {
     while let Some(frame) = decode_frame(read, shared.dialer.limits.frame_max)? {
         let now_ms = Clock::System.since_boot_ms();
         if ages.take(&frame, now_ms) {

@@ -34,6 +34,7 @@ use kv_store::record::PROCESS_STREAM;
 use rustix::io::Errno;
 use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType};
 
+pub use self::io::ConnectionError;
 pub use self::patience::Patience;
 use crate::wire::frame_cap;
 use crate::wire::hello::Hello;
@@ -218,17 +219,11 @@ fn stream_of_process() -> u64 {
     random() | PROCESS_STREAM
 }
 
-/// A random number other than 0.
+/// A random number.
 fn random() -> u64 {
     let mut bytes = [0; 8];
-    loop {
-        let filled = rustix::rand::getrandom(&mut bytes[..], rustix::rand::GetRandomFlags::empty());
-        let number = u64::from_ne_bytes(bytes);
-        // Every supported kernel has `getrandom`, so only a signal can make it fail.
-        if filled == Ok(bytes.len()) && number != 0 {
-            return number;
-        }
-    }
+    crate::fill_random(&mut bytes);
+    u64::from_ne_bytes(bytes)
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use std::task::{Context, Poll, ready};
 use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 
-use super::io::{Broken, Stream, poll_read};
+use super::io::{ConnectionError, Stream, poll_read};
 use crate::buffer::{consume, free_empty};
 use crate::seal::channel::{ANSWER_LEN, Algorithm, Cipher, Handshake, MAGIC_LEN, OPENING_LEN, answer};
 use crate::seal::{DecryptError, Seals};
@@ -34,20 +34,6 @@ struct Sealing {
     accepted: usize,
 }
 
-/// Why the encryption handshake failed.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum HandshakeError {
-    /// The peer did not start an encryption handshake.
-    #[error("it does not seal its traffic: ephpm_kv.secret is set here and not there")]
-    Plain,
-    /// The peer has a different secret, or none.
-    #[error("{0}")]
-    DecryptError(#[from] DecryptError),
-    /// A network error.
-    #[error("{0}")]
-    Io(#[from] io::Error),
-}
-
 impl<S: Stream> Channel<S> {
     /// Wraps `stream` without encryption.
     pub(super) fn plain(stream: S) -> Self {
@@ -67,10 +53,10 @@ impl<S: Stream> Channel<S> {
     }
 
     /// Runs the handshake as the initiator.
-    pub(super) async fn call(mut stream: S, seals: Option<&Seals>) -> Result<Self, HandshakeError> {
+    pub(super) async fn call(mut stream: S, seals: Option<&Seals>) -> Result<Self, ConnectionError> {
         let Some(seals) = seals else { return Ok(Self::plain(stream)) };
         let keys = seals.now();
-        let (opening, bytes) = Handshake::new(keys.channel.first().ok_or(DecryptError)?, Algorithm::ChaCha);
+        let (opening, bytes) = Handshake::new(keys.channel.first().ok_or(DecryptError)?, Algorithm::fastest());
         stream.write_all(&bytes).await?;
         let mut answered = [0; ANSWER_LEN];
         match stream.read_exact(&mut answered).await {
@@ -82,7 +68,7 @@ impl<S: Stream> Channel<S> {
     }
 
     /// Runs the handshake as the responder.
-    pub(super) async fn answer(mut stream: S, seals: Option<&Seals>) -> Result<Self, (S, HandshakeError)> {
+    pub(super) async fn answer(mut stream: S, seals: Option<&Seals>) -> Result<Self, (S, ConnectionError)> {
         let Some(seals) = seals else { return Ok(Self::plain(stream)) };
         match Self::answered(&mut stream, seals).await {
             Ok(cipher) => Ok(Self::sealed(stream, cipher)),
@@ -90,12 +76,12 @@ impl<S: Stream> Channel<S> {
         }
     }
 
-    async fn answered(stream: &mut S, seals: &Seals) -> Result<Cipher, HandshakeError> {
+    async fn answered(stream: &mut S, seals: &Seals) -> Result<Cipher, ConnectionError> {
         let mut opening = [0; OPENING_LEN];
         let (magic, rest) = opening.split_at_mut(MAGIC_LEN);
         stream.read_exact(magic).await?;
         if Algorithm::of_opening(magic).is_none() {
-            return Err(HandshakeError::Plain);
+            return Err(ConnectionError::Plain);
         }
         stream.read_exact(rest).await?;
         let (cipher, bytes) = answer(&seals.now().channel, &opening)?;
@@ -113,7 +99,7 @@ impl<S: Stream> AsyncRead for Channel<S> {
         while plain_in.is_empty() {
             match ready!(poll_read(stream, sealed_in, cx)) {
                 Ok(()) => {}
-                Err(Broken::Io(error)) => return Poll::Ready(Err(error)),
+                Err(ConnectionError::Io(error)) => return Poll::Ready(Err(error)),
                 Err(_) => return Poll::Ready(Ok(())),
             }
             cipher.open(sealed_in, plain_in).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
@@ -163,7 +149,7 @@ mod tests {
         (!secrets.is_empty()).then(|| Seals::new(&keys(secrets).unwrap()))
     }
 
-    type Ends = (Result<Channel<tokio::io::DuplexStream>, HandshakeError>, Option<HandshakeError>);
+    type Ends = (Result<Channel<tokio::io::DuplexStream>, ConnectionError>, Option<ConnectionError>);
 
     /// Connects two channels over a pipe that buffers at most `room` bytes.
     async fn connect_pair(caller: &str, called: &str, room: usize) -> (Ends, Option<Channel<tokio::io::DuplexStream>>) {
@@ -199,11 +185,11 @@ mod tests {
         let ((one, why), _) = connect_pair("guess", "hush", 1_000).await;
         assert!(matches!(
             (one.err().unwrap(), why.unwrap()),
-            (HandshakeError::DecryptError(_), HandshakeError::DecryptError(_))
+            (ConnectionError::DecryptError(_), ConnectionError::DecryptError(_))
         ));
         let (mut one, other) = tokio::io::duplex(1_000);
         one.write_all(b"a plain hello").await.unwrap();
         let (_, why) = Channel::answer(other, seals("hush").as_ref()).await.err().unwrap();
-        assert!(matches!(why, HandshakeError::Plain));
+        assert!(matches!(why, ConnectionError::Plain));
     }
 }

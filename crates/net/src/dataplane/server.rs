@@ -3,6 +3,7 @@
 use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
+use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -15,10 +16,10 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::connection::{Connection, End};
+use super::connection::Connection;
 use super::gate::{Caller, Gate, Permit};
-use super::io::{Broken, Stream, read_hello, tune};
-use super::sealed::{Channel, HandshakeError};
+use super::io::{ConnectionError, Stream, read_hello, tune};
+use super::sealed::Channel;
 use super::{Handler, Limits, Peer, UnixAddr, descriptors};
 use crate::seal::Seals;
 use crate::seal::channel::Algorithm;
@@ -85,37 +86,14 @@ fn is_stale(path: &std::path::Path) -> bool {
     is_socket && std::os::unix::net::UnixStream::connect(path).is_err_and(refused)
 }
 
-/// Serves peers over TCP until `stop` is true or its sender is dropped. Closes all connections before it returns. If
-/// `seals` is set, connections must be encrypted.
-pub async fn serve(
-    listener: TcpListener,
-    hello: Arc<LocalHello>,
-    seals: Option<Arc<Seals>>,
-    limits: Limits,
-    handler: Arc<dyn Handler>,
-    stop: watch::Receiver<bool>,
-) {
-    accept_all(listener, ServerShared::new(hello, seals, limits, handler), stop).await;
-}
+/// A listener for other hosts, or for this host's processes. Those must know the segment's token. Their user is not
+/// checked, because pools of several users share a segment.
+pub trait Listener: Send + 'static {
+    /// Its connections.
+    type Stream: Stream + AsFd + Send + 'static;
 
-/// Like [`serve`], for this host's processes on its Unix socket. A caller must know the segment's token.
-pub async fn serve_unix(
-    listener: UnixListener,
-    hello: Arc<LocalHello>,
-    limits: Limits,
-    handler: Arc<dyn Handler>,
-    stop: watch::Receiver<bool>,
-) {
-    accept_all(listener, ServerShared::new(hello, None, limits, handler), stop).await;
-}
-
-trait Listener: Send + 'static {
-    type Stream: Stream + Send + 'static;
-
+    /// Waits for the next connection. Errors: those of `accept`.
     fn accept(&self) -> impl Future<Output = io::Result<(Self::Stream, Caller)>> + Send;
-
-    /// Prepares an accepted socket before the first read. An error refuses the connection.
-    fn admit(stream: &Self::Stream) -> io::Result<()>;
 }
 
 impl Listener for TcpListener {
@@ -126,10 +104,6 @@ impl Listener for TcpListener {
         let stream = descriptors::higher(&stream).map_or(Ok(stream), |higher| TcpStream::from_std(higher.into()))?;
         Ok((stream, Caller::Remote(address.ip())))
     }
-
-    fn admit(stream: &TcpStream) -> io::Result<()> {
-        tune(stream)
-    }
 }
 
 impl Listener for UnixListener {
@@ -139,11 +113,6 @@ impl Listener for UnixListener {
         let (stream, _) = UnixListener::accept(self).await?;
         Ok((stream, Caller::Local))
     }
-
-    fn admit(_: &UnixStream) -> io::Result<()> {
-        // No check of the user: pools of several users share a segment and its token.
-        Ok(())
-    }
 }
 
 struct ServerShared {
@@ -151,15 +120,11 @@ struct ServerShared {
     seals: Option<Arc<Seals>>,
     limits: Limits,
     handler: Arc<dyn Handler>,
-    gate: Arc<Gate>,
+
     log_throttle: Mutex<KeyedLogThrottle<Caller>>,
 }
 
 impl ServerShared {
-    fn new(hello: Arc<LocalHello>, seals: Option<Arc<Seals>>, limits: Limits, handler: Arc<dyn Handler>) -> Arc<Self> {
-        Arc::new(Self { hello, seals, limits, handler, gate: Gate::new(limits), log_throttle: Mutex::default() })
-    }
-
     /// Judges a hello, and tells the handler of the new peer.
     fn admit(&self, hello: Hello, caller: Caller, permit: &mut Permit) -> Result<Peer, HelloRefused> {
         let local = caller == Caller::Local;
@@ -195,7 +160,18 @@ impl Drop for Connected<'_> {
     }
 }
 
-async fn accept_all<L: Listener>(listener: L, shared: Arc<ServerShared>, mut stop: watch::Receiver<bool>) {
+/// Serves connections until `stop` is true or its sender is dropped, and closes them all before it returns. If `seals`
+/// is set, connections must be encrypted.
+pub async fn serve(
+    listener: impl Listener,
+    hello: Arc<LocalHello>,
+    seals: Option<Arc<Seals>>,
+    limits: Limits,
+    handler: Arc<dyn Handler>,
+    mut stop: watch::Receiver<bool>,
+) {
+    let gate = Gate::new(limits);
+    let shared = Arc::new(ServerShared { hello, seals, limits, handler, log_throttle: Mutex::default() });
     let mut connections = JoinSet::new();
     let mut pause = ACCEPT_PAUSE.0;
     for turn in 1_u64.. {
@@ -212,11 +188,13 @@ async fn accept_all<L: Listener>(listener: L, shared: Arc<ServerShared>, mut sto
             Ok((stream, caller)) => {
                 pause = ACCEPT_PAUSE.0;
                 while connections.try_join_next().is_some() {}
-                if let Err(error) = L::admit(&stream) {
+                if caller != Caller::Local
+                    && let Err(error) = tune(&stream)
+                {
                     shared.report_refusal(caller, &error);
                     continue;
                 }
-                let permit = shared.gate.enter(caller);
+                let permit = gate.enter(caller);
                 connections.spawn(serve_connection(stream, caller, permit, shared.clone(), stop.clone()));
             }
             Err(error) => {
@@ -260,19 +238,19 @@ async fn serve_connection<S: Stream>(
         biased;
         () = stopped(&mut stop) => None,
         end = connection.serve(&peer, &*shared.handler, permit.keeps_buffers()) => Some(end),
-        () = is_idle(&frames_received), if !local && peer.is_process() => Some(End::Broken(Broken::Closed)),
+        () = is_idle(&frames_received), if !local && peer.is_process() => Some(ConnectionError::Closed),
     };
     connection.abandon();
     drop(connected);
     match end {
         // Leaves the input unread, so that the kernel tells the process that its last request was not read.
         None if local => connection.hang_up().await,
-        None | Some(End::Broken(Broken::Closed)) => connection.close().await,
-        Some(end @ End::Broken(Broken::Wire(_))) => {
+        None | Some(ConnectionError::Closed) => connection.close().await,
+        Some(end @ ConnectionError::Wire(_)) => {
             shared.report_refusal(caller, &format_args!("{}: {end}", peer.node_id));
             connection.close().await;
         }
-        Some(End::Broken(Broken::Io(error))) => tracing::debug!("connection of {}: {error}", peer.node_id),
+        Some(ConnectionError::Io(error)) => tracing::debug!("connection of {}: {error}", peer.node_id),
         Some(end) => shared.report_refusal(caller, &format_args!("{}: {end}", peer.node_id)),
     }
 }
@@ -308,14 +286,14 @@ async fn shake_hands<S: Stream>(
             shared.report_refusal(caller, &refused);
             encode_answer(&Err(refused), &mut connection.write);
         }
-        Err(Broken::Wire(_)) if connection.read.starts_with(Algorithm::ChaCha.magic()) => {
+        Err(ConnectionError::Wire(_)) if Algorithm::of_opening(&connection.read).is_some() => {
             shared.report_refusal(caller, &"it seals its traffic: ephpm_kv.secret is set there and not here");
         }
-        Err(Broken::Wire(error)) => {
+        Err(ConnectionError::Wire(error)) => {
             shared.report_refusal(caller, &format_args!("no handshake: {error}"));
             encode_response(0, &Response::Error(error.to_string()), &mut connection.write);
         }
-        Err(Broken::DecryptError(why)) => shared.report_refusal(caller, &why),
+        Err(ConnectionError::DecryptError(why)) => shared.report_refusal(caller, &why),
         // Health checks and port scans end here, so this is not a warning.
         Err(error) => tracing::debug!("no handshake: {error}"),
     }
@@ -336,13 +314,13 @@ async fn is_idle(frames_received: &AtomicU64) {
 }
 
 /// Closes a connection whose encryption handshake failed. Tells an unencrypted caller that it needs the secret.
-async fn refuse_handshake<S: Stream>(stream: S, caller: Caller, shared: &ServerShared, why: HandshakeError) {
-    if let HandshakeError::Io(error) = why {
+async fn refuse_handshake<S: Stream>(stream: S, caller: Caller, shared: &ServerShared, why: ConnectionError) {
+    if let ConnectionError::Io(error) = why {
         return tracing::debug!("no handshake: {error}");
     }
     shared.report_refusal(caller, &why);
     let mut connection = Connection::new(Channel::plain(stream), BytesMut::new(), shared.limits);
-    if let HandshakeError::Plain = why {
+    if let ConnectionError::Plain = why {
         let reason = "this cluster seals its traffic: ephpm_kv.secret is missing".into();
         encode_answer(&Err(HelloRefused { code: RefusalCode::Secret, reason }), &mut connection.write);
     }
@@ -369,10 +347,6 @@ mod tests {
                 0..3 => Err(io::Error::from_raw_os_error(libc::EMFILE)),
                 _ => Listener::accept(&self.0).await,
             }
-        }
-
-        fn admit(stream: &TcpStream) -> io::Result<()> {
-            tune(stream)
         }
     }
 
@@ -405,8 +379,9 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let (stop, stopped) = watch::channel(false);
-        let shared = ServerShared::new(Arc::new(local("node")), None, Limits::new(1 << 20), Arc::new(Mute));
-        let serving = tokio::spawn(accept_all(Failing(listener, AtomicUsize::new(0)), shared, stopped));
+        let listener = Failing(listener, AtomicUsize::new(0));
+        let serving =
+            tokio::spawn(serve(listener, Arc::new(local("node")), None, Limits::new(1 << 20), Arc::new(Mute), stopped));
         let mut stream = TcpStream::connect(address).await.unwrap();
         let (mut write, mut read) = (BytesMut::new(), BytesMut::new());
         encode_hello(&local("caller").hello(1, false), &mut write);

@@ -10,8 +10,9 @@ use kv_store::error::Cause;
 use kv_store::error::NoReply::{NotApplied, Unknown};
 
 use super::*;
+use crate::dataplane::ConnectionError;
 use crate::dataplane::UnixAddr;
-use crate::dataplane::client_blocking::{Blocking, ConnectError, RemoteNode};
+use crate::dataplane::client_blocking::{Blocking, RemoteNode};
 use crate::wire::hello::RefusalCode;
 
 /// A node on a Unix socket, in a thread with a runtime of its own.
@@ -38,7 +39,7 @@ impl Host {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
             runtime.block_on(async {
                 let listener = tokio::net::UnixListener::from_std(listener).unwrap();
-                crate::dataplane::server::serve_unix(listener, Arc::new(local("node")), limits(), served, stopped)
+                crate::dataplane::server::serve(listener, Arc::new(local("node")), None, limits(), served, stopped)
                     .await;
             });
         });
@@ -93,7 +94,7 @@ fn the_wrong_token_is_refused() {
     let host = Host::start();
     let stranger = LocalHello { token: [1; 16], ..local("node") };
     match Blocking::connect(&host.address, std::process::id(), &stranger, limits().frame_max, TIMEOUT) {
-        Err(ConnectError::Refused(refused)) => assert_eq!(refused.code, RefusalCode::Token),
+        Err(ConnectionError::Refused(refused)) => assert_eq!(refused.code, RefusalCode::Token),
         other => panic!("{other:?}"),
     }
     assert!(host.handler.peers.lock().is_empty());
@@ -122,7 +123,7 @@ fn a_process_that_is_not_the_node_is_not_shown_the_token() {
     let host = Host::start();
     let another = std::process::id() + 1;
     match Blocking::connect(&host.address, another, &local("node"), limits().frame_max, TIMEOUT) {
-        Err(ConnectError::Io(error)) => assert_eq!(error.kind(), std::io::ErrorKind::PermissionDenied),
+        Err(ConnectionError::Io(error)) => assert_eq!(error.kind(), std::io::ErrorKind::PermissionDenied),
         other => panic!("{other:?}"),
     }
     assert!(host.handler.peers.lock().is_empty());
@@ -134,7 +135,7 @@ fn connecting_fails_without_a_listener_or_an_answer() {
     let connect =
         |address, timeout| Blocking::connect(address, std::process::id(), &local("node"), limits().frame_max, timeout);
     match connect(&nobody, TIMEOUT) {
-        Err(ConnectError::Io(error)) => assert_eq!(error.kind(), std::io::ErrorKind::ConnectionRefused),
+        Err(ConnectionError::Io(error)) => assert_eq!(error.kind(), std::io::ErrorKind::ConnectionRefused),
         other => panic!("{other:?}"),
     }
     let directory = tempfile::tempdir().unwrap();
@@ -142,7 +143,7 @@ fn connecting_fails_without_a_listener_or_an_answer() {
     let _silent = StdUnixListener::bind(&path).unwrap();
     let start = Instant::now();
     match connect(&UnixAddr::Path(path), Duration::from_millis(50)) {
-        Err(ConnectError::Io(error)) => assert_eq!(error.kind(), std::io::ErrorKind::TimedOut),
+        Err(ConnectionError::Io(error)) => assert_eq!(error.kind(), std::io::ErrorKind::TimedOut),
         other => panic!("{other:?}"),
     }
     assert!(start.elapsed() >= Duration::from_millis(50));
@@ -265,7 +266,7 @@ impl RemoteHost {
         Self { address, handler, stop, thread: Some(thread) }
     }
 
-    fn connect(&self, node_id: &str, secret: &str) -> Result<Blocking, ConnectError> {
+    fn connect(&self, node_id: &str, secret: &str) -> Result<Blocking, ConnectionError> {
         let channel = |key: &SecretKey| Seals::new(std::slice::from_ref(key)).now().channel[0].clone();
         let key = keys(secret).unwrap().first().map(channel);
         let remote = RemoteNode { address: self.address, node_id: node_id.into(), key };
@@ -317,8 +318,8 @@ fn a_process_calls_another_hosts_node() {
 #[test]
 fn another_node_another_secret_or_none_is_refused() {
     let host = RemoteHost::start("hush");
-    let refused = |outcome: Result<Blocking, ConnectError>| match outcome {
-        Err(ConnectError::Refused(refused)) => Some(refused.code),
+    let refused = |outcome: Result<Blocking, ConnectionError>| match outcome {
+        Err(ConnectionError::Refused(refused)) => Some(refused.code),
         Err(_) => None,
         Ok(_) => panic!("connected"),
     };

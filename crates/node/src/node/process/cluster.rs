@@ -160,7 +160,7 @@ pub async fn live(start: &Start, mut shutdown: Shutdown<'_>, saves: Option<Reque
         task::spawn(server::serve(ports.tcp, hello.clone(), seals.clone(), limits, peer_handler, stopped.clone()));
     match after_predecessor(segment, || server::bind_unix(&calls_address(segment))).await {
         Ok(listener) => {
-            task::spawn(server::serve_unix(listener, hello, limits, Arc::new(HostHandler(node.clone())), stopped));
+            task::spawn(server::serve(listener, hello, None, limits, Arc::new(HostHandler(node.clone())), stopped));
         }
         Err(error) => {
             tracing::error!(%error, "cannot listen for calls of PHP processes: they count locally (degraded)")
