@@ -53,14 +53,11 @@ impl<'a> Args<'a> {
     /// The `parameters` are a constant, so the compiler unrolls the loop into a few comparisons.
     #[inline(always)]
     fn are_as_declared(&self, parameters: &[Parameter]) -> bool {
-        for (index, parameter) in parameters.iter().enumerate() {
-            if index == self.count {
-                return !parameter.default.is_empty();
-            } else if self.of_type(index, parameter.types).is_none() {
-                return false;
-            }
-        }
-        self.count == parameters.len()
+        let is_as_declared = |(index, parameter): (usize, &Parameter)| match index < self.count {
+            true => self.of_type(index, parameter.types).is_some(),
+            false => !parameter.default.is_empty(),
+        };
+        self.count <= parameters.len() && parameters.iter().enumerate().all(is_as_declared)
     }
 
     #[cold]
@@ -166,7 +163,10 @@ impl<'a> Args<'a> {
     #[inline(always)]
     pub fn name(&self, index: usize) -> Fallible<&'a [u8]> {
         let name = self.text(index).unwrap_or_default();
-        key_error(name).map_or(Ok(name), |why| Err(value_error(index + 1, why)))
+        match key_error(name) {
+            Some(why) => Err(value_error(index + 1, why)),
+            None => Ok(name),
+        }
     }
 
     /// The first argument as a key in the namespace of this pool.

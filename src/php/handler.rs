@@ -1,5 +1,6 @@
 //! The steps that all functions share: parse the arguments, run the handler, and report its failure or its panic.
 
+use std::borrow::Cow;
 use std::fmt::Display;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -24,7 +25,7 @@ pub enum Failure {
     /// An exception or a fatal error is pending.
     Thrown,
     /// Throws a `ValueError` about the argument at this position, from 1.
-    Argument(usize, String),
+    Argument(usize, Cow<'static, str>),
     /// Warns, and names the key if the first parameter is `$key`.
     Refused(Refusal),
     /// Warns with this text.
@@ -41,9 +42,9 @@ impl From<Refusal> for Failure {
 /// The result of a handler, or of one of its steps.
 pub type Fallible<T = ()> = Result<T, Failure>;
 
-/// A [`Failure::Argument`].
-#[cold]
-pub fn value_error(position: usize, why: impl Into<String>) -> Failure {
+/// A [`Failure::Argument`]. It is inlined so that the result of a valid argument can stay in registers.
+#[inline(always)]
+pub fn value_error(position: usize, why: impl Into<Cow<'static, str>>) -> Failure {
     Failure::Argument(position, why.into())
 }
 

@@ -13,7 +13,7 @@ use kv_store::record::{Key, KeyBuf, Limited};
 use super::args::{Args, key_error};
 use super::handler::{Fallible, handlers, value_error, warn};
 use super::multi::{ArrayElement, each, new_table};
-use super::text::{Shown, StackText};
+use super::text::{Shown, };
 use super::ttl::{self, Number};
 use super::value::{number_in, text_in};
 use super::{ffi, host, ini};
@@ -92,9 +92,7 @@ fn checked_rule(limit: i64, window: Number, policy: Option<&[u8]>) -> Result<Rul
 /// Parses one element of `$rules`: the arguments of `ephpm_ratelimit`, by position or by name.
 fn parse_rule(item: ArrayElement<'_>) -> Fallible<Limited> {
     let wrong = |what: &str| {
-        let text = item
-            .with_name(|name| StackText::<256>::new(format_args!("must have limits only: \"{}\" {what}", Shown(name))));
-        value_error(1, text.as_str())
+        value_error(1, item.with_name(|name| format!("must have limits only: \"{}\" {what}", Shown(name))))
     };
     let rule = item.value.array().ok_or_else(|| wrong("is not an array"))?;
     let field = |index: usize| rule.get_index(index as i64).or_else(|| rule.get(PARAMETERS[index]));
