@@ -89,7 +89,7 @@ pub fn order(slot: u16, members: &[&str]) -> Vec<usize> {
 }
 
 /// Computes the order of a set of members for a slot on demand.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Order {
     /// Node ids with their hashes, as given.
     members: Vec<(String, u64)>,

@@ -37,7 +37,6 @@ use tokio::time::Instant;
 use super::scope::Wanted;
 use super::{BATCH_BYTES_MAX, PAGE_TIMEOUT, Replicator};
 use crate::slots::SlotSet;
-use crate::task;
 
 /// Time between two comparisons.
 const COMPARE_EVERY_MS: u64 = 10_000;
@@ -53,14 +52,11 @@ const PAUSE_MIN: Duration = Duration::from_millis(5);
 const PAUSE_FACTOR: u32 = 100;
 const PAUSE_FACTOR_FAST: u32 = 10;
 
-/// Timeout for sending digests.
-const DIGEST_TIMEOUT: Duration = Duration::from_secs(2);
-
 /// Most slots of one owner that are repaired at a time; the others wait for the next comparison.
 const REPAIRS_MAX: usize = 256;
 
 /// The digests of one owner's slots.
-pub(super) struct OwnerDigests {
+struct OwnerDigests {
     at: Instant,
     slots: Vec<(u16, u64)>,
 }
@@ -68,30 +64,32 @@ pub(super) struct OwnerDigests {
 /// By owner and slot: the two digests that differed (the owner's first), and when the scan that found this ended.
 type Differed = BTreeMap<String, BTreeMap<u16, ([u64; 2], Instant)>>;
 
-/// A period of frequent comparisons.
 #[derive(Default)]
-pub(super) struct FastMode {
-    until: Mutex<Option<Instant>>,
-    begun: Notify,
+pub(super) struct AntiEntropy {
+    /// By owner: its latest digests, if they arrived after the last scan began.
+    received: Mutex<BTreeMap<String, OwnerDigests>>,
+    /// The end of the fast mode, in which comparisons are frequent.
+    fast_until: Mutex<Option<Instant>>,
+    hurried: Notify,
 }
 
-impl FastMode {
-    /// Starts or extends the period.
-    pub(super) fn begin(&self) {
-        *self.until.lock() = Some(Instant::now() + FAST_FOR);
-        self.begun.notify_one();
+impl AntiEntropy {
+    /// Starts or extends the fast mode.
+    pub(super) fn hurry(&self) {
+        *self.fast_until.lock() = Some(Instant::now() + FAST_FOR);
+        self.hurried.notify_one();
     }
 
-    fn is_active(&self) -> bool {
-        self.until.lock().is_some_and(|until| Instant::now() < until)
+    fn is_fast(&self) -> bool {
+        self.fast_until.lock().is_some_and(|until| Instant::now() < until)
     }
 
     /// Waits until the next comparison is due.
     async fn pause(&self, every: Duration) {
-        if !self.is_active() {
+        if !self.is_fast() {
             tokio::select! {
                 biased;
-                () = self.begun.notified() => {}
+                () = self.hurried.notified() => {}
                 () = tokio::time::sleep(every) => return,
             }
         }
@@ -103,25 +101,24 @@ impl Replicator {
     /// Stores the digests of `peer`'s slots for the next comparison, if they cover the same values as this host's.
     pub fn take_digest(&self, peer: &Peer, small_max: u32, slots: Vec<(u16, u64)>) {
         if small_max == self.rules.small_value_max {
-            self.digests.lock().insert(peer.node_id.clone(), OwnerDigests { at: Instant::now(), slots });
+            self.anti_entropy.received.lock().insert(peer.node_id.clone(), OwnerDigests { at: Instant::now(), slots });
         }
     }
 
     /// Runs the anti-entropy loop: scan, compare, send digests, repair.
     pub async fn run_anti_entropy(self: Arc<Self>) {
-        let small_max = self.rules.small_value_max;
         let every = Duration::from_millis(testing_number("EPHPM_KV_TEST_COMPARE_MS").unwrap_or(COMPARE_EVERY_MS));
         let mut differed = Differed::new();
         let mut repaired_log = LogThrottle::new();
         loop {
-            self.fast_mode.pause(every).await;
+            self.anti_entropy.pause(every).await;
             // Digests that arrive from now on wait for the next scan, which begins after they were sent.
-            let received = std::mem::take(&mut *self.digests.lock());
+            let received = std::mem::take(&mut *self.anti_entropy.received.lock());
             let begun = Instant::now();
-            let Ok(digests) = self.scan(small_max).await else { continue };
+            let Ok(digests) = self.scan().await else { continue };
             let repairs = self.slots_to_repair(&mut differed, received, &digests, begun.elapsed());
             // Send before repairing: peers assume that the digests are current.
-            self.send_digests(small_max, &digests);
+            self.send_digests(&digests);
             for (owner, slots) in repairs {
                 let Some(repaired @ 1..) = self.repair(&owner, &slots).await else { continue };
                 self.store.metrics().repairs.fetch_add(repaired, Ordering::Relaxed);
@@ -133,20 +130,23 @@ impl Replicator {
     }
 
     /// Returns the digest of each slot. Errors: Busy, Damaged.
-    async fn scan(&self, small_max: u32) -> Result<Vec<u64>, Refusal> {
+    async fn scan(&self) -> Result<Vec<u64>, Refusal> {
         let mut digests = vec![0; SLOTS];
         let mut cursor = 0;
         loop {
             let begun = Instant::now();
-            let Some(next) = self.store.digest(cursor, small_max, &mut digests)? else { return Ok(digests) };
+            let Some(next) = self.store.digest(cursor, self.rules.small_value_max, &mut digests)? else {
+                return Ok(digests);
+            };
             cursor = next;
-            let factor = if self.fast_mode.is_active() { PAUSE_FACTOR_FAST } else { PAUSE_FACTOR };
+            let factor = if self.anti_entropy.is_fast() { PAUSE_FACTOR_FAST } else { PAUSE_FACTOR };
             tokio::time::sleep((begun.elapsed() * factor).max(PAUSE_MIN)).await;
         }
     }
 
     /// Sends the digests of this host's slots to every peer that keeps copies and is not behind.
-    fn send_digests(&self, small_max: u32, digests: &[u64]) {
+    fn send_digests(&self, digests: &[u64]) {
+        let small_max = self.rules.small_value_max;
         let slots: Vec<_> = self.peers.owned().iter().map(|slot| (slot, digests[usize::from(slot)])).collect();
         if slots.is_empty() || !self.store.holds_lease() {
             return;
@@ -154,10 +154,8 @@ impl Replicator {
         for receiver in self.inner.lock().receivers.values() {
             let wants_nothing = matches!(&receiver.wants, Wanted::Slots(set) if set.is_empty());
             if receiver.is_current() && !wants_nothing {
-                let request = Request::Digest { small_max, slots: slots.clone() };
-                let peers = self.peers.clone();
-                let node_id = receiver.node_id.clone();
-                task::spawn(async move { drop(peers.ask(&node_id, request, DIGEST_TIMEOUT).await) });
+                // If this fails, the next comparison sends new digests.
+                let _ = self.peers.send(&receiver.node_id, Request::Digest { small_max, slots: slots.clone() });
             }
         }
     }
@@ -172,7 +170,7 @@ impl Replicator {
     ) -> Vec<(String, SlotSet)> {
         // The owner's scan must have begun after the difference was seen, and takes about as long as this host's. After
         // a partition, a needless repair is better than a late one.
-        let wait = if self.fast_mode.is_active() { Duration::ZERO } else { took };
+        let wait = if self.anti_entropy.is_fast() { Duration::ZERO } else { took };
         let mut repairs = Vec::new();
         differed.retain(|owner, _| self.synced_part(owner).is_some());
         for (owner, OwnerDigests { at, slots }) in received {
@@ -216,12 +214,17 @@ impl Replicator {
         let mut unknown = self.copies_in(slots).await.ok()?;
         let mut offers = Vec::new();
         let mut repaired = 0;
+        let meeting = self.peers.meeting_with(owner)?;
         let mut cursor = Some(0);
         while let Some(from) = cursor {
             let request = Request::Sync { cursor: from, slots: slots.ranges(), owned: true, wants: None };
             let Ok(Response::Page { copies, next }) = self.peers.ask(owner, request, PAGE_TIMEOUT).await else {
                 return None;
             };
+            // The page may have copies that its sender has dropped since.
+            if self.peers.meeting_with(owner) != Some(meeting) {
+                return None;
+            }
             for copy in copies {
                 repaired += u64::from(self.repair_copy(&copy, origin));
                 let term = self.peers.table().term(copy.key.slot());
@@ -276,7 +279,7 @@ impl Replicator {
         while let Some(from) = cursor {
             let copies;
             (copies, cursor) =
-                self.store.scan_up_to(from, BATCH_BYTES_MAX, &|key| slots.contains(key.slot()).then_some(u32::MAX))?;
+                self.store.scan_up_to(from, BATCH_BYTES_MAX, &|key| slots.contains(key.slot()).then_some(0))?;
             let counts = |copy: &KeyState| !copy.state.is_tombstone() && !self.store.is_pending(copy.key.as_key());
             writes.extend(copies.into_iter().filter(counts).map(|copy| (copy.key, copy.state.write_id())));
             tokio::task::yield_now().await;

@@ -143,13 +143,12 @@ pub struct Replicator {
     closed: AtomicBool,
     /// See [`Replicator::found_changes`].
     found: AtomicBool,
-    /// By owner: its latest digests, if they arrived after the last scan began.
-    digests: Mutex<BTreeMap<String, anti_entropy::OwnerDigests>>,
-    fast_mode: anti_entropy::FastMode,
+    anti_entropy: anti_entropy::AntiEntropy,
     unfollowed: unfollowed::Unfollowed,
     surveys: survey::Surveys,
 }
 
+#[derive(Default)]
 struct ReplicatorState {
     /// Which host keeps which copies, in the current view.
     scope: Arc<Scope>,
@@ -230,23 +229,7 @@ impl Replicator {
     ) -> Self {
         let scope = Arc::new(Scope::of(&peers.view(), rules));
         peers.table().set_copies_all(scope.copies_all());
-        let inner = ReplicatorState {
-            wanted: scope.wanted(),
-            regained: regained::Regained::default(),
-            scope,
-            position: 0,
-            replicas_since: 0,
-            tick: 0,
-            all_drained: false,
-            receivers: BTreeMap::new(),
-            senders: BTreeMap::new(),
-            unneeded: unneeded::Unneeded::default(),
-            owed: None,
-            unconfirmed: unconfirmed::Unconfirmed::default(),
-            full_log: LogThrottle::default(),
-            no_room_log: LogThrottle::default(),
-            no_room_at: None,
-        };
+        let inner = ReplicatorState { wanted: scope.wanted(), scope, ..ReplicatorState::default() };
         Self {
             unfollowed: unfollowed::Unfollowed::new(&store),
             store,
@@ -260,8 +243,7 @@ impl Replicator {
             same_witnesses_epoch: AtomicU64::new(0),
             closed: AtomicBool::new(false),
             found: AtomicBool::new(false),
-            digests: Mutex::default(),
-            fast_mode: anti_entropy::FastMode::default(),
+            anti_entropy: anti_entropy::AntiEntropy::default(),
             surveys: survey::Surveys::default(),
         }
     }
@@ -301,7 +283,7 @@ impl Replicator {
     pub fn connected(&self, node_id: &str) {
         if self.peers.view().has(node_id) {
             self.inner.lock().receiver(node_id).interrupt();
-            self.fast_mode.begin();
+            self.anti_entropy.hurry();
         }
     }
 
@@ -436,12 +418,10 @@ impl Replicator {
         let vouches = is_last_owner && self.peers.vouches_for(peer);
         let shortage = self.store.shortage_after(added);
         let mut inner = self.inner.lock();
+        let sender = inner.senders.entry(peer.node_id.clone()).or_default();
         if next.is_none() {
-            inner.senders.insert(peer.node_id.clone(), Sender { generation: peer.generation, ..Sender::default() });
+            *sender = Sender { generation: peer.generation, ..Sender::default() };
         }
-        let Some(sender) = inner.senders.get_mut(&peer.node_id) else {
-            return Response::Error("no such sender".into());
-        };
         sender.next = batch.position + 1;
         // A new sender may hold keys that no batch has brought. A copy that did not fit counts as missed, too.
         if next.is_none() || has_missed || no_room {
@@ -493,7 +473,7 @@ impl Replicator {
     fn begin_pull(self: &Arc<Self>, node_id: &str, sender: &mut Sender) {
         sender.have = None;
         sender.gap = true;
-        self.fast_mode.begin();
+        self.anti_entropy.hurry();
         self.peers.table().set_complete(false, self.peers.table().copies_dropped());
         self.keep_pulling(node_id, sender);
     }

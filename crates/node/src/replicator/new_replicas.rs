@@ -126,17 +126,10 @@ impl Supply {
 
     /// Waits until the peer has all that was sent. `false`: it has left the view.
     async fn is_acknowledged(&self, node_id: &str) -> bool {
-        let end = self.replicator.position();
-        loop {
-            let acked = self.replicator.acked.notified();
-            if self.replicator.inner.lock().receivers.get(node_id).is_some_and(|it| it.has_acked(None, end)) {
-                return true;
-            }
-            if !self.replicator.peers.view().has(node_id) {
-                return false;
-            }
-            acked.await;
-        }
+        let replicator = &self.replicator;
+        let end = replicator.position();
+        let has_acked = || replicator.inner.lock().receivers.get(node_id).is_some_and(|it| it.has_acked(None, end));
+        replicator.await_acks(|| replicator.peers.view().has(node_id).then(has_acked)).await
     }
 
     /// Sends `keys` to the members that are no longer their replicas, which get placeholders.

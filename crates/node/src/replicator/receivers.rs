@@ -279,18 +279,20 @@ impl Replicator {
         self.post_waiting_of(|receiver| receiver.node_id == node_id);
         let end = self.position();
         let can_follow = |receiver: &&Receiver| receiver.is_open() && synced_to >= receiver.complete_since;
-        let done = async {
-            loop {
-                let acked = self.acked.notified();
-                match self.inner.lock().receivers.get(node_id).filter(can_follow) {
-                    Some(receiver) if receiver.has_acked(None, end) => return true,
-                    Some(_) => {}
-                    // The peer has to catch up first.
-                    None => return false,
-                }
-                acked.await;
+        // A peer that cannot follow has to catch up first.
+        let has_acked =
+            self.await_acks(|| Some(self.inner.lock().receivers.get(node_id).filter(can_follow)?.has_acked(None, end)));
+        tokio::time::timeout(timeout, has_acked).await == Ok(true) && all
+    }
+
+    /// Waits until `has_all` says `true` after an acknowledgement. Returns `false` as soon as it says `None`.
+    pub(super) async fn await_acks(&self, has_all: impl Fn() -> Option<bool>) -> bool {
+        loop {
+            let acked = self.acked.notified();
+            match has_all() {
+                Some(false) => acked.await,
+                answer => return answer.is_some(),
             }
-        };
-        tokio::time::timeout(timeout, done).await.unwrap_or(false) && all
+        }
     }
 }

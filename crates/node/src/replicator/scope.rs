@@ -12,7 +12,7 @@ use kv_store::zone::Zone;
 use crate::slots::SlotSet;
 
 /// The settings that decide which hosts get copies.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Rules {
     /// Hosts other than the owner that keep the bytes of a large value.
     pub replicas: usize,
@@ -99,6 +99,7 @@ impl Wanted {
 }
 
 /// Which host keeps which copies, in one view.
+#[derive(Default)]
 pub struct Scope {
     rules: Rules,
     order: Order,
@@ -147,7 +148,7 @@ impl Scope {
     /// The members other than `owner` that keep the bytes of `slot`'s large values: the first in placement order,
     /// skipping those in `no_room`. If placement prefers another owner, that member is included.
     pub fn replicas(&self, slot: u16, owner: &str, no_room: &BTreeSet<String>) -> Vec<&str> {
-        let first = self.order.first(slot, (self.rules.replicas + 1).max(1) + no_room.len());
+        let first = self.order.first(slot, self.rules.replicas + 1 + no_room.len());
         let may = |id: &&&str| **id != owner && !no_room.contains(**id);
         let mut replicas: Vec<&str> = first.iter().filter(may).take(self.rules.replicas).copied().collect();
         if let Some(preferred_owner) = first.first().filter(may)
