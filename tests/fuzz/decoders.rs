@@ -117,10 +117,7 @@ pub fn channel(data: &[u8]) {
     }
     let mut caller = opening.finish(&answered).expect("an answer to it");
     let (mut sealed, mut plain) = (BytesMut::new(), BytesMut::new());
-    let mut rest = data;
-    while !rest.is_empty() {
-        rest = &rest[caller.seal(rest, &mut sealed)..];
-    }
+    caller.seal_all(data, &mut sealed);
     session.open(&mut sealed, &mut plain).expect("what the caller has sealed");
     assert_eq!(plain, data);
     sealed.extend_from_slice(data);

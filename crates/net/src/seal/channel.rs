@@ -71,9 +71,9 @@ const TAG_LEN: usize = 16;
 const CIPHERTEXT_MAX: usize = 65_535;
 
 /// Most plaintext bytes in one record.
-pub const RECORD_MAX: usize = CIPHERTEXT_MAX - TAG_LEN;
+const RECORD_MAX: usize = CIPHERTEXT_MAX - TAG_LEN;
 
-/// A direction gets a new key after so many records.
+/// A direction gets a new key after so many records. Its nonce counts them.
 const REKEY_AFTER: u64 = 1 << 16;
 
 /// The initiator's state while it waits for the answer.
@@ -99,17 +99,16 @@ impl Handshake {
 
 /// The responder's side: finds the key that authenticates `opening`, and returns the cipher and the answer to send.
 pub fn answer(keys: &[SecretKey], opening: &[u8; OPENING_LEN]) -> Result<(Cipher, [u8; ANSWER_LEN]), DecryptError> {
-    let (algorithm, message) = (Algorithm::of_opening(opening).ok_or(DecryptError)?, &opening[MAGIC_LEN..]);
-    let mut noise = keys
-        .iter()
-        .find_map(|key| {
-            let mut noise = builder(key, algorithm).build_responder().expect("a pattern that this crate knows");
-            noise.read_message(message, &mut []).is_ok().then_some(noise)
-        })
-        .ok_or(DecryptError)?;
-    let mut answer = [0; ANSWER_LEN];
-    noise.write_message(&[], &mut answer).map_err(|_| DecryptError)?;
-    Ok((Cipher::new(noise), answer))
+    let algorithm = Algorithm::of_opening(opening).ok_or(DecryptError)?;
+    for key in keys {
+        let mut noise = builder(key, algorithm).build_responder().expect("a pattern that this crate knows");
+        if noise.read_message(&opening[MAGIC_LEN..], &mut []).is_ok() {
+            let mut answer = [0; ANSWER_LEN];
+            noise.write_message(&[], &mut answer).map_err(|_| DecryptError)?;
+            return Ok((Cipher::new(noise), answer));
+        }
+    }
+    Err(DecryptError)
 }
 
 fn builder(key: &SecretKey, algorithm: Algorithm) -> Builder<'_> {
@@ -119,36 +118,24 @@ fn builder(key: &SecretKey, algorithm: Algorithm) -> Builder<'_> {
 }
 
 /// Encrypts and decrypts the records of one connection.
-pub struct Cipher {
-    noise: TransportState,
-    sealed: u64,
-    opened: u64,
-}
+pub struct Cipher(TransportState);
 
 impl Cipher {
     fn new(noise: HandshakeState) -> Self {
-        Self { noise: noise.into_transport_mode().expect("both messages have been exchanged"), sealed: 0, opened: 0 }
-    }
-
-    /// Encrypts up to [`RECORD_MAX`] bytes of `plain` and appends the record to `out`. Returns the bytes consumed.
-    pub fn seal(&mut self, plain: &[u8], out: &mut BytesMut) -> usize {
-        let plain = &plain[..plain.len().min(RECORD_MAX)];
-        let len = plain.len() + TAG_LEN;
-        out.put_u16_le(len as u16);
-        let start = out.len();
-        out.resize(start + len, 0);
-        self.noise.write_message(plain, &mut out[start..]).expect("a record of allowed length");
-        self.sealed += 1;
-        if self.sealed.is_multiple_of(REKEY_AFTER) {
-            self.noise.rekey_outgoing();
-        }
-        plain.len()
+        Self(noise.into_transport_mode().expect("both messages have been exchanged"))
     }
 
     /// Encrypts all of `plain` and appends its records to `out`.
     pub fn seal_all(&mut self, plain: &[u8], out: &mut BytesMut) {
         for record in plain.chunks(RECORD_MAX) {
-            self.seal(record, out);
+            let len = record.len() + TAG_LEN;
+            out.put_u16_le(len as u16);
+            let start = out.len();
+            out.resize(start + len, 0);
+            self.0.write_message(record, &mut out[start..]).expect("a record of allowed length");
+            if self.0.sending_nonce().is_multiple_of(REKEY_AFTER) {
+                self.0.rekey_outgoing();
+            }
         }
     }
 
@@ -164,13 +151,12 @@ impl Cipher {
             let start = plain.len();
             // With room for the tag too, snow decrypts in place and allocates nothing.
             plain.resize(start + len, 0);
-            let opened = self.noise.read_message(&sealed[2..2 + len], &mut plain[start..]);
+            let opened = self.0.read_message(&sealed[2..2 + len], &mut plain[start..]);
             plain.truncate(start + opened.as_ref().map_or(0, |len| *len));
             opened.map_err(|_| DecryptError)?;
             consume(sealed, 2 + len);
-            self.opened += 1;
-            if self.opened.is_multiple_of(REKEY_AFTER) {
-                self.noise.rekey_incoming();
+            if self.0.receiving_nonce().is_multiple_of(REKEY_AFTER) {
+                self.0.rekey_incoming();
             }
         }
         Ok(())
@@ -190,10 +176,9 @@ mod tests {
     }
 
     fn carried(from: &mut Cipher, to: &mut Cipher, text: &[u8]) -> Result<BytesMut, DecryptError> {
-        let (mut sealed, mut plain, mut rest) = (BytesMut::new(), BytesMut::new(), text);
-        while !rest.is_empty() {
-            rest = &rest[from.seal(rest, &mut sealed)..];
-        }
+        let mut sealed = BytesMut::new();
+        let mut plain = BytesMut::new();
+        from.seal_all(text, &mut sealed);
         to.open(&mut sealed, &mut plain)?;
         Ok(plain)
     }
@@ -253,7 +238,7 @@ mod tests {
         for bit in 0..(2 + 5 + TAG_LEN) * 8 {
             let (mut a, mut b) = pair("hush", "hush").unwrap();
             let (mut sealed, mut plain) = (BytesMut::new(), BytesMut::new());
-            a.seal(b"count", &mut sealed);
+            a.seal_all(b"count", &mut sealed);
             sealed[bit / 8] ^= 1 << (bit % 8);
             // If the flip increased the length, `open` would wait for more bytes. The padding supplies them.
             sealed.resize(2 + CIPHERTEXT_MAX, 0);
@@ -265,7 +250,7 @@ mod tests {
     fn a_record_opens_once_and_on_its_own_connection() {
         let (mut a, mut b) = pair("hush", "hush").unwrap();
         let (mut sealed, mut plain) = (BytesMut::new(), BytesMut::new());
-        a.seal(b"count", &mut sealed);
+        a.seal_all(b"count", &mut sealed);
         b.open(&mut sealed.clone(), &mut plain).unwrap();
         assert!(b.open(&mut sealed.clone(), &mut plain).is_err(), "played again");
         let (_, mut other) = pair("hush", "hush").unwrap();

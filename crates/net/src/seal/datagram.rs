@@ -9,12 +9,13 @@
 //! - Plaintext: `kind u8 | sender's token u64 | number u64 | about u64 | message`.
 //! - `about` is the receiver's token, or in a greeting the number of the message that it answers.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use chacha20poly1305::aead::{AeadInOut, KeyInit};
-use chacha20poly1305::{XChaCha20Poly1305, XNonce};
+use bytes::Buf;
+use chacha20poly1305::XChaCha20Poly1305;
+use chacha20poly1305::aead::{Aead, KeyInit};
 use kv_store::config::secret::SecretKey;
 
 use super::{DecryptError, Seals};
@@ -36,7 +37,7 @@ const PEERS_MAX: usize = 1_024;
 const SENDERS_MAX: usize = 4_096;
 
 /// A reordered datagram is accepted if its number is at most this far below its sender's highest.
-const REPLAY_WINDOW: u64 = u128::BITS as u64;
+const REPLAY_WINDOW: u64 = 128;
 
 /// Longer messages are not kept for resending; the next message replaces them.
 const HELD_MAX: usize = 8 << 10;
@@ -56,31 +57,16 @@ struct PeerTokens {
     held_for: u64,
 }
 
-/// The accepted numbers of one sender: the highest, and a bitmap of those below it.
+/// The accepted numbers of one sender, from its highest down to the end of the window.
 #[derive(Default)]
-struct ReplayFilter {
-    highest: u64,
-    before: u128,
-}
+struct ReplayFilter(BTreeSet<u64>);
 
 impl ReplayFilter {
     /// Accepts a number. Returns `false` if it is a duplicate, or too old to tell.
     fn take(&mut self, number: u64) -> bool {
-        if number > self.highest {
-            let ahead = number - self.highest;
-            let marked = self.before << 1 | 1;
-            self.before = if ahead > REPLAY_WINDOW { 0 } else { marked.checked_shl(ahead as u32 - 1).unwrap_or(0) };
-            self.highest = number;
-            return true;
-        }
-        let back = self.highest - number;
-        if back == 0 || back > REPLAY_WINDOW {
-            return false;
-        }
-        let bit = 1 << (back - 1);
-        let fresh = self.before & bit == 0;
-        self.before |= bit;
-        fresh
+        let highest = number.max(self.0.last().copied().unwrap_or(0));
+        self.0.retain(|taken| highest - taken <= REPLAY_WINDOW);
+        highest - number <= REPLAY_WINDOW && self.0.insert(number)
     }
 }
 
@@ -109,8 +95,7 @@ pub struct Exchange {
 impl Exchange {
     /// Starts with a new token. `random` must be cryptographically secure.
     pub fn new(seals: Arc<Seals>, random: fn(&mut [u8])) -> Self {
-        let (peers, senders) = (HashMap::new(), HashMap::new());
-        let mut exchange = Self { seals, random, token: 0, number: 0, peers, senders };
+        let mut exchange = Self { seals, random, token: 0, number: 0, peers: HashMap::new(), senders: HashMap::new() };
         exchange.renew_token();
         exchange
     }
@@ -151,32 +136,24 @@ impl Exchange {
         self.number += 1;
         let mut nonce = [0; NONCE_LEN];
         (self.random)(&mut nonce);
-        let mut datagram = Vec::with_capacity(OVERHEAD + message.len());
-        datagram.extend_from_slice(&nonce);
-        datagram.push(kind);
-        for word in [self.token, self.number, about] {
-            datagram.extend_from_slice(&word.to_le_bytes());
-        }
-        datagram.extend_from_slice(message);
+        let words = [self.token, self.number, about].map(u64::to_le_bytes);
+        let plain = [&[kind], words.as_flattened(), message].concat();
         let purposes = self.seals.now();
         let key = purposes.datagram.first().expect("an exchange has a secret");
-        let nonce = XNonce::from(nonce);
-        let tag = cipher(key)
-            .encrypt_inout_detached(&nonce, &[], (&mut datagram[NONCE_LEN..]).into())
-            .expect("a datagram is shorter than 256 GiB");
-        datagram.extend_from_slice(&tag);
-        datagram
+        let sealed = cipher(key).encrypt(&nonce.into(), &plain[..]).expect("a datagram is shorter than 256 GiB");
+        [&nonce[..], &sealed].concat()
     }
 
     /// Decrypts a datagram from `from`. Errors: no secret of this cluster authenticates it.
     pub fn open(&mut self, from: SocketAddr, datagram: &[u8]) -> Result<Opened, DecryptError> {
         let (nonce, sealed) = datagram.split_first_chunk::<NONCE_LEN>().ok_or(DecryptError)?;
-        let (head, message) = self.unsealed(&XNonce::from(*nonce), sealed)?;
-        let [theirs, number, about] = [1, 9, 17].map(|at| {
-            let word = head[at..at + 8].try_into().expect("8 bytes");
-            u64::from_le_bytes(word)
-        });
-        match head[0] {
+        let plain = self.seals.now().datagram.iter().find_map(|key| cipher(key).decrypt(nonce.into(), sealed).ok());
+        let (mut head, message) = plain.as_ref().and_then(|it| it.split_at_checked(HEAD_LEN)).ok_or(DecryptError)?;
+        let kind = head.get_u8();
+        let theirs = head.get_u64_le();
+        let number = head.get_u64_le();
+        let about = head.get_u64_le();
+        match kind {
             // This side's own datagram, reflected.
             _ if theirs == self.token => Ok(Opened::Nothing),
             MESSAGE if about != self.token => {
@@ -184,23 +161,11 @@ impl Exchange {
             }
             MESSAGE if self.take(theirs, number) => {
                 self.peer(from).token = theirs;
-                Ok(Opened::Message(message))
+                Ok(Opened::Message(message.to_vec()))
             }
             GREETING if message == self.token.to_le_bytes() => Ok(self.greeted(theirs, number, about)),
             _ => Ok(Opened::Nothing),
         }
-    }
-
-    fn unsealed(&self, nonce: &XNonce, sealed: &[u8]) -> Result<([u8; HEAD_LEN], Vec<u8>), DecryptError> {
-        let mut plain = sealed.to_vec();
-        let purposes = self.seals.now();
-        let opens = |key: &SecretKey| cipher(key).decrypt_in_place(nonce, &[], &mut plain).is_ok();
-        if !purposes.datagram.iter().any(opens) {
-            return Err(DecryptError);
-        }
-        let head = *plain.first_chunk::<HEAD_LEN>().ok_or(DecryptError)?;
-        plain.drain(..HEAD_LEN);
-        Ok((head, plain))
     }
 
     fn take(&mut self, sender: u64, number: u64) -> bool {
@@ -214,8 +179,7 @@ impl Exchange {
     /// Handles a greeting. Finds the peer by `answered`, the number of the message that caused the greeting. The source
     /// address may differ: a host can have several, or use the IPv4-mapped form.
     fn greeted(&mut self, theirs: u64, number: u64, answered: u64) -> Opened {
-        let asked = |peer: &PeerTokens| peer.recent.contains(&answered);
-        let Some(to) = self.peers.iter().find(|(_, peer)| asked(peer)).map(|(to, _)| *to) else {
+        let Some((&to, _)) = self.peers.iter().find(|(_, peer)| peer.recent.contains(&answered)) else {
             return Opened::Nothing;
         };
         if !self.take(theirs, number) {
