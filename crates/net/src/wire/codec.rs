@@ -64,13 +64,13 @@ variants! {
         0x21 => Digest { small_max, slots }: small_max, slots = read_by_slot;
         0x22 => Offer(copies): copies;
         0x23 => Receipt(receipt): receipt;
-        0x24 => Undo(RequestId { stream, id }, call): stream, (id, call) as call_to_undo;
+        0x24 => Undo(RequestId { stream, id }, call): stream, (id, call) as inner_call = read_call_to_undo;
         0x25 => LockWanted(key, value): key, value;
         0x26 => Abandon(request): request;
         0x27 => Reconcile(key): key;
         0x28 => Forget(node_ids): node_ids;
         0x29 => Inspect(origin, query): origin, query;
-        0x2a => Direct(direct): direct;
+        0x2a => Direct(direct): direct = direct::read_direct;
         0x2b => Confirm(key, term): key, term;
         0x2c => Allowance {};
         0x2d => Recall(close): close = optional(read_key_and_ttl);
@@ -228,49 +228,45 @@ fn read_key_and_ttl(r: &mut Reader) -> Decoded<(KeyBuf, u64)> {
     Ok((r.read()?, read_ttl(r)?))
 }
 
-/// Writes a call that is a part of another request: a length, and the call's frame.
-fn write_inner_call(id: u64, call: &Call, out: &mut BytesMut) {
-    let start = out.len();
-    0_u32.write(out);
-    encode(id, call, out);
-    fill_in_length(out, start);
+/// Reads an inner call that is conditional, with its original id.
+fn read_call_to_undo(r: &mut Reader) -> Decoded<(u64, Call)> {
+    let (id, call) = inner_call::read(r)?;
+    r.check(call.op.is_conditional(), "call to undo")?;
+    Ok((id, call))
 }
 
-/// Reads what [`write_inner_call`] writes. A call holds no further frames, so this cannot recurse.
-fn read_inner_call(r: &mut Reader) -> Decoded<(u64, Call)> {
-    let len = u32::read(r)? as usize;
-    let frame = r.frame()?;
-    r.check(len == HEADER_LEN + frame.body.len(), "call")?;
-    decode(frame).map_err(|_| r.invalid("call"))
+/// A call that is a part of another request: a length, and the call's frame. A call holds no further frames, so the
+/// decoder cannot recurse.
+mod inner_call {
+    use super::{BytesMut, Call, Decoded, Field, HEADER_LEN, Reader, decode, encode, fill_in_length};
+
+    pub fn write((id, call): (&u64, &Call), out: &mut BytesMut) {
+        let start = out.len();
+        0_u32.write(out);
+        encode(*id, call, out);
+        fill_in_length(out, start);
+    }
+
+    pub fn read(r: &mut Reader) -> Decoded<(u64, Call)> {
+        let len = u32::read(r)? as usize;
+        let frame = r.frame()?;
+        r.check(len == HEADER_LEN + frame.body.len(), "call")?;
+        decode(frame).map_err(|_| r.invalid("call"))
+    }
 }
 
 /// An inner call with the id 0.
 mod call_within {
-    use super::{BytesMut, Call, Decoded, Reader, read_inner_call, write_inner_call};
+    use super::{BytesMut, Call, Decoded, Reader, inner_call};
 
     pub fn write(call: &Call, out: &mut BytesMut) {
-        write_inner_call(0, call, out);
+        inner_call::write((&0, call), out);
     }
 
     pub fn read(r: &mut Reader) -> Decoded<Call> {
-        let (id, call) = read_inner_call(r)?;
+        let (id, call) = inner_call::read(r)?;
         r.check(id == 0, "call")?;
         Ok(call)
-    }
-}
-
-/// An inner call that is conditional, with its original id.
-mod call_to_undo {
-    use super::{BytesMut, Call, Decoded, Reader, read_inner_call, write_inner_call};
-
-    pub fn write((id, call): (&u64, &Call), out: &mut BytesMut) {
-        write_inner_call(*id, call, out);
-    }
-
-    pub fn read(r: &mut Reader) -> Decoded<(u64, Call)> {
-        let (id, call) = read_inner_call(r)?;
-        r.check(call.op.is_conditional(), "call to undo")?;
-        Ok((id, call))
     }
 }
 

@@ -40,20 +40,19 @@ pub fn decode_frame(buffer: &mut BytesMut, cap: usize) -> Result<Option<Frame>, 
         _ = buffer.is_empty() && buffer.try_reclaim(buffer.capacity() + 1);
         return Ok(None);
     };
-    let len = u32::from_le_bytes(*len);
-    if u64::from(len) > cap as u64 {
-        return Err(WireError::TooLong { len: len.into(), cap: cap as u64 });
+    let len = u32::from_le_bytes(*len) as usize;
+    if len > cap {
+        return Err(WireError::TooLong { len, cap });
     }
-    if (len as usize) < AFTER_LEN {
+    if len < AFTER_LEN {
         return Err(WireError::TooShort { len });
     }
-    if buffer.len() < 4 + len as usize {
+    if buffer.len() < 4 + len {
         return Ok(None);
     }
-    let mut frame = buffer.split_to(4 + len as usize).freeze();
+    let mut frame = buffer.split_to(4 + len).freeze();
     frame.advance(4);
-    let (kind, id) = (frame.get_u8(), frame.get_u64_le());
-    Ok(Some(Frame { kind, id, body: frame }))
+    Ok(Some(Frame { kind: frame.get_u8(), id: frame.get_u64_le(), body: frame }))
 }
 
 /// Appends a frame with the sender's clock reading: the lower 32 bits, in milliseconds.

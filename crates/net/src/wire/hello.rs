@@ -68,8 +68,8 @@ pub struct Settings {
     pub slots: u32,
 }
 
-/// This side's identity and settings, for every handshake.
-#[derive(Clone, PartialEq, Eq)]
+/// This side's identity and settings, for every handshake. It has no `Debug`, which would show the token.
+#[derive(Clone)]
 pub struct LocalHello {
     /// `ephpm_kv.cluster_id`
     pub cluster_id: String,
@@ -87,13 +87,6 @@ pub struct LocalHello {
     pub settings: Settings,
     /// Proves on the host's own Unix socket that both sides map the same segment. Never sent over TCP.
     pub token: [u8; 16],
-}
-
-impl std::fmt::Debug for LocalHello {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        // Without the token.
-        write!(f, "LocalHello({} {} {})", self.cluster_id, self.node_id, self.generation)
-    }
 }
 
 impl LocalHello {
@@ -128,15 +121,15 @@ impl LocalHello {
             let reason = format!("node id \"{}\" is already in use{address}: node ids must differ", self.node_id);
             return Err(HelloRefused { code: RefusalCode::NodeId, reason });
         }
-        let (mine, theirs) = (&self.settings, &peer.settings);
+        let mine = self.settings;
+        let theirs = peer.settings;
         for (name, mine, theirs) in [
             ("ephpm_kv.replicas", mine.replicas, theirs.replicas),
             ("ephpm_kv.copy_all_max", mine.copy_all_max, theirs.copy_all_max),
             ("the number of slots", mine.slots, theirs.slots),
         ] {
             if mine != theirs {
-                let (here, there) = (&self.node_id, &peer.node_id);
-                let reason = format!("{name} must agree: {mine} at {here}, {theirs} at {there}");
+                let reason = format!("{name} must agree: {mine} at {}, {theirs} at {}", self.node_id, peer.node_id);
                 return Err(HelloRefused { code: RefusalCode::Settings, reason });
             }
         }
@@ -175,9 +168,9 @@ impl LocalHello {
 
 /// Refuses a peer that speaks none of this node's versions.
 fn check_version(peer: &Hello) -> Result<(), HelloRefused> {
-    let (oldest, newest) = (protocol_oldest(), protocol());
-    let version = peer.version.min(newest);
-    if version >= peer.version_oldest && (oldest..=newest).contains(&version) {
+    let oldest = protocol_oldest();
+    let newest = protocol();
+    if peer.version_oldest.max(oldest) <= peer.version.min(newest) {
         return Ok(());
     }
     let reason = format!(

@@ -24,15 +24,15 @@ pub enum WireError {
     #[error("a frame of {len} bytes was announced, at most {cap} are allowed")]
     TooLong {
         /// Announced bytes after the length.
-        len: u64,
+        len: usize,
         /// The cap.
-        cap: u64,
+        cap: usize,
     },
     /// A frame announces less than its own header.
     #[error("a frame of {len} bytes was announced, less than its header")]
     TooShort {
         /// Announced bytes after the length.
-        len: u32,
+        len: usize,
     },
     /// The message is incomplete, or a count exceeds the remaining bytes.
     #[error("the message of type {kind:#04x} is cut short")]

@@ -5,6 +5,7 @@
 //!
 //! - `field = function` reads the field with a function that checks its range.
 //! - `field as module` uses the module's `write` and `read`. A tuple of fields that share bytes needs this.
+//!   With both, the function reads and the module writes.
 
 /// Expands to its first argument, so that an optional one can precede a default.
 macro_rules! first {
@@ -86,7 +87,7 @@ macro_rules! variants {
             fn read_fields(tag: u8, r: &mut Reader) -> Decoded<Self> {
                 match tag {
                     $($tag $(| $alias)? => {
-                        $($(let $field = first!($($module::read(r),)? $($read(r),)? r.read())?;)+)?
+                        $($(let $field = first!($($read(r),)? $($module::read(r),)? r.read())?;)+)?
                         Ok(Self::$variant $pattern)
                     })*
                     $(_ if $inner::TAGS.contains(&tag) => $inner::read_fields(tag, r).map(Self::$inner),)?

@@ -11,6 +11,7 @@ use crate::wire::message::{Call, Confirmation, DirectCalls, DirectReplies, Keeps
 
 structs! {
     DirectReplies { replies = up_to(DirectCalls::CALLS_MAX), to_witness, second_witness }
+    DirectCalls { calls = up_to(DirectCalls::CALLS_MAX), within_ms, reads_unless, confirmation }
 }
 
 variants! {
@@ -30,22 +31,13 @@ variants! {
     }
 }
 
-impl Field for DirectCalls {
-    fn write(&self, out: &mut BytesMut) {
-        self.calls.write(out);
-        self.within_ms.write(out);
-        self.reads_unless.write(out);
-        self.confirmation.write(out);
-    }
-
-    fn read(r: &mut Reader) -> Decoded<Self> {
-        let calls = r.list(Self::CALLS_MAX, Call::read)?;
-        let direct = Self { calls, within_ms: r.read()?, reads_unless: r.read()?, confirmation: r.read()? };
-        let mut conditional = direct.calls.iter().filter(|call| call.op.is_conditional());
-        let is_valid = if direct.are_independent() { conditional.all(Call::is_fill) } else { conditional.count() <= 1 };
-        r.check(is_valid && !direct.calls.is_empty(), "list of calls")?;
-        Ok(direct)
-    }
+/// Reads direct calls, and checks that they may share a request.
+pub fn read_direct(r: &mut Reader) -> Decoded<DirectCalls> {
+    let direct = DirectCalls::read(r)?;
+    let mut conditional = direct.calls.iter().filter(|call| call.op.is_conditional());
+    let is_valid = if direct.are_independent() { conditional.all(Call::is_fill) } else { conditional.count() <= 1 };
+    r.check(is_valid && !direct.calls.is_empty(), "list of calls")?;
+    Ok(direct)
 }
 
 /// A direct call is a frame with the id 0.
