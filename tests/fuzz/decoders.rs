@@ -188,7 +188,9 @@ pub fn gossip(data: &[u8]) {
     kv_net::cluster::is_message(data);
     let Ok(text) = std::str::from_utf8(data) else { return };
     let values = || text.lines().filter_map(|line| line.split_once('='));
-    if let Some(peer) = kv_net::cluster::parse_peer("node", ([10, 0, 0, 1], 7).into(), true, values()) {
+    if let Some(peer) =
+        kv_net::cluster::parse_peer(&mut Default::default(), "node", ([10, 0, 0, 1], 7).into(), values())
+    {
         assert!(peer.numbers.len() <= values().count());
     }
 }

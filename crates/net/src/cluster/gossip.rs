@@ -11,17 +11,19 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use chitchat::{ChitchatHandle, ChitchatId};
 use kv_store::config::HostPort;
 use kv_store::error::SetupError;
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio::task::JoinHandle;
-use tokio::time::{Instant, MissedTickBehavior};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, MissedTickBehavior, timeout_at};
 
-use super::gossip_peer::{GossipState, NodeInfo, Phase, SeedsHeard};
+use super::gossip_peer::{GossipState, NodeInfo, Phase};
 use super::handle::GossipHandle;
-use super::schema::{NUMBER, PHASE};
-use super::seeds::{Lookup, RETRY, Seeds, system_lookup};
-use super::transport::{GossipStats, bind, prepare};
+use super::schema::{NUMBER, PHASE, first_values};
+use super::seeds::{Lookup, Seeds, system_lookup};
+use super::short_vote::VoteWriter;
+use super::transport::{GossipStats, UdpTransport, prepare};
 use super::vote::Vote;
 use crate::seal::Seals;
 
@@ -29,7 +31,7 @@ mod departed;
 mod task;
 
 use departed::Departed;
-use task::{GossipTask, Seen};
+use task::{Reader, Seen};
 
 /// Maximum length of a published number's name, in ASCII bytes.
 pub const NUMBER_NAME_MAX: usize = 32;
@@ -44,6 +46,9 @@ pub const HURRIED_MAX: usize = 24;
 const HEALTHY: Duration = Duration::from_secs(5);
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(5);
+/// chitchat's task ends at the next command. Only a stalled runtime takes longer than this.
+const END_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// Maximum number of seeds contacted in one tick, while no peer is live or this node is joining.
 const SEEDS_PER_TICK: usize = 16;
 
@@ -52,9 +57,9 @@ const SEEDS_PER_TICK: usize = 16;
 pub struct GossipConfig {
     /// Nodes of other clusters are ignored.
     pub cluster_id: String,
-    /// This node. If its address has port 0, peers are told the port that was bound.
+    /// This node.
     pub me: NodeInfo,
-    /// UDP address to bind, if no bound socket is handed in. With port 0 the system chooses one.
+    /// The address to which the socket is bound.
     pub listen: SocketAddr,
     /// Nodes to join through; this node's own address among them is ignored.
     pub seeds: Vec<HostPort>,
@@ -64,66 +69,60 @@ pub struct GossipConfig {
     pub seals: Option<Arc<Seals>>,
 }
 
+impl GossipConfig {
+    fn interval(&self) -> Duration {
+        Duration::from_millis(self.interval_ms.max(1))
+    }
+}
+
 enum Command {
-    Phase(Phase, oneshot::Sender<()>),
-    Number(String, u64, oneshot::Sender<()>),
+    Phase(Phase),
+    Number(String, u64),
     Vote(Vote),
     TellAll,
     Hurry,
-    Shutdown,
     #[cfg(any(test, feature = "testing"))]
     EndTask,
 }
 
+/// A command with a sender, which the supervisor drops when it has handled the command.
+type Queued = (Command, oneshot::Sender<()>);
+
 /// A running gossip. Dropping it stops it without notifying the peers.
 pub struct Gossip {
-    commands: mpsc::UnboundedSender<Command>,
+    /// The supervisor and the lookups of the seeds. A drop must abort them before it closes `commands`.
+    tasks: JoinSet<()>,
+    commands: mpsc::UnboundedSender<Queued>,
     gossip_states: watch::Receiver<Arc<GossipState>>,
     stats: Arc<GossipStats>,
-    advertise: SocketAddr,
-    supervisor: JoinHandle<()>,
 }
 
 impl Gossip {
-    /// Starts to gossip, in [`Phase::Joining`]. To be called inside a tokio runtime. `socket` is a bound UDP socket to
-    /// use instead of binding `cfg.listen`. Fails when the address cannot be bound; names that do not resolve and seeds
-    /// that do not answer are tried again in the background.
-    pub async fn start(cfg: GossipConfig, socket: Option<UdpSocket>) -> Result<Self, SetupError> {
-        Self::start_with(cfg, socket, system_lookup(), RETRY).await
+    /// Starts to gossip, in [`Phase::Joining`]. To be called inside a tokio runtime. Fails if the socket is unusable;
+    /// names that do not resolve and seeds that do not answer are tried again in the background.
+    pub async fn start(cfg: GossipConfig, socket: UdpSocket) -> Result<Self, SetupError> {
+        Self::start_with(cfg, socket, system_lookup()).await
     }
 
-    async fn start_with(
-        mut cfg: GossipConfig,
-        socket: Option<UdpSocket>,
-        lookup: Lookup,
-        retry: Duration,
-    ) -> Result<Self, SetupError> {
-        let socket = match socket {
-            Some(socket) => socket,
-            None => bind(cfg.listen)?,
-        };
-        let unusable = |error| SetupError::new(format!("the gossip socket on UDP {}", cfg.listen), error);
-        prepare(&socket).map_err(unusable)?;
-        cfg.listen = socket.local_addr().map_err(unusable)?;
-        if cfg.me.address.port() == 0 {
-            cfg.me.address.set_port(cfg.listen.port());
-        }
-        let advertise = cfg.me.address;
-        let stats = Arc::new(GossipStats::default());
-        let seeds = Seeds::start(&cfg.seeds, cfg.listen, advertise, &lookup, retry);
-        let seeds_are_me = seeds.are_me();
-        let (seeds_silent, seeds_heard) = (!seeds_are_me, SeedsHeard::of(&[seeds_are_me]));
-        let first = GossipState { seeds_are_me, seeds_silent, seeds_heard, ..GossipState::default() };
-        let (publish, gossip_states) = watch::channel(Arc::new(first));
+    async fn start_with(cfg: GossipConfig, socket: UdpSocket, lookup: Lookup) -> Result<Self, SetupError> {
+        prepare(&socket).map_err(|error| SetupError::new(format!("the gossip socket on UDP {}", cfg.listen), error))?;
+        let mut tasks = JoinSet::new();
+        let seeds = Seeds::start(&cfg.seeds, cfg.listen, cfg.me.address, &lookup, &mut tasks);
+        let mut writer = VoteWriter::default();
+        let published = first_values(&cfg.me).chain(writer.write(&Vote::default())).collect();
+        let me = ChitchatId::new(cfg.me.node_id.as_str(), cfg.me.generation, cfg.me.address);
+        let stats = Arc::<GossipStats>::default();
+        let transport = UdpTransport { socket, cfg, me, stats: stats.clone() };
+        let (sender, gossip_states) = watch::channel(Arc::default());
         let (commands, receiver) = mpsc::unbounded_channel();
-        let supervisor = Supervisor {
-            published: PublishedState::default(),
-            task_generation: cfg.me.generation,
-            cfg,
-            socket,
-            stats: stats.clone(),
+        let mut supervisor = Supervisor {
+            task: task::spawn(&transport, &published).await.map_err(|error| SetupError::new("gossip", error))?,
+            transport,
+            published,
+            writer,
+            reader: Reader::default(),
             seeds,
-            publish,
+            gossip_states: sender,
             commands: receiver,
             seen: Vec::new(),
             departed: Departed::default(),
@@ -131,9 +130,9 @@ impl Gossip {
             carried_until: Instant::now(),
             ticks: 0,
         };
-        let task = GossipTask::begin(&supervisor).await.map_err(|error| SetupError::new("gossip", error))?;
-        let supervisor = tokio::spawn(supervisor.run(task));
-        Ok(Self { commands, gossip_states, stats, advertise, supervisor })
+        supervisor.refresh().await;
+        tasks.spawn(supervisor.run());
+        Ok(Self { tasks, commands, gossip_states, stats })
     }
 
     /// Counters of the socket and the supervisor.
@@ -141,20 +140,18 @@ impl Gossip {
         &self.stats
     }
 
-    /// The address peers use.
-    pub fn advertise(&self) -> SocketAddr {
-        self.advertise
-    }
-
-    /// Queues a command. After the end of the gossip it has no effect.
-    fn send(&self, command: Command) {
-        let _ = self.commands.send(command);
+    /// Queues a command. The receiver completes when the command is handled, or the gossip has ended.
+    fn send(&self, command: Command) -> oneshot::Receiver<()> {
+        let (done, handled) = oneshot::channel();
+        _ = self.commands.send((command, done));
+        handled
     }
 
     /// Sends the last phase to all live nodes, and stops. The port is free afterwards.
     pub async fn shutdown(mut self) {
-        self.send(Command::Shutdown);
-        let _ = (&mut self.supervisor).await;
+        drop(self.commands);
+        // Only the supervisor ends by itself.
+        self.tasks.join_next().await;
     }
 
     /// Ends chitchat's task as a panic in it would.
@@ -173,17 +170,13 @@ impl GossipHandle for Gossip {
 
     /// Also starts an exchange with all live nodes.
     async fn set_phase(&self, phase: Phase) {
-        let (done, sent) = oneshot::channel();
-        self.send(Command::Phase(phase, done));
-        let _ = sent.await;
+        _ = self.send(Command::Phase(phase)).await;
     }
 
     /// The number goes out with the next round. The name must have 1 to [`NUMBER_NAME_MAX`] ASCII bytes, and there may
     /// be [`NUMBERS_MAX`] names, because every node keeps a copy. Otherwise this logs an error and publishes nothing.
     async fn set_number(&self, name: &str, value: u64) {
-        let (done, sent) = oneshot::channel();
-        self.send(Command::Number(name.to_owned(), value, done));
-        let _ = sent.await;
+        _ = self.send(Command::Number(name.to_owned(), value)).await;
     }
 
     fn set_vote(&self, vote: Vote) {
@@ -199,30 +192,18 @@ impl GossipHandle for Gossip {
     }
 }
 
-impl Drop for Gossip {
-    fn drop(&mut self) {
-        self.supervisor.abort();
-    }
-}
-
-/// The changeable state that this node publishes. It outlives chitchat's task.
-#[derive(Default)]
-struct PublishedState {
-    phase: Phase,
-    numbers: BTreeMap<String, u64>,
-    vote: Vote,
-}
-
 struct Supervisor {
-    cfg: GossipConfig,
-    published: PublishedState,
-    /// The chitchat generation of the current task.
-    task_generation: u64,
-    socket: UdpSocket,
-    stats: Arc<GossipStats>,
-    seeds: Seeds,
-    publish: watch::Sender<Arc<GossipState>>,
-    commands: mpsc::UnboundedReceiver<Command>,
+    transport: UdpTransport,
+    /// Until its restart, a task that has ended still takes values, and contacts no node.
+    task: ChitchatHandle,
+    /// This node's keys and values. The next task begins with them.
+    published: BTreeMap<String, String>,
+    writer: VoteWriter,
+    reader: Reader,
+    seeds: Arc<Seeds>,
+    gossip_states: watch::Sender<Arc<GossipState>>,
+    /// Its end is the order to shut down.
+    commands: mpsc::UnboundedReceiver<Queued>,
     /// The peers that the current task last saw, and the departed ones.
     seen: Vec<Seen>,
     departed: Departed,
@@ -232,131 +213,96 @@ struct Supervisor {
     ticks: usize,
 }
 
-enum GossipEnd {
-    Shutdown,
-    Died(String),
-}
-
 impl Supervisor {
-    async fn run(mut self, mut task: GossipTask) {
+    async fn run(mut self) {
         let mut backoff = BACKOFF_MIN;
         loop {
             let started = Instant::now();
-            let reason = match self.supervise(task).await {
-                GossipEnd::Shutdown => return,
-                GossipEnd::Died(reason) => reason,
-            };
+            let Some(reason) = self.supervise().await else { break };
             backoff = if started.elapsed() >= HEALTHY { BACKOFF_MIN } else { (backoff * 2).min(BACKOFF_MAX) };
             tracing::error!(reason, pause_ms = backoff.as_millis() as u64, "the gossip task ended; restarting it");
-            task = loop {
-                if self.pause(backoff).await {
-                    return;
+            self.task = loop {
+                let deadline = Instant::now() + backoff;
+                while let Ok(queued) = timeout_at(deadline, self.commands.recv()).await {
+                    let Some(queued) = queued else { return };
+                    self.handle(queued).await;
                 }
                 // A clock that was set back must not repeat an old generation.
-                self.task_generation = kv_store::clock::generation().max(self.task_generation + 1);
-                match GossipTask::begin(&self).await {
+                let generation = &mut self.transport.me.generation_id;
+                *generation = kv_store::clock::generation().max(*generation + 1);
+                match task::spawn(&self.transport, &self.published).await {
                     Ok(task) => break task,
                     Err(error) => tracing::error!(%error, "cannot restart the gossip task yet"),
                 }
                 backoff = (backoff * 2).min(BACKOFF_MAX);
             };
-            self.stats.restarts.fetch_add(1, Ordering::Relaxed);
+            self.transport.stats.restarts.fetch_add(1, Ordering::Relaxed);
+            self.contact_all();
             // Keep the live peers for as long as the failure detector needs to detect a death.
-            self.carried = std::mem::take(&mut self.seen).into_iter().filter(|seen| seen.peer.live).collect();
-            self.carried_until = Instant::now() + self.interval() * 10;
-            for seen in &self.carried {
-                task.contact(seen.peer.info.address);
-            }
+            self.carried = self.seen.drain(..).filter(|seen| seen.peer.live).collect();
+            self.carried_until = Instant::now() + self.transport.cfg.interval() * 10;
         }
+        self.contact_all();
+        _ = tokio::time::timeout(END_TIMEOUT, self.task.shutdown()).await;
     }
 
-    fn interval(&self) -> Duration {
-        Duration::from_millis(self.cfg.interval_ms.max(1))
-    }
-
-    /// Waits before a restart and handles commands meanwhile. Returns `true` on shutdown.
-    async fn pause(&mut self, pause: Duration) -> bool {
-        let deadline = Instant::now() + pause;
-        loop {
-            tokio::select! {
-                _ = tokio::time::sleep_until(deadline) => return false,
-                command = self.commands.recv() => match command {
-                    None | Some(Command::Shutdown) => return true,
-                    Some(command) => self.handle_command(command, None).await,
-                },
-            }
-        }
-    }
-
-    /// Handles commands and refreshes the gossip state until the task ends.
-    async fn supervise(&mut self, task: GossipTask) -> GossipEnd {
-        let mut tick = tokio::time::interval(self.interval());
+    /// Handles commands and refreshes the gossip state until the task ends. Returns why it has. `None`: a shutdown.
+    async fn supervise(&mut self) -> Option<String> {
+        let mut tick = tokio::time::interval(self.transport.cfg.interval());
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut ended = Box::pin(task.ended());
-        let mut changes = task.changes().await;
-        let news = task.news().await;
+        let mut changes = self.task.with_chitchat(|chitchat| chitchat.live_nodes_watcher()).await;
+        let news = self.task.with_chitchat(task::news).await;
         loop {
             tokio::select! {
-                reason = &mut ended => return GossipEnd::Died(reason),
-                command = self.commands.recv() => match command {
-                    None => return GossipEnd::Shutdown,
-                    Some(Command::Shutdown) => {
-                        self.contact_all(&task);
-                        task.end().await;
-                        return GossipEnd::Shutdown;
-                    }
-                    Some(command) => self.handle_command(command, Some(&task)).await,
-                },
+                ended = self.task.termination_watcher() => {
+                    return Some(ended.err().map_or("its task ended".to_owned(), |error| error.to_string()));
+                }
+                queued = self.commands.recv() => self.handle(queued?).await,
                 _ = tick.tick() => {
                     self.ticks = self.ticks.wrapping_add(1);
-                    self.refresh(&task).await;
-                    self.contact_seeds(&task);
-                    self.contact_departed(&task);
+                    self.refresh().await;
+                    self.contact_seeds();
+                    // The two sides of a partition find each other this way, even without common seeds.
+                    self.contact(self.departed.address(self.ticks).filter(|address| !self.hears(*address)));
                 }
-                Ok(()) = changes.changed() => self.refresh(&task).await,
-                () = news.notified() => self.refresh(&task).await,
+                Ok(()) = changes.changed() => self.refresh().await,
+                () = news.notified() => self.refresh().await,
             }
         }
     }
 
-    async fn handle_command(&mut self, command: Command, task: Option<&GossipTask>) {
+    async fn handle(&mut self, (command, _done): Queued) {
         match command {
-            Command::Phase(phase, done) => {
-                self.published.phase = phase;
-                if let Some(task) = task {
-                    task.publish(PHASE, phase.as_str()).await;
-                    self.contact_all(task);
-                }
-                let _ = done.send(());
+            Command::Phase(phase) => {
+                self.publish(vec![(PHASE.to_owned(), phase.as_str().to_owned())]).await;
+                self.contact_all();
             }
             Command::Vote(vote) => {
-                if let Some(task) = task {
-                    task.publish_vote(&vote).await;
-                    self.contact_some(task);
-                }
-                self.published.vote = vote;
+                let values = self.writer.write(&vote);
+                self.publish(values).await;
+                self.contact_some();
             }
-            Command::Hurry => task.into_iter().for_each(|task| self.contact_some(task)),
-            Command::TellAll => task.into_iter().for_each(|task| self.contact_all(task)),
-            Command::Number(name, value, done) => {
-                let fits = (1..=NUMBER_NAME_MAX).contains(&name.len()) && name.is_ascii();
-                if fits && (self.published.numbers.len() < NUMBERS_MAX || self.published.numbers.contains_key(&name)) {
-                    if let Some(task) = task {
-                        task.publish(&format!("{NUMBER}{name}"), &value.to_string()).await;
-                    }
-                    self.published.numbers.insert(name, value);
+            Command::Hurry => self.contact_some(),
+            Command::TellAll => self.contact_all(),
+            Command::Number(name, value) => {
+                let key = format!("{NUMBER}{name}");
+                let others = self.published.keys().filter(|other| other.starts_with(NUMBER) && **other != key).count();
+                if (1..=NUMBER_NAME_MAX).contains(&name.len()) && name.is_ascii() && others < NUMBERS_MAX {
+                    self.publish(vec![(key, value.to_string())]).await;
                 } else {
                     tracing::error!(name, "cannot publish a number: the gossip state is full");
                 }
-                let _ = done.send(());
             }
             #[cfg(any(test, feature = "testing"))]
-            Command::EndTask => {
-                if let Some(task) = task {
-                    task.abort();
-                }
-            }
-            Command::Shutdown => {}
+            Command::EndTask => self.task.abort(),
+        }
+    }
+
+    async fn publish(&mut self, values: Vec<(String, String)>) {
+        let mut chitchat = self.task.chitchat().lock_owned().await;
+        for (key, value) in values {
+            chitchat.self_node_state().set(&key, &value);
+            self.published.insert(key, value);
         }
     }
 
@@ -365,45 +311,43 @@ impl Supervisor {
         self.seen.iter().filter(|seen| seen.peer.live).map(|seen| &seen.peer.info)
     }
 
-    fn contact_all(&self, task: &GossipTask) {
-        self.live().for_each(|info| task.contact(info.address));
-    }
-
-    fn contact_some(&self, task: &GossipTask) {
-        let mut live: Vec<_> = self.live().collect();
-        let seed = self.task_generation.wrapping_add(self.ticks as u64);
-        live.sort_by_cached_key(|info| xxhash_rust::xxh3::xxh3_64_with_seed(info.node_id.as_bytes(), seed));
-        live.iter().take(HURRIED_MAX).for_each(|info| task.contact(info.address));
-    }
-
     /// Whether a live node has this address.
     fn hears(&self, address: SocketAddr) -> bool {
         self.live().any(|info| info.address == address)
     }
 
+    /// Starts an exchange with each of these nodes now.
+    fn contact(&self, addresses: impl IntoIterator<Item = SocketAddr>) {
+        for address in addresses {
+            _ = self.task.gossip(address);
+        }
+    }
+
+    fn contact_all(&self) {
+        self.contact(self.live().map(|info| info.address));
+    }
+
+    fn contact_some(&self) {
+        let mut live: Vec<_> = self.live().collect();
+        let seed = self.transport.me.generation_id.wrapping_add(self.ticks as u64);
+        live.sort_by_cached_key(|info| xxhash_rust::xxh3::xxh3_64_with_seed(info.node_id.as_bytes(), seed));
+        self.contact(live.iter().take(HURRIED_MAX).map(|info| info.address));
+    }
+
     /// Contacts silent seeds. While no peer is live or this node is joining, it contacts up to [`SEEDS_PER_TICK`], so
     /// that hosts that start together found one cluster. Otherwise it contacts one: a restarted seed that has no seeds
     /// itself must learn of its cluster before it founds another.
-    fn contact_seeds(&self, task: &GossipTask) {
-        let alone = self.live().next().is_none();
-        let eager = alone || self.published.phase == Phase::Joining;
-
-        let silent: Vec<_> = self.seeds.others().into_iter().filter(|address| !self.hears(*address)).collect();
+    fn contact_seeds(&self) {
+        let eager = self.live().next().is_none() || self.published[PHASE] == Phase::Joining.as_str();
         let count = if eager { SEEDS_PER_TICK } else { 1 };
-        for offset in 0..count.min(silent.len()) {
-            task.contact(silent[(self.ticks + offset) % silent.len()]);
-        }
+        let mut silent = self.seeds.others();
+        silent.retain(|address| !self.hears(*address));
+        self.contact((0..count.min(silent.len())).map(|offset| silent[(self.ticks + offset) % silent.len()]));
     }
 
-    /// Contacts one departed peer. The two sides of a partition find each other this way, even without common seeds.
-    fn contact_departed(&self, task: &GossipTask) {
-        if let Some(address) = self.departed.address(self.ticks).filter(|address| !self.hears(*address)) {
-            task.contact(address);
-        }
-    }
-
-    async fn refresh(&mut self, task: &GossipTask) {
-        self.seen = self.departed.complete(task.peers().await);
+    async fn refresh(&mut self) {
+        let known = self.task.with_chitchat(|chitchat| self.reader.peers(chitchat)).await;
+        self.seen = self.departed.complete(known);
         if Instant::now() < self.carried_until {
             for old in &self.carried {
                 if !self.seen.iter().any(|seen| seen.peer.live && seen.place() == old.place()) {
@@ -411,11 +355,10 @@ impl Supervisor {
                 }
             }
         }
-        let gossip_state = task::gossip_state(&self.cfg, &self.seen, self.seeds.are_me());
-        let seeds_silent = !self.seeds.are_heard(|address| self.hears(address));
-        let seeds_heard = self.seeds.heard(|address| self.hears(address));
+        let of_seeds = self.seeds.gossip_state(|address| self.hears(address));
+        let gossip_state = task::add_nodes(of_seeds, &self.transport.cfg.me, &self.seen);
         self.seeds.set_alone(!gossip_state.peers.iter().any(|peer| peer.live && !peer.info.client));
-        self.publish.send_replace(Arc::new(GossipState { seeds_silent, seeds_heard, ..gossip_state }));
+        self.gossip_states.send_replace(Arc::new(gossip_state));
     }
 }
 

@@ -1,4 +1,4 @@
-//! Defines and parses the keys that a node publishes in gossip.
+//! Writes and parses the keys that a node publishes in gossip.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -11,17 +11,17 @@ use crate::wire::hello::is_compatible;
 /// A [`Phase`].
 pub(super) const PHASE: &str = "phase";
 /// [`CLIENT`] or [`MEMBER`].
-pub(super) const ROLE: &str = "role";
+const ROLE: &str = "role";
 /// The origin of the segment, in hexadecimal.
-pub(super) const ORIGIN: &str = "origin";
+const ORIGIN: &str = "origin";
 /// The protocol version.
-pub(super) const PROTOCOL: &str = "protocol";
+const PROTOCOL: &str = "protocol";
 /// Release 0.4.0 has its version here, and a lower one in [`PROTOCOL`].
 const SPEAKS: &str = "speaks";
 /// The node's start time in nanoseconds.
-pub(super) const GENERATION: &str = "generation";
+const GENERATION: &str = "generation";
 /// The voter id, in hexadecimal.
-pub(super) const VOTER_ID: &str = "voter";
+const VOTER_ID: &str = "voter";
 /// The prefix of the next two.
 pub(super) const ANY_VOTE: &str = "vote.";
 /// A whole [`Vote`](super::Vote).
@@ -30,25 +30,28 @@ pub(super) const VOTE: &str = "vote.2";
 pub(super) const SHORT_VOTE: &str = "vote.3";
 /// The prefix of a number's name.
 pub(super) const NUMBER: &str = "n.";
-pub(super) const CLIENT: &str = "client";
-pub(super) const MEMBER: &str = "member";
+const CLIENT: &str = "client";
+const MEMBER: &str = "member";
 
-/// Parses the keys and values that a node published. `None`: a required key has not arrived yet, or is invalid.
-pub fn parse_peer<'a>(
-    node_id: &str,
-    address: SocketAddr,
-    live: bool,
-    values: impl Iterator<Item = (&'a str, &'a str)>,
-) -> Option<GossipPeer> {
-    parse_peer_with(&mut VoteReader::default(), node_id, address, live, values)
+/// The keys and values with which a node begins, except its vote.
+pub(super) fn first_values(me: &NodeInfo) -> impl Iterator<Item = (String, String)> {
+    let values = [
+        (VOTER_ID, format!("{:x}", me.voter_id)),
+        (ROLE, if me.client { CLIENT } else { MEMBER }.to_owned()),
+        (ORIGIN, format!("{:x}", me.origin)),
+        (PROTOCOL, me.protocol.to_string()),
+        (GENERATION, me.generation.to_string()),
+        (PHASE, Phase::Joining.as_str().to_owned()),
+    ];
+    values.into_iter().map(|(key, value)| (key.to_owned(), value))
 }
 
-/// Like [`parse_peer`], with a reader that may know the vote already.
-pub(super) fn parse_peer_with<'a>(
+/// Parses the keys and values that a node published. The caller sets whether the node is live. `None`: a required key
+/// has not arrived yet, or is invalid.
+pub fn parse_peer<'a>(
     votes: &mut VoteReader,
     node_id: &str,
     address: SocketAddr,
-    live: bool,
     values: impl Iterator<Item = (&'a str, &'a str)>,
 ) -> Option<GossipPeer> {
     let values: BTreeMap<&str, &str> = values.collect();
@@ -74,7 +77,7 @@ pub(super) fn parse_peer_with<'a>(
             protocol,
         },
         phase: Phase::of(text(PHASE)?)?,
-        live,
+        live: false,
         numbers: Arc::new(values.iter().filter_map(number).collect()),
         vote,
     })

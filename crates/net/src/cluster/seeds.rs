@@ -5,7 +5,7 @@
 //! node knows no other member, and gives chitchat only addresses.
 
 use std::collections::BTreeMap;
-use std::future::Future;
+
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
@@ -18,11 +18,11 @@ use kv_store::log_throttle::LogThrottle;
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
 
-use super::gossip_peer::SeedsHeard;
-use super::transport::is_local;
+use super::gossip_peer::{GossipState, SeedsHeard};
+use super::transport::{canonical, is_local};
 
 /// Time between lookups of a name that does not resolve, or has led to no other member.
-pub(super) const RETRY: Duration = Duration::from_secs(1);
+const RETRY: Duration = Duration::from_secs(1);
 /// Otherwise a name is looked up after so many of those. A new address may be that of another cluster.
 const RETRIES_TO_REFRESH: u32 = 5;
 
@@ -38,21 +38,20 @@ pub(super) fn system_lookup() -> Lookup {
 }
 
 /// Whether `seeds` include another node, judged without a lookup. Every name counts as another node, except `localhost`
-/// with this node's port. After the lookups, [`GossipState::seeds_are_me`](super::GossipState::seeds_are_me) has the exact
-/// answer.
+/// with this node's port. After the lookups, [`GossipState::seeds_are_me`] has the exact answer.
 pub fn names_others(seeds: &[HostPort], listen: SocketAddr, advertise: SocketAddr) -> bool {
     let own = Own { listen, advertise };
-    seeds.iter().any(|seed| match literal(seed) {
-        Some(address) => !own.is(address),
-        None => {
-            !(seed.host.eq_ignore_ascii_case("localhost") && own.is((IpAddr::from([127, 0, 0, 1]), seed.port).into()))
-        }
-    })
+    let address_of = |seed: &HostPort| literal(seed).or(is_localhost(seed).then(|| ([127, 0, 0, 1], seed.port).into()));
+    seeds.iter().any(|seed| address_of(seed).is_none_or(|address| !own.is(address)))
 }
 
 /// Whether a seed is a name whose addresses can change, so that it may not have all hosts yet.
 pub fn has_name(seeds: &[HostPort]) -> bool {
-    seeds.iter().any(|seed| literal(seed).is_none() && !seed.host.eq_ignore_ascii_case("localhost"))
+    seeds.iter().any(|seed| literal(seed).is_none() && !is_localhost(seed))
+}
+
+fn is_localhost(seed: &HostPort) -> bool {
+    seed.host.eq_ignore_ascii_case("localhost")
 }
 
 fn literal(seed: &HostPort) -> Option<SocketAddr> {
@@ -68,10 +67,10 @@ struct Own {
 
 impl Own {
     fn is(self, address: SocketAddr) -> bool {
-        let (ip, port) = (address.ip().to_canonical(), address.port());
+        let ip = address.ip().to_canonical();
         let listens = self.listen.ip().to_canonical();
-        (ip, port) == (self.advertise.ip().to_canonical(), self.advertise.port())
-            || port == self.listen.port() && (ip == listens || listens.is_unspecified() && is_local(ip))
+        canonical(address) == canonical(self.advertise)
+            || address.port() == self.listen.port() && (ip == listens || listens.is_unspecified() && is_local(ip))
     }
 
     /// An IPv4 socket cannot send to IPv6 addresses.
@@ -80,50 +79,42 @@ impl Own {
     }
 }
 
-/// The addresses of the seeds, as they become known. Look-ups end when it is dropped.
+/// The addresses of the seeds, as they become known.
 pub(super) struct Seeds {
-    found: Arc<Found>,
-    _lookups: JoinSet<()>,
-}
-
-/// What the lookups share with their reader.
-struct Found {
     own: Own,
     /// Per seed `None` while unknown, then its addresses, each with whether it is this node's own.
     addresses: Mutex<Vec<Option<BTreeMap<SocketAddr, bool>>>>,
     is_alone: AtomicBool,
 }
 
-impl Found {
-    fn set(&self, index: usize, addresses: &[SocketAddr]) {
-        let addresses = addresses.iter().map(|address| (*address, self.own.is(*address))).collect();
-        self.addresses.lock()[index] = Some(addresses);
-    }
-}
-
 impl Seeds {
-    /// Starts the lookups without blocking. See [`RETRY`] for `retry`. Needs a tokio runtime.
+    /// Starts the lookups in `tasks`. They never end by themselves.
     pub fn start(
         seeds: &[HostPort],
         listen: SocketAddr,
         advertise: SocketAddr,
         lookup: &Lookup,
-        retry: Duration,
-    ) -> Self {
-        let (own, addresses) = (Own { listen, advertise }, Mutex::new(vec![None; seeds.len()]));
-        let (found, mut lookups) = (Arc::new(Found { own, addresses, is_alone: true.into() }), JoinSet::new());
+        tasks: &mut JoinSet<()>,
+    ) -> Arc<Self> {
+        let addresses = Mutex::new(vec![None; seeds.len()]);
+        let found = Arc::new(Self { own: Own { listen, advertise }, addresses, is_alone: true.into() });
         for (index, seed) in seeds.iter().enumerate() {
             match literal(seed) {
                 Some(address) => found.set(index, &[address]),
-                None => _ = lookups.spawn(keep_looking_up(seed.clone(), index, found.clone(), lookup.clone(), retry)),
+                None => _ = tasks.spawn(found.clone().keep_looking_up(seed.clone(), index, lookup.clone())),
             }
         }
-        Self { found, _lookups: lookups }
+        found
+    }
+
+    fn set(&self, index: usize, addresses: &[SocketAddr]) {
+        let addresses = addresses.iter().map(|address| (*address, self.own.is(*address))).collect();
+        self.addresses.lock()[index] = Some(addresses);
     }
 
     /// Tells the lookups whether this node knows no other member.
     pub fn set_alone(&self, is_alone: bool) {
-        self.found.is_alone.store(is_alone, Ordering::Relaxed);
+        self.is_alone.store(is_alone, Ordering::Relaxed);
     }
 
     /// The known addresses of seeds that are not this node, each once.
@@ -132,50 +123,45 @@ impl Seeds {
     }
 
     fn known(&self) -> BTreeMap<SocketAddr, bool> {
-        self.found.addresses.lock().iter().flatten().flat_map(BTreeMap::clone).collect()
+        self.addresses.lock().iter().flatten().flat_map(BTreeMap::clone).collect()
     }
 
-    /// Whether every seed is known, and `is_heard` is true of all its addresses but this node's own.
-    pub fn are_heard(&self, is_heard: impl Fn(SocketAddr) -> bool) -> bool {
-        let are_known = self.found.addresses.lock().iter().all(Option::is_some);
-        are_known && self.others().into_iter().all(is_heard)
-    }
-
-    /// The part of the known addresses that are this node's, or for which `is_heard` is true.
-    pub fn heard(&self, is_heard: impl Fn(SocketAddr) -> bool) -> SeedsHeard {
-        let heard = |(address, is_own): (SocketAddr, bool)| (address.to_string(), is_own || is_heard(address));
-        let seeds: BTreeMap<String, bool> = self.known().into_iter().map(heard).collect();
-        SeedsHeard::of(&seeds.into_values().collect::<Vec<bool>>())
-    }
-
-    /// Whether every seed is known and none of them is another node.
-    pub fn are_me(&self) -> bool {
-        self.are_heard(|_| false)
-    }
-}
-
-async fn keep_looking_up(seed: HostPort, index: usize, found: Arc<Found>, lookup: Lookup, retry: Duration) {
-    let mut throttle = LogThrottle::default();
-    loop {
-        let usable = lookup(seed.clone()).await.and_then(|addresses| {
-            let usable: Vec<_> = addresses.into_iter().filter(|address| found.own.can_reach(*address)).collect();
-            if usable.is_empty() {
-                Err(io::Error::other("it has no address that this node can reach"))
-            } else {
-                Ok(usable)
-            }
-        });
-        match &usable {
-            Ok(addresses) => found.set(index, addresses),
-            // Keep the previous addresses, so that a failing name server does not break up the cluster.
-            Err(error) if throttle.due() => tracing::warn!(name = %seed.host, port = seed.port, %error,
-                "a seed in ephpm_kv.join does not resolve; trying again"),
-            Err(_) => {}
+    /// A gossip state that has only the facts about the seeds. `is_heard`: whether a live node has this address.
+    pub fn gossip_state(&self, is_heard: impl Fn(SocketAddr) -> bool) -> GossipState {
+        let are_known = self.addresses.lock().iter().all(Option::is_some);
+        let mut known = Vec::from_iter(self.known());
+        known.sort_by_cached_key(|(address, _)| address.to_string());
+        let heard: Vec<_> = known.into_iter().map(|(address, is_own)| is_own || is_heard(address)).collect();
+        GossipState {
+            seeds_are_me: are_known && self.others().is_empty(),
+            seeds_silent: !are_known || heard.contains(&false),
+            seeds_heard: SeedsHeard::of(&heard),
+            ..GossipState::default()
         }
-        for _ in 0..RETRIES_TO_REFRESH {
-            tokio::time::sleep(retry).await;
-            if usable.is_err() || found.is_alone.load(Ordering::Relaxed) {
-                break;
+    }
+
+    async fn keep_looking_up(self: Arc<Self>, seed: HostPort, index: usize, lookup: Lookup) {
+        let mut throttle = LogThrottle::default();
+        loop {
+            let usable = lookup(seed.clone()).await.and_then(|mut addresses| {
+                addresses.retain(|address| self.own.can_reach(*address));
+                if addresses.is_empty() {
+                    return Err(io::Error::other("it has no address that this node can reach"));
+                }
+                Ok(addresses)
+            });
+            match &usable {
+                Ok(addresses) => self.set(index, addresses),
+                // Keep the previous addresses, so that a failing name server does not break up the cluster.
+                Err(error) if throttle.due() => tracing::warn!(name = %seed.host, port = seed.port, %error,
+                    "a seed in ephpm_kv.join does not resolve; trying again"),
+                Err(_) => {}
+            }
+            for _ in 0..RETRIES_TO_REFRESH {
+                tokio::time::sleep(RETRY).await;
+                if usable.is_err() || self.is_alone.load(Ordering::Relaxed) {
+                    break;
+                }
             }
         }
     }
@@ -187,6 +173,16 @@ mod tests {
 
     fn seed(host: &str, port: u16) -> HostPort {
         HostPort { host: host.into(), port }
+    }
+
+    impl Seeds {
+        fn are_heard(&self, is_heard: impl Fn(SocketAddr) -> bool) -> bool {
+            !self.gossip_state(is_heard).seeds_silent
+        }
+
+        fn are_me(&self) -> bool {
+            self.gossip_state(|_| true).seeds_are_me
+        }
     }
 
     #[test]
@@ -210,7 +206,7 @@ mod tests {
         assert!(names_others(&[seed("web2.example", 7)], me, me));
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn names_are_retried_and_own_addresses_left_out() {
         let known = Arc::new(std::sync::atomic::AtomicBool::new(false));
         let (asks, mut asked) = tokio::sync::mpsc::unbounded_channel();
@@ -228,8 +224,8 @@ mod tests {
             })
         };
         let me = "127.0.0.1:7".parse().unwrap();
-        let seeds =
-            Seeds::start(&[seed("web.example", 7), seed("127.0.0.1", 7)], me, me, &lookup, Duration::from_millis(5));
+        let mut tasks = JoinSet::new();
+        let seeds = Seeds::start(&[seed("web.example", 7), seed("127.0.0.1", 7)], me, me, &lookup, &mut tasks);
         asked.recv().await.unwrap();
         asked.recv().await.unwrap();
         assert!(seeds.others().is_empty());
@@ -251,7 +247,7 @@ mod tests {
     #[tokio::test]
     async fn seeds_that_are_all_this_node_are_known_at_once() {
         let me = "127.0.0.1:7".parse().unwrap();
-        let seeds = Seeds::start(&[seed("127.0.0.1", 7)], me, me, &system_lookup(), RETRY);
+        let seeds = Seeds::start(&[seed("127.0.0.1", 7)], me, me, &system_lookup(), &mut JoinSet::new());
         assert!(seeds.are_me());
         assert!(seeds.others().is_empty());
     }

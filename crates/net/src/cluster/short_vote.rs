@@ -26,22 +26,22 @@ pub(super) struct VoteWriter {
 
 impl VoteWriter {
     /// The keys and values to publish, in this order.
-    pub fn write(&mut self, vote: &Vote) -> Vec<(&'static str, String)> {
+    pub fn write(&mut self, vote: &Vote) -> Vec<(String, String)> {
         let mut values = Vec::new();
         self.whole.take_if(|whole| vote.voters.toggled(whole).len() * CHANGED_ONE_IN > vote.voters.len());
         let whole = self.whole.get_or_insert_with(|| {
-            values.push((VOTE, vote.to_string()));
+            values.push((VOTE.to_owned(), vote.to_string()));
             vote.voters.clone()
         });
         let short = Vote { voters: vote.voters.toggled(whole), ..vote.clone() };
-        values.push((SHORT_VOTE, format!("{:x}\n{short}", whole.fingerprint())));
+        values.push((SHORT_VOTE.to_owned(), format!("{:x}\n{short}", whole.fingerprint())));
         values
     }
 }
 
 /// Parses the votes of the other nodes. Most of them publish the same texts, which it parses once.
 #[derive(Default)]
-pub(super) struct VoteReader(HashMap<(u128, u128), Option<Arc<Vote>>>);
+pub struct VoteReader(HashMap<(u128, u128), Option<Arc<Vote>>>);
 
 impl VoteReader {
     /// `None`: a text is invalid, or only one of the two has arrived since a change.
@@ -75,7 +75,9 @@ mod tests {
     #[test]
     fn votes_take_a_sixth_of_their_bytes_while_hosts_are_replaced() {
         let (mut writer, mut reader) = (VoteWriter::default(), VoteReader::default());
-        let (mut published, mut bytes, mut plain_bytes) = (HashMap::new(), 0, 0);
+        let mut published = HashMap::<String, String>::new();
+        let mut bytes = 0;
+        let mut plain_bytes = 0;
         for vote in (1..100).map(vote) {
             let values = writer.write(&vote);
             bytes += values.iter().map(|(_, text)| text.len()).sum::<usize>();

@@ -17,7 +17,7 @@ use chitchat::{ChitchatId, ChitchatMessage, Deserializable, Serializable};
 use kv_store::error::SetupError;
 use kv_store::log_throttle::{KeyedLogThrottle, LogThrottle};
 
-use crate::seal::Seals;
+use super::GossipConfig;
 use crate::seal::datagram::{Exchange, Opened};
 
 mod digests;
@@ -29,7 +29,7 @@ use pace::Pace;
 use parts::{Joiner, MESSAGE_MAX, PART_MAX, Part};
 
 /// Largest accepted datagram in bytes. This is the limit of UDP over IPv4.
-pub(super) const DATAGRAM_MAX: usize = 65_507;
+const DATAGRAM_MAX: usize = 65_507;
 
 /// Requested size of the receive buffer, in bytes. It must hold a burst of full-size replies from many nodes.
 const RECEIVE_BUFFER: usize = 4 << 20;
@@ -99,13 +99,18 @@ pub(super) fn is_local(ip: IpAddr) -> bool {
     ip.is_loopback() || source().is_ok_and(|source| source.ip() == ip)
 }
 
+/// A socket for both IP versions reports an IPv4 peer in the mapped form.
+pub(super) fn canonical(address: SocketAddr) -> SocketAddr {
+    (address.ip().to_canonical(), address.port()).into()
+}
+
 /// Gives chitchat duplicates of one bound UDP socket, so that the port stays bound while the gossip task restarts.
 pub(super) struct UdpTransport {
     /// It has been through [`prepare`].
     pub socket: UdpSocket,
+    pub cfg: GossipConfig,
+    /// This node, with the chitchat generation of the current task.
     pub me: ChitchatId,
-    pub cluster_id: String,
-    pub seals: Option<Arc<Seals>>,
     pub stats: Arc<GossipStats>,
 }
 
@@ -114,11 +119,11 @@ impl Transport for UdpTransport {
     async fn open(&self, _listen: SocketAddr) -> anyhow::Result<Box<dyn Socket>> {
         Ok(Box::new(GossipSocket {
             socket: tokio::net::UdpSocket::from_std(self.socket.try_clone()?)?,
-            cluster_id: self.cluster_id.clone(),
-            exchange: self.seals.clone().map(|seals| Exchange::new(seals, random)),
+            cluster_id: self.cfg.cluster_id.clone(),
+            exchange: self.cfg.seals.clone().map(|seals| Exchange::new(seals, random)),
             token_since: Instant::now(),
             stats: self.stats.clone(),
-            incoming: vec![0; DATAGRAM_MAX].into(),
+            incoming: vec![0; DATAGRAM_MAX],
             pace: Pace::new(),
             digests: Digests::new(self.me.clone()),
             joiner: Joiner::default(),
@@ -143,11 +148,11 @@ struct GossipSocket {
     exchange: Option<Exchange>,
     token_since: Instant,
     stats: Arc<GossipStats>,
-    incoming: Box<[u8]>,
+    incoming: Vec<u8>,
     pace: Pace,
     digests: Digests,
     joiner: Joiner,
-    /// The number of the last message in parts.
+    /// The number of the last message. Only its parts carry it.
     number: u32,
     foreign: LogThrottle,
     unopened: KeyedLogThrottle<IpAddr>,
@@ -161,19 +166,24 @@ impl Socket for GossipSocket {
         }
         self.digests.edit_to_send(to, &mut message)?;
         let message = message.serialize_to_vec();
-        if message.len() <= PART_MAX {
-            self.send_datagram(to, message).await;
-            return Ok(());
-        }
         self.number = self.number.wrapping_add(1);
-        for part in parts::split(self.number, &message) {
-            self.send_datagram(to, part).await;
+        let datagrams = if message.len() <= PART_MAX { vec![message] } else { parts::split(self.number, &message) };
+        for datagram in datagrams {
+            let datagram = self.sealed(to, datagram);
+            if let Err(error) = self.socket.send_to(&datagram, to).await {
+                // The failure detector handles unreachable peers. chitchat would only log a returned error at each tick.
+                tracing::debug!(%to, %error, "cannot send a gossip datagram");
+            } else {
+                bump(&self.stats.sent_datagrams);
+                self.stats.sent_bytes.fetch_add(datagram.len() as u64, Ordering::Relaxed);
+            }
         }
         Ok(())
     }
 
     async fn recv(&mut self) -> anyhow::Result<(SocketAddr, ChitchatMessage)> {
-        let (mut errors, mut tries) = (0, 0_u64);
+        let mut errors = 0;
+        let mut tries = 0_u64;
         loop {
             tries += 1;
             if tries.is_multiple_of(DROPS_PER_TURN) {
@@ -225,32 +235,21 @@ impl Socket for GossipSocket {
 }
 
 impl GossipSocket {
-    async fn send_datagram(&mut self, to: SocketAddr, mut datagram: Vec<u8>) {
-        if let Some(exchange) = &mut self.exchange {
-            if self.token_since.elapsed() >= TOKEN_LIFE {
-                self.token_since = Instant::now();
-                exchange.renew_token();
-            }
-            datagram = exchange.seal(to, &datagram);
+    /// Encrypts a datagram if the cluster has a secret.
+    fn sealed(&mut self, to: SocketAddr, datagram: Vec<u8>) -> Vec<u8> {
+        let Some(exchange) = &mut self.exchange else { return datagram };
+        if self.token_since.elapsed() >= TOKEN_LIFE {
+            self.token_since = Instant::now();
+            exchange.renew_token();
         }
-        if let Err(error) = self.socket.send_to(&datagram, to).await {
-            // The failure detector handles unreachable peers. chitchat would only log a returned error at each tick.
-            tracing::debug!(%to, %error, "cannot send a gossip datagram");
-        } else {
-            bump(&self.stats.sent_datagrams);
-            self.stats.sent_bytes.fetch_add(datagram.len() as u64, Ordering::Relaxed);
-        }
+        exchange.seal(to, &datagram)
     }
 
     /// Whether the message belongs to this cluster. Rejects others here, because chitchat would log every one.
     fn is_ours(&mut self, from: SocketAddr, message: &ChitchatMessage) -> bool {
         match message {
             ChitchatMessage::Syn { cluster_id, .. } if *cluster_id != self.cluster_id => {
-                let answer = ChitchatMessage::BadCluster.serialize_to_vec();
-                let answer = match &mut self.exchange {
-                    Some(exchange) => exchange.seal(from, &answer),
-                    None => answer,
-                };
+                let answer = self.sealed(from, ChitchatMessage::BadCluster.serialize_to_vec());
                 let _ = self.socket.try_send_to(&answer, from);
                 if self.foreign.due() {
                     tracing::warn!(%from, theirs = %cluster_id, ours = %self.cluster_id,

@@ -13,11 +13,37 @@ use kv_store::clock::generation;
 use kv_store::config::secret::keys;
 
 use super::*;
-use crate::cluster::{GossipPeer, Membership, NodeInfo};
+use crate::cluster::{GossipPeer, Membership, NodeInfo, bind};
 
 const INTERVAL_MS: u64 = 100;
 /// Timeout for events whose timing is not under test.
 const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A gossip with its address.
+struct Running(Gossip, SocketAddr);
+
+impl Running {
+    async fn start(cfg: GossipConfig, socket: UdpSocket) -> Result<Self, SetupError> {
+        let address = cfg.me.address;
+        Ok(Self(Gossip::start(cfg, socket).await?, address))
+    }
+
+    fn advertise(&self) -> SocketAddr {
+        self.1
+    }
+
+    async fn shutdown(self) {
+        self.0.shutdown().await;
+    }
+}
+
+impl std::ops::Deref for Running {
+    type Target = Gossip;
+
+    fn deref(&self) -> &Gossip {
+        &self.0
+    }
+}
 
 fn socket() -> UdpSocket {
     UdpSocket::bind("127.0.0.1:0").unwrap()
@@ -56,13 +82,13 @@ fn config(node_id: &str, socket: &UdpSocket, seeds: &[SocketAddr]) -> GossipConf
     }
 }
 
-async fn start(node_id: &str, seeds: &[SocketAddr]) -> Gossip {
+async fn start(node_id: &str, seeds: &[SocketAddr]) -> Running {
     let socket = socket();
-    Gossip::start(config(node_id, &socket, seeds), Some(socket)).await.unwrap()
+    Running::start(config(node_id, &socket, seeds), socket).await.unwrap()
 }
 
 /// Nodes n0, n1, ... that all see each other; the first is the seed of the others.
-async fn cluster(size: usize) -> Vec<Gossip> {
+async fn cluster(size: usize) -> Vec<Running> {
     let mut nodes = vec![start("n0", &[]).await];
     for index in 1..size {
         nodes.push(start(&format!("n{index}"), &[nodes[0].advertise()]).await);
@@ -123,7 +149,7 @@ async fn a_joining_node_reports_and_retries_a_silent_seed() {
     let second = start("n1", &[first.advertise(), absent.local_addr().unwrap()]).await;
     wait(&second, "n0", |gossip_state| sees(gossip_state, "n0")).await;
     assert!(second.watch().borrow().seeds_silent, "it has heard one of two");
-    let third = Gossip::start(config("n2", &absent, &[]), Some(absent)).await.unwrap();
+    let third = Running::start(config("n2", &absent, &[]), absent).await.unwrap();
     let (_, took) = wait(&second, "every seed", |gossip_state| !gossip_state.seeds_silent).await;
     println!("heard {took:?} after it was there");
     assert!(!third.watch().borrow().seeds_silent, "it has none");
@@ -186,7 +212,7 @@ async fn a_client_publishes_its_role() {
     let socket = socket();
     let mut cfg = config("cli", &socket, &[first.advertise()]);
     cfg.me.client = true;
-    let _client = Gossip::start(cfg, Some(socket)).await.unwrap();
+    let _client = Running::start(cfg, socket).await.unwrap();
     wait(&first, "a client", |gossip_state| live(gossip_state).iter().any(|s| s.info.client)).await;
 }
 
@@ -243,7 +269,7 @@ async fn a_restart_under_the_same_id_and_address_replaces_the_old_generation() {
     let socket = tokio::time::timeout(TIMEOUT, rebound).await.unwrap();
     let cfg = config("n1", &socket, &[nodes[0].advertise()]);
     let newest = cfg.me.generation;
-    let restarted = Gossip::start(cfg, Some(socket)).await.unwrap();
+    let restarted = Running::start(cfg, socket).await.unwrap();
     let (gossip_state, took) = wait(&nodes[0], "the new generation", |gossip_state| {
         live(gossip_state).iter().any(|peer| peer.info.generation == newest)
     })
@@ -271,7 +297,7 @@ async fn a_second_node_with_the_same_id_is_refused_and_the_first_goes_on() {
         gossip_state.namesakes.iter().any(|s| s.info.address == intruder.advertise())
     })
     .await;
-    let judge = |gossip: &Gossip, node_id: &str, phase: Phase| {
+    let judge = |gossip: &Running, node_id: &str, phase: Phase| {
         let me = NodeInfo {
             node_id: node_id.into(),
             generation: generation(),
@@ -300,8 +326,8 @@ async fn nodes_of_another_cluster_are_ignored() {
     let nodes = cluster(2).await;
     let socket = socket();
     let cfg = GossipConfig { cluster_id: "other".into(), ..config("x", &socket, &[nodes[0].advertise()]) };
-    let stranger = Gossip::start(cfg, Some(socket)).await.unwrap();
-    let rejected = |node: &Gossip| node.stats().foreign.load(Ordering::Relaxed) >= 5;
+    let stranger = Running::start(cfg, socket).await.unwrap();
+    let rejected = |node: &Running| node.stats().foreign.load(Ordering::Relaxed) >= 5;
     let both = async {
         while !(rejected(&nodes[0]) && rejected(&stranger)) {
             tokio::time::sleep(Duration::from_millis(10)).await;
@@ -331,7 +357,7 @@ async fn a_seed_name_that_does_not_resolve_yet_delays_nothing_and_works_once_it_
     let seeds = vec![HostPort { host: "n0.example".into(), port: target.port() }];
     let cfg = GossipConfig { seeds, ..config("n1", &socket, &[]) };
     let begin = Instant::now();
-    let second = Gossip::start_with(cfg, Some(socket), lookup, Duration::from_millis(200)).await.unwrap();
+    let second = Gossip::start_with(cfg, socket, lookup).await.unwrap();
     assert!(begin.elapsed() < Duration::from_secs(1));
     tokio::time::sleep(Duration::from_millis(500)).await;
     assert!(!hears_anyone(&second.watch().borrow()));
@@ -346,7 +372,7 @@ async fn the_real_resolver_fails_in_the_background() {
     let socket = socket();
     // RFC 6761: never resolves.
     let seeds = vec![HostPort { host: "seed.invalid".into(), port: 1 }];
-    let node = Gossip::start(GossipConfig { seeds, ..config("n0", &socket, &[]) }, Some(socket)).await.unwrap();
+    let node = Running::start(GossipConfig { seeds, ..config("n0", &socket, &[]) }, socket).await.unwrap();
     assert!(!node.watch().borrow().seeds_are_me);
 }
 
@@ -356,7 +382,7 @@ async fn random_datagrams_end_nothing() {
     let (own, other) = (socket(), socket());
     let target = own.local_addr().unwrap();
     let plain = |cfg: GossipConfig| GossipConfig { seals: None, ..cfg };
-    let node = Gossip::start(plain(config("n0", &own, &[])), Some(own)).await.unwrap();
+    let node = Running::start(plain(config("n0", &own, &[])), own).await.unwrap();
     let noise = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let mut state = generation() | 1;
     println!("seed {state}");
@@ -386,7 +412,7 @@ async fn random_datagrams_end_nothing() {
     };
     tokio::time::timeout(TIMEOUT, noticed).await.unwrap_or_else(|_| panic!("dropped {}", dropped()));
     assert_eq!(node.stats().restarts.load(Ordering::Relaxed), 0);
-    let joins = Gossip::start(plain(config("n1", &other, &[target])), Some(other)).await.unwrap();
+    let joins = Running::start(plain(config("n1", &other, &[target])), other).await.unwrap();
     wait(&joins, "n0", |gossip_state| live(gossip_state).len() == 1).await;
 }
 
@@ -396,7 +422,7 @@ async fn a_node_without_the_secret_neither_sees_nor_is_seen() {
     for seals in [None, Some(Arc::new(Seals::new(&keys("guess").unwrap())))] {
         let own = socket();
         let cfg = GossipConfig { seals, ..config("n1", &own, &[node.advertise()]) };
-        let stranger = Gossip::start(cfg, Some(own)).await.unwrap();
+        let stranger = Running::start(cfg, own).await.unwrap();
         let before = node.stats().unopened.load(Ordering::Relaxed);
         let tried = async {
             while node.stats().unopened.load(Ordering::Relaxed) < before + 5 {
@@ -457,15 +483,9 @@ async fn the_gossip_task_restarts_after_every_failure() {
 }
 
 #[tokio::test]
-async fn without_a_socket_it_binds_and_a_port_in_use_is_an_error() {
-    let probe = socket();
-    let any = "127.0.0.1:0".parse().unwrap();
-    let mut cfg = GossipConfig { listen: any, ..config("n0", &probe, &[]) };
-    cfg.me.address = any;
-    let node = Gossip::start(cfg, None).await.unwrap();
-    assert_ne!(node.advertise().port(), 0);
-    let cfg = GossipConfig { listen: node.advertise(), ..config("n1", &probe, &[]) };
-    let error = Gossip::start(cfg, None).await.err().unwrap();
+async fn the_port_of_a_running_gossip_is_in_use() {
+    let node = start("n0", &[]).await;
+    let error = bind(node.advertise()).unwrap_err();
     assert!(error.to_string().contains(&node.advertise().to_string()), "{error}");
 }
 
@@ -484,7 +504,7 @@ impl Stallable {
         let thread = thread::spawn(move || {
             run(async move {
                 let cfg = config(node_id, &socket, &[seed]);
-                let _gossip = Gossip::start(cfg, Some(socket)).await.unwrap();
+                let _gossip = Running::start(cfg, socket).await.unwrap();
                 while let Some(stall) = orders.recv().await {
                     thread::sleep(stall);
                 }

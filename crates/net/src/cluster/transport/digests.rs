@@ -5,12 +5,14 @@
 //! digest outgrows a datagram. `docs/design/membership.md` has the rules that follow from this.
 
 use std::collections::HashMap;
+use std::mem::take;
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use chitchat::{ChitchatId, ChitchatMessage, Deserializable, Serializable};
 use tokio::time::Instant;
 
+use super::canonical;
 use super::parts::{MESSAGE_MAX, PART_MAX};
 
 /// chitchat's own digest grows to this many bytes: 410 nodes with ids of 64 bytes and IPv6 addresses. chitchat can
@@ -34,7 +36,7 @@ const NODES_MAX: usize = 16_384;
 const PEERS_MAX: usize = 1_024;
 
 /// One node in a digest.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq)]
 struct Entry {
     id: ChitchatId,
     heartbeat: u64,
@@ -81,8 +83,8 @@ struct Node {
     was_alive: bool,
     /// The value of [`Digests::edition`] when chitchat last listed or adopted it.
     edition: u64,
-    /// The value of [`Digests::period`] at its last mention.
-    period: u64,
+    /// A digest has mentioned it in this period of [`MEMORY`].
+    is_recent: bool,
 }
 
 /// What the last digest from an address has shown.
@@ -91,7 +93,8 @@ struct Peer {
     /// The nodes that it lists and this node does not want.
     declined: Vec<ChitchatId>,
     unanswered: u32,
-    period: u64,
+    /// The digest has come in this period of [`MEMORY`].
+    is_recent: bool,
 }
 
 /// The state of the editing, for one run of chitchat.
@@ -103,20 +106,12 @@ pub(super) struct Digests {
     edition: u64,
     /// The bytes of the last one, and of the nodes that chitchat has adopted since.
     own_len: usize,
-    /// Counts the periods of [`MEMORY`].
-    period: u64,
     period_began: Instant,
-}
-
-/// A socket for both IP versions reports an IPv4 peer in the mapped form.
-fn canonical(address: SocketAddr) -> SocketAddr {
-    (address.ip().to_canonical(), address.port()).into()
 }
 
 impl Digests {
     pub fn new(me: ChitchatId) -> Self {
-        let (nodes, peers) = (HashMap::new(), HashMap::new());
-        Self { me, nodes, peers, edition: 1, own_len: 0, period: 0, period_began: Instant::now() }
+        Self { me, nodes: HashMap::new(), peers: HashMap::new(), edition: 1, own_len: 0, period_began: Instant::now() }
     }
 
     /// Removes the nodes that chitchat must not adopt. Error: chitchat has changed its format.
@@ -127,7 +122,7 @@ impl Digests {
         self.forget_old();
         let mut entries = entries(digest)?;
         let sender = entries.iter().find(|it| it.last_gc_version == TAKES_PARTS).map(|it| it.id.gossip_advertise_addr);
-        let mut peer = Peer { declined: Vec::new(), unanswered: 0, period: self.period };
+        let mut peer = Peer { declined: Vec::new(), unanswered: 0, is_recent: true };
         entries.retain(|entry| {
             let passes = self.passes(entry);
             // Two nodes must not decline each other's refusals for ever.
@@ -137,10 +132,9 @@ impl Digests {
             passes
         });
         // A host with several addresses may send from another one than it advertises.
-        if let Some(advertised) = sender.map(canonical).filter(|address| *address != canonical(from)) {
-            self.peers.insert(advertised, peer.clone());
+        for address in sender.into_iter().chain([from]) {
+            self.peers.insert(canonical(address), peer.clone());
         }
-        self.peers.insert(canonical(from), peer);
         *digest = digest_of(&entries)?;
         Ok(())
     }
@@ -150,7 +144,8 @@ impl Digests {
         let node = self.nodes.entry(entry.id.clone()).or_default();
         let is_news = entry.heartbeat > node.heartbeat;
         node.was_alive |= is_news && node.heartbeat != UNCONFIRMED;
-        (node.heartbeat, node.period) = (node.heartbeat.max(entry.heartbeat), self.period);
+        node.heartbeat = node.heartbeat.max(entry.heartbeat);
+        node.is_recent = true;
         // Departed nodes must leave room for the live ones.
         let limit = if node.was_alive { DIGEST_MAX } else { DIGEST_MAX / 2 };
         if node.edition != self.edition && is_news && self.own_len + entry.len() <= limit {
@@ -162,15 +157,18 @@ impl Digests {
 
     /// Prepares a message of chitchat for `to`. Error: chitchat has changed its format.
     pub fn edit_to_send(&mut self, to: SocketAddr, message: &mut ChitchatMessage) -> anyhow::Result<()> {
-        let (len, is_request) = (message.serialized_len(), matches!(message, ChitchatMessage::Syn { .. }));
+        let len = message.serialized_len();
+        let is_request = matches!(message, ChitchatMessage::Syn { .. });
         let (ChitchatMessage::Syn { digest, .. } | ChitchatMessage::SynAck { digest, .. }) = message else {
             return Ok(());
         };
         let mut entries = entries(digest)?;
-        (self.edition, self.own_len) = (self.edition + 1, digest.serialized_len());
+        self.edition += 1;
+        self.own_len = digest.serialized_len();
         for entry in &mut entries {
             let node = self.nodes.entry(entry.id.clone()).or_default();
-            (node.edition, node.period) = (self.edition, self.period);
+            node.edition = self.edition;
+            node.is_recent = true;
             if entry.id == self.me {
                 entry.last_gc_version = TAKES_PARTS;
             } else if !node.was_alive {
@@ -199,9 +197,9 @@ impl Digests {
 
     fn forget_old(&mut self) {
         if self.period_began.elapsed() >= MEMORY {
-            self.nodes.retain(|_, node| node.period == self.period);
-            self.peers.retain(|_, peer| peer.period == self.period);
-            (self.period, self.period_began) = (self.period + 1, Instant::now());
+            self.nodes.retain(|_, node| take(&mut node.is_recent));
+            self.peers.retain(|_, peer| take(&mut peer.is_recent));
+            self.period_began = Instant::now();
         }
         if self.nodes.len() > NODES_MAX {
             self.nodes.retain(|_, node| node.edition == self.edition);

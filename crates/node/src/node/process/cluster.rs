@@ -139,7 +139,7 @@ pub async fn live(start: &Start, mut shutdown: Shutdown<'_>, saves: Option<Reque
     if let Some(snapshots) = &start.snapshots {
         _ = node.snapshots.set(snapshots.clone());
     }
-    let gossip = match Gossip::start(gossip_config(&node, ports.listen, seals.clone()), Some(ports.udp)).await {
+    let gossip = match Gossip::start(gossip_config(&node, ports.listen, seals.clone()), ports.udp).await {
         Ok(gossip) => Arc::new(gossip),
         Err(error) => {
             tracing::error!("{error}");

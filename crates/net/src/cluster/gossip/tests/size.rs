@@ -36,7 +36,7 @@ fn narrow_socket() -> UdpSocket {
 }
 
 /// Like [`super::wait`], with a bound on the paused clock.
-async fn wait(node: &Gossip, what: &str, holds: impl Fn(&GossipState) -> bool) {
+async fn wait(node: &Running, what: &str, holds: impl Fn(&GossipState) -> bool) {
     let (_, took) = super::wait(node, what, holds).await;
     assert!(took <= Duration::from_secs(10), "{what}: {took:?}");
 }
@@ -47,21 +47,21 @@ fn name(number: usize) -> String {
     (0..4).map(part).collect()
 }
 
-async fn pod(number: usize, seeds: &[SocketAddr]) -> Gossip {
+async fn pod(number: usize, seeds: &[SocketAddr]) -> Running {
     let socket = narrow_socket();
-    Gossip::start(config(&name(number), &socket, seeds), Some(socket)).await.unwrap()
+    Running::start(config(&name(number), &socket, seeds), socket).await.unwrap()
 }
 
-async fn pods(numbers: std::ops::Range<usize>, seeds: &[SocketAddr]) -> Vec<Gossip> {
-    let mut pods: Vec<Gossip> = Vec::new();
+async fn pods(numbers: std::ops::Range<usize>, seeds: &[SocketAddr]) -> Vec<Running> {
+    let mut pods: Vec<Running> = Vec::new();
     for number in numbers {
-        let first = pods.first().map(Gossip::advertise);
+        let first = pods.first().map(Running::advertise);
         pods.push(pod(number, &[seeds, first.as_slice()].concat()).await);
     }
     pods
 }
 
-async fn all_meet(nodes: &[Gossip]) {
+async fn all_meet(nodes: &[Running]) {
     for node in nodes {
         wait(node, "all others", |gossip_state| live(gossip_state).len() == nodes.len() - 1).await;
         assert_eq!(node.stats().restarts.load(Ordering::Relaxed), 0);
@@ -87,9 +87,9 @@ async fn first_release(node_id: &str, seed: SocketAddr) -> ChitchatHandle {
     spawn_chitchat(config, state, &chitchat::transport::UdpTransport).await.unwrap()
 }
 
-async fn unsealed(number: usize, seeds: &[SocketAddr]) -> Gossip {
+async fn unsealed(number: usize, seeds: &[SocketAddr]) -> Running {
     let socket = socket();
-    Gossip::start(GossipConfig { seals: None, ..config(&name(number), &socket, seeds) }, Some(socket)).await.unwrap()
+    Running::start(GossipConfig { seals: None, ..config(&name(number), &socket, seeds) }, socket).await.unwrap()
 }
 
 fn voter(number: usize) -> crate::cluster::Voter {
@@ -131,7 +131,7 @@ async fn two_large_clusters_merge_and_exchange_long_votes() {
     let others = pods(count / 2..count, &[]).await;
     all_meet(&nodes).await;
     all_meet(&others).await;
-    nodes.push(Gossip::start(config(&name(40), &late, &[others[0].advertise()]), Some(late)).await.unwrap());
+    nodes.push(Running::start(config(&name(40), &late, &[others[0].advertise()]), late).await.unwrap());
     nodes.extend(others);
     all_meet(&nodes).await;
     let vote = Vote::new(7, (0..=40).map(voter).collect());
@@ -147,7 +147,7 @@ async fn a_peer_is_remembered_and_contacted_for_ten_minutes() {
     limit_latency();
     let (first, kept) = (pod(0, &[]).await, narrow_socket());
     let cfg = config("n1", &kept, &[first.advertise()]);
-    let second = Gossip::start(cfg.clone(), kept.try_clone().ok()).await.unwrap();
+    let second = Running::start(cfg.clone(), kept.try_clone().unwrap()).await.unwrap();
     wait(&first, "n1", |gossip_state| sees(gossip_state, "n1")).await;
     drop(second);
     tokio::time::sleep(Duration::from_secs(9 * 60)).await;
@@ -156,7 +156,7 @@ async fn a_peer_is_remembered_and_contacted_for_ten_minutes() {
     // Neither node has a seed now.
     let mut cfg = GossipConfig { seeds: Vec::new(), ..cfg };
     cfg.me.generation += 1;
-    let second = Gossip::start(cfg, Some(kept)).await.unwrap();
+    let second = Running::start(cfg, kept).await.unwrap();
     wait(&first, "n1 is back", |gossip_state| sees(gossip_state, "n1")).await;
     drop(second);
     tokio::time::sleep(Duration::from_secs(11 * 60)).await;
@@ -179,7 +179,7 @@ async fn a_host_of_the_first_release_is_heard() {
 }
 
 /// Prints what a node sends during `work`, on average.
-async fn measure(nodes: &[Gossip], what: &str, work: impl Future<Output = ()>) {
+async fn measure(nodes: &[Running], what: &str, work: impl Future<Output = ()>) {
     let sent = || {
         let counts = nodes.iter().map(|node| [&node.stats().sent_datagrams, &node.stats().sent_bytes]);
         [0, 1].map(|at| counts.clone().map(|it| it[at].load(Ordering::Relaxed)).sum::<u64>() / nodes.len() as u64)
