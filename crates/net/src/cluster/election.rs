@@ -9,8 +9,9 @@
 
 mod follow;
 
+use super::VoterSet;
 use super::gossip_peer::Phase;
-use super::quorum::{Seat, Voters};
+use super::quorum::Voters;
 use super::vote::{Ballot, Vote, Voter};
 
 /// While dead voters are remembered, deaths alone do not shrink the set below this size. A smaller set might not
@@ -82,13 +83,8 @@ impl Election {
     }
 
     fn joint<'a>(&self, changes: impl Iterator<Item = &'a Voter>, id_in_view: impl Fn(&str) -> Option<u64>) -> Voters {
-        let counts = |voter: &Voter| {
-            let counts = id_in_view(&voter.node_id).is_none_or(|id| id == voter.id);
-            (voter.node_id.clone(), Seat { voter_id: voter.id, counts })
-        };
         let sets = changes.map(|voter| self.vote.after(voter)).chain([self.vote.voters.clone()]);
-        let voters = Voters::joint(sets.map(|set| set.iter().map(counts).collect()).collect());
-        if self.failover { voters.with_failover(|node_id| id_in_view(node_id).is_some()) } else { voters }
+        Voters::joint(sets, self.failover, id_in_view)
     }
 
     /// Whether a member with this vote could count a quorum that does not overlap those of this node's latest set.
@@ -152,7 +148,8 @@ impl Election {
         let mut staying = all.iter().filter(|elector| elector.present && !elector.phase.leaves());
         if self.vote.promised.as_ref() != Some(&ballot) {
             self.vote.changes.insert(ballot.voter.clone());
-            (self.vote.promised, self.promised_ms) = (Some(ballot), None);
+            self.vote.promised = Some(ballot);
+            self.promised_ms = None;
         } else if staying.all(has_promised)
             && self.decides(&ballot.voter, all, has_promised)
             && self.has_data_for(&ballot.voter, me, all)
@@ -167,7 +164,7 @@ impl Election {
         // The others began to remove this node while it was cut off, and have gone since. Only it can go on.
         let is_put_out = change == me.voter && !me.phase.leaves();
         if is_put_out && next.voters.iter().all(|voter| self.is_gone(all, voter)) {
-            next = Vote::new(next.number.saturating_add(1), [change.clone()].into());
+            next = Vote::new(next.number.saturating_add(1), VoterSet::from_iter([change.clone()]));
         }
         self.vote = Vote { left: std::mem::take(&mut self.vote.left), ..next };
     }
@@ -190,23 +187,24 @@ impl Election {
     /// Whether the nodes that match `pick` can decide a ballot: a quorum of both sets, or all voters that can still vote.
     fn decides(&self, change: &Voter, all: &[Elector<'_>], pick: impl Fn(&Elector<'_>) -> bool) -> bool {
         let picks = |voter: &Voter| find(all, voter).is_some_and(&pick);
-        let both = || self.vote.voters.iter().chain([change]);
-        let id_in_view = |node_id: &str| named(all, node_id).filter(|it| it.present);
-        let sets = self.joint([change].into_iter(), |node_id| id_in_view(node_id).map(|it| it.voter.id));
+        let id_in_view = |node_id: &str| named(all, node_id).filter(|it| it.present).map(|it| it.voter.id);
+        let sets = self.joint([change].into_iter(), id_in_view);
         let is_in_either = |voter: &Voter| voter == change || self.vote.voters.contains(voter);
         if sets.is_quorum(|node_id| named(all, node_id).is_some_and(|it| pick(it) && is_in_either(it.voter))) {
             return true;
         }
         // Without a voter, each new host could add itself.
         let remains = |voter: &Voter| !self.is_gone(all, voter);
-        self.vote.voters.iter().any(remains) && both().filter(|voter| remains(voter)).all(picks)
+        let both = self.vote.voters.iter().chain([change]);
+        self.vote.voters.iter().any(remains) && both.filter(|voter| remains(voter)).all(picks)
     }
 
     /// Whether a voter casts no more votes: this node has taken its last one into account, or it was replaced.
     fn is_gone(&self, all: &[Elector<'_>], voter: &Voter) -> bool {
         let last_vote = find(all, voter).and_then(Elector::last_vote);
         let is_read = last_vote.is_some_and(|last| last.rank() <= self.vote.rank());
-        is_read || self.vote.left.contains(voter) || is_replaced(all, voter)
+        let is_replaced = named(all, &voter.node_id).is_some_and(|it| it.present && voter.is_replaced_by(it.voter.id));
+        is_read || is_replaced || self.vote.left.contains(voter)
     }
 
     /// Whether a voter is out of the view, and may still vote.
@@ -232,11 +230,6 @@ impl Election {
             me.phase == Phase::Ready && me.in_sync_ms.is_some() && self.decides(change, all, |elector| elector.present);
         (can_pass && self.owners_have_all(me, all)).then(|| change.clone())
     }
-}
-
-/// Whether the host of a voter is back at its address as another voter.
-fn is_replaced(all: &[Elector<'_>], voter: &Voter) -> bool {
-    named(all, &voter.node_id).is_some_and(|it| it.present && voter.is_replaced_by(it.voter.id))
 }
 
 fn find<'a, 'b>(all: &'a [Elector<'b>], voter: &Voter) -> Option<&'a Elector<'b>> {

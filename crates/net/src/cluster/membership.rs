@@ -63,26 +63,13 @@ pub enum Departure {
 }
 
 /// A node whose protocol this node does not speak. `Display` tells the operator what to do.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{node_id} is live and speaks protocol {theirs}, {} here: {}", protocol(), way_up(*theirs))]
 pub struct Incompatible {
     node_id: String,
-    protocol: u16,
+    theirs: u16,
     /// It is a ready member. While it lives, this node neither joins nor takes the lease: a key could have two owners.
     pub may_own: bool,
-}
-
-impl Incompatible {
-    fn of(peer: &GossipPeer) -> Self {
-        let may_own = peer.phase == Phase::Ready && !peer.info.client;
-        Self { node_id: peer.info.node_id.clone(), protocol: peer.info.protocol, may_own }
-    }
-}
-
-impl std::fmt::Display for Incompatible {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let (node_id, theirs) = (&self.node_id, self.protocol);
-        write!(f, "{node_id} is live and speaks protocol {theirs}, {} here: {}", protocol(), way_up(theirs))
-    }
 }
 
 /// The nodes that this node considers alive. Two of its views with the same epoch are equal.
@@ -92,8 +79,7 @@ pub struct View {
     pub epoch: u64,
     /// Sorted by node id; this node included.
     pub members: Vec<Member>,
-    /// The index of this node among them.
-    me_at: usize,
+    me: Member,
     /// The nodes that count for the quorum, in the view or not.
     pub voters: Voters,
     /// The voters and the members that have ended their leave.
@@ -139,7 +125,7 @@ impl View {
 
     /// This node.
     pub fn me(&self) -> &Member {
-        &self.members[self.me_at]
+        &self.me
     }
 
     /// Whether a write to `slot` is confirmed if this node and the members that match `has_it` have it.
@@ -156,7 +142,7 @@ impl View {
 
     /// Whether `node_id` is this node's.
     pub fn is_me(&self, node_id: &str) -> bool {
-        self.me().info.node_id == node_id
+        self.me.info.node_id == node_id
     }
 
     /// Whether a member that was ready is out of the view and may return.
@@ -186,7 +172,7 @@ impl View {
     }
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(PartialEq)]
 enum Liveness {
     /// Gossip reports it live.
     Live,
@@ -196,9 +182,10 @@ enum Liveness {
     Dead,
 }
 
-#[derive(Debug)]
 struct KnownNode {
     peer: GossipPeer,
+    /// Its name in a voter set.
+    voter: Voter,
     liveness: Liveness,
     last_heard_ms: u64,
     /// It is a member that was seen ready, in this run or an earlier one.
@@ -217,17 +204,13 @@ impl KnownNode {
 }
 
 /// A duplicate: another live node with this node's id.
-#[derive(Debug)]
 struct Namesake {
-    peer: GossipPeer,
     /// It had the id before this node. This is decided at first sight, because both nodes' phases change later.
     precedes: bool,
     since_ms: u64,
-    answered: bool,
 }
 
 /// The state behind the view.
-#[derive(Debug)]
 pub struct Membership {
     me: NodeInfo,
     phase: Phase,
@@ -298,14 +281,20 @@ impl Membership {
     pub fn observe(&mut self, gossip_state: &GossipState, now_ms: u64) {
         self.joined |= gossip_state.seeds_are_me;
         self.observe_namesakes(&gossip_state.namesakes, now_ms);
-        let mut by_id: BTreeMap<&str, Vec<&GossipPeer>> = BTreeMap::new();
-        let others = || gossip_state.peers.iter().filter(|peer| peer.info.node_id != self.me.node_id);
-        let incompatible = others().filter(|peer| peer.live && !is_compatible(peer.info.protocol));
-        self.incompatible = incompatible.map(Incompatible::of).max_by_key(|it| it.may_own);
+        let others = gossip_state.peers.iter().filter(|peer| peer.info.node_id != self.me.node_id);
+        let (compatible, incompatible): (Vec<&GossipPeer>, _) =
+            others.partition(|peer| is_compatible(peer.info.protocol));
+        let incompatible = incompatible.iter().filter(|peer| peer.live).map(|peer| Incompatible {
+            node_id: peer.info.node_id.clone(),
+            theirs: peer.info.protocol,
+            may_own: peer.phase == Phase::Ready && !peer.info.client,
+        });
+        self.incompatible = incompatible.max_by_key(|it| it.may_own);
         let surplus = self.surplus(gossip_state);
         self.is_surplus = surplus.contains(&self.me.node_id);
         self.known.retain(|node_id, _| !surplus.contains(node_id));
-        for peer in others().filter(|peer| is_compatible(peer.info.protocol) && !surplus.contains(&peer.info.node_id)) {
+        let mut by_id: BTreeMap<&str, Vec<_>> = BTreeMap::new();
+        for peer in compatible.into_iter().filter(|peer| !surplus.contains(&peer.info.node_id)) {
             by_id.entry(&peer.info.node_id).or_default().push(peer);
         }
         // A node that is missing from the gossip state is not live either.
@@ -320,6 +309,7 @@ impl Membership {
             self.joined |= chosen.live && (!chosen.info.client || may_found);
             let known = self.known.entry(node_id.to_owned()).or_insert_with(|| KnownNode {
                 peer: chosen.clone(),
+                voter: chosen.info.voter(),
                 liveness: Liveness::Live,
                 last_heard_ms: now_ms,
                 was_ready: false,
@@ -330,6 +320,7 @@ impl Membership {
             }
             known.was_ready = !chosen.info.client && (known.was_ready || chosen.phase == Phase::Ready);
             known.peer = chosen.clone();
+            known.voter = chosen.info.voter();
         }
         for known in self.known.values_mut() {
             if known.peer.live {
@@ -339,8 +330,7 @@ impl Membership {
                 known.liveness = Liveness::Suspect;
             }
         }
-        let remember_ms = self.remember_ms;
-        self.known.retain(|_, known| known.in_view() || now_ms.saturating_sub(known.last_heard_ms) < remember_ms);
+        self.known.retain(|_, known| known.in_view() || now_ms.saturating_sub(known.last_heard_ms) < self.remember_ms);
     }
 
     fn observe_namesakes(&mut self, peers: &[GossipPeer], now_ms: u64) {
@@ -348,53 +338,36 @@ impl Membership {
         let is_other = |s: &&GossipPeer| {
             s.live && !s.phase.leaves() && s.info.address != self.me.address && s.info.origin != self.me.origin
         };
-        let others: BTreeMap<SocketAddr, &GossipPeer> =
-            peers.iter().filter(is_other).map(|peer| (peer.info.address, peer)).collect();
-        self.namesakes.retain(|address, _| others.contains_key(address));
-        for (address, peer) in others {
-            if let Some(namesake) = self.namesakes.get_mut(&address) {
-                namesake.peer = peer.clone();
-                continue;
-            }
-            // Clocks can differ by minutes, so start times decide only if both nodes are ready or neither is.
-            let precedes = match (peer.phase == Phase::Ready, self.phase == Phase::Ready) {
-                (true, false) => true,
-                (false, true) => false,
-                _ => (peer.info.generation, peer.info.address) < (self.me.generation, self.me.address),
-            };
-            tracing::error!(node_id = %self.me.node_id, %address, stays = !precedes,
-                "another node has this node's id (ephpm_kv.node_id)");
-            let namesake = Namesake { peer: peer.clone(), precedes, since_ms: now_ms, answered: false };
+        let mut before = std::mem::take(&mut self.namesakes);
+        for peer in peers.iter().filter(is_other) {
+            let address = peer.info.address;
+            let namesake = before.remove(&address).unwrap_or_else(|| {
+                let precedes = seniority(peer.phase, &peer.info) < seniority(self.phase, &self.me);
+                tracing::error!(node_id = %self.me.node_id, %address, stays = !precedes,
+                    "another node has this node's id (ephpm_kv.node_id)");
+                Namesake { precedes, since_ms: now_ms }
+            });
             self.namesakes.insert(address, namesake);
         }
     }
 
     /// Records the result of a TCP ping, or that a connection was made (`ok`) or lost. A failure counts only after
-    /// gossip reported the node dead, so report only failed pings that began after [`Self::suspects`] listed it. For
-    /// this node's own id, `ok` means that the duplicate replied with its own origin.
+    /// gossip reported the node dead, so report only failed pings that began after [`Self::suspects`] listed it.
     pub fn ping(&mut self, node_id: &str, ok: bool, now_ms: u64) {
-        if node_id == self.me.node_id {
-            for namesake in self.namesakes.values_mut() {
-                namesake.answered |= ok;
-            }
-        } else if let Some(known) = self.known.get_mut(node_id) {
-            if ok {
-                known.last_heard_ms = now_ms;
-                if known.liveness == Liveness::Dead {
-                    known.liveness = Liveness::Suspect;
-                }
-            } else if known.liveness == Liveness::Suspect {
-                known.liveness = Liveness::Dead;
-            }
+        let Some(known) = self.known.get_mut(node_id) else { return };
+        if ok {
+            known.last_heard_ms = now_ms;
+        }
+        if known.liveness != Liveness::Live {
+            known.liveness = if ok { Liveness::Suspect } else { Liveness::Dead };
         }
     }
 
-    /// The nodes to ping now: members that gossip reports dead, and earlier nodes with this node's id. Such a member
-    /// stays in the view until a ping fails.
+    /// The nodes to ping now: members that gossip reports dead. Such a member stays in the view until a ping fails.
+    /// Only gossip can judge a node with this node's id, because that node would refuse the connection.
     pub fn suspects(&self) -> Vec<NodeInfo> {
         let silent = self.known.values().filter(|known| known.liveness == Liveness::Suspect);
-        let namesakes = self.namesakes.values().filter(|namesake| namesake.precedes && !namesake.answered);
-        silent.map(|known| &known.peer).chain(namesakes.map(|n| &n.peer)).map(|peer| peer.info.clone()).collect()
+        silent.map(|known| known.peer.info.clone()).collect()
     }
 
     /// The dead members that are still remembered. If TCP reaches one and gossip does not, a ping restores it.
@@ -421,30 +394,28 @@ impl Membership {
     /// The view of this moment. Its epoch is new only when it differs from the last one.
     pub fn view(&mut self, now_ms: u64) -> Arc<View> {
         let refused = self.refused(now_ms);
-        let mut members: Vec<Member> = self.known.values().filter(|known| known.in_view()).map(member).collect();
-        members.push(Member { info: self.me.clone(), phase: self.phase, is_me: true });
+        let me = Member { info: self.me.clone(), phase: self.phase, is_me: true };
+        let others = self.known.values().filter(|known| known.in_view());
+        let mut members: Vec<_> = others
+            .map(|known| Member { info: known.peer.info.clone(), phase: known.peer.phase, is_me: false })
+            .collect();
+        members.push(me.clone());
         members.sort_by(|a, b| a.info.node_id.cmp(&b.info.node_id));
         let voters = self.voters();
-        let majority = voters.is_quorum(|node_id| self.id_in_view(node_id).is_some());
-        let quorum = self.joined && refused.is_none() && majority;
         let remembered = |known: &KnownNode| now_ms.saturating_sub(known.last_heard_ms) < self.remember_ms;
-        let anyone_away = self.known.values().any(|known| known.is_away() && remembered(known));
-        let (outdated, joined, incompatible) = (self.outdated(), self.joined, self.incompatible.clone());
-        let me_at = members.partition_point(|member| member.info.node_id < self.me.node_id);
-        let bounds_copies = self.any_counts(|peer| peer.numbers.contains_key(BOUNDS_COPIES));
         let mut view = View {
             epoch: self.view.as_ref().map_or(1, |last| last.epoch),
             members,
-            me_at,
+            me,
+            quorum: self.joined && refused.is_none() && self.sees_quorum(&voters),
             voters,
             left: self.left(),
-            bounds_copies,
-            outdated,
-            anyone_away,
-            joined,
-            quorum,
+            bounds_copies: self.counted().any(|known| known.peer.numbers.contains_key(BOUNDS_COPIES)),
+            outdated: self.outdated(),
+            anyone_away: self.known.values().any(|known| known.is_away() && remembered(known)),
+            joined: self.joined,
             refused,
-            incompatible,
+            incompatible: self.incompatible.clone(),
         };
         if self.view.as_deref().is_some_and(|last| *last != view) {
             view.epoch += 1;
@@ -453,16 +424,16 @@ impl Membership {
     }
 
     fn refused(&self, now_ms: u64) -> Option<String> {
-        let certain = |namesake: &&Namesake| {
-            namesake.precedes && (namesake.answered || now_ms.saturating_sub(namesake.since_ms) > NAMESAKE_TIMEOUT_MS)
-        };
-        let duplicate = self.namesakes.values().find(certain).map(|namesake| {
-            format!(
-                "node id \"{}\" is already that of the node at {}: ephpm_kv.node_id must differ between hosts",
-                self.me.node_id, namesake.peer.info.address
-            )
-        });
-        duplicate.or_else(|| self.lack_of_room())
+        for (address, namesake) in &self.namesakes {
+            if namesake.precedes && now_ms.saturating_sub(namesake.since_ms) > NAMESAKE_TIMEOUT_MS {
+                return Some(format!(
+                    "node id \"{}\" is already that of the node at {address}: ephpm_kv.node_id must differ between hosts",
+                    self.me.node_id
+                ));
+            }
+        }
+        let most = self.nodes_max;
+        self.is_surplus.then(|| format!("the cluster is full with {most} hosts: this host joins when another has left"))
     }
 }
 
@@ -479,12 +450,14 @@ fn choose<'a>(known: Option<&KnownNode>, peers: &[&'a GossipPeer]) -> Option<&'a
         return incumbent.copied();
     }
     let live = peers.iter().filter(|peer| peer.live);
-    let first = live.min_by_key(|peer| (peer.phase != Phase::Ready, peer.info.generation, peer.info.address));
+    let first = live.min_by_key(|peer| seniority(peer.phase, &peer.info));
     first.or(incumbent).copied()
 }
 
-fn member(known: &KnownNode) -> Member {
-    Member { info: known.peer.info.clone(), phase: known.peer.phase, is_me: false }
+/// Of two nodes with one id, the lower one keeps it. Clocks can differ by minutes, so start times decide only if both
+/// nodes are ready or neither is.
+fn seniority(phase: Phase, info: &NodeInfo) -> (bool, u64, SocketAddr) {
+    (phase != Phase::Ready, info.generation, info.address)
 }
 
 #[cfg(test)]

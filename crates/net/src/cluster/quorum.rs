@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use kv_store::placement;
 use kv_store::zone::Zone;
 
-use super::vote::Voter;
+use super::{Voter, VoterSet};
 
 /// So many voters confirm a write, if the slot's fixed witnesses are among them. See `docs/design/witnesses.md`.
 const WITNESSES: usize = 3;
@@ -20,10 +20,10 @@ type Set = BTreeMap<String, Seat>;
 
 /// A voter in a set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Seat {
-    pub voter_id: u64,
+struct Seat {
+    voter_id: u64,
     /// `false`: the node with this name in the view is another voter.
-    pub counts: bool,
+    counts: bool,
 }
 
 impl FromIterator<String> for Voters {
@@ -67,31 +67,38 @@ fn are_witnesses_in(set: &Set, slot: u16, pick: impl Fn(&str, &Seat) -> bool) ->
 }
 
 impl Voters {
-    /// A quorum is needed of each of these sets. Without any set there is no quorum.
-    pub(super) fn joint(sets: Vec<Set>) -> Self {
-        Self(sets)
-    }
-
-    /// Of two voters, one that is alone in the view is a quorum.
-    pub(super) fn with_failover(mut self, is_present: impl Fn(&str) -> bool) -> Self {
-        let is_here = |node_id: &String, seat: &Seat| seat.counts && is_present(node_id);
-        for set in self.0.iter_mut().filter(|set| set.len() == 2 && set.iter().any(|it| is_here(it.0, it.1))) {
-            set.retain(|node_id, seat| is_here(node_id, seat));
-        }
-        self
+    /// A quorum is needed of each of these sets. Without any set there is no quorum. `id_in_view` gives the voter id of
+    /// a node in the view. With `failover`, one of two voters is a quorum if it is alone in the view.
+    pub(super) fn joint(
+        sets: impl Iterator<Item = VoterSet>,
+        failover: bool,
+        id_in_view: impl Fn(&str) -> Option<u64>,
+    ) -> Self {
+        let is_here = |node_id: &str, seat: &Seat| id_in_view(node_id) == Some(seat.voter_id);
+        let seat = |voter: &Voter| {
+            let counts = id_in_view(&voter.node_id).is_none_or(|id| id == voter.id);
+            (voter.node_id.clone(), Seat { voter_id: voter.id, counts })
+        };
+        let seats = |voters: VoterSet| {
+            let mut set: Set = voters.iter().map(seat).collect();
+            if failover && set.len() == 2 && set.iter().any(|(node_id, seat)| is_here(node_id, seat)) {
+                set.retain(|node_id, seat| is_here(node_id, seat));
+            }
+            set
+        };
+        Self(sets.map(seats).collect())
     }
 
     /// The largest value that a quorum has reached: more than half of the voters, or half of them with the lowest
     /// node id among them. `None`: no quorum has any.
     pub fn reached<T: Ord + Copy>(&self, by: impl Fn(&str) -> Option<T>) -> Option<T> {
         let in_set = |set: &Set| {
-            let value = |(node_id, seat): (&String, &Seat)| by(node_id).filter(|_| seat.counts);
-            let mut values: Vec<Option<T>> = set.iter().map(value).collect();
-            let lowest = values.first().copied().flatten();
-            values.sort_unstable_by(|a, b| b.cmp(a));
-            let half = values.len() / 2;
-            let by_more = values.get(half).copied().flatten();
-            let by_half = (values.len() == 2 * half && half > 0).then(|| values[half - 1].min(lowest)).flatten();
+            let mut values: Vec<_> = set.iter().map(|(node_id, seat)| by(node_id).filter(|_| seat.counts)).collect();
+            let of_lowest = *values.first()?;
+            values.sort_unstable();
+            // In a set of odd size the two indexes are equal.
+            let by_more = values[(set.len() - 1) / 2];
+            let by_half = values[set.len() / 2].min(of_lowest);
             by_more.max(by_half)
         };
         self.0.iter().map(in_set).min().flatten()

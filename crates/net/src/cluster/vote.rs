@@ -64,7 +64,7 @@ impl Vote {
 
     /// The voters after a ballot about `voter`.
     pub fn after(&self, voter: &Voter) -> VoterSet {
-        self.voters.toggled(&[voter.clone()].into())
+        self.voters.toggled(&VoterSet::from_iter([voter.clone()]))
     }
 
     /// Parses the output of `Display`. `None`: the text is invalid.
@@ -74,7 +74,8 @@ impl Vote {
         let mut voters = Vec::new();
         for line in lines {
             let mut words = line.splitn(3, ' ');
-            let (tag, id) = (words.next()?, u64::from_str_radix(words.next()?, 16).ok()?);
+            let tag = words.next()?;
+            let id = u64::from_str_radix(words.next()?, 16).ok()?;
             let voter = Voter { node_id: words.next()?.to_owned(), id };
             match tag.split_at_checked(1)? {
                 ("v", "") => voters.push(voter),

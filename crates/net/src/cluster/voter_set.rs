@@ -41,21 +41,10 @@ impl VoterSet {
     }
 }
 
-impl From<BTreeSet<Voter>> for VoterSet {
-    fn from(voters: BTreeSet<Voter>) -> Self {
-        Self { fingerprint: voters.iter().map(hash_of).fold(0, u128::wrapping_add), voters: Arc::new(voters) }
-    }
-}
-
-impl<const N: usize> From<[Voter; N]> for VoterSet {
-    fn from(voters: [Voter; N]) -> Self {
-        Self::from_iter(voters)
-    }
-}
-
 impl FromIterator<Voter> for VoterSet {
     fn from_iter<I: IntoIterator<Item = Voter>>(voters: I) -> Self {
-        BTreeSet::from_iter(voters).into()
+        let voters = Arc::new(BTreeSet::from_iter(voters));
+        Self { fingerprint: voters.iter().map(hash_of).fold(0, u128::wrapping_add), voters }
     }
 }
 

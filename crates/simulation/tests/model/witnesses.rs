@@ -72,7 +72,7 @@ struct Search {
 impl Search {
     fn new(design: Design, planted: Option<Planted>) -> Self {
         let hosts = hosts(HOSTS, 1);
-        let old = Vote::new(1, design.voters(&hosts[..HOSTS - 1]).into());
+        let old = Vote::new(1, design.voters(&hosts[..HOSTS - 1]).into_iter().collect());
         let mut sets = vec![(Set::Old, old.voters.iter().cloned().collect())];
         for (at, host) in hosts.iter().enumerate() {
             let mut election = Election::default();

@@ -6,7 +6,7 @@
 use std::collections::{BTreeSet, HashSet};
 
 use super::{Election, Elector, find, named};
-use crate::cluster::{Vote, Voter};
+use crate::cluster::{Vote, Voter, VoterSet};
 
 /// What a node knows about the voters of any set.
 #[derive(Clone, Copy)]
@@ -26,7 +26,7 @@ impl Election {
         let known = Knowledge { me, others, left: &self.vote.left };
         let mut next = match known.best_set(&self.vote) {
             Some(best) => Vote::new(best.number, best.voters.clone()),
-            None => Vote::new(0, founders.into()),
+            None => Vote::new(0, VoterSet::from_iter(founders)),
         };
         if next.rank() == self.vote.rank() {
             return;

@@ -23,21 +23,13 @@ impl Membership {
         }
         let voters = self.voters().names();
         let live = gossip_state.peers.iter().filter(|peer| peer.live).map(|peer| (&peer.info, peer.phase));
-        let nodes: BTreeMap<&str, _> =
-            live.chain([(&self.me, self.phase)]).map(|it| (it.0.node_id.as_str(), it)).collect();
-        let mut new: Vec<(u64, &str)> = nodes
+        let nodes: BTreeMap<_, _> = live.chain([(&self.me, self.phase)]).map(|it| (&it.0.node_id, it)).collect();
+        let new: BTreeSet<_> = nodes
             .values()
             .filter(|(info, phase)| *phase == Phase::Joining && !voters.contains(&info.node_id))
-            .map(|(info, _)| (info.generation, info.node_id.as_str()))
+            .map(|(info, _)| (info.generation, &info.node_id))
             .collect();
-        new.sort_unstable();
         let too_many = nodes.len().saturating_sub(self.nodes_max);
-        new.into_iter().rev().take(too_many).map(|(_, node_id)| node_id.to_owned()).collect()
-    }
-
-    /// Why this node is refused, if it has no room.
-    pub(super) fn lack_of_room(&self) -> Option<String> {
-        let most = self.nodes_max;
-        self.is_surplus.then(|| format!("the cluster is full with {most} hosts: this host joins when another has left"))
+        new.into_iter().rev().take(too_many).map(|(_, node_id)| node_id.clone()).collect()
     }
 }

@@ -582,7 +582,7 @@ fn a_node_whose_id_is_taken_is_refused_after_two_seconds() {
     let elder = with_generation(50, node("b", 7));
     membership.observe(&namesakes([elder.clone()]), 0);
     assert_eq!(membership.view(NAMESAKE_TIMEOUT_MS).refused, None);
-    assert_eq!(membership.suspects()[0].address, address(7));
+    assert!(membership.suspects().is_empty(), "it would refuse the connection");
     let view = membership.view(NAMESAKE_TIMEOUT_MS + 1);
     let why = view.refused.as_deref().unwrap();
     assert!(why.contains("\"b\"") && why.contains("10.0.0.1:7"), "{why}");
@@ -596,13 +596,14 @@ fn a_node_whose_id_is_taken_is_refused_after_two_seconds() {
 }
 
 #[test]
-fn an_answered_ping_refuses_at_once_and_a_failed_one_does_not() {
+fn only_gossip_judges_a_node_with_the_same_id() {
     let mut membership = Membership::new(me("b"), true);
     membership.observe(&namesakes([with_generation(50, node("b", 7))]), 0);
-    membership.ping("b", false, 1);
-    assert_eq!(membership.view(1).refused, None);
-    membership.ping("b", true, 2);
-    assert!(membership.view(2).refused.is_some());
+    for ok in [true, false] {
+        membership.ping("b", ok, 1);
+        assert_eq!(membership.view(1).refused, None);
+    }
+    assert!(membership.view(NAMESAKE_TIMEOUT_MS + 1).refused.is_some());
     assert!(membership.suspects().is_empty());
 }
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{ABANDONS_SLOTS, Departure, KnownNode, Membership};
 use crate::cluster::election::{Elector, Facts};
-use crate::cluster::{GossipPeer, Phase, Vote, Voter, Voters};
+use crate::cluster::{Phase, Vote, Voter, VoterSet, Voters};
 
 /// A founder that falls silent may have agreed to the first voter set. The others wait this many milliseconds for it.
 const FOUNDER_KEPT_MS: u64 = 10_000;
@@ -37,18 +37,16 @@ impl Membership {
     pub fn elect(&mut self, has_lease: bool, slots_are_owned: &dyn Fn() -> bool, now_ms: u64) {
         let ran_ms = now_ms.saturating_sub(*self.started_ms.get_or_insert(now_ms));
         let knows_the_dead = ran_ms >= self.remember_ms;
-        let members = self.with_voters();
-        let others: Vec<Elector<'_>> = members.iter().map(elector).collect();
+        let others = electors(&self.known);
         // A node that is refused as a duplicate must not vote.
         let me = (!self.me.client && self.refused(now_ms).is_none()).then(|| self.me.voter());
-        let mut election = self.election.clone();
         if self.phase.leaves() {
-            election.follow_while_leaving(me.as_ref(), &others);
+            self.election.follow_while_leaving(me.as_ref(), &others);
         } else {
-            election.follow(me.as_ref(), &others, self.other_founders(ran_ms, now_ms).chain(me.clone()).collect());
+            let founders = self.other_founders(ran_ms, now_ms).chain(me.clone()).collect();
+            self.election.follow(me.as_ref(), &others, founders);
         }
-        let sees_quorum = || election.voters(|it| self.id_in_view(it)).is_quorum(|it| self.id_in_view(it).is_some());
-        let must_pull = self.is_provisional && sees_quorum();
+        let must_pull = self.is_provisional && self.sees_quorum(&self.voters());
         // A member that has accepted a ballot vouches for this node only after its promise, and the pull needs that.
         let must_promise = others.iter().any(|other| other.present && other.vote.accepted.is_some());
         let abstains = self.is_resending || must_pull && !must_promise;
@@ -59,51 +57,44 @@ impl Membership {
                     && others.iter().filter(|it| it.present).all(|it| last.member(&it.voter.node_id).is_some())
             });
             let slots_are_owned = &|| in_force && !must_pull && slots_are_owned();
-            let (phase, in_sync_ms) = (self.phase, self.in_sync_ms);
-            let facts = Facts { voter, phase, in_sync_ms, has_lease, slots_are_owned, knows_the_dead, now_ms };
-            election.take_part(facts, &others);
+            let facts = Facts {
+                voter,
+                phase: self.phase,
+                in_sync_ms: self.in_sync_ms,
+                has_lease,
+                slots_are_owned,
+                knows_the_dead,
+                now_ms,
+            };
+            self.election.take_part(facts, &others);
         }
-        self.election = election;
     }
 
     /// See [`Election::cast_last_vote`](crate::cluster::election::Election::cast_last_vote). Call [`Self::elect`] no more.
     pub fn cast_last_vote(&mut self) -> Vote {
-        let members = self.with_voters();
-        let others: Vec<Elector<'_>> = members.iter().map(elector).collect();
-        let mut election = self.election.clone();
-        election.cast_last_vote(&self.me.voter(), &others);
-        self.election = election;
+        self.election.cast_last_vote(&self.me.voter(), &electors(&self.known));
         self.vote().clone()
-    }
-
-    fn with_voters(&self) -> Vec<(&KnownNode, Voter)> {
-        self.members().map(|known| (known, known.peer.info.voter())).collect()
     }
 
     /// The other members that this node proposes for the first set, when it has run for `ran_ms`.
     fn other_founders(&self, ran_ms: u64, now_ms: u64) -> impl Iterator<Item = Voter> {
-        let staying = || self.members().filter(|known| !known.peer.phase.leaves());
-        let are_few = 2 * staying().filter(|known| !known.in_view()).count() <= staying().count();
+        let are_few = 2 * self.staying().filter(|known| !known.in_view()).count() <= self.staying().count();
         let kept_ms = if are_few { FEW_FOUNDERS_KEPT_MS } else { FOUNDER_KEPT_MS };
-        let known = staying().filter(move |known| known.in_view() || now_ms < known.last_heard_ms + kept_ms);
+        let known = self.staying().filter(move |known| known.in_view() || now_ms < known.last_heard_ms + kept_ms);
         // The previous node of this segment has proposed these, and they may have agreed.
         let inherits = self.vote().number == 0 && ran_ms < kept_ms;
-        let inherited = self.vote().voters.iter().filter(move |voter| inherits && self.is_unknown(voter));
-        known.map(|known| known.peer.info.voter()).chain(inherited.cloned())
-    }
-
-    fn is_unknown(&self, voter: &Voter) -> bool {
-        voter.node_id != self.me.node_id && !self.known.contains_key(&voter.node_id)
+        let is_unknown = |node_id: &String| *node_id != self.me.node_id && !self.known.contains_key(node_id);
+        let inherited = self.vote().voters.iter().filter(move |voter| inherits && is_unknown(&voter.node_id));
+        known.map(|known| &known.voter).chain(inherited).cloned()
     }
 
     /// Removes voters without a quorum, because an operator knows that they are dead. An error means no change.
     pub fn forget(&mut self, node_ids: &[String]) -> Result<(), String> {
-        let Vote { number, voters, left, .. } = self.vote().clone();
-        let mut voters = BTreeSet::clone(&voters);
+        let Vote { number, voters, left, .. } = self.vote();
         if self.me.client {
             return Err("this node is a client: call it on a member, as root or as the user of PHP".to_owned());
         }
-        if number == 0 {
+        if *number == 0 {
             return Err("the hosts have agreed on no voter set yet".to_owned());
         }
         let missing = self.missing();
@@ -113,14 +104,15 @@ impl Membership {
                 None => format!("{node_id:?} is not a voter; the missing voters are {missing:?}"),
             });
         }
-        voters.retain(|voter| !node_ids.contains(&voter.node_id) && !self.is_replaced(voter));
-        voters.retain(|voter| !left.contains(voter));
+        let stays =
+            |voter: &&Voter| !node_ids.contains(&voter.node_id) && !self.is_replaced(voter) && !left.contains(voter);
+        let mut voters: VoterSet = voters.iter().filter(stays).cloned().collect();
         if voters.is_empty() {
-            let present = self.members().filter(|known| known.in_view() && !known.peer.phase.leaves());
-            voters.extend(present.map(|known| known.peer.info.voter()).chain([self.me.voter()]));
+            let present = self.staying().filter(|known| known.in_view());
+            voters = present.map(|known| known.voter.clone()).chain([self.me.voter()]).collect();
         }
         // The next number may belong to a ballot that the dead hosts have decided.
-        self.election.vote = Vote::new(number.saturating_add(2), voters.into());
+        self.election.vote = Vote::new(number.saturating_add(2), voters);
         Ok(())
     }
 
@@ -144,36 +136,44 @@ impl Membership {
     pub(super) fn left(&self) -> BTreeMap<Voter, Departure> {
         let named = self.vote().left.iter().filter(|voter| self.vote().counts(voter));
         let mut left: BTreeMap<_, _> = named.map(|voter| (voter.clone(), Departure::HandedOver)).collect();
-        for known in self.members().filter(|known| known.peer.phase.leaves()) {
-            let (peer, voter) = (&known.peer, known.peer.info.voter());
-            let has_ended = peer.phase == Phase::Gone || peer.vote.left.contains(&voter);
-            if has_ended && (known.in_view() || self.vote().counts(&voter)) {
+        for KnownNode { peer, voter, .. } in self.counted() {
+            if peer.phase == Phase::Gone || peer.phase == Phase::Leaving && peer.vote.left.contains(voter) {
                 let abandons = peer.numbers.contains_key(ABANDONS_SLOTS);
-                left.insert(voter, if abandons { Departure::Abandoned } else { Departure::HandedOver });
+                left.insert(voter.clone(), if abandons { Departure::Abandoned } else { Departure::HandedOver });
             }
         }
         left
     }
 
-    /// Whether any other member that is in the view or a voter matches `pick`.
-    pub(super) fn any_counts(&self, pick: impl Fn(&GossipPeer) -> bool) -> bool {
-        self.members()
-            .any(|known| pick(&known.peer) && (known.in_view() || self.vote().counts(&known.peer.info.voter())))
+    /// Whether the view has a quorum of `voters`.
+    pub(super) fn sees_quorum(&self, voters: &Voters) -> bool {
+        voters.is_quorum(|node_id| self.id_in_view(node_id).is_some())
+    }
+
+    /// The other members that are in the view or voters.
+    pub(super) fn counted(&self) -> impl Iterator<Item = &KnownNode> {
+        self.members().filter(|known| known.in_view() || self.vote().counts(&known.voter))
     }
 
     pub(super) fn outdated(&self) -> BTreeSet<String> {
         let is_outdated = |known: &&KnownNode| known.in_view() && self.election.is_outdated(&known.peer.vote);
-        self.members().filter(is_outdated).map(|known| known.peer.info.node_id.clone()).collect()
+        self.members().filter(is_outdated).map(|known| known.voter.node_id.clone()).collect()
     }
 
     fn members(&self) -> impl Iterator<Item = &KnownNode> {
         self.known.values().filter(|known| !known.peer.info.client)
     }
 
+    fn staying(&self) -> impl Iterator<Item = &KnownNode> {
+        self.members().filter(|known| !known.peer.phase.leaves())
+    }
+
     /// The voter id of the node with this name in the view.
-    pub(super) fn id_in_view(&self, node_id: &str) -> Option<u64> {
-        let other = || self.known.get(node_id).filter(|known| known.in_view()).map(|known| &known.peer.info);
-        Some(&self.me).filter(|me| me.node_id == node_id).or_else(other).map(|info| info.voter_id)
+    fn id_in_view(&self, node_id: &str) -> Option<u64> {
+        if node_id == self.me.node_id {
+            return Some(self.me.voter_id);
+        }
+        self.known.get(node_id).filter(|known| known.in_view()).map(|known| known.voter.id)
     }
 
     fn is_present(&self, voter: &Voter) -> bool {
@@ -185,6 +185,9 @@ impl Membership {
     }
 }
 
-fn elector<'a>((known, voter): &'a (&KnownNode, Voter)) -> Elector<'a> {
-    Elector { voter, phase: known.peer.phase, present: known.in_view(), vote: &known.peer.vote }
+fn electors(known: &BTreeMap<String, KnownNode>) -> Vec<Elector<'_>> {
+    let members = known.values().filter(|it| !it.peer.info.client);
+    members
+        .map(|it| Elector { voter: &it.voter, phase: it.peer.phase, present: it.in_view(), vote: &it.peer.vote })
+        .collect()
 }

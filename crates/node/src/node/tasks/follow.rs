@@ -111,7 +111,7 @@ impl Follower<'_> {
         self.now = node.now_ms();
         let (seen, vote) = self.elect();
         let view = self.judge_copies(seen).await;
-        self.confirm_deaths(&view);
+        self.confirm_deaths();
         follow_absences(node, &view, &self.gossip_state);
         self.published.publish_absences().await;
         self.apply(&view).await;
@@ -256,10 +256,9 @@ impl Follower<'_> {
     }
 
     /// Pings the members that gossip reports dead. Probes those that are out of the view, because TCP may reach them.
-    fn confirm_deaths(&mut self, view: &View) {
-        // Only gossip can judge a node with this node's id, because that node would refuse the connection.
+    fn confirm_deaths(&mut self) {
         let suspects = self.node.membership().suspects();
-        for suspect in suspects.into_iter().filter(|suspect| !view.is_me(&suspect.node_id)) {
+        for suspect in suspects {
             if !self.asking.lock().insert(suspect.node_id.clone()) {
                 continue;
             }
