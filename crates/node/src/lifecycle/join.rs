@@ -26,7 +26,7 @@ pub(super) fn step(state: &mut State, round: &Round<'_>) -> Option<Action> {
     match &state.stage {
         stage if stage.is_outside() => return approach(state, round),
         Stage::Claiming | Stage::Serving if round.is_accused => state.stage = Stage::Ejected,
-        Stage::Ejected if may_claim(state.copies, round) => state.stage = Stage::Serving,
+        Stage::Ejected if round.may_claim(state.copies) => state.stage = Stage::Serving,
         _ => {}
     }
     None
@@ -35,14 +35,14 @@ pub(super) fn step(state: &mut State, round: &Round<'_>) -> Option<Action> {
 /// The step of a node that owns nothing yet.
 fn approach(state: &mut State, round: &Round<'_>) -> Option<Action> {
     let copies = state.copies;
-    let before = std::mem::replace(&mut state.stage, stage_outside(copies, round));
-    if !round.search.has_joined && needs_no_seed(copies, round) {
+    let before = std::mem::replace(&mut state.stage, round.stage_outside(copies));
+    if !round.search.has_joined && round.needs_no_seed(copies) {
         return Some(Action::StartAlone);
     }
-    if state.stage == Stage::Waiting(WaitsFor::Quorum) && has_outlived_voters(copies, round) {
+    if state.stage == Stage::Waiting(WaitsFor::Quorum) && round.has_outlived_voters(copies) {
         return Some(Action::ForgetVoters);
     }
-    if state.stage != before || !may_claim(copies, round) {
+    if state.stage != before || !round.may_claim(copies) {
         return None;
     }
     if matches!(copies, Copies::Dropped | Copies::Merging) {
@@ -74,127 +74,131 @@ pub(super) fn after_claims(state: &mut State, claims: Claims) {
     }
 }
 
-/// The first thing that stands between a node and its slots.
-fn stage_outside(copies: Copies, round: &Round<'_>) -> Stage {
-    if let Some(hosts) = round.waits_for(copies) {
-        Stage::Waiting(hosts)
-    } else if !round.search.has_joined {
-        Stage::Searching
-    } else if !is_let_in(copies, round) {
-        Stage::Waiting(WaitsFor::Quorum)
-    } else if copies.are_in_doubt() {
-        Stage::Judging
-    } else if round.is_any_ready() {
-        Stage::CatchingUp
-    } else {
-        Stage::Founding
+impl Round<'_> {
+    /// The first thing that stands between a node and its slots.
+    fn stage_outside(&self, copies: Copies) -> Stage {
+        if let Some(hosts) = self.waits_for(copies) {
+            Stage::Waiting(hosts)
+        } else if !self.search.has_joined {
+            Stage::Searching
+        } else if !self.is_let_in(copies) {
+            Stage::Waiting(WaitsFor::Quorum)
+        } else if copies.are_in_doubt() {
+            Stage::Judging
+        } else if self.is_any_ready() {
+            Stage::CatchingUp
+        } else {
+            Stage::Founding
+        }
+    }
+
+    fn may_claim(&self, copies: Copies) -> bool {
+        let has_its_turn = match self.stage_outside(copies) {
+            Stage::CatchingUp => copies != Copies::Merging || self.merges_first(),
+            Stage::Founding => self.may_found(copies),
+            _ => false,
+        };
+        has_its_turn
+            && !self.is_refused
+            && !self.is_accused
+            && !self.lacks_keys
+            && self.search.steady_rounds >= self.rounds_to_wait(copies)
+    }
+
+    /// A new member does not join the smaller side of a partition. Nor does it go on from a part of the keys while the
+    /// voters that have them all are missing. But it succeeds the last owner of that side, whose counts would be lost.
+    fn is_let_in(&self, copies: Copies) -> bool {
+        if self.is_client {
+            return true;
+        }
+        if !self.is_any_ready() {
+            // Only the missing hosts can tell whether the counters of its remnants have ended.
+            let lacks_sources = copies == Copies::Dropped && self.is_cut_off;
+            let has_owner = self.others.iter().any(|other| other.has_slots);
+            return !self.has_set || !lacks_sources && (self.is_any_voter_here() || has_owner);
+        }
+        // The others may be waiting for a former member to claim its slots again.
+        let was_member = copies.wake() == WakeState::Awake && self.saved.leased_at != Stamp::NONE;
+        let has_quorum = |other: &Report<'_>| other.is_ready() && !other.is_in_minority;
+        was_member || self.me.is_voter || self.others.iter().any(has_quorum)
+    }
+
+    /// A host without data leaves the founding to those with snapshots.
+    fn may_found(&self, copies: Copies) -> bool {
+        match copies {
+            Copies::Merging => false,
+            // It would find no member with the counters of its kept shares, and take them for deleted.
+            Copies::Dropped if self.is_client => false,
+            Copies::Kept => true,
+            Copies::Followed if self.me.has_data() => true,
+            _ => !self.has_any_snapshot(),
+        }
+    }
+
+    /// Of two diverged writes over one copy the first wins, so the newest snapshot is merged first.
+    fn merges_first(&self) -> bool {
+        let may_merge = |other: &&Report<'_>| matches!(other.wake, WakeState::Waiting | WakeState::Merging);
+        self.others.iter().filter(may_merge).all(|other| other.cluster_time <= self.me.cluster_time)
+    }
+
+    fn needs_no_seed(&self, copies: Copies) -> bool {
+        match copies {
+            Copies::Kept => self.saved.voters.contains(self.me.node_id),
+            _ => self.was_last(copies),
+        }
+    }
+
+    /// Whether all other voters had left before the previous node of this segment ended. Then no other host has gone on.
+    fn was_last(&self, copies: Copies) -> bool {
+        let is_member = copies == Copies::Followed && !self.is_client;
+        is_member && self.saved.voters.iter().eq([self.me.node_id])
+    }
+
+    /// A snapshot from before the founding says nothing about the other hosts.
+    fn resumes(&self, copies: Copies) -> bool {
+        copies == Copies::Kept && self.me.has_data()
+    }
+
+    /// Whether the voter set comes from a host that has stopped since, and a quorum is back with its snapshots.
+    fn has_outlived_voters(&self, copies: Copies) -> bool {
+        // A ready voter needs no vote of a host that it has seen restart, so it may go on behind a cut.
+        let may_any_go_on = self.is_any_ready() || self.has_lost_ready_voter && !self.has_failover;
+        self.resumes(copies) && !may_any_go_on && self.missing_voters().is_none()
+    }
+
+    /// Whether gossip may still bring a running cluster into the view.
+    pub(super) fn may_still_find_cluster(&self) -> bool {
+        let may_be_unseen = self.others.is_empty() || self.search.is_greeted;
+        let has_looked = self.search.steady_rounds >= self.search.rounds_to_look();
+        may_be_unseen && !has_looked && !self.is_any_ready()
+    }
+
+    /// The gossip rounds for which the members must have stayed the same.
+    fn rounds_to_wait(&self, copies: Copies) -> u64 {
+        if self.is_client || self.is_any_ready() {
+            return STEADY_ROUNDS;
+        }
+        let has_record = self.resumes(copies) || self.was_last(copies);
+        let knows_the_others = has_record || self.has_set || self.has_failover;
+        match self.search.seeds_heard {
+            _ if knows_the_others => self.search.rounds_to_look(),
+            SeedsHeard::Few => FEW_SEEDS_ROUNDS,
+            SeedsHeard::Half => UNSEEN_CLUSTER_ROUNDS,
+            SeedsHeard::Most if self.search.has_name && self.others.is_empty() => UNSEEN_CLUSTER_ROUNDS,
+            SeedsHeard::Most => self.search.rounds_to_look(),
+        }
     }
 }
 
-fn may_claim(copies: Copies, round: &Round<'_>) -> bool {
-    let has_its_turn = match stage_outside(copies, round) {
-        Stage::CatchingUp => copies != Copies::Merging || merges_first(round),
-        Stage::Founding => may_found(copies, round),
-        _ => false,
-    };
-    has_its_turn
-        && !round.is_refused
-        && !round.is_accused
-        && !round.lacks_keys
-        && round.search.steady_rounds >= rounds_to_wait(copies, round)
-}
-
-/// A new member does not join the smaller side of a partition. Nor does it go on from a part of the keys while the
-/// voters that have them all are missing. But it succeeds the last owner of that side, whose counts would be lost.
-fn is_let_in(copies: Copies, round: &Round<'_>) -> bool {
-    if round.is_client {
-        return true;
-    }
-    if !round.is_any_ready() {
-        // Only the missing hosts can tell whether the counters of its remnants have ended.
-        let lacks_sources = copies == Copies::Dropped && round.is_cut_off;
-        let has_owner = round.others.iter().any(|other| other.has_slots);
-        return !round.has_set || !lacks_sources && (round.is_any_voter_here() || has_owner);
-    }
-    // The others may be waiting for a former member to claim its slots again.
-    let was_member = copies.wake() == WakeState::Awake && round.saved.leased_at != Stamp::NONE;
-    let has_quorum = |other: &Report<'_>| other.is_ready() && !other.is_in_minority;
-    was_member || round.me.is_voter || round.others.iter().any(has_quorum)
-}
-
-/// A host without data leaves the founding to those with snapshots.
-fn may_found(copies: Copies, round: &Round<'_>) -> bool {
-    match copies {
-        Copies::Merging => false,
-        // It would find no member with the counters of its kept shares, and take them for deleted.
-        Copies::Dropped if round.is_client => false,
-        Copies::Kept => true,
-        Copies::Followed if round.me.has_data() => true,
-        _ => !round.has_any_snapshot(),
-    }
-}
-
-/// Of two diverged writes over one copy the first wins, so the newest snapshot is merged first.
-fn merges_first(round: &Round<'_>) -> bool {
-    let may_merge = |other: &&Report<'_>| matches!(other.wake, WakeState::Waiting | WakeState::Merging);
-    round.others.iter().filter(may_merge).all(|other| other.cluster_time <= round.me.cluster_time)
-}
-
-fn needs_no_seed(copies: Copies, round: &Round<'_>) -> bool {
-    match copies {
-        Copies::Kept => round.saved.voters.contains(round.me.node_id),
-        _ => was_last(copies, round),
-    }
-}
-
-/// Whether all other voters had left before the previous node of this segment ended. Then no other host has gone on.
-fn was_last(copies: Copies, round: &Round<'_>) -> bool {
-    let is_member = copies == Copies::Followed && !round.is_client;
-    is_member && round.saved.voters.iter().eq([round.me.node_id])
-}
-
-/// A snapshot from before the founding says nothing about the other hosts.
-fn resumes(copies: Copies, round: &Round<'_>) -> bool {
-    copies == Copies::Kept && round.me.has_data()
-}
-
-/// Whether the voter set comes from a host that has stopped since, and a quorum is back with its snapshots.
-fn has_outlived_voters(copies: Copies, round: &Round<'_>) -> bool {
-    // A ready voter needs no vote of a host that it has seen restart, so it may go on behind a cut.
-    let may_any_go_on = round.is_any_ready() || round.has_lost_ready_voter && !round.has_failover;
-    resumes(copies, round) && !may_any_go_on && round.missing_voters().is_none()
-}
-
-/// Whether gossip may still bring a running cluster into the view.
-pub(super) fn may_still_find_cluster(round: &Round<'_>) -> bool {
-    let may_be_unseen = round.others.is_empty() || round.search.is_greeted;
-    let has_looked = round.search.steady_rounds >= rounds_to_look(round.search);
-    may_be_unseen && !has_looked && !round.is_any_ready()
-}
-
-/// The gossip rounds for which the members must have stayed the same.
-fn rounds_to_wait(copies: Copies, round: &Round<'_>) -> u64 {
-    if round.is_client || round.is_any_ready() {
-        return STEADY_ROUNDS;
-    }
-    let has_record = resumes(copies, round) || was_last(copies, round);
-    let knows_the_others = has_record || round.has_set || round.has_failover;
-    match round.search.seeds_heard {
-        _ if knows_the_others => rounds_to_look(round.search),
-        SeedsHeard::Few => FEW_SEEDS_ROUNDS,
-        SeedsHeard::Half => UNSEEN_CLUSTER_ROUNDS,
-        SeedsHeard::Most if round.search.has_name && round.others.is_empty() => UNSEEN_CLUSTER_ROUNDS,
-        SeedsHeard::Most => rounds_to_look(round.search),
-    }
-}
-
-/// The gossip rounds in which hosts that can reach each other meet.
-fn rounds_to_look(search: Search) -> u64 {
-    if search.is_seed_silent || search.is_greeted {
-        SILENT_SEED_ROUNDS
-    } else if search.seeds_are_me {
-        2 * STEADY_ROUNDS
-    } else {
-        STEADY_ROUNDS
+impl Search {
+    /// The gossip rounds in which hosts that can reach each other meet.
+    fn rounds_to_look(self) -> u64 {
+        if self.is_seed_silent || self.is_greeted {
+            SILENT_SEED_ROUNDS
+        } else if self.seeds_are_me {
+            2 * STEADY_ROUNDS
+        } else {
+            STEADY_ROUNDS
+        }
     }
 }
