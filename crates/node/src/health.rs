@@ -22,7 +22,7 @@ const UNREACHABLE_MS: u64 = 1_500;
 const LATENESS_FACTOR: u32 = 20;
 
 /// The replies of the other members, by node id.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Health {
     /// The deadline of a reply while this host is idle, and at the moment.
     idle_deadline_ms: u64,
@@ -48,14 +48,7 @@ struct Record {
 impl Health {
     /// `deadline_ms`: the time in which a member must answer a call.
     pub fn new(deadline_ms: u64) -> Self {
-        Self {
-            idle_deadline_ms: deadline_ms,
-            deadline_ms,
-            due_ms: 0,
-            stalled_ms: 0,
-            moved_ms: 0,
-            members: BTreeMap::new(),
-        }
+        Self { idle_deadline_ms: deadline_ms, deadline_ms, ..Self::default() }
     }
 
     /// Records that this node's timer runs. It was due `period_ms` after the last time.

@@ -16,7 +16,6 @@ use kv_store::error::NoReply::{NotApplied, Unknown};
 use kv_store::error::{CallResult, Cause, Refusal};
 use kv_store::reason::Reason;
 use kv_store::record::{KeyBuf, KeyState, Term};
-use kv_store::segment::Segment;
 use kv_store::segment::table::{MEMBERS_MAX, MemberCell, Owner, Presence, Table};
 use kv_store::store::Store;
 use kv_store::zone::Zone;
@@ -110,10 +109,6 @@ pub struct Peers {
     owners: Mutex<Arc<Owners>>,
     health: Mutex<Health>,
     parting: Mutex<Option<Parting>>,
-    /// By slot: the term in which this node has searched in vain for bytes, after a failover.
-    bytes_away: Mutex<BTreeMap<u16, Term>>,
-    /// Another member reports that a member is away. This node may never have seen that one.
-    others_miss: AtomicBool,
     /// Notified when owners or the view change. Wakes the calls that wait for an owner.
     pub changed: Notify,
     /// Notified when a member becomes suspected or slow.
@@ -128,18 +123,28 @@ struct PeersState {
     faults: BTreeMap<String, Reason>,
     /// The node ids and origins of the members that have left gracefully.
     left: BTreeSet<(String, u64)>,
-    /// The ejected members that have given up their slots.
-    released: BTreeSet<String>,
-    /// The members that others suspect of being slow.
-    others_suspect: BTreeSet<String>,
+    reported: Reported,
     /// The nodes of the view that are not [stale](Peers::is_stale), each with the number of its meeting.
     met: BTreeMap<String, u64>,
     /// The last of these numbers.
     meetings: u64,
     /// By slot: the highest term of a received copy, while that exceeds the term in the table.
     copy_terms: BTreeMap<u16, Term>,
+    /// By slot: the term in which this node has searched in vain for bytes, after a failover.
+    bytes_away: BTreeMap<u16, Term>,
     /// By table index.
     links: BTreeMap<u16, MemberLink>,
+}
+
+/// What the other nodes say in gossip.
+#[derive(Default)]
+pub struct Reported {
+    /// One of them misses a member. This node may never have seen that member.
+    pub is_anyone_away: bool,
+    /// By node id: the term up to which an ejected member has given up its slots.
+    pub released: BTreeMap<String, Term>,
+    /// The members that they suspect of being slow.
+    pub suspects: BTreeSet<String>,
 }
 
 /// The link that was made for one generation of a member.
@@ -166,7 +171,6 @@ impl Peers {
             events,
             lease: Mutex::default(),
             parting: Mutex::default(),
-            bytes_away: Mutex::default(),
             health: Mutex::new(Health::new(config.timeout_ms)),
             store,
             config,
@@ -175,14 +179,13 @@ impl Peers {
                 indices: Arc::default(),
                 faults: BTreeMap::new(),
                 left: BTreeSet::new(),
-                released: BTreeSet::new(),
-                others_suspect: BTreeSet::new(),
+                reported: Reported::default(),
                 met: BTreeMap::new(),
                 meetings: 0,
                 copy_terms: BTreeMap::new(),
+                bytes_away: BTreeMap::new(),
                 links: BTreeMap::new(),
             }),
-            others_miss: AtomicBool::new(false),
             changed: Notify::new(),
             health_worsened: Notify::new(),
         }
@@ -284,7 +287,8 @@ impl Peers {
 
     /// Makes a `note` on the health of a member, with the time.
     fn judge(&self, node_id: &str, note: impl FnOnce(&mut Health, &str, u64)) {
-        let (mut health, now_ms) = (self.health(), self.since_boot_ms());
+        let mut health = self.health();
+        let now_ms = self.since_boot_ms();
         let verdict = |health: &Health| (health.is_suspected(node_id, now_ms), health.is_slow(node_id, now_ms));
         let before = verdict(&health);
         note(&mut health, node_id, now_ms);
@@ -307,7 +311,7 @@ impl Peers {
 
     /// Whether a node of release 0.4.0 is in the view.
     pub fn has_protocol_3(&self) -> bool {
-        self.inner.lock().view.members.iter().any(|it| !Standing::is_in(it.info.protocol))
+        self.view().members.iter().any(|it| !Standing::is_in(it.info.protocol))
     }
 
     /// Records whether the copies of this generation of `node_id` count, if it is in the view. Returns whether that is news.
@@ -339,12 +343,13 @@ impl Peers {
 
     /// Records that no host in reach has the bytes of this slot's placeholders.
     pub fn note_bytes_away(&self, slot: u16) {
-        self.bytes_away.lock().insert(slot, self.table().term(slot));
+        self.inner.lock().bytes_away.insert(slot, self.table().term(slot));
     }
 
     /// Whether only the other side of a failover can have those bytes. The claim at a meeting begins a new term, and ends that.
     pub fn are_bytes_away(&self, slot: u16) -> bool {
-        self.store.annex().has_failed_over() && self.bytes_away.lock().get(&slot) == Some(&self.table().term(slot))
+        self.store.annex().has_failed_over()
+            && self.inner.lock().bytes_away.get(&slot) == Some(&self.table().term(slot))
     }
 
     /// Keeps a received `copy` out if this side of a failover has ended or replaced it. Errors: Busy, MemoryFull, Damaged.
@@ -355,14 +360,9 @@ impl Peers {
         if is_untouched { store.outrank_untouched(copy) } else { Ok(()) }
     }
 
-    /// Records the members that others suspect of being slow.
-    pub fn others_suspect(&self, node_ids: BTreeSet<String>) {
-        self.inner.lock().others_suspect = node_ids;
-    }
-
     /// Whether this node or another one suspects `node_id` of being slow.
     pub fn is_watched(&self, node_id: &str) -> bool {
-        let by_others = self.inner.lock().others_suspect.contains(node_id);
+        let by_others = self.inner.lock().reported.suspects.contains(node_id);
         by_others || self.health().is_suspected(node_id, self.since_boot_ms())
     }
 
@@ -371,59 +371,55 @@ impl Peers {
         view.without_clients().any(|member| self.is_watched(&member.info.node_id))
     }
 
-    /// Records the ejected members that have given up their slots up to a term. These slots have no owner now.
-    pub fn set_released(&self, terms: BTreeMap<String, Term>) {
-        for (index, term) in terms.iter().filter_map(|(node_id, term)| Some((self.index_of(node_id)?, *term))) {
+    /// Takes what the other nodes say. The slots that an ejected member has given up have no owner now.
+    pub fn set_reported(&self, reported: Reported) {
+        for (node_id, term) in &reported.released {
+            let Some(index) = self.index_of(node_id) else { continue };
             self.lease().hidden.forget(index);
-            if self.disown(index, term) {
+            if self.disown(index, *term) {
                 self.changed.notify_waiters();
             }
         }
-        self.inner.lock().released = terms.into_keys().collect();
+        self.inner.lock().reported = reported;
     }
 
     /// Whether `node_id` is ejected and has given up its slots.
     pub fn has_released(&self, node_id: &str) -> bool {
-        self.inner.lock().released.contains(node_id)
+        self.inner.lock().reported.released.contains_key(node_id)
     }
 
     /// The other members whose answers this node must wait for. An ejected member owns nothing, so it is left out while
     /// the rest are a quorum.
     pub fn consulted<'v>(&self, view: &'v View) -> Vec<&'v Member> {
-        let is_needless = |node_id: &str| self.has_released(node_id);
-        let has_quorum = view.voters.is_quorum(|node_id| view.has(node_id) && !is_needless(node_id));
-        let others = view.other_members();
-        others.filter(|member| !(has_quorum && is_needless(&member.info.node_id))).collect()
-    }
-
-    /// Records whether another member reports that a member is away.
-    pub fn others_miss(&self, anyone: bool) {
-        self.others_miss.store(anyone, Ordering::Relaxed);
+        let has_quorum = view.voters.is_quorum(|node_id| view.has(node_id) && !self.has_released(node_id));
+        view.other_members().filter(|member| !(has_quorum && self.has_released(&member.info.node_id))).collect()
     }
 
     /// Whether any member, including this one, misses a member. That one may return with data that only it has.
     pub fn misses_anyone(&self) -> bool {
-        self.others_miss.load(Ordering::Relaxed) || self.view().misses_anyone()
+        let inner = self.inner.lock();
+        inner.reported.is_anyone_away || inner.view.misses_anyone()
     }
 
     /// Takes a new view: publishes its members and makes, keeps or closes links. Must run on the node's runtime.
     pub fn set_view(&self, view: Arc<View>) {
         let table = self.table();
-        let (before, now_ms) = (self.view(), self.since_boot_ms());
+        let before = self.view();
+        let now_ms = self.since_boot_ms();
         self.inner.lock().note_departures(&view);
         self.disown_replaced(&view, now_ms);
         self.lease().set_view(&before, &view, now_ms);
         self.health().retain(|node_id| view.has(node_id));
         for cell in &table.members {
-            if cell.is_present() && view.member(&cell.node_id.get()).is_none() {
+            if cell.is_present() && !view.has(&cell.node_id.get()) {
                 let has_left = self.has_left(&cell.node_id.get(), cell.origin());
                 cell.set_presence(if has_left { Presence::Left } else { Presence::Missing });
             }
         }
-        let indices: BTreeMap<String, u16> = view
+        let indices: BTreeMap<_, _> = view
             .members
             .iter()
-            .filter_map(|member| Some((member.info.node_id.clone(), publish(self.store.segment(), member)?)))
+            .filter_map(|member| Some((member.info.node_id.clone(), self.publish(member)?)))
             .collect();
         table.members_live.store(view.members.len() as u32, Ordering::Release);
         table.epoch.store(view.epoch, Ordering::Release);
@@ -443,10 +439,44 @@ impl Peers {
         self.changed.notify_waiters();
     }
 
+    /// Writes `member` to its cell and returns the index. A new member gets a free cell, or that of a dead node without
+    /// slots. `None`: the table is full.
+    fn publish(&self, Member { info, phase, is_me }: &Member) -> Option<u16> {
+        let table = self.table();
+        let known = table.index_of(&info.node_id);
+        let Some(index) = known.or_else(|| table.free_cell()) else {
+            tracing::error!(peer = %info.node_id, max = MEMBERS_MAX, "the member table is full: ignoring this peer");
+            return None;
+        };
+        let cell = table.member(index);
+        let same_generation = known.is_some() && cell.generation() == info.generation;
+        let annex = self.store.annex();
+        annex.zones[usize::from(index)].store(Zone::of_voter(info.voter_id).0, Ordering::Relaxed);
+        annex.is_joining[usize::from(index)].store((*phase == Phase::Joining).into(), Ordering::Relaxed);
+        cell.node_id.set(&info.node_id);
+        cell.address.set(&info.address.to_string());
+        cell.origin.store(info.origin, Ordering::Release);
+        cell.generation.store(info.generation, Ordering::Release);
+        cell.client.store(u32::from(info.client), Ordering::Release);
+        if !same_generation {
+            // A peer gets calls only once it is connected: `Up` closes the circuit breaker after a ping.
+            cell.breaker_open.store(u32::from(!is_me), Ordering::Relaxed);
+            cell.timeouts_in_a_row.store(0, Ordering::Relaxed);
+        }
+        cell.set_presence(Presence::InView);
+        if *is_me {
+            table.set_self_index(Some(index));
+        }
+        Some(index)
+    }
+
     /// Tells the PHP threads which members this host vouches for. Call it before anything follows from a new view.
     pub fn publish_vouching(&self) {
-        let (view, now_ms, mut generations) = (self.view(), self.since_boot_ms(), [0; MEMBERS_MAX]);
-        for NodeInfo { node_id, generation, .. } in view.members.iter().map(|member| &member.info) {
+        let view = self.view();
+        let now_ms = self.since_boot_ms();
+        let mut generations = [0; MEMBERS_MAX];
+        for member in &view.members {
+            let NodeInfo { node_id, generation, .. } = &member.info;
             if let Some(index) = self.index_of(node_id)
                 && view.me().is_ready()
                 && !self.is_stale(node_id)
@@ -464,7 +494,8 @@ impl Peers {
 
     /// A host that comes back with another segment does not own the slots of the old one.
     fn disown_replaced(&self, view: &View, now_ms: u64) {
-        for NodeInfo { node_id, origin, .. } in view.members.iter().map(|member| &member.info) {
+        for member in &view.members {
+            let NodeInfo { node_id, origin, .. } = &member.info;
             let Some(index) = self.table().index_of(node_id) else { continue };
             let before = self.table().member(index).origin();
             if before == *origin {
@@ -479,10 +510,10 @@ impl Peers {
 
     /// Records that this host's previous node may have vouched for the members that it has left in the table.
     pub fn resume_vouching(&self) {
-        let (own, now_ms) = (self.store.origin(), self.since_boot_ms());
+        let now_ms = self.since_boot_ms();
         for cell in self.table().members.iter().filter(|cell| cell.may_be_running()) {
             let origin = cell.origin();
-            if origin != own && !cell.is_client() {
+            if origin != self.store.origin() && !cell.is_client() {
                 self.lease().lose_track_of(cell.node_id.get(), origin, now_ms);
             }
         }
@@ -549,14 +580,12 @@ impl Peers {
 
     /// The node ids of the connected peers.
     pub fn up(&self) -> Vec<String> {
-        let inner = self.inner.lock();
-        let is_up = |index: &u16| inner.link_at(*index).is_some_and(|link| link.is_up());
-        inner.indices.iter().filter(|(_, index)| is_up(index)).map(|(node_id, _)| node_id.clone()).collect()
+        self.indices().keys().filter(|node_id| self.is_up(node_id)).cloned().collect()
     }
 
     /// Whether the link to `node_id` is connected.
     pub fn is_up(&self, node_id: &str) -> bool {
-        self.inner.lock().link(node_id).is_some_and(|link| link.is_up())
+        self.is_breaker_open(node_id).is_some()
     }
 
     /// Whether the link to `node_id` leads to the segment `origin`.
@@ -580,19 +609,18 @@ impl Peers {
     /// Sends `request` to `node_id` without waiting. A stale member is not asked for copies.
     pub fn send(&self, node_id: &str, request: Request) -> CallResult<InFlight> {
         use Request::{Compare, Differences, Fetch, Sync, SyncCells};
-        if matches!(request, Sync { .. } | SyncCells { .. } | Compare(_) | Differences(_) | Fetch { .. })
-            && self.is_stale(node_id)
-        {
-            return Err(NotApplied(Cause::Disconnected));
+        let asks_for_copies =
+            matches!(request, Sync { .. } | SyncCells { .. } | Compare(_) | Differences(_) | Fetch { .. });
+        match self.index_of(node_id) {
+            Some(index) if !(asks_for_copies && self.is_stale(node_id)) => self.send_to(index, request),
+            _ => Err(NotApplied(Cause::Disconnected)),
         }
-        let link = self.inner.lock().link(node_id).cloned();
-        link.map_or(Err(NotApplied(Cause::Disconnected)), |link| link.call(&request))
     }
 
     /// Like [`Self::send`], to the member at `index` of the table.
     pub fn send_to(&self, index: u16, request: Request) -> CallResult<InFlight> {
         let link = self.inner.lock().link_at(index).cloned();
-        link.map_or(Err(NotApplied(Cause::Disconnected)), |link| link.call(&request))
+        link.ok_or(NotApplied(Cause::Disconnected))?.call(&request)
     }
 
     /// Sends `request` to `node_id` and waits for the answer.
@@ -709,30 +737,20 @@ impl Peers {
         // At a peak each further timeout would take a second.
         let has_fallen_silent = self.answered_ago(&node_id).is_some() && !self.has_answered_lately(&node_id);
         if timeouts >= TIMEOUTS_TO_OPEN || has_fallen_silent {
-            self.open(cell, Reason::Silent);
+            self.open_breaker(&node_id, Reason::Silent);
         }
     }
 
-    /// Opens the circuit breaker of `node_id`, because its connection was lost or cannot be made.
-    pub fn no_connection(&self, node_id: &str, reason: Reason) {
-        if let Some(cell) = self.cell(node_id) {
-            self.open(cell, reason);
-        }
-    }
-
-    /// Opens a circuit breaker.
-    fn open(&self, cell: &MemberCell, reason: Reason) {
-        let peer = cell.node_id.get();
+    /// Stops the calls to `node_id` until it answers a ping.
+    pub fn open_breaker(&self, node_id: &str, reason: Reason) {
+        let Some(index) = self.table().index_of(node_id) else { return };
         let mut inner = self.inner.lock();
         // Losing a client or a leaving member degrades no calls.
-        if inner.view.member(&peer).is_some_and(|member| !member.info.client && !member.phase.leaves()) {
-            inner
-                .indices
-                .get(&peer)
-                .inspect(|index| self.store.annex().member_reasons[usize::from(**index)].set(Some(reason)));
-            inner.faults.insert(peer, reason);
+        if inner.view.member(node_id).is_some_and(|member| !member.info.client && !member.phase.leaves()) {
+            self.store.annex().member_reasons[usize::from(index)].set(Some(reason));
+            inner.faults.insert(node_id.to_owned(), reason);
         }
-        cell.breaker_open.store(1, Ordering::Relaxed);
+        self.table().member(index).breaker_open.store(1, Ordering::Relaxed);
     }
 
     /// The members that cannot be called, and why. Forgets those outside the view, unless `still_matter`.
@@ -818,8 +836,7 @@ impl PeersState {
         let gone = |member: &&Member| {
             member.phase == Phase::Gone && !view.has_segment(&member.info.node_id, member.info.origin)
         };
-        let before = self.view.clone();
-        for member in before.without_clients().filter(gone) {
+        for member in self.view.without_clients().filter(gone) {
             if self.left.len() >= MEMBERS_MAX {
                 self.left.clear();
             }
@@ -831,43 +848,8 @@ impl PeersState {
     fn link_at(&self, index: u16) -> Option<&Arc<dyn PeerLink>> {
         self.links.get(&index).filter(|it| it.has_reached.load(Ordering::Relaxed)).map(|it| &it.link)
     }
-
-    fn link(&self, node_id: &str) -> Option<&Arc<dyn PeerLink>> {
-        self.link_at(*self.indices.get(node_id)?)
-    }
 }
 
 fn target_of(node: &NodeInfo) -> LinkTarget {
     LinkTarget { address: node.address, expected_node_id: Some(node.node_id.clone()) }
-}
-
-/// Writes `member` to its cell and returns the index. A new member gets a free cell, or that of a dead node without
-/// slots. `None`: the table is full.
-fn publish(segment: &Segment, member: &Member) -> Option<u16> {
-    let table = segment.table();
-    let known = table.index_of(&member.info.node_id);
-    let index = known.or_else(|| table.free_cell());
-    let Some(index) = index else {
-        tracing::error!(peer = %member.info.node_id, max = MEMBERS_MAX, "the member table is full: ignoring this peer");
-        return None;
-    };
-    let cell = table.member(index);
-    let same_generation = known.is_some() && cell.generation() == member.info.generation;
-    segment.annex().zones[usize::from(index)].store(Zone::of_voter(member.info.voter_id).0, Ordering::Relaxed);
-    segment.annex().is_joining[usize::from(index)].store((member.phase == Phase::Joining).into(), Ordering::Relaxed);
-    cell.node_id.set(&member.info.node_id);
-    cell.address.set(&member.info.address.to_string());
-    cell.origin.store(member.info.origin, Ordering::Release);
-    cell.generation.store(member.info.generation, Ordering::Release);
-    cell.client.store(u32::from(member.info.client), Ordering::Release);
-    if !same_generation {
-        // A peer gets calls only once it is connected: `Up` closes the circuit breaker after a ping.
-        cell.breaker_open.store(u32::from(!member.is_me), Ordering::Relaxed);
-        cell.timeouts_in_a_row.store(0, Ordering::Relaxed);
-    }
-    cell.set_presence(Presence::InView);
-    if member.is_me {
-        table.set_self_index(Some(index));
-    }
-    Some(index)
 }

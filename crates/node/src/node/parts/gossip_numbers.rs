@@ -9,6 +9,7 @@ use kv_store::record::{Stamp, Term};
 use kv_store::segment::annex::AbsenceWords;
 
 use super::Node;
+use crate::peers::Reported;
 
 /// Minimum time between two publications of the position, in milliseconds.
 const POSITION_EVERY_MS: u64 = 1_000;
@@ -48,7 +49,7 @@ pub const STOPS: &str = "stops";
 pub const RETURNS: &str = "returns";
 
 /// Gossip keys: the words of [`crate::absences::Absences`].
-pub const ABSENT: [[&str; 5]; 4] = [
+const ABSENT: [[&str; 5]; 4] = [
     ["absent.0", "synced.0", "age.0", "floor.0", "origin.0"],
     ["absent.1", "synced.1", "age.1", "floor.1", "origin.1"],
     ["absent.2", "synced.2", "age.2", "floor.2", "origin.2"],
@@ -179,8 +180,9 @@ impl<'a> PublishedNumbers<'a> {
 /// Passes the peers' numbers to the node's parts.
 pub fn read_numbers(node: &Node, view: &View, gossip_state: &GossipState) {
     let annex = node.annex();
-    let mut misses = false;
-    let mut released = BTreeMap::new();
+    let program = annex.program.load(Relaxed);
+    let mut has_twin = false;
+    let mut reported = Reported::default();
     let mut suspects = Vec::new();
     for member in view.others() {
         let peer = peer_of(gossip_state, member);
@@ -192,18 +194,16 @@ pub fn read_numbers(node: &Node, view: &View, gossip_state: &GossipState) {
         if let Some(heard_at) = number(HEARD_AT).filter(|_| annex.heard_at.get() == Stamp::NONE) {
             annex.heard_at.set(Stamp::from_bits(heard_at));
         }
-        misses |= number(MISSES) == Some(1);
+        has_twin |= number(PROGRAM) == Some(program);
+        reported.is_anyone_away |= number(MISSES) == Some(1);
         if let Some(above @ 1..) = number(RELEASED) {
-            released.insert(member.info.node_id.clone(), Term::from_bits(above - 1));
+            reported.released.insert(member.info.node_id.clone(), Term::from_bits(above - 1));
         }
         suspects.extend(number(SUSPECTS).filter(|named| *named != 0).map(Named));
     }
-    let program = annex.program.load(Relaxed);
-    let is_twin = |member: &Member| number_of(gossip_state, member, PROGRAM) == Some(program);
-    annex.program_of_member.store(if program != 0 && view.others().any(is_twin) { program } else { 0 }, Relaxed);
+    annex.program_of_member.store(if has_twin { program } else { 0 }, Relaxed);
     suspects.dedup();
-    node.peers.others_miss(misses);
-    node.peers.set_released(released);
     let suspects = view.members.iter().filter(|member| suspects.iter().any(|named| named.contains(&member.info)));
-    node.peers.others_suspect(suspects.map(|member| member.info.node_id.clone()).collect());
+    reported.suspects = suspects.map(|member| member.info.node_id.clone()).collect();
+    node.peers.set_reported(reported);
 }

@@ -45,17 +45,17 @@ pub fn owns_slots(node: &Node, node_id: &str) -> bool {
 pub fn in_sync_as_of(node: &Node, gossip_state: &GossipState, now: u64) -> Option<u64> {
     let view = node.view();
     let is_owner = |member: &&Member| member.is_ready() || owns_slots(node, &member.info.node_id);
-    let owners: Vec<&Member> = view.other_members().filter(is_owner).collect();
-    if lacks_keys(node, &view) || owners.iter().any(|member| lacks_keys_of(node, member)) {
+    if lacks_keys(node, &view) {
         return None;
     }
-    // An owner's replies come on another connection than its batches, which may be held up.
-    let lacks_batches_of =
-        |member: &Member| node.replicator.synced_to(&member.info, &[]) < number_of(gossip_state, member, PROMISED_AT);
-    if owners.iter().copied().any(lacks_batches_of) {
-        return None;
+    let mut longest = Duration::ZERO;
+    for owner in view.other_members().filter(is_owner) {
+        // An owner's replies come on another connection than its batches, which may be held up.
+        let promised_at = number_of(gossip_state, owner, PROMISED_AT);
+        if lacks_keys_of(node, owner) || node.replicator.synced_to(&owner.info, &[]) < promised_at {
+            return None;
+        }
+        longest = longest.max(node.peers.answered_ago(&owner.info.node_id)?);
     }
-    let mut answered_ago = owners.iter().map(|member| node.peers.answered_ago(&member.info.node_id));
-    let longest = answered_ago.try_fold(Duration::ZERO, |longest, ago| Some(longest.max(ago?)))?;
     Some(now.saturating_sub(longest.as_millis() as u64))
 }

@@ -296,7 +296,7 @@ impl Node {
                     self.membership().ping(&node_id, true, self.now_ms());
                 }
             }
-            PeerEvent::Down(reason) => self.peers.no_connection(&node_id, reason),
+            PeerEvent::Down(reason) => self.peers.open_breaker(&node_id, reason),
         }
     }
 }
