@@ -611,10 +611,11 @@ impl Peers {
         use Request::{Compare, Differences, Fetch, Sync, SyncCells};
         let asks_for_copies =
             matches!(request, Sync { .. } | SyncCells { .. } | Compare(_) | Differences(_) | Fetch { .. });
-        match self.index_of(node_id) {
-            Some(index) if !(asks_for_copies && self.is_stale(node_id)) => self.send_to(index, request),
-            _ => Err(NotApplied(Cause::Disconnected)),
+        if asks_for_copies && self.is_stale(node_id) {
+            return Err(NotApplied(Cause::Disconnected));
         }
+        let index = self.index_of(node_id).ok_or(NotApplied(Cause::Disconnected))?;
+        self.send_to(index, request)
     }
 
     /// Like [`Self::send`], to the member at `index` of the table.

@@ -242,6 +242,7 @@ impl Supervisor {
             self.carried = self.seen.drain(..).filter(|seen| seen.peer.live).collect();
             self.carried_until = Instant::now() + self.transport.cfg.interval() * 10;
         }
+        // chitchat starts these exchanges before it ends, so the peers get the last phase.
         self.contact_all();
         _ = tokio::time::timeout(END_TIMEOUT, self.task.shutdown()).await;
     }

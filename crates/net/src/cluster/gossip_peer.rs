@@ -95,7 +95,7 @@ pub struct GossipState {
     /// The other nodes, sorted by node id and then newest generation first. A node id appears once for each address,
     /// with its newest live generation there, or its newest if none is live.
     pub peers: Vec<GossipPeer>,
-    /// Live nodes with this node's own id but another address or another generation.
+    /// Live nodes with this node's own id but another address or another generation. One for each address.
     pub namesakes: Vec<GossipPeer>,
     /// Whether every seed is known to be this node itself (also: there is no seed).
     pub seeds_are_me: bool,

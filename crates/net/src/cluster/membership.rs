@@ -427,8 +427,8 @@ impl Membership {
         for (address, namesake) in &self.namesakes {
             if namesake.precedes && now_ms.saturating_sub(namesake.since_ms) > NAMESAKE_TIMEOUT_MS {
                 return Some(format!(
-                    "node id \"{}\" is already that of the node at {address}: ephpm_kv.node_id must differ between hosts",
-                    self.me.node_id
+                    "node id \"{}\" is already that of the node at {}: ephpm_kv.node_id must differ between hosts",
+                    self.me.node_id, address
                 ));
             }
         }

@@ -5,7 +5,6 @@
 //! node knows no other member, and gives chitchat only addresses.
 
 use std::collections::BTreeMap;
-
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;

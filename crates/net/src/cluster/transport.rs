@@ -171,7 +171,7 @@ impl Socket for GossipSocket {
         for datagram in datagrams {
             let datagram = self.sealed(to, datagram);
             if let Err(error) = self.socket.send_to(&datagram, to).await {
-                // The failure detector handles unreachable peers. chitchat would only log a returned error at each tick.
+                // The failure detector handles unreachable peers. chitchat would only log an error at each tick.
                 tracing::debug!(%to, %error, "cannot send a gossip datagram");
             } else {
                 bump(&self.stats.sent_datagrams);

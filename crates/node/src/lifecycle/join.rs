@@ -148,7 +148,8 @@ impl Round<'_> {
         }
     }
 
-    /// Whether all other voters had left before the previous node of this segment ended. Then no other host has gone on.
+    /// Whether all other voters had left before the previous node of this segment ended. Then no other host has gone
+    /// on.
     fn was_last(&self, copies: Copies) -> bool {
         let is_member = copies == Copies::Followed && !self.is_client;
         is_member && self.saved.voters.iter().eq([self.me.node_id])

@@ -33,7 +33,7 @@ pub(super) fn step(state: &mut State, round: &Round<'_>) -> Vec<Action> {
 }
 
 impl Round<'_> {
-    /// Whether the host may soon reach a member with which it can compare its copies. It then keeps those that are equal.
+    /// Whether the host may soon reach a member with which it can compare its copies. It then keeps the equal ones.
     fn awaits_comparison(&self, copies: Copies) -> bool {
         let has_just_met = match copies {
             Copies::Followed => self.is_behind,
@@ -89,7 +89,8 @@ impl Round<'_> {
             || self.newest().is_some_and(|newest| newest.phase.leaves())
     }
 
-    /// Whether a member that has just appeared may still tell the age of the snapshot, or that it is one side of a failover.
+    /// Whether a member that has just appeared may still tell the age of the snapshot, or that it is one side of a
+    /// failover.
     fn awaits_meeting(&self) -> bool {
         self.search.steady_rounds < join::SILENT_SEED_ROUNDS && self.others.iter().any(|other| other.is_stale)
     }

@@ -18,6 +18,7 @@ use crate::cluster::transport::UdpTransport;
 /// last state. The supervisor remembers it for longer.
 const DEAD_NODE_ROUNDS: u32 = 100;
 const DELETED_KEY_GRACE: Duration = Duration::from_secs(60 * 60);
+
 /// Silence that counts as death, in mean intervals between heartbeats.
 const PHI: f64 = 8.0;
 
