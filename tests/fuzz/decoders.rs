@@ -117,10 +117,7 @@ pub fn channel(data: &[u8]) {
     }
     let mut caller = opening.finish(&answered).expect("an answer to it");
     let (mut sealed, mut plain) = (BytesMut::new(), BytesMut::new());
-    let mut rest = data;
-    while !rest.is_empty() {
-        rest = &rest[caller.seal(rest, &mut sealed)..];
-    }
+    caller.seal_all(data, &mut sealed);
     session.open(&mut sealed, &mut plain).expect("what the caller has sealed");
     assert_eq!(plain, data);
     sealed.extend_from_slice(data);
@@ -191,7 +188,9 @@ pub fn gossip(data: &[u8]) {
     kv_net::cluster::is_message(data);
     let Ok(text) = std::str::from_utf8(data) else { return };
     let values = || text.lines().filter_map(|line| line.split_once('='));
-    if let Some(peer) = kv_net::cluster::parse_peer("node", ([10, 0, 0, 1], 7).into(), true, values()) {
+    if let Some(peer) =
+        kv_net::cluster::parse_peer(&mut Default::default(), "node", ([10, 0, 0, 1], 7).into(), values())
+    {
         assert!(peer.numbers.len() <= values().count());
     }
 }
