@@ -90,7 +90,9 @@ impl SlotSet {
 
     /// The slots of this set that are not in `other`.
     pub fn minus(&self, other: &Self) -> Self {
-        Self(Box::new(std::array::from_fn(|at| self.0[at] & !other.0[at])))
+        let mut rest = self.clone();
+        rest.remove(other);
+        rest
     }
 
     /// Whether any slot is in both sets.
@@ -100,7 +102,7 @@ impl SlotSet {
 
     /// Whether `other` has all of these slots.
     pub fn is_subset(&self, other: &Self) -> bool {
-        self.0.iter().zip(&*other.0).all(|(mine, theirs)| mine & !theirs == 0)
+        self.minus(other).is_empty()
     }
 
     /// The number of slots.
@@ -189,46 +191,32 @@ pub fn is_news(term: Term, (owner, known): (Owner, Term)) -> bool {
 }
 
 /// The slots of the table at one moment, grouped by their owner and term. No group is empty.
-#[derive(Clone, Debug)]
+#[derive(Clone, Default)]
 pub struct Owners {
     version: u32,
-    groups: Vec<((Owner, Term), SlotSet)>,
+    groups: BTreeMap<(Owner, Term), SlotSet>,
 }
 
 impl Owners {
     /// Visits every slot. Only the node may call it, because only the node changes owners.
     pub fn read(table: &Table) -> Self {
-        let mut groups: Vec<((Owner, Term), SlotSet)> = Vec::new();
-        // By a hash of the owner and the term: where their group was found last.
-        let mut hints = [0; 1 << u8::BITS];
+        let mut owners = Self::default();
         for slot in 0..SLOTS as u16 {
-            let ownership @ (owner, term) = (table.owner(slot), table.term(slot));
-            let hash = (term.to_bits() ^ u64::from(owner.index().unwrap_or(0))).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-            let hint = &mut hints[(hash >> 56) as usize];
-            if groups.get(*hint).is_none_or(|group| group.0 != ownership) {
-                *hint = groups.iter().position(|group| group.0 == ownership).unwrap_or_else(|| {
-                    groups.push((ownership, SlotSet::new()));
-                    groups.len() - 1
-                });
-            }
-            groups[*hint].1.insert(slot);
+            owners.groups.entry(table.ownership(slot)).or_default().insert(slot);
         }
-        Self { version: table.owners_version(), groups }
+        Self { version: table.owners_version(), ..owners }
     }
 
     /// Changes `slots` here and in `table`, which must be the same so far.
     pub fn change(&mut self, table: &Table, slots: &SlotSet, transition: Transition) {
         let changed = self.among(slots).map(|(owner, term, slots)| (transition.apply(table, owner, term), slots));
         let changed: Vec<_> = changed.collect();
-        self.groups.iter_mut().for_each(|(_, group)| group.remove(slots));
+        self.groups.values_mut().for_each(|group| group.remove(slots));
         for ((owner, term), slots) in changed {
             slots.iter().for_each(|slot| table.set_owner(slot, owner, term));
-            match self.groups.iter_mut().find(|(ownership, _)| *ownership == (owner, term)) {
-                Some((_, group)) => group.add(&slots),
-                None => self.groups.push(((owner, term), slots)),
-            }
+            self.groups.entry((owner, term)).or_default().add(&slots);
         }
-        self.groups.retain(|(_, group)| !group.is_empty());
+        self.groups.retain(|_, group| !group.is_empty());
         self.version = table.owners_version();
     }
 
@@ -255,7 +243,11 @@ impl Owners {
     /// The slots whose owner and term match `pick`.
     pub fn slots(&self, pick: impl Fn(Owner, Term) -> bool) -> SlotSet {
         let mut picked = SlotSet::new();
-        self.iter().filter(|(owner, term, _)| pick(*owner, *term)).for_each(|(.., slots)| picked.add(slots));
+        for (owner, term, slots) in self.iter() {
+            if pick(owner, term) {
+                picked.add(slots);
+            }
+        }
         picked
     }
 
@@ -277,21 +269,22 @@ impl Owners {
     /// `slots` by their term.
     pub fn by_term(&self, slots: &SlotSet) -> BTreeMap<Term, SlotSet> {
         let mut by_term: BTreeMap<Term, SlotSet> = BTreeMap::new();
-        self.among(slots).for_each(|(_, term, slots)| by_term.entry(term).or_default().add(&slots));
+        for (_, term, slots) in self.among(slots) {
+            by_term.entry(term).or_default().add(&slots);
+        }
         by_term
     }
 
     /// The highest term of any slot.
     pub fn highest_term(&self) -> Term {
-        self.iter().map(|(_, term, _)| term).max().unwrap_or(Term::NONE)
+        self.iter().map(|(_, term, _)| term).max().unwrap_or_default()
     }
 
     /// The slots that had the same owner and term `before`.
     pub fn unchanged_since(&self, before: &Self) -> SlotSet {
         let mut unchanged = SlotSet::new();
         for (ownership, slots) in &self.groups {
-            let same = before.groups.iter().find(|group| group.0 == *ownership);
-            same.inspect(|group| unchanged.add(&slots.and(&group.1)));
+            before.groups.get(ownership).inspect(|group| unchanged.add(&slots.and(group)));
         }
         unchanged
     }
@@ -349,7 +342,6 @@ mod tests {
         let segment = Segment::create(MEMORY_MIN).unwrap();
         let table = segment.table();
         let before = Owners::read(table);
-        // More groups than hints.
         for slot in 1..=LAST {
             table.set_owner(slot, Owner::Member(slot % 200), Term::with_count(u64::from(slot % 3)));
         }

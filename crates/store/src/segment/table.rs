@@ -41,7 +41,7 @@ const LEASE_LOST: u32 = 1;
 const ISOLATED: u32 = 2;
 
 /// The owner of a slot, as this host knows it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Owner {
     /// This host knows no owner.
     Nobody,
