@@ -41,7 +41,7 @@ fn seconds(age: u64) -> u64 {
 }
 
 /// The greater one needs more regard.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Absence {
     /// This side has gone on without it, although it may have a quorum.
     is_rival: bool,
@@ -65,21 +65,12 @@ impl Absence {
     }
 
     fn beginning(now: Stamp) -> Self {
-        let since_s = now.wall_ms() / 1_000;
-        Self {
-            is_rival: false,
-            age_s: Reverse(0),
-            since_s,
-            is_missed: true,
-            synced: Stamp::NONE,
-            floor: Term::NONE,
-            origin: 0,
-        }
+        Self { since_s: now.wall_ms() / 1_000, is_missed: true, ..Self::default() }
     }
 }
 
 /// The absent hosts, by 31 bits of a hash of the node id.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub struct Absences {
     hosts: BTreeMap<u64, Absence>,
     /// The second of the monotonic clock at which the ages hold.
@@ -94,19 +85,30 @@ fn id_of(node_id: &str) -> u64 {
 
 impl Absences {
     /// The absences that these [words](Self::to_words) stand for.
-    pub fn of_words(words: impl Iterator<Item = AbsenceWords>) -> Self {
+    pub fn of_words(words: impl IntoIterator<Item = AbsenceWords>) -> Self {
         let mut absences = Self::default();
-        words.for_each(|word| absences.note_word(word));
+        absences.note_words(words);
         absences
+    }
+
+    /// The default if that host is not absent.
+    fn of(&self, node_id: &str) -> Absence {
+        self.hosts.get(&id_of(node_id)).copied().unwrap_or_default()
     }
 
     fn note(&mut self, id: u64, absence: Absence) {
         let known = self.hosts.entry(id).or_insert(absence);
         known.is_rival |= absence.is_rival;
         known.is_missed |= absence.is_missed;
-        known.synced = if known.synced == Stamp::NONE { absence.synced } else { known.synced };
-        known.floor = if known.floor == Term::NONE { absence.floor } else { known.floor };
-        known.origin = if known.origin == 0 { absence.origin } else { known.origin };
+        if known.synced == Stamp::NONE {
+            known.synced = absence.synced;
+        }
+        if known.floor == Term::NONE {
+            known.floor = absence.floor;
+        }
+        if known.origin == 0 {
+            known.origin = absence.origin;
+        }
     }
 
     /// Lets the absences age up to this millisecond of the monotonic clock. Call it before notes.
@@ -138,12 +140,22 @@ impl Absences {
         self.hosts.entry(id_of(node_id)).and_modify(|absence| absence.is_rival = true);
     }
 
-    /// Notes one of another node's [words](Self::to_words).
-    pub fn note_word(&mut self, [word, synced, age_s, floor, origin]: AbsenceWords) {
-        if word != 0 {
-            let (is_rival, since_s, synced) = (word >> 32 & 1 != 0, word & 0xffff_ffff, Stamp::from_bits(synced));
-            let (age_s, floor) = (Reverse(age_s.min(seconds(ONE_WEEK))), Term::from_bits(floor).min(Term::MAX));
-            self.note(word >> 33, Absence { is_rival, age_s, since_s, is_missed: false, synced, floor, origin });
+    /// Notes another node's [words](Self::to_words).
+    pub fn note_words(&mut self, words: impl IntoIterator<Item = AbsenceWords>) {
+        for [word, synced, age_s, floor, origin] in words {
+            if word == 0 {
+                continue;
+            }
+            let absence = Absence {
+                is_rival: word >> 32 & 1 != 0,
+                age_s: Reverse(age_s.min(seconds(ONE_WEEK))),
+                since_s: word & 0xffff_ffff,
+                is_missed: false,
+                synced: Stamp::from_bits(synced),
+                floor: Term::from_bits(floor).min(Term::MAX),
+                origin,
+            };
+            self.note(word >> 33, absence);
         }
     }
 
@@ -151,7 +163,9 @@ impl Absences {
     pub fn note_synced(&mut self, node_id: &str, origin: u64, stamp: Stamp) {
         if let Some(absence) = self.hosts.get_mut(&id_of(node_id)) {
             absence.synced = absence.synced.max(stamp);
-            absence.origin = if absence.origin == 0 { origin } else { absence.origin };
+            if absence.origin == 0 {
+                absence.origin = origin;
+            }
         }
     }
 
@@ -163,12 +177,12 @@ impl Absences {
 
     /// The stamp up to which this side has all writes of that host. `None`: it is not absent, or the stamp is not known.
     pub fn synced(&self, node_id: &str) -> Option<Stamp> {
-        self.hosts.get(&id_of(node_id)).map(|absence| absence.synced).filter(|stamp| *stamp != Stamp::NONE)
+        Some(self.of(node_id).synced).filter(|stamp| *stamp != Stamp::NONE)
     }
 
     /// The term above which this side owns, if it has forgotten that host without a quorum.
     pub fn floor(&self, node_id: &str) -> Term {
-        self.hosts.get(&id_of(node_id)).map_or(Term::NONE, |absence| absence.floor)
+        self.of(node_id).floor
     }
 
     /// The highest of them.
@@ -182,7 +196,7 @@ impl Absences {
     }
 
     /// The absences that need most regard, for gossip and for the segment; 0: none.
-    pub fn to_words<const N: usize>(&self) -> [AbsenceWords; N] {
+    pub fn to_words(&self) -> [AbsenceWords; 4] {
         let mut all: Vec<_> = self.hosts.iter().map(|(id, absence)| (*absence, *id)).collect();
         all.sort_unstable();
         let step_s = seconds(TEN_MINUTES).div_ceil(AGE_STEPS);
@@ -195,9 +209,11 @@ impl Absences {
     }
 
     /// Ends the absences of these nodes. Of those that have lasted for a week, the latest few stay.
-    pub fn end<'a>(&mut self, node_ids: impl Iterator<Item = &'a str>) {
+    pub fn end(&mut self, node_ids: &[&str]) {
         if !self.hosts.is_empty() {
-            node_ids.for_each(|node_id| _ = self.hosts.remove(&id_of(node_id)));
+            for node_id in node_ids {
+                self.hosts.remove(&id_of(node_id));
+            }
             let mut old: Vec<u64> = self.hosts.values().filter(|it| !it.is_recent()).map(|it| it.since_s).collect();
             old.sort_unstable();
             let kept_from_s = old.iter().nth_back(OLD_MAX - 1).copied().unwrap_or(0);
@@ -227,7 +243,7 @@ impl Absences {
 
     /// Whether this side has gone on without that host.
     pub fn is_rival(&self, node_id: &str) -> bool {
-        self.hosts.get(&id_of(node_id)).is_some_and(|absence| absence.is_rival)
+        self.of(node_id).is_rival
     }
 
     /// Since when that host is absent. `None`: it is not.
@@ -266,7 +282,6 @@ impl Absences {
 }
 
 /// What a restraint depends on, beside the absences.
-#[derive(Clone, Copy, Debug, Default)]
 pub struct Facts {
     /// The nodes of the view.
     pub nodes: usize,
@@ -284,7 +299,7 @@ mod tests {
 
     fn restraint(absences: &mut Absences, age_s: u64, is_memory_short: bool) -> (usize, usize) {
         absences.age(1_000 * age_s);
-        absences.end(["web1"].into_iter());
+        absences.end(&["web1"]);
         let facts = Facts { nodes: 2, has_failed_over: absences.has_rival(), is_memory_short };
         let Restraint { shares_min, spared } = absences.restraint(facts);
         (shares_min, spared)
@@ -305,7 +320,7 @@ mod tests {
             let (mut witness, mut heir) = (Absences::default(), Absences::default());
             note(&mut witness, "web3", NOW);
             heir.age(0);
-            witness.to_words::<4>().into_iter().for_each(|word| heir.note_word(word));
+            heir.note_words(witness.to_words());
             assert_eq!([599, 600, 21_600, 604_800].map(|age_s| restraint(&mut heir, age_s, is_memory_short)), expected);
         }
     }
@@ -328,7 +343,7 @@ mod tests {
             witness.note_member("web3", since);
             witness.age(307_000);
             heir.age(0);
-            witness.to_words::<4>().into_iter().for_each(|word| heir.note_word(word));
+            heir.note_words(witness.to_words());
             assert_eq!([299, 300].map(|age_s| restraint(&mut heir, age_s, false)), [(300, 34), (8, 34)]);
         }
     }
@@ -340,10 +355,10 @@ mod tests {
         nodes[0].age(0);
         for age_s in (600_000..604_900).step_by(7) {
             for at in 0..2 {
-                let words = nodes[1 - at].to_words::<4>();
+                let words = nodes[1 - at].to_words();
                 nodes[at].age(1_000 * age_s);
-                words.into_iter().for_each(|word| nodes[at].note_word(word));
-                nodes[at].end(std::iter::empty());
+                nodes[at].note_words(words);
+                nodes[at].end(&[]);
             }
             assert!(age_s >= 604_800 || nodes.iter().all(Absences::has_rival));
         }
@@ -361,9 +376,9 @@ mod tests {
         }
         for age_s in [604_800, 6_048_000] {
             absences.age(1_000 * age_s);
-            absences.end(std::iter::empty());
+            absences.end(&[]);
         }
-        let heir = Absences::of_words(absences.to_words::<4>().into_iter());
+        let heir = Absences::of_words(absences.to_words());
         for mut it in [absences, heir] {
             assert_eq!(names.map(|name| it.synced(name).is_some()), [false, true, true, true, true]);
             assert_eq!(it.ends_kept_from(Stamp::NONE, NOW), Stamp::NONE);
@@ -377,7 +392,7 @@ mod tests {
         absences.note_member("web3", NOW);
         let from = absences.ends_kept_from(Stamp::NONE, years_later);
         assert!(from != Stamp::NONE && from < NOW);
-        absences.end(["web3"].into_iter());
+        absences.end(&["web3"]);
         let later = [599_000, 600_000].map(|now_ms| {
             absences.age(now_ms);
             absences.ends_kept_from(from, years_later.plus_ms(1 << 38))

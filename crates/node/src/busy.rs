@@ -13,11 +13,10 @@ pub async fn until_free<T>(step: impl Fn() -> Result<T, Refusal>) -> T {
     loop {
         match step() {
             Ok(result) => return result,
-            Err(refusal) if !std::mem::replace(&mut is_logged, true) => {
-                tracing::warn!(%refusal, "waiting for the store");
-            }
+            Err(refusal) if !is_logged => tracing::warn!(%refusal, "waiting for the store"),
             Err(_) => {}
         }
+        is_logged = true;
         tokio::time::sleep(RETRY_EVERY).await;
     }
 }

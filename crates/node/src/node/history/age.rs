@@ -6,7 +6,7 @@ use std::sync::Arc;
 use kv_net::wire::message::Standing;
 use kv_store::record::Stamp;
 use kv_store::segment::stamps::{Age, AgeSource};
-use kv_store::snapshot::{self, Input};
+use kv_store::snapshot;
 
 use crate::node::parts::Node;
 use crate::node::parts::ages::{Opinions, replaces};
@@ -66,8 +66,9 @@ pub fn was_ahead(node: &Node) -> bool {
 /// Whether a batch must wait for the correction, which this begins if the host knows no age. Otherwise a window that has
 /// ended would add to the next one.
 pub fn is_being_corrected(node: &Arc<Node>) -> bool {
-    let Ok(has_input) = node.loaded_snapshot.try_lock().map(|input| input.is_some()) else { return true };
-    let is_due = has_input && age(node).is_some_and(|age| age.source == AgeSource::Unknown) && ahead_ms(node).is_some();
+    let Ok(input) = node.loaded_snapshot.try_lock() else { return true };
+    let is_due =
+        input.is_some() && age(node).is_some_and(|age| age.source == AgeSource::Unknown) && ahead_ms(node).is_some();
     if is_due {
         let node = node.clone();
         task::spawn(async move { agree(&node).await });
@@ -81,25 +82,21 @@ pub async fn agree(node: &Node) {
     let Some(input) = loaded.take() else { return };
     if let Some(ahead_ms) = ahead_ms(node) {
         node.meetings().ages.was_ahead = ahead_ms > 0;
-        correct(node, input, ahead_ms).await;
+        let store = node.store.clone();
+        let missing_s = ahead_ms / 1_000;
+        match tokio::task::spawn_blocking(move || snapshot::correct_age(&store, input, ahead_ms)).await {
+            Ok(Ok(())) => {
+                tracing::warn!(missing_s, "the clock was wrong at the start: corrected the TTLs of the snapshot")
+            }
+            Ok(Err(error)) => tracing::error!(
+                missing_s,
+                "the clock was wrong at the start, and the snapshot cannot be read again: {error}"
+            ),
+            Err(panic) => std::panic::resume_unwind(panic.into_panic()),
+        }
     }
     let settled = node.meetings().ages.settled(node.now_ms());
     if let Some((present, age)) = settled.zip(age(node)) {
         follow(node, present, age.timeline);
-    }
-}
-
-async fn correct(node: &Node, input: Box<dyn Input>, ahead_ms: i64) {
-    let store = node.store.clone();
-    let missing_s = ahead_ms / 1_000;
-    match tokio::task::spawn_blocking(move || snapshot::correct_age(&store, input, ahead_ms)).await {
-        Ok(Ok(())) => tracing::warn!(missing_s, "the clock was wrong at the start: corrected the TTLs of the snapshot"),
-        Ok(Err(error)) => {
-            tracing::error!(
-                missing_s,
-                "the clock was wrong at the start, and the snapshot cannot be read again: {error}"
-            );
-        }
-        Err(panic) => std::panic::resume_unwind(panic.into_panic()),
     }
 }

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use kv_store::record::{Stamp, Term};
-use kv_store::segment::lineage::Lineage;
+use kv_store::segment::lineage::{Fork, Lineage};
 use kv_store::segment::position::{NEVER_JOINED, WakeState};
 use kv_store::segment::table::{Owner, SLOTS};
 use kv_store::snapshot::{Keep, WRITE_TIMEOUT};
@@ -14,10 +14,11 @@ use super::separation::Separation;
 use super::tombstones::covered_absence_ms;
 use crate::busy::each_page;
 use crate::lease::LEASE_MS;
-use crate::lifecycle::fork::CLOCKS_APART_MS;
-use crate::lifecycle::{Loss, Report, Round, Successor};
+use crate::lifecycle::fork::{CLOCKS_APART_MS, TOGETHER_MS, is_far_ahead};
+use crate::lifecycle::{Loss, Report, Round, Successor, resumption_of};
 use crate::node::parts::Node;
 use crate::node::parts::meetings::Meetings;
+use crate::replicator::Pulled;
 use crate::slots::{SlotSet, Transition};
 
 // The store does not know the length of a lease.
@@ -44,7 +45,12 @@ pub fn withdraw(node: &Node) {
 /// Drops everything but undelivered shares, diverged writes and what a member has too. Then pulls as a new host does.
 pub async fn drop_all(node: &Node, round: &Round<'_>, loss: Loss) {
     let position = node.position();
-    let absence = Absence::of(node, round);
+    let wall_ms = node.time().ms_since(round.saved.leased_at);
+    let reported = round.others.iter().filter(|other| other.has_data()).map(|other| other.cluster_time);
+    let newest = reported.chain(node.meetings().time_of_judges).max();
+    let cluster_ms = newest.map_or(wall_ms, |time| time.saturating_sub(round.me.cluster_time));
+    let absence = Absence { wall_ms, cluster_ms };
+
     node.replicator.close();
     node.router.undo_unconfirmed();
     let (equal, followed) = match round.to_compare_with() {
@@ -85,15 +91,6 @@ pub async fn drop_all(node: &Node, round: &Round<'_>, loss: Loss) {
 struct Absence {
     wall_ms: u64,
     cluster_ms: u64,
-}
-
-impl Absence {
-    fn of(node: &Node, round: &Round<'_>) -> Self {
-        let wall_ms = node.time().ms_since(round.saved.leased_at);
-        let reported = round.others.iter().filter(|other| other.has_data()).map(|other| other.cluster_time);
-        let newest = reported.chain(node.meetings().time_of_judges).max();
-        Self { wall_ms, cluster_ms: newest.map_or(wall_ms, |time| time.saturating_sub(round.me.cluster_time)) }
-    }
 }
 
 /// Logs why the copies go, and returns the kind of file that keeps them.
@@ -205,7 +202,7 @@ pub async fn end_drop(node: &Node, others: &[Report<'_>]) -> Option<()> {
 
 /// Asks the members for the keys of kept shares that no pull has brought: their slots may have no owner yet. `None`: a
 /// member has not answered, or the store is busy.
-pub async fn fetch_unconfirmed(node: &Node, others: &[Report<'_>]) -> Option<()> {
+async fn fetch_unconfirmed(node: &Node, others: &[Report<'_>]) -> Option<()> {
     let is_merging = node.wake() == WakeState::Merging;
     let view = node.view();
     let consulted = node.peers.consulted(&view);
@@ -241,7 +238,7 @@ pub fn change_terms(node: &Node, change: impl Fn(Term) -> Term) {
 }
 
 /// Keeps the host's keys in a file before it drops or merges them, if it writes snapshots.
-pub async fn keep_in_file(node: &Node, keep: Keep) {
+async fn keep_in_file(node: &Node, keep: Keep) {
     let Some(snapshots) = node.snapshots.get().cloned() else { return };
     let is_saved = node.wake().has_snapshot();
     let log = tracing::dispatcher::get_default(Clone::clone);
@@ -249,4 +246,64 @@ pub async fn keep_in_file(node: &Node, keep: Keep) {
     if tokio::time::timeout(WRITE_TIMEOUT, tokio::task::spawn_blocking(work)).await.is_err() {
         tracing::error!("the disk is too slow: the kept file may lack some of this host's keys");
     }
+}
+
+/// Begins to bring a snapshot into a cluster that has resumed from older ones, as after a host was restored from a backup.
+/// From here on, each copy that arrives decides its key. See `docs/design/snapshots.md`.
+pub async fn begin_merge(node: &Node, round: &Round<'_>, resumer: &Report<'_>) {
+    let me = &round.me;
+    let position = node.position();
+    let theirs = resumer.resumption;
+    let is_far = is_far_ahead(me, resumer);
+    let until = position.leased_at.get();
+    let ahead_ms = me.cluster_time - theirs.from;
+    if is_far {
+        tracing::warn!(peer = %resumer.node_id, ahead_s = ahead_ms / 1_000,
+            "the cluster has resumed from older snapshots than this host's: merging it; until now, answers lacked its writes");
+    }
+    change_terms(node, |_| Term::NONE);
+    keep_in_file(node, if is_far { Keep::Rejected } else { Keep::Dropped }).await;
+    // After a crash, snapshots differ by up to their interval. That is not worth the return of keys that the cluster has
+    // deleted since, and whose tombstones are gone.
+    let is_restored = is_far && (position.orderly.load(Relaxed) != 0 || ahead_ms > me.tombstones_ms);
+    // Cluster time jumps when voters are forgotten. Then only the stamps say how long the cluster has run.
+    let has_tombstones = !resumer.is_ahead_of(theirs.from) || node.time().ms_since(theirs.at) < resumer.tombstones_ms;
+    let adds = is_restored || has_tombstones;
+    let deletes = is_far && node.lineage().get().is_complete && me.identity.is_same(resumer.identity);
+    // After a failover, the older snapshots have writes of their own.
+    let Separation { parted_at, meets_own_side, .. } = Separation::of(node, round);
+    let before_parting = |stamp: Stamp| parted_at.map_or(stamp, |parted_at| parted_at.min(stamp));
+    let adds_after = if adds { theirs.leased_at } else { until };
+    node.lineage().set_fork(Fork {
+        since: before_parting(theirs.leased_at),
+        until,
+        resumed_at: theirs.at,
+        // A host of this side has brought its keys already, and they may have been deleted since.
+        adds_after: if meets_own_side { adds_after } else { before_parting(adds_after) },
+        deletes_before: before_parting(if deletes { until.minus_ms(TOGETHER_MS).min(theirs.at) } else { Stamp::NONE }),
+        has_parted: parted_at.is_some(),
+    });
+    // This host's own writes must be later than the resumption, and the writes of its snapshot earlier.
+    node.observe(theirs.run);
+    each_page(|from| node.store.begin_merge(from)).await;
+    node.replicator.start_over();
+}
+
+/// Ends the merge, once the node has caught up. `None`: a member has not answered.
+pub async fn end_merge(node: &Node, others: &[Report<'_>]) -> Option<()> {
+    fetch_unconfirmed(node, others).await?;
+    // Slots may have no owner yet, and then no pull has brought their keys.
+    for other in others.iter().filter(|other| other.is_ready() && node.table().copies_all()) {
+        if node.replicator.pull(other.node_id, Vec::new()).await == Pulled::Interrupted {
+            return None;
+        }
+    }
+    each_page(|from| node.store.end_merge(from)).await;
+    let lineage = node.lineage().get();
+    let mut resumption = resumption_of(others)?;
+    // Snapshots that are older than this host's tombstones must not follow.
+    let covered = node.cluster_time().saturating_sub(node.position().tombstones_ms.load(Relaxed));
+    resumption.from = resumption.from.max(covered);
+    node.lineage().set(Lineage { identity: lineage.identity.with_agreed(false), resumption, ..lineage });
+    Some(())
 }

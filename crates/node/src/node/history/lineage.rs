@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use kv_net::cluster::{Phase, View};
+use kv_net::cluster::View;
 use kv_store::record::Stamp;
 use kv_store::segment::lineage::{Identity, Lineage, Resumption};
 use kv_store::segment::position::WakeState;
@@ -51,7 +51,7 @@ impl Follower {
             }
             follow_resumption(node, &mut lineage, others);
         }
-        if view.me().phase == Phase::Ready && node.holds_lease() {
+        if view.me().is_ready() && node.holds_lease() {
             lineage.is_complete = node.table().is_complete() && node.table().copies_dropped() == 0;
         }
         node.lineage().set(lineage);
@@ -84,7 +84,7 @@ impl Follower {
 
 /// An agreed identity wins over a proposal, that of a ready member over the others, and then the lowest.
 fn next_identity(node: &Node, view: &View, own: Identity, others: &[Report<'_>]) -> Identity {
-    let is_ready = view.me().phase == Phase::Ready;
+    let is_ready = view.me().is_ready();
     let is_client = node.me.client;
     // Hosts without data must not found a cluster under the identity of a snapshot.
     let theirs =

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kv_net::cluster::{Member, NodeInfo, Phase};
+use kv_net::cluster::{Member, NodeInfo};
 use kv_net::dataplane::Peer;
 use kv_net::wire::message::{Request, Response, Standing};
 use kv_store::record::{Stamp, Term};
@@ -62,7 +62,8 @@ fn standing(node: &Node, node_id: &str) -> Standing {
     let absences = stopped_side.as_ref().unwrap_or(&absences);
     let has_stopped_alone = stopped_side.is_some() && (absences.is_rival(node_id) || node.config.two_host_failover);
     let parted = node.peers.parting().as_ref().map(|it| it.at);
-    let missed = absences.synced(node_id).or(absences.since(node_id).map(|since| since.minus_ms(DOUBT_MS)));
+    let synced = absences.synced(node_id);
+    let missed = synced.unwrap_or(absences.since(node_id).unwrap_or_default().minus_ms(DOUBT_MS));
     let (aged_to, timeline) = age::to_tell(node, &meetings.ages);
     Standing {
         now: node.segment.running_time(node.store.clock()).unwrap_or_default(),
@@ -74,13 +75,13 @@ fn standing(node: &Node, node_id: &str) -> Standing {
         saved: annex.kept_followed_at.get(),
         stopped: if stopped_side.is_some() { node.position().leased_at.get() } else { Stamp::NONE },
         horizon: annex.horizon.get().max(own_horizon(node)).max(horizon_of_snapshot(node)),
-        missed: missed.map_or(Stamp::NONE, |missed| parted.map_or(missed, |parted| parted.min(missed))),
+        missed: parted.unwrap_or(missed).min(missed),
         floor: absences.floor(node_id),
         identity: node.lineage().get().identity.0,
         is_following: meetings.following_ms.is_some_and(|at_ms| node.now_ms() <= at_ms + JUST_NOW_MS) && !is_behind,
         is_behind,
         has_keys: node.has_data() && node.wake() != WakeState::Merging,
-        had_all_keys: absences.synced(node_id).is_some(),
+        had_all_keys: synced.is_some(),
         has_failed_over: annex.has_failed_over() || has_stopped_alone,
         is_merging: parted.is_some(),
     }
@@ -95,7 +96,7 @@ pub fn gap_of(node: &Node, node_id: &str) -> Option<Stamp> {
 pub fn answer(node: &Node, peer: &Peer, theirs: &Standing) -> Response {
     let own = standing(node, &peer.node_id);
     let had_gap = gap_of(node, &peer.node_id).is_some();
-    meet(node, (&peer.node_id, peer.generation, peer.origin), &own, theirs, Asker::Peer);
+    meet(node, &peer.node_id, peer.generation, peer.origin, &own, theirs, Asker::Peer);
     if had_gap && !node.peers.is_stale(&peer.node_id) {
         node.inbound.lock().outdate(|stream, node_id| stream != peer.stream && node_id == Some(&peer.node_id));
         // Only an answer lets this node note the peer's clock.
@@ -109,21 +110,21 @@ pub async fn ask(node: Arc<Node>, node_id: String) {
     let view = node.view();
     let Some(member) = view.member(&node_id).filter(|it| Standing::is_in(it.info.protocol)) else { return };
     let asked_ms = node.now_ms();
-    let NodeInfo { generation, origin, .. } = &member.info;
+    let NodeInfo { generation, origin, .. } = member.info;
     node.meetings().asked_ms.insert(node_id.clone(), asked_ms);
     let request = Request::Meet(standing(&node, &node_id));
     let answer = node.peers.ask(&node_id, request, node.peers.patient(ASK_TIMEOUT)).await;
     let Ok(Response::Met(theirs)) = answer else { return };
     let own = standing(&node, &node_id);
-    meet(&node, (&node_id, *generation, *origin), &own, &theirs, Asker::ThisNode);
+    meet(&node, &node_id, generation, origin, &own, &theirs, Asker::ThisNode);
     // A slow answer does not tell when that clock was read.
     let is_quick = own.monotonic_ms <= asked_ms + ASK_TIMEOUT.as_millis() as u64;
     if is_quick && !node.peers.is_stale(&node_id) {
-        node.meetings().clocks.insert(*origin, (own.monotonic_ms, theirs.monotonic_ms));
+        node.meetings().clocks.insert(origin, (own.monotonic_ms, theirs.monotonic_ms));
     }
 }
 
-fn meet(node: &Node, (node_id, generation, origin): (&str, u64, u64), own: &Standing, theirs: &Standing, asker: Asker) {
+fn meet(node: &Node, node_id: &str, generation: u64, origin: u64, own: &Standing, theirs: &Standing, asker: Asker) {
     let annex = node.annex();
     if theirs.stamps().iter().any(|it| *it > Stamp::RECEIVED_MAX) {
         return tracing::debug!(peer = node_id, ?theirs, "ignoring a standing that no clock can give");
@@ -181,13 +182,13 @@ fn meet(node: &Node, (node_id, generation, origin): (&str, u64, u64), own: &Stan
             if own.stopped != Stamp::NONE {
                 separation::resume(node);
             }
-            is_news = note_parting(node, (node_id, origin), at, own, theirs) && !node.peers.is_stale(node_id);
+            is_news = note_parting(node, node_id, origin, at, own, theirs) && !node.peers.is_stale(node_id);
             annex.followed_at.raise(theirs.followed);
         }
         Relation::Foreign => annex.followed_at.raise(theirs.followed),
         // The link may fail again at once.
         Relation::Covered if own.missed != Stamp::NONE => {
-            let synced = node.absences.lock().synced(node_id).unwrap_or(Stamp::NONE);
+            let synced = node.absences.lock().synced(node_id).unwrap_or_default();
             let mut meetings = node.meetings();
             meetings.synced_before_cut = meetings.synced_before_cut.into_iter().chain([synced]).min();
             meetings.was_without_quorum |= !own.is_following || own.has_failed_over && theirs.has_keys;
@@ -237,7 +238,7 @@ fn replace_connections(node: &Node) {
 }
 
 /// Returns whether this segment of the other side is new to the merge.
-fn note_parting(node: &Node, (node_id, origin): (&str, u64), at: Stamp, own: &Standing, theirs: &Standing) -> bool {
+fn note_parting(node: &Node, node_id: &str, origin: u64, at: Stamp, own: &Standing, theirs: &Standing) -> bool {
     let annex = node.annex();
     let mut absences = node.absences.lock();
     let synced = absences.latest_synced(at..=at.plus_ms(HEARD_EVERY_MS)).or(absences.synced(node_id).map(|_| at));
@@ -251,13 +252,14 @@ fn note_parting(node: &Node, (node_id, origin): (&str, u64), at: Stamp, own: &St
     node.meetings().merging_ms = node.now_ms();
     let is_of_snapshot = node.wake().has_snapshot();
     let slots = match is_of_snapshot {
-        true if has_whole_snapshot(node) => SlotSet::all(),
+        // The snapshot must have every key that lived on this side. A clock that is ahead has expired some at the load.
+        true if node.lineage().get().is_complete && !age::was_ahead(node) => SlotSet::all(),
         true => SlotSet::new(),
         false => node.peers.held().minus(&annex.provisional.slots().collect()),
     };
     // A snapshot may lack the last writes of its side.
     let floor = Some(theirs.floor).filter(|it| *it != Term::NONE && own.floor == Term::NONE && !is_of_snapshot);
-    let has_batches_until = absences.synced(node_id).unwrap_or(Stamp::NONE);
+    let has_batches_until = absences.synced(node_id).unwrap_or_default();
     let mut parting = node.peers.parting();
     let parting = parting.get_or_insert_with(|| Parting {
         at,
@@ -282,11 +284,6 @@ fn note_parting(node: &Node, (node_id, origin): (&str, u64), at: Stamp, own: &St
     true
 }
 
-/// Whether the host has every key that lived on its side. A clock that is ahead has expired some at the load.
-fn has_whole_snapshot(node: &Node) -> bool {
-    node.lineage().get().is_complete && !age::was_ahead(node)
-}
-
 /// See [`kv_store::segment::annex::Annex::apart_since`].
 fn note_apart(node: &Node, since: Stamp) {
     let cell = &node.annex().apart_since;
@@ -300,7 +297,7 @@ pub fn synced_with(node: &Node, member: &Member) -> Option<Stamp> {
     }
     let view = node.view();
     let has_keys_of = |it: &Member| node.replicator.synced_until(&it.info).is_some();
-    let has_all = node.table().copies_all() && view.me().phase == Phase::Ready && sources(&view).all(has_keys_of);
+    let has_all = node.table().copies_all() && view.me().is_ready() && sources(&view).all(has_keys_of);
     let synced = node.replicator.synced_until(&member.info).filter(|_| has_all);
     let meetings = node.meetings();
     // The first pull after a cut lacks the slots that this host has held without a quorum.
@@ -359,8 +356,8 @@ pub fn tick(node: &Arc<Node>, round: &Round<'_>) {
     if meetings.clocks.len() > CLOCKS_MAX {
         meetings.clocks.retain(|origin, _| view.members.iter().any(|member| member.info.origin == *origin));
     }
-    meetings.asked_ms.retain(|node_id, _| view.member(node_id).is_some());
-    meetings.following.retain(|node_id| view.member(node_id).is_some());
+    meetings.asked_ms.retain(|node_id, _| view.has(node_id));
+    meetings.following.retain(|node_id| view.has(node_id));
     let is_doubted = |node_id: &str| {
         round.me.wake == WakeState::Waiting
             && round.others.iter().any(|it| it.node_id == node_id && it.may_have_stopped())

@@ -4,7 +4,6 @@ pub mod age;
 pub mod copies;
 pub mod lineage;
 pub mod meeting;
-pub mod merge;
 pub mod position;
 pub mod replacements;
 pub mod separation;

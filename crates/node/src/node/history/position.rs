@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
 
-use kv_net::cluster::{GossipHandle, GossipState, Member, Phase, View, Voter};
+use kv_net::cluster::{GossipHandle, GossipState, Member, Phase, View};
 use kv_net::wire::message::Standing;
 use kv_store::config::host_id;
 use kv_store::record::Stamp;
@@ -62,7 +62,7 @@ pub fn reports<'a>(node: &Node, gossip_state: &GossipState, view: &'a View) -> V
             node_id,
             phase: member.phase,
             wake: WakeState::of(wake),
-            is_running: member.phase == Phase::Ready && runs != Some(0),
+            is_running: member.is_ready() && runs != Some(0),
             has_slots: owns_slots(node, node_id),
             is_in_minority: peer.is_some_and(|peer| peer.numbers.get(MINORITY) == Some(&1)),
             has_standing,
@@ -98,27 +98,13 @@ pub fn rename_voters(node: &Node, view: &View) {
     let voters = node.annex().voters();
     let today = |voter: &String| {
         let mut node_ids = view.without_clients().map(|member| &member.info.node_id);
-        let renamed = node_ids.find(|node_id| view.member(voter).is_none() && host_id::was(node_id, voter));
+        let renamed = node_ids.find(|node_id| !view.has(voter) && host_id::was(node_id, voter));
         renamed.unwrap_or(voter).clone()
     };
     let renamed = voters.iter().map(today).collect();
     if voters != renamed {
         node.annex().set_voters(&renamed);
     }
-}
-
-/// The voters that are out of the view, and have not left.
-pub fn lost_voters(view: &View) -> impl Iterator<Item = Voter> {
-    view.voters.all().filter(|voter| view.member(&voter.node_id).is_none() && !view.left.contains_key(voter))
-}
-
-/// See [`crate::lifecycle::Round::has_lost_ready_voter`].
-pub fn has_lost_ready_voter(node: &Node, view: &View) -> bool {
-    node.wake().has_snapshot() && lost_voters(view).any(|voter| node.annex().met_ready.contains(voter.id))
-}
-
-fn has_successor(view: &View) -> bool {
-    view.owners_eligible().iter().any(|member| !member.is_me)
 }
 
 /// Updates the position of a member. Times are coarse monotonic milliseconds.
@@ -161,8 +147,11 @@ impl Recorder {
         }
         if node.wake().has_snapshot() {
             // Gossip may still report a host that has died.
-            let reached = ready_others(view).filter(|member| node.peers.is_reachable(&member.info.node_id));
-            reached.for_each(|member| node.annex().met_ready.insert(member.info.voter_id));
+            for member in ready_others(view) {
+                if node.peers.is_reachable(&member.info.node_id) {
+                    node.annex().met_ready.insert(member.info.voter_id);
+                }
+            }
         }
         let now = node.now_ms();
         let elapsed_ms = now - std::mem::replace(&mut self.ticked_ms, now);
@@ -176,7 +165,7 @@ impl Recorder {
             if self.record_voters(node, view, leaving) && !leaving || has_jumped {
                 node.want_snapshot();
             }
-        } else if leaving && node.has_rejoined() && node.hears_quorum() && has_successor(view) {
+        } else if leaving && node.has_rejoined() && node.hears_quorum() && ready_others(view).next().is_some() {
             // Its side has got a quorum during the leave, and goes on with the keys of its snapshot.
             self.record_voters(node, view, leaving);
         }
@@ -243,7 +232,7 @@ impl Recorder {
         } else if node.is_closing() {
             // Once this node is gone, the others no longer wait for it after a stop. So it must wait for them.
             return false;
-        } else if has_successor(view) {
+        } else if ready_others(view).next().is_some() {
             voters.retain(|voter| !view.is_me(voter) && !membership.last_phase(voter).is_some_and(Phase::leaves));
             voters.extend(view.owners_eligible().iter().map(|member| member.info.node_id.clone()));
         } else {
@@ -257,7 +246,7 @@ impl Recorder {
 
     async fn publish(&mut self, node: &Node, gossip: &dyn GossipHandle, epoch: u64) {
         let position = node.position();
-        let runs = self.is_current && node.ownership.holds_any();
+        let runs = self.is_current && node.peers.holds_any();
         let mut time = node.cluster_time();
         let is_news = !self.is_current || std::mem::replace(&mut self.published_epoch, epoch) != epoch;
         if let [.., Some(last)] = self.published

@@ -13,18 +13,16 @@ const NOTICED_MS: u64 = 2 * DOUBT_MS;
 /// The host keeps its snapshot, so it still misses the hosts that it missed before its stop.
 pub fn resume(node: &Node) {
     let annex = node.annex();
-    let mut absences = node.absences.lock();
-    for word in annex.saved_absent.get().into_iter().filter(|[word, ..]| *word != 0) {
-        absences.note_word(word);
+    let words = annex.saved_absent.get();
+    node.absences.lock().note_words(words);
+    if words.iter().any(|[word, ..]| *word != 0) {
         annex.heard_at.set(annex.saved_heard_at.get());
     }
 }
 
 /// The hosts that the snapshot has missed.
 fn saved_absences(node: &Node) -> Absences {
-    let mut missed = Absences::of_words(node.segment.saved_absences(node.store.clock()).into_iter());
-    missed.end_old_rivalries();
-    missed
+    Absences::of_words(node.segment.saved_absences(node.store.clock()))
 }
 
 /// The hosts that the snapshot has missed, if no other host can have gone on with its keys, and this one has not yet.
@@ -33,11 +31,12 @@ pub fn stopped_side(node: &Node) -> Option<Absences> {
     if !node.wake().has_snapshot() || annex.followed_at.get() != Stamp::NONE {
         return None;
     }
-    let missed = saved_absences(node);
+    let mut missed = saved_absences(node);
+    missed.end_old_rivalries();
     let voters = annex.voters();
     // Even a voter that has stopped with this one may have resumed without it.
-    let near: Vec<&String> = voters.iter().filter(|voter| missed.since(voter).is_none()).collect();
-    matches!(near[..], [only] if *only == node.me.node_id).then_some(missed)
+    let is_alone = voters.iter().filter(|voter| missed.since(voter).is_none()).eq([&node.me.node_id]);
+    is_alone.then_some(missed)
 }
 
 /// What the cluster that a host meets cannot have of its snapshot, because it was on the other side of a cut.
@@ -59,8 +58,9 @@ impl Separation {
         let missed = saved_absences(node).recent();
         let cluster = || round.others.iter().filter(|other| other.is_in_cluster());
         let was_near = |node_id: &str| round.saved.voters.contains(node_id) && missed.since(node_id).is_none();
-        let cut_at = cluster().filter_map(|other| missed.since(other.node_id)).max();
-        let Some(cut_at) = cut_at else { return Self::default() };
+        let Some(cut_at) = cluster().filter_map(|other| missed.since(other.node_id)).max() else {
+            return Self::default();
+        };
 
         let meets_rival = cluster().any(|other| missed.is_rival(other.node_id));
         let is_failover = meets_rival || round.has_failover || cluster().any(|other| other.has_forgotten_me);

@@ -84,7 +84,7 @@ fn parting(host: &Standing, other: &Standing) -> Option<Stamp> {
     let last_missed = host.missed.max(other.missed).plus_ms(LAST_LEASE_MS);
     let has_old_failover = [host, other].iter().any(|it| it.floor != Term::NONE)
         && [host, other].iter().all(|it| it.missed != Stamp::NONE && it.followed.max(it.stopped) > last_missed);
-    let is_failover = has_old_failover || [host, other].into_iter().any(knows_failover);
+    let is_failover = has_old_failover || knows_failover(host) || knows_failover(other);
     (is_side(host, other) && is_side(other, host) && is_failover).then_some(parted)
 }
 

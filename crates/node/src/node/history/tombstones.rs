@@ -49,10 +49,10 @@ pub fn covered_absence_ms() -> u64 {
 pub fn own_horizon(node: &Node) -> Stamp {
     let annex = node.annex();
     // A host with a lease can lack the latest batches. The sweep is late enough for a generous margin.
-    let freed = [(annex.swept_delete.get(), grace_margin_ms()), (node.store.forgotten_delete(), DOUBT_MS)];
-    let freed = freed.into_iter().filter(|(at, _)| *at != Stamp::NONE).map(|(at, margin_ms)| at.plus_ms(margin_ms));
+    let after = |at: Stamp, margin_ms| if at == Stamp::NONE { at } else { at.plus_ms(margin_ms) };
+    let freed = after(annex.swept_delete.get(), grace_margin_ms()).max(after(node.store.forgotten_delete(), DOUBT_MS));
     // Hosts that have lost their quorum together have missed nothing.
-    freed.max().unwrap_or_default().min(annex.followed_at.get().minus_ms(LEASES_APART_MS))
+    freed.min(annex.followed_at.get().minus_ms(LEASES_APART_MS))
 }
 
 /// The same for the host that wrote the snapshot, while this one has it.
@@ -64,10 +64,10 @@ pub fn horizon_of_snapshot(node: &Node) -> Stamp {
 
 /// Serves [`kv_net::wire::message::Request::WasConnected`], which a host of release 0.4.0 asks after an absence.
 pub fn answer_protocol_3(node: &Node) -> Response {
-    let table = node.table();
-    let away_ms = node.peers.since_boot_ms().saturating_sub(table.connected_ms.load(Acquire));
+    let connected_ms = node.table().connected_ms.load(Acquire);
+    let away_ms = node.peers.since_boot_ms().saturating_sub(connected_ms);
     let has_keys = node.has_data() && node.has_rejoined();
-    let connected = has_keys && table.connected_ms.load(Acquire) != 0 && away_ms < covered_absence_ms();
+    let connected = has_keys && connected_ms != 0 && away_ms < covered_absence_ms();
     Response::WasConnected { connected, forgotten_delete: node.store.forgotten_delete() }
 }
 

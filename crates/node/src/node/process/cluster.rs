@@ -30,9 +30,8 @@ use super::shutdown::Shutdown;
 use super::snapshots::Requests;
 use crate::node::parts::{Node, kept_vote, rest};
 use crate::node::requests::serve::{HostHandler, PeerHandler};
-use crate::node::tasks::deliver::{deliver, find_owners};
-use crate::node::tasks::diagnosis::probe_seeds;
-use crate::node::tasks::leave::{Order, leave};
+use crate::node::tasks::leave::{Order, deliver, find_owners, leave};
+use crate::node::tasks::status::probe_seeds;
 use crate::node::tasks::timers;
 use crate::task;
 

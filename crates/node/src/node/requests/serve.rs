@@ -1,7 +1,9 @@
 //! Dispatches requests: from peers over TCP, and from the host's processes over its socket.
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use bytes::Bytes;
 use kv_net::dataplane::{Answer, Handler, Peer};
 use kv_net::wire::message::{Request, Response, Standing};
 use kv_store::error::Refusal;
@@ -10,13 +12,18 @@ use kv_store::record::RequestId;
 use kv_store::store::Outcome;
 use tokio::time::Instant;
 
-use super::{catch_up, fold, inspect};
+use super::fold;
+use crate::inspect::transfer::Imported;
+use crate::inspect::{self, Action, Query};
 use crate::node::history::{age, meeting, tombstones};
 use crate::node::parts::Node;
 use crate::task;
 use crate::wait::{NODE_MARGIN, Urgency, Wait};
 
 const SHUTTING_DOWN: &str = "the node is shutting down";
+
+/// How long a host may take for a query.
+pub const INSPECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Answers peers.
 pub struct PeerHandler(pub Arc<Node>);
@@ -51,16 +58,6 @@ impl Handler for PeerHandler {
     }
 }
 
-/// Whether the view has another run of the node `peer`.
-fn is_of_other_generation(node: &Node, peer: &Peer) -> bool {
-    node.view().generation_of(&peer.node_id).is_some_and(|generation| generation != peer.generation)
-}
-
-/// Whether this host may have missed deletes that `peer` has seen, and cannot have found out.
-fn is_unjudged(node: &Node, peer: &Peer) -> bool {
-    !Standing::is_in(peer.protocol) && !node.peers.is_member(peer) && !node.holds_lease()
-}
-
 /// Whether `request` has its sender's copies, or makes it an owner that answers with them.
 fn brings_copies(request: &Request) -> bool {
     match request {
@@ -74,6 +71,10 @@ impl PeerHandler {
         let node = &self.0;
         let Node { router, replicator, ownership, peers, .. } = &**node;
         let request_id = RequestId { stream: peer.stream, id };
+        let is_of_other_generation =
+            || node.view().generation_of(&peer.node_id).is_some_and(|it| it != peer.generation);
+        // This host may have missed deletes that the peer has seen, and cannot have found out.
+        let is_unjudged = || !Standing::is_in(peer.protocol) && !peers.is_member(peer) && !node.holds_lease();
         Answer::Now(match request {
             Request::Ping => Response::Pong { vouches: peers.vouches_for(peer) },
             Request::Meet(theirs) => meeting::answer(node, peer, &theirs),
@@ -119,15 +120,15 @@ impl PeerHandler {
             Request::Witness(copies, term) => replicator.serve_as_witness(peer, &copies, term),
             Request::Recall(close) => return to_the_end(router.clone().serve_recall(peer.clone(), close)),
             Request::Allowance => return to_the_end(grant_allowance(node.clone(), peer.clone())),
-            Request::CatchUp => return to_the_end(catch_up::answer(node.clone(), peer.node_id.clone())),
+            Request::CatchUp => return to_the_end(send_changes(node.clone(), peer.node_id.clone())),
             Request::Behind => replicator.note_behind(peer),
             Request::Replicate(batch) => replicator.take_batch(peer, batch),
             // The late pull of a node that has ended must not replace the slots that its successor has asked for.
-            Request::Sync { wants: Some(_), .. } | Request::Compare(_) if is_of_other_generation(node, peer) => {
+            Request::Sync { wants: Some(_), .. } | Request::Compare(_) if is_of_other_generation() => {
                 Response::not_in_view()
             }
             // A host of protocol 3 brings no standing. This one judges its copies when that host comes into the view.
-            Request::Sync { .. } | Request::Differences(_) if is_unjudged(node, peer) => Response::not_in_view(),
+            Request::Sync { .. } | Request::Differences(_) if is_unjudged() => Response::not_in_view(),
             Request::Sync { cursor, slots, owned, wants } => {
                 replicator.page(&peer.node_id, cursor, &slots, owned, wants)
             }
@@ -149,10 +150,7 @@ impl PeerHandler {
                 peers.lease().unclaim(peer.stream);
                 Response::Done
             }
-            Request::Prolong => {
-                let is_prolonged = peers.lease().prolong(&peer.node_id, peers.since_boot_ms());
-                if is_prolonged { Response::Done } else { Response::Voided }
-            }
+            Request::Prolong => done_if(peers.lease().prolong(&peer.node_id, peers.since_boot_ms())),
             Request::Unwitnessed { slots, left_ms } => ownership.take_unwitnessed(&slots, left_ms),
             Request::Raise { term, keys } => replicator.take_raise(peer, term, &keys),
             Request::Announce { slots, term, provisional } => {
@@ -189,10 +187,10 @@ impl PeerHandler {
             Request::LockWanted(key, value) => {
                 // A closing node passes no release on, so its requests can no longer give their sessions up.
                 let has_ended = node.is_closing() && key.as_key().is_session_lock();
-                if has_ended || router.is_orphan(&key, &value) { Response::Voided } else { Response::Done }
+                done_if(!has_ended && !router.is_orphan(&key, &value))
             }
             Request::Abandon(_) | Request::Reconcile(_) | Request::Forget(_) => error("not a request of a peer"),
-            Request::Inspect(origin, query) => return later(inspect::answer(node.clone(), origin, query)),
+            Request::Inspect(origin, query) => return later(answer_query(node.clone(), origin, query)),
             Request::WasConnected => tombstones::answer_protocol_3(node),
             Request::Flush { namespace } => {
                 let node = node.clone();
@@ -220,6 +218,10 @@ async fn grant_allowance(node: Arc<Node>, peer: Peer) -> Response {
     if is_flushed && is_current { Response::Granted { hosts, lost_ago_ms } } else { Response::Voided }
 }
 
+fn done_if(is_done: bool) -> Response {
+    if is_done { Response::Done } else { Response::Voided }
+}
+
 fn error(text: &str) -> Response {
     Response::Error(text.to_owned())
 }
@@ -242,7 +244,8 @@ pub struct HostHandler(pub Arc<Node>);
 impl Handler for HostHandler {
     fn handle(&self, peer: &Peer, id: u64, request: Request) -> Answer {
         let node = self.0.clone();
-        let deadline = node.peers.waits().deadline(Urgency::Plain).for_node().end();
+        let deadline_of = |urgency| node.peers.waits().deadline(urgency).for_node().end();
+        let deadline = deadline_of(Urgency::Plain);
         match request {
             Request::Ping => Answer::Now(Response::Pong { vouches: true }),
             request if node.is_closing() => {
@@ -251,7 +254,7 @@ impl Handler for HostHandler {
             }
             Request::Call(call) => {
                 let (done, reply) = tokio::sync::oneshot::channel();
-                let deadline = node.peers.waits().deadline(Urgency::of(&call)).for_node().end();
+                let deadline = deadline_of(Urgency::of(&call));
                 let ticket = RequestId { stream: peer.stream, id };
                 node.submit(ticket, call, deadline, Box::new(move |reply| drop(done.send(reply))));
                 later(async move { reply.await.map_or_else(|_| error(SHUTTING_DOWN), Response::Reply) })
@@ -263,12 +266,12 @@ impl Handler for HostHandler {
             }),
             Request::Direct(direct) => later(node.router.clone().read_after_timeout(direct)),
             Request::Confirm(key, term) => to_the_end(node.router.clone().confirm_again(key, term)),
-            Request::CatchUp => later(catch_up::ask(node, deadline)),
+            Request::CatchUp => later(catch_up(node, deadline)),
             Request::Reconcile(key) => later(async move {
                 node.router.clone().reconcile(key, deadline).await;
                 Response::Done
             }),
-            Request::Inspect(origin, query) => later(inspect::pass_on(node, origin, query)),
+            Request::Inspect(origin, query) => later(pass_query_on(node, origin, query)),
             Request::Forget(node_ids) => {
                 let forgotten = node.forget(&node_ids);
                 if forgotten.is_ok() {
@@ -279,4 +282,67 @@ impl Handler for HostHandler {
             _ => Answer::Now(error("not a request of a host's process")),
         }
     }
+}
+
+/// Asks all members for their changes, for a thread that has taken a lock. `Done`: this host has every write that had
+/// returned before.
+async fn catch_up(node: Arc<Node>, deadline: Instant) -> Response {
+    let view = node.view();
+    let timeout = deadline.saturating_duration_since(Instant::now());
+    if !view.other_members().all(|member| node.peers.is_reachable(&member.info.node_id)) {
+        return Response::Voided;
+    }
+    let mut asked = node.peers.asking();
+    for member in view.other_members() {
+        asked.ask(&member.info.node_id, Request::CatchUp, timeout);
+    }
+    let have_all_sent = asked.are_all_done().await;
+    done_if(have_all_sent && !node.ownership.is_claiming())
+}
+
+/// Sends all changes to `node_id`.
+async fn send_changes(node: Arc<Node>, node_id: String) -> Response {
+    let was_resending = node.ownership.is_resending();
+    let is_flushed = node.replicator.flush_to(&node_id, u64::MAX, node.call_timeout()).await;
+    // A new owner has yet to send the writes that it has found on other hosts.
+    let is_new_owner = was_resending || node.ownership.is_resending() || node.ownership.is_claiming();
+    let is_current = node.holds_lease() && !is_new_owner;
+    done_if(is_flushed && is_current)
+}
+
+/// Passes the query of a process on to the host with this origin.
+/// `Voided`: it has not answered. `Error`: its release does not know the query.
+async fn pass_query_on(node: Arc<Node>, origin: u64, query: Bytes) -> Response {
+    // The query may delete keys. This host's increments of them must arrive first.
+    node.router.flush_buffered().await;
+    let view = node.view();
+    match view.members.iter().find(|member| member.info.origin == origin) {
+        Some(member) if member.is_me => answer_query(node, origin, query).await,
+        Some(member) if node.peers.is_reachable(&member.info.node_id) => node
+            .peers
+            .ask(&member.info.node_id, Request::Inspect(origin, query), INSPECT_TIMEOUT)
+            .await
+            .unwrap_or(Response::Voided),
+        _ => Response::Voided,
+    }
+}
+
+/// Answers a query for this host. After a delete or an import it waits until the other hosts have the changes.
+async fn answer_query(node: Arc<Node>, origin: u64, query: Bytes) -> Response {
+    let Some(query) = inspect::decode::<Query>(&query) else { return error("unknown query") };
+    // A position in a walk is valid in one segment only.
+    let Some(Ok(answer)) = (origin == node.segment.origin()).then(|| inspect::answer(&node.store, &query)) else {
+        return Response::Voided;
+    };
+    let has_written = match (&query, &answer) {
+        (Query::Page(query), inspect::Answer::Page(page)) => query.action == Action::Delete && page.count != 0,
+        (_, inspect::Answer::Import(results)) => results.contains(&Imported::Written),
+        _ => false,
+    };
+    if has_written {
+        for node_id in node.peers.up().iter().filter(|node_id| node.peers.is_reachable(node_id)) {
+            node.replicator.flush_to(node_id, u64::MAX, node.call_timeout()).await;
+        }
+    }
+    Response::Inspected(inspect::encode(&answer))
 }

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use kv_net::cluster::{GossipHandle, GossipState, View};
+use kv_net::cluster::{GossipHandle, GossipState, Member, View};
 use kv_store::snapshot::NOTICE;
 
 use crate::node::parts::Node;
@@ -54,7 +54,12 @@ impl WallClocks {
         let clock = node.store.clock();
         let wall_ms = clock.wall_ms();
         let now_ms = clock.since_boot_ms();
-        self.read(view, gossip_state, now_ms);
+        let read = |host: &Member| {
+            let wall_ms = *peer_of(gossip_state, host).filter(|peer| peer.live)?.numbers.get(WALL_CLOCK)?;
+            let known = self.readings.remove(&host.info.node_id).filter(|last| last.wall_ms == wall_ms);
+            Some((host.info.node_id.clone(), known.unwrap_or(Reading { wall_ms, arrived_ms: now_ms })))
+        };
+        self.readings = view.others().filter_map(read).collect();
         if now_ms < self.check_at_ms {
             return;
         }
@@ -72,23 +77,10 @@ impl WallClocks {
             }
         }
         // The own sample shows that the comparison runs.
-        let own = (node.me.node_id.as_str(), 0);
-        let offsets: BTreeMap<&str, i64> = [own].into_iter().chain(self.verdicts.far()).collect();
+        let mut offsets = BTreeMap::from([(node.me.node_id.as_str(), 0)]);
+        offsets.extend(self.verdicts.far());
         node.segment.appendix().clock_offsets.set(offsets);
         gossip.set_number(WALL_CLOCK, wall_ms).await;
-    }
-
-    fn read(&mut self, view: &View, gossip_state: &GossipState, now_ms: u64) {
-        self.readings.retain(|node_id, _| view.has(node_id));
-        for host in view.others() {
-            let node_id = &host.info.node_id;
-            let peer = peer_of(gossip_state, host).filter(|peer| peer.live);
-            match peer.and_then(|peer| peer.numbers.get(WALL_CLOCK).copied()) {
-                Some(wall_ms) if self.readings.get(node_id).is_some_and(|last| last.wall_ms == wall_ms) => {}
-                Some(wall_ms) => _ = self.readings.insert(node_id.clone(), Reading { wall_ms, arrived_ms: now_ms }),
-                None => _ = self.readings.remove(node_id),
-            }
-        }
     }
 }
 
@@ -126,7 +118,9 @@ impl Verdicts {
     fn check(&mut self, hosts: &[HostClock<'_>]) -> Vec<(String, Option<i64>)> {
         let offsets = offsets_ms(hosts);
         let mut changes = Vec::new();
-        offsets.keys().for_each(|node_id| _ = self.0.entry((*node_id).to_owned()).or_default());
+        for node_id in offsets.keys() {
+            self.0.entry(node_id.to_string()).or_default();
+        }
         self.0.retain(|node_id, verdict| {
             let bound_ms = if verdict.offset_ms.is_some() { STILL_FAR_MS } else { FAR_MS };
             let offset_ms = offsets.get(node_id.as_str()).copied().filter(|ms| ms.unsigned_abs() > bound_ms);

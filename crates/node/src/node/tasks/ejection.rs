@@ -25,22 +25,25 @@ pub fn judge_members(node: &Node, view: &View, gossip_state: &GossipState) -> (N
         |member: &Member| peer_of(gossip_state, member).is_some_and(|peer| peer.live) && !member.phase.leaves();
     let peers = &node.peers;
     let others = || view.other_members();
-    let are_cut: Vec<bool> = others().map(|it| is_live(it) && !peers.is_reachable(&it.info.node_id)).collect();
     // Members are busy while keys move, and an ejection would move more.
-    let is_moving = |it: &Member| !it.is_ready() && !peers.has_released(&it.info.node_id);
-    let is_calm = !view.without_clients().any(|member| is_moving(member) && member.phase != Phase::Gone);
+    let is_moving = |it: &Member| !it.is_ready() && it.phase != Phase::Gone && !peers.has_released(&it.info.node_id);
+    let is_any_moving = view.without_clients().any(is_moving);
     let now = peers.since_boot_ms();
-    if !is_calm {
+    if is_any_moving {
         peers.health().moved_ms = now;
     }
     let has_just_moved = now < peers.health().moved_ms + CLAIMS_MS;
     let is_any_suspected = others().any(|it| peers.health().is_suspected(&it.info.node_id, now));
-    let are_keys_moving = !is_calm || has_just_moved && is_any_suspected && !node.ownership.is_settled();
-    let excused: Vec<&Member> =
-        others().filter(|it| are_keys_moving && !peers.has_released(&it.info.node_id)).collect();
-    let mut health = peers.health();
-    excused.iter().for_each(|member| health.excuse(&member.info.node_id));
-    others().zip(are_cut).for_each(|(member, is_cut)| health.set_unreachable(&member.info.node_id, is_cut, now));
+    let are_keys_moving = is_any_moving || has_just_moved && is_any_suspected && !node.ownership.is_settled();
+    for member in others() {
+        let node_id = &member.info.node_id;
+        if are_keys_moving && !peers.has_released(node_id) {
+            peers.health().excuse(node_id);
+        }
+        let is_cut = is_live(member) && !peers.is_reachable(node_id);
+        peers.health().set_unreachable(node_id, is_cut, now);
+    }
+    let health = peers.health();
     let live = || others().filter(|member| is_live(member)).map(|member| &member.info);
     let suspects = live().filter(|it| health.is_suspected(&it.node_id, now));
     let accused = live().filter(|it| health.is_unreachable(&it.node_id, now) || health.is_slow(&it.node_id, now));
@@ -53,14 +56,13 @@ pub fn accusers(view: &View, gossip_state: &GossipState, own: Named) -> Vec<Stri
         true => own,
         false => Named(number_of(gossip_state, member, COMPLAINS_OF).unwrap_or(0)),
     };
-    let ready = view.without_clients().filter(|member| member.is_ready());
-    let ready: Vec<(&NodeInfo, Named)> = ready.map(|member| (&member.info, complaints(member))).collect();
+    let against = |accused: &NodeInfo| -> Vec<&NodeInfo> {
+        let complains = |member: &&Member| member.is_ready() && complaints(member).contains(accused);
+        view.without_clients().filter(complains).map(|member| &member.info).collect()
+    };
     // One complaint does not show which end of the link is at fault.
     let are_enough = |nodes: &[&NodeInfo]| {
         nodes.len() > 1 && view.voters.is_quorum(|voter| nodes.iter().any(|node| node.node_id == voter))
-    };
-    let against = |accused: &NodeInfo| -> Vec<&NodeInfo> {
-        ready.iter().filter(|(_, named)| named.contains(accused)).map(|(node, _)| *node).collect()
     };
     // If all members are slow, moving the slots helps nobody.
     let mut nodes = against(&view.me().info);
@@ -69,7 +71,7 @@ pub fn accusers(view: &View, gossip_state: &GossipState, own: Named) -> Vec<Stri
 }
 
 /// The timer that keeps an accused member out.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub struct Ejection {
     since_ms: Option<u64>,
     accused_ms: u64,
@@ -77,7 +79,7 @@ pub struct Ejection {
 }
 
 /// A change of that.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq)]
 pub enum Change {
     Ejected,
     Returns,

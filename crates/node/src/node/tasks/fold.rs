@@ -13,7 +13,7 @@ use kv_store::segment::position::WakeState;
 use kv_store::store::Fold;
 use tokio::time::{Instant, sleep};
 
-use super::losses::log_losses;
+use super::status::log_losses;
 use crate::absences::Facts;
 use crate::node::history::meeting::synced_with;
 use crate::node::history::position::wake_of;
@@ -43,16 +43,17 @@ pub async fn fold_counters(node: Arc<Node>) {
     let mut tick = every(LOOK_EVERY_MS);
     // Counters may be left to fold.
     let mut is_due = false;
-    let mut last_terms = 0;
+    let mut last_slots = BTreeMap::new();
     let mut last_restraint = Restraint::NONE;
     let mut last_obstacle = None;
     loop {
         tick.tick().await;
         log_losses(&node);
-        let terms = sum_of_terms(&node);
+        // New slots may have counters to fold.
+        let slots = node.peers.owners().by_term(&node.peers.owned());
         let restraint = restraint_of(&node);
-        is_due |= node.store.take_unfolded() || terms != last_terms || restraint != last_restraint;
-        last_terms = terms;
+        is_due |= node.store.take_unfolded() || slots != last_slots || restraint != last_restraint;
+        last_slots = slots;
         last_restraint = restraint;
         if !is_due {
             continue;
@@ -78,7 +79,7 @@ pub fn follow_absences(node: &Node, view: &View, gossip_state: &GossipState) {
     let mut absences = node.absences.lock();
     let now = node.time();
     absences.age(node.now_ms());
-    annex.absent.get().into_iter().for_each(|word| absences.note_word(word));
+    absences.note_words(annex.absent.get());
     let has_stopped = |peer: &&GossipPeer| peer.phase == Phase::Gone && !peer.numbers.contains_key(RETURNS);
     for peer in membership.out_of_view().filter(|peer| !has_stopped(peer)) {
         match peer.info.client {
@@ -87,12 +88,15 @@ pub fn follow_absences(node: &Node, view: &View, gossip_state: &GossipState) {
         }
     }
     for peer in gossip_state.peers.iter().filter(|peer| peer.live) {
-        absent_words(peer).for_each(|word| absences.note_word(word));
+        absences.note_words(absent_words(peer));
     }
     // A voter may have gone just before this node started.
     let left = &membership.vote().left;
-    let missing = membership.missing().into_iter().filter(|node_id| left.iter().all(|it| it.node_id != *node_id));
-    missing.for_each(|node_id| absences.note_member(&node_id, now));
+    for node_id in membership.missing() {
+        if left.iter().all(|it| it.node_id != node_id) {
+            absences.note_member(&node_id, now);
+        }
+    }
     for member in node.view().without_clients().filter(|member| !view.has(&member.info.node_id)) {
         let NodeInfo { node_id, origin, .. } = &member.info;
         synced_with(node, member).inspect(|stamp| absences.note_synced(node_id, *origin, *stamp));
@@ -110,8 +114,9 @@ pub fn follow_absences(node: &Node, view: &View, gossip_state: &GossipState) {
     let is_merging = |it: &Member| node.peers.parting().as_ref().is_some_and(|parting| parting.has(&it.info.node_id));
     let is_pending = |it: &Member| it.phase == Phase::Joining && must_learn(it) || is_merging(it);
     let is_back = |it: &&Member| it.is_me || !is_pending(it) && !node.peers.is_stale(&it.info.node_id);
-    let ended: Vec<_> = view.members.iter().filter(is_back).map(|it| &it.info).chain(stopped).collect();
-    absences.end(ended.iter().map(|it| it.node_id.as_str()));
+    let ended = view.members.iter().filter(is_back).map(|it| &it.info).chain(stopped);
+    let ended: Vec<_> = ended.map(|it| it.node_id.as_str()).collect();
+    absences.end(&ended);
     annex.absent.set(absences.to_words());
     let is_alone = node.config.two_host_failover
         && !node.me.client
@@ -133,12 +138,6 @@ fn restraint_of(node: &Node) -> Restraint {
         is_memory_short: 3 * node.store.usage_of(Kind::Counter).bytes > node.config.memory,
     };
     node.absences.lock().restraint(facts)
-}
-
-/// The sum changes when this host gets new slots, which may have counters to fold.
-fn sum_of_terms(node: &Node) -> u64 {
-    let by_term = node.peers.owners().by_term(&node.peers.owned());
-    by_term.iter().map(|(term, slots)| term.to_bits().wrapping_mul(slots.len() as u64)).fold(0, u64::wrapping_add)
 }
 
 /// One walk over the store. An error says why it has stopped.

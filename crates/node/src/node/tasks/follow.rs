@@ -5,26 +5,30 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use kv_net::cluster::{GossipHandle, GossipState, Member, Phase, View, Vote};
+use kv_net::cluster::{GossipHandle, GossipPeer, GossipState, Member, Phase, View, Vote, has_name};
 use kv_store::record::Term;
+use kv_store::segment::position::WakeState;
 use parking_lot::Mutex;
 
 use super::clocks::WallClocks;
-use super::diagnosis::Diagnosis;
 use super::ejection::{Change, Ejection, accusers, judge_members};
 use super::fold::follow_absences;
-use super::{round, status};
-use crate::lifecycle::{Action, Copies, Facts, Round, SILENT_SEED_ROUNDS, Stage, StopStep, WaitsFor};
-use crate::node::history::position::{Recorder, rename_voters};
+use super::status::Status;
+use crate::lifecycle::{
+    Action, Copies, Facts, Report, Round, SILENT_SEED_ROUNDS, Saved, Search, Stage, StopStep, Successor, WaitsFor,
+};
+use crate::node::history::position::{Recorder, own_report, rename_voters, reports};
 use crate::node::history::replacements::Replacements;
+use crate::node::history::separation::Separation;
 use crate::node::history::tombstones::{Grace, grace_short_ms};
-use crate::node::history::{age, copies, lineage, meeting, merge, separation};
+use crate::node::history::{age, copies, lineage, meeting, separation};
 use crate::node::parts::fault::Fault;
 use crate::node::parts::gossip_numbers::{KEYS, PublishedNumbers, number_of, read_numbers};
-use crate::node::parts::members::{in_sync_as_of, ready_others, sources};
+use crate::node::parts::members::{in_sync_as_of, lacks_keys, ready_others, sources};
 use crate::node::parts::rest::{TICK_MS, every};
 use crate::node::parts::{Node, kept_vote};
 use crate::ownership::term::{self, Occasion};
+use crate::parting::Parting;
 use crate::task;
 
 /// Timeout of the ping that confirms or refutes a death.
@@ -53,12 +57,12 @@ struct Follower<'a> {
     /// Suspects with a ping under way.
     asking: Arc<Mutex<BTreeSet<String>>>,
     clocks: WallClocks,
-    diagnosis: Diagnosis,
     ejection: Ejection,
     grace: Grace,
     published: PublishedNumbers<'a>,
     recorder: Recorder,
     replacements: Replacements,
+    status: Status,
 }
 
 /// Runs until the node ends.
@@ -81,12 +85,12 @@ pub async fn follow_membership(node: Arc<Node>, gossip: Arc<dyn GossipHandle>) {
         kept: Vote::default(),
         asking: Arc::default(),
         clocks: WallClocks::default(),
-        diagnosis: Diagnosis::default(),
         ejection: Ejection::default(),
         grace: Grace::new(grace_short_ms(&node.config), now),
         published: PublishedNumbers::new(&node, gossip.as_ref()),
         recorder: Recorder::new(&node),
         replacements: Replacements::default(),
+        status: Status::default(),
     };
     loop {
         tokio::select! {
@@ -137,7 +141,7 @@ impl Follower<'_> {
         self.published.publish(&view, minority).await;
         let had_lease = node.holds_lease();
         if !has_changed {
-            self.publish_state(&view, &round).await;
+            self.status.publish(node, &view, &round, self.now - self.ready_since);
         }
         // The host's standing must show a new lease before the next meeting.
         has_changed || !had_lease && node.holds_lease()
@@ -147,8 +151,54 @@ impl Follower<'_> {
         self.node.state().has_reached(StopStep::Ended)
     }
 
+    /// Reads the facts of a round from gossip, the view and the segment.
     fn gather<'a>(&self, view: &'a View) -> Round<'a> {
-        round::gather(self.node, &self.gossip_state, view, self.now - self.settled_since, &self.ejection)
+        let node = self.node;
+        let gossip_state = &self.gossip_state;
+        let position = node.position();
+        let is_ready_member = |peer: &GossipPeer| !peer.info.client && peer.phase == Phase::Ready;
+        let lost_voters = || view.voters.all().filter(|it| !view.has(&it.node_id) && !view.left.contains_key(it));
+        let has_set = node.membership().vote().number != 0;
+        let has_lost_time = node.meetings().has_lost_time;
+        let mut round = Round {
+            me: own_report(node, view),
+            others: reports(node, gossip_state, view),
+            is_client: node.me.client,
+            search: Search {
+                has_joined: view.joined,
+                steady_rounds: (self.now - self.settled_since) / node.config.gossip_interval_ms.max(1),
+                seeds_heard: gossip_state.seeds_heard,
+                is_seed_silent: gossip_state.seeds_silent,
+                seeds_are_me: gossip_state.seeds_are_me,
+                has_name: has_name(&node.config.join),
+                is_greeted: gossip_state.peers.iter().any(is_ready_member),
+            },
+            saved: Saved {
+                voters: node.annex().voters(),
+                is_orderly: position.orderly.load(Ordering::Relaxed) != 0,
+                leased_at: position.leased_at.get(),
+                successor: Successor::Unknown,
+            },
+            has_set,
+            is_cut_off: !view.quorum && lost_voters().next().is_some(),
+            is_behind: node.table().is_isolated(),
+            has_lost_time,
+            has_parted: false,
+            holds_lease: node.holds_lease(),
+            has_lost_ready_voter: node.wake().has_snapshot()
+                && lost_voters().any(|it| node.annex().met_ready.contains(it.id)),
+            is_accused: self.ejection.is_ejected(),
+            is_refused: view.refused.is_some() || view.incompatible.as_ref().is_some_and(|it| it.may_own),
+            lacks_keys: lacks_keys(node, view),
+            replicas: node.config.replicas as usize,
+            has_failover: node.config.two_host_failover,
+            now: node.time(),
+        };
+        round.has_parted = node.peers.parting().as_ref().is_some_and(|parting| is_current(parting, &round));
+        if round.me.wake == WakeState::Waiting {
+            round.saved.successor = Separation::of(node, &round).successor;
+        }
+        round
     }
 
     /// Takes a step of the life cycle, carries out its actions, and publishes what follows from the new state.
@@ -183,10 +233,10 @@ impl Follower<'_> {
                 separation::resume(node);
             }
             Action::DropCopies(loss) => copies::drop_all(node, round, loss).await,
-            Action::Merge => merge::begin(node, round, round.resumer()?).await,
+            Action::Merge => copies::begin_merge(node, round, round.resumer()?).await,
             Action::CheckCopies => {
                 match node.state().copies {
-                    Copies::Merging => merge::end(node, &round.others).await?,
+                    Copies::Merging => copies::end_merge(node, &round.others).await?,
                     _ => copies::end_drop(node, &round.others).await?,
                 }
                 assert_eq!(node.step(Facts::CopiesChecked), []);
@@ -214,10 +264,11 @@ impl Follower<'_> {
         let in_sync = in_sync_as_of(node, &self.gossip_state, now);
         let in_sync = in_sync.filter(|_| self.replacements.are_pulled(node, &self.gossip_state));
         let is_resending = node.ownership.is_resending();
+        let holds_provisional = node.ownership.holds_provisional();
         let mut membership = node.membership();
         membership.set_in_sync(in_sync);
         membership.set_resending(is_resending);
-        membership.set_provisional(node.ownership.holds_provisional());
+        membership.set_provisional(holds_provisional);
         membership.observe(&self.gossip_state, now);
         if node.config.two_host_failover
             && node.config.join.len() <= 2
@@ -259,8 +310,8 @@ impl Follower<'_> {
     fn confirm_deaths(&mut self, view: &View) {
         // Only gossip can judge a node with this node's id, because that node would refuse the connection.
         let suspects = self.node.membership().suspects();
-        for suspect in suspects.into_iter().filter(|suspect| !view.is_me(&suspect.node_id)) {
-            if !self.asking.lock().insert(suspect.node_id.clone()) {
+        for suspect in suspects {
+            if view.is_me(&suspect.node_id) || !self.asking.lock().insert(suspect.node_id.clone()) {
                 continue;
             }
             let node = self.node.clone();
@@ -300,8 +351,7 @@ impl Follower<'_> {
         if view.without_clients().map(run).ne(before.without_clients().map(run)) {
             self.settled_since = self.now;
         }
-        let with_phase = |member: &Member| (run(member), member.phase);
-        if view.without_clients().map(with_phase).ne(before.without_clients().map(with_phase)) {
+        if view.without_clients().ne(before.without_clients()) {
             let is_lost = |old: &&Member| old.is_ready() && view.without_clients().all(|it| run(it) != run(old));
             for _ in before.without_clients().filter(is_lost) {
                 node.annex().allowances.note_loss(self.now);
@@ -317,7 +367,7 @@ impl Follower<'_> {
         node.ownership.set_view(view);
         tracing::info!(epoch = view.epoch, members = view.members.len(), joined = view.joined, "new view");
         node.peers.changed.notify_waiters();
-        if view.voters != before.voters && node.ownership.holds_any() {
+        if view.voters != before.voters && node.peers.holds_any() {
             // Only a quorum of the old voters may have a confirmed write. The others need it before they hear of the vote.
             node.replicator.send_all().await;
         }
@@ -383,29 +433,20 @@ impl Follower<'_> {
         self.step(Facts::Connected(round), round).await;
         let state = self.node.state();
         if before.phase() == Phase::Joining && state.phase() == Phase::Ready {
-            if let Some(keys) = self.expected_keys.take() {
-                report_lost_keys(self.node, keys);
+            let keys = self
+                .expected_keys
+                .take()
+                .map_or(0, |expected| expected.saturating_sub(self.node.store.stats().entries));
+            if keys != 0 {
+                self.node.annex().lost_keys.fetch_add(keys, Ordering::Relaxed);
+                tracing::error!(
+                    keys,
+                    "the other members have gone before this host had their keys (ephpm_kv_lost_total)"
+                );
             }
             self.ready_since = self.now;
         }
         state != before
-    }
-
-    /// Renews the lease and publishes the node's state.
-    async fn publish_state(&mut self, view: &View, round: &Round<'_>) {
-        let node = self.node;
-        let table = node.table();
-        // A new member reports no quorum for a moment, before it owns slots.
-        let is_steady = round.search.steady_rounds >= SILENT_SEED_ROUNDS;
-        let in_minority = round.others.iter().filter(|other| is_steady && other.is_in_minority);
-        self.diagnosis.in_minority = in_minority.map(|other| other.node_id.to_owned()).collect();
-        // A leave or a meeting may have come while this round waited.
-        if node.is_leaving() || table.is_isolated() {
-            return;
-        }
-        if status::publish(node, &mut self.diagnosis, view, self.now - self.ready_since) {
-            table.connected_ms.store(node.peers.since_boot_ms(), Ordering::Release);
-        }
     }
 }
 
@@ -415,11 +456,9 @@ fn leads_the_survivors(view: &View) -> bool {
     staying.min_by_key(|member| !member.is_ready()).is_some_and(|member| member.is_me)
 }
 
-/// Counts the keys that a node lacks when it goes on without the members that had `expected` keys.
-fn report_lost_keys(node: &Node, expected: u64) {
-    let keys = expected.saturating_sub(node.store.stats().entries);
-    if keys != 0 {
-        node.annex().lost_keys.fetch_add(keys, Ordering::Relaxed);
-        tracing::error!(keys, "the other members have gone before this host had their keys (ephpm_kv_lost_total)");
-    }
+/// The snapshots of two sides may be backups. They count only while no third host runs or is newer than both.
+fn is_current(parting: &Parting, round: &Round<'_>) -> bool {
+    let (rivals, rest): (Vec<&Report<'_>>, Vec<_>) = round.others.iter().partition(|it| parting.has(it.node_id));
+    let newest = rivals.iter().map(|it| it.cluster_time).fold(round.me.cluster_time, u64::max);
+    rivals.iter().any(|it| !it.wake.has_snapshot()) || !rest.iter().any(|it| it.is_running || it.is_ahead_of(newest))
 }

@@ -1,4 +1,5 @@
-//! Carries out the graceful leave. [`crate::lifecycle`] decides its steps.
+//! Carries out the graceful leave. [`crate::lifecycle`] decides its steps. Also puts what a host has counted and
+//! written on other hosts, before its last process ends.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -11,8 +12,7 @@ use kv_store::segment::table::Owner;
 use kv_store::zone::Zone;
 use tokio::time::Instant;
 
-use super::deliver::{self, POLL, find_owners, flush, has_open_calls, has_unresolved_calls, send_pending};
-use super::losses::log_losses;
+use super::status::log_losses;
 use crate::lifecycle::{Action, Exit, Facts, Leave, Report, StopStep, Successors};
 use crate::node::history::position::reports;
 use crate::node::parts::gossip_numbers::{RELEASED, RETURNS, STOPS, number_of};
@@ -22,8 +22,10 @@ use crate::node::parts::{Node, kept_vote};
 /// Gossip rounds in which the cluster hears of a departure.
 const ROUNDS_TO_SAY_GOODBYE: u64 = 2;
 
+/// Time between two looks at whether the other hosts have everything.
+const POLL: Duration = Duration::from_millis(5);
+
 /// The order to stop.
-#[derive(Clone, Copy, Debug)]
 pub struct Order {
     /// Why the node stops.
     pub exit: Exit,
@@ -80,7 +82,8 @@ impl Leaver<'_> {
     async fn step(&mut self) {
         let node = self.node;
         let phase = node.state().phase();
-        let step = node.state().stop().map(|stop| stop.step);
+        let current_step = || node.state().stop().map(|stop| stop.step);
+        let step = current_step();
         node.end_rest();
         if phase.leaves() && !node.hears_quorum() {
             node.replicator.confirm_shares(node.has_rejoined()).await;
@@ -98,7 +101,7 @@ impl Leaver<'_> {
             node.table().set_state(node.state().shown(), "");
             node.publish_phase(self.gossip).await;
         }
-        if node.state().stop().map(|stop| stop.step) == step {
+        if current_step() == step {
             tokio::time::sleep(POLL).await;
         } else {
             self.step_begun = Instant::now();
@@ -124,7 +127,7 @@ impl Leaver<'_> {
                 node.annex().is_handing_over.set(true);
                 self.deadline = Instant::now() + self.order.timeout;
                 // An unresolved call makes the node stay too, and a dead host never answers.
-                if self.begun.elapsed() >= self.order.timeout && !node.ownership.holds_any() {
+                if self.begun.elapsed() >= self.order.timeout && !node.peers.holds_any() {
                     node.router.give_up_missing_hosts();
                 }
             }
@@ -180,6 +183,8 @@ impl Leaver<'_> {
         let stays =
             |node_id: &str| view.member(node_id).is_some_and(|it| !it.phase.leaves() && (it.is_me || answers(node_id)));
         let has_announced = |it: &Member| number_of(&gossip_state, it, STOPS).is_some();
+        let waits =
+            |it: &Report<'_>| it.wake == WakeState::Waiting && !it.phase.leaves() && node.peers.is_up(it.node_id);
         Leave {
             exit: self.order.exit,
             timeout_ms: self.order.timeout.as_millis() as u64,
@@ -195,12 +200,14 @@ impl Leaver<'_> {
             is_seen_leaving: view.me().phase.leaves(),
             quorum_stays: view.voters.is_quorum(stays),
             successors: successors(node, &gossip_state, &view, &others),
-            is_alone: view.other_members().next().is_none(),
+            is_alone: others.is_empty(),
             any_stays: !ready_others(&view).all(has_announced),
-            is_awaited: self.order.has_snapshots && is_awaited(node, &others),
+            is_awaited: self.order.has_snapshots
+                && others.iter().any(waits)
+                && !others.iter().any(|other| other.is_running),
             are_slots_moving: !node.is_leaving() && (!node.ownership.is_settled() || node.ownership.is_resending()),
-            has_slots: node.ownership.holds_any() || node.ownership.is_claiming(),
-            holds_slots: node.ownership.holds_any(),
+            has_slots: node.peers.holds_any() || node.ownership.is_claiming(),
+            holds_slots: node.peers.holds_any(),
             would_abandon_slots: node.ownership.would_abandon_slots(),
             others_own_all: others_own_all(node, &view),
             has_delivered: node.handoff.all_delivered(),
@@ -243,17 +250,11 @@ fn successors(node: &Node, gossip_state: &GossipState, view: &View, others: &[Re
         peer.phase == Phase::Joining && !peer.info.client && !view.has(&peer.info.node_id) && (peer.live || is_new())
     };
     let is_voter = view.voters.counts(&node.me.node_id);
-    let has_keys = is_voter || !node.handoff.all_delivered() || node.ownership.holds_any();
+    let has_keys = is_voter || !node.handoff.all_delivered() || node.peers.holds_any();
     let is_any_joining = has_keys && (others.iter().any(needs_keys) || gossip_state.peers.iter().any(is_arriving));
     let is_expected = |other: &&Report<'_>| other.is_ready() || is_any_joining && !other.phase.leaves();
     let is_any_connected = others.iter().filter(is_expected).any(|other| node.peers.is_up(other.node_id));
-    Successors { is_any_joining, is_any_connected, ..deliver::successors(view) }
-}
-
-/// See [`Leave::is_awaited`].
-fn is_awaited(node: &Node, others: &[Report<'_>]) -> bool {
-    let waits = |it: &Report<'_>| it.wake == WakeState::Waiting && !it.phase.leaves() && node.peers.is_up(it.node_id);
-    others.iter().any(waits) && !others.iter().any(|other| other.is_running)
+    Successors { is_any_joining, is_any_connected, ..known_successors(view) }
 }
 
 /// Whether every slot has an owner that stays. A takeover may need this host's copies of any other.
@@ -273,4 +274,74 @@ fn applied_ids_are_replicated(node: &Node, view: &View) -> bool {
     let present = view.other_members().filter(|member| member.phase != Phase::Gone);
     let mut newcomers = present.filter(|member| !others.counts(&member.info.node_id));
     (!others.any(|_| true) || others.is_quorum(acked)) && newcomers.all(|member| acked(&member.info.node_id))
+}
+
+/// Waits until this host's shares reach their owners, at most until `until`. A script can count and exit before its
+/// node has found the cluster.
+pub async fn find_owners(node: &Node, until: Instant) {
+    while Instant::now() < until {
+        node.replicator.tick();
+        let is_pointless = node.view().joined && !expects_owners(node);
+        if is_pointless || node.handoff.all_delivered() {
+            break;
+        }
+        tokio::time::sleep(POLL).await;
+    }
+}
+
+/// Does what a leave does for the host's writes and locks, but the node stays.
+pub async fn deliver(node: &Node, deadline: Instant) {
+    let _ = tokio::time::timeout_at(deadline, node.router.release_last_locks()).await;
+    node.end_rest();
+    loop {
+        send_pending(node);
+        let is_done = node.handoff.all_delivered() && !has_open_calls(node);
+        if is_done || !expects_owners(node) || Instant::now() >= deadline {
+            break;
+        }
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+    if node.peers.holds_any() {
+        flush(node, deadline).await;
+    }
+}
+
+/// The hosts that could take this node's keys, without new ones.
+fn known_successors(view: &View) -> Successors {
+    Successors {
+        is_any_ready: ready_others(view).next().is_some(),
+        is_any_away: view.voters.any(|voter| !view.has(voter)),
+        ..Successors::default()
+    }
+}
+
+fn expects_owners(node: &Node) -> bool {
+    let view = node.view();
+    known_successors(&view).are_expected(!view.quorum)
+}
+
+/// Sends the buffered increments and the changes that wait.
+fn send_pending(node: &Node) {
+    // If an owner reports that it did not apply an unanswered call, this host must still count it.
+    node.read_mail();
+    node.router.send_buffered();
+    node.replicator.tick();
+}
+
+/// Whether a buffered increment waits, or the fate of a call is unknown.
+fn has_open_calls(node: &Node) -> bool {
+    has_unresolved_calls(node) || !node.router.is_buffer_delivered()
+}
+
+/// Whether the fate of a call is unknown.
+fn has_unresolved_calls(node: &Node) -> bool {
+    node.table().unresolved.load(Ordering::Relaxed) != 0
+}
+
+/// Sends this host's changes to every peer, and waits for their acknowledgements.
+async fn flush(node: &Node, deadline: Instant) {
+    for node_id in node.peers.up() {
+        let left = deadline.saturating_duration_since(Instant::now());
+        node.replicator.flush_to(&node_id, u64::MAX, left.min(Duration::from_millis(100))).await;
+    }
 }

@@ -1,36 +1,43 @@
-//! Publishes the node's state, the reason for it, and the lease to the PHP processes of its host.
+//! Publishes the node's state, the reason for it, and the lease to the PHP processes of its host. Finds out what is wrong
+//! with other hosts, and tells the operator once.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use kv_net::cluster::{Member, View};
+use kv_net::dataplane::link::{Dialer, LinkEvent, LinkTarget};
 use kv_net::wire::message::{Call, Request, Response};
+use kv_store::log_throttle::KeyedLogThrottle;
+use kv_store::metrics::Lost;
 use kv_store::placement;
 use kv_store::reason::Reason;
 use kv_store::record::{Key, KeyBuf};
-use kv_store::segment::table::{NodeState, Owner, SLOTS};
+use kv_store::segment::table::{MEMBERS_MAX, NodeState, Owner, SLOTS};
+use kv_store::snapshot::NOTICE;
 use kv_store::store::Op;
 
-use super::diagnosis::Diagnosis;
-use crate::lifecycle::{self, Claims, Stage, State, WaitsFor};
+use crate::lifecycle::{self, Claims, Round, SILENT_SEED_ROUNDS, Stage, State, WaitsFor};
 use crate::node::parts::Node;
 use crate::node::parts::fault::Fault;
-use crate::node::parts::members::{awaited, lacks_keys, owns_slots, ready_others};
+use crate::node::parts::members::{awaited, lacks_keys, ready_others};
 use crate::replicator::Synced;
 use crate::task;
 
 /// After a fault, sessions that were written without their owner reach it within this time, in milliseconds.
 const REPLAYED_WITHIN_MS: u64 = 3_000;
 
-/// Names the members that a joining node waits for.
-fn behind(node: &Node, view: &View) -> String {
-    let no_room = |member: &&Member| node.replicator.synced(&member.info) == Synced::NoRoom;
-    if let Some(member) = awaited(node, view).find(no_room) {
-        return format!(": no memory for the keys of {}, raise ephpm_kv.memory", member.info.node_id);
-    }
-    let waits_for: Vec<&str> = awaited(node, view).map(|member| member.info.node_id.as_str()).collect();
-    if waits_for.is_empty() { String::new() } else { format!(": waiting for {}", waits_for.join(", ")) }
-}
+/// When a node that has not joined first probes its seeds. That is before one of two hosts may start alone.
+const FIRST_PROBE: Duration = Duration::from_millis(500);
+/// Time between two rounds of probes.
+const PROBE_EVERY: Duration = Duration::from_secs(2);
+/// Most addresses in one round.
+const PROBES_MAX: usize = 8;
+/// How long a reachable member may send no batch, in milliseconds. After that, it cannot connect to this host.
+const UNHEARD_MS: u64 = 2_000;
+/// How long a node may be joining without a warning, in milliseconds: without any peer, and with one.
+const JOINING_MS: (u64, u64) = (2_000, 5_000);
 
 /// What the reason follows from.
 struct Facts {
@@ -41,49 +48,123 @@ struct Facts {
     faults: Vec<Fault>,
 }
 
-/// Renews the lease and publishes the state. Returns whether this node has joined, is ready and hears a quorum.
-/// `claiming_ms`: the time since it began to claim slots.
-pub fn publish(node: &Arc<Node>, diagnosis: &mut Diagnosis, view: &View, claiming_ms: u64) -> bool {
-    let table = node.table();
-    let annex = node.annex();
-    let now = node.now_ms();
-    // A new member takes the lease before it takes slots, so that it answers their first calls under it.
-    let may_begin = node.state().stage == Stage::Claiming && !node.peers.owners().any(|owner| owner == Owner::Nobody);
-    let hears_quorum = node.hears_quorum();
-    let other_owner = view.incompatible.as_ref().filter(|it| it.may_own);
-    let incompatible = other_owner.map(|it| format!("{it}; answers are degraded"));
-    let able = hears_quorum && (may_begin || node.state().shown() == NodeState::Ready);
-    if !table.holds_lease(now) || lacks_keys(node, view) {
-        annex.reconcile_until_ms.store(now + REPLAYED_WITHIN_MS, Ordering::Relaxed);
-    }
-    let holds_lease = node.ownership.renew_lease(able && incompatible.is_none());
-    if may_begin {
-        let actions = node.step(lifecycle::Facts::Claims(claims(node, view, claiming_ms)));
-        assert_eq!(actions, []);
-    }
-    let faults = diagnosis.faults(node, view, now);
-    let facts = Facts { state: node.state(), hears_quorum, holds_lease, incompatible, faults };
+/// Follows the faults of one node. Times are coarse monotonic milliseconds.
+#[derive(Default)]
+pub struct Status {
+    unheard_since: Option<u64>,
+    joining_since: Option<u64>,
+    has_warned: bool,
+    throttle: KeyedLogThrottle<String>,
+}
 
-    let (state, reason) = explain(node, view, &facts);
-    annex.host_reason.set(Some(label(state, &facts)));
-    // The table truncates a long reason. Compare the truncated text, or it would differ every time.
-    let reason = table.reason.fitted(&reason);
-    let has_changed = table.state() != state || table.reason.get() != reason;
-    let is_brief = state == NodeState::Ready && able && facts.faults.is_empty() && facts.incompatible.is_none();
-    diagnosis.log(state, reason, has_changed, is_brief, view.joined, now);
-    if has_changed {
-        table.set_state(state, reason);
+impl Status {
+    /// Renews the lease and publishes the state. `claiming_ms`: the time since this node began to claim slots.
+    pub fn publish(&mut self, node: &Arc<Node>, view: &View, round: &Round<'_>, claiming_ms: u64) {
+        let table = node.table();
+        // A leave or a meeting may have come while this round waited.
+        if node.is_leaving() || table.is_isolated() {
+            return;
+        }
+        let annex = node.annex();
+        let now = node.now_ms();
+        // A new member takes the lease before it takes slots, so that it answers their first calls under it.
+        let may_begin =
+            node.state().stage == Stage::Claiming && !node.peers.owners().any(|owner| owner == Owner::Nobody);
+        let hears_quorum = node.hears_quorum();
+        let other_owner = view.incompatible.as_ref().filter(|it| it.may_own);
+        let incompatible = other_owner.map(|it| format!("{it}; answers are degraded"));
+        let able = hears_quorum && (may_begin || node.state().shown() == NodeState::Ready);
+        if !table.holds_lease(now) || lacks_keys(node, view) {
+            annex.reconcile_until_ms.store(now + REPLAYED_WITHIN_MS, Ordering::Relaxed);
+        }
+        let holds_lease = node.ownership.renew_lease(able && incompatible.is_none());
+        if may_begin {
+            let actions = node.step(lifecycle::Facts::Claims(claims(node, view, claiming_ms)));
+            assert_eq!(actions, []);
+        }
+        let faults = self.faults(node, view, round, now);
+        let facts = Facts { state: node.state(), hears_quorum, holds_lease, incompatible, faults };
+
+        let (state, reason) = explain(node, view, &facts);
+        annex.host_reason.set(Some(label(state, &facts)));
+        // The table truncates a long reason. Compare the truncated text, or it would differ every time.
+        let reason = table.reason.fitted(&reason);
+        let has_changed = table.state() != state || table.reason.get() != reason;
+        let is_brief = state == NodeState::Ready && able && facts.faults.is_empty() && facts.incompatible.is_none();
+        self.log(state, reason, has_changed, is_brief, view.joined, now);
+        if has_changed {
+            table.set_state(state, reason);
+        }
+        if facts.state.stage == Stage::Ejected {
+            // Batches reach this host late or not at all, so its reads go to the owners.
+            table.set_complete(false, table.copies_dropped());
+        } else {
+            node.replicator.publish_complete();
+        }
+        if state != NodeState::Joining {
+            annex.end_join_wait();
+        }
+        if able {
+            table.connected_ms.store(node.peers.since_boot_ms(), Ordering::Release);
+        }
     }
-    if facts.state.stage == Stage::Ejected {
-        // Batches reach this host late or not at all, so its reads go to the owners.
-        table.set_complete(false, table.copies_dropped());
-    } else {
-        node.replicator.publish_complete();
+
+    /// The faults that degrade this host's answers now. Publishes those of members to the PHP processes.
+    fn faults(&mut self, node: &Node, view: &View, round: &Round<'_>, now: u64) -> Vec<Fault> {
+        if !view.joined {
+            return node.seed_faults.lock().clone();
+        }
+        let table = node.table();
+        let mut reasons = [None; MEMBERS_MAX];
+        let mut faults = Vec::new();
+        let mut found = node.peers.faults(|| !view.quorum || !node.peers.are_all_slots_owned());
+        if table.holds_lease(now) {
+            // A new member reports no quorum for a moment, before it owns slots.
+            let is_steady = round.search.steady_rounds >= SILENT_SEED_ROUNDS;
+            for other in round.others.iter().filter(|other| is_steady && other.is_in_minority) {
+                found.entry(other.node_id.to_owned()).or_insert(Reason::NoQuorum);
+            }
+            // A member that is joining owns nothing. It matters only for a quorum.
+            found.retain(|node_id, _| view.member(node_id).is_none_or(Member::is_ready));
+        }
+        for (node_id, reason) in found {
+            let Some(index) = table.index_of(&node_id) else { continue };
+            reasons[usize::from(index)] = Some(reason);
+            faults.push(Fault {
+                reason,
+                text: format!("{node_id} at {} {}", table.member(index).address.get(), reason.words()),
+            });
+        }
+        node.annex().member_reasons.iter().zip(reasons).for_each(|(cell, reason)| cell.set(reason));
+
+        let unheard =
+            ready_others(view).find(|it| node.peers.is_reachable(&it.info.node_id) && !node.replicator.hears(&it.info));
+        self.unheard_since = unheard.map(|_| self.unheard_since.unwrap_or(now));
+        if let Some((member, since)) = unheard.zip(self.unheard_since)
+            && now - since >= UNHEARD_MS
+        {
+            let text = format!("{} cannot connect to this host: open TCP {}", member.info.node_id, node.me.address);
+            faults.push(Fault { reason: Reason::Refused, text });
+        }
+        faults
     }
-    if state != NodeState::Joining {
-        annex.end_join_wait();
+
+    /// Logs the state's reason if it `has_changed`, or has lasted too long. `is_brief`: it ends by itself in a moment.
+    fn log(&mut self, state: NodeState, reason: &str, has_changed: bool, is_brief: bool, joined: bool, now: u64) {
+        self.joining_since = (state == NodeState::Joining).then(|| self.joining_since.unwrap_or(now));
+        let is_overdue = |since| now - since >= if joined { JOINING_MS.1 } else { JOINING_MS.0 };
+        let warns = !reason.is_empty() && !is_brief && self.joining_since.is_none_or(is_overdue);
+        if warns && (has_changed || !self.has_warned) && self.throttle.due(reason.to_owned()) {
+            self.has_warned = true;
+            tracing::warn!("{reason}");
+        } else if has_changed && !reason.is_empty() {
+            tracing::info!("{reason}");
+        } else if has_changed && std::mem::take(&mut self.has_warned) {
+            tracing::info!(target: NOTICE, "ready");
+        } else if has_changed {
+            tracing::info!("ready");
+        }
     }
-    able
 }
 
 fn claims(node: &Arc<Node>, view: &View, elapsed_ms: u64) -> Claims {
@@ -197,13 +278,20 @@ fn owners_answer(node: &Arc<Node>, view: &View) -> bool {
 
 /// Any key that `node_id` owns.
 fn key_of(node: &Node, node_id: &str) -> Option<KeyBuf> {
-    if !owns_slots(node, node_id) {
-        return None;
-    }
     let owner = Owner::Member(node.peers.index_of(node_id)?);
-    let name =
-        (0..SLOTS as u16).map(u16::to_le_bytes).find(|name| node.table().owner(placement::slot(name)) == owner)?;
+    let slots = node.peers.owners().of(owner).non_empty()?;
+    let name = (0..SLOTS as u16).map(u16::to_le_bytes).find(|name| slots.contains(placement::slot(name)))?;
     Some(KeyBuf::new(Key { namespace: b"", name: &name }))
+}
+
+/// Names the members that a joining node waits for.
+fn behind(node: &Node, view: &View) -> String {
+    let no_room = |member: &&Member| node.replicator.synced(&member.info) == Synced::NoRoom;
+    if let Some(member) = awaited(node, view).find(no_room) {
+        return format!(": no memory for the keys of {}, raise ephpm_kv.memory", member.info.node_id);
+    }
+    let waits_for: Vec<&str> = awaited(node, view).map(|member| member.info.node_id.as_str()).collect();
+    if waits_for.is_empty() { String::new() } else { format!(": waiting for {}", waits_for.join(", ")) }
 }
 
 /// Lists the missing voters, as the suffix of a reason.
@@ -213,9 +301,63 @@ fn missing(node: &Node, view: &View) -> String {
         return String::new();
     }
     let list = format!(" (ephpm_kv_forget() removes dead hosts; missing: {})", missing.join(", "));
-    let namesakes: Vec<String> = missing.into_iter().filter(|node_id| view.member(node_id).is_some()).collect();
+    let mut namesakes = missing;
+    namesakes.retain(|node_id| view.has(node_id));
     if namesakes.is_empty() {
         return list;
     }
     format!("{list}; back at a new address, but may still run at the old one: {}", namesakes.join(", "))
+}
+
+/// Gossip cannot say why a seed does not answer. So this dials the seeds over TCP, until the node has joined.
+pub async fn probe_seeds(node: Arc<Node>, dialer: Arc<dyn Dialer>) {
+    tokio::time::sleep(FIRST_PROBE).await;
+    while !node.view().joined {
+        let mut probes = tokio::task::JoinSet::new();
+        let mut faults = Vec::new();
+        for seed in node.config.join.iter().take(PROBES_MAX) {
+            let Ok(addresses) = tokio::net::lookup_host((seed.host.as_str(), seed.port)).await else {
+                faults.push(Fault { reason: Reason::Silent, text: format!("{seed} does not resolve") });
+                continue;
+            };
+            for address in addresses.filter(|address| *address != node.me.address).take(PROBES_MAX - probes.len()) {
+                probes.spawn(probe(dialer.clone(), address));
+            }
+        }
+        faults.extend(probes.join_all().await.into_iter().flatten());
+        faults.sort_by_key(|fault| (!fault.is_alive(), fault.text.clone()));
+        *node.seed_faults.lock() = faults;
+        tokio::time::sleep(PROBE_EVERY).await;
+    }
+}
+
+async fn probe(dialer: Arc<dyn Dialer>, address: SocketAddr) -> Option<Fault> {
+    let (events, mut news) = tokio::sync::mpsc::unbounded_channel();
+    let _link = dialer.dial(LinkTarget { address, expected_node_id: None }, events);
+    let event = news.recv().await?;
+    let text = match (event.fault(), &event) {
+        (None, _) => format!("{address} answers on TCP, but not on UDP"),
+        (Some(Reason::Settings), LinkEvent::Refused { reason, .. }) => format!("{address} says: {reason}"),
+        (Some(reason), _) => format!("{address} {}", reason.words()),
+    };
+    Some(Fault { reason: event.fault().unwrap_or(Reason::NotJoined), text })
+}
+
+/// Logs the increments that faults have lost since the last call of this node or its predecessor. PHP processes count
+/// losses too, so the amounts come from the metric.
+pub fn log_losses(node: &Node) {
+    let annex = node.annex();
+    let take = |reason, logged: &AtomicU64| {
+        let lost = node.segment.metrics().lost(reason);
+        lost.saturating_sub(logged.swap(lost, Ordering::Relaxed))
+    };
+    let amount = take(Lost::Absent, &annex.logged_absent);
+    if amount != 0 {
+        tracing::warn!(amount, "increments that this host made while it was cut off are lost");
+    }
+    match take(Lost::Unresolved, &annex.logged_unresolved) {
+        0 => {}
+        amount if node.is_leaving() => tracing::warn!(amount, "leaving with unresolved increments"),
+        amount => tracing::warn!(amount, "giving up unresolved increments"),
+    }
 }

@@ -195,7 +195,9 @@ async fn housekeep(node: Arc<Node>) {
             sweep_begun = Instant::now();
         }
         if round.is_multiple_of(5 * SWEEPS_PER_SECOND) {
-            resend_pending(&node);
+            // Without a quorum the shares in this host's own slots stay unacknowledged, so it would resend them each time.
+            let has_quorum = node.view().quorum;
+            node.store.resend_pending(&|key| has_quorum || !node.table().owns(key.slot()));
             node.store.rescan_buffer();
             node.router.forget_ended_closes();
             node.segment.calls().forget_dead();
@@ -221,13 +223,6 @@ async fn sweep(node: &Node, round_begun: Instant) -> bool {
         }
     }
     false
-}
-
-/// Sends the shares again that await hinted handoff. A host without a quorum skips its own slots: their shares stay
-/// unacknowledged, and it would resend them each time.
-fn resend_pending(node: &Node) {
-    let has_quorum = node.view().quorum;
-    node.store.resend_pending(&|key| has_quorum || !node.table().owns(key.slot()));
 }
 
 /// Tells the PHP threads whether `node_id` may be merely busy.
