@@ -3,12 +3,12 @@
 //! `EPHPM_KV_INJECT=NAME:N` injects the named fault at every N-th opportunity.
 //! Each injection writes the file `EPHPM_KV_INJECTED`, if that is set.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use kv_net::dataplane::{Answer, Handler, Peer};
+use kv_net::dataplane::Answer;
 use kv_net::wire::message::{Call, Reply, Request, Response};
 use kv_store::record::{Body, KeyBuf, KeyState};
 use kv_store::segment::table::Owner;
@@ -61,119 +61,100 @@ pub(super) fn panic_if_asked() {
     assert!(FILE.as_ref().is_none_or(|file| std::fs::remove_file(file).is_err()), "a test has asked for it");
 }
 
-/// Wraps the handler of peers' requests, and corrupts some of them.
-pub(super) struct FaultyHandler<H> {
-    inner: H,
-    store: Store,
-    /// The last bytes of each replicated key, for `stale`.
-    previous: Mutex<HashMap<KeyBuf, Bytes>>,
+/// Answers an increment without counting it. `drop` (the owner) and `slip` (a frozen slot) return the next value, `repeat`
+/// the current one.
+fn false_reply(store: &Store, call: &Call) -> Option<Reply> {
+    let Op::Incr { deltas, .. } = &call.op else { return None };
+    let slot = call.key.slot();
+    let owns = store.table().owns(slot);
+    let adds = if owns { is_due("drop") } else { store.table().owner(slot) == Owner::Frozen && is_due("slip") };
+    if !(adds || owns && is_due("repeat")) {
+        return None;
+    }
+    let count = |value: Value<'_>| if let Value::Int(count) = value { count } else { 0 };
+    let mut value = store.read(call.key.as_key(), count).ok()??;
+    let values = deltas.iter().map(|delta| {
+        value += if adds { *delta } else { 0 };
+        Ok(value)
+    });
+    Some(Reply { outcome: Outcome::Values(values.collect()), state: None, degraded: false })
 }
 
-impl<H: Handler> FaultyHandler<H> {
-    pub(super) fn new(inner: H, store: Store) -> Self {
-        Self { inner, store, previous: Mutex::default() }
-    }
+/// `resurrect`: the state that comes back after this delete.
+fn to_resurrect(store: &Store, call: &Call) -> Option<KeyState> {
+    let key = call.key.as_key();
+    period("resurrect").filter(|_| call.op == Op::Del && store.table().owns(key.slot()))?;
+    let state = store.state(key).ok()?.filter(|state| !state.is_tombstone())?;
+    is_due("resurrect").then(|| KeyState { key: call.key.clone(), state })
+}
 
-    /// Answers an increment without counting it. `drop` (the owner) and `slip` (a frozen slot) return the next value, `repeat`
-    /// the current one.
-    fn false_reply(&self, call: &Call) -> Option<Reply> {
-        let Op::Incr { deltas, .. } = &call.op else { return None };
-        let (table, slot) = (self.store.table(), call.key.slot());
-        let owns = table.owns(slot);
-        let adds = if owns { is_due("drop") } else { table.owner(slot) == Owner::Frozen && is_due("slip") };
-        if !(adds || owns && is_due("repeat")) {
-            return None;
-        }
-        let count = |value: Value<'_>| if let Value::Int(count) = value { count } else { 0 };
-        let mut value = self.store.read(call.key.as_key(), count).ok()??;
-        let values = deltas.iter().map(|delta| {
-            value += if adds { *delta } else { 0 };
-            Ok(value)
-        });
-        Some(Reply { outcome: Outcome::Values(values.collect()), state: None, degraded: false })
-    }
-
-    /// `resurrect`: the state that comes back after this delete.
-    fn to_resurrect(&self, call: &Call) -> Option<KeyState> {
-        let key = call.key.as_key();
-        period("resurrect").filter(|_| call.op == Op::Del && self.store.table().owns(key.slot()))?;
-        let state = self.store.state(key).ok()?.filter(|state| !state.is_tombstone())?;
-        is_due("resurrect").then(|| KeyState { key: call.key.clone(), state })
-    }
-
-    /// `share-dropped` and `share-twice`: the shares of this host, or else of the others, count nothing, or twice.
-    fn corrupt_shares(&self, copy: &mut KeyState, are_own: bool) {
-        let Body::Counter(shares) = &mut copy.state.body else { return };
-        let origin = self.store.origin();
-        for share in shares.list.iter_mut().filter(|share| share.amount != 0 && share.name.is_of(origin) == are_own) {
-            let factor = if is_due_for("share-dropped", &copy.key) {
-                0
-            } else if is_due_for("share-twice", &copy.key) {
-                2
-            } else {
-                continue;
-            };
-            // Without a later time, another delivery of the same share would win.
-            (share.amount, share.read_at) = (share.amount.wrapping_mul(factor), share.read_at.next());
-        }
-    }
-
-    /// `stale`: a copy gets the new stamp and keeps its previous bytes.
-    fn corrupt_bytes(&self, copy: &mut KeyState) {
-        if let (Some(_), Body::Bytes(bytes)) = (period("stale"), &mut copy.state.body)
-            && let Some(previous) = self.previous.lock().insert(copy.key.clone(), bytes.clone())
-            && previous != *bytes
-            && is_due_for("stale", &copy.key)
-        {
-            *bytes = previous;
-        }
+/// `share-dropped` and `share-twice`: the shares of this host, or else of the others, count nothing, or twice.
+fn corrupt_shares(store: &Store, copy: &mut KeyState, are_own: bool) {
+    let Body::Counter(shares) = &mut copy.state.body else { return };
+    let origin = store.origin();
+    for share in shares.list.iter_mut().filter(|share| share.amount != 0 && share.name.is_of(origin) == are_own) {
+        let factor = if is_due_for("share-dropped", &copy.key) {
+            0
+        } else if is_due_for("share-twice", &copy.key) {
+            2
+        } else {
+            continue;
+        };
+        // Without a later time, another delivery of the same share would win.
+        share.read_at = share.read_at.next();
+        share.amount = share.amount.wrapping_mul(factor);
     }
 }
 
-impl<H: Handler> Handler for FaultyHandler<H> {
-    fn handle(&self, peer: &Peer, id: u64, mut request: Request) -> Answer {
-        let mut deleted = None;
-        match &mut request {
-            Request::Call(call) => match self.false_reply(call) {
-                Some(reply) => return Answer::Now(Response::Reply(reply)),
-                None => deleted = self.to_resurrect(call),
-            },
-            Request::Direct(direct) => deleted = direct.calls.iter().find_map(|call| self.to_resurrect(call)),
-            Request::Handoff(copies) => copies
-                .iter_mut()
-                .filter(|it| it.state.diverged.is_none())
-                .for_each(|copy| self.corrupt_shares(copy, false)),
-            Request::Replicate(batch) => {
-                // `lose`: the node acknowledges a copy and does not store it.
-                batch.copies.retain(|_| !is_due("lose"));
-                batch.copies.iter_mut().for_each(|copy| self.corrupt_bytes(copy));
+/// `stale`: a copy gets the new stamp and keeps its previous bytes.
+fn corrupt_bytes(copy: &mut KeyState) {
+    // The last bytes of each replicated key.
+    static PREVIOUS: Mutex<BTreeMap<KeyBuf, Bytes>> = Mutex::new(BTreeMap::new());
+    if period("stale").is_some()
+        && let Body::Bytes(bytes) = &mut copy.state.body
+        && let Some(previous) = PREVIOUS.lock().insert(copy.key.clone(), bytes.clone())
+        && previous != *bytes
+        && is_due_for("stale", &copy.key)
+    {
+        *bytes = previous;
+    }
+}
+
+/// Lets `serve` answer the request of a peer, and corrupts some requests and answers.
+pub(super) fn corrupt(store: &Store, mut request: Request, serve: impl FnOnce(Request) -> Answer) -> Answer {
+    let mut deleted = None;
+    match &mut request {
+        Request::Call(call) => match false_reply(store, call) {
+            Some(reply) => return Answer::Now(Response::Reply(reply)),
+            None => deleted = to_resurrect(store, call),
+        },
+        Request::Direct(direct) => deleted = direct.calls.iter().find_map(|call| to_resurrect(store, call)),
+        Request::Handoff(copies) => {
+            for copy in copies {
+                if copy.state.diverged.is_none() {
+                    corrupt_shares(store, copy, false);
+                }
             }
-            _ => {}
         }
-        let is_seal = matches!(request, Request::Seal(..));
-        let mut answer = self.inner.handle(peer, id, request);
-        // A fold would mend the owner's shares with these readings.
-        if is_seal && let Answer::Now(Response::Page { copies, .. }) = &mut answer {
-            copies.iter_mut().for_each(|copy| self.corrupt_shares(copy, true));
+        Request::Replicate(batch) => {
+            // `lose`: the node acknowledges a copy and does not store it.
+            batch.copies.retain(|_| !is_due("lose"));
+            batch.copies.iter_mut().for_each(corrupt_bytes);
         }
-        if let Some(mut copy) = deleted
-            && let Ok(Some(tombstone)) = self.store.state(copy.key.as_key())
-        {
-            (copy.state.term, copy.state.stamp) = (tombstone.term, tombstone.stamp.next());
-            self.store.apply_copy(&copy, false);
-        }
-        answer
+        _ => {}
     }
-
-    fn connected(&self, peer: &Peer) -> Result<(), String> {
-        self.inner.connected(peer)
+    let is_seal = matches!(request, Request::Seal(..));
+    let mut answer = serve(request);
+    // A fold would mend the owner's shares with these readings.
+    if is_seal && let Answer::Now(Response::Page { copies, .. }) = &mut answer {
+        copies.iter_mut().for_each(|copy| corrupt_shares(store, copy, true));
     }
-
-    fn disconnected(&self, peer: &Peer) {
-        self.inner.disconnected(peer);
+    if let Some(mut copy) = deleted
+        && let Ok(Some(tombstone)) = store.state(copy.key.as_key())
+    {
+        copy.state.term = tombstone.term;
+        copy.state.stamp = tombstone.stamp.next();
+        store.apply_copy(&copy, false);
     }
-
-    fn refused(&self) {
-        self.inner.refused();
-    }
+    answer
 }

@@ -151,10 +151,7 @@ pub async fn live(start: &Start, mut shutdown: Shutdown<'_>, saves: Option<Reque
     table.set_state(NodeState::Joining, "looking for the cluster");
     tracing::info!("rate limits apply to the whole cluster");
     let (stop_serving, stopped) = watch::channel(false);
-    let peer_handler = PeerHandler(node.clone());
-    #[cfg(feature = "testing")]
-    let peer_handler = crate::node::fault_injection::FaultyHandler::new(peer_handler, node.store.clone());
-    let peer_handler = Arc::new(peer_handler);
+    let peer_handler = Arc::new(PeerHandler(node.clone()));
     let serving =
         task::spawn(server::serve(ports.tcp, hello.clone(), seals.clone(), limits, peer_handler, stopped.clone()));
     match after_predecessor(segment, || server::bind_unix(&calls_address(segment))).await {

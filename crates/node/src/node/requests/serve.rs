@@ -33,7 +33,10 @@ impl Handler for PeerHandler {
         if self.0.inbound.lock().outdated.contains(&peer.stream) {
             return Answer::Close;
         }
-        let answer = self.answer(peer, id, request);
+        let serve = |request| self.answer(peer, id, request);
+        #[cfg(feature = "testing")]
+        let serve = |request| crate::node::fault_injection::corrupt(&self.0.store, request, serve);
+        let answer = serve(request);
         // Peers take this host for one that was killed.
         if self.0.segment.is_damaged() { later(std::future::pending()) } else { answer }
     }
