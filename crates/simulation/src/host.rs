@@ -368,7 +368,7 @@ impl Process {
         let (node, handle, started) = (self.node.clone(), self.handle.clone(), self.time.started);
         self.leaving = Some(self.runtime.spawn(async move {
             leave(&node, handle.as_ref(), Order { exit: Exit::Stop, timeout, started, has_snapshots }).await;
-            !node.ownership.holds_any() && node.handoff.all_delivered()
+            !node.peers.holds_any() && node.handoff.all_delivered()
         }));
     }
 

@@ -70,13 +70,8 @@ impl Ownership {
                 None => others.push(key),
             }
         }
-        self.resend(others, adoption).await;
-        self.replicator.raise_copies(adoption.term, &entries, &mut adoption.overdue).await;
-    }
-
-    /// Adopts `keys` and sends their states, no faster than the peers store them.
-    async fn resend(&self, keys: Vec<KeyBuf>, adoption: &mut Adoption) {
-        for key in keys {
+        // The other keys are sent whole, no faster than the peers store them.
+        for key in others {
             let state = until_free(|| self.store.state_up_to(key.as_key(), 0)).await;
             let Some(state) = state.filter(|_| self.holds_key(&key)) else { continue };
             // This also marks the key for replication.
@@ -88,6 +83,7 @@ impl Ownership {
                 tokio::task::yield_now().await;
             }
         }
+        self.replicator.raise_copies(adoption.term, &entries, &mut adoption.overdue).await;
     }
 
     /// A slot may have got another owner meanwhile. Its shares and diverged writes then need that owner.

@@ -15,7 +15,7 @@ use crate::task;
 
 impl Ownership {
     pub(super) fn announcement(&self, slots: &SlotSet, term: Term) -> Request {
-        let provisional = self.marked_provisional().overlaps(slots);
+        let provisional = SlotSet::from(&self.store.annex().provisional).overlaps(slots);
         Request::Announce { slots: slots.ranges(), term, provisional }
     }
 
@@ -75,9 +75,13 @@ impl Ownership {
     /// Announces all slots to the connected nodes that missed an announcement.
     pub fn retry_announcements(self: &Arc<Self>) {
         let missed = std::mem::take(&mut self.state.lock().unannounced);
-        let (reachable, later): (BTreeSet<_>, _) = missed.into_iter().partition(|node_id| self.peers.is_up(node_id));
-        self.state.lock().unannounced = later;
-        reachable.iter().for_each(|node_id| self.link_up(node_id));
+        for node_id in missed {
+            if self.peers.is_up(&node_id) {
+                self.link_up(&node_id);
+            } else {
+                self.state.lock().unannounced.insert(node_id);
+            }
+        }
     }
 
     /// Reminds the intended owners of slots that are not in place.

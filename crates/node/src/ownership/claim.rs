@@ -1,29 +1,36 @@
-//! Claims slots from the members, and takes those that they grant.
+//! Claims slots from the members, and takes those that they grant. For a takeover it collects the members' copies, and
+//! keeps their fences up meanwhile. See `docs/design/takeover.md`.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
-use kv_net::cluster::{Member, Phase};
+use kv_net::cluster::Phase;
 use kv_net::wire::message::{Request, Standing};
 use kv_store::record::Term;
 
-use super::decide::Claim;
+use super::decide::{Claim, State};
 use super::term::Occasion;
 use super::{ASK_TIMEOUT, Ownership, Tenure};
 use crate::lease::FENCE_MS;
+use crate::replicator::Pulled;
 use crate::slots::{SlotSet, Transition};
+
+/// Time between two requests to prolong the fences.
+const PROLONG_EVERY: Duration = Duration::from_millis(250);
 
 impl Ownership {
     /// Claims the slots that this node should own, and reminds other members of the slots that they should claim. Only
     /// one task may call it.
     pub async fn tick(self: &Arc<Self>) {
-        if self.decide(|state, facts| state.begins_scan(facts)) {
+        if self.decide(State::begins_scan) {
             let outranked = self.peers.outranked_slots();
             let slots = self.decide(|state, facts| state.slots_to_claim(facts, outranked));
             if !slots.is_empty() {
                 self.claim(&slots).await;
                 self.unclaim();
             }
-            if !slots.is_empty() || !self.decide(|state, facts| state.end_claims(facts)) {
+            if !slots.is_empty() || !self.decide(State::end_claims) {
                 self.state.lock().scanned_at = None;
             }
         }
@@ -75,27 +82,25 @@ impl Ownership {
         let view = claim.view.clone();
         let ranges = slots.ranges();
         let clients = view.others().filter(|member| claim.asks_clients && member.info.client);
-        let mut awaited: Vec<(&Member, Option<u64>)> = Vec::new();
+        let mut asked = self.peers.asking();
+        let mut awaited = BTreeMap::new();
         for member in self.peers.consulted(&view).into_iter().chain(clients) {
+            let node_id = member.info.node_id.clone();
             let synced_to = self.replicator.synced_to(&member.info, &ranges);
             // A joining member sends no batches, and may be waiting for this claim to give it a quorum.
             if synced_to.is_some() || member.info.client || member.phase == Phase::Joining {
-                awaited.push((member, synced_to));
+                let request = Request::Claim { slots: ranges.clone(), synced_to: synced_to.unwrap_or(0) };
+                asked.ask(&node_id, request, ASK_TIMEOUT);
+                awaited.insert(node_id, (member, synced_to));
             } else {
-                claim.unsynced.push(member.info.node_id.clone());
+                claim.unsynced.push(node_id);
             }
         }
-        let mut asked = self.peers.asking();
-        for (member, synced_to) in &awaited {
-            let request = Request::Claim { slots: ranges.clone(), synced_to: synced_to.unwrap_or(0) };
-            asked.ask(&member.info.node_id, request, ASK_TIMEOUT);
-        }
         while let Some((node_id, reply)) = asked.next().await {
-            let Some(at) = awaited.iter().position(|(member, _)| member.info.node_id == node_id) else { continue };
-            let (member, synced_to) = awaited.remove(at);
+            let Some((member, synced_to)) = awaited.remove(&node_id) else { continue };
             claim.add(member, synced_to, reply);
             // Released slots have no owner meanwhile, and a host that is gone may be switched off.
-            if awaited.iter().all(|(member, _)| member.phase == Phase::Gone) && slots.is_subset(&claim.released) {
+            if awaited.values().all(|(member, _)| member.phase == Phase::Gone) && slots.is_subset(&claim.released) {
                 return;
             }
         }
@@ -143,5 +148,62 @@ impl Ownership {
     /// Records that a peer contests `slots`. If this node holds them and should own them, it claims them again.
     pub(super) fn contest(&self, slots: &SlotSet) {
         self.decide(|state, facts| state.contest(facts, slots));
+    }
+
+    /// Pulls the copies for a takeover. The tenure is sure if this host now has the copies of a quorum. `None`: the caller
+    /// must retry. It advances `fenced_ms`, the time since boot from which the members' fences run.
+    async fn collect_fenced(&self, claim: &Claim, slots: &SlotSet, fenced_ms: &mut u64) -> Option<Tenure> {
+        let can_tell = claim.unsynced.iter().filter(|node_id| self.peers.is_up(node_id));
+        let members: Vec<String> = claim.agreed.iter().chain(can_tell).cloned().collect();
+        let mut heard = tokio::select! {
+            biased;
+            pulled = self.collect_copies(&members, slots) => pulled?,
+            never = self.prolong_fences(claim, fenced_ms) => never,
+        };
+        // A member counts only if it agreed to the claim before the pull. Otherwise it could still confirm writes of
+        // an owner that this node cannot see.
+        heard.retain(|node_id| claim.has_agreed(node_id));
+        let has_quorum = claim.view.has_quorum_with(|node_id| heard.contains(node_id));
+        let orphans = slots.minus(&claim.released);
+        let has_had_owner = claim.term.max(self.peers.highest_term(&orphans)) != Term::NONE;
+        if has_quorum && has_had_owner {
+            self.flag_unwitnessed(&claim.view, &heard, &orphans).await;
+        }
+        // The members confirm no such write only while their fences last.
+        let is_in_time = self.peers.since_boot_ms() - *fenced_ms < FENCE_MS / 2;
+        Some(if has_quorum && is_in_time { Tenure::Sure } else { Tenure::Provisional })
+    }
+
+    /// Pulls the slots' copies from `members`. Returns the members whose pull finished. `None`: the pull from a
+    /// connected member was interrupted or did not fit, and the caller must retry.
+    pub(super) async fn collect_copies(&self, members: &[String], slots: &SlotSet) -> Option<BTreeSet<String>> {
+        let mut finished = BTreeSet::new();
+        for (node_id, pulled) in self.replicator.pull_differences(members, slots).await {
+            match pulled {
+                Pulled::All => _ = finished.insert(node_id),
+                Pulled::NoRoom => return None,
+                Pulled::Interrupted if self.peers.is_up(&node_id) => return None,
+                Pulled::Interrupted => {}
+            }
+        }
+        Some(finished)
+    }
+
+    /// Without this, a slow pull would make the takeover provisional, and degrade all keys of this host.
+    async fn prolong_fences(&self, claim: &Claim, fenced_ms: &mut u64) -> ! {
+        let is_member = |node_id: &&String| claim.view.member(node_id).is_some_and(|member| !member.info.client);
+        loop {
+            tokio::time::sleep(PROLONG_EVERY).await;
+            let sent_ms = self.peers.since_boot_ms();
+            let mut asked = self.peers.asking();
+            for node_id in claim.agreed.iter().filter(is_member) {
+                asked.ask(node_id, Request::Prolong, self.peers.patient(ASK_TIMEOUT));
+            }
+            let all_have = asked.are_all_done().await;
+            // Other voters may have a quorum without these members.
+            if all_have && self.peers.view().voters == claim.view.voters {
+                *fenced_ms = sent_ms;
+            }
+        }
     }
 }

@@ -34,10 +34,6 @@ struct Lacking {
 }
 
 impl Lacking {
-    fn new(held: Held) -> Self {
-        Self { held, since: Instant::now(), older: None }
-    }
-
     fn offer(&mut self, copy: KeyState) {
         let is_fallback = copy.state.has_owners_bytes() || copy.state.is_tombstone() && copy.state.diverged.is_none();
         if is_fallback && self.older.as_ref().is_none_or(|older| copy.state.comes_after(&older.state)) {
@@ -50,13 +46,16 @@ impl Lacking {
 type Missing = BTreeMap<KeyBuf, Lacking>;
 
 impl Ownership {
-    /// The placeholders in the slots that match `wanted`.
-    async fn placeholders(&self, wanted: &(dyn Fn(u16) -> bool + Sync)) -> Result<Vec<Held>, Refusal> {
-        let (mut placeholders, mut cursor) = (Vec::new(), 0);
+    /// The values in `slots` of which this host has only a placeholder.
+    async fn placeholders(&self, slots: &SlotSet) -> Result<Missing, Refusal> {
+        let mut missing = Missing::new();
+        let mut cursor = 0;
         loop {
-            let (mut found, next) = self.store.placeholders(cursor, &|key| wanted(key.slot()))?;
-            placeholders.append(&mut found);
-            let Some(next) = next else { return Ok(placeholders) };
+            let (found, next) = self.store.placeholders(cursor, &|key| slots.contains(key.slot()))?;
+            for held in found {
+                missing.insert(held.key.clone(), Lacking { held, since: Instant::now(), older: None });
+            }
+            let Some(next) = next else { return Ok(missing) };
             cursor = next;
             tokio::task::yield_now().await;
         }
@@ -64,43 +63,41 @@ impl Ownership {
 
     /// Those of `slots` that may have a placeholder on this host.
     pub(super) async fn lacking_bytes(&self, slots: &SlotSet) -> SlotSet {
-        let Ok(placeholders) = self.placeholders(&|slot| slots.contains(slot)).await else {
-            return slots.clone();
-        };
-        placeholders.iter().map(|held| held.key.slot()).collect()
+        let Ok(missing) = self.placeholders(slots).await else { return slots.clone() };
+        missing.keys().map(KeyBuf::slot).collect()
     }
 
     /// Fetches the large values of slots that this node is about to claim.
     pub(super) async fn prefetch_bytes(&self, slots: &SlotSet) {
-        self.fetch_bytes(&|slot| slots.contains(slot), Missing::new()).await;
+        self.fetch_bytes(slots, Missing::new()).await;
     }
 
     /// Fetches the large values of `slots` that one member has, and this host lacks. `false`: that member has not replied,
     /// or the store is busy.
     pub async fn fetch_bytes_from(&self, node_id: &str, slots: &SlotSet) -> bool {
-        let Ok(placeholders) = self.placeholders(&|slot| slots.contains(slot)).await else { return false };
-        let lacking = |held: Held| (held.key.clone(), Lacking::new(held));
-        self.fetch_from(node_id, &mut placeholders.into_iter().map(lacking).collect()).await
+        let Ok(mut missing) = self.placeholders(slots).await else { return false };
+        self.fetch_from(node_id, &mut missing).await
     }
 
-    /// Asks the members for the bytes of the placeholders in the `wanted` slots. `known` is the previous round's
+    /// Asks the members for the bytes of the placeholders in `slots`. `known` is the previous round's
     /// result. Returns the values that are still missing, and whether all members replied and none is away.
-    async fn fetch_bytes(&self, wanted: &(dyn Fn(u16) -> bool + Sync), mut known: Missing) -> (Missing, bool) {
-        let mut lacking = |held: Held| {
-            let before = known.remove(&held.key).filter(|lacking| lacking.held == held);
-            let mut lacking = before.unwrap_or_else(|| Lacking::new(held));
-            self.store.replaced(lacking.held.key.as_key())?.into_iter().for_each(|copy| lacking.offer(copy));
-            Ok((lacking.held.key.clone(), lacking))
+    async fn fetch_bytes(&self, slots: &SlotSet, mut known: Missing) -> (Missing, bool) {
+        let with_fallbacks = |mut missing: Missing| {
+            for (key, lacking) in &mut missing {
+                if let Some(before) = known.remove(key)
+                    && before.held == lacking.held
+                {
+                    *lacking = before;
+                }
+                self.store.replaced(key.as_key())?.into_iter().for_each(|copy| lacking.offer(copy));
+            }
+            Ok(missing)
         };
         // If the store is busy, the search ends without giving up a value. The node's housekeeping begins it again.
-        let missing = self.placeholders(wanted).await.and_then(|found| found.into_iter().map(&mut lacking).collect());
-        let mut missing: Missing = missing.unwrap_or_default();
+        let mut missing = self.placeholders(slots).await.and_then(with_fallbacks).unwrap_or_default();
         let view = self.peers.view();
         let mut all_answered = !self.peers.misses_anyone();
         for member in view.other_members() {
-            if missing.is_empty() {
-                break;
-            }
             all_answered &= self.fetch_from(&member.info.node_id, &mut missing).await;
         }
         // A takeover may have its placeholder from a client, which has then written or read the value.
@@ -150,13 +147,12 @@ impl Ownership {
         let mut missing = Missing::new();
         loop {
             let all_answered;
-            let is_wanted = |slot| self.peers.table().owns(slot) && !self.peers.are_bytes_away(slot);
-            (missing, all_answered) = self.fetch_bytes(&is_wanted, missing).await;
+            let slots = self.peers.owned().iter().filter(|slot| !self.peers.are_bytes_away(*slot)).collect();
+            (missing, all_answered) = self.fetch_bytes(&slots, missing).await;
             let timeout = if all_answered { GIVE_UP_AFTER } else { GIVE_UP_ON_SILENCE_AFTER };
-            let (gone, left): (Missing, Missing) =
-                missing.into_iter().partition(|(_, lacking)| lacking.since.elapsed() >= timeout);
+            let gone;
+            (gone, missing) = missing.into_iter().partition(|(_, lacking)| lacking.since.elapsed() >= timeout);
             self.give_up(gone);
-            missing = left;
             if missing.is_empty() {
                 return;
             }
@@ -178,7 +174,8 @@ impl Ownership {
         if !self.peers.view().quorum || !self.store.holds_lease() {
             return;
         }
-        let (mut older, mut deleted) = (0, 0);
+        let mut older = 0;
+        let mut deleted = 0;
         for (key, Lacking { held, older: copy, .. }) in missing {
             let slot = key.slot();
             let copy = copy.filter(|copy| !copy.state.is_tombstone());

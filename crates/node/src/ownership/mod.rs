@@ -9,7 +9,6 @@
 mod adopt;
 mod announce;
 mod claim;
-mod collect;
 mod decide;
 mod large_values;
 mod release;
@@ -99,20 +98,14 @@ impl Ownership {
         self.state.lock().spend_terms(floor);
     }
 
-    /// Whether this node owns any slot, or is handing one over.
-    pub fn holds_any(&self) -> bool {
-        self.peers.holds_any()
-    }
-
     /// Whether the last writes of some slot would end with this node.
     pub fn would_abandon_slots(&self) -> bool {
-        self.holds_any() || self.is_claiming() || self.state.lock().has_abandoned_slots
+        self.peers.holds_any() || self.is_claiming() || self.state.lock().has_abandoned_slots
     }
 
     /// Whether this node holds a slot without having pulled the copies of a quorum.
     pub fn holds_provisional(&self) -> bool {
-        let marked = self.marked_provisional();
-        !marked.is_empty() && marked.overlaps(&self.peers.held())
+        self.decide(|_, facts| !facts.provisional().is_empty())
     }
 
     /// Whether a claim is under way that may give this node slots.
@@ -125,15 +118,7 @@ impl Ownership {
         self.decide(|state, facts| state.is_settled(facts))
     }
 
-    /// Valid only for the slots that this node holds.
-    fn marked_provisional(&self) -> SlotSet {
-        SlotSet::from(&self.store.annex().provisional)
-    }
-
     fn set_tenure(&self, slots: &SlotSet, tenure: Tenure) {
-        let marked = self.marked_provisional();
-        let is_provisional = tenure == Tenure::Provisional;
-        let changed = if is_provisional { slots.minus(&marked) } else { slots.and(&marked) };
-        changed.iter().for_each(|slot| self.store.annex().provisional.set(slot, is_provisional));
+        slots.iter().for_each(|slot| self.store.annex().provisional.set(slot, tenure == Tenure::Provisional));
     }
 }

@@ -9,7 +9,7 @@ use kv_store::record::Term;
 use kv_store::segment::table::Owner;
 use tokio::time::Instant;
 
-use super::decide::Answer;
+use super::decide::{Answer, State};
 use super::{ASK_TIMEOUT, Ownership};
 use crate::lease::LEASE_MS;
 use crate::slots::{SlotSet, Transition};
@@ -20,10 +20,11 @@ const FLUSH_TIMEOUT: Duration = Duration::from_millis(300);
 impl Ownership {
     /// Serves a claim. The reply to a claim without slots names every member that may hold the lease.
     pub async fn hand_over(self: Arc<Self>, peer: Peer, ranges: Vec<SlotRange>, synced_to: u64) -> Response {
+        let view = self.peers.view();
         if ranges.is_empty() {
-            let view = self.peers.view();
             let is_member = |node_id: &String| view.member(node_id).is_none_or(|member| !member.info.client);
-            let owners = self.decide(|_, facts| facts.possible_holders()).into_iter().filter(is_member).collect();
+            let holders = self.peers.lease().possible_holders(&view, self.peers.since_boot_ms());
+            let owners = holders.into_iter().filter(is_member).collect();
             return Response::Claimed { term: Term::NONE, released: Vec::new(), owners };
         }
         let slots = SlotSet::of(&ranges);
@@ -31,7 +32,7 @@ impl Ownership {
             self.settle_expired_counters().await;
         }
         let term = self.peers.highest_term(&slots).max(self.state.lock().spent_term);
-        let refusal = Response::NotOwner { owner: Some(self.peers.view().me().info.node_id.clone()), term };
+        let refusal = Response::NotOwner { owner: Some(view.me().info.node_id.clone()), term };
         let mine = match self.decide(|state, facts| state.answer(facts, &peer.node_id, &slots)) {
             Answer::InDoubt => return Response::NotOwner { owner: None, term },
             Answer::Agree(mine) if mine.is_empty() || self.replicator.pause_witnesses() => mine,
@@ -58,9 +59,9 @@ impl Ownership {
         self.name_unwitnessed(&claimant.node_id, slots);
         let (owners, gone) = self.decide(|_, facts| facts.other_owners(&claimant.node_id, slots));
         // If one of these owners returns during the takeover, this node must not vouch for it.
-        for (node_id, cell) in gone.iter().filter_map(|node_id| Some((node_id, self.peers.cell(node_id)?))) {
-            let generation = cell.generation();
-            self.peers.lease().fence(node_id, generation, &claimant.node_id, claimant.stream, now_ms);
+        for node_id in &gone {
+            let Some(cell) = self.peers.cell(node_id) else { continue };
+            self.peers.lease().fence(node_id, cell.generation(), &claimant.node_id, claimant.stream, now_ms);
         }
         let terms = self.peers.owners().by_term(slots);
         self.peers.lease().agreed.record(&claimant.node_id, terms, now_ms);
@@ -110,11 +111,11 @@ impl Ownership {
     /// Gives up all slots without a handover, because this member is ejected. Returns a term that none of them exceeds.
     /// `None`: not yet.
     pub async fn release_all(&self) -> Option<Term> {
-        if self.holds_any() && !self.deliver_last_changes().await {
+        if self.peers.holds_any() && !self.deliver_last_changes().await {
             return None;
         }
         let released = self.peers.held();
-        for (slots, owner) in self.decide(|state, facts| state.release_all(facts)) {
+        for (slots, owner) in self.decide(State::release_all) {
             self.peers.change_owner(&slots, Transition::GiveUp(owner));
         }
         self.handoff.take_slots(released);
@@ -124,8 +125,10 @@ impl Ownership {
     /// Takes provisional takeovers back, because a quorum has owned those slots meanwhile. All that this host has written
     /// in them is pending, and nothing has their terms. Announcing them would make their owners claim them again.
     pub fn return_borrowed(&self) {
-        let returned = self.decide(|state, facts| state.return_borrowed(facts));
-        returned.iter().for_each(|(term, slots)| self.peers.change_owner(slots, Transition::TakeBack(*term)));
+        let returned = self.decide(State::return_borrowed);
+        for (term, slots) in &returned {
+            self.peers.change_owner(slots, Transition::TakeBack(*term));
+        }
         if !returned.is_empty() {
             self.store.resend_pending(&|_| true);
         }

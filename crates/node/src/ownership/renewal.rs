@@ -14,26 +14,25 @@ impl Ownership {
     /// Takes, renews or revokes the lease. `able`: this node has joined and a quorum vouches for it. Returns whether it
     /// holds the lease.
     pub fn renew_lease(self: &Arc<Self>, able: bool) -> bool {
-        let table = self.peers.table();
         let held = self.store.holds_lease();
-        let step = self.peers.lease().step(able, held, || self.holds_any());
-        match step {
-            Step::Hold => self.extend_lease(),
-            Step::Wait => table.revoke_lease(),
-            Step::Ask(round) => {
-                table.revoke_lease();
-                let ownership = self.clone();
-                task::spawn(async move {
-                    let all_agreed = ownership.ask_for_confirmation().await;
-                    ownership.peers.lease().confirm(round, all_agreed);
-                });
+        let step = self.peers.lease().step(able, held, || self.peers.holds_any());
+        if step == Step::Hold {
+            self.extend_lease();
+            if !held {
+                // With the lease back, diverged writes can be adopted or replayed.
+                self.store.resend_pending(&|_| true);
             }
+            return true;
         }
-        if step == Step::Hold && !held {
-            // With the lease back, diverged writes can be adopted or replayed.
-            self.store.resend_pending(&|_| true);
+        self.peers.table().revoke_lease();
+        if let Step::Ask(round) = step {
+            let ownership = self.clone();
+            task::spawn(async move {
+                let all_agreed = ownership.ask_for_confirmation().await;
+                ownership.peers.lease().confirm(round, all_agreed);
+            });
         }
-        step == Step::Hold
+        false
     }
 
     /// Renews the lease of a leaving node. That one takes no new lease, and revokes none that has ended.
@@ -45,7 +44,8 @@ impl Ownership {
 
     fn extend_lease(&self) {
         // The clocks are read first, so that a pause or a suspend can only shorten the lease.
-        let (begin, left_ms) = (self.store.clock().moment(), self.peers.lease_left_ms());
+        let begin = self.store.clock().moment();
+        let left_ms = self.peers.lease_left_ms();
         assert!(left_ms <= LEASE_MS, "a lease of {left_ms} ms");
         self.peers.table().grant_lease(begin, left_ms);
     }
@@ -74,7 +74,7 @@ impl Ownership {
                     self.contest(&SlotSet::of(&contested));
                 }
                 Ok(Response::Claimed { owners, .. }) => {
-                    confirmed &= owners.iter().all(|node_id| view.member(node_id).is_some());
+                    confirmed &= owners.iter().all(|node_id| view.has(node_id));
                 }
                 _ => confirmed = false,
             }

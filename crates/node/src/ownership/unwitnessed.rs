@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use kv_net::cluster::{Member, Phase, View, Voter};
+use kv_net::cluster::View;
 use kv_net::wire::message::{Request, Response, SlotRange};
 use kv_store::segment::unwitnessed::{REMEMBERED_MS, Unwitnessed};
 
@@ -22,7 +22,10 @@ impl Ownership {
     pub(super) async fn flag_unwitnessed(&self, view: &View, heard: &BTreeSet<String>, slots: &SlotSet) {
         let now_ms = self.store.now_ms();
         let scope = self.replicator.scope();
-        let well = self.well_members();
+        // A claim leaves out a ready member if that member has only just joined.
+        let present = self.peers.view();
+        let well = present.members.iter().filter(|it| it.is_ready() && self.peers.is_reachable(&it.info.node_id));
+        let well = well.map(|member| member.info.voter()).collect();
         let slots = self.decide(|state, facts| state.holders.unwitnessed(facts, view, heard, &well, &scope, slots));
         if slots.is_empty() {
             return;
@@ -45,13 +48,6 @@ impl Ownership {
             asked.ask(&node_id, request.clone(), timeout);
         }
         asked.all().await;
-    }
-
-    /// The ready members that are connected. A claim leaves out such a member if it has only just joined.
-    fn well_members(&self) -> BTreeSet<Voter> {
-        let view = self.peers.view();
-        let is_well = |member: &&Member| member.phase == Phase::Ready && self.peers.is_reachable(&member.info.node_id);
-        view.members.iter().filter(is_well).map(|member| member.info.voter()).collect()
     }
 
     /// The request that names the unwitnessed slots `among` these. `None`: there are none.

@@ -12,7 +12,6 @@ use crate::slots::{SlotSet, is_news};
 pub(super) const MISPLACED_MAX: Duration = Duration::from_millis(1_500);
 
 /// What follows from an announcement.
-#[derive(Debug, Default, PartialEq, Eq)]
 pub struct Verdict {
     /// The slots whose owner or term changes in the table.
     pub news: SlotSet,

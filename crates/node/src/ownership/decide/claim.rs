@@ -168,7 +168,7 @@ impl State {
         // An owner may have returned, and hold the lease.
         let is_back = |index: u16| {
             let cell = facts.table.member(index);
-            cell.is_present() && claim.view.member(&cell.node_id.get()).is_none()
+            cell.is_present() && !claim.view.has(&cell.node_id.get())
         };
         free.remove(&facts.slots_of_others(is_back));
         // Another node may have announced a slot.

@@ -1,6 +1,6 @@
 //! What a node knows when it decides on slots.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kv_net::cluster::View;
@@ -40,21 +40,19 @@ impl Facts<'_> {
         SlotSet::from(&self.annex.provisional).and(&self.held())
     }
 
-    /// `Owner::Nobody`: the node is not in the view.
-    pub fn as_owner(&self, node_id: &str) -> Owner {
-        self.indices.get(node_id).copied().map_or(Owner::Nobody, Owner::Member)
-    }
-
     /// The slots that a node of the view owns.
     pub fn slots_of(&self, node_id: &str) -> SlotSet {
-        let member = self.as_owner(node_id);
-        self.owners.slots(|owner, _| owner == member && member != Owner::Nobody)
+        self.indices.get(node_id).map(|index| self.owners.of(Owner::Member(*index))).unwrap_or_default()
     }
 
     /// The slots with another owner than this node, in the table or hidden, whose index matches `pick`.
     pub fn slots_of_others(&self, pick: impl Fn(u16) -> bool) -> SlotSet {
         let mut slots = self.owners.slots(|owner, _| self.table.other(owner).is_some_and(&pick));
-        self.lease.hidden.iter().filter(|(owner, _)| pick(*owner)).for_each(|(_, hidden)| slots.add(hidden));
+        for (owner, hidden) in self.lease.hidden.iter() {
+            if pick(owner) {
+                slots.add(hidden);
+            }
+        }
         slots
     }
 
@@ -66,11 +64,6 @@ impl Facts<'_> {
     /// See [`Lease::knows_all_holders`].
     pub fn knows_all_holders(&self) -> bool {
         self.lease.knows_all_holders(self.since_boot_ms)
-    }
-
-    /// See [`Lease::possible_holders`].
-    pub fn possible_holders(&self) -> BTreeSet<String> {
-        self.lease.possible_holders(self.view, self.since_boot_ms)
     }
 
     /// Whether `time` has passed `since` a moment, or there is no such moment.

@@ -62,10 +62,8 @@ impl Holders {
 
     fn forget_replaced(&mut self, now: Instant) {
         self.keepers.retain(|_, former| former.as_ref().is_none_or(|it| now - it.since < REPLACED_AFTER));
-        if !self.left.is_empty() {
-            let all = self.all();
-            self.left.retain(|voter, _| all.contains(voter));
-        }
+        let all = self.all();
+        self.left.retain(|voter, _| all.contains(voter));
     }
 
     /// Call it when this node has finished its takeovers.
@@ -91,7 +89,8 @@ impl Holders {
     ) -> SlotSet {
         self.forget_replaced(facts.now);
         let all = self.all();
-        let is_heard = |it: &Voter| is_in(view, it) && (view.is_me(&it.node_id) || heard.contains(&it.node_id));
+        let is_here = |voter: &Voter| view.member(&voter.node_id).is_some_and(|it| it.info.voter_id == voter.id);
+        let is_heard = |it: &Voter| is_here(it) && (view.is_me(&it.node_id) || heard.contains(&it.node_id));
         let mut unheard: BTreeSet<Voter> = view.voters.all().chain(all.clone()).filter(|it| !is_heard(it)).collect();
         // A leaver passes on the writes of its own slots, but not those that it has witnessed. So it is harmless only
         // while no owner is missing.
@@ -111,10 +110,6 @@ impl Holders {
         let may_lack_write = |slot: &u16| may_be_all_keepers || sets().any(|it| it.may_hide_write(*slot, &unheard));
         slots.iter().filter(may_lack_write).collect()
     }
-}
-
-fn is_in(view: &View, voter: &Voter) -> bool {
-    view.member(&voter.node_id).is_some_and(|member| member.info.voter_id == voter.id)
 }
 
 /// If so, each slot has a keeper that is none of the `voters`.

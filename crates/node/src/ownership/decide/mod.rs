@@ -89,8 +89,8 @@ impl State {
     /// Applies a `view`, which `facts` may not have yet. `known` is the highest term that this node has heard of. Returns
     /// whether the placement has changed.
     pub fn set_view(&mut self, facts: &Facts<'_>, view: &View, copy_all_max: usize, known: Term) -> bool {
-        self.unannounced.retain(|node_id| view.member(node_id).is_some());
-        self.announced_at.retain(|node_id, _| view.member(node_id).is_some());
+        self.unannounced.retain(|node_id| view.has(node_id));
+        self.announced_at.retain(|node_id, _| view.has(node_id));
         self.holders.set_view(facts, view, copy_all_max);
         self.scanned_at = None;
         if self.quorum_loss.happens_with(view) {

@@ -15,8 +15,9 @@ impl QuorumLoss {
     /// Takes the next view. Returns whether a quorum was lost since the last one.
     pub(super) fn happens_with(&mut self, view: &View) -> bool {
         let can_have_quorum = |voters: &Voters| voters.is_quorum(|_| true);
+        let has_voters = !view.voters.names().is_empty();
         let is_lost = match &self.voters {
-            None => !view.voters.names().is_empty() && !can_have_quorum(&view.voters),
+            None => has_voters && !can_have_quorum(&view.voters),
             Some(last) if !can_have_quorum(last) => false,
             // One view can bring both the end of a set and the next set, so the last set is judged too.
             Some(last) => {
@@ -25,7 +26,7 @@ impl QuorumLoss {
                     || self.was_stranded && is_forgotten(last, view)
             }
         };
-        if self.voters.is_some() || !view.voters.names().is_empty() {
+        if self.voters.is_some() || has_voters {
             self.voters = Some(view.voters.clone());
         }
         self.was_stranded = !view.quorum && view.voters.any(|voter| view.is_me(voter));

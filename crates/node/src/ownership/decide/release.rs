@@ -26,7 +26,7 @@ impl Facts<'_> {
     pub fn other_owners(&self, claimant: &str, slots: &SlotSet) -> (Vec<String>, Vec<String>) {
         let mut owners: BTreeSet<u16> = self.owners.among(slots).filter_map(|it| self.table.other(it.0)).collect();
         owners.extend(self.lease.hidden.iter().filter(|it| it.1.overlaps(slots)).map(|(owner, _)| owner));
-        let possible = self.possible_holders();
+        let possible = self.lease.possible_holders(self.view, self.since_boot_ms);
         let node_ids = owners.into_iter().map(|index| self.table.member(index).node_id.get());
         node_ids.filter(|node_id| node_id != claimant).partition(|node_id| possible.contains(node_id))
     }
@@ -81,7 +81,8 @@ impl State {
             return vec![(unowned, Owner::Nobody)];
         }
         unowned.add(&facts.owners.of(Owner::Nobody));
-        self.intended.iter().map(|(node_id, slots)| (slots.and(&unowned), facts.as_owner(node_id))).collect()
+        let owner = |node_id: &str| facts.indices.get(node_id).copied().map_or(Owner::Nobody, Owner::Member);
+        self.intended.iter().map(|(node_id, slots)| (slots.and(&unowned), owner(node_id))).collect()
     }
 
     /// A quorum has owned the provisional slots meanwhile. Returns them by the terms that they had before.
