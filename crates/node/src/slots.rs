@@ -102,7 +102,7 @@ impl SlotSet {
 
     /// Whether `other` has all of these slots.
     pub fn is_subset(&self, other: &Self) -> bool {
-        self.minus(other).is_empty()
+        self.0.iter().zip(&*other.0).all(|(mine, theirs)| mine & !theirs == 0)
     }
 
     /// The number of slots.

@@ -46,12 +46,12 @@ impl Lacking {
 type Missing = BTreeMap<KeyBuf, Lacking>;
 
 impl Ownership {
-    /// The values in `slots` of which this host has only a placeholder.
-    async fn placeholders(&self, slots: &SlotSet) -> Result<Missing, Refusal> {
+    /// The values in the `wanted` slots of which this host has only a placeholder.
+    async fn placeholders(&self, wanted: &(dyn Fn(u16) -> bool + Sync)) -> Result<Missing, Refusal> {
         let mut missing = Missing::new();
         let mut cursor = 0;
         loop {
-            let (found, next) = self.store.placeholders(cursor, &|key| slots.contains(key.slot()))?;
+            let (found, next) = self.store.placeholders(cursor, &|key| wanted(key.slot()))?;
             for held in found {
                 missing.insert(held.key.clone(), Lacking { held, since: Instant::now(), older: None });
             }
@@ -63,25 +63,25 @@ impl Ownership {
 
     /// Those of `slots` that may have a placeholder on this host.
     pub(super) async fn lacking_bytes(&self, slots: &SlotSet) -> SlotSet {
-        let Ok(missing) = self.placeholders(slots).await else { return slots.clone() };
+        let Ok(missing) = self.placeholders(&|slot| slots.contains(slot)).await else { return slots.clone() };
         missing.keys().map(KeyBuf::slot).collect()
     }
 
     /// Fetches the large values of slots that this node is about to claim.
     pub(super) async fn prefetch_bytes(&self, slots: &SlotSet) {
-        self.fetch_bytes(slots, Missing::new()).await;
+        self.fetch_bytes(&|slot| slots.contains(slot), Missing::new()).await;
     }
 
     /// Fetches the large values of `slots` that one member has, and this host lacks. `false`: that member has not replied,
     /// or the store is busy.
     pub async fn fetch_bytes_from(&self, node_id: &str, slots: &SlotSet) -> bool {
-        let Ok(mut missing) = self.placeholders(slots).await else { return false };
+        let Ok(mut missing) = self.placeholders(&|slot| slots.contains(slot)).await else { return false };
         self.fetch_from(node_id, &mut missing).await
     }
 
-    /// Asks the members for the bytes of the placeholders in `slots`. `known` is the previous round's
+    /// Asks the members for the bytes of the placeholders in the `wanted` slots. `known` is the previous round's
     /// result. Returns the values that are still missing, and whether all members replied and none is away.
-    async fn fetch_bytes(&self, slots: &SlotSet, mut known: Missing) -> (Missing, bool) {
+    async fn fetch_bytes(&self, wanted: &(dyn Fn(u16) -> bool + Sync), mut known: Missing) -> (Missing, bool) {
         let with_fallbacks = |mut missing: Missing| {
             for (key, lacking) in &mut missing {
                 if let Some(before) = known.remove(key)
@@ -94,7 +94,7 @@ impl Ownership {
             Ok(missing)
         };
         // If the store is busy, the search ends without giving up a value. The node's housekeeping begins it again.
-        let mut missing = self.placeholders(slots).await.and_then(with_fallbacks).unwrap_or_default();
+        let mut missing = self.placeholders(wanted).await.and_then(with_fallbacks).unwrap_or_default();
         let view = self.peers.view();
         let mut all_answered = !self.peers.misses_anyone();
         for member in view.other_members() {
@@ -147,8 +147,8 @@ impl Ownership {
         let mut missing = Missing::new();
         loop {
             let all_answered;
-            let slots = self.peers.owned().iter().filter(|slot| !self.peers.are_bytes_away(*slot)).collect();
-            (missing, all_answered) = self.fetch_bytes(&slots, missing).await;
+            let is_wanted = |slot| self.peers.table().owns(slot) && !self.peers.are_bytes_away(slot);
+            (missing, all_answered) = self.fetch_bytes(&is_wanted, missing).await;
             let timeout = if all_answered { GIVE_UP_AFTER } else { GIVE_UP_ON_SILENCE_AFTER };
             let gone;
             (gone, missing) = missing.into_iter().partition(|(_, lacking)| lacking.since.elapsed() >= timeout);
