@@ -92,7 +92,7 @@ impl Absences {
     }
 
     /// The default if that host is not absent.
-    fn of(&self, node_id: &str) -> Absence {
+    fn absence_of(&self, node_id: &str) -> Absence {
         self.hosts.get(&id_of(node_id)).copied().unwrap_or_default()
     }
 
@@ -177,12 +177,12 @@ impl Absences {
 
     /// The stamp up to which this side has all writes of that host. `None`: it is not absent, or the stamp is not known.
     pub fn synced(&self, node_id: &str) -> Option<Stamp> {
-        Some(self.of(node_id).synced).filter(|stamp| *stamp != Stamp::NONE)
+        Some(self.absence_of(node_id).synced).filter(|stamp| *stamp != Stamp::NONE)
     }
 
     /// The term above which this side owns, if it has forgotten that host without a quorum.
     pub fn floor(&self, node_id: &str) -> Term {
-        self.of(node_id).floor
+        self.absence_of(node_id).floor
     }
 
     /// The highest of them.
@@ -243,7 +243,7 @@ impl Absences {
 
     /// Whether this side has gone on without that host.
     pub fn is_rival(&self, node_id: &str) -> bool {
-        self.of(node_id).is_rival
+        self.absence_of(node_id).is_rival
     }
 
     /// Since when that host is absent. `None`: it is not.

@@ -20,4 +20,4 @@ pub use process::log::LogSink;
 pub use process::scheduler::try_under_filter;
 pub use process::shutdown::stop_signals;
 pub use process::start::{LAST_CALLS, NO_CLUSTER, run};
-pub use requests::serve::INSPECT_TIMEOUT;
+pub use requests::inspect::INSPECT_TIMEOUT;

@@ -31,7 +31,7 @@ use super::snapshots::Requests;
 use crate::node::parts::{Node, kept_vote, rest};
 use crate::node::requests::serve::{HostHandler, PeerHandler};
 use crate::node::tasks::leave::{Order, deliver, find_owners, leave};
-use crate::node::tasks::status::probe_seeds;
+use crate::node::tasks::seeds::probe_seeds;
 use crate::node::tasks::timers;
 use crate::task;
 

@@ -1,9 +1,7 @@
-//! Dispatches requests: from peers over TCP, and from the host's processes over its socket.
+//! Answers requests: from peers over TCP, and from the host's processes over its socket.
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use bytes::Bytes;
 use kv_net::dataplane::{Answer, Handler, Peer};
 use kv_net::wire::message::{Request, Response, Standing};
 use kv_store::error::Refusal;
@@ -12,18 +10,13 @@ use kv_store::record::RequestId;
 use kv_store::store::Outcome;
 use tokio::time::Instant;
 
-use super::fold;
-use crate::inspect::transfer::Imported;
-use crate::inspect::{self, Action, Query};
+use super::{fold, inspect};
 use crate::node::history::{age, meeting, tombstones};
 use crate::node::parts::Node;
 use crate::task;
 use crate::wait::{NODE_MARGIN, Urgency, Wait};
 
 const SHUTTING_DOWN: &str = "the node is shutting down";
-
-/// How long a host may take for a query.
-pub const INSPECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Answers peers.
 pub struct PeerHandler(pub Arc<Node>);
@@ -193,7 +186,7 @@ impl PeerHandler {
                 done_if(!has_ended && !router.is_orphan(&key, &value))
             }
             Request::Abandon(_) | Request::Reconcile(_) | Request::Forget(_) => error("not a request of a peer"),
-            Request::Inspect(origin, query) => return later(answer_query(node.clone(), origin, query)),
+            Request::Inspect(origin, query) => return later(inspect::answer(node.clone(), origin, query)),
             Request::WasConnected => tombstones::answer_protocol_3(node),
             Request::Flush { namespace } => {
                 let node = node.clone();
@@ -274,7 +267,7 @@ impl Handler for HostHandler {
                 node.router.clone().reconcile(key, deadline).await;
                 Response::Done
             }),
-            Request::Inspect(origin, query) => later(pass_query_on(node, origin, query)),
+            Request::Inspect(origin, query) => later(inspect::pass_on(node, origin, query)),
             Request::Forget(node_ids) => {
                 let forgotten = node.forget(&node_ids);
                 if forgotten.is_ok() {
@@ -311,41 +304,4 @@ async fn send_changes(node: Arc<Node>, node_id: String) -> Response {
     let is_new_owner = was_resending || node.ownership.is_resending() || node.ownership.is_claiming();
     let is_current = node.holds_lease() && !is_new_owner;
     done_if(is_flushed && is_current)
-}
-
-/// Passes the query of a process on to the host with this origin.
-/// `Voided`: it has not answered. `Error`: its release does not know the query.
-async fn pass_query_on(node: Arc<Node>, origin: u64, query: Bytes) -> Response {
-    // The query may delete keys. This host's increments of them must arrive first.
-    node.router.flush_buffered().await;
-    let view = node.view();
-    match view.members.iter().find(|member| member.info.origin == origin) {
-        Some(member) if member.is_me => answer_query(node, origin, query).await,
-        Some(member) if node.peers.is_reachable(&member.info.node_id) => node
-            .peers
-            .ask(&member.info.node_id, Request::Inspect(origin, query), INSPECT_TIMEOUT)
-            .await
-            .unwrap_or(Response::Voided),
-        _ => Response::Voided,
-    }
-}
-
-/// Answers a query for this host. After a delete or an import it waits until the other hosts have the changes.
-async fn answer_query(node: Arc<Node>, origin: u64, query: Bytes) -> Response {
-    let Some(query) = inspect::decode::<Query>(&query) else { return error("unknown query") };
-    // A position in a walk is valid in one segment only.
-    let Some(Ok(answer)) = (origin == node.segment.origin()).then(|| inspect::answer(&node.store, &query)) else {
-        return Response::Voided;
-    };
-    let has_written = match (&query, &answer) {
-        (Query::Page(query), inspect::Answer::Page(page)) => query.action == Action::Delete && page.count != 0,
-        (_, inspect::Answer::Import(results)) => results.contains(&Imported::Written),
-        _ => false,
-    };
-    if has_written {
-        for node_id in node.peers.up().iter().filter(|node_id| node.peers.is_reachable(node_id)) {
-            node.replicator.flush_to(node_id, u64::MAX, node.call_timeout()).await;
-        }
-    }
-    Response::Inspected(inspect::encode(&answer))
 }

@@ -13,7 +13,7 @@ use kv_store::segment::position::WakeState;
 use kv_store::store::Fold;
 use tokio::time::{Instant, sleep};
 
-use super::status::log_losses;
+use super::losses::log_losses;
 use crate::absences::Facts;
 use crate::node::history::meeting::synced_with;
 use crate::node::history::position::wake_of;

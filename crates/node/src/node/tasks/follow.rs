@@ -433,16 +433,8 @@ impl Follower<'_> {
         self.step(Facts::Connected(round), round).await;
         let state = self.node.state();
         if before.phase() == Phase::Joining && state.phase() == Phase::Ready {
-            let keys = self
-                .expected_keys
-                .take()
-                .map_or(0, |expected| expected.saturating_sub(self.node.store.stats().entries));
-            if keys != 0 {
-                self.node.annex().lost_keys.fetch_add(keys, Ordering::Relaxed);
-                tracing::error!(
-                    keys,
-                    "the other members have gone before this host had their keys (ephpm_kv_lost_total)"
-                );
+            if let Some(keys) = self.expected_keys.take() {
+                report_lost_keys(self.node, keys);
             }
             self.ready_since = self.now;
         }
@@ -461,4 +453,13 @@ fn is_current(parting: &Parting, round: &Round<'_>) -> bool {
     let (rivals, rest): (Vec<&Report<'_>>, Vec<_>) = round.others.iter().partition(|it| parting.has(it.node_id));
     let newest = rivals.iter().map(|it| it.cluster_time).fold(round.me.cluster_time, u64::max);
     rivals.iter().any(|it| !it.wake.has_snapshot()) || !rest.iter().any(|it| it.is_running || it.is_ahead_of(newest))
+}
+
+/// Counts the keys that a node lacks when it goes on without the members that had `expected` keys.
+fn report_lost_keys(node: &Node, expected: u64) {
+    let keys = expected.saturating_sub(node.store.stats().entries);
+    if keys != 0 {
+        node.annex().lost_keys.fetch_add(keys, Ordering::Relaxed);
+        tracing::error!(keys, "the other members have gone before this host had their keys (ephpm_kv_lost_total)");
+    }
 }

@@ -1,5 +1,5 @@
-//! Carries out the graceful leave. [`crate::lifecycle`] decides its steps. Also puts what a host has counted and
-//! written on other hosts, before its last process ends.
+//! Passes what a host has on to the others: in the graceful leave, whose steps [`crate::lifecycle`] decides, or before
+//! the host's last process ends.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use kv_store::segment::table::Owner;
 use kv_store::zone::Zone;
 use tokio::time::Instant;
 
-use super::status::log_losses;
+use super::losses::log_losses;
 use crate::lifecycle::{Action, Exit, Facts, Leave, Report, StopStep, Successors};
 use crate::node::history::position::reports;
 use crate::node::parts::gossip_numbers::{RELEASED, RETURNS, STOPS, number_of};

@@ -5,5 +5,7 @@ mod ejection;
 mod fold;
 mod follow;
 pub mod leave;
-pub mod status;
+mod losses;
+pub mod seeds;
+mod status;
 pub mod timers;

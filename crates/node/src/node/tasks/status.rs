@@ -1,16 +1,11 @@
-//! Publishes the node's state, the reason for it, and the lease to the PHP processes of its host. Finds out what is wrong
-//! with other hosts, and tells the operator once.
+//! Publishes the node's state, the reason for it, and the lease to the PHP processes of its host. Logs each new reason.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::sync::atomic::Ordering;
 
 use kv_net::cluster::{Member, View};
-use kv_net::dataplane::link::{Dialer, LinkEvent, LinkTarget};
 use kv_net::wire::message::{Call, Request, Response};
 use kv_store::log_throttle::KeyedLogThrottle;
-use kv_store::metrics::Lost;
 use kv_store::placement;
 use kv_store::reason::Reason;
 use kv_store::record::{Key, KeyBuf};
@@ -28,12 +23,6 @@ use crate::task;
 /// After a fault, sessions that were written without their owner reach it within this time, in milliseconds.
 const REPLAYED_WITHIN_MS: u64 = 3_000;
 
-/// When a node that has not joined first probes its seeds. That is before one of two hosts may start alone.
-const FIRST_PROBE: Duration = Duration::from_millis(500);
-/// Time between two rounds of probes.
-const PROBE_EVERY: Duration = Duration::from_secs(2);
-/// Most addresses in one round.
-const PROBES_MAX: usize = 8;
 /// How long a reachable member may send no batch, in milliseconds. After that, it cannot connect to this host.
 const UNHEARD_MS: u64 = 2_000;
 /// How long a node may be joining without a warning, in milliseconds: without any peer, and with one.
@@ -307,57 +296,4 @@ fn missing(node: &Node, view: &View) -> String {
         return list;
     }
     format!("{list}; back at a new address, but may still run at the old one: {}", namesakes.join(", "))
-}
-
-/// Gossip cannot say why a seed does not answer. So this dials the seeds over TCP, until the node has joined.
-pub async fn probe_seeds(node: Arc<Node>, dialer: Arc<dyn Dialer>) {
-    tokio::time::sleep(FIRST_PROBE).await;
-    while !node.view().joined {
-        let mut probes = tokio::task::JoinSet::new();
-        let mut faults = Vec::new();
-        for seed in node.config.join.iter().take(PROBES_MAX) {
-            let Ok(addresses) = tokio::net::lookup_host((seed.host.as_str(), seed.port)).await else {
-                faults.push(Fault { reason: Reason::Silent, text: format!("{seed} does not resolve") });
-                continue;
-            };
-            for address in addresses.filter(|address| *address != node.me.address).take(PROBES_MAX - probes.len()) {
-                probes.spawn(probe(dialer.clone(), address));
-            }
-        }
-        faults.extend(probes.join_all().await.into_iter().flatten());
-        faults.sort_by_key(|fault| (!fault.is_alive(), fault.text.clone()));
-        *node.seed_faults.lock() = faults;
-        tokio::time::sleep(PROBE_EVERY).await;
-    }
-}
-
-async fn probe(dialer: Arc<dyn Dialer>, address: SocketAddr) -> Option<Fault> {
-    let (events, mut news) = tokio::sync::mpsc::unbounded_channel();
-    let _link = dialer.dial(LinkTarget { address, expected_node_id: None }, events);
-    let event = news.recv().await?;
-    let text = match (event.fault(), &event) {
-        (None, _) => format!("{address} answers on TCP, but not on UDP"),
-        (Some(Reason::Settings), LinkEvent::Refused { reason, .. }) => format!("{address} says: {reason}"),
-        (Some(reason), _) => format!("{address} {}", reason.words()),
-    };
-    Some(Fault { reason: event.fault().unwrap_or(Reason::NotJoined), text })
-}
-
-/// Logs the increments that faults have lost since the last call of this node or its predecessor. PHP processes count
-/// losses too, so the amounts come from the metric.
-pub fn log_losses(node: &Node) {
-    let annex = node.annex();
-    let take = |reason, logged: &AtomicU64| {
-        let lost = node.segment.metrics().lost(reason);
-        lost.saturating_sub(logged.swap(lost, Ordering::Relaxed))
-    };
-    let amount = take(Lost::Absent, &annex.logged_absent);
-    if amount != 0 {
-        tracing::warn!(amount, "increments that this host made while it was cut off are lost");
-    }
-    match take(Lost::Unresolved, &annex.logged_unresolved) {
-        0 => {}
-        amount if node.is_leaving() => tracing::warn!(amount, "leaving with unresolved increments"),
-        amount => tracing::warn!(amount, "giving up unresolved increments"),
-    }
 }
