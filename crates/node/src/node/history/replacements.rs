@@ -5,34 +5,34 @@
 //! drop them later.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use kv_net::cluster::{GossipState, Member};
 use kv_store::segment::position::WakeState;
-use parking_lot::Mutex;
 
 use super::position::wake_of;
-use crate::node::parts::Node;
+use crate::node::parts::{Node, members};
 use crate::replicator::Pulled;
 use crate::slots::SlotSet;
 use crate::task;
 
-enum Pull {
-    Running,
-    Done(SlotSet),
-}
+/// The slots that one pull has brought, once it has ended. Its task reaches only this cell, so a pull that outlasts its
+/// loss of the quorum cannot count for the next one.
+type Pull = Arc<OnceLock<SlotSet>>;
 
 /// The pulls since this node has last seen a quorum, by the voter id of the restarted host.
 #[derive(Default)]
-pub struct Replacements(Arc<Mutex<BTreeMap<u64, Pull>>>);
+pub struct Replacements(BTreeMap<u64, Pull>);
 
 impl Replacements {
-    /// Whether this node sees a quorum, or has what the restarted voters have of its slots. Begins the pulls for that.
-    pub fn are_pulled(&self, node: &Arc<Node>, gossip_state: &GossipState) -> bool {
+    /// Like [`members::in_sync_as_of`]. Without a quorum, this node must also have what the restarted voters have of its
+    /// slots. Begins the pulls for that. Call it in each round, so that it sees each quorum.
+    pub fn in_sync_as_of(&mut self, node: &Arc<Node>, gossip_state: &GossipState, now: u64) -> Option<u64> {
+        let in_sync = members::in_sync_as_of(node, gossip_state, now);
         let view = node.view();
         if view.quorum {
-            self.0.lock().clear();
-            return true;
+            self.0.clear();
+            return in_sync;
         }
         let replaces_voter = |member: &&Member| {
             view.voters.all().any(|it| it.node_id == member.info.node_id && it.id != member.info.voter_id)
@@ -42,28 +42,30 @@ impl Replacements {
             Some(WakeState::Kept) => self.pull(node, member),
             Some(WakeState::Awake | WakeState::Dropped | WakeState::Merging) => true,
         };
-        view.other_members().filter(replaces_voter).all(is_pulled)
+        in_sync.filter(|_| view.other_members().filter(replaces_voter).all(is_pulled))
     }
 
     /// Returns whether the pull is done.
-    fn pull(&self, node: &Arc<Node>, member: &Member) -> bool {
+    fn pull(&mut self, node: &Arc<Node>, member: &Member) -> bool {
         let voter_id = member.info.voter_id;
         let slots = node.peers.held();
-        match self.0.lock().get(&voter_id) {
-            Some(Pull::Done(pulled)) if slots.is_subset(pulled) => return true,
-            Some(Pull::Running) => return false,
-            _ if slots.is_empty() => return true,
-            _ => {}
+        if let Some(pull) = self.0.get(&voter_id) {
+            let Some(pulled) = pull.get() else { return false };
+            if slots.is_subset(pulled) {
+                return true;
+            }
+        } else if slots.is_empty() {
+            return true;
         }
-        self.0.lock().insert(voter_id, Pull::Running);
+        let pull = Pull::default();
+        self.0.insert(voter_id, pull.clone());
         let node = node.clone();
-        let pulls = self.0.clone();
         let sources = [member.info.node_id.clone()];
         task::spawn(async move {
             let results = node.replicator.pull_differences(&sources, &slots).await;
             let has_states = results.into_iter().all(|(_, pulled)| pulled == Pulled::All);
             let has_all = has_states && node.ownership.fetch_bytes_from(&sources[0], &slots).await;
-            pulls.lock().insert(voter_id, Pull::Done(if has_all { slots } else { SlotSet::new() }));
+            pull.get_or_init(|| if has_all { slots } else { SlotSet::new() });
         });
         false
     }

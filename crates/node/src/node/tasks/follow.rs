@@ -24,7 +24,7 @@ use crate::node::history::tombstones::{Grace, grace_short_ms};
 use crate::node::history::{age, copies, lineage, meeting, separation};
 use crate::node::parts::fault::Fault;
 use crate::node::parts::gossip_numbers::{KEYS, PublishedNumbers, number_of, read_numbers};
-use crate::node::parts::members::{in_sync_as_of, lacks_keys, ready_others, sources};
+use crate::node::parts::members::{lacks_keys, ready_others, sources};
 use crate::node::parts::rest::{TICK_MS, every};
 use crate::node::parts::{Node, kept_vote};
 use crate::ownership::term::{self, Occasion};
@@ -261,8 +261,7 @@ impl Follower<'_> {
     fn elect(&mut self) -> (Arc<View>, Vote) {
         let node = self.node;
         let now = self.now;
-        let in_sync = in_sync_as_of(node, &self.gossip_state, now);
-        let in_sync = in_sync.filter(|_| self.replacements.are_pulled(node, &self.gossip_state));
+        let in_sync = self.replacements.in_sync_as_of(node, &self.gossip_state, now);
         let is_resending = node.ownership.is_resending();
         let holds_provisional = node.ownership.holds_provisional();
         let mut membership = node.membership();
