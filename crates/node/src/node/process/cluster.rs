@@ -30,9 +30,8 @@ use super::shutdown::Shutdown;
 use super::snapshots::Requests;
 use crate::node::parts::{Node, kept_vote, rest};
 use crate::node::requests::serve::{HostHandler, PeerHandler};
-use crate::node::tasks::deliver::{deliver, find_owners};
-use crate::node::tasks::diagnosis::probe_seeds;
-use crate::node::tasks::leave::{Order, leave};
+use crate::node::tasks::leave::{Order, deliver, find_owners, leave};
+use crate::node::tasks::seeds::probe_seeds;
 use crate::node::tasks::timers;
 use crate::task;
 
@@ -152,10 +151,7 @@ pub async fn live(start: &Start, mut shutdown: Shutdown<'_>, saves: Option<Reque
     table.set_state(NodeState::Joining, "looking for the cluster");
     tracing::info!("rate limits apply to the whole cluster");
     let (stop_serving, stopped) = watch::channel(false);
-    let peer_handler = PeerHandler(node.clone());
-    #[cfg(feature = "testing")]
-    let peer_handler = crate::node::fault_injection::FaultyHandler::new(peer_handler, node.store.clone());
-    let peer_handler = Arc::new(peer_handler);
+    let peer_handler = Arc::new(PeerHandler(node.clone()));
     let serving =
         task::spawn(server::serve(ports.tcp, hello.clone(), seals.clone(), limits, peer_handler, stopped.clone()));
     match after_predecessor(segment, || server::bind_unix(&calls_address(segment))).await {
