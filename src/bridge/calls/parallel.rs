@@ -86,8 +86,8 @@ impl Host {
     /// Takes the result from the `reply`. Without one it makes the call by itself.
     fn finish_write(&self, key: Key<'_>, op: Op, reply: Option<Reply>) -> Result<bool, Refusal> {
         let access = self.access()?;
-        let done = match (reply, &op) {
-            (Some(reply), _) => {
+        let done = match reply {
+            Some(reply) => {
                 thread_stats::set_degraded(reply.degraded || is_unwitnessed(&access.store, key, &op, &reply.outcome));
                 if op == Op::Del {
                     held_locks::release(key);
@@ -96,8 +96,7 @@ impl Host {
                 }
                 reply.outcome.into_bool()
             }
-            (None, Op::Cas { .. } | Op::Del) => self.apply(key, &op),
-            (None, _) => access.write_unconfirmed(key, &op)?.into_bool(),
+            None => self.apply(key, &op),
         };
         if !op.is_conditional() {
             self.deliver_session(key);
