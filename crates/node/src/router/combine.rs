@@ -16,6 +16,7 @@ use tokio::time::Instant;
 use super::{Done, Router};
 use crate::caller::{Group, is_overtaken, part_of};
 use crate::task;
+use crate::wait::Urgency;
 
 /// Most deltas in one frame.
 const DELTAS_MAX: usize = 512;
@@ -106,7 +107,7 @@ impl Router {
             deltas.extend(batch[1..].iter().flat_map(|waiter| waiter.call.op.deltas()));
         }
         // Use the latest deadline. A caller with an earlier one times out by itself and does not count the call again.
-        let end_of = |waiter: &Waiter| waiter.deadline + self.call_timeout().saturating_sub(waiter.timeout);
+        let end_of = |waiter: &Waiter| self.peers.waits().moved(Urgency::Plain, waiter.deadline, waiter.timeout);
         let deadline = batch.iter().map(end_of).max().unwrap_or_else(Instant::now);
 
         let reply = self.decide(call, deadline).await;

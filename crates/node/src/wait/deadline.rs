@@ -33,6 +33,11 @@ impl<'a> Waits<'a> {
         Deadline { waits: self, urgency, begun, first_timeout, first_end: begun + first_timeout }
     }
 
+    /// Where an `end` lies now that has followed from an earlier `timeout`. It moves only if the timeout has grown.
+    pub fn moved(self, urgency: Urgency, end: Instant, timeout: Duration) -> Instant {
+        end + self.of(Wait::Reply(urgency)).saturating_sub(timeout)
+    }
+
     /// Waits for `work`, which has `begun` earlier, for as long as the `pings` allow. `None`: the time is up.
     pub async fn run<T>(
         self,
@@ -61,7 +66,7 @@ impl<'a> Waits<'a> {
 impl Deadline<'_> {
     /// Where the deadline lies now.
     pub fn end(self) -> Instant {
-        self.first_end + self.waits.of(Wait::Reply(self.urgency)).saturating_sub(self.first_timeout)
+        self.waits.moved(self.urgency, self.first_end, self.first_timeout)
     }
 
     /// Until when the call waits for its slot to get an owner.

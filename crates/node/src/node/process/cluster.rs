@@ -35,6 +35,7 @@ use crate::node::tasks::diagnosis::probe_seeds;
 use crate::node::tasks::leave::{Order, leave};
 use crate::node::tasks::timers;
 use crate::task;
+use crate::wait::Urgency;
 
 /// Time between two attempts to bind a port that is in use.
 const BIND_RETRY: Duration = Duration::from_millis(100);
@@ -232,8 +233,8 @@ fn take_job(node: &Arc<Node>, job: Job) {
     match job {
         Job::Call { call, done, .. } if is_closing => _ = node.answer_closing(&call).map(done),
         Job::Call { ticket, call, deadline, timeout, done } => {
-            let deadline = deadline + node.call_timeout().saturating_sub(timeout);
-            node.submit(ticket, call, deadline.into(), done);
+            let deadline = node.peers.waits().moved(Urgency::of(&call), deadline.into(), timeout);
+            node.submit(ticket, call, deadline, done);
         }
         Job::Flush { namespace, deadline, done } if !is_closing => {
             let node = node.clone();
