@@ -20,8 +20,11 @@ const MARGIN_MS: u64 = 20;
 /// The key of the turn of `lock`. It is named like a place, so its changes wake the lock's waiters.
 pub fn key_of(lock: Key<'_>) -> KeyBuf {
     let named = |name: &[u8]| [b"place:{", name, b"}:next"].concat();
-    let name = Some(named(lock.name)).filter(|name| name.len() <= KEY_LEN_MAX);
-    KeyBuf::new(Key { name: &name.unwrap_or_else(|| named(id_of(lock.name).as_bytes())), ..lock })
+    let mut name = named(lock.name);
+    if name.len() > KEY_LEN_MAX {
+        name = named(id_of(lock.name).as_bytes());
+    }
+    KeyBuf::new(Key { name: &name, ..lock })
 }
 
 /// Whether `key` is the turn of a lock.
@@ -34,10 +37,9 @@ fn id_of(name: &[u8]) -> String {
 }
 
 /// A turn, as it was just read.
-#[derive(Clone, Debug)]
 pub struct Turn {
     /// The waiter's id, and how many milliseconds it had waited. At most 32 bytes, so every copy is whole.
-    pub value: Bytes,
+    value: Bytes,
     /// The time since it was written. It comes from the remaining TTL, so no host compares clocks.
     age_ms: u64,
 }
@@ -60,10 +62,13 @@ impl Turn {
     }
 }
 
-/// One wait for a lock. All times are the host's coarse monotonic milliseconds.
-#[derive(Debug)]
+/// One call for a lock, of a session or of a script. All times are the host's coarse monotonic milliseconds.
+#[derive(Default)]
 pub struct Waiter {
-    name: String,
+    /// The turn at the last look.
+    pub turn: Option<Turn>,
+    /// Empty until the wait has begun.
+    name: Vec<u8>,
     since_ms: u64,
     /// It makes no claim before this time.
     quiet_until_ms: u64,
@@ -72,35 +77,49 @@ pub struct Waiter {
 }
 
 impl Waiter {
-    /// `name` is unique in the cluster.
-    pub fn new(name: String, since_ms: u64) -> Self {
-        Self { name, since_ms, quiet_until_ms: since_ms + MARGIN_MS, claimed: None }
+    /// Whether it competes for the turn. Before that, it yields to every waiter.
+    pub fn has_begun(&self) -> bool {
+        !self.name.is_empty()
     }
 
-    /// Whether it must leave a free place to the waiter that has `turn`.
-    pub fn yields_to(&self, turn: &Turn, now_ms: u64) -> bool {
-        !turn.is_of(self.name.as_bytes()) && now_ms - self.since_ms <= turn.waited_ms().saturating_add(MARGIN_MS)
+    /// Begins the wait, unless it has begun. `name` is unique in the cluster.
+    pub fn begin(&mut self, name: impl FnOnce() -> String, since_ms: u64) {
+        if !self.has_begun() {
+            self.name = name().into();
+            self.since_ms = since_ms;
+            self.quiet_until_ms = since_ms + MARGIN_MS;
+        }
+    }
+
+    /// Whether it must leave a free place to the waiter that has the turn.
+    pub fn yields(&self, now_ms: u64) -> bool {
+        let Some(turn) = &self.turn else { return false };
+        !self.has_begun()
+            || !turn.is_of(&self.name) && now_ms - self.since_ms <= turn.waited_ms().saturating_add(MARGIN_MS)
     }
 
     /// The time until it claims or renews the turn, if that stays as it is.
-    pub fn claims_in_ms(&self, turn: Option<&Turn>, now_ms: u64) -> u64 {
-        let due_ms = match turn {
-            Some(turn) if turn.is_of(self.name.as_bytes()) => RENEW_MS.saturating_sub(turn.age_ms),
-            Some(turn) if self.yields_to(turn, now_ms) => (TTL_MS - turn.age_ms).max(1),
+    pub fn claims_in_ms(&self, now_ms: u64) -> u64 {
+        let due_ms = match &self.turn {
+            Some(turn) if turn.is_of(&self.name) => RENEW_MS.saturating_sub(turn.age_ms),
+            Some(turn) if self.yields(now_ms) => (TTL_MS - turn.age_ms).max(1),
             _ => 0,
         };
         due_ms.max(self.quiet_until_ms.saturating_sub(now_ms))
     }
 
-    /// The value that replaces `turn`, if a claim is due. Write it by `cas`, and pass the result to [`Self::note`].
-    pub fn claim(&self, turn: Option<&Turn>, now_ms: u64) -> Option<Bytes> {
-        let value = || format!("{} {}", id_of(self.name.as_bytes()), now_ms - self.since_ms).into();
-        (self.claims_in_ms(turn, now_ms) == 0).then(value)
+    /// If a claim is due: the value of the turn, and the one that replaces it. Write that by `cas`, and pass the result
+    /// to [`Self::note`].
+    pub fn claim(&self, now_ms: u64) -> Option<(Option<Bytes>, Bytes)> {
+        let seen = self.turn.as_ref().map(|turn| turn.value.clone());
+        let value = || format!("{} {}", id_of(&self.name), now_ms - self.since_ms).into();
+        (self.claims_in_ms(now_ms) == 0).then(|| (seen, value()))
     }
 
-    /// The turn `ended` is over. The next claim comes after half the margin, and later for a shorter wait. So the waiters
+    /// The turn is over. The next claim comes after half the margin, and later for a shorter wait. So the waiters
     /// do not all claim at once, and a lock that is held only briefly does not pay for a turn with each holder.
-    pub fn pause_after(&mut self, ended: &Turn, now_ms: u64) {
+    pub fn pause_after_turn(&mut self, now_ms: u64) {
+        let Some(ended) = &self.turn else { return };
         let head_start_ms = MARGIN_MS / 2 * (now_ms - self.since_ms) / ended.waited_ms().max(1);
         self.quiet_until_ms = self.quiet_until_ms.max(now_ms + MARGIN_MS - head_start_ms.min(MARGIN_MS / 2));
     }

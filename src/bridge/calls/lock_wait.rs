@@ -55,10 +55,7 @@ struct Wait<'a> {
     request: &'a LockRequest<'a>,
     deadline: Instant,
     turn_key: KeyBuf,
-    /// The turn at the last look.
-    turn: Option<Turn>,
-    /// `None` until the first attempt has failed.
-    waiter: Option<Waiter>,
+    waiter: Waiter,
     sleeper: Sleeper,
 }
 
@@ -66,8 +63,17 @@ impl Host {
     /// Takes a place, and returns its token. `None`: all stayed taken or went to longer waiters, until the end of the wait
     /// or a signal. Errors, which make the call degraded: those of [`Self::set_nx`].
     pub fn lock(&self, key: Key<'_>, request: &LockRequest<'_>) -> Result<Option<Bytes>, Refusal> {
-        let (deadline, turn_key, sleeper) = (Instant::now() + request.wait, turn::key_of(key), Sleeper::default());
-        let mut wait = Wait { host: self, key, request, deadline, turn_key, turn: None, waiter: None, sleeper };
+        let deadline = Instant::now() + request.wait;
+        let turn_key = turn::key_of(key);
+        let mut wait = Wait {
+            host: self,
+            key,
+            request,
+            deadline,
+            turn_key,
+            waiter: Waiter::default(),
+            sleeper: Sleeper::default(),
+        };
         let taken = loop {
             let is_last = request.wait.is_zero() || Instant::now() >= deadline;
             let taken = wait.attempt(is_last);
@@ -78,8 +84,8 @@ impl Host {
             }
         };
         // If this fails, or the lock has no owner, the turn expires.
-        if let Some(claimed) = wait.waiter.take().and_then(|it| it.claimed).filter(|_| taken != Err(Refusal::NoOwner)) {
-            wait.swap_turn(Some(claimed), None);
+        if wait.waiter.claimed.is_some() && taken != Err(Refusal::NoOwner) {
+            wait.swap_turn(wait.waiter.claimed.clone(), None);
         }
         if taken == Ok(None) {
             self.access()?.note_use(key);
@@ -112,12 +118,13 @@ impl Wait<'_> {
         let is_busy = |last: &mut LastUse, slot| {
             last.slot == slot && (last.unwanted_at_ms + BUSY_MS..last.at_ms + BUSY_MS).contains(&now_ms())
         };
-        let needs_turn = !access.gets_changes(self.key) && (self.waiter.is_some() || with_last_use(self.key, is_busy));
+        let needs_turn =
+            !access.gets_changes(self.key) && (self.waiter.has_begun() || with_last_use(self.key, is_busy));
         // The copy may be of a wait that has ended. That must not make the answer "taken".
         if needs_turn || is_last && self.yields() {
             let state = access.state(self.turn_key.as_key(), Read::FRESH_VALUE)?;
-            self.turn = Turn::of(state).filter(|_| !self.host.degraded());
-            if self.turn.is_none() {
+            self.waiter.turn = Turn::of(state).filter(|_| !self.host.degraded());
+            if self.waiter.turn.is_none() {
                 with_last_use(self.key, |last, _| last.unwanted_at_ms = now_ms());
             }
         }
@@ -127,28 +134,26 @@ impl Wait<'_> {
     /// A turn that cannot be read is ignored: it orders the holders, and does not limit them.
     fn read_copy(&mut self, access: &SegmentAccess) {
         let turn = Turn::of(access.store.state(self.turn_key.as_key()).ok().flatten());
-        if let (Some(waiter), Some(ended), None) = (&mut self.waiter, &self.turn, &turn)
-            && access.gets_changes(self.key)
-        {
-            waiter.pause_after(ended, now_ms());
+        if turn.is_none() && self.waiter.has_begun() && access.gets_changes(self.key) {
+            self.waiter.pause_after_turn(now_ms());
         }
-        self.turn = turn;
+        self.waiter.turn = turn;
     }
 
     fn yields(&self) -> bool {
         // The library waits in PHP where the thread must not block, and claims the turn in the holder's name.
-        let others = self.turn.as_ref().filter(|turn| !self.request.holder.is_some_and(|name| turn.is_of(name)));
-        others.is_some_and(|turn| self.waiter.as_ref().is_none_or(|waiter| waiter.yields_to(turn, now_ms())))
+        let is_own = self.waiter.turn.as_ref().zip(self.request.holder).is_some_and(|(turn, name)| turn.is_of(name));
+        !is_own && self.waiter.yields(now_ms())
     }
 
     /// Claims or renews the turn if that is due. Returns the time until it should look again.
     fn claim_turn(&mut self) -> Duration {
-        let mut waiter = self.waiter.take().unwrap_or_else(|| Waiter::new(self.host.lock_token(), now_ms()));
-        if let Some(claim) = waiter.claim(self.turn.as_ref(), now_ms()) {
-            let is_written = self.swap_turn(self.turn.clone().map(|turn| turn.value), Some(claim.clone()));
-            waiter.note(claim, is_written, now_ms());
+        self.waiter.begin(|| self.host.lock_token(), now_ms());
+        if let Some((seen, claim)) = self.waiter.claim(now_ms()) {
+            let is_written = self.swap_turn(seen, Some(claim.clone()));
+            self.waiter.note(claim, is_written, now_ms());
         }
-        Duration::from_millis(self.waiter.insert(waiter).claims_in_ms(self.turn.as_ref(), now_ms()).max(1))
+        Duration::from_millis(self.waiter.claims_in_ms(now_ms()).max(1))
     }
 
     /// Whether the turn was replaced; `None`: refused. It does not make the answer about the lock degraded.
@@ -162,7 +167,7 @@ impl Wait<'_> {
         let left = |place| match access.store.ttl(self.key.place(place).as_key()) {
             Ok(Ttl::NoKey) => None,
             Ok(Ttl::Ms(ms)) => Some(Duration::from_millis(ms.max(1))),
-            Ok(Ttl::NoExpiry) | Err(_) => Some(Duration::MAX),
+            _ => Some(Duration::MAX),
         };
         let places = 0..access.width(self.key, self.request.holders);
         let taken: Vec<Duration> = places.filter_map(left).chain(self.yields().then_some(Duration::MAX)).collect();
@@ -172,7 +177,8 @@ impl Wait<'_> {
 
     /// Sleeps until another attempt is worth it, or until the deadline. `false`: a signal has arrived.
     fn await_place(&mut self, access: &SegmentAccess, has_owner: bool) -> bool {
-        let (wakeup, is_watched) = (access.store.wakeup(self.key), has_owner && access.gets_changes(self.key));
+        let wakeup = access.store.wakeup(self.key);
+        let is_watched = has_owner && access.gets_changes(self.key);
         let most = match is_watched {
             true if access.clustered => RETRY_EVERY,
             true => RETRY_ALONE_EVERY,
@@ -187,7 +193,8 @@ impl Wait<'_> {
         // A copy that lags behind the owner's "taken" must not cause a loop without a pause.
         let mut least = Duration::from_millis(1);
         loop {
-            let (armed, mut sleep) = (wakeup.arm(), longest);
+            let armed = wakeup.arm();
+            let mut sleep = longest;
             if is_watched {
                 self.read_copy(access);
                 sleep = sleep.min(self.full_for(access).max(std::mem::take(&mut least)));

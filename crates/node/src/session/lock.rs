@@ -35,7 +35,6 @@ const SAFE_MS: u64 = 200;
 /// it has sent its response.
 const READER_WAIT_MS: u64 = 100;
 
-#[derive(Debug)]
 pub(super) struct Lock {
     key: KeyBuf,
     turn_key: KeyBuf,
@@ -44,7 +43,6 @@ pub(super) struct Lock {
     unanswered: Vec<Bytes>,
 }
 
-#[derive(Debug)]
 enum LockState {
     /// The request has not tried to take the lock, or has released it.
     Unused,
@@ -72,64 +70,58 @@ impl Lock {
         if self.is_held() || ttl_ms(host) == 0 {
             return Ok(());
         }
-        let mut waiter = None;
-        let taken = self.wait(host, &mut waiter).await;
-        // If this fails, or the lock has no owner, the turn expires.
-        if let Some(claimed) = waiter.and_then(|waiter| waiter.claimed).filter(|_| !host.degraded()) {
-            _ = host.cas(self.turn_key.as_key(), Some(&claimed), None, turn::TTL_MS).await;
-        }
-        taken
-    }
-
-    async fn wait(&mut self, host: &impl SessionHost, waiter: &mut Option<Waiter>) -> Result<(), SessionRefusal> {
         // The coarse clock lags by up to 10 ms, which must not shorten the wait.
         let wait_ms = host.config().session_lock_wait_s * 1_000;
-        let give_up_ms = host.now_ms() + if wait_ms == 0 { 0 } else { wait_ms + 10 };
-        let (since_ms, mut pause_ms) = (host.now_ms(), PAUSE_MS.0);
+        let since_ms = host.now_ms();
+        let give_up_ms = since_ms + if wait_ms == 0 { 0 } else { wait_ms + 10 };
         // The time in the queue is no part of the wait for a busy owner.
         let mut answered_ms = since_ms;
-        loop {
-            let turn = if waiter.is_some() || self.looks_wanted(host) { self.turn(host).await } else { None };
+        let mut pause_ms = PAUSE_MS.0;
+        let mut waiter = Waiter::default();
+        let result = loop {
+            let is_wanted = waiter.has_begun() || self.looks_wanted(host);
+            let state = if is_wanted { host.get_state(self.turn_key.as_key()).await } else { Ok(None) };
+            // Without an owner no request gets the lock, so none is next.
+            waiter.turn = Turn::of(state.unwrap_or(None)).filter(|_| !host.degraded());
             let now_ms = host.now_ms();
-            let is_ahead = |turn: &Turn| waiter.as_ref().is_none_or(|waiter| waiter.yields_to(turn, now_ms));
             // A request would fail after its last attempt, so that one ignores the turn.
-            let yields = now_ms < give_up_ms && turn.as_ref().is_some_and(is_ahead);
+            let yields = now_ms < give_up_ms && waiter.yields(now_ms);
             let taken = if yields { Ok(false) } else { self.attempt(host).await };
             if taken.is_ok() {
                 answered_ms = host.now_ms();
             }
+            let key = self.key.as_key();
             match taken {
-                Ok(true) => return Ok(()),
-                Ok(false) if !yields && host.now_ms() >= give_up_ms => return Err(SessionRefusal::Locked),
+                Ok(true) => break Ok(()),
+                Ok(false) if !yields && answered_ms >= give_up_ms => break Err(SessionRefusal::Locked),
                 Ok(false) if now_ms < since_ms + CLAIM_AFTER_MS => host.sleep(pause_ms).await,
                 Ok(false) => {
-                    let waiter = waiter.get_or_insert_with(|| Waiter::new(host.lock_token(), since_ms));
-                    if let Some(claim) = waiter.claim(turn.as_ref(), now_ms) {
-                        let seen = turn.as_ref().map(|turn| &turn.value[..]);
-                        let written = host.cas(self.turn_key.as_key(), seen, Some(&claim), turn::TTL_MS).await;
+                    waiter.begin(|| host.lock_token(), since_ms);
+                    if let Some((seen, claim)) = waiter.claim(now_ms) {
+                        let written =
+                            host.cas(self.turn_key.as_key(), seen.as_deref(), Some(&claim), turn::TTL_MS).await;
                         waiter.note(claim, written.ok(), host.now_ms());
                     }
                     if yields { host.sleep(pause_ms).await } else { self.await_release(host, pause_ms).await }
                 }
                 Err(Refusal::NoOwner | Refusal::Busy) if wait_for_owner(host, answered_ms).await => {}
-                Err(Refusal::NoOwner) if keepers::is_any_silent(host, self.key.as_key()) => return Ok(()),
-                Err(Refusal::NoOwner | Refusal::Busy)
-                    if busy_owner::wait(host, self.key.as_key(), answered_ms).await => {}
-                Err(Refusal::NoOwner) => return Ok(()),
-                Err(refusal) => return Err(refusal.into()),
+                Err(Refusal::NoOwner) if keepers::is_any_silent(host, key) => break Ok(()),
+                Err(Refusal::NoOwner | Refusal::Busy) if busy_owner::wait(host, key, answered_ms).await => {}
+                Err(Refusal::NoOwner) => break Ok(()),
+                Err(refusal) => break Err(refusal.into()),
             }
             pause_ms = (pause_ms * 2).min(PAUSE_MS.1);
+        };
+        // If this fails, or the lock has no owner, the turn expires.
+        if let Some(claimed) = waiter.claimed.filter(|_| !host.degraded()) {
+            _ = host.cas(self.turn_key.as_key(), Some(&claimed), None, turn::TTL_MS).await;
         }
+        result
     }
 
     /// Whether a waiter has the turn in this host's copies.
     fn looks_wanted(&self, host: &impl SessionHost) -> bool {
         matches!(host.store().ttl(self.turn_key.as_key()), Ok(Ttl::Ms(_)))
-    }
-
-    /// Without an owner no request gets the lock, so none is next.
-    async fn turn(&self, host: &impl SessionHost) -> Option<Turn> {
-        Turn::of(host.get_state(self.turn_key.as_key()).await.ok()?).filter(|_| !host.degraded())
     }
 
     /// Sleeps until this host's copy of the lock ends, or for `most_ms`. The other requests leave the lock free meanwhile.
@@ -154,7 +146,8 @@ impl Lock {
         if self.is_held() || ttl_ms(host) == 0 || self.looks_wanted(host) {
             return None;
         }
-        let (value, since_ms) = (Bytes::from(host.lock_token()), host.now_ms());
+        let value = Bytes::from(host.lock_token());
+        let since_ms = host.now_ms();
         let op = Op::Cas { expected: None, new: Some(value.clone()), ttl_ms: Some(ttl_ms(host)), kind: None };
         direct.calls.insert(0, Call::new(self.key.clone(), op));
         let mut replies = host.ask_directly(direct).await?.into_iter();
@@ -168,7 +161,7 @@ impl Lock {
     /// Makes the `write` and releases the lock in one message. Returns the write's outcome; `None`: neither has happened.
     pub async fn write_and_release(&mut self, host: &impl SessionHost, write: Call) -> Option<Outcome> {
         let LockState::Held { value, .. } = &self.state else { return None };
-        let replies = host.ask_directly(DirectCalls::new(vec![write, self.unlock(value.clone())])).await?;
+        let replies = host.ask_directly(DirectCalls::new(vec![write, self.unlock(value)])).await?;
         // After any other outcome, the close tries again.
         if replies.get(1).is_some_and(Reply::is_true) {
             self.state = LockState::Unused;
@@ -188,7 +181,8 @@ impl Lock {
     /// Takes the lock atomically if it is free or its holder is gone. Returns whether it did.
     async fn attempt(&mut self, host: &impl SessionHost) -> Result<bool, Refusal> {
         let value = Bytes::from(host.lock_token());
-        let (key, since_ms) = (self.key.as_key(), host.now_ms());
+        let key = self.key.as_key();
+        let since_ms = host.now_ms();
         self.state = LockState::Missed;
         let mut taken = host.cas(key, None, Some(&value), ttl_ms(host)).await;
         if taken == Ok(false) {
@@ -228,7 +222,7 @@ impl Lock {
                 if is_ours {
                     return host.now_ms() + SAFE_MS >= since_ms + ttl_ms(host);
                 }
-                self.leave_to_node(host, value.clone());
+                self.leave_to_node(host, value);
                 self.state = LockState::Missed;
                 true
             }
@@ -238,7 +232,8 @@ impl Lock {
     /// For a request that only reads `session`: waits a moment while the lock is held. It waits as long as a writer
     /// would if the session has no data yet, as during a login.
     pub async fn let_writer_finish(&self, host: &impl SessionHost, session: Key<'_>) {
-        let (begun_ms, wait_max_ms) = (host.now_ms(), host.config().session_lock_wait_s * 1_000);
+        let begun_ms = host.now_ms();
+        let wait_max_ms = host.config().session_lock_wait_s * 1_000;
         while let Ok(Some(held)) = host.get_fresh(self.key.as_key()).await
             && !host.degraded()
             && !is_gone(host, &held)
@@ -256,13 +251,13 @@ impl Lock {
     /// the release. In the latter case the node keeps trying.
     pub async fn release(&mut self, host: &impl SessionHost, confirmation: Confirmation) -> bool {
         let LockState::Held { value, .. } = std::mem::replace(&mut self.state, LockState::Unused) else { return true };
-        let direct = DirectCalls { confirmation, ..DirectCalls::new(vec![self.unlock(value.clone())]) };
+        let direct = DirectCalls { confirmation, ..DirectCalls::new(vec![self.unlock(&value)]) };
         let released = match host.ask_directly(direct).await.and_then(|mut replies| replies.pop()) {
             Some(reply) => reply.outcome.into_bool(),
             None => host.cas(self.key.as_key(), Some(&value), None, ttl_ms(host)).await,
         };
         if released.is_err() {
-            self.leave_to_node(host, value);
+            self.leave_to_node(host, &value);
         }
         released == Ok(true)
     }
@@ -270,11 +265,10 @@ impl Lock {
     /// Sends the release, and leaves it to the node to see that it arrives. `false`: the lock is still held.
     pub fn post_release(&mut self, host: &impl SessionHost) -> bool {
         let LockState::Held { value, .. } = &self.state else { return false };
-        let (store, tag) = (host.store(), ListedLocks::tag(&self.key, value));
-        let direct = DirectCalls {
-            confirmation: Confirmation::OwnerAlone,
-            ..DirectCalls::new(vec![self.unlock(value.clone())])
-        };
+        let store = host.store();
+        let tag = ListedLocks::tag(&self.key, value);
+        let direct =
+            DirectCalls { confirmation: Confirmation::OwnerAlone, ..DirectCalls::new(vec![self.unlock(value)]) };
         // The next request may overtake the release, and must then wait. A waiter of this host needs the reply's state.
         let is_posted = host.config().session_lock_wait_s != 0
             && !self.looks_wanted(host)
@@ -283,7 +277,7 @@ impl Lock {
             && host.post_directly(direct);
         if is_posted {
             if !store.listed_locks().mark_released(tag) {
-                self.leave_to_node(host, value.clone());
+                self.leave_to_node(host, value);
             }
             store.segment().ring();
             self.state = LockState::Unused;
@@ -291,12 +285,12 @@ impl Lock {
         is_posted
     }
 
-    fn leave_to_node(&self, host: &impl SessionHost, value: Bytes) {
+    fn leave_to_node(&self, host: &impl SessionHost, value: &Bytes) {
         watch_lock(host.store().segment(), self.unlock(value));
     }
 
-    fn unlock(&self, value: Bytes) -> Call {
-        release_of(self.key.clone(), value)
+    fn unlock(&self, value: &Bytes) -> Call {
+        release_of(self.key.clone(), value.clone())
     }
 }
 
@@ -307,22 +301,22 @@ fn ttl_ms(host: &impl SessionHost) -> u64 {
 /// Whether the holder is a local process that has ended, or its host has left the view while this host holds the lease.
 fn is_gone(host: &impl SessionHost, lock: &[u8]) -> bool {
     let Some(holder) = Holder::parse(lock) else { return false };
-    let segment = host.store().segment();
-    let can_tell = holder.is_of(segment.origin()) || segment.table().holds_lease(host.now_ms());
-    can_tell && is_holder_gone(segment, holder)
+    let store = host.store();
+    let can_tell = holder.is_of(store.origin()) || store.holds_lease();
+    can_tell && is_holder_gone(store.segment(), holder)
 }
 
 /// Records a failure to reach an owner. Within [`OWNER_WAIT_MS`] of the fault's start, sleeps and returns `true`:
 /// retry. The step that has failed began at `begun_ms`.
 pub(super) async fn wait_for_owner(host: &impl SessionHost, begun_ms: u64) -> bool {
-    let (segment, now_ms) = (host.store().segment(), host.now_ms());
-    let annex = segment.annex();
+    let annex = host.store().annex();
+    let now_ms = host.now_ms();
     if now_ms.saturating_sub(annex.lockless_at_ms.load(Ordering::Acquire)) >= FAULT_OVER_MS {
         annex.lockless_since_ms.store(begun_ms, Ordering::Release);
     }
     annex.lockless_at_ms.store(now_ms, Ordering::Release);
     // A host that has never joined its cluster has already waited for `ephpm_kv.join_wait_ms`.
-    let has_joined = segment.table().connected_ms.load(Ordering::Relaxed) != 0;
+    let has_joined = host.store().table().connected_ms.load(Ordering::Relaxed) != 0;
     let waits = has_joined && now_ms.saturating_sub(annex.lockless_since_ms.load(Ordering::Acquire)) < OWNER_WAIT_MS;
     if waits {
         host.sleep(PAUSE_MS.1).await;
