@@ -101,14 +101,16 @@ impl HintedHandoff {
     /// `false`: it is a remnant, which must wait for the pull, or a session, which must wait for the verdict on the snapshot.
     pub fn send_ahead(self: &Arc<Self>, index: u16, key: &KeyBuf) -> bool {
         let pending = self.store.goes_ahead(key.as_key()).then(|| self.store.state_up_to(key.as_key(), 0));
-        let Some(head) = pending.and_then(Result::ok).flatten() else { return true };
+        let Some(Ok(Some(head))) = pending else { return true };
         let awaits_verdict = self.store.annex().position.wake() == WakeState::Waiting;
         if self.is_in_doubt(&head) || awaits_verdict && key.as_key().is_session() {
             return false;
         }
         let owner = self.peers.table().member(index).node_id.get();
         // A long value goes once, and not to an owner that needs a free link.
-        if let Some(write) = head.diverged.filter(|_| head.byte_len().is_some_and(|len| len as usize > LIGHT_MAX)) {
+        if let Some(write) = head.diverged
+            && head.byte_len().unwrap_or(0) as usize > LIGHT_MAX
+        {
             let mut inner = self.inner.lock();
             if inner.refusing.contains_key(&owner) || !inner.ahead.insert((key.clone(), write.at)) {
                 return true;
@@ -138,7 +140,7 @@ impl HintedHandoff {
                 for copy in copies {
                     if handoff.owes_shares(&copy) {
                         until_free(|| handoff.store.mark_pending(copy.key.as_key())).await;
-                    } else if matches!(copy.state.body, Body::Counter(_)) {
+                    } else if copy.state.counted().is_some() {
                         of_others.push(copy.key);
                     }
                 }
@@ -174,18 +176,17 @@ impl HintedHandoff {
                     by_owner.entry(owner).or_default().push(KeyState { key, state });
                 }
                 (Ok(None), _) | (Ok(Some(_)), Some(_)) => {}
-                (Err(_), _) | (_, None) => left.push(key),
+                _ => left.push(key),
             }
         }
         // All go out before the first wait, which would extend their TTLs.
         let asked: Vec<_> = by_owner.into_iter().map(|(owner, copies)| (self.ask(&owner, &copies), copies)).collect();
         for (results, copies) in asked {
-            let results = results.await;
-            let refused = copies
-                .into_iter()
-                .zip(results)
-                .filter(|(_, it)| matches!(it, HandoffResult::NotOwner | HandoffResult::Full));
-            left.extend(refused.map(|(copy, _)| copy.key));
+            for (copy, result) in copies.into_iter().zip(results.await) {
+                if matches!(result, HandoffResult::NotOwner | HandoffResult::Full) {
+                    left.push(copy.key);
+                }
+            }
         }
         left
     }
@@ -196,11 +197,15 @@ impl HintedHandoff {
         let mut outgoing = copies.to_vec();
         if self.peers.table().is_isolated() {
             let leased_at = self.store.annex().position.leased_at.get();
-            outgoing.iter_mut().for_each(|copy| note_gap(&mut copy.state, leased_at));
+            for copy in &mut outgoing {
+                note_gap(&mut copy.state, leased_at);
+            }
         }
         // The owner's answer will count as a confirmation, although that owner is cut off too.
         if self.peers.view().me().phase.leaves() && !self.peers.view().quorum {
-            outgoing.iter_mut().for_each(|copy| self.store.add_confirmed(copy));
+            for copy in &mut outgoing {
+                self.store.add_confirmed(copy);
+            }
         }
         let sent = self.peers.send(owner, Request::Handoff(outgoing));
         async move {
@@ -225,7 +230,9 @@ impl HintedHandoff {
                 1
             }
         };
-        copies.drain(sends..).for_each(|copy| self.park(copy.key, LONG_PAUSE));
+        for copy in copies.drain(sends..) {
+            self.park(copy.key, LONG_PAUSE);
+        }
     }
 
     /// The pause after an owner has not answered for `copy`. If this host has no lease, that owner is unlikely to get one
@@ -237,20 +244,21 @@ impl HintedHandoff {
     /// Retries the keys whose owner is now reachable. If an entry has expired here, this host fetches the owner's state,
     /// which that entry may have kept out.
     pub fn retry(self: &Arc<Self>) {
-        let ready: Vec<KeyBuf> = {
-            let mut inner = self.inner.lock();
-            if inner.parked.is_empty() && std::mem::take(&mut inner.overflowed) {
-                self.store.resend_pending(&|_| true);
-            }
-            inner.refusing.retain(|owner, _| self.peers.is_up(owner));
-            let now = Instant::now();
-            let due = inner.parked.iter().filter(|(key, at)| **at <= now && self.has_route(key));
-            let ready: Vec<KeyBuf> = due.map(|(key, _)| key.clone()).take(RETRY_MAX).collect();
-            for key in &ready {
-                inner.parked.remove(key);
-            }
-            ready
+        let mut inner = self.inner.lock();
+        if inner.parked.is_empty() && std::mem::take(&mut inner.overflowed) {
+            self.store.resend_pending(&|_| true);
+        }
+        inner.refusing.retain(|owner, _| self.peers.is_up(owner));
+        let now = Instant::now();
+        let has_route = |key: &KeyBuf| {
+            self.peers.table().owns(key.slot()) || self.reachable_owner(key).is_some() || self.heir().is_some()
         };
+        let due = inner.parked.iter().filter(|(key, at)| **at <= now && has_route(key));
+        let ready: Vec<KeyBuf> = due.map(|(key, _)| key.clone()).take(RETRY_MAX).collect();
+        for key in &ready {
+            inner.parked.remove(key);
+        }
+        drop(inner);
         let mut gone: BTreeMap<String, Vec<KeyBuf>> = BTreeMap::new();
         let mut ready = ready.into_iter();
         for key in &mut ready {
@@ -268,22 +276,25 @@ impl HintedHandoff {
                 }
             }
         }
-        ready.for_each(|key| self.list(key, PAUSE));
-        for (owner, keys) in gone {
+        for key in ready {
+            self.list(key, PAUSE);
+        }
+        for (owner, mut keys) in gone {
             let handoff = self.clone();
-            task::spawn(async move { handoff.fetch_from_owner(&owner, keys).await });
+            task::spawn(async move {
+                while !keys.is_empty()
+                    && let Some(copies) = handoff.peers.fetch(&owner, &mut keys, false).await
+                {
+                    for copy in &copies {
+                        handoff.store.apply_copy(copy, true);
+                    }
+                }
+                for key in keys {
+                    handoff.park(key, PAUSE);
+                }
+            });
         }
         self.publish();
-    }
-
-    /// Fetches `owner`'s states of these keys and stores them.
-    async fn fetch_from_owner(&self, owner: &str, mut keys: Vec<KeyBuf>) {
-        while !keys.is_empty() {
-            match self.peers.fetch(owner, &mut keys, false).await {
-                Some(copies) => copies.iter().for_each(|copy| _ = self.store.apply_copy(copy, true)),
-                None => return keys.into_iter().for_each(|key| self.park(key, PAUSE)),
-            }
-        }
     }
 
     /// Whether no key is waiting or in flight.
@@ -325,8 +336,8 @@ impl HintedHandoff {
 
     /// Whether `copy` is a counter with a share of this host, or one that it has taken on.
     fn owes_shares(&self, copy: &KeyState) -> bool {
-        let origin = self.store.origin();
-        copy.state.counted().is_some_and(|shares| shares.has_writer(origin) || self.store.is_pending(copy.key.as_key()))
+        let Some(shares) = copy.state.counted() else { return false };
+        shares.has_writer(self.store.origin()) || self.store.is_pending(copy.key.as_key())
     }
 
     /// Whether this host has yet to find out if the counter has ended. Its shares would begin it again.
@@ -335,47 +346,44 @@ impl HintedHandoff {
     }
 
     fn reachable_owner(&self, key: &KeyBuf) -> Option<String> {
-        let owner = self.peers.owner_of(key.slot())?;
-        self.peers.is_up(&owner).then_some(owner)
+        self.peers.owner_of(key.slot()).filter(|owner| self.peers.is_up(owner))
     }
 
     /// A member with which this host can leave its writes, if it leaves and no member will take a slot.
     fn heir(&self) -> Option<String> {
         let view = self.peers.view();
-        let members = || view.other_members();
-        let is_last = view.me().phase.leaves() && members().all(|member| !member.is_ready());
-        let mut joining = members().filter(|member| is_last && member.phase == Phase::Joining);
-        joining.find(|member| self.peers.is_up(&member.info.node_id)).map(|member| member.info.node_id.clone())
-    }
-
-    /// Whether the key's owner is this host or is reachable, or there is an heir.
-    fn has_route(&self, key: &KeyBuf) -> bool {
-        let is_owner = self.peers.table().owns(key.slot());
-        is_owner || self.reachable_owner(key).or_else(|| self.heir()).is_some()
+        let is_last = view.me().phase.leaves() && view.other_members().all(|member| !member.is_ready());
+        let heir = view
+            .other_members()
+            .find(|it| is_last && it.phase == Phase::Joining && self.peers.is_up(&it.info.node_id))?;
+        Some(heir.info.node_id.clone())
     }
 
     fn send(self: &Arc<Self>, owner: String, copies: Vec<KeyState>) {
-        self.inner.lock().sent += copies.len() as u64;
+        let count = copies.len() as u64;
+        self.inner.lock().sent += count;
         let handoff = self.clone();
         let results = self.ask(&owner, &copies);
         let was_cut_off = self.is_cut_off();
-        task::spawn(async move { handoff.settle_all(&owner, copies, results.await, was_cut_off) });
-    }
-
-    fn settle_all(&self, owner: &str, copies: Vec<KeyState>, results: Vec<HandoffResult>, was_cut_off: bool) {
-        let count = copies.len() as u64;
-        if copies.iter().any(|copy| copy.state.diverged.is_some()) {
-            let mut inner = self.inner.lock();
-            inner.ahead.retain(|(key, _)| copies.iter().all(|copy| copy.key != *key));
-            if results.iter().all(|result| *result == HandoffResult::NotOwner) {
-                inner.refusing.entry(owner.to_owned()).or_insert_with(Instant::now);
-            } else if inner.refusing.remove(owner).is_some() {
-                inner.parked.values_mut().for_each(|at| *at = Instant::now());
+        task::spawn(async move {
+            let results = results.await;
+            if copies.iter().any(|copy| copy.state.diverged.is_some()) {
+                let mut inner = handoff.inner.lock();
+                inner.ahead.retain(|(key, _)| copies.iter().all(|copy| copy.key != *key));
+                if results.iter().all(|result| *result == HandoffResult::NotOwner) {
+                    inner.refusing.entry(owner).or_insert_with(Instant::now);
+                } else if inner.refusing.remove(&owner).is_some() {
+                    for at in inner.parked.values_mut() {
+                        *at = Instant::now();
+                    }
+                }
             }
-        }
-        copies.into_iter().zip(results).for_each(|(copy, result)| self.settle(copy, result, was_cut_off));
-        self.inner.lock().sent -= count;
-        self.publish();
+            for (copy, result) in copies.into_iter().zip(results) {
+                handoff.settle(copy, result, was_cut_off);
+            }
+            handoff.inner.lock().sent -= count;
+            handoff.publish();
+        });
     }
 
     /// Applies the owner's answer. If this host `was_cut_off` when it asked, so was that owner.
@@ -390,8 +398,9 @@ impl HintedHandoff {
             HandoffResult::Ended(None) | HandoffResult::Full => return self.park(sent.key, LONG_PAUSE),
         };
         let answer = KeyState { key: sent.key, state };
+        let key = answer.key.as_key();
         let is_later = |it: State| it.diverged.is_some() || it.stamp != sent.state.stamp;
-        let is_written = || self.store.state_up_to(answer.key.as_key(), 0).ok().flatten().is_some_and(is_later);
+        let is_written = || self.store.state_up_to(key, 0).ok().flatten().is_some_and(is_later);
         if !applied && sent.state.diverged.is_none() && is_written() {
             // The owner makes up a tombstone for an expired counter. Only the replay can judge a later write.
             return self.park(answer.key, Duration::ZERO);
@@ -406,12 +415,12 @@ impl HintedHandoff {
             _ => _ = self.store.apply_copy(&answer, true),
         }
         if is_delivered && self.peers.has_protocol_3() {
-            self.store.close_delivered(answer.key.as_key());
+            self.store.close_delivered(key);
         }
         if sent.state.diverged.is_some() && !applied {
             // The owner rejected the write. Increments on top of it are now sent as a plain share.
-            self.store.mark_dirty(answer.key.as_key());
-        } else if !is_delivered && self.store.is_pending(answer.key.as_key()) {
+            self.store.mark_dirty(key);
+        } else if !is_delivered && self.store.is_pending(key) {
             // An owner's state may rank below this host's. It then ends nothing.
             self.park(answer.key, if needs_pause { LONG_PAUSE } else { Duration::ZERO });
         }
@@ -456,7 +465,8 @@ impl HintedHandoff {
 
     /// Whether this host delivers `copy` for `sender`, as its [heir](Self::heir). A remnant needs one that will judge it.
     fn inherits(&self, sender: &str, copy: &KeyState) -> bool {
-        let (view, wake) = (self.peers.view(), self.store.annex().position.wake());
+        let view = self.peers.view();
+        let wake = self.store.annex().position.wake();
         let is_leaving = view.member(sender).is_some_and(|member| member.phase.leaves());
         let can_keep =
             wake == WakeState::Dropped || wake == WakeState::Awake && !is_remnant(copy.state.term, copy.state.stamp);
@@ -474,45 +484,44 @@ impl HintedHandoff {
         self.inner.lock().turned_away.remove(&stream)
     }
 
-    /// The answer to a counter whose shares were all read before the key's delete. If it outlives the tombstone on its
-    /// host, it comes again with a later reading.
-    fn answer_early(&self, copy: &KeyState) -> HandoffResult {
-        match self.store.state_up_to(copy.key.as_key(), 0) {
-            Ok(Some(state)) if state.is_tombstone() && state.diverged.is_none() => HandoffResult::Ended(Some(state)),
-            _ => HandoffResult::NotOwner,
-        }
-    }
-
     fn receive_one(&self, copy: &KeyState) -> HandoffResult {
         // A tombstone would lose against the raised copy, and shares would add to the counter that their sender has ended.
         // Release 0.4.0 replays no such write, so the copy stays raised for a later one of the former owner.
         let missed =
             self.store.as_missed_write(copy).filter(|_| self.store.holds_lease() && !self.peers.has_protocol_3());
         let copy = missed.as_ref().unwrap_or(copy);
-        match self.peers.table().own_term(copy.key.slot()) {
-            Some(_) if self.peers.end_if_outlived(&self.store, copy).is_err() => HandoffResult::Full,
+        let Some(term) = self.peers.table().own_term(copy.key.slot()) else { return HandoffResult::NotOwner };
+        let is_diverged = copy.state.diverged.is_some();
+        if self.peers.end_if_outlived(&self.store, copy).is_err() {
+            HandoffResult::Full
+        } else if !is_diverged && copy.state.is_tombstone() {
             // The delete of a former owner, ahead of a call. It has no shares to acknowledge.
-            Some(_) if copy.state.is_tombstone() && copy.state.diverged.is_none() => {
-                self.store.apply_copy(copy, false);
-                HandoffResult::Ended(None)
-            }
-            Some(term) if copy.state.diverged.is_none() => match self.store.merge_handoff(copy, term) {
+            self.store.apply_copy(copy, false);
+            HandoffResult::Ended(None)
+        } else if !is_diverged {
+            match self.store.merge_handoff(copy, term) {
                 Joined::Merged(state) => HandoffResult::Merged(state),
                 Joined::Ended(state) => HandoffResult::Ended(state),
-                Joined::Early => self.answer_early(copy),
+                // All its shares were read before the key's delete. If the counter outlives the tombstone on its host,
+                // it comes again with a later reading.
+                Joined::Early => match self.store.state_up_to(copy.key.as_key(), 0) {
+                    Ok(Some(state)) if state.is_tombstone() && state.diverged.is_none() => {
+                        HandoffResult::Ended(Some(state))
+                    }
+                    _ => HandoffResult::NotOwner,
+                },
                 Joined::Full => HandoffResult::Full,
-            },
-            Some(term) if self.store.holds_lease() => match self.store.replay(copy, term) {
+            }
+        } else if self.store.holds_lease() {
+            match self.store.replay(copy, term) {
                 Replayed::Applied(state) => HandoffResult::Merged(state),
                 Replayed::Yielded(state) => HandoffResult::Ended(state),
                 Replayed::Full => HandoffResult::Full,
-            },
-            // Without the lease this host's own writes are diverged too. The sender's next call builds on this one.
-            Some(_) => {
-                self.store.apply_copy(copy, false);
-                HandoffResult::NotOwner
             }
-            None => HandoffResult::NotOwner,
+        } else {
+            // Without the lease this host's own writes are diverged too. The sender's next call builds on this one.
+            self.store.apply_copy(copy, false);
+            HandoffResult::NotOwner
         }
     }
 }
