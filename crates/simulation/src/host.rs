@@ -350,12 +350,10 @@ impl Process {
             outbox.lock().drain(..).for_each(|exchange| lines.exchange(node, exchange));
             for (number, key) in to_reconcile.drain(..) {
                 let answers = answers.clone();
-                let reconciled = node
-                    .router
-                    .clone()
-                    .reconcile(key, Waits(&node.config, &node.store).deadline(Urgency::Plain).for_node().end());
+                let router = node.router.clone();
+                let deadline = Waits(&node.config, &node.store).deadline(Urgency::Plain).for_node().end();
                 tokio::spawn(async move {
-                    reconciled.await;
+                    router.reconcile(key, deadline).await;
                     answers.lock().push((number, None));
                 });
             }

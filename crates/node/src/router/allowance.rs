@@ -13,10 +13,8 @@ use kv_store::error::Refusal;
 use kv_store::ratelimit::{Hit, LIMIT_MAX, Policy};
 use kv_store::record::{KeyBuf, KeyState, Limited, Term};
 use kv_store::segment::allowances::HostCount;
-use kv_store::segment::table::Owner;
 use kv_store::store::{Buffered, Op, Outcome, WriteRole};
 use parking_lot::Mutex;
-use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::Router;
@@ -86,7 +84,7 @@ impl Router {
                 && self.ask_holders(Request::Recall(Some((call.key.clone(), 0))), deadline).await;
         }
         let reply = loop {
-            if self.peers.table().own_term(call.key.slot()) != Some(term) {
+            if self.table().own_term(call.key.slot()) != Some(term) {
                 return None;
             }
             let reply = self.apply_here(call, term);
@@ -97,7 +95,8 @@ impl Router {
                 return Some(reply);
             }
             let open = self.open_key(call, term);
-            if !is_exact || self.reserve().get().is_some() && open.is_none() {
+            let has_reserve = self.reserve().get().is_some();
+            if !is_exact || has_reserve && open.is_none() {
                 let mut plain = call.clone();
                 plain.op.drop_allowance();
                 let reply = self.apply_here(&plain, term);
@@ -105,9 +104,9 @@ impl Router {
                 break reply;
             }
             is_exact = Instant::now() < deadline
-                && match open.filter(|_| self.reserve().get().is_some()) {
-                    Some((key, ms)) => self.close(key, ms, deadline).await,
-                    None => self.set_up_reserve(deadline).await,
+                && match open {
+                    Some((key, ms)) if has_reserve => self.close(key, ms, deadline).await,
+                    _ => self.set_up_reserve(deadline).await,
                 };
         };
         is_exact &= self.spread_room(call, term, deadline).await;
@@ -144,13 +143,11 @@ impl Router {
 
     /// Answers a peer's call that needs a recall.
     pub async fn serve_reserved(self: Arc<Self>, call: Call) -> Response {
-        let term = self.peers.table().term(call.key.slot());
-        match self.decide_reserved(&call, term, self.recall_deadline()).await {
-            Some(reply) => {
-                Response::Reply(Reply { state: self.store.state(call.key.as_key()).ok().flatten(), ..reply })
-            }
-            None => Response::NotOwner { owner: None, term },
-        }
+        let term = self.table().term(call.key.slot());
+        let Some(reply) = self.decide_reserved(&call, term, self.recall_deadline()).await else {
+            return Response::NotOwner { owner: None, term };
+        };
+        Response::Reply(Reply { state: self.store.state(call.key.as_key()).ok().flatten(), ..reply })
     }
 
     /// A key of `call` that is not closed until the end of its window, and the milliseconds to close it for.
@@ -209,7 +206,7 @@ impl Router {
                 .ask_all([Phase::Ready, Phase::Leaving].map(in_phase).concat(), Request::Recall(None), deadline)
                 .await;
         if is_recalled {
-            let grants = self.peers.table().copies_all();
+            let grants = self.table().copies_all();
             let holders = if grants { in_phase(Phase::Ready) } else { Vec::new() };
             self.allowances.closed.lock().clear();
             self.store.annex().allowances.has_holders.store((!holders.is_empty()).into(), Ordering::SeqCst);
@@ -226,26 +223,24 @@ impl Router {
 
     /// Returns whether each member has done what `request` asks.
     async fn ask_all(&self, node_ids: Vec<String>, request: Request, deadline: Instant) -> bool {
-        let mut asked = JoinSet::new();
+        let mut asking = self.peers.asking();
         let timeout = deadline.saturating_duration_since(Instant::now());
         let blames = self.is_fair(timeout);
-        for node_id in node_ids {
-            let peers = self.peers.clone();
-            let request = request.clone();
-            asked.spawn(async move {
-                let Some(index) = peers.index_of(&node_id).filter(|_| peers.is_reachable(&node_id)) else {
-                    return false;
-                };
-                let answer = peers.ask(&node_id, request, timeout).await;
-                if answer.is_ok() {
-                    peers.answered(index)
-                } else if blames {
-                    peers.timed_out(index)
-                }
-                answer == Ok(Response::Done)
-            });
+        for node_id in &node_ids {
+            if self.peers.is_reachable(node_id) {
+                asking.ask(node_id, request.clone(), timeout);
+            }
         }
-        asked.join_all().await.into_iter().all(|has_answered| has_answered)
+        let mut done = 0;
+        while let Some((node_id, answer)) = asking.next().await {
+            match self.peers.index_of(&node_id) {
+                Some(index) if answer.is_ok() => self.peers.answered(index),
+                Some(index) if blames => self.peers.timed_out(index),
+                _ => {}
+            }
+            done += usize::from(answer == Ok(Response::Done));
+        }
+        done == node_ids.len()
     }
 
     /// The number of hosts in the reserve, and its version. `None`: `peer` cannot have an allowance yet.
@@ -257,27 +252,28 @@ impl Router {
 
     /// Asks the owners for the allowances that this host lacks, if a hit has wanted one.
     pub fn ask_for_allowances(self: &Arc<Self>) {
-        let (is_wanted, mut asked_at) = (&self.store.annex().allowances.is_wanted, self.allowances.asked_at.lock());
+        let is_wanted = &self.store.annex().allowances.is_wanted;
+        let mut asked_at = self.allowances.asked_at.lock();
         if asked_at.is_some_and(|at| at.elapsed() < ASK_EVERY) || is_wanted.swap(0, Ordering::Relaxed) == 0 {
             return;
         }
         *asked_at = Some(Instant::now());
         let view = self.peers.view();
         for owner in view.owners_eligible().into_iter().filter(|it| !it.is_me && !view.me().info.client) {
-            let (router, node_id) = (self.clone(), owner.info.node_id.clone());
-            let Some(index) = self.peers.index_of(&node_id).filter(|index| self.grant(*index).get().is_none()) else {
-                continue;
-            };
+            let router = self.clone();
+            let node_id = owner.info.node_id.clone();
+            let Some(index) = self.peers.index_of(&node_id) else { continue };
             task::spawn(async move {
+                let grant = router.grant(index);
                 // The first request may cause a recall, which outdates its answer.
                 for _ in 0..2 {
-                    let version = router.grant(index).version();
-                    if router.grant(index).get().is_none()
+                    let version = grant.version();
+                    if grant.get().is_none()
                         && let Ok(Response::Granted { hosts, lost_ago_ms }) =
                             router.peers.ask(&node_id, Request::Allowance, ASK_EVERY).await
                     {
                         lost_ago_ms.inspect(|ago_ms| router.hear_of_loss(*ago_ms));
-                        router.grant(index).set(version, hosts);
+                        grant.set(version, hosts);
                     }
                 }
             });
@@ -286,7 +282,8 @@ impl Router {
 
     /// An owner has lost a member so long ago. This host may be new, or may still see that member.
     fn hear_of_loss(&self, ago_ms: u64) {
-        let (allowances, at_ms) = (&self.store.annex().allowances, self.store.now_ms().saturating_sub(ago_ms));
+        let allowances = &self.store.annex().allowances;
+        let at_ms = self.store.now_ms().saturating_sub(ago_ms);
         if allowances.last_loss_ms().is_none_or(|last_ms| last_ms + SAME_LOSS_MS < at_ms) {
             allowances.note_loss(at_ms.max(1));
         }
@@ -314,7 +311,7 @@ impl Router {
     pub(super) fn close_if_reserved(&self, reported: &Buffered, outcome: &Outcome) {
         let key = reported.key.as_key();
         if let (Some(rule), Outcome::Decided(decision)) = (reported.rule, outcome)
-            && let Owner::Member(index) = self.peers.table().owner(key.slot())
+            && let Some(index) = self.table().owner(key.slot()).index()
             && self
                 .grant(index)
                 .get()

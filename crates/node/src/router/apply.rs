@@ -6,12 +6,11 @@
 
 use kv_net::wire::message::{Call, Receipt, Reply};
 use kv_store::error::{CallResult, Refusal};
-use kv_store::metrics::Dropped;
-use kv_store::record::{RequestId, Term, WriteId};
+use kv_store::record::{RequestId, Term};
 use kv_store::segment::table::Owner;
 use kv_store::store::{Op, Outcome, WriteRole};
 
-use super::{NEIGHBOURS_MAX, Router};
+use super::Router;
 use crate::caller::{after_buffered, incarnation_state, is_unwitnessed, role_of_hit, role_of_write};
 use crate::wait::Urgency;
 
@@ -29,7 +28,7 @@ pub(super) enum Caller<'a> {
 }
 
 /// A conditional call has changed its key, and is not confirmed yet.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy)]
 pub struct Change {
     term: Term,
     /// The position of the replicator before the change.
@@ -70,7 +69,12 @@ impl Router {
                 return Ok((Reply { outcome: Outcome::Refused(refusal), state: None, degraded: false }, None));
             }
         };
-        let role = role_of(&call.op, term, holds_lease);
+        let owner = WriteRole::Owner { term };
+        let role = match &call.op {
+            Op::Incr { .. } => owner,
+            Op::Limit { rule, .. } => role_of_hit(rule, owner, holds_lease),
+            _ => role_of_write(owner, holds_lease),
+        };
         let (outcome, state) = if caller == Caller::Own {
             let outcome = after_buffered(&self.store, call, || self.store.execute(key, &call.op, role));
             (outcome, incarnation_state(&self.store, call))
@@ -115,58 +119,25 @@ impl Router {
         }
     }
 
-    /// Completes the receipt, and queues it for the members before a batch with the change can leave.
-    fn issue_receipt(&self, call: &Call, before: Receipt, outcome: &Outcome) -> Option<Receipt> {
-        let key = call.key.as_key();
-        let Ok(after) = self.write_id(key) else {
-            self.store.annex().count_dropped(Dropped::Undo, 1);
-            return None;
-        };
-        let receipt = Receipt { after, ..before };
-        if receipt.after == WriteId::default() {
-            return None;
-        }
-        if let (Op::IncrWithin { .. }, Outcome::Values(values)) = (&call.op, outcome) {
-            self.note_counted(receipt, values.first()?.ok()?);
-            return Some(receipt);
-        }
-        self.adopt_receipt(receipt);
-        // The holder's node deletes a session lock that its request did not get.
-        if key.is_session_lock() {
-            return Some(receipt);
-        }
-        for node_id in self.replicator.likely_holders(key.slot(), NEIGHBOURS_MAX) {
-            self.replicator.queue_receipt(&node_id, receipt);
-        }
-        Some(receipt)
-    }
-
     /// Returns `reply` once the change of `call` cannot be lost. Otherwise undoes the call and returns a refusal.
     pub async fn confirm(&self, call: &Call, change: Change, reply: Reply, witness: Option<&str>) -> Reply {
         let slot = call.key.slot();
-        let _unconfirmed = self.note_unconfirmed(change.receipt.request, call);
+        let request = change.receipt.request;
+        self.unconfirmed.lock().insert(request, call.clone());
+        // Only `give_up` ends this wait early. It undoes the call, and a second undo does nothing.
         let committed = self.replicator.commit(&call.key, change.position, Urgency::of(call), witness).await;
+        self.unconfirmed.lock().remove(&request);
         // If the slot has moved since, the new owner may lack the change.
         if committed && self.owns(slot, change.term) {
             return reply;
         }
         tracing::debug!(slot, "not confirmed by a quorum in time");
-        self.undo_everywhere(change.receipt.request, call);
+        self.undo_everywhere(request, call);
         super::refused(call)
     }
 
     pub(super) fn owns(&self, slot: u16, term: Term) -> bool {
-        let table = self.peers.table();
+        let table = self.table();
         table.own_term(slot) == Some(term) || table.ownership(slot) == (Owner::Frozen, term)
-    }
-}
-
-/// The role in which the owner of `term` applies an operation.
-fn role_of(op: &Op, term: Term, holds_lease: bool) -> WriteRole {
-    let owner = WriteRole::Owner { term };
-    match op {
-        Op::Incr { .. } => owner,
-        Op::Limit { rule, .. } => role_of_hit(rule, owner, holds_lease),
-        _ => role_of_write(owner, holds_lease),
     }
 }

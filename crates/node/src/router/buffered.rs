@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use kv_net::cluster::membership::remember_ms;
 use kv_net::wire::message::Call;
 use kv_request_limits::secret::Hide;
 use kv_store::error::NoReply::{NotApplied, Unknown};
@@ -14,14 +13,13 @@ use kv_store::error::Refusal;
 use kv_store::log_throttle::LogThrottle;
 use kv_store::metrics::Lost;
 use kv_store::record::{Key, Stamp};
-use kv_store::segment::table::Owner;
 use kv_store::store::{Buffered, Expected, Op, SentAs, WriteRole};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::late::Since;
+use super::unresolved::Since;
 use super::{OWNER_POLL, Pending, Router, Target};
 use crate::caller::{is_overtaken, new_call};
 use crate::inspect::redact;
@@ -54,8 +52,9 @@ pub(super) struct Deliveries {
 
 struct Delivery {
     taken_at: Instant,
-    /// The key's owner at that time. Later amounts for it wait. It is none while this one waits for a dropped copy.
-    owner: Owner,
+    /// The index of the key's owner at that time. Later amounts for it wait. `None` while this one waits for a dropped
+    /// copy.
+    owner: Option<u16>,
     buffered: Arc<Buffered>,
     expected: Expected,
 }
@@ -81,7 +80,7 @@ impl Router {
             self.follow(buffered, sent.map_or(Waits::Retry, Waits::Inherited));
         }
         self.store.rescan_buffer();
-        self.store.open_buffer(self.peers.table().generation.load(Ordering::Acquire));
+        self.store.open_buffer(self.table().generation.load(Ordering::Acquire));
     }
 
     /// Sends the amounts that are due, and publishes those whose result is overdue. Returns whether any is on its way.
@@ -98,7 +97,7 @@ impl Router {
     /// the key's cells.
     fn is_due(&self, key: Key<'_>) -> bool {
         let Target::Peer(index) = self.target(key.slot(), false) else { return true };
-        !self.deliveries.open.lock().range(places(Some(key))).any(|(_, it)| it.owner == Owner::Member(index))
+        !self.deliveries.open.lock().range(places(Some(key))).any(|(_, it)| it.owner == Some(index))
     }
 
     /// Sends all amounts and waits for them, before a call that deletes many keys.
@@ -135,16 +134,17 @@ impl Router {
     /// `deadline`. It does not wait for those that a fault has delayed already.
     pub(super) async fn report_hits(self: &Arc<Self>, key: Option<Key<'_>>, deadline: Instant) -> bool {
         self.store.rescan_buffer();
-        let waiting =
-            key.map_or_else(|| self.store.take_buffered(|key| key.is_limit()), |key| self.store.take_buffered_of(key));
-        self.deliver(waiting);
+        self.deliver(match key {
+            Some(key) => self.store.take_buffered_of(key),
+            None => self.store.take_buffered(|key| key.is_limit()),
+        });
         let begun = Instant::now();
         let is_awaited =
             |it: &Delivery| it.buffered.rule.is_some() && it.taken_at <= begun && begun - it.taken_at < OVERDUE;
         loop {
             let ended = self.deliveries.ended.notified();
             if !self.deliveries.open.lock().range(places(key)).any(|(_, it)| is_awaited(it)) {
-                return !key.is_some_and(|key| self.store.is_pending(key) && !self.peers.table().owns(key.slot()));
+                return !key.is_some_and(|key| self.store.is_pending(key) && !self.table().owns(key.slot()));
             }
             if tokio::time::timeout_at(deadline, ended).await.is_err() {
                 return false;
@@ -188,10 +188,10 @@ impl Router {
             Target::Here(term) => WriteRole::Owner { term },
             Target::NoOwnerYet if may_wait => return Some(Waits::Retry),
             Target::Peer(index) if may_wait => match self.send(index, buffered) {
-                Some(waits) => return Some(waits),
                 None => WriteRole::Degraded,
+                sent => return sent,
             },
-            Target::Peer(_) | Target::NoOwnerYet | Target::Unreachable => WriteRole::Degraded,
+            _ => WriteRole::Degraded,
         };
         self.report(buffered, self.store.apply_buffered(buffered, role))
     }
@@ -217,18 +217,17 @@ impl Router {
         (refusal == Refusal::Busy).then_some(Waits::Retry)
     }
 
-    fn follow(self: &Arc<Self>, buffered: Buffered, waits: Waits) {
+    fn follow(self: &Arc<Self>, buffered: Buffered, mut waits: Waits) {
         let router = self.clone();
         let taken_at = Instant::now();
         let place = place_of(&buffered);
-        let owner = self.peers.table().owner(buffered.key.slot());
+        let owner = self.table().owner(buffered.key.slot()).index();
         let buffered = Arc::new(buffered);
         let delivery = Delivery { taken_at, owner, buffered: buffered.clone(), expected: Expected::ANY };
         self.deliveries.open.lock().insert(place, delivery);
         task::spawn(async move {
-            let mut next = Some(waits);
-            while let Some(waits) = next {
-                next = router.advance(&buffered, waits, taken_at).await;
+            while let Some(next) = router.advance(&buffered, waits, taken_at).await {
+                waits = next;
             }
             router.deliveries.open.lock().remove(&place);
             router.deliveries.ended.notify_waiters();
@@ -239,26 +238,25 @@ impl Router {
     async fn advance(&self, buffered: &Buffered, waits: Waits, taken_at: Instant) -> Option<Waits> {
         let is_ours = || (!self.has_given_up()).then_some(());
         let place = place_of(buffered);
+        let key = buffered.key.as_key();
         match waits {
             Waits::Retry => {
                 tokio::time::sleep(OWNER_POLL).await;
                 let expected = self.deliveries.open.lock().get(&place).map_or(Expected::ANY, |it| it.expected);
-                if self.may_have_dropped(buffered.key.as_key(), expected) {
-                    self.deliveries.open.lock().entry(place).and_modify(|it| it.owner = Owner::Nobody);
+                if self.may_have_dropped(key, expected) {
+                    self.deliveries.open.lock().entry(place).and_modify(|it| it.owner = None);
                 }
                 let is_known = self.restore_expected(&buffered.key, Since { asked_at: taken_at, expected }).await;
                 is_ours()?;
                 let is_over = buffered.ttl_ms.is_some_and(|ttl| taken_at.elapsed() >= Duration::from_millis(ttl));
-                let has_expired = match expected {
-                    Expected::ANY => is_over,
-                    expected => self.store.lacks_expected(buffered.key.as_key(), expected),
-                };
+                let has_expired =
+                    if expected == Expected::ANY { is_over } else { self.store.lacks_expected(key, expected) };
                 if self.store.has_ended(buffered) {
                     self.store.free_buffered(buffered);
                     return None;
                 }
-                if has_expired && !self.store.is_covered(buffered.key.as_key()) {
-                    let cause = self.store.cause_of_end(buffered.key.as_key(), is_over);
+                if has_expired && !self.store.is_covered(key) {
+                    let cause = self.store.cause_of_end(key, is_over);
                     self.store.lose_buffered(buffered, if is_known { cause } else { Lost::Unresolved });
                     return None;
                 }
@@ -292,14 +290,12 @@ impl Router {
             Waits::Inherited(SentAs { request, origin, node, stamp }) => {
                 tokio::time::sleep(MEMBER_POLL).await;
                 is_ours()?;
-                let mut node_ids = self.peers.table().members.iter().map(|member| member.node_id.get());
-                let is_awaited = self.awaits_missing_hosts.load(Ordering::Relaxed)
-                    && taken_at.elapsed() < Duration::from_millis(remember_ms());
+                let mut node_ids = self.table().members.iter().map(|member| member.node_id.get());
                 match node_ids.find(|node_id| hash_of(node_id) == node) {
                     Some(node_id) => {
                         Some(Waits::Result(Pending { node_id, origin, request, is_early: false, reply: None }, stamp))
                     }
-                    None if is_awaited => Some(waits),
+                    None if self.may_wait_for_missing(taken_at) => Some(waits),
                     None => {
                         self.store.lose_buffered(buffered, Lost::Unresolved);
                         None

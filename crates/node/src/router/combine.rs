@@ -2,15 +2,12 @@
 //!
 //! That also keeps them in order, and makes one stall of their owner one timeout. See `docs/design/calls.md`.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use kv_net::wire::message::Call;
 use kv_store::record::Stamp;
 use kv_store::store::{Op, Ttl};
-use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::{Done, Router};
@@ -29,67 +26,59 @@ struct Waiter {
     done: Done,
 }
 
+/// A group with a frame in flight.
 #[derive(Default)]
-struct Queue {
+pub(super) struct Queue {
     /// The increments that wait for the next frame.
     waiters: Vec<Waiter>,
     /// When this host has last set or deleted the key. The owner's answer does not show who has written it.
     ended_at: Stamp,
 }
 
-/// The groups with a frame in flight.
-#[derive(Default)]
-pub(super) struct Combiner {
-    waiting: Mutex<BTreeMap<Group, Queue>>,
-}
-
-impl Combiner {
+impl Router {
     /// Notes that `call` ends the counter of the increments that were made before it.
-    pub fn note_end(&self, call: &Call) {
-        for (_, queue) in self.waiting.lock().iter_mut().filter(|(group, _)| group.key == call.key) {
-            queue.ended_at = queue.ended_at.max(call.made_at);
+    pub(super) fn note_end(&self, call: &Call) {
+        for (group, queue) in self.groups.lock().iter_mut() {
+            if group.key == call.key {
+                queue.ended_at = queue.ended_at.max(call.made_at);
+            }
         }
     }
 
     /// Whether a later call has ended the counter of this increment.
-    pub fn has_ended(&self, call: &Call) -> bool {
-        self.waiting.lock().iter().any(|(group, queue)| queue.ended_at > call.made_at && group.key == call.key)
+    pub(super) fn has_later_end(&self, call: &Call) -> bool {
+        self.groups.lock().iter().any(|(group, queue)| queue.ended_at > call.made_at && group.key == call.key)
     }
-}
 
-impl Router {
     /// Sends a group's first increment at once. Increments that arrive before its reply are sent together afterwards.
     pub(super) fn submit_combined(self: &Arc<Self>, group: Group, call: Call, deadline: Instant, done: Done) {
         let waiter = Waiter { call, deadline, timeout: self.call_timeout(), done };
-        {
-            let mut waiting = self.combine.waiting.lock();
-            if let Some(queue) = waiting.get_mut(&group) {
-                return queue.waiters.push(waiter);
-            }
-            waiting.insert(group.clone(), Queue::default());
+        let mut groups = self.groups.lock();
+        if let Some(queue) = groups.get_mut(&group) {
+            return queue.waiters.push(waiter);
         }
+        groups.insert(group.clone(), Queue::default());
         let router = self.clone();
-        self.open.fetch_add(1, Ordering::Relaxed);
+        let open = self.open.clone();
         task::spawn(async move {
             let mut batch = vec![waiter];
             while !batch.is_empty() {
                 router.decide_together(batch).await;
                 batch = router.next_batch(&group);
             }
-            router.open.fetch_sub(1, Ordering::Relaxed);
+            drop(open);
         });
     }
 
     /// Takes as many waiters as fit in a frame. If there are none, removes the group.
     fn next_batch(&self, group: &Group) -> Vec<Waiter> {
-        let mut waiting = self.combine.waiting.lock();
-        let Some(Queue { waiters: queue, .. }) = waiting.get_mut(group) else { return Vec::new() };
-        if queue.is_empty() {
-            waiting.remove(group);
-            return Vec::new();
+        let mut groups = self.groups.lock();
+        let Some(Queue { waiters: queue, .. }) = groups.get_mut(group) else { return Vec::new() };
+        let batch: Vec<_> = queue.drain(..queue.len().min(DELTAS_MAX)).collect();
+        if batch.is_empty() {
+            groups.remove(group);
         }
-        let take = queue.len().min(DELTAS_MAX);
-        queue.drain(..take).collect()
+        batch
     }
 
     async fn decide_together(self: &Arc<Self>, mut batch: Vec<Waiter>) {
@@ -110,7 +99,7 @@ impl Router {
         let end_of = |waiter: &Waiter| self.peers.waits().moved(Urgency::Plain, waiter.deadline, waiter.timeout);
         let deadline = batch.iter().map(end_of).max().unwrap_or_else(Instant::now);
 
-        let reply = self.decide(call, deadline).await;
+        let reply = self.decide_as(&mut None, &call, deadline).await;
         for (index, waiter) in batch.into_iter().enumerate() {
             (waiter.done)(part_of(&reply, index));
         }

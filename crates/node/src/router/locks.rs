@@ -7,10 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kv_net::cluster::Phase;
+use kv_net::cluster::{Member, Phase};
 use kv_net::wire::message::{Call, Reply, Request, Response};
 use kv_store::metrics::Dropped;
-use kv_store::record::{Body, KeyBuf};
+use kv_store::record::{Body, KeyBuf, State};
 use kv_store::segment::holder::{Holder, Process};
 use kv_store::segment::listed_locks::{ListedLock, ListedLocks};
 use kv_store::store::Op;
@@ -138,23 +138,24 @@ impl Router {
         }
         listed.retain(|tag, (watched, since)| {
             if !tags.contains(tag) {
-                watched.iter().for_each(|lock| self.forget_lock(lock));
+                if let Some(lock) = watched {
+                    self.forget_lock(lock);
+                }
+                return false;
             }
-            tags.contains(tag) && !(since.elapsed() >= LISTED_MAX && list.remove(*tag))
+            since.elapsed() < LISTED_MAX || !list.remove(*tag)
         });
     }
 
     /// Schedules the locks for deletion that were released at least `ago`, unless this host's copies show their end.
     fn repeat_releases(&self, ago: Duration) {
-        let now = Instant::now();
-        for (lock, _) in self.locks.released.lock().extract_if(.., |(_, at)| now >= *at + ago) {
-            let body = self.store.state(lock.key.as_key()).map(|state| Some(state?.body));
-            let has_ended = match body {
-                Ok(Some(Body::Bytes(value))) => value != lock.value,
-                Ok(Some(Body::Placeholder { .. })) | Err(_) => false,
-                Ok(_) => true,
+        for (lock, _) in self.locks.released.lock().extract_if(.., |(_, at)| at.elapsed() >= ago) {
+            let may_be_held = match self.store.state(lock.key.as_key()) {
+                Ok(Some(State { body: Body::Bytes(value), .. })) => value == lock.value,
+                Ok(state) => state.is_some_and(|state| state.is_placeholder()),
+                Err(_) => true,
             };
-            if !(has_ended && self.peers.table().is_complete()) {
+            if may_be_held || !self.table().is_complete() {
                 self.orphan_lock(lock);
             }
         }
@@ -221,7 +222,7 @@ impl Router {
     /// A process has found this lock taken. Deletes the lock if its holder is gone.
     fn check_holder(self: &Arc<Self>, key: &KeyBuf, reply: &Reply) {
         let state = reply.state.clone().or_else(|| self.store.state(key.as_key()).ok()?);
-        let Some(Body::Bytes(value)) = state.map(|state| state.body) else { return };
+        let Some(State { body: Body::Bytes(value), .. }) = state else { return };
         let Some(holder) = Holder::parse(&value) else { return };
         let router = self.clone();
         let lock = WatchedLock { key: key.clone(), value, process: holder.process };
@@ -247,20 +248,17 @@ impl Router {
         if member.is_me {
             return self.is_orphan(&lock.key, &lock.value);
         }
-        let has_ended = || {
-            let view = self.peers.view();
-            view.member(&member.info.node_id)
-                .is_some_and(|it| it.phase == Phase::Gone && it.info.origin == member.info.origin)
-        };
+        let node_id = &member.info.node_id;
+        let is_gone = |now: &Member| now.phase == Phase::Gone && now.info.origin == member.info.origin;
         let ended = async {
-            while !has_ended() {
+            while !self.peers.view().member(node_id).is_some_and(is_gone) {
                 self.peers.changed.notified().await;
             }
         };
         let answer = tokio::select! {
             biased;
             () = ended, if is_session => None,
-            answer = self.ask_holder(&member.info.node_id, lock) => answer,
+            answer = self.ask_holder(node_id, lock) => answer,
         };
         answer.map_or(is_session, |answer| answer == Response::Voided)
     }
@@ -268,7 +266,8 @@ impl Router {
     /// Asks twice, because this node itself may have been paused. `None`: the holder's node is silent.
     async fn ask_holder(&self, node_id: &str, lock: &WatchedLock) -> Option<Response> {
         for timeout in [SILENCE_MAX, 2 * self.call_timeout()] {
-            let (until, wanted) = (Instant::now() + timeout, Request::LockWanted(lock.key.clone(), lock.value.clone()));
+            let until = Instant::now() + timeout;
+            let wanted = Request::LockWanted(lock.key.clone(), lock.value.clone());
             match self.peers.ask(node_id, wanted, timeout).await {
                 Ok(answer) => return Some(answer),
                 Err(_) => tokio::time::sleep_until(until).await,
@@ -306,7 +305,9 @@ impl Router {
                 *checked_at = now;
                 locks.retain(|(_, ends)| ends.is_none_or(|ends| ends > now));
                 if !locks.is_empty() && process.is_gone() {
-                    locks.drain(..).for_each(|(lock, _)| self.orphan_lock(lock));
+                    for (lock, _) in locks.drain(..) {
+                        self.orphan_lock(lock);
+                    }
                 }
             }
             !locks.is_empty()
@@ -340,15 +341,14 @@ impl Router {
         // The deletes go on if the caller stops waiting.
         let deletes: Vec<_> = ended.into_iter().map(|lock| task::spawn(self.clone().delete_lock(lock))).collect();
         for delete in deletes {
-            let _ = delete.await;
+            _ = delete.await;
         }
     }
 
     /// Deletes a lock, unless it has another holder by now. Lock values are never reused, so a retry is safe.
     async fn delete_lock(self: Arc<Self>, lock: WatchedLock) {
         let call = release_of(lock.key.clone(), lock.value.clone());
-        let deadline = Instant::now() + self.peers.waits().timeout_of(&call);
-        if self.decide(call, deadline).await.degraded {
+        if self.decide_own(call).await.degraded {
             self.orphan_lock(lock);
         }
     }

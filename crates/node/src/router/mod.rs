@@ -7,16 +7,14 @@ mod allowance;
 mod apply;
 mod buffered;
 mod combine;
-mod direct;
-mod late;
 mod locks;
 mod read;
-mod recent;
 mod reconcile;
 mod serve;
 mod undo;
 mod unresolved;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -28,15 +26,16 @@ use kv_store::error::{CallResult, Cause, Refusal};
 use kv_store::metrics::Lost;
 use kv_store::outcomes::CallOutcome;
 use kv_store::record::{Body, KeyState, RequestId, Stamp, Term};
-use kv_store::segment::table::Owner;
-use kv_store::store::{Op, Outcome, Store, WriteRole};
+use kv_store::segment::table::{Owner, Table};
+use kv_store::store::{Op, Outcome, Store};
+use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
 use self::apply::Caller;
 use crate::caller::{
-    Group, apply_degraded, can_be_abandoned, expect_counter, is_overtaken, may_have_late_writes, still_holds_lease,
-    updates_copy, with_known_amounts,
+    Group, apply_degraded, can_be_abandoned, expect_counter, is_overtaken, may_have_late_writes, updates_copy,
+    with_known_amounts,
 };
 use crate::hinted_handoff::HintedHandoff;
 use crate::peers::{Peers, reply_by};
@@ -60,16 +59,19 @@ pub struct Router {
     replicator: Arc<Replicator>,
     handoff: Arc<HintedHandoff>,
     allowances: allowance::Allowances,
-    combine: combine::Combiner,
+    /// The combined increments that have a frame in flight.
+    groups: Mutex<BTreeMap<Group, combine::Queue>>,
     locks: locks::Locks,
-    undos: undo::Undos,
+    undos: Mutex<undo::Undos>,
+    /// The calls that this node has applied, while they await their confirmation.
+    unconfirmed: Mutex<BTreeMap<RequestId, Call>>,
     /// Counts the calls that this node decides for its own host.
     own_calls: AtomicU64,
     config: Config,
-    /// Calls that are being decided.
-    open: AtomicU64,
+    /// Each task that decides calls holds a clone.
+    open: Arc<()>,
     deliveries: buffered::Deliveries,
-    busy_queue: late::BusyQueue,
+    busy_queue: unresolved::BusyQueue,
     /// Cleared by [`Router::give_up_missing_hosts`].
     awaits_missing_hosts: AtomicBool,
     /// The node is shutting down and has counted all unresolved calls as lost.
@@ -113,15 +115,16 @@ impl Router {
             peers,
             replicator,
             handoff,
-            combine: combine::Combiner::default(),
+            groups: Mutex::default(),
             allowances: allowance::Allowances::default(),
             locks: locks::Locks::default(),
-            undos: undo::Undos::default(),
+            undos: Mutex::default(),
+            unconfirmed: Mutex::default(),
             own_calls: AtomicU64::new(1),
             config,
-            open: AtomicU64::new(0),
+            open: Arc::default(),
             deliveries: buffered::Deliveries::default(),
-            busy_queue: late::BusyQueue::default(),
+            busy_queue: unresolved::BusyQueue::default(),
             awaits_missing_hosts: AtomicBool::new(true),
             gave_up: AtomicBool::new(false),
             giving_up: Notify::new(),
@@ -131,16 +134,14 @@ impl Router {
 
     /// Whether no call is being decided.
     pub fn is_idle(&self) -> bool {
-        self.open.load(Ordering::Relaxed) == 0 && self.is_buffer_delivered()
+        Arc::strong_count(&self.open) == 1 && self.is_buffer_delivered()
     }
 
     /// Counts `call` as in progress. A simulated direct call is a task, and cannot hold a cell as a real one does.
     #[cfg(feature = "testing")]
     pub async fn while_open<T>(&self, call: impl Future<Output = T>) -> T {
-        self.open.fetch_add(1, Ordering::Relaxed);
-        let result = call.await;
-        self.open.fetch_sub(1, Ordering::Relaxed);
-        result
+        let _open = self.open.clone();
+        call.await
     }
 
     /// At shutdown, counts all unresolved calls as lost and empties the increment buffer. It refuses and undoes the
@@ -148,7 +149,7 @@ impl Router {
     pub fn give_up(&self) {
         self.gave_up.store(true, Ordering::Relaxed);
         self.giving_up.notify_waiters();
-        let amount = self.peers.table().unresolved.swap(0, Ordering::Relaxed);
+        let amount = self.table().unresolved.swap(0, Ordering::Relaxed);
         self.store.metrics().lose(Lost::Unresolved, amount);
         self.store.empty_buffer();
     }
@@ -165,29 +166,26 @@ impl Router {
             self.send_buffered_before(&call);
         }
         if matches!(call.op, Op::Set { .. } | Op::Del) && may_have_late_writes(&self.store) {
-            self.combine.note_end(&call);
+            self.note_end(&call);
         }
-        match Group::of(&call) {
-            Some(group) => self.submit_combined(group, call, deadline, done),
-            None => {
-                let router = self.clone();
-                self.open.fetch_add(1, Ordering::Relaxed);
-                task::spawn(async move {
-                    done(router.decide_for(ticket, call, deadline).await);
-                    router.open.fetch_sub(1, Ordering::Relaxed);
-                });
-            }
+        if let Some(group) = Group::of(&call) {
+            return self.submit_combined(group, call, deadline, done);
         }
+        let router = self.clone();
+        let open = self.open.clone();
+        task::spawn(async move {
+            done(router.decide_for(ticket, &call, deadline).await);
+            drop(open);
+        });
     }
 
     /// Charges the time of the requests whose workers were killed. Each charge is a call to the budget's owner.
     pub fn charge_killed_at_owners(self: &Arc<Self>) {
         for charge in self.store.segment().appendix().running.take_killed(None, self.store.now_ms()) {
             let call = Call::new(charge.key, Op::Limit { rule: charge.rule, hit: charge.hit });
-            let deadline = Instant::now() + self.peers.waits().timeout_of(&call);
             let router = self.clone();
             task::spawn(async move {
-                if let Outcome::Refused(_) = router.decide(call, deadline).await.outcome {
+                if let Outcome::Refused(_) = router.decide_own(call).await.outcome {
                     router.store.annex().count(CallOutcome::TimeUncharged);
                 }
             });
@@ -195,78 +193,79 @@ impl Router {
     }
 
     /// Decides a PHP thread's call. Records its lock and its success, in case the thread ends or stops waiting.
-    async fn decide_for(self: &Arc<Self>, ticket: RequestId, call: Call, deadline: Instant) -> Reply {
-        self.order_after_buffered(&call).await;
-        if can_be_abandoned(&call) && self.is_abandoned(ticket) {
-            self.release_session_lock(&call);
+    async fn decide_for(self: &Arc<Self>, ticket: RequestId, call: &Call, deadline: Instant) -> Reply {
+        self.order_after_buffered(call).await;
+        if can_be_abandoned(call) && self.is_abandoned(ticket) {
+            self.release_session_lock(call);
             return Reply::NO_OWNER;
         }
-        if !call.op.is_conditional() {
-            return self.decide(call, deadline).await;
-        }
-        self.expect_lock(&call);
         let mut request = None;
+        if !call.op.is_conditional() {
+            return self.decide_as(&mut request, call, deadline).await;
+        }
+        self.expect_lock(call);
         let reply = tokio::select! {
             biased;
-            reply = self.decide_as(&mut request, call.clone(), deadline) => reply,
+            reply = self.decide_as(&mut request, call, deadline) => reply,
             () = self.giving_up.notified() => {
-                request.inspect(|request| self.undo_everywhere(*request, &call));
-                refused(&call)
+                request.inspect(|request| self.undo_everywhere(*request, call));
+                refused(call)
             }
         };
-        self.note_lock(&call, &reply);
+        self.note_lock(call, &reply);
         if let Some(request) = request.filter(|_| reply.outcome.has_changed() && !call.unlocks_session()) {
-            self.note_success(ticket, request, &call);
+            self.note_success(ticket, request, call);
         }
         reply
     }
 
-    /// Decides one call, which may carry several deltas.
-    async fn decide(self: &Arc<Self>, call: Call, deadline: Instant) -> Reply {
-        self.decide_as(&mut None, call, deadline).await
+    /// Decides a call that the node itself makes now.
+    async fn decide_own(self: &Arc<Self>, call: Call) -> Reply {
+        let deadline = Instant::now() + self.peers.waits().timeout_of(&call);
+        self.decide_as(&mut None, &call, deadline).await
     }
 
-    /// Like [`Self::decide`], and sets `request` to the id under which the owner knows the call.
-    async fn decide_as(self: &Arc<Self>, request: &mut Option<RequestId>, call: Call, deadline: Instant) -> Reply {
+    /// Decides one call, which may carry several deltas. Sets `request` to the id under which the owner knows it.
+    async fn decide_as(self: &Arc<Self>, request: &mut Option<RequestId>, call: &Call, deadline: Instant) -> Reply {
         if call.op.is_read() {
             return self.read(call, deadline).await;
         }
         let slot = call.key.slot();
-        let moving = self.deadline(&call, deadline);
+        let moving = self.deadline(call, deadline);
         let mut redirects = 0;
         loop {
-            if is_overtaken(&self.store, &call) {
-                return self.answer_overtaken(&call);
+            if is_overtaken(&self.store, call) {
+                return self.answer_overtaken(call);
             }
             let deadline = moving.end();
             match self.target(slot, call.waits_for_slow_owner()) {
-                Target::Here(_) if self.lacks_bytes(&call) && Instant::now() < deadline => {
+                Target::Here(_) if self.lacks_bytes(call) && Instant::now() < deadline => {
                     self.fetch_missing_bytes(&call.key, deadline).await;
-                    if self.lacks_bytes(&call) && !self.wait_for_owner(moving).await {
-                        return self.degrade(&call, "no reachable member has the bytes of the value");
+                    if self.lacks_bytes(call) && !self.wait_for_owner(moving).await {
+                        return self.degrade(call, "no reachable member has the bytes of the value");
                     }
                 }
                 Target::Here(term) if call.op.is_conditional() => {
-                    return match self.apply_for(Caller::Own, *request.insert(self.own_request()), &call, term) {
-                        (reply, Some(change)) => self.confirm(&call, change, reply, None).await,
+                    return match self.apply_for(Caller::Own, *request.insert(self.own_request()), call, term) {
+                        (reply, Some(change)) => self.confirm(call, change, reply, None).await,
                         (reply, None) => reply,
                     };
                 }
                 Target::Here(term)
                     if call.op.has_allowance() || self.store.resets_allowances(call.key.as_key(), &call.op) =>
                 {
-                    if let Some(reply) = self.decide_reserved(&call, term, deadline).await {
+                    if let Some(reply) = self.decide_reserved(call, term, deadline).await {
                         return reply;
                     }
                 }
-                Target::Here(term) => return self.defer_if_busy(&call, self.apply_here(&call, term)),
+                Target::Here(term) => return self.defer_if_busy(call, self.apply_here(call, term)),
                 Target::Peer(index) => {
-                    let mut pending = match self.send_call(index, &call, deadline) {
+                    let mut pending = match self.send_call(index, call, deadline) {
                         Ok(pending) => pending,
-                        Err(why) => return self.degrade(&call, why),
+                        Err(why) => return self.degrade(call, why),
                     };
                     *request = Some(pending.request);
-                    match self.await_reply(index, &call, &mut pending, moving).await {
+                    match self.await_reply(index, call, &mut pending, moving).await {
                         Ok(reply) => return reply,
                         Err(why @ Unknown(_)) => {
                             tracing::debug!(slot, %why, "degraded");
@@ -275,22 +274,27 @@ impl Router {
                         Err(NotApplied(Cause::TimedOut)) if Instant::now() + OWNER_POLL < moving.end() => {}
                         Err(NotApplied(Cause::Redirected)) if redirects < REDIRECTS_MAX => redirects += 1,
                         Err(NotApplied(Cause::SlotMoving)) if self.wait_for_owner(moving).await => {}
-                        Err(why) => return self.degrade(&call, why),
+                        Err(why) => return self.degrade(call, why),
                     }
                 }
                 Target::NoOwnerYet if !self.wait_for_owner(moving).await => {
-                    return self.degrade(&call, "the slot has no owner yet");
+                    return self.degrade(call, "the slot has no owner yet");
                 }
                 Target::NoOwnerYet => {}
-                Target::Unreachable => return self.degrade(&call, "the owner cannot be reached"),
+                Target::Unreachable => return self.degrade(call, "the owner cannot be reached"),
             }
         }
     }
 
     /// A request id for a call that this node applies itself.
     fn own_request(&self) -> RequestId {
-        let stream = self.store.origin() ^ self.peers.table().generation.load(Ordering::Relaxed);
+        let stream = self.store.origin() ^ self.table().generation.load(Ordering::Relaxed);
         RequestId { stream, id: self.own_calls.fetch_add(1, Ordering::Relaxed) }
+    }
+
+    /// The host's table.
+    fn table(&self) -> &Table {
+        self.store.table()
     }
 
     /// How long a plain call waits at the moment.
@@ -301,20 +305,6 @@ impl Router {
     /// The deadline of `call`, whose `end` has followed from the present timeout.
     fn deadline(&self, call: &Call, end: Instant) -> Deadline<'_> {
         self.peers.waits().deadline(Urgency::of(call)).until(end)
-    }
-
-    /// Waits for `reply`. `None`: the deadline has passed.
-    async fn in_time<F: Future + Unpin>(&self, deadline: Deadline<'_>, reply: &mut F) -> Option<F::Output> {
-        loop {
-            let end = deadline.end().max(Instant::now());
-            if let Some(reply) = reply_by(end, &mut *reply).await {
-                return Some(reply);
-            }
-            note_late(&self.store, end.elapsed());
-            if deadline.left().is_zero() {
-                return None;
-            }
-        }
     }
 
     /// Waits briefly for a change of owners. Returns `false` if the deadline is too close.
@@ -334,7 +324,7 @@ impl Router {
 
     /// An owner that `may_be_slow` is called although its circuit breaker is open.
     fn target(&self, slot: u16, may_be_slow: bool) -> Target {
-        let table = self.peers.table();
+        let table = self.table();
         match table.owner(slot) {
             Owner::Nobody | Owner::Frozen => Target::NoOwnerYet,
             owner if table.is_self(owner) => Target::Here(table.term(slot)),
@@ -363,7 +353,7 @@ impl Router {
         };
         let in_flight = self.peers.send_to(index, request)?;
         // Later, the cell may belong to another node or generation.
-        let cell = self.peers.table().member(index);
+        let cell = self.table().member(index);
         Ok(Pending {
             node_id: cell.node_id.get(),
             origin: cell.origin(),
@@ -383,29 +373,30 @@ impl Router {
     ) -> CallResult<Reply> {
         let started = Instant::now();
         let mut reply = pending.reply.take().ok_or(Unknown(Cause::Disconnected))?;
-        match self.in_time(deadline, &mut reply).await {
-            Some(Ok(Ok(mut response))) => {
-                self.peers.answered(index);
-                if let Response::Reply(reply) = &mut response {
-                    reply.degraded |= pending.is_early;
-                }
-                let attempt = self.handle_response(response, call);
-                if let Ok(reply) = &attempt
-                    && !reply.degraded
-                {
-                    note_reply(&self.store, std::slice::from_ref(call), started.elapsed());
-                }
-                attempt
+        let answer = loop {
+            let end = deadline.end().max(Instant::now());
+            if let Some(answer) = reply_by(end, &mut reply).await {
+                break answer;
             }
-            Some(_) => Err(Unknown(Cause::Disconnected)),
-            None => {
+            note_late(&self.store, end.elapsed());
+            if deadline.left().is_zero() {
                 if self.is_fair(started.elapsed()) {
                     self.peers.timed_out(index);
                 }
                 pending.reply = Some(reply);
-                Err(Unknown(Cause::TimedOut))
+                return Err(Unknown(Cause::TimedOut));
             }
+        };
+        let Ok(Ok(mut response)) = answer else { return Err(Unknown(Cause::Disconnected)) };
+        self.peers.answered(index);
+        if let Response::Reply(reply) = &mut response {
+            reply.degraded |= pending.is_early;
         }
+        let reply = self.handle_response(response, call)?;
+        if !reply.degraded {
+            note_reply(&self.store, std::slice::from_ref(call), started.elapsed());
+        }
+        Ok(reply)
     }
 
     /// Turns a peer's response into the call's result. Stores the state or the new owner that it reports.
@@ -421,9 +412,9 @@ impl Router {
             }
             Response::NotOwner { owner, term } => {
                 // Only its own claim makes this node an owner.
-                let is_other = |index: &u16| self.peers.table().self_index() != Some(*index);
-                let index = owner.and_then(|owner| self.peers.index_of(&owner)).filter(is_other);
-                let news = index.is_some_and(|index| self.peers.learn_owner(call.key.slot(), index, term));
+                let index = owner.and_then(|owner| self.peers.index_of(&owner));
+                let news = index != self.table().self_index()
+                    && index.is_some_and(|index| self.peers.learn_owner(call.key.slot(), index, term));
                 Err(NotApplied(if news { Cause::Redirected } else { Cause::SlotMoving }))
             }
             // An owner that was paused takes the request for a late one. A caller that still waits sends it again.
@@ -436,7 +427,8 @@ impl Router {
     fn keep_copy(&self, call: &Call, reply: &Reply) {
         let Some(state) = reply.state.as_ref().filter(|_| updates_copy(call, reply)) else { return };
         let mut state = state.clone();
-        match (self.replicator.keeps(call.key.as_key(), state.byte_len()), state.byte_len(), &call.op) {
+        let len = state.byte_len();
+        match (self.replicator.keeps(call.key.as_key(), len), len, &call.op) {
             // A key that is not replicated to this host would become stale here.
             (Keeps::Nothing, ..) => return,
             (Keeps::Placeholder, Some(len), _) if !state.is_diverged_set() => state.body = Body::Placeholder { len },
@@ -458,7 +450,7 @@ impl Router {
 
     /// Whether this host still owns the slot in `term` and holds the lease.
     fn still_holds_lease(&self, slot: u16, term: Term) -> bool {
-        still_holds_lease(self.peers.table(), slot, WriteRole::Owner { term }, self.store.now_ms())
+        self.table().own_term(slot) == Some(term) && self.store.holds_lease()
     }
 
     /// Applies the call on this host without an owner, and logs the cause.

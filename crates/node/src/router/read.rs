@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::{REDIRECTS_MAX, Router, Target};
 use crate::direct::PART_FOR_OTHERS;
-use crate::wait::Deadline;
+use crate::wait::{Deadline, Urgency};
 
 /// Most members that are asked for a key's bytes one after the other.
 const ASKED_MAX: usize = 8;
@@ -25,31 +25,30 @@ fn read_reply(state: Option<State>, degraded: bool) -> Reply {
 
 impl Router {
     /// Decides a read.
-    pub(super) async fn read(self: &Arc<Self>, call: Call, deadline: Instant) -> Reply {
-        let slot = call.key.slot();
+    pub(super) async fn read(&self, call: &Call, deadline: Instant) -> Reply {
         let time = deadline.saturating_duration_since(Instant::now());
-        let for_owner = self.deadline(&call, deadline - time / PART_FOR_OTHERS);
-        let deadline = self.deadline(&call, deadline);
+        let for_owner = self.deadline(call, deadline - time / PART_FOR_OTHERS);
+        let deadline = self.deadline(call, deadline);
         let mut redirects = 0;
         loop {
-            match self.target(slot, false) {
+            match self.target(call.key.slot(), false) {
                 Target::Here(_) => {
-                    if self.lacks_bytes(&call) {
+                    if self.lacks_bytes(call) {
                         self.fetch_missing_bytes(&call.key, deadline.end()).await;
                     }
-                    return self.read_as_owner(&call);
+                    return self.read_as_owner(call);
                 }
-                Target::Peer(index) => match self.read_at(index, &call, for_owner).await {
+                Target::Peer(index) => match self.read_at(index, call, for_owner).await {
                     Ok(reply) => return reply,
                     Err(NotApplied(Cause::Redirected)) if redirects < REDIRECTS_MAX => redirects += 1,
                     Err(NotApplied(Cause::SlotMoving | Cause::TimedOut)) if self.wait_for_owner(for_owner).await => {}
                     _ => break,
                 },
                 Target::NoOwnerYet if self.wait_for_owner(for_owner).await => {}
-                Target::NoOwnerYet | Target::Unreachable => break,
+                _ => break,
             }
         }
-        self.read_without_owner(&call, deadline.end()).await
+        self.read_without_owner(call, deadline.end()).await
     }
 
     /// Goes on with a direct read that the owner has not answered in time.
@@ -63,11 +62,11 @@ impl Router {
     pub(super) async fn copy_from_owner(&self, key: &KeyBuf) -> bool {
         let call = Call::new(key.clone(), Op::Get { bytes: false });
         let Target::Peer(index) = self.target(key.slot(), false) else { return false };
-        let deadline = self.deadline(&call, Instant::now() + self.call_timeout());
+        let deadline = self.peers.waits().deadline(Urgency::Plain);
         let Ok(Reply { state, degraded, .. }) = self.read_at(index, &call, deadline).await else { return false };
-        let counter = state.filter(|state| state.counted().is_some()).map(|state| KeyState { key: call.key, state });
-        counter.is_none_or(|it| matches!(self.store.apply_copy(&it, true), Applied::Stored | Applied::Stale))
-            && !degraded
+        let Some(state) = state.filter(|state| state.counted().is_some()) else { return !degraded };
+        let applied = self.store.apply_copy(&KeyState { key: call.key, state }, true);
+        matches!(applied, Applied::Stored | Applied::Stale) && !degraded
     }
 
     async fn read_at(&self, index: u16, call: &Call, deadline: Deadline<'_>) -> CallResult<Reply> {
@@ -118,10 +117,10 @@ impl Router {
     async fn read_without_owner(&self, call: &Call, deadline: Instant) -> Reply {
         let here = self.local_state(call);
         let is_absent = here == Ok(None);
-        let here = here.ok().flatten();
+        let here = here.unwrap_or(None);
         let kept = self.replicator.keeps(call.key.as_key(), None) != Keeps::Nothing;
         let enough = here.as_ref().is_some_and(|state| !state.is_placeholder() || !call.op.needs_bytes());
-        if kept && (enough || self.peers.table().is_complete() && is_absent) {
+        if kept && (enough || self.table().is_complete() && is_absent) {
             return read_reply(here, true);
         }
         let (mut best, placeholder) = if enough { (here, None) } else { (None, here) };
@@ -143,13 +142,10 @@ impl Router {
         read_reply(best, true)
     }
 
-    /// As the owner, fetches the bytes of a placeholder from a member that has them.
+    /// As an owner that [lacks the bytes](Self::lacks_bytes) of `key`, fetches them from a member.
     pub(super) async fn fetch_missing_bytes(&self, key: &KeyBuf, deadline: Instant) {
         // A busy shard refuses the operation, too.
         let lacks = || self.store.lacks_bytes(key.as_key()) == Ok(true);
-        if !lacks() {
-            return;
-        }
         for node_id in self.replicator.likely_holders(key.slot(), ASKED_MAX) {
             let Some(copy) = self.fetch(&node_id, key, deadline).await else { continue };
             // If the key has ended meanwhile, the copy must not bring it back.
@@ -168,9 +164,7 @@ impl Router {
             return None;
         }
         let request = Request::Fetch { keys: vec![key.clone()], older: false };
-        match self.peers.ask(node_id, request, left).await {
-            Ok(Response::Page { copies, .. }) => copies.into_iter().next(),
-            _ => None,
-        }
+        let Ok(Response::Page { copies, .. }) = self.peers.ask(node_id, request, left).await else { return None };
+        copies.into_iter().next()
     }
 }

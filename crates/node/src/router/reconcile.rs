@@ -1,8 +1,6 @@
 //! Exchanges copies of a session between reachable hosts while it has no owner. A request then sees the previous
 //! request's write, even if that ran on another host.
 
-use std::sync::Arc;
-
 use kv_net::cluster::Phase;
 use kv_net::wire::message::{Request, Response};
 use kv_store::error::Cause;
@@ -16,16 +14,16 @@ use crate::wait::{Pings, Wait};
 
 impl Router {
     /// Sends this host's copy of a session to the members, and merges theirs as they answer by `deadline`.
-    pub async fn reconcile(self: Arc<Self>, key: KeyBuf, deadline: Instant) {
+    pub async fn reconcile(&self, key: KeyBuf, deadline: Instant) {
         let begun_at = Instant::now();
         let timeout = deadline.saturating_duration_since(begun_at);
-        let ours = self.store.state(key.as_key()).ok().flatten().map(|state| KeyState { key: key.clone(), state });
-        let ours = ours.and_then(|copy| self.replicator.to_give(copy));
+        let ours = self.store.state(key.as_key()).ok().flatten();
+        let ours = ours.and_then(|state| self.replicator.to_give(KeyState { key: key.clone(), state }));
         let mut asked = JoinSet::new();
         for node_id in self.replicator.likely_holders(key.slot(), NEIGHBOURS_MAX) {
             if let Some(copy) = &ours {
                 // Send to a silent member, too: a paused host reads the offer when it resumes.
-                let _ = self.peers.send(&node_id, Request::Offer(vec![copy.clone()]));
+                _ = self.peers.send(&node_id, Request::Offer(vec![copy.clone()]));
             }
             // A host that has left has delivered its writes, and may be switched off at any moment.
             let has_left = self.peers.view().member(&node_id).is_some_and(|member| member.phase == Phase::Gone);
@@ -34,26 +32,25 @@ impl Router {
                 let fetch = Request::Fetch { keys: vec![key.clone()], older: false };
                 asked.spawn(async move {
                     let pings = || if peers.is_silent(&node_id) { Pings::Unanswered } else { Pings::Answered };
-                    let answer = peers
-                        .waits()
-                        .run(Wait::SessionCopy, begun_at, peers.ask(&node_id, fetch, timeout), pings)
-                        .await;
-                    (answer.unwrap_or(Err(Unknown(Cause::TimedOut))), peers.index_of(&node_id))
+                    let asking = peers.ask(&node_id, fetch, timeout);
+                    (peers.waits().run(Wait::SessionCopy, begun_at, asking, pings).await, peers.index_of(&node_id))
                 });
             }
         }
         if let Some(copy) = ours.filter(|copy| copy.state.awaits_replay()) {
             // The next request may run on a client that reaches no member.
             for client in self.peers.view().others().filter(|it| it.info.client).take(NEIGHBOURS_MAX) {
-                let _ = self.peers.send(&client.info.node_id, Request::Offer(vec![copy.clone()]));
+                _ = self.peers.send(&client.info.node_id, Request::Offer(vec![copy.clone()]));
             }
         }
         while let Some(Ok(answer)) = asked.join_next().await {
             match answer {
-                (Ok(Response::Page { copies, .. }), _) => {
-                    copies.iter().for_each(|copy| _ = self.replicator.take_session(copy))
+                (Some(Ok(Response::Page { copies, .. })), _) => {
+                    for copy in &copies {
+                        _ = self.replicator.take_session(copy);
+                    }
                 }
-                (Err(Unknown(Cause::TimedOut)), Some(index)) => self.peers.timed_out(index),
+                (None | Some(Err(Unknown(Cause::TimedOut))), Some(index)) => self.peers.timed_out(index),
                 _ => {}
             }
         }

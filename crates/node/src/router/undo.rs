@@ -7,7 +7,7 @@
 //!
 //! An `incr_within` is in the share of the node that has applied it. So only that node takes it back, once.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,12 +17,11 @@ use kv_net::wire::message::{Call, Receipt, Request};
 use kv_store::error::Refusal;
 use kv_store::metrics::Dropped;
 use kv_store::record::{Key, RequestId, Stamp, WriteId};
-use kv_store::store::{Op, WriteRole, text_of};
-use parking_lot::Mutex;
+use kv_store::store::{Op, Outcome, WriteRole, text_of};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-use super::recent::Recent;
+use super::unresolved::is_forgotten;
 use super::{NEIGHBOURS_MAX, Router};
 use crate::caller::{as_owner, role_of_write};
 use crate::task;
@@ -39,21 +38,8 @@ const WAITING_BYTES_MAX: usize = 64 << 20;
 /// A waiting request counts as at least so many bytes, which limits their number.
 const WAITING_BYTES_MIN: usize = 16 << 10;
 
-pub(super) struct Undos {
-    lists: Mutex<Lists>,
-    waiting: Arc<Semaphore>,
-    /// The calls that this node has applied, while they await their confirmation.
-    unconfirmed: Mutex<BTreeMap<RequestId, Call>>,
-}
-
-/// Keeps a call in [`Undos::unconfirmed`].
-pub(super) struct Unconfirmed<'a>(&'a Undos, RequestId);
-
-impl Drop for Unconfirmed<'_> {
-    fn drop(&mut self) {
-        self.0.unconfirmed.lock().remove(&self.1);
-    }
-}
+/// Most bytes in one [`Recent`]: about 16,000 receipts.
+const BYTES_MAX: usize = 2 << 20;
 
 #[derive(Clone, Copy)]
 struct KeptReceipt {
@@ -65,12 +51,12 @@ struct KeptReceipt {
 
 impl KeptReceipt {
     /// The receipt with the TTL that is left now.
-    fn current(self) -> Receipt {
+    fn current(&self) -> Receipt {
         self.receipt.aged(self.since.elapsed().as_millis() as u64)
     }
 }
 
-struct Lists {
+pub(super) struct Undos {
     receipts: Recent<RequestId, KeptReceipt>,
     refused: Recent<RequestId, Call>,
     /// The bounded increments in this host's shares, with their counter and result. `None`: it is undone.
@@ -81,22 +67,20 @@ struct Lists {
     /// By ticket (a PHP thread's request to this node): the call that succeeded, or `None` if the thread has stopped
     /// waiting.
     tickets: Recent<RequestId, Option<(RequestId, Call)>>,
+    /// The room of the undo requests that wait for delivery, in bytes.
+    waiting: Arc<Semaphore>,
 }
 
 impl Default for Undos {
     fn default() -> Self {
         let remember = Duration::from_millis(remember_ms());
-        let lists = Lists {
+        Self {
             receipts: Recent::new(remember),
             refused: Recent::new(WATCH_FOR),
             counted: Recent::new(remember),
             restored: Recent::new(remember),
             tickets: Recent::new(remember),
-        };
-        Self {
-            lists: Mutex::new(lists),
             waiting: Arc::new(Semaphore::new(WAITING_BYTES_MAX)),
-            unconfirmed: Mutex::default(),
         }
     }
 }
@@ -115,24 +99,46 @@ impl Router {
 
     fn keep_receipt(&self, receipt: Receipt, is_own: bool) {
         let kept = KeptReceipt { receipt, since: Instant::now(), is_own };
-        self.undos.lists.lock().receipts.insert(receipt.request, kept, 0);
+        self.undos.lock().receipts.insert(receipt.request, kept, 0);
     }
 
-    /// Remembers a bounded increment that this node has applied, with its result.
-    pub(super) fn note_counted(&self, receipt: Receipt, value: i64) {
-        self.undos.lists.lock().counted.insert(receipt.request, Some((receipt.after, value)), 0);
+    /// Completes the receipt of a call that this node has applied, and queues it for the members before a batch with the
+    /// change can leave. `None`: the change cannot be undone.
+    pub(super) fn issue_receipt(&self, call: &Call, before: Receipt, outcome: &Outcome) -> Option<Receipt> {
+        let key = call.key.as_key();
+        let Ok(after) = self.write_id(key) else {
+            self.store.annex().count_dropped(Dropped::Undo, 1);
+            return None;
+        };
+        if after == WriteId::default() {
+            return None;
+        }
+        let receipt = Receipt { after, ..before };
+        if let (Op::IncrWithin { .. }, Outcome::Values(values)) = (&call.op, outcome) {
+            let value = values.first()?.ok()?;
+            self.undos.lock().counted.insert(receipt.request, Some((after, value)), 0);
+            return Some(receipt);
+        }
+        self.adopt_receipt(receipt);
+        // The holder's node deletes a session lock that its request did not get.
+        if !key.is_session_lock() {
+            for node_id in self.replicator.likely_holders(key.slot(), NEIGHBOURS_MAX) {
+                self.replicator.queue_receipt(&node_id, receipt);
+            }
+        }
+        Some(receipt)
     }
 
     /// Undoes `call` on this host, now or when its write arrives.
     pub fn take_undo(&self, request: RequestId, call: &Call) {
         let (kept, bytes) = detached(call);
-        let mut lists = self.undos.lists.lock();
-        lists.refused.insert(request, kept, bytes);
-        self.undo(&mut lists, request, call);
-        let own = lists.receipts.get(&request).copied().filter(|kept| kept.is_own);
-        drop(lists);
+        let mut undos = self.undos.lock();
+        undos.refused.insert(request, kept, bytes);
+        self.undo(&mut undos, request, call);
+        let own = undos.receipts.get(&request).filter(|kept| kept.is_own).map(KeptReceipt::current);
+        drop(undos);
         // A member that has joined since the write lacks its receipt, and may be the next owner.
-        if let Some(receipt) = own.map(KeptReceipt::current) {
+        if let Some(receipt) = own {
             for node_id in self.replicator.likely_holders(call.key.slot(), NEIGHBOURS_MAX) {
                 let _ = self.peers.send(&node_id, Request::Receipt(receipt));
             }
@@ -142,25 +148,21 @@ impl Router {
     /// Undoes the refused calls whose write has arrived since, or has been restored. `renamed` has the old and the new ids
     /// of writes that were restored in place of a lost value.
     pub fn undo_refused(&self, renamed: Vec<(WriteId, WriteId)>) {
-        let mut lists = self.undos.lists.lock();
-        renamed.into_iter().for_each(|(old, new)| lists.restored.insert(old, new, 0));
-        lists.refused.trim();
-        self.store.annex().count_dropped(Dropped::Undo, lists.refused.take_dropped());
-        let refused: Vec<_> = lists.refused.newest_first().map(|(request, call)| (*request, call.clone())).collect();
-        for (request, call) in refused {
-            self.undo(&mut lists, request, &call);
+        let mut undos = self.undos.lock();
+        for (old, new) in renamed {
+            undos.restored.insert(old, new, 0);
         }
-    }
-
-    pub(super) fn note_unconfirmed(&self, request: RequestId, call: &Call) -> Unconfirmed<'_> {
-        self.undos.unconfirmed.lock().insert(request, call.clone());
-        Unconfirmed(&self.undos, request)
+        undos.refused.trim();
+        self.store.annex().count_dropped(Dropped::Undo, std::mem::take(&mut undos.refused.dropped));
+        for (request, call) in undos.refused.newest_first() {
+            self.undo(&mut undos, request, &call);
+        }
     }
 
     /// Undoes the calls that await their confirmation, before this host drops its copies. A later undo would give the
     /// cluster a value that it may have ended.
     pub fn undo_unconfirmed(&self) {
-        let calls = std::mem::take(&mut *self.undos.unconfirmed.lock());
+        let calls = std::mem::take(&mut *self.unconfirmed.lock());
         for (request, call) in calls.iter().filter(|(_, call)| !call.unlocks_session()) {
             self.take_undo(*request, call);
         }
@@ -172,7 +174,7 @@ impl Router {
             return;
         }
         self.take_undo(request, call);
-        let receipt = self.undos.lists.lock().receipts.get(&request).copied().filter(|kept| kept.is_own);
+        let receipt = self.undos.lock().receipts.get(&request).copied().filter(|kept| kept.is_own);
         let (call, bytes) = detached(call);
         // The call may have ended because its owner has just left the view.
         let view = self.peers.view();
@@ -180,8 +182,8 @@ impl Router {
         node_ids.extend(self.peers.owner_of(call.key.slot()));
         node_ids.retain(|node_id| view.member(node_id).is_none_or(|member| !member.is_me && !member.info.client));
         for node_id in node_ids {
-            let Ok(room) = self.undos.waiting.clone().try_acquire_many_owned(bytes.max(WAITING_BYTES_MIN) as u32)
-            else {
+            let waiting = self.undos.lock().waiting.clone();
+            let Ok(room) = waiting.try_acquire_many_owned(bytes.max(WAITING_BYTES_MIN) as u32) else {
                 self.store.annex().count_dropped(Dropped::Undo, 1);
                 continue;
             };
@@ -189,14 +191,14 @@ impl Router {
             let peers = self.peers.clone();
             let undo = Request::Undo(request, call.clone());
             task::spawn(async move {
-                let until = Instant::now() + Duration::from_millis(remember_ms());
+                let begun = Instant::now();
                 let ask = || {
                     // No member has the receipt of a call that a thread of this host has applied.
                     receipt.inspect(|kept| _ = peers.send(&node_id, Request::Receipt(kept.current())));
                     peers.ask(&node_id, undo.clone(), RETRY_EVERY)
                 };
                 while ask().await.is_err() {
-                    if Instant::now() >= until {
+                    if is_forgotten(begun) {
                         return store.annex().count_dropped(Dropped::Undo, 1);
                     }
                     tokio::time::sleep(RETRY_EVERY).await;
@@ -212,20 +214,20 @@ impl Router {
             return self.withdraw(request, call);
         }
         let (call, bytes) = detached(call);
-        self.undos.lists.lock().tickets.insert(ticket, Some((request, call)), bytes);
+        self.undos.lock().tickets.insert(ticket, Some((request, call)), bytes);
     }
 
     /// A PHP thread has stopped waiting for the call with this ticket.
     pub fn abandon(&self, ticket: RequestId) {
-        let succeeded = self.undos.lists.lock().tickets.get(&ticket).cloned().flatten();
+        let succeeded = self.undos.lock().tickets.get(&ticket).cloned().flatten();
         match succeeded {
             Some((request, call)) => self.withdraw(request, &call),
-            None => self.undos.lists.lock().tickets.insert(ticket, None, 0),
+            None => self.undos.lock().tickets.insert(ticket, None, 0),
         }
     }
 
     pub(super) fn is_abandoned(&self, ticket: RequestId) -> bool {
-        matches!(self.undos.lists.lock().tickets.get(&ticket), Some(None))
+        matches!(self.undos.lock().tickets.get(&ticket), Some(None))
     }
 
     fn withdraw(&self, request: RequestId, call: &Call) {
@@ -233,22 +235,22 @@ impl Router {
         self.release_session_lock(call);
     }
 
-    fn undo(&self, lists: &mut Lists, request: RequestId, call: &Call) -> Option<()> {
+    fn undo(&self, undos: &mut Undos, request: RequestId, call: &Call) -> Option<()> {
         let key = call.key.as_key();
         if let Op::IncrWithin { by, bounds, .. } = &call.op {
-            let (_, value) = lists.counted.get(&request)?.filter(|(write, _)| self.write_id(key) == Ok(*write))?;
+            let (_, value) = undos.counted.get(&request)?.filter(|(write, _)| self.write_id(key) == Ok(*write))?;
             // If later calls have used the amount, it stays.
             let before = value.checked_sub(*by)?;
             let bounds = before.min(*bounds.start())..=before.max(*bounds.end());
             let back = Op::IncrWithin { by: by.checked_neg()?, bounds, ttl_ms: None, kind: None };
             let (outcome, _) = self.store.call(key, &back, self.role_of_undo(key), None).ok()?;
-            return outcome.has_changed().then(|| lists.counted.insert(request, None, 0));
+            return outcome.has_changed().then(|| undos.counted.insert(request, None, 0));
         }
-        let receipt = lists.receipts.get(&request)?.current();
+        let receipt = undos.receipts.get(&request)?.current();
         // `undo_refused` tries again.
         let held = self.write_id(key).ok()?;
         // A peer's receipts could form a cycle.
-        let mut names = std::iter::successors(Some(&receipt.after), |write| lists.restored.get(write)).take(1_000);
+        let mut names = std::iter::successors(Some(&receipt.after), |write| undos.restored.get(write)).take(1_000);
         names.find(|write| **write == held)?;
         let left_ms = receipt.ttl_ms;
         let (from, to, ttl_ms) = match &call.op {
@@ -275,19 +277,18 @@ impl Router {
             _ => self.store.swap_back(receipt.kind, key, [from.as_deref(), to.as_deref()], ttl_ms, role) == Ok(true),
         };
         if let Some(write) = self.write_id(key).ok().filter(|write| is_undone && *write != receipt.before) {
-            lists.restored.insert(receipt.before, write, 0);
+            undos.restored.insert(receipt.before, write, 0);
         }
         Some(())
     }
 
     fn role_of_undo(&self, key: Key<'_>) -> WriteRole {
-        let table = self.peers.table();
-        let role = as_owner(table, key.slot()).unwrap_or(WriteRole::Degraded);
+        let role = as_owner(self.table(), key.slot()).unwrap_or(WriteRole::Degraded);
         role_of_write(role, self.store.holds_lease())
     }
 
     /// The write that this host's copy of `key` comes from.
-    pub(super) fn write_id(&self, key: Key<'_>) -> Result<WriteId, Refusal> {
+    fn write_id(&self, key: Key<'_>) -> Result<WriteId, Refusal> {
         Ok(self.store.state_up_to(key, 0)?.map(|state| state.write_id()).unwrap_or_default())
     }
 }
@@ -306,4 +307,51 @@ fn detached(call: &Call) -> (Call, usize) {
         bytes += value.len();
     }
     (Call::new(call.key.clone(), op), bytes)
+}
+
+/// A map that keeps its entries for a time, and up to [`BYTES_MAX`].
+struct Recent<K, V> {
+    entries: BTreeMap<K, V>,
+    /// Oldest first, with the time and the bytes of each.
+    order: VecDeque<(K, Instant, usize)>,
+    bytes: usize,
+    age_max: Duration,
+    /// Entries that the size limit has removed, and that are not reported yet.
+    dropped: usize,
+}
+
+impl<K: Ord + Copy, V: Clone> Recent<K, V> {
+    fn new(age_max: Duration) -> Self {
+        Self { entries: BTreeMap::new(), order: VecDeque::new(), bytes: 0, age_max, dropped: 0 }
+    }
+
+    /// Adds an entry whose value owns `heap_bytes` on the heap. The newest entry stays, whatever its size.
+    fn insert(&mut self, key: K, value: V, heap_bytes: usize) {
+        self.trim();
+        if self.entries.insert(key, value).is_none() {
+            let bytes = size_of::<(K, V)>() + heap_bytes;
+            self.order.push_back((key, Instant::now(), bytes));
+            self.bytes += bytes;
+        }
+    }
+
+    fn get(&self, key: &K) -> Option<&V> {
+        self.entries.get(key)
+    }
+
+    fn newest_first(&self) -> Vec<(K, V)> {
+        self.order.iter().rev().map(|(key, ..)| (*key, self.entries[key].clone())).collect()
+    }
+
+    /// Removes the oldest entries until the age and size limits hold.
+    fn trim(&mut self) {
+        while let Some(&(key, at, bytes)) = self.order.front()
+            && (self.bytes > BYTES_MAX || at.elapsed() >= self.age_max)
+        {
+            self.dropped += usize::from(at.elapsed() < self.age_max);
+            self.entries.remove(&key);
+            self.order.pop_front();
+            self.bytes -= bytes;
+        }
+    }
 }

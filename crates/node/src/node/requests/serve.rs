@@ -265,7 +265,7 @@ impl Handler for HostHandler {
             Request::Confirm(key, term) => to_the_end(node.router.clone().confirm_again(key, term)),
             Request::CatchUp => later(catch_up::ask(node, deadline)),
             Request::Reconcile(key) => later(async move {
-                node.router.clone().reconcile(key, deadline).await;
+                node.router.reconcile(key, deadline).await;
                 Response::Done
             }),
             Request::Inspect(origin, query) => later(inspect::pass_on(node, origin, query)),
