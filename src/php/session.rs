@@ -6,7 +6,6 @@ use std::cell::{Cell, RefCell};
 use std::ffi::{CStr, c_char, c_int, c_void};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::ptr;
-use std::sync::atomic::{AtomicPtr, Ordering};
 
 use ext_php_rs::ffi::{_zend_module_dep as Dependency, ext_php_rs_executor_globals, zend_string};
 use ext_php_rs::types::ZendStr;
@@ -25,10 +24,16 @@ use crate::bridge::Host;
 /// handlers have their own types.
 type Data = *mut *mut c_void;
 
+/// A string of PHP: an id, or the data of a session.
+type Text = *mut zend_string;
+
+/// `session.gc_maxlifetime`, as PHP passes it.
+type Seconds = ffi::Long;
+
 /// The save path or the session's name, as `open` gets them. Read it with [`bytes_of_setting`].
 type Setting = *const c_void;
 
-type Write = unsafe extern "C" fn(Data, *mut zend_string, *mut zend_string, ffi::Long) -> c_int;
+type Write = unsafe extern "C" fn(Data, Text, Text, Seconds) -> c_int;
 
 /// `ps_module` of ext/session/php_session.h.
 #[repr(C)]
@@ -36,12 +41,12 @@ struct SaveHandler {
     name: *const c_char,
     open: unsafe extern "C" fn(Data, Setting, Setting) -> c_int,
     close: unsafe extern "C" fn(Data) -> c_int,
-    read: unsafe extern "C" fn(Data, *mut zend_string, *mut *mut zend_string, ffi::Long) -> c_int,
+    read: unsafe extern "C" fn(Data, Text, *mut Text, Seconds) -> c_int,
     write: Write,
-    destroy: unsafe extern "C" fn(Data, *mut zend_string) -> c_int,
-    gc: unsafe extern "C" fn(Data, ffi::Long, *mut ffi::Long) -> ffi::Long,
-    create_sid: unsafe extern "C" fn(Data) -> *mut zend_string,
-    validate_sid: unsafe extern "C" fn(Data, *mut zend_string) -> c_int,
+    destroy: unsafe extern "C" fn(Data, Text) -> c_int,
+    gc: unsafe extern "C" fn(Data, Seconds, *mut ffi::Long) -> ffi::Long,
+    create_sid: unsafe extern "C" fn(Data) -> Text,
+    validate_sid: unsafe extern "C" fn(Data, Text) -> c_int,
     /// A handler without it has PHP's dummy, and NULL since PHP 8.6.
     update_timestamp: Option<Write>,
 }
@@ -51,19 +56,19 @@ const HANDLER: SaveHandler = SaveHandler {
     open,
     close,
     read,
-    write,
+    write: write::<true>,
     destroy,
     gc,
     create_sid,
     validate_sid,
-    update_timestamp: Some(update_timestamp),
+    update_timestamp: Some(write::<false>),
 };
 
 /// The save path with which `php/src/SessionPair.php` opens this handler.
 const PAIRED: &CStr = c"ephpm_kv:paired";
 
-/// `php_session_create_id`
-static CREATE_ID: AtomicPtr<c_void> = AtomicPtr::new(ptr::null_mut());
+/// PHP's function that makes an id.
+const CREATE_ID: &CStr = c"php_session_create_id";
 
 thread_local! {
     /// The hash of the last id that this request has made and not used yet.
@@ -96,7 +101,9 @@ impl OpenSession {
         let session = match self.session.take() {
             Some(session) if session.has_id(id) => session,
             other => {
-                other.into_iter().for_each(|session| host.close_session(session, false));
+                if let Some(session) = other {
+                    host.close_session(session, false);
+                }
                 Session::new(ini::namespace(), id)?
             }
         };
@@ -131,12 +138,11 @@ pub fn register() {
     // SAFETY: these symbols have the types declared in ext/session/php_session.h. The handler is never freed, and PHP
     // does not change it.
     unsafe {
-        let (register, create_id) = (find(c"php_session_register_module"), find(c"php_session_create_id"));
-        if register.is_null() || create_id.is_null() {
+        let register = find(c"php_session_register_module");
+        if register.is_null() || find(CREATE_ID).is_null() {
             return;
         }
         let register: unsafe extern "C" fn(*const SaveHandler) -> c_int = std::mem::transmute(register);
-        CREATE_ID.store(create_id, Ordering::Release);
         for handler in [HANDLER].into_iter().chain(pair::handlers()) {
             register(Box::leak(Box::new(handler)));
         }
@@ -163,9 +169,9 @@ fn call_of<'a>(name: &[u8]) -> Option<&'a ExecuteData> {
     unsafe {
         let first = (*ext_php_rs_executor_globals()).current_execute_data.as_ref();
         std::iter::successors(first, |frame| frame.prev_execute_data.as_ref()).find(|frame| {
-            let function =
-                frame.func.as_ref().map(|function| &function.common).filter(|function| function.scope.is_null());
-            function.and_then(|function| function.function_name.as_ref()).is_some_and(|found| found.as_bytes() == name)
+            let Some(function) = frame.func.as_ref() else { return false };
+            function.common.scope.is_null()
+                && function.common.function_name.as_ref().is_some_and(|found| found.as_bytes() == name)
         })
     }
 }
@@ -214,17 +220,18 @@ fn handle(body: impl FnOnce(&Host) -> Result<bool, SessionRefusal>) -> c_int {
     ffi::FAILURE
 }
 
-/// Returns the data that `open` has stored.
+/// Returns the data that `open` has stored. `None`: no session is open.
 ///
 /// # Safety
-/// `data` belongs to this handler and has no other user during the call: PHP closes a session before it opens another.
-unsafe fn opened<'a>(data: Data) -> &'a mut OpenSession {
-    // SAFETY: as above.
-    unsafe { &mut *(*data).cast() }
+/// `data` points to NULL or to this handler's pointer, which has no other user during the call: PHP closes a session
+/// before it opens another.
+unsafe fn opened<'a>(data: Data) -> &'a mut Option<Box<OpenSession>> {
+    // SAFETY: as above. An optional box has the layout of a pointer that may be NULL.
+    unsafe { &mut *data.cast() }
 }
 
 /// `session.gc_maxlifetime` in milliseconds. Like phpredis, it replaces 0 and less with PHP's default.
-fn lifetime(seconds: ffi::Long) -> u64 {
+fn lifetime(seconds: Seconds) -> u64 {
     const DEFAULT: u64 = 1_440;
     if seconds > 0 {
         return seconds.min(ttl::SECONDS_MAX) as u64 * 1_000;
@@ -258,33 +265,25 @@ unsafe extern "C" fn open(data: Data, path: Setting, _name: Setting) -> c_int {
 /// closing and keeps its lock.
 unsafe fn open_as(data: Data, is_paired: bool) -> c_int {
     // SAFETY: as above.
-    unsafe {
-        if (*data).is_null() {
-            *data = Box::into_raw(Box::new(OpenSession { is_paired, ..OpenSession::default() })).cast();
-        }
-    }
+    unsafe { opened(data) }.get_or_insert_with(|| Box::new(OpenSession { is_paired, ..OpenSession::default() }));
     ffi::SUCCESS
 }
 
 unsafe extern "C" fn close(data: Data) -> c_int {
-    // SAFETY: as in `open`, which made the box.
-    let opened = unsafe { std::mem::replace(&mut *data, ptr::null_mut()).cast::<OpenSession>() };
+    // SAFETY: as in `open`.
+    let opened = unsafe { opened(data) }.take();
     CURRENT.with_borrow_mut(|(_, ttl_ms)| *ttl_ms = None);
-    if opened.is_null() {
-        return ffi::SUCCESS;
-    }
     handle(|host| {
-        // SAFETY: PHP has no pointer to it any more.
-        if let Some(session) = unsafe { Box::from_raw(opened) }.session {
+        if let Some(session) = opened.and_then(|opened| opened.session) {
             host.close_session(session, has_script_ended());
         }
         Ok(true)
     })
 }
 
-unsafe extern "C" fn read(data: Data, id: *mut zend_string, value: *mut *mut zend_string, ttl: ffi::Long) -> c_int {
+unsafe extern "C" fn read(data: Data, id: Text, value: *mut Text, ttl: Seconds) -> c_int {
     // SAFETY: the session is open, the id a live string.
-    let (opened, id) = unsafe { (opened(data), bytes_of(id)) };
+    let (opened, id) = unsafe { (opened(data).get_or_insert_default(), bytes_of(id)) };
     let read_only = reads_and_closes() && !opened.is_paired;
     let strict = ini::is_on(c"session.use_strict_mode");
     let status = handle(|host| {
@@ -292,15 +291,16 @@ unsafe extern "C" fn read(data: Data, id: *mut zend_string, value: *mut *mut zen
         let session = opened.of(host, id)?;
         let is_new = NEW_ID.take() == Some(xxh3_128(id));
         CONTINUES.set(is_new && HAD_DATA.get());
-        let opening = Opening { ttl_ms: lifetime(ttl), read_only, renews: read_renews(), is_new, strict };
-        host.run_session(async |calls| session.open(calls, opening).await)?;
-        let (previous, _) = CURRENT.replace((id.to_vec(), Some(opening.ttl_ms)));
+        let ttl_ms = lifetime(ttl);
+        let opening = Opening { ttl_ms, read_only, renews: read_renews(), is_new, strict };
+        host.run_session(async |calls| session.open(calls, opening).await)??;
+        let (previous, _) = CURRENT.replace((id.to_vec(), Some(ttl_ms)));
         let regenerates = is_regenerating();
         HAS_ENDED_SESSIONS.set(HAS_ENDED_SESSIONS.get() && regenerates);
         if regenerates {
-            host.copy_session_user(in_namespace(&previous), in_namespace(id), opening.ttl_ms)?;
-        } else if !is_new && host.renew_session_user(in_namespace(id), opening.ttl_ms) {
-            host.run_session(async |calls| Ok(session.discard(calls).await?))?;
+            host.copy_session_user(in_namespace(&previous), in_namespace(id), ttl_ms)?;
+        } else if !is_new && host.renew_session_user(in_namespace(id), ttl_ms) {
+            host.run_session(async |calls| session.discard(calls).await)??;
             opened.was_ended = true;
             // With the lock, no request from before the end has the session open any more.
             // A pair removes the mark itself, once its other store is empty.
@@ -319,54 +319,44 @@ unsafe extern "C" fn read(data: Data, id: *mut zend_string, value: *mut *mut zen
     status
 }
 
-unsafe extern "C" fn write(data: Data, id: *mut zend_string, value: *mut zend_string, ttl: ffi::Long) -> c_int {
+/// PHP calls it as `write` if the data has changed, and otherwise as `update_timestamp`.
+unsafe extern "C" fn write<const HAS_CHANGED: bool>(data: Data, id: Text, value: Text, ttl: Seconds) -> c_int {
     // SAFETY: as in `read`.
-    let (opened, id, value) = unsafe { (opened(data), bytes_of(id), bytes_of(value)) };
+    let (opened, id, value) = unsafe { (opened(data).get_or_insert_default(), bytes_of(id), bytes_of(value)) };
     handle(|host| {
         // PHP closes the session next. A handler that wraps this one may do more under the lock.
         let is_last = !is_wrapped() && !opened.is_paired;
         #[cfg(feature = "testing")]
         let is_last = is_last && !kv_node::fault_injection::may_keep_lock();
         let session = opened.of(host, id)?;
-        NEW_ID.set(None);
-        if host.renew_session_user(in_namespace(id), lifetime(ttl)) {
+        if HAS_CHANGED {
+            NEW_ID.set(None);
+        }
+        let ttl_ms = lifetime(ttl);
+        if host.renew_session_user(in_namespace(id), ttl_ms) {
             return Ok(true);
         }
         host.run_session(async |calls| {
-            session.write(calls, value, lifetime(ttl), is_last).await?;
+            if !HAS_CHANGED {
+                return session.renew(calls, value, ttl_ms).await;
+            }
+            session.write(calls, value, ttl_ms, is_last).await?;
             if CONTINUES.take() {
                 // A second access marks the session as in use for eviction, as it was before.
-                session.exists(calls, Some(lifetime(ttl))).await?;
+                session.exists(calls, Some(ttl_ms)).await?;
             }
-            Ok(true)
-        })
+            Ok(())
+        })??;
+        Ok(true)
     })
 }
 
-/// Called instead of `write` when nothing has changed.
-unsafe extern "C" fn update_timestamp(
-    data: Data,
-    id: *mut zend_string,
-    value: *mut zend_string,
-    ttl: ffi::Long,
-) -> c_int {
-    // SAFETY: as in `read`.
-    let (opened, id, value) = unsafe { (opened(data), bytes_of(id), bytes_of(value)) };
-    handle(|host| {
-        let session = opened.of(host, id)?;
-        if host.renew_session_user(in_namespace(id), lifetime(ttl)) {
-            return Ok(true);
-        }
-        host.run_session(async |calls| session.renew(calls, value, lifetime(ttl)).await.map(|()| true))
-    })
-}
-
-unsafe extern "C" fn destroy(_data: Data, id: *mut zend_string) -> c_int {
+unsafe extern "C" fn destroy(_data: Data, id: Text) -> c_int {
     // SAFETY: as in `read`.
     let id = unsafe { bytes_of(id) };
     handle(|host| {
         let session = Session::new(ini::namespace(), id)?;
-        host.run_session(async |calls| Ok(session.destroy(calls).await?))?;
+        host.run_session(async |calls| session.destroy(calls).await)??;
         if !is_regenerating() {
             host.clear_session_user(in_namespace(id));
         }
@@ -375,17 +365,16 @@ unsafe extern "C" fn destroy(_data: Data, id: *mut zend_string) -> c_int {
 }
 
 /// Does nothing, because sessions expire.
-unsafe extern "C" fn gc(_data: Data, _ttl: ffi::Long, deleted: *mut ffi::Long) -> ffi::Long {
+unsafe extern "C" fn gc(_data: Data, _ttl: Seconds, deleted: *mut ffi::Long) -> ffi::Long {
     // SAFETY: PHP passes a valid out pointer.
     unsafe { *deleted = 0 };
     0
 }
 
-unsafe extern "C" fn create_sid(data: Data) -> *mut zend_string {
-    // SAFETY: `register` has stored PHP's function, which has this type and gives a string or NULL.
+unsafe extern "C" fn create_sid(data: Data) -> Text {
+    // SAFETY: `register` has found PHP's function, which has this type and gives a string or NULL.
     unsafe {
-        let create: unsafe extern "C" fn(Data) -> *mut zend_string =
-            std::mem::transmute(CREATE_ID.load(Ordering::Acquire));
+        let create: unsafe extern "C" fn(Data) -> Text = std::mem::transmute(find(CREATE_ID));
         let id = create(data);
         NEW_ID.set((!id.is_null()).then(|| xxh3_128(bytes_of(id))));
         id
@@ -394,7 +383,7 @@ unsafe extern "C" fn create_sid(data: Data) -> *mut zend_string {
 
 /// Whether a session with this id exists (`session.use_strict_mode`). If the lookup fails or is inconclusive, the
 /// visitor keeps the id. PHP also checks a new id for collisions here, and then expects a failure.
-unsafe extern "C" fn validate_sid(data: Data, id: *mut zend_string) -> c_int {
+unsafe extern "C" fn validate_sid(data: Data, id: Text) -> c_int {
     const LIFETIME: &CStr = c"session.gc_maxlifetime";
     // SAFETY: as in `read`. The session extension is the caller, so its setting exists.
     let (id, ttl) = unsafe { (bytes_of(id), ffi::zend_ini_long(LIFETIME.as_ptr(), LIFETIME.count_bytes(), 0)) };
@@ -404,16 +393,14 @@ unsafe extern "C" fn validate_sid(data: Data, id: *mut zend_string) -> c_int {
             return Ok(false);
         }
         // SAFETY: `data` points to NULL or to this handler's pointer, which has no other user during the call.
-        let opened = unsafe { (*data).cast::<OpenSession>().as_mut() };
+        let opened = unsafe { opened(data) }.as_deref_mut();
         let reads_next = call_of(b"session_start").is_some() && !reads_and_closes();
-        let exists = host.run_session(async |calls| {
-            Ok(match opened {
-                Some(OpenSession { session: open @ None, .. }) if reads_next => {
-                    open.insert(session).check_id(calls, lifetime(ttl)).await?
-                }
-                _ => session.exists(calls, read_renews().then(|| lifetime(ttl))).await?,
-            })
+        let exists = host.run_session(async |calls| match opened {
+            Some(OpenSession { session: open @ None, .. }) if reads_next => {
+                open.insert(session).check_id(calls, lifetime(ttl)).await
+            }
+            _ => session.exists(calls, read_renews().then(|| lifetime(ttl))).await,
         });
-        Ok(exists != Ok(Some(false)))
+        Ok(exists != Ok(Ok(Some(false))))
     })
 }

@@ -47,7 +47,7 @@ impl Host {
         with_key(id, |key| {
             let Some(value) = self.user_value(key) else { return false };
             if matches!(self.ttl(key), Ok(Ttl::Ms(left)) if left < ttl_ms + SPARE_MS / 2) {
-                let _ = self.expire(key, Some(ttl_ms + SPARE_MS));
+                _ = self.expire(key, Some(ttl_ms + SPARE_MS));
             }
             value == ENDED
         })

@@ -9,17 +9,15 @@
 use std::cell::Cell;
 use std::ffi::{CStr, CString, c_char, c_int, c_void};
 use std::ptr;
-use std::sync::LazyLock;
-use std::thread::LocalKey;
 
-use ext_php_rs::ffi::{ext_php_rs_zend_string_release, zend_string};
+use ext_php_rs::ffi::ext_php_rs_zend_string_release;
 use kv_node::session::Session;
 use kv_store::error::SessionRefusal;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
-    CONTINUES, Data, HAD_DATA, HANDLER, SaveHandler, Setting, Write, bytes_of_setting, find, handle, lifetime, opened,
-    read_renews,
+    CONTINUES, Data, HAD_DATA, HANDLER, SaveHandler, Seconds, Setting, Text, Write, bytes_of_setting, find, handle,
+    lifetime, opened, read_renews,
 };
 use crate::php::args::in_namespace;
 use crate::php::caught::catch;
@@ -41,8 +39,18 @@ fn pairs_of<const INDEX: usize>() -> Option<[SaveHandler; 2]> {
     registered(OLD[INDEX])?;
     let pair = |first: &CStr, second: &CStr, open| {
         let name = CString::new([first.to_bytes(), second.to_bytes()].join(&b'+')).ok()?.into_raw();
-        let update_timestamp = Some(update_timestamp as Write);
-        Some(SaveHandler { name, open, close, read, write, destroy, gc, validate_sid, update_timestamp, ..HANDLER })
+        Some(SaveHandler {
+            name,
+            open,
+            close,
+            read,
+            write: write::<true>,
+            destroy,
+            gc,
+            validate_sid,
+            update_timestamp: Some(write::<false>),
+            ..HANDLER
+        })
     };
     Some([pair(OLD[INDEX], c"ephpm_kv", open::<INDEX, false>)?, pair(c"ephpm_kv", OLD[INDEX], open::<INDEX, true>)?])
 }
@@ -57,8 +65,8 @@ fn registered(name: &CStr) -> Option<&'static SaveHandler> {
 #[derive(Clone, Copy)]
 struct Store {
     handler: &'static SaveHandler,
-    /// The handler's own data; NULL: it is not open.
-    data: &'static LocalKey<Cell<*mut c_void>>,
+    /// Points to a cell of this thread with the handler's own data. That is NULL unless the store is open.
+    data: Data,
     is_primary: bool,
 }
 
@@ -79,20 +87,19 @@ impl Outcome {
 }
 
 impl Store {
-    fn data(&self) -> Data {
-        self.data.with(Cell::as_ptr)
-    }
-
     fn is_open(&self) -> bool {
-        !self.data.get().is_null()
+        // SAFETY: the cell lasts as long as this thread.
+        unsafe { !(*self.data).is_null() }
     }
 
     /// Makes a call about the session `id`, if the store is open.
     fn call(&self, id: &[u8], call: impl FnOnce(&SaveHandler, Data) -> c_int) -> Outcome {
-        match (self.is_open(), self.is_primary) {
-            (true, _) => self.run(id, call),
-            (false, true) => Outcome::Failed,
-            (false, false) => Outcome::Skipped,
+        if self.is_open() {
+            self.run(id, call)
+        } else if self.is_primary {
+            Outcome::Failed
+        } else {
+            Outcome::Skipped
         }
     }
 
@@ -100,12 +107,12 @@ impl Store {
         if !self.is_primary {
             return self.run_logged(id, call);
         }
-        if call(self.handler, self.data()) == SUCCESS { Outcome::Done } else { Outcome::Failed }
+        if call(self.handler, self.data) == SUCCESS { Outcome::Done } else { Outcome::Failed }
     }
 
     /// Logs a failure, and keeps it from the script.
     fn run_logged(&self, id: &[u8], call: impl FnOnce(&SaveHandler, Data) -> c_int) -> Outcome {
-        let why = match catch(|| call(self.handler, self.data())) {
+        let why = match catch(|| call(self.handler, self.data)) {
             Ok(SUCCESS) => return Outcome::Done,
             Ok(_) => for_log("it gives no reason".into(), id),
             Err(why) => for_log(why, id),
@@ -149,8 +156,8 @@ impl Pair {
         OUR_DATA.set(ptr::null_mut());
         OLD_DATA.set(ptr::null_mut());
         Self {
-            ours: Store { handler: &HANDLER, data: &OUR_DATA, is_primary: ours_is_primary },
-            old: Store { handler: old, data: &OLD_DATA, is_primary: !ours_is_primary },
+            ours: Store { handler: &HANDLER, data: OUR_DATA.with(Cell::as_ptr), is_primary: ours_is_primary },
+            old: Store { handler: old, data: OLD_DATA.with(Cell::as_ptr), is_primary: !ours_is_primary },
         }
     }
 
@@ -167,14 +174,14 @@ impl Pair {
 
 /// The callback that renews a session's expiry. A handler without one needs a write.
 fn renewal(handler: &SaveHandler) -> Write {
-    static DUMMY: LazyLock<usize> = LazyLock::new(|| find(c"php_session_update_timestamp").addr());
-    handler.update_timestamp.filter(|renew| *renew as usize != *DUMMY).unwrap_or(handler.write)
+    let dummy = find(c"php_session_update_timestamp");
+    handler.update_timestamp.filter(|renew| *renew as usize != dummy.addr()).unwrap_or(handler.write)
 }
 
 /// Whether `ephpm_kv_end_sessions()` has ended the session.
-fn has_ended(id: &[u8], ttl: ffi::Long) -> bool {
-    let is_valid = || Session::new(ini::namespace(), id).is_ok();
-    handle(|host| Ok(is_valid() && host.renew_session_user(in_namespace(id), lifetime(ttl)))) == SUCCESS
+fn has_ended(id: &[u8], ttl: Seconds) -> bool {
+    let is_valid = Session::new(ini::namespace(), id).is_ok();
+    handle(|host| Ok(is_valid && host.renew_session_user(in_namespace(id), lifetime(ttl)))) == SUCCESS
 }
 
 /// Tells `ephpm-kv switch` that this host uses a pair. `path` is `session.save_path`, if the old store goes by it.
@@ -183,29 +190,18 @@ pub fn note_use(ours_is_primary: bool, path: Option<&[u8]>) {
     let decides = |part: &&[u8]| {
         !part.contains(&b'=') || [&b"prefix="[..], b"database=", b"seed[]="].iter().any(|it| part.starts_with(it))
     };
-    let hash = |path: &[u8]| {
+    let place = path.map_or_else(String::new, |path| {
         let parts = path.split(|byte| b"?&,".contains(byte)).filter(decides);
-        parts.map(xxh3_64).fold(0, u64::wrapping_add)
-    };
-    let place = path.map(|path| format!("{:x}", hash(path))).unwrap_or_default();
-    let mut is_shared = false;
+        format!("{:x}", parts.map(xxh3_64).fold(0, u64::wrapping_add))
+    });
     handle(|host| {
-        is_shared = host.note_session_pair(ini::namespace(), ours_is_primary, place.as_bytes());
+        if host.note_session_pair(ini::namespace(), ours_is_primary, place.as_bytes()) {
+            log_throttled!(
+                "sessions with different values of session.save_path share their ids here; give each application its own ephpm_kv.namespace"
+            );
+        }
         Ok(true)
     });
-    if is_shared {
-        log_throttled!(
-            "sessions with different values of session.save_path share their ids here; give each application its own ephpm_kv.namespace"
-        );
-    }
-}
-
-/// Removes the mark of an ended session. Until the old store is empty, the mark must stay for the next request.
-fn remove_mark(id: &[u8]) -> c_int {
-    handle(|host| {
-        host.clear_session_user(in_namespace(id));
-        Ok(true)
-    })
 }
 
 unsafe extern "C" fn open<const INDEX: usize, const OURS_IS_PRIMARY: bool>(
@@ -223,7 +219,7 @@ unsafe extern "C" fn open<const INDEX: usize, const OURS_IS_PRIMARY: bool>(
         }
         note_use(OURS_IS_PRIMARY, Some(bytes_of_setting(path)));
         let Pair { ours, old } = PAIR.get();
-        super::open_as(ours.data(), true);
+        super::open_as(ours.data, true);
         if old.is_open() { SUCCESS } else { old.run(b"", |old, data| (old.open)(data, path, name)).status() }
     }
 }
@@ -236,17 +232,18 @@ unsafe extern "C" fn close(data: Data) -> c_int {
         if old.is_open() {
             // An exception at the end of the request would skip the release of our lock.
             old.run_logged(b"", |old, data| (old.close)(data));
-            old.data.set(ptr::null_mut());
+            *old.data = ptr::null_mut();
         }
-        super::close(ours.data())
+        super::close(ours.data)
     }
 }
 
 /// Locks and reads both stores, and makes the secondary equal to the primary. A request may end without a write.
-unsafe extern "C" fn read(_: Data, id: *mut zend_string, value: *mut *mut zend_string, ttl: ffi::Long) -> c_int {
+unsafe extern "C" fn read(_: Data, id: Text, value: *mut Text, ttl: Seconds) -> c_int {
     // SAFETY: see the module. A read that succeeds gives its caller a string, which is released or given to PHP.
     unsafe {
-        let (Pair { ours, old }, name) = (PAIR.get(), bytes_of(id));
+        let Pair { ours, old } = PAIR.get();
+        let name = bytes_of(id);
         // Every pair takes the locks in this order, so no two requests wait for each other.
         let mut found = [(ours, None), (old, None)];
         let is_read = found.iter_mut().all(|(store, found)| {
@@ -256,7 +253,7 @@ unsafe extern "C" fn read(_: Data, id: *mut zend_string, value: *mut *mut zend_s
             outcome != Outcome::Failed
         });
         // Only our store knows of an operator's logout.
-        let was_ended = ours.is_open() && opened(ours.data()).was_ended;
+        let was_ended = opened(ours.data).as_ref().is_some_and(|it| it.was_ended);
         if old.is_primary && !was_ended {
             found.reverse();
         }
@@ -276,36 +273,46 @@ unsafe extern "C" fn read(_: Data, id: *mut zend_string, value: *mut *mut zend_s
                 Some(_) if has_data => target.call(name, |store, data| renewal(store)(data, id, text, ttl)),
                 _ => Outcome::Done,
             };
-            status = if was_ended && outcome != Outcome::Failed { remove_mark(name) } else { outcome.status() };
+            status = outcome.status();
+            // Until the old store is empty, the mark of an ended session must stay for the next request.
+            if was_ended && status == SUCCESS {
+                status = handle(|host| {
+                    host.clear_session_user(in_namespace(name));
+                    Ok(true)
+                });
+            }
             if status == SUCCESS {
-                (*value, *source) = (text, None);
+                *value = text;
+                *source = None;
             }
         }
-        found.into_iter().filter_map(|(_, text)| text).for_each(|text| ext_php_rs_zend_string_release(text));
+        for text in found.into_iter().filter_map(|(_, text)| text) {
+            ext_php_rs_zend_string_release(text);
+        }
         status
     }
 }
 
-unsafe extern "C" fn write(_: Data, id: *mut zend_string, value: *mut zend_string, ttl: ffi::Long) -> c_int {
+/// PHP calls it as `write` if the data has changed, and otherwise as `update_timestamp`.
+unsafe extern "C" fn write<const HAS_CHANGED: bool>(_: Data, id: Text, value: Text, ttl: Seconds) -> c_int {
     // SAFETY: see the module.
     unsafe {
-        let value = if has_ended(bytes_of(id), ttl) { ffi::zend_empty_string } else { value };
-        PAIR.get().change(bytes_of(id), |store, data| (store.write)(data, id, value, ttl))
+        let name = bytes_of(id);
+        let value = if HAS_CHANGED && has_ended(name, ttl) { ffi::zend_empty_string } else { value };
+        PAIR.get().change(name, |store, data| {
+            let write = if HAS_CHANGED { store.write } else { renewal(store) };
+            write(data, id, value, ttl)
+        })
     }
 }
 
-unsafe extern "C" fn update_timestamp(_: Data, id: *mut zend_string, value: *mut zend_string, ttl: ffi::Long) -> c_int {
-    // SAFETY: see the module.
-    unsafe { PAIR.get().change(bytes_of(id), |store, data| renewal(store)(data, id, value, ttl)) }
-}
-
-unsafe extern "C" fn destroy(_: Data, id: *mut zend_string) -> c_int {
+unsafe extern "C" fn destroy(_: Data, id: Text) -> c_int {
     // SAFETY: see the module.
     unsafe { PAIR.get().change(bytes_of(id), |store, data| (store.destroy)(data, id)) }
 }
 
 /// Only the old store can have garbage.
-unsafe extern "C" fn gc(_: Data, ttl: ffi::Long, deleted: *mut ffi::Long) -> ffi::Long {
+unsafe extern "C" fn gc(_: Data, ttl: Seconds, deleted: *mut ffi::Long) -> ffi::Long {
     // SAFETY: see the module. PHP passes a valid out pointer.
     unsafe {
         *deleted = 0;
@@ -319,7 +326,7 @@ unsafe extern "C" fn gc(_: Data, ttl: ffi::Long, deleted: *mut ffi::Long) -> ffi
 }
 
 /// Asks only the primary. A session that only the secondary has was ended by a host that does not use the secondary.
-unsafe extern "C" fn validate_sid(_: Data, id: *mut zend_string) -> c_int {
+unsafe extern "C" fn validate_sid(_: Data, id: Text) -> c_int {
     // SAFETY: see the module.
     unsafe {
         let [primary, _] = PAIR.get().by_role();

@@ -8,45 +8,49 @@ use std::sync::atomic::Ordering::Relaxed;
 use kv_store::placement::Order;
 use kv_store::record::Key;
 use kv_store::segment::position::WakeState;
-use kv_store::segment::table::MemberCell;
 use kv_store::zone::Zone;
 
 use super::SessionHost;
 
 /// Whether only the owner and the replicas would know of `key`, one of them is silent, and none can answer for it.
 pub(super) fn are_out_of_reach(host: &impl SessionHost, key: Key<'_>) -> bool {
-    let segment = host.store().segment();
-    let Some(keepers) = indices(host, key).filter(|_| !segment.table().is_complete()) else { return false };
+    let store = host.store();
+    let keepers = indices(host, key);
+    if keepers.is_empty() || store.table().is_complete() {
+        return false;
+    }
     // After a start of all hosts, none gives a session away before the verdict on its snapshot.
-    if segment.annex().position.wake() == WakeState::Waiting {
+    if store.annex().position.wake() == WakeState::Waiting {
         return true;
     }
     // A silent replica gets only pings, so its circuit breaker opens later than that of the owner.
-    let answers = |index: &u16| segment.table().member(*index).answers();
-    let has_joined = |index: &u16| segment.annex().is_joining[usize::from(*index)].load(Relaxed) == 0;
+    let answers = |index: &u16| store.table().member(*index).answers();
+    let has_joined = |index: &u16| store.annex().is_joining[usize::from(*index)].load(Relaxed) == 0;
     !keepers.iter().all(answers) && !keepers.iter().filter(|it| answers(it)).any(has_joined)
 }
 
 /// Whether a lock on `key` needs the owner and all replicas, and one of them answers no pings.
 pub(super) fn is_any_silent(host: &impl SessionHost, key: Key<'_>) -> bool {
     let delays = &host.store().annex().delays;
-    indices(host, key).into_iter().flatten().any(|index| delays.is_silent(index))
+    indices(host, key).into_iter().any(|index| delays.is_silent(index))
 }
 
-/// The owner and the replicas of `key`, as indices of the member table. `None`: all members keep the key.
-fn indices(host: &impl SessionHost, key: Key<'_>) -> Option<Vec<u16>> {
+/// The owner and the replicas of `key`, as indices of the member table. Empty: all members keep the key.
+fn indices(host: &impl SessionHost, key: Key<'_>) -> Vec<u16> {
     let table = host.store().table();
-    let holds_lease = table.holds_lease(host.now_ms());
+    let holds_lease = host.store().holds_lease();
     // Without a quorum, the hosts that have dropped out of the view still keep their slots.
-    let counts = |cell: &MemberCell| if holds_lease { cell.is_present() } else { cell.may_be_running() };
-    let is_member = |cell: &MemberCell| counts(cell) && !cell.is_client();
-    let members: Vec<u16> = (0..table.members.len() as u16).filter(|index| is_member(table.member(*index))).collect();
+    let is_member = |index: &u16| {
+        let cell = table.member(*index);
+        !cell.is_client() && if holds_lease { cell.is_present() } else { cell.may_be_running() }
+    };
+    let members: Vec<u16> = (0..table.members.len() as u16).filter(is_member).collect();
     let annex = host.store().annex();
     if members.len() <= annex.copy_all_max.load(Relaxed).max(host.config().agreed_copy_all_max()) as usize {
-        return None;
+        return Vec::new();
     }
     let zone_of = |index: u16| Zone(annex.zones[usize::from(index)].load(Relaxed));
     let order = Order::with_zones(members.iter().map(|index| (table.member(*index).node_id.get(), zone_of(*index))));
     let keepers = order.first(key.slot(), 1 + host.config().replicas as usize);
-    Some(keepers.into_iter().filter_map(|node_id| table.index_of(node_id)).collect())
+    keepers.into_iter().filter_map(|node_id| table.index_of(node_id)).collect()
 }

@@ -5,7 +5,6 @@
 //! blocks.
 
 pub mod busy_owner;
-mod direct;
 mod keepers;
 mod lock;
 #[cfg(test)]
@@ -63,6 +62,11 @@ pub trait SessionHost {
         self.apply(key, Op::Cas { expected, new, ttl_ms: Some(ttl_ms), kind: None }).await
     }
 
+    /// Whether the host has a cluster.
+    fn is_clustered(&self) -> bool {
+        self.store().options().clustered
+    }
+
     /// The host's coarse monotonic clock.
     fn now_ms(&self) -> u64 {
         self.store().now_ms()
@@ -74,23 +78,33 @@ pub trait SessionHost {
     }
 }
 
-/// For a session of a framework, whose owner has just been asked: a newer version that was written without that owner.
-/// Errors: Busy, Damaged.
-pub async fn newer_version(host: &impl SessionHost, key: Key<'_>) -> Result<Option<Body>, Refusal> {
+/// Reads the session of a framework at its owner, unless a reachable host has a newer version that was written without
+/// that owner. Errors: the store's refusals.
+pub async fn read_newest(host: &impl SessionHost, key: Key<'_>) -> Result<Option<Bytes>, Refusal> {
+    let mut owners = host.get_fresh(key).await?;
+    let begun_ms = host.now_ms();
+    while host.degraded() && busy_owner::wait(host, key, begun_ms).await {
+        owners = host.get_fresh(key).await?;
+    }
     if !host.degraded() && !is_after_fault(host) {
-        return Ok(None);
+        return Ok(owners);
     }
     host.reconcile(&KeyBuf::new(key)).await;
-    let Some(state) = host.store().state(key)? else { return Ok(None) };
+    let Some(state) = host.store().state(key)? else { return Ok(owners) };
     if state.awaits_replay() && !host.degraded() {
         // The owner must have this version before the next write, or that write would rank below it.
         host.reconcile(&KeyBuf::new(key)).await;
     }
-    Ok((state.awaits_replay() || host.degraded() || host.store().table().copies_all()).then_some(state.body))
+    let is_newest = state.awaits_replay() || host.degraded() || host.store().table().copies_all();
+    Ok(match state.body {
+        Body::Bytes(bytes) if is_newest => Some(bytes),
+        Body::Tombstone(_) if is_newest => None,
+        _ => owners,
+    })
 }
 
 /// How a request opens its session.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy)]
 pub struct Opening {
     /// How long the session lives from now on, in milliseconds.
     pub ttl_ms: u64,
@@ -105,7 +119,6 @@ pub struct Opening {
 }
 
 /// A session of a request.
-#[derive(Debug)]
 pub struct Session {
     key: KeyBuf,
     lock: Lock,
@@ -125,27 +138,13 @@ pub struct Session {
     has_changed: Option<bool>,
 }
 
-/// The bytes of a session and their version, from one read. While a partition heals, this host's copy may be a
-/// placeholder from one side, and the bytes may come from the other.
-struct Data {
-    bytes: Bytes,
-    version: Incarnation,
-}
-
-impl Data {
-    /// `None`: the session was destroyed, or `state` lacks its bytes.
-    fn of(state: State) -> Option<Self> {
-        Some(Self { bytes: text_of(&state)?, version: state.incarnation })
-    }
-}
-
 /// The result of looking up a session.
 enum Found {
-    /// This host's copy is the newest; `None`: the session was destroyed.
-    Local(Option<Data>),
+    /// This host's copy is the newest.
+    Local(Box<State>),
     /// The session exists, and an ordinary read returns it.
     Exists,
-    /// Its owner has no such session.
+    /// Its owner has no such session, or this host's copy is the newest and was destroyed.
     Absent,
     /// The owner is unreachable, and no reachable host has the session.
     Unknown,
@@ -189,7 +188,8 @@ impl Session {
     pub async fn open(&mut self, host: &impl SessionHost, opening: Opening) -> Result<(), SessionRefusal> {
         let Opening { ttl_ms, read_only, renews, is_new, strict } = opening;
         let may_be_direct = renews && !read_only && !is_new;
-        if std::mem::take(&mut self.is_read_ahead) || may_be_direct && self.open_directly(host, ttl_ms).await {
+        if std::mem::take(&mut self.is_read_ahead) || may_be_direct && self.open_directly(host, ttl_ms).await.is_some()
+        {
             return Ok(());
         }
         let key = self.key.as_key();
@@ -199,10 +199,10 @@ impl Session {
             self.lock.take(host).await?;
         }
         self.read_ms = Some(host.now_ms());
-        self.had_copy = self.held_version(host.store())?.is_some();
+        self.had_copy = self.held_version(host)?.is_some();
         let found = if is_new { Found::Absent } else { self.find(host, renews.then_some(ttl_ms)).await? };
         self.degraded = !is_new && host.degraded();
-        let creates = is_new || !strict && matches!(found, Found::Absent | Found::Local(None));
+        let creates = is_new || !strict && matches!(found, Found::Absent);
         let is_unknown = matches!(found, Found::Unknown);
         (self.data, self.version) = self.read(host, found).await?;
         if is_unknown && self.data.is_none() && keepers::are_out_of_reach(host, key) {
@@ -217,11 +217,40 @@ impl Session {
         Ok(())
     }
 
+    /// Opens the session with one message to its owner: that takes the lock, renews the expiry, and brings the bytes if
+    /// this host's copy is older. `None`: the single steps must go on from there. The lock may be held all the same.
+    async fn open_directly(&mut self, host: &impl SessionHost, ttl_ms: u64) -> Option<()> {
+        if !host.is_clustered() || is_after_fault(host) {
+            return None;
+        }
+        let held = host.store().state(self.key.as_key()).ok()?.filter(|state| matches!(state.body, Body::Bytes(_)));
+        let renew = Call::new(self.key.clone(), Op::Expire { ttl_ms: Some(ttl_ms) });
+        let reads_unless = Some(held.as_ref().map(|state| state.incarnation).unwrap_or_default());
+        let reply = self.lock.take_before(host, DirectCalls { reads_unless, ..DirectCalls::new(vec![renew]) }).await?;
+        if reply.degraded || !reply.is_true() || is_after_fault(host) || self.awaits_replay(host).ok()? {
+            return None;
+        }
+        let owners = reply.state?;
+        let state = if owners.is_placeholder() { held.filter(|held| held.has_same_bytes(&owners))? } else { owners };
+        self.data = Some(text_of(&state)?);
+        self.version = Some(state.incarnation);
+        self.degraded = false;
+        self.read_ms = Some(host.now_ms());
+        Some(())
+    }
+
+    /// Like [`Self::exists`], for a request that will [open](Self::open) the session next, to write it.
+    pub async fn check_id(&mut self, host: &impl SessionHost, ttl_ms: u64) -> Result<Option<bool>, Refusal> {
+        // An id that a client has made up must not cost a lock.
+        self.is_read_ahead = self.held_version(host)?.is_some() && self.open_directly(host, ttl_ms).await.is_some();
+        if self.is_read_ahead { Ok(Some(true)) } else { self.exists(host, Some(ttl_ms)).await }
+    }
+
     /// Whether the session exists; `None`: unknown without the owner. A `ttl_ms` sets its expiry from now.
     pub async fn exists(&self, host: &impl SessionHost, ttl_ms: Option<u64>) -> Result<Option<bool>, Refusal> {
         Ok(match self.find(host, ttl_ms).await? {
-            Found::Local(Some(_)) | Found::Exists => Some(true),
-            Found::Local(None) | Found::Absent => Some(false),
+            Found::Local(_) | Found::Exists => Some(true),
+            Found::Absent => Some(false),
             Found::Unknown => None,
         })
     }
@@ -229,21 +258,21 @@ impl Session {
     async fn find(&self, host: &impl SessionHost, ttl_ms: Option<u64>) -> Result<Found, Refusal> {
         // The owner's reply refreshes this host's copy. The previous request may have run on another host.
         let mut is_there = self.ask_owner(host, ttl_ms).await?;
-        let (store, mut degraded) = (host.store(), host.degraded());
+        let mut degraded = host.degraded();
         let reconciles = degraded || is_after_fault(host) || self.lock.is_missed();
         if reconciles {
             host.reconcile(&self.key).await;
         }
-        let awaits_replay = self.awaits_replay(store)?;
+        let awaits_replay = self.awaits_replay(host)?;
         if reconciles && !(is_there || degraded || awaits_replay) {
             // A session that was begun without its owner may have reached it only now.
             is_there = self.ask_owner(host, ttl_ms).await?;
             degraded = host.degraded();
         }
-        let has_newest = awaits_replay || degraded || reconciles && is_there && store.table().copies_all();
-        Ok(match has_newest.then(|| store.state(self.key.as_key())).transpose()?.flatten() {
-            Some(state @ State { body: Body::Bytes(_), .. }) => Found::Local(Data::of(state)),
-            Some(State { body: Body::Tombstone(_), .. }) => Found::Local(None),
+        let has_newest = awaits_replay || degraded || reconciles && is_there && host.store().table().copies_all();
+        Ok(match has_newest.then(|| host.store().state(self.key.as_key())).transpose()?.flatten() {
+            Some(state @ State { body: Body::Bytes(_), .. }) => Found::Local(state.into()),
+            Some(State { body: Body::Tombstone(_), .. }) => Found::Absent,
             state if is_there || state.is_some() => Found::Exists,
             _ if degraded => Found::Unknown,
             _ => Found::Absent,
@@ -252,7 +281,8 @@ impl Session {
 
     /// Returns whether the session exists. A `ttl_ms` sets its expiry.
     async fn ask_owner(&self, host: &impl SessionHost, ttl_ms: Option<u64>) -> Result<bool, Refusal> {
-        let (key, begun_ms) = (self.key.as_key(), host.now_ms());
+        let key = self.key.as_key();
+        let begun_ms = host.now_ms();
         loop {
             let is_there = match ttl_ms {
                 Some(_) => host.apply(key, Op::Expire { ttl_ms }).await?,
@@ -272,45 +302,47 @@ impl Session {
     async fn deliver(&self, host: &impl SessionHost) {
         let begun_ms = host.now_ms();
         host.reconcile(&self.key).await;
-        if !host.degraded() && self.awaits_replay(host.store()) == Ok(true) {
+        if !host.degraded() && self.awaits_replay(host) == Ok(true) {
             // Members refuse the copies of a host that has just returned. The write goes ahead of any call.
             let _ = host.get_fresh(self.key.as_key()).await;
         }
         busy_owner::await_replay(host, self.key.as_key(), begun_ms).await;
     }
 
-    /// The session's data and its version. Without data, the version is that of this host's copy.
+    /// The session's data and its version, from one read. While a partition heals, this host's copy may be a placeholder
+    /// from one side, and the bytes may come from the other. Without data, the version is that of this host's copy.
     async fn read(
         &self,
         host: &impl SessionHost,
         found: Found,
     ) -> Result<(Option<Bytes>, Option<Incarnation>), SessionRefusal> {
-        let held = self.held_version(host.store())?;
+        let held = self.held_version(host)?;
+        let key = self.key.as_key();
         let begun_ms = host.now_ms();
-        let data = match found {
-            Found::Local(data) => data,
+        let has_data = |state: &State| text_of(state).is_some();
+        let state = match found {
+            Found::Local(state) => Some(*state),
             Found::Absent => None,
-            Found::Unknown => host.get_state(self.key.as_key()).await?.and_then(Data::of),
+            Found::Unknown => host.get_state(key).await?.filter(has_data),
             Found::Exists => loop {
-                match host.get_state(self.key.as_key()).await?.and_then(Data::of) {
-                    _ if host.degraded() && busy_owner::wait(host, self.key.as_key(), begun_ms).await => {}
+                match host.get_state(key).await?.filter(has_data) {
+                    _ if host.degraded() && busy_owner::wait(host, key, begun_ms).await => {}
                     None if host.degraded() && lock::wait_for_owner(host, begun_ms).await => {}
                     // With an empty result, the request would overwrite the real session.
                     None if host.degraded() => return Err(SessionRefusal::Unreachable),
-                    data => break data,
+                    state => break state,
                 }
             },
         };
-        let is_clustered = host.store().options().clustered;
-        Ok(data.map_or((None, held), |Data { bytes, version }| (Some(bytes), is_clustered.then_some(version))))
+        Ok(state.map_or((None, held), |state| (text_of(&state), host.is_clustered().then_some(state.incarnation))))
     }
 
-    fn held_version(&self, store: &Store) -> Result<Option<Incarnation>, Refusal> {
-        Ok(if store.options().clustered { store.held(self.key.as_key())?.map(|held| held.incarnation) } else { None })
+    fn held_version(&self, host: &impl SessionHost) -> Result<Option<Incarnation>, Refusal> {
+        Ok(if host.is_clustered() { host.store().held(self.key.as_key())?.map(|held| held.incarnation) } else { None })
     }
 
-    fn awaits_replay(&self, store: &Store) -> Result<bool, Refusal> {
-        Ok(store.options().clustered && store.state_up_to(self.key.as_key(), 0)?.is_some_and(|it| it.awaits_replay()))
+    fn awaits_replay(&self, host: &impl SessionHost) -> Result<bool, Refusal> {
+        Ok(host.is_clustered() && host.store().state_up_to(self.key.as_key(), 0)?.is_some_and(|it| it.awaits_replay()))
     }
 
     /// Replaces the session's data. If the write `is_last`, its message may release the lock too. Errors: another request
@@ -328,7 +360,7 @@ impl Session {
             return Ok(());
         }
         if let Some(read_ms) = self.read_ms
-            && (self.lock.may_be_lost(host, read_ms).await || self.is_read_in_doubt(host.store())?)
+            && (self.lock.may_be_lost(host, read_ms).await || self.is_read_in_doubt(host)?)
         {
             // Takes the lock if it is free, so that no other write comes between the comparison and this write.
             self.lock.try_take(host).await;
@@ -336,17 +368,18 @@ impl Session {
             if current.as_deref().unwrap_or_default() != self.data() {
                 return Err(SessionRefusal::LockLost);
             }
-            (self.version, self.degraded) = (version, host.degraded());
+            self.version = version;
+            self.degraded = host.degraded();
         }
         self.put(host, data, ttl_ms, is_last).await
     }
 
     /// Whether the read is no base for a write: it has found nothing without the lock, or was degraded and its copy is gone.
     /// A host drops the copy of a session whose logout it has missed.
-    fn is_read_in_doubt(&self, store: &Store) -> Result<bool, Refusal> {
+    fn is_read_in_doubt(&self, host: &impl SessionHost) -> Result<bool, Refusal> {
         Ok(match self.data {
             None => !self.lock.is_held(),
-            Some(_) => self.degraded && self.had_copy && self.held_version(store)?.is_none(),
+            Some(_) => self.degraded && self.had_copy && self.held_version(host)?.is_none(),
         })
     }
 
@@ -358,47 +391,40 @@ impl Session {
         is_last: bool,
     ) -> Result<(), SessionRefusal> {
         self.has_changed = Some(true);
-        let (store, key, data) = (host.store(), self.key.as_key(), Bytes::copy_from_slice(data));
-        let held = self.held_version(store)?;
+        let key = self.key.as_key();
+        let data = Bytes::copy_from_slice(data);
+        let held = self.held_version(host)?;
         let has_changed = held.is_some() && held != self.version;
         // The owner would count this write on top of its own version, which need not be the one that was read.
         let has_rival = self.lock.is_missed() || self.lock.is_held() && (has_changed || is_after_fault(host));
-        let in_doubt = has_rival || self.degraded || self.awaits_replay(store)?;
-        let is_written = match self.version.filter(|_| in_doubt) {
-            Some(read) => store.write_session(key, read, &data, ttl_ms)?,
-            None => self.put_at_owner(host, &data, ttl_ms, is_last && !in_doubt).await?,
+        let in_doubt = has_rival || self.degraded || self.awaits_replay(host)?;
+        // The owner keeps a version with more writes, if one has reached it since the read.
+        let over = self.version.filter(|_| self.lock.is_held());
+        let op = Op::Set { value: data.clone(), ttl_ms: Some(ttl_ms), kind: None, over };
+        let is_written = if in_doubt && let Some(read) = self.version {
+            host.store().write_session(key, read, &data, ttl_ms)?
+        } else if is_last
+            && !in_doubt
+            && let Some(outcome) = self.lock.write_and_release(host, Call::new(self.key.clone(), op.clone())).await
+        {
+            outcome.into_bool()?
+        } else {
+            host.apply(key, op).await?
         };
         if !is_written {
             return Err(SessionRefusal::LockLost);
         }
-        (self.data, self.version) = (Some(data), self.held_version(store).unwrap_or(self.version));
+        self.data = Some(data);
+        self.version = self.held_version(host).unwrap_or(self.version);
         if in_doubt || host.degraded() {
             self.deliver(host).await;
         }
         Ok(())
     }
 
-    /// `false`: a version with more writes has reached the owner since the read, and stays.
-    async fn put_at_owner(
-        &mut self,
-        host: &impl SessionHost,
-        data: &Bytes,
-        ttl_ms: u64,
-        releases: bool,
-    ) -> Result<bool, Refusal> {
-        let over = self.version.filter(|_| self.lock.is_held());
-        let op = Op::Set { value: data.clone(), ttl_ms: Some(ttl_ms), kind: None, over };
-        let write = Call::new(self.key.clone(), op.clone());
-        if releases && let Some(outcome) = self.lock.write_and_release(host, write).await {
-            return outcome.into_bool();
-        }
-        host.apply(self.key.as_key(), op).await
-    }
-
     /// Keeps a session whose data has not changed for `ttl_ms` from now. Errors: those of [`Self::write`].
     pub async fn renew(&mut self, host: &impl SessionHost, data: &[u8], ttl_ms: u64) -> Result<(), SessionRefusal> {
-        let is_renewed =
-            host.store().options().clustered && self.lock.is_young(host) && !self.degraded && !self.data().is_empty();
+        let is_renewed = host.is_clustered() && self.lock.is_young(host) && !self.degraded && !self.data().is_empty();
         let is_gone = !is_renewed && self.exists(host, Some(ttl_ms)).await? == Some(false);
         // `data` may be another encoding of what was read, so `write` would not take it for a repeat.
         if is_gone && (self.lock.is_held() || self.data().is_empty()) {
@@ -411,7 +437,9 @@ impl Session {
     /// Empties a session that was ended, but that a request wrote back at that moment.
     pub async fn discard(&mut self, host: &impl SessionHost) -> Result<(), Refusal> {
         if !self.data().is_empty() {
-            (self.data, self.version, self.has_changed) = (None, None, Some(true));
+            self.data = None;
+            self.version = None;
+            self.has_changed = Some(true);
             self.destroy(host).await?;
         }
         Ok(())
@@ -420,7 +448,7 @@ impl Session {
     /// Deletes the session.
     pub async fn destroy(&self, host: &impl SessionHost) -> Result<(), Refusal> {
         // Deletes a diverged write locally too, because the owner may not have it yet.
-        let is_ahead = self.awaits_replay(host.store())? && host.store().del(self.key.as_key(), WriteRole::Degraded)?;
+        let is_ahead = self.awaits_replay(host)? && host.store().del(self.key.as_key(), WriteRole::Degraded)?;
         host.apply(self.key.as_key(), Op::Del).await?;
         if is_ahead || host.degraded() {
             self.deliver(host).await;
@@ -428,12 +456,10 @@ impl Session {
         Ok(())
     }
 
-    /// Like [`Self::close`], when the script has ended. An unchanged session then needs no answer from its owner.
-    pub async fn close_at_end(mut self, host: &impl SessionHost) {
-        let needs_answer = self.has_changed != Some(false) || self.degraded || is_after_fault(host);
-        if needs_answer || !self.lock.post_release(host) {
-            self.close(host).await;
-        }
+    /// When the script has ended, an unchanged session needs no answer from its owner. Releases its lock without a wait.
+    /// `false`: the session needs [`Self::close`].
+    pub fn release_at_end(&mut self, host: &impl SessionHost) -> bool {
+        self.has_changed == Some(false) && !self.degraded && !is_after_fault(host) && self.lock.post_release(host)
     }
 
     /// Releases the lock. A quorum that confirms the release also has the preceding write.

@@ -54,7 +54,7 @@ impl SessionHost for Client {
     }
 
     async fn get(&self, key: Key<'_>) -> Result<Option<Bytes>, Refusal> {
-        Ok(self.get_state(key).await?.and_then(Data::of).map(|data| data.bytes))
+        Ok(self.get_state(key).await?.as_ref().and_then(text_of))
     }
 
     async fn get_fresh(&self, key: Key<'_>) -> Result<Option<Bytes>, Refusal> {
