@@ -9,7 +9,6 @@ use ext_php_rs::ffi::zend_hash_next_index_insert;
 use ext_php_rs::types::{ZendHashTable, Zval};
 use kv_store::error::Refusal;
 use kv_store::record::{Key, KeyBuf};
-use kv_store::store::text_of;
 
 use super::args::in_namespace;
 use super::functions::{Got, count_read};
@@ -24,7 +23,8 @@ const WINDOW: usize = 16_384;
 /// The values of the keys in `names`, a list of strings. A missing key gives null. Errors: the store's refusals.
 pub fn values(names: &ZendHashTable) -> Result<ZBox<ZendHashTable>, Refusal> {
     let mut values = ZendHashTable::with_capacity(names.len() as u32);
-    let (mut first, mut is_degraded) = (names.len(), false);
+    let mut first = names.len();
+    let mut is_degraded = false;
     for (at, name) in texts(names).enumerate() {
         let mut value = Zval::new();
         match host().get_here(in_namespace(name), Got::of)? {
@@ -51,8 +51,7 @@ pub fn values(names: &ZendHashTable) -> Result<ZBox<ZendHashTable>, Refusal> {
     let key = |at: usize| Some((at, KeyBuf::new(in_namespace(text_in(names.get_index(at as i64)?)?))));
     loop {
         let unread = (first..names.len().min(first + WINDOW)).filter(|at| is_unread(&values, *at));
-        let part = host().some_states(unread.filter_map(key), &mut is_degraded)?;
-        let part: Vec<_> = part.into_iter().map(|(at, state)| (at, state.as_ref().and_then(text_of))).collect();
+        let part = host().some_values(unread.filter_map(key), &mut is_degraded)?;
         parked(part, |part| {
             for (at, text) in bounded(part) {
                 count_read(text);
@@ -68,7 +67,8 @@ pub fn values(names: &ZendHashTable) -> Result<ZBox<ZendHashTable>, Refusal> {
 
 /// The names of all keys that match `pattern`. Errors: the store's refusals.
 pub fn names(pattern: Key<'_>, scope: Scope) -> Result<ZBox<ZendHashTable>, Refusal> {
-    let (mut names, mut walk) = (ZendHashTable::new(), Walk::new(scope));
+    let mut names = ZendHashTable::new();
+    let mut walk = Walk::new(scope);
     while !walk.is_done() && !is_exceeded() {
         match host().more_keys(pattern, &mut walk)? {
             Some(found) => parked(found, |found| bounded(found).for_each(|it| _ = names.push(string(&it.name)))),

@@ -11,7 +11,7 @@ use kv_store::store::Op;
 
 use super::args::in_namespace;
 use super::functions::count_read;
-use super::handler::{Failure, Fallible, handlers, value_error, warn};
+use super::handler::{Fallible, handlers, value_error, warn};
 use super::multi::{check_name, each, return_table, stop_if_thrown};
 use super::text::Shown;
 use super::ttl::milliseconds_or_none;
@@ -35,7 +35,9 @@ handlers! {
                 return Err(value_error(1, "must contain at most 4096 calls"));
             }
             item.with_name(check_name)?;
-            step_of(item.value, |_| Bytes::new()).map(drop).map_err(|fault| item.with_name(|name| reject(name, fault)))
+            let Err(fault) = step_of(item.value, |_| Bytes::new()) else { return Ok(()) };
+            let key = item.with_name(|name| host().redact(in_namespace(name)));
+            Err(value_error(1, format!("is invalid: the call for key \"{}\" must {fault}", Shown(&key))))
         })?;
         let results = return_table(result, calls);
         let mut ends = [None; CALLS_MAX];
@@ -81,7 +83,9 @@ fn run_part(
                 item.store(results, |value| match answer {
                     Some(Ok(Answer::Value(text))) => {
                         count_read(text);
-                        text.iter().for_each(|text| set_text(value, text));
+                        if let Some(text) = text {
+                            set_text(value, text);
+                        }
                     }
                     Some(Ok(Answer::Done(done))) => value.set_bool(*done),
                     _ => {}
@@ -123,9 +127,4 @@ fn step_of(call: &Zval, mut copy: impl FnMut(&[u8]) -> Bytes) -> Result<Step, Fa
         (b"unlock_async", 1) => Step::UnlockAsync(value(1)?),
         _ => return Err(NO_CALL),
     })
-}
-
-fn reject(name: &[u8], fault: Fault) -> Failure {
-    let key = host().redact(in_namespace(name));
-    value_error(1, format!("is invalid: the call for key \"{}\" must {fault}", Shown(&key)))
 }

@@ -59,8 +59,7 @@ handlers! {
     fn ephpm_kv_getdel(args, result) {
         let key = args.key()?;
         match host().get_and_delete(key) {
-            Ok(Taken::Value(value)) => give_read(result, Some(value)),
-            Ok(Taken::Nothing) => give_read(result, None),
+            Ok(Taken::Value(value)) => give_read(result, value),
             Err(Refusal::NoOwner) => {}
             Ok(Taken::Changing) => emit(format_args!("key \"{}\": it changes too often to be taken", Shown(key.name))),
             Err(refusal) => warn(key.name, refusal),

@@ -55,21 +55,16 @@ impl Backlog {
     pub(crate) fn repeat(&self, host: &Host) {
         let keys = std::mem::take(self.0.lock().own_without_drop());
         let mut refused = None;
-        for (key, Writes { replaced, added, kind, has_expiry, expires_at }) in keys {
-            let ttl_ms = expires_at.map(|at| at.saturating_sub(Clock::System.now_ms()));
-            let steps = if ttl_ms == Some(0) {
-                [(replaced.is_some() || has_expiry).then_some(Op::Del), None, None]
-            } else {
-                let replaced = replaced.map(|op| {
-                    if let Op::Set { value, kind, over, .. } = op { Op::Set { value, ttl_ms, kind, over } } else { op }
-                });
-                [
-                    replaced,
-                    added.map(|sum| Op::Incr { deltas: vec![sum], ttl_ms, kind }),
-                    has_expiry.then_some(Op::Expire { ttl_ms }),
-                ]
-            };
-            for op in steps.into_iter().flatten() {
+        for (key, mut writes) in keys {
+            let now_ms = Clock::System.now_ms();
+            writes.end_if_expired(now_ms);
+            let Writes { mut replaced, added, kind, has_expiry, expires_at } = writes;
+            let ttl_ms = expires_at.map(|at| at - now_ms);
+            if let Some(Op::Set { ttl_ms: left_ms, .. }) = &mut replaced {
+                *left_ms = ttl_ms;
+            }
+            let added = added.map(|sum| Op::Incr { deltas: vec![sum], ttl_ms, kind });
+            for op in [replaced, added, has_expiry.then_some(Op::Expire { ttl_ms })].into_iter().flatten() {
                 refused = match host.call(key.as_key(), op) {
                     Outcome::Refused(refusal) => Some(refusal),
                     Outcome::Values(values) => values.into_iter().find_map(Result::err).or(refused),
@@ -82,12 +77,17 @@ impl Backlog {
 }
 
 impl Writes {
-    fn record(&mut self, store: &Store, call: &Call, outcome: &Outcome) {
-        let now_ms = store.now_ms();
+    /// If the key has expired, only a delete remains of a write that has replaced the server's value or expiry.
+    fn end_if_expired(&mut self, now_ms: u64) {
         if self.expires_at.is_some_and(|at| at <= now_ms) {
             *self =
                 Self { replaced: (self.replaced.is_some() || self.has_expiry).then_some(Op::Del), ..Self::default() };
         }
+    }
+
+    fn record(&mut self, store: &Store, call: &Call, outcome: &Outcome) {
+        let now_ms = store.now_ms();
+        self.end_if_expired(now_ms);
         match (&call.op, outcome) {
             (Op::Incr { deltas, kind, .. }, Outcome::Values(values)) => {
                 self.kind = self.kind.or(*kind);

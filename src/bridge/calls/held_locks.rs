@@ -18,7 +18,7 @@ const LOCKS_MAX: usize = 64;
 const READS_BEFORE_CATCH_UP: u8 = 3;
 
 /// Where the holder of a key reads.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq)]
 pub(crate) enum Reads {
     Copies,
     /// At the owners, until the copies have caught up.
@@ -40,55 +40,45 @@ impl Hold {
     }
 }
 
-#[derive(Default)]
-struct Held {
-    holds: Vec<Hold>,
-    /// The reads at owners since the last marker was taken.
-    reads: u8,
-}
-
-impl Held {
-    /// Stops telling the oldest key apart from the others that did not fit.
-    fn merge_oldest(&mut self) {
-        let Some(at) = self.holds.iter().position(|hold| hold.key.is_some()) else { return };
-        let mut oldest = Hold { key: None, ..self.holds.remove(at) };
-        for other in self.holds.extract_if(.., |hold| hold.key.is_none() && hold.reads == oldest.reads) {
-            oldest.until_ms = oldest.until_ms.max(other.until_ms);
-        }
-        self.holds.push(oldest);
-    }
-}
-
 thread_local! {
-    static HELD: RefCell<Held> = RefCell::default();
+    static HOLDS: RefCell<Vec<Hold>> = RefCell::default();
+    /// The reads at owners since the last marker was taken.
+    static READS: Cell<u8> = const { Cell::new(0) };
     /// The latest expiry of all; 0: none.
     static UNTIL_MS: Cell<u64> = const { Cell::new(0) };
     /// The same for those that do not read copies. Most reads load only this.
     static AT_OWNERS_UNTIL_MS: Cell<u64> = const { Cell::new(0) };
 }
 
-fn change(change: impl FnOnce(&mut Held)) {
+fn change(change: impl FnOnce(&mut Vec<Hold>)) {
     // A script's destructor may release a lock while the thread ends.
-    let _ = HELD.try_with(|held| {
-        let mut held = held.borrow_mut();
-        change(&mut held);
-        UNTIL_MS.set(held.holds.iter().map(|hold| hold.until_ms).fold(0, u64::max));
-        let at_owners = held.holds.iter().filter(|hold| hold.reads != Reads::Copies);
+    _ = HOLDS.try_with(|holds| {
+        let mut holds = holds.borrow_mut();
+        change(&mut holds);
+        UNTIL_MS.set(holds.iter().map(|hold| hold.until_ms).fold(0, u64::max));
+        let at_owners = holds.iter().filter(|hold| hold.reads != Reads::Copies);
         AT_OWNERS_UNTIL_MS.set(at_owners.map(|hold| hold.until_ms).fold(0, u64::max));
     });
 }
 
 /// This thread has taken or renewed `key`.
 pub(crate) fn take(key: Key<'_>, reads: Reads, ttl_ms: Option<u64>, now_ms: u64) {
-    change(|held| {
-        held.holds.retain(|hold| !hold.is_of(key) && hold.until_ms > now_ms);
-        if held.holds.len() >= LOCKS_MAX {
-            held.merge_oldest();
+    change(|holds| {
+        holds.retain(|hold| !hold.is_of(key) && hold.until_ms > now_ms);
+        // The oldest key is no longer told apart from the others that did not fit.
+        if holds.len() >= LOCKS_MAX
+            && let Some(at) = holds.iter().position(|hold| hold.key.is_some())
+        {
+            let mut oldest = Hold { key: None, ..holds.remove(at) };
+            for other in holds.extract_if(.., |hold| hold.key.is_none() && hold.reads == oldest.reads) {
+                oldest.until_ms = oldest.until_ms.max(other.until_ms);
+            }
+            holds.push(oldest);
         }
         let until_ms = now_ms + ttl_ms.unwrap_or(HELD_MAX_MS).min(HELD_MAX_MS);
-        held.holds.push(Hold { key: Some(KeyBuf::new(key)), until_ms, reads });
+        holds.push(Hold { key: Some(KeyBuf::new(key)), until_ms, reads });
         if reads == Reads::Behind {
-            held.reads = 0;
+            READS.set(0);
         }
     });
 }
@@ -103,15 +93,18 @@ pub(crate) fn distrusts_copies(now_ms: impl FnOnce() -> u64) -> bool {
 #[cold]
 pub(crate) fn has_caught_up(now_ms: u64, catch_up: impl FnOnce() -> bool) -> bool {
     let mut is_due = false;
-    change(|held| {
-        if !held.holds.iter().any(|hold| hold.reads == Reads::Owners && hold.until_ms > now_ms) {
-            is_due = held.reads == READS_BEFORE_CATCH_UP;
-            held.reads = held.reads.saturating_add(1);
+    change(|holds| {
+        if !holds.iter().any(|hold| hold.reads == Reads::Owners && hold.until_ms > now_ms) {
+            is_due = READS.replace(READS.get().saturating_add(1)) == READS_BEFORE_CATCH_UP;
         }
     });
     let has_caught_up = is_due && catch_up();
     if has_caught_up {
-        change(|held| held.holds.iter_mut().for_each(|hold| hold.reads = Reads::Copies));
+        change(|holds| {
+            for hold in holds {
+                hold.reads = Reads::Copies;
+            }
+        });
     }
     has_caught_up
 }
@@ -120,14 +113,14 @@ pub(crate) fn has_caught_up(now_ms: u64, catch_up: impl FnOnce() -> bool) -> boo
 #[inline]
 pub(crate) fn release(key: Key<'_>) {
     if UNTIL_MS.get() != 0 {
-        change(|held| held.holds.retain(|hold| !hold.is_of(key)));
+        change(|holds| holds.retain(|hold| !hold.is_of(key)));
     }
 }
 
 /// The request has ended.
 pub(crate) fn forget() {
     if UNTIL_MS.get() != 0 {
-        change(|held| *held = Held::default());
+        change(Vec::clear);
     }
 }
 

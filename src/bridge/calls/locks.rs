@@ -12,11 +12,9 @@ use kv_node::inspect::{Answer, Query};
 use kv_store::clock::Clock;
 use kv_store::error::Refusal;
 use kv_store::kind::Kind;
-use kv_store::placement;
 use kv_store::record::{Key, KeyBuf};
 use kv_store::segment::holder::Holder;
 use kv_store::segment::listed_locks::ListedLocks;
-use kv_store::segment::table::Owner;
 pub use kv_store::segment::widths::HOLDERS_MAX;
 use kv_store::store::{Ttl, text_of};
 
@@ -123,15 +121,13 @@ impl Host {
         if place != 0 {
             token.extend([PLACE, place.to_string().as_bytes()].concat());
         }
-        let (token, place) = (Bytes::from(token), key.place(place));
+        let token = Bytes::from(token);
+        let place = key.place(place);
         // Without a cluster no node frees the lock of a dead process, and `set_nx` replaces it only for a process's token.
         let must_check_holder = !self.access()?.clustered && Holder::parse(&token).is_none();
         let is_granted = self.set_nx(Some(Kind::Lock), place.as_key(), &token, request.ttl_ms)?
             || must_check_holder && self.take_over(place.as_key(), &token, request.ttl_ms)?;
-        if !is_granted {
-            return Ok(None);
-        }
-        if request.holder.is_none() {
+        if is_granted && request.holder.is_none() {
             let lock = RequestLock { key: KeyBuf::new(key), process: pid(), expires_at: expiry(request.ttl_ms) };
             REQUEST_LOCKS.with_borrow_mut(|locks| {
                 locks.insert(token.clone(), lock);
@@ -141,7 +137,7 @@ impl Host {
                 }
             });
         }
-        Ok(Some(token))
+        Ok(is_granted.then_some(token))
     }
 
     /// Frees the place of `token`; whether it still had it. After an error, the node frees a place of this host's
@@ -183,7 +179,9 @@ impl Host {
     }
 
     fn note_release(&self, key: Key<'_>, token: &[u8]) {
-        self.current().iter().for_each(|access| access.note_use(key));
+        if let Ok(access) = self.current() {
+            access.note_use(key);
+        }
         REQUEST_LOCKS.with_borrow_mut(|locks| {
             if locks.get(token).is_some_and(|lock| lock.key.as_key() == key) {
                 locks.remove(token);
@@ -194,8 +192,11 @@ impl Host {
     /// Gives the place of `token` a new TTL; whether it still had it. Errors: those of [`Self::lock`].
     pub fn extend_lock(&self, key: Key<'_>, token: &[u8], ttl_ms: Option<u64>) -> Result<bool, Refusal> {
         let extended = self.cas_as(Some(Kind::Lock), key_of(key, token).as_key(), Some(token), Some(token), ttl_ms);
-        let extend = |lock: &mut RequestLock| lock.expires_at = lock.expires_at.max(expiry(ttl_ms));
-        REQUEST_LOCKS.with_borrow_mut(|locks| locks.get_mut(token).map(extend));
+        REQUEST_LOCKS.with_borrow_mut(|locks| {
+            if let Some(lock) = locks.get_mut(token) {
+                lock.expires_at = lock.expires_at.max(expiry(ttl_ms));
+            }
+        });
         extended.inspect_err(|refusal| self.flag_undecided(*refusal))
     }
 
@@ -212,22 +213,24 @@ impl Host {
 impl SegmentAccess {
     /// How many places of `key` may have a holder: `limit`, or more if it was higher before.
     pub(super) fn width(&self, key: Key<'_>, limit: u32) -> u32 {
-        let seen = match () {
+        let seen = if key.is_limit() || key.name.len() > SEMAPHORE_KEY_LEN_MAX {
             // The key of a request limit has its size, and a long key has no further places.
-            () if key.is_limit() || key.name.len() > SEMAPHORE_KEY_LEN_MAX => None,
-            () if self.gets_changes(key) => Some(self.store.semaphore_width(key)),
+            limit
+        } else if self.gets_changes(key) {
+            self.store.semaphore_width(key)
+        } else if limit == 1 {
             // A plain lock does not pay a round trip for this.
-            () if limit == 1 => None,
-            () => Some(self.owners_width(key).unwrap_or_else(|| self.store.semaphore_width(key))),
+            limit
+        } else {
+            self.owners_width(key).unwrap_or_else(|| self.store.semaphore_width(key))
         };
-        seen.unwrap_or(limit).clamp(limit, HOLDERS_MAX)
+        seen.clamp(limit, HOLDERS_MAX)
     }
 
     /// `None`: the owner is unreachable.
     fn owners_width(&self, key: Key<'_>) -> Option<u32> {
         let table = self.segment.table();
-        let Owner::Member(index) = table.owner(placement::slot(key.place(1).as_key().name)) else { return None };
-        let origin = table.member(index).origin();
+        let origin = table.member(table.owner(key.place(1).slot()).index()?).origin();
         let query = Query::Width(key.namespace.to_vec(), key.name.to_vec());
         match self.inspect_within(origin, &query, Duration::from_millis(self.config.conditional_timeout_ms)) {
             Ok(Answer::Width(width)) => Some(width),

@@ -17,6 +17,5 @@ pub(super) mod session_user;
 pub(super) mod several;
 pub(super) mod sleep;
 pub(super) mod thread_stats;
-mod unchanged;
 pub(super) mod values;
 pub(super) mod wait;

@@ -55,7 +55,8 @@ impl Host {
         };
         let calls = steps.iter().filter_map(|(at, key, step)| Some((*at, access.call_of(key, step)?)));
         let (swaps, independent): (Vec<_>, Vec<_>) = calls.partition(|(_, call)| matches!(call.op, Op::Cas { .. }));
-        let (mut room, mut answers) = (PART_BYTES, Answers::new());
+        let mut room = PART_BYTES;
+        let mut answers = Answers::new();
         let mut replies = access.ask_owners(&mut room, &independent);
         for swaps in swaps.chunks(SWAPS_AT_ONCE_MAX).filter(|swaps| swaps.len() > SWAPS_IN_TURN_MAX) {
             replies.extend(access.ask_node_at_once(swaps));
@@ -109,19 +110,18 @@ impl SegmentAccess {
     /// The call of a step that waits for another host, and can leave together with others.
     fn call_of(&self, key: &KeyBuf, step: &Step) -> Option<Call> {
         let name = key.as_key();
+        let copy_suffices = |fresh| {
+            self.gets_changes(name) && !self.must_ask_owner(name, fresh) && self.store.lacks_bytes(name) == Ok(false)
+        };
         let op = match (step, self.clustered.then(|| self.route(name))?) {
             (Step::Write(op), Route::Node) | (Step::Write(op @ Op::Cas { .. }), Route::Here(_, true)) => op.clone(),
-            (Step::Get(read), Route::Node) if !name.is_session() && !self.copy_suffices(name, read.fresh) => {
+            (Step::Get(read), Route::Node) if !name.is_session() && !copy_suffices(read.fresh) => {
                 self.store.count_read(name);
                 Op::Get { bytes: true }
             }
             _ => return None,
         };
         Some(new_call(&self.store, key.clone(), op))
-    }
-
-    fn copy_suffices(&self, key: Key<'_>, fresh: bool) -> bool {
-        self.gets_changes(key) && !self.must_ask_owner(key, fresh) && self.store.lacks_bytes(key) == Ok(false)
     }
 
     /// Has the node decide conditional `calls`, so that one batch confirms them. A call without a reply was not sent.

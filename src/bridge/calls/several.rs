@@ -9,7 +9,7 @@ use kv_node::direct;
 use kv_store::error::Refusal;
 use kv_store::kind::Kind;
 use kv_store::record::{Body, KeyBuf, State};
-use kv_store::store::Op;
+use kv_store::store::{Op, text_of};
 
 use super::thread_stats;
 use super::values::Read;
@@ -47,11 +47,11 @@ impl Host {
 
     /// Reads numbered `keys` that [`Self::get_here`] has left to other hosts: at least one, in any order, and no more than
     /// fit in a few MiB. `is_degraded` is as for [`Self::carry_degraded`]. Errors: the store's refusals.
-    pub fn some_states(
+    pub fn some_values(
         &self,
         keys: impl Iterator<Item = (usize, KeyBuf)>,
         is_degraded: &mut bool,
-    ) -> Result<Vec<(usize, Option<State>)>, Refusal> {
+    ) -> Result<Vec<(usize, Option<Bytes>)>, Refusal> {
         let access = self.access()?;
         let mut expected = 0;
         // All owners answer at once, so the lengths in this host's copies must bound the part beforehand.
@@ -63,7 +63,7 @@ impl Host {
         let states = access.read_at_owners(PART_BYTES, keys.take_while(has_room), Read::VALUE)?;
         *is_degraded |= states.values().any(|(_, degraded)| *degraded);
         thread_stats::set_degraded(*is_degraded);
-        Ok(states.into_iter().map(|(at, (state, _))| (at, state)).collect())
+        Ok(states.into_iter().map(|(at, (state, _))| (at, state.as_ref().and_then(text_of))).collect())
     }
 
     /// Ends one part of a call on several keys. `is_degraded` carries the flag from each part to the later ones.
@@ -115,16 +115,13 @@ impl SegmentAccess {
         let mut replies = self.ask_owners(&mut room, &calls);
         let mut states = BTreeMap::new();
         for (at, call) in calls {
-            let found = match replies.remove(&at) {
-                Some(reply) if !reply.degraded => (reply.state, false),
-                _ if room == 0 && !states.is_empty() => continue,
-                _ => {
-                    let state = self.state(call.key.as_key(), read)?;
-                    take_room(&mut room, state.as_ref());
-                    (state, thread_stats::degraded())
-                }
-            };
-            states.insert(at, found);
+            if let Some(Reply { state, degraded: false, .. }) = replies.remove(&at) {
+                states.insert(at, (state, false));
+            } else if room != 0 || states.is_empty() {
+                let state = self.state(call.key.as_key(), read)?;
+                take_room(&mut room, state.as_ref());
+                states.insert(at, (state, thread_stats::degraded()));
+            }
         }
         Ok(states)
     }
@@ -137,13 +134,12 @@ impl SegmentAccess {
         let mut replies = self.ask_in_rounds(room, calls.iter().map(|(at, call)| (*at, short.get(at).unwrap_or(call))));
         let mut changed = Vec::new();
         for (at, call) in calls.iter().filter(|(at, _)| short.contains_key(at)) {
-            match replies.remove(at).filter(|_| *room != 0).map(|reply| self.with_own_bytes(call, reply)) {
-                Some(Some(reply)) => {
-                    take_room(room, reply.state.as_ref());
-                    replies.insert(*at, reply);
-                }
-                Some(None) => changed.push((*at, call)),
-                None => {}
+            let Some(reply) = replies.remove(at).filter(|_| *room != 0) else { continue };
+            if let Some(reply) = self.with_own_bytes(call, reply) {
+                take_room(room, reply.state.as_ref());
+                replies.insert(*at, reply);
+            } else {
+                changed.push((*at, call));
             }
         }
         replies.extend(self.ask_in_rounds(room, changed.into_iter()));
@@ -155,10 +151,12 @@ impl SegmentAccess {
         room: &mut usize,
         calls: impl Iterator<Item = (usize, &'c Call)>,
     ) -> BTreeMap<usize, Reply> {
-        let (mut by_owner, mut replies) = (BTreeMap::<u16, Vec<_>>::new(), BTreeMap::new());
+        let mut by_owner = BTreeMap::<u16, Vec<_>>::new();
+        let mut replies = BTreeMap::new();
         for (at, call) in calls.filter(|(_, call)| self.clustered && direct::keeps_order(&self.store, call)) {
-            let owner = direct_owner(self.segment.table(), call.key.slot());
-            owner.inspect(|owner| by_owner.entry(*owner).or_default().push((at, call)));
+            if let Some(owner) = direct_owner(self.segment.table(), call.key.slot()) {
+                by_owner.entry(owner).or_default().push((at, call));
+            }
         }
         let mut unsent: Vec<_> = by_owner.iter().map(|(owner, calls)| (*owner, calls.as_slice())).collect();
         while !unsent.is_empty() && *room != 0 {

@@ -1,7 +1,6 @@
 //! The sleeps of one wait. A signal with a handler ends the wait, so that the handler runs. The handler of SIGCHLD
 //! runs within the wait.
 
-use std::mem::MaybeUninit;
 use std::ptr;
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -81,13 +80,16 @@ fn lets_child_signal_in() -> bool {
 
 /// Returns the previous mask.
 fn block_signals() -> libc::sigset_t {
-    let (mut all, mut before) = (MaybeUninit::zeroed(), MaybeUninit::zeroed());
     // SAFETY: both sets are valid to write to, and zero is a valid set.
     unsafe {
-        libc::sigfillset(all.as_mut_ptr());
-        FAULTS.into_iter().for_each(|fault| _ = libc::sigdelset(all.as_mut_ptr(), fault));
-        libc::pthread_sigmask(libc::SIG_BLOCK, all.as_ptr(), before.as_mut_ptr());
-        before.assume_init()
+        let mut all: libc::sigset_t = std::mem::zeroed();
+        let mut before = all;
+        libc::sigfillset(&mut all);
+        for fault in FAULTS {
+            libc::sigdelset(&mut all, fault);
+        }
+        libc::pthread_sigmask(libc::SIG_BLOCK, &all, &mut before);
+        before
     }
 }
 

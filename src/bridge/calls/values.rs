@@ -1,18 +1,24 @@
 //! Reads whole states, and combines a read with a write.
+//!
+//! A read at an owner moves no bytes that this host has. The owner names its write, and the copy gives the bytes.
 
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use kv_net::wire::message::{Call, Reply};
 use kv_node::caller::{ReadRoute, Route};
 use kv_store::error::Refusal;
 use kv_store::metrics::OpKind;
-use kv_store::record::{Key, State};
+use kv_store::record::{Body, Key, State};
 use kv_store::store::{Op, text_of};
 
 use crate::bridge::host::{Host, SegmentAccess};
 
+/// So many bytes fit into the reply's packet. They are not worth a second round trip when the copy lags.
+const ALWAYS_SENT_MAX: u32 = 1_024;
+
 /// What a read needs.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy)]
 pub struct Read {
     /// The owner's state, although this host has a copy.
     pub fresh: bool,
@@ -31,10 +37,8 @@ impl Read {
 
 /// The result of [`Host::get_and_delete`].
 pub enum Taken {
-    /// No other caller has got this value.
-    Value(Bytes),
-    /// The key was missing.
-    Nothing,
+    /// No other caller has got this value. `None`: the key was missing.
+    Value(Option<Bytes>),
     /// Other writes came first for all of `ephpm_kv.conditional_timeout_ms`.
     Changing,
 }
@@ -61,10 +65,10 @@ impl Host {
     ) -> Result<T, Refusal> {
         let deadline = Instant::now() + Duration::from_millis(self.access()?.config.conditional_timeout_ms);
         loop {
-            match attempt()? {
-                Some(result) => return Ok(result),
-                None if Instant::now() >= deadline => return Err(Refusal::Busy),
-                None => {}
+            if let Some(result) = attempt()? {
+                return Ok(result);
+            } else if Instant::now() >= deadline {
+                return Err(Refusal::Busy);
             }
         }
     }
@@ -72,14 +76,14 @@ impl Host {
     /// Deletes a value, and returns it. Errors: those of [`Self::cas`].
     pub fn get_and_delete(&self, key: Key<'_>) -> Result<Taken, Refusal> {
         let deadline = Instant::now() + Duration::from_millis(self.access()?.config.conditional_timeout_ms);
-        while let Some(value) = self.get_at_owner(key)? {
-            if self.cas(key, Some(&value), None, None)? {
+        loop {
+            let value = self.get_at_owner(key)?;
+            if value.is_none() || self.cas(key, value.as_deref(), None, None)? {
                 return Ok(Taken::Value(value));
             } else if Instant::now() >= deadline {
                 return Ok(Taken::Changing);
             }
         }
-        Ok(Taken::Nothing)
     }
 
     /// Reads at the owner, and then sets the expiry of a key that exists.
@@ -133,5 +137,26 @@ impl SegmentAccess {
             }
         }
         Ok(None)
+    }
+
+    /// The call to send in place of the read `call`, if this host probably has its bytes.
+    pub(super) fn without_bytes(&self, call: &Call) -> Option<Call> {
+        let key = call.key.as_key();
+        // Most requests change their session, and its copies wait for the next batch.
+        let is_held = call.op == Op::Get { bytes: true }
+            && !key.is_session()
+            && self.store.held(key).ok()?.is_some_and(|held| held.whole && held.len > ALWAYS_SENT_MAX);
+        is_held.then(|| call.with(Op::Get { bytes: false }))
+    }
+
+    /// Completes the reply to [`Self::without_bytes`]. `None`: the copy is of another write, so `call` must be sent.
+    pub(super) fn with_own_bytes(&self, call: &Call, mut reply: Reply) -> Option<Reply> {
+        if let Some(owners @ State { body: Body::Placeholder { .. }, .. }) = &mut reply.state {
+            let copy = self.store.state(call.key.as_key()).ok()??;
+            // After an undo, another append can have the same incarnation and length.
+            let is_same = copy.has_same_bytes(owners) && (copy.stamp, copy.diverged) == (owners.stamp, owners.diverged);
+            owners.body = Some(copy.body).filter(|body| is_same && matches!(body, Body::Bytes(_)))?;
+        }
+        Some(reply)
     }
 }

@@ -22,13 +22,16 @@ const POLL: Duration = Duration::from_millis(20);
 impl Host {
     /// The first state of the key after the version `last`. `None`: `timeout` has passed, or a signal has arrived.
     pub fn wait(&self, key: Key<'_>, last: u64, timeout: Duration) -> Result<Option<Versioned>, Refusal> {
-        let (begun, mut unchanged, mut sleeper) = (Instant::now(), None, Sleeper::default());
+        let begun = Instant::now();
+        let mut unchanged = None;
+        let mut sleeper = Sleeper::default();
         loop {
             let access = self.access()?;
             let wakeup = access.store.wakeup(key);
             let armed = wakeup.arm();
             let copy = access.store.versioned(key, last, false)?;
-            let (fingerprint, ttl_ms, gets_changes) = (copy.fingerprint, copy.ttl_ms, access.gets_changes(key));
+            let Versioned { fingerprint, ttl_ms, .. } = copy;
+            let gets_changes = access.gets_changes(key);
             if !gets_changes || unchanged != Some(fingerprint) {
                 let suffices = gets_changes && last != 0 && copy.value.is_some();
                 let (mut state, is_authoritative) = access.owners_state(key, last, suffices.then_some(copy))?;
