@@ -262,7 +262,9 @@ impl Router {
         for owner in view.owners_eligible().into_iter().filter(|it| !it.is_me && !view.me().info.client) {
             let router = self.clone();
             let node_id = owner.info.node_id.clone();
-            let Some(index) = self.peers.index_of(&node_id) else { continue };
+            let Some(index) = self.peers.index_of(&node_id).filter(|index| self.grant(*index).get().is_none()) else {
+                continue;
+            };
             task::spawn(async move {
                 let grant = router.grant(index);
                 // The first request may cause a recall, which outdates its answer.

@@ -120,11 +120,13 @@ impl Router {
     }
 
     /// Returns `reply` once the change of `call` cannot be lost. Otherwise undoes the call and returns a refusal.
+    ///
+    /// Run it to its end, also after a lost connection. Whoever drops it must undo the call, as [`Self::decide_for`] does.
     pub async fn confirm(&self, call: &Call, change: Change, reply: Reply, witness: Option<&str>) -> Reply {
         let slot = call.key.slot();
         let request = change.receipt.request;
         self.unconfirmed.lock().insert(request, call.clone());
-        // Only `give_up` ends this wait early. It undoes the call, and a second undo does nothing.
+        // If `give_up` ends this wait, the entry stays. A second undo of the call does nothing.
         let committed = self.replicator.commit(&call.key, change.position, Urgency::of(call), witness).await;
         self.unconfirmed.lock().remove(&request);
         // If the slot has moved since, the new owner may lack the change.

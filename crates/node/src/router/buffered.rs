@@ -19,7 +19,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::unresolved::Since;
+use super::late::Since;
 use super::{OWNER_POLL, Pending, Router, Target};
 use crate::caller::{is_overtaken, new_call};
 use crate::inspect::redact;

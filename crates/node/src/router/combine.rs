@@ -58,6 +58,7 @@ impl Router {
             return queue.waiters.push(waiter);
         }
         groups.insert(group.clone(), Queue::default());
+        drop(groups);
         let router = self.clone();
         let open = self.open.clone();
         task::spawn(async move {

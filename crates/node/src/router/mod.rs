@@ -7,6 +7,7 @@ mod allowance;
 mod apply;
 mod buffered;
 mod combine;
+mod late;
 mod locks;
 mod read;
 mod reconcile;
@@ -71,7 +72,7 @@ pub struct Router {
     /// Each task that decides calls holds a clone.
     open: Arc<()>,
     deliveries: buffered::Deliveries,
-    busy_queue: unresolved::BusyQueue,
+    busy_queue: late::BusyQueue,
     /// Cleared by [`Router::give_up_missing_hosts`].
     awaits_missing_hosts: AtomicBool,
     /// The node is shutting down and has counted all unresolved calls as lost.
@@ -124,7 +125,7 @@ impl Router {
             config,
             open: Arc::default(),
             deliveries: buffered::Deliveries::default(),
-            busy_queue: unresolved::BusyQueue::default(),
+            busy_queue: late::BusyQueue::default(),
             awaits_missing_hosts: AtomicBool::new(true),
             gave_up: AtomicBool::new(false),
             giving_up: Notify::new(),

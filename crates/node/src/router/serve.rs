@@ -1,4 +1,5 @@
-//! The owner's side of a call: serves the calls of other nodes, direct calls and flushes. See `docs/design/direct.md`.
+//! The owner's side of a call: serves the calls of other nodes, direct calls and flushes.
+//! See `docs/design/calls.md` and `docs/design/direct.md`.
 
 use std::sync::Arc;
 

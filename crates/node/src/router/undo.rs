@@ -39,7 +39,7 @@ const WAITING_BYTES_MAX: usize = 64 << 20;
 const WAITING_BYTES_MIN: usize = 16 << 10;
 
 /// Most bytes in one [`Recent`]: about 16,000 receipts.
-const BYTES_MAX: usize = 2 << 20;
+const RECENT_BYTES_MAX: usize = 2 << 20;
 
 #[derive(Clone, Copy)]
 struct KeptReceipt {
@@ -309,7 +309,7 @@ fn detached(call: &Call) -> (Call, usize) {
     (Call::new(call.key.clone(), op), bytes)
 }
 
-/// A map that keeps its entries for a time, and up to [`BYTES_MAX`].
+/// A map that keeps its entries for a time, and up to [`RECENT_BYTES_MAX`].
 struct Recent<K, V> {
     entries: BTreeMap<K, V>,
     /// Oldest first, with the time and the bytes of each.
@@ -346,7 +346,7 @@ impl<K: Ord + Copy, V: Clone> Recent<K, V> {
     /// Removes the oldest entries until the age and size limits hold.
     fn trim(&mut self) {
         while let Some(&(key, at, bytes)) = self.order.front()
-            && (self.bytes > BYTES_MAX || at.elapsed() >= self.age_max)
+            && (self.bytes > RECENT_BYTES_MAX || at.elapsed() >= self.age_max)
         {
             self.dropped += usize::from(at.elapsed() < self.age_max);
             self.entries.remove(&key);
