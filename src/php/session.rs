@@ -6,6 +6,7 @@ use std::cell::{Cell, RefCell};
 use std::ffi::{CStr, c_char, c_int, c_void};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::ptr;
+use std::sync::atomic::{AtomicPtr, Ordering};
 
 use ext_php_rs::ffi::{_zend_module_dep as Dependency, ext_php_rs_executor_globals, zend_string};
 use ext_php_rs::types::ZendStr;
@@ -67,8 +68,8 @@ const HANDLER: SaveHandler = SaveHandler {
 /// The save path with which `php/src/SessionPair.php` opens this handler.
 const PAIRED: &CStr = c"ephpm_kv:paired";
 
-/// PHP's function that makes an id.
-const CREATE_ID: &CStr = c"php_session_create_id";
+/// `php_session_create_id`
+static CREATE_ID: AtomicPtr<c_void> = AtomicPtr::new(ptr::null_mut());
 
 thread_local! {
     /// The hash of the last id that this request has made and not used yet.
@@ -139,10 +140,12 @@ pub fn register() {
     // does not change it.
     unsafe {
         let register = find(c"php_session_register_module");
-        if register.is_null() || find(CREATE_ID).is_null() {
+        let create_id = find(c"php_session_create_id");
+        if register.is_null() || create_id.is_null() {
             return;
         }
         let register: unsafe extern "C" fn(*const SaveHandler) -> c_int = std::mem::transmute(register);
+        CREATE_ID.store(create_id, Ordering::Release);
         for handler in [HANDLER].into_iter().chain(pair::handlers()) {
             register(Box::leak(Box::new(handler)));
         }
@@ -372,9 +375,9 @@ unsafe extern "C" fn gc(_data: Data, _ttl: Seconds, deleted: *mut ffi::Long) -> 
 }
 
 unsafe extern "C" fn create_sid(data: Data) -> Text {
-    // SAFETY: `register` has found PHP's function, which has this type and gives a string or NULL.
+    // SAFETY: `register` has stored PHP's function, which has this type and gives a string or NULL.
     unsafe {
-        let create: unsafe extern "C" fn(Data) -> Text = std::mem::transmute(find(CREATE_ID));
+        let create: unsafe extern "C" fn(Data) -> Text = std::mem::transmute(CREATE_ID.load(Ordering::Acquire));
         let id = create(data);
         NEW_ID.set((!id.is_null()).then(|| xxh3_128(bytes_of(id))));
         id

@@ -13,6 +13,7 @@ pub(super) mod ops;
 pub(super) mod parallel;
 pub(super) mod rules;
 pub(super) mod session;
+mod session_pair;
 pub(super) mod session_user;
 pub(super) mod several;
 pub(super) mod sleep;

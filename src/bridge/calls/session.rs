@@ -1,8 +1,5 @@
-//! Runs the steps of a session in a PHP thread, and names the holders of scripts' own locks. It also tells operators about
-//! sessions that are kept in two stores. See `docs/design/sessions.md`.
+//! Runs the steps of a session in a PHP thread, and names the holders of scripts' own locks.
 
-use std::cell::Cell;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,26 +7,13 @@ use kv_net::wire::message::{DirectCalls, Reply, Request};
 use kv_node::session::{Session, SessionHost, busy_owner, read_newest};
 use kv_store::config::Config;
 use kv_store::error::Refusal;
-use kv_store::kind::Kind;
 use kv_store::record::{Key, KeyBuf, State};
 use kv_store::segment::holder::Holder;
 use kv_store::store::{Op, Store, Value};
-use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use super::thread_stats;
 use crate::bridge::Read;
 use crate::bridge::host::{Host, SegmentAccess};
 use crate::bridge::transport::direct::run_blocking;
-
-/// How long the key about a host's primary lasts, in milliseconds.
-const NOTE_TTL_MS: u64 = 60_000;
-/// A thread repeats the same note after so many milliseconds.
-const REPEAT_MS: u64 = 10_000;
-
-thread_local! {
-    /// The hash of this thread's last note, and when it is due again.
-    static LAST_NOTE: Cell<(u64, u64)> = const { Cell::new((0, 0)) };
-}
 
 /// The calls of a session as a PHP thread makes them: each blocks until it has its answer.
 pub struct BlockingCalls<'a> {
@@ -75,34 +59,6 @@ impl Host {
                 session.close(calls).await;
             }
         });
-    }
-
-    /// Writes the key `session_pair:PRIMARY:NODE`. `place` stands for the old store's address; empty: unknown.
-    /// Returns whether the key had another place.
-    pub fn note_session_pair(&self, namespace: &[u8], ours_is_primary: bool, place: &[u8]) -> bool {
-        let Ok(access) = self.access() else { return false };
-        let hash = xxh3_64_with_seed(place, xxh3_64(namespace) ^ u64::from(ours_is_primary));
-        let (last_hash, due_ms) = LAST_NOTE.get();
-        let now_ms = access.store.now_ms();
-        if hash == last_hash && now_ms < due_ms {
-            return false;
-        }
-        LAST_NOTE.set((hash, now_ms + REPEAT_MS));
-        let name = format!("session_pair:{}:{}", if ours_is_primary { "ephpm_kv" } else { "old" }, self.node_id());
-        let key = Key { namespace, name: name.as_bytes() };
-        thread_stats::unnoticed(|| {
-            let before = self.get(key, bytes_of).ok().flatten().unwrap_or_default();
-            // Without the key, the command calls no step safe. So a refusal must not fail the request.
-            _ = self.set_as(Some(Kind::Cache), key, place, Some(NOTE_TTL_MS));
-            !before.is_empty() && !place.is_empty() && before != place
-        })
-    }
-
-    /// Adds to `ephpm_kv_session_secondary_failures_total`.
-    pub fn count_failed_secondary(&self) {
-        if let Ok(access) = self.current() {
-            access.segment.appendix().secondary_failures.fetch_add(1, Ordering::Relaxed);
-        }
     }
 
     /// A new value for a lock that ends with this process. Where the kernel does not name the process it is only unique.

@@ -9,6 +9,7 @@
 use std::cell::Cell;
 use std::ffi::{CStr, CString, c_char, c_int, c_void};
 use std::ptr;
+use std::sync::LazyLock;
 
 use ext_php_rs::ffi::ext_php_rs_zend_string_release;
 use kv_node::session::Session;
@@ -174,14 +175,15 @@ impl Pair {
 
 /// The callback that renews a session's expiry. A handler without one needs a write.
 fn renewal(handler: &SaveHandler) -> Write {
-    let dummy = find(c"php_session_update_timestamp");
-    handler.update_timestamp.filter(|renew| *renew as usize != dummy.addr()).unwrap_or(handler.write)
+    // A search takes the lock of the dynamic loader, which all threads share.
+    static DUMMY: LazyLock<usize> = LazyLock::new(|| find(c"php_session_update_timestamp").addr());
+    handler.update_timestamp.filter(|renew| *renew as usize != *DUMMY).unwrap_or(handler.write)
 }
 
 /// Whether `ephpm_kv_end_sessions()` has ended the session.
 fn has_ended(id: &[u8], ttl: Seconds) -> bool {
-    let is_valid = Session::new(ini::namespace(), id).is_ok();
-    handle(|host| Ok(is_valid && host.renew_session_user(in_namespace(id), lifetime(ttl)))) == SUCCESS
+    let is_valid = || Session::new(ini::namespace(), id).is_ok();
+    handle(|host| Ok(is_valid() && host.renew_session_user(in_namespace(id), lifetime(ttl)))) == SUCCESS
 }
 
 /// Tells `ephpm-kv switch` that this host uses a pair. `path` is `session.save_path`, if the old store goes by it.
