@@ -96,25 +96,32 @@ fn the_nodes_wait_for_a_processor_is_counted() {
     cluster.quit();
 }
 
-/// Laravel's handler keeps its session under such a key, and uses these two functions.
+/// Laravel's handler keeps its session under such a key, and uses `ephpm_kv_set()` and `ephpm_kv_get_fresh()`.
 #[test]
 fn the_session_of_a_framework_waits_for_a_busy_owner_despite_a_short_timeout() {
     let mut cluster = cluster(Some("50"));
     let id = cluster.keys_owned_by("host1", "late", 1).remove(0);
-    let script = format!(
-        "for ($missed = $i = 0; $i < 10; $i++, usleep(40000)) {{
-            ephpm_kv_set('session:{{{id}}}', \"visit $i\", 60);
-            usleep(40000);
-            $missed += ephpm_kv_get_fresh('session:{{{id}}}') !== \"visit $i\" || ephpm_kv_degraded();
-        }}
-        echo $missed;"
-    );
+    let script = |write: &str| {
+        format!(
+            "$key = 'session:{{{id}}}';
+            for ($missed = $i = 0; $i < 10; $i++, usleep(40000)) {{
+                $value = \"visit $i\";
+                {write};
+                usleep(40000);
+                $missed += ephpm_kv_get_fresh($key) !== $value || ephpm_kv_degraded();
+            }}
+            echo $missed;"
+        )
+    };
+    let scripts = ["ephpm_kv_set($key, $value, 60)", "ephpm_kv_mset([$key => $value], 60)"].map(script);
     while_throttled(&mut cluster, |caller| {
         // The first late replies show the load.
-        caller.run(&script);
-        retry_after_stalls("no missed write", || {
-            Some(caller.run(&script)).filter(|missed| missed != "0").map_or(Ok(()), Err)
-        });
+        caller.run(&scripts[0]);
+        for script in &scripts {
+            retry_after_stalls("no missed write", || {
+                Some(caller.run(script)).filter(|missed| missed != "0").map_or(Ok(()), Err)
+            });
+        }
     });
     cluster.quit();
 }

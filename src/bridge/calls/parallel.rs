@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use kv_net::wire::message::{Call, Reply, Request, Response};
-use kv_node::caller::{Route, abandon, estimate, is_unwitnessed, new_call};
+use kv_node::caller::{Route, abandon, estimate, new_call};
 use kv_store::error::Refusal;
-use kv_store::record::{Key, KeyBuf, State};
+use kv_store::record::{KeyBuf, State};
 use kv_store::store::{Op, text_of};
 
 use super::several::{PART_BYTES, take_room};
+use super::thread_stats;
 use super::values::Read;
-use super::{held_locks, thread_stats};
 use crate::bridge::host::{Host, SegmentAccess};
 
 /// Up to so many `cas` calls go to their owners in turn. Through the node, any number takes two round trips.
@@ -82,27 +82,6 @@ impl Host {
         }
         thread_stats::set_degraded(*is_degraded);
         answers
-    }
-
-    /// Takes the result from the `reply`. Without one it makes the call by itself.
-    fn finish_write(&self, key: Key<'_>, op: Op, reply: Option<Reply>) -> Result<bool, Refusal> {
-        let access = self.access()?;
-        let done = match reply {
-            Some(reply) => {
-                thread_stats::set_degraded(reply.degraded || is_unwitnessed(&access.store, key, &op, &reply.outcome));
-                if op == Op::Del {
-                    held_locks::release(key);
-                } else if reply.outcome.has_changed() {
-                    access.note_hold(key, &op, reply.state.is_some_and(|state| state.is_first_marker()));
-                }
-                reply.outcome.into_bool()
-            }
-            None => self.apply(key, &op),
-        };
-        if !op.is_conditional() {
-            self.deliver_session(key);
-        }
-        done
     }
 }
 

@@ -4,15 +4,15 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use kv_net::wire::message::{Call, Confirmation, DirectCalls, Reply};
-use kv_node::caller::{direct_owner, new_call};
+use kv_node::caller::{direct_owner, is_unwitnessed, new_call};
 use kv_node::direct;
 use kv_store::error::Refusal;
 use kv_store::kind::Kind;
-use kv_store::record::{Body, KeyBuf, State};
+use kv_store::record::{Body, Key, KeyBuf, State};
 use kv_store::store::{Op, text_of};
 
-use super::thread_stats;
 use super::values::Read;
+use super::{held_locks, thread_stats};
 use crate::bridge::host::{Host, SegmentAccess};
 
 /// A part of a call on many keys ends with the value or the messages that bring it to so many bytes.
@@ -91,15 +91,33 @@ impl Host {
         let mut replies = access.ask_owners(&mut room, &calls);
         let mut any_degraded = false;
         for (at, call) in calls {
-            let (outcome, degraded) = match replies.remove(&at) {
-                Some(reply) => (reply.outcome, reply.degraded),
-                None => (self.call(call.key.as_key(), call.op), self.degraded()),
-            };
-            outcome.into_bool().map_err(|refusal| (at, refusal))?;
-            any_degraded |= degraded;
+            self.finish_write(call.key.as_key(), call.op, replies.remove(&at)).map_err(|refusal| (at, refusal))?;
+            any_degraded |= self.degraded();
         }
         thread_stats::set_degraded(any_degraded);
         Ok(())
+    }
+
+    /// Takes the result of a write from the `reply`. Without one it makes the call by itself. Then it
+    /// [delivers](Self::deliver_session) a session.
+    pub(super) fn finish_write(&self, key: Key<'_>, op: Op, reply: Option<Reply>) -> Result<bool, Refusal> {
+        let access = self.access()?;
+        let done = match reply {
+            Some(reply) => {
+                thread_stats::set_degraded(reply.degraded || is_unwitnessed(&access.store, key, &op, &reply.outcome));
+                if op == Op::Del {
+                    held_locks::release(key);
+                } else if reply.outcome.has_changed() {
+                    access.note_hold(key, &op, reply.state.is_some_and(|state| state.is_first_marker()));
+                }
+                reply.outcome.into_bool()
+            }
+            None => self.apply(key, &op),
+        };
+        if !op.is_conditional() {
+            self.deliver_session(key);
+        }
+        done
     }
 }
 
