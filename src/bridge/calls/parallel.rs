@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use kv_net::wire::message::{Call, Reply, Request, Response};
-use kv_node::caller::{Route, abandon, estimate, is_unwitnessed, new_call};
+use kv_node::caller::{Route, abandon, estimate, new_call};
 use kv_store::error::Refusal;
-use kv_store::record::{Key, KeyBuf, State};
+use kv_store::record::{KeyBuf, State};
 use kv_store::store::{Op, text_of};
 
 use super::several::{PART_BYTES, take_room};
+use super::thread_stats;
 use super::values::Read;
-use super::{held_locks, thread_stats};
 use crate::bridge::host::{Host, SegmentAccess};
 
 /// Up to so many `cas` calls go to their owners in turn. Through the node, any number takes two round trips.
@@ -55,7 +55,8 @@ impl Host {
         };
         let calls = steps.iter().filter_map(|(at, key, step)| Some((*at, access.call_of(key, step)?)));
         let (swaps, independent): (Vec<_>, Vec<_>) = calls.partition(|(_, call)| matches!(call.op, Op::Cas { .. }));
-        let (mut room, mut answers) = (PART_BYTES, Answers::new());
+        let mut room = PART_BYTES;
+        let mut answers = Answers::new();
         let mut replies = access.ask_owners(&mut room, &independent);
         for swaps in swaps.chunks(SWAPS_AT_ONCE_MAX).filter(|swaps| swaps.len() > SWAPS_IN_TURN_MAX) {
             replies.extend(access.ask_node_at_once(swaps));
@@ -82,47 +83,24 @@ impl Host {
         thread_stats::set_degraded(*is_degraded);
         answers
     }
-
-    /// Takes the result from the `reply`. Without one it makes the call by itself.
-    fn finish_write(&self, key: Key<'_>, op: Op, reply: Option<Reply>) -> Result<bool, Refusal> {
-        let access = self.access()?;
-        let done = match (reply, &op) {
-            (Some(reply), _) => {
-                thread_stats::set_degraded(reply.degraded || is_unwitnessed(&access.store, key, &op, &reply.outcome));
-                if op == Op::Del {
-                    held_locks::release(key);
-                } else if reply.outcome.has_changed() {
-                    access.note_hold(key, &op, reply.state.is_some_and(|state| state.is_first_marker()));
-                }
-                reply.outcome.into_bool()
-            }
-            (None, Op::Cas { .. } | Op::Del) => self.apply(key, &op),
-            (None, _) => access.write_unconfirmed(key, &op)?.into_bool(),
-        };
-        if !op.is_conditional() {
-            self.deliver_session(key);
-        }
-        done
-    }
 }
 
 impl SegmentAccess {
     /// The call of a step that waits for another host, and can leave together with others.
     fn call_of(&self, key: &KeyBuf, step: &Step) -> Option<Call> {
         let name = key.as_key();
+        let copy_suffices = |fresh| {
+            self.gets_changes(name) && !self.must_ask_owner(name, fresh) && self.store.lacks_bytes(name) == Ok(false)
+        };
         let op = match (step, self.clustered.then(|| self.route(name))?) {
             (Step::Write(op), Route::Node) | (Step::Write(op @ Op::Cas { .. }), Route::Here(_, true)) => op.clone(),
-            (Step::Get(read), Route::Node) if !name.is_session() && !self.copy_suffices(name, read.fresh) => {
+            (Step::Get(read), Route::Node) if !name.is_session() && !copy_suffices(read.fresh) => {
                 self.store.count_read(name);
                 Op::Get { bytes: true }
             }
             _ => return None,
         };
         Some(new_call(&self.store, key.clone(), op))
-    }
-
-    fn copy_suffices(&self, key: Key<'_>, fresh: bool) -> bool {
-        self.gets_changes(key) && !self.must_ask_owner(key, fresh) && self.store.lacks_bytes(key) == Ok(false)
     }
 
     /// Has the node decide conditional `calls`, so that one batch confirms them. A call without a reply was not sent.

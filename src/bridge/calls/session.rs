@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kv_net::wire::message::{DirectCalls, Reply, Request};
-use kv_node::session::{Session, SessionHost, busy_owner, newer_version};
+use kv_node::session::{Session, SessionHost, busy_owner, read_newest};
 use kv_store::config::Config;
-use kv_store::error::{Refusal, SessionRefusal};
-use kv_store::record::{Body, Key, KeyBuf, State};
+use kv_store::error::Refusal;
+use kv_store::record::{Key, KeyBuf, State};
 use kv_store::segment::holder::Holder;
 use kv_store::store::{Op, Store, Value};
 
@@ -22,13 +22,9 @@ pub struct BlockingCalls<'a> {
 }
 
 impl Host {
-    /// Runs `steps` of a session to their end. Errors: theirs, or the extension is disabled.
-    pub fn run_session<T>(
-        &self,
-        steps: impl AsyncFnOnce(&BlockingCalls<'_>) -> Result<T, SessionRefusal>,
-    ) -> Result<T, SessionRefusal> {
-        let calls = BlockingCalls { host: self, access: self.access()? };
-        run_blocking(steps(&calls))
+    /// Runs `steps` of a session to their end. Error: the extension is disabled.
+    pub fn run_session<T>(&self, steps: impl AsyncFnOnce(&BlockingCalls<'_>) -> T) -> Result<T, Refusal> {
+        Ok(run_blocking(steps(&BlockingCalls { host: self, access: self.access()? })))
     }
 
     /// `ephpm_kv.session_read_renews`
@@ -38,46 +34,30 @@ impl Host {
 
     /// Reads at the key's owner. During a fault it asks the other members for a session, too.
     pub fn get_fresh(&self, key: Key<'_>) -> Result<Option<Bytes>, Refusal> {
-        let mut owners = self.read(key, true, bytes_of)?;
-        if !key.is_session() {
-            return Ok(owners);
+        if key.is_session() {
+            self.run_session(async |calls| read_newest(calls, key).await)?
+        } else {
+            self.read(key, true, bytes_of)
         }
-        let calls = BlockingCalls { host: self, access: self.access()? };
-        let begun_ms = calls.now_ms();
-        while self.degraded() && run_blocking(busy_owner::wait(&calls, key, begun_ms)) {
-            owners = self.read(key, true, bytes_of)?;
-        }
-        Ok(match run_blocking(newer_version(&calls, key))? {
-            Some(Body::Bytes(bytes)) => Some(bytes),
-            Some(Body::Tombstone(_)) => None,
-            _ => owners,
-        })
     }
 
     /// After a script has set or deleted `key`. If that is the session of a framework, waits until a busy owner has it.
     pub fn deliver_session(&self, key: Key<'_>) {
-        if self.degraded()
-            && key.is_session()
-            && let Ok(access) = self.access()
-        {
-            let calls = BlockingCalls { host: self, access };
-            run_blocking(busy_owner::await_replay(&calls, key, calls.now_ms()));
+        if self.degraded() && key.is_session() {
+            _ = self.run_session(async |calls| busy_owner::await_replay(calls, key, calls.now_ms()).await);
         }
     }
 
     /// Lets the next request have the session.
-    pub fn close_session(&self, session: Session, has_script_ended: bool) {
+    pub fn close_session(&self, mut session: Session, has_script_ended: bool) {
         #[cfg(feature = "testing")]
         if kv_node::fault_injection::keeps_lock() {
             return;
         }
-        let _ = self.run_session(async |calls| {
-            if has_script_ended {
-                session.close_at_end(calls).await
-            } else {
-                session.close(calls).await
+        _ = self.run_session(async |calls| {
+            if !(has_script_ended && session.release_at_end(calls)) {
+                session.close(calls).await;
             }
-            Ok(())
         });
     }
 
@@ -132,7 +112,9 @@ impl SessionHost for BlockingCalls<'_> {
         let calls = direct.calls.clone();
         let deadline = access.deadline();
         let replies = access.ask_directly(direct, deadline).ok()?;
-        calls.iter().zip(&replies).for_each(|(call, reply)| access.record_reply(call, reply, deadline));
+        for (call, reply) in calls.iter().zip(&replies) {
+            access.record_reply(call, reply, deadline);
+        }
         Some(replies)
     }
 

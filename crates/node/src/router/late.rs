@@ -5,18 +5,17 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use kv_net::cluster::membership::remember_ms;
 use kv_net::wire::message::{Call, Reply};
 use kv_store::error::Refusal;
 use kv_store::log_throttle::LogThrottle;
 use kv_store::metrics::Lost;
 use kv_store::record::{Key, KeyBuf};
 use kv_store::store::{Expected, Op, Outcome};
-use tokio::sync::{Mutex, MutexGuard, Semaphore};
+use tokio::sync::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use super::Router;
-use super::unresolved::pause_asking;
+use super::unresolved::{is_forgotten, pause_asking};
 use crate::busy::RETRY_EVERY;
 use crate::caller::{amount, apply_degraded, estimate_uncounted, expect_counter, is_overtaken};
 use crate::task;
@@ -25,27 +24,24 @@ use crate::task;
 const WAITING_MAX: usize = 10_000;
 
 /// An attempt on a busy shard blocks the node's thread, so only one late increment at a time retries.
+#[derive(Default)]
 pub(super) struct BusyQueue {
     turn: Mutex<()>,
-    places: Semaphore,
+    /// Each waiting call holds a clone.
+    place: Arc<()>,
     full_log: parking_lot::Mutex<LogThrottle>,
-}
-
-impl Default for BusyQueue {
-    fn default() -> Self {
-        Self { turn: Mutex::default(), places: Semaphore::new(WAITING_MAX), full_log: Default::default() }
-    }
 }
 
 impl BusyQueue {
     /// `None`: the queue is full.
     async fn await_turn(&self) -> Option<MutexGuard<'_, ()>> {
-        let Ok(_place) = self.places.try_acquire() else {
+        if Arc::strong_count(&self.place) > WAITING_MAX {
             if self.full_log.lock().due() {
                 tracing::warn!("dropping increments: too many wait for the store (ephpm_kv_lost_total)");
             }
             return None;
-        };
+        }
+        let _place = self.place.clone();
         Some(self.turn.lock().await)
     }
 }
@@ -57,17 +53,11 @@ pub(super) struct Since {
     pub expected: Expected,
 }
 
-impl Since {
-    fn has_lasted(self, ms: u64) -> bool {
-        self.asked_at.elapsed() >= Duration::from_millis(ms)
-    }
-}
-
 impl Router {
     /// Begins the counter of `call`, unless its thread has gone on and has ended that.
     pub(super) fn since(&self, call: &Call) -> Since {
         let has_ended = is_overtaken(&self.store, call)
-            && (self.combine.has_ended(call) || self.store.was_ended_since(call.key.as_key(), call.made_at));
+            && (self.has_later_end(call) || self.store.was_ended_since(call.key.as_key(), call.made_at));
         let expected = if has_ended { Expected::ENDED } else { expect_counter(&self.store, call) };
         Since { asked_at: Instant::now(), expected }
     }
@@ -76,8 +66,8 @@ impl Router {
     ///
     /// A thread that has stopped waiting has applied its write itself, and any other does so after this refusal.
     pub(super) fn answer_overtaken(self: &Arc<Self>, call: &Call) -> Reply {
-        let has_window =
-            || self.store.state_up_to(call.key.as_key(), 0).is_ok_and(|it| it.is_some_and(|it| !it.is_tombstone()));
+        let key = call.key.as_key();
+        let has_window = || matches!(self.store.state_up_to(key, 0), Ok(Some(state)) if !state.is_tombstone());
         let outcome = match &call.op {
             Op::Incr { .. } => {
                 self.count_later(call.clone());
@@ -85,7 +75,7 @@ impl Router {
             }
             // Its thread has begun the window. A hit must not count in the next one.
             Op::Limit { rule, .. } if rule.policy.adds_up() && has_window() => {
-                self.store.count_late(call.key.as_key(), &call.op, self.since(call).expected)
+                self.store.count_late(key, &call.op, self.since(call).expected)
             }
             Op::LimitAll(_) => return apply_degraded(&self.store, call),
             _ => None,
@@ -109,7 +99,9 @@ impl Router {
         let mut promised = Vec::new();
         for ((value, delta), estimate) in values.into_iter().zip(deltas).zip(estimates) {
             *value = estimate;
-            promised.extend(estimate.is_ok().then_some(delta));
+            if estimate.is_ok() {
+                promised.push(delta);
+            }
         }
         self.count_later(call_of(promised));
         Reply { degraded: true, ..reply }
@@ -133,13 +125,14 @@ impl Router {
             task.await;
             // `give_up` may have reset the sum meanwhile.
             let open = &peers.table().unresolved;
-            let _ = open.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |sum| sum.checked_sub(amount));
+            _ = open.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |sum| sum.checked_sub(amount));
         });
     }
 
     /// Counts an increment that no owner has applied in this host's share, unless its counter has ended.
     pub(super) async fn count_late(&self, call: &Call, since: Since) {
         let Op::Incr { deltas, ttl_ms, kind } = &call.op else { return };
+        let key = call.key.as_key();
         let mut turn = None;
         let mut has_asked = false;
         for (at, delta) in deltas.iter().enumerate() {
@@ -148,17 +141,17 @@ impl Router {
                 if self.has_given_up() {
                     return;
                 }
-                let is_over = ttl_ms.is_some_and(|ttl_ms| since.has_lasted(ttl_ms));
+                let is_over = ttl_ms.is_some_and(|ttl_ms| since.asked_at.elapsed() >= Duration::from_millis(ttl_ms));
                 if since.expected == Expected::ANY && is_over {
                     break Some(Lost::WindowEnded);
                 }
-                if turn.is_some() && since.has_lasted(remember_ms()) {
+                if turn.is_some() && is_forgotten(since.asked_at) {
                     break Some(Lost::Unresolved);
                 }
                 let op = Op::Incr { deltas: vec![*delta], ttl_ms: *ttl_ms, kind: *kind };
-                let Some(outcome) = self.store.count_late(call.key.as_key(), &op, since.expected) else {
+                let Some(outcome) = self.store.count_late(key, &op, since.expected) else {
                     if std::mem::replace(&mut has_asked, true) {
-                        break Some(self.store.cause_of_end(call.key.as_key(), is_over));
+                        break Some(self.store.cause_of_end(key, is_over));
                     }
                     // Other increments must not wait for this owner.
                     turn = None;
@@ -188,7 +181,7 @@ impl Router {
     /// has answered for as long as a call stays unresolved.
     pub(super) async fn restore_expected(&self, key: &KeyBuf, since: Since) -> bool {
         while self.may_have_dropped(key.as_key(), since.expected) && !self.copy_from_owner(key).await {
-            if since.has_lasted(remember_ms()) || !self.awaits_missing_hosts.load(Ordering::Relaxed) {
+            if !self.may_wait_for_missing(since.asked_at) {
                 return false;
             }
             pause_asking(since.asked_at).await;
@@ -198,28 +191,13 @@ impl Router {
 
     /// Whether only the owner can tell that the `expected` counter has ended.
     pub(super) fn may_have_dropped(&self, key: Key<'_>, expected: Expected) -> bool {
-        let table = self.peers.table();
+        let table = self.table();
         let is_replaced = || matches!(self.store.state_up_to(key, 0), Ok(Some(state)) if state.counted().is_none());
         expected != Expected::ENDED
             && !table.is_complete()
             && !table.owns(key.slot())
             && self.store.lacks_expected(key, expected)
             && !is_replaced()
-    }
-
-    /// Reports the amounts that the owner has refused in a late reply to the increment `call`.
-    pub(super) fn lose_refused(&self, call: &Call, outcome: &Outcome) {
-        match outcome {
-            Outcome::Refused(refusal) => self.lose(Lost::from(*refusal), amount(call)),
-            Outcome::Values(values) => {
-                for (value, delta) in values.iter().zip(call.op.deltas()) {
-                    if let Err(refusal) = value {
-                        self.lose(Lost::from(*refusal), delta.unsigned_abs());
-                    }
-                }
-            }
-            _ => {}
-        }
     }
 
     /// Reports an unresolved amount as lost, unless [`Router::give_up`] has done so.

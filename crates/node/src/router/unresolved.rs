@@ -21,7 +21,7 @@ use tokio::time::Instant;
 
 use super::late::Since;
 use super::{Pending, Router};
-use crate::caller::{amount, estimate, estimate_uncounted, is_overtaken, note_late_write};
+use crate::caller::{amount, estimate, estimate_uncounted, is_overtaken, note_late_write, part_of};
 
 /// How long to wait for a late reply before sending `Resolve`. In a partition the reply may never come.
 const REPLY_FOR: Duration = Duration::from_secs(2);
@@ -39,17 +39,21 @@ pub(super) async fn pause_asking(asked_at: Instant) {
     tokio::time::sleep(if asked_at.elapsed() < ASK_OFTEN_FOR { ASK_EVERY } else { ASK_LATER_EVERY }).await;
 }
 
+/// Whether `asked_at` is so long ago that the cluster has forgotten a member that was missing then.
+pub(super) fn is_forgotten(asked_at: Instant) -> bool {
+    asked_at.elapsed() >= Duration::from_millis(remember_ms())
+}
+
 impl Router {
     /// Returns an estimate now and resolves the call in the background.
-    pub(super) fn leave_unresolved(self: &Arc<Self>, call: Call, pending: Pending) -> Reply {
+    pub(super) fn leave_unresolved(self: &Arc<Self>, call: &Call, pending: Pending) -> Reply {
         let reply = match call.op {
-            _ if !is_overtaken(&self.store, &call) => estimate(&self.store, &call),
-            Op::Incr { .. } => estimate_uncounted(&self.store, &call),
+            _ if !is_overtaken(&self.store, call) => estimate(&self.store, call),
+            Op::Incr { .. } => estimate_uncounted(&self.store, call),
             _ => Reply::NO_OWNER,
         };
-        note_late_write(&self.store, &self.config, &call);
-        let since = self.since(&call);
-        self.start_resolving(call, pending, since);
+        note_late_write(&self.store, &self.config, call);
+        self.start_resolving(call.clone(), pending, self.since(call));
         reply
     }
 
@@ -81,7 +85,13 @@ impl Router {
         let router = self.clone();
         self.spawn_unresolved(amount(&call), async move {
             match router.find_result(&call, pending, since.asked_at).await {
-                Ok(Some(reply)) => router.lose_refused(&call, &reply.outcome),
+                Ok(Some(reply)) => {
+                    for (at, delta) in call.op.deltas().iter().enumerate() {
+                        if let Err(refusal) = part_of(&reply, at).outcome.into_int() {
+                            router.lose(refusal.into(), delta.unsigned_abs());
+                        }
+                    }
+                }
                 Ok(None) => {}
                 Err(NotApplied(_)) => router.count_late(&call, since).await,
                 Err(Unknown(_)) => router.lose(Lost::Unresolved, amount(&call)),
@@ -101,11 +111,13 @@ impl Router {
         {
             return self.handle_response(response, call).map(Some);
         }
+        let Pending { node_id, origin, .. } = &pending;
+        let is_missing = || self.peers.view().member(node_id).is_none() && !self.peers.has_left(node_id, *origin);
         // Keep asking while the called member is remembered: after a partition it returns and knows the result.
-        while asked_at.elapsed() < Duration::from_millis(remember_ms()) {
+        while !is_forgotten(asked_at) {
             match self.ask_result(call, &pending).await {
                 Some(result) => return result.map(|()| None),
-                None if !self.awaits_missing_hosts.load(Ordering::Relaxed) && self.is_missing(&pending) => break,
+                None if !self.may_wait_for_missing(asked_at) && is_missing() => break,
                 None => pause_asking(asked_at).await,
             }
         }
@@ -117,9 +129,9 @@ impl Router {
         self.awaits_missing_hosts.store(false, Ordering::Relaxed);
     }
 
-    /// Whether the called host has dropped out of the view without a leave.
-    fn is_missing(&self, pending: &Pending) -> bool {
-        self.peers.view().member(&pending.node_id).is_none() && !self.peers.has_left(&pending.node_id, pending.origin)
+    /// Whether a call that has been unresolved since `asked_at` still waits for a host that is out of the view.
+    pub(super) fn may_wait_for_missing(&self, asked_at: Instant) -> bool {
+        self.awaits_missing_hosts.load(Ordering::Relaxed) && !is_forgotten(asked_at)
     }
 
     /// Asks for the result of a call. `None`: ask again later.
@@ -131,32 +143,31 @@ impl Router {
     ///   leave, the call was not applied. (This host may have missed the leave.)
     /// - If the host was killed, the result is unknown: a pull may have brought the copy without its ids.
     async fn ask_result(&self, call: &Call, pending: &Pending) -> Option<CallResult> {
-        let cell = self.peers.cell(&pending.node_id)?;
-        let same_segment = cell.origin() == pending.origin;
+        let Pending { node_id, origin, .. } = pending;
+        let cell = self.peers.cell(node_id)?;
+        let same_segment = cell.origin() == *origin;
         let present = cell.is_present();
         if same_segment && present {
-            let known = self.result_at(&pending.node_id, call, pending).await?;
+            let known = self.result_at(node_id, call, pending).await?;
             // A new segment of that host knows no request of the old one.
-            return self.peers.has_reached(&pending.node_id, pending.origin).then_some(known.result);
+            return self.peers.has_reached(node_id, *origin).then_some(known.result);
         }
         let owner = self.peers.owner_of(call.key.slot())?;
-        let known = self.result_at(&owner, call, pending).await?;
+        let Resolution { mut result, mut left } = self.result_at(&owner, call, pending).await?;
         let killed = present && !same_segment;
         let view = self.peers.view();
-        if known.result.is_ok() || !(known.left || killed) || !view.quorum {
-            return known.result.is_ok().then_some(known.result);
+        if result.is_ok() || !(left || killed) || !view.quorum {
+            return result.is_ok().then_some(result);
         }
-        let mut left = known.left;
-        let mut unknown = matches!(known.result, Err(Unknown(_)));
-        for member in view.members.iter().filter(|member| !member.info.client && member.info.node_id != owner) {
+        for member in view.without_clients().filter(|member| member.info.node_id != owner) {
             let known = self.result_at(&member.info.node_id, call, pending).await?;
-            if known.result.is_ok() {
-                return Some(Ok(()));
+            match known.result {
+                Ok(()) => return Some(known.result),
+                Err(Unknown(_)) => result = known.result,
+                Err(NotApplied(_)) => left |= known.left,
             }
-            left |= known.left;
-            unknown |= matches!(known.result, Err(Unknown(_)));
         }
-        Some(if left && !unknown { Err(NotApplied(Cause::Rejected)) } else { Err(Unknown(Cause::Forgotten)) })
+        Some(if left { result } else { Err(Unknown(Cause::Forgotten)) })
     }
 
     /// Asks one member for the result of the call, and whether the called node has left gracefully.
