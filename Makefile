@@ -17,7 +17,7 @@ unexport PHP
 MAKEOVERRIDES := $(filter-out PHP=%,$(MAKEOVERRIDES))
 endif
 
-SOURCES := Cargo.toml Cargo.lock build.rs $(shell find src crates -path '*/tests' -prune -o -path crates/simulation -prune -o \( -name '*.rs' -o -name Cargo.toml \) -print)
+SOURCES := Cargo.toml Cargo.lock build.rs php/src/Polyfill/metrics.txt $(shell find src crates -path '*/tests' -prune -o -path crates/simulation -prune -o \( -name '*.rs' -o -name Cargo.toml \) -print)
 MODULE := modules/ephpm_kv.so
 DEMO_MODULE := target/demo/ephpm_kv.so
 

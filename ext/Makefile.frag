@@ -2,7 +2,7 @@
 
 root = $(srcdir)/..
 
-$(PHP_MODULES): $(builddir)/Makefile $(addprefix $(root)/,Cargo.toml Cargo.lock build.rs) \
+$(PHP_MODULES): $(builddir)/Makefile $(addprefix $(root)/,Cargo.toml Cargo.lock build.rs php/src/Polyfill/metrics.txt) \
 		$(shell find $(srcdir)/../src $(srcdir)/../crates -name '*.rs' -o -name Cargo.toml)
 	PATH="$(PHP_RUST):$$PATH" PHP="$(PHP_EXECUTABLE)" PHP_CONFIG="$(PHP_CONFIG)" \
 		CARGO_TARGET_DIR="$(abspath $(builddir))/target" $(root)/scripts/build.sh "$@"

@@ -1,6 +1,5 @@
-//! Keeps the metrics of all processes of the host in the segment. `Exposition` writes Prometheus's format.
+//! Keeps the metrics of all processes of the host in the segment. `store/prometheus.rs` renders them.
 
-use std::fmt::{Display, Write};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::error::Refusal;
@@ -88,8 +87,6 @@ named_enum! {
     pub fn label;
 }
 
-pub(crate) const DECISIONS: [&str; 2] = ["allowed", "rejected"];
-
 /// Upper bounds in microseconds of `ephpm_kv_remote_seconds`.
 const BUCKETS_US: [u64; 14] = [10, 20, 30, 50, 75, 100, 200, 500, 1_000, 2_000, 5_000, 10_000, 25_000, 50_000];
 
@@ -122,7 +119,7 @@ pub struct Metrics {
     /// `ephpm_kv_values_lost_total`
     pub values_lost: AtomicU64,
     /// Allowed and rejected hits, indexed by policy. Those of "allowance" are in the annex.
-    pub(crate) limits: [[AtomicU64; DECISIONS.len()]; Policy::Allowance as usize],
+    pub(crate) limits: [[AtomicU64; 2]; Policy::Allowance as usize],
     /// `ephpm_ratelimit_local_rejections_total`
     pub local_rejections: AtomicU64,
     /// `ephpm_ratelimit_degraded_windows_total`
@@ -195,61 +192,12 @@ impl Metrics {
         self.refused[plane as usize].fetch_add(count, Ordering::Relaxed);
     }
 
-    pub(crate) fn render_remote_seconds(&self, out: &mut Exposition) {
-        out.begin_as("ephpm_kv_remote_seconds", "histogram", "Time of operations answered by another host.");
-        let mut cumulative = 0;
-        for (at, bucket) in self.remote_buckets.iter().enumerate() {
-            cumulative += load(bucket);
-            let bound = BUCKETS_US.get(at).map_or("+Inf".into(), |us| (*us as f64 / 1e6).to_string());
-            out.line(&format!("_bucket{{le=\"{bound}\"}}"), cumulative);
-        }
-        out.line("_sum", load(&self.remote_us_sum) as f64 / 1e6);
-        out.line("_count", cumulative);
+    /// The remote operations in each bucket of `ephpm_kv_remote_seconds`, and their total time in microseconds.
+    pub(crate) fn remote_times(&self) -> ([u64; BUCKETS_US.len() + 1], u64) {
+        (self.remote_buckets.each_ref().map(load), load(&self.remote_us_sum))
     }
 }
 
 pub(crate) fn load(cell: &AtomicU64) -> u64 {
     cell.load(Ordering::Relaxed)
-}
-
-/// Writes metrics one after the other.
-#[derive(Default)]
-pub(crate) struct Exposition {
-    pub text: String,
-    /// The name of the metric that was begun last.
-    name: String,
-}
-
-impl Exposition {
-    /// Begins a counter or a gauge. By Prometheus's convention, only the name of a counter ends in `_total`.
-    pub fn begin(&mut self, name: &str, help: &str) {
-        self.begin_as(name, if name.ends_with("_total") { "counter" } else { "gauge" }, help);
-    }
-
-    fn begin_as(&mut self, name: &str, kind: &str, help: &str) {
-        self.name = name.to_owned();
-        let _ = writeln!(self.text, "# HELP {name} {help}\n# TYPE {name} {kind}");
-    }
-
-    /// A whole metric without labels.
-    pub fn single(&mut self, name: &str, value: impl Display, help: &str) {
-        self.begin(name, help);
-        self.line("", value);
-    }
-
-    /// One sample for each value of a label.
-    pub fn samples(&mut self, label: &str, words: &[&str], counts: impl IntoIterator<Item = u64>) {
-        for (word, count) in words.iter().zip(counts) {
-            self.sample(&[(label, word)], count);
-        }
-    }
-
-    pub fn sample(&mut self, labels: &[(&str, &str)], count: u64) {
-        let labels: Vec<String> = labels.iter().map(|(label, word)| format!("{label}=\"{word}\"")).collect();
-        self.line(&format!("{{{}}}", labels.join(",")), count);
-    }
-
-    pub fn line(&mut self, after_name: &str, value: impl Display) {
-        let _ = writeln!(self.text, "{}{after_name} {value}", self.name);
-    }
 }

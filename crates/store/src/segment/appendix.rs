@@ -10,7 +10,6 @@ use super::hits::Hits;
 use super::published::Bytes;
 use super::running::Running;
 use super::words::load_all;
-use crate::metrics::Exposition;
 
 /// Its bytes in the mapping.
 pub(super) const LEN: usize = 8 << 16;
@@ -52,13 +51,12 @@ pub struct Appendix {
 pub struct ClockOffsets(Bytes<CLOCK_OFFSETS_LEN>);
 
 impl ClockOffsets {
-    const NAME: &str = "ephpm_kv_clock_offset_seconds";
-
     /// Replaces the samples with these node ids and seconds.
     pub fn set<'a>(&self, offsets: impl IntoIterator<Item = (&'a str, i64)>) {
         let mut text = String::new();
         for (node_id, seconds) in offsets {
-            let line = format!("{}{{node_id=\"{}\"}} {seconds}\n", Self::NAME, label(node_id.as_bytes()));
+            let line =
+                format!("ephpm_kv_clock_offset_seconds{{node_id=\"{}\"}} {seconds}\n", label(node_id.as_bytes()));
             if text.len() + line.len() <= CLOCK_OFFSETS_LEN {
                 text += &line;
             }
@@ -66,12 +64,9 @@ impl ClockOffsets {
         self.0.set(text.as_bytes());
     }
 
-    /// Writes the metric. A host that has left its cluster by a reload still has the samples of its last node.
-    pub(crate) fn render(&self, out: &mut Exposition, is_clustered: bool) {
-        out.begin(Self::NAME, "How far a host's clock is ahead of the others', if that is over 10 s either way.");
-        if is_clustered {
-            out.text += &String::from_utf8_lossy(&self.0.get());
-        }
+    /// Appends the samples to `text`.
+    pub(crate) fn render(&self, text: &mut String) {
+        *text += &String::from_utf8_lossy(&self.0.get());
     }
 }
 
@@ -139,16 +134,16 @@ impl RuleCounts {
         self.counts[(0..RULES_MAX).find(is_own).unwrap_or(RULES_MAX)][ruling as usize].fetch_add(1, Relaxed);
     }
 
-    /// Writes the metric.
-    pub(crate) fn render(&self, out: &mut Exposition) {
-        out.begin("ephpm_ratelimit_rule_requests_total", "Requests by the rule that has decided them.");
+    /// Appends the samples of the metric to `text`.
+    pub(crate) fn render(&self, text: &mut String) {
         for (at, counts) in self.counts.iter().enumerate() {
             let counts = load_all(counts);
             let labels =
                 || self.labels.get(at).map_or_else(|| b"namespace=\"\",rule=\"other rules\"".into(), Bytes::get);
             let Some(labels) = (counts != [0; 3]).then(labels).filter(|it| !it.is_empty()) else { continue };
+            let labels = String::from_utf8_lossy(&labels);
             for (decision, count) in ["allowed", "refused", "observed"].into_iter().zip(counts) {
-                out.line(&format!("{{{},decision=\"{decision}\"}}", String::from_utf8_lossy(&labels)), count);
+                *text += &format!("ephpm_ratelimit_rule_requests_total{{{labels},decision=\"{decision}\"}} {count}\n");
             }
         }
     }
@@ -164,10 +159,9 @@ mod tests {
         let segment = Segment::create(4 << 20).unwrap();
         let Appendix { rules, ban_log, .. } = segment.appendix();
         (0..300).for_each(|number| rules.add(b"a\"\n\\", &(number / 2).to_string(), Ruling::Refused));
-        let mut out = Exposition::default();
-        rules.render(&mut out);
-        let text = out.text;
-        assert_eq!(text.lines().count(), 2 + 3 * 101);
+        let mut text = String::new();
+        rules.render(&mut text);
+        assert_eq!(text.lines().count(), 3 * 101);
         assert!(text.contains(r#"{namespace="a\"\n\\",rule="99",decision="refused"} 2"#), "{text}");
         assert!(text.contains(r#"rule="other rules",decision="refused"} 100"#), "{text}");
 

@@ -4,19 +4,11 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::samples::Samples;
-use crate::metrics::Exposition;
 
 /// The names of the counts, in `ephpm_kv_info()` and in the metrics.
 pub const FIELDS: [&str; 4] = ["cache_hits", "cache_misses", "read_hits", "read_misses"];
 /// The numbers of [`FIELDS`].
 pub type Counts = [u64; FIELDS.len()];
-
-const HELP: [&str; FIELDS.len()] = [
-    "Lookups in the application's caches that found a value.",
-    "Lookups in the application's caches that found none.",
-    "Reads of any key that found a value.",
-    "Reads of any key that found none.",
-];
 
 /// A server's workers have nearly consecutive process ids, so few of them meet in a stripe.
 const STRIPES: usize = 256;
@@ -52,12 +44,5 @@ impl Hits {
     /// The counts since the segment was made.
     pub fn totals(&self) -> Counts {
         std::array::from_fn(|at| self.stripes.iter().map(|it| it.0[at].load(Relaxed)).fold(0, u64::wrapping_add))
-    }
-
-    /// Writes a metric for each of [`FIELDS`].
-    pub(crate) fn render(&self, out: &mut Exposition) {
-        for ((field, help), total) in FIELDS.into_iter().zip(HELP).zip(self.totals()) {
-            out.single(&format!("ephpm_kv_{field}_total"), total, help);
-        }
     }
 }

@@ -1,14 +1,15 @@
 //! Renders the metrics of a host, each from the place that keeps it.
 
+use std::fmt::Display;
 use std::sync::atomic::Ordering;
 
 use super::Store;
-use crate::kind::Kind;
-use crate::metrics::{DECISIONS, Dropped, Exposition, Lost, OpKind, Path, Plane, load};
-use crate::outcomes::CallOutcome;
+use crate::metrics::{OpKind, Path, load};
 use crate::ratelimit::Policy;
-use crate::reason::Reason;
-use crate::segment::words::load_all;
+
+/// The metrics with their help, their type and their samples, which are all 0. The polyfill prints the same file.
+/// The samples of a metric are in the order of the enums that name their labels.
+const TEMPLATE: &str = include_str!("../../../../php/src/Polyfill/metrics.txt");
 
 impl Store {
     /// The Prometheus text exposition (version 0.0.4). `timeout_ms` is how long a plain call waits at the moment.
@@ -18,133 +19,80 @@ impl Store {
         let annex = self.annex();
         let appendix = self.segment().appendix();
         let stats = self.stats();
-        let mut out = Exposition::default();
-        out.begin("ephpm_kv_ops_total", "Operations by how they were answered.");
-        for op in OpKind::ALL {
-            for path in Path::ALL {
-                out.sample(&[("op", op.label()), ("path", path.label())], metrics.ops(op, path));
-            }
-        }
-        metrics.render_remote_seconds(&mut out);
-        out.begin("ephpm_kv_lost_total", "Increments that are in no count and lost keys, by reason.");
-        out.samples("reason", Lost::WORDS, load_all(&metrics.lost));
-        out.samples(
-            "reason",
-            &["last_copy", "unwitnessed_slot"],
-            [load(&annex.lost_keys), load(&annex.unwitnessed.taken)],
-        );
-        out.single("ephpm_kv_ejections_total", load(&annex.ejections), "Times that this host was ejected.");
-        out.begin("ephpm_kv_outcomes_total", "How calls have ended.");
-        for (labels, count) in CallOutcome::WORDS.iter().zip(load_all(&annex.outcomes)) {
-            let (of, outcome) = labels.split_once(' ').unwrap_or_default();
-            out.sample(&[("of", of), ("outcome", outcome)], count);
-        }
-        out.begin("ephpm_kv_dropped_total", "Work that a full queue has dropped.");
-        out.samples("what", Dropped::WORDS, annex.dropped());
-        out.begin("ephpm_kv_degraded_reasons_total", "Degraded answers, by reason.");
-        out.samples("reason", Reason::WORDS, annex.degraded.iter().map(load));
-        out.begin("ephpm_kv_refused_total", "Connections and datagrams that were turned away.");
-        out.samples("plane", Plane::WORDS, load_all(&metrics.refused));
-        out.begin("ephpm_ratelimit_decisions_total", "Decisions of rate limits.");
-        for policy in Policy::ALL {
-            for (count, decision) in self.segment().decisions(policy).iter().map(load).zip(DECISIONS) {
-                out.sample(&[("policy", policy.name()), ("decision", decision)], count);
-            }
-        }
-        out.single(
-            "ephpm_kv_degraded_total",
-            metrics.all_ops(Path::Degraded),
-            "Operations answered without the owner.",
-        );
+        let usage = self.usage_by_kind();
+        let hits = appendix.hits.totals();
+        let (buckets, remote_us) = metrics.remote_times();
+        let lost = Vec::from_iter(metrics.lost.iter().chain([&annex.lost_keys, &annex.unwitnessed.taken]));
         // A provisional owner queues no hinted handoff for its slots, but its shares wait all the same.
         let unqueued = if is_clustered && !self.holds_lease() { stats.pending } else { 0 };
-        let pending = load(&table.shares_pending).max(unqueued);
-        out.single("ephpm_kv_shares_pending", pending, "Shares no owner has acknowledged.");
-        let unresolved = load(&table.unresolved).saturating_add(load(&annex.buffer.unresolved));
-        out.single("ephpm_kv_unresolved", unresolved, "Sum of increments whose result is still unknown.");
-        out.single("ephpm_kv_shares_merged_total", load(&metrics.shares_merged), "Shares merged into a count.");
-        out.single("ephpm_kv_entries", stats.entries, "Live entries in the host segment.");
-        out.single("ephpm_kv_memory_bytes", stats.bytes_used, "Bytes of the host segment in use.");
-        out.single("ephpm_kv_memory_full_total", load(&metrics.memory_full), "Writes refused for want of memory.");
-        out.single("ephpm_kv_evictions_total", load(&metrics.evictions), "Values evicted to make room.");
-        out.single(
-            "ephpm_kv_members",
-            table.members_live.load(Ordering::Acquire),
-            "Live members in the view, this one included.",
-        );
-        out.single(
-            "ephpm_kv_replication_lag_seconds",
-            load(&table.replication_lag_ms) as f64 / 1e3,
-            "Age of the oldest change a peer lacks.",
-        );
-        out.single(
-            "ephpm_kv_repairs_total",
-            load(&metrics.repairs),
-            "Copies that differed from their owner's and were repaired.",
-        );
-        out.single(
-            "ephpm_kv_lock_recoveries_total",
-            load(&metrics.lock_recoveries),
-            "Locks taken over from a dead process.",
-        );
-        out.single(
-            "ephpm_kv_values_lost_total",
-            load(&metrics.values_lost),
-            "Large values whose bytes no reachable member had.",
-        );
-        out.single(
-            "ephpm_kv_complete",
-            u8::from(table.is_complete()),
-            "1 while this host has every key, so that reads are local.",
-        );
-        out.single(
-            "ephpm_kv_snapshot_timestamp_seconds",
-            load(&annex.snapshot.current_at_ms) / 1_000,
-            "When the snapshot file was last current.",
-        );
-        out.single(
-            "ephpm_kv_snapshot_failures_total",
-            load(&annex.snapshot.failures),
-            "Snapshots that could not be loaded or written.",
-        );
-        out.single(
-            "ephpm_ratelimit_local_rejections_total",
-            load(&metrics.local_rejections),
-            "Of the rejections, those that needed no owner.",
-        );
-        out.single(
-            "ephpm_ratelimit_degraded_windows_total",
-            load(&metrics.degraded_windows),
-            "Windows in which a host decided without the owner.",
-        );
-        out.single("ephpm_kv_memory_total_bytes", stats.bytes_total, "Bytes of the host segment that keys can take.");
-        let usage = self.usage_by_kind();
-        let kinds: Vec<&str> = Kind::SHOWN.iter().map(|kind| kind.label()).collect();
-        out.begin("ephpm_kv_kind_bytes", "Bytes in use, by kind of key.");
-        out.samples("kind", &kinds, usage.map(|it| it.bytes));
-        out.begin("ephpm_kv_kind_evictions_total", "Keys evicted to make room, by kind.");
-        out.samples("kind", &kinds, usage.map(|it| it.evictions));
-        out.begin("ephpm_kv_kind_refusals_total", "Writes refused for want of memory, by kind.");
-        out.samples("kind", &kinds, usage.map(|it| it.refusals));
-        out.single(
-            "ephpm_kv_timeout_seconds",
-            timeout_ms as f64 / 1e3,
-            "How long a call waits for its owner at the moment.",
-        );
-        out.single(
-            "ephpm_kv_node_cpu_wait_seconds_total",
-            load(&annex.delays.node_cpu_wait_ns) as f64 / 1e9,
-            "Time in which the node waited for a processor.",
-        );
-        appendix.rules.render(&mut out);
-        appendix.hits.render(&mut out);
-        appendix.clock_offsets.render(&mut out, is_clustered);
-        out.single(
-            "ephpm_kv_session_secondary_failures_total",
-            load(&appendix.secondary_failures),
-            "Failed calls of the second store of sessions.",
-        );
-        out.text
+
+        let mut text = String::new();
+        // The number of the sample within its metric.
+        let mut at = 0;
+        for line in TEMPLATE.split_inclusive('\n') {
+            let Some(sample) = line.strip_suffix(" 0\n") else {
+                text += line;
+                // The labels of these two are not known in advance.
+                match line.trim_end() {
+                    "# TYPE ephpm_ratelimit_rule_requests_total counter" => appendix.rules.render(&mut text),
+                    // A host that has left its cluster by a reload still has the samples of its last node.
+                    "# TYPE ephpm_kv_clock_offset_seconds gauge" if is_clustered => {
+                        appendix.clock_offsets.render(&mut text)
+                    }
+                    _ => {}
+                }
+                at = 0;
+                continue;
+            };
+            let value: &dyn Display = match sample.split('{').next().unwrap_or_default() {
+                "ephpm_kv_ops_total" => {
+                    &metrics.ops(OpKind::ALL[at / Path::ALL.len()], Path::ALL[at % Path::ALL.len()])
+                }
+                "ephpm_kv_remote_seconds_bucket" => &buckets[..=at].iter().sum::<u64>(),
+                "ephpm_kv_remote_seconds_sum" => &(remote_us as f64 / 1e6),
+                "ephpm_kv_remote_seconds_count" => &buckets.iter().sum::<u64>(),
+                "ephpm_kv_lost_total" => &load(lost[at]),
+                "ephpm_kv_ejections_total" => &load(&annex.ejections),
+                "ephpm_kv_outcomes_total" => &load(&annex.outcomes[at]),
+                "ephpm_kv_dropped_total" => &annex.dropped()[at],
+                "ephpm_kv_degraded_reasons_total" => &load(&annex.degraded[at]),
+                "ephpm_kv_refused_total" => &load(&metrics.refused[at]),
+                "ephpm_ratelimit_decisions_total" => &load(&self.segment().decisions(Policy::ALL[at / 2])[at % 2]),
+                "ephpm_kv_degraded_total" => &metrics.all_ops(Path::Degraded),
+                "ephpm_kv_shares_pending" => &load(&table.shares_pending).max(unqueued),
+                "ephpm_kv_unresolved" => &load(&table.unresolved).saturating_add(load(&annex.buffer.unresolved)),
+                "ephpm_kv_shares_merged_total" => &load(&metrics.shares_merged),
+                "ephpm_kv_entries" => &stats.entries,
+                "ephpm_kv_memory_bytes" => &stats.bytes_used,
+                "ephpm_kv_memory_full_total" => &load(&metrics.memory_full),
+                "ephpm_kv_evictions_total" => &load(&metrics.evictions),
+                "ephpm_kv_members" => &table.members_live.load(Ordering::Acquire),
+                "ephpm_kv_replication_lag_seconds" => &(load(&table.replication_lag_ms) as f64 / 1e3),
+                "ephpm_kv_repairs_total" => &load(&metrics.repairs),
+                "ephpm_kv_lock_recoveries_total" => &load(&metrics.lock_recoveries),
+                "ephpm_kv_values_lost_total" => &load(&metrics.values_lost),
+                "ephpm_kv_complete" => &u8::from(table.is_complete()),
+                "ephpm_kv_snapshot_timestamp_seconds" => &(load(&annex.snapshot.current_at_ms) / 1_000),
+                "ephpm_kv_snapshot_failures_total" => &load(&annex.snapshot.failures),
+                "ephpm_ratelimit_local_rejections_total" => &load(&metrics.local_rejections),
+                "ephpm_ratelimit_degraded_windows_total" => &load(&metrics.degraded_windows),
+                "ephpm_kv_memory_total_bytes" => &stats.bytes_total,
+                "ephpm_kv_kind_bytes" => &usage[at].bytes,
+                "ephpm_kv_kind_evictions_total" => &usage[at].evictions,
+                "ephpm_kv_kind_refusals_total" => &usage[at].refusals,
+                "ephpm_kv_timeout_seconds" => &(timeout_ms as f64 / 1e3),
+                "ephpm_kv_node_cpu_wait_seconds_total" => &(load(&annex.delays.node_cpu_wait_ns) as f64 / 1e9),
+                "ephpm_kv_cache_hits_total" => &hits[0],
+                "ephpm_kv_cache_misses_total" => &hits[1],
+                "ephpm_kv_read_hits_total" => &hits[2],
+                "ephpm_kv_read_misses_total" => &hits[3],
+                "ephpm_kv_session_secondary_failures_total" => &load(&appendix.secondary_failures),
+                name => unreachable!("{name} has no value"),
+            };
+            text += &format!("{sample} {value}\n");
+            at += 1;
+        }
+        text
     }
 }
 
@@ -152,13 +100,80 @@ impl Store {
 mod tests {
     use super::*;
     use crate::clock::Clock;
-    use crate::segment::Segment;
+    use crate::kind::Kind;
+    use crate::metrics::{Dropped, Lost, Plane};
+    use crate::outcomes::CallOutcome;
+    use crate::reason::Reason;
+    use crate::segment::appendix::Ruling;
+    use crate::segment::{Segment, hits};
     use crate::store::StoreOptions;
+
+    fn store() -> Store {
+        let options = StoreOptions { clustered: true, value_max: 1024 };
+        Store::open(Segment::create(4 << 20).unwrap(), Clock::System, options)
+    }
+
+    /// For each sample of a metric: the values of its labels, with a space between them.
+    fn labels_of(name: &str) -> Vec<String> {
+        let samples = TEMPLATE.lines().filter_map(|line| line.strip_prefix(name)?.strip_prefix('{'));
+        samples.map(|labels| Vec::from_iter(labels.split('"').skip(1).step_by(2)).join(" ")).collect()
+    }
+
+    #[test]
+    fn the_samples_of_the_template_are_in_the_order_of_their_enums() {
+        let pairs = |outer: &[&str], inner: &[&str]| -> Vec<String> {
+            outer.iter().flat_map(|first| inner.iter().map(move |second| format!("{first} {second}"))).collect()
+        };
+        assert_eq!(labels_of("ephpm_kv_ops_total"), pairs(OpKind::WORDS, Path::WORDS));
+        assert_eq!(labels_of("ephpm_ratelimit_decisions_total"), pairs(Policy::WORDS, &["allowed", "rejected"]));
+        assert_eq!(labels_of("ephpm_kv_lost_total"), [Lost::WORDS, &["last_copy", "unwitnessed_slot"]].concat());
+        assert_eq!(labels_of("ephpm_kv_outcomes_total"), CallOutcome::WORDS);
+        assert_eq!(labels_of("ephpm_kv_dropped_total"), Dropped::WORDS);
+        assert_eq!(labels_of("ephpm_kv_degraded_reasons_total"), Reason::WORDS);
+        assert_eq!(labels_of("ephpm_kv_refused_total"), Plane::WORDS);
+        for name in ["ephpm_kv_kind_bytes", "ephpm_kv_kind_evictions_total", "ephpm_kv_kind_refusals_total"] {
+            assert_eq!(labels_of(name), Vec::from_iter(Kind::SHOWN.iter().map(|kind| kind.label())));
+        }
+    }
+
+    #[test]
+    fn each_bucket_ends_at_its_label() {
+        let store = store();
+        let mut bounds = labels_of("ephpm_kv_remote_seconds_bucket");
+        assert_eq!(bounds.pop().unwrap(), "+Inf");
+        assert_eq!(bounds.len() + 1, store.metrics().remote_times().0.len());
+        for bound in &bounds {
+            let bound_us = (bound.parse::<f64>().unwrap() * 1e6).round() as u64;
+            store.metrics().remote(bound_us);
+            store.metrics().remote(bound_us + 1);
+        }
+        let text = store.render_metrics(true, 0);
+        for (at, bound) in bounds.iter().enumerate() {
+            assert!(text.contains(&format!("_bucket{{le=\"{bound}\"}} {}\n", 2 * at + 1)), "{bound}: {text}");
+        }
+        assert!(text.contains(&format!("ephpm_kv_remote_seconds_count {}\n", 2 * bounds.len())));
+    }
+
+    #[test]
+    fn the_counts_of_the_appendix_are_under_their_metrics() {
+        let store = store();
+        let appendix = store.segment().appendix();
+        appendix.hits.add(0, [1, 2, 3, 4]);
+        appendix.rules.add(b"shop", "login", Ruling::Allowed);
+        appendix.clock_offsets.set([("web1", 11)]);
+        let text = store.render_metrics(true, 0);
+        for (field, count) in hits::FIELDS.iter().zip(1..) {
+            assert!(text.contains(&format!("ephpm_kv_{field}_total {count}\n")), "{field}");
+        }
+        let labels = r#"{namespace="shop",rule="login",decision="allowed"}"#;
+        assert!(text.contains(&format!(" counter\nephpm_ratelimit_rule_requests_total{labels} 1\n")));
+        assert!(text.contains(" gauge\nephpm_kv_clock_offset_seconds{node_id=\"web1\"} 11\n"));
+        assert!(!store.render_metrics(false, 0).contains("web1"));
+    }
 
     #[test]
     fn the_text_has_every_metric_once_with_its_value() {
-        let options = StoreOptions { clustered: true, value_max: 1024 };
-        let store = Store::open(Segment::create(4 << 20).unwrap(), Clock::System, options);
+        let store = store();
         store.table().members_live.store(3, Ordering::Release);
         store.table().replication_lag_ms.store(12, Ordering::Relaxed);
         let metrics = store.metrics();
