@@ -12,7 +12,7 @@ use ext_php_rs::zend::IniEntryDef;
 use kv_request_limits::secret::Hide;
 use kv_request_limits::settings::{self as limits, RequestLimitSettings};
 use kv_store::config::secret::Keyring;
-use kv_store::config::settings::{self, Reading, Setting};
+use kv_store::config::settings::{self, Reading, SECRET, Setting};
 use kv_store::config::{Config, Role, address, parse};
 use kv_store::record::LIMIT_PREFIX;
 use parking_lot::Mutex;
@@ -26,9 +26,6 @@ use super::{Leaked, log_throttled, warn_at_startup};
 
 /// The only `ephpm_kv.` entry that an fpm pool may set. A pool may also set every `ephpm_ratelimit.` entry.
 pub(super) const NAMESPACE: &str = "ephpm_kv.namespace";
-
-/// The entry whose value PHP does not keep.
-pub(super) const SECRET: &str = "ephpm_kv.secret";
 
 /// Holds the text of the secret from registration until the settings are read.
 static WRITTEN_SECRET: Mutex<Option<String>> = Mutex::new(None);
@@ -93,7 +90,7 @@ fn shown_values(Entries { mut values, .. }: Entries) -> BTreeMap<&'static str, S
     for setting in settings::all() {
         let is_wiped = setting.name == SECRET && HAS_SECRET.load(Ordering::Relaxed);
         match values.remove(setting.name).or(is_wiped.then(|| "?".into())) {
-            Some(value) if setting.hidden && !value.is_empty() => values.insert(setting.name, "(hidden)".into()),
+            Some(value) if setting.is_hidden() && !value.is_empty() => values.insert(setting.name, "(hidden)".into()),
             Some(value) if setting.allows(&value) => values.insert(setting.name, value),
             _ => None,
         };
@@ -153,10 +150,10 @@ fn definitions() -> &'static [IniEntryDef] {
     Vec::from_iter(own.chain(limits::all().iter().map(definition)).chain([IniEntryDef::end()])).leak()
 }
 
-fn definition<D>(setting: &Setting<D>) -> IniEntryDef {
+fn definition<D: Default>(setting: &Setting<D>) -> IniEntryDef {
     let mut entry = IniEntryDef::new(leak_c_str(setting.name), leak_c_str(setting.default), IniEntryPermission::System);
     entry.on_modify = Some(on_modify);
-    entry.displayer = setting.hidden.then_some(display_hidden as _);
+    entry.displayer = setting.is_hidden().then_some(display_hidden as _);
     entry
 }
 
@@ -211,7 +208,7 @@ fn check_at_startup(setting: &Setting, value: &[u8]) -> bool {
         return false;
     }
     // `ini_get()` shows the default in place of an invalid value, unless that value stops the cluster from starting.
-    setting.allows(&text) || setting.defines_cluster() || setting.hidden
+    setting.allows(&text) || setting.defines_cluster() || setting.is_hidden()
 }
 
 /// Returns whether the value is valid.

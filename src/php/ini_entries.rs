@@ -9,10 +9,10 @@ use kv_request_limits::settings as limits;
 use kv_store::config::ini_text::{are_addresses, as_typed, before_php};
 use kv_store::config::settings::{self, BIND, JOIN};
 
+use super::ffi;
 use super::multi::each;
 use super::text::lossy;
 use super::value::text_in;
-use super::{ffi, ini};
 use crate::bridge::{PoolLine, pool_lines, pool_name};
 
 /// The master reads them, because a worker may have no access to the files.
@@ -85,7 +85,7 @@ pub fn read() -> Entries {
         let typed = letters(&name);
         match names().find(|known| letters(known) == typed) {
             Some(known) if known == name && !entry.value.is_array() => {
-                exact.push((known, (known != ini::SECRET).then(|| text_of(entry.value))))
+                exact.push((known, (known != settings::SECRET).then(|| text_of(entry.value))))
             }
             Some(known) => {
                 entries.values.insert(known, text_of(entry.value));

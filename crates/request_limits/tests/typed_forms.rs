@@ -126,9 +126,9 @@ fn check<D: Default + Debug + PartialEq>(entries: Vec<&Setting<D>>, rows: &[Row]
             }
             for value in *refused {
                 let (is_allowed, read) = read(value);
-                // An invalid secret is remembered, so that no cluster starts.
-                assert!(!is_allowed && (read == D::default()) != setting.hidden, "{name}={value:?}: {read:?}");
-                let shown = if setting.hidden { "the value".into() } else { format!("\"{}\"", value.escape_default()) };
+                assert!(!is_allowed && read == D::default(), "{name}={value:?}: {read:?}");
+                let shown =
+                    if setting.is_hidden() { "the value".into() } else { format!("\"{}\"", value.escape_default()) };
                 assert_eq!(setting.fault(value), format!("{name}: {shown} is not allowed ({allowed})"));
             }
         }

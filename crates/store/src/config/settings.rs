@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use zeroize::Zeroize;
+use zeroize::Zeroizing;
 
 use super::address::{self, Network};
 use super::measure::Measure::{self, Bytes, Ms, Seconds};
@@ -13,6 +13,9 @@ use super::{Config, HostPort, Role, Runtime, parse, secret_file};
 pub const BIND: &str = "ephpm_kv.bind";
 /// The name of the entry with the seeds.
 pub const JOIN: &str = "ephpm_kv.join";
+/// The name of the entry with the secrets.
+pub const SECRET: &str = "ephpm_kv.secret";
+const SECRET_FILE: &str = "ephpm_kv.secret_file";
 /// The highest `ephpm_kv.value_max`.
 pub const LARGEST_VALUE: u32 = 16 << 20;
 /// The port of a `bind` without one.
@@ -45,13 +48,16 @@ pub struct Setting<D: 'static = Draft> {
     pub allowed: &'static str,
     /// What it counts, if it is a size or a duration of `ephpm_kv.`.
     pub measure: Option<Measure>,
-    /// Never shown, neither by phpinfo nor in a warning.
-    pub hidden: bool,
     /// Parses and stores a value.
     pub apply: fn(&mut D, &str) -> Result<(), Cause>,
 }
 
 impl<D: Default> Setting<D> {
+    /// Whether its value is never shown, neither by phpinfo nor in a warning.
+    pub fn is_hidden(&self) -> bool {
+        [SECRET, SECRET_FILE].contains(&self.name)
+    }
+
     /// Whether `value` is allowed.
     pub fn allows(&self, value: &str) -> bool {
         (self.apply)(&mut D::default(), value).is_ok()
@@ -60,7 +66,7 @@ impl<D: Default> Setting<D> {
     /// Says that `value` is invalid. It names the entry, the value unless it is hidden, and the allowed values.
     pub fn fault(&self, value: &str) -> String {
         let Self { name, allowed, .. } = self;
-        if self.hidden {
+        if self.is_hidden() {
             return format!("{name}: the value is not allowed ({allowed})");
         }
         // In a long list, the invalid item may lie beyond the part that is shown.
@@ -81,7 +87,7 @@ impl Setting {
             let mut draft = Draft::default();
             (self.apply)(&mut draft, value).ok().map(|()| draft)
         };
-        let is_misread = !self.hidden && !parsed.is_empty() && meaning(typed) != meaning(parsed);
+        let is_misread = !self.is_hidden() && !parsed.is_empty() && meaning(typed) != meaning(parsed);
         is_misread.then(|| format!("{}: without quotes, PHP reads {} as {parsed}", self.name, shown(typed)))
     }
 
@@ -89,7 +95,7 @@ impl Setting {
     fn complaint(&self, value: &str, cause: Cause) -> String {
         let fault = self.fault(value) + &cause.map_or(String::new(), |cause| format!(": {cause}"));
         match self.default {
-            _ if self.hidden => format!("{fault}; no cluster is started"),
+            _ if self.is_hidden() => format!("{fault}; no cluster is started"),
             "" => format!("{fault}; the default is used: none"),
             default => format!("{fault}; the default is used: \"{default}\""),
         }
@@ -110,48 +116,34 @@ pub struct Reading {
 }
 
 /// The settings while they are being read. Addresses are unresolved, and secrets are kept outside the [`Config`].
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, Default, PartialEq, Eq)]
 pub struct Draft {
     config: Config,
     bind: Option<HostPort>,
     advertise: Option<HostPort>,
     /// `None`: it is not set.
     timeout_ms: Option<u64>,
-    /// `None`: the value is invalid.
-    secret: Option<Keyring>,
-    /// `None`: the value is invalid. `Some(None)`: it is not set.
-    secret_file: Option<Option<PathBuf>>,
-    weak_secret: Option<String>,
+    secrets: Secrets,
+    secret_file: Option<PathBuf>,
 }
 
-impl Default for Draft {
-    fn default() -> Self {
-        Self {
-            config: Config::default(),
-            bind: None,
-            advertise: None,
-            timeout_ms: None,
-            secret: Some(Keyring::new()),
-            secret_file: Some(None),
-            weak_secret: None,
-        }
-    }
+/// [`Reading::keyring`] and [`Reading::weak_secret`].
+type Secrets = (Keyring, Option<String>);
+
+/// Reads comma-separated secrets. `source` names their entry in a warning. `None`: they are invalid.
+fn secrets_in(text: &str, source: &str) -> Option<Secrets> {
+    Some((secret::keys(text)?, secret::weakness(text).map(|why| format!("{source}: {why}"))))
 }
 
-impl Draft {
-    /// Returns the keys of the secrets, or why the cluster must not start. An invalid secret is an error, so that a
-    /// typo cannot start an unencrypted cluster.
-    fn keyring(&mut self) -> Result<Keyring, String> {
-        let written = self.secret.take().ok_or_else(|| SECRET.fault(""))?;
-        let Some(path) = self.secret_file.take().ok_or_else(|| SECRET_FILE.fault(""))? else { return Ok(written) };
-        if !written.is_empty() {
-            return Err("ephpm_kv.secret and ephpm_kv.secret_file are both set: which is it?".into());
-        }
-        let of_file = |why: String| format!("{} {}: {why}", SECRET_FILE.name, path.display());
-        let text = secret_file::read(&path).map_err(of_file)?;
-        self.weak_secret = secret::weakness(&text).map(of_file);
-        secret::keys(&text).ok_or_else(|| of_file(format!("holds an empty secret, or more than {SECRETS_MAX}")))
+/// The secrets that are `written` in php.ini, or those of the `file`. The error says why the cluster must not start.
+fn choose_secrets(written: Secrets, file: Option<PathBuf>) -> Result<Secrets, String> {
+    let Some(path) = file else { return Ok(written) };
+    if !written.0.is_empty() {
+        return Err("ephpm_kv.secret and ephpm_kv.secret_file are both set: which is it?".into());
     }
+    let source = format!("{SECRET_FILE} {}", path.display());
+    let text = secret_file::read(&path).map_err(|why| format!("{source}: {why}"))?;
+    secrets_in(&text, &source).ok_or_else(|| format!("{source}: holds an empty secret, or more than {SECRETS_MAX}"))
 }
 
 /// Builds a table of settings with a common name prefix.
@@ -173,7 +165,6 @@ macro_rules! settings {
             meaning: $meaning,
             allowed: $allowed,
             measure: [$(Some($measure),)? None][0],
-            hidden: false,
             apply: |draft, $value| $crate::config::settings::Parsed::store($parsed, &mut draft.$($field).+),
         }),*]
     };
@@ -203,8 +194,7 @@ fn failover_after(value: &str) -> Result<u64, Cause> {
     if (1..5).contains(&seconds) { Err(None) } else { Ok(seconds) }
 }
 
-/// All settings except the two for secrets, which [`all`] adds.
-static PLAIN: [Setting; 33] = settings! { "ephpm_kv.", value:
+static ALL: [Setting; 35] = settings! { "ephpm_kv.", value:
     "enabled", "1", "whether the extension does anything", "1 or 0",
         config.enabled = parse::switch(value);
     "memory" in Bytes, "64M", "size of the host segment", "4M to 64G",
@@ -273,40 +263,24 @@ static PLAIN: [Setting; 33] = settings! { "ephpm_kv.", value:
         config.log = parse::log(value);
     "log_level", "warn", "least severe message that is logged", "error, warn, info, debug or trace",
         config.log_level = parse::log_level(value);
-};
-
-static SECRET: Setting = Setting {
-    name: "ephpm_kv.secret",
-    default: "",
-    meaning: "shared secret of the cluster; several, comma separated, for rotation",
-    allowed: "1 to 4 secrets in UTF-8, separated by commas",
-    measure: None,
-    hidden: true,
-    apply: |draft, value| {
-        draft.secret = secret::keys(value);
-        draft.weak_secret = secret::weakness(value).map(|why| format!("ephpm_kv.secret: {why}"));
-        draft.secret.as_ref().map(|_| ()).ok_or(None)
-    },
-};
-
-static SECRET_FILE: Setting = Setting {
-    name: "ephpm_kv.secret_file",
-    default: "",
-    meaning: "file that holds the secret, or several; at most 16 KiB, with comments on lines that begin with `#`",
-    allowed: "an absolute path",
-    measure: None,
-    hidden: true,
-    apply: |draft, value| {
-        draft.secret_file = parse::optional(value, parse::absolute);
-        draft.secret_file.as_ref().map(|_| ()).ok_or(None)
-    },
+    "secret", "", "shared secret of the cluster; several, comma separated, for rotation",
+        "1 to 4 secrets in UTF-8, separated by commas",
+        secrets = secrets_in(value, SECRET);
+    "secret_file", "", "file that holds the secret, or several; at most 16 KiB, with comments on lines that begin with `#`",
+        "an absolute path",
+        secret_file = parse::optional(value, parse::absolute);
 };
 
 const _: () = assert!(SECRETS_MAX == 4, "as the table says");
 
 /// All settings, in the order of the documentation.
 pub fn all() -> impl Iterator<Item = &'static Setting> {
-    PLAIN.iter().chain([&SECRET, &SECRET_FILE])
+    ALL.iter()
+}
+
+/// The setting with this full name.
+pub fn named(name: &str) -> Option<&'static Setting> {
+    all().find(|setting| setting.name == name)
 }
 
 /// Builds the settings and the keys of the secrets. `get` returns the text of an entry by its full name, or `None` if
@@ -317,22 +291,22 @@ pub fn all() -> impl Iterator<Item = &'static Setting> {
 pub fn read(get: impl Fn(&str) -> Option<String>, network: &dyn Network) -> Reading {
     let mut draft = Draft::default();
     let mut mistake = None;
+    let mut secret_mistake = None;
     let mut complaints = Vec::new();
     for setting in all() {
-        if let Some(mut value) = get(setting.name) {
-            // A parser that fails has left the default in place.
-            match (setting.apply)(&mut draft, &value) {
-                Ok(()) => {}
-                Err(_) if setting.defines_cluster() => _ = mistake.get_or_insert_with(|| setting.fault(&value)),
-                Err(cause) => complaints.push(setting.complaint(&value, cause)),
-            }
-            if setting.hidden {
-                value.zeroize();
-            }
+        let Some(value) = get(setting.name).map(Zeroizing::new) else { continue };
+        // A parser that fails has left the default in place.
+        let Err(cause) = (setting.apply)(&mut draft, &value) else { continue };
+        if setting.defines_cluster() {
+            mistake.get_or_insert(setting.fault(&value));
+        } else {
+            complaints.push(setting.complaint(&value, cause));
+        }
+        if setting.is_hidden() {
+            secret_mistake.get_or_insert(setting.fault(&value));
         }
     }
-    let keyring = draft.keyring();
-    let Draft { mut config, mut bind, mut advertise, timeout_ms, weak_secret, .. } = draft;
+    let Draft { mut config, mut bind, mut advertise, timeout_ms, secrets, secret_file } = draft;
     // A timeout that is set does not grow.
     if let Some(ms) = timeout_ms {
         config.timeout_ms = ms;
@@ -348,19 +322,18 @@ pub fn read(get: impl Fn(&str) -> Option<String>, network: &dyn Network) -> Read
     if get(BIND).is_none_or(|bind| bind.is_empty()) {
         mistake = None;
     }
-    config.secret = !keyring.as_ref().is_ok_and(Keyring::is_empty);
+    // An invalid secret counts as a secret, so that a typo cannot start an unencrypted cluster.
+    let secrets = secret_mistake.map_or_else(|| choose_secrets(secrets, secret_file), Err);
+    config.secret = !secrets.as_ref().is_ok_and(|(keyring, _)| keyring.is_empty());
     if mistake.is_some() {
         config.refusal = mistake;
     } else if let Some(bind) = bind {
-        match address::plan(&bind, advertise.as_ref(), &mut config, network) {
-            Ok((bind, advertise)) => (config.bind, config.advertise) = (Some(bind), Some(advertise)),
-            Err(refusal) => config.refusal = Some(refusal),
-        }
-        if let Err(refusal) = &keyring {
-            config.refusal = Some(refusal.clone());
-        }
+        let planned = address::plan(&bind, advertise.as_ref(), &mut config, network);
+        (config.bind, config.advertise) = planned.clone().ok().unzip();
+        config.refusal = secrets.clone().err().or(planned.err());
     }
-    Reading { config, keyring: keyring.unwrap_or_default(), complaints, weak_secret }
+    let (keyring, weak_secret) = secrets.unwrap_or_default();
+    Reading { config, keyring, complaints, weak_secret }
 }
 
 #[cfg(test)]
@@ -424,7 +397,7 @@ mod tests {
         }
         let both = [("ephpm_kv.bind", "127.0.0.1:7"), ("ephpm_kv.secret", "a"), ("ephpm_kv.secret_file", "/nowhere")];
         assert!(from(&both).refusal.unwrap().contains("both set"));
-        assert!(!SECRET.complaint("hush,,hush", None).contains("hush"));
+        assert!(!named(SECRET).unwrap().complaint("hush,,hush", None).contains("hush"));
     }
 
     #[test]
