@@ -1,5 +1,6 @@
 //! Registers the php.ini entries, validates their values and reads them once.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::ffi::{CStr, c_int, c_void};
 use std::ptr;
@@ -11,11 +12,11 @@ use ext_php_rs::flags::IniEntryPermission;
 use ext_php_rs::zend::IniEntryDef;
 use kv_request_limits::secret::Hide;
 use kv_request_limits::settings::{self as limits, RequestLimitSettings};
+use kv_store::config::ini_text::are_addresses;
 use kv_store::config::secret::Keyring;
 use kv_store::config::settings::{self, Reading, SECRET, Setting};
 use kv_store::config::{Config, Role, address, parse};
 use kv_store::record::LIMIT_PREFIX;
-use parking_lot::Mutex;
 use zeroize::Zeroize;
 
 use super::check::{READ, Read};
@@ -27,8 +28,8 @@ use super::{Leaked, log_throttled, warn_at_startup};
 /// The only `ephpm_kv.` entry that an fpm pool may set. A pool may also set every `ephpm_ratelimit.` entry.
 pub(super) const NAMESPACE: &str = "ephpm_kv.namespace";
 
-/// Holds the text of the secret from registration until the settings are read.
-static WRITTEN_SECRET: Mutex<Option<String>> = Mutex::new(None);
+/// Stands in for a secret in lists of the settings.
+const HIDDEN: &str = "(hidden)";
 
 /// Whether `ephpm_kv.secret` was set.
 static HAS_SECRET: AtomicBool = AtomicBool::new(false);
@@ -37,15 +38,13 @@ static HAS_SECRET: AtomicBool = AtomicBool::new(false);
 /// Afterwards PHP no longer has the secrets.
 pub fn register_and_read(module_number: c_int) -> (Config, Keyring) {
     let is_cli = super::sapi_name() == "cli";
-    let entries = ini_entries::read();
-    REGISTERING.store(true, Ordering::Relaxed);
-    IniEntryDef::register(definitions(), module_number);
-    REGISTERING.store(false, Ordering::Relaxed);
+    let mut entries = ini_entries::read();
     forget_secret();
-    let get = |name: &str| {
-        let secret = if name == SECRET { WRITTEN_SECRET.lock().take() } else { None };
-        secret.or_else(|| entries.values.get(name).cloned())
-    };
+    IniEntryDef::register(definitions(), module_number);
+    // `settings::read` wipes the text that it gets, so the secret must not be cloned.
+    let written = entries.values.get_mut(SECRET).filter(|text| !text.is_empty());
+    let secret = Cell::new(written.map(|text| std::mem::replace(text, HIDDEN.into())));
+    let get = |name: &str| if name == SECRET { secret.take() } else { entries.values.get(name).cloned() };
     let Reading { mut config, keyring, complaints, weak_secret } = settings::read(get, &address::System);
     let mut faults = [entries.misread.clone(), complaints].concat();
     faults.iter().for_each(|fault| warn_at_startup(fault));
@@ -62,9 +61,9 @@ pub fn register_and_read(module_number: c_int) -> (Config, Keyring) {
         warn_at_startup("ephpm_kv.join is set, but ephpm_kv.bind is not: this host counts alone");
     }
     faults.extend(lacks_bind.then(|| "ephpm_kv.join is set, but ephpm_kv.bind is not".into()));
-    for (name, _) in &entries.unknown {
+    for (name, value) in &entries.unknown {
         let why = format!("{} is not a setting", Shown(name.as_bytes()));
-        if (lacks_bind || config.starts_cluster() && config.join.is_empty()) && entries.addresses.contains(name) {
+        if (lacks_bind || config.starts_cluster() && config.join.is_empty()) && are_addresses(value) {
             let empty = if lacks_bind { settings::BIND } else { settings::JOIN };
             (config.bind, config.refusal) = (None, Some(format!("{why}, and {empty} is empty")));
             continue;
@@ -88,12 +87,11 @@ pub fn register_and_read(module_number: c_int) -> (Config, Keyring) {
 /// The entries that are in force, for people.
 fn shown_values(Entries { mut values, .. }: Entries) -> BTreeMap<&'static str, String> {
     for setting in settings::all() {
-        let is_wiped = setting.name == SECRET && HAS_SECRET.load(Ordering::Relaxed);
-        match values.remove(setting.name).or(is_wiped.then(|| "?".into())) {
-            Some(value) if setting.is_hidden() && !value.is_empty() => values.insert(setting.name, "(hidden)".into()),
-            Some(value) if setting.allows(&value) => values.insert(setting.name, value),
-            _ => None,
-        };
+        match values.get_mut(setting.name) {
+            Some(value) if setting.is_hidden() && !value.is_empty() => *value = HIDDEN.into(),
+            Some(value) if !setting.allows(value) => _ = values.remove(setting.name),
+            _ => {}
+        }
     }
     values
 }
@@ -117,13 +115,15 @@ fn read_limits(entries: &Entries) {
     LIMITS.set(read);
 }
 
-/// Wipes the secret from PHP's configuration table, where scripts could read it with `get_cfg_var`.
+/// Wipes the secret from PHP's configuration table, where scripts could read it with `get_cfg_var`. The entry then
+/// gets its default, which is empty.
 fn forget_secret() {
     // SAFETY: PHP is starting this module on its only thread. Only the table refers to a string that is not interned,
-    // because `on_modify` has rejected the value.
+    // because the entry is not registered yet.
     unsafe {
         if let Some(value) = ini_entries::table().get(SECRET).filter(|value| value.is_string()) {
             let text = value.value.str_;
+            HAS_SECRET.fetch_or((*text).len != 0, Ordering::Relaxed);
             if (*text).gc.u.type_info & GC_IMMUTABLE == 0 {
                 std::slice::from_raw_parts_mut((&raw mut (*text).val).cast::<u8>(), (*text).len).zeroize();
             }
@@ -131,10 +131,6 @@ fn forget_secret() {
     }
     ini_entries::remove_from_table(SECRET);
 }
-
-/// Whether the entries are being registered. A thread-safe PHP validates them again for each new thread, and the
-/// secret must not be kept again then.
-static REGISTERING: AtomicBool = AtomicBool::new(false);
 
 static VALUE_MAX: AtomicUsize = AtomicUsize::new(0);
 
@@ -174,14 +170,17 @@ unsafe extern "C" fn on_modify(
     stage: c_int,
 ) -> c_int {
     // SAFETY: PHP passes a live entry, which has its name.
-    let name = unsafe { bytes_of((*entry).name) };
+    let name = String::from_utf8_lossy(unsafe { bytes_of((*entry).name) });
     // SAFETY: PHP passes NULL or a live string, which stays alive for this call.
     let value = if value.is_null() { b"" } else { unsafe { bytes_of(value) } };
-    let own = settings::all().find(|setting| setting.name.as_bytes() == name);
-    let of_limits = limits::all().iter().find(|setting| setting.name.as_bytes() == name);
-    ffi::status(match (stage, own, of_limits) {
+    let of_limits = limits::all().iter().find(|setting| setting.name == name);
+    ffi::status(match (stage, settings::named(&name), of_limits) {
         (ffi::INI_STAGE_SHUTDOWN | ffi::INI_STAGE_DEACTIVATE, ..) => true,
-        (ffi::INI_STAGE_STARTUP, Some(setting), _) => check_at_startup(setting, value),
+        (ffi::INI_STAGE_STARTUP, ..) if name == SECRET => value.is_empty(),
+        // `ini_get()` shows the default in place of an invalid value, unless that value stops the cluster from starting.
+        (ffi::INI_STAGE_STARTUP, Some(setting), _) => {
+            setting.allows(&lossy(value)) || setting.defines_cluster() || setting.is_hidden()
+        }
         (ffi::INI_STAGE_STARTUP, _, Some(setting)) => setting.allows(&lossy(value)),
         (ffi::INI_STAGE_ACTIVATE, Some(Setting { name: NAMESPACE, .. }), _) if !in_request() => {
             str::from_utf8(value).is_ok_and(set_namespace_of_pool)
@@ -194,21 +193,6 @@ unsafe extern "C" fn on_modify(
         // All other settings are read once at module startup, so a later change would have no effect.
         _ => false,
     })
-}
-
-/// Returns whether PHP keeps the value.
-fn check_at_startup(setting: &Setting, value: &[u8]) -> bool {
-    let text = String::from_utf8_lossy(value);
-    if setting.name == SECRET && !value.is_empty() {
-        if REGISTERING.load(Ordering::Relaxed) {
-            HAS_SECRET.store(true, Ordering::Relaxed);
-            *WRITTEN_SECRET.lock() = Some(text.into_owned());
-        }
-        // PHP takes the default, which is empty.
-        return false;
-    }
-    // `ini_get()` shows the default in place of an invalid value, unless that value stops the cluster from starting.
-    setting.allows(&text) || setting.defines_cluster() || setting.is_hidden()
 }
 
 /// Returns whether the value is valid.

@@ -21,12 +21,10 @@ static POOL_LINES: OnceLock<Vec<PoolLine>> = OnceLock::new();
 /// The entries that are meant for this module.
 #[derive(Default)]
 pub struct Entries {
-    /// By the right name. `ephpm_kv.secret` is missing if it has that name: see `ini`.
+    /// By the right name.
     pub values: BTreeMap<&'static str, String>,
     /// Names that begin as ours do, and that no setting has, with their values.
     pub unknown: Vec<(String, String)>,
-    /// Those of them whose value looks like seeds.
-    pub addresses: Vec<String>,
     /// The warnings about values of which PHP has made something else.
     pub misread: Vec<String>,
     /// Our names in a section `[PATH=]` or `[HOST=]`, each with the section's value.
@@ -83,26 +81,22 @@ pub fn read() -> Entries {
             return Ok(());
         }
         let typed = letters(&name);
+        let value = text_of(entry.value);
         match names().find(|known| letters(known) == typed) {
-            Some(known) if known == name && !entry.value.is_array() => {
-                exact.push((known, (known != settings::SECRET).then(|| text_of(entry.value))))
-            }
+            Some(known) if known == name && !entry.value.is_array() => exact.push((known, value)),
             Some(known) => {
-                entries.values.insert(known, text_of(entry.value));
+                entries.values.insert(known, value);
                 to_remove.push(name);
             }
             None => {
                 to_remove.extend(entry.value.is_array().then(|| name.clone()));
-                entries.addresses.extend(are_addresses(&text_of(entry.value)).then(|| name.clone()));
-                entries.unknown.push((name, text_of(entry.value)));
+                entries.unknown.push((name, value));
             }
         }
         Ok(())
     });
-    for (name, value) in exact {
-        entries.values.remove(name);
-        entries.values.extend(value.map(|value| (name, value)));
-    }
+    // The right name wins over other spellings.
+    entries.values.extend(exact);
     for name in to_remove {
         remove_from_table(&name);
     }
@@ -142,23 +136,16 @@ pub fn as_typed_in<'a>(mut lines: impl Iterator<Item = &'a str>, name: &str, par
 /// warning: hosts must agree on it, or keys are stored under it.
 fn undo_computing(entries: &mut Entries, text: &str) {
     let may_be_computed = |value: &&mut String| value.bytes().all(|byte| byte.is_ascii_digit());
-    for setting in settings::all() {
-        let Some(parsed) = entries.values.get_mut(setting.name).filter(may_be_computed) else { continue };
-        let Some(typed) = before_php(text, setting.name, parsed) else { continue };
-        if setting.measure.is_some() {
-            *parsed = typed.to_owned();
-            replace_in_table(setting.name, typed);
-        } else if let Some(warning) = setting.misreading(typed, parsed) {
-            entries.misread.push(warning);
-        }
-    }
-    for name in limits::all().iter().map(|setting| setting.name) {
-        let parsed = entries.values.get_mut(name).filter(may_be_computed);
-        if let Some(parsed) = parsed.filter(|parsed| limits::needs_typed(name, parsed))
-            && let Some(typed) = before_php(text, name, parsed)
-        {
-            *parsed = typed.to_owned();
-            replace_in_table(name, typed);
+    for name in names() {
+        let Some(parsed) = entries.values.get_mut(name).filter(may_be_computed) else { continue };
+        let Some(typed) = before_php(text, name, parsed) else { continue };
+        match settings::named(name) {
+            Some(setting) if setting.measure.is_none() => entries.misread.extend(setting.misreading(typed, parsed)),
+            None if !limits::needs_typed(name, parsed) => {}
+            _ => {
+                *parsed = typed.to_owned();
+                replace_in_table(name, typed);
+            }
         }
     }
 }

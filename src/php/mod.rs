@@ -117,12 +117,9 @@ unsafe extern "C" fn startup(_type: c_int, module_number: c_int) -> c_int {
     guarded(|| {
         let reserved = stdio::reserve();
         // A server may have threads, and one could free a number while another opens a file. So it keeps them occupied.
-        let _stdio = if sapi_name() == "cli" {
-            Some(reserved)
-        } else {
+        if sapi_name() != "cli" {
             std::mem::forget(reserved);
-            None
-        };
+        }
         limit::init_result_template();
         request_limits::start();
         session::register();
