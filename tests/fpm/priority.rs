@@ -35,7 +35,7 @@ impl Drop for Cgroup {
 }
 
 fn field(pid: u32, field: usize) -> u64 {
-    ProcStat::read(&format!("/proc/{pid}/stat")).expect("a process").number(field).expect("a field")
+    ProcStat::of(pid).expect("a process").number(field).expect("a field")
 }
 
 /// A host with one worker. It shares a cgroup with the `others`.

@@ -84,11 +84,11 @@ pub(crate) fn config_hash(config: &Config) -> u64 {
 }
 
 pub(crate) fn module_file() -> Option<PathBuf> {
-    let mut info = std::mem::MaybeUninit::<libc::Dl_info>::zeroed();
-    // SAFETY: the address is one of this module's functions, and `info` is zeroed and writable. The name is the loader's.
+    // SAFETY: the address is one of this module's functions, and zero is valid for `info`. The name is the loader's.
     unsafe {
-        libc::dladdr(module_file as *const libc::c_void, info.as_mut_ptr());
-        let name = info.assume_init().dli_fname;
+        let mut info: libc::Dl_info = std::mem::zeroed();
+        libc::dladdr(module_file as *const libc::c_void, &mut info);
+        let name = info.dli_fname;
         (!name.is_null()).then(|| OsStr::from_bytes(CStr::from_ptr(name).to_bytes()).into())
     }
 }

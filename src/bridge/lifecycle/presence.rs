@@ -1,7 +1,6 @@
 //! Shows that a host has processes, while its node does not listen yet or has been killed. A new process must not take
 //! such a host for stopped, and begin a second store.
 
-use std::io;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
@@ -38,6 +37,5 @@ pub(crate) fn hide() {
 
 /// Whether a process lives that has called [`show`] with this address.
 pub(crate) fn is_shown(address: &UnixAddr) -> bool {
-    let connect = |name: SocketAddr| -> io::Result<()> { UnixDatagram::unbound()?.connect_addr(&name) };
-    names(address).any(|name| connect(name).is_ok())
+    names(address).any(|name| UnixDatagram::unbound().is_ok_and(|socket| socket.connect_addr(&name).is_ok()))
 }

@@ -50,7 +50,7 @@ pub(crate) fn give_way_to_node(store: &Store) {
 /// Whether `node` has no higher priority than this worker, and shares its processors only with the server of `master`.
 fn only_node_gains(master: u32, node: u32) -> bool {
     let _stdio = stdio::reserve();
-    let parent_of = |pid| ProcStat::read(&format!("/proc/{pid}/stat")).ok()?.number(PARENT);
+    let parent_of = |pid| ProcStat::of(pid).ok()?.number(PARENT);
     let name_of = |pid| std::fs::read(format!("/proc/{pid}/comm")).ok();
     // An entry point leaves its background jobs to the master too.
     let is_worker = |pid| parent_of(pid) == Some(master.into()) && name_of(pid) == name_of(std::process::id());

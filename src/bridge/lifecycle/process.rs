@@ -16,12 +16,9 @@ use kv_store::segment::proc_stat::ProcStat;
 use kv_store::segment::stdio;
 use kv_store::signals::with_signals_blocked;
 use rustix::io::{Errno, retry_on_intr};
-use rustix::process::{Pid, WaitOptions, waitpid};
+use rustix::process::{Pid, WaitOptions, chdir, setpgid, waitpid};
 
 use super::reaper;
-
-/// Name of the process, as `ps -o comm` shows it.
-const NAME: &std::ffi::CStr = c"ephpm_kv";
 
 /// Frees PHP's heap in a child that never returns to PHP. A script may have filled it, and the node may live for weeks.
 pub static FREE_HEAP: OnceLock<fn()> = OnceLock::new();
@@ -98,8 +95,7 @@ pub(crate) fn is_ending(pid: u32) -> bool {
     const FLAGS: usize = 9;
     const THREADS: usize = 20;
     const PENDING_SIGNALS: usize = 31;
-    let _stdio = stdio::reserve();
-    let Ok(stat) = ProcStat::read(&format!("/proc/{pid}/stat")) else { return false };
+    let Ok(stat) = ProcStat::of(pid) else { return false };
     let [flags, threads, pending_signals] = [FLAGS, THREADS, PENDING_SIGNALS].map(|it| stat.number(it).unwrap_or(0));
     let has_ended = matches!(stat.state(), Some(b'Z' | b'X')) && threads <= 1;
     // The fields are those of the first thread, and another one may get the processor and end before it.
@@ -125,24 +121,20 @@ fn fork_main(title: &str, keep: &[RawFd], main: impl FnOnce()) -> Option<libc::p
     // Signals to PHP's process group do not reach it. A session of its own would do that too, but where no cgroup
     // shares the processor out, Linux does by session (autogroup): workers that take all they can get then starve a
     // node that has just started, for seconds. So the node takes its session later.
-    // SAFETY: no memory is involved.
-    unsafe { libc::setpgid(0, 0) };
+    let _ = setpgid(None, None);
     spawn(|| {
-        leave_php(NAME, title, keep);
+        leave_php(c"ephpm_kv", title, keep);
         main();
     })
 }
 
-/// Drops what this process has inherited, except the descriptors `keep`.
+/// Drops what this process has inherited, except the descriptors `keep`. `ps -o comm` shows `name`.
 fn leave_php(name: &std::ffi::CStr, title: &str, keep: &[RawFd]) {
     drop_descriptors(keep);
     drop_signals();
     drop_memory();
-    // SAFETY: strings that end with NUL; no memory is written.
-    unsafe {
-        libc::prctl(libc::PR_SET_NAME, name.as_ptr());
-        libc::chdir(c"/".as_ptr());
-    }
+    let _ = rustix::thread::set_name(name);
+    let _ = chdir("/");
     // Connections to every process of the host and every member take more than the usual soft limit.
     kv_net::dataplane::descriptors::raise_limit();
     show(title);
@@ -151,36 +143,23 @@ fn leave_php(name: &std::ffi::CStr, title: &str, keep: &[RawFd]) {
 
 /// Closes everything but `keep`; 0 to 2 become the null device.
 fn drop_descriptors(keep: &[RawFd]) {
-    if let Ok(null) = std::fs::OpenOptions::new().read(true).write(true).open("/dev/null") {
+    if let Ok(null) = std::fs::File::options().read(true).write(true).open("/dev/null") {
         for standard in 0..3 {
             // SAFETY: replaces descriptors that nothing here owns.
             unsafe { libc::dup2(null.as_raw_fd(), standard) };
         }
     }
-    let mut keep: Vec<u32> = keep.iter().filter_map(|fd| u32::try_from(*fd).ok()).filter(|fd| *fd > 2).collect();
-    keep.sort_unstable();
-    let mut first = 3;
-    for fd in keep {
-        close_range(first, fd - 1);
-        first = fd + 1;
-    }
-    close_range(first, u32::MAX);
-}
-
-fn close_range(first: u32, last: u32) {
-    if first > last {
-        return;
-    }
+    let keep = [&[0, 1, 2], keep].concat();
     // SAFETY: closes descriptors of PHP's and the module's, none of which is used in this process again.
-    if unsafe { libc::syscall(libc::SYS_close_range, first, last, 0) } == 0 {
+    if unsafe { stdio::close_all_but(&keep, 0) } {
         return;
     }
     // A kernel before 5.9.
     let open = std::fs::read_dir("/proc/self/fd").into_iter().flatten().flatten();
-    let numbers: Vec<u32> = open.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect();
-    for number in numbers.into_iter().filter(|number| (first..=last).contains(number)) {
+    let numbers: Vec<RawFd> = open.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect();
+    for number in numbers.into_iter().filter(|number| !keep.contains(number)) {
         // SAFETY: as above.
-        unsafe { libc::close(number as RawFd) };
+        unsafe { libc::close(number) };
     }
 }
 
@@ -220,7 +199,7 @@ unsafe extern "C" {
 /// Writes `title` over the arguments, where `ps` reads it. They and the environment lie one behind the other; the
 /// environment moves away first.
 fn show(title: &str) {
-    let Ok(stat) = ProcStat::read("/proc/self/stat") else { return };
+    let Ok(stat) = ProcStat::of("self") else { return };
     // Where the arguments and the environment begin and end.
     let numbers: Vec<usize> = (48..=51).filter_map(|field| stat.number(field)?.try_into().ok()).collect();
     let [from, arguments_end, environment, to] = numbers[..] else { return };

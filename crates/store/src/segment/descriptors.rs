@@ -9,7 +9,7 @@ use rustix::io::{Errno, FdFlags};
 use rustix::pipe::PipeFlags;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-use super::stdio::is_open;
+use super::stdio;
 use crate::error::SetupError;
 
 /// Seals without which a mapping could be cut under its users.
@@ -46,15 +46,9 @@ impl Descriptors {
         }
     }
 
-    /// Closes this process's write end of the lifeline. The descriptor's number stays open.
+    /// Closes this process's write end of the lifeline. Its number stays open, as another read end.
     pub fn let_go(&self) {
-        self.close_in_place(&self.alive);
-    }
-
-    /// Closes what `descriptor` refers to. Its number stays open, as another read end of the lifeline.
-    pub(super) fn close_in_place(&self, descriptor: &OwnedFd) {
-        // SAFETY: both are open. The call replaces one of this value's own descriptors.
-        unsafe { libc::dup3(self.hangup.as_raw_fd(), descriptor.as_raw_fd(), libc::O_CLOEXEC) };
+        stdio::replace(&self.alive, &self.hangup);
     }
 
     /// Whether no process holds the lifeline any more.
@@ -80,20 +74,24 @@ impl Descriptors {
 
     /// The same, opened once more.
     pub fn duplicate(&self) -> io::Result<Self> {
-        let again = |fd: &OwnedFd| rustix::io::fcntl_dupfd_cloexec(fd, 3);
-        Ok(Self { memory: again(&self.memory)?, hangup: again(&self.hangup)?, alive: again(&self.alive)? })
+        self.duplicate_with(self.alive.try_clone()?)
+    }
+
+    /// Like [`Self::duplicate`], with `alive` in place of this process's write end.
+    pub fn duplicate_with(&self, alive: OwnedFd) -> io::Result<Self> {
+        Ok(Self { memory: self.memory.try_clone()?, hangup: self.hangup.try_clone()?, alive })
     }
 
     /// A new write end of the lifeline whose read end is `hangup`, for a process that must not hold one itself. Needs
     /// `/proc`. Where this user may not open the pipe, as under gVisor, it is another read end: its holder can use the
     /// segment, but does not keep the node alive.
-    pub fn revive(hangup: BorrowedFd<'_>) -> io::Result<OwnedFd> {
+    pub fn revive(hangup: &OwnedFd) -> io::Result<OwnedFd> {
         let path = format!("/proc/self/fd/{}", hangup.as_raw_fd());
         match rustix::fs::open(&path, OFlags::WRONLY | OFlags::CLOEXEC, Mode::empty()) {
-            Err(Errno::ACCESS) => Ok(rustix::io::fcntl_dupfd_cloexec(hangup, 3)?),
-            opened => opened.map_err(|error| {
-                io::Error::new(io::Error::from(error).kind(), format!("{path} (is /proc mounted?): {error}"))
-            }),
+            Err(Errno::ACCESS) => hangup.try_clone(),
+            opened => {
+                opened.map_err(|error| io::Error::new(error.kind(), format!("{path} (is /proc mounted?): {error}")))
+            }
         }
     }
 
@@ -102,7 +100,7 @@ impl Descriptors {
     pub fn trusted_size(&self) -> Result<u64, String> {
         let seals = rustix::fs::fcntl_get_seals(&self.memory).map_err(|error| format!("not a memfd: {error}"))?;
         if !seals.contains(SEALS) {
-            return Err("its size is not sealed".to_string());
+            return Err("its size is not sealed".into());
         }
         let stat = rustix::fs::fstat(&self.memory).map_err(|error| error.to_string())?;
         let me = rustix::process::geteuid().as_raw();
@@ -142,7 +140,7 @@ impl Descriptors {
         };
         let open = |number: u64| {
             let number = i32::try_from(number).ok().filter(|number| *number > 2).ok_or("not a descriptor")?;
-            is_open(number).then_some(number).ok_or("a descriptor is closed")
+            stdio::is_open(number).then_some(number).ok_or("a descriptor is closed")
         };
         let [memory, hangup, alive] = [open(*memory)?, open(*hangup)?, open(*alive)?];
         if memory == hangup || hangup == alive || alive == memory {
@@ -205,7 +203,7 @@ mod tests {
     fn the_lifeline_hangs_up_when_the_last_end_is_closed() {
         let Descriptors { hangup, alive, .. } = Descriptors::create(1 << 16).unwrap();
         rustix::io::ioctl_fionbio(&hangup, true).unwrap();
-        let another = Descriptors::revive(std::os::fd::AsFd::as_fd(&hangup)).unwrap();
+        let another = Descriptors::revive(&hangup).unwrap();
         drop(alive);
         assert_eq!(rustix::io::read(&hangup, &mut [0_u8; 1]), Err(rustix::io::Errno::AGAIN));
         drop(another);
@@ -219,7 +217,7 @@ mod tests {
         let revive = move || {
             // Root opens any pipe. This changes only the thread, and nothing for another user.
             let _ = rustix::thread::set_thread_uid(rustix::process::Uid::from_raw(65_534));
-            Descriptors::revive(std::os::fd::AsFd::as_fd(&hangup))
+            Descriptors::revive(&hangup)
         };
         let end = std::thread::spawn(revive).join().unwrap().unwrap();
         assert_eq!(rustix::fs::fcntl_getfl(&end).unwrap() & OFlags::RWMODE, OFlags::RDONLY);

@@ -125,9 +125,8 @@ fn is_unused(id: u32) -> bool {
 /// The state of a thread or a process, and when it began.
 pub(super) fn stat(thread: u32) -> std::io::Result<(u8, u64)> {
     const START_TIME: usize = 22;
-    let _stdio = super::stdio::reserve();
     // QEMU's user mode makes up the `/proc/ID/stat` of the process that reads it.
-    let stat = ProcStat::read(&format!("/proc/{thread}/task/{thread}/stat"))?;
+    let stat = ProcStat::of(format!("{thread}/task/{thread}"))?;
     stat.state().zip(stat.number(START_TIME)).ok_or_else(|| std::io::ErrorKind::InvalidData.into())
 }
 

@@ -132,11 +132,9 @@ impl Segment {
     /// atomics on this machine, or the kernel's refusal.
     pub fn create(memory_bytes: u64) -> Result<Arc<Self>, SetupError> {
         let mut random = [0_u8; 32];
-        let mut filled = 0;
-        while filled < random.len() {
-            let more = rustix::rand::getrandom(&mut random[filled..], rustix::rand::GetRandomFlags::empty());
-            filled += more.map_err(|error| SetupError::new("host segment: random numbers", error))?;
-        }
+        // The kernel never returns a part of a request of up to 256 bytes.
+        rustix::rand::getrandom(&mut random, rustix::rand::GetRandomFlags::empty())
+            .map_err(|error| SetupError::new("host segment: random numbers", error))?;
         Self::create_as(memory_bytes, &random)
     }
 
@@ -337,7 +335,8 @@ impl Segment {
         let flags = MapFlags::PRIVATE | MapFlags::FIXED | MapFlags::NORESERVE;
         // SAFETY: the range stays mapped, and zero is valid for every field.
         let _ = unsafe { rustix::mm::mmap_anonymous(self.base.as_ptr().cast(), self.mapped, READ_WRITE, flags) };
-        self.descriptors.close_in_place(&self.descriptors.memory);
+        // The number of the memfd stays open, as another read end of the lifeline.
+        stdio::replace(&self.descriptors.memory, &self.descriptors.hangup);
     }
 
     /// The holder of this mutex runs the node.

@@ -2,6 +2,7 @@
 
 #![allow(clippy::disallowed_types, reason = "this file gives the C library's mutex one size on all platforms")]
 
+use std::io;
 use std::marker::PhantomData;
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -61,27 +62,20 @@ impl RobustMutex {
     ///
     /// # Safety
     /// The memory is mapped for writing, stays where it is, and no thread or process uses it yet.
-    pub unsafe fn init(&self) -> Result<(), std::io::Error> {
-        let mut attributes = std::mem::MaybeUninit::<libc::pthread_mutexattr_t>::uninit();
-        // SAFETY: the attributes are initialised by the first call before the others read them, and the caller
-        // guarantees that no thread uses the mutex yet.
-        let code = unsafe {
-            let attributes = attributes.as_mut_ptr();
-            let mut code = libc::pthread_mutexattr_init(attributes);
-            if code == 0 {
-                code = libc::pthread_mutexattr_setpshared(attributes, libc::PTHREAD_PROCESS_SHARED);
-                if code == 0 {
-                    code = libc::pthread_mutexattr_setrobust(attributes, libc::PTHREAD_MUTEX_ROBUST);
-                }
-                if code == 0 {
-                    code = libc::pthread_mutex_init(self.inner(), attributes);
-                }
-                libc::pthread_mutexattr_destroy(attributes);
-            }
-            code
-        };
+    pub unsafe fn init(&self) -> io::Result<()> {
+        let check = |code| if code == 0 { Ok(()) } else { Err(io::Error::from_raw_os_error(code)) };
+        // SAFETY: the first call initialises the attributes, and the caller guarantees that no thread uses the mutex yet.
+        // Neither C library keeps a resource in the attributes, so an early return leaks nothing.
+        unsafe {
+            let attributes = &mut std::mem::zeroed();
+            check(libc::pthread_mutexattr_init(attributes))?;
+            check(libc::pthread_mutexattr_setpshared(attributes, libc::PTHREAD_PROCESS_SHARED))?;
+            check(libc::pthread_mutexattr_setrobust(attributes, libc::PTHREAD_MUTEX_ROBUST))?;
+            check(libc::pthread_mutex_init(self.inner(), attributes))?;
+            libc::pthread_mutexattr_destroy(attributes);
+        }
         self.0[KIND_AT_INIT].store(self.0[KIND].load(Ordering::Relaxed), Ordering::Release);
-        if code == 0 { Ok(()) } else { Err(std::io::Error::from_raw_os_error(code)) }
+        Ok(())
     }
 
     /// Whether this is still the sort of mutex that [`init`](Self::init) made. Another one, which only damage makes of it,
@@ -160,7 +154,7 @@ impl RobustMutex {
         thread == 0
             || match holder::stat(thread) {
                 Ok((state, _)) => matches!(state, b'R' | b'S' | b'D' | b'I'),
-                Err(error) => error.kind() == std::io::ErrorKind::NotFound,
+                Err(error) => error.kind() == io::ErrorKind::NotFound,
             }
     }
 
@@ -187,7 +181,7 @@ fn kernel_releases_mutexes() -> bool {
         // SAFETY: a kernel that knows the call refuses a list of length 0, and changes nothing. The C library makes the same
         // call for each thread, so no filter of system calls forbids it.
         unsafe { libc::syscall(libc::SYS_set_robust_list, 0_usize, 0_usize) };
-        let is_known = std::io::Error::last_os_error().raw_os_error() == Some(libc::EINVAL);
+        let is_known = io::Error::last_os_error().raw_os_error() == Some(libc::EINVAL);
         ANSWER.store(if is_known { YES } else { NO }, Ordering::Relaxed);
     }
     ANSWER.load(Ordering::Relaxed) == YES

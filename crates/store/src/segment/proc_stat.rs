@@ -1,5 +1,6 @@
 //! Reads the `stat` file of a process or a thread in `/proc`.
 
+use std::fmt::Display;
 use std::io;
 
 /// The number of the first field after the name.
@@ -9,9 +10,10 @@ const STATE: usize = 3;
 pub struct ProcStat(String);
 
 impl ProcStat {
-    /// Fails if the process has ended, or `/proc` hides it.
-    pub fn read(path: &str) -> io::Result<Self> {
-        let text = std::fs::read(path)?;
+    /// `folder` is that of the process or thread in `/proc`, such as its id. Fails if it has ended, or `/proc` hides it.
+    pub fn of(folder: impl Display) -> io::Result<Self> {
+        let _stdio = super::stdio::reserve();
+        let text = std::fs::read(format!("/proc/{folder}/stat"))?;
         // The name is in parentheses, and may contain anything.
         let fields = text.rsplit(|byte| *byte == b')').next().unwrap_or_default();
         Ok(Self(String::from_utf8_lossy(fields).into_owned()))

@@ -54,7 +54,7 @@ struct Ports {
 
 /// Lives until its orders are to stop.
 pub async fn live(start: &Start, mut shutdown: Shutdown<'_>, saves: Option<Requests>) {
-    let mut host_sockets = HostSockets::new(start);
+    let mut host_sockets = HostSockets::default();
     let Start { mut node_role, ref segment, .. } = *start;
     let mut node_id = &start.node_id;
     let mut config = start.config.clone();
@@ -62,7 +62,7 @@ pub async fn live(start: &Start, mut shutdown: Shutdown<'_>, saves: Option<Reque
     let annex = segment.annex();
     let begun = Instant::now();
     if let Some(address) = start.sockets.first() {
-        match host_sockets.listen(address).await {
+        match host_sockets.listen(start, address).await {
             Ok(()) => {}
             // Another node was faster. This segment's processes move to its segment.
             Err(_) if start.yields && is_served(address) => return,

@@ -2,7 +2,7 @@
 //! the one on which processes of the segment call it.
 
 use std::io;
-use std::os::fd::AsFd;
+use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -39,23 +39,9 @@ pub fn calls_address(segment: &Segment) -> UnixAddr {
     UnixAddr::Abstract(format!("ephpm_kv/{:016x}", segment.origin()).into_bytes())
 }
 
-/// How an attaching process gets its write end of the lifeline.
-#[derive(Clone, Copy)]
-enum Lifeline {
-    /// The node is a thread, and copies that of its process.
-    Copied,
-    /// The node is a process and holds none, so it opens a new one.
-    Revived,
-    /// It gets none: a standalone node ends with its master.
-    Withheld,
-}
-
-/// The sockets on which the node hands its segment out.
+/// The sockets on which the node hands its segment out. At first it listens nowhere.
+#[derive(Default)]
 pub struct HostSockets {
-    segment: Arc<Segment>,
-    lifeline: Lifeline,
-    /// The host has ended with its last process, even if the node has not noticed that yet.
-    ends_at_hang_up: bool,
     /// The node leaves, and hands the segment out no more.
     is_closed: Arc<AtomicBool>,
     /// Notified whenever a process gets the segment.
@@ -64,38 +50,30 @@ pub struct HostSockets {
 }
 
 impl HostSockets {
-    /// Listens nowhere yet.
-    pub fn new(start: &Start) -> Self {
-        let is_standalone = !start.config.starts_cluster();
-        let lifeline = match start.runs_as {
-            _ if is_standalone && start.segment.annex().maker() == Maker::Master => Lifeline::Withheld,
-            RunsAs::Thread { .. } => Lifeline::Copied,
-            RunsAs::Process { .. } => Lifeline::Revived,
-        };
-        let ends_at_hang_up = is_standalone && start.idle_timeout.is_zero();
-        Self {
-            segment: start.segment.clone(),
-            lifeline,
-            ends_at_hang_up,
-            is_closed: Arc::default(),
-            attached: Arc::default(),
-            serving: Vec::new(),
-        }
-    }
-
     /// Passes the segment to the processes that connect to `address` and may have it. Errors: as [`server::bind_unix`].
-    pub async fn listen(&mut self, address: &UnixAddr) -> io::Result<()> {
-        let listener = after_predecessor(&self.segment, || server::bind_unix(address)).await?;
-        let (segment, attached, is_closed) = (self.segment.clone(), self.attached.clone(), self.is_closed.clone());
-        let Self { lifeline, ends_at_hang_up, .. } = *self;
+    pub async fn listen(&mut self, start: &Start, address: &UnixAddr) -> io::Result<()> {
+        let segment = start.segment.clone();
+        let listener = after_predecessor(&segment, || server::bind_unix(address)).await?;
+        let is_standalone = !start.config.starts_cluster();
+        let open_lifeline: fn(&Descriptors) -> io::Result<OwnedFd> = match start.runs_as {
+            // A standalone node ends with its master, so an attaching process gets no write end.
+            _ if is_standalone && segment.annex().maker() == Maker::Master => |own| own.hangup.try_clone(),
+            RunsAs::Thread { .. } => |own| own.alive.try_clone(),
+            // A node process holds no write end, so it opens a new one.
+            RunsAs::Process { .. } => |own| Descriptors::revive(&own.hangup),
+        };
+        // The host has then ended with its last process, even if the node has not noticed that yet.
+        let ends_at_hang_up = is_standalone && start.idle_timeout.is_zero();
+        let attached = self.attached.clone();
+        let is_closed = self.is_closed.clone();
         let serving = attach::serve(listener, move |caller| {
-            if is_closed.load(Ordering::Relaxed) || ends_at_hang_up && segment.descriptors().is_hung_up() {
+            let own = segment.descriptors();
+            if is_closed.load(Ordering::Relaxed) || ends_at_hang_up && own.is_hung_up() {
                 return None;
             }
-            let answer = admit(&segment, caller)
-                .and_then(|()| duplicate(&segment, lifeline).map_err(|error| error.to_string()))
-                .inspect(|_| attached.notify_one());
-            Some(answer)
+            let duplicate = || own.duplicate_with(open_lifeline(own)?);
+            let answer = admit(&segment, caller).and_then(|()| duplicate().map_err(|error| error.to_string()));
+            Some(answer.inspect(|_| attached.notify_one()))
         });
         self.serving.push((task::spawn(serving), address.clone()));
         Ok(())
@@ -135,19 +113,6 @@ pub async fn after_predecessor<T>(segment: &Segment, bind: impl Fn() -> io::Resu
             result => return result,
         }
     }
-}
-
-fn duplicate(segment: &Segment, lifeline: Lifeline) -> io::Result<Descriptors> {
-    let all = segment.descriptors();
-
-    let again = |fd| rustix::io::fcntl_dupfd_cloexec(fd, 3);
-    let (memory, hangup) = (again(all.memory.as_fd())?, again(all.hangup.as_fd())?);
-    let alive = match lifeline {
-        Lifeline::Copied => again(all.alive.as_fd())?,
-        Lifeline::Revived => Descriptors::revive(hangup.as_fd())?,
-        Lifeline::Withheld => again(hangup.as_fd())?,
-    };
-    Ok(Descriptors { memory, hangup, alive })
 }
 
 /// Admits root, its owner, this node's user, and users whose PHP processes have it anyway.

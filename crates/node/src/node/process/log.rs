@@ -13,7 +13,8 @@ use kv_store::error::SetupError;
 use kv_store::segment::stdio;
 use kv_store::snapshot::NOTICE;
 use parking_lot::Mutex;
-use rustix::fs::{Mode, OFlags};
+use rustix::fs::{FileType, fstat};
+use tracing::Level;
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::FormatTime;
 use tracing_subscriber::layer::{Layer, SubscriberExt};
@@ -26,7 +27,7 @@ static LAST: Mutex<Option<Arc<OwnedFd>>> = Mutex::new(None);
 pub struct LogSink {
     descriptor: Arc<OwnedFd>,
     syslog: Arc<AtomicBool>,
-    level: tracing::Level,
+    level: Level,
 }
 
 /// `daemon.warning`, as syslog's datagrams begin.
@@ -34,7 +35,7 @@ const SYSLOG_PRIORITY: &str = "<28>";
 
 impl LogSink {
     /// Opens `target`; events up to `level` are written.
-    pub fn open(target: &LogTarget, level: tracing::Level) -> Result<Self, SetupError> {
+    pub fn open(target: &LogTarget, level: Level) -> Result<Self, SetupError> {
         let descriptor = open(target).map_err(|error| SetupError::new(format!("ephpm_kv.log ({target:?})"), error))?;
         let syslog = Arc::new(AtomicBool::new(*target == LogTarget::Syslog));
         Ok(Self { descriptor: replace_last(descriptor), syslog, level })
@@ -42,8 +43,8 @@ impl LogSink {
 
     /// Whether it is a pipe, a socket or a terminal. The program at the other end may wait until it is closed.
     pub fn is_stream(&self) -> bool {
-        let is_file = |stat: rustix::fs::Stat| rustix::fs::FileType::from_raw_mode(stat.st_mode).is_file();
-        !self.syslog.load(Ordering::Relaxed) && !rustix::fs::fstat(&*self.descriptor).is_ok_and(is_file)
+        let is_file = || fstat(&self.descriptor).is_ok_and(|stat| FileType::from_raw_mode(stat.st_mode).is_file());
+        !self.syslog.load(Ordering::Relaxed) && !is_file()
     }
 
     /// Closes a stream, and logs to the system log from now on, if there is one.
@@ -52,14 +53,13 @@ impl LogSink {
             return;
         }
         if let Ok(other) = connect_to_syslog().or_else(|_| UnixDatagram::unbound().map(OwnedFd::from)) {
-            self.syslog.store(replace(&self.descriptor, &other), Ordering::Relaxed);
+            self.syslog.store(stdio::replace(&self.descriptor, &other), Ordering::Relaxed);
         }
     }
 
     /// The same destination for errors only.
-    pub fn errors_only(mut self) -> Self {
-        self.level = tracing::Level::ERROR;
-        self
+    pub fn errors_only(self) -> Self {
+        Self { level: Level::ERROR, ..self }
     }
 
     /// The descriptor to keep open for it.
@@ -69,7 +69,7 @@ impl LogSink {
 
     /// Writes a warning. Unlike `tracing` it takes no lock, so another thread may fork meanwhile.
     pub fn warn(&self, text: &str) {
-        if self.level >= tracing::Level::WARN {
+        if self.level >= Level::WARN {
             let mut time = String::new();
             // The timer of all other lines.
             let _ = tracing_subscriber::fmt::time().format_time(&mut Writer::new(&mut time));
@@ -86,26 +86,22 @@ impl LogSink {
         // `cluster` logs chitchat's events itself, throttled.
         let wanted = move |event: &tracing::Metadata<'_>| {
             let most = match event.target() {
-                NOTICE if level == tracing::Level::WARN => tracing::Level::INFO,
-                target if target.starts_with("chitchat") => tracing::Level::ERROR,
+                NOTICE if level == Level::WARN => Level::INFO,
+                target if target.starts_with("chitchat") => Level::ERROR,
                 _ => level,
             };
             *event.level() <= most
         };
-        let filter =
-            tracing_subscriber::filter::FilterFn::new(wanted).with_max_level_hint(level.max(tracing::Level::INFO));
+        let filter = tracing_subscriber::filter::FilterFn::new(wanted).with_max_level_hint(level.max(Level::INFO));
         tracing::subscriber::set_default(tracing_subscriber::registry().with(layer.with_filter(filter)))
     }
 }
 
 fn open(target: &LogTarget) -> io::Result<OwnedFd> {
     Ok(match target {
-        // Writes to a directory fail, as those to the closed descriptor would.
-        LogTarget::Stderr if !stdio::began_with_stderr() => {
-            rustix::fs::open(c"/", OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?
-        }
+        LogTarget::Stderr if !stdio::began_with_stderr() => stdio::placeholder()?,
         // Descriptor 2 as it is now: a worker's own may be /dev/null later.
-        LogTarget::Stderr => rustix::io::fcntl_dupfd_cloexec(rustix::stdio::stderr(), 3)?,
+        LogTarget::Stderr => rustix::stdio::stderr().try_clone_to_owned()?,
         LogTarget::File(path) => OpenOptions::new().create(true).append(true).open(path)?.into(),
         LogTarget::Syslog => connect_to_syslog()?,
     })
@@ -115,16 +111,10 @@ fn open(target: &LogTarget) -> io::Result<OwnedFd> {
 /// rotation, and descriptors do not pile up.
 fn replace_last(descriptor: OwnedFd) -> Arc<OwnedFd> {
     let mut last = LAST.lock();
-    if let Some(kept) = last.as_ref().filter(|kept| replace(kept, &descriptor)) {
+    if let Some(kept) = last.as_ref().filter(|kept| stdio::replace(kept, &descriptor)) {
         return kept.clone();
     }
     last.insert(Arc::new(descriptor)).clone()
-}
-
-/// Points `kept` at the file of `new`. Returns whether that has worked.
-fn replace(kept: &OwnedFd, new: &OwnedFd) -> bool {
-    // SAFETY: both are open. The call closes the file of `kept` atomically, as intended.
-    unsafe { libc::dup3(new.as_raw_fd(), kept.as_raw_fd(), libc::O_CLOEXEC) >= 0 }
 }
 
 /// Not libc's syslog(): it keeps a descriptor for the whole process, and the node has a table of its own.

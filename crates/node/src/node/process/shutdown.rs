@@ -47,8 +47,7 @@ pub struct Shutdown<'a> {
 /// Registers with this runtime a descriptor that must outlive it.
 fn watch(descriptor: RawFd) -> io::Result<AsyncFd<OwnedFd>> {
     // SAFETY: the eventfd and the lifeline are open in this thread's descriptor table for as long as the node runs.
-    let borrowed = unsafe { BorrowedFd::borrow_raw(descriptor) };
-    let own = rustix::io::fcntl_dupfd_cloexec(borrowed, 3)?;
+    let own = unsafe { BorrowedFd::borrow_raw(descriptor) }.try_clone_to_owned()?;
     // SAFETY: `OwnedFd` names one open descriptor until the AsyncFd drops it.
     Ok(unsafe { AsyncFd::register(own) }?)
 }
@@ -237,14 +236,14 @@ async fn work(jobs: &Receiver<Job>, wake_fd: &AsyncFd<OwnedFd>, take: impl Fn(Jo
 
 /// The signals that end the node's process. They are blocked from its fork on.
 pub fn stop_signals() -> libc::sigset_t {
-    // SAFETY: the set is filled before it is read.
+    // SAFETY: zero is a valid set, and it is valid to write to.
     unsafe {
-        let mut set = std::mem::MaybeUninit::<libc::sigset_t>::uninit();
-        libc::sigemptyset(set.as_mut_ptr());
+        let mut set = std::mem::zeroed();
+        libc::sigemptyset(&mut set);
         for signal in [libc::SIGTERM, libc::SIGQUIT, libc::SIGINT] {
-            libc::sigaddset(set.as_mut_ptr(), signal);
+            libc::sigaddset(&mut set, signal);
         }
-        set.assume_init()
+        set
     }
 }
 

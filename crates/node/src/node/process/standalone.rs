@@ -20,7 +20,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 /// Sleeps until the host stops.
 pub async fn live(start: &Start, mut shutdown: Shutdown<'_>, saves: Option<Requests>) {
-    let mut host_sockets = HostSockets::new(start);
+    let mut host_sockets = HostSockets::default();
     let annex = start.segment.annex();
     // The host may have been in a cluster before a reload, and its node may have been killed.
     if let Ok(store) = open_store(&start.segment, start.config.starts_cluster(), &start.config) {
@@ -28,7 +28,7 @@ pub async fn live(start: &Start, mut shutdown: Shutdown<'_>, saves: Option<Reque
         task::spawn(charge_killed_in_own_store(store));
     }
     for address in &start.sockets {
-        match host_sockets.listen(address).await {
+        match host_sockets.listen(start, address).await {
             Ok(()) => {}
             Err(error) if error.kind() == ErrorKind::AddrInUse && start.yields && !host_sockets.is_listening() => {
                 return;

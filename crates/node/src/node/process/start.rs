@@ -1,7 +1,6 @@
 //! Starts a node on a thread or in a process, and cleans up when it has ended.
 
-use std::collections::BTreeSet;
-use std::os::fd::{AsRawFd, RawFd};
+use std::os::fd::AsRawFd;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -46,10 +45,14 @@ pub const LAST_CALLS: Duration = Duration::from_millis(20);
 pub fn run(start: Start) {
     let segment = start.segment.clone();
     let Some(node_mutex) = take_node_mutex(&segment, &start) else { return };
-    if let RunsAs::Thread { wake_fd, .. } = &start.runs_as {
+    if let RunsAs::Thread { wake_fd, .. } = start.runs_as {
         let Descriptors { memory, hangup, alive } = segment.descriptors();
-        let of_segment = [memory, hangup, alive].map(AsRawFd::as_raw_fd);
-        isolate_descriptors(&[&[*wake_fd], &of_segment[..], &start.files()].concat());
+        let mut keep = start.files();
+        // The message of a panic goes to the standard error.
+        keep.extend([libc::STDERR_FILENO, wake_fd, memory.as_raw_fd(), hangup.as_raw_fd(), alive.as_raw_fd()]);
+        // If an old kernel refuses, the node works, but PHP's children keep its descriptors open.
+        // SAFETY: the flag gives this thread a copy of the table, and the node uses only `keep`.
+        unsafe { stdio::close_all_but(&keep, libc::CLOSE_RANGE_UNSHARE) };
     }
     let _stdio = stdio::reserve();
     let table = segment.table();
@@ -201,21 +204,5 @@ async fn live(start: Start, saves: Option<Requests>) {
     tokio::select! {
         () = cluster::live(&start, shutdown, saves) => {}
         () = damaged(&start.segment) => {}
-    }
-}
-
-/// Gives this thread a descriptor table of its own that holds `keep`, and descriptor 2 for the message of a panic.
-fn isolate_descriptors(keep: &[RawFd]) {
-    let keep: BTreeSet<u32> = keep.iter().filter(|fd| **fd > 2).map(|fd| *fd as u32).chain([2, u32::MAX]).collect();
-    let mut first = 0;
-    for fd in keep {
-        // SAFETY: close_range reads no memory. With the unshare flag it closes only in this thread's own copy of the
-        // table, which no other thread uses.
-        if first < fd && unsafe { libc::syscall(libc::SYS_close_range, first, fd - 1, libc::CLOSE_RANGE_UNSHARE) } != 0
-        {
-            // An old kernel: the node works, but PHP's children keep its descriptors open.
-            return;
-        }
-        first = fd.saturating_add(1);
     }
 }
