@@ -1,5 +1,6 @@
 //! Starts the node: as a process of its own, or as a thread of the process that wins the node mutex in the segment.
 
+use std::io;
 use std::os::fd::AsRawFd;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -222,10 +223,18 @@ impl NodeLauncher {
             // The host socket is free, so this segment's node can take it.
             self.guest.store(false, Ordering::Relaxed);
         }
-        match self.runtime {
-            Runtime::Process => self.start_process(),
-            Runtime::Thread | Runtime::Auto => self.start_thread(),
-        }
+        let started = if self.runtime == Runtime::Process { self.start_process() } else { self.start_thread() };
+        let Err(error) = started else { return };
+        let effect = if self.config.starts_cluster() {
+            "counting alone (degraded)"
+        } else {
+            "writing a snapshot only at the stop"
+        };
+        let reason = format!("cannot start the node {}, {effect}: {error}", self.runtime.name());
+        let _here = self.log.install();
+        tracing::error!("{reason}");
+        self.segment.table().reason.set(&reason);
+        self.segment.annex().end_join_wait();
     }
 
     /// Whether a killed node still has its sockets. The kernel frees the node mutex when the first thread ends, and closes
@@ -255,7 +264,7 @@ impl NodeLauncher {
         }
     }
 
-    fn start_process(&self) {
+    fn start_process(&self) -> io::Result<()> {
         let descriptors = self.segment.descriptors();
         let mut start =
             self.plan(RunsAs::Process { log_owner: Some(self.sapi.founder).filter(|_| self.sapi.is_cli()) });
@@ -266,7 +275,7 @@ impl NodeLauncher {
             self.renew();
         }
         let keep = [vec![descriptors.memory.as_raw_fd(), descriptors.hangup.as_raw_fd()], start.files()].concat();
-        let title = format!("ephpm_kv: node {}", start.node_id);
+        let title = format!("ephpm_kv: node {}", self.node_id());
         let run = || {
             // The limits of a master are those that the operator has given the whole service.
             if self.sapi.is_cli() {
@@ -278,61 +287,37 @@ impl NodeLauncher {
             kv_node::run(start);
         };
         let detach = if self.sapi.is_cli() { process::detach_and_reap } else { process::detach };
-        if let Err(error) = detach(&title, &keep, run) {
-            self.report_failed_start("process", &error);
-        }
+        let started = detach(&title, &keep, run);
         if let Some(snapshots) = self.snapshots.as_ref().filter(|_| self.sapi.is_script()) {
             // The node must be able to give the file back to its server, whatever this script does then.
             snapshots.file.leave_lock_to_children();
         }
+        started
     }
 
-    fn start_thread(&self) {
+    fn start_thread(&self) -> io::Result<()> {
         let mut running = self.running.lock();
         let running = running.own_without_drop();
         if let Some(ended) = running.take_if(|previous| previous.thread.is_finished()) {
             let _ = ended.thread.join();
         } else if running.is_some() {
             // Started a moment ago and about to take the node mutex.
-            return;
+            return Ok(());
         }
-        match self.spawn_thread() {
-            Ok(spawned) => *running = Some(spawned),
-            Err(error) => self.report_failed_start("thread", &error),
-        }
-    }
-
-    fn spawn_thread(&self) -> std::io::Result<Running> {
         let (channel, jobs) = NodeQueue::new()?;
         let start = self.plan(RunsAs::Thread { jobs, wake_fd: channel.wake_fd() });
         let builder = std::thread::Builder::new().name("ephpm_kv".to_string());
         // A thread inherits the mask: PHP's signals must be PHP's.
         let thread = with_signals_blocked(|| builder.spawn(move || kv_node::run(start)))?;
-        Ok(Running { channel: Arc::new(channel), thread })
-    }
-
-    /// `runtime` is "process" or "thread".
-    fn report_failed_start(&self, runtime: &str, error: &dyn std::fmt::Display) {
-        let effect = if self.config.starts_cluster() {
-            "counting alone (degraded)"
-        } else {
-            "writing a snapshot only at the stop"
-        };
-        let reason = format!("cannot start the node {runtime}, {effect}: {error}");
-        let _here = self.log.install();
-        tracing::error!("{reason}");
-        self.segment.table().reason.set(&reason);
-        self.segment.annex().end_join_wait();
+        *running = Some(Running { channel: Arc::new(channel), thread });
+        Ok(())
     }
 
     fn plan(&self, runs_as: RunsAs) -> Start {
-        let script = self.is_script();
         let is_refused = self.guest.load(Ordering::Relaxed);
-        let guest = script || is_refused;
         Start {
-            node_id: if guest { self.guest_id() } else { self.config.host_id() },
             guest_id: self.guest_id(),
-            node_role: match (script, guest) {
+            node_role: match (self.is_script(), is_refused) {
                 (true, _) => NodeRole::Script,
                 (false, true) => NodeRole::Guest,
                 (false, false) => NodeRole::Host,
@@ -345,7 +330,7 @@ impl NodeLauncher {
             sockets: if is_refused { Vec::new() } else { self.sockets.clone() },
             yields: self.may_yield(),
             idle_timeout: self.sapi.idle_timeout(&self.config),
-            log: if script || self.sapi.is_script() && !self.config.starts_cluster() {
+            log: if self.is_script() || self.sapi.is_script() && !self.config.starts_cluster() {
                 self.log.clone().errors_only()
             } else {
                 self.log.clone()
@@ -365,10 +350,10 @@ impl NodeLauncher {
 
     /// The same with this process's id.
     fn guest_id(&self) -> String {
-        let (mut node_id, suffix) = (self.config.host_id(), format!("#{}", pid()));
+        let suffix = format!("#{}", pid());
+        let mut node_id = self.config.host_id();
         node_id.truncate(kv_store::segment::table::NODE_ID_LEN_MAX - suffix.len());
-        node_id.push_str(&suffix);
-        node_id
+        node_id + &suffix
     }
 
     /// Stops the node gracefully, if it runs in this process.

@@ -83,9 +83,7 @@ pub struct Start {
     pub config: Config,
     /// Its role on the host.
     pub node_role: NodeRole,
-    /// The identity.
-    pub node_id: String,
-    /// The identity if it has to be a guest after all.
+    /// Its node id, unless it is the host's node.
     pub guest_id: String,
     /// The host segment; its claim is taken by the node's thread.
     pub segment: Arc<Segment>,
@@ -106,6 +104,11 @@ pub struct Start {
 }
 
 impl Start {
+    /// The store in the node's segment. Errors: those of [`Store::try_open`].
+    pub(super) fn open_store(&self) -> Result<Store, SetupError> {
+        open_store(&self.segment, self.config.starts_cluster(), &self.config)
+    }
+
     /// The descriptors of the log and of the snapshot's directory.
     pub fn files(&self) -> Vec<RawFd> {
         self.snapshots.iter().map(|it| it.file.descriptor()).chain([self.log.descriptor()]).collect()

@@ -1,6 +1,6 @@
 //! The node of a host in a cluster, from binding the ports to its leave.
 
-use std::net::SocketAddr;
+use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -23,7 +23,7 @@ use kv_store::snapshot::{NOTICE, Snapshots};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::arguments::{Job, NodeRole, Start, open_store};
+use super::arguments::{Job, NodeRole, Start};
 use super::host_socket::{HostSockets, after_predecessor, calls_address, host_address};
 use super::scheduler;
 use super::shutdown::Shutdown;
@@ -45,18 +45,10 @@ const PORT_TRIES: u32 = 16;
 /// Time between two updates of the secrets and of the count of rejected datagrams, in milliseconds.
 const SYNC_EVERY_MS: u64 = 200;
 
-/// The sockets of a node.
-struct Ports {
-    listen: SocketAddr,
-    tcp: server::PeerListener,
-    udp: std::net::UdpSocket,
-}
-
 /// Lives until its orders are to stop.
 pub async fn live(start: &Start, mut shutdown: Shutdown<'_>, saves: Option<Requests>) {
     let mut host_sockets = HostSockets::default();
     let Start { mut node_role, ref segment, .. } = *start;
-    let mut node_id = &start.node_id;
     let mut config = start.config.clone();
     let table = segment.table();
     let annex = segment.annex();
@@ -70,22 +62,22 @@ pub async fn live(start: &Start, mut shutdown: Shutdown<'_>, saves: Option<Reque
             Err(error) if is_served(address) => {
                 tracing::warn!(%address, %error, "the node of another segment holds the host socket: joining as a client");
                 node_role = NodeRole::Guest;
-                node_id = &start.guest_id;
             }
             Err(error) => {
                 tracing::error!(%address, %error, "cannot listen on the host socket (ephpm_kv.socket): other processes cannot attach");
             }
         }
     }
+    let is_host = node_role == NodeRole::Host;
     if node_role == NodeRole::Guest {
         shutdown.end_without(host_address(&config));
     }
-    let store = match open_store(segment, config.starts_cluster(), &config) {
+    let store = match start.open_store() {
         Ok(store) => store,
         Err(error) => return tracing::error!("{error}"),
     };
     store.rescan_dirty();
-    let ports = loop {
+    let (listen, tcp, udp) = loop {
         match bind(&config, node_role).await {
             Ok(ports) => break ports,
             Err(error) => {
@@ -102,19 +94,20 @@ pub async fn live(start: &Start, mut shutdown: Shutdown<'_>, saves: Option<Reque
             }
         }
     };
+    let node_id = if is_host { config.host_id() } else { start.guest_id.clone() };
     let generation = kv_store::clock::generation();
     table.generation.store(generation, Ordering::Release);
-    let mut address = config.advertise.unwrap_or(ports.listen);
-    if node_role != NodeRole::Host {
-        address.set_port(ports.listen.port());
+    let mut address = config.advertise.unwrap_or(listen);
+    if !is_host {
+        address.set_port(listen.port());
     }
-    let client = node_role != NodeRole::Host || config.role == Role::Client;
+    let client = !is_host || config.role == Role::Client;
     let origin = segment.origin();
     let voter_id = kept_vote::voter_id(segment, &config, address, generation);
     let me = NodeInfo { node_id: node_id.clone(), generation, address, client, origin, voter_id, protocol: protocol() };
     let hello = Arc::new(LocalHello {
         cluster_id: config.cluster_id.clone(),
-        node_id: node_id.clone(),
+        node_id,
         generation,
         origin,
         address: Some(address),
@@ -126,20 +119,28 @@ pub async fn live(start: &Start, mut shutdown: Shutdown<'_>, saves: Option<Reque
     let secrets = table.keyring_version();
     let seals = seals_of(segment, config.secret);
     let dialer = Arc::new(TcpDialer { hello: hello.clone(), seals: seals.clone(), limits });
-    if node_role != NodeRole::Host {
+    if !is_host {
         config.join.extend(host_seed(&config));
     }
-    let others = names_others(&config.join, ports.listen, address);
+    let others = names_others(&config.join, listen, address);
     if client && !others {
         annex.end_join_wait();
     }
     let (node, news) = Node::over(config, store, me, dialer.clone(), others);
     let is_waiting = annex.position.wake() == WakeState::Waiting;
     *node.loaded_snapshot.lock().await = start.snapshots.as_ref().filter(|_| is_waiting).and_then(Snapshots::open);
-    if let Some(snapshots) = &start.snapshots {
-        _ = node.snapshots.set(snapshots.clone());
+    if let Some(snapshots) = start.snapshots.clone() {
+        _ = node.snapshots.set(snapshots);
     }
-    let gossip = match Gossip::start(gossip_config(&node, ports.listen, seals.clone()), Some(ports.udp)).await {
+    let gossip_config = GossipConfig {
+        cluster_id: node.config.cluster_id.clone(),
+        me: node.me.clone(),
+        listen,
+        seeds: node.config.join.clone(),
+        interval_ms: node.config.gossip_interval_ms,
+        seals: seals.clone(),
+    };
+    let gossip = match Gossip::start(gossip_config, Some(udp)).await {
         Ok(gossip) => Arc::new(gossip),
         Err(error) => {
             tracing::error!("{error}");
@@ -156,8 +157,7 @@ pub async fn live(start: &Start, mut shutdown: Shutdown<'_>, saves: Option<Reque
     #[cfg(feature = "testing")]
     let peer_handler = crate::node::fault_injection::FaultyHandler::new(peer_handler, node.store.clone());
     let peer_handler = Arc::new(peer_handler);
-    let serving =
-        task::spawn(server::serve(ports.tcp, hello.clone(), seals.clone(), limits, peer_handler, stopped.clone()));
+    let serving = task::spawn(server::serve(tcp, hello.clone(), seals.clone(), limits, peer_handler, stopped.clone()));
     match after_predecessor(segment, || server::bind_unix(&calls_address(segment))).await {
         Ok(listener) => {
             task::spawn(server::serve_unix(listener, hello, limits, Arc::new(HostHandler(node.clone())), stopped));
@@ -178,14 +178,14 @@ pub async fn live(start: &Start, mut shutdown: Shutdown<'_>, saves: Option<Reque
         tracing::info!(target: NOTICE, "ephpm_kv.join names no other host: this one is a cluster by itself until others join it");
     }
     let idle_node = node.clone();
-    shutdown.stay(&host_sockets, move || secure(idle_node.clone(), begun, others, saves.clone()));
+    shutdown.stay(&host_sockets, move || Box::pin(secure(idle_node.clone(), begun, others, saves.clone())));
     let take = |job| take_job(&node, job);
     let (exit, timeout) = shutdown.take_jobs(take).await;
     // A process that starts now must not attach to a segment that leaves.
     host_sockets.close();
     // The host's next node starts when the host socket is free. If the port were still in use then, that node would
     // not let calls wait for the cluster, and they would use an empty store.
-    let _kept_with_port = Some(host_sockets).filter(|_| node_role == NodeRole::Host);
+    let _kept_with_port = Some(host_sockets).filter(|_| is_host);
     let has_snapshots = node.config.snapshot != SnapshotPath::Off;
     let leaving = async {
         leave(&node, gossip.as_ref(), Order { exit, timeout, started: begun, has_snapshots }).await;
@@ -278,37 +278,25 @@ async fn sync_with_segment(gossip: Arc<Gossip>, seals: Option<Arc<Seals>>, segme
     }
 }
 
-fn gossip_config(node: &Node, listen: SocketAddr, seals: Option<Arc<Seals>>) -> GossipConfig {
-    GossipConfig {
-        cluster_id: node.config.cluster_id.clone(),
-        me: node.me.clone(),
-        listen,
-        seeds: node.config.join.clone(),
-        interval_ms: node.config.gossip_interval_ms,
-        seals,
-    }
-}
-
-async fn bind(config: &Config, node_role: NodeRole) -> Result<Ports, SetupError> {
-    let Some(address) = config.bind else {
-        return Err(SetupError::new("ephpm_kv.bind", "not set"));
-    };
-    let in_use = |error: std::io::Error| SetupError::new(format!("ephpm_kv.bind={address}"), error);
-    if node_role == NodeRole::Host {
-        let tcp = server::bind(address).await.map_err(in_use)?;
-        let udp = cluster::bind(address)?;
-        return Ok(Ports { listen: address, tcp, udp });
-    }
+/// Binds one address for TCP and UDP, and returns it with the two sockets.
+async fn bind(
+    config: &Config,
+    node_role: NodeRole,
+) -> Result<(SocketAddr, server::PeerListener, UdpSocket), SetupError> {
+    let address = config.bind.ok_or_else(|| SetupError::new("ephpm_kv.bind", "not set"))?;
+    let in_use = |error| SetupError::new(format!("ephpm_kv.bind={address}"), error);
     // Only the host's node uses the configured port. A port that the system picks for one protocol may be in use for
     // the other.
-    let mut tries = 0;
+    let (wanted, mut retries) = match node_role {
+        NodeRole::Host => (address, 0),
+        _ => (SocketAddr::new(address.ip(), 0), PORT_TRIES),
+    };
     loop {
-        let tcp = server::bind(SocketAddr::new(address.ip(), 0)).await.map_err(in_use)?;
+        let tcp = server::bind(wanted).await.map_err(in_use)?;
         let listen = tcp.local_addr().map_err(in_use)?;
         match cluster::bind(listen) {
-            Ok(udp) => return Ok(Ports { listen, tcp, udp }),
-            Err(error) if tries >= PORT_TRIES => return Err(error),
-            Err(_) => tries += 1,
+            Err(_) if retries > 0 => retries -= 1,
+            udp => return Ok((listen, tcp, udp?)),
         }
     }
 }

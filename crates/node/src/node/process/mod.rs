@@ -4,7 +4,6 @@ pub mod arguments;
 pub mod cluster;
 pub mod failure;
 pub mod host_socket;
-pub mod idle;
 pub mod log;
 pub(super) mod scheduler;
 pub mod shutdown;

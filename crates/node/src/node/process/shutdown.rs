@@ -3,22 +3,24 @@
 use std::cell::Cell;
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
+use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::Receiver;
 use std::time::Duration;
 
 use kv_net::dataplane::{UnixAddr, is_served};
 use kv_store::clock::Clock;
-use kv_store::segment::Segment;
 use kv_store::segment::annex::Usage;
 use kv_store::segment::descriptors::Notice;
 use kv_store::segment::holder::Process;
+use kv_store::segment::{Segment, init};
 use tokio::io::unix::AsyncFd;
-use tokio::time::Instant;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::arguments::{Job, RunsAs, Start};
 use super::host_socket::HostSockets;
-use super::idle::Idle;
 use crate::lifecycle::Exit;
 
 /// After a signal to end: how long the PHP processes, which may have got it too, are waited for.
@@ -42,6 +44,24 @@ pub struct Shutdown<'a> {
     /// A guest's: where the host's node serves.
     host: Option<UnixAddr>,
     look_for_host_at: Cell<Instant>,
+}
+
+/// How a node waits for the next PHP process, when its last one has ended.
+struct Idle {
+    /// Notified when a process gets the segment.
+    attached: Arc<Notify>,
+    /// Makes sure that a kill of the node loses nothing, and returns whether the node has a reason to stay. The last
+    /// process waits for it, because a container ends with its first process.
+    secure: Box<dyn Fn() -> Securing>,
+}
+
+type Securing = Pin<Box<dyn Future<Output = bool>>>;
+
+/// Asks `is_done` at once, and again after each `pause`, until it says yes.
+pub async fn until(pause: Duration, is_done: impl Fn() -> bool) {
+    while !is_done() {
+        sleep(pause).await;
+    }
 }
 
 /// Registers with this runtime a descriptor that must outlive it.
@@ -72,15 +92,9 @@ impl<'a> Shutdown<'a> {
 
     /// From now on a node process outlives its last PHP process, if it has an idle timeout and processes can attach.
     /// `secure`: see [`Idle::secure`].
-    pub fn stay<F: Future<Output = bool> + 'static>(
-        &mut self,
-        sockets: &HostSockets,
-        secure: impl Fn() -> F + 'static,
-    ) {
-        let timeout = self.start.idle_timeout;
-        if sockets.is_listening() && !timeout.is_zero() {
-            let attached = sockets.attached.clone();
-            self.idle = Some(Idle { timeout, attached, secure: Box::new(move || Box::pin(secure())) });
+    pub fn stay(&mut self, sockets: &HostSockets, secure: impl Fn() -> Securing + 'static) {
+        if sockets.is_listening() && !self.start.idle_timeout.is_zero() {
+            self.idle = Some(Idle { attached: sockets.attached.clone(), secure: Box::new(secure) });
         }
     }
 
@@ -99,9 +113,12 @@ impl<'a> Shutdown<'a> {
                 RunsAs::Process { log_owner } => (self.wait(*log_owner).await, leave_timeout),
             }
         };
+        let annex = self.segment.annex();
+        let server_waits = || Clock::System.now_ms() < annex.server_waits_until_ms.load(Ordering::Relaxed);
         tokio::select! {
             told = told => told,
-            () = server_waits(self.segment) => (Exit::Replacement, leave_timeout),
+            // A server replaces the node of a script.
+            () = until(LOOK_EVERY, server_waits), if annex.script_node.is_set() => (Exit::Replacement, leave_timeout),
             () = self.watch_host() => {
                 tracing::info!("the host's node has exited: exiting so that this segment's next node can replace it");
                 (Exit::Replacement, leave_timeout)
@@ -124,7 +141,7 @@ impl<'a> Shutdown<'a> {
         let Some(address) = &self.host else { return std::future::pending().await };
         loop {
             let due = self.look_for_host_at.get();
-            tokio::time::sleep_until(due).await;
+            sleep_until(due).await;
             self.look_for_host_at.set(due + GUEST_LOOK_EVERY);
             if !is_served(address) {
                 return;
@@ -140,7 +157,7 @@ impl<'a> Shutdown<'a> {
             exit = self.watch_lifeline() => exit,
             () = self.watch_signals() => Exit::Stop,
             // A master of an earlier release sends no notice.
-            () = self.poll_settings(), if self.start.config.starts_cluster() => Exit::Replacement,
+            () = until(LOOK_EVERY, || self.is_outdated()), if self.start.config.starts_cluster() => Exit::Replacement,
             () = self.watch_log_owner(log_owner) => Exit::Stop,
         }
     }
@@ -151,12 +168,6 @@ impl<'a> Shutdown<'a> {
             tracing::info!("the settings or the module have changed: exiting so that a new node can start");
         }
         is_outdated
-    }
-
-    async fn poll_settings(&self) {
-        while !self.is_outdated() {
-            tokio::time::sleep(LOOK_EVERY).await;
-        }
     }
 
     async fn watch_lifeline(&self) -> Exit {
@@ -182,10 +193,25 @@ impl<'a> Shutdown<'a> {
         Exit::Replacement
     }
 
+    /// Waits for a process to attach to a segment whose lifeline has hung up. `false`: none has come in time.
     async fn next_process_comes(&self) -> bool {
         let Some(idle) = self.idle.as_ref().filter(|_| self.stop_at.get().is_none()) else { return false };
         self.start.log.leave_stream();
-        idle.wait(self.segment).await
+        let annex = self.segment.annex();
+        let is_hung_up = || self.segment.descriptors().is_hung_up();
+        let stays_idle = async {
+            if (idle.secure)().await {
+                annex.is_idle.store(is_hung_up().into(), Ordering::Release);
+                sleep(self.start.idle_timeout).await;
+                // No script is left to reap this node. If it stays for the next one, zombies cannot pile up.
+                until(self.start.idle_timeout, || !annex.script_node.is_set() || !init::leaves_zombies()).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = idle.attached.notified() => true,
+            () = stays_idle => !is_hung_up(),
+        }
     }
 
     async fn watch_signals(&self) {
@@ -195,29 +221,17 @@ impl<'a> Shutdown<'a> {
             let is_idle = self.idle.is_some() && self.segment.descriptors().is_hung_up();
             self.stop_at.set(Some(Instant::now() + if is_idle { Duration::ZERO } else { SIGNAL_TIMEOUT }));
         }
-        tokio::time::sleep_until(self.stop_at.get().unwrap_or_else(Instant::now)).await;
+        sleep_until(self.stop_at.get().unwrap_or_else(Instant::now)).await;
     }
 
     /// A shell or cron waits until a script's output is closed. Never ends.
     async fn watch_log_owner(&self, log_owner: Option<u32>) {
         if let Some(owner) = log_owner.filter(|_| self.start.log.is_stream()) {
             let owner = Process::with_id(owner);
-            while owner.is_some_and(|owner| !owner.is_gone()) {
-                tokio::time::sleep(LOOK_EVERY).await;
-            }
+            until(LOOK_EVERY, || owner.is_none_or(Process::is_gone)).await;
             self.start.log.leave_stream();
         }
         std::future::pending().await
-    }
-}
-
-/// Waits until a server wants to replace the node of a script. Never ends for other nodes.
-async fn server_waits(segment: &Segment) {
-    if !segment.annex().script_node.is_set() {
-        return std::future::pending().await;
-    }
-    while Clock::System.now_ms() >= segment.annex().server_waits_until_ms.load(Ordering::Relaxed) {
-        tokio::time::sleep(LOOK_EVERY).await;
     }
 }
 

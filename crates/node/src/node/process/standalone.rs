@@ -6,12 +6,11 @@ use std::time::Duration;
 use kv_store::outcomes::CallOutcome;
 use kv_store::record::{Limited, Term};
 use kv_store::segment::annex::{Maker, Usage};
-use kv_store::snapshot::Snapshots;
 use kv_store::store::{Store, WriteRole};
 
-use super::arguments::{Start, open_store};
+use super::arguments::Start;
 use super::host_socket::HostSockets;
-use super::shutdown::Shutdown;
+use super::shutdown::{Shutdown, until};
 use super::snapshots::Requests;
 use crate::task;
 
@@ -23,17 +22,17 @@ pub async fn live(start: &Start, mut shutdown: Shutdown<'_>, saves: Option<Reque
     let mut host_sockets = HostSockets::default();
     let annex = start.segment.annex();
     // The host may have been in a cluster before a reload, and its node may have been killed.
-    if let Ok(store) = open_store(&start.segment, start.config.starts_cluster(), &start.config) {
+    if let Ok(store) = start.open_store() {
         store.empty_buffer();
         task::spawn(charge_killed_in_own_store(store));
     }
     for address in &start.sockets {
         match host_sockets.listen(start, address).await {
             Ok(()) => {}
-            Err(error) if error.kind() == ErrorKind::AddrInUse && start.yields && !host_sockets.is_listening() => {
-                return;
-            }
             Err(error) if error.kind() == ErrorKind::AddrInUse => {
+                if start.yields && !host_sockets.is_listening() {
+                    return;
+                }
                 tracing::info!(%address, "another server has this host socket: scripts that use it count there");
             }
             Err(error) => {
@@ -43,11 +42,13 @@ pub async fn live(start: &Start, mut shutdown: Shutdown<'_>, saves: Option<Reque
         }
     }
     annex.end_join_wait();
-    shutdown.stay(&host_sockets, move || secure(saves.clone()));
+    shutdown.stay(&host_sockets, move || Box::pin(secure(saves.clone())));
+    // A server wants its snapshot file back from a script's node.
     let borrowed = start.snapshots.as_ref().filter(|_| annex.maker() == Maker::Script);
+    let is_wanted = || borrowed.is_some_and(|snapshots| snapshots.file.is_wanted());
     tokio::select! {
         _ = shutdown.take_jobs(drop) => {}
-        () = server_wants(borrowed) => annex.advance_to(Usage::Closing),
+        () = until(LOOK_EVERY, is_wanted), if borrowed.is_some() => annex.advance_to(Usage::Closing),
     }
 }
 
@@ -66,12 +67,4 @@ async fn charge_killed_in_own_store(store: Store) {
 async fn secure(saves: Option<Requests>) -> bool {
     Requests::save(saves).await;
     true
-}
-
-/// Waits until a server wants its snapshot file back from a script's node. Never ends for other nodes.
-async fn server_wants(borrowed: Option<&Snapshots>) {
-    let Some(snapshots) = borrowed else { return std::future::pending().await };
-    while !snapshots.file.is_wanted() {
-        tokio::time::sleep(LOOK_EVERY).await;
-    }
 }

@@ -1,12 +1,10 @@
 //! Starts a node on a thread or in a process, and cleans up when it has ended.
 
+use std::io;
 use std::os::fd::AsRawFd;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use kv_store::config::Config;
-use kv_store::error::SetupError;
 use kv_store::metrics::Lost;
 use kv_store::reason::Reason;
 use kv_store::segment::Segment;
@@ -16,10 +14,11 @@ use kv_store::segment::mutex::Guard;
 use kv_store::segment::stdio;
 use kv_store::segment::table::{NodeState, Owner, SLOTS};
 use kv_store::snapshot::WRITE_TIMEOUT;
+use kv_store::store::Store;
 use tokio::sync::oneshot;
 
-use super::arguments::{NodeRole, RunsAs, Start, open_store};
-use super::shutdown::Shutdown;
+use super::arguments::{NodeRole, RunsAs, Start};
+use super::shutdown::{Shutdown, until};
 use super::snapshots::{Requests, Writer};
 use super::{cluster, failure, scheduler, standalone};
 use crate::inspect::report_memory;
@@ -86,7 +85,7 @@ pub fn run(start: Start) {
     let ended = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| run_runtime(start, saves, &mut panic)));
     let reason = match ended {
         Ok(Ok(reason)) => reason,
-        Ok(Err(error)) => error.to_string(),
+        Ok(Err(error)) => format!("ephpm_kv node: {error}"),
         Err(_) => panic.try_recv().unwrap_or_else(|_| "the node panicked".to_string()),
     };
     let reason = if segment.is_damaged() { segment.damage() } else { reason };
@@ -148,37 +147,26 @@ pub fn forget_predecessor(segment: &Segment) {
     segment.metrics().lose(Lost::Unresolved, unresolved);
 }
 
-/// Waits until the segment is found damaged.
-async fn damaged(segment: &Segment) {
-    while !segment.is_damaged() {
-        tokio::time::sleep(DAMAGE_LOOK_EVERY).await;
-    }
-}
-
 /// PHP logs a full memory at the end of a request. On the command line, one request may last for weeks.
-async fn log_full_memory(segment: Arc<Segment>, config: Config) {
-    let Ok(store) = open_store(&segment, config.starts_cluster(), &config) else { return };
+async fn log_full_memory(store: Store) {
     loop {
         tokio::time::sleep(MEMORY_LOOK_EVERY).await;
         report_memory(&store, |text| tracing::error!("{text}"));
     }
 }
 
-/// Returns the description of a task's panic, which is empty after an orderly end.
-fn run_runtime(
-    start: Start,
-    saves: Option<Requests>,
-    panic: &mut oneshot::Receiver<String>,
-) -> Result<String, SetupError> {
+/// Returns the description of a task's panic, which is empty after an orderly end. Error: there is no runtime.
+fn run_runtime(start: Start, saves: Option<Requests>, panic: &mut oneshot::Receiver<String>) -> io::Result<String> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_io()
         .enable_time()
         .max_blocking_threads(2)
         .thread_keep_alive(Duration::from_secs(5))
-        .build()
-        .map_err(|error| SetupError::new("ephpm_kv node", error))?;
-    if start.segment.annex().maker() != Maker::Master {
-        runtime.spawn(log_full_memory(start.segment.clone(), start.config.clone()));
+        .build()?;
+    if start.segment.annex().maker() != Maker::Master
+        && let Ok(store) = start.open_store()
+    {
+        runtime.spawn(log_full_memory(store));
     }
     let reason = runtime.block_on(async {
         tokio::select! {
@@ -194,15 +182,12 @@ fn run_runtime(
 
 /// Returns when the node has stopped.
 async fn live(start: Start, saves: Option<Requests>) {
-    let shutdown = match Shutdown::new(&start) {
-        Ok(shutdown) => shutdown,
-        Err(error) => return tracing::error!(%error, "cannot set up shutdown notifications"),
-    };
-    if !start.config.starts_cluster() {
-        return standalone::live(&start, shutdown, saves).await;
-    }
-    tokio::select! {
-        () = cluster::live(&start, shutdown, saves) => {}
-        () = damaged(&start.segment) => {}
+    match Shutdown::new(&start) {
+        Err(error) => tracing::error!(%error, "cannot set up shutdown notifications"),
+        Ok(shutdown) if !start.config.starts_cluster() => standalone::live(&start, shutdown, saves).await,
+        Ok(shutdown) => tokio::select! {
+            () = cluster::live(&start, shutdown, saves) => {}
+            () = until(DAMAGE_LOOK_EVERY, || start.segment.is_damaged()) => {}
+        },
     }
 }
