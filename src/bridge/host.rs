@@ -17,7 +17,6 @@ use kv_store::snapshot::{SnapshotFile, Snapshots};
 use kv_store::store::Store;
 
 use super::calls::{held_locks, thread_stats};
-use super::lifecycle::family::{Family, keep_for_parent};
 use super::lifecycle::find_segment::{SegmentSource, find};
 use super::lifecycle::follow::{Follower, is_in_cluster};
 use super::lifecycle::fork::{close_pipe_in_daemon, pid};
@@ -27,17 +26,13 @@ use super::lifecycle::priority::give_way_to_node;
 use super::lifecycle::sapi::Sapi;
 use super::lifecycle::snapshot::{link_file, open_file};
 use super::lifecycle::sockets::Sockets;
-use super::lifecycle::{early_start, listeners, presence};
+use super::lifecycle::{early_start, family, listeners, presence};
 use super::transport::socket::NodeSocket;
 
 /// The extension in this process.
 pub struct Host {
-    inner: Result<EnabledHost, String>,
-}
-
-struct EnabledHost {
-    access: SegmentAccess,
-    family: Family,
+    /// The segment that the module has started with; `Err`: why there is none.
+    first: Result<SegmentAccess, String>,
 }
 
 /// What a [`SegmentAccess`] is made of.
@@ -85,13 +80,7 @@ pub(crate) struct SegmentAccess {
 impl Host {
     /// Finds or makes the host segment; starts no thread or process and opens no port. `keyring` has the keys of the
     /// cluster's secrets. `warn` gets warnings for the operator.
-    pub fn open(
-        mut config: Config,
-        keyring: &Keyring,
-        sapi: Sapi,
-        warn: &mut dyn FnMut(&str),
-    ) -> Result<Self, SetupError> {
-        let sapi = sapi.with_settings(&config);
+    pub fn open(mut config: Config, keyring: &Keyring, sapi: Sapi, warn: fn(&str)) -> Result<Self, SetupError> {
         check_unix_sockets(&mut config, &sapi, warn);
         let (segment, source) = find(&config, &sapi, warn)?;
         settle_secret(&mut config, keyring, &segment, source, !sapi.is_cli(), warn);
@@ -118,13 +107,12 @@ impl Host {
         if let Some(log) = log.as_ref().filter(|_| sapi.executes_itself() && !config.starts_cluster()) {
             close_pipe_in_daemon(log.descriptor());
         }
-        let family =
-            Family::found(segment.clone(), &sapi).map_err(|error| SetupError::new("ephpm_kv process family", error))?;
+        family::found(&segment, &sapi).map_err(|error| SetupError::new("ephpm_kv process family", error))?;
         let is_undecided = sapi.is_script() && source == SegmentSource::Fresh;
         let access = SegmentAccess::over(Parts { config, sapi, segment, source, log, file })?;
         access.is_undecided.store(is_undecided, Ordering::Relaxed);
         access.publish_settings();
-        Ok(Self { inner: Ok(EnabledHost { access, family }) })
+        Ok(Self { first: Ok(access) })
     }
 
     /// Has a server's node start without waiting for a visitor. `begin_request` must call [`Self::request_start`].
@@ -139,13 +127,13 @@ impl Host {
 
     /// A host that refuses everything and says why.
     pub fn disabled(reason: String) -> Self {
-        Self { inner: Err(reason) }
+        Self { first: Err(reason) }
     }
 
     /// The segment in use; `Err`: why there is none.
     #[inline(always)]
     pub(super) fn current(&self) -> Result<&SegmentAccess, &str> {
-        Ok(self.inner.as_ref().map_err(String::as_str)?.access.latest())
+        Ok(self.first.as_ref().map_err(String::as_str)?.latest())
     }
 
     /// The segment for a call. The first calls of a host wait here until its node has joined.
@@ -164,13 +152,12 @@ impl Host {
             return Err(Refusal::Disabled);
         };
         let access = if access.must_follow() { self.follow(access) } else { access };
-        if access.settled.load(Ordering::Relaxed) { Ok(access) } else { Ok(self.wait_for_join(access)) }
+        Ok(if access.settled.load(Ordering::Relaxed) { access } else { self.wait_for_join(access) })
     }
 
     /// Every access of this process, oldest first.
     fn accesses(&self) -> impl Iterator<Item = &SegmentAccess> {
-        let first = self.inner.as_ref().ok().map(|inner| &inner.access);
-        std::iter::successors(first, |access| access.successor.get().map(Box::as_ref))
+        std::iter::successors(self.first.as_ref().ok(), |access| access.successor.get().map(Box::as_ref))
     }
 
     /// Frees the segments before `access`. A call in progress may still use `access` itself.
@@ -182,7 +169,7 @@ impl Host {
     /// Makes sure that the host of `access` outlives this process, if it is the child of one that has another segment.
     pub(super) fn keep_for_parent(&self, access: &SegmentAccess) {
         let inherited = self.accesses().filter(|it| it.opened_by != pid() && access.sapi.is_cli()).last();
-        if let Some(Err(error)) = inherited.map(|it| keep_for_parent(&it.segment, &access.segment)) {
+        if let Some(Err(error)) = inherited.map(|it| family::keep_for_parent(&it.segment, &access.segment)) {
             let _here = access.log.as_ref().map(LogSink::install);
             tracing::error!(%error, "cannot start the keeper process: the host may end before this process's parent");
         }
@@ -191,8 +178,9 @@ impl Host {
     /// At the start of a request (`real`: not the one in which opcache preloads): under a server the node starts here,
     /// in a script with the first operation.
     pub fn request_start(&self, real: bool) {
-        let (Ok(inner), Ok(access)) = (&self.inner, self.current()) else { return };
-        if real && inner.family.enter() {
+        let Ok(first) = &self.first else { return };
+        let access = first.latest();
+        if real && family::enter(first) {
             access.enter();
         }
         if real && (!access.sapi.is_cli() || access.sapi.is_managed()) {
@@ -224,9 +212,9 @@ impl Host {
 
     /// Makes a node thread leave gracefully, at the end of the process or before the module restarts in it.
     pub fn shutdown(&self) {
-        let (Ok(inner), Ok(access)) = (&self.inner, self.current()) else { return };
+        let Ok(access) = self.current() else { return };
         access.any_launcher().inspect(|launcher| launcher.stop());
-        if inner.family.may_be_master() {
+        if family::may_be_master() {
             access.save_without_node();
         }
         Segment::close_bell_socket();
@@ -234,9 +222,9 @@ impl Host {
 
     /// At a normal exit of the process, with or without [`Self::shutdown`]. The last one waits for the node.
     pub fn exit(&self) {
-        if let (Ok(inner), Ok(access)) = (&self.inner, self.current()) {
+        if let Ok(access) = self.current() {
             thread_stats::flush(&access.segment);
-            inner.family.exit(access);
+            family::exit(access);
         }
     }
 }
@@ -252,7 +240,7 @@ fn is_visitor(config: &Config, sapi: &Sapi, segment: &Segment, source: SegmentSo
 }
 
 /// A sandbox can forbid Unix sockets. Then only threads of the node's own process can reach the node.
-fn check_unix_sockets(config: &mut Config, sapi: &Sapi, warn: &mut dyn FnMut(&str)) {
+fn check_unix_sockets(config: &mut Config, sapi: &Sapi, warn: fn(&str)) {
     let Err(error) = std::os::unix::net::UnixDatagram::unbound() else { return };
     let why =
         format!("cannot create Unix sockets: {error}; allow AF_UNIX (systemd's RestrictAddressFamilies, seccomp)");
@@ -276,25 +264,25 @@ fn settle_secret(
     segment: &Segment,
     source: SegmentSource,
     server: bool,
-    warn: &mut dyn FnMut(&str),
+    warn: fn(&str),
 ) {
     // A cluster that has an address and is refused is so for its secret.
     let lacks_secret = config.bind.is_some() && config.refusal.is_some();
-    let had =
-        source != SegmentSource::Fresh && (source == SegmentSource::Node || !segment.table().keyring().is_empty());
+    let is_attached = source == SegmentSource::Node;
+    let had = is_attached || source != SegmentSource::Fresh && !segment.table().keyring().is_empty();
     if lacks_secret && had {
         let refusal = config.refusal.take().unwrap_or_default();
         if server {
             warn(&format!("keeping the previous secret: {refusal}"));
         }
-    } else if config.refusal.is_none() && (source != SegmentSource::Node || server && !keyring.is_empty()) {
+    } else if config.refusal.is_none() && (!is_attached || server && !keyring.is_empty()) {
         segment.table().set_keyring(keyring);
     }
 }
 
 /// `ephpm_kv.log`, or stderr where that cannot be opened: counting matters more than where it is logged. A script,
 /// which logs errors only and may run as any user, says nothing.
-pub(super) fn open_log(config: &Config, sapi: &Sapi, warn: &mut dyn FnMut(&str)) -> Result<LogSink, SetupError> {
+pub(super) fn open_log(config: &Config, sapi: &Sapi, warn: fn(&str)) -> Result<LogSink, SetupError> {
     LogSink::open(&config.log, config.log_level).or_else(|error| {
         if !sapi.is_cli() {
             warn(&format!("logging to stderr instead: {error}"));

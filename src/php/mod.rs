@@ -134,10 +134,10 @@ unsafe extern "C" fn startup(_type: c_int, module_number: c_int) -> c_int {
             log(libc::LOG_NOTICE, "ephpm_ratelimit.limit applies to this host only: ephpm_kv.bind is not set");
         }
         let host = if config.enabled {
-            let sapi = Sapi::new(sapi_name(), PHP_ZTS, ini_entries::loaded_file());
+            let sapi = Sapi::new(sapi_name(), PHP_ZTS, ini_entries::loaded_file(), config.role);
             // PHP may print a warning to the standard output, which carries RoadRunner's protocol.
-            let mut warn = if sapi.is_managed() { warn_in_log } else { warn_at_startup };
-            Host::open(config, &keyring, sapi, &mut warn).unwrap_or_else(|error| {
+            let warn = if sapi.is_managed() { warn_in_log } else { warn_at_startup };
+            Host::open(config, &keyring, sapi, warn).unwrap_or_else(|error| {
                 warn(&format!("the extension is disabled: {error}"));
                 Host::disabled(error.to_string())
             })

@@ -3,8 +3,8 @@
 
 use std::os::fd::AsRawFd;
 use std::ptr;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use kv_store::clock::Clock;
@@ -15,9 +15,9 @@ use kv_store::segment::descriptors::Notice;
 use kv_store::segment::stdio;
 use kv_store::segment::table::NodeState;
 use rustix::event::{PollFd, PollFlags, poll};
-use rustix::mm::{MapFlags, ProtFlags};
+use rustix::mm::{MapFlags, ProtFlags, mmap_anonymous};
 
-use super::find_segment::{AttachResult, SEGMENT_VARIABLE};
+use super::find_segment::SEGMENT_VARIABLE;
 use super::fork::pid;
 use super::sapi::Sapi;
 use super::snapshot::{end_node, wait_for_node};
@@ -30,97 +30,96 @@ const WORKERS_TIMEOUT: Duration = Duration::from_millis(250);
 /// How long a reaper may take to end after its node has finished.
 const REAPER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// See [`Family::master`]. If the module restarts in one process, that stays the master.
+/// Shared by the family: its master's process, 0 before the first request. If the module restarts in one process, that
+/// stays the master.
 static MASTER: OnceLock<&AtomicU32> = OnceLock::new();
+/// The process of this family that has entered last, as this one sees it.
+static ENTERED: AtomicU32 = AtomicU32::new(0);
+
+fn master() -> u32 {
+    MASTER.get().map_or(0, |master| master.load(Ordering::Acquire))
+}
 
 /// Whether a request has begun in any process of this family.
 pub(super) fn has_had_request() -> bool {
-    MASTER.get().is_some_and(|master| master.load(Ordering::Acquire) != 0)
+    master() != 0
 }
 
-/// The processes of one start of the module.
-pub(crate) struct Family {
-    /// Process that started the module: not yet the master of a server that puts itself into the background.
-    founder: u32,
-    /// The segment as it was found then.
-    segment: Arc<Segment>,
-    /// Until its first request, this process passes the segment on over `exec`.
-    handed_on: bool,
-    /// Process of this family that has entered last, as this one sees it.
-    entered: AtomicU32,
-    /// Shared by the family: its master's process, 0 before the first request.
-    master: &'static AtomicU32,
+/// Whether this process is the master. Before the first request, any process of the family may be.
+pub(crate) fn may_be_master() -> bool {
+    [0, std::process::id()].contains(&master())
 }
 
-impl Family {
-    /// Creates a family. Error: the kernel has no memory to share.
-    pub(crate) fn found(segment: Arc<Segment>, sapi: &Sapi) -> std::io::Result<Self> {
-        let handed_on = sapi.executes_itself() && segment.descriptors().describe().map(hand_on).is_ok();
-        segment.descriptors().set_inherited(handed_on);
-        let master = MASTER.get().copied().map_or_else(shared_word, Ok)?;
-        let master = *MASTER.get_or_init(|| master);
-        Ok(Self { founder: sapi.founder, segment, handed_on, entered: AtomicU32::new(0), master })
+/// Begins a family. Until its first request, php-fpm passes `segment` on over `exec`. Error: the kernel has no memory
+/// to share.
+pub(crate) fn found(segment: &Segment, sapi: &Sapi) -> std::io::Result<()> {
+    // SAFETY: the module is being started; no other thread of the process reads the environment.
+    let hand_on = |text| unsafe { std::env::set_var(SEGMENT_VARIABLE, text) };
+    let is_handed_on = sapi.executes_itself() && segment.descriptors().describe().map(hand_on).is_ok();
+    segment.descriptors().set_inherited(is_handed_on);
+    ENTERED.store(0, Ordering::Relaxed);
+    if MASTER.get().is_none() {
+        let protection = ProtFlags::READ | ProtFlags::WRITE;
+        // SAFETY: a fresh mapping, which is never unmapped. It is aligned to a page, zeroed, and only used as this atomic.
+        let word = unsafe { &*mmap_anonymous(ptr::null_mut(), size_of::<u32>(), protection, MapFlags::SHARED)?.cast() };
+        let _ = MASTER.set(word);
     }
+    Ok(())
+}
 
-    /// Whether this process is the master. Before the first request, any process of the family may be.
-    pub(crate) fn may_be_master(&self) -> bool {
-        [0, std::process::id()].contains(&self.master.load(Ordering::Acquire))
+/// Runs at a normal exit. The last process waits for the node, because a container ends with its first process.
+pub(crate) fn exit(access: &SegmentAccess) {
+    let _stdio = stdio::reserve();
+    let SegmentAccess { segment, sapi, .. } = access;
+    let is_ending = if sapi.is_cli() {
+        if pid() == 1 {
+            end_host(access);
+        }
+        presence::hide();
+        segment.descriptors().let_go();
+        segment.descriptors().is_hung_up()
+    } else {
+        sapi.runtime_for(&access.config) == Runtime::Process && may_be_master() && end_master(access)
+    };
+    if !is_ending {
+        return reaper::reap(Duration::ZERO);
     }
-
-    /// Runs at a normal exit. The last process waits for the node, because a container ends with its first process.
-    pub(crate) fn exit(&self, access: &SegmentAccess) {
-        let _stdio = stdio::reserve();
-        let (segment, sapi) = (&access.segment, &access.sapi);
-        let is_ending = if sapi.is_cli() {
-            if pid() == 1 {
-                end_host(access);
-            }
-            presence::hide();
-            segment.descriptors().let_go();
-            segment.descriptors().is_hung_up()
-        } else {
-            sapi.runtime_for(&access.config) == Runtime::Process && self.may_be_master() && end_master(access)
-        };
-        if !is_ending {
-            return reaper::reap(Duration::ZERO);
-        }
-        // A node that was just forked has not taken the node mutex yet.
-        let is_starting =
-            || !segment.table().has_had_node() && segment.table().was_just_started(Clock::System.now_ms());
-        while !segment.has_node() && is_starting() && segment.annex().usage() == Usage::Open {
-            std::thread::sleep(POLL);
-        }
-        let is_last = || !sapi.is_cli() || segment.descriptors().is_hung_up();
-        let is_needed = || is_last() && segment.annex().is_idle.load(Ordering::Acquire) == 0;
-        wait_for_node(segment, &access.config, is_needed);
-        access.save_without_node();
-        if let Some(snapshots) = access.snapshots.as_ref().filter(|_| !segment.has_node()) {
-            snapshots.file.unlock();
-        }
-        reaper::reap(if segment.has_node() { Duration::ZERO } else { REAPER_TIMEOUT });
+    // A node that was just forked has not taken the node mutex yet.
+    let is_starting = || !segment.table().has_had_node() && segment.table().was_just_started(Clock::System.now_ms());
+    while !segment.has_node() && is_starting() && segment.annex().usage() == Usage::Open {
+        std::thread::sleep(POLL);
     }
+    let is_last = || !sapi.is_cli() || segment.descriptors().is_hung_up();
+    let is_needed = || is_last() && segment.annex().is_idle.load(Ordering::Acquire) == 0;
+    wait_for_node(segment, &access.config, is_needed);
+    access.save_without_node();
+    if let Some(snapshots) = access.snapshots.as_ref().filter(|_| !segment.has_node()) {
+        snapshots.file.unlock();
+    }
+    reaper::reap(if segment.has_node() { Duration::ZERO } else { REAPER_TIMEOUT });
+}
 
-    /// Whether a request is this process's first. From then on scripts may start programs, which inherit nothing.
-    pub(crate) fn enter(&self) -> bool {
-        let me = pid();
-        if self.entered.load(Ordering::Relaxed) == me {
-            return false;
-        }
-        self.entered.store(me, Ordering::Relaxed);
-        if me != self.founder {
-            // The master shows the host. A worker may have few descriptors.
-            presence::hide();
-        }
-        if self.handed_on && me != self.founder {
-            self.segment.descriptors().set_inherited(false);
+/// Whether a request is this process's first. From then on scripts may start programs, which inherit nothing.
+/// `first` has the segment that the family has begun with.
+pub(crate) fn enter(first: &SegmentAccess) -> bool {
+    if ENTERED.load(Ordering::Relaxed) == pid() {
+        return false;
+    }
+    ENTERED.store(pid(), Ordering::Relaxed);
+    let mut master = pid();
+    if master != first.sapi.founder {
+        master = std::os::unix::process::parent_id();
+        // The master shows the host. A worker may have few descriptors.
+        presence::hide();
+        if first.sapi.executes_itself() {
+            first.segment.descriptors().set_inherited(false);
             // SAFETY: a process of a server that forks has one thread here, and no script runs yet.
             unsafe { std::env::remove_var(SEGMENT_VARIABLE) };
         }
-        let master = if me == self.founder { me } else { std::os::unix::process::parent_id() };
-        // A worker that outlives its master has another parent.
-        let _ = self.master.compare_exchange(0, master, Ordering::AcqRel, Ordering::Relaxed);
-        true
     }
+    // A worker that outlives its master has another parent.
+    MASTER.get().inspect(|word| _ = word.compare_exchange(0, master, Ordering::AcqRel, Ordering::Relaxed));
+    true
 }
 
 /// The master's workers have exited by now. Returns whether the node leaves: other processes may use the segment.
@@ -138,24 +137,10 @@ fn end_master(access: &SegmentAccess) -> bool {
     ends_host || wait_until(timeout, POLL, || segment.descriptors().is_hung_up() || is_leaving())
 }
 
-fn hand_on(text: String) {
-    // SAFETY: the module is being started; no other thread of the process reads the environment.
-    unsafe { std::env::set_var(SEGMENT_VARIABLE, text) };
-}
-
-/// A word, zero at first, that this process shares with those that are forked from it.
-fn shared_word() -> std::io::Result<&'static AtomicU32> {
-    let (protection, flags) = (ProtFlags::READ | ProtFlags::WRITE, MapFlags::SHARED);
-    // SAFETY: a fresh mapping, which is never unmapped.
-    let page = unsafe { rustix::mm::mmap_anonymous(ptr::null_mut(), size_of::<AtomicU32>(), protection, flags) }?;
-    // SAFETY: mapped permanently, aligned to a page, zeroed, and only used as this atomic.
-    Ok(unsafe { &*page.cast::<AtomicU32>() })
-}
-
 /// The kernel kills a container's processes when its first one exits. So that one has the node leave first, even if it
 /// has only started the server, as `artisan octane:start` does.
 fn end_host(access: &SegmentAccess) {
-    if let AttachResult::Attached(segment) = access.attach(&access.sockets.all) {
+    if let Ok(Some(segment)) = access.attach(&access.sockets.all) {
         end_node(&segment, &access.config, Notice::Stopped);
     }
 }

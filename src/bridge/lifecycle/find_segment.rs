@@ -50,11 +50,7 @@ pub(crate) enum SegmentSource {
 
 /// The segment for this start of the module. `warn` gets the reason if an existing segment cannot be kept. Errors: a
 /// fresh segment cannot be made.
-pub(crate) fn find(
-    config: &Config,
-    sapi: &Sapi,
-    warn: &mut dyn FnMut(&str),
-) -> Result<(Arc<Segment>, SegmentSource), SetupError> {
+pub(crate) fn find(config: &Config, sapi: &Sapi, warn: fn(&str)) -> Result<(Arc<Segment>, SegmentSource), SetupError> {
     // Without a cluster, each master is a host.
     let addresses: Vec<UnixAddr> = match sapi.is_cli() {
         true => Sockets::of(config, sapi).of_servers,
@@ -66,10 +62,8 @@ pub(crate) fn find(
         }
         Some(segment) => resize(&segment, config, sapi, warn)?,
         None => match attach_to_node(config, sapi, &addresses) {
-            AttachResult::Attached(segment) => (segment, SegmentSource::Node),
-            AttachResult::NoListener | AttachResult::Refused(_) => {
-                (fresh(config, sapi.maker(), warn)?, SegmentSource::Fresh)
-            }
+            Ok(Some(segment)) => (segment, SegmentSource::Node),
+            _ => (fresh(config, sapi.maker(), warn)?, SegmentSource::Fresh),
         },
     };
     *KEPT.lock() = Some(segment.clone());
@@ -77,7 +71,7 @@ pub(crate) fn find(
 }
 
 /// An empty segment. Errors: those of [`Segment::create`].
-pub(crate) fn fresh(config: &Config, maker: Maker, warn: &mut dyn FnMut(&str)) -> Result<Arc<Segment>, SetupError> {
+pub(crate) fn fresh(config: &Config, maker: Maker, warn: fn(&str)) -> Result<Arc<Segment>, SetupError> {
     if let Some(limit) = memory_limit().filter(|limit| *limit < config.memory) {
         let memory = config.memory;
         warn(&format!(
@@ -88,24 +82,12 @@ pub(crate) fn fresh(config: &Config, maker: Maker, warn: &mut dyn FnMut(&str)) -
     Segment::create(config.memory).inspect(|segment| _ = segment.annex().change_maker(Maker::Master, maker))
 }
 
-fn former(config: &Config, sapi: &Sapi, warn: &mut dyn FnMut(&str)) -> Option<Arc<Segment>> {
+fn former(config: &Config, sapi: &Sapi, warn: fn(&str)) -> Option<Arc<Segment>> {
     let kept = KEPT.lock().take();
-    let segment = match kept {
-        Some(segment) => segment,
-        None => {
-            let text = std::env::var(SEGMENT_VARIABLE).ok().filter(|_| sapi.executes_itself())?;
-            let inherited = Descriptors::inherit(&text).map_err(|why| SetupError::new(SEGMENT_VARIABLE, why));
-            let again = inherited.as_ref().ok().and_then(|descriptors| descriptors.duplicate().ok());
-            match inherited.and_then(Segment::inherit) {
-                Ok(segment) => segment,
-                Err(error) => {
-                    again.inspect(|descriptors| abandon(descriptors, config));
-                    warn(&format!("cannot reuse the segment from before the reload, {}: {error}", fallback(config)));
-                    return None;
-                }
-            }
-        }
-    };
+    let segment = kept.or_else(|| {
+        let text = std::env::var(SEGMENT_VARIABLE).ok().filter(|_| sapi.executes_itself())?;
+        inherit(&text, config).map_err(|error| warn_of_loss(error, config, warn)).ok()
+    })?;
     if segment.is_damaged() {
         abandon(segment.descriptors(), config);
         warn(&format!("the host's shared memory was damaged: {}", fallback(config)));
@@ -113,6 +95,17 @@ fn former(config: &Config, sapi: &Sapi, warn: &mut dyn FnMut(&str)) -> Option<Ar
     }
 
     Some(segment)
+}
+
+/// Maps the segment that `text` names. If this module cannot read it, its node exits.
+fn inherit(text: &str, config: &Config) -> Result<Arc<Segment>, SetupError> {
+    let descriptors = Descriptors::inherit(text).map_err(|why| SetupError::new(SEGMENT_VARIABLE, why))?;
+    let again = descriptors.duplicate();
+    Segment::inherit(descriptors).inspect_err(|_| _ = again.map(|descriptors| abandon(&descriptors, config)))
+}
+
+fn warn_of_loss(error: impl std::fmt::Display, config: &Config, warn: fn(&str)) {
+    warn(&format!("cannot reuse the segment from before the reload, {}: {error}", fallback(config)));
 }
 
 fn fallback(config: &Config) -> &'static str {
@@ -131,7 +124,7 @@ fn resize(
     old: &Arc<Segment>,
     config: &Config,
     sapi: &Sapi,
-    warn: &mut dyn FnMut(&str),
+    warn: fn(&str),
 ) -> Result<(Arc<Segment>, SegmentSource), SetupError> {
     let segment = fresh(config, sapi.maker(), warn)?;
     if old.annex().snapshot.must_load.is_set() {
@@ -141,7 +134,7 @@ fn resize(
     match move_entries(old, &open_store(&segment, config.wants_cluster(), config)?, config) {
         Ok((0, _)) => {}
         Ok((left_out, whole)) => {
-            let file = open_file(config, sapi, false, &mut |_| ());
+            let file = open_file(config, sapi, false, |_| ());
             let kept = match file.map(|file| file.keep_rejected(Clock::System.wall_ms(), &whole)) {
                 Some(Ok(path)) => format!("all keys are in {}", path.display()),
                 Some(Err(error)) => format!("cannot keep them in a file: {error}"),
@@ -150,38 +143,31 @@ fn resize(
             warn(&format!("ephpm_kv.memory has become too small: {left_out} keys are left out; {kept}"));
         }
         Err(error) => {
-            warn(&format!("cannot reuse the segment from before the reload, {}: {error}", fallback(config)));
+            warn_of_loss(error, config, warn);
             return Ok((segment, SegmentSource::Fresh));
         }
     }
     Ok((segment, SegmentSource::Resized))
 }
 
-/// The result of asking the host's node for its segment.
-pub(crate) enum AttachResult {
-    /// This is it.
-    Attached(Arc<Segment>),
-    /// The host has no node, or its processes do not meet.
-    NoListener,
-    /// There is a node, but its segment is not for this process; in words for an operator.
-    Refused(String),
-}
+/// The result of asking the host's node for its segment. `None`: the host has no node, or its processes do not meet.
+/// The error tells an operator why the node's segment is not for this process.
+pub(crate) type AttachResult = Result<Option<Arc<Segment>>, String>;
 
 /// Asks the first node that listens at one of `addresses` for its segment.
 pub(super) fn attach_to_node(config: &Config, sapi: &Sapi, addresses: &[UnixAddr]) -> AttachResult {
     let _stdio = stdio::reserve();
     for address in addresses {
-        return match attach(address, ATTACH_TIMEOUT) {
-            Attached::Segment(descriptors) => match Segment::join(descriptors) {
-                Ok(segment) if replace_if_idle(&segment, config, sapi) => continue,
-                Ok(segment) => AttachResult::Attached(segment),
-                Err(error) => AttachResult::Refused(error.to_string()),
-            },
+        let segment = match attach(address, ATTACH_TIMEOUT) {
+            Attached::Segment(descriptors) => Segment::join(descriptors).map_err(|error| error.to_string())?,
             Attached::NoListener => continue,
-            Attached::Refused(why) => AttachResult::Refused(why),
+            Attached::Refused(why) => return Err(why),
         };
+        if !replace_if_idle(&segment, config, sapi) {
+            return Ok(Some(segment));
+        }
     }
-    AttachResult::NoListener
+    Ok(None)
 }
 
 /// Ends a node that only waits for the next process, if this one has other settings or fewer restraints.

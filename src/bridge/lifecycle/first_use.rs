@@ -67,8 +67,8 @@ impl Host {
         }
         match access.attach(&access.sockets.all) {
             // Another process of the family has just started this segment's node.
-            AttachResult::Attached(segment) if segment.origin() == access.segment.origin() => {}
-            AttachResult::Attached(segment) => {
+            Ok(Some(segment)) if segment.origin() == access.segment.origin() => {}
+            Ok(Some(segment)) => {
                 if segment.annex().maker() == Maker::Script && !access.segment.table().keyring().is_empty() {
                     // A node of scripts may live for ever, and no reload gives it a new secret.
                     segment.table().set_keyring(&access.segment.table().keyring());
@@ -78,17 +78,17 @@ impl Host {
                 }
                 return access.latest();
             }
-            AttachResult::Refused(why) if access.config.starts_cluster() && launcher.has_rival() => {
+            Err(why) if access.config.starts_cluster() && launcher.has_rival() => {
                 launcher.be_guest(&why);
                 access.segment.annex().snapshot.must_load.set(false);
                 launcher.start(now_ms);
             }
-            result if launcher.has_rival() => match result {
-                // The rival's node may only be slow, or start again soon.
-                _ if access.clustered || now_ms < access.segment.annex().join_until_ms.load(Ordering::Acquire) => {}
-                AttachResult::Refused(why) => access.stand_in(&why),
-                _ => access.stand_in(NO_NODE),
-            },
+            result if launcher.has_rival() => {
+                // Until then, the rival's node may only be slow, or start again soon.
+                if !access.clustered && now_ms >= access.segment.annex().join_until_ms.load(Ordering::Acquire) {
+                    access.stand_in(result.err().as_deref().unwrap_or(NO_NODE));
+                }
+            }
             _ if is_loaded => launcher.start(now_ms),
             _ => {}
         }
@@ -99,7 +99,7 @@ impl Host {
 /// A snapshot that loads only in part must not get into the segment that the script then uses.
 fn snapshots_over_new_segment(config: &Config, file: Arc<SnapshotFile>) -> Result<Snapshots, String> {
     let clustered = false;
-    let store = fresh(config, Maker::Script, &mut |_| ()).and_then(|it| open_store(&it, clustered, config));
+    let store = fresh(config, Maker::Script, |_| ()).and_then(|it| open_store(&it, clustered, config));
     Ok(Snapshots { file, store: store.map_err(|error| error.to_string())?, config: config.clone() })
 }
 
@@ -113,11 +113,11 @@ impl SegmentAccess {
             self.segment.annex().snapshot.must_load.set(false);
         }
         match self.wait_for_server() {
-            AttachResult::Attached(segment) => _ = self.move_to(segment),
+            Ok(Some(segment)) => _ = self.move_to(segment),
             _ if self.config.wants_cluster() || only_attaches(&self.sapi) => {}
-            AttachResult::Refused(why) => self.stand_in(&why),
-            AttachResult::NoListener if self.sockets.own.is_empty() => {}
-            AttachResult::NoListener => match self.meet_other_scripts() {
+            Err(why) => self.stand_in(&why),
+            Ok(None) if self.sockets.own.is_empty() => {}
+            Ok(None) => match self.meet_other_scripts() {
                 Ok(parts) => _ = self.go_on_with(parts),
                 Err(why) => self.stand_in(&why),
             },
@@ -139,7 +139,7 @@ impl SegmentAccess {
         if !sibling_serves && !role::is_server(config, &sapi, segment.annex(), now_ms) {
             return None;
         }
-        let warn = &mut |text: &str| tracing::warn!("{text}");
+        let warn = |text: &str| tracing::warn!("{text}");
         let file = open_file(config, &sapi, !segment.has_node(), warn);
         segment.annex().change_maker(Maker::Undecided, Maker::CliServer);
         let (segment, source) = if segment.annex().maker() == Maker::Script {
@@ -171,17 +171,13 @@ impl SegmentAccess {
         let stopped =
             |why: &dyn std::fmt::Display| format!("the server is stopped, and its snapshot is of no use: {why}");
         let file = open_servers_file(config, sapi).map_err(|error| stopped(&error))?;
-        let log = Some(open_log(config, sapi, &mut |_| ()).map_err(|error| error.to_string())?);
+        let log = Some(open_log(config, sapi, |_| ()).map_err(|error| error.to_string())?);
         let parts = Parts { file, log, ..self.parts() };
         let mut loaded = None;
         let is_needless = || sockets.all.iter().any(is_served);
         let snapshots = loop {
-            match self.wait_for_node(&sockets.all) {
-                AttachResult::Attached(segment) => {
-                    return Ok(Parts { segment, source: SegmentSource::Node, ..parts });
-                }
-                AttachResult::Refused(why) => return Err(why),
-                AttachResult::NoListener => {}
+            if let Some(segment) = self.wait_for_node(&sockets.all)? {
+                return Ok(Parts { segment, source: SegmentSource::Node, ..parts });
             }
             if loaded.is_none() {
                 loaded = parts.file.clone().map(|file| snapshots_over_new_segment(config, file)).transpose()?;
@@ -212,11 +208,11 @@ impl SegmentAccess {
         let deadline = Instant::now() + Duration::from_millis(self.config.join_wait_ms);
         loop {
             match self.attach(addresses) {
-                AttachResult::NoListener if addresses.iter().any(presence::is_shown) => std::thread::sleep(POLL),
+                Ok(None) if addresses.iter().any(presence::is_shown) => std::thread::sleep(POLL),
                 result => return result,
             }
             if Instant::now() >= deadline {
-                return AttachResult::Refused(NO_NODE.to_owned());
+                return Err(NO_NODE.to_owned());
             }
         }
     }

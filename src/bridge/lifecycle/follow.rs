@@ -19,7 +19,7 @@ use kv_store::segment::table::NodeState;
 use kv_store::snapshot::WRITE_TIMEOUT;
 use kv_store::store::{Store, Value, WriteRole};
 
-use super::find_segment::{AttachResult, SegmentSource};
+use super::find_segment::SegmentSource;
 use super::presence;
 use crate::bridge::calls::backlog::Backlog;
 use crate::bridge::calls::held_locks;
@@ -90,7 +90,8 @@ impl SegmentAccess {
 
     /// A write of an orphan would count twice if the last snapshot had it too.
     fn wait_for_last_snapshot(&self) {
-        let (begun, mut busy_at) = (Instant::now(), Instant::now());
+        let begun = Instant::now();
+        let mut busy_at = begun;
         while self.segment.annex().usage() != Usage::Closed
             && busy_at.elapsed() < QUIET
             && begun.elapsed() < WRITE_TIMEOUT
@@ -140,7 +141,7 @@ impl Host {
         }
         let addresses = if access.is_stand_in() { &access.sockets.all } else { &access.sockets.of_servers };
         match access.attach(addresses) {
-            AttachResult::Attached(found) if found.origin() != segment.origin() && access.may_leave_for(&found) => {
+            Ok(Some(found)) if found.origin() != segment.origin() && access.may_leave_for(&found) => {
                 if !access.move_to(found) {
                     return access.latest();
                 }
@@ -152,7 +153,7 @@ impl Host {
                 segment.descriptors().let_go();
                 self.release_before(access);
             }
-            AttachResult::Refused(why) if is_provisional => {
+            Err(why) if is_provisional => {
                 follower.next_look_ms.store(now_ms + REFUSED_LOOK_EVERY_MS, Ordering::Relaxed);
                 if !access.clustered {
                     access.stand_in(&why);

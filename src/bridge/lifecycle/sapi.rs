@@ -20,7 +20,7 @@ pub struct Sapi {
     thread_safe: bool,
     /// The path of the loaded php.ini; empty: there is none.
     pub(crate) ini_file: String,
-    /// The process that has started the module.
+    /// The process that has started the module: not yet the master of a server that puts itself into the background.
     pub(crate) founder: u32,
     /// It runs on the command line, under Octane or RoadRunner.
     is_managed: bool,
@@ -32,15 +32,19 @@ pub struct Sapi {
 
 impl Sapi {
     /// By PHP's name for it, whether PHP was built thread-safe, and the path of the loaded php.ini.
-    pub fn new(name: &str, thread_safe: bool, ini_file: String) -> Self {
+    /// `ephpm_kv.role=member` makes any process a server.
+    pub fn new(name: &str, thread_safe: bool, ini_file: String, role: Role) -> Self {
         let is_managed = name == "cli" && SERVER_VARIABLES.iter().any(|name| std::env::var_os(name).is_some());
-        let (name, founder) = (name.to_string(), std::process::id());
-        Self { name, thread_safe, ini_file, founder, is_managed, is_cli_server: is_managed, is_listening: false }
-    }
-
-    /// The same with these settings: `ephpm_kv.role=member` makes any process a server.
-    pub(crate) fn with_settings(self, config: &Config) -> Self {
-        Self { is_cli_server: self.is_managed || self.is_cli() && config.role == Role::Member, ..self }
+        let is_cli_server = is_managed || name == "cli" && role == Role::Member;
+        Self {
+            name: name.to_owned(),
+            thread_safe,
+            ini_file,
+            founder: std::process::id(),
+            is_managed,
+            is_cli_server,
+            is_listening: false,
+        }
     }
 
     /// The same script as a server.
@@ -146,7 +150,7 @@ mod tests {
             ("frankenphp", true, Runtime::Thread),
             ("embed", true, Runtime::Thread),
         ] {
-            let sapi = Sapi { founder: 2, ..Sapi::new(name, thread_safe, String::new()) };
+            let sapi = Sapi { founder: 2, ..Sapi::new(name, thread_safe, String::new(), Role::Auto) };
             let runtime_for = |runtime| sapi.runtime_for(&Config { runtime, ..Config::default() });
             assert_eq!(runtime_for(Runtime::Auto), expected, "{name}");
             assert_eq!(runtime_for(Runtime::Thread), Runtime::Thread);

@@ -22,22 +22,12 @@ use crate::bridge::Sapi;
 use crate::bridge::host::SegmentAccess;
 
 /// The snapshot file of this server; `None`: it has none, or `warn` has got the reason.
-pub(crate) fn open_file(
-    config: &Config,
-    sapi: &Sapi,
-    will_load: bool,
-    warn: &mut dyn FnMut(&str),
-) -> Option<Arc<SnapshotFile>> {
-    let mut open = || find_and_open(config, sapi, will_load, warn);
+pub(crate) fn open_file(config: &Config, sapi: &Sapi, will_load: bool, warn: fn(&str)) -> Option<Arc<SnapshotFile>> {
+    let open = || find_and_open(config, sapi, will_load, warn);
     if will_load { snapshot::patiently(open) } else { open() }
 }
 
-fn find_and_open(
-    config: &Config,
-    sapi: &Sapi,
-    will_load: bool,
-    warn: &mut dyn FnMut(&str),
-) -> Option<Arc<SnapshotFile>> {
+fn find_and_open(config: &Config, sapi: &Sapi, will_load: bool, warn: fn(&str)) -> Option<Arc<SnapshotFile>> {
     // If the module restarts in this process, it must keep the descriptor that holds the lock.
     static KEPT: Mutex<Option<Arc<SnapshotFile>>> = Mutex::new(None);
     let path = match &config.snapshot {
