@@ -4,6 +4,7 @@ use kv_store::placement;
 use kv_store::zone::Zone;
 use support::cluster::Cluster;
 use support::host::{Host, Value};
+use support::ranking::ranking;
 use support::{PATIENCE, poll};
 
 const HOSTS: [&str; 7] = ["host0", "host1", "host2", "host3", "host4", "host5", "host6"];
@@ -35,7 +36,7 @@ fn await_owners(cluster: &mut Cluster) {
     let live: Vec<&str> =
         HOSTS.into_iter().filter(|it| cluster.hosts.iter().any(|host| host.spec.name == *it)).collect();
     let mut slots = vec![0; live.len()];
-    (0..placement::SLOTS as u16).for_each(|slot| slots[placement::order(slot, &live)[0]] += 1);
+    (0..placement::SLOTS as u16).for_each(|slot| slots[ranking(slot, &live)[0]] += 1);
     let expected = format!("{slots:?}");
     let code =
         "$info = ephpm_kv_info(); $slots = array_filter(array_column($info['members'], 'owner_slots', 'node_id'));
@@ -105,7 +106,7 @@ fn the_death_of_one_of_three_zones_flags_nothing_and_loses_no_large_value() {
     });
     await_owners(&mut cluster);
     // Without zones, these keys would lose all copies and both witnesses.
-    let loses_copies = |slot| placement::order(slot, &HOSTS)[..3].iter().all(|at| victims().contains(&HOSTS[*at]));
+    let loses_copies = |slot| ranking(slot, &HOSTS)[..3].iter().all(|at| victims().contains(&HOSTS[*at]));
     let tags: Vec<String> = tags(|slot| deaths(slot) == [true, true] && loses_copies(slot)).take(20).collect();
     assert_eq!(tags.len(), 20);
     let large = |tag: &str| Value::Text(tag.repeat(1_000));

@@ -11,6 +11,7 @@ pub mod load;
 #[expect(missing_docs, reason = "its names are those of the PHP functions and their arguments")]
 pub mod one_host;
 pub mod ports;
+pub mod ranking;
 pub mod relay;
 mod script;
 mod size;

@@ -30,6 +30,8 @@ mod pages;
 mod php;
 mod planted;
 mod random;
+#[path = "../../../tests/support/ranking.rs"]
+mod ranking;
 mod run;
 mod series;
 #[path = "../../../tests/support/size.rs"]

@@ -75,19 +75,6 @@ fn slot_mix(slot: u16) -> u64 {
     mix(u64::from(slot) + 1)
 }
 
-/// The order of `members` (node ids) for `slot`, as indices into `members`: the first should own it, the next are its
-/// replicas. The answer does not depend on how `members` is sorted. Node ids are unique; a repeated one appears again.
-pub fn order(slot: u16, members: &[&str]) -> Vec<usize> {
-    let mix = slot_mix(slot);
-    let mut order: Vec<_> = members
-        .iter()
-        .enumerate()
-        .map(|(index, id)| (Reverse(weight(mix, xxh3_64(id.as_bytes()))), *id, index))
-        .collect();
-    order.sort_unstable();
-    order.into_iter().map(|(_, _, index)| index).collect()
-}
-
 /// Computes the order of a set of members for a slot on demand.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Order {
@@ -127,7 +114,7 @@ impl Order {
         self.members.iter().any(|(id, _)| id == node_id)
     }
 
-    /// The first `n` members in [`order`] for `slot`, starting with the intended owner. No zone gets a further
+    /// The first `n` members for `slot`, starting with the intended owner. No zone gets a further
     /// member while another has fewer. Takes a few ns per member.
     pub fn first(&self, slot: u16, n: usize) -> Vec<&str> {
         let mix = slot_mix(slot);
@@ -173,7 +160,7 @@ impl Order {
     }
 }
 
-/// The fixed witnesses of `slot` among `voters`: the first in its [`order`], and that voter's partner. A voter has the
+/// The fixed witnesses of `slot` among `voters`: the first in its [`Order`], and that voter's partner. A voter has the
 /// same partner for all slots, in another zone if there is one. `None`: there are fewer than two voters.
 pub fn fixed_witnesses<'a>(slot: u16, voters: impl Iterator<Item = (&'a str, Zone)> + Clone) -> Option<[&'a str; 2]> {
     let rank = |seed: u64, node_id: &'a str| (Reverse(weight(seed, xxh3_64(node_id.as_bytes()))), node_id);
@@ -189,7 +176,7 @@ pub fn fixed_witnesses<'a>(slot: u16, voters: impl Iterator<Item = (&'a str, Zon
 /// The intended owner of each slot, for one set of members.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Placement {
-    /// Node id and its hash, as given to [`Placement::compute`].
+    /// Node id and its hash, as given to [`Placement::with_members`].
     members: Vec<(String, u64)>,
     /// Index into `members` for each slot; empty when there are none.
     owners: Vec<u16>,
@@ -198,11 +185,7 @@ pub struct Placement {
 impl Placement {
     /// Computes the owner of every slot. Indices in all answers are into `members` as given here, of which at most
     /// the first 65,535 are used.
-    pub fn compute<S: AsRef<str>>(members: &[S]) -> Self {
-        Self::default().with_members(members)
-    }
-
-    /// The same as [`Self::compute`], but an owner that stays is compared only with the new members.
+    /// An owner that stays is compared only with the new members.
     pub fn with_members<S: AsRef<str>>(&self, members: &[S]) -> Self {
         let mut members = hashed(members);
         members.truncate(u16::MAX.into());
@@ -245,12 +228,29 @@ impl Placement {
 mod tests {
     use super::*;
 
+    /// The order of `members` (node ids) for `slot`, as indices into `members`: the first should own it, the next are its
+    /// replicas. The answer does not depend on how `members` is sorted. Node ids are unique; a repeated one appears again.
+    fn order(slot: u16, members: &[&str]) -> Vec<usize> {
+        let mix = slot_mix(slot);
+        let mut order: Vec<_> = members
+            .iter()
+            .enumerate()
+            .map(|(index, id)| (Reverse(weight(mix, xxh3_64(id.as_bytes()))), *id, index))
+            .collect();
+        order.sort_unstable();
+        order.into_iter().map(|(_, _, index)| index).collect()
+    }
+
     /// The up to `n` members after the owner in [`order`], as indices into `members`.
     fn replicas(slot: u16, members: &[&str], n: usize) -> Vec<usize> {
         order(slot, members).into_iter().skip(1).take(n).collect()
     }
 
     impl Placement {
+        fn compute<S: AsRef<str>>(members: &[S]) -> Self {
+            Self::default().with_members(members)
+        }
+
         /// Node id of the member that should own `slot`; `None` when there are no members.
         fn owner_id(&self, slot: u16) -> Option<&str> {
             self.owner(slot).map(|index| self.members[usize::from(index)].0.as_str())

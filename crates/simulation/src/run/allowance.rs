@@ -10,6 +10,7 @@ use kv_store::record::LIMIT_PREFIX;
 use kv_store::store::Outcome;
 
 use super::*;
+use crate::ranking::ranking;
 
 /// One key, with the sums of its hits' costs.
 struct Client {
@@ -182,7 +183,7 @@ fn hits_that_a_dead_host_has_not_reported_let_none_pass_without_a_flag() {
         (run.threads, run.visitors) = (Vec::new(), Vec::new());
         run.pass(2_500);
         let key = KeyBuf::new(Key { namespace: &[LIMIT_PREFIX], name: &seed.to_le_bytes() });
-        let dead = placement::order(placement::slot(key.as_key().name), &["n0", "n1", "n2"])[2];
+        let dead = ranking(placement::slot(key.as_key().name), &["n0", "n1", "n2"])[2];
         let rule = Rule { limit: 60, window_ms: 600_000, policy: Policy::Allowance };
         let client = Client::new(key, rule);
         let mut hits = Hits { clients: vec![client], ..Hits::default() };

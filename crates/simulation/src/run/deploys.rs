@@ -10,6 +10,7 @@ use kv_store::store::{WriteRole, counter_value};
 
 use super::super::history::Ret;
 use super::*;
+use crate::ranking::ranking;
 
 mod direct;
 mod last_writes;
@@ -29,7 +30,7 @@ impl Deploy {
         (run.threads, run.visitors, run.workload.until) = (Vec::new(), Vec::new(), 0);
         run.gossips = Gossips::new(6, 3, 100, 0, run.random.fork());
         run.workload.keys = vec![key_of(seed as usize, Use::Once)];
-        let order = placement::order(run.workload.keys[0].slot, &["n0", "n1", "n2"]);
+        let order = ranking(run.workload.keys[0].slot, &["n0", "n1", "n2"]);
         Self { run, order }
     }
 
@@ -124,7 +125,7 @@ fn a_provisional_owner_does_not_hide_an_owner_that_the_claimant_cannot_see() {
         [3, 4].into_iter().for_each(|place| deploy.run.play(Fault::Start(place)));
         deploy.run.pass(3_500);
         let slot = deploy.run.workload.keys[0].slot;
-        let order = placement::order(slot, &["n0", "n1", "n2", "n3", "n4"]);
+        let order = ranking(slot, &["n0", "n1", "n2", "n3", "n4"]);
         let [owner, claimant, .., provisional] = order[..] else { panic!("five hosts") };
         let lines = |one, others: &[HostIndex]| others.iter().flat_map(|it| [(one, *it), (*it, one)]).collect();
         // Only TCP keeps the owner in the views of the other two, so the claimant does not hear of it.
@@ -245,7 +246,7 @@ fn all_hosts_may_leave_as_soon_as_new_ones_have_started() {
 fn a_joiner_gets_the_keys_of_a_slot_that_moved_between_its_pulls() {
     let (mut deploy, [leaver, heir, silent, joiner]) = (Deploy::new(1), [0, 1, 2, 3]);
     let moves_twice =
-        |name: &String| placement::order(placement::slot(name.as_bytes()), &["n0", "n1", "n2", "n3"])[..3] == [3, 0, 1];
+        |name: &String| ranking(placement::slot(name.as_bytes()), &["n0", "n1", "n2", "n3"])[..3] == [3, 0, 1];
     let names: Vec<String> = (0..).map(|at| format!("u{at}")).filter(moves_twice).take(8_000).collect();
     let keys = || names.iter().map(|name| Key { namespace: b"", name: name.as_bytes() });
     let store = deploy.machine(leaver).store.clone();
@@ -394,7 +395,7 @@ fn the_survivors_of_a_quorum_that_has_gone_unseen_wait_for_an_operator() {
         let mut deploy = Deploy::new(seed);
         deploy.run.play(Fault::Start(3));
         deploy.run.pass(2_000);
-        let owner = placement::order(deploy.run.workload.keys[0].slot, &["n0", "n1", "n2", "n3"])[0];
+        let owner = ranking(deploy.run.workload.keys[0].slot, &["n0", "n1", "n2", "n3"])[0];
         let leaver = if owner == 2 { 1 } else { 2 };
         for (one, other) in [(0, 3 - leaver), (0, 3), (leaver, 3 - leaver), (leaver, 3)] {
             deploy.cut(one, other, true);

@@ -209,7 +209,7 @@ impl Drop for Fleet {
 
 /// Each owner gets a counter, so that all send batches.
 fn keys_for(hosts: &[Host]) -> Vec<KeyUse> {
-    let placement = Placement::compute(&Vec::from_iter(hosts.iter().map(|host| &host.node_id)));
+    let placement = Placement::default().with_members(&Vec::from_iter(hosts.iter().map(|host| &host.node_id)));
     let mut owners = std::collections::BTreeSet::new();
     let counters = (0..100_000).map(|number| key_of(number, Use::Count));
     let usages = [Use::Value, Use::Once].repeat(hosts.len() / HOSTS_PER_VISITOR);

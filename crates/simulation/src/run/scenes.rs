@@ -12,6 +12,7 @@ use kv_store::record::{Incarnation, KeyState, Stamp};
 use kv_store::store::{Store, WriteRole, counter_value};
 
 use super::*;
+use crate::ranking::ranking;
 
 mod adoption;
 mod catching_up;
@@ -76,7 +77,7 @@ impl Scene {
         // A call that gets no confirmation is undone before the next fault.
         run.world.config.conditional_timeout_ms = run.world.config.timeout_ms;
         run.workload.keys = vec![key_of(run.seed as usize, Use::Text)];
-        let order = placement::order(run.workload.keys[0].slot, &["n0", "n1", "n2", "n3", "n4"]);
+        let order = ranking(run.workload.keys[0].slot, &["n0", "n1", "n2", "n3", "n4"]);
         Self { run, order }
     }
 

@@ -6,6 +6,7 @@ use kv_store::placement;
 use kv_store::store::{Store, TOMBSTONE_GRACE_MS, WriteRole, counter_value};
 
 use super::*;
+use crate::ranking::ranking;
 
 const HOSTS: usize = 5;
 
@@ -35,7 +36,7 @@ impl Scene {
         run.world.config.replicas = 1;
         run.world.config.copy_all_max = copy_all_max;
         // The first two hosts are the seeds. Ranks 2 and 3 run in every scene.
-        let order_of = |key: &KeyUse| placement::order(key.slot, &["n0", "n1", "n2", "n3", "n4"]);
+        let order_of = |key: &KeyUse| ranking(key.slot, &["n0", "n1", "n2", "n3", "n4"]);
         let has_seeds = |key: &KeyUse| order_of(key)[2..4].iter().all(|place| *place < 2);
         let key = (0..).map(|number| key_of(number, Use::Value)).find(has_seeds).expect("a key");
         let order = order_of(&key);

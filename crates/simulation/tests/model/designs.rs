@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use crate::ranking::ranking;
 use kv_net::cluster::{Voter, Voters};
-use kv_store::placement;
 use kv_store::zone::Zone;
 
 /// The random thirds that die, for each figure.
@@ -69,7 +69,7 @@ pub fn hosts(count: usize, zones: usize) -> Vec<Voter> {
 fn random_third(hosts: &[Voter], draw: usize) -> BTreeSet<Voter> {
     let names: Vec<String> = (0..hosts.len()).map(|at| format!("{draw}/{at}")).collect();
     // Placement shuffles alike on every platform.
-    let order = placement::order(0, &names.iter().map(String::as_str).collect::<Vec<_>>());
+    let order = ranking(0, &names.iter().map(String::as_str).collect::<Vec<_>>());
     order[..hosts.len() / 3].iter().map(|at| hosts[*at].clone()).collect()
 }
 

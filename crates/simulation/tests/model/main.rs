@@ -10,6 +10,8 @@ mod host;
 #[path = "../../src/random.rs"]
 #[allow(dead_code)]
 mod random;
+#[path = "../../../../tests/support/ranking.rs"]
+mod ranking;
 #[path = "../../../../tests/support/size.rs"]
 mod size;
 mod story;

@@ -110,11 +110,6 @@ impl Descriptors {
         Ok(stat.st_size as u64)
     }
 
-    /// The user that made the segment.
-    pub fn owner(&self) -> io::Result<u32> {
-        Ok(rustix::fs::fstat(&self.memory)?.st_uid)
-    }
-
     /// Sets whether the descriptors stay open over `exec`.
     pub fn set_inherited(&self, inherited: bool) {
         let flags = if inherited { FdFlags::empty() } else { FdFlags::CLOEXEC };

@@ -374,11 +374,6 @@ impl Table {
         self.users.iter().map_while(|user| user.load(Ordering::Acquire).checked_sub(1))
     }
 
-    /// Whether PHP processes of this user have had the segment.
-    pub fn has_user(&self, uid: u32) -> bool {
-        self.users.iter().any(|user| user.load(Ordering::Acquire) == uid.wrapping_add(1))
-    }
-
     /// Whether the segment has ever had a node that got its port. Until then only its own family uses it.
     pub fn has_had_node(&self) -> bool {
         self.generation.load(Ordering::Acquire) != 0
@@ -656,13 +651,14 @@ mod tests {
     #[test]
     fn users_are_remembered() {
         let table = zeroed();
-        assert!(!table.has_user(0));
+        let has_user = |uid| table.users().any(|user| user == uid);
+        assert!(!has_user(0));
         for uid in [0, 33, 33, 1_000] {
             table.add_user(uid);
         }
-        assert!(table.has_user(0) && table.has_user(33) && table.has_user(1_000) && !table.has_user(1));
+        assert!(has_user(0) && has_user(33) && has_user(1_000) && !has_user(1));
         (2_000..2_100).for_each(|uid| table.add_user(uid));
-        assert!(table.has_user(2_000) && !table.has_user(2_099));
+        assert!(has_user(2_000) && !has_user(2_099));
     }
 
     #[test]

@@ -121,8 +121,8 @@ fn admit(segment: &Segment, caller: Credentials) -> Result<(), String> {
         return Err("it is in another pid namespace, and the locks use thread ids of this one".to_string());
     }
     let me = rustix::process::geteuid().as_raw();
-    let owner = segment.descriptors().owner().unwrap_or(me);
-    if [0, me, owner].contains(&caller.uid) || segment.table().has_user(caller.uid) {
+    let owner = rustix::fs::fstat(&segment.descriptors().memory).map_or(me, |stat| stat.st_uid);
+    if segment.table().users().chain([0, me, owner]).any(|user| user == caller.uid) {
         return Ok(());
     }
     Err(format!(

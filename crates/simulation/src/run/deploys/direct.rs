@@ -208,7 +208,7 @@ impl Deploy {
         deploy.run.world.config.small_value_max = 512;
         [3, 4].into_iter().for_each(|place| deploy.run.play(Fault::Start(place)));
         deploy.run.pass(3_500);
-        let owner = placement::order(deploy.run.workload.keys[0].slot, &["n0", "n1", "n2", "n3", "n4"])[0];
+        let owner = ranking(deploy.run.workload.keys[0].slot, &["n0", "n1", "n2", "n3", "n4"])[0];
         let order = [0, 1, 2, 3, 4].map(|at| (owner + at) % 5);
         for _ in 0..2 {
             let first = Op::Cas { expected: None, new: Some("first".into()), ttl_ms: Some(50), kind: None };
@@ -279,7 +279,7 @@ fn a_large_value_of_an_owner_without_a_lease_reaches_its_side_whole() {
         (deploy.run.world.config.small_value_max, deploy.run.world.config.replicas) = (4, 1);
         [3, 4].into_iter().for_each(|place| deploy.run.play(Fault::Start(place)));
         deploy.run.pass(3_000);
-        let order = placement::order(deploy.run.workload.keys[0].slot, &["n0", "n1", "n2", "n3", "n4"]);
+        let order = ranking(deploy.run.workload.keys[0].slot, &["n0", "n1", "n2", "n3", "n4"]);
         let (owner, neighbour) = (order[0], order[4]);
         for other in &order[1..4] {
             [owner, neighbour].into_iter().for_each(|one| deploy.cut(one, *other, false));

@@ -230,7 +230,7 @@ fn only_the_joining_host_gets_values_and_each_of_them_once() {
     let before = [1, 2].map(|place| site.sent(place));
     site.stage.bring_up(&[3]);
     for key in &site.pages {
-        let order = placement::order(placement::slot(key.as_key().name), &["n0", "n1", "n2", "n3"]);
+        let order = ranking(placement::slot(key.as_key().name), &["n0", "n1", "n2", "n3"]);
         let is_in_place = |it: &Stage| (0..4).all(|rank| letter_of(it, order[rank], key).is_some() == (rank < 3));
         assert!(site.stage.comes_within(15_000, is_in_place), "{key:?} is not on just its owner and replicas");
     }

@@ -36,7 +36,7 @@ pub struct Stage {
 
 /// Whether the placement order of `slot` among all places begins with `first`.
 pub fn is_placed(slot: u16, first: &[HostIndex]) -> bool {
-    placement::order(slot, &["n0", "n1", "n2", "n3", "n4"]).starts_with(first)
+    ranking(slot, &["n0", "n1", "n2", "n3", "n4"]).starts_with(first)
 }
 
 impl Stage {
