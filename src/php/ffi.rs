@@ -15,8 +15,6 @@ pub const INI_STAGE_SHUTDOWN: c_int = 1 << 1;
 pub const INI_STAGE_ACTIVATE: c_int = 1 << 2;
 /// `ZEND_INI_STAGE_DEACTIVATE`
 pub const INI_STAGE_DEACTIVATE: c_int = 1 << 3;
-/// `ZEND_INI_DISPLAY_ORIG`: the displayer is asked for the value before a change.
-pub const INI_DISPLAY_ORIG: c_int = 1;
 /// `SUCCESS`
 pub const SUCCESS: c_int = 0;
 /// `FAILURE`

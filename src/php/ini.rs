@@ -261,13 +261,11 @@ fn set_namespace(value: &[u8]) {
     }
 }
 
-unsafe extern "C" fn display_hidden(entry: *mut zend_ini_entry, kind: c_int) {
-    // SAFETY: PHP passes a live entry, whose values are NULL or live strings.
+/// Such an entry refuses every change, so its local value is its master value.
+unsafe extern "C" fn display_hidden(entry: *mut zend_ini_entry, _kind: c_int) {
+    // SAFETY: PHP passes a live entry, whose value is NULL or a live string.
     let shown = unsafe {
-        let value = match kind {
-            ffi::INI_DISPLAY_ORIG if ffi::is_set((*entry).modified) => (*entry).orig_value,
-            _ => (*entry).value,
-        };
+        let value = (*entry).value;
         let is_secret = bytes_of((*entry).name) == SECRET.as_bytes();
         let is_set = !value.is_null() && !bytes_of(value).is_empty();
         if is_set || is_secret && HAS_SECRET.load(Ordering::Relaxed) { c"(hidden)" } else { c"no value" }

@@ -42,9 +42,10 @@ impl Refusal {
     /// The refusal a wire number stands for.
     pub fn from_code(code: u8) -> Option<Self> {
         use Refusal::*;
+        // In the order of their numbers.
         [NotAnInteger, Overflow, MemoryFull, ValueTooLarge, Busy, NoOwner, Disabled, Damaged]
-            .into_iter()
-            .find(|refusal| refusal.code() == code)
+            .get(usize::from(code))
+            .copied()
     }
 }
 

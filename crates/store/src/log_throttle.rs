@@ -10,24 +10,24 @@ const PERIOD_MS: u64 = 60_000;
 /// Most sources that are logged per minute, so that forged senders cannot fill the log.
 const SOURCES_MAX: usize = 64;
 
-/// Remembers when its line was last logged.
+/// Remembers when its line may be logged again.
 #[derive(Debug, Default)]
 pub struct LogThrottle {
-    last_ms: Option<u64>,
+    due_ms: u64,
 }
 
 impl LogThrottle {
     /// A throttle whose line is due at once.
     pub const fn new() -> Self {
-        Self { last_ms: None }
+        Self { due_ms: 0 }
     }
 
     /// Whether the line may be logged now. If so, records it as logged.
     pub fn due(&mut self) -> bool {
         let now_ms = Clock::System.now_ms();
-        let due = self.last_ms.is_none_or(|last_ms| now_ms.saturating_sub(last_ms) >= PERIOD_MS);
+        let due = now_ms >= self.due_ms;
         if due {
-            self.last_ms = Some(now_ms);
+            self.due_ms = now_ms + PERIOD_MS;
         }
         due
     }
@@ -47,10 +47,10 @@ impl<S: Eq + Hash> KeyedLogThrottle<S> {
     /// Whether the line about `source` may be logged now. If so, records it as logged.
     pub fn due(&mut self, source: S) -> bool {
         let now_ms = Clock::System.now_ms();
-        self.0.retain(|_, last_ms| now_ms.saturating_sub(*last_ms) < PERIOD_MS);
+        self.0.retain(|_, due_ms| now_ms < *due_ms);
         let due = self.0.len() < SOURCES_MAX && !self.0.contains_key(&source);
         if due {
-            self.0.insert(source, now_ms);
+            self.0.insert(source, now_ms + PERIOD_MS);
         }
         due
     }

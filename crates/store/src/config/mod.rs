@@ -115,6 +115,9 @@ impl std::fmt::Display for HostPort {
     }
 }
 
+/// `ephpm_kv.copy_all_max=auto`: there is no bound, unless another member has one.
+pub const COPY_ALL_AUTO: u32 = u32::MAX;
+
 /// All settings. Times are milliseconds unless the name says otherwise, sizes are bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
@@ -213,12 +216,7 @@ impl Config {
     pub fn starts_cluster(&self) -> bool {
         self.bind.is_some() && self.refusal.is_none()
     }
-}
 
-/// `ephpm_kv.copy_all_max=auto`: there is no bound, unless another member has one.
-pub const COPY_ALL_AUTO: u32 = u32::MAX;
-
-impl Config {
     /// The `ephpm_kv.copy_all_max` on which hosts must agree. `auto` agrees with 16, the default of earlier releases.
     pub fn agreed_copy_all_max(&self) -> u32 {
         if self.copy_all_max == COPY_ALL_AUTO { 16 } else { self.copy_all_max }

@@ -2,7 +2,7 @@
 //!
 //! Every word goes through [`word`] and every list through [`items`], so that all entries follow one rule.
 
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::str::FromStr;
@@ -109,7 +109,8 @@ pub fn host_port(value: &str) -> Option<HostPort> {
     let host = match host.strip_prefix('[') {
         Some(rest) => rest.strip_suffix(']')?.parse::<Ipv6Addr>().ok()?.to_string(),
         None if host == "*" => "0.0.0.0".to_owned(),
-        None => host_name(host)?,
+        None if is_host_name(host) => host.to_owned(),
+        None => return None,
     };
     Some(HostPort { host, port })
 }
@@ -124,21 +125,16 @@ pub fn dialable(value: &str) -> Option<HostPort> {
     host_port(value).filter(|parsed| !parsed.host.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified()))
 }
 
-fn host_name(host: &str) -> Option<String> {
-    if host.is_empty() || host.len() > HOST_LEN_MAX {
-        return None;
+fn is_host_name(host: &str) -> bool {
+    if host.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.') {
+        return host.parse::<Ipv4Addr>().is_ok();
     }
-    let numeric = host.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
-    if numeric {
-        return host.parse::<std::net::Ipv4Addr>().ok().map(|address| address.to_string());
-    }
-    let valid = host.strip_suffix('.').unwrap_or(host).split('.').all(|label| {
-        !label.is_empty()
-            && label.len() <= 63
+    let is_label = |label: &str| {
+        (1..=63).contains(&label.len())
             && !label.starts_with('-')
-            && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_')
-    });
-    valid.then(|| host.to_owned())
+            && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
+    };
+    host.len() <= HOST_LEN_MAX && host.strip_suffix('.').unwrap_or(host).split('.').all(is_label)
 }
 
 /// `auto`, `off` (which PHP's ini parser turns into ""), `@name` or an absolute path of at most 107 bytes.

@@ -13,9 +13,9 @@ const FILE_LEN_MAX: usize = 16 << 10;
 
 /// Returns the secrets of the file, separated by commas. Errors, for the operator: the file is unreadable, grants
 /// access beyond its owner and group, has over 16 KiB, is not UTF-8, or has only comments and blank lines.
-pub(super) fn read(path: &Path) -> Result<Zeroizing<String>, String> {
-    let file = std::fs::File::open(path).map_err(|error| error.to_string())?;
-    let about = file.metadata().map_err(|error| error.to_string())?;
+pub(super) fn read(path: &Path) -> Result<Zeroizing<String>, Box<dyn std::error::Error>> {
+    let file = std::fs::File::open(path)?;
+    let about = file.metadata()?;
     if !about.is_file() {
         return Err("not a file".into());
     }
@@ -24,9 +24,9 @@ pub(super) fn read(path: &Path) -> Result<Zeroizing<String>, String> {
     }
     // A buffer that grows would leave copies in freed memory.
     let mut bytes = Zeroizing::new(Vec::with_capacity(FILE_LEN_MAX + 1));
-    file.take(FILE_LEN_MAX as u64 + 1).read_to_end(&mut bytes).map_err(|error| error.to_string())?;
+    file.take(FILE_LEN_MAX as u64 + 1).read_to_end(&mut bytes)?;
     if bytes.len() > FILE_LEN_MAX {
-        return Err(format!("has more than {FILE_LEN_MAX} bytes; it must hold only secrets and comments"));
+        return Err(format!("has more than {FILE_LEN_MAX} bytes; it must hold only secrets and comments").into());
     }
     let secrets = secrets_in(str::from_utf8(&bytes).map_err(|_| "is not text in UTF-8")?);
     if secrets.is_empty() {
@@ -105,7 +105,7 @@ mod tests {
             std::fs::set_permissions(file.path(), std::fs::Permissions::from_mode(mode)).unwrap();
             read(file.path()).map(|secrets| secrets.len())
         };
-        assert_eq!(read_as(0o640, &[b'a'; FILE_LEN_MAX]), Ok(FILE_LEN_MAX));
+        assert_eq!(read_as(0o640, &[b'a'; FILE_LEN_MAX]).unwrap(), FILE_LEN_MAX);
         for (result, words) in [
             (read_as(0o640, &[b'a'; FILE_LEN_MAX + 1]), "more than 16384 bytes"),
             (read_as(0o644, b"hush"), "chmod o-rwx"),
@@ -114,7 +114,7 @@ mod tests {
             (read(Path::new("/nowhere/hush")).map(|_| 0), "No such file"),
             (read(Path::new("/tmp")).map(|_| 0), "not a file"),
         ] {
-            assert!(result.as_ref().is_err_and(|why| why.contains(words)), "{words}: {result:?}");
+            assert!(result.as_ref().is_err_and(|why| why.to_string().contains(words)), "{words}: {result:?}");
         }
     }
 }

@@ -119,17 +119,13 @@ impl RuleCounts {
     /// Counts a ruling. `namespace` is the value of `ephpm_kv.namespace`.
     pub fn add(&self, namespace: &[u8], rule: &str, ruling: Ruling) {
         let hash = xxh3_64_with_seed(rule.as_bytes(), xxh3_64(namespace)) | 1;
-        let claim = |at: usize| match self.hashes[at].compare_exchange(0, hash, Relaxed, Relaxed) {
-            Ok(_) => {
+        let is_own = |at: &usize| {
+            let cell = &self.hashes[*at];
+            if cell.load(Relaxed) == 0 && cell.compare_exchange(0, hash, Relaxed, Relaxed).is_ok() {
                 let labels = format!("namespace=\"{}\",rule=\"{}\"", label(namespace), label(rule.as_bytes()));
-                self.labels[at].set(labels.as_bytes());
-                hash
+                self.labels[*at].set(labels.as_bytes());
             }
-            Err(other) => other,
-        };
-        let is_own = |at: &usize| match self.hashes[*at].load(Relaxed) {
-            0 => claim(*at) == hash,
-            taken => taken == hash,
+            cell.load(Relaxed) == hash
         };
         self.counts[(0..RULES_MAX).find(is_own).unwrap_or(RULES_MAX)][ruling as usize].fetch_add(1, Relaxed);
     }

@@ -88,7 +88,8 @@ pub async fn live(start: &Start, mut shutdown: Shutdown<'_>, saves: Option<Reque
                 annex.host_reason.set(Some(Reason::Settings));
                 table.set_state(NodeState::Alone, &reason);
                 annex.end_join_wait();
-                if wait_alone(&shutdown, BIND_RETRY).await {
+                // A dropped job tells its caller that nothing was decided, so the caller counts in this host's share.
+                if tokio::time::timeout(BIND_RETRY, shutdown.take_jobs(drop)).await.is_ok() {
                     return;
                 }
             }
@@ -146,7 +147,7 @@ pub async fn live(start: &Start, mut shutdown: Shutdown<'_>, saves: Option<Reque
             tracing::error!("{error}");
             table.set_state(NodeState::Alone, &error.to_string());
             annex.end_join_wait();
-            while !wait_alone(&shutdown, Duration::from_secs(3_600)).await {}
+            shutdown.take_jobs(drop).await;
             return;
         }
     };
@@ -241,12 +242,6 @@ fn take_job(node: &Arc<Node>, job: Job) {
         }
         Job::Flush { .. } | Job::Stop { .. } => {}
     }
-}
-
-/// Waits for `time` without a cluster; calls count in this host's share. `true`: the node must stop.
-async fn wait_alone(shutdown: &Shutdown<'_>, time: Duration) -> bool {
-    // A dropped `done` tells the caller that nothing was decided: it counts for itself.
-    tokio::time::timeout(time, shutdown.take_jobs(drop)).await.is_ok()
 }
 
 /// The keys that seal traffic; `None`: there is no secret. The segment's keys win over the settings of an attached
