@@ -4,15 +4,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use kv_node::inspect;
-use kv_node::{LogSink, NO_CLUSTER, open_store};
+use kv_node::{LogSink, open_store, publish_first_state};
 use kv_store::config::secret::Keyring;
 use kv_store::config::{Config, LogTarget, Runtime, SocketName};
 use kv_store::error::{Refusal, SetupError};
-use kv_store::reason::Reason;
 use kv_store::segment::Segment;
 use kv_store::segment::annex::Maker;
 use kv_store::segment::descriptors::Notice;
-use kv_store::segment::table::NodeState;
 use kv_store::snapshot::{SnapshotFile, Snapshots};
 use kv_store::store::Store;
 
@@ -202,7 +200,7 @@ impl Host {
         if let Ok(access) = self.current() {
             if access.is_orphan() {
                 // This is the last chance to repeat its writes.
-                access.wait_for_server();
+                let _ = access.wait_for_server();
                 self.follow(access);
             }
             thread_stats::flush(&access.segment);
@@ -410,7 +408,8 @@ impl SegmentAccess {
             self.segment.descriptors().notify(Notice::Reloaded);
         }
         if self.source != SegmentSource::Former || self.launcher.is_none() {
-            self.describe();
+            let joining = self.launcher.as_ref().and(Some("not started yet: it starts at the first use"));
+            publish_first_state(&self.segment, &self.config, joining);
         }
     }
 
@@ -420,17 +419,6 @@ impl SegmentAccess {
         if let Some(launcher) = self.any_launcher() {
             launcher.arm();
         }
-    }
-
-    /// Publishes the state and the reason of a segment without a node.
-    fn describe(&self) {
-        let (state, reason) = match (&self.config.refusal, &self.launcher) {
-            (Some(refusal), _) => (NodeState::Alone, refusal.as_str()),
-            (None, Some(_)) => (NodeState::Joining, "not started yet: it starts at the first use"),
-            (None, None) => (NodeState::Alone, NO_CLUSTER),
-        };
-        self.segment.table().set_state(state, reason);
-        self.segment.annex().host_reason.set(self.config.refusal.as_ref().map(|_| Reason::Settings));
     }
 
     pub(super) fn ensure_node(&self, now_ms: u64) {

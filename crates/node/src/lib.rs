@@ -30,8 +30,8 @@ pub mod turn;
 pub mod wait;
 
 pub use node::{
-    INSPECT_TIMEOUT, Job, LAST_CALLS, LogSink, NO_CLUSTER, NodeRole, RunsAs, Start, calls_address, host_address,
-    open_store, run, seals_of, settings_of, stop_signals, try_under_filter, watch_panics,
+    INSPECT_TIMEOUT, Job, LAST_CALLS, LogSink, NodeRole, RunsAs, Start, calls_address, host_address, open_store,
+    publish_first_state, run, seals_of, settings_of, stop_signals, try_under_filter, watch_panics,
 };
 #[cfg(feature = "testing")]
 pub use node::{fault_injection, internals};

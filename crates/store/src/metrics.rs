@@ -172,7 +172,7 @@ impl Metrics {
 
     /// Records how long a remote operation took.
     pub fn remote(&self, elapsed_us: u64) {
-        let bucket = BUCKETS_US.iter().position(|bound| elapsed_us <= *bound).unwrap_or(BUCKETS_US.len());
+        let bucket = BUCKETS_US.partition_point(|bound| *bound < elapsed_us);
         self.remote_buckets[bucket].fetch_add(1, Ordering::Relaxed);
         self.remote_us_sum.fetch_add(elapsed_us, Ordering::Relaxed);
     }

@@ -72,8 +72,12 @@ pub(crate) fn exit(access: &SegmentAccess) {
     let _stdio = stdio::reserve();
     let SegmentAccess { segment, sapi, .. } = access;
     let is_ending = if sapi.is_cli() {
-        if pid() == 1 {
-            end_host(access);
+        // The kernel kills a container's processes when its first one exits. So that one has the node leave first, even
+        // if it has only started the server, as `artisan octane:start` does.
+        if pid() == 1
+            && let Ok(Some(host)) = access.attach(&access.sockets.all)
+        {
+            end_node(&host, &access.config, Notice::Stopped);
         }
         presence::hide();
         segment.descriptors().let_go();
@@ -135,14 +139,6 @@ fn end_master(access: &SegmentAccess) -> bool {
     let timeout = if is_master && access.sapi.forks() { WORKERS_TIMEOUT } else { Duration::ZERO };
     let is_leaving = || is_master && segment.table().state() == NodeState::Leaving;
     ends_host || wait_until(timeout, POLL, || segment.descriptors().is_hung_up() || is_leaving())
-}
-
-/// The kernel kills a container's processes when its first one exits. So that one has the node leave first, even if it
-/// has only started the server, as `artisan octane:start` does.
-fn end_host(access: &SegmentAccess) {
-    if let Ok(Some(segment)) = access.attach(&access.sockets.all) {
-        end_node(&segment, &access.config, Notice::Stopped);
-    }
 }
 
 /// Keeps the host of `new` alive for as long as a process has `inherited`. A forked child has moved from one to the other,

@@ -83,12 +83,12 @@ impl Host {
                 access.segment.annex().snapshot.must_load.set(false);
                 launcher.start(now_ms);
             }
-            result if launcher.has_rival() => {
-                // Until then, the rival's node may only be slow, or start again soon.
-                if !access.clustered && now_ms >= access.segment.annex().join_until_ms.load(Ordering::Acquire) {
-                    access.stand_in(result.err().as_deref().unwrap_or(NO_NODE));
-                }
-            }
+            result if launcher.has_rival() => match result {
+                // The rival's node may only be slow, or start again soon.
+                _ if access.clustered || now_ms < access.segment.annex().join_until_ms.load(Ordering::Acquire) => {}
+                Err(why) => access.stand_in(&why),
+                Ok(_) => access.stand_in(NO_NODE),
+            },
             _ if is_loaded => launcher.start(now_ms),
             _ => {}
         }

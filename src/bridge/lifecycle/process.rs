@@ -35,7 +35,7 @@ pub(crate) fn detach_and_reap(title: &str, keep: &[RawFd], main: impl FnOnce()) 
     with_signals_blocked(|| match reaper::fork() {
         None => detach(title, keep, main),
         Some(0) => {
-            let Some(child) = fork_main(title, keep, main) else {
+            let Ok(child) = fork_main(title, keep, main) else {
                 let _ = report.write(&[1]);
                 exit(1)
             };
@@ -64,29 +64,19 @@ pub(crate) fn run_aside(keep: &[RawFd], work: impl FnOnce()) -> io::Result<()> {
     done.read_exact(&mut [0])
 }
 
-/// Returns the id of the child, and 0 in the child. The child must exit, and never return to PHP.
-fn fork() -> io::Result<libc::pid_t> {
+/// Runs `second_fork` in an intermediate child, and waits for the end of that child. Error: a fork failed.
+fn fork_twice(second_fork: impl FnOnce() -> io::Result<libc::pid_t>) -> io::Result<()> {
+    with_signals_blocked(|| wait(spawn(|| exit(second_fork().is_err().into()))?))
+}
+
+/// Runs `main` in a child that never returns to PHP, and returns the id of that child. Error: the fork failed.
+fn spawn(main: impl FnOnce()) -> io::Result<libc::pid_t> {
     // SAFETY: the child uses only functions that the C library makes safe after a fork. Threaded servers have no node
     // process by default.
     match unsafe { libc::fork() } {
         -1 => Err(io::Error::last_os_error()),
-        child => Ok(child),
-    }
-}
-
-/// Runs `second_fork` in an intermediate child, and waits for the end of that child. Error: a fork failed.
-fn fork_twice(second_fork: impl FnOnce() -> Option<libc::pid_t>) -> io::Result<()> {
-    with_signals_blocked(|| match fork()? {
-        0 => exit(second_fork().is_none().into()),
-        child => wait(child),
-    })
-}
-
-/// Runs `main` in a child, and returns the id of that child. `None`: the fork failed.
-fn spawn(main: impl FnOnce()) -> Option<libc::pid_t> {
-    match fork().ok()? {
         0 => exit(catch_unwind(AssertUnwindSafe(main)).is_err().into()),
-        child => Some(child),
+        child => Ok(child),
     }
 }
 
@@ -116,8 +106,8 @@ fn exit(code: c_int) -> ! {
     unsafe { libc::_exit(code) }
 }
 
-/// The second fork. Returns the id of the process that runs `main`; `None`: the fork failed.
-fn fork_main(title: &str, keep: &[RawFd], main: impl FnOnce()) -> Option<libc::pid_t> {
+/// The second fork. Returns the id of the process that runs `main`. Error: the fork failed.
+fn fork_main(title: &str, keep: &[RawFd], main: impl FnOnce()) -> io::Result<libc::pid_t> {
     // Signals to PHP's process group do not reach it. A session of its own would do that too, but where no cgroup
     // shares the processor out, Linux does by session (autogroup): workers that take all they can get then starve a
     // node that has just started, for seconds. So the node takes its session later.

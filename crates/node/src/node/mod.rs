@@ -19,5 +19,5 @@ pub use process::host_socket::{calls_address, host_address};
 pub use process::log::LogSink;
 pub use process::scheduler::try_under_filter;
 pub use process::shutdown::stop_signals;
-pub use process::start::{LAST_CALLS, NO_CLUSTER, run};
+pub use process::start::{LAST_CALLS, publish_first_state, run};
 pub use requests::inspect::INSPECT_TIMEOUT;

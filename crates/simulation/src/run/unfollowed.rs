@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use kv_store::kind::Kind;
-use kv_store::placement;
 use kv_store::store::{Store, TOMBSTONE_GRACE_MS, WriteRole, counter_value};
 
 use super::*;

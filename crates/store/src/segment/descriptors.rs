@@ -9,7 +9,7 @@ use rustix::io::{Errno, FdFlags};
 use rustix::pipe::PipeFlags;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-use super::stdio;
+use super::{failed, stdio};
 use crate::error::SetupError;
 
 /// Seals without which a mapping could be cut under its users.
@@ -59,13 +59,12 @@ impl Descriptors {
     /// A fresh memfd of `size` bytes, which no process can resize and only this user (or root) can reopen, and a fresh
     /// lifeline. Errors: the step that the kernel has refused.
     pub fn create(size: usize) -> Result<Self, SetupError> {
-        let at = |step: &'static str| move |error| SetupError::new(format!("host segment: {step}"), error);
         let flags = MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING;
-        let memory = rustix::fs::memfd_create("ephpm_kv", flags).map_err(at("memfd"))?;
-        rustix::fs::fchmod(&memory, Mode::RUSR | Mode::WUSR).map_err(at("mode of the memfd"))?;
-        set_size(&memory, size as u64).map_err(|error| SetupError::new("host segment: size of the memfd", error))?;
-        rustix::fs::fcntl_add_seals(&memory, SEALS).map_err(at("seals of the memfd"))?;
-        let (hangup, alive) = rustix::pipe::pipe_with(PipeFlags::CLOEXEC).map_err(at("pipe"))?;
+        let memory = rustix::fs::memfd_create("ephpm_kv", flags).map_err(failed("memfd"))?;
+        rustix::fs::fchmod(&memory, Mode::RUSR | Mode::WUSR).map_err(failed("mode of the memfd"))?;
+        set_size(&memory, size as u64).map_err(failed("size of the memfd"))?;
+        rustix::fs::fcntl_add_seals(&memory, SEALS).map_err(failed("seals of the memfd"))?;
+        let (hangup, alive) = rustix::pipe::pipe_with(PipeFlags::CLOEXEC).map_err(failed("pipe"))?;
         // The node makes a new write end out of the read end (see `revive`), perhaps as another user. The pipe can do
         // nothing but keep a node alive. gVisor refuses the change, and `revive` does without it.
         let _ = rustix::fs::fchmod(&hangup, Mode::from_raw_mode(0o666));

@@ -90,8 +90,8 @@ impl ListedLocks<'_> {
     /// The lock with this tag. `None`: it is not listed, or its process has not written all of it.
     pub fn get(&self, tag: u64) -> Option<ListedLock> {
         let mut bytes = Bytes::from(self.cells[self.tags.iter().position(|it| it.load(SeqCst) == tag)?].get());
-        let (ttl_ms, namespace_len, len) =
-            (bytes.try_get_u64_le().ok()?, bytes.try_get_u8().ok()?, bytes.try_get_u8().ok()?);
+        let ttl_ms = bytes.try_get_u64_le().ok()?;
+        let [namespace_len, len] = bytes.try_get_u16().ok()?.to_be_bytes();
         let key = KeyBuf::from_parts(&bytes.split_to(bytes.len().min(len.into())), namespace_len.into())?;
         (Self::tag(&key, &bytes) == tag | HELD).then_some(ListedLock {
             key,

@@ -134,7 +134,7 @@ impl Segment {
         let mut random = [0_u8; 32];
         // The kernel never returns a part of a request of up to 256 bytes.
         rustix::rand::getrandom(&mut random, rustix::rand::GetRandomFlags::empty())
-            .map_err(|error| SetupError::new("host segment: random numbers", error))?;
+            .map_err(failed("random numbers"))?;
         Self::create_as(memory_bytes, &random)
     }
 
@@ -152,7 +152,7 @@ impl Segment {
         let size = Self::size_of(memory_bytes);
         let mut segment = Self::map(Descriptors::create(size + appendix::LEN)?, size + appendix::LEN)?;
         segment.size = size;
-        segment.initialise(random).map_err(|error| SetupError::new("host segment: robust mutexes", error))?;
+        segment.initialise(random).map_err(failed("robust mutexes"))?;
         Ok(Arc::new(segment))
     }
 
@@ -219,15 +219,14 @@ impl Segment {
     }
 
     fn map(descriptors: Descriptors, size: usize) -> Result<Self, SetupError> {
-        const STEP: &str = "host segment: mmap";
         let memory = &descriptors.memory;
         // SAFETY: a fresh shared mapping of a file of exactly `size` bytes that cannot shrink.
         let base = unsafe { rustix::mm::mmap(std::ptr::null_mut(), size, READ_WRITE, MapFlags::SHARED, memory, 0) }
-            .map_err(|error| SetupError::new(STEP, error))?;
+            .map_err(failed("mmap"))?;
         // Keep the data out of core dumps. A failure of that is no reason to stop.
         // SAFETY: the range is this mapping; the advice changes no content.
         let _ = unsafe { rustix::mm::madvise(base, size, Advice::LinuxDontDump) };
-        let base = NonNull::new(base.cast()).ok_or_else(|| SetupError::new(STEP, "mapped at zero"))?;
+        let base = NonNull::new(base.cast()).ok_or("mapped at zero").map_err(failed("mmap"))?;
         Ok(Self {
             base,
             size,
@@ -426,6 +425,11 @@ impl Segment {
         }
         Ok(())
     }
+}
+
+/// Makes the error of a `step` in the set-up of a segment.
+fn failed<E: std::fmt::Display>(step: &str) -> impl Fn(E) -> SetupError {
+    move |error| SetupError::new(format!("host segment: {step}"), error)
 }
 
 /// The layout word of this release.

@@ -38,10 +38,8 @@ pub enum WakeState {
 impl WakeState {
     /// The state with this number.
     pub fn of(number: u64) -> Self {
-        [Self::Waiting, Self::Kept, Self::Dropped, Self::Merging]
-            .into_iter()
-            .find(|state| *state as u64 == number)
-            .unwrap_or(Self::Awake)
+        let all = [Self::Awake, Self::Waiting, Self::Kept, Self::Dropped, Self::Merging];
+        all.get(number as usize).copied().unwrap_or_default()
     }
 
     /// Whether the host has copies from a snapshot that no owner has checked.
@@ -112,7 +110,7 @@ impl VoterIds {
 
     /// Removes all ids.
     pub fn clear(&self) {
-        self.0.iter().for_each(|cell| cell.store(0, Ordering::Relaxed));
+        store_all(&self.0, std::iter::repeat(0));
     }
 
     fn cell_of(&self, id: u64) -> Option<&AtomicU64> {

@@ -84,6 +84,7 @@ fn in_a_child(ask: impl Fn()) {
 pub async fn watch(segment: Arc<Segment>) {
     let delays = &segment.annex().delays;
     let schedstat = File::open("/proc/thread-self/schedstat").ok();
+    let is_process = rustix::thread::gettid() == rustix::process::getpid();
     let mut published_ns = 0;
     let mut tick = every(WATCH_EVERY_MS);
     let giving_way = || delays.master_giving_way.load(Ordering::Relaxed);
@@ -94,21 +95,16 @@ pub async fn watch(segment: Arc<Segment>) {
             delays.node_cpu_wait_ns.fetch_add(total_ns.saturating_sub(published_ns), Ordering::Relaxed);
             published_ns = total_ns;
         }
-        leave_session_if_busy(&segment);
+        // Outside a CPU cgroup, Linux divides the processors by session. In its own, a node process weighs as much as all
+        // workers together. On an idle host it stays with them, where a caller's yield lets it run.
+        if is_process && delays.is_busy() && segment.table().state() == NodeState::Ready {
+            // It fails if the node has its session already.
+            let _ = rustix::process::setsid();
+        }
         let master = giving_way();
         if std::mem::replace(&mut reported, master) != master {
             tracing::warn!(master, "the workers lower their priority, because the node waits for a processor");
         }
-    }
-}
-
-/// Outside a CPU cgroup, Linux divides the processors by session. In its own, a node process weighs as much as all
-/// workers together. On an idle host it stays with them, where a caller's yield lets it run.
-fn leave_session_if_busy(segment: &Segment) {
-    let is_due = segment.annex().delays.is_busy() && segment.table().state() == NodeState::Ready;
-    if is_due && rustix::thread::gettid() == rustix::process::getpid() {
-        // It fails if the node has its session already.
-        let _ = rustix::process::setsid();
     }
 }
 

@@ -130,9 +130,7 @@ impl<'a> Shutdown<'a> {
     pub async fn take_late_jobs(&self, take: impl Fn(Job)) {
         let RunsAs::Thread { jobs, .. } = &self.start.runs_as else { return std::future::pending().await };
         loop {
-            // Jobs behind a stop get no wake of their own.
-            jobs.try_iter().for_each(&take);
-            wait_for_wake(&self.events).await;
+            work(jobs, &self.events, &take).await;
         }
     }
 
@@ -238,12 +236,17 @@ impl<'a> Shutdown<'a> {
 /// Takes jobs until [`Job::Stop`].
 async fn work(jobs: &Receiver<Job>, wake_fd: &AsyncFd<OwnedFd>, take: impl Fn(Job)) -> Duration {
     loop {
-        wait_for_wake(wake_fd).await;
+        // Jobs behind a stop get no wake of their own, so it looks before it waits.
         for job in jobs.try_iter() {
             match job {
                 Job::Stop { timeout } => return timeout,
                 job => take(job),
             }
+        }
+        if let Ok(mut ready) = wake_fd.readable().await {
+            // The read resets the eventfd.
+            let _ = rustix::io::read(wake_fd.get_ref(), &mut [0_u8; 8]);
+            ready.clear_ready();
         }
     }
 }
@@ -297,12 +300,4 @@ async fn next_notice(hangup: &AsyncFd<OwnedFd>) -> Option<Notice> {
         }
     }
     None
-}
-
-/// Waits for the eventfd and resets it.
-async fn wait_for_wake(wake_fd: &AsyncFd<OwnedFd>) {
-    if let Ok(mut ready) = wake_fd.readable().await {
-        let _ = rustix::io::read(wake_fd.get_ref(), &mut [0_u8; 8]);
-        ready.clear_ready();
-    }
 }

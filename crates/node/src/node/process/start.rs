@@ -5,6 +5,7 @@ use std::os::fd::AsRawFd;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use kv_store::config::Config;
 use kv_store::metrics::Lost;
 use kv_store::reason::Reason;
 use kv_store::segment::Segment;
@@ -32,8 +33,6 @@ const DAMAGE_LOOK_EVERY: Duration = Duration::from_millis(200);
 /// Time between two checks of whether a full memory has cost something.
 const MEMORY_LOOK_EVERY: Duration = Duration::from_secs(5);
 
-/// The reason for the state of a standalone host.
-pub const NO_CLUSTER: &str = "no cluster is configured";
 /// The time that calls in progress get before the last snapshot of a closing segment.
 pub const LAST_CALLS: Duration = Duration::from_millis(20);
 
@@ -58,11 +57,7 @@ pub fn run(start: Start) {
     let annex = segment.annex();
     forget_predecessor(&segment);
     let in_cluster = start.config.starts_cluster();
-    annex.host_reason.set(start.config.refusal.as_ref().map(|_| Reason::Settings));
-    match (in_cluster, start.config.refusal.as_deref()) {
-        (true, _) => table.set_state(NodeState::Joining, "starting"),
-        (false, refusal) => table.set_state(NodeState::Alone, refusal.unwrap_or(NO_CLUSTER)),
-    }
+    publish_first_state(&segment, &start.config, in_cluster.then_some("starting"));
     // Calls that wait for this node must not find the state of its predecessor.
     if start.node_role != NodeRole::Script {
         annex.started_for_hash.store(segment.wanted_hash(), Ordering::Release);
@@ -109,6 +104,16 @@ pub fn run(start: Start) {
     // The kernel releases the mutex when this thread ends. Unlocking would follow pointers in it, which every process
     // can overwrite.
     std::mem::forget(node_mutex);
+}
+
+/// Publishes the state of a host that is in no cluster yet. `joining` is the reason if it is going to join one.
+pub fn publish_first_state(segment: &Segment, config: &Config, joining: Option<&str>) {
+    let refusal = config.refusal.as_deref();
+    segment.annex().host_reason.set(refusal.and(Some(Reason::Settings)));
+    match joining {
+        Some(reason) => segment.table().set_state(NodeState::Joining, reason),
+        None => segment.table().set_state(NodeState::Alone, refusal.unwrap_or("no cluster is configured")),
+    }
 }
 
 /// `None`: another node runs. After a reload with changes, a node process waits for its predecessor to exit.
