@@ -247,7 +247,8 @@ fn check_unix_sockets(config: &mut Config, sapi: &Sapi, warn: fn(&str)) {
         config.runtime = Runtime::Thread;
     }
     if config.starts_cluster() && sapi.runtime_for(config) == Runtime::Process {
-        (config.bind, config.refusal) = (None, Some(why));
+        config.bind = None;
+        config.refusal = Some(why);
     } else if is_wanted && (sapi.is_server() || config.starts_cluster()) {
         warn(&format!("the processes of this host cannot meet: {why}"));
     }

@@ -40,7 +40,9 @@ pub fn register_and_read(module_number: c_int) -> (Config, Keyring) {
     let is_cli = super::sapi_name() == "cli";
     let mut entries = ini_entries::read();
     forget_secret();
-    IniEntryDef::register(definitions(), module_number);
+    let definitions = settings::all().map(definition).chain(limits::all().iter().map(definition));
+    // PHP keeps pointers to them.
+    IniEntryDef::register(Vec::from_iter(definitions.chain([IniEntryDef::end()])).leak(), module_number);
     // `settings::read` wipes the text that it gets, so the secret must not be cloned.
     let written = entries.values.get_mut(SECRET).filter(|text| !text.is_empty());
     let secret = Cell::new(written.map(|text| std::mem::replace(text, HIDDEN.into())));
@@ -65,7 +67,8 @@ pub fn register_and_read(module_number: c_int) -> (Config, Keyring) {
         let why = format!("{} is not a setting", Shown(name.as_bytes()));
         if (lacks_bind || config.starts_cluster() && config.join.is_empty()) && are_addresses(value) {
             let empty = if lacks_bind { settings::BIND } else { settings::JOIN };
-            (config.bind, config.refusal) = (None, Some(format!("{why}, and {empty} is empty")));
+            config.bind = None;
+            config.refusal = Some(format!("{why}, and {empty} is empty"));
             continue;
         } else if !is_cli {
             warn_at_startup(&format!("ignoring an entry of php.ini: {why}"));
@@ -73,7 +76,8 @@ pub fn register_and_read(module_number: c_int) -> (Config, Keyring) {
         faults.push(why);
     }
     for (name, section) in &entries.in_sections {
-        let (name, section) = (Shown(name.as_bytes()), Shown(section.as_bytes()));
+        let name = Shown(name.as_bytes());
+        let section = Shown(section.as_bytes());
         faults.push(format!("{name} is in the section of \"{section}\", where it has no effect; move it above that"));
         faults.last().filter(|_| !is_cli).inspect(|why| warn_at_startup(why));
     }
@@ -138,12 +142,6 @@ static VALUE_MAX: AtomicUsize = AtomicUsize::new(0);
 #[inline]
 pub fn value_max() -> usize {
     VALUE_MAX.load(Ordering::Relaxed)
-}
-
-/// The definitions of all entries, with a terminator. PHP keeps pointers to them.
-fn definitions() -> &'static [IniEntryDef] {
-    let own = settings::all().map(definition);
-    Vec::from_iter(own.chain(limits::all().iter().map(definition)).chain([IniEntryDef::end()])).leak()
 }
 
 fn definition<D: Default>(setting: &Setting<D>) -> IniEntryDef {
@@ -261,7 +259,7 @@ fn set_namespace(value: &[u8]) {
     }
 }
 
-/// Such an entry refuses every change, so its local value is its master value.
+/// Shows a hidden entry in phpinfo. It refuses every change, so its local value is its master value.
 unsafe extern "C" fn display_hidden(entry: *mut zend_ini_entry, _kind: c_int) {
     // SAFETY: PHP passes a live entry, whose value is NULL or a live string.
     let shown = unsafe {

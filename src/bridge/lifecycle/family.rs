@@ -110,9 +110,8 @@ pub(crate) fn enter(first: &SegmentAccess) -> bool {
         return false;
     }
     ENTERED.store(pid(), Ordering::Relaxed);
-    let mut master = pid();
-    if master != first.sapi.founder {
-        master = std::os::unix::process::parent_id();
+    let is_forked = pid() != first.sapi.founder;
+    if is_forked {
         // The master shows the host. A worker may have few descriptors.
         presence::hide();
         if first.sapi.executes_itself() {
@@ -121,6 +120,7 @@ pub(crate) fn enter(first: &SegmentAccess) -> bool {
             unsafe { std::env::remove_var(SEGMENT_VARIABLE) };
         }
     }
+    let master = if is_forked { std::os::unix::process::parent_id() } else { pid() };
     // A worker that outlives its master has another parent.
     MASTER.get().inspect(|word| _ = word.compare_exchange(0, master, Ordering::AcqRel, Ordering::Relaxed));
     true

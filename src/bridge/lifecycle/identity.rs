@@ -12,6 +12,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::bridge::Sapi;
 
 /// A server may overwrite its arguments with a title. So they are read once, at the start of the module.
+/// There is at least one, which may be empty.
 static ARGUMENTS: LazyLock<Vec<String>> = LazyLock::new(|| {
     let all = std::fs::read("/proc/self/cmdline").unwrap_or_default();
     String::from_utf8_lossy(&all).split('\0').map(str::to_owned).collect()
@@ -26,12 +27,11 @@ pub(crate) fn server_name(config: &Config, sapi: &Sapi) -> String {
         "cli" => &[],
         _ => &["-b"],
     };
-    let program = ARGUMENTS.first().and_then(|path| path.rsplit('/').next()).unwrap_or_default();
     let program = match config.bind {
         // Any number of programs share the command line's php.ini.
         Some(bind) if sapi.is_listening => format!("php-{}", bind.port()),
         _ if sapi.is_cli() => "php".to_owned(),
-        _ => program.to_owned(),
+        _ => ARGUMENTS[0].rsplit('/').next().unwrap_or_default().to_owned(),
     };
     let files = option_values(&ARGUMENTS, options).filter_map(|path| std::path::absolute(path).ok());
     let files: String = files.map(|path| format!("{}\n", path.display())).collect();

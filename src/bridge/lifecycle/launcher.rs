@@ -270,7 +270,8 @@ impl NodeLauncher {
             self.plan(RunsAs::Process { log_owner: Some(self.sapi.founder).filter(|_| self.sapi.is_cli()) });
         if self.is_script() && self.segment.annex().maker() != Maker::Script {
             // It is the server's segment, so the server decides about its node.
-            (start.config_hash, start.idle_timeout) = (self.segment.wanted_hash(), Duration::ZERO);
+            start.config_hash = self.segment.wanted_hash();
+            start.idle_timeout = Duration::ZERO;
         } else {
             self.renew();
         }

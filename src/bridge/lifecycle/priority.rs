@@ -42,7 +42,8 @@ pub(crate) fn give_way_to_node(store: &Store) {
     // All workers follow the first, so that none outweighs the others.
     let giving_way = delays.master_giving_way.load(Relaxed);
     if giving_way != 0 && !HAS_GIVEN_WAY.swap(true, Relaxed) && giving_way == master() {
-        let (me, present) = (getpid(), getpriority_process(None).unwrap_or(0));
+        let me = getpid();
+        let present = getpriority_process(None).unwrap_or(0);
         with_signals_blocked(|| try_under_filter(|| _ = setpriority_process(Some(me), present + STEP)));
     }
 }

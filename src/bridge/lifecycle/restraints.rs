@@ -45,8 +45,10 @@ pub(super) fn leave_before_cpu_limit() {
     // SAFETY: zero is valid for these C types, and each call gets pointers to live values.
     let is_armed = unsafe {
         let (mut event, mut timer, mut time): (libc::sigevent, libc::timer_t, libc::itimerspec) = std::mem::zeroed();
-        (event.sigev_notify, event.sigev_signo) = (libc::SIGEV_SIGNAL, libc::SIGTERM);
-        (time.it_value.tv_sec, time.it_value.tv_nsec) = (leave_at.as_secs() as _, leave_at.subsec_nanos().into());
+        event.sigev_notify = libc::SIGEV_SIGNAL;
+        event.sigev_signo = libc::SIGTERM;
+        time.it_value.tv_sec = leave_at.as_secs() as _;
+        time.it_value.tv_nsec = leave_at.subsec_nanos().into();
         libc::timer_create(libc::CLOCK_PROCESS_CPUTIME_ID, &mut event, &mut timer) == 0
             && libc::timer_settime(timer, libc::TIMER_ABSTIME, &time, ptr::null_mut()) == 0
     };

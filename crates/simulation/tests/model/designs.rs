@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use crate::ranking::ranking;
 use kv_net::cluster::{Voter, Voters};
 use kv_store::zone::Zone;
+
+use crate::ranking::ranking;
 
 /// The random thirds that die, for each figure.
 const DRAWS: usize = 4_000;

@@ -318,14 +318,11 @@ pub fn read(get: impl Fn(&str) -> Option<String>, network: &dyn Network) -> Read
         .chain(&mut config.join)
         .filter(|it| it.port == 0)
         .for_each(|it| it.port = port);
-    // Without `bind` there is no cluster, so a mistake in `join` does no harm.
-    if get(BIND).is_none_or(|bind| bind.is_empty()) {
-        mistake = None;
-    }
     // An invalid secret counts as a secret, so that a typo cannot start an unencrypted cluster.
     let secrets = secret_mistake.map_or_else(|| choose_secrets(secrets, secret_file), Err);
     config.secret = !secrets.as_ref().is_ok_and(|(keyring, _)| keyring.is_empty());
-    if mistake.is_some() {
+    // Without `bind` there is no cluster, so a mistake in `join` does no harm.
+    if mistake.is_some() && get(BIND).is_some_and(|bind| !bind.is_empty()) {
         config.refusal = mistake;
     } else if let Some(bind) = bind {
         let planned = address::plan(&bind, advertise.as_ref(), &mut config, network);

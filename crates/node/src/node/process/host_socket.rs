@@ -62,7 +62,7 @@ impl HostSockets {
             // A node process holds no write end, so it opens a new one.
             RunsAs::Process { .. } => |own| Descriptors::revive(&own.hangup),
         };
-        // The host has then ended with its last process, even if the node has not noticed that yet.
+        // Without an idle time, a standalone host has ended with its last process, even before its node notices.
         let ends_at_hang_up = is_standalone && start.idle_timeout.is_zero();
         let attached = self.attached.clone();
         let is_closed = self.is_closed.clone();

@@ -236,7 +236,7 @@ impl<'a> Shutdown<'a> {
 /// Takes jobs until [`Job::Stop`].
 async fn work(jobs: &Receiver<Job>, wake_fd: &AsyncFd<OwnedFd>, take: impl Fn(Job)) -> Duration {
     loop {
-        // Jobs behind a stop get no wake of their own, so it looks before it waits.
+        // Jobs behind a stop get no wake of their own, so the queue is read before the wait.
         for job in jobs.try_iter() {
             match job {
                 Job::Stop { timeout } => return timeout,
