@@ -8,7 +8,7 @@ use crate::metrics::{OpKind, Path, load};
 use crate::ratelimit::Policy;
 
 /// The metrics with their help, their type and their samples, which are all 0. The polyfill prints the same file.
-/// The samples of a metric are in the order of the enums that name their labels.
+/// The samples of a metric are in the order of the enums that name their labels. A test below checks each line.
 const TEMPLATE: &str = include_str!("../../../../php/src/Polyfill/metrics.txt");
 
 impl Store {
@@ -98,6 +98,8 @@ impl Store {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
     use crate::clock::Clock;
     use crate::kind::Kind;
@@ -113,33 +115,72 @@ mod tests {
         Store::open(Segment::create(4 << 20).unwrap(), Clock::System, options)
     }
 
-    /// For each sample of a metric: the values of its labels, with a space between them.
-    fn labels_of(name: &str) -> Vec<String> {
-        let samples = TEMPLATE.lines().filter_map(|line| line.strip_prefix(name)?.strip_prefix('{'));
-        samples.map(|labels| Vec::from_iter(labels.split('"').skip(1).step_by(2)).join(" ")).collect()
+    /// The upper bounds of the buckets in the template.
+    fn bounds() -> Vec<&'static str> {
+        let buckets = TEMPLATE.lines().filter_map(|line| line.strip_prefix("ephpm_kv_remote_seconds_bucket{le=\""));
+        buckets.filter_map(|rest| rest.split('"').next()).collect()
     }
 
-    #[test]
-    fn the_samples_of_the_template_are_in_the_order_of_their_enums() {
-        let pairs = |outer: &[&str], inner: &[&str]| -> Vec<String> {
-            outer.iter().flat_map(|first| inner.iter().map(move |second| format!("{first} {second}"))).collect()
+    /// What follows `name` in each sample of that metric, in the order in which `render_metrics` gives the values.
+    fn samples_of(name: &str) -> Vec<String> {
+        let by = |label: &str, words: &[&str]| words.iter().map(|word| format!("{{{label}=\"{word}\"}}")).collect();
+        let pairs = |outer: &[&'static str], inner: &[&'static str]| -> Vec<(&str, &str)> {
+            outer.iter().flat_map(|first| inner.iter().map(move |second| (*first, *second))).collect()
         };
-        assert_eq!(labels_of("ephpm_kv_ops_total"), pairs(OpKind::WORDS, Path::WORDS));
-        assert_eq!(labels_of("ephpm_ratelimit_decisions_total"), pairs(Policy::WORDS, &["allowed", "rejected"]));
-        assert_eq!(labels_of("ephpm_kv_lost_total"), [Lost::WORDS, &["last_copy", "unwitnessed_slot"]].concat());
-        assert_eq!(labels_of("ephpm_kv_outcomes_total"), CallOutcome::WORDS);
-        assert_eq!(labels_of("ephpm_kv_dropped_total"), Dropped::WORDS);
-        assert_eq!(labels_of("ephpm_kv_degraded_reasons_total"), Reason::WORDS);
-        assert_eq!(labels_of("ephpm_kv_refused_total"), Plane::WORDS);
-        for name in ["ephpm_kv_kind_bytes", "ephpm_kv_kind_evictions_total", "ephpm_kv_kind_refusals_total"] {
-            assert_eq!(labels_of(name), Vec::from_iter(Kind::SHOWN.iter().map(|kind| kind.label())));
+        let by_two = |one: &str, other: &str, pairs: Vec<(&str, &str)>| {
+            pairs.iter().map(|(first, second)| format!("{{{one}=\"{first}\",{other}=\"{second}\"}}")).collect()
+        };
+        match name {
+            "ephpm_kv_ops_total" => by_two("op", "path", pairs(OpKind::WORDS, Path::WORDS)),
+            "ephpm_ratelimit_decisions_total" => {
+                by_two("policy", "decision", pairs(Policy::WORDS, &["allowed", "rejected"]))
+            }
+            "ephpm_kv_outcomes_total" => {
+                by_two("of", "outcome", CallOutcome::WORDS.iter().map(|it| it.split_once(' ').unwrap()).collect())
+            }
+            "ephpm_kv_lost_total" => by("reason", &[Lost::WORDS, &["last_copy", "unwitnessed_slot"]].concat()),
+            "ephpm_kv_dropped_total" => by("what", Dropped::WORDS),
+            "ephpm_kv_degraded_reasons_total" => by("reason", Reason::WORDS),
+            "ephpm_kv_refused_total" => by("plane", Plane::WORDS),
+            "ephpm_kv_kind_bytes" | "ephpm_kv_kind_evictions_total" | "ephpm_kv_kind_refusals_total" => {
+                by("kind", &Vec::from_iter(Kind::SHOWN.iter().map(|kind| kind.label())))
+            }
+            "ephpm_kv_remote_seconds" => {
+                let buckets = bounds().into_iter().map(|bound| format!("_bucket{{le=\"{bound}\"}}"));
+                buckets.chain(["_sum", "_count"].map(String::from)).collect()
+            }
+            "ephpm_ratelimit_rule_requests_total" | "ephpm_kv_clock_offset_seconds" => Vec::new(),
+            _ => vec![String::new()],
         }
+    }
+
+    /// A sample gets its value by its position. So even a blank line or a comment would move values to other labels.
+    #[test]
+    fn the_template_has_exactly_the_samples_that_get_values() {
+        let mut expected = String::new();
+        let mut names = BTreeSet::new();
+        for line in TEMPLATE.lines() {
+            let Some((name, _)) = line.strip_prefix("# HELP ").and_then(|rest| rest.split_once(' ')) else { continue };
+            assert!(names.insert(name), "{name} is there twice");
+            // By Prometheus's convention, only the name of a counter ends in `_total`.
+            let kind = match name {
+                "ephpm_kv_remote_seconds" => "histogram",
+                _ if name.ends_with("_total") => "counter",
+                _ => "gauge",
+            };
+            expected += &format!("{line}\n# TYPE {name} {kind}\n");
+            expected.extend(samples_of(name).iter().map(|sample| format!("{name}{sample} 0\n")));
+        }
+        for (found, expected) in TEMPLATE.split_inclusive('\n').zip(expected.split_inclusive('\n')) {
+            assert_eq!(found, expected);
+        }
+        assert_eq!(TEMPLATE.len(), expected.len(), "the template has too many lines, or too few");
     }
 
     #[test]
     fn each_bucket_ends_at_its_label() {
         let store = store();
-        let mut bounds = labels_of("ephpm_kv_remote_seconds_bucket");
+        let mut bounds = bounds();
         assert_eq!(bounds.pop().unwrap(), "+Inf");
         assert_eq!(bounds.len() + 1, store.metrics().remote_times().0.len());
         for bound in &bounds {
