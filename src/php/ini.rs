@@ -174,6 +174,7 @@ unsafe extern "C" fn on_modify(
     let of_limits = limits::all().iter().find(|setting| setting.name == name);
     ffi::status(match (stage, settings::named(&name), of_limits) {
         (ffi::INI_STAGE_SHUTDOWN | ffi::INI_STAGE_DEACTIVATE, ..) => true,
+        // PHP must never keep the secret. `forget_secret` has removed it, so only the empty default is expected here.
         (ffi::INI_STAGE_STARTUP, ..) if name == SECRET => value.is_empty(),
         // `ini_get()` shows the default in place of an invalid value, unless that value stops the cluster from starting.
         (ffi::INI_STAGE_STARTUP, Some(setting), _) => {

@@ -91,7 +91,8 @@ impl ListedLocks<'_> {
     pub fn get(&self, tag: u64) -> Option<ListedLock> {
         let mut bytes = Bytes::from(self.cells[self.tags.iter().position(|it| it.load(SeqCst) == tag)?].get());
         let ttl_ms = bytes.try_get_u64_le().ok()?;
-        let [namespace_len, len] = bytes.try_get_u16().ok()?.to_be_bytes();
+        let namespace_len = bytes.try_get_u8().ok()?;
+        let len = bytes.try_get_u8().ok()?;
         let key = KeyBuf::from_parts(&bytes.split_to(bytes.len().min(len.into())), namespace_len.into())?;
         (Self::tag(&key, &bytes) == tag | HELD).then_some(ListedLock {
             key,

@@ -1,4 +1,4 @@
-//! Keeps the extension's descriptors away from the numbers 0, 1 and 2.
+//! Handles descriptors by their numbers: replaces them, closes them, and keeps the extension's away from 0, 1 and 2.
 //!
 //! A new descriptor gets the lowest free number. If a process has closed its output, the segment or a connection could
 //! take that number, and would then receive all that PHP prints.

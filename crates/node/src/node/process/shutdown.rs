@@ -1,4 +1,5 @@
 //! Waits for the events that stop a node. In a PHP process it also receives the calls of PHP threads.
+//! When the last PHP process has ended, a node process may stay idle and wait for the next one.
 
 use std::cell::Cell;
 use std::io;
