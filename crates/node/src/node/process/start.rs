@@ -1,13 +1,11 @@
 //! Starts a node on a thread or in a process, and cleans up when it has ended.
 
-use std::collections::BTreeSet;
-use std::os::fd::{AsRawFd, RawFd};
-use std::sync::Arc;
+use std::io;
+use std::os::fd::AsRawFd;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use kv_store::config::Config;
-use kv_store::error::SetupError;
 use kv_store::metrics::Lost;
 use kv_store::reason::Reason;
 use kv_store::segment::Segment;
@@ -17,10 +15,11 @@ use kv_store::segment::mutex::Guard;
 use kv_store::segment::stdio;
 use kv_store::segment::table::{NodeState, Owner, SLOTS};
 use kv_store::snapshot::WRITE_TIMEOUT;
+use kv_store::store::Store;
 use tokio::sync::oneshot;
 
-use super::arguments::{NodeRole, RunsAs, Start, open_store};
-use super::shutdown::Shutdown;
+use super::arguments::{NodeRole, RunsAs, Start};
+use super::shutdown::{Shutdown, until};
 use super::snapshots::{Requests, Writer};
 use super::{cluster, failure, scheduler, standalone};
 use crate::inspect::report_memory;
@@ -34,8 +33,6 @@ const DAMAGE_LOOK_EVERY: Duration = Duration::from_millis(200);
 /// Time between two checks of whether a full memory has cost something.
 const MEMORY_LOOK_EVERY: Duration = Duration::from_secs(5);
 
-/// The reason for the state of a standalone host.
-pub const NO_CLUSTER: &str = "no cluster is configured";
 /// The time that calls in progress get before the last snapshot of a closing segment.
 pub const LAST_CALLS: Duration = Duration::from_millis(20);
 
@@ -46,21 +43,21 @@ pub const LAST_CALLS: Duration = Duration::from_millis(20);
 pub fn run(start: Start) {
     let segment = start.segment.clone();
     let Some(node_mutex) = take_node_mutex(&segment, &start) else { return };
-    if let RunsAs::Thread { wake_fd, .. } = &start.runs_as {
+    if let RunsAs::Thread { wake_fd, .. } = start.runs_as {
         let Descriptors { memory, hangup, alive } = segment.descriptors();
-        let of_segment = [memory, hangup, alive].map(AsRawFd::as_raw_fd);
-        isolate_descriptors(&[&[*wake_fd], &of_segment[..], &start.files()].concat());
+        let mut keep = start.files();
+        // The message of a panic goes to the standard error.
+        keep.extend([libc::STDERR_FILENO, wake_fd, memory.as_raw_fd(), hangup.as_raw_fd(), alive.as_raw_fd()]);
+        // If an old kernel refuses, the node works, but PHP's children keep its descriptors open.
+        // SAFETY: the flag gives this thread a copy of the table, and the node uses only `keep`.
+        unsafe { stdio::close_all_but(&keep, libc::CLOSE_RANGE_UNSHARE) };
     }
     let _stdio = stdio::reserve();
     let table = segment.table();
     let annex = segment.annex();
     forget_predecessor(&segment);
     let in_cluster = start.config.starts_cluster();
-    annex.host_reason.set(start.config.refusal.as_ref().map(|_| Reason::Settings));
-    match (in_cluster, start.config.refusal.as_deref()) {
-        (true, _) => table.set_state(NodeState::Joining, "starting"),
-        (false, refusal) => table.set_state(NodeState::Alone, refusal.unwrap_or(NO_CLUSTER)),
-    }
+    publish_first_state(&segment, &start.config, in_cluster.then_some("starting"));
     // Calls that wait for this node must not find the state of its predecessor.
     if start.node_role != NodeRole::Script {
         annex.started_for_hash.store(segment.wanted_hash(), Ordering::Release);
@@ -83,7 +80,7 @@ pub fn run(start: Start) {
     let ended = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| run_runtime(start, saves, &mut panic)));
     let reason = match ended {
         Ok(Ok(reason)) => reason,
-        Ok(Err(error)) => error.to_string(),
+        Ok(Err(error)) => format!("ephpm_kv node: {error}"),
         Err(_) => panic.try_recv().unwrap_or_else(|_| "the node panicked".to_string()),
     };
     let reason = if segment.is_damaged() { segment.damage() } else { reason };
@@ -107,6 +104,16 @@ pub fn run(start: Start) {
     // The kernel releases the mutex when this thread ends. Unlocking would follow pointers in it, which every process
     // can overwrite.
     std::mem::forget(node_mutex);
+}
+
+/// Publishes the state of a host that is in no cluster yet. `joining` is the reason if it is going to join one.
+pub fn publish_first_state(segment: &Segment, config: &Config, joining: Option<&str>) {
+    let refusal = config.refusal.as_deref();
+    segment.annex().host_reason.set(refusal.and(Some(Reason::Settings)));
+    match joining {
+        Some(reason) => segment.table().set_state(NodeState::Joining, reason),
+        None => segment.table().set_state(NodeState::Alone, refusal.unwrap_or("no cluster is configured")),
+    }
 }
 
 /// `None`: another node runs. After a reload with changes, a node process waits for its predecessor to exit.
@@ -145,37 +152,26 @@ pub fn forget_predecessor(segment: &Segment) {
     segment.metrics().lose(Lost::Unresolved, unresolved);
 }
 
-/// Waits until the segment is found damaged.
-async fn damaged(segment: &Segment) {
-    while !segment.is_damaged() {
-        tokio::time::sleep(DAMAGE_LOOK_EVERY).await;
-    }
-}
-
 /// PHP logs a full memory at the end of a request. On the command line, one request may last for weeks.
-async fn log_full_memory(segment: Arc<Segment>, config: Config) {
-    let Ok(store) = open_store(&segment, config.starts_cluster(), &config) else { return };
+async fn log_full_memory(store: Store) {
     loop {
         tokio::time::sleep(MEMORY_LOOK_EVERY).await;
         report_memory(&store, |text| tracing::error!("{text}"));
     }
 }
 
-/// Returns the description of a task's panic, which is empty after an orderly end.
-fn run_runtime(
-    start: Start,
-    saves: Option<Requests>,
-    panic: &mut oneshot::Receiver<String>,
-) -> Result<String, SetupError> {
+/// Returns the description of a task's panic, which is empty after an orderly end. Error: there is no runtime.
+fn run_runtime(start: Start, saves: Option<Requests>, panic: &mut oneshot::Receiver<String>) -> io::Result<String> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_io()
         .enable_time()
         .max_blocking_threads(2)
         .thread_keep_alive(Duration::from_secs(5))
-        .build()
-        .map_err(|error| SetupError::new("ephpm_kv node", error))?;
-    if start.segment.annex().maker() != Maker::Master {
-        runtime.spawn(log_full_memory(start.segment.clone(), start.config.clone()));
+        .build()?;
+    if start.segment.annex().maker() != Maker::Master
+        && let Ok(store) = start.open_store()
+    {
+        runtime.spawn(log_full_memory(store));
     }
     let reason = runtime.block_on(async {
         tokio::select! {
@@ -191,31 +187,12 @@ fn run_runtime(
 
 /// Returns when the node has stopped.
 async fn live(start: Start, saves: Option<Requests>) {
-    let shutdown = match Shutdown::new(&start) {
-        Ok(shutdown) => shutdown,
-        Err(error) => return tracing::error!(%error, "cannot set up shutdown notifications"),
-    };
-    if !start.config.starts_cluster() {
-        return standalone::live(&start, shutdown, saves).await;
-    }
-    tokio::select! {
-        () = cluster::live(&start, shutdown, saves) => {}
-        () = damaged(&start.segment) => {}
-    }
-}
-
-/// Gives this thread a descriptor table of its own that holds `keep`, and descriptor 2 for the message of a panic.
-fn isolate_descriptors(keep: &[RawFd]) {
-    let keep: BTreeSet<u32> = keep.iter().filter(|fd| **fd > 2).map(|fd| *fd as u32).chain([2, u32::MAX]).collect();
-    let mut first = 0;
-    for fd in keep {
-        // SAFETY: close_range reads no memory. With the unshare flag it closes only in this thread's own copy of the
-        // table, which no other thread uses.
-        if first < fd && unsafe { libc::syscall(libc::SYS_close_range, first, fd - 1, libc::CLOSE_RANGE_UNSHARE) } != 0
-        {
-            // An old kernel: the node works, but PHP's children keep its descriptors open.
-            return;
-        }
-        first = fd.saturating_add(1);
+    match Shutdown::new(&start) {
+        Err(error) => tracing::error!(%error, "cannot set up shutdown notifications"),
+        Ok(shutdown) if !start.config.starts_cluster() => standalone::live(&start, shutdown, saves).await,
+        Ok(shutdown) => tokio::select! {
+            () = cluster::live(&start, shutdown, saves) => {}
+            () = until(DAMAGE_LOOK_EVERY, || start.segment.is_damaged()) => {}
+        },
     }
 }
