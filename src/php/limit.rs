@@ -13,7 +13,7 @@ use kv_store::record::{Key, KeyBuf, Limited};
 use super::args::{Args, key_error};
 use super::handler::{Fallible, handlers, value_error, warn};
 use super::multi::{ArrayElement, each, new_table};
-use super::text::{Shown, };
+use super::text::Shown;
 use super::ttl::{self, Number};
 use super::value::{number_in, text_in};
 use super::{ffi, host, ini};
