@@ -49,8 +49,8 @@ handlers! {
         }
         let decided = host().limit_all(&calls);
         let refusal = decided.as_ref().err().copied();
-        let (decisions, degraded) =
-            decided.unwrap_or_else(|_| (calls.iter().map(|call| undecided(&call.rule)).collect(), true));
+        let degraded = decided.is_err() || host().degraded();
+        let decisions = decided.unwrap_or_else(|_| calls.iter().map(|call| undecided(&call.rule)).collect());
         // Picks the denying rule with the longest retry time, or else the rule with the fewest remaining hits.
         let strictest = (0..decisions.len()).min_by_key(|index| {
             let Decision { allowed, remaining, retry_ms, .. } = decisions[*index];

@@ -94,6 +94,32 @@ fn several_limits_count_a_hit_together_or_not_at_all() {
     cluster.quit();
 }
 
+#[test]
+fn several_limits_name_the_fault_of_an_earlier_key() {
+    for has_evicted in [false, true] {
+        let mut cluster = Cluster::with(3, |spec| {
+            spec.ini.insert("memory".into(), "4M".into());
+            if spec.name == "host0" {
+                spec.ini.insert("timeout_ms".into(), "50".into());
+            }
+        });
+        let [own, silent] = ["host0", "host2"].map(|owner| cluster.keys_owned_by(owner, "limit", 1).remove(0));
+        if has_evicted {
+            cluster.hosts[0].run(&format!(
+                "for ($i = 0; !str_starts_with(ephpm_kv_degraded_reason(), 'memory_full:'); $i++) {{
+                    ephpm_ratelimit('{{{own}}}' . str_pad(\"bot:$i\", 200), 5, 3600);
+                }}"
+            ));
+        }
+        cluster.hosts[2].stop();
+        let printed = cluster.hosts[0].run(&format!(
+            "$said = ephpm_ratelimit_multi([['{silent}', 5, 3600], ['{own}', 5, 3600]]);
+            echo (int)$said['degraded'], (int)ephpm_kv_degraded(), ' ', ephpm_kv_degraded_reason();"
+        ));
+        assert!(printed.starts_with("11 ") && !printed.contains("memory_full"), "evicted: {has_evicted}: {printed}");
+    }
+}
+
 /// Three hosts hit windows of 0.2 s. Each window keeps its limit. The hosts reach their goal only if windows expire.
 #[test]
 fn short_windows_keep_their_limit_and_expiry_under_load() {

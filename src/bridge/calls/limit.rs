@@ -39,7 +39,7 @@ impl Host {
         let mut decision = access.limit(key, rule, Hit::ONE);
         let degraded = self.degraded();
         // A flood is counted here too. But `ephpm_ratelimit.degraded` must neither open nor close the limit for it.
-        decision.iter().for_each(|decision| _ = access.flag_inexact(rule, decision));
+        decision.iter().for_each(|decision| access.flag_inexact(rule, decision));
         if let (Ok(last @ Decision { allowed: true, remaining: 0, .. }), Policy::Sliding) = (&mut decision, rule.policy)
         {
             last.retry_ms = access.limit(key, rule, Hit::PEEK).map_or(0, |next| next.retry_ms);
@@ -48,29 +48,29 @@ impl Host {
         Ok((decision?, degraded))
     }
 
-    /// Decides several hits and counts all of them or none; whether any was decided without its owner. Keys of one slot
-    /// are one step at their owner. Others are asked one after the other, and earlier hits are refunded if a later one
-    /// is denied.
-    pub fn limit_all(&self, calls: &[Limited]) -> Result<(Vec<Decision>, bool), Refusal> {
+    /// Decides several hits and counts all of them or none. Keys of one slot are one step at their owner. Others are
+    /// asked one after the other, and earlier hits are refunded if a later one is denied. The call is degraded if any
+    /// step was.
+    pub fn limit_all(&self, calls: &[Limited]) -> Result<Vec<Decision>, Refusal> {
         let access = self.access()?;
-        let Some(first) = calls.first() else { return Ok((Vec::new(), false)) };
-        let mut degraded = false;
+        let Some(first) = calls.first() else { return Ok(Vec::new()) };
+        let mut is_degraded = false;
         let decisions = if calls.iter().all(|call| call.key.slot() == first.key.slot()) {
-            access.limit_slot(calls).inspect(|_| degraded = self.degraded())?
+            access.limit_slot(calls)
         } else {
             Limited::all_or_none(calls, |call, hit| {
                 let decision = access.limit(call.key.as_key(), &call.rule, hit);
-                degraded |= self.degraded();
+                self.carry_degraded(&mut is_degraded);
                 decision
-            })?
-        };
+            })
+        }?;
         for (call, decision) in calls.iter().zip(&decisions) {
             if call.hit.counts {
                 access.count_decision(call.key.as_key(), &call.rule, decision);
             }
-            degraded |= access.flag_inexact(&call.rule, decision);
+            access.flag_inexact(&call.rule, decision);
         }
-        Ok((decisions, degraded))
+        Ok(decisions)
     }
 
     /// Resets the limit of a key. Returns whether it had a count.
@@ -84,14 +84,13 @@ impl Host {
 }
 
 impl SegmentAccess {
-    /// Flags an allowed hit as degraded if an eviction may have taken earlier hits of its window. Returns whether it did.
+    /// Flags an allowed hit as degraded if an eviction may have taken earlier hits of its window. A call that is
+    /// degraded already keeps its reason.
     #[inline]
-    fn flag_inexact(&self, rule: &Rule, decision: &Decision) -> bool {
-        let is_inexact = self.store.has_evicted_limit_within(rule.window_ms) && decision.allowed;
-        if is_inexact {
+    fn flag_inexact(&self, rule: &Rule, decision: &Decision) {
+        if self.store.has_evicted_limit_within(rule.window_ms) && decision.allowed {
             self.flag(Reason::MemoryFull);
         }
-        is_inexact
     }
 
     pub(super) fn count_decision(&self, key: Key<'_>, rule: &Rule, decision: &Decision) {
