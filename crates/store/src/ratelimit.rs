@@ -93,14 +93,29 @@ pub struct Decision {
     pub retry_ms: u64,
 }
 
-/// The state to store: its bytes, and its TTL in milliseconds.
-pub type StoredState = (Vec<u8>, u64);
+/// The state of one policy and window.
+#[derive(Clone, Copy)]
+struct Count {
+    /// Never [`Policy::Allowance`].
+    policy: Policy,
+    window_ms: u64,
+    /// Of `fixed`, the hits and 0. Of `sliding`, the hits of the current window and of the previous one. Of `gcra`, the
+    /// limit and the units by which `left_ms` overstates the bucket's level.
+    words: [u64; 2],
+    /// Its remaining TTL. 0: it has ended. It stays in its key's list, so that its rule is not new again.
+    left_ms: u64,
+}
 
-/// The stored state of one policy and window, and its remaining TTL in milliseconds. `None`: there is none.
-pub type Held<'a> = Option<(&'a [u8], u64)>;
+impl Count {
+    /// The level of a bucket of `gcra`, in units of `1 / window_ms` hits.
+    fn owed(self) -> u128 {
+        let [limit, early] = self.words;
+        product(self.left_ms, limit.min(LIMIT_MAX)).saturating_sub(early.into())
+    }
+}
 
 /// A decision, and the new state; `None`: unchanged.
-pub type Weighed = (Decision, Option<StoredState>);
+type Weighed = (Decision, Option<Count>);
 
 /// Multiplies without overflow.
 #[inline]
@@ -108,9 +123,9 @@ fn product(one: u64, other: u64) -> u128 {
     u128::from(one) * u128::from(other)
 }
 
-/// `(amount - by) / of`, rounded up and saturating.
-fn parts_over(amount: u128, by: u128, of: u64) -> u64 {
-    u64::try_from(amount.saturating_sub(by).div_ceil(of.into())).unwrap_or(u64::MAX)
+/// Divides, rounding up and saturating.
+fn quotient(amount: u128, divisor: u64) -> u64 {
+    u64::try_from(amount.div_ceil(divisor.into())).unwrap_or(u64::MAX)
 }
 
 impl Rule {
@@ -159,8 +174,8 @@ impl Rule {
         (Decision { allowed: true, remaining, reset_ms, retry_ms: 0 }, delta)
     }
 
-    /// Decides by the rule's policy.
-    pub fn weigh(&self, hit: Hit, held: Held) -> Weighed {
+    /// Decides by the rule's policy. `held` is the running count of this policy and window.
+    fn weigh(&self, hit: Hit, held: Option<Count>) -> Weighed {
         match self.policy {
             Policy::Fixed | Policy::Allowance => self.decide_fixed(hit, held),
             Policy::Sliding => self.decide_sliding(hit, held),
@@ -168,147 +183,116 @@ impl Rule {
         }
     }
 
-    /// A fixed window beside other rules. Alone it is a counter.
-    fn decide_fixed(&self, hit: Hit, held: Held) -> Weighed {
-        let count = held.and_then(|(bytes, _)| decode(FIXED, bytes)).map_or(0, |[_, count, _]| count.min(LIMIT_MAX));
-        let (decision, delta) = self.count(hit, count as i64, held.map(|(_, left_ms)| left_ms));
-        let state = || encode(FIXED, [self.window_ms, count.saturating_add_signed(delta), 0]);
-        (decision, (delta != 0).then(|| (state(), decision.reset_ms)))
+    fn state(&self, words: [u64; 2], left_ms: u64) -> Count {
+        Count { policy: self.policy, window_ms: self.window_ms, words, left_ms }
     }
 
-    fn decide_sliding(&self, hit: Hit, held: Held) -> Weighed {
-        let Self { limit, window_ms: window, .. } = *self;
-        let mut now = Buckets::of(held, window).unwrap_or_default();
-        // In units of `1 / window_ms` hits.
+    /// The whole hits that fit beside `used` units of `1 / window_ms` hits.
+    fn room(&self, used: u128) -> u64 {
+        self.limit.saturating_sub(quotient(used, self.window_ms))
+    }
+
+    /// A fixed window beside other rules. Alone it is a counter.
+    fn decide_fixed(&self, hit: Hit, held: Option<Count>) -> Weighed {
+        let count = held.map_or(0, |it| it.words[0].min(LIMIT_MAX));
+        let (decision, delta) = self.count(hit, count as i64, held.map(|it| it.left_ms));
+        (decision, (delta != 0).then(|| self.state([count.saturating_add_signed(delta), 0], decision.reset_ms)))
+    }
+
+    fn decide_sliding(&self, hit: Hit, held: Option<Count>) -> Weighed {
+        let window = self.window_ms;
+        let mut now = Buckets::of(held, window);
         let used = now.used(window);
-        let whole = product(limit, window);
+        let room = self.room(used);
         let cost = hit.cost.max(0) as u64;
-        let free = |used: u128| (whole.saturating_sub(used) / u128::from(window)) as u64;
-        if cost > 0 && used + product(cost, window) > whole {
-            let retry = || now.until(window, limit - cost);
-            return (self.refuse(hit, free(used), now.gone_in(window), retry), None);
+        if cost > room {
+            return (self.refuse(hit, room, now.gone_in(window), || now.until(window, self.limit - cost)), None);
         }
-        let memory = if hit.counts && (cost > 0 || hit.cost < 0 && used > 0) {
+        let changes = hit.counts && (cost > 0 || hit.cost < 0 && used > 0);
+        if changes {
             let back = hit.cost.min(0).unsigned_abs();
-            now.previous -= back.saturating_sub(now.current).min(now.previous);
+            now.previous = now.previous.saturating_sub(back.saturating_sub(now.current));
             now.current = now.current.saturating_sub(back) + cost;
-            Some((encode(SLIDING, [window, now.current, now.previous]), 2 * window - now.elapsed_ms))
-        } else {
-            None
-        };
-        let remaining = free(now.used(window));
-        (Decision { allowed: true, remaining, reset_ms: now.gone_in(window), retry_ms: 0 }, memory)
+        }
+        let remaining = self.room(now.used(window));
+        let decision = Decision { allowed: true, remaining, reset_ms: now.gone_in(window), retry_ms: 0 };
+        (decision, changes.then(|| self.state([now.current, now.previous], window + now.left_ms)))
     }
 
     /// GCRA as a leaky bucket. A hit adds `window_ms` units, `limit` units drain per millisecond, and the bucket holds
     /// `limit` hits.
-    fn decide_gcra(&self, hit: Hit, held: Held) -> Weighed {
+    fn decide_gcra(&self, hit: Hit, held: Option<Count>) -> Weighed {
         let Self { limit, window_ms: window, .. } = *self;
         let whole = product(limit, window);
         let cost = product(hit.cost.max(0) as u64, window);
-        let (owed, same_rule) = owed(held, self);
-        let mut owed = owed.min(whole);
-        let free = |owed: u128| ((whole - owed) / u128::from(window)) as u64;
-        if cost > 0 && owed + cost > whole {
-            let retry = || parts_over(owed + cost, whole, limit);
-            let decision = self.refuse(hit, free(owed), parts_over(owed, 0, limit), retry);
-            // If the rule has changed, rewrites the state so that it drains at the new rate.
-            return (decision, (hit.counts && !same_rule).then(|| self.gcra_state(owed)));
+        let mut owed = held.map_or(0, Count::owed).min(whole);
+        if owed + cost > whole {
+            let retry = || quotient(owed + cost - whole, limit);
+            let decision = self.refuse(hit, self.room(owed), quotient(owed, limit), retry);
+            // If the limit has changed, rewrites the state so that it drains at the new rate.
+            return (decision, held.filter(|it| hit.counts && it.words[0] != limit).map(|_| self.gcra_state(owed)));
         }
         let changes = hit.counts && (cost > 0 || hit.cost < 0 && owed > 0);
         if changes {
             owed = (owed + cost).saturating_sub(product(hit.cost.min(0).unsigned_abs(), window));
         }
         let decision =
-            Decision { allowed: true, remaining: free(owed), reset_ms: parts_over(owed, 0, limit), retry_ms: 0 };
+            Decision { allowed: true, remaining: self.room(owed), reset_ms: quotient(owed, limit), retry_ms: 0 };
         (decision, changes.then(|| self.gcra_state(owed)))
     }
 
     /// The state of a bucket with the level `owed`, which is cut to its size.
-    fn gcra_state(&self, owed: u128) -> StoredState {
+    fn gcra_state(&self, owed: u128) -> Count {
         let owed = owed.min(product(self.limit, self.window_ms));
         // A TTL must be at least 1 ms.
-        let left_ms = parts_over(owed, 0, self.limit).max(1);
+        let left_ms = quotient(owed, self.limit).max(1);
         let early = product(left_ms, self.limit) - owed;
-        (encode(GCRA, [self.window_ms, self.limit, early as u64]), left_ms)
+        self.state([self.limit, early as u64], left_ms)
     }
-}
-
-/// Bytes of the state of one rule.
-const STATE_LEN: usize = 1 + 3 * 8;
-
-const FIXED: u8 = b'f';
-const SLIDING: u8 = b's';
-const GCRA: u8 = b'g';
-
-/// Encodes the stored state. The first byte is not a digit, so the value never parses as a number.
-fn encode(kind: u8, words: [u64; 3]) -> Vec<u8> {
-    std::iter::once(kind).chain(words.into_iter().flat_map(u64::to_le_bytes)).collect()
-}
-
-fn decode(kind: u8, bytes: &[u8]) -> Option<[u64; 3]> {
-    let (words, rest) = bytes.strip_prefix(&[kind])?.as_chunks::<8>();
-    let words: &[[u8; 8]; 3] = words.try_into().ok()?;
-    rest.is_empty().then(|| words.map(u64::from_le_bytes))
 }
 
 /// The hit counts of two consecutive windows.
-#[derive(Clone, Copy, Default)]
 struct Buckets {
     previous: u64,
     current: u64,
-    /// Time since the current window began.
-    elapsed_ms: u64,
+    /// Time until the current window ends.
+    left_ms: u64,
 }
 
 impl Buckets {
-    /// Decodes the state and advances it to now. Ignores a state with another window length.
-    fn of(held: Held, window: u64) -> Option<Self> {
-        let (bytes, left_ms) = held?;
-        let [of, current, previous] = decode(SLIDING, bytes)?;
-        let [current, previous] = [current, previous].map(|count| count.min(LIMIT_MAX));
-        let elapsed_ms = (2 * window).checked_sub(left_ms).filter(|_| of == window)?;
-        Some(match elapsed_ms.checked_sub(window) {
-            None => Self { previous, current, elapsed_ms },
-            Some(elapsed_ms) => Self { previous: current, current: 0, elapsed_ms },
-        })
+    /// Advances a count of `sliding` to now. Its TTL ends with the window after that of its last change.
+    fn of(held: Option<Count>, window: u64) -> Self {
+        let Some(Count { words, left_ms, .. }) = held.filter(|it| it.left_ms <= 2 * window) else {
+            return Self { previous: 0, current: 0, left_ms: window };
+        };
+        let [current, previous] = words.map(|count| count.min(LIMIT_MAX));
+        if left_ms > window {
+            Self { previous, current, left_ms: left_ms - window }
+        } else {
+            Self { previous: current, current: 0, left_ms }
+        }
     }
 
+    /// The weighted count, in units of `1 / window` hits.
     fn used(&self, window: u64) -> u128 {
-        product(self.previous, window - self.elapsed_ms) + product(self.current, window)
+        product(self.previous, self.left_ms) + product(self.current, window)
     }
 
     fn gone_in(&self, window: u64) -> u64 {
         match (self.current, self.previous) {
             (0, 0) => 0,
-            (0, _) => window - self.elapsed_ms,
-            _ => 2 * window - self.elapsed_ms,
+            (0, _) => self.left_ms,
+            _ => self.left_ms + window,
         }
     }
 
     /// Milliseconds until the weighted count is at most `room`.
     fn until(&self, window: u64, room: u64) -> u64 {
-        // The time into the following window at which a window's `count` hits weigh at most `room`.
-        let when = |count: u64, room: u64| {
-            window - (product(room, window) / u128::from(count.max(1))).min(window.into()) as u64
-        };
+        // For so long before the following window ends, a window's `count` hits weigh at most `room`.
+        let fits_ms = |count: u64, room| (product(room, window) / u128::from(count.max(1))).min(window.into()) as u64;
         match room.checked_sub(self.current) {
-            Some(room) => when(self.previous, room).saturating_sub(self.elapsed_ms),
-            None => window - self.elapsed_ms + when(self.current, room),
+            Some(room) => self.left_ms.saturating_sub(fits_ms(self.previous, room)),
+            None => self.left_ms + window - fits_ms(self.current, room),
         }
     }
-}
-
-/// Returns the bucket's level in units of `1 / window_ms` hits, and whether this rule wrote the state. The level of
-/// another rule is converted to the same number of hits.
-fn owed(held: Held, rule: &Rule) -> (u128, bool) {
-    let parts = |(bytes, left_ms): (&[u8], u64)| {
-        let [window, limit, early] = decode(GCRA, bytes)?;
-        let owed = product(left_ms, limit.min(LIMIT_MAX)).saturating_sub(early.into());
-        if window == rule.window_ms {
-            return Some((owed, limit == rule.limit));
-        }
-        Some(((owed * u128::from(rule.window_ms)).div_ceil(window.max(1).into()), false))
-    };
-    held.and_then(parts).unwrap_or((0, true))
 }

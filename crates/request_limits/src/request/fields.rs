@@ -53,7 +53,7 @@ pub fn retry_after<T>(decision: &Decision, keep: impl Fn(Arguments) -> T) -> T {
 mod tests {
     use std::fmt::format;
 
-    use kv_store::ratelimit::Hit;
+    use kv_store::ratelimit::{Counts, Hit};
 
     use super::*;
 
@@ -63,7 +63,7 @@ mod tests {
             let limited = RequestLimit { name: "a".into(), rule: Rule { limit: 3, window_ms: 60_000, policy } };
             let mut state = (Vec::new(), 0);
             for (request, t) in expected.into_iter().enumerate() {
-                let (decision, next) = limited.rule.weigh(Hit { cost: 1, counts: true }, Some((&state.0, state.1)));
+                let (decision, next) = Counts::of_state(&state.0, state.1).decide(&limited.rule, Hit::ONE);
                 state = next.unwrap_or(state);
                 assert_eq!(decision.allowed, request < 3, "{decision:?}");
                 assert!(limited.fields(&decision, format)[1].ends_with(&format!(";t={t}")), "{decision:?}");
