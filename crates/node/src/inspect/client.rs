@@ -45,10 +45,10 @@ impl<'a> Client<'a> {
     }
 
     fn is_shown_as(&self, store: &Store, key: Key<'_>) -> bool {
-        let is_masked = self.text.windows(MASK.len()).any(|part| part == MASK);
+        let shown = || redact(Some(store), key, &mut 0);
         match self.text.strip_suffix(b"...") {
-            Some(beginning) => !beginning.is_empty() && redact(Some(store), key, &mut 0).starts_with(beginning),
-            None => is_masked && *redact(Some(store), key, &mut 0) == *self.text,
+            Some(beginning) => !beginning.is_empty() && shown().starts_with(beginning),
+            None => self.text.windows(MASK.len()).any(|part| part == MASK) && shown() == self.text,
         }
     }
 }
@@ -56,7 +56,8 @@ impl<'a> Client<'a> {
 /// Whether `word` is a whole part of `name`. A first part before a colon names the limit, not its client.
 fn has_word(name: &[u8], word: &[u8]) -> bool {
     memchr::memmem::find_iter(name, word).any(|at| {
-        let (before, after) = (name[..at].last(), name.get(at + word.len()));
+        let before = name[..at].last();
+        let after = name.get(at + word.len());
         before.is_none_or(separates) && after.is_none_or(separates) && (before, after) != (None, Some(&b':'))
     })
 }

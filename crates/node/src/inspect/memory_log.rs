@@ -13,8 +13,9 @@ const FLOOD_PERCENT: u64 = 20;
 /// Has `warn` log the evictions and refusals since the last report, at most once a minute for the host.
 pub fn report_memory(store: &Store, warn: fn(Arguments<'_>)) {
     let Some(report) = store.memory_report() else { return };
-    let evicted = |kind: Kind| report.of(kind).evictions;
-    let (once, used) = (evicted(Kind::NewSession), evicted(Kind::Session));
+    let evicted = |kind| report.of(kind).evictions;
+    let once = evicted(Kind::NewSession);
+    let used = evicted(Kind::Session);
     if once != 0 || used != 0 {
         let remedy = "raise ephpm_kv.memory, or lower session.gc_maxlifetime";
         warn(format_args!("memory is full: evicted {once} sessions opened once, {used} in use; {remedy}"));
@@ -25,7 +26,8 @@ pub fn report_memory(store: &Store, warn: fn(Arguments<'_>)) {
         (Kind::Marker, "so a setnx of their keys succeeds again"),
         (Kind::Tombstone, "so a host that is away now pulls all keys again"),
     ] {
-        let (count, label) = (evicted(kind), kind.label());
+        let count = evicted(kind);
+        let label = kind.label();
         if count != 0 {
             warn(format_args!("memory is full: evicted {count} {label}, {effect}; raise ephpm_kv.memory"));
         }
@@ -35,9 +37,10 @@ pub fn report_memory(store: &Store, warn: fn(Arguments<'_>)) {
             "memory is full: made {count} new counters as limits, which can be evicted; raise ephpm_kv.memory"
         ));
     }
-    for kind in Kind::SHOWN.iter().filter(|kind| report.of(**kind).refusals != 0) {
-        let KindUsage { refusals, bytes, .. } = report.of(*kind);
-        let (label, or) = (kind.label(), if kind.is_evictable() { "" } else { ", or give them a shorter TTL" });
+    for kind in Kind::SHOWN {
+        let KindUsage { refusals: refusals @ 1.., bytes, .. } = report.of(*kind) else { continue };
+        let label = kind.label();
+        let or = if kind.is_evictable() { "" } else { ", or give them a shorter TTL" };
         warn(format_args!(
             "memory is full: refused {refusals} writes of {label}, which take {bytes} bytes; raise ephpm_kv.memory{or}"
         ));

@@ -120,7 +120,9 @@ impl Supplement {
 
 /// Answers a query, with bounded work. Errors: Damaged, Busy; NoOwner if the query is for an owner.
 pub fn answer(store: &Store, query: &Query) -> Result<Answer, Refusal> {
-    let (table, annex, now_ms) = (store.table(), store.annex(), store.now_ms());
+    let table = store.table();
+    let annex = store.annex();
+    let now_ms = store.now_ms();
     Ok(match query {
         Query::Page(query) => Answer::Page(page::page(store, query)?),
         Query::Refusals => Answer::Refusals(annex.refusals.list(now_ms)),
@@ -139,7 +141,8 @@ pub fn answer(store: &Store, query: &Query) -> Result<Answer, Refusal> {
         Query::Import(records, mode) => Answer::Import(transfer::import(store, records, *mode)?),
         Query::Save(_) if store.segment().is_damaged() => return Err(Refusal::Damaged),
         Query::Save(request) => {
-            let (appendix, status) = (store.segment().appendix(), &annex.snapshot);
+            let appendix = store.segment().appendix();
+            let status = &annex.snapshot;
             let request = request.unwrap_or_else(|| appendix.saves_requested.fetch_add(1, SeqCst).wrapping_add(1));
             let has_ended = appendix.saves_ended.load(SeqCst) >= request;
             Answer::Save(Saving { request, has_ended, file: status.path.get(), error: status.error.get() })

@@ -1,7 +1,6 @@
 //! One page of a walk: selects keys, and lists, counts or deletes them.
 
 use std::borrow::Cow;
-use std::cell::Cell;
 
 use kv_store::error::Refusal;
 use kv_store::kind::Kind;
@@ -61,13 +60,13 @@ pub struct PageQuery {
     /// It may have more, so that the lower half of the next position is 0.
     pub whole_groups: bool,
     /// The stamp of the drain's call that walks this prefix. The page then has the expired counters that it waits for.
-    #[serde(deserialize_with = "default_if_missing", skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "none_if_missing", skip_serializing_if = "Option::is_none")]
     pub drain_call: Option<Stamp>,
 }
 
 /// A query without a value ends before this field.
-fn default_if_missing<'de, D: serde::Deserializer<'de>, T: Deserialize<'de> + Default>(from: D) -> Result<T, D::Error> {
-    Ok(T::deserialize(from).unwrap_or_default())
+fn none_if_missing<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<Stamp>, D::Error> {
+    Ok(Option::deserialize(from).unwrap_or_default())
 }
 
 /// A listed key.
@@ -101,10 +100,11 @@ pub(super) fn page(store: &Store, query: &PageQuery) -> Result<Page, Refusal> {
                 is_scripts(key).then(|| redact(Some(store), key, work)).filter(|name| pattern.matches(name, work))
             })
         }
-        Selection::Prefix(prefix) if query.action == Action::Count => walk(store, query, prefix, |key, work| {
-            is_scripts(key).then(|| redact(Some(store), key, work)).filter(|name| name.starts_with(prefix))
+        Selection::Prefix(prefix) => walk(store, query, prefix, |key, work| match query.action {
+            _ if !is_scripts(key) => None,
+            Action::Count => Some(redact(Some(store), key, work)).filter(|name| name.starts_with(prefix)),
+            _ => Some(key.name.into()),
         }),
-        Selection::Prefix(prefix) => walk(store, query, prefix, |key, _| is_scripts(key).then(|| key.name.into())),
         Selection::Client(client) => {
             let client = Client::new(client);
             walk(store, query, b"", |key, _| (key.is_limit() && client.has(store, key)).then(|| key.name.into()))
@@ -114,14 +114,14 @@ pub(super) fn page(store: &Store, query: &PageQuery) -> Result<Page, Refusal> {
             walk(store, query, SESSION_PREFIX, |key, _| key.is_session_user().then(|| key.name.into()))
         }
         Selection::Locks => {
-            let refusal = Cell::new(None);
+            let mut refusal = None;
             let page = walk(store, query, b"", |key, work| {
                 *work += LOOKUP_WORK;
-                let kind = || store.state_up_to(key, 0).inspect_err(|it| refusal.set(Some(*it))).ok()??.kind;
+                let mut kind = || store.state_up_to(key, 0).inspect_err(|it| refusal = Some(*it)).ok()??.kind;
                 let is_lock = is_scripts(key) && !turn::is_key(key) && kind() == Some(Kind::Lock);
                 is_lock.then(|| redact(Some(store), key, work))
             });
-            refusal.get().map_or(page, Err)
+            refusal.map_or(page, Err)
         }
     }?;
     let namespace = query.namespace.as_deref().unwrap_or_default();
@@ -145,7 +145,7 @@ fn walk(
     store: &Store,
     query: &PageQuery,
     prefix: &[u8],
-    select: impl for<'k> Fn(Key<'k>, &mut usize) -> Option<Cow<'k, [u8]>>,
+    mut select: impl for<'k> FnMut(Key<'k>, &mut usize) -> Option<Cow<'k, [u8]>>,
 ) -> Result<Page, Refusal> {
     if let (Some(call), Some(namespace)) = (query.drain_call, &query.namespace) {
         store.cover(Key { namespace, name: prefix }, call);
@@ -191,8 +191,7 @@ fn user_of(store: &Store, key: Key<'_>) -> Result<Vec<u8>, Refusal> {
 
 /// Error: NoOwner, unless this host owns `key` under the lease.
 pub(super) fn owner_role(store: &Store, key: Key<'_>) -> Result<WriteRole, Refusal> {
-    let table = store.table();
-    let own_term = || table.own_term(key.slot()).filter(|_| store.holds_lease());
+    let own_term = || store.table().own_term(key.slot()).filter(|_| store.holds_lease());
     let term = if store.options().clustered { own_term().ok_or(Refusal::NoOwner)? } else { Term::NONE };
     Ok(WriteRole::Owner { term })
 }

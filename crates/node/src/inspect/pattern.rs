@@ -2,7 +2,6 @@
 //!
 //! The glob crates read patterns as UTF-8 paths, and a key is any bytes.
 
-#[derive(PartialEq, Eq)]
 enum Token {
     Byte(u8),
     Set(Box<[bool; 256]>),

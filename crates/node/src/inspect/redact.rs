@@ -27,11 +27,11 @@ fn is_id_byte(byte: &u8) -> bool {
 pub fn redact<'k>(store: Option<&Store>, key: Key<'k>, work: &mut usize) -> Cow<'k, [u8]> {
     let name = key.name;
     if let Some(rest) = name.strip_prefix(SESSION_PREFIX) {
-        return [SESSION_PREFIX, MASK, &rest[rest.iter().position(|byte| *byte == b'}').unwrap_or(rest.len())..]]
-            .concat()
-            .into();
+        return [SESSION_PREFIX, MASK, &rest[memchr::memchr(b'}', rest).unwrap_or(rest.len())..]].concat().into();
     }
-    let (mut shown, mut copied, mut start) = (Vec::new(), 0, 0);
+    let mut shown = Vec::new();
+    let mut copied = 0;
+    let mut start = 0;
     while start + ID_LEN.start() <= name.len() {
         let end = start + name[start..].iter().take_while(|byte| is_id_byte(byte)).count();
         if let Some(from) = id_in(store, key, start, end, work) {
@@ -45,7 +45,8 @@ pub fn redact<'k>(store: Option<&Store>, key: Key<'k>, work: &mut usize) -> Cow<
 
 /// Where an id begins in the word from `start` to `end`.
 fn id_in(store: Option<&Store>, key: Key<'_>, start: usize, end: usize, work: &mut usize) -> Option<usize> {
-    let (name, word) = (key.name, &key.name[start..end]);
+    let name = key.name;
+    let word = &name[start..end];
     if word.len() < *ID_LEN.start() {
         return None;
     }

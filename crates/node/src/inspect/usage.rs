@@ -12,7 +12,6 @@ const GROUPS_MAX: usize = 2_000;
 const PREFIX_MAX: usize = 21;
 
 /// Keys that are alike.
-#[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the fields are those of `ephpm_kv_usage()`")]
 pub struct Group {
     pub namespace: Vec<u8>,
@@ -24,11 +23,9 @@ pub struct Group {
 
 /// The groups of this host's live entries, largest first. Errors: Busy, Damaged.
 pub fn usage(store: &Store) -> Result<Vec<Group>, Refusal> {
-    let mut groups = BTreeMap::<Vec<u8>, Group>::new();
-    let mut name = Vec::new();
+    let mut groups = BTreeMap::new();
     store.walk_keys(0, usize::MAX, Walk { measures: true, whole_groups: false, with_owed: true }, |entry| {
         let key = entry.key;
-        let bytes = entry.bytes as u64;
         let kind = match () {
             () if key.is_limit() => "limits",
             () if key.name.starts_with(SESSION_PREFIX) => "sessions",
@@ -36,25 +33,18 @@ pub fn usage(store: &Store) -> Result<Vec<Group>, Refusal> {
             () => "values",
         };
         let namespace = key.namespace.strip_prefix(&[LIMIT_PREFIX]).unwrap_or(key.namespace);
-        for prefix in [prefix_of(key.name), b""] {
-            name.clear();
-            for part in [kind.as_bytes(), &[namespace.len() as u8], namespace, prefix] {
-                name.extend_from_slice(part);
-            }
-            if let Some(group) = groups.get_mut(&name) {
-                group.entries += 1;
-                group.bytes += bytes;
-                break;
-            }
-            if groups.len() < GROUPS_MAX || prefix.is_empty() {
-                let group = Group { namespace: namespace.to_vec(), kind, prefix: prefix.to_vec(), entries: 1, bytes };
-                groups.insert(name.clone(), group);
-                break;
-            }
+        let name = |prefix| [kind.as_bytes(), &[namespace.len() as u8], namespace, prefix].concat();
+        let mut prefix = prefix_of(key.name);
+        if groups.len() >= GROUPS_MAX && !groups.contains_key(&name(prefix)) {
+            prefix = b"";
         }
+        let empty = || Group { namespace: namespace.into(), kind, prefix: prefix.into(), entries: 0, bytes: 0 };
+        let group = groups.entry(name(prefix)).or_insert_with(empty);
+        group.entries += 1;
+        group.bytes += entry.bytes as u64;
         0
     })?;
-    let mut groups: Vec<Group> = groups.into_values().collect();
+    let mut groups = Vec::from_iter(groups.into_values());
     groups.sort_by_key(|group| std::cmp::Reverse(group.bytes));
     Ok(groups)
 }
