@@ -1,7 +1,8 @@
 //! Formats text for PHP on the stack. A call into Zend may `longjmp`, which would leak a `String`.
 
 use std::ffi::{CStr, c_char};
-use std::fmt::{self, Write};
+use std::fmt;
+use std::io::Write;
 
 /// NUL-terminated text, truncated to `N - 1` bytes.
 pub struct StackText<const N: usize> {
@@ -12,10 +13,15 @@ pub struct StackText<const N: usize> {
 impl<const N: usize> StackText<N> {
     /// Formats `value`, and drops it.
     pub fn new(value: impl fmt::Display) -> Self {
-        let mut text = Self { bytes: [0; N], len: 0 };
+        let mut bytes = [0; N];
+        let mut room = &mut bytes[..N - 1];
         // An error only means that the text was truncated.
-        let _ = write!(text, "{value}");
-        text
+        let _ = write!(room, "{value}");
+        let written = N - 1 - room.len();
+        // The cut may have split a character.
+        let len = str::from_utf8(&bytes[..written]).map_or_else(|cut| cut.valid_up_to(), str::len);
+        bytes[len..written].fill(0);
+        Self { bytes, len }
     }
 
     /// The text for C. It ends at its first NUL.
@@ -39,19 +45,6 @@ impl<const N: usize> StackText<N> {
     }
 }
 
-impl<const N: usize> Write for StackText<N> {
-    fn write_str(&mut self, part: &str) -> fmt::Result {
-        let room = N - 1 - self.len;
-        let mut take = part.len().min(room);
-        while !part.is_char_boundary(take) {
-            take -= 1;
-        }
-        self.bytes[self.len..self.len + take].copy_from_slice(&part.as_bytes()[..take]);
-        self.len += take;
-        if take < part.len() { Err(fmt::Error) } else { Ok(()) }
-    }
-}
-
 /// A copy of `bytes`, in which U+FFFD replaces what is not UTF-8.
 pub fn lossy(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
@@ -68,7 +61,7 @@ impl fmt::Display for Shown<'_> {
         for byte in self.0.iter().take(SHOWN_MAX) {
             match byte {
                 b'"' | b'\\' => write!(f, "\\{}", *byte as char)?,
-                b' '..=b'~' => f.write_char(*byte as char)?,
+                b' '..=b'~' => write!(f, "{}", *byte as char)?,
                 _ => write!(f, "\\x{byte:02X}")?,
             }
         }
