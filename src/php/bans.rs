@@ -3,8 +3,8 @@
 use kv_request_limits::blocks::Target;
 use kv_request_limits::secret::Hide;
 
-use super::handler::{Fallible, handlers};
-use super::rules::NamedClient;
+use super::handler::{Fallible, handlers, value_error};
+use super::rules::NO_NETWORK;
 use super::value::{Fields, fields, give, list, seconds};
 use super::{host, ini};
 use crate::bridge::Banned;
@@ -21,7 +21,7 @@ handlers! {
         let client = args.name(0)?;
         // The search for a client's keys does not know every spelling that a block takes, so this adds the block's key.
         let block = Target::parse(client, ini::request_limits().ipv6_prefix).map(|target| target.key());
-        result.set_long(host().unblock(args.limit_namespace(1), client, block.as_deref())? as i64);
+        give(result, host().unblock(args.limit_namespace(1), client, block.as_deref())?);
     }
 
     /// `ephpm_ratelimit_bans(bool $all_namespaces = false): array`
@@ -32,25 +32,23 @@ handlers! {
 
 fn ban(client: &[u8], ttl_ms: u64) -> Fallible {
     let namespace = ini::limit_namespace();
-    let ipv6_prefix = ini::request_limits().ipv6_prefix;
-    let literal = NamedClient::Literal(client.into(), 1).target(ipv6_prefix)?;
-    if let Some(revealed) = NamedClient::revealed(client)? {
-        host().block(namespace, &revealed.target(ipv6_prefix)?, ttl_ms)?;
+    let literal = Target::parse(client, ini::request_limits().ipv6_prefix).ok_or_else(|| value_error(1, NO_NETWORK))?;
+    if let Some(identity) = host().reveal(Some(namespace), client)? {
+        host().block(namespace, &Target::Identity(identity), ttl_ms)?;
         // A client must not escape by sending another's fingerprint as its key.
-        if NamedClient::revealed(&Hide::Values.in_identity(&literal.identity()))?.is_none() {
+        if host().reveal(Some(namespace), &Hide::Values.in_identity(&literal.identity()))?.is_none() {
             return Ok(());
         }
     }
     Ok(host().block(namespace, &literal, ttl_ms)?)
 }
 
-fn banned(ban: Banned) -> Fields {
-    let mut row = fields! {
-        "client": ban.client,
-        "namespace": ban.namespace.get(1..).unwrap_or_default(),
-        "rule": ban.rule,
-        "retry_after": seconds(ban.left_ms),
-    };
-    row.extend(ban.name.map(|name| ("name", name.into())));
-    row
+fn banned(Banned { client, rule, namespace, name, left_ms }: Banned) -> Fields {
+    fields! {
+        client,
+        namespace: namespace.get(1..).unwrap_or_default(),
+        rule,
+        retry_after: seconds(left_ms),
+        ..name.map(|name| ("name", name.into()))
+    }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use itertools::Itertools;
 use kv_request_limits::settings as limits;
 use kv_request_limits::typed::quoted;
 use kv_store::config::settings;
@@ -69,16 +70,15 @@ fn report(location: String, pool: String, entries: Vec<(String, String)>) -> Fie
     }
     let plan = of_limits.plan(&plans::name_of_pool(&pool), &location);
     faults.extend(of_limits.faults.values().cloned());
-    faults.extend(plan.faults.iter().filter(|fault| of_limits.faults.values().all(|it| it != *fault)).cloned());
+    faults.extend(plan.faults.iter().filter(|fault| !of_limits.faults.values().contains(fault)).cloned());
     let own = settings::all().map(|it| (it.name, it.default, it.meaning));
     let all = own.chain(limits::all().iter().map(|it| (it.name, it.default, it.meaning)));
-    let setting = |(name, default, meaning): (&str, &str, &str)| {
-        let value = values.get(name).map_or(default, String::as_str);
-        fields! { "entry": name, "value": value, "default": default, "meaning": meaning }
+    let setting = |(entry, default, meaning): (&str, &str, &str)| {
+        fields! { entry, value: values.get(entry).map_or(default, String::as_str), default, meaning }
     };
     fields! {
-        "settings": list(all, setting),
-        "rules": list(plan.rules(), |rule| rules::describe(rule, rule.terms(&[], |_| None))),
-        "faults": list(faults, |fault| fault),
+        settings: list(all, setting),
+        rules: list(plan.rules(), |rule| rules::describe(rule, rule.terms(&[], |_| None), Vec::new())),
+        faults: list(faults, |fault| fault),
     }
 }

@@ -60,5 +60,5 @@ handlers! {
 
 fn as_fields(batch: Batch) -> Fields {
     let amounts = batch.gains.into_iter().map(|gain| (gain.name, PhpValue::Signed(gain.amount)));
-    fields! { "batch": batch.number, "amounts": PhpValue::Table(amounts.collect()), "more": batch.cursor.is_some() }
+    fields! { batch: batch.number, amounts: PhpValue::Table(amounts.collect()), more: batch.cursor.is_some() }
 }

@@ -38,7 +38,6 @@ thread_local! {
 }
 
 /// How to tell the script's author.
-#[derive(Clone, Copy)]
 pub enum Report {
     Warning,
     LogLine,

@@ -195,7 +195,7 @@ handlers! {
         let last = args.int(1).max(0) as u64;
         let timeout = Duration::from_millis(args.int(2).max(0) as u64);
         match signals::with_handlers(|| host().wait(key, last, timeout))? {
-            Some(state) => give(result, fields! { "value": state.value, "version": state.version }),
+            Some(state) => give(result, fields! { value: state.value, version: state.version }),
             None => result.set_bool(false),
         }
     }

@@ -100,9 +100,7 @@ impl HttpAnswer {
             let (name, value) = str::from_utf8(line).ok()?.split_once(": ")?;
             Some((name.into(), value.into()))
         });
-        let mut fields =
-            fields! { "status": self.refused, "headers": PhpValue::Table(headers.collect()), "body": self.body };
-        fields.extend(self.ticket.map(|ticket| ("ticket", ticket.into())));
-        fields
+        let ticket = self.ticket.map(|ticket| ("ticket", ticket.into()));
+        fields! { status: self.refused, headers: PhpValue::Table(headers.collect()), body: self.body, ..ticket }
     }
 }

@@ -18,45 +18,53 @@ pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// The array that `ephpm_kv_info()` returns.
 pub fn as_fields(info: Info) -> Fields {
     let memory = Kind::SHOWN.iter().map(|kind| kind.label()).zip(info.memory.map(usage_of_kind));
-    let mut fields = fields! {
-        "version": VERSION,
-        "state": info.state,
-        "reason": info.reason,
-        "node_id": info.node_id,
-        "node_pid": info.node_pid,
-        "clustered": info.clustered,
-        "epoch": info.epoch,
-        "members": list(info.members, member),
-        "entries": info.stats.entries,
-        "memory_used": info.stats.bytes_used,
-        "memory_total": info.stats.bytes_total,
-        "memory": Fields::from_iter(memory),
-        "layout": LAYOUT,
-        "protocol": protocol(),
-        "origin": info.origin,
-        "snapshot": info.snapshot,
-        "snapshot_time": info.snapshot_time,
-        "snapshot_error": info.snapshot_error,
-        "cluster": info.cluster,
-        "zone": info.zone,
-    };
-    fields.extend(hits::FIELDS.into_iter().zip(info.hits.map(PhpValue::Int)));
-    fields
+    let Info {
+        state,
+        reason,
+        node_id,
+        node_pid,
+        clustered,
+        epoch,
+        stats,
+        origin,
+        snapshot,
+        snapshot_time,
+        snapshot_error,
+        cluster,
+        zone,
+        ..
+    } = info;
+    fields! {
+        version: VERSION,
+        state,
+        reason,
+        node_id,
+        node_pid,
+        clustered,
+        epoch,
+        members: list(info.members, member),
+        entries: stats.entries,
+        memory_used: stats.bytes_used,
+        memory_total: stats.bytes_total,
+        memory: Fields::from_iter(memory),
+        layout: LAYOUT,
+        protocol: protocol(),
+        origin,
+        snapshot,
+        snapshot_time,
+        snapshot_error,
+        cluster,
+        zone,
+        ..hits::FIELDS.into_iter().zip(info.hits.map(PhpValue::Int))
+    }
 }
 
 fn usage_of_kind(KindUsage { bytes, entries, evictions, refusals }: KindUsage) -> PhpValue {
-    fields! { "bytes": bytes, "entries": entries, "evictions": evictions, "refusals": refusals }.into()
+    fields! { bytes, entries, evictions, refusals }.into()
 }
 
-fn member(member: MemberInfo) -> Fields {
-    fields! {
-        "node_id": member.node_id,
-        "address": member.address,
-        "live": member.live,
-        "owner_slots": member.owner_slots,
-        "client": member.client,
-        "left": member.left,
-    }
+fn member(MemberInfo { node_id, address, live, left, owner_slots, client }: MemberInfo) -> Fields {
+    fields! { node_id, address, live, owner_slots, client, left }
 }
 
 /// Prints the module's part of phpinfo.
@@ -68,16 +76,15 @@ pub fn print(info: &Info, module: *mut ModuleEntry) {
     row(c"Reason", &info.reason);
     row(c"Node", &info.node_id);
     row(c"Node process", info.node_pid);
-    for member in &info.members {
-        let state = if member.live {
+    for MemberInfo { node_id, address, live, left, owner_slots, client } in &info.members {
+        let state = if *live {
             "live"
-        } else if member.left {
+        } else if *left {
             "left"
         } else {
             "dead"
         };
-        let role = if member.client { "client" } else { "member" };
-        let MemberInfo { node_id, address, owner_slots, .. } = member;
+        let role = if *client { "client" } else { "member" };
         row(c"Member", format_args!("{node_id} at {address}: {state}, {role}, owns {owner_slots} slots"));
     }
     row(c"Entries", info.stats.entries);

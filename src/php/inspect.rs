@@ -1,7 +1,7 @@
 //! Handlers of the functions that find keys, clients, sessions and hosts.
 
 use ext_php_rs::types::Zval;
-use kv_node::inspect::{Found, Group};
+use kv_node::inspect::{Found, Group, Report};
 use kv_store::error::Refusal;
 use kv_store::ratelimit::Policy;
 use kv_store::record::Key;
@@ -75,9 +75,8 @@ handlers! {
 
     /// `ephpm_kv_sessions(): array`
     fn ephpm_kv_sessions(_args, result) {
-        give_or_default(result, host().sessions(ini::namespace()), |(all, users)| {
-            let users = list(users, |(user, count)| fields! { "user": user, "sessions": count });
-            fields! { "sessions": all, "users": users }
+        give_or_default(result, host().sessions(ini::namespace()), |(sessions, users)| {
+            fields! { sessions, users: list(users, |(user, sessions)| fields! { user, sessions }) }
         });
     }
 
@@ -156,46 +155,44 @@ pub fn names(found: Vec<Found>) -> PhpValue {
 }
 
 fn refused((one, by): (Refused, Option<RefusedBy>)) -> Fields {
-    let mut row = fields! {
-        "key": one.name,
-        "namespace": one.namespace.get(1..).unwrap_or_default(),
-        "limit": one.limit,
-        "window": seconds(one.window_ms),
-        "policy": Policy::from_code(one.policy).map_or("", Policy::name),
-        "recent": one.recent,
-        "refused": one.refused,
-        "remaining": one.remaining,
-        "retry_after": seconds(one.retry_ms),
-    };
-    if let Some(by) = by {
-        row.extend(fields! { "name": by.rule, "observed": by.is_observed });
+    let Refused { limit, recent, refused, remaining, .. } = one;
+    fields! {
+        key: one.name,
+        namespace: one.namespace.get(1..).unwrap_or_default(),
+        limit,
+        window: seconds(one.window_ms),
+        policy: Policy::from_code(one.policy).map_or("", Policy::name),
+        recent,
+        refused,
+        remaining,
+        retry_after: seconds(one.retry_ms),
+        ..by.into_iter().flat_map(|by| fields! { name: by.rule, observed: by.is_observed })
     }
-    row
 }
 
 fn group(Group { namespace, kind, prefix, entries, bytes }: Group) -> Fields {
-    fields! { "namespace": namespace, "kind": kind, "prefix": prefix, "entries": entries, "bytes": bytes }
+    fields! { namespace, kind, prefix, entries, bytes }
 }
 
 fn history<const N: usize>(names: [&'static str; N], samples: Vec<(u64, [u64; N])>) -> PhpValue {
-    list(samples, |(age_ms, totals)| {
-        let mut row = fields! { "age": seconds(age_ms) };
-        row.extend(names.into_iter().zip(totals.map(PhpValue::Int)));
-        row
-    })
+    list(
+        samples,
+        |(age_ms, totals)| fields! { age: seconds(age_ms), ..names.into_iter().zip(totals.map(PhpValue::Int)) },
+    )
 }
 
 fn host_report(HostReport { node_id, report, supplement }: HostReport) -> Fields {
+    let Report { version, state, reason, entries, memory_used, memory_total, .. } = report;
     fields! {
-        "node_id": node_id,
-        "version": report.version,
-        "state": report.state,
-        "reason": report.reason,
-        "entries": report.entries,
-        "memory_used": report.memory_used,
-        "memory_total": report.memory_total,
-        "history": history(samples::FIELDS, report.history),
-        "zone": supplement.zone,
-        "hit_history": history(hits::FIELDS, supplement.hit_history),
+        node_id,
+        version,
+        state,
+        reason,
+        entries,
+        memory_used,
+        memory_total,
+        history: history(samples::FIELDS, report.history),
+        zone: supplement.zone,
+        hit_history: history(hits::FIELDS, supplement.hit_history),
     }
 }

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicPtr, Ordering};
 use ext_php_rs::boxed::ZBox;
 use ext_php_rs::ffi::{HashTable, IS_DOUBLE, IS_FALSE, IS_LONG, IS_TRUE, zend_array_dup, zend_hash_add_new};
 use ext_php_rs::types::{ZendHashTable, ZendStr, Zval};
+use itertools::Itertools;
 use kv_store::ratelimit::{Decision, Hit, LIMIT_MAX, Policy, RULES_MAX, Rule};
 use kv_store::record::{Key, KeyBuf, Limited};
 
@@ -43,19 +44,16 @@ handlers! {
     /// `ephpm_ratelimit_multi(array $rules): array`
     fn ephpm_ratelimit_multi(args, result) {
         let rules = args.table(0);
-        let calls = each(rules, parse_rule)?;
+        let calls = each(rules, parse_element)?;
         if calls.is_empty() || calls.len() > RULES_MAX {
             return Err(value_error(1, format!("must have 1 to {RULES_MAX} elements")));
         }
         let decided = host().limit_all(&calls);
         let refusal = decided.as_ref().err().copied();
         let degraded = decided.is_err() || host().degraded();
-        let decisions = decided.unwrap_or_else(|_| calls.iter().map(|call| undecided(&call.rule)).collect());
+        let decisions = decided.unwrap_or_else(|_| calls.iter().map(|call| call.rule.undecided()).collect());
         // Picks the denying rule with the longest retry time, or else the rule with the fewest remaining hits.
-        let strictest = (0..decisions.len()).min_by_key(|index| {
-            let Decision { allowed, remaining, retry_ms, .. } = decisions[*index];
-            (allowed, Reverse(retry_ms), remaining)
-        });
+        let strictest = decisions.iter().position_min_by_key(|it| (it.allowed, Reverse(it.retry_ms), it.remaining));
         let array_at = |index: usize| as_array(&calls[index].rule, &decisions[index], degraded);
         let mut summary = array_at(strictest.unwrap_or(0));
         let mut per_rule = new_table(rules);
@@ -89,25 +87,26 @@ fn checked_rule(limit: i64, window: Number, policy: Option<&[u8]>) -> Result<Rul
     Ok(Rule { limit, window_ms, policy })
 }
 
-/// Parses one element of `$rules`: the arguments of `ephpm_ratelimit`, by position or by name.
-fn parse_rule(item: ArrayElement<'_>) -> Fallible<Limited> {
-    let wrong = |what: &str| {
+/// Parses one element of `$rules`.
+fn parse_element(item: ArrayElement<'_>) -> Fallible<Limited> {
+    parse_rule(item.value).map_err(|why| {
         let text = item
-            .with_name(|name| StackText::<256>::new(format_args!("must have limits only: \"{}\" {what}", Shown(name))));
+            .with_name(|name| StackText::<256>::new(format_args!("must have limits only: \"{}\" {why}", Shown(name))));
         value_error(1, text.as_str())
-    };
-    let rule = item.value.array().ok_or_else(|| wrong("is not an array"))?;
+    })
+}
+
+/// Parses the arguments of `ephpm_ratelimit`, by position or by name. The error says what is wrong with them.
+fn parse_rule(arguments: &Zval) -> Result<Limited, String> {
+    let rule = arguments.array().ok_or("is not an array")?;
     let field = |index: usize| rule.get_index(index as i64).or_else(|| rule.get(PARAMETERS[index]));
-    let key = field(0).and_then(text_in).ok_or_else(|| wrong("has no string as its key"))?;
-    let limit = field(1).and_then(Zval::long).ok_or_else(|| wrong("has no int as its limit"))?;
-    let window = field(2).and_then(number_in).ok_or_else(|| wrong("has no number as its window"))?;
-    let cost = field(3).map_or(Some(1), Zval::long).ok_or_else(|| wrong("has no int as its cost"))?;
-    let policy = field(4).map(|it| text_in(it).ok_or_else(|| wrong("has no string as its policy"))).transpose()?;
-    let rule = match key_error(key) {
-        Some(why) => Err((0, why)),
-        None => checked_rule(limit, window, policy),
-    };
-    let rule = rule.map_err(|(index, why)| wrong(&format!("{} {why}", PARAMETERS[index])))?;
+    let key = field(0).and_then(text_in).ok_or("has no string as its key")?;
+    let limit = field(1).and_then(Zval::long).ok_or("has no int as its limit")?;
+    let window = field(2).and_then(number_in).ok_or("has no number as its window")?;
+    let cost = field(3).map_or(Some(1), Zval::long).ok_or("has no int as its cost")?;
+    let policy = field(4).map(|it| text_in(it).ok_or("has no string as its policy")).transpose()?;
+    let rule = key_error(key).map_or(checked_rule(limit, window, policy), |why| Err((0, why)));
+    let rule = rule.map_err(|(index, why)| format!("{} {why}", PARAMETERS[index]))?;
     Ok(Limited { key: KeyBuf::new(limit_key(key)), rule, hit: Hit { cost, counts: true } })
 }
 
@@ -116,16 +115,11 @@ pub fn limit_key(key: &[u8]) -> Key<'_> {
     Key { namespace: ini::limit_namespace(), name: key }
 }
 
-/// The decision after an error: the hit is allowed.
-fn undecided(rule: &Rule) -> Decision {
-    Decision { allowed: true, remaining: rule.limit, reset_ms: 0, retry_ms: 0 }
-}
-
 /// Returns the decision on a hit, also after a refusal.
 fn decide(result: &mut Zval, name: &[u8], rule: &Rule, hit: Hit) -> Fallible {
     let decided = host().limit(limit_key(name), rule, hit);
     let degraded = decided.is_err() || host().degraded();
-    result.set_hashtable(as_array(rule, &decided.unwrap_or(undecided(rule)), degraded));
+    result.set_hashtable(as_array(rule, &decided.unwrap_or(rule.undecided()), degraded));
     decided?;
     Ok(())
 }
@@ -136,7 +130,7 @@ static RESULT_TEMPLATE: AtomicPtr<HashTable> = AtomicPtr::new(ptr::null_mut());
 
 /// Builds the result template. Call it at every module startup.
 pub fn init_result_template() {
-    const ELEMENTS: [(&str, u32); 6] = [
+    let elements = [
         ("allowed", IS_FALSE),
         ("limit", IS_LONG),
         ("remaining", IS_LONG),
@@ -150,7 +144,7 @@ pub fn init_result_template() {
     unsafe {
         ffi::_zend_hash_init(table, 8, None, true);
         ffi::zend_hash_real_init_mixed(table);
-        for (name, kind) in ELEMENTS {
+        for (name, kind) in elements {
             let mut value = Zval::new();
             value.u1.type_info = kind;
             zend_hash_add_new(table, ZendStr::new_interned(name, true).into_raw(), &mut value);

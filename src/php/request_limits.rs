@@ -26,7 +26,7 @@ use kv_request_limits::limit::Mode;
 use kv_request_limits::location::VARIABLES;
 use kv_request_limits::proxy_watch::ProxyWatch;
 use kv_request_limits::rate::Window;
-use kv_request_limits::settings::{Part, RequestLimitSettings};
+use kv_request_limits::settings::Part;
 use kv_request_limits::statuses::Response;
 use kv_store::error::Refusal;
 use rustix::mm::{MapFlags, ProtFlags};
@@ -71,7 +71,8 @@ static WATCH: AtomicPtr<ProxyWatch> = AtomicPtr::new(ptr::null_mut());
 pub fn start() {
     WRAPPED.store(false, Ordering::Release);
     unlimited_server::start();
-    let (size, protection) = (size_of::<ProxyWatch>(), ProtFlags::READ | ProtFlags::WRITE);
+    let size = size_of::<ProxyWatch>();
+    let protection = ProtFlags::READ | ProtFlags::WRITE;
     // SAFETY: a fresh mapping, which is never unmapped.
     let page = unsafe { rustix::mm::mmap_anonymous(ptr::null_mut(), size, protection, MapFlags::SHARED) };
     WATCH.store(page.unwrap_or(ptr::null_mut()).cast(), Ordering::Release);
@@ -163,7 +164,8 @@ fn empty_script() -> *mut zend_op_array {
 
 /// Applies the limit to PHP's own request.
 fn decide_at_start() -> Option<HttpAnswer> {
-    let server = server_variables(false);
+    // Only `$_SERVER` has the variables if the SAPI cannot supply single ones.
+    let server = if sapi_variable("REMOTE_ADDR").is_some() { None } else { server_variables() };
     if variable(server, "REMOTE_ADDR").is_none_or(|address| address.is_empty()) {
         // Such as the worker script of FrankenPHP.
         STAGE.set(Stage::NoClient);
@@ -174,9 +176,9 @@ fn decide_at_start() -> Option<HttpAnswer> {
     if server.is_some() || ini::request_limits().key.iter().all(|part| *part == Part::Ip) {
         return decide(&scope, &|name| variable(server, name));
     }
-    // PHP may `longjmp` while it builds `$_SERVER`.
+    // The key may need a variable that PHP computes. PHP may `longjmp` while it builds `$_SERVER`.
     drop(scope);
-    let server = server_variables(true);
+    let server = server_variables();
     decide(&Scope::of(&sapi_variable)?, &|name| variable(server, name))
 }
 
@@ -212,14 +214,16 @@ impl Scope {
 
 /// Counts a request. `None`: the response stays unchanged.
 fn decide(scope: &Scope, given: Variables) -> Option<HttpAnswer> {
-    let (settings, namespace) = (ini::request_limits(), ini::limit_namespace());
+    let settings = ini::request_limits();
+    let namespace = ini::limit_namespace();
     let given = |name: &str| given(name).filter(|value| !value.is_empty());
     let client = Client::of(settings, &given)?;
     let is_excluded = settings.is_excluded(&client, &given);
     if let Some(blocks) = scope.blocks.filter(|_| !is_excluded && settings.mode != Mode::Off) {
         let keys: Vec<_> = blocks.targets(settings, &client, &given).iter().map(Target::key).collect();
-        if let (Some(left_ms), Mode::Enforce) = (host().refuse_banned(namespace, &keys), settings.mode) {
-            return Some(HttpAnswer::of(settings, &Verdict::banned(left_ms)));
+        let decided = host().refuse_banned(namespace, &keys);
+        if decided.is_some() && settings.mode == Mode::Enforce {
+            return Some(HttpAnswer::of(settings, &Verdict { decided, ..Verdict::default() }));
         }
     }
     if scope.plan.borrow().groups.is_empty()
@@ -227,15 +231,22 @@ fn decide(scope: &Scope, given: Variables) -> Option<HttpAnswer> {
     {
         return None;
     }
-    if is_excluded || settings.is_free_preflight(&given) {
-        watch(settings, &client, &given, false);
-        return None;
-    }
-    let verdict = host().admit(namespace, settings, &mut scope.plan.borrow_mut(), &client, &given)?;
+    let verdict = if is_excluded || settings.is_free_preflight(&given) {
+        Verdict::default()
+    } else {
+        host().admit(namespace, settings, &mut scope.plan.borrow_mut(), &client, &given)?
+    };
     verdict.failure.iter().for_each(log_unlimited);
     verdict.unlisted.iter().for_each(log_unlisted);
-    verdict.new_ban.as_deref().into_iter().for_each(log_ban);
-    watch(settings, &client, &given, verdict.is_over_limit);
+    verdict.new_ban.iter().for_each(log_ban);
+    // SAFETY: null, or a page that stays mapped and is used only as this value, for which zeros are valid.
+    if let Some(watch) = unsafe { WATCH.load(Ordering::Acquire).as_ref() }
+        && let Some(advice) = watch.observe(settings, &client, &given, verdict.is_over_limit)
+    {
+        let proxy = client.peer.network(128);
+        let proxy = Shown(proxy.as_bytes());
+        log(libc::LOG_WARNING, format_args!("all visitors behind {proxy} count as one client: {advice}"));
+    }
     Some(HttpAnswer::of(settings, &verdict))
 }
 
@@ -266,17 +277,6 @@ fn log_unlimited(why: &impl Display) {
     log_throttled!("requests are not limited: {why}");
 }
 
-/// Warns once if the visitors of a proxy count as one client.
-fn watch(settings: &RequestLimitSettings, client: &Client, given: Variables, is_over_limit: bool) {
-    // SAFETY: null, or a page that stays mapped and is used only as this value, for which zeros are valid.
-    let Some(watch) = (unsafe { WATCH.load(Ordering::Acquire).as_ref() }) else { return };
-    if let Some(advice) = watch.observe(settings, client, given, is_over_limit) {
-        let proxy = client.peer.network(128);
-        let proxy = Shown(proxy.as_bytes());
-        log(libc::LOG_WARNING, format_args!("all visitors behind {proxy} count as one client: {advice}"));
-    }
-}
-
 /// Reads one request variable, if the SAPI has `getenv`.
 fn sapi_variable(name: &str) -> Option<Vec<u8>> {
     let name = StackText::<128>::new(name);
@@ -288,11 +288,8 @@ fn sapi_variable(name: &str) -> Option<Vec<u8>> {
     }
 }
 
-/// Returns `$_SERVER` if `all` variables are needed (PHP computes some), or if the SAPI cannot supply single ones.
-fn server_variables(all: bool) -> Option<&'static ZendHashTable> {
-    if !all && sapi_variable("REMOTE_ADDR").is_some() {
-        return None;
-    }
+/// Has PHP build `$_SERVER`, and returns it.
+fn server_variables() -> Option<&'static ZendHashTable> {
     let mut name = ZendStr::new("_SERVER", false);
     // SAFETY: PHP fills the variable on first use and keeps it until the request ends. No caller keeps it longer.
     unsafe {

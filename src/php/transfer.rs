@@ -56,9 +56,9 @@ handlers! {
     /// `ephpm_kv_save(): array`
     fn ephpm_kv_save(_args, result) {
         let row = |Saved { node_id, file }| fields! {
-            "node_id": node_id,
-            "file": file.as_deref().unwrap_or_default(),
-            "error": file.err().unwrap_or_default(),
+            node_id,
+            file: file.as_deref().unwrap_or_default(),
+            error: file.err().unwrap_or_default(),
         };
         give(result, list(host().save(), row));
     }
@@ -72,11 +72,11 @@ fn fields_of(record: Record, wall_ms: u64) -> Fields {
     let is_limit = record.key().is_limit();
     let named = KINDS.iter().find(|(_, kind, of_limits)| (*kind as u8, *of_limits) == (record.kind, is_limit));
     fields! {
-        "namespace": &record.namespace[usize::from(is_limit)..],
-        "kind": named.map_or(if is_limit { "rate_limit" } else { "lock" }, |(name, ..)| name),
-        "key": record.name,
-        "value": record.value.unwrap_or_default(),
-        "expires": record.ttl_ms.map(|ttl_ms| wall_ms.saturating_add(ttl_ms)),
+        namespace: &record.namespace[usize::from(is_limit)..],
+        kind: named.map_or(if is_limit { "rate_limit" } else { "lock" }, |(name, ..)| name),
+        key: record.name,
+        value: record.value.unwrap_or_default(),
+        expires: record.ttl_ms.map(|ttl_ms| wall_ms.saturating_add(ttl_ms)),
     }
 }
 

@@ -42,8 +42,13 @@ macro_rules! steps {
                     // SAFETY: only PHP calls a handler.
                     unsafe { $name.call(frame, result) }
                 }
-                let (original, is_awaited) = (AtomicPtr::new(ptr::null_mut()), AtomicBool::new(false));
-                Step { function: $function, wrapper, next: $next, original, is_awaited }
+                Step {
+                    function: $function,
+                    wrapper,
+                    next: $next,
+                    original: AtomicPtr::new(ptr::null_mut()),
+                    is_awaited: AtomicBool::new(false),
+                }
             };
         )*
         static STEPS: &[&Step] = &[$(&$name),*];
@@ -107,7 +112,7 @@ impl Step {
                 None => find((*globals).function_table, self.function),
             };
             let function = function.cast::<zend_function>();
-            let is_internal = !function.is_null() && u32::from((*function).type_) == ZEND_INTERNAL_FUNCTION;
+            let is_internal = u32::from(function.as_ref()?.type_) == ZEND_INTERNAL_FUNCTION;
             is_internal.then(|| &raw mut (*function).internal_function.handler)
         }
     }

@@ -26,10 +26,13 @@ pub enum PhpValue {
 /// The elements of an array with fixed names.
 pub type Fields = Vec<(&'static str, PhpValue)>;
 
-/// Builds [`Fields`] from `"name": value` pairs.
+/// Builds [`Fields`] as a struct is built: from `name: value`, from a variable's `name` alone, and last from `..more`.
 macro_rules! fields {
-    ($($name:literal: $value:expr),* $(,)?) => {
-        vec![$(($name, super::value::PhpValue::from($value))),*]
+    ($($name:ident $(: $value:expr)?),* $(, ..$more:expr)? $(,)?) => {
+        Vec::from_iter([$({
+            $(let $name = $value;)?
+            (stringify!($name), super::value::PhpValue::from($name))
+        }),*].into_iter()$(.chain($more))?)
     };
 }
 
@@ -81,12 +84,13 @@ pub fn give(result: &mut Zval, value: impl Into<PhpValue>) {
 }
 
 impl PhpValue {
+    fn to_zval(&self) -> Zval {
+        let mut zval = Zval::new();
+        self.write(&mut zval);
+        zval
+    }
+
     fn write(&self, to: &mut Zval) {
-        let zval = |value: &Self| {
-            let mut zval = Zval::new();
-            value.write(&mut zval);
-            zval
-        };
         match self {
             Self::Null => to.set_null(),
             Self::Int(number) => to.set_long(i64::try_from(*number).unwrap_or(i64::MAX)),
@@ -96,22 +100,20 @@ impl PhpValue {
             Self::Text(text) => set_text(to, text),
             Self::List(items) => {
                 let mut array = ZendHashTable::with_capacity(items.len() as u32);
-                bounded(items).for_each(|item| _ = array.push(zval(item)));
+                bounded(items).for_each(|item| _ = array.push(item.to_zval()));
                 to.set_hashtable(array);
             }
-            Self::Map(fields) => {
-                let mut array = ZendHashTable::with_capacity(fields.len() as u32);
-                fields.iter().for_each(|(name, value)| _ = array.insert(*name, zval(value)));
-                to.set_hashtable(array);
-            }
-            Self::Table(fields) => {
-                let mut array = ZendHashTable::with_capacity(fields.len() as u32);
-                // A name such as "7" becomes an integer key, as it does in PHP.
-                bounded(fields).for_each(|(name, value)| _ = array.insert(&ZendStr::new(name, false), zval(value)));
-                to.set_hashtable(array);
-            }
+            Self::Map(fields) => set_map(to, fields),
+            Self::Table(fields) => set_map(to, fields),
         }
     }
+}
+
+fn set_map(to: &mut Zval, fields: &[(impl AsRef<[u8]>, PhpValue)]) {
+    let mut array = ZendHashTable::with_capacity(fields.len() as u32);
+    // A name such as "7" becomes an integer key, as it does in PHP.
+    bounded(fields).for_each(|(name, value)| _ = array.insert(&ZendStr::new(name, false), value.to_zval()));
+    to.set_hashtable(array);
 }
 
 /// Copies `text` into PHP's memory.

@@ -24,17 +24,12 @@ const LAYERS: [(&str, &[&[&str]]); 8] = [
     ("crates/request_limits/src", &[&["parse", "variables"], &["rules"], &["request"]]),
     (
         "crates/request_limits/src/parse",
-        &[
-            &["address", "forwarded", "typed"],
-            &["mode", "rate", "status_ranges"],
-            &["calendar", "location"],
-            &["settings"],
-        ],
+        &[&["address", "forwarded", "typed"], &["rate", "status_ranges"], &["calendar", "location"], &["settings"]],
     ),
     (
         "crates/request_limits/src/rules",
         &[
-            &["keys", "limit", "source"],
+            &["keys", "limit"],
             &["secret"],
             &["version"],
             &["entry"],

@@ -14,7 +14,7 @@ mod variables;
 
 pub use parse::{location, rate, settings, typed};
 pub use request::{blocks, client, fields, proxy_watch, statuses};
-pub use rules::keys::{CLIENT_MAX, identity_in, identity_of};
+pub use rules::keys::{CLIENT_MAX, identity_in, identity_of, with_identity};
 pub use rules::{catalog, change, group, limit, lineage, plan, secret};
 pub use variables::Variables;
 

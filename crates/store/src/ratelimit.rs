@@ -152,6 +152,11 @@ impl Rule {
         self.allowance(hosts) * u64::from(hosts.saturating_sub(1))
     }
 
+    /// The decision after an error: the hit is allowed.
+    pub fn undecided(&self) -> Decision {
+        Decision { allowed: true, remaining: self.limit, reset_ms: 0, retry_ms: 0 }
+    }
+
     fn refuse(&self, hit: Hit, remaining: u64, reset_ms: u64, retry_ms: impl FnOnce() -> u64) -> Decision {
         let never = hit.cost.unsigned_abs() > self.limit;
         Decision { allowed: false, remaining, reset_ms, retry_ms: if never { self.window_ms } else { retry_ms() } }
@@ -162,7 +167,8 @@ impl Rule {
     pub fn count(&self, hit: Hit, count: i64, left_ms: Option<u64>) -> (Decision, i64) {
         // A refund can race with the end of a window. The next window must not start below 0.
         let stored = if left_ms.is_some() { count } else { 0 };
-        let (count, open) = (stored.max(0), left_ms.unwrap_or(0));
+        let count = stored.max(0);
+        let open = left_ms.unwrap_or(0);
         let room = self.limit.saturating_sub(count as u64);
         if hit.cost > 0 && hit.cost as u64 > room {
             return (self.refuse(hit, room, open, || open), 0);

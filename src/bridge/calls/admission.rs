@@ -38,7 +38,6 @@ const DEGRADED_WINDOW_MS: u64 = 10_000;
 const RETRY_MS: u64 = 1_000;
 
 /// The limit that speaks for a request.
-#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Decider {
     /// A rule that counts requests.
     Rule(RequestLimit),
@@ -52,7 +51,11 @@ pub enum Decider {
     NoOwner,
 }
 
-type Decided = (Decider, Decision);
+/// A decision, and the limit that has made it.
+pub(super) type Decided = (Decider, Decision);
+
+/// The store's decision, and whether it was made without the owner.
+type Answer = Result<(Decision, bool), Refusal>;
 
 /// The result of [`Host::admit`].
 #[derive(Default)]
@@ -66,21 +69,14 @@ pub struct Verdict {
     /// A rule that the catalog has not taken, and why.
     pub unlisted: Option<(String, Refusal)>,
     /// The ban that the request has begun, if the log has room for it.
-    pub new_ban: Option<Box<NewBan>>,
+    pub new_ban: Option<NewBan>,
     /// For [`Host::finish_request`], if the request's end matters.
     pub ticket: Option<u64>,
 }
 
-impl Verdict {
-    /// The verdict on a client whose ban lasts for `left_ms`.
-    pub fn banned(left_ms: u64) -> Self {
-        Self { decided: Some((Decider::Ban, denial(left_ms))), ..Self::default() }
-    }
-}
-
 /// A rule as it applies to one request.
 struct Applied<'p> {
-    rules: Rules<'p>,
+    rules: &'p Rules<'p>,
     /// The request's client.
     identity: &'p [u8],
     rule: &'p NamedRule,
@@ -107,12 +103,15 @@ impl Applied<'_> {
         self.rule.counter.rule(self.terms.amount)
     }
 
-    /// Refunds a challenge of the same request, which now has credentials. Returns whether there was one.
+    /// Refunds a challenge of the same request, if that now has credentials. Returns whether there was one.
     fn refund_challenge(&self, given: Variables) -> bool {
-        let rules = self.rules;
+        let statuses = &self.rule.counter.limit.statuses;
+        if statuses.is_any() || !statuses.contains(401) || !has_credentials(given) {
+            return false;
+        }
         let challenged = challenged_key(self.key(), hash_of_request(given));
-        let take_one = || rules.host.incr_within(None, challenged.as_key(), -1, 0..=i64::MAX, None);
-        let has_one = rules.number(challenged.as_key().name) > 0 && matches!(take_one(), Ok(Some(_)));
+        let take_one = || self.rules.host.incr_within(None, challenged.as_key(), -1, 0..=i64::MAX, None);
+        let has_one = self.rules.number(challenged.as_key().name) > 0 && matches!(take_one(), Ok(Some(_)));
         if has_one {
             self.count_failures(-1);
         }
@@ -131,10 +130,9 @@ impl Applied<'_> {
     }
 
     /// For a ban: refuses a client that has one.
-    fn check_ban(&self) -> Result<(), Decided> {
+    fn check_ban(&self) -> Option<Decided> {
         let keys = self.rules.ban_keys(self.rule, BanKey::Banned, self.terms.mode, self.identity);
-        let left_ms = self.rules.host.refuse_banned(self.rules.namespace, &keys);
-        left_ms.map_or(Ok(()), |left_ms| Err((Decider::Ban, denial(left_ms))))
+        self.rules.host.refuse_banned(self.rules.namespace, &keys)
     }
 
     /// With `count_status`, requests that still run may have filled a rule. The client has only sent too many at once then.
@@ -177,9 +175,9 @@ impl Applied<'_> {
     }
 }
 
-/// One request on its way through the limits of one mode. The `Err` of a step is its refusal.
+/// One request on its way through the limits of one mode. A step returns its refusal; `None`: the request goes on.
 struct Admission<'a> {
-    rules: Rules<'a>,
+    rules: &'a Rules<'a>,
     settings: &'a RequestLimitSettings,
     taken: InFlight,
     strictest: Option<Decided>,
@@ -197,7 +195,7 @@ impl Host {
         client: &Client,
         given: Variables,
     ) -> Option<Verdict> {
-        let rules = Rules::of(self, namespace).ok()?;
+        let rules = &Rules::of(self, namespace).ok()?;
         let mut verdict = Verdict::default();
         for group in &mut plan.groups {
             if let Err(refusal) = rules.follow(group, given) {
@@ -205,8 +203,7 @@ impl Host {
             }
         }
         let identity = &settings.identity(client, given);
-        let changed = rules.changed_clients(|index| index.targets(settings, client, given));
-        rules.fetch_changes(plan.rules(), &changed);
+        let changed = rules.changed_clients(plan.rules(), |index| index.targets(settings, client, given));
         let mut all = Vec::new();
         for rule in plan.rules() {
             let terms = rules.terms(rule, &changed);
@@ -216,17 +213,11 @@ impl Host {
         }
         // The longest window is first, because its refusal has the longest wait.
         all.sort_by_key(|it| (it.terms.mode, it.measure(), Reverse(it.whole().window_ms), it.terms.amount));
-        let of_mode = |mode| {
-            &all[all.partition_point(|it| it.terms.mode < mode)..all.partition_point(|it| it.terms.mode <= mode)]
-        };
-        let counts_401 = |it: &&Applied<'_>| {
-            let statuses = &it.rule.counter.limit.statuses;
-            !statuses.is_any() && statuses.contains(401)
-        };
-        let has_refund = |it: &&Applied<'_>| has_credentials(given) && it.refund_challenge(given);
-        let refunded: Vec<_> = all.iter().filter(counts_401).filter(has_refund).collect();
+        let (enforced, rest) = all.split_at(all.partition_point(|it| it.terms.mode == Mode::Enforce));
+        let observed = &rest[..rest.partition_point(|it| it.terms.mode == Mode::Observe)];
+        let refunded: Vec<_> = all.iter().filter(|it| it.refund_challenge(given)).collect();
         let mut admission = Admission { rules, settings, taken: InFlight::default(), strictest: None, verdict };
-        match admission.pass(of_mode(Mode::Enforce), &all) {
+        match admission.pass(enforced, &all) {
             Err(refusal) => {
                 refunded.iter().for_each(|it| it.count_failures(1));
                 admission.verdict.decided = Some(refusal);
@@ -234,9 +225,7 @@ impl Host {
             Ok(mut taken) => {
                 admission.verdict.decided = admission.strictest.take();
                 // Observed limits count as they would if they were enforced, and their refusal goes nowhere.
-                if let observed @ [_, ..] = of_mode(Mode::Observe) {
-                    taken.append(admission.pass(observed, observed).unwrap_or_default());
-                }
+                taken.append(admission.pass(observed, observed).unwrap_or_default());
                 taken.replaces_challenge = !refunded.is_empty();
                 admission.verdict.ticket = taken.open(rules.access, given);
             }
@@ -267,21 +256,24 @@ impl Admission<'_> {
         Err(bans.fold(refusal, |refusal, ban| self.escalate(ban, limit, refusal)))
     }
 
-    fn first_refusal<'l, 'p>(&mut self, limits: &'l [Applied<'p>]) -> Option<(&'l Applied<'p>, Decided)> {
+    fn first_refusal<'l>(&mut self, limits: &'l [Applied<'l>]) -> Option<(&'l Applied<'l>, Decided)> {
         let counting = limits.iter().filter(|it| it.measure() != Measure::Ban).count();
         // A client over one rule must not cost calls for its other limits.
         let without_call = limits.iter().find_map(|limit| match limit.measure() {
-            Measure::Ban => Some((limit, limit.check_ban().err()?)),
-            Measure::Requests if counting > 1 => Some((limit, self.check_without_call(limit).err()?)),
+            Measure::Ban => Some((limit, limit.check_ban()?)),
+            Measure::Requests if counting > 1 => Some((limit, self.check_without_call(limit)?)),
             _ => None,
         });
-        let mut take = |(at, limit): (usize, &'l Applied<'p>)| match limit.measure() {
-            Measure::Ban => None,
-            Measure::WorkerTime => Some((limit, self.check_budget(limit).err()?)),
-            Measure::Concurrency => Some((limit, self.enter(limit).err()?)),
-            Measure::Requests => Some((limit, self.hit(limit, &limits[at + 1..]).err()?)),
+        let take = |(at, limit): (usize, &'l Applied<'l>)| {
+            let refusal = match limit.measure() {
+                Measure::Ban => None,
+                Measure::WorkerTime => self.check_budget(limit),
+                Measure::Concurrency => self.enter(limit),
+                Measure::Requests => self.hit(limit, &limits[at + 1..]),
+            };
+            Some((limit, refusal?))
         };
-        without_call.or_else(|| limits.iter().enumerate().find_map(&mut take))
+        without_call.or_else(|| limits.iter().enumerate().find_map(take))
     }
 
     /// Counts a refusal by `limit` towards `ban`. Returns the refusal that the client gets.
@@ -291,18 +283,18 @@ impl Admission<'_> {
         let access = self.rules.access;
         if let Some(unlogged) = access.segment.appendix().ban_log.due(access.store.now_ms()) {
             let client = self.rules.shown(ban.rule.clients.hide(), ban.identity);
-            self.verdict.new_ban =
-                Some(NewBan { client, rule: limit.rule.name.clone(), mode, length_ms, unlogged }.into());
+            self.verdict.new_ban = Some(NewBan { client, rule: limit.rule.name.clone(), mode, length_ms, unlogged });
         }
         if mode == Mode::Enforce { (Decider::Ban, denial(length_ms.max(refusal.1.retry_ms))) } else { refusal }
     }
 
-    fn check_without_call(&mut self, limit: &Applied<'_>) -> Result<(), Decided> {
+    fn check_without_call(&mut self, limit: &Applied<'_>) -> Option<Decided> {
         let known = |rule| self.rules.access.refuse_without_call(limit.key(), &rule);
-        limit.rest().map_or_else(Some, known).map_or(Ok(()), |denied| self.judge_hit(limit, Ok((denied, false))))
+        let denied = limit.rest().map_or_else(Some, known)?;
+        self.judge_hit(limit, Ok((denied, false)))
     }
 
-    fn hit(&mut self, limit: &Applied<'_>, later: &[Applied<'_>]) -> Result<(), Decided> {
+    fn hit(&mut self, limit: &Applied<'_>, later: &[Applied<'_>]) -> Option<Decided> {
         let rule = match limit.rest() {
             Ok(rule) => rule,
             Err(denied) => return self.judge_hit(limit, Ok((denied, false))),
@@ -311,8 +303,10 @@ impl Admission<'_> {
         let counter = &limit.rule.counter;
         let statuses = &counter.limit.statuses;
         let asked_at = (!later.is_empty() || !statuses.is_any()).then(Instant::now);
-        let decided = limit.refuse_overfull(&rule).map_or_else(|| self.rules.host.limit_request(key, &rule), Ok);
-        if let Ok((decision @ Decision { allowed: true, .. }, degraded)) = &decided {
+        let decided = limit.refuse_overfull(&rule).map_or_else(|| self.rules.access.limit_request(key, &rule), Ok);
+        if let Ok((decision, degraded)) = &decided
+            && decision.allowed
+        {
             self.taken.hits.extend(asked_at.map(|at| (CountedHit::new(key, rule, at, decision), statuses.clone())));
             let left_ms = counter.period_left_ms(self.rules.unix_ms);
             self.rules.host.end_with_period(key, left_ms.filter(|_| !degraded), decision);
@@ -321,22 +315,19 @@ impl Admission<'_> {
         self.judge_hit(limit, decided)
     }
 
-    fn judge_hit(&mut self, limit: &Applied<'_>, decided: Result<(Decision, bool), Refusal>) -> Result<(), Decided> {
+    fn judge_hit(&mut self, limit: &Applied<'_>, decided: Answer) -> Option<Decided> {
         let (decision, degraded) = self.or_undecided(limit, decided);
         if decided.is_ok() {
             self.rules.access.count_decision(limit.key(), &limit.whole(), &decision);
         }
         let shown = RequestLimit { name: limit.rule.header_name.clone(), rule: limit.whole() };
-        let decided = self.judge(Decider::Rule(shown), decision, degraded)?;
-        if self.strictest.as_ref().is_none_or(|(_, other)| decision.remaining < other.remaining) {
-            self.strictest = Some(decided);
-        }
-        Ok(())
+        self.judge(Decider::Rule(shown), decision, degraded)
     }
 
-    fn check_budget(&mut self, budget: &Applied<'_>) -> Result<(), Decided> {
-        let Rules { host, access, unix_ms, .. } = self.rules;
+    fn check_budget(&mut self, budget: &Applied<'_>) -> Option<Decided> {
+        let Rules { host, access, unix_ms, .. } = *self.rules;
         let key = budget.key();
+        let whole = budget.whole();
         // The node may not have noticed a killed worker yet. This request waits for the charges, so its check sees them.
         for killed in access.segment.appendix().running.take_killed(Some(key), access.store.now_ms()) {
             host.charge(&killed, None);
@@ -345,14 +336,18 @@ impl Admission<'_> {
         let decided = budget.rest().map_or_else(|denied| Ok((denied, false)), peek);
         let (decision, degraded) = self.or_undecided(budget, decided);
         host.count(if decision.allowed { CallOutcome::TimeAllowed } else { CallOutcome::TimeRefused });
-        access.note_refusal(key, &budget.whole(), &decision);
-        self.judge(Decider::WorkerTime, decision, degraded)?;
-        budget.try_amount(budget.whole(), budget.terms.amount.saturating_sub(decision.remaining) + 1);
-        self.taken.meters.push(Meter::new(key, budget.whole().window_ms, budget.rule.counter.period_left_ms(unix_ms)));
-        Ok(())
+        access.note_refusal(key, &whole, &decision);
+        let refusal = self.judge(Decider::WorkerTime, decision, degraded);
+        if refusal.is_none() {
+            budget.try_amount(whole, whole.limit.saturating_sub(decision.remaining) + 1);
+            let period_left_ms = budget.rule.counter.period_left_ms(unix_ms);
+            let since = Instant::now();
+            self.taken.meters.push(Meter { key: KeyBuf::new(key), window_ms: whole.window_ms, period_left_ms, since });
+        }
+        refusal
     }
 
-    fn enter(&mut self, limit: &Applied<'_>) -> Result<(), Decided> {
+    fn enter(&mut self, limit: &Applied<'_>) -> Option<Decided> {
         let rules = self.rules;
         let key = limit.key();
         let places = limit.terms.amount;
@@ -364,19 +359,19 @@ impl Admission<'_> {
                 if limit.terms.trial.is_some() {
                     limit.try_amount(NO_RULE, elsewhere + rules.taken_places(&limit.name, 0..places));
                 }
-                Ok(())
+                None
             }
             Ok(None) => {
                 rules.host.count(CallOutcome::ConcurrencyRefused);
                 rules.access.note_refusal(key, &Rule { limit: places, ..NO_RULE }, &denial(RETRY_MS));
-                self.judge(Decider::Concurrency, denial(RETRY_MS), false).map(drop)
+                self.judge(Decider::Concurrency, denial(RETRY_MS), false)
             }
             Err(_) => {
                 rules.host.count(CallOutcome::ConcurrencyUndecided);
                 let name = [b"request:in_flight", &limit.name["request:concurrency".len()..]].concat();
                 match self.settings.degraded {
-                    Degraded::Open => Ok(()),
-                    Degraded::Closed => Err((Decider::NoOwner, denial(RETRY_MS))),
+                    Degraded::Open => None,
+                    Degraded::Closed => Some((Decider::NoOwner, denial(RETRY_MS))),
                     Degraded::Local => self.enter_degraded(rules.key(&name), places),
                 }
             }
@@ -384,15 +379,15 @@ impl Admission<'_> {
     }
 
     /// A lock needs an owner, but a hit and its refund do not.
-    fn enter_degraded(&mut self, key: Key<'_>, limit: u64) -> Result<(), Decided> {
+    fn enter_degraded(&mut self, key: Key<'_>, limit: u64) -> Option<Decided> {
         let rule = Rule { limit, window_ms: DEGRADED_WINDOW_MS, policy: Policy::Fixed };
         let now = Instant::now();
         match self.rules.access.limit(key, &rule, Hit::ONE) {
             Ok(hit) if hit.allowed => self.taken.places.push(Place::Counted(CountedHit::new(key, rule, now, &hit))),
-            Ok(_) => return self.judge(Decider::Concurrency, denial(RETRY_MS), true).map(drop),
+            Ok(_) => return self.judge(Decider::Concurrency, denial(RETRY_MS), true),
             Err(refusal) => self.verdict.failure = Some(refusal),
         }
-        Ok(())
+        None
     }
 
     fn take_place(&self, key: Key<'_>, holders: u32) -> Result<Option<Bytes>, Refusal> {
@@ -414,17 +409,16 @@ impl Admission<'_> {
     fn free_if_host_is_gone(&self, place: Key<'_>) -> bool {
         let Rules { host, access, .. } = self.rules;
         let Ok(Some(token)) = access.store.read(place, bytes_of) else { return false };
-        let of_other_host = Holder::parse(&token).filter(|it| !it.is_of(access.segment.origin()));
-        of_other_host.is_some_and(|it| is_holder_gone(&access.segment, it))
+        Holder::parse(&token)
+            .is_some_and(|it| !it.is_of(access.segment.origin()) && is_holder_gone(&access.segment, it))
             && host.cas(place, Some(&token), None, None) == Ok(true)
     }
 
     /// Gives a decision the times of the calendar and of the former counts. After an error the limit has room, and is
     /// degraded.
-    fn or_undecided(&mut self, limit: &Applied<'_>, decided: Result<(Decision, bool), Refusal>) -> (Decision, bool) {
+    fn or_undecided(&mut self, limit: &Applied<'_>, decided: Answer) -> (Decision, bool) {
         self.verdict.failure = self.verdict.failure.or(decided.err());
-        let open = Decision { allowed: true, remaining: limit.terms.amount, reset_ms: 0, retry_ms: 0 };
-        let (decision, degraded) = decided.unwrap_or((open, true));
+        let (decision, degraded) = decided.unwrap_or((limit.whole().undecided(), true));
         let mut decision = limit.rule.counter.within_period(decision, self.rules.unix_ms);
         if let Some(carried) = limit.carried.get().filter(|it| it.amount != 0) {
             decision.retry_ms = decision.retry_ms.min(carried.retry_ms);
@@ -432,19 +426,23 @@ impl Admission<'_> {
         (decision, degraded)
     }
 
-    /// Applies `ephpm_ratelimit.degraded`.
-    fn judge(&mut self, mut decider: Decider, mut decision: Decision, degraded: bool) -> Result<Decided, Decided> {
+    /// Applies `ephpm_ratelimit.degraded`. Notes the strictest of the rules that allow the request.
+    fn judge(&mut self, decider: Decider, mut decision: Decision, degraded: bool) -> Option<Decided> {
         self.verdict.is_over_limit |= !decision.allowed;
         match self.settings.degraded {
             Degraded::Open if degraded => decision.allowed = true,
             Degraded::Closed if degraded => {
-                (decision.allowed, decision.remaining) = (false, 0);
-                if decider == Decider::WorkerTime {
-                    decider = Decider::NoOwner;
-                }
+                let decider = if let Decider::WorkerTime = decider { Decider::NoOwner } else { decider };
+                return Some((decider, Decision { allowed: false, remaining: 0, ..decision }));
             }
+            _ if !decision.allowed => return Some((decider, decision)),
             _ => {}
         }
-        if decision.allowed { Ok((decider, decision)) } else { Err((decider, decision)) }
+        if matches!(decider, Decider::Rule(_))
+            && self.strictest.as_ref().is_none_or(|(_, it)| decision.remaining < it.remaining)
+        {
+            self.strictest = Some((decider, decision));
+        }
+        None
     }
 }

@@ -3,8 +3,8 @@
 use std::cell::Cell;
 use std::collections::BTreeMap;
 
+use itertools::Itertools;
 use kv_node::caller::ReadRoute;
-use kv_node::inspect::Selection;
 use kv_request_limits::blocks::{BANNED, HELD, INDEX_KEY, Index, Target};
 use kv_request_limits::group::NamedRule;
 use kv_request_limits::limit::{BanKey, FORGIVEN_AFTER_MS, Mode};
@@ -15,13 +15,15 @@ use kv_store::outcomes::CallOutcome;
 use kv_store::ratelimit::{Decision, Hit, Policy, Rule, WINDOW_MS_MAX};
 use kv_store::record::{Key, State};
 use kv_store::segment::table::NodeState;
-use kv_store::store::{Ttl, Value, text_of};
+use kv_store::store::{Ttl, text_of};
 
+use super::admission::{Decided, Decider};
 use super::rules::Rules;
+use super::session::bytes_of;
 use super::thread_stats;
 use super::values::Read;
 use crate::bridge::host::{Host, SegmentAccess};
-use crate::bridge::operator::walk::{Scope, query};
+use crate::bridge::operator::walk::{Scope, limits_with};
 
 /// The index outlives a block by up to this time, so that a series of blocks writes it once.
 const INDEX_SPARE_MS: u64 = 60_000;
@@ -37,14 +39,15 @@ thread_local! {
     static FETCHED: Cell<Option<(Index, u64)>> = const { Cell::new(None) };
 }
 
-/// A current ban.
+/// A current ban. Lists are sorted by its fields, in their order.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub struct Banned {
-    /// The namespace of limits.
-    pub namespace: Vec<u8>,
     /// The client, without secrets.
     pub client: Vec<u8>,
     /// The settings that have caused it; empty for a block.
     pub rule: Vec<u8>,
+    /// The namespace of limits.
+    pub namespace: Vec<u8>,
     /// The name of that rule, if it is listed.
     pub name: Option<String>,
     /// The time until it ends.
@@ -102,12 +105,12 @@ impl Host {
     /// The index, if the namespace may have blocks. Every request calls this, so under a web server it does not wait
     /// for a join.
     pub fn blocks(&self, namespace: &[u8]) -> Option<Index> {
-        let (access, key) = (self.current().ok()?, Key { namespace, name: INDEX_KEY });
+        let access = self.current().ok()?;
+        let key = Key { namespace, name: INDEX_KEY };
         // A server on the command line finds its segment and starts its node only at a use.
         let access = if access.sapi.is_cli() { self.access().ok()? } else { access };
         if access.trusts_copy_of(key) {
-            let decode = |value: Value<'_>| if let Value::Bytes(bytes) = value { Index::decode(&bytes) } else { None };
-            return access.store.read(key, decode).ok()??;
+            return Index::decode(&access.store.read(key, bytes_of).ok()??);
         }
         let now_ms = access.store.now_ms();
         if let Some((index, _)) = FETCHED.get().filter(|(_, until_ms)| now_ms < *until_ms) {
@@ -123,35 +126,37 @@ impl Host {
         index
     }
 
-    /// If a ban with one of these keys exists, counts a refusal and returns the time until the last one ends.
-    pub fn refuse_banned(&self, namespace: &[u8], keys: &[Vec<u8>]) -> Option<u64> {
+    /// If a ban with one of these keys exists, counts and returns a refusal, which lasts until the last ban ends.
+    pub fn refuse_banned(&self, namespace: &[u8], keys: &[Vec<u8>]) -> Option<Decided> {
         let access = self.current().ok()?;
         let bans = keys.iter().filter_map(|name| Some((access.ban_left_ms(Key { namespace, name })?, name)));
         let (left_ms, name) = bans.max()?;
         access.note_refusal(Key { namespace, name }, &NO_RULE, &denial(left_ms));
         self.count(CallOutcome::BanRefused);
-        Some(left_ms)
+        Some((Decider::Ban, denial(left_ms)))
     }
 
     /// The bans in this namespace of limits or in all, by client. `own` is what the caller's settings hide.
     pub fn bans(&self, namespace: Option<&[u8]>, own: Hide) -> Result<Vec<Banned>, Refusal> {
-        let (access, with_prefix) = (self.access()?, Selection::Client([BANNED, b"..."].concat()));
-        let found = access.list_keys(query(namespace, with_prefix), Scope::Cluster)?;
+        let access = self.access()?;
         let mut by_namespace = BTreeMap::new();
+        let found = access.list_keys(limits_with(namespace, BANNED), Scope::Cluster)?;
         let bans = found.iter().filter_map(|found| {
             let key = Key { namespace: namespace.unwrap_or(&found.namespace), name: &found.name };
             let rules = Rules::of(self, key.namespace).ok()?;
-            let (secrecy, known) =
-                by_namespace.entry(key.namespace).or_insert_with(|| (rules.secrecy(own), rules.known()));
-            let name = known.with_key(key.name).map(|(rule, _)| rule.name.clone());
+            let (secrecy, rules) = by_namespace.entry(key.namespace).or_insert_with(|| (rules.secrecy(own), rules));
+            let name = rules.with_key(key.name).map(|(rule, _)| rule.name.clone());
             let shown = self.redact(rules.key(&secrecy.in_key(key.name)));
-            let mut parts = shown.strip_prefix(BANNED)?.splitn(2, |byte| *byte == b':');
-            let (rule, client) = (parts.next()?.trim_ascii().into(), parts.next()?.into());
-            Some(Banned { namespace: key.namespace.into(), client, rule, name, left_ms: access.ban_left_ms(key)? })
+            let (rule, client) = shown.strip_prefix(BANNED)?.splitn(2, |byte| *byte == b':').next_tuple()?;
+            Some(Banned {
+                client: client.into(),
+                rule: rule.trim_ascii().into(),
+                namespace: key.namespace.into(),
+                name,
+                left_ms: access.ban_left_ms(key)?,
+            })
         });
-        let mut bans: Vec<Banned> = bans.collect();
-        bans.sort_by(|a, b| (&a.client, &a.rule).cmp(&(&b.client, &b.rule)));
-        Ok(bans)
+        Ok(bans.sorted().collect())
     }
 }
 

@@ -58,16 +58,10 @@ pub(super) enum Place {
 
 /// A budget of worker time that a request uses.
 pub(super) struct Meter {
-    key: KeyBuf,
-    window_ms: u64,
-    period_left_ms: Option<u64>,
-    since: Instant,
-}
-
-impl Meter {
-    pub(super) fn new(key: Key<'_>, window_ms: u64, period_left_ms: Option<u64>) -> Self {
-        Self { key: KeyBuf::new(key), window_ms, period_left_ms, since: Instant::now() }
-    }
+    pub key: KeyBuf,
+    pub window_ms: u64,
+    pub period_left_ms: Option<u64>,
+    pub since: Instant,
 }
 
 /// What one request has taken.
@@ -101,7 +95,8 @@ impl InFlight {
             return None;
         }
         if self.hits.iter().any(|(_, statuses)| statuses.contains(401)) {
-            (self.has_credentials, self.has_input) = (has_credentials(given), has_input(given));
+            self.has_credentials = has_credentials(given);
+            self.has_input = has_input(given);
             self.hash = hash_of_request(given);
         }
         let running = &access.segment.appendix().running;
@@ -109,9 +104,10 @@ impl InFlight {
             meter.since = Instant::now();
             self.listed.extend(running.add(meter.key.as_key(), meter.window_ms, access.store.now_ms()));
         }
-        LAST_TICKET.set(LAST_TICKET.get() + 1);
-        OPEN.with_borrow_mut(|open| open.insert(LAST_TICKET.get(), (pid(), self)));
-        Some(LAST_TICKET.get())
+        let ticket = LAST_TICKET.get() + 1;
+        LAST_TICKET.set(ticket);
+        OPEN.with_borrow_mut(|open| open.insert(ticket, (pid(), self)));
+        Some(ticket)
     }
 }
 
@@ -128,12 +124,12 @@ impl Host {
             let is_asked = !request.has_credentials && response.is_some_and(|it| it.is_challenge);
             let is_attempt = !is_asked || request.has_input;
             // An application may refuse a malformed request without a look at its credentials.
-            let is_unchecked = request.replaces_challenge && response.is_some_and(|it| matches!(it.status, 400 | 422));
-            let response = response.map(|it| if is_unchecked { Response { status: 401, ..it } } else { it });
-            let counts = |statuses: &Statuses| is_attempt && response.is_none_or(|it| statuses.contains(it.status));
-            let counts_any = request.hits.iter().any(|(_, statuses)| counts(statuses));
-            self.count(if counts_any { CallOutcome::StatusCounted } else { CallOutcome::StatusRefunded });
-            for (CountedHit { key, rule, .. }, _) in request.hits.extract_if(.., |(_, statuses)| counts(statuses)) {
+            let status = response
+                .map(|it| if request.replaces_challenge && matches!(it.status, 400 | 422) { 401 } else { it.status });
+            let counts = |statuses: &Statuses| is_attempt && status.is_none_or(|it| statuses.contains(it));
+            let counted: Vec<_> = request.hits.extract_if(.., |(_, statuses)| counts(statuses)).collect();
+            self.count(if counted.is_empty() { CallOutcome::StatusRefunded } else { CallOutcome::StatusCounted });
+            for (CountedHit { key, rule, .. }, _) in counted {
                 // If this fails, the client is refused all the same, and is only banned later.
                 _ = self.add_hits(&answered_key(key.as_key()), &rule.plain(), 1);
                 if is_asked {

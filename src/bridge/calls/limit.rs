@@ -2,6 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
+use itertools::Itertools;
 use kv_node::caller::{Route, role_of_hit, spend_allowance};
 use kv_store::error::Refusal;
 use kv_store::metrics::OpKind;
@@ -31,31 +32,13 @@ impl Host {
         Ok(decision)
     }
 
-    /// The same for a request whose script has not begun. Also returns whether it was decided without the owner; the
-    /// script does not see that flag. The last allowed hit of a sliding window gets the `retry_ms` of the next one.
-    /// The caller counts the decision in the metrics.
-    pub fn limit_request(&self, key: Key<'_>, rule: &Rule) -> Result<(Decision, bool), Refusal> {
-        let access = self.access()?;
-        let mut decision = access.limit(key, rule, Hit::ONE);
-        let degraded = self.degraded();
-        // A flood is counted here too. But `ephpm_ratelimit.degraded` must neither open nor close the limit for it.
-        decision.iter().for_each(|decision| access.flag_inexact(rule, decision));
-        if let (Ok(last @ Decision { allowed: true, remaining: 0, .. }), Policy::Sliding) = (&mut decision, rule.policy)
-        {
-            last.retry_ms = access.limit(key, rule, Hit::PEEK).map_or(0, |next| next.retry_ms);
-        }
-        thread_stats::set_degraded(false);
-        Ok((decision?, degraded))
-    }
-
     /// Decides several hits and counts all of them or none. Keys of one slot are one step at their owner. Others are
     /// asked one after the other, and earlier hits are refunded if a later one is denied. The call is degraded if any
     /// step was.
     pub fn limit_all(&self, calls: &[Limited]) -> Result<Vec<Decision>, Refusal> {
         let access = self.access()?;
-        let Some(first) = calls.first() else { return Ok(Vec::new()) };
         let mut is_degraded = false;
-        let decisions = if calls.iter().all(|call| call.key.slot() == first.key.slot()) {
+        let decisions = if calls.iter().map(|call| call.key.slot()).all_equal_value().is_ok() {
             access.limit_slot(calls)
         } else {
             Limited::all_or_none(calls, |call, hit| {
@@ -84,6 +67,19 @@ impl Host {
 }
 
 impl SegmentAccess {
+    /// Counts a request whose script has not begun. Also returns whether it was decided without the owner. The last
+    /// allowed hit of a sliding window gets the `retry_ms` of the next one. The caller counts the decision in the metrics.
+    pub(super) fn limit_request(&self, key: Key<'_>, rule: &Rule) -> Result<(Decision, bool), Refusal> {
+        let mut decision = self.limit(key, rule, Hit::ONE)?;
+        let degraded = thread_stats::degraded();
+        // A flood is counted here too. But `ephpm_ratelimit.degraded` must neither open nor close the limit for it.
+        self.flag_inexact(rule, &decision);
+        if decision.allowed && decision.remaining == 0 && rule.policy == Policy::Sliding {
+            decision.retry_ms = self.limit(key, rule, Hit::PEEK).map_or(0, |next| next.retry_ms);
+        }
+        Ok((decision, degraded))
+    }
+
     /// Flags an allowed hit as degraded if an eviction may have taken earlier hits of its window. A call that is
     /// degraded already keeps its reason.
     #[inline]

@@ -1,11 +1,12 @@
 //! Reads what the store says about a rule: its page of the catalog, its changes, and a client's counts.
 //! See `docs/design/limits.md`.
 
-use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::cell::{OnceCell, RefCell};
+use std::collections::BTreeMap;
 use std::sync::OnceLock;
 
 use bytes::Bytes;
+use itertools::Itertools;
 use kv_node::caller::is_holder_gone;
 use kv_request_limits::Variables;
 use kv_request_limits::blocks::{Index, Target};
@@ -82,19 +83,20 @@ impl Used {
 }
 
 /// The rules of one namespace at one moment.
-#[derive(Clone, Copy)]
-pub(crate) struct Rules<'a> {
+pub struct Rules<'a> {
     pub host: &'a Host,
     pub access: &'a SegmentAccess,
     /// The namespace of limits.
     pub namespace: &'a [u8],
     pub unix_ms: u64,
+    /// See [`Self::known`]. Requests leave it empty.
+    pub known: OnceCell<Vec<NamedRule>>,
 }
 
 impl<'a> Rules<'a> {
     pub fn of(host: &'a Host, namespace: &'a [u8]) -> Result<Self, Refusal> {
         let access = host.access()?;
-        Ok(Self { host, access, namespace, unix_ms: access.store.clock().wall_ms() })
+        Ok(Self { host, access, namespace, unix_ms: access.store.clock().wall_ms(), known: OnceCell::new() })
     }
 
     pub fn key(&self, name: &'a [u8]) -> Key<'a> {
@@ -110,7 +112,7 @@ impl<'a> Rules<'a> {
                 Ok(Some(Some(found))) => return found,
                 Ok(None) => return read(b""),
                 // A long page has only a placeholder here.
-                Ok(Some(None)) | Err(_) => {}
+                _ => {}
             }
         }
         let key = KeyBuf::new(key);
@@ -141,15 +143,6 @@ impl<'a> Rules<'a> {
                 }
             }
         });
-    }
-
-    /// Saves [`Self::terms`] a round trip for each change of which this host has no copy.
-    pub fn fetch_changes<'r>(&self, rules: impl Iterator<Item = &'r NamedRule>, clients: &[Vec<u8>]) {
-        if !clients.is_empty() && !self.access.segment.table().is_complete() {
-            let names: BTreeSet<_> = rules.flat_map(|rule| rule.change_keys(clients)).map(|(_, name)| name).collect();
-            let keys = names.iter().map(|name| self.key(name)).filter(|key| !self.access.trusts_copy_of(*key));
-            self.fetch(keys.map(KeyBuf::new).collect());
-        }
     }
 
     fn hosts(&self) -> Hosts {
@@ -183,10 +176,22 @@ impl<'a> Rules<'a> {
         Ok(())
     }
 
-    /// The clients whose changes apply, in the form of their keys. It is empty if the namespace has no change.
-    pub fn changed_clients(&self, targets: impl FnOnce(Index) -> Vec<Target>) -> Vec<Vec<u8>> {
+    /// The clients whose changes apply, in the form of their keys. It is empty if the namespace has no change. To save
+    /// [`Self::terms`] round trips, it fetches the changes of `rules` of which this host has no copy.
+    pub fn changed_clients<'r>(
+        &self,
+        rules: impl IntoIterator<Item = &'r NamedRule>,
+        targets: impl FnOnce(Index) -> Vec<Target>,
+    ) -> Vec<Vec<u8>> {
         let Some(index) = self.read(change::INDEX_KEY, Index::decode) else { return Vec::new() };
-        [Vec::new()].into_iter().chain(targets(index).iter().map(Target::written)).collect()
+        let mut clients = vec![Vec::new()];
+        clients.extend(targets(index).iter().map(Target::written));
+        if !self.access.segment.table().is_complete() {
+            let names = rules.into_iter().flat_map(|rule| rule.change_keys(&clients)).map(|(_, name)| name);
+            let keys = names.sorted().dedup().map(|name| KeyBuf::new(self.key(&name)));
+            self.fetch(keys.filter(|key| !self.access.trusts_copy_of(key.as_key())).collect());
+        }
+        clients
     }
 
     /// The terms of `rule` for the [`Self::changed_clients`].
@@ -211,16 +216,16 @@ impl<'a> Rules<'a> {
                 |how| sum.and(Used::of(self.access.state(key, how).ok().flatten(), &former.counter, allowed, left_ms));
             // During a rolling reload, the copy lacks the last hits of the other hosts.
             let may_lag = self.unix_ms < former.used_until_ms && self.access.trusts_copy_of(key);
-            Some(read(Read::VALUE))
-                .filter(|it| !may_lag || it.amount >= allowed)
-                .unwrap_or_else(|| read(Read::FRESH_VALUE))
+            let used = read(Read::VALUE);
+            if may_lag && used.amount < allowed { read(Read::FRESH_VALUE) } else { used }
         })
     }
 
     /// The value of a counter at its owner; 0 without one.
     pub fn number(&self, name: &[u8]) -> i64 {
-        let state = (!self.lacks(self.key(name))).then(|| self.access.state(self.key(name), Read::FRESH_STATE));
-        state.and_then(|state| counter_value(&state.ok()??)).unwrap_or(0)
+        let key = self.key(name);
+        let state = if self.lacks(key) { None } else { self.access.state(key, Read::FRESH_STATE).unwrap_or_default() };
+        state.as_ref().and_then(counter_value).unwrap_or(0)
     }
 
     /// A client's requests in flight that hold a place from `first` on, or one of a former version of the rule.
@@ -233,7 +238,7 @@ impl<'a> Rules<'a> {
     /// How many of these places of a semaphore have a live holder.
     pub fn taken_places(&self, name: &[u8], places: std::ops::Range<u64>) -> u64 {
         let places = places.map(|place| self.key(name).place(place as u32));
-        let places: Vec<KeyBuf> = places.filter(|place| !self.lacks(place.as_key())).collect();
+        let places = places.filter(|place| !self.lacks(place.as_key())).collect_vec();
         if places.is_empty() {
             return 0;
         }

@@ -88,9 +88,10 @@ impl Host {
             return self.node_id();
         }
         let table = access.segment.table();
-        match table.owner(key.slot()) {
-            Owner::Member(index) => table.member(index).node_id.get(),
-            Owner::Nobody | Owner::Frozen => String::new(),
+        if let Owner::Member(index) = table.owner(key.slot()) {
+            table.member(index).node_id.get()
+        } else {
+            String::new()
         }
     }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
-use kv_node::inspect::Selection;
+use itertools::Itertools;
 use kv_request_limits::blocks::{BANNED, Index, Target};
 use kv_request_limits::catalog::Secrecy;
 use kv_request_limits::change::{self, Change, Layer, Terms};
@@ -11,7 +11,7 @@ use kv_request_limits::group::{Group, NamedRule};
 use kv_request_limits::limit::{BanKey, Measure, Mode};
 use kv_request_limits::plan::Plan;
 use kv_request_limits::secret::{self, Hide};
-use kv_request_limits::{CLIENT_MAX, catalog, identity_in};
+use kv_request_limits::{CLIENT_MAX, catalog, identity_in, with_identity};
 use kv_store::error::Refusal;
 use kv_store::kind::Kind;
 use kv_store::ratelimit::WINDOW_MS_MAX;
@@ -20,19 +20,12 @@ use kv_store::segment::annex::Maker;
 use kv_store::segment::refusals::Refused;
 use kv_store::store::text_of;
 
-use super::walk::{Scope, Walk, query};
+use super::walk::{Scope, Walk, limits_with};
 use crate::bridge::calls::in_flight::answered_key;
 use crate::bridge::calls::rules::{Rules, Used, forget_fetched};
 use crate::bridge::calls::thread_stats;
 use crate::bridge::calls::values::Read;
 use crate::bridge::host::Host;
-
-/// The rules that requests of one namespace have met lately.
-pub struct KnownRules<'a> {
-    rules: Rules<'a>,
-    /// By name, each with the milliseconds since its entry in the catalog was renewed.
-    pub all: Vec<(NamedRule, u64)>,
-}
 
 /// The rule behind a row of the most refused clients.
 pub struct RefusedBy {
@@ -59,23 +52,29 @@ pub(super) fn index_ms(ttl_ms: Option<u64>) -> u64 {
     ttl_ms.unwrap_or(WINDOW_MS_MAX).min(WINDOW_MS_MAX - 86_400_000)
 }
 
+/// Whether a client has one count under `rule`: of its requests, or of its time.
+fn has_count(rule: &NamedRule) -> bool {
+    matches!(rule.counter.limit.measure, Measure::Requests | Measure::WorkerTime)
+}
+
 impl Host {
-    /// The rules of a namespace of limits. `own` has those of this process, which no request may have met yet.
-    pub fn known_rules<'a>(&'a self, namespace: &'a [u8], own: &mut Plan) -> Result<KnownRules<'a>, Refusal> {
+    /// The rules of a namespace of limits, by name. `own` has those of this process, which no request may have met yet.
+    pub fn known_rules<'a>(&'a self, namespace: &'a [u8], own: &mut Plan) -> Result<Rules<'a>, Refusal> {
         let rules = Rules::of(self, namespace)?;
-        let mut known = rules.known();
+        let mut known = rules.listed();
         // A script beside a web server has no pool, and no request meets the rules of its php.ini.
         if !rules.access.sapi.is_cli() || rules.access.segment.annex().maker() != Maker::Master {
             // A request logs a failure.
             own.groups.iter_mut().for_each(|group| _ = rules.follow(group, &|_| None));
-            known.all.retain(|(it, _)| own.rules().all(|rule| rule.group != it.group));
-            known.all.extend(own.rules().map(|rule| (rule.clone(), 0)));
+            known.retain(|it| own.rules().all(|rule| rule.group != it.group));
+            known.extend(own.rules().cloned());
         }
-        known.all.sort_by(|(a, _), (b, _)| a.name.cmp(&b.name));
-        Ok(known)
+        known.sort_by(|a, b| a.name.cmp(&b.name));
+        Ok(Rules { known: known.into(), ..rules })
     }
 
-    /// The client or key that a list has shown with fingerprints. `None`: it has none, or no such client has a key.
+    /// The identity of the client that a list has shown with fingerprints, alone or in a key. `None`: it has none, or no
+    /// client with these fingerprints has a key.
     pub fn reveal(&self, namespace: Option<&[u8]>, shown: &[u8]) -> Result<Option<Vec<u8>>, Refusal> {
         let client = identity_in(shown).unwrap_or(shown);
         if !secret::has_fingerprint(client) {
@@ -86,141 +85,121 @@ impl Host {
             None => secret::revealed(client, identity_in(key)?),
         };
         // A refused client stays in the list for minutes after its counts have ended.
-        let found = match self.access()?.refusals_in(namespace).filter(|it| !it.is_cut).find_map(|it| reveal(&it.name))
-        {
-            None => self.find_request_key(namespace, reveal)?,
-            listed => listed,
-        };
-        Ok(found.map(|identity| [&shown[..shown.len() - client.len()], &identity].concat()))
+        let (refusals, _) = self.access()?.refusals_in(namespace);
+        match refusals.iter().filter(|it| !it.is_cut).find_map(|it| reveal(&it.name)) {
+            None => self.find_request_key(namespace, reveal),
+            listed => Ok(listed),
+        }
     }
 
     /// The name of the request's limit that a list has shown as `key`. `None`: it is meant as it is.
     pub fn key_behind(&self, key: Key<'_>) -> Result<Option<Vec<u8>>, Refusal> {
-        identity_in(key.name).map_or(Ok(None), |_| self.reveal(Some(key.namespace), key.name))
+        let identity = identity_in(key.name).map_or(Ok(None), |_| self.reveal(Some(key.namespace), key.name))?;
+        Ok(identity.map(|it| with_identity(key.name, &it)))
     }
 
     /// Resets a limit by its key. A key of a request may have fingerprints, and stands for all versions of its rule.
     pub fn reset_listed(&self, key: Key<'_>) -> Result<bool, Refusal> {
-        if identity_in(key.name).is_none() {
-            return self.reset_limit(key);
-        }
         self.reset_versions(Key { name: self.key_behind(key)?.as_deref().unwrap_or(key.name), ..key })
     }
 
     /// The same for a key that is meant as it is.
     pub(super) fn reset_versions(&self, key: Key<'_>) -> Result<bool, Refusal> {
-        let known = Rules::of(self, key.namespace)?.known();
-        match known.counting_in(key.name) {
-            Some((rule, identity)) => known.reset(rule, identity),
-            None => self.reset_limit(key),
+        let rules = Rules::of(self, key.namespace)?;
+        match rules.with_key(key.name) {
+            Some((rule, identity)) if has_count(rule) => rules.reset(rule, identity),
+            _ => self.reset_limit(key),
         }
     }
 
+    /// What `pick` makes of the first key of a request's limit that it accepts.
     fn find_request_key<T>(
         &self,
         namespace: Option<&[u8]>,
         pick: impl Fn(&[u8]) -> Option<T>,
     ) -> Result<Option<T>, Refusal> {
-        let query = query(namespace, Selection::Client(b"request:...".into()));
+        let query = limits_with(namespace, b"request:");
         let mut walk = Walk::new(Scope::Cluster);
-        while !walk.is_done() {
+        let mut picked = None;
+        while picked.is_none() && !walk.is_done() {
             let page = self.access()?.step(&query, &mut walk)?.unwrap_or_default();
-            if let picked @ Some(_) = page.found.iter().find_map(|found| pick(&found.name)) {
-                return Ok(picked);
-            }
+            picked = page.found.iter().find_map(|found| pick(&found.name));
         }
-        Ok(None)
+        Ok(picked)
     }
 }
 
-impl<'a> Rules<'a> {
-    pub(crate) fn known(self) -> KnownRules<'a> {
+impl Rules<'_> {
+    /// The rules that requests have met lately. The first call reads the catalog.
+    pub fn known(&self) -> impl Iterator<Item = &NamedRule> {
+        self.known.get_or_init(|| self.listed()).iter()
+    }
+
+    fn listed(&self) -> Vec<NamedRule> {
         let groups = catalog::page_keys().flat_map(|key| self.read(&key, |page| Group::all_in(page, self.unix_ms)));
-        let all = groups.flat_map(|(group, renewed_ms)| {
-            group.rules.into_iter().map(move |rule| (rule, self.unix_ms.saturating_sub(renewed_ms)))
-        });
-        KnownRules { rules: self, all: all.collect() }
+        groups.flat_map(|group| group.rules).collect()
     }
 
     /// What lists hide in this namespace. `own` is what the caller's settings hide.
     pub(crate) fn secrecy(&self, own: Hide) -> Secrecy {
-        let keys: Vec<KeyBuf> = catalog::page_keys().map(|name| KeyBuf::new(self.key(&name))).collect();
+        let keys = catalog::page_keys().map(|name| KeyBuf::new(self.key(&name))).collect_vec();
         let read =
             || self.host.states(&keys, Read::VALUE).ok().filter(|_| own == Hide::Tokens && !self.host.degraded());
         let Some(states) = thread_stats::unnoticed(read) else { return Secrecy::default() };
         let pages = states.iter().flatten().filter(|it| !it.is_tombstone()).map(|it| text_of(it).unwrap_or_default());
-        Secrecy::of(&pages.collect::<Vec<_>>(), self.unix_ms)
+        Secrecy::of(&pages.collect_vec(), self.unix_ms)
     }
 
     /// A client for a list or the log.
     pub(crate) fn shown(&self, hide: Hide, identity: &[u8]) -> Vec<u8> {
         self.host.redact(self.key(&hide.in_identity(identity)))
     }
-}
-
-impl KnownRules<'_> {
-    /// The rules of [`Self::all`], without their times.
-    pub fn rules(&self) -> impl Iterator<Item = &NamedRule> {
-        self.all.iter().map(|(rule, _)| rule)
-    }
 
     /// The rule with this name.
     pub fn named(&self, name: &[u8]) -> Option<&NamedRule> {
-        self.rules().find(|rule| rule.name.as_bytes() == name)
+        self.known().find(|rule| rule.name.as_bytes() == name)
     }
 
     /// The rule that has this key for a count, a semaphore or a ban, and the client.
     pub(crate) fn with_key<'k>(&self, key: &'k [u8]) -> Option<(&NamedRule, &'k [u8])> {
         let identity = identity_in(key).filter(|it| it.len() <= CLIENT_MAX)?;
         let has_key = |rule: &&NamedRule| {
-            rule.counters(self.rules.unix_ms).any(|counter| {
+            rule.counters(self.unix_ms).any(|counter| {
                 let bans = counter.limit.ban_key_in_each_mode(BanKey::Banned, identity);
-                counter.key(identity) == key || bans.iter().any(|it| it == key)
+                counter.key(identity) == key || bans.contains(&key.into())
             })
         };
-        Some((self.rules().find(has_key)?, identity))
+        Some((self.known().find(has_key)?, identity))
     }
 
     /// The milliseconds until the last block of a client ends.
     pub fn blocked_ms(&self, identity: &[u8]) -> u64 {
-        let rules = &self.rules;
-        let targets = rules.host.blocks(rules.namespace).map(|index| index.targets_of(identity)).unwrap_or_default();
-        targets.iter().filter_map(|it| rules.access.ban_left_ms(rules.key(&it.key()))).fold(0, u64::max)
-    }
-
-    /// The rule that counts requests or time in this key, and the client.
-    fn counting_in<'k>(&self, key: &'k [u8]) -> Option<(&NamedRule, &'k [u8])> {
-        let (rule, identity) = self.with_key(key)?;
-        matches!(rule.counter.limit.measure, Measure::Requests | Measure::WorkerTime).then_some((rule, identity))
+        let targets = self.host.blocks(self.namespace).map(|index| index.targets_of(identity)).unwrap_or_default();
+        targets.iter().filter_map(|it| self.access.ban_left_ms(self.key(&it.key()))).fold(0, u64::max)
     }
 
     /// The terms of `rule` for a client, or for all.
-    pub fn terms(&self, rule: &NamedRule, identity: Option<&[u8]>) -> Terms {
-        let clients = self.rules.changed_clients(|index| identity.map(|it| index.targets_of(it)).unwrap_or_default());
-        self.rules.fetch_changes([rule].into_iter(), &clients);
-        self.rules.terms(rule, &clients)
+    pub fn terms_of(&self, rule: &NamedRule, identity: Option<&[u8]>) -> Terms {
+        let targets = |index: Index| identity.map(|it| index.targets_of(it)).unwrap_or_default();
+        self.terms(rule, &self.changed_clients([rule], targets))
     }
 
     /// What a client has used of `rule`. A banned client has used all its refusals, until the ban ends.
     pub fn used(&self, rule: &NamedRule, terms: Terms, identity: &[u8]) -> Result<Used, Refusal> {
-        let rules = &self.rules;
-        let left_ms = rule.counter.period_left_ms(rules.unix_ms).unwrap_or(u64::MAX);
+        let left_ms = rule.counter.period_left_ms(self.unix_ms).unwrap_or(u64::MAX);
         let read = |name: &[u8]| {
-            let state = rules.access.state(rules.key(name), Read::FRESH_VALUE);
+            let state = self.access.state(self.key(name), Read::FRESH_VALUE);
             state.map(|state| Used::of(state, &rule.counter, terms.amount, left_ms))
         };
         let of_ban = |key| {
-            let names = rules.ban_keys(rule, key, terms.mode, identity);
+            let names = self.ban_keys(rule, key, terms.mode, identity);
             names.iter().try_fold(Used::default(), |sum, name| read(name).map(|used| sum.and(used)))
         };
         let name = rule.counter.key(identity);
         match rule.counter.limit.measure {
-            Measure::Requests | Measure::WorkerTime => {
-                Ok(read(&name)?.and(rules.carried(rule, identity, terms.amount)))
-            }
+            Measure::Requests | Measure::WorkerTime => Ok(read(&name)?.and(self.carried(rule, identity, terms.amount))),
             Measure::Concurrency => {
-                let amount =
-                    rules.taken_places(&name, 0..terms.amount) + rules.places_from(terms.amount, rule, identity);
+                let amount = self.taken_places(&name, 0..terms.amount) + self.places_from(terms.amount, rule, identity);
                 Ok(Used { amount, ..Used::default() })
             }
             Measure::Ban => match of_ban(BanKey::Banned)? {
@@ -232,26 +211,25 @@ impl KnownRules<'_> {
 
     /// Deletes a client's counts under one rule. Returns whether it had any.
     pub fn reset(&self, rule: &NamedRule, identity: &[u8]) -> Result<bool, Refusal> {
-        let rules = &self.rules;
         let mut names = Vec::new();
-        for counter in rule.counters(rules.unix_ms) {
+        for counter in rule.counters(self.unix_ms) {
             let name = counter.key(identity);
             match counter.limit.measure {
                 Measure::Ban => {
-                    for key in [BanKey::Banned, BanKey::Refusals, BanKey::Level] {
+                    for key in BanKey::ALL {
                         names.extend(counter.limit.ban_key_in_each_mode(key, identity));
                     }
                 }
                 Measure::Concurrency => {
-                    let places = counter.limit.rate.amount.max(self.terms(rule, Some(identity)).amount) as u32;
-                    names.extend((0..places).map(|place| rules.key(&name).place(place).as_key().name.to_vec()));
+                    let places = counter.limit.rate.amount.max(self.terms_of(rule, Some(identity)).amount) as u32;
+                    names.extend((0..places).map(|place| self.key(&name).place(place).as_key().name.to_vec()));
                 }
                 Measure::Requests | Measure::WorkerTime => {
-                    names.extend([answered_key(rules.key(&name)).as_key().name.into(), name])
+                    names.extend([answered_key(self.key(&name)).as_key().name.into(), name])
                 }
             }
         }
-        Ok(rules.host.for_each(&names, |name| rules.host.reset_limit(rules.key(name)))? != 0)
+        Ok(self.host.for_each(&names, |name| self.host.reset_limit(self.key(name)))? != 0)
     }
 
     /// Stores a change of the rule with this id for `target`, or for all clients, and ends those that would lie over it.
@@ -263,11 +241,10 @@ impl KnownRules<'_> {
         change: Change,
         ttl_ms: Option<u64>,
     ) -> Result<(), Refusal> {
-        let host = self.rules.host;
-        let add_to_index = || host.add_to_index(self.rules.key(change::INDEX_KEY), target, index_ms(ttl_ms));
+        let add_to_index = || self.host.add_to_index(self.key(change::INDEX_KEY), target, index_ms(ttl_ms));
         let name = |layer| change::key(rule, &target.map(Target::written).unwrap_or_default(), layer);
         let layer = change.layer(ttl_ms.is_some());
-        let trial = host.get_at_owner(self.rules.key(&name(Layer::Trial)))?.as_deref().and_then(Change::decode);
+        let trial = self.host.get_at_owner(self.key(&name(Layer::Trial)))?.as_deref().and_then(Change::decode);
         add_to_index()?;
         self.replace(&name(layer), |earlier| Some(change.after(earlier, trial)), ttl_ms)?;
         // Another process may have shrunk the index meanwhile.
@@ -288,15 +265,15 @@ impl KnownRules<'_> {
             None => self.keys_of_changes()?,
         };
         names.retain(|name| target.is_none() || change::parse_key(name).is_some_and(|(_, it)| it == client));
-        let cleared =
-            names.iter().map(|name| self.replace(name, |_| None, None).map(u64::from)).sum::<Result<_, _>>()?;
+        let cleared = self.host.for_each(&names, |name| self.replace(name, |_| None, None))?;
         self.shrink_index()?;
         Ok(cleared)
     }
 
     /// Leaves in the index only what the remaining changes need, so that requests stop looking for others.
     fn shrink_index(&self) -> Result<(), Refusal> {
-        let (host, key) = (self.rules.host, self.rules.key(change::INDEX_KEY));
+        let host = self.host;
+        let key = self.key(change::INDEX_KEY);
         let Some(old) = host.get_at_owner(key)? else { return Ok(()) };
         let target = |name: &Vec<u8>| {
             let (_, client) = change::parse_key(name).filter(|(_, client)| !client.is_empty())?;
@@ -307,7 +284,7 @@ impl KnownRules<'_> {
         if host.degraded() {
             return Ok(());
         }
-        let keys: Vec<KeyBuf> = names.iter().map(|name| KeyBuf::new(self.rules.key(name))).collect();
+        let keys = names.iter().map(|name| KeyBuf::new(self.key(name))).collect_vec();
         let states = host.states(&keys, Read::FRESH_VALUE)?;
         let ttl_ms = states.iter().map(|it| index_ms(it.as_ref().and_then(|it| it.ttl_ms)).max(1)).max();
         let empty = Index::decode(&old).unwrap_or_default().emptied();
@@ -315,7 +292,7 @@ impl KnownRules<'_> {
         host.cas_as(Some(Kind::Lock), key, Some(&old), new.as_deref(), ttl_ms)?;
         forget_fetched();
         // A change that was made during the walk has relied on the old index.
-        let seen: BTreeSet<_> = names.into_iter().collect();
+        let seen = BTreeSet::from_iter(names);
         let mut late = self.walk_changes()?.into_iter().filter(|name| !seen.contains(name));
         late.try_for_each(|name| host.add_to_index(key, target(&name).as_ref(), index_ms(None)))
     }
@@ -327,8 +304,8 @@ impl KnownRules<'_> {
         next: impl Fn(Option<Change>) -> Option<Change>,
         ttl_ms: Option<u64>,
     ) -> Result<bool, Refusal> {
-        let Rules { host, access, .. } = self.rules;
-        let key = self.rules.key(name);
+        let host = self.host;
+        let key = self.key(name);
         let had_one = host.repeat_until_swapped(|| {
             let old = host.get_at_owner(key)?;
             let new = next(old.as_deref().and_then(Change::decode)).map(|it| it.encode());
@@ -338,32 +315,31 @@ impl KnownRules<'_> {
             Ok(host.cas_as(Some(Kind::Lock), key, old.as_deref(), new.as_deref(), ttl_ms)?.then_some(old.is_some()))
         })?;
         forget_fetched();
-        access.segment.annex().snapshot.wanted.store(1, Ordering::Relaxed);
+        self.access.segment.annex().snapshot.wanted.store(1, Ordering::Relaxed);
         Ok(had_one)
     }
 
     fn keys_of_changes(&self) -> Result<Vec<Vec<u8>>, Refusal> {
-        let has_none = self.rules.host.get_at_owner(self.rules.key(change::INDEX_KEY)) == Ok(None);
+        let has_none = self.host.get_at_owner(self.key(change::INDEX_KEY)) == Ok(None);
         if has_none { Ok(Vec::new()) } else { self.walk_changes() }
     }
 
     fn walk_changes(&self) -> Result<Vec<Vec<u8>>, Refusal> {
-        let Rules { access, namespace, .. } = self.rules;
-        let query = query(Some(namespace), Selection::Client([change::PREFIX, b"..."].concat()));
-        Ok(access.list_keys(query, Scope::Owners)?.into_iter().map(|found| found.name).collect())
+        let query = limits_with(Some(self.namespace), change::PREFIX);
+        Ok(self.access.list_keys(query, Scope::Owners)?.into_iter().map(|found| found.name).collect())
     }
 
     /// The changes, by rule, client and layer. `own` is what the caller's settings hide.
     pub fn changes(&self, own: Hide) -> Result<Vec<ListedChange>, Refusal> {
-        let hide = self.rules.secrecy(own).hide();
+        let hide = self.secrecy(own).hide();
         let mut changes = Vec::new();
         for name in BTreeSet::from_iter(self.keys_of_changes()?) {
-            if let Some(state) = self.rules.access.state(self.rules.key(&name), Read::FRESH_VALUE)?
+            if let Some(state) = self.access.state(self.key(&name), Read::FRESH_VALUE)?
                 && let Some(change) = text_of(&state).as_deref().and_then(Change::decode)
                 && let Some((id, client)) = change::parse_key(&name)
             {
-                let client = self.rules.shown(hide, &client);
-                let rule = self.rules().find(|rule| rule.id == id);
+                let client = self.shown(hide, &client);
+                let rule = self.known().find(|rule| rule.id == id);
                 let to = change.written(rule.map(|it| &it.counter.limit));
                 changes.push(ListedChange {
                     rule: rule.map_or(id, |it| &it.name).into(),
@@ -373,7 +349,7 @@ impl KnownRules<'_> {
                 });
             }
         }
-        changes.sort_by(|a, b| (&a.rule, &a.client).cmp(&(&b.rule, &b.client)));
+        changes.sort_by_cached_key(|it| (it.rule.clone(), it.client.clone()));
         Ok(changes)
     }
 
@@ -382,27 +358,26 @@ impl KnownRules<'_> {
         // The fingerprint of half a secret would lead to no client.
         let whole = |key: &[u8]| key.starts_with(&refused.name).then(|| key.to_vec());
         if refused.is_cut
-            && let Some(name) = self.rules.host.find_request_key(Some(self.rules.namespace), whole)?
+            && let Some(name) = self.host.find_request_key(Some(self.namespace), whole)?
         {
-            (refused.name, refused.is_cut) = (name, false);
+            refused.name = name;
+            refused.is_cut = false;
         }
-        if let Some((rule, identity)) = self.counting_in(&refused.name) {
-            let terms = self.terms(rule, Some(identity));
-            let used = self.used(rule, terms, identity)?;
-            refused.remaining = terms.amount.saturating_sub(used.amount);
-            refused.retry_ms = if refused.remaining == 0 && terms.mode != Mode::Off { used.retry_ms } else { 0 };
+        let mut by = None;
+        if let Some((rule, identity)) = self.with_key(&refused.name) {
+            let terms = self.terms_of(rule, Some(identity));
+            if has_count(rule) {
+                let used = self.used(rule, terms, identity)?;
+                refused.remaining = terms.amount.saturating_sub(used.amount);
+                refused.retry_ms = if refused.remaining == 0 && terms.mode != Mode::Off { used.retry_ms } else { 0 };
+            }
+            let is_observed = terms.mode == Mode::Observe || terms.trial == Some(refused.limit);
+            by = Some(RefusedBy { rule: rule.name.clone(), is_observed });
         }
         if refused.name.starts_with(BANNED) {
-            refused.retry_ms = self.rules.access.ban_left_ms(self.rules.key(&refused.name)).unwrap_or(0);
+            refused.retry_ms = self.access.ban_left_ms(self.key(&refused.name)).unwrap_or(0);
         }
-        let by = self.with_key(&refused.name).map(|(rule, identity)| {
-            let terms = self.terms(rule, Some(identity));
-            RefusedBy {
-                rule: rule.name.clone(),
-                is_observed: terms.mode == Mode::Observe || terms.trial == Some(refused.limit),
-            }
-        });
-        refused.name = self.rules.secrecy(own).in_key(&refused.name);
+        refused.name = self.secrecy(own).in_key(&refused.name);
         Ok(by)
     }
 }

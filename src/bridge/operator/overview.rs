@@ -4,10 +4,11 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
+use itertools::Itertools;
 use kv_node::inspect::{self, Answer, Found, Group, Query, Report, Selection, Supplement, redact};
 use kv_request_limits::blocks::Target;
 use kv_request_limits::secret::{self, Hide};
-use kv_request_limits::{catalog, change, identity_in};
+use kv_request_limits::{catalog, change, identity_in, with_identity};
 use kv_store::error::Refusal;
 use kv_store::metrics::OpKind;
 use kv_store::ratelimit::{Hit, LIMIT_MAX, Policy, Rule, WINDOW_MS_MAX};
@@ -44,13 +45,18 @@ impl SegmentAccess {
         answers
     }
 
-    /// The most refused keys of each host that answers, in this namespace of limits or in all.
-    pub(super) fn refusals_in(&self, namespace: Option<&[u8]>) -> impl Iterator<Item = Refused> {
-        let all = self.ask_all(&Query::Refusals).into_iter().flat_map(|(_, answer)| match answer {
-            Ok(Answer::Refusals(refusals)) => refusals,
-            _ => Vec::new(),
-        });
-        all.filter(move |it| namespace.is_none_or(|namespace| it.namespace == namespace))
+    /// The most refused keys of each host, in this namespace of limits or in all, and whether all hosts were reachable.
+    pub(super) fn refusals_in(&self, namespace: Option<&[u8]>) -> (Vec<Refused>, bool) {
+        let mut all = Vec::new();
+        let mut has_all = true;
+        for (_, answer) in self.ask_all(&Query::Refusals) {
+            has_all &= answer != Err(NoAnswer::Unreachable);
+            if let Ok(Answer::Refusals(refusals)) = answer {
+                all.extend(refusals);
+            }
+        }
+        all.retain(|it| namespace.is_none_or(|namespace| it.namespace == namespace));
+        (all, has_all)
     }
 
     /// This host's zone. The running node decides, because a process that has attached may have another php.ini.
@@ -61,35 +67,30 @@ impl SegmentAccess {
         }
     }
 
-    /// Asks the host with this index in the table.
-    fn ask_supplement(&self, index: usize) -> Supplement {
-        let origin = self.segment.table().members[index].origin();
-        match self.inspect_by_node(origin, &Query::Supplement) {
-            Ok(Answer::Supplement(supplement)) => supplement,
-            _ => Supplement::default(),
-        }
-    }
-
     /// Replaces the numbers of the last refusal with those of now.
     fn refresh(&self, refused: &mut Refused) {
         let key = Key { namespace: &refused.namespace, name: &refused.name };
-        let (limit, window_ms) = (refused.limit, refused.window_ms);
-        let is_valid = !refused.is_cut && (1..=LIMIT_MAX).contains(&limit) && (1..=WINDOW_MS_MAX).contains(&window_ms);
-        let rule =
-            Policy::from_code(refused.policy).filter(|_| is_valid).map(|policy| Rule { limit, window_ms, policy });
-        if let Some(Ok(now)) = rule.map(|rule| self.limit(key, &rule, Hit::PEEK)) {
-            (refused.remaining, refused.retry_ms) = (now.remaining, now.retry_ms);
+        let Refused { limit, window_ms, .. } = *refused;
+        if !refused.is_cut
+            && (1..=LIMIT_MAX).contains(&limit)
+            && (1..=WINDOW_MS_MAX).contains(&window_ms)
+            && let Some(policy) = Policy::from_code(refused.policy)
+            && let Ok(now) = self.limit(key, &Rule { limit, window_ms, policy }, Hit::PEEK)
+        {
+            refused.remaining = now.remaining;
+            refused.retry_ms = now.retry_ms;
         }
     }
 
     /// Masks the session ids in its key.
     fn mask(&self, refused: &mut Refused) {
-        let key = Key { namespace: &refused.namespace, name: &refused.name };
+        let Refused { namespace, name, is_cut, .. } = refused;
         // The last word of a cut key could be most of a session id.
-        let cut =
-            key.name.iter().rev().take(40).take_while(|byte| refused.is_cut && byte.is_ascii_alphanumeric()).count();
-        let name = redact(Some(&self.store), Key { name: &key.name[..key.name.len() - cut], ..key }, &mut 0);
-        refused.name = [&*name, if refused.is_cut { &b"..."[..] } else { b"" }].concat();
+        let cut = name.iter().rev().take(40).take_while(|byte| *is_cut && byte.is_ascii_alphanumeric()).count();
+        *name = redact(Some(&self.store), Key { namespace, name: &name[..name.len() - cut] }, &mut 0).into_owned();
+        if *is_cut {
+            name.extend(b"...");
+        }
     }
 }
 
@@ -98,29 +99,27 @@ impl Host {
     pub fn hosts(&self) -> Vec<HostReport> {
         let Ok(access) = self.current() else { return Vec::new() };
         thread_stats::flush(&access.segment);
-        let describe = |(index, answer): (Option<usize>, _)| {
+        let describe = |(index, answer): (Option<usize>, Result<_, _>)| {
+            let member = index.map(|index| &access.segment.table().members[index]);
             let reason =
                 index.and_then(|index| access.segment.annex().member_reasons[index].get()).unwrap_or(Reason::Silent);
-            let supplement = match (index, &answer) {
-                (None, _) => Supplement { zone: access.zone(), ..Supplement::of(&access.store) },
-                (Some(index), Ok(_)) => access.ask_supplement(index),
-                (Some(_), Err(_)) => Supplement::default(),
+            let supplement = match member {
+                None => Supplement { zone: access.zone(), ..Supplement::of(&access.store) },
+                Some(member) => {
+                    match answer.is_ok().then(|| access.inspect_by_node(member.origin(), &Query::Supplement)) {
+                        Some(Ok(Answer::Supplement(supplement))) => supplement,
+                        _ => Supplement::default(),
+                    }
+                }
             };
+            let reason = if access.can_ask() { format!("it {}", reason.words()) } else { String::new() };
             let report = match answer {
                 Ok(Answer::Report(report)) => report,
-                _ if !access.can_ask() => Report { state: "unknown".into(), ..Report::default() },
-                _ => Report { state: "unknown".into(), reason: format!("it {}", reason.words()), ..Report::default() },
+                _ => Report { state: "unknown".into(), reason, ..Report::default() },
             };
-            HostReport {
-                node_id: index
-                    .map_or_else(|| self.node_id(), |index| access.segment.table().members[index].node_id.get()),
-                report,
-                supplement,
-            }
+            HostReport { node_id: member.map_or_else(|| self.node_id(), |it| it.node_id.get()), report, supplement }
         };
-        let mut hosts: Vec<HostReport> = access.ask_all(&Query::Report).into_iter().map(describe).collect();
-        hosts.sort_by(|a, b| a.node_id.cmp(&b.node_id));
-        hosts
+        access.ask_all(&Query::Report).into_iter().map(describe).sorted_by_key(|it| it.node_id.clone()).collect()
     }
 
     /// The `count` limits with most refusals on all hosts, in this namespace of limits or in all.
@@ -132,28 +131,27 @@ impl Host {
         own: Hide,
     ) -> Result<Vec<(Refused, Option<RefusedBy>)>, Refusal> {
         let access = self.access()?;
-        let (mut by_key, mut has_all) = (BTreeMap::<_, Refused>::new(), access.holds_lease());
-        for (_, answer) in access.ask_all(&Query::Refusals) {
-            has_all &= answer != Err(NoAnswer::Unreachable);
-            let Ok(Answer::Refusals(refusals)) = answer else { continue };
-            for one in refusals.into_iter().filter(|one| namespace.is_none_or(|namespace| one.namespace == namespace)) {
-                let add = |sum: &mut Refused| {
-                    (sum.refused, sum.recent) = (sum.refused + one.refused, sum.recent + one.recent)
-                };
-                by_key.entry((one.namespace.clone(), one.name.clone())).and_modify(add).or_insert(one);
-            }
+        let had_lease = access.holds_lease();
+        let (all, has_all) = access.refusals_in(namespace);
+        let mut by_key = BTreeMap::<_, Refused>::new();
+        for one in all {
+            let add = |sum: &mut Refused| {
+                sum.refused += one.refused;
+                sum.recent += one.recent;
+            };
+            by_key.entry((one.namespace.clone(), one.name.clone())).and_modify(add).or_insert(one);
         }
-        let mut top: Vec<_> = by_key.into_values().map(|one| (one, None)).collect();
-        top.sort_by_key(|(one, _)| Reverse((one.recent, one.refused)));
-        top.truncate(count);
-        for (one, by) in &mut top {
-            access.refresh(one);
-            if identity_in(&one.name).is_some() {
-                *by = Rules::of(self, &one.namespace.clone())?.known().refresh(one, own)?;
-            }
-            access.mask(one);
+        let mut top = Vec::new();
+        for mut one in by_key.into_values().sorted_by_key(|one| Reverse((one.recent, one.refused))).take(count) {
+            access.refresh(&mut one);
+            let by = match identity_in(&one.name) {
+                Some(_) => Rules::of(self, &one.namespace.clone())?.refresh(&mut one, own)?,
+                None => None,
+            };
+            access.mask(&mut one);
+            top.push((one, by));
         }
-        access.record(None, OpKind::Get, has_all);
+        access.record(None, OpKind::Get, had_lease && has_all);
         Ok(top)
     }
 
@@ -162,8 +160,9 @@ impl Host {
     pub fn unblock(&self, namespace: Option<&[u8]>, client: &[u8], block: Option<&[u8]>) -> Result<u64, Refusal> {
         let revealed = match self.reveal(namespace, client)? {
             // A client has chosen this text, so it is no pattern, and no word of another client's key.
-            Some(key) if identity_in(client).is_some() => {
-                let block = Target::Identity(identity_in(&key).unwrap_or_default().into()).key();
+            Some(identity) if identity_in(client).is_some() => {
+                let key = with_identity(client, &identity);
+                let block = Target::Identity(identity).key();
                 self.unblock_found(namespace, &key, Some(&block), |it| it == key || it == block)?
             }
             Some(identity) => self.unblock_found(namespace, &identity, None, |key| {
@@ -187,7 +186,7 @@ impl Host {
         let mut found = find(client)?;
         // A client that former counts refuse is listed under a key that does not exist yet.
         if found.is_empty() && identity_in(client).is_some() {
-            let listed = self.access()?.refusals_in(namespace).filter(|it| it.name == client);
+            let listed = self.access()?.refusals_in(namespace).0.into_iter().filter(|it| it.name == client);
             found.extend(listed.map(|it| Found { namespace: it.namespace, name: it.name, value: Vec::new() }));
         }
         // Walks again only if the key spells the client differently.

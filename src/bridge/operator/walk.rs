@@ -24,7 +24,7 @@ const RESTARTS_MAX: u32 = 3;
 const GROUP_BITS: u32 = 28;
 
 /// Where a walk looks.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Scope {
     /// At all keys of the cluster.
     Cluster,
@@ -35,7 +35,7 @@ pub enum Scope {
 }
 
 /// A position in a walk. Any host of the cluster can go on from it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy)]
 pub struct Cursor {
     /// The segment that is being walked.
     pub(super) origin: u64,
@@ -101,6 +101,11 @@ fn listing(pattern: Key<'_>) -> PageQuery {
     query(Some(pattern.namespace), Selection::Pattern(pattern.name.to_vec()))
 }
 
+/// The query that lists the first page of the limits whose keys have `prefix`.
+pub(crate) fn limits_with(namespace: Option<&[u8]>, prefix: &[u8]) -> PageQuery {
+    query(namespace, Selection::Client([prefix, b"..."].concat()))
+}
+
 /// The query that lists the first page of the keys with `prefix`.
 pub(crate) fn keys_with(prefix: Key<'_>) -> PageQuery {
     query(Some(prefix.namespace), Selection::Prefix(prefix.name.to_vec()))
@@ -127,9 +132,9 @@ impl Host {
         keys_max: u32,
         scope: Scope,
     ) -> Result<(Vec<Found>, u64), Refusal> {
-        let (access, position) = (self.access()?, (number % (1 << GROUP_BITS)) << 32);
-        let origins = access.segment.table().members.iter().map(|member| member.origin());
-        let origins = std::iter::once(access.segment.origin()).chain(origins);
+        let access = self.access()?;
+        let position = (number % (1 << GROUP_BITS)) << 32;
+        let origins = access.segment.table().members.iter().map(|it| it.origin()).chain([access.segment.origin()]);
         let with =
             |owners| origins.clone().map(|origin| Cursor { origin, position, owners }).find(|it| it.number() == number);
         let cursor = with(0).or_else(|| with(access.owners()?));
@@ -157,7 +162,8 @@ impl Host {
     pub fn del_prefix(&self, prefix: Key<'_>) -> Result<u64, Refusal> {
         let access = self.access()?;
         let delete = PageQuery { action: Action::Delete, keys_max: DELETE_KEYS, ..keys_with(prefix) };
-        let (mut cursor, mut deleted) = (access.start(Scope::Owners), 0);
+        let mut cursor = access.start(Scope::Owners);
+        let mut deleted = 0;
         while (cursor.owners != 0 || !access.clustered && !access.is_orphan())
             && let Some((page, next)) = access.page(&delete, cursor)?
         {
@@ -181,7 +187,7 @@ impl Host {
             done += u64::from(call(found)?);
             degraded |= self.degraded();
         }
-        crate::bridge::calls::thread_stats::set_degraded(degraded);
+        self.carry_degraded(&mut degraded);
         Ok(done)
     }
 }
@@ -212,14 +218,16 @@ impl SegmentAccess {
 
     /// All pages as one.
     fn walk(&self, query: &PageQuery, scope: Scope) -> Result<Page, Refusal> {
-        let (mut walk, mut all) = (Walk::new(scope), Page::default());
+        let mut walk = Walk::new(scope);
+        let mut all = Page::default();
         while !walk.is_done {
-            let Some(mut page) = self.step(query, &mut walk)? else {
-                all = Page::default();
-                continue;
-            };
-            all.found.append(&mut page.found);
-            all.count += page.count;
+            match self.step(query, &mut walk)? {
+                Some(page) => {
+                    all.found.extend(page.found);
+                    all.count += page.count;
+                }
+                None => all = Page::default(),
+            }
         }
         Ok(all)
     }
@@ -233,7 +241,8 @@ impl SegmentAccess {
                 Some(self.restart(cursor, if walk.restarts > RESTARTS_MAX { Scope::Local } else { walk.scope }));
             return Ok(None);
         };
-        (walk.cursor, walk.is_done) = (next, next.is_none());
+        walk.cursor = next;
+        walk.is_done = next.is_none();
         if walk.is_done {
             self.record_walk(cursor, walk.scope);
         }
@@ -259,9 +268,8 @@ impl SegmentAccess {
 
     /// The start after `failed`. With the same owners it would fail again.
     fn restart(&self, failed: Cursor, scope: Scope) -> Cursor {
-        Some(self.start(scope))
-            .filter(|start| start.owners != failed.owners)
-            .unwrap_or_else(|| self.start(Scope::Local))
+        let start = self.start(scope);
+        if start.owners == failed.owners { self.start(Scope::Local) } else { start }
     }
 
     /// A hash of the slots' terms; `None`: a slot has no reachable owner.
@@ -281,9 +289,9 @@ impl SegmentAccess {
 
     /// The page at `cursor`, and the next cursor. `None`: the walk must start again.
     fn page(&self, query: &PageQuery, cursor: Cursor) -> Result<Option<(Page, Option<Cursor>)>, Refusal> {
-        let (owned, deletes) = (cursor.owners != 0, query.action == Action::Delete);
+        let owned = cursor.owners != 0;
+        let is_inline = cursor.origin == self.segment.origin() && !(owned && query.action == Action::Delete);
         let query = Query::Page(PageQuery { owned, position: cursor.position, ..query.clone() });
-        let is_inline = cursor.origin == self.segment.origin() && !(owned && deletes);
         let answer = if is_inline {
             Ok(inspect::answer(&self.store, &query)?)
         } else {

@@ -1,24 +1,24 @@
 //! Parses addresses as proxies and operators write them.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::IpAddr;
 
-use ipnet::{IpNet, Ipv4Net};
+use ipnet::IpNet;
 use kv_store::config::parse;
 
 /// Parses an address. Quotes, brackets, a port and a zone are ignored, and an IPv4-mapped address becomes IPv4.
 pub fn address(text: &str) -> Option<IpAddr> {
     let text = text.trim().trim_matches('"');
-    let host = |host: &str| -> Option<IpAddr> {
+    let host = |host: &str| {
         let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
         match host.split_once('%') {
-            Some((address, _zone)) => address.parse::<Ipv6Addr>().ok().map(IpAddr::V6),
+            Some((address, _zone)) => address.parse().ok().map(IpAddr::V6),
             None => host.parse().ok(),
         }
     };
     // RFC 7239 lets a proxy hide the port behind a name that begins with `_`.
     let is_port = |port: &str| parse::integer(port, 0..=65_535).is_some() || port.starts_with('_');
-    let before_port = || text.rsplit_once(':').filter(|(_, port)| is_port(port)).and_then(|(before, _)| host(before));
-    host(text).or_else(before_port).map(|address| address.to_canonical())
+    let before_port = || host(text.rsplit_once(':').filter(|(_, port)| is_port(port))?.0);
+    Some(host(text).or_else(before_port)?.to_canonical())
 }
 
 /// A set of addresses and networks, optionally including Unix socket peers.
@@ -50,9 +50,9 @@ impl Networks {
 
 /// A network of IPv4-mapped addresses becomes IPv4, as the addresses do.
 pub(crate) fn unmapped(network: IpNet) -> IpNet {
-    let IpNet::V6(v6) = network else { return network };
-    let v4 = |address: Ipv4Addr| Ipv4Net::new(address, v6.prefix_len().checked_sub(96)?).ok();
-    v6.addr().to_ipv4_mapped().and_then(v4).map_or(network, IpNet::V4)
+    let address = network.addr().to_canonical();
+    let prefix_len = network.prefix_len().checked_sub(96).filter(|_| address.is_ipv4());
+    prefix_len.map_or(network, |len| IpNet::new_assert(address, len))
 }
 
 #[cfg(test)]
@@ -63,7 +63,7 @@ mod tests {
     fn addresses_are_read_as_proxies_write_them() {
         let v4 = ["192.0.2.7", " 192.0.2.7:80 ", "\"192.0.2.7:_hidden\"", "::ffff:192.0.2.7", "::FFFF:c000:207"];
         for text in v4.into_iter().chain(["[::ffff:192.0.2.7]:80", "::ffff:192.0.2.7:80"]) {
-            assert_eq!(address(text), Some(Ipv4Addr::new(192, 0, 2, 7).into()), "{text}");
+            assert_eq!(address(text), Some([192, 0, 2, 7].into()), "{text}");
         }
         let v6 = ["FE80::7", "[fe80::7]", "\"[fe80::7]:443\"", "fe80::7%eth0", "[fe80::7%25eth0]:443", "[fe80::7%2]"];
         for text in v6.into_iter().chain(["fe80::7:50000", "fe80:0:0:0:0:0:0:7:443"]) {

@@ -43,11 +43,12 @@ impl Calendar {
     /// The period at `unix_ms`. `None`: the window does not follow the calendar.
     pub(crate) fn period(&self, window: Window, unix_ms: u64) -> Option<Period> {
         let today = self.0.to_datetime(Timestamp::from_millisecond(unix_ms as i64).ok()?).date();
-        let month = format!("{}-{:02}", today.year(), today.month());
         let (date, first, last) = match window {
             Window::Ms(_) => return None,
-            Window::Day => (format!("{month}-{:02}", today.day()), today, today),
-            Window::Month => (month, today.first_of_month(), today.last_of_month()),
+            Window::Day => (today.to_string(), today, today),
+            Window::Month => {
+                (format!("{}-{:02}", today.year(), today.month()), today.first_of_month(), today.last_of_month())
+            }
         };
         let start_of = |day: Date| Some(self.0.to_timestamp(day.into()).ok()?.as_millisecond().max(0) as u64);
         Some(Period { date, start_ms: start_of(first)?, end_ms: start_of(last.tomorrow().ok()?)? })

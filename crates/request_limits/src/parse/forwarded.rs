@@ -1,5 +1,7 @@
 //! Splits the headers in which proxies name the peers that a request came from.
 
+use itertools::Itertools;
+
 /// The name of `X-Forwarded-For` in `$_SERVER`.
 pub const X_FORWARDED_FOR: &str = "HTTP_X_FORWARDED_FOR";
 
@@ -19,14 +21,16 @@ pub fn hops<'a>(header: &str, value: &'a str) -> Vec<&'a str> {
 /// The parameter `for`. If there are two, the client may have injected one through `host`.
 fn peer_of(element: &str) -> Option<&str> {
     let pairs = split_from_right(element, b';').into_iter().filter_map(|pair| pair.split_once('='));
-    let mut peers = pairs.filter(|(name, _)| name.trim().eq_ignore_ascii_case("for")).map(|(_, peer)| peer.trim());
-    peers.next().filter(|_| peers.next().is_none())
+    let (_, peer) = pairs.filter(|(name, _)| name.trim().eq_ignore_ascii_case("for")).exactly_one().ok()?;
+    Some(peer.trim())
 }
 
 /// Splits outside quoted strings, and drops empty parts. It starts at the right, because the client writes the left
 /// end: a quote that it leaves open must not swallow what a proxy appends.
 fn split_from_right(text: &str, separator: u8) -> Vec<&str> {
-    let (mut parts, mut end, mut is_quoted) = (Vec::new(), text.len(), false);
+    let mut parts = Vec::new();
+    let mut end = text.len();
+    let mut is_quoted = false;
     for (at, byte) in text.bytes().enumerate().rev() {
         let is_escaped = || text.as_bytes()[..at].iter().rev().take_while(|byte| **byte == b'\\').count() % 2 == 1;
         if byte == b'"' && !is_escaped() {

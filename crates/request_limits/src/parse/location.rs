@@ -1,12 +1,13 @@
 //! Parses `EPHPM_RATELIMIT` and `ephpm_ratelimit.rules`: *sections* of rules with their options, joined by `+`.
 
+use std::mem::take;
+
 use kv_store::config::parse;
 use kv_store::ratelimit::Policy;
 
-use super::mode::Mode;
 use super::rate::{self, Rate};
 use super::status_ranges::Statuses;
-use super::typed::{self, ITEMS_MAX, Typed, quoted};
+use super::typed::{self, ITEMS_MAX, Mode, Typed, quoted};
 
 /// The name of the web server's variable, and its name after a rewrite in Apache.
 pub const VARIABLES: [&str; 2] = ["EPHPM_RATELIMIT", "REDIRECT_EPHPM_RATELIMIT"];
@@ -14,32 +15,14 @@ pub const VARIABLES: [&str; 2] = ["EPHPM_RATELIMIT", "REDIRECT_EPHPM_RATELIMIT"]
 const WORDS: &str = "a rule such as 100/minute, a policy after it, observe, mode=, count_status=, concurrency=, \
     worker_time=, ban=, ban_after=, name=, + or only off";
 
-/// An option of a section.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Own<T> {
-    #[default]
-    Unset,
-    Unclear,
-    Is(T),
-}
+/// An option of a section. `None`: it is unset. `Err`: it is unclear.
+pub(crate) type Own<T> = Option<Typed<T>>;
 
-impl<T: Clone> Own<T> {
-    pub fn is_set(&self) -> bool {
-        !matches!(self, Self::Unset)
-    }
-
-    /// `None`: it is unset or unclear.
-    pub fn value(&self) -> Option<T> {
-        if let Self::Is(value) = self { Some(value.clone()) } else { None }
-    }
-
-    fn set(&mut self, value: Typed<T>) -> Typed<()> {
-        if std::mem::replace(self, Self::Unclear).is_set() {
-            return Err("it is given twice; put + between rules with different options".into());
-        }
-        *self = Self::Is(value?);
-        Ok(())
-    }
+/// Stores an option, and returns the cause for which it is unclear.
+fn set<T: Clone>(own: &mut Own<T>, value: Typed<T>) -> Typed<()> {
+    let twice = "it is given twice; put + between rules with different options";
+    let value = if own.is_some() { Err(twice.into()) } else { value };
+    own.insert(value).clone().map(drop)
 }
 
 /// Rules and the options that they share.
@@ -61,24 +44,25 @@ pub(crate) struct Section {
 
 impl Section {
     pub fn has_ban(&self) -> bool {
-        self.ban.is_set() || self.ban_after.is_set()
+        self.ban.is_some() || self.ban_after.is_some()
     }
 
     /// Whether it has a limit that is no rule for requests.
     pub fn has_other_limit(&self) -> bool {
-        self.concurrency.is_set() || self.worker_time.is_set() || self.has_ban()
+        self.concurrency.is_some() || self.worker_time.is_some() || self.has_ban()
     }
 
     fn add(&mut self, item: &str) -> Typed<()> {
         let (option, value) = item.split_once('=').unwrap_or(("", item));
         match parse::word(option).as_str() {
+            "name" => self.set_name(value),
             _ if value.is_empty() => self.spoil("it has no value"),
-            "count_status" => self.count_status.set(Statuses::parse(value)),
-            "concurrency" => self.concurrency.set(typed::places(value)),
-            "worker_time" => self.worker_time.set(rate::worker_time(value)),
-            "ban" => self.ban.set(typed::ban(value)),
-            "ban_after" => self.ban_after.set(rate::ban_after(value)),
-            "mode" => self.mode.set(Mode::parse(value)),
+            "count_status" => set(&mut self.count_status, Statuses::parse(value)),
+            "concurrency" => set(&mut self.concurrency, typed::places(value)),
+            "worker_time" => set(&mut self.worker_time, rate::worker_time(value)),
+            "ban" => set(&mut self.ban, typed::ban(value)),
+            "ban_after" => set(&mut self.ban_after, rate::ban_after(value)),
+            "mode" => set(&mut self.mode, Mode::parse(value)),
             // In `1/s 1,500/m`, the rule `500/m` is not meant.
             "" if item.contains('/') && !item.contains(',') => {
                 let rate = rate::rule(item);
@@ -87,8 +71,8 @@ impl Section {
             }
             "" if typed::begins_with_digit(item) => self.spoil("a number lacks its window, as in 1500/minute"),
             _ => match (Policy::of(parse::word(item)), Mode::parse(item)) {
-                (Some(policy), _) if !self.rules.is_empty() => self.policy.set(Ok(policy)),
-                (_, Ok(mode)) if mode != Mode::Off => self.mode.set(Ok(mode)),
+                (Some(policy), _) if !self.rules.is_empty() => set(&mut self.policy, Ok(policy)),
+                (_, Ok(mode)) if mode != Mode::Off => set(&mut self.mode, Ok(mode)),
                 _ => self.spoil(&format!("write {WORDS}")),
             },
         }
@@ -113,7 +97,7 @@ impl Section {
 }
 
 /// A parsed text.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Sections {
     /// Not empty after [`Self::parse`].
     pub all: Vec<Section>,
@@ -131,13 +115,13 @@ impl Sections {
             let (list, name) = word.split_at(word.to_ascii_lowercase().find("name=").unwrap_or(word.len()));
             for (at, part) in list.split('+').enumerate() {
                 if at != 0 {
-                    parsed.push(&std::mem::take(&mut words), &std::mem::take(&mut names));
+                    parsed.push(&take(&mut words), take(&mut names));
                 }
                 words.extend([part, " "]);
             }
-            names.extend(name.get("name=".len()..));
+            names.extend(name.get("name=".len()..).map(|name| format!("name={name}")));
         }
-        parsed.push(&words, &names);
+        parsed.push(&words, names);
         let mut surplus = parsed.all.iter_mut().flat_map(|it| &mut it.rules).skip(ITEMS_MAX).peekable();
         if surplus.peek().is_some() {
             surplus.for_each(|rule| *rule = None);
@@ -146,15 +130,12 @@ impl Sections {
         parsed
     }
 
-    fn push(&mut self, words: &str, names: &[&str]) {
+    fn push(&mut self, words: &str, names: Vec<String>) {
         let mut section = Section::default();
         // The further items of a list, as in `count_status=401,403`.
         let continues = |word: &str| typed::begins_with_digit(word) && !word.contains('/');
-        for item in typed::items(words).chunk_by(|_, next| continues(next)).map(|words| words.join(",")) {
+        for item in typed::items(words).chunk_by(|_, next| continues(next)).map(|words| words.join(",")).chain(names) {
             self.faults.extend(section.add(&item).err().map(|cause| (quoted(&item), cause)));
-        }
-        for name in names {
-            self.faults.extend(section.set_name(name).err().map(|cause| (quoted(&format!("name={name}")), cause)));
         }
         self.all.push(section);
     }
@@ -172,12 +153,12 @@ mod tests {
             Sections { all: vec![Section { name, rules, policy, ..Section::default() }], faults: Vec::new() }
         };
         for text in ["100/60", "100/m", "100r/m", "100 per Minute", "100 / 60 seconds", "100/1min"] {
-            assert_eq!(Sections::parse(text), limited("", 100, 60_000, Own::Unset), "{text}");
+            assert_eq!(Sections::parse(text), limited("", 100, 60_000, None), "{text}");
         }
-        assert_eq!(Sections::parse(" 5/0.5  gcra name=login"), limited("login", 5, 500, Own::Is(Policy::Gcra)));
-        assert_eq!(Sections::parse("5/1 name=a+b sliding"), limited("a+b", 5, 1_000, Own::Is(Policy::Sliding)));
-        assert_eq!(Sections::parse("5/1, Sliding;Name=A"), limited("A", 5, 1_000, Own::Is(Policy::Sliding)));
-        assert_eq!(Sections::parse("5/1 name=a,name=b;"), limited("a,name=b;", 5, 1_000, Own::Unset));
+        assert_eq!(Sections::parse(" 5/0.5  gcra name=login"), limited("login", 5, 500, Some(Ok(Policy::Gcra))));
+        assert_eq!(Sections::parse("5/1 name=a+b sliding"), limited("a+b", 5, 1_000, Some(Ok(Policy::Sliding))));
+        assert_eq!(Sections::parse("5/1, Sliding;Name=A"), limited("A", 5, 1_000, Some(Ok(Policy::Sliding))));
+        assert_eq!(Sections::parse("5/1 name=a,name=b;"), limited("a,name=b;", 5, 1_000, None));
         for (bad, cause) in [
             ("100", "lacks its window"),
             ("0/60", "none or any"),

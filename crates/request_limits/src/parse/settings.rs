@@ -11,10 +11,9 @@ use super::address::Networks;
 use super::calendar::Calendar;
 use super::forwarded::X_FORWARDED_FOR;
 use super::location::{Section, Sections};
-use super::mode::Mode;
 use super::rate::{self, Rate, Window};
 use super::status_ranges::Statuses;
-use super::typed::{self, Typed, quoted};
+use super::typed::{self, Mode, Typed, quoted};
 
 const PREFIX: &str = "ephpm_ratelimit.";
 

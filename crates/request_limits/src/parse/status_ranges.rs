@@ -2,6 +2,7 @@
 
 use std::fmt::{self, Display};
 
+use itertools::Itertools;
 use kv_store::config::parse;
 use serde::{Deserialize, Serialize};
 
@@ -50,6 +51,6 @@ impl Statuses {
 
 impl Display for Statuses {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0.iter().map(written).collect::<Vec<_>>().join(","))
+        self.0.iter().map(written).format(",").fmt(f)
     }
 }

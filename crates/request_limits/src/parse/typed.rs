@@ -3,7 +3,9 @@
 use kv_store::config::parse;
 pub use kv_store::config::settings::quoted;
 use kv_store::config::units::duration_ms;
+use kv_store::named_enum;
 use kv_store::ratelimit::{LIMIT_MAX, WINDOW_MS_MAX};
+use serde::{Deserialize, Serialize};
 
 /// A value, or the cause for which it is unclear.
 pub type Typed<T> = Result<T, String>;
@@ -13,6 +15,27 @@ pub(crate) const ITEMS_MAX: usize = 8;
 
 /// Most worker time in a window. The rest of a limit's range takes what is charged over the budget.
 const WORKER_TIME_MS_MAX: u64 = 2_000_000_000;
+
+named_enum! {
+    /// What happens to a request over a limit.
+    #[derive(PartialOrd, Ord, Serialize, Deserialize)]
+    pub enum Mode {
+        /// It is refused.
+        Enforce = "enforce",
+        /// It runs, and shows in the metrics and lists.
+        Observe = "observe",
+        /// Nothing is counted.
+        Off = "off",
+    }
+    /// The word that users type.
+    pub fn name;
+}
+
+impl Mode {
+    pub(crate) fn parse(text: &str) -> Typed<Self> {
+        Self::of(parse::word(text)).ok_or("the modes are enforce, observe and off".into())
+    }
+}
 
 pub(crate) fn is_off(text: &str) -> bool {
     parse::switch(text) == Some(false)

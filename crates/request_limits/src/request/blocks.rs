@@ -7,6 +7,7 @@ use ipnet::IpNet;
 use super::client::{Client, Peer, address_in};
 use crate::parse::address::{address, unmapped};
 use crate::parse::settings::{Part, RequestLimitSettings};
+use crate::rules::catalog::Clients;
 pub use crate::rules::keys::HELD;
 use crate::rules::keys::{VALUE_MARK, identity_in, identity_of, shortened};
 use crate::variables::Variables;
@@ -18,7 +19,7 @@ pub const BANNED: &[u8] = b"request:banned";
 pub const INDEX_KEY: &[u8] = b"request:blocks:";
 
 /// The clients of a block or a change.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone)]
 pub enum Target {
     /// All addresses of a network.
     Network(IpNet),
@@ -39,9 +40,12 @@ impl Target {
         Some(Self::Network(network.trunc()))
     }
 
-    /// A key that [`Self::parse`] reads as the client with exactly this identity.
-    pub fn key_for(identity: &[u8]) -> Vec<u8> {
-        [b"request::", identity].concat()
+    /// Like [`Self::parse`], for the `clients` of a rule. The text may also be the end of a key: `192.0.2.7|anne`,
+    /// `%=192.0.2.7`.
+    pub fn parse_among(text: &[u8], clients: Clients) -> Option<Self> {
+        let is_identity = text.starts_with(VALUE_MARK) || clients.has_parts && text.contains(&b'|');
+        let key = [b"request::", text].concat();
+        Self::parse(if is_identity && identity_in(text).is_none() { &key } else { text }, clients.ipv6_prefix)
     }
 
     /// The key of its block.
@@ -81,10 +85,10 @@ pub struct Index {
     version: u32,
 }
 
-const IDENTITY_BIT: u8 = 33 + 129;
+const IDENTITY_BIT: usize = 33 + 129;
 
-fn network_bit(address: IpAddr, prefix_len: u8) -> u8 {
-    prefix_len + if address.is_ipv6() { 33 } else { 0 }
+fn network_bit(address: IpAddr, prefix_len: u8) -> usize {
+    usize::from(prefix_len) + if address.is_ipv6() { 33 } else { 0 }
 }
 
 impl Index {
@@ -110,29 +114,30 @@ impl Index {
             Target::Network(network) => network_bit(network.addr(), network.prefix_len()),
             Target::Identity(_) => IDENTITY_BIT,
         };
-        self.bits[usize::from(bit / 8)] |= 1 << (bit % 8);
+        self.bits[bit / 8] |= 1 << (bit % 8);
         self
     }
 
-    fn has(&self, bit: u8) -> bool {
-        self.bits[usize::from(bit / 8)] & 1 << (bit % 8) != 0
+    fn has(&self, bit: usize) -> bool {
+        self.bits[bit / 8] & 1 << (bit % 8) != 0
     }
 
     /// The targets that a request may belong to, the widest first.
     pub fn targets(&self, settings: &RequestLimitSettings, client: &Client, given: Variables) -> Vec<Target> {
-        let (mut peers, mut identities) = (vec![client.peer.clone()], Vec::new());
+        let mut addresses = if let Peer::Address(address) = client.peer { vec![address] } else { Vec::new() };
+        let mut identities = Vec::new();
         for part in &settings.key {
             if let Part::Variable(name) = part
                 && let Some(value) = given(name)
             {
-                peers.extend(address_in(name, &value));
+                addresses.extend(address_in(name, &value));
                 identities.extend(self.has(IDENTITY_BIT).then(|| identity_of(&value)));
             }
         }
         identities.extend(self.has(IDENTITY_BIT).then(|| settings.identity(client, given)));
         identities.dedup();
-        let addresses = peers.iter().filter_map(|peer| if let Peer::Address(it) = peer { Some(*it) } else { None });
-        addresses.flat_map(|it| self.networks(it.into())).chain(identities.into_iter().map(Target::Identity)).collect()
+        let networks = addresses.into_iter().flat_map(|it| self.networks(it.into()));
+        networks.chain(identities.into_iter().map(Target::Identity)).collect()
     }
 
     /// The same for a client as the keys of its counts name it.
@@ -148,6 +153,6 @@ impl Index {
 
     fn networks(&self, within: IpNet) -> impl Iterator<Item = Target> {
         let lengths = (0..=within.prefix_len()).filter(move |len| self.has(network_bit(within.addr(), *len)));
-        lengths.filter_map(move |len| Some(Target::Network(IpNet::new(within.addr(), len).ok()?.trunc())))
+        lengths.map(move |len| Target::Network(IpNet::new_assert(within.addr(), len).trunc()))
     }
 }

@@ -11,7 +11,7 @@ use crate::rules::keys::{VALUE_MARK, escape, shortened};
 use crate::variables::{Variables, has_body};
 
 /// The other end of a connection.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(PartialEq, Eq, Hash)]
 pub enum Peer {
     /// An IP address. An IPv4-mapped IPv6 address is stored as IPv4.
     Address(IpAddr),
@@ -20,7 +20,7 @@ pub enum Peer {
 }
 
 /// How the client was found.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy)]
 pub enum Source {
     /// The connection comes from it, and it is no trusted proxy.
     Connection,
@@ -33,7 +33,6 @@ pub enum Source {
 }
 
 /// The client of a request.
-#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Client {
     /// Its address.
     pub peer: Peer,
@@ -48,20 +47,18 @@ impl Client {
         let RequestLimitSettings { trusted_proxies: trusted, address_header: header, .. } = settings;
         let remote = String::from_utf8_lossy(&given("REMOTE_ADDR")?).into_owned();
         let mut peer = Peer::parse(&remote).unwrap_or(Peer::Other(remote));
-        if !peer.is_in(trusted) {
-            return Some(Self { peer, source: Source::Connection });
-        }
-        let Some(value) = given(header) else {
+        let mut source = Source::Connection;
+        if peer.is_in(trusted) {
+            let value = given(header);
             // A visitor that bypasses a CDN reaches the load balancer without the CDN's header.
-            let source = if given(X_FORWARDED_FOR).is_some() { Source::Unknown } else { Source::Proxy };
-            return Some(Self { peer, source });
-        };
-        let mut source = Source::Unknown;
-        for hop in hops(header, &String::from_utf8_lossy(&value)) {
-            let Some(next) = Peer::parse(hop) else { return Some(Self { peer, source: Source::Unknown }) };
-            (peer, source) = (next, Source::Header);
-            if !peer.is_in(trusted) {
-                break;
+            source = if value.is_some() || given(X_FORWARDED_FOR).is_some() { Source::Unknown } else { Source::Proxy };
+            for hop in hops(header, &String::from_utf8_lossy(&value.unwrap_or_default())) {
+                let Some(next) = Peer::parse(hop) else { return Some(Self { peer, source: Source::Unknown }) };
+                peer = next;
+                source = Source::Header;
+                if !peer.is_in(trusted) {
+                    break;
+                }
             }
         }
         Some(Self { peer, source })
@@ -85,7 +82,7 @@ impl Peer {
     pub fn network(&self, ipv6_prefix: u8) -> String {
         match self {
             Self::Address(IpAddr::V6(address)) if ipv6_prefix < 128 => {
-                Ipv6Net::new(*address, ipv6_prefix).map_or_else(|_| address.to_string(), |net| net.trunc().to_string())
+                Ipv6Net::new_assert(*address, ipv6_prefix).trunc().to_string()
             }
             Self::Address(address) => address.to_string(),
             Self::Other(name) => name.clone(),
@@ -123,7 +120,7 @@ impl RequestLimitSettings {
 
     /// The fault for which no limit applies to this client.
     pub fn fault_of_client(&self, client: &Client, given: Variables) -> Option<&String> {
-        let is_ipv6 = matches!(client.peer, Peer::Address(address) if address.is_ipv6());
+        let is_ipv6 = matches!(client.peer, Peer::Address(IpAddr::V6(_)));
         self.faults.get("ipv6_prefix").filter(|_| is_ipv6 && self.counts_by_address(given))
     }
 
@@ -136,14 +133,14 @@ impl RequestLimitSettings {
             (Source::Proxy, [Part::Variable(name)]) => given(name).and_then(|value| address_in(name, &value)),
             _ => None,
         };
-        [in_key.as_ref(), Some(&client.peer)].into_iter().flatten().any(|peer| peer.is_in(&self.exclude))
+        in_key.is_some_and(|it| self.exclude.contains(it)) || client.peer.is_in(&self.exclude)
     }
 
     fn value_in_key(&self, name: &str, value: &[u8]) -> Vec<u8> {
         let text = String::from_utf8_lossy(value);
         let looks_like_address = || text.parse::<IpNet>().is_ok() || Peer::parse(&text).is_some();
         match address_in(name, value) {
-            Some(peer) => [VALUE_MARK, peer.network(self.ipv6_prefix).as_bytes()].concat(),
+            Some(address) => [VALUE_MARK, Peer::Address(address).network(self.ipv6_prefix).as_bytes()].concat(),
             None if name != "REMOTE_ADDR" && looks_like_address() => [VALUE_MARK, &escape(value)].concat(),
             None => escape(value),
         }
@@ -151,8 +148,8 @@ impl RequestLimitSettings {
 }
 
 /// The address that is the value of the variable `name`, if that is a header.
-pub(super) fn address_in(name: &str, value: &[u8]) -> Option<Peer> {
-    str::from_utf8(value).ok().filter(|_| name.starts_with("HTTP_")).and_then(address).map(Peer::Address)
+pub(super) fn address_in(name: &str, value: &[u8]) -> Option<IpAddr> {
+    str::from_utf8(value).ok().filter(|_| name.starts_with("HTTP_")).and_then(address)
 }
 
 #[cfg(test)]

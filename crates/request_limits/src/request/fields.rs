@@ -8,7 +8,6 @@ use std::rc::Rc;
 use kv_store::ratelimit::{Decision, Policy, Rule};
 
 /// The rule that a response's headers show.
-#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RequestLimit {
     /// The configured name, or else the rule as text.
     pub name: Rc<str>,
@@ -16,9 +15,9 @@ pub struct RequestLimit {
     pub rule: Rule,
 }
 
-/// Rounds up to whole seconds, so that a client does not retry too early.
+/// Rounds up to whole seconds, at least one, so that a client does not retry too early.
 fn seconds(ms: u64) -> u64 {
-    ms.div_ceil(1_000)
+    ms.div_ceil(1_000).max(1)
 }
 
 impl RequestLimit {
@@ -39,14 +38,14 @@ impl RequestLimit {
         };
         [
             keep(format_args!("RateLimit-Policy: \"{}\";q={limit};w={}", self.name, seconds(window_ms))),
-            keep(format_args!("RateLimit: \"{}\";r={remaining};t={}", self.name, seconds(more_ms).max(1))),
+            keep(format_args!("RateLimit: \"{}\";r={remaining};t={}", self.name, seconds(more_ms))),
         ]
     }
 }
 
 /// The `Retry-After` header: at least one second.
 pub fn retry_after<T>(decision: &Decision, keep: impl Fn(Arguments) -> T) -> T {
-    keep(format_args!("Retry-After: {}", seconds(decision.retry_ms).max(1)))
+    keep(format_args!("Retry-After: {}", seconds(decision.retry_ms)))
 }
 
 #[cfg(test)]

@@ -26,7 +26,7 @@ const VISITORS: u64 = 20;
 
 /// What a server's latest requests had in common. All zeros are the initial state, so processes can share it in fresh
 /// memory. A race can only move the warning by a few requests.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub struct ProxyWatch {
     /// The hash of the latest client.
     client: AtomicU64,

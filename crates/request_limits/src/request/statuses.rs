@@ -6,7 +6,7 @@ pub use crate::parse::status_ranges::Statuses;
 use crate::variables::{Variables, has_body};
 
 /// What a client got.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy)]
 pub struct Response {
     /// Its status.
     pub status: u16,

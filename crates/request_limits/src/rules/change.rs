@@ -1,5 +1,7 @@
 //! *Changes*: an amount or a mode that an operator has given a rule at run time. Each is one small key.
 
+use itertools::{Itertools, chain};
+use kv_store::named_enum;
 use serde::{Deserialize, Serialize};
 
 use super::group::NamedRule;
@@ -17,26 +19,25 @@ pub const PREFIX: &[u8] = b"request:change ";
 /// Stands for every rule.
 pub const ALL: &str = "all";
 
-/// A rule has one change of each layer for a client. A later layer lies over the earlier ones, and leaves them whole.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Layer {
-    /// For good.
-    Standing,
-    /// For a time.
-    Timed,
-    /// An amount with `observe`.
-    Trial,
-}
-
-impl Layer {
-    /// In their order.
-    pub const ALL: [Self; 3] = [Self::Standing, Self::Timed, Self::Trial];
+named_enum! {
+    /// A rule has one change of each layer for a client. A later layer lies over the earlier ones, and leaves them whole.
+    #[derive(PartialOrd, Ord)]
+    pub enum Layer {
+        /// For good.
+        Standing = "0",
+        /// For a time.
+        Timed = "1",
+        /// An amount with `observe`.
+        Trial = "2",
+    }
+    /// Its digit in the keys of changes.
+    pub fn digit;
 }
 
 /// The key of a change; an empty `client` is every client. Its colons are escaped, and it stands before the
 /// key's second colon. So `unblock` does not take the key for a count of the client.
 pub fn key(rule: &str, client: &[u8], layer: Layer) -> Vec<u8> {
-    let mut key = [PREFIX, &[b'0' + layer as u8], rule.as_bytes(), b"\""].concat();
+    let mut key = [PREFIX, layer.digit().as_bytes(), rule.as_bytes(), b"\""].concat();
     for byte in client {
         match byte {
             b':' | b'\\' => key.extend([b'\\', byte + 1]),
@@ -125,7 +126,7 @@ impl Change {
             let holds = limit.is_none_or(|it| self.amount_for(it).is_some());
             if holds { amount } else { format!("{amount}/{} (not in force)", window.with_unit()) }
         });
-        amount.as_deref().into_iter().chain(self.mode.map(Mode::name)).collect::<Vec<_>>().join(" ")
+        chain(amount.as_deref(), self.mode.map(Mode::name)).join(" ")
     }
 }
 
@@ -145,7 +146,7 @@ fn amount(text: &str, limit: &Limit) -> Typed<u32> {
 }
 
 /// What holds for one client under one rule.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy)]
 pub struct Terms {
     /// What the client may use.
     pub amount: u64,
@@ -160,7 +161,7 @@ impl NamedRule {
     pub fn change_keys(&self, clients: &[Vec<u8>]) -> impl Iterator<Item = (Layer, Vec<u8>)> {
         clients.iter().flat_map(move |client| {
             let of_all = [Layer::Standing, Layer::Timed].map(|layer| (layer, key(ALL, client, layer)));
-            of_all.into_iter().chain(Layer::ALL.map(|layer| (layer, key(&self.id, client, layer))))
+            chain(of_all, Layer::ALL.map(|layer| (layer, key(&self.id, client, layer))))
         })
     }
 

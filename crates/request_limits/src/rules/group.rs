@@ -2,11 +2,12 @@
 
 use std::rc::Rc;
 
+use itertools::{Itertools, izip};
+
 use super::catalog;
-use super::entry::Entry;
+use super::entry::{Entry, Source};
 use super::limit::{Counter, Limit, Measure};
 use super::lineage::{self, Hosts};
-use super::source::Source;
 use super::version::{Clients, Version};
 use crate::parse::calendar::Calendar;
 use crate::variables::Variables;
@@ -15,7 +16,7 @@ use crate::variables::Variables;
 const RETRY_MS: u64 = 1_000;
 
 /// A rule as requests and operators see it.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct NamedRule {
     /// `login`, or `login/5m` if that name has several rules.
     pub name: String,
@@ -31,11 +32,13 @@ pub struct NamedRule {
     pub counter: Counter,
     /// Its clients.
     pub clients: Clients,
+    /// The milliseconds since its entry in the catalog was renewed; 0 for a rule of this process.
+    pub idle_ms: u64,
     formers: Vec<Former>,
 }
 
 /// Another version of a rule. Times are milliseconds since 1970.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct Former {
     /// Where it counts.
     pub counter: Counter,
@@ -49,10 +52,11 @@ impl NamedRule {
     /// The versions whose counts add to the rule's own, each with the milliseconds for which it does.
     pub fn formers(&self, unix_ms: u64) -> impl Iterator<Item = (&Former, u64)> {
         self.formers.iter().filter_map(move |former| {
-            let untils = [&self.counter, &former.counter].map(|it| it.counts_until_ms(former.hit_ms));
+            let mut until_ms = former.counter.counts_until_ms(former.hit_ms);
             // A ban keeps the length that it has got.
-            let until_ms =
-                if self.counter.limit.measure == Measure::Ban { untils[1] } else { untils[0].min(untils[1]) };
+            if self.counter.limit.measure != Measure::Ban {
+                until_ms = until_ms.min(self.counter.counts_until_ms(former.hit_ms));
+            }
             (unix_ms < until_ms).then(|| (former, until_ms - unix_ms))
         })
     }
@@ -78,7 +82,6 @@ impl NamedRule {
 }
 
 /// The rules of one name.
-#[derive(Clone, Debug)]
 pub struct Group {
     /// The rules.
     pub rules: Vec<NamedRule>,
@@ -88,15 +91,16 @@ pub struct Group {
     pub(super) is_of_location: bool,
     /// That of the last request.
     source: Option<Source>,
-    /// Its own, as the page will have it.
-    entry: Option<Entry>,
+    /// Its own, as the page will have it; empty before the page is read.
+    entry: Entry,
     version: Version,
     calendar: Calendar,
     /// The page that the formers come from.
     page: Vec<u8>,
     /// From when on the page needs a renewal, in milliseconds since 1970.
     listed_until_ms: u64,
-    tried_ms: Option<u64>,
+    /// When this process last tried to write the page.
+    tried_ms: u64,
     /// From when on the same page may mean something else, because hosts have gone.
     read_until_ms: u64,
 }
@@ -104,7 +108,7 @@ pub struct Group {
 impl Group {
     pub(super) fn new(version: Version, calendar: &Calendar) -> Self {
         let Version { name, limits, clients } = &version;
-        let rule = |((limit, tag), own_name): ((&Limit, String), String)| NamedRule {
+        let rule = |(limit, tag, own_name): (&Limit, String, String)| NamedRule {
             label: own_name.clone(),
             name: own_name,
             group: name.clone(),
@@ -112,42 +116,45 @@ impl Group {
             header_name: limit.name.clone().unwrap_or_else(|| limit.numbers()).into(),
             counter: Counter::new(limit.clone(), calendar),
             clients: *clients,
+            idle_ms: 0,
             formers: Vec::new(),
         };
         Self {
-            rules: limits.iter().zip(version.tags(None)).zip(version.names()).map(rule).collect(),
+            rules: izip!(limits, version.tags(None), version.names()).map(rule).collect(),
             is_of_location: false,
             source: None,
-            entry: None,
+            entry: Entry::default(),
             page_key: catalog::page_key_of(name).into(),
             version,
             calendar: calendar.clone(),
             page: Vec::new(),
             listed_until_ms: 0,
-            tried_ms: None,
+            tried_ms: 0,
             read_until_ms: 0,
         }
     }
 
-    /// The latest version of each line in a page, with the time of its renewal in milliseconds since 1970.
-    pub fn all_in(page: &[u8], unix_ms: u64) -> Vec<(Self, u64)> {
-        let mut groups: Vec<(Self, u64)> = Vec::new();
-        let mut lines = std::collections::BTreeSet::new();
-        for entry in catalog::entries(page).into_iter().rev() {
-            if lines.insert((entry.version.name.clone(), entry.line())) {
-                let mut group = Self::new(entry.version, &Calendar::UTC);
-                group.follow(page, unix_ms, || None);
-                groups.push((group, entry.renewed_ms));
-            }
-        }
-        groups
+    /// The latest version of each line in a page.
+    pub fn all_in(page: &[u8], unix_ms: u64) -> Vec<Self> {
+        let group_of = |entry: Entry| {
+            let mut group = Self::new(entry.version, &Calendar::UTC);
+            group.follow(page, unix_ms, || None);
+            group.rules.iter_mut().for_each(|rule| rule.idle_ms = unix_ms.saturating_sub(entry.renewed_ms));
+            group
+        };
+        catalog::entries(page)
+            .into_iter()
+            .rev()
+            .unique_by(|it| (it.version.name.clone(), it.line()))
+            .map(group_of)
+            .collect()
     }
 
     /// Notes the request that uses the rules next. `server` is a hash that tells the servers of this host apart.
     pub fn note_request(&mut self, server: u32, given: Variables) {
         self.source =
             if self.is_of_location { Source::of_request(server, given) } else { Some(Source::Server(server)) };
-        if self.source.zip(self.entry.as_ref()).is_some_and(|(source, entry)| !entry.covers(source)) {
+        if self.source.is_some_and(|source| !self.entry.covers(source)) {
             self.read_until_ms = 0;
         }
     }
@@ -179,23 +186,23 @@ impl Group {
         let is_hidden = self.page.is_empty() && own.version != self.version;
         let is_listed = !is_hidden && others.iter().chain([&own]).all(|it| listed.contains(it));
         self.listed_until_ms = if is_listed { own.used_until_ms() } else { 0 };
-        self.read_until_ms =
-            if others.iter().all(|it| it.line() == own.line()) { u64::MAX } else { unix_ms + RETRY_MS };
+        let line = others.extract_if(.., |it| it.line() == own.line()).collect_vec();
+        self.read_until_ms = if others.is_empty() { u64::MAX } else { unix_ms + RETRY_MS };
         self.page = page.into();
-        others.retain(|it| it.line() == own.line());
-        self.continue_line(&own, &others, unix_ms);
-        self.entry = Some(own);
+        self.continue_line(&own, &line, unix_ms);
+        self.entry = own;
     }
 
     fn continue_line(&mut self, own: &Entry, line: &[Entry], unix_ms: u64) {
-        let names = self.version.tags(Some(own)).into_iter().zip(self.version.labels(Some(own)));
-        for (rule, (tag, label)) in self.rules.iter_mut().zip(names) {
-            (rule.id, rule.label) = (format!("{}/{tag}", rule.group), label);
+        for (rule, tag, label) in izip!(&mut self.rules, self.version.tags(Some(own)), self.version.labels(Some(own))) {
+            rule.id = format!("{}/{tag}", rule.group);
+            rule.label = label;
             rule.formers.clear();
         }
         for entry in line.iter().rev() {
             for (new, old) in self.version.pairs(&entry.version) {
-                let (rule, old) = (&mut self.rules[new], &entry.version.limits[old]);
+                let rule = &mut self.rules[new];
+                let old = &entry.version.limits[old];
                 // Limits of one version have counted the same requests, so only one of them may add to a sum.
                 let summed = || rule.formers.iter().map(|it| &it.counter).chain([&rule.counter]);
                 let counting = line.iter().filter(|it| unix_ms < it.counts_until_ms()).chain([entry]);
@@ -208,9 +215,9 @@ impl Group {
 
     /// Whether the caller should write the [renewed](Self::renewed) page now. It notes the attempt.
     pub fn must_renew(&mut self, unix_ms: u64) -> bool {
-        let is_due = unix_ms >= self.listed_until_ms && self.tried_ms.is_none_or(|it| it.abs_diff(unix_ms) >= RETRY_MS);
+        let is_due = unix_ms >= self.listed_until_ms && self.tried_ms.abs_diff(unix_ms) >= RETRY_MS;
         if is_due {
-            self.tried_ms = Some(unix_ms);
+            self.tried_ms = unix_ms;
         }
         is_due
     }
@@ -247,7 +254,7 @@ mod tests {
                 .0
         };
         let now_ms = uses[uses.len() - 1].1 * 1_000;
-        let (last, _) = Group::all_in(&uses.iter().fold(Vec::new(), renew), now_ms).remove(0);
+        let last = Group::all_in(&uses.iter().fold(Vec::new(), renew), now_ms).remove(0);
         let chain = |rule: &NamedRule| rule.counters(now_ms).map(|it| it.limit.numbers()).collect::<Vec<_>>().join("<");
         last.rules.iter().map(chain).collect::<Vec<_>>().join(" ")
     }

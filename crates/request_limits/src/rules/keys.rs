@@ -1,5 +1,6 @@
 //! How the keys of limits name a client, and how stored records begin.
 
+use itertools::Itertools;
 use sha2::{Digest, Sha256};
 
 /// A longer client identity is hashed. This bounds the key size, since a client can send a new long value each time.
@@ -23,14 +24,18 @@ pub fn identity_in(key: &[u8]) -> Option<&[u8]> {
     key.strip_prefix(b"request:")?.splitn(2, |byte| *byte == b':').nth(1)
 }
 
+/// The key of a request's limit, with `identity` in the place of its client. Another key only gains `identity`.
+pub fn with_identity(key: &[u8], identity: &[u8]) -> Vec<u8> {
+    [&key[..key.len() - identity_in(key).unwrap_or_default().len()], identity].concat()
+}
+
 /// Hashes an identity of more than [`CLIENT_MAX`] bytes.
 pub fn shortened(identity: Vec<u8>) -> Vec<u8> {
     if identity.len() <= CLIENT_MAX { identity } else { sha256_hex(&identity) }
 }
 
 pub fn sha256_hex(bytes: &[u8]) -> Vec<u8> {
-    let digits = Sha256::digest(bytes).into_iter().flat_map(|byte| [byte >> 4, byte & 15]);
-    digits.map(|digit| b"0123456789abcdef"[usize::from(digit)]).collect()
+    format!("{:02x}", Sha256::digest(bytes).iter().format("")).into()
 }
 
 /// Escapes the separator, so that a client's value cannot look like two parts.

@@ -1,16 +1,20 @@
 //! One limit as the settings have it, and its keys. Users have stored counts under these keys, so they stay.
 
+use itertools::Itertools;
 use kv_store::named_enum;
 use kv_store::ratelimit::{Decision, LIMIT_MAX, Policy, Rule, WINDOW_MS_MAX};
 use serde::{Deserialize, Serialize};
 
 use crate::parse::calendar::{Calendar, Period};
-pub use crate::parse::mode::Mode;
 use crate::parse::rate::{DAY_MS, Rate, Window};
 use crate::parse::status_ranges::Statuses;
+pub use crate::parse::typed::Mode;
 
 /// So long after the end of a ban, a client's next one is its first again.
 pub const FORGIVEN_AFTER_MS: u64 = DAY_MS;
+
+/// The ratio of two equal numbers.
+const EQUAL: u64 = 1 << 20;
 
 named_enum! {
     /// What a limit counts, in the order in which a request meets them.
@@ -37,7 +41,7 @@ impl Measure {
 }
 
 /// A limit for each client. The catalog stores it, so its fields are a format.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Limit {
     /// What it counts.
     pub measure: Measure,
@@ -72,8 +76,7 @@ impl Limit {
             Measure::WorkerTime => format!("worker_time={}/{window}", Window::Ms(amount)),
             Measure::Concurrency => format!("concurrency={amount}"),
             Measure::Ban => {
-                let lengths: Vec<String> = self.bans_ms.iter().map(|ms| Window::Ms(*ms).to_string()).collect();
-                format!("{} after {amount}/{window}", lengths.join(","))
+                format!("{} after {amount}/{window}", self.bans_ms.iter().map(|ms| Window::Ms(*ms)).format(","))
             }
         }
     }
@@ -85,9 +88,10 @@ impl Limit {
         rest.into_iter().flatten().fold(self.numbers(), |stem, part| stem + " " + part)
     }
 
-    /// Orders pairs of limits, the most alike first.
+    /// Orders pairs of limits, the most alike first: whether their statuses differ, the ratio of their windows, and the
+    /// ratio of their amounts. A ratio of 1 is [`EQUAL`].
     pub(crate) fn distance(&self, other: &Self) -> (bool, u64, u64) {
-        let ratio = |a: u64, b: u64| (a.max(b) << 20) / a.min(b);
+        let ratio = |a: u64, b: u64| a.max(b) * EQUAL / a.min(b);
         let windows = ratio(self.rate.window.longest_ms(), other.rate.window.longest_ms());
         (self.statuses != other.statuses, windows, ratio(self.rate.amount, other.rate.amount))
     }
@@ -95,9 +99,9 @@ impl Limit {
     /// Whether one is likely an edit of the other. A limit for a second is not replaced by one for a minute or a month.
     pub(crate) fn resembles(&self, other: &Self) -> bool {
         const WINDOWS_APART: u64 = 20;
-        let [one, two] = [self, other].map(|it| it.rate.window.longest_ms());
+        let (_, windows, _) = self.distance(other);
         let counts_alike = self.rate == other.rate || self.statuses.is_any() == other.statuses.is_any();
-        counts_alike && one.max(two) / one.min(two) < WINDOWS_APART
+        counts_alike && windows / EQUAL < WINDOWS_APART
     }
 
     /// For how many milliseconds after a request its count can matter.
@@ -109,8 +113,7 @@ impl Limit {
 
     /// A key of an automatic ban. An observed ban has its own, because it must not hold where the ban is enforced.
     pub fn ban_key(&self, key: BanKey, mode: Mode, identity: &[u8]) -> Vec<u8> {
-        let word = ["banned", "refusals", "bans"][key as usize];
-        let head = format!("request:{word} {}:", self.stem((mode == Mode::Observe).then_some("observed")));
+        let head = format!("request:{} {}:", key.word(), self.stem((mode == Mode::Observe).then_some("observed")));
         [head.as_bytes(), identity].concat()
     }
 
@@ -133,26 +136,29 @@ impl Limit {
             Measure::WorkerTime => format!("{amount} of worker time in {window}"),
             Measure::Concurrency => format!("{amount} requests at once, each for up to {window}"),
             Measure::Ban => {
-                let lengths: Vec<String> = self.bans_ms.iter().map(|ms| Window::Ms(*ms).with_unit()).collect();
-                format!("{amount} refusals in {window} begin a ban of {}", lengths.join(", then "))
+                let lengths = self.bans_ms.iter().map(|ms| Window::Ms(*ms).with_unit()).join(", then ");
+                format!("{amount} refusals in {window} begin a ban of {lengths}")
             }
         }
     }
 }
 
-/// The keys of one client's automatic bans.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum BanKey {
-    /// It exists during a ban.
-    Banned,
-    /// It counts refusals.
-    Refusals,
-    /// It counts bans.
-    Level,
+named_enum! {
+    /// The keys of one client's automatic bans.
+    pub enum BanKey {
+        /// It exists during a ban.
+        Banned = "banned",
+        /// It counts refusals.
+        Refusals = "refusals",
+        /// It counts bans.
+        Level = "bans",
+    }
+    /// The word with which it begins, after `request:`.
+    pub fn word;
 }
 
 /// A limit in its current day or month.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct Counter {
     /// The limit.
     pub limit: Limit,

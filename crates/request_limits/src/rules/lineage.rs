@@ -3,10 +3,10 @@
 
 use std::mem::discriminant;
 
+use itertools::Itertools;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::entry::{Entry, HostId, Lineage};
-use super::source::Source;
+use super::entry::{Entry, HostId, Source};
 use super::version::Version;
 
 /// A rolling reload reaches its next host within this time.
@@ -37,22 +37,35 @@ impl Hosts {
 
 impl Entry {
     pub fn line(&self) -> u32 {
-        self.lineage.heir.unwrap_or(self.lineage.own_line)
+        self.heir.unwrap_or(self.own_line)
     }
 
     /// Whether it lists `source`, or has no room for it.
     pub fn covers(&self, source: Source) -> bool {
-        self.notes.sources.len() >= SOURCES_MAX || self.notes.sources.contains(&source)
+        self.sources.len() >= SOURCES_MAX || self.sources.contains(&source)
     }
 
     /// Whether nothing shows that it was in force only elsewhere. Release 0.4.0 lists no sources.
     fn may_have_had(&self, source: Source) -> bool {
-        self.covers(source) || self.notes.sources.iter().all(|it| discriminant(it) != discriminant(&source))
+        self.covers(source) || self.sources.iter().all(|it| discriminant(it) != discriminant(&source))
     }
 
-    /// Makes this version of another cluster a former one of `own`.
-    pub fn precede(&mut self, own: &Self) {
-        self.lineage = Lineage { own_line: own.line(), taken_ms: own.lineage.taken_ms, ..Lineage::default() };
+    /// This version of another cluster as a former one of `own`.
+    pub fn preceding(self, own: &Self) -> Self {
+        Self {
+            own_line: own.line(),
+            heir: None,
+            hosts: Vec::new(),
+            left: Vec::new(),
+            taken_ms: own.taken_ms,
+            is_beside: false,
+            ..self
+        }
+    }
+
+    fn move_to(&mut self, line: u32) {
+        self.own_line = line;
+        self.heir = None;
     }
 }
 
@@ -64,48 +77,51 @@ pub(super) fn enter(
     hosts: &Hosts,
     unix_ms: u64,
 ) -> Entry {
-    let free_line = others.iter().map(|it| it.line().max(it.lineage.own_line).wrapping_add(1)).fold(0, u32::max);
+    let free_line = others.iter().map(|it| it.line().max(it.own_line).wrapping_add(1)).fold(0, u32::max);
     let listed = others.extract_if(.., |it| it.version.has_keys_of(version)).next();
-    let is_new_here = listed.as_ref().is_none_or(|it| !it.lineage.hosts.contains(&hosts.own));
+    let is_new_here = listed.as_ref().is_none_or(|it| !it.hosts.contains(&hosts.own));
     // A version that has passed for a neighbour shows itself as an edit when it gets a source of the other.
     let is_replaced = |it: &Entry| match source {
         Some(source) if is_new_here => it.may_have_had(source),
-        Some(source) => it.notes.sources.contains(&source),
+        Some(source) => it.sources.contains(&source),
         None => is_new_here,
     };
-    let before =
-        used_before(others, listed.as_ref(), version, |it| it.lineage.hosts.contains(&hosts.own) && is_replaced(it));
+    let before = used_before(others, listed.as_ref(), version, |it| it.hosts.contains(&hosts.own) && is_replaced(it));
     let mut own = listed.unwrap_or_else(|| {
         let before = before.map(|at| &others[at]);
-        let (own_line, is_beside) = before.map_or((free_line, false), |it| (it.line(), it.lineage.is_beside));
-        let lineage = Lineage { own_line, is_beside, taken_ms: unix_ms, ..Lineage::default() };
-        Entry::new(version, before.or(others.last()), lineage, unix_ms)
+        Entry {
+            own_line: before.map_or(free_line, Entry::line),
+            is_beside: before.is_some_and(|it| it.is_beside),
+            ..Entry::new(version, before.or(others.last()), unix_ms)
+        }
     });
     if let Some(source) = source.filter(|it| !own.covers(*it)) {
-        own.notes.sources.push(source);
+        own.sources.push(source);
     }
     if is_new_here {
-        add_host(&mut own.lineage.hosts, hosts);
+        let absent = own.hosts.iter().rev().filter(|it| !hosts.present.contains(it));
+        let forgotten = absent.skip(PAST_HOSTS_MAX).copied().collect_vec();
+        own.hosts.retain(|it| !forgotten.contains(it));
+        own.hosts.push(hosts.own);
     }
-    if is_new_here || before.is_some() {
-        match before {
-            Some(at) if alternates(&others[at], &own, hosts.own) => {
-                (own.lineage.own_line, own.lineage.heir) = (free_line, None);
-                (own.lineage.is_beside, others[at].lineage.is_beside) = (true, true);
-            }
-            Some(at) => replace(others, at, &mut own, hosts.own, unix_ms),
-            // Its hosts were only away.
-            None if own.lineage.heir.is_some() => {
-                (own.lineage.heir, own.lineage.taken_ms) = (None, unix_ms);
-                let of_line = others.iter_mut().filter(|it| it.lineage.own_line == own.lineage.own_line);
-                of_line.for_each(|it| it.lineage.heir = None);
-            }
-            None => {}
+    match before {
+        Some(at) if alternates(&others[at], &own, hosts.own) => {
+            own.move_to(free_line);
+            own.is_beside = true;
+            others[at].is_beside = true;
         }
+        Some(at) => replace(others, at, &mut own, hosts.own, unix_ms),
+        // Its hosts were only away.
+        None if is_new_here && own.heir.is_some() => {
+            own.heir = None;
+            own.taken_ms = unix_ms;
+            others.iter_mut().filter(|it| it.own_line == own.own_line).for_each(|it| it.heir = None);
+        }
+        None => {}
     }
     // An edit that has stopped at some hosts was meant only for those.
-    if others.iter().any(|it| it.line() == own.line() && is_later(&own, it) && has_outlasted(it, &own)) {
-        (own.lineage.own_line, own.lineage.heir) = (free_line, None);
+    if others.iter().any(|it| it.line() == own.line() && own.taken_ms > it.taken_ms && has_outlasted(it, &own)) {
+        own.move_to(free_line);
     }
     inherit_from_gone_hosts(others, &own, hosts);
     own
@@ -119,55 +135,44 @@ fn used_before(
     was_here: impl Fn(&Entry) -> bool,
 ) -> Option<usize> {
     let is_apart = |it: &Entry| own.is_some_and(|own| own.line() != it.line());
-    let is_beside = |it: &Entry| is_apart(it) && it.lineage.is_beside && own.is_some_and(|own| own.lineage.is_beside);
+    let is_beside = |it: &Entry| is_apart(it) && it.is_beside && own.is_some_and(|own| own.is_beside);
     let distance = |it: &Entry| it.version.limits.iter().zip(&version.limits).map(|(a, b)| a.distance(b)).max();
     let used = others.iter().enumerate().filter(|(_, it)| was_here(it) && !is_beside(it));
     used.min_by_key(|(_, it)| (is_apart(it), distance(it))).map(|(at, _)| at)
 }
 
-fn add_host(list: &mut Vec<HostId>, hosts: &Hosts) {
-    let absent: Vec<HostId> = list.iter().rev().filter(|it| !hosts.present.contains(it)).copied().collect();
-    list.retain(|it| !absent.iter().skip(PAST_HOSTS_MAX).any(|old| old == it));
-    list.push(hosts.own);
-}
-
 /// Old, new, old is an edit that was taken back. Only the new one's second turn says more.
 fn alternates(from: &Entry, to: &Entry, host: HostId) -> bool {
-    to.first_used_ms >= from.first_used_ms && [from, to].iter().all(|it| it.lineage.left.contains(&host))
+    to.first_used_ms >= from.first_used_ms && from.left.contains(&host) && to.left.contains(&host)
 }
 
 fn replace(others: &mut [Entry], at: usize, own: &mut Entry, host: HostId, unix_ms: u64) {
     let from = &mut others[at];
     let is_overlap = from.first_used_ms > own.first_used_ms && unix_ms.saturating_sub(from.first_used_ms) < OVERLAP_MS;
     // A pool of php-fpm has one version at a time, however often it is edited.
-    if !own.version.name.starts_with("pool.") && !is_overlap && !from.lineage.left.contains(&host) {
-        from.lineage.left.insert(0, host);
-        from.lineage.left.truncate(PAST_HOSTS_MAX);
+    if !own.version.name.starts_with("pool.") && !is_overlap && !from.left.contains(&host) {
+        from.left.insert(0, host);
+        from.left.truncate(PAST_HOSTS_MAX);
     }
-    from.lineage.hosts.retain(|it| *it != host);
-    own.lineage.taken_ms = unix_ms;
+    from.hosts.retain(|it| *it != host);
+    own.taken_ms = unix_ms;
     let line = from.line();
-    let joining = others.iter_mut().filter(|it| it.line() == line && line != own.line());
-    joining.for_each(|it| (it.lineage.own_line, it.lineage.heir) = (own.line(), None));
-}
-
-fn is_later(one: &Entry, other: &Entry) -> bool {
-    one.lineage.taken_ms > other.lineage.taken_ms
+    others.iter_mut().filter(|it| it.line() == line && line != own.line()).for_each(|it| it.move_to(own.line()));
 }
 
 fn has_outlasted(old: &Entry, new: &Entry) -> bool {
-    old.renewed_ms.saturating_sub(new.lineage.taken_ms) > ROLLOUT_MS
+    old.renewed_ms.saturating_sub(new.taken_ms) > ROLLOUT_MS
 }
 
 /// New hosts, such as pods, continue a line whose hosts all went when they came.
 fn inherit_from_gone_hosts(others: &mut [Entry], own: &Entry, hosts: &Hosts) {
-    if !others.iter().all(|it| is_later(own, it)) {
+    if others.iter().any(|it| it.taken_ms >= own.taken_ms) {
         return;
     }
-    let stays = |it: &&Entry| has_outlasted(it, own) || it.lineage.hosts.iter().any(|it| hosts.present.contains(it));
-    let staying: Vec<u32> = others.iter().filter(stays).chain([own]).map(Entry::line).collect();
+    let stays = |it: &&Entry| has_outlasted(it, own) || it.hosts.iter().any(|it| hosts.present.contains(it));
+    let staying = others.iter().filter(stays).chain([own]).map(Entry::line).collect_vec();
     for gone in others.iter_mut().filter(|it| !staying.contains(&it.line())) {
-        gone.lineage.heir = Some(own.line());
-        gone.lineage.hosts.clear();
+        gone.heir = Some(own.line());
+        gone.hosts.clear();
     }
 }

@@ -13,5 +13,4 @@ pub mod limit;
 pub mod lineage;
 pub mod plan;
 pub mod secret;
-mod source;
 mod version;

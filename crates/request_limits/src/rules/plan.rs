@@ -12,7 +12,7 @@ use crate::parse::settings::RequestLimitSettings;
 use crate::parse::status_ranges::Statuses;
 
 /// All limits of the requests at one location.
-#[derive(Clone, Debug, Default)]
+#[derive(Default)]
 pub struct Plan {
     /// By name.
     pub groups: Vec<Group>,
@@ -34,7 +34,7 @@ struct Planner<'a> {
     pool: &'a str,
     /// What the location's first section says about the limits that it takes from the pool.
     inherited: Section,
-    limits: Vec<(String, Limit)>,
+    versions: Vec<Version>,
     faults: Vec<String>,
 }
 
@@ -51,23 +51,25 @@ impl RequestLimitSettings {
         if first.rules.is_empty() && !first.has_other_limit() {
             inherited.mode = first.mode.clone();
         }
-        let mut planner = Planner { settings: self, pool, inherited, limits: Vec::new(), faults: faults.collect() };
+        let mut planner = Planner { settings: self, pool, inherited, versions: Vec::new(), faults: faults.collect() };
         if first.rules.is_empty() && !first.is_unclear {
             planner.add_pools_rules(first);
         }
         sections.iter().for_each(|section| planner.add_rules(section, None));
-        planner.add_other(Measure::WorkerTime, sections.iter().filter(|it| it.worker_time.is_set()));
-        planner.add_other(Measure::Concurrency, sections.iter().filter(|it| it.concurrency.is_set()));
-        if !planner.limits.is_empty() {
-            planner.add_other(Measure::Ban, sections.iter().filter(|it| it.has_ban()));
+        planner.add_other(Measure::WorkerTime, &sections, |it| it.worker_time.is_some());
+        planner.add_other(Measure::Concurrency, &sections, |it| it.concurrency.is_some());
+        if !planner.versions.is_empty() {
+            planner.add_other(Measure::Ban, &sections, Section::has_ban);
         }
-        let mut plan = planner.finish();
-        for group in &mut plan.groups {
-            let name = group.rules[0].group.split('/').next();
-            group.is_of_location =
-                sections.iter().any(|it| it.name.as_deref().and_then(|it| it.split('/').next()) == name);
-        }
-        plan
+        planner.faults.dedup();
+        let group_of = |version: Version| {
+            let name = version.name.split('/').next();
+            let is_named = sections.iter().flat_map(|it| &it.name).any(|it| it.split('/').next() == name);
+            let mut group = Group::new(version, &self.calendar);
+            group.is_of_location = is_named;
+            group
+        };
+        Plan { groups: planner.versions.into_iter().map(group_of).collect(), is_off: false, faults: planner.faults }
     }
 }
 
@@ -81,7 +83,7 @@ impl Planner<'_> {
 
     /// A section's option, or else the pool's.
     fn option<T: Clone>(&mut self, own: &Own<T>, entry: &str, value: &T) -> Option<T> {
-        if own.is_set() { own.value() } else { self.of_pool(entry, value.clone()) }
+        own.clone().map_or_else(|| self.of_pool(entry, value.clone()), Result::ok)
     }
 
     fn add_pools_rules(&mut self, location: &Section) {
@@ -94,14 +96,12 @@ impl Planner<'_> {
         for mut section in [of_limit].into_iter().chain(settings.rules.iter().cloned()) {
             let mut unnamed = self.pool.to_owned();
             // A rule with a name or with statuses of its own is the same at every location.
-            if location.count_status.is_set() && !section.count_status.is_set() && section.name.is_none() {
-                section.count_status = location.count_status.clone();
+            if let (Some(statuses), None, None) = (&location.count_status, &section.count_status, &section.name) {
+                section.count_status = Some(statuses.clone());
                 section.name.clone_from(&location.name);
-                unnamed += &format!(" status={}", location.count_status.value().unwrap_or_default());
+                unnamed += &format!(" status={}", statuses.clone().unwrap_or_default());
             }
-            if self.inherited.mode.is_set() && !section.mode.is_set() {
-                section.mode = self.inherited.mode.clone();
-            }
+            section.mode = section.mode.or(self.inherited.mode.clone());
             self.add_rules(&section, Some(&unnamed));
         }
     }
@@ -110,21 +110,21 @@ impl Planner<'_> {
         for rate in section.rules.iter().flatten() {
             let Some(limit) = self.limit(Measure::Requests, *rate, section) else { continue };
             let name = section.name.as_deref().or(unnamed).map_or_else(|| own_name(&limit), str::to_owned);
-            self.limits.push((name, limit));
+            self.add(name, limit);
         }
     }
 
     /// Adds the limits of the sections that have this measure, or else the pool's.
-    fn add_other<'s>(&mut self, measure: Measure, sections: impl Iterator<Item = &'s Section>) {
-        let mut has_own = false;
-        for section in sections {
-            has_own = true;
+    fn add_other(&mut self, measure: Measure, sections: &[Section], has_it: fn(&Section) -> bool) {
+        for section in sections.iter().filter(|it| has_it(it)) {
             let Some(limit) = self.other(measure, section) else { continue };
             let name = section.name.as_ref().map_or_else(|| own_name(&limit), |it| format!("{it}/{}", measure.name()));
-            self.limits.push((name, limit));
+            self.add(name, limit);
         }
-        if !has_own && let Some(limit) = self.other(measure, &self.inherited.clone()) {
-            self.limits.push((format!("{}/{}", self.pool, measure.name()), limit));
+        if !sections.iter().any(has_it)
+            && let Some(limit) = self.other(measure, &self.inherited.clone())
+        {
+            self.add(format!("{}/{}", self.pool, measure.name()), limit);
         }
     }
 
@@ -174,23 +174,19 @@ impl Planner<'_> {
         (!section.is_unclear).then_some(limit)
     }
 
-    fn finish(mut self) -> Plan {
-        let mut versions: Vec<Version> = Vec::new();
-        for (name, limit) in self.limits {
-            // A repeated rule would count each request twice.
-            if let Some(same) =
-                versions.iter_mut().flat_map(|it| &mut it.limits).find(|it| it.stem(None) == limit.stem(None))
-            {
-                same.mode = same.mode.min(limit.mode);
-            } else if let Some(version) = versions.iter_mut().find(|it| it.name == name) {
-                version.limits.push(limit);
-            } else {
-                versions.push(Version { name, limits: vec![limit], clients: self.settings.clients() });
-            }
+    /// Adds a limit to the version with this name.
+    fn add(&mut self, name: String, limit: Limit) {
+        let versions = &mut self.versions;
+        // A repeated rule would count each request twice.
+        if let Some(same) =
+            versions.iter_mut().flat_map(|it| &mut it.limits).find(|it| it.stem(None) == limit.stem(None))
+        {
+            same.mode = same.mode.min(limit.mode);
+        } else if let Some(version) = versions.iter_mut().find(|it| it.name == name) {
+            version.limits.push(limit);
+        } else {
+            versions.push(Version { name, limits: vec![limit], clients: self.settings.clients() });
         }
-        self.faults.dedup();
-        let groups = versions.into_iter().map(|version| Group::new(version, &self.settings.calendar));
-        Plan { groups: groups.collect(), is_off: false, faults: self.faults }
     }
 }
 

@@ -2,7 +2,7 @@
 
 use ipnet::IpNet;
 
-use super::keys::{VALUE_MARK, identity_in, sha256_hex};
+use super::keys::{VALUE_MARK, identity_in, sha256_hex, with_identity};
 use crate::parse::address::address;
 
 /// How a fingerprint begins. A shell needs no quotes for it.
@@ -20,7 +20,7 @@ pub(crate) fn is_secret_variable(name: &str) -> bool {
 }
 
 /// Which parts of an identity are hidden. An address never is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Hide {
     /// Long ones that are no mail addresses.
     Tokens,
@@ -68,7 +68,6 @@ impl Hide {
 
     /// The same for the key of a limit. A script's own key stays as it is.
     pub fn in_key(self, key: &[u8]) -> Vec<u8> {
-        let identity = identity_in(key).unwrap_or_default();
-        [&key[..key.len() - identity.len()], &self.in_identity(identity)].concat()
+        with_identity(key, &self.in_identity(identity_in(key).unwrap_or_default()))
     }
 }

@@ -1,14 +1,14 @@
 //! A *version*: the limits that have one name at one time.
 
+use itertools::{Itertools, iproduct};
 use serde::{Deserialize, Serialize};
 
-use super::keys::VALUE_MARK;
 use super::limit::Limit;
 use super::secret::{Hide, is_secret_variable};
 use crate::parse::settings::{Part, RequestLimitSettings};
 
 /// What a process with other settings must know of a rule's clients.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Clients {
     /// `ephpm_ratelimit.ipv6_prefix`
     pub ipv6_prefix: u8,
@@ -23,11 +23,6 @@ impl Clients {
     pub fn hide(self) -> Hide {
         if self.is_secret { Hide::Values } else { Hide::Tokens }
     }
-
-    /// Whether an operator's text is the end of a key, and not one value.
-    pub fn is_identity(self, text: &[u8]) -> bool {
-        text.starts_with(VALUE_MARK) || self.has_parts && text.contains(&b'|')
-    }
 }
 
 impl RequestLimitSettings {
@@ -39,7 +34,7 @@ impl RequestLimitSettings {
 }
 
 /// The limits of one name, as some hosts have them.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Version {
     pub name: String,
     pub limits: Vec<Limit>,
@@ -59,15 +54,11 @@ impl Version {
 
     /// Pairs its limits with those that they are in `other`, by their indexes: the same ones, and then the most alike.
     pub fn pairs(&self, other: &Self) -> Vec<(usize, usize)> {
-        let all = (0..self.limits.len()).flat_map(|new| (0..other.limits.len()).map(move |old| (new, old)));
-        let mut all: Vec<_> =
-            all.filter(|(new, old)| self.limits[*new].measure == other.limits[*old].measure).collect();
-        all.sort_by_cached_key(|(new, old)| {
-            let (new, old) = (&self.limits[*new], &other.limits[*old]);
-            (new.stem(None) != old.stem(None), new.distance(old))
-        });
+        let all = iproduct!(self.limits.iter().enumerate(), other.limits.iter().enumerate())
+            .filter(|((_, new), (_, old))| new.measure == old.measure)
+            .sorted_by_cached_key(|((_, new), (_, old))| (new.stem(None) != old.stem(None), new.distance(old)));
         let mut pairs: Vec<(usize, usize)> = Vec::new();
-        for (new, old) in all {
+        for ((new, _), (old, _)) in all {
             if pairs.iter().all(|taken| taken.0 != new && taken.1 != old) {
                 pairs.push((new, old));
             }
