@@ -239,14 +239,7 @@ fn decide(scope: &Scope, given: Variables) -> Option<HttpAnswer> {
     verdict.failure.iter().for_each(log_unlimited);
     verdict.unlisted.iter().for_each(log_unlisted);
     verdict.new_ban.iter().for_each(log_ban);
-    // SAFETY: null, or a page that stays mapped and is used only as this value, for which zeros are valid.
-    if let Some(watch) = unsafe { WATCH.load(Ordering::Acquire).as_ref() }
-        && let Some(advice) = watch.observe(settings, &client, &given, verdict.is_over_limit)
-    {
-        let proxy = client.peer.network(128);
-        let proxy = Shown(proxy.as_bytes());
-        log(libc::LOG_WARNING, format_args!("all visitors behind {proxy} count as one client: {advice}"));
-    }
+    watch(&client, &given, verdict.is_over_limit);
     Some(HttpAnswer::of(settings, &verdict))
 }
 
@@ -275,6 +268,18 @@ fn log_unlisted((rule, refusal): &(String, Refusal)) {
 
 fn log_unlimited(why: &impl Display) {
     log_throttled!("requests are not limited: {why}");
+}
+
+/// Warns once if the visitors of a proxy count as one client.
+fn watch(client: &Client, given: Variables, is_over_limit: bool) {
+    // SAFETY: null, or a page that stays mapped and is used only as this value, for which zeros are valid.
+    if let Some(watch) = unsafe { WATCH.load(Ordering::Acquire).as_ref() }
+        && let Some(advice) = watch.observe(ini::request_limits(), client, given, is_over_limit)
+    {
+        let proxy = client.peer.network(128);
+        let proxy = Shown(proxy.as_bytes());
+        log(libc::LOG_WARNING, format_args!("all visitors behind {proxy} count as one client: {advice}"));
+    }
 }
 
 /// Reads one request variable, if the SAPI has `getenv`.

@@ -112,7 +112,8 @@ impl Step {
                 None => find((*globals).function_table, self.function),
             };
             let function = function.cast::<zend_function>();
-            let is_internal = u32::from(function.as_ref()?.type_) == ZEND_INTERNAL_FUNCTION;
+            // No reference: PHP allocates only the part of the union that an internal function uses.
+            let is_internal = !function.is_null() && u32::from((*function).type_) == ZEND_INTERNAL_FUNCTION;
             is_internal.then(|| &raw mut (*function).internal_function.handler)
         }
     }

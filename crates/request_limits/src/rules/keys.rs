@@ -1,6 +1,5 @@
 //! How the keys of limits name a client, and how stored records begin.
 
-use itertools::Itertools;
 use sha2::{Digest, Sha256};
 
 /// A longer client identity is hashed. This bounds the key size, since a client can send a new long value each time.
@@ -35,7 +34,8 @@ pub fn shortened(identity: Vec<u8>) -> Vec<u8> {
 }
 
 pub fn sha256_hex(bytes: &[u8]) -> Vec<u8> {
-    format!("{:02x}", Sha256::digest(bytes).iter().format("")).into()
+    let digits = Sha256::digest(bytes).into_iter().flat_map(|byte| [byte >> 4, byte & 15]);
+    digits.map(|digit| b"0123456789abcdef"[usize::from(digit)]).collect()
 }
 
 /// Escapes the separator, so that a client's value cannot look like two parts.

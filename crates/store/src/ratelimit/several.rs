@@ -103,15 +103,15 @@ impl Counts {
         let own = self.0.iter().position(is_own).map(|at| self.0.remove(at));
         let carried = if own.is_none() { self.carried_to(rule, hit) } else { None };
         let (decision, changed) = rule.weigh(hit, own.filter(|it| it.left_ms != 0).or(carried));
-        // After a denial the carried hits must age, although nothing is counted.
-        let state = match changed.or(carried.filter(|_| !decision.allowed)) {
-            _ if hit == Hit::ADD_RULE && own.is_none() => {
-                Some(self.encode_after(carried.unwrap_or(rule.state([0, 0], 0)), SAME_REQUEST_MS))
-            }
-            Some(count) if self.0.is_empty() => Some((count.encode().collect(), count.left_ms)),
-            changed => changed.map(|count| self.encode_after(count, 1)),
+        if hit == Hit::ADD_RULE && own.is_none() {
+            let ended = rule.state([0, 0], 0);
+            return (decision, Some(self.encode_after(carried.unwrap_or(ended), SAME_REQUEST_MS)));
+        }
+        let encode = |count: Count| {
+            if self.0.is_empty() { (count.encode().collect(), count.left_ms) } else { self.encode_after(count, 1) }
         };
-        (decision, state)
+        // After a denial the carried hits must age, although nothing is counted.
+        (decision, changed.or(carried.filter(|_| !decision.allowed)).map(encode))
     }
 
     /// The count with which a rule that is new to the key starts. `None`: it starts without hits.
