@@ -46,7 +46,8 @@ final class Clients
         $client = preg_replace('/^request:[^:]*:/', '', $client);
         [$address, $length] = explode('/', $client, 2) + [1 => null];
         $bits = self::bits($address);
-        if ($bits === null) {
+        // A client of several parts may begin with a network.
+        if ($bits === null || str_contains($client, '|')) {
             return self::BLOCK . $client;
         }
         $length ??= (string)min(64, strlen($bits));

@@ -32,7 +32,8 @@ impl Target {
     pub fn parse(client: &[u8], ipv6_prefix: u8) -> Option<Self> {
         let in_key = identity_in(client);
         let text = str::from_utf8(in_key.unwrap_or(client)).unwrap_or_default().trim();
-        let network = match address(text.split('/').next()?) {
+        // An identity of several parts may begin with a network.
+        let network = match address(text.split('/').next()?).filter(|_| !text.contains('|')) {
             Some(_) if text.contains('/') => unmapped(text.parse().ok()?),
             Some(address) => IpNet::new(address, if address.is_ipv6() { ipv6_prefix } else { 32 }).ok()?,
             None => return Some(Self::Identity(in_key.map_or_else(|| identity_of(client), |it| shortened(it.into())))),
