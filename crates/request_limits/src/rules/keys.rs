@@ -23,6 +23,11 @@ pub fn identity_in(key: &[u8]) -> Option<&[u8]> {
     key.strip_prefix(b"request:")?.splitn(2, |byte| *byte == b':').nth(1)
 }
 
+/// The key of a request's limit, with `identity` in the place of its client. Another key only gains `identity`.
+pub fn with_identity(key: &[u8], identity: &[u8]) -> Vec<u8> {
+    [&key[..key.len() - identity_in(key).unwrap_or_default().len()], identity].concat()
+}
+
 /// Hashes an identity of more than [`CLIENT_MAX`] bytes.
 pub fn shortened(identity: Vec<u8>) -> Vec<u8> {
     if identity.len() <= CLIENT_MAX { identity } else { sha256_hex(&identity) }
