@@ -1,5 +1,5 @@
 //! Merges two states of a key. This file gathers the facts and saves the result. Its modules decide, as pure functions:
-//! they have no segment and no clock.
+//! they have no segment, and their caller gives them the time and any new stamp.
 
 mod handoff;
 mod states;
@@ -7,12 +7,13 @@ mod states;
 mod tests;
 mod verdict;
 
+use std::cell::OnceCell;
 use std::sync::atomic::Ordering;
 
 use self::handoff::{Handoff, Ownership, has_missed};
 pub use self::states::{counter_value, text_of};
 pub(crate) use self::states::{ended, ends_state, read, stamp_of_end};
-use self::verdict::{Decided, Facts, NeedsStamp, Verdict, content_of, in_term_of_base, join_into};
+use self::verdict::{Facts, Verdict, content_of, in_term_of_base, join_into};
 pub(super) use self::verdict::{TRANSIT_TOLERANCE_MS, item_of};
 use crate::error::Refusal;
 use crate::record::{Incarnation, Key, KeyState, Share, Shares, State, Term};
@@ -27,33 +28,29 @@ impl LockedKey<'_, '_> {
         &self,
         received: &State,
         local: Option<&Item>,
-        (now_ms, sender_owns): (u64, bool),
-        decision: impl Fn(&Facts<'_>) -> Decided<T>,
+        now_ms: u64,
+        sender_owns: bool,
+        decision: impl FnOnce(&Facts<'_>) -> T,
     ) -> T {
         let has_expired = local.is_some_and(|item| item.has_expired(now_ms));
-        let mut facts = Facts {
+        let stamp = OnceCell::new();
+        decision(&Facts {
             key: self.key,
             origin: self.segment.origin(),
             now_ms,
-            stamp: None,
+            stamp_for: &|wanted| *stamp.get_or_init(|| self.stamp_for(wanted, local)),
             first_opening: self.segment.annex().lineage.get().resumption.first_opening(),
             sender_owns,
             is_isolated: self.segment.table().is_isolated(),
             is_owed_to_drain: received.ttl_ms == Some(0) && self.inner.is_covered(self.key),
             is_in_doubt: local.is_some_and(|item| self.inner.is_in_doubt(item)),
             needs_tombstone: has_expired && self.at.is_some_and(|at| self.shard.needs_tombstone(at)),
-        };
-        loop {
-            match decision(&facts) {
-                Ok(decided) => return decided,
-                Err(NeedsStamp(wanted)) => facts.stamp = Some(self.stamp_for(wanted, local)),
-            }
-        }
+        })
     }
 
     /// Makes the owner's `state` the base of the diverged write in the pinned entry `local`.
     pub fn rebase(&mut self, state: &State, local: &Item) -> Result<(), Fail> {
-        let verdict = self.decide_merge(state, Some(local), (self.now_ms(), true), |facts| {
+        let verdict = self.decide_merge(state, Some(local), self.now_ms(), true, |facts| {
             facts.merge_with_base(local, local.clone(), &read(state))
         });
         let Verdict::Write(item, _) = verdict else { return Ok(()) };
@@ -62,7 +59,8 @@ impl LockedKey<'_, '_> {
 
     /// Joins the shares whose incarnation has not ended. Returns whether any had a new amount.
     pub fn join_into<'a>(&self, item: &mut Item, shares: impl Iterator<Item = &'a Share>) -> bool {
-        join_into(item, shares, Some(self.inner.hlc())) == Ok(true)
+        let now = self.inner.hlc();
+        join_into(item, shares, &|_| now)
     }
 
     /// Saves `item`, the merge of the `received` state and the entry `local`, and reports what that has lost.
@@ -84,7 +82,7 @@ impl LockedKey<'_, '_> {
 
     /// Replaces the diverged write `local` with the owner's `state`, regardless of their order.
     pub fn overrule(&mut self, state: &State, local: &Item) -> Result<(), Fail> {
-        let item = self.decide_merge(state, Some(local), (self.now_ms(), true), |facts| {
+        let item = self.decide_merge(state, Some(local), self.now_ms(), true, |facts| {
             facts.merge_newer(local, item_of(state, facts.now_ms, true))
         });
         self.save_merged(state, Some(local), &item, content_of(state))
@@ -116,7 +114,7 @@ impl LockedKey<'_, '_> {
         let state = raised.as_ref().unwrap_or(received);
         let kept = local.and_then(|item| self.rescue(item, state, false));
         let state = kept.as_ref().unwrap_or(state);
-        match self.decide_merge(received, local, (now_ms, sender_owns), |facts| facts.merge(local, state)) {
+        match self.decide_merge(received, local, now_ms, sender_owns, |facts| facts.merge(local, state)) {
             Verdict::Stale => {}
             Verdict::Confirm(item) => self.write(&item)?,
             Verdict::Write(item, content) => {
@@ -138,7 +136,7 @@ impl LockedKey<'_, '_> {
         }
         let Loaded { item: local, now_ms } = self.open();
         let local = local.as_ref();
-        Ok(match self.decide_merge(state, local, (now_ms, false), |facts| facts.merge_handoff(owner, local, state)) {
+        Ok(match self.decide_merge(state, local, now_ms, false, |facts| facts.merge_handoff(owner, local, state)) {
             Handoff::Join(mut item) => {
                 item.kind = self.kind_after_count(item.kind);
                 self.write(&item)?;

@@ -126,22 +126,20 @@ impl Host {
     }
 
     /// Every new stamp is the same, so that repetitions reach only finitely many entries.
-    fn decide<T>(&self, sender_owns: bool, decision: impl Fn(&Facts<'_>) -> Decided<T>) -> T {
-        let facts = Facts {
+    fn decide<T>(&self, sender_owns: bool, decision: impl FnOnce(&Facts<'_>) -> T) -> T {
+        let stamp = OnceCell::new();
+        let is_free = |wanted| wanted > self.entry.as_ref().map_or(Stamp::NONE, |it| it.stamp);
+        decision(&Facts {
             key: KEY,
             origin: self.origin,
             now_ms: NOW_MS,
-            stamp: None,
+            stamp_for: &|wanted| *stamp.get_or_init(|| if is_free(wanted) { wanted } else { at(100) }),
             first_opening: Stamp::NONE,
             sender_owns,
             is_isolated: false,
             is_owed_to_drain: false,
             is_in_doubt: false,
             needs_tombstone: false,
-        };
-        decision(&facts).unwrap_or_else(|NeedsStamp(wanted)| {
-            let is_free = wanted > self.entry.as_ref().map_or(Stamp::NONE, |it| it.stamp);
-            decision(&Facts { stamp: Some(if is_free { wanted } else { at(100) }), ..facts }).unwrap()
         })
     }
 

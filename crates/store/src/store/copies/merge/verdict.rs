@@ -19,14 +19,14 @@ use crate::store::ops::session::{is_version, kind_after_use};
 pub(crate) const TRANSIT_TOLERANCE_MS: u64 = 100;
 
 /// All that a decision knows beside the two states.
-#[derive(Clone, Copy)]
 pub(super) struct Facts<'k> {
     pub key: Key<'k>,
     /// This host's segment.
     pub origin: u64,
     pub now_ms: u64,
-    /// A new stamp, once the decision has [asked for it](NeedsStamp).
-    pub stamp: Option<Stamp>,
+    /// Gives a new stamp: the wanted one if the key allows it. All calls of a decision get the same. Most merges need
+    /// none, and all processes of a host contend for the clock.
+    pub stamp_for: &'k dyn Fn(Stamp) -> Stamp,
     /// No new share has an earlier round.
     pub first_opening: Stamp,
     pub sender_owns: bool,
@@ -38,13 +38,6 @@ pub(super) struct Facts<'k> {
     /// The local entry must leave a tombstone when it expires.
     pub needs_tombstone: bool,
 }
-
-/// The decision must be repeated with [`Facts::stamp`]: the one named here if the key allows it, or else a new one.
-/// Most merges need none, and all processes of a host contend for the clock.
-#[derive(Debug, Default, PartialEq)]
-pub(super) struct NeedsStamp(pub Stamp);
-
-pub(super) type Decided<T> = Result<T, NeedsStamp>;
 
 pub(super) enum Verdict<'a> {
     Stale,
@@ -116,57 +109,56 @@ pub(crate) fn item_of(state: &State, now_ms: u64, sender_owns: bool) -> Item {
 pub(super) fn join_into<'a>(
     item: &mut Item,
     shares: impl Iterator<Item = &'a Share>,
-    now: Option<Stamp>,
-) -> Decided<bool> {
+    stamp_for: &dyn Fn(Stamp) -> Stamp,
+) -> bool {
     let counts = |it: &Share| it.incarnation == item.incarnation || !ended(item, it.incarnation);
     // An unread share of a set stands for the same integer, as an owner without an answer may have set it.
     let has_integer = item.diverged.is_some_and(|write| write.amount != 0);
     let is_same_set = |it: &Share| has_integer && item.shares.find(it).is_some_and(|own| own.read_at == UNREAD);
     let mut live: Shares = shares.copied().filter(|it| counts(it) && !is_same_set(it)).collect();
     if live.open_share().is_some_and(|own| own.incarnation != item.incarnation) {
-        let now = now.ok_or_else(NeedsStamp::default)?;
-        live.close(|| now);
+        live.close(|| stamp_for(Stamp::NONE));
     }
     let has_news = live.iter().any(|share| item.shares.lacks(share));
     item.shares.join(live.iter());
-    Ok(has_news)
+    has_news
 }
 
 impl Facts<'_> {
-    pub fn new_stamp(&self) -> Decided<Stamp> {
-        self.stamp.ok_or_else(NeedsStamp::default)
+    pub fn new_stamp(&self) -> Stamp {
+        (self.stamp_for)(Stamp::NONE)
     }
 
     /// The verdict, with what a live entry passes on to any state that replaces it.
-    pub fn merge<'a>(&self, local: Option<&Item>, state: &'a State) -> Decided<Verdict<'a>> {
-        let mut verdict = self.verdict(local, item_of(state, self.now_ms, self.sender_owns), content_of(state))?;
+    pub fn merge<'a>(&self, local: Option<&Item>, state: &'a State) -> Verdict<'a> {
+        let mut verdict = self.verdict(local, item_of(state, self.now_ms, self.sender_owns), content_of(state));
         if let (Verdict::Write(item, _), Some(local)) = (&mut verdict, local.filter(|it| it.is_live(self.now_ms))) {
             rank(item, local, state);
             let is_closed = local.closes_gap_of(item);
             item.diverged.iter_mut().for_each(|write| write.series.follows_gap &= !is_closed);
         }
-        Ok(verdict)
+        verdict
     }
 
     /// The table in `docs/design/store.md` follows this function row by row: keep the two in step.
-    fn verdict<'a>(&self, local: Option<&Item>, mut theirs: Item, content: Content<'a>) -> Decided<Verdict<'a>> {
+    fn verdict<'a>(&self, local: Option<&Item>, mut theirs: Item, content: Content<'a>) -> Verdict<'a> {
         let Self { key, now_ms, sender_owns, .. } = *self;
         // A state that expired in transit still ends older states. It leaves a pending entry of another incarnation
         // alone.
         let ends = |local: &Item| local.incarnation == theirs.incarnation || !local.is_pending();
         let is_owed = sender_owns && theirs.is_counter() && self.is_owed_to_drain;
         if theirs.has_expired(now_ms) && !local.map_or(is_owed, ends) {
-            return Ok(Verdict::Stale);
+            return Verdict::Stale;
         }
         // The host of a key that may have been deleted delivers it once it knows better. An isolated one finds out too.
         let can_tell = || self.is_isolated || local.is_some_and(|it| it.knows(&theirs));
         if theirs.may_be_deleted() && !sender_owns && (theirs.is_remnant() || !can_tell()) {
-            return Ok(Verdict::Stale);
+            return Verdict::Stale;
         }
         // An expired diverged write without a base is treated as already swept.
         let expired = local.is_some_and(|local| local.has_expired(now_ms));
         let Some(local) = local.filter(|local| !(expired && local.diverged.is_some())) else {
-            return Ok(Verdict::Write(theirs, content));
+            return Verdict::Write(theirs, content);
         };
         let same = local.incarnation == theirs.incarnation;
         // An expired entry that is pending stands for its tombstone.
@@ -178,16 +170,16 @@ impl Facts<'_> {
             return self.merge_with_base(local, local.clone(), &theirs);
         }
         if theirs.builds_on(local) && (theirs.stamp != local.stamp || local.diverged.is_some()) && !key.is_session() {
-            theirs.rebase(local, self.new_stamp()?);
+            theirs.rebase(local, self.new_stamp());
             theirs.term = theirs.term.max(local.term);
-            return Ok(Verdict::Write(self.merge_newer(local, theirs)?, content));
+            return Verdict::Write(self.merge_newer(local, theirs), content);
         }
         // A new owner pulls the diverged writes of all hosts. It could not replay or adopt one without its bytes.
         let lacks_bytes = theirs.is_placeholder() && !is_version(theirs.incarnation);
         let is_rival = theirs.diverged.is_some() && theirs.stamp == local.stamp && !same;
         let is_whole_set = local.diverged.is_some_and(|write| write.sets) && !local.is_placeholder();
         if lacks_bytes && is_rival && is_whole_set && !sender_owns {
-            return Ok(Verdict::Stale);
+            return Verdict::Stale;
         }
         let order = theirs.order().cmp(&local.order());
         // The tombstone of an expiry has the order of its state. A host that has joined since leaves none by itself.
@@ -199,10 +191,10 @@ impl Facts<'_> {
         let is_earlier =
             is_repeated && theirs.expires_at != 0 && theirs.expires_at + TRANSIT_TOLERANCE_MS < local.expires_at;
         if clean && same && local.is_byte_value() && local.form.len() == theirs.form.len() {
-            return Ok(merge_same_bytes(local, theirs, newer || is_earlier, content, now_ms));
+            return merge_same_bytes(local, theirs, newer || is_earlier, content, now_ms);
         }
         if newer {
-            return Ok(Verdict::Write(self.merge_newer(local, theirs)?, content));
+            return Verdict::Write(self.merge_newer(local, theirs), content);
         }
         // The state is not newer. It can only contribute shares, and only to a counter.
         let are_counters = theirs.is_counter() && local.is_counter();
@@ -210,12 +202,12 @@ impl Facts<'_> {
         let is_replayed =
             expired && !same && sender_owns && clean && !theirs.is_tombstone() && theirs.term == local.term;
         if !(is_replayed || are_counters && (same || !ends_state(local, &theirs))) {
-            return Ok(Verdict::Stale);
+            return Verdict::Stale;
         }
         if expired && !same {
             theirs.shares.ends.clear();
             // An entry that waits for hinted handoff stands for its tombstone meanwhile.
-            return Ok(if self.needs_tombstone { Verdict::Stale } else { Verdict::Write(theirs, content) });
+            return if self.needs_tombstone { Verdict::Stale } else { Verdict::Write(theirs, content) };
         }
         let mut item =
             Item { expires_at: if is_earlier { theirs.expires_at } else { local.expires_at }, ..local.clone() };
@@ -225,31 +217,31 @@ impl Facts<'_> {
         if sender_owns && !local.is_pending() && local.shares.iter().any(differs) {
             item.mark_pending();
         }
-        if !join_into(&mut item, theirs.iter(), self.stamp)? && !is_earlier && item.flags == local.flags {
-            return Ok(without_news(local, item));
+        if !join_into(&mut item, theirs.iter(), self.stamp_for) && !is_earlier && item.flags == local.flags {
+            return without_news(local, item);
         }
         item.flags |= if sender_owns { 0 } else { Meta::DIRTY };
-        Ok(Verdict::Write(item, Content::Shares))
+        Verdict::Write(item, Content::Shares)
     }
 
     /// Merges `local` with `base`, on which its diverged write `item` builds. The write stays.
-    pub fn merge_with_base(&self, local: &Item, mut item: Item, base: &Item) -> Decided<Verdict<'static>> {
-        item.rebase(base, self.new_stamp()?);
+    pub fn merge_with_base(&self, local: &Item, mut item: Item, base: &Item) -> Verdict<'static> {
+        item.rebase(base, self.new_stamp());
         item.term = item.term.max(base.term);
         let is_same = item.is_counter() && base.is_same_counter(&item);
-        let joined = is_same && join_into(&mut item, base.shares.iter(), self.stamp)?;
+        let joined = is_same && join_into(&mut item, base.shares.iter(), self.stamp_for);
         if (item.term, item.stamp) == (local.term, local.stamp) && !joined {
-            return Ok(without_news(local, item));
+            return without_news(local, item);
         }
         // The owner may have changed, so send the write again at once.
         item.mark_pending();
         let has_new_rows = is_same || (item.diverged, &item.shares) != (local.diverged, &local.shares);
-        Ok(Verdict::Write(item, if has_new_rows { Content::Shares } else { Content::Keep }))
+        Verdict::Write(item, if has_new_rows { Content::Shares } else { Content::Keep })
     }
 
     /// Replaces `local` with the newer `item`. The local shares stay, unless their incarnation has ended or `item` is a
     /// byte value.
-    pub fn merge_newer(&self, local: &Item, mut item: Item) -> Decided<Item> {
+    pub fn merge_newer(&self, local: &Item, mut item: Item) -> Item {
         let Self { key, origin, now_ms, .. } = *self;
         let is_own = |share: &Share| share.name.is_of(origin);
         let (same, pending) = (local.incarnation == item.incarnation, local.is_pending());
@@ -260,7 +252,7 @@ impl Facts<'_> {
             false => local.may_be_deleted() && (share.confirmed != 0 || share.is_first()),
         };
         if item.is_byte_value() {
-            return Ok(item);
+            return item;
         }
         if item.is_tombstone() {
             // An unread share names the counter that an owner may have begun for an unanswered increment.
@@ -273,20 +265,20 @@ impl Facts<'_> {
                 let Item { term, stamp, diverged, .. } = item;
                 let mut kept = Item { term, stamp, diverged, flags: Meta::PENDING | Meta::DIRTY, shares, ..*local };
                 // The delete has not seen this incarnation. The owner takes it with a reading from after the delete.
-                let (now, is_named) = (self.new_stamp()?, is_lasting(key.is_limit(), local.ttl_ms(now_ms)));
+                let (now, is_named) = (self.new_stamp(), is_lasting(key.is_limit(), local.ttl_ms(now_ms)));
                 kept.shares.open(
                     local.incarnation,
                     origin,
                     is_named.then_some((Lane::Detached, self.first_opening)),
                     || now,
                 );
-                return Ok(kept);
+                return kept;
             }
             if same {
                 item.shares.join(local.shares.iter());
                 item.shares.join_ends(&local.shares);
             }
-            return Ok(item);
+            return item;
         }
         let theirs = item.clone();
         let counts = same || local.is_live(now_ms) && local.is_counter();
@@ -302,7 +294,7 @@ impl Facts<'_> {
             share.name.opening().is_none() && theirs.shares.of(share.incarnation).any(|it| it.epoch != share.epoch)
         };
         let kept = local.shares.iter().filter(stays).filter(|it| !(local.is_remnant() && is_of_other_epoch(it)));
-        join_into(&mut item, kept, self.stamp)?;
+        join_into(&mut item, kept, self.stamp_for);
         // This host may have counted as the owner, or have the only copy of what an earlier owner has acknowledged.
         let is_owed =
             |it: &Share| pending || is_own(it) || it.incarnation == item.incarnation && item.term > local.term;
@@ -312,6 +304,6 @@ impl Facts<'_> {
         }
         item.flags |=
             if is_unacknowledged { Meta::PENDING } else { 0 } | if same { local.flags & Meta::DIRTY } else { 0 };
-        Ok(item)
+        item
     }
 }
