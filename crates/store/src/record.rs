@@ -61,6 +61,12 @@ impl Key<'_> {
         placement::slot(self.name)
     }
 
+    /// Whether its namespace and its name have allowed lengths.
+    #[inline]
+    pub fn is_valid(&self) -> bool {
+        (1..=KEY_LEN_MAX).contains(&self.name.len()) && self.namespace.len() <= NAMESPACE_LEN_MAX
+    }
+
     /// Whether this is the key of a rate limit.
     pub fn is_limit(&self) -> bool {
         self.namespace.first() == Some(&LIMIT_PREFIX)
@@ -143,11 +149,10 @@ impl KeyBuf {
     /// Copies `bytes` (namespace, then name); `None` when the lengths break a limit.
     #[inline]
     pub fn from_parts(bytes: &[u8], namespace_len: usize) -> Option<Self> {
-        let name_len = bytes.len().checked_sub(namespace_len)?;
-        if namespace_len > NAMESPACE_LEN_MAX || name_len == 0 || name_len > KEY_LEN_MAX {
-            return None;
-        }
-        Some(Self { bytes: SmallVec::from_slice(bytes), namespace_len: namespace_len as u8 })
+        let (namespace, name) = bytes.split_at_checked(namespace_len)?;
+        Key { namespace, name }
+            .is_valid()
+            .then(|| Self { bytes: SmallVec::from_slice(bytes), namespace_len: namespace_len as u8 })
     }
 
     /// Borrows the key.
@@ -389,12 +394,8 @@ pub struct WriteId {
 
 /// Parses a canonical decimal integer. `set` stores such a value as a counter, because it reads back byte for byte.
 pub fn canonical_integer(bytes: &[u8]) -> Option<i64> {
-    if bytes.is_empty() || bytes.len() > 20 {
-        return None;
-    }
-    let value: i64 = std::str::from_utf8(bytes).ok()?.parse().ok()?;
-    let canonical = matches!(bytes, b"0" | [b'-', b'1'..=b'9', ..] | [b'1'..=b'9', ..]);
-    canonical.then_some(value)
+    let is_canonical = bytes.len() <= 20 && matches!(bytes, b"0" | [b'-', b'1'..=b'9', ..] | [b'1'..=b'9', ..]);
+    if is_canonical { str::from_utf8(bytes).ok()?.parse().ok() } else { None }
 }
 
 #[cfg(test)]

@@ -2,7 +2,6 @@
 
 use std::cmp::Ordering;
 use std::fmt;
-use std::hash::{Hash, Hasher};
 
 use serde::{Deserialize, Serialize};
 
@@ -37,12 +36,6 @@ impl PartialOrd for Term {
 impl Ord for Term {
     fn cmp(&self, other: &Self) -> Ordering {
         self.to_bits().cmp(&other.to_bits())
-    }
-}
-
-impl Hash for Term {
-    fn hash<H: Hasher>(&self, state: &mut H) {
-        self.to_bits().hash(state);
     }
 }
 

@@ -64,7 +64,8 @@ impl Row {
 
     /// The row of a share, without its epoch.
     pub(crate) fn of_share(share: &Share) -> Self {
-        let (word, sequence) = (share.name.to_word(), share.read_at.to_bits());
+        let word = share.name.to_word();
+        let sequence = share.read_at.to_bits();
         match share.name {
             Name::Absorbed { by, .. } => {
                 let label = label(hash(share.incarnation), (share.read_at.wall_ms() / 1_000) as u32, by);
@@ -77,8 +78,12 @@ impl Row {
 
     /// The first epoch has no row.
     pub(crate) fn of_epoch(incarnation: Incarnation, epoch: Epoch) -> Option<Self> {
-        let label = || label(hash(incarnation), u32::MAX, EPOCH);
-        (epoch != Epoch::FIRST).then(|| Self { word: EPOCH, label: label(), sequence: NOTE | epoch.0, amount: 0 })
+        (epoch != Epoch::FIRST).then(|| Self {
+            word: EPOCH,
+            label: label(hash(incarnation), u32::MAX, EPOCH),
+            sequence: NOTE | epoch.0,
+            amount: 0,
+        })
     }
 
     pub(crate) fn of_write(Diverged { at, amount, sets, series }: Diverged) -> Self {
@@ -89,8 +94,12 @@ impl Row {
 
     pub(crate) fn to_write(self) -> Option<Diverged> {
         let flags = self.label.stamp.to_bits();
-        let (first, later) = (Stamp::from_bits(self.label.origin), self.upper());
-        let series = Series { first, later, follows_gap: flags & 2 != 0, is_undo: flags & 4 != 0 };
+        let series = Series {
+            first: Stamp::from_bits(self.label.origin),
+            later: self.upper(),
+            follows_gap: flags & 2 != 0,
+            is_undo: flags & 4 != 0,
+        };
         (self.word == 0).then(|| Diverged { at: self.stamp(), amount: self.amount, sets: flags & 1 != 0, series })
     }
 

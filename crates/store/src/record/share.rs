@@ -77,9 +77,13 @@ pub enum Name {
     Opened(Lane, Opening),
     /// The sum of a fold, and what its writer has counted since.
     Base(Opening),
-    /// An earlier release has added the share with the word `of` to that of the origin `by`. This takes it off again.
-    #[allow(missing_docs)]
-    Absorbed { of: u64, by: u64 },
+    /// An earlier release has added one share to another. This takes it off again.
+    Absorbed {
+        /// The word of the absorbed share.
+        of: u64,
+        /// The origin of the share that has it.
+        by: u64,
+    },
 }
 
 const INITIAL: u64 = 8;

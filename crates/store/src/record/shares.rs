@@ -39,15 +39,18 @@ impl Restraint {
 enum LastFold {
     Base(Share),
     /// Release 0.4.0 has begun this epoch before that round ended, or there was no fold.
-    Released(Epoch, Round),
-    /// The same, or the set lacks the sum of this fold, because its host has dropped its copies. That sum may contain any
-    /// share of another epoch, and a host of release 0.4.0 would add the two.
-    Unknown(Epoch, Round),
+    Released {
+        epoch: Epoch,
+        round: Round,
+        /// `false`: the set lacks the sum of this fold, because its host has dropped its copies. That sum may contain any
+        /// share of another epoch, and a host of release 0.4.0 would add the two.
+        is_known: bool,
+    },
 }
 
 impl LastFold {
     fn epoch(self) -> Epoch {
-        let (Self::Base(Share { epoch, .. }) | Self::Released(epoch, _) | Self::Unknown(epoch, _)) = self;
+        let (Self::Base(Share { epoch, .. }) | Self::Released { epoch, .. }) = self;
         epoch
     }
 
@@ -61,7 +64,7 @@ impl LastFold {
             (Self::Base(_), Name::Opened(..)) => self.watermarks().cover(share.name),
             // That release says nothing of what it has folded. As it does itself, this takes a share for new that no
             // owner has acknowledged.
-            (Self::Released(epoch, round), Name::Opened(lane, opening)) => {
+            (Self::Released { epoch, round, is_known: true }, Name::Opened(lane, opening)) => {
                 share.epoch < epoch && opening.round <= round && (lane == Lane::Owner || share.confirmed != 0)
             }
             _ => share.epoch != self.epoch(),
@@ -97,6 +100,11 @@ impl Shares {
     /// The shares of one incarnation.
     pub fn of(&self, incarnation: Incarnation) -> impl Iterator<Item = &Share> {
         self.iter().filter(move |share| share.incarnation == incarnation)
+    }
+
+    /// The set of the shares that are `wanted`, without end markers.
+    pub(crate) fn filtered(&self, wanted: impl FnMut(&Share) -> bool) -> Self {
+        self.iter().copied().filter(wanted).collect()
     }
 
     /// The epoch that a new share of this incarnation must have.
@@ -201,7 +209,8 @@ impl Shares {
     /// Closes the open share, if there is one, with a reading at `now`.
     pub fn close(&mut self, now: impl FnOnce() -> Stamp) {
         if let Some(share) = self.list.iter_mut().find(|share| share.is_open) {
-            (share.is_open, share.read_at) = (false, now());
+            share.is_open = false;
+            share.read_at = now();
         }
     }
 
@@ -258,7 +267,7 @@ impl Shares {
         rounds.sort_unstable();
         let end = rounds.get(rounds.len().saturating_sub(restraint.spared)).map_or(round, |spared| round.min(*spared));
         let mut detached = rounds.into_iter().rfind(|round| *round < end).unwrap_or(last.detached);
-        if let LastFold::Released(epoch, round) | LastFold::Unknown(epoch, round) = fold
+        if let LastFold::Released { epoch, round, .. } = fold
             && epoch != Epoch::FIRST
         {
             // That fold may have taken detached shares, and the base must cover all that it contains.
@@ -279,7 +288,7 @@ impl Shares {
         let Watermarks { owner, detached } = last.watermarks();
         (owner < marks.owner && (detached..=marks.owner).contains(&marks.detached)).then_some(())?;
         let is_taken = |share: &Share| share.incarnation == incarnation && marks.cover(share.name);
-        let taken: Self = self.iter().copied().filter(is_taken).collect();
+        let taken = self.filtered(is_taken);
         let name = Name::Base(Opening::new(marks.owner, me));
         let mut base = Share::new(incarnation, name, now, taken.sum().try_into().ok()?);
         self.list.retain(|share| !is_taken(share));
@@ -304,14 +313,14 @@ fn last_fold<'a, I: Iterator<Item = &'a Share>>(shares: impl Fn() -> I) -> LastF
         (Some(base), other) if other.is_none_or(|(epoch, _)| epoch.count() <= base.epoch.count()) => {
             LastFold::Base(**base)
         }
-        (_, Some((epoch, read_at))) if epoch == Epoch::FIRST || shares().any(|it| epoch.is_fold_into(it)) => {
-            LastFold::Released(epoch, round_of(read_at))
+        (_, Some((epoch, read_at))) => {
+            let is_known = epoch == Epoch::FIRST || shares().any(|it| epoch.is_fold_into(it));
+            LastFold::Released { epoch, round: round_of(read_at), is_known }
         }
-        (_, Some((epoch, read_at))) => LastFold::Unknown(epoch, round_of(read_at)),
         // No share is a sum, so the first epoch is right for all.
         (_, None) => {
             let common = shares().map(|it| it.epoch).reduce(|one, other| if one == other { one } else { Epoch::FIRST });
-            LastFold::Released(common.unwrap_or_default(), 0)
+            LastFold::Released { epoch: common.unwrap_or_default(), round: 0, is_known: true }
         }
     }
 }
