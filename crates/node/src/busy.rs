@@ -23,7 +23,7 @@ pub async fn until_free<T>(step: impl Fn() -> Result<T, Refusal>) -> T {
 }
 
 /// Runs a walk of the store to its end, and lets other tasks run in between. `step` maps a cursor to the next.
-pub async fn each_page(step: impl Fn(usize) -> Result<Option<usize>, Refusal>) {
+pub async fn each_page(step: impl Fn(u64) -> Result<Option<u64>, Refusal>) {
     let mut page = Some(0);
     while let Some(from) = page {
         page = until_free(|| step(from)).await;

@@ -30,31 +30,6 @@ fn written_at(state: &State) -> Stamp {
 }
 
 impl LockedKey<'_, '_> {
-    /// Gives an entry of the snapshot term 0.
-    pub(super) fn begin_merge(&mut self) -> Result<(), Fail> {
-        let Some(item) = self.pinned_item() else { return Ok(()) };
-        let term = if item.diverged.is_some() { item.term } else { Term::NONE };
-        self.write_with(&Item { term, ..item }, Content::Keep)
-    }
-
-    /// Decides an entry of the snapshot that the cluster lacks. If both sides once had it, the cluster has deleted it.
-    pub(super) fn end_merge(&mut self) -> Result<(), Fail> {
-        let Some(mut item) = self.pinned_item().filter(is_unmerged) else { return Ok(()) };
-        let fork = self.segment.annex().lineage.fork();
-        let written_at = if item.is_counter() { item.latest_stamp() } else { item.stamp };
-        if written_at <= fork.adds_after || item.is_placeholder() {
-            self.free();
-            self.inner.report_losses(&item, None);
-            return Ok(());
-        }
-        if !item.is_counter() {
-            return self.save_over(item, (Term::NONE, Stamp::NONE));
-        }
-        item.stamp = Stamp::NONE;
-        item.mark_pending();
-        self.write(&item)
-    }
-
     /// Merges the cluster's `state` with `local`, the pinned entry, if that is of the snapshot. `false`: the usual merge
     /// applies.
     pub(super) fn merge_fork(&mut self, local: Option<&Item>, state: &State) -> Result<bool, Fail> {
@@ -84,14 +59,14 @@ impl LockedKey<'_, '_> {
             let is_counted = local.is_some_and(Item::is_counter)
                 || shares.iter().any(|share| share.read_at >= fork.resumed_at && share.amount != 0);
             if is_counted {
-                let item = self.merge_counts(&fork, (local, saved), state, is_newer, has_ended);
+                let item = self.merge_counts(&fork, local, saved, state, is_newer, has_ended);
                 return self.write(&item).map(|()| true);
             }
         }
         match saved {
             _ if has_ended && !state.is_tombstone() => self.save_delete_of(state)?,
             Some(item) if is_newer && matches!(item.form, Form::Counter | Form::Bytes(_)) => {
-                self.save_over(item.clone(), (state.term, state.stamp))?;
+                self.save_over(item.clone(), state.term, state.stamp)?;
             }
             _ => return Ok(false),
         }
@@ -105,14 +80,13 @@ impl LockedKey<'_, '_> {
         if is_version(item.incarnation) {
             item.incarnation = deleted(item.incarnation);
         }
-        self.save_over(item, (state.term, state.stamp))
+        self.save_over(item, state.term, state.stamp)
     }
 
-    /// Saves `item` as a diverged write over the state with the term and stamp `base`.
-    fn save_over(&mut self, mut item: Item, base: (Term, Stamp)) -> Result<(), Fail> {
-        item.diverge(Diverged::new(item.stamp.max(base.1.next()), 0, !item.is_tombstone()));
-        (item.term, item.stamp) = base;
-        self.write(&item)
+    /// Saves `item` as a diverged write over the state with this `term` and `stamp`.
+    fn save_over(&mut self, mut item: Item, term: Term, stamp: Stamp) -> Result<(), Fail> {
+        item.diverge(Diverged::new(item.stamp.max(stamp.next()), 0, !item.is_tombstone()));
+        self.write(&Item { term, stamp, ..item })
     }
 
     /// The cluster's counter with the total of the snapshot, plus what the cluster and this host have counted since.
@@ -120,7 +94,8 @@ impl LockedKey<'_, '_> {
     fn merge_counts(
         &self,
         fork: &Fork,
-        (local, saved): (Option<&Item>, Option<&Item>),
+        local: Option<&Item>,
+        saved: Option<&Item>,
         state: &State,
         is_newer: bool,
         has_ended: bool,
@@ -168,6 +143,36 @@ impl LockedKey<'_, '_> {
 }
 
 impl Store {
+    /// Prepares the entries of a snapshot for a [`Fork`]: they get term 0. Cursors and errors are those of
+    /// [`Store::forget_copies`].
+    pub fn begin_merge(&self, from: u64) -> Result<Option<u64>, Refusal> {
+        self.walk(from, |locked| {
+            let Some(item) = locked.pinned_item() else { return Ok(()) };
+            let term = if item.diverged.is_some() { item.term } else { Term::NONE };
+            locked.write_with(&Item { term, ..item }, Content::Keep)
+        })
+    }
+
+    /// Decides the entries of the snapshot that have met no copy since. If both sides once had a key, the cluster has
+    /// deleted it. Cursors and errors are the same.
+    pub fn end_merge(&self, from: u64) -> Result<Option<u64>, Refusal> {
+        self.walk(from, |locked| {
+            let Some(mut item) = locked.pinned_item().filter(is_unmerged) else { return Ok(()) };
+            let written_at = if item.is_counter() { item.latest_stamp() } else { item.stamp };
+            if written_at <= self.annex().lineage.fork().adds_after || item.is_placeholder() {
+                locked.free();
+                self.inner.report_losses(&item, None);
+                return Ok(());
+            }
+            if !item.is_counter() {
+                return locked.save_over(item, Term::NONE, Stamp::NONE);
+            }
+            item.stamp = Stamp::NONE;
+            item.mark_pending();
+            locked.write(&item)
+        })
+    }
+
     /// Lets this host's state win over `copy`, which the other side of a failover has not written. A missing key becomes
     /// a diverged delete. Errors: Busy, MemoryFull, Damaged.
     pub fn outrank_untouched(&self, copy: &KeyState) -> Result<(), Refusal> {
@@ -179,7 +184,7 @@ impl Store {
             if !is_outranked || item.is_placeholder() {
                 return Ok(());
             }
-            locked.save_over(item, (term, stamp))
+            locked.save_over(item, term, stamp)
         })
     }
 }

@@ -4,15 +4,12 @@ use super::merge::read;
 use super::survey::EqualCells;
 use crate::error::Refusal;
 use crate::metrics::Lost;
-use crate::record::{Diverged, Incarnation, KeyBuf, KeyState, Name, Share, Shares, Stamp, State, Term, UNREAD};
+use crate::record::{Diverged, Incarnation, KeyBuf, KeyState, Name, Share, Stamp, State, Term, UNREAD};
 use crate::store::memory::item::{Item, is_lasting};
 use crate::store::memory::layout::Meta;
 use crate::store::memory::room::Room;
 use crate::store::ops::session::{is_same_lineage, is_version, is_written_by};
 use crate::store::{Fail, LockedKey, Store, StoreCore};
-
-/// About so many entries does one call look at.
-const ENTRIES_PER_CALL: usize = 2_048;
 
 /// The stamp, in term 0, of a kept share whose incarnation an owner knew. That owner may have ended it since.
 pub(super) const UNCONFIRMED: Stamp = Stamp::from_bits(1);
@@ -80,12 +77,12 @@ impl StoreCore {
 
     /// Whether the incarnation has begun since a quorum last heard this host.
     pub(super) fn has_begun_unheard(&self, item: &Item) -> bool {
-        is_unheard(item.incarnation.stamp, self.area.segment().annex().heard_at.get())
+        is_unheard(item.incarnation.stamp, self.area.annex().heard_at.get())
     }
 }
 
 /// The undelivered shares and diverged writes that a segment has from a snapshot.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Default)]
 pub struct Inherited {
     /// The origins of these shares.
     pub origins: Vec<u64>,
@@ -105,14 +102,6 @@ pub struct Inherited {
     pub alone_after: Option<Stamp>,
     /// The entries of these cells stay, because a member has just shown the same.
     pub equal: Option<EqualCells>,
-}
-
-impl Inherited {
-    /// Whether only the host's side of a failover has had this counter. A batch may have joined the other side's to it.
-    fn has_begun_apart(&self, item: &Item) -> bool {
-        let is_later = |share: &Share| self.parted_at.is_some_and(|parted_at| share.incarnation.stamp > parted_at);
-        item.is_counter() && item.shares.iter().any(is_later)
-    }
 }
 
 impl LockedKey<'_, '_> {
@@ -150,6 +139,7 @@ impl LockedKey<'_, '_> {
             return Ok(());
         }
         let Some(mut item) = self.pinned_item() else { return Ok(()) };
+        let me = self.inner.origin();
         let is_alone = |stamp: Stamp| inherited.alone_after.is_some_and(|after| stamp > after);
         let is_value = !item.is_tombstone();
         let sets = is_value && is_alone(item.incarnation.stamp);
@@ -157,12 +147,15 @@ impl LockedKey<'_, '_> {
         let is_replayed = inherited.has_lost_time
             && is_value
             && item.diverged.map_or(sets, |write| write.sets)
-            && !is_written_by(item.incarnation, self.inner.origin());
+            && !is_written_by(item.incarnation, me);
         if self.is_own_write(&item) && !item.is_counter() && is_alone(item.stamp) && !is_replayed {
             item.diverged = Some(Diverged { sets, ..Diverged::repeating(item.stamp) });
             return self.save_gap(item, is_value && !sets);
         }
-        let has_begun_apart = inherited.has_begun_apart(&item);
+        // A counter has begun apart if only this side of a failover has had it.
+        // A batch may have joined the other side's counter to it.
+        let is_apart = |share: &Share| inherited.parted_at.is_some_and(|parted_at| share.incarnation.stamp > parted_at);
+        let has_begun_apart = item.is_counter() && item.shares.iter().any(is_apart);
         let has_begun_alone = has_begun_apart || self.has_begun_alone(&item, inherited);
         // The other hosts undo a call by themselves, or have never had it. They may have ended the restored value.
         let of_call = item.diverged.filter(|write| !write.series.is_undo && !is_replayed);
@@ -177,8 +170,7 @@ impl LockedKey<'_, '_> {
         // A walk that is repeated meets its own result.
         let is_known = !has_begun_alone || item.is_remnant();
         let may_be_new = !is_known || self.inner.has_begun_unheard(&item);
-        let may_be_unsent =
-            |it: &&Share| it.is_open || it.name.is_of(self.inner.origin()) && self.inner.has_begun_unheard(&item);
+        let may_be_unsent = |it: &&Share| it.is_open || it.name.is_of(me) && self.inner.has_begun_unheard(&item);
         let has_unsent =
             !self.key.is_limit() && item.shares.iter().filter(may_be_unsent).any(|it| it.unconfirmed() != 0);
         let is_owed = has_unsent || item.is_pending();
@@ -187,11 +179,9 @@ impl LockedKey<'_, '_> {
         // An absorbed share and the share that has absorbed it stay or go together.
         let is_absorbing = item.shares.iter().any(|share| matches!(share.name, Name::Absorbed { .. }));
         // The other hosts send their shares again. But one that was cut off too may have left its own with this host.
-        let stays = |share: &&Share| match share.name {
+        let stays = |share: &Share| match share.name {
             _ if has_begun_apart => true,
-            name if name.is_of(self.inner.origin()) && share.read_at != UNREAD => {
-                is_owed || name.is_detached() || !is_absorbing
-            }
+            name if name.is_of(me) && share.read_at != UNREAD => is_owed || name.is_detached() || !is_absorbing,
             // Its handoff may have waited during the pause, while another owner has counted it and ended the counter.
             // A pending one may be what a neighbour has left here before.
             _ if inherited.has_lost_time && may_be_new && (item.expires_at != 0 || !item.is_pending()) => false,
@@ -207,7 +197,7 @@ impl LockedKey<'_, '_> {
             }
             name => may_be_owed && inherited.origins.iter().any(|origin| name.is_of(*origin)),
         };
-        let shares: Shares = item.shares.iter().filter(stays).copied().collect();
+        let shares = item.shares.filtered(stays);
         let shares = if is_owed { shares } else { shares.to_send(|| self.inner.hlc()) };
         let mut kept = Item {
             shares,
@@ -229,20 +219,6 @@ impl LockedKey<'_, '_> {
         dropped.for_each(|share| self.segment.metrics().lose(Lost::Absent, share.unconfirmed()));
         Ok(())
     }
-
-    /// Drops the kept shares, new expiries and changes of sessions that no other copy has confirmed since.
-    fn end_unconfirmed(&mut self) -> Result<(), Fail> {
-        let Some(item) = self.pinned_item().filter(Item::may_be_deleted) else { return Ok(()) };
-        let outlives = |it: &Share| it.name.is_detached() && self.inner.is_in_doubt(&item);
-        let kept = Item { shares: item.shares.iter().copied().filter(outlives).collect(), stamp: Stamp::NONE, ..item };
-        if kept.shares.list.is_empty() {
-            self.free();
-        } else {
-            self.write(&kept)?;
-        }
-        self.inner.report_losses(&item, Some(&kept));
-        Ok(())
-    }
 }
 
 impl Store {
@@ -259,7 +235,7 @@ impl Store {
     /// Drops entries, starting at the cursor `from` (first 0). Diverged writes stay. A counter keeps only the shares
     /// that the cluster may lack. The work per call is bounded. Returns the next cursor; `None`: done. Errors (the
     /// call can be repeated): Busy, Damaged.
-    pub fn forget_copies(&self, from: usize, inherited: &Inherited) -> Result<Option<usize>, Refusal> {
+    pub fn forget_copies(&self, from: u64, inherited: &Inherited) -> Result<Option<u64>, Refusal> {
         self.walk(from, |locked| locked.forget_copy(inherited))
     }
 
@@ -273,43 +249,38 @@ impl Store {
         Ok((unconfirmed.map(|copy| copy.key).collect(), next))
     }
 
-    /// Drops the incarnations that an owner knew but no member has sent since, and counts their shares as lost. Call
-    /// it after a pull from every owner. Cursors and errors are those of [`Store::forget_copies`].
-    pub fn end_unconfirmed(&self, from: usize) -> Result<Option<usize>, Refusal> {
-        self.walk(from, |locked| locked.end_unconfirmed())
-    }
-
-    /// Prepares the entries of a snapshot for a [`crate::segment::lineage::Fork`]. Cursors and errors are those of
+    /// Drops the kept shares, new expiries and changes of sessions that no other copy has confirmed since, and counts
+    /// the shares as lost. Call it after a pull from every owner. Cursors and errors are those of
     /// [`Store::forget_copies`].
-    pub fn begin_merge(&self, from: usize) -> Result<Option<usize>, Refusal> {
-        self.walk(from, |locked| locked.begin_merge())
-    }
-
-    /// Decides those of them that have met no copy since. Cursors and errors are the same.
-    pub fn end_merge(&self, from: usize) -> Result<Option<usize>, Refusal> {
-        self.walk(from, |locked| locked.end_merge())
-    }
-
-    /// Runs `step` on the keys of the next groups, each under a lock of its own.
-    fn walk(
-        &self,
-        from: usize,
-        step: impl Fn(&mut LockedKey<'_, '_>) -> Result<(), Fail>,
-    ) -> Result<Option<usize>, Refusal> {
-        let mut seen = 0;
-        for group in self.inner.area.groups_from(from) {
-            if seen >= ENTRIES_PER_CALL {
-                return Ok(Some(group));
+    pub fn end_unconfirmed(&self, from: u64) -> Result<Option<u64>, Refusal> {
+        self.walk(from, |locked| {
+            let Some(item) = locked.pinned_item().filter(Item::may_be_deleted) else { return Ok(()) };
+            let outlives = |it: &Share| it.name.is_detached() && self.inner.is_in_doubt(&item);
+            let kept = Item { shares: item.shares.filtered(outlives), stamp: Stamp::NONE, ..item };
+            if kept.shares.list.is_empty() {
+                locked.free();
+            } else {
+                locked.write(&kept)?;
             }
-            for (_, key) in self.keys_of(group, 0)? {
-                seen += 1;
-                match self.run_on(key.as_key(), Room::Own, &step) {
-                    // In a full memory the entry stays as it is.
-                    Err(Refusal::MemoryFull) => {}
-                    walked => walked?,
-                }
+            self.inner.report_losses(&item, Some(&kept));
+            Ok(())
+        })
+    }
+
+    /// Runs `step` on the next keys, each under a lock of its own.
+    pub(super) fn walk(
+        &self,
+        from: u64,
+        step: impl Fn(&mut LockedKey<'_, '_>) -> Result<(), Fail>,
+    ) -> Result<Option<u64>, Refusal> {
+        let (keys, next) = self.keys_in(from, &|_| true)?;
+        for key in keys {
+            match self.run_on(key.as_key(), Room::Own, &step) {
+                // In a full memory the entry stays as it is.
+                Err(Refusal::MemoryFull) => {}
+                walked => walked?,
             }
         }
-        Ok(None)
+        Ok(next)
     }
 }
