@@ -74,8 +74,8 @@ pub(super) fn is_server(config: &Config, as_server: &Sapi, annex: &Annex, now_ms
 
 fn has_master(config: &Config) -> bool {
     // Only the master's user can look into its directory.
-    let may_exist = |path: PathBuf| ask_disk(move || path.try_exists()).unwrap_or(true);
-    match snapshot::link::get(link_name(config)) {
+    let may_exist = |path: PathBuf| ask_disk(&path, |path| path.try_exists()).unwrap_or(true);
+    match snapshot::follow_link(link_name(config)) {
         Ok(path) => path.is_some_and(may_exist),
         Err(error) => error.kind() == io::ErrorKind::TimedOut,
     }
@@ -88,9 +88,9 @@ pub(super) fn link_name(config: &Config) -> u64 {
 
 /// A former member stays one: the other hosts may wait for its vote and its keys.
 fn has_snapshot(config: &Config, as_server: &Sapi) -> bool {
-    let found = match config.snapshot.clone() {
+    let found = match &config.snapshot {
         SnapshotPath::Auto => snapshot::has_default_file(&server_name(config, as_server)),
-        SnapshotPath::Path(path) => ask_disk(move || Ok(path.exists())),
+        SnapshotPath::Path(path) => ask_disk(path, |path| Ok(path.exists())),
         SnapshotPath::Off => Ok(false),
     };
     // If the disk hangs, the next check asks again.

@@ -11,7 +11,7 @@ use kv_store::segment::Segment;
 use kv_store::segment::annex::Usage;
 use kv_store::segment::damage::guard;
 use kv_store::segment::descriptors::Notice;
-use kv_store::snapshot::{self, DefaultPath, SnapshotFile, WRITE_TIMEOUT};
+use kv_store::snapshot::{self, DefaultPath, Loading, SnapshotFile, WRITE_TIMEOUT};
 use kv_store::store::Store;
 use parking_lot::Mutex;
 
@@ -28,18 +28,9 @@ pub(crate) fn open_file(
     will_load: bool,
     warn: &mut dyn FnMut(&str),
 ) -> Option<Arc<SnapshotFile>> {
-    let mut open = || find_and_open(config, sapi, will_load, warn);
-    if will_load { snapshot::patiently(open) } else { open() }
-}
-
-fn find_and_open(
-    config: &Config,
-    sapi: &Sapi,
-    will_load: bool,
-    warn: &mut dyn FnMut(&str),
-) -> Option<Arc<SnapshotFile>> {
     // If the module restarts in this process, it must keep the descriptor that holds the lock.
     static KEPT: Mutex<Option<Arc<SnapshotFile>>> = Mutex::new(None);
+    let _loading = will_load.then(Loading::begin);
     let path = match &config.snapshot {
         SnapshotPath::Auto if sapi.is_production_server() => {
             snapshot::default_path(&server_name(config, sapi)).map(|DefaultPath { path, fallback }| {
@@ -71,18 +62,18 @@ pub(crate) fn link_file(config: &Config, sapi: &Sapi, file: Option<&SnapshotFile
     let path = file.map(SnapshotFile::path);
     if sapi.is_production_server() && config.socket != SocketName::Off {
         // Scripts load only the file of a standalone server.
-        snapshot::link::set(host_name(config, sapi, sapi.is_managed()), path.filter(|_| !config.wants_cluster()))?;
+        snapshot::set_link(host_name(config, sapi, sapi.is_managed()), path.filter(|_| !config.wants_cluster()))?;
     }
     if config.starts_cluster() && !sapi.is_cli() {
         // A master, such as php-fpm, keeps this host's keys. After a reboot, scripts may run first.
-        snapshot::link::set(role::link_name(config), path)?;
+        snapshot::set_link(role::link_name(config), path)?;
     }
     Ok(())
 }
 
 /// The snapshot of a script's stopped server; `None`: there is none. The error says why the script cannot use it.
 pub(crate) fn open_servers_file(config: &Config, sapi: &Sapi) -> io::Result<Option<Arc<SnapshotFile>>> {
-    let linked = |is_managed| snapshot::link::get(host_name(config, sapi, is_managed)).transpose();
+    let linked = |is_managed| snapshot::follow_link(host_name(config, sapi, is_managed)).transpose();
     let path = match &config.snapshot {
         // The same order as that of the sockets.
         SnapshotPath::Auto => linked(true).or_else(|| linked(false)).transpose()?,
@@ -90,12 +81,11 @@ pub(crate) fn open_servers_file(config: &Config, sapi: &Sapi) -> io::Result<Opti
         SnapshotPath::Off => None,
     };
     let Some(path) = path else { return Ok(None) };
-    let file = path.clone();
-    let may_replace = move || {
+    let may_replace = snapshot::ask_disk(&path, |file| {
         file.symlink_metadata()?;
-        Ok(rustix::fs::access(file.parent().unwrap_or(&file), rustix::fs::Access::WRITE_OK)?)
-    };
-    match snapshot::ask_disk(may_replace) {
+        Ok(rustix::fs::access(file.parent().unwrap_or(file), rustix::fs::Access::WRITE_OK)?)
+    });
+    match may_replace {
         Ok(()) => SnapshotFile::open(path, false).map(|file| Some(Arc::new(file))),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(io::Error::other(format!("{}: {error}", path.display()))),
@@ -131,7 +121,8 @@ impl SegmentAccess {
 
     /// Writes the changes that no node has written, unless a node runs. It may have been killed, or not started since a reload.
     pub(crate) fn save_without_node(&self) {
-        let (Some(snapshots), Some(log), segment) = (&self.snapshots, &self.log, &self.segment) else { return };
+        let (Some(snapshots), Some(log)) = (&self.snapshots, &self.log) else { return };
+        let segment = &self.segment;
         let is_due = segment.table().users().next().is_some() && !segment.has_node();
         // A node that has just finished holds the mutex until its process has ended.
         if is_due && let Ok(_node_mutex) = segment.node_mutex().lock_timeout(100) {

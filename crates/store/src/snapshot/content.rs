@@ -1,5 +1,6 @@
 //! Turns a store into a snapshot, and a snapshot into a store.
 
+use std::collections::BTreeSet;
 use std::io::{self, Read, Seek, Write};
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -12,7 +13,7 @@ use crate::segment::Segment;
 use crate::segment::lineage::Lineage;
 use crate::segment::position::{NEVER_JOINED, WakeState};
 use crate::segment::stamps::{Age, AgeSource};
-use crate::store::{SHARDS, SavedEntry, Source, Store, export_layout_7};
+use crate::store::{SavedEntry, Source, Store, export_layout_7};
 
 /// A block ends with the entry that reaches this size, in bytes.
 const BLOCK_BYTES: usize = 64 * 1024;
@@ -50,12 +51,11 @@ pub fn write(
 
 /// Writes a snapshot of a segment of layout 7, whose server has stopped using it. Errors: as for [`write()`].
 pub fn write_layout_7(segment: &Segment, config: &Config, out: impl Write) -> io::Result<()> {
-    let (clock, is_shared) = (Clock::System, segment.table().has_had_node());
-    let (since_ms, header) = (clock.now_ms(), header_of(segment, &clock, is_shared, config, true));
-    let read_at = if is_shared { header.stamp.to_bits() } else { 1 };
+    let since_ms = Clock::System.now_ms();
+    let header = header_of(segment, &Clock::System, segment.table().has_had_node(), config, true);
+    let read_at = if header.clustered { header.stamp } else { Stamp::from_bits(1) };
     write_entries(&header, out, &mut || Ok(()), |shard, each| {
-        export_layout_7(segment, shard, (since_ms, read_at), each)?;
-        Ok(Some(shard + 1).filter(|next| *next < SHARDS))
+        export_layout_7(segment, shard, (since_ms, read_at), each)
     })
 }
 
@@ -66,11 +66,12 @@ fn write_entries(
     pause: &mut dyn FnMut() -> io::Result<()>,
     mut export: impl FnMut(usize, &mut dyn FnMut(&SavedEntry<'_>)) -> Result<Option<usize>, Refusal>,
 ) -> io::Result<()> {
-    let (mut encoder, mut block, mut entries, mut ranks) = (Encoder::new(out)?, Vec::new(), Vec::new(), Vec::new());
+    let mut encoder = Encoder::new(out)?;
+    let [mut block, mut entries, mut series, mut epochs, mut ranks]: [Vec<u8>; 5] = Default::default();
     append(&mut block, header);
     encoder.block(&block)?;
-    let (mut cursor, mut attempts) = (Some(0), 0);
-    let (mut epochs, mut series) = (Vec::new(), Vec::new());
+    let mut cursor = Some(0);
+    let mut attempts = 0;
     while let Some(at) = cursor {
         let mut add = |entry: &SavedEntry<'_>| {
             append(&mut entries, entry);
@@ -100,12 +101,14 @@ fn write_entries(
 }
 
 fn header_of(segment: &Segment, clock: &Clock, clustered: bool, config: &Config, orderly: bool) -> Header {
-    let position = &segment.annex().position;
+    let annex = segment.annex();
+    let position = &annex.position;
     let is_awake = position.wake() == WakeState::Awake;
     let cluster_time = position.cluster_time.load(Relaxed);
     let tombstones_ms = position.tombstones_ms.load(Relaxed);
-    let folded_at = if segment.predates_layout_9() { 0 } else { segment.annex().folded_at.load(Relaxed) };
-    let (stamp, is_outdated) = (stamp_of(segment, clock), segment.is_outdated());
+    let folded_at = if segment.predates_layout_9() { 0 } else { annex.folded_at.load(Relaxed) };
+    let stamp = stamp_of(segment, clock);
+    let is_outdated = segment.is_outdated();
     let separation = if is_outdated { Separation::default() } else { separation_of(segment, clock) };
     let age = if is_outdated { None } else { segment.age(clock) };
     let is_apart = separation.absent.iter().any(|[word, ..]| *word != 0);
@@ -124,8 +127,8 @@ fn header_of(segment: &Segment, clock: &Clock, clustered: bool, config: &Config,
         unfolded_ms: tombstones_ms.min(cluster_time.saturating_sub(folded_at)),
         leased_at: position.leased_at.get(),
         predecessors: if is_awake { Vec::new() } else { position.predecessors() },
-        voters: segment.annex().voters(),
-        lineage: if segment.has_layout_7() { Lineage::default() } else { segment.annex().lineage.get() },
+        voters: annex.voters(),
+        lineage: if segment.has_layout_7() { Lineage::default() } else { annex.lineage.get() },
         separation,
         aged_to: age.map_or(stamp, |age| age.present),
         timeline: age.filter(|age| age.source == AgeSource::Cluster).map_or(0, |age| age.timeline),
@@ -162,37 +165,37 @@ pub fn load(store: &Store, config: &Config, mut input: impl Read + Seek) -> Resu
     if header.cluster_id != config.cluster_id && (header.clustered || !store.options().clustered) {
         return Err(LoadError::OtherCluster(header.cluster_id.chars().take(64).collect()));
     }
-    let mut passes = [false; 2];
+    let mut passes = BTreeSet::new();
     // The host went on while it wrote the file.
     let mut latest = header.stamp;
     decoder.entries(|entry| {
         latest = latest.max(entry.latest_stamp());
-        passes[usize::from(entry.is_evictable())] = true;
+        passes.insert(entry.is_evictable());
         store.import_cover(entry);
     })?;
 
-    let (segment, clock) = (store.segment(), store.clock());
+    let segment = store.segment();
+    let clock = store.clock();
     if store.stats().bytes_used == 0 {
         segment.set_hash_seed(header.hash_seed);
     }
     segment.hlc_observe(latest.next(), clock);
-    let age_ms = clock.wall_ms().saturating_sub(header.wall_ms);
+    let known_age_ms = clock.wall_ms().checked_sub(header.wall_ms);
+    let age_ms = known_age_ms.unwrap_or(0);
     if header.stamp != Stamp::NONE {
         // A clock that went on from the snapshot would open shares that a later fold has covered.
-        let source = if clock.wall_ms() < header.wall_ms { AgeSource::Unknown } else { AgeSource::WallClocks };
-        segment.guess_time(header.stamp, (source != AgeSource::Unknown).then_some(age_ms), clock);
+        segment.guess_time(header.stamp, known_age_ms, clock);
+        let source = if known_age_ms.is_some() { AgeSource::WallClocks } else { AgeSource::Unknown };
         segment.set_age(Age { present: header.aged_to.plus_ms(age_ms), timeline: header.timeline, source }, clock);
         segment.note_loaded(header.stamp, header.aged_to);
     }
     let source = source_of(&header, age_ms, clock);
     let mut live = 0_u64;
     // If memory is short, the entries that a full store would evict are left out first.
-    let imported =
-        [false, true].into_iter().filter(|evictable| passes[usize::from(*evictable)]).try_for_each(|evictable| {
-            let (decoder, _) = Decoder::open(&mut input)?;
-            decoder
-                .entries(|entry| live += u64::from(entry.is_evictable() == evictable && store.import(entry, &source)))
-        });
+    let imported = passes.into_iter().try_for_each(|evictable| {
+        let (decoder, _) = Decoder::open(&mut input)?;
+        decoder.entries(|entry| live += u64::from(entry.is_evictable() == evictable && store.import(entry, &source)))
+    });
     let keys = store.stats().entries;
     // Without its position, a cluster would take even an outdated part for current.
     restore_position(store, config, &header, imported.is_ok() && keys >= live);
@@ -205,7 +208,8 @@ pub fn load(store: &Store, config: &Config, mut input: impl Read + Seek) -> Resu
 /// Keys that were written since stay as they are. Errors (some may be corrected): the file is damaged, or is another one.
 pub fn correct_age(store: &Store, input: impl Read + Seek, ahead_ms: i64) -> Result<(), LoadError> {
     let (decoder, header) = Decoder::open(input)?;
-    let (segment, clock) = (store.segment(), store.clock());
+    let segment = store.segment();
+    let clock = store.clock();
     let age = segment.age(clock).filter(|_| segment.has_loaded(header.stamp));
     let age = age.ok_or_else(|| io::Error::other("it is not the one that was loaded"))?;
     let age_ms = age.present.wall_ms().saturating_sub(header.aged_to.wall_ms()).saturating_add_signed(-ahead_ms);

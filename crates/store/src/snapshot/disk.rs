@@ -6,13 +6,15 @@
 
 use std::any::Any;
 use std::cell::Cell;
-use std::io;
+use std::fs::{File, Metadata};
+use std::io::{self, BufWriter, Read, Seek, SeekFrom, Write};
+use std::path::Path;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU32};
-use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Arc, LazyLock};
 use std::thread::JoinHandle;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rustix::process::Pid;
 
@@ -21,19 +23,26 @@ use crate::signals::with_signals_blocked;
 
 /// A disk hangs if one call takes this long. A sync on a busy disk can take some seconds.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// The same in a [hurry](Disk::in_a_hurry). Calls wait for a new node for 2 s by default.
+/// The same in a [hurry](Disk::set_hurried). Calls wait for a new node for 2 s by default.
 const PATIENCE_IN_A_HURRY: Duration = Duration::from_secs(1);
 /// Time between two checks of whether the patience has ended.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
+
+/// Most bytes of one read or write. Each costs a thread.
+pub(super) const STEP_BYTES: usize = 1 << 20;
+/// Most bytes of one sync. One sync of a whole snapshot can take minutes, and would look like a hang.
+const SYNC_BYTES_MAX: usize = 16 * STEP_BYTES;
+/// If a sync has taken less than one part in so many of the patience, the next one takes twice the bytes.
+const FAST_SYNC_PARTS: u32 = 5;
 
 type Answer = io::Result<Box<dyn Any + Send>>;
 type Call = Box<dyn FnOnce() -> Answer + Send>;
 
 /// The way to one disk. Clones share their state.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(super) struct Disk(Arc<State>);
 
-#[derive(Debug, Default)]
+#[derive(Default)]
 struct State {
     patience: Duration,
     is_hurried: AtomicBool,
@@ -58,24 +67,38 @@ fn hang() -> io::Error {
     io::Error::new(io::ErrorKind::TimedOut, "the disk does not answer")
 }
 
-/// Runs a `call` that uses paths, before a snapshot's directory is open. Errors: its own, or `TimedOut` if the disk hangs.
-pub fn ask_disk<T: Send + 'static>(call: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
+/// Runs `call` on `path`, before a snapshot's directory is open. Errors: its own, or `TimedOut` if the disk hangs.
+pub fn ask_disk<T: Send + 'static>(
+    path: &Path,
+    call: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
     // A start makes several of these calls, and should wait only for the first.
     static OF_PATHS: LazyLock<Disk> = LazyLock::new(Disk::new);
-    OF_PATHS.ask(call)
+    let path = path.to_owned();
+    OF_PATHS.ask(move || call(&path))
 }
 
 thread_local! {
     static IS_LOADING: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Runs `load`, whose calls wait for the disk however long it takes. A host that went on without its file would give its
-/// numbers twice.
-pub fn patiently<T>(load: impl FnOnce() -> T) -> T {
-    let before = IS_LOADING.replace(true);
-    let loaded = load();
-    IS_LOADING.set(before);
-    loaded
+/// While it lives, the calls of this thread wait for the disk however long it takes. A host that went on without its file
+/// would give its numbers twice.
+pub struct Loading {
+    was_loading: bool,
+}
+
+impl Loading {
+    /// Begins the time without a bound.
+    pub fn begin() -> Self {
+        Self { was_loading: IS_LOADING.replace(true) }
+    }
+}
+
+impl Drop for Loading {
+    fn drop(&mut self) {
+        IS_LOADING.set(self.was_loading);
+    }
 }
 
 impl Disk {
@@ -84,18 +107,16 @@ impl Disk {
         Self(Arc::new(State { patience, ..State::default() }))
     }
 
-    /// Shortens the patience during `work`, also for the calls that are under way.
-    pub(super) fn in_a_hurry(&self, work: impl FnOnce()) {
-        self.0.is_hurried.store(true, Relaxed);
-        work();
-        self.0.is_hurried.store(false, Relaxed);
+    /// A hurry shortens the patience, also for the calls that are under way.
+    pub(super) fn set_hurried(&self, is_hurried: bool) {
+        self.0.is_hurried.store(is_hurried, Relaxed);
     }
 
     pub(super) fn is_hurried(&self) -> bool {
         self.0.is_hurried.load(Relaxed)
     }
 
-    pub(super) fn patience(&self) -> Duration {
+    fn patience(&self) -> Duration {
         if self.is_hurried() { PATIENCE_IN_A_HURRY } else { self.0.patience }
     }
 
@@ -144,17 +165,15 @@ impl Disk {
         // At the limit of tasks, a snapshot is worth more than the bound.
         let Ok(thread) = thread else { return call() };
         let _ = give.send(call);
-        let result = self.wait_for(&answered)?;
-        join(thread);
-        result
-    }
 
-    fn wait_for(&self, answered: &Receiver<Answer>) -> io::Result<Answer> {
         // By the clock, a process that was paused would take its disk for a hanging one.
         let mut waited = Duration::ZERO;
         while waited < self.patience() {
             match answered.recv_timeout(LOOK_EVERY) {
-                Ok(answer) => return Ok(answer),
+                Ok(answer) => {
+                    join(thread);
+                    return answer;
+                }
                 Err(RecvTimeoutError::Timeout) => waited += LOOK_EVERY,
                 Err(RecvTimeoutError::Disconnected) => return Err(io::Error::other("a call to the disk has panicked")),
             }
@@ -163,17 +182,9 @@ impl Disk {
         Err(hang())
     }
 
-    /// Drops an open `file`. On a file server that writes its last bytes, and so may hang too.
-    pub(super) fn close(&self, file: impl Send + 'static) {
-        let close = move || {
-            drop(file);
-            Ok(())
-        };
-        if self.hangs() {
-            let _ = spawn(close);
-        } else {
-            let _ = self.ask(close);
-        }
+    /// Takes over an open `file` of this disk.
+    pub(super) fn stream(&self, file: File) -> Stream {
+        Stream { disk: self.clone(), file: Some(Arc::new(file)), unsynced_bytes: 0, sync_bytes: STEP_BYTES }
     }
 }
 
@@ -191,5 +202,91 @@ fn join(thread: JoinHandle<Pid>) {
             return;
         }
         std::thread::sleep(Duration::from_micros(100));
+    }
+}
+
+/// An open file. It is read and written in steps that a slow disk ends within the patience. Each method can fail with a
+/// [hang](is_hang).
+pub(super) struct Stream {
+    disk: Disk,
+    /// `None` only during the drop.
+    file: Option<Arc<File>>,
+    unsynced_bytes: usize,
+    sync_bytes: usize,
+}
+
+impl Stream {
+    fn ask<T: Send + 'static>(&self, call: impl FnOnce(&File) -> io::Result<T> + Send + 'static) -> io::Result<T> {
+        let file = self.file.clone().expect("an open file");
+        self.disk.ask(move || call(&file))
+    }
+
+    pub(super) fn metadata(&self) -> io::Result<Metadata> {
+        self.ask(File::metadata)
+    }
+
+    pub(super) fn give_to(&self, user: Option<u32>) -> io::Result<()> {
+        self.ask(move |file| std::os::unix::fs::fchown(file, user, None))
+    }
+
+    /// Has `write` fill the file, and returns when all of it is on disk.
+    pub(super) fn fill(self, write: impl FnOnce(&mut dyn Write) -> io::Result<()>) -> io::Result<()> {
+        let mut buffered = BufWriter::with_capacity(STEP_BYTES, self);
+        let written = write(&mut buffered).and_then(|()| buffered.flush());
+        // After an error, a drop would still write the buffer.
+        let (stream, _) = buffered.into_parts();
+        written.and_then(|()| stream.ask(File::sync_all))
+    }
+}
+
+impl Write for Stream {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let step = bytes[..bytes.len().min(STEP_BYTES)].to_vec();
+        if self.unsynced_bytes + step.len() > self.sync_bytes {
+            let begun = Instant::now();
+            self.ask(File::sync_data)?;
+            if begun.elapsed() < self.disk.patience() / FAST_SYNC_PARTS {
+                self.sync_bytes = SYNC_BYTES_MAX.min(2 * self.sync_bytes);
+            }
+            self.unsynced_bytes = 0;
+        }
+        let written = self.ask(move |mut file| file.write(&step))?;
+        self.unsynced_bytes += written;
+        Ok(written)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl Read for Stream {
+    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
+        let mut step = vec![0; out.len().min(STEP_BYTES)];
+        let (len, step) = self.ask(move |mut file| Ok((file.read(&mut step)?, step)))?;
+        out[..len].copy_from_slice(&step[..len]);
+        Ok(len)
+    }
+}
+
+impl Seek for Stream {
+    fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
+        self.ask(move |mut file| file.seek(to))
+    }
+}
+
+impl Drop for Stream {
+    /// On a file server a close writes the last bytes, and so may hang too.
+    fn drop(&mut self) {
+        let file = self.file.take();
+        let close = move || {
+            drop(file);
+            Ok(())
+        };
+        if self.disk.hangs() {
+            let _ = spawn(close);
+        } else {
+            let _ = self.disk.ask(close);
+        }
     }
 }

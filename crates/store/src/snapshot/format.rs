@@ -30,7 +30,7 @@ pub(super) const RANKS: &[u8] = b"ranks";
 /// The facts of a snapshot besides its entries. Those about the cluster are explained in `segment::position`.
 ///
 /// The fields are written in this order. Earlier releases wrote fewer, so [`Decoder::open`] reads the last ones itself.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Serialize, Deserialize)]
 pub(super) struct Header {
     pub cluster_id: String,
     pub node_id: String,
@@ -69,7 +69,7 @@ pub(super) struct Header {
 }
 
 /// What a host knows of the hosts that may be counting without it. [`crate::segment::annex::Annex`] explains the fields.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 pub(super) struct Separation {
     pub absent: [AbsenceWords; 4],
     pub heard_at: Stamp,
@@ -77,18 +77,23 @@ pub(super) struct Separation {
 
 /// Why a file is not loaded. No message has a key or a value.
 #[derive(Debug, thiserror::Error)]
-#[allow(missing_docs, reason = "each message says it")]
 pub enum LoadError {
+    /// It lacks the magic.
     #[error("it is not a snapshot")]
     NoSnapshot,
+    /// Another release has written it in this format.
     #[error("it has format {0}, and this release reads format {FORMAT}")]
     Format(u32),
+    /// It ends after so many bytes, before its last block.
     #[error("it is cut off after {0} bytes")]
     CutOff(u64),
+    /// The block that ends at this byte has a wrong checksum or content, or bytes follow the last block.
     #[error("it is damaged before byte {0}")]
     Damaged(u64),
+    /// It has this cluster id, cut to 64 characters.
     #[error("it belongs to the cluster {0:?} (ephpm_kv.cluster_id)")]
     OtherCluster(String),
+    /// It cannot be opened or read.
     #[error("{0}")]
     Io(#[from] io::Error),
 }
@@ -120,6 +125,13 @@ pub(super) fn append(block: &mut Vec<u8>, value: &impl Serialize) {
     *block = postcard::to_extend(value, std::mem::take(block)).expect("postcard encodes these types");
 }
 
+/// Decodes a value at the start of `bytes`, and moves on. `None`: there is no such value, and no bytes are left.
+fn take<'a, T: Deserialize<'a>>(bytes: &mut &'a [u8]) -> Option<T> {
+    let (value, rest) = postcard::take_from_bytes(std::mem::take(bytes)).ok()?;
+    *bytes = rest;
+    Some(value)
+}
+
 /// Reads and checks blocks. It allocates only for bytes that the file has.
 pub(super) struct Decoder<R> {
     input: R,
@@ -142,18 +154,15 @@ impl<R: Read + Seek> Decoder<R> {
             FORMAT => decoder.next_block()?,
             other => return Err(LoadError::Format(other)),
         }
-        match postcard::take_from_bytes::<Header>(&decoder.bytes) {
-            Ok((header, rest)) if header.origin != 0 => {
-                let (lineage, rest) = postcard::take_from_bytes(rest).unwrap_or_default();
-                let (tombstones_ms, rest) = postcard::take_from_bytes(rest).unwrap_or((header.unfolded_ms, &[]));
-                let (separation, rest) = postcard::take_from_bytes(rest).unwrap_or_default();
-                let (aged_to, timeline, origins_apart, has_confirmed) =
-                    postcard::from_bytes(rest).unwrap_or((header.stamp, 0, Vec::new(), false));
-                let header = Header { lineage, tombstones_ms, separation, ..header };
-                Ok((decoder, Header { aged_to, timeline, origins_apart, has_confirmed, ..header }))
-            }
-            _ => Err(LoadError::Damaged(decoder.position)),
-        }
+        let rest = &mut &*decoder.bytes;
+        let header = take::<Header>(rest).filter(|header| header.origin != 0);
+        let mut header = header.ok_or(LoadError::Damaged(decoder.position))?;
+        header.lineage = take(rest).unwrap_or_default();
+        header.tombstones_ms = take(rest).unwrap_or(header.unfolded_ms);
+        header.separation = take(rest).unwrap_or_default();
+        (header.aged_to, header.timeline, header.origins_apart, header.has_confirmed) =
+            take(rest).unwrap_or((header.stamp, 0, Vec::new(), false));
+        Ok((decoder, header))
     }
 
     /// Passes each entry to `each`, and checks that the file ends after them.
@@ -163,32 +172,31 @@ impl<R: Read + Seek> Decoder<R> {
             if self.bytes.is_empty() {
                 return if self.fill(1).is_ok() { Err(LoadError::Damaged(self.position)) } else { Ok(()) };
             }
-            let (mut left, mut ranks) = (&self.bytes[..], [].iter());
-            let (mut epochs, mut series): (&[u8], &[u8]) = (&[], &[]);
+            let mut left = &*self.bytes;
+            let [mut series, mut epochs, mut ranks]: [&[u8]; 3] = Default::default();
             while !left.is_empty() {
-                let decoded =
-                    postcard::take_from_bytes::<SavedEntry<'_>>(left).ok().filter(|(entry, _)| entry.is_valid());
-                let Some((mut entry, rest)) = decoded else { return Err(LoadError::Damaged(self.position)) };
+                let mut entry =
+                    take(&mut left).filter(SavedEntry::is_valid).ok_or(LoadError::Damaged(self.position))?;
                 match entry.as_column() {
                     Some((SERIES, fields)) => series = fields,
                     Some((EPOCHS, fields)) => epochs = fields,
-                    Some((RANKS, fields)) => ranks = fields.iter(),
+                    Some((RANKS, fields)) => ranks = fields,
                     _ => {
                         if let Some(write) = &mut entry.diverged {
-                            (write.series, series) = postcard::take_from_bytes(series).unwrap_or_default();
+                            write.series = take(&mut series).unwrap_or_default();
                         }
-                        (entry.epoch, epochs) = postcard::take_from_bytes(epochs).unwrap_or_default();
-                        entry.rank = ranks.next().copied().unwrap_or(0);
+                        entry.epoch = take(&mut epochs).unwrap_or(0);
+                        entry.rank = take(&mut ranks).unwrap_or(0);
                         each(&entry);
                     }
                 }
-                left = rest;
             }
         }
     }
 
     fn next_block(&mut self) -> Result<(), LoadError> {
-        let (len, checksum) = (u32::from_le_bytes(self.array()?), u64::from_le_bytes(self.array()?));
+        let len = u32::from_le_bytes(self.array()?);
+        let checksum = u64::from_le_bytes(self.array()?);
         self.fill(len as usize)?;
         self.checksum = xxh3_64_with_seed(&self.bytes, self.checksum);
         if self.checksum == checksum { Ok(()) } else { Err(LoadError::Damaged(self.position)) }

@@ -4,14 +4,11 @@
 //! a hanging disk without a bound.
 
 mod content;
-mod directory;
 mod disk;
 mod file;
 mod format;
-pub mod link;
 mod parked;
 mod place;
-mod stream;
 
 use std::io;
 use std::sync::Arc;
@@ -19,10 +16,10 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 pub use content::{Loaded, correct_age, load, write, write_layout_7};
-pub use disk::{ask_disk, patiently};
+pub use disk::{Loading, ask_disk};
 pub use file::{Keep, SnapshotFile};
 pub use format::{Encoder, LoadError};
-pub use place::{DefaultPath, default_path, has_default_file};
+pub use place::{DefaultPath, default_path, follow_link, has_default_file, set_link};
 
 use self::disk::is_hang;
 use crate::clock::show_time;
@@ -59,6 +56,10 @@ impl Snapshots {
         &self.store.annex().snapshot
     }
 
+    fn wall_ms(&self) -> u64 {
+        self.store.clock().wall_ms()
+    }
+
     fn count_failure(&self) {
         self.status().failures.fetch_add(1, Relaxed);
     }
@@ -71,7 +72,8 @@ impl Snapshots {
     /// `is_needless` holds. A script's node gives the file up if `is_server`. `false`: another segment keeps the file.
     pub fn reserve(&self, is_server: bool, is_needless: &dyn Fn() -> bool) -> bool {
         let leave_ms = if self.config.starts_cluster() { self.config.leave_timeout_ms } else { 0 };
-        let (begun, mut patience) = (Instant::now(), STOP_TIMEOUT + Duration::from_millis(leave_ms));
+        let begun = Instant::now();
+        let mut patience = STOP_TIMEOUT + Duration::from_millis(leave_ms);
         let is_reserved = loop {
             if self.file.lock(self.store.origin()) {
                 break true;
@@ -92,45 +94,48 @@ impl Snapshots {
     /// Loads the reserved file for a script, which must not change a file that it cannot use whole. The error says why
     /// it cannot; the store may then have a part.
     pub fn load_whole(&self) -> Result<(), String> {
-        let loaded = patiently(|| self.read()).ok_or("it does not exist")?.map_err(|error| error.to_string())?;
-        match loaded {
-            Loaded { clustered: true, .. } => Err("it is of a cluster, and ephpm_kv.bind is not set".to_owned()),
-            Loaded { left_out: 1.., .. } => Err("it does not fit in ephpm_kv.memory".to_owned()),
-            Loaded { .. } => {
-                self.status().fingerprint.store(self.store.fingerprint().unwrap_or(0), Relaxed);
-                Ok(())
-            }
+        let _loading = Loading::begin();
+        let loaded = self.read().map_err(|error| error.to_string())?.ok_or("it does not exist")?;
+        if loaded.clustered {
+            return Err("it is of a cluster, and ephpm_kv.bind is not set".to_owned());
         }
+        if loaded.left_out != 0 {
+            return Err("it does not fit in ephpm_kv.memory".to_owned());
+        }
+        self.status().fingerprint.store(self.store.fingerprint().unwrap_or(0), Relaxed);
+        Ok(())
     }
 
     /// Reads the file into the store; `None`: there is no file.
-    fn read(&self) -> Option<Result<Loaded, LoadError>> {
-        let input = self.file.read_to_load().transpose()?.map_err(LoadError::from);
-        Some(input.and_then(|input| self.file.while_busy(|| load(&self.store, &self.config, input))))
+    fn read(&self) -> Result<Option<Loaded>, LoadError> {
+        self.file.load(|input| load(&self.store, &self.config, input))
     }
 
     /// Opens the file for [`correct_age`]. It stays readable when a later one replaces it. `None`: it cannot be opened.
     pub fn open(&self) -> Option<Box<dyn Input>> {
-        Some(Box::new(self.file.read().ok()??))
+        Some(Box::new(self.file.read(None).ok()??))
     }
 
     /// Loads the file into the empty store, and logs one line. A file that cannot be loaded is never replaced.
     pub fn load(&self) {
-        patiently(|| self.load_or_set_aside());
+        let _loading = Loading::begin();
+        self.load_or_set_aside();
         self.file.end_load();
     }
 
     fn load_or_set_aside(&self) {
-        let (file, now_ms) = (self.file.path().display(), self.store.clock().wall_ms());
+        let file = self.file.path().display();
+        let now_ms = self.wall_ms();
         if !self.file.keep_lock(self.store.origin()) {
             tracing::error!(%file, "another server uses this snapshot file (ephpm_kv.snapshot): starting empty and writing none");
             self.count_failure();
             return self.refuse("another server uses this file");
         }
-        let Some(loaded) = self.read() else { return };
-        match loaded {
-            Ok(Loaded { wall_ms, orderly, keys, left_out, .. }) => {
-                let (of, age_s) = (show_time(wall_ms), now_ms.saturating_sub(wall_ms) / 1_000);
+        match self.read() {
+            Ok(None) => {}
+            Ok(Some(Loaded { wall_ms, orderly, keys, left_out, .. })) => {
+                let of = show_time(wall_ms);
+                let age_s = now_ms.saturating_sub(wall_ms) / 1_000;
                 self.status().current_at_ms.store(wall_ms, Relaxed);
                 if left_out != 0 {
                     let kept = self.set_aside();
@@ -152,10 +157,11 @@ impl Snapshots {
     /// Keeps the file for inspection, and says where.
     fn set_aside(&self) -> String {
         self.count_failure();
-        self.file.set_aside(self.store.clock().wall_ms()).map(|path| path.display().to_string()).unwrap_or_else(|_| {
-            self.refuse("the file could be neither loaded nor renamed");
-            "in place, so no snapshot is written until a restart".to_owned()
-        })
+        if let Ok(path) = self.file.set_aside(self.wall_ms()) {
+            return path.display().to_string();
+        }
+        self.refuse("the file could be neither loaded nor renamed");
+        "in place, so no snapshot is written until a restart".to_owned()
     }
 
     fn refuse(&self, why: &str) {
@@ -168,7 +174,7 @@ impl Snapshots {
         let is_unchanged = self.store.fingerprint() == Ok(self.status().fingerprint.load(Relaxed));
         let is_current = is_unchanged && self.file.exists().unwrap_or(false);
         if is_current {
-            self.status().current_at_ms.store(self.store.clock().wall_ms(), Relaxed);
+            self.status().current_at_ms.store(self.wall_ms(), Relaxed);
         }
         is_current
     }
@@ -185,7 +191,7 @@ impl Snapshots {
 
     /// Writes the snapshot of a process that stops or reloads, or logs why not.
     pub fn save_last(&self) {
-        self.file.disk().wait_for_recovery();
+        self.file.disk.wait_for_recovery();
         let saved = self.try_save(true, &mut || Ok(()));
         if !saved.as_ref().is_err_and(is_hang) {
             return self.report(saved);
@@ -193,7 +199,7 @@ impl Snapshots {
         // The thread that hangs keeps the descriptor open, and would keep the next server from the file.
         self.file.unlock();
         let file = self.file.path().display();
-        if self.file.disk().is_hurried() {
+        if self.file.disk.is_hurried() {
             self.status().wanted.store(1, Relaxed);
             tracing::info!(target: NOTICE, %file, "the reload does not wait for the disk: the next node writes the snapshot");
         } else {
@@ -202,24 +208,26 @@ impl Snapshots {
         }
     }
 
-    /// Runs `finish` with little patience for the disk: calls wait for the segment's next node, which has the same keys.
-    pub fn before_successor(&self, finish: impl FnOnce()) {
-        self.file.disk().in_a_hurry(finish);
+    /// In a hurry there is little patience for the disk: calls wait for the segment's next node, which has the same keys.
+    pub fn set_hurried(&self, is_hurried: bool) {
+        self.file.disk.set_hurried(is_hurried);
     }
 
     fn try_save(&self, orderly: bool, pause: &mut dyn FnMut() -> io::Result<()>) -> io::Result<()> {
         self.attempt(|| {
-            let (fingerprint, wall_ms) =
-                (self.store.fingerprint().map_err(io::Error::other)?, self.store.clock().wall_ms());
-            let (begun, user) = (Instant::now(), self.store.table().users().next());
+            let status = self.status();
+            let fingerprint = self.store.fingerprint().map_err(io::Error::other)?;
+            let wall_ms = self.wall_ms();
+            let begun = Instant::now();
+            let user = self.store.table().users().next();
             self.file.replace(user, |file| write(&self.store, &self.config, orderly, file, pause))?;
-            self.status().fingerprint.store(fingerprint, Relaxed);
-            self.status().current_at_ms.store(wall_ms, Relaxed);
+            status.fingerprint.store(fingerprint, Relaxed);
+            status.current_at_ms.store(wall_ms, Relaxed);
             tracing::debug!(took_ms = begun.elapsed().as_millis(), "wrote a snapshot");
-            if !self.status().error.get().is_empty() && !orderly {
+            if !status.error.get().is_empty() && !orderly {
                 tracing::info!(target: NOTICE, "snapshots are written again");
             }
-            self.status().error.set("");
+            status.error.set("");
             Ok(())
         })
     }
@@ -231,7 +239,7 @@ impl Snapshots {
             return;
         }
         let fill = |file: &mut dyn io::Write| write(&self.store, &self.config, false, file, &mut || Ok(()));
-        match self.file.keep(keep, self.store.clock().wall_ms(), is_saved, fill) {
+        match self.file.keep(keep, self.wall_ms(), is_saved, fill) {
             Ok(path) if keep == Keep::Dropped => tracing::debug!(kept = %path.display(), "kept the snapshot"),
             Ok(path) => {
                 tracing::info!(target: NOTICE, kept = %path.display(), "kept this host's keys in a rejected file")
@@ -245,7 +253,8 @@ impl Snapshots {
 
     /// Runs `write` if this segment may write the file.
     fn attempt(&self, write: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
-        let (segment, status) = (self.store.segment(), self.status());
+        let segment = self.store.segment();
+        let status = self.status();
         let is_refused = status.must_load.is_set() || status.refused_path.load(Relaxed) == self.path_hash();
         if is_refused || segment.is_damaged() || segment.annex().usage() == Usage::Closed {
             return Ok(());
@@ -266,14 +275,15 @@ impl Snapshots {
     /// Logs the error of a write, unless it is the same as the last one.
     fn report(&self, result: io::Result<()>) {
         let status = self.status();
-        let error = match result.map_err(|error| (error.kind(), error)) {
-            Ok(()) | Err((io::ErrorKind::Interrupted, _)) => return,
+        let Err(error) = result else { return };
+        let error = match error.kind() {
+            io::ErrorKind::Interrupted => return,
             // The last snapshot follows, and says so.
-            Err((_, error)) if is_hang(&error) && self.file.disk().is_hurried() => return,
-            Err((io::ErrorKind::PermissionDenied, error)) => {
+            _ if is_hang(&error) && self.file.disk.is_hurried() => return,
+            io::ErrorKind::PermissionDenied => {
                 format!("user {} needs write access to its directory: {error}", rustix::process::geteuid().as_raw())
             }
-            Err((_, error)) => error.to_string(),
+            _ => error.to_string(),
         };
         self.count_failure();
         if status.error.get() != error {

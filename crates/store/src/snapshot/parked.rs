@@ -14,12 +14,12 @@ use rustix::net::{
 };
 
 /// All processes that inherit it share one file.
-#[derive(Debug)]
 pub(super) struct Parked(UnixDatagram);
 
 impl Parked {
     pub(super) fn new(file: &File) -> io::Result<Self> {
-        let ((sender, queue), descriptors) = (UnixDatagram::pair()?, [file.as_fd()]);
+        let (sender, queue) = UnixDatagram::pair()?;
+        let descriptors = [file.as_fd()];
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
         let mut rights = SendAncillaryBuffer::new(&mut space);
         rights.push(SendAncillaryMessage::ScmRights(&descriptors));

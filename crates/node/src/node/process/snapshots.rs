@@ -45,7 +45,8 @@ impl Requests {
 
 impl Writer {
     pub fn start(snapshots: Snapshots, log: LogSink) -> Self {
-        let ((requests, requested), own) = (mpsc::channel(), snapshots.clone());
+        let (requests, requested) = mpsc::channel();
+        let own = snapshots.clone();
         let thread = std::thread::Builder::new().name("ephpm_kv_save".to_owned()).spawn(move || {
             let _here = log.install();
             own.check_access();
@@ -62,46 +63,37 @@ impl Writer {
 
     /// Cancels a snapshot in progress, and writes the last one at full speed. It gives up if the disk hangs.
     pub fn finish(self) {
-        if self.is_replaced() {
-            self.snapshots.clone().before_successor(|| self.save_last());
-        } else {
-            self.save_last();
-        }
-    }
-
-    /// Whether a reload keeps the segment, and wants another node for it.
-    fn is_replaced(&self) -> bool {
-        let segment = self.snapshots.store.segment();
-        let is_kept = segment.annex().usage() == Usage::Open && segment.annex().maker() == Maker::Master;
-        is_kept && segment.wanted_hash() != self.wanted_hash
-    }
-
-    fn save_last(self) {
+        let snapshots = self.snapshots;
+        let annex = snapshots.store.annex();
+        // A reload may keep the segment, and want another node for it.
+        let is_kept = annex.usage() == Usage::Open && annex.maker() == Maker::Master;
+        snapshots.set_hurried(is_kept && snapshots.store.segment().wanted_hash() != self.wanted_hash);
         drop(self.requests);
         let _ = self.thread.map(JoinHandle::join);
-        let segment = self.snapshots.store.segment();
         // A script that has only read leaves the server's file as it is.
-        if segment.annex().maker() != Maker::Script || !self.snapshots.is_current() {
-            self.snapshots.save_last();
+        if annex.maker() != Maker::Script || !snapshots.is_current() {
+            snapshots.save_last();
         }
-        if segment.annex().usage() != Usage::Open && segment.annex().maker() != Maker::Master {
+        if annex.usage() != Usage::Open && annex.maker() != Maker::Master {
             // The processes that have the descriptor too may live on.
-            self.snapshots.file.unlock();
+            snapshots.file.unlock();
         }
+        snapshots.set_hurried(false);
     }
 }
 
 fn write_until_stopped(snapshots: &Snapshots, requested: &Receiver<oneshot::Sender<()>>) {
-    let (interval, in_cluster) =
-        (Duration::from_secs(snapshots.config.snapshot_interval_s), snapshots.config.starts_cluster());
-    let wanted = &snapshots.store.annex().snapshot.wanted;
-    let (mut due, mut takes_requests_at) = (Instant::now() + interval / 2, Instant::now());
+    let interval = Duration::from_secs(snapshots.config.snapshot_interval_s);
+    let in_cluster = snapshots.config.starts_cluster();
+    let annex = snapshots.store.annex();
+    let wanted = &annex.snapshot.wanted;
+    let mut due = Instant::now() + interval / 2;
+    let mut takes_requests_at = Instant::now();
     // The previous node has left its last snapshot to this one. In a cluster, the loop sees that.
     if !in_cluster && wanted.swap(0, Ordering::Relaxed) != 0 && !snapshots.is_current() {
         snapshots.save(false, &mut || Ok(()));
     }
     // After a crash, the host would deliver the file's increments again, and a folded counter does not recognise them.
-    let annex = snapshots.store.annex();
     let has_file = annex.snapshot.current_at_ms.load(Ordering::Relaxed) != 0;
     let mut must_replace = in_cluster && has_file && snapshots.store.stats().pending != 0;
     let appendix = snapshots.store.segment().appendix();

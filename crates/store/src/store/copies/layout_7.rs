@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use super::saved::SavedEntry;
 use crate::error::Refusal;
 use crate::kind::Kind;
-use crate::record::{Incarnation, KEY_LEN_MAX, Key, NAMESPACE_LEN_MAX, Row, Stamp, Term};
+use crate::record::{Incarnation, KeyBuf, Row, Stamp, Term};
 use crate::segment::Segment;
 use crate::segment::mutex::RobustMutex;
 use crate::store::memory::bitfields::split;
@@ -31,11 +31,8 @@ const DIVERGED: u64 = 1 << 56;
 const SHORTENED: u64 = 1 << 58;
 const USED: u64 = 1 << 59;
 
-#[repr(C, align(128))]
-struct Global {
-    _lock: RobustMutex,
-    _words: [AtomicU64; 5],
-}
+/// The bytes of the store's lock and counters, which lie before its shards.
+const GLOBAL_BYTES: usize = 128;
 
 #[repr(C, align(128))]
 struct Shard {
@@ -52,7 +49,7 @@ struct Shard {
 struct Reader<'a> {
     segment: &'a Segment,
     /// See [`export_layout_7`].
-    times: (u64, u64),
+    times: (u64, Stamp),
     words: &'a [AtomicU64],
     /// The words of that transaction, by their index.
     journal: BTreeMap<usize, u64>,
@@ -67,40 +64,46 @@ impl Reader<'_> {
         Ok(self.journal.get(&index).copied().unwrap_or(stored))
     }
 
-    fn append(&mut self, first: usize, len: usize, out: &mut Vec<u8>) -> Result<(), Refusal> {
-        for at in (0..len).step_by(8) {
-            out.extend_from_slice(&self.word(first + at / 8)?.to_le_bytes()[..(len - at).min(8)]);
+    fn bytes(&mut self, first: usize, len: usize) -> Result<Vec<u8>, Refusal> {
+        let mut bytes = Vec::new();
+        for index in first..first + len.div_ceil(8) {
+            bytes.extend(self.word(index)?.to_le_bytes());
         }
-        Ok(())
+        bytes.truncate(len);
+        Ok(bytes)
     }
 
     /// Passes the entry at `reference` to `each`, and returns the next entry of its bucket.
     fn export(&mut self, reference: u32, each: &mut dyn FnMut(&SavedEntry<'_>)) -> Result<u32, Refusal> {
-        let (first, mut head) = (reference as usize * 2, [0; 8]);
+        let first = reference as usize * 2;
+        let mut head = [0; 8];
         for (index, word) in head.iter_mut().enumerate() {
             *word = self.word(first + index)?;
         }
         let [value, meta, link, began, origin, stamp, term, shape] = head;
-        let (mut key, mut content, mut piece) = (Vec::new(), Vec::new(), shape as u32);
-        self.append(first + 8, usize::from((shape >> 32) as u16), &mut key)?;
+        let key = self.bytes(first + 8, usize::from((shape >> 32) as u16))?;
+        let key = KeyBuf::from_parts(&key, usize::from((shape >> 48) as u8)).ok_or(Refusal::Damaged)?;
+        let mut content = Vec::new();
+        let mut piece = shape as u32;
         while piece != 0 {
             let (next, len) = split(self.word(piece as usize * 2)?);
-            self.append(piece as usize * 2 + 1, len as usize, &mut content)?;
+            content.extend(self.bytes(piece as usize * 2 + 1, len as usize)?);
             piece = next;
         }
         let (len, records) = split(value);
-        let (form, records) = match meta & (LIVE | COUNTER | PLACEHOLDER) {
-            flags if flags & LIVE == 0 => (Form::Tombstone, SHARES_MAX),
-            flags if flags & COUNTER != 0 => (Form::Counter, SHARES_MAX),
-            flags if flags & PLACEHOLDER != 0 => (Form::Placeholder(len), records as usize),
-            _ => (Form::Bytes(len), records as usize),
+        let form = match meta {
+            _ if meta & LIVE == 0 => Form::Tombstone,
+            _ if meta & COUNTER != 0 => Form::Counter,
+            _ if meta & PLACEHOLDER != 0 => Form::Placeholder(len),
+            _ => Form::Bytes(len),
         };
-        let bytes = if form == Form::Bytes(len) { content.get(records * Row::LEN..) } else { Some(&[][..]) };
-        let bytes = bytes.filter(|bytes| form != Form::Bytes(len) || bytes.len() == len as usize);
-        let parts = key.split_at_checked(usize::from((shape >> 48) as u8));
-        let fits =
-            |(namespace, name): &(&[u8], &[u8])| namespace.len() <= NAMESPACE_LEN_MAX && name.len() <= KEY_LEN_MAX;
-        let (bytes, (namespace, name)) = bytes.zip(parts.filter(fits)).ok_or(Refusal::Damaged)?;
+        let records = if form.len().is_some() { records as usize } else { SHARES_MAX };
+        let bytes = match form {
+            Form::Bytes(_) => {
+                content.get(records * Row::LEN..).filter(|it| it.len() == len as usize).ok_or(Refusal::Damaged)?
+            }
+            _ => &[],
+        };
         let incarnation = Incarnation { stamp: Stamp::from_bits(began), origin };
         let own = (meta & OWN != 0 && form.len().is_none()).then_some(value as i64);
         let me = self.segment.origin();
@@ -123,22 +126,23 @@ impl Reader<'_> {
             shares,
         };
         let shortened = shape & SHORTENED != 0 && self.segment.table().has_had_node();
-        SavedEntry::of(me, Key { namespace, name }, item, bytes, shortened, self.times).inspect(each);
+        SavedEntry::of(me, key.as_key(), item, bytes, shortened, self.times).inspect(each);
         Ok(link as u32)
     }
 }
 
-/// Passes the entries of one shard of `segment`, which has layout 7, to `each`. TTLs count from the first of the
-/// `times`, and own shares get the second as their sequence. Error: Damaged.
+/// Passes the entries of one shard of `segment`, which has layout 7, to `each`, and returns the next shard. TTLs
+/// count from the first of the `times`, and own shares are read at the second. Error: Damaged.
 pub(crate) fn export_layout_7(
     segment: &Segment,
     index: usize,
-    times: (u64, u64),
+    times: (u64, Stamp),
     each: &mut dyn FnMut(&SavedEntry<'_>),
-) -> Result<(), Refusal> {
+) -> Result<Option<usize>, Refusal> {
     assert!(index < SHARDS);
+    let next = (index + 1 < SHARDS).then_some(index + 1);
     let (base, len) = segment.area();
-    let shard_at = |index: usize| size_of::<Global>() + index * size_of::<Shard>();
+    let shard_at = |index: usize| GLOBAL_BYTES + index * size_of::<Shard>();
     // SAFETY: the area is mapped and aligned, and far longer than the shards. Any content is valid for these types.
     let (words, shard) = unsafe {
         let words = std::slice::from_raw_parts(base.cast::<AtomicU64>().as_ptr(), len / 8);
@@ -146,10 +150,11 @@ pub(crate) fn export_layout_7(
     };
     let _guard = shard.lock.lock_timeout(LOCK_MS);
     let writes = shard.journal.iter().take(shard.committed.load(Ordering::Acquire) as usize);
-    let journal = writes.map(|write| write.each_ref().map(|word| word.load(Ordering::Relaxed)));
-    let journal: BTreeMap<usize, u64> = journal.map(|[offset, word]| (offset as usize / 8, word)).collect();
+    let journal: BTreeMap<usize, u64> = writes
+        .map(|[offset, word]| (offset.load(Ordering::Relaxed) as usize / 8, word.load(Ordering::Relaxed)))
+        .collect();
     if journal.is_empty() && shard.used.load(Ordering::Relaxed) == 0 {
-        return Ok(());
+        return Ok(next);
     }
     let mut reader = Reader { segment, times, words, journal, left: words.len() };
     let per_shard = (segment.size() / 1024 / SHARDS).next_power_of_two();
@@ -159,5 +164,5 @@ pub(crate) fn export_layout_7(
             reference = reader.export(reference, each)?;
         }
     }
-    Ok(())
+    Ok(next)
 }

@@ -6,9 +6,7 @@ use serde::{Deserialize, Serialize, Serializer};
 
 use crate::error::Refusal;
 use crate::kind::Kind;
-use crate::record::{
-    Diverged, Epoch, Incarnation, KEY_LEN_MAX, Key, NAMESPACE_LEN_MAX, Name, Row, Share, Shares, Stamp, Term,
-};
+use crate::record::{Diverged, Epoch, Incarnation, Key, Name, Row, Share, Shares, Stamp, Term};
 use crate::segment::damage::guard;
 use crate::segment::holder::Holder;
 use crate::segment::table::Owner;
@@ -26,7 +24,7 @@ const WORK_PER_LOCK: usize = 256;
 const CHAIN_MAX: usize = 256;
 
 /// An entry, independent of the segment's layout. Its fields and their order are part of the snapshot format.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 pub struct SavedEntry<'a> {
     #[serde(serialize_with = "as_bytes")]
     namespace: &'a [u8],
@@ -39,7 +37,7 @@ pub struct SavedEntry<'a> {
     stamp: Stamp,
     incarnation: Incarnation,
     /// The amount and the time of the open share, if that is plain.
-    own: Option<(i64, u64)>,
+    own: Option<(i64, Stamp)>,
     shares: Vec<Row>,
     pub(crate) diverged: Option<Diverged>,
     pending: bool,
@@ -57,7 +55,7 @@ pub struct SavedEntry<'a> {
 /// The namespace of [`SavedEntry::column`]. No setting can name it.
 const COLUMNS: &[u8] = &[1];
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 enum SavedBody<'a> {
     #[default]
     Counter,
@@ -71,7 +69,6 @@ fn as_bytes<S: Serializer>(bytes: &&[u8], serializer: S) -> Result<S::Ok, S::Err
 }
 
 /// The segment and the moment that saved entries come from.
-#[derive(Clone, Copy, Debug)]
 pub struct Source {
     /// The segment's origin.
     pub origin: u64,
@@ -94,20 +91,19 @@ fn first_name(rows: &[Row], me: u64) -> Name {
 
 impl<'a> SavedEntry<'a> {
     /// The entry to save for `item` of the segment `me`; `None`: it has expired without a trace. Its TTL counts from
-    /// `since_ms`, and its own share gets `sequence`.
+    /// `since_ms`, and its own share gets the time `read_at`.
     pub(crate) fn of(
         me: u64,
         key: Key<'a>,
         mut item: Item,
         bytes: &'a [u8],
         shortened: bool,
-        (since_ms, sequence): (u64, u64),
+        (since_ms, read_at): (u64, Stamp),
     ) -> Option<Self> {
         if item.has_expired(since_ms) && !shortened {
             return None;
         }
         let epoch = item.shares.epoch_of(item.incarnation);
-        let read_at = Stamp::from_bits(sequence);
         let plain = item.shares.open_share().filter(|it| it.name == Name::Plain(me));
         let own = plain.map(|it| Share::new(it.incarnation, it.name, read_at, it.amount));
         item.shares.close(|| read_at);
@@ -128,7 +124,7 @@ impl<'a> SavedEntry<'a> {
             term: item.term,
             stamp: item.stamp,
             incarnation: item.incarnation,
-            own: own.map(|share| (share.amount, sequence)),
+            own: own.map(|share| (share.amount, read_at)),
             diverged: item.diverged,
             pending: item.is_pending(),
             shortened,
@@ -154,18 +150,18 @@ impl<'a> SavedEntry<'a> {
     /// When it was written, or one of its shares was last read.
     pub(crate) fn latest_stamp(&self) -> Stamp {
         let shares = self.shares.iter().filter_map(|row| row.to_share());
-        let own = self.own.map(|(_, sequence)| Stamp::from_bits(sequence));
+        let own = self.own.map(|(_, read_at)| read_at);
         shares.map(|share| share.read_at).chain(own).fold(self.stamp, Stamp::max)
     }
 
     /// Its shares. The plain open share of `source` becomes that of the origin `heir`.
     fn shares(&self, source: &Source, heir: u64) -> Shares {
-        let own = |(amount, at)| Share::new(self.incarnation, Name::Plain(heir), Stamp::from_bits(at), amount);
+        let own = self.own.map(|(amount, at)| Share::new(self.incarnation, Name::Plain(heir), at, amount));
         let epoch = Epoch::decode(self.epoch, first_name(&self.shares, source.origin));
-        let further =
-            self.own.map(|it| Row::of_share(&own(it))).into_iter().chain(Row::of_epoch(self.incarnation, epoch));
-        let mut shares =
-            Shares::from_rows(&self.shares.iter().copied().chain(further).collect::<Vec<_>>(), self.incarnation);
+        let mut rows = self.shares.clone();
+        rows.extend(own.as_ref().map(Row::of_share));
+        rows.extend(Row::of_epoch(self.incarnation, epoch));
+        let mut shares = Shares::from_rows(&rows, self.incarnation);
         let may_be_unconfirmed = self.pending && !source.has_confirmed;
         if may_be_unconfirmed && shares.iter().all(|it| it.unconfirmed() == 0 && !it.name.is_detached()) {
             shares.list.iter_mut().filter(|it| it.name == Name::Plain(heir)).for_each(|it| it.confirmed = 0);
@@ -187,8 +183,7 @@ impl<'a> SavedEntry<'a> {
 
     /// Whether a store can hold this entry.
     pub fn is_valid(&self) -> bool {
-        (1..=KEY_LEN_MAX).contains(&self.name.len())
-            && self.namespace.len() <= NAMESPACE_LEN_MAX
+        self.key().is_valid()
             && self.term <= Term::MAX
             && self.shares.len() <= SHARES_MAX
             && self.shares.iter().all(|row| row.to_write().is_none())
@@ -231,8 +226,9 @@ impl LockedKey<'_, '_> {
 
 impl Locked<'_> {
     /// Passes the entry to `each`, unless it has expired without a trace. Returns the length of its value.
-    fn export(&self, at: u32, times: (u64, u64), key: &mut Vec<u8>, each: &mut dyn FnMut(&SavedEntry<'_>)) -> usize {
-        let (mut item, namespace_len) = (self.load(at), self.area.read_key(at, key));
+    fn export(&self, at: u32, times: (u64, Stamp), key: &mut Vec<u8>, each: &mut dyn FnMut(&SavedEntry<'_>)) -> usize {
+        let mut item = self.load(at);
+        let namespace_len = self.area.read_key(at, key);
         let is_owed = self.is_owed(at);
         if is_owed {
             item.expires_at = u64::MAX;
@@ -243,7 +239,8 @@ impl Locked<'_> {
             item.flags |= Meta::PENDING;
         }
         let shortened = self.area.checked_entry(at).shape().has(Shape::SHORTENED) && self.inner.options.clustered;
-        let ((namespace, name), bytes) = (key.split_at(namespace_len), self.load_bytes(at, &item));
+        let (namespace, name) = key.split_at(namespace_len);
+        let bytes = self.load_bytes(at, &item);
         if let Some(entry) =
             SavedEntry::of(self.inner.origin(), Key { namespace, name }, item, &bytes, shortened, times)
         {
@@ -268,15 +265,17 @@ impl Store {
         let end = (cursor / per_shard + 1) * per_shard;
         guard(|| {
             let locked = self.inner.lock(cursor / per_shard)?;
-            // Without a cluster no other host has a sequence to compare with, and a small one saves space.
-            let sequence = if self.is_shared() { self.inner.hlc().to_bits() } else { 1 };
-            let is_empty = locked.shard.entries() == 0;
-            let (mut bucket, mut work, mut key) = (if is_empty { end } else { cursor }, 0, Vec::new());
+            // Without a cluster no other host has a reading to compare with, and an early time saves space.
+            let read_at = if self.is_shared() { self.inner.hlc() } else { Stamp::from_bits(1) };
+            let mut bucket = if locked.shard.entries() == 0 { end } else { cursor };
+            let mut work = 0;
+            let mut key = Vec::new();
             while bucket < end && work < WORK_PER_LOCK {
                 for at in locked.entries_of(bucket) {
-                    work += 8 + locked.export(at, (since_ms, sequence), &mut key, each) / 64;
+                    work += 8 + locked.export(at, (since_ms, read_at), &mut key, each) / 64;
                 }
-                (bucket, work) = (bucket + 1, work + 1);
+                bucket += 1;
+                work += 1;
             }
             Ok((bucket < SHARDS * per_shard).then_some(bucket))
         })?
@@ -297,7 +296,7 @@ impl Store {
     pub fn import(&self, entry: &SavedEntry<'_>, source: &Source) -> bool {
         let Some((item, content)) = self.item_of(entry, source) else { return false };
         let slot = entry.key().slot();
-        if item.term != Term::NONE && item.term > self.table().term(slot) {
+        if item.term > self.table().term(slot) {
             self.table().set_owner(slot, Owner::Nobody, item.term);
         }
         let _ = self.run_on(entry.key(), Room::Free, |locked| match locked.at {
@@ -314,14 +313,15 @@ impl Store {
             return;
         }
         let live = self.item_of(entry, source).filter(|(item, _)| !item.is_tombstone());
+        let diverged_at = entry.diverged.map(|write| write.at);
         let is_saved = |it: &Item| {
             (it.term, it.stamp, it.incarnation) == (entry.term, entry.stamp, entry.incarnation)
-                && it.diverged.map(|write| write.at) == entry.diverged.map(|write| write.at)
+                && it.diverged.map(|write| write.at) == diverged_at
         };
         // A copy of the cluster may have raised the entry, or have become its base.
         let has_saved_expiry = |it: &Item| {
             let written_at = it.diverged.map_or(it.stamp, |write| write.at);
-            (it.incarnation, written_at) == (entry.incarnation, entry.diverged.map_or(entry.stamp, |write| write.at))
+            (it.incarnation, written_at) == (entry.incarnation, diverged_at.unwrap_or(entry.stamp))
         };
         // The counter seemed to have expired.
         let is_begun_again = |it: &Item| it.diverged.is_none() && it.has_begun_without_owner();
@@ -344,7 +344,8 @@ impl Store {
 
     /// The entry as this segment keeps it; `None`: it does not.
     fn item_of<'a>(&self, entry: &SavedEntry<'a>, source: &Source) -> Option<(Item, Content<'a>)> {
-        let (clustered, now_ms) = (self.inner.options.clustered, self.now_ms());
+        let clustered = self.inner.options.clustered;
+        let now_ms = self.now_ms();
         let ends_ms = entry.ttl_ms.map(|ttl_ms| ttl_ms.saturating_add_signed(source.at_ms).min(Shape::EXPIRES_AT_MAX));
         let expired = ends_ms.is_some_and(|ends_ms| ends_ms <= now_ms);
         // A counter that a drain covers comes back as one that has just expired.
@@ -352,7 +353,7 @@ impl Store {
             && entry.body == SavedBody::Counter
             && entry.diverged.is_none()
             && self.inner.is_covered(entry.key());
-        let (ends_ms, expired) = if is_owed { (Some(now_ms), false) } else { (ends_ms, expired) };
+        let expired = expired && !is_owed;
         let lacks_base = entry.diverged.is_some_and(|write| write.lacks_base(entry.term, entry.stamp));
         if expired && (!entry.is_shortened(source) || lacks_base) || entry.is_dead_lock(source) {
             return None;
@@ -370,8 +371,10 @@ impl Store {
         if is_alone && entry.own.is_some() {
             shares.open(entry.incarnation, self.origin(), None, || source.stamp).confirmed = 0;
         }
-        let expires_at =
-            if form == Form::Tombstone { self.inner.tombstone_expiry(now_ms) } else { ends_ms.unwrap_or(0) };
+        let expires_at = match form {
+            Form::Tombstone => self.inner.tombstone_expiry(now_ms),
+            _ => ends_ms.map_or(0, |ends_ms| ends_ms.max(now_ms)),
+        };
         let SavedEntry { term, stamp, incarnation, diverged, .. } = *entry;
         let mut item = Item {
             form,
