@@ -65,7 +65,7 @@ impl Supply {
         }
     }
 
-    async fn run(self: Arc<Self>, node_id: String, from: u64) {
+    async fn run(self: Arc<Self>, node_id: String, from: usize) {
         let mut cursor = Some(from);
         while let Some(from) = cursor {
             let (values, next) =

@@ -22,9 +22,8 @@ pub use copies::compare::{Worth, worth_of};
 pub use copies::fold::Fold;
 pub use copies::fork::ABSORPTION_KEPT_MS;
 pub(crate) use copies::layout_7::export_layout_7;
-pub use copies::merge::{counter_value, text_of};
+pub use copies::merge::{Raised, counter_value, text_of};
 pub use copies::placeholders::Held;
-pub use copies::raise::Raised;
 pub use copies::reset::{Inherited, is_remnant, note_gap};
 pub use copies::saved::{SavedEntry, Source};
 pub use copies::survey::{CELLS_PER_SLOT, Cell, EqualCells, KeyAt, Mark, Survey};
@@ -32,7 +31,6 @@ pub use ledger::account::{Account, Amount, Ledger, amounts_of};
 pub use ledger::covers::COVER_MS;
 use locked_key::{Loaded, LockedKey};
 use memory::layout::Area;
-pub(crate) use memory::layout::SHARDS;
 pub use memory::room::Shortage;
 pub use memory::usage::MemoryReport;
 pub use ops::buffer::{Buffered, SentAs};
@@ -237,9 +235,9 @@ pub(crate) struct StoreCore {
     clock: Clock,
     options: StoreOptions,
     /// Per shard the requests applied since the last drain; pushed under the shard's lock.
-    applied: [Mutex<Vec<(u64, u64)>>; SHARDS],
+    applied: [Mutex<Vec<(u64, u64)>>; memory::layout::SHARDS],
     drain: Mutex<copies::drain::DrainPass>,
-    replaced: Mutex<copies::replaced::Replaced>,
+    replaced: Mutex<copies::placeholders::Replaced>,
     /// A cache of the streams' indexes in the table of applied request ids. It may be stale.
     streams_seen: [AtomicU32; 64],
 }

@@ -68,7 +68,8 @@ impl Store {
     /// Step 2. Afterwards this host counts in no share that the fold covers. Returns its state if that has a covered
     /// reading which the owner lacks. Errors: Busy, also if this host's clock is too far behind; Damaged; MemoryFull.
     pub fn seal(&self, Fold { copy, marks }: &Fold) -> Result<Option<State>, Refusal> {
-        let (key, incarnation) = (copy.key.as_key(), copy.state.incarnation);
+        let key = copy.key.as_key();
+        let incarnation = copy.state.incarnation;
         let Some(theirs) = copy.state.counted() else { return Ok(None) };
         if self.state_up_to(key, 0)?.is_some() {
             self.apply_copy(copy, true);
@@ -78,9 +79,9 @@ impl Store {
         }
         let is_covered = |share: &Share| share.incarnation == incarnation && marks.cover(share.name);
         self.edit_shares(key, |item| {
-            let covered: Vec<Share> = item.shares.iter().copied().filter(is_covered).collect();
-            item.shares.confirm(&covered);
-            if covered.iter().any(|share| share.is_open) {
+            let covered = item.shares.filtered(is_covered);
+            item.shares.confirm(&covered.list);
+            if covered.open_share().is_some() {
                 item.shares.close(|| self.inner.hlc());
             }
         })?;

@@ -13,14 +13,25 @@ use std::sync::atomic::Ordering;
 use self::handoff::{Handoff, Ownership, has_missed};
 pub use self::states::{counter_value, text_of};
 pub(crate) use self::states::{ended, ends_state, read, stamp_of_end};
-use self::verdict::{Facts, Verdict, content_of, in_term_of_base, join_into};
+use self::verdict::{Facts, Verdict, content_of, in_term_of_base, join_into, rescue};
 pub(super) use self::verdict::{TRANSIT_TOLERANCE_MS, item_of};
+use super::survey::fingerprint;
 use crate::error::Refusal;
-use crate::record::{Incarnation, Key, KeyState, Share, Shares, State, Term};
+use crate::record::{Body, Diverged, Incarnation, Key, KeyState, Share, Shares, State, Term};
 use crate::store::memory::item::{Content, Item};
 use crate::store::memory::layout::Meta;
 use crate::store::memory::room::Room;
 use crate::store::{Applied, Fail, Joined, Loaded, LockedKey, Store};
+
+/// An entry that [`Store::raise`] has given the term of its new owner.
+pub struct Raised {
+    /// Its state. A value comes as a placeholder.
+    pub state: State,
+    /// It is the same on all hosts that have this state, in any term.
+    pub fingerprint: u64,
+    /// This host has only a placeholder.
+    pub lacks_bytes: bool,
+}
 
 impl LockedKey<'_, '_> {
     /// Takes a `decision` on the `received` state and the pinned entry `local`.
@@ -48,15 +59,6 @@ impl LockedKey<'_, '_> {
         })
     }
 
-    /// Makes the owner's `state` the base of the diverged write in the pinned entry `local`.
-    pub fn rebase(&mut self, state: &State, local: &Item) -> Result<(), Fail> {
-        let verdict = self.decide_merge(state, Some(local), self.now_ms(), true, |facts| {
-            facts.merge_with_base(local, local.clone(), &read(state))
-        });
-        let Verdict::Write(item, _) = verdict else { return Ok(()) };
-        self.save_merged(state, Some(local), &item, Content::Shares)
-    }
-
     /// Joins the shares whose incarnation has not ended. Returns whether any had a new amount.
     pub fn join_into<'a>(&self, item: &mut Item, shares: impl Iterator<Item = &'a Share>) -> bool {
         let now = self.inner.hlc();
@@ -80,12 +82,19 @@ impl LockedKey<'_, '_> {
         Ok(())
     }
 
-    /// Replaces the diverged write `local` with the owner's `state`, regardless of their order.
-    pub fn overrule(&mut self, state: &State, local: &Item) -> Result<(), Fail> {
-        let item = self.decide_merge(state, Some(local), self.now_ms(), true, |facts| {
-            facts.merge_newer(local, item_of(state, facts.now_ms, true))
-        });
-        self.save_merged(state, Some(local), &item, content_of(state))
+    /// See [`rescue`]. `item` is the entry.
+    fn rescue(&self, item: &Item, theirs: &State, overrules: bool) -> Option<State> {
+        // If neither state is diverged, `merge` completes the placeholder itself.
+        let is_diverged = item.diverged.or(theirs.diverged).is_some();
+        if item.is_counter() || !(is_diverged || self.key.is_session()) {
+            return None;
+        }
+        let ours = self.shard.state_with(self.at?, item, self.now_ms(), false)?;
+        let mut kept = rescue(self.key, item, &ours, theirs, overrules)?;
+        if kept.is_placeholder() {
+            kept.body = Body::Bytes(self.bytes_of(item).into());
+        }
+        Some(kept)
     }
 
     /// With `bare`, a tombstone does not list the shares that it ended. Then it needs no memory beyond its entry.
@@ -125,39 +134,6 @@ impl LockedKey<'_, '_> {
         }
         Ok(Applied::Stale)
     }
-
-    /// Joins the shares of another host's `state` into the key's entry, as its owner in `term`.
-    fn merge_handoff(&mut self, state: &State, term: Term) -> Result<Joined, Fail> {
-        let is_lease_lost = self.inner.is_lease_status_lost();
-        let owner =
-            Ownership { term, is_provisional: self.inner.is_provisional(self.key), absence: self.inner.absence() };
-        if self.item().is_some_and(|local| has_missed(&local, state, is_lease_lost)) {
-            self.apply(state, false, false)?;
-        }
-        let Loaded { item: local, now_ms } = self.open();
-        let local = local.as_ref();
-        Ok(match self.decide_merge(state, local, now_ms, false, |facts| facts.merge_handoff(owner, local, state)) {
-            Handoff::Join(mut item) => {
-                item.kind = self.kind_after_count(item.kind);
-                self.write(&item)?;
-                local.filter(|it| it.is_live(now_ms)).inspect(|before| self.inner.report_losses(before, Some(&item)));
-                self.segment.metrics().shares_merged.fetch_add(1, Ordering::Relaxed);
-                self.answer_state(now_ms).map_or(Joined::Ended(None), Joined::Merged)
-            }
-            Handoff::Decline => Joined::Ended(None),
-            Handoff::Early => Joined::Early,
-            Handoff::Ended(item) => Joined::Ended(self.state_of(&item, now_ms, u32::MAX)),
-            Handoff::End(item) => {
-                let pending = item.is_pending();
-                self.end(item, pending)?;
-                Joined::Ended(self.answer_state(now_ms))
-            }
-            Handoff::Swept(tombstone) => {
-                self.apply(&tombstone, false, false)?;
-                Joined::Ended(Some(State { stamp: stamp_of_end(None, state), ..tombstone }))
-            }
-        })
-    }
 }
 
 impl Store {
@@ -188,10 +164,47 @@ impl Store {
     }
 
     /// Hinted handoff: as the owner in `term`, merges the shares of another host's state.
-    pub fn merge_handoff(&self, copy: &KeyState, term: Term) -> Joined {
-        self.observe(&copy.state);
-        self.run_on(copy.key.as_key(), Room::Copy, |locked| locked.merge_handoff(&copy.state, term))
-            .unwrap_or(Joined::Full)
+    pub fn merge_handoff(&self, KeyState { key, state }: &KeyState, term: Term) -> Joined {
+        self.observe(state);
+        let joined = self.run_on(key.as_key(), Room::Copy, |locked| {
+            let is_lease_lost = self.inner.is_lease_status_lost();
+            let owner = Ownership {
+                term,
+                is_provisional: self.inner.is_provisional(locked.key),
+                absence: self.inner.absence(),
+            };
+            if locked.item().is_some_and(|local| has_missed(&local, state, is_lease_lost)) {
+                locked.apply(state, false, false)?;
+            }
+            let Loaded { item: local, now_ms } = locked.open();
+            let local = local.as_ref();
+            let handoff =
+                locked.decide_merge(state, local, now_ms, false, |facts| facts.merge_handoff(owner, local, state));
+            Ok(match handoff {
+                Handoff::Join(mut item) => {
+                    item.kind = locked.kind_after_count(item.kind);
+                    locked.write(&item)?;
+                    local
+                        .filter(|it| it.is_live(now_ms))
+                        .inspect(|before| self.inner.report_losses(before, Some(&item)));
+                    self.metrics().shares_merged.fetch_add(1, Ordering::Relaxed);
+                    locked.answer_state(now_ms).map_or(Joined::Ended(None), Joined::Merged)
+                }
+                Handoff::Decline => Joined::Ended(None),
+                Handoff::Early => Joined::Early,
+                Handoff::Ended(item) => Joined::Ended(locked.state_of(&item, now_ms, u32::MAX)),
+                Handoff::End(item) => {
+                    let pending = item.is_pending();
+                    locked.end(item, pending)?;
+                    Joined::Ended(locked.answer_state(now_ms))
+                }
+                Handoff::Swept(tombstone) => {
+                    locked.apply(&tombstone, false, false)?;
+                    Joined::Ended(Some(State { stamp: stamp_of_end(None, state), ..tombstone }))
+                }
+            })
+        });
+        joined.unwrap_or(Joined::Full)
     }
 
     /// Merges the `answer` of an owner that has joined the shares `sent`. The entry stops being pending, unless this host
@@ -216,6 +229,34 @@ impl Store {
             change = Some((before, item.clone()));
         });
         saved.ok().and(change).inspect(|(before, after)| self.inner.report_losses(before, Some(after)));
+    }
+
+    /// Replaces the diverged write `sent` with the state in the owner's reply, regardless of their order. If the owner
+    /// `applied` it and this host has written the key again since, the later write stays, with that state as its base.
+    pub fn settle_replay(&self, KeyState { key, state }: &KeyState, sent: Diverged, applied: bool) {
+        self.observe(state);
+        // On failure the diverged write stays and is replayed again.
+        let _ = self.run_on(key.as_key(), Room::Copy, |locked| {
+            let Some(local @ Item { diverged: Some(diverged), .. }) = &locked.pinned_item() else { return Ok(()) };
+            let is_written_again = diverged.at > sent.at;
+            if is_written_again && local.stamp >= state.stamp {
+                // The reply is late: a later diverged write has this state or a newer one as its base.
+                return Ok(());
+            }
+            if is_written_again && (applied || local.builds_on(&read(state))) {
+                let verdict = locked.decide_merge(state, Some(local), self.now_ms(), true, |facts| {
+                    facts.merge_with_base(local, local.clone(), &read(state))
+                });
+                let Verdict::Write(item, _) = verdict else { return Ok(()) };
+                return locked.save_merged(state, Some(local), &item, Content::Shares);
+            }
+            let kept = locked.rescue(local, state, true);
+            let state = kept.as_ref().unwrap_or(state);
+            let item = locked.decide_merge(state, Some(local), self.now_ms(), true, |facts| {
+                facts.merge_newer(local, item_of(state, facts.now_ms, true))
+            });
+            locked.save_merged(state, Some(local), &item, content_of(state))
+        });
     }
 
     /// Makes the local entry the owner's state, now that this segment owns the slot in `term`. Returns whether the key has an entry.
@@ -258,5 +299,32 @@ impl Store {
             Ok(true)
         });
         settled.unwrap_or(false)
+    }
+
+    /// Raises the entry of `key` to `term`, and does not mark it for replication. A host that is not the
+    /// owner passes the fingerprint of the owner's state as `expected`: any other state in that term could
+    /// outrank a confirmed write. See `docs/design/takeover.md`.
+    ///
+    /// `None`: nothing has changed, and the key needs a full adoption or merge. The entry is missing,
+    /// different, expired or pending, has no term or a higher one, or its shard is busy.
+    pub fn raise(&self, key: Key<'_>, term: Term, expected: Option<u64>) -> Option<Raised> {
+        let raised = self.run_on(key, Room::Free, |locked| {
+            let Some((at, mut item)) = locked.at.zip(locked.pinned_item()) else { return Ok(None) };
+            let awaits_owner = item.diverged.is_some() || item.is_pending();
+            if awaits_owner || item.term == Term::NONE || item.term > term {
+                return Ok(None);
+            }
+            if item.term < term {
+                item.term = term.raised();
+            }
+            let Some(state) = locked.shard.state_with(at, &item, self.now_ms(), false) else { return Ok(None) };
+            let fingerprint = fingerprint(&state);
+            if expected.is_some_and(|expected| expected != fingerprint) {
+                return Ok(None);
+            }
+            locked.write_with(&item, Content::Keep)?;
+            Ok(Some(Raised { state, fingerprint, lacks_bytes: item.is_placeholder() }))
+        });
+        raised.ok().flatten()
     }
 }

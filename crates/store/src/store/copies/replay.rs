@@ -19,18 +19,17 @@ impl Item {
             && (!older.is_counter() || older.incarnation == self.incarnation)
             && !is_version(older.incarnation)
     }
+
+    /// Whether another write lies between this diverged write and the owner's `entry`, which may be `live`.
+    fn has_rival(&self, entry: &Self, live: bool) -> bool {
+        // A dead entry is no rival if it is older than the base, or without a base than the first write.
+        let is_older = self.begins_after(entry) || entry.stamp < self.stamp && entry.term <= self.term;
+        let over_nothing = !live && is_older && entry.diverged.is_none();
+        !self.builds_on(entry) && !self.is_based_above(entry) && !over_nothing
+    }
 }
 
 impl LockedKey<'_, '_> {
-    /// Whether another write lies between the owner's entry and the diverged write.
-    fn was_written(found: Option<&Item>, live: bool, write: &Item) -> bool {
-        let Some(item) = found else { return false };
-        // A dead entry is no rival if it is older than the base, or without a base than the first write.
-        let is_older = write.begins_after(item) || item.stamp < write.stamp && item.term <= write.term;
-        let over_nothing = !live && is_older && item.diverged.is_none();
-        !write.builds_on(item) && !write.is_based_above(item) && !over_nothing
-    }
-
     /// Whether a new expiry brings its key along to an owner that has no live entry. It does if the key has begun without
     /// an owner, or has lived on behind a short partition.
     fn outlives(&self, write: &Item, made: Diverged) -> bool {
@@ -59,7 +58,7 @@ impl LockedKey<'_, '_> {
         let lacks_bytes = state.is_placeholder() && !(is_delete || is_expiry && live);
         // The base of a delete may live on elsewhere, and a diverged write that has expired does not end it.
         let rival = item.filter(|it| !(is_delete && it.diverged.is_some() && it.has_expired(loaded.now_ms)));
-        if missed.is_none() && Self::was_written(rival, live, &write) || is_void || lacks_bytes {
+        if missed.is_none() && rival.is_some_and(|it| write.has_rival(it, live)) || is_void || lacks_bytes {
             // The write may be a repetition, and the sender's next call must find what it has counted on top.
             self.join_before(item.filter(|_| has_begun), &write.shares)?;
             return Ok(Replayed::Yielded(self.owner_state(state, loaded.now_ms)));
@@ -178,56 +177,33 @@ impl LockedKey<'_, '_> {
         let notes = shares.filter(|it| matches!(it.name, Name::Restamped(_))).copied().collect();
         let WriteRole::Owner { term } = self.role else { return None };
         // In a higher term the tombstone would outrank this owner's later writes.
-        let (term, body) = (term.min(sent.term), Body::Tombstone(notes));
-        Some(State { term, stamp, incarnation, ttl_ms: None, diverged: None, kind: None, body })
-    }
-
-    /// Merges the owner's reply to the diverged write `sent`.
-    fn settle_replay(&mut self, state: &State, sent: Diverged, applied: bool) -> Result<(), Fail> {
-        let Some(item @ Item { diverged: Some(diverged), .. }) = self.pinned_item() else { return Ok(()) };
-        let is_written_again = diverged.at > sent.at;
-        if is_written_again && item.stamp >= state.stamp {
-            // The reply is late: a later diverged write has this state or a newer one as its base.
-            return Ok(());
-        }
-        if is_written_again && (applied || item.builds_on(&read(state))) {
-            return self.rebase(state, &item);
-        }
-        let kept = self.rescue(&item, state, true);
-        self.overrule(kept.as_ref().unwrap_or(state), &item)
+        let term = term.min(sent.term);
+        Some(State { term, stamp, incarnation, ttl_ms: None, diverged: None, kind: None, body: Body::Tombstone(notes) })
     }
 }
 
 impl Store {
     /// As the owner in `term`, applies a diverged write if the key was not written since its base.
-    pub fn replay(&self, copy: &KeyState, term: Term) -> Replayed {
-        self.observe(&copy.state);
-        let Some(made) = copy.state.diverged else { return Replayed::Yielded(None) };
-        let role = self.role_for(copy.key.as_key(), WriteRole::Owner { term });
-        let replayed = self.run_on(copy.key.as_key(), Room::Copy, |locked| {
+    pub fn replay(&self, KeyState { key, state }: &KeyState, term: Term) -> Replayed {
+        self.observe(state);
+        let Some(made) = state.diverged else { return Replayed::Yielded(None) };
+        let role = self.role_for(key.as_key(), WriteRole::Owner { term });
+        let replayed = self.run_on(key.as_key(), Room::Copy, |locked| {
             locked.role = role;
-            locked.new_kind = copy.state.kind;
-            locked.replay(&copy.state, made)
+            locked.new_kind = state.kind;
+            locked.replay(state, made)
         });
         replayed.unwrap_or(Replayed::Full)
     }
 
     /// `copy` as a diverged write, if it is an end of the key that a takeover has missed, or a counter that follows one.
     pub fn as_missed_write(&self, copy: &KeyState) -> Option<KeyState> {
-        let (key, state) = (copy.key.as_key(), &copy.state);
+        let key = copy.key.as_key();
+        let state = &copy.state;
         (state.byte_len().is_none() && state.diverged.is_none() && state.term != Term::NONE).then_some(())?;
         let is_ended = |it: &State| state.is_tombstone() || it.incarnation != state.incarnation;
         let local = self.head_of(key).filter(is_ended)?;
         let diverged = Some(read(state).missed_by(key, &read(&local))?);
         Some(KeyState { key: copy.key.clone(), state: State { diverged, ..state.clone() } })
-    }
-
-    /// Replaces the diverged write `sent` with the state in the owner's reply. If the owner `applied` it and this host
-    /// has written the key again since, the later write stays, with that state as its base.
-    pub fn settle_replay(&self, answer: &KeyState, sent: Diverged, applied: bool) {
-        self.observe(&answer.state);
-        // On failure the diverged write stays and is replayed again.
-        let _ =
-            self.run_on(answer.key.as_key(), Room::Copy, |locked| locked.settle_replay(&answer.state, sent, applied));
     }
 }

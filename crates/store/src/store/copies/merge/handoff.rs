@@ -7,7 +7,6 @@ use crate::store::memory::item::{Absence, Form, Item, expiry_after};
 use crate::store::memory::layout::Meta;
 
 /// What the owner knows beside the [`Facts`] of any merge.
-#[derive(Clone, Copy)]
 pub(super) struct Ownership {
     pub term: Term,
     pub is_provisional: bool,
@@ -39,7 +38,8 @@ pub(super) fn has_missed(local: &Item, state: &State, is_lease_lost: bool) -> bo
 
 impl Facts<'_> {
     pub fn merge_handoff(&self, owner: Ownership, local: Option<&Item>, state: &State) -> Handoff {
-        let (Ownership { term, is_provisional, .. }, theirs) = (owner, read(state));
+        let Ownership { term, is_provisional, .. } = owner;
+        let theirs = read(state);
         let expired = local.is_some_and(|item| item.has_expired(self.now_ms));
         let ends = |item: &Item| match item.form {
             // The sweep must not decide the answer.

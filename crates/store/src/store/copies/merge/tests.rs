@@ -3,8 +3,7 @@
 use bytes::Bytes;
 
 use super::*;
-use crate::record::{Body, Diverged, EndMarker, Lane, Name, Opening, Series, Stamp, round_of};
-use crate::store::copies::rescue::rescue;
+use crate::record::{EndMarker, Lane, Name, Opening, Series, Stamp, round_of};
 use crate::store::memory::item::{Absence, Form};
 
 const KEY: Key<'static> = Key { namespace: b"", name: b"key" };
@@ -152,7 +151,7 @@ impl Host {
         };
         let ours = state(item.term, 0, item.incarnation, body);
         let ours = State { stamp: item.stamp, ttl_ms: item.ttl_ms(NOW_MS), diverged: item.diverged, ..ours };
-        rescue(KEY, (&ours, item.form), theirs, false)
+        rescue(KEY, item, &ours, theirs, false)
     }
 
     fn merge(&mut self, state: &State, sender_owns: bool) {

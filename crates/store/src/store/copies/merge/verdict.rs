@@ -9,11 +9,11 @@
 
 use super::states::{ended, ends_state, is_superseded, read};
 use crate::kind::Kind;
-use crate::record::{Body, Key, Lane, Share, Shares, Stamp, State, UNREAD};
+use crate::record::{Body, Diverged, Key, Lane, Share, Shares, Stamp, State, UNREAD};
 use crate::store::TOMBSTONE_GRACE_MS;
 use crate::store::memory::item::{Content, Item, expiry_after, is_lasting};
 use crate::store::memory::layout::Meta;
-use crate::store::ops::session::{is_version, kind_after_use};
+use crate::store::ops::session::{is_newer, is_version, kind_after_use};
 
 /// Normal transit time can make two expiries of one state differ by this much.
 pub(crate) const TRANSIT_TOLERANCE_MS: u64 = 100;
@@ -58,9 +58,9 @@ fn merge_same_bytes<'a>(local: &Item, theirs: Item, newer: bool, content: Conten
     if !(newer || brings && local.is_live(now_ms)) {
         return Verdict::Stale;
     }
-    let (form, flags) = (if brings { theirs.form } else { local.form }, theirs.flags | local.flags);
+    let form = if brings { theirs.form } else { local.form };
     let head = if newer { &theirs } else { local };
-    let item = Item { form, flags, shares: local.shares.clone(), ..head.clone() };
+    let item = Item { form, flags: theirs.flags | local.flags, shares: local.shares.clone(), ..*head };
     Verdict::Write(item, if brings { content } else { Content::Keep })
 }
 
@@ -73,6 +73,41 @@ pub(super) fn in_term_of_base(key: Key<'_>, write: &State, local: &Item, now_ms:
         None => local.has_expired(now_ms) && read(write).missed_by(key, local).is_some(),
     };
     (is_base && local.term > write.term).then(|| State { term: local.term, ..write.clone() })
+}
+
+/// The state to merge instead of `theirs`, if the losing state has something that must stay: the newer version of a
+/// session, or bytes that lose to their own placeholder when either state is diverged. A newer session becomes a diverged
+/// write with the winner as its base, so that it is replayed. With `overrules`, `theirs` wins regardless of the order.
+///
+/// `ours` is the state of the entry `local`, and need not have its bytes. A placeholder in the result stands for them.
+pub(super) fn rescue(key: Key<'_>, local: &Item, ours: &State, theirs: &State, overrules: bool) -> Option<State> {
+    let order = read(theirs).order().cmp(&local.order());
+    // A diverged write wins over its own base, in any term.
+    let is_base = ours.diverged.is_some() && theirs.diverged.is_none() && theirs.stamp == ours.stamp;
+    // Two hosts can give their writes the same time. In such a tie `merge` lets an owner's state replace the entry.
+    let ties = order.is_eq() && key.is_session() && is_newer(ours, theirs);
+    let replaces = overrules || ties || !is_base && order.is_gt();
+    let (winner, loser) = if replaces { (theirs, ours) } else { (ours, theirs) };
+    let loser_is_placeholder = if replaces { local.is_placeholder() } else { theirs.is_placeholder() };
+    let is_later = key.is_session() && is_newer(loser, winner);
+    let has_placeholder = local.is_placeholder() || theirs.is_placeholder();
+    let completes = ours.diverged.or(theirs.diverged).is_some() && has_placeholder && winner.has_same_bytes(loser);
+    if loser_is_placeholder || !(is_later || completes) {
+        return None;
+    }
+    let changed_at = |state: &State| state.diverged.unwrap_or_default().at;
+    let at = changed_at(winner).max(changed_at(loser)).next();
+    Some(if is_later {
+        let mut write = Diverged::new(at, 0, true);
+        write.series.follows_gap = read(winner).may_be_deleted() && read(loser).may_be_deleted();
+        State { term: winner.term, stamp: winner.stamp, diverged: Some(write), ..loser.clone() }
+    } else {
+        State {
+            body: loser.body.clone(),
+            diverged: winner.diverged.map(|change| Diverged { at, ..change }),
+            ..winner.clone()
+        }
+    })
 }
 
 /// The content to save for a state.
@@ -244,7 +279,8 @@ impl Facts<'_> {
     pub fn merge_newer(&self, local: &Item, mut item: Item) -> Item {
         let Self { key, origin, now_ms, .. } = *self;
         let is_own = |share: &Share| share.name.is_of(origin);
-        let (same, pending) = (local.incarnation == item.incarnation, local.is_pending());
+        let same = local.incarnation == item.incarnation;
+        let pending = local.is_pending();
         // A counter that may be deleted has ended, unless `item` has it. Only amounts that no owner has seen go on.
         let may_live = local.is_remnant() && same && item.is_counter() || self.is_in_doubt;
         let has_ended = |share: &Share| match may_live {
@@ -258,14 +294,14 @@ impl Facts<'_> {
             // An unread share names the counter that an owner may have begun for an unanswered increment.
             let is_unread = |it: &Share| it.read_at == UNREAD && it.incarnation != local.incarnation;
             let is_undelivered = |it: &Share| it.name.is_detached() || it.unconfirmed() != 0 || is_unread(it);
-            let is_owed = |it: &&Share| is_own(it) || pending && is_undelivered(it);
-            let owed = local.shares.iter().filter(is_owed).filter(|it| !ended(&item, it.incarnation) && !has_ended(it));
-            let shares: Shares = owed.copied().collect();
+            let is_owed = |it: &Share| is_own(it) || pending && is_undelivered(it);
+            let shares = local.shares.filtered(|it| is_owed(it) && !ended(&item, it.incarnation) && !has_ended(it));
             if local.is_live(now_ms) && shares.of(local.incarnation).next().is_some() {
                 let Item { term, stamp, diverged, .. } = item;
                 let mut kept = Item { term, stamp, diverged, flags: Meta::PENDING | Meta::DIRTY, shares, ..*local };
                 // The delete has not seen this incarnation. The owner takes it with a reading from after the delete.
-                let (now, is_named) = (self.new_stamp(), is_lasting(key.is_limit(), local.ttl_ms(now_ms)));
+                let now = self.new_stamp();
+                let is_named = is_lasting(key.is_limit(), local.ttl_ms(now_ms));
                 kept.shares.open(
                     local.incarnation,
                     origin,
