@@ -5,11 +5,13 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kv_store::record::{Body, KEY_LEN_MAX, Key, KeyBuf, Stamp, State};
+use kv_store::record::{Incarnation, KEY_LEN_MAX, Key, KeyBuf, Stamp, State};
 use kv_store::store::{Account, Amount, amounts_of, counter_value};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128;
+
+use crate::inspect;
 
 /// Longest prefix in bytes. The names of its records are longer.
 pub const PREFIX_LEN_MAX: usize = 1_000;
@@ -80,21 +82,22 @@ pub struct Gain {
     pub mark: Mark,
 }
 
-/// What batches have handed out of a counter: the amount of each incarnation, by its stamp and origin.
+/// What batches have handed out of a counter: the amount of each incarnation.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mark(Vec<Amount>);
 
 /// How much of an account's sum batches have handed out. A mark stores it like an incarnation, which release 0.3.0 can read.
-#[derive(Clone, Copy, Default)]
+#[derive(Default)]
 struct Position {
     account: Stamp,
     until: Stamp,
     sum: i64,
 }
 
-/// A record begins with a line that has the number of its batch, for operators.
-fn encode(number: u64, content: &impl Serialize) -> Bytes {
-    [format!("batch {number}\n").as_bytes(), &crate::inspect::encode(content)].concat().into()
+/// A record begins with a line that has the number of its batch, for operators. An `addition` follows its content.
+fn encode(number: u64, content: impl Serialize, addition: Option<impl Serialize>) -> Bytes {
+    let addition = addition.map_or(Bytes::new(), |it| inspect::encode(&it));
+    [format!("batch {number}\n").as_bytes(), &inspect::encode(&content), &addition].concat().into()
 }
 
 /// The number, the content, and the bytes after the content.
@@ -105,22 +108,16 @@ fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<(u64, T, &[u8])> {
     Some((number, content, rest))
 }
 
-/// The bytes that `part` takes in a record.
-pub fn encoded_len(part: &impl Serialize) -> usize {
-    crate::inspect::encode(part).len()
-}
-
 impl Batch {
     /// The value of [its key](Key::drain_batch).
     pub fn encode(&self) -> Bytes {
-        let content = (&self.gains, &self.cursor, &self.carried);
-        self.since.map_or_else(|| encode(self.number, &content), |since| encode(self.number, &(content, since)))
+        encode(self.number, (&self.gains, &self.cursor, &self.carried), self.since)
     }
 
     /// `None`: the value is no batch.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let (number, (gains, cursor, carried), rest) = decode(bytes)?;
-        Some(Self { number, gains, cursor, carried, since: crate::inspect::decode(rest) })
+        Some(Self { number, gains, cursor, carried, since: inspect::decode(rest) })
     }
 }
 
@@ -159,8 +156,7 @@ impl Mark {
 
     /// The value of the mark of `name` after the batch `number`. It ends with what a shortened key lacks of the name.
     pub fn encode(&self, number: u64, prefix: Key<'_>, name: &[u8]) -> Bytes {
-        let rest = name.get(KEPT_LEN - Self::name_prefix(prefix).len()..);
-        rest.map_or_else(|| encode(number, self), |rest| encode(number, &(self, rest)))
+        encode(number, self, name.get(KEPT_LEN - Self::name_prefix(prefix).len()..))
     }
 
     /// The mark, with the number of its batch. `None`: the value is no mark.
@@ -169,14 +165,14 @@ impl Mark {
     }
 
     fn incarnations(&self) -> impl Iterator<Item = Amount> {
-        self.0.iter().copied().filter(|((stamp, _), _)| stamp.to_bits() & POSITION == 0)
+        self.0.iter().copied().filter(|(of, _)| of.stamp.to_bits() & POSITION == 0)
     }
 
     fn position(&self) -> Position {
-        let found = self.0.iter().find(|((stamp, _), _)| stamp.to_bits() & POSITION != 0);
-        found.map_or_else(Position::default, |&((id, until), sum)| Position {
-            account: Stamp::from_bits(id.to_bits() & !POSITION),
-            until: Stamp::from_bits(until),
+        let found = self.0.iter().find(|(of, _)| of.stamp.to_bits() & POSITION != 0);
+        found.map_or_else(Position::default, |&(of, sum)| Position {
+            account: Stamp::from_bits(of.stamp.to_bits() & !POSITION),
+            until: Stamp::from_bits(of.origin),
             sum,
         })
     }
@@ -188,9 +184,13 @@ impl Mark {
         if position.account == account.id {
             return position.until <= account.summed_until();
         }
-        let oldest =
-            self.incarnations().map(|(of, _)| of.0).min().filter(|_| self.0.len() > ABSENT_MAX).unwrap_or(Stamp::NONE);
-        let mut stamps = account.spans.iter().map(|span| span.0).chain(account.latest.iter().map(|(of, _)| of.0));
+        let oldest = self
+            .incarnations()
+            .map(|(of, _)| of.stamp)
+            .min()
+            .filter(|_| self.0.len() > ABSENT_MAX)
+            .unwrap_or(Stamp::NONE);
+        let mut stamps = account.spans.iter().map(|span| span.0).chain(account.latest.iter().map(|(of, _)| of.stamp));
         stamps.all(|stamp| stamp > position.until && stamp >= oldest)
     }
 
@@ -198,11 +198,14 @@ impl Mark {
     /// owner. `account` must be read after it, and be one that the mark [can read](Self::can_read).
     pub fn gain(&self, name: &[u8], state: Option<&State>, account: Option<&Account>) -> Option<Gain> {
         let drained = |id| self.incarnations().find(|(of, _)| *of == id).map_or(0, |(_, amount)| amount);
-        let (mut parts, mut position, mut amount) =
-            (state.and_then(live_amounts).unwrap_or_default(), self.position(), 0);
+        let of_owner = state.filter(|state| state.diverged.is_none());
+        let live = of_owner.and_then(|it| Some(amounts_of(it.incarnation, counter_value(it)?, it.counted()?)));
+        let mut parts = live.unwrap_or_default();
+        let mut position = self.position();
+        let mut amount = 0;
         if let Some(account) = account {
             if account.summed_until() > position.until {
-                let is_summed = |(of, _): &Amount| of.0 > position.until && account.has_summed(of.0);
+                let is_summed = |(of, _): &Amount| of.stamp > position.until && account.has_summed(of.stamp);
                 let known = if position.account == account.id { position.sum } else { 0 };
                 amount += i128::from(account.sum.wrapping_sub(known));
                 amount -= self.incarnations().filter(is_summed).map(|(_, it)| i128::from(it)).sum::<i128>();
@@ -222,23 +225,18 @@ impl Mark {
         // What the account adds takes the place of absent incarnations, so that a carried mark keeps its size.
         let added = usize::from(until != Stamp::NONE) + usize::from(account.is_some() && parts.len() > 1);
         parts.extend(absent.into_iter().take(ABSENT_MAX - added));
-        parts.extend(
-            (until != Stamp::NONE).then_some(((Stamp::from_bits(id.to_bits() | POSITION), until.to_bits()), sum)),
-        );
+        if until != Stamp::NONE {
+            let stamp = Stamp::from_bits(id.to_bits() | POSITION);
+            parts.push((Incarnation { stamp, origin: until.to_bits() }, sum));
+        }
         let amount = amount.clamp(i64::MIN.into(), i64::MAX.into()) as i64;
         (amount != 0).then(|| Gain { name: name.to_vec(), amount, mark: Self(parts) })
     }
 }
 
-/// `None`: `state` is no counter of an owner.
-fn live_amounts(state: &State) -> Option<Vec<Amount>> {
-    let (Body::Counter(shares), None) = (&state.body, state.diverged) else { return None };
-    Some(amounts_of(state.incarnation, counter_value(state)?, shares))
-}
-
 #[cfg(test)]
 mod tests {
-    use kv_store::record::{Incarnation, Name, Share, Term};
+    use kv_store::record::{Body, Name, Share, Term};
 
     use super::*;
 
@@ -275,7 +273,7 @@ mod tests {
     fn an_old_copy_in_a_new_account_adds_nothing_and_takes_nothing_back() {
         let account = |id, stamp, amount| Account {
             id: Stamp::from_bits(id),
-            latest: vec![((Stamp::from_bits(stamp), 1), amount)],
+            latest: vec![(Incarnation { stamp: Stamp::from_bits(stamp), origin: 1 }, amount)],
             is_copy: true,
             ..Account::default()
         };
@@ -305,8 +303,14 @@ mod tests {
             gains,
             cursor: None,
             since: None,
-            carried: [(b"w".to_vec(), Carried { mark: Mark(vec![((Stamp::from_bits(1), 2), 4)]), ended_ms: None })]
-                .into(),
+            carried: [(
+                b"w".to_vec(),
+                Carried {
+                    mark: Mark(vec![(Incarnation { stamp: Stamp::from_bits(1), origin: 2 }, 4)]),
+                    ended_ms: None,
+                },
+            )]
+            .into(),
         };
         let bytes = b"batch 7\n\x01\x01v\x06\x01\x01\x02\x06\x00\x01\x01w\x01\x01\x02\x08\x00";
         assert_eq!((batch.encode(), Batch::decode(bytes)), (bytes[..].into(), Some(batch)));

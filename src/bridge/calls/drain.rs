@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use kv_node::drain::{Batch, Carried, Gain, MARK_OUTLIVES_MS, Mark, Marks, encoded_len};
-use kv_node::inspect::PageQuery;
+use kv_node::drain::{Batch, Carried, Gain, MARK_OUTLIVES_MS, Mark, Marks};
+use kv_node::inspect::{PageQuery, encode};
 use kv_store::error::Refusal;
 use kv_store::kind::Kind;
 use kv_store::outcomes::CallOutcome;
@@ -104,8 +104,8 @@ impl Host {
         // The clock is read first. A caller that is paused must not take the accounts of later calls for outdated.
         let now = store.segment().hlc(store.clock());
         let state = self.state_at_owner(key.as_key())?;
-        let (stored, call) =
-            (state.as_ref().and_then(text_of), now.max(state.map_or(Stamp::NONE, |it| it.stamp.next())));
+        let stored = state.as_ref().and_then(text_of);
+        let call = state.map_or(now, |it| now.max(it.stamp.next()));
         let none = Batch { number: committed, ..Batch::default() };
         let last = stored.as_deref().map_or(Some(none), Batch::decode).ok_or(DrainError::Overwritten)?;
         let since = last.since.unwrap_or(call);
@@ -114,7 +114,10 @@ impl Host {
         let (batch, lacks_room) = if last.number <= committed {
             let cursor = last.cursor.as_ref().and_then(|text| Cursor::parse(text.as_bytes()));
             let carried = self.write_marks(prefix, &last)?;
-            self.close_accounts(&mut attempt, &last, &carried)?;
+            // This removes the accounts that the batch has emptied. Otherwise they would take memory until the next round.
+            let has_ledger = |name: &&[u8]| store.owes(Key { name, ..prefix }) == Ok(true);
+            let names = last.gains.iter().map(|gain| &gain.name[..]).filter(has_ledger).collect();
+            self.gains_of(&mut attempt, names, &carried)?;
             self.collect(&mut attempt, cursor, carried)?
         } else if last.number == committed + 1 && !last.gains.is_empty() {
             // It is written again, because its first write may still be undone.
@@ -148,11 +151,13 @@ impl Host {
             batch.gains.iter().map(|gain| (gain.name.clone(), Carried { mark: gain.mark.clone(), ended_ms: None }));
         let marks: Vec<(Vec<u8>, Carried)> = of_gains.chain(batch.carried.clone()).collect();
         let keys: Vec<KeyBuf> = marks.iter().map(|(name, _)| Mark::key(prefix, name)).collect();
-        let (access, mut carried, mut is_refused) = (self.access()?, Marks::new(), false);
+        let store = &self.access()?.store;
+        let mut carried = Marks::new();
+        let mut is_refused = false;
         for ((key, state), (name, one)) in keys.iter().zip(self.states(&keys, Read::VALUE)?).zip(marks) {
             let stored = state.as_ref().and_then(text_of);
             // A refused counter loses counts, and a carried mark does not. So new counters get the last room.
-            if stored.is_some() || !is_refused && access.store.has_spare_room() {
+            if stored.is_some() || !is_refused && store.has_spare_room() {
                 match self.write_mark(key, stored, batch.number, one.mark.encode(batch.number, prefix, &name)) {
                     Ok(()) => continue,
                     Err(Refusal::MemoryFull) => is_refused = true,
@@ -162,14 +167,6 @@ impl Host {
             carried.insert(name, one);
         }
         Ok(carried)
-    }
-
-    /// Removes the accounts that a committed batch has emptied. Otherwise they would take memory until the next round.
-    fn close_accounts(&self, attempt: &mut Attempt<'_>, batch: &Batch, carried: &Marks) -> Result<(), DrainError> {
-        let store = &self.access()?.store;
-        let has_ledger = |name: &&[u8]| store.owes(Key { name, ..attempt.prefix }) == Ok(true);
-        let names = batch.gains.iter().map(|gain| &gain.name[..]).filter(has_ledger).collect();
-        self.gains_of(attempt, names, carried).map(drop)
     }
 
     /// A mark of a batch after `number` stays. One of that batch is written again, for its quorum.
@@ -191,9 +188,10 @@ impl Host {
     ) -> Result<(Batch, bool), DrainError> {
         let access = self.access()?;
         let Attempt { prefix, committed, call, since, .. } = *attempt;
-        let (value_part, memory) = (access.config.value_max as usize / VALUE_PARTS, access.config.memory as usize);
-        let (bytes_max, carried_max) =
-            (value_part.min(memory / MEMORY_PARTS), (2 * value_part).min(memory / CARRIED_PARTS));
+        let value_part = access.config.value_max as usize / VALUE_PARTS;
+        let memory = access.config.memory as usize;
+        let bytes_max = value_part.min(memory / MEMORY_PARTS);
+        let carried_max = (2 * value_part).min(memory / CARRIED_PARTS);
         let page_keys = if access.store.batches_may_grow(2 * bytes_max) { PAGE_KEYS } else { TIGHT_PAGE_KEYS };
         let keys_max = (bytes_max / 2 / GAIN_BYTES_MAX).clamp(1, page_keys) as u32;
         let counters = PageQuery { keys_max, drain_call: Some(call), ..keys_with(prefix) };
@@ -211,11 +209,12 @@ impl Host {
                     lacks_room = true;
                     continue;
                 }
-                bytes += encoded_len(&gain);
+                bytes += encode(&gain).len();
                 bytes_to_carry += if has_mark { 0 } else { Carried::grown_len(&gain.name) };
                 gains.push(gain);
             }
-            (cursor, is_partial) = (next, is_partial || self.degraded());
+            cursor = next;
+            is_partial |= self.degraded();
             // Also an empty batch ends its round. Otherwise `more` could stay true for as long as the counters grow.
             if cursor.is_none() {
                 self.expire_marks(prefix)?;
@@ -247,30 +246,30 @@ impl Host {
         carried: &Marks,
     ) -> Result<Vec<(Gain, bool)>, DrainError> {
         let Attempt { prefix, committed, since, .. } = *attempt;
-        let (keys, marks): (Vec<KeyBuf>, Vec<KeyBuf>) =
-            names.into_iter().map(|name| (KeyBuf::new(Key { name, ..prefix }), Mark::key(prefix, name))).unzip();
-        let ledgers: Vec<KeyBuf> = keys.iter().map(|key| key.as_key().ledger()).collect();
+        let keys = names.iter().map(|name| Key { name, ..prefix });
+        let read_all =
+            |key_of: &dyn Fn(Key<'_>) -> KeyBuf, read| self.read_each(&Vec::from_iter(keys.clone().map(key_of)), read);
         // The read of an expired counter moves it into its ledger, so it comes first.
-        let counters = self.read_each(&keys, Read::FRESH_STATE)?;
-        let (ledgers, marks) =
-            (self.read_each(&ledgers, Read::FRESH_VALUE)?, self.read_each(&marks, Read::FRESH_VALUE)?);
+        let counters = read_all(&KeyBuf::new, Read::FRESH_STATE)?;
+        let ledgers = read_all(&|key| key.ledger(), Read::FRESH_VALUE)?;
+        let marks = read_all(&|key| Mark::key(prefix, key.name), Read::FRESH_VALUE)?;
         let is_partial = counters.iter().chain(&ledgers).chain(&marks).any(|(_, degraded)| *degraded);
         let mut gains = Vec::new();
-        for (key, read) in keys.iter().zip(counters.into_iter().zip(ledgers).zip(marks)) {
-            let (((counter, false), (ledger, false)), (mark, false)) = read else { continue };
+        for (key, states) in keys.zip(counters.into_iter().zip(ledgers).zip(marks)) {
+            let (((counter, false), (ledger, false)), (mark, false)) = states else { continue };
             attempt.has_met_ttl |= matches!(counter, Some(State { body: Body::Counter(_), ttl_ms: Some(_), .. }));
             let mark = mark.as_ref().and_then(text_of).map_or(Some(Default::default()), |mark| Mark::decode(&mark));
             let (last, mark) = mark.ok_or(DrainError::Overwritten)?;
             if last > committed {
                 return Err(DrainError::Outdated { last });
             }
-            let name = key.as_key().name;
+            let name = key.name;
             let (mark, has_mark) = carried.get(name).map_or((&mark, last != 0), |carried| (&carried.mark, true));
             // Release 0.3.0 forgets in its marks what older accounts need.
             let has_news = |account: &Account| {
                 account.first_call >= since && mark.can_read(account) && mark.gain(name, None, Some(account)).is_some()
             };
-            let account = self.keep_account(prefix, key.as_key(), ledger, has_news);
+            let account = self.keep_account(prefix, key, ledger, has_news);
             gains.extend(mark.gain(name, counter.as_ref(), account.as_ref()).map(|gain| (gain, has_mark)));
         }
         thread_stats::set_degraded(is_partial);
@@ -305,7 +304,8 @@ impl Host {
     /// Drops the carried marks that have outlived their counters.
     fn expire_carried(&self, prefix: Key<'_>, carried: Marks) -> Result<Marks, Refusal> {
         let store = &self.access()?.store;
-        let (wall_ms, mut kept) = (store.segment().time(store.clock()).wall_ms(), Marks::new());
+        let wall_ms = store.segment().time(store.clock()).wall_ms();
+        let mut kept = Marks::new();
         for (name, mut one) in carried {
             let counter = Key { name: &name, ..prefix };
             if one.outlives(!self.needs_mark(counter)?, wall_ms) || !self.has_ended(counter)? {

@@ -10,8 +10,8 @@ pub(crate) const LEDGER_PREFIX: u8 = 2;
 /// Most spans of an account. Beyond that the oldest two become one.
 const SPANS_MAX: usize = 4;
 
-/// The amount of one incarnation, by its stamp and origin.
-pub type Amount = ((Stamp, u64), i64);
+/// The amount of one incarnation.
+pub type Amount = (Incarnation, i64);
 
 impl Key<'_> {
     /// The key of this counter's ledger. It has the same slot and the same shard.
@@ -32,14 +32,13 @@ impl Key<'_> {
 
 /// Divides the `total` of a counter among its incarnations. The `current` one comes first.
 pub fn amounts_of(current: Incarnation, total: i64, shares: &Shares) -> Vec<Amount> {
-    let id = |it: Incarnation| (it.stamp, it.origin);
     // The current incarnation has all that is in no other.
-    let mut amounts = vec![(id(current), total)];
+    let mut amounts = vec![(current, total)];
     for share in shares.iter() {
         amounts[0].1 = amounts[0].1.wrapping_sub(share.amount);
-        match amounts.iter_mut().find(|(of, _)| *of == id(share.incarnation)) {
+        match amounts.iter_mut().find(|(of, _)| *of == share.incarnation) {
             Some((_, amount)) => *amount = amount.wrapping_add(share.amount),
-            None => amounts.push((id(share.incarnation), share.amount)),
+            None => amounts.push((share.incarnation, share.amount)),
         }
     }
     amounts
@@ -97,21 +96,22 @@ impl Account {
 
     /// Enters an expired counter. `call` is the stamp of the drain's last call. A repetition changes nothing.
     pub fn enter(&mut self, amounts: &[Amount], is_copy: bool, call: Stamp) {
-        let news: Vec<Amount> = amounts.iter().copied().filter(|(of, _)| of.0 > self.summed_until()).collect();
-        let Some(first) = news.iter().map(|(of, _)| of.0).min() else { return };
-        let earlier: Vec<Amount> = self.latest.extract_if(.., |(of, _)| of.0 < first).collect();
-        for ((stamp, _), amount) in &earlier {
-            self.sum = self.sum.wrapping_add(*amount);
+        let news: Vec<Amount> = amounts.iter().copied().filter(|(of, _)| of.stamp > self.summed_until()).collect();
+        let Some(first) = news.iter().map(|(of, _)| of.stamp).min() else { return };
+        let earlier: Vec<Amount> = self.latest.extract_if(.., |(of, _)| of.stamp < first).collect();
+        for &(Incarnation { stamp, .. }, amount) in &earlier {
+            self.sum = self.sum.wrapping_add(amount);
             match self.spans.last_mut().filter(|_| !std::mem::take(&mut self.has_gap)) {
-                Some((_, last)) => *last = *stamp,
-                None => self.spans.push((*stamp, *stamp)),
+                Some((_, last)) => *last = stamp,
+                None => self.spans.push((stamp, stamp)),
             }
         }
         if self.spans.len() > SPANS_MAX {
             self.spans[0].1 = self.spans.remove(1).1;
         }
         if !earlier.is_empty() {
-            (self.has_gap, self.last_call) = (call != self.last_call, call);
+            self.has_gap = call != self.last_call;
+            self.last_call = call;
         }
         self.latest.retain(|(of, _)| news.iter().all(|(new, _)| new != of));
         self.latest.extend(news);
@@ -134,7 +134,11 @@ mod tests {
             ..Account::default()
         };
         for (stamp, call) in [(10, 8), (11, 8), (11, 8), (10, 8), (12, 9)] {
-            account.enter(&[((Stamp::from_bits(stamp), 5), 1)], false, Stamp::from_bits(call));
+            account.enter(
+                &[(Incarnation { stamp: Stamp::from_bits(stamp), origin: 5 }, 1)],
+                false,
+                Stamp::from_bits(call),
+            );
         }
         let (ledger, bytes) = (Ledger(vec![account]), [1, 6, 7, 8, 1, 12, 5, 2, 0, 4, 1, 10, 11, 9, 1]);
         assert_eq!((ledger.encode(), Ledger::decode(&bytes)), (bytes.to_vec(), Some(ledger)));

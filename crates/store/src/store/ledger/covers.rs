@@ -28,12 +28,12 @@ impl StoreCore {
 
     /// Whether this host has ever known a drain.
     pub(crate) fn knows_drains(&self) -> bool {
-        self.area.segment().annex().covers.lengths.load(Relaxed) != 0
+        self.area.annex().covers.lengths.load(Relaxed) != 0
     }
 
     /// The drains that cover `key`, and did so at `expires_at`: the length of each prefix, and the stamp of its last call.
     pub(crate) fn drains_of(&self, key: Key<'_>, expires_at: u64) -> impl Iterator<Item = (usize, Stamp)> {
-        let covers = &self.area.segment().annex().covers;
+        let covers = &self.area.annex().covers;
         let lengths = covers.lengths.load(Relaxed);
         let may_be_covered = lengths != 0 && !key.is_limit() && !key.name.starts_with(SESSION_PREFIX);
         let longest = if may_be_covered { key.name.len() } else { 0 };
@@ -50,7 +50,8 @@ impl StoreCore {
     }
 
     fn cover(&self, prefix: Key<'_>, call: Stamp) -> bool {
-        let (covers, hash) = (&self.area.segment().annex().covers, hash_of(prefix));
+        let covers = &self.area.annex().covers;
+        let hash = hash_of(prefix);
         covers.lengths.fetch_or(1 << (prefix.name.len() % 64), Relaxed);
         let is_free = |cell: u128| !self.is_recent(last_call(cell));
         while let Some((at, cell)) = covers.find(hash).or_else(|| covers.ways(hash).find(|(_, cell)| is_free(*cell))) {
@@ -69,7 +70,8 @@ impl StoreCore {
     #[inline]
     pub(crate) fn follow_batch(&self, key: Key<'_>, kind: Kind, has_bytes: bool, stamp: Stamp) {
         let Some(name) = key.name.strip_prefix(DRAIN_PREFIX).filter(|_| !key.is_ledger()) else { return };
-        let (prefix, covers) = (Key { name, ..key }, &self.area.segment().annex().covers);
+        let prefix = Key { name, ..key };
+        let covers = &self.area.annex().covers;
         if kind == Kind::Counter && has_bytes {
             self.cover(prefix, stamp);
         } else if kind == Kind::Tombstone

@@ -113,14 +113,14 @@ impl Locked<'_> {
 
     /// The state of an owed entry, with no time left. The next owner needs its last increments.
     fn owed(&self, reference: u32, item: &Item) -> Option<KeyState> {
-        let KeyState { key, state } = self.is_owed(reference).then(|| self.copy_of(reference, item, 0))??;
-        Some(KeyState { key, state: State { ttl_ms: Some(0), ..state } })
+        let mut copy = self.is_owed(reference).then(|| self.copy_of(reference, item, 0))??;
+        copy.state.ttl_ms = Some(0);
+        Some(copy)
     }
 
     /// The same for a batch, which has only the keys of this host's slots.
     pub(crate) fn owed_copy(&self, reference: u32, item: &Item) -> Option<KeyState> {
-        let table = self.area.segment().table();
-        self.owed(reference, item).filter(|copy| table.holds(copy.key.slot()))
+        self.owed(reference, item).filter(|copy| self.area.table().holds(copy.key.slot()))
     }
 }
 
@@ -201,7 +201,8 @@ impl Store {
     /// Settles the owed counters of this host before a handover. A host that has just joined may have dropped its copies
     /// before it knew of their drain. It skips busy shards. Returns the next cursor; the first is 0.
     pub fn settle_from(&self, cursor: usize) -> Option<usize> {
-        let (mut stuck, mut bytes) = (Stuck::default(), Vec::new());
+        let mut stuck = Stuck::default();
+        let mut bytes = Vec::new();
         let mut groups = self.inner.area.groups_from(cursor).take_while(|_| self.inner.knows_drains());
         for group in groups.by_ref().take(GROUPS_PER_STEP) {
             let Some(locked) = stuck.lock(&self.inner, group) else { continue };
