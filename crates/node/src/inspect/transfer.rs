@@ -2,7 +2,7 @@
 
 use kv_store::error::Refusal;
 use kv_store::kind::Kind;
-use kv_store::record::{KEY_LEN_MAX, Key, NAMESPACE_LEN_MAX, State};
+use kv_store::record::{Key, NAMESPACE_LEN_MAX, State};
 use kv_store::segment::table::{SLOTS, Table};
 use kv_store::store::{Store, Ttl, Walk, text_of};
 use serde::{Deserialize, Serialize};
@@ -50,8 +50,8 @@ impl Record {
 
     /// Whether a script could have made its key.
     pub fn has_valid_key(&self) -> bool {
-        let namespace_max = NAMESPACE_LEN_MAX - usize::from(!self.key().is_limit());
-        (1..=KEY_LEN_MAX).contains(&self.name.len()) && self.namespace.len() <= namespace_max && !self.key().is_ledger()
+        let key = self.key();
+        key.is_valid() && (key.is_limit() || key.namespace.len() < NAMESPACE_LEN_MAX) && !key.is_ledger()
     }
 
     /// The bytes of its key and its value.
@@ -97,7 +97,8 @@ pub fn digest_of_slots(table: &Table, is_meant: impl Fn(u16) -> bool) -> u64 {
 /// The next records of this host's slots, and the next position. In a cluster only the node may call it, so that no slot
 /// moves meanwhile. Errors: Busy, Damaged; NoOwner without the lease, or if `slots` is not the digest of this host's slots.
 pub(super) fn export(store: &Store, position: u64, slots: u64) -> Result<(Vec<Record>, Option<u64>), Refusal> {
-    let (table, clustered) = (store.table(), store.options().clustered);
+    let table = store.table();
+    let clustered = store.options().clustered;
     let is_owner = || store.holds_lease() && digest_of_slots(table, |it| table.owns(it)) == slots;
     if clustered && !is_owner() {
         return Err(Refusal::NoOwner);
@@ -134,7 +135,8 @@ fn import_one(store: &Store, record: &Record, mode: Mode) -> Result<Imported, Re
     let Some(value) = record.value.as_deref().filter(|_| kind.is_some() && record.has_valid_key()) else {
         return Ok(Imported::Invalid);
     };
-    let (key, ttl_ms) = (record.key(), record.ttl_ms);
+    let key = record.key();
+    let ttl_ms = record.ttl_ms;
     let role = owner_role(store, key)?;
     Ok(match mode {
         _ if ttl_ms == Some(0) => Imported::Expired,
