@@ -28,5 +28,5 @@ pub use lifecycle::sapi::Sapi;
 pub use operator::info::{Info, MemberInfo};
 pub use operator::limits::{KnownRules, ListedChange, RefusedBy};
 pub use operator::overview::HostReport;
-pub use operator::transfer::Saved;
+pub use operator::save::Saved;
 pub use operator::walk::{Cursor, Scope, Walk};

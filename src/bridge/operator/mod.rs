@@ -4,5 +4,6 @@ pub(super) mod forget;
 pub(super) mod info;
 pub(super) mod limits;
 pub(super) mod overview;
-pub(super) mod transfer;
+pub(super) mod save;
+mod transfer;
 pub(super) mod walk;
