@@ -22,11 +22,11 @@ pub use copies::compare::{Worth, worth_of};
 pub use copies::fold::Fold;
 pub use copies::fork::ABSORPTION_KEPT_MS;
 pub(crate) use copies::layout_7::export_layout_7;
-pub use copies::merge::{Raised, counter_value, text_of};
+pub use copies::merge::{counter_value, text_of};
 pub use copies::placeholders::Held;
 pub use copies::reset::{Inherited, is_remnant, note_gap};
 pub use copies::saved::{SavedEntry, Source};
-pub use copies::survey::{CELLS_PER_SLOT, Cell, EqualCells, KeyAt, Mark, Survey};
+pub use copies::survey::{CELLS_PER_SLOT, Cell, EqualCells, KeyAt, Mark, Raised, Survey};
 pub use ledger::account::{Account, Amount, Ledger, amounts_of};
 pub use ledger::covers::COVER_MS;
 use locked_key::{Loaded, LockedKey};
@@ -237,7 +237,7 @@ pub(crate) struct StoreCore {
     /// Per shard the requests applied since the last drain; pushed under the shard's lock.
     applied: [Mutex<Vec<(u64, u64)>>; memory::layout::SHARDS],
     drain: Mutex<copies::drain::DrainPass>,
-    replaced: Mutex<copies::placeholders::Replaced>,
+    replaced: Mutex<copies::replaced::Replaced>,
     /// A cache of the streams' indexes in the table of applied request ids. It may be stale.
     streams_seen: [AtomicU32; 64],
 }

@@ -15,23 +15,12 @@ pub use self::states::{counter_value, text_of};
 pub(crate) use self::states::{ended, ends_state, read, stamp_of_end};
 use self::verdict::{Facts, Verdict, content_of, in_term_of_base, join_into, rescue};
 pub(super) use self::verdict::{TRANSIT_TOLERANCE_MS, item_of};
-use super::survey::fingerprint;
 use crate::error::Refusal;
 use crate::record::{Body, Diverged, Incarnation, Key, KeyState, Share, Shares, State, Term};
 use crate::store::memory::item::{Content, Item};
 use crate::store::memory::layout::Meta;
 use crate::store::memory::room::Room;
 use crate::store::{Applied, Fail, Joined, Loaded, LockedKey, Store};
-
-/// An entry that [`Store::raise`] has given the term of its new owner.
-pub struct Raised {
-    /// Its state. A value comes as a placeholder.
-    pub state: State,
-    /// It is the same on all hosts that have this state, in any term.
-    pub fingerprint: u64,
-    /// This host has only a placeholder.
-    pub lacks_bytes: bool,
-}
 
 impl LockedKey<'_, '_> {
     /// Takes a `decision` on the `received` state and the pinned entry `local`.
@@ -299,32 +288,5 @@ impl Store {
             Ok(true)
         });
         settled.unwrap_or(false)
-    }
-
-    /// Raises the entry of `key` to `term`, and does not mark it for replication. A host that is not the
-    /// owner passes the fingerprint of the owner's state as `expected`: any other state in that term could
-    /// outrank a confirmed write. See `docs/design/takeover.md`.
-    ///
-    /// `None`: nothing has changed, and the key needs a full adoption or merge. The entry is missing,
-    /// different, expired or pending, has no term or a higher one, or its shard is busy.
-    pub fn raise(&self, key: Key<'_>, term: Term, expected: Option<u64>) -> Option<Raised> {
-        let raised = self.run_on(key, Room::Free, |locked| {
-            let Some((at, mut item)) = locked.at.zip(locked.pinned_item()) else { return Ok(None) };
-            let awaits_owner = item.diverged.is_some() || item.is_pending();
-            if awaits_owner || item.term == Term::NONE || item.term > term {
-                return Ok(None);
-            }
-            if item.term < term {
-                item.term = term.raised();
-            }
-            let Some(state) = locked.shard.state_with(at, &item, self.now_ms(), false) else { return Ok(None) };
-            let fingerprint = fingerprint(&state);
-            if expected.is_some_and(|expected| expected != fingerprint) {
-                return Ok(None);
-            }
-            locked.write_with(&item, Content::Keep)?;
-            Ok(Some(Raised { state, fingerprint, lacks_bytes: item.is_placeholder() }))
-        });
-        raised.ok().flatten()
     }
 }

@@ -9,6 +9,7 @@ pub(super) mod layout_7;
 pub(super) mod merge;
 mod owners_share;
 pub(super) mod placeholders;
+pub(super) mod replaced;
 pub(super) mod replay;
 pub(super) mod reset;
 pub(super) mod saved;

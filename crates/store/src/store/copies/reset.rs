@@ -267,7 +267,7 @@ impl Store {
         })
     }
 
-    /// Runs `step` on the next keys, each under a lock of its own.
+    /// Runs `step` on the next keys, tombstones included, each under a lock of its own. A key may be gone by then.
     pub(super) fn walk(
         &self,
         from: u64,

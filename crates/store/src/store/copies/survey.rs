@@ -1,4 +1,5 @@
-//! Finds the entries in which two hosts may differ, at a takeover or a return. See `docs/design/takeover.md`.
+//! Spares two hosts the exchange of equal entries, at a takeover or a return. It finds the entries that may differ, and
+//! raises the others to their new term. See `docs/design/takeover.md`.
 //!
 //! A *survey* has a digest for each *cell*, a sixteenth of a slot. Unlike the digests of anti-entropy, these
 //! cover tombstones and each share. Its [`Mark`] tells which entries have changed since it began.
@@ -13,8 +14,9 @@ use crate::placement::{self, SLOTS};
 use crate::record::{Body, Key, KeyBuf, Shares, State, Term};
 use crate::store::Store;
 use crate::store::memory::buckets::{Buckets, Found, cursor_at, resume};
-use crate::store::memory::item::Form;
+use crate::store::memory::item::{Content, Form};
 use crate::store::memory::layout::{Meta, SHARDS};
+use crate::store::memory::room::Room;
 use crate::store::memory::shard::Locked;
 
 /// The cells of a slot are the bits of a `u16`.
@@ -142,6 +144,16 @@ impl EqualCells {
     }
 }
 
+/// An entry that [`Store::raise`] has given the term of its new owner.
+pub struct Raised {
+    /// Its state. A value comes as a placeholder.
+    pub state: State,
+    /// It is the same on all hosts that have this state, in any term.
+    pub fingerprint: u64,
+    /// This host has only a placeholder.
+    pub lacks_bytes: bool,
+}
+
 /// A key that a walk has found, after the cursor from which a walk finds it again.
 pub type KeyAt = (u64, KeyBuf);
 
@@ -168,7 +180,7 @@ fn cell_number(slot: u16, key_hash: u64) -> u32 {
 
 /// A hash of a state without its term and remaining time. A value and its placeholder have the same one,
 /// because an incarnation stands for its bytes. Hosts compare these, so the input belongs to the protocol.
-pub(super) fn fingerprint(state: &State) -> u64 {
+fn fingerprint(state: &State) -> u64 {
     let sum = |shares: &Shares| {
         shares.to_rows().iter().map(|row| hash_words(row.timeless().to_words())).fold(0, u64::wrapping_add)
     };
@@ -247,6 +259,33 @@ impl Store {
                 sums.expiring += 1;
             }
         })
+    }
+
+    /// Raises the entry of `key` to `term`, and does not mark it for replication. A host that is not the
+    /// owner passes the fingerprint of the owner's state as `expected`: any other state in that term could
+    /// outrank a confirmed write.
+    ///
+    /// `None`: nothing has changed, and the key needs a full adoption or merge. The entry is missing,
+    /// different, expired or pending, has no term or a higher one, or its shard is busy.
+    pub fn raise(&self, key: Key<'_>, term: Term, expected: Option<u64>) -> Option<Raised> {
+        let raised = self.run_on(key, Room::Free, |locked| {
+            let Some((at, mut item)) = locked.at.zip(locked.pinned_item()) else { return Ok(None) };
+            let awaits_owner = item.diverged.is_some() || item.is_pending();
+            if awaits_owner || item.term == Term::NONE || item.term > term {
+                return Ok(None);
+            }
+            if item.term < term {
+                item.term = term.raised();
+            }
+            let Some(state) = locked.shard.state_with(at, &item, self.now_ms(), false) else { return Ok(None) };
+            let fingerprint = fingerprint(&state);
+            if expected.is_some_and(|expected| expected != fingerprint) {
+                return Ok(None);
+            }
+            locked.write_with(&item, Content::Keep)?;
+            Ok(Some(Raised { state, fingerprint, lacks_bytes: item.is_placeholder() }))
+        });
+        raised.ok().flatten()
     }
 
     /// Raises the next entries of the `equal` cells to their terms on the other host. A cell in which that fails is no longer
