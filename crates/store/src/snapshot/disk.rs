@@ -1,4 +1,4 @@
-//! Bounds the waits for the snapshot's disk, except those of a load.
+//! Bounds the waits for the snapshot's disk, in single calls and in a [`Stream`]. Only a load has no bound.
 //!
 //! A frozen volume or a lost file server lets a system call hang, and no signal ends it. The caller may hold the node
 //! mutex, or be the master. So each call runs on a thread of its own, which the caller can leave behind. Such a call may

@@ -114,6 +114,7 @@ impl SnapshotFile {
         self.ask(|directory| rustix::fs::statat(directory, name, AtFlags::SYMLINK_NOFOLLOW))
     }
 
+    /// Opens a name of the directory to read. It follows no link.
     fn open_name(&self, name: OsString) -> io::Result<File> {
         let flags = OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NOFOLLOW | OFlags::NONBLOCK;
         self.ask(move |directory| rustix::fs::openat(directory, name, flags, Mode::empty())).map(File::from)

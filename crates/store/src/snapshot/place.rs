@@ -1,5 +1,5 @@
-//! Chooses the default place of a server's snapshot: the state directory, or else `/var/tmp`. A link in the same
-//! directory leads scripts to the snapshot of a server that is stopped.
+//! Says where a server's snapshot is. Its default place is the state directory, or else `/var/tmp`. A link in one of the
+//! two leads scripts to the snapshot of a server that is stopped, wherever that is.
 
 use std::fs::{self, DirBuilder, Permissions};
 use std::io;
@@ -80,8 +80,9 @@ fn create_if_missing(directory: &Path, mode: u32) -> io::Result<()> {
 /// holder of the descriptor can write, whatever its pool's user.
 fn make_private(private: &Path) -> io::Result<PathBuf> {
     let created = create_if_missing(private, 0o700);
-    private.symlink_metadata().map_err(|error| created.err().unwrap_or(error))?;
     if !is_own(private) {
+        // If it is missing, the error of its creation says why.
+        private.symlink_metadata().map_err(|error| created.err().unwrap_or(error))?;
         return Err(io::Error::other("its directory belongs to another user"));
     }
     let data = private.join("data");
