@@ -114,7 +114,8 @@ impl Host {
         let (batch, lacks_room) = if last.number <= committed {
             let cursor = last.cursor.as_ref().and_then(|text| Cursor::parse(text.as_bytes()));
             let carried = self.write_marks(prefix, &last)?;
-            // This removes the accounts that the batch has emptied. Otherwise they would take memory until the next round.
+            // Reading the gains again removes the accounts that the batch has emptied. Otherwise they would take memory
+            // until the next round.
             let has_ledger = |name: &&[u8]| store.owes(Key { name, ..prefix }) == Ok(true);
             let names = last.gains.iter().map(|gain| &gain.name[..]).filter(has_ledger).collect();
             self.gains_of(&mut attempt, names, &carried)?;
