@@ -90,9 +90,7 @@ fn checked_rule(limit: i64, window: Number, policy: Option<&[u8]>) -> Result<Rul
 /// Parses one element of `$rules`.
 fn parse_element(item: ArrayElement<'_>) -> Fallible<Limited> {
     parse_rule(item.value).map_err(|why| {
-        let text = item
-            .with_name(|name| StackText::<256>::new(format_args!("must have limits only: \"{}\" {why}", Shown(name))));
-        value_error(1, text.as_str().to_owned())
+        value_error(1, item.with_name(|name| format!("must have limits only: \"{}\" {why}", Shown(name))))
     })
 }
 

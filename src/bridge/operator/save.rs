@@ -22,7 +22,8 @@ impl Host {
     /// [`WRITE_TIMEOUT`]. Clients that write no snapshots are left out.
     pub fn save(&self) -> Vec<Saved> {
         let Ok(access) = self.access() else { return Vec::new() };
-        let (table, deadline) = (access.segment.table(), Instant::now() + WRITE_TIMEOUT);
+        let table = access.segment.table();
+        let deadline = Instant::now() + WRITE_TIMEOUT;
         let finish = |(index, answer): (Option<usize>, Result<Answer, NoAnswer>)| {
             let member = index.map(|index| &table.members[index]);
             let is_client =

@@ -13,7 +13,7 @@ use kv_store::kind::Kind;
 use kv_store::placement;
 use kv_store::ratelimit::WINDOW_MS_MAX;
 use kv_store::record::Key;
-use kv_store::segment::table::{Owner, SLOTS};
+use kv_store::segment::table::SLOTS;
 
 use super::limits::index_ms;
 use super::walk::{Cursor, NoAnswer};
@@ -187,10 +187,9 @@ impl SegmentAccess {
     /// For each slot, the segment of its owner.
     fn origins_of_owners(&self) -> Result<Vec<u64>, Failure> {
         let table = self.segment.table();
-        let origin = |slot| match table.owner(slot) {
-            _ if !self.clustered => Some(self.segment.origin()),
-            Owner::Member(index) => Some(table.member(index).origin()),
-            Owner::Nobody | Owner::Frozen => None,
+        let origin = |slot| match self.clustered {
+            true => Some(table.member(table.owner(slot).index()?).origin()),
+            false => Some(self.segment.origin()),
         };
         (0..SLOTS as u16).map(origin).collect::<Option<_>>().ok_or_else(no_owner)
     }

@@ -27,15 +27,15 @@ pub struct Held {
 }
 
 impl Locked<'_> {
-    /// Describes the entry, if it is a live value or placeholder whose length and key are wanted.
-    fn held(&self, reference: u32, now_ms: u64, over: u32, wanted: &dyn Fn(Key<'_>) -> bool) -> Option<Held> {
+    /// Describes the entry, if it is a live value or placeholder of more than `over` bytes.
+    fn held(&self, reference: u32, over: u32) -> Option<Held> {
         let entry = self.area.checked_entry(reference);
         let (value, meta) = entry.halves();
         let is_value = meta.has(Meta::LIVE) && !meta.has(Meta::COUNTER);
-        if !is_value || value as u32 <= over || entry.shape().expired(|| now_ms) {
+        if !is_value || value as u32 <= over || entry.shape().expired(|| self.inner.clock.now_ms()) {
             return None;
         }
-        let key = self.area.key_buf(reference, &mut Vec::new()).filter(|key| wanted(key.as_key()))?;
+        let key = self.area.key_buf(reference, &mut Vec::new())?;
         Some(Held { key, incarnation: entry.incarnation(), len: value as u32, whole: meta.has_bytes() })
     }
 
@@ -114,35 +114,32 @@ impl Store {
 
     /// Returns the next live values and placeholders of more than `over` bytes, and the next cursor. A scan sees every
     /// value that exists throughout. Errors: Busy, Damaged.
-    pub fn values(&self, cursor: u64, over: u32) -> Result<(Vec<Held>, Option<u64>), Refusal> {
+    pub fn values(&self, cursor: usize, over: u32) -> Result<(Vec<Held>, Option<usize>), Refusal> {
         let mut values = Vec::new();
-        let next = self.walk_groups(Buckets::Used, cursor as usize, ENTRIES_PER_CALL, |locked, _, entries| {
-            let now_ms = self.now_ms();
-            values.extend(entries.iter().filter_map(|it| locked.held(it.reference, now_ms, over, &|_| true)));
+        let next = self.walk_groups(Buckets::Used, cursor, ENTRIES_PER_CALL, |locked, _, entries| {
+            values.extend(entries.iter().filter_map(|it| locked.held(it.reference, over)));
         })?;
-        Ok((values, next.map(|group| group as u64)))
+        Ok((values, next))
     }
 
     /// Like [`Self::values`], for the placeholders whose keys are `wanted`. Other entries cost it nothing. `wanted` runs
     /// under a lock.
     pub fn placeholders(
         &self,
-        cursor: u64,
+        cursor: usize,
         wanted: &dyn Fn(Key<'_>) -> bool,
-    ) -> Result<(Vec<Held>, Option<u64>), Refusal> {
+    ) -> Result<(Vec<Held>, Option<usize>), Refusal> {
         let area = &self.inner.area;
         let mut placeholders = Vec::new();
-        let next =
-            self.walk_groups(Buckets::Placeholders, cursor as usize, ENTRIES_PER_CALL, |locked, group, entries| {
-                let now_ms = self.now_ms();
-                let mut needed = 0;
-                for found in entries.iter().filter(|it| area.checked_entry(it.reference).meta().is_placeholder()) {
-                    needed |= 1 << (found.bucket % GROUP);
-                    placeholders.extend(locked.held(found.reference, now_ms, 0, wanted));
-                }
-                // Only the holder of the lock adds to this set.
-                area.buckets(Buckets::Placeholders).remove_all(group, !needed);
-            })?;
-        Ok((placeholders, next.map(|group| group as u64)))
+        let next = self.walk_groups(Buckets::Placeholders, cursor, ENTRIES_PER_CALL, |locked, group, entries| {
+            let mut needed = 0;
+            for found in entries.iter().filter(|it| area.checked_entry(it.reference).meta().is_placeholder()) {
+                needed |= 1 << (found.bucket % GROUP);
+                placeholders.extend(locked.held(found.reference, 0).filter(|held| wanted(held.key.as_key())));
+            }
+            // Only the holder of the lock adds to this set.
+            area.buckets(Buckets::Placeholders).remove_all(group, !needed);
+        })?;
+        Ok((placeholders, next))
     }
 }

@@ -18,7 +18,8 @@ const KEPT_MS: u64 = 60_000;
 const VALUES_MAX: usize = 1_024;
 const BYTES_MAX: usize = 16 << 20;
 
-struct Older {
+/// A value that a placeholder has replaced.
+pub(crate) struct Older {
     /// Incarnation and length of the bytes that replaced it.
     by: (Incarnation, u32),
     at_ms: u64,
@@ -28,31 +29,22 @@ struct Older {
 }
 
 /// The replaced values, by key.
-#[derive(Default)]
-pub(crate) struct Replaced {
-    values: BTreeMap<KeyBuf, Older>,
-}
+pub(crate) type Replaced = BTreeMap<KeyBuf, Older>;
 
-impl Replaced {
-    fn put(&mut self, key: KeyBuf, older: Older) {
-        self.drop_old(older.at_ms);
-        self.values.insert(key, older);
-        let len = |older: &Older| older.state.byte_len().unwrap_or(0) as usize;
-        while self.values.len() > VALUES_MAX || self.values.values().map(len).sum::<usize>() > BYTES_MAX {
-            let oldest = self.values.iter().min_by_key(|(_, older)| older.at_ms).map(|(key, _)| key.clone());
-            oldest.and_then(|key| self.values.remove(&key));
-        }
-    }
-
-    fn drop_old(&mut self, now_ms: u64) {
-        self.values.retain(|_, older| now_ms < older.wanted_ms + KEPT_MS);
+/// Drops the oldest values until the rest is within the limits.
+fn trim(kept: &mut Replaced) {
+    let len = |older: &Older| older.state.byte_len().unwrap_or(0) as usize;
+    while kept.len() > VALUES_MAX || kept.values().map(len).sum::<usize>() > BYTES_MAX {
+        let oldest = kept.iter().min_by_key(|(_, older)| older.at_ms).map(|(key, _)| key.clone());
+        oldest.and_then(|key| kept.remove(&key));
     }
 }
 
 impl StoreCore {
     /// Drops the values that have been kept for [`KEPT_MS`].
     pub(crate) fn forget_replaced(&self) {
-        self.replaced.lock().drop_old(self.clock.now_ms());
+        let now_ms = self.clock.now_ms();
+        self.replaced.lock().retain(|_, older| now_ms < older.wanted_ms + KEPT_MS);
     }
 }
 
@@ -63,14 +55,17 @@ impl LockedKey<'_, '_> {
         let fallback = self.fallback_for(item, local);
         self.write_with(item, content)?;
         let by = (item.incarnation, len);
-        let at_ms = self.now_ms();
-        let mut kept = self.inner.replaced.lock();
         if let Some(state) = fallback {
-            kept.put(KeyBuf::new(self.key), Older { by, at_ms, wanted_ms: at_ms, state });
+            self.inner.forget_replaced();
+            let at_ms = self.now_ms();
+            let mut kept = self.inner.replaced.lock();
+            kept.insert(KeyBuf::new(self.key), Older { by, at_ms, wanted_ms: at_ms, state });
+            trim(&mut kept);
         } else if let Form::Placeholder(len) = local.form
-            && !kept.values.is_empty()
+            && let mut kept = self.inner.replaced.lock()
+            && !kept.is_empty()
             && let Some(older) =
-                kept.values.get_mut(&KeyBuf::new(self.key)).filter(|older| older.by == (local.incarnation, len))
+                kept.get_mut(&KeyBuf::new(self.key)).filter(|older| older.by == (local.incarnation, len))
         {
             // The value that was kept for the earlier placeholder is still the newest readable one.
             older.by = by;
@@ -97,7 +92,7 @@ impl Store {
 
     fn replaced_by(&self, held: Held) -> Option<KeyState> {
         let mut kept = self.inner.replaced.lock();
-        let older = kept.values.get_mut(&held.key).filter(|older| older.by == (held.incarnation, held.len))?;
+        let older = kept.get_mut(&held.key).filter(|older| older.by == (held.incarnation, held.len))?;
         older.wanted_ms = self.now_ms();
         let mut state = older.state.clone();
         if let Some(ttl_ms) = &mut state.ttl_ms {
