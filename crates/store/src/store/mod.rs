@@ -303,12 +303,12 @@ impl Store {
 
     /// The locks that this host's processes have taken by direct calls.
     pub fn listed_locks(&self) -> ListedLocks<'_> {
-        self.inner.area.listed_locks()
+        ListedLocks { tags: &self.inner.area.lock_tags, cells: &self.inner.area.lock_cells }
     }
 
     /// The long messages of this host's processes to their node.
     pub fn long_mail(&self) -> LongMail<'_> {
-        self.inner.area.long_mail()
+        LongMail(&self.inner.area.long_letters)
     }
 
     /// The clock.

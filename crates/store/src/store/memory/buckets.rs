@@ -6,7 +6,7 @@
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
 
-use super::layout::Area;
+use super::layout::{Area, Slice};
 use super::shard::Locked;
 use crate::error::Refusal;
 use crate::kind::Kind;
@@ -45,15 +45,14 @@ impl Buckets {
 }
 
 /// A bit for each bucket, and above these a bit for each group. A bit may be set needlessly.
-#[derive(Clone, Copy)]
-pub(crate) struct BucketSet<'a> {
-    pub groups: &'a [AtomicU64],
-    pub summary: &'a [AtomicU64],
+pub(crate) struct BucketSet {
+    pub groups: Slice<AtomicU64>,
+    pub summary: Slice<AtomicU64>,
 }
 
-impl BucketSet<'_> {
+impl BucketSet {
     #[inline]
-    pub fn insert(self, bucket: usize) {
+    pub fn insert(&self, bucket: usize) {
         let group = bucket / GROUP;
         // The summary is checked even if the group has the bit: a process may have been killed between the two writes.
         for (word, bit) in [(&self.groups[group], bucket % GROUP), (&self.summary[group / 64], group % 64)] {
@@ -63,27 +62,27 @@ impl BucketSet<'_> {
         }
     }
 
-    pub fn remove(self, bucket: usize) {
+    pub fn remove(&self, bucket: usize) {
         self.remove_all(bucket / GROUP, 1 << (bucket % GROUP));
     }
 
     /// Removes the buckets of `group` that `bits` has.
-    pub fn remove_all(self, group: usize, bits: u64) {
+    pub fn remove_all(&self, group: usize, bits: u64) {
         self.groups[group].fetch_and(!bits, SeqCst);
     }
 
     /// The buckets of `group`, a bit each.
-    pub fn bits(self, group: usize) -> u64 {
+    pub fn bits(&self, group: usize) -> u64 {
         self.groups[group].load(SeqCst)
     }
 
     /// Removes the buckets of `group`, and returns them.
-    pub fn take(self, group: usize) -> u64 {
+    pub fn take(&self, group: usize) -> u64 {
         self.groups[group].swap(0, SeqCst)
     }
 
     /// The first group from `group` on that has a bucket.
-    pub fn next_group(self, mut group: usize) -> Option<usize> {
+    pub fn next_group(&self, mut group: usize) -> Option<usize> {
         while group < self.groups.len() {
             let summary = &self.summary[group / 64];
             let marked = summary.load(SeqCst) >> (group % 64);
@@ -107,7 +106,7 @@ impl BucketSet<'_> {
     }
 
     /// The first bucket from `bucket` on.
-    pub fn next(self, bucket: usize) -> Option<usize> {
+    pub fn next(&self, bucket: usize) -> Option<usize> {
         let mut from = bucket;
         loop {
             let group = self.next_group(from / GROUP)?;
@@ -122,14 +121,15 @@ impl BucketSet<'_> {
 
 impl Area {
     #[inline]
-    pub fn buckets(&self, buckets: Buckets) -> BucketSet<'_> {
-        self.bucket_set(match buckets {
+    pub fn buckets(&self, buckets: Buckets) -> &BucketSet {
+        let index = match buckets {
             Buckets::Kind(index) => index.into(),
             Buckets::Used => 9,
             Buckets::Dirty => 10,
             Buckets::Pending => 11,
             Buckets::Placeholders => 12,
-        })
+        };
+        &self.sets[index]
     }
 
     /// Loads the first entries of `buckets` into the processor's cache, all at the same time.

@@ -8,6 +8,7 @@
 //! lock-free path follows references only within the arena, where at worst it reads a wrong number.
 
 use std::mem::MaybeUninit;
+use std::ops::Deref;
 use std::ptr::NonNull;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
@@ -21,13 +22,13 @@ use crate::kind::Kind;
 use crate::record::{Incarnation, Key, KeyBuf, Stamp, StampCell, Term};
 use crate::segment::Segment;
 use crate::segment::annex::Annex;
-use crate::segment::listed_locks::{ListedLocks, LockCell};
-use crate::segment::long_mail::{LongLetter, LongMail};
+use crate::segment::listed_locks::LockCell;
+use crate::segment::long_mail::LongLetter;
 use crate::segment::mutex::RobustMutex;
 use crate::segment::table::Table;
 use crate::segment::tallies::Tally;
 use crate::store::ledger::account::LEDGER_PREFIX;
-use crate::store::ops::denied::DeniedCell as Denied;
+use crate::store::ops::denied::DeniedCell;
 
 /// Shards that hold keys.
 pub(crate) const SHARDS: usize = 64;
@@ -67,6 +68,8 @@ pub(crate) const PIECE_HEAD: usize = 8;
 const LOCK_ENDS_MIN: usize = 256;
 /// Bytes of a cell of the increment buffer.
 pub(crate) const BUFFER_CELL: usize = 192;
+/// The offset of the buckets. They follow [`Global`] and the shards.
+const BUCKETS: usize = size_of::<Global>() + (SHARDS + 1) * size_of::<Shard>();
 
 /// One shard's bookkeeping. Zero is the initial value of everything but the lock.
 #[repr(C, align(128))]
@@ -281,31 +284,55 @@ impl EntryRef<'_> {
     }
 }
 
+/// Items that lie in a row in the segment. Each one belongs to an [`Area`], which keeps the segment mapped.
+pub(crate) struct Slice<T>(NonNull<[T]>);
+
+impl<T> Deref for Slice<T> {
+    type Target = [T];
+
+    #[inline]
+    fn deref(&self) -> &[T] {
+        // SAFETY: the layout has these items in the mapping, aligned. T is atomics only, for which any content is valid.
+        unsafe { self.0.as_ref() }
+    }
+}
+
+/// Lays slices out one after the other.
+struct Plan {
+    base: NonNull<u8>,
+    /// The offset of the next slice.
+    end: usize,
+}
+
+impl Plan {
+    fn take<T>(&mut self, len: usize) -> Slice<T> {
+        debug_assert!(self.end.is_multiple_of(align_of::<T>()));
+        // SAFETY: the slices take a small part of the area, so each one begins within it.
+        let first = unsafe { self.base.add(self.end) };
+        self.end += len * size_of::<T>();
+        Slice(NonNull::slice_from_raw_parts(first.cast(), len))
+    }
+}
+
 /// The store's part of the segment.
 pub(crate) struct Area {
     segment: Arc<Segment>,
     base: NonNull<u8>,
-    shards: usize,
-    buckets: usize,
     /// Buckets per shard, minus one.
     pub bucket_mask: u64,
-    streams: usize,
-    pub stream_count: usize,
-    process_streams: usize,
-    pub process_stream_count: usize,
-    denied: usize,
-    denied_mask: u64,
-    closed: usize,
-    listed_locks: usize,
-    listed_lock_count: usize,
-    long_letters: usize,
-    long_letter_count: usize,
-    sets: usize,
-    /// Words of one bucket set, with its summary.
-    set_words: usize,
-    lock_ends: usize,
-    lock_end_count: usize,
-    edges: usize,
+    pub streams: Slice<StreamIds>,
+    pub process_streams: Slice<ProcessStreamIds>,
+    /// Its length is a power of two.
+    denied: Slice<DeniedCell>,
+    closed: Slice<AtomicU64>,
+    /// The two parts of the listed locks.
+    pub lock_tags: Slice<AtomicU64>,
+    pub lock_cells: Slice<LockCell>,
+    pub long_letters: Slice<LongLetter>,
+    pub sets: [BucketSet; SETS],
+    lock_ends: Slice<AtomicU32>,
+    /// A bit for each granule of the heaps.
+    edges: Slice<AtomicU64>,
     /// The cells of the increment buffer, then the heaps.
     arena: usize,
     arena_len: usize,
@@ -315,8 +342,8 @@ pub(crate) struct Area {
     pub heap_granules: usize,
 }
 
-// SAFETY: `base` points into the shared mapping that `segment` keeps; everything there is atomics, process-shared locks
-// or data guarded by them.
+// SAFETY: its pointers lead into the shared mapping that `segment` keeps; everything there is atomics, process-shared
+// locks or data guarded by them.
 unsafe impl Send for Area {}
 // SAFETY: as above.
 unsafe impl Sync for Area {}
@@ -326,57 +353,45 @@ impl Area {
     pub fn open(segment: Arc<Segment>) -> Result<Self, SetupError> {
         let (base, len) = segment.area();
         let memory = segment.size();
-        let shards = size_of::<Global>().next_multiple_of(128);
-        let buckets = (shards + (SHARDS + 1) * size_of::<Shard>()).next_multiple_of(128);
         // One bucket per kilobyte. With more, most would be empty and each used one would cost its own CPU cache miss.
         // A store full of counters has chains of ten entries.
         let per_shard = (memory / 1024 / SHARDS).next_power_of_two().max(GROUP);
-        let streams = buckets + SHARDS * per_shard * 4;
-        let stream_count = (memory >> 16).clamp(256, 1024);
-        let process_streams = streams + stream_count * size_of::<StreamIds>();
+        let mut plan = Plan { base, end: BUCKETS + SHARDS * per_shard * 4 };
+        let streams = plan.take((memory >> 16).clamp(256, 1024));
         // Every thread of every other host may have a direct connection, and so a stream.
-        let process_stream_count = 16 * stream_count;
-        let denied = (process_streams + process_stream_count * size_of::<ProcessStreamIds>()).next_multiple_of(128);
-        let denied_count = (memory / 16_384).next_power_of_two();
-        let closed = denied + denied_count * size_of::<Denied>();
-        let listed_locks = closed + 2 * denied_count * 8;
-        let listed_lock_count = (memory >> 19).clamp(8, 512);
-        let long_letters = listed_locks + listed_lock_count * (8 + size_of::<LockCell>());
-        let long_letter_count = (memory >> 23).min(16);
-        let sets = long_letters + long_letter_count * size_of::<LongLetter>();
+        let process_streams = plan.take(16 * streams.len());
+        plan.end = plan.end.next_multiple_of(128);
+        let denied = plan.take((memory / 16_384).next_power_of_two());
+        let closed = plan.take(2 * denied.len());
+        let lock_tags = plan.take((memory >> 19).clamp(8, 512));
+        let lock_cells = plan.take(lock_tags.len());
+        let long_letters = plan.take((memory >> 23).min(16));
         let groups = SHARDS * per_shard / GROUP;
-        let set_words = groups + groups / 64;
-        let edges = sets + SETS * set_words * 8;
+        let sets = std::array::from_fn(|_| BucketSet { groups: plan.take(groups), summary: plan.take(groups / 64) });
         // At most half of the request ids that an owner remembers, so that it still knows every request in flight.
         let buffer_cells = (memory >> 15).min(IDS_KEPT as usize / 2);
         let more_lock_ends = if segment.predates_layout_9() { 0 } else { (memory >> 22) * LOCK_ENDS_MIN };
         let lock_end_count = LOCK_ENDS_MIN + more_lock_ends;
         // A lock-free reader with a stale reference may read the longest entry past the end of the arena.
-        let left = len - edges - buffer_cells * BUFFER_CELL - 2 * (ENTRY_HEAD + KEY_MAX) - 4 * more_lock_ends;
+        let left = len - plan.end - buffer_cells * BUFFER_CELL - 2 * (ENTRY_HEAD + KEY_MAX) - 4 * more_lock_ends;
         let heap_granules = left / HEAPS / (64 * GRANULE + 8) * 64;
-        let arena = (edges + HEAPS * heap_granules / 8).next_multiple_of(128);
+        let edges = plan.take(HEAPS * heap_granules / 64);
+        let arena = plan.end.next_multiple_of(128);
         let heaps = arena + buffer_cells * BUFFER_CELL;
+        plan.end = len - 4 * lock_end_count;
         let area = Self {
             segment,
             base,
-            shards,
-            buckets,
             bucket_mask: per_shard as u64 - 1,
             streams,
-            stream_count,
             process_streams,
-            process_stream_count,
             denied,
-            denied_mask: denied_count as u64 - 1,
             closed,
-            listed_locks,
-            listed_lock_count,
+            lock_tags,
+            lock_cells,
             long_letters,
-            long_letter_count,
             sets,
-            set_words,
-            lock_ends: len - 4 * lock_end_count,
-            lock_end_count,
+            lock_ends: plan.take(lock_end_count),
             edges,
             arena,
             arena_len: heaps - arena + HEAPS * heap_granules * GRANULE,
@@ -424,12 +439,6 @@ impl Area {
     }
 
     #[inline]
-    fn slice_at<T>(&self, offset: usize, len: usize) -> &[T] {
-        // SAFETY: as in `at`. The layout has `len` items there.
-        unsafe { std::slice::from_raw_parts(self.base.add(offset).cast().as_ptr(), len) }
-    }
-
-    #[inline]
     pub fn global(&self) -> &Global {
         self.at(0)
     }
@@ -451,7 +460,7 @@ impl Area {
 
     #[inline]
     pub fn shard(&self, index: usize) -> &Shard {
-        self.at(self.shards + index * size_of::<Shard>())
+        self.at(size_of::<Global>() + index * size_of::<Shard>())
     }
 
     /// A heap's lock, or [`IDS_LOCK`].
@@ -484,50 +493,23 @@ impl Area {
     /// The word that holds a bucket, and the bucket's shift in it. A word holds two buckets.
     #[inline]
     pub fn bucket_at(&self, index: usize) -> (&AtomicU64, u32) {
-        (self.at(self.buckets + index / 2 * 8), (index as u32 & 1) * 32)
-    }
-
-    pub fn stream(&self, index: usize) -> &StreamIds {
-        self.at(self.streams + index * size_of::<StreamIds>())
-    }
-
-    pub fn process_stream(&self, index: usize) -> &ProcessStreamIds {
-        self.at(self.process_streams + index * size_of::<ProcessStreamIds>())
+        (self.at(BUCKETS + index / 2 * 8), (index as u32 & 1) * 32)
     }
 
     /// The cell of the denial cache for `hash`.
     #[inline]
-    pub fn denied(&self, hash: u64) -> &Denied {
-        self.at(self.denied + (hash & self.denied_mask) as usize * size_of::<Denied>())
+    pub fn denied(&self, hash: u64) -> &DeniedCell {
+        &self.denied[hash as usize & (self.denied.len() - 1)]
     }
 
     /// Until when this host has no allowance for the keys with this `hash`, in coarse monotonic milliseconds.
     pub fn closed_until(&self, hash: u64) -> &AtomicU64 {
-        self.at(self.closed + (hash & (2 * self.denied_mask + 1)) as usize * 8)
+        &self.closed[hash as usize % self.closed.len()]
     }
 
     /// The last second in which a lock with this `hash` has ended, if its entry is freed. By the coarse monotonic clock.
     pub fn lock_end(&self, hash: u64) -> &AtomicU32 {
-        self.at(self.lock_ends + (hash >> 16) as usize % self.lock_end_count * 4)
-    }
-
-    pub fn listed_locks(&self) -> ListedLocks<'_> {
-        let (at, count) = (self.listed_locks, self.listed_lock_count);
-        ListedLocks { tags: self.slice_at(at, count), cells: self.slice_at(at + 8 * count, count) }
-    }
-
-    pub fn long_mail(&self) -> LongMail<'_> {
-        LongMail(self.slice_at(self.long_letters, self.long_letter_count))
-    }
-
-    /// One of the [`SETS`] bucket sets.
-    #[inline]
-    pub fn bucket_set(&self, index: usize) -> BucketSet<'_> {
-        debug_assert!(index < SETS);
-        let offset = self.sets + index * self.set_words * 8;
-        let words: &[AtomicU64] = self.slice_at(offset, self.set_words);
-        let (groups, summary) = words.split_at(self.bucket_count() / GROUP);
-        BucketSet { groups, summary }
+        &self.lock_ends[(hash >> 16) as usize % self.lock_ends.len()]
     }
 
     /// The reference of a cell of the increment buffer.
@@ -553,8 +535,8 @@ impl Area {
     /// The word and the bit that say whether this granule of a heap is the first or the last of a free block.
     pub fn edge(&self, reference: u32) -> (&AtomicU64, u64) {
         let at = (reference as usize).wrapping_sub(self.heaps / GRANULE);
-        self.expect(at < HEAPS * self.heap_granules, "a block outside its heap");
-        (self.at(self.edges + at / 64 * 8), 1 << (at % 64))
+        let word = self.edges.get(at / 64).unwrap_or_else(|| self.damaged("a block outside its heap"));
+        (word, 1 << (at % 64))
     }
 
     /// The bytes that entries and chains can take.

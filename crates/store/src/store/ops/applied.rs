@@ -17,7 +17,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use crate::error::NoReply::{NotApplied, Unknown};
 use crate::error::{CallResult, Cause, Refusal};
 use crate::record::{PROCESS_STREAM, Stamp};
-use crate::store::memory::layout::{Area, PROCESS_STREAM_WAYS, ProcessStreamIds, SIDE_SHARD, StreamIds};
+use crate::store::memory::layout::{PROCESS_STREAM_WAYS, ProcessStreamIds, SIDE_SHARD, StreamIds};
 use crate::store::memory::shard::Locked;
 use crate::store::{RequestId, Store};
 
@@ -46,13 +46,11 @@ struct Record<'a> {
 }
 
 impl<'a> Record<'a> {
-    fn of_node(area: &'a Area, index: usize) -> Self {
-        let StreamIds { id, last, first, used, bits } = area.stream(index);
+    fn of_node(StreamIds { id, last, first, used, bits }: &'a StreamIds) -> Self {
         Self { id, last, first, used, bits }
     }
 
-    fn of_process(area: &'a Area, index: usize) -> Self {
-        let ProcessStreamIds { id, last, first, used, bits } = area.process_stream(index);
+    fn of_process(ProcessStreamIds { id, last, first, used, bits }: &'a ProcessStreamIds) -> Self {
         Self { id, last, first, used, bits: std::slice::from_ref(bits) }
     }
 
@@ -106,16 +104,15 @@ impl<'s> Locked<'s> {
 
     /// A node's unknown stream replaces the least recently used one.
     fn node_record(&mut self, stream: u64, now_ms: u64) -> Option<Record<'s>> {
-        let area = self.area;
-        let record_at = |index| Record::of_node(area, index);
+        let streams = &self.area.streams;
         let seen = &self.inner.streams_seen[stream as usize % self.inner.streams_seen.len()];
-        let mut guess_then_all = [seen.load(Relaxed) as usize].into_iter().chain(0..area.stream_count);
-        let record = if let Some(index) = guess_then_all.find(|index| record_at(*index).stream() == stream) {
-            area.expect(record_at(index).last.load(Relaxed) <= ID_MAX, "a request's number");
+        let mut guess_then_all = [seen.load(Relaxed) as usize].into_iter().chain(0..streams.len());
+        let record = if let Some(index) = guess_then_all.find(|index| streams[*index].id.load(Relaxed) == stream) {
+            self.area.expect(streams[index].last.load(Relaxed) <= ID_MAX, "a request's number");
             seen.store(index as u32, Relaxed);
-            record_at(index)
+            Record::of_node(&streams[index])
         } else {
-            let oldest = (0..area.stream_count).map(record_at).min_by_key(|it| (it.stream() != 0, it.used_ms()))?;
+            let oldest = streams.iter().map(Record::of_node).min_by_key(|it| (it.stream() != 0, it.used_ms()))?;
             self.take_record(oldest, stream, FIRST_UNKNOWN, now_ms)
         };
         record.used.store(now_ms, Relaxed);
@@ -125,9 +122,8 @@ impl<'s> Locked<'s> {
     /// A process's unknown stream takes a reusable record. If there is none and `from` names an applied request, the
     /// stream replaces the least recently used one.
     fn process_record(&mut self, stream: u64, from: Option<u64>, now_ms: u64) -> Option<Record<'s>> {
-        let area = self.area;
-        let first = stream as usize % (area.process_stream_count / PROCESS_STREAM_WAYS) * PROCESS_STREAM_WAYS;
-        let ways = || (first..first + PROCESS_STREAM_WAYS).map(|index| Record::of_process(area, index));
+        let (sets, _) = self.area.process_streams.as_chunks::<PROCESS_STREAM_WAYS>();
+        let ways = || sets[stream as usize % sets.len()].iter().map(Record::of_process);
         let record = ways().find(|it| it.stream() == stream).or_else(|| {
             let oldest = || from.and(ways().min_by_key(|it| it.used_ms()));
             let replaced = ways().find(|it| it.is_reusable(now_ms)).or_else(oldest)?;
@@ -244,10 +240,8 @@ impl Store {
     /// paused process holds the lock.
     pub fn applied_lately(&self, count: u64) -> Option<Vec<(u64, Vec<u64>)>> {
         let _locked = self.lock_ids().ok()?;
-        let area = &self.inner.area;
-        let nodes = (0..area.stream_count).map(|index| Record::of_node(area, index)).filter(|it| it.stream() != 0);
-        let processes = (0..area.process_stream_count).map(|index| Record::of_process(area, index));
-        let of_processes = processes.filter(|it| it.stream() != 0).map(|it| it.applied(u64::MAX));
-        Some(nodes.map(|it| it.applied(count)).chain(of_processes).filter(|(_, ids)| !ids.is_empty()).collect())
+        let nodes = self.inner.area.streams.iter().map(|ids| Record::of_node(ids).applied(count));
+        let processes = self.inner.area.process_streams.iter().map(|ids| Record::of_process(ids).applied(u64::MAX));
+        Some(nodes.chain(processes).filter(|(stream, ids)| *stream != 0 && !ids.is_empty()).collect())
     }
 }
