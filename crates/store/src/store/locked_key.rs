@@ -161,7 +161,7 @@ impl<'a, 's> LockedKey<'a, 's> {
 impl Store {
     /// Calls `look` under the lock of the key's shard. It must need no memory. Errors: Busy, Damaged.
     pub(crate) fn look_at<R>(&self, key: Key<'_>, look: impl FnOnce(&LockedKey<'_, '_>) -> R) -> Result<R, Refusal> {
-        let hash = self.inner.area.hash(key);
+        let hash = self.hash(key);
         Ok(look(&LockedKey::new(&mut self.inner.lock(shard_of(hash))?, key, hash)))
     }
 
@@ -173,7 +173,7 @@ impl Store {
         room: Room,
         mut attempt: impl FnMut(&mut LockedKey<'_, '_>) -> Result<R, Fail>,
     ) -> Result<R, Refusal> {
-        let hash = self.inner.area.hash(key);
+        let hash = self.hash(key);
         self.attempt_for(hash, room, |shard| attempt(&mut LockedKey::new(shard, key, hash))).map_err(Fail::into_refusal)
     }
 

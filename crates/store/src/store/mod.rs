@@ -49,7 +49,7 @@ use crate::clock::Clock;
 use crate::error::{Refusal, SetupError};
 use crate::metrics::Metrics;
 pub use crate::record::RequestId;
-use crate::record::{Incarnation, KeyState, Share, State, Term};
+use crate::record::{Incarnation, Key, KeyState, Share, State, Term};
 use crate::segment::Segment;
 use crate::segment::annex::Annex;
 use crate::segment::listed_locks::ListedLocks;
@@ -275,17 +275,23 @@ impl Store {
         Ok(Self { inner: Arc::new(inner) })
     }
 
+    /// See [`Area::hash`].
+    #[inline(always)]
+    fn hash(&self, key: Key<'_>) -> u64 {
+        self.inner.area.hash(key)
+    }
+
     /// Holds the lock of the key's shard, as a paused process may.
     #[cfg(feature = "testing")]
-    pub fn hold(&self, key: crate::record::Key<'_>) -> impl Sized {
-        self.inner.lock(memory::layout::shard_of(self.inner.area.hash(key))).expect("the shard is unlocked")
+    pub fn hold(&self, key: Key<'_>) -> impl Sized {
+        self.inner.lock(memory::layout::shard_of(self.hash(key))).expect("the shard is unlocked")
     }
 
     /// Makes the shards of these keys busy for every handle on this mapping, and frees all others. Unlike
     /// [`Self::hold`], it needs no second thread and takes no time.
     #[cfg(feature = "testing")]
-    pub fn pause_in<'a>(&self, keys: impl IntoIterator<Item = crate::record::Key<'a>>) {
-        let shards = keys.into_iter().map(|key| 1 << memory::layout::shard_of(self.inner.area.hash(key)));
+    pub fn pause_in<'a>(&self, keys: impl IntoIterator<Item = Key<'a>>) {
+        let shards = keys.into_iter().map(|key| 1 << memory::layout::shard_of(self.hash(key)));
         self.segment().paused_shards.store(shards.fold(0, |all, one| all | one), std::sync::atomic::Ordering::Relaxed);
     }
 

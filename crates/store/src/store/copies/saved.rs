@@ -232,7 +232,8 @@ impl LockedKey<'_, '_> {
 impl Locked<'_> {
     /// Passes the entry to `each`, unless it has expired without a trace. Returns the length of its value.
     fn export(&self, at: u32, times: (u64, u64), key: &mut Vec<u8>, each: &mut dyn FnMut(&SavedEntry<'_>)) -> usize {
-        let (mut item, namespace_len) = (self.load(at), self.area.read_key(at, key));
+        let mut item = self.load(at);
+        let key = self.area.read_key(at, key);
         let is_owed = self.is_owed(at);
         if is_owed {
             item.expires_at = u64::MAX;
@@ -243,10 +244,8 @@ impl Locked<'_> {
             item.flags |= Meta::PENDING;
         }
         let shortened = self.area.checked_entry(at).shape().has(Shape::SHORTENED) && self.inner.options.clustered;
-        let ((namespace, name), bytes) = (key.split_at(namespace_len), self.load_bytes(at, &item));
-        if let Some(entry) =
-            SavedEntry::of(self.inner.origin(), Key { namespace, name }, item, &bytes, shortened, times)
-        {
+        let bytes = self.load_bytes(at, &item);
+        if let Some(entry) = SavedEntry::of(self.inner.origin(), key, item, &bytes, shortened, times) {
             each(&SavedEntry { ttl_ms: if is_owed { Some(0) } else { entry.ttl_ms }, ..entry });
         }
         bytes.len()

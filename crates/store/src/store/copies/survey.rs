@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::error::Refusal;
-use crate::placement::{self, SLOTS};
+use crate::placement::SLOTS;
 use crate::record::{Body, Key, KeyBuf, Shares, State, Term};
 use crate::store::Store;
 use crate::store::memory::buckets::{Buckets, Found, cursor_at, resume};
@@ -317,11 +317,9 @@ impl Store {
         let mut bytes = Vec::new();
         let next = self.walk_groups(Buckets::Used, first, entries, |locked, group, found| {
             for &Found { reference, .. } in found.iter().filter(|it| it.reference >= first_in(group)) {
-                let namespace_len = self.inner.area.read_key(reference, &mut bytes);
-                let (namespace, name) = bytes.split_at(namespace_len);
-                let key = Key { namespace, name };
+                let key = self.inner.area.read_key(reference, &mut bytes);
                 let cursor = cursor_at(group, reference);
-                visit(locked, Reached { key, slot: placement::slot(name), reference, cursor });
+                visit(locked, Reached { key, slot: key.slot(), reference, cursor });
             }
         })?;
         Ok(next.map(|group| cursor_at(group, 0)))

@@ -1,6 +1,7 @@
 //! Encodes and decodes the packed words of an entry.
 
 use crate::kind::Kind;
+use crate::record::Key;
 
 /// Word 1 of an entry. From the lowest bit: 8 flags, 3 bits of uses, 4 of the kind, 17 of the key's hash, and 32 of the
 /// revision.
@@ -69,6 +70,24 @@ impl Meta {
         self.0 & flags == flags
     }
 
+    /// Whether this is no tombstone. The entry may have expired.
+    pub fn is_live(self) -> bool {
+        self.has(Self::LIVE)
+    }
+
+    pub fn is_counter(self) -> bool {
+        self.has(Self::LIVE | Self::COUNTER)
+    }
+
+    pub fn is_pending(self) -> bool {
+        self.has(Self::PENDING)
+    }
+
+    /// Whether the entry has an open share.
+    pub fn has_own(self) -> bool {
+        self.has(Self::OWN)
+    }
+
     /// Whether this is a byte value whose bytes this host stores.
     pub fn has_bytes(self) -> bool {
         self.0 & (Self::LIVE | Self::COUNTER | Self::PLACEHOLDER) == Self::LIVE
@@ -83,7 +102,7 @@ impl Meta {
 
     /// Whether this is a live value without its bytes.
     pub fn is_placeholder(self) -> bool {
-        self.has(Self::LIVE) && !self.has(Self::COUNTER) && !self.has_bytes()
+        self.is_live() && !self.is_counter() && !self.has_bytes()
     }
 
     pub fn kind(self) -> Kind {
@@ -121,6 +140,14 @@ pub(crate) fn split(word: u64) -> (u32, u32) {
     (word as u32, (word >> 32) as u32)
 }
 
+impl Key<'_> {
+    /// Its bytes with those of its namespace.
+    #[inline(always)]
+    pub(crate) fn full_len(self) -> usize {
+        self.namespace.len() + self.name.len()
+    }
+}
+
 /// Word 7 of an entry. From the lowest bit: 40 bits of the expiry, 11 of the key's length with its namespace, 7 of the
 /// namespace's length, and the flags.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -144,8 +171,8 @@ impl Shape {
 
     /// A shape without expiry and flags.
     #[inline(always)]
-    pub fn of_key(len: usize, namespace_len: usize) -> Self {
-        Self((len as u64 | (namespace_len as u64) << 11) << 40)
+    pub fn of_key(key: Key<'_>) -> Self {
+        Self((key.full_len() as u64 | (key.namespace.len() as u64) << 11) << 40)
     }
 
     /// Whether the entry itself holds a key with the lengths of `key`.
@@ -161,6 +188,10 @@ impl Shape {
 
     pub fn has(self, flag: u64) -> bool {
         self.0 & flag != 0
+    }
+
+    pub fn is_diverged(self) -> bool {
+        self.has(Self::DIVERGED)
     }
 
     pub fn with(self, flag: u64, is_set: bool) -> Self {
@@ -198,9 +229,10 @@ mod tests {
         assert!(meta.with_uses(9).has_revision_of(meta) && meta.with_uses(9).uses() == Meta::USES_MAX);
         assert!(!Meta::new(Meta::LIVE | Meta::OWN, Kind::Evicted, 5, hash, 0).has_revision_of(meta));
         assert_eq!(unpair(pair(-5, meta)), (-5, meta));
-        let shape = Shape(Shape::of_key(1089, 65).0 | Shape::EXPIRES_AT_MAX).with(Shape::SHORTENED, true);
+        let key = Key { namespace: &[0; 65], name: &[0; 1024] };
+        let shape = Shape(Shape::of_key(key).0 | Shape::EXPIRES_AT_MAX).with(Shape::SHORTENED, true);
         assert_eq!((shape.key_len(), shape.namespace_len(), shape.expires_at()), (1089, 65, Shape::EXPIRES_AT_MAX));
-        assert!(shape.holds_key_like(Shape::of_key(1089, 65)));
-        assert!(!shape.with(Shape::KEY_CHAIN, true).holds_key_like(Shape::of_key(1089, 65)));
+        assert!(shape.holds_key_like(Shape::of_key(key)));
+        assert!(!shape.with(Shape::KEY_CHAIN, true).holds_key_like(Shape::of_key(key)));
     }
 }

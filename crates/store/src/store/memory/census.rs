@@ -5,7 +5,6 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::buckets::Buckets;
-use super::layout::Meta;
 use super::prefix::{Lifetime, Prefix, Sampled, flooding, largest};
 use super::shard::Locked;
 use crate::kind::Kind;
@@ -81,7 +80,7 @@ impl Locked<'_> {
     fn sampled(&self, reference: u32) -> Sampled {
         let entry = self.entry(reference);
         // A counter shows its hits on every host. Only its writer knows those of another limit.
-        let are_hits_known = entry.meta().has(Meta::COUNTER) || entry.incarnation().origin == self.inner.origin();
+        let are_hits_known = entry.meta().is_counter() || entry.incarnation().origin == self.inner.origin();
         Sampled {
             key: KeyBuf::new(self.key_of(reference, &mut Vec::new()).0),
             lifetime: self.lifetime_of(reference),

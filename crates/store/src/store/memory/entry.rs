@@ -68,8 +68,8 @@ pub(crate) fn is_moderate(amount: i128) -> bool {
 impl<'a> EntryRef<'a> {
     /// Whether it is a counter with more than the share that fits into it.
     pub fn may_have_several_shares(self) -> bool {
-        let has_two = self.meta().has(Meta::OWN) && self.shape().has(Shape::FIRST_SHARE);
-        self.meta().has(Meta::LIVE | Meta::COUNTER) && (self.chain() != 0 || has_two)
+        let has_two = self.meta().has_own() && self.shape().has(Shape::FIRST_SHARE);
+        self.meta().is_counter() && (self.chain() != 0 || has_two)
     }
 
     /// The last two words of an entry with [`Shape::SHARE_ROOM`].
@@ -115,14 +115,12 @@ impl Locked<'_> {
 
     /// Whether the key has an entry that is no tombstone.
     pub fn has_live(&self, key: Key<'_>) -> bool {
-        self.find(key, self.area.hash(key)).is_some_and(|at| self.entry(at).meta().has(Meta::LIVE))
+        self.find(key, self.area.hash(key)).is_some_and(|at| self.entry(at).meta().is_live())
     }
 
     /// Reads an entry's key into `bytes`. Returns the key and its hash.
     pub fn key_of<'b>(&self, reference: u32, bytes: &'b mut Vec<u8>) -> (Key<'b>, u64) {
-        let namespace_len = self.area.read_key(reference, bytes);
-        let (namespace, name) = bytes.split_at(namespace_len);
-        let key = Key { namespace, name };
+        let key = self.area.read_key(reference, bytes);
         let hash = self.area.hash(key);
         self.area.expect(shard_of(hash) == self.index, "a key of another shard");
         (key, hash)
@@ -133,9 +131,9 @@ impl Locked<'_> {
         let entry = self.entry(reference);
         let (value, meta) = unpair(entry.pair.load(Ordering::Acquire));
         let shape = entry.shape();
-        let (form, records) = if !meta.has(Meta::LIVE) {
+        let (form, records) = if !meta.is_live() {
             (Form::Tombstone, SHARES_MAX)
-        } else if meta.has(Meta::COUNTER) {
+        } else if meta.is_counter() {
             (Form::Counter, SHARES_MAX)
         } else {
             let form = if meta.is_placeholder() { Form::Placeholder } else { Form::Bytes };
@@ -144,7 +142,7 @@ impl Locked<'_> {
         self.area.expect(records <= SHARES_MAX, "an entry with too many shares");
         let incarnation = entry.incarnation();
         let me = self.inner.origin();
-        let own = meta.has(Meta::OWN).then_some(value);
+        let own = meta.has_own().then_some(value);
         let (diverged, shares) = match entry.only_share(me, own) {
             Some(share) => (Diverged::new(Stamp::NONE, 0, false), Shares::only(share)),
             None => read_rows(self.load_rows(entry, records), incarnation, me, own),
@@ -154,7 +152,7 @@ impl Locked<'_> {
             kind: meta.kind(),
             uses: meta.uses(),
             flags: meta.0 & (Meta::DIRTY | Meta::PENDING),
-            diverged: shape.has(Shape::DIVERGED).then_some(diverged),
+            diverged: shape.is_diverged().then_some(diverged),
             expires_at: shape.expires_at(),
             incarnation,
             stamp: entry.stamp(),
@@ -277,7 +275,7 @@ impl Locked<'_> {
             let new_size = if at.is_some() { size + area.chain_size(chain) - area.chain_size(old_chain) } else { size };
             usage = [old_kind.map(|kind| (kind, size)), Some((kind, new_size))];
         }
-        let was_pending = old_meta.is_some_and(|meta| meta.has(Meta::PENDING));
+        let was_pending = old_meta.is_some_and(Meta::is_pending);
         let stays_pending = was_pending && area.incarnation(reference) == item.incarnation;
         if old_kind != Some(kind) {
             [Buckets::Used, Buckets::of(kind)].into_iter().for_each(|set| area.buckets(set).insert(bucket));
@@ -286,15 +284,15 @@ impl Locked<'_> {
             area.buckets(Buckets::Placeholders).insert(bucket);
         }
         self.inner.hint(bucket, meta);
-        let has_new_share = chain != old_chain || old_meta.is_some_and(|old| !old.has(Meta::OWN));
+        let has_new_share = chain != old_chain || old_meta.is_some_and(|old| !old.has_own());
         if has_new_share && item.shares.list.len() > 1 && area.table().holds(key.slot()) {
             area.annex().unfolded.store(1, Ordering::Relaxed);
         }
         self.finish_with_usage(bucket, usage);
         self.wake_later(key, hash);
         self.inner.follow_batch(key, kind, item.form.len().is_some(), item.stamp);
-        self.inner.count_pending(was_pending, meta.has(Meta::PENDING));
-        if meta.has(Meta::PENDING) && !stays_pending {
+        self.inner.count_pending(was_pending, meta.is_pending());
+        if meta.is_pending() && !stays_pending {
             self.inner.count_degraded(key);
         }
         if let Some(request) = request {
@@ -352,8 +350,7 @@ impl Locked<'_> {
         let has_room = has_closed || item.is_counter() && self.inner.options.clustered;
         // A limit keeps its window there.
         let has_room = has_room || kind == Kind::Limit && key.is_limit();
-        let key_shape = Shape::of_key(key.namespace.len() + key.name.len(), key.namespace.len());
-        let shape = old.map_or(key_shape.with(Shape::SHARE_ROOM, has_room), |old| old.shape().fixed());
+        let shape = old.map_or(Shape::of_key(key).with(Shape::SHARE_ROOM, has_room), |old| old.shape().fixed());
         let bytes = if let Content::Bytes(bytes) = content { bytes } else { &[] };
         let size = entry_granules(shape) * GRANULE + bytes.len();
         let same = at.filter(|at| self.entry(*at).meta().kind() == kind);
@@ -366,8 +363,7 @@ impl Locked<'_> {
             Some(at) => size.saturating_sub(self.size_of(at)),
         };
         let inner = self.inner;
-        let is_change =
-            || old.is_some_and(|old| old.meta().has(Meta::LIVE) && !old.shape().expired(|| inner.clock.now_ms()));
+        let is_change = || old.is_some_and(|old| old.meta().is_live() && !old.shape().expired(|| inner.clock.now_ms()));
         let may_grow = || match () {
             () if is_batch => inner.batches_may_grow(growth),
             () if is_change() => inner.may_grow_by_change(kind, growth),
@@ -528,7 +524,7 @@ impl Locked<'_> {
         if !self.inner.options.clustered {
             self.inner.follow_batch(key, Kind::Tombstone, false, Stamp::from_bits(u64::MAX));
         }
-        self.inner.count_pending(meta.has(Meta::PENDING), false);
+        self.inner.count_pending(meta.is_pending(), false);
         self.free_unlinked();
     }
 

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use super::buckets::Buckets;
 use super::census::Spared;
-use super::layout::{Meta, Shape};
+use super::layout::Meta;
 use super::shard::Locked;
 use crate::kind::Kind;
 use crate::record::{Key, KeyBuf, SESSION_USER_END, SESSION_USER_NAMED, Stamp, Term};
@@ -106,7 +106,7 @@ impl Locked<'_> {
         if reach == Reach::Expired {
             return None;
         }
-        if meta.has(Meta::PENDING) || entry.shape().has(Shape::DIVERGED) {
+        if meta.is_pending() || entry.shape().is_diverged() {
             // These wait for an owner. But a long fault must not let them take all memory.
             let has_base = entry.stamp() != Stamp::NONE;
             return match kind {
@@ -125,9 +125,7 @@ impl Locked<'_> {
         if !self.inner.options.clustered {
             return Some(Eviction::Free);
         }
-        let namespace_len = self.area.read_key(reference, key);
-        let (namespace, name) = key.split_at(namespace_len);
-        let key = Key { namespace, name };
+        let key = self.area.read_key(reference, key);
         if let Some(term) = self.own_term(key).filter(|term| entry.term() <= *term) {
             return Some(Eviction::Delete(term));
         }
@@ -175,7 +173,7 @@ impl Locked<'_> {
         let of_count = |count: i64| count.max(1).ilog2().min(COUNT_USES_MAX) as u8;
         match meta.kind() {
             // Another host has counted it. The first use of a copy only says that it has arrived twice.
-            Kind::Limit if meta.has(Meta::COUNTER) && !meta.has(Meta::OWN) && meta.uses() <= 1 => {
+            Kind::Limit if meta.is_counter() && !meta.has_own() && meta.uses() <= 1 => {
                 of_count(self.load(reference).total())
             }
             Kind::Limit if meta.has(Meta::COUNTER | Meta::OWN) && meta.uses() != 0 => meta.uses().max(of_count(value)),
@@ -185,7 +183,7 @@ impl Locked<'_> {
                 let lived_ms = entry.stamp().ms_apart(entry.incarnation().stamp);
                 u8::from(lived_ms >= 1_000 && !entry.shape().expired(|| self.now_ms()))
             }
-            _ => u8::from(meta.has(Meta::DIRTY) && !meta.has(Meta::LIVE)),
+            _ => u8::from(meta.has(Meta::DIRTY) && !meta.is_live()),
         }
     }
 
@@ -206,7 +204,7 @@ impl Locked<'_> {
         for reference in self.entries_of(bucket) {
             let entry = self.entry(reference);
             let meta = entry.meta();
-            if meta.has(Meta::LIVE) && entry.shape().expired(|| now_ms) && !self.stays_for_drain(reference) {
+            if meta.is_live() && entry.shape().expired(|| now_ms) && !self.stays_for_drain(reference) {
                 let before = self.size_of(reference);
                 let is_freed = self.expire_entry(reference);
                 return Some(before.saturating_sub(if is_freed { 0 } else { self.size_of(reference) }));
@@ -283,7 +281,7 @@ impl Locked<'_> {
             Kind::Evicted if meta.has(Meta::DIRTY) => global.unsent_eviction_ms.store(now_ms, Relaxed),
             _ => {}
         }
-        if meta.has(Meta::LIVE | Meta::COUNTER) && self.inner.is_covered(key) {
+        if meta.is_counter() && self.inner.is_covered(key) {
             self.lose_owed(reference);
         }
         match eviction {
@@ -296,7 +294,7 @@ impl Locked<'_> {
                 self.drop_entry(reference);
             }
         }
-        if matches!(eviction, Eviction::Delete(_) | Eviction::Free) || meta.has(Meta::PENDING) {
+        if matches!(eviction, Eviction::Delete(_) | Eviction::Free) || meta.is_pending() {
             self.inner.count_eviction(meta.kind());
         }
         let is_kept = !matches!(eviction, Eviction::Free | Eviction::DropCopy);

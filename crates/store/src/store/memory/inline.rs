@@ -12,7 +12,7 @@
 use std::sync::atomic::Ordering::{Acquire, Relaxed};
 
 use super::item::{Item, implied_share};
-use super::layout::{EntryRef, Meta, Shape};
+use super::layout::{EntryRef, Shape};
 use crate::record::{Epoch, Key, Name, Row, Rows, Share, Stamp};
 
 /// The bits of an [encoded](Epoch::encode) epoch that shares its word with an amount.
@@ -93,7 +93,7 @@ impl EntryRef<'_> {
         Some(match shape.0 & ROOM_FLAGS {
             Shape::FIRST_SHARE => share(self.incarnation().origin, first as i64, second as i64),
             ROOM_FLAGS => {
-                let read_at = if meta.has(Meta::OWN) { FORGOTTEN } else { value };
+                let read_at = if meta.has_own() { FORGOTTEN } else { value };
                 Share { epoch: epoch(), ..share(first, read_at, second as i64 >> EPOCH_BITS) }
             }
             _ if second & HAS_NAME == 0 => {
@@ -116,7 +116,7 @@ impl EntryRef<'_> {
         let ((amount, meta), room) = (self.halves(), self.room(self.shape()));
         let is_named = self.shape().has(Shape::PACKED) && room[1].load(Relaxed) & HAS_NAME != 0;
         let stored =
-            self.only_share(me, meta.has(Meta::OWN).then_some(amount)).filter(|it| is_named && it.is_same(reading))?;
+            self.only_share(me, meta.has_own().then_some(amount)).filter(|it| is_named && it.is_same(reading))?;
         let inline = Inline::of(&Share { confirmed: reading.amount, ..stored }, &[])?;
         (stored.unconfirmed() != 0).then(|| room[1].store(inline.words[1], Relaxed))
     }

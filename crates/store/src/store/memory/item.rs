@@ -132,7 +132,7 @@ impl Item {
     }
 
     pub fn is_pending(&self) -> bool {
-        self.has(Meta::PENDING)
+        self.flags & Meta::PENDING != 0
     }
 
     /// Has the node deliver it to the owner, until that acknowledges it.
@@ -152,10 +152,6 @@ impl Item {
     /// Whether this is a counter or value whose expiry has passed.
     pub fn has_expired(&self, now_ms: u64) -> bool {
         !self.is_tombstone() && !self.is_live(now_ms)
-    }
-
-    pub fn has(&self, flag: u64) -> bool {
-        self.flags & flag != 0
     }
 
     /// Makes this a tombstone until `expires_at`. This needs no memory: a counter keeps its chain, a value drops it.
@@ -400,7 +396,7 @@ impl StoreCore {
         for share in before.shares.iter().filter(is_gone) {
             let reason = match () {
                 () if after.is_some_and(|it| !it.lacks(share)) || self.is_in_doubt(before) => Lost::Absent,
-                () if !before.is_counter() || !before.has(Meta::PENDING) => continue,
+                () if !before.is_counter() || !before.is_pending() => continue,
                 () if before.has_expired(self.clock.now_ms() + EXPIRIES_APART_MS) => Lost::WindowEnded,
                 () => Lost::Deleted,
             };

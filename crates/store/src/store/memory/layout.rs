@@ -260,8 +260,7 @@ impl EntryRef<'_> {
     /// The same for a caller that has read the entry's shape.
     #[inline(always)]
     pub fn key_is_of_shape(self, key: Key<'_>, shape: Shape) -> bool {
-        let len = key.namespace.len() + key.name.len();
-        if len > KEY_MAX || !shape.holds_key_like(Shape::of_key(len, key.namespace.len())) {
+        if key.full_len() > KEY_MAX || !shape.holds_key_like(Shape::of_key(key)) {
             return false;
         }
         let word = |index: usize| self.words[KEY + index].load(Ordering::Relaxed);
@@ -645,13 +644,13 @@ impl Area {
 
     /// Writes the key of an entry that is not linked yet.
     pub fn write_key(&self, reference: u32, key: Key<'_>) {
-        for i in 0..(key.namespace.len() + key.name.len()).div_ceil(8) {
+        for i in 0..key.full_len().div_ceil(8) {
             self.word(reference, KEY + i).store(key_word(key, i), Ordering::Relaxed);
         }
     }
 
-    /// The entry's key, namespace first, and the length of the namespace.
-    pub fn read_key(&self, reference: u32, out: &mut Vec<u8>) -> usize {
+    /// Replaces `out` with the entry's key, namespace first, and returns that key.
+    pub fn read_key<'b>(&self, reference: u32, out: &'b mut Vec<u8>) -> Key<'b> {
         let entry = self.checked_entry(reference);
         let shape = entry.shape();
         let len = shape.key_len();
@@ -665,12 +664,13 @@ impl Area {
             words.iter().for_each(|word| out.extend_from_slice(&word.load(Ordering::Relaxed).to_le_bytes()));
             out.truncate(len);
         }
-        shape.namespace_len()
+        let (namespace, name) = out.split_at(shape.namespace_len());
+        Key { namespace, name }
     }
 
     /// The key of an entry. `bytes` is scratch space. `None`: its lengths break a limit.
     pub fn key_buf(&self, reference: u32, bytes: &mut Vec<u8>) -> Option<KeyBuf> {
-        let namespace_len = self.read_key(reference, bytes);
+        let namespace_len = self.read_key(reference, bytes).namespace.len();
         KeyBuf::from_parts(bytes, namespace_len)
     }
 

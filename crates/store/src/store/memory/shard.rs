@@ -267,7 +267,7 @@ impl<'s> Locked<'s> {
     /// Adds the write of an entry's pair, once per transaction. A live counter stays PINNED until the journal is
     /// cleared. Otherwise a recovery, which repeats the write, could undo a lock-free increment.
     pub fn put_pair(&mut self, reference: u32, value: i64, mut meta: Meta) {
-        if meta.has(Meta::LIVE | Meta::COUNTER) {
+        if meta.is_counter() {
             self.shard.pinned.store(u64::from(reference), Ordering::Release);
             compiler_fence(Ordering::SeqCst);
             meta = Meta(meta.0 | Meta::PINNED);
@@ -332,7 +332,7 @@ impl<'s> Locked<'s> {
     pub fn pin(&mut self, reference: u32) -> (i64, Meta) {
         // Only the value of a live counter changes without the lock, so any other entry's halves fit together.
         let (value, meta) = self.entry(reference).halves();
-        if !meta.has(Meta::LIVE | Meta::COUNTER) {
+        if !meta.is_counter() {
             return (value, meta);
         }
         self.shard.pinned.store(u64::from(reference), Ordering::Release);

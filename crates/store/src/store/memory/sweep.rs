@@ -31,15 +31,15 @@ impl Locked<'_> {
             let shape = entry.shape();
             let is_over = if self.is_owed(reference) {
                 self.sweep_owed(reference, now_ms)
-            } else if meta.has(Meta::LIVE) {
+            } else if meta.is_live() {
                 shape.expired(|| now_ms) && !self.may_be_needed(reference, now_ms)
             } else {
                 // A diverged delete waits for its replay, however long its host is away.
-                let is_due = !shape.has(Shape::DIVERGED) && shape.expired(|| now_ms + early_ms);
+                let is_due = !shape.is_diverged() && shape.expired(|| now_ms + early_ms);
                 is_due && shape.expires_at() > frozen_until_ms && !self.inner.waits_for_absent(|| self.load(reference))
             };
             if is_over {
-                if !meta.has(Meta::LIVE) {
+                if !meta.is_live() {
                     self.area.annex().swept_delete.raise(self.inner.stored_at(shape.expires_at()));
                 }
                 self.expire_entry(reference);
@@ -63,7 +63,7 @@ impl Locked<'_> {
         let meta = entry.meta();
         let shape = entry.shape();
         let has_lived_within = |ms: u64| !shape.expired(|| now_ms.saturating_sub(ms));
-        let is_owners = meta.has(Meta::OWN) && !meta.has(Meta::PENDING) && meta.kind() != Kind::Limit;
+        let is_owners = meta.has_own() && !meta.is_pending() && meta.kind() != Kind::Limit;
         let has_end_markers = || entry.chain() != 0 && !self.load(reference).shares.ends.is_empty();
         let has_begun_before_a_loss = || entry.incarnation().stamp < self.area.annex().missed_at.get();
         let may_be_extended = || {
@@ -72,8 +72,8 @@ impl Locked<'_> {
                 || has_lived_within(TOMBSTONE_GRACE_MS) && has_begun_before_a_loss()
         };
         self.inner.options.clustered
-            && meta.has(Meta::COUNTER)
-            && !shape.has(Shape::DIVERGED)
+            && meta.is_counter()
+            && !shape.is_diverged()
             && (is_owners && may_be_extended() || has_lived_within(NEEDED_FOR_MS) && has_end_markers())
     }
 
@@ -92,7 +92,7 @@ impl Locked<'_> {
     /// Frees an entry. If it is pending, its undelivered amount counts as lost.
     pub(super) fn drop_entry(&mut self, reference: u32) {
         let (_, pinned) = self.pin(reference);
-        let lost = self.undelivered(reference, pinned.has(Meta::PENDING));
+        let lost = self.undelivered(reference, pinned.is_pending());
         self.free_entry(reference);
         lost.inspect(|item| self.inner.report_losses(item, None));
     }
@@ -107,18 +107,16 @@ impl Locked<'_> {
     /// write without a base has replaced nothing.
     pub(crate) fn needs_tombstone(&self, reference: u32) -> bool {
         let entry = self.entry(reference);
-        let shortened = entry.meta().has(Meta::LIVE) && entry.shape().has(Shape::SHORTENED);
+        let shortened = entry.meta().is_live() && entry.shape().has(Shape::SHORTENED);
         let lacks_base = |item: Item| item.diverged.is_some_and(|write| write.lacks_base(item.term, item.stamp));
-        shortened
-            && self.inner.options.clustered
-            && !(entry.shape().has(Shape::DIVERGED) && lacks_base(self.load(reference)))
+        shortened && self.inner.options.clustered && !(entry.shape().is_diverged() && lacks_base(self.load(reference)))
     }
 
     /// Whether the entry has expired and must leave a tombstone. A pending share is left to hinted handoff, and an
     /// owed counter to its drain.
     pub(crate) fn is_due_for_tombstone(&self, reference: u32) -> bool {
         let entry = self.entry(reference);
-        let is_share = entry.meta().has(Meta::PENDING) && !entry.shape().has(Shape::DIVERGED);
+        let is_share = entry.meta().is_pending() && !entry.shape().is_diverged();
         !is_share
             && self.needs_tombstone(reference)
             && entry.shape().expired(|| self.now_ms())
@@ -145,7 +143,7 @@ impl Locked<'_> {
             return self.save(key, hash, Some(reference), &item, content, None).map(drop);
         }
         let dirty = if self.own_term(key).is_some() { Meta::DIRTY } else { 0 };
-        self.end_entry(key, hash, reference, item, pinned.has(Meta::PENDING), dirty).map(drop)
+        self.end_entry(key, hash, reference, item, pinned.is_pending(), dirty).map(drop)
     }
 
     /// Replaces the pinned entry at `reference` with a tombstone of `item`, and returns its reference. If the entry is

@@ -95,7 +95,7 @@ impl Store {
 
     /// Ends this host's allowance for `key`, for at least `ms` milliseconds. Errors: Busy, Damaged.
     pub fn close_allowance(&self, key: Key<'_>, ms: u64) -> Result<(), Refusal> {
-        let hash = self.inner.area.hash(key);
+        let hash = self.hash(key);
         self.inner.area.closed_until(hash).fetch_max(self.now_ms() + ms + ms / 1_000 + CLOSE_MARGIN_MS, Relaxed);
         self.inner.lock(shard_of(hash)).map(drop)
     }

@@ -139,7 +139,7 @@ impl<'s> Locked<'s> {
         let is_reusable = record.is_reusable(now_ms);
         if is_reusable && record.used_ms() != 0 {
             // The ids of the former stream go without a trace.
-            self.area.segment().annex().ids_kept_from.raise(Stamp::at_ms(record.used_ms()).plus_ms(1));
+            self.area.annex().ids_kept_from.raise(Stamp::at_ms(record.used_ms()).plus_ms(1));
         }
         self.put_shared(record.id, stream);
         self.put_shared(record.first, if is_reusable { 0 } else { first });

@@ -161,7 +161,8 @@ impl Store {
         if open_for == 0 || open_for != self.table().generation.load(Relaxed) {
             return false;
         }
-        let (hash, ttl_ms) = (self.inner.area.hash(key), ttl_ms.unwrap_or(0));
+        let hash = self.hash(key);
+        let ttl_ms = ttl_ms.unwrap_or(0);
         for (reference, cell) in self.cells_for(hash) {
             loop {
                 let (amount, Meta(state)) = cell.halves();
@@ -172,7 +173,7 @@ impl Store {
                     }
                 } else if state & PHASE != FREE {
                     break;
-                } else if key.namespace.len() + key.name.len() > KEY_MAX {
+                } else if key.full_len() > KEY_MAX {
                     return false;
                 } else if swap(cell, (amount, state), (0, state | WRITING)) {
                     self.open_cell((reference, state), key, hash, by, ttl_ms);
@@ -190,7 +191,7 @@ impl Store {
 
     /// The cells with an amount for `key` that waits or is on its way.
     fn cells_of<'a>(&'a self, key: Key<'a>) -> impl Iterator<Item = EntryRef<'a>> {
-        let hash = self.inner.area.hash(key);
+        let hash = self.hash(key);
         let has_tag = move |Meta(state)| state & PHASE >= OPEN && (state >> 32) as u32 == tag_of(hash);
         self.cells_for(hash).map(|(_, cell)| cell).filter(move |cell| has_tag(cell.meta()) && cell.key_is(key))
     }
@@ -237,7 +238,7 @@ impl Store {
             self.expect_buffered(key, Stamp::NONE);
         }
         let area = &self.inner.area;
-        let shape = Shape::of_key(key.namespace.len() + key.name.len(), key.namespace.len());
+        let shape = Shape::of_key(key);
         area.word(reference, TTL).store(ttl_ms, Relaxed);
         area.word(reference, ID).store(0, Relaxed);
         area.word(reference, STAMP).store(0, Relaxed);
@@ -252,9 +253,8 @@ impl Store {
 
     fn read_cell(&self, reference: u32, amount: i64, state: u64) -> Buffered {
         let mut bytes = Vec::new();
-        let namespace_len = self.inner.area.read_key(reference, &mut bytes);
-        let (namespace, name) = bytes.split_at(namespace_len);
-        let (key, word) = (Key { namespace, name }, self.inner.area.word(reference, TTL).load(Relaxed));
+        let key = self.inner.area.read_key(reference, &mut bytes);
+        let word = self.inner.area.word(reference, TTL).load(Relaxed);
         let rule = key.is_limit().then_some(Rule {
             limit: word >> WINDOW_BITS,
             window_ms: word % (1 << WINDOW_BITS),
@@ -311,7 +311,7 @@ impl Store {
         if self.buffer_status().activity.load(Acquire) != NEWS {
             return Vec::new();
         }
-        let cells = self.cells_for(self.inner.area.hash(key));
+        let cells = self.cells_for(self.hash(key));
         cells.filter_map(|cell| self.take_cell(cell, |found| found == key)).collect()
     }
 
@@ -406,7 +406,7 @@ impl Store {
             return 0;
         }
         let mut dropped = 0_u64;
-        for (_, cell) in self.cells_for(self.inner.area.hash(key)) {
+        for (_, cell) in self.cells_for(self.hash(key)) {
             loop {
                 let (amount, Meta(state)) = cell.halves();
                 let next = match state & PHASE {

@@ -458,9 +458,7 @@ impl Store {
     /// The part of [`Self::incr`] that needs no lock. `None`: nothing changed, and [`Self::incr_locked`] must decide.
     #[inline(always)]
     pub fn try_incr(&self, key: Key<'_>, by: i64, role: WriteRole) -> Option<Counted> {
-        self.inner.try_increment(key, self.inner.area.hash(key), role, |_, value, _| {
-            Some((value.checked_add(by)?, Meta::USE))
-        })
+        self.inner.try_increment(key, self.hash(key), role, |_, value, _| Some((value.checked_add(by)?, Meta::USE)))
     }
 
     /// Like [`Self::incr`], under the shard's lock.
@@ -511,7 +509,7 @@ impl Store {
 
     /// Reads the local copy and calls `f` with it, no lock held; `None`: absent or expired. Errors: Busy.
     pub fn read<R>(&self, key: Key<'_>, f: impl FnOnce(Value<'_>) -> R) -> Result<Option<R>, Refusal> {
-        let hash = self.inner.area.hash(key);
+        let hash = self.hash(key);
         let mut short = [const { MaybeUninit::uninit() }; _];
         if let Ok(value) = self.inner.peek_value(key, hash, &mut short) {
             return Ok(value.map(f));
@@ -526,7 +524,7 @@ impl Store {
 
     /// The local copy's time to live. Errors: Busy.
     pub fn ttl(&self, key: Key<'_>) -> Result<Ttl, Refusal> {
-        let expiry = self.inner.peek_expiry(key, self.inner.area.hash(key)).or_else(|_| {
+        let expiry = self.inner.peek_expiry(key, self.hash(key)).or_else(|_| {
             self.run_on(key, Room::Own, |locked| {
                 Ok(locked.item().filter(|item| !item.is_tombstone()).map(|item| item.expires_at))
             })

@@ -33,7 +33,7 @@ impl Store {
     /// The cached denial for the same key, rule and cost, while it is valid. `Err`: the caller must ask the owner.
     #[inline]
     pub fn denied(&self, key: Key<'_>, rule: &Rule, hit: Hit) -> Result<Decision, Ask> {
-        let hash = self.inner.area.hash(key);
+        let hash = self.hash(key);
         let denied_cell = self.inner.area.denied(hash);
         let version = denied_cell.version.load(Ordering::Acquire);
         let words = load_all(&denied_cell.words);
@@ -54,7 +54,7 @@ impl Store {
 
     /// Caches the owner's denial for at most `most_ms`.
     pub fn remember_denied(&self, ask: Ask, key: Key<'_>, rule: &Rule, hit: Hit, decision: &Decision, most_ms: u64) {
-        let hash = self.inner.area.hash(key);
+        let hash = self.hash(key);
         let denied_cell = self.inner.area.denied(hash);
         let (version, writing) = (ask.0, ask.0 | 1);
         let mine = denied_cell.version.compare_exchange(version, writing, Ordering::Acquire, Ordering::Relaxed);
@@ -76,7 +76,7 @@ impl Store {
 
     /// Invalidates the key's cached denial, so that the next hit asks the owner.
     pub fn forget_denied(&self, key: Key<'_>) {
-        self.forget_denied_at(key, self.inner.area.hash(key));
+        self.forget_denied_at(key, self.hash(key));
     }
 
     pub(crate) fn forget_denied_at(&self, key: Key<'_>, hash: u64) {

@@ -131,7 +131,7 @@ impl Store {
     pub(super) fn try_limit(&self, key: Key<'_>, rule: &Rule, hit: Hit, role: WriteRole) -> Option<Decision> {
         let mut decision = None;
         if rule.policy == Policy::Fixed || rule.policy == Policy::Allowance && !self.options().clustered {
-            self.inner.try_increment(key, self.inner.area.hash(key), role, |entry, count, left_ms| {
+            self.inner.try_increment(key, self.hash(key), role, |entry, count, left_ms| {
                 entry.window_ms().filter(|window_ms| *window_ms == rule.window_ms)?;
                 let (decided, delta) = rule.count(hit, count, Some(left_ms?));
                 decision = Some(decided);

@@ -148,7 +148,7 @@ impl StoreCore {
     #[inline(never)]
     fn announce(&self, key: Key<'_>, hash: u64, news: Meta) {
         self.hint(self.area.bucket_of(hash), news);
-        if news.has(Meta::PENDING) {
+        if news.is_pending() {
             self.count_pending(false, true);
             self.count_degraded(key);
         }
@@ -160,7 +160,7 @@ impl StoreCore {
         let Some(seen) = self.look(key, hash)? else { return Ok(None) };
         let (value, meta) = unpair(seen.entry.pair.load(Ordering::Acquire));
         let is_whole = seen.seq & 1 == 0 || seen.meta.0 & (Meta::COUNTER | Meta::PINNED) == Meta::COUNTER;
-        let is_valid = is_whole && meta.has(Meta::LIVE) && meta.has_revision_of(seen.meta);
+        let is_valid = is_whole && meta.is_live() && meta.has_revision_of(seen.meta);
         if is_valid { Ok(Some((value, Seen { meta, ..seen }))) } else { Err(Unsure) }
     }
 
@@ -199,7 +199,7 @@ impl StoreCore {
     #[inline]
     pub(crate) fn peek_pending(&self, key: Key<'_>, hash: u64) -> Option<bool> {
         let seen = self.look(key, hash).ok()?;
-        Some(seen.is_some_and(|it| it.meta.has(Meta::PENDING) || it.shape.has(Shape::DIVERGED)))
+        Some(seen.is_some_and(|it| it.meta.is_pending() || it.shape.is_diverged()))
     }
 
     /// Reads an expiry without the lock. It may have passed; 0: none.
@@ -221,7 +221,7 @@ pub(crate) fn count_use(entry: EntryRef<'_>, value: i64, meta: Meta) {
 impl crate::store::Store {
     /// Counts a read that this host has answered for another, so that eviction spares the key.
     pub fn count_read(&self, key: Key<'_>) {
-        if let Ok(Some((value, seen))) = self.inner.peek(key, self.inner.area.hash(key)) {
+        if let Ok(Some((value, seen))) = self.inner.peek(key, self.hash(key)) {
             count_use(seen.entry, value, seen.meta);
         }
     }
@@ -229,7 +229,7 @@ impl crate::store::Store {
     /// A value that differs after every change of the key's entry.
     #[cfg(feature = "testing")]
     pub fn revision(&self, key: Key<'_>) -> Revision {
-        let hash = self.inner.area.hash(key);
+        let hash = self.hash(key);
         let find = || self.inner.lock(shard_of(hash)).ok()?.find(key, hash);
         let reference = if matches!(self.inner.look(key, hash), Ok(None)) { None } else { find() };
         reference.map_or(Revision::Absent { hash }, |reference| self.revision_at(reference))

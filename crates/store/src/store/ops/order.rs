@@ -191,7 +191,7 @@ impl LockedKey<'_, '_> {
     /// only the stamp of its base, and may have reached this owner after the sweep of a later tombstone.
     pub fn name_stamp(&mut self, stamp: Stamp) {
         let is_ordering = self.role != WriteRole::Degraded && !self.inner.is_lease_status_lost();
-        let is_pending = self.entry().is_some_and(|entry| entry.meta().has(Meta::PENDING));
+        let is_pending = self.entry().is_some_and(|entry| entry.meta().is_pending());
         let is_diverged = || is_pending && self.item().is_some_and(|item| item.diverged.is_some());
         let may_be_outranked = stamp != Stamp::NONE && is_ordering && is_diverged();
         self.named_stamp = if may_be_outranked { self.stamp_for(stamp, None) } else { stamp };

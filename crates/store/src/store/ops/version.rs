@@ -43,19 +43,19 @@ impl Versioned {
 impl StoreCore {
     #[inline]
     pub(crate) fn wakeup(&self, hash: u64) -> &Wakeup {
-        self.area.segment().annex().waits.wakeup(hash)
+        self.area.annex().waits.wakeup(hash)
     }
 }
 
 impl Store {
     /// From this number on, this host has no place of the semaphore `key`.
     pub fn semaphore_width(&self, key: Key<'_>) -> u32 {
-        self.annex().widths.get(self.inner.area.hash(key))
+        self.annex().widths.get(self.hash(key))
     }
 
     /// The futex that each change of the key wakes.
     pub fn wakeup(&self, key: Key<'_>) -> &Wakeup {
-        self.inner.wakeup(self.inner.area.hash(key))
+        self.inner.wakeup(self.hash(key))
     }
 
     /// The key's state, for a caller that knows the version `last`. Bytes have the stamp of their write. Other states

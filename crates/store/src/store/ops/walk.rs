@@ -7,7 +7,7 @@ use crate::record::Key;
 use crate::segment::damage::guard;
 use crate::store::Store;
 use crate::store::memory::buckets::{Buckets, Found, cursor_at, resume};
-use crate::store::memory::layout::{KEY, Meta};
+use crate::store::memory::layout::KEY;
 use crate::store::memory::shard::Locked;
 
 /// A live entry, as a walk sees it.
@@ -110,12 +110,12 @@ impl Store {
         let list = |reference| {
             let entry = area.checked_entry(reference);
             let meta = entry.meta();
-            let is_live = meta.has(Meta::LIVE) && !entry.shape().expired(|| now_ms);
+            let is_live = meta.is_live() && !entry.shape().expired(|| now_ms);
             (is_live || walk.with_owed && locked.is_owed(reference)).then(|| {
-                let namespace_len = area.read_key(reference, &mut key);
+                let namespace_len = area.read_key(reference, &mut key).namespace.len();
                 keys.extend_from_slice(&key);
                 let (key_len, bytes) = (key.len(), if walk.measures { locked.size_of(reference) } else { 0 });
-                Listed { reference, namespace_len, key_len, is_counter: meta.has(Meta::COUNTER), bytes }
+                Listed { reference, namespace_len, key_len, is_counter: meta.is_counter(), bytes }
             })
         };
         let references = locked.group_from(group, first);
