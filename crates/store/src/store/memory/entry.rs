@@ -269,17 +269,20 @@ impl Locked<'_> {
         if chain != old_chain {
             self.put(self.unlinked(Part::Content), old_chain.into());
         }
-        let mut usage = [None; 2];
-        if chain != old_chain || old_kind != Some(kind) {
-            let size = self.size_of(reference);
-            let new_size = if at.is_some() { size + area.chain_size(chain) - area.chain_size(old_chain) } else { size };
-            usage = [old_kind.map(|kind| (kind, size)), Some((kind, new_size))];
+        // An old entry has its former size until the commit. A new one has its chain already.
+        let is_resized = at.is_some() && chain != old_chain;
+        let growth = if is_resized { area.chain_size(chain) as i64 - area.chain_size(old_chain) as i64 } else { 0 };
+        let former_kind = old_kind.filter(|old| *old != kind);
+        if old_kind != Some(kind) {
+            let size = self.size_of(reference) as i64;
+            former_kind.inspect(|former| self.put_usage(*former, -1, -size));
+            self.put_usage(kind, 1, size + growth);
+            [Buckets::Used, Buckets::of(kind)].into_iter().for_each(|set| area.buckets(set).insert(bucket));
+        } else if growth != 0 {
+            self.put_usage(kind, 0, growth);
         }
         let was_pending = old_meta.is_some_and(Meta::is_pending);
         let stays_pending = was_pending && area.incarnation(reference) == item.incarnation;
-        if old_kind != Some(kind) {
-            [Buckets::Used, Buckets::of(kind)].into_iter().for_each(|set| area.buckets(set).insert(bucket));
-        }
         if matches!(item.form, Form::Placeholder(_)) {
             area.buckets(Buckets::Placeholders).insert(bucket);
         }
@@ -288,7 +291,8 @@ impl Locked<'_> {
         if has_new_share && item.shares.list.len() > 1 && area.table().holds(key.slot()) {
             area.annex().unfolded.store(1, Ordering::Relaxed);
         }
-        self.finish_with_usage(bucket, usage);
+        self.finish();
+        former_kind.inspect(|former| self.tidy_bucket(bucket, *former));
         self.wake_later(key, hash);
         self.inner.follow_batch(key, kind, item.form.len().is_some(), item.stamp);
         self.inner.count_pending(was_pending, meta.is_pending());
@@ -419,25 +423,13 @@ impl Locked<'_> {
         self.put(cell, cell.load(Ordering::Relaxed) & !(0xffff_ffff << shift) | u64::from(reference) << shift);
     }
 
-    /// Finishes the transaction of an entry of `bucket`, which changes from one kind and size to another.
-    fn finish_with_usage(&mut self, bucket: usize, [from, to]: [Option<(Kind, usize)>; 2]) {
-        let changes = || [(from, -1), (to, 1)].into_iter().filter_map(|(usage, sign)| Some((usage?, sign)));
-        for ((kind, size), sign) in changes() {
-            for (cell, amount) in self.shard.usage(kind).iter().zip([1, size as i64]) {
-                self.put(cell, self.get(cell).wrapping_add_signed(sign * amount));
-            }
+    /// Adds a change of the entries and bytes of `kind` to a transaction that can no longer fail. The sum of all shards
+    /// changes at once: if this process is killed before the commit, the sweep corrects it.
+    fn put_usage(&mut self, kind: Kind, entries: i64, bytes: i64) {
+        for (cell, amount) in self.shard.usage(kind).iter().zip([entries, bytes]) {
+            self.put(cell, self.get(cell).wrapping_add_signed(amount));
         }
-        self.finish();
-        if from != to {
-            for ((kind, size), sign) in changes() {
-                self.area.tally(kind).bytes.fetch_add((sign * size as i64) as u64, Ordering::Relaxed);
-            }
-        }
-        if let Some((kind, _)) = from
-            && to.is_none_or(|(new_kind, _)| new_kind != kind)
-        {
-            self.tidy_bucket(bucket, kind);
-        }
+        self.area.tally(kind).bytes.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
     /// Adds the writes that turn `chain` into `records`, if it is one short piece of their length. That saves two
@@ -519,7 +511,9 @@ impl Locked<'_> {
         self.put_pair(reference, header_of_block(entry_granules(entry.shape())) as i64, Meta(0));
         let parts = [(Part::Entry, reference), (Part::Key, entry.key_chain()), (Part::Content, entry.chain())];
         parts.into_iter().for_each(|(part, chain)| self.put(self.unlinked(part), chain.into()));
-        self.finish_with_usage(bucket, [Some((meta.kind(), self.size_of(reference))), None]);
+        self.put_usage(meta.kind(), -1, -(self.size_of(reference) as i64));
+        self.finish();
+        self.tidy_bucket(bucket, meta.kind());
         self.wake_later(key, hash);
         if !self.inner.options.clustered {
             self.inner.follow_batch(key, Kind::Tombstone, false, Stamp::from_bits(u64::MAX));
