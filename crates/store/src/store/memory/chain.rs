@@ -114,36 +114,31 @@ impl<'s> Locked<'s> {
         for list in &self.shard.unlinked {
             while let Some((piece, len)) = self.area.pieces(list.load(Relaxed) as u32).next() {
                 let heap = self.area.heap_of(piece, piece_granules(len));
+                let header = self.area.word(piece, 0);
+                let (next, _) = split(header.load(Relaxed));
                 if self.take_heap(heap, true) {
-                    self.free_first(list, piece, len);
+                    self.release(piece, piece_granules(len));
                 } else {
-                    let (header, deferred) = (self.area.word(piece, 0), &self.shard.deferred[heap]);
-                    self.put(list, split(header.load(Relaxed)).0.into());
+                    let deferred = &self.shard.deferred[heap];
                     self.put(header, join(deferred.load(Relaxed) as u32, len as u32));
                     self.put(deferred, piece.into());
-                    self.commit();
                 }
+                self.put(list, next.into());
+                self.commit();
             }
         }
     }
 
-    /// Frees the blocks whose heap was held when they were unlinked. The transaction must be empty.
+    /// Frees the blocks whose heap was held when they were unlinked. The transaction must be empty, and no chain unlinked.
     pub fn free_deferred(&mut self) {
         for (heap, list) in self.shard.deferred.iter().enumerate() {
-            while let Some((piece, len)) = self.area.pieces(list.load(Relaxed) as u32).next() {
-                self.area.expect(self.area.heap_of(piece, piece_granules(len)) == heap, "a block outside its heap");
-                if !self.take_heap(heap, true) {
-                    break;
-                }
-                self.free_first(list, piece, len);
+            let chain = list.load(Relaxed);
+            if chain != 0 && self.take_heap(heap, true) {
+                self.put(self.unlinked(Part::Content), chain);
+                self.put(list, 0);
+                self.commit();
+                self.free_unlinked();
             }
         }
-    }
-
-    fn free_first(&mut self, list: &AtomicU64, piece: u32, len: usize) {
-        let (next, _) = split(self.area.word(piece, 0).load(Relaxed));
-        self.release(piece, piece_granules(len));
-        self.put(list, next.into());
-        self.commit();
     }
 }
