@@ -8,7 +8,7 @@ use crate::error::Refusal;
 use crate::kind::Kind;
 use crate::record::{Key, Stamp, State};
 use crate::segment::Segment;
-use crate::store::memory::item::{Content, Item, expiry_after};
+use crate::store::memory::item::{Content, Form, Item, expiry_after};
 use crate::store::memory::layout::{EntryRef, Meta, shard_of};
 use crate::store::memory::room::Room;
 use crate::store::memory::shard::Locked;
@@ -136,11 +136,9 @@ impl<'a, 's> LockedKey<'a, 's> {
 
     /// Like [`Self::write`]; `content` says what becomes of the entry's chain.
     pub fn write_with(&mut self, item: &Item, content: Content<'_>) -> Result<(), Fail> {
-        let mut bytes = Vec::new();
-        let content = match (content, self.at) {
-            (Content::Shares, Some(at)) => self.shard.content_of(at, item, &mut bytes),
-            _ => content,
-        };
+        let keeps_bytes = matches!((content, item.form), (Content::Shares, Form::Bytes(_))) && self.at.is_some();
+        let bytes = keeps_bytes.then(|| self.bytes_of(item));
+        let content = bytes.as_deref().map_or(content, Content::Bytes);
         self.at = Some(self.shard.save(self.key, self.hash, self.at, item, content, self.request)?);
         self.has_written = true;
         Ok(())

@@ -77,7 +77,7 @@ impl StoreCore {
             if locked.is_due_for_tombstone(reference) {
                 let _ = locked.leave_tombstone(reference);
             }
-            let (_, meta, _) = locked.change_pair(reference, |value, meta| Some((value, Meta(meta.0 & !Meta::DIRTY))));
+            let (_, meta) = locked.change_pair(reference, |_, meta| meta.0 &= !Meta::DIRTY);
             let item = locked.load(reference);
             if let Some(copy) = locked.copy_of(reference, &item, now_ms).or_else(|| locked.owed_copy(reference, &item))
             {
@@ -177,7 +177,7 @@ impl Store {
                 // acknowledge a counter to which this segment has contributed nothing.
                 let own = item.shares.has_writer(self.origin()) || item.diverged.is_some();
                 let flags = if item.is_counter() && own { flags } else { flags & !Meta::PENDING };
-                let (_, before, _) = locked.shard.change_pair(at, |value, meta| Some((value, Meta(meta.0 | flags))));
+                let (_, before) = locked.shard.change_pair(at, |_, meta| meta.0 |= flags);
                 let after = Meta(before.0 | flags);
                 self.inner.count_pending(before.has(Meta::PENDING), after.has(Meta::PENDING));
                 self.inner.hint(self.inner.area.bucket_of(locked.hash), after);
@@ -211,7 +211,7 @@ impl Store {
                 }
                 pending += 1;
                 let dirty = if again(locked.key_of(reference, &mut bytes).0) { Meta::DIRTY } else { 0 };
-                locked.change_pair(reference, |value, meta| Some((value, Meta(meta.0 | dirty))));
+                locked.change_pair(reference, |_, meta| meta.0 |= dirty);
                 self.inner.hint(bucket, Meta(Meta::PENDING | dirty));
             }
         }

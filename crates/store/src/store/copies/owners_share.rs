@@ -40,7 +40,7 @@ impl LockedKey<'_, '_> {
         let (inline, room) = (Inline::of(&share, &[]).filter(|_| is_later)?, entry.room(shape));
         if stored.amount == share.amount {
             // Only one word changes, which needs no journal. No script can see it.
-            self.shard.change_pair(reference, |_, meta| Some((inline.value, meta)));
+            self.shard.change_pair(reference, |value, _| *value = inline.value);
             room[0].store(inline.words[0], Relaxed);
             return Some(Applied::Stale);
         }

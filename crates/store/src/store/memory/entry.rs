@@ -12,9 +12,9 @@ use super::room::{Need, Room};
 use super::shard::Locked;
 use crate::error::Refusal;
 use crate::kind::Kind;
-use crate::record::{Body, Diverged, Incarnation, Key, KeyState, Row, Rows, Shares, Stamp, State};
+use crate::record::{Body, Diverged, Incarnation, Key, KeyState, Lane, Row, Rows, Shares, Stamp, State};
 use crate::segment::table::NodeState;
-use crate::store::{Fail, RequestId};
+use crate::store::{Fail, LockedKey, RequestId};
 
 /// An expiry that moves earlier by at most this much is not shortened: it is the same one, reported by another host.
 const SHORTER_MS: u64 = 100;
@@ -33,15 +33,6 @@ struct Parts {
     value: i64,
 }
 
-impl Parts {
-    /// The parts of `entry` as they are.
-    fn kept(reference: u32, entry: EntryRef<'_>) -> Self {
-        let shape = Shape(entry.shape().fixed().0 | entry.shape().0 & ROOM_FLAGS);
-        let (value, _) = entry.halves();
-        Self { reference, shape, chain: entry.chain(), records: shares_before(value), value }
-    }
-}
-
 /// The size of an entry's own block.
 pub(crate) fn entry_granules(shape: Shape) -> usize {
     let key_len = if shape.has(Shape::KEY_CHAIN) { 8 } else { shape.key_len() };
@@ -49,9 +40,7 @@ pub(crate) fn entry_granules(shape: Shape) -> usize {
 }
 
 fn encode(records: &[Row]) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(records.len() * Row::LEN);
-    records.iter().flat_map(|row| row.to_words()).for_each(|word| bytes.extend_from_slice(&word.to_le_bytes()));
-    bytes
+    records.iter().flat_map(|row| row.to_words()).flat_map(u64::to_le_bytes).collect()
 }
 
 /// How many shares lie before the bytes of an entry whose pair has this value.
@@ -144,7 +133,7 @@ impl Locked<'_> {
         let me = self.inner.origin();
         let own = meta.has_own().then_some(value);
         let (diverged, shares) = match entry.only_share(me, own) {
-            Some(share) => (Diverged::new(Stamp::NONE, 0, false), Shares::only(share)),
+            Some(share) => (Diverged::default(), Shares::only(share)),
             None => read_rows(self.load_rows(entry, records), incarnation, me, own),
         };
         let mut item = Item {
@@ -203,15 +192,6 @@ impl Locked<'_> {
         bytes
     }
 
-    /// The content to save for an entry whose value stays and whose records have changed.
-    pub fn content_of<'a>(&self, reference: u32, item: &Item, bytes: &'a mut Vec<u8>) -> Content<'a> {
-        if !matches!(item.form, Form::Bytes(_)) {
-            return Content::Shares;
-        }
-        *bytes = self.load_bytes(reference, item);
-        Content::Bytes(bytes)
-    }
-
     /// Writes `item` to the entry `at`, or to a new entry. The same transaction records the request id, if any. On an
     /// error nothing changes.
     pub fn save(
@@ -246,7 +226,7 @@ impl Locked<'_> {
         let shape = Shape(shape.0 | item.expires_at.min(Shape::EXPIRES_AT_MAX))
             .with(Shape::DIVERGED, item.diverged.is_some())
             .with(Shape::SHORTENED, self.shortens(old.map(EntryRef::shape), item));
-        let next = old.map_or_else(|| area.first_of(bucket), |old| old.next());
+        let next = old.map_or_else(|| area.first_of(bucket), EntryRef::next);
         let Incarnation { stamp: began, origin } = item.incarnation;
         let words = [join(next, chain), began.to_bits(), origin, item.stamp.to_bits(), item.term.to_word(), shape.0];
         for (cell, word) in area.checked_entry(reference).words[LINKS..].iter().zip(words) {
@@ -283,7 +263,7 @@ impl Locked<'_> {
         }
         let was_pending = old_meta.is_some_and(Meta::is_pending);
         let stays_pending = was_pending && area.incarnation(reference) == item.incarnation;
-        if matches!(item.form, Form::Placeholder(_)) {
+        if item.is_placeholder() {
             area.buckets(Buckets::Placeholders).insert(bucket);
         }
         self.inner.hint(bucket, meta);
@@ -294,7 +274,7 @@ impl Locked<'_> {
         self.finish();
         former_kind.inspect(|former| self.tidy_bucket(bucket, *former));
         self.wake_later(key, hash);
-        self.inner.follow_batch(key, kind, item.form.len().is_some(), item.stamp);
+        self.inner.follow_batch(key, kind, item.is_byte_value(), item.stamp);
         self.inner.count_pending(was_pending, meta.is_pending());
         if meta.is_pending() && !stays_pending {
             self.inner.count_degraded(key);
@@ -304,31 +284,6 @@ impl Locked<'_> {
         }
         self.free_unlinked();
         Ok(reference)
-    }
-
-    /// Adds the id of `request` to the transaction. Errors: Busy; Handled if the id was used before.
-    fn put_request(&mut self, request: RequestId) -> Result<(), Fail> {
-        self.take_ids_lock()?;
-        self.mark_applied(request).then_some(()).ok_or(Fail::Handled)
-    }
-
-    /// Saves a new `total` of the pinned counter, whose `meta` [has one](Meta::has_total), and the id of the
-    /// `request` that has counted it. On an error nothing changes.
-    pub fn save_total(
-        &mut self,
-        (key, hash, reference): (Key<'_>, u64, u32),
-        (total, meta): (i64, Meta),
-        request: RequestId,
-    ) -> Result<(), Fail> {
-        self.put_request(request).inspect_err(|_| self.abort())?;
-        let flags = Meta::LIVE | Meta::COUNTER | self.inner.flags(Meta::OWN | Meta::DIRTY | meta.0 & Meta::PENDING);
-        let meta = Meta::new(flags, meta.kind(), meta.uses() | 1, hash, self.next_revision());
-        self.put_pair(reference, total, meta);
-        self.inner.hint(self.area.bucket_of(hash), meta);
-        self.finish();
-        self.wake_later(key, hash);
-        self.inner.applied[self.index].lock().push((request.stream, request.id));
-        Ok(())
     }
 
     /// Allocates what the entry `at` or a new entry lacks for `item`, and adds the writes of records that stay in place.
@@ -342,7 +297,9 @@ impl Locked<'_> {
     ) -> Result<Parts, Fail> {
         let old = at.map(|reference| self.entry(reference));
         if let (Content::Keep, Some(reference), Some(old)) = (content, at, old) {
-            return Ok(Parts::kept(reference, old));
+            let shape = Shape(old.shape().fixed().0 | old.shape().0 & ROOM_FLAGS);
+            let (value, _) = old.halves();
+            return Ok(Parts { reference, shape, chain: old.chain(), records: shares_before(value), value });
         }
         let mut records =
             if matches!(content, Content::Drop) { Rows::new() } else { item.rows(key, self.inner.origin()) };
@@ -385,7 +342,7 @@ impl Locked<'_> {
             Some(reference) => (reference, shape),
             None => self.build_head(key, shape).ok_or_else(|| need(size))?,
         };
-        let uses_room = shape.has(Shape::SHARE_ROOM) && item.form.len().is_none();
+        let uses_room = shape.has(Shape::SHARE_ROOM) && !item.is_byte_value();
         let inline = if uses_room { Inline::take(&mut records, key, item) } else { None };
         let chain = match old.map(EntryRef::chain) {
             Some(chain) if matches!(content, Content::Shares) && self.put_records(chain, &records) => chain,
@@ -475,21 +432,21 @@ impl Locked<'_> {
     /// need no lock, unless the share could then overflow unnoticed.
     fn flags_and_value(&self, item: &Item, content: Content<'_>) -> (u64, Option<i64>) {
         let own = item.shares.open_share().map(|it| it.amount).filter(|_| !matches!(content, Content::Drop));
-        let flags = self.inner.flags(item.flags) | if own.is_some() { Meta::OWN } else { 0 };
-        match item.form {
-            Form::Tombstone => (flags, own),
-            Form::Bytes(_) | Form::Placeholder(_) => {
-                let pending = if item.diverged.is_some() { 0 } else { Meta::PENDING };
-                let placeholder = if matches!(item.form, Form::Placeholder(_)) { Meta::PLACEHOLDER } else { 0 };
-                (flags & !(Meta::OWN | pending) | Meta::LIVE | placeholder, None)
-            }
+        let (form, value) = match item.form {
+            Form::Tombstone => (0, own),
+            Form::Bytes(_) => (Meta::LIVE, None),
+            Form::Placeholder(_) => (Meta::LIVE | Meta::PLACEHOLDER, None),
             Form::Counter
                 if own.is_some_and(|own| is_moderate(own.into()) && is_moderate(item.sum() - i128::from(own))) =>
             {
-                (flags | Meta::LIVE | Meta::COUNTER, Some(item.total()))
+                (Meta::LIVE | Meta::COUNTER, Some(item.total()))
             }
-            Form::Counter => (flags | Meta::LIVE | Meta::COUNTER | Meta::SHARES, own),
-        }
+            Form::Counter => (Meta::LIVE | Meta::COUNTER | Meta::SHARES, own),
+        };
+        // Only a diverged write makes a byte value pending.
+        let flags =
+            if item.is_byte_value() && item.diverged.is_none() { item.flags & !Meta::PENDING } else { item.flags };
+        (form | self.inner.flags(flags) | if value.is_some() { Meta::OWN } else { 0 }, value)
     }
 
     /// Frees an entry and its chains. The current transaction must be empty.
@@ -522,35 +479,55 @@ impl Locked<'_> {
         self.free_unlinked();
     }
 
-    /// The entry's state for another host. The open share is read now. `None`: expired.
-    pub fn state_of(&self, reference: u32, item: &Item, now_ms: u64) -> Option<State> {
-        self.state_with(reference, item, now_ms, true)
-    }
-
-    /// Like [`Self::state_of`], but without `whole` a byte value becomes a placeholder.
+    /// The entry's state for another host. The open share is read now. Without `whole` a byte value becomes a
+    /// placeholder. `None`: expired.
     pub fn state_with(&self, reference: u32, item: &Item, now_ms: u64, whole: bool) -> Option<State> {
-        let ttl_ms = match item.form {
-            Form::Tombstone => None,
-            _ if item.expires_at == 0 => None,
-            _ => Some(item.expires_at.checked_sub(now_ms).filter(|left| *left > 0)?),
-        };
+        if item.has_expired(now_ms) {
+            return None;
+        }
+        let ttl_ms = item.ttl_ms(now_ms).filter(|_| !item.is_tombstone());
         let shares = || item.shares.to_send(|| self.inner.hlc());
         let body = match item.form {
             Form::Counter => Body::Counter(shares()),
             Form::Tombstone => Body::Tombstone(shares()),
-            Form::Placeholder(len) => Body::Placeholder { len },
-            Form::Bytes(len) if !whole => Body::Placeholder { len },
-            Form::Bytes(_) => Body::Bytes(self.load_bytes(reference, item).into()),
+            Form::Bytes(_) if whole => Body::Bytes(self.load_bytes(reference, item).into()),
+            Form::Bytes(len) | Form::Placeholder(len) => Body::Placeholder { len },
         };
         let Item { term, stamp, incarnation, diverged, .. } = *item;
-        let kind = Some(item.kind).filter(|kind| *kind != body.usual_kind());
-        let kind = kind.filter(|kind| kind.is_tombstone() == (item.is_tombstone()));
+        let kind =
+            Some(item.kind).filter(|kind| *kind != body.usual_kind() && kind.is_tombstone() == item.is_tombstone());
         Some(State { term, stamp, incarnation, ttl_ms, diverged, kind, body })
     }
 
     /// The entry's key and state for another host.
     pub fn copy_of(&self, reference: u32, item: &Item, now_ms: u64) -> Option<KeyState> {
-        let state = self.state_of(reference, item, now_ms)?;
+        let state = self.state_with(reference, item, now_ms, true)?;
         Some(KeyState { key: self.area.key_buf(reference, &mut Vec::with_capacity(64))?, state })
+    }
+}
+
+impl LockedKey<'_, '_> {
+    /// The short way of another host's increment: it changes what a lock-free one would, and records its id. Returns the
+    /// total. `None`: the full way is needed. Then, and on an error, nothing has changed.
+    pub fn add_to_total(&mut self, by: i64) -> Result<Option<i64>, Fail> {
+        let Self { shard, inner, .. } = self;
+        let request = self.request.filter(|_| inner.lane(self.role) == Lane::Owner);
+        let Some((request, at)) = request.zip(self.at) else { return Ok(None) };
+        let (value, meta) = shard.pin(at);
+        self.opened_ms = shard.now_ms();
+        let has_total = meta.has_total() && !shard.entry(at).shape().expired(|| self.opened_ms);
+        let total = value.checked_add(by).filter(|total| has_total && is_moderate((*total).into()));
+        if let Some(total) = total {
+            shard.put_request(request).inspect_err(|_| shard.abort())?;
+            let flags = Meta::LIVE | Meta::COUNTER | inner.flags(Meta::OWN | Meta::DIRTY | meta.0 & Meta::PENDING);
+            let meta = Meta::new(flags, meta.kind(), meta.uses() | 1, self.hash, shard.next_revision());
+            shard.put_pair(at, total, meta);
+            inner.hint(inner.area.bucket_of(self.hash), meta);
+            shard.finish();
+            shard.wake_later(self.key, self.hash);
+            inner.applied[shard.index].lock().push((request.stream, request.id));
+            self.has_written = true;
+        }
+        Ok(total)
     }
 }

@@ -245,7 +245,7 @@ impl Locked<'_> {
                 sample.best = Some(candidate);
             }
             if ages && rank.0 != 0 {
-                self.change_pair(reference, |value, meta| Some((value, meta.with_uses(meta.uses().saturating_sub(1)))));
+                self.change_pair(reference, |_, meta| *meta = meta.with_uses(meta.uses().saturating_sub(1)));
             }
         }
         if sample.passed == passed {

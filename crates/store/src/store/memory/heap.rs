@@ -36,6 +36,11 @@ impl Heap {
     fn classes(&self) -> u128 {
         u128::from(self.classes[0].load(Relaxed)) | u128::from(self.classes[1].load(Relaxed)) << 64
     }
+
+    /// The last list that has a block; 0: none. Without the lock it is a hint.
+    fn largest_class(&self) -> usize {
+        self.classes().checked_ilog2().unwrap_or(0) as usize
+    }
 }
 
 impl Area {
@@ -97,7 +102,7 @@ impl Locked<'_> {
             }
         }
         let mut by_largest: [usize; HEAPS] = std::array::from_fn(|index| index);
-        let largest = heaps.each_ref().map(|heap| heap.classes().checked_ilog2().unwrap_or(0) as usize);
+        let largest = heaps.each_ref().map(Heap::largest_class);
         by_largest.sort_unstable_by_key(|index| std::cmp::Reverse(largest[*index]));
         let mut able = by_largest.into_iter().filter(|index| least < most && largest[*index] >= class_of(least));
         able.find_map(|index| self.allocate_in(index, true, least, most))
@@ -107,18 +112,17 @@ impl Locked<'_> {
         if !self.take_heap(index, waits) {
             return None;
         }
-        let (area, heap) = (self.area, &self.area.global().heaps[index]);
-        let first_of = |class: usize| heap.lists[class].load(Relaxed) as u32;
-        let fitting = heap.classes() >> class_above(most);
-        let candidates = [
-            Some(class_of(most)),
-            (fitting != 0).then(|| class_above(most) + fitting.trailing_zeros() as usize),
-            heap.classes().checked_ilog2().map(|largest| largest as usize),
-        ];
-        let blocks = candidates.map(|class| class.map(first_of).filter(|block| *block != 0));
-        let has = |block: &u32, granules| area.free_size(*block) >= granules;
-        let Some(block) = blocks[0].filter(|it| has(it, most)).or(blocks[1]).or(blocks[2].filter(|it| has(it, least)))
-        else {
+        let area = self.area;
+        let heap = &area.global().heaps[index];
+        let first_with = |class: usize, granules| {
+            Some(heap.lists[class].load(Relaxed) as u32)
+                .filter(|block| *block != 0 && area.free_size(*block) >= granules)
+        };
+        let of_other_class = || match heap.classes() >> class_above(most) {
+            0 => first_with(heap.largest_class(), least),
+            larger => first_with(class_above(most) + larger.trailing_zeros() as usize, 0),
+        };
+        let Some(block) = first_with(class_of(most), most).or_else(of_other_class) else {
             self.forget();
             return None;
         };

@@ -110,7 +110,7 @@ pub(crate) fn read_rows(mut rows: Rows, incarnation: Incarnation, me: u64, own: 
     }
     let mut shares = Shares::from_own_rows(&rows, incarnation);
     shares.list.retain_mut(|share| !share.is_open || own.inspect(|own| share.amount = *own).is_some());
-    (rows.iter().find_map(|row| row.to_write()).unwrap_or(Diverged::new(Stamp::NONE, 0, false)), shares)
+    (rows.iter().find_map(|row| row.to_write()).unwrap_or_default(), shares)
 }
 
 impl Item {
@@ -156,10 +156,12 @@ impl Item {
 
     /// Makes this a tombstone until `expires_at`. This needs no memory: a counter keeps its chain, a value drops it.
     pub fn end(&mut self, expires_at: u64) -> Content<'static> {
-        let content = if self.form.len().is_some() { Content::Drop } else { Content::Keep };
-        if matches!(content, Content::Drop) {
+        let content = if self.is_byte_value() {
             self.shares = Shares::default();
-        }
+            Content::Drop
+        } else {
+            Content::Keep
+        };
         self.diverged.iter_mut().for_each(|write| write.series.is_undo = false);
         (self.form, self.kind, self.expires_at) = (Form::Tombstone, Kind::Tombstone, expires_at);
         content
@@ -214,7 +216,7 @@ impl Item {
     /// Marks this as a diverged write. The current (term, stamp) is its base.
     pub fn diverge(&mut self, diverged: Diverged) {
         self.diverged = Some(diverged);
-        self.flags |= Meta::PENDING | Meta::DIRTY;
+        self.mark_pending();
     }
 
     /// Turns a diverged write into the owner's write. An integer that it set becomes a share, the same on any owner.
@@ -264,12 +266,11 @@ pub(crate) struct Absence {
 impl Absence {
     /// The end markers of `item`, and those that end its incarnations `at` that stamp.
     fn all_ends(&self, item: &Item, at: Stamp) -> impl Iterator<Item = EndMarker> {
-        let failed_over_at = self.failed_over_at;
         let incarnations = item.shares.iter().map(|share| share.incarnation).chain([item.incarnation]);
         let ends = incarnations.map(move |incarnation| {
             let mut end = item.end_of(incarnation, at);
             // After a failover every new counter is detached, and all their ends would fill the memory.
-            end.waits_for_absent &= failed_over_at == Stamp::NONE || incarnation.stamp <= failed_over_at;
+            end.waits_for_absent &= self.failed_over_at == Stamp::NONE || incarnation.stamp <= self.failed_over_at;
             end
         });
         item.shares.ends.iter().copied().chain(ends)

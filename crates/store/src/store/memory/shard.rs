@@ -12,7 +12,7 @@
 use std::sync::atomic::{AtomicU64, Ordering, compiler_fence, fence};
 
 use super::bitfields::{join, split};
-use super::layout::{Area, EntryRef, IDS_LOCK, JOURNAL_LEN, Meta, SHARDS, Shard, pair, unpair};
+use super::layout::{Area, EntryRef, JOURNAL_LEN, Meta, SHARDS, Shard, pair, unpair};
 use super::room::Room;
 use crate::error::Refusal;
 use crate::record::Key;
@@ -209,11 +209,6 @@ impl<'s> Locked<'s> {
         self.shard.seq.store(seq.wrapping_add(1), Ordering::Release);
     }
 
-    /// Takes the lock of the applied request ids for the transaction being built, unless it has it. Errors: Busy.
-    pub fn take_ids_lock(&mut self) -> Result<(), Refusal> {
-        self.take_shared(IDS_LOCK, true)
-    }
-
     /// Takes a shared lock for the transaction being built, which must have no other. Errors: Busy.
     pub fn take_shared(&mut self, index: usize, waits: bool) -> Result<(), Refusal> {
         debug_assert!(self.shared.as_ref().is_none_or(|(_, held)| *held == index));
@@ -270,7 +265,7 @@ impl<'s> Locked<'s> {
         if meta.is_counter() {
             self.shard.pinned.store(u64::from(reference), Ordering::Release);
             compiler_fence(Ordering::SeqCst);
-            meta = Meta(meta.0 | Meta::PINNED);
+            meta.0 |= Meta::PINNED;
         }
         let offset = reference as u64 * 16;
         self.push(offset | PAIR, value as u64);
@@ -337,7 +332,7 @@ impl<'s> Locked<'s> {
         }
         self.shard.pinned.store(u64::from(reference), Ordering::Release);
         compiler_fence(Ordering::SeqCst);
-        let (value, meta, _) = self.change_pair(reference, |value, meta| Some((value, Meta(meta.0 | Meta::PINNED))));
+        let (value, meta) = self.change_pair(reference, |_, meta| meta.0 |= Meta::PINNED);
         (value, Meta(meta.0 & !Meta::PINNED))
     }
 
@@ -345,29 +340,22 @@ impl<'s> Locked<'s> {
     pub fn unpin(&mut self) {
         let reference = self.shard.pinned.load(Ordering::Relaxed) as u32;
         if reference != 0 {
-            self.change_pair(reference, |value, meta| Some((value, Meta(meta.0 & !Meta::PINNED))));
+            self.change_pair(reference, |_, meta| meta.0 &= !Meta::PINNED);
             compiler_fence(Ordering::SeqCst);
             self.shard.pinned.store(0, Ordering::Release);
         }
     }
 
-    /// Changes a pair atomically, safe against lock-free increments. If `change` returns `None`, the pair stays.
-    /// Returns the previous value and meta, and whether they were replaced.
-    pub fn change_pair(
-        &self,
-        reference: u32,
-        mut change: impl FnMut(i64, Meta) -> Option<(i64, Meta)>,
-    ) -> (i64, Meta, bool) {
-        let cell = self.area.pair(reference);
-        let mut now = cell.load(Ordering::Acquire);
-        loop {
-            let (value, meta) = unpair(now);
-            let Some((new_value, new_meta)) = change(value, meta) else { return (value, meta, false) };
-            match cell.compare_exchange(now, pair(new_value, new_meta), Ordering::AcqRel, Ordering::Acquire) {
-                Ok(_) => return (value, meta, true),
-                Err(other) => now = other,
-            }
-        }
+    /// Changes a pair atomically, safe against lock-free increments. Returns the previous value and meta.
+    pub fn change_pair(&self, reference: u32, change: impl Fn(&mut i64, &mut Meta)) -> (i64, Meta) {
+        let changed = |now| {
+            let (mut value, mut meta) = unpair(now);
+            change(&mut value, &mut meta);
+            Some(pair(value, meta))
+        };
+        let (Ok(before) | Err(before)) =
+            self.entry(reference).pair.fetch_update(Ordering::AcqRel, Ordering::Acquire, changed);
+        unpair(before)
     }
 }
 
@@ -383,12 +371,6 @@ impl Drop for Locked<'_> {
 impl From<Damaged> for Refusal {
     fn from(_: Damaged) -> Self {
         Self::Damaged
-    }
-}
-
-impl From<Damaged> for Fail {
-    fn from(damaged: Damaged) -> Self {
-        Self::Refused(damaged.into())
     }
 }
 

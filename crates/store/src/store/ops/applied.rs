@@ -9,7 +9,7 @@
 //! from which stamp on it has every id.
 //!
 //! The tables belong to no shard and are written under their shared lock. The write is part of the change's own
-//! transaction ([`Locked::mark_applied`]) or of a transaction of the side shard.
+//! transaction ([`Locked::put_request`]) or of a transaction of the side shard.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -17,9 +17,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use crate::error::NoReply::{NotApplied, Unknown};
 use crate::error::{CallResult, Cause, Refusal};
 use crate::record::{PROCESS_STREAM, Stamp};
-use crate::store::memory::layout::{PROCESS_STREAM_WAYS, ProcessStreamIds, SIDE_SHARD, StreamIds};
+use crate::store::memory::layout::{IDS_LOCK, PROCESS_STREAM_WAYS, ProcessStreamIds, SIDE_SHARD, StreamIds};
 use crate::store::memory::shard::Locked;
-use crate::store::{RequestId, Store};
+use crate::store::{Fail, RequestId, Store};
 
 /// Larger ids are refused, so that arithmetic on ids cannot overflow. No real stream reaches this.
 const ID_MAX: u64 = u64::MAX / 2;
@@ -184,18 +184,14 @@ impl<'s> Locked<'s> {
         }
     }
 
-    /// Records the request id in the transaction; `false` if the id was used before. The caller holds the lock of the
-    /// request ids.
-    pub fn mark_applied(&mut self, RequestId { stream, id }: RequestId) -> bool {
-        let Some(record) = self.record_of(stream, Some(id)) else { return false };
+    /// Adds the id of a request to the transaction. Errors: Busy; Handled if the id was used before.
+    pub fn put_request(&mut self, RequestId { stream, id }: RequestId) -> Result<(), Fail> {
+        self.take_shared(IDS_LOCK, true)?;
+        let record = self.record_of(stream, Some(id)).ok_or(Fail::Handled)?;
         if stream & PROCESS_STREAM != 0 {
             record.used.store(self.inner.hlc().wall_ms() + OWN_STREAM_LEAD_MS, Relaxed);
         }
-        let is_new = self.raise(record, id);
-        if is_new {
-            self.set_applied(record, id);
-        }
-        is_new
+        self.raise(record, id).then(|| self.set_applied(record, id)).ok_or(Fail::Handled)
     }
 }
 
@@ -203,7 +199,7 @@ impl Store {
     /// Begins a transaction that changes only request ids. Errors: Busy, Damaged.
     fn lock_ids(&self) -> Result<Locked<'_>, Refusal> {
         let mut locked = self.inner.lock(SIDE_SHARD)?;
-        locked.take_ids_lock()?;
+        locked.take_shared(IDS_LOCK, true)?;
         Ok(locked)
     }
 

@@ -446,7 +446,8 @@ impl Store {
                 }
                 takes_scraps |= !has_room || tried >= SCRAPS_FROM_ATTEMPT;
             }
-        })?
+        })
+        .map_err(Refusal::from)?
     }
 
     /// Adds `by`. A missing or expired key becomes a counter of `by` with the TTL (milliseconds, above 0); a live one

@@ -63,7 +63,7 @@ impl LockedKey<'_, '_> {
         let decision = self.decide(&loaded, rule, hit)?;
         // The first hit of a client is no sign that it will come again.
         if let Some(at) = self.at.filter(|_| loaded.live().is_some() && uses_after(&decision) == Meta::USES) {
-            self.shard.change_pair(at, |value, meta| Some((value, meta.with_uses(Meta::USES_MAX))));
+            self.shard.change_pair(at, |_, meta| meta.0 |= Meta::USES);
         }
         Ok(decision)
     }

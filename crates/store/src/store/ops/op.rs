@@ -9,8 +9,7 @@ use crate::error::{CallResult, Cause, Refusal};
 use crate::kind::Kind;
 use crate::metrics::OpKind;
 use crate::ratelimit::{Decision, Hit, Policy, Rule};
-use crate::record::{Incarnation, Key, Lane, Limited, RequestId, Stamp, State};
-use crate::store::memory::entry::is_moderate;
+use crate::record::{Incarnation, Key, Limited, RequestId, Stamp, State};
 use crate::store::{Fail, LockedKey, Store, WriteRole};
 
 /// As the TTL of [`Op::Cas`]: the value keeps its expiry.
@@ -247,22 +246,6 @@ impl Outcome {
 }
 
 impl LockedKey<'_, '_> {
-    /// The short way of another host's increment: it changes what a lock-free one would, and records its id. Returns the
-    /// total. `None`: the full way is needed, and nothing has changed.
-    fn add_to_total(&mut self, by: i64) -> Result<Option<i64>, Fail> {
-        let request = self.request.filter(|_| self.inner.lane(self.role) == Lane::Owner);
-        let Some((request, at)) = request.zip(self.at) else { return Ok(None) };
-        let (value, meta) = self.shard.pin(at);
-        self.opened_ms = self.now_ms();
-        let has_total = meta.has_total() && !self.inner.area.checked_entry(at).shape().expired(|| self.opened_ms);
-        let total = value.checked_add(by).filter(|total| has_total && is_moderate((*total).into()));
-        if let Some(total) = total {
-            self.shard.save_total((self.key, self.hash, at), (total, meta), request)?;
-            self.has_written = true;
-        }
-        Ok(total)
-    }
-
     pub(super) fn execute(&mut self, op: &Op) -> Result<Outcome, Fail> {
         let one = |value| Outcome::Values(vec![Ok(value)]);
         if let &[by] = op.deltas()
