@@ -147,7 +147,7 @@ impl<'a, 's> LockedKey<'a, 's> {
     /// Replaces the pinned entry with a tombstone of `item`, which the other hosts get. If the entry is `pending`, its
     /// undelivered amount counts as lost.
     pub fn end(&mut self, item: Item, pending: bool) -> Result<(), Fail> {
-        self.at.map_or(Ok(()), |at| self.shard.end_entry(self.key, self.hash, at, item, pending, Meta::DIRTY).map(drop))
+        self.at.map_or(Ok(()), |at| self.shard.end_entry(self.key, self.hash, at, item, pending, Meta::DIRTY))
     }
 
     /// Frees the entry, and leaves no tombstone.

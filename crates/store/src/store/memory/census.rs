@@ -24,33 +24,29 @@ const SPARED_CACHE_PARTS: u64 = 4;
 /// Counts of a single hit decide which rule gives way while they have more than one part in this many of the limits.
 const ONE_HIT_PARTS: usize = 8;
 
-/// The entries that eviction spares.
-#[derive(Clone, Copy)]
-pub(crate) struct Spared {
-    /// Only those without a TTL.
-    only_endless: bool,
-    /// All but those with this prefix.
-    flood: Option<Prefix>,
-}
+/// The entries that eviction spares, as the word that all processes share.
+#[derive(Clone, Copy, Default, PartialEq)]
+pub(crate) struct Spared(u64);
 
 impl Spared {
-    const IS_SOME: u64 = 1 << 63;
-    const ONLY_ENDLESS: u64 = 1 << 62;
+    pub const NONE: Self = Self(0);
+    const ALL: Self = Self(1 << 63);
+    /// Only the entries without a TTL.
+    const ENDLESS: Self = Self(0b11 << 62);
+    /// The low bits have a prefix that is not spared.
     const HAS_FLOOD: u64 = 1 << 61;
 
-    fn to_bits(self) -> u64 {
-        let flood = self.flood.map_or(0, |flood| flood.to_bits() | Self::HAS_FLOOD);
-        Self::IS_SOME | flood | if self.only_endless { Self::ONLY_ENDLESS } else { 0 }
-    }
-
-    fn from_bits(bits: u64) -> Option<Self> {
-        let flood = (bits & Self::HAS_FLOOD != 0).then(|| Prefix::from_bits(bits));
-        (bits & Self::IS_SOME != 0).then_some(Self { only_endless: bits & Self::ONLY_ENDLESS != 0, flood })
+    fn without(self, flood: Prefix) -> Self {
+        Self(self.0 | Self::HAS_FLOOD | flood.to_bits())
     }
 
     pub fn has<'k>(self, lifetime: Lifetime, key: impl FnOnce() -> Key<'k>) -> bool {
-        (!self.only_endless || lifetime == Lifetime::ENDLESS)
-            && self.flood.is_none_or(|flood| !flood.covers(key(), lifetime))
+        let is_flood = || self.0 & Self::HAS_FLOOD != 0 && Prefix::from_bits(self.0).covers(key(), lifetime);
+        match Self(self.0 & Self::ENDLESS.0) {
+            Self::ALL => !is_flood(),
+            Self::ENDLESS => lifetime == Lifetime::ENDLESS && !is_flood(),
+            _ => false,
+        }
     }
 }
 
@@ -92,10 +88,10 @@ impl Locked<'_> {
 }
 
 impl StoreCore {
-    /// The entries of `kind` that the next eviction spares, if any. The caller holds no lock.
-    pub(super) fn spared(&self, kind: Kind) -> Option<Spared> {
+    /// The entries of `kind` that the next eviction spares. The caller holds no lock.
+    pub(super) fn spared(&self, kind: Kind) -> Spared {
         if !kind.is_cached() && !matches!(kind, Kind::Marker | Kind::Limit) {
-            return None;
+            return Spared::NONE;
         }
         let tally = self.area.tally(kind);
         let now_ms = self.clock.now_ms();
@@ -104,7 +100,7 @@ impl StoreCore {
             self.census(kind);
             tally.census_due_ms.store(now_ms + VALID_MS, Relaxed);
         }
-        Spared::from_bits(tally.spared.load(Relaxed))
+        Spared(tally.spared.load(Relaxed))
     }
 
     /// The flood of the last census has no entry left.
@@ -117,20 +113,20 @@ impl StoreCore {
         let [entries, _] = self.usage_where(|other| other == kind);
         let sample = self.sample_keys(kind);
         let spared = self.spared_by(sample.clone(), kind, entries);
-        let is_exposed = |it: &&Sampled| spared.is_none_or(|spared| !spared.has(it.lifetime, || it.key.as_key()));
+        let is_exposed = |it: &&Sampled| !spared.has(it.lifetime, || it.key.as_key());
         let exposed =
             entries.saturating_mul(sample.iter().filter(is_exposed).count() as u64) / sample.len().max(1) as u64;
         let tally = self.area.tally(kind);
-        tally.spared.store(spared.map_or(0, Spared::to_bits), Relaxed);
+        tally.spared.store(spared.0, Relaxed);
         tally.census_in.store(VALID_EVICTIONS.min(exposed / VALID_PARTS), Relaxed);
     }
 
-    fn spared_by(&self, mut sample: Vec<Sampled>, kind: Kind, entries: u64) -> Option<Spared> {
+    fn spared_by(&self, mut sample: Vec<Sampled>, kind: Kind, entries: u64) -> Spared {
         if kind == Kind::Limit {
-            return Some(Spared { only_endless: false, flood: Some(rule_giving_way(sample)?) });
+            return rule_giving_way(sample).map_or(Spared::NONE, |rule| Spared::ALL.without(rule));
         }
         if kind != Kind::Cache {
-            return Some(Spared { only_endless: false, flood: flooding(&sample).map(|(prefix, _)| prefix) });
+            return flooding(&sample).map_or(Spared::ALL, |(flood, _)| Spared::ALL.without(flood));
         }
         let sampled = sample.len().max(1) as u64;
         let bytes_max = self.bytes_of(kind).max(2 * self.reserve_of(kind)) / SPARED_CACHE_PARTS;
@@ -140,9 +136,10 @@ impl StoreCore {
                 sample.iter().filter(|it| spared.has(it.lifetime, || it.key.as_key())).map(|it| it.bytes).sum();
             (bytes as u64).saturating_mul(entries) / sampled <= bytes_max
         };
-        let endless = Spared { only_endless: true, flood: None };
-        let without_flood = || Some(Spared { flood: Some(flooding(&sample)?.0), ..endless });
-        Some(endless).filter(are_few).or_else(|| without_flood().filter(are_few))
+        if are_few(&Spared::ENDLESS) {
+            return Spared::ENDLESS;
+        }
+        flooding(&sample).map(|(flood, _)| Spared::ENDLESS.without(flood)).filter(are_few).unwrap_or(Spared::NONE)
     }
 
     /// The keys of `kind` that its hand meets next.
@@ -154,7 +151,7 @@ impl StoreCore {
         let mut sample = Vec::new();
         for bucket in from(start).chain(from(0).take_while(|bucket| *bucket < start)).take(BUCKETS_MAX) {
             let Ok(locked) = self.lock_if(area.shard_of_bucket(bucket), false) else { continue };
-            let of_kind = locked.entries_of(bucket).filter(|at| area.checked_entry(*at).meta().kind() == kind);
+            let of_kind = locked.entries_of(bucket).filter(|at| locked.entry(*at).meta().kind() == kind);
             sample.extend(of_kind.map(|at| locked.sampled(at)));
             if sample.len() >= KEYS {
                 break;

@@ -68,7 +68,7 @@ struct Candidate {
 
 #[derive(Default)]
 struct Sample {
-    spared: Option<Spared>,
+    spared: Spared,
     best: Option<Candidate>,
     /// How many entries were spared, and the first of them.
     skipped: usize,
@@ -103,14 +103,14 @@ impl Locked<'_> {
         let entry = self.entry(reference);
         let meta = entry.meta();
         let kind = meta.kind();
-        if reach == Reach::Expired {
+        if reach == Reach::Expired || self.is_session_part(reference, key) {
             return None;
         }
         if meta.is_pending() || entry.shape().is_diverged() {
             // These wait for an owner. But a long fault must not let them take all memory.
             let has_base = entry.stamp() != Stamp::NONE;
             return match kind {
-                _ if reach == Reach::Own || !kind.is_evictable() || self.is_session_part(reference, key) => None,
+                _ if reach == Reach::Own || !kind.is_evictable() => None,
                 _ if kind == Kind::Limit || !has_base => Some(Eviction::DropCopy),
                 Kind::Cache | Kind::LooseMarker if meta.has_bytes() => Some(Eviction::DeleteDiverged),
                 _ => None,
@@ -119,7 +119,7 @@ impl Locked<'_> {
         if kind.is_tombstone() {
             return (!meta.has(Meta::DIRTY) || kind == Kind::Evicted && reach == Reach::Any).then_some(Eviction::Free);
         }
-        if !kind.is_evictable() && kind != Kind::Marker || self.is_session_part(reference, key) {
+        if !kind.is_evictable() && kind != Kind::Marker {
             return None;
         }
         if !self.inner.options.clustered {
@@ -129,7 +129,7 @@ impl Locked<'_> {
         if let Some(term) = self.own_term(key).filter(|term| entry.term() <= *term) {
             return Some(Eviction::Delete(term));
         }
-        match self.area.table().ownership(key.slot()).0 {
+        match self.area.table().owner(key.slot()) {
             // The copy of a marker may be part of the quorum of a lock.
             _ if reach == Reach::Own || kind == Kind::Marker => None,
             Owner::Frozen => None,
@@ -145,7 +145,7 @@ impl Locked<'_> {
     }
 
     fn is_spared(&self, spared: Spared, reference: u32, key: &mut Vec<u8>) -> bool {
-        spared.has(self.lifetime_of(reference), || self.key_of(reference, key).0)
+        spared != Spared::NONE && spared.has(self.lifetime_of(reference), || self.key_of(reference, key).0)
     }
 
     /// The term in which this host owns the key with authority. A provisional owner's tombstone could outrank the
@@ -189,18 +189,10 @@ impl Locked<'_> {
 
     /// Adds the entries of `kind` in `bucket` to the sample. If one of the bucket's entries has expired, frees it
     /// instead and returns its bytes.
-    fn sample(
-        &mut self,
-        bucket: usize,
-        (kind, reach): (Kind, Reach),
-        ages: bool,
-        sample: &mut Sample,
-    ) -> Option<usize> {
+    fn sample(&mut self, bucket: usize, kind: Kind, reach: Reach, ages: bool, sample: &mut Sample) -> Option<usize> {
         let now_ms = self.now_ms();
         let mut key = Vec::new();
         let passed = sample.passed;
-        // Other rules are no part of the sample: owners compare their shares of the one that gives way.
-        let (other_rules, spared) = if kind == Kind::Limit { (sample.spared, None) } else { (None, sample.spared) };
         for reference in self.entries_of(bucket) {
             let entry = self.entry(reference);
             let meta = entry.meta();
@@ -213,7 +205,8 @@ impl Locked<'_> {
                 continue;
             }
             sample.passed += 1;
-            if other_rules.is_some_and(|it| self.is_spared(it, reference, &mut key)) {
+            // Other rules are no part of the sample: owners compare their shares of the one that gives way.
+            if kind == Kind::Limit && self.is_spared(sample.spared, reference, &mut key) {
                 sample.skipped += 1;
                 continue;
             }
@@ -235,7 +228,7 @@ impl Locked<'_> {
             let candidate = Candidate { rank, bucket, reference, meta };
             let is_unused = rank.0 == 0 && harm == 0;
             let is_best = sample.best.is_none_or(|best| rank < best.rank);
-            if (is_unused || is_best) && spared.is_some_and(|it| self.is_spared(it, reference, &mut key)) {
+            if (is_unused || is_best) && kind != Kind::Limit && self.is_spared(sample.spared, reference, &mut key) {
                 sample.skipped += 1;
                 sample.last_resort.get_or_insert(candidate);
                 continue;
@@ -255,19 +248,15 @@ impl Locked<'_> {
         None
     }
 
-    /// Evicts an entry, if that is allowed, and returns the bytes that this has freed.
+    /// Evicts an entry, if that is allowed, and returns the bytes that this has freed. `None` may leave a pin.
     fn evict(&mut self, reference: u32, reach: Reach) -> Option<usize> {
         let mut bytes = Vec::new();
         self.pin(reference);
-        let Some(eviction) = self.eviction(reference, reach, &mut bytes) else {
-            self.unpin();
-            return None;
-        };
+        let eviction = self.eviction(reference, reach, &mut bytes)?;
         let entry = self.entry(reference);
         let size = self.size_of(reference);
         let global = self.area.global();
         let meta = entry.meta();
-        let stamp = entry.stamp();
         let now_ms = self.now_ms();
         let (key, hash) = self.key_of(reference, &mut bytes);
         // Each is noted first, in case this process is killed.
@@ -276,7 +265,7 @@ impl Locked<'_> {
             Kind::Marker => self.area.annex().tallies.marker_flood_ms.store(now_ms, Relaxed),
             // A replayed delete has the stamp of its call, but other hosts can have missed it until its replay.
             Kind::Tombstone => {
-                global.forgotten_delete.raise(stamp.max(self.inner.stored_at(entry.shape().expires_at())))
+                global.forgotten_delete.raise(entry.stamp().max(self.inner.stored_at(entry.shape().expires_at())))
             }
             Kind::Evicted if meta.has(Meta::DIRTY) => global.unsent_eviction_ms.store(now_ms, Relaxed),
             _ => {}
@@ -315,17 +304,17 @@ impl StoreCore {
     /// Evicts one entry of `kind`, or frees one of any kind that has expired. Returns the bytes that this has freed,
     /// which is 0 if the entry has become a tombstone of the same size. The caller holds no lock.
     pub(crate) fn evict_one(&self, kind: Kind, reach: Reach) -> Option<usize> {
-        let spared = if reach == Reach::Expired { None } else { self.spared(kind) };
+        let spared = if reach == Reach::Expired { Spared::NONE } else { self.spared(kind) };
         let freed = self.evict_unspared(kind, reach, spared);
         if freed.is_some() || (kind, reach) != (Kind::Limit, Reach::Any) {
             return freed;
         }
         // The rule's windows may have ended since the census. If its counts cannot go, a new client must still count.
         self.outdate_census(kind);
-        self.evict_unspared(kind, reach, self.spared(kind)).or_else(|| self.evict_unspared(kind, reach, None))
+        self.evict_unspared(kind, reach, self.spared(kind)).or_else(|| self.evict_unspared(kind, reach, Spared::NONE))
     }
 
-    fn evict_unspared(&self, kind: Kind, reach: Reach, spared: Option<Spared>) -> Option<usize> {
+    fn evict_unspared(&self, kind: Kind, reach: Reach, spared: Spared) -> Option<usize> {
         let area = &self.area;
         let mut sample = Sample { spared, ..Sample::default() };
         let tally = area.tally(kind);
@@ -351,7 +340,7 @@ impl StoreCore {
                 continue;
             };
             let ages = kind.is_cached() && (at / count + bucket as u64).is_multiple_of(ROUNDS_PER_USE);
-            if let freed @ Some(_) = locked.sample(bucket, (kind, reach), ages, &mut sample) {
+            if let freed @ Some(_) = locked.sample(bucket, kind, reach, ages, &mut sample) {
                 hand.store(at - 1, Relaxed);
                 return freed;
             }
@@ -376,9 +365,10 @@ impl StoreCore {
         let session = (kind == Kind::Session || kind == Kind::NewSession)
             .then(|| KeyBuf::new(locked.key_of(best.reference, &mut Vec::new()).0));
         let freed = locked.evict(best.reference, reach);
-        let is_gone = session.as_ref().is_some_and(|key| !locked.has_live(key.as_key()));
-        drop(locked);
-        session.filter(|_| is_gone).inspect(|session| self.evict_user_of(session.as_key()));
+        if let Some(session) = session.filter(|key| !locked.has_live(key.as_key())) {
+            drop(locked);
+            self.evict_user_of(session.as_key());
+        }
         freed.or(Some(0))
     }
 

@@ -137,18 +137,16 @@ impl StoreCore {
     /// The bytes of `kind` that `write` may evict.
     pub(super) fn evictable_bytes(&self, kind: Kind, write: Option<Need>) -> u64 {
         let floor = if kind.is_evictable() { self.reserve_of(kind) } else { self.lasting_bytes(kind) };
-        let kept = match write.map(|need| (need.kind, need.size as u64)) {
-            None => floor,
-            Some((writer, _)) if writer == kind && kind.is_evictable() => 0,
-            Some((writer, _)) if !writer.is_evictable() && self.load_left_by(writer) != 0 => {
-                floor.max(self.load_left_by(writer) * kind.weight())
+        let kept = write.map_or(floor, |Need { kind: writer, size, .. }| {
+            let has_lent = kind.lends_reserve() && !writer.lends_reserve() && self.is_in_reserve(writer, size);
+            if has_lent || writer == kind && kind.is_evictable() {
+                return 0;
             }
+            let load = if writer.is_evictable() { 0 } else { self.load_left_by(writer) };
             // One large value takes no more from a kind than many small ones would.
-            Some((writer, size)) => floor.max(size / writer.weight().max(1) * kind.weight()),
-        };
-        let may_borrow = |need: Need| !need.kind.lends_reserve() && self.is_in_reserve(need.kind, need.size);
-        let has_lent = kind.lends_reserve() && write.is_some_and(may_borrow);
-        self.bytes_of(kind).saturating_sub(if has_lent { 0 } else { kept })
+            floor.max(kind.weight() * if load == 0 { size as u64 / writer.weight().max(1) } else { load })
+        });
+        self.bytes_of(kind).saturating_sub(kept)
     }
 }
 

@@ -90,20 +90,20 @@ impl StoreCore {
     /// Frees about `bytes` for a write that has found no room. Returns whether a retry makes sense. The caller holds no
     /// lock.
     pub(crate) fn make_room(&self, need: Need, bytes: usize, room: Room) -> bool {
-        let replaces_markers = || room == Room::Own && self.replaces_markers(need.kind, need.size);
-        self.make_room_by_weight(need, bytes) || replaces_markers() && self.evict_markers(bytes, Reach::Any, || true)
-    }
-
-    fn make_room_by_weight(&self, need: Need, bytes: usize) -> bool {
-        let write = Some(need);
-        let evictable: u64 = Kind::ALL.iter().map(|kind| self.evictable_bytes(*kind, write)).sum();
-        if need.is_capped || need.bytes as u64 > evictable {
+        let evictable: u64 = Kind::ALL.iter().map(|kind| self.evictable_bytes(*kind, Some(need))).sum();
+        let has_freed = if need.is_capped || need.bytes as u64 > evictable {
             // Evictions would be in vain, but the sweep may not have found all that has expired.
-            return self.free_expired(bytes);
-        }
-        // If it is the turn of the writer's kind, no other kind gives way in its place.
-        let next = |exhausted: &[Kind]| self.giving_way(write, exhausted).filter(|_| !exhausted.contains(&need.kind));
-        self.evict(bytes, Reach::Any, next).is_some()
+            self.free_expired(bytes)
+        } else {
+            // If it is the turn of the writer's kind, no other kind gives way in its place.
+            let next =
+                |exhausted: &[Kind]| self.giving_way(Some(need), exhausted).filter(|_| !exhausted.contains(&need.kind));
+            self.evict(bytes, Reach::Any, next).is_some()
+        };
+        has_freed
+            || room == Room::Own
+                && self.replaces_markers(need.kind, need.size)
+                && self.evict_markers(bytes, Reach::Any, || true)
     }
 
     /// Whether older markers give way to a write of `bytes` that would be refused otherwise.

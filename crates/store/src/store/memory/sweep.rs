@@ -21,7 +21,9 @@ impl Locked<'_> {
     /// Frees what has expired in a group. Returns the numbers of its entries, and of those that were freed.
     fn sweep(&mut self, group: usize) -> (usize, usize) {
         let now_ms = self.now_ms();
-        let early_ms = self.inner.tombstones_early_ms();
+        let grace_ms = self.area.table().tombstone_grace_ms.load(Ordering::Relaxed);
+        // The expiry of a tombstone assumes the longest grace period.
+        let early_ms = if grace_ms == 0 { 0 } else { TOMBSTONE_GRACE_MS.saturating_sub(grace_ms) };
         let frozen_until_ms = self.inner.tombstones_frozen_until_ms();
         let entries = self.group(group);
         let mut freed = 0;
@@ -132,22 +134,21 @@ impl Locked<'_> {
         let (key, hash) = self.key_of(reference, &mut bytes);
         if item.diverged.is_some() {
             let content = item.end(self.inner.tombstone_expiry(self.now_ms()));
-            item.flags |= Meta::PENDING | Meta::DIRTY;
-            if matches!(content, Content::Drop) {
-                if self.save(key, hash, Some(reference), &item, Content::Shares, None).is_ok() {
-                    return Ok(());
-                }
-                // There is no memory for the time of the write, so it ranks as the oldest one over its base.
-                self.pin(reference);
-            }
-            return self.save(key, hash, Some(reference), &item, content, None).map(drop);
+            item.mark_pending();
+            let mut save = |content| self.save(key, hash, Some(reference), &item, content, None).map(drop);
+            // Without memory for the time of the write, it ranks as the oldest one over its base.
+            return if matches!(content, Content::Drop) {
+                save(Content::Shares).or_else(|_| save(content))
+            } else {
+                save(content)
+            };
         }
         let dirty = if self.own_term(key).is_some() { Meta::DIRTY } else { 0 };
-        self.end_entry(key, hash, reference, item, pinned.is_pending(), dirty).map(drop)
+        self.end_entry(key, hash, reference, item, pinned.is_pending(), dirty)
     }
 
-    /// Replaces the pinned entry at `reference` with a tombstone of `item`, and returns its reference. If the entry is
-    /// `pending`, its undelivered amount counts as lost.
+    /// Replaces the pinned entry at `reference` with a tombstone of `item`. If the entry is `pending`, its undelivered
+    /// amount counts as lost.
     pub(crate) fn end_entry(
         &mut self,
         key: Key<'_>,
@@ -156,13 +157,13 @@ impl Locked<'_> {
         mut item: Item,
         pending: bool,
         dirty: u64,
-    ) -> Result<u32, Fail> {
+    ) -> Result<(), Fail> {
         let lost = self.undelivered(reference, pending);
         let content = item.end(self.inner.tombstone_expiry(self.now_ms()));
         item.flags = dirty;
-        let reference = self.save(key, hash, Some(reference), &item, content, None)?;
+        self.save(key, hash, Some(reference), &item, content, None)?;
         lost.inspect(|item| self.inner.report_losses(item, None));
-        Ok(reference)
+        Ok(())
     }
 }
 
@@ -178,14 +179,6 @@ impl StoreCore {
     pub(super) fn stored_at(&self, expires_at: u64) -> Stamp {
         self.time().minus_ms((self.clock.now_ms() + TOMBSTONE_GRACE_MS).saturating_sub(expires_at))
     }
-
-    /// How long before its expiry a tombstone may be freed now. The expiry assumes the longest grace period.
-    fn tombstones_early_ms(&self) -> u64 {
-        match self.area.table().tombstone_grace_ms.load(Ordering::Relaxed) {
-            0 => 0,
-            grace_ms => TOMBSTONE_GRACE_MS.saturating_sub(grace_ms),
-        }
-    }
 }
 
 impl Store {
@@ -196,8 +189,7 @@ impl Store {
         let (area, cursor) = (&self.inner.area, self.segment().sweep_cursor());
         let (mut swept, mut stuck, mut seen) = (Swept::default(), Stuck::default(), 0);
         while seen < budget.max(1) {
-            let from = (cursor.load(Ordering::Relaxed) as usize).min(area.bucket_count() / GROUP);
-            let Some(group) = area.groups_from(from).next() else {
+            let Some(group) = area.groups_from(cursor.load(Ordering::Relaxed) as usize).next() else {
                 cursor.store(0, Ordering::Relaxed);
                 self.inner.recount_bytes();
                 swept.round_ended = true;
@@ -231,8 +223,7 @@ impl Store {
         let next = now_ms + (interval_ms / PARTS).max(1);
         let won = self.segment().next_sweep_ms().compare_exchange(due, next, Ordering::Relaxed, Ordering::Relaxed);
         if won.is_ok() {
-            let stats = self.stats();
-            let entries = stats.entries.saturating_add(stats.tombstones);
+            let [entries, _] = self.inner.usage_where(|_| true);
             self.sweep(SWEEP_MIN.max((entries / (PARTS / 2)) as usize));
         }
     }
