@@ -71,7 +71,7 @@ fn an_increment_beside_a_transaction_counts_once() {
     check(
         with_counter(),
         |store| store.incr(KEY, 10, None, OWNER).unwrap().value,
-        |store| store.incr_locked(KEY, 100, None, OWNER).unwrap().value,
+        |store| store.incr_locked(None, KEY, 100, None, OWNER).unwrap().value,
         |store, quick, locked| {
             assert!([(15, 115), (115, 105)].contains(&(quick, locked)), "{quick} and {locked}");
             assert_eq!(get(store, KEY).unwrap(), b"115");

@@ -367,7 +367,7 @@ impl SegmentAccess {
     #[inline(never)]
     fn incr_locked(&self, key: Key<'_>, by: i64, ttl_ms: Option<u64>, role: WriteRole) -> Result<(i64, bool), Refusal> {
         follow_buffered(&self.store, key, OpKind::Incr);
-        self.counted(self.store.incr_locked(key, by, ttl_ms, role))
+        self.counted(self.store.incr_locked(None, key, by, ttl_ms, role))
     }
 
     /// It takes the key in parts. A whole key is passed by address, which would keep the caller's out of registers.

@@ -370,7 +370,7 @@ impl Locked<'_> {
             let chain = self.build(Part::Key, &[], &[key.namespace, key.name].concat()).ok()?;
             self.area.word(reference, KEY).store(chain.into(), Ordering::Relaxed);
         } else {
-            self.area.write_key(reference, key);
+            self.entry(reference).write_key(key);
         }
         Some((reference, shape))
     }

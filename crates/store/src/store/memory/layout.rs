@@ -251,6 +251,13 @@ impl EntryRef<'_> {
         Term::from_bits(self.words[STAMP + 1].load(Ordering::Relaxed))
     }
 
+    /// Writes the key of an entry that is not linked yet.
+    pub fn write_key(self, key: Key<'_>) {
+        for i in 0..key.full_len().div_ceil(8) {
+            self.words[KEY + i].store(key_word(key, i), Ordering::Relaxed);
+        }
+    }
+
     /// Whether the entry itself holds `key`. In a race with a writer the answer may be wrong.
     #[inline(always)]
     pub fn key_is(self, key: Key<'_>) -> bool {
@@ -511,10 +518,10 @@ impl Area {
         &self.lock_ends[(hash >> 16) as usize % self.lock_ends.len()]
     }
 
-    /// The reference of a cell of the increment buffer.
+    /// A cell of the increment buffer; `None`: the index leads out of the arena.
     #[inline]
-    pub fn buffer_cell(&self, index: usize) -> u32 {
-        ((self.arena + index * BUFFER_CELL) / GRANULE) as u32
+    pub fn buffer_cell(&self, index: usize) -> Option<EntryRef<'_>> {
+        self.entry(((self.arena + index * BUFFER_CELL) / GRANULE) as u32)
     }
 
     /// The reference of a heap's first granule.
@@ -558,11 +565,6 @@ impl Area {
     #[inline]
     pub fn word(&self, reference: u32, index: usize) -> &AtomicU64 {
         &self.checked_entry(reference).words[index]
-    }
-
-    #[inline]
-    pub fn pair(&self, reference: u32) -> &AtomicU128 {
-        self.checked_entry(reference).pair
     }
 
     /// The entry at `reference`; `None`: that is not in the arena.
@@ -640,13 +642,6 @@ impl Area {
     fn expect_bytes(&self, reference: u32, len: usize) {
         let fits = self.in_arena(reference) && reference as usize * GRANULE - self.arena + len <= self.arena_len;
         self.expect(fits, "an object is longer than the arena");
-    }
-
-    /// Writes the key of an entry that is not linked yet.
-    pub fn write_key(&self, reference: u32, key: Key<'_>) {
-        for i in 0..key.full_len().div_ceil(8) {
-            self.word(reference, KEY + i).store(key_word(key, i), Ordering::Relaxed);
-        }
     }
 
     /// Replaces `out` with the entry's key, namespace first, and returns that key.

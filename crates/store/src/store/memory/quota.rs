@@ -38,7 +38,7 @@ impl StoreCore {
 
     /// Whether the coarse monotonic time `at_ms` lies within the last `ms` milliseconds. A time of 0 is never.
     #[inline]
-    pub(super) fn is_within(&self, at_ms: &AtomicU64, ms: u64) -> bool {
+    pub(crate) fn is_within(&self, at_ms: &AtomicU64, ms: u64) -> bool {
         let at_ms = at_ms.load(Relaxed);
         at_ms != 0 && self.clock.now_ms().saturating_sub(at_ms) < ms
     }

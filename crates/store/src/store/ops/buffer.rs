@@ -13,7 +13,8 @@ use crate::metrics::Lost;
 use crate::ratelimit::{Hit, LIMIT_MAX, Policy, Rule, WINDOW_MS_MAX};
 use crate::record::{Key, KeyBuf, PROCESS_STREAM, Stamp};
 use crate::segment::annex::BufferStatus;
-use crate::store::memory::layout::{BUFFER_CELL, ENTRY_HEAD, EntryRef, Meta, SHAPE, Shape, pair};
+use crate::segment::words::store_all;
+use crate::store::memory::layout::{BUFFER_CELL, ENTRY_HEAD, EntryRef, GRANULE, Meta, SHAPE, Shape, pair};
 use crate::store::{Expected, Op, Outcome, RequestId, Store, WriteRole};
 
 /// Longest key of a cell in bytes, with its namespace.
@@ -119,22 +120,16 @@ impl Store {
         &self.annex().buffer
     }
 
+    /// The cells at `indexes`.
     #[inline]
-    fn cell_count(&self) -> usize {
-        self.inner.area.buffer_cells
-    }
-
-    /// The cells at `indexes`, with their references.
-    #[inline]
-    fn cells(&self, indexes: Range<usize>) -> impl Iterator<Item = (u32, EntryRef<'_>)> {
-        let area = &self.inner.area;
-        indexes.map(|index| area.buffer_cell(index)).filter_map(|reference| Some((reference, area.entry(reference)?)))
+    fn cells(&self, indexes: Range<usize>) -> impl Iterator<Item = EntryRef<'_>> {
+        indexes.filter_map(|index| self.inner.area.buffer_cell(index))
     }
 
     /// The cells that a key with this hash may use.
     #[inline]
-    fn cells_for(&self, hash: u64) -> impl Iterator<Item = (u32, EntryRef<'_>)> {
-        let first = ((u64::from(hash as u32) * (self.cell_count() - WAYS + 1) as u64) >> 32) as usize;
+    fn cells_for(&self, hash: u64) -> impl Iterator<Item = EntryRef<'_>> {
+        let first = ((u64::from(hash as u32) * (self.inner.area.buffer_cells - WAYS + 1) as u64) >> 32) as usize;
         self.cells(first..first + WAYS)
     }
 
@@ -150,7 +145,7 @@ impl Store {
 
     /// Whether any amount waits, or is on its way.
     pub fn has_buffered(&self) -> bool {
-        self.cells(0..self.cell_count()).any(|(_, cell)| matches!(cell.meta().0 & PHASE, OPEN | TAKEN))
+        self.cells(0..self.inner.area.buffer_cells).any(|cell| matches!(cell.meta().0 & PHASE, OPEN | TAKEN))
     }
 
     /// Adds `by` to the amount that waits for `key` with this TTL, in milliseconds. `false`: nothing changed, because
@@ -163,7 +158,7 @@ impl Store {
         }
         let hash = self.hash(key);
         let ttl_ms = ttl_ms.unwrap_or(0);
-        for (reference, cell) in self.cells_for(hash) {
+        for cell in self.cells_for(hash) {
             loop {
                 let (amount, Meta(state)) = cell.halves();
                 if is_open_for(state, hash) && cell.words[TTL].load(Relaxed) == ttl_ms && cell.key_is(key) {
@@ -176,7 +171,7 @@ impl Store {
                 } else if key.full_len() > KEY_MAX {
                     return false;
                 } else if swap(cell, (amount, state), (0, state | WRITING)) {
-                    self.open_cell((reference, state), key, hash, by, ttl_ms);
+                    self.open_cell(cell, state, key, hash, by, ttl_ms);
                     return true;
                 }
             }
@@ -193,7 +188,7 @@ impl Store {
     fn cells_of<'a>(&'a self, key: Key<'a>) -> impl Iterator<Item = EntryRef<'a>> {
         let hash = self.hash(key);
         let has_tag = move |Meta(state)| state & PHASE >= OPEN && (state >> 32) as u32 == tag_of(hash);
-        self.cells_for(hash).map(|(_, cell)| cell).filter(move |cell| has_tag(cell.meta()) && cell.key_is(key))
+        self.cells_for(hash).filter(move |cell| has_tag(cell.meta()) && cell.key_is(key))
     }
 
     /// Whether an amount for `key` waits or is on its way.
@@ -232,29 +227,26 @@ impl Store {
 
     /// Fills the cell that this thread has claimed in the state `free`.
     #[cold]
-    fn open_cell(&self, (reference, free): (u32, u64), key: Key<'_>, hash: u64, by: i64, ttl_ms: u64) {
+    fn open_cell(&self, cell: EntryRef<'_>, free: u64, key: Key<'_>, hash: u64, by: i64, ttl_ms: u64) {
         // Cells have no order, and the first call gives a new counter its TTL.
         if self.cells_of(key).any(|cell| cell.words[TTL].load(Relaxed) != ttl_ms) {
             self.expect_buffered(key, Stamp::NONE);
         }
-        let area = &self.inner.area;
-        let shape = Shape::of_key(key);
-        area.word(reference, TTL).store(ttl_ms, Relaxed);
-        area.word(reference, ID).store(0, Relaxed);
-        area.word(reference, STAMP).store(0, Relaxed);
-        area.word(reference, SHAPE).store(shape.0, Relaxed);
-        area.write_key(reference, key);
+        // The words from `ID` to `STAMP` describe a request, and the new amount has none.
+        store_all(&cell.words[TTL..], [ttl_ms, 0, 0, 0, 0, Shape::of_key(key).0]);
+        cell.write_key(key);
         let state = u64::from(tag_of(hash)) << 32 | (free + REVISION) & REVISIONS | OPEN;
-        area.pair(reference).store(pair(by, Meta(state)), SeqCst);
+        cell.pair.store(pair(by, Meta(state)), SeqCst);
         // After a plain store the node could see only this thread's cell, and not that of an earlier one.
         self.buffer_status().activity.swap(NEWS, SeqCst);
         self.segment().ring();
     }
 
-    fn read_cell(&self, reference: u32, amount: i64, state: u64) -> Buffered {
+    fn read_cell(&self, cell: EntryRef<'_>, amount: i64, state: u64) -> Buffered {
+        let reference = (self.inner.area.offset_of(&cell.words[0]) / GRANULE) as u32;
         let mut bytes = Vec::new();
         let key = self.inner.area.read_key(reference, &mut bytes);
-        let word = self.inner.area.word(reference, TTL).load(Relaxed);
+        let word = cell.words[TTL].load(Relaxed);
         let rule = key.is_limit().then_some(Rule {
             limit: word >> WINDOW_BITS,
             window_ms: word % (1 << WINDOW_BITS),
@@ -265,16 +257,12 @@ impl Store {
     }
 
     /// Takes `cell` if it is open and its key `is_wanted`. Later calls for that key open another.
-    fn take_cell(
-        &self,
-        (reference, cell): (u32, EntryRef<'_>),
-        is_wanted: impl Fn(Key<'_>) -> bool,
-    ) -> Option<Buffered> {
+    fn take_cell(&self, cell: EntryRef<'_>, is_wanted: impl Fn(Key<'_>) -> bool) -> Option<Buffered> {
         let (mut amount, Meta(state)) = cell.halves();
         if state & PHASE != OPEN {
             return None;
         }
-        let buffered = self.read_cell(reference, 0, state | TAKEN);
+        let buffered = self.read_cell(cell, 0, state | TAKEN);
         if !is_wanted(buffered.key.as_key()) {
             return None;
         }
@@ -303,7 +291,7 @@ impl Store {
             }
             is_due
         };
-        self.cells(0..self.cell_count()).filter_map(|cell| self.take_cell(cell, is_wanted)).collect()
+        self.cells(0..self.inner.area.buffer_cells).filter_map(|cell| self.take_cell(cell, is_wanted)).collect()
     }
 
     /// Takes the amounts that wait for `key`.
@@ -311,22 +299,21 @@ impl Store {
         if self.buffer_status().activity.load(Acquire) != NEWS {
             return Vec::new();
         }
-        let cells = self.cells_for(self.hash(key));
-        cells.filter_map(|cell| self.take_cell(cell, |found| found == key)).collect()
+        self.cells_for(self.hash(key)).filter_map(|cell| self.take_cell(cell, |found| found == key)).collect()
     }
 
     /// Finishes what a dead node was adding on this host. Returns the other amounts that it has taken and not delivered,
     /// and the request of each that was sent to another host.
     pub fn recover_buffered(&self) -> Vec<(Buffered, Option<SentAs>)> {
         let mut found = Vec::new();
-        let used = if self.buffer_status().activity.load(Acquire) == 0 { 0 } else { self.cell_count() };
-        for (reference, cell) in self.cells(0..used) {
+        let used = if self.buffer_status().activity.load(Acquire) == 0 { 0 } else { self.inner.area.buffer_cells };
+        for cell in self.cells(0..used) {
             let (amount, Meta(state)) = cell.halves();
             if state & PHASE != TAKEN {
                 continue;
             }
             let [id, stream, origin, stamp] = [ID, STREAM, ORIGIN, STAMP].map(|word| cell.words[word].load(Acquire));
-            let buffered = self.read_cell(reference, amount, state);
+            let buffered = self.read_cell(cell, amount, state);
             if id == 0 || origin != self.origin() {
                 let node = (cell.shape().0 & NODE) as u32;
                 let sent = SentAs { request: RequestId { stream, id }, origin, node, stamp: Stamp::from_bits(stamp) };
@@ -406,7 +393,7 @@ impl Store {
             return 0;
         }
         let mut dropped = 0_u64;
-        for (_, cell) in self.cells_for(self.hash(key)) {
+        for cell in self.cells_for(self.hash(key)) {
             loop {
                 let (amount, Meta(state)) = cell.halves();
                 let next = match state & PHASE {

@@ -2,7 +2,6 @@
 
 use std::mem::MaybeUninit;
 use std::ops::RangeInclusive;
-use std::sync::atomic::Ordering;
 
 use super::kinds::Write;
 use super::lock_free::count_use;
@@ -23,6 +22,8 @@ const ATTEMPTS: usize = 12;
 const SCRAPS_FROM_ATTEMPT: usize = 2;
 /// Writes alone raise the uses of an entry up to this. The higher ones are for reads, and for limits that are reached.
 const WRITTEN_USES_MAX: u8 = 5;
+/// A write has reached all hosts after so many milliseconds. A host that lags more gets degraded answers.
+const ARRIVED_AFTER_MS: u64 = 15_000;
 
 impl LockedKey<'_, '_> {
     /// An entry that begins a new incarnation after `old`.
@@ -35,7 +36,7 @@ impl LockedKey<'_, '_> {
                 (term, stamp, None)
             }
             // The write is degraded, or this owner was replaced after it read the table.
-            WriteRole::Owner { .. } | WriteRole::Degraded => {
+            _ => {
                 let at = |old: &Item| old.diverged.map(|_| self.write_over(Some(old), stamp).setting(0));
                 old.map_or((Term::NONE, Stamp::NONE, None), |old| (old.term, old.stamp, at(old)))
             }
@@ -80,8 +81,16 @@ impl LockedKey<'_, '_> {
                 item.flags |= Meta::DIRTY;
             }
             // The write is degraded, or this owner was replaced after it read the table.
-            WriteRole::Owner { .. } | WriteRole::Degraded => item.diverge(self.write_over(Some(item), stamp)),
+            _ => item.diverge(self.write_over(Some(item), stamp)),
         }
+    }
+
+    /// Takes the live counter out of `loaded`, or begins one with the TTL in milliseconds. Errors: NotAnInteger.
+    fn take_counter(&self, loaded: &mut Loaded, ttl_ms: Option<u64>) -> Result<Item, Refusal> {
+        let live = loaded.item.take_if(|item| item.is_live(loaded.now_ms));
+        let item = live
+            .unwrap_or_else(|| self.new_incarnation(loaded.item.as_ref(), Form::Counter, loaded.expiry_after(ttl_ms)));
+        if item.is_counter() { Ok(item) } else { Err(Refusal::NotAnInteger) }
     }
 
     /// Applies or refuses each delta separately and passes its result to `each`. Errors (nothing changed): the value is
@@ -92,15 +101,9 @@ impl LockedKey<'_, '_> {
         ttl_ms: Option<u64>,
         mut each: impl FnMut(Result<i64, Refusal>),
     ) -> Result<Counted, Fail> {
-        let Loaded { item: found, now_ms } = self.open();
-        let live = found.as_ref().is_some_and(|item| item.is_live(now_ms));
-        let (mut item, old) = match found {
-            Some(item) if live => (item, None),
-            old => (self.new_incarnation(old.as_ref(), Form::Counter, expiry_after(now_ms, ttl_ms)), old),
-        };
-        if !item.is_counter() {
-            return Err(Refusal::NotAnInteger.into());
-        }
+        let mut loaded = self.open();
+        let live = loaded.live().is_some();
+        let mut item = self.take_counter(&mut loaded, ttl_ms)?;
         self.shard.may_count_as_limit = !live && ttl_ms.is_some() && self.new_kind.is_none();
         if self.shard.may_count_as_limit && self.shard.counts_as_limit {
             item.kind = Kind::Limit;
@@ -123,7 +126,7 @@ impl LockedKey<'_, '_> {
             incarnation: item.incarnation,
             created: !live,
             is_limit: item.kind == Kind::Limit,
-            ttl_ms: item.ttl_ms(now_ms),
+            ttl_ms: item.ttl_ms(loaded.now_ms),
         };
         if !any {
             self.explains_refusal = live;
@@ -147,7 +150,7 @@ impl LockedKey<'_, '_> {
         } else {
             self.write_with(&item, Content::Keep)?;
         }
-        self.report_expired(old.as_ref());
+        self.report_expired(loaded.item.as_ref());
         Ok(counted)
     }
 
@@ -177,13 +180,9 @@ impl LockedKey<'_, '_> {
         bounds: &RangeInclusive<i64>,
         ttl_ms: Option<u64>,
     ) -> Result<Option<i64>, Fail> {
-        let loaded = self.open();
+        let mut loaded = self.open();
         let is_live = loaded.live().is_some();
-        let begin = || self.new_incarnation(loaded.item.as_ref(), Form::Counter, loaded.expiry_after(ttl_ms));
-        let mut item = loaded.live().map_or_else(begin, Item::clone);
-        if !item.is_counter() {
-            return Err(Refusal::NotAnInteger.into());
-        }
+        let mut item = self.take_counter(&mut loaded, ttl_ms)?;
         let Some(value) = item.total().checked_add(by).filter(|sum| bounds.contains(sum)) else {
             self.explains_refusal = is_live;
             return Ok(None);
@@ -200,14 +199,6 @@ impl LockedKey<'_, '_> {
         }
         self.write(&item)?;
         Ok(Some(value))
-    }
-
-    /// One increment. Errors (nothing changed): those of `increment`, and overflow.
-    fn increment_by(&mut self, by: i64, ttl_ms: Option<u64>) -> Result<Counted, Fail> {
-        let mut result = Ok(0);
-        let counted = self.increment(&[by], ttl_ms, |each| result = each)?;
-        result?;
-        Ok(counted)
     }
 
     pub fn replace(&mut self, value: &[u8], ttl_ms: Option<u64>) -> Result<(), Fail> {
@@ -250,8 +241,10 @@ impl LockedKey<'_, '_> {
         item.uses = loaded.live().map_or(0, |live| live.uses.max((live.uses + 1).min(WRITTEN_USES_MAX)));
         let is_owners = self.role == WriteRole::Owner { term: item.term } && item.diverged.is_none();
         if is_owners {
-            // See `State::is_first_marker`.
-            if item.kind.shown() == Kind::Marker && (old.is_some() || self.inner.may_have_ended_lately(self.hash)) {
+            // The writes of an earlier holder may still be under way. See `State::is_first_marker`.
+            if item.kind.shown() == Kind::Marker
+                && (old.is_some() || self.inner.may_have_ended_within(self.hash, ARRIVED_AFTER_MS))
+            {
                 item.stamp = self.inner.hlc();
             }
         } else {
@@ -301,8 +294,7 @@ impl LockedKey<'_, '_> {
         let Loaded { item, now_ms } = self.open();
         let Some(mut item) = item else {
             // Other hosts may have missed the eviction of the key, and still have it.
-            let unsent_ms = self.inner.area.global().unsent_eviction_ms.load(Ordering::Relaxed);
-            if unsent_ms != 0 && now_ms.saturating_sub(unsent_ms) <= TOMBSTONE_GRACE_MS {
+            if self.inner.is_within(&self.inner.area.global().unsent_eviction_ms, TOMBSTONE_GRACE_MS + 1) {
                 self.end_missing()?;
             }
             return Ok(false);
@@ -430,21 +422,20 @@ impl Store {
                 let bytes = need.bytes + (tried - 1) * (tried - 1) * 128;
                 let has_room =
                     may_evict && room != Room::Free && tried < ATTEMPTS && self.inner.make_room(need, bytes, room);
-                if !has_room && takes_scraps && may_count_as_limit && need.kind == Kind::Counter {
+                if has_room || !takes_scraps {
+                    takes_scraps |= !has_room || tried >= SCRAPS_FROM_ATTEMPT;
+                } else if may_count_as_limit && need.kind == Kind::Counter {
                     self.inner.count_counter_as_limit();
                     counts_as_limit = true;
                     takes_scraps = false;
                     tried = 0;
-                    continue;
-                }
-                if !has_room && takes_scraps {
+                } else {
                     // A load reports what it has left out by itself.
                     if room != Room::Free {
                         self.inner.count_refusal(need.kind);
                     }
                     return Err(Refusal::MemoryFull.into());
                 }
-                takes_scraps |= !has_room || tried >= SCRAPS_FROM_ATTEMPT;
             }
         })
         .map_err(Refusal::from)?
@@ -459,12 +450,21 @@ impl Store {
     /// The part of [`Self::incr`] that needs no lock. `None`: nothing changed, and [`Self::incr_locked`] must decide.
     #[inline(always)]
     pub fn try_incr(&self, key: Key<'_>, by: i64, role: WriteRole) -> Option<Counted> {
-        self.inner.try_increment(key, self.hash(key), role, |_, value, _| Some((value.checked_add(by)?, Meta::USE)))
+        self.inner.try_increment(key, role, |_, value, _| Some((value.checked_add(by)?, Meta::USE)))
     }
 
-    /// Like [`Self::incr`], under the shard's lock.
-    pub fn incr_locked(&self, key: Key<'_>, by: i64, ttl_ms: Option<u64>, role: WriteRole) -> Result<Counted, Refusal> {
-        self.change(key, role, None, |locked| locked.increment_by(by, ttl_ms))
+    /// Like [`Self::incr_as`], under the shard's lock.
+    pub fn incr_locked(
+        &self,
+        kind: Option<Kind>,
+        key: Key<'_>,
+        by: i64,
+        ttl_ms: Option<u64>,
+        role: WriteRole,
+    ) -> Result<Counted, Refusal> {
+        let mut total = Ok(0);
+        let counted = self.change(key, role, kind, |locked| locked.increment(&[by], ttl_ms, |each| total = each))?;
+        total.and(Ok(counted))
     }
 
     /// Like [`Self::incr`]. A counter that it creates gets `kind`.
@@ -476,8 +476,7 @@ impl Store {
         ttl_ms: Option<u64>,
         role: WriteRole,
     ) -> Result<Counted, Refusal> {
-        let with_lock = || self.change(key, role, kind, |locked| locked.increment_by(by, ttl_ms));
-        self.try_incr(key, by, role).map_or_else(with_lock, Ok)
+        self.try_incr(key, by, role).map_or_else(|| self.incr_locked(kind, key, by, ttl_ms, role), Ok)
     }
 
     /// Replaces the value; a canonical integer becomes a counter. Always begins a new incarnation. Errors (nothing
@@ -525,7 +524,7 @@ impl Store {
 
     /// The local copy's time to live. Errors: Busy.
     pub fn ttl(&self, key: Key<'_>) -> Result<Ttl, Refusal> {
-        let expiry = self.inner.peek_expiry(key, self.hash(key)).or_else(|_| {
+        let expiry = self.inner.peek_expiry(key).or_else(|_| {
             self.run_on(key, Room::Own, |locked| {
                 Ok(locked.item().filter(|item| !item.is_tombstone()).map(|item| item.expires_at))
             })

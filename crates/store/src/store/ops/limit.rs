@@ -79,14 +79,13 @@ impl LockedKey<'_, '_> {
                 let guess = if rule.policy == Policy::Fixed { left_ms.max(rule.window_ms) } else { left_ms };
                 let window_ms = self.entry().and_then(|entry| entry.window_ms()).unwrap_or(guess);
                 if (Policy::Fixed, window_ms) == (rule.policy, rule.window_ms) {
-                    return self.count_hit(rule, rule.count(hit, count, Some(left_ms)));
+                    return self.count_hit(rule, hit, count, Some(left_ms));
                 }
                 Counts::of_counter(count, window_ms, left_ms)
             }
             Some((item, left_ms)) => Counts::of_state(&self.bytes_of(item), left_ms),
-            None if hit == Hit::ADD_RULE => Counts::default(),
-            None if rule.policy == Policy::Fixed && loaded.live().is_none() => {
-                return self.count_hit(rule, rule.count(hit, 0, None));
+            None if hit != Hit::ADD_RULE && rule.policy == Policy::Fixed && loaded.live().is_none() => {
+                return self.count_hit(rule, hit, 0, None);
             }
             None => Counts::default(),
         };
@@ -97,8 +96,9 @@ impl LockedKey<'_, '_> {
         Ok(decision)
     }
 
-    /// Adds the delta of a decision to the counter of a fixed window.
-    fn count_hit(&mut self, rule: &Rule, (decision, delta): (Decision, i64)) -> Result<Decision, Fail> {
+    /// Decides a hit in a fixed window that has this `count` and time left, and adds it to the counter.
+    fn count_hit(&mut self, rule: &Rule, hit: Hit, count: i64, left_ms: Option<u64>) -> Result<Decision, Fail> {
+        let (decision, delta) = rule.count(hit, count, left_ms);
         if delta != 0 {
             self.increment(&[delta], Some(rule.window_ms), |_| ())?;
             self.entry().inspect(|entry| entry.set_window_ms(rule.window_ms));
@@ -131,7 +131,7 @@ impl Store {
     pub(super) fn try_limit(&self, key: Key<'_>, rule: &Rule, hit: Hit, role: WriteRole) -> Option<Decision> {
         let mut decision = None;
         if rule.policy == Policy::Fixed || rule.policy == Policy::Allowance && !self.options().clustered {
-            self.inner.try_increment(key, self.hash(key), role, |entry, count, left_ms| {
+            self.inner.try_increment(key, role, |entry, count, left_ms| {
                 entry.window_ms().filter(|window_ms| *window_ms == rule.window_ms)?;
                 let (decided, delta) = rule.count(hit, count, Some(left_ms?));
                 decision = Some(decided);

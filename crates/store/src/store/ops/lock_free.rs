@@ -83,10 +83,10 @@ impl StoreCore {
     pub(crate) fn try_increment(
         &self,
         key: Key<'_>,
-        hash: u64,
         role: WriteRole,
         mut next: impl FnMut(EntryRef<'_>, i64, Option<u64>) -> Option<(i64, u64)>,
     ) -> Option<Counted> {
+        let hash = self.area.hash(key);
         let Seen { entry, meta: first, shape, .. } = self.look(key, hash).ok()??;
         let (cell, incarnation) = (entry.pair, entry.incarnation());
         let mut set = self.flags(Meta::OWN | Meta::DIRTY);
@@ -204,8 +204,8 @@ impl StoreCore {
 
     /// Reads an expiry without the lock. It may have passed; 0: none.
     #[inline]
-    pub(crate) fn peek_expiry(&self, key: Key<'_>, hash: u64) -> Quick<u64> {
-        Ok(self.peek(key, hash)?.map(|(_, seen)| seen.shape.expires_at()))
+    pub(crate) fn peek_expiry(&self, key: Key<'_>) -> Quick<u64> {
+        Ok(self.peek(key, self.area.hash(key))?.map(|(_, seen)| seen.shape.expires_at()))
     }
 }
 

@@ -10,7 +10,6 @@ use crate::kind::Kind;
 use crate::metrics::Lost;
 use crate::record::{Diverged, Incarnation, Key, KeyState, Name, Series, Share, Stamp, State, Term, UNREAD};
 use crate::segment::delays::PATIENCE_MAX_MS;
-use crate::segment::table::Owner;
 use crate::store::copies::merge::{ended, read};
 use crate::store::memory::item::{Form, Item};
 use crate::store::memory::layout::Meta;
@@ -346,8 +345,7 @@ impl Store {
     /// The origin of the other segment that has got the call with this stamp, if any.
     fn callee_of(&self, key: Key<'_>, stamp: Stamp) -> Option<u64> {
         let table = self.table();
-        let Owner::Member(index) = table.owner(key.slot()) else { return None };
-        let origin = table.member(index).origin();
+        let origin = table.member(table.owner(key.slot()).index()?).origin();
         (stamp != Stamp::NONE && ![0, self.origin()].contains(&origin)).then_some(origin)
     }
 

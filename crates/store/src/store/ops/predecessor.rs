@@ -7,9 +7,6 @@ use crate::record::State;
 use crate::store::memory::layout::EntryRef;
 use crate::store::{StoreCore, TOMBSTONE_GRACE_MS};
 
-/// A write has reached all hosts after so many milliseconds. A host that lags more gets degraded answers.
-const ARRIVED_AFTER_MS: u64 = 15_000;
-
 impl StoreCore {
     /// Keeps the end of what may have been a lock, because its entry is about to be freed.
     pub(crate) fn note_end(&self, entry: EntryRef<'_>, hash: u64) {
@@ -22,11 +19,6 @@ impl StoreCore {
             _ => return,
         };
         self.area.lock_end(hash).fetch_max(ended_ms.div_ceil(1_000) as u32, Relaxed);
-    }
-
-    /// Whether a key without an entry may have had a holder whose writes are still under way.
-    pub(crate) fn may_have_ended_lately(&self, hash: u64) -> bool {
-        self.may_have_ended_within(hash, ARRIVED_AFTER_MS)
     }
 
     /// Whether a key without an entry may have been deleted in the last `ms` milliseconds.

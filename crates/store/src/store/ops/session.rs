@@ -97,20 +97,17 @@ impl LockedKey<'_, '_> {
             is_after(held.incarnation, read)
                 && self.next_version(&loaded, value).is_some_and(|next| is_after(next, held.incarnation))
         };
-        let version;
-        if is_behind && self.next_version(&Loaded { item: None, ..loaded }, value).is_some() {
-            version = self.version_after(Some(read), &loaded);
-            self.new_kind = loaded.live().map(kind_after_use).or(self.new_kind);
-        } else if let Some(rival) = held.filter(is_rival) {
-            version = self.version_after(Some(read), &loaded);
-            if is_after(rival.incarnation, version) {
-                self.explains_refusal = true;
-                return Ok(false);
-            }
-            self.new_kind = Some(kind_after_use(rival));
-        } else {
+        let follows_read = is_behind && self.next_version(&Loaded { item: None, ..loaded }, value).is_some();
+        let rival = held.filter(is_rival);
+        if !follows_read && rival.is_none() {
             return self.replace_at(Write::Set, &loaded, value, expires_at).map(|()| true);
         }
+        let version = self.version_after(Some(read), &loaded);
+        if rival.is_some_and(|rival| is_after(rival.incarnation, version)) {
+            self.explains_refusal = true;
+            return Ok(false);
+        }
+        self.new_kind = rival.or(loaded.live()).map(kind_after_use).or(self.new_kind);
         self.replace_in(&loaded, value, expires_at, Some(version)).map(|()| true)
     }
 

@@ -69,7 +69,7 @@ impl Store {
                 let version = if assigns { locked.assign(0, ABSENT, last.max(deleted << 1)) } else { 0 };
                 return Ok(Versioned { version, ..Versioned::default() });
             };
-            let total = (item.is_counter()).then(|| item.total());
+            let total = item.is_counter().then(|| item.total());
             let words = [item.incarnation.stamp.to_bits(), item.incarnation.origin, total.unwrap_or(0) as u64];
             let fingerprint = xxh3_64(words.map(u64::to_le_bytes).as_flattened());
             // The incarnation of a session is no time.

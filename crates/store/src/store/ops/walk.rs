@@ -120,8 +120,7 @@ impl Store {
         };
         let references = locked.group_from(group, first);
         // In this short loop the processor loads the keys of many entries at the same time.
-        let touch = |reference: &u32| area.checked_entry(*reference).words[KEY + 2].load(Ordering::Relaxed);
-        references.iter().for_each(|reference| _ = touch(reference));
+        references.iter().for_each(|reference| _ = area.word(*reference, KEY + 2).load(Ordering::Relaxed));
         Ok(references.into_iter().filter_map(list).collect())
     }
 }
