@@ -90,7 +90,7 @@ fn work(store: &Store, round: u64) -> Seen {
         let written = match i % 4 {
             0 => store.incr(key, 3, ttl_ms, role).err(),
             1 => store.set(key, &long, ttl_ms, role).err(),
-            2 => store.append(key, &long, role).err(),
+            2 => store.execute(key, &Op::Append { value: long.into(), kind: None }, role).into_int().err(),
             _ => store.cas_as(None, key, None, Some(&long), ttl_ms, role).err(),
         };
         let refusals = [
@@ -98,7 +98,7 @@ fn work(store: &Store, round: u64) -> Seen {
             store.read(key, |value| matches!(value, Value::Bytes(bytes) if bytes.is_empty())).err(),
             store.ttl(key).err(),
             (i % 6 == 5).then(|| store.del(key, role).err()).flatten(),
-            (i % 6 == 4).then(|| store.expire(key, Some(9), role).err()).flatten(),
+            (i % 6 == 4).then(|| store.execute(key, &Op::Expire { ttl_ms: Some(9) }, role).into_bool().err()).flatten(),
         ];
         if refusals.contains(&Some(Refusal::Damaged)) {
             return Seen::Damage;
@@ -118,8 +118,13 @@ fn work(store: &Store, round: u64) -> Seen {
     let node: [&dyn Fn(); 9] = [
         &|| {
             let request = RequestId { stream: 9, id: round + 1 };
-            let _ =
-                store.call(key(b"key 0"), &Op::Incr { deltas: vec![1, 2], ttl_ms: None, kind: None }, OWNER, request);
+            let _ = store.call_at(
+                Stamp::NONE,
+                key(b"key 0"),
+                &Op::Incr { deltas: vec![1, 2], ttl_ms: None, kind: None },
+                OWNER,
+                Some(request),
+            );
             let _ = store.resolve(9, round + 9);
             let _ = store.merge_applied(11, &[1, 3, round + 70]);
             store.applied_lately(64);

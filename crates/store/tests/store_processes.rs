@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use kv_store::clock::Clock;
-use kv_store::record::{Key, Term};
+use kv_store::record::{Key, Stamp, Term};
 use kv_store::segment::Segment;
 use kv_store::store::{Op, RequestId, Store, StoreOptions, Value, WriteRole};
 
@@ -211,7 +211,7 @@ fn kill_worker(store: &Store, ledger: &Ledger, seed: u64, ids: &AtomicU64) -> ! 
                 let request = RequestId { stream, id: ids.fetch_add(1, Ordering::SeqCst) + 1 };
                 ledger.intended.0[slot].fetch_add(3, Ordering::SeqCst);
                 let op = &Op::Incr { deltas: vec![1, 2], ttl_ms: None, kind: None };
-                match store.call(key(name.as_bytes()), op, OWNER, request) {
+                match store.call_at(Stamp::NONE, key(name.as_bytes()), op, OWNER, Some(request)) {
                     Ok((kv_store::store::Outcome::Values(_), _)) => ledger.done.0[slot].fetch_add(3, Ordering::SeqCst),
                     _ => ledger.intended.0[slot].fetch_sub(3, Ordering::SeqCst),
                 };

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::SeqCst;
 
 use kv_net::wire::message::{Call, Confirmation, DirectCalls, Receipt, Reply, Request, Response};
 use kv_store::error::Refusal;
-use kv_store::record::{KeyState, RequestId, State, Term};
+use kv_store::record::{KeyState, RequestId, Stamp, State, Term};
 use kv_store::segment::bell::Ring;
 use kv_store::segment::table::NodeState;
 use kv_store::store::{Outcome, Store, WriteRole};
@@ -99,7 +99,7 @@ fn apply(store: &Store, calls: &[Call], term: Term) -> Vec<Reply> {
         if replies.last().is_some_and(|reply| !reply.is_true()) {
             break;
         }
-        let called = store.call(call.key.as_key(), &call.op, WriteRole::Owner { term }, None);
+        let called = store.call_at(Stamp::NONE, call.key.as_key(), &call.op, WriteRole::Owner { term }, None);
         let (outcome, state) = called.unwrap_or((Outcome::Refused(Refusal::Busy), None));
         replies.push(Reply { outcome, state, degraded: false });
     }

@@ -241,7 +241,7 @@ impl Router {
             let before = value.checked_sub(*by)?;
             let bounds = before.min(*bounds.start())..=before.max(*bounds.end());
             let back = Op::IncrWithin { by: by.checked_neg()?, bounds, ttl_ms: None, kind: None };
-            let (outcome, _) = self.store.call(key, &back, self.role_of_undo(key), None).ok()?;
+            let (outcome, _) = self.store.call_at(Stamp::NONE, key, &back, self.role_of_undo(key), None).ok()?;
             return outcome.has_changed().then(|| lists.counted.insert(request, None, 0));
         }
         let receipt = lists.receipts.get(&request)?.current();

@@ -244,7 +244,7 @@ pub(crate) struct StoreCore {
     streams_seen: [AtomicU32; 64],
 }
 
-/// A handle on the store of a segment. Cheap to clone. A process that runs a node opens its own, because `call` passes
+/// A handle on the store of a segment. Cheap to clone. A process that runs a node opens its own, because `call_at` passes
 /// request ids to `drain` through process memory.
 #[derive(Clone)]
 pub struct Store {
@@ -267,8 +267,8 @@ impl Store {
             area: Area::open(segment)?,
             clock,
             options,
-            applied: std::array::from_fn(|_| Mutex::new(Vec::new())),
-            drain: Mutex::new(copies::drain::DrainPass::default()),
+            applied: std::array::from_fn(|_| Mutex::default()),
+            drain: Mutex::default(),
             replaced: Mutex::default(),
             streams_seen: std::array::from_fn(|_| AtomicU32::new(0)),
         };
@@ -279,26 +279,6 @@ impl Store {
     #[inline(always)]
     fn hash(&self, key: Key<'_>) -> u64 {
         self.inner.area.hash(key)
-    }
-
-    /// Holds the lock of the key's shard, as a paused process may.
-    #[cfg(feature = "testing")]
-    pub fn hold(&self, key: Key<'_>) -> impl Sized {
-        self.inner.lock(memory::layout::shard_of(self.hash(key))).expect("the shard is unlocked")
-    }
-
-    /// Makes the shards of these keys busy for every handle on this mapping, and frees all others. Unlike
-    /// [`Self::hold`], it needs no second thread and takes no time.
-    #[cfg(feature = "testing")]
-    pub fn pause_in<'a>(&self, keys: impl IntoIterator<Item = Key<'a>>) {
-        let shards = keys.into_iter().map(|key| 1 << memory::layout::shard_of(self.hash(key)));
-        self.segment().paused_shards.store(shards.fold(0, |all, one| all | one), std::sync::atomic::Ordering::Relaxed);
-    }
-
-    /// Holds the lock of one of the eight heaps, as a paused process may.
-    #[cfg(feature = "testing")]
-    pub fn hold_heap(&self, index: usize) -> impl Sized {
-        self.inner.area.global().heaps[index].lock.mutex.try_lock().expect("the heap is unlocked")
     }
 
     /// The segment.
@@ -362,5 +342,25 @@ impl Store {
     #[inline]
     pub fn holds_lease(&self) -> bool {
         self.table().holds_lease(self.now_ms())
+    }
+}
+
+#[cfg(feature = "testing")]
+impl Store {
+    /// Holds the lock of the key's shard, as a paused process may.
+    pub fn hold(&self, key: Key<'_>) -> impl Sized {
+        self.inner.lock(memory::layout::shard_of(self.hash(key))).expect("the shard is unlocked")
+    }
+
+    /// Makes the shards of these keys busy for every handle on this mapping, and frees all others. Unlike
+    /// [`Self::hold`], it needs no second thread and takes no time.
+    pub fn pause_in<'a>(&self, keys: impl IntoIterator<Item = Key<'a>>) {
+        let shards = keys.into_iter().map(|key| 1 << memory::layout::shard_of(self.hash(key)));
+        self.segment().paused_shards.store(shards.fold(0, |all, one| all | one), std::sync::atomic::Ordering::Relaxed);
+    }
+
+    /// Holds the lock of one of the eight heaps, as a paused process may.
+    pub fn hold_heap(&self, index: usize) -> impl Sized {
+        self.inner.area.global().heaps[index].lock.mutex.try_lock().expect("the heap is unlocked")
     }
 }

@@ -86,7 +86,7 @@ fn the_next_node_finds_how_far_an_amount_has_come() {
     assert_left(&[(5, None)]);
     let request = RequestId { stream: 3, id: 5 };
     host.store.note_sent(&buffered, Some(SentAs { request, origin: host.origin(), node: 0, stamp: Stamp::NONE }));
-    host.store.call(KEY, &buffered.op(), OWNER, request).unwrap();
+    host.store.call_at(Stamp::NONE, KEY, &buffered.op(), OWNER, Some(request)).unwrap();
     assert_left(&[]);
     assert_eq!(host.value(), Some(5));
 }

@@ -11,6 +11,8 @@ use kv_store::store::{
     Applied, Drained, Op as Call, Replayed, Store, StoreOptions, TOMBSTONE_GRACE_MS, Ttl, WriteRole, counter_value,
 };
 
+use crate::shorthands::Shorthands;
+
 const TERM: Term = Term::with_count(1);
 const OWNER: WriteRole = WriteRole::Owner { term: TERM };
 const KEY: Key<'_> = Key { namespace: b"", name: b"key" };

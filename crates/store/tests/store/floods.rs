@@ -4,6 +4,7 @@ use kv_store::error::Refusal;
 use kv_store::kind::Kind;
 
 use crate::full_memory::{HOUR, Host, OWNER, hosts, key};
+use crate::shorthands::Shorthands;
 use crate::size::size;
 
 /// Writes keys of `kind` until they take `percent` of the memory, and returns their number.

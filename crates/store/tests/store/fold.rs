@@ -14,6 +14,7 @@ use kv_store::{placement, snapshot};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::one_key::{Dice, Host, KEY};
+use crate::shorthands::Shorthands;
 
 /// While a host is absent.
 const SPARING: Restraint = Restraint { shares_min: 2, spared: 100 };

@@ -17,6 +17,7 @@ use kv_store::snapshot;
 use kv_store::store::{Applied, Drained, Op, Outcome, Store, StoreOptions, Ttl, Value, WriteRole};
 
 use crate::one_key::Dice;
+use crate::shorthands::Shorthands;
 use crate::size::size;
 
 /// Bytes of a segment whose store has 1,600 KiB: just enough for a value of 1 MiB.

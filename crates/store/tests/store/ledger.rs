@@ -13,6 +13,8 @@ use kv_store::segment::table::Owner;
 use kv_store::snapshot::{load, write};
 use kv_store::store::{COVER_MS, Drained, Ledger, Store, StoreOptions, WriteRole, text_of};
 
+use crate::shorthands::Shorthands;
+
 const OWNER: WriteRole = WriteRole::Owner { term: Term::NONE };
 
 fn key(name: &str) -> Key<'_> {

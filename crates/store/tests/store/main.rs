@@ -19,6 +19,7 @@ mod rules_in_full_memory;
 mod seeded;
 mod several_rules;
 mod shares;
+mod shorthands;
 #[path = "../../../../tests/support/size.rs"]
 mod size;
 mod snapshot;

@@ -9,6 +9,8 @@ use kv_store::record::{Key, Term, canonical_integer};
 use kv_store::store::{Store, StoreOptions, TOMBSTONE_GRACE_MS, Ttl, Value, WriteRole};
 use proptest::prelude::*;
 
+use crate::shorthands::Shorthands;
+
 #[derive(Clone, Debug)]
 enum Step {
     Incr(u8, i64, Option<u64>),

@@ -7,11 +7,13 @@ use kv_store::clock::Clock;
 use kv_store::error::NoReply::{NotApplied, Unknown};
 use kv_store::error::{CallResult, Cause, Refusal};
 use kv_store::ratelimit::{Hit, Policy, Rule};
-use kv_store::record::{Body, Key, PROCESS_STREAM, State, Term};
+use kv_store::record::{Body, Key, PROCESS_STREAM, Stamp, State, Term};
 use kv_store::store::{
     Drained, Op, Outcome, RequestId, Store, StoreOptions, TOMBSTONE_GRACE_MS, TOMBSTONE_GRACE_SHORT_MS, Ttl, Value,
     WriteRole, counter_value,
 };
+
+use crate::shorthands::Shorthands;
 
 const OWNER: WriteRole = WriteRole::Owner { term: Term::with_count(1) };
 const MB: u32 = 1 << 20;
@@ -256,11 +258,12 @@ fn byte_values_make_room_for_counters_and_for_each_other() {
 }
 
 fn incr_by(store: &Store, name: &[u8], deltas: &[i64], stream: u64, id: u64) -> CallResult<(Outcome, Option<State>)> {
-    store.call(
+    store.call_at(
+        Stamp::NONE,
         key(name),
         &Op::Incr { deltas: deltas.to_vec(), ttl_ms: None, kind: None },
         OWNER,
-        RequestId { stream, id },
+        Some(RequestId { stream, id }),
     )
 }
 
@@ -516,7 +519,7 @@ fn the_caller_of_each_counted_hit_gets_a_copy() {
     let rule = Rule { limit: 6, window_ms: 60_000, policy: Policy::Fixed };
     let hit = Op::Limit { rule, hit: Hit { cost: 1, counts: true } };
     for count in 1..=6 {
-        let (_, state) = store.call(key(b"k"), &hit, OWNER, None).unwrap();
+        let (_, state) = store.call_at(Stamp::NONE, key(b"k"), &hit, OWNER, None).unwrap();
         assert_eq!(state.as_ref().and_then(counter_value), Some(count));
     }
 }

@@ -13,6 +13,8 @@ use kv_store::segment::table::Owner;
 use kv_store::store::{Applied, Drained, Held, Store, StoreOptions, Ttl, Value, WriteRole};
 use proptest::prelude::*;
 
+use crate::shorthands::Shorthands;
+
 const KEY: Key<'static> = Key { namespace: b"n", name: b"page" };
 const OWNER: WriteRole = WriteRole::Owner { term: Term::with_count(1) };
 

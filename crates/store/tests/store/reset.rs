@@ -8,6 +8,8 @@ use kv_store::metrics::Lost;
 use kv_store::record::{Body, Incarnation, Key, KeyBuf, KeyState, LIMIT_PREFIX, Name, Share, Stamp, Term};
 use kv_store::store::{Inherited, Joined, Store, StoreOptions, Ttl, Value, Worth, WriteRole, note_gap, worth_of};
 
+use crate::shorthands::Shorthands;
+
 const OWNER: WriteRole = WriteRole::Owner { term: Term::with_count(1) };
 
 fn host() -> (Store, Arc<AtomicU64>) {

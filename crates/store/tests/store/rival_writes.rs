@@ -7,6 +7,8 @@ use kv_store::clock::Clock;
 use kv_store::record::{Body, Key, KeyBuf, KeyState, Name, Stamp, Term};
 use kv_store::store::{Inherited, Joined, Op, Replayed, Store, StoreOptions, WriteRole, counter_value, text_of};
 
+use crate::shorthands::Shorthands;
+
 const KEY: Key<'static> = Key { namespace: b"", name: b"report" };
 const SESSION: Key<'static> = Key { namespace: b"", name: b"session:{anne}" };
 const TERM: Term = Term::with_count(1);

@@ -9,6 +9,7 @@ use kv_store::segment::table::Owner;
 use kv_store::store::{Applied, Joined, Op, Replayed, Ttl, Value, WriteRole, counter_value, note_gap};
 
 use crate::one_key::{Dice, Host, KEY};
+use crate::shorthands::Shorthands;
 
 const fn owner(term: u64) -> WriteRole {
     WriteRole::Owner { term: Term::with_count(term) }

@@ -10,6 +10,8 @@ use kv_store::record::{Key, KeyBuf, KeyState, Stamp, Term};
 use kv_store::snapshot::{LoadError, Loaded, correct_age, load, write};
 use kv_store::store::{Inherited, Store, StoreOptions, Ttl, Value, WriteRole};
 
+use crate::shorthands::Shorthands;
+
 const TERM: Term = Term::with_count(1);
 const OWNER: WriteRole = WriteRole::Owner { term: TERM };
 /// Written at 1,000 ms by the first release with snapshots, from [`one_of_each`]. Never regenerate it.

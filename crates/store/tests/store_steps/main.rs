@@ -5,6 +5,9 @@
 
 #![cfg(all(target_os = "linux", target_arch = "x86_64"))]
 
+#[allow(dead_code)]
+#[path = "../store/shorthands.rs"]
+mod shorthands;
 mod tracer;
 
 use std::sync::Arc;
@@ -17,6 +20,7 @@ use kv_store::record::{Body, Diverged, Incarnation, Key, KeyBuf, KeyState, Name,
 use kv_store::segment::Segment;
 use kv_store::segment::table::{Owner, SLOTS};
 use kv_store::store::{Op, RequestId, Store, StoreOptions, Value, WriteRole};
+use shorthands::Shorthands;
 use tracer::{Path, Stop, Traced};
 
 const OWNER: WriteRole = WriteRole::Owner { term: Term::with_count(1) };
@@ -63,7 +67,10 @@ fn either(world: &World, before: Option<&[u8]>, after: Option<&[u8]>) -> Result<
 
 fn count_for_another_host(world: &World, deltas: Vec<i64>) {
     let op = &Op::Incr { deltas, ttl_ms: None, kind: None };
-    assert_ne!(world.store.call(KEY, op, OWNER, world.request()), Err(NotApplied(Cause::Rejected)));
+    assert_ne!(
+        world.store.call_at(Stamp::NONE, KEY, op, OWNER, Some(world.request())),
+        Err(NotApplied(Cause::Rejected))
+    );
 }
 
 fn has_counted_three_with_its_id(world: &World) -> Result<bool, String> {

@@ -211,7 +211,8 @@ fn a_placeholder_without_bytes_ends_soon_after_the_merge() {
         stage.run.pass(GOES_ON_MS);
         assert!(stage.has_placeholder(2));
         cut(&mut stage);
-        stage.store(2).expire(stage.key(), Some(1 << 30), WriteRole::Degraded).expect("a new expiry");
+        let expire = Op::Expire { ttl_ms: Some(1 << 30) };
+        stage.store(2).execute(stage.key(), &expire, WriteRole::Degraded).into_bool().expect("a new expiry");
         fail_over(&mut stage, SMALL);
         stage.call(0, Op::Del);
         free_tombstone(&mut stage, 0);

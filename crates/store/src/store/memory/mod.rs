@@ -3,10 +3,10 @@
 pub(super) mod bitfields;
 pub(super) mod buckets;
 mod census;
-pub(super) mod chain;
+mod chain;
 pub(super) mod entry;
-pub(super) mod evict;
-pub(super) mod heap;
+mod evict;
+mod heap;
 pub(super) mod inline;
 pub(super) mod item;
 pub(super) mod layout;
@@ -14,7 +14,7 @@ mod prefix;
 mod quota;
 pub(super) mod room;
 pub(super) mod shard;
-pub(super) mod sweep;
+mod sweep;
 #[cfg(feature = "testing")]
 mod tests;
 pub(super) mod usage;

@@ -353,7 +353,7 @@ impl Store {
         let id = self.buffer_status().last_id.fetch_add(1, Relaxed) + 1;
         let request = RequestId { stream: origin & !PROCESS_STREAM, id };
         self.note_sent(buffered, Some(SentAs { request, origin, node: 0, stamp: Stamp::NONE }));
-        let called = self.call(buffered.key.as_key(), &buffered.op(), role, request);
+        let called = self.call_at(Stamp::NONE, buffered.key.as_key(), &buffered.op(), role, Some(request));
         self.finish_buffered(buffered, called.map_or(Outcome::Refused(Refusal::Busy), |(outcome, _)| outcome))
     }
 

@@ -502,11 +502,6 @@ impl Store {
         self.change(key, role, None, |locked| locked.delete())
     }
 
-    /// Sets the time to live (milliseconds, above 0), or removes it. Returns whether the key existed. Errors: Busy.
-    pub fn expire(&self, key: Key<'_>, ttl_ms: Option<u64>, role: WriteRole) -> Result<bool, Refusal> {
-        self.change(key, role, None, |locked| locked.set_expiry(ttl_ms))
-    }
-
     /// Reads the local copy and calls `f` with it, no lock held; `None`: absent or expired. Errors: Busy.
     pub fn read<R>(&self, key: Key<'_>, f: impl FnOnce(Value<'_>) -> R) -> Result<Option<R>, Refusal> {
         let hash = self.hash(key);

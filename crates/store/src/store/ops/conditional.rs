@@ -97,12 +97,6 @@ impl Store {
         })
     }
 
-    /// Appends bytes and returns the new length. An existing key keeps its expiry; a new key has none. A canonical
-    /// integer becomes a counter, as with [`Store::set`]. Errors (nothing changed): ValueTooLarge, MemoryFull, Busy.
-    pub fn append(&self, key: Key<'_>, more: &[u8], role: WriteRole) -> Result<usize, Refusal> {
-        self.change(key, role, None, |locked| locked.append(more))
-    }
-
     /// If a read would give exactly `expected` (`None`: absent), replaces the value with `new` (`None`: deletes it), which
     /// gets `kind`. Returns whether it matched. Errors (nothing changed): ValueTooLarge, MemoryFull, Busy.
     pub fn cas_as(

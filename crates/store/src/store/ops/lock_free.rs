@@ -12,7 +12,7 @@ use crate::record::{Key, Lane};
 use crate::store::memory::entry::is_moderate;
 use crate::store::memory::item::is_lasting;
 use crate::store::memory::layout::{EntryRef, Meta, PIECE_HEAD, Shape, pair, shard_of, unpair};
-use crate::store::{Counted, StoreCore, Value, WriteRole};
+use crate::store::{Counted, Store, StoreCore, Value, WriteRole};
 
 /// A longer chain is walked under the lock, because concurrent changes may have sent the reader into another list.
 const STEPS: usize = 48;
@@ -195,7 +195,7 @@ impl StoreCore {
         }
     }
 
-    /// [`Store::is_pending`](crate::store::Store::is_pending) without the lock. `None`: take it.
+    /// [`Store::is_pending`] without the lock. `None`: take it.
     #[inline]
     pub(crate) fn peek_pending(&self, key: Key<'_>, hash: u64) -> Option<bool> {
         let seen = self.look(key, hash).ok()?;
@@ -218,16 +218,18 @@ pub(crate) fn count_use(entry: EntryRef<'_>, value: i64, meta: Meta) {
     }
 }
 
-impl crate::store::Store {
+impl Store {
     /// Counts a read that this host has answered for another, so that eviction spares the key.
     pub fn count_read(&self, key: Key<'_>) {
         if let Ok(Some((value, seen))) = self.inner.peek(key, self.hash(key)) {
             count_use(seen.entry, value, seen.meta);
         }
     }
+}
 
+#[cfg(feature = "testing")]
+impl Store {
     /// A value that differs after every change of the key's entry.
-    #[cfg(feature = "testing")]
     pub fn revision(&self, key: Key<'_>) -> Revision {
         let hash = self.hash(key);
         let find = || self.inner.lock(shard_of(hash)).ok()?.find(key, hash);
@@ -235,7 +237,6 @@ impl crate::store::Store {
         reference.map_or(Revision::Absent { hash }, |reference| self.revision_at(reference))
     }
 
-    #[cfg(feature = "testing")]
     #[inline]
     fn revision_at(&self, reference: u32) -> Revision {
         let (value, meta) = self.inner.area.checked_entry(reference).halves();
@@ -243,7 +244,6 @@ impl crate::store::Store {
     }
 
     /// Whether the key of `known` surely has that revision still. It needs no look at the key.
-    #[cfg(feature = "testing")]
     #[inline]
     pub fn is_current(&self, known: Revision) -> bool {
         match known {

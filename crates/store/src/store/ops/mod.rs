@@ -1,13 +1,13 @@
 //! What callers do with a key: each operation, with or without the lock of its shard. Start with `op`.
 
 mod allowance;
-pub(super) mod applied;
+mod applied;
 pub(super) mod buffer;
-pub(super) mod change;
-pub(super) mod conditional;
+mod change;
+mod conditional;
 pub(super) mod denied;
 pub(super) mod kinds;
-pub(super) mod limit;
+mod limit;
 pub(super) mod lock_free;
 pub(super) mod op;
 pub(super) mod order;

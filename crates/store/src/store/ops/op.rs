@@ -323,33 +323,22 @@ impl Store {
     }
 
     /// Applies another host's request at most once: one transaction makes the change and records the request id. It
-    /// records no id for a request that changes nothing, or for [`Op::LimitAll`].
+    /// records no id for a request that changes nothing, or for [`Op::LimitAll`]. A write gets the caller's `stamp` if it
+    /// has one and the key allows it.
     ///
     /// Returns the outcome and the key's state afterwards. A hit without an id may return no state, unless it counts.
     /// Error: the id was used before, or [`Store::resolve`] has voided it.
-    pub fn call(
-        &self,
-        key: Key<'_>,
-        op: &Op,
-        role: WriteRole,
-        request: impl Into<Option<RequestId>>,
-    ) -> CallResult<(Outcome, Option<State>)> {
-        self.call_at(Stamp::NONE, key, op, role, request)
-    }
-
-    /// Like [`Self::call`]. A write gets the caller's `stamp` if it can.
     pub fn call_at(
         &self,
         stamp: Stamp,
         key: Key<'_>,
         op: &Op,
         role: WriteRole,
-        request: impl Into<Option<RequestId>>,
+        request: Option<RequestId>,
     ) -> CallResult<(Outcome, Option<State>)> {
         if matches!(op, Op::Get { .. } | Op::LimitAll(_)) {
             return Ok((self.execute(key, op, role), None));
         }
-        let request = request.into();
         if let (Op::Limit { rule, hit }, None) = (op, request)
             && let Some(decision) = self.try_limit(key, rule, *hit, role)
         {

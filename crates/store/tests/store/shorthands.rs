@@ -1,0 +1,24 @@
+//! Operations as methods, for tests that need no [`Op`].
+
+use kv_store::error::Refusal;
+use kv_store::record::Key;
+use kv_store::store::{Op, Store, WriteRole};
+
+pub trait Shorthands {
+    /// Sets the time to live in milliseconds, or removes it. Returns whether the key existed.
+    fn expire(&self, key: Key<'_>, ttl_ms: Option<u64>, role: WriteRole) -> Result<bool, Refusal>;
+
+    /// Appends bytes, and returns the new length.
+    fn append(&self, key: Key<'_>, more: &[u8], role: WriteRole) -> Result<usize, Refusal>;
+}
+
+impl Shorthands for Store {
+    fn expire(&self, key: Key<'_>, ttl_ms: Option<u64>, role: WriteRole) -> Result<bool, Refusal> {
+        self.execute(key, &Op::Expire { ttl_ms }, role).into_bool()
+    }
+
+    fn append(&self, key: Key<'_>, more: &[u8], role: WriteRole) -> Result<usize, Refusal> {
+        let append = Op::Append { value: more.to_vec().into(), kind: None };
+        self.execute(key, &append, role).into_int().map(|len| len as usize)
+    }
+}
