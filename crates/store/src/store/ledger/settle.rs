@@ -78,7 +78,7 @@ impl Locked<'_> {
     pub(crate) fn before_reuse(&mut self, key: Key<'_>, hash: u64, reference: u32, next: &Item) -> Result<(), Fail> {
         // A host that only copies the next incarnation gets the ledger from the host that has begun it.
         let is_writer = next.incarnation.origin == self.inner.origin() || self.deciding_term(key).is_some();
-        if !is_writer || next.incarnation == self.area.incarnation(reference) {
+        if !is_writer || next.incarnation == self.entry(reference).incarnation() {
             return Ok(());
         }
         let has_room = self.inner.counters_have_room();

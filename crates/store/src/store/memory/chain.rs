@@ -59,7 +59,7 @@ impl Area {
     /// Appends the bytes of a chain, piece by piece until there are at least `enough`.
     pub fn read_chain(&self, chain: u32, enough: usize, out: &mut Vec<u8>) {
         for (piece, len) in self.pieces(chain) {
-            self.read(piece, PIECE_HEAD, len, out);
+            self.read(piece, len, out);
             if out.len() >= enough {
                 return;
             }

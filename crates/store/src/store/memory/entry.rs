@@ -262,7 +262,7 @@ impl Locked<'_> {
             self.put_usage(kind, 0, growth);
         }
         let was_pending = old_meta.is_some_and(Meta::is_pending);
-        let stays_pending = was_pending && area.incarnation(reference) == item.incarnation;
+        let stays_pending = was_pending && self.entry(reference).incarnation() == item.incarnation;
         if item.is_placeholder() {
             area.buckets(Buckets::Placeholders).insert(bucket);
         }

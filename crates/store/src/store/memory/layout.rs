@@ -7,7 +7,6 @@
 //! [`crate::segment::damage`]). Without unwinding, every step of every operation would have to handle that error. The
 //! lock-free path follows references only within the arena, where at worst it reads a wrong number.
 
-use std::mem::MaybeUninit;
 use std::ops::Deref;
 use std::ptr::NonNull;
 use std::sync::Arc;
@@ -37,7 +36,7 @@ pub(crate) const SIDE_SHARD: usize = SHARDS;
 /// Word writes that one transaction may have.
 pub(crate) const JOURNAL_LEN: usize = 160;
 /// Ids remembered per stream.
-pub(crate) const IDS_KEPT: u64 = 4096;
+const IDS_KEPT: u64 = 4096;
 
 /// The arena is divided into so many heaps, each with its own lock.
 pub(crate) const HEAPS: usize = 8;
@@ -552,7 +551,7 @@ impl Area {
 
     /// Whether `reference` points into the arena at all.
     #[inline]
-    pub fn in_arena(&self, reference: u32) -> bool {
+    fn in_arena(&self, reference: u32) -> bool {
         (reference as usize * 16).wrapping_sub(self.arena) < self.arena_len
     }
 
@@ -614,27 +613,11 @@ impl Area {
         }
     }
 
-    /// Fills `out` from the object at `reference`, from byte offset `at`. In a race with a writer the words may be
-    /// garbage. `false`: they are not in the arena.
-    #[inline]
-    pub fn read_words(&self, reference: u32, at: usize, out: &mut [MaybeUninit<u64>]) -> bool {
-        let start = reference as usize * 16 + at;
-        let fits = self.in_arena(reference) && start - self.arena + size_of_val(out) <= self.arena_len;
-        if fits {
-            for (i, word) in out.iter_mut().enumerate() {
-                word.write(self.at::<AtomicU64>(start + i * 8).load(Ordering::Relaxed));
-            }
-        }
-        fits
-    }
-
-    /// Appends `len` bytes of the object at `reference`, `at` bytes into it.
-    pub fn read(&self, reference: u32, at: usize, len: usize, out: &mut Vec<u8>) {
-        self.expect_bytes(reference, at + len);
+    /// Appends the `len` bytes of a piece.
+    pub fn read(&self, piece: u32, len: usize, out: &mut Vec<u8>) {
+        self.expect_bytes(piece, PIECE_HEAD + len);
         // SAFETY: the bytes lie in the arena. This thread holds the shard's lock, so no other thread writes the piece.
-        let data = unsafe {
-            std::slice::from_raw_parts(self.base.add(reference as usize * 16 + at).as_ptr().cast_const(), len)
-        };
+        let data = unsafe { std::slice::from_raw_parts(self.base.add(piece as usize * 16 + PIECE_HEAD).as_ptr(), len) };
         out.extend_from_slice(data);
     }
 
@@ -667,10 +650,6 @@ impl Area {
     pub fn key_buf(&self, reference: u32, bytes: &mut Vec<u8>) -> Option<KeyBuf> {
         let namespace_len = self.read_key(reference, bytes).namespace.len();
         KeyBuf::from_parts(bytes, namespace_len)
-    }
-
-    pub fn incarnation(&self, reference: u32) -> Incarnation {
-        self.checked_entry(reference).incarnation()
     }
 
     /// The keyed hash: shard in the top 6 bits, bucket in the low ones. The entry's meta has the top 17.

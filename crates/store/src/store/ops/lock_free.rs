@@ -11,7 +11,7 @@ use crate::kind::Kind;
 use crate::record::{Key, Lane};
 use crate::store::memory::entry::is_moderate;
 use crate::store::memory::item::is_lasting;
-use crate::store::memory::layout::{EntryRef, Meta, PIECE_HEAD, Shape, pair, shard_of, unpair};
+use crate::store::memory::layout::{EntryRef, Meta, Shape, pair, shard_of, unpair};
 use crate::store::{Counted, Store, StoreCore, Value, WriteRole};
 
 /// A longer chain is walked under the lock, because concurrent changes may have sent the reader into another list.
@@ -185,14 +185,16 @@ impl StoreCore {
     #[inline]
     fn peek_bytes<'s>(&self, chain: u32, value: u64, short: &'s mut Short) -> Option<&'s [u8]> {
         let len = usize::try_from(value).ok().filter(|len| (1..=SHORT * 8).contains(len))?;
-        let words = &mut short[..len.div_ceil(8)];
-        let mut head = [MaybeUninit::uninit()];
-        let is_read = self.area.read_words(chain, 0, &mut head) && self.area.read_words(chain, PIECE_HEAD, words);
-        // SAFETY: if `is_read`, `read_words` has initialised `head` and `words`. Any bit pattern is a valid byte.
-        unsafe {
-            let whole = is_read && head[0].assume_init() == (len as u64) << 32;
-            whole.then(|| std::slice::from_raw_parts(words.as_ptr().cast::<u8>(), len))
+        // A piece this short fits into the words of an entry.
+        let [head, data @ ..] = self.area.entry(chain)?.words;
+        if head.load(Ordering::Relaxed) != (len as u64) << 32 {
+            return None;
         }
+        for (word, cell) in short[..len.div_ceil(8)].iter_mut().zip(data) {
+            word.write(cell.load(Ordering::Relaxed));
+        }
+        // SAFETY: `data` is longer than `short`, so the loop has initialised `len` bytes. Any bit pattern is a valid byte.
+        Some(unsafe { std::slice::from_raw_parts(short.as_ptr().cast(), len) })
     }
 
     /// [`Store::is_pending`] without the lock. `None`: take it.
